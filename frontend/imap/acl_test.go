@@ -323,3 +323,13 @@ func TestOwnerGoes(t *testing.T) {
 	}
 	bob.gets(`SELECT "`+teamOfAlice+`"`, "NO [NONEXISTENT]")
 }
+
+func TestPrivateAliasNamesNoUser(t *testing.T) {
+	k := newKit(t, nil)
+	k.stack.AddPrivateAlias(k.alice, "shop@example.org")
+	_, bob := k.shareTeam("lr")
+	bob.ok(`STATUS "` + teamOfAlice + `" (MESSAGES)`)
+	bob.gets(`STATUS "Other Users/shop@example.org/Team" (MESSAGES)`, "NO [NONEXISTENT]")
+	bob.gets("SETACL INBOX shop@example.org lr", "NO [CANNOT]")
+	bob.gets("LISTRIGHTS INBOX shop@example.org", "NO [CANNOT]")
+}

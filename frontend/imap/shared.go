@@ -61,14 +61,14 @@ func (c *call) locateName(name string) (*lookup.Account, string, error) {
 	domain, inner, _ := strings.Cut(rest[at+1:], "/")
 	ctx, cancel := c.quorumContext()
 	defer cancel()
-	to, err := s.srv.config().Lookup.Route(ctx, rest[:at], domain)
-	if errors.Is(err, mailstore.ErrNoAddress) || err == nil && to.Account == s.account.ID() {
+	id, err := s.srv.config().Lookup.FindGrantee(ctx, rest[:at], domain)
+	if errors.Is(err, mailstore.ErrNoAddress) || err == nil && id == s.account.ID() {
 		return nil, "", mailstore.ErrNoMailbox
 	}
 	if err != nil {
 		return nil, "", err
 	}
-	owner, err := s.srv.config().Lookup.Open(ctx, to.Account)
+	owner, err := s.srv.config().Lookup.Open(ctx, id)
 	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && owner.Locked() {
 		err = mailstore.ErrNoMailbox // other users cannot read locked mail
 	}

@@ -137,9 +137,11 @@ func (r *run) isUnanswerable() bool {
 }
 
 // findOwnAddress reports whether the header names the user (RFC 5230 section 4.5), and returns
-// the address to answer from.
-func (r *run) findOwnAddress(own []string) (string, bool) {
+// the address to answer from. alias is the private alias that got the message, or "". An address
+// counts only if it has the same one, or a sender could test which addresses are one user's (H30).
+func (r *run) findOwnAddress(own []string, alias string) (string, bool) {
 	asked := 0
+	isSameIdentity := func(address string) bool { return r.findPrivateAlias(address) == alias }
 	for _, name := range []string{"to", "cc", "bcc", "resent-to", "resent-cc", "resent-bcc"} {
 		for _, v := range r.fieldValues(0, name) {
 			for local, domain := range r.addresses(v) {
@@ -149,16 +151,22 @@ func (r *run) findOwnAddress(own []string) (string, bool) {
 				if asked++; listed == 0 {
 					return r.To, true
 				}
-				if clean, _ := parseAddress(address); clean != "" && asked <= maxOwnChecks && callHost(r, r.Host.Owns, clean) {
+				if clean, _ := parseAddress(address); clean != "" && asked <= maxOwnChecks && callHost(r, r.Host.Owns, clean) && isSameIdentity(clean) {
 					return clean, true
 				}
-				if listed > 0 {
+				if listed > 0 && isSameIdentity(address) {
 					return r.To, true
 				}
 			}
 		}
 	}
 	return "", false
+}
+
+// findPrivateAlias is Host.FindPrivateAlias for an address whose local part may be quoted.
+func (r *run) findPrivateAlias(address string) string {
+	local, domain := splitAddress(address)
+	return callHost(r, r.Host.FindPrivateAlias, local+"@"+domain)
 }
 
 func checkVacation(c *compiler, n *node) {
@@ -241,11 +249,20 @@ func (r *run) vacation(n *node) {
 	if to == "" || r.Junk || r.NoReply || indexFold(own, to) >= 0 || r.isUnanswerable() {
 		return
 	}
-	written, ok := r.findOwnAddress(own)
+	// The same text from two addresses would link them. So a private alias gets only a reply that
+	// is written for it, and that reply answers no other mail (H30).
+	alias := r.findPrivateAlias(r.To)
+	if author, _ := parseAddress(r.tagValue(n, "from")); r.findPrivateAlias(author) != alias {
+		return
+	}
+	written, ok := r.findOwnAddress(own, alias)
 	if !ok {
 		return
 	}
 	m := Mail{Vacation: true, To: []string{to}, Once: Mark{joinKey("vacation", strings.ToLower(to), r.vacationHandle(n)), defaultMemory}}
+	if alias != "" {
+		m.Once.Key = joinKey(m.Once.Key, alias)
+	}
 	if a := n.tag("days"); a != nil {
 		m.Once.For = clampPeriod(max(a.number, 1), day)
 	} else if a := n.tag("seconds"); a != nil {

@@ -92,6 +92,8 @@ func (a *account) Owns(address string) (bool, error) {
 	return address == "user@example.org" || address == "alias@example.org", nil
 }
 
+func (a *account) FindPrivateAlias(string) (string, error) { return "", nil }
+
 func (a *account) ChooseSender(address string) (string, error) {
 	if owns, err := a.Owns(address); owns || err != nil {
 		return address, err

@@ -56,6 +56,9 @@ type Host interface {
 	Remembered(key string) (bool, error)
 	// Owns reports whether an address belongs to the account.
 	Owns(address string) (bool, error)
+	// FindPrivateAlias returns the one form of an address if it is an alias that hides its
+	// owner, and otherwise "".
+	FindPrivateAlias(address string) (string, error)
 	// ChooseSender returns address if the account may send as it, and otherwise one that
 	// it may send as. The local parts are unquoted.
 	ChooseSender(address string) (string, error)

@@ -3,6 +3,7 @@ package smtp
 import (
 	"cmp"
 	"context"
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -170,6 +171,32 @@ func (c *identity) checkSubmitted(fields []submittedField) *gosmtp.SMTPError {
 	// With the null sender, SPF would authenticate the name of whichever node sends.
 	if c.tx.outsideAuthor && (authors > 1 || !resent && !sender || c.tx.from == "") {
 		return errHeaderNotOwn
+	}
+	return nil
+}
+
+// useAliasAsSender makes a private alias in From the envelope sender (RFC 6409 section 8.8). Many
+// clients give the main address there, which Return-Path would show to the recipient (H30).
+func (s *session) useAliasAsSender(tx *transaction, fields []submittedField) *gosmtp.SMTPError {
+	cfg := s.srv.config()
+	i := slices.IndexFunc(fields, func(f submittedField) bool { return f.name == "from" && f.own })
+	if i < 0 || tx.from == "" || cfg.Outbound == nil {
+		return nil
+	}
+	for _, a := range message.FirstAddresses(fields[i].value) {
+		author := string(a.Mailbox) + "@" + string(a.Host)
+		if author == tx.from {
+			return nil
+		}
+		alias, aliasErr := cfg.Outbound.Lookup.FindPrivateAlias(author)
+		given, givenErr := cfg.Outbound.Lookup.FindPrivateAlias(tx.from)
+		if err := errors.Join(aliasErr, givenErr); err != nil {
+			return routeReply(cfg.Role, err)
+		}
+		if alias != "" && alias != given {
+			tx.from = alias
+			return nil
+		}
 	}
 	return nil
 }

@@ -99,6 +99,9 @@ func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, 
 	if err == nil && len(r.forwards) > 0 {
 		r.byOperator, err = r.owner.IsForwardedByOperator(r.Address)
 	}
+	if err == nil && len(r.forwards) > 0 {
+		r.loopMark, err = r.owner.LoopMark(r.Address)
+	}
 	// The sender's SPF record does not name this cluster, so a copy gets a return path of
 	// ours. A bounce stays a bounce.
 	if err == nil && len(r.forwards) > 0 && tx.from != "" {
@@ -197,7 +200,7 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 		s.logNotForwarded(id, first.Account, first.notForwarded)
 		return nil
 	}
-	mark := first.owner.LoopMark()
+	mark := first.loopMark
 	// The account's script gets one share of the remaining copies.
 	loopField := delivery.LoopField(m.Raw[:m.HeaderLen], mark, len(to)+1)
 	if loopField == nil || tx.hops > maxForwardHops || bytes.Contains(m.Raw[:m.HeaderLen], []byte(mark)) {

@@ -92,6 +92,7 @@ type rcpt struct {
 	original   string   // ORCPT
 	notify     []string // NOTIFY
 	owner      *lookup.Account
+	loopMark   string
 	forwards   []string      // outside addresses that get a copy
 	byOperator bool          // the operator chose forwards
 	prepaid    time.Duration // for the account's script

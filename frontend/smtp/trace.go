@@ -182,6 +182,9 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 	if answer := claims.checkSubmitted(submitted); answer != nil {
 		return 0, answer
 	}
+	if answer := s.useAliasAsSender(tx, submitted); answer != nil {
+		return 0, answer
+	}
 	if answer := s.judgeOutsideAuthor(tx, raw, id); answer != nil {
 		return 0, answer
 	}

@@ -3,6 +3,8 @@ package audit
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -76,6 +78,20 @@ func About(ctx context.Context, id mailstore.AccountID, name string) error {
 		return nil
 	}
 	return a.Record(ctx)
+}
+
+// AddDetail appends a word to the detail of ctx's action, if there is one and it lacks the word.
+// Call it before the action is recorded.
+func AddDetail(ctx context.Context, word string) {
+	a := actionFromContext(ctx)
+	if a == nil {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if words := strings.Fields(a.event.Detail); !slices.Contains(words, word) {
+		a.event.Detail = strings.Join(append(words, word), " ")
+	}
 }
 
 // Record commits the action's record now, if it is not there yet.

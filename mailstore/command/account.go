@@ -30,7 +30,7 @@ func checkAccountChange(level uint32, c *pb.ChangeAccount) error {
 		return invalidError("step, hold or number of records")
 	case len(c.Settings) > maxChangeRecords:
 		return invalidError("number of settings")
-	case c.Add != nil && checkName(c.Add) != nil, len(c.Main) != 0 && len(c.Main) != 16, len(c.Remove) != 0 && len(c.Remove) != 16:
+	case c.Add != nil && checkName(c.Add) != nil, checkTraits(c.Traits) != nil, len(c.Main) != 0 && len(c.Main) != 16, len(c.Remove) != 0 && len(c.Remove) != 16:
 		return invalidError("address")
 	}
 	for _, r := range c.Records {

@@ -159,7 +159,7 @@ func checkDirectoryCommand(c *pb.Command) error {
 				return err
 			}
 		}
-		return firstError(checkBetween("wrapped keys", len(a.GetWrappedKeys()), 1, MaxBlob), checkName(a.GetAddress()), checkCredential(a.GetCredential()))
+		return firstError(checkBetween("wrapped keys", len(a.GetWrappedKeys()), 1, MaxBlob), checkName(a.GetAddress()), checkTraits(a.GetTraits()), checkCredential(a.GetCredential()))
 	case *pb.Command_SetAccountStatus:
 		s := o.SetAccountStatus
 		if s.GetStatus() < pb.AccountStatus_OPENING || s.GetStatus() > pb.AccountStatus_CLOSED || len(s.GetFrom()) > 8 {
@@ -176,7 +176,7 @@ func checkDirectoryCommand(c *pb.Command) error {
 	case *pb.Command_RemoveCredential:
 		return checkLength("credential id", o.RemoveCredential.GetId(), 16)
 	case *pb.Command_AddAddress:
-		return checkName(o.AddAddress.GetAddress())
+		return firstError(checkName(o.AddAddress.GetAddress()), checkTraits(o.AddAddress.GetTraits()))
 	case *pb.Command_RemoveAddress:
 		return checkLength("address hash", o.RemoveAddress.GetHash(), 16)
 	case *pb.Command_ChangeAccount:
@@ -286,6 +286,13 @@ func checkBetween(what string, n, low, high int) error {
 
 func checkName(n *pb.Name) error {
 	return firstError(checkLength("name hash", n.GetHash(), 16), atMost("name", n.GetSealed(), MaxSealedName))
+}
+
+func checkTraits(t *pb.AddressTraits) error {
+	if t == nil {
+		return nil
+	}
+	return checkLength("skeleton", t.Skeleton, 16)
 }
 
 func checkKeywords(ks []*pb.Keyword) error {

@@ -28,6 +28,8 @@ type AccountChange struct {
 	QuotaBytes uint64
 	// Add is a new address, Main the new main address, and Remove one to give up.
 	Add, Main, Remove string
+	// Distinct refuses an Add that looks like an address of another account.
+	Distinct bool
 	// Erase begins what CloseAccount does.
 	Erase bool
 	// Hold is how long Remove, or with Erase every address, is kept from other accounts.
@@ -144,6 +146,10 @@ func (w *Writer) sealAddresses(ctx context.Context, ch *AccountChange, c *comman
 			return err
 		}
 		c.Add = &commandpb.Name{Hash: h[:], Sealed: ch.Account.Keys().SealAddress(h, shown).Sealed}
+		if c.Traits, err = w.buildTraits(shown, ch.Distinct); err != nil {
+			return err
+		}
+		c.Traits.Private = ch.Aliases[strings.ToLower(shown)].Claimed
 	}
 	if ch.Main != "" {
 		_, h, err := w.cfg.Lookup.HashAddress(ch.Main)

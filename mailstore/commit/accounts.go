@@ -124,6 +124,12 @@ func (w *Writer) addressParts(ctx context.Context, address string) (shown string
 	return shown, h, err
 }
 
+// buildTraits returns the traits of a new address that is not private.
+func (w *Writer) buildTraits(address string, distinct bool) (*commandpb.AddressTraits, error) {
+	skeleton, err := w.cfg.Lookup.HashSkeleton(address)
+	return &commandpb.AddressTraits{Skeleton: skeleton[:], Distinct: distinct}, err
+}
+
 // AddAccount makes an account with its first mailboxes in the mail group that
 // has the fewest accounts. It is a plan over two groups, recorded in the
 // directory by its first step: when it is interrupted after that, the driver
@@ -160,6 +166,9 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 		Id: uint64(id), Group: uint32(group), WrappedKeys: wrapped,
 		Address:    &commandpb.Name{Hash: addr.Hash[:], Sealed: addr.Sealed},
 		Credential: cred, QuotaBytes: add.QuotaBytes, QuotaMessages: add.QuotaMessages,
+	}
+	if c.Traits, err = w.buildTraits(shown, add.Distinct); err != nil {
+		return 0, err
 	}
 	if err := audit.About(ctx, id, shown); err != nil {
 		return 0, err
@@ -310,6 +319,15 @@ func (w *Writer) setCredential(ctx context.Context, a mailstore.AccountID, passw
 // AddAddress gives an account a further address. mailstore.ErrExists: it is
 // taken.
 func (w *Writer) AddAddress(ctx context.Context, a mailstore.AccountID, address string) error {
+	return w.addAddress(ctx, a, address, false)
+}
+
+// AddDistinctAddress is AddAddress, but also refuses an address that looks like one of another account.
+func (w *Writer) AddDistinctAddress(ctx context.Context, a mailstore.AccountID, address string) error {
+	return w.addAddress(ctx, a, address, true)
+}
+
+func (w *Writer) addAddress(ctx context.Context, a mailstore.AccountID, address string, distinct bool) error {
 	shown, h, err := w.addressParts(ctx, address)
 	if err != nil {
 		return err
@@ -323,6 +341,9 @@ func (w *Writer) AddAddress(ctx context.Context, a mailstore.AccountID, address 
 		return err
 	}
 	c := &commandpb.AddAddress{Account: uint64(a), Address: &commandpb.Name{Hash: s.Hash[:], Sealed: s.Sealed}}
+	if c.Traits, err = w.buildTraits(shown, distinct); err != nil {
+		return err
+	}
 	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_AddAddress{AddAddress: c}})
 	return err
 }

@@ -132,5 +132,7 @@ type AddAccount struct {
 	QuotaBytes, QuotaMessages uint64 // 0: none
 	// Invite, in place of a password, makes one that logs in nowhere. It needs command.LevelAccounts.
 	Invite bool
-	Terms  lookup.Terms // any but the zero value need command.LevelAccounts
+	// Distinct refuses an address that looks like one of another account, as mailstore.ErrExists.
+	Distinct bool
+	Terms    lookup.Terms // any but the zero value need command.LevelAccounts
 }

@@ -3,11 +3,13 @@ package lookup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // RecordAliases names the account's record that holds its Aliases. Frozen.
@@ -21,7 +23,7 @@ type Aliases map[string]Alias
 type Alias struct {
 	Note    string `json:"note,omitempty"`
 	Off     bool   `json:"off,omitempty"`
-	Claimed bool   `json:"claimed,omitempty"` // the user made it, and it counts against the plan
+	Claimed bool   `json:"claimed,omitempty"` // the user made it, so it is private and counts against the plan
 }
 
 // ErrSwitchedOff is the mailstore.ErrNoAddress of an alias that is off. Its mail must not go to
@@ -31,22 +33,59 @@ var ErrSwitchedOff = fmt.Errorf("%w", mailstore.ErrNoAddress)
 // ErrClosed is the mailstore.ErrNoAddress of an account that is closed and not erased yet.
 var ErrClosed = fmt.Errorf("%w", mailstore.ErrNoAddress)
 
-// FindGrantee returns the account that another user names by an address, as Route does. An alias
-// that its user made is mailstore.ErrNoAddress, because it is meant to hide its owner.
+// IsPrivate reports whether an address is a private alias, or is held and was one, as this node
+// knows it. A private alias is one that its user made. It is meant to hide its owner (H30).
+func (r *Reader) IsPrivate(address string) (bool, error) {
+	traits, _, err := r.readTraits(address)
+	return traits.Private, err
+}
+
+// FindPrivateAlias returns the key of the private alias that an address or subaddress names, or "".
+func (r *Reader) FindPrivateAlias(address string) (string, error) {
+	traits, found, err := r.readTraits(address)
+	if err != nil {
+		return "", err
+	}
+	local, domain, _ := SplitAddress(address)
+	if user, _, tagged := strings.Cut(local, "+"); tagged && !found {
+		return r.FindPrivateAlias(user + "@" + domain)
+	}
+	if !traits.Private {
+		return "", nil
+	}
+	_, key, err := CleanAddress(local, domain)
+	return key, err
+}
+
+// readTraits returns the traits of an address. An invalid address has none.
+func (r *Reader) readTraits(address string) (traits directory.TraitsRow, found bool, err error) {
+	_, h, err := r.HashAddress(address)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return traits, false, nil
+	}
+	if err != nil {
+		return traits, false, err
+	}
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	return snap.Traits(h)
+}
+
+// FindGrantee returns the account that another user names by an address, as Route does. A private
+// alias is mailstore.ErrNoAddress.
 func (r *Reader) FindGrantee(ctx context.Context, local, domain string) (mailstore.AccountID, error) {
 	t, err := r.Route(ctx, local, domain)
 	if err != nil {
 		return 0, err
 	}
-	a, err := r.Open(ctx, t.Account)
+	private, err := r.IsPrivate(t.Address)
 	if err != nil {
 		return 0, err
 	}
-	all, _, err := ReadAccountRecord[Aliases](a, RecordAliases)
-	if all[strings.ToLower(t.Address)].Claimed {
+	if private {
 		return 0, mailstore.ErrNoAddress
 	}
-	return t.Account, err
+	return t.Account, nil
 }
 
 // HashAddress returns the key of a whole address (see CleanAddress) and its hash.

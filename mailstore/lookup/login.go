@@ -124,6 +124,35 @@ func (r *Reader) LoginAddress(user string) (string, error) {
 	return full, err
 }
 
+// FindLoginOwner returns the account that a user name stands for, whatever its status, or 0.
+func (r *Reader) FindLoginOwner(user string) (mailstore.AccountID, error) {
+	key, err := r.LoginAddress(user)
+	if errors.Is(err, mailstore.ErrNoAccount) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	h, err := r.AddressHash(key)
+	if err != nil {
+		return 0, err
+	}
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	row, _, err := findLoginAddress(snap, h)
+	return row.Account, err
+}
+
+// findLoginAddress returns the row of an address that logs in. A private alias is like an unknown
+// name, because the account's salt and its count of failures would show whose it is (H30).
+func findLoginAddress(snap *directory.Reader, h mailstore.Hash) (directory.AddressRow, bool, error) {
+	traits, _, err := snap.Traits(h)
+	if err != nil || traits.Private {
+		return directory.AddressRow{}, false, err
+	}
+	return snap.AddressByHash(h)
+}
+
 // completeAddress adds a domain to a local part, as LoginAddress describes.
 func (r *Reader) completeAddress(snap *directory.Reader, local string) (key string, err error) {
 	domains, err := r.domainNames(snap)
@@ -138,7 +167,7 @@ func (r *Reader) completeAddress(snap *directory.Reader, local string) (key stri
 		if err != nil {
 			return "", err
 		}
-		switch row, ok, err := snap.AddressByHash(h); {
+		switch row, ok, err := findLoginAddress(snap, h); {
 		case err != nil:
 			return "", err
 		case ok && owner != 0 && owner != row.Account:
@@ -163,7 +192,7 @@ func (r *Reader) readLogin(snap *directory.Reader, h mailstore.Hash) (*Login, er
 	} else if len(reason.Value) > 0 {
 		return nil, mailstore.ErrLoginsClosed
 	}
-	addr, ok, err := snap.AddressByHash(h)
+	addr, ok, err := findLoginAddress(snap, h)
 	if err != nil {
 		return nil, err
 	}

@@ -117,6 +117,7 @@ func (r *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, ad
 
 // ChooseSender returns address if MaySendAs allows it, and otherwise the account's main
 // address. It is for automatic mail, so it declines a caught address, which a stranger chooses.
+// It never replaces one of the account's private aliases (H30).
 func (a *Account) ChooseSender(ctx context.Context, address string) (string, error) {
 	switch allowed, err := a.reader.checkSender(ctx, a.id, address, false); {
 	case allowed:
@@ -124,5 +125,14 @@ func (a *Account) ChooseSender(ctx context.Context, address string) (string, err
 	case err != nil && !errors.Is(err, mailstore.ErrSuspended) && !errors.Is(err, mailstore.ErrReadOnly):
 		return "", err
 	}
-	return a.Address(), nil
+	// The main address must not stand in for a private alias whose account cannot send just now.
+	alias, err := a.reader.FindPrivateAlias(address)
+	if err != nil || alias == "" {
+		return a.Address(), err
+	}
+	own, err := a.reader.Owns(ctx, a.id, address)
+	if err != nil || !own {
+		return a.Address(), err
+	}
+	return address, nil
 }

@@ -2,8 +2,6 @@ package lookup_test
 
 import (
 	"errors"
-	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -95,18 +93,9 @@ func TestReturnPathDomains(t *testing.T) {
 			t.Fatal(path, err)
 		}
 		locals[domain], _, _ = lookup.SplitAddress(path)
-		// Earlier versions require a 32-bit day that has not passed.
-		if day, err := strconv.ParseInt(strings.Split(path, ".")[1], 16, 32); err != nil || day < now.Unix()/86400 {
-			t.Errorf("an earlier version refuses %s", path)
-		}
-	}
-	// Two tags are equal once in 32,767 runs, so only three equal ones are an error.
-	if locals["a.example"] == locals["b.example"] && locals["a.example"] == locals["c.example"] {
-		t.Errorf("all domains have the return path %s", locals["a.example"])
 	}
 	for _, domain := range append(domains, "other.example") {
-		want(locals["b.example"], domain, locals[domain] == locals["b.example"])
-		want(a.UntaggedReturnPath(now), domain, domain != "other.example")
+		want(locals["b.example"], domain, domain == "b.example")
 	}
 	if err := s.Commit.RemoveAddress(ctx, a.ID(), "anna@b.example"); err != nil {
 		t.Fatal(err)

@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -108,72 +107,89 @@ func (a *Account) Senders(address string) ([]mailstore.AccountID, error) {
 	return r.Senders, err
 }
 
-// LoopMark returns the value that marks a message as forwarded by this account.
-func (a *Account) LoopMark() string { return fmt.Sprintf("%x", [16]byte(a.keys.ForwardMark("loop"))) }
+// LoopMark returns the value that marks a message to one of the account's addresses as forwarded.
+// Each private alias has a mark of its own (H30).
+func (a *Account) LoopMark(address string) (string, error) {
+	alias := ""
+	if address != a.address {
+		var err error
+		if alias, err = a.reader.FindPrivateAlias(address); err != nil {
+			return "", err
+		}
+	}
+	return fmt.Sprintf("%x", [16]byte(a.keys.ForwardMark("loop"+alias))), nil
+}
 
 // returnDays is how long the envelope sender of a forwarded message accepts bounces.
 const returnDays = 14
 
 // ReturnPath returns the envelope sender for mail to one of the account's addresses that
-// it forwards at a time: "fwd=ACCOUNT.STAMP.MAC@DOMAIN", in the domain of ChooseSender.
+// it forwards at a time: "fwd=ACCOUNT.DAY.NONCE.MAC@DOMAIN", in the domain of ChooseSender.
 // Unlike an SRS address, its local part always fits in 64 bytes, and it does not send
 // bounces on to a sender that may be forged.
 //
-// STAMP holds the day in its low 16 bits and a tag of the domain above them. Earlier
-// versions read it as a day in the future, so they accept it during an upgrade (P8).
+// NONCE is a keyed hash of the address and the day, and ACCOUNT is masked with a keyed hash of
+// MAC. So the paths of two addresses do not show that they belong to one account (H30).
 func (a *Account) ReturnPath(ctx context.Context, address string, now time.Time) (string, error) {
 	sender, err := a.ChooseSender(ctx, address)
 	if err != nil {
 		return "", err
 	}
 	domain := RecipientDomain(sender)
-	return a.returnPath(a.tagDomain(domain)<<dayBits|day(now)&dayMask) + "@" + domain, nil
+	nonce := a.keys.ForwardMark(fmt.Sprintf("nonce %x %s", day(now), strings.ToLower(address)))
+	local, err := a.formatReturnPath(fmt.Sprintf("%x.%x", day(now), nonce[:5]), domain)
+	return local + "@" + domain, err
 }
 
-const (
-	dayBits = 16
-	dayMask = 1<<dayBits - 1
-)
-
-// tagDomain returns a keyed hash of a domain, from 1 to 32767.
-func (a *Account) tagDomain(domain string) int64 {
-	mac := a.keys.ForwardMark("domain " + domain)
-	return int64(binary.BigEndian.Uint16(mac[:]))%math.MaxInt16 + 1
+// formatReturnPath returns the local part of a return path. stamp is "DAY.NONCE".
+func (a *Account) formatReturnPath(stamp, domain string) (string, error) {
+	sum := a.keys.ForwardMark("return " + stamp + " " + domain)
+	mac := fmt.Sprintf("%x", sum[:10])
+	mask, err := a.reader.deriveMask(mac)
+	return fmt.Sprintf("fwd=%016x.%s.%s", uint64(a.id)^mask, stamp, mac), err
 }
 
-func (a *Account) returnPath(stamp int64) string {
-	text := fmt.Sprintf("fwd=%x.%x.", uint64(a.id), stamp)
-	mac := a.keys.ForwardMark(text)
-	return fmt.Sprintf("%s%x", text, mac[:10])
+// deriveMask returns the bits that hide the account in a return path.
+func (r *Reader) deriveMask(mac string) (uint64, error) {
+	// No address has a space, so this is never the hash of one.
+	h, err := r.AddressHash("mask " + mac)
+	return binary.BigEndian.Uint64(h[:]), err
 }
 
 // Returned returns the account whose ReturnPath, in the last 14 days, was this address, if
 // the account still has an address in the domain. Otherwise it returns
-// mailstore.ErrNoAddress. A return path of an earlier version has no tag, and is valid in
-// each of the account's domains. The node catches up before it looks for the account (H8).
+// mailstore.ErrNoAddress. The node catches up before it looks for the account (H8).
 func (r *Reader) Returned(ctx context.Context, local, domain string, now time.Time) (*Account, error) {
 	local = strings.ToLower(local)
 	rest, ok := strings.CutPrefix(local, "fwd=")
 	f := strings.Split(rest, ".")
-	if !ok || len(f) != 3 {
+	if !ok || len(f) != 4 {
 		return nil, mailstore.ErrNoAddress
 	}
-	id, idErr := strconv.ParseUint(f[0], 16, 64)
-	stamp, stampErr := strconv.ParseInt(f[1], 16, 32)
+	masked, maskedErr := strconv.ParseUint(f[0], 16, 64)
+	sent, sentErr := strconv.ParseInt(f[1], 16, 32)
 	domain, domainErr := CleanDomain(domain)
-	if idErr != nil || stampErr != nil || domainErr != nil || stamp&dayMask+returnDays < day(now) {
+	if maskedErr != nil || sentErr != nil || domainErr != nil || sent+returnDays < day(now) {
 		return nil, mailstore.ErrNoAddress
 	}
 	if err := r.SyncDirectory(ctx); err != nil {
 		return nil, err
 	}
-	a, err := r.openLocal(mailstore.AccountID(id))
+	mask, err := r.deriveMask(f[3])
+	if err != nil {
+		return nil, err
+	}
+	a, err := r.openLocal(mailstore.AccountID(masked ^ mask))
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		return nil, mailstore.ErrNoAddress
 	} else if err != nil {
 		return nil, err
 	}
-	if tag := stamp >> dayBits; subtle.ConstantTimeCompare([]byte(local), []byte(a.returnPath(stamp))) != 1 || tag != 0 && tag != a.tagDomain(domain) {
+	want, err := a.formatReturnPath(f[1]+"."+f[2], domain)
+	if err != nil {
+		return nil, err
+	}
+	if subtle.ConstantTimeCompare([]byte(local), []byte(want)) != 1 {
 		return nil, mailstore.ErrNoAddress
 	}
 	info, err := r.AccountByID(a.id)

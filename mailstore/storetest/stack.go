@@ -372,6 +372,15 @@ func (s *Stack) AddAccount(address, password string) mailstore.AccountID {
 	return id
 }
 
+// AddPrivateAlias gives an account an alias as if its user had made it. The address is in lower case.
+func (s *Stack) AddPrivateAlias(id mailstore.AccountID, address string) {
+	s.t.Helper()
+	s.must(s.Commit.ChangeAccount(s.t.Context(), id, func(c *commit.AccountChange) error {
+		c.Add, c.Aliases[address] = address, lookup.Alias{Claimed: true}
+		return nil
+	}))
+}
+
 // AddLost makes an account, in a domain that is there, which the directory has and its
 // mail group has not: a recover may leave one.
 func (s *Stack) AddLost(address string) mailstore.AccountID {

@@ -215,3 +215,26 @@ func TestHoldsCatchesUp(t *testing.T) {
 		t.Errorf("%v, %v", holds, err)
 	}
 }
+
+// A private alias is like an unknown name, so neither the salt nor the throttle shows its owner.
+func TestPrivateAliasDoesNotLogIn(t *testing.T) {
+	s := storetest.New(t)
+	s.AddPrivateAlias(s.AddAccount("anna@example.org", "secret"), "shop@example.org")
+	a, err := auth.New(s.Lookup, 1, nil, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, user := range []string{"Shop@example.org", "shop"} {
+		if _, err := a.Plain(t.Context(), user, "secret"); !errors.Is(err, sasl.ErrCredentials) {
+			t.Errorf("PLAIN as %s: %v", user, err)
+		}
+		verifier, _, id, err := a.Scram(t.Context(), user)
+		if verifier != nil || id.Account != 0 || id.Address != "shop@example.org" || !errors.Is(err, sasl.ErrCredentials) {
+			t.Errorf("SCRAM as %s: %+v, %v", user, id, err)
+		}
+	}
+	bo := s.AddAccount("shop@example.net", "secret")
+	if id, err := a.Plain(t.Context(), "shop", "secret"); err != nil || id.Account != bo {
+		t.Errorf("a private alias takes the short name of another account: %v", err)
+	}
+}

@@ -175,7 +175,10 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 	if f.isNotice {
 		allowed.Redirects = allowed.PlanRedirects
 	}
-	mark := a.LoopMark()
+	mark, err := a.LoopMark(f.Address)
+	if err != nil {
+		return err
+	}
 	in := &sieve.Input{
 		Host: d.host, Raw: m.Raw, Prefix: f.Prefix, From: m.From, To: f.To, Now: m.Now, Junk: f.Junk, NoReply: m.Forged,
 		NoRedirect: !allowed.Redirects || f.Returned || m.Impostor || m.Hops > maxHops || bytes.Contains(m.header(), []byte(mark)),
@@ -393,7 +396,10 @@ func (f *Filter) convertOutcome(ctx context.Context, run *commit.FilterRun, out 
 		}
 		o.Copies = append(o.Copies, copyOf(s, edited[string(s.Header)]))
 	}
-	mark := run.Account.LoopMark()
+	mark, err := run.Account.LoopMark(f.Address)
+	if err != nil {
+		return nil, err
+	}
 	if len(o.Copies) == 0 {
 		mark += soleParameter
 	}

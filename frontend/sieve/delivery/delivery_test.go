@@ -167,7 +167,7 @@ func TestOutcomeIsOneEntry(t *testing.T) {
 		text := w.read(e.Open(ctx))
 		switch e.To[0].Address {
 		case "carl@other.example":
-			if !strings.HasPrefix(e.From, "fwd=") || e.Sole || text != "X-Loop: "+w.a.LoopMark()+"; copies=99\r\n"+mail("1") {
+			if !strings.HasPrefix(e.From, "fwd=") || e.Sole || text != "X-Loop: "+w.readLoopMark()+"; copies=99\r\n"+mail("1") {
 				t.Errorf("redirect %+v %q", e.Envelope, text)
 			}
 		case "bo@remote.example":
@@ -350,7 +350,7 @@ func TestRedirectThatCannotLeaveKeeps(t *testing.T) {
 	w.deliver("2") // the queue is full
 	w.want("INBOX", 1)
 	w.limits.Entries = 0
-	w.must(w.try(w.filter("X-Loop: " + w.a.LoopMark() + "\r\n" + mail("3"))))
+	w.must(w.try(w.filter("X-Loop: " + w.readLoopMark() + "\r\n" + mail("3"))))
 	junk := w.filter(mail("4"))
 	junk.Junk, junk.Mailbox = true, "Junk"
 	w.must(w.try(junk))
@@ -474,4 +474,10 @@ func BenchmarkDeliver(b *testing.B) {
 			}
 		})
 	}
+}
+
+func (w *world) readLoopMark() string {
+	mark, err := w.a.LoopMark(w.a.Address())
+	w.must(err)
+	return mark
 }

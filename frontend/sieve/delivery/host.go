@@ -127,6 +127,10 @@ func (h *host) Owns(address string) (bool, error) {
 	return store.Owns(h.ctx, h.account.ID(), address)
 }
 
+func (h *host) FindPrivateAlias(address string) (string, error) {
+	return h.runner.cfg.Lookup.FindPrivateAlias(address)
+}
+
 func (h *host) ChooseSender(address string) (string, error) {
 	return h.account.ChooseSender(h.ctx, address)
 }

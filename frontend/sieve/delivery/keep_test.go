@@ -78,7 +78,7 @@ func TestAcceptedMessageIsNeverLost(t *testing.T) {
 		w.put("main", script)
 		for _, obstacle := range obstacles {
 			n++
-			header := map[string]string{"loop": "X-Loop: " + w.a.LoopMark() + "\r\n", "copies": "X-Loop: other; copies=1\r\n"}[obstacle]
+			header := map[string]string{"loop": "X-Loop: " + w.readLoopMark() + "\r\n", "copies": "X-Loop: other; copies=1\r\n"}[obstacle]
 			f := w.filter(header + mail(fmt.Sprint(n)))
 			f.MayReject = n%2 == 0
 			switch obstacle {

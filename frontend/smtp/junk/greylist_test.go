@@ -84,6 +84,10 @@ func TestOnlySuspiciousSendersWait(t *testing.T) {
 	w.expect("unauthenticated", j, letter(friend, mailauth.Result{}, w.bo), Outcome{})
 	w.expect("authenticated", j, letter(friend, mailauth.Result{Authenticated: true, ReverseDNS: nameless}, w.bo), Outcome{})
 	w.expect("known", j, letter(friend, mailauth.Result{ReverseDNS: nameless}, w.anna), Outcome{})
+	w.AddPrivateAlias(w.anna.ID(), "shop@example.org")
+	private := letter(friend, mailauth.Result{ReverseDNS: nameless}, w.anna)
+	private.To[0].Address, private.To[0].Matched = "shop@example.org", "shop@example.org"
+	w.expect("known, at a private alias", j, private, Outcome{Defer, ByGreylist})
 	m := letter(friend, mailauth.Result{ReverseDNS: nameless}, w.bo)
 	w.expect("stranger without a name", j, m, Outcome{Defer, ByGreylist})
 	m.Client = netip.MustParseAddrPort("10.0.0.1:25")

@@ -352,7 +352,12 @@ func (j *Judge) addRecipientChecks(ctx context.Context, m *Message, v *Verdict, 
 				o = Outcome{Junk, ByBounce}
 			}
 		}
-		if suspicious && !known {
+		// A correspondent of the account must not recognise its private aliases by the delay (H30).
+		private, err := j.cfg.Lookup.IsPrivate(to.Matched)
+		if err != nil {
+			return err
+		}
+		if suspicious && (!known || private) {
 			waiting = append(waiting, to.Address)
 		}
 		v.Junk[i] = o.Reason

@@ -485,7 +485,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{76, 0}
+	return file_command_proto_rawDescGZIP(), []int{77, 0}
 }
 
 // Command is what one log entry carries.
@@ -5352,6 +5352,7 @@ type AddAccount struct {
 	QuotaBytes    uint64                 `protobuf:"varint,6,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
 	QuotaMessages uint64                 `protobuf:"varint,7,opt,name=quota_messages,json=quotaMessages,proto3" json:"quota_messages,omitempty"`
 	Record        *PutRecord             `protobuf:"bytes,12,opt,name=record,proto3" json:"record,omitempty"` // level 7: its first record; account and version are ignored
+	Traits        *AddressTraits         `protobuf:"bytes,13,opt,name=traits,proto3" json:"traits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5442,6 +5443,76 @@ func (x *AddAccount) GetRecord() *PutRecord {
 	return nil
 }
 
+func (x *AddAccount) GetTraits() *AddressTraits {
+	if x != nil {
+		return x.Traits
+	}
+	return nil
+}
+
+// AddressTraits describes a new address.
+type AddressTraits struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Skeleton []byte                 `protobuf:"bytes,1,opt,name=skeleton,proto3" json:"skeleton,omitempty"` // 16 bytes: a hash that addresses share if they look alike
+	Private  bool                   `protobuf:"varint,2,opt,name=private,proto3" json:"private,omitempty"`  // it is an alias that hides its owner, until it becomes the main address
+	// distinct makes the command EXISTS if an address with this skeleton belongs to another account,
+	// or is held for one.
+	Distinct      bool `protobuf:"varint,3,opt,name=distinct,proto3" json:"distinct,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddressTraits) Reset() {
+	*x = AddressTraits{}
+	mi := &file_command_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddressTraits) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddressTraits) ProtoMessage() {}
+
+func (x *AddressTraits) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddressTraits.ProtoReflect.Descriptor instead.
+func (*AddressTraits) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *AddressTraits) GetSkeleton() []byte {
+	if x != nil {
+		return x.Skeleton
+	}
+	return nil
+}
+
+func (x *AddressTraits) GetPrivate() bool {
+	if x != nil {
+		return x.Private
+	}
+	return false
+}
+
+func (x *AddressTraits) GetDistinct() bool {
+	if x != nil {
+		return x.Distinct
+	}
+	return false
+}
+
 // Credential is one way to log in to an account.
 type Credential struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5456,7 +5527,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5468,7 +5539,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5481,7 +5552,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Credential) GetId() []byte {
@@ -5531,7 +5602,7 @@ type SetAccountStatus struct {
 
 func (x *SetAccountStatus) Reset() {
 	*x = SetAccountStatus{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5543,7 +5614,7 @@ func (x *SetAccountStatus) String() string {
 func (*SetAccountStatus) ProtoMessage() {}
 
 func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5556,7 +5627,7 @@ func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccountStatus.ProtoReflect.Descriptor instead.
 func (*SetAccountStatus) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SetAccountStatus) GetId() uint64 {
@@ -5593,7 +5664,7 @@ type SetQuota struct {
 
 func (x *SetQuota) Reset() {
 	*x = SetQuota{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5605,7 +5676,7 @@ func (x *SetQuota) String() string {
 func (*SetQuota) ProtoMessage() {}
 
 func (x *SetQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5618,7 +5689,7 @@ func (x *SetQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuota.ProtoReflect.Descriptor instead.
 func (*SetQuota) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SetQuota) GetId() uint64 {
@@ -5660,7 +5731,7 @@ type SetCredential struct {
 
 func (x *SetCredential) Reset() {
 	*x = SetCredential{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5672,7 +5743,7 @@ func (x *SetCredential) String() string {
 func (*SetCredential) ProtoMessage() {}
 
 func (x *SetCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5685,7 +5756,7 @@ func (x *SetCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredential.ProtoReflect.Descriptor instead.
 func (*SetCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetCredential) GetAccount() uint64 {
@@ -5740,7 +5811,7 @@ type RemoveCredential struct {
 
 func (x *RemoveCredential) Reset() {
 	*x = RemoveCredential{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5752,7 +5823,7 @@ func (x *RemoveCredential) String() string {
 func (*RemoveCredential) ProtoMessage() {}
 
 func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5765,7 +5836,7 @@ func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredential.ProtoReflect.Descriptor instead.
 func (*RemoveCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RemoveCredential) GetAccount() uint64 {
@@ -5786,13 +5857,14 @@ type AddAddress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
 	Address       *Name                  `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Traits        *AddressTraits         `protobuf:"bytes,3,opt,name=traits,proto3" json:"traits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AddAddress) Reset() {
 	*x = AddAddress{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5804,7 +5876,7 @@ func (x *AddAddress) String() string {
 func (*AddAddress) ProtoMessage() {}
 
 func (x *AddAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5817,7 +5889,7 @@ func (x *AddAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddress.ProtoReflect.Descriptor instead.
 func (*AddAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AddAddress) GetAccount() uint64 {
@@ -5834,6 +5906,13 @@ func (x *AddAddress) GetAddress() *Name {
 	return nil
 }
 
+func (x *AddAddress) GetTraits() *AddressTraits {
+	if x != nil {
+		return x.Traits
+	}
+	return nil
+}
+
 type RemoveAddress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
@@ -5844,7 +5923,7 @@ type RemoveAddress struct {
 
 func (x *RemoveAddress) Reset() {
 	*x = RemoveAddress{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5856,7 +5935,7 @@ func (x *RemoveAddress) String() string {
 func (*RemoveAddress) ProtoMessage() {}
 
 func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5869,7 +5948,7 @@ func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddress.ProtoReflect.Descriptor instead.
 func (*RemoveAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RemoveAddress) GetAccount() uint64 {
@@ -5903,13 +5982,14 @@ type ChangeAccount struct {
 	// other accounts.
 	Hold          uint64                   `protobuf:"varint,10,opt,name=hold,proto3" json:"hold,omitempty"`
 	Settings      []*ChangeAccount_Setting `protobuf:"bytes,11,rep,name=settings,proto3" json:"settings,omitempty"`
+	Traits        *AddressTraits           `protobuf:"bytes,12,opt,name=traits,proto3" json:"traits,omitempty"` // of add
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeAccount) Reset() {
 	*x = ChangeAccount{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5921,7 +6001,7 @@ func (x *ChangeAccount) String() string {
 func (*ChangeAccount) ProtoMessage() {}
 
 func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5934,7 +6014,7 @@ func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount.ProtoReflect.Descriptor instead.
 func (*ChangeAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ChangeAccount) GetId() uint64 {
@@ -6014,6 +6094,13 @@ func (x *ChangeAccount) GetSettings() []*ChangeAccount_Setting {
 	return nil
 }
 
+func (x *ChangeAccount) GetTraits() *AddressTraits {
+	if x != nil {
+		return x.Traits
+	}
+	return nil
+}
+
 // ReleaseHold ends the hold of an address.
 type ReleaseHold struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6024,7 +6111,7 @@ type ReleaseHold struct {
 
 func (x *ReleaseHold) Reset() {
 	*x = ReleaseHold{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6036,7 +6123,7 @@ func (x *ReleaseHold) String() string {
 func (*ReleaseHold) ProtoMessage() {}
 
 func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6049,7 +6136,7 @@ func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
 func (*ReleaseHold) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReleaseHold) GetHash() []byte {
@@ -6072,7 +6159,7 @@ type PutRecord struct {
 
 func (x *PutRecord) Reset() {
 	*x = PutRecord{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6084,7 +6171,7 @@ func (x *PutRecord) String() string {
 func (*PutRecord) ProtoMessage() {}
 
 func (x *PutRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6097,7 +6184,7 @@ func (x *PutRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
 func (*PutRecord) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PutRecord) GetAccount() uint64 {
@@ -6138,7 +6225,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6150,7 +6237,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6163,7 +6250,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -6186,7 +6273,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6198,7 +6285,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6211,7 +6298,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -6248,7 +6335,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6260,7 +6347,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6273,7 +6360,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{69}
+	return file_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -6302,7 +6389,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6314,7 +6401,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6327,7 +6414,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70}
+	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -6364,7 +6451,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6376,7 +6463,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6389,7 +6476,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{71}
+	return file_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *PutSetting) GetName() string {
@@ -6428,7 +6515,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6440,7 +6527,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6453,7 +6540,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{72}
+	return file_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -6487,7 +6574,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6499,7 +6586,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6512,7 +6599,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{73}
+	return file_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -6540,7 +6627,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6552,7 +6639,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6565,7 +6652,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{74}
+	return file_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -6614,7 +6701,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6626,7 +6713,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6639,7 +6726,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75}
+	return file_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -6660,7 +6747,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6672,7 +6759,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6685,7 +6772,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{76}
+	return file_command_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -6706,7 +6793,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6718,7 +6805,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6731,7 +6818,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{77}
+	return file_command_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -6770,7 +6857,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6782,7 +6869,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6795,7 +6882,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{78}
+	return file_command_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Result) GetCode() Code {
@@ -6938,7 +7025,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6950,7 +7037,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6963,7 +7050,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{79}
+	return file_command_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Stored) GetCode() Code {
@@ -7017,7 +7104,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7029,7 +7116,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7042,7 +7129,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{80}
+	return file_command_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -7062,7 +7149,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7074,7 +7161,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7123,7 +7210,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7135,7 +7222,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7214,7 +7301,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7226,7 +7313,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7277,7 +7364,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7289,7 +7376,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7352,7 +7439,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7364,7 +7451,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7411,7 +7498,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7423,7 +7510,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7464,7 +7551,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7476,7 +7563,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7525,7 +7612,7 @@ type Offload_Item struct {
 
 func (x *Offload_Item) Reset() {
 	*x = Offload_Item{}
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7537,7 +7624,7 @@ func (x *Offload_Item) String() string {
 func (*Offload_Item) ProtoMessage() {}
 
 func (x *Offload_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7591,7 +7678,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7603,7 +7690,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7645,7 +7732,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7657,7 +7744,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7714,7 +7801,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7726,7 +7813,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7790,7 +7877,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7802,7 +7889,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7861,7 +7948,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7873,7 +7960,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7935,7 +8022,7 @@ type AddTrace_Event struct {
 
 func (x *AddTrace_Event) Reset() {
 	*x = AddTrace_Event{}
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7947,7 +8034,7 @@ func (x *AddTrace_Event) String() string {
 func (*AddTrace_Event) ProtoMessage() {}
 
 func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7995,7 +8082,7 @@ type ChangeAccount_Setting struct {
 
 func (x *ChangeAccount_Setting) Reset() {
 	*x = ChangeAccount_Setting{}
-	mi := &file_command_proto_msgTypes[95]
+	mi := &file_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8007,7 +8094,7 @@ func (x *ChangeAccount_Setting) String() string {
 func (*ChangeAccount_Setting) ProtoMessage() {}
 
 func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[95]
+	mi := &file_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8020,7 +8107,7 @@ func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount_Setting.ProtoReflect.Descriptor instead.
 func (*ChangeAccount_Setting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64, 0}
+	return file_command_proto_rawDescGZIP(), []int{65, 0}
 }
 
 func (x *ChangeAccount_Setting) GetName() string {
@@ -8049,7 +8136,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[96]
+	mi := &file_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8061,7 +8148,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[96]
+	mi := &file_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8074,7 +8161,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{76, 0}
+	return file_command_proto_rawDescGZIP(), []int{77, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -8581,7 +8668,7 @@ const file_command_proto_rawDesc = "" +
 	"\tPutDomain\x120\n" +
 	"\x06domain\x18\x01 \x01(\v2\x18.altmail.command.v1.NameR\x06domain\"\"\n" +
 	"\fRemoveDomain\x12\x12\n" +
-	"\x04hash\x18\x01 \x01(\fR\x04hash\"\xc8\x02\n" +
+	"\x04hash\x18\x01 \x01(\fR\x04hash\"\x83\x03\n" +
 	"\n" +
 	"AddAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
@@ -8594,7 +8681,12 @@ const file_command_proto_rawDesc = "" +
 	"\vquota_bytes\x18\x06 \x01(\x04R\n" +
 	"quotaBytes\x12%\n" +
 	"\x0equota_messages\x18\a \x01(\x04R\rquotaMessages\x125\n" +
-	"\x06record\x18\f \x01(\v2\x1d.altmail.command.v1.PutRecordR\x06record\"~\n" +
+	"\x06record\x18\f \x01(\v2\x1d.altmail.command.v1.PutRecordR\x06record\x129\n" +
+	"\x06traits\x18\r \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\"a\n" +
+	"\rAddressTraits\x12\x1a\n" +
+	"\bskeleton\x18\x01 \x01(\fR\bskeleton\x12\x18\n" +
+	"\aprivate\x18\x02 \x01(\bR\aprivate\x12\x1a\n" +
+	"\bdistinct\x18\x03 \x01(\bR\bdistinct\"~\n" +
 	"\n" +
 	"Credential\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x14\n" +
@@ -8624,14 +8716,15 @@ const file_command_proto_rawDesc = "" +
 	"\b_version\"<\n" +
 	"\x10RemoveCredential\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\fR\x02id\"Z\n" +
+	"\x02id\x18\x02 \x01(\fR\x02id\"\x95\x01\n" +
 	"\n" +
 	"AddAddress\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x122\n" +
-	"\aaddress\x18\x02 \x01(\v2\x18.altmail.command.v1.NameR\aaddress\"=\n" +
+	"\aaddress\x18\x02 \x01(\v2\x18.altmail.command.v1.NameR\aaddress\x129\n" +
+	"\x06traits\x18\x03 \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\"=\n" +
 	"\rRemoveAddress\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xdd\x03\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\"\x98\x04\n" +
 	"\rChangeAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x127\n" +
@@ -8645,7 +8738,8 @@ const file_command_proto_rawDesc = "" +
 	"\x05erase\x18\t \x01(\bR\x05erase\x12\x12\n" +
 	"\x04hold\x18\n" +
 	" \x01(\x04R\x04hold\x12E\n" +
-	"\bsettings\x18\v \x03(\v2).altmail.command.v1.ChangeAccount.SettingR\bsettings\x1a7\n" +
+	"\bsettings\x18\v \x03(\v2).altmail.command.v1.ChangeAccount.SettingR\bsettings\x129\n" +
+	"\x06traits\x18\f \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\x1a7\n" +
 	"\aSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversionB\n" +
@@ -8784,7 +8878,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),            // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                     // 1: altmail.command.v1.Code
@@ -8851,46 +8945,47 @@ var file_command_proto_goTypes = []any{
 	(*PutDomain)(nil),             // 62: altmail.command.v1.PutDomain
 	(*RemoveDomain)(nil),          // 63: altmail.command.v1.RemoveDomain
 	(*AddAccount)(nil),            // 64: altmail.command.v1.AddAccount
-	(*Credential)(nil),            // 65: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),      // 66: altmail.command.v1.SetAccountStatus
-	(*SetQuota)(nil),              // 67: altmail.command.v1.SetQuota
-	(*SetCredential)(nil),         // 68: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),      // 69: altmail.command.v1.RemoveCredential
-	(*AddAddress)(nil),            // 70: altmail.command.v1.AddAddress
-	(*RemoveAddress)(nil),         // 71: altmail.command.v1.RemoveAddress
-	(*ChangeAccount)(nil),         // 72: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),           // 73: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),             // 74: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),          // 75: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),              // 76: altmail.command.v1.PutGroup
-	(*PutShare)(nil),              // 77: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),           // 78: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),            // 79: altmail.command.v1.PutSetting
-	(*Audit)(nil),                 // 80: altmail.command.v1.Audit
-	(*KeepAudit)(nil),             // 81: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),             // 82: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),               // 83: altmail.command.v1.UseRoot
-	(*Reseal)(nil),                // 84: altmail.command.v1.Reseal
-	(*DropRoot)(nil),              // 85: altmail.command.v1.DropRoot
-	(*Result)(nil),                // 86: altmail.command.v1.Result
-	(*Stored)(nil),                // 87: altmail.command.v1.Stored
-	(*Changed)(nil),               // 88: altmail.command.v1.Changed
-	(*Actor_Need)(nil),            // 89: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),            // 90: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),         // 91: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),         // 92: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),       // 93: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil),  // 94: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),      // 95: altmail.command.v1.OpenHandoff.Item
-	(*Offload_Item)(nil),          // 96: altmail.command.v1.Offload.Item
-	(*SetMetadata_Entry)(nil),     // 97: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),       // 98: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),         // 99: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),        // 100: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),      // 101: altmail.command.v1.Finish.Recipient
-	(*AddTrace_Event)(nil),        // 102: altmail.command.v1.AddTrace.Event
-	(*ChangeAccount_Setting)(nil), // 103: altmail.command.v1.ChangeAccount.Setting
-	(*Reseal_Item)(nil),           // 104: altmail.command.v1.Reseal.Item
+	(*AddressTraits)(nil),         // 65: altmail.command.v1.AddressTraits
+	(*Credential)(nil),            // 66: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),      // 67: altmail.command.v1.SetAccountStatus
+	(*SetQuota)(nil),              // 68: altmail.command.v1.SetQuota
+	(*SetCredential)(nil),         // 69: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),      // 70: altmail.command.v1.RemoveCredential
+	(*AddAddress)(nil),            // 71: altmail.command.v1.AddAddress
+	(*RemoveAddress)(nil),         // 72: altmail.command.v1.RemoveAddress
+	(*ChangeAccount)(nil),         // 73: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),           // 74: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),             // 75: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),          // 76: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),              // 77: altmail.command.v1.PutGroup
+	(*PutShare)(nil),              // 78: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),           // 79: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),            // 80: altmail.command.v1.PutSetting
+	(*Audit)(nil),                 // 81: altmail.command.v1.Audit
+	(*KeepAudit)(nil),             // 82: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),             // 83: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),               // 84: altmail.command.v1.UseRoot
+	(*Reseal)(nil),                // 85: altmail.command.v1.Reseal
+	(*DropRoot)(nil),              // 86: altmail.command.v1.DropRoot
+	(*Result)(nil),                // 87: altmail.command.v1.Result
+	(*Stored)(nil),                // 88: altmail.command.v1.Stored
+	(*Changed)(nil),               // 89: altmail.command.v1.Changed
+	(*Actor_Need)(nil),            // 90: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),            // 91: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),         // 92: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),         // 93: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),       // 94: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil),  // 95: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),      // 96: altmail.command.v1.OpenHandoff.Item
+	(*Offload_Item)(nil),          // 97: altmail.command.v1.Offload.Item
+	(*SetMetadata_Entry)(nil),     // 98: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),       // 99: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),         // 100: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),        // 101: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),      // 102: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),        // 103: altmail.command.v1.AddTrace.Event
+	(*ChangeAccount_Setting)(nil), // 104: altmail.command.v1.ChangeAccount.Setting
+	(*Reseal_Item)(nil),           // 105: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	9,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -8943,35 +9038,35 @@ var file_command_proto_depIdxs = []int32{
 	62,  // 47: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
 	63,  // 48: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
 	64,  // 49: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
-	66,  // 50: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	68,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	69,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	70,  // 53: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	71,  // 54: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	76,  // 55: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	79,  // 56: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	75,  // 57: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	67,  // 58: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	77,  // 59: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	78,  // 60: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	80,  // 61: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	81,  // 62: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	82,  // 63: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	83,  // 64: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	84,  // 65: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	85,  // 66: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	74,  // 67: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	72,  // 68: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	73,  // 69: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
-	89,  // 70: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	67,  // 50: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
+	69,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	70,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	71,  // 53: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
+	72,  // 54: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
+	77,  // 55: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	80,  // 56: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	76,  // 57: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	68,  // 58: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
+	78,  // 59: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	79,  // 60: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	81,  // 61: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	82,  // 62: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	83,  // 63: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	84,  // 64: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	85,  // 65: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	86,  // 66: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	75,  // 67: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	73,  // 68: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	74,  // 69: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	90,  // 70: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
 	12,  // 71: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
 	11,  // 72: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
 	25,  // 73: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	90,  // 74: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	91,  // 75: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	91,  // 74: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	92,  // 75: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
 	12,  // 76: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	92,  // 77: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	93,  // 78: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	93,  // 77: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	94,  // 78: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
 	13,  // 79: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
 	8,   // 80: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
 	14,  // 81: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
@@ -8980,56 +9075,59 @@ var file_command_proto_depIdxs = []int32{
 	14,  // 84: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
 	14,  // 85: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
 	10,  // 86: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	94,  // 87: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	95,  // 87: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
 	10,  // 88: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
 	25,  // 89: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
-	95,  // 90: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	96,  // 91: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
-	97,  // 92: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	96,  // 90: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	97,  // 91: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
+	98,  // 92: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
 	3,   // 93: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	98,  // 94: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	99,  // 95: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	100, // 96: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	99,  // 94: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	100, // 95: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	101, // 96: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
 	4,   // 97: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
-	101, // 98: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	102, // 98: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
 	13,  // 99: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
 	5,   // 100: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	102, // 101: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
+	103, // 101: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
 	6,   // 102: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
 	10,  // 103: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
 	10,  // 104: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	65,  // 105: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	74,  // 106: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
-	0,   // 107: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 108: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	65,  // 109: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	10,  // 110: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	74,  // 111: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
-	10,  // 112: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	103, // 113: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
-	8,   // 114: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	104, // 115: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 116: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	87,  // 117: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	88,  // 118: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	14,  // 119: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	86,  // 120: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 121: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	13,  // 122: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	19,  // 123: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	102, // 124: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
-	25,  // 125: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	11,  // 126: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	91,  // 127: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	47,  // 128: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	92,  // 129: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	10,  // 130: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	7,   // 131: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	132, // [132:132] is the sub-list for method output_type
-	132, // [132:132] is the sub-list for method input_type
-	132, // [132:132] is the sub-list for extension type_name
-	132, // [132:132] is the sub-list for extension extendee
-	0,   // [0:132] is the sub-list for field type_name
+	66,  // 105: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	75,  // 106: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	65,  // 107: altmail.command.v1.AddAccount.traits:type_name -> altmail.command.v1.AddressTraits
+	0,   // 108: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 109: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	66,  // 110: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	10,  // 111: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	65,  // 112: altmail.command.v1.AddAddress.traits:type_name -> altmail.command.v1.AddressTraits
+	75,  // 113: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	10,  // 114: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	104, // 115: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
+	65,  // 116: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
+	8,   // 117: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	105, // 118: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 119: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	88,  // 120: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	89,  // 121: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	14,  // 122: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	87,  // 123: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 124: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	13,  // 125: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	19,  // 126: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	103, // 127: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
+	25,  // 128: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	11,  // 129: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	92,  // 130: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	47,  // 131: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	93,  // 132: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	10,  // 133: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	7,   // 134: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	135, // [135:135] is the sub-list for method output_type
+	135, // [135:135] is the sub-list for method input_type
+	135, // [135:135] is the sub-list for extension type_name
+	135, // [135:135] is the sub-list for extension extendee
+	0,   // [0:135] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -9114,18 +9212,18 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
 	file_command_proto_msgTypes[44].OneofWrappers = []any{}
-	file_command_proto_msgTypes[60].OneofWrappers = []any{}
-	file_command_proto_msgTypes[64].OneofWrappers = []any{}
-	file_command_proto_msgTypes[71].OneofWrappers = []any{}
-	file_command_proto_msgTypes[82].OneofWrappers = []any{}
+	file_command_proto_msgTypes[61].OneofWrappers = []any{}
+	file_command_proto_msgTypes[65].OneofWrappers = []any{}
+	file_command_proto_msgTypes[72].OneofWrappers = []any{}
 	file_command_proto_msgTypes[83].OneofWrappers = []any{}
+	file_command_proto_msgTypes[84].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   97,
+			NumMessages:   98,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

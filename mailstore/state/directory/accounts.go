@@ -44,7 +44,7 @@ func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error
 		}
 		return machine.Code(pb.Code_EXISTS), nil
 	}
-	if held, err := m.isHeldFrom(t, row.ID, c.Address.Hash); err != nil || held || taken {
+	if free, err := m.isAvailable(t, row.ID, c.Address.Hash, c.Traits); err != nil || !free {
 		return machine.Code(pb.Code_EXISTS), err
 	}
 	if c.Record != nil {
@@ -59,7 +59,7 @@ func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error
 	row.Created = m.EntryTime()
 	row.Main = mailstore.Hash(c.Address.Hash)
 	row.Credentials, row.Addresses = 1, 1
-	if err := m.bindAddress(t, row.ID, c.Address); err != nil {
+	if err := m.bindAddress(t, row.ID, c.Address, c.Traits); err != nil {
 		return nil, err
 	}
 	if _, err := t.Put(m.HashKey(nil, tabCredential, row.ID, c.Credential.Id), machine.Absent, credentialOf(c.Credential).encode(nil)); err != nil {
@@ -75,8 +75,11 @@ func (m *Machine) addressOwner(t *machine.Tx, hash []byte) (a mailstore.AccountI
 	return row.Account, taken, err
 }
 
-func (m *Machine) bindAddress(t *machine.Tx, a mailstore.AccountID, n *pb.Name) error {
+func (m *Machine) bindAddress(t *machine.Tx, a mailstore.AccountID, n *pb.Name, traits *pb.AddressTraits) error {
 	if err := m.dropHold(t, n.Hash); err != nil {
+		return err
+	}
+	if err := m.putTraits(t, n.Hash, traits); err != nil {
 		return err
 	}
 	if _, err := t.Put(m.IDKey(nil, tabAddress, n.Hash), machine.Absent, (&AddressRow{Account: a, Sealed: n.Sealed}).encode(nil)); err != nil {
@@ -99,7 +102,10 @@ func (m *Machine) unbindAddress(t *machine.Tx, a mailstore.AccountID, hash []byt
 		return err
 	}
 	key = m.HashKey(nil, tabAccAddress, a, hash)
-	return t.Delete(key, t.Hash(key, nil))
+	if err := t.Delete(key, t.Hash(key, nil)); err != nil {
+		return err
+	}
+	return m.dropUnusedTraits(t, hash)
 }
 
 // openAccount is fetchAccount for commands on accounts that are not closed.
@@ -223,10 +229,10 @@ func (m *Machine) addAddress(t *machine.Tx, c *pb.AddAddress) (*pb.Result, error
 	case row.Addresses >= MaxAddresses:
 		return machine.Code(pb.Code_LIMIT), nil
 	}
-	if held, err := m.isHeldFrom(t, row.ID, c.Address.Hash); err != nil || held {
+	if free, err := m.isAvailable(t, row.ID, c.Address.Hash, c.Traits); err != nil || !free {
 		return machine.Code(pb.Code_EXISTS), err
 	}
-	if err := m.bindAddress(t, row.ID, c.Address); err != nil {
+	if err := m.bindAddress(t, row.ID, c.Address, c.Traits); err != nil {
 		return nil, err
 	}
 	row.Addresses++

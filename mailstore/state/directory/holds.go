@@ -65,7 +65,10 @@ func (m *Machine) dropHold(t *machine.Tx, hash []byte) error {
 			return err
 		}
 	}
-	return t.Delete(key, at)
+	if err := t.Delete(key, at); err != nil {
+		return err
+	}
+	return m.dropUnusedTraits(t, hash)
 }
 
 // purgeHolds removes up to limit holds that have ended, and reports whether there are more.
@@ -195,10 +198,7 @@ func (m *Machine) checkAccountChange(t *machine.Tx, row *AccountRow, c *pb.Chang
 		}
 	}
 	if c.Add != nil {
-		if _, taken, err := m.addressOwner(t, c.Add.Hash); err != nil || taken {
-			return pb.Code_EXISTS, err
-		}
-		if held, err := m.isHeldFrom(t, row.ID, c.Add.Hash); err != nil || held {
+		if free, err := m.isAvailable(t, row.ID, c.Add.Hash, c.Traits); err != nil || !free {
 			return pb.Code_EXISTS, err
 		}
 		if row.Addresses >= MaxAddresses && len(c.Remove) == 0 {
@@ -225,16 +225,20 @@ func (m *Machine) checkAccountChange(t *machine.Tx, row *AccountRow, c *pb.Chang
 
 func (m *Machine) changeAddresses(t *machine.Tx, row *AccountRow, c *pb.ChangeAccount) error {
 	if c.Add != nil {
-		if err := m.bindAddress(t, row.ID, c.Add); err != nil {
+		if err := m.bindAddress(t, row.ID, c.Add, c.Traits); err != nil {
 			return err
 		}
 		row.Addresses++
 	}
 	if len(c.Main) > 0 {
 		row.Main = mailstore.Hash(c.Main)
+		if err := m.makePublic(t, c.Main); err != nil {
+			return err
+		}
 	}
 	if len(c.Remove) > 0 {
-		if err := errors.Join(m.unbindAddress(t, row.ID, c.Remove), m.putHold(t, row.ID, c.Remove, c.Hold)); err != nil {
+		// The hold comes first, so the address keeps its traits.
+		if err := errors.Join(m.putHold(t, row.ID, c.Remove, c.Hold), m.unbindAddress(t, row.ID, c.Remove)); err != nil {
 			return err
 		}
 		row.Addresses--

@@ -175,6 +175,7 @@ func (m *Machine) Check(ctx context.Context) ([]machine.Problem, error) {
 		func() error { return c.directoryAccounts(r) },
 		func() error { return c.checkRecords(r) },
 		func() error { return c.checkHolds(r) },
+		func() error { return c.checkTraits(r) },
 		func() error { return c.checkShares(r) },
 		func() error { return c.checkAudit(r) },
 		func() error { return c.checkRoots(r) },

@@ -30,12 +30,14 @@ const (
 	tabRoot       = 0x50 // root key's epoch u32
 	tabHoldEnd    = 0x51 // end u64, address hash → nothing
 	tabAccHold    = 0x52 // former account, address hash → nothing
+	tabTraits     = 0x53 // address hash → skeleton, private
+	tabSkeleton   = 0x54 // skeleton, address hash → nothing
 )
 
 var tables = []byte{
 	tabNode, tabNodeName, tabToken, tabDomain, tabDirAccount, tabAddress, tabAccAddress, tabGroup,
 	tabSetting, tabCredential, tabShare, tabShared, tabAudit, tabAuditHead, tabRecord, tabRoot,
-	tabHold, tabHoldEnd, tabAccHold,
+	tabHold, tabHoldEnd, tabAccHold, tabTraits, tabSkeleton,
 }
 
 // Domain is a domain that mail is taken for: a keyed hash and the sealed name.

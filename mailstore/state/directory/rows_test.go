@@ -30,6 +30,7 @@ func sampleRows() map[string]statetest.Sample[coded] {
 			Created: 3, Main: h(1), Version: 4, Credentials: 5, Addresses: 6}, Empty: &AccountRow{}},
 		"directory_account_step": {Row: &AccountRow{Group: 3, Status: pb.AccountStatus_ACTIVE, WrappedKeys: []byte("keys"), Main: h(1), Addresses: 1, Step: 2}, Empty: &AccountRow{}},
 		"hold":                   {Row: &HoldRow{Account: 5, End: 1_800_000_000_000}, Empty: &HoldRow{}},
+		"traits":                 {Row: &TraitsRow{Skeleton: h(1), Private: true}, Empty: &TraitsRow{}},
 		"address":                {Row: &AddressRow{Account: 5, Sealed: []byte("sealed")}, Empty: &AddressRow{}},
 		"audit":                  {Row: &AuditRow{Time: 1_800_000_000_000, Node: cluster.NodeID(h(1)), Hash: hash, Sealed: []byte("sealed")}, Empty: &AuditRow{}},
 		"audit_head": {Row: &AuditHead{Seq: 300, Hash: hash, Base: 200, BaseHash: hash, Records: 100, Early: 2, Days: 400},
