@@ -20,8 +20,9 @@ import (
 
 // Risks of importing passwords.
 const (
-	riskPlain   = "plain-passwords" // the file holds plaintext passwords
-	riskReplace = "replace-passwords"
+	riskPlain     = "plain-passwords" // the file holds plaintext passwords
+	riskReplace   = "replace-passwords"
+	riskAddresses = "any-address" // it overrides the rule for addresses
 )
 
 type accountImportPasswdCmd struct {
@@ -31,7 +32,7 @@ type accountImportPasswdCmd struct {
 	Domain     string       `help:"Domain for user names without one." placeholder:"DOMAIN"`
 	Scheme     string       `help:"Scheme for hashes without a {SCHEME} prefix." default:"CRYPT"`
 	Quota      *config.Size `help:"Bytes each new account may hold; 0 is no limit. Default: limits.default_quota."`
-	AcceptRisk []string     `help:"Accept a risk: plain-passwords (hash and import cleartext passwords), replace-passwords (overwrite those of existing accounts)." placeholder:"RISK" enum:"plain-passwords,replace-passwords"`
+	AcceptRisk []string     `help:"Accept a risk: plain-passwords (hash and import cleartext passwords), replace-passwords (overwrite those of existing accounts), any-address (also reserved names, look-alikes, and addresses that take mail or a login from another account)." placeholder:"RISK" enum:"plain-passwords,replace-passwords,any-address"`
 }
 
 // passwdLine is a user of a passwd-file.
@@ -64,6 +65,8 @@ func (c *accountImportPasswdCmd) Run(e *env) error {
 			made++
 		case "replaced":
 			replaced++
+		case "refused":
+			bad++
 		default:
 			kept++
 		}
@@ -152,7 +155,13 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminpbconnect.AdminClient
 	if u.check != nil {
 		verifier = u.check.Encode()
 	}
-	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: u.address, Password: u.clear, Verifier: verifier, QuotaBytes: countQuotaBytes(c.Quota)})
+	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{
+		Address: u.address, Password: u.clear, Verifier: verifier, QuotaBytes: countQuotaBytes(c.Quota), Imported: !slices.Contains(c.AcceptRisk, riskAddresses),
+	})
+	if refusal, ok := errors.AsType[*connect.Error](err); ok && refusal.Code() == connect.CodePermissionDenied {
+		fmt.Fprintf(e.stderr, "%s:%d: %s (--accept-risk=%s to import it)\n", c.File, u.number, refusal.Message(), riskAddresses)
+		return "refused", nil
+	}
 	if err == nil && !r.Existed {
 		printNotes(e, r.Notes)
 		return "made", nil

@@ -21,9 +21,10 @@ type tokenCmd struct {
 type tokenAddCmd struct {
 	configFlag
 	jsonFlag
-	Name  string          `arg:"" help:"Name of the token in the audit log."`
-	Scope []string        `required:"" help:"What it allows: read, accounts (add, change, close), reset (password links), erase (close --now)." placeholder:"SCOPE"`
-	TTL   config.Duration `help:"How long it is valid, such as 365d. Default: until it is revoked." placeholder:"TIME" positive:""`
+	Name   string          `arg:"" help:"Name of the token in the audit log."`
+	Scope  []string        `required:"" help:"What it allows: read, accounts (add, change, close), reset (password links), erase (close --now)." placeholder:"SCOPE"`
+	Domain []string        `help:"Give out addresses only in this domain. Default: provider.domain, accounts.alias_domains, and for an existing account the domain of its main address." placeholder:"DOMAIN"`
+	TTL    config.Duration `help:"How long it is valid, such as 365d. Default: until it is revoked." placeholder:"TIME" positive:""`
 }
 
 func (c *tokenAddCmd) Run(e *env) error {
@@ -32,7 +33,7 @@ func (c *tokenAddCmd) Run(e *env) error {
 		return err
 	}
 	seconds := (time.Duration(c.TTL) + time.Second - 1) / time.Second
-	r, err := callAdmin(e.ctx, a.AddAPIToken, &adminpb.APITokenRequest{Name: c.Name, Scopes: c.Scope, TtlSeconds: uint32(min(seconds, math.MaxUint32))})
+	r, err := callAdmin(e.ctx, a.AddAPIToken, &adminpb.APITokenRequest{Name: c.Name, Scopes: c.Scope, Domains: c.Domain, TtlSeconds: uint32(min(seconds, math.MaxUint32))})
 	if err != nil {
 		return err
 	}
@@ -62,9 +63,9 @@ func (c *tokenListCmd) Run(e *env) error {
 	}
 	var rows [][]string
 	for _, t := range r.Tokens {
-		rows = append(rows, []string{t.Name, strings.Join(t.Scopes, ","), t.Created, cmp.Or(t.Expires, "never")})
+		rows = append(rows, []string{t.Name, strings.Join(t.Scopes, ","), t.Created, cmp.Or(t.Expires, "never"), cmp.Or(strings.Join(t.Domains, ","), "-")})
 	}
-	return printTable(e.stdout, []string{"NAME", "SCOPE", "CREATED", "EXPIRES"}, rows)
+	return printTable(e.stdout, []string{"NAME", "SCOPE", "CREATED", "EXPIRES", "DOMAINS"}, rows)
 }
 
 type tokenRevokeCmd struct {

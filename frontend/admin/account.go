@@ -70,7 +70,8 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error) {
 	n := provision.NewAccount{
 		Address: r.Msg.Address, Password: r.Msg.Password, Verifier: r.Msg.Verifier, QuotaBytes: r.Msg.QuotaBytes, QuotaMessages: r.Msg.QuotaMessages, Invite: r.Msg.Invite, Operator: isOperator(ctx),
-		Terms: provision.TermsChange{Plan: r.Msg.Plan, Customer: r.Msg.Customer, PaidUntil: r.Msg.PaidUntil},
+		Imported: r.Msg.Imported,
+		Terms:    provision.TermsChange{Plan: r.Msg.Plan, Customer: r.Msg.Customer, PaidUntil: r.Msg.PaidUntil},
 	}
 	if n.Invite {
 		if _, err := s.c.Access.PageURL(); err != nil {
@@ -129,7 +130,11 @@ func (s *Server) ListAccounts(ctx context.Context, r *connect.Request[adminpb.Li
 	}
 	out := &adminpb.ListAccountsResponse{}
 	for _, i := range infos {
-		a, err := s.describeAccount(ctx, i)
+		visible, err := s.c.Provision.HidePrivate(ctx, i)
+		if err != nil {
+			return nil, apiError(err)
+		}
+		a, err := s.describeAccount(ctx, visible)
 		if err != nil {
 			return nil, apiError(err)
 		}

@@ -223,6 +223,8 @@ func apiError(err error) error {
 	case errors.Is(err, mailstore.ErrBadName), errors.Is(err, mailstore.ErrTooBig), errors.Is(err, passwd.ErrFormat), errors.Is(err, acme.ErrUnknownName),
 		errors.Is(err, passwd.ErrWeak), errors.Is(err, passwd.ErrPassword):
 		code = connect.CodeInvalidArgument
+	case errors.Is(err, provision.ErrObjection):
+		code = connect.CodePermissionDenied
 	case errors.Is(err, mailstore.ErrReadOnly):
 		code, err = connect.CodeFailedPrecondition, fmt.Errorf("%w; end that first, with altmail account set --paid-until or altmail account reopen", err)
 	case errors.Is(err, mailstore.ErrImporting):

@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -87,7 +88,7 @@ func (s *Server) Remote() http.Handler {
 		if err == nil {
 			admission.FromContext(ctx).RecordLogin()
 			ctx = context.WithValue(context.WithValue(ctx, tokenKey{}, t), peerKey{}, audit.Who{Token: t.Name})
-			api.ServeHTTP(w, r.WithContext(ctx))
+			api.ServeHTTP(w, r.WithContext(provision.ForToken(ctx, t.Domains)))
 			return
 		}
 		if connect.CodeOf(err) == connect.CodeUnauthenticated {
@@ -173,12 +174,12 @@ func (s *Server) limitRequests() connect.UnaryInterceptorFunc {
 }
 
 func describeToken(t token.Token) *adminpb.APIToken {
-	return &adminpb.APIToken{Name: t.Name, Scopes: t.Scopes, Created: formatMoment(t.Created), Expires: formatMoment(t.Expires)}
+	return &adminpb.APIToken{Name: t.Name, Scopes: t.Scopes, Domains: t.Domains, Created: formatMoment(t.Created), Expires: formatMoment(t.Expires)}
 }
 
 // AddAPIToken creates a token for the API on the web listener.
 func (s *Server) AddAPIToken(ctx context.Context, r *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.APIToken], error) {
-	secret, t, err := s.c.Tokens.Add(ctx, r.Msg.Name, r.Msg.Scopes, time.Duration(r.Msg.TtlSeconds)*time.Second)
+	secret, t, err := s.c.Tokens.Add(ctx, r.Msg.Name, r.Msg.Scopes, time.Duration(r.Msg.TtlSeconds)*time.Second, r.Msg.Domains...)
 	out := describeToken(t)
 	out.Token = secret
 	return reply(out, err)

@@ -36,7 +36,8 @@ func (s *Service) checkMajority(ctx context.Context) error {
 	return s.Lookup.SyncDirectory(ctx)
 }
 
-// Resolve returns the account of an address linearizably, regardless of status.
+// Resolve returns the account of an address linearizably, regardless of status. Every call that names
+// an account by an address passes it. For a token it knows no private alias; see ForToken.
 func (s *Service) Resolve(ctx context.Context, address string) (lookup.AccountInfo, error) {
 	if _, _, ok := strings.Cut(address, "@"); !ok {
 		return lookup.AccountInfo{}, newError(mailstore.ErrNoAddress, "name the account by a whole address, like anna@example.org")
@@ -44,7 +45,7 @@ func (s *Service) Resolve(ctx context.Context, address string) (lookup.AccountIn
 	if err := s.checkMajority(ctx); err != nil {
 		return lookup.AccountInfo{}, err
 	}
-	i, err := s.Lookup.AccountByAddress(address)
+	i, err := s.findAccount(ctx, address)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		err = newError(err, "no account has the address %s", address)
 	}
@@ -116,9 +117,11 @@ type NewAccount struct {
 	QuotaBytes    *uint64
 	QuotaMessages uint64
 	Terms         TermsChange
-	// Operator allows reserved and unusual names, a cluster's first domain, and errors that name
-	// other accounts.
+	// Operator overrides the rule for addresses, and allows a cluster's first domain and errors that
+	// name other accounts.
 	Operator bool
+	// Imported keeps the operator from overriding the rule. An objection is ErrObjection.
+	Imported bool
 }
 
 var errTwoPasswords = newError(mailstore.ErrBadName, "give either a password or a hashed one")
@@ -147,7 +150,7 @@ func (n *NewAccount) checkPassword() error {
 // the account exists exactly as n describes it, AddAccount changes nothing and sets existed. Any
 // difference is mailstore.ErrExists (H26). A token must give a customer reference to repeat a call.
 func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, notes []string, err error) {
-	if notes, err = s.checkMainAddress(n.Address, n.Operator); err != nil {
+	if err := checkMainAddress(n.Address); err != nil {
 		return false, nil, err
 	}
 	if err := n.checkPassword(); err != nil {
@@ -179,7 +182,8 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 		if err != nil {
 			return err
 		}
-		id, err := s.Commit.AddAccount(ctx, a)
+		var id mailstore.AccountID
+		id, notes, err = s.createAccount(ctx, a, n.findClaimant())
 		if errors.Is(err, mailstore.ErrExists) {
 			if existed, err = s.isSameAccount(ctx, a, n.Operator); !existed && err == nil {
 				err = cmp.Or(s.explainTaken(a.Address, 0, n.Operator), errUnavailable)
@@ -206,6 +210,23 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 		}
 	}
 	return false, slices.Concat(created, notes, s.listDateNotes(a.Terms)), nil
+}
+
+func (n *NewAccount) findClaimant() claimant {
+	if n.Operator && n.Imported {
+		return importClaim
+	}
+	return chooseClaimant(n.Operator)
+}
+
+// createAccount creates an account if the claimant may have its address.
+func (s *Service) createAccount(ctx context.Context, a commit.AddAccount, by claimant) (id mailstore.AccountID, notes []string, err error) {
+	if notes, err = s.checkClaim(ctx, claim{by: by, address: a.Address}); err != nil {
+		return 0, nil, err
+	}
+	a.Distinct = by != operatorClaim
+	id, err = s.Commit.AddAccount(ctx, a)
+	return id, notes, err
 }
 
 // isSameAccount reports whether an earlier call has made the account, and completes that call. If

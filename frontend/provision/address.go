@@ -17,19 +17,35 @@ import (
 // AddAddress gives an account a further address: an alias, or the catch-all *@DOMAIN. See
 // NewAccount for operator.
 func (s *Service) AddAddress(ctx context.Context, account, address string, operator bool) (notes []string, err error) {
-	if notes, err = s.checkAddress(address, operator); err != nil {
+	if err := checkAddress(address); err != nil {
 		return nil, err
 	}
-	return notes, s.WithAccount(ctx, account, func(ctx context.Context, id mailstore.AccountID) error {
-		err := s.checkDomain(ctx, address)
-		if err == nil {
-			err = s.Commit.AddAddress(ctx, id, address)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	i, err := s.Find(ctx, account)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.checkDomain(ctx, address, operator); err != nil {
+		return nil, err
+	}
+	if _, _, notOwn := findOwn(i, address); notOwn != nil {
+		if notes, err = s.checkClaim(ctx, claim{chooseClaimant(operator), address, i}); err != nil {
+			return nil, err
 		}
-		if errors.Is(err, mailstore.ErrExists) {
-			err = cmp.Or(s.explainTaken(address, id, operator), err)
-		}
-		return err
-	})
+	}
+	add := s.Commit.AddDistinctAddress
+	if operator {
+		add = s.Commit.AddAddress
+	}
+	err = add(ctx, i.ID, address)
+	if errors.Is(err, mailstore.ErrExists) {
+		err = cmp.Or(s.explainTaken(address, i.ID, operator), errUnavailable)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return notes, nil
 }
 
 // RemoveAddress takes an alias away from its account, and holds it. During the hold, a repeated
@@ -51,7 +67,7 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 		return err
 	})
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		if former, ferr := s.findFormerOwner(address); ferr == nil {
+		if former, ferr := s.findFormerOwner(ctx, address); ferr == nil {
 			return audit.About(ctx, former.ID, address)
 		}
 	}
@@ -69,7 +85,7 @@ func (s *Service) SetAlias(ctx context.Context, address string, note *string, of
 func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if _, err := s.checkAddress(address, true); err != nil {
+	if err := checkAddress(address); err != nil {
 		return false, err
 	}
 	switch i, err := s.Resolve(ctx, address); {
@@ -90,19 +106,19 @@ func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, e
 	return hold.Account != 0, s.Commit.ReleaseHold(ctx, address)
 }
 
-// checkAddress checks the form of a new address, and whether the caller may give it out.
-func (s *Service) checkAddress(address string, operator bool) (notes []string, err error) {
+// checkAddress checks the form of a new address.
+func checkAddress(address string) error {
 	local, domain, ok := lookup.SplitAddress(address)
 	if !ok {
-		return nil, newError(mailstore.ErrBadName, "an account needs a whole address, like anna@example.org")
+		return newError(mailstore.ErrBadName, "an account needs a whole address, like anna@example.org")
 	}
 	if _, _, err := lookup.CleanAddress(local, domain); err != nil {
-		return nil, invalidName(address, err)
+		return invalidName(address, err)
 	}
 	if local != lookup.CatchAll && strings.Contains(local, lookup.CatchAll) {
-		return nil, invalidName(address, errors.New("the only pattern is *@DOMAIN"))
+		return invalidName(address, errors.New("the only pattern is *@DOMAIN"))
 	}
-	return s.readPolicy().checkName(address, operator)
+	return nil
 }
 
 // explainTaken returns mailstore.ErrExists, with the reason for the operator, if another account
@@ -129,11 +145,15 @@ func (s *Service) explainTaken(address string, id mailstore.AccountID, operator 
 	return newError(mailstore.ErrExists, "%s belongs to the account %s already", address, owner.Addresses[0])
 }
 
-// checkDomain refuses a valid address whose domain the cluster lacks, and names a similar one.
-func (s *Service) checkDomain(ctx context.Context, address string) error {
+// checkDomain refuses a valid address whose domain the cluster lacks. For the operator it names a
+// similar one.
+func (s *Service) checkDomain(ctx context.Context, address string, operator bool) error {
 	domain := lookup.RecipientDomain(address)
 	if known, err := s.Lookup.HasDomain(ctx, domain); err != nil || known {
 		return err
+	}
+	if !operator {
+		return newError(mailstore.ErrBadName, unavailable)
 	}
 	names, err := s.Lookup.ListDomainNames()
 	if err != nil {
@@ -156,7 +176,7 @@ func (s *Service) withDomain(ctx context.Context, address string, operator bool,
 		return nil, err
 	}
 	if len(names) > 0 || !operator {
-		if err := s.checkDomain(ctx, address); err != nil {
+		if err := s.checkDomain(ctx, address, operator); err != nil {
 			return nil, err
 		}
 		return nil, add()

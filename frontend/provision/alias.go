@@ -21,7 +21,7 @@ const (
 
 // The errors of a user's own calls. They reveal nothing about other accounts.
 var (
-	errUnavailable = newError(mailstore.ErrExists, "this address is not available")
+	errUnavailable = newError(mailstore.ErrExists, unavailable)
 	errNotOwn      = newError(mailstore.ErrNoAddress, "this is not one of your addresses")
 	errReadOnly    = newError(mailstore.ErrReadOnly, "your account is read-only until it is paid for")
 	errDisabled    = newError(mailstore.ErrSuspended, "your account is suspended or closed")
@@ -121,16 +121,16 @@ func (s *Service) ListAliasDomains(ctx context.Context, id mailstore.AccountID) 
 }
 
 func (s *Service) listAliasDomains(i lookup.AccountInfo) (out []string, err error) {
-	for _, domain := range append([]string{lookup.RecipientDomain(i.Addresses[0])}, s.readPolicy().AliasDomains...) {
+	for _, domain := range s.listUserDomains(i) {
 		served, err := s.Lookup.LocalDomain(domain)
 		if err != nil {
 			return nil, err
 		}
-		catcher, err := s.Lookup.AccountByAddress(lookup.CatchAll + "@" + domain)
-		if err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
+		caught, err := s.isCaughtByOther(domain, i.ID)
+		if err != nil {
 			return nil, err
 		}
-		if served && (err != nil || catcher.ID == i.ID) && !slices.Contains(out, domain) {
+		if served && !caught && !slices.Contains(out, domain) {
 			out = append(out, domain)
 		}
 	}
@@ -151,16 +151,13 @@ func (s *Service) findAliasLimit(allowed lookup.Allowance) int {
 	return s.readPolicy().Aliases
 }
 
-// ClaimAlias gives a user an alias, in lower case. Claiming an own address changes nothing. An
+// ClaimAlias gives a user a private alias, in lower case. Claiming an own address changes nothing. An
 // address that is taken or held is mailstore.ErrExists.
 func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, address, note string) error {
 	local, domain, _ := lookup.SplitAddress(address)
 	_, key, err := lookup.CleanAddress(local, domain)
 	if err != nil {
 		return newError(mailstore.ErrBadName, "this is not a valid address")
-	}
-	if _, err := s.readPolicy().checkName(address, false); err != nil {
-		return err
 	}
 	if err := checkNote(note); err != nil {
 		return err
@@ -169,14 +166,20 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 		if _, _, err := findOwn(c.Info, key); err == nil {
 			return checkRepeatedClaim(c.Aliases[key], note)
 		}
-		if err := s.checkClaim(c, key); err != nil {
+		if _, err := s.checkClaim(ctx, claim{userClaim, address, c.Info}); err != nil {
 			return err
 		}
-		c.Add, c.Aliases[key] = key, lookup.Alias{Note: note, Claimed: true}
+		if err := s.checkAliasLimits(c, key); err != nil {
+			return err
+		}
+		c.Add, c.Distinct, c.Aliases[key] = key, true, lookup.Alias{Note: note, Claimed: true}
 		return nil
 	})
 	if errors.Is(err, mailstore.ErrExists) {
 		return errUnavailable
+	}
+	if errors.Is(err, commit.ErrNoDomain) {
+		return newError(mailstore.ErrNotPermitted, unavailable)
 	}
 	return err
 }
@@ -193,14 +196,12 @@ func checkRepeatedClaim(a lookup.Alias, note string) error {
 	return nil
 }
 
-// checkClaim applies the rules for a user's new alias. Apply decides whether it is free.
-func (s *Service) checkClaim(c *commit.AccountChange, address string) error {
-	local, domain, _ := lookup.SplitAddress(address)
-	domains, domainsErr := s.listAliasDomains(c.Info)
+// checkAliasLimits returns mailstore.ErrLimit if a user may not make one more alias.
+func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) error {
 	allowed, allowedErr := c.Account.ReadAllowance()
 	holds, holdsErr := s.Lookup.CountHolds(c.Info.ID)
 	hold, holdErr := s.Lookup.FindHold(address)
-	if err := errors.Join(domainsErr, allowedErr, holdsErr, holdErr); err != nil {
+	if err := errors.Join(allowedErr, holdsErr, holdErr); err != nil {
 		return err
 	}
 	claimed, limit := 0, s.findAliasLimit(allowed)
@@ -210,25 +211,12 @@ func (s *Service) checkClaim(c *commit.AccountChange, address string) error {
 		}
 	}
 	switch {
-	case !slices.Contains(domains, domain):
-		return newError(mailstore.ErrNotPermitted, "you cannot make aliases in this domain")
 	case claimed >= limit:
 		return newError(mailstore.ErrLimit, "your plan allows no more aliases (the limit is %d)", limit)
 	case holds >= limit+spareHolds && hold.Account != c.Info.ID:
 		return newError(mailstore.ErrLimit, "you have removed too many aliases lately; you can still take one of those back")
 	}
-	// The same name in a second domain would stop its owner from logging in without the domain.
-	full, err := s.Lookup.LoginAddress(local)
-	if err == nil {
-		var other lookup.AccountInfo
-		if other, err = s.Lookup.AccountByAddress(full); err == nil && other.ID != c.Info.ID {
-			return errUnavailable
-		}
-	}
-	if errors.Is(err, mailstore.ErrNoAccount) || errors.Is(err, mailstore.ErrNoAddress) {
-		return nil
-	}
-	return err
+	return nil
 }
 
 // ChangeAlias sets the note of one of a user's addresses, and switches it off or on. The main

@@ -96,10 +96,10 @@ func (s *Service) endAccount(ctx context.Context, address string, out *Closed, e
 		}
 		return end(ctx, id)
 	})
-	if !errors.Is(err, mailstore.ErrNoAddress) || !s.isErased(address) {
+	if !errors.Is(err, mailstore.ErrNoAddress) || !s.isErased(ctx, address) {
 		return err
 	}
-	former, err := s.findFormerOwner(address)
+	former, err := s.findFormerOwner(ctx, address)
 	if err != nil {
 		return err
 	}
@@ -108,8 +108,8 @@ func (s *Service) endAccount(ctx context.Context, address string, out *Closed, e
 }
 
 // isErased reports whether an address is held for an account that is erased.
-func (s *Service) isErased(address string) bool {
-	former, err := s.findFormerOwner(address)
+func (s *Service) isErased(ctx context.Context, address string) bool {
+	former, err := s.findFormerOwner(ctx, address)
 	return err == nil && former.Status == lookup.Closed
 }
 
@@ -124,15 +124,6 @@ func (s *Service) RefuseIfClosed(ctx context.Context, address string) error {
 		return err
 	}
 	return newError(mailstore.ErrNotPermitted, "%[1]s is closed and waits for its erasure, so nothing was changed; first run: altmail account reopen %[1]s", address)
-}
-
-// findFormerOwner returns the account for which an address is held, or mailstore.ErrNoAccount.
-func (s *Service) findFormerOwner(address string) (lookup.AccountInfo, error) {
-	hold, err := s.Lookup.FindHold(address)
-	if err != nil {
-		return lookup.AccountInfo{}, err
-	}
-	return s.Lookup.AccountByID(hold.Account)
 }
 
 // CloseOwnAccount closes an account for its user, also a read-only one, and returns when its
@@ -172,7 +163,7 @@ func (s *Service) ReopenAccount(ctx context.Context, address string) error {
 			return nil
 		})
 	})
-	if errors.Is(err, mailstore.ErrNoAddress) && s.isErased(address) {
+	if errors.Is(err, mailstore.ErrNoAddress) && s.isErased(ctx, address) {
 		return newError(err, "the account that had %s is erased; only a backup has its mail", address)
 	}
 	return err

@@ -26,14 +26,14 @@ type Rename struct {
 // RenameAccount changes an account's main address in one step, and ends its connections. A new
 // address gets the forwarding targets and senders of the former main address.
 func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, err error) {
-	if notes, err = s.checkMainAddress(r.New, r.Operator); err != nil {
+	if err := checkMainAddress(r.New); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	i, err := s.Resolve(ctx, r.Old)
 	if errors.Is(err, mailstore.ErrNoAddress) { // an earlier call may have removed it
-		if former, ferr := s.findFormerOwner(r.Old); ferr == nil && isMain(former, r.New) {
+		if former, ferr := s.findFormerOwner(ctx, r.Old); ferr == nil && isMain(former, r.New) {
 			i, err = former, nil
 		}
 	}
@@ -41,7 +41,7 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 		err = audit.About(ctx, i.ID, r.Old+" to "+r.New)
 	}
 	if err == nil {
-		err = s.checkDomain(ctx, r.New)
+		err = s.checkDomain(ctx, r.New, r.Operator)
 	}
 	if err != nil {
 		return nil, err
@@ -52,21 +52,25 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 	var old string
 	err = s.changeAccount(ctx, i.ID, func(c *commit.AccountChange) error {
 		old = ""
-		if isMain(c.Info, r.New) {
-			return checkRepeatedRename(c.Info, r)
+		visible, err := s.HidePrivate(ctx, c.Info)
+		if err != nil {
+			return err
+		}
+		if isMain(visible, r.New) {
+			return checkRepeatedRename(visible, r)
 		}
 		old, c.Main = c.Info.Addresses[0], r.New
 		if r.RemoveOld {
 			c.Remove, c.Hold = old, s.readPolicy().Hold
 		}
-		if _, key, err := findOwn(c.Info, r.New); err == nil {
+		if _, key, err := findOwn(visible, r.New); err == nil {
 			c.Aliases[key] = lookup.Alias{Note: c.Aliases[key].Note}
 			return nil
 		}
-		if err := s.explainTaken(r.New, i.ID, r.Operator); err != nil {
+		if notes, err = s.checkClaim(ctx, claim{chooseClaimant(r.Operator), r.New, visible}); err != nil {
 			return err
 		}
-		c.Add = r.New
+		c.Add, c.Distinct = r.New, !r.Operator
 		key, _, err := s.Lookup.HashAddress(r.New)
 		if err != nil {
 			return err
@@ -153,11 +157,11 @@ func isMain(i lookup.AccountInfo, address string) bool {
 }
 
 // checkMainAddress is checkAddress for a main address.
-func (s *Service) checkMainAddress(address string, operator bool) (notes []string, err error) {
+func checkMainAddress(address string) error {
 	if strings.HasPrefix(address, lookup.CatchAll+"@") {
-		return nil, invalidName(address, errors.New("a catch-all cannot be a main address; use altmail address add"))
+		return invalidName(address, errors.New("a catch-all cannot be a main address; use altmail address add"))
 	}
-	return s.checkAddress(address, operator)
+	return checkAddress(address)
 }
 
 // changesOnlyCase reports whether r asks for another spelling of the main address.

@@ -528,10 +528,12 @@ func (x *ReplicaStatus) GetLag() uint64 {
 }
 
 type APITokenRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Scopes        []string               `protobuf:"bytes,2,rep,name=scopes,proto3" json:"scopes,omitempty"`                            // read, accounts, reset, erase
-	TtlSeconds    uint32                 `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: until it is revoked
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Name       string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Scopes     []string               `protobuf:"bytes,2,rep,name=scopes,proto3" json:"scopes,omitempty"`                            // read, accounts, reset, erase
+	TtlSeconds uint32                 `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: until it is revoked
+	// domains are the only ones in which it gives out addresses. Default: those of the provider.
+	Domains       []string `protobuf:"bytes,20,rep,name=domains,proto3" json:"domains,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -587,6 +589,13 @@ func (x *APITokenRequest) GetTtlSeconds() uint32 {
 	return 0
 }
 
+func (x *APITokenRequest) GetDomains() []string {
+	if x != nil {
+		return x.Domains
+	}
+	return nil
+}
+
 type APIToken struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -594,6 +603,7 @@ type APIToken struct {
 	Created       string                 `protobuf:"bytes,3,opt,name=created,proto3" json:"created,omitempty"` // RFC 3339
 	Expires       string                 `protobuf:"bytes,4,opt,name=expires,proto3" json:"expires,omitempty"` // RFC 3339; empty: never
 	Token         string                 `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`     // only from AddAPIToken
+	Domains       []string               `protobuf:"bytes,20,rep,name=domains,proto3" json:"domains,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -661,6 +671,13 @@ func (x *APIToken) GetToken() string {
 		return x.Token
 	}
 	return ""
+}
+
+func (x *APIToken) GetDomains() []string {
+	if x != nil {
+		return x.Domains
+	}
+	return nil
 }
 
 type ListAPITokensRequest struct {
@@ -3714,7 +3731,10 @@ type AddAccountRequest struct {
 	Customer  string `protobuf:"bytes,32,opt,name=customer,proto3" json:"customer,omitempty"`
 	PaidUntil string `protobuf:"bytes,33,opt,name=paid_until,json=paidUntil,proto3" json:"paid_until,omitempty"`
 	// invite, in place of a password, returns a link with which the user chooses one.
-	Invite        bool `protobuf:"varint,40,opt,name=invite,proto3" json:"invite,omitempty"`
+	Invite bool `protobuf:"varint,40,opt,name=invite,proto3" json:"invite,omitempty"`
+	// imported keeps the operator from overriding the rule for addresses. An objection is then
+	// permission_denied. A token never overrides the rule.
+	Imported      bool `protobuf:"varint,50,opt,name=imported,proto3" json:"imported,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3808,6 +3828,13 @@ func (x *AddAccountRequest) GetPaidUntil() string {
 func (x *AddAccountRequest) GetInvite() bool {
 	if x != nil {
 		return x.Invite
+	}
+	return false
+}
+
+func (x *AddAccountRequest) GetImported() bool {
+	if x != nil {
+		return x.Imported
 	}
 	return false
 }
@@ -13806,18 +13833,20 @@ const file_admin_proto_rawDesc = "" +
 	"\x05whole\x18\x03 \x01(\bR\x05whole\x12\x1c\n" +
 	"\treachable\x18\x04 \x01(\bR\treachable\x12\x18\n" +
 	"\aapplied\x18\x05 \x01(\x04R\aapplied\x12\x10\n" +
-	"\x03lag\x18\x06 \x01(\x04R\x03lag\"^\n" +
+	"\x03lag\x18\x06 \x01(\x04R\x03lag\"x\n" +
 	"\x0fAPITokenRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06scopes\x18\x02 \x03(\tR\x06scopes\x12\x1f\n" +
 	"\vttl_seconds\x18\x03 \x01(\rR\n" +
-	"ttlSeconds\"\x80\x01\n" +
+	"ttlSeconds\x12\x18\n" +
+	"\adomains\x18\x14 \x03(\tR\adomains\"\x9a\x01\n" +
 	"\bAPIToken\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06scopes\x18\x02 \x03(\tR\x06scopes\x12\x18\n" +
 	"\acreated\x18\x03 \x01(\tR\acreated\x12\x18\n" +
 	"\aexpires\x18\x04 \x01(\tR\aexpires\x12\x14\n" +
-	"\x05token\x18\x05 \x01(\tR\x05token\"\x16\n" +
+	"\x05token\x18\x05 \x01(\tR\x05token\x12\x18\n" +
+	"\adomains\x18\x14 \x03(\tR\adomains\"\x16\n" +
 	"\x14ListAPITokensRequest\"K\n" +
 	"\x15ListAPITokensResponse\x122\n" +
 	"\x06tokens\x18\x01 \x03(\v2\x1a.altmail.admin.v1.APITokenR\x06tokens\"2\n" +
@@ -14060,7 +14089,7 @@ const file_admin_proto_rawDesc = "" +
 	"\flink_expires\x18+ \x01(\tR\vlinkExpires\x12)\n" +
 	"\x10undelete_seconds\x18- \x01(\rR\x0fundeleteSeconds\x12)\n" +
 	"\x10deleted_messages\x18. \x01(\x04R\x0fdeletedMessages\x12#\n" +
-	"\rdeleted_bytes\x18/ \x01(\x04R\fdeletedBytes\"\xaf\x02\n" +
+	"\rdeleted_bytes\x18/ \x01(\x04R\fdeletedBytes\"\xcb\x02\n" +
 	"\x11AddAccountRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\fR\bpassword\x12$\n" +
@@ -14072,7 +14101,8 @@ const file_admin_proto_rawDesc = "" +
 	"\bcustomer\x18  \x01(\tR\bcustomer\x12\x1d\n" +
 	"\n" +
 	"paid_until\x18! \x01(\tR\tpaidUntil\x12\x16\n" +
-	"\x06invite\x18( \x01(\bR\x06inviteB\x0e\n" +
+	"\x06invite\x18( \x01(\bR\x06invite\x12\x1a\n" +
+	"\bimported\x182 \x01(\bR\bimportedB\x0e\n" +
 	"\f_quota_bytesJ\x04\b\x1e\x10\x1f\"q\n" +
 	"\x13ListAccountsRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\tR\x05after\x12\x14\n" +

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -313,11 +314,19 @@ func (s *Service) stopForwards(ctx context.Context, a *lookup.Account) (notes []
 	if err != nil {
 		return nil, err
 	}
+	visible, err := s.HidePrivate(ctx, i)
+	if err != nil {
+		return nil, err
+	}
 	for _, address := range i.Addresses {
+		name := address
+		if !slices.Contains(visible.Addresses, address) {
+			name = "a private alias"
+		}
 		targets, err := a.Forwards(address)
 		if err == nil && len(targets) > 0 {
 			if err = s.Commit.SetForward(audit.Step(ctx, "address forward", address+" off"), address, nil); err == nil {
-				notes = append(notes, fmt.Sprintf("%s no longer forwards to %s", address, strings.Join(targets, ", ")))
+				notes = append(notes, fmt.Sprintf("%s no longer forwards to %s", name, strings.Join(targets, ", ")))
 			}
 		}
 		if err != nil {

@@ -34,6 +34,7 @@ const (
 	// recordName names the cluster's record that lists the tokens. Frozen, as is its JSON.
 	recordName = "api/tokens"
 	maxTokens  = 100
+	maxDomains = 20 // of one token
 	// prefix lets a scanner for leaked secrets find a token.
 	prefix = "altmail_"
 )
@@ -43,9 +44,11 @@ var ErrUnknown = errors.New("the token is unknown, expired or revoked")
 
 // Token describes a token.
 type Token struct {
-	Name    string    `json:"name"`
-	Hash    []byte    `json:"hash"` // SHA-256
-	Scopes  []string  `json:"scopes"`
+	Name   string   `json:"name"`
+	Hash   []byte   `json:"hash"` // SHA-256
+	Scopes []string `json:"scopes"`
+	// Domains are those in which it gives out addresses. Without any, it uses the provider's.
+	Domains []string  `json:"domains,omitempty"`
 	Created time.Time `json:"created"`
 	Expires time.Time `json:"expires,omitzero"` // zero: never
 }
@@ -59,9 +62,9 @@ type Table struct {
 
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
-// Add creates a token that expires after ttl, or never for 0, and returns its secret. Errors are
-// mailstore.ErrBadName, ErrExists, ErrLimit and commit.ErrUnsupported.
-func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.Duration) (secret string, token Token, err error) {
+// Add creates a token that expires after ttl, or never for 0, and returns its secret. See Token
+// for domains. Errors are mailstore.ErrBadName, ErrExists, ErrLimit and commit.ErrUnsupported.
+func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.Duration, domains ...string) (secret string, token Token, err error) {
 	if !validName.MatchString(name) {
 		return "", token, provision.NewError(mailstore.ErrBadName, "a token's name has 1 to 64 letters, digits, dots, hyphens and underscores")
 	}
@@ -71,6 +74,9 @@ func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.D
 	secret = prefix + strings.ToLower(rand.Text())
 	hash := sha256.Sum256([]byte(secret))
 	token = Token{Name: name, Hash: hash[:], Scopes: slices.Compact(slices.Sorted(slices.Values(scopes))), Created: t.Now().UTC().Truncate(time.Second)}
+	if token.Domains, err = t.cleanDomains(ctx, domains, scopes); err != nil {
+		return "", Token{}, err
+	}
 	if ttl > 0 {
 		token.Expires = token.Created.Add(ttl)
 	}
@@ -84,6 +90,28 @@ func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.D
 		*all = append(*all, token)
 		return nil
 	})
+}
+
+// cleanDomains returns the canonical names of a new token's domains, which the cluster must have.
+func (t Table) cleanDomains(ctx context.Context, names, scopes []string) (domains []string, err error) {
+	if len(names) > maxDomains || len(names) > 0 && !slices.Contains(scopes, Accounts) {
+		return nil, provision.NewError(mailstore.ErrBadName, "only a token with the scope %s has domains, and at most %d", Accounts, maxDomains)
+	}
+	for _, name := range names {
+		domain, err := provision.CleanDomain(name)
+		if err != nil {
+			return nil, err
+		}
+		known, err := t.Lookup.HasDomain(ctx, domain)
+		if err != nil {
+			return nil, err
+		}
+		if !known {
+			return nil, provision.NewError(mailstore.ErrBadName, "%s is not a domain of this cluster; see altmail domain list", domain)
+		}
+		domains = append(domains, domain)
+	}
+	return domains, nil
 }
 
 // Revoke removes a token at all nodes, and reports whether there was one.

@@ -1,0 +1,216 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"unicode"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// claimant is who asks for a new address.
+type claimant int
+
+const (
+	userClaim claimant = iota
+	tokenClaim
+	importClaim   // the operator, with a list that others have written
+	operatorClaim // the operator, who overrides the rule
+)
+
+func chooseClaimant(operator bool) claimant {
+	if operator {
+		return operatorClaim
+	}
+	return tokenClaim
+}
+
+// claim asks for an address.
+type claim struct {
+	by      claimant
+	address string             // valid, and as the claimant wrote it
+	account lookup.AccountInfo // zero for a new account
+}
+
+// objection is a reason to keep an address from a claimant.
+type objection struct {
+	name   string // for the log and the audit log
+	kind   error  // of the refusal
+	reason string // for the operator; it follows the address
+}
+
+var (
+	unusualName  = &objection{"unusual-name", mailstore.ErrBadName, "has characters that may pass for others"}
+	reservedName = &objection{"reserved-name", mailstore.ErrNotPermitted,
+		"is a reserved name: others, such as certificate authorities, may take its owner for the owner of the domain"}
+	closedDomain = &objection{"closed-domain", mailstore.ErrNotPermitted, "is in a domain that is not open to the claimant"}
+	caughtDomain = &objection{"catch-all", mailstore.ErrNotPermitted, "takes mail from the account that has the domain's catch-all"}
+	lookAlike    = &objection{"look-alike", mailstore.ErrExists, "looks like an address of another account, or is a subaddress of one"}
+	takenLogin   = &objection{"login", mailstore.ErrExists, "keeps another account from logging in with that name without a domain"}
+)
+
+// ErrObjection means that the rule keeps an imported address out, unless the operator overrides it.
+var ErrObjection = errors.New("the rule for addresses objects")
+
+const unavailable = "this address is not available"
+
+// checkClaim is the one rule for who may get an address (H29). Every call that gives out an address
+// passes it, with the directory up to date. The operator gets a note in place of an objection, and
+// the audit record names it. Users and tokens do not learn the reason of a refusal.
+//
+// Apply decides again whether the address is free and, unless the claimant is the operator,
+// whether its domain has a look-alike.
+func (s *Service) checkClaim(ctx context.Context, c claim) (notes []string, err error) {
+	hidden, err := s.isHidden(ctx, c.address)
+	if err != nil {
+		return nil, err
+	}
+	if hidden { // the answer must be the same for its owner as for others
+		return nil, errUnavailable
+	}
+	if err := s.explainTaken(c.address, c.account.ID, c.by >= importClaim); err != nil {
+		return nil, err
+	}
+	objections, err := s.listObjections(ctx, c)
+	if err != nil || len(objections) == 0 {
+		return nil, err
+	}
+	switch first := objections[0]; {
+	case c.by == operatorClaim:
+		for _, o := range objections {
+			audit.AddDetail(ctx, "override="+o.name)
+			notes = append(notes, "! "+c.address+" "+o.reason)
+		}
+		return notes, nil
+	case c.by == importClaim:
+		return nil, newError(ErrObjection, "%s %s", c.address, first.reason)
+	case first == unusualName:
+		return nil, newError(first.kind, "the part before the @ may have only the letters a to z and digits, with single dots, hyphens or underscores between them")
+	case c.by == tokenClaim:
+		s.Log.Info("refused an address to an API token", "rule", first.name)
+	}
+	return nil, newError(objections[0].kind, unavailable)
+}
+
+// listObjections returns all that speaks against a claim.
+func (s *Service) listObjections(ctx context.Context, c claim) ([]*objection, error) {
+	domain := lookup.RecipientDomain(c.address)
+	public, err := s.listPublicDomains()
+	if err != nil {
+		return nil, err
+	}
+	caught, caughtErr := s.isCaughtByOther(domain, c.account.ID)
+	similar, similarErr := s.hasLookAlike(c, public)
+	login, loginErr := s.isOthersLogin(c)
+	if err := errors.Join(caughtErr, similarErr, loginErr); err != nil {
+		return nil, err
+	}
+	var out []*objection
+	for _, check := range []struct {
+		applies bool
+		*objection
+	}{
+		{isUnusual(c), unusualName},
+		{s.readPolicy().isReserved(c.address), reservedName},
+		{c.by < importClaim && !slices.Contains(s.listOpenDomains(ctx, c, public), domain), closedDomain},
+		{caught, caughtDomain},
+		{similar, lookAlike},
+		{login, takenLogin},
+	} {
+		if check.applies {
+			out = append(out, check.objection)
+		}
+	}
+	return out, nil
+}
+
+// isUnusual reports whether a name has characters that the claimant may not use. The operator's
+// names need only a skeleton in ASCII, without which their look-alikes cannot be found.
+func isUnusual(c claim) bool {
+	local, _, _ := lookup.SplitAddress(c.address)
+	if c.by < importClaim {
+		return !plainName.MatchString(local)
+	}
+	return strings.ContainsFunc(lookup.FoldName(local), func(r rune) bool { return r > unicode.MaxASCII })
+}
+
+// listPublicDomains returns the domains that the provider's customers share: its own, and those
+// for aliases. Without provider.domain, its own is that of the default postmaster.
+func (s *Service) listPublicDomains() ([]string, error) {
+	own := s.describeProvider().Domain
+	if own == "" {
+		postmaster, err := s.Lookup.Postmaster()
+		if errors.Is(err, mailstore.ErrNoAddress) {
+			return s.readPolicy().AliasDomains, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		own = lookup.RecipientDomain(postmaster.Address)
+	}
+	return append([]string{own}, s.readPolicy().AliasDomains...), nil
+}
+
+// listOpenDomains returns the domains in which a user or a token may ask for an address. Any other
+// domain may be a customer's.
+func (s *Service) listOpenDomains(ctx context.Context, c claim, public []string) []string {
+	if c.by == userClaim {
+		return s.listUserDomains(c.account)
+	}
+	if t, _ := ctx.Value(tokenKey{}).(tokenLimits); len(t.domains) > 0 {
+		return t.domains
+	}
+	if c.account.ID == 0 {
+		return public
+	}
+	return append(s.listUserDomains(c.account), public...)
+}
+
+// listUserDomains returns the domain of an account's main address, and those for aliases.
+func (s *Service) listUserDomains(i lookup.AccountInfo) []string {
+	return append([]string{lookup.RecipientDomain(i.Addresses[0])}, s.readPolicy().AliasDomains...)
+}
+
+// isCaughtByOther reports whether another account than id has a domain's catch-all.
+func (s *Service) isCaughtByOther(domain string, id mailstore.AccountID) (bool, error) {
+	catcher, err := s.Lookup.AccountByAddress(lookup.CatchAll + "@" + domain)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return false, nil
+	}
+	return catcher.ID != id, err
+}
+
+// hasLookAlike reports whether a reader may take the address for one of another account. The
+// public domains count as one. For a token every private alias is another account's, or the answer
+// would show whose it is.
+func (s *Service) hasLookAlike(c claim, public []string) (bool, error) {
+	local, _, _ := lookup.SplitAddress(c.address)
+	domains := []string{lookup.RecipientDomain(c.address)}
+	if slices.Contains(public, domains[0]) && local != lookup.CatchAll {
+		domains = public
+	}
+	for _, domain := range domains {
+		all, err := s.Lookup.ListLookAlikes(local + "@" + domain)
+		if err != nil {
+			return false, err
+		}
+		for _, similar := range all {
+			if similar.Account != c.account.ID || similar.Private && c.by == tokenClaim {
+				return true, nil
+			}
+		}
+	}
+	return false, nil
+}
+
+// isOthersLogin reports whether another account logs in with the local part alone. The same name
+// in a second domain would end that.
+func (s *Service) isOthersLogin(c claim) (bool, error) {
+	local, _, _ := lookup.SplitAddress(c.address)
+	owner, err := s.Lookup.FindLoginOwner(local)
+	return owner != 0 && owner != c.account.ID, err
+}

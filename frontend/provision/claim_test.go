@@ -1,0 +1,135 @@
+package provision
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"altmail.se/altmail/mailstore"
+)
+
+var goodPassword = []byte("correct horse")
+
+// listWays returns each way in which somebody but the operator asks for an address. Existing
+// accounts ask as bo.
+func (s *shop) listWays() map[string]func(address string) error {
+	asToken := ForToken(s.ctx, nil)
+	add := func(n NewAccount) error {
+		_, _, err := s.AddAccount(asToken, n)
+		return err
+	}
+	return map[string]func(string) error{
+		"page":    func(a string) error { return s.ClaimAlias(s.ctx, s.bo, a, "") },
+		"sign-up": func(a string) error { return add(NewAccount{Address: a, Password: goodPassword}) },
+		"address": func(a string) error { return dropValue(s.AddAddress(asToken, bo, a, false)) },
+		"rename":  func(a string) error { return dropValue(s.RenameAccount(asToken, Rename{Old: bo, New: a})) },
+		"import": func(a string) error {
+			_, _, err := s.AddAccount(s.ctx, NewAccount{Address: a, Password: goodPassword, Operator: true, Imported: true})
+			return err
+		},
+	}
+}
+
+func TestOneRuleForAddresses(t *testing.T) {
+	s := newShop(t)
+	s.policy.Reserved, s.policy.AliasDomains = []string{"ceo"}, []string{"open.example", "caught.example"}
+	for _, address := range strings.Fields("anna.svensson@example.org w1lma@example.org \u0435va@example.org jörg@example.org kim+shop@example.org " +
+		"x@open.example eve@firm.example x@shop.example.org") {
+		s.store.AddAccount(address, "secret")
+	}
+	s.is(s.Commit.AddAddress(s.ctx, s.store.AddAccount("dan@caught.example", "secret"), "*@caught.example"), nil)
+	s.is(s.ClaimAlias(s.ctx, s.anna, "former@example.org", ""), nil)
+	s.is(s.ReleaseAlias(s.ctx, s.anna, "former@example.org"), nil)
+
+	const customers = "invoices@firm.example invoices@shop.example.org"
+	const others = "invoices@caught.example dan@ eve@ p0stmaster@ postrnaster@ supp0rt@ vvebmaster@ adm1n@ aclmin@ ce0@ " +
+		"annasvensson@ Anna_Svensson@ anna-svenss0n@open.example vvilrna@ eva@ jorg@ kim@ f0rmer@"
+	for way, ask := range s.listWays() {
+		addresses := others
+		if way != "import" { // the operator names the domains of an import
+			addresses += " " + customers
+		}
+		for address := range strings.FieldsSeq(addresses) {
+			if strings.HasSuffix(address, "@") {
+				address += "example.org"
+			}
+			err := ask(address)
+			if way == "import" && !errors.Is(err, ErrObjection) || way != "import" && fmt.Sprint(err) != "this address is not available" {
+				t.Errorf("%s by %s: %v", address, way, err)
+			}
+		}
+		for _, local := range []string{"anna+shop", "\u0430nna", "\u13aanna", "fwd=1"} {
+			if err := ask(local + "@example.org"); !errors.Is(err, mailstore.ErrBadName) && !errors.Is(err, ErrObjection) {
+				t.Errorf("%s by %s: %v", local, way, err)
+			}
+		}
+	}
+}
+
+func TestHonestClaims(t *testing.T) {
+	s := newShop(t)
+	ways := s.listWays()
+	for _, local := range strings.Fields("user1 user2 user10 user11 user100 user101 user110 åsa o'brien") {
+		s.is(ways["import"](local+"@example.org"), nil)
+	}
+	s.is(ways["page"]("b0@example.org"), nil)
+	s.is(ways["address"]("b.o@example.org"), mailstore.ErrExists) // a token must not learn whose b0 is
+	s.is(ways["address"]("bo.berg@example.org"), nil)
+	s.is(ways["rename"]("boberg@example.org"), nil)
+
+	const dan = "dan@firm.example"
+	s.store.AddAccount(dan, "secret")
+	s.is(dropValue(s.AddAddress(ForToken(s.ctx, nil), dan, "invoices@firm.example", false)), nil)
+	bound := ForToken(s.ctx, []string{"firm.example"})
+	for address, want := range map[string]error{"eve@firm.example": nil, "cleo@example.org": mailstore.ErrNotPermitted} {
+		_, _, err := s.AddAccount(bound, NewAccount{Address: address, Password: goodPassword})
+		s.is(err, want)
+	}
+}
+
+func TestOperatorOverridesTheRule(t *testing.T) {
+	s := newShop(t)
+	_, notes, err := s.AddAccount(s.ctx, NewAccount{Address: "an.na@example.org", Password: goodPassword, Operator: true})
+	if err != nil || len(notes) != 1 || !strings.Contains(notes[0], "looks like") {
+		t.Errorf("notes %q, %v", notes, err)
+	}
+	// A repeated call for an address that the account has is no new claim.
+	s.is(dropValue(s.AddAddress(s.ctx, bo, "a.nna@example.org", true)), nil)
+	s.is(dropValue(s.AddAddress(ForToken(s.ctx, nil), bo, "a.nna@example.org", false)), nil)
+}
+
+func TestLookAlikesRace(t *testing.T) {
+	for way := range newShop(t).listWays() {
+		s := newShop(t)
+		errs := s.race(
+			func() error { return s.ClaimAlias(s.ctx, s.anna, "shop@example.org", "") },
+			func() error { return s.listWays()[way]("sh0p@example.org") })
+		if (errs[0] == nil) == (errs[1] == nil) || !errors.Is(errors.Join(errs[:]...), mailstore.ErrExists) {
+			t.Errorf("%s: results %v, want one success and one refusal", way, errs)
+		}
+	}
+}
+
+func TestLookAlikesEndWithTheHold(t *testing.T) {
+	s := newShop(t)
+	s.is(s.ClaimAlias(s.ctx, s.anna, "shop@example.org", ""), nil)
+	s.is(dropValue(s.EraseAccount(s.ctx, anna)), nil)
+	s.is(s.ClaimAlias(s.ctx, s.bo, "sh0p@example.org", ""), mailstore.ErrExists)
+	s.is(dropValue(s.ReleaseHold(s.ctx, "shop@example.org")), nil)
+	s.is(dropValue(s.AddAddress(s.ctx, bo, "shop@example.org", true)), nil)
+	s.is(dropValue(s.Lookup.Login(s.ctx, "shop@example.org")), nil) // it is no longer private
+
+	s.is(s.ClaimAlias(s.ctx, s.bo, "an.na@example.org", ""), mailstore.ErrExists)
+	s.pass(366 * day)
+	s.is(s.ClaimAlias(s.ctx, s.bo, "an.na@example.org", ""), nil)
+}
+
+func TestPrivateAliasAsMainAddress(t *testing.T) {
+	s := newShop(t)
+	const shop = "shop@example.org"
+	s.is(s.ClaimAlias(s.ctx, s.anna, shop, ""), nil)
+	s.is(dropValue(s.Lookup.Login(s.ctx, shop)), mailstore.ErrNoAccount)
+	s.is(dropValue(s.RenameAccount(s.ctx, Rename{Old: anna, New: shop, Operator: true})), nil)
+	s.is(dropValue(s.Lookup.Login(s.ctx, shop)), nil)
+}
