@@ -93,19 +93,27 @@ func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, 
 	if r.Recipient, err = cfg.Directory.Route(ctx, local, domain, size); err != nil || out == nil {
 		return err
 	}
-	if r.owner, err = out.Lookup.Open(ctx, r.Account); err == nil {
-		r.forwards, err = r.owner.Forwards(r.Address)
+	if r.owner, err = out.Lookup.Open(ctx, r.Account); err != nil {
+		return err
 	}
-	if err == nil && len(r.forwards) > 0 {
-		r.byOperator, err = r.owner.IsForwardedByOperator(r.Address)
+	return r.readForwards(ctx, tx)
+}
+
+// readForwards finds the outside targets of a local recipient, and what their copies need.
+func (r *rcpt) readForwards(ctx context.Context, tx *transaction) (err error) {
+	if r.forwards, err = r.owner.Forwards(r.Address); err != nil || len(r.forwards) == 0 {
+		return err
 	}
-	if err == nil && len(r.forwards) > 0 {
-		r.loopMark, err = r.owner.LoopMark(r.Address)
+	if r.byOperator, err = r.owner.IsForwardedByOperator(r.Address); err != nil {
+		return err
+	}
+	if r.loopMark, err = r.owner.LoopMark(r.Address); err != nil {
+		return err
 	}
 	// The sender's SPF record does not name this cluster, so a copy gets a return path of
 	// ours. A bounce stays a bounce.
-	if err == nil && len(r.forwards) > 0 && tx.from != "" {
-		r.returnPath, err = r.owner.ReturnPath(ctx, r.Address, cfg.now())
+	if tx.from != "" {
+		r.returnPath, err = r.owner.ReturnPath(ctx, r.Address, tx.cfg.now())
 	}
 	return err
 }
