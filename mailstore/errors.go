@@ -15,6 +15,7 @@ var (
 	ErrNoAddress     = errors.New("no such address")
 	ErrSuspended     = errors.New("account suspended")
 	ErrReadOnly      = fmt.Errorf("%w: the account is unpaid and read-only, or closed", ErrNotPermitted)
+	ErrAppPassword   = fmt.Errorf("%w: an app password cannot give others access to mail, or a copy of it", ErrNotPermitted)
 	ErrLoginsClosed  = errors.New("logins are closed until the operator opens them")
 	ErrImporting     = errors.New("an import of INBOX is unfinished")
 	ErrLocked        = errors.New("locked with its owner's password")

@@ -333,3 +333,22 @@ func TestPrivateAliasNamesNoUser(t *testing.T) {
 	bob.gets("SETACL INBOX shop@example.org lr", "NO [CANNOT]")
 	bob.gets("LISTRIGHTS INBOX shop@example.org", "NO [CANNOT]")
 }
+
+// A share would outlive the app password that made it.
+func TestAppPasswordCannotShare(t *testing.T) {
+	k := newKit(t, nil)
+	alice, _ := k.shareTeam("lra")
+	for user, box := range map[string]string{"alice": "Team", "bob": `"` + teamOfAlice + `"`} {
+		alice.ok("SETACL Team carol@example.org lr")
+		phone := k.dial()
+		phone.line()
+		phone.ok("LOGIN " + user + "@example.org app-secret")
+		phone.gets("SETACL "+box+" carol@example.org +w", "NO [NOPERM] An app password")
+		phone.ok("SETACL " + box + " carol@example.org -r")
+		phone.ok("DELETEACL " + box + " carol@example.org")
+		phone.gets("SETACL "+box+" carol@example.org lr", "NO [NOPERM] An app password")
+		if acl := strings.Join(alice.ok("GETACL Team"), ""); strings.Contains(acl, "carol") {
+			t.Errorf("after the commands of %s: %s", user, acl)
+		}
+	}
+}

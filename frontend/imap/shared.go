@@ -75,7 +75,7 @@ func (c *call) locateName(name string) (*lookup.Account, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
-	return owner.As(s.account.ID()), inner, nil
+	return owner.AsUser(s.account), inner, nil
 }
 
 // anyRight are the rights of which one is enough for MYRIGHTS (RFC 4314 section
@@ -228,7 +228,7 @@ func (s *clientSession) sharingOwners(ctx context.Context) ([]*lookup.Account, e
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, a.As(s.account.ID()))
+		out = append(out, a.AsUser(s.account))
 	}
 	return out, nil
 }

@@ -42,6 +42,8 @@ func (a *testAuth) Plain(_ context.Context, user, password string) (sasl.Identit
 	switch {
 	case a.err != nil:
 		return sasl.Identity{}, a.err
+	case ok && password == "app-secret":
+		return sasl.Identity{Account: id, Address: user, App: "phone"}, nil
 	case !ok || password != "secret":
 		return sasl.Identity{}, sasl.ErrCredentials
 	}

@@ -293,7 +293,9 @@ func (s *clientSession) setActive(args [][]byte) (*response, error) {
 }
 
 func (s *clientSession) deleteScript(args [][]byte) (*response, error) {
-	return s.removeName(func(ctx context.Context) error { return s.cfg.Commit.DeleteScript(ctx, s.account, string(args[0])) })
+	return s.removeName(func(ctx context.Context) error {
+		return provision.DeleteScript(ctx, s.cfg.Commit, s.account, string(args[0]))
+	})
 }
 
 func (s *clientSession) renameScript(args [][]byte) (*response, error) {

@@ -48,6 +48,7 @@ var answers = []struct {
 	{mailstore.ErrLoginsClosed, response{"NO", "TRYLATER", "Logins are closed until the operator opens them"}},
 	{mailstore.ErrSuspended, response{"NO", "", "Account is suspended"}},
 	{mailstore.ErrReadOnly, response{"NO", "", "Account is read-only until it is paid for"}},
+	{mailstore.ErrAppPassword, response{"NO", "", "An app password cannot change a filter that has redirect or notify: use your account's web page or your own password"}},
 	{mailstore.ErrNotPermitted, response{"NO", "", "Not permitted"}},
 	{mailstore.ErrNoAccount, response{"NO", "", "Account does not exist any more"}},
 	{mailstore.ErrExpired, tryLater},

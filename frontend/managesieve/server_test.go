@@ -40,6 +40,9 @@ type kit struct {
 }
 
 func (k *kit) Plain(_ context.Context, user, password string) (sasl.Identity, error) {
+	if password == "app-secret" {
+		return sasl.Identity{Account: k.anna, Address: user, App: "phone"}, nil
+	}
 	if password != "secret" {
 		return sasl.Identity{}, sasl.ErrCredentials
 	}

@@ -70,27 +70,29 @@ func listBrokenIncludes(ctx context.Context, a *lookup.Account, name string, s *
 	return broken, nil
 }
 
-// PutScript stores a script if it compiles.
+// PutScript stores a script if it compiles. An app password gets mailstore.ErrAppPassword for this
+// and any other change that concerns redirect or notify.
 func PutScript(ctx context.Context, w *commit.Writer, a *lookup.Account, name string, src []byte) (warnings []string, err error) {
 	if warnings, err = CheckScript(ctx, a, name, src); err != nil {
 		return nil, err
 	}
-	return warnings, w.PutScript(ctx, a, name, src)
+	return warnings, storeScript(ctx, w, a, name, src)
 }
 
 // ActivateScript makes a script the active one, or none if name is empty. It refuses a script
 // that would fail for every message.
 func ActivateScript(ctx context.Context, w *commit.Writer, a *lookup.Account, name string) error {
-	if name != "" {
-		src, err := GetScript(a, name, 0)
-		if err != nil {
-			return err
-		}
-		if err := checkRunnable(ctx, a, name, src); err != nil {
-			return err
-		}
+	if name == "" {
+		return w.ActivateScript(ctx, a, "")
 	}
-	return w.ActivateScript(ctx, a, name)
+	src, err := GetScript(a, name, 0)
+	if err != nil {
+		return err
+	}
+	if err := checkRunnable(ctx, a, name, src); err != nil {
+		return err
+	}
+	return changeScripts(ctx, w, a, scriptChange{name: name, text: src}, func() error { return w.ActivateScript(ctx, a, name) })
 }
 
 func checkRunnable(ctx context.Context, a *lookup.Account, name string, src []byte) error {
@@ -141,5 +143,5 @@ func PutDraft(ctx context.Context, w *commit.Writer, a *lookup.Account, name str
 	if active, _, _, aerr := a.ActiveScript(); aerr != nil || active == name {
 		return nil, errors.Join(err, aerr)
 	}
-	return []string{"it is stored, but it is not valid: " + err.Error()}, w.PutScript(ctx, a, name, src)
+	return []string{"it is stored, but it is not valid: " + err.Error()}, storeScript(ctx, w, a, name, src)
 }

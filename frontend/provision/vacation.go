@@ -195,9 +195,15 @@ func RenameScript(ctx context.Context, w *commit.Writer, a *lookup.Account, from
 	if err != nil {
 		return err
 	}
-	if err := w.RenameScript(ctx, a, from, to); err != nil || !v.On || v.Script != from {
+	src, err := GetScript(a, from, 0)
+	if err != nil {
 		return err
 	}
-	v.Script = to
-	return w.PutScript(ctx, a, vacationScript, v.formatScript())
+	return changeScripts(ctx, w, a, scriptChange{gone: from, name: to, text: src}, func() error {
+		if err := w.RenameScript(ctx, a, from, to); err != nil || !v.On || v.Script != from {
+			return err
+		}
+		v.Script = to
+		return w.PutScript(ctx, a, vacationScript, v.formatScript())
+	})
 }

@@ -144,6 +144,9 @@ func (l *Logins) admitAccount(c *Conn, d Dialogue, last lastMessage) (*lookup.Ac
 	if err == nil && id.Key != nil {
 		a, err = a.With(id.Key)
 	}
+	if err == nil && id.App != "" {
+		a = a.WithAppPassword()
+	}
 	if err == nil && d.Open != nil {
 		err = d.Open(a)
 	}
@@ -165,5 +168,6 @@ func (l *Logins) admitAccount(c *Conn, d Dialogue, last lastMessage) (*lookup.Ac
 		}
 	}
 	c.admitted.RecordLogin()
+	c.identity.Store(&id)
 	return a, nil
 }

@@ -26,6 +26,7 @@ import (
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/session/fairshare"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -260,6 +261,7 @@ type Conn struct {
 	born     time.Time
 	cancel   context.CancelFunc
 	kicked   atomic.Bool
+	identity atomic.Pointer[sasl.Identity] // nil before a login
 
 	account mailstore.AccountID // 0 before login; guarded by Registry.mu
 }

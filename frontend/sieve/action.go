@@ -198,9 +198,11 @@ func mustAddress(line int, s string) string {
 }
 
 func checkRedirect(c *compiler, n *node) {
-	c.sends = true
-	for _, s := range constantStrings(&n.args[0]) {
-		mustAddress(n.line, s)
+	target := n.args[0].texts[0]
+	if target.isConstant() {
+		c.targets = append(c.targets, mustAddress(n.line, target.raw))
+	} else {
+		c.targets = append(c.targets, target.raw)
 	}
 }
 

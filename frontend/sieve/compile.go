@@ -17,9 +17,10 @@ type Script struct {
 	commands []*node
 	globals  map[string]bool
 	includes []string
+	optional []string
+	targets  []string
 	warnings []string
 	weight   int
-	sends    bool
 	yields   bool // it begins with VacationMark
 }
 
@@ -30,8 +31,15 @@ func (s *Script) Warnings() []string { return slices.Clone(s.warnings) }
 // Includes returns the names of the personal scripts that must exist at run time.
 func (s *Script) Includes() []string { return slices.Clone(s.includes) }
 
+// OptionalIncludes returns the names of the scripts that run if they exist.
+func (s *Script) OptionalIncludes() []string { return slices.Clone(s.optional) }
+
 // Sends reports whether the script has a redirect or notify command.
-func (s *Script) Sends() bool { return s.sends }
+func (s *Script) Sends() bool { return len(s.targets) > 0 }
+
+// Targets returns the recipients of the script's redirect and notify commands, sorted. One that
+// depends on variables is returned as it is written.
+func (s *Script) Targets() []string { return slices.Clone(s.targets) }
 
 // Weight estimates the script's memory in bytes.
 func (s *Script) Weight() int { return s.weight }
@@ -68,6 +76,10 @@ func Compile(src []byte) (*Script, error) {
 	}
 	slices.Sort(c.includes)
 	c.includes = slices.Compact(c.includes)
+	slices.Sort(c.optional)
+	c.optional = slices.Compact(c.optional)
+	slices.Sort(c.targets)
+	c.targets = slices.Compact(c.targets)
 	return c.Script, nil
 }
 
@@ -320,6 +332,7 @@ func checkInclude(c *compiler, n *node) {
 	}
 	switch {
 	case n.hasTag("optional"):
+		c.optional = append(c.optional, name)
 	case n.hasTag("global"):
 		fail(n.line, "this server has no global scripts")
 	default:

@@ -342,10 +342,12 @@ func mustMailto(line int, uri string) *mailto {
 var importances = map[string]string{"1": "high", "2": "normal", "3": "low"}
 
 func checkNotify(c *compiler, n *node) {
-	c.sends = true
 	checkVacation(c, n)
-	for _, uri := range constantStrings(&n.args[0]) {
-		mustMailto(n.line, uri)
+	method := n.args[0].texts[0]
+	if method.isConstant() {
+		c.targets = append(c.targets, mustMailto(n.line, method.raw).to...)
+	} else {
+		c.targets = append(c.targets, method.raw)
 	}
 	for _, s := range constantStrings(n.tag("importance")) {
 		if importances[s] == "" {

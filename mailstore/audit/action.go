@@ -51,6 +51,9 @@ func actionFromContext(ctx context.Context) *Action {
 	return a
 }
 
+// HasAction reports whether ctx belongs to an audited action. What users do in their own accounts is none.
+func HasAction(ctx context.Context) bool { return actionFromContext(ctx) != nil }
+
 // Step returns a context for a change that ctx's action needs first and that
 // has a record of its own. Without an action it is ctx.
 func Step(ctx context.Context, verb, object string) context.Context {

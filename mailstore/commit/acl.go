@@ -167,8 +167,8 @@ func restrictFlags(a *lookup.Account, box mailstore.MailboxID, ch *FlagChange) (
 
 // SetACL changes another account's rights on a mailbox (RFC 4314 section 3.1). It
 // returns mailstore.ErrNoAccount for an unknown grantee, and ErrNotPermitted if the
-// grantee is the owner or the account is locked. Other errors are ErrNoMailbox,
-// ErrLimit and those of cluster.
+// grantee is the owner or the account is locked. Other errors are ErrAppPassword,
+// ErrNoMailbox, ErrLimit and those of cluster.
 func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, who mailstore.AccountID, mode Mode, rights mailstore.Rights) error {
 	if who == a.ID() {
 		return fmt.Errorf("%w: the owner keeps all rights", mailstore.ErrNotPermitted)
@@ -202,6 +202,13 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 		w.settleShares(ctx, a, who)
 		return nil
 	}
+	if err := a.CheckMayGrant(); err != nil {
+		return err
+	}
+	added, err := w.describeNewShare(a, box, who, rights)
+	if err != nil {
+		return err
+	}
 	// Write the directory's record first, so that the grantee can always find the grant.
 	// Renew it afterwards, so that a concurrent cleanup that saw no grant does not
 	// remove it.
@@ -214,13 +221,15 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	if err := share(); err != nil {
 		return err
 	}
-	if _, err := w.proposeAsUser(ctx, a, c, admin); err != nil {
+	_, err = w.proposeAsUser(ctx, a, c, admin)
+	defer w.ReportGrants(ctx, a.ID(), err, added...)
+	if err != nil {
 		if !errors.Is(err, cluster.ErrUnavailable) {
 			w.settleShares(ctx, a, who)
 		}
 		return err
 	}
-	err := share()
+	err = share()
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		// The other account is being closed.
 		if rerr := w.revokeRights(ctx, a, who); rerr != nil {
@@ -228,6 +237,16 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 		}
 	}
 	return err
+}
+
+// describeNewShare returns the Grant of a change, or none if the grantee has these rights already.
+func (w *Writer) describeNewShare(a *lookup.Account, box mailstore.MailboxID, who mailstore.AccountID, rights mailstore.Rights) ([]Grant, error) {
+	had, err := a.As(who).Rights(box)
+	if err != nil || had.Has(rights) {
+		return nil, err
+	}
+	mailbox, err := a.MailboxByID(box)
+	return []Grant{{GrantShare, mailbox.Name, w.findMainAddress(who)}}, err
 }
 
 // revokeRights takes every right on every mailbox of an account from another.

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"strings"
 
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/passwd"
@@ -90,7 +91,9 @@ func (w *Writer) AddAppPassword(ctx context.Context, a *lookup.Account, l *looku
 	}
 	p := lookup.AppPassword{Created: w.cfg.Now(), Name: name, Scopes: scopes, Public: key.Public()}
 	fillRandom(p.ID[:])
-	return password, w.putAppPassword(ctx, a, l.Version, p, k)
+	err = w.putAppPassword(ctx, a, l.Version, p, k)
+	w.ReportGrants(ctx, a.ID(), err, Grant{GrantApp, name, strings.Join(scopes, ", ")})
+	return password, err
 }
 
 // putAppPassword stores an app password that opens the lock with the key k, if that is not nil.

@@ -504,16 +504,20 @@ func (w *Writer) changeRules(ctx context.Context, id mailstore.AccountID, addres
 		return 0, err
 	}
 	setting, key := rowseal.AddressSetting(a.ID()), strings.ToLower(t.Address)
-	return a.ID(), w.ChangeSetting(ctx, setting, func(old []byte) ([]byte, error) {
+	var added []Grant
+	err = w.ChangeSetting(ctx, setting, func(old []byte) ([]byte, error) {
 		all, err := a.Keys().OpenAddressRules(setting, old)
 		if err != nil {
 			return nil, err
 		}
 		rules := all[key]
 		change(&rules)
+		added = w.describeNewRules(t.Address, all[key], rules)
 		if all[key] = rules; len(rules.Forward)+len(rules.Senders) == 0 {
 			delete(all, key)
 		}
 		return a.Keys().SealAddressRules(setting, all)
 	})
+	w.ReportGrants(ctx, a.ID(), err, added...)
+	return a.ID(), err
 }

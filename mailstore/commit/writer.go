@@ -75,6 +75,10 @@ type Config struct {
 
 // Writer is the write API. It is safe for concurrent use.
 type Writer struct {
+	// OnGrant, if set before the first grant, is called after each change that adds grants to an
+	// account. ctx is that of the change, and may have ended.
+	OnGrant func(ctx context.Context, id mailstore.AccountID, added []Grant)
+
 	cfg   Config
 	stats stats
 

@@ -20,6 +20,7 @@ type Account struct {
 	*opened
 	actor *actor       // nil: its own user
 	keys  rowseal.Keys // with the key of a lock where its user is logged in
+	byApp bool         // the acting user has logged in with an app password
 }
 
 // opened holds the data that an account's sessions on this node share.

@@ -25,6 +25,13 @@ func (a *Account) As(by mailstore.AccountID) *Account {
 	return &Account{opened: a.opened, actor: &actor{by, a.keys.IdentifierHash(by)}, keys: a.keys}
 }
 
+// AsUser is As for a user who is logged in to another account. It keeps the limits of that login.
+func (a *Account) AsUser(user *Account) *Account {
+	shared := *a.As(user.id)
+	shared.byApp = user.byApp
+	return &shared
+}
+
 // OtherUsers is the top level of the names of other accounts' mailboxes.
 const OtherUsers = "Other Users"
 

@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/passwd"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 )
@@ -66,6 +67,31 @@ func (l *Login) FindAppPassword(typed, scope string) (*AppPassword, *keyring.Loc
 	}
 	lock, err := key.OpenLockKey(uint64(l.Account), l.Apps[i].Lock)
 	return &l.Apps[i], lock, err
+}
+
+// WithAppPassword returns the account for a session that has logged in with an app password.
+func (a *Account) WithAppPassword() *Account {
+	limited := *a
+	limited.byApp = true
+	return &limited
+}
+
+// CheckMayGrant returns mailstore.ErrAppPassword unless the acting user may give others access to
+// mail, or a copy of it. Such a right would outlive an app password (H29).
+func (a *Account) CheckMayGrant() error {
+	if a.byApp {
+		return mailstore.ErrAppPassword
+	}
+	return nil
+}
+
+// HasCredential reports whether an account still has a password or app password, as this node
+// knows it. It opens no keys.
+func (r *Reader) HasCredential(account mailstore.AccountID, id [16]byte) (bool, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	rows, err := snap.Credentials(account)
+	return slices.ContainsFunc(rows, func(row directory.CredentialRow) bool { return row.ID == id }), err
 }
 
 // FindAppName returns the index in Apps of a name in any case, or -1.

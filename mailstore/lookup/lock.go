@@ -89,7 +89,7 @@ func (a *Account) With(k *keyring.LockKey) (*Account, error) {
 	if err != nil {
 		return nil, rowseal.Damaged("an account's keys", err)
 	}
-	return &Account{opened: a.opened, actor: a.actor, keys: rowseal.Keys{Account: keys}}, nil
+	return &Account{opened: a.opened, actor: a.actor, keys: rowseal.Keys{Account: keys}, byApp: a.byApp}, nil
 }
 
 // Locked reports whether the account's mail is sealed to a lock: without its user's

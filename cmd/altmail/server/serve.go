@@ -201,6 +201,7 @@ func (n *Node) Start() error {
 	n.bg.Go(func() { n.trace.Run(n.ctx) })
 	n.bg.Go(n.renewCertificate)
 	n.bg.Go(func() { n.recorder.Run(n.ctx) })
+	n.bg.Go(func() { n.imap.Registry.WatchRevoked(n.ctx, n.lookup) })
 	n.bg.Go(func() { n.acme.Run(n.ctx) })
 	n.bg.Go(func() {
 		// A renewal tool may send SIGHUP to reload the certificate. Unhandled, the signal

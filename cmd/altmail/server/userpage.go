@@ -17,6 +17,7 @@ func (n *Node) openUserPage() (err error) {
 	n.access = &access.Service{Service: n.provision, Auth: n.auth, Now: n.clusterTime, PageURL: n.findPageURL}
 	n.provision.ExportAccess = n.access.DescribeAccess
 	n.provision.Fair = n.imap.Fair
+	n.commit.OnGrant = n.access.AnnounceGrants
 	if n.recorder, err = n.access.NewRecorder(); err != nil {
 		return err
 	}

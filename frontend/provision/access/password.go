@@ -74,13 +74,19 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration) (
 	if err != nil {
 		return link, err
 	}
+	var added []commit.Grant
 	err = s.changeRecord(ctx, u, func(r *record) error {
+		added = nil
 		if r.Link == "" || r.Theft != theft || r.Expires.Sub(s.Now()) < valid/2 {
+			added = []commit.Grant{{Kind: commit.GrantLink}}
 			r.Link, r.Theft, r.Expires = newToken(u.Account.ID()), theft, s.Now().Add(valid).UTC().Truncate(time.Second)
 		}
 		link.URL, link.Expires = page+"link/"+r.Link, r.Expires
 		return nil
 	})
+	if !u.Login.Revoked { // otherwise the link is the user's only way in
+		s.Commit.ReportGrants(ctx, u.Account.ID(), err, added...)
+	}
 	if s.checkStatus(ctx, u) != nil {
 		link.Notes = append(link.Notes, "! the link works only once the account can log in; see altmail account show and altmail cluster status")
 	}
@@ -106,17 +112,36 @@ func (s *Service) OpenLink(ctx context.Context, token string) (*User, error) {
 	if err != nil {
 		return nil, err
 	}
-	theft, err := s.findTheft()
-	if err != nil {
-		return nil, err
-	}
-	if !isSame([]byte(u.record.Link), []byte(token)) || u.record.Theft != theft || !s.Now().Before(u.record.Expires) {
+	if !isSame([]byte(u.record.Link), []byte(token)) {
 		return nil, ErrNoLink
+	}
+	if err := s.checkLink(ctx, u); err != nil {
+		return nil, err
 	}
 	if err = s.checkStatus(ctx, u); errors.Is(err, mailstore.ErrNoAccount) {
 		err = ErrNoLink
 	}
 	return u, err
+}
+
+// checkLink returns ErrNoLink unless the user has a valid link.
+func (s *Service) checkLink(ctx context.Context, u *User) error {
+	theft, err := s.findTheft()
+	if err != nil {
+		return err
+	}
+	if u.record.Link == "" || u.record.Theft != theft || !s.Now().Before(u.record.Expires) {
+		return ErrNoLink
+	}
+	return nil
+}
+
+// CancelLink voids the user's link, if there is one.
+func (s *Service) CancelLink(ctx context.Context, u *User) error {
+	return s.changeRecord(ctx, u, func(r *record) error {
+		r.Link, r.Expires = "", time.Time{}
+		return nil
+	})
 }
 
 // UseLink sets the password of a user whom OpenLink returned, and removes the app passwords and
@@ -274,7 +299,8 @@ func (s *Service) UndoIfReclaimed(ctx context.Context, u *User) error {
 	err := u.Account.Sync(ctx)
 	_, forwardErr := s.stopForwards(ctx, u.Account)
 	_, scriptErr := s.stopScript(ctx, u.Account)
-	return errors.Join(err, forwardErr, scriptErr, ErrNoSession)
+	_, shareErr := s.stopShares(ctx, u.Account)
+	return errors.Join(err, forwardErr, scriptErr, shareErr, ErrNoSession)
 }
 
 // revokeAccess does not give up if the thief changes the password meanwhile.

@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -95,8 +96,20 @@ func listAccountRights(ctx context.Context, r *lookup.Reader, i lookup.AccountIn
 	return rights, nil
 }
 
-// listShareRights reads the access lists, because the shares of a closed account return with it.
 func listShareRights(ctx context.Context, r *lookup.Reader, owner *lookup.Account) ([]Right, error) {
+	shares, err := listShares(ctx, r, owner)
+	var rights []Right
+	for _, share := range shares {
+		rights = append(rights, Right{
+			fmt.Sprintf("the share of %q of %s with %s", share.Object, owner.Address(), share.To),
+			formatCommand("account share --rights none", owner.Address(), share.Object, share.To),
+		})
+	}
+	return rights, err
+}
+
+// listShares reads the access lists, because the shares of a closed account return with it.
+func listShares(ctx context.Context, r *lookup.Reader, owner *lookup.Account) ([]Grant, error) {
 	users, err := r.SharesOf(owner.ID())
 	if err != nil || len(users) == 0 {
 		return nil, err
@@ -105,7 +118,7 @@ func listShareRights(ctx context.Context, r *lookup.Reader, owner *lookup.Accoun
 	if err != nil {
 		return nil, err
 	}
-	var rights []Right
+	var shares []Grant
 	for _, box := range boxes {
 		entries, err := owner.ACL(box.ID)
 		if err != nil {
@@ -119,13 +132,13 @@ func listShareRights(ctx context.Context, r *lookup.Reader, owner *lookup.Accoun
 			if err != nil {
 				return nil, err
 			}
-			rights = append(rights, Right{
-				fmt.Sprintf("the share of %q of %s with %s", box.Name, owner.Address(), user.Address()),
-				formatCommand("account share --rights none", owner.Address(), box.Name, user.Address()),
+			shares = append(shares, Grant{
+				Grant:   commit.Grant{Kind: commit.GrantShare, Object: box.Name, To: user.Address()},
+				Mailbox: box.ID, Grantee: entry.Account, Rights: lookup.FormatRights(entry.Rights),
 			})
 		}
 	}
-	return rights, nil
+	return shares, nil
 }
 
 // plainWord matches an argument that a shell leaves as it is.

@@ -45,6 +45,8 @@ type Info struct {
 	Err                error // why the script is not valid
 	Includes, Warnings []string
 	Sends              bool // see sieve.Script.Sends
+	// Optional and Targets are those of sieve.Script.OptionalIncludes and Targets.
+	Optional, Targets []string
 }
 
 // entry is the result of a compilation. Only users changes.
@@ -69,7 +71,8 @@ func newEntry(src []byte, limit int) *entry {
 		return e
 	}
 	e.Includes, e.Warnings, e.Sends, e.weight = s.Includes(), s.Warnings(), s.Sends(), s.Weight()
-	for _, text := range slices.Concat(e.Includes, e.Warnings) {
+	e.Optional, e.Targets = s.OptionalIncludes(), s.Targets()
+	for _, text := range slices.Concat(e.Includes, e.Warnings, e.Optional, e.Targets) {
 		e.size += 32 + len(text)
 	}
 	if e.weight <= limit {

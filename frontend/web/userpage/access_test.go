@@ -222,7 +222,6 @@ func TestLockedAccount(t *testing.T) {
 	before := s.logIn(anna).addApp("before", "imap")
 	code, _, err := s.rules.LockAccount(t.Context(), anna, []byte(password))
 	s.check(err)
-	s.deliver(anna, "", "locked text")
 	wantMail := func(password string) {
 		t.Helper()
 		id := s.wantClient("imap", password, true)
@@ -232,7 +231,7 @@ func TestLockedAccount(t *testing.T) {
 		s.deliver(anna, "", "more")
 	}
 	b := s.logIn(anna)
-	after := b.addApp("after", "imap")
+	after := b.addApp("after", "imap") // the mail about it is the first locked one
 	wantMail(before)
 	wantMail(after)
 

@@ -71,6 +71,11 @@ var pages = []*page{
 		{path: "password", run: changePassword, confirm: true, done: changed},
 		{path: "password/code", run: renewRecoveryCode, confirm: true, done: "Any earlier recovery code is void."},
 	}},
+	{path: "access", Title: "Access", template: "access", load: loadGrants, actions: []action{
+		{path: "access/share", run: shareMailbox, confirm: true, routes: true, done: "The folder is shared."},
+		{path: "access/unshare", run: endShare, done: "The share has ended."},
+		{path: "access/cancel-link", run: cancelLink, done: "The link is void."},
+	}},
 	{path: "apps", Title: "App passwords", template: "apps", load: loadApps, actions: []action{
 		{path: "apps/add", run: addApp, confirm: true, done: "The app password is added."},
 		{path: "apps/remove", run: removeApp, done: "The app password is removed."},

@@ -136,7 +136,7 @@ func TestEveryRoute(t *testing.T) {
 func TestActionsNeedPassword(t *testing.T) {
 	s := newSite(t)
 	b := s.logIn(anna)
-	for _, path := range strings.Fields("filter forwarding undelete/purge password password/code apps/add totp/on totp/off data/download data/close") {
+	for _, path := range strings.Fields("filter forwarding undelete/purge password password/code access/share apps/add totp/on totp/off data/download data/close") {
 		b.post(path, "password", newPassword).want(403, "Your password is wrong")
 	}
 }

@@ -76,6 +76,7 @@ func newSite(t *testing.T) *site {
 		PageURL: func() (string, error) { return "https://example.org" + Path, nil },
 	}
 	s.rules.ExportAccess = s.rules.DescribeAccess
+	s.Commit.OnGrant = s.rules.AnnounceGrants
 	s.restartHandler()
 	return s
 }

@@ -1,0 +1,69 @@
+package session
+
+import (
+	"errors"
+	"log/slog"
+	"net"
+	"testing"
+	"time"
+
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/mailstore/storetest"
+)
+
+// A node that was cut off has missed the request to end the connections.
+func TestRemovedAppPasswordEndsItsConnections(t *testing.T) {
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	s, log := storetest.New(t), slog.New(slog.DiscardHandler)
+	a := s.Account("anna@example.org", "secret")
+	login, err := s.Lookup.Credentials(a)
+	check(err)
+	app, err := s.Commit.AddAppPassword(t.Context(), a, login, nil, "phone", []string{"imap"})
+	check(err)
+	checker, err := auth.New(s.Lookup, 1, nil, log)
+	check(err)
+	logins := &Logins{Lookup: s.Lookup, Auth: checker, Counts: new(auth.LoginCounts), Timeout: time.Minute}
+
+	r := New(Limits{Connections: 10, PerAccount: 10, PerIP: 10}, log)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	check(err)
+	accepted, served := make(chan *Conn), make(chan error)
+	go func() {
+		served <- r.Serve(l, Protocol{Name: "imap", Run: func(c *Conn) {
+			accepted <- c
+			<-r.Closing()
+		}})
+	}()
+	defer func() {
+		if err := errors.Join(r.Shutdown(t.Context()), <-served); !errors.Is(err, ErrClosed) {
+			t.Error(err)
+		}
+	}()
+	logIn := func(password string) *Conn {
+		client, err := net.Dial("tcp", l.Addr().String())
+		check(err)
+		t.Cleanup(func() { client.Close() })
+		c := <-accepted
+		exchange, err := logins.SASL(nil).Start("PLAIN")
+		check(err)
+		_, err = logins.Run(c, Dialogue{Exchange: exchange, Initial: []byte("\x00anna@example.org\x00" + password)})
+		check(err)
+		return c
+	}
+	phone, laptop := logIn(app), logIn("secret")
+	check(r.KickRevoked(s.Lookup))
+	check(phone.Ending())
+
+	login, err = s.Lookup.Credentials(a)
+	check(err)
+	check(s.Commit.RemoveAppPassword(t.Context(), a.ID(), &login.Apps[0]))
+	check(r.KickRevoked(s.Lookup))
+	if phone.Ending() != ErrKicked || laptop.Ending() != nil {
+		t.Errorf("with the app password: %v; with the password: %v", phone.Ending(), laptop.Ending())
+	}
+}

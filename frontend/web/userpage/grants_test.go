@@ -1,0 +1,144 @@
+package userpage
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"mime/quotedprintable"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
+)
+
+// readInbox returns the decoded text of each message in Anna's INBOX.
+func (s *site) readInbox() (texts []string) {
+	s.Helper()
+	a := s.open(anna)
+	v := a.Read()
+	defer v.Close()
+	s.check(v.Messages(must(v.MailboxByName("INBOX")).ID, mailstore.UIDSet{{First: 1, Last: 1000}}, func(m *mailstore.Message) error {
+		body := must(a.OpenBody(s.Context(), must(v.Content(m.Content))))
+		defer body.Close()
+		text, err := io.ReadAll(quotedprintable.NewReader(io.NewSectionReader(body, 0, body.Size())))
+		texts = append(texts, string(text))
+		return err
+	}))
+	return texts
+}
+
+// asOperator returns a context like that of a call of the admin API.
+func (s *site) asOperator() context.Context {
+	ctx, _ := s.rules.Audit.Begin(s.Context(), audit.Before, audit.Event{Verb: "test"})
+	return ctx
+}
+
+// recordLogin gives Anna a history, as the node does after her first login.
+func (s *site) recordLogin() {
+	s.check(commit.ChangeAccountRecord(s.Context(), s.Commit, s.open(anna).ID(), "logins", func(h *access.History) error {
+		h.Recent = []access.Login{{Time: s.Now()}}
+		return nil
+	}))
+}
+
+func TestEveryGrantIsListedAndMailed(t *testing.T) {
+	s := newSite(t)
+	s.recordLogin()
+	b, a := s.logIn(anna), s.open(anna)
+	b.get("access").want(200, "There are no app passwords")
+	b.post("aliases/add", "name", "shop", "domain", "example.org").want(200, "is added")
+	putScript := func(name, text string) { must(provision.PutScript(t.Context(), s.Commit, a, name, []byte(text))) }
+	putScript("stored", `redirect "stored@example.net";`)
+	steps := []struct {
+		sentence string
+		add      func()
+	}{
+		{`The filter "main" can send mail or notifications to "script@example.net".`, func() {
+			b.post("filter", "password", password, "name", "main", "on", "on", "script",
+				`require "include"; include :optional "later"; redirect "script@example.net"; discard;`).want(200, "is saved")
+		}},
+		{`The filter "later" can send mail or notifications to "pager@example.net".`, func() {
+			putScript("later", `require "enotify"; notify "mailto:pager@example.net";`)
+		}},
+		{"Mail to anna@example.org is forwarded to main@example.net.", func() {
+			b.post("forwarding", "address", anna, "targets", "main@example.net", "password", password).want(200, "is saved")
+		}},
+		{"Mail to shop@example.org is forwarded to alias@example.net.", func() {
+			s.check(s.rules.SetForward(s.asOperator(), "shop@example.org", []string{"alias@example.net"}))
+		}},
+		{"bo@example.org may send mail as anna@example.org.", func() { s.check(s.rules.SetSenders(s.asOperator(), anna, []string{bo})) }},
+		{`The folder "Archive" is shared with bo@example.org.`, func() {
+			b.post("access/share", "mailbox", "Archive", "user", bo, "password", password).want(200, "is shared")
+		}},
+		{`The app password "phone" may use imap.`, func() { b.post("apps/add", "name", "phone", "scope", "imap", "password", password) }},
+		{"Your provider has made a link", func() { must(s.rules.CreateLink(s.asOperator(), anna)) }},
+	}
+	for i, step := range steps {
+		step.add()
+		step.add() // a repetition adds nothing
+		if inbox := s.readInbox(); len(inbox) != i+1 || !strings.Contains(inbox[i], step.sentence) || strings.Count(inbox[i], "\n- ") != 1 {
+			t.Fatalf("want one new mail with only %q, got %q", step.sentence, inbox[min(i, len(inbox)):])
+		}
+	}
+	for _, step := range steps {
+		b.get("access").want(200, step.sentence)
+	}
+	s.check(provision.DeleteScript(t.Context(), s.Commit, a, "later"))
+	s.check(provision.RenameScript(t.Context(), s.Commit, a, "stored", "Later.sieve"))
+	s.check(provision.ActivateScript(t.Context(), s.Commit, a, ""))
+	s.check(provision.ActivateScript(t.Context(), s.Commit, a, "Later.sieve"))
+	if inbox := s.readInbox()[len(steps):]; len(inbox) != 2 || strings.Count(fmt.Sprint(inbox), "stored@example.net") != 2 {
+		t.Errorf("a stored script begins to run by its new name and by its activation, and the mails are %q", inbox)
+	}
+	if queued := must(a.Sending(s.Now())).Entries; queued > 0 {
+		t.Errorf("%d notices go to the new targets", queued)
+	}
+}
+
+func TestUserEndsShareAndLink(t *testing.T) {
+	s := newSite(t)
+	b, link := s.logIn(anna), s.makeLink(anna)
+	b.post("access/share", "mailbox", "Nothing", "user", bo, "password", password).want(422, "no folder")
+	b.post("access/share", "mailbox", "INBOX", "user", "nobody@example.org", "password", password).want(422, "No user")
+	b.post("access/share", "mailbox", "INBOX", "user", bo, "write", "on", "password", password).want(200, "Rights: lrswite")
+	form := regexp.MustCompile(`name="box" value="(\d+)"><input type="hidden" name="grantee" value="(\w+)"`).FindStringSubmatch(b.body)
+	b.post("access/unshare", "box", form[1], "grantee", form[2]).want(200, "has ended")
+	if shared := must(s.open(anna).As(s.open(bo).ID()).Granted()); len(shared) > 0 {
+		t.Errorf("Bo still has %v", shared)
+	}
+	b.post("access/cancel-link").want(200, "There are no app passwords")
+	s.newBrowser().get(link).want(404, "expired")
+}
+
+func TestMailsAboutGrantsAreBounded(t *testing.T) {
+	s := newSite(t)
+	forward := func(i int) {
+		s.check(s.rules.SetOwnForward(t.Context(), s.open(anna).ID(), anna, []string{fmt.Sprint(i, "@example.net")}))
+	}
+	for i := range 25 {
+		forward(i)
+	}
+	if inbox := s.readInbox(); len(inbox) != 20 || !strings.Contains(inbox[19], "no mail about further ones") || strings.Contains(inbox[18], "further ones") {
+		t.Fatalf("%d mails, or the last does not say that it is the last", len(inbox))
+	}
+	s.Advance(24 * time.Hour)
+	forward(25)
+	if n := len(s.readInbox()); n != 21 {
+		t.Errorf("%d mails on the next day", n)
+	}
+}
+
+// An import refuses an account that has mail.
+func TestSetupOfNewAccountIsNotMailed(t *testing.T) {
+	s := newSite(t)
+	s.check(s.rules.SetForward(s.asOperator(), anna, []string{"anna@example.net"}))
+	if inbox := s.readInbox(); len(inbox) > 0 {
+		t.Error(inbox)
+	}
+}

@@ -1,0 +1,63 @@
+package commit
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/rowseal"
+)
+
+// GrantKind says in which way a Grant reaches an account's mail.
+type GrantKind string
+
+// The kinds of grants, each with the meaning of its Object and To.
+const (
+	GrantApp     GrantKind = "app"     // the app password's name, and its scopes
+	GrantLink    GrantKind = "link"    // a password link; neither is set
+	GrantShare   GrantKind = "share"   // the mailbox, and the other account's main address
+	GrantForward GrantKind = "forward" // the address, and a target
+	GrantSender  GrantKind = "sender"  // the address, and the main address of the account that may send as it
+	GrantScript  GrantKind = "script"  // the Sieve script, and a target; neither is set if the scripts cannot be read
+)
+
+// Grant gives somebody other than an account's user access to its mail, or a copy of it (H29).
+type Grant struct {
+	Kind       GrantKind
+	Object, To string
+}
+
+// ReportGrants passes new grants to OnGrant, unless outcome, the error of the change that makes
+// them, shows that it had no effect. The Writer calls it for the grants that it can see itself.
+func (w *Writer) ReportGrants(ctx context.Context, id mailstore.AccountID, outcome error, grants ...Grant) {
+	mayHaveApplied := outcome == nil || errors.Is(outcome, cluster.ErrUnavailable) || ctx.Err() != nil
+	if w.OnGrant != nil && len(grants) > 0 && mayHaveApplied {
+		w.OnGrant(ctx, id, grants)
+	}
+}
+
+// findMainAddress names an account in a Grant. Its id stands in if this node cannot read the address.
+func (w *Writer) findMainAddress(id mailstore.AccountID) string {
+	info, err := w.cfg.Lookup.AccountByID(id)
+	if err != nil || len(info.Addresses) == 0 {
+		return id.String()
+	}
+	return info.Addresses[0]
+}
+
+// describeNewRules returns the grants that a change of an address's rules adds.
+func (w *Writer) describeNewRules(address string, before, after rowseal.AddressRules) (added []Grant) {
+	for _, target := range after.Forward {
+		if !slices.Contains(before.Forward, target) {
+			added = append(added, Grant{GrantForward, address, target})
+		}
+	}
+	for _, sender := range after.Senders {
+		if !slices.Contains(before.Senders, sender) {
+			added = append(added, Grant{GrantSender, address, w.findMainAddress(sender)})
+		}
+	}
+	return added
+}
