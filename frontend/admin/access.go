@@ -25,9 +25,9 @@ func (s *Server) ResetAccount(ctx context.Context, r *connect.Request[adminpb.Re
 	var notes []string
 	var err error
 	if r.Msg.Stolen {
-		link, notes, err = s.c.Access.ReclaimAccount(ctx, r.Msg.Address)
+		link, notes, err = s.c.Access.ReclaimAccount(ctx, r.Msg.Address, findTokenID(ctx))
 	} else {
-		link, err = s.c.Access.CreateLink(ctx, r.Msg.Address)
+		link, err = s.c.Access.CreateLink(ctx, r.Msg.Address, findTokenID(ctx))
 	}
 	return reply(&adminpb.Link{Link: link.URL, Expires: formatMoment(link.Expires), Notes: append(notes, link.Notes...)}, err)
 }

@@ -73,7 +73,7 @@ func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddA
 		Imported: r.Msg.Imported,
 		Terms:    provision.TermsChange{Plan: r.Msg.Plan, Customer: r.Msg.Customer, PaidUntil: r.Msg.PaidUntil},
 	}
-	if n.Invite {
+	if n.Token = findTokenID(ctx); n.Invite {
 		if _, err := s.c.Access.PageURL(); err != nil {
 			return nil, apiError(err)
 		}
@@ -88,9 +88,9 @@ func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddA
 	if err != nil {
 		return nil, err
 	}
-	// A token must not open mail that was imported for an invited user.
+	// A token must not get a new way to mail that has arrived for an invited user.
 	if resp.Msg.Notes, resp.Msg.Existed = notes, existed; n.Invite && (n.Operator || !existed || resp.Msg.UsedMessages == 0) {
-		link, err := s.c.Access.CreateInvitation(ctx, r.Msg.Address)
+		link, err := s.c.Access.CreateInvitation(ctx, r.Msg.Address, n.Token)
 		resp.Msg.Link, resp.Msg.LinkExpires = link.URL, formatMoment(link.Expires)
 		return reply(resp.Msg, err)
 	}
@@ -193,7 +193,7 @@ func (s *Server) SetMask(ctx context.Context, r *connect.Request[adminpb.SetMask
 
 // SuspendAccount stops logins and changes, and ends connections; mail still arrives.
 func (s *Server) SuspendAccount(ctx context.Context, r *connect.Request[adminpb.SuspendAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	if err := s.c.Provision.SuspendAccount(ctx, r.Msg.Address); err != nil {
+	if err := s.c.Provision.SuspendAccount(ctx, r.Msg.Address, isOperator(ctx)); err != nil {
 		return nil, apiError(err)
 	}
 	return s.accountResponse(ctx, r.Msg.Address)
@@ -201,7 +201,7 @@ func (s *Server) SuspendAccount(ctx context.Context, r *connect.Request[adminpb.
 
 // ResumeAccount undoes SuspendAccount.
 func (s *Server) ResumeAccount(ctx context.Context, r *connect.Request[adminpb.ResumeAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	if err := s.c.Provision.ResumeAccount(ctx, r.Msg.Address); err != nil {
+	if err := s.c.Provision.ResumeAccount(ctx, r.Msg.Address, isOperator(ctx)); err != nil {
 		return nil, apiError(err)
 	}
 	return s.accountResponse(ctx, r.Msg.Address)

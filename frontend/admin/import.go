@@ -162,7 +162,7 @@ func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[ad
 	}
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(ctx, target.Address)
+	a, err := s.c.Provision.OpenForImport(ctx, target.Address)
 	if err != nil {
 		return nil, apiError(err)
 	}

@@ -85,10 +85,8 @@ func (r *restoring) handleRequest(ctx context.Context, m *adminpb.RestoreMessage
 func (r *restoring) openAccount(ctx context.Context, a *adminpb.RestoreMessagesRequest_Account) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	i, err := r.s.c.Provision.Find(ctx, a.Address)
-	if err == nil {
-		r.a, err = r.s.c.Lookup.Open(ctx, i.ID)
-	}
+	var err error
+	r.a, err = r.s.c.Provision.OpenForImport(ctx, a.Address)
 	r.dupes = a.AcceptDuplicates
 	return apiError(err)
 }

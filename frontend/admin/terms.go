@@ -51,13 +51,15 @@ func (s *Server) describeChanged(ctx context.Context, address string, notes []st
 // SetTerms changes an account's plan, paid-until date, customer reference or step.
 func (s *Server) SetTerms(ctx context.Context, r *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error) {
 	m := r.Msg
-	notes, err := s.c.Provision.SetTerms(ctx, m.Address, provision.TermsChange{Plan: m.Plan, Customer: m.Customer, PaidUntil: m.PaidUntil, Step: m.Step, OnlyLater: m.OnlyLater})
+	notes, err := s.c.Provision.SetTerms(ctx, m.Address, provision.TermsChange{
+		Plan: m.Plan, Customer: m.Customer, PaidUntil: m.PaidUntil, Step: m.Step, OnlyLater: m.OnlyLater, ByToken: !isOperator(ctx),
+	})
 	return s.describeChanged(ctx, m.Address, notes, err)
 }
 
 // ReopenAccount undoes a close.
 func (s *Server) ReopenAccount(ctx context.Context, r *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	return s.describeChanged(ctx, r.Msg.Address, nil, s.c.Provision.ReopenAccount(ctx, r.Msg.Address))
+	return s.describeChanged(ctx, r.Msg.Address, nil, s.c.Provision.ReopenAccount(ctx, r.Msg.Address, isOperator(ctx)))
 }
 
 // RenameAccount changes an account's main address.

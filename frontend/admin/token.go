@@ -66,6 +66,14 @@ type tokenKey struct{}
 // isOperator reports whether a call came through the admin socket.
 func isOperator(ctx context.Context) bool { return ctx.Value(tokenKey{}) == nil }
 
+// findTokenID returns the ID of the token that makes a call, or "" for the operator.
+func findTokenID(ctx context.Context) string {
+	if t, ok := ctx.Value(tokenKey{}).(token.Token); ok {
+		return t.ID()
+	}
+	return ""
+}
+
 func denyCall(format string, a ...any) error {
 	return connect.NewError(connect.CodePermissionDenied, fmt.Errorf(format, a...))
 }

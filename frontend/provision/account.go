@@ -117,6 +117,8 @@ type NewAccount struct {
 	QuotaBytes    *uint64
 	QuotaMessages uint64
 	Terms         TermsChange
+	// Token is the id of the API token that asks, if any. No other token gets the invitation.
+	Token string
 	// Operator overrides the rule for addresses, and allows a cluster's first domain and errors that
 	// name other accounts.
 	Operator bool
@@ -172,7 +174,7 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 	}
 	switch {
 	case n.Invite:
-		a.Terms.SignUp = signUpInvitation
+		a.Terms.SignUp, a.Terms.Inviter = signUpInvitation, n.Token
 	case !n.Operator:
 		a.Terms.SignUp = signUpPassword
 	}
@@ -341,30 +343,59 @@ func (s *Service) SetPassword(ctx context.Context, address string, former, passw
 
 // SuspendAccount stops logins and changes, and ends connections; mail still arrives. A suspended
 // account takes no step of non-payment, and is erased only if the operator closes it afterwards.
-func (s *Service) SuspendAccount(ctx context.Context, address string) error {
+func (s *Service) SuspendAccount(ctx context.Context, address string, operator bool) error {
 	return s.changeAndDisconnect(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+		if !operator { // afterwards, a repeated call could not see whose suspension it is
+			err := s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) {
+				c.Terms.SuspendedByToken = c.Terms.SuspendedByToken || !c.Info.Suspended
+			})
+			if err != nil {
+				return err
+			}
+		}
 		err := s.Commit.SuspendAccount(ctx, id)
 		if err != nil {
 			return err
 		}
-		return s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) { c.Terms.Closure.AfterSuspension = false })
+		return s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) {
+			c.Terms.Closure.AfterSuspension = false
+			c.Terms.SuspendedByToken = c.Terms.SuspendedByToken && !operator
+		})
 	})
 }
 
 // ResumeAccount ends a suspension. The account's step of non-payment is announced again, because
-// its user could not read the last mail.
-func (s *Service) ResumeAccount(ctx context.Context, address string) error {
+// its user could not read the last mail. Only the operator can end the operator's own suspension.
+func (s *Service) ResumeAccount(ctx context.Context, address string, operator bool) error {
 	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+		allowed := operator
 		err := s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) {
-			if c.Info.Suspended {
+			allowed = operator || !c.Info.Suspended || c.Terms.SuspendedByToken
+			if allowed && c.Info.Suspended {
 				restartStep(&c.Terms)
 			}
 		})
 		if err != nil {
 			return err
 		}
-		return s.Commit.ResumeAccount(ctx, id)
+		if !allowed {
+			return newError(mailstore.ErrNotPermitted, "the operator has suspended %s, so no token can resume it", address)
+		}
+		if err := s.Commit.ResumeAccount(ctx, id); err != nil {
+			return err
+		}
+		return s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) { c.Terms.SuspendedByToken = false })
 	})
+}
+
+// OpenForImport is Open for a call that stores existing mail in the account. It first voids the
+// invitation of a token, which must not open that mail (H29).
+func (s *Service) OpenForImport(ctx context.Context, address string) (*lookup.Account, error) {
+	a, err := s.Open(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	return a, s.changeTermsIfReadable(ctx, a.ID(), func(c *commit.AccountChange) { c.Terms.Inviter = "" })
 }
 
 // changeTermsIfReadable edits an account's terms, unless its records are damaged. Such an account

@@ -50,7 +50,7 @@ func TestClaimRefusals(t *testing.T) {
 	s.is(err, mailstore.ErrNotPermitted)
 	s.setTerms(anna, TermsChange{Step: "read-only"})
 	s.is(s.ClaimAlias(s.ctx, s.anna, "x@example.org", ""), mailstore.ErrReadOnly)
-	s.is(s.SuspendAccount(s.ctx, bo), nil)
+	s.is(s.SuspendAccount(s.ctx, bo, true), nil)
 	s.is(s.ClaimAlias(s.ctx, s.bo, "x@example.org", ""), mailstore.ErrSuspended)
 }
 

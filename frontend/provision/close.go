@@ -60,6 +60,7 @@ func (s *Service) CloseAccount(ctx context.Context, address string, operator boo
 			s.recordClosure(&c.Terms, byOperator)
 			if operator {
 				c.Terms.Closure.AfterSuspension, c.Terms.Closure.PaidSince = c.Info.Suspended, false
+				c.Terms.Closure.InPerson = true
 			}
 			out.Obstacle = now.policy.explainKeeping(c.Terms, c.Info.Suspended)
 			out.Erasure = now.planErasure(c.Terms, c.Info.Suspended)
@@ -148,12 +149,16 @@ func (s *Service) CloseOwnAccount(ctx context.Context, id mailstore.AccountID) (
 
 // ReopenAccount undoes a close whose erasure has not begun. A suspension stays. If the account is
 // unpaid, the wait for its next step begins again; one that non-payment closed begins with a reminder.
-func (s *Service) ReopenAccount(ctx context.Context, address string) error {
+// Only the operator can undo the operator's own close.
+func (s *Service) ReopenAccount(ctx context.Context, address string, operator bool) error {
 	err := s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
 			t := &c.Terms
 			if t.Closure.By == "" {
 				return nil
+			}
+			if t.Closure.InPerson && !operator {
+				return newError(mailstore.ErrNotPermitted, "the operator has closed %s, so no token can reopen it", address)
 			}
 			t.Closure = lookup.Closure{}
 			if t.Unpaid.Step == lookup.StepClosed {

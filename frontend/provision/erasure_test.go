@@ -68,7 +68,7 @@ func TestErasureObeysLaterDecisions(t *testing.T) {
 		},
 		"suspension": {
 			func(s *shop) {
-				s.is(s.SuspendAccount(s.ctx, anna), nil)
+				s.is(s.SuspendAccount(s.ctx, anna, true), nil)
 				s.is(dropValue(s.CloseAccount(s.ctx, anna, false)), nil) // a billing system's call
 			},
 			func(s *shop) { s.close(anna, false) }, "the account is suspended",
@@ -114,7 +114,7 @@ func TestDecisionOvertakesErasure(t *testing.T) {
 			s.policy.UndoClose = 0
 			return commit.ChangeRecord(s.ctx, s.Commit, lookup.RecordSettings, func(version *int) error { *version++; return nil })
 		},
-		"suspension": func(s *shop) error { return s.SuspendAccount(s.ctx, anna) },
+		"suspension": func(s *shop) error { return s.SuspendAccount(s.ctx, anna, true) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShop(t)
@@ -223,11 +223,11 @@ func TestPauseStopsStepsOfNonPayment(t *testing.T) {
 // A suspended user cannot read the mails of non-payment.
 func TestSuspensionStopsStepsOfNonPayment(t *testing.T) {
 	s := newShop(t)
-	s.is(s.SuspendAccount(s.ctx, anna), nil)
+	s.is(s.SuspendAccount(s.ctx, anna, true), nil)
 	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
 	s.pass(100 * day)
 	s.expect(s.anna, lookup.StepDeferred, 1)
-	s.is(s.ResumeAccount(s.ctx, anna), nil)
+	s.is(s.ResumeAccount(s.ctx, anna, true), nil)
 	s.pass(0)
 	s.pass(30*day - time.Hour)
 	s.expect(s.anna, lookup.StepDeferred, 2)
@@ -255,7 +255,7 @@ func TestRestoreAnnouncesErasureAgain(t *testing.T) {
 func TestErasureNeedsPostmaster(t *testing.T) {
 	for advice, restrict := range map[string]func(*shop){
 		"altmail domain postmaster": func(s *shop) { s.close("postmaster@example.org", true) },
-		"altmail account resume":    func(s *shop) { s.is(s.SuspendAccount(s.ctx, "postmaster@example.org"), nil) },
+		"altmail account resume":    func(s *shop) { s.is(s.SuspendAccount(s.ctx, "postmaster@example.org", true), nil) },
 		"altmail account sending": func(s *shop) {
 			s.is(s.Commit.SetSending(s.ctx, s.root, nil, new(true)), nil)
 		},

@@ -27,6 +27,8 @@ type TermsChange struct {
 	// OnlyLater keeps a paid-until date that is later than PaidUntil. The change is then a late copy
 	// of an earlier one, and fails if another field would alter the account.
 	OnlyLater bool
+	// ByToken keeps a new plan from shortening the undelete time of mail that is hidden already.
+	ByToken bool
 }
 
 // editTerms applies a change to an account's terms and quota, wholly or not at all (H26). The
@@ -138,7 +140,11 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 	err = s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		var t lookup.Terms
 		if err := s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
+			former := c.Terms
 			err := s.editTerms(ch, &c.Terms, &c.QuotaBytes)
+			if c.Terms.Plan != former.Plan {
+				c.Terms.FormerUndelete = s.findFormerUndelete(former, c.Terms, ch.ByToken)
+			}
 			if t = c.Terms; err == nil && ch.Step != "" && t.Unpaid.Step > lookup.StepReminder && s.isPostmaster(id) {
 				err = newError(mailstore.ErrNotPermitted, "this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
 			}
@@ -163,6 +169,32 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 		return s.announceStep(ctx, id)
 	})
 	return notes, err
+}
+
+// findFormerUndelete returns the undelete time that outlasts a change of the plan, if any.
+func (s *Service) findFormerUndelete(before, after lookup.Terms, byToken bool) lookup.FormerUndelete {
+	keep := max(before.Copied.Undelete, before.FormerUndelete.Keep)
+	if !byToken || keep <= after.Copied.Undelete {
+		return lookup.FormerUndelete{}
+	}
+	return lookup.FormerUndelete{Keep: keep, Until: s.findWaitStart().Add(keep)}
+}
+
+// endFormerUndelete lets the undelete time of an account's plan apply once that is due and erasure
+// is not paused. It returns when to look again, or zero.
+func (s *Service) endFormerUndelete(ctx context.Context, now conditions, id mailstore.AccountID, former lookup.FormerUndelete) (due time.Time, err error) {
+	if former.Keep == 0 || now.pause != "" {
+		return time.Time{}, nil
+	}
+	if now.time.Before(former.Until) {
+		return former.Until, nil
+	}
+	return time.Time{}, s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+		if c.Terms.FormerUndelete.Until.Equal(former.Until) {
+			c.Terms.FormerUndelete = lookup.FormerUndelete{}
+		}
+		return nil
+	})
 }
 
 func (s *Service) listDateNotes(t lookup.Terms) []string {

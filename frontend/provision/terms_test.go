@@ -202,7 +202,7 @@ func TestPaymentUndoesOnlyNonPayment(t *testing.T) {
 		want          lookup.Status
 	}{
 		"unpaid":    {want: lookup.Active},
-		"suspended": {before: func(s *shop) { s.is(s.SuspendAccount(s.ctx, anna), nil) }, want: lookup.Suspended},
+		"suspended": {before: func(s *shop) { s.is(s.SuspendAccount(s.ctx, anna, true), nil) }, want: lookup.Suspended},
 		"user":      {before: func(s *shop) { s.is(dropValue(s.CloseOwnAccount(s.ctx, s.anna)), nil) }, want: lookup.Reopenable},
 		"operator":  {after: func(s *shop) { s.close(anna, false) }, want: lookup.Reopenable},
 	} {
@@ -243,13 +243,13 @@ func TestCloseAndReopen(t *testing.T) {
 	s.incarnation = "restored" // the lost history may have reopened it
 	s.pass(8 * day)
 	s.pass(6 * day)
-	s.is(s.ReopenAccount(s.ctx, anna), nil)
+	s.is(s.ReopenAccount(s.ctx, anna, true), nil)
 	s.pass(30 * day)
 	check(true)
 	s.is(dropValue(s.CloseOwnAccount(s.ctx, s.root)), mailstore.ErrNotPermitted)
 	s.close(anna, true)
 	s.close(anna, true)
-	s.is(s.ReopenAccount(s.ctx, anna), mailstore.ErrNoAddress)
+	s.is(s.ReopenAccount(s.ctx, anna, true), mailstore.ErrNoAddress)
 }
 
 func TestErasureWaitsForQueuedMail(t *testing.T) {
@@ -344,8 +344,8 @@ func TestRecordFormats(t *testing.T) {
 		lookup.Terms{
 			Plan: "p", Copied: lookup.Copied{Quota: 1, Undelete: 2}, Customer: "c", PaidUntil: at,
 			Unpaid:  lookup.Unpaid{Step: lookup.StepDeferred, Notice: "n", Announced: at, Next: lookup.StepClosed, NextAt: at, Erasure: at, Incarnation: "i"},
-			Closure: lookup.Closure{By: byUser, Notice: "n", Announced: at, Erasure: at, Promised: at, Incarnation: "i", AfterSuspension: true, PaidSince: true},
-			SignUp:  signUpPassword,
+			Closure: lookup.Closure{By: byUser, Notice: "n", Announced: at, Erasure: at, Promised: at, Incarnation: "i", AfterSuspension: true, PaidSince: true, InPerson: true},
+			SignUp:  signUpPassword, Inviter: "t", SuspendedByToken: true, FormerUndelete: lookup.FormerUndelete{Keep: 3, Until: at},
 		},
 		lookup.Plan{Quota: 1, Aliases: 2, Recipients: 3, NewRecipients: 4, Undelete: 5, Forwarding: true, Redirects: true},
 		lookup.Alias{Note: "n", Off: true, Claimed: true},
@@ -354,7 +354,8 @@ func TestRecordFormats(t *testing.T) {
 	})
 	want := strings.ReplaceAll(`[{"plan":"p","copied":{"quota":1,"undelete":2},"customer":"c","paid_until":@,`+
 		`"unpaid":{"step":3,"notice":"n","announced":@,"next":4,"next_at":@,"erasure":@,"incarnation":"i"},`+
-		`"closure":{"by":"user","notice":"n","announced":@,"erasure":@,"promised":@,"incarnation":"i","after_suspension":true,"paid_since":true},"sign_up":"password"},`+
+		`"closure":{"by":"user","notice":"n","announced":@,"erasure":@,"promised":@,"incarnation":"i","after_suspension":true,"paid_since":true,"in_person":true},`+
+		`"sign_up":"password","inviter":"t","suspended_by_token":true,"former_undelete":{"keep":3,"until":@}},`+
 		`{"quota":1,"aliases":2,"recipients":3,"new_recipients":4,"undelete":5,"forwarding":true,"redirects":true},{"note":"n","off":true,"claimed":true},`+
 		`{"subject":"s","text":"t","plan":"p","domain":"d","id":"id","began":@,"updated":@,"batch":[1],"count":2},{"at":@,"outages":1}]`, "@", `"2027-01-31T00:00:00Z"`)
 	if err != nil || string(got) != want {

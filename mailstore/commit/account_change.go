@@ -135,7 +135,8 @@ func (w *Writer) buildAccountChange(ctx context.Context, id mailstore.AccountID,
 	if len(c.Records) == 0 && !ch.Erase && ch.Add+ch.Main+ch.Remove == "" && ch.QuotaBytes == row.QuotaBytes {
 		c = nil
 	}
-	return c, ch.QuotaBytes != row.QuotaBytes || ch.Terms.Copied != terms.Copied, errors.Join(termsErr, aliasesErr)
+	copies = ch.QuotaBytes != row.QuotaBytes || ch.Terms.Copied != terms.Copied || ch.Terms.FormerUndelete.Keep != terms.FormerUndelete.Keep
+	return c, copies, errors.Join(termsErr, aliasesErr)
 }
 
 // sealAddresses puts the addresses of a change into its command.

@@ -89,6 +89,19 @@ type Terms struct {
 	// SignUp helps to recognize a repetition of the call that added the account. It is
 	// "invitation", or "password" while a token may compare the password that it gave.
 	SignUp string `json:"sign_up,omitempty"`
+	// Inviter is the id of the API token that added the account with an invitation. It is removed
+	// when the operator stores mail in the account, because the token must not open that (H29).
+	Inviter string `json:"inviter,omitempty"`
+	// SuspendedByToken means that the operator has no part in the account's suspension.
+	SuspendedByToken bool           `json:"suspended_by_token,omitempty"`
+	FormerUndelete   FormerUndelete `json:"former_undelete,omitzero"`
+}
+
+// FormerUndelete is an undelete time that a token has shortened by a change of the plan. It stays
+// in force until the mail that was hidden at that moment has expired.
+type FormerUndelete struct {
+	Keep  time.Duration `json:"keep"`
+	Until time.Time     `json:"until"`
 }
 
 // Copied holds the values of a plan that were last copied to an account.
@@ -130,6 +143,8 @@ type Closure struct {
 	AfterSuspension bool `json:"after_suspension,omitempty"`
 	// PaidSince means that a payment was recorded after the close. That keeps the account too.
 	PaidSince bool `json:"paid_since,omitempty"`
+	// InPerson means that the operator has closed the account, and not only a token or its user.
+	InPerson bool `json:"in_person,omitempty"`
 }
 
 // FindStep returns the step that the terms put an account in.
@@ -267,6 +282,7 @@ func (a *Account) ReadAllowance() (Allowance, error) {
 		}
 		out.HasPlan = t.Plan != ""
 		out.PlanRedirects = out.Redirects
+		out.Undelete = max(out.Undelete, t.FormerUndelete.Keep)
 		if t.Undelete != nil {
 			out.Undelete = *t.Undelete
 		}

@@ -54,6 +54,14 @@ type record struct {
 	Code     []byte    `json:"code,omitempty"`   // SHA-256 of the recovery code's secret
 	Sessions []Session `json:"sessions,omitempty"`
 	TOTP     factor    `json:"totp,omitzero"`
+	Issuer   issuer    `json:"issuer,omitzero"` // of the link
+}
+
+// issuer is the API token that has made a link. It is zero for the operator.
+type issuer struct {
+	Token string `json:"token"` // see token.Token.ID
+	// Invites means that the token's only right to the link is that it has added the account.
+	Invites bool `json:"invites,omitempty"`
 }
 
 // bindRecord drops the link, code and sessions of another password.

@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -43,29 +44,38 @@ type Renewal struct {
 
 // CreateLink returns a link with which the user chooses a new password. The present password
 // works until then. A repeated call returns the same link, while half of its time is left.
-func (s *Service) CreateLink(ctx context.Context, address string) (Link, error) {
+// tokenID names the API token that asks, with which the link ends, or is "" for the operator.
+func (s *Service) CreateLink(ctx context.Context, address, tokenID string) (Link, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	u, err := s.findUser(ctx, address)
 	if err != nil {
 		return Link{}, err
 	}
-	return s.issueLink(ctx, u, resetTime)
+	return s.issueLink(ctx, u, resetTime, issuer{Token: tokenID})
 }
 
 // CreateInvitation is CreateLink for a new account. It returns the zero Link once the user has
-// chosen a password.
-func (s *Service) CreateInvitation(ctx context.Context, address string) (Link, error) {
+// chosen a password. So it does for a token that has not added the account, or whose link another
+// has replaced.
+func (s *Service) CreateInvitation(ctx context.Context, address, tokenID string) (Link, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	u, err := s.findUser(ctx, address)
 	if err != nil || !u.Login.Invited {
 		return Link{}, err
 	}
-	return s.issueLink(ctx, u, invitationTime)
+	if tokenID == "" {
+		return s.issueLink(ctx, u, invitationTime, issuer{})
+	}
+	terms, err := u.Account.ReadTerms()
+	if err != nil || terms.Inviter != tokenID || u.record.Link != "" && u.record.Issuer.Token != tokenID {
+		return Link{}, err
+	}
+	return s.issueLink(ctx, u, invitationTime, issuer{Token: tokenID, Invites: true})
 }
 
-func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration) (link Link, err error) {
+func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration, by issuer) (link Link, err error) {
 	page, err := s.PageURL()
 	if err != nil {
 		return link, err
@@ -77,8 +87,8 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration) (
 	var added []commit.Grant
 	err = s.changeRecord(ctx, u, func(r *record) error {
 		added = nil
-		if r.Link == "" || r.Theft != theft || r.Expires.Sub(s.Now()) < valid/2 {
-			added = []commit.Grant{{Kind: commit.GrantLink}}
+		if r.Link == "" || r.Issuer != by || r.Theft != theft || r.Expires.Sub(s.Now()) < valid/2 {
+			added, r.Issuer = []commit.Grant{{Kind: commit.GrantLink}}, by
 			r.Link, r.Theft, r.Expires = newToken(u.Account.ID()), theft, s.Now().Add(valid).UTC().Truncate(time.Second)
 		}
 		link.URL, link.Expires = page+"link/"+r.Link, r.Expires
@@ -133,13 +143,37 @@ func (s *Service) checkLink(ctx context.Context, u *User) error {
 	if u.record.Link == "" || u.record.Theft != theft || !s.Now().Before(u.record.Expires) {
 		return ErrNoLink
 	}
-	return nil
+	if u.record.Issuer.Token == "" {
+		return nil
+	}
+	return s.checkIssuer(ctx, u)
+}
+
+// checkIssuer returns ErrNoLink unless the token that has made the user's link still has the right to it (H29).
+func (s *Service) checkIssuer(ctx context.Context, u *User) error {
+	by := u.record.Issuer
+	valid, err := token.Table{Lookup: s.Lookup, Now: s.Now}.IsValid(ctx, by.Token)
+	if err != nil {
+		return err
+	}
+	terms, err := u.Account.ReadTerms()
+	if err != nil {
+		return err
+	}
+	if !valid || by.Invites && terms.Inviter != by.Token {
+		return ErrNoLink
+	}
+	err = s.CheckCustomer(ctx, u.Login.Address)
+	if errors.Is(err, mailstore.ErrNotPermitted) {
+		return ErrNoLink
+	}
+	return err
 }
 
 // CancelLink voids the user's link, if there is one.
 func (s *Service) CancelLink(ctx context.Context, u *User) error {
 	return s.changeRecord(ctx, u, func(r *record) error {
-		r.Link, r.Expires = "", time.Time{}
+		r.Link, r.Expires, r.Issuer = "", time.Time{}, issuer{}
 		return nil
 	})
 }
@@ -254,8 +288,8 @@ func (s *Service) LockAccount(ctx context.Context, address string, password []by
 
 // ReclaimAccount takes an account away from a thief. It revokes every credential and login, and
 // turns off all that the thief may have set up to keep receiving mail. It returns a link for the
-// user, and notes on what it found. After an error, repeat the call.
-func (s *Service) ReclaimAccount(ctx context.Context, address string) (link Link, notes []string, err error) {
+// user, and notes on what it found. After an error, repeat the call. tokenID is as for CreateLink.
+func (s *Service) ReclaimAccount(ctx context.Context, address, tokenID string) (link Link, notes []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	u, err := s.revokeAccess(ctx, address)
@@ -281,7 +315,7 @@ func (s *Service) ReclaimAccount(ctx context.Context, address string) (link Link
 	if _, err := s.PageURL(); err != nil {
 		return link, append(notes, fmt.Sprintf("set a new password with altmail account passwd, since there is no link: %v", err)), nil
 	}
-	link, err = s.issueLink(ctx, u, resetTime)
+	link, err = s.issueLink(ctx, u, resetTime, issuer{Token: tokenID})
 	return link, notes, err
 }
 

@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
+	"encoding/hex"
 	"errors"
 	"regexp"
 	"slices"
@@ -52,6 +53,11 @@ type Token struct {
 	Created time.Time `json:"created"`
 	Expires time.Time `json:"expires,omitzero"` // zero: never
 }
+
+// ID names the token in the records of what it has made. Unlike its name, it is never used again.
+func (t Token) ID() string { return hex.EncodeToString(t.Hash[:8]) }
+
+func (t Token) isValid(now time.Time) bool { return t.Expires.IsZero() || now.Before(t.Expires) }
 
 // Table holds the tokens of a cluster. Its methods read linearizably.
 type Table struct {
@@ -133,6 +139,12 @@ func (t Table) List(ctx context.Context) ([]Token, error) {
 	return lookup.ReadRecord[[]Token](t.Lookup, recordName)
 }
 
+// IsValid reports whether the token with an ID is neither revoked nor expired.
+func (t Table) IsValid(ctx context.Context, id string) (bool, error) {
+	all, err := t.List(ctx)
+	return slices.ContainsFunc(all, func(token Token) bool { return token.ID() == id && token.isValid(t.Now()) }), err
+}
+
 // Find returns the token of a secret, or ErrUnknown. While logins are closed it returns
 // mailstore.ErrLoginsClosed, because the restore may have brought back a revoked token (H27).
 func (t Table) Find(ctx context.Context, secret string) (Token, error) {
@@ -152,7 +164,7 @@ func (t Table) Find(ctx context.Context, secret string) (Token, error) {
 	}
 	hash := sha256.Sum256([]byte(secret))
 	for _, token := range all {
-		if subtle.ConstantTimeCompare(token.Hash, hash[:]) == 1 && (token.Expires.IsZero() || t.Now().Before(token.Expires)) {
+		if subtle.ConstantTimeCompare(token.Hash, hash[:]) == 1 && token.isValid(t.Now()) {
 			return token, nil
 		}
 	}

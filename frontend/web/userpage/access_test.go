@@ -65,7 +65,7 @@ func TestLink(t *testing.T) {
 	s.rules.StolenEpoch = func() (uint32, error) { return 1, nil }
 	b.get(link).want(404, "expired")
 	link = s.makeLink(anna)
-	s.check(s.rules.SuspendAccount(t.Context(), anna))
+	s.check(s.rules.SuspendAccount(t.Context(), anna, true))
 	b.post(link, "new", password, "again", password).want(403, "suspended")
 }
 
@@ -237,7 +237,7 @@ func TestLockedAccount(t *testing.T) {
 
 	code = b.post("recover", "address", anna, "code", code, "new", newPassword, "again", newPassword).want(200, "is set").readElement("secret")
 	wantMail(newPassword)
-	link, _, err := s.rules.ReclaimAccount(t.Context(), anna)
+	link, _, err := s.rules.ReclaimAccount(t.Context(), anna, "")
 	s.check(err)
 	s.wantClient("imap", newPassword, false)
 	b.post("recover", "address", anna, "code", code, "new", password, "again", password).want(403, "wrong")
@@ -266,7 +266,7 @@ func TestStolenAccount(t *testing.T) {
 	a := s.open(anna)
 	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
 
-	fresh, notes, err := s.rules.ReclaimAccount(t.Context(), anna)
+	fresh, notes, err := s.rules.ReclaimAccount(t.Context(), anna, "")
 	if s.check(err); len(notes) != 4 {
 		t.Error(notes)
 	}
@@ -292,7 +292,7 @@ func TestStolenClosedAccount(t *testing.T) {
 	a := s.open(anna)
 	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
 	must(s.rules.CloseAccount(t.Context(), anna, true))
-	_, notes, err := s.rules.ReclaimAccount(t.Context(), anna)
+	_, notes, err := s.rules.ReclaimAccount(t.Context(), anna, "")
 	if err != nil || !strings.Contains(strings.Join(notes, "\n"), bo) {
 		t.Errorf("notes %q, error %v", notes, err)
 	}

@@ -77,7 +77,7 @@ func TestEveryGrantIsListedAndMailed(t *testing.T) {
 			b.post("access/share", "mailbox", "Archive", "user", bo, "password", password).want(200, "is shared")
 		}},
 		{`The app password "phone" may use imap.`, func() { b.post("apps/add", "name", "phone", "scope", "imap", "password", password) }},
-		{"Your provider has made a link", func() { must(s.rules.CreateLink(s.asOperator(), anna)) }},
+		{"Your provider has made a link", func() { must(s.rules.CreateLink(s.asOperator(), anna, "")) }},
 	}
 	for i, step := range steps {
 		step.add()

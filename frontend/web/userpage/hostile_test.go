@@ -36,7 +36,7 @@ func TestStolenAccountLosesTOTP(t *testing.T) {
 	thief := s.logIn(anna)
 	key := thief.get("totp").readElement("key")
 	thief.post("totp/on", "secret", key, "code", must(totp.GenerateCode(key, s.Now())), "password", password).want(200, "is on")
-	_, _, err := s.rules.ReclaimAccount(t.Context(), anna)
+	_, _, err := s.rules.ReclaimAccount(t.Context(), anna, "")
 	s.check(err)
 	s.check(s.rules.SetPassword(t.Context(), anna, nil, []byte(password), ""))
 	s.logIn(anna)
@@ -49,8 +49,8 @@ func TestReclaimSuspended(t *testing.T) {
 	thief.post("forwarding", "address", anna, "targets", "thief@example.net", "password", password).want(200, "is saved")
 	thief.post("filter", "password", password, "on", "on", "script", "discard;").want(200, "is saved")
 	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
-	s.check(s.rules.SuspendAccount(t.Context(), anna))
-	link, notes, err := s.rules.ReclaimAccount(t.Context(), anna)
+	s.check(s.rules.SuspendAccount(t.Context(), anna, true))
+	link, notes, err := s.rules.ReclaimAccount(t.Context(), anna, "")
 	if s.check(err); link.URL == "" || len(notes) != 4 || len(link.Notes) != 1 || must(provision.ReadVacation(a)).Script != "" {
 		t.Error(link, notes)
 	}
@@ -61,7 +61,7 @@ type reclaimingThrottle struct{ *site }
 
 func (r reclaimingThrottle) Try(ctx context.Context, _ net.Addr, _ sasl.Claim, check auth.Check) error {
 	_, err := check(auth.Known)
-	_, _, reclaimErr := r.rules.ReclaimAccount(ctx, anna)
+	_, _, reclaimErr := r.rules.ReclaimAccount(ctx, anna, "")
 	return errors.Join(err, reclaimErr)
 }
 

@@ -106,7 +106,7 @@ func (s *site) tryClient(protocol, address, password string) (sasl.Identity, err
 }
 
 func (s *site) makeLink(address string) string {
-	return strings.TrimPrefix(must(s.rules.CreateLink(s.Context(), address)).URL, "https://example.org"+Path)
+	return strings.TrimPrefix(must(s.rules.CreateLink(s.Context(), address, "")).URL, "https://example.org"+Path)
 }
 
 // browser keeps a cookie and follows redirects.
