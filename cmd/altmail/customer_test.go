@@ -139,8 +139,9 @@ func (c *customers) restoreSingly(n *demo.Node) {
 			c.t.Errorf("restore %v: exit code %d: %s", more, got, out)
 		}
 	}
-	// The reminder, the broadcast and the delivery come back; hidden mail does not.
-	const all = "restored 3 messages"
+	// The mails about the app password and the link, the reminder, the broadcast and the delivery
+	// come back; hidden mail does not.
+	const all = "restored 5 messages"
 	secret := filepath.Join(c.dir, "secret")
 	c.must(os.WriteFile(secret, []byte(c.locked.AppPassword), 0o600))
 	restore(exit.NotAllowed, "neither the password nor the recovery code", c.locked, "--password-file", secret)

@@ -84,8 +84,9 @@ func TestUserPage(t *testing.T) {
 		app := lab.Account{Address: user + "@" + domain, Password: apps[user]}
 		reader, err := faults.Dial(c.Nodes[1], app)
 		s.check(err)
-		if _, all, err := faults.List(reader, "INBOX"); err != nil || len(all) == 0 || !strings.Contains(string(all[0].Raw), "It has shipped.") {
-			t.Errorf("%s: the mail to the alias is missing: %v", user, err)
+		if _, all, err := faults.List(reader, "INBOX"); err != nil || len(all) < 2 ||
+			!strings.Contains(string(all[0].Raw), "new access was added") || !strings.Contains(string(all[1].Raw), "It has shipped.") {
+			t.Errorf("%s: the mail about the app password or that to the alias is missing: %v", user, err)
 		}
 		if s.check(reader.Delete("Archive").Wait()); s.submitAs(c.Nodes[1], app) == nil {
 			t.Errorf("%s: an app password for IMAP logs in to SMTP", user)

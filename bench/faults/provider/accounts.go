@@ -38,6 +38,7 @@ func (r *run) changeShare(a *account) error {
 	ok, err := r.runUnless(!a.canChange() || a.locked || !guest.canLogIn(), "", "account", "share", a.address, inbox, guest.address, "--rights", "write")
 	if ok {
 		a.sharedTo = guest.customer
+		a.shares++
 	}
 	return err
 }

@@ -46,6 +46,7 @@ type account struct {
 	erased    bool
 	quota     int           // in messages; 0 is no limit
 	keep      time.Duration // the undelete time
+	shares    int           // so far; each may have brought a notice
 	filesInto []string      // the folders that get incoming mail
 	sharedTo  string        // the customer who may write to the INBOX
 	mail      []message
@@ -196,7 +197,7 @@ func (a *account) deleteFolder(folder string, o outcome, now time.Time) {
 // the model does not know how many of them are hidden.
 func (a *account) limitHidden() {
 	const mostNotices = 6
-	if a.quota == 0 || a.countMail(message.isHidden)+mostNotices <= 2*a.quota {
+	if a.quota == 0 || a.countMail(message.isHidden)+mostNotices+a.shares <= 2*a.quota {
 		return
 	}
 	for i := range a.mail {

@@ -174,6 +174,9 @@ func (r *run) checkErasure(a *account) error {
 	return nil
 }
 
+// accessNotice is the subject of the mail about a new share.
+const accessNotice = "Your mail account: new access was added"
+
 // awaitNotice waits for the mail that announces an account's step, unless the user cannot log in.
 func (r *run) awaitNotice(a *account) error {
 	if !a.canLogIn() {
@@ -190,7 +193,8 @@ func (r *run) awaitNotice(a *account) error {
 				if err != nil {
 					return err
 				}
-				if isNotice(client.Header(item.Data, "Subject")) && date.After(a.stepSince.Add(-slack)) {
+				subject := client.Header(item.Data, "Subject")
+				if isNotice(subject) && subject != accessNotice && date.After(a.stepSince.Add(-slack)) {
 					return nil
 				}
 			}
