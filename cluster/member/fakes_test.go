@@ -457,6 +457,26 @@ func (r fakeStore) Token(id []byte) (Token, bool, error) {
 	return t, ok, nil
 }
 
+func (r fakeStore) Tokens() (all []Token, _ error) {
+	r.f.w.mu.Lock()
+	defer r.f.w.mu.Unlock()
+	for id, t := range r.f.w.tokens {
+		t.ID = []byte(id)
+		all = append(all, t)
+	}
+	return all, nil
+}
+
+func (r fakeStore) RemoveToken(_ context.Context, id []byte) error {
+	return r.write("RemoveToken", func() error {
+		if _, ok := r.f.w.tokens[string(id)]; !ok {
+			return ErrNoToken
+		}
+		delete(r.f.w.tokens, string(id))
+		return nil
+	})
+}
+
 func (r fakeStore) UseToken(_ context.Context, id, key []byte) error {
 	return r.write("UseToken", func() error {
 		t, ok := r.f.w.tokens[string(id)]

@@ -350,6 +350,9 @@ func (m *Manager) NewToken(ctx context.Context, ttl time.Duration) (*pki.Token, 
 	if ttl <= 0 {
 		ttl = time.Hour
 	}
+	if ttl > MaxTokenTime {
+		return nil, time.Time{}, fmt.Errorf("%w: a join token lasts at most %v", cluster.ErrRefused, MaxTokenTime)
+	}
 	if err := m.Store.Sync(ctx); err != nil {
 		return nil, time.Time{}, err
 	}

@@ -493,3 +493,22 @@ func TestNewToken(t *testing.T) {
 		t.Errorf("not begun: %v", err)
 	}
 }
+
+func TestListedTokensAreValid(t *testing.T) {
+	w, f := found(t)
+	if _, _, err := f.m.NewToken(t.Context(), MaxTokenTime+time.Second); !errors.Is(err, cluster.ErrRefused) {
+		t.Errorf("a token beyond the limit: %v", err)
+	}
+	long, short, revoked := f.token(t, MaxTokenTime), f.token(t, time.Hour), f.token(t, time.Hour)
+	f.token(t, time.Minute)
+	w.now = w.now.Add(2 * time.Minute)
+	for _, want := range []bool{true, false} {
+		if found, err := f.m.RevokeToken(t.Context(), revoked.ID[:]); err != nil || found != want {
+			t.Errorf("revoked: %v, %v; want %v", found, err, want)
+		}
+	}
+	listed, err := f.m.ListTokens(t.Context())
+	if err != nil || len(listed) != 2 || !bytes.Equal(listed[0].ID, short.ID[:]) || !bytes.Equal(listed[1].ID, long.ID[:]) {
+		t.Errorf("listed %v, %v", listed, err)
+	}
+}

@@ -30,6 +30,7 @@ type Node struct {
 
 // Token is the directory's record of a join token.
 type Token struct {
+	ID       []byte // not secret; PutToken ignores it
 	Verifier []byte // opens proofs made with the token's secret
 	Expires  time.Time
 	UsedBy   []byte // public key it is bound to, nil before the first use
@@ -64,6 +65,10 @@ type Store interface {
 	Time() time.Time
 	PutToken(ctx context.Context, id []byte, t Token) error
 	Token(id []byte) (Token, bool, error)
+	// Tokens lists all tokens, of which some may have expired.
+	Tokens() ([]Token, error)
+	// RemoveToken returns ErrNoToken if there is none.
+	RemoveToken(ctx context.Context, id []byte) error
 	UseToken(ctx context.Context, id, publicKey []byte) error
 	// CA returns the cluster's certificate authority, sealed under the root
 	// key; nil when there is none yet.

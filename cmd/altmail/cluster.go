@@ -28,6 +28,8 @@ import (
 type clusterCmd struct {
 	Init        clusterInitCmd        `cmd:"" help:"Make this node the first of a new cluster."`
 	Token       clusterTokenCmd       `cmd:"" help:"Print a one-time token for a new node."`
+	ListTokens  clusterListTokensCmd  `cmd:"" help:"List the tokens for new nodes that have not expired."`
+	RevokeToken clusterRevokeTokenCmd `cmd:"" help:"End a token for a new node, at all nodes."`
 	Join        clusterJoinCmd        `cmd:"" help:"Make this node a member of a running cluster."`
 	Status      clusterStatusCmd      `cmd:"" help:"Show nodes, leaders and problems. Exits 3 if something needs attention."`
 	Leave       clusterLeaveCmd       `cmd:"" help:"Remove this node from the cluster and stop it."`
@@ -113,7 +115,7 @@ func joinCluster(e *env, path string, tok *pki.Token) (*config.Config, member.Id
 	id, err := member.Join(e.ctx, ring, tok, cfg.Name, cfg.Cluster.AdvertiseAddr(), server.FeatureLevel)
 	switch {
 	case errors.Is(err, member.ErrNoToken):
-		err = exit.Errorf(exit.NotAllowed, "the token was used already or has expired. Create another on a running node: altmail cluster token")
+		err = exit.Errorf(exit.NotAllowed, "the token was used already or has expired, or was revoked. Create another on a running node: altmail cluster token")
 	case errors.Is(err, member.ErrNameTaken): // the command can be repeated with another name
 		err = exit.Errorf(exit.Config, "%w; if that node is lost, altmail cluster evict %s on another node frees the name", err, cfg.Name)
 	default:
@@ -204,12 +206,12 @@ func readToken(e *env, file string) (string, error) {
 type clusterTokenCmd struct {
 	configFlag
 	jsonFlag
-	TTL time.Duration `help:"How long it can be used: 1s to 8760h." default:"1h"`
+	TTL time.Duration `help:"How long it can be used: 1s to 168h." default:"1h"`
 }
 
 func (c *clusterTokenCmd) Run(e *env) error {
-	if c.TTL < time.Second || c.TTL > 8760*time.Hour {
-		return exit.Errorf(exit.Usage, "--ttl: a token can be used for 1s to 8760h")
+	if c.TTL < time.Second || c.TTL > member.MaxTokenTime {
+		return exit.Errorf(exit.Usage, "--ttl: a token can be used for 1s to 168h")
 	}
 	a, err := c.dial()
 	if err != nil {
@@ -223,7 +225,7 @@ func (c *clusterTokenCmd) Run(e *env) error {
 		return printJSON(e.stdout, r)
 	}
 	fmt.Fprintln(e.stdout, r.Token)
-	fmt.Fprintf(e.stderr, "Good for one node until %s. On the new host, altmail setup --join asks for it.\n", time.Unix(r.Expires, 0).Format(time.RFC3339))
+	fmt.Fprintf(e.stderr, "Good for one node until %s. On the new host, altmail setup --join asks for it. Its id is %s.\n", time.Unix(r.Expires, 0).Format(time.RFC3339), r.Id)
 	return nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"regexp"
 	"strconv"
 	"sync"
 	"syscall"
@@ -56,7 +57,7 @@ func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata/script",
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"configure": cmdConfigure, "certificate": cmdCertificate, "reload": cmdReload, "monitor": cmdMonitor,
+			"configure": cmdConfigure, "certificate": cmdCertificate, "reload": cmdReload, "monitor": cmdMonitor, "capture": cmdCapture,
 			"announces": cmdAnnounces, "smarthost": cmdSmarthost, "submit": cmdSubmit, "receive": cmdReceive, "prints": cmdPrints,
 			"exits": cmdExits, "await": cmdAwait, "awaitfile": cmdAwaitFile, "nodeconfig": cmdNodeConfig,
 			"zone": cmdZone, "term": cmdTerm, "crash": cmdCrash, "greets": cmdGreets, "guess": cmdGuess, "drain": cmdDrain,
@@ -76,6 +77,15 @@ func TestScripts(t *testing.T) {
 		// deadline covers all scripts on a busy machine.
 		Deadline: time.Now().Add(10 * time.Minute),
 	})
+}
+
+// cmdCapture sets a variable to the first group of a pattern in the last standard output.
+func cmdCapture(ts *testscript.TestScript, _ bool, args []string) {
+	match := regexp.MustCompile(args[1]).FindStringSubmatch(ts.ReadFile("stdout"))
+	if match == nil {
+		ts.Fatalf("no match for %s", args[1])
+	}
+	ts.Setenv(args[0], match[1])
 }
 
 // patience is how long a script waits for a node: long, for busy machines.

@@ -66,6 +66,9 @@ var rules = map[string]rule{
 	adminpbconnect.AdminOpenLoginsProcedure:      auditWithChange("cluster open", ""),
 	adminpbconnect.AdminListAccessProcedure:      {verb: "cluster open list-access", when: audit.Once, now: true},
 
+	adminpbconnect.AdminListJoinTokensProcedure:  auditNever("shows ids, and no token"),
+	adminpbconnect.AdminRevokeJoinTokenProcedure: auditWithChange("cluster revoke-token", "id"),
+
 	adminpbconnect.AdminListSessionsProcedure:   auditNever("shows addresses and where clients are, and nobody's mail"),
 	adminpbconnect.AdminKickSessionsProcedure:   auditBefore("session kick", "account"),
 	adminpbconnect.AdminListAccountsProcedure:   auditNever("shows addresses and sizes, and nobody's mail"),

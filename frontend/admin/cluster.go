@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"encoding/hex"
 	"fmt"
 	"maps"
 	"slices"
@@ -212,7 +213,7 @@ func (s *Server) CreateToken(ctx context.Context, r *connect.Request[adminpb.Cre
 	if err != nil {
 		return nil, apiError(err)
 	}
-	return connect.NewResponse(&adminpb.CreateTokenResponse{Token: tok.Text(), Expires: expires.Unix()}), nil
+	return connect.NewResponse(&adminpb.CreateTokenResponse{Token: tok.Text(), Expires: expires.Unix(), Id: hex.EncodeToString(tok.ID[:])}), nil
 }
 
 // Leave takes this node out of the cluster and stops it.

@@ -130,6 +130,7 @@ func samples() map[string]*pb.Command {
 			PublicKey: []byte("key"), Level: 1, ExpectNew: true, Leaving: true}}},
 		"remove_node":   {Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: fillBytes(1, 16), Stolen: true}}},
 		"put_token":     {Op: &pb.Command_PutToken{PutToken: &pb.PutToken{Id: fillBytes(1, 16), Verifier: []byte("v"), Expires: 7}}},
+		"remove_token":  {Level: LevelGrowth, Op: &pb.Command_RemoveToken{RemoveToken: &pb.RemoveToken{Id: fillBytes(1, 16)}}},
 		"use_token":     {Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: fillBytes(1, 16), PublicKey: []byte("key")}}},
 		"put_domain":    {Op: &pb.Command_PutDomain{PutDomain: &pb.PutDomain{Domain: sampleName(1)}}},
 		"remove_domain": {Op: &pb.Command_RemoveDomain{RemoveDomain: &pb.RemoveDomain{Hash: fillBytes(1, 16)}}},

@@ -142,6 +142,11 @@ func checkDirectoryCommand(c *pb.Command) error {
 		return checkLength("node id", o.RemoveNode.GetId(), 16)
 	case *pb.Command_PutToken:
 		return firstError(checkLength("token id", o.PutToken.GetId(), 16), atMost("verifier", o.PutToken.GetVerifier(), MaxVerifier))
+	case *pb.Command_RemoveToken:
+		if c.Level < LevelGrowth {
+			return invalidError("level")
+		}
+		return checkLength("token id", o.RemoveToken.GetId(), 16)
 	case *pb.Command_UseToken:
 		return firstError(checkLength("token id", o.UseToken.GetId(), 16),
 			checkBetween("public key", len(o.UseToken.GetPublicKey()), 1, MaxVerifier))

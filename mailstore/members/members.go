@@ -227,10 +227,44 @@ func (r *Store) Token(id []byte) (t member.Token, ok bool, err error) {
 	err = r.Read(func(rd *directory.Reader) error {
 		row, found, err := rd.Token(key)
 		ok = found
-		t = member.Token{Verifier: row.Verifier, Expires: time.UnixMilli(int64(row.Expires)), UsedBy: row.PublicKey}
+		t = convertToken(row)
 		return err
 	})
 	return t, ok, err
+}
+
+func convertToken(row directory.TokenRow) member.Token {
+	return member.Token{ID: row.ID[:TokenID], Verifier: row.Verifier, Expires: time.UnixMilli(int64(row.Expires)), UsedBy: row.PublicKey}
+}
+
+// Tokens returns all join tokens. Some may have expired.
+func (r *Store) Tokens() (tokens []member.Token, err error) {
+	err = r.Read(func(rd *directory.Reader) error {
+		rows, err := rd.Tokens()
+		for _, row := range rows {
+			tokens = append(tokens, convertToken(row))
+		}
+		return err
+	})
+	return tokens, err
+}
+
+// RemoveToken revokes a join token. It returns member.ErrNoToken if there is none, and
+// cluster.ErrRefused below command.LevelGrowth.
+func (r *Store) RemoveToken(ctx context.Context, id []byte) error {
+	if level := r.dir.Level(); level < command.LevelGrowth {
+		return fmt.Errorf("%w: revoking a token needs feature level %d, and the cluster uses %d until every node is upgraded; see altmail cluster status",
+			cluster.ErrRefused, command.LevelGrowth, level)
+	}
+	key, err := tokenKey(id)
+	if err != nil {
+		return err
+	}
+	err = r.Propose(ctx, &pb.Command{Level: command.LevelGrowth, Op: &pb.Command_RemoveToken{RemoveToken: &pb.RemoveToken{Id: key[:]}}})
+	if errors.Is(err, errNoSuch) {
+		return member.ErrNoToken
+	}
+	return err
 }
 
 // UseToken binds a token to a key; the same key may repeat it.

@@ -485,7 +485,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{77, 0}
+	return file_command_proto_rawDescGZIP(), []int{78, 0}
 }
 
 // Command is what one log entry carries.
@@ -566,6 +566,7 @@ type Command struct {
 	//	*Command_PutRecord
 	//	*Command_ChangeAccount
 	//	*Command_ReleaseHold
+	//	*Command_RemoveToken
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1243,6 +1244,15 @@ func (x *Command) GetReleaseHold() *ReleaseHold {
 	return nil
 }
 
+func (x *Command) GetRemoveToken() *RemoveToken {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RemoveToken); ok {
+			return x.RemoveToken
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -1535,6 +1545,11 @@ type Command_ReleaseHold struct {
 	ReleaseHold *ReleaseHold `protobuf:"bytes,86,opt,name=release_hold,json=releaseHold,proto3,oneof"`
 }
 
+type Command_RemoveToken struct {
+	// Directory (level 8).
+	RemoveToken *RemoveToken `protobuf:"bytes,87,opt,name=remove_token,json=removeToken,proto3,oneof"`
+}
+
 func (*Command_OpenAccount) isCommand_Op() {}
 
 func (*Command_UpdateAccount) isCommand_Op() {}
@@ -1672,6 +1687,8 @@ func (*Command_PutRecord) isCommand_Op() {}
 func (*Command_ChangeAccount) isCommand_Op() {}
 
 func (*Command_ReleaseHold) isCommand_Op() {}
+
+func (*Command_RemoveToken) isCommand_Op() {}
 
 // Actor is a user to whom mailboxes of the command's account are shared. The
 // command is executed only if the user has the rights it needs when it is
@@ -5252,6 +5269,51 @@ func (x *UseToken) GetPublicKey() []byte {
 	return nil
 }
 
+// RemoveToken revokes a join token. A node that has joined with it stays a member.
+type RemoveToken struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveToken) Reset() {
+	*x = RemoveToken{}
+	mi := &file_command_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveToken) ProtoMessage() {}
+
+func (x *RemoveToken) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveToken.ProtoReflect.Descriptor instead.
+func (*RemoveToken) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *RemoveToken) GetId() []byte {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
 type PutDomain struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Domain        *Name                  `protobuf:"bytes,1,opt,name=domain,proto3" json:"domain,omitempty"`
@@ -5261,7 +5323,7 @@ type PutDomain struct {
 
 func (x *PutDomain) Reset() {
 	*x = PutDomain{}
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5273,7 +5335,7 @@ func (x *PutDomain) String() string {
 func (*PutDomain) ProtoMessage() {}
 
 func (x *PutDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5286,7 +5348,7 @@ func (x *PutDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutDomain.ProtoReflect.Descriptor instead.
 func (*PutDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{54}
+	return file_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PutDomain) GetDomain() *Name {
@@ -5305,7 +5367,7 @@ type RemoveDomain struct {
 
 func (x *RemoveDomain) Reset() {
 	*x = RemoveDomain{}
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5317,7 +5379,7 @@ func (x *RemoveDomain) String() string {
 func (*RemoveDomain) ProtoMessage() {}
 
 func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5330,7 +5392,7 @@ func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDomain.ProtoReflect.Descriptor instead.
 func (*RemoveDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{55}
+	return file_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RemoveDomain) GetHash() []byte {
@@ -5359,7 +5421,7 @@ type AddAccount struct {
 
 func (x *AddAccount) Reset() {
 	*x = AddAccount{}
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5371,7 +5433,7 @@ func (x *AddAccount) String() string {
 func (*AddAccount) ProtoMessage() {}
 
 func (x *AddAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5384,7 +5446,7 @@ func (x *AddAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAccount.ProtoReflect.Descriptor instead.
 func (*AddAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{56}
+	return file_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AddAccount) GetId() uint64 {
@@ -5464,7 +5526,7 @@ type AddressTraits struct {
 
 func (x *AddressTraits) Reset() {
 	*x = AddressTraits{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5476,7 +5538,7 @@ func (x *AddressTraits) String() string {
 func (*AddressTraits) ProtoMessage() {}
 
 func (x *AddressTraits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5489,7 +5551,7 @@ func (x *AddressTraits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressTraits.ProtoReflect.Descriptor instead.
 func (*AddressTraits) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *AddressTraits) GetSkeleton() []byte {
@@ -5527,7 +5589,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5539,7 +5601,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5552,7 +5614,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Credential) GetId() []byte {
@@ -5602,7 +5664,7 @@ type SetAccountStatus struct {
 
 func (x *SetAccountStatus) Reset() {
 	*x = SetAccountStatus{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5614,7 +5676,7 @@ func (x *SetAccountStatus) String() string {
 func (*SetAccountStatus) ProtoMessage() {}
 
 func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5627,7 +5689,7 @@ func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccountStatus.ProtoReflect.Descriptor instead.
 func (*SetAccountStatus) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SetAccountStatus) GetId() uint64 {
@@ -5664,7 +5726,7 @@ type SetQuota struct {
 
 func (x *SetQuota) Reset() {
 	*x = SetQuota{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5676,7 +5738,7 @@ func (x *SetQuota) String() string {
 func (*SetQuota) ProtoMessage() {}
 
 func (x *SetQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5689,7 +5751,7 @@ func (x *SetQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuota.ProtoReflect.Descriptor instead.
 func (*SetQuota) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetQuota) GetId() uint64 {
@@ -5731,7 +5793,7 @@ type SetCredential struct {
 
 func (x *SetCredential) Reset() {
 	*x = SetCredential{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5743,7 +5805,7 @@ func (x *SetCredential) String() string {
 func (*SetCredential) ProtoMessage() {}
 
 func (x *SetCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5756,7 +5818,7 @@ func (x *SetCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredential.ProtoReflect.Descriptor instead.
 func (*SetCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SetCredential) GetAccount() uint64 {
@@ -5811,7 +5873,7 @@ type RemoveCredential struct {
 
 func (x *RemoveCredential) Reset() {
 	*x = RemoveCredential{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5823,7 +5885,7 @@ func (x *RemoveCredential) String() string {
 func (*RemoveCredential) ProtoMessage() {}
 
 func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5836,7 +5898,7 @@ func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredential.ProtoReflect.Descriptor instead.
 func (*RemoveCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RemoveCredential) GetAccount() uint64 {
@@ -5864,7 +5926,7 @@ type AddAddress struct {
 
 func (x *AddAddress) Reset() {
 	*x = AddAddress{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5876,7 +5938,7 @@ func (x *AddAddress) String() string {
 func (*AddAddress) ProtoMessage() {}
 
 func (x *AddAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5889,7 +5951,7 @@ func (x *AddAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddress.ProtoReflect.Descriptor instead.
 func (*AddAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *AddAddress) GetAccount() uint64 {
@@ -5923,7 +5985,7 @@ type RemoveAddress struct {
 
 func (x *RemoveAddress) Reset() {
 	*x = RemoveAddress{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5935,7 +5997,7 @@ func (x *RemoveAddress) String() string {
 func (*RemoveAddress) ProtoMessage() {}
 
 func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5948,7 +6010,7 @@ func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddress.ProtoReflect.Descriptor instead.
 func (*RemoveAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RemoveAddress) GetAccount() uint64 {
@@ -5989,7 +6051,7 @@ type ChangeAccount struct {
 
 func (x *ChangeAccount) Reset() {
 	*x = ChangeAccount{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6001,7 +6063,7 @@ func (x *ChangeAccount) String() string {
 func (*ChangeAccount) ProtoMessage() {}
 
 func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6014,7 +6076,7 @@ func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount.ProtoReflect.Descriptor instead.
 func (*ChangeAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ChangeAccount) GetId() uint64 {
@@ -6111,7 +6173,7 @@ type ReleaseHold struct {
 
 func (x *ReleaseHold) Reset() {
 	*x = ReleaseHold{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6123,7 +6185,7 @@ func (x *ReleaseHold) String() string {
 func (*ReleaseHold) ProtoMessage() {}
 
 func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6136,7 +6198,7 @@ func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
 func (*ReleaseHold) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReleaseHold) GetHash() []byte {
@@ -6159,7 +6221,7 @@ type PutRecord struct {
 
 func (x *PutRecord) Reset() {
 	*x = PutRecord{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6171,7 +6233,7 @@ func (x *PutRecord) String() string {
 func (*PutRecord) ProtoMessage() {}
 
 func (x *PutRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6184,7 +6246,7 @@ func (x *PutRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
 func (*PutRecord) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PutRecord) GetAccount() uint64 {
@@ -6225,7 +6287,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6237,7 +6299,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6250,7 +6312,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -6273,7 +6335,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6285,7 +6347,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6298,7 +6360,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{69}
+	return file_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -6335,7 +6397,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6347,7 +6409,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6360,7 +6422,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70}
+	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -6389,7 +6451,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6401,7 +6463,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6414,7 +6476,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{71}
+	return file_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -6451,7 +6513,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6463,7 +6525,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6476,7 +6538,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{72}
+	return file_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *PutSetting) GetName() string {
@@ -6515,7 +6577,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6527,7 +6589,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6540,7 +6602,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{73}
+	return file_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -6574,7 +6636,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6586,7 +6648,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6599,7 +6661,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{74}
+	return file_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -6627,7 +6689,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6639,7 +6701,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6652,7 +6714,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75}
+	return file_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -6701,7 +6763,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6713,7 +6775,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6726,7 +6788,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{76}
+	return file_command_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -6747,7 +6809,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6759,7 +6821,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6772,7 +6834,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{77}
+	return file_command_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -6793,7 +6855,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6805,7 +6867,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6818,7 +6880,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{78}
+	return file_command_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -6857,7 +6919,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6869,7 +6931,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6882,7 +6944,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{79}
+	return file_command_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Result) GetCode() Code {
@@ -7025,7 +7087,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7037,7 +7099,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7050,7 +7112,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{80}
+	return file_command_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Stored) GetCode() Code {
@@ -7104,7 +7166,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7116,7 +7178,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7129,7 +7191,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{81}
+	return file_command_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -7149,7 +7211,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7161,7 +7223,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7210,7 +7272,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7222,7 +7284,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7301,7 +7363,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7313,7 +7375,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7364,7 +7426,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7376,7 +7438,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7439,7 +7501,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7451,7 +7513,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7498,7 +7560,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7510,7 +7572,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7551,7 +7613,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7563,7 +7625,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7612,7 +7674,7 @@ type Offload_Item struct {
 
 func (x *Offload_Item) Reset() {
 	*x = Offload_Item{}
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7624,7 +7686,7 @@ func (x *Offload_Item) String() string {
 func (*Offload_Item) ProtoMessage() {}
 
 func (x *Offload_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7678,7 +7740,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7690,7 +7752,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7732,7 +7794,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7744,7 +7806,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7801,7 +7863,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7813,7 +7875,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7877,7 +7939,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7889,7 +7951,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7948,7 +8010,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7960,7 +8022,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8022,7 +8084,7 @@ type AddTrace_Event struct {
 
 func (x *AddTrace_Event) Reset() {
 	*x = AddTrace_Event{}
-	mi := &file_command_proto_msgTypes[95]
+	mi := &file_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8034,7 +8096,7 @@ func (x *AddTrace_Event) String() string {
 func (*AddTrace_Event) ProtoMessage() {}
 
 func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[95]
+	mi := &file_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8082,7 +8144,7 @@ type ChangeAccount_Setting struct {
 
 func (x *ChangeAccount_Setting) Reset() {
 	*x = ChangeAccount_Setting{}
-	mi := &file_command_proto_msgTypes[96]
+	mi := &file_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8094,7 +8156,7 @@ func (x *ChangeAccount_Setting) String() string {
 func (*ChangeAccount_Setting) ProtoMessage() {}
 
 func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[96]
+	mi := &file_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8107,7 +8169,7 @@ func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount_Setting.ProtoReflect.Descriptor instead.
 func (*ChangeAccount_Setting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65, 0}
+	return file_command_proto_rawDescGZIP(), []int{66, 0}
 }
 
 func (x *ChangeAccount_Setting) GetName() string {
@@ -8136,7 +8198,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[97]
+	mi := &file_command_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8148,7 +8210,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[97]
+	mi := &file_command_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8161,7 +8223,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{77, 0}
+	return file_command_proto_rawDescGZIP(), []int{78, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -8196,7 +8258,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xdd#\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xa3$\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -8282,7 +8344,8 @@ const file_command_proto_rawDesc = "" +
 	"\n" +
 	"put_record\x18T \x01(\v2\x1d.altmail.command.v1.PutRecordH\x00R\tputRecord\x12J\n" +
 	"\x0echange_account\x18U \x01(\v2!.altmail.command.v1.ChangeAccountH\x00R\rchangeAccount\x12D\n" +
-	"\frelease_hold\x18V \x01(\v2\x1f.altmail.command.v1.ReleaseHoldH\x00R\vreleaseHoldB\x04\n" +
+	"\frelease_hold\x18V \x01(\v2\x1f.altmail.command.v1.ReleaseHoldH\x00R\vreleaseHold\x12D\n" +
+	"\fremove_token\x18W \x01(\v2\x1f.altmail.command.v1.RemoveTokenH\x00R\vremoveTokenB\x04\n" +
 	"\x02opJ\x04\b)\x10*\"\x8b\x01\n" +
 	"\x05Actor\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x124\n" +
@@ -8664,7 +8727,9 @@ const file_command_proto_rawDesc = "" +
 	"\bUseToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x1d\n" +
 	"\n" +
-	"public_key\x18\x02 \x01(\fR\tpublicKey\"=\n" +
+	"public_key\x18\x02 \x01(\fR\tpublicKey\"\x1d\n" +
+	"\vRemoveToken\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\fR\x02id\"=\n" +
 	"\tPutDomain\x120\n" +
 	"\x06domain\x18\x01 \x01(\v2\x18.altmail.command.v1.NameR\x06domain\"\"\n" +
 	"\fRemoveDomain\x12\x12\n" +
@@ -8878,7 +8943,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 99)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),            // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                     // 1: altmail.command.v1.Code
@@ -8942,50 +9007,51 @@ var file_command_proto_goTypes = []any{
 	(*RemoveNode)(nil),            // 59: altmail.command.v1.RemoveNode
 	(*PutToken)(nil),              // 60: altmail.command.v1.PutToken
 	(*UseToken)(nil),              // 61: altmail.command.v1.UseToken
-	(*PutDomain)(nil),             // 62: altmail.command.v1.PutDomain
-	(*RemoveDomain)(nil),          // 63: altmail.command.v1.RemoveDomain
-	(*AddAccount)(nil),            // 64: altmail.command.v1.AddAccount
-	(*AddressTraits)(nil),         // 65: altmail.command.v1.AddressTraits
-	(*Credential)(nil),            // 66: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),      // 67: altmail.command.v1.SetAccountStatus
-	(*SetQuota)(nil),              // 68: altmail.command.v1.SetQuota
-	(*SetCredential)(nil),         // 69: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),      // 70: altmail.command.v1.RemoveCredential
-	(*AddAddress)(nil),            // 71: altmail.command.v1.AddAddress
-	(*RemoveAddress)(nil),         // 72: altmail.command.v1.RemoveAddress
-	(*ChangeAccount)(nil),         // 73: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),           // 74: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),             // 75: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),          // 76: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),              // 77: altmail.command.v1.PutGroup
-	(*PutShare)(nil),              // 78: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),           // 79: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),            // 80: altmail.command.v1.PutSetting
-	(*Audit)(nil),                 // 81: altmail.command.v1.Audit
-	(*KeepAudit)(nil),             // 82: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),             // 83: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),               // 84: altmail.command.v1.UseRoot
-	(*Reseal)(nil),                // 85: altmail.command.v1.Reseal
-	(*DropRoot)(nil),              // 86: altmail.command.v1.DropRoot
-	(*Result)(nil),                // 87: altmail.command.v1.Result
-	(*Stored)(nil),                // 88: altmail.command.v1.Stored
-	(*Changed)(nil),               // 89: altmail.command.v1.Changed
-	(*Actor_Need)(nil),            // 90: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),            // 91: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),         // 92: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),         // 93: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),       // 94: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil),  // 95: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),      // 96: altmail.command.v1.OpenHandoff.Item
-	(*Offload_Item)(nil),          // 97: altmail.command.v1.Offload.Item
-	(*SetMetadata_Entry)(nil),     // 98: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),       // 99: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),         // 100: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),        // 101: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),      // 102: altmail.command.v1.Finish.Recipient
-	(*AddTrace_Event)(nil),        // 103: altmail.command.v1.AddTrace.Event
-	(*ChangeAccount_Setting)(nil), // 104: altmail.command.v1.ChangeAccount.Setting
-	(*Reseal_Item)(nil),           // 105: altmail.command.v1.Reseal.Item
+	(*RemoveToken)(nil),           // 62: altmail.command.v1.RemoveToken
+	(*PutDomain)(nil),             // 63: altmail.command.v1.PutDomain
+	(*RemoveDomain)(nil),          // 64: altmail.command.v1.RemoveDomain
+	(*AddAccount)(nil),            // 65: altmail.command.v1.AddAccount
+	(*AddressTraits)(nil),         // 66: altmail.command.v1.AddressTraits
+	(*Credential)(nil),            // 67: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),      // 68: altmail.command.v1.SetAccountStatus
+	(*SetQuota)(nil),              // 69: altmail.command.v1.SetQuota
+	(*SetCredential)(nil),         // 70: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),      // 71: altmail.command.v1.RemoveCredential
+	(*AddAddress)(nil),            // 72: altmail.command.v1.AddAddress
+	(*RemoveAddress)(nil),         // 73: altmail.command.v1.RemoveAddress
+	(*ChangeAccount)(nil),         // 74: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),           // 75: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),             // 76: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),          // 77: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),              // 78: altmail.command.v1.PutGroup
+	(*PutShare)(nil),              // 79: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),           // 80: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),            // 81: altmail.command.v1.PutSetting
+	(*Audit)(nil),                 // 82: altmail.command.v1.Audit
+	(*KeepAudit)(nil),             // 83: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),             // 84: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),               // 85: altmail.command.v1.UseRoot
+	(*Reseal)(nil),                // 86: altmail.command.v1.Reseal
+	(*DropRoot)(nil),              // 87: altmail.command.v1.DropRoot
+	(*Result)(nil),                // 88: altmail.command.v1.Result
+	(*Stored)(nil),                // 89: altmail.command.v1.Stored
+	(*Changed)(nil),               // 90: altmail.command.v1.Changed
+	(*Actor_Need)(nil),            // 91: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),            // 92: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),         // 93: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),         // 94: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),       // 95: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil),  // 96: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),      // 97: altmail.command.v1.OpenHandoff.Item
+	(*Offload_Item)(nil),          // 98: altmail.command.v1.Offload.Item
+	(*SetMetadata_Entry)(nil),     // 99: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),       // 100: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),         // 101: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),        // 102: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),      // 103: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),        // 104: altmail.command.v1.AddTrace.Event
+	(*ChangeAccount_Setting)(nil), // 105: altmail.command.v1.ChangeAccount.Setting
+	(*Reseal_Item)(nil),           // 106: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	9,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -9035,99 +9101,100 @@ var file_command_proto_depIdxs = []int32{
 	59,  // 44: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
 	60,  // 45: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
 	61,  // 46: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
-	62,  // 47: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
-	63,  // 48: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
-	64,  // 49: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
-	67,  // 50: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	69,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	70,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	71,  // 53: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	72,  // 54: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	77,  // 55: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	80,  // 56: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	76,  // 57: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	68,  // 58: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	78,  // 59: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	79,  // 60: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	81,  // 61: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	82,  // 62: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	83,  // 63: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	84,  // 64: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	85,  // 65: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	86,  // 66: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	75,  // 67: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	73,  // 68: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	74,  // 69: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
-	90,  // 70: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	12,  // 71: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	11,  // 72: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	25,  // 73: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	91,  // 74: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	92,  // 75: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	12,  // 76: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	93,  // 77: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	94,  // 78: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	13,  // 79: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	8,   // 80: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	14,  // 81: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 82: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	11,  // 83: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	14,  // 84: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	14,  // 85: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	10,  // 86: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	95,  // 87: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	10,  // 88: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	25,  // 89: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
-	96,  // 90: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	97,  // 91: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
-	98,  // 92: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 93: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	99,  // 94: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	100, // 95: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	101, // 96: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	4,   // 97: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
-	102, // 98: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	13,  // 99: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	5,   // 100: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	103, // 101: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
-	6,   // 102: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	10,  // 103: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	10,  // 104: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	66,  // 105: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	75,  // 106: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
-	65,  // 107: altmail.command.v1.AddAccount.traits:type_name -> altmail.command.v1.AddressTraits
-	0,   // 108: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 109: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	66,  // 110: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	10,  // 111: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	65,  // 112: altmail.command.v1.AddAddress.traits:type_name -> altmail.command.v1.AddressTraits
-	75,  // 113: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
-	10,  // 114: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	104, // 115: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
-	65,  // 116: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
-	8,   // 117: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	105, // 118: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 119: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	88,  // 120: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	89,  // 121: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	14,  // 122: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	87,  // 123: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 124: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	13,  // 125: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	19,  // 126: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	103, // 127: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
-	25,  // 128: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	11,  // 129: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	92,  // 130: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	47,  // 131: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	93,  // 132: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	10,  // 133: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	7,   // 134: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	135, // [135:135] is the sub-list for method output_type
-	135, // [135:135] is the sub-list for method input_type
-	135, // [135:135] is the sub-list for extension type_name
-	135, // [135:135] is the sub-list for extension extendee
-	0,   // [0:135] is the sub-list for field type_name
+	63,  // 47: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
+	64,  // 48: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
+	65,  // 49: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
+	68,  // 50: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
+	70,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	71,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	72,  // 53: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
+	73,  // 54: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
+	78,  // 55: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	81,  // 56: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	77,  // 57: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	69,  // 58: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
+	79,  // 59: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	80,  // 60: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	82,  // 61: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	83,  // 62: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	84,  // 63: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	85,  // 64: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	86,  // 65: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	87,  // 66: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	76,  // 67: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	74,  // 68: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	75,  // 69: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	62,  // 70: altmail.command.v1.Command.remove_token:type_name -> altmail.command.v1.RemoveToken
+	91,  // 71: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	12,  // 72: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	11,  // 73: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	25,  // 74: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	92,  // 75: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	93,  // 76: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	12,  // 77: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	94,  // 78: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	95,  // 79: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	13,  // 80: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	8,   // 81: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	14,  // 82: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 83: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	11,  // 84: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	14,  // 85: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	14,  // 86: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	10,  // 87: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	96,  // 88: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	10,  // 89: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	25,  // 90: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
+	97,  // 91: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	98,  // 92: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
+	99,  // 93: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 94: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	100, // 95: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	101, // 96: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	102, // 97: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	4,   // 98: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
+	103, // 99: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	13,  // 100: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	5,   // 101: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	104, // 102: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
+	6,   // 103: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	10,  // 104: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	10,  // 105: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	67,  // 106: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	76,  // 107: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	66,  // 108: altmail.command.v1.AddAccount.traits:type_name -> altmail.command.v1.AddressTraits
+	0,   // 109: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 110: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	67,  // 111: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	10,  // 112: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	66,  // 113: altmail.command.v1.AddAddress.traits:type_name -> altmail.command.v1.AddressTraits
+	76,  // 114: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	10,  // 115: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	105, // 116: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
+	66,  // 117: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
+	8,   // 118: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	106, // 119: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 120: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	89,  // 121: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	90,  // 122: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	14,  // 123: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	88,  // 124: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 125: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	13,  // 126: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	19,  // 127: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	104, // 128: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
+	25,  // 129: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	11,  // 130: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	93,  // 131: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	47,  // 132: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	94,  // 133: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	10,  // 134: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	7,   // 135: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	136, // [136:136] is the sub-list for method output_type
+	136, // [136:136] is the sub-list for method input_type
+	136, // [136:136] is the sub-list for extension type_name
+	136, // [136:136] is the sub-list for extension extendee
+	0,   // [0:136] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -9205,6 +9272,7 @@ func file_command_proto_init() {
 		(*Command_PutRecord)(nil),
 		(*Command_ChangeAccount)(nil),
 		(*Command_ReleaseHold)(nil),
+		(*Command_RemoveToken)(nil),
 	}
 	file_command_proto_msgTypes[8].OneofWrappers = []any{}
 	file_command_proto_msgTypes[14].OneofWrappers = []any{}
@@ -9212,18 +9280,18 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
 	file_command_proto_msgTypes[44].OneofWrappers = []any{}
-	file_command_proto_msgTypes[61].OneofWrappers = []any{}
-	file_command_proto_msgTypes[65].OneofWrappers = []any{}
-	file_command_proto_msgTypes[72].OneofWrappers = []any{}
-	file_command_proto_msgTypes[83].OneofWrappers = []any{}
+	file_command_proto_msgTypes[62].OneofWrappers = []any{}
+	file_command_proto_msgTypes[66].OneofWrappers = []any{}
+	file_command_proto_msgTypes[73].OneofWrappers = []any{}
 	file_command_proto_msgTypes[84].OneofWrappers = []any{}
+	file_command_proto_msgTypes[85].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   98,
+			NumMessages:   99,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -106,6 +106,8 @@ func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command
 		return m.removeNode(t, o.RemoveNode)
 	case *pb.Command_PutToken:
 		return m.putToken(t, o.PutToken)
+	case *pb.Command_RemoveToken:
+		return m.removeToken(t, o.RemoveToken)
 	case *pb.Command_UseToken:
 		return m.useToken(t, o.UseToken)
 	case *pb.Command_PutDomain:
@@ -284,6 +286,15 @@ func (m *Machine) putToken(t *machine.Tx, c *pb.PutToken) (*pb.Result, error) {
 	}
 	_, err = t.Put(key, machine.Absent, (&TokenRow{Verifier: c.Verifier, Expires: c.Expires}).encode(nil))
 	return machine.Code(pb.Code_OK), err
+}
+
+func (m *Machine) removeToken(t *machine.Tx, c *pb.RemoveToken) (*pb.Result, error) {
+	key := m.IDKey(nil, tabToken, c.Id)
+	at, found, err := t.Fetch(key, nil)
+	if err != nil || !found {
+		return machine.Code(pb.Code_NO_SUCH), err
+	}
+	return machine.Code(pb.Code_OK), t.Delete(key, at)
 }
 
 // dropStaleTokens removes expired tokens, which bounds the table.

@@ -49,6 +49,21 @@ func (r *Reader) Token(id [16]byte) (TokenRow, bool, error) {
 	return t, found, err
 }
 
+// Tokens returns the join tokens in the order of their ids. Some may have expired.
+func (r *Reader) Tokens() ([]TokenRow, error) {
+	var out []TokenRow
+	err := r.Scan(r.TableKey(nil, tabToken), func(k, v []byte) error {
+		if len(k) != 16 {
+			return machine.Corrupt("token key")
+		}
+		t := TokenRow{ID: [16]byte(k)}
+		err := t.decode(bytes.Clone(v))
+		out = append(out, t)
+		return err
+	})
+	return out, err
+}
+
 // Domains returns the domains mail is taken for.
 func (r *Reader) Domains() ([]Domain, error) {
 	var out []Domain

@@ -44,6 +44,10 @@ const (
 	AdminClusterStatusProcedure = "/altmail.admin.v1.Admin/ClusterStatus"
 	// AdminCreateTokenProcedure is the fully-qualified name of the Admin's CreateToken RPC.
 	AdminCreateTokenProcedure = "/altmail.admin.v1.Admin/CreateToken"
+	// AdminListJoinTokensProcedure is the fully-qualified name of the Admin's ListJoinTokens RPC.
+	AdminListJoinTokensProcedure = "/altmail.admin.v1.Admin/ListJoinTokens"
+	// AdminRevokeJoinTokenProcedure is the fully-qualified name of the Admin's RevokeJoinToken RPC.
+	AdminRevokeJoinTokenProcedure = "/altmail.admin.v1.Admin/RevokeJoinToken"
 	// AdminLeaveProcedure is the fully-qualified name of the Admin's Leave RPC.
 	AdminLeaveProcedure = "/altmail.admin.v1.Admin/Leave"
 	// AdminEvictProcedure is the fully-qualified name of the Admin's Evict RPC.
@@ -284,6 +288,8 @@ type AdminClient interface {
 	// Cluster.
 	ClusterStatus(context.Context, *connect.Request[adminpb.ClusterStatusRequest]) (*connect.Response[adminpb.ClusterStatusResponse], error)
 	CreateToken(context.Context, *connect.Request[adminpb.CreateTokenRequest]) (*connect.Response[adminpb.CreateTokenResponse], error)
+	ListJoinTokens(context.Context, *connect.Request[adminpb.ListJoinTokensRequest]) (*connect.Response[adminpb.ListJoinTokensResponse], error)
+	RevokeJoinToken(context.Context, *connect.Request[adminpb.RevokeJoinTokenRequest]) (*connect.Response[adminpb.RevokeJoinTokenResponse], error)
 	Leave(context.Context, *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error)
 	Evict(context.Context, *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error)
 	Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error)
@@ -442,6 +448,18 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			httpClient,
 			baseURL+AdminCreateTokenProcedure,
 			connect.WithSchema(adminMethods.ByName("CreateToken")),
+			connect.WithClientOptions(opts...),
+		),
+		listJoinTokens: newClient[adminpb.ListJoinTokensRequest, adminpb.ListJoinTokensResponse](
+			httpClient,
+			baseURL+AdminListJoinTokensProcedure,
+			connect.WithSchema(adminMethods.ByName("ListJoinTokens")),
+			connect.WithClientOptions(opts...),
+		),
+		revokeJoinToken: newClient[adminpb.RevokeJoinTokenRequest, adminpb.RevokeJoinTokenResponse](
+			httpClient,
+			baseURL+AdminRevokeJoinTokenProcedure,
+			connect.WithSchema(adminMethods.ByName("RevokeJoinToken")),
 			connect.WithClientOptions(opts...),
 		),
 		leave: newClient[adminpb.LeaveRequest, adminpb.LeaveResponse](
@@ -1135,6 +1153,8 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 type adminClient struct {
 	clusterStatus       *client[adminpb.ClusterStatusRequest, adminpb.ClusterStatusResponse]
 	createToken         *client[adminpb.CreateTokenRequest, adminpb.CreateTokenResponse]
+	listJoinTokens      *client[adminpb.ListJoinTokensRequest, adminpb.ListJoinTokensResponse]
+	revokeJoinToken     *client[adminpb.RevokeJoinTokenRequest, adminpb.RevokeJoinTokenResponse]
 	leave               *client[adminpb.LeaveRequest, adminpb.LeaveResponse]
 	evict               *client[adminpb.EvictRequest, adminpb.EvictResponse]
 	transfer            *client[adminpb.TransferRequest, adminpb.TransferResponse]
@@ -1259,6 +1279,16 @@ func (c *adminClient) ClusterStatus(ctx context.Context, req *connect.Request[ad
 // CreateToken calls altmail.admin.v1.Admin.CreateToken.
 func (c *adminClient) CreateToken(ctx context.Context, req *connect.Request[adminpb.CreateTokenRequest]) (*connect.Response[adminpb.CreateTokenResponse], error) {
 	return c.createToken.CallUnary(ctx, req)
+}
+
+// ListJoinTokens calls altmail.admin.v1.Admin.ListJoinTokens.
+func (c *adminClient) ListJoinTokens(ctx context.Context, req *connect.Request[adminpb.ListJoinTokensRequest]) (*connect.Response[adminpb.ListJoinTokensResponse], error) {
+	return c.listJoinTokens.CallUnary(ctx, req)
+}
+
+// RevokeJoinToken calls altmail.admin.v1.Admin.RevokeJoinToken.
+func (c *adminClient) RevokeJoinToken(ctx context.Context, req *connect.Request[adminpb.RevokeJoinTokenRequest]) (*connect.Response[adminpb.RevokeJoinTokenResponse], error) {
+	return c.revokeJoinToken.CallUnary(ctx, req)
 }
 
 // Leave calls altmail.admin.v1.Admin.Leave.
@@ -1836,6 +1866,8 @@ type AdminHandler interface {
 	// Cluster.
 	ClusterStatus(context.Context, *connect.Request[adminpb.ClusterStatusRequest]) (*connect.Response[adminpb.ClusterStatusResponse], error)
 	CreateToken(context.Context, *connect.Request[adminpb.CreateTokenRequest]) (*connect.Response[adminpb.CreateTokenResponse], error)
+	ListJoinTokens(context.Context, *connect.Request[adminpb.ListJoinTokensRequest]) (*connect.Response[adminpb.ListJoinTokensResponse], error)
+	RevokeJoinToken(context.Context, *connect.Request[adminpb.RevokeJoinTokenRequest]) (*connect.Response[adminpb.RevokeJoinTokenResponse], error)
 	Leave(context.Context, *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error)
 	Evict(context.Context, *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error)
 	Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error)
@@ -1990,6 +2022,18 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminCreateTokenProcedure,
 		svc.CreateToken,
 		connect.WithSchema(adminMethods.ByName("CreateToken")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminListJoinTokensHandler := newUnaryHandler(
+		AdminListJoinTokensProcedure,
+		svc.ListJoinTokens,
+		connect.WithSchema(adminMethods.ByName("ListJoinTokens")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminRevokeJoinTokenHandler := newUnaryHandler(
+		AdminRevokeJoinTokenProcedure,
+		svc.RevokeJoinToken,
+		connect.WithSchema(adminMethods.ByName("RevokeJoinToken")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminLeaveHandler := newUnaryHandler(
@@ -2682,6 +2726,10 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminClusterStatusHandler.ServeHTTP(w, r)
 		case AdminCreateTokenProcedure:
 			adminCreateTokenHandler.ServeHTTP(w, r)
+		case AdminListJoinTokensProcedure:
+			adminListJoinTokensHandler.ServeHTTP(w, r)
+		case AdminRevokeJoinTokenProcedure:
+			adminRevokeJoinTokenHandler.ServeHTTP(w, r)
 		case AdminLeaveProcedure:
 			adminLeaveHandler.ServeHTTP(w, r)
 		case AdminEvictProcedure:
@@ -2925,6 +2973,14 @@ func (UnimplementedAdminHandler) ClusterStatus(context.Context, *connect.Request
 
 func (UnimplementedAdminHandler) CreateToken(context.Context, *connect.Request[adminpb.CreateTokenRequest]) (*connect.Response[adminpb.CreateTokenResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.CreateToken is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ListJoinTokens(context.Context, *connect.Request[adminpb.ListJoinTokensRequest]) (*connect.Response[adminpb.ListJoinTokensResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListJoinTokens is not implemented"))
+}
+
+func (UnimplementedAdminHandler) RevokeJoinToken(context.Context, *connect.Request[adminpb.RevokeJoinTokenRequest]) (*connect.Response[adminpb.RevokeJoinTokenResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RevokeJoinToken is not implemented"))
 }
 
 func (UnimplementedAdminHandler) Leave(context.Context, *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error) {

@@ -1,0 +1,65 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+type clusterListTokensCmd struct {
+	configFlag
+	jsonFlag
+}
+
+func (c *clusterListTokensCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.ListJoinTokens, &adminpb.ListJoinTokensRequest{})
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	var rows [][]string
+	for _, t := range r.Tokens {
+		state := "unused"
+		if t.Used {
+			state = "used by " + cmp.Or(t.Node, "a host that is no member")
+		}
+		rows = append(rows, []string{t.Id, t.Expires, state})
+	}
+	return printTable(e.stdout, []string{"ID", "EXPIRES", "STATE"}, rows)
+}
+
+type clusterRevokeTokenCmd struct {
+	configFlag
+	jsonFlag
+	ID string `arg:"" help:"Id of the token, from altmail cluster list-tokens."`
+}
+
+func (c *clusterRevokeTokenCmd) Run(e *env) error {
+	if strings.HasPrefix(c.ID, "altmail-join-") { // the audit log must not get the secret
+		return exit.Errorf(exit.Usage, "give the token's id and not the token; see altmail cluster list-tokens")
+	}
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.RevokeJoinToken, &adminpb.RevokeJoinTokenRequest{Id: c.ID})
+	if err != nil {
+		return err
+	}
+	if !r.Revoked {
+		fmt.Fprintf(e.stderr, "! there is no token with the id %s; see altmail cluster list-tokens\n", c.ID)
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	return nil
+}
