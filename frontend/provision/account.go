@@ -389,7 +389,7 @@ func (s *Service) ResumeAccount(ctx context.Context, address string, operator bo
 }
 
 // OpenForImport is Open for a call that stores existing mail in the account. It first voids the
-// invitation of a token, which must not open that mail (H29).
+// invitation of a token, which must not open that mail (H31).
 func (s *Service) OpenForImport(ctx context.Context, address string) (*lookup.Account, error) {
 	a, err := s.Open(ctx, address)
 	if err != nil {

@@ -23,7 +23,7 @@ const (
 	GrantScript  GrantKind = "script"  // the Sieve script, and a target; neither is set if the scripts cannot be read
 )
 
-// Grant gives somebody other than an account's user access to its mail, or a copy of it (H29).
+// Grant gives somebody other than an account's user access to its mail, or a copy of it (H31).
 type Grant struct {
 	Kind       GrantKind
 	Object, To string

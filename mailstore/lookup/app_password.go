@@ -77,7 +77,7 @@ func (a *Account) WithAppPassword() *Account {
 }
 
 // CheckMayGrant returns mailstore.ErrAppPassword unless the acting user may give others access to
-// mail, or a copy of it. Such a right would outlive an app password (H29).
+// mail, or a copy of it. Such a right would outlive an app password (H31).
 func (a *Account) CheckMayGrant() error {
 	if a.byApp {
 		return mailstore.ErrAppPassword

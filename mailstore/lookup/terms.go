@@ -90,7 +90,7 @@ type Terms struct {
 	// "invitation", or "password" while a token may compare the password that it gave.
 	SignUp string `json:"sign_up,omitempty"`
 	// Inviter is the id of the API token that added the account with an invitation. It is removed
-	// when the operator stores mail in the account, because the token must not open that (H29).
+	// when the operator stores mail in the account, because the token must not open that (H31).
 	Inviter string `json:"inviter,omitempty"`
 	// SuspendedByToken means that the operator has no part in the account's suspension.
 	SuspendedByToken bool           `json:"suspended_by_token,omitempty"`

@@ -149,7 +149,7 @@ func (s *Service) checkLink(ctx context.Context, u *User) error {
 	return s.checkIssuer(ctx, u)
 }
 
-// checkIssuer returns ErrNoLink unless the token that has made the user's link still has the right to it (H29).
+// checkIssuer returns ErrNoLink unless the token that has made the user's link still has the right to it (H31).
 func (s *Service) checkIssuer(ctx context.Context, u *User) error {
 	by := u.record.Issuer
 	valid, err := token.Table{Lookup: s.Lookup, Now: s.Now}.IsValid(ctx, by.Token)
