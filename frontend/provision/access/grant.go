@@ -177,6 +177,9 @@ func (s *Service) mailGrants(ctx context.Context, id mailstore.AccountID, added 
 	if err != nil || number > maxNotices {
 		return err
 	}
+	if number == maxNotices {
+		s.Log.Info("an account has reached the daily limit of mails about new access", "account", id, "limit", maxNotices)
+	}
 	return s.NotifyUser(ctx, id, noticeSubject, s.formatNotice(added, number == maxNotices))
 }
 
