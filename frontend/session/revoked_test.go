@@ -29,7 +29,7 @@ func TestRemovedAppPasswordEndsItsConnections(t *testing.T) {
 	check(err)
 	logins := &Logins{Lookup: s.Lookup, Auth: checker, Counts: new(auth.LoginCounts), Timeout: time.Minute}
 
-	r := New(Limits{Connections: 10, PerAccount: 10, PerIP: 10}, log)
+	r := New(10, log)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	check(err)
 	accepted, served := make(chan *Conn), make(chan error)

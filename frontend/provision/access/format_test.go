@@ -14,8 +14,8 @@ func TestRecordBytes(t *testing.T) {
 	at, b := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC), []byte{1}
 	for want, value := range map[string]any{
 		`{"password":"AQ==","link":"l","expires":"2027-01-02T03:04:05Z","theft":3,"code":"AQ==","sessions":[{"hash":"AQ==","began":"2027-01-02T03:04:05Z","remote":"r","lock":"AQ=="}],` +
-			`"totp":{"secret":"s","step":1,"tries":2,"since":"2027-01-02T03:04:05Z"},"issuer":{"token":"t","invites":true}}`: record{
-			b, "l", at, 3, b, []Session{{b, at, "r", b}}, factor{"s", 1, 2, at}, issuer{"t", true}},
+			`"totp":{"secret":"s","step":1,"tries":2,"since":"2027-01-02T03:04:05Z","usual":"r","usual_tries":3},"issuer":{"token":"t","invites":true}}`: record{
+			b, "l", at, 3, b, []Session{{b, at, "r", b}}, factor{"s", 1, 2, at, "r", 3}, issuer{"t", true}},
 		`{"mails":1,"since":"2027-01-02T03:04:05Z"}`: noticeCount{1, at},
 		`{"recent":[{"protocol":"imap","remote":"r","app":"a","time":"2027-01-02T03:04:05Z"}],"apps":{"01":"2027-01-02T03:04:05Z"}}`: History{
 			[]Login{{Client{"imap", "r", "a"}, at}}, map[string]time.Time{"01": at}},
