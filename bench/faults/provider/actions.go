@@ -67,6 +67,7 @@ var actions = []action{
 	{"store outage", 1, (*run).killStore, nil, global},
 	{"rotate key", 1, (*run).rotateKey, nil, global | whole},
 	{"add group", 1, (*run).addGroup, nil, global | whole},
+	{"strangers", 1, (*run).crowdNode, (*account).isOpen, whole},
 	{"kill", 2, (*run).killNode, nil, global | whole},
 	{"kill all", 1, (*run).killAllNodes, nil, global},
 	{"replace node", 1, (*run).replaceNode, nil, global | whole},

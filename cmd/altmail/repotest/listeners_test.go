@@ -1,7 +1,11 @@
 package repotest
 
 import (
+	"bytes"
+	"os"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -26,6 +30,19 @@ func TestListenersAreGuarded(t *testing.T) {
 		}
 		if _, isKnown := listeningFiles[f.path]; listens.Match(f.text) != isKnown {
 			t.Errorf("%s: listeningFiles must name exactly the files that open a listener, each with its guard", f.path)
+		}
+	}
+}
+
+func TestTestsOfGuardsExist(t *testing.T) {
+	page, err := os.ReadFile(filepath.Join(root, "docs/design/guards.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	files := source(t)
+	for _, name := range regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(string(page), -1) {
+		if !slices.ContainsFunc(files, func(f *file) bool { return bytes.Contains(f.text, []byte("\nfunc "+name+"(")) }) {
+			t.Errorf("there is no %s", name)
 		}
 	}
 }
