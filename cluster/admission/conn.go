@@ -24,6 +24,7 @@ type Conn struct {
 
 	isStranger atomic.Bool  // changed only under Gate.mu
 	inTransfer atomic.Bool  // see SetTransfer
+	isBusy     atomic.Bool  // see RecordRequest
 	hasSpoken  atomic.Bool  // the client has sent something
 	waits      atomic.Int32 // calls of Read and Write in progress
 	progress   atomic.Int64 // when it last did something useful, as time since epoch
@@ -121,10 +122,18 @@ func (c *Conn) SetTransfer(on bool) {
 	}
 }
 
+// RecordRequest reports that the client has sent its only request and waits for the answer. It is not
+// idle then, although net/http keeps reading to notice a hang-up.
+func (c *Conn) RecordRequest() {
+	if c != nil {
+		c.isBusy.Store(true)
+	}
+}
+
 func (c *Conn) recordProgress() { c.progress.Store(int64(time.Since(epoch))) }
 
 // isWaiting reports whether the server waits for the client, and not the reverse.
-func (c *Conn) isWaiting() bool { return c.waits.Load() > 0 }
+func (c *Conn) isWaiting() bool { return c.waits.Load() > 0 && !c.isBusy.Load() }
 
 func (c *Conn) isIdle() bool {
 	return c.isWaiting() && time.Since(epoch)-time.Duration(c.progress.Load()) >= patience
@@ -166,23 +175,43 @@ func (c *Conn) Read(p []byte) (int, error) {
 	if n == 0 {
 		return 0, err
 	}
-	c.hasSpoken.Store(true)
+	cost := estimateWork(n)
+	if !c.hasSpoken.Swap(true) {
+		cost += handshakeCost
+	}
 	if c.inTransfer.Load() {
 		c.recordProgress()
 		return n, err
 	}
-	if pause := c.gate.chargeRead(c, n); pause > 0 && !c.awaitShare(pause) {
-		return 0, errors.Join(net.ErrClosed, c.Close())
+	if err := c.payForInput(n, cost); err != nil {
+		return 0, err
 	}
 	return n, err
 }
 
+// Charge makes a stranger pay for n bytes that were read in a transfer but are no part of a
+// message. Like Read, it may pause. After an error the connection is closed.
+func (c *Conn) Charge(n int) error {
+	if c == nil || !c.isStranger.Load() {
+		return nil
+	}
+	return c.payForInput(n, estimateWork(n))
+}
+
+func (c *Conn) payForInput(n int, cost time.Duration) error {
+	pause, limit := c.gate.chargeInput(c, n, cost)
+	if pause == 0 {
+		return nil
+	}
+	c.gate.reportLimit(LimitCPU, c.ip)
+	if pause > limit || !c.awaitShare(pause) {
+		return errors.Join(net.ErrClosed, c.Close())
+	}
+	return nil
+}
+
 // awaitShare pauses, and reports whether the connection may go on.
 func (c *Conn) awaitShare(pause time.Duration) bool {
-	c.gate.reportLimit(LimitCPU, c.ip)
-	if pause > maxPause {
-		return false
-	}
 	select {
 	case <-time.After(pause):
 	case <-c.ctx.Done():

@@ -26,8 +26,9 @@ var (
 
 const (
 	// A stranger takes one place, and another for each placeBytes that it sends, because its
-	// protocol may keep them in memory. No protocol keeps more than maxPlaces are worth.
-	placeBytes = 32 << 10
+	// protocol may keep them in memory: net/http needs 25 times the size of a header with many
+	// fields. No protocol keeps more than maxPlaces are worth.
+	placeBytes = 4 << 10
 	maxPlaces  = 32
 	// patience is how long a stranger may take before another from its address can replace it.
 	patience = 2 * time.Second
@@ -246,13 +247,15 @@ func (g *Gate) freeDescriptors() {
 	g.closeVictims(victims)
 }
 
-// chargeRead charges a stranger for n bytes that it has sent. It returns how long the connection
-// must wait before its protocol may see them.
-func (g *Gate) chargeRead(c *Conn, n int) (pause time.Duration) {
+// chargeInput charges a stranger for n bytes that it has sent. It returns how long the connection
+// must wait before its protocol may see them, and the longest wait for which it is kept.
+func (g *Gate) chargeInput(c *Conn, n int, cost time.Duration) (pause, limit time.Duration) {
 	var victims []victim
 	g.mu.Lock()
+	if limit = maxPause; c.work > heavyWork {
+		limit = maxHeavyPause
+	}
 	if c.isStranger.Load() {
-		cost := readCost + time.Duration(n)*byteCost
 		if pause = c.addWork(cost); pause > 0 {
 			c.pending = cost
 		}
@@ -264,7 +267,7 @@ func (g *Gate) chargeRead(c *Conn, n int) (pause time.Duration) {
 	}
 	g.mu.Unlock()
 	g.closeVictims(victims)
-	return pause
+	return pause, limit
 }
 
 // sweepNetworks forgets the networks without connections. Debt outlives its connections, or

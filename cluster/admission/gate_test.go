@@ -26,7 +26,6 @@ type port struct {
 	arrivals chan arrival
 	admitted chan *Conn
 	log      bytes.Buffer // slog serializes the writes
-	read     atomic.Int64
 }
 
 type arrival struct {
@@ -68,10 +67,7 @@ func (p *port) serve() {
 		p.admitted <- Find(c)
 		go func() {
 			defer c.Close()
-			buf := make([]byte, 4096)
-			for n, err := c.Read(buf); err == nil; n, err = c.Read(buf) {
-				p.read.Add(int64(n))
-			}
+			io.Copy(io.Discard, c) //nolint:errcheck // the connection ends in any case
 		}()
 	}
 }
@@ -93,6 +89,13 @@ type client struct {
 func (c *client) isOpen() bool {
 	synctest.Wait()
 	return c.goodbye.Load() == nil
+}
+
+func (c *client) send(t *testing.T, n int) {
+	t.Helper()
+	if _, err := c.Write(make([]byte, n)); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func (p *port) connect(from string) *client {
@@ -176,9 +179,7 @@ func TestIdleStrangerMakesRoomAtItsAddress(t *testing.T) {
 		// Trickling bytes is no progress, but the data of a message is.
 		held[0].admitted.SetTransfer(true)
 		for _, c := range held {
-			if _, err := c.Write([]byte("x")); err != nil {
-				t.Fatal(err)
-			}
+			c.send(t, 1)
 		}
 		customers := p.crowd(usual.PerAddress-1, "192.0.2.%d", 1)
 		if countOpen(customers) != len(customers) || countOpen(held) != 1 || !held[0].isOpen() {
@@ -248,49 +249,82 @@ func TestInputTakesPlaces(t *testing.T) {
 		}
 		// One connection alone may exceed a low limit.
 		p.limits.PerAddress = 1
-		if _, err := p.connect("198.51.100.1").Write(make([]byte, 4*placeBytes)); err != nil {
-			t.Error(err)
+		alone := p.connect("198.51.100.1")
+		if alone.send(t, 4*placeBytes); !alone.isOpen() {
+			t.Error("a single connection was closed")
 		}
 		time.Sleep(maxPause)
 	})
 }
 
 func TestWorkIsPaced(t *testing.T) {
-	const flood = 10 * time.Minute
+	const flood = 2 * time.Minute
 	for _, c := range []struct {
 		format string
 		share  float64 // of a core
 	}{{"2001:db8::%x", 0.05}, {"2001:db8:0:%x00::1", 0.25}} {
-		runPort(t, Limits{Connections: 100, Strangers: 10000, PerAddress: 2000}, func(t *testing.T, p *port) {
-			var wg sync.WaitGroup
-			all := p.crowd(40, c.format, 40)
-			for _, conn := range all {
-				wg.Go(func() {
-					for range 10_000 {
-						if _, err := conn.Write(make([]byte, 1000)); err != nil {
-							return
-						}
-					}
-				})
+		runPort(t, usual, func(t *testing.T, p *port) {
+			// Each connection sends a handshake's worth, and waits until that is served.
+			served := 0
+			for end := time.Now().Add(flood); time.Now().Before(end) && served < 30_000; served++ {
+				conn := p.connect(fmt.Sprintf(c.format, served%40+1))
+				conn.send(t, 1000)
+				conn.send(t, 1)
+				conn.Close()
 			}
-			time.Sleep(flood)
-			used := time.Duration(p.read.Load()/1000) * (readCost + 1000*byteCost)
+			used := time.Duration(served) * (handshakeCost + estimateWork(1000) + estimateWork(1))
 			if share := used.Seconds() / (flood + burst).Seconds(); share > c.share*1.01 || share < c.share/2 {
 				t.Errorf("%s: the flood got %.3f cores", c.format, share)
 			}
 			neighbor, before := p.connect("2001:db8:0:ff00::1"), time.Now()
 			for range 5 {
-				if _, err := neighbor.Write(make([]byte, 1000)); err != nil || time.Since(before) != 0 {
-					t.Errorf("%s: a quiet neighbor waited %s: %v", c.format, time.Since(before), err)
-				}
+				neighbor.send(t, 1000)
 			}
-			for _, conn := range all {
-				conn.Close()
+			if waited := time.Since(before); waited != 0 {
+				t.Errorf("%s: a quiet neighbor waited %s", c.format, waited)
 			}
-			wg.Wait()
 			time.Sleep(maxPause)
 		})
 	}
+}
+
+// Lasting connections that keep sending delay a login at their address only a little.
+func TestHeavyStrangersAreClosed(t *testing.T) {
+	runPort(t, Limits{Connections: 1000, Strangers: 40_000, PerAddress: 10_000}, func(t *testing.T, p *port) {
+		var wg sync.WaitGroup
+		all := p.crowd(200, "192.0.2.%d", 1)
+		for _, c := range all {
+			wg.Go(func() {
+				for err := error(nil); err == nil; {
+					_, err = c.Write(make([]byte, 4000))
+				}
+			})
+		}
+		time.Sleep(time.Minute)
+		customer, before := p.connect("192.0.2.1"), time.Now()
+		customer.send(t, 2000)
+		customer.send(t, 100)
+		if waited := time.Since(before); waited > 2*maxHeavyPause {
+			t.Errorf("a login waited %s", waited)
+		}
+		for _, c := range all {
+			c.Close()
+		}
+		wg.Wait()
+		time.Sleep(maxPause)
+	})
+}
+
+// net/http keeps reading while it works on a request.
+func TestRequestIsNotIdle(t *testing.T) {
+	runPort(t, Limits{Connections: 10, Strangers: 40, PerAddress: 1}, func(t *testing.T, p *port) {
+		first := p.connect("192.0.2.1")
+		first.admitted.RecordRequest()
+		time.Sleep(patience)
+		if p.connect("192.0.2.1").isOpen() || !first.isOpen() {
+			t.Error("a client that waits for its answer was displaced")
+		}
+	})
 }
 
 // Logins and messages cost a network nothing, at any rate.
@@ -299,9 +333,7 @@ func TestUsefulWorkIsFree(t *testing.T) {
 		runPort(t, usual, func(t *testing.T, p *port) {
 			for range 2000 {
 				c := p.connect("192.0.2.1")
-				if _, err := c.Write(make([]byte, 4000)); err != nil {
-					t.Fatal(err)
-				}
+				c.send(t, 4000)
 				synctest.Wait()
 				record(c.admitted)
 				c.Close()

@@ -67,15 +67,22 @@ type network struct {
 }
 
 // The work of a stranger is estimated, because Go has no CPU clock per goroutine. The costs are
-// about those of a TLS handshake and of short, pipelined commands.
+// about those of short, pipelined commands, and of one TLS handshake for each connection.
 const (
-	readCost = 200 * time.Microsecond
-	byteCost = 500 * time.Nanosecond
+	handshakeCost = 2 * time.Millisecond
+	readCost      = 200 * time.Microsecond
+	byteCost      = 500 * time.Nanosecond
 	// burst is for how long a quiet network saves up its share.
-	burst = 30 * time.Second
+	burst = time.Minute
 	// maxPause is the longest wait for a share. A connection that would wait longer is closed.
 	maxPause = 10 * time.Second
+	// A connection that has caused heavyWork gets only maxHeavyPause, so that such connections cannot
+	// make the logins of their network wait for longer than that.
+	heavyWork     = 10 * time.Millisecond
+	maxHeavyPause = 500 * time.Millisecond
 )
+
+func estimateWork(bytes int) time.Duration { return readCost + time.Duration(bytes)*byteCost }
 
 // coreShares gives a network one part in so many of a core; 0 is no limit. The share of a home is
 // not a limit but a guarantee, so that a busy site does not slow down its quiet neighbors.

@@ -166,12 +166,12 @@ func TestEveryListenerHasAdmission(t *testing.T) {
 	g := startGuardedNode(t)
 	for i, l := range g.public {
 		before := g.countHits("address")
-		release := g.holdConnections(l.Addr, 520, fmt.Sprintf("127.1.%d.%%d", i), 1)
+		release := g.holdConnections(l.Addr, 820, fmt.Sprintf("127.1.%d.%%d", i), 1)
 		g.awaitCondition(l.Key+" refuses an address", func() bool { return g.countHits("address") >= before+20 })
 		release()
 		g.awaitCondition(l.Key+" forgets them", func() bool { return g.sumMetric("altmail_admission_strangers.*") == 0 })
 	}
-	g.wantWarning("limit of 500 connections without a login on the mail and web ports")
+	g.wantWarning("limit of 800 connections without a login on the mail and web ports")
 	g.wantWarning("limit of 128 connections without a login on the cluster port")
 }
 

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	wire "github.com/miekg/dns"
-	"golang.org/x/sync/singleflight"
 )
 
 const (
@@ -32,7 +31,11 @@ const (
 type Resolver struct {
 	servers []netip.AddrPort
 	system  *net.Resolver
-	flights singleflight.Group
+
+	flightsMu sync.Mutex
+	flights   map[question]*flight
+	charged   int                  // flights with a Charge
+	networks  map[netip.Prefix]int // the same, by network
 
 	mu    sync.RWMutex
 	cache map[question]answer
@@ -98,16 +101,9 @@ func (r *Resolver) lookup(ctx context.Context, name string, kind uint16) (answer
 	a, ok := r.cache[q]
 	r.mu.RUnlock()
 	if !ok || !time.Now().Before(a.expires) {
-		// Callers share one query. It has its own timeout, so none of them can cancel it.
-		flight := r.flights.DoChan(wire.TypeToString[kind]+" "+q.name, func() (any, error) { return r.askServers(q) })
-		select {
-		case <-ctx.Done():
-			return answer{}, ctx.Err()
-		case got := <-flight:
-			if got.Err != nil {
-				return answer{}, fmt.Errorf("DNS lookup of %s %s: %w", wire.TypeToString[kind], name, got.Err)
-			}
-			a = got.Val.(answer)
+		var err error
+		if a, err = r.awaitAnswer(ctx, q); err != nil {
+			return answer{}, cmp.Or(ctx.Err(), fmt.Errorf("DNS lookup of %s %s: %w", wire.TypeToString[kind], name, err))
 		}
 	}
 	if a.missing {

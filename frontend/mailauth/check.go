@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -11,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/message"
@@ -56,6 +58,9 @@ type Checker struct {
 	mu        sync.Mutex
 	counts    map[Count]uint64
 	warnUntil time.Time // see ListWarnings
+	// overload is the warning about the latest deferred message, and overloadUntil its end.
+	overload      string
+	overloadUntil time.Time
 }
 
 // New returns a Checker.
@@ -94,14 +99,33 @@ func (c *Checker) CheckUnconfirmed(ctx context.Context, e Envelope, raw []byte) 
 const unconfirmedWarning = "mail from loopback is trusted by default, but some of it fails DMARC; if a proxy hides the senders, " +
 	"set proxy.from and inbound.trusted = [], or list the address in inbound.trusted if it is your own relay (altmail config set)"
 
-// ListWarnings returns a line for cluster status if CheckUnconfirmed has met a forgery in the last day.
-func (c *Checker) ListWarnings() []string {
+// recordOverload warns for two minutes that a client's mail was deferred.
+func (c *Checker) recordOverload(client netip.Addr) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Now().Before(c.overloadUntil) {
+		return
+	}
+	c.overload = fmt.Sprintf("a network (such as %s) has reached its limit of unanswered DNS queries, and its mail is deferred; "+
+		"check the resolver, or block that network in the firewall", admission.FindSite(client))
+	c.overloadUntil = time.Now().Add(2 * time.Minute)
+	if c.cfg.Log != nil {
+		c.cfg.Log.Warn(c.overload)
+	}
+}
+
+// ListWarnings returns lines for cluster status if CheckUnconfirmed has met a forgery in the last day,
+// or if a message was deferred lately.
+func (c *Checker) ListWarnings() (lines []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if time.Now().Before(c.warnUntil) {
-		return []string{unconfirmedWarning}
+		lines = append(lines, unconfirmedWarning)
 	}
-	return nil
+	if time.Now().Before(c.overloadUntil) {
+		lines = append(lines, c.overload)
+	}
+	return lines
 }
 
 // IsDisowned reports whether the message fails DMARC and its domain asks for quarantine or reject.
@@ -110,7 +134,12 @@ func (r *Result) IsDisowned() bool {
 }
 
 func (c *Checker) check(ctx context.Context, e Envelope, raw []byte) Result {
+	ctx, charge := dns.WithCharge(ctx, e.Client)
 	r := c.runChecks(ctx, e, raw)
+	if charge.WasRefused() {
+		c.recordOverload(e.Client)
+		return Result{Client: e.Client, Deferred: true}
+	}
 	c.countResult(&r)
 	return r
 }

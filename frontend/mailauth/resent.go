@@ -2,12 +2,15 @@ package mailauth
 
 import (
 	"context"
+	"net/netip"
 
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/frontend/dns"
 )
 
 // DisownsAuthor reports whether the domain in From asks to quarantine or reject a message that
 // a user passes on. Only DKIM can authenticate such a message, and no client is trusted.
+// It is also true if this node could not send all DNS queries.
 func (c *Checker) DisownsAuthor(ctx context.Context, raw []byte) bool {
 	from, malformed, bad := authorDomain(raw)
 	if bad {
@@ -15,6 +18,7 @@ func (c *Checker) DisownsAuthor(ctx context.Context, raw []byte) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
 	defer cancel()
+	ctx, charge := dns.WithCharge(ctx, netip.Addr{}) // all users count as one network
 	r := Result{From: from}
 	if from == "" {
 		_, r.DMARC = judgeMalformed(ctx, c.cfg.DNS, malformed)
@@ -27,5 +31,5 @@ func (c *Checker) DisownsAuthor(ctx context.Context, raw []byte) bool {
 		wg.Wait()
 		found.evaluateDMARC(&r)
 	}
-	return r.DMARC.Disposition == Quarantine || r.DMARC.Disposition == Reject
+	return r.IsDisowned() || charge.WasRefused()
 }

@@ -43,6 +43,9 @@ type Result struct {
 	// domains. Mail clients may then show an author that DMARC did not check. No other
 	// check runs on such a message.
 	BadFrom bool
+	// Deferred reports that this node could not send all DNS queries. There is no verdict then, and
+	// the message must get a temporary refusal.
+	Deferred bool
 	// Client is the address of the sending server.
 	Client netip.Addr
 

@@ -13,7 +13,10 @@ import (
 	"altmail.se/altmail/frontend/mailauth"
 )
 
-var errAuthor = newReply(550, 5, 7, 1, "message must have exactly one From field, with addresses of one domain")
+var (
+	errAuthor  = newReply(550, 5, 7, 1, "message must have exactly one From field, with addresses of one domain")
+	errDNSBusy = newReply(451, 4, 4, 3, "too many DNS queries are waiting for an answer, try again later")
+)
 
 // checkAuthentication sets tx.auth for a message from another server. It must precede every
 // change to the header, because a signature may cover the fields that are removed.
@@ -27,8 +30,11 @@ func (s *session) checkAuthentication(tx *transaction, raw []byte) *gosmtp.SMTPE
 	if tx.auth = cfg.Policy.Check(s.srv.ctx, e, raw); tx.auth.BadFrom {
 		return errAuthor
 	}
-	if !tx.auth.Ran() && cfg.Policy.IsUnconfirmed() {
+	if !tx.auth.Ran() && !tx.auth.Deferred && cfg.Policy.IsUnconfirmed() {
 		s.checkUnconfirmed(tx, e, raw)
+	}
+	if tx.auth.Deferred || tx.unconfirmed != nil && tx.unconfirmed.Deferred {
+		return errDNSBusy
 	}
 	return nil
 }

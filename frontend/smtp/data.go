@@ -19,6 +19,13 @@ func (l *link) readChunk(p []byte) (int, error) {
 			return 0, err
 		}
 	}
+	if !l.accepting.Load() {
+		// A refused chunk is only skipped, so it costs less than commands of its size.
+		if err := l.admitted.Charge(0); err != nil {
+			l.mute()
+			return 0, err
+		}
+	}
 	n := copy(p[:min(int64(len(p)), l.chunk)], l.in[l.a:l.b])
 	l.a += n
 	l.took += int64(n)
@@ -42,10 +49,7 @@ func (l *link) tooSlow() {
 
 // fillData reads more of a message.
 func (l *link) fillData() error {
-	// On submission, a stranger has no reason to send data, so its chunks are charged.
-	l.admitted.SetTransfer(l.srv.config().Role == MX)
 	err := l.fillBuffer(l.dataDeadline())
-	l.admitted.SetTransfer(false)
 	switch {
 	case err == nil:
 		return nil

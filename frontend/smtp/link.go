@@ -60,6 +60,7 @@ type link struct {
 	account  mailstore.AccountID // 0 before AUTH; guarded by Server.mu
 
 	receiving atomic.Bool // from DATA or the first BDAT to the end of the transaction
+	accepting atomic.Bool // the session is taking a message
 	slow      atomic.Bool // the connection was ended by tooSlow
 
 	nc       net.Conn // raw, or TLS over it
@@ -71,6 +72,7 @@ type link struct {
 	chunk    int64          // bytes left in modeChunk
 	pace     membudget.Pace // of the message being read
 	took     int64          // bytes of that message so far
+	unpaid   bool           // in has bytes that admission has not charged
 	bad      int
 	authFail int
 	plain    bool // the client said HELO
@@ -289,6 +291,10 @@ func (l *link) fillBuffer(deadline time.Time) error {
 		return os.ErrDeadlineExceeded
 	}
 	l.mu.Unlock()
+	// Message data has its own limits. chargeCommand pays for the commands that come with it.
+	isData := l.accepting.Load() || l.mode == modeChunk
+	l.unpaid = isData || l.unpaid && l.a < l.b
+	l.admitted.SetTransfer(isData)
 	n, err := l.nc.Read(l.in[l.b:])
 	l.b += n
 	if n > 0 {
@@ -359,6 +365,10 @@ func (l *link) readCommand(v *view) error {
 		if err != nil {
 			return err
 		}
+		if err := l.chargeCommand(line); err != nil {
+			l.mute()
+			return io.EOF
+		}
 		if response {
 			if line == nil {
 				return l.replyAndClose(500, "5.5.6 authentication exchange line is too long")
@@ -370,6 +380,19 @@ func (l *link) readCommand(v *view) error {
 			return err
 		}
 	}
+}
+
+// chargeCommand charges a stranger for a command that was read as message data. A BDAT that brings
+// more of an accepted message is a part of that data.
+func (l *link) chargeCommand(line []byte) error {
+	if !l.unpaid {
+		return nil
+	}
+	const minChunk = 512
+	if size, ok := chunkSize(line); ok && size >= minChunk && l.accepting.Load() && bytes.EqualFold(line[:4], []byte("BDAT")) {
+		return nil
+	}
+	return l.admitted.Charge(len(line))
 }
 
 // setEngineInput makes line the engine's next input and records the verb being answered.

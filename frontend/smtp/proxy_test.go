@@ -1,6 +1,7 @@
 package smtp
 
 import (
+	"io"
 	"net"
 	"net/netip"
 	"strings"
@@ -42,4 +43,29 @@ S: 250 2.0.0 stored as
 	}
 	through("192.0.2.1").want("421 4.7.0 too many connections from your address")
 	through("192.0.2.2").want("220")
+}
+
+// The chunks of a message cost a stranger nothing, but commands that come with them do.
+func TestOnlyMessageDataIsFree(t *testing.T) {
+	gate := admissiontest.NewGate(100, 100)
+	_, addr := startOn(t, &world{}, MX, nil, func(l net.Listener) net.Listener {
+		l = proxyproto.Listen(l, proxyproto.Config{From: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+		return gate.Listen(l, admission.Service{})
+	})
+	c := dial(t, addr)
+	c.send("PROXY TCP4 192.0.2.1 127.0.0.1 4711 25\r\n")
+	c.talk("S: 220\nC: EHLO x\nS: 250\nC: MAIL FROM:<a@b>\nS: 250\nC: RCPT TO:<anna@here.example>\nS: 250")
+	chunk := "BDAT 8000\r\n" + strings.Repeat("X-Field: 123456789\r\n", 400)
+	for range 2000 {
+		c.send(chunk)
+		c.want("250")
+	}
+	isSlowed := func() bool { return gate.Stats().Hits[admission.LimitCPU] > 0 }
+	if isSlowed() {
+		t.Fatal("a message in small chunks was slowed down")
+	}
+	go io.Copy(io.Discard, c.nc) //nolint:errcheck // the replies do not matter
+	// The server may close the connection at any time now.
+	go io.WriteString(c.nc, strings.Repeat("BDAT 1\r\nx"+strings.Repeat("NOOP\r\n", 1000), 50)) //nolint:errcheck // see above
+	eventually(t, "commands are slowed down", isSlowed)
 }

@@ -532,6 +532,8 @@ func (s *session) receiveAndDeliver(r io.Reader) (tx *transaction, id string, er
 // receiveMessage reads a message into t. Its error is the reply.
 func (s *session) receiveMessage(t *intake, r io.Reader) error {
 	l := s.link
+	l.accepting.Store(true)
+	defer l.accepting.Store(false)
 	// Decide by the reader's type, not by the current command. After an empty chunk the
 	// next command may already be current, and both would read the link.
 	if _, chunks := r.(*io.PipeReader); !chunks {

@@ -159,7 +159,7 @@ func parsePrefixes(list []string, whyNotAll string) ([]netip.Prefix, error) {
 type Limits struct {
 	MessageSize        Size `toml:"message_size" comment:"Largest message accepted."`
 	Recipients         int  `toml:"recipients" comment:"Recipients of one SMTP transaction."`
-	ConnectionsPerIP   int  `toml:"connections_per_ip" comment:"Connections without a login from one address (a /64 of IPv6), on all mail and web ports together. A /24 or /48 gets twice as many, and a node eight times, but at least 1000 and 4000. This host has no limit of its own."`
+	ConnectionsPerIP   int  `toml:"connections_per_ip" comment:"Connections without a login from one address (a /64 of IPv6), on all mail and web ports together. A node takes five times as many, but at least 4000, and a /24 or /48 gets a quarter of that. This host has no limit of its own."`
 	SessionsPerAccount int  `toml:"sessions_per_account" comment:"Connections of one account to a node: for IMAP, POP3 and ManageSieve together, and for each submission port."`
 	MessagesPerCommand int  `toml:"messages_per_command" comment:"Most messages in one IMAP command, announced as MESSAGELIMIT (RFC 9738). altmail account mask sets it per account. 0: no limit."`
 	MemoryInFlight     Size `toml:"memory_in_flight" scope:"node" comment:"Bytes of messages being received at one time."`
@@ -268,7 +268,7 @@ func Default() *Config {
 		Limits: Limits{
 			SharingDomains: []string{},
 
-			MessageSize: 50 << 20, Recipients: 1000, ConnectionsPerIP: 500,
+			MessageSize: 50 << 20, Recipients: 1000, ConnectionsPerIP: 800,
 			SessionsPerAccount: 128, MemoryInFlight: 256 << 20, DefaultQuota: 10 << 30,
 		},
 		KeepAlive: KeepAlive{StillHere: Duration(12 * time.Minute), TCP: Duration(15 * time.Minute)},

@@ -89,7 +89,7 @@ func (n *Node) readConnectionLimits() admission.Limits {
 	perAddress := n.currentConfig().Limits.ConnectionsPerIP
 	return admission.Limits{
 		Connections: admission.ReadDescriptorLimit() / 4 * 3,
-		Strangers:   max(minStrangers, 8*perAddress),
+		Strangers:   max(minStrangers, 5*perAddress),
 		PerAddress:  perAddress,
 	}
 }

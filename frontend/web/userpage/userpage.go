@@ -133,6 +133,7 @@ func (s *server) serveRequest(w http.ResponseWriter, r *http.Request, p *page, a
 	q := &request{server: s, ctx: ctx, w: w, r: r, remote: net.TCPAddrFromAddrPort(addr), Page: p}
 	q.extendDeadline(requestTime + 10*time.Second)
 	err := q.readRequest(a)
+	admission.FromContext(ctx).RecordRequest()
 	switch {
 	case errors.Is(err, access.ErrNoSession):
 		target := Path + "login"
