@@ -76,8 +76,8 @@ const (
 	burst = time.Minute
 	// maxPause is the longest wait for a share. A connection that would wait longer is closed.
 	maxPause = 10 * time.Second
-	// A connection that has caused heavyWork gets only maxHeavyPause, so that such connections cannot
-	// make the logins of their network wait for longer than that.
+	// A connection that has caused heavyWork gets only maxHeavyPause, so that lasting connections
+	// cannot keep their network deep in debt.
 	heavyWork     = 10 * time.Millisecond
 	maxHeavyPause = 500 * time.Millisecond
 )
