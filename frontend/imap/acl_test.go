@@ -352,3 +352,45 @@ func TestAppPasswordCannotShare(t *testing.T) {
 		}
 	}
 }
+
+// Clients and filters choose a mailbox by its name or special use. An app password must not
+// put a shared one in the place of a private one.
+func TestAppPasswordCannotSteerMailIntoShare(t *testing.T) {
+	k := newKit(t, nil)
+	alice, bob := k.shareTeam("lrkx")
+	alice.ok("CREATE Parent/Shared")
+	alice.ok("SETACL Parent/Shared bob@example.org lr")
+	alice.ok("CREATE Team/Private")
+	alice.ok("DELETEACL Team/Private bob@example.org")
+	logIn := func(user string) *client {
+		phone := k.dial()
+		phone.line()
+		phone.ok("LOGIN " + user + "@example.org app-secret")
+		return phone
+	}
+	phone := logIn("alice")
+	for _, command := range []string{
+		"RENAME Sent Team/Old", `CREATE Team/s (USE (\Sent))`, "RENAME Team/s Sent", `CREATE Team/Spam (USE (\Junk))`,
+		"DELETE Team/Private", "CREATE Team/Private", "RENAME INBOX Team/a/Inbox", "CREATE Team/b/c", "RENAME Team/b Team/d/e",
+	} {
+		phone.ok(command)
+	}
+	phone.fill("Team/d/e/c", 1)
+	for _, box := range strings.Fields("Sent Team/Old Team/Spam Team/Private Team/a Team/a/Inbox Team/d Team/d/e Team/d/e/c") {
+		if acl := strings.Join(alice.ok("GETACL "+box), ""); strings.Contains(acl, "bob") {
+			t.Errorf("an app password has shared a mailbox: %s", acl)
+		}
+	}
+	for _, names := range []string{"Team Invoices", "Parent Lists", "Parent/Shared Parent/Other"} {
+		phone.gets("RENAME "+names, "NO [NOPERM] An app password")
+	}
+
+	// In another account, a mailbox without the parent's rights would be useless to its creator.
+	const fromBob = `"` + teamOfAlice + `/Bob"`
+	bobsPhone := logIn("bob")
+	bobsPhone.ok("CREATE " + fromBob)
+	bobsPhone.ok("STATUS " + fromBob + " (MESSAGES)")
+	const rename = "RENAME " + fromBob + ` "` + teamOfAlice + `/Other"`
+	bobsPhone.gets(rename, "NO [NOPERM] An app password")
+	bob.ok(rename)
+}

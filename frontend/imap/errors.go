@@ -104,7 +104,7 @@ var answers = []struct {
 	{cluster.ErrTooLarge, goimap.ResponseCodeLimit, "Too much for one command"},
 	{mailstore.ErrExpunged, codeExpungeIssued, "Message was expunged"},
 	{mailstore.ErrReadOnly, goimap.ResponseCodeNoPerm, "Account is read-only until it is paid for"},
-	{mailstore.ErrAppPassword, goimap.ResponseCodeNoPerm, "An app password cannot share a mailbox: use your account's web page or your own password"},
+	{mailstore.ErrAppPassword, goimap.ResponseCodeNoPerm, "An app password cannot share a mailbox, or rename a shared one: use your account's web page or your own password"},
 	{mailstore.ErrNotPermitted, goimap.ResponseCodeNoPerm, "Not permitted"},
 	{mailstore.ErrLoginsClosed, goimap.ResponseCodeUnavailable, "Logins are closed until the operator opens them"},
 	{mailstore.ErrSuspended, goimap.ResponseCodeContactAdmin, "Account is suspended"},

@@ -193,10 +193,10 @@ func (b *Batch) Create(a *lookup.Account, name string, use mailstore.SpecialUse)
 	if err != nil || clean == lookup.Inbox || !b.mayQueue(a, 1) {
 		return runAlone(b, func(ctx context.Context) (mailstore.MailboxID, error) { return b.w.Create(ctx, a, name, use) })
 	}
-	var parent []byte
+	var parent parentMailbox
 	queueLevel := func(name string, use mailstore.SpecialUse) Result[mailstore.MailboxID] {
-		c := buildCreate(a, name, 0, use)
-		c.Level, c.GetCreateMailbox().InheritName, parent = command.LevelBatch, parent, c.GetCreateMailbox().Name.Hash
+		c := buildCreate(a, name, parent, use)
+		c.Level, parent.hash = command.LevelBatch, c.GetCreateMailbox().Name.Hash
 		return queueWrite(b, newWrite(1, c, nil), func(res *commandpb.Result) (mailstore.MailboxID, error) { return mailstore.MailboxID(res.Mailbox), nil })
 	}
 	// Only apply knows which superiors exist.

@@ -44,21 +44,33 @@ func (w *Writer) Create(ctx context.Context, a *lookup.Account, name string, use
 	return w.createMailbox(ctx, a, clean, up, use)
 }
 
-// createMailbox makes a mailbox that inherits the access list of its parent up, which is 0 at
-// the top level.
+// createMailbox makes a mailbox below its parent up, which is 0 at the top level.
 func (w *Writer) createMailbox(ctx context.Context, a *lookup.Account, clean string, up mailstore.MailboxID, use mailstore.SpecialUse) (mailstore.MailboxID, error) {
 	if _, shared := a.Actor(); shared && up == 0 {
 		return 0, mailstore.ErrNotPermitted
 	}
-	res, err := w.proposeAsUser(ctx, a, buildCreate(a, clean, up, use), need{up, mailstore.RightCreate})
+	res, err := w.proposeAsUser(ctx, a, buildCreate(a, clean, parentMailbox{id: up}, use), need{up, mailstore.RightCreate})
 	if err != nil {
 		return 0, err
 	}
 	return mailstore.MailboxID(res.Mailbox), nil
 }
 
-func buildCreate(a *lookup.Account, clean string, up mailstore.MailboxID, use mailstore.SpecialUse) *commandpb.Command {
-	c := &commandpb.CreateMailbox{Account: uint64(a.ID()), Name: sealMailboxName(a.Keys(), clean), SpecialUse: uint32(use), Inherit: uint32(up)}
+// parentMailbox names a parent by its id or by the hash of its name. It is zero at the top level.
+type parentMailbox struct {
+	id   mailstore.MailboxID
+	hash []byte
+}
+
+// buildCreate returns the command for a mailbox that inherits its parent's access list (RFC 4314
+// section 4). What the owner creates with an app password is private instead, because clients and
+// filters may choose it for later mail by its name or special use (H31). Another user always
+// inherits, and could not use the mailbox otherwise.
+func buildCreate(a *lookup.Account, clean string, up parentMailbox, use mailstore.SpecialUse) *commandpb.Command {
+	c := &commandpb.CreateMailbox{Account: uint64(a.ID()), Name: sealMailboxName(a.Keys(), clean), SpecialUse: uint32(use)}
+	if _, shared := a.Actor(); shared || a.CheckMayGrant() == nil {
+		c.Inherit, c.InheritName = uint32(up.id), up.hash
+	}
 	return &commandpb.Command{Op: &commandpb.Command_CreateMailbox{CreateMailbox: c}}
 }
 
@@ -152,7 +164,7 @@ func byName(a *lookup.Account, clean string) (mailstore.Mailbox, uint64, error) 
 // Rename gives a mailbox and its inferiors new names in one step, making the
 // superiors the new name lacks. Renaming INBOX moves its messages to a new
 // mailbox and leaves it and its inferiors where they are (RFC 9051 section
-// 6.3.6).
+// 6.3.6). An app password gets mailstore.ErrAppPassword if a renamed mailbox is shared.
 func (w *Writer) Rename(ctx context.Context, a *lookup.Account, from, to string) error {
 	src, err := lookup.CleanName(from)
 	if err != nil {
@@ -218,6 +230,9 @@ func renameCommand(a *lookup.Account, src, dst string) (*commandpb.RenameMailbox
 			continue
 		}
 		found = found || m.Name == src
+		if err := checkMayRename(a, m.ID); err != nil {
+			return nil, err
+		}
 		// The new name is checked like any other: it may have become too long.
 		clean, err := lookup.CleanName(dst + m.Name[len(src):])
 		if err != nil {
@@ -229,6 +244,20 @@ func renameCommand(a *lookup.Account, src, dst string) (*commandpb.RenameMailbox
 		return nil, mailstore.ErrNoMailbox
 	}
 	return c, nil
+}
+
+// checkMayRename keeps an app password from renaming a shared mailbox. Under its new name, the
+// mailbox could get the mail that clients and filters mean for a private one (H31).
+func checkMayRename(a *lookup.Account, box mailstore.MailboxID) error {
+	refusal := a.CheckMayGrant()
+	if refusal == nil {
+		return nil
+	}
+	acl, err := a.ACL(box)
+	if err != nil || len(acl) == 0 {
+		return err
+	}
+	return refusal
 }
 
 // renameInbox moves all messages of INBOX to a new mailbox. Each step is one

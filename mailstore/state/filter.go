@@ -149,6 +149,7 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 }
 
 // createMailboxes makes the missing mailboxes of a list. If one is refused, the rest stay missing.
+// One with a special use inherits no shares, because an app password may have stored the script (H31).
 func (f *filtering) createMailboxes(list []*pb.CreateMailbox) error {
 	var above mailstore.MailboxID
 	for _, c := range list {
@@ -157,7 +158,9 @@ func (f *filtering) createMailboxes(list []*pb.CreateMailbox) error {
 			return err
 		}
 		if !found {
-			c.Inherit = uint32(above)
+			if c.SpecialUse == 0 {
+				c.Inherit = uint32(above)
+			}
 			res, err := f.createMailbox(f.t, c)
 			if err != nil || res.Code != pb.Code_OK {
 				return err

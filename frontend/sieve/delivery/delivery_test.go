@@ -481,3 +481,19 @@ func (w *world) readLoopMark() string {
 	w.must(err)
 	return mark
 }
+
+// An app password may have stored the script, and clients would put their sent mail there.
+func TestFilterSharesNoMailboxWithSpecialUse(t *testing.T) {
+	w := newWorld(t, `fileinto :create :specialuse "\\Sent" "Team/s"; fileinto :create "Team/plain";`)
+	bo := w.s.AddAccount("bo@example.org", "secret")
+	team, err := w.s.Commit.Create(ctx, w.a, "Team", 0)
+	w.must(err)
+	w.must(w.s.Commit.SetACL(ctx, w.a, team, bo, commit.Set, mailstore.RightRead))
+	w.must(w.s.Commit.Delete(ctx, w.a, "Sent"))
+	w.deliver("1")
+	w.want("Team/plain Team/s", 0)
+	shared, err := w.a.As(bo).Granted()
+	if err != nil || len(shared) != 2 || shared[1].Name != "Team/plain" {
+		t.Errorf("shared are %v, %v", shared, err)
+	}
+}
