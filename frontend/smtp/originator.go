@@ -3,7 +3,6 @@ package smtp
 import (
 	"cmp"
 	"context"
-	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -175,30 +174,44 @@ func (c *identity) checkSubmitted(fields []submittedField) *gosmtp.SMTPError {
 	return nil
 }
 
-// useAliasAsSender makes a private alias in From the envelope sender (RFC 6409 section 8.8). Many
-// clients give the main address there, which Return-Path would show to the recipient (H30).
+// useAliasAsSender makes a private alias in an originator field the envelope sender (RFC 6409
+// section 8.8). Many clients give the main address there, which Return-Path would show to the
+// recipient (H30). The field that names who submits the message comes first.
 func (s *session) useAliasAsSender(tx *transaction, fields []submittedField) *gosmtp.SMTPError {
 	cfg := s.srv.config()
-	i := slices.IndexFunc(fields, func(f submittedField) bool { return f.name == "from" && f.own })
-	if i < 0 || tx.from == "" || cfg.Outbound == nil {
+	if tx.from == "" || cfg.Outbound == nil {
 		return nil
 	}
-	for _, a := range message.FirstAddresses(fields[i].value) {
-		author := string(a.Mailbox) + "@" + string(a.Host)
-		if author == tx.from {
-			return nil
-		}
-		alias, aliasErr := cfg.Outbound.Lookup.FindPrivateAlias(author)
-		given, givenErr := cfg.Outbound.Lookup.FindPrivateAlias(tx.from)
-		if err := errors.Join(aliasErr, givenErr); err != nil {
-			return routeReply(cfg.Role, err)
-		}
-		if alias != "" && alias != given {
-			tx.from = alias
-			return nil
-		}
+	alias, err := findOriginatorAlias(cfg.Outbound.Lookup, fields)
+	if err != nil || alias == "" {
+		return routeReply(cfg.Role, err)
+	}
+	given, err := cfg.Outbound.Lookup.FindPrivateAlias(tx.from)
+	if err != nil {
+		return routeReply(cfg.Role, err)
+	}
+	if alias != given {
+		tx.from = alias
 	}
 	return nil
+}
+
+// findOriginatorAlias returns the first private alias in the user's own originator fields, or "".
+// Of several resent blocks it reads the newest (RFC 5322 section 3.6.6).
+func findOriginatorAlias(directory *lookup.Reader, fields []submittedField) (string, error) {
+	for _, name := range []string{"resent-sender", "resent-from", "sender", "from"} {
+		i := slices.IndexFunc(fields, func(f submittedField) bool { return f.name == name && f.own })
+		if i < 0 {
+			continue
+		}
+		for _, a := range message.FirstAddresses(fields[i].value) {
+			alias, err := directory.FindPrivateAlias(string(a.Mailbox) + "@" + string(a.Host))
+			if err != nil || alias != "" {
+				return alias, err
+			}
+		}
+	}
+	return "", nil
 }
 
 // classifyField sets f.own. With complete, it first replaces an address at a private host with

@@ -111,3 +111,21 @@ func TestMailFromPrivateAliasHidesTheAccount(t *testing.T) {
 		t.Errorf("a suspended account forwards as %s, %v", sender, err)
 	}
 }
+
+func TestMailPassedOnFromPrivateAliasHidesTheAccount(t *testing.T) {
+	for fields, want := range map[string]string{
+		`Sender: shop@here.example\nFrom: z@else.example`:                                       "shop",
+		`Resent-From: shop@here.example\nFrom: z@else.example`:                                  "shop",
+		`Resent-Sender: shop@here.example\nResent-From: y@else.example\nFrom: z@else.example`:   "shop",
+		`From: forum@here.example\nResent-From: shop@here.example`:                              "shop",
+		`Resent-From: shop@here.example\nResent-From: forum@here.example\nFrom: z@else.example`: "shop",
+		`Resent-From: anna@here.example\nResent-From: forum@here.example\nFrom: z@else.example`: "anna",
+		`Sender: anna@here.example\nFrom: shop@here.example`:                                    "shop",
+	} {
+		p := newPrivateProvider(t, "keep;")
+		p.connect(Submission).talk(dialogue("<anna@here.example>", "<x@far.example>", fields+`\nTo: x@far.example`, "250"))
+		if entries, _ := p.queue(1); entries[0].From != want+"@here.example" {
+			t.Errorf("%s: the envelope sender is %s", fields, entries[0].From)
+		}
+	}
+}
