@@ -49,9 +49,13 @@ var (
 		"is a reserved name: others, such as certificate authorities, may take its owner for the owner of the domain"}
 	closedDomain = &objection{"closed-domain", mailstore.ErrNotPermitted, "is in a domain that is not open to the claimant"}
 	caughtDomain = &objection{"catch-all", mailstore.ErrNotPermitted, "takes mail from the account that has the domain's catch-all"}
-	lookAlike    = &objection{"look-alike", mailstore.ErrExists, "looks like an address of another account, or is a subaddress of one"}
 	takenLogin   = &objection{"login", mailstore.ErrExists, "keeps another account from logging in with that name without a domain"}
 )
+
+// objectToLookAlike names the other account, so that the operator can judge the likeness.
+func objectToLookAlike(account string) *objection {
+	return &objection{"look-alike", mailstore.ErrExists, "looks like an address of another account (" + account + "), or is a subaddress of one"}
+}
 
 // ErrObjection means that the rule keeps an imported address out, unless the operator overrides it.
 var ErrObjection = errors.New("the rule for addresses objects")
@@ -87,7 +91,11 @@ func (s *Service) checkClaim(ctx context.Context, c claim) (notes []string, err 
 		}
 		return notes, nil
 	case c.by == importClaim:
-		return nil, newError(ErrObjection, "%s %s", c.address, first.reason)
+		var reasons []string
+		for _, o := range objections {
+			reasons = append(reasons, o.reason)
+		}
+		return nil, newError(ErrObjection, "%s %s", c.address, strings.Join(reasons, "; it also "))
 	case first == unusualName:
 		return nil, newError(first.kind, "the part before the @ may have only the letters a to z and digits, with single dots, hyphens or underscores between them")
 	case c.by == tokenClaim:
@@ -104,7 +112,7 @@ func (s *Service) listObjections(ctx context.Context, c claim) ([]*objection, er
 		return nil, err
 	}
 	caught, caughtErr := s.isCaughtByOther(domain, c.account.ID)
-	similar, similarErr := s.hasLookAlike(c, public)
+	similar, similarErr := s.findLookAlike(c, public)
 	login, loginErr := s.isOthersLogin(c)
 	if err := errors.Join(caughtErr, similarErr, loginErr); err != nil {
 		return nil, err
@@ -118,7 +126,7 @@ func (s *Service) listObjections(ctx context.Context, c claim) ([]*objection, er
 		{s.readPolicy().isReserved(c.address), reservedName},
 		{c.by < importClaim && !slices.Contains(s.listOpenDomains(ctx, c, public), domain), closedDomain},
 		{caught, caughtDomain},
-		{similar, lookAlike},
+		{similar != "", objectToLookAlike(similar)},
 		{login, takenLogin},
 	} {
 		if check.applies {
@@ -184,10 +192,10 @@ func (s *Service) isCaughtByOther(domain string, id mailstore.AccountID) (bool, 
 	return catcher.ID != id, err
 }
 
-// hasLookAlike reports whether a reader may take the address for one of another account. The
-// public domains count as one. For a token every private alias is another account's, or the answer
-// would show whose it is.
-func (s *Service) hasLookAlike(c claim, public []string) (bool, error) {
+// findLookAlike names another account that has an address for which a reader may take this one, or
+// returns "". The public domains count as one. For a token every private alias is another
+// account's, or the answer would show whose it is.
+func (s *Service) findLookAlike(c claim, public []string) (string, error) {
 	local, _, _ := lookup.SplitAddress(c.address)
 	domains := []string{lookup.RecipientDomain(c.address)}
 	if slices.Contains(public, domains[0]) && local != lookup.CatchAll {
@@ -196,15 +204,15 @@ func (s *Service) hasLookAlike(c claim, public []string) (bool, error) {
 	for _, domain := range domains {
 		all, err := s.Lookup.ListLookAlikes(local + "@" + domain)
 		if err != nil {
-			return false, err
+			return "", err
 		}
 		for _, similar := range all {
 			if similar.Account != c.account.ID || similar.Private && c.by == tokenClaim {
-				return true, nil
+				return s.Lookup.NameAccount(similar.Account), nil
 			}
 		}
 	}
-	return false, nil
+	return "", nil
 }
 
 // isOthersLogin reports whether another account logs in with the local part alone. The same name

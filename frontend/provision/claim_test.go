@@ -43,7 +43,7 @@ func TestOneRuleForAddresses(t *testing.T) {
 	s.is(s.ReleaseAlias(s.ctx, s.anna, "former@example.org"), nil)
 
 	const customers = "invoices@firm.example invoices@shop.example.org"
-	const others = "invoices@caught.example dan@ eve@ p0stmaster@ postrnaster@ supp0rt@ vvebmaster@ adm1n@ aclmin@ ce0@ " +
+	const others = "invoices@caught.example dan@ eve@ p0stmaster@ postrnaster@ supp0rt@ vvebmaster@ adm1n@ ce0@ " +
 		"annasvensson@ Anna_Svensson@ anna-svenss0n@open.example vvilrna@ eva@ jorg@ kim@ f0rmer@"
 	for way, ask := range s.listWays() {
 		addresses := others
@@ -70,7 +70,7 @@ func TestOneRuleForAddresses(t *testing.T) {
 func TestHonestClaims(t *testing.T) {
 	s := newShop(t)
 	ways := s.listWays()
-	for _, local := range strings.Fields("user1 user2 user10 user11 user100 user101 user110 åsa o'brien") {
+	for _, local := range strings.Fields("user1 user2 user10 user11 user100 user101 user110 dan clan dara clara åsa o'brien") {
 		s.is(ways["import"](local+"@example.org"), nil)
 	}
 	s.is(ways["page"]("b0@example.org"), nil)
@@ -78,13 +78,32 @@ func TestHonestClaims(t *testing.T) {
 	s.is(ways["address"]("bo.berg@example.org"), nil)
 	s.is(ways["rename"]("boberg@example.org"), nil)
 
-	const dan = "dan@firm.example"
-	s.store.AddAccount(dan, "secret")
-	s.is(dropValue(s.AddAddress(ForToken(s.ctx, nil), dan, "invoices@firm.example", false)), nil)
+	const finn = "finn@firm.example"
+	s.store.AddAccount(finn, "secret")
+	s.is(dropValue(s.AddAddress(ForToken(s.ctx, nil), finn, "invoices@firm.example", false)), nil)
 	bound := ForToken(s.ctx, []string{"firm.example"})
 	for address, want := range map[string]error{"eve@firm.example": nil, "cleo@example.org": mailstore.ErrNotPermitted} {
 		_, _, err := s.AddAccount(bound, NewAccount{Address: address, Password: goodPassword})
 		s.is(err, want)
+	}
+}
+
+// The operator decides by these reasons whether to override the rule.
+func TestImportGetsEveryObjection(t *testing.T) {
+	s := newShop(t)
+	for _, address := range []string{"eli@example.org", "info@example.org", "ell@firm.example"} {
+		s.store.AddAccount(address, "secret")
+	}
+	for address, want := range map[string][]string{
+		"ell@example.org":  {"looks like an address of another account (eli@example.org)", "logging in"},
+		"inf0@example.org": {"reserved name", "(info@example.org)"},
+	} {
+		err := s.listWays()["import"](address)
+		for _, reason := range want {
+			if !strings.Contains(fmt.Sprint(err), reason) {
+				t.Errorf("%q is missing in: %v", reason, err)
+			}
+		}
 	}
 }
 

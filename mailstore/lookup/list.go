@@ -70,6 +70,16 @@ func (r *Reader) AccountByID(id mailstore.AccountID) (AccountInfo, error) {
 	return r.accountInfo(snap, &row)
 }
 
+// NameAccount returns an account's main address for a message to a person. Its id stands in if it
+// is erased, or if this node cannot read the address.
+func (r *Reader) NameAccount(id mailstore.AccountID) string {
+	info, err := r.AccountByID(id)
+	if err != nil || len(info.Addresses) == 0 {
+		return id.String()
+	}
+	return info.Addresses[0]
+}
+
 // errEnough ends a listing.
 var errEnough = errors.New("enough")
 

@@ -12,11 +12,12 @@ import (
 
 // prototypes maps characters to the ASCII letters that a reader may take them for. It follows
 // Unicode TS 39 section 4 for the digits and for the common Latin, Cyrillic and Greek letters.
+// It keeps cl and d apart, because real names such as clara and dara differ only in them.
 // Frozen, because the directory stores hashes of the results.
 var prototypes = func() map[rune]string {
 	all := map[rune]string{}
 	for prototype, similar := range map[string]string{
-		"a": "аαɑ", "ae": "æ", "b": "вьβ", "c": "сϲς", "cl": "dԁðđ", "e": "еε", "g": "ɡ", "h": "һнη", "j": "јϳ", "k": "кκ",
+		"a": "аαɑ", "ae": "æ", "b": "вьβ", "c": "сϲς", "d": "ԁðđ", "e": "еε", "g": "ɡ", "h": "һнη", "j": "јϳ", "k": "кκ",
 		"l": "1iıіιӏł|!", "o": "0оοσø", "p": "рρ", "q": "ԛ", "rn": "mмμ", "s": "5ѕ$", "ss": "ß", "t": "тτ", "u": "υ",
 		"v": "νѵ", "vv": "wԝω", "x": "хχ", "y": "уγ", "z": "ζ",
 	} {
