@@ -345,22 +345,16 @@ func (s *Service) SetPassword(ctx context.Context, address string, former, passw
 // account takes no step of non-payment, and is erased only if the operator closes it afterwards.
 func (s *Service) SuspendAccount(ctx context.Context, address string, operator bool) error {
 	return s.changeAndDisconnect(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
-		if !operator { // afterwards, a repeated call could not see whose suspension it is
-			err := s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) {
-				c.Terms.SuspendedByToken = c.Terms.SuspendedByToken || !c.Info.Suspended
-			})
-			if err != nil {
-				return err
-			}
-		}
-		err := s.Commit.SuspendAccount(ctx, id)
-		if err != nil {
-			return err
-		}
-		return s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) {
+		err := s.changeSuspension(ctx, id, func(c *commit.AccountChange) error {
+			c.Terms.SuspendedByToken = !operator && (c.Terms.SuspendedByToken || !c.Suspended)
 			c.Terms.Closure.AfterSuspension = false
-			c.Terms.SuspendedByToken = c.Terms.SuspendedByToken && !operator
+			c.Suspended = true
+			return nil
 		})
+		if errors.Is(err, mailstore.ErrDamaged) || errors.Is(err, commit.ErrUnsupported) { // its terms cannot be changed
+			return s.Commit.SuspendAccount(ctx, id)
+		}
+		return err
 	})
 }
 
@@ -368,24 +362,31 @@ func (s *Service) SuspendAccount(ctx context.Context, address string, operator b
 // its user could not read the last mail. Only the operator can end the operator's own suspension.
 func (s *Service) ResumeAccount(ctx context.Context, address string, operator bool) error {
 	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
-		allowed := operator
-		err := s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) {
-			allowed = operator || !c.Info.Suspended || c.Terms.SuspendedByToken
-			if allowed && c.Info.Suspended {
-				restartStep(&c.Terms)
+		err := s.changeSuspension(ctx, id, func(c *commit.AccountChange) error {
+			if !c.Suspended {
+				return nil
 			}
+			if !operator && !c.Terms.SuspendedByToken {
+				return newError(mailstore.ErrNotPermitted, "the operator has suspended %s, so no token can resume it", address)
+			}
+			restartStep(&c.Terms)
+			c.Suspended, c.Terms.SuspendedByToken = false, false
+			return nil
 		})
-		if err != nil {
-			return err
+		if operator && (errors.Is(err, mailstore.ErrDamaged) || errors.Is(err, commit.ErrUnsupported)) {
+			return s.Commit.ResumeAccount(ctx, id)
 		}
-		if !allowed {
-			return newError(mailstore.ErrNotPermitted, "the operator has suspended %s, so no token can resume it", address)
-		}
-		if err := s.Commit.ResumeAccount(ctx, id); err != nil {
-			return err
-		}
-		return s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) { c.Terms.SuspendedByToken = false })
+		return err
 	})
+}
+
+// changeSuspension commits a suspension or its end in one step with the terms that say whose it is,
+// so that a token's call cannot undo an overlapping one of the operator (H31).
+func (s *Service) changeSuspension(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
+	if err := s.Commit.ChangeAccount(ctx, id, edit); err != nil {
+		return err
+	}
+	return s.Commit.UpdateMailGroup(ctx, id)
 }
 
 // OpenForImport is Open for a call that stores existing mail in the account. It first voids the

@@ -374,3 +374,27 @@ func TestMissingPlanAllowsNothingNew(t *testing.T) {
 	}
 	s.is(s.ClaimAlias(s.ctx, s.anna, "x@example.org", ""), mailstore.ErrLimit)
 }
+
+// The operator's whole command runs before each of the token's proposals in turn.
+func TestTokenResumeRacesOperatorSuspension(t *testing.T) {
+	for at := 1; ; at++ {
+		s := newShop(t)
+		s.is(s.SuspendAccount(s.ctx, anna, false), nil)
+		proposals := 0
+		directory := s.store.Solo(cluster.Directory)
+		directory.Before(func(cluster.Proposal) error {
+			if proposals++; proposals != at {
+				return nil
+			}
+			directory.Before(nil)
+			return s.SuspendAccount(s.ctx, anna, true)
+		})
+		err := s.ResumeAccount(s.ctx, anna, false)
+		if proposals < at {
+			s.is(err, nil)
+			return
+		}
+		s.is(dropValue(s.Lookup.Login(s.ctx, anna)), mailstore.ErrSuspended)
+		s.is(s.ResumeAccount(s.ctx, anna, false), mailstore.ErrNotPermitted)
+	}
+}

@@ -26,6 +26,8 @@ type AccountChange struct {
 	Terms      lookup.Terms
 	Aliases    lookup.Aliases // not nil
 	QuotaBytes uint64
+	// Suspended is changed in the directory only. UpdateMailGroup must follow.
+	Suspended bool
 	// Add is a new address, Main the new main address, and Remove one to give up.
 	Add, Main, Remove string
 	// Distinct refuses an Add that looks like an address of another account.
@@ -110,7 +112,7 @@ func (w *Writer) buildAccountChange(ctx context.Context, id mailstore.AccountID,
 	} else if len(info.Addresses) == 0 {
 		return nil, false, mailstore.ErrNoAccount
 	}
-	ch := &AccountChange{Account: a, Info: info, Terms: terms, Aliases: lookup.Aliases{}, QuotaBytes: row.QuotaBytes, writer: w}
+	ch := &AccountChange{Account: a, Info: info, Terms: terms, Aliases: lookup.Aliases{}, QuotaBytes: row.QuotaBytes, Suspended: info.Suspended, writer: w}
 	maps.Copy(ch.Aliases, aliases)
 	if err := edit(ch); err != nil {
 		return nil, false, err
@@ -118,6 +120,9 @@ func (w *Writer) buildAccountChange(ctx context.Context, id mailstore.AccountID,
 	c = &commandpb.ChangeAccount{
 		Id: uint64(id), Version: &row.Version, Step: new(uint32(ch.Terms.FindStep())), QuotaBytes: &ch.QuotaBytes, Erase: ch.Erase, Hold: millis(ch.Hold),
 		Settings: ch.settings,
+	}
+	if ch.Suspended != info.Suspended {
+		c.Suspended = &ch.Suspended
 	}
 	if err := w.sealAddresses(ctx, ch, c); err != nil {
 		return nil, false, err
@@ -132,7 +137,7 @@ func (w *Writer) buildAccountChange(ctx context.Context, id mailstore.AccountID,
 			c.Records = append(c.Records, r)
 		}
 	}
-	if len(c.Records) == 0 && !ch.Erase && ch.Add+ch.Main+ch.Remove == "" && ch.QuotaBytes == row.QuotaBytes {
+	if len(c.Records) == 0 && c.Suspended == nil && !ch.Erase && ch.Add+ch.Main+ch.Remove == "" && ch.QuotaBytes == row.QuotaBytes {
 		c = nil
 	}
 	copies = ch.QuotaBytes != row.QuotaBytes || ch.Terms.Copied != terms.Copied || ch.Terms.FormerUndelete.Keep != terms.FormerUndelete.Keep
@@ -194,7 +199,7 @@ func (w *Writer) EraseAccount(ctx context.Context, id mailstore.AccountID, hold 
 	return err
 }
 
-// UpdateMailGroup copies an account's limits, as the directory has them now, to its mail group.
+// UpdateMailGroup copies an account's limits and suspension, as the directory has them now, to its mail group.
 func (w *Writer) UpdateMailGroup(ctx context.Context, id mailstore.AccountID) error {
 	return w.finishPlan(ctx, id)
 }

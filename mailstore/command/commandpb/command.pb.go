@@ -6042,9 +6042,11 @@ type ChangeAccount struct {
 	Erase      bool                   `protobuf:"varint,9,opt,name=erase,proto3" json:"erase,omitempty"`  // the status becomes CLOSING
 	// hold is for how many ms the removed address, or with erase every address, is kept from
 	// other accounts.
-	Hold          uint64                   `protobuf:"varint,10,opt,name=hold,proto3" json:"hold,omitempty"`
-	Settings      []*ChangeAccount_Setting `protobuf:"bytes,11,rep,name=settings,proto3" json:"settings,omitempty"`
-	Traits        *AddressTraits           `protobuf:"bytes,12,opt,name=traits,proto3" json:"traits,omitempty"` // of add
+	Hold     uint64                   `protobuf:"varint,10,opt,name=hold,proto3" json:"hold,omitempty"`
+	Settings []*ChangeAccount_Setting `protobuf:"bytes,11,rep,name=settings,proto3" json:"settings,omitempty"`
+	Traits   *AddressTraits           `protobuf:"bytes,12,opt,name=traits,proto3" json:"traits,omitempty"` // of add
+	// suspended makes an ACTIVE account SUSPENDED, or the reverse. It is ignored while OPENING.
+	Suspended     *bool `protobuf:"varint,13,opt,name=suspended,proto3,oneof" json:"suspended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6161,6 +6163,13 @@ func (x *ChangeAccount) GetTraits() *AddressTraits {
 		return x.Traits
 	}
 	return nil
+}
+
+func (x *ChangeAccount) GetSuspended() bool {
+	if x != nil && x.Suspended != nil {
+		return *x.Suspended
+	}
+	return false
 }
 
 // ReleaseHold ends the hold of an address.
@@ -8789,7 +8798,7 @@ const file_command_proto_rawDesc = "" +
 	"\x06traits\x18\x03 \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\"=\n" +
 	"\rRemoveAddress\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"\x98\x04\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xc9\x04\n" +
 	"\rChangeAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x127\n" +
@@ -8804,14 +8813,17 @@ const file_command_proto_rawDesc = "" +
 	"\x04hold\x18\n" +
 	" \x01(\x04R\x04hold\x12E\n" +
 	"\bsettings\x18\v \x03(\v2).altmail.command.v1.ChangeAccount.SettingR\bsettings\x129\n" +
-	"\x06traits\x18\f \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\x1a7\n" +
+	"\x06traits\x18\f \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\x12!\n" +
+	"\tsuspended\x18\r \x01(\bH\x03R\tsuspended\x88\x01\x01\x1a7\n" +
 	"\aSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversionB\n" +
 	"\n" +
 	"\b_versionB\a\n" +
 	"\x05_stepB\x0e\n" +
-	"\f_quota_bytes\"!\n" +
+	"\f_quota_bytesB\f\n" +
+	"\n" +
+	"_suspended\"!\n" +
 	"\vReleaseHold\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\"i\n" +
 	"\tPutRecord\x12\x18\n" +

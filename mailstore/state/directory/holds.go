@@ -171,6 +171,12 @@ func (m *Machine) changeAccount(t *machine.Tx, c *pb.ChangeAccount) (*pb.Result,
 	if err := m.changeAddresses(t, &row, c); err != nil {
 		return nil, err
 	}
+	if c.Suspended != nil && row.Status != pb.AccountStatus_OPENING {
+		row.Status = pb.AccountStatus_ACTIVE
+		if *c.Suspended {
+			row.Status = pb.AccountStatus_SUSPENDED
+		}
+	}
 	if c.Erase {
 		row.Status = pb.AccountStatus_CLOSING
 	}

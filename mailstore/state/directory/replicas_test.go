@@ -80,6 +80,7 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: id, Credential: cred(b), Only: true, KeepLabeled: true}}}
 	case 26, 27, 28, 29:
 		c := &pb.ChangeAccount{Id: id, Step: new(uint32(other)), Erase: rng.IntN(10) == 0, Hold: uint64(rng.IntN(3) * 2000)}
+		c.Suspended = []*bool{nil, new(true), new(false)}[rng.IntN(3)]
 		if rng.IntN(2) == 0 {
 			c.Add = statetest.Name(addr)
 		}
