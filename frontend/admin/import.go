@@ -52,7 +52,7 @@ func (s *Server) BeginImport(ctx context.Context, r *connect.Request[adminpb.Beg
 	err = s.c.Commit.BeginImport(ctx, a, r.Msg.Source, mix)
 	if errors.Is(err, mailstore.ErrExists) {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf(
-			"the account has mail that did not come from this source; nothing was changed (--accept-risk=%s to add to it, with new UIDs where mailboxes are not new)", RiskMix))
+			"the account has mail that did not come from this source, which may be only a notice about a new forward or share; nothing was changed (--accept-risk=%s to add to it, with new UIDs where mailboxes are not new)", RiskMix))
 	}
 	return reply(&adminpb.BeginImportResponse{}, err)
 }
@@ -303,6 +303,9 @@ func (s *Server) FinishImport(ctx context.Context, r *connect.Request[adminpb.Fi
 		if err := a.Sync(ctx); err != nil {
 			return nil, apiError(err)
 		}
+	}
+	if box.Name == lookup.Inbox {
+		s.c.Commit.ReportMail(a.ID())
 	}
 	return importPosition(a, box.ID)
 }

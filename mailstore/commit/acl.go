@@ -246,7 +246,7 @@ func (w *Writer) describeNewShare(a *lookup.Account, box mailstore.MailboxID, wh
 		return nil, err
 	}
 	mailbox, err := a.MailboxByID(box)
-	return []Grant{{GrantShare, mailbox.Name, w.findMainAddress(who)}}, err
+	return []Grant{{GrantShare, mailbox.Name, w.cfg.Lookup.NameAccount(who)}}, err
 }
 
 // revokeRights takes every right on every mailbox of an account from another.

@@ -260,9 +260,14 @@ func (w *Writer) commitWrites(ctx context.Context, a *lookup.Account, writes []*
 			defer done()
 			w.commitPiece(ctx, a, writes[:n])
 		}()
+		if slices.ContainsFunc(writes[:n], (*write).hasStoredMail) {
+			w.ReportMail(a.ID())
+		}
 		writes = writes[n:]
 	}
 }
+
+func (x *write) hasStoredMail() bool { return x.octets > 0 && x.err == nil }
 
 // paceWrites waits until the next entry may be proposed, and returns how many of the changes it
 // may hold. The first cannot be divided, so it waits for as many pieces as it is large.

@@ -63,6 +63,7 @@ func (w *Writer) Deliver(ctx context.Context, op cluster.OpID, m *Message, to []
 	if _, err := w.queueAndDeliver(ctx, op, m, nil, to, errs); err != nil {
 		return failAll(errs, err)
 	}
+	w.reportDeliveries(to, errs)
 	return errs
 }
 

@@ -24,9 +24,11 @@ const (
 )
 
 // Grant gives somebody other than an account's user access to its mail, or a copy of it (H31).
+// Its JSON is frozen.
 type Grant struct {
-	Kind       GrantKind
-	Object, To string
+	Kind   GrantKind `json:"kind"`
+	Object string    `json:"object"`
+	To     string    `json:"to"`
 }
 
 // ReportGrants passes new grants to OnGrant, unless outcome, the error of the change that makes
@@ -38,13 +40,21 @@ func (w *Writer) ReportGrants(ctx context.Context, id mailstore.AccountID, outco
 	}
 }
 
-// findMainAddress names an account in a Grant. Its id stands in if this node cannot read the address.
-func (w *Writer) findMainAddress(id mailstore.AccountID) string {
-	info, err := w.cfg.Lookup.AccountByID(id)
-	if err != nil || len(info.Addresses) == 0 {
-		return id.String()
+// ReportMail calls OnMail. The Writer does so for deliveries and appends. An importer calls it once
+// INBOX is complete, because a message that arrived earlier would take one of the source's UIDs.
+func (w *Writer) ReportMail(id mailstore.AccountID) {
+	if w.OnMail != nil {
+		w.OnMail(id)
 	}
-	return info.Addresses[0]
+}
+
+// reportDeliveries calls ReportMail for each recipient without an error.
+func (w *Writer) reportDeliveries(to []Recipient, errs []error) {
+	for i := range to {
+		if errs[i] == nil {
+			w.ReportMail(to[i].Account)
+		}
+	}
 }
 
 // describeNewRules returns the grants that a change of an address's rules adds.
@@ -56,7 +66,7 @@ func (w *Writer) describeNewRules(address string, before, after rowseal.AddressR
 	}
 	for _, sender := range after.Senders {
 		if !slices.Contains(before.Senders, sender) {
-			added = append(added, Grant{GrantSender, address, w.findMainAddress(sender)})
+			added = append(added, Grant{GrantSender, address, w.cfg.Lookup.NameAccount(sender)})
 		}
 	}
 	return added

@@ -99,7 +99,11 @@ func newQueued(res *commandpb.Result) Queued {
 func (w *Writer) Send(ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient) (Queued, []error, error) {
 	errs := make([]error, len(to))
 	q, err := w.queueAndDeliver(ctx, op, m, out, to, errs)
-	return q, errs, err
+	if err != nil {
+		return q, errs, err
+	}
+	w.reportDeliveries(to, errs)
+	return q, errs, nil
 }
 
 // RecordSpam counts a message that was refused as spam against its account, and leaves it in the

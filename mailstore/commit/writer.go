@@ -78,6 +78,9 @@ type Writer struct {
 	// OnGrant, if set before the first grant, is called after each change that adds grants to an
 	// account. ctx is that of the change, and may have ended.
 	OnGrant func(ctx context.Context, id mailstore.AccountID, added []Grant)
+	// OnMail, if set before the first change, is called after mail was delivered or appended to an
+	// account. It delays each delivery, so it must be quick.
+	OnMail func(id mailstore.AccountID)
 
 	cfg   Config
 	stats stats

@@ -85,7 +85,7 @@ func TestUserPage(t *testing.T) {
 		reader, err := faults.Dial(c.Nodes[1], app)
 		s.check(err)
 		if _, all, err := faults.List(reader, "INBOX"); err != nil || len(all) < 2 ||
-			!strings.Contains(string(all[0].Raw), "new access was added") || !strings.Contains(string(all[1].Raw), "It has shipped.") {
+			!strings.Contains(string(all[0].Raw), "It has shipped.") || !strings.Contains(string(all[1].Raw), "new access was added") {
 			t.Errorf("%s: the mail about the app password or that to the alias is missing: %v", user, err)
 		}
 		if s.check(reader.Delete("Archive").Wait()); s.submitAs(c.Nodes[1], app) == nil {

@@ -18,6 +18,7 @@ func (n *Node) openUserPage() (err error) {
 	n.provision.ExportAccess = n.access.DescribeAccess
 	n.provision.Fair = n.imap.Fair
 	n.commit.OnGrant = n.access.AnnounceGrants
+	n.commit.OnMail = n.access.ReleaseNotice
 	if n.recorder, err = n.access.NewRecorder(); err != nil {
 		return err
 	}

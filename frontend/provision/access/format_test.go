@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -17,6 +18,7 @@ func TestRecordBytes(t *testing.T) {
 			`"totp":{"secret":"s","step":1,"tries":2,"since":"2027-01-02T03:04:05Z","usual":"r","usual_tries":3},"issuer":{"token":"t","invites":true}}`: record{
 			b, "l", at, 3, b, []Session{{b, at, "r", b}}, factor{"s", 1, 2, at, "r", 3}, issuer{"t", true}},
 		`{"mails":1,"since":"2027-01-02T03:04:05Z"}`: noticeCount{1, at},
+		`[{"kind":"app","object":"n","to":"imap"}]`:  []commit.Grant{{Kind: commit.GrantApp, Object: "n", To: "imap"}},
 		`{"recent":[{"protocol":"imap","remote":"r","app":"a","time":"2027-01-02T03:04:05Z"}],"apps":{"01":"2027-01-02T03:04:05Z"}}`: History{
 			[]Login{{Client{"imap", "r", "a"}, at}}, map[string]time.Time{"01": at}},
 		`{"scopes":["imap"],"public":"AQ==","lock":"AQ=="}`: lookup.AppPassword{Name: "n", Created: at, Scopes: []string{"imap"}, Public: b, Lock: b},

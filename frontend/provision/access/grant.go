@@ -18,6 +18,8 @@ import (
 const (
 	// noticesName names the account's record that counts its mails about new grants. Frozen, as is the JSON.
 	noticesName = "notices"
+	// heldName names the account's record that lists the grants whose mail waits. Frozen.
+	heldName = "notices/held"
 	// An account gets at most maxNotices such mails in noticeTime, each with at most maxNamed grants.
 	maxNotices = 20
 	noticeTime = 24 * time.Hour
@@ -173,6 +175,69 @@ func (s *Service) mailGrants(ctx context.Context, id mailstore.AccountID, added 
 	if byProvider && len(history.Recent) == 0 {
 		return nil
 	}
+	held, err := s.holdNotice(ctx, a, added)
+	if err != nil || held {
+		return err
+	}
+	return s.sendNotice(ctx, id, added)
+}
+
+// holdNotice puts off the mail about app passwords while an account has never had mail. There is
+// nothing to read yet, and an import can keep the UIDs only in an unused INBOX. Other grants cannot
+// wait, because a redirect can keep the account empty.
+func (s *Service) holdNotice(ctx context.Context, a *lookup.Account, added []commit.Grant) (held bool, err error) {
+	if slices.ContainsFunc(added, func(g commit.Grant) bool { return g.Kind != commit.GrantApp }) {
+		return false, nil
+	}
+	if err := a.Sync(ctx); err != nil {
+		return false, err
+	}
+	boxes, _, err := a.Mailboxes()
+	if err != nil || slices.ContainsFunc(boxes, func(m mailstore.Mailbox) bool { return m.UIDNext > 1 }) {
+		return false, err
+	}
+	err = commit.ChangeAccountRecord(ctx, s.Commit, a.ID(), heldName, func(waiting *[]commit.Grant) error {
+		held = len(*waiting)+len(added) <= maxNamed
+		if held {
+			*waiting = append(*waiting, added...)
+		}
+		return nil
+	})
+	return held, err
+}
+
+// ReleaseNotice sends the mail about grants that has waited for an account's first mail, if any. It
+// serves as commit.Writer.OnMail, and logs a failure.
+func (s *Service) ReleaseNotice(id mailstore.AccountID) {
+	ctx, cancel := context.WithTimeout(context.Background(), announceTimeout)
+	defer cancel()
+	if err := s.mailHeldGrants(ctx, id); err != nil {
+		s.Log.Warn("could not mail a user about new access to the account", "account", id, "err", err)
+	}
+}
+
+func (s *Service) mailHeldGrants(ctx context.Context, id mailstore.AccountID) error {
+	a, err := s.Lookup.Open(ctx, id)
+	if err != nil {
+		return err
+	}
+	// Nearly every call ends after this local read. What a lagging node misses goes with the next mail.
+	taken, _, err := lookup.ReadAccountRecord[[]commit.Grant](a, heldName)
+	if err != nil || len(taken) == 0 {
+		return err
+	}
+	err = commit.ChangeAccountRecord(ctx, s.Commit, id, heldName, func(waiting *[]commit.Grant) error {
+		taken, *waiting = *waiting, nil
+		return nil
+	})
+	if err != nil || len(taken) == 0 {
+		return err
+	}
+	return s.sendNotice(ctx, id, taken)
+}
+
+// sendNotice mails the user about grants, within the daily limit.
+func (s *Service) sendNotice(ctx context.Context, id mailstore.AccountID, added []commit.Grant) error {
 	number, err := s.countNotice(ctx, id)
 	if err != nil || number > maxNotices {
 		return err

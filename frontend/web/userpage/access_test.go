@@ -219,6 +219,7 @@ func TestAppPasswords(t *testing.T) {
 
 func TestLockedAccount(t *testing.T) {
 	s := newSite(t)
+	s.deliver(anna, "", "first") // the mails about app passwords wait for it
 	before := s.logIn(anna).addApp("before", "imap")
 	code, _, err := s.rules.LockAccount(t.Context(), anna, []byte(password))
 	s.check(err)

@@ -142,3 +142,34 @@ func TestSetupOfNewAccountIsNotMailed(t *testing.T) {
 		t.Error(inbox)
 	}
 }
+
+func TestMailAboutAppPasswordWaitsForFirstMail(t *testing.T) {
+	for way, store := range map[string]func(*site){
+		"delivery": func(s *site) { s.deliver(anna, "Junk", "first") },
+		"append": func(s *site) {
+			a, m := s.open(anna), commit.Message{Raw: []byte("Subject: x\r\n\r\n"), HeaderLen: 14}
+			must(s.Commit.Append(s.Context(), a, must(a.Mailbox("Sent")).ID, []commit.AppendMessage{{Message: m}}, 0))
+		},
+	} {
+		t.Run(way, func(t *testing.T) {
+			s := newSite(t)
+			b := s.logIn(anna)
+			for _, name := range []string{"phone", "tablet"} {
+				b.post("apps/add", "name", name, "scope", "imap", "password", password)
+			}
+			if inbox := s.readInbox(); len(inbox) > 0 {
+				t.Fatalf("an import would refuse the account: %q", inbox)
+			}
+			for range 2 {
+				store(s)
+				if inbox := s.readInbox(); len(inbox) != 1 || !strings.Contains(inbox[0], `"phone"`) || !strings.Contains(inbox[0], `"tablet"`) {
+					t.Fatalf("want one mail about both app passwords, got %q", inbox)
+				}
+			}
+			b.post("apps/add", "name", "laptop", "scope", "imap", "password", password)
+			if inbox := s.readInbox(); len(inbox) != 2 {
+				t.Errorf("an account with mail gets the notice at once, but has %q", inbox)
+			}
+		})
+	}
+}

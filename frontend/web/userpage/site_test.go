@@ -77,6 +77,7 @@ func newSite(t *testing.T) *site {
 	}
 	s.rules.ExportAccess = s.rules.DescribeAccess
 	s.Commit.OnGrant = s.rules.AnnounceGrants
+	s.Commit.OnMail = s.rules.ReleaseNotice
 	s.restartHandler()
 	return s
 }

@@ -1,0 +1,28 @@
+package migrate_test
+
+import (
+	"log/slog"
+	"testing"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/mailstore/commit"
+)
+
+func TestAppPasswordBeforeImportKeepsUIDs(t *testing.T) {
+	r := newRig(t)
+	s := r.store
+	rules := &access.Service{Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Log: slog.New(slog.DiscardHandler)}, Now: s.Now,
+		PageURL: func() (string, error) { return "https://example.se/account/", nil }}
+	s.Commit.OnGrant = rules.AnnounceGrants
+	s.Commit.OnMail = rules.ReleaseNotice
+	s.Commit.ReportGrants(t.Context(), r.anna.ID(), nil, commit.Grant{Kind: commit.GrantApp, Object: "phone", To: "imap"})
+
+	r.write("cur/a:2,", mail("a"), "cur/b:2,", mail("b"), "dovecot-uidlist", "3 V77 N9\n1 :a\n5 :b\n")
+	r.run(plain)
+	r.want("INBOX:1=a INBOX:5=b INBOX:9=Your mail account: new access was added")
+	if validity := r.mailbox("INBOX").UIDValidity; validity != 77 {
+		t.Errorf("UIDVALIDITY is %d", validity)
+	}
+	r.run(check)
+}
