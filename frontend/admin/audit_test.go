@@ -116,7 +116,15 @@ func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.A
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := &http.Server{Handler: srv.API(), ConnContext: ConnContext}
+	// A handler may go on after its client has given up, and must end before the store does.
+	var running sync.RWMutex
+	api := srv.API()
+	h := &http.Server{ConnContext: ConnContext, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if running.TryRLock() {
+			defer running.RUnlock()
+			api.ServeHTTP(w, r)
+		}
+	})}
 	done := make(chan struct{})
 	go func() { defer close(done); _ = h.Serve(l) }()
 	tr := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -129,6 +137,7 @@ func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.A
 			t.Error(err)
 		}
 		<-done
+		running.Lock()
 	})
 	return adminpbconnect.NewAdminClient(&http.Client{Transport: tr}, "http://altmail")
 }
