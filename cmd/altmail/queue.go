@@ -26,7 +26,7 @@ type queueCmd struct {
 	Hold    queueHoldCmd    `cmd:"" help:"Keep queued mail from being sent."`
 	Release queueReleaseCmd `cmd:"" help:"Send held mail."`
 	Bounce  queueBounceCmd  `cmd:"" help:"Give up on queued mail and notify its senders."`
-	Delete  queueDeleteCmd  `cmd:"" help:"Discard queued mail without notifying its senders."`
+	Delete  queueDeleteCmd  `cmd:"" help:"Discard queued mail without notifying its senders. The only copy of an incoming message goes to INBOX."`
 }
 
 // queueFlags selects entries. An entry must match all given flags.

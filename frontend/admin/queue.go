@@ -131,7 +131,7 @@ func queueEntry(e *lookup.Entry, account string) *adminpb.QueueEntry {
 		reply := e.Replies[i]
 		if e.Status[i] == mailstore.Failed && reply.Text == "" {
 			if reply.Text = "deleted by the operator"; e.Forwarded != "" {
-				reply.Text += ", or forwarding to this address has stopped"
+				reply.Text += ", or left out because of a daily limit, or forwarding to this address has stopped"
 			}
 		}
 		out.Recipients = append(out.Recipients, &adminpb.QueueEntry_Recipient{
@@ -209,24 +209,53 @@ func (s *Server) ReleaseQueue(ctx context.Context, r *queueRequest) (*queueRespo
 	return s.changeQueue(ctx, r, s.queueAction(commit.QueueRelease))
 }
 
-// DeleteQueue ends entries without notifying their senders.
+// DeleteQueue ends entries without notifying their senders. The only copy of an incoming message
+// returns to its account's INBOX.
 func (s *Server) DeleteQueue(ctx context.Context, r *queueRequest) (*queueResponse, error) {
-	return s.changeQueue(ctx, r, s.queueAction(commit.QueueDrop))
+	return s.changeQueue(ctx, r, func(ctx context.Context, f lookup.QueueFilter) (int, int, error) {
+		f.Match = func(e *lookup.Entry) bool { return !e.IsOnlyCopy() }
+		matched, dropped, err := s.c.Commit.ChangeQueue(ctx, commit.QueueDrop, f)
+		if err != nil {
+			return matched, dropped, err
+		}
+		f.Match = (*lookup.Entry).IsOnlyCopy
+		sole, returned, err := changeEach(ctx, s.c.Lookup, f, s.returnOnlyCopy)
+		return matched + sole, dropped + returned, err
+	})
+}
+
+// returnOnlyCopy ends an entry and stores its message in INBOX. If the message is damaged beyond
+// repair, it only ends the entry, which would otherwise stay forever.
+func (s *Server) returnOnlyCopy(ctx context.Context, e *lookup.Entry) error {
+	err := s.c.Bounce(ctx, e)
+	if !errors.Is(err, mailstore.ErrLost) {
+		return err
+	}
+	_, dropped, err := s.c.Commit.ChangeQueue(ctx, commit.QueueDrop, lookup.QueueFilter{ID: e.ID.String(), Account: e.Account})
+	if err == nil && dropped == 0 {
+		return mailstore.ErrConflict
+	}
+	return err
 }
 
 // BounceQueue ends entries and notifies their senders.
 func (s *Server) BounceQueue(ctx context.Context, r *queueRequest) (*queueResponse, error) {
-	return s.changeQueue(ctx, r, func(ctx context.Context, f lookup.QueueFilter) (matched, changed int, err error) {
-		err = s.c.Lookup.Queue(ctx, f, func(e *lookup.Entry) error {
-			matched++
-			err := s.c.Bounce(ctx, e)
-			if err == nil {
-				changed++
-			} else if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, lookup.ErrNoEntry) {
-				return nil // a node is delivering the entry, or has finished it
-			}
-			return err
-		})
-		return matched, changed, err
+	return s.changeQueue(ctx, r, func(ctx context.Context, f lookup.QueueFilter) (int, int, error) {
+		return changeEach(ctx, s.c.Lookup, f, s.c.Bounce)
 	})
+}
+
+// changeEach calls change for each entry that matches a filter, and counts the entries.
+func changeEach(ctx context.Context, r *lookup.Reader, f lookup.QueueFilter, change func(context.Context, *lookup.Entry) error) (matched, changed int, err error) {
+	err = r.Queue(ctx, f, func(e *lookup.Entry) error {
+		matched++
+		err := change(ctx, e)
+		if err == nil {
+			changed++
+		} else if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, lookup.ErrNoEntry) {
+			return nil // a node is delivering the entry, or has finished it
+		}
+		return err
+	})
+	return matched, changed, err
 }

@@ -32,6 +32,10 @@ type Entry struct {
 // Domain returns the domain that all recipients share.
 func (e *Entry) Domain() string { return RecipientDomain(e.To[0].Address) }
 
+// IsOnlyCopy reports whether the entry has an incoming message of which the account got no copy. It
+// got one if a limit held the entry from the start.
+func (e *Entry) IsOnlyCopy() bool { return e.Sole && e.Limit == 0 }
+
 // RecipientDomain returns the domain of an address in the form of CleanDomain, or ""
 // if it has no valid one.
 func RecipientDomain(address string) string {
@@ -143,7 +147,8 @@ type QueueFilter struct {
 	Domain  string    // in the form of CleanDomain
 	Before  time.Time // submitted before this time
 	Hold    mailstore.Hold
-	History bool // finished entries too
+	History bool              // finished entries too
+	Match   func(*Entry) bool // a further condition
 }
 
 // Queue takes a read index on each mail group and calls fn for its matching entries,
@@ -190,7 +195,7 @@ func (r *Reader) readQueue(ctx context.Context, g cluster.GroupID, history bool,
 			if errors.Is(err, mailstore.ErrNoAccount) {
 				continue // the history of a removed account cannot be opened
 			}
-			if err == nil && (f.Domain == "" || f.Domain == e.Domain()) {
+			if err == nil && (f.Domain == "" || f.Domain == e.Domain()) && (f.Match == nil || f.Match(e)) {
 				err = fn(e)
 			}
 			if err != nil {
