@@ -310,10 +310,9 @@ func (a *attempt) isRefusal(r *smtpclient.Result) bool {
 	switch {
 	case r.Status != smtpclient.Failed:
 		return false
-	case a.entry.Forwarded != "":
-		// A stranger chooses the content, which a reply to the dot may quote, and whether the
-		// sender is null.
-		return r.Cause == refusal.UnknownRecipient && r.Stage != refusal.Data && a.entry.From != "" && !strings.HasPrefix(r.Code, "5.7.")
+	case a.entry.Forwarded != "", a.entry.Automatic:
+		// A stranger chooses the content, which a reply to the dot may quote.
+		return r.Cause == refusal.UnknownRecipient && r.Stage != refusal.Data && !strings.HasPrefix(r.Code, "5.7.")
 	}
 	return a.r.config().Limits.NewRecipients > 0 && (r.Cause == refusal.UnknownRecipient || r.Cause == refusal.Content)
 }

@@ -118,10 +118,16 @@ func TestReleaseRenewsLifetime(t *testing.T) {
 
 // sendMany queues n messages, and waits until each has failed or is held.
 func (w *world) sendMany(n int, envelope func(i int) mailstore.Envelope) lookup.Sending {
+	return w.sendWithCause(n, commit.CauseIncoming, envelope)
+}
+
+func (w *world) sendWithCause(n int, cause commit.Cause, envelope func(i int) mailstore.Envelope) lookup.Sending {
 	m, err := ingest.Message([]byte(text))
 	w.must(err)
 	for i := range n {
-		_, _, err = w.s.Commit.Send(w.Context(), commit.NewOp(), &m, w.runners[0].Outgoing(w.anna.ID(), envelope(i)), nil)
+		out := w.runners[0].Outgoing(w.anna.ID(), envelope(i))
+		out.Cause = cause
+		_, _, err = w.s.Commit.Send(w.Context(), commit.NewOp(), &m, out, nil)
 		w.must(err)
 		w.await("the result", func() bool {
 			return !slices.ContainsFunc(w.entries(), func(e *lookup.Entry) bool { return e.Hold == mailstore.NotHeld })
@@ -170,6 +176,36 @@ func TestWhichRefusalsCount(t *testing.T) {
 			}
 			if got := w.sendMany(20, envelope(anna, "", 20)).Frozen; got == mailstore.HoldStolen != c.freezes {
 				t.Errorf("frozen: %q", got)
+			}
+		})
+	}
+}
+
+func TestRefusalsOfNullSenderCount(t *testing.T) {
+	for name, c := range map[string]struct {
+		envelope mailstore.Envelope
+		cause    commit.Cause
+		refusal  refusal.Cause
+		want     mailstore.Hold
+	}{
+		"forward":      {mailstore.Envelope{Forwarded: "anna@example.org"}, commit.CauseIncoming, refusal.UnknownRecipient, mailstore.HoldStolen},
+		"notification": {mailstore.Envelope{Automatic: true}, commit.CauseIncoming, refusal.UnknownRecipient, mailstore.HoldStolen},
+		"content":      {mailstore.Envelope{Automatic: true}, commit.CauseIncoming, refusal.Content, mailstore.NotHeld},
+		"computed":     {mailstore.Envelope{Automatic: true}, commit.CauseComputed, refusal.UnknownRecipient, mailstore.NotHeld},
+		"reply":        {mailstore.Envelope{Automatic: true}, commit.CauseReply, refusal.UnknownRecipient, mailstore.NotHeld},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.s.Advance(w.s.Now().Truncate(24 * time.Hour).Add(25 * time.Hour).Sub(w.s.Now())) // away from midnight
+			w.start(1, func(_ byte, m *smtpclient.Message, _ func() smtpclient.Outcome) smtpclient.Outcome {
+				return refuse(m, smtpclient.Failed, "5.1.1", c.refusal)
+			}, func(c *Config) { c.Limits.NewRecipients = 200 })
+			s := w.sendWithCause(20, c.cause, func(i int) mailstore.Envelope {
+				c.envelope.To = []mailstore.Addressee{{Address: fmt.Sprintf("u%d@example.net", i)}}
+				return c.envelope
+			})
+			if s.Frozen != c.want {
+				t.Errorf("%+v", s)
 			}
 		})
 	}

@@ -206,8 +206,17 @@ func checkRedirect(c *compiler, n *node) {
 	}
 }
 
+// isComputed reports whether the message may have chosen an address that is a target of the command.
+func (r *run) isComputed(n *node, address string) bool {
+	return !n.args[0].texts[0].isConstant() && !slices.ContainsFunc(r.active, func(s *Script) bool {
+		_, found := slices.BinarySearch(s.written, address)
+		return found
+	})
+}
+
 func (r *run) redirect(n *node) {
 	d := Redirect{To: mustAddress(r.line, r.expandArgument(&n.args[0]))}
+	d.Computed = r.isComputed(n, d.To)
 	if r.Junk || r.NoRedirect {
 		r.declined = true
 		return

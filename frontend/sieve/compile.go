@@ -19,6 +19,7 @@ type Script struct {
 	includes []string
 	optional []string
 	targets  []string
+	written  []string // the addresses that set commands have as constants, sorted
 	warnings []string
 	weight   int
 	yields   bool // it begins with VacationMark
@@ -78,6 +79,7 @@ func Compile(src []byte) (*Script, error) {
 	c.includes = slices.Compact(c.includes)
 	slices.Sort(c.optional)
 	c.optional = slices.Compact(c.optional)
+	slices.Sort(c.written)
 	slices.Sort(c.targets)
 	c.targets = slices.Compact(c.targets)
 	return c.Script, nil
@@ -298,6 +300,18 @@ func checkSet(c *compiler, n *node) {
 	for _, name := range literalStrings(n, &n.args[0]) {
 		c.checkVariableName(n.line, name)
 		c.locals[lower(name)] = true
+	}
+}
+
+// checkAssignment checks a set command, and notes an address that it assigns.
+func checkAssignment(c *compiler, n *node) {
+	checkSet(c, n)
+	value := &n.args[1].texts[0]
+	if !value.isConstant() {
+		return
+	}
+	if address, _ := parseAddress(strings.TrimPrefix(value.raw, "mailto:")); address != "" {
+		c.written = append(c.written, address)
 	}
 }
 

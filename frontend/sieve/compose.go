@@ -382,6 +382,7 @@ func (r *run) notify(n *node) {
 	for _, to := range method.to {
 		if indexFold(r.notified, to) < 0 && !(r.NoReply && strings.EqualFold(to, sender)) {
 			m.To, r.notified = append(m.To, message.EncodeDomain(to)), append(r.notified, to)
+			m.Computed = m.Computed || r.isComputed(n, to)
 		}
 		if len(r.notified) > MaxNotified {
 			r.fail("more than %d recipients of notifications", MaxNotified)

@@ -122,6 +122,9 @@ type Check struct {
 // Redirect sends the message on, without the script's edits.
 type Redirect struct {
 	To string
+	// Computed is set if To comes from variables and is not written in the script, so that the
+	// message may have chosen it.
+	Computed bool
 	// Once suppresses the action if its key is remembered. The key may be "".
 	Once Mark
 }
@@ -131,6 +134,7 @@ type Mail struct {
 	Vacation bool
 	From     string // the address in its From field
 	To       []string
+	Computed bool // as in Redirect; only for a notification
 	Raw      []byte
 	Once     Mark   // as in Redirect
 	Copy     *Store // RFC 8580; nil for none

@@ -61,7 +61,7 @@ func init() {
 		"reject":   {needs: "reject", args: "s", run: (*run).reject},
 		"ereject":  {needs: "ereject", args: "s", run: (*run).reject},
 		"setflag":  flags, "addflag": flags, "removeflag": flags,
-		"set": {needs: "variables", tags: modifierTags, args: "ss", check: checkSet,
+		"set": {needs: "variables", tags: modifierTags, args: "ss", check: checkAssignment,
 			run: func(r *run, n *node) {
 				r.setVariable(n.args[0].texts[0].raw, r.applyModifiers(n, r.expandArgument(&n.args[1])))
 			}},

@@ -107,6 +107,9 @@ func (r *rcpt) readForwards(ctx context.Context, tx *transaction) (err error) {
 	if r.byOperator, err = r.owner.IsForwardedByOperator(r.Address); err != nil {
 		return err
 	}
+	if r.ownTargets, err = r.owner.CountOwnTargets(); err != nil {
+		return err
+	}
 	if r.loopMark, err = r.owner.LoopMark(r.Address); err != nil {
 		return err
 	}
@@ -182,15 +185,15 @@ func (tx *transaction) queueEnvelope(m *commit.Message, from string, to []mailst
 func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, rcpts []*rcpt) *commit.Outgoing {
 	var first *rcpt
 	var to []mailstore.Addressee
-	cause := commit.CauseOperator
+	var exempt []string
 	for _, r := range rcpts {
 		if r.junk != "" {
 			continue // the receiver would blame this cluster for the junk
 		}
-		if len(r.forwards) > 0 && !r.byOperator {
-			cause = commit.CauseIncoming
-		}
 		for _, target := range r.forwards {
+			if r.byOperator {
+				exempt = append(exempt, wireAddress(quoteAddress(target)))
+			}
 			if to = append(to, mailstore.Addressee{Address: quoteAddress(target)}); first == nil {
 				first = r
 			}
@@ -230,7 +233,7 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 		cfg.Log.Error("smtp: could not rewrite the author of a forwarded message", "id", id, "err", err)
 	}
 	out := cfg.Outbound.Runner.Outgoing(first.Account, e)
-	out.Cause = cause
+	out.Exempt, out.Targets = exempt, first.ownTargets
 	return out
 }
 

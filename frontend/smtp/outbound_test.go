@@ -3,7 +3,9 @@ package smtp
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -234,9 +236,9 @@ func TestForwardingLimits(t *testing.T) {
 		held       int
 	}{
 		"lasting":      {MX, false, []string{"a@example.net"}, 0},
-		"too many":     {MX, false, []string{"a@example.net", "b@example.net"}, 3},
+		"too many":     {MX, false, []string{"a@example.com", "b@example.net"}, 3},
 		"own mail":     {Submission, false, []string{"a@example.net"}, 2},
-		"the operator": {Submission, true, []string{"a@example.net", "b@example.net"}, 0},
+		"the operator": {Submission, true, []string{"a@example.com", "b@example.net"}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newProvider(t)
@@ -251,7 +253,7 @@ func TestForwardingLimits(t *testing.T) {
 			for range 3 {
 				c.talk(dialogue("<"+from+">", "<"+anna+">", "From: "+from, "250"))
 			}
-			entries, _ := p.queue(3)
+			entries, _ := p.queue(3 * len(x.targets))
 			held := 0
 			for _, e := range entries {
 				if e.Hold == mailstore.HoldLimit && e.Limit == mailstore.LimitRecipients {
@@ -265,6 +267,46 @@ func TestForwardingLimits(t *testing.T) {
 				p.inbox(p.anna, 3)
 			} else {
 				p.inbox(p.anna, 4) // with one alert
+			}
+		})
+	}
+}
+
+// One message for two addresses of an account has one copy for the targets of both.
+func TestForwardsOfTwoAddresses(t *testing.T) {
+	const anna, list = "anna@here.example", "list@here.example"
+	var members []string
+	for n := range commit.MaxForwards {
+		members = append(members, fmt.Sprintf("m%d@example.net", n))
+	}
+	for name, x := range map[string]struct {
+		byOperator bool
+		limits     commit.SendLimits
+	}{
+		"the operator's list": {true, commit.SendLimits{NewRecipients: 1}},
+		"the user's list":     {false, commit.SendLimits{Recipients: 11}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newProvider(t)
+			p.limits = x.limits
+			p.s.Advance(p.s.Now().Truncate(24 * time.Hour).Add(25 * time.Hour).Sub(p.s.Now()))
+			p.must(p.s.Commit.AddAddress(t.Context(), p.anna.ID(), list))
+			p.must(p.s.Commit.SetOwnForward(t.Context(), p.anna.ID(), anna, []string{"me@example.net"}))
+			p.must(p.s.Commit.SetForward(t.Context(), list, members))
+			want := 6
+			if !x.byOperator {
+				p.must(p.s.Commit.SetOwnForward(t.Context(), p.anna.ID(), list, members))
+				want = 3
+			}
+			c := p.connect(MX)
+			for range 3 {
+				c.talk(dialogue("<x@example.com>", "<"+list+">\nS: 250\nC: RCPT TO:<"+anna+">", "From: x@example.com", "250"))
+			}
+			entries, _ := p.queue(want)
+			for _, e := range entries {
+				if e.Hold != mailstore.NotHeld || slices.Contains(e.Status, mailstore.Failed) {
+					t.Errorf("an entry has the hold %q and the recipients %v", e.Hold, e.Status)
+				}
 			}
 		})
 	}

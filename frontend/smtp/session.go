@@ -95,6 +95,7 @@ type rcpt struct {
 	loopMark   string
 	forwards   []string      // outside addresses that get a copy
 	byOperator bool          // the operator chose forwards
+	ownTargets int           // of all the account's addresses
 	prepaid    time.Duration // for the account's script
 
 	returnPath string // the envelope sender of these copies

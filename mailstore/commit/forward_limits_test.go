@@ -121,3 +121,102 @@ func TestRefusedTargetsFreeze(t *testing.T) {
 		}
 	}
 }
+
+// countCopies returns the number of copies for an address that may leave.
+func (q *queueTest) countCopies(address string) (n int) {
+	q.Helper()
+	for _, e := range q.entries(lookup.QueueFilter{}) {
+		for i, to := range e.To {
+			if to.Address == address && e.Hold == mailstore.NotHeld && e.Status[i] == mailstore.Pending {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+func TestLimitConcernsOneTarget(t *testing.T) {
+	q, to := newLimitTest(t, 14, 20), strangers(11)
+	for range 8 {
+		q.is(q.forward(append(to, "bo@example.com")...), nil)
+	}
+	// The entries are sorted by domain, so the last two addresses of example.net are not free.
+	for address, want := range map[string]int{"bo@example.com": 8, to[8]: 8, to[9]: 2, to[10]: 2} {
+		if got := q.countCopies(address); got != want {
+			t.Errorf("%s gets %d copies, want %d", address, got, want)
+		}
+	}
+}
+
+func TestEachSetTargetIsFree(t *testing.T) {
+	for set, want := range map[int]int{12: 12, 500: 100} {
+		q, to := newLimitTest(t, 200, 200), strangers(min(set, 101))
+		q.targets = set
+		q.is(q.forward(to...), nil)
+		q.limits.Recipients = 1
+		q.is(q.forward(to...), nil)
+		free := 0
+		for _, address := range to {
+			free += q.countCopies(address) - 1
+		}
+		if free != want {
+			t.Errorf("%d of %d targets are free, want %d", free, set, want)
+		}
+	}
+}
+
+func TestScriptsTakeNoPlaceFromAddresses(t *testing.T) {
+	q := newLimitTest(t, 11, 20)
+	q.is(q.forward(strangers(10)...), nil)
+	q.targets = 1
+	for range 3 {
+		q.is(q.forward("bo@example.com"), nil)
+	}
+	q.expectEntries(4, 0)
+}
+
+func TestHeldCopiesLeaveRoom(t *testing.T) {
+	q, to := newLimitTest(t, 100, 1), strangers(2)
+	q.limits.Entries = 16
+	q.is(q.forward(to[0]), nil)
+	for range 10 {
+		q.is(q.forward(to[1]), nil)
+	}
+	q.is(q.forward(to[0]), nil)
+	q.expectEntries(2, 3)
+	q.inbox(12)
+	if s := q.readSending(); s.New != 2 {
+		t.Errorf("%+v", s)
+	}
+}
+
+func TestBacklogStopsOneTarget(t *testing.T) {
+	const slow, fast = "slow@example.net", "fast@example.com"
+	q := newLimitTest(t, 100, 100)
+	q.limits.Entries = 8
+	for range 4 {
+		q.is(q.forward(slow), nil)
+	}
+	q.is(q.forward(slow), mailstore.ErrOverQuota)
+	q.is(q.forward(slow, fast), nil)
+	q.is(q.forward(fast), nil)
+	if q.countCopies(slow) != 4 || q.countCopies(fast) != 2 {
+		t.Error("each copy for the fast target must be queued, and no further one for the slow target")
+	}
+	// The last quarter is for the account's own mail.
+	q.is(q.forward("third@example.com"), mailstore.ErrOverQuota)
+	q.send("bo@example.net")
+}
+
+func TestAccountStateHoldsNoWarning(t *testing.T) {
+	q := newLimitTest(t, 10, 10)
+	out := q.outgoing("bo@example.net")
+	out.Report, out.Forwarded, out.Cause = true, "anna@example.org", commit.CauseWarning
+	_, _, err := q.s.Commit.Send(ctx, commit.NewOp(), message("warning", 100), out, nil)
+	q.is(err, nil)
+	q.send("bo@example.net")
+	q.is(q.s.Commit.SuspendAccount(ctx, q.a.ID()), nil)
+	q.expectEntries(1, 1)
+	q.is(q.s.Commit.SetSending(ctx, q.a.ID(), nil, new(true)), nil)
+	q.expectEntries(1, 1)
+}

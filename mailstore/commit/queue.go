@@ -40,6 +40,10 @@ type Outgoing struct {
 	Spam bool
 	// Cause matters only for a message that is forwarded or automatic.
 	Cause Cause
+	// Exempt lists the addresses in To that the operator chose. They do not count.
+	Exempt []string
+	// Targets is lookup.Account.CountOwnTargets for the forward of an address, and otherwise 0.
+	Targets int
 	// Note tells the trace why the message is sent. It quotes nothing of the message.
 	Note string
 	// Err is set by Deliver and Send if a Recipient.Forward was not queued.
@@ -63,21 +67,22 @@ const (
 	// CauseWarning is for the provider's warning to such targets. They count, but neither a limit
 	// nor the account's state stops it (H28). A user must not be able to cause it at will.
 	CauseWarning = Cause(commandpb.Enqueue_WARNING)
-	// CauseOperator is for targets that the operator chose. They do not count.
-	CauseOperator = Cause(commandpb.Enqueue_EXEMPT)
+	// CauseComputed is for targets that a script took from the message. Like a reply, the mail is left
+	// out above a limit and freezes no account, unless the account itself submitted the message.
+	CauseComputed = Cause(commandpb.Enqueue_COMPUTED)
 )
 
 // findCause returns the cause of the Enqueue command.
 func (out *Outgoing) findCause() commandpb.Enqueue_Cause {
 	switch {
-	case out.Cause != CauseIncoming:
+	case out.Cause == CauseReply, out.Cause == CauseWarning:
 		return commandpb.Enqueue_Cause(out.Cause)
 	case out.Report:
 		return commandpb.Enqueue_EXEMPT
 	case out.submitted:
 		return commandpb.Enqueue_SUBMITTED
 	}
-	return commandpb.Enqueue_INCOMING
+	return commandpb.Enqueue_Cause(out.Cause)
 }
 
 // Queued describes an accepted message.
@@ -169,16 +174,32 @@ func (w *Writer) enqueuePart(ctx context.Context, op cluster.OpID, s *sealed, ou
 	return p, err
 }
 
+// splitRecipients returns the recipients of each entry. They share a domain, and either all or
+// none of them are exempt.
+func (out *Outgoing) splitRecipients() (entries [][]mailstore.Addressee, err error) {
+	groups := map[string][]mailstore.Addressee{}
+	for _, to := range out.To {
+		key := lookup.RecipientDomain(to.Address)
+		if key == "" {
+			return nil, fmt.Errorf("%w: a recipient has no valid domain", mailstore.ErrBadName)
+		}
+		if slices.Contains(out.Exempt, to.Address) {
+			key += " exempt"
+		}
+		groups[key] = append(groups[key], to)
+	}
+	for _, key := range slices.Sorted(maps.Keys(groups)) {
+		entries = slices.AppendSeq(entries, slices.Chunk(groups[key], command.MaxEntryRecipients))
+	}
+	return entries, nil
+}
+
 // sealQueueEntries seals the entries of a message. first is the message of the whole operation.
 func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s, first *sealed, out *Outgoing) (_ *commandpb.Enqueue, err error) {
 	g, keys := a.Group(), a.Keys()
-	byDomain := map[string][]mailstore.Addressee{}
-	for _, to := range out.To {
-		domain := lookup.RecipientDomain(to.Address)
-		if domain == "" {
-			return nil, fmt.Errorf("%w: a recipient has no valid domain", mailstore.ErrBadName)
-		}
-		byDomain[domain] = append(byDomain[domain], to)
+	recipients, err := out.splitRecipients()
+	if err != nil {
+		return nil, err
 	}
 	allowed, err := a.ReadAllowance()
 	if err != nil {
@@ -190,27 +211,24 @@ func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s, first *
 		Account: uint64(a.ID()), Body: s.ref.ID[:], BodySize: s.ref.Size, Size: uint32(len(s.m.Raw)),
 		Limits: &commandpb.Enqueue_Limits{Recipients: l.Recipients, NewRecipients: l.NewRecipients, Entries: l.Entries, Bytes: l.Bytes},
 		Node:   out.Node[:], Pass: out.Pass, Forward: out.Forwarded != "" || out.Report || out.Automatic, Automatic: out.Automatic,
-		Spam: out.Spam, Cause: out.findCause(),
+		Spam: out.Spam, Cause: out.findCause(), Targets: uint32(out.Targets),
 	}
 	now, envelope := w.stateTime(g), out.Envelope
-	var recipients [][]mailstore.Addressee
-	for _, domain := range slices.Sorted(maps.Keys(byDomain)) {
-		for envelope.To = range slices.Chunk(byDomain[domain], command.MaxEntryRecipients) {
-			id := mailstore.NewEntryID(now, op, uint16(first.entries.Add(1)))
-			e := &commandpb.Enqueue_Entry{Id: id[:]}
-			out.entries = append(out.entries, id)
-			for _, to := range envelope.To {
-				h := keys.RecipientHash(to.Address)
-				e.Recipients = append(e.Recipients, h[:])
-			}
-			if e.Envelope, err = keys.SealQueued(id, rowseal.PartEnvelope, &envelope); err != nil {
-				return nil, err
-			}
-			if e.Key, err = keys.SealQueued(id, rowseal.PartKey, s.key[:]); err != nil {
-				return nil, err
-			}
-			c.Entries, recipients = append(c.Entries, e), append(recipients, envelope.To)
+	for _, envelope.To = range recipients {
+		id := mailstore.NewEntryID(now, op, uint16(first.entries.Add(1)))
+		e := &commandpb.Enqueue_Entry{Id: id[:], Exempt: slices.Contains(out.Exempt, envelope.To[0].Address)}
+		out.entries = append(out.entries, id)
+		for _, to := range envelope.To {
+			h := keys.RecipientHash(to.Address)
+			e.Recipients = append(e.Recipients, h[:])
 		}
+		if e.Envelope, err = keys.SealQueued(id, rowseal.PartEnvelope, &envelope); err != nil {
+			return nil, err
+		}
+		if e.Key, err = keys.SealQueued(id, rowseal.PartKey, s.key[:]); err != nil {
+			return nil, err
+		}
+		c.Entries = append(c.Entries, e)
 	}
 	w.traceEntries(a, c, first.m, out, recipients)
 	return c, nil
@@ -329,7 +347,8 @@ func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f
 	c := &commandpb.Finish{Id: e.ID[:], Attempt: f.Attempt, Wait: millis(f.Wait), Pass: f.Pass, Delayed: f.Delayed}
 	// Below LevelRefusals, apply takes every failure of forwarded mail for a refusal.
 	counts := func(r RecipientResult) bool { return r.Refused || r.Status == mailstore.Delivered }
-	c.Neutral = e.Report || e.Automatic || !slices.ContainsFunc(f.Results, counts)
+	c.Neutral = e.Report || !slices.ContainsFunc(f.Results, counts)
+	c.NullSender = e.From == "" || e.Automatic
 	level := min(max(w.featureLevel(g), command.LevelQueue), command.LevelRefusals)
 	for _, r := range f.Results {
 		reply, err := keys.SealQueued(e.ID, byte(r.Index), r.Reply)

@@ -19,9 +19,10 @@ import (
 // queueTest is one account with an outbound queue.
 type queueTest struct {
 	*testing.T
-	s      *storetest.Stack
-	a      *lookup.Account
-	limits commit.SendLimits
+	s       *storetest.Stack
+	a       *lookup.Account
+	limits  commit.SendLimits
+	targets int // see Outgoing.Targets
 }
 
 func newQueueTest(t *testing.T) *queueTest {

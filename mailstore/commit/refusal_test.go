@@ -110,7 +110,7 @@ func TestSuspensionHoldsQueue(t *testing.T) {
 func (q *queueTest) forward(targets ...string) error {
 	r := to(q.a)
 	r.Forward = q.outgoing(targets...)
-	r.Forward.Forwarded = "anna@example.org"
+	r.Forward.Forwarded, r.Forward.Targets = "anna@example.org", q.targets
 	q.is(q.s.Commit.Deliver(ctx, commit.NewOp(), message("in", 1), []commit.Recipient{r})[0], nil)
 	return r.Forward.Err
 }

@@ -67,24 +67,41 @@ type addressRules struct {
 	all map[string]rowseal.AddressRules
 }
 
-func (a *Account) addressRules(address string) (none rowseal.AddressRules, err error) {
+func (a *Account) readAllRules() (map[string]rowseal.AddressRules, error) {
 	r, at := a.rules.Load(), a.reader.currentState()
 	if r == nil || r.at != at {
 		setting := rowseal.AddressSetting(a.id)
 		sealed, err := a.reader.Setting(setting)
 		if err != nil {
-			return none, err
+			return nil, err
 		}
 		r = &addressRules{at: at}
 		if r.all, err = a.keys.OpenAddressRules(setting, sealed); err != nil {
-			return none, err
+			return nil, err
 		}
 		a.rules.Store(r)
 	}
-	if len(r.all) == 0 {
-		return none, nil
+	return r.all, nil
+}
+
+func (a *Account) addressRules(address string) (none rowseal.AddressRules, err error) {
+	all, err := a.readAllRules()
+	if len(all) == 0 {
+		return none, err
 	}
-	return r.all[strings.ToLower(address)], nil
+	return all[strings.ToLower(address)], nil
+}
+
+// CountOwnTargets returns the number of forwarding targets that the user has set for all addresses of
+// the account, from this node's state. A target of several addresses counts for each.
+func (a *Account) CountOwnTargets() (n int, err error) {
+	all, err := a.readAllRules()
+	for _, r := range all {
+		if !r.ByOperator {
+			n += len(r.Forward)
+		}
+	}
+	return n, err
 }
 
 // Forwards returns the outside addresses that get a copy of the mail for one of the

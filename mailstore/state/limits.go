@@ -7,38 +7,82 @@ import (
 )
 
 // applyLimits counts the recipients of a message, and decides by the daily limits and the signs of
-// theft whether it may leave. Every queued message passes it. The result has the hold, the limit and
-// the alert, or the code LIMIT for a reply that must not be queued. The caller writes s.
+// theft which of them get it. Every queued message passes it. It sets the hold of each row. The result
+// has the strictest hold, the limit and the alert, or the code LIMIT for a reply that must not be
+// queued. The caller writes s.
 func (m *Mail) applyLimits(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryRow) (*pb.Result, error) {
-	switch c.Cause {
-	case pb.Enqueue_EXEMPT:
-		return &pb.Result{Hold: uint32(s.Frozen)}, nil
-	case pb.Enqueue_REPLY:
-		return m.countReply(t, s, c, rows)
-	}
-	var limit mailstore.DailyLimit
-	for i := range rows {
-		for _, to := range rows[i].Recipients {
-			if err := m.changeKnown(t, s.account, to.Hash, func(k *knownRow) {
-				if !c.Forward {
-					limit |= m.countRecipient(s, c, k)
-					return
-				}
-				if to.Status == mailstore.Pending {
-					limit |= s.countTarget(c, k)
-				}
-				k.forwards++
-			}); err != nil {
-				return nil, err
-			}
+	if c.Cause == pb.Enqueue_REPLY || c.Cause == pb.Enqueue_COMPUTED {
+		if allowed, err := m.countReply(t, s, c, rows); err != nil || !allowed {
+			return machine.Code(pb.Code_LIMIT), err
 		}
 	}
+	var limit mailstore.DailyLimit
+	above := make([][]int, len(rows))
+	canFreeze := false
+	for i := range rows {
+		var err error
+		if above[i], err = m.countEntry(t, s, c, &rows[i]); err != nil {
+			return nil, err
+		}
+		limit |= rows[i].Limit
+		canFreeze = canFreeze || rows[i].canFreeze()
+	}
+	res, err := m.findHold(t, s, c, limit, canFreeze)
+	if err != nil {
+		return nil, err
+	}
+	held := 0
+	for i := range rows {
+		e := &rows[i]
+		e.setHold(res, above[i])
+		if e.Hold == mailstore.NotHeld || !e.hasTargets() {
+			continue
+		}
+		// Strangers choose the number of held copies, and the mailbox has the message.
+		if held++; !s.hasRoom(c, held, heldQuarters) {
+			e.failPending()
+		}
+	}
+	return res, nil
+}
+
+// countEntry counts the recipients of an entry, and returns the indexes of those that are above a
+// limit. It sets e.Limit.
+func (m *Mail) countEntry(t *machine.Tx, s *sender, c *pb.Enqueue, e *EntryRow) (above []int, err error) {
+	if e.Forward && !e.hasTargets() {
+		return nil, nil
+	}
+	for i, to := range e.Recipients {
+		var limit mailstore.DailyLimit
+		if err := m.changeKnown(t, s.account, to.Hash, func(k *knownRow) {
+			if !e.Forward {
+				limit = m.countRecipient(s, c, k)
+				return
+			}
+			if to.Status == mailstore.Pending && e.Cause != pb.Enqueue_COMPUTED {
+				limit = s.countTarget(c, k)
+			}
+			k.forwards++
+		}); err != nil {
+			return nil, err
+		}
+		if limit != 0 {
+			e.Limit |= limit
+			above = append(above, i)
+		}
+	}
+	return above, nil
+}
+
+// findHold returns the result for a message whose recipients are counted and exceed the given limits.
+// It freezes the account if they are a sign of theft.
+func (m *Mail) findHold(t *machine.Tx, s *sender, c *pb.Enqueue, limit mailstore.DailyLimit, canFreeze bool) (*pb.Result, error) {
 	switch maxNew := c.Limits.GetNewRecipients(); {
 	case c.Cause == pb.Enqueue_WARNING:
 		return &pb.Result{}, nil
 	case s.Frozen != mailstore.NotHeld:
 		return &pb.Result{Hold: uint32(s.Frozen)}, nil
-	case maxNew > 0 && (uint64(s.New) > 2*uint64(maxNew) || c.Spam && m.isOftenRefused(s)):
+	case canFreeze && maxNew > 0 && (uint64(s.New) > 2*uint64(maxNew) || c.Spam && m.isOftenRefused(s)):
 		s.Exceeded |= limit
 		return &pb.Result{Hold: uint32(mailstore.HoldStolen), Limit: uint32(limit), Alert: true}, m.freezeSender(t, s, mailstore.HoldStolen)
 	case c.Spam:
@@ -49,6 +93,30 @@ func (m *Mail) applyLimits(t *machine.Tx, s *sender, c *pb.Enqueue, rows []Entry
 		return &pb.Result{Hold: uint32(mailstore.HoldLimit), Limit: uint32(limit), Alert: isFirst}, nil
 	}
 	return &pb.Result{}, nil
+}
+
+// setHold applies the result for a message to one of its entries. A daily limit holds forwarded mail
+// only for the targets that are above it. An entry has one hold, so if it also has other targets, it
+// leaves without the former.
+func (e *EntryRow) setHold(res *pb.Result, above []int) {
+	if hold := mailstore.Hold(res.Hold); !e.Forward || hold != mailstore.HoldLimit {
+		e.Hold, e.Limit = hold, mailstore.DailyLimit(res.Limit)
+		return
+	}
+	pending := 0
+	for _, to := range e.Recipients {
+		if to.Status == mailstore.Pending {
+			pending++
+		}
+	}
+	if len(above) == pending {
+		e.Hold = mailstore.HoldLimit
+		return
+	}
+	e.Limit = 0
+	for _, i := range above {
+		e.Recipients[i].Status = mailstore.Failed
+	}
 }
 
 // findExceeded returns the limits that the day's counts exceed, with the given additions.
@@ -102,29 +170,43 @@ func (s *sender) countTarget(c *pb.Enqueue, k *knownRow) mailstore.DailyLimit {
 		k.late = k.late || isNew
 		return exceeded
 	}
-	if !k.free && s.FreeTargets < maxFreeTargets {
-		k.free = true
-		s.FreeTargets++
+	if c.Cause != pb.Enqueue_INCOMING {
+		return 0
 	}
-	if k.free || isDirect {
+	if k.free = k.free || s.takeFreePlace(c); k.free || isNew {
 		return 0
 	}
 	s.Indirect = saturatingAdd(s.Indirect, 1)
 	return s.findExceeded(c.Limits, s.Indirect, 0) & mailstore.LimitRecipients
 }
 
-// countReply counts a vacation reply, unless it would exceed what the account's other mail has left
-// of the limits. Any stranger can choose its recipient, so it neither makes an address known nor
-// freezes the account.
-func (m *Mail) countReply(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryRow) (*pb.Result, error) {
+// takeFreePlace takes one of the day's places for free targets, and reports whether there was one.
+// Strangers choose which target gets mail first, so addresses have a place for each of their targets,
+// and scripts have places of their own.
+func (s *sender) takeFreePlace(c *pb.Enqueue) bool {
+	taken := &s.FreeTargets
+	if c.Targets == 0 {
+		taken = &s.FreeScriptTargets
+	}
+	if *taken >= min(max(c.Targets, minFreeTargets), maxFreeTargets) {
+		return false
+	}
+	*taken++
+	return true
+}
+
+// countReply counts a vacation reply, or mail for computed targets. It returns false, and counts
+// nothing, if that would exceed what the account's other mail has left of the limits. Any stranger
+// can choose the recipients, so they never freeze the account.
+func (m *Mail) countReply(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryRow) (bool, error) {
 	indirect, fresh := s.Indirect, s.NewReplies
 	for i := range rows {
 		for _, to := range rows[i].Recipients {
-			known, err := t.Get(m.HashKey(nil, tabKnown, s.account, to.Hash[:]), nil)
+			k, err := m.readKnown(t, s.account, to.Hash)
 			if err != nil {
-				return nil, err
+				return false, err
 			}
-			if indirect = saturatingAdd(indirect, 1); !known {
+			if indirect = saturatingAdd(indirect, 1); k.isUnused() || k.late && k.targetDay == s.Day {
 				fresh = saturatingAdd(fresh, 1)
 			}
 		}
@@ -135,8 +217,8 @@ func (m *Mail) countReply(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryR
 	}
 	if exceeded != 0 {
 		s.RepliesStopped |= exceeded
-		return machine.Code(pb.Code_LIMIT), nil
+		return false, nil
 	}
 	s.Indirect, s.NewReplies = indirect, fresh
-	return &pb.Result{Hold: uint32(s.Frozen)}, nil
+	return true, nil
 }

@@ -54,6 +54,9 @@ func (m *Mail) putEntry(t *machine.Tx, e *entry) error {
 		if err := m.unrefBody(t, e.Body.ID); err != nil {
 			return err
 		}
+		if err := m.countWaiting(t, e.EntryRow, func(k *knownRow) { k.waiting-- }); err != nil {
+			return err
+		}
 		if err := t.Delete(key, e.at); err != nil {
 			return err
 		}
@@ -89,8 +92,8 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	if len(rows) == 0 {
 		return machine.Code(pb.Code_NOT_PERMITTED), nil
 	}
-	if !s.hasRoom(c, len(rows)) {
-		return machine.Code(pb.Code_OVER_QUOTA), nil
+	if rows, err = m.keepFitting(t, s, c, rows); err != nil || len(rows) == 0 {
+		return machine.Code(pb.Code_OVER_QUOTA), err
 	}
 	res, err := m.applyLimits(t, s, c, rows)
 	if err != nil {
@@ -99,32 +102,42 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	if res.Code != pb.Code_OK {
 		return res, s.put(t)
 	}
+	return res, m.addEntries(t, s, c, rows)
+}
+
+// addEntries writes s and the new entries of a message. One without a pending recipient goes
+// straight to the history, so that its targets do not count as new again.
+func (m *Mail) addEntries(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryRow) error {
 	s.Entries += uint32(len(rows))
 	s.Bytes += uint64(len(rows)) * uint64(c.Size)
-	schedule := mailstore.Schedule{
-		Account: account, Created: m.EntryTime(), Due: m.EntryTime(), Node: cluster.NodeID(c.Node),
-		Hold: mailstore.Hold(res.Hold), Limit: mailstore.DailyLimit(res.Limit),
-	}
-	if c.Pass {
-		schedule.Passes = 1
-	}
-	if !c.Forward {
-		schedule.Due += uint64(s.Delay) * 1000
-	}
-	if err := m.traceEntries(t, c, schedule.Hold, mailstore.NotSkipped); err != nil {
-		return nil, err
+	if err := s.put(t); err != nil {
+		return err
 	}
 	for i := range rows {
-		schedule.ID = rows[i].ID
-		rows[i].Schedule = schedule
-		if err := m.refBody(t, rows[i].Body.ID, c.BodySize); err != nil {
-			return nil, err
+		e := &rows[i]
+		e.Created, e.Due, e.Node = m.EntryTime(), m.EntryTime(), cluster.NodeID(c.Node)
+		if c.Pass {
+			e.Passes = 1
 		}
-		if err := m.putEntry(t, &entry{EntryRow: &rows[i]}); err != nil {
-			return nil, err
+		if !c.Forward {
+			e.Due += uint64(s.Delay) * 1000
+		}
+		if err := m.refBody(t, e.Body.ID, c.BodySize); err != nil {
+			return err
+		}
+		if err := m.countWaiting(t, e, func(k *knownRow) { k.waiting++ }); err != nil {
+			return err
 		}
 	}
-	return res, s.put(t)
+	if err := m.traceQueued(t, c, rows); err != nil {
+		return err
+	}
+	for i := range rows {
+		if err := m.putEntry(t, &entry{EntryRow: &rows[i]}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // buildRows returns the entries of a message. A target to which forwarding has stopped is
@@ -132,9 +145,11 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 func (s *sender) buildRows(c *pb.Enqueue) (rows []EntryRow) {
 	for _, e := range c.Entries {
 		row := EntryRow{
-			Schedule: mailstore.Schedule{ID: mailstore.EntryID(e.Id)}, Forward: c.Forward,
-			Targets: c.Forward && c.Cause != pb.Enqueue_REPLY && c.Cause != pb.Enqueue_EXEMPT,
-			Body:    cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize}, Size: c.Size, Key: e.Key, Envelope: e.Envelope,
+			Schedule: mailstore.Schedule{ID: mailstore.EntryID(e.Id), Account: s.account}, Forward: c.Forward, Cause: c.Cause,
+			Body: cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize}, Size: c.Size, Key: e.Key, Envelope: e.Envelope,
+		}
+		if e.Exempt {
+			row.Cause = pb.Enqueue_EXEMPT
 		}
 		for _, h := range e.Recipients {
 			to := EntryRecipient{Hash: mailstore.Hash(h)}
@@ -164,9 +179,11 @@ func (m *Mail) eachEntry(t *machine.Tx, a mailstore.AccountID, change func(*entr
 	})
 }
 
+// holdAll holds the entries of an account, or of all accounts if a is 0. The account's state holds
+// no warning of the provider (H28).
 func (m *Mail) holdAll(t *machine.Tx, a mailstore.AccountID, why mailstore.Hold) error {
 	return m.eachEntry(t, a, func(e *entry) {
-		if e.Hold == mailstore.NotHeld {
+		if e.Hold == mailstore.NotHeld && (e.Cause != pb.Enqueue_WARNING || why == mailstore.HoldRestored) {
 			e.Hold = why
 		}
 		if why == mailstore.HoldRestored && e.Sending {
@@ -192,7 +209,7 @@ func (m *Mail) closeSender(t *machine.Tx, a mailstore.AccountID) error {
 }
 
 // failPending fails the pending recipients without a reply.
-func (e *entry) failPending() {
+func (e *EntryRow) failPending() {
 	for i := range e.Recipients {
 		if r := &e.Recipients[i]; r.Status == mailstore.Pending {
 			r.Status, r.Reply = mailstore.Failed, nil
@@ -290,7 +307,7 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 	if c.Attempt == 0 || c.Neutral || !e.Forward && c.Unknown == 0 && !slices.ContainsFunc(decided, (*pb.Finish_Recipient).GetRefused) {
 		return machine.Code(pb.Code_OK), nil
 	}
-	return m.countResults(t, e, c.Unknown, decided)
+	return m.countResults(t, e, c, decided)
 }
 
 func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error) {
@@ -363,11 +380,11 @@ func (m *Mail) purgeSent(t *machine.Tx, limit int) (n int, err error) {
 		}
 		n++
 		forget := func(k *knownRow) { k.entries-- }
-		if e.Targets {
+		if e.hasTargets() {
 			forget = func(k *knownRow) { k.forwards-- }
 		}
 		for _, to := range e.Recipients {
-			if e.Forward && !e.Targets {
+			if e.Forward && !e.hasTargets() {
 				break
 			}
 			if err := m.changeKnown(t, e.Account, to.Hash, forget); err != nil {

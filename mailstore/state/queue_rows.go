@@ -6,14 +6,15 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // EntryRow is an entry of the outbound queue or of its history.
 type EntryRow struct {
 	mailstore.Schedule
-	Forward bool // the account did not write the message
-	Targets bool // with Forward: the user chose the recipients, so they count
+	Forward bool             // the account did not write the message
+	Cause   pb.Enqueue_Cause // only with Forward
 
 	Body       cluster.BodyRef // zero in the history
 	Size       uint32          // bytes of the message
@@ -33,6 +34,22 @@ func (e *EntryRow) hasPending() bool {
 	return slices.ContainsFunc(e.Recipients, func(r EntryRecipient) bool { return r.Status == mailstore.Pending })
 }
 
+// hasTargets reports whether the entry's recipients count in knownRow.forwards.
+func (e *EntryRow) hasTargets() bool {
+	return e.Forward && e.Cause != pb.Enqueue_REPLY && e.Cause != pb.Enqueue_EXEMPT
+}
+
+// canFreeze reports whether the user chose the entry's recipients, so that they can be a sign of theft.
+func (e *EntryRow) canFreeze() bool {
+	return e.Cause == pb.Enqueue_INCOMING || e.Cause == pb.Enqueue_SUBMITTED
+}
+
+// isLasting reports whether the entry passes others' mail to targets that were set beforehand. Its
+// recipients count in knownRow.waiting.
+func (e *EntryRow) isLasting() bool {
+	return e.Forward && (e.Cause == pb.Enqueue_INCOMING || e.Cause == pb.Enqueue_EXEMPT)
+}
+
 // releasedVersion is the version of an entry's row that begins with Released.
 const releasedVersion = 2
 
@@ -43,8 +60,8 @@ func (e *EntryRow) encode(b []byte) []byte {
 		b = machine.PutUint(append(b, releasedVersion), e.Released)
 	}
 	b = machine.PutUint(machine.PutUint(machine.PutUint(b, uint64(e.Account)), e.Created), e.Due)
-	b = append(machine.PutUint(append(b, e.Node[:]...), uint64(e.Passes)), byte(e.Hold), byte(e.Limit))
-	for _, flag := range [...]bool{e.Urgent, e.Noticed, e.Done, e.Forward, e.Targets, e.Sending, e.Claimed} {
+	b = append(machine.PutUint(append(b, e.Node[:]...), uint64(e.Passes)), byte(e.Hold), byte(e.Limit), byte(e.Cause))
+	for _, flag := range [...]bool{e.Urgent, e.Noticed, e.Done, e.Forward, e.Sending, e.Claimed} {
 		b = machine.PutBool(b, flag)
 	}
 	b = machine.PutUint(machine.PutUint(b, uint64(e.Attempts)), uint64(e.Lost))
@@ -69,7 +86,10 @@ func (e *EntryRow) decode(v []byte) error {
 	}
 	e.Account, e.Created, e.Due = mailstore.AccountID(d.Uint()), d.Uint(), d.Uint()
 	e.Node, e.Passes, e.Hold, e.Limit = cluster.NodeID(d.Hash()), d.Uint32(), decodeHold(&d), decodeLimit(&d)
-	for _, flag := range [...]*bool{&e.Urgent, &e.Noticed, &e.Done, &e.Forward, &e.Targets, &e.Sending, &e.Claimed} {
+	if e.Cause = pb.Enqueue_Cause(d.Byte()); e.Cause > pb.Enqueue_COMPUTED {
+		d.Fail()
+	}
+	for _, flag := range [...]*bool{&e.Urgent, &e.Noticed, &e.Done, &e.Forward, &e.Sending, &e.Claimed} {
 		*flag = d.Bool()
 	}
 	e.Attempts, e.Lost = d.Uint32(), d.Uint32()
@@ -123,10 +143,11 @@ type SenderRow struct {
 type DayCounts struct {
 	// The last three count each address once.
 	Recipients, Distinct, New, Refused uint32
-	// FreeTargets counts the targets that get any number of forwarded copies.
-	FreeTargets uint32
-	// Indirect counts the copies for other targets, and vacation replies. NewReplies counts the
-	// replies to unknown addresses. Strangers cause these, so they hold none of the account's own mail.
+	// These count the targets that get any number of copies: those of addresses, and those of scripts.
+	FreeTargets, FreeScriptTargets uint32
+	// Indirect counts the copies for other targets, and replies. NewReplies counts the replies to
+	// unknown addresses. Mail for a computed target counts as a reply. Strangers cause all these,
+	// so they hold none of the account's own mail.
 	Indirect, NewReplies uint32
 	// The limits that have held mail, and those that have stopped a reply.
 	Exceeded, RepliesStopped mailstore.DailyLimit
@@ -145,8 +166,8 @@ func (s *SenderRow) ForwardingOff(h *mailstore.Hash) bool {
 		slices.ContainsFunc(s.Targets, func(t Target) bool { return t.Failures >= maxFailedForwards && (h == nil || t.Hash == *h) })
 }
 
-func (s *SenderRow) counters() [10]*uint32 {
-	return [...]*uint32{&s.Delay, &s.Entries, &s.Day, &s.Recipients, &s.New, &s.Refused, &s.FailedForwards, &s.FreeTargets, &s.Indirect, &s.NewReplies}
+func (s *SenderRow) counters() [11]*uint32 {
+	return [...]*uint32{&s.Delay, &s.Entries, &s.Day, &s.Recipients, &s.New, &s.Refused, &s.FailedForwards, &s.FreeTargets, &s.FreeScriptTargets, &s.Indirect, &s.NewReplies}
 }
 
 func (s *SenderRow) encode(b []byte) []byte {
@@ -186,21 +207,25 @@ type knownRow struct {
 	day     uint32 // the last on which it counted in SenderRow.Distinct, or 0
 	refused bool   // on that day, it also counted in SenderRow.Refused
 
-	forwards  uint64 // as entries, with Targets
+	forwards  uint64 // as entries, for those that have targets
+	waiting   uint64 // entries in the queue that name it and are lasting
 	targetDay uint32 // the day of the next two fields, or 0
-	// It was one of the FreeTargets, or was new and came above a limit.
+	// It was one of the free targets, or was new and came above a limit.
 	free, late bool
 }
 
 func (k *knownRow) isUnused() bool { return k.entries == 0 && k.forwards == 0 }
 
+func (k *knownRow) isEmpty() bool { return k.isUnused() && k.waiting == 0 }
+
+func (k *knownRow) hasTarget() bool { return k.forwards > 0 || k.waiting > 0 || k.targetDay != 0 }
+
 func (k *knownRow) encode(b []byte) []byte {
-	hasTarget := k.forwards > 0 || k.targetDay != 0
-	if b = machine.PutUint(b, k.entries); k.day != 0 || hasTarget {
+	if b = machine.PutUint(b, k.entries); k.day != 0 || k.hasTarget() {
 		b = machine.PutBool(machine.PutUint(b, uint64(k.day)), k.refused)
 	}
-	if hasTarget {
-		b = machine.PutUint(machine.PutUint(b, k.forwards), uint64(k.targetDay))
+	if k.hasTarget() {
+		b = machine.PutUint(machine.PutUint(machine.PutUint(b, k.forwards), k.waiting), uint64(k.targetDay))
 		b = machine.PutBool(machine.PutBool(b, k.free), k.late)
 	}
 	return b
@@ -214,7 +239,8 @@ func (k *knownRow) decode(v []byte) error {
 		}
 	}
 	if len(d.Rest) > 0 {
-		if k.forwards, k.targetDay, k.free, k.late = d.Uint(), d.Uint32(), d.Bool(), d.Bool(); k.forwards == 0 && k.targetDay == 0 {
+		k.forwards, k.waiting, k.targetDay = d.Uint(), d.Uint(), d.Uint32()
+		if k.free, k.late = d.Bool(), d.Bool(); !k.hasTarget() {
 			d.Fail()
 		}
 	}
@@ -289,12 +315,15 @@ func (c *checker) checkQueue(r *Reader, bodies map[mailstore.BodyID]uint64) erro
 			for _, to := range e.Recipients {
 				key := string(c.HashKey(nil, tabKnown, e.Account, to.Hash[:])[machine.PrefixLen+1:])
 				k := known[key]
-				if e.Targets {
+				if e.hasTargets() {
 					k.forwards++
 				} else if !e.Forward {
 					k.entries++
 				}
-				if !k.isUnused() {
+				if e.isLasting() && !history {
+					k.waiting++
+				}
+				if !k.isEmpty() {
 					known[key] = k
 				}
 			}
@@ -327,7 +356,7 @@ func (c *checker) checkQueue(r *Reader, bodies map[mailstore.BodyID]uint64) erro
 		var row knownRow
 		err := row.decode(v)
 		want := known[string(k)]
-		c.Want(18, row.entries == want.entries && row.forwards == want.forwards, "a known recipient has the wrong count")
+		c.Want(18, row.entries == want.entries && row.forwards == want.forwards && row.waiting == want.waiting, "a known recipient has the wrong count")
 		delete(known, string(k))
 		return err
 	})

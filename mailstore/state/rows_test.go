@@ -6,6 +6,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
@@ -50,11 +51,11 @@ func sampleRows() map[string]statetest.Sample[coded] {
 		"handoff":      {Row: &HandoffRow{Time: 5, Body: body, Items: []HandoffItem{{Group: 2, Op: statetest.OpID(3), Command: []byte("command")}}}, Empty: &HandoffRow{}},
 		"entry": {Row: &EntryRow{
 			Schedule: mailstore.Schedule{Account: 1, Created: 2, Due: 3, Node: cluster.NodeID(h(4)), Passes: 5, Hold: mailstore.HoldLimit, Limit: mailstore.LimitNewRecipients, Urgent: true, Attempts: 6, Claimed: true, Lost: 2},
-			Forward:  true, Targets: true, Body: body, Size: 7, Key: []byte("key"), Envelope: []byte("envelope"),
+			Forward:  true, Cause: pb.Enqueue_WARNING, Body: body, Size: 7, Key: []byte("key"), Envelope: []byte("envelope"),
 			Recipients: []EntryRecipient{{Hash: h(8), Status: mailstore.Failed, Reply: []byte("reply")}},
 		}, Empty: &EntryRow{}},
 		"sender": {Row: &SenderRow{Delay: 1, Frozen: mailstore.HoldStolen, Entries: 2, Bytes: 3, Day: 4, FailedForwards: 8, DayCounts: DayCounts{
-			Recipients: 5, New: 6, Refused: 7, FreeTargets: 9, Indirect: 10, NewReplies: 11, Exceeded: mailstore.LimitRecipients, RepliesStopped: mailstore.LimitNewRecipients}},
+			Recipients: 5, New: 6, Refused: 7, FreeTargets: 9, FreeScriptTargets: 12, Indirect: 10, NewReplies: 11, Exceeded: mailstore.LimitRecipients, RepliesStopped: mailstore.LimitNewRecipients}},
 			Empty: &SenderRow{}},
 		"entry_released": {Row: &EntryRow{
 			Schedule: mailstore.Schedule{Account: 1, Created: 2, Released: 300, Hold: mailstore.HoldSuspended}, Body: body, Key: []byte("key"), Envelope: []byte("envelope"),
@@ -79,9 +80,9 @@ func FuzzRows(f *testing.F) { statetest.FuzzRows(f, sampleRows, coded.encode, co
 // The row of a known recipient has no version. Its first form is a count alone.
 func TestGoldenKnown(t *testing.T) {
 	for golden, want := range map[string]knownRow{
-		"\x02":                         {entries: 2},
-		"\x01\xa0\x9c\x01\x01":         {entries: 1, day: 20_000, refused: true},
-		"\x00\x00\x00\x02\x03\x01\x00": {forwards: 2, targetDay: 3, free: true},
+		"\x02":                             {entries: 2},
+		"\x01\xa0\x9c\x01\x01":             {entries: 1, day: 20_000, refused: true},
+		"\x00\x00\x00\x02\x04\x03\x01\x00": {forwards: 2, waiting: 4, targetDay: 3, free: true},
 	} {
 		var got knownRow
 		if err := got.decode([]byte(golden)); err != nil || got != want || string(want.encode(nil)) != golden {

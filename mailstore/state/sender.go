@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"altmail.se/altmail/mailstore"
@@ -18,9 +19,21 @@ const (
 	// maxFailedForwards is the number of consecutive refusals that ends forwarding to a target.
 	maxFailedForwards = 10
 	maxTargets        = 32 // in a SenderRow
-	// maxFreeTargets is the number of a day's targets that get any number of forwarded copies.
-	maxFreeTargets = 10
+	// A day's first targets get any number of copies. Scripts have minFreeTargets places. Addresses
+	// have one for each target that is set, within these bounds.
+	minFreeTargets = 10
+	maxFreeTargets = 100
 	warningReserve = 100 // entries above the queue quota
+	// maxBacklog is the number of waiting entries from which a target cannot use reserveQuarters.
+	maxBacklog = 10
+)
+
+// The quarters of the queue quota up to which each kind of mail is queued.
+const (
+	heldQuarters    = 1 // held copies for the user's targets
+	forwardQuarters = 2 // mail that the account did not write
+	reserveQuarters = 3 // copies for targets without a backlog
+	ownQuarters     = 4
 )
 
 // sender is a row with the hash that it has in the batch.
@@ -55,6 +68,12 @@ func (s *sender) put(t *machine.Tx) (err error) {
 	return err
 }
 
+// readKnown returns the row of an account's recipient, or the zero row.
+func (m *Mail) readKnown(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash) (k knownRow, err error) {
+	_, err = t.Get(m.HashKey(nil, tabKnown, a, h[:]), k.decode)
+	return k, err
+}
+
 // changeKnown changes the row of an account's recipient. A row without entries is removed.
 func (m *Mail) changeKnown(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash, change func(*knownRow)) error {
 	var k knownRow
@@ -62,7 +81,7 @@ func (m *Mail) changeKnown(t *machine.Tx, a mailstore.AccountID, h mailstore.Has
 	if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return k.decode(v) }); err != nil {
 		return err
 	}
-	if change(&k); k.isUnused() {
+	if change(&k); k.isEmpty() {
 		return t.Delete(key, old)
 	}
 	_, err := t.Put(key, old, k.encode(nil))
@@ -79,21 +98,60 @@ func (s *sender) countAddress(k *knownRow, refused bool) {
 	}
 }
 
-// hasRoom reports whether the n entries of a message fit into the account's queue quota.
-func (s *sender) hasRoom(c *pb.Enqueue, n int) bool {
+// hasRoom reports whether n more entries of a message fit into the given number of quarters of the
+// account's queue quota.
+func (s *sender) hasRoom(c *pb.Enqueue, n int, quarters uint64) bool {
 	maxEntries, maxBytes := uint64(c.Limits.GetEntries()), c.Limits.GetBytes()
 	entries := uint64(s.Entries) + uint64(n)
 	if c.Cause == pb.Enqueue_WARNING {
 		// A user who keeps the queue full must not put off the next step.
 		return maxEntries == 0 || entries <= maxEntries+warningReserve
 	}
-	if c.Forward {
-		// Forwarded mail must leave room for the account's own.
-		maxEntries, maxBytes = maxEntries-maxEntries/2, maxBytes-maxBytes/2
-	}
+	maxEntries, maxBytes = takeQuarters(maxEntries, quarters), takeQuarters(maxBytes, quarters)
 	// The entries share one body, so a message is charged in full but refused only if
 	// its first entry does not fit.
 	return (maxEntries == 0 || entries <= maxEntries) && (maxBytes == 0 || s.Bytes+uint64(c.Size) <= maxBytes)
+}
+
+// takeQuarters returns a number of quarters of n, rounded up.
+func takeQuarters(n, quarters uint64) uint64 { return n/4*quarters + (n%4*quarters+3)/4 }
+
+// keepFitting returns the rows of a message that fit into the account's queue quota.
+func (m *Mail) keepFitting(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryRow) (fitting []EntryRow, err error) {
+	if s.hasRoom(c, len(rows), forwardQuarters) || !c.Forward && s.hasRoom(c, len(rows), ownQuarters) {
+		return rows, nil
+	}
+	// The copies that wait for one target must not stop the forward to another.
+	backlog := min(maxBacklog, takeQuarters(uint64(c.Limits.GetEntries()), 1))
+	for _, row := range rows {
+		if !row.isLasting() || !s.hasRoom(c, len(fitting)+1, reserveQuarters) {
+			continue
+		}
+		for _, to := range row.Recipients {
+			k, err := m.readKnown(t, s.account, to.Hash)
+			if err != nil {
+				return nil, err
+			}
+			if to.Status == mailstore.Pending && k.waiting < cmp.Or(backlog, maxBacklog) {
+				fitting = append(fitting, row)
+				break
+			}
+		}
+	}
+	return fitting, nil
+}
+
+// countWaiting counts an entry for its targets when it enters or leaves the queue.
+func (m *Mail) countWaiting(t *machine.Tx, e *EntryRow, change func(*knownRow)) error {
+	if !e.isLasting() {
+		return nil
+	}
+	for _, to := range e.Recipients {
+		if err := m.changeKnown(t, e.Account, to.Hash, change); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (m *Mail) isOftenRefused(s *sender) bool {
@@ -110,9 +168,9 @@ func (m *Mail) freezeSender(t *machine.Tx, s *sender, why mailstore.Hold) error 
 	return m.holdAll(t, s.account, why)
 }
 
-// countResults counts the recipients that an attempt has decided, and unknown further
+// countResults counts the recipients that an attempt has decided, and c.Unknown further
 // refusals. Too many refusals freeze the account or end forwarding.
-func (m *Mail) countResults(t *machine.Tx, e *entry, unknown uint32, decided []*pb.Finish_Recipient) (*pb.Result, error) {
+func (m *Mail) countResults(t *machine.Tx, e *entry, c *pb.Finish, decided []*pb.Finish_Recipient) (*pb.Result, error) {
 	s, err := m.senderRow(t, e.Account)
 	if err != nil {
 		return nil, err
@@ -120,19 +178,21 @@ func (m *Mail) countResults(t *machine.Tx, e *entry, unknown uint32, decided []*
 	res := &pb.Result{}
 	switch {
 	case !e.Forward:
-		s.Refused = saturatingAdd(s.Refused, unknown)
+		s.Refused = saturatingAdd(s.Refused, c.Unknown)
 	case m.hasRefusals():
 		for _, r := range decided {
-			res.Alert = s.countForward(e.Recipients[r.Index].Hash, r) || res.Alert
+			if isDelivered(r) || !c.NullSender { // a target may refuse only that sender
+				res.Alert = s.countForward(e.Recipients[r.Index].Hash, r) || res.Alert
+			}
 		}
 	case s.ForwardingOff(nil):
 	case slices.ContainsFunc(decided, isDelivered):
 		s.FailedForwards = 0
-	case len(decided) > 0:
+	case len(decided) > 0 && !c.NullSender:
 		s.FailedForwards++
 		res.Alert = s.ForwardingOff(nil)
 	}
-	if e.Forward && !e.Targets {
+	if !e.canFreeze() {
 		return res, s.put(t)
 	}
 	before := s.Refused
@@ -151,7 +211,7 @@ func (m *Mail) countResults(t *machine.Tx, e *entry, unknown uint32, decided []*
 // countRefusals counts the refused addresses among the decided recipients. The caller writes s.
 func (m *Mail) countRefusals(t *machine.Tx, s *sender, e *entry, decided []*pb.Finish_Recipient) error {
 	count := func(k *knownRow) {
-		if !e.Targets || k.day != 0 { // see countTarget
+		if !e.Forward || k.day != 0 { // see countTarget
 			s.countAddress(k, true)
 		}
 	}

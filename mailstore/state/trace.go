@@ -142,10 +142,18 @@ func (m *Mail) traceDelivery(t *machine.Tx, to *pb.Deliver_To, boxes ...mailstor
 	return m.putTrace(t, &TraceRow{Account: mailstore.AccountID(to.Account), Ring: mailstore.RingReceived, Mailboxes: boxes, Sealed: to.Trace})
 }
 
-// traceEntries adds the events of a message for the queue.
-func (m *Mail) traceEntries(t *machine.Tx, c *pb.Enqueue, hold mailstore.Hold, skip mailstore.TraceSkip) error {
-	for _, e := range c.GetEntries() {
-		if err := m.putTrace(t, &TraceRow{Account: mailstore.AccountID(c.Account), Ring: mailstore.RingSent, Hold: hold, Skip: skip, Sealed: e.Trace}); err != nil {
+// traceQueued adds the events of a message for the queue. rows holds its new entries, in the same
+// order. An entry that has no row or no pending recipient is traced as skipped.
+func (m *Mail) traceQueued(t *machine.Tx, c *pb.Enqueue, rows []EntryRow) error {
+	for _, e := range c.Entries {
+		event := TraceRow{Account: mailstore.AccountID(c.Account), Ring: mailstore.RingSent, Skip: mailstore.SkipLimit, Sealed: e.Trace}
+		if len(rows) > 0 && rows[0].ID == mailstore.EntryID(e.Id) {
+			if rows[0].hasPending() {
+				event.Hold, event.Skip = rows[0].Hold, mailstore.NotSkipped
+			}
+			rows = rows[1:]
+		}
+		if err := m.putTrace(t, &event); err != nil {
 			return err
 		}
 	}
@@ -162,7 +170,12 @@ func (f *filtering) traceSkipped(e *pb.Filtered_Effect) error {
 			skip = mailstore.SkipRepeated
 		}
 	}
-	return f.traceEntries(f.t, e.Send, mailstore.NotHeld, skip)
+	for _, entry := range e.Send.GetEntries() {
+		if err := f.putTrace(f.t, &TraceRow{Account: f.a.ID, Ring: mailstore.RingSent, Skip: skip, Sealed: entry.Trace}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (m *Mail) addTrace(t *machine.Tx, c *pb.AddTrace) (*pb.Result, error) {

@@ -411,6 +411,9 @@ func (f *Filter) convertOutcome(ctx context.Context, run *commit.FilterRun, out 
 		e.Sole = len(o.Copies) == 0
 		send := f.Runner.cfg.Outgoing(run.Account.ID(), e)
 		send.Note = "redirect"
+		if r.Computed {
+			send.Cause = commit.CauseComputed
+		}
 		o.Effects = append(o.Effects, commit.Effect{Once: commit.Mark(r.Once), Send: send})
 	}
 	for i := range out.Mails {
@@ -482,6 +485,8 @@ func (f *Filter) signAutomatic(a *lookup.Account, mail *sieve.Mail) (commit.Effe
 	effect.Message, effect.Send = &m, f.Runner.cfg.Outgoing(a.ID(), e)
 	if mail.Vacation {
 		effect.Send.Cause = commit.CauseReply
+	} else if mail.Computed {
+		effect.Send.Cause = commit.CauseComputed
 	}
 	if mail.Copy != nil {
 		effect.Copy = new(copyOf(mail.Copy, &m))

@@ -2,6 +2,7 @@ package delivery_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,14 +25,39 @@ func (w *world) readSending() lookup.Sending {
 	return s
 }
 
-func TestComputedTargetsCount(t *testing.T) {
-	for _, script := range []string{`redirect "${1}@other.example";`, `notify "mailto:${1}@other.example"; discard;`} {
+var computingScripts = []string{`redirect "${1}@other.example";`, `notify "mailto:${1}@other.example";`}
+
+// Strangers choose such targets, so these end at the limit and stop no other mail.
+func TestComputedTargetsEndAtSendingLimits(t *testing.T) {
+	for i, script := range computingScripts {
 		w := newLimitedWorld(t, script)
-		w.deliver("a", "b", "c")
-		if q := w.queue(); len(q) != 3 || q[0].Hold+q[1].Hold+q[2].Hold != mailstore.HoldLimit {
-			t.Errorf("%s: one of three entries must be held", script)
+		w.deliver("a", "b", "c", "d", "e", "f")
+		if q := w.queue(); len(q) != 2 || q[0].Hold+q[1].Hold != mailstore.NotHeld {
+			t.Errorf("%s: two entries must leave", script)
 		}
-		w.deliver("d", "e")
+		if s := w.readSending(); s.Frozen != mailstore.NotHeld || s.New != 0 || s.Exceeded != mailstore.LimitNewRecipients {
+			t.Errorf("%s: %+v", script, s)
+		}
+		w.want("INBOX "+strings.Repeat("INBOX ", 2+2*i)+"INBOX", 2)
+	}
+}
+
+func TestComputedTargetIsNeverFree(t *testing.T) {
+	w := newLimitedWorld(t, `set :length "n" "${1}"; redirect "u${n}@other.example";`)
+	w.deliver("a", "b", "c", "d", "e")
+	w.want("INBOX", 4)
+}
+
+func TestComputedTargetsOfOwnMailCount(t *testing.T) {
+	for _, script := range computingScripts {
+		w := newLimitedWorld(t, script)
+		for n, id := range []string{"a", "b", "c", "d", "e"} {
+			f := w.filter(mail(id))
+			w.must(w.s.Commit.Deliver(ctx, commit.NewOp(), f.Message.Message, []commit.Recipient{{Account: w.a.ID(), Filter: f, Submitted: true}})[0])
+			if q := w.queue(); n == 2 && (len(q) != 3 || q[0].Hold+q[1].Hold+q[2].Hold != mailstore.HoldLimit) {
+				t.Errorf("%s: one of three entries must be held", script)
+			}
+		}
 		if s := w.readSending(); s.Frozen != mailstore.HoldStolen {
 			t.Errorf("%s: %+v", script, s)
 		}
@@ -40,8 +66,7 @@ func TestComputedTargetsCount(t *testing.T) {
 
 // The operator may delete a held entry.
 func TestHeldRedirectKeepsMessage(t *testing.T) {
-	w := newLimitedWorld(t, `redirect "${1}@other.example";`)
-	w.deliver("a", "b")
+	w := newLimitedWorld(t, `redirect "a@other.example"; redirect "b@other.example"; redirect "c@other.example";`)
 	f := w.filter(mail("c"))
 	to := []commit.Recipient{{Account: w.a.ID(), Filter: f}}
 	w.must(w.s.Commit.Deliver(ctx, commit.NewOp(), f.Message.Message, to)[0])
@@ -52,9 +77,11 @@ func TestHeldRedirectKeepsMessage(t *testing.T) {
 }
 
 func TestLastingRedirectHasNoLimit(t *testing.T) {
-	w := newLimitedWorld(t, `redirect "carl@other.example";`)
-	w.deliver("a", "b", "c", "d", "e", "f")
-	w.want("", 6)
+	for _, script := range []string{`redirect "carl@other.example";`, `set "to" "carl@other.example"; redirect "${to}";`} {
+		w := newLimitedWorld(t, script)
+		w.deliver("a", "b", "c", "d", "e", "f")
+		w.want("", 6)
+	}
 }
 
 // Strangers choose the recipients of replies, so these end at the limit and stop no other mail.

@@ -279,6 +279,7 @@ const (
 	Enqueue_REPLY     Enqueue_Cause = 2 // a vacation reply, which is refused above a limit
 	Enqueue_WARNING   Enqueue_Cause = 3 // the provider's warning, which counts but is never held
 	Enqueue_EXEMPT    Enqueue_Cause = 4 // the operator or the cluster chose the recipients
+	Enqueue_COMPUTED  Enqueue_Cause = 5 // a script took them from others' mail; refused like REPLY
 )
 
 // Enum value maps for Enqueue_Cause.
@@ -289,6 +290,7 @@ var (
 		2: "REPLY",
 		3: "WARNING",
 		4: "EXEMPT",
+		5: "COMPUTED",
 	}
 	Enqueue_Cause_value = map[string]int32{
 		"INCOMING":  0,
@@ -296,6 +298,7 @@ var (
 		"REPLY":     2,
 		"WARNING":   3,
 		"EXEMPT":    4,
+		"COMPUTED":  5,
 	}
 )
 
@@ -4217,8 +4220,11 @@ type Enqueue struct {
 	Automatic bool `protobuf:"varint,10,opt,name=automatic,proto3" json:"automatic,omitempty"`
 	// Level 5, not with forward: a filter takes the message for spam. It is held,
 	// and its recipients count as refused.
-	Spam          bool          `protobuf:"varint,11,opt,name=spam,proto3" json:"spam,omitempty"`
-	Cause         Enqueue_Cause `protobuf:"varint,12,opt,name=cause,proto3,enum=altmail.command.v1.Enqueue_Cause" json:"cause,omitempty"` // only with forward
+	Spam  bool          `protobuf:"varint,11,opt,name=spam,proto3" json:"spam,omitempty"`
+	Cause Enqueue_Cause `protobuf:"varint,12,opt,name=cause,proto3,enum=altmail.command.v1.Enqueue_Cause" json:"cause,omitempty"` // only with forward
+	// For the forward of an address: the number of targets that the user has set
+	// for all addresses. It is 0 for a script's message.
+	Targets       uint32 `protobuf:"varint,13,opt,name=targets,proto3" json:"targets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4335,6 +4341,13 @@ func (x *Enqueue) GetCause() Enqueue_Cause {
 		return x.Cause
 	}
 	return Enqueue_INCOMING
+}
+
+func (x *Enqueue) GetTargets() uint32 {
+	if x != nil {
+		return x.Targets
+	}
+	return 0
 }
 
 // Begin starts an attempt on an entry that is due and not held. It ends the
@@ -4481,6 +4494,7 @@ type Finish struct {
 	Delayed       bool                   `protobuf:"varint,7,opt,name=delayed,proto3" json:"delayed,omitempty"`                            // the delay notice is not due any more
 	Unknown       uint32                 `protobuf:"varint,8,opt,name=unknown,proto3" json:"unknown,omitempty"`                            // below level 5: the number of refused recipients
 	Neutral       bool                   `protobuf:"varint,9,opt,name=neutral,proto3" json:"neutral,omitempty"`                            // the results count neither for nor against the account
+	NullSender    bool                   `protobuf:"varint,10,opt,name=null_sender,json=nullSender,proto3" json:"null_sender,omitempty"`   // refusals do not end forwarding to a target
 	NoticeTrace   []byte                 `protobuf:"bytes,20,opt,name=notice_trace,json=noticeTrace,proto3" json:"notice_trace,omitempty"` // level 7: a sealed event for the notice, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4575,6 +4589,13 @@ func (x *Finish) GetUnknown() uint32 {
 func (x *Finish) GetNeutral() bool {
 	if x != nil {
 		return x.Neutral
+	}
+	return false
+}
+
+func (x *Finish) GetNullSender() bool {
+	if x != nil {
+		return x.NullSender
 	}
 	return false
 }
@@ -7865,6 +7886,7 @@ type Enqueue_Entry struct {
 	Envelope      []byte                 `protobuf:"bytes,2,opt,name=envelope,proto3" json:"envelope,omitempty"`     // sealed
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`               // the sealed message key
 	Recipients    [][]byte               `protobuf:"bytes,4,rep,name=recipients,proto3" json:"recipients,omitempty"` // a 16-byte hash of each address
+	Exempt        bool                   `protobuf:"varint,5,opt,name=exempt,proto3" json:"exempt,omitempty"`        // with forward: its cause is EXEMPT
 	Trace         []byte                 `protobuf:"bytes,20,opt,name=trace,proto3" json:"trace,omitempty"`          // level 7: a sealed event, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7926,6 +7948,13 @@ func (x *Enqueue_Entry) GetRecipients() [][]byte {
 		return x.Recipients
 	}
 	return nil
+}
+
+func (x *Enqueue_Entry) GetExempt() bool {
+	if x != nil {
+		return x.Exempt
+	}
+	return false
 }
 
 func (x *Enqueue_Entry) GetTrace() []byte {
@@ -8603,7 +8632,7 @@ const file_command_proto_rawDesc = "" +
 	"\aold_key\x18\x02 \x01(\fR\x06oldKey\x12\x1f\n" +
 	"\vwrapped_key\x18\x03 \x01(\fR\n" +
 	"wrappedKey\x12\x18\n" +
-	"\asummary\x18\x04 \x01(\fR\asummary\"\xd6\x05\n" +
+	"\asummary\x18\x04 \x01(\fR\asummary\"\x97\x06\n" +
 	"\aEnqueue\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x12\x1b\n" +
@@ -8617,14 +8646,16 @@ const file_command_proto_rawDesc = "" +
 	"\tautomatic\x18\n" +
 	" \x01(\bR\tautomatic\x12\x12\n" +
 	"\x04spam\x18\v \x01(\bR\x04spam\x127\n" +
-	"\x05cause\x18\f \x01(\x0e2!.altmail.command.v1.Enqueue.CauseR\x05cause\x1a{\n" +
+	"\x05cause\x18\f \x01(\x0e2!.altmail.command.v1.Enqueue.CauseR\x05cause\x12\x18\n" +
+	"\atargets\x18\r \x01(\rR\atargets\x1a\x93\x01\n" +
 	"\x05Entry\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x1a\n" +
 	"\benvelope\x18\x02 \x01(\fR\benvelope\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x1e\n" +
 	"\n" +
 	"recipients\x18\x04 \x03(\fR\n" +
-	"recipients\x12\x14\n" +
+	"recipients\x12\x16\n" +
+	"\x06exempt\x18\x05 \x01(\bR\x06exempt\x12\x14\n" +
 	"\x05trace\x18\x14 \x01(\fR\x05trace\x1a\x7f\n" +
 	"\x06Limits\x12\x1e\n" +
 	"\n" +
@@ -8632,14 +8663,15 @@ const file_command_proto_rawDesc = "" +
 	"recipients\x12%\n" +
 	"\x0enew_recipients\x18\x02 \x01(\rR\rnewRecipients\x12\x18\n" +
 	"\aentries\x18\x03 \x01(\rR\aentries\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"H\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"V\n" +
 	"\x05Cause\x12\f\n" +
 	"\bINCOMING\x10\x00\x12\r\n" +
 	"\tSUBMITTED\x10\x01\x12\t\n" +
 	"\x05REPLY\x10\x02\x12\v\n" +
 	"\aWARNING\x10\x03\x12\n" +
 	"\n" +
-	"\x06EXEMPT\x10\x04\"?\n" +
+	"\x06EXEMPT\x10\x04\x12\f\n" +
+	"\bCOMPUTED\x10\x05\"?\n" +
 	"\x05Begin\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\fR\x04node\x12\x12\n" +
@@ -8648,7 +8680,7 @@ const file_command_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x12\n" +
 	"\x04wait\x18\x03 \x01(\x04R\x04wait\x12\x14\n" +
-	"\x05renew\x18\x04 \x01(\bR\x05renew\"\xc6\x03\n" +
+	"\x05renew\x18\x04 \x01(\bR\x05renew\"\xe7\x03\n" +
 	"\x06Finish\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12D\n" +
@@ -8660,7 +8692,10 @@ const file_command_proto_rawDesc = "" +
 	"\x06notice\x18\x06 \x01(\v2\x1a.altmail.command.v1.PlacedR\x06notice\x12\x18\n" +
 	"\adelayed\x18\a \x01(\bR\adelayed\x12\x18\n" +
 	"\aunknown\x18\b \x01(\rR\aunknown\x12\x18\n" +
-	"\aneutral\x18\t \x01(\bR\aneutral\x12!\n" +
+	"\aneutral\x18\t \x01(\bR\aneutral\x12\x1f\n" +
+	"\vnull_sender\x18\n" +
+	" \x01(\bR\n" +
+	"nullSender\x12!\n" +
 	"\fnotice_trace\x18\x14 \x01(\fR\vnoticeTrace\x1a\x7f\n" +
 	"\tRecipient\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x16\n" +
