@@ -123,6 +123,8 @@ func TestSupport(t *testing.T) {
 	refuse(anna)
 	want(run("node3", "! altmail account add anna@example.se --invite"), "is held")
 
+	// The guide's example.se is the provider's domain, but the demo has another.
+	run("node1", "altmail config set accounts.alias_domains example.se")
 	billing := g.section(t, "The billing system")
 	run(billing[0].host, billing[0].text)
 	for range 2 {
