@@ -304,9 +304,6 @@ func (s *Server) FinishImport(ctx context.Context, r *connect.Request[adminpb.Fi
 			return nil, apiError(err)
 		}
 	}
-	if box.Name == lookup.Inbox {
-		s.c.Commit.ReportMail(a.ID())
-	}
 	return importPosition(a, box.ID)
 }
 

@@ -18,7 +18,7 @@ var ErrBusy = errors.New("too many DNS queries are waiting for an answer")
 // gets maxPerNetwork, or fewPerNetwork once half of all are in use.
 const (
 	maxCharged    = 8192
-	maxPerNetwork = 512
+	maxPerNetwork = 2048
 	fewPerNetwork = 64
 )
 

@@ -17,7 +17,7 @@ func TestWaitingQueriesAreLimited(t *testing.T) {
 		e := Envelope{Client: netip.MustParseAddr(client), Helo: "client.example", From: "a@" + domain}
 		return c.Check(t.Context(), e, []byte("From: a@"+domain+"\r\n\r\n"))
 	}
-	const messages = 600
+	const messages = 2100
 	results := make(chan Result)
 	for i := range messages {
 		domain := fmt.Sprintf("slow%d.example", i)

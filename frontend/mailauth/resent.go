@@ -10,15 +10,15 @@ import (
 
 // DisownsAuthor reports whether the domain in From asks to quarantine or reject a message that
 // a user passes on. Only DKIM can authenticate such a message, and no client is trusted.
-// It is also true if this node could not send all DNS queries.
-func (c *Checker) DisownsAuthor(ctx context.Context, raw []byte) bool {
+// It is also true if the client's network has too many unanswered DNS queries.
+func (c *Checker) DisownsAuthor(ctx context.Context, client netip.Addr, raw []byte) bool {
 	from, malformed, bad := authorDomain(raw)
 	if bad {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
 	defer cancel()
-	ctx, charge := dns.WithCharge(ctx, netip.Addr{}) // all users count as one network
+	ctx, charge := dns.WithCharge(ctx, client)
 	r := Result{From: from}
 	if from == "" {
 		_, r.DMARC = judgeMalformed(ctx, c.cfg.DNS, malformed)

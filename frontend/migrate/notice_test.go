@@ -20,7 +20,10 @@ func TestAppPasswordBeforeImportKeepsUIDs(t *testing.T) {
 
 	r.write("cur/a:2,", mail("a"), "cur/b:2,", mail("b"), "dovecot-uidlist", "3 V77 N9\n1 :a\n5 :b\n")
 	r.run(plain)
-	r.want("INBOX:1=a INBOX:5=b INBOX:9=Your mail account: new access was added")
+	r.want("INBOX:1=a INBOX:5=b")
+	r.write("cur/c:2,", mail("c"), "dovecot-uidlist", "3 V77 N10\n1 :a\n5 :b\n9 :c\n")
+	r.run(plain)
+	r.want("INBOX:1=a INBOX:5=b INBOX:9=c")
 	if validity := r.mailbox("INBOX").UIDValidity; validity != 77 {
 		t.Errorf("UIDVALIDITY is %d", validity)
 	}

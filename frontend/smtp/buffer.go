@@ -24,6 +24,7 @@ type intake struct {
 	announced int64  // by SIZE; 0 if unknown
 	buf       []byte // slack, then the message
 	reserved  int64  // charged to the budget
+	written   int64  // bytes taken, even if they were dropped later
 	err       error  // the reply, once the message is refused
 }
 
@@ -89,6 +90,7 @@ func (t *intake) Write(p []byte) (int, error) {
 		return 0, t.err
 	}
 	t.buf = append(t.buf, p...)
+	t.written += int64(len(p))
 	return len(p), nil
 }
 

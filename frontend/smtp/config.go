@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -79,8 +80,8 @@ type Throttle interface {
 
 // AuthorCheck applies the DMARC policy of an outside author. Both fields are required.
 type AuthorCheck struct {
-	Disowns     func(ctx context.Context, raw []byte) bool                 // mailauth.Checker.DisownsAuthor
-	JunkMailbox func(context.Context, mailstore.AccountID) (string, error) // junk.Judge.Mailbox
+	Disowns     func(ctx context.Context, client netip.Addr, raw []byte) bool // mailauth.Checker.DisownsAuthor
+	JunkMailbox func(context.Context, mailstore.AccountID) (string, error)    // junk.Judge.Mailbox
 }
 
 // Config says what a Server does. Hostname, Directory and Deliverer are

@@ -19,7 +19,7 @@ func (l *link) readChunk(p []byte) (int, error) {
 			return 0, err
 		}
 	}
-	if !l.accepting.Load() {
+	if l.accepting.Load() == 0 {
 		// A refused chunk is only skipped, so it costs less than commands of its size.
 		if err := l.admitted.Charge(0); err != nil {
 			l.mute()

@@ -60,7 +60,8 @@ type link struct {
 	account  mailstore.AccountID // 0 before AUTH; guarded by Server.mu
 
 	receiving atomic.Bool // from DATA or the first BDAT to the end of the transaction
-	accepting atomic.Bool // the session is taking a message
+	// accepting counts the messages that the session is taking. An abandoned one may overlap the next.
+	accepting atomic.Int32
 	slow      atomic.Bool // the connection was ended by tooSlow
 
 	nc       net.Conn // raw, or TLS over it
@@ -292,7 +293,7 @@ func (l *link) fillBuffer(deadline time.Time) error {
 	}
 	l.mu.Unlock()
 	// Message data has its own limits. chargeCommand pays for the commands that come with it.
-	isData := l.accepting.Load() || l.mode == modeChunk
+	isData := l.accepting.Load() > 0 || l.mode == modeChunk
 	l.unpaid = isData || l.unpaid && l.a < l.b
 	l.admitted.SetTransfer(isData)
 	n, err := l.nc.Read(l.in[l.b:])
@@ -389,7 +390,7 @@ func (l *link) chargeCommand(line []byte) error {
 		return nil
 	}
 	const minChunk = 512
-	if size, ok := chunkSize(line); ok && size >= minChunk && l.accepting.Load() && bytes.EqualFold(line[:4], []byte("BDAT")) {
+	if size, ok := chunkSize(line); ok && size >= minChunk && l.accepting.Load() > 0 && bytes.EqualFold(line[:4], []byte("BDAT")) {
 		return nil
 	}
 	return l.admitted.Charge(len(line))

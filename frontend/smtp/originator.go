@@ -9,6 +9,7 @@ import (
 
 	gosmtp "github.com/emersion/go-smtp"
 
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore/lookup"
@@ -292,7 +293,7 @@ func (c *identity) checkOutside(value []byte) *gosmtp.SMTPError {
 func (s *session) judgeOutsideAuthor(tx *transaction, raw []byte, id string) *gosmtp.SMTPError {
 	cfg := tx.cfg
 	local := tx.diverted || slices.ContainsFunc(tx.to, func(r rcpt) bool { return !r.outside })
-	if !tx.outsideAuthor || cfg.Authors == nil || !local || !cfg.Authors.Disowns(s.srv.ctx, raw) {
+	if !tx.outsideAuthor || cfg.Authors == nil || !local || !cfg.Authors.Disowns(s.srv.ctx, admission.FindIP(s.link.remote), raw) {
 		return nil
 	}
 	if tx.diverted { // the queue cannot deliver to Junk

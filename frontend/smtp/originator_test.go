@@ -3,6 +3,7 @@ package smtp
 import (
 	"context"
 	"log/slog"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -48,7 +49,9 @@ func newSubmitter(t *testing.T) *submitter {
 			Runner: queue.New(queue.Config{Lookup: s.Lookup, Commit: s.Commit, Host: c.Hostname, Log: log}),
 		}
 		c.Authors = &AuthorCheck{
-			Disowns:     func(_ context.Context, raw []byte) bool { return sign.Inspect(raw).Domain == "bank.example" },
+			Disowns: func(_ context.Context, _ netip.Addr, raw []byte) bool {
+				return sign.Inspect(raw).Domain == "bank.example"
+			},
 			JunkMailbox: func(context.Context, mailstore.AccountID) (string, error) { return "Junk", nil },
 		}
 	})

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/admission/admissiontest"
@@ -68,4 +69,16 @@ func TestOnlyMessageDataIsFree(t *testing.T) {
 	// The server may close the connection at any time now.
 	go io.WriteString(c.nc, strings.Repeat("BDAT 1\r\nx"+strings.Repeat("NOOP\r\n", 1000), 50)) //nolint:errcheck // see above
 	eventually(t, "commands are slowed down", isSlowed)
+}
+
+func TestAbandonedMessageCountsTowardsRate(t *testing.T) {
+	s, addr := start(t, &world{}, MX, func(c *Config) { c.Rates.Bytes = 100 })
+	c := dial(t, addr)
+	c.talk("S: 220\nC: EHLO x\nS: 250\nC: MAIL FROM:<a@b>\nS: 250\nC: RCPT TO:<anna@here.example>\nS: 250")
+	c.send("BDAT 1000\r\n" + strings.Repeat("x", 1000))
+	c.talk("S: 250\nC: RSET\nS: 250")
+	eventually(t, "its bytes are counted", func() bool {
+		_, err := s.config().limiter.checkRates(origin{network: "127.0.0.1"}, time.Now())
+		return err == errRate
+	})
 }

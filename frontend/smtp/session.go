@@ -533,8 +533,25 @@ func (s *session) receiveAndDeliver(r io.Reader) (tx *transaction, id string, er
 // receiveMessage reads a message into t. Its error is the reply.
 func (s *session) receiveMessage(t *intake, r io.Reader) error {
 	l := s.link
-	l.accepting.Store(true)
-	defer l.accepting.Store(false)
+	l.accepting.Add(1)
+	defer l.accepting.Add(-1)
+	err := s.readMessage(t, r)
+	// Admission does not charge message data, so it counts here even if it was abandoned.
+	isAllowed := s.srv.config().limiter.countMessage(l.origin, time.Now(), t.written)
+	if err != nil {
+		return err
+	}
+	if !isAllowed {
+		s.srv.stats.limited.Add(1)
+		return errRate
+	}
+	l.admitted.RecordMessage()
+	return nil
+}
+
+// readMessage is receiveMessage without the rate limits.
+func (s *session) readMessage(t *intake, r io.Reader) error {
+	l := s.link
 	// Decide by the reader's type, not by the current command. After an empty chunk the
 	// next command may already be current, and both would read the link.
 	if _, chunks := r.(*io.PipeReader); !chunks {
@@ -553,13 +570,6 @@ func (s *session) receiveMessage(t *intake, r io.Reader) error {
 		return errBroken
 	}
 	// This returns an earlier refusal, and gives an empty message its buffer.
-	if _, err := t.Write(nil); err != nil {
-		return err
-	}
-	if !s.srv.config().limiter.countMessage(l.origin, time.Now(), int64(len(t.message()))) {
-		s.srv.stats.limited.Add(1)
-		return errRate
-	}
-	l.admitted.RecordMessage()
-	return nil
+	_, err := t.Write(nil)
+	return err
 }

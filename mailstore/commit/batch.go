@@ -261,7 +261,7 @@ func (w *Writer) commitWrites(ctx context.Context, a *lookup.Account, writes []*
 			w.commitPiece(ctx, a, writes[:n])
 		}()
 		if slices.ContainsFunc(writes[:n], (*write).hasStoredMail) {
-			w.ReportMail(a.ID())
+			w.reportMail(a.ID())
 		}
 		writes = writes[n:]
 	}

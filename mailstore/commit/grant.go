@@ -40,19 +40,19 @@ func (w *Writer) ReportGrants(ctx context.Context, id mailstore.AccountID, outco
 	}
 }
 
-// ReportMail calls OnMail. The Writer does so for deliveries and appends. An importer calls it once
-// INBOX is complete, because a message that arrived earlier would take one of the source's UIDs.
-func (w *Writer) ReportMail(id mailstore.AccountID) {
+// reportMail calls OnMail. The Writer does so for deliveries and appends, but not for imports,
+// because a notice would take a UID that a later run needs.
+func (w *Writer) reportMail(id mailstore.AccountID) {
 	if w.OnMail != nil {
 		w.OnMail(id)
 	}
 }
 
-// reportDeliveries calls ReportMail for each recipient without an error.
+// reportDeliveries calls reportMail for each recipient without an error.
 func (w *Writer) reportDeliveries(to []Recipient, errs []error) {
 	for i := range to {
 		if errs[i] == nil {
-			w.ReportMail(to[i].Account)
+			w.reportMail(to[i].Account)
 		}
 	}
 }
