@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/net/idna"
 
@@ -97,7 +98,13 @@ func TestAgainstPostfix(t *testing.T) {
 			}
 		}
 	}()
+	flush := time.Tick(30 * time.Second)
 	until(t, "the final results", func() bool {
+		select {
+		case <-flush: // on a busy machine, Postfix has left a deferred message alone for three minutes
+			runCommand(t, "/usr/sbin/postqueue", "-c", filepath.Join(filepath.Dir(log), "conf"), "-f")
+		default:
+		}
 		readPostfixResults(t, log, theirs)
 		for _, e := range u.queue() {
 			for _, r := range e.Recipients {
