@@ -218,7 +218,7 @@ func (r *run) redirect(n *node) {
 	d := Redirect{To: mustAddress(r.line, r.expandArgument(&n.args[0]))}
 	d.Computed = r.isComputed(n, d.To)
 	if r.Junk || r.NoRedirect {
-		r.declined = true
+		r.out.Declined = true
 		return
 	}
 	id := r.firstFieldValue("message-id")
@@ -229,7 +229,7 @@ func (r *run) redirect(n *node) {
 		// A message that returns through a list, or is resent, is a new one.
 		d.Once = Mark{joinKey("redirect", id, d.To, r.firstFieldValue("resent-message-id"), r.firstFieldValue("list-id")), redirectMemory}
 		if callHost(r, r.Host.Remembered, d.Once.Key) {
-			r.declined = true
+			r.out.Declined = true
 			return
 		}
 	}

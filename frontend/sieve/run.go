@@ -79,7 +79,7 @@ type Input struct {
 	Default string
 	// Junk turns redirect, vacation and notify off; NoRedirect turns redirect off, and NoReply
 	// all mail to the envelope sender. A redirect that is off is declined: it does not cancel
-	// the implicit keep, and the message is kept despite discard if it goes nowhere else.
+	// the implicit keep, and the message is kept despite discard and other redirects.
 	Junk, NoRedirect, NoReply bool
 	// Declined makes the run begin as if a redirect had been declined.
 	Declined bool
@@ -147,6 +147,7 @@ type Outcome struct {
 	Redirects []Redirect
 	Mails     []Mail
 	Checks    []Check
+	Declined  bool // a redirect is not in Redirects; see Input.NoRedirect
 	Rejected  bool
 	Reason    string // of the rejection
 	Cost      int    // see MaxCost
@@ -182,7 +183,6 @@ type run struct {
 
 	flags     []string
 	cancelled bool // the implicit keep
-	declined  bool // a redirect
 	vacations int
 	notified  []string
 	// replyYields is set while the only vacation is that of a script with VacationMark.
@@ -201,11 +201,11 @@ type run struct {
 // Run runs the script. After an error, the Outcome holds only the cost, and the caller
 // keeps the message (RFC 5228 section 2.10.6). A fault of the script is an *Error.
 func (s *Script) Run(in *Input) (o *Outcome, err error) {
-	r := &run{Input: in, frame: &frame{script: s}, active: []*Script{s}, part: -1, declined: in.Declined}
+	r := &run{Input: in, frame: &frame{script: s}, active: []*Script{s}, part: -1}
 	err = catchAll(func() {
 		r.executeBlock(s.commands)
-		nowhere := len(r.out.Stores)+len(r.out.Redirects) == 0 && !r.out.Rejected
-		if !r.cancelled || r.declined && nowhere {
+		nowhere := len(r.out.Stores) == 0 && !r.out.Rejected
+		if !r.cancelled || (in.Declined || r.out.Declined) && nowhere {
 			r.addCopy(Store{Mailbox: r.defaultMailbox(), Flags: r.flags})
 		}
 	})
@@ -222,6 +222,7 @@ func (s *Script) Run(in *Input) (o *Outcome, err error) {
 func (s *Script) RunAlso(in *Input, o *Outcome) error {
 	next, err := s.Run(in)
 	o.Cost += next.Cost
+	o.Declined = o.Declined || next.Declined
 	o.Stores = union(o.Stores, next.Stores, func(s Store) string { return s.Mailbox })
 	o.Redirects = union(o.Redirects, next.Redirects, func(r Redirect) string { return r.To })
 	o.Checks = union(o.Checks, next.Checks, func(c Check) string { return c.Key })

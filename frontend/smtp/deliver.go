@@ -92,6 +92,9 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 		if out := s.srv.config().Outbound; out != nil {
 			out.Runner.Alert(s.srv.ctx, to[n].Account, to[n].Queued)
 		}
+		if to[n].LeftOut {
+			s.logNotForwarded(id, to[n].Account, "a target is left out: a sending limit or the queue's quota is reached, or forwarding has stopped")
+		}
 		if f := to[n].Forward; f != nil && f.Err != nil {
 			s.logNotForwarded(id, f.Account, f.Err.Error())
 			s.traceNotForwarded(tx, id, f)

@@ -124,12 +124,19 @@ func (w *Writer) queueAndDeliver(ctx context.Context, op cluster.OpID, m *Messag
 	return q, nil
 }
 
-// recordAlerts sets Recipient.Queued. A part that was handed off has no result, and so no alert.
+// recordAlerts sets Recipient.Queued and LeftOut. A part that was handed off has no result, and so
+// sets neither.
 func (p *part) recordAlerts(to []Recipient) {
 	if p.forward != nil && p.result.GetAlert() {
 		to[p.forwarder].Queued = newQueued(p.result)
 	}
+	if p.forward != nil && p.result.GetLeftOut() {
+		to[p.forwarder].LeftOut = true
+	}
 	for n, stored := range p.result.GetStored() {
+		if n < len(p.to) && stored.LeftOut {
+			to[p.to[n]].LeftOut = true
+		}
 		if n < len(p.to) && stored.AlertHold != 0 {
 			to[p.to[n]].Queued = Queued{Hold: mailstore.Hold(stored.AlertHold), Alert: true}
 		}

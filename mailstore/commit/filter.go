@@ -135,6 +135,9 @@ func (f *FilterRun) run(ctx context.Context, it *item, available int) error {
 	if err != nil {
 		f.writer.cfg.Logger.Warn("could not apply a Sieve script's actions; the message is kept", "account", f.Account.ID(), "err", err)
 		f.Note = "the script's actions could not be applied"
+		if out := f.r.Forward; out != nil && out.filtered {
+			out.Err = err
+		}
 		return nil
 	}
 	f.redirects = len(o.Copies) == 0 && slices.ContainsFunc(o.Effects, isRedirect)
@@ -147,10 +150,10 @@ func (f *FilterRun) plainCopy() []Copy { return []Copy{{Mailbox: f.r.Mailbox}} }
 func isRedirect(e Effect) bool { return e.Send != nil && !e.Send.Automatic }
 
 // addForward makes the recipient's forwarded copy an Effect if the outcome, which may be
-// nil, discards the message. Apply then keeps the message if the queue refuses it.
+// nil, keeps no copy. Apply then keeps the message if the queue leaves out a target.
 func (f *FilterRun) addForward(o *Outcome) *Outcome {
 	out := f.r.Forward
-	discards := o != nil && len(o.Copies) == 0 && !slices.ContainsFunc(o.Effects, isRedirect)
+	discards := o != nil && len(o.Copies) == 0
 	switch {
 	case out == nil, !out.filtered && !discards:
 		return o

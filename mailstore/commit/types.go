@@ -57,6 +57,9 @@ type Recipient struct {
 	Submitted bool
 	// Queued is set by Deliver and Send if mail that the account sends on has an alert.
 	Queued Queued
+	// LeftOut is set by Deliver and Send if a target of a redirect or of Forward gets no copy, unless
+	// Forward.Err reports that. The account then has the message.
+	LeftOut bool
 
 	// For the trace: the envelope recipients, whether the message was judged as junk, and a
 	// remark that quotes nothing of the message.

@@ -84,15 +84,16 @@ func (f *filtering) applyOutcome() error {
 	return f.use.put(t)
 }
 
-// applyEffect sends or stores a further message. A redirect that is not sent must not lose the
-// message, nor one that is held, because the operator may delete it.
+// applyEffect sends or stores a further message. The mailbox keeps the message if any target of a
+// redirect is left out. It also does if a redirect is held, because the operator may delete it.
 func (f *filtering) applyEffect(e *pb.Filtered_Effect) error {
 	redirect := e.Send != nil && !e.Send.Automatic
 	done, err := f.enqueueEffect(e, redirect)
 	if err == nil && !done {
 		err = f.traceSkipped(e)
 	}
-	if err == nil && (!done || f.held) && redirect && len(f.boxes) == 0 {
+	f.out.LeftOut = f.out.LeftOut || redirect && !done
+	if err == nil && (f.out.LeftOut || f.held) && redirect && len(f.boxes) == 0 {
 		err = f.storeCopy(&pb.Filtered_Copy{Mailbox: f.to.Mailbox, Flags: f.to.Message.Flags, Keywords: f.to.Message.Keywords}, true)
 	}
 	switch {
@@ -139,6 +140,7 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 		return false, err
 	}
 	f.held = f.held || redirect && mailstore.Hold(res.Hold) != mailstore.NotHeld
+	f.out.LeftOut = f.out.LeftOut || redirect && res.LeftOut
 	if res.Alert {
 		f.out.AlertHold = res.Hold
 	}

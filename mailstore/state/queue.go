@@ -102,7 +102,15 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	if res.Code != pb.Code_OK {
 		return res, s.put(t)
 	}
+	res.LeftOut = isAnyLeftOut(c, rows)
 	return res, m.addEntries(t, s, c, rows)
+}
+
+// isAnyLeftOut reports whether a recipient of a message is not pending in its new entries.
+func isAnyLeftOut(c *pb.Enqueue, rows []EntryRow) bool {
+	return len(rows) < len(c.Entries) || slices.ContainsFunc(rows, func(e EntryRow) bool {
+		return slices.ContainsFunc(e.Recipients, func(to EntryRecipient) bool { return to.Status != mailstore.Pending })
+	})
 }
 
 // addEntries writes s and the new entries of a message. One without a pending recipient goes

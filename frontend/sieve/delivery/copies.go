@@ -66,6 +66,7 @@ func (f *Filter) limitCopies(out *sieve.Outcome, keep string) {
 	if len(out.Redirects)+len(out.Mails) == 0 || f.loopField(out, "") != nil {
 		return
 	}
+	out.Declined = out.Declined || len(out.Redirects) > 0
 	if len(out.Redirects) > 0 && len(out.Stores) == 0 {
 		out.Stores = []sieve.Store{{Mailbox: keep}}
 	}

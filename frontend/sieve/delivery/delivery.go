@@ -301,6 +301,10 @@ func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commi
 // logOutcome explains where a message went if it was not simply stored. The text of an error may
 // quote the message, so only its line is logged.
 func (f *Filter) logOutcome(d *decision) {
+	log := f.Runner.cfg.MailLog
+	if d.out.Declined {
+		log.Line("mail not forwarded", slog.String("id", f.Message.ID), log.Account(d.account.ID()), slog.String("reason", "a redirect is declined"))
+	}
 	var result string
 	switch o := d.out; {
 	case d.fault != nil:
@@ -314,7 +318,6 @@ func (f *Filter) logOutcome(d *decision) {
 	default:
 		return
 	}
-	log := f.Runner.cfg.MailLog
 	log.Line("mail filtered", slog.String("id", f.Message.ID), log.Account(d.account.ID()), slog.String("result", result))
 }
 
@@ -331,6 +334,9 @@ func describeOutcome(run *commit.FilterRun, d *decision, o *commit.Outcome) {
 		run.Note = "as a duplicate, " + script
 	default:
 		run.Note = script
+	}
+	if d.out.Declined {
+		run.Note += "; a redirect is declined"
 	}
 	for _, e := range o.Effects {
 		if e.Send != nil {

@@ -6939,10 +6939,11 @@ type Result struct {
 	// alert: the command froze the account, took it over a daily limit, held spam,
 	// or stopped forwarding to a target.
 	Alert         bool      `protobuf:"varint,14,opt,name=alert,proto3" json:"alert,omitempty"`
-	Results       []*Result `protobuf:"bytes,15,rep,name=results,proto3" json:"results,omitempty"`    // Batch: one for each command
-	Restored      uint32    `protobuf:"varint,16,opt,name=restored,proto3" json:"restored,omitempty"` // Undelete: messages
-	Created       uint32    `protobuf:"varint,17,opt,name=created,proto3" json:"created,omitempty"`   // Undelete: mailboxes
-	Limit         uint32    `protobuf:"varint,18,opt,name=limit,proto3" json:"limit,omitempty"`       // Enqueue: the mailstore.DailyLimit that holds the message
+	Results       []*Result `protobuf:"bytes,15,rep,name=results,proto3" json:"results,omitempty"`                 // Batch: one for each command
+	Restored      uint32    `protobuf:"varint,16,opt,name=restored,proto3" json:"restored,omitempty"`              // Undelete: messages
+	Created       uint32    `protobuf:"varint,17,opt,name=created,proto3" json:"created,omitempty"`                // Undelete: mailboxes
+	Limit         uint32    `protobuf:"varint,18,opt,name=limit,proto3" json:"limit,omitempty"`                    // Enqueue: the mailstore.DailyLimit that holds the message
+	LeftOut       bool      `protobuf:"varint,19,opt,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"` // Enqueue: a target gets no copy, although the code is OK
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7103,6 +7104,13 @@ func (x *Result) GetLimit() uint32 {
 	return 0
 }
 
+func (x *Result) GetLeftOut() bool {
+	if x != nil {
+		return x.LeftOut
+	}
+	return false
+}
+
 type Stored struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=altmail.command.v1.Code" json:"code,omitempty"`
@@ -7111,6 +7119,7 @@ type Stored struct {
 	Mailbox       uint32                 `protobuf:"varint,4,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
 	Source        uint32                 `protobuf:"varint,5,opt,name=source,proto3" json:"source,omitempty"`                        // Copy: the UID it was copied from
 	AlertHold     uint32                 `protobuf:"varint,6,opt,name=alert_hold,json=alertHold,proto3" json:"alert_hold,omitempty"` // Deliver: the hold of the last effect with an alert
+	LeftOut       bool                   `protobuf:"varint,7,opt,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`       // Deliver: a target of a redirect or forward gets no copy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7185,6 +7194,13 @@ func (x *Stored) GetAlertHold() uint32 {
 		return x.AlertHold
 	}
 	return 0
+}
+
+func (x *Stored) GetLeftOut() bool {
+	if x != nil {
+		return x.LeftOut
+	}
+	return false
 }
 
 type Changed struct {
@@ -8915,7 +8931,7 @@ const file_command_proto_rawDesc = "" +
 	"\x05TOKEN\x10\x03\x12\v\n" +
 	"\aSETTING\x10\x04\" \n" +
 	"\bDropRoot\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\xd4\x04\n" +
+	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\xef\x04\n" +
 	"\x06Result\x12,\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x18.altmail.command.v1.CodeR\x04code\x12\x16\n" +
 	"\x06modseq\x18\x02 \x01(\x04R\x06modseq\x122\n" +
@@ -8935,7 +8951,8 @@ const file_command_proto_rawDesc = "" +
 	"\aresults\x18\x0f \x03(\v2\x1a.altmail.command.v1.ResultR\aresults\x12\x1a\n" +
 	"\brestored\x18\x10 \x01(\rR\brestored\x12\x18\n" +
 	"\acreated\x18\x11 \x01(\rR\acreated\x12\x14\n" +
-	"\x05limit\x18\x12 \x01(\rR\x05limit\"\xbc\x01\n" +
+	"\x05limit\x18\x12 \x01(\rR\x05limit\x12\x19\n" +
+	"\bleft_out\x18\x13 \x01(\bR\aleftOut\"\xd7\x01\n" +
 	"\x06Stored\x12,\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x18.altmail.command.v1.CodeR\x04code\x12!\n" +
 	"\fuid_validity\x18\x02 \x01(\rR\vuidValidity\x12\x10\n" +
@@ -8943,7 +8960,8 @@ const file_command_proto_rawDesc = "" +
 	"\amailbox\x18\x04 \x01(\rR\amailbox\x12\x16\n" +
 	"\x06source\x18\x05 \x01(\rR\x06source\x12\x1d\n" +
 	"\n" +
-	"alert_hold\x18\x06 \x01(\rR\talertHold\"\x1b\n" +
+	"alert_hold\x18\x06 \x01(\rR\talertHold\x12\x19\n" +
+	"\bleft_out\x18\a \x01(\bR\aleftOut\"\x1b\n" +
 	"\aChanged\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid*l\n" +
 	"\rAccountStatus\x12\x1a\n" +

@@ -1,0 +1,62 @@
+package smtp
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/queue"
+	"altmail.se/altmail/frontend/sieve/delivery"
+	"altmail.se/altmail/mailstore/commit"
+)
+
+// If one target gets no copy, the mailbox keeps the message and the log says so, even though
+// another target gets it.
+func TestLeftOutTargetKeepsMessage(t *testing.T) {
+	const bo, slow, good = "bo@here.example", "slow@a.example", "good@b.example"
+	const redirect = `redirect "` + good + `";`
+	backlog := commit.SendLimits{Entries: 8}
+	for name, x := range map[string]struct {
+		limits  commit.SendLimits
+		targets []string
+		script  string
+		header  string
+		alerts  uint32
+	}{
+		"backlog and keep":     {limits: backlog, targets: []string{slow, good}, script: "keep;"},
+		"backlog and discard":  {limits: backlog, targets: []string{slow, good}, script: "discard;"},
+		"backlog and redirect": {limits: backlog, targets: []string{slow}, script: redirect},
+		"backlog of redirect":  {limits: backlog, script: `redirect "` + slow + `";` + redirect},
+		"daily limit":          {limits: commit.SendLimits{NewRecipients: 1}, targets: []string{slow, "new@a.example"}, script: "discard;", alerts: 1},
+		"repeated redirect":    {script: `redirect "` + slow + `";` + redirect, header: "Message-ID: <0@x.example>\r\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var out strings.Builder
+			p, log := newProvider(t), maillog.New(&out, maillog.Plain, nil)
+			p.limits, p.change = x.limits, func(c *Config) { c.MailLog = log }
+			runner := queue.New(queue.Config{Lookup: p.s.Lookup, Commit: p.s.Commit, Limits: x.limits})
+			p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup, Outgoing: runner.Outgoing, MailLog: log})
+			p.must(p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(`redirect "`+slow+`";`)))
+			p.must(p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
+			c := p.connect(MX)
+			send := func(header string) {
+				c.talk("C: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<" + bo + ">\nS: 250")
+				c.data("From: a@x.example\r\n"+header+"\r\n", "250")
+			}
+			for n := range 4 {
+				send(fmt.Sprintf("Message-ID: <%d@x.example>\r\n", n))
+			}
+			p.queue(4)
+			p.must(p.s.Commit.SetOwnForward(t.Context(), p.bo.ID(), bo, x.targets))
+			p.must(p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(x.script)))
+			send(x.header)
+			p.queue(5)
+			log.Flush()
+			if got := strings.Count(out.String(), "mail not forwarded"); got != 1 {
+				t.Errorf("the log has %d lines about the target, want 1:\n%s", got, out.String())
+			}
+			p.inbox(p.bo, 1+x.alerts)
+		})
+	}
+}
