@@ -210,7 +210,7 @@ func (s *Server) ReleaseQueue(ctx context.Context, r *queueRequest) (*queueRespo
 }
 
 // DeleteQueue ends entries without notifying their senders. The only copy of an incoming message
-// returns to its account's INBOX.
+// returns to its account's INBOX, once for all of its entries.
 func (s *Server) DeleteQueue(ctx context.Context, r *queueRequest) (*queueResponse, error) {
 	return s.changeQueue(ctx, r, func(ctx context.Context, f lookup.QueueFilter) (int, int, error) {
 		f.Match = func(e *lookup.Entry) bool { return !e.IsOnlyCopy() }
@@ -219,7 +219,20 @@ func (s *Server) DeleteQueue(ctx context.Context, r *queueRequest) (*queueRespon
 			return matched, dropped, err
 		}
 		f.Match = (*lookup.Entry).IsOnlyCopy
-		sole, returned, err := changeEach(ctx, s.c.Lookup, f, s.returnOnlyCopy)
+		type accountMessage struct {
+			account mailstore.AccountID
+			body    mailstore.BodyID
+		}
+		isReturned := map[accountMessage]bool{}
+		sole, returned, err := changeEach(ctx, s.c.Lookup, f, func(ctx context.Context, e *lookup.Entry) error {
+			m := accountMessage{e.Account, e.BodyID()}
+			if isReturned[m] {
+				return s.dropEntry(ctx, e)
+			}
+			err := s.returnOnlyCopy(ctx, e)
+			isReturned[m] = err == nil
+			return err
+		})
 		return matched + sole, dropped + returned, err
 	})
 }
@@ -231,6 +244,11 @@ func (s *Server) returnOnlyCopy(ctx context.Context, e *lookup.Entry) error {
 	if !errors.Is(err, mailstore.ErrLost) {
 		return err
 	}
+	return s.dropEntry(ctx, e)
+}
+
+// dropEntry ends an entry without a notice. It returns mailstore.ErrConflict if nothing changed.
+func (s *Server) dropEntry(ctx context.Context, e *lookup.Entry) error {
 	_, dropped, err := s.c.Commit.ChangeQueue(ctx, commit.QueueDrop, lookup.QueueFilter{ID: e.ID.String(), Account: e.Account})
 	if err == nil && dropped == 0 {
 		return mailstore.ErrConflict

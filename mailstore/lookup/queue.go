@@ -32,6 +32,9 @@ type Entry struct {
 // Domain returns the domain that all recipients share.
 func (e *Entry) Domain() string { return RecipientDomain(e.To[0].Address) }
 
+// BodyID identifies the entry's message. All entries of one message have the same.
+func (e *Entry) BodyID() mailstore.BodyID { return e.body.ID }
+
 // IsOnlyCopy reports whether the entry has an incoming message of which the account got no copy. It
 // got one if a limit held the entry from the start.
 func (e *Entry) IsOnlyCopy() bool { return e.Sole && e.Limit == 0 }
