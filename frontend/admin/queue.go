@@ -131,7 +131,7 @@ func queueEntry(e *lookup.Entry, account string) *adminpb.QueueEntry {
 		reply := e.Replies[i]
 		if e.Status[i] == mailstore.Failed && reply.Text == "" {
 			if reply.Text = "deleted by the operator"; e.Forwarded != "" {
-				reply.Text += ", or left out because of a daily limit, or forwarding to this address has stopped"
+				reply.Text += ", or left out because of a limit, or forwarding to this address has stopped"
 			}
 		}
 		out.Recipients = append(out.Recipients, &adminpb.QueueEntry_Recipient{

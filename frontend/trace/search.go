@@ -338,7 +338,7 @@ func appendChanges(list []Event, e Event, hold mailstore.Hold, entry *lookup.Ent
 	case entry.Status[i] == mailstore.Pending && entry.Hold != mailstore.NotHeld && (entry.Hold != hold || entry.Released != 0):
 		add(time.Now().UnixMilli(), "held", entry.Hold.String()+" (at present)")
 	case entry.Status[i] == mailstore.Failed && entry.Replies[i] == mailstore.Reply{} && entry.Forwarded != "":
-		add(int64(entry.Due), "deleted", "by the operator, or left out because of a daily limit, or forwarding to this address has stopped")
+		add(int64(entry.Due), "deleted", "by the operator, or left out because of a limit, or forwarding to this address has stopped")
 	case entry.Status[i] == mailstore.Failed && entry.Replies[i] == mailstore.Reply{}:
 		add(int64(entry.Due), "deleted", "by the operator")
 	}

@@ -220,3 +220,20 @@ func TestAccountStateHoldsNoWarning(t *testing.T) {
 	q.is(q.s.Commit.SetSending(ctx, q.a.ID(), nil, new(true)), nil)
 	q.expectEntries(1, 1)
 }
+
+func TestBacklogStopsOneTargetOfDomain(t *testing.T) {
+	const slow, fast = "slow@example.net", "fast@example.net"
+	q := newLimitTest(t, 100, 100)
+	q.limits.Entries = 8
+	for n := range 10 {
+		q.is(q.forward(slow, fast), nil)
+		if got := q.countCopies(fast); got != 1 {
+			t.Fatalf("message %d has %d copies for the fast target", n, got)
+		}
+		for _, e := range q.entries(lookup.QueueFilter{}) {
+			_, err := q.s.Commit.Finish(ctx, commit.NewOp(), e, &commit.Finished{Results: []commit.RecipientResult{{Index: 1, Status: mailstore.Delivered}}})
+			q.is(err, nil)
+		}
+	}
+	q.expectEntries(4, 0)
+}

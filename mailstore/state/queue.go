@@ -40,6 +40,9 @@ func (m *Mail) queueEntry(t *machine.Tx, id []byte) (e *entry, err error) {
 // putEntry writes an entry. If no recipient is pending, it moves the entry to the
 // history, which destroys its key and releases its body.
 func (m *Mail) putEntry(t *machine.Tx, e *entry) error {
+	if err := m.countWaiting(t, e.EntryRow); err != nil {
+		return err
+	}
 	key := m.IDKey(nil, tabQueue, e.ID[:])
 	if !e.hasPending() {
 		s, err := m.senderRow(t, e.Account)
@@ -52,9 +55,6 @@ func (m *Mail) putEntry(t *machine.Tx, e *entry) error {
 			return err
 		}
 		if err := m.unrefBody(t, e.Body.ID); err != nil {
-			return err
-		}
-		if err := m.countWaiting(t, e.EntryRow, func(k *knownRow) { k.waiting-- }); err != nil {
 			return err
 		}
 		if err := t.Delete(key, e.at); err != nil {
@@ -131,9 +131,6 @@ func (m *Mail) addEntries(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryR
 			e.Due += uint64(s.Delay) * 1000
 		}
 		if err := m.refBody(t, e.Body.ID, c.BodySize); err != nil {
-			return err
-		}
-		if err := m.countWaiting(t, e, func(k *knownRow) { k.waiting++ }); err != nil {
 			return err
 		}
 	}

@@ -45,7 +45,7 @@ func (e *EntryRow) canFreeze() bool {
 }
 
 // isLasting reports whether the entry passes others' mail to targets that were set beforehand. Its
-// recipients count in knownRow.waiting.
+// pending recipients count in knownRow.waiting.
 func (e *EntryRow) isLasting() bool {
 	return e.Forward && (e.Cause == pb.Enqueue_INCOMING || e.Cause == pb.Enqueue_EXEMPT)
 }
@@ -208,7 +208,7 @@ type knownRow struct {
 	refused bool   // on that day, it also counted in SenderRow.Refused
 
 	forwards  uint64 // as entries, for those that have targets
-	waiting   uint64 // entries in the queue that name it and are lasting
+	waiting   uint64 // entries in the queue that are lasting and in which it is pending
 	targetDay uint32 // the day of the next two fields, or 0
 	// It was one of the free targets, or was new and came above a limit.
 	free, late bool
@@ -320,7 +320,7 @@ func (c *checker) checkQueue(r *Reader, bodies map[mailstore.BodyID]uint64) erro
 				} else if !e.Forward {
 					k.entries++
 				}
-				if e.isLasting() && !history {
+				if e.isLasting() && to.Status == mailstore.Pending {
 					k.waiting++
 				}
 				if !k.isEmpty() {

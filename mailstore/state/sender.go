@@ -116,7 +116,8 @@ func (s *sender) hasRoom(c *pb.Enqueue, n int, quarters uint64) bool {
 // takeQuarters returns a number of quarters of n, rounded up.
 func takeQuarters(n, quarters uint64) uint64 { return n/4*quarters + (n%4*quarters+3)/4 }
 
-// keepFitting returns the rows of a message that fit into the account's queue quota.
+// keepFitting returns the rows of a message that fit into the account's queue quota. In the reserve,
+// it fails the targets that have a backlog.
 func (m *Mail) keepFitting(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryRow) (fitting []EntryRow, err error) {
 	if s.hasRoom(c, len(rows), forwardQuarters) || !c.Forward && s.hasRoom(c, len(rows), ownQuarters) {
 		return rows, nil
@@ -127,26 +128,40 @@ func (m *Mail) keepFitting(t *machine.Tx, s *sender, c *pb.Enqueue, rows []Entry
 		if !row.isLasting() || !s.hasRoom(c, len(fitting)+1, reserveQuarters) {
 			continue
 		}
-		for _, to := range row.Recipients {
+		for i, to := range row.Recipients {
 			k, err := m.readKnown(t, s.account, to.Hash)
 			if err != nil {
 				return nil, err
 			}
-			if to.Status == mailstore.Pending && k.waiting < cmp.Or(backlog, maxBacklog) {
-				fitting = append(fitting, row)
-				break
+			if k.waiting >= cmp.Or(backlog, maxBacklog) {
+				row.Recipients[i].Status = mailstore.Failed
 			}
+		}
+		if row.hasPending() {
+			fitting = append(fitting, row)
 		}
 	}
 	return fitting, nil
 }
 
-// countWaiting counts an entry for its targets when it enters or leaves the queue.
-func (m *Mail) countWaiting(t *machine.Tx, e *EntryRow, change func(*knownRow)) error {
+// countWaiting updates the number of pending copies of each target, before an entry is written.
+func (m *Mail) countWaiting(t *machine.Tx, e *EntryRow) error {
 	if !e.isLasting() {
 		return nil
 	}
-	for _, to := range e.Recipients {
+	old, err := m.queueEntry(t, e.ID[:])
+	if err != nil {
+		return err
+	}
+	for i, to := range e.Recipients {
+		wasPending := old != nil && old.Recipients[i].Status == mailstore.Pending
+		if wasPending == (to.Status == mailstore.Pending) {
+			continue
+		}
+		change := func(k *knownRow) { k.waiting++ }
+		if wasPending {
+			change = func(k *knownRow) { k.waiting-- }
+		}
 		if err := m.changeKnown(t, e.Account, to.Hash, change); err != nil {
 			return err
 		}
