@@ -369,6 +369,19 @@ func (r *run) methodCapability(n *node) bool {
 	return r.parseMethod(r.expandArgument(&n.args[0])) != nil && lower(r.expandArgument(&n.args[1])) == "online" && r.matchValues(n, singleValue("maybe"))
 }
 
+// listWrittenRecipients returns the addresses in the path of a mailto URI whose variables are all in
+// the query. A variable there can add recipients, but it cannot change these.
+func listWrittenRecipients(uri *text) []string {
+	if uri.isConstant() {
+		return nil
+	}
+	path, _, found := strings.Cut(uri.pieces[0], "?")
+	if method := parseMailto(path); found && method != nil {
+		return method.to
+	}
+	return nil
+}
+
 // notify implements RFC 5435. Each address gets one notification for a message.
 func (r *run) notify(n *node) {
 	uri := r.expandArgument(&n.args[0])
@@ -379,10 +392,11 @@ func (r *run) notify(n *node) {
 	}
 	var m Mail
 	sender, _ := parseAddress(r.From)
+	written := listWrittenRecipients(&n.args[0].texts[0])
 	for _, to := range method.to {
 		if indexFold(r.notified, to) < 0 && !(r.NoReply && strings.EqualFold(to, sender)) {
 			m.To, r.notified = append(m.To, message.EncodeDomain(to)), append(r.notified, to)
-			m.Computed = m.Computed || r.isComputed(n, to)
+			m.Computed = m.Computed || r.isComputed(n, to) && !slices.Contains(written, to)
 		}
 		if len(r.notified) > MaxNotified {
 			r.fail("more than %d recipients of notifications", MaxNotified)

@@ -97,3 +97,16 @@ func TestRepliesEndAtSendingLimits(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 }
+
+func TestNotificationWithWrittenAddressHasNoLimit(t *testing.T) {
+	w := newLimitedWorld(t, `notify "mailto:carl@other.example?subject=${1}"; discard;`)
+	w.deliver("a", "b", "c", "d", "e", "f")
+	w.want("", 6)
+
+	// The variable can add a recipient.
+	w = newLimitedWorld(t, `notify "mailto:carl@other.example?subject=${1}"; discard;`)
+	w.deliver("a&to=a%40other.example", "b&to=b%40other.example", "c&to=c%40other.example")
+	if s := w.readSending(); s.New != 0 || len(w.queue()) != 1 {
+		t.Errorf("%d entries, %+v", len(w.queue()), s)
+	}
+}
