@@ -133,6 +133,23 @@ type lastMessage struct {
 	at    lookup.Instant
 }
 
+// openAccount opens an account with the rights and the key of a login.
+func (l *Logins) openAccount(ctx context.Context, id sasl.Identity) (*lookup.Account, error) {
+	a, err := l.Lookup.Open(ctx, id.Account)
+	if err != nil {
+		return nil, err
+	}
+	if id.Key != nil {
+		if a, err = a.With(id.Key); err != nil {
+			return nil, err
+		}
+	}
+	if id.App != "" {
+		a = a.WithAppPassword()
+	}
+	return a, nil
+}
+
 func (l *Logins) admitAccount(c *Conn, d Dialogue, last lastMessage) (*lookup.Account, error) {
 	id, ok := d.Exchange.Identity()
 	if !ok {
@@ -140,18 +157,14 @@ func (l *Logins) admitAccount(c *Conn, d Dialogue, last lastMessage) (*lookup.Ac
 	}
 	ctx, cancel := context.WithTimeout(c.Context, l.Timeout)
 	defer cancel()
-	a, err := l.Lookup.Open(ctx, id.Account)
-	if err == nil && id.Key != nil {
-		a, err = a.With(id.Key)
-	}
-	if err == nil && id.App != "" {
-		a = a.WithAppPassword()
-	}
-	if err == nil && d.Open != nil {
-		err = d.Open(a)
-	}
+	a, err := l.openAccount(ctx, id)
 	if err != nil {
 		return nil, err
+	}
+	if d.Open != nil {
+		if err := d.Open(a); err != nil {
+			return nil, err
+		}
 	}
 	if !c.countAgainstAccount(id.Account) {
 		return nil, mailstore.ErrLimit

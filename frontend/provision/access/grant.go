@@ -136,9 +136,14 @@ func (s *Service) ShareMailbox(ctx context.Context, u *User, mailbox, address st
 	}
 	local, domain, _ := lookup.SplitAddress(address)
 	grantee, err := s.Lookup.FindGrantee(ctx, local, domain)
-	if err == nil {
-		err = s.Commit.SetACL(ctx, u.Account, box.ID, grantee, commit.Set, rights)
+	if err != nil {
+		return explainUnknownUser(err)
 	}
+	return explainUnknownUser(s.Commit.SetACL(ctx, u.Account, box.ID, grantee, commit.Set, rights))
+}
+
+// explainUnknownUser gives one answer for all users that cannot get a share, and passes on other errors.
+func explainUnknownUser(err error) error {
 	if errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrNoAccount) {
 		return provision.NewError(mailstore.ErrNoAddress, "no user here has that address")
 	}
