@@ -50,17 +50,24 @@ func (e *EntryRow) isLasting() bool {
 	return e.Forward && (e.Cause == pb.Enqueue_INCOMING || e.Cause == pb.Enqueue_EXEMPT)
 }
 
-// releasedVersion is the version of an entry's row that begins with Released.
-const releasedVersion = 2
+// The versions of rows that begin with fields that are usually zero.
+const (
+	releasedVersion = 2 // an entry with Released
+	causeVersion    = 3 // an entry with Released, which may be zero, Limit and Cause
+	indirectVersion = 2 // a sender for which needsIndirectVersion is true
+)
 
 func (e *EntryRow) encode(b []byte) []byte {
-	if e.Released == 0 {
-		b = append(b, machine.RowVersion)
-	} else {
+	switch {
+	case e.Limit != 0 || e.Cause != 0:
+		b = append(machine.PutUint(append(b, causeVersion), e.Released), byte(e.Limit), byte(e.Cause))
+	case e.Released != 0:
 		b = machine.PutUint(append(b, releasedVersion), e.Released)
+	default:
+		b = append(b, machine.RowVersion)
 	}
 	b = machine.PutUint(machine.PutUint(machine.PutUint(b, uint64(e.Account)), e.Created), e.Due)
-	b = append(machine.PutUint(append(b, e.Node[:]...), uint64(e.Passes)), byte(e.Hold), byte(e.Limit), byte(e.Cause))
+	b = append(machine.PutUint(append(b, e.Node[:]...), uint64(e.Passes)), byte(e.Hold))
 	for _, flag := range [...]bool{e.Urgent, e.Noticed, e.Done, e.Forward, e.Sending, e.Claimed} {
 		b = machine.PutBool(b, flag)
 	}
@@ -77,6 +84,7 @@ func (e *EntryRow) encode(b []byte) []byte {
 
 // decode fills all fields but ID. The sealed values alias v.
 func (e *EntryRow) decode(v []byte) error {
+	e.Released, e.Limit, e.Cause = 0, 0, 0
 	d := machine.Decode(v)
 	if len(v) > 0 && v[0] == releasedVersion {
 		d = machine.Decoder{Rest: v[1:]}
@@ -84,11 +92,15 @@ func (e *EntryRow) decode(v []byte) error {
 			d.Fail()
 		}
 	}
-	e.Account, e.Created, e.Due = mailstore.AccountID(d.Uint()), d.Uint(), d.Uint()
-	e.Node, e.Passes, e.Hold, e.Limit = cluster.NodeID(d.Hash()), d.Uint32(), decodeHold(&d), decodeLimit(&d)
-	if e.Cause = pb.Enqueue_Cause(d.Byte()); e.Cause > pb.Enqueue_COMPUTED {
-		d.Fail()
+	if len(v) > 0 && v[0] == causeVersion {
+		d = machine.Decoder{Rest: v[1:]}
+		e.Released, e.Limit, e.Cause = d.Uint(), decodeLimit(&d), pb.Enqueue_Cause(d.Byte())
+		if e.Cause > pb.Enqueue_COMPUTED || e.Limit == 0 && e.Cause == 0 {
+			d.Fail()
+		}
 	}
+	e.Account, e.Created, e.Due = mailstore.AccountID(d.Uint()), d.Uint(), d.Uint()
+	e.Node, e.Passes, e.Hold = cluster.NodeID(d.Hash()), d.Uint32(), decodeHold(&d)
 	for _, flag := range [...]*bool{&e.Urgent, &e.Noticed, &e.Done, &e.Forward, &e.Sending, &e.Claimed} {
 		*flag = d.Bool()
 	}
@@ -166,12 +178,30 @@ func (s *SenderRow) ForwardingOff(h *mailstore.Hash) bool {
 		slices.ContainsFunc(s.Targets, func(t Target) bool { return t.Failures >= maxFailedForwards && (h == nil || t.Hash == *h) })
 }
 
-func (s *SenderRow) counters() [11]*uint32 {
-	return [...]*uint32{&s.Delay, &s.Entries, &s.Day, &s.Recipients, &s.New, &s.Refused, &s.FailedForwards, &s.FreeTargets, &s.FreeScriptTargets, &s.Indirect, &s.NewReplies}
+func (s *SenderRow) counters() [7]*uint32 {
+	return [...]*uint32{&s.Delay, &s.Entries, &s.Day, &s.Recipients, &s.New, &s.Refused, &s.FailedForwards}
+}
+
+// indirectCounts returns the counts that only forwards and replies change.
+func (s *SenderRow) indirectCounts() [4]*uint32 {
+	return [...]*uint32{&s.FreeTargets, &s.FreeScriptTargets, &s.Indirect, &s.NewReplies}
+}
+
+// needsIndirectVersion reports whether a limit was reached, or one of indirectCounts is not zero.
+func (s *SenderRow) needsIndirectVersion() bool {
+	return s.Exceeded|s.RepliesStopped != 0 || s.FreeTargets|s.FreeScriptTargets|s.Indirect|s.NewReplies != 0
 }
 
 func (s *SenderRow) encode(b []byte) []byte {
-	b = machine.PutUint(append(b, machine.RowVersion, byte(s.Frozen), byte(s.Exceeded), byte(s.RepliesStopped)), s.Bytes)
+	if s.needsIndirectVersion() {
+		b = append(b, indirectVersion, byte(s.Exceeded), byte(s.RepliesStopped))
+		for _, n := range s.indirectCounts() {
+			b = machine.PutUint(b, uint64(*n))
+		}
+	} else {
+		b = append(b, machine.RowVersion)
+	}
+	b = machine.PutUint(append(b, byte(s.Frozen)), s.Bytes)
 	for _, n := range s.counters() {
 		b = machine.PutUint(b, uint64(*n))
 	}
@@ -186,7 +216,18 @@ func (s *SenderRow) encode(b []byte) []byte {
 
 func (s *SenderRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	s.Frozen, s.Exceeded, s.RepliesStopped, s.Bytes = decodeHold(&d), decodeLimit(&d), decodeLimit(&d), d.Uint()
+	s.DayCounts = DayCounts{}
+	if len(v) > 0 && v[0] == indirectVersion {
+		d = machine.Decoder{Rest: v[1:]}
+		s.Exceeded, s.RepliesStopped = decodeLimit(&d), decodeLimit(&d)
+		for _, n := range s.indirectCounts() {
+			*n = d.Uint32()
+		}
+		if !s.needsIndirectVersion() {
+			d.Fail()
+		}
+	}
+	s.Frozen, s.Bytes = decodeHold(&d), d.Uint()
 	for _, n := range s.counters() {
 		*n = d.Uint32()
 	}

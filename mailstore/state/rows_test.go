@@ -50,16 +50,22 @@ func sampleRows() map[string]statetest.Sample[coded] {
 		"trace":        {Row: &TraceRow{Time: 300, Hold: mailstore.HoldLimit, Skip: mailstore.SkipRepeated, Mailboxes: []mailstore.MailboxID{1, 200}, Sealed: []byte("sealed")}, Empty: &TraceRow{}},
 		"handoff":      {Row: &HandoffRow{Time: 5, Body: body, Items: []HandoffItem{{Group: 2, Op: statetest.OpID(3), Command: []byte("command")}}}, Empty: &HandoffRow{}},
 		"entry": {Row: &EntryRow{
-			Schedule: mailstore.Schedule{Account: 1, Created: 2, Due: 3, Node: cluster.NodeID(h(4)), Passes: 5, Hold: mailstore.HoldLimit, Limit: mailstore.LimitNewRecipients, Urgent: true, Attempts: 6, Claimed: true, Lost: 2},
-			Forward:  true, Cause: pb.Enqueue_WARNING, Body: body, Size: 7, Key: []byte("key"), Envelope: []byte("envelope"),
+			Schedule: mailstore.Schedule{Account: 1, Created: 2, Due: 3, Node: cluster.NodeID(h(4)), Passes: 5, Hold: mailstore.HoldLimit, Urgent: true, Attempts: 6, Claimed: true, Lost: 2},
+			Forward:  true, Body: body, Size: 7, Key: []byte("key"), Envelope: []byte("envelope"),
 			Recipients: []EntryRecipient{{Hash: h(8), Status: mailstore.Failed, Reply: []byte("reply")}},
 		}, Empty: &EntryRow{}},
-		"sender": {Row: &SenderRow{Delay: 1, Frozen: mailstore.HoldStolen, Entries: 2, Bytes: 3, Day: 4, FailedForwards: 8, DayCounts: DayCounts{
-			Recipients: 5, New: 6, Refused: 7, FreeTargets: 9, FreeScriptTargets: 12, Indirect: 10, NewReplies: 11, Exceeded: mailstore.LimitRecipients, RepliesStopped: mailstore.LimitNewRecipients}},
+		"sender": {Row: &SenderRow{Delay: 1, Frozen: mailstore.HoldStolen, Entries: 2, Bytes: 3, Day: 4, FailedForwards: 8, DayCounts: DayCounts{Recipients: 5, New: 6, Refused: 7}},
 			Empty: &SenderRow{}},
 		"entry_released": {Row: &EntryRow{
 			Schedule: mailstore.Schedule{Account: 1, Created: 2, Released: 300, Hold: mailstore.HoldSuspended}, Body: body, Key: []byte("key"), Envelope: []byte("envelope"),
 		}, Empty: &EntryRow{}},
+		"entry_cause": {Row: &EntryRow{
+			Schedule: mailstore.Schedule{Limit: mailstore.LimitNewRecipients, Done: true}, Forward: true, Cause: pb.Enqueue_WARNING,
+			Envelope: []byte("e"), Recipients: []EntryRecipient{{Hash: h(1), Reply: []byte("r")}},
+		}, Empty: &EntryRow{}},
+		"sender_indirect": {Row: &SenderRow{DayCounts: DayCounts{
+			FreeTargets: 1, FreeScriptTargets: 2, Indirect: 3, NewReplies: 4, Exceeded: mailstore.LimitRecipients, RepliesStopped: mailstore.LimitNewRecipients,
+		}}, Empty: &SenderRow{}},
 		"sender_targets": {Row: &SenderRow{DayCounts: DayCounts{Distinct: 1}, Targets: []Target{{h(2), 3}}}, Empty: &SenderRow{}},
 		"memory_use":     {Row: &memoryUse{keys: 1, day: 20_000, sent: 3}, Empty: &memoryUse{}},
 		"undelete":       {Row: &UndeleteRow{259_200, 2, 300, 4, 5, 6, 7, 1_800_000_000_000}, Empty: &UndeleteRow{}},
