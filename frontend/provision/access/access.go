@@ -17,6 +17,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"altmail.se/altmail/crypto/keyring"
@@ -40,6 +41,8 @@ type Service struct {
 	// PageURL returns the address of the user's page, with a final slash, or an error that
 	// says how to turn the page on.
 	PageURL func() (string, error)
+
+	heldChecked sync.Map // by account, when ReleaseNotice last looked for a notice
 }
 
 // recordName names the account's record of this package. Frozen, as is its JSON.

@@ -20,6 +20,9 @@ const (
 	noticesName = "notices"
 	// heldName names the account's record that lists the grants whose mail waits. Frozen.
 	heldName = "notices/held"
+	// recheckHeld is how often a node looks for that record. An account that has mail gets no new one,
+	// and a read for each delivery would cost 5 % of the delivery.
+	recheckHeld = 10 * time.Minute
 	// An account gets at most maxNotices such mails in noticeTime, each with at most maxNamed grants.
 	maxNotices = 20
 	noticeTime = 24 * time.Hour
@@ -208,12 +211,17 @@ func (s *Service) holdNotice(ctx context.Context, a *lookup.Account, added []com
 		}
 		return nil
 	})
+	s.heldChecked.Delete(a.ID())
 	return held, err
 }
 
 // ReleaseNotice sends the mail about grants that has waited for an account's first mail, if any. It
 // serves as commit.Writer.OnMail, and logs a failure.
 func (s *Service) ReleaseNotice(id mailstore.AccountID) {
+	if checked, ok := s.heldChecked.Load(id); ok && time.Since(checked.(time.Time)) < recheckHeld {
+		return
+	}
+	s.heldChecked.Store(id, time.Now())
 	ctx, cancel := context.WithTimeout(context.Background(), announceTimeout)
 	defer cancel()
 	if err := s.mailHeldGrants(ctx, id); err != nil {
@@ -226,7 +234,7 @@ func (s *Service) mailHeldGrants(ctx context.Context, id mailstore.AccountID) er
 	if err != nil {
 		return err
 	}
-	// Nearly every call ends after this local read. What a lagging node misses goes with the next mail.
+	// Nearly every call ends after this local read. What a lagging node misses goes with a later mail.
 	taken, _, err := lookup.ReadAccountRecord[[]commit.Grant](a, heldName)
 	if err != nil || len(taken) == 0 {
 		return err
