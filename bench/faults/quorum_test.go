@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -129,7 +131,7 @@ func quorumLost(t *testing.T, how string) {
 		if how == "killed" {
 			err = n.Kill()
 		} else {
-			err = n.Signal(syscall.SIGSTOP)
+			err = errors.Join(n.Signal(syscall.SIGSTOP), c.Wait(ctx, func() (bool, error) { return isHalted(n.PID) }))
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -277,4 +279,23 @@ func verifyIgnoring(ctx context.Context, c *lab.Cluster, n *lab.Node, h *History
 		}
 	}
 	return h.Verify("INBOX", validity, keep)
+}
+
+// isHalted reports whether all threads of a process have obeyed SIGSTOP. On a busy machine they may
+// run on for some milliseconds, which is enough to commit a message.
+func isHalted(pid int) (bool, error) {
+	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))
+	if err != nil {
+		return false, err
+	}
+	for _, path := range threads {
+		status, err := os.ReadFile(path)
+		if errors.Is(err, os.ErrNotExist) {
+			continue // the thread has ended
+		}
+		if err != nil || !strings.Contains(string(status), "State:\tT") {
+			return false, err
+		}
+	}
+	return true, nil
 }
