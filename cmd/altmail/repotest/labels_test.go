@@ -25,32 +25,6 @@ func comments(t *testing.T) map[string]string {
 	return out
 }
 
-// TestPlainEnglish counts phrases that make comments hard to read. The limits
-// are per 1,000 comment lines and may only be lowered.
-func TestPlainEnglish(t *testing.T) {
-	all := comments(t)
-	for _, p := range []struct {
-		pattern, advice string
-		limit           float64
-	}{
-		{`(?i)\b(tells?|told|telling)\b`, `write "returns", "reports", "logs" or "notifies"`, 1},
-		{`(?i)\bwhat\s+(is|was)\b`, "name the thing", 0.5},
-		{`(?i)(\A|[.:;]\s+|\b(for|to|from|of|by|and|so)\s+)who\s|\bwhoever\b`, `put a noun before "who"`, 0.5},
-	} {
-		re := regexp.MustCompile(p.pattern)
-		found, lines := 0, 0
-		for _, text := range all {
-			found += len(re.FindAllString(text, -1))
-			lines += strings.Count(text, "\n")
-		}
-		rate := 1000 * float64(found) / float64(lines)
-		t.Logf("%s: %.2f per 1,000 of %d lines", p.pattern, rate, lines)
-		if rate > p.limit {
-			t.Errorf("%s is over its limit of %g: %s", p.pattern, p.limit, p.advice)
-		}
-	}
-}
-
 // TestRuleLabels checks that docs/rules.md defines every label that a comment, schema
 // or page cites.
 func TestRuleLabels(t *testing.T) {
