@@ -5,8 +5,6 @@ import (
 	"net"
 	"net/http"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
 
@@ -19,13 +17,4 @@ func adminAt(socket string) adminpbconnect.AdminClient {
 			return new(net.Dialer).DialContext(ctx, "unix", socket)
 		},
 	}}, "http://altmail")
-}
-
-// callAdmin calls one method of the admin API.
-func callAdmin[Req, Resp any](ctx context.Context, f func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) (*Resp, error) {
-	resp, err := f(ctx, connect.NewRequest(req))
-	if err != nil {
-		return nil, err
-	}
-	return resp.Msg, nil
 }

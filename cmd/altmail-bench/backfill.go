@@ -112,7 +112,7 @@ func readReplica(ctx context.Context, socket string) (load.Replica, error) {
 	a := adminAt(socket)
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	r, err := callAdmin(ctx, a.Stats, &adminpb.StatsRequest{})
+	r, err := a.Stats(ctx, &adminpb.StatsRequest{})
 	if err != nil {
 		return load.Replica{}, err
 	}
@@ -150,7 +150,7 @@ func replicaOf(stats []*adminpb.StatsResponse_Stat) (load.Replica, error) {
 // verifyNode makes a node check that it has every body that its state references.
 func verifyNode(ctx context.Context, socket string) error {
 	a := adminAt(socket)
-	r, err := callAdmin(ctx, a.Check, &adminpb.CheckRequest{})
+	r, err := a.Check(ctx, &adminpb.CheckRequest{})
 	if err != nil {
 		return err
 	}

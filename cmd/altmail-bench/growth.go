@@ -172,7 +172,7 @@ func (d *demoNodes) ensureAccounts(ctx context.Context, had []load.Account, n in
 	a := adminAt(d.cluster.Nodes[0].Socket)
 	there := map[string]bool{}
 	for after := ""; ; {
-		r, err := callAdmin(ctx, a.ListAccounts, &adminpb.ListAccountsRequest{After: after})
+		r, err := a.ListAccounts(ctx, &adminpb.ListAccountsRequest{After: after})
 		if err != nil {
 			return nil, err
 		}
@@ -199,7 +199,7 @@ func (d *demoNodes) ensureAccounts(ctx context.Context, had []load.Account, n in
 	for range growWorkers {
 		wg.Go(func() {
 			for i := range todo {
-				if _, err := callAdmin(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Verifier: verifier.Encode(), QuotaBytes: new(uint64(0))}); err != nil {
+				if _, err := a.AddAccount(ctx, &adminpb.AddAccountRequest{Address: out[i].Address, Verifier: verifier.Encode(), QuotaBytes: new(uint64(0))}); err != nil {
 					cancel(fmt.Errorf("%s: %w", out[i].Address, err))
 					return
 				}

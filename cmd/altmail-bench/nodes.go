@@ -113,14 +113,14 @@ func (d *demoNodes) benchAccounts(ctx context.Context, n int) ([]load.Account, e
 	out := make([]load.Account, n)
 	for i := range out {
 		out[i] = load.Account{Address: benchAddress(i), Password: password}
-		if _, err := callAdmin(ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: out[i].Address}); err == nil {
-			_, err = callAdmin(ctx, a.SetPassword, &adminpb.SetPasswordRequest{Address: out[i].Address, Password: []byte(password)})
+		if _, err := a.ShowAccount(ctx, &adminpb.ShowAccountRequest{Address: out[i].Address}); err == nil {
+			_, err = a.SetPassword(ctx, &adminpb.SetPasswordRequest{Address: out[i].Address, Password: []byte(password)})
 			if err != nil {
 				return nil, err
 			}
 			continue
 		}
-		if _, err := callAdmin(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Password: []byte(password), QuotaBytes: new(uint64(0))}); err != nil {
+		if _, err := a.AddAccount(ctx, &adminpb.AddAccountRequest{Address: out[i].Address, Password: []byte(password), QuotaBytes: new(uint64(0))}); err != nil {
 			return nil, err
 		}
 	}

@@ -77,7 +77,7 @@ func (c *accountAddCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{
+	r, err := a.AddAccount(e.ctx, &adminpb.AddAccountRequest{
 		Address: c.Address, Password: pw, Verifier: verifier, QuotaBytes: countQuotaBytes(c.Quota), QuotaMessages: c.QuotaMessages,
 		Invite: c.Invite, Plan: c.Plan, Customer: c.Customer, PaidUntil: c.PaidUntil,
 	})
@@ -152,7 +152,7 @@ func (c *accountShowCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address})
+	r, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}
@@ -179,7 +179,7 @@ func (c *accountPasswdCmd) Run(e *env) error {
 	var former []byte
 	var apps *adminpb.ListAppPasswordsResponse
 	// SetPassword reports any problem with the address.
-	if shown, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err == nil {
+	if shown, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address}); err == nil {
 		if shown.Locked {
 			if former, err = readSecret(e, c.FormerFile, "Former password or recovery code: "); err != nil || len(former) == 0 {
 				return lockedOut(c.Address)
@@ -188,12 +188,12 @@ func (c *accountPasswdCmd) Run(e *env) error {
 			return exit.Errorf(exit.Usage, "the mail of %s is not locked, so the former password would not be checked; omit --former-file", c.Address)
 		}
 		// A node that is too old for this call has no app passwords.
-		apps, err = callAdmin(e.ctx, a.ListAppPasswords, &adminpb.ShowAccountRequest{Address: c.Address})
+		apps, err = a.ListAppPasswords(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address})
 		if err != nil && connect.CodeOf(err) != connect.CodeUnimplemented {
 			return err
 		}
 	}
-	_, err = callAdmin(e.ctx, a.SetPassword, &adminpb.SetPasswordRequest{Address: c.Address, Password: pw, Former: former})
+	_, err = a.SetPassword(e.ctx, &adminpb.SetPasswordRequest{Address: c.Address, Password: pw, Former: former})
 	removed := len(apps.GetAppPasswords())
 	if err == nil && removed > 0 {
 		fmt.Fprintf(e.stderr, "removed %s; the user's devices need new ones\n", formatCount(removed, "app password", "app passwords"))
@@ -214,7 +214,7 @@ func (c *accountQuotaCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.SetQuota, &adminpb.SetQuotaRequest{Address: c.Address, QuotaBytes: new(uint64(c.Bytes)), QuotaMessages: c.Messages})
+	r, err := a.SetQuota(e.ctx, &adminpb.SetQuotaRequest{Address: c.Address, QuotaBytes: new(uint64(c.Bytes)), QuotaMessages: c.Messages})
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
@@ -237,7 +237,7 @@ func (c *accountMaskCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.SetMask, &adminpb.SetMaskRequest{Address: c.Address, Capabilities: c.Capabilities})
+	r, err := a.SetMask(e.ctx, &adminpb.SetMaskRequest{Address: c.Address, Capabilities: c.Capabilities})
 	if err != nil {
 		return err
 	}
@@ -255,7 +255,7 @@ func (c *accountSuspendCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.SuspendAccount, &adminpb.SuspendAccountRequest{Address: c.Address})
+	r, err := a.SuspendAccount(e.ctx, &adminpb.SuspendAccountRequest{Address: c.Address})
 	return c.printResult(e, r, err)
 }
 
@@ -270,11 +270,11 @@ func (c *accountResumeCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	resumed, err := callAdmin(e.ctx, a.ResumeAccount, &adminpb.ResumeAccountRequest{Address: c.Address})
+	resumed, err := a.ResumeAccount(e.ctx, &adminpb.ResumeAccountRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ShowSending, &adminpb.ShowSendingRequest{Account: c.Address})
+	r, err := a.ShowSending(e.ctx, &adminpb.ShowSendingRequest{Account: c.Address})
 	if err == nil && r.QueuedEntries > 0 {
 		fmt.Fprintf(e.stderr, staysHeld, c.Address)
 	}
@@ -345,7 +345,7 @@ func listAccounts(ctx context.Context, a adminpbconnect.AdminClient) (*adminpb.L
 func listMatchingAccounts(ctx context.Context, a adminpbconnect.AdminClient, customer, plan string) (*adminpb.ListAccountsResponse, error) {
 	all := &adminpb.ListAccountsResponse{}
 	for after := ""; ; {
-		r, err := callAdmin(ctx, a.ListAccounts, &adminpb.ListAccountsRequest{After: after, Customer: customer, Plan: plan})
+		r, err := a.ListAccounts(ctx, &adminpb.ListAccountsRequest{After: after, Customer: customer, Plan: plan})
 		if err != nil {
 			return nil, err
 		}

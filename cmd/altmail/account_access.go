@@ -21,7 +21,7 @@ func (c *accountResetCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ResetAccount, &adminpb.ResetAccountRequest{Address: c.Address, Stolen: c.Stolen})
+	r, err := a.ResetAccount(e.ctx, &adminpb.ResetAccountRequest{Address: c.Address, Stolen: c.Stolen})
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (c *appPasswordAddCmd) Run(e *env) error {
 		return err
 	}
 	q := &adminpb.AppPasswordRequest{Address: c.Address, Name: c.Name, Scopes: c.Scope}
-	shown, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address})
+	shown, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}
@@ -69,7 +69,7 @@ func (c *appPasswordAddCmd) Run(e *env) error {
 	} else if c.PasswordFile != "" {
 		return exit.Errorf(exit.Usage, "--password-file is only for a locked account; an app password cannot be chosen")
 	}
-	r, err := callAdmin(e.ctx, a.AddAppPassword, q)
+	r, err := a.AddAppPassword(e.ctx, q)
 	if err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (c *appPasswordListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListAppPasswords, &adminpb.ShowAccountRequest{Address: c.Address})
+	r, err := a.ListAppPasswords(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (c *appPasswordRemoveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RemoveAppPassword, &adminpb.AppPasswordRequest{Address: c.Address, Name: c.Name})
+	r, err := a.RemoveAppPassword(e.ctx, &adminpb.AppPasswordRequest{Address: c.Address, Name: c.Name})
 	if err != nil {
 		return err
 	}

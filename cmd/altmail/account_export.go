@@ -77,7 +77,7 @@ func (c *accountExportCmd) Run(e *env) error {
 }
 
 // exportCall is the method of the admin API.
-type exportCall func(context.Context, *connect.Request[adminpb.ExportAccountRequest]) (*connect.ServerStreamForClient[adminpb.ExportAccountResponse], error)
+type exportCall func(context.Context, *adminpb.ExportAccountRequest) (*connect.ServerStreamForClient[adminpb.ExportAccountResponse], error)
 
 type export struct {
 	e        *env
@@ -108,7 +108,7 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 	if err := x.manifest.create(filepath.Join(dir, "manifest.jsonl")); err != nil {
 		return err
 	}
-	st, err := call(x.e.ctx, connect.NewRequest(&adminpb.ExportAccountRequest{Address: c.Address}))
+	st, err := call(x.e.ctx, &adminpb.ExportAccountRequest{Address: c.Address})
 	if err != nil {
 		return errors.Join(err, x.manifest.close())
 	}

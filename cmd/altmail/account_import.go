@@ -65,7 +65,7 @@ func (c *accountImportCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	if _, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err != nil {
+	if _, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address}); err != nil {
 		return err
 	}
 	if c.Abandon {

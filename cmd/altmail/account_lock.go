@@ -24,7 +24,7 @@ func (c *accountLockCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.LockAccount, &adminpb.LockAccountRequest{Address: c.Address, Password: pw})
+	r, err := a.LockAccount(e.ctx, &adminpb.LockAccountRequest{Address: c.Address, Password: pw})
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (c *accountUnlockCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.UnlockAccount, &adminpb.UnlockAccountRequest{Address: c.Address, Secret: secret})
+	r, err := a.UnlockAccount(e.ctx, &adminpb.UnlockAccountRequest{Address: c.Address, Secret: secret})
 	if err != nil {
 		return err
 	}

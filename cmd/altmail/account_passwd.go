@@ -155,7 +155,7 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminpbconnect.AdminClient
 	if u.check != nil {
 		verifier = u.check.Encode()
 	}
-	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{
+	r, err := a.AddAccount(e.ctx, &adminpb.AddAccountRequest{
 		Address: u.address, Password: u.clear, Verifier: verifier, QuotaBytes: countQuotaBytes(c.Quota), Imported: !slices.Contains(c.AcceptRisk, riskAddresses),
 	})
 	if refusal, ok := errors.AsType[*connect.Error](err); ok && refusal.Code() == connect.CodePermissionDenied {
@@ -170,13 +170,13 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminpbconnect.AdminClient
 		return "", err
 	}
 	// The address may be held, and not in use.
-	if _, showErr := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: u.address}); showErr != nil {
+	if _, showErr := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: u.address}); showErr != nil {
 		return "", cmp.Or(err, showErr)
 	}
 	if !slices.Contains(c.AcceptRisk, riskReplace) {
 		return "kept", nil
 	}
-	_, err = callAdmin(e.ctx, a.SetPassword, &adminpb.SetPasswordRequest{Address: u.address, Password: u.clear, Verifier: verifier})
+	_, err = a.SetPassword(e.ctx, &adminpb.SetPasswordRequest{Address: u.address, Password: u.clear, Verifier: verifier})
 	return "replaced", err
 }
 

@@ -34,9 +34,9 @@ func (c *accountSendingCmd) Run(e *env) error {
 	}
 	var r *adminpb.Sending
 	if c.Delay != nil || c.Freeze || c.Resume {
-		r, err = callAdmin(e.ctx, a.SetSending, set)
+		r, err = a.SetSending(e.ctx, set)
 	} else {
-		r, err = callAdmin(e.ctx, a.ShowSending, &adminpb.ShowSendingRequest{Account: c.Address})
+		r, err = a.ShowSending(e.ctx, &adminpb.ShowSendingRequest{Account: c.Address})
 	}
 	if err != nil {
 		return err

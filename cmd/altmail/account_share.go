@@ -41,7 +41,7 @@ func (c *accountShareCmd) Run(e *env) error {
 		}
 		rights = c.Rights
 	}
-	r, err := callAdmin(e.ctx, a.ShareMailbox, &adminpb.ShareMailboxRequest{Address: c.Address, Mailbox: c.Mailbox, User: c.User, Rights: rights})
+	r, err := a.ShareMailbox(e.ctx, &adminpb.ShareMailboxRequest{Address: c.Address, Mailbox: c.Mailbox, User: c.User, Rights: rights})
 	switch {
 	case err != nil:
 		return err
@@ -60,7 +60,7 @@ func (c *accountShareCmd) list(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListShares, &adminpb.ListSharesRequest{Address: c.Address})
+	r, err := a.ListShares(e.ctx, &adminpb.ListSharesRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}

@@ -72,7 +72,7 @@ func (c *accountSetCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.SetTerms, &adminpb.SetTermsRequest{Address: c.Address, Plan: c.Plan, PaidUntil: c.PaidUntil, Customer: c.Customer, Step: c.Step})
+	r, err := a.SetTerms(e.ctx, &adminpb.SetTermsRequest{Address: c.Address, Plan: c.Plan, PaidUntil: c.PaidUntil, Customer: c.Customer, Step: c.Step})
 	return c.printChanged(e, r, err)
 }
 
@@ -89,7 +89,7 @@ func (c *accountRenameCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RenameAccount, &adminpb.RenameAccountRequest{Address: c.Old, NewAddress: c.New, RemoveOld: c.RemoveOld})
+	r, err := a.RenameAccount(e.ctx, &adminpb.RenameAccountRequest{Address: c.Old, NewAddress: c.New, RemoveOld: c.RemoveOld})
 	return c.printChanged(e, r, err)
 }
 
@@ -117,7 +117,7 @@ func (c *accountCloseCmd) Run(e *env) error {
 			return exit.Errorf(exit.NotAllowed, "not confirmed, nothing was done")
 		}
 	}
-	r, err := callAdmin(e.ctx, a.CloseAccount, &adminpb.CloseAccountRequest{Address: c.Address, Now: c.Now})
+	r, err := a.CloseAccount(e.ctx, &adminpb.CloseAccountRequest{Address: c.Address, Now: c.Now})
 	printNotes(e, r.GetNotes())
 	switch {
 	case err != nil || c.JSON:
@@ -159,7 +159,7 @@ func (c *accountReopenCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ReopenAccount, &adminpb.ReopenAccountRequest{Address: c.Address})
+	r, err := a.ReopenAccount(e.ctx, &adminpb.ReopenAccountRequest{Address: c.Address})
 	return c.printChanged(e, r, err)
 }
 
@@ -193,7 +193,7 @@ func (c *accountBroadcastCmd) Run(e *env) error {
 	if len(text) > provision.MaxBroadcast || !utf8.Valid(text) {
 		return exit.Errorf(exit.Data, "the text must be UTF-8, and at most %d KiB", provision.MaxBroadcast>>10)
 	}
-	r, err := callAdmin(e.ctx, a.Broadcast, &adminpb.BroadcastRequest{Subject: c.Subject, Text: string(text), Plan: c.Plan, Domain: c.Domain})
+	r, err := a.Broadcast(e.ctx, &adminpb.BroadcastRequest{Subject: c.Subject, Text: string(text), Plan: c.Plan, Domain: c.Domain})
 	if printNotes(e, r.GetNotes()); err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}

@@ -48,13 +48,13 @@ func (c *accountUndeleteCmd) Run(e *env) error {
 	restoring := c.Since != nil || c.Mailbox != ""
 	switch {
 	case restoring:
-		r, err = callAdmin(e.ctx, a.Undelete, restore)
+		r, err = a.Undelete(e.ctx, restore)
 	case c.Keep != "":
-		r, err = callAdmin(e.ctx, a.SetUndeleteTime, set)
+		r, err = a.SetUndeleteTime(e.ctx, set)
 	case c.Purge:
-		r, err = callAdmin(e.ctx, a.PurgeDeleted, &adminpb.PurgeDeletedRequest{Address: c.Address})
+		r, err = a.PurgeDeleted(e.ctx, &adminpb.PurgeDeletedRequest{Address: c.Address})
 	default:
-		r, err = callAdmin(e.ctx, a.ListDeleted, &adminpb.ListDeletedRequest{Address: c.Address})
+		r, err = a.ListDeleted(e.ctx, &adminpb.ListDeletedRequest{Address: c.Address})
 	}
 	if err != nil {
 		return err

@@ -33,7 +33,7 @@ func (c *addressAddCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.AddAddress, &adminpb.AddAddressRequest{Account: c.Account, Address: c.Address})
+	r, err := a.AddAddress(e.ctx, &adminpb.AddAddressRequest{Account: c.Account, Address: c.Address})
 	printNotes(e, r.GetNotes())
 	return c.printResult(e, r, err)
 }
@@ -49,7 +49,7 @@ func (c *addressListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListAddresses, &adminpb.ListAddressesRequest{Account: c.Account})
+	r, err := a.ListAddresses(e.ctx, &adminpb.ListAddressesRequest{Account: c.Account})
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (c *addressRemoveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RemoveAddress, &adminpb.RemoveAddressRequest{Address: c.Address})
+	r, err := a.RemoveAddress(e.ctx, &adminpb.RemoveAddressRequest{Address: c.Address})
 	return c.printResult(e, r, err)
 }
 
@@ -111,7 +111,7 @@ func (c *addressSetCmd) Run(e *env) error {
 	if c.Off || c.On {
 		set.Off = &c.Off
 	}
-	r, err := callAdmin(e.ctx, a.SetAlias, set)
+	r, err := a.SetAlias(e.ctx, set)
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
@@ -130,7 +130,7 @@ func (c *addressReleaseCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ReleaseHold, &adminpb.ReleaseHoldRequest{Address: c.Address})
+	r, err := a.ReleaseHold(e.ctx, &adminpb.ReleaseHoldRequest{Address: c.Address})
 	switch {
 	case err != nil || c.JSON:
 		return c.printResult(e, r, err)
@@ -160,9 +160,9 @@ func (c *addressForwardCmd) Run(e *env) error {
 	}
 	var r *adminpb.Forward
 	if c.Off || len(c.Targets) > 0 {
-		r, err = callAdmin(e.ctx, a.SetForward, &adminpb.SetForwardRequest{Address: c.Address, Targets: c.Targets})
+		r, err = a.SetForward(e.ctx, &adminpb.SetForwardRequest{Address: c.Address, Targets: c.Targets})
 	} else {
-		r, err = callAdmin(e.ctx, a.ShowForward, &adminpb.ShowForwardRequest{Address: c.Address})
+		r, err = a.ShowForward(e.ctx, &adminpb.ShowForwardRequest{Address: c.Address})
 	}
 	if err != nil {
 		return err
@@ -204,7 +204,7 @@ func (c *addressSendersCmd) Run(e *env) error {
 	if c.Off || len(c.Accounts) > 0 {
 		call = a.SetSenders
 	}
-	r, err := callAdmin(e.ctx, call, &adminpb.Senders{Address: c.Address, Accounts: c.Accounts})
+	r, err := call(e.ctx, &adminpb.Senders{Address: c.Address, Accounts: c.Accounts})
 	switch {
 	case err != nil:
 	case c.JSON:
@@ -228,7 +228,7 @@ func (c *addressPseudonymCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.Pseudonym, &adminpb.PseudonymRequest{Address: c.Address})
+	r, err := a.Pseudonym(e.ctx, &adminpb.PseudonymRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}

@@ -77,7 +77,7 @@ func (c *auditListCmd) Run(e *env) error {
 	q := &adminpb.ListAuditRequest{Since: c.Since.unix(), Until: c.Until.unix(), Account: c.Account, Node: c.Node, Verb: c.Verb}
 	all := &adminpb.ListAuditResponse{}
 	for {
-		r, err := callAdmin(e.ctx, a.ListAudit, q)
+		r, err := a.ListAudit(e.ctx, q)
 		if err != nil {
 			return err
 		}
@@ -130,7 +130,7 @@ func (c *auditVerifyCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.VerifyAudit, &adminpb.VerifyAuditRequest{Head: c.Head})
+	r, err := a.VerifyAudit(e.ctx, &adminpb.VerifyAuditRequest{Head: c.Head})
 	if err != nil {
 		return err
 	}
@@ -193,6 +193,6 @@ func (c *auditKeepCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	_, err = callAdmin(e.ctx, a.KeepAudit, &adminpb.KeepAuditRequest{Days: c.Days})
+	_, err = a.KeepAudit(e.ctx, &adminpb.KeepAuditRequest{Days: c.Days})
 	return c.printResult(e, object{"days": c.Days}, err)
 }

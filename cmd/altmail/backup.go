@@ -77,7 +77,7 @@ func (c *backupGrantCmd) Run(e *env) (err error) {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.GrantBackup, &adminpb.GrantBackupRequest{Name: c.Name, Key: spki, Recipients: to})
+	r, err := a.GrantBackup(e.ctx, &adminpb.GrantBackupRequest{Name: c.Name, Key: spki, Recipients: to})
 	if err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (c *backupRevokeCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	if _, err := callAdmin(e.ctx, a.RevokeBackup, &adminpb.RevokeBackupRequest{Name: c.Name}); err != nil {
+	if _, err := a.RevokeBackup(e.ctx, &adminpb.RevokeBackupRequest{Name: c.Name}); err != nil {
 		return err
 	}
 	fmt.Fprintf(c.textOutput(e), "revoked the grant %s\n", c.Name)
@@ -148,7 +148,7 @@ func (c *backupGrantsCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListBackupGrants, &adminpb.ListBackupGrantsRequest{})
+	r, err := a.ListBackupGrants(e.ctx, &adminpb.ListBackupGrantsRequest{})
 	if err != nil {
 		return err
 	}

@@ -54,7 +54,7 @@ func (c *restoreTarget) chooseAccount(e *env, x *restore.Extract) (string, error
 	if err != nil {
 		return "", err
 	}
-	owner, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: x.Account})
+	owner, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: x.Account})
 	if err != nil {
 		return "", err
 	}

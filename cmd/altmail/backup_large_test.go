@@ -62,7 +62,7 @@ func TestLargeBackup(t *testing.T) {
 	all := make([]load.Account, 16)
 	for i := range all {
 		all[i] = load.Account{Address: fmt.Sprintf("user%d@altmail.example", i), Password: d.Info.Account.Password}
-		_, err := callAdmin(t.Context(), api.AddAccount, &adminpb.AddAccountRequest{Address: all[i].Address, Password: []byte(all[i].Password), QuotaBytes: new(uint64(0))})
+		_, err := api.AddAccount(t.Context(), &adminpb.AddAccountRequest{Address: all[i].Address, Password: []byte(all[i].Password), QuotaBytes: new(uint64(0))})
 		o.must(err)
 	}
 	took("start")

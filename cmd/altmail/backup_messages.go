@@ -65,7 +65,10 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (
 	if into == "" {
 		into = "Restored/" + x.Time.Format("2006-01-02 15.04.05")
 	}
-	stream := a.RestoreMessages(e.ctx)
+	stream, err := a.RestoreMessages(e.ctx)
+	if err != nil {
+		return nil, err
+	}
 	send := func(q *adminpb.RestoreMessagesRequest) error { return stream.Send(q) }
 	err = send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Account_{Account: &adminpb.RestoreMessagesRequest_Account{
 		Address: to, AcceptDuplicates: slices.Contains(c.AcceptRisk, "duplicate-messages"),
@@ -99,6 +102,6 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (
 	if err != nil {
 		return nil, err
 	}
-	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into %s of %s\n", messageCount(int(resp.Msg.Messages)), x.Time.Format(time.DateTime), into, to)
-	return describeRestore(x, to, into, int(resp.Msg.Messages), lost), lostMessages(lost)
+	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into %s of %s\n", messageCount(int(resp.Messages)), x.Time.Format(time.DateTime), into, to)
+	return describeRestore(x, to, into, int(resp.Messages), lost), lostMessages(lost)
 }

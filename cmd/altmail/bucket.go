@@ -107,7 +107,7 @@ func followBucket(e *env, a adminpbconnect.AdminClient, isDone func(*adminpb.Buc
 	defer progress.end()
 	moved, offloaded := time.Now(), uint64(0)
 	for {
-		b, err := callAdmin(e.ctx, a.ShowBucket, &adminpb.ShowBucketRequest{})
+		b, err := a.ShowBucket(e.ctx, &adminpb.ShowBucketRequest{})
 		if err != nil && (exit.Code(err) != exit.Unavailable || time.Since(moved) > time.Minute) {
 			return nil, fmt.Errorf("%w; the nodes go on by themselves, see altmail bucket status", err)
 		}
@@ -181,7 +181,7 @@ func (c *bucketAttachCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	b, err := callAdmin(e.ctx, a.AttachBucket, r)
+	b, err := a.AttachBucket(e.ctx, r)
 	if err != nil {
 		return err
 	}
@@ -207,7 +207,7 @@ func (c *bucketSetCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	b, err := callAdmin(e.ctx, a.SetBucket, r)
+	b, err := a.SetBucket(e.ctx, r)
 	if err != nil {
 		return err
 	}
@@ -224,7 +224,7 @@ func (c *bucketStatusCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	b, err := callAdmin(e.ctx, a.ShowBucket, &adminpb.ShowBucketRequest{Messages: true})
+	b, err := a.ShowBucket(e.ctx, &adminpb.ShowBucketRequest{Messages: true})
 	if err != nil {
 		return err
 	}
@@ -278,7 +278,7 @@ func (c *bucketClaimCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	b, err := callAdmin(e.ctx, a.ClaimBucket, &adminpb.ClaimBucketRequest{})
+	b, err := a.ClaimBucket(e.ctx, &adminpb.ClaimBucketRequest{})
 	if err != nil {
 		return err
 	}
@@ -299,7 +299,7 @@ func (c *bucketDetachCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	b, err := callAdmin(e.ctx, a.DetachBucket, &adminpb.DetachBucketRequest{KeepObjects: c.KeepObjects})
+	b, err := a.DetachBucket(e.ctx, &adminpb.DetachBucketRequest{KeepObjects: c.KeepObjects})
 	if err != nil {
 		return err
 	}

@@ -51,7 +51,7 @@ func (c *bucketRepairCmd) Run(e *env) (err error) {
 	if r.backup, err = c.open(e.ctx); err != nil {
 		return err
 	}
-	b, err := callAdmin(e.ctx, r.admin.ShowBucket, &adminpb.ShowBucketRequest{})
+	b, err := r.admin.ShowBucket(e.ctx, &adminpb.ShowBucketRequest{})
 	for _, g := range b.GetGroups() {
 		if err == nil {
 			err = r.repairGroup(g.Group, true)
@@ -81,7 +81,7 @@ func (c *bucketRepairCmd) Run(e *env) (err error) {
 func (r *bucketRepair) repairGroup(group uint32, lost bool) error {
 	var round []repo.Body
 	for request := (&adminpb.ListMissingBodiesRequest{Group: group, Lost: lost}); ; {
-		page, err := callAdmin(r.e.ctx, r.admin.ListMissingBodies, request)
+		page, err := r.admin.ListMissingBodies(r.e.ctx, request)
 		if err != nil {
 			return err
 		}
@@ -112,12 +112,15 @@ func (r *bucketRepair) repairBodies(group uint32, list []repo.Body, lost bool) e
 	if err := r.backup.SelectBodies(r.e.ctx, list); err != nil {
 		return err
 	}
-	stream := r.admin.RepairBodies(r.e.ctx)
+	stream, err := r.admin.RepairBodies(r.e.ctx)
+	if err != nil {
+		return err
+	}
 	lacking, err := r.sendBodies(group, list, stream.Send)
 	// The reason for a refusal is in the node's response, not in the stream error.
 	resp, refused := stream.CloseAndReceive()
 	if refused == nil {
-		r.repaired += resp.Msg.Repaired
+		r.repaired += resp.Repaired
 	}
 	if err = cmp.Or(refused, err); err != nil {
 		return err
@@ -129,7 +132,7 @@ func (r *bucketRepair) repairBodies(group uint32, list []repo.Body, lost bool) e
 		return nil
 	}
 	for ids := range slices.Chunk(lacking, lostPerCall) {
-		resp, err := callAdmin(r.e.ctx, r.admin.DeclareBodiesLost, &adminpb.DeclareBodiesLostRequest{Group: group, Ids: ids, AcceptRisk: r.AcceptRisk})
+		resp, err := r.admin.DeclareBodiesLost(r.e.ctx, &adminpb.DeclareBodiesLostRequest{Group: group, Ids: ids, AcceptRisk: r.AcceptRisk})
 		if err != nil {
 			return err
 		}

@@ -22,7 +22,7 @@ func (c *certificateListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListCertificates, &adminpb.ListCertificatesRequest{})
+	r, err := a.ListCertificates(e.ctx, &adminpb.ListCertificatesRequest{})
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (c *certificateRenewCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RenewCertificates, &adminpb.RenewCertificatesRequest{Name: c.Name})
+	r, err := a.RenewCertificates(e.ctx, &adminpb.RenewCertificatesRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}

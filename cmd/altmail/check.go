@@ -33,7 +33,7 @@ func (c *checkCmd) Run(e *env) error {
 		if err != nil {
 			return err
 		}
-		r, err = callAdmin(e.ctx, a.Check, &adminpb.CheckRequest{Bodies: c.Bodies, Erased: c.Erased, Repair: c.Repair})
+		r, err = a.Check(e.ctx, &adminpb.CheckRequest{Bodies: c.Bodies, Erased: c.Erased, Repair: c.Repair})
 		if err != nil {
 			return err
 		}

@@ -14,7 +14,6 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
@@ -80,15 +79,6 @@ func printTable(w io.Writer, head []string, rows [][]string) error {
 		}
 	}
 	return tw.Flush()
-}
-
-// callAdmin calls one method of the admin API.
-func callAdmin[Req, Resp any](ctx context.Context, f func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) (*Resp, error) {
-	resp, err := f(ctx, connect.NewRequest(req))
-	if err != nil {
-		return nil, err
-	}
-	return resp.Msg, nil
 }
 
 // isListening reports whether a node answers on its socket. A crashed node leaves the

@@ -217,7 +217,7 @@ func (c *clusterTokenCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.CreateToken, &adminpb.CreateTokenRequest{TtlSeconds: uint32(c.TTL / time.Second)})
+	r, err := a.CreateToken(e.ctx, &adminpb.CreateTokenRequest{TtlSeconds: uint32(c.TTL / time.Second)})
 	if err != nil {
 		return err
 	}
@@ -241,7 +241,7 @@ func (c *clusterStatusCmd) fetchStatus(e *env) (*adminpb.ClusterStatusResponse, 
 		if err != nil {
 			return nil, err
 		}
-		return callAdmin(e.ctx, a.ClusterStatus, &adminpb.ClusterStatusRequest{})
+		return a.ClusterStatus(e.ctx, &adminpb.ClusterStatusRequest{})
 	}
 	req, err := http.NewRequestWithContext(e.ctx, http.MethodGet, "http://"+c.HTTP+"/status", nil)
 	if err != nil {
@@ -365,7 +365,7 @@ func (c *clusterLeaveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.Leave, &adminpb.LeaveRequest{AcceptRisk: c.AcceptRisk})
+	r, err := a.Leave(e.ctx, &adminpb.LeaveRequest{AcceptRisk: c.AcceptRisk})
 	if err != nil {
 		return err
 	}
@@ -397,7 +397,7 @@ func (c *clusterEvictCmd) Run(e *env) error {
 	}
 	var newest uint32
 	if c.Stolen {
-		k, err := callAdmin(e.ctx, a.KeyStatus, &adminpb.KeyStatusRequest{})
+		k, err := a.KeyStatus(e.ctx, &adminpb.KeyStatusRequest{})
 		if err != nil {
 			return err
 		}
@@ -405,7 +405,7 @@ func (c *clusterEvictCmd) Run(e *env) error {
 			newest = max(newest, r.Epoch)
 		}
 	}
-	r, err := callAdmin(e.ctx, a.Evict, &adminpb.EvictRequest{Node: c.Node, Stolen: c.Stolen, AcceptRisk: c.AcceptRisk})
+	r, err := a.Evict(e.ctx, &adminpb.EvictRequest{Node: c.Node, Stolen: c.Stolen, AcceptRisk: c.AcceptRisk})
 	if err != nil {
 		return err
 	}
@@ -462,7 +462,7 @@ func (c *clusterTransferCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.Transfer, &adminpb.TransferRequest{Node: c.Node, Group: c.Group})
+	r, err := a.Transfer(e.ctx, &adminpb.TransferRequest{Node: c.Node, Group: c.Group})
 	if err != nil {
 		return err
 	}
@@ -488,7 +488,7 @@ func (c *clusterConfirmTimeCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ConfirmTime, &adminpb.ConfirmTimeRequest{})
+	r, err := a.ConfirmTime(e.ctx, &adminpb.ConfirmTimeRequest{})
 	if err != nil {
 		return err
 	}
@@ -509,7 +509,7 @@ func (c *clusterCompareCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.CompareReplicas, &adminpb.CompareReplicasRequest{})
+	r, err := a.CompareReplicas(e.ctx, &adminpb.CompareReplicasRequest{})
 	if err != nil {
 		return err
 	}

@@ -7,8 +7,6 @@ import (
 	"io"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -27,7 +25,7 @@ func (c *clusterAddGroupCmd) Run(e *env) error {
 	}
 	ctx, cancel := context.WithTimeout(e.ctx, c.Wait)
 	defer cancel()
-	stream, err := a.AddGroup(ctx, connect.NewRequest(&adminpb.AddGroupRequest{Group: c.Group}))
+	stream, err := a.AddGroup(ctx, &adminpb.AddGroupRequest{Group: c.Group})
 	if err != nil {
 		return err
 	}

@@ -32,7 +32,7 @@ func (c *clusterOpenCmd) Run(e *env) error {
 		printRights(c.textOutput(e), rights.List)
 		return c.printResult(e, object{"access": rights.List}, rights.Err)
 	}
-	r, err := callAdmin(e.ctx, a.OpenLogins, &adminpb.OpenLoginsRequest{})
+	r, err := a.OpenLogins(e.ctx, &adminpb.OpenLoginsRequest{})
 	if err != nil {
 		return err
 	}
@@ -42,7 +42,7 @@ func (c *clusterOpenCmd) Run(e *env) error {
 	}
 	fmt.Fprintf(c.textOutput(e), "logins are open, after a %s\n", r.Held)
 	reportRights(e, fetchRights(e.ctx, a))
-	erasures, err := callAdmin(e.ctx, a.ListErasures, &adminpb.ErasuresRequest{})
+	erasures, err := a.ListErasures(e.ctx, &adminpb.ErasuresRequest{})
 	if err != nil || erasures.Paused != "" {
 		fmt.Fprint(e.stderr, erasurePaused)
 	}
@@ -69,7 +69,7 @@ func fetchRights(ctx context.Context, a adminpbconnect.AdminClient) offline.Righ
 	out := offline.Rights{List: []access.Right{}}
 	var after uint64
 	for {
-		page, err := callAdmin(ctx, a.ListAccess, &adminpb.ListAccessRequest{After: after})
+		page, err := a.ListAccess(ctx, &adminpb.ListAccessRequest{After: after})
 		if err != nil {
 			out.Err = err
 			return out

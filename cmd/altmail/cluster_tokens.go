@@ -19,7 +19,7 @@ func (c *clusterListTokensCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListJoinTokens, &adminpb.ListJoinTokensRequest{})
+	r, err := a.ListJoinTokens(e.ctx, &adminpb.ListJoinTokensRequest{})
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func (c *clusterRevokeTokenCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RevokeJoinToken, &adminpb.RevokeJoinTokenRequest{Id: c.ID})
+	r, err := a.RevokeJoinToken(e.ctx, &adminpb.RevokeJoinTokenRequest{Id: c.ID})
 	if err != nil {
 		return err
 	}

@@ -70,7 +70,7 @@ func (c *configSetCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.SetSettings, &adminpb.SetSettingsRequest{Values: values})
+	r, err := a.SetSettings(e.ctx, &adminpb.SetSettingsRequest{Values: values})
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (c *configUnsetCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.UnsetSettings, &adminpb.UnsetSettingsRequest{Keys: c.Keys})
+	r, err := a.UnsetSettings(e.ctx, &adminpb.UnsetSettingsRequest{Keys: c.Keys})
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (f configFlag) fetchSettings(e *env) (map[string]*adminpb.Setting, *adminpb
 		if err != nil {
 			return nil, nil, err
 		}
-		if live, err := callAdmin(e.ctx, a.ListSettings, &adminpb.ListSettingsRequest{}); err == nil {
+		if live, err := a.ListSettings(e.ctx, &adminpb.ListSettingsRequest{}); err == nil {
 			list = live
 		} else if connect.CodeOf(err) != connect.CodeUnimplemented {
 			return nil, nil, err

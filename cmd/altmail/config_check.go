@@ -137,7 +137,7 @@ func (p *preflight) mergeClusterSettings() {
 	var live *adminpb.ListSettingsResponse
 	a, err := adminclient.Dial(p.cfg.AdminSocket())
 	if err == nil {
-		live, err = callAdmin(ctx, a.ListSettings, &adminpb.ListSettingsRequest{})
+		live, err = a.ListSettings(ctx, &adminpb.ListSettingsRequest{})
 	}
 	if err != nil {
 		p.note("the cluster's settings were not checked: %s", formatError(err))

@@ -29,7 +29,7 @@ func (c *domainAddCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.AddDomain, &adminpb.DomainRequest{Domain: c.Domain})
+	r, err := a.AddDomain(e.ctx, &adminpb.DomainRequest{Domain: c.Domain})
 	printNotes(e, r.GetNotes())
 	return c.printResult(e, object{"domain": c.Domain}, err)
 }
@@ -45,7 +45,7 @@ func (c *domainRemoveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RemoveDomain, &adminpb.DomainRequest{Domain: c.Domain})
+	r, err := a.RemoveDomain(e.ctx, &adminpb.DomainRequest{Domain: c.Domain})
 	printNotes(e, r.GetNotes())
 	return c.printResult(e, object{"domain": c.Domain}, err)
 }
@@ -61,7 +61,7 @@ func (c *domainPostmasterCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.SetPostmaster, &adminpb.SetPostmasterRequest{Account: c.Account})
+	r, err := a.SetPostmaster(e.ctx, &adminpb.SetPostmasterRequest{Account: c.Account})
 	printNotes(e, r.GetNotes())
 	return c.printResult(e, object{"postmaster": c.Account}, err)
 }
@@ -76,7 +76,7 @@ func (c *domainListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListDomains, &adminpb.ListDomainsRequest{})
+	r, err := a.ListDomains(e.ctx, &adminpb.ListDomainsRequest{})
 	if err != nil {
 		return err
 	}

@@ -32,7 +32,7 @@ func (c *domainDNSCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.DomainRecords, &adminpb.DomainRequest{Domain: c.Domain})
+	r, err := a.DomainRecords(e.ctx, &adminpb.DomainRequest{Domain: c.Domain})
 	if err != nil {
 		return err
 	}
@@ -61,7 +61,7 @@ func (c *domainDNSCmd) checkRecords(e *env) error {
 	}
 	domains := []*adminpb.ListDomainsResponse_Domain{{Name: c.Domain}}
 	if c.Domain == "" {
-		r, err := callAdmin(e.ctx, a.ListDomains, &adminpb.ListDomainsRequest{})
+		r, err := a.ListDomains(e.ctx, &adminpb.ListDomainsRequest{})
 		if err != nil {
 			return err
 		}
@@ -72,7 +72,7 @@ func (c *domainDNSCmd) checkRecords(e *env) error {
 	calls.SetLimit(8)
 	for i, d := range domains {
 		calls.Go(func() (err error) {
-			all.Domains[i], err = callAdmin(ctx, a.CheckDomainRecords, &adminpb.DomainRequest{Domain: d.Name})
+			all.Domains[i], err = a.CheckDomainRecords(ctx, &adminpb.DomainRequest{Domain: d.Name})
 			return err
 		})
 	}
@@ -134,7 +134,7 @@ func (c *domainDKIMRotateCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RotateDKIM, &adminpb.RotateDKIMRequest{Domain: c.Domain, Restart: c.Restart})
+	r, err := a.RotateDKIM(e.ctx, &adminpb.RotateDKIMRequest{Domain: c.Domain, Restart: c.Restart})
 	if err != nil {
 		return err
 	}

@@ -27,7 +27,7 @@ func (c *erasureListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListErasures, &adminpb.ErasuresRequest{})
+	r, err := a.ListErasures(e.ctx, &adminpb.ErasuresRequest{})
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
@@ -47,7 +47,7 @@ func (c *erasurePauseCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.PauseErasure, &adminpb.ErasuresRequest{})
+	r, err := a.PauseErasure(e.ctx, &adminpb.ErasuresRequest{})
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
@@ -68,7 +68,7 @@ func (c *erasureResumeCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListErasures, &adminpb.ErasuresRequest{})
+	r, err := a.ListErasures(e.ctx, &adminpb.ErasuresRequest{})
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (c *erasureResumeCmd) Run(e *env) error {
 			return exit.Errorf(exit.NotAllowed, "not confirmed, erasure stays paused")
 		}
 	}
-	r, err = callAdmin(e.ctx, a.ResumeErasure, &adminpb.ErasuresRequest{})
+	r, err = a.ResumeErasure(e.ctx, &adminpb.ErasuresRequest{})
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func (c *keyStatusCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.KeyStatus, &adminpb.KeyStatusRequest{})
+	r, err := a.KeyStatus(e.ctx, &adminpb.KeyStatusRequest{})
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (c *keyRotateCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RotateKeys, &adminpb.RotateKeysRequest{})
+	r, err := a.RotateKeys(e.ctx, &adminpb.RotateKeysRequest{})
 	if err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func (f jsonFlag) awaitRoot(e *env, a adminpbconnect.AdminClient, epoch uint32, 
 	t := time.NewTicker(500 * time.Millisecond)
 	defer t.Stop()
 	for said := ""; ; {
-		r, err := callAdmin(ctx, a.KeyStatus, &adminpb.KeyStatusRequest{})
+		r, err := a.KeyStatus(ctx, &adminpb.KeyStatusRequest{})
 		if err != nil && ctx.Err() == nil {
 			return err
 		}

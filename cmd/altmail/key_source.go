@@ -47,7 +47,7 @@ func (c *keySourceCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.SetKeySource, &adminpb.SetKeySourceRequest{Source: c.Source, Recipients: to})
+	r, err := a.SetKeySource(e.ctx, &adminpb.SetKeySourceRequest{Source: c.Source, Recipients: to})
 	if err != nil {
 		return err
 	}

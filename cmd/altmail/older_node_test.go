@@ -13,7 +13,7 @@ import (
 func TestCommandUnknownToNode(t *testing.T) {
 	node := httptest.NewServer(http.NotFoundHandler())
 	defer node.Close()
-	_, err := callAdmin(t.Context(), adminpbconnect.NewAdminClient(node.Client(), node.URL).SetSettings, &adminpb.SetSettingsRequest{})
+	_, err := adminpbconnect.NewAdminClient(node.Client(), node.URL).SetSettings(t.Context(), &adminpb.SetSettingsRequest{})
 	if err == nil || !strings.Contains(formatError(err), "systemctl restart altmail") {
 		t.Errorf("got %v", err)
 	}

@@ -65,7 +65,7 @@ func TestDeadSocket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = callAdmin(t.Context(), a.Stats, &adminpb.StatsRequest{})
+	_, err = a.Stats(t.Context(), &adminpb.StatsRequest{})
 	if exit.Code(err) != exit.Unavailable || !strings.Contains(formatError(err), "the node is not running") {
 		t.Errorf("exit code %d, %v", exit.Code(err), err)
 	}

@@ -61,7 +61,7 @@ func (c *planSetCmd) Run(e *env) error {
 	if c.Undelete != nil {
 		set.UndeleteSeconds = new(uint32(min(math.Ceil(time.Duration(*c.Undelete).Seconds()), math.MaxUint32)))
 	}
-	r, err := callAdmin(e.ctx, a.SetPlan, set)
+	r, err := a.SetPlan(e.ctx, set)
 	if printNotes(e, r.GetNotes()); err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
@@ -81,7 +81,7 @@ func (c *planListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListPlans, &adminpb.ListPlansRequest{})
+	r, err := a.ListPlans(e.ctx, &adminpb.ListPlansRequest{})
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
@@ -123,6 +123,6 @@ func (c *planRemoveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RemovePlan, &adminpb.RemovePlanRequest{Name: c.Name})
+	r, err := a.RemovePlan(e.ctx, &adminpb.RemovePlanRequest{Name: c.Name})
 	return c.printResult(e, r, err)
 }

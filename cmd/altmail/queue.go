@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -75,7 +74,7 @@ func (c *queueFlags) listEntries(e *env, done bool, show func(*env, []*adminpb.Q
 	if err != nil {
 		return 0, err
 	}
-	r, err := callAdmin(e.ctx, a.ListQueue, &adminpb.ListQueueRequest{Filter: c.filter(), Done: done})
+	r, err := a.ListQueue(e.ctx, &adminpb.ListQueueRequest{Filter: c.filter(), Done: done})
 	if err != nil {
 		return 0, err
 	}
@@ -201,7 +200,7 @@ func printEntries(e *env, entries []*adminpb.QueueEntry) error {
 	return nil
 }
 
-type queueCall func(adminpbconnect.AdminClient, context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
+type queueCall func(adminpbconnect.AdminClient, context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
 
 // changeEntries runs a changing verb. done and skipped describe the entries that it changed and
 // those that it did not. With strict, a skipped entry makes the command fail partly.
@@ -213,11 +212,10 @@ func (c *queueFlags) changeEntries(e *env, call queueCall, done, skipped string,
 	if err != nil {
 		return err
 	}
-	resp, err := call(a, e.ctx, connect.NewRequest(&adminpb.ChangeQueueRequest{Filter: c.filter(), All: c.All}))
+	r, err := call(a, e.ctx, &adminpb.ChangeQueueRequest{Filter: c.filter(), All: c.All})
 	if err != nil {
 		return err
 	}
-	r := resp.Msg
 	if c.JSON {
 		err = printJSON(e.stdout, r)
 	} else {

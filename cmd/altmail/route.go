@@ -59,7 +59,7 @@ func (c *routeListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListRoutes, &adminpb.ListRoutesRequest{})
+	r, err := a.ListRoutes(e.ctx, &adminpb.ListRoutesRequest{})
 	if err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (c *routeSetCmd) Run(e *env) error {
 		}
 		set.Password = string(password)
 	}
-	r, err := callAdmin(e.ctx, a.SetRoute, set)
+	r, err := a.SetRoute(e.ctx, set)
 	if err != nil {
 		return err
 	}
@@ -135,6 +135,6 @@ func (c *routeRemoveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RemoveRoute, &adminpb.RemoveRouteRequest{Destination: c.Destination})
+	r, err := a.RemoveRoute(e.ctx, &adminpb.RemoveRouteRequest{Destination: c.Destination})
 	return c.printResult(e, r, err)
 }

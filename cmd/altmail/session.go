@@ -27,7 +27,7 @@ func (c *sessionListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListSessions, &adminpb.ListSessionsRequest{Account: c.Address})
+	r, err := a.ListSessions(e.ctx, &adminpb.ListSessionsRequest{Account: c.Address})
 	if err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (c *sessionKickCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.KickSessions, &adminpb.KickSessionsRequest{Account: c.Address, Node: c.Node, Id: c.ID})
+	r, err := a.KickSessions(e.ctx, &adminpb.KickSessionsRequest{Account: c.Address, Node: c.Node, Id: c.ID})
 	if err != nil {
 		return err
 	}

@@ -78,7 +78,7 @@ func (c *setupCmd) fetchRecords(e *env, out *setupResult) error {
 		return err
 	}
 	request := &adminpb.DomainRequest{Domain: out.Domain}
-	r, err := callAdmin(e.ctx, a.DomainRecords, request)
+	r, err := a.DomainRecords(e.ctx, request)
 	if err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func (c *setupCmd) fetchRecords(e *env, out *setupResult) error {
 		return nil
 	}
 	// If DNS cannot be asked, the whole zone is the answer.
-	if check, err := callAdmin(e.ctx, a.CheckDomainRecords, request); err == nil &&
+	if check, err := a.CheckDomainRecords(e.ctx, request); err == nil &&
 		!slices.ContainsFunc(check.Findings, func(f *adminpb.CheckDomainRecordsResponse_Finding) bool {
 			return f.Name == out.Domain && f.Type != "TXT"
 		}) {

@@ -46,7 +46,7 @@ func (c *sieveListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListScripts, &adminpb.ScriptRequest{Address: c.Address})
+	r, err := a.ListScripts(e.ctx, &adminpb.ScriptRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ func (c *sieveGetCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.GetScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name, Version: c.Version})
+	r, err := a.GetScript(e.ctx, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name, Version: c.Version})
 	if err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (c *sievePutCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.PutScript, &adminpb.PutScriptRequest{Address: c.Address, Name: c.Name, Text: text})
+	r, err := a.PutScript(e.ctx, &adminpb.PutScriptRequest{Address: c.Address, Name: c.Name, Text: text})
 	if err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (c *sievePutCmd) Run(e *env) error {
 		fmt.Fprintln(e.stderr, "warning:", w)
 	}
 	if c.Activate {
-		_, err = callAdmin(e.ctx, a.ActivateScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
+		_, err = a.ActivateScript(e.ctx, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
 	}
 	return c.printResult(e, object{"name": c.Name, "activated": c.Activate, "warnings": append([]string{}, r.Notes...)}, err)
 }
@@ -145,7 +145,7 @@ func (c *sieveActivateCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	_, err = callAdmin(e.ctx, a.ActivateScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
+	_, err = a.ActivateScript(e.ctx, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
 	return c.printResult(e, object{"active": c.Name}, err)
 }
 
@@ -181,7 +181,10 @@ func (c *sieveTestCmd) Run(e *env) error {
 			return err
 		}
 	}
-	stream := a.TestScript(e.ctx)
+	stream, err := a.TestScript(e.ctx)
+	if err != nil {
+		return err
+	}
 	err = stream.Send(q)
 	for piece := range slices.Chunk(raw, octetsStep) {
 		if err == nil {
@@ -194,12 +197,12 @@ func (c *sieveTestCmd) Run(e *env) error {
 		return err
 	}
 	if c.JSON {
-		err = printJSON(e.stdout, r.Msg)
+		err = printJSON(e.stdout, r)
 	} else {
-		err = printActions(e.stdout, r.Msg.Actions)
+		err = printActions(e.stdout, r.Actions)
 	}
-	if err == nil && r.Msg.Error != "" {
-		err = exit.Errorf(exit.Data, "the script fails, so the message would be kept: %s", r.Msg.Error)
+	if err == nil && r.Error != "" {
+		err = exit.Errorf(exit.Data, "the script fails, so the message would be kept: %s", r.Error)
 	}
 	return err
 }

@@ -52,7 +52,7 @@ func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 	if len(all) == 0 {
 		return nil
 	}
-	list, err := callAdmin(ctx, c.admin.ListScripts, &adminpb.ScriptRequest{Address: c.address})
+	list, err := c.admin.ListScripts(ctx, &adminpb.ScriptRequest{Address: c.address})
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 	case !usable || c.inactive || !c.follow && (activeHere != "" || c.here[activeThere]):
 		c.recordFinding(migrate.Note, activeThere, "it was active, but it is not activated here; see altmail sieve activate")
 	default:
-		if _, err := callAdmin(ctx, c.admin.ActivateScript, &adminpb.ScriptRequest{Address: c.address, Name: activeThere}); err != nil {
+		if _, err := c.admin.ActivateScript(ctx, &adminpb.ScriptRequest{Address: c.address, Name: activeThere}); err != nil {
 			return c.recordRefusal(migrate.Different, activeThere, "it cannot be activated", err)
 		}
 		c.recordFinding(migrate.Note, activeThere, "it is now active")
@@ -94,7 +94,7 @@ func (c *scriptCopy) hasScript(ctx context.Context, name string, text []byte) (b
 	if !c.here[name] {
 		return false, nil
 	}
-	r, err := callAdmin(ctx, c.admin.GetScript, &adminpb.ScriptRequest{Address: c.address, Name: name})
+	r, err := c.admin.GetScript(ctx, &adminpb.ScriptRequest{Address: c.address, Name: name})
 	return err == nil && bytes.Equal(r.Text, text), err
 }
 
@@ -117,7 +117,7 @@ func (c *scriptCopy) storeScript(ctx context.Context, s mailstore.Script) (same 
 			return false, err
 		}
 	}
-	r, err := callAdmin(ctx, c.admin.PutScript, &adminpb.PutScriptRequest{Address: c.address, Name: name, Text: s.Text, KeepInvalid: true})
+	r, err := c.admin.PutScript(ctx, &adminpb.PutScriptRequest{Address: c.address, Name: name, Text: s.Text, KeepInvalid: true})
 	if err != nil {
 		return false, c.recordRefusal(migrate.Missing, s.Name, "it cannot be stored", err)
 	}

@@ -17,7 +17,7 @@ func (c *statsCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.Stats, &adminpb.StatsRequest{})
+	r, err := a.Stats(e.ctx, &adminpb.StatsRequest{})
 	if err != nil {
 		return err
 	}

@@ -33,7 +33,7 @@ func (c *tokenAddCmd) Run(e *env) error {
 		return err
 	}
 	seconds := (time.Duration(c.TTL) + time.Second - 1) / time.Second
-	r, err := callAdmin(e.ctx, a.AddAPIToken, &adminpb.APITokenRequest{Name: c.Name, Scopes: c.Scope, Domains: c.Domain, TtlSeconds: uint32(min(seconds, math.MaxUint32))})
+	r, err := a.AddAPIToken(e.ctx, &adminpb.APITokenRequest{Name: c.Name, Scopes: c.Scope, Domains: c.Domain, TtlSeconds: uint32(min(seconds, math.MaxUint32))})
 	if err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (c *tokenListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.ListAPITokens, &adminpb.ListAPITokensRequest{})
+	r, err := a.ListAPITokens(e.ctx, &adminpb.ListAPITokensRequest{})
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func (c *tokenRevokeCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.RevokeAPIToken, &adminpb.APITokenRequest{Name: c.Name})
+	r, err := a.RevokeAPIToken(e.ctx, &adminpb.APITokenRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}

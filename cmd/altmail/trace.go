@@ -27,7 +27,7 @@ func (c *traceCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.TraceMail, &adminpb.TraceMailRequest{To: c.To, From: c.From, Id: c.ID, Since: c.Since.unix()})
+	r, err := a.TraceMail(e.ctx, &adminpb.TraceMailRequest{To: c.To, From: c.From, Id: c.ID, Since: c.Since.unix()})
 	if err != nil {
 		return err
 	}

@@ -67,166 +67,166 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 }
 
 // AddAccount creates an account.
-func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error) {
+func (s *Server) AddAccount(ctx context.Context, r *adminpb.AddAccountRequest) (*adminpb.Account, error) {
 	n := provision.NewAccount{
-		Address: r.Msg.Address, Password: r.Msg.Password, Verifier: r.Msg.Verifier, QuotaBytes: r.Msg.QuotaBytes, QuotaMessages: r.Msg.QuotaMessages, Invite: r.Msg.Invite, Operator: isOperator(ctx),
-		Imported: r.Msg.Imported,
-		Terms:    provision.TermsChange{Plan: r.Msg.Plan, Customer: r.Msg.Customer, PaidUntil: r.Msg.PaidUntil},
+		Address: r.Address, Password: r.Password, Verifier: r.Verifier, QuotaBytes: r.QuotaBytes, QuotaMessages: r.QuotaMessages, Invite: r.Invite, Operator: isOperator(ctx),
+		Imported: r.Imported,
+		Terms:    provision.TermsChange{Plan: r.Plan, Customer: r.Customer, PaidUntil: r.PaidUntil},
 	}
 	if n.Token = findTokenID(ctx); n.Invite {
 		if _, err := s.c.Access.PageURL(); err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 	}
 	existed, notes, err := s.c.Provision.AddAccount(ctx, n)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	resp, err := s.accountResponse(ctx, r.Msg.Address)
+	resp, err := s.accountResponse(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}
 	// A token must not get a new way to mail that has arrived for an invited user.
-	if resp.Msg.Notes, resp.Msg.Existed = notes, existed; n.Invite && (n.Operator || !existed || resp.Msg.UsedMessages == 0) {
-		link, err := s.c.Access.CreateInvitation(ctx, r.Msg.Address, n.Token)
-		resp.Msg.Link, resp.Msg.LinkExpires = link.URL, formatMoment(link.Expires)
-		return reply(resp.Msg, err)
+	if resp.Notes, resp.Existed = notes, existed; n.Invite && (n.Operator || !existed || resp.UsedMessages == 0) {
+		link, err := s.c.Access.CreateInvitation(ctx, r.Address, n.Token)
+		resp.Link, resp.LinkExpires = link.URL, formatMoment(link.Expires)
+		return resp, err
 	}
 	return resp, nil
 }
 
-func (s *Server) accountResponse(ctx context.Context, address string) (*connect.Response[adminpb.Account], error) {
+func (s *Server) accountResponse(ctx context.Context, address string) (*adminpb.Account, error) {
 	i, err := s.c.Provision.Find(ctx, address)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return reply(s.describeAccount(ctx, i))
+	return s.describeAccount(ctx, i)
 }
 
 // ListAccounts lists accounts in the order of their ids, a page at a time.
-func (s *Server) ListAccounts(ctx context.Context, r *connect.Request[adminpb.ListAccountsRequest]) (*connect.Response[adminpb.ListAccountsResponse], error) {
+func (s *Server) ListAccounts(ctx context.Context, r *adminpb.ListAccountsRequest) (*adminpb.ListAccountsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var after mailstore.AccountID
-	if r.Msg.After != "" {
-		n, err := strconv.ParseUint(r.Msg.After, 16, 64)
+	if r.After != "" {
+		n, err := strconv.ParseUint(r.After, 16, 64)
 		if err != nil {
 			return nil, connect.NewError(connect.CodeInvalidArgument, err)
 		}
 		after = mailstore.AccountID(n)
 	}
-	limit := int(r.Msg.Limit)
+	limit := int(r.Limit)
 	if limit <= 0 || limit > 1000 {
 		limit = 1000
 	}
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	infos, err := s.c.Lookup.Accounts(after, limit)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.ListAccountsResponse{}
 	for _, i := range infos {
 		visible, err := s.c.Provision.HidePrivate(ctx, i)
 		if err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 		a, err := s.describeAccount(ctx, visible)
 		if err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
-		if cmp.Or(r.Msg.Customer, a.Customer) == a.Customer && cmp.Or(r.Msg.Plan, a.Plan) == a.Plan {
+		if cmp.Or(r.Customer, a.Customer) == a.Customer && cmp.Or(r.Plan, a.Plan) == a.Plan {
 			out.Accounts = append(out.Accounts, a)
 		}
 	}
 	if len(infos) == limit {
 		out.Next = infos[limit-1].ID.String()
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // ShowAccount shows one account.
-func (s *Server) ShowAccount(ctx context.Context, r *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.Account], error) {
+func (s *Server) ShowAccount(ctx context.Context, r *adminpb.ShowAccountRequest) (*adminpb.Account, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	return s.accountResponse(ctx, r.Msg.Address)
+	return s.accountResponse(ctx, r.Address)
 }
 
 // SetPassword replaces the account's password. Connected clients must log in again.
-func (s *Server) SetPassword(ctx context.Context, r *connect.Request[adminpb.SetPasswordRequest]) (*connect.Response[adminpb.SetPasswordResponse], error) {
-	return reply(&adminpb.SetPasswordResponse{}, s.c.Provision.SetPassword(ctx, r.Msg.Address, r.Msg.Former, r.Msg.Password, r.Msg.Verifier))
+func (s *Server) SetPassword(ctx context.Context, r *adminpb.SetPasswordRequest) (*adminpb.SetPasswordResponse, error) {
+	return &adminpb.SetPasswordResponse{}, s.c.Provision.SetPassword(ctx, r.Address, r.Former, r.Password, r.Verifier)
 }
 
 // SetQuota sets the limits that are given; 0 is none.
-func (s *Server) SetQuota(ctx context.Context, r *connect.Request[adminpb.SetQuotaRequest]) (*connect.Response[adminpb.Account], error) {
-	err := s.c.Provision.WithAccount(ctx, r.Msg.Address, func(ctx context.Context, a mailstore.AccountID) error {
-		if r.Msg.QuotaBytes == nil && r.Msg.QuotaMessages == nil {
+func (s *Server) SetQuota(ctx context.Context, r *adminpb.SetQuotaRequest) (*adminpb.Account, error) {
+	err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, a mailstore.AccountID) error {
+		if r.QuotaBytes == nil && r.QuotaMessages == nil {
 			return connect.NewError(connect.CodeInvalidArgument, errors.New("give quota_bytes, quota_messages or both; 0 is no limit"))
 		}
 		i, err := s.c.Lookup.AccountByID(a)
 		if err != nil {
 			return err
 		}
-		copyIfSet(&i.QuotaBytes, r.Msg.QuotaBytes)
-		copyIfSet(&i.QuotaMessages, r.Msg.QuotaMessages)
+		copyIfSet(&i.QuotaBytes, r.QuotaBytes)
+		copyIfSet(&i.QuotaMessages, r.QuotaMessages)
 		return s.c.Commit.SetQuota(ctx, a, i.QuotaBytes, i.QuotaMessages)
 	})
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return s.accountResponse(ctx, r.Msg.Address)
+	return s.accountResponse(ctx, r.Address)
 }
 
 // SetMask sets the IMAP capabilities that are hidden from the account's clients.
-func (s *Server) SetMask(ctx context.Context, r *connect.Request[adminpb.SetMaskRequest]) (*connect.Response[adminpb.Account], error) {
-	err := s.c.Provision.WithAccount(ctx, r.Msg.Address, func(ctx context.Context, a mailstore.AccountID) error {
-		return s.c.Commit.SetMask(ctx, a, r.Msg.Capabilities)
+func (s *Server) SetMask(ctx context.Context, r *adminpb.SetMaskRequest) (*adminpb.Account, error) {
+	err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, a mailstore.AccountID) error {
+		return s.c.Commit.SetMask(ctx, a, r.Capabilities)
 	})
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return s.accountResponse(ctx, r.Msg.Address)
+	return s.accountResponse(ctx, r.Address)
 }
 
 // SuspendAccount stops logins and changes, and ends connections; mail still arrives.
-func (s *Server) SuspendAccount(ctx context.Context, r *connect.Request[adminpb.SuspendAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	if err := s.c.Provision.SuspendAccount(ctx, r.Msg.Address, isOperator(ctx)); err != nil {
-		return nil, apiError(err)
+func (s *Server) SuspendAccount(ctx context.Context, r *adminpb.SuspendAccountRequest) (*adminpb.Account, error) {
+	if err := s.c.Provision.SuspendAccount(ctx, r.Address, isOperator(ctx)); err != nil {
+		return nil, err
 	}
-	return s.accountResponse(ctx, r.Msg.Address)
+	return s.accountResponse(ctx, r.Address)
 }
 
 // ResumeAccount undoes SuspendAccount.
-func (s *Server) ResumeAccount(ctx context.Context, r *connect.Request[adminpb.ResumeAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	if err := s.c.Provision.ResumeAccount(ctx, r.Msg.Address, isOperator(ctx)); err != nil {
-		return nil, apiError(err)
+func (s *Server) ResumeAccount(ctx context.Context, r *adminpb.ResumeAccountRequest) (*adminpb.Account, error) {
+	if err := s.c.Provision.ResumeAccount(ctx, r.Address, isOperator(ctx)); err != nil {
+		return nil, err
 	}
-	return s.accountResponse(ctx, r.Msg.Address)
+	return s.accountResponse(ctx, r.Address)
 }
 
 // CloseAccount closes or erases an account, unless it has queued mail.
-func (s *Server) CloseAccount(ctx context.Context, r *connect.Request[adminpb.CloseAccountRequest]) (*connect.Response[adminpb.CloseAccountResponse], error) {
-	if r.Msg.Now {
-		return describeClosed(s.c.Provision.EraseAccount(ctx, r.Msg.Address))
+func (s *Server) CloseAccount(ctx context.Context, r *adminpb.CloseAccountRequest) (*adminpb.CloseAccountResponse, error) {
+	if r.Now {
+		return describeClosed(s.c.Provision.EraseAccount(ctx, r.Address))
 	}
-	return describeClosed(s.c.Provision.CloseAccount(ctx, r.Msg.Address, isOperator(ctx)))
+	return describeClosed(s.c.Provision.CloseAccount(ctx, r.Address, isOperator(ctx)))
 }
 
-func describeClosed(c provision.Closed, err error) (*connect.Response[adminpb.CloseAccountResponse], error) {
-	return reply(&adminpb.CloseAccountResponse{Notes: c.Notes, Erased: c.Erased, Erasure: formatMoment(c.Erasure), Obstacle: c.Obstacle}, err)
+func describeClosed(c provision.Closed, err error) (*adminpb.CloseAccountResponse, error) {
+	return &adminpb.CloseAccountResponse{Notes: c.Notes, Erased: c.Erased, Erasure: formatMoment(c.Erasure), Obstacle: c.Obstacle}, err
 }
 
 // LockAccount locks an account's mail with its password.
-func (s *Server) LockAccount(ctx context.Context, r *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error) {
-	code, n, err := s.c.Access.LockAccount(ctx, r.Msg.Address, r.Msg.Password)
-	return reply(&adminpb.LockAccountResponse{RecoveryCode: code, Messages: uint64(n)}, err)
+func (s *Server) LockAccount(ctx context.Context, r *adminpb.LockAccountRequest) (*adminpb.LockAccountResponse, error) {
+	code, n, err := s.c.Access.LockAccount(ctx, r.Address, r.Password)
+	return &adminpb.LockAccountResponse{RecoveryCode: code, Messages: uint64(n)}, err
 }
 
 // UnlockAccount removes the lock from an account's mail.
-func (s *Server) UnlockAccount(ctx context.Context, r *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error) {
-	n, err := s.c.Provision.UnlockAccount(ctx, r.Msg.Address, r.Msg.Secret)
-	return reply(&adminpb.UnlockAccountResponse{Messages: uint64(n)}, err)
+func (s *Server) UnlockAccount(ctx context.Context, r *adminpb.UnlockAccountRequest) (*adminpb.UnlockAccountResponse, error) {
+	n, err := s.c.Provision.UnlockAccount(ctx, r.Address, r.Secret)
+	return &adminpb.UnlockAccountResponse{Messages: uint64(n)}, err
 }

@@ -63,7 +63,7 @@ func TestUnfinishedChangeEndsConnections(t *testing.T) {
 		cancel() // else it is tried for seconds
 		return cluster.ErrUnavailable
 	})
-	if _, err := c.CloseAccount(ctx, connect.NewRequest(&adminpb.CloseAccountRequest{Address: "anna@example.org", Now: true})); err == nil {
+	if _, err := c.CloseAccount(ctx, &adminpb.CloseAccountRequest{Address: "anna@example.org", Now: true}); err == nil {
 		t.Fatal("it is closed")
 	}
 	for end := time.Now().Add(30 * time.Second); len(on.Sessions()) > 0; time.Sleep(time.Millisecond) {

@@ -6,28 +6,26 @@ import (
 	"errors"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore"
 )
 
 // Pseudonym returns the name of any address in the mail log.
-func (s *Server) Pseudonym(_ context.Context, r *connect.Request[adminpb.PseudonymRequest]) (*connect.Response[adminpb.PseudonymResponse], error) {
-	return connect.NewResponse(&adminpb.PseudonymResponse{Pseudonym: s.c.Pseudonym(r.Msg.Address)}), nil
+func (s *Server) Pseudonym(_ context.Context, r *adminpb.PseudonymRequest) (*adminpb.PseudonymResponse, error) {
+	return &adminpb.PseudonymResponse{Pseudonym: s.c.Pseudonym(r.Address)}, nil
 }
 
 // AddAddress gives an account a further address.
-func (s *Server) AddAddress(ctx context.Context, r *connect.Request[adminpb.AddAddressRequest]) (*connect.Response[adminpb.AddAddressResponse], error) {
-	notes, err := s.c.Provision.AddAddress(ctx, r.Msg.Account, r.Msg.Address, isOperator(ctx))
-	return reply(&adminpb.AddAddressResponse{Notes: notes}, err)
+func (s *Server) AddAddress(ctx context.Context, r *adminpb.AddAddressRequest) (*adminpb.AddAddressResponse, error) {
+	notes, err := s.c.Provision.AddAddress(ctx, r.Account, r.Address, isOperator(ctx))
+	return &adminpb.AddAddressResponse{Notes: notes}, err
 }
 
 // ListAddresses lists an account's addresses, the main one first.
-func (s *Server) ListAddresses(ctx context.Context, r *connect.Request[adminpb.ListAddressesRequest]) (*connect.Response[adminpb.ListAddressesResponse], error) {
-	i, err := s.c.Provision.Find(ctx, r.Msg.Account)
+func (s *Server) ListAddresses(ctx context.Context, r *adminpb.ListAddressesRequest) (*adminpb.ListAddressesResponse, error) {
+	i, err := s.c.Provision.Find(ctx, r.Account)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	all, err := s.c.Provision.DescribeAliases(ctx, i)
 	out := &adminpb.ListAddressesResponse{}
@@ -35,42 +33,42 @@ func (s *Server) ListAddresses(ctx context.Context, r *connect.Request[adminpb.L
 		out.Addresses = append(out.Addresses, a.Address)
 		out.Details = append(out.Details, &adminpb.Alias{Address: a.Address, Note: a.Note, Off: a.Off, MadeByUser: a.Removable})
 	}
-	return reply(out, err)
+	return out, err
 }
 
 // SetAlias sets the note of an address, or switches it off or on.
-func (s *Server) SetAlias(ctx context.Context, r *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error) {
-	if err := s.c.Provision.SetAlias(ctx, r.Msg.Address, r.Msg.Note, r.Msg.Off); err != nil {
-		return nil, apiError(err)
+func (s *Server) SetAlias(ctx context.Context, r *adminpb.SetAliasRequest) (*adminpb.Alias, error) {
+	if err := s.c.Provision.SetAlias(ctx, r.Address, r.Note, r.Off); err != nil {
+		return nil, err
 	}
-	all, err := s.ListAddresses(ctx, connect.NewRequest(&adminpb.ListAddressesRequest{Account: r.Msg.Address}))
+	all, err := s.ListAddresses(ctx, &adminpb.ListAddressesRequest{Account: r.Address})
 	if err != nil {
 		return nil, err
 	}
-	key, _, err := s.c.Lookup.HashAddress(r.Msg.Address)
-	for _, a := range all.Msg.Details {
+	key, _, err := s.c.Lookup.HashAddress(r.Address)
+	for _, a := range all.Details {
 		if strings.ToLower(a.Address) == key {
-			return connect.NewResponse(a), nil
+			return a, nil
 		}
 	}
-	return nil, apiError(cmp.Or(err, mailstore.ErrNoAddress))
+	return nil, cmp.Or(err, mailstore.ErrNoAddress)
 }
 
 // ReleaseHold lets any account have a held address.
-func (s *Server) ReleaseHold(ctx context.Context, r *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error) {
-	held, err := s.c.Provision.ReleaseHold(ctx, r.Msg.Address)
-	return reply(&adminpb.ReleaseHoldResponse{WasHeld: held}, err)
+func (s *Server) ReleaseHold(ctx context.Context, r *adminpb.ReleaseHoldRequest) (*adminpb.ReleaseHoldResponse, error) {
+	held, err := s.c.Provision.ReleaseHold(ctx, r.Address)
+	return &adminpb.ReleaseHoldResponse{WasHeld: held}, err
 }
 
 // RemoveAddress takes an address away from its account.
-func (s *Server) RemoveAddress(ctx context.Context, r *connect.Request[adminpb.RemoveAddressRequest]) (*connect.Response[adminpb.RemoveAddressResponse], error) {
-	return reply(&adminpb.RemoveAddressResponse{}, s.c.Provision.RemoveAddress(ctx, r.Msg.Address))
+func (s *Server) RemoveAddress(ctx context.Context, r *adminpb.RemoveAddressRequest) (*adminpb.RemoveAddressResponse, error) {
+	return &adminpb.RemoveAddressResponse{}, s.c.Provision.RemoveAddress(ctx, r.Address)
 }
 
 // ShowForward shows where an address forwards its mail.
-func (s *Server) ShowForward(ctx context.Context, r *connect.Request[adminpb.ShowForwardRequest]) (*connect.Response[adminpb.Forward], error) {
+func (s *Server) ShowForward(ctx context.Context, r *adminpb.ShowForwardRequest) (*adminpb.Forward, error) {
 	out := &adminpb.Forward{}
-	if err := s.c.Provision.WithAccount(ctx, r.Msg.Address, func(ctx context.Context, id mailstore.AccountID) error {
+	if err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
 		a, _, err := s.c.Provision.OpenSending(ctx, id)
 		if err != nil {
 			return err
@@ -80,7 +78,7 @@ func (s *Server) ShowForward(ctx context.Context, r *connect.Request[adminpb.Sho
 			return err
 		}
 		out.Forbidden = !allowed.Forwarding
-		key, _, err := s.c.Lookup.HashAddress(r.Msg.Address)
+		key, _, err := s.c.Lookup.HashAddress(r.Address)
 		if err == nil {
 			out.Targets, err = a.Forwards(key)
 		}
@@ -90,28 +88,28 @@ func (s *Server) ShowForward(ctx context.Context, r *connect.Request[adminpb.Sho
 		out.Stopped = len(out.StoppedTargets) > 0
 		return err
 	}); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // SetForward replaces the targets of an address.
-func (s *Server) SetForward(ctx context.Context, r *connect.Request[adminpb.SetForwardRequest]) (*connect.Response[adminpb.Forward], error) {
-	if err := s.c.Provision.SetForward(ctx, r.Msg.Address, r.Msg.Targets); err != nil {
-		return nil, apiError(err)
+func (s *Server) SetForward(ctx context.Context, r *adminpb.SetForwardRequest) (*adminpb.Forward, error) {
+	if err := s.c.Provision.SetForward(ctx, r.Address, r.Targets); err != nil {
+		return nil, err
 	}
-	return s.ShowForward(ctx, connect.NewRequest(&adminpb.ShowForwardRequest{Address: r.Msg.Address}))
+	return s.ShowForward(ctx, &adminpb.ShowForwardRequest{Address: r.Address})
 }
 
 // ShowSenders lists the other accounts that may send as an address.
-func (s *Server) ShowSenders(ctx context.Context, r *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error) {
-	out := &adminpb.Senders{Address: r.Msg.Address}
-	if err := s.c.Provision.WithAccount(ctx, r.Msg.Address, func(ctx context.Context, id mailstore.AccountID) error {
+func (s *Server) ShowSenders(ctx context.Context, r *adminpb.Senders) (*adminpb.Senders, error) {
+	out := &adminpb.Senders{Address: r.Address}
+	if err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
 		a, err := s.c.Lookup.Open(ctx, id)
 		if err != nil {
 			return err
 		}
-		key, _, err := s.c.Lookup.HashAddress(r.Msg.Address)
+		key, _, err := s.c.Lookup.HashAddress(r.Address)
 		if err != nil {
 			return err
 		}
@@ -127,15 +125,15 @@ func (s *Server) ShowSenders(ctx context.Context, r *connect.Request[adminpb.Sen
 		}
 		return err
 	}); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // SetSenders replaces the other accounts that may send as an address.
-func (s *Server) SetSenders(ctx context.Context, r *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error) {
-	if err := s.c.Provision.SetSenders(ctx, r.Msg.Address, r.Msg.Accounts); err != nil {
-		return nil, apiError(err)
+func (s *Server) SetSenders(ctx context.Context, r *adminpb.Senders) (*adminpb.Senders, error) {
+	if err := s.c.Provision.SetSenders(ctx, r.Address, r.Accounts); err != nil {
+		return nil, err
 	}
 	return s.ShowSenders(ctx, r)
 }

@@ -33,18 +33,18 @@ func (s *Server) nodeNames() (func(cluster.NodeID) string, error) {
 }
 
 // ListAudit shows records of the audit log, a page at a time.
-func (s *Server) ListAudit(ctx context.Context, r *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error) {
+func (s *Server) ListAudit(ctx context.Context, r *adminpb.ListAuditRequest) (*adminpb.ListAuditResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
 	name, err := s.nodeNames()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	q := r.Msg
+	q := r
 	concerns := func(*audit.Record) bool { return true }
 	if q.Account != "" {
 		if concerns, err = s.matchAccount(ctx, q.Account); err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 	}
 	limit := int(q.Limit)
@@ -81,9 +81,9 @@ func (s *Server) ListAudit(ctx context.Context, r *connect.Request[adminpb.ListA
 		return true
 	})
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // matchAccount returns a test for the records of one account, given its id or an address. An address
@@ -121,12 +121,12 @@ func (s *Server) matchAccount(ctx context.Context, name string) (func(*audit.Rec
 }
 
 // VerifyAudit verifies the audit log on every node.
-func (s *Server) VerifyAudit(ctx context.Context, r *connect.Request[adminpb.VerifyAuditRequest]) (*connect.Response[adminpb.VerifyAuditResponse], error) {
+func (s *Server) VerifyAudit(ctx context.Context, r *adminpb.VerifyAuditRequest) (*adminpb.VerifyAuditResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
 	var kept *audit.Head
-	if r.Msg.Head != "" {
-		h, err := audit.ParseHead(r.Msg.Head)
+	if r.Head != "" {
+		h, err := audit.ParseHead(r.Head)
 		if err != nil {
 			return nil, connect.NewError(connect.CodeInvalidArgument, err)
 		}
@@ -134,11 +134,11 @@ func (s *Server) VerifyAudit(ctx context.Context, r *connect.Request[adminpb.Ver
 	}
 	name, err := s.nodeNames()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	copies, err := s.c.Audit.Verify(ctx, kept)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	own := &copies[0]
 	out := &adminpb.VerifyAuditResponse{
@@ -160,16 +160,16 @@ func (s *Server) VerifyAudit(ctx context.Context, r *connect.Request[adminpb.Ver
 		out.Whole = out.Whole && len(p.Problems) == 0
 		out.Copies = append(out.Copies, p)
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // KeepAudit sets how long records are kept.
-func (s *Server) KeepAudit(ctx context.Context, r *connect.Request[adminpb.KeepAuditRequest]) (*connect.Response[adminpb.KeepAuditResponse], error) {
+func (s *Server) KeepAudit(ctx context.Context, r *adminpb.KeepAuditRequest) (*adminpb.KeepAuditResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	err := s.c.Audit.Keep(ctx, r.Msg.Days)
+	err := s.c.Audit.Keep(ctx, r.Days)
 	if errors.Is(err, mailstore.ErrLimit) {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
-	return reply(&adminpb.KeepAuditResponse{}, err)
+	return &adminpb.KeepAuditResponse{}, err
 }

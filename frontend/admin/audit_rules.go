@@ -12,10 +12,11 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/mailstore/audit"
 )
 
-// rule says how a call is audited.
+// rule says how a call is audited, and who may make it.
 type rule struct {
 	verb string     // as on the command line; empty: it is not audited
 	when audit.When // when its record is written
@@ -24,6 +25,22 @@ type rule struct {
 	object string
 	now    bool   // recorded before the handler runs, not by findAudited
 	why    string // why it is not audited
+
+	scope             string // the scope that a token needs; empty: only the operator may call
+	allowedWhenClosed bool
+}
+
+// forTokens lets the tokens that have a scope make the call too.
+func (r rule) forTokens(scope string) rule {
+	r.scope = scope
+	return r
+}
+
+// evenIfClosed lets an audited call work on a closed account. It is for calls that decide the
+// account's fate, read it, or take access away.
+func (r rule) evenIfClosed() rule {
+	r.allowedWhenClosed = true
+	return r
 }
 
 // auditNever is for calls that change nothing and show nothing of a mailbox.
@@ -47,8 +64,8 @@ func auditBefore(verb, object string) rule {
 
 const status = "shows how the cluster is, and nobody's mail"
 
-// rules has every call. One without a rule fails a test, and is recorded before
-// it begins.
+// rules has every call. One without a rule fails a test, is recorded before it begins, and is
+// refused to tokens.
 var rules = map[string]rule{
 	adminpbconnect.AdminClusterStatusProcedure:   auditNever(status),
 	adminpbconnect.AdminCompareReplicasProcedure: auditNever(status),
@@ -70,55 +87,55 @@ var rules = map[string]rule{
 	adminpbconnect.AdminRevokeJoinTokenProcedure: auditWithChange("cluster revoke-token", "id"),
 
 	adminpbconnect.AdminListSessionsProcedure:   auditNever("shows addresses and where clients are, and nobody's mail"),
-	adminpbconnect.AdminKickSessionsProcedure:   auditBefore("session kick", "account"),
-	adminpbconnect.AdminListAccountsProcedure:   auditNever("shows addresses and sizes, and nobody's mail"),
-	adminpbconnect.AdminShowAccountProcedure:    auditNever("shows addresses and sizes, and nobody's mail"),
+	adminpbconnect.AdminKickSessionsProcedure:   auditBefore("session kick", "account").evenIfClosed(),
+	adminpbconnect.AdminListAccountsProcedure:   auditNever("shows addresses and sizes, and nobody's mail").forTokens(token.Read),
+	adminpbconnect.AdminShowAccountProcedure:    auditNever("shows addresses and sizes, and nobody's mail").forTokens(token.Read),
 	adminpbconnect.AdminPseudonymProcedure:      auditNever("shows a hash of its argument"),
-	adminpbconnect.AdminListAddressesProcedure:  auditNever("shows addresses"),
-	adminpbconnect.AdminAddAccountProcedure:     auditWithChange("account add", ""),
+	adminpbconnect.AdminListAddressesProcedure:  auditNever("shows addresses").forTokens(token.Read),
+	adminpbconnect.AdminAddAccountProcedure:     auditWithChange("account add", "").forTokens(token.Accounts).evenIfClosed(), // it explains that the address is taken
 	adminpbconnect.AdminSetPasswordProcedure:    auditWithChange("account passwd", ""),
-	adminpbconnect.AdminSetQuotaProcedure:       auditWithChange("account quota", ""),
+	adminpbconnect.AdminSetQuotaProcedure:       auditWithChange("account quota", "").forTokens(token.Accounts),
 	adminpbconnect.AdminSetMaskProcedure:        auditWithChange("account mask", ""),
-	adminpbconnect.AdminSuspendAccountProcedure: auditWithChange("account suspend", ""),
-	adminpbconnect.AdminResumeAccountProcedure:  auditWithChange("account resume", ""),
-	adminpbconnect.AdminCloseAccountProcedure:   auditWithChange("account close", ""),
+	adminpbconnect.AdminSuspendAccountProcedure: auditWithChange("account suspend", "").forTokens(token.Accounts).evenIfClosed(),
+	adminpbconnect.AdminResumeAccountProcedure:  auditWithChange("account resume", "").forTokens(token.Accounts),
+	adminpbconnect.AdminCloseAccountProcedure:   auditWithChange("account close", "").forTokens(token.Accounts).evenIfClosed(),
 	adminpbconnect.AdminLockAccountProcedure:    auditWithChange("account lock", ""),
-	adminpbconnect.AdminUnlockAccountProcedure:  auditWithChange("account unlock", ""),
-	adminpbconnect.AdminAddAddressProcedure:     auditWithChange("address add", ""),
-	adminpbconnect.AdminRemoveAddressProcedure:  auditWithChange("address remove", ""),
+	adminpbconnect.AdminUnlockAccountProcedure:  auditWithChange("account unlock", "").evenIfClosed(), // an export needs it
+	adminpbconnect.AdminAddAddressProcedure:     auditWithChange("address add", "").forTokens(token.Accounts),
+	adminpbconnect.AdminRemoveAddressProcedure:  auditWithChange("address remove", "").forTokens(token.Accounts).evenIfClosed(),
 
-	adminpbconnect.AdminResetAccountProcedure:      auditMailAccess("account reset"),
+	adminpbconnect.AdminResetAccountProcedure:      auditMailAccess("account reset").forTokens(token.Reset),
 	adminpbconnect.AdminAddAppPasswordProcedure:    auditWithChange("account app-password add", ""),
-	adminpbconnect.AdminRemoveAppPasswordProcedure: auditWithChange("account app-password remove", ""),
+	adminpbconnect.AdminRemoveAppPasswordProcedure: auditWithChange("account app-password remove", "").evenIfClosed(),
 	adminpbconnect.AdminListAppPasswordsProcedure:  auditNever("shows names, and no password"),
-	adminpbconnect.AdminReopenAccountProcedure:     auditWithChange("account reopen", ""),
-	adminpbconnect.AdminSetTermsProcedure:          auditWithChange("account set", ""),
-	adminpbconnect.AdminRenameAccountProcedure:     auditWithChange("account rename", ""),
+	adminpbconnect.AdminReopenAccountProcedure:     auditWithChange("account reopen", "").forTokens(token.Accounts).evenIfClosed(),
+	adminpbconnect.AdminSetTermsProcedure:          auditWithChange("account set", "").forTokens(token.Accounts).evenIfClosed(),
+	adminpbconnect.AdminRenameAccountProcedure:     auditWithChange("account rename", "").forTokens(token.Accounts),
 	adminpbconnect.AdminBroadcastProcedure:         auditWithChange("account broadcast", ""),
-	adminpbconnect.AdminSetAliasProcedure:          auditWithChange("address set", ""),
-	adminpbconnect.AdminReleaseHoldProcedure:       auditWithChange("address release", ""),
+	adminpbconnect.AdminSetAliasProcedure:          auditWithChange("address set", "").forTokens(token.Accounts),
+	adminpbconnect.AdminReleaseHoldProcedure:       auditWithChange("address release", "").evenIfClosed(), // it explains that the address is taken
 	adminpbconnect.AdminSetPlanProcedure:           auditWithChange("plan set", "name"),
 	adminpbconnect.AdminRemovePlanProcedure:        auditWithChange("plan remove", "name"),
-	adminpbconnect.AdminListPlansProcedure:         auditNever("shows limits"),
-	adminpbconnect.AdminListDeletedProcedure:       auditMailAccess("account undelete list"),
+	adminpbconnect.AdminListPlansProcedure:         auditNever("shows limits").forTokens(token.Read),
+	adminpbconnect.AdminListDeletedProcedure:       auditMailAccess("account undelete list").evenIfClosed(),
 	adminpbconnect.AdminSetUndeleteTimeProcedure:   auditWithChange("account undelete keep", ""),
 	adminpbconnect.AdminUndeleteProcedure:          auditMailAccess("account undelete"),
-	adminpbconnect.AdminPurgeDeletedProcedure:      auditMailAccess("account undelete purge"),
+	adminpbconnect.AdminPurgeDeletedProcedure:      auditMailAccess("account undelete purge").evenIfClosed(),
 
 	adminpbconnect.AdminListErasuresProcedure:  auditNever("shows addresses and dates"),
 	adminpbconnect.AdminPauseErasureProcedure:  auditWithChange("erasure pause", ""),
 	adminpbconnect.AdminResumeErasureProcedure: auditWithChange("erasure resume", ""),
 
-	adminpbconnect.AdminShareMailboxProcedure: auditMailAccess("account share"),
-	adminpbconnect.AdminListSharesProcedure:   auditMailAccess("account share list"),
+	adminpbconnect.AdminShareMailboxProcedure: auditMailAccess("account share").evenIfClosed(), // the write API refuses new rights
+	adminpbconnect.AdminListSharesProcedure:   auditMailAccess("account share list").evenIfClosed(),
 
-	adminpbconnect.AdminListScriptsProcedure:    auditMailAccess("sieve list"),
-	adminpbconnect.AdminGetScriptProcedure:      auditMailAccess("sieve get"),
+	adminpbconnect.AdminListScriptsProcedure:    auditMailAccess("sieve list").evenIfClosed(),
+	adminpbconnect.AdminGetScriptProcedure:      auditMailAccess("sieve get").evenIfClosed(),
 	adminpbconnect.AdminPutScriptProcedure:      auditMailAccess("sieve put"),
 	adminpbconnect.AdminActivateScriptProcedure: auditMailAccess("sieve activate"),
 	adminpbconnect.AdminTestScriptProcedure:     auditMailAccess("sieve test"),
 
-	adminpbconnect.AdminListDomainsProcedure:   auditNever("shows domains and addresses"),
+	adminpbconnect.AdminListDomainsProcedure:   auditNever("shows domains and addresses").forTokens(token.Read),
 	adminpbconnect.AdminAddDomainProcedure:     auditWithChange("domain add", "domain"),
 	adminpbconnect.AdminRemoveDomainProcedure:  auditWithChange("domain remove", "domain"),
 	adminpbconnect.AdminDomainRecordsProcedure: auditNever("shows records that are meant to be public"),
@@ -153,9 +170,9 @@ var rules = map[string]rule{
 	adminpbconnect.AdminSetRouteProcedure:     auditWithChange("route set", ""),
 	adminpbconnect.AdminRemoveRouteProcedure:  auditWithChange("route remove", "destination"),
 	adminpbconnect.AdminShowSendingProcedure:  auditNever("shows counters"),
-	adminpbconnect.AdminSetSendingProcedure:   auditMailAccess("account sending"),
+	adminpbconnect.AdminSetSendingProcedure:   auditMailAccess("account sending").evenIfClosed(), // its queued mail is still sent
 	adminpbconnect.AdminShowForwardProcedure:  auditNever("shows addresses"),
-	adminpbconnect.AdminSetForwardProcedure:   auditMailAccess("address forward"),
+	adminpbconnect.AdminSetForwardProcedure:   auditMailAccess("address forward").evenIfClosed(), // it refuses new targets
 	adminpbconnect.AdminShowSendersProcedure:  auditNever("shows addresses"),
 	adminpbconnect.AdminSetSendersProcedure:   auditMailAccess("address senders"),
 

@@ -142,13 +142,13 @@ func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.A
 	return adminpbconnect.NewAdminClient(&http.Client{Transport: tr}, "http://altmail")
 }
 
-func call[Req, Resp any](t *testing.T, f func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) (*Resp, connect.Code) {
+func call[Req, Resp any](t *testing.T, f func(context.Context, *Req) (*Resp, error), req *Req) (*Resp, connect.Code) {
 	t.Helper()
-	r, err := f(t.Context(), connect.NewRequest(req))
+	r, err := f(t.Context(), req)
 	if err != nil {
 		return nil, connect.CodeOf(err)
 	}
-	return r.Msg, 0
+	return r, 0
 }
 
 func history(t *testing.T, c adminpbconnect.AdminClient, q *adminpb.ListAuditRequest) (out []string) {
@@ -197,7 +197,7 @@ func TestCallsAreAudited(t *testing.T) {
 			t.Error(code)
 		}
 	}
-	st, err := c.ExportAccount(t.Context(), connect.NewRequest(&adminpb.ExportAccountRequest{Address: anna}))
+	st, err := c.ExportAccount(t.Context(), &adminpb.ExportAccountRequest{Address: anna})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -255,7 +255,7 @@ func TestNothingWithoutRecord(t *testing.T) {
 	c := socket(t, s)
 	s.AddAccount("anna@example.org", "secret")
 	s.Solo(cluster.Directory).Before(func(cluster.Proposal) error { return cluster.ErrUnavailable })
-	st, err := c.ExportAccount(t.Context(), connect.NewRequest(&adminpb.ExportAccountRequest{Address: "anna@example.org"}))
+	st, err := c.ExportAccount(t.Context(), &adminpb.ExportAccountRequest{Address: "anna@example.org"})
 	if err != nil {
 		t.Fatal(err)
 	}

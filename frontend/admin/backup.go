@@ -15,16 +15,16 @@ import (
 )
 
 // GrantBackup lets the holder of a key pull backups, sealed to recipients.
-func (s *Server) GrantBackup(ctx context.Context, r *connect.Request[adminpb.GrantBackupRequest]) (*connect.Response[adminpb.GrantBackupResponse], error) {
+func (s *Server) GrantBackup(ctx context.Context, r *adminpb.GrantBackupRequest) (*adminpb.GrantBackupResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	g := grant.Grant{Name: r.Msg.Name, Key: r.Msg.Key, Recipients: r.Msg.Recipients, Created: time.Now().UnixMilli()}
+	g := grant.Grant{Name: r.Name, Key: r.Key, Recipients: r.Recipients, Created: time.Now().UnixMilli()}
 	if err := s.changeGrants(ctx, func(l []grant.Grant) ([]grant.Grant, error) { return grant.Add(l, g) }); err != nil {
 		return nil, err
 	}
 	nodes, err := s.c.Members.Store.Nodes()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	id := s.c.Members.Local.Identity()
 	ca := pki.Fingerprint(id.CA)
@@ -35,18 +35,18 @@ func (s *Server) GrantBackup(ctx context.Context, r *connect.Request[adminpb.Gra
 		}
 	}
 	s.c.Log.Info("backup granted", "grant", g.Name, "recipients", len(g.Recipients))
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // RevokeBackup ends a grant; a pull under way ends too.
-func (s *Server) RevokeBackup(ctx context.Context, r *connect.Request[adminpb.RevokeBackupRequest]) (*connect.Response[adminpb.RevokeBackupResponse], error) {
+func (s *Server) RevokeBackup(ctx context.Context, r *adminpb.RevokeBackupRequest) (*adminpb.RevokeBackupResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if err := s.changeGrants(ctx, func(l []grant.Grant) ([]grant.Grant, error) { return grant.Remove(l, r.Msg.Name) }); err != nil {
+	if err := s.changeGrants(ctx, func(l []grant.Grant) ([]grant.Grant, error) { return grant.Remove(l, r.Name) }); err != nil {
 		return nil, err
 	}
-	s.c.Log.Info("backup grant revoked", "grant", r.Msg.Name)
-	return connect.NewResponse(&adminpb.RevokeBackupResponse{}), nil
+	s.c.Log.Info("backup grant revoked", "grant", r.Name)
+	return &adminpb.RevokeBackupResponse{}, nil
 }
 
 func (s *Server) changeGrants(ctx context.Context, change func([]grant.Grant) ([]grant.Grant, error)) error {
@@ -73,31 +73,31 @@ func grantError(err error) error {
 	case errors.Is(err, grant.ErrUnknown):
 		return connect.NewError(connect.CodeInvalidArgument, err)
 	}
-	return apiError(err)
+	return err
 }
 
 // ListBackupGrants lists the grants, oldest first.
-func (s *Server) ListBackupGrants(ctx context.Context, _ *connect.Request[adminpb.ListBackupGrantsRequest]) (*connect.Response[adminpb.ListBackupGrantsResponse], error) {
+func (s *Server) ListBackupGrants(ctx context.Context, _ *adminpb.ListBackupGrantsRequest) (*adminpb.ListBackupGrantsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	value, err := s.c.Lookup.Setting(grant.Setting)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	list, err := grant.Open(s.c.Members.Ring, value)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	pulls, err := lookup.ReadRecord[grant.Pulls](s.c.Lookup, grant.PullsRecord)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.ListBackupGrantsResponse{}
 	for _, g := range list {
 		out.Grants = append(out.Grants, &adminpb.ListBackupGrantsResponse_Grant{Name: g.Name, Recipients: g.Recipients, Created: g.Created / 1000, LastPull: pulls.Last[g.Name]})
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }

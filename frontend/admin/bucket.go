@@ -25,24 +25,24 @@ const (
 )
 
 // AttachBucket begins to offload old bodies. The cluster must have a backup grant (O11).
-func (s *Server) AttachBucket(ctx context.Context, r *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
-	grants, err := s.ListBackupGrants(ctx, connect.NewRequest(&adminpb.ListBackupGrantsRequest{}))
+func (s *Server) AttachBucket(ctx context.Context, r *adminpb.BucketRequest) (*adminpb.Bucket, error) {
+	grants, err := s.ListBackupGrants(ctx, &adminpb.ListBackupGrantsRequest{})
 	if err != nil {
 		return nil, err
 	}
-	if len(grants.Msg.Grants) == 0 {
+	if len(grants.Grants) == 0 {
 		return nil, connect.NewError(connect.CodeFailedPrecondition,
 			errors.New("the nodes keep no copy of offloaded mail, so the cluster needs a backup first: altmail backup grant (see docs/backup.md)"))
 	}
-	return s.changeBucket(ctx, r.Msg, s.c.Offload.Attach)
+	return s.changeBucket(ctx, r, s.c.Offload.Attach)
 }
 
 // SetBucket changes the settings of the attached bucket.
-func (s *Server) SetBucket(ctx context.Context, r *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
-	return s.changeBucket(ctx, r.Msg, s.c.Offload.Set)
+func (s *Server) SetBucket(ctx context.Context, r *adminpb.BucketRequest) (*adminpb.Bucket, error) {
+	return s.changeBucket(ctx, r, s.c.Offload.Set)
 }
 
-func (s *Server) changeBucket(ctx context.Context, r *adminpb.BucketRequest, change func(context.Context, offload.Change) error) (*connect.Response[adminpb.Bucket], error) {
+func (s *Server) changeBucket(ctx context.Context, r *adminpb.BucketRequest, change func(context.Context, offload.Change) error) (*adminpb.Bucket, error) {
 	c := offload.Change{Address: r.Address, Keys: bucket.Keys{Access: r.AccessKey, Secret: r.SecretKey}, MinSize: r.MinSize}
 	if r.AfterSeconds != nil {
 		c.After = new(time.Duration(min(max(*r.AfterSeconds, -1), math.MaxInt64/int64(time.Second))) * time.Second)
@@ -56,23 +56,23 @@ func (s *Server) changeBucket(ctx context.Context, r *adminpb.BucketRequest, cha
 }
 
 // ClaimBucket declares that no other copy of the cluster uses the bucket (O6).
-func (s *Server) ClaimBucket(ctx context.Context, _ *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+func (s *Server) ClaimBucket(ctx context.Context, _ *adminpb.ClaimBucketRequest) (*adminpb.Bucket, error) {
 	return s.answerBucket(ctx, s.c.Offload.Claim)
 }
 
 // DetachBucket begins to bring all bodies back to the nodes.
-func (s *Server) DetachBucket(ctx context.Context, r *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
-	return s.answerBucket(ctx, func(ctx context.Context) error { return s.c.Offload.Detach(ctx, r.Msg.KeepObjects) })
+func (s *Server) DetachBucket(ctx context.Context, r *adminpb.DetachBucketRequest) (*adminpb.Bucket, error) {
+	return s.answerBucket(ctx, func(ctx context.Context) error { return s.c.Offload.Detach(ctx, r.KeepObjects) })
 }
 
 // answerBucket makes a change and answers with the state after it.
-func (s *Server) answerBucket(ctx context.Context, change func(context.Context) error) (*connect.Response[adminpb.Bucket], error) {
+func (s *Server) answerBucket(ctx context.Context, change func(context.Context) error) (*adminpb.Bucket, error) {
 	changeCtx, cancel := context.WithTimeout(ctx, bucketTimeout)
 	defer cancel()
 	if err := change(changeCtx); err != nil {
 		return nil, mapBucketError(err)
 	}
-	return s.ShowBucket(ctx, connect.NewRequest(&adminpb.ShowBucketRequest{}))
+	return s.ShowBucket(ctx, &adminpb.ShowBucketRequest{})
 }
 
 func mapBucketError(err error) error {
@@ -86,11 +86,11 @@ func mapBucketError(err error) error {
 	case errors.Is(err, offload.ErrUnsuitable), errors.Is(err, cluster.ErrNoSpace):
 		return connect.NewError(connect.CodeFailedPrecondition, err)
 	}
-	return apiError(err)
+	return err
 }
 
 // ShowBucket returns the state of offloading.
-func (s *Server) ShowBucket(ctx context.Context, r *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+func (s *Server) ShowBucket(ctx context.Context, r *adminpb.ShowBucketRequest) (*adminpb.Bucket, error) {
 	st, err := s.c.Offload.Status(ctx)
 	if err != nil {
 		return nil, mapBucketError(err)
@@ -113,21 +113,21 @@ func (s *Server) ShowBucket(ctx context.Context, r *connect.Request[adminpb.Show
 		}
 		out.Groups = append(out.Groups, one)
 	}
-	if !r.Msg.Messages {
-		return connect.NewResponse(out), nil
+	if !r.Messages {
+		return out, nil
 	}
 	missing, err := s.c.Offload.FindMissingMessages(ctx, &st, maxMissingMessages)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	for _, m := range missing {
 		one := &adminpb.Bucket_Message{Account: m.Account.String(), EmailId: m.ID.EmailID(), Stored: m.ID.Time().Unix(), Object: m.Object}
 		if a, err := s.c.Lookup.Open(ctx, m.Account); err == nil {
 			one.Account = a.Address()
 		} else if !errors.Is(err, mailstore.ErrNoAccount) {
-			return nil, apiError(err)
+			return nil, err
 		}
 		out.MissingMessages = append(out.MissingMessages, one)
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }

@@ -20,18 +20,18 @@ const (
 var errBodyID = errors.New("the id of a body has 32 bytes")
 
 // ListMissingBodies returns a page of the bodies whose objects are missing, or of the lost ones.
-func (s *Server) ListMissingBodies(ctx context.Context, r *connect.Request[adminpb.ListMissingBodiesRequest]) (*connect.Response[adminpb.ListMissingBodiesResponse], error) {
+func (s *Server) ListMissingBodies(ctx context.Context, r *adminpb.ListMissingBodiesRequest) (*adminpb.ListMissingBodiesResponse, error) {
 	var after cluster.BodyID
-	if copy(after[:], r.Msg.After); len(r.Msg.After) != 0 && len(r.Msg.After) != len(after) {
+	if copy(after[:], r.After); len(r.After) != 0 && len(r.After) != len(after) {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errBodyID)
 	}
 	list := s.c.Offload.ListMissing
-	if r.Msg.Lost {
+	if r.Lost {
 		list = s.c.Offload.ListLost
 	}
 	ctx, cancel := context.WithTimeout(ctx, bucketTimeout)
 	defer cancel()
-	page, err := list(ctx, cluster.GroupID(r.Msg.Group), after)
+	page, err := list(ctx, cluster.GroupID(r.Group), after)
 	if err != nil {
 		return nil, mapBucketError(err)
 	}
@@ -42,12 +42,12 @@ func (s *Server) ListMissingBodies(ctx context.Context, r *connect.Request[admin
 	if !page.IsLast {
 		out.Next = page.Next[:]
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // RepairBodies stores sealed bodies in place of missing objects and lost bodies. A body is
 // identified by its hash, so other bytes change nothing.
-func (s *Server) RepairBodies(ctx context.Context, stream *connect.ClientStream[adminpb.RepairBodiesRequest]) (*connect.Response[adminpb.RepairBodiesResponse], error) {
+func (s *Server) RepairBodies(ctx context.Context, stream *connect.ClientStream[adminpb.RepairBodiesRequest]) (*adminpb.RepairBodiesResponse, error) {
 	out := &adminpb.RepairBodiesResponse{}
 	var batch [][]byte
 	var next []byte
@@ -84,27 +84,27 @@ func (s *Server) RepairBodies(ctx context.Context, stream *connect.ClientStream[
 	if err := storeBatch(); err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // DeclareBodiesLost gives up offloaded bodies that the store still does not supply (O8).
-func (s *Server) DeclareBodiesLost(ctx context.Context, r *connect.Request[adminpb.DeclareBodiesLostRequest]) (*connect.Response[adminpb.DeclareBodiesLostResponse], error) {
-	if !slices.Contains(r.Msg.AcceptRisk, "lose-messages") {
+func (s *Server) DeclareBodiesLost(ctx context.Context, r *adminpb.DeclareBodiesLostRequest) (*adminpb.DeclareBodiesLostResponse, error) {
+	if !slices.Contains(r.AcceptRisk, "lose-messages") {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("this loses messages, and needs --accept-risk=lose-messages"))
 	}
 	out := &adminpb.DeclareBodiesLostResponse{}
-	for _, id := range r.Msg.Ids {
+	for _, id := range r.Ids {
 		if len(id) != len(cluster.BodyID{}) {
 			return nil, connect.NewError(connect.CodeInvalidArgument, errBodyID)
 		}
 		ctx, cancel := context.WithTimeout(ctx, 15*bucketTimeout) // two downloads of the largest body
-		lost, err := s.c.Offload.DeclareLost(ctx, cluster.GroupID(r.Msg.Group), cluster.BodyID(id))
+		lost, err := s.c.Offload.DeclareLost(ctx, cluster.GroupID(r.Group), cluster.BodyID(id))
 		if cancel(); err != nil {
 			return nil, mapBucketError(err)
 		} else if lost {
 			out.Lost++
-			s.c.Log.Warn("the operator declared a body lost", "group", r.Msg.Group, "body", cluster.BodyID(id))
+			s.c.Log.Warn("the operator declared a body lost", "group", r.Group, "body", cluster.BodyID(id))
 		}
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }

@@ -6,16 +6,14 @@ import (
 	"crypto/x509"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
 // ListCertificates lists the cluster's automatic certificates, after this node's file if it has one.
-func (s *Server) ListCertificates(context.Context, *connect.Request[adminpb.ListCertificatesRequest]) (*connect.Response[adminpb.ListCertificatesResponse], error) {
+func (s *Server) ListCertificates(context.Context, *adminpb.ListCertificatesRequest) (*adminpb.ListCertificatesResponse, error) {
 	all, err := s.c.Certificates.List()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.ListCertificatesResponse{}
 	if leaf := s.c.CertificateFile(); leaf != nil {
@@ -36,7 +34,7 @@ func (s *Server) ListCertificates(context.Context, *connect.Request[adminpb.List
 		}
 		out.Certificates = append(out.Certificates, row)
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func describeCertificate(name, state string, leaf *x509.Certificate) *adminpb.Certificate {
@@ -49,13 +47,13 @@ func describeCertificate(name, state string, leaf *x509.Certificate) *adminpb.Ce
 }
 
 // RenewCertificates asks for orders now. It does not wait for them.
-func (s *Server) RenewCertificates(ctx context.Context, req *connect.Request[adminpb.RenewCertificatesRequest]) (*connect.Response[adminpb.RenewCertificatesResponse], error) {
+func (s *Server) RenewCertificates(ctx context.Context, req *adminpb.RenewCertificatesRequest) (*adminpb.RenewCertificatesResponse, error) {
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	names, err := s.c.Certificates.Renew(ctx, req.Msg.Name)
+	names, err := s.c.Certificates.Renew(ctx, req.Name)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(&adminpb.RenewCertificatesResponse{Names: names}), nil
+	return &adminpb.RenewCertificatesResponse{Names: names}, nil
 }

@@ -23,13 +23,13 @@ const changeTimeout = 60 * time.Second
 
 // ClusterStatus combines this node's state with the replies of the others. It needs no
 // leader.
-func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.ClusterStatusRequest]) (*connect.Response[adminpb.ClusterStatusResponse], error) {
+func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequest) (*adminpb.ClusterStatusResponse, error) {
 	m := s.c.Members
 	id := m.Local.Identity()
 	out := &adminpb.ClusterStatusResponse{Cluster: id.Cluster, Self: m.Self.String()}
 	nodes, err := m.Store.Nodes()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	if len(nodes) == 0 {
 		nodes = id.Peers
@@ -37,11 +37,11 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	}
 	want, err := m.Store.Groups()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	forming, err := m.Store.FormingGroups()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	for _, g := range slices.Sorted(maps.Keys(forming)) {
 		out.Warnings = append(out.Warnings, fmt.Sprintf("group %s is being added and takes no accounts yet; if that lasts, finish it: altmail cluster add-group %[1]s", g))
@@ -93,7 +93,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	for _, r := range m.Host.ReadyReplicas() {
 		g, err := groupStatus(r, reports)
 		if err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 		if g.Leader == "" {
 			out.Problems = append(out.Problems, fmt.Sprintf("group %d has no leader; start the other nodes (systemctl start altmail)", g.Group))
@@ -107,7 +107,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 			in[p.Node], hasReplica[p.Node] = true, true
 			node, err := cluster.ParseNodeID(p.Node)
 			if err != nil {
-				return nil, apiError(err)
+				return nil, err
 			}
 			if ns := byNode[node]; ns != nil && p.Voter {
 				ns.VoterIn++
@@ -150,7 +150,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	}
 	out.Warnings = append(out.Warnings, warnings...)
 	out.Healthy = len(out.Problems) == 0
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // waitAdvice ends the problems that normally pass.
@@ -206,98 +206,98 @@ func groupStatus(r member.Replica, reports map[cluster.NodeID]member.NodeReport)
 }
 
 // CreateToken makes a one-time join token.
-func (s *Server) CreateToken(ctx context.Context, r *connect.Request[adminpb.CreateTokenRequest]) (*connect.Response[adminpb.CreateTokenResponse], error) {
+func (s *Server) CreateToken(ctx context.Context, r *adminpb.CreateTokenRequest) (*adminpb.CreateTokenResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	tok, expires, err := s.c.Members.NewToken(ctx, time.Duration(r.Msg.TtlSeconds)*time.Second)
+	tok, expires, err := s.c.Members.NewToken(ctx, time.Duration(r.TtlSeconds)*time.Second)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(&adminpb.CreateTokenResponse{Token: tok.Text(), Expires: expires.Unix(), Id: hex.EncodeToString(tok.ID[:])}), nil
+	return &adminpb.CreateTokenResponse{Token: tok.Text(), Expires: expires.Unix(), Id: hex.EncodeToString(tok.ID[:])}, nil
 }
 
 // Leave takes this node out of the cluster and stops it.
-func (s *Server) Leave(ctx context.Context, r *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error) {
+func (s *Server) Leave(ctx context.Context, r *adminpb.LeaveRequest) (*adminpb.LeaveResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	nodes, err := s.c.Members.Store.Nodes()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	if err := s.c.Members.Leave(ctx, r.Msg.AcceptRisk); err != nil {
-		return nil, apiError(err)
+	if err := s.c.Members.Leave(ctx, r.AcceptRisk); err != nil {
+		return nil, err
 	}
 	s.c.Left()
-	return connect.NewResponse(&adminpb.LeaveResponse{Outlook: outlookWithout(nodes, s.c.Members.Self)}), nil
+	return &adminpb.LeaveResponse{Outlook: outlookWithout(nodes, s.c.Members.Self)}, nil
 }
 
 // Evict takes another node out of the cluster.
-func (s *Server) Evict(ctx context.Context, r *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error) {
+func (s *Server) Evict(ctx context.Context, r *adminpb.EvictRequest) (*adminpb.EvictResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	nodes, err := s.c.Members.Store.Nodes()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	n, err := s.c.Members.Evict(ctx, r.Msg.Node, r.Msg.Stolen, r.Msg.AcceptRisk)
+	n, err := s.c.Members.Evict(ctx, r.Node, r.Stolen, r.AcceptRisk)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(&adminpb.EvictResponse{Node: n.Name, Outlook: outlookWithout(nodes, n.ID)}), nil
+	return &adminpb.EvictResponse{Node: n.Name, Outlook: outlookWithout(nodes, n.ID)}, nil
 }
 
 // Transfer hands leadership over.
-func (s *Server) Transfer(ctx context.Context, r *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error) {
+func (s *Server) Transfer(ctx context.Context, r *adminpb.TransferRequest) (*adminpb.TransferResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	var g *cluster.GroupID
-	if r.Msg.Group != nil {
-		id := cluster.GroupID(*r.Msg.Group)
+	if r.Group != nil {
+		id := cluster.GroupID(*r.Group)
 		g = &id
 	}
-	moved, err := s.c.Members.Transfer(ctx, g, r.Msg.Node)
+	moved, err := s.c.Members.Transfer(ctx, g, r.Node)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.TransferResponse{}
 	for _, id := range moved {
 		out.Groups = append(out.Groups, uint32(id))
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // AddGroup adds a mail group. It waits for the other nodes as long as the caller does.
-func (s *Server) AddGroup(ctx context.Context, r *connect.Request[adminpb.AddGroupRequest], out *connect.ServerStream[adminpb.AddGroupResponse]) error {
-	g, err := s.c.Members.AddGroup(ctx, cluster.GroupID(r.Msg.Group), func(g cluster.GroupID, waitsFor string) error {
+func (s *Server) AddGroup(ctx context.Context, r *adminpb.AddGroupRequest, out *connect.ServerStream[adminpb.AddGroupResponse]) error {
+	g, err := s.c.Members.AddGroup(ctx, cluster.GroupID(r.Group), func(g cluster.GroupID, waitsFor string) error {
 		return out.Send(&adminpb.AddGroupResponse{Group: uint32(g), WaitsFor: waitsFor})
 	})
 	if err != nil {
-		return apiError(err)
+		return err
 	}
 	return out.Send(&adminpb.AddGroupResponse{Group: uint32(g), Ready: true})
 }
 
 // ConfirmTime moves the time of all groups forward to the clocks (H21).
-func (s *Server) ConfirmTime(ctx context.Context, _ *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error) {
+func (s *Server) ConfirmTime(ctx context.Context, _ *adminpb.ConfirmTimeRequest) (*adminpb.ConfirmTimeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	m := s.c.Members
 	if err := m.ConfirmTime(ctx); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	if err := m.Store.Sync(ctx); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(&adminpb.ConfirmTimeResponse{Time: m.Store.Time().UnixMilli()}), nil
+	return &adminpb.ConfirmTimeResponse{Time: m.Store.Time().UnixMilli()}, nil
 }
 
 // CompareReplicas compares the digests of all replicas at one index per group.
-func (s *Server) CompareReplicas(ctx context.Context, _ *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error) {
+func (s *Server) CompareReplicas(ctx context.Context, _ *adminpb.CompareReplicasRequest) (*adminpb.CompareReplicasResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	all, err := s.c.Members.Digests(ctx)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.CompareReplicasResponse{Equal: true}
 	for _, d := range all {
@@ -307,11 +307,11 @@ func (s *Server) CompareReplicas(ctx context.Context, _ *connect.Request[adminpb
 			Agree: uint32(d.Agree), Differ: uint32(d.Differ), Unknown: uint32(d.Unknown),
 		})
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // OpenLogins lets users in again after a restore or a recover.
-func (s *Server) OpenLogins(ctx context.Context, _ *connect.Request[adminpb.OpenLoginsRequest]) (*connect.Response[adminpb.OpenLoginsResponse], error) {
+func (s *Server) OpenLogins(ctx context.Context, _ *adminpb.OpenLoginsRequest) (*adminpb.OpenLoginsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	out := &adminpb.OpenLoginsResponse{}
@@ -319,8 +319,8 @@ func (s *Server) OpenLogins(ctx context.Context, _ *connect.Request[adminpb.Open
 		out.Held = string(old)
 		return nil, nil
 	}); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	s.c.Log.Info("logins are open", "were_closed_by", out.Held)
-	return connect.NewResponse(out), nil
+	return out, nil
 }

@@ -3,20 +3,18 @@ package admin
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provision/zone"
 )
 
 // AddDomain makes the cluster accept mail for a domain. Adding it twice is no error.
-func (s *Server) AddDomain(ctx context.Context, r *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error) {
-	notes, err := s.c.Provision.AddDomain(ctx, r.Msg.Domain)
-	return reply(&adminpb.Notes{Notes: notes}, err)
+func (s *Server) AddDomain(ctx context.Context, r *adminpb.DomainRequest) (*adminpb.Notes, error) {
+	notes, err := s.c.Provision.AddDomain(ctx, r.Domain)
+	return &adminpb.Notes{Notes: notes}, err
 }
 
 // ListDomains lists the domains by name.
-func (s *Server) ListDomains(ctx context.Context, _ *connect.Request[adminpb.ListDomainsRequest]) (*connect.Response[adminpb.ListDomainsResponse], error) {
+func (s *Server) ListDomains(ctx context.Context, _ *adminpb.ListDomainsRequest) (*adminpb.ListDomainsResponse, error) {
 	domains, err := s.c.Provision.ListDomains(ctx)
 	out := &adminpb.ListDomainsResponse{}
 	for _, d := range domains {
@@ -24,35 +22,35 @@ func (s *Server) ListDomains(ctx context.Context, _ *connect.Request[adminpb.Lis
 			Name: d.Name, Addresses: uint32(d.Addresses), Postmaster: d.Postmaster, Abuse: d.Abuse, CatchAll: d.CatchAll,
 		})
 	}
-	return reply(out, err)
+	return out, err
 }
 
 // RemoveDomain removes a domain that has no addresses.
-func (s *Server) RemoveDomain(ctx context.Context, r *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error) {
-	notes, err := s.c.Provision.RemoveDomain(ctx, r.Msg.Domain)
-	return reply(&adminpb.Notes{Notes: notes}, err)
+func (s *Server) RemoveDomain(ctx context.Context, r *adminpb.DomainRequest) (*adminpb.Notes, error) {
+	notes, err := s.c.Provision.RemoveDomain(ctx, r.Domain)
+	return &adminpb.Notes{Notes: notes}, err
 }
 
 // SetPostmaster chooses the default postmaster.
-func (s *Server) SetPostmaster(ctx context.Context, r *connect.Request[adminpb.SetPostmasterRequest]) (*connect.Response[adminpb.Notes], error) {
-	note := r.Msg.Account + " now receives the postmaster and abuse mail of every domain without its own postmaster or catch-all"
-	return reply(&adminpb.Notes{Notes: []string{note}}, s.c.Provision.WithAccount(ctx, r.Msg.Account, s.c.Provision.SetPostmaster))
+func (s *Server) SetPostmaster(ctx context.Context, r *adminpb.SetPostmasterRequest) (*adminpb.Notes, error) {
+	note := r.Account + " now receives the postmaster and abuse mail of every domain without its own postmaster or catch-all"
+	return &adminpb.Notes{Notes: []string{note}}, s.c.Provision.WithAccount(ctx, r.Account, s.c.Provision.SetPostmaster)
 }
 
 // RotateDKIM takes the next step of a key rotation.
-func (s *Server) RotateDKIM(ctx context.Context, r *connect.Request[adminpb.RotateDKIMRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error) {
-	z, err := s.c.Provision.RotateDKIM(ctx, r.Msg.Domain, r.Msg.Restart)
+func (s *Server) RotateDKIM(ctx context.Context, r *adminpb.RotateDKIMRequest) (*adminpb.DomainRecordsResponse, error) {
+	z, err := s.c.Provision.RotateDKIM(ctx, r.Domain, r.Restart)
 	return replyZone(z, nil, err)
 }
 
 // DomainRecords lists the DNS records that a domain needs.
-func (s *Server) DomainRecords(ctx context.Context, r *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error) {
-	return replyZone(s.c.Provision.ListRecords(ctx, r.Msg.Domain))
+func (s *Server) DomainRecords(ctx context.Context, r *adminpb.DomainRequest) (*adminpb.DomainRecordsResponse, error) {
+	return replyZone(s.c.Provision.ListRecords(ctx, r.Domain))
 }
 
-func replyZone(z *zone.Zone, silent []string, err error) (*connect.Response[adminpb.DomainRecordsResponse], error) {
+func replyZone(z *zone.Zone, silent []string, err error) (*adminpb.DomainRecordsResponse, error) {
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	convert := func(records []zone.Record) (out []*adminpb.DomainRecordsResponse_Record) {
 		for _, r := range records {
@@ -60,19 +58,19 @@ func replyZone(z *zone.Zone, silent []string, err error) (*connect.Response[admi
 		}
 		return out
 	}
-	return connect.NewResponse(&adminpb.DomainRecordsResponse{
+	return &adminpb.DomainRecordsResponse{
 		Head: convert(z.Head), Records: convert(z.Records), Elsewhere: convert(z.Elsewhere), Notes: z.Notes, Gaps: z.Gaps, SilentNodes: silent,
-	}), nil
+	}, nil
 }
 
 // CheckDomainRecords compares a domain's records with its authoritative servers.
-func (s *Server) CheckDomainRecords(ctx context.Context, r *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.CheckDomainRecordsResponse], error) {
-	result, err := s.c.Provision.CheckRecords(ctx, r.Msg.Domain)
+func (s *Server) CheckDomainRecords(ctx context.Context, r *adminpb.DomainRequest) (*adminpb.CheckDomainRecordsResponse, error) {
+	result, err := s.c.Provision.CheckRecords(ctx, r.Domain)
 	out := &adminpb.CheckDomainRecordsResponse{Domain: result.Domain, Notes: result.Notes}
 	for _, f := range result.Findings {
 		out.Findings = append(out.Findings, &adminpb.CheckDomainRecordsResponse_Finding{
 			Name: f.Name, Type: f.Type, Problem: f.Problem, Remove: f.Remove, Add: f.Add, Optional: f.Optional,
 		})
 	}
-	return reply(out, err)
+	return out, err
 }

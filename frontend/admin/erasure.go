@@ -10,12 +10,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/provision"
 )
 
 // ListErasures returns the accounts that are closed or unpaid.
-func (s *Server) ListErasures(ctx context.Context, _ *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+func (s *Server) ListErasures(ctx context.Context, _ *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
 	pending, pause, err := s.c.Provision.ListPending(ctx)
 	out := &adminpb.Erasures{Paused: pause}
 	for _, p := range pending {
@@ -24,23 +23,23 @@ func (s *Server) ListErasures(ctx context.Context, _ *connect.Request[adminpb.Er
 			NextStep: p.NextStep, NextStepAt: formatMoment(p.NextStepAt), Obstacle: p.Obstacle,
 		})
 	}
-	return reply(out, err)
+	return out, err
 }
 
 // PauseErasure stops all automatic steps of non-payment and all automatic erasure.
-func (s *Server) PauseErasure(ctx context.Context, r *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+func (s *Server) PauseErasure(ctx context.Context, r *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
 	err := s.c.Provision.PauseErasure(ctx)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	return s.ListErasures(ctx, r)
 }
 
 // ResumeErasure ends a pause of erasure.
-func (s *Server) ResumeErasure(ctx context.Context, r *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+func (s *Server) ResumeErasure(ctx context.Context, r *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
 	err := s.c.Provision.ResumeErasure(ctx)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	return s.ListErasures(ctx, r)
 }
@@ -67,31 +66,6 @@ func (s *Server) refuseDuringPause(ctx context.Context, msg proto.Message) error
 	return connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s, so no token can restrict, close or erase an account; repeat the call later", provision.DescribePause(pause)))
 }
 
-// allowedWhenClosed has the audited calls that work on a closed account: those that decide its
-// fate, read it, or take access away. A call that is not listed here is refused.
-var allowedWhenClosed = map[string]bool{
-	adminpbconnect.AdminAddAccountProcedure:     true, // it explains that the address is taken
-	adminpbconnect.AdminReleaseHoldProcedure:    true, // likewise
-	adminpbconnect.AdminCloseAccountProcedure:   true,
-	adminpbconnect.AdminReopenAccountProcedure:  true,
-	adminpbconnect.AdminSetTermsProcedure:       true,
-	adminpbconnect.AdminSuspendAccountProcedure: true,
-
-	adminpbconnect.AdminListDeletedProcedure:   true,
-	adminpbconnect.AdminListSharesProcedure:    true,
-	adminpbconnect.AdminListScriptsProcedure:   true,
-	adminpbconnect.AdminGetScriptProcedure:     true,
-	adminpbconnect.AdminUnlockAccountProcedure: true, // an export needs it
-
-	adminpbconnect.AdminKickSessionsProcedure:      true,
-	adminpbconnect.AdminPurgeDeletedProcedure:      true,
-	adminpbconnect.AdminRemoveAddressProcedure:     true,
-	adminpbconnect.AdminRemoveAppPasswordProcedure: true,
-	adminpbconnect.AdminSetForwardProcedure:        true, // it refuses new targets
-	adminpbconnect.AdminShareMailboxProcedure:      true, // the write API refuses new rights
-	adminpbconnect.AdminSetSendingProcedure:        true, // its queued mail is still sent
-}
-
 // isRevocation reports whether a request only takes access away, in a call that can also give it.
 func isRevocation(msg proto.Message) bool {
 	switch r := msg.(type) {
@@ -108,9 +82,9 @@ func isRevocation(msg proto.Message) bool {
 func (s *Server) refuseClosedAccounts() connect.UnaryInterceptorFunc {
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
-			procedure := req.Spec().Procedure
-			msg := req.Any().(proto.Message).ProtoReflect().Interface()
-			if rules[procedure].verb == "" || allowedWhenClosed[procedure] || isRevocation(msg) {
+			rule := rules[req.Spec().Procedure]
+			msg := req.Any().(proto.Message)
+			if rule.verb == "" || rule.allowedWhenClosed || isRevocation(msg) {
 				return next(ctx, req)
 			}
 			err := s.c.Provision.RefuseIfClosed(ctx, cmp.Or(requestField(msg, "account"), requestField(msg, "address")))

@@ -3,8 +3,6 @@ package admin
 import (
 	"testing"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message/ingest"
@@ -37,7 +35,7 @@ func TestExportWithLostBody(t *testing.T) {
 	}
 	bodies.Lose(lost)
 	export := func() (messages int, lost []uint32, err error) {
-		st, err := admin.ExportAccount(ctx, connect.NewRequest(&adminpb.ExportAccountRequest{Address: "anna@example.se"}))
+		st, err := admin.ExportAccount(ctx, &adminpb.ExportAccountRequest{Address: "anna@example.se"})
 		must(err)
 		defer st.Close()
 		for st.Receive() {

@@ -7,10 +7,4 @@ trap 'rm -rf "$bin"' EXIT
 go build -o "$bin/" google.golang.org/protobuf/cmd/protoc-gen-go connectrpc.com/connect/cmd/protoc-gen-connect-go
 protoc --plugin="$bin/protoc-gen-go" --plugin="$bin/protoc-gen-connect-go" \
 	--go_out=adminpb --go_opt=paths=source_relative \
-	--connect-go_out=adminpb --connect-go_opt=paths=source_relative admin.proto
-# adminpb/adminpbconnect/unary.go explains these replacements.
-out=adminpb/adminpbconnect/admin.connect.go
-sed -E -e 's/connect\.NewClient\[/newClient[/' -e 's/\*connect\.Client\[/*client[/' \
-	-e 's/connect\.NewUnaryHandler\(/newUnaryHandler(/' \
-	-e 's/(c\.[A-Za-z]+)(\.Call[A-Za-z]+Stream\()/streaming(\1)\2/' "$out" >"$bin/edited"
-cat "$bin/edited" >"$out"
+	--connect-go_out=adminpb --connect-go_opt=paths=source_relative,simple admin.proto

@@ -38,49 +38,49 @@ const (
 )
 
 // BeginImport makes an account ready for mail from a source.
-func (s *Server) BeginImport(ctx context.Context, r *connect.Request[adminpb.BeginImportRequest]) (*connect.Response[adminpb.BeginImportResponse], error) {
+func (s *Server) BeginImport(ctx context.Context, r *adminpb.BeginImportRequest) (*adminpb.BeginImportResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	if r.Msg.Source == "" || len(r.Msg.Source) > 4096 {
+	if r.Source == "" || len(r.Source) > 4096 {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("an import has a source with a name of at most 4096 bytes"))
 	}
-	mix := slices.Contains(r.Msg.AcceptRisk, RiskMix)
-	err = s.c.Commit.BeginImport(ctx, a, r.Msg.Source, mix)
+	mix := slices.Contains(r.AcceptRisk, RiskMix)
+	err = s.c.Commit.BeginImport(ctx, a, r.Source, mix)
 	if errors.Is(err, mailstore.ErrExists) {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf(
 			"the account has mail that did not come from this source, which may be only a notice about a new forward or share; nothing was changed (--accept-risk=%s to add to it, with new UIDs where mailboxes are not new)", RiskMix))
 	}
-	return reply(&adminpb.BeginImportResponse{}, err)
+	return &adminpb.BeginImportResponse{}, err
 }
 
 // OpenImport prepares a mailbox and returns the progress of its import.
-func (s *Server) OpenImport(ctx context.Context, r *connect.Request[adminpb.OpenImportRequest]) (*connect.Response[adminpb.ImportPlace], error) {
+func (s *Server) OpenImport(ctx context.Context, r *adminpb.OpenImportRequest) (*adminpb.ImportPlace, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
-		return nil, apiError(err)
-	}
-	if err := checkNameFree(a, r.Msg.Back); err != nil {
 		return nil, err
 	}
-	box, err := a.Mailbox(r.Msg.Mailbox)
+	if err := checkNameFree(a, r.Back); err != nil {
+		return nil, err
+	}
+	box, err := a.Mailbox(r.Mailbox)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		err = s.createForImport(ctx, a, r.Msg.Mailbox, mailstore.SpecialUse(r.Msg.SpecialUse))
+		err = s.createForImport(ctx, a, r.Mailbox, mailstore.SpecialUse(r.SpecialUse))
 		if err == nil || errors.Is(err, mailstore.ErrMailboxExists) {
 			if err = a.Sync(ctx); err == nil {
-				box, err = a.Mailbox(r.Msg.Mailbox)
+				box, err = a.Mailbox(r.Mailbox)
 			}
 		}
 	}
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	what := commit.Adoption{UIDValidity: r.Msg.UidValidity, ModSeq: mailstore.ModSeq(r.Msg.ModSeq), Again: r.Msg.Back != ""}
+	what := commit.Adoption{UIDValidity: r.UidValidity, ModSeq: mailstore.ModSeq(r.ModSeq), Again: r.Back != ""}
 	_, err = s.c.Commit.Adopt(ctx, a, box.ID, what)
 	if what.Again && (errors.Is(err, mailstore.ErrConflict) || errors.Is(err, mailstore.ErrExists)) {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("another mailbox has its UIDVALIDITY now: it can only come back with new UIDs"))
@@ -92,7 +92,7 @@ func (s *Server) OpenImport(ctx context.Context, r *connect.Request[adminpb.Open
 		err = a.Sync(ctx)
 	}
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	return importPosition(a, box.ID)
 }
@@ -133,28 +133,28 @@ func checkNameFree(a *lookup.Account, name string) error {
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		return nil
 	}
-	return apiError(err)
+	return err
 }
 
-func importPosition(a *lookup.Account, box mailstore.MailboxID) (*connect.Response[adminpb.ImportPlace], error) {
+func importPosition(a *lookup.Account, box mailstore.MailboxID) (*adminpb.ImportPlace, error) {
 	m, err := a.MailboxByID(box)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	last, kept, err := a.Imported(box)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(&adminpb.ImportPlace{UidValidity: m.UIDValidity, Last: uint32(last), Kept: kept, UidNext: uint32(m.UIDNext)}), nil
+	return &adminpb.ImportPlace{UidValidity: m.UIDValidity, Last: uint32(last), Kept: kept, UidNext: uint32(m.UIDNext)}, nil
 }
 
 // ImportMessages stores a batch.
-func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[adminpb.ImportMessagesRequest]) (*connect.Response[adminpb.ImportMessagesResponse], error) {
+func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[adminpb.ImportMessagesRequest]) (*adminpb.ImportMessagesResponse, error) {
 	select {
 	case s.imports <- struct{}{}:
 		defer func() { <-s.imports }()
 	case <-ctx.Done():
-		return nil, apiError(ctx.Err())
+		return nil, ctx.Err()
 	}
 	target, msgs, dropped, err := receiveBatch(st)
 	if err != nil {
@@ -164,18 +164,18 @@ func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[ad
 	defer cancel()
 	a, err := s.c.Provision.OpenForImport(ctx, target.Address)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	box, err := a.Mailbox(target.Mailbox)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	n, err := s.c.Commit.Import(ctx, a, box.ID, msgs, target.KeepUids)
 	if errors.Is(err, mailstore.ErrLimit) {
 		// The account has too many keywords. Store the messages without new ones.
 		known, kerr := knownKeywords(a)
 		if kerr != nil {
-			return nil, apiError(kerr)
+			return nil, kerr
 		}
 		for i := n; i < len(msgs); i++ {
 			dropped += known.filter(&msgs[i].Keywords)
@@ -191,9 +191,9 @@ func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[ad
 		return nil, connect.NewError(connect.CodeOutOfRange, err)
 	}
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(&adminpb.ImportMessagesResponse{Stored: uint32(len(msgs)), DroppedKeywords: dropped}), nil
+	return &adminpb.ImportMessagesResponse{Stored: uint32(len(msgs)), DroppedKeywords: dropped}, nil
 }
 
 func malformedError(what string) error {
@@ -244,7 +244,7 @@ func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (targ
 					return nil, nil, 0, connect.NewError(connect.CodeOutOfRange, err)
 				}
 				if x.Message, err = ingest.Message(x.Raw); err != nil {
-					return nil, nil, 0, apiError(err)
+					return nil, nil, 0, err
 				}
 			}
 		default:
@@ -269,39 +269,39 @@ func messageDate(seconds int64, zone int32) time.Time {
 }
 
 // FinishImport raises UIDNEXT to the source's.
-func (s *Server) FinishImport(ctx context.Context, r *connect.Request[adminpb.FinishImportRequest]) (*connect.Response[adminpb.ImportPlace], error) {
+func (s *Server) FinishImport(ctx context.Context, r *adminpb.FinishImportRequest) (*adminpb.ImportPlace, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	box, err := a.Mailbox(r.Msg.Mailbox)
-	if errors.Is(err, mailstore.ErrNoMailbox) && r.Msg.Back != "" {
+	box, err := a.Mailbox(r.Mailbox)
+	if errors.Is(err, mailstore.ErrNoMailbox) && r.Back != "" {
 		// The answer to this call was lost.
-		if box, err = a.Mailbox(r.Msg.Back); err == nil {
+		if box, err = a.Mailbox(r.Back); err == nil {
 			return importPosition(a, box.ID)
 		}
 	}
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	if _, kept, err := a.Imported(box.ID); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	} else if kept {
-		if _, err := s.c.Commit.Adopt(ctx, a, box.ID, commit.Adoption{UIDNext: mailstore.UID(r.Msg.UidNext)}); err != nil {
-			return nil, apiError(err)
+		if _, err := s.c.Commit.Adopt(ctx, a, box.ID, commit.Adoption{UIDNext: mailstore.UID(r.UidNext)}); err != nil {
+			return nil, err
 		}
 		if err := a.Sync(ctx); err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 	}
-	if r.Msg.Back != "" {
-		if err := s.c.Commit.Rename(ctx, a, r.Msg.Mailbox, r.Msg.Back); err != nil {
-			return nil, apiError(err)
+	if r.Back != "" {
+		if err := s.c.Commit.Rename(ctx, a, r.Mailbox, r.Back); err != nil {
+			return nil, err
 		}
 		if err := a.Sync(ctx); err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 	}
 	return importPosition(a, box.ID)
@@ -309,16 +309,16 @@ func (s *Server) FinishImport(ctx context.Context, r *connect.Request[adminpb.Fi
 
 // ImportSubscriptions replaces an account's subscriptions, because the defaults may
 // name mailboxes that the user never had. An account with other mail keeps its own.
-func (s *Server) ImportSubscriptions(ctx context.Context, r *connect.Request[adminpb.ImportSubscriptionsRequest]) (*connect.Response[adminpb.ImportSubscriptionsResponse], error) {
+func (s *Server) ImportSubscriptions(ctx context.Context, r *adminpb.ImportSubscriptionsRequest) (*adminpb.ImportSubscriptionsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.ImportSubscriptionsResponse{}
 	want := map[string]bool{}
-	for _, n := range r.Msg.Names {
+	for _, n := range r.Names {
 		clean, err := lookup.CleanName(n)
 		if err != nil {
 			out.Refused = append(out.Refused, n)
@@ -328,11 +328,11 @@ func (s *Server) ImportSubscriptions(ctx context.Context, r *connect.Request[adm
 	}
 	have, err := a.Subscriptions()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	used, err := hasOther(a)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	for _, n := range have {
 		if want[n] || used {
@@ -340,15 +340,15 @@ func (s *Server) ImportSubscriptions(ctx context.Context, r *connect.Request[adm
 			continue
 		}
 		if err := s.c.Commit.Subscribe(ctx, a, n, false); err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 	}
 	for n := range want {
 		if err := s.c.Commit.Subscribe(ctx, a, n, true); err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // hasOther reports whether an account has a mailbox with mail into which nothing was
@@ -374,35 +374,35 @@ func hasOther(a *lookup.Account) (bool, error) {
 const octetsAtATime = 256 << 10
 
 // ExportAccount streams an account: mailboxes, messages, scripts, further files, subscriptions.
-func (s *Server) ExportAccount(ctx context.Context, r *connect.Request[adminpb.ExportAccountRequest], st *connect.ServerStream[adminpb.ExportAccountResponse]) error {
-	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
+func (s *Server) ExportAccount(ctx context.Context, r *adminpb.ExportAccountRequest, st *connect.ServerStream[adminpb.ExportAccountResponse]) error {
+	a, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
-		return apiError(err)
+		return err
 	}
 	if a.Locked() {
 		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf(
-			"the mail of %[1]s is locked with its password: altmail account unlock %[1]s comes first", r.Msg.Address))
+			"the mail of %[1]s is locked with its password: altmail account unlock %[1]s comes first", r.Address))
 	}
 	boxes, _, err := a.Mailboxes()
 	if err != nil {
-		return apiError(err)
+		return err
 	}
 	for i := range boxes {
 		if err := s.exportMailbox(ctx, a, &boxes[i], st); err != nil {
-			return apiError(err)
+			return err
 		}
 	}
 	if err := exportScripts(a, st); err != nil {
-		return apiError(err)
+		return err
 	}
 	if err := s.c.Provision.WriteData(ctx, a, func(name string) (io.Writer, error) {
 		return fileSender{st}, st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_File{File: name}})
 	}); err != nil {
-		return apiError(err)
+		return err
 	}
 	names, err := a.Subscriptions()
 	if err != nil {
-		return apiError(err)
+		return err
 	}
 	return st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Subscriptions_{Subscriptions: &adminpb.ExportAccountResponse_Subscriptions{Names: names}}})
 }

@@ -28,16 +28,16 @@ const (
 )
 
 // ListImportMailboxes returns the names of the mailboxes that hold mail.
-func (s *Server) ListImportMailboxes(ctx context.Context, r *connect.Request[adminpb.ListImportMailboxesRequest]) (*connect.Response[adminpb.ListImportMailboxesResponse], error) {
+func (s *Server) ListImportMailboxes(ctx context.Context, r *adminpb.ListImportMailboxesRequest) (*adminpb.ListImportMailboxesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	boxes, _, err := a.Mailboxes()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.ListImportMailboxesResponse{}
 	for i := range boxes {
@@ -45,7 +45,7 @@ func (s *Server) ListImportMailboxes(ctx context.Context, r *connect.Request[adm
 			out.Names = append(out.Names, boxes[i].Name)
 		}
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func (s *Server) openMailbox(ctx context.Context, address, name string) (*lookup.Account, mailstore.Mailbox, error) {
@@ -58,53 +58,53 @@ func (s *Server) openMailbox(ctx context.Context, address, name string) (*lookup
 }
 
 // ListImportMessages returns a page of messages with their origins. It reads no bodies.
-func (s *Server) ListImportMessages(ctx context.Context, r *connect.Request[adminpb.ListImportMessagesRequest]) (*connect.Response[adminpb.ListImportMessagesResponse], error) {
+func (s *Server) ListImportMessages(ctx context.Context, r *adminpb.ListImportMessagesRequest) (*adminpb.ListImportMessagesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, box, err := s.openMailbox(ctx, r.Msg.Address, r.Msg.Mailbox)
+	a, box, err := s.openMailbox(ctx, r.Address, r.Mailbox)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return connect.NewResponse(&adminpb.ListImportMessagesResponse{}), nil
+		return &adminpb.ListImportMessagesResponse{}, nil
 	}
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	msgs, err := s.exportPage(a, box.ID, mailstore.UID(max(r.Msg.First, 1)), importPage)
+	msgs, err := s.exportPage(a, box.ID, mailstore.UID(max(r.First, 1)), importPage)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.ListImportMessagesResponse{UidValidity: box.UIDValidity}
 	for _, m := range msgs {
 		out.Messages = append(out.Messages, &adminpb.ImportedMessage{
 			Uid: uint32(m.UID), Flags: uint32(m.Flags & mailstore.AllFlags), Keywords: m.Keywords, Size: m.Size,
-			Origin: uint64(a.Origin(m.Content, r.Msg.Source, box.ID)),
+			Origin: uint64(a.Origin(m.Content, r.Source, box.ID)),
 		})
 	}
 	if len(msgs) == importPage {
 		out.Next = uint32(msgs[importPage-1].UID) + 1
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // HashImportMessages returns the SHA-256 of whole messages.
-func (s *Server) HashImportMessages(ctx context.Context, r *connect.Request[adminpb.HashImportMessagesRequest]) (*connect.Response[adminpb.HashImportMessagesResponse], error) {
+func (s *Server) HashImportMessages(ctx context.Context, r *adminpb.HashImportMessagesRequest) (*adminpb.HashImportMessagesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	a, box, err := s.openMailbox(ctx, r.Msg.Address, r.Msg.Mailbox)
+	a, box, err := s.openMailbox(ctx, r.Address, r.Mailbox)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out, total := &adminpb.HashImportMessagesResponse{}, int64(0)
-	for _, uid := range r.Msg.Uids {
-		sum, size, err := hashMessage(ctx, a, box.ID, uid, r.Msg.Relaxed)
+	for _, uid := range r.Uids {
+		sum, size, err := hashMessage(ctx, a, box.ID, uid, r.Relaxed)
 		if err != nil && !errors.Is(err, mailstore.ErrLocked) && !errors.Is(err, mailstore.ErrDamaged) && !errors.Is(err, mailstore.ErrExpunged) {
-			return nil, apiError(err)
+			return nil, err
 		}
 		out.Sha256 = append(out.Sha256, sum)
 		if total += size; total >= maxHashBytes || len(out.Sha256) == importPage {
 			break
 		}
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func hashMessage(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uid uint32, relaxed bool) (sum []byte, size int64, err error) {
@@ -144,16 +144,16 @@ func uidRanges(uids ...uint32) (out []mailstore.Range) {
 }
 
 // UpdateImport sets flags, renumbers messages and removes imported messages.
-func (s *Server) UpdateImport(ctx context.Context, r *connect.Request[adminpb.UpdateImportRequest]) (*connect.Response[adminpb.UpdateImportResponse], error) {
+func (s *Server) UpdateImport(ctx context.Context, r *adminpb.UpdateImportRequest) (*adminpb.UpdateImportResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	q := r.Msg
+	q := r
 	if len(q.SetFlags)+len(q.Renumber)+len(q.Remove) > importPage {
 		return nil, malformedError("too many messages in one update")
 	}
 	a, box, err := s.openMailbox(ctx, q.Address, q.Mailbox)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	if box.UIDValidity != q.UidValidity {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("the mailbox was replaced during the import; run the command again"))
@@ -170,9 +170,9 @@ func (s *Server) UpdateImport(ctx context.Context, r *connect.Request[adminpb.Up
 		err = s.removeImported(ctx, a, box.ID, q.Source, q.Remove)
 	}
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(&adminpb.UpdateImportResponse{DroppedKeywords: dropped}), nil
+	return &adminpb.UpdateImportResponse{DroppedKeywords: dropped}, nil
 }
 
 // setImportedFlags proposes one change for each distinct set of flags.
@@ -225,7 +225,7 @@ func (s *Server) removeImported(ctx context.Context, a *lookup.Account, box mail
 }
 
 // ImportUIDLs compares or stores the UIDLs that the messages of INBOX had on another server.
-func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*connect.Response[adminpb.ImportUIDLsResponse], error) {
+func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*adminpb.ImportUIDLsResponse, error) {
 	q, former, out := &adminpb.ImportUIDLsRequest{}, map[mailstore.UID]string{}, &adminpb.ImportUIDLsResponse{}
 	for size := 0; st.Receive(); {
 		q = st.Msg()
@@ -251,7 +251,7 @@ func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[admin
 	default:
 		out.Different, err = uidl.CompareFormer(a, former)
 	}
-	return reply(out, err)
+	return out, err
 }
 
 // keywordSet holds keywords in lower case.

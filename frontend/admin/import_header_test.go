@@ -13,7 +13,10 @@ import (
 
 func TestImportHeaderLimit(t *testing.T) {
 	raw := []byte("To: " + strings.Repeat("x", ingest.MaxHeader))
-	st := socket(t, storetest.New(t)).ImportMessages(t.Context())
+	st, err := socket(t, storetest.New(t)).ImportMessages(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
 	for _, part := range []*adminpb.ImportMessagesRequest{
 		{Part: &adminpb.ImportMessagesRequest_Target_{Target: &adminpb.ImportMessagesRequest_Target{}}},
 		{Part: &adminpb.ImportMessagesRequest_Message_{Message: &adminpb.ImportMessagesRequest_Message{Size: uint32(len(raw))}}},

@@ -32,7 +32,7 @@ func TestSubscriptions(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if _, err := a.ImportSubscriptions(t.Context(), connect.NewRequest(&adminpb.ImportSubscriptionsRequest{Address: name, Names: []string{"Archive"}})); err != nil {
+		if _, err := a.ImportSubscriptions(t.Context(), &adminpb.ImportSubscriptionsRequest{Address: name, Names: []string{"Archive"}}); err != nil {
 			t.Fatal(err)
 		}
 		got, err := acc.Subscriptions()
@@ -46,7 +46,10 @@ func TestSubscriptions(t *testing.T) {
 }
 
 func TestImportDataWithoutMessage(t *testing.T) {
-	st := socket(t, storetest.New(t)).ImportMessages(t.Context())
+	st, err := socket(t, storetest.New(t)).ImportMessages(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
 	if err := st.Send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Octets{}}); err != nil {
 		t.Fatal(err)
 	}

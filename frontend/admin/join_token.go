@@ -5,19 +5,17 @@ import (
 	"context"
 	"encoding/hex"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
 // ListJoinTokens lists the join tokens that have not expired, without their secrets.
-func (s *Server) ListJoinTokens(ctx context.Context, _ *connect.Request[adminpb.ListJoinTokensRequest]) (*connect.Response[adminpb.ListJoinTokensResponse], error) {
+func (s *Server) ListJoinTokens(ctx context.Context, _ *adminpb.ListJoinTokensRequest) (*adminpb.ListJoinTokensResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	tokens, err := s.c.Members.ListTokens(ctx)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	nodes, err := s.c.Members.Store.Nodes()
 	out := &adminpb.ListJoinTokensResponse{}
@@ -30,17 +28,17 @@ func (s *Server) ListJoinTokens(ctx context.Context, _ *connect.Request[adminpb.
 		}
 		out.Tokens = append(out.Tokens, listed)
 	}
-	return reply(out, err)
+	return out, err
 }
 
 // RevokeJoinToken ends a join token at all nodes.
-func (s *Server) RevokeJoinToken(ctx context.Context, r *connect.Request[adminpb.RevokeJoinTokenRequest]) (*connect.Response[adminpb.RevokeJoinTokenResponse], error) {
+func (s *Server) RevokeJoinToken(ctx context.Context, r *adminpb.RevokeJoinTokenRequest) (*adminpb.RevokeJoinTokenResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	id, err := hex.DecodeString(r.Msg.Id)
+	id, err := hex.DecodeString(r.Id)
 	if err != nil || len(id) != len(pki.Token{}.ID) {
 		return nil, invalidError("the id of a join token has 16 hexadecimal digits; see altmail cluster list-tokens")
 	}
 	found, err := s.c.Members.RevokeToken(ctx, id)
-	return reply(&adminpb.RevokeJoinTokenResponse{Revoked: found}, err)
+	return &adminpb.RevokeJoinTokenResponse{Revoked: found}, err
 }

@@ -4,19 +4,17 @@ import (
 	"context"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
 // KeyStatus reports the use of each key and the progress of a rotation. It needs no
 // leader.
-func (s *Server) KeyStatus(ctx context.Context, _ *connect.Request[adminpb.KeyStatusRequest]) (*connect.Response[adminpb.KeyStatusResponse], error) {
+func (s *Server) KeyStatus(ctx context.Context, _ *adminpb.KeyStatusRequest) (*adminpb.KeyStatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	st, err := s.c.Keys.Status(ctx)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.KeyStatusResponse{}
 	for _, r := range st.Roots {
@@ -31,7 +29,7 @@ func (s *Server) KeyStatus(ctx context.Context, _ *connect.Request[adminpb.KeySt
 			Root: n.Current, LogKeys: n.Logs, FileKeys: n.Files, Changed: n.Changed,
 		})
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // unixSeconds is a time in seconds, 0 for none.
@@ -43,23 +41,23 @@ func unixSeconds(t time.Time) int64 {
 }
 
 // RotateKeys begins a change of the root key, or joins the one under way.
-func (s *Server) RotateKeys(ctx context.Context, _ *connect.Request[adminpb.RotateKeysRequest]) (*connect.Response[adminpb.RotateKeysResponse], error) {
+func (s *Server) RotateKeys(ctx context.Context, _ *adminpb.RotateKeysRequest) (*adminpb.RotateKeysResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	e, err := s.c.Keys.Rotate(ctx)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(&adminpb.RotateKeysResponse{Epoch: e}), nil
+	return &adminpb.RotateKeysResponse{Epoch: e}, nil
 }
 
 // SetKeySource changes where this node's unlock key comes from.
-func (s *Server) SetKeySource(ctx context.Context, r *connect.Request[adminpb.SetKeySourceRequest]) (*connect.Response[adminpb.SetKeySourceResponse], error) {
+func (s *Server) SetKeySource(ctx context.Context, r *adminpb.SetKeySourceRequest) (*adminpb.SetKeySourceResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	resp, err := s.c.KeySource(ctx, r.Msg)
+	resp, err := s.c.KeySource(ctx, r)
 	if err != nil {
 		return nil, grantError(err) // backup grants use the same kind of recipients
 	}
-	return connect.NewResponse(resp), nil
+	return resp, nil
 }

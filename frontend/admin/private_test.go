@@ -36,7 +36,10 @@ func newPrivateRemote(t *testing.T) (*remote, string) {
 func TestTokenCannotResolvePrivateAlias(t *testing.T) {
 	r, secret := newPrivateRemote(t)
 	methods := adminpb.File_admin_proto.Services().Get(0).Methods()
-	for procedure := range scopes {
+	for procedure, rule := range rules {
+		if rule.scope == "" {
+			continue
+		}
 		method := path.Base(procedure)
 		fields := methods.ByName(protoreflect.Name(method)).Input().Fields()
 		body := `{"address":"NAME@example.org"}`

@@ -47,7 +47,7 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 	if q.GetAccount() != "" {
 		i, err := s.c.Provision.Resolve(ctx, q.Account)
 		if err != nil {
-			return f, "", apiError(err)
+			return f, "", err
 		}
 		f.Account, words = i.ID, append(words, q.Account)
 	}
@@ -59,7 +59,7 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 	}
 	if q.GetDomain() != "" {
 		if f.Domain, err = provision.CleanDomain(q.Domain); err != nil {
-			return f, "", apiError(err)
+			return f, "", err
 		}
 		words = append(words, "domain="+f.Domain)
 	}
@@ -78,12 +78,12 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 }
 
 // ListQueue lists entries of the outbound queue.
-func (s *Server) ListQueue(ctx context.Context, r *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error) {
-	f, _, err := s.queueFilter(ctx, r.Msg.Filter)
+func (s *Server) ListQueue(ctx context.Context, r *adminpb.ListQueueRequest) (*adminpb.ListQueueResponse, error) {
+	f, _, err := s.queueFilter(ctx, r.Filter)
 	if err != nil {
 		return nil, err
 	}
-	f.History = r.Msg.Done
+	f.History = r.Done
 	out, size := &adminpb.ListQueueResponse{}, 0
 	accounts := map[mailstore.AccountID]string{}
 	listed := map[mailstore.EntryID]*adminpb.QueueEntry{}
@@ -104,13 +104,13 @@ func (s *Server) ListQueue(ctx context.Context, r *connect.Request[adminpb.ListQ
 		size += proto.Size(listed[e.ID])
 		return nil
 	}); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	// An id begins with the time of its creation.
 	for _, id := range slices.SortedFunc(maps.Keys(listed), func(a, b mailstore.EntryID) int { return bytes.Compare(a[:], b[:]) }) {
 		out.Entries = append(out.Entries, listed[id])
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func queueEntry(e *lookup.Entry, account string) *adminpb.QueueEntry {
@@ -157,35 +157,31 @@ func describeResult(e *lookup.Entry) string {
 	return result
 }
 
-type (
-	queueRequest  = connect.Request[adminpb.ChangeQueueRequest]
-	queueResponse = connect.Response[adminpb.ChangeQueueResponse]
-	queueChange   func(context.Context, lookup.QueueFilter) (matched, changed int, err error)
-)
+type queueChange func(context.Context, lookup.QueueFilter) (matched, changed int, err error)
 
 // changeQueue records a change in the audit log and then makes it.
-func (s *Server) changeQueue(ctx context.Context, r *queueRequest, change queueChange) (*queueResponse, error) {
-	f, text, err := s.queueFilter(ctx, r.Msg.Filter)
+func (s *Server) changeQueue(ctx context.Context, r *adminpb.ChangeQueueRequest, change queueChange) (*adminpb.ChangeQueueResponse, error) {
+	f, text, err := s.queueFilter(ctx, r.Filter)
 	if err != nil {
 		return nil, err
 	}
-	if text == "" && !r.Msg.All {
+	if text == "" && !r.All {
 		return nil, invalidError("select entries by an id or a filter, or ask for all")
 	}
-	if text != "" && r.Msg.All {
+	if text != "" && r.All {
 		return nil, invalidError("ask either for all entries, or for those of an id or a filter")
 	}
 	if err := audit.About(ctx, f.Account, text); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	matched, changed, err := change(ctx, f)
 	if err != nil {
-		return nil, apiError(fmt.Errorf("%w; entries changed before that: %d", err, changed))
+		return nil, fmt.Errorf("%w; entries changed before that: %d", err, changed)
 	}
 	if matched == 0 && f.ID != "" {
 		return nil, connect.NewError(connect.CodeNotFound, fmt.Errorf("no queued entry matches %s; for finished mail, see altmail queue show %s", text, f.ID))
 	}
-	return connect.NewResponse(&adminpb.ChangeQueueResponse{Matched: uint32(matched), Changed: uint32(changed)}), nil
+	return &adminpb.ChangeQueueResponse{Matched: uint32(matched), Changed: uint32(changed)}, nil
 }
 
 func (s *Server) queueAction(action commit.QueueAction) queueChange {
@@ -195,23 +191,23 @@ func (s *Server) queueAction(action commit.QueueAction) queueChange {
 }
 
 // TryQueue makes waiting entries due now.
-func (s *Server) TryQueue(ctx context.Context, r *queueRequest) (*queueResponse, error) {
+func (s *Server) TryQueue(ctx context.Context, r *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return s.changeQueue(ctx, r, s.queueAction(commit.QueueTry))
 }
 
 // HoldQueue keeps entries from being sent.
-func (s *Server) HoldQueue(ctx context.Context, r *queueRequest) (*queueResponse, error) {
+func (s *Server) HoldQueue(ctx context.Context, r *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return s.changeQueue(ctx, r, s.queueAction(commit.QueueHold))
 }
 
 // ReleaseQueue ends the hold of entries.
-func (s *Server) ReleaseQueue(ctx context.Context, r *queueRequest) (*queueResponse, error) {
+func (s *Server) ReleaseQueue(ctx context.Context, r *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return s.changeQueue(ctx, r, s.queueAction(commit.QueueRelease))
 }
 
 // DeleteQueue ends entries without notifying their senders. The only copy of an incoming message
 // returns to its account's INBOX, once for all of its entries.
-func (s *Server) DeleteQueue(ctx context.Context, r *queueRequest) (*queueResponse, error) {
+func (s *Server) DeleteQueue(ctx context.Context, r *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return s.changeQueue(ctx, r, func(ctx context.Context, f lookup.QueueFilter) (int, int, error) {
 		f.Match = func(e *lookup.Entry) bool { return !e.IsOnlyCopy() }
 		matched, dropped, err := s.c.Commit.ChangeQueue(ctx, commit.QueueDrop, f)
@@ -257,7 +253,7 @@ func (s *Server) dropEntry(ctx context.Context, e *lookup.Entry) error {
 }
 
 // BounceQueue ends entries and notifies their senders.
-func (s *Server) BounceQueue(ctx context.Context, r *queueRequest) (*queueResponse, error) {
+func (s *Server) BounceQueue(ctx context.Context, r *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return s.changeQueue(ctx, r, func(ctx context.Context, f lookup.QueueFilter) (int, int, error) {
 		return changeEach(ctx, s.c.Lookup, f, s.c.Bounce)
 	})

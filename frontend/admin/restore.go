@@ -43,7 +43,7 @@ type restoring struct {
 }
 
 // RestoreMessages stores messages of a backup as new ones.
-func (s *Server) RestoreMessages(ctx context.Context, stream *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*connect.Response[adminpb.RestoreMessagesResponse], error) {
+func (s *Server) RestoreMessages(ctx context.Context, stream *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*adminpb.RestoreMessagesResponse, error) {
 	r := &restoring{s: s, boxes: map[string]mailstore.MailboxID{}}
 	for stream.Receive() {
 		if err := r.handleRequest(ctx, stream.Msg()); err != nil {
@@ -57,10 +57,10 @@ func (s *Server) RestoreMessages(ctx context.Context, stream *connect.ClientStre
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the stream ends within a message"))
 	}
 	if err := r.storeBatch(ctx); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	s.c.Log.Info("messages restored", "messages", r.stored)
-	return connect.NewResponse(&adminpb.RestoreMessagesResponse{Messages: r.stored}), nil
+	return &adminpb.RestoreMessagesResponse{Messages: r.stored}, nil
 }
 
 func (r *restoring) handleRequest(ctx context.Context, m *adminpb.RestoreMessagesRequest) error {
@@ -88,7 +88,7 @@ func (r *restoring) openAccount(ctx context.Context, a *adminpb.RestoreMessagesR
 	var err error
 	r.a, err = r.s.c.Provision.OpenForImport(ctx, a.Address)
 	r.dupes = a.AcceptDuplicates
-	return apiError(err)
+	return err
 }
 
 func (r *restoring) beginMessage(ctx context.Context, b *adminpb.RestoreMessagesRequest_Begin) error {
@@ -97,11 +97,11 @@ func (r *restoring) beginMessage(ctx context.Context, b *adminpb.RestoreMessages
 	}
 	if b.Mailbox != r.name || len(r.msgs) >= restoreCount || r.octets+int(b.Size) > restoreTogether {
 		if err := r.storeBatch(ctx); err != nil {
-			return apiError(err)
+			return err
 		}
 		r.name = b.Mailbox
 		if err := r.selectMailbox(ctx); err != nil {
-			return apiError(err)
+			return err
 		}
 	}
 	r.size = int(b.Size)
@@ -157,19 +157,19 @@ func (r *restoring) finishMessage(ctx context.Context) error {
 	r.next = nil
 	var err error
 	if m.Message, err = ingest.Message(m.Raw); err != nil {
-		return apiError(err)
+		return err
 	}
 	beside := len(m.Summary) + 16*len(m.References) + 128*len(m.Keywords) + 256
 	if r.beside+beside > restoreBeside {
 		if err := r.storeBatch(ctx); err != nil {
-			return apiError(err)
+			return err
 		}
 	}
 	r.msgs = append(r.msgs, *m)
 	r.octets += len(m.Raw)
 	r.beside += beside
 	if r.octets >= restoreTogether {
-		return apiError(r.storeBatch(ctx))
+		return r.storeBatch(ctx)
 	}
 	return nil
 }

@@ -15,7 +15,10 @@ func TestRestoreLong(t *testing.T) {
 	s.Account("anna@example.se", "password one")
 	a := socket(t, s)
 	raw := append([]byte("Subject: long\r\n\r\n"), bytes.Repeat([]byte("a line of many\r\n"), 65<<16)...)
-	st := a.RestoreMessages(t.Context())
+	st, err := a.RestoreMessages(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
 	send := func(q *adminpb.RestoreMessagesRequest) {
 		// Closing the stream returns the error.
 		_ = st.Send(q)
@@ -27,7 +30,7 @@ func TestRestoreLong(t *testing.T) {
 		send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Octets{Octets: raw[:n]}})
 		raw = raw[n:]
 	}
-	if r, err := st.CloseAndReceive(); err != nil || r.Msg.Messages != 1 {
+	if r, err := st.CloseAndReceive(); err != nil || r.Messages != 1 {
 		t.Fatal(err)
 	}
 }
@@ -43,7 +46,10 @@ func TestRestoreDigests(t *testing.T) {
 		raw = fmt.Appendf(raw, "--x\r\n\r\nFrom: somebody of the list <member%d@lists.example.org>\r\nSubject: what is said in %d\r\n\r\nhello\r\n", i, i)
 	}
 	raw = append(raw, "--x--\r\n"...)
-	st := a.RestoreMessages(t.Context())
+	st, err := a.RestoreMessages(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
 	send := func(q *adminpb.RestoreMessagesRequest) {
 		// Closing the stream returns the error.
 		_ = st.Send(q)
@@ -53,7 +59,7 @@ func TestRestoreDigests(t *testing.T) {
 		send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Begin_{Begin: &adminpb.RestoreMessagesRequest_Begin{Mailbox: "Restored", Size: uint32(len(raw))}}})
 		send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Octets{Octets: raw}})
 	}
-	if r, err := st.CloseAndReceive(); err != nil || r.Msg.Messages != restoreCount {
+	if r, err := st.CloseAndReceive(); err != nil || r.Messages != restoreCount {
 		t.Fatal(err)
 	}
 }
@@ -62,7 +68,10 @@ func TestRestoreDigests(t *testing.T) {
 func TestRestoreManyKeywords(t *testing.T) {
 	s := storetest.New(t)
 	anna := s.Account("anna@example.se", "password one")
-	st := socket(t, s).RestoreMessages(t.Context())
+	st, err := socket(t, s).RestoreMessages(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
 	raw := []byte("Subject: a\r\n\r\n")
 	var words []string
 	for i := range 150 {
@@ -75,7 +84,7 @@ func TestRestoreManyKeywords(t *testing.T) {
 	} {
 		_ = st.Send(q) // closing the stream returns the error
 	}
-	if r, err := st.CloseAndReceive(); err != nil || r.Msg.Messages != 1 {
+	if r, err := st.CloseAndReceive(); err != nil || r.Messages != 1 {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"Restored", "Restored/Then"} {

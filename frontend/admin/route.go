@@ -17,19 +17,19 @@ import (
 const exceptionLife = 7 * 24 * time.Hour
 
 // ListRoutes lists the routes of outgoing mail.
-func (s *Server) ListRoutes(ctx context.Context, _ *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error) {
+func (s *Server) ListRoutes(ctx context.Context, _ *adminpb.ListRoutesRequest) (*adminpb.ListRoutesResponse, error) {
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	routes, err := s.c.Routes.List()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.ListRoutesResponse{}
 	for _, r := range routes {
 		out.Routes = append(out.Routes, s.describeRoute(r))
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func (s *Server) describeRoute(r route.Route) *adminpb.Route {
@@ -47,11 +47,11 @@ func (s *Server) describeRoute(r route.Route) *adminpb.Route {
 }
 
 // SetRoute adds or replaces the route of a destination.
-func (s *Server) SetRoute(ctx context.Context, req *connect.Request[adminpb.SetRouteRequest]) (*connect.Response[adminpb.Route], error) {
-	m := req.Msg
+func (s *Server) SetRoute(ctx context.Context, req *adminpb.SetRouteRequest) (*adminpb.Route, error) {
+	m := req
 	destination, err := route.CleanDestination(m.Destination)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	r := route.Route{
 		Destination: destination, Relay: m.Relay, RelayTLS: m.RelayTls, User: m.User, Password: m.Password, PerDay: m.PerDay, TLSOptional: m.TlsOptional,
@@ -59,7 +59,7 @@ func (s *Server) SetRoute(ctx context.Context, req *connect.Request[adminpb.SetR
 	if m.Via != "" {
 		n, err := s.c.Members.Lookup(m.Via)
 		if err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 		r.Via = n.ID
 	}
@@ -78,19 +78,19 @@ func (s *Server) SetRoute(ctx context.Context, req *connect.Request[adminpb.SetR
 		text += " tls-optional"
 	}
 	if err := audit.About(ctx, 0, text); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return reply(s.describeRoute(r), s.c.Routes.Set(ctx, r))
+	return s.describeRoute(r), s.c.Routes.Set(ctx, r)
 }
 
 // RemoveRoute removes the route of a destination.
-func (s *Server) RemoveRoute(ctx context.Context, req *connect.Request[adminpb.RemoveRouteRequest]) (*connect.Response[adminpb.RemoveRouteResponse], error) {
-	destination, err := route.CleanDestination(req.Msg.Destination)
+func (s *Server) RemoveRoute(ctx context.Context, req *adminpb.RemoveRouteRequest) (*adminpb.RemoveRouteResponse, error) {
+	destination, err := route.CleanDestination(req.Destination)
 	if err == nil {
 		err = s.c.Routes.Remove(ctx, destination)
 	}
 	if errors.Is(err, route.ErrNotFound) {
 		return nil, connect.NewError(connect.CodeNotFound, err)
 	}
-	return reply(&adminpb.RemoveRouteResponse{}, err)
+	return &adminpb.RemoveRouteResponse{}, err
 }

@@ -110,7 +110,8 @@ const maxRequest = 1 << 20
 // API returns the handler for the admin socket, with all endpoints.
 func (s *Server) API() http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle(adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(maxRequest), connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.refuseClosedAccounts())))
+	interceptors := connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.refuseClosedAccounts(), errorMapper{})
+	mux.Handle(adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(maxRequest), interceptors))
 	s.addMonitorRoutes(mux)
 	return mux
 }
@@ -198,21 +199,38 @@ func (s *Server) logCalls() connect.UnaryInterceptorFunc {
 	}
 }
 
-// reply returns msg, or the API error for err.
-func reply[T any](msg *T, err error) (*connect.Response[T], error) {
-	if err != nil {
-		return nil, apiError(err)
+// errorMapper applies apiError to what a handler returns. It is the innermost interceptor, so that
+// the others see the code.
+type errorMapper struct{}
+
+// WrapUnary implements connect.Interceptor.
+func (errorMapper) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+		resp, err := next(ctx, req)
+		return resp, apiError(err)
 	}
-	return connect.NewResponse(msg), nil
 }
 
-// apiError maps an error of a lower package to an API error.
+// WrapStreamingClient implements connect.Interceptor; there is no client here.
+func (errorMapper) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+	return next
+}
+
+// WrapStreamingHandler implements connect.Interceptor.
+func (errorMapper) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
+		return apiError(next(ctx, conn))
+	}
+}
+
+// apiError gives an error of a lower package its code in the API. An error that has a code keeps it.
 func apiError(err error) error {
 	code := connect.CodeUnknown
+	var coded *connect.Error
 	switch {
 	case err == nil:
 		return nil
-	case connect.CodeOf(err) == connect.CodeInvalidArgument:
+	case errors.As(err, &coded):
 		return err
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, context.DeadlineExceeded):
 		code = connect.CodeUnavailable
@@ -244,10 +262,10 @@ func apiError(err error) error {
 }
 
 // Stats answers with every sample of the metrics, as flat names.
-func (s *Server) Stats(ctx context.Context, _ *connect.Request[adminpb.StatsRequest]) (*connect.Response[adminpb.StatsResponse], error) {
+func (s *Server) Stats(ctx context.Context, _ *adminpb.StatsRequest) (*adminpb.StatsResponse, error) {
 	fams, err := s.c.Metrics.Gather()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.StatsResponse{}
 	add := func(name string, v float64) {
@@ -276,14 +294,13 @@ func (s *Server) Stats(ctx context.Context, _ *connect.Request[adminpb.StatsRequ
 		}
 	}
 	sort.Slice(out.Stats, func(i, j int) bool { return out.Stats[i].Name < out.Stats[j].Name })
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // Check answers with what the consistency check found.
-func (s *Server) Check(ctx context.Context, r *connect.Request[adminpb.CheckRequest]) (*connect.Response[adminpb.CheckResponse], error) {
-	if r.Msg.Erased && (r.Msg.Bodies || r.Msg.Repair) {
+func (s *Server) Check(ctx context.Context, r *adminpb.CheckRequest) (*adminpb.CheckResponse, error) {
+	if r.Erased && (r.Bodies || r.Repair) {
 		return nil, invalidError("erased cannot be combined with bodies or repair")
 	}
-	resp, err := s.c.Check(ctx, r.Msg)
-	return reply(resp, err)
+	return s.c.Check(ctx, r)
 }

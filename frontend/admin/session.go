@@ -15,24 +15,24 @@ import (
 )
 
 // ListSessions lists the connections of IMAP clients to all nodes.
-func (s *Server) ListSessions(ctx context.Context, r *connect.Request[adminpb.ListSessionsRequest]) (*connect.Response[adminpb.ListSessionsResponse], error) {
+func (s *Server) ListSessions(ctx context.Context, r *adminpb.ListSessionsRequest) (*adminpb.ListSessionsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var f session.Filter
-	if r.Msg.Account != "" {
-		i, err := s.c.Provision.Find(ctx, r.Msg.Account)
+	if r.Account != "" {
+		i, err := s.c.Provision.Find(ctx, r.Account)
 		if err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 		f.Account = i.ID
 	}
 	list, count, silent, err := s.c.Clients.List(ctx, f)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	name, err := s.nodeNames()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.ListSessionsResponse{Count: uint64(count), Silent: nodeNames(silent, name)}
 	address := map[mailstore.AccountID]string{0: ""}
@@ -41,7 +41,7 @@ func (s *Server) ListSessions(ctx context.Context, r *connect.Request[adminpb.Li
 		if !ok {
 			i, err := s.c.Lookup.AccountByID(c.Account)
 			if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
-				return nil, apiError(err)
+				return nil, err
 			}
 			if a = c.Account.String(); len(i.Addresses) > 0 {
 				a = i.Addresses[0]
@@ -52,7 +52,7 @@ func (s *Server) ListSessions(ctx context.Context, r *connect.Request[adminpb.Li
 			Node: name(c.Node), Id: c.ID, Account: a, Remote: c.Remote, Since: c.Since.Unix(), Tls: c.TLS, Idle: c.Idle,
 		})
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func nodeNames(ids []cluster.NodeID, name func(cluster.NodeID) string) (out []string) {
@@ -63,36 +63,36 @@ func nodeNames(ids []cluster.NodeID, name func(cluster.NodeID) string) (out []st
 }
 
 // KickSessions ends an account's connections, or one.
-func (s *Server) KickSessions(ctx context.Context, r *connect.Request[adminpb.KickSessionsRequest]) (*connect.Response[adminpb.KickSessionsResponse], error) {
+func (s *Server) KickSessions(ctx context.Context, r *adminpb.KickSessionsRequest) (*adminpb.KickSessionsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	f := session.Filter{ID: r.Msg.Id}
+	f := session.Filter{ID: r.Id}
 	var node cluster.NodeID
 	switch {
-	case r.Msg.Account != "":
-		i, err := s.c.Provision.Find(ctx, r.Msg.Account)
+	case r.Account != "":
+		i, err := s.c.Provision.Find(ctx, r.Account)
 		if err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 		f.Account = i.ID
-	case r.Msg.Id == 0 || r.Msg.Node == "":
+	case r.Id == 0 || r.Node == "":
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("specify an account, or a node and a connection ID"))
 	}
-	if r.Msg.Node != "" {
+	if r.Node != "" {
 		var err error
-		if node, err = s.nodeByName(r.Msg.Node); err != nil {
-			return nil, apiError(err)
+		if node, err = s.nodeByName(r.Node); err != nil {
+			return nil, err
 		}
 	}
 	n, silent, err := s.c.Clients.Kick(ctx, node, f)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	name, err := s.nodeNames()
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	return connect.NewResponse(&adminpb.KickSessionsResponse{Count: uint64(n), Silent: nodeNames(silent, name)}), nil
+	return &adminpb.KickSessionsResponse{Count: uint64(n), Silent: nodeNames(silent, name)}, nil
 }
 
 // nodeByName finds a member by its name, or by the beginning of its id.

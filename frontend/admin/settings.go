@@ -3,8 +3,6 @@ package admin
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -19,16 +17,16 @@ type Settings interface {
 }
 
 // ListSettings returns the settings in effect on this node.
-func (s *Server) ListSettings(ctx context.Context, r *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error) {
-	return reply(s.c.Settings.List(ctx, r.Msg.Current))
+func (s *Server) ListSettings(ctx context.Context, r *adminpb.ListSettingsRequest) (*adminpb.ListSettingsResponse, error) {
+	return s.c.Settings.List(ctx, r.Current)
 }
 
 // SetSettings changes settings of the cluster.
-func (s *Server) SetSettings(ctx context.Context, r *connect.Request[adminpb.SetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
-	return reply(s.c.Settings.Change(ctx, r.Msg.Values, nil))
+func (s *Server) SetSettings(ctx context.Context, r *adminpb.SetSettingsRequest) (*adminpb.ChangeSettingsResponse, error) {
+	return s.c.Settings.Change(ctx, r.Values, nil)
 }
 
 // UnsetSettings gives settings of the cluster their defaults.
-func (s *Server) UnsetSettings(ctx context.Context, r *connect.Request[adminpb.UnsetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
-	return reply(s.c.Settings.Change(ctx, nil, r.Msg.Keys))
+func (s *Server) UnsetSettings(ctx context.Context, r *adminpb.UnsetSettingsRequest) (*adminpb.ChangeSettingsResponse, error) {
+	return s.c.Settings.Change(ctx, nil, r.Keys)
 }

@@ -16,66 +16,66 @@ import (
 
 // ShareMailbox sets another account's rights on a mailbox. It also subscribes that
 // account, which accepts the share, or unsubscribes it if no rights are left.
-func (s *Server) ShareMailbox(ctx context.Context, r *connect.Request[adminpb.ShareMailboxRequest]) (*connect.Response[adminpb.Share], error) {
+func (s *Server) ShareMailbox(ctx context.Context, r *adminpb.ShareMailboxRequest) (*adminpb.Share, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	rights, ok := lookup.ParseRights(r.Msg.Rights)
+	rights, ok := lookup.ParseRights(r.Rights)
 	if !ok {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("rights must be read, write, none, or letters from lrswipkxtea"))
 	}
-	owner, err := s.c.Provision.Open(ctx, r.Msg.Address)
+	owner, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
-	box, err := owner.Mailbox(r.Msg.Mailbox)
+	box, err := owner.Mailbox(r.Mailbox)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("%s has no mailbox %q: create it in a mail client first", r.Msg.Address, r.Msg.Mailbox))
+		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("%s has no mailbox %q: create it in a mail client first", r.Address, r.Mailbox))
 	}
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	// The change of the directory gets a second audit record, which names the recipient.
 	verb := "account share with"
 	if rights == 0 {
 		verb = "account unshare with"
 	}
-	step := audit.Step(ctx, verb, r.Msg.User)
-	user, err := s.c.Provision.Open(step, r.Msg.User)
+	step := audit.Step(ctx, verb, r.User)
+	user, err := s.c.Provision.Open(step, r.User)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	info, err := s.c.Lookup.AccountByID(user.ID())
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	// The subscriptions of a suspended or closed account cannot change. One without rights shows nothing.
 	isFrozen := info.Status != lookup.Active
 	if isFrozen && rights != 0 {
-		return nil, apiError(fmt.Errorf("%w: %s is suspended or closed; see altmail account show", mailstore.ErrNotPermitted, r.Msg.User))
+		return nil, fmt.Errorf("%w: %s is suspended or closed; see altmail account show", mailstore.ErrNotPermitted, r.User)
 	}
 	if err := s.c.Commit.SetACL(step, owner, box.ID, user.ID(), commit.Set, rights); err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	if isFrozen {
-		return connect.NewResponse(shareOf(owner, box.Name, user, rights)), nil
+		return shareOf(owner, box.Name, user, rights), nil
 	}
 	if err := s.c.Commit.Subscribe(ctx, user, owner.SharedName(box.Name), rights != 0); err != nil {
-		return nil, apiError(fmt.Errorf("the rights are set, but the subscription of %s could not be changed: %w", r.Msg.User, err))
+		return nil, fmt.Errorf("the rights are set, but the subscription of %s could not be changed: %w", r.User, err)
 	}
-	return connect.NewResponse(shareOf(owner, box.Name, user, rights)), nil
+	return shareOf(owner, box.Name, user, rights), nil
 }
 
 // ListShares lists the mailboxes that an account shares.
-func (s *Server) ListShares(ctx context.Context, r *connect.Request[adminpb.ListSharesRequest]) (*connect.Response[adminpb.ListSharesResponse], error) {
+func (s *Server) ListShares(ctx context.Context, r *adminpb.ListSharesRequest) (*adminpb.ListSharesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	owner, err := s.c.Provision.Open(ctx, r.Msg.Address)
+	owner, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	ids, err := s.c.Lookup.SharesOf(owner.ID())
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out := &adminpb.ListSharesResponse{}
 	for _, id := range ids {
@@ -84,17 +84,17 @@ func (s *Server) ListShares(ctx context.Context, r *connect.Request[adminpb.List
 			continue // closed meanwhile
 		}
 		if err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 		boxes, err := owner.As(id).Granted()
 		if err != nil {
-			return nil, apiError(err)
+			return nil, err
 		}
 		for i := range boxes {
 			out.Shares = append(out.Shares, shareOf(owner, boxes[i].Name, user, boxes[i].Rights))
 		}
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func shareOf(owner *lookup.Account, mailbox string, user *lookup.Account, rights mailstore.Rights) *adminpb.Share {

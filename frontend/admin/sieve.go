@@ -17,17 +17,17 @@ import (
 )
 
 // onScripts runs a call on an account's scripts, after a read index.
-func onScripts[T any](ctx context.Context, s *Server, address string, call func(context.Context, *lookup.Account) (*T, error)) (*connect.Response[T], error) {
+func onScripts[T any](ctx context.Context, s *Server, address string, call func(context.Context, *lookup.Account) (*T, error)) (*T, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, address)
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	out, err := call(ctx, a)
 	switch {
 	case err == nil:
-		return connect.NewResponse(out), nil
+		return out, nil
 	case errors.Is(err, provision.ErrInvalidScript), errors.Is(err, lookup.ErrNoScript), errors.Is(err, lookup.ErrScriptName),
 		errors.Is(err, errNoneActive), errors.Is(err, errNoVersion):
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
@@ -36,12 +36,12 @@ func onScripts[T any](ctx context.Context, s *Server, address string, call func(
 	case errors.Is(err, mailstore.ErrLimit), errors.Is(err, mailstore.ErrOverQuota):
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the account has too many scripts, or they are too large together"))
 	}
-	return nil, apiError(err)
+	return nil, err
 }
 
 // ListScripts lists an account's Sieve scripts and their versions.
-func (s *Server) ListScripts(ctx context.Context, r *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.ListScriptsResponse], error) {
-	return onScripts(ctx, s, r.Msg.Address, func(_ context.Context, a *lookup.Account) (*adminpb.ListScriptsResponse, error) {
+func (s *Server) ListScripts(ctx context.Context, r *adminpb.ScriptRequest) (*adminpb.ListScriptsResponse, error) {
+	return onScripts(ctx, s, r.Address, func(_ context.Context, a *lookup.Account) (*adminpb.ListScriptsResponse, error) {
 		v := a.Read()
 		defer v.Close()
 		all, err := v.Scripts()
@@ -62,21 +62,21 @@ func (s *Server) ListScripts(ctx context.Context, r *connect.Request[adminpb.Scr
 }
 
 // GetScript returns one version of a script.
-func (s *Server) GetScript(ctx context.Context, r *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Script], error) {
-	return onScripts(ctx, s, r.Msg.Address, func(_ context.Context, a *lookup.Account) (*adminpb.Script, error) {
+func (s *Server) GetScript(ctx context.Context, r *adminpb.ScriptRequest) (*adminpb.Script, error) {
+	return onScripts(ctx, s, r.Address, func(_ context.Context, a *lookup.Account) (*adminpb.Script, error) {
 		v := a.Read()
 		defer v.Close()
 		all, err := v.Scripts()
 		if err != nil {
 			return nil, err
 		}
-		i := slices.IndexFunc(all, func(x lookup.Script) bool { return x.Name == r.Msg.Name || r.Msg.Name == "" && x.Active })
-		if i < 0 && r.Msg.Name == "" {
+		i := slices.IndexFunc(all, func(x lookup.Script) bool { return x.Name == r.Name || r.Name == "" && x.Active })
+		if i < 0 && r.Name == "" {
 			return nil, errNoneActive
 		} else if i < 0 {
 			return nil, lookup.ErrNoScript
 		}
-		text, err := v.Script(all[i].Name, r.Msg.Version)
+		text, err := v.Script(all[i].Name, r.Version)
 		if errors.Is(err, lookup.ErrNoScript) {
 			err = errNoVersion
 		}
@@ -90,32 +90,32 @@ var (
 )
 
 // PutScript stores a script and returns its warnings.
-func (s *Server) PutScript(ctx context.Context, r *connect.Request[adminpb.PutScriptRequest]) (*connect.Response[adminpb.Notes], error) {
-	return onScripts(ctx, s, r.Msg.Address, func(ctx context.Context, a *lookup.Account) (*adminpb.Notes, error) {
+func (s *Server) PutScript(ctx context.Context, r *adminpb.PutScriptRequest) (*adminpb.Notes, error) {
+	return onScripts(ctx, s, r.Address, func(ctx context.Context, a *lookup.Account) (*adminpb.Notes, error) {
 		put := provision.PutScript
-		if r.Msg.KeepInvalid {
+		if r.KeepInvalid {
 			put = provision.PutDraft
 		}
-		notes, err := put(ctx, s.c.Commit, a, r.Msg.Name, r.Msg.Text)
+		notes, err := put(ctx, s.c.Commit, a, r.Name, r.Text)
 		return &adminpb.Notes{Notes: notes}, err
 	})
 }
 
 // ActivateScript makes a script the active one, or none.
-func (s *Server) ActivateScript(ctx context.Context, r *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Notes], error) {
-	return onScripts(ctx, s, r.Msg.Address, func(ctx context.Context, a *lookup.Account) (*adminpb.Notes, error) {
-		return &adminpb.Notes{}, provision.ActivateScript(ctx, s.c.Commit, a, r.Msg.Name)
+func (s *Server) ActivateScript(ctx context.Context, r *adminpb.ScriptRequest) (*adminpb.Notes, error) {
+	return onScripts(ctx, s, r.Address, func(ctx context.Context, a *lookup.Account) (*adminpb.Notes, error) {
+		return &adminpb.Notes{}, provision.ActivateScript(ctx, s.c.Commit, a, r.Name)
 	})
 }
 
 // TestScript reports what a script would do with a message, and changes nothing.
-func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[adminpb.TestScriptRequest]) (*connect.Response[adminpb.TestScriptResponse], error) {
+func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[adminpb.TestScriptRequest]) (*adminpb.TestScriptResponse, error) {
 	var first *adminpb.TestScriptRequest
 	var raw []byte
 	for stream.Receive() {
 		first = cmp.Or(first, stream.Msg())
 		if raw = append(raw, stream.Msg().Octets...); len(raw) > restoreMessage {
-			return nil, apiError(mailstore.ErrTooBig)
+			return nil, mailstore.ErrTooBig
 		}
 	}
 	if err := stream.Err(); err != nil {

@@ -65,14 +65,14 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 	var b []byte
 	st, err := s.ClusterStatus(r.Context(), nil)
 	if err == nil {
-		b, err = protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(st.Msg)
+		b, err = protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(st)
 	}
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	if !st.Msg.Healthy || len(st.Msg.Warnings) > 0 {
+	if !st.Healthy || len(st.Warnings) > 0 {
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
 	if _, err := w.Write(b); err != nil {
@@ -92,7 +92,7 @@ func (s *Server) serveMetrics() prometheus.Gatherer {
 			s.c.Log.Warn("could not determine the cluster status", "err", err)
 			return 1
 		}
-		return float64(len(st.Msg.Problems) + len(st.Msg.Warnings))
+		return float64(len(st.Problems) + len(st.Warnings))
 	}))
 	return prometheus.Gatherers{s.c.Metrics, r}
 }

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
@@ -35,22 +33,22 @@ func (s *Server) addStanding(out *adminpb.Account, a *lookup.Account) error {
 }
 
 // describeChanged returns an account with the notes of a change, or the change's error.
-func (s *Server) describeChanged(ctx context.Context, address string, notes []string, err error) (*connect.Response[adminpb.Account], error) {
+func (s *Server) describeChanged(ctx context.Context, address string, notes []string, err error) (*adminpb.Account, error) {
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	resp, err := s.accountResponse(ctx, address)
 	if err == nil {
-		resp.Msg.Notes = append(resp.Msg.Notes, notes...)
+		resp.Notes = append(resp.Notes, notes...)
 	}
 	return resp, err
 }
 
 // SetTerms changes an account's plan, paid-until date, customer reference or step.
-func (s *Server) SetTerms(ctx context.Context, r *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error) {
-	m := r.Msg
+func (s *Server) SetTerms(ctx context.Context, r *adminpb.SetTermsRequest) (*adminpb.Account, error) {
+	m := r
 	notes, err := s.c.Provision.SetTerms(ctx, m.Address, provision.TermsChange{
 		Plan: m.Plan, Customer: m.Customer, PaidUntil: m.PaidUntil, Step: m.Step, OnlyLater: m.OnlyLater, ByToken: !isOperator(ctx),
 	})
@@ -58,20 +56,20 @@ func (s *Server) SetTerms(ctx context.Context, r *connect.Request[adminpb.SetTer
 }
 
 // ReopenAccount undoes a close.
-func (s *Server) ReopenAccount(ctx context.Context, r *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	return s.describeChanged(ctx, r.Msg.Address, nil, s.c.Provision.ReopenAccount(ctx, r.Msg.Address, isOperator(ctx)))
+func (s *Server) ReopenAccount(ctx context.Context, r *adminpb.ReopenAccountRequest) (*adminpb.Account, error) {
+	return s.describeChanged(ctx, r.Address, nil, s.c.Provision.ReopenAccount(ctx, r.Address, isOperator(ctx)))
 }
 
 // RenameAccount changes an account's main address.
-func (s *Server) RenameAccount(ctx context.Context, r *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	notes, err := s.c.Provision.RenameAccount(ctx, provision.Rename{Old: r.Msg.Address, New: r.Msg.NewAddress, RemoveOld: r.Msg.RemoveOld, Operator: isOperator(ctx)})
-	return s.describeChanged(ctx, r.Msg.NewAddress, notes, err)
+func (s *Server) RenameAccount(ctx context.Context, r *adminpb.RenameAccountRequest) (*adminpb.Account, error) {
+	notes, err := s.c.Provision.RenameAccount(ctx, provision.Rename{Old: r.Address, New: r.NewAddress, RemoveOld: r.RemoveOld, Operator: isOperator(ctx)})
+	return s.describeChanged(ctx, r.NewAddress, notes, err)
 }
 
 // Broadcast stores a mail in many accounts.
-func (s *Server) Broadcast(ctx context.Context, r *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error) {
-	n, notes, err := s.c.Provision.SendBroadcast(ctx, provision.Broadcast{Subject: r.Msg.Subject, Text: r.Msg.Text, Plan: r.Msg.Plan, Domain: r.Msg.Domain})
-	return reply(&adminpb.BroadcastResponse{Accounts: uint32(n), Notes: notes}, err)
+func (s *Server) Broadcast(ctx context.Context, r *adminpb.BroadcastRequest) (*adminpb.BroadcastResponse, error) {
+	n, notes, err := s.c.Provision.SendBroadcast(ctx, provision.Broadcast{Subject: r.Subject, Text: r.Text, Plan: r.Plan, Domain: r.Domain})
+	return &adminpb.BroadcastResponse{Accounts: uint32(n), Notes: notes}, err
 }
 
 func describePlan(name string, p lookup.Plan, accounts int) *adminpb.Plan {
@@ -88,8 +86,8 @@ func copyIfSet[T any](to, from *T) {
 }
 
 // SetPlan creates or changes a plan.
-func (s *Server) SetPlan(ctx context.Context, r *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error) {
-	m := r.Msg
+func (s *Server) SetPlan(ctx context.Context, r *adminpb.SetPlanRequest) (*adminpb.Plan, error) {
+	m := r
 	notes, err := s.c.Provision.SetPlan(ctx, m.Name, func(p *lookup.Plan) {
 		copyIfSet(&p.Quota, m.QuotaBytes)
 		copyIfSet(&p.Recipients, m.Recipients)
@@ -104,25 +102,25 @@ func (s *Server) SetPlan(ctx context.Context, r *connect.Request[adminpb.SetPlan
 		}
 	})
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	plans, counts, err := s.c.Provision.ListPlans(ctx)
 	out := describePlan(m.Name, plans[m.Name], counts[m.Name])
 	out.Notes = notes
-	return reply(out, err)
+	return out, err
 }
 
 // ListPlans lists the plans by name.
-func (s *Server) ListPlans(ctx context.Context, _ *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error) {
+func (s *Server) ListPlans(ctx context.Context, _ *adminpb.ListPlansRequest) (*adminpb.ListPlansResponse, error) {
 	plans, counts, err := s.c.Provision.ListPlans(ctx)
 	out := &adminpb.ListPlansResponse{}
 	for _, name := range slices.Sorted(maps.Keys(plans)) {
 		out.Plans = append(out.Plans, describePlan(name, plans[name], counts[name]))
 	}
-	return reply(out, err)
+	return out, err
 }
 
 // RemovePlan removes a plan that nothing uses.
-func (s *Server) RemovePlan(ctx context.Context, r *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error) {
-	return reply(&adminpb.RemovePlanResponse{}, s.c.Provision.RemovePlan(ctx, r.Msg.Name))
+func (s *Server) RemovePlan(ctx context.Context, r *adminpb.RemovePlanRequest) (*adminpb.RemovePlanResponse, error) {
+	return &adminpb.RemovePlanResponse{}, s.c.Provision.RemovePlan(ctx, r.Name)
 }

@@ -28,29 +28,6 @@ import (
 // RemotePath is where the web listener serves the API.
 const RemotePath = "/" + adminpbconnect.AdminName + "/"
 
-// scopes has the calls that a token can make, each with the scope that it needs.
-var scopes = map[string]string{
-	adminpbconnect.AdminListAccountsProcedure:  token.Read,
-	adminpbconnect.AdminShowAccountProcedure:   token.Read,
-	adminpbconnect.AdminListAddressesProcedure: token.Read,
-	adminpbconnect.AdminListPlansProcedure:     token.Read,
-	adminpbconnect.AdminListDomainsProcedure:   token.Read,
-
-	adminpbconnect.AdminAddAccountProcedure:     token.Accounts,
-	adminpbconnect.AdminSetTermsProcedure:       token.Accounts,
-	adminpbconnect.AdminSetQuotaProcedure:       token.Accounts,
-	adminpbconnect.AdminSuspendAccountProcedure: token.Accounts,
-	adminpbconnect.AdminResumeAccountProcedure:  token.Accounts,
-	adminpbconnect.AdminCloseAccountProcedure:   token.Accounts,
-	adminpbconnect.AdminReopenAccountProcedure:  token.Accounts,
-	adminpbconnect.AdminRenameAccountProcedure:  token.Accounts,
-	adminpbconnect.AdminAddAddressProcedure:     token.Accounts,
-	adminpbconnect.AdminSetAliasProcedure:       token.Accounts,
-	adminpbconnect.AdminRemoveAddressProcedure:  token.Accounts,
-
-	adminpbconnect.AdminResetAccountProcedure: token.Reset,
-}
-
 // At each node a token may spend callBurst at once, and then callRate a second. A read costs 1.
 // A change costs more, because its record stays in the audit log.
 const (
@@ -83,7 +60,7 @@ func denyCall(format string, a ...any) error {
 func (s *Server) Remote() http.Handler {
 	_, api := adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(64<<10),
 		connect.WithCodec(strictJSON("json")), connect.WithCodec(strictJSON("json; charset=utf-8")),
-		connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.limitRequests(), s.refuseClosedAccounts()))
+		connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.limitRequests(), s.refuseClosedAccounts(), errorMapper{}))
 	var limiters tokenLimiters
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), remoteTime)
@@ -137,7 +114,7 @@ func (s *Server) admitCall(ctx context.Context, r *http.Request, limiters *token
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	t, err := s.c.Tokens.Find(ctx, strings.TrimSpace(secret))
-	need, cost := scopes[r.URL.Path], changeCost
+	need, cost := rules[r.URL.Path].scope, changeCost
 	if need == token.Read {
 		cost = 1
 	}
@@ -163,7 +140,7 @@ func (s *Server) limitRequests() connect.UnaryInterceptorFunc {
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 			t, _ := ctx.Value(tokenKey{}).(token.Token)
-			msg := req.Any().(proto.Message).ProtoReflect().Interface()
+			msg := req.Any().(proto.Message)
 			if r, ok := msg.(*adminpb.CloseAccountRequest); ok && r.Now && !slices.Contains(t.Scopes, token.Erase) {
 				return nil, denyCall("erasing at once needs a token with the scope %s", token.Erase)
 			}
@@ -171,7 +148,7 @@ func (s *Server) limitRequests() connect.UnaryInterceptorFunc {
 			if err != nil {
 				return nil, err
 			}
-			if scopes[req.Spec().Procedure] != token.Read {
+			if rules[req.Spec().Procedure].scope != token.Read {
 				if err := s.c.Provision.CheckCustomer(ctx, cmp.Or(requestField(msg, "account"), requestField(msg, "address"))); err != nil {
 					return nil, apiError(err)
 				}
@@ -186,15 +163,15 @@ func describeToken(t token.Token) *adminpb.APIToken {
 }
 
 // AddAPIToken creates a token for the API on the web listener.
-func (s *Server) AddAPIToken(ctx context.Context, r *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.APIToken], error) {
-	secret, t, err := s.c.Tokens.Add(ctx, r.Msg.Name, r.Msg.Scopes, time.Duration(r.Msg.TtlSeconds)*time.Second, r.Msg.Domains...)
+func (s *Server) AddAPIToken(ctx context.Context, r *adminpb.APITokenRequest) (*adminpb.APIToken, error) {
+	secret, t, err := s.c.Tokens.Add(ctx, r.Name, r.Scopes, time.Duration(r.TtlSeconds)*time.Second, r.Domains...)
 	out := describeToken(t)
 	out.Token = secret
-	return reply(out, err)
+	return out, err
 }
 
 // ListAPITokens lists the tokens, without their secrets.
-func (s *Server) ListAPITokens(ctx context.Context, _ *connect.Request[adminpb.ListAPITokensRequest]) (*connect.Response[adminpb.ListAPITokensResponse], error) {
+func (s *Server) ListAPITokens(ctx context.Context, _ *adminpb.ListAPITokensRequest) (*adminpb.ListAPITokensResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	all, err := s.c.Tokens.List(ctx)
@@ -202,11 +179,11 @@ func (s *Server) ListAPITokens(ctx context.Context, _ *connect.Request[adminpb.L
 	for _, t := range all {
 		out.Tokens = append(out.Tokens, describeToken(t))
 	}
-	return reply(out, err)
+	return out, err
 }
 
 // RevokeAPIToken ends a token at all nodes.
-func (s *Server) RevokeAPIToken(ctx context.Context, r *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.RevokeAPITokenResponse], error) {
-	found, err := s.c.Tokens.Revoke(ctx, r.Msg.Name)
-	return reply(&adminpb.RevokeAPITokenResponse{Revoked: found}, err)
+func (s *Server) RevokeAPIToken(ctx context.Context, r *adminpb.APITokenRequest) (*adminpb.RevokeAPITokenResponse, error) {
+	found, err := s.c.Tokens.Revoke(ctx, r.Name)
+	return &adminpb.RevokeAPITokenResponse{Revoked: found}, err
 }

@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/provision/token"
@@ -41,7 +39,7 @@ func (r *remote) isOpen(link any) bool {
 func TestInvitationGoesOnlyToItsToken(t *testing.T) {
 	r := newRemote(t)
 	billing, other := r.addToken(0, token.Accounts), r.addToken(0, token.Accounts, token.Read)
-	r.check(r.srv.AddAccount(t.Context(), connect.NewRequest(&adminpb.AddAccountRequest{Address: "bo@example.org", Invite: true})))
+	r.check(r.srv.AddAccount(t.Context(), &adminpb.AddAccountRequest{Address: "bo@example.org", Invite: true}))
 	r.want("ok", billing, "SetTerms", `{"address":"bo@example.org","customer":"2"}`)
 	if a := r.want("ok", billing, "AddAccount", `{"address":"bo@example.org","invite":true,"customer":"2"}`); a["link"] != nil {
 		t.Error("a token gets a link to the operator's account")
@@ -53,9 +51,9 @@ func TestInvitationGoesOnlyToItsToken(t *testing.T) {
 	if a := r.want("ok", billing, "AddAccount", inviteCleo); a["link"] != link || !r.isOpen(link) {
 		t.Error("the repeated call does not return the open link")
 	}
-	own, err := r.srv.ResetAccount(t.Context(), connect.NewRequest(&adminpb.ResetAccountRequest{Address: cleo}))
+	own, err := r.srv.ResetAccount(t.Context(), &adminpb.ResetAccountRequest{Address: cleo})
 	r.check(own, err)
-	if a := r.want("ok", billing, "AddAccount", inviteCleo); a["link"] != nil || r.isOpen(link) || !r.isOpen(own.Msg.Link) {
+	if a := r.want("ok", billing, "AddAccount", inviteCleo); a["link"] != nil || r.isOpen(link) || !r.isOpen(own.Link) {
 		t.Error("the operator's link does not take the place of the token's")
 	}
 }
@@ -80,7 +78,7 @@ func TestLinkEndsWithItsToken(t *testing.T) {
 				link := r.want("ok", secret, "AddAccount", inviteCleo)["link"]
 				if reset != "" {
 					// The token must not get hold of the operator's link.
-					r.check(r.srv.ResetAccount(t.Context(), connect.NewRequest(&adminpb.ResetAccountRequest{Address: cleo})))
+					r.check(r.srv.ResetAccount(t.Context(), &adminpb.ResetAccountRequest{Address: cleo}))
 					link = r.want("ok", secret, "ResetAccount", reset)["link"]
 				}
 				if !r.isOpen(link) {
@@ -99,9 +97,10 @@ func TestStoredMailVoidsTokenInvitation(t *testing.T) {
 	for name, store := range map[string]func(*remote){
 		"import": func(r *remote) {
 			operator := socket(r.T, r.Stack)
-			r.check(operator.BeginImport(r.Context(), connect.NewRequest(&adminpb.BeginImportRequest{Address: cleo, Source: "old"})))
-			r.check(operator.OpenImport(r.Context(), connect.NewRequest(&adminpb.OpenImportRequest{Address: cleo, Mailbox: "INBOX", UidValidity: 7})))
-			st := operator.ImportMessages(r.Context())
+			r.check(operator.BeginImport(r.Context(), &adminpb.BeginImportRequest{Address: cleo, Source: "old"}))
+			r.check(operator.OpenImport(r.Context(), &adminpb.OpenImportRequest{Address: cleo, Mailbox: "INBOX", UidValidity: 7}))
+			st, err := operator.ImportMessages(r.Context())
+			r.check(nil, err)
 			for _, q := range []*adminpb.ImportMessagesRequest{
 				{Part: &adminpb.ImportMessagesRequest_Target_{Target: &adminpb.ImportMessagesRequest_Target{Address: cleo, Mailbox: "INBOX", KeepUids: true}}},
 				{Part: &adminpb.ImportMessagesRequest_Message_{Message: &adminpb.ImportMessagesRequest_Message{Uid: 1, Size: uint32(len(raw))}}},
@@ -112,7 +111,8 @@ func TestStoredMailVoidsTokenInvitation(t *testing.T) {
 			r.check(st.CloseAndReceive())
 		},
 		"restore": func(r *remote) {
-			st := socket(r.T, r.Stack).RestoreMessages(r.Context())
+			st, err := socket(r.T, r.Stack).RestoreMessages(r.Context())
+			r.check(nil, err)
 			for _, q := range []*adminpb.RestoreMessagesRequest{
 				{Step: &adminpb.RestoreMessagesRequest_Account_{Account: &adminpb.RestoreMessagesRequest_Account{Address: cleo}}},
 				{Step: &adminpb.RestoreMessagesRequest_Begin_{Begin: &adminpb.RestoreMessagesRequest_Begin{Mailbox: "INBOX", Size: uint32(len(raw))}}},
@@ -143,9 +143,9 @@ func TestTokenCannotUndoOperator(t *testing.T) {
 			r.want("ok", secret, calls[1], aboutCleo)
 			r.want("ok", secret, calls[0], aboutCleo)
 			if calls[0] == "SuspendAccount" {
-				r.check(r.srv.SuspendAccount(t.Context(), connect.NewRequest(&adminpb.SuspendAccountRequest{Address: cleo})))
+				r.check(r.srv.SuspendAccount(t.Context(), &adminpb.SuspendAccountRequest{Address: cleo}))
 			} else {
-				r.check(r.srv.CloseAccount(t.Context(), connect.NewRequest(&adminpb.CloseAccountRequest{Address: cleo})))
+				r.check(r.srv.CloseAccount(t.Context(), &adminpb.CloseAccountRequest{Address: cleo}))
 			}
 			r.want("failed_precondition", secret, calls[1], aboutCleo)
 			r.want("ok", secret, calls[0], aboutCleo) // that does not make it the token's own

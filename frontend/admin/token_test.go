@@ -82,7 +82,7 @@ func TestTokenScopes(t *testing.T) {
 		for i := range methods.Len() {
 			name := string(methods.Get(i).Name())
 			r.want("unauthenticated", secret+"x", name, "{}")
-			if code, _ := r.call(secret, name, "{}"); (code == "permission_denied") != (scopes[RemotePath+name] != scope) {
+			if code, _ := r.call(secret, name, "{}"); (code == "permission_denied") != (rules[RemotePath+name].scope != scope) {
 				t.Errorf("%s with the scope %s: %s", name, scope, code)
 			}
 		}
@@ -176,8 +176,8 @@ func TestRepeatedCalls(t *testing.T) {
 			t.Errorf("%s:\n%s\n%s", c[0], seen[0], seen[1])
 		}
 	}
-	for procedure, scope := range scopes {
-		if scope != token.Read && !covered[procedure] {
+	for procedure, rule := range rules {
+		if rule.scope != "" && rule.scope != token.Read && !covered[procedure] {
 			t.Errorf("%s is not tried", procedure)
 		}
 	}

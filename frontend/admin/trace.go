@@ -5,17 +5,15 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provision"
 )
 
 // TraceMail lists what happened to messages at all nodes.
-func (s *Server) TraceMail(ctx context.Context, r *connect.Request[adminpb.TraceMailRequest]) (*connect.Response[adminpb.TraceMailResponse], error) {
-	f := provision.TraceFilter{To: r.Msg.To, From: r.Msg.From, ID: r.Msg.Id}
-	if r.Msg.Since != 0 {
-		f.Since = time.Unix(r.Msg.Since, 0)
+func (s *Server) TraceMail(ctx context.Context, r *adminpb.TraceMailRequest) (*adminpb.TraceMailResponse, error) {
+	f := provision.TraceFilter{To: r.To, From: r.From, ID: r.Id}
+	if r.Since != 0 {
+		f.Since = time.Unix(r.Since, 0)
 	}
 	t, err := s.c.Provision.TraceMail(ctx, f)
 	out := &adminpb.TraceMailResponse{KeepSeconds: uint32(t.Keep / time.Second), Notes: t.Notes, Dropped: uint32(min(t.Dropped, 1<<32-1)), More: t.More}
@@ -30,5 +28,5 @@ func (s *Server) TraceMail(ctx context.Context, r *connect.Request[adminpb.Trace
 			Remote: clean(e.Remote), Service: e.Service, Account: e.Account, Outgoing: e.Outgoing, Outcome: e.Outcome, Detail: clean(e.Detail), Mailboxes: e.Mailboxes,
 		})
 	}
-	return reply(out, err)
+	return out, err
 }

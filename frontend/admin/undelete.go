@@ -6,15 +6,13 @@ import (
 	"fmt"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 // changeDeleted opens an account, runs change on it, and returns the mail that is recoverable then.
-func (s *Server) changeDeleted(ctx context.Context, address string, change func(*lookup.Account, *adminpb.Deleted) error) (*connect.Response[adminpb.Deleted], error) {
+func (s *Server) changeDeleted(ctx context.Context, address string, change func(*lookup.Account, *adminpb.Deleted) error) (*adminpb.Deleted, error) {
 	opening, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	out := &adminpb.Deleted{}
@@ -23,7 +21,7 @@ func (s *Server) changeDeleted(ctx context.Context, address string, change func(
 		err = change(a, out)
 	}
 	if err != nil {
-		return nil, apiError(err)
+		return nil, err
 	}
 	deleted, err := s.c.Provision.ListDeleted(ctx, a)
 	out.KeepSeconds = uint32(deleted.Keep / time.Second)
@@ -32,27 +30,27 @@ func (s *Server) changeDeleted(ctx context.Context, address string, change func(
 			Name: m.Name, Gone: m.Gone, Messages: uint32(m.Messages), Bytes: m.Bytes, Last: m.Last.Format(time.RFC3339),
 		})
 	}
-	return reply(out, err)
+	return out, err
 }
 
 // ListDeleted lists an account's recoverable mail by mailbox.
-func (s *Server) ListDeleted(ctx context.Context, r *connect.Request[adminpb.ListDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
-	return s.changeDeleted(ctx, r.Msg.Address, func(*lookup.Account, *adminpb.Deleted) error { return nil })
+func (s *Server) ListDeleted(ctx context.Context, r *adminpb.ListDeletedRequest) (*adminpb.Deleted, error) {
+	return s.changeDeleted(ctx, r.Address, func(*lookup.Account, *adminpb.Deleted) error { return nil })
 }
 
 // SetUndeleteTime sets how long an account's deleted mail stays recoverable.
-func (s *Server) SetUndeleteTime(ctx context.Context, r *connect.Request[adminpb.SetUndeleteTimeRequest]) (*connect.Response[adminpb.Deleted], error) {
+func (s *Server) SetUndeleteTime(ctx context.Context, r *adminpb.SetUndeleteTimeRequest) (*adminpb.Deleted, error) {
 	var keep *time.Duration
-	if r.Msg.KeepSeconds != nil {
-		keep = new(time.Duration(*r.Msg.KeepSeconds) * time.Second)
+	if r.KeepSeconds != nil {
+		keep = new(time.Duration(*r.KeepSeconds) * time.Second)
 	}
-	return s.changeDeleted(ctx, r.Msg.Address, func(a *lookup.Account, _ *adminpb.Deleted) error { return s.c.Provision.SetUndeleteTime(ctx, a, keep) })
+	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, _ *adminpb.Deleted) error { return s.c.Provision.SetUndeleteTime(ctx, a, keep) })
 }
 
 // Undelete brings deleted mail back.
-func (s *Server) Undelete(ctx context.Context, r *connect.Request[adminpb.UndeleteRequest]) (*connect.Response[adminpb.Deleted], error) {
-	return s.changeDeleted(ctx, r.Msg.Address, func(a *lookup.Account, out *adminpb.Deleted) error {
-		done, err := s.c.Provision.Undelete(ctx, a, time.Duration(r.Msg.SinceSeconds)*time.Second, r.Msg.Mailbox)
+func (s *Server) Undelete(ctx context.Context, r *adminpb.UndeleteRequest) (*adminpb.Deleted, error) {
+	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, out *adminpb.Deleted) error {
+		done, err := s.c.Provision.Undelete(ctx, a, time.Duration(r.SinceSeconds)*time.Second, r.Mailbox)
 		out.RestoredMessages, out.RestoredMailboxes = uint32(done.Messages), uint32(done.Mailboxes)
 		if errors.Is(err, mailstore.ErrOverQuota) {
 			err = fmt.Errorf("%w: raise the limit with altmail account quota, then run the command again", err)
@@ -62,6 +60,6 @@ func (s *Server) Undelete(ctx context.Context, r *connect.Request[adminpb.Undele
 }
 
 // PurgeDeleted makes an account's deleted mail unrecoverable.
-func (s *Server) PurgeDeleted(ctx context.Context, r *connect.Request[adminpb.PurgeDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
-	return s.changeDeleted(ctx, r.Msg.Address, func(a *lookup.Account, _ *adminpb.Deleted) error { return s.c.Provision.PurgeDeleted(ctx, a) })
+func (s *Server) PurgeDeleted(ctx context.Context, r *adminpb.PurgeDeletedRequest) (*adminpb.Deleted, error) {
+	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, _ *adminpb.Deleted) error { return s.c.Provision.PurgeDeleted(ctx, a) })
 }

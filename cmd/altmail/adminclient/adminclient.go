@@ -10,7 +10,6 @@ import (
 	"os"
 	"time"
 
-	"connectrpc.com/connect"
 	"golang.org/x/sys/unix"
 
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -49,9 +48,5 @@ func FetchStatus(ctx context.Context, socket string) (*adminpb.ClusterStatusResp
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	r, err := a.ClusterStatus(ctx, connect.NewRequest(&adminpb.ClusterStatusRequest{}))
-	if err != nil {
-		return nil, err
-	}
-	return r.Msg, nil
+	return a.ClusterStatus(ctx, &adminpb.ClusterStatusRequest{})
 }

@@ -10,7 +10,6 @@ import (
 	"syscall"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 	"github.com/emersion/go-smtp"
@@ -71,21 +70,21 @@ func (s *story) chooseNodes(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	acct, err := a.ShowAccount(ctx, connect.NewRequest(&adminpb.ShowAccountRequest{Address: s.d.Info.Account.Address}))
+	acct, err := a.ShowAccount(ctx, &adminpb.ShowAccountRequest{Address: s.d.Info.Account.Address})
 	if err != nil {
 		return err
 	}
-	st, err := a.ClusterStatus(ctx, connect.NewRequest(&adminpb.ClusterStatusRequest{}))
+	st, err := a.ClusterStatus(ctx, &adminpb.ClusterStatusRequest{})
 	if err != nil {
 		return err
 	}
 	names := map[string]string{}
-	for _, n := range st.Msg.Nodes {
+	for _, n := range st.Nodes {
 		names[n.Id] = n.Name
 	}
 	var leader string
-	for _, g := range st.Msg.Groups {
-		if g.Group == acct.Msg.Group {
+	for _, g := range st.Groups {
+		if g.Group == acct.Group {
 			leader = names[g.Leader]
 		}
 	}
@@ -100,7 +99,7 @@ func (s *story) chooseNodes(ctx context.Context) error {
 		}
 	}
 	if s.victim == nil || s.reader == nil || s.writer == nil {
-		return fmt.Errorf("group %d has no leader among the nodes", acct.Msg.Group)
+		return fmt.Errorf("group %d has no leader among the nodes", acct.Group)
 	}
 	return nil
 }
@@ -260,12 +259,12 @@ func (s *story) compareDigests(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r, err := a.CompareReplicas(ctx, connect.NewRequest(&adminpb.CompareReplicasRequest{}))
+	r, err := a.CompareReplicas(ctx, &adminpb.CompareReplicasRequest{})
 	if err != nil {
 		return err
 	}
-	if !r.Msg.Equal {
-		return fmt.Errorf("the replicas differ: %v", r.Msg.Groups)
+	if !r.Equal {
+		return fmt.Errorf("the replicas differ: %v", r.Groups)
 	}
 	return nil
 }
@@ -276,15 +275,15 @@ func (s *story) checkStores(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		r, err := a.Check(ctx, connect.NewRequest(&adminpb.CheckRequest{Bodies: true}))
+		r, err := a.Check(ctx, &adminpb.CheckRequest{Bodies: true})
 		if err != nil {
 			return err
 		}
-		if len(r.Msg.Problems) > 0 {
-			return fmt.Errorf("%s: %v", n.Name, r.Msg.Problems)
+		if len(r.Problems) > 0 {
+			return fmt.Errorf("%s: %v", n.Name, r.Problems)
 		}
-		if r.Msg.Messages != 2 {
-			return fmt.Errorf("%s holds %d messages, not 2", n.Name, r.Msg.Messages)
+		if r.Messages != 2 {
+			return fmt.Errorf("%s holds %d messages, not 2", n.Name, r.Messages)
 		}
 	}
 	return nil

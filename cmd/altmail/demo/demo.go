@@ -21,8 +21,6 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/cluster/ports"
 	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -137,17 +135,17 @@ func (d *Cluster) setSettings() error {
 	if err != nil {
 		return err
 	}
-	current, err := a.ListSettings(ctx, connect.NewRequest(&adminpb.ListSettingsRequest{}))
+	current, err := a.ListSettings(ctx, &adminpb.ListSettingsRequest{})
 	if err != nil {
 		return err
 	}
 	values := d.listSettings()
-	for _, s := range current.Msg.Settings {
+	for _, s := range current.Settings {
 		if s.Origin == config.FromCluster && !strings.HasPrefix(s.Key, "outbound.smarthost") {
 			delete(values, s.Key)
 		}
 	}
-	_, err = a.SetSettings(ctx, connect.NewRequest(&adminpb.SetSettingsRequest{Values: values}))
+	_, err = a.SetSettings(ctx, &adminpb.SetSettingsRequest{Values: values})
 	return err
 }
 
@@ -236,11 +234,11 @@ func (d *Cluster) AddNode(i int, n *Node) error {
 			if err != nil {
 				return err
 			}
-			tok, err := a.CreateToken(ctx, connect.NewRequest(&adminpb.CreateTokenRequest{}))
+			tok, err := a.CreateToken(ctx, &adminpb.CreateTokenRequest{})
 			if err != nil {
 				return err
 			}
-			if err := d.runCommand(strings.NewReader(tok.Msg.Token), "cluster", "join", "--token-file", "-", "--config", n.Config); err != nil {
+			if err := d.runCommand(strings.NewReader(tok.Token), "cluster", "join", "--token-file", "-", "--config", n.Config); err != nil {
 				return err
 			}
 		}
@@ -360,11 +358,11 @@ func (d *Cluster) setUpAccount() error {
 	if err != nil {
 		return err
 	}
-	if _, err := a.ShowAccount(ctx, connect.NewRequest(&adminpb.ShowAccountRequest{Address: d.Info.Account.Address})); err == nil {
-		_, err := a.SetPassword(ctx, connect.NewRequest(&adminpb.SetPasswordRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password)}))
+	if _, err := a.ShowAccount(ctx, &adminpb.ShowAccountRequest{Address: d.Info.Account.Address}); err == nil {
+		_, err := a.SetPassword(ctx, &adminpb.SetPasswordRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password)})
 		return err
 	}
-	_, err = a.AddAccount(ctx, connect.NewRequest(&adminpb.AddAccountRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password)}))
+	_, err = a.AddAccount(ctx, &adminpb.AddAccountRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password)})
 	return err
 }
 

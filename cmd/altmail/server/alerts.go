@@ -44,7 +44,7 @@ func (n *Node) startAlerts(s *admin.Server) *admin.Server {
 			if err != nil {
 				return alert.Status{}, err
 			}
-			return alert.NewStatus(r.Msg), nil
+			return alert.NewStatus(r), nil
 		},
 		Queue: n.queueAlert, SendDirectly: n.sendAlert, Outage: outage, SaveOutage: n.saveOutage,
 	})

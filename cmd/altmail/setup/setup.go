@@ -217,12 +217,12 @@ func (s *Setup) awaitNode(ctx context.Context) (*adminpb.ClusterStatusResponse, 
 
 // fetchConfig returns the node's file, merged with the cluster's settings.
 func (s *Setup) fetchConfig(ctx context.Context) (*config.Config, error) {
-	r, err := s.admin.ListSettings(ctx, connect.NewRequest(&adminpb.ListSettingsRequest{Current: true}))
+	r, err := s.admin.ListSettings(ctx, &adminpb.ListSettingsRequest{Current: true})
 	if err != nil {
 		return nil, err
 	}
 	values := map[string]string{}
-	for _, v := range r.Msg.Settings {
+	for _, v := range r.Settings {
 		if v.Origin == config.FromCluster {
 			values[v.Key] = v.Value
 		}
@@ -250,20 +250,20 @@ func (s *Setup) createProvider(ctx context.Context, current *config.Config) (*co
 	} else if _, err := s.planProvider(); err != nil {
 		return nil, err
 	}
-	domains, err := s.admin.ListDomains(ctx, connect.NewRequest(&adminpb.ListDomainsRequest{}))
+	domains, err := s.admin.ListDomains(ctx, &adminpb.ListDomainsRequest{})
 	if err != nil {
 		return nil, err
 	}
 	if current.Provider.Domain == "" {
-		if current, err = s.setProvider(ctx, len(domains.Msg.Domains) > 0); err != nil {
+		if current, err = s.setProvider(ctx, len(domains.Domains) > 0); err != nil {
 			return nil, err
 		}
 	}
-	accounts, err := s.admin.ListAccounts(ctx, connect.NewRequest(&adminpb.ListAccountsRequest{Limit: 1}))
+	accounts, err := s.admin.ListAccounts(ctx, &adminpb.ListAccountsRequest{Limit: 1})
 	if err != nil {
 		return nil, err
 	}
-	if len(accounts.Msg.Accounts) == 0 {
+	if len(accounts.Accounts) == 0 {
 		return current, s.createPostmaster(ctx, current)
 	}
 	return current, s.checkPassword(ctx, current) // the first account is the postmaster
@@ -288,15 +288,15 @@ func (s *Setup) checkPassword(ctx context.Context, cfg *config.Config) error {
 // that has domains, the provider's must be one of them.
 func (s *Setup) setProvider(ctx context.Context, hasDomains bool) (*config.Config, error) {
 	if hasDomains {
-		if _, err := s.admin.AddDomain(ctx, connect.NewRequest(&adminpb.DomainRequest{Domain: s.Domain})); err != nil {
+		if _, err := s.admin.AddDomain(ctx, &adminpb.DomainRequest{Domain: s.Domain}); err != nil {
 			return nil, err
 		}
 	}
-	r, err := s.admin.SetSettings(ctx, connect.NewRequest(&adminpb.SetSettingsRequest{Values: s.listProviderSettings()}))
+	r, err := s.admin.SetSettings(ctx, &adminpb.SetSettingsRequest{Values: s.listProviderSettings()})
 	if err != nil {
 		return nil, err
 	}
-	for _, obstacle := range r.Msg.Obstacles {
+	for _, obstacle := range r.Obstacles {
 		s.addWarning("%s", obstacle)
 	}
 	if web := s.cfg.Web; len(web.Listen)+len(web.Plain) == 0 {
@@ -317,7 +317,7 @@ func (s *Setup) createPostmaster(ctx context.Context, cfg *config.Config) error 
 		made = strings.ToLower(rand.Text()[:20])
 		password = []byte(made)
 	}
-	_, err := s.admin.AddAccount(ctx, connect.NewRequest(&adminpb.AddAccountRequest{Address: address, Password: password}))
+	_, err := s.admin.AddAccount(ctx, &adminpb.AddAccountRequest{Address: address, Password: password})
 	if err == nil {
 		s.result.Postmaster, s.result.Password = address, made
 	}
@@ -330,12 +330,12 @@ func (s *Setup) createTokens(ctx context.Context, count int) error {
 		flags += " --config " + strconv.Quote(s.Path)
 	}
 	for range count {
-		r, err := s.admin.CreateToken(ctx, connect.NewRequest(&adminpb.CreateTokenRequest{}))
+		r, err := s.admin.CreateToken(ctx, &adminpb.CreateTokenRequest{})
 		if err != nil {
 			return err
 		}
 		// echo is built into the shell, so the token is in no list of processes.
-		s.result.Join = append(s.result.Join, fmt.Sprintf("echo %s | altmail setup --join %s", r.Msg.Token, flags))
+		s.result.Join = append(s.result.Join, fmt.Sprintf("echo %s | altmail setup --join %s", r.Token, flags))
 	}
 	return nil
 }

@@ -38,14 +38,11 @@ const (
 
 var errOlderNode = errors.New("the running node is older than this program; restart the node, then run the command again")
 
-func call[Q, R any](ctx context.Context, f func(context.Context, *connect.Request[Q]) (*connect.Response[R], error), q *Q) (*R, error) {
+// call makes one call of the admin API, within callTime.
+func call[Q, R any](ctx context.Context, f func(context.Context, *Q) (*R, error), q *Q) (*R, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
-	r, err := f(ctx, connect.NewRequest(q))
-	if err != nil {
-		return nil, err
-	}
-	return r.Msg, nil
+	return f(ctx, q)
 }
 
 // Mailboxes implements migrate.Sink.
@@ -121,7 +118,10 @@ func markRejected(err error, codes ...connect.Code) error {
 func (s *Sink) Append(ctx context.Context, mailbox string, kept bool, msgs []*migrate.Message) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
-	st := s.Admin.ImportMessages(ctx)
+	st, err := s.Admin.ImportMessages(ctx)
+	if err != nil {
+		return 0, err
+	}
 	// CloseAndReceive returns the reason for a failed Send.
 	send := func(r *adminpb.ImportMessagesRequest) bool { return st.Send(r) == nil }
 	ok := send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Target_{
@@ -144,10 +144,10 @@ func (s *Sink) Append(ctx context.Context, mailbox string, kept bool, msgs []*mi
 	if err != nil {
 		return 0, markRejected(err, connect.CodeOutOfRange, connect.CodeInvalidArgument)
 	}
-	if int(r.Msg.Stored) != len(msgs) {
+	if int(r.Stored) != len(msgs) {
 		return 0, connect.NewError(connect.CodeAborted, errors.New("the node received only part of a batch"))
 	}
-	return int(r.Msg.DroppedKeywords), nil
+	return int(r.DroppedKeywords), nil
 }
 
 // Update implements migrate.Sink.
@@ -194,7 +194,11 @@ func (s *Sink) Finish(ctx context.Context, m migrate.Mailbox) error {
 func (s *Sink) ImportUIDLs(ctx context.Context, step string, former map[uint32]string, listed bool) ([]uint32, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime*time.Duration(1+len(former)/callMessages))
 	defer cancel()
-	st, q := s.Admin.ImportUIDLs(ctx), &adminpb.ImportUIDLsRequest{}
+	st, err := s.Admin.ImportUIDLs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	q := &adminpb.ImportUIDLsRequest{}
 	ok := true // CloseAndReceive returns the reason for a failed Send
 	for uid, uidl := range former {
 		// The node refuses far shorter UIDLs.
@@ -211,7 +215,7 @@ func (s *Sink) ImportUIDLs(ctx context.Context, step string, former map[uint32]s
 	} else if err != nil || !ok {
 		return nil, cmp.Or(err, io.ErrShortWrite)
 	}
-	return r.Msg.Different, nil
+	return r.Different, nil
 }
 
 // Subscribe implements migrate.Sink.

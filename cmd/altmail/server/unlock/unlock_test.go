@@ -9,8 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/keyring"
@@ -31,7 +29,7 @@ func TestWaitingNode(t *testing.T) {
 	a := adminpbconnect.NewAdminClient(&http.Client{Transport: &http.Transport{
 		DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", cfg.AdminSocket()) },
 	}}, "http://altmail")
-	_, err = a.ClusterStatus(t.Context(), connect.NewRequest(&adminpb.ClusterStatusRequest{}))
+	_, err = a.ClusterStatus(t.Context(), &adminpb.ClusterStatusRequest{})
 	if exit.Code(err) != exit.Unavailable || !strings.Contains(err.Error(), "waits for its unlock key") {
 		t.Errorf("exit code %d, %v", exit.Code(err), err)
 	}

@@ -286,145 +286,145 @@ const (
 // AdminClient is a client for the altmail.admin.v1.Admin service.
 type AdminClient interface {
 	// Cluster.
-	ClusterStatus(context.Context, *connect.Request[adminpb.ClusterStatusRequest]) (*connect.Response[adminpb.ClusterStatusResponse], error)
-	CreateToken(context.Context, *connect.Request[adminpb.CreateTokenRequest]) (*connect.Response[adminpb.CreateTokenResponse], error)
-	ListJoinTokens(context.Context, *connect.Request[adminpb.ListJoinTokensRequest]) (*connect.Response[adminpb.ListJoinTokensResponse], error)
-	RevokeJoinToken(context.Context, *connect.Request[adminpb.RevokeJoinTokenRequest]) (*connect.Response[adminpb.RevokeJoinTokenResponse], error)
-	Leave(context.Context, *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error)
-	Evict(context.Context, *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error)
-	Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error)
+	ClusterStatus(context.Context, *adminpb.ClusterStatusRequest) (*adminpb.ClusterStatusResponse, error)
+	CreateToken(context.Context, *adminpb.CreateTokenRequest) (*adminpb.CreateTokenResponse, error)
+	ListJoinTokens(context.Context, *adminpb.ListJoinTokensRequest) (*adminpb.ListJoinTokensResponse, error)
+	RevokeJoinToken(context.Context, *adminpb.RevokeJoinTokenRequest) (*adminpb.RevokeJoinTokenResponse, error)
+	Leave(context.Context, *adminpb.LeaveRequest) (*adminpb.LeaveResponse, error)
+	Evict(context.Context, *adminpb.EvictRequest) (*adminpb.EvictResponse, error)
+	Transfer(context.Context, *adminpb.TransferRequest) (*adminpb.TransferResponse, error)
 	// AddGroup adds a mail group, or finishes the one that is being added. It reports what it
 	// waits for, and ends when the group takes accounts.
-	AddGroup(context.Context, *connect.Request[adminpb.AddGroupRequest]) (*connect.ServerStreamForClient[adminpb.AddGroupResponse], error)
+	AddGroup(context.Context, *adminpb.AddGroupRequest) (*connect.ServerStreamForClient[adminpb.AddGroupResponse], error)
 	// ConfirmTime lets the cluster's time follow a jump of all clocks.
-	ConfirmTime(context.Context, *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error)
-	CompareReplicas(context.Context, *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error)
+	ConfirmTime(context.Context, *adminpb.ConfirmTimeRequest) (*adminpb.ConfirmTimeResponse, error)
+	CompareReplicas(context.Context, *adminpb.CompareReplicasRequest) (*adminpb.CompareReplicasResponse, error)
 	// OpenLogins lets users in again after a restore or a recover.
-	OpenLogins(context.Context, *connect.Request[adminpb.OpenLoginsRequest]) (*connect.Response[adminpb.OpenLoginsResponse], error)
+	OpenLogins(context.Context, *adminpb.OpenLoginsRequest) (*adminpb.OpenLoginsResponse, error)
 	// ListAccess lists the tokens, app passwords, shares, forwards and senders, a page at a time.
-	ListAccess(context.Context, *connect.Request[adminpb.ListAccessRequest]) (*connect.Response[adminpb.ListAccessResponse], error)
+	ListAccess(context.Context, *adminpb.ListAccessRequest) (*adminpb.ListAccessResponse, error)
 	// Accounts.
-	AddAccount(context.Context, *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error)
-	ListAccounts(context.Context, *connect.Request[adminpb.ListAccountsRequest]) (*connect.Response[adminpb.ListAccountsResponse], error)
-	ShowAccount(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.Account], error)
-	SetPassword(context.Context, *connect.Request[adminpb.SetPasswordRequest]) (*connect.Response[adminpb.SetPasswordResponse], error)
+	AddAccount(context.Context, *adminpb.AddAccountRequest) (*adminpb.Account, error)
+	ListAccounts(context.Context, *adminpb.ListAccountsRequest) (*adminpb.ListAccountsResponse, error)
+	ShowAccount(context.Context, *adminpb.ShowAccountRequest) (*adminpb.Account, error)
+	SetPassword(context.Context, *adminpb.SetPasswordRequest) (*adminpb.SetPasswordResponse, error)
 	// ResetAccount returns a one-time link with which the user chooses a password.
-	ResetAccount(context.Context, *connect.Request[adminpb.ResetAccountRequest]) (*connect.Response[adminpb.Link], error)
-	AddAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.AppPassword], error)
-	ListAppPasswords(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.ListAppPasswordsResponse], error)
-	RemoveAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.RemoveAppPasswordResponse], error)
-	SetQuota(context.Context, *connect.Request[adminpb.SetQuotaRequest]) (*connect.Response[adminpb.Account], error)
-	SetMask(context.Context, *connect.Request[adminpb.SetMaskRequest]) (*connect.Response[adminpb.Account], error)
-	ShareMailbox(context.Context, *connect.Request[adminpb.ShareMailboxRequest]) (*connect.Response[adminpb.Share], error)
-	ListShares(context.Context, *connect.Request[adminpb.ListSharesRequest]) (*connect.Response[adminpb.ListSharesResponse], error)
-	SuspendAccount(context.Context, *connect.Request[adminpb.SuspendAccountRequest]) (*connect.Response[adminpb.Account], error)
-	ResumeAccount(context.Context, *connect.Request[adminpb.ResumeAccountRequest]) (*connect.Response[adminpb.Account], error)
-	CloseAccount(context.Context, *connect.Request[adminpb.CloseAccountRequest]) (*connect.Response[adminpb.CloseAccountResponse], error)
-	ReopenAccount(context.Context, *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error)
-	SetTerms(context.Context, *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error)
-	RenameAccount(context.Context, *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error)
-	Broadcast(context.Context, *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error)
+	ResetAccount(context.Context, *adminpb.ResetAccountRequest) (*adminpb.Link, error)
+	AddAppPassword(context.Context, *adminpb.AppPasswordRequest) (*adminpb.AppPassword, error)
+	ListAppPasswords(context.Context, *adminpb.ShowAccountRequest) (*adminpb.ListAppPasswordsResponse, error)
+	RemoveAppPassword(context.Context, *adminpb.AppPasswordRequest) (*adminpb.RemoveAppPasswordResponse, error)
+	SetQuota(context.Context, *adminpb.SetQuotaRequest) (*adminpb.Account, error)
+	SetMask(context.Context, *adminpb.SetMaskRequest) (*adminpb.Account, error)
+	ShareMailbox(context.Context, *adminpb.ShareMailboxRequest) (*adminpb.Share, error)
+	ListShares(context.Context, *adminpb.ListSharesRequest) (*adminpb.ListSharesResponse, error)
+	SuspendAccount(context.Context, *adminpb.SuspendAccountRequest) (*adminpb.Account, error)
+	ResumeAccount(context.Context, *adminpb.ResumeAccountRequest) (*adminpb.Account, error)
+	CloseAccount(context.Context, *adminpb.CloseAccountRequest) (*adminpb.CloseAccountResponse, error)
+	ReopenAccount(context.Context, *adminpb.ReopenAccountRequest) (*adminpb.Account, error)
+	SetTerms(context.Context, *adminpb.SetTermsRequest) (*adminpb.Account, error)
+	RenameAccount(context.Context, *adminpb.RenameAccountRequest) (*adminpb.Account, error)
+	Broadcast(context.Context, *adminpb.BroadcastRequest) (*adminpb.BroadcastResponse, error)
 	// ListErasures returns the accounts that are closed or unpaid. PauseErasure stops all their
 	// automatic steps, and ResumeErasure lets them go on. Both return the list too.
-	ListErasures(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
-	PauseErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
-	ResumeErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
-	SetPlan(context.Context, *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error)
-	ListPlans(context.Context, *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error)
-	RemovePlan(context.Context, *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error)
-	LockAccount(context.Context, *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error)
-	UnlockAccount(context.Context, *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error)
-	ListDeleted(context.Context, *connect.Request[adminpb.ListDeletedRequest]) (*connect.Response[adminpb.Deleted], error)
-	SetUndeleteTime(context.Context, *connect.Request[adminpb.SetUndeleteTimeRequest]) (*connect.Response[adminpb.Deleted], error)
-	Undelete(context.Context, *connect.Request[adminpb.UndeleteRequest]) (*connect.Response[adminpb.Deleted], error)
-	PurgeDeleted(context.Context, *connect.Request[adminpb.PurgeDeletedRequest]) (*connect.Response[adminpb.Deleted], error)
+	ListErasures(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
+	PauseErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
+	ResumeErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
+	SetPlan(context.Context, *adminpb.SetPlanRequest) (*adminpb.Plan, error)
+	ListPlans(context.Context, *adminpb.ListPlansRequest) (*adminpb.ListPlansResponse, error)
+	RemovePlan(context.Context, *adminpb.RemovePlanRequest) (*adminpb.RemovePlanResponse, error)
+	LockAccount(context.Context, *adminpb.LockAccountRequest) (*adminpb.LockAccountResponse, error)
+	UnlockAccount(context.Context, *adminpb.UnlockAccountRequest) (*adminpb.UnlockAccountResponse, error)
+	ListDeleted(context.Context, *adminpb.ListDeletedRequest) (*adminpb.Deleted, error)
+	SetUndeleteTime(context.Context, *adminpb.SetUndeleteTimeRequest) (*adminpb.Deleted, error)
+	Undelete(context.Context, *adminpb.UndeleteRequest) (*adminpb.Deleted, error)
+	PurgeDeleted(context.Context, *adminpb.PurgeDeletedRequest) (*adminpb.Deleted, error)
 	// Import and export. Each call names the account by an address.
-	BeginImport(context.Context, *connect.Request[adminpb.BeginImportRequest]) (*connect.Response[adminpb.BeginImportResponse], error)
-	OpenImport(context.Context, *connect.Request[adminpb.OpenImportRequest]) (*connect.Response[adminpb.ImportPlace], error)
-	ImportMessages(context.Context) *connect.ClientStreamForClient[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse]
-	ListImportMailboxes(context.Context, *connect.Request[adminpb.ListImportMailboxesRequest]) (*connect.Response[adminpb.ListImportMailboxesResponse], error)
-	ListImportMessages(context.Context, *connect.Request[adminpb.ListImportMessagesRequest]) (*connect.Response[adminpb.ListImportMessagesResponse], error)
-	HashImportMessages(context.Context, *connect.Request[adminpb.HashImportMessagesRequest]) (*connect.Response[adminpb.HashImportMessagesResponse], error)
-	UpdateImport(context.Context, *connect.Request[adminpb.UpdateImportRequest]) (*connect.Response[adminpb.UpdateImportResponse], error)
-	FinishImport(context.Context, *connect.Request[adminpb.FinishImportRequest]) (*connect.Response[adminpb.ImportPlace], error)
-	ImportUIDLs(context.Context) *connect.ClientStreamForClient[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse]
-	ImportSubscriptions(context.Context, *connect.Request[adminpb.ImportSubscriptionsRequest]) (*connect.Response[adminpb.ImportSubscriptionsResponse], error)
-	ExportAccount(context.Context, *connect.Request[adminpb.ExportAccountRequest]) (*connect.ServerStreamForClient[adminpb.ExportAccountResponse], error)
+	BeginImport(context.Context, *adminpb.BeginImportRequest) (*adminpb.BeginImportResponse, error)
+	OpenImport(context.Context, *adminpb.OpenImportRequest) (*adminpb.ImportPlace, error)
+	ImportMessages(context.Context) (*connect.ClientStreamForClientSimple[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse], error)
+	ListImportMailboxes(context.Context, *adminpb.ListImportMailboxesRequest) (*adminpb.ListImportMailboxesResponse, error)
+	ListImportMessages(context.Context, *adminpb.ListImportMessagesRequest) (*adminpb.ListImportMessagesResponse, error)
+	HashImportMessages(context.Context, *adminpb.HashImportMessagesRequest) (*adminpb.HashImportMessagesResponse, error)
+	UpdateImport(context.Context, *adminpb.UpdateImportRequest) (*adminpb.UpdateImportResponse, error)
+	FinishImport(context.Context, *adminpb.FinishImportRequest) (*adminpb.ImportPlace, error)
+	ImportUIDLs(context.Context) (*connect.ClientStreamForClientSimple[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse], error)
+	ImportSubscriptions(context.Context, *adminpb.ImportSubscriptionsRequest) (*adminpb.ImportSubscriptionsResponse, error)
+	ExportAccount(context.Context, *adminpb.ExportAccountRequest) (*connect.ServerStreamForClient[adminpb.ExportAccountResponse], error)
 	// Sieve scripts.
-	ListScripts(context.Context, *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.ListScriptsResponse], error)
-	GetScript(context.Context, *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Script], error)
-	PutScript(context.Context, *connect.Request[adminpb.PutScriptRequest]) (*connect.Response[adminpb.Notes], error)
-	ActivateScript(context.Context, *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Notes], error)
-	TestScript(context.Context) *connect.ClientStreamForClient[adminpb.TestScriptRequest, adminpb.TestScriptResponse]
+	ListScripts(context.Context, *adminpb.ScriptRequest) (*adminpb.ListScriptsResponse, error)
+	GetScript(context.Context, *adminpb.ScriptRequest) (*adminpb.Script, error)
+	PutScript(context.Context, *adminpb.PutScriptRequest) (*adminpb.Notes, error)
+	ActivateScript(context.Context, *adminpb.ScriptRequest) (*adminpb.Notes, error)
+	TestScript(context.Context) (*connect.ClientStreamForClientSimple[adminpb.TestScriptRequest, adminpb.TestScriptResponse], error)
 	// Domains.
-	AddDomain(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error)
-	ListDomains(context.Context, *connect.Request[adminpb.ListDomainsRequest]) (*connect.Response[adminpb.ListDomainsResponse], error)
-	RemoveDomain(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error)
-	DomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error)
-	CheckDomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.CheckDomainRecordsResponse], error)
-	RotateDKIM(context.Context, *connect.Request[adminpb.RotateDKIMRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error)
-	SetPostmaster(context.Context, *connect.Request[adminpb.SetPostmasterRequest]) (*connect.Response[adminpb.Notes], error)
+	AddDomain(context.Context, *adminpb.DomainRequest) (*adminpb.Notes, error)
+	ListDomains(context.Context, *adminpb.ListDomainsRequest) (*adminpb.ListDomainsResponse, error)
+	RemoveDomain(context.Context, *adminpb.DomainRequest) (*adminpb.Notes, error)
+	DomainRecords(context.Context, *adminpb.DomainRequest) (*adminpb.DomainRecordsResponse, error)
+	CheckDomainRecords(context.Context, *adminpb.DomainRequest) (*adminpb.CheckDomainRecordsResponse, error)
+	RotateDKIM(context.Context, *adminpb.RotateDKIMRequest) (*adminpb.DomainRecordsResponse, error)
+	SetPostmaster(context.Context, *adminpb.SetPostmasterRequest) (*adminpb.Notes, error)
 	// Addresses.
-	AddAddress(context.Context, *connect.Request[adminpb.AddAddressRequest]) (*connect.Response[adminpb.AddAddressResponse], error)
-	Pseudonym(context.Context, *connect.Request[adminpb.PseudonymRequest]) (*connect.Response[adminpb.PseudonymResponse], error)
-	ListAddresses(context.Context, *connect.Request[adminpb.ListAddressesRequest]) (*connect.Response[adminpb.ListAddressesResponse], error)
-	RemoveAddress(context.Context, *connect.Request[adminpb.RemoveAddressRequest]) (*connect.Response[adminpb.RemoveAddressResponse], error)
-	SetAlias(context.Context, *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error)
-	ReleaseHold(context.Context, *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error)
+	AddAddress(context.Context, *adminpb.AddAddressRequest) (*adminpb.AddAddressResponse, error)
+	Pseudonym(context.Context, *adminpb.PseudonymRequest) (*adminpb.PseudonymResponse, error)
+	ListAddresses(context.Context, *adminpb.ListAddressesRequest) (*adminpb.ListAddressesResponse, error)
+	RemoveAddress(context.Context, *adminpb.RemoveAddressRequest) (*adminpb.RemoveAddressResponse, error)
+	SetAlias(context.Context, *adminpb.SetAliasRequest) (*adminpb.Alias, error)
+	ReleaseHold(context.Context, *adminpb.ReleaseHoldRequest) (*adminpb.ReleaseHoldResponse, error)
 	// Mail to the outside.
-	TraceMail(context.Context, *connect.Request[adminpb.TraceMailRequest]) (*connect.Response[adminpb.TraceMailResponse], error)
-	ListQueue(context.Context, *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error)
-	TryQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
-	HoldQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
-	ReleaseQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
-	BounceQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
-	DeleteQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
-	ListSettings(context.Context, *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error)
-	SetSettings(context.Context, *connect.Request[adminpb.SetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error)
-	UnsetSettings(context.Context, *connect.Request[adminpb.UnsetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error)
-	ListRoutes(context.Context, *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error)
-	SetRoute(context.Context, *connect.Request[adminpb.SetRouteRequest]) (*connect.Response[adminpb.Route], error)
-	RemoveRoute(context.Context, *connect.Request[adminpb.RemoveRouteRequest]) (*connect.Response[adminpb.RemoveRouteResponse], error)
-	ListCertificates(context.Context, *connect.Request[adminpb.ListCertificatesRequest]) (*connect.Response[adminpb.ListCertificatesResponse], error)
-	RenewCertificates(context.Context, *connect.Request[adminpb.RenewCertificatesRequest]) (*connect.Response[adminpb.RenewCertificatesResponse], error)
-	ShowSending(context.Context, *connect.Request[adminpb.ShowSendingRequest]) (*connect.Response[adminpb.Sending], error)
-	SetSending(context.Context, *connect.Request[adminpb.SetSendingRequest]) (*connect.Response[adminpb.Sending], error)
-	ShowForward(context.Context, *connect.Request[adminpb.ShowForwardRequest]) (*connect.Response[adminpb.Forward], error)
-	SetForward(context.Context, *connect.Request[adminpb.SetForwardRequest]) (*connect.Response[adminpb.Forward], error)
-	ShowSenders(context.Context, *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error)
-	SetSenders(context.Context, *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error)
+	TraceMail(context.Context, *adminpb.TraceMailRequest) (*adminpb.TraceMailResponse, error)
+	ListQueue(context.Context, *adminpb.ListQueueRequest) (*adminpb.ListQueueResponse, error)
+	TryQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+	HoldQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+	ReleaseQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+	BounceQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+	DeleteQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+	ListSettings(context.Context, *adminpb.ListSettingsRequest) (*adminpb.ListSettingsResponse, error)
+	SetSettings(context.Context, *adminpb.SetSettingsRequest) (*adminpb.ChangeSettingsResponse, error)
+	UnsetSettings(context.Context, *adminpb.UnsetSettingsRequest) (*adminpb.ChangeSettingsResponse, error)
+	ListRoutes(context.Context, *adminpb.ListRoutesRequest) (*adminpb.ListRoutesResponse, error)
+	SetRoute(context.Context, *adminpb.SetRouteRequest) (*adminpb.Route, error)
+	RemoveRoute(context.Context, *adminpb.RemoveRouteRequest) (*adminpb.RemoveRouteResponse, error)
+	ListCertificates(context.Context, *adminpb.ListCertificatesRequest) (*adminpb.ListCertificatesResponse, error)
+	RenewCertificates(context.Context, *adminpb.RenewCertificatesRequest) (*adminpb.RenewCertificatesResponse, error)
+	ShowSending(context.Context, *adminpb.ShowSendingRequest) (*adminpb.Sending, error)
+	SetSending(context.Context, *adminpb.SetSendingRequest) (*adminpb.Sending, error)
+	ShowForward(context.Context, *adminpb.ShowForwardRequest) (*adminpb.Forward, error)
+	SetForward(context.Context, *adminpb.SetForwardRequest) (*adminpb.Forward, error)
+	ShowSenders(context.Context, *adminpb.Senders) (*adminpb.Senders, error)
+	SetSenders(context.Context, *adminpb.Senders) (*adminpb.Senders, error)
 	// Tokens for this API on the web listener.
-	AddAPIToken(context.Context, *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.APIToken], error)
-	ListAPITokens(context.Context, *connect.Request[adminpb.ListAPITokensRequest]) (*connect.Response[adminpb.ListAPITokensResponse], error)
-	RevokeAPIToken(context.Context, *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.RevokeAPITokenResponse], error)
+	AddAPIToken(context.Context, *adminpb.APITokenRequest) (*adminpb.APIToken, error)
+	ListAPITokens(context.Context, *adminpb.ListAPITokensRequest) (*adminpb.ListAPITokensResponse, error)
+	RevokeAPIToken(context.Context, *adminpb.APITokenRequest) (*adminpb.RevokeAPITokenResponse, error)
 	// Backups.
-	GrantBackup(context.Context, *connect.Request[adminpb.GrantBackupRequest]) (*connect.Response[adminpb.GrantBackupResponse], error)
-	RevokeBackup(context.Context, *connect.Request[adminpb.RevokeBackupRequest]) (*connect.Response[adminpb.RevokeBackupResponse], error)
-	ListBackupGrants(context.Context, *connect.Request[adminpb.ListBackupGrantsRequest]) (*connect.Response[adminpb.ListBackupGrantsResponse], error)
-	RestoreMessages(context.Context) *connect.ClientStreamForClient[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse]
+	GrantBackup(context.Context, *adminpb.GrantBackupRequest) (*adminpb.GrantBackupResponse, error)
+	RevokeBackup(context.Context, *adminpb.RevokeBackupRequest) (*adminpb.RevokeBackupResponse, error)
+	ListBackupGrants(context.Context, *adminpb.ListBackupGrantsRequest) (*adminpb.ListBackupGrantsResponse, error)
+	RestoreMessages(context.Context) (*connect.ClientStreamForClientSimple[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse], error)
 	// The bucket for old mail.
-	AttachBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error)
-	SetBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error)
-	ClaimBucket(context.Context, *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error)
-	DetachBucket(context.Context, *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error)
-	ShowBucket(context.Context, *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error)
-	ListMissingBodies(context.Context, *connect.Request[adminpb.ListMissingBodiesRequest]) (*connect.Response[adminpb.ListMissingBodiesResponse], error)
-	RepairBodies(context.Context) *connect.ClientStreamForClient[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse]
-	DeclareBodiesLost(context.Context, *connect.Request[adminpb.DeclareBodiesLostRequest]) (*connect.Response[adminpb.DeclareBodiesLostResponse], error)
+	AttachBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error)
+	SetBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error)
+	ClaimBucket(context.Context, *adminpb.ClaimBucketRequest) (*adminpb.Bucket, error)
+	DetachBucket(context.Context, *adminpb.DetachBucketRequest) (*adminpb.Bucket, error)
+	ShowBucket(context.Context, *adminpb.ShowBucketRequest) (*adminpb.Bucket, error)
+	ListMissingBodies(context.Context, *adminpb.ListMissingBodiesRequest) (*adminpb.ListMissingBodiesResponse, error)
+	RepairBodies(context.Context) (*connect.ClientStreamForClientSimple[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse], error)
+	DeclareBodiesLost(context.Context, *adminpb.DeclareBodiesLostRequest) (*adminpb.DeclareBodiesLostResponse, error)
 	// Audit log.
-	ListAudit(context.Context, *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error)
-	VerifyAudit(context.Context, *connect.Request[adminpb.VerifyAuditRequest]) (*connect.Response[adminpb.VerifyAuditResponse], error)
-	KeepAudit(context.Context, *connect.Request[adminpb.KeepAuditRequest]) (*connect.Response[adminpb.KeepAuditResponse], error)
+	ListAudit(context.Context, *adminpb.ListAuditRequest) (*adminpb.ListAuditResponse, error)
+	VerifyAudit(context.Context, *adminpb.VerifyAuditRequest) (*adminpb.VerifyAuditResponse, error)
+	KeepAudit(context.Context, *adminpb.KeepAuditRequest) (*adminpb.KeepAuditResponse, error)
 	// IMAP connections on all nodes, and keys.
-	ListSessions(context.Context, *connect.Request[adminpb.ListSessionsRequest]) (*connect.Response[adminpb.ListSessionsResponse], error)
-	KickSessions(context.Context, *connect.Request[adminpb.KickSessionsRequest]) (*connect.Response[adminpb.KickSessionsResponse], error)
-	KeyStatus(context.Context, *connect.Request[adminpb.KeyStatusRequest]) (*connect.Response[adminpb.KeyStatusResponse], error)
-	RotateKeys(context.Context, *connect.Request[adminpb.RotateKeysRequest]) (*connect.Response[adminpb.RotateKeysResponse], error)
+	ListSessions(context.Context, *adminpb.ListSessionsRequest) (*adminpb.ListSessionsResponse, error)
+	KickSessions(context.Context, *adminpb.KickSessionsRequest) (*adminpb.KickSessionsResponse, error)
+	KeyStatus(context.Context, *adminpb.KeyStatusRequest) (*adminpb.KeyStatusResponse, error)
+	RotateKeys(context.Context, *adminpb.RotateKeysRequest) (*adminpb.RotateKeysResponse, error)
 	// SetKeySource changes where this node's unlock key comes from.
-	SetKeySource(context.Context, *connect.Request[adminpb.SetKeySourceRequest]) (*connect.Response[adminpb.SetKeySourceResponse], error)
+	SetKeySource(context.Context, *adminpb.SetKeySourceRequest) (*adminpb.SetKeySourceResponse, error)
 	// The node itself.
-	Check(context.Context, *connect.Request[adminpb.CheckRequest]) (*connect.Response[adminpb.CheckResponse], error)
-	Stats(context.Context, *connect.Request[adminpb.StatsRequest]) (*connect.Response[adminpb.StatsResponse], error)
+	Check(context.Context, *adminpb.CheckRequest) (*adminpb.CheckResponse, error)
+	Stats(context.Context, *adminpb.StatsRequest) (*adminpb.StatsResponse, error)
 }
 
 // NewAdminClient constructs a client for the altmail.admin.v1.Admin service. By default, it uses
@@ -438,709 +438,709 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 	baseURL = strings.TrimRight(baseURL, "/")
 	adminMethods := adminpb.File_admin_proto.Services().ByName("Admin").Methods()
 	return &adminClient{
-		clusterStatus: newClient[adminpb.ClusterStatusRequest, adminpb.ClusterStatusResponse](
+		clusterStatus: connect.NewClient[adminpb.ClusterStatusRequest, adminpb.ClusterStatusResponse](
 			httpClient,
 			baseURL+AdminClusterStatusProcedure,
 			connect.WithSchema(adminMethods.ByName("ClusterStatus")),
 			connect.WithClientOptions(opts...),
 		),
-		createToken: newClient[adminpb.CreateTokenRequest, adminpb.CreateTokenResponse](
+		createToken: connect.NewClient[adminpb.CreateTokenRequest, adminpb.CreateTokenResponse](
 			httpClient,
 			baseURL+AdminCreateTokenProcedure,
 			connect.WithSchema(adminMethods.ByName("CreateToken")),
 			connect.WithClientOptions(opts...),
 		),
-		listJoinTokens: newClient[adminpb.ListJoinTokensRequest, adminpb.ListJoinTokensResponse](
+		listJoinTokens: connect.NewClient[adminpb.ListJoinTokensRequest, adminpb.ListJoinTokensResponse](
 			httpClient,
 			baseURL+AdminListJoinTokensProcedure,
 			connect.WithSchema(adminMethods.ByName("ListJoinTokens")),
 			connect.WithClientOptions(opts...),
 		),
-		revokeJoinToken: newClient[adminpb.RevokeJoinTokenRequest, adminpb.RevokeJoinTokenResponse](
+		revokeJoinToken: connect.NewClient[adminpb.RevokeJoinTokenRequest, adminpb.RevokeJoinTokenResponse](
 			httpClient,
 			baseURL+AdminRevokeJoinTokenProcedure,
 			connect.WithSchema(adminMethods.ByName("RevokeJoinToken")),
 			connect.WithClientOptions(opts...),
 		),
-		leave: newClient[adminpb.LeaveRequest, adminpb.LeaveResponse](
+		leave: connect.NewClient[adminpb.LeaveRequest, adminpb.LeaveResponse](
 			httpClient,
 			baseURL+AdminLeaveProcedure,
 			connect.WithSchema(adminMethods.ByName("Leave")),
 			connect.WithClientOptions(opts...),
 		),
-		evict: newClient[adminpb.EvictRequest, adminpb.EvictResponse](
+		evict: connect.NewClient[adminpb.EvictRequest, adminpb.EvictResponse](
 			httpClient,
 			baseURL+AdminEvictProcedure,
 			connect.WithSchema(adminMethods.ByName("Evict")),
 			connect.WithClientOptions(opts...),
 		),
-		transfer: newClient[adminpb.TransferRequest, adminpb.TransferResponse](
+		transfer: connect.NewClient[adminpb.TransferRequest, adminpb.TransferResponse](
 			httpClient,
 			baseURL+AdminTransferProcedure,
 			connect.WithSchema(adminMethods.ByName("Transfer")),
 			connect.WithClientOptions(opts...),
 		),
-		addGroup: newClient[adminpb.AddGroupRequest, adminpb.AddGroupResponse](
+		addGroup: connect.NewClient[adminpb.AddGroupRequest, adminpb.AddGroupResponse](
 			httpClient,
 			baseURL+AdminAddGroupProcedure,
 			connect.WithSchema(adminMethods.ByName("AddGroup")),
 			connect.WithClientOptions(opts...),
 		),
-		confirmTime: newClient[adminpb.ConfirmTimeRequest, adminpb.ConfirmTimeResponse](
+		confirmTime: connect.NewClient[adminpb.ConfirmTimeRequest, adminpb.ConfirmTimeResponse](
 			httpClient,
 			baseURL+AdminConfirmTimeProcedure,
 			connect.WithSchema(adminMethods.ByName("ConfirmTime")),
 			connect.WithClientOptions(opts...),
 		),
-		compareReplicas: newClient[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse](
+		compareReplicas: connect.NewClient[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse](
 			httpClient,
 			baseURL+AdminCompareReplicasProcedure,
 			connect.WithSchema(adminMethods.ByName("CompareReplicas")),
 			connect.WithClientOptions(opts...),
 		),
-		openLogins: newClient[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse](
+		openLogins: connect.NewClient[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse](
 			httpClient,
 			baseURL+AdminOpenLoginsProcedure,
 			connect.WithSchema(adminMethods.ByName("OpenLogins")),
 			connect.WithClientOptions(opts...),
 		),
-		listAccess: newClient[adminpb.ListAccessRequest, adminpb.ListAccessResponse](
+		listAccess: connect.NewClient[adminpb.ListAccessRequest, adminpb.ListAccessResponse](
 			httpClient,
 			baseURL+AdminListAccessProcedure,
 			connect.WithSchema(adminMethods.ByName("ListAccess")),
 			connect.WithClientOptions(opts...),
 		),
-		addAccount: newClient[adminpb.AddAccountRequest, adminpb.Account](
+		addAccount: connect.NewClient[adminpb.AddAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminAddAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("AddAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		listAccounts: newClient[adminpb.ListAccountsRequest, adminpb.ListAccountsResponse](
+		listAccounts: connect.NewClient[adminpb.ListAccountsRequest, adminpb.ListAccountsResponse](
 			httpClient,
 			baseURL+AdminListAccountsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListAccounts")),
 			connect.WithClientOptions(opts...),
 		),
-		showAccount: newClient[adminpb.ShowAccountRequest, adminpb.Account](
+		showAccount: connect.NewClient[adminpb.ShowAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminShowAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("ShowAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		setPassword: newClient[adminpb.SetPasswordRequest, adminpb.SetPasswordResponse](
+		setPassword: connect.NewClient[adminpb.SetPasswordRequest, adminpb.SetPasswordResponse](
 			httpClient,
 			baseURL+AdminSetPasswordProcedure,
 			connect.WithSchema(adminMethods.ByName("SetPassword")),
 			connect.WithClientOptions(opts...),
 		),
-		resetAccount: newClient[adminpb.ResetAccountRequest, adminpb.Link](
+		resetAccount: connect.NewClient[adminpb.ResetAccountRequest, adminpb.Link](
 			httpClient,
 			baseURL+AdminResetAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("ResetAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		addAppPassword: newClient[adminpb.AppPasswordRequest, adminpb.AppPassword](
+		addAppPassword: connect.NewClient[adminpb.AppPasswordRequest, adminpb.AppPassword](
 			httpClient,
 			baseURL+AdminAddAppPasswordProcedure,
 			connect.WithSchema(adminMethods.ByName("AddAppPassword")),
 			connect.WithClientOptions(opts...),
 		),
-		listAppPasswords: newClient[adminpb.ShowAccountRequest, adminpb.ListAppPasswordsResponse](
+		listAppPasswords: connect.NewClient[adminpb.ShowAccountRequest, adminpb.ListAppPasswordsResponse](
 			httpClient,
 			baseURL+AdminListAppPasswordsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListAppPasswords")),
 			connect.WithClientOptions(opts...),
 		),
-		removeAppPassword: newClient[adminpb.AppPasswordRequest, adminpb.RemoveAppPasswordResponse](
+		removeAppPassword: connect.NewClient[adminpb.AppPasswordRequest, adminpb.RemoveAppPasswordResponse](
 			httpClient,
 			baseURL+AdminRemoveAppPasswordProcedure,
 			connect.WithSchema(adminMethods.ByName("RemoveAppPassword")),
 			connect.WithClientOptions(opts...),
 		),
-		setQuota: newClient[adminpb.SetQuotaRequest, adminpb.Account](
+		setQuota: connect.NewClient[adminpb.SetQuotaRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminSetQuotaProcedure,
 			connect.WithSchema(adminMethods.ByName("SetQuota")),
 			connect.WithClientOptions(opts...),
 		),
-		setMask: newClient[adminpb.SetMaskRequest, adminpb.Account](
+		setMask: connect.NewClient[adminpb.SetMaskRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminSetMaskProcedure,
 			connect.WithSchema(adminMethods.ByName("SetMask")),
 			connect.WithClientOptions(opts...),
 		),
-		shareMailbox: newClient[adminpb.ShareMailboxRequest, adminpb.Share](
+		shareMailbox: connect.NewClient[adminpb.ShareMailboxRequest, adminpb.Share](
 			httpClient,
 			baseURL+AdminShareMailboxProcedure,
 			connect.WithSchema(adminMethods.ByName("ShareMailbox")),
 			connect.WithClientOptions(opts...),
 		),
-		listShares: newClient[adminpb.ListSharesRequest, adminpb.ListSharesResponse](
+		listShares: connect.NewClient[adminpb.ListSharesRequest, adminpb.ListSharesResponse](
 			httpClient,
 			baseURL+AdminListSharesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListShares")),
 			connect.WithClientOptions(opts...),
 		),
-		suspendAccount: newClient[adminpb.SuspendAccountRequest, adminpb.Account](
+		suspendAccount: connect.NewClient[adminpb.SuspendAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminSuspendAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("SuspendAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		resumeAccount: newClient[adminpb.ResumeAccountRequest, adminpb.Account](
+		resumeAccount: connect.NewClient[adminpb.ResumeAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminResumeAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("ResumeAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		closeAccount: newClient[adminpb.CloseAccountRequest, adminpb.CloseAccountResponse](
+		closeAccount: connect.NewClient[adminpb.CloseAccountRequest, adminpb.CloseAccountResponse](
 			httpClient,
 			baseURL+AdminCloseAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("CloseAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		reopenAccount: newClient[adminpb.ReopenAccountRequest, adminpb.Account](
+		reopenAccount: connect.NewClient[adminpb.ReopenAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminReopenAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("ReopenAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		setTerms: newClient[adminpb.SetTermsRequest, adminpb.Account](
+		setTerms: connect.NewClient[adminpb.SetTermsRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminSetTermsProcedure,
 			connect.WithSchema(adminMethods.ByName("SetTerms")),
 			connect.WithClientOptions(opts...),
 		),
-		renameAccount: newClient[adminpb.RenameAccountRequest, adminpb.Account](
+		renameAccount: connect.NewClient[adminpb.RenameAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminRenameAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("RenameAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		broadcast: newClient[adminpb.BroadcastRequest, adminpb.BroadcastResponse](
+		broadcast: connect.NewClient[adminpb.BroadcastRequest, adminpb.BroadcastResponse](
 			httpClient,
 			baseURL+AdminBroadcastProcedure,
 			connect.WithSchema(adminMethods.ByName("Broadcast")),
 			connect.WithClientOptions(opts...),
 		),
-		listErasures: newClient[adminpb.ErasuresRequest, adminpb.Erasures](
+		listErasures: connect.NewClient[adminpb.ErasuresRequest, adminpb.Erasures](
 			httpClient,
 			baseURL+AdminListErasuresProcedure,
 			connect.WithSchema(adminMethods.ByName("ListErasures")),
 			connect.WithClientOptions(opts...),
 		),
-		pauseErasure: newClient[adminpb.ErasuresRequest, adminpb.Erasures](
+		pauseErasure: connect.NewClient[adminpb.ErasuresRequest, adminpb.Erasures](
 			httpClient,
 			baseURL+AdminPauseErasureProcedure,
 			connect.WithSchema(adminMethods.ByName("PauseErasure")),
 			connect.WithClientOptions(opts...),
 		),
-		resumeErasure: newClient[adminpb.ErasuresRequest, adminpb.Erasures](
+		resumeErasure: connect.NewClient[adminpb.ErasuresRequest, adminpb.Erasures](
 			httpClient,
 			baseURL+AdminResumeErasureProcedure,
 			connect.WithSchema(adminMethods.ByName("ResumeErasure")),
 			connect.WithClientOptions(opts...),
 		),
-		setPlan: newClient[adminpb.SetPlanRequest, adminpb.Plan](
+		setPlan: connect.NewClient[adminpb.SetPlanRequest, adminpb.Plan](
 			httpClient,
 			baseURL+AdminSetPlanProcedure,
 			connect.WithSchema(adminMethods.ByName("SetPlan")),
 			connect.WithClientOptions(opts...),
 		),
-		listPlans: newClient[adminpb.ListPlansRequest, adminpb.ListPlansResponse](
+		listPlans: connect.NewClient[adminpb.ListPlansRequest, adminpb.ListPlansResponse](
 			httpClient,
 			baseURL+AdminListPlansProcedure,
 			connect.WithSchema(adminMethods.ByName("ListPlans")),
 			connect.WithClientOptions(opts...),
 		),
-		removePlan: newClient[adminpb.RemovePlanRequest, adminpb.RemovePlanResponse](
+		removePlan: connect.NewClient[adminpb.RemovePlanRequest, adminpb.RemovePlanResponse](
 			httpClient,
 			baseURL+AdminRemovePlanProcedure,
 			connect.WithSchema(adminMethods.ByName("RemovePlan")),
 			connect.WithClientOptions(opts...),
 		),
-		lockAccount: newClient[adminpb.LockAccountRequest, adminpb.LockAccountResponse](
+		lockAccount: connect.NewClient[adminpb.LockAccountRequest, adminpb.LockAccountResponse](
 			httpClient,
 			baseURL+AdminLockAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("LockAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		unlockAccount: newClient[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse](
+		unlockAccount: connect.NewClient[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse](
 			httpClient,
 			baseURL+AdminUnlockAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("UnlockAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		listDeleted: newClient[adminpb.ListDeletedRequest, adminpb.Deleted](
+		listDeleted: connect.NewClient[adminpb.ListDeletedRequest, adminpb.Deleted](
 			httpClient,
 			baseURL+AdminListDeletedProcedure,
 			connect.WithSchema(adminMethods.ByName("ListDeleted")),
 			connect.WithClientOptions(opts...),
 		),
-		setUndeleteTime: newClient[adminpb.SetUndeleteTimeRequest, adminpb.Deleted](
+		setUndeleteTime: connect.NewClient[adminpb.SetUndeleteTimeRequest, adminpb.Deleted](
 			httpClient,
 			baseURL+AdminSetUndeleteTimeProcedure,
 			connect.WithSchema(adminMethods.ByName("SetUndeleteTime")),
 			connect.WithClientOptions(opts...),
 		),
-		undelete: newClient[adminpb.UndeleteRequest, adminpb.Deleted](
+		undelete: connect.NewClient[adminpb.UndeleteRequest, adminpb.Deleted](
 			httpClient,
 			baseURL+AdminUndeleteProcedure,
 			connect.WithSchema(adminMethods.ByName("Undelete")),
 			connect.WithClientOptions(opts...),
 		),
-		purgeDeleted: newClient[adminpb.PurgeDeletedRequest, adminpb.Deleted](
+		purgeDeleted: connect.NewClient[adminpb.PurgeDeletedRequest, adminpb.Deleted](
 			httpClient,
 			baseURL+AdminPurgeDeletedProcedure,
 			connect.WithSchema(adminMethods.ByName("PurgeDeleted")),
 			connect.WithClientOptions(opts...),
 		),
-		beginImport: newClient[adminpb.BeginImportRequest, adminpb.BeginImportResponse](
+		beginImport: connect.NewClient[adminpb.BeginImportRequest, adminpb.BeginImportResponse](
 			httpClient,
 			baseURL+AdminBeginImportProcedure,
 			connect.WithSchema(adminMethods.ByName("BeginImport")),
 			connect.WithClientOptions(opts...),
 		),
-		openImport: newClient[adminpb.OpenImportRequest, adminpb.ImportPlace](
+		openImport: connect.NewClient[adminpb.OpenImportRequest, adminpb.ImportPlace](
 			httpClient,
 			baseURL+AdminOpenImportProcedure,
 			connect.WithSchema(adminMethods.ByName("OpenImport")),
 			connect.WithClientOptions(opts...),
 		),
-		importMessages: newClient[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse](
+		importMessages: connect.NewClient[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse](
 			httpClient,
 			baseURL+AdminImportMessagesProcedure,
 			connect.WithSchema(adminMethods.ByName("ImportMessages")),
 			connect.WithClientOptions(opts...),
 		),
-		listImportMailboxes: newClient[adminpb.ListImportMailboxesRequest, adminpb.ListImportMailboxesResponse](
+		listImportMailboxes: connect.NewClient[adminpb.ListImportMailboxesRequest, adminpb.ListImportMailboxesResponse](
 			httpClient,
 			baseURL+AdminListImportMailboxesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListImportMailboxes")),
 			connect.WithClientOptions(opts...),
 		),
-		listImportMessages: newClient[adminpb.ListImportMessagesRequest, adminpb.ListImportMessagesResponse](
+		listImportMessages: connect.NewClient[adminpb.ListImportMessagesRequest, adminpb.ListImportMessagesResponse](
 			httpClient,
 			baseURL+AdminListImportMessagesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListImportMessages")),
 			connect.WithClientOptions(opts...),
 		),
-		hashImportMessages: newClient[adminpb.HashImportMessagesRequest, adminpb.HashImportMessagesResponse](
+		hashImportMessages: connect.NewClient[adminpb.HashImportMessagesRequest, adminpb.HashImportMessagesResponse](
 			httpClient,
 			baseURL+AdminHashImportMessagesProcedure,
 			connect.WithSchema(adminMethods.ByName("HashImportMessages")),
 			connect.WithClientOptions(opts...),
 		),
-		updateImport: newClient[adminpb.UpdateImportRequest, adminpb.UpdateImportResponse](
+		updateImport: connect.NewClient[adminpb.UpdateImportRequest, adminpb.UpdateImportResponse](
 			httpClient,
 			baseURL+AdminUpdateImportProcedure,
 			connect.WithSchema(adminMethods.ByName("UpdateImport")),
 			connect.WithClientOptions(opts...),
 		),
-		finishImport: newClient[adminpb.FinishImportRequest, adminpb.ImportPlace](
+		finishImport: connect.NewClient[adminpb.FinishImportRequest, adminpb.ImportPlace](
 			httpClient,
 			baseURL+AdminFinishImportProcedure,
 			connect.WithSchema(adminMethods.ByName("FinishImport")),
 			connect.WithClientOptions(opts...),
 		),
-		importUIDLs: newClient[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse](
+		importUIDLs: connect.NewClient[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse](
 			httpClient,
 			baseURL+AdminImportUIDLsProcedure,
 			connect.WithSchema(adminMethods.ByName("ImportUIDLs")),
 			connect.WithClientOptions(opts...),
 		),
-		importSubscriptions: newClient[adminpb.ImportSubscriptionsRequest, adminpb.ImportSubscriptionsResponse](
+		importSubscriptions: connect.NewClient[adminpb.ImportSubscriptionsRequest, adminpb.ImportSubscriptionsResponse](
 			httpClient,
 			baseURL+AdminImportSubscriptionsProcedure,
 			connect.WithSchema(adminMethods.ByName("ImportSubscriptions")),
 			connect.WithClientOptions(opts...),
 		),
-		exportAccount: newClient[adminpb.ExportAccountRequest, adminpb.ExportAccountResponse](
+		exportAccount: connect.NewClient[adminpb.ExportAccountRequest, adminpb.ExportAccountResponse](
 			httpClient,
 			baseURL+AdminExportAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("ExportAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		listScripts: newClient[adminpb.ScriptRequest, adminpb.ListScriptsResponse](
+		listScripts: connect.NewClient[adminpb.ScriptRequest, adminpb.ListScriptsResponse](
 			httpClient,
 			baseURL+AdminListScriptsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListScripts")),
 			connect.WithClientOptions(opts...),
 		),
-		getScript: newClient[adminpb.ScriptRequest, adminpb.Script](
+		getScript: connect.NewClient[adminpb.ScriptRequest, adminpb.Script](
 			httpClient,
 			baseURL+AdminGetScriptProcedure,
 			connect.WithSchema(adminMethods.ByName("GetScript")),
 			connect.WithClientOptions(opts...),
 		),
-		putScript: newClient[adminpb.PutScriptRequest, adminpb.Notes](
+		putScript: connect.NewClient[adminpb.PutScriptRequest, adminpb.Notes](
 			httpClient,
 			baseURL+AdminPutScriptProcedure,
 			connect.WithSchema(adminMethods.ByName("PutScript")),
 			connect.WithClientOptions(opts...),
 		),
-		activateScript: newClient[adminpb.ScriptRequest, adminpb.Notes](
+		activateScript: connect.NewClient[adminpb.ScriptRequest, adminpb.Notes](
 			httpClient,
 			baseURL+AdminActivateScriptProcedure,
 			connect.WithSchema(adminMethods.ByName("ActivateScript")),
 			connect.WithClientOptions(opts...),
 		),
-		testScript: newClient[adminpb.TestScriptRequest, adminpb.TestScriptResponse](
+		testScript: connect.NewClient[adminpb.TestScriptRequest, adminpb.TestScriptResponse](
 			httpClient,
 			baseURL+AdminTestScriptProcedure,
 			connect.WithSchema(adminMethods.ByName("TestScript")),
 			connect.WithClientOptions(opts...),
 		),
-		addDomain: newClient[adminpb.DomainRequest, adminpb.Notes](
+		addDomain: connect.NewClient[adminpb.DomainRequest, adminpb.Notes](
 			httpClient,
 			baseURL+AdminAddDomainProcedure,
 			connect.WithSchema(adminMethods.ByName("AddDomain")),
 			connect.WithClientOptions(opts...),
 		),
-		listDomains: newClient[adminpb.ListDomainsRequest, adminpb.ListDomainsResponse](
+		listDomains: connect.NewClient[adminpb.ListDomainsRequest, adminpb.ListDomainsResponse](
 			httpClient,
 			baseURL+AdminListDomainsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListDomains")),
 			connect.WithClientOptions(opts...),
 		),
-		removeDomain: newClient[adminpb.DomainRequest, adminpb.Notes](
+		removeDomain: connect.NewClient[adminpb.DomainRequest, adminpb.Notes](
 			httpClient,
 			baseURL+AdminRemoveDomainProcedure,
 			connect.WithSchema(adminMethods.ByName("RemoveDomain")),
 			connect.WithClientOptions(opts...),
 		),
-		domainRecords: newClient[adminpb.DomainRequest, adminpb.DomainRecordsResponse](
+		domainRecords: connect.NewClient[adminpb.DomainRequest, adminpb.DomainRecordsResponse](
 			httpClient,
 			baseURL+AdminDomainRecordsProcedure,
 			connect.WithSchema(adminMethods.ByName("DomainRecords")),
 			connect.WithClientOptions(opts...),
 		),
-		checkDomainRecords: newClient[adminpb.DomainRequest, adminpb.CheckDomainRecordsResponse](
+		checkDomainRecords: connect.NewClient[adminpb.DomainRequest, adminpb.CheckDomainRecordsResponse](
 			httpClient,
 			baseURL+AdminCheckDomainRecordsProcedure,
 			connect.WithSchema(adminMethods.ByName("CheckDomainRecords")),
 			connect.WithClientOptions(opts...),
 		),
-		rotateDKIM: newClient[adminpb.RotateDKIMRequest, adminpb.DomainRecordsResponse](
+		rotateDKIM: connect.NewClient[adminpb.RotateDKIMRequest, adminpb.DomainRecordsResponse](
 			httpClient,
 			baseURL+AdminRotateDKIMProcedure,
 			connect.WithSchema(adminMethods.ByName("RotateDKIM")),
 			connect.WithClientOptions(opts...),
 		),
-		setPostmaster: newClient[adminpb.SetPostmasterRequest, adminpb.Notes](
+		setPostmaster: connect.NewClient[adminpb.SetPostmasterRequest, adminpb.Notes](
 			httpClient,
 			baseURL+AdminSetPostmasterProcedure,
 			connect.WithSchema(adminMethods.ByName("SetPostmaster")),
 			connect.WithClientOptions(opts...),
 		),
-		addAddress: newClient[adminpb.AddAddressRequest, adminpb.AddAddressResponse](
+		addAddress: connect.NewClient[adminpb.AddAddressRequest, adminpb.AddAddressResponse](
 			httpClient,
 			baseURL+AdminAddAddressProcedure,
 			connect.WithSchema(adminMethods.ByName("AddAddress")),
 			connect.WithClientOptions(opts...),
 		),
-		pseudonym: newClient[adminpb.PseudonymRequest, adminpb.PseudonymResponse](
+		pseudonym: connect.NewClient[adminpb.PseudonymRequest, adminpb.PseudonymResponse](
 			httpClient,
 			baseURL+AdminPseudonymProcedure,
 			connect.WithSchema(adminMethods.ByName("Pseudonym")),
 			connect.WithClientOptions(opts...),
 		),
-		listAddresses: newClient[adminpb.ListAddressesRequest, adminpb.ListAddressesResponse](
+		listAddresses: connect.NewClient[adminpb.ListAddressesRequest, adminpb.ListAddressesResponse](
 			httpClient,
 			baseURL+AdminListAddressesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListAddresses")),
 			connect.WithClientOptions(opts...),
 		),
-		removeAddress: newClient[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse](
+		removeAddress: connect.NewClient[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse](
 			httpClient,
 			baseURL+AdminRemoveAddressProcedure,
 			connect.WithSchema(adminMethods.ByName("RemoveAddress")),
 			connect.WithClientOptions(opts...),
 		),
-		setAlias: newClient[adminpb.SetAliasRequest, adminpb.Alias](
+		setAlias: connect.NewClient[adminpb.SetAliasRequest, adminpb.Alias](
 			httpClient,
 			baseURL+AdminSetAliasProcedure,
 			connect.WithSchema(adminMethods.ByName("SetAlias")),
 			connect.WithClientOptions(opts...),
 		),
-		releaseHold: newClient[adminpb.ReleaseHoldRequest, adminpb.ReleaseHoldResponse](
+		releaseHold: connect.NewClient[adminpb.ReleaseHoldRequest, adminpb.ReleaseHoldResponse](
 			httpClient,
 			baseURL+AdminReleaseHoldProcedure,
 			connect.WithSchema(adminMethods.ByName("ReleaseHold")),
 			connect.WithClientOptions(opts...),
 		),
-		traceMail: newClient[adminpb.TraceMailRequest, adminpb.TraceMailResponse](
+		traceMail: connect.NewClient[adminpb.TraceMailRequest, adminpb.TraceMailResponse](
 			httpClient,
 			baseURL+AdminTraceMailProcedure,
 			connect.WithSchema(adminMethods.ByName("TraceMail")),
 			connect.WithClientOptions(opts...),
 		),
-		listQueue: newClient[adminpb.ListQueueRequest, adminpb.ListQueueResponse](
+		listQueue: connect.NewClient[adminpb.ListQueueRequest, adminpb.ListQueueResponse](
 			httpClient,
 			baseURL+AdminListQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("ListQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		tryQueue: newClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
+		tryQueue: connect.NewClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
 			httpClient,
 			baseURL+AdminTryQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("TryQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		holdQueue: newClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
+		holdQueue: connect.NewClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
 			httpClient,
 			baseURL+AdminHoldQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("HoldQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		releaseQueue: newClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
+		releaseQueue: connect.NewClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
 			httpClient,
 			baseURL+AdminReleaseQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("ReleaseQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		bounceQueue: newClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
+		bounceQueue: connect.NewClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
 			httpClient,
 			baseURL+AdminBounceQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("BounceQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		deleteQueue: newClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
+		deleteQueue: connect.NewClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
 			httpClient,
 			baseURL+AdminDeleteQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("DeleteQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		listSettings: newClient[adminpb.ListSettingsRequest, adminpb.ListSettingsResponse](
+		listSettings: connect.NewClient[adminpb.ListSettingsRequest, adminpb.ListSettingsResponse](
 			httpClient,
 			baseURL+AdminListSettingsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListSettings")),
 			connect.WithClientOptions(opts...),
 		),
-		setSettings: newClient[adminpb.SetSettingsRequest, adminpb.ChangeSettingsResponse](
+		setSettings: connect.NewClient[adminpb.SetSettingsRequest, adminpb.ChangeSettingsResponse](
 			httpClient,
 			baseURL+AdminSetSettingsProcedure,
 			connect.WithSchema(adminMethods.ByName("SetSettings")),
 			connect.WithClientOptions(opts...),
 		),
-		unsetSettings: newClient[adminpb.UnsetSettingsRequest, adminpb.ChangeSettingsResponse](
+		unsetSettings: connect.NewClient[adminpb.UnsetSettingsRequest, adminpb.ChangeSettingsResponse](
 			httpClient,
 			baseURL+AdminUnsetSettingsProcedure,
 			connect.WithSchema(adminMethods.ByName("UnsetSettings")),
 			connect.WithClientOptions(opts...),
 		),
-		listRoutes: newClient[adminpb.ListRoutesRequest, adminpb.ListRoutesResponse](
+		listRoutes: connect.NewClient[adminpb.ListRoutesRequest, adminpb.ListRoutesResponse](
 			httpClient,
 			baseURL+AdminListRoutesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListRoutes")),
 			connect.WithClientOptions(opts...),
 		),
-		setRoute: newClient[adminpb.SetRouteRequest, adminpb.Route](
+		setRoute: connect.NewClient[adminpb.SetRouteRequest, adminpb.Route](
 			httpClient,
 			baseURL+AdminSetRouteProcedure,
 			connect.WithSchema(adminMethods.ByName("SetRoute")),
 			connect.WithClientOptions(opts...),
 		),
-		removeRoute: newClient[adminpb.RemoveRouteRequest, adminpb.RemoveRouteResponse](
+		removeRoute: connect.NewClient[adminpb.RemoveRouteRequest, adminpb.RemoveRouteResponse](
 			httpClient,
 			baseURL+AdminRemoveRouteProcedure,
 			connect.WithSchema(adminMethods.ByName("RemoveRoute")),
 			connect.WithClientOptions(opts...),
 		),
-		listCertificates: newClient[adminpb.ListCertificatesRequest, adminpb.ListCertificatesResponse](
+		listCertificates: connect.NewClient[adminpb.ListCertificatesRequest, adminpb.ListCertificatesResponse](
 			httpClient,
 			baseURL+AdminListCertificatesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListCertificates")),
 			connect.WithClientOptions(opts...),
 		),
-		renewCertificates: newClient[adminpb.RenewCertificatesRequest, adminpb.RenewCertificatesResponse](
+		renewCertificates: connect.NewClient[adminpb.RenewCertificatesRequest, adminpb.RenewCertificatesResponse](
 			httpClient,
 			baseURL+AdminRenewCertificatesProcedure,
 			connect.WithSchema(adminMethods.ByName("RenewCertificates")),
 			connect.WithClientOptions(opts...),
 		),
-		showSending: newClient[adminpb.ShowSendingRequest, adminpb.Sending](
+		showSending: connect.NewClient[adminpb.ShowSendingRequest, adminpb.Sending](
 			httpClient,
 			baseURL+AdminShowSendingProcedure,
 			connect.WithSchema(adminMethods.ByName("ShowSending")),
 			connect.WithClientOptions(opts...),
 		),
-		setSending: newClient[adminpb.SetSendingRequest, adminpb.Sending](
+		setSending: connect.NewClient[adminpb.SetSendingRequest, adminpb.Sending](
 			httpClient,
 			baseURL+AdminSetSendingProcedure,
 			connect.WithSchema(adminMethods.ByName("SetSending")),
 			connect.WithClientOptions(opts...),
 		),
-		showForward: newClient[adminpb.ShowForwardRequest, adminpb.Forward](
+		showForward: connect.NewClient[adminpb.ShowForwardRequest, adminpb.Forward](
 			httpClient,
 			baseURL+AdminShowForwardProcedure,
 			connect.WithSchema(adminMethods.ByName("ShowForward")),
 			connect.WithClientOptions(opts...),
 		),
-		setForward: newClient[adminpb.SetForwardRequest, adminpb.Forward](
+		setForward: connect.NewClient[adminpb.SetForwardRequest, adminpb.Forward](
 			httpClient,
 			baseURL+AdminSetForwardProcedure,
 			connect.WithSchema(adminMethods.ByName("SetForward")),
 			connect.WithClientOptions(opts...),
 		),
-		showSenders: newClient[adminpb.Senders, adminpb.Senders](
+		showSenders: connect.NewClient[adminpb.Senders, adminpb.Senders](
 			httpClient,
 			baseURL+AdminShowSendersProcedure,
 			connect.WithSchema(adminMethods.ByName("ShowSenders")),
 			connect.WithClientOptions(opts...),
 		),
-		setSenders: newClient[adminpb.Senders, adminpb.Senders](
+		setSenders: connect.NewClient[adminpb.Senders, adminpb.Senders](
 			httpClient,
 			baseURL+AdminSetSendersProcedure,
 			connect.WithSchema(adminMethods.ByName("SetSenders")),
 			connect.WithClientOptions(opts...),
 		),
-		addAPIToken: newClient[adminpb.APITokenRequest, adminpb.APIToken](
+		addAPIToken: connect.NewClient[adminpb.APITokenRequest, adminpb.APIToken](
 			httpClient,
 			baseURL+AdminAddAPITokenProcedure,
 			connect.WithSchema(adminMethods.ByName("AddAPIToken")),
 			connect.WithClientOptions(opts...),
 		),
-		listAPITokens: newClient[adminpb.ListAPITokensRequest, adminpb.ListAPITokensResponse](
+		listAPITokens: connect.NewClient[adminpb.ListAPITokensRequest, adminpb.ListAPITokensResponse](
 			httpClient,
 			baseURL+AdminListAPITokensProcedure,
 			connect.WithSchema(adminMethods.ByName("ListAPITokens")),
 			connect.WithClientOptions(opts...),
 		),
-		revokeAPIToken: newClient[adminpb.APITokenRequest, adminpb.RevokeAPITokenResponse](
+		revokeAPIToken: connect.NewClient[adminpb.APITokenRequest, adminpb.RevokeAPITokenResponse](
 			httpClient,
 			baseURL+AdminRevokeAPITokenProcedure,
 			connect.WithSchema(adminMethods.ByName("RevokeAPIToken")),
 			connect.WithClientOptions(opts...),
 		),
-		grantBackup: newClient[adminpb.GrantBackupRequest, adminpb.GrantBackupResponse](
+		grantBackup: connect.NewClient[adminpb.GrantBackupRequest, adminpb.GrantBackupResponse](
 			httpClient,
 			baseURL+AdminGrantBackupProcedure,
 			connect.WithSchema(adminMethods.ByName("GrantBackup")),
 			connect.WithClientOptions(opts...),
 		),
-		revokeBackup: newClient[adminpb.RevokeBackupRequest, adminpb.RevokeBackupResponse](
+		revokeBackup: connect.NewClient[adminpb.RevokeBackupRequest, adminpb.RevokeBackupResponse](
 			httpClient,
 			baseURL+AdminRevokeBackupProcedure,
 			connect.WithSchema(adminMethods.ByName("RevokeBackup")),
 			connect.WithClientOptions(opts...),
 		),
-		listBackupGrants: newClient[adminpb.ListBackupGrantsRequest, adminpb.ListBackupGrantsResponse](
+		listBackupGrants: connect.NewClient[adminpb.ListBackupGrantsRequest, adminpb.ListBackupGrantsResponse](
 			httpClient,
 			baseURL+AdminListBackupGrantsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListBackupGrants")),
 			connect.WithClientOptions(opts...),
 		),
-		restoreMessages: newClient[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse](
+		restoreMessages: connect.NewClient[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse](
 			httpClient,
 			baseURL+AdminRestoreMessagesProcedure,
 			connect.WithSchema(adminMethods.ByName("RestoreMessages")),
 			connect.WithClientOptions(opts...),
 		),
-		attachBucket: newClient[adminpb.BucketRequest, adminpb.Bucket](
+		attachBucket: connect.NewClient[adminpb.BucketRequest, adminpb.Bucket](
 			httpClient,
 			baseURL+AdminAttachBucketProcedure,
 			connect.WithSchema(adminMethods.ByName("AttachBucket")),
 			connect.WithClientOptions(opts...),
 		),
-		setBucket: newClient[adminpb.BucketRequest, adminpb.Bucket](
+		setBucket: connect.NewClient[adminpb.BucketRequest, adminpb.Bucket](
 			httpClient,
 			baseURL+AdminSetBucketProcedure,
 			connect.WithSchema(adminMethods.ByName("SetBucket")),
 			connect.WithClientOptions(opts...),
 		),
-		claimBucket: newClient[adminpb.ClaimBucketRequest, adminpb.Bucket](
+		claimBucket: connect.NewClient[adminpb.ClaimBucketRequest, adminpb.Bucket](
 			httpClient,
 			baseURL+AdminClaimBucketProcedure,
 			connect.WithSchema(adminMethods.ByName("ClaimBucket")),
 			connect.WithClientOptions(opts...),
 		),
-		detachBucket: newClient[adminpb.DetachBucketRequest, adminpb.Bucket](
+		detachBucket: connect.NewClient[adminpb.DetachBucketRequest, adminpb.Bucket](
 			httpClient,
 			baseURL+AdminDetachBucketProcedure,
 			connect.WithSchema(adminMethods.ByName("DetachBucket")),
 			connect.WithClientOptions(opts...),
 		),
-		showBucket: newClient[adminpb.ShowBucketRequest, adminpb.Bucket](
+		showBucket: connect.NewClient[adminpb.ShowBucketRequest, adminpb.Bucket](
 			httpClient,
 			baseURL+AdminShowBucketProcedure,
 			connect.WithSchema(adminMethods.ByName("ShowBucket")),
 			connect.WithClientOptions(opts...),
 		),
-		listMissingBodies: newClient[adminpb.ListMissingBodiesRequest, adminpb.ListMissingBodiesResponse](
+		listMissingBodies: connect.NewClient[adminpb.ListMissingBodiesRequest, adminpb.ListMissingBodiesResponse](
 			httpClient,
 			baseURL+AdminListMissingBodiesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListMissingBodies")),
 			connect.WithClientOptions(opts...),
 		),
-		repairBodies: newClient[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse](
+		repairBodies: connect.NewClient[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse](
 			httpClient,
 			baseURL+AdminRepairBodiesProcedure,
 			connect.WithSchema(adminMethods.ByName("RepairBodies")),
 			connect.WithClientOptions(opts...),
 		),
-		declareBodiesLost: newClient[adminpb.DeclareBodiesLostRequest, adminpb.DeclareBodiesLostResponse](
+		declareBodiesLost: connect.NewClient[adminpb.DeclareBodiesLostRequest, adminpb.DeclareBodiesLostResponse](
 			httpClient,
 			baseURL+AdminDeclareBodiesLostProcedure,
 			connect.WithSchema(adminMethods.ByName("DeclareBodiesLost")),
 			connect.WithClientOptions(opts...),
 		),
-		listAudit: newClient[adminpb.ListAuditRequest, adminpb.ListAuditResponse](
+		listAudit: connect.NewClient[adminpb.ListAuditRequest, adminpb.ListAuditResponse](
 			httpClient,
 			baseURL+AdminListAuditProcedure,
 			connect.WithSchema(adminMethods.ByName("ListAudit")),
 			connect.WithClientOptions(opts...),
 		),
-		verifyAudit: newClient[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse](
+		verifyAudit: connect.NewClient[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse](
 			httpClient,
 			baseURL+AdminVerifyAuditProcedure,
 			connect.WithSchema(adminMethods.ByName("VerifyAudit")),
 			connect.WithClientOptions(opts...),
 		),
-		keepAudit: newClient[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse](
+		keepAudit: connect.NewClient[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse](
 			httpClient,
 			baseURL+AdminKeepAuditProcedure,
 			connect.WithSchema(adminMethods.ByName("KeepAudit")),
 			connect.WithClientOptions(opts...),
 		),
-		listSessions: newClient[adminpb.ListSessionsRequest, adminpb.ListSessionsResponse](
+		listSessions: connect.NewClient[adminpb.ListSessionsRequest, adminpb.ListSessionsResponse](
 			httpClient,
 			baseURL+AdminListSessionsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListSessions")),
 			connect.WithClientOptions(opts...),
 		),
-		kickSessions: newClient[adminpb.KickSessionsRequest, adminpb.KickSessionsResponse](
+		kickSessions: connect.NewClient[adminpb.KickSessionsRequest, adminpb.KickSessionsResponse](
 			httpClient,
 			baseURL+AdminKickSessionsProcedure,
 			connect.WithSchema(adminMethods.ByName("KickSessions")),
 			connect.WithClientOptions(opts...),
 		),
-		keyStatus: newClient[adminpb.KeyStatusRequest, adminpb.KeyStatusResponse](
+		keyStatus: connect.NewClient[adminpb.KeyStatusRequest, adminpb.KeyStatusResponse](
 			httpClient,
 			baseURL+AdminKeyStatusProcedure,
 			connect.WithSchema(adminMethods.ByName("KeyStatus")),
 			connect.WithClientOptions(opts...),
 		),
-		rotateKeys: newClient[adminpb.RotateKeysRequest, adminpb.RotateKeysResponse](
+		rotateKeys: connect.NewClient[adminpb.RotateKeysRequest, adminpb.RotateKeysResponse](
 			httpClient,
 			baseURL+AdminRotateKeysProcedure,
 			connect.WithSchema(adminMethods.ByName("RotateKeys")),
 			connect.WithClientOptions(opts...),
 		),
-		setKeySource: newClient[adminpb.SetKeySourceRequest, adminpb.SetKeySourceResponse](
+		setKeySource: connect.NewClient[adminpb.SetKeySourceRequest, adminpb.SetKeySourceResponse](
 			httpClient,
 			baseURL+AdminSetKeySourceProcedure,
 			connect.WithSchema(adminMethods.ByName("SetKeySource")),
 			connect.WithClientOptions(opts...),
 		),
-		check: newClient[adminpb.CheckRequest, adminpb.CheckResponse](
+		check: connect.NewClient[adminpb.CheckRequest, adminpb.CheckResponse](
 			httpClient,
 			baseURL+AdminCheckProcedure,
 			connect.WithSchema(adminMethods.ByName("Check")),
 			connect.WithClientOptions(opts...),
 		),
-		stats: newClient[adminpb.StatsRequest, adminpb.StatsResponse](
+		stats: connect.NewClient[adminpb.StatsRequest, adminpb.StatsResponse](
 			httpClient,
 			baseURL+AdminStatsProcedure,
 			connect.WithSchema(adminMethods.ByName("Stats")),
@@ -1151,858 +1151,1302 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 
 // adminClient implements AdminClient.
 type adminClient struct {
-	clusterStatus       *client[adminpb.ClusterStatusRequest, adminpb.ClusterStatusResponse]
-	createToken         *client[adminpb.CreateTokenRequest, adminpb.CreateTokenResponse]
-	listJoinTokens      *client[adminpb.ListJoinTokensRequest, adminpb.ListJoinTokensResponse]
-	revokeJoinToken     *client[adminpb.RevokeJoinTokenRequest, adminpb.RevokeJoinTokenResponse]
-	leave               *client[adminpb.LeaveRequest, adminpb.LeaveResponse]
-	evict               *client[adminpb.EvictRequest, adminpb.EvictResponse]
-	transfer            *client[adminpb.TransferRequest, adminpb.TransferResponse]
-	addGroup            *client[adminpb.AddGroupRequest, adminpb.AddGroupResponse]
-	confirmTime         *client[adminpb.ConfirmTimeRequest, adminpb.ConfirmTimeResponse]
-	compareReplicas     *client[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse]
-	openLogins          *client[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse]
-	listAccess          *client[adminpb.ListAccessRequest, adminpb.ListAccessResponse]
-	addAccount          *client[adminpb.AddAccountRequest, adminpb.Account]
-	listAccounts        *client[adminpb.ListAccountsRequest, adminpb.ListAccountsResponse]
-	showAccount         *client[adminpb.ShowAccountRequest, adminpb.Account]
-	setPassword         *client[adminpb.SetPasswordRequest, adminpb.SetPasswordResponse]
-	resetAccount        *client[adminpb.ResetAccountRequest, adminpb.Link]
-	addAppPassword      *client[adminpb.AppPasswordRequest, adminpb.AppPassword]
-	listAppPasswords    *client[adminpb.ShowAccountRequest, adminpb.ListAppPasswordsResponse]
-	removeAppPassword   *client[adminpb.AppPasswordRequest, adminpb.RemoveAppPasswordResponse]
-	setQuota            *client[adminpb.SetQuotaRequest, adminpb.Account]
-	setMask             *client[adminpb.SetMaskRequest, adminpb.Account]
-	shareMailbox        *client[adminpb.ShareMailboxRequest, adminpb.Share]
-	listShares          *client[adminpb.ListSharesRequest, adminpb.ListSharesResponse]
-	suspendAccount      *client[adminpb.SuspendAccountRequest, adminpb.Account]
-	resumeAccount       *client[adminpb.ResumeAccountRequest, adminpb.Account]
-	closeAccount        *client[adminpb.CloseAccountRequest, adminpb.CloseAccountResponse]
-	reopenAccount       *client[adminpb.ReopenAccountRequest, adminpb.Account]
-	setTerms            *client[adminpb.SetTermsRequest, adminpb.Account]
-	renameAccount       *client[adminpb.RenameAccountRequest, adminpb.Account]
-	broadcast           *client[adminpb.BroadcastRequest, adminpb.BroadcastResponse]
-	listErasures        *client[adminpb.ErasuresRequest, adminpb.Erasures]
-	pauseErasure        *client[adminpb.ErasuresRequest, adminpb.Erasures]
-	resumeErasure       *client[adminpb.ErasuresRequest, adminpb.Erasures]
-	setPlan             *client[adminpb.SetPlanRequest, adminpb.Plan]
-	listPlans           *client[adminpb.ListPlansRequest, adminpb.ListPlansResponse]
-	removePlan          *client[adminpb.RemovePlanRequest, adminpb.RemovePlanResponse]
-	lockAccount         *client[adminpb.LockAccountRequest, adminpb.LockAccountResponse]
-	unlockAccount       *client[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse]
-	listDeleted         *client[adminpb.ListDeletedRequest, adminpb.Deleted]
-	setUndeleteTime     *client[adminpb.SetUndeleteTimeRequest, adminpb.Deleted]
-	undelete            *client[adminpb.UndeleteRequest, adminpb.Deleted]
-	purgeDeleted        *client[adminpb.PurgeDeletedRequest, adminpb.Deleted]
-	beginImport         *client[adminpb.BeginImportRequest, adminpb.BeginImportResponse]
-	openImport          *client[adminpb.OpenImportRequest, adminpb.ImportPlace]
-	importMessages      *client[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse]
-	listImportMailboxes *client[adminpb.ListImportMailboxesRequest, adminpb.ListImportMailboxesResponse]
-	listImportMessages  *client[adminpb.ListImportMessagesRequest, adminpb.ListImportMessagesResponse]
-	hashImportMessages  *client[adminpb.HashImportMessagesRequest, adminpb.HashImportMessagesResponse]
-	updateImport        *client[adminpb.UpdateImportRequest, adminpb.UpdateImportResponse]
-	finishImport        *client[adminpb.FinishImportRequest, adminpb.ImportPlace]
-	importUIDLs         *client[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse]
-	importSubscriptions *client[adminpb.ImportSubscriptionsRequest, adminpb.ImportSubscriptionsResponse]
-	exportAccount       *client[adminpb.ExportAccountRequest, adminpb.ExportAccountResponse]
-	listScripts         *client[adminpb.ScriptRequest, adminpb.ListScriptsResponse]
-	getScript           *client[adminpb.ScriptRequest, adminpb.Script]
-	putScript           *client[adminpb.PutScriptRequest, adminpb.Notes]
-	activateScript      *client[adminpb.ScriptRequest, adminpb.Notes]
-	testScript          *client[adminpb.TestScriptRequest, adminpb.TestScriptResponse]
-	addDomain           *client[adminpb.DomainRequest, adminpb.Notes]
-	listDomains         *client[adminpb.ListDomainsRequest, adminpb.ListDomainsResponse]
-	removeDomain        *client[adminpb.DomainRequest, adminpb.Notes]
-	domainRecords       *client[adminpb.DomainRequest, adminpb.DomainRecordsResponse]
-	checkDomainRecords  *client[adminpb.DomainRequest, adminpb.CheckDomainRecordsResponse]
-	rotateDKIM          *client[adminpb.RotateDKIMRequest, adminpb.DomainRecordsResponse]
-	setPostmaster       *client[adminpb.SetPostmasterRequest, adminpb.Notes]
-	addAddress          *client[adminpb.AddAddressRequest, adminpb.AddAddressResponse]
-	pseudonym           *client[adminpb.PseudonymRequest, adminpb.PseudonymResponse]
-	listAddresses       *client[adminpb.ListAddressesRequest, adminpb.ListAddressesResponse]
-	removeAddress       *client[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse]
-	setAlias            *client[adminpb.SetAliasRequest, adminpb.Alias]
-	releaseHold         *client[adminpb.ReleaseHoldRequest, adminpb.ReleaseHoldResponse]
-	traceMail           *client[adminpb.TraceMailRequest, adminpb.TraceMailResponse]
-	listQueue           *client[adminpb.ListQueueRequest, adminpb.ListQueueResponse]
-	tryQueue            *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
-	holdQueue           *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
-	releaseQueue        *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
-	bounceQueue         *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
-	deleteQueue         *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
-	listSettings        *client[adminpb.ListSettingsRequest, adminpb.ListSettingsResponse]
-	setSettings         *client[adminpb.SetSettingsRequest, adminpb.ChangeSettingsResponse]
-	unsetSettings       *client[adminpb.UnsetSettingsRequest, adminpb.ChangeSettingsResponse]
-	listRoutes          *client[adminpb.ListRoutesRequest, adminpb.ListRoutesResponse]
-	setRoute            *client[adminpb.SetRouteRequest, adminpb.Route]
-	removeRoute         *client[adminpb.RemoveRouteRequest, adminpb.RemoveRouteResponse]
-	listCertificates    *client[adminpb.ListCertificatesRequest, adminpb.ListCertificatesResponse]
-	renewCertificates   *client[adminpb.RenewCertificatesRequest, adminpb.RenewCertificatesResponse]
-	showSending         *client[adminpb.ShowSendingRequest, adminpb.Sending]
-	setSending          *client[adminpb.SetSendingRequest, adminpb.Sending]
-	showForward         *client[adminpb.ShowForwardRequest, adminpb.Forward]
-	setForward          *client[adminpb.SetForwardRequest, adminpb.Forward]
-	showSenders         *client[adminpb.Senders, adminpb.Senders]
-	setSenders          *client[adminpb.Senders, adminpb.Senders]
-	addAPIToken         *client[adminpb.APITokenRequest, adminpb.APIToken]
-	listAPITokens       *client[adminpb.ListAPITokensRequest, adminpb.ListAPITokensResponse]
-	revokeAPIToken      *client[adminpb.APITokenRequest, adminpb.RevokeAPITokenResponse]
-	grantBackup         *client[adminpb.GrantBackupRequest, adminpb.GrantBackupResponse]
-	revokeBackup        *client[adminpb.RevokeBackupRequest, adminpb.RevokeBackupResponse]
-	listBackupGrants    *client[adminpb.ListBackupGrantsRequest, adminpb.ListBackupGrantsResponse]
-	restoreMessages     *client[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse]
-	attachBucket        *client[adminpb.BucketRequest, adminpb.Bucket]
-	setBucket           *client[adminpb.BucketRequest, adminpb.Bucket]
-	claimBucket         *client[adminpb.ClaimBucketRequest, adminpb.Bucket]
-	detachBucket        *client[adminpb.DetachBucketRequest, adminpb.Bucket]
-	showBucket          *client[adminpb.ShowBucketRequest, adminpb.Bucket]
-	listMissingBodies   *client[adminpb.ListMissingBodiesRequest, adminpb.ListMissingBodiesResponse]
-	repairBodies        *client[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse]
-	declareBodiesLost   *client[adminpb.DeclareBodiesLostRequest, adminpb.DeclareBodiesLostResponse]
-	listAudit           *client[adminpb.ListAuditRequest, adminpb.ListAuditResponse]
-	verifyAudit         *client[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse]
-	keepAudit           *client[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse]
-	listSessions        *client[adminpb.ListSessionsRequest, adminpb.ListSessionsResponse]
-	kickSessions        *client[adminpb.KickSessionsRequest, adminpb.KickSessionsResponse]
-	keyStatus           *client[adminpb.KeyStatusRequest, adminpb.KeyStatusResponse]
-	rotateKeys          *client[adminpb.RotateKeysRequest, adminpb.RotateKeysResponse]
-	setKeySource        *client[adminpb.SetKeySourceRequest, adminpb.SetKeySourceResponse]
-	check               *client[adminpb.CheckRequest, adminpb.CheckResponse]
-	stats               *client[adminpb.StatsRequest, adminpb.StatsResponse]
+	clusterStatus       *connect.Client[adminpb.ClusterStatusRequest, adminpb.ClusterStatusResponse]
+	createToken         *connect.Client[adminpb.CreateTokenRequest, adminpb.CreateTokenResponse]
+	listJoinTokens      *connect.Client[adminpb.ListJoinTokensRequest, adminpb.ListJoinTokensResponse]
+	revokeJoinToken     *connect.Client[adminpb.RevokeJoinTokenRequest, adminpb.RevokeJoinTokenResponse]
+	leave               *connect.Client[adminpb.LeaveRequest, adminpb.LeaveResponse]
+	evict               *connect.Client[adminpb.EvictRequest, adminpb.EvictResponse]
+	transfer            *connect.Client[adminpb.TransferRequest, adminpb.TransferResponse]
+	addGroup            *connect.Client[adminpb.AddGroupRequest, adminpb.AddGroupResponse]
+	confirmTime         *connect.Client[adminpb.ConfirmTimeRequest, adminpb.ConfirmTimeResponse]
+	compareReplicas     *connect.Client[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse]
+	openLogins          *connect.Client[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse]
+	listAccess          *connect.Client[adminpb.ListAccessRequest, adminpb.ListAccessResponse]
+	addAccount          *connect.Client[adminpb.AddAccountRequest, adminpb.Account]
+	listAccounts        *connect.Client[adminpb.ListAccountsRequest, adminpb.ListAccountsResponse]
+	showAccount         *connect.Client[adminpb.ShowAccountRequest, adminpb.Account]
+	setPassword         *connect.Client[adminpb.SetPasswordRequest, adminpb.SetPasswordResponse]
+	resetAccount        *connect.Client[adminpb.ResetAccountRequest, adminpb.Link]
+	addAppPassword      *connect.Client[adminpb.AppPasswordRequest, adminpb.AppPassword]
+	listAppPasswords    *connect.Client[adminpb.ShowAccountRequest, adminpb.ListAppPasswordsResponse]
+	removeAppPassword   *connect.Client[adminpb.AppPasswordRequest, adminpb.RemoveAppPasswordResponse]
+	setQuota            *connect.Client[adminpb.SetQuotaRequest, adminpb.Account]
+	setMask             *connect.Client[adminpb.SetMaskRequest, adminpb.Account]
+	shareMailbox        *connect.Client[adminpb.ShareMailboxRequest, adminpb.Share]
+	listShares          *connect.Client[adminpb.ListSharesRequest, adminpb.ListSharesResponse]
+	suspendAccount      *connect.Client[adminpb.SuspendAccountRequest, adminpb.Account]
+	resumeAccount       *connect.Client[adminpb.ResumeAccountRequest, adminpb.Account]
+	closeAccount        *connect.Client[adminpb.CloseAccountRequest, adminpb.CloseAccountResponse]
+	reopenAccount       *connect.Client[adminpb.ReopenAccountRequest, adminpb.Account]
+	setTerms            *connect.Client[adminpb.SetTermsRequest, adminpb.Account]
+	renameAccount       *connect.Client[adminpb.RenameAccountRequest, adminpb.Account]
+	broadcast           *connect.Client[adminpb.BroadcastRequest, adminpb.BroadcastResponse]
+	listErasures        *connect.Client[adminpb.ErasuresRequest, adminpb.Erasures]
+	pauseErasure        *connect.Client[adminpb.ErasuresRequest, adminpb.Erasures]
+	resumeErasure       *connect.Client[adminpb.ErasuresRequest, adminpb.Erasures]
+	setPlan             *connect.Client[adminpb.SetPlanRequest, adminpb.Plan]
+	listPlans           *connect.Client[adminpb.ListPlansRequest, adminpb.ListPlansResponse]
+	removePlan          *connect.Client[adminpb.RemovePlanRequest, adminpb.RemovePlanResponse]
+	lockAccount         *connect.Client[adminpb.LockAccountRequest, adminpb.LockAccountResponse]
+	unlockAccount       *connect.Client[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse]
+	listDeleted         *connect.Client[adminpb.ListDeletedRequest, adminpb.Deleted]
+	setUndeleteTime     *connect.Client[adminpb.SetUndeleteTimeRequest, adminpb.Deleted]
+	undelete            *connect.Client[adminpb.UndeleteRequest, adminpb.Deleted]
+	purgeDeleted        *connect.Client[adminpb.PurgeDeletedRequest, adminpb.Deleted]
+	beginImport         *connect.Client[adminpb.BeginImportRequest, adminpb.BeginImportResponse]
+	openImport          *connect.Client[adminpb.OpenImportRequest, adminpb.ImportPlace]
+	importMessages      *connect.Client[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse]
+	listImportMailboxes *connect.Client[adminpb.ListImportMailboxesRequest, adminpb.ListImportMailboxesResponse]
+	listImportMessages  *connect.Client[adminpb.ListImportMessagesRequest, adminpb.ListImportMessagesResponse]
+	hashImportMessages  *connect.Client[adminpb.HashImportMessagesRequest, adminpb.HashImportMessagesResponse]
+	updateImport        *connect.Client[adminpb.UpdateImportRequest, adminpb.UpdateImportResponse]
+	finishImport        *connect.Client[adminpb.FinishImportRequest, adminpb.ImportPlace]
+	importUIDLs         *connect.Client[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse]
+	importSubscriptions *connect.Client[adminpb.ImportSubscriptionsRequest, adminpb.ImportSubscriptionsResponse]
+	exportAccount       *connect.Client[adminpb.ExportAccountRequest, adminpb.ExportAccountResponse]
+	listScripts         *connect.Client[adminpb.ScriptRequest, adminpb.ListScriptsResponse]
+	getScript           *connect.Client[adminpb.ScriptRequest, adminpb.Script]
+	putScript           *connect.Client[adminpb.PutScriptRequest, adminpb.Notes]
+	activateScript      *connect.Client[adminpb.ScriptRequest, adminpb.Notes]
+	testScript          *connect.Client[adminpb.TestScriptRequest, adminpb.TestScriptResponse]
+	addDomain           *connect.Client[adminpb.DomainRequest, adminpb.Notes]
+	listDomains         *connect.Client[adminpb.ListDomainsRequest, adminpb.ListDomainsResponse]
+	removeDomain        *connect.Client[adminpb.DomainRequest, adminpb.Notes]
+	domainRecords       *connect.Client[adminpb.DomainRequest, adminpb.DomainRecordsResponse]
+	checkDomainRecords  *connect.Client[adminpb.DomainRequest, adminpb.CheckDomainRecordsResponse]
+	rotateDKIM          *connect.Client[adminpb.RotateDKIMRequest, adminpb.DomainRecordsResponse]
+	setPostmaster       *connect.Client[adminpb.SetPostmasterRequest, adminpb.Notes]
+	addAddress          *connect.Client[adminpb.AddAddressRequest, adminpb.AddAddressResponse]
+	pseudonym           *connect.Client[adminpb.PseudonymRequest, adminpb.PseudonymResponse]
+	listAddresses       *connect.Client[adminpb.ListAddressesRequest, adminpb.ListAddressesResponse]
+	removeAddress       *connect.Client[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse]
+	setAlias            *connect.Client[adminpb.SetAliasRequest, adminpb.Alias]
+	releaseHold         *connect.Client[adminpb.ReleaseHoldRequest, adminpb.ReleaseHoldResponse]
+	traceMail           *connect.Client[adminpb.TraceMailRequest, adminpb.TraceMailResponse]
+	listQueue           *connect.Client[adminpb.ListQueueRequest, adminpb.ListQueueResponse]
+	tryQueue            *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	holdQueue           *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	releaseQueue        *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	bounceQueue         *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	deleteQueue         *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	listSettings        *connect.Client[adminpb.ListSettingsRequest, adminpb.ListSettingsResponse]
+	setSettings         *connect.Client[adminpb.SetSettingsRequest, adminpb.ChangeSettingsResponse]
+	unsetSettings       *connect.Client[adminpb.UnsetSettingsRequest, adminpb.ChangeSettingsResponse]
+	listRoutes          *connect.Client[adminpb.ListRoutesRequest, adminpb.ListRoutesResponse]
+	setRoute            *connect.Client[adminpb.SetRouteRequest, adminpb.Route]
+	removeRoute         *connect.Client[adminpb.RemoveRouteRequest, adminpb.RemoveRouteResponse]
+	listCertificates    *connect.Client[adminpb.ListCertificatesRequest, adminpb.ListCertificatesResponse]
+	renewCertificates   *connect.Client[adminpb.RenewCertificatesRequest, adminpb.RenewCertificatesResponse]
+	showSending         *connect.Client[adminpb.ShowSendingRequest, adminpb.Sending]
+	setSending          *connect.Client[adminpb.SetSendingRequest, adminpb.Sending]
+	showForward         *connect.Client[adminpb.ShowForwardRequest, adminpb.Forward]
+	setForward          *connect.Client[adminpb.SetForwardRequest, adminpb.Forward]
+	showSenders         *connect.Client[adminpb.Senders, adminpb.Senders]
+	setSenders          *connect.Client[adminpb.Senders, adminpb.Senders]
+	addAPIToken         *connect.Client[adminpb.APITokenRequest, adminpb.APIToken]
+	listAPITokens       *connect.Client[adminpb.ListAPITokensRequest, adminpb.ListAPITokensResponse]
+	revokeAPIToken      *connect.Client[adminpb.APITokenRequest, adminpb.RevokeAPITokenResponse]
+	grantBackup         *connect.Client[adminpb.GrantBackupRequest, adminpb.GrantBackupResponse]
+	revokeBackup        *connect.Client[adminpb.RevokeBackupRequest, adminpb.RevokeBackupResponse]
+	listBackupGrants    *connect.Client[adminpb.ListBackupGrantsRequest, adminpb.ListBackupGrantsResponse]
+	restoreMessages     *connect.Client[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse]
+	attachBucket        *connect.Client[adminpb.BucketRequest, adminpb.Bucket]
+	setBucket           *connect.Client[adminpb.BucketRequest, adminpb.Bucket]
+	claimBucket         *connect.Client[adminpb.ClaimBucketRequest, adminpb.Bucket]
+	detachBucket        *connect.Client[adminpb.DetachBucketRequest, adminpb.Bucket]
+	showBucket          *connect.Client[adminpb.ShowBucketRequest, adminpb.Bucket]
+	listMissingBodies   *connect.Client[adminpb.ListMissingBodiesRequest, adminpb.ListMissingBodiesResponse]
+	repairBodies        *connect.Client[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse]
+	declareBodiesLost   *connect.Client[adminpb.DeclareBodiesLostRequest, adminpb.DeclareBodiesLostResponse]
+	listAudit           *connect.Client[adminpb.ListAuditRequest, adminpb.ListAuditResponse]
+	verifyAudit         *connect.Client[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse]
+	keepAudit           *connect.Client[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse]
+	listSessions        *connect.Client[adminpb.ListSessionsRequest, adminpb.ListSessionsResponse]
+	kickSessions        *connect.Client[adminpb.KickSessionsRequest, adminpb.KickSessionsResponse]
+	keyStatus           *connect.Client[adminpb.KeyStatusRequest, adminpb.KeyStatusResponse]
+	rotateKeys          *connect.Client[adminpb.RotateKeysRequest, adminpb.RotateKeysResponse]
+	setKeySource        *connect.Client[adminpb.SetKeySourceRequest, adminpb.SetKeySourceResponse]
+	check               *connect.Client[adminpb.CheckRequest, adminpb.CheckResponse]
+	stats               *connect.Client[adminpb.StatsRequest, adminpb.StatsResponse]
 }
 
 // ClusterStatus calls altmail.admin.v1.Admin.ClusterStatus.
-func (c *adminClient) ClusterStatus(ctx context.Context, req *connect.Request[adminpb.ClusterStatusRequest]) (*connect.Response[adminpb.ClusterStatusResponse], error) {
-	return c.clusterStatus.CallUnary(ctx, req)
+func (c *adminClient) ClusterStatus(ctx context.Context, req *adminpb.ClusterStatusRequest) (*adminpb.ClusterStatusResponse, error) {
+	response, err := c.clusterStatus.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateToken calls altmail.admin.v1.Admin.CreateToken.
-func (c *adminClient) CreateToken(ctx context.Context, req *connect.Request[adminpb.CreateTokenRequest]) (*connect.Response[adminpb.CreateTokenResponse], error) {
-	return c.createToken.CallUnary(ctx, req)
+func (c *adminClient) CreateToken(ctx context.Context, req *adminpb.CreateTokenRequest) (*adminpb.CreateTokenResponse, error) {
+	response, err := c.createToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListJoinTokens calls altmail.admin.v1.Admin.ListJoinTokens.
-func (c *adminClient) ListJoinTokens(ctx context.Context, req *connect.Request[adminpb.ListJoinTokensRequest]) (*connect.Response[adminpb.ListJoinTokensResponse], error) {
-	return c.listJoinTokens.CallUnary(ctx, req)
+func (c *adminClient) ListJoinTokens(ctx context.Context, req *adminpb.ListJoinTokensRequest) (*adminpb.ListJoinTokensResponse, error) {
+	response, err := c.listJoinTokens.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RevokeJoinToken calls altmail.admin.v1.Admin.RevokeJoinToken.
-func (c *adminClient) RevokeJoinToken(ctx context.Context, req *connect.Request[adminpb.RevokeJoinTokenRequest]) (*connect.Response[adminpb.RevokeJoinTokenResponse], error) {
-	return c.revokeJoinToken.CallUnary(ctx, req)
+func (c *adminClient) RevokeJoinToken(ctx context.Context, req *adminpb.RevokeJoinTokenRequest) (*adminpb.RevokeJoinTokenResponse, error) {
+	response, err := c.revokeJoinToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Leave calls altmail.admin.v1.Admin.Leave.
-func (c *adminClient) Leave(ctx context.Context, req *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error) {
-	return c.leave.CallUnary(ctx, req)
+func (c *adminClient) Leave(ctx context.Context, req *adminpb.LeaveRequest) (*adminpb.LeaveResponse, error) {
+	response, err := c.leave.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Evict calls altmail.admin.v1.Admin.Evict.
-func (c *adminClient) Evict(ctx context.Context, req *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error) {
-	return c.evict.CallUnary(ctx, req)
+func (c *adminClient) Evict(ctx context.Context, req *adminpb.EvictRequest) (*adminpb.EvictResponse, error) {
+	response, err := c.evict.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Transfer calls altmail.admin.v1.Admin.Transfer.
-func (c *adminClient) Transfer(ctx context.Context, req *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error) {
-	return c.transfer.CallUnary(ctx, req)
+func (c *adminClient) Transfer(ctx context.Context, req *adminpb.TransferRequest) (*adminpb.TransferResponse, error) {
+	response, err := c.transfer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AddGroup calls altmail.admin.v1.Admin.AddGroup.
-func (c *adminClient) AddGroup(ctx context.Context, req *connect.Request[adminpb.AddGroupRequest]) (*connect.ServerStreamForClient[adminpb.AddGroupResponse], error) {
-	return streaming(c.addGroup).CallServerStream(ctx, req)
+func (c *adminClient) AddGroup(ctx context.Context, req *adminpb.AddGroupRequest) (*connect.ServerStreamForClient[adminpb.AddGroupResponse], error) {
+	return c.addGroup.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ConfirmTime calls altmail.admin.v1.Admin.ConfirmTime.
-func (c *adminClient) ConfirmTime(ctx context.Context, req *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error) {
-	return c.confirmTime.CallUnary(ctx, req)
+func (c *adminClient) ConfirmTime(ctx context.Context, req *adminpb.ConfirmTimeRequest) (*adminpb.ConfirmTimeResponse, error) {
+	response, err := c.confirmTime.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CompareReplicas calls altmail.admin.v1.Admin.CompareReplicas.
-func (c *adminClient) CompareReplicas(ctx context.Context, req *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error) {
-	return c.compareReplicas.CallUnary(ctx, req)
+func (c *adminClient) CompareReplicas(ctx context.Context, req *adminpb.CompareReplicasRequest) (*adminpb.CompareReplicasResponse, error) {
+	response, err := c.compareReplicas.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // OpenLogins calls altmail.admin.v1.Admin.OpenLogins.
-func (c *adminClient) OpenLogins(ctx context.Context, req *connect.Request[adminpb.OpenLoginsRequest]) (*connect.Response[adminpb.OpenLoginsResponse], error) {
-	return c.openLogins.CallUnary(ctx, req)
+func (c *adminClient) OpenLogins(ctx context.Context, req *adminpb.OpenLoginsRequest) (*adminpb.OpenLoginsResponse, error) {
+	response, err := c.openLogins.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListAccess calls altmail.admin.v1.Admin.ListAccess.
-func (c *adminClient) ListAccess(ctx context.Context, req *connect.Request[adminpb.ListAccessRequest]) (*connect.Response[adminpb.ListAccessResponse], error) {
-	return c.listAccess.CallUnary(ctx, req)
+func (c *adminClient) ListAccess(ctx context.Context, req *adminpb.ListAccessRequest) (*adminpb.ListAccessResponse, error) {
+	response, err := c.listAccess.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AddAccount calls altmail.admin.v1.Admin.AddAccount.
-func (c *adminClient) AddAccount(ctx context.Context, req *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	return c.addAccount.CallUnary(ctx, req)
+func (c *adminClient) AddAccount(ctx context.Context, req *adminpb.AddAccountRequest) (*adminpb.Account, error) {
+	response, err := c.addAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListAccounts calls altmail.admin.v1.Admin.ListAccounts.
-func (c *adminClient) ListAccounts(ctx context.Context, req *connect.Request[adminpb.ListAccountsRequest]) (*connect.Response[adminpb.ListAccountsResponse], error) {
-	return c.listAccounts.CallUnary(ctx, req)
+func (c *adminClient) ListAccounts(ctx context.Context, req *adminpb.ListAccountsRequest) (*adminpb.ListAccountsResponse, error) {
+	response, err := c.listAccounts.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ShowAccount calls altmail.admin.v1.Admin.ShowAccount.
-func (c *adminClient) ShowAccount(ctx context.Context, req *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	return c.showAccount.CallUnary(ctx, req)
+func (c *adminClient) ShowAccount(ctx context.Context, req *adminpb.ShowAccountRequest) (*adminpb.Account, error) {
+	response, err := c.showAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetPassword calls altmail.admin.v1.Admin.SetPassword.
-func (c *adminClient) SetPassword(ctx context.Context, req *connect.Request[adminpb.SetPasswordRequest]) (*connect.Response[adminpb.SetPasswordResponse], error) {
-	return c.setPassword.CallUnary(ctx, req)
+func (c *adminClient) SetPassword(ctx context.Context, req *adminpb.SetPasswordRequest) (*adminpb.SetPasswordResponse, error) {
+	response, err := c.setPassword.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResetAccount calls altmail.admin.v1.Admin.ResetAccount.
-func (c *adminClient) ResetAccount(ctx context.Context, req *connect.Request[adminpb.ResetAccountRequest]) (*connect.Response[adminpb.Link], error) {
-	return c.resetAccount.CallUnary(ctx, req)
+func (c *adminClient) ResetAccount(ctx context.Context, req *adminpb.ResetAccountRequest) (*adminpb.Link, error) {
+	response, err := c.resetAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AddAppPassword calls altmail.admin.v1.Admin.AddAppPassword.
-func (c *adminClient) AddAppPassword(ctx context.Context, req *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.AppPassword], error) {
-	return c.addAppPassword.CallUnary(ctx, req)
+func (c *adminClient) AddAppPassword(ctx context.Context, req *adminpb.AppPasswordRequest) (*adminpb.AppPassword, error) {
+	response, err := c.addAppPassword.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListAppPasswords calls altmail.admin.v1.Admin.ListAppPasswords.
-func (c *adminClient) ListAppPasswords(ctx context.Context, req *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.ListAppPasswordsResponse], error) {
-	return c.listAppPasswords.CallUnary(ctx, req)
+func (c *adminClient) ListAppPasswords(ctx context.Context, req *adminpb.ShowAccountRequest) (*adminpb.ListAppPasswordsResponse, error) {
+	response, err := c.listAppPasswords.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveAppPassword calls altmail.admin.v1.Admin.RemoveAppPassword.
-func (c *adminClient) RemoveAppPassword(ctx context.Context, req *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.RemoveAppPasswordResponse], error) {
-	return c.removeAppPassword.CallUnary(ctx, req)
+func (c *adminClient) RemoveAppPassword(ctx context.Context, req *adminpb.AppPasswordRequest) (*adminpb.RemoveAppPasswordResponse, error) {
+	response, err := c.removeAppPassword.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetQuota calls altmail.admin.v1.Admin.SetQuota.
-func (c *adminClient) SetQuota(ctx context.Context, req *connect.Request[adminpb.SetQuotaRequest]) (*connect.Response[adminpb.Account], error) {
-	return c.setQuota.CallUnary(ctx, req)
+func (c *adminClient) SetQuota(ctx context.Context, req *adminpb.SetQuotaRequest) (*adminpb.Account, error) {
+	response, err := c.setQuota.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetMask calls altmail.admin.v1.Admin.SetMask.
-func (c *adminClient) SetMask(ctx context.Context, req *connect.Request[adminpb.SetMaskRequest]) (*connect.Response[adminpb.Account], error) {
-	return c.setMask.CallUnary(ctx, req)
+func (c *adminClient) SetMask(ctx context.Context, req *adminpb.SetMaskRequest) (*adminpb.Account, error) {
+	response, err := c.setMask.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ShareMailbox calls altmail.admin.v1.Admin.ShareMailbox.
-func (c *adminClient) ShareMailbox(ctx context.Context, req *connect.Request[adminpb.ShareMailboxRequest]) (*connect.Response[adminpb.Share], error) {
-	return c.shareMailbox.CallUnary(ctx, req)
+func (c *adminClient) ShareMailbox(ctx context.Context, req *adminpb.ShareMailboxRequest) (*adminpb.Share, error) {
+	response, err := c.shareMailbox.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListShares calls altmail.admin.v1.Admin.ListShares.
-func (c *adminClient) ListShares(ctx context.Context, req *connect.Request[adminpb.ListSharesRequest]) (*connect.Response[adminpb.ListSharesResponse], error) {
-	return c.listShares.CallUnary(ctx, req)
+func (c *adminClient) ListShares(ctx context.Context, req *adminpb.ListSharesRequest) (*adminpb.ListSharesResponse, error) {
+	response, err := c.listShares.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SuspendAccount calls altmail.admin.v1.Admin.SuspendAccount.
-func (c *adminClient) SuspendAccount(ctx context.Context, req *connect.Request[adminpb.SuspendAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	return c.suspendAccount.CallUnary(ctx, req)
+func (c *adminClient) SuspendAccount(ctx context.Context, req *adminpb.SuspendAccountRequest) (*adminpb.Account, error) {
+	response, err := c.suspendAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResumeAccount calls altmail.admin.v1.Admin.ResumeAccount.
-func (c *adminClient) ResumeAccount(ctx context.Context, req *connect.Request[adminpb.ResumeAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	return c.resumeAccount.CallUnary(ctx, req)
+func (c *adminClient) ResumeAccount(ctx context.Context, req *adminpb.ResumeAccountRequest) (*adminpb.Account, error) {
+	response, err := c.resumeAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CloseAccount calls altmail.admin.v1.Admin.CloseAccount.
-func (c *adminClient) CloseAccount(ctx context.Context, req *connect.Request[adminpb.CloseAccountRequest]) (*connect.Response[adminpb.CloseAccountResponse], error) {
-	return c.closeAccount.CallUnary(ctx, req)
+func (c *adminClient) CloseAccount(ctx context.Context, req *adminpb.CloseAccountRequest) (*adminpb.CloseAccountResponse, error) {
+	response, err := c.closeAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReopenAccount calls altmail.admin.v1.Admin.ReopenAccount.
-func (c *adminClient) ReopenAccount(ctx context.Context, req *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	return c.reopenAccount.CallUnary(ctx, req)
+func (c *adminClient) ReopenAccount(ctx context.Context, req *adminpb.ReopenAccountRequest) (*adminpb.Account, error) {
+	response, err := c.reopenAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetTerms calls altmail.admin.v1.Admin.SetTerms.
-func (c *adminClient) SetTerms(ctx context.Context, req *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error) {
-	return c.setTerms.CallUnary(ctx, req)
+func (c *adminClient) SetTerms(ctx context.Context, req *adminpb.SetTermsRequest) (*adminpb.Account, error) {
+	response, err := c.setTerms.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RenameAccount calls altmail.admin.v1.Admin.RenameAccount.
-func (c *adminClient) RenameAccount(ctx context.Context, req *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	return c.renameAccount.CallUnary(ctx, req)
+func (c *adminClient) RenameAccount(ctx context.Context, req *adminpb.RenameAccountRequest) (*adminpb.Account, error) {
+	response, err := c.renameAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Broadcast calls altmail.admin.v1.Admin.Broadcast.
-func (c *adminClient) Broadcast(ctx context.Context, req *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error) {
-	return c.broadcast.CallUnary(ctx, req)
+func (c *adminClient) Broadcast(ctx context.Context, req *adminpb.BroadcastRequest) (*adminpb.BroadcastResponse, error) {
+	response, err := c.broadcast.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListErasures calls altmail.admin.v1.Admin.ListErasures.
-func (c *adminClient) ListErasures(ctx context.Context, req *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
-	return c.listErasures.CallUnary(ctx, req)
+func (c *adminClient) ListErasures(ctx context.Context, req *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
+	response, err := c.listErasures.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PauseErasure calls altmail.admin.v1.Admin.PauseErasure.
-func (c *adminClient) PauseErasure(ctx context.Context, req *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
-	return c.pauseErasure.CallUnary(ctx, req)
+func (c *adminClient) PauseErasure(ctx context.Context, req *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
+	response, err := c.pauseErasure.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResumeErasure calls altmail.admin.v1.Admin.ResumeErasure.
-func (c *adminClient) ResumeErasure(ctx context.Context, req *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
-	return c.resumeErasure.CallUnary(ctx, req)
+func (c *adminClient) ResumeErasure(ctx context.Context, req *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
+	response, err := c.resumeErasure.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetPlan calls altmail.admin.v1.Admin.SetPlan.
-func (c *adminClient) SetPlan(ctx context.Context, req *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error) {
-	return c.setPlan.CallUnary(ctx, req)
+func (c *adminClient) SetPlan(ctx context.Context, req *adminpb.SetPlanRequest) (*adminpb.Plan, error) {
+	response, err := c.setPlan.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListPlans calls altmail.admin.v1.Admin.ListPlans.
-func (c *adminClient) ListPlans(ctx context.Context, req *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error) {
-	return c.listPlans.CallUnary(ctx, req)
+func (c *adminClient) ListPlans(ctx context.Context, req *adminpb.ListPlansRequest) (*adminpb.ListPlansResponse, error) {
+	response, err := c.listPlans.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemovePlan calls altmail.admin.v1.Admin.RemovePlan.
-func (c *adminClient) RemovePlan(ctx context.Context, req *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error) {
-	return c.removePlan.CallUnary(ctx, req)
+func (c *adminClient) RemovePlan(ctx context.Context, req *adminpb.RemovePlanRequest) (*adminpb.RemovePlanResponse, error) {
+	response, err := c.removePlan.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // LockAccount calls altmail.admin.v1.Admin.LockAccount.
-func (c *adminClient) LockAccount(ctx context.Context, req *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error) {
-	return c.lockAccount.CallUnary(ctx, req)
+func (c *adminClient) LockAccount(ctx context.Context, req *adminpb.LockAccountRequest) (*adminpb.LockAccountResponse, error) {
+	response, err := c.lockAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UnlockAccount calls altmail.admin.v1.Admin.UnlockAccount.
-func (c *adminClient) UnlockAccount(ctx context.Context, req *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error) {
-	return c.unlockAccount.CallUnary(ctx, req)
+func (c *adminClient) UnlockAccount(ctx context.Context, req *adminpb.UnlockAccountRequest) (*adminpb.UnlockAccountResponse, error) {
+	response, err := c.unlockAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListDeleted calls altmail.admin.v1.Admin.ListDeleted.
-func (c *adminClient) ListDeleted(ctx context.Context, req *connect.Request[adminpb.ListDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
-	return c.listDeleted.CallUnary(ctx, req)
+func (c *adminClient) ListDeleted(ctx context.Context, req *adminpb.ListDeletedRequest) (*adminpb.Deleted, error) {
+	response, err := c.listDeleted.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetUndeleteTime calls altmail.admin.v1.Admin.SetUndeleteTime.
-func (c *adminClient) SetUndeleteTime(ctx context.Context, req *connect.Request[adminpb.SetUndeleteTimeRequest]) (*connect.Response[adminpb.Deleted], error) {
-	return c.setUndeleteTime.CallUnary(ctx, req)
+func (c *adminClient) SetUndeleteTime(ctx context.Context, req *adminpb.SetUndeleteTimeRequest) (*adminpb.Deleted, error) {
+	response, err := c.setUndeleteTime.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Undelete calls altmail.admin.v1.Admin.Undelete.
-func (c *adminClient) Undelete(ctx context.Context, req *connect.Request[adminpb.UndeleteRequest]) (*connect.Response[adminpb.Deleted], error) {
-	return c.undelete.CallUnary(ctx, req)
+func (c *adminClient) Undelete(ctx context.Context, req *adminpb.UndeleteRequest) (*adminpb.Deleted, error) {
+	response, err := c.undelete.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PurgeDeleted calls altmail.admin.v1.Admin.PurgeDeleted.
-func (c *adminClient) PurgeDeleted(ctx context.Context, req *connect.Request[adminpb.PurgeDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
-	return c.purgeDeleted.CallUnary(ctx, req)
+func (c *adminClient) PurgeDeleted(ctx context.Context, req *adminpb.PurgeDeletedRequest) (*adminpb.Deleted, error) {
+	response, err := c.purgeDeleted.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BeginImport calls altmail.admin.v1.Admin.BeginImport.
-func (c *adminClient) BeginImport(ctx context.Context, req *connect.Request[adminpb.BeginImportRequest]) (*connect.Response[adminpb.BeginImportResponse], error) {
-	return c.beginImport.CallUnary(ctx, req)
+func (c *adminClient) BeginImport(ctx context.Context, req *adminpb.BeginImportRequest) (*adminpb.BeginImportResponse, error) {
+	response, err := c.beginImport.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // OpenImport calls altmail.admin.v1.Admin.OpenImport.
-func (c *adminClient) OpenImport(ctx context.Context, req *connect.Request[adminpb.OpenImportRequest]) (*connect.Response[adminpb.ImportPlace], error) {
-	return c.openImport.CallUnary(ctx, req)
+func (c *adminClient) OpenImport(ctx context.Context, req *adminpb.OpenImportRequest) (*adminpb.ImportPlace, error) {
+	response, err := c.openImport.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ImportMessages calls altmail.admin.v1.Admin.ImportMessages.
-func (c *adminClient) ImportMessages(ctx context.Context) *connect.ClientStreamForClient[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse] {
-	return streaming(c.importMessages).CallClientStream(ctx)
+func (c *adminClient) ImportMessages(ctx context.Context) (*connect.ClientStreamForClientSimple[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse], error) {
+	return c.importMessages.CallClientStreamSimple(ctx)
 }
 
 // ListImportMailboxes calls altmail.admin.v1.Admin.ListImportMailboxes.
-func (c *adminClient) ListImportMailboxes(ctx context.Context, req *connect.Request[adminpb.ListImportMailboxesRequest]) (*connect.Response[adminpb.ListImportMailboxesResponse], error) {
-	return c.listImportMailboxes.CallUnary(ctx, req)
+func (c *adminClient) ListImportMailboxes(ctx context.Context, req *adminpb.ListImportMailboxesRequest) (*adminpb.ListImportMailboxesResponse, error) {
+	response, err := c.listImportMailboxes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListImportMessages calls altmail.admin.v1.Admin.ListImportMessages.
-func (c *adminClient) ListImportMessages(ctx context.Context, req *connect.Request[adminpb.ListImportMessagesRequest]) (*connect.Response[adminpb.ListImportMessagesResponse], error) {
-	return c.listImportMessages.CallUnary(ctx, req)
+func (c *adminClient) ListImportMessages(ctx context.Context, req *adminpb.ListImportMessagesRequest) (*adminpb.ListImportMessagesResponse, error) {
+	response, err := c.listImportMessages.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // HashImportMessages calls altmail.admin.v1.Admin.HashImportMessages.
-func (c *adminClient) HashImportMessages(ctx context.Context, req *connect.Request[adminpb.HashImportMessagesRequest]) (*connect.Response[adminpb.HashImportMessagesResponse], error) {
-	return c.hashImportMessages.CallUnary(ctx, req)
+func (c *adminClient) HashImportMessages(ctx context.Context, req *adminpb.HashImportMessagesRequest) (*adminpb.HashImportMessagesResponse, error) {
+	response, err := c.hashImportMessages.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UpdateImport calls altmail.admin.v1.Admin.UpdateImport.
-func (c *adminClient) UpdateImport(ctx context.Context, req *connect.Request[adminpb.UpdateImportRequest]) (*connect.Response[adminpb.UpdateImportResponse], error) {
-	return c.updateImport.CallUnary(ctx, req)
+func (c *adminClient) UpdateImport(ctx context.Context, req *adminpb.UpdateImportRequest) (*adminpb.UpdateImportResponse, error) {
+	response, err := c.updateImport.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // FinishImport calls altmail.admin.v1.Admin.FinishImport.
-func (c *adminClient) FinishImport(ctx context.Context, req *connect.Request[adminpb.FinishImportRequest]) (*connect.Response[adminpb.ImportPlace], error) {
-	return c.finishImport.CallUnary(ctx, req)
+func (c *adminClient) FinishImport(ctx context.Context, req *adminpb.FinishImportRequest) (*adminpb.ImportPlace, error) {
+	response, err := c.finishImport.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ImportUIDLs calls altmail.admin.v1.Admin.ImportUIDLs.
-func (c *adminClient) ImportUIDLs(ctx context.Context) *connect.ClientStreamForClient[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse] {
-	return streaming(c.importUIDLs).CallClientStream(ctx)
+func (c *adminClient) ImportUIDLs(ctx context.Context) (*connect.ClientStreamForClientSimple[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse], error) {
+	return c.importUIDLs.CallClientStreamSimple(ctx)
 }
 
 // ImportSubscriptions calls altmail.admin.v1.Admin.ImportSubscriptions.
-func (c *adminClient) ImportSubscriptions(ctx context.Context, req *connect.Request[adminpb.ImportSubscriptionsRequest]) (*connect.Response[adminpb.ImportSubscriptionsResponse], error) {
-	return c.importSubscriptions.CallUnary(ctx, req)
+func (c *adminClient) ImportSubscriptions(ctx context.Context, req *adminpb.ImportSubscriptionsRequest) (*adminpb.ImportSubscriptionsResponse, error) {
+	response, err := c.importSubscriptions.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ExportAccount calls altmail.admin.v1.Admin.ExportAccount.
-func (c *adminClient) ExportAccount(ctx context.Context, req *connect.Request[adminpb.ExportAccountRequest]) (*connect.ServerStreamForClient[adminpb.ExportAccountResponse], error) {
-	return streaming(c.exportAccount).CallServerStream(ctx, req)
+func (c *adminClient) ExportAccount(ctx context.Context, req *adminpb.ExportAccountRequest) (*connect.ServerStreamForClient[adminpb.ExportAccountResponse], error) {
+	return c.exportAccount.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ListScripts calls altmail.admin.v1.Admin.ListScripts.
-func (c *adminClient) ListScripts(ctx context.Context, req *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.ListScriptsResponse], error) {
-	return c.listScripts.CallUnary(ctx, req)
+func (c *adminClient) ListScripts(ctx context.Context, req *adminpb.ScriptRequest) (*adminpb.ListScriptsResponse, error) {
+	response, err := c.listScripts.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetScript calls altmail.admin.v1.Admin.GetScript.
-func (c *adminClient) GetScript(ctx context.Context, req *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Script], error) {
-	return c.getScript.CallUnary(ctx, req)
+func (c *adminClient) GetScript(ctx context.Context, req *adminpb.ScriptRequest) (*adminpb.Script, error) {
+	response, err := c.getScript.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PutScript calls altmail.admin.v1.Admin.PutScript.
-func (c *adminClient) PutScript(ctx context.Context, req *connect.Request[adminpb.PutScriptRequest]) (*connect.Response[adminpb.Notes], error) {
-	return c.putScript.CallUnary(ctx, req)
+func (c *adminClient) PutScript(ctx context.Context, req *adminpb.PutScriptRequest) (*adminpb.Notes, error) {
+	response, err := c.putScript.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ActivateScript calls altmail.admin.v1.Admin.ActivateScript.
-func (c *adminClient) ActivateScript(ctx context.Context, req *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Notes], error) {
-	return c.activateScript.CallUnary(ctx, req)
+func (c *adminClient) ActivateScript(ctx context.Context, req *adminpb.ScriptRequest) (*adminpb.Notes, error) {
+	response, err := c.activateScript.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // TestScript calls altmail.admin.v1.Admin.TestScript.
-func (c *adminClient) TestScript(ctx context.Context) *connect.ClientStreamForClient[adminpb.TestScriptRequest, adminpb.TestScriptResponse] {
-	return streaming(c.testScript).CallClientStream(ctx)
+func (c *adminClient) TestScript(ctx context.Context) (*connect.ClientStreamForClientSimple[adminpb.TestScriptRequest, adminpb.TestScriptResponse], error) {
+	return c.testScript.CallClientStreamSimple(ctx)
 }
 
 // AddDomain calls altmail.admin.v1.Admin.AddDomain.
-func (c *adminClient) AddDomain(ctx context.Context, req *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error) {
-	return c.addDomain.CallUnary(ctx, req)
+func (c *adminClient) AddDomain(ctx context.Context, req *adminpb.DomainRequest) (*adminpb.Notes, error) {
+	response, err := c.addDomain.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListDomains calls altmail.admin.v1.Admin.ListDomains.
-func (c *adminClient) ListDomains(ctx context.Context, req *connect.Request[adminpb.ListDomainsRequest]) (*connect.Response[adminpb.ListDomainsResponse], error) {
-	return c.listDomains.CallUnary(ctx, req)
+func (c *adminClient) ListDomains(ctx context.Context, req *adminpb.ListDomainsRequest) (*adminpb.ListDomainsResponse, error) {
+	response, err := c.listDomains.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveDomain calls altmail.admin.v1.Admin.RemoveDomain.
-func (c *adminClient) RemoveDomain(ctx context.Context, req *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error) {
-	return c.removeDomain.CallUnary(ctx, req)
+func (c *adminClient) RemoveDomain(ctx context.Context, req *adminpb.DomainRequest) (*adminpb.Notes, error) {
+	response, err := c.removeDomain.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DomainRecords calls altmail.admin.v1.Admin.DomainRecords.
-func (c *adminClient) DomainRecords(ctx context.Context, req *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error) {
-	return c.domainRecords.CallUnary(ctx, req)
+func (c *adminClient) DomainRecords(ctx context.Context, req *adminpb.DomainRequest) (*adminpb.DomainRecordsResponse, error) {
+	response, err := c.domainRecords.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CheckDomainRecords calls altmail.admin.v1.Admin.CheckDomainRecords.
-func (c *adminClient) CheckDomainRecords(ctx context.Context, req *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.CheckDomainRecordsResponse], error) {
-	return c.checkDomainRecords.CallUnary(ctx, req)
+func (c *adminClient) CheckDomainRecords(ctx context.Context, req *adminpb.DomainRequest) (*adminpb.CheckDomainRecordsResponse, error) {
+	response, err := c.checkDomainRecords.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RotateDKIM calls altmail.admin.v1.Admin.RotateDKIM.
-func (c *adminClient) RotateDKIM(ctx context.Context, req *connect.Request[adminpb.RotateDKIMRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error) {
-	return c.rotateDKIM.CallUnary(ctx, req)
+func (c *adminClient) RotateDKIM(ctx context.Context, req *adminpb.RotateDKIMRequest) (*adminpb.DomainRecordsResponse, error) {
+	response, err := c.rotateDKIM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetPostmaster calls altmail.admin.v1.Admin.SetPostmaster.
-func (c *adminClient) SetPostmaster(ctx context.Context, req *connect.Request[adminpb.SetPostmasterRequest]) (*connect.Response[adminpb.Notes], error) {
-	return c.setPostmaster.CallUnary(ctx, req)
+func (c *adminClient) SetPostmaster(ctx context.Context, req *adminpb.SetPostmasterRequest) (*adminpb.Notes, error) {
+	response, err := c.setPostmaster.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AddAddress calls altmail.admin.v1.Admin.AddAddress.
-func (c *adminClient) AddAddress(ctx context.Context, req *connect.Request[adminpb.AddAddressRequest]) (*connect.Response[adminpb.AddAddressResponse], error) {
-	return c.addAddress.CallUnary(ctx, req)
+func (c *adminClient) AddAddress(ctx context.Context, req *adminpb.AddAddressRequest) (*adminpb.AddAddressResponse, error) {
+	response, err := c.addAddress.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Pseudonym calls altmail.admin.v1.Admin.Pseudonym.
-func (c *adminClient) Pseudonym(ctx context.Context, req *connect.Request[adminpb.PseudonymRequest]) (*connect.Response[adminpb.PseudonymResponse], error) {
-	return c.pseudonym.CallUnary(ctx, req)
+func (c *adminClient) Pseudonym(ctx context.Context, req *adminpb.PseudonymRequest) (*adminpb.PseudonymResponse, error) {
+	response, err := c.pseudonym.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListAddresses calls altmail.admin.v1.Admin.ListAddresses.
-func (c *adminClient) ListAddresses(ctx context.Context, req *connect.Request[adminpb.ListAddressesRequest]) (*connect.Response[adminpb.ListAddressesResponse], error) {
-	return c.listAddresses.CallUnary(ctx, req)
+func (c *adminClient) ListAddresses(ctx context.Context, req *adminpb.ListAddressesRequest) (*adminpb.ListAddressesResponse, error) {
+	response, err := c.listAddresses.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveAddress calls altmail.admin.v1.Admin.RemoveAddress.
-func (c *adminClient) RemoveAddress(ctx context.Context, req *connect.Request[adminpb.RemoveAddressRequest]) (*connect.Response[adminpb.RemoveAddressResponse], error) {
-	return c.removeAddress.CallUnary(ctx, req)
+func (c *adminClient) RemoveAddress(ctx context.Context, req *adminpb.RemoveAddressRequest) (*adminpb.RemoveAddressResponse, error) {
+	response, err := c.removeAddress.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetAlias calls altmail.admin.v1.Admin.SetAlias.
-func (c *adminClient) SetAlias(ctx context.Context, req *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error) {
-	return c.setAlias.CallUnary(ctx, req)
+func (c *adminClient) SetAlias(ctx context.Context, req *adminpb.SetAliasRequest) (*adminpb.Alias, error) {
+	response, err := c.setAlias.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReleaseHold calls altmail.admin.v1.Admin.ReleaseHold.
-func (c *adminClient) ReleaseHold(ctx context.Context, req *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error) {
-	return c.releaseHold.CallUnary(ctx, req)
+func (c *adminClient) ReleaseHold(ctx context.Context, req *adminpb.ReleaseHoldRequest) (*adminpb.ReleaseHoldResponse, error) {
+	response, err := c.releaseHold.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // TraceMail calls altmail.admin.v1.Admin.TraceMail.
-func (c *adminClient) TraceMail(ctx context.Context, req *connect.Request[adminpb.TraceMailRequest]) (*connect.Response[adminpb.TraceMailResponse], error) {
-	return c.traceMail.CallUnary(ctx, req)
+func (c *adminClient) TraceMail(ctx context.Context, req *adminpb.TraceMailRequest) (*adminpb.TraceMailResponse, error) {
+	response, err := c.traceMail.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListQueue calls altmail.admin.v1.Admin.ListQueue.
-func (c *adminClient) ListQueue(ctx context.Context, req *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error) {
-	return c.listQueue.CallUnary(ctx, req)
+func (c *adminClient) ListQueue(ctx context.Context, req *adminpb.ListQueueRequest) (*adminpb.ListQueueResponse, error) {
+	response, err := c.listQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // TryQueue calls altmail.admin.v1.Admin.TryQueue.
-func (c *adminClient) TryQueue(ctx context.Context, req *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
-	return c.tryQueue.CallUnary(ctx, req)
+func (c *adminClient) TryQueue(ctx context.Context, req *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
+	response, err := c.tryQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // HoldQueue calls altmail.admin.v1.Admin.HoldQueue.
-func (c *adminClient) HoldQueue(ctx context.Context, req *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
-	return c.holdQueue.CallUnary(ctx, req)
+func (c *adminClient) HoldQueue(ctx context.Context, req *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
+	response, err := c.holdQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReleaseQueue calls altmail.admin.v1.Admin.ReleaseQueue.
-func (c *adminClient) ReleaseQueue(ctx context.Context, req *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
-	return c.releaseQueue.CallUnary(ctx, req)
+func (c *adminClient) ReleaseQueue(ctx context.Context, req *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
+	response, err := c.releaseQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BounceQueue calls altmail.admin.v1.Admin.BounceQueue.
-func (c *adminClient) BounceQueue(ctx context.Context, req *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
-	return c.bounceQueue.CallUnary(ctx, req)
+func (c *adminClient) BounceQueue(ctx context.Context, req *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
+	response, err := c.bounceQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteQueue calls altmail.admin.v1.Admin.DeleteQueue.
-func (c *adminClient) DeleteQueue(ctx context.Context, req *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
-	return c.deleteQueue.CallUnary(ctx, req)
+func (c *adminClient) DeleteQueue(ctx context.Context, req *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
+	response, err := c.deleteQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListSettings calls altmail.admin.v1.Admin.ListSettings.
-func (c *adminClient) ListSettings(ctx context.Context, req *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error) {
-	return c.listSettings.CallUnary(ctx, req)
+func (c *adminClient) ListSettings(ctx context.Context, req *adminpb.ListSettingsRequest) (*adminpb.ListSettingsResponse, error) {
+	response, err := c.listSettings.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetSettings calls altmail.admin.v1.Admin.SetSettings.
-func (c *adminClient) SetSettings(ctx context.Context, req *connect.Request[adminpb.SetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
-	return c.setSettings.CallUnary(ctx, req)
+func (c *adminClient) SetSettings(ctx context.Context, req *adminpb.SetSettingsRequest) (*adminpb.ChangeSettingsResponse, error) {
+	response, err := c.setSettings.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UnsetSettings calls altmail.admin.v1.Admin.UnsetSettings.
-func (c *adminClient) UnsetSettings(ctx context.Context, req *connect.Request[adminpb.UnsetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
-	return c.unsetSettings.CallUnary(ctx, req)
+func (c *adminClient) UnsetSettings(ctx context.Context, req *adminpb.UnsetSettingsRequest) (*adminpb.ChangeSettingsResponse, error) {
+	response, err := c.unsetSettings.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListRoutes calls altmail.admin.v1.Admin.ListRoutes.
-func (c *adminClient) ListRoutes(ctx context.Context, req *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error) {
-	return c.listRoutes.CallUnary(ctx, req)
+func (c *adminClient) ListRoutes(ctx context.Context, req *adminpb.ListRoutesRequest) (*adminpb.ListRoutesResponse, error) {
+	response, err := c.listRoutes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetRoute calls altmail.admin.v1.Admin.SetRoute.
-func (c *adminClient) SetRoute(ctx context.Context, req *connect.Request[adminpb.SetRouteRequest]) (*connect.Response[adminpb.Route], error) {
-	return c.setRoute.CallUnary(ctx, req)
+func (c *adminClient) SetRoute(ctx context.Context, req *adminpb.SetRouteRequest) (*adminpb.Route, error) {
+	response, err := c.setRoute.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveRoute calls altmail.admin.v1.Admin.RemoveRoute.
-func (c *adminClient) RemoveRoute(ctx context.Context, req *connect.Request[adminpb.RemoveRouteRequest]) (*connect.Response[adminpb.RemoveRouteResponse], error) {
-	return c.removeRoute.CallUnary(ctx, req)
+func (c *adminClient) RemoveRoute(ctx context.Context, req *adminpb.RemoveRouteRequest) (*adminpb.RemoveRouteResponse, error) {
+	response, err := c.removeRoute.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListCertificates calls altmail.admin.v1.Admin.ListCertificates.
-func (c *adminClient) ListCertificates(ctx context.Context, req *connect.Request[adminpb.ListCertificatesRequest]) (*connect.Response[adminpb.ListCertificatesResponse], error) {
-	return c.listCertificates.CallUnary(ctx, req)
+func (c *adminClient) ListCertificates(ctx context.Context, req *adminpb.ListCertificatesRequest) (*adminpb.ListCertificatesResponse, error) {
+	response, err := c.listCertificates.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RenewCertificates calls altmail.admin.v1.Admin.RenewCertificates.
-func (c *adminClient) RenewCertificates(ctx context.Context, req *connect.Request[adminpb.RenewCertificatesRequest]) (*connect.Response[adminpb.RenewCertificatesResponse], error) {
-	return c.renewCertificates.CallUnary(ctx, req)
+func (c *adminClient) RenewCertificates(ctx context.Context, req *adminpb.RenewCertificatesRequest) (*adminpb.RenewCertificatesResponse, error) {
+	response, err := c.renewCertificates.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ShowSending calls altmail.admin.v1.Admin.ShowSending.
-func (c *adminClient) ShowSending(ctx context.Context, req *connect.Request[adminpb.ShowSendingRequest]) (*connect.Response[adminpb.Sending], error) {
-	return c.showSending.CallUnary(ctx, req)
+func (c *adminClient) ShowSending(ctx context.Context, req *adminpb.ShowSendingRequest) (*adminpb.Sending, error) {
+	response, err := c.showSending.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetSending calls altmail.admin.v1.Admin.SetSending.
-func (c *adminClient) SetSending(ctx context.Context, req *connect.Request[adminpb.SetSendingRequest]) (*connect.Response[adminpb.Sending], error) {
-	return c.setSending.CallUnary(ctx, req)
+func (c *adminClient) SetSending(ctx context.Context, req *adminpb.SetSendingRequest) (*adminpb.Sending, error) {
+	response, err := c.setSending.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ShowForward calls altmail.admin.v1.Admin.ShowForward.
-func (c *adminClient) ShowForward(ctx context.Context, req *connect.Request[adminpb.ShowForwardRequest]) (*connect.Response[adminpb.Forward], error) {
-	return c.showForward.CallUnary(ctx, req)
+func (c *adminClient) ShowForward(ctx context.Context, req *adminpb.ShowForwardRequest) (*adminpb.Forward, error) {
+	response, err := c.showForward.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetForward calls altmail.admin.v1.Admin.SetForward.
-func (c *adminClient) SetForward(ctx context.Context, req *connect.Request[adminpb.SetForwardRequest]) (*connect.Response[adminpb.Forward], error) {
-	return c.setForward.CallUnary(ctx, req)
+func (c *adminClient) SetForward(ctx context.Context, req *adminpb.SetForwardRequest) (*adminpb.Forward, error) {
+	response, err := c.setForward.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ShowSenders calls altmail.admin.v1.Admin.ShowSenders.
-func (c *adminClient) ShowSenders(ctx context.Context, req *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error) {
-	return c.showSenders.CallUnary(ctx, req)
+func (c *adminClient) ShowSenders(ctx context.Context, req *adminpb.Senders) (*adminpb.Senders, error) {
+	response, err := c.showSenders.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetSenders calls altmail.admin.v1.Admin.SetSenders.
-func (c *adminClient) SetSenders(ctx context.Context, req *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error) {
-	return c.setSenders.CallUnary(ctx, req)
+func (c *adminClient) SetSenders(ctx context.Context, req *adminpb.Senders) (*adminpb.Senders, error) {
+	response, err := c.setSenders.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AddAPIToken calls altmail.admin.v1.Admin.AddAPIToken.
-func (c *adminClient) AddAPIToken(ctx context.Context, req *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.APIToken], error) {
-	return c.addAPIToken.CallUnary(ctx, req)
+func (c *adminClient) AddAPIToken(ctx context.Context, req *adminpb.APITokenRequest) (*adminpb.APIToken, error) {
+	response, err := c.addAPIToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListAPITokens calls altmail.admin.v1.Admin.ListAPITokens.
-func (c *adminClient) ListAPITokens(ctx context.Context, req *connect.Request[adminpb.ListAPITokensRequest]) (*connect.Response[adminpb.ListAPITokensResponse], error) {
-	return c.listAPITokens.CallUnary(ctx, req)
+func (c *adminClient) ListAPITokens(ctx context.Context, req *adminpb.ListAPITokensRequest) (*adminpb.ListAPITokensResponse, error) {
+	response, err := c.listAPITokens.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RevokeAPIToken calls altmail.admin.v1.Admin.RevokeAPIToken.
-func (c *adminClient) RevokeAPIToken(ctx context.Context, req *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.RevokeAPITokenResponse], error) {
-	return c.revokeAPIToken.CallUnary(ctx, req)
+func (c *adminClient) RevokeAPIToken(ctx context.Context, req *adminpb.APITokenRequest) (*adminpb.RevokeAPITokenResponse, error) {
+	response, err := c.revokeAPIToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GrantBackup calls altmail.admin.v1.Admin.GrantBackup.
-func (c *adminClient) GrantBackup(ctx context.Context, req *connect.Request[adminpb.GrantBackupRequest]) (*connect.Response[adminpb.GrantBackupResponse], error) {
-	return c.grantBackup.CallUnary(ctx, req)
+func (c *adminClient) GrantBackup(ctx context.Context, req *adminpb.GrantBackupRequest) (*adminpb.GrantBackupResponse, error) {
+	response, err := c.grantBackup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RevokeBackup calls altmail.admin.v1.Admin.RevokeBackup.
-func (c *adminClient) RevokeBackup(ctx context.Context, req *connect.Request[adminpb.RevokeBackupRequest]) (*connect.Response[adminpb.RevokeBackupResponse], error) {
-	return c.revokeBackup.CallUnary(ctx, req)
+func (c *adminClient) RevokeBackup(ctx context.Context, req *adminpb.RevokeBackupRequest) (*adminpb.RevokeBackupResponse, error) {
+	response, err := c.revokeBackup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListBackupGrants calls altmail.admin.v1.Admin.ListBackupGrants.
-func (c *adminClient) ListBackupGrants(ctx context.Context, req *connect.Request[adminpb.ListBackupGrantsRequest]) (*connect.Response[adminpb.ListBackupGrantsResponse], error) {
-	return c.listBackupGrants.CallUnary(ctx, req)
+func (c *adminClient) ListBackupGrants(ctx context.Context, req *adminpb.ListBackupGrantsRequest) (*adminpb.ListBackupGrantsResponse, error) {
+	response, err := c.listBackupGrants.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RestoreMessages calls altmail.admin.v1.Admin.RestoreMessages.
-func (c *adminClient) RestoreMessages(ctx context.Context) *connect.ClientStreamForClient[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse] {
-	return streaming(c.restoreMessages).CallClientStream(ctx)
+func (c *adminClient) RestoreMessages(ctx context.Context) (*connect.ClientStreamForClientSimple[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse], error) {
+	return c.restoreMessages.CallClientStreamSimple(ctx)
 }
 
 // AttachBucket calls altmail.admin.v1.Admin.AttachBucket.
-func (c *adminClient) AttachBucket(ctx context.Context, req *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
-	return c.attachBucket.CallUnary(ctx, req)
+func (c *adminClient) AttachBucket(ctx context.Context, req *adminpb.BucketRequest) (*adminpb.Bucket, error) {
+	response, err := c.attachBucket.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetBucket calls altmail.admin.v1.Admin.SetBucket.
-func (c *adminClient) SetBucket(ctx context.Context, req *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
-	return c.setBucket.CallUnary(ctx, req)
+func (c *adminClient) SetBucket(ctx context.Context, req *adminpb.BucketRequest) (*adminpb.Bucket, error) {
+	response, err := c.setBucket.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ClaimBucket calls altmail.admin.v1.Admin.ClaimBucket.
-func (c *adminClient) ClaimBucket(ctx context.Context, req *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
-	return c.claimBucket.CallUnary(ctx, req)
+func (c *adminClient) ClaimBucket(ctx context.Context, req *adminpb.ClaimBucketRequest) (*adminpb.Bucket, error) {
+	response, err := c.claimBucket.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DetachBucket calls altmail.admin.v1.Admin.DetachBucket.
-func (c *adminClient) DetachBucket(ctx context.Context, req *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
-	return c.detachBucket.CallUnary(ctx, req)
+func (c *adminClient) DetachBucket(ctx context.Context, req *adminpb.DetachBucketRequest) (*adminpb.Bucket, error) {
+	response, err := c.detachBucket.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ShowBucket calls altmail.admin.v1.Admin.ShowBucket.
-func (c *adminClient) ShowBucket(ctx context.Context, req *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
-	return c.showBucket.CallUnary(ctx, req)
+func (c *adminClient) ShowBucket(ctx context.Context, req *adminpb.ShowBucketRequest) (*adminpb.Bucket, error) {
+	response, err := c.showBucket.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListMissingBodies calls altmail.admin.v1.Admin.ListMissingBodies.
-func (c *adminClient) ListMissingBodies(ctx context.Context, req *connect.Request[adminpb.ListMissingBodiesRequest]) (*connect.Response[adminpb.ListMissingBodiesResponse], error) {
-	return c.listMissingBodies.CallUnary(ctx, req)
+func (c *adminClient) ListMissingBodies(ctx context.Context, req *adminpb.ListMissingBodiesRequest) (*adminpb.ListMissingBodiesResponse, error) {
+	response, err := c.listMissingBodies.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RepairBodies calls altmail.admin.v1.Admin.RepairBodies.
-func (c *adminClient) RepairBodies(ctx context.Context) *connect.ClientStreamForClient[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse] {
-	return streaming(c.repairBodies).CallClientStream(ctx)
+func (c *adminClient) RepairBodies(ctx context.Context) (*connect.ClientStreamForClientSimple[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse], error) {
+	return c.repairBodies.CallClientStreamSimple(ctx)
 }
 
 // DeclareBodiesLost calls altmail.admin.v1.Admin.DeclareBodiesLost.
-func (c *adminClient) DeclareBodiesLost(ctx context.Context, req *connect.Request[adminpb.DeclareBodiesLostRequest]) (*connect.Response[adminpb.DeclareBodiesLostResponse], error) {
-	return c.declareBodiesLost.CallUnary(ctx, req)
+func (c *adminClient) DeclareBodiesLost(ctx context.Context, req *adminpb.DeclareBodiesLostRequest) (*adminpb.DeclareBodiesLostResponse, error) {
+	response, err := c.declareBodiesLost.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListAudit calls altmail.admin.v1.Admin.ListAudit.
-func (c *adminClient) ListAudit(ctx context.Context, req *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error) {
-	return c.listAudit.CallUnary(ctx, req)
+func (c *adminClient) ListAudit(ctx context.Context, req *adminpb.ListAuditRequest) (*adminpb.ListAuditResponse, error) {
+	response, err := c.listAudit.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // VerifyAudit calls altmail.admin.v1.Admin.VerifyAudit.
-func (c *adminClient) VerifyAudit(ctx context.Context, req *connect.Request[adminpb.VerifyAuditRequest]) (*connect.Response[adminpb.VerifyAuditResponse], error) {
-	return c.verifyAudit.CallUnary(ctx, req)
+func (c *adminClient) VerifyAudit(ctx context.Context, req *adminpb.VerifyAuditRequest) (*adminpb.VerifyAuditResponse, error) {
+	response, err := c.verifyAudit.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // KeepAudit calls altmail.admin.v1.Admin.KeepAudit.
-func (c *adminClient) KeepAudit(ctx context.Context, req *connect.Request[adminpb.KeepAuditRequest]) (*connect.Response[adminpb.KeepAuditResponse], error) {
-	return c.keepAudit.CallUnary(ctx, req)
+func (c *adminClient) KeepAudit(ctx context.Context, req *adminpb.KeepAuditRequest) (*adminpb.KeepAuditResponse, error) {
+	response, err := c.keepAudit.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListSessions calls altmail.admin.v1.Admin.ListSessions.
-func (c *adminClient) ListSessions(ctx context.Context, req *connect.Request[adminpb.ListSessionsRequest]) (*connect.Response[adminpb.ListSessionsResponse], error) {
-	return c.listSessions.CallUnary(ctx, req)
+func (c *adminClient) ListSessions(ctx context.Context, req *adminpb.ListSessionsRequest) (*adminpb.ListSessionsResponse, error) {
+	response, err := c.listSessions.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // KickSessions calls altmail.admin.v1.Admin.KickSessions.
-func (c *adminClient) KickSessions(ctx context.Context, req *connect.Request[adminpb.KickSessionsRequest]) (*connect.Response[adminpb.KickSessionsResponse], error) {
-	return c.kickSessions.CallUnary(ctx, req)
+func (c *adminClient) KickSessions(ctx context.Context, req *adminpb.KickSessionsRequest) (*adminpb.KickSessionsResponse, error) {
+	response, err := c.kickSessions.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // KeyStatus calls altmail.admin.v1.Admin.KeyStatus.
-func (c *adminClient) KeyStatus(ctx context.Context, req *connect.Request[adminpb.KeyStatusRequest]) (*connect.Response[adminpb.KeyStatusResponse], error) {
-	return c.keyStatus.CallUnary(ctx, req)
+func (c *adminClient) KeyStatus(ctx context.Context, req *adminpb.KeyStatusRequest) (*adminpb.KeyStatusResponse, error) {
+	response, err := c.keyStatus.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RotateKeys calls altmail.admin.v1.Admin.RotateKeys.
-func (c *adminClient) RotateKeys(ctx context.Context, req *connect.Request[adminpb.RotateKeysRequest]) (*connect.Response[adminpb.RotateKeysResponse], error) {
-	return c.rotateKeys.CallUnary(ctx, req)
+func (c *adminClient) RotateKeys(ctx context.Context, req *adminpb.RotateKeysRequest) (*adminpb.RotateKeysResponse, error) {
+	response, err := c.rotateKeys.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetKeySource calls altmail.admin.v1.Admin.SetKeySource.
-func (c *adminClient) SetKeySource(ctx context.Context, req *connect.Request[adminpb.SetKeySourceRequest]) (*connect.Response[adminpb.SetKeySourceResponse], error) {
-	return c.setKeySource.CallUnary(ctx, req)
+func (c *adminClient) SetKeySource(ctx context.Context, req *adminpb.SetKeySourceRequest) (*adminpb.SetKeySourceResponse, error) {
+	response, err := c.setKeySource.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Check calls altmail.admin.v1.Admin.Check.
-func (c *adminClient) Check(ctx context.Context, req *connect.Request[adminpb.CheckRequest]) (*connect.Response[adminpb.CheckResponse], error) {
-	return c.check.CallUnary(ctx, req)
+func (c *adminClient) Check(ctx context.Context, req *adminpb.CheckRequest) (*adminpb.CheckResponse, error) {
+	response, err := c.check.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Stats calls altmail.admin.v1.Admin.Stats.
-func (c *adminClient) Stats(ctx context.Context, req *connect.Request[adminpb.StatsRequest]) (*connect.Response[adminpb.StatsResponse], error) {
-	return c.stats.CallUnary(ctx, req)
+func (c *adminClient) Stats(ctx context.Context, req *adminpb.StatsRequest) (*adminpb.StatsResponse, error) {
+	response, err := c.stats.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AdminHandler is an implementation of the altmail.admin.v1.Admin service.
 type AdminHandler interface {
 	// Cluster.
-	ClusterStatus(context.Context, *connect.Request[adminpb.ClusterStatusRequest]) (*connect.Response[adminpb.ClusterStatusResponse], error)
-	CreateToken(context.Context, *connect.Request[adminpb.CreateTokenRequest]) (*connect.Response[adminpb.CreateTokenResponse], error)
-	ListJoinTokens(context.Context, *connect.Request[adminpb.ListJoinTokensRequest]) (*connect.Response[adminpb.ListJoinTokensResponse], error)
-	RevokeJoinToken(context.Context, *connect.Request[adminpb.RevokeJoinTokenRequest]) (*connect.Response[adminpb.RevokeJoinTokenResponse], error)
-	Leave(context.Context, *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error)
-	Evict(context.Context, *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error)
-	Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error)
+	ClusterStatus(context.Context, *adminpb.ClusterStatusRequest) (*adminpb.ClusterStatusResponse, error)
+	CreateToken(context.Context, *adminpb.CreateTokenRequest) (*adminpb.CreateTokenResponse, error)
+	ListJoinTokens(context.Context, *adminpb.ListJoinTokensRequest) (*adminpb.ListJoinTokensResponse, error)
+	RevokeJoinToken(context.Context, *adminpb.RevokeJoinTokenRequest) (*adminpb.RevokeJoinTokenResponse, error)
+	Leave(context.Context, *adminpb.LeaveRequest) (*adminpb.LeaveResponse, error)
+	Evict(context.Context, *adminpb.EvictRequest) (*adminpb.EvictResponse, error)
+	Transfer(context.Context, *adminpb.TransferRequest) (*adminpb.TransferResponse, error)
 	// AddGroup adds a mail group, or finishes the one that is being added. It reports what it
 	// waits for, and ends when the group takes accounts.
-	AddGroup(context.Context, *connect.Request[adminpb.AddGroupRequest], *connect.ServerStream[adminpb.AddGroupResponse]) error
+	AddGroup(context.Context, *adminpb.AddGroupRequest, *connect.ServerStream[adminpb.AddGroupResponse]) error
 	// ConfirmTime lets the cluster's time follow a jump of all clocks.
-	ConfirmTime(context.Context, *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error)
-	CompareReplicas(context.Context, *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error)
+	ConfirmTime(context.Context, *adminpb.ConfirmTimeRequest) (*adminpb.ConfirmTimeResponse, error)
+	CompareReplicas(context.Context, *adminpb.CompareReplicasRequest) (*adminpb.CompareReplicasResponse, error)
 	// OpenLogins lets users in again after a restore or a recover.
-	OpenLogins(context.Context, *connect.Request[adminpb.OpenLoginsRequest]) (*connect.Response[adminpb.OpenLoginsResponse], error)
+	OpenLogins(context.Context, *adminpb.OpenLoginsRequest) (*adminpb.OpenLoginsResponse, error)
 	// ListAccess lists the tokens, app passwords, shares, forwards and senders, a page at a time.
-	ListAccess(context.Context, *connect.Request[adminpb.ListAccessRequest]) (*connect.Response[adminpb.ListAccessResponse], error)
+	ListAccess(context.Context, *adminpb.ListAccessRequest) (*adminpb.ListAccessResponse, error)
 	// Accounts.
-	AddAccount(context.Context, *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error)
-	ListAccounts(context.Context, *connect.Request[adminpb.ListAccountsRequest]) (*connect.Response[adminpb.ListAccountsResponse], error)
-	ShowAccount(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.Account], error)
-	SetPassword(context.Context, *connect.Request[adminpb.SetPasswordRequest]) (*connect.Response[adminpb.SetPasswordResponse], error)
+	AddAccount(context.Context, *adminpb.AddAccountRequest) (*adminpb.Account, error)
+	ListAccounts(context.Context, *adminpb.ListAccountsRequest) (*adminpb.ListAccountsResponse, error)
+	ShowAccount(context.Context, *adminpb.ShowAccountRequest) (*adminpb.Account, error)
+	SetPassword(context.Context, *adminpb.SetPasswordRequest) (*adminpb.SetPasswordResponse, error)
 	// ResetAccount returns a one-time link with which the user chooses a password.
-	ResetAccount(context.Context, *connect.Request[adminpb.ResetAccountRequest]) (*connect.Response[adminpb.Link], error)
-	AddAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.AppPassword], error)
-	ListAppPasswords(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.ListAppPasswordsResponse], error)
-	RemoveAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.RemoveAppPasswordResponse], error)
-	SetQuota(context.Context, *connect.Request[adminpb.SetQuotaRequest]) (*connect.Response[adminpb.Account], error)
-	SetMask(context.Context, *connect.Request[adminpb.SetMaskRequest]) (*connect.Response[adminpb.Account], error)
-	ShareMailbox(context.Context, *connect.Request[adminpb.ShareMailboxRequest]) (*connect.Response[adminpb.Share], error)
-	ListShares(context.Context, *connect.Request[adminpb.ListSharesRequest]) (*connect.Response[adminpb.ListSharesResponse], error)
-	SuspendAccount(context.Context, *connect.Request[adminpb.SuspendAccountRequest]) (*connect.Response[adminpb.Account], error)
-	ResumeAccount(context.Context, *connect.Request[adminpb.ResumeAccountRequest]) (*connect.Response[adminpb.Account], error)
-	CloseAccount(context.Context, *connect.Request[adminpb.CloseAccountRequest]) (*connect.Response[adminpb.CloseAccountResponse], error)
-	ReopenAccount(context.Context, *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error)
-	SetTerms(context.Context, *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error)
-	RenameAccount(context.Context, *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error)
-	Broadcast(context.Context, *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error)
+	ResetAccount(context.Context, *adminpb.ResetAccountRequest) (*adminpb.Link, error)
+	AddAppPassword(context.Context, *adminpb.AppPasswordRequest) (*adminpb.AppPassword, error)
+	ListAppPasswords(context.Context, *adminpb.ShowAccountRequest) (*adminpb.ListAppPasswordsResponse, error)
+	RemoveAppPassword(context.Context, *adminpb.AppPasswordRequest) (*adminpb.RemoveAppPasswordResponse, error)
+	SetQuota(context.Context, *adminpb.SetQuotaRequest) (*adminpb.Account, error)
+	SetMask(context.Context, *adminpb.SetMaskRequest) (*adminpb.Account, error)
+	ShareMailbox(context.Context, *adminpb.ShareMailboxRequest) (*adminpb.Share, error)
+	ListShares(context.Context, *adminpb.ListSharesRequest) (*adminpb.ListSharesResponse, error)
+	SuspendAccount(context.Context, *adminpb.SuspendAccountRequest) (*adminpb.Account, error)
+	ResumeAccount(context.Context, *adminpb.ResumeAccountRequest) (*adminpb.Account, error)
+	CloseAccount(context.Context, *adminpb.CloseAccountRequest) (*adminpb.CloseAccountResponse, error)
+	ReopenAccount(context.Context, *adminpb.ReopenAccountRequest) (*adminpb.Account, error)
+	SetTerms(context.Context, *adminpb.SetTermsRequest) (*adminpb.Account, error)
+	RenameAccount(context.Context, *adminpb.RenameAccountRequest) (*adminpb.Account, error)
+	Broadcast(context.Context, *adminpb.BroadcastRequest) (*adminpb.BroadcastResponse, error)
 	// ListErasures returns the accounts that are closed or unpaid. PauseErasure stops all their
 	// automatic steps, and ResumeErasure lets them go on. Both return the list too.
-	ListErasures(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
-	PauseErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
-	ResumeErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
-	SetPlan(context.Context, *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error)
-	ListPlans(context.Context, *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error)
-	RemovePlan(context.Context, *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error)
-	LockAccount(context.Context, *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error)
-	UnlockAccount(context.Context, *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error)
-	ListDeleted(context.Context, *connect.Request[adminpb.ListDeletedRequest]) (*connect.Response[adminpb.Deleted], error)
-	SetUndeleteTime(context.Context, *connect.Request[adminpb.SetUndeleteTimeRequest]) (*connect.Response[adminpb.Deleted], error)
-	Undelete(context.Context, *connect.Request[adminpb.UndeleteRequest]) (*connect.Response[adminpb.Deleted], error)
-	PurgeDeleted(context.Context, *connect.Request[adminpb.PurgeDeletedRequest]) (*connect.Response[adminpb.Deleted], error)
+	ListErasures(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
+	PauseErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
+	ResumeErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
+	SetPlan(context.Context, *adminpb.SetPlanRequest) (*adminpb.Plan, error)
+	ListPlans(context.Context, *adminpb.ListPlansRequest) (*adminpb.ListPlansResponse, error)
+	RemovePlan(context.Context, *adminpb.RemovePlanRequest) (*adminpb.RemovePlanResponse, error)
+	LockAccount(context.Context, *adminpb.LockAccountRequest) (*adminpb.LockAccountResponse, error)
+	UnlockAccount(context.Context, *adminpb.UnlockAccountRequest) (*adminpb.UnlockAccountResponse, error)
+	ListDeleted(context.Context, *adminpb.ListDeletedRequest) (*adminpb.Deleted, error)
+	SetUndeleteTime(context.Context, *adminpb.SetUndeleteTimeRequest) (*adminpb.Deleted, error)
+	Undelete(context.Context, *adminpb.UndeleteRequest) (*adminpb.Deleted, error)
+	PurgeDeleted(context.Context, *adminpb.PurgeDeletedRequest) (*adminpb.Deleted, error)
 	// Import and export. Each call names the account by an address.
-	BeginImport(context.Context, *connect.Request[adminpb.BeginImportRequest]) (*connect.Response[adminpb.BeginImportResponse], error)
-	OpenImport(context.Context, *connect.Request[adminpb.OpenImportRequest]) (*connect.Response[adminpb.ImportPlace], error)
-	ImportMessages(context.Context, *connect.ClientStream[adminpb.ImportMessagesRequest]) (*connect.Response[adminpb.ImportMessagesResponse], error)
-	ListImportMailboxes(context.Context, *connect.Request[adminpb.ListImportMailboxesRequest]) (*connect.Response[adminpb.ListImportMailboxesResponse], error)
-	ListImportMessages(context.Context, *connect.Request[adminpb.ListImportMessagesRequest]) (*connect.Response[adminpb.ListImportMessagesResponse], error)
-	HashImportMessages(context.Context, *connect.Request[adminpb.HashImportMessagesRequest]) (*connect.Response[adminpb.HashImportMessagesResponse], error)
-	UpdateImport(context.Context, *connect.Request[adminpb.UpdateImportRequest]) (*connect.Response[adminpb.UpdateImportResponse], error)
-	FinishImport(context.Context, *connect.Request[adminpb.FinishImportRequest]) (*connect.Response[adminpb.ImportPlace], error)
-	ImportUIDLs(context.Context, *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*connect.Response[adminpb.ImportUIDLsResponse], error)
-	ImportSubscriptions(context.Context, *connect.Request[adminpb.ImportSubscriptionsRequest]) (*connect.Response[adminpb.ImportSubscriptionsResponse], error)
-	ExportAccount(context.Context, *connect.Request[adminpb.ExportAccountRequest], *connect.ServerStream[adminpb.ExportAccountResponse]) error
+	BeginImport(context.Context, *adminpb.BeginImportRequest) (*adminpb.BeginImportResponse, error)
+	OpenImport(context.Context, *adminpb.OpenImportRequest) (*adminpb.ImportPlace, error)
+	ImportMessages(context.Context, *connect.ClientStream[adminpb.ImportMessagesRequest]) (*adminpb.ImportMessagesResponse, error)
+	ListImportMailboxes(context.Context, *adminpb.ListImportMailboxesRequest) (*adminpb.ListImportMailboxesResponse, error)
+	ListImportMessages(context.Context, *adminpb.ListImportMessagesRequest) (*adminpb.ListImportMessagesResponse, error)
+	HashImportMessages(context.Context, *adminpb.HashImportMessagesRequest) (*adminpb.HashImportMessagesResponse, error)
+	UpdateImport(context.Context, *adminpb.UpdateImportRequest) (*adminpb.UpdateImportResponse, error)
+	FinishImport(context.Context, *adminpb.FinishImportRequest) (*adminpb.ImportPlace, error)
+	ImportUIDLs(context.Context, *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*adminpb.ImportUIDLsResponse, error)
+	ImportSubscriptions(context.Context, *adminpb.ImportSubscriptionsRequest) (*adminpb.ImportSubscriptionsResponse, error)
+	ExportAccount(context.Context, *adminpb.ExportAccountRequest, *connect.ServerStream[adminpb.ExportAccountResponse]) error
 	// Sieve scripts.
-	ListScripts(context.Context, *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.ListScriptsResponse], error)
-	GetScript(context.Context, *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Script], error)
-	PutScript(context.Context, *connect.Request[adminpb.PutScriptRequest]) (*connect.Response[adminpb.Notes], error)
-	ActivateScript(context.Context, *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Notes], error)
-	TestScript(context.Context, *connect.ClientStream[adminpb.TestScriptRequest]) (*connect.Response[adminpb.TestScriptResponse], error)
+	ListScripts(context.Context, *adminpb.ScriptRequest) (*adminpb.ListScriptsResponse, error)
+	GetScript(context.Context, *adminpb.ScriptRequest) (*adminpb.Script, error)
+	PutScript(context.Context, *adminpb.PutScriptRequest) (*adminpb.Notes, error)
+	ActivateScript(context.Context, *adminpb.ScriptRequest) (*adminpb.Notes, error)
+	TestScript(context.Context, *connect.ClientStream[adminpb.TestScriptRequest]) (*adminpb.TestScriptResponse, error)
 	// Domains.
-	AddDomain(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error)
-	ListDomains(context.Context, *connect.Request[adminpb.ListDomainsRequest]) (*connect.Response[adminpb.ListDomainsResponse], error)
-	RemoveDomain(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error)
-	DomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error)
-	CheckDomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.CheckDomainRecordsResponse], error)
-	RotateDKIM(context.Context, *connect.Request[adminpb.RotateDKIMRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error)
-	SetPostmaster(context.Context, *connect.Request[adminpb.SetPostmasterRequest]) (*connect.Response[adminpb.Notes], error)
+	AddDomain(context.Context, *adminpb.DomainRequest) (*adminpb.Notes, error)
+	ListDomains(context.Context, *adminpb.ListDomainsRequest) (*adminpb.ListDomainsResponse, error)
+	RemoveDomain(context.Context, *adminpb.DomainRequest) (*adminpb.Notes, error)
+	DomainRecords(context.Context, *adminpb.DomainRequest) (*adminpb.DomainRecordsResponse, error)
+	CheckDomainRecords(context.Context, *adminpb.DomainRequest) (*adminpb.CheckDomainRecordsResponse, error)
+	RotateDKIM(context.Context, *adminpb.RotateDKIMRequest) (*adminpb.DomainRecordsResponse, error)
+	SetPostmaster(context.Context, *adminpb.SetPostmasterRequest) (*adminpb.Notes, error)
 	// Addresses.
-	AddAddress(context.Context, *connect.Request[adminpb.AddAddressRequest]) (*connect.Response[adminpb.AddAddressResponse], error)
-	Pseudonym(context.Context, *connect.Request[adminpb.PseudonymRequest]) (*connect.Response[adminpb.PseudonymResponse], error)
-	ListAddresses(context.Context, *connect.Request[adminpb.ListAddressesRequest]) (*connect.Response[adminpb.ListAddressesResponse], error)
-	RemoveAddress(context.Context, *connect.Request[adminpb.RemoveAddressRequest]) (*connect.Response[adminpb.RemoveAddressResponse], error)
-	SetAlias(context.Context, *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error)
-	ReleaseHold(context.Context, *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error)
+	AddAddress(context.Context, *adminpb.AddAddressRequest) (*adminpb.AddAddressResponse, error)
+	Pseudonym(context.Context, *adminpb.PseudonymRequest) (*adminpb.PseudonymResponse, error)
+	ListAddresses(context.Context, *adminpb.ListAddressesRequest) (*adminpb.ListAddressesResponse, error)
+	RemoveAddress(context.Context, *adminpb.RemoveAddressRequest) (*adminpb.RemoveAddressResponse, error)
+	SetAlias(context.Context, *adminpb.SetAliasRequest) (*adminpb.Alias, error)
+	ReleaseHold(context.Context, *adminpb.ReleaseHoldRequest) (*adminpb.ReleaseHoldResponse, error)
 	// Mail to the outside.
-	TraceMail(context.Context, *connect.Request[adminpb.TraceMailRequest]) (*connect.Response[adminpb.TraceMailResponse], error)
-	ListQueue(context.Context, *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error)
-	TryQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
-	HoldQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
-	ReleaseQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
-	BounceQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
-	DeleteQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
-	ListSettings(context.Context, *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error)
-	SetSettings(context.Context, *connect.Request[adminpb.SetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error)
-	UnsetSettings(context.Context, *connect.Request[adminpb.UnsetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error)
-	ListRoutes(context.Context, *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error)
-	SetRoute(context.Context, *connect.Request[adminpb.SetRouteRequest]) (*connect.Response[adminpb.Route], error)
-	RemoveRoute(context.Context, *connect.Request[adminpb.RemoveRouteRequest]) (*connect.Response[adminpb.RemoveRouteResponse], error)
-	ListCertificates(context.Context, *connect.Request[adminpb.ListCertificatesRequest]) (*connect.Response[adminpb.ListCertificatesResponse], error)
-	RenewCertificates(context.Context, *connect.Request[adminpb.RenewCertificatesRequest]) (*connect.Response[adminpb.RenewCertificatesResponse], error)
-	ShowSending(context.Context, *connect.Request[adminpb.ShowSendingRequest]) (*connect.Response[adminpb.Sending], error)
-	SetSending(context.Context, *connect.Request[adminpb.SetSendingRequest]) (*connect.Response[adminpb.Sending], error)
-	ShowForward(context.Context, *connect.Request[adminpb.ShowForwardRequest]) (*connect.Response[adminpb.Forward], error)
-	SetForward(context.Context, *connect.Request[adminpb.SetForwardRequest]) (*connect.Response[adminpb.Forward], error)
-	ShowSenders(context.Context, *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error)
-	SetSenders(context.Context, *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error)
+	TraceMail(context.Context, *adminpb.TraceMailRequest) (*adminpb.TraceMailResponse, error)
+	ListQueue(context.Context, *adminpb.ListQueueRequest) (*adminpb.ListQueueResponse, error)
+	TryQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+	HoldQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+	ReleaseQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+	BounceQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+	DeleteQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+	ListSettings(context.Context, *adminpb.ListSettingsRequest) (*adminpb.ListSettingsResponse, error)
+	SetSettings(context.Context, *adminpb.SetSettingsRequest) (*adminpb.ChangeSettingsResponse, error)
+	UnsetSettings(context.Context, *adminpb.UnsetSettingsRequest) (*adminpb.ChangeSettingsResponse, error)
+	ListRoutes(context.Context, *adminpb.ListRoutesRequest) (*adminpb.ListRoutesResponse, error)
+	SetRoute(context.Context, *adminpb.SetRouteRequest) (*adminpb.Route, error)
+	RemoveRoute(context.Context, *adminpb.RemoveRouteRequest) (*adminpb.RemoveRouteResponse, error)
+	ListCertificates(context.Context, *adminpb.ListCertificatesRequest) (*adminpb.ListCertificatesResponse, error)
+	RenewCertificates(context.Context, *adminpb.RenewCertificatesRequest) (*adminpb.RenewCertificatesResponse, error)
+	ShowSending(context.Context, *adminpb.ShowSendingRequest) (*adminpb.Sending, error)
+	SetSending(context.Context, *adminpb.SetSendingRequest) (*adminpb.Sending, error)
+	ShowForward(context.Context, *adminpb.ShowForwardRequest) (*adminpb.Forward, error)
+	SetForward(context.Context, *adminpb.SetForwardRequest) (*adminpb.Forward, error)
+	ShowSenders(context.Context, *adminpb.Senders) (*adminpb.Senders, error)
+	SetSenders(context.Context, *adminpb.Senders) (*adminpb.Senders, error)
 	// Tokens for this API on the web listener.
-	AddAPIToken(context.Context, *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.APIToken], error)
-	ListAPITokens(context.Context, *connect.Request[adminpb.ListAPITokensRequest]) (*connect.Response[adminpb.ListAPITokensResponse], error)
-	RevokeAPIToken(context.Context, *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.RevokeAPITokenResponse], error)
+	AddAPIToken(context.Context, *adminpb.APITokenRequest) (*adminpb.APIToken, error)
+	ListAPITokens(context.Context, *adminpb.ListAPITokensRequest) (*adminpb.ListAPITokensResponse, error)
+	RevokeAPIToken(context.Context, *adminpb.APITokenRequest) (*adminpb.RevokeAPITokenResponse, error)
 	// Backups.
-	GrantBackup(context.Context, *connect.Request[adminpb.GrantBackupRequest]) (*connect.Response[adminpb.GrantBackupResponse], error)
-	RevokeBackup(context.Context, *connect.Request[adminpb.RevokeBackupRequest]) (*connect.Response[adminpb.RevokeBackupResponse], error)
-	ListBackupGrants(context.Context, *connect.Request[adminpb.ListBackupGrantsRequest]) (*connect.Response[adminpb.ListBackupGrantsResponse], error)
-	RestoreMessages(context.Context, *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*connect.Response[adminpb.RestoreMessagesResponse], error)
+	GrantBackup(context.Context, *adminpb.GrantBackupRequest) (*adminpb.GrantBackupResponse, error)
+	RevokeBackup(context.Context, *adminpb.RevokeBackupRequest) (*adminpb.RevokeBackupResponse, error)
+	ListBackupGrants(context.Context, *adminpb.ListBackupGrantsRequest) (*adminpb.ListBackupGrantsResponse, error)
+	RestoreMessages(context.Context, *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*adminpb.RestoreMessagesResponse, error)
 	// The bucket for old mail.
-	AttachBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error)
-	SetBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error)
-	ClaimBucket(context.Context, *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error)
-	DetachBucket(context.Context, *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error)
-	ShowBucket(context.Context, *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error)
-	ListMissingBodies(context.Context, *connect.Request[adminpb.ListMissingBodiesRequest]) (*connect.Response[adminpb.ListMissingBodiesResponse], error)
-	RepairBodies(context.Context, *connect.ClientStream[adminpb.RepairBodiesRequest]) (*connect.Response[adminpb.RepairBodiesResponse], error)
-	DeclareBodiesLost(context.Context, *connect.Request[adminpb.DeclareBodiesLostRequest]) (*connect.Response[adminpb.DeclareBodiesLostResponse], error)
+	AttachBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error)
+	SetBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error)
+	ClaimBucket(context.Context, *adminpb.ClaimBucketRequest) (*adminpb.Bucket, error)
+	DetachBucket(context.Context, *adminpb.DetachBucketRequest) (*adminpb.Bucket, error)
+	ShowBucket(context.Context, *adminpb.ShowBucketRequest) (*adminpb.Bucket, error)
+	ListMissingBodies(context.Context, *adminpb.ListMissingBodiesRequest) (*adminpb.ListMissingBodiesResponse, error)
+	RepairBodies(context.Context, *connect.ClientStream[adminpb.RepairBodiesRequest]) (*adminpb.RepairBodiesResponse, error)
+	DeclareBodiesLost(context.Context, *adminpb.DeclareBodiesLostRequest) (*adminpb.DeclareBodiesLostResponse, error)
 	// Audit log.
-	ListAudit(context.Context, *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error)
-	VerifyAudit(context.Context, *connect.Request[adminpb.VerifyAuditRequest]) (*connect.Response[adminpb.VerifyAuditResponse], error)
-	KeepAudit(context.Context, *connect.Request[adminpb.KeepAuditRequest]) (*connect.Response[adminpb.KeepAuditResponse], error)
+	ListAudit(context.Context, *adminpb.ListAuditRequest) (*adminpb.ListAuditResponse, error)
+	VerifyAudit(context.Context, *adminpb.VerifyAuditRequest) (*adminpb.VerifyAuditResponse, error)
+	KeepAudit(context.Context, *adminpb.KeepAuditRequest) (*adminpb.KeepAuditResponse, error)
 	// IMAP connections on all nodes, and keys.
-	ListSessions(context.Context, *connect.Request[adminpb.ListSessionsRequest]) (*connect.Response[adminpb.ListSessionsResponse], error)
-	KickSessions(context.Context, *connect.Request[adminpb.KickSessionsRequest]) (*connect.Response[adminpb.KickSessionsResponse], error)
-	KeyStatus(context.Context, *connect.Request[adminpb.KeyStatusRequest]) (*connect.Response[adminpb.KeyStatusResponse], error)
-	RotateKeys(context.Context, *connect.Request[adminpb.RotateKeysRequest]) (*connect.Response[adminpb.RotateKeysResponse], error)
+	ListSessions(context.Context, *adminpb.ListSessionsRequest) (*adminpb.ListSessionsResponse, error)
+	KickSessions(context.Context, *adminpb.KickSessionsRequest) (*adminpb.KickSessionsResponse, error)
+	KeyStatus(context.Context, *adminpb.KeyStatusRequest) (*adminpb.KeyStatusResponse, error)
+	RotateKeys(context.Context, *adminpb.RotateKeysRequest) (*adminpb.RotateKeysResponse, error)
 	// SetKeySource changes where this node's unlock key comes from.
-	SetKeySource(context.Context, *connect.Request[adminpb.SetKeySourceRequest]) (*connect.Response[adminpb.SetKeySourceResponse], error)
+	SetKeySource(context.Context, *adminpb.SetKeySourceRequest) (*adminpb.SetKeySourceResponse, error)
 	// The node itself.
-	Check(context.Context, *connect.Request[adminpb.CheckRequest]) (*connect.Response[adminpb.CheckResponse], error)
-	Stats(context.Context, *connect.Request[adminpb.StatsRequest]) (*connect.Response[adminpb.StatsResponse], error)
+	Check(context.Context, *adminpb.CheckRequest) (*adminpb.CheckResponse, error)
+	Stats(context.Context, *adminpb.StatsRequest) (*adminpb.StatsResponse, error)
 }
 
 // NewAdminHandler builds an HTTP handler from the service implementation. It returns the path on
@@ -2012,709 +2456,709 @@ type AdminHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	adminMethods := adminpb.File_admin_proto.Services().ByName("Admin").Methods()
-	adminClusterStatusHandler := newUnaryHandler(
+	adminClusterStatusHandler := connect.NewUnaryHandlerSimple(
 		AdminClusterStatusProcedure,
 		svc.ClusterStatus,
 		connect.WithSchema(adminMethods.ByName("ClusterStatus")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminCreateTokenHandler := newUnaryHandler(
+	adminCreateTokenHandler := connect.NewUnaryHandlerSimple(
 		AdminCreateTokenProcedure,
 		svc.CreateToken,
 		connect.WithSchema(adminMethods.ByName("CreateToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListJoinTokensHandler := newUnaryHandler(
+	adminListJoinTokensHandler := connect.NewUnaryHandlerSimple(
 		AdminListJoinTokensProcedure,
 		svc.ListJoinTokens,
 		connect.WithSchema(adminMethods.ByName("ListJoinTokens")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRevokeJoinTokenHandler := newUnaryHandler(
+	adminRevokeJoinTokenHandler := connect.NewUnaryHandlerSimple(
 		AdminRevokeJoinTokenProcedure,
 		svc.RevokeJoinToken,
 		connect.WithSchema(adminMethods.ByName("RevokeJoinToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminLeaveHandler := newUnaryHandler(
+	adminLeaveHandler := connect.NewUnaryHandlerSimple(
 		AdminLeaveProcedure,
 		svc.Leave,
 		connect.WithSchema(adminMethods.ByName("Leave")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminEvictHandler := newUnaryHandler(
+	adminEvictHandler := connect.NewUnaryHandlerSimple(
 		AdminEvictProcedure,
 		svc.Evict,
 		connect.WithSchema(adminMethods.ByName("Evict")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminTransferHandler := newUnaryHandler(
+	adminTransferHandler := connect.NewUnaryHandlerSimple(
 		AdminTransferProcedure,
 		svc.Transfer,
 		connect.WithSchema(adminMethods.ByName("Transfer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAddGroupHandler := connect.NewServerStreamHandler(
+	adminAddGroupHandler := connect.NewServerStreamHandlerSimple(
 		AdminAddGroupProcedure,
 		svc.AddGroup,
 		connect.WithSchema(adminMethods.ByName("AddGroup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminConfirmTimeHandler := newUnaryHandler(
+	adminConfirmTimeHandler := connect.NewUnaryHandlerSimple(
 		AdminConfirmTimeProcedure,
 		svc.ConfirmTime,
 		connect.WithSchema(adminMethods.ByName("ConfirmTime")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminCompareReplicasHandler := newUnaryHandler(
+	adminCompareReplicasHandler := connect.NewUnaryHandlerSimple(
 		AdminCompareReplicasProcedure,
 		svc.CompareReplicas,
 		connect.WithSchema(adminMethods.ByName("CompareReplicas")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminOpenLoginsHandler := newUnaryHandler(
+	adminOpenLoginsHandler := connect.NewUnaryHandlerSimple(
 		AdminOpenLoginsProcedure,
 		svc.OpenLogins,
 		connect.WithSchema(adminMethods.ByName("OpenLogins")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListAccessHandler := newUnaryHandler(
+	adminListAccessHandler := connect.NewUnaryHandlerSimple(
 		AdminListAccessProcedure,
 		svc.ListAccess,
 		connect.WithSchema(adminMethods.ByName("ListAccess")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAddAccountHandler := newUnaryHandler(
+	adminAddAccountHandler := connect.NewUnaryHandlerSimple(
 		AdminAddAccountProcedure,
 		svc.AddAccount,
 		connect.WithSchema(adminMethods.ByName("AddAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListAccountsHandler := newUnaryHandler(
+	adminListAccountsHandler := connect.NewUnaryHandlerSimple(
 		AdminListAccountsProcedure,
 		svc.ListAccounts,
 		connect.WithSchema(adminMethods.ByName("ListAccounts")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShowAccountHandler := newUnaryHandler(
+	adminShowAccountHandler := connect.NewUnaryHandlerSimple(
 		AdminShowAccountProcedure,
 		svc.ShowAccount,
 		connect.WithSchema(adminMethods.ByName("ShowAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetPasswordHandler := newUnaryHandler(
+	adminSetPasswordHandler := connect.NewUnaryHandlerSimple(
 		AdminSetPasswordProcedure,
 		svc.SetPassword,
 		connect.WithSchema(adminMethods.ByName("SetPassword")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminResetAccountHandler := newUnaryHandler(
+	adminResetAccountHandler := connect.NewUnaryHandlerSimple(
 		AdminResetAccountProcedure,
 		svc.ResetAccount,
 		connect.WithSchema(adminMethods.ByName("ResetAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAddAppPasswordHandler := newUnaryHandler(
+	adminAddAppPasswordHandler := connect.NewUnaryHandlerSimple(
 		AdminAddAppPasswordProcedure,
 		svc.AddAppPassword,
 		connect.WithSchema(adminMethods.ByName("AddAppPassword")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListAppPasswordsHandler := newUnaryHandler(
+	adminListAppPasswordsHandler := connect.NewUnaryHandlerSimple(
 		AdminListAppPasswordsProcedure,
 		svc.ListAppPasswords,
 		connect.WithSchema(adminMethods.ByName("ListAppPasswords")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRemoveAppPasswordHandler := newUnaryHandler(
+	adminRemoveAppPasswordHandler := connect.NewUnaryHandlerSimple(
 		AdminRemoveAppPasswordProcedure,
 		svc.RemoveAppPassword,
 		connect.WithSchema(adminMethods.ByName("RemoveAppPassword")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetQuotaHandler := newUnaryHandler(
+	adminSetQuotaHandler := connect.NewUnaryHandlerSimple(
 		AdminSetQuotaProcedure,
 		svc.SetQuota,
 		connect.WithSchema(adminMethods.ByName("SetQuota")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetMaskHandler := newUnaryHandler(
+	adminSetMaskHandler := connect.NewUnaryHandlerSimple(
 		AdminSetMaskProcedure,
 		svc.SetMask,
 		connect.WithSchema(adminMethods.ByName("SetMask")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShareMailboxHandler := newUnaryHandler(
+	adminShareMailboxHandler := connect.NewUnaryHandlerSimple(
 		AdminShareMailboxProcedure,
 		svc.ShareMailbox,
 		connect.WithSchema(adminMethods.ByName("ShareMailbox")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListSharesHandler := newUnaryHandler(
+	adminListSharesHandler := connect.NewUnaryHandlerSimple(
 		AdminListSharesProcedure,
 		svc.ListShares,
 		connect.WithSchema(adminMethods.ByName("ListShares")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSuspendAccountHandler := newUnaryHandler(
+	adminSuspendAccountHandler := connect.NewUnaryHandlerSimple(
 		AdminSuspendAccountProcedure,
 		svc.SuspendAccount,
 		connect.WithSchema(adminMethods.ByName("SuspendAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminResumeAccountHandler := newUnaryHandler(
+	adminResumeAccountHandler := connect.NewUnaryHandlerSimple(
 		AdminResumeAccountProcedure,
 		svc.ResumeAccount,
 		connect.WithSchema(adminMethods.ByName("ResumeAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminCloseAccountHandler := newUnaryHandler(
+	adminCloseAccountHandler := connect.NewUnaryHandlerSimple(
 		AdminCloseAccountProcedure,
 		svc.CloseAccount,
 		connect.WithSchema(adminMethods.ByName("CloseAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminReopenAccountHandler := newUnaryHandler(
+	adminReopenAccountHandler := connect.NewUnaryHandlerSimple(
 		AdminReopenAccountProcedure,
 		svc.ReopenAccount,
 		connect.WithSchema(adminMethods.ByName("ReopenAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetTermsHandler := newUnaryHandler(
+	adminSetTermsHandler := connect.NewUnaryHandlerSimple(
 		AdminSetTermsProcedure,
 		svc.SetTerms,
 		connect.WithSchema(adminMethods.ByName("SetTerms")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRenameAccountHandler := newUnaryHandler(
+	adminRenameAccountHandler := connect.NewUnaryHandlerSimple(
 		AdminRenameAccountProcedure,
 		svc.RenameAccount,
 		connect.WithSchema(adminMethods.ByName("RenameAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminBroadcastHandler := newUnaryHandler(
+	adminBroadcastHandler := connect.NewUnaryHandlerSimple(
 		AdminBroadcastProcedure,
 		svc.Broadcast,
 		connect.WithSchema(adminMethods.ByName("Broadcast")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListErasuresHandler := newUnaryHandler(
+	adminListErasuresHandler := connect.NewUnaryHandlerSimple(
 		AdminListErasuresProcedure,
 		svc.ListErasures,
 		connect.WithSchema(adminMethods.ByName("ListErasures")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminPauseErasureHandler := newUnaryHandler(
+	adminPauseErasureHandler := connect.NewUnaryHandlerSimple(
 		AdminPauseErasureProcedure,
 		svc.PauseErasure,
 		connect.WithSchema(adminMethods.ByName("PauseErasure")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminResumeErasureHandler := newUnaryHandler(
+	adminResumeErasureHandler := connect.NewUnaryHandlerSimple(
 		AdminResumeErasureProcedure,
 		svc.ResumeErasure,
 		connect.WithSchema(adminMethods.ByName("ResumeErasure")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetPlanHandler := newUnaryHandler(
+	adminSetPlanHandler := connect.NewUnaryHandlerSimple(
 		AdminSetPlanProcedure,
 		svc.SetPlan,
 		connect.WithSchema(adminMethods.ByName("SetPlan")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListPlansHandler := newUnaryHandler(
+	adminListPlansHandler := connect.NewUnaryHandlerSimple(
 		AdminListPlansProcedure,
 		svc.ListPlans,
 		connect.WithSchema(adminMethods.ByName("ListPlans")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRemovePlanHandler := newUnaryHandler(
+	adminRemovePlanHandler := connect.NewUnaryHandlerSimple(
 		AdminRemovePlanProcedure,
 		svc.RemovePlan,
 		connect.WithSchema(adminMethods.ByName("RemovePlan")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminLockAccountHandler := newUnaryHandler(
+	adminLockAccountHandler := connect.NewUnaryHandlerSimple(
 		AdminLockAccountProcedure,
 		svc.LockAccount,
 		connect.WithSchema(adminMethods.ByName("LockAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminUnlockAccountHandler := newUnaryHandler(
+	adminUnlockAccountHandler := connect.NewUnaryHandlerSimple(
 		AdminUnlockAccountProcedure,
 		svc.UnlockAccount,
 		connect.WithSchema(adminMethods.ByName("UnlockAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListDeletedHandler := newUnaryHandler(
+	adminListDeletedHandler := connect.NewUnaryHandlerSimple(
 		AdminListDeletedProcedure,
 		svc.ListDeleted,
 		connect.WithSchema(adminMethods.ByName("ListDeleted")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetUndeleteTimeHandler := newUnaryHandler(
+	adminSetUndeleteTimeHandler := connect.NewUnaryHandlerSimple(
 		AdminSetUndeleteTimeProcedure,
 		svc.SetUndeleteTime,
 		connect.WithSchema(adminMethods.ByName("SetUndeleteTime")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminUndeleteHandler := newUnaryHandler(
+	adminUndeleteHandler := connect.NewUnaryHandlerSimple(
 		AdminUndeleteProcedure,
 		svc.Undelete,
 		connect.WithSchema(adminMethods.ByName("Undelete")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminPurgeDeletedHandler := newUnaryHandler(
+	adminPurgeDeletedHandler := connect.NewUnaryHandlerSimple(
 		AdminPurgeDeletedProcedure,
 		svc.PurgeDeleted,
 		connect.WithSchema(adminMethods.ByName("PurgeDeleted")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminBeginImportHandler := newUnaryHandler(
+	adminBeginImportHandler := connect.NewUnaryHandlerSimple(
 		AdminBeginImportProcedure,
 		svc.BeginImport,
 		connect.WithSchema(adminMethods.ByName("BeginImport")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminOpenImportHandler := newUnaryHandler(
+	adminOpenImportHandler := connect.NewUnaryHandlerSimple(
 		AdminOpenImportProcedure,
 		svc.OpenImport,
 		connect.WithSchema(adminMethods.ByName("OpenImport")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminImportMessagesHandler := connect.NewClientStreamHandler(
+	adminImportMessagesHandler := connect.NewClientStreamHandlerSimple(
 		AdminImportMessagesProcedure,
 		svc.ImportMessages,
 		connect.WithSchema(adminMethods.ByName("ImportMessages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListImportMailboxesHandler := newUnaryHandler(
+	adminListImportMailboxesHandler := connect.NewUnaryHandlerSimple(
 		AdminListImportMailboxesProcedure,
 		svc.ListImportMailboxes,
 		connect.WithSchema(adminMethods.ByName("ListImportMailboxes")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListImportMessagesHandler := newUnaryHandler(
+	adminListImportMessagesHandler := connect.NewUnaryHandlerSimple(
 		AdminListImportMessagesProcedure,
 		svc.ListImportMessages,
 		connect.WithSchema(adminMethods.ByName("ListImportMessages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminHashImportMessagesHandler := newUnaryHandler(
+	adminHashImportMessagesHandler := connect.NewUnaryHandlerSimple(
 		AdminHashImportMessagesProcedure,
 		svc.HashImportMessages,
 		connect.WithSchema(adminMethods.ByName("HashImportMessages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminUpdateImportHandler := newUnaryHandler(
+	adminUpdateImportHandler := connect.NewUnaryHandlerSimple(
 		AdminUpdateImportProcedure,
 		svc.UpdateImport,
 		connect.WithSchema(adminMethods.ByName("UpdateImport")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminFinishImportHandler := newUnaryHandler(
+	adminFinishImportHandler := connect.NewUnaryHandlerSimple(
 		AdminFinishImportProcedure,
 		svc.FinishImport,
 		connect.WithSchema(adminMethods.ByName("FinishImport")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminImportUIDLsHandler := connect.NewClientStreamHandler(
+	adminImportUIDLsHandler := connect.NewClientStreamHandlerSimple(
 		AdminImportUIDLsProcedure,
 		svc.ImportUIDLs,
 		connect.WithSchema(adminMethods.ByName("ImportUIDLs")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminImportSubscriptionsHandler := newUnaryHandler(
+	adminImportSubscriptionsHandler := connect.NewUnaryHandlerSimple(
 		AdminImportSubscriptionsProcedure,
 		svc.ImportSubscriptions,
 		connect.WithSchema(adminMethods.ByName("ImportSubscriptions")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminExportAccountHandler := connect.NewServerStreamHandler(
+	adminExportAccountHandler := connect.NewServerStreamHandlerSimple(
 		AdminExportAccountProcedure,
 		svc.ExportAccount,
 		connect.WithSchema(adminMethods.ByName("ExportAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListScriptsHandler := newUnaryHandler(
+	adminListScriptsHandler := connect.NewUnaryHandlerSimple(
 		AdminListScriptsProcedure,
 		svc.ListScripts,
 		connect.WithSchema(adminMethods.ByName("ListScripts")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminGetScriptHandler := newUnaryHandler(
+	adminGetScriptHandler := connect.NewUnaryHandlerSimple(
 		AdminGetScriptProcedure,
 		svc.GetScript,
 		connect.WithSchema(adminMethods.ByName("GetScript")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminPutScriptHandler := newUnaryHandler(
+	adminPutScriptHandler := connect.NewUnaryHandlerSimple(
 		AdminPutScriptProcedure,
 		svc.PutScript,
 		connect.WithSchema(adminMethods.ByName("PutScript")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminActivateScriptHandler := newUnaryHandler(
+	adminActivateScriptHandler := connect.NewUnaryHandlerSimple(
 		AdminActivateScriptProcedure,
 		svc.ActivateScript,
 		connect.WithSchema(adminMethods.ByName("ActivateScript")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminTestScriptHandler := connect.NewClientStreamHandler(
+	adminTestScriptHandler := connect.NewClientStreamHandlerSimple(
 		AdminTestScriptProcedure,
 		svc.TestScript,
 		connect.WithSchema(adminMethods.ByName("TestScript")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAddDomainHandler := newUnaryHandler(
+	adminAddDomainHandler := connect.NewUnaryHandlerSimple(
 		AdminAddDomainProcedure,
 		svc.AddDomain,
 		connect.WithSchema(adminMethods.ByName("AddDomain")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListDomainsHandler := newUnaryHandler(
+	adminListDomainsHandler := connect.NewUnaryHandlerSimple(
 		AdminListDomainsProcedure,
 		svc.ListDomains,
 		connect.WithSchema(adminMethods.ByName("ListDomains")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRemoveDomainHandler := newUnaryHandler(
+	adminRemoveDomainHandler := connect.NewUnaryHandlerSimple(
 		AdminRemoveDomainProcedure,
 		svc.RemoveDomain,
 		connect.WithSchema(adminMethods.ByName("RemoveDomain")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminDomainRecordsHandler := newUnaryHandler(
+	adminDomainRecordsHandler := connect.NewUnaryHandlerSimple(
 		AdminDomainRecordsProcedure,
 		svc.DomainRecords,
 		connect.WithSchema(adminMethods.ByName("DomainRecords")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminCheckDomainRecordsHandler := newUnaryHandler(
+	adminCheckDomainRecordsHandler := connect.NewUnaryHandlerSimple(
 		AdminCheckDomainRecordsProcedure,
 		svc.CheckDomainRecords,
 		connect.WithSchema(adminMethods.ByName("CheckDomainRecords")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRotateDKIMHandler := newUnaryHandler(
+	adminRotateDKIMHandler := connect.NewUnaryHandlerSimple(
 		AdminRotateDKIMProcedure,
 		svc.RotateDKIM,
 		connect.WithSchema(adminMethods.ByName("RotateDKIM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetPostmasterHandler := newUnaryHandler(
+	adminSetPostmasterHandler := connect.NewUnaryHandlerSimple(
 		AdminSetPostmasterProcedure,
 		svc.SetPostmaster,
 		connect.WithSchema(adminMethods.ByName("SetPostmaster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAddAddressHandler := newUnaryHandler(
+	adminAddAddressHandler := connect.NewUnaryHandlerSimple(
 		AdminAddAddressProcedure,
 		svc.AddAddress,
 		connect.WithSchema(adminMethods.ByName("AddAddress")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminPseudonymHandler := newUnaryHandler(
+	adminPseudonymHandler := connect.NewUnaryHandlerSimple(
 		AdminPseudonymProcedure,
 		svc.Pseudonym,
 		connect.WithSchema(adminMethods.ByName("Pseudonym")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListAddressesHandler := newUnaryHandler(
+	adminListAddressesHandler := connect.NewUnaryHandlerSimple(
 		AdminListAddressesProcedure,
 		svc.ListAddresses,
 		connect.WithSchema(adminMethods.ByName("ListAddresses")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRemoveAddressHandler := newUnaryHandler(
+	adminRemoveAddressHandler := connect.NewUnaryHandlerSimple(
 		AdminRemoveAddressProcedure,
 		svc.RemoveAddress,
 		connect.WithSchema(adminMethods.ByName("RemoveAddress")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetAliasHandler := newUnaryHandler(
+	adminSetAliasHandler := connect.NewUnaryHandlerSimple(
 		AdminSetAliasProcedure,
 		svc.SetAlias,
 		connect.WithSchema(adminMethods.ByName("SetAlias")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminReleaseHoldHandler := newUnaryHandler(
+	adminReleaseHoldHandler := connect.NewUnaryHandlerSimple(
 		AdminReleaseHoldProcedure,
 		svc.ReleaseHold,
 		connect.WithSchema(adminMethods.ByName("ReleaseHold")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminTraceMailHandler := newUnaryHandler(
+	adminTraceMailHandler := connect.NewUnaryHandlerSimple(
 		AdminTraceMailProcedure,
 		svc.TraceMail,
 		connect.WithSchema(adminMethods.ByName("TraceMail")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListQueueHandler := newUnaryHandler(
+	adminListQueueHandler := connect.NewUnaryHandlerSimple(
 		AdminListQueueProcedure,
 		svc.ListQueue,
 		connect.WithSchema(adminMethods.ByName("ListQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminTryQueueHandler := newUnaryHandler(
+	adminTryQueueHandler := connect.NewUnaryHandlerSimple(
 		AdminTryQueueProcedure,
 		svc.TryQueue,
 		connect.WithSchema(adminMethods.ByName("TryQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminHoldQueueHandler := newUnaryHandler(
+	adminHoldQueueHandler := connect.NewUnaryHandlerSimple(
 		AdminHoldQueueProcedure,
 		svc.HoldQueue,
 		connect.WithSchema(adminMethods.ByName("HoldQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminReleaseQueueHandler := newUnaryHandler(
+	adminReleaseQueueHandler := connect.NewUnaryHandlerSimple(
 		AdminReleaseQueueProcedure,
 		svc.ReleaseQueue,
 		connect.WithSchema(adminMethods.ByName("ReleaseQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminBounceQueueHandler := newUnaryHandler(
+	adminBounceQueueHandler := connect.NewUnaryHandlerSimple(
 		AdminBounceQueueProcedure,
 		svc.BounceQueue,
 		connect.WithSchema(adminMethods.ByName("BounceQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminDeleteQueueHandler := newUnaryHandler(
+	adminDeleteQueueHandler := connect.NewUnaryHandlerSimple(
 		AdminDeleteQueueProcedure,
 		svc.DeleteQueue,
 		connect.WithSchema(adminMethods.ByName("DeleteQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListSettingsHandler := newUnaryHandler(
+	adminListSettingsHandler := connect.NewUnaryHandlerSimple(
 		AdminListSettingsProcedure,
 		svc.ListSettings,
 		connect.WithSchema(adminMethods.ByName("ListSettings")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetSettingsHandler := newUnaryHandler(
+	adminSetSettingsHandler := connect.NewUnaryHandlerSimple(
 		AdminSetSettingsProcedure,
 		svc.SetSettings,
 		connect.WithSchema(adminMethods.ByName("SetSettings")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminUnsetSettingsHandler := newUnaryHandler(
+	adminUnsetSettingsHandler := connect.NewUnaryHandlerSimple(
 		AdminUnsetSettingsProcedure,
 		svc.UnsetSettings,
 		connect.WithSchema(adminMethods.ByName("UnsetSettings")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListRoutesHandler := newUnaryHandler(
+	adminListRoutesHandler := connect.NewUnaryHandlerSimple(
 		AdminListRoutesProcedure,
 		svc.ListRoutes,
 		connect.WithSchema(adminMethods.ByName("ListRoutes")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetRouteHandler := newUnaryHandler(
+	adminSetRouteHandler := connect.NewUnaryHandlerSimple(
 		AdminSetRouteProcedure,
 		svc.SetRoute,
 		connect.WithSchema(adminMethods.ByName("SetRoute")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRemoveRouteHandler := newUnaryHandler(
+	adminRemoveRouteHandler := connect.NewUnaryHandlerSimple(
 		AdminRemoveRouteProcedure,
 		svc.RemoveRoute,
 		connect.WithSchema(adminMethods.ByName("RemoveRoute")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListCertificatesHandler := newUnaryHandler(
+	adminListCertificatesHandler := connect.NewUnaryHandlerSimple(
 		AdminListCertificatesProcedure,
 		svc.ListCertificates,
 		connect.WithSchema(adminMethods.ByName("ListCertificates")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRenewCertificatesHandler := newUnaryHandler(
+	adminRenewCertificatesHandler := connect.NewUnaryHandlerSimple(
 		AdminRenewCertificatesProcedure,
 		svc.RenewCertificates,
 		connect.WithSchema(adminMethods.ByName("RenewCertificates")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShowSendingHandler := newUnaryHandler(
+	adminShowSendingHandler := connect.NewUnaryHandlerSimple(
 		AdminShowSendingProcedure,
 		svc.ShowSending,
 		connect.WithSchema(adminMethods.ByName("ShowSending")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetSendingHandler := newUnaryHandler(
+	adminSetSendingHandler := connect.NewUnaryHandlerSimple(
 		AdminSetSendingProcedure,
 		svc.SetSending,
 		connect.WithSchema(adminMethods.ByName("SetSending")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShowForwardHandler := newUnaryHandler(
+	adminShowForwardHandler := connect.NewUnaryHandlerSimple(
 		AdminShowForwardProcedure,
 		svc.ShowForward,
 		connect.WithSchema(adminMethods.ByName("ShowForward")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetForwardHandler := newUnaryHandler(
+	adminSetForwardHandler := connect.NewUnaryHandlerSimple(
 		AdminSetForwardProcedure,
 		svc.SetForward,
 		connect.WithSchema(adminMethods.ByName("SetForward")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShowSendersHandler := newUnaryHandler(
+	adminShowSendersHandler := connect.NewUnaryHandlerSimple(
 		AdminShowSendersProcedure,
 		svc.ShowSenders,
 		connect.WithSchema(adminMethods.ByName("ShowSenders")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetSendersHandler := newUnaryHandler(
+	adminSetSendersHandler := connect.NewUnaryHandlerSimple(
 		AdminSetSendersProcedure,
 		svc.SetSenders,
 		connect.WithSchema(adminMethods.ByName("SetSenders")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAddAPITokenHandler := newUnaryHandler(
+	adminAddAPITokenHandler := connect.NewUnaryHandlerSimple(
 		AdminAddAPITokenProcedure,
 		svc.AddAPIToken,
 		connect.WithSchema(adminMethods.ByName("AddAPIToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListAPITokensHandler := newUnaryHandler(
+	adminListAPITokensHandler := connect.NewUnaryHandlerSimple(
 		AdminListAPITokensProcedure,
 		svc.ListAPITokens,
 		connect.WithSchema(adminMethods.ByName("ListAPITokens")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRevokeAPITokenHandler := newUnaryHandler(
+	adminRevokeAPITokenHandler := connect.NewUnaryHandlerSimple(
 		AdminRevokeAPITokenProcedure,
 		svc.RevokeAPIToken,
 		connect.WithSchema(adminMethods.ByName("RevokeAPIToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminGrantBackupHandler := newUnaryHandler(
+	adminGrantBackupHandler := connect.NewUnaryHandlerSimple(
 		AdminGrantBackupProcedure,
 		svc.GrantBackup,
 		connect.WithSchema(adminMethods.ByName("GrantBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRevokeBackupHandler := newUnaryHandler(
+	adminRevokeBackupHandler := connect.NewUnaryHandlerSimple(
 		AdminRevokeBackupProcedure,
 		svc.RevokeBackup,
 		connect.WithSchema(adminMethods.ByName("RevokeBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListBackupGrantsHandler := newUnaryHandler(
+	adminListBackupGrantsHandler := connect.NewUnaryHandlerSimple(
 		AdminListBackupGrantsProcedure,
 		svc.ListBackupGrants,
 		connect.WithSchema(adminMethods.ByName("ListBackupGrants")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRestoreMessagesHandler := connect.NewClientStreamHandler(
+	adminRestoreMessagesHandler := connect.NewClientStreamHandlerSimple(
 		AdminRestoreMessagesProcedure,
 		svc.RestoreMessages,
 		connect.WithSchema(adminMethods.ByName("RestoreMessages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAttachBucketHandler := newUnaryHandler(
+	adminAttachBucketHandler := connect.NewUnaryHandlerSimple(
 		AdminAttachBucketProcedure,
 		svc.AttachBucket,
 		connect.WithSchema(adminMethods.ByName("AttachBucket")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetBucketHandler := newUnaryHandler(
+	adminSetBucketHandler := connect.NewUnaryHandlerSimple(
 		AdminSetBucketProcedure,
 		svc.SetBucket,
 		connect.WithSchema(adminMethods.ByName("SetBucket")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminClaimBucketHandler := newUnaryHandler(
+	adminClaimBucketHandler := connect.NewUnaryHandlerSimple(
 		AdminClaimBucketProcedure,
 		svc.ClaimBucket,
 		connect.WithSchema(adminMethods.ByName("ClaimBucket")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminDetachBucketHandler := newUnaryHandler(
+	adminDetachBucketHandler := connect.NewUnaryHandlerSimple(
 		AdminDetachBucketProcedure,
 		svc.DetachBucket,
 		connect.WithSchema(adminMethods.ByName("DetachBucket")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShowBucketHandler := newUnaryHandler(
+	adminShowBucketHandler := connect.NewUnaryHandlerSimple(
 		AdminShowBucketProcedure,
 		svc.ShowBucket,
 		connect.WithSchema(adminMethods.ByName("ShowBucket")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListMissingBodiesHandler := newUnaryHandler(
+	adminListMissingBodiesHandler := connect.NewUnaryHandlerSimple(
 		AdminListMissingBodiesProcedure,
 		svc.ListMissingBodies,
 		connect.WithSchema(adminMethods.ByName("ListMissingBodies")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRepairBodiesHandler := connect.NewClientStreamHandler(
+	adminRepairBodiesHandler := connect.NewClientStreamHandlerSimple(
 		AdminRepairBodiesProcedure,
 		svc.RepairBodies,
 		connect.WithSchema(adminMethods.ByName("RepairBodies")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminDeclareBodiesLostHandler := newUnaryHandler(
+	adminDeclareBodiesLostHandler := connect.NewUnaryHandlerSimple(
 		AdminDeclareBodiesLostProcedure,
 		svc.DeclareBodiesLost,
 		connect.WithSchema(adminMethods.ByName("DeclareBodiesLost")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListAuditHandler := newUnaryHandler(
+	adminListAuditHandler := connect.NewUnaryHandlerSimple(
 		AdminListAuditProcedure,
 		svc.ListAudit,
 		connect.WithSchema(adminMethods.ByName("ListAudit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminVerifyAuditHandler := newUnaryHandler(
+	adminVerifyAuditHandler := connect.NewUnaryHandlerSimple(
 		AdminVerifyAuditProcedure,
 		svc.VerifyAudit,
 		connect.WithSchema(adminMethods.ByName("VerifyAudit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminKeepAuditHandler := newUnaryHandler(
+	adminKeepAuditHandler := connect.NewUnaryHandlerSimple(
 		AdminKeepAuditProcedure,
 		svc.KeepAudit,
 		connect.WithSchema(adminMethods.ByName("KeepAudit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListSessionsHandler := newUnaryHandler(
+	adminListSessionsHandler := connect.NewUnaryHandlerSimple(
 		AdminListSessionsProcedure,
 		svc.ListSessions,
 		connect.WithSchema(adminMethods.ByName("ListSessions")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminKickSessionsHandler := newUnaryHandler(
+	adminKickSessionsHandler := connect.NewUnaryHandlerSimple(
 		AdminKickSessionsProcedure,
 		svc.KickSessions,
 		connect.WithSchema(adminMethods.ByName("KickSessions")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminKeyStatusHandler := newUnaryHandler(
+	adminKeyStatusHandler := connect.NewUnaryHandlerSimple(
 		AdminKeyStatusProcedure,
 		svc.KeyStatus,
 		connect.WithSchema(adminMethods.ByName("KeyStatus")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRotateKeysHandler := newUnaryHandler(
+	adminRotateKeysHandler := connect.NewUnaryHandlerSimple(
 		AdminRotateKeysProcedure,
 		svc.RotateKeys,
 		connect.WithSchema(adminMethods.ByName("RotateKeys")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetKeySourceHandler := newUnaryHandler(
+	adminSetKeySourceHandler := connect.NewUnaryHandlerSimple(
 		AdminSetKeySourceProcedure,
 		svc.SetKeySource,
 		connect.WithSchema(adminMethods.ByName("SetKeySource")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminCheckHandler := newUnaryHandler(
+	adminCheckHandler := connect.NewUnaryHandlerSimple(
 		AdminCheckProcedure,
 		svc.Check,
 		connect.WithSchema(adminMethods.ByName("Check")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminStatsHandler := newUnaryHandler(
+	adminStatsHandler := connect.NewUnaryHandlerSimple(
 		AdminStatsProcedure,
 		svc.Stats,
 		connect.WithSchema(adminMethods.ByName("Stats")),
@@ -2967,474 +3411,474 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 // UnimplementedAdminHandler returns CodeUnimplemented from all methods.
 type UnimplementedAdminHandler struct{}
 
-func (UnimplementedAdminHandler) ClusterStatus(context.Context, *connect.Request[adminpb.ClusterStatusRequest]) (*connect.Response[adminpb.ClusterStatusResponse], error) {
+func (UnimplementedAdminHandler) ClusterStatus(context.Context, *adminpb.ClusterStatusRequest) (*adminpb.ClusterStatusResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ClusterStatus is not implemented"))
 }
 
-func (UnimplementedAdminHandler) CreateToken(context.Context, *connect.Request[adminpb.CreateTokenRequest]) (*connect.Response[adminpb.CreateTokenResponse], error) {
+func (UnimplementedAdminHandler) CreateToken(context.Context, *adminpb.CreateTokenRequest) (*adminpb.CreateTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.CreateToken is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListJoinTokens(context.Context, *connect.Request[adminpb.ListJoinTokensRequest]) (*connect.Response[adminpb.ListJoinTokensResponse], error) {
+func (UnimplementedAdminHandler) ListJoinTokens(context.Context, *adminpb.ListJoinTokensRequest) (*adminpb.ListJoinTokensResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListJoinTokens is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RevokeJoinToken(context.Context, *connect.Request[adminpb.RevokeJoinTokenRequest]) (*connect.Response[adminpb.RevokeJoinTokenResponse], error) {
+func (UnimplementedAdminHandler) RevokeJoinToken(context.Context, *adminpb.RevokeJoinTokenRequest) (*adminpb.RevokeJoinTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RevokeJoinToken is not implemented"))
 }
 
-func (UnimplementedAdminHandler) Leave(context.Context, *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error) {
+func (UnimplementedAdminHandler) Leave(context.Context, *adminpb.LeaveRequest) (*adminpb.LeaveResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Leave is not implemented"))
 }
 
-func (UnimplementedAdminHandler) Evict(context.Context, *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error) {
+func (UnimplementedAdminHandler) Evict(context.Context, *adminpb.EvictRequest) (*adminpb.EvictResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Evict is not implemented"))
 }
 
-func (UnimplementedAdminHandler) Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error) {
+func (UnimplementedAdminHandler) Transfer(context.Context, *adminpb.TransferRequest) (*adminpb.TransferResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Transfer is not implemented"))
 }
 
-func (UnimplementedAdminHandler) AddGroup(context.Context, *connect.Request[adminpb.AddGroupRequest], *connect.ServerStream[adminpb.AddGroupResponse]) error {
+func (UnimplementedAdminHandler) AddGroup(context.Context, *adminpb.AddGroupRequest, *connect.ServerStream[adminpb.AddGroupResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AddGroup is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ConfirmTime(context.Context, *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error) {
+func (UnimplementedAdminHandler) ConfirmTime(context.Context, *adminpb.ConfirmTimeRequest) (*adminpb.ConfirmTimeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ConfirmTime is not implemented"))
 }
 
-func (UnimplementedAdminHandler) CompareReplicas(context.Context, *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error) {
+func (UnimplementedAdminHandler) CompareReplicas(context.Context, *adminpb.CompareReplicasRequest) (*adminpb.CompareReplicasResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.CompareReplicas is not implemented"))
 }
 
-func (UnimplementedAdminHandler) OpenLogins(context.Context, *connect.Request[adminpb.OpenLoginsRequest]) (*connect.Response[adminpb.OpenLoginsResponse], error) {
+func (UnimplementedAdminHandler) OpenLogins(context.Context, *adminpb.OpenLoginsRequest) (*adminpb.OpenLoginsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.OpenLogins is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListAccess(context.Context, *connect.Request[adminpb.ListAccessRequest]) (*connect.Response[adminpb.ListAccessResponse], error) {
+func (UnimplementedAdminHandler) ListAccess(context.Context, *adminpb.ListAccessRequest) (*adminpb.ListAccessResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListAccess is not implemented"))
 }
 
-func (UnimplementedAdminHandler) AddAccount(context.Context, *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error) {
+func (UnimplementedAdminHandler) AddAccount(context.Context, *adminpb.AddAccountRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AddAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListAccounts(context.Context, *connect.Request[adminpb.ListAccountsRequest]) (*connect.Response[adminpb.ListAccountsResponse], error) {
+func (UnimplementedAdminHandler) ListAccounts(context.Context, *adminpb.ListAccountsRequest) (*adminpb.ListAccountsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListAccounts is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ShowAccount(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.Account], error) {
+func (UnimplementedAdminHandler) ShowAccount(context.Context, *adminpb.ShowAccountRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ShowAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetPassword(context.Context, *connect.Request[adminpb.SetPasswordRequest]) (*connect.Response[adminpb.SetPasswordResponse], error) {
+func (UnimplementedAdminHandler) SetPassword(context.Context, *adminpb.SetPasswordRequest) (*adminpb.SetPasswordResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetPassword is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ResetAccount(context.Context, *connect.Request[adminpb.ResetAccountRequest]) (*connect.Response[adminpb.Link], error) {
+func (UnimplementedAdminHandler) ResetAccount(context.Context, *adminpb.ResetAccountRequest) (*adminpb.Link, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ResetAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) AddAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.AppPassword], error) {
+func (UnimplementedAdminHandler) AddAppPassword(context.Context, *adminpb.AppPasswordRequest) (*adminpb.AppPassword, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AddAppPassword is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListAppPasswords(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.ListAppPasswordsResponse], error) {
+func (UnimplementedAdminHandler) ListAppPasswords(context.Context, *adminpb.ShowAccountRequest) (*adminpb.ListAppPasswordsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListAppPasswords is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RemoveAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.RemoveAppPasswordResponse], error) {
+func (UnimplementedAdminHandler) RemoveAppPassword(context.Context, *adminpb.AppPasswordRequest) (*adminpb.RemoveAppPasswordResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RemoveAppPassword is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetQuota(context.Context, *connect.Request[adminpb.SetQuotaRequest]) (*connect.Response[adminpb.Account], error) {
+func (UnimplementedAdminHandler) SetQuota(context.Context, *adminpb.SetQuotaRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetQuota is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetMask(context.Context, *connect.Request[adminpb.SetMaskRequest]) (*connect.Response[adminpb.Account], error) {
+func (UnimplementedAdminHandler) SetMask(context.Context, *adminpb.SetMaskRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetMask is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ShareMailbox(context.Context, *connect.Request[adminpb.ShareMailboxRequest]) (*connect.Response[adminpb.Share], error) {
+func (UnimplementedAdminHandler) ShareMailbox(context.Context, *adminpb.ShareMailboxRequest) (*adminpb.Share, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ShareMailbox is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListShares(context.Context, *connect.Request[adminpb.ListSharesRequest]) (*connect.Response[adminpb.ListSharesResponse], error) {
+func (UnimplementedAdminHandler) ListShares(context.Context, *adminpb.ListSharesRequest) (*adminpb.ListSharesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListShares is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SuspendAccount(context.Context, *connect.Request[adminpb.SuspendAccountRequest]) (*connect.Response[adminpb.Account], error) {
+func (UnimplementedAdminHandler) SuspendAccount(context.Context, *adminpb.SuspendAccountRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SuspendAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ResumeAccount(context.Context, *connect.Request[adminpb.ResumeAccountRequest]) (*connect.Response[adminpb.Account], error) {
+func (UnimplementedAdminHandler) ResumeAccount(context.Context, *adminpb.ResumeAccountRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ResumeAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) CloseAccount(context.Context, *connect.Request[adminpb.CloseAccountRequest]) (*connect.Response[adminpb.CloseAccountResponse], error) {
+func (UnimplementedAdminHandler) CloseAccount(context.Context, *adminpb.CloseAccountRequest) (*adminpb.CloseAccountResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.CloseAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ReopenAccount(context.Context, *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error) {
+func (UnimplementedAdminHandler) ReopenAccount(context.Context, *adminpb.ReopenAccountRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ReopenAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetTerms(context.Context, *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error) {
+func (UnimplementedAdminHandler) SetTerms(context.Context, *adminpb.SetTermsRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetTerms is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RenameAccount(context.Context, *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error) {
+func (UnimplementedAdminHandler) RenameAccount(context.Context, *adminpb.RenameAccountRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RenameAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) Broadcast(context.Context, *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error) {
+func (UnimplementedAdminHandler) Broadcast(context.Context, *adminpb.BroadcastRequest) (*adminpb.BroadcastResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Broadcast is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListErasures(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+func (UnimplementedAdminHandler) ListErasures(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListErasures is not implemented"))
 }
 
-func (UnimplementedAdminHandler) PauseErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+func (UnimplementedAdminHandler) PauseErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.PauseErasure is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ResumeErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+func (UnimplementedAdminHandler) ResumeErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ResumeErasure is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetPlan(context.Context, *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error) {
+func (UnimplementedAdminHandler) SetPlan(context.Context, *adminpb.SetPlanRequest) (*adminpb.Plan, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetPlan is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListPlans(context.Context, *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error) {
+func (UnimplementedAdminHandler) ListPlans(context.Context, *adminpb.ListPlansRequest) (*adminpb.ListPlansResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListPlans is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RemovePlan(context.Context, *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error) {
+func (UnimplementedAdminHandler) RemovePlan(context.Context, *adminpb.RemovePlanRequest) (*adminpb.RemovePlanResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RemovePlan is not implemented"))
 }
 
-func (UnimplementedAdminHandler) LockAccount(context.Context, *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error) {
+func (UnimplementedAdminHandler) LockAccount(context.Context, *adminpb.LockAccountRequest) (*adminpb.LockAccountResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.LockAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) UnlockAccount(context.Context, *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error) {
+func (UnimplementedAdminHandler) UnlockAccount(context.Context, *adminpb.UnlockAccountRequest) (*adminpb.UnlockAccountResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.UnlockAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListDeleted(context.Context, *connect.Request[adminpb.ListDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
+func (UnimplementedAdminHandler) ListDeleted(context.Context, *adminpb.ListDeletedRequest) (*adminpb.Deleted, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListDeleted is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetUndeleteTime(context.Context, *connect.Request[adminpb.SetUndeleteTimeRequest]) (*connect.Response[adminpb.Deleted], error) {
+func (UnimplementedAdminHandler) SetUndeleteTime(context.Context, *adminpb.SetUndeleteTimeRequest) (*adminpb.Deleted, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetUndeleteTime is not implemented"))
 }
 
-func (UnimplementedAdminHandler) Undelete(context.Context, *connect.Request[adminpb.UndeleteRequest]) (*connect.Response[adminpb.Deleted], error) {
+func (UnimplementedAdminHandler) Undelete(context.Context, *adminpb.UndeleteRequest) (*adminpb.Deleted, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Undelete is not implemented"))
 }
 
-func (UnimplementedAdminHandler) PurgeDeleted(context.Context, *connect.Request[adminpb.PurgeDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
+func (UnimplementedAdminHandler) PurgeDeleted(context.Context, *adminpb.PurgeDeletedRequest) (*adminpb.Deleted, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.PurgeDeleted is not implemented"))
 }
 
-func (UnimplementedAdminHandler) BeginImport(context.Context, *connect.Request[adminpb.BeginImportRequest]) (*connect.Response[adminpb.BeginImportResponse], error) {
+func (UnimplementedAdminHandler) BeginImport(context.Context, *adminpb.BeginImportRequest) (*adminpb.BeginImportResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.BeginImport is not implemented"))
 }
 
-func (UnimplementedAdminHandler) OpenImport(context.Context, *connect.Request[adminpb.OpenImportRequest]) (*connect.Response[adminpb.ImportPlace], error) {
+func (UnimplementedAdminHandler) OpenImport(context.Context, *adminpb.OpenImportRequest) (*adminpb.ImportPlace, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.OpenImport is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ImportMessages(context.Context, *connect.ClientStream[adminpb.ImportMessagesRequest]) (*connect.Response[adminpb.ImportMessagesResponse], error) {
+func (UnimplementedAdminHandler) ImportMessages(context.Context, *connect.ClientStream[adminpb.ImportMessagesRequest]) (*adminpb.ImportMessagesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ImportMessages is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListImportMailboxes(context.Context, *connect.Request[adminpb.ListImportMailboxesRequest]) (*connect.Response[adminpb.ListImportMailboxesResponse], error) {
+func (UnimplementedAdminHandler) ListImportMailboxes(context.Context, *adminpb.ListImportMailboxesRequest) (*adminpb.ListImportMailboxesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListImportMailboxes is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListImportMessages(context.Context, *connect.Request[adminpb.ListImportMessagesRequest]) (*connect.Response[adminpb.ListImportMessagesResponse], error) {
+func (UnimplementedAdminHandler) ListImportMessages(context.Context, *adminpb.ListImportMessagesRequest) (*adminpb.ListImportMessagesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListImportMessages is not implemented"))
 }
 
-func (UnimplementedAdminHandler) HashImportMessages(context.Context, *connect.Request[adminpb.HashImportMessagesRequest]) (*connect.Response[adminpb.HashImportMessagesResponse], error) {
+func (UnimplementedAdminHandler) HashImportMessages(context.Context, *adminpb.HashImportMessagesRequest) (*adminpb.HashImportMessagesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.HashImportMessages is not implemented"))
 }
 
-func (UnimplementedAdminHandler) UpdateImport(context.Context, *connect.Request[adminpb.UpdateImportRequest]) (*connect.Response[adminpb.UpdateImportResponse], error) {
+func (UnimplementedAdminHandler) UpdateImport(context.Context, *adminpb.UpdateImportRequest) (*adminpb.UpdateImportResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.UpdateImport is not implemented"))
 }
 
-func (UnimplementedAdminHandler) FinishImport(context.Context, *connect.Request[adminpb.FinishImportRequest]) (*connect.Response[adminpb.ImportPlace], error) {
+func (UnimplementedAdminHandler) FinishImport(context.Context, *adminpb.FinishImportRequest) (*adminpb.ImportPlace, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.FinishImport is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ImportUIDLs(context.Context, *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*connect.Response[adminpb.ImportUIDLsResponse], error) {
+func (UnimplementedAdminHandler) ImportUIDLs(context.Context, *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*adminpb.ImportUIDLsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ImportUIDLs is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ImportSubscriptions(context.Context, *connect.Request[adminpb.ImportSubscriptionsRequest]) (*connect.Response[adminpb.ImportSubscriptionsResponse], error) {
+func (UnimplementedAdminHandler) ImportSubscriptions(context.Context, *adminpb.ImportSubscriptionsRequest) (*adminpb.ImportSubscriptionsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ImportSubscriptions is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ExportAccount(context.Context, *connect.Request[adminpb.ExportAccountRequest], *connect.ServerStream[adminpb.ExportAccountResponse]) error {
+func (UnimplementedAdminHandler) ExportAccount(context.Context, *adminpb.ExportAccountRequest, *connect.ServerStream[adminpb.ExportAccountResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ExportAccount is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListScripts(context.Context, *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.ListScriptsResponse], error) {
+func (UnimplementedAdminHandler) ListScripts(context.Context, *adminpb.ScriptRequest) (*adminpb.ListScriptsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListScripts is not implemented"))
 }
 
-func (UnimplementedAdminHandler) GetScript(context.Context, *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Script], error) {
+func (UnimplementedAdminHandler) GetScript(context.Context, *adminpb.ScriptRequest) (*adminpb.Script, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.GetScript is not implemented"))
 }
 
-func (UnimplementedAdminHandler) PutScript(context.Context, *connect.Request[adminpb.PutScriptRequest]) (*connect.Response[adminpb.Notes], error) {
+func (UnimplementedAdminHandler) PutScript(context.Context, *adminpb.PutScriptRequest) (*adminpb.Notes, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.PutScript is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ActivateScript(context.Context, *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Notes], error) {
+func (UnimplementedAdminHandler) ActivateScript(context.Context, *adminpb.ScriptRequest) (*adminpb.Notes, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ActivateScript is not implemented"))
 }
 
-func (UnimplementedAdminHandler) TestScript(context.Context, *connect.ClientStream[adminpb.TestScriptRequest]) (*connect.Response[adminpb.TestScriptResponse], error) {
+func (UnimplementedAdminHandler) TestScript(context.Context, *connect.ClientStream[adminpb.TestScriptRequest]) (*adminpb.TestScriptResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.TestScript is not implemented"))
 }
 
-func (UnimplementedAdminHandler) AddDomain(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error) {
+func (UnimplementedAdminHandler) AddDomain(context.Context, *adminpb.DomainRequest) (*adminpb.Notes, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AddDomain is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListDomains(context.Context, *connect.Request[adminpb.ListDomainsRequest]) (*connect.Response[adminpb.ListDomainsResponse], error) {
+func (UnimplementedAdminHandler) ListDomains(context.Context, *adminpb.ListDomainsRequest) (*adminpb.ListDomainsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListDomains is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RemoveDomain(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error) {
+func (UnimplementedAdminHandler) RemoveDomain(context.Context, *adminpb.DomainRequest) (*adminpb.Notes, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RemoveDomain is not implemented"))
 }
 
-func (UnimplementedAdminHandler) DomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error) {
+func (UnimplementedAdminHandler) DomainRecords(context.Context, *adminpb.DomainRequest) (*adminpb.DomainRecordsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.DomainRecords is not implemented"))
 }
 
-func (UnimplementedAdminHandler) CheckDomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.CheckDomainRecordsResponse], error) {
+func (UnimplementedAdminHandler) CheckDomainRecords(context.Context, *adminpb.DomainRequest) (*adminpb.CheckDomainRecordsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.CheckDomainRecords is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RotateDKIM(context.Context, *connect.Request[adminpb.RotateDKIMRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error) {
+func (UnimplementedAdminHandler) RotateDKIM(context.Context, *adminpb.RotateDKIMRequest) (*adminpb.DomainRecordsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RotateDKIM is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetPostmaster(context.Context, *connect.Request[adminpb.SetPostmasterRequest]) (*connect.Response[adminpb.Notes], error) {
+func (UnimplementedAdminHandler) SetPostmaster(context.Context, *adminpb.SetPostmasterRequest) (*adminpb.Notes, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetPostmaster is not implemented"))
 }
 
-func (UnimplementedAdminHandler) AddAddress(context.Context, *connect.Request[adminpb.AddAddressRequest]) (*connect.Response[adminpb.AddAddressResponse], error) {
+func (UnimplementedAdminHandler) AddAddress(context.Context, *adminpb.AddAddressRequest) (*adminpb.AddAddressResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AddAddress is not implemented"))
 }
 
-func (UnimplementedAdminHandler) Pseudonym(context.Context, *connect.Request[adminpb.PseudonymRequest]) (*connect.Response[adminpb.PseudonymResponse], error) {
+func (UnimplementedAdminHandler) Pseudonym(context.Context, *adminpb.PseudonymRequest) (*adminpb.PseudonymResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Pseudonym is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListAddresses(context.Context, *connect.Request[adminpb.ListAddressesRequest]) (*connect.Response[adminpb.ListAddressesResponse], error) {
+func (UnimplementedAdminHandler) ListAddresses(context.Context, *adminpb.ListAddressesRequest) (*adminpb.ListAddressesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListAddresses is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RemoveAddress(context.Context, *connect.Request[adminpb.RemoveAddressRequest]) (*connect.Response[adminpb.RemoveAddressResponse], error) {
+func (UnimplementedAdminHandler) RemoveAddress(context.Context, *adminpb.RemoveAddressRequest) (*adminpb.RemoveAddressResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RemoveAddress is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetAlias(context.Context, *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error) {
+func (UnimplementedAdminHandler) SetAlias(context.Context, *adminpb.SetAliasRequest) (*adminpb.Alias, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetAlias is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ReleaseHold(context.Context, *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error) {
+func (UnimplementedAdminHandler) ReleaseHold(context.Context, *adminpb.ReleaseHoldRequest) (*adminpb.ReleaseHoldResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ReleaseHold is not implemented"))
 }
 
-func (UnimplementedAdminHandler) TraceMail(context.Context, *connect.Request[adminpb.TraceMailRequest]) (*connect.Response[adminpb.TraceMailResponse], error) {
+func (UnimplementedAdminHandler) TraceMail(context.Context, *adminpb.TraceMailRequest) (*adminpb.TraceMailResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.TraceMail is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListQueue(context.Context, *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error) {
+func (UnimplementedAdminHandler) ListQueue(context.Context, *adminpb.ListQueueRequest) (*adminpb.ListQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListQueue is not implemented"))
 }
 
-func (UnimplementedAdminHandler) TryQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
+func (UnimplementedAdminHandler) TryQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.TryQueue is not implemented"))
 }
 
-func (UnimplementedAdminHandler) HoldQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
+func (UnimplementedAdminHandler) HoldQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.HoldQueue is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ReleaseQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
+func (UnimplementedAdminHandler) ReleaseQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ReleaseQueue is not implemented"))
 }
 
-func (UnimplementedAdminHandler) BounceQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
+func (UnimplementedAdminHandler) BounceQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.BounceQueue is not implemented"))
 }
 
-func (UnimplementedAdminHandler) DeleteQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
+func (UnimplementedAdminHandler) DeleteQueue(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.DeleteQueue is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListSettings(context.Context, *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error) {
+func (UnimplementedAdminHandler) ListSettings(context.Context, *adminpb.ListSettingsRequest) (*adminpb.ListSettingsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListSettings is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetSettings(context.Context, *connect.Request[adminpb.SetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
+func (UnimplementedAdminHandler) SetSettings(context.Context, *adminpb.SetSettingsRequest) (*adminpb.ChangeSettingsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetSettings is not implemented"))
 }
 
-func (UnimplementedAdminHandler) UnsetSettings(context.Context, *connect.Request[adminpb.UnsetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
+func (UnimplementedAdminHandler) UnsetSettings(context.Context, *adminpb.UnsetSettingsRequest) (*adminpb.ChangeSettingsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.UnsetSettings is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListRoutes(context.Context, *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error) {
+func (UnimplementedAdminHandler) ListRoutes(context.Context, *adminpb.ListRoutesRequest) (*adminpb.ListRoutesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListRoutes is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetRoute(context.Context, *connect.Request[adminpb.SetRouteRequest]) (*connect.Response[adminpb.Route], error) {
+func (UnimplementedAdminHandler) SetRoute(context.Context, *adminpb.SetRouteRequest) (*adminpb.Route, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetRoute is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RemoveRoute(context.Context, *connect.Request[adminpb.RemoveRouteRequest]) (*connect.Response[adminpb.RemoveRouteResponse], error) {
+func (UnimplementedAdminHandler) RemoveRoute(context.Context, *adminpb.RemoveRouteRequest) (*adminpb.RemoveRouteResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RemoveRoute is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListCertificates(context.Context, *connect.Request[adminpb.ListCertificatesRequest]) (*connect.Response[adminpb.ListCertificatesResponse], error) {
+func (UnimplementedAdminHandler) ListCertificates(context.Context, *adminpb.ListCertificatesRequest) (*adminpb.ListCertificatesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListCertificates is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RenewCertificates(context.Context, *connect.Request[adminpb.RenewCertificatesRequest]) (*connect.Response[adminpb.RenewCertificatesResponse], error) {
+func (UnimplementedAdminHandler) RenewCertificates(context.Context, *adminpb.RenewCertificatesRequest) (*adminpb.RenewCertificatesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RenewCertificates is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ShowSending(context.Context, *connect.Request[adminpb.ShowSendingRequest]) (*connect.Response[adminpb.Sending], error) {
+func (UnimplementedAdminHandler) ShowSending(context.Context, *adminpb.ShowSendingRequest) (*adminpb.Sending, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ShowSending is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetSending(context.Context, *connect.Request[adminpb.SetSendingRequest]) (*connect.Response[adminpb.Sending], error) {
+func (UnimplementedAdminHandler) SetSending(context.Context, *adminpb.SetSendingRequest) (*adminpb.Sending, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetSending is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ShowForward(context.Context, *connect.Request[adminpb.ShowForwardRequest]) (*connect.Response[adminpb.Forward], error) {
+func (UnimplementedAdminHandler) ShowForward(context.Context, *adminpb.ShowForwardRequest) (*adminpb.Forward, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ShowForward is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetForward(context.Context, *connect.Request[adminpb.SetForwardRequest]) (*connect.Response[adminpb.Forward], error) {
+func (UnimplementedAdminHandler) SetForward(context.Context, *adminpb.SetForwardRequest) (*adminpb.Forward, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetForward is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ShowSenders(context.Context, *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error) {
+func (UnimplementedAdminHandler) ShowSenders(context.Context, *adminpb.Senders) (*adminpb.Senders, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ShowSenders is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetSenders(context.Context, *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error) {
+func (UnimplementedAdminHandler) SetSenders(context.Context, *adminpb.Senders) (*adminpb.Senders, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetSenders is not implemented"))
 }
 
-func (UnimplementedAdminHandler) AddAPIToken(context.Context, *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.APIToken], error) {
+func (UnimplementedAdminHandler) AddAPIToken(context.Context, *adminpb.APITokenRequest) (*adminpb.APIToken, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AddAPIToken is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListAPITokens(context.Context, *connect.Request[adminpb.ListAPITokensRequest]) (*connect.Response[adminpb.ListAPITokensResponse], error) {
+func (UnimplementedAdminHandler) ListAPITokens(context.Context, *adminpb.ListAPITokensRequest) (*adminpb.ListAPITokensResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListAPITokens is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RevokeAPIToken(context.Context, *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.RevokeAPITokenResponse], error) {
+func (UnimplementedAdminHandler) RevokeAPIToken(context.Context, *adminpb.APITokenRequest) (*adminpb.RevokeAPITokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RevokeAPIToken is not implemented"))
 }
 
-func (UnimplementedAdminHandler) GrantBackup(context.Context, *connect.Request[adminpb.GrantBackupRequest]) (*connect.Response[adminpb.GrantBackupResponse], error) {
+func (UnimplementedAdminHandler) GrantBackup(context.Context, *adminpb.GrantBackupRequest) (*adminpb.GrantBackupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.GrantBackup is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RevokeBackup(context.Context, *connect.Request[adminpb.RevokeBackupRequest]) (*connect.Response[adminpb.RevokeBackupResponse], error) {
+func (UnimplementedAdminHandler) RevokeBackup(context.Context, *adminpb.RevokeBackupRequest) (*adminpb.RevokeBackupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RevokeBackup is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListBackupGrants(context.Context, *connect.Request[adminpb.ListBackupGrantsRequest]) (*connect.Response[adminpb.ListBackupGrantsResponse], error) {
+func (UnimplementedAdminHandler) ListBackupGrants(context.Context, *adminpb.ListBackupGrantsRequest) (*adminpb.ListBackupGrantsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListBackupGrants is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RestoreMessages(context.Context, *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*connect.Response[adminpb.RestoreMessagesResponse], error) {
+func (UnimplementedAdminHandler) RestoreMessages(context.Context, *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*adminpb.RestoreMessagesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RestoreMessages is not implemented"))
 }
 
-func (UnimplementedAdminHandler) AttachBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+func (UnimplementedAdminHandler) AttachBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AttachBucket is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+func (UnimplementedAdminHandler) SetBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetBucket is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ClaimBucket(context.Context, *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+func (UnimplementedAdminHandler) ClaimBucket(context.Context, *adminpb.ClaimBucketRequest) (*adminpb.Bucket, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ClaimBucket is not implemented"))
 }
 
-func (UnimplementedAdminHandler) DetachBucket(context.Context, *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+func (UnimplementedAdminHandler) DetachBucket(context.Context, *adminpb.DetachBucketRequest) (*adminpb.Bucket, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.DetachBucket is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ShowBucket(context.Context, *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+func (UnimplementedAdminHandler) ShowBucket(context.Context, *adminpb.ShowBucketRequest) (*adminpb.Bucket, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ShowBucket is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListMissingBodies(context.Context, *connect.Request[adminpb.ListMissingBodiesRequest]) (*connect.Response[adminpb.ListMissingBodiesResponse], error) {
+func (UnimplementedAdminHandler) ListMissingBodies(context.Context, *adminpb.ListMissingBodiesRequest) (*adminpb.ListMissingBodiesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListMissingBodies is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RepairBodies(context.Context, *connect.ClientStream[adminpb.RepairBodiesRequest]) (*connect.Response[adminpb.RepairBodiesResponse], error) {
+func (UnimplementedAdminHandler) RepairBodies(context.Context, *connect.ClientStream[adminpb.RepairBodiesRequest]) (*adminpb.RepairBodiesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RepairBodies is not implemented"))
 }
 
-func (UnimplementedAdminHandler) DeclareBodiesLost(context.Context, *connect.Request[adminpb.DeclareBodiesLostRequest]) (*connect.Response[adminpb.DeclareBodiesLostResponse], error) {
+func (UnimplementedAdminHandler) DeclareBodiesLost(context.Context, *adminpb.DeclareBodiesLostRequest) (*adminpb.DeclareBodiesLostResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.DeclareBodiesLost is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListAudit(context.Context, *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error) {
+func (UnimplementedAdminHandler) ListAudit(context.Context, *adminpb.ListAuditRequest) (*adminpb.ListAuditResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListAudit is not implemented"))
 }
 
-func (UnimplementedAdminHandler) VerifyAudit(context.Context, *connect.Request[adminpb.VerifyAuditRequest]) (*connect.Response[adminpb.VerifyAuditResponse], error) {
+func (UnimplementedAdminHandler) VerifyAudit(context.Context, *adminpb.VerifyAuditRequest) (*adminpb.VerifyAuditResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.VerifyAudit is not implemented"))
 }
 
-func (UnimplementedAdminHandler) KeepAudit(context.Context, *connect.Request[adminpb.KeepAuditRequest]) (*connect.Response[adminpb.KeepAuditResponse], error) {
+func (UnimplementedAdminHandler) KeepAudit(context.Context, *adminpb.KeepAuditRequest) (*adminpb.KeepAuditResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.KeepAudit is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ListSessions(context.Context, *connect.Request[adminpb.ListSessionsRequest]) (*connect.Response[adminpb.ListSessionsResponse], error) {
+func (UnimplementedAdminHandler) ListSessions(context.Context, *adminpb.ListSessionsRequest) (*adminpb.ListSessionsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListSessions is not implemented"))
 }
 
-func (UnimplementedAdminHandler) KickSessions(context.Context, *connect.Request[adminpb.KickSessionsRequest]) (*connect.Response[adminpb.KickSessionsResponse], error) {
+func (UnimplementedAdminHandler) KickSessions(context.Context, *adminpb.KickSessionsRequest) (*adminpb.KickSessionsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.KickSessions is not implemented"))
 }
 
-func (UnimplementedAdminHandler) KeyStatus(context.Context, *connect.Request[adminpb.KeyStatusRequest]) (*connect.Response[adminpb.KeyStatusResponse], error) {
+func (UnimplementedAdminHandler) KeyStatus(context.Context, *adminpb.KeyStatusRequest) (*adminpb.KeyStatusResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.KeyStatus is not implemented"))
 }
 
-func (UnimplementedAdminHandler) RotateKeys(context.Context, *connect.Request[adminpb.RotateKeysRequest]) (*connect.Response[adminpb.RotateKeysResponse], error) {
+func (UnimplementedAdminHandler) RotateKeys(context.Context, *adminpb.RotateKeysRequest) (*adminpb.RotateKeysResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RotateKeys is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetKeySource(context.Context, *connect.Request[adminpb.SetKeySourceRequest]) (*connect.Response[adminpb.SetKeySourceResponse], error) {
+func (UnimplementedAdminHandler) SetKeySource(context.Context, *adminpb.SetKeySourceRequest) (*adminpb.SetKeySourceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetKeySource is not implemented"))
 }
 
-func (UnimplementedAdminHandler) Check(context.Context, *connect.Request[adminpb.CheckRequest]) (*connect.Response[adminpb.CheckResponse], error) {
+func (UnimplementedAdminHandler) Check(context.Context, *adminpb.CheckRequest) (*adminpb.CheckResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Check is not implemented"))
 }
 
-func (UnimplementedAdminHandler) Stats(context.Context, *connect.Request[adminpb.StatsRequest]) (*connect.Response[adminpb.StatsResponse], error) {
+func (UnimplementedAdminHandler) Stats(context.Context, *adminpb.StatsRequest) (*adminpb.StatsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Stats is not implemented"))
 }
