@@ -14,7 +14,6 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -61,7 +60,7 @@ type accountAddCmd struct {
 	termsFlags
 }
 
-func (c *accountAddCmd) Run(e *env) error {
+func (c *accountAddCmd) Run(e *env, a adminClient) error {
 	var pw []byte
 	verifier := ""
 	var err error
@@ -70,10 +69,6 @@ func (c *accountAddCmd) Run(e *env) error {
 	} else if !c.Invite {
 		pw, err = readPassword(e, c.PasswordFile)
 	}
-	if err != nil {
-		return err
-	}
-	a, err := c.dial()
 	if err != nil {
 		return err
 	}
@@ -95,11 +90,7 @@ type accountListCmd struct {
 	Plan     string `help:"Only accounts with this plan." placeholder:"NAME"`
 }
 
-func (c *accountListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountListCmd) Run(e *env, a adminClient) error {
 	all, err := listMatchingAccounts(e.ctx, a, c.Customer, c.Plan)
 	if err != nil {
 		return err
@@ -147,11 +138,7 @@ type accountShowCmd struct {
 	Address string `arg:"" help:"Any address of the account."`
 }
 
-func (c *accountShowCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountShowCmd) Run(e *env, a adminClient) error {
 	r, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address})
 	if err != nil {
 		return err
@@ -167,12 +154,8 @@ type accountPasswdCmd struct {
 	FormerFile   string `help:"For a locked account: file whose first line is the old password or the recovery code." placeholder:"FILE"`
 }
 
-func (c *accountPasswdCmd) Run(e *env) error {
+func (c *accountPasswdCmd) Run(e *env, a adminClient) error {
 	pw, err := readPassword(e, c.PasswordFile)
-	if err != nil {
-		return err
-	}
-	a, err := c.dial()
 	if err != nil {
 		return err
 	}
@@ -209,11 +192,7 @@ type accountQuotaCmd struct {
 	Messages *uint64     `arg:"" optional:"" help:"Message limit; 0 is no limit. Unchanged if omitted."`
 }
 
-func (c *accountQuotaCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountQuotaCmd) Run(e *env, a adminClient) error {
 	r, err := a.SetQuota(e.ctx, &adminpb.SetQuotaRequest{Address: c.Address, QuotaBytes: new(uint64(c.Bytes)), QuotaMessages: c.Messages})
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
@@ -232,11 +211,7 @@ type accountMaskCmd struct {
 	Capabilities []string `arg:"" optional:"" help:"IMAP capabilities to hide, starting at the next login; none resets the list. A leading + enables an optional one: +UIDONLY (breaks some clients), +MESSAGELIMIT=N (at most N messages per command)."`
 }
 
-func (c *accountMaskCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountMaskCmd) Run(e *env, a adminClient) error {
 	r, err := a.SetMask(e.ctx, &adminpb.SetMaskRequest{Address: c.Address, Capabilities: c.Capabilities})
 	if err != nil {
 		return err
@@ -250,11 +225,7 @@ type accountSuspendCmd struct {
 	Address string `arg:"" help:"Any address of the account."`
 }
 
-func (c *accountSuspendCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountSuspendCmd) Run(e *env, a adminClient) error {
 	r, err := a.SuspendAccount(e.ctx, &adminpb.SuspendAccountRequest{Address: c.Address})
 	return c.printResult(e, r, err)
 }
@@ -265,11 +236,7 @@ type accountResumeCmd struct {
 	Address string `arg:"" help:"Any address of the account."`
 }
 
-func (c *accountResumeCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountResumeCmd) Run(e *env, a adminClient) error {
 	resumed, err := a.ResumeAccount(e.ctx, &adminpb.ResumeAccountRequest{Address: c.Address})
 	if err != nil {
 		return err
@@ -338,11 +305,11 @@ func formatLimit(n uint64) string {
 	return strconv.FormatUint(n, 10)
 }
 
-func listAccounts(ctx context.Context, a adminpbconnect.AdminClient) (*adminpb.ListAccountsResponse, error) {
+func listAccounts(ctx context.Context, a adminClient) (*adminpb.ListAccountsResponse, error) {
 	return listMatchingAccounts(ctx, a, "", "")
 }
 
-func listMatchingAccounts(ctx context.Context, a adminpbconnect.AdminClient, customer, plan string) (*adminpb.ListAccountsResponse, error) {
+func listMatchingAccounts(ctx context.Context, a adminClient, customer, plan string) (*adminpb.ListAccountsResponse, error) {
 	all := &adminpb.ListAccountsResponse{}
 	for after := ""; ; {
 		r, err := a.ListAccounts(ctx, &adminpb.ListAccountsRequest{After: after, Customer: customer, Plan: plan})

@@ -16,11 +16,7 @@ type accountResetCmd struct {
 	Stolen  bool   `help:"First revoke the password, app passwords and logins, hold queued mail, and turn off forwarding, the Sieve script and shares."`
 }
 
-func (c *accountResetCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountResetCmd) Run(e *env, a adminClient) error {
 	r, err := a.ResetAccount(e.ctx, &adminpb.ResetAccountRequest{Address: c.Address, Stolen: c.Stolen})
 	if err != nil {
 		return err
@@ -51,11 +47,7 @@ type appPasswordAddCmd struct {
 	PasswordFile string   `help:"For a locked account: file whose first line is its password or recovery code; - is standard input." placeholder:"FILE"`
 }
 
-func (c *appPasswordAddCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *appPasswordAddCmd) Run(e *env, a adminClient) error {
 	q := &adminpb.AppPasswordRequest{Address: c.Address, Name: c.Name, Scopes: c.Scope}
 	shown, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address})
 	if err != nil {
@@ -86,11 +78,7 @@ type appPasswordListCmd struct {
 	Address string `arg:"" help:"Any address of the account."`
 }
 
-func (c *appPasswordListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *appPasswordListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListAppPasswords(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address})
 	if err != nil {
 		return err
@@ -112,11 +100,7 @@ type appPasswordRemoveCmd struct {
 	Name    string `arg:"" help:"Name of the app password."`
 }
 
-func (c *appPasswordRemoveCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *appPasswordRemoveCmd) Run(e *env, a adminClient) error {
 	r, err := a.RemoveAppPassword(e.ctx, &adminpb.AppPasswordRequest{Address: c.Address, Name: c.Name})
 	if err != nil {
 		return err

@@ -42,11 +42,7 @@ type exported interface {
 
 // Run writes to a temporary directory next to the target and renames it when the
 // export is complete.
-func (c *accountExportCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountExportCmd) Run(e *env, a adminClient) error {
 	if _, err := os.Lstat(c.To); !errors.Is(err, os.ErrNotExist) {
 		return exit.Errorf(exit.NotAllowed, "%s is there already: nothing is written over", c.To)
 	}

@@ -57,14 +57,14 @@ type accountImportCmd struct {
 	AcceptRisk   []string `help:"Accept a named risk: mix-mail, cleartext, mass-removal, incomplete-source, wrong-size." placeholder:"RISK" enum:"mix-mail,cleartext,mass-removal,incomplete-source,wrong-size"`
 }
 
-func (c *accountImportCmd) Run(e *env) error {
+func (c *accountImportCmd) checkUsage() error {
 	if c.CAFile != "" && c.TLS == string(remote.None) {
 		return exit.Errorf(exit.Usage, "--ca-file cannot be used with --tls none")
 	}
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+	return nil
+}
+
+func (c *accountImportCmd) Run(e *env, a adminClient) error {
 	if _, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address}); err != nil {
 		return err
 	}

@@ -15,12 +15,8 @@ type accountLockCmd struct {
 }
 
 // Run prints the recovery code, which is not stored anywhere.
-func (c *accountLockCmd) Run(e *env) error {
+func (c *accountLockCmd) Run(e *env, a adminClient) error {
 	pw, err := readSecret(e, c.PasswordFile, "Password of "+c.Address+": ")
-	if err != nil {
-		return err
-	}
-	a, err := c.dial()
 	if err != nil {
 		return err
 	}
@@ -50,12 +46,8 @@ type accountUnlockCmd struct {
 	PasswordFile string `help:"File with the account's password or recovery code on its first line; - is standard input." placeholder:"FILE"`
 }
 
-func (c *accountUnlockCmd) Run(e *env) error {
+func (c *accountUnlockCmd) Run(e *env, a adminClient) error {
 	secret, err := readSecret(e, c.PasswordFile, "Password or recovery code of "+c.Address+": ")
-	if err != nil {
-		return err
-	}
-	a, err := c.dial()
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,6 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -44,12 +43,8 @@ type passwdLine struct {
 }
 
 // Run reads the whole file before it changes anything.
-func (c *accountImportPasswdCmd) Run(e *env) error {
+func (c *accountImportPasswdCmd) Run(e *env, a adminClient) error {
 	users, bad, err := c.readFile(e)
-	if err != nil {
-		return err
-	}
-	a, err := c.dial()
 	if err != nil {
 		return err
 	}
@@ -150,7 +145,7 @@ func (c *accountImportPasswdCmd) parseLine(n int, text string) (*passwdLine, err
 }
 
 // importUser makes one account, or replaces its password.
-func (c *accountImportPasswdCmd) importUser(e *env, a adminpbconnect.AdminClient, u *passwdLine) (did string, err error) {
+func (c *accountImportPasswdCmd) importUser(e *env, a adminClient, u *passwdLine) (did string, err error) {
 	verifier := ""
 	if u.check != nil {
 		verifier = u.check.Encode()

@@ -23,16 +23,13 @@ type accountSendingCmd struct {
 	Resume  bool      `help:"End a freeze and reset today's counters. Held mail stays held until altmail queue release." xor:"freeze"`
 }
 
-func (c *accountSendingCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountSendingCmd) Run(e *env, a adminClient) error {
 	set := &adminpb.SetSendingRequest{Account: c.Address, Freeze: c.Freeze, Resume: c.Resume}
 	if c.Delay != nil {
 		set.DelaySeconds = new(uint32(min(math.Ceil(time.Duration(*c.Delay).Seconds()), math.MaxUint32)))
 	}
 	var r *adminpb.Sending
+	var err error
 	if c.Delay != nil || c.Freeze || c.Resume {
 		r, err = a.SetSending(e.ctx, set)
 	} else {

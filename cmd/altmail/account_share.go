@@ -23,16 +23,16 @@ var namedRights = map[string]string{"read": "lr", "write": "lrswite", "none": ""
 // letters, and the right "l", without which LIST hides the mailbox.
 var rightLetters = regexp.MustCompile(`^lr?s?w?i?p?k?x?t?e?(a?c?d?|c?d?a)$`)
 
-func (c *accountShareCmd) Run(e *env) error {
+func (c *accountShareCmd) checkUsage() error {
 	if c.User == "" && (c.Mailbox != "" || c.Rights != "read") {
 		return exit.Errorf(exit.Usage, "name a mailbox and a user: altmail account share OWNER MAILBOX USER")
 	}
+	return nil
+}
+
+func (c *accountShareCmd) Run(e *env, a adminClient) error {
 	if c.User == "" {
-		return c.list(e)
-	}
-	a, err := c.dial()
-	if err != nil {
-		return err
+		return c.list(e, a)
 	}
 	rights, ok := namedRights[c.Rights]
 	if !ok {
@@ -55,11 +55,7 @@ func (c *accountShareCmd) Run(e *env) error {
 	return nil
 }
 
-func (c *accountShareCmd) list(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountShareCmd) list(e *env, a adminClient) error {
 	r, err := a.ListShares(e.ctx, &adminpb.ListSharesRequest{Address: c.Address})
 	if err != nil {
 		return err

@@ -64,14 +64,14 @@ type accountSetCmd struct {
 	Step string `help:"Put the account into a step of non-payment now, and tell its user: reminder, read-only, deferred, closed; or none." placeholder:"STEP"`
 }
 
-func (c *accountSetCmd) Run(e *env) error {
+func (c *accountSetCmd) checkUsage() error {
 	if c.termsFlags == (termsFlags{}) && c.Step == "" {
 		return exit.Errorf(exit.Usage, "give at least one of --plan, --paid-until, --customer and --step; the value none removes one")
 	}
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+	return nil
+}
+
+func (c *accountSetCmd) Run(e *env, a adminClient) error {
 	r, err := a.SetTerms(e.ctx, &adminpb.SetTermsRequest{Address: c.Address, Plan: c.Plan, PaidUntil: c.PaidUntil, Customer: c.Customer, Step: c.Step})
 	return c.printChanged(e, r, err)
 }
@@ -84,11 +84,7 @@ type accountRenameCmd struct {
 	RemoveOld bool   `help:"Remove and hold the former main address. Otherwise it stays as an alias."`
 }
 
-func (c *accountRenameCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountRenameCmd) Run(e *env, a adminClient) error {
 	r, err := a.RenameAccount(e.ctx, &adminpb.RenameAccountRequest{Address: c.Old, NewAddress: c.New, RemoveOld: c.RemoveOld})
 	return c.printChanged(e, r, err)
 }
@@ -101,11 +97,7 @@ type accountCloseCmd struct {
 	Yes     bool   `help:"Do not ask for confirmation."`
 }
 
-func (c *accountCloseCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountCloseCmd) Run(e *env, a adminClient) error {
 	if !c.Yes {
 		fate, err := c.describeFate(e)
 		if err != nil {
@@ -154,11 +146,7 @@ type accountReopenCmd struct {
 	Address string `arg:"" help:"Any address of the account."`
 }
 
-func (c *accountReopenCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountReopenCmd) Run(e *env, a adminClient) error {
 	r, err := a.ReopenAccount(e.ctx, &adminpb.ReopenAccountRequest{Address: c.Address})
 	return c.printChanged(e, r, err)
 }
@@ -172,11 +160,7 @@ type accountBroadcastCmd struct {
 	Domain  string `help:"Only accounts with an address in this domain." placeholder:"DOMAIN"`
 }
 
-func (c *accountBroadcastCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *accountBroadcastCmd) Run(e *env, a adminClient) error {
 	in := e.stdin
 	if c.File != "-" {
 		f, err := os.Open(c.File)

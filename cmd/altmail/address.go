@@ -28,11 +28,7 @@ type addressAddCmd struct {
 	Address string `arg:"" help:"The new address. '*@DOMAIN' receives the domain's mail for unknown addresses."`
 }
 
-func (c *addressAddCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *addressAddCmd) Run(e *env, a adminClient) error {
 	r, err := a.AddAddress(e.ctx, &adminpb.AddAddressRequest{Account: c.Account, Address: c.Address})
 	printNotes(e, r.GetNotes())
 	return c.printResult(e, r, err)
@@ -44,11 +40,7 @@ type addressListCmd struct {
 	Account string `arg:"" help:"Any address of the account."`
 }
 
-func (c *addressListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *addressListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListAddresses(e.ctx, &adminpb.ListAddressesRequest{Account: c.Account})
 	if err != nil {
 		return err
@@ -73,11 +65,7 @@ type addressRemoveCmd struct {
 	Address string `arg:"" help:"The address."`
 }
 
-func (c *addressRemoveCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *addressRemoveCmd) Run(e *env, a adminClient) error {
 	r, err := a.RemoveAddress(e.ctx, &adminpb.RemoveAddressRequest{Address: c.Address})
 	return c.printResult(e, r, err)
 }
@@ -102,11 +90,7 @@ type addressSetCmd struct {
 	On      bool    `help:"Undo --off." xor:"switch"`
 }
 
-func (c *addressSetCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *addressSetCmd) Run(e *env, a adminClient) error {
 	set := &adminpb.SetAliasRequest{Address: c.Address, Note: c.Note}
 	if c.Off || c.On {
 		set.Off = &c.Off
@@ -125,11 +109,7 @@ type addressReleaseCmd struct {
 	Address string `arg:"" help:"A removed alias, or an address of an erased account."`
 }
 
-func (c *addressReleaseCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *addressReleaseCmd) Run(e *env, a adminClient) error {
 	r, err := a.ReleaseHold(e.ctx, &adminpb.ReleaseHoldRequest{Address: c.Address})
 	switch {
 	case err != nil || c.JSON:
@@ -150,15 +130,16 @@ type addressForwardCmd struct {
 	Off     bool     `help:"Stop forwarding."`
 }
 
-func (c *addressForwardCmd) Run(e *env) error {
+func (c *addressForwardCmd) checkUsage() error {
 	if c.Off && len(c.Targets) > 0 {
 		return exit.Errorf(exit.Usage, "give either targets or --off")
 	}
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+	return nil
+}
+
+func (c *addressForwardCmd) Run(e *env, a adminClient) error {
 	var r *adminpb.Forward
+	var err error
 	if c.Off || len(c.Targets) > 0 {
 		r, err = a.SetForward(e.ctx, &adminpb.SetForwardRequest{Address: c.Address, Targets: c.Targets})
 	} else {
@@ -192,14 +173,14 @@ type addressSendersCmd struct {
 	Off      bool     `help:"Let only the address's own account send as it."`
 }
 
-func (c *addressSendersCmd) Run(e *env) error {
+func (c *addressSendersCmd) checkUsage() error {
 	if c.Off && len(c.Accounts) > 0 {
 		return exit.Errorf(exit.Usage, "give either accounts or --off")
 	}
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+	return nil
+}
+
+func (c *addressSendersCmd) Run(e *env, a adminClient) error {
 	call := a.ShowSenders
 	if c.Off || len(c.Accounts) > 0 {
 		call = a.SetSenders
@@ -223,11 +204,7 @@ type addressPseudonymCmd struct {
 	Address string `arg:"" help:"Any mail address or user name, local or not."`
 }
 
-func (c *addressPseudonymCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *addressPseudonymCmd) Run(e *env, a adminClient) error {
 	r, err := a.Pseudonym(e.ctx, &adminpb.PseudonymRequest{Address: c.Address})
 	if err != nil {
 		return err

@@ -69,11 +69,7 @@ var failureTexts = map[string]string{
 	"unavailable":         "cluster unavailable; it may have been done",
 }
 
-func (c *auditListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *auditListCmd) Run(e *env, a adminClient) error {
 	q := &adminpb.ListAuditRequest{Since: c.Since.unix(), Until: c.Until.unix(), Account: c.Account, Node: c.Node, Verb: c.Verb}
 	all := &adminpb.ListAuditResponse{}
 	for {
@@ -125,11 +121,7 @@ var standings = map[string]struct {
 	"dropped": {exit.Partly, "the given head is older than all kept records; use a newer one"},
 }
 
-func (c *auditVerifyCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *auditVerifyCmd) Run(e *env, a adminClient) error {
 	r, err := a.VerifyAudit(e.ctx, &adminpb.VerifyAuditRequest{Head: c.Head})
 	if err != nil {
 		return err
@@ -188,11 +180,7 @@ type auditKeepCmd struct {
 	Days uint32 `arg:"" help:"Number of days, 30 to 36500."`
 }
 
-func (c *auditKeepCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
-	_, err = a.KeepAudit(e.ctx, &adminpb.KeepAuditRequest{Days: c.Days})
+func (c *auditKeepCmd) Run(e *env, a adminClient) error {
+	_, err := a.KeepAudit(e.ctx, &adminpb.KeepAuditRequest{Days: c.Days})
 	return c.printResult(e, object{"days": c.Days}, err)
 }

@@ -126,11 +126,7 @@ type backupRevokeCmd struct {
 	Name string `arg:"" help:"Name of the grant."`
 }
 
-func (c *backupRevokeCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *backupRevokeCmd) Run(e *env, a adminClient) error {
 	if _, err := a.RevokeBackup(e.ctx, &adminpb.RevokeBackupRequest{Name: c.Name}); err != nil {
 		return err
 	}
@@ -143,11 +139,7 @@ type backupGrantsCmd struct {
 	jsonFlag
 }
 
-func (c *backupGrantsCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *backupGrantsCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListBackupGrants(e.ctx, &adminpb.ListBackupGrantsRequest{})
 	if err != nil {
 		return err

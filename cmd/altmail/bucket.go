@@ -13,7 +13,6 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/mailstore/backup/bucket"
 )
 
@@ -80,7 +79,7 @@ func (f *bucketFlags) buildRequest(address string, needsKeys bool) (*adminpb.Buc
 }
 
 // finishChange describes the settings after a change, and follows the offloading if asked to.
-func (f *bucketFlags) finishChange(e *env, a adminpbconnect.AdminClient, b *adminpb.Bucket) (err error) {
+func (f *bucketFlags) finishChange(e *env, a adminClient, b *adminpb.Bucket) (err error) {
 	printBucketSettings(f.textOutput(e), b)
 	if !f.Wait || b.Detaching {
 		fmt.Fprintln(e.stderr, "The nodes work in the background; altmail bucket status shows the progress.")
@@ -102,7 +101,7 @@ func (f *bucketFlags) finishChange(e *env, a adminpbconnect.AdminClient, b *admi
 
 // followBucket polls the bucket's state until isDone. It ends with exit.Partly when warnings
 // have lasted for a minute without progress.
-func followBucket(e *env, a adminpbconnect.AdminClient, isDone func(*adminpb.Bucket, *bar) bool) (*adminpb.Bucket, error) {
+func followBucket(e *env, a adminClient, isDone func(*adminpb.Bucket, *bar) bool) (*adminpb.Bucket, error) {
 	progress := newBar(e.stderr, false)
 	defer progress.end()
 	moved, offloaded := time.Now(), uint64(0)
@@ -219,11 +218,7 @@ type bucketStatusCmd struct {
 	jsonFlag
 }
 
-func (c *bucketStatusCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *bucketStatusCmd) Run(e *env, a adminClient) error {
 	b, err := a.ShowBucket(e.ctx, &adminpb.ShowBucketRequest{Messages: true})
 	if err != nil {
 		return err
@@ -273,11 +268,7 @@ type bucketClaimCmd struct {
 	jsonFlag
 }
 
-func (c *bucketClaimCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *bucketClaimCmd) Run(e *env, a adminClient) error {
 	b, err := a.ClaimBucket(e.ctx, &adminpb.ClaimBucketRequest{})
 	if err != nil {
 		return err
@@ -294,11 +285,7 @@ type bucketDetachCmd struct {
 	NoWait      bool `help:"Return at once; the nodes work in the background."`
 }
 
-func (c *bucketDetachCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *bucketDetachCmd) Run(e *env, a adminClient) error {
 	b, err := a.DetachBucket(e.ctx, &adminpb.DetachBucketRequest{KeepObjects: c.KeepObjects})
 	if err != nil {
 		return err

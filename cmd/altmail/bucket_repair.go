@@ -9,7 +9,6 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/mailstore/backup/repo"
 )
 
@@ -32,7 +31,7 @@ type bucketRepairCmd struct {
 type bucketRepair struct {
 	*bucketRepairCmd
 	e        *env
-	admin    adminpbconnect.AdminClient
+	admin    adminClient
 	backup   *repo.Repo
 	progress *bar
 
@@ -43,11 +42,8 @@ type bucketRepair struct {
 	stillLost       int    // lost before, and not in the backup
 }
 
-func (c *bucketRepairCmd) Run(e *env) (err error) {
-	r := &bucketRepair{bucketRepairCmd: c, e: e, progress: newBar(e.stderr, c.Quiet)}
-	if r.admin, err = c.dial(); err != nil {
-		return err
-	}
+func (c *bucketRepairCmd) Run(e *env, a adminClient) (err error) {
+	r := &bucketRepair{bucketRepairCmd: c, e: e, admin: a, progress: newBar(e.stderr, c.Quiet)}
 	if r.backup, err = c.open(e.ctx); err != nil {
 		return err
 	}

@@ -17,11 +17,7 @@ type certificateListCmd struct {
 	jsonFlag
 }
 
-func (c *certificateListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *certificateListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListCertificates(e.ctx, &adminpb.ListCertificatesRequest{})
 	if err != nil {
 		return err
@@ -54,11 +50,7 @@ type certificateRenewCmd struct {
 	Name string `arg:"" optional:"" help:"A name or a mail domain, ordered even if it is not due. Default: all that are missing or due."`
 }
 
-func (c *certificateRenewCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *certificateRenewCmd) Run(e *env, a adminClient) error {
 	r, err := a.RenewCertificates(e.ctx, &adminpb.RenewCertificatesRequest{Name: c.Name})
 	if err != nil {
 		return err

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -37,8 +36,11 @@ func loadConfig(path string) (*config.Config, error) {
 	return c, nil
 }
 
+// adminClient calls the admin API of a node.
+type adminClient = adminpbconnect.AdminClient
+
 // dial returns the admin API of the node a configuration file is for.
-func (f configFlag) dial() (adminpbconnect.AdminClient, error) {
+func (f configFlag) dial() (adminClient, error) {
 	c, err := loadConfig(f.Config)
 	if err != nil {
 		return nil, err

@@ -209,14 +209,14 @@ type clusterTokenCmd struct {
 	TTL time.Duration `help:"How long it can be used: 1s to 168h." default:"1h"`
 }
 
-func (c *clusterTokenCmd) Run(e *env) error {
+func (c *clusterTokenCmd) checkUsage() error {
 	if c.TTL < time.Second || c.TTL > member.MaxTokenTime {
 		return exit.Errorf(exit.Usage, "--ttl: a token can be used for 1s to 168h")
 	}
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+	return nil
+}
+
+func (c *clusterTokenCmd) Run(e *env, a adminClient) error {
 	r, err := a.CreateToken(e.ctx, &adminpb.CreateTokenRequest{TtlSeconds: uint32(c.TTL / time.Second)})
 	if err != nil {
 		return err
@@ -360,11 +360,7 @@ type clusterLeaveCmd struct {
 	AcceptRisk []string `help:"Leave in spite of a named risk: one-copy (a single node remains), lose-quorum (mail stops), lose-copies (mail may be lost)." placeholder:"RISK" enum:"one-copy,lose-quorum,lose-copies"`
 }
 
-func (c *clusterLeaveCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *clusterLeaveCmd) Run(e *env, a adminClient) error {
 	r, err := a.Leave(e.ctx, &adminpb.LeaveRequest{AcceptRisk: c.AcceptRisk})
 	if err != nil {
 		return err
@@ -390,11 +386,7 @@ type clusterEvictCmd struct {
 	AcceptRisk []string      `help:"Evict in spite of a named risk: one-copy (a single node remains), lose-quorum (mail stops), lose-copies (mail may be lost)." placeholder:"RISK" enum:"one-copy,lose-quorum,lose-copies"`
 }
 
-func (c *clusterEvictCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *clusterEvictCmd) Run(e *env, a adminClient) error {
 	var newest uint32
 	if c.Stolen {
 		k, err := a.KeyStatus(e.ctx, &adminpb.KeyStatusRequest{})
@@ -457,11 +449,7 @@ type clusterTransferCmd struct {
 	Group *uint32 `help:"Only this group."`
 }
 
-func (c *clusterTransferCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *clusterTransferCmd) Run(e *env, a adminClient) error {
 	r, err := a.Transfer(e.ctx, &adminpb.TransferRequest{Node: c.Node, Group: c.Group})
 	if err != nil {
 		return err
@@ -483,11 +471,7 @@ type clusterConfirmTimeCmd struct {
 	jsonFlag
 }
 
-func (c *clusterConfirmTimeCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *clusterConfirmTimeCmd) Run(e *env, a adminClient) error {
 	r, err := a.ConfirmTime(e.ctx, &adminpb.ConfirmTimeRequest{})
 	if err != nil {
 		return err
@@ -504,11 +488,7 @@ type clusterCompareCmd struct {
 	jsonFlag
 }
 
-func (c *clusterCompareCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *clusterCompareCmd) Run(e *env, a adminClient) error {
 	r, err := a.CompareReplicas(e.ctx, &adminpb.CompareReplicasRequest{})
 	if err != nil {
 		return err

@@ -18,11 +18,7 @@ type clusterAddGroupCmd struct {
 	Wait  time.Duration `help:"How long to wait for all nodes." default:"5m" positive:""`
 }
 
-func (c *clusterAddGroupCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *clusterAddGroupCmd) Run(e *env, a adminClient) error {
 	ctx, cancel := context.WithTimeout(e.ctx, c.Wait)
 	defer cancel()
 	stream, err := a.AddGroup(ctx, &adminpb.AddGroupRequest{Group: c.Group})

@@ -8,7 +8,6 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/server/offline"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/provision/access"
 )
 
@@ -19,11 +18,7 @@ type clusterOpenCmd struct {
 	ListAccess bool `help:"Only list the tokens, app passwords, shares and forwards, each with the command that ends it." xor:"list"`
 }
 
-func (c *clusterOpenCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *clusterOpenCmd) Run(e *env, a adminClient) error {
 	if c.List {
 		return c.printAccounts(e, a)
 	}
@@ -49,7 +44,7 @@ func (c *clusterOpenCmd) Run(e *env) error {
 	return c.printResult(e, r, nil)
 }
 
-func (c *clusterOpenCmd) printAccounts(e *env, a adminpbconnect.AdminClient) error {
+func (c *clusterOpenCmd) printAccounts(e *env, a adminClient) error {
 	r, err := listAccounts(e.ctx, a)
 	if err != nil {
 		return err
@@ -65,7 +60,7 @@ func (c *clusterOpenCmd) printAccounts(e *env, a adminpbconnect.AdminClient) err
 }
 
 // fetchRights returns all rights of a running cluster.
-func fetchRights(ctx context.Context, a adminpbconnect.AdminClient) offline.Rights {
+func fetchRights(ctx context.Context, a adminClient) offline.Rights {
 	out := offline.Rights{List: []access.Right{}}
 	var after uint64
 	for {

@@ -14,11 +14,7 @@ type clusterListTokensCmd struct {
 	jsonFlag
 }
 
-func (c *clusterListTokensCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *clusterListTokensCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListJoinTokens(e.ctx, &adminpb.ListJoinTokensRequest{})
 	if err != nil {
 		return err
@@ -43,14 +39,14 @@ type clusterRevokeTokenCmd struct {
 	ID string `arg:"" help:"Id of the token, from altmail cluster list-tokens."`
 }
 
-func (c *clusterRevokeTokenCmd) Run(e *env) error {
+func (c *clusterRevokeTokenCmd) checkUsage() error {
 	if strings.HasPrefix(c.ID, "altmail-join-") { // the audit log must not get the secret
 		return exit.Errorf(exit.Usage, "give the token's id and not the token; see altmail cluster list-tokens")
 	}
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+	return nil
+}
+
+func (c *clusterRevokeTokenCmd) Run(e *env, a adminClient) error {
 	r, err := a.RevokeJoinToken(e.ctx, &adminpb.RevokeJoinTokenRequest{Id: c.ID})
 	if err != nil {
 		return err

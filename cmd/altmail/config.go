@@ -83,11 +83,7 @@ type configUnsetCmd struct {
 	Keys []string `arg:"" name:"key" help:"A key such as limits.message_size."`
 }
 
-func (c *configUnsetCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *configUnsetCmd) Run(e *env, a adminClient) error {
 	r, err := a.UnsetSettings(e.ctx, &adminpb.UnsetSettingsRequest{Keys: c.Keys})
 	if err != nil {
 		return err

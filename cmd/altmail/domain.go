@@ -24,11 +24,7 @@ type domainAddCmd struct {
 	Domain string `arg:"" help:"The domain, such as example.org."`
 }
 
-func (c *domainAddCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *domainAddCmd) Run(e *env, a adminClient) error {
 	r, err := a.AddDomain(e.ctx, &adminpb.DomainRequest{Domain: c.Domain})
 	printNotes(e, r.GetNotes())
 	return c.printResult(e, object{"domain": c.Domain}, err)
@@ -40,11 +36,7 @@ type domainRemoveCmd struct {
 	Domain string `arg:"" help:"The domain."`
 }
 
-func (c *domainRemoveCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *domainRemoveCmd) Run(e *env, a adminClient) error {
 	r, err := a.RemoveDomain(e.ctx, &adminpb.DomainRequest{Domain: c.Domain})
 	printNotes(e, r.GetNotes())
 	return c.printResult(e, object{"domain": c.Domain}, err)
@@ -56,11 +48,7 @@ type domainPostmasterCmd struct {
 	Account string `arg:"" help:"Any address of the account."`
 }
 
-func (c *domainPostmasterCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *domainPostmasterCmd) Run(e *env, a adminClient) error {
 	r, err := a.SetPostmaster(e.ctx, &adminpb.SetPostmasterRequest{Account: c.Account})
 	printNotes(e, r.GetNotes())
 	return c.printResult(e, object{"postmaster": c.Account}, err)
@@ -71,11 +59,7 @@ type domainListCmd struct {
 	jsonFlag
 }
 
-func (c *domainListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *domainListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListDomains(e.ctx, &adminpb.ListDomainsRequest{})
 	if err != nil {
 		return err

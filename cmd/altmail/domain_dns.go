@@ -21,16 +21,16 @@ type domainDNSCmd struct {
 	NoSOA  bool   `name:"no-soa" help:"Omit SOA and NS, for an include in an existing zone or for a DNS hoster." excludes:"check"`
 }
 
-func (c *domainDNSCmd) Run(e *env) error {
-	if c.Check {
-		return c.checkRecords(e)
-	}
-	if c.Domain == "" {
+func (c *domainDNSCmd) checkUsage() error {
+	if c.Domain == "" && !c.Check {
 		return exit.Errorf(exit.Usage, "name a domain, as in: altmail domain dns example.org")
 	}
-	a, err := c.dial()
-	if err != nil {
-		return err
+	return nil
+}
+
+func (c *domainDNSCmd) Run(e *env, a adminClient) error {
+	if c.Check {
+		return c.checkRecords(e, a)
 	}
 	r, err := a.DomainRecords(e.ctx, &adminpb.DomainRequest{Domain: c.Domain})
 	if err != nil {
@@ -54,11 +54,7 @@ func (c *domainDNSCmd) Run(e *env) error {
 	return err
 }
 
-func (c *domainDNSCmd) checkRecords(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *domainDNSCmd) checkRecords(e *env, a adminClient) error {
 	domains := []*adminpb.ListDomainsResponse_Domain{{Name: c.Domain}}
 	if c.Domain == "" {
 		r, err := a.ListDomains(e.ctx, &adminpb.ListDomainsRequest{})
@@ -86,6 +82,7 @@ func (c *domainDNSCmd) checkRecords(e *env) error {
 		findings += len(d.Findings)
 		b.WriteString(formatFindings(d))
 	}
+	var err error
 	if c.JSON {
 		err = printJSON(e.stdout, all)
 	} else {
@@ -129,11 +126,7 @@ type domainDKIMRotateCmd struct {
 	Restart bool   `help:"Discard keys that wait for their records, and create new ones. Use it after a theft."`
 }
 
-func (c *domainDKIMRotateCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *domainDKIMRotateCmd) Run(e *env, a adminClient) error {
 	r, err := a.RotateDKIM(e.ctx, &adminpb.RotateDKIMRequest{Domain: c.Domain, Restart: c.Restart})
 	if err != nil {
 		return err

@@ -22,11 +22,7 @@ type erasureListCmd struct {
 	jsonFlag
 }
 
-func (c *erasureListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *erasureListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListErasures(e.ctx, &adminpb.ErasuresRequest{})
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
@@ -42,11 +38,7 @@ type erasurePauseCmd struct {
 	jsonFlag
 }
 
-func (c *erasurePauseCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *erasurePauseCmd) Run(e *env, a adminClient) error {
 	r, err := a.PauseErasure(e.ctx, &adminpb.ErasuresRequest{})
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
@@ -63,11 +55,7 @@ type erasureResumeCmd struct {
 	Yes bool `help:"Do not ask for confirmation."`
 }
 
-func (c *erasureResumeCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *erasureResumeCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListErasures(e.ctx, &adminpb.ErasuresRequest{})
 	if err != nil {
 		return err

@@ -37,8 +37,8 @@ func TestOnlyVerbsRun(t *testing.T) {
 	for nodes := kong.Must(&cli{}).Model.Children; len(nodes) > 0; {
 		n := nodes[0]
 		nodes = append(nodes[1:], n.Children...)
-		if _, runs := n.Target.Addr().Interface().(verb); runs != n.Leaf() {
-			t.Errorf("%s: has Run(*env) error: %v, is a verb: %v", n.Path(), runs, n.Leaf())
+		if runs := isVerb(n.Target.Addr().Interface()); runs != n.Leaf() {
+			t.Errorf("%s: has Run: %v, is a verb: %v", n.Path(), runs, n.Leaf())
 		}
 	}
 }

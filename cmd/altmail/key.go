@@ -9,7 +9,6 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
 
 // keyCmd groups the key commands.
@@ -25,11 +24,7 @@ type keyStatusCmd struct {
 	jsonFlag
 }
 
-func (c *keyStatusCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *keyStatusCmd) Run(e *env, a adminClient) error {
 	r, err := a.KeyStatus(e.ctx, &adminpb.KeyStatusRequest{})
 	if err != nil {
 		return err
@@ -103,11 +98,7 @@ type keyRotateCmd struct {
 	Wait time.Duration `help:"How long to wait for the rotation, which continues in any case. 0: do not wait." default:"5m"`
 }
 
-func (c *keyRotateCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *keyRotateCmd) Run(e *env, a adminClient) error {
 	r, err := a.RotateKeys(e.ctx, &adminpb.RotateKeysRequest{})
 	if err != nil {
 		return err
@@ -118,7 +109,7 @@ func (c *keyRotateCmd) Run(e *env) error {
 }
 
 // awaitRoot prints the progress of a key rotation until no older key is left.
-func (f jsonFlag) awaitRoot(e *env, a adminpbconnect.AdminClient, epoch uint32, wait time.Duration) error {
+func (f jsonFlag) awaitRoot(e *env, a adminClient, epoch uint32, wait time.Duration) error {
 	ctx, cancel := context.WithTimeout(e.ctx, wait)
 	defer cancel()
 	t := time.NewTicker(500 * time.Millisecond)

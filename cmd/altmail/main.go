@@ -95,7 +95,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return exit.Usage
 	}
 	out := &result{w: stdout}
-	err = cmd.Run(&env{ctx, stdin, out, stderr})
+	err = runVerb(&env{ctx, stdin, out, stderr}, cmd)
 	if err == nil {
 		err = out.failed()
 	}
@@ -106,8 +106,49 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return exit.Done
 }
 
-// verb is a command with its flags and arguments filled in.
-type verb interface{ Run(*env) error }
+// verb is a command with its flags and arguments filled in: a nodeVerb or a plainVerb.
+type verb any
+
+// nodeVerb is a verb that calls a running node. It gets dial from configFlag.
+type nodeVerb interface {
+	dial() (adminClient, error)
+	Run(*env, adminClient) error
+}
+
+// plainVerb is a verb that needs no running node, or decides itself when to dial one.
+type plainVerb interface{ Run(*env) error }
+
+// usageChecker is a verb with rules for its arguments that tags cannot express.
+type usageChecker interface{ checkUsage() error }
+
+// runVerb checks a verb's arguments, dials the node if the verb needs one, and runs the verb.
+func runVerb(e *env, v verb) error {
+	if checker, ok := v.(usageChecker); ok {
+		if err := checker.checkUsage(); err != nil {
+			return err
+		}
+	}
+	switch v := v.(type) {
+	case nodeVerb:
+		a, err := v.dial()
+		if err != nil {
+			return err
+		}
+		return v.Run(e, a)
+	case plainVerb:
+		return v.Run(e)
+	}
+	return fmt.Errorf("%T has no method Run", v)
+}
+
+// isVerb reports whether v can run, which a noun cannot.
+func isVerb(v any) bool {
+	switch v.(type) {
+	case nodeVerb, plainVerb:
+		return true
+	}
+	return false
+}
 
 // parseArgs returns the verb that args select. It does the steps of kong's Parse without
 // the hooks, so that --help ends no process.
@@ -137,8 +178,8 @@ func parseArgs(p *kong.Kong, args []string) (verb, error) {
 	if err := checkFlags(ctx); err != nil {
 		return nil, err
 	}
-	v, ok := ctx.Selected().Target.Addr().Interface().(verb)
-	if !ok {
+	v := ctx.Selected().Target.Addr().Interface()
+	if !isVerb(v) {
 		return nil, fmt.Errorf("%q is not a complete command", ctx.Command())
 	}
 	return v, nil

@@ -47,11 +47,7 @@ func (l *dailyLimit) UnmarshalText(b []byte) error {
 	return nil
 }
 
-func (c *planSetCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *planSetCmd) Run(e *env, a adminClient) error {
 	set := &adminpb.SetPlanRequest{Name: c.Name, Aliases: c.Aliases, Forwarding: c.Forwarding, Redirects: c.Redirects}
 	set.Recipients = (*uint32)(c.Recipients)
 	set.NewRecipients = (*uint32)(c.NewRecipients)
@@ -76,11 +72,7 @@ type planListCmd struct {
 	jsonFlag
 }
 
-func (c *planListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *planListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListPlans(e.ctx, &adminpb.ListPlansRequest{})
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
@@ -118,11 +110,7 @@ type planRemoveCmd struct {
 	Name string `arg:"" help:"The plan's name."`
 }
 
-func (c *planRemoveCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *planRemoveCmd) Run(e *env, a adminClient) error {
 	r, err := a.RemovePlan(e.ctx, &adminpb.RemovePlanRequest{Name: c.Name})
 	return c.printResult(e, r, err)
 }

@@ -14,7 +14,6 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
 
 // queueCmd groups the commands of the outbound queue.
@@ -69,11 +68,7 @@ func (c *queueFlags) needSelection() error {
 }
 
 // listEntries fetches the selected entries and prints them as JSON or with show.
-func (c *queueFlags) listEntries(e *env, done bool, show func(*env, []*adminpb.QueueEntry) error) (int, error) {
-	a, err := c.dial()
-	if err != nil {
-		return 0, err
-	}
+func (c *queueFlags) listEntries(e *env, a adminClient, done bool, show func(*env, []*adminpb.QueueEntry) error) (int, error) {
 	r, err := a.ListQueue(e.ctx, &adminpb.ListQueueRequest{Filter: c.filter(), Done: done})
 	if err != nil {
 		return 0, err
@@ -94,8 +89,8 @@ type queueListCmd struct {
 	Done bool `help:"Include the finished mail of the last 14 days."`
 }
 
-func (c *queueListCmd) Run(e *env) error {
-	_, err := c.listEntries(e, c.Done, printQueue)
+func (c *queueListCmd) Run(e *env, a adminClient) error {
+	_, err := c.listEntries(e, a, c.Done, printQueue)
 	return err
 }
 
@@ -141,11 +136,10 @@ func escapeControls(s string) string {
 
 type queueShowCmd struct{ queueFlags }
 
-func (c *queueShowCmd) Run(e *env) error {
-	if err := c.needSelection(); err != nil {
-		return err
-	}
-	n, err := c.listEntries(e, true, printEntries)
+func (c *queueShowCmd) checkUsage() error { return c.needSelection() }
+
+func (c *queueShowCmd) Run(e *env, a adminClient) error {
+	n, err := c.listEntries(e, a, true, printEntries)
 	if err == nil && n == 0 {
 		err = exit.Errorf(exit.NoAccount, "no entry matches in the queue or in its history of 14 days")
 	}
@@ -200,19 +194,17 @@ func printEntries(e *env, entries []*adminpb.QueueEntry) error {
 	return nil
 }
 
-type queueCall func(adminpbconnect.AdminClient, context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
+// queueChangeFlags are the flags of the verbs that change entries.
+type queueChangeFlags struct{ queueFlags }
+
+func (c *queueChangeFlags) checkUsage() error { return c.needSelection() }
+
+type queueCall func(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
 
 // changeEntries runs a changing verb. done and skipped describe the entries that it changed and
 // those that it did not. With strict, a skipped entry makes the command fail partly.
-func (c *queueFlags) changeEntries(e *env, call queueCall, done, skipped string, strict bool) error {
-	if err := c.needSelection(); err != nil {
-		return err
-	}
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
-	r, err := call(a, e.ctx, &adminpb.ChangeQueueRequest{Filter: c.filter(), All: c.All})
+func (c *queueChangeFlags) changeEntries(e *env, call queueCall, done, skipped string, strict bool) error {
+	r, err := call(e.ctx, &adminpb.ChangeQueueRequest{Filter: c.filter(), All: c.All})
 	if err != nil {
 		return err
 	}
@@ -233,31 +225,31 @@ func (c *queueFlags) changeEntries(e *env, call queueCall, done, skipped string,
 }
 
 type (
-	queueTryCmd     struct{ queueFlags }
-	queueHoldCmd    struct{ queueFlags }
-	queueReleaseCmd struct{ queueFlags }
-	queueBounceCmd  struct{ queueFlags }
-	queueDeleteCmd  struct{ queueFlags }
+	queueTryCmd     struct{ queueChangeFlags }
+	queueHoldCmd    struct{ queueChangeFlags }
+	queueReleaseCmd struct{ queueChangeFlags }
+	queueBounceCmd  struct{ queueChangeFlags }
+	queueDeleteCmd  struct{ queueChangeFlags }
 )
 
 const beingDelivered = "being delivered or just finished; see altmail queue show"
 
-func (c *queueTryCmd) Run(e *env) error {
-	return c.changeEntries(e, adminpbconnect.AdminClient.TryQueue, "due now", "held or being sent", false)
+func (c *queueTryCmd) Run(e *env, a adminClient) error {
+	return c.changeEntries(e, a.TryQueue, "due now", "held or being sent", false)
 }
 
-func (c *queueHoldCmd) Run(e *env) error {
-	return c.changeEntries(e, adminpbconnect.AdminClient.HoldQueue, "held", "already held or just finished", false)
+func (c *queueHoldCmd) Run(e *env, a adminClient) error {
+	return c.changeEntries(e, a.HoldQueue, "held", "already held or just finished", false)
 }
 
-func (c *queueReleaseCmd) Run(e *env) error {
-	return c.changeEntries(e, adminpbconnect.AdminClient.ReleaseQueue, "released", "not held", false)
+func (c *queueReleaseCmd) Run(e *env, a adminClient) error {
+	return c.changeEntries(e, a.ReleaseQueue, "released", "not held", false)
 }
 
-func (c *queueBounceCmd) Run(e *env) error {
-	return c.changeEntries(e, adminpbconnect.AdminClient.BounceQueue, "bounced", beingDelivered, true)
+func (c *queueBounceCmd) Run(e *env, a adminClient) error {
+	return c.changeEntries(e, a.BounceQueue, "bounced", beingDelivered, true)
 }
 
-func (c *queueDeleteCmd) Run(e *env) error {
-	return c.changeEntries(e, adminpbconnect.AdminClient.DeleteQueue, "deleted", beingDelivered, true)
+func (c *queueDeleteCmd) Run(e *env, a adminClient) error {
+	return c.changeEntries(e, a.DeleteQueue, "deleted", beingDelivered, true)
 }

@@ -54,11 +54,7 @@ type routeListCmd struct {
 	jsonFlag
 }
 
-func (c *routeListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *routeListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListRoutes(e.ctx, &adminpb.ListRoutesRequest{})
 	if err != nil {
 		return err
@@ -97,11 +93,7 @@ type routeSetCmd struct {
 	For          duration `help:"End the route after this time, such as 2d. Default: never, but 7d with --tls-optional." placeholder:"TIME" positive:""`
 }
 
-func (c *routeSetCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *routeSetCmd) Run(e *env, a adminClient) error {
 	set := &adminpb.SetRouteRequest{
 		Destination: c.Destination, Via: c.Via, Relay: c.Relay, RelayTls: c.RelayTLS, User: c.User, PerDay: uint32(c.Rate), TlsOptional: c.TLSOptional,
 		Seconds: uint32(min(math.Ceil(time.Duration(c.For).Seconds()), math.MaxUint32)),
@@ -130,11 +122,7 @@ type routeRemoveCmd struct {
 	Destination string `arg:"" help:"As altmail route list prints it."`
 }
 
-func (c *routeRemoveCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *routeRemoveCmd) Run(e *env, a adminClient) error {
 	r, err := a.RemoveRoute(e.ctx, &adminpb.RemoveRouteRequest{Destination: c.Destination})
 	return c.printResult(e, r, err)
 }

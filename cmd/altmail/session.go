@@ -22,11 +22,7 @@ type sessionListCmd struct {
 	Address string `arg:"" optional:"" help:"List only this account's connections."`
 }
 
-func (c *sessionListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *sessionListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListSessions(e.ctx, &adminpb.ListSessionsRequest{Account: c.Address})
 	if err != nil {
 		return err
@@ -81,14 +77,14 @@ type sessionKickCmd struct {
 	ID      uint64 `help:"Number of the connection, from session list." placeholder:"N"`
 }
 
-func (c *sessionKickCmd) Run(e *env) error {
+func (c *sessionKickCmd) checkUsage() error {
 	if (c.Address == "") == (c.ID == 0) || (c.Node == "") != (c.ID == 0) {
 		return exit.Errorf(exit.Usage, "give either an address, or --node and --id")
 	}
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+	return nil
+}
+
+func (c *sessionKickCmd) Run(e *env, a adminClient) error {
 	r, err := a.KickSessions(e.ctx, &adminpb.KickSessionsRequest{Account: c.Address, Node: c.Node, Id: c.ID})
 	if err != nil {
 		return err

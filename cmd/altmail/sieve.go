@@ -41,11 +41,7 @@ type sieveListCmd struct {
 	Versions bool `help:"Also list the older versions."`
 }
 
-func (c *sieveListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *sieveListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListScripts(e.ctx, &adminpb.ScriptRequest{Address: c.Address})
 	if err != nil {
 		return err
@@ -77,11 +73,7 @@ type sieveGetCmd struct {
 	JSON    bool   `help:"Print JSON, with the text in base64."`
 }
 
-func (c *sieveGetCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *sieveGetCmd) Run(e *env, a adminClient) error {
 	r, err := a.GetScript(e.ctx, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name, Version: c.Version})
 	if err != nil {
 		return err
@@ -100,11 +92,7 @@ type sievePutCmd struct {
 	Activate bool   `help:"Also make it the active script."`
 }
 
-func (c *sievePutCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *sievePutCmd) Run(e *env, a adminClient) error {
 	text, err := readScript(e.stdin)
 	if err != nil {
 		return err
@@ -137,15 +125,15 @@ type sieveActivateCmd struct {
 	Off  bool   `help:"Run no script. The scripts are kept."`
 }
 
-func (c *sieveActivateCmd) Run(e *env) error {
+func (c *sieveActivateCmd) checkUsage() error {
 	if c.Off == (c.Name != "") {
 		return exit.Errorf(exit.Usage, "name a script, or use --off")
 	}
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
-	_, err = a.ActivateScript(e.ctx, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
+	return nil
+}
+
+func (c *sieveActivateCmd) Run(e *env, a adminClient) error {
+	_, err := a.ActivateScript(e.ctx, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
 	return c.printResult(e, object{"active": c.Name}, err)
 }
 
@@ -157,11 +145,7 @@ type sieveTestCmd struct {
 	To   string  `help:"Envelope recipient. Default: the account's address as given." placeholder:"ADDRESS"`
 }
 
-func (c *sieveTestCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *sieveTestCmd) Run(e *env, a adminClient) error {
 	raw, err := io.ReadAll(io.LimitReader(e.stdin, migrate.MaxMessage+1))
 	if err != nil {
 		return err

@@ -14,7 +14,6 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/sievedir"
 	"altmail.se/altmail/mailstore"
@@ -24,7 +23,7 @@ import (
 // scriptCopy brings the Sieve scripts of an import or a backup into an account. It can be
 // repeated. Unless it follows, it replaces neither a script nor the choice of the active one.
 type scriptCopy struct {
-	admin   adminpbconnect.AdminClient
+	admin   adminClient
 	address string
 	suffix  string // for the name of a script that the account has with another text
 	// follow replaces such a script instead. check changes nothing. inactive activates nothing, and
@@ -156,7 +155,7 @@ func (c *accountImportCmd) scriptDirs() (dirs []string) {
 }
 
 // importScripts imports the source's scripts and adds the findings to the report.
-func (c *accountImportCmd) importScripts(e *env, a adminpbconnect.AdminClient, report *migrate.Report) (err error) {
+func (c *accountImportCmd) importScripts(e *env, a adminClient, report *migrate.Report) (err error) {
 	to := &scriptCopy{admin: a, address: c.Address, suffix: " (imported)", follow: c.Follow, check: c.Check}
 	var all []mailstore.Script
 	for _, dir := range c.scriptDirs() {
@@ -184,7 +183,7 @@ func (c *accountImportCmd) importScripts(e *env, a adminpbconnect.AdminClient, r
 }
 
 // onlyScripts is an import without mail.
-func (c *accountImportCmd) onlyScripts(e *env, a adminpbconnect.AdminClient) error {
+func (c *accountImportCmd) onlyScripts(e *env, a adminClient) error {
 	report := &migrate.Report{}
 	err := errors.Join(c.importScripts(e, a, report), c.writeManifest(report))
 	if c.JSON {

@@ -12,11 +12,7 @@ type statsCmd struct {
 	jsonFlag
 }
 
-func (c *statsCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *statsCmd) Run(e *env, a adminClient) error {
 	r, err := a.Stats(e.ctx, &adminpb.StatsRequest{})
 	if err != nil {
 		return err

@@ -27,11 +27,7 @@ type tokenAddCmd struct {
 	TTL    config.Duration `help:"How long it is valid, such as 365d. Default: until it is revoked." placeholder:"TIME" positive:""`
 }
 
-func (c *tokenAddCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *tokenAddCmd) Run(e *env, a adminClient) error {
 	seconds := (time.Duration(c.TTL) + time.Second - 1) / time.Second
 	r, err := a.AddAPIToken(e.ctx, &adminpb.APITokenRequest{Name: c.Name, Scopes: c.Scope, Domains: c.Domain, TtlSeconds: uint32(min(seconds, math.MaxUint32))})
 	if err != nil {
@@ -49,11 +45,7 @@ type tokenListCmd struct {
 	jsonFlag
 }
 
-func (c *tokenListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *tokenListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListAPITokens(e.ctx, &adminpb.ListAPITokensRequest{})
 	if err != nil {
 		return err
@@ -74,11 +66,7 @@ type tokenRevokeCmd struct {
 	Name string `arg:"" help:"Name of the token."`
 }
 
-func (c *tokenRevokeCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+func (c *tokenRevokeCmd) Run(e *env, a adminClient) error {
 	r, err := a.RevokeAPIToken(e.ctx, &adminpb.APITokenRequest{Name: c.Name})
 	if err != nil {
 		return err

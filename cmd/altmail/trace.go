@@ -19,14 +19,14 @@ type traceCmd struct {
 	Since moment `help:"Only events from this time on: 2026-12-31, 2026-12-31T23:59:59Z, or an age such as 36h or 7d." placeholder:"TIME"`
 }
 
-func (c *traceCmd) Run(e *env) error {
+func (c *traceCmd) checkUsage() error {
 	if c.To+c.From+c.ID == "" && c.Since.IsZero() {
 		return exit.Errorf(exit.Usage, "give --to, --from, --id or --since")
 	}
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
+	return nil
+}
+
+func (c *traceCmd) Run(e *env, a adminClient) error {
 	r, err := a.TraceMail(e.ctx, &adminpb.TraceMailRequest{To: c.To, From: c.From, Id: c.ID, Since: c.Since.unix()})
 	if err != nil {
 		return err
