@@ -20,7 +20,6 @@ import (
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/frontend/migrate/mbox"
-	"altmail.se/altmail/frontend/migrate/sievedir"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -121,7 +120,7 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 		}
 	}
 	if err == nil {
-		err = sievedir.Write(dir, x.scripts)
+		err = maildir.WriteScripts(dir, x.scripts)
 	}
 	return errors.Join(err, st.Close(), x.closeFile(), x.manifest.close())
 }

@@ -21,7 +21,6 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
-	"altmail.se/altmail/frontend/migrate/account"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/frontend/migrate/mbox"
 	"altmail.se/altmail/frontend/migrate/remote"
@@ -69,7 +68,7 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 	if c.Abandon {
-		_, err := (&account.Sink{Admin: a, Address: c.Address}).ImportUIDLs(e.ctx, "finish", nil, false)
+		_, err := (&migrate.AccountSink{Admin: a, Address: c.Address}).ImportUIDLs(e.ctx, "finish", nil, false)
 		if err != nil {
 			return err
 		}
@@ -101,7 +100,7 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 	if c.Check {
 		bar.verb, o.Found = "compared", nil
 	}
-	report, err := migrate.Run(e.ctx, src, &account.Sink{Admin: a, Address: c.Address, Source: src.ID(), AcceptRisk: c.AcceptRisk}, o)
+	report, err := migrate.Run(e.ctx, src, &migrate.AccountSink{Admin: a, Address: c.Address, Source: src.ID(), AcceptRisk: c.AcceptRisk}, o)
 	bar.bar.end()
 	if err == nil {
 		err = c.importScripts(e, a, report)

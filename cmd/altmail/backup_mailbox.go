@@ -8,7 +8,6 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/migrate"
-	"altmail.se/altmail/frontend/migrate/account"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/command"
@@ -81,7 +80,7 @@ func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract, addres
 	box := x.Mailbox
 	from := &lostBox{x: x, box: box}
 	// Other mail in the account is no risk, because this mailbox is new.
-	to := &account.Sink{Admin: a, Address: address, Source: from.ID(), AcceptRisk: []string{"mix-mail"}, Back: box.Name}
+	to := &migrate.AccountSink{Admin: a, Address: address, Source: from.ID(), AcceptRisk: []string{"mix-mail"}, Back: box.Name}
 	report, err := migrate.Run(e.ctx, from, to, migrate.Options{
 		Patience: 2 * time.Minute,
 		Progress: func(p migrate.Progress) { bar.showCount("restoring", p.Done, p.Total, "messages") },

@@ -15,7 +15,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
-	"altmail.se/altmail/frontend/migrate/sievedir"
+	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 )
@@ -159,7 +159,7 @@ func (c *accountImportCmd) importScripts(e *env, a adminClient, report *migrate.
 	to := &scriptCopy{admin: a, address: c.Address, suffix: " (imported)", follow: c.Follow, check: c.Check}
 	var all []mailstore.Script
 	for _, dir := range c.scriptDirs() {
-		all, to.findings, err = sievedir.Read(dir)
+		all, to.findings, err = maildir.ReadScripts(dir)
 		if err != nil && c.Sieve != "" {
 			return exit.With(exit.Data, err)
 		} else if err != nil {

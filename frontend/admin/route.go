@@ -8,7 +8,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/queue/route"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/mailstore/audit"
 )
 
@@ -32,7 +32,7 @@ func (s *Server) ListRoutes(ctx context.Context, _ *adminpb.ListRoutesRequest) (
 	return out, nil
 }
 
-func (s *Server) describeRoute(r route.Route) *adminpb.Route {
+func (s *Server) describeRoute(r queue.Route) *adminpb.Route {
 	out := &adminpb.Route{Destination: r.Destination, Relay: r.Relay, RelayTls: r.RelayTLS, User: r.User, PerDay: r.PerDay, TlsOptional: r.TLSOptional}
 	if !r.Via.IsZero() {
 		out.Via = r.Via.String() // a node that has left has no name
@@ -49,11 +49,11 @@ func (s *Server) describeRoute(r route.Route) *adminpb.Route {
 // SetRoute adds or replaces the route of a destination.
 func (s *Server) SetRoute(ctx context.Context, req *adminpb.SetRouteRequest) (*adminpb.Route, error) {
 	m := req
-	destination, err := route.CleanDestination(m.Destination)
+	destination, err := queue.CleanDestination(m.Destination)
 	if err != nil {
 		return nil, err
 	}
-	r := route.Route{
+	r := queue.Route{
 		Destination: destination, Relay: m.Relay, RelayTLS: m.RelayTls, User: m.User, Password: m.Password, PerDay: m.PerDay, TLSOptional: m.TlsOptional,
 	}
 	if m.Via != "" {
@@ -85,11 +85,11 @@ func (s *Server) SetRoute(ctx context.Context, req *adminpb.SetRouteRequest) (*a
 
 // RemoveRoute removes the route of a destination.
 func (s *Server) RemoveRoute(ctx context.Context, req *adminpb.RemoveRouteRequest) (*adminpb.RemoveRouteResponse, error) {
-	destination, err := route.CleanDestination(req.Destination)
+	destination, err := queue.CleanDestination(req.Destination)
 	if err == nil {
 		err = s.c.Routes.Remove(ctx, destination)
 	}
-	if errors.Is(err, route.ErrNotFound) {
+	if errors.Is(err, queue.ErrNoRoute) {
 		return nil, connect.NewError(connect.CodeNotFound, err)
 	}
 	return &adminpb.RemoveRouteResponse{}, err

@@ -26,7 +26,7 @@ import (
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/provision/token"
-	"altmail.se/altmail/frontend/queue/route"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
@@ -64,7 +64,7 @@ type Config struct {
 	// KeySource changes where this node's unlock key comes from.
 	KeySource func(ctx context.Context, r *adminpb.SetKeySourceRequest) (*adminpb.SetKeySourceResponse, error)
 	// Routes holds the routes of outgoing mail.
-	Routes *route.Table
+	Routes *queue.RouteTable
 	// Certificates are the automatic ones. CertificateFile returns that of tls.cert_file, or nil.
 	Certificates    *acme.Manager
 	CertificateFile func() *x509.Certificate

@@ -18,7 +18,6 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/migrate"
-	"altmail.se/altmail/frontend/migrate/account"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/frontend/migrate/mbox"
 	"altmail.se/altmail/frontend/provision"
@@ -43,7 +42,7 @@ type rig struct {
 	*testing.T
 	store *storetest.Stack
 	anna  *lookup.Account
-	sink  account.Sink
+	sink  migrate.AccountSink
 	dir   string
 	open  func() (migrate.Source, error) // the default is dir as a Maildir
 	wrap  func(migrate.Sink) migrate.Sink
@@ -72,7 +71,7 @@ func newRig(t *testing.T) *rig {
 		<-done
 		r.must(os.RemoveAll(run))
 	})
-	r.sink = account.Sink{Admin: adminpbconnect.NewAdminClient(&http.Client{Transport: tr}, "http://altmail"), Address: address}
+	r.sink = migrate.AccountSink{Admin: adminpbconnect.NewAdminClient(&http.Client{Transport: tr}, "http://altmail"), Address: address}
 	return r
 }
 

@@ -10,7 +10,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/queue/refusal"
-	"altmail.se/altmail/frontend/queue/route"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 )
@@ -101,7 +100,7 @@ const skippedKey = "!"
 // Runner.mu guards it.
 type destination struct {
 	name  string
-	route route.Route
+	route Route
 	lanes map[mailstore.AccountID]*lane
 	ring  list.List // of *lane; the front one has the next turn
 

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"altmail.se/altmail/frontend/queue/receipt"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -20,7 +19,7 @@ const receiptSyncDelay = 250 * time.Millisecond
 // the result of Finish.
 func (a *attempt) writeReceipt(o *smtpclient.Outcome) (finished func(error)) {
 	r := a.r
-	note := receipt.Receipt{Group: a.key.group, Entry: a.key.id, Attempt: a.number, PassedDSN: o.PassedDSN}
+	note := Receipt{Group: a.key.group, Entry: a.key.id, Attempt: a.number, PassedDSN: o.PassedDSN}
 	for k, i := range a.pending {
 		if o.Results[k].Status == smtpclient.Delivered {
 			note.Delivered |= 1 << i
@@ -56,7 +55,7 @@ func isFinal(err error) bool {
 // replayReceipts commits the deliveries that an earlier process has noted. Until then their
 // entries are busy, so that this node neither abandons nor repeats those attempts.
 func (r *Runner) replayReceipts(ctx context.Context) {
-	found, slots := r.config().Receipts.Found, map[key][]receipt.Slot{}
+	found, slots := r.config().Receipts.Found, map[key][]ReceiptSlot{}
 	for slot, note := range found {
 		k := key{note.Group, note.Entry}
 		slots[k] = append(slots[k], slot)
@@ -83,7 +82,7 @@ func (r *Runner) replayReceipts(ctx context.Context) {
 	}
 }
 
-func (r *Runner) commitReceipt(ctx context.Context, note receipt.Receipt) (err error) {
+func (r *Runner) commitReceipt(ctx context.Context, note Receipt) (err error) {
 	a := &attempt{r: r, key: key{note.Group, note.Entry}, number: note.Attempt}
 	if err := r.config().Lookup.Sync(ctx, note.Group); err != nil {
 		return err

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/queue/receipt"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 )
@@ -109,6 +108,6 @@ func TestReceiptOutlivesItsClaim(t *testing.T) {
 		it := r.items[key{g, e.ID}]
 		return r.stats.results[mailstore.Delivered].Load() > 0 && (it == nil || it.checked == n)
 	})
-	w.must(New(w.configure(2, accepting)).commitReceipt(t.Context(), receipt.Receipt{Group: g, Entry: e.ID, Attempt: n, Delivered: 1}))
+	w.must(New(w.configure(2, accepting)).commitReceipt(t.Context(), Receipt{Group: g, Entry: e.ID, Attempt: n, Delivered: 1}))
 	w.equal(w.drained(), "1 later@example.net")
 }

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/frontend/queue/route"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 )
 
@@ -14,9 +13,9 @@ import (
 type nextHop struct {
 	name    string // of the destination
 	dest    *smtpclient.Destination
-	route   route.Route // zero if the postmaster has set none
+	route   Route // zero if the postmaster has set none
 	failure *smtpclient.Result
-	routes  *[]route.Route // Runner.routes when the lookup began
+	routes  *[]Route // Runner.routes when the lookup began
 }
 
 // findNextHop finds a domain's destination. A domain without one is its own destination, where
@@ -37,10 +36,10 @@ func (r *Runner) lookUpNextHop(ctx context.Context, domain string) *nextHop {
 	h := &nextHop{name: "!" + domain, routes: r.routes.Load()}
 	routes := *h.routes
 	// A relay for the domain itself must work even if the domain has no DNS.
-	if h.route = route.Find(routes, domain, nil, false); h.route.Relay == "" || h.route.Destination == route.All {
+	if h.route = FindRoute(routes, domain, nil, false); h.route.Relay == "" || h.route.Destination == AllDestinations {
 		if h.dest, h.failure = r.config().Client.Resolve(ctx, domain); h.failure == nil {
 			hosts, secure := h.dest.BestHosts()
-			h.route = route.Find(routes, domain, hosts, secure)
+			h.route = FindRoute(routes, domain, hosts, secure)
 		}
 	}
 	if h.route.Relay != "" {
@@ -90,12 +89,12 @@ func (r *Runner) requeueItems() {
 }
 
 // mayHoldBack reports whether a route can keep mail waiting on this node for a long time.
-func (r *Runner) mayHoldBack(to *route.Route) bool {
+func (r *Runner) mayHoldBack(to *Route) bool {
 	return to.PerDay > 0 || !to.Via.IsZero() && to.Via != r.config().Self
 }
 
 // routeDelay returns how long a route keeps this node from starting an attempt.
-func (r *Runner) routeDelay(to *route.Route, now time.Time) time.Duration {
+func (r *Runner) routeDelay(to *Route, now time.Time) time.Duration {
 	if slices.Contains(r.up, to.Via) {
 		return r.turnLength() // then see whether that node is still up
 	}
@@ -104,7 +103,7 @@ func (r *Runner) routeDelay(to *route.Route, now time.Time) time.Duration {
 
 // chargeRate counts an attempt against the rate of its route. The nodes that may send share the
 // rate equally.
-func (r *Runner) chargeRate(to *route.Route, now time.Time) {
+func (r *Runner) chargeRate(to *Route, now time.Time) {
 	interval := to.Interval()
 	if interval == 0 {
 		return

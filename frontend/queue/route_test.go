@@ -8,12 +8,11 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/queue/route"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 )
 
-func (w *world) setRoutes(routes ...route.Route) {
+func (w *world) setRoutes(routes ...Route) {
 	w.routes.Store(&routes)
 	for _, r := range w.runners {
 		r.RoutesChanged()
@@ -23,7 +22,7 @@ func (w *world) setRoutes(routes ...route.Route) {
 func TestRouteThroughNode(t *testing.T) {
 	w := newWorld(t)
 	var down atomic.Bool
-	w.setRoutes(route.Route{Destination: "example.net", Via: cluster.NodeID{3}}, route.Route{Destination: "example.com", Via: cluster.NodeID{9}})
+	w.setRoutes(Route{Destination: "example.net", Via: cluster.NodeID{3}}, Route{Destination: "example.com", Via: cluster.NodeID{9}})
 	w.start(3, accepting, func(c *Config) {
 		c.ReplyTimeout = 6 * time.Second
 		c.OthersUp = func() []cluster.NodeID {
@@ -41,7 +40,7 @@ func TestRouteThroughNode(t *testing.T) {
 
 func TestRouteRate(t *testing.T) {
 	w := newWorld(t)
-	w.setRoutes(route.Route{Destination: "*.example.net", PerDay: 24})
+	w.setRoutes(Route{Destination: "*.example.net", PerDay: 24})
 	w.start(1, accepting, func(c *Config) { c.OthersUp = func() []cluster.NodeID { return []cluster.NodeID{{2}} } })
 	for _, to := range []string{"bo@a.example.net", "bo@b.example.net", "bo@b.example.net", "bo@example.net"} {
 		w.sendTo(1, to)
@@ -64,7 +63,7 @@ func TestRouteRate(t *testing.T) {
 
 func TestMailBehindRateExpires(t *testing.T) {
 	w := newWorld(t)
-	w.setRoutes(route.Route{Destination: route.All, PerDay: 1})
+	w.setRoutes(Route{Destination: AllDestinations, PerDay: 1})
 	w.start(1, accepting, func(c *Config) { c.ReplyTimeout, c.Lifetime = 20*time.Second, 200*time.Millisecond })
 	w.sendTo(1, "bo@example.net")
 	w.equal(w.drained(), "1 bo@example.net")
@@ -76,7 +75,7 @@ func TestMailBehindRateExpires(t *testing.T) {
 // Node 2 answers, but it sends nothing.
 func TestMailForSilentNodeExpires(t *testing.T) {
 	w := newWorld(t)
-	w.setRoutes(route.Route{Destination: route.All, Via: cluster.NodeID{2}})
+	w.setRoutes(Route{Destination: AllDestinations, Via: cluster.NodeID{2}})
 	w.start(1, accepting, func(c *Config) {
 		c.ReplyTimeout, c.Lifetime = 20*time.Second, 200*time.Millisecond
 		c.OthersUp = func() []cluster.NodeID { return []cluster.NodeID{{2}} }
@@ -88,7 +87,7 @@ func TestMailForSilentNodeExpires(t *testing.T) {
 
 func TestRouteToRelayAndTLSException(t *testing.T) {
 	w := newWorld(t)
-	w.setRoutes(route.Route{Destination: "null.example", Relay: "relay.example:25"}, route.Route{Destination: "example.net", TLSOptional: true})
+	w.setRoutes(Route{Destination: "null.example", Relay: "relay.example:25"}, Route{Destination: "example.net", TLSOptional: true})
 	w.start(1, func(_ byte, m *smtpclient.Message, deliver func() smtpclient.Outcome) smtpclient.Outcome {
 		if m.TLSOptional != (m.To[0].Address == "bo@example.net") {
 			t.Errorf("%s: TLS is optional: %t", m.To[0].Address, m.TLSOptional)
@@ -109,7 +108,7 @@ func TestRateLeavesOldMailAnAttempt(t *testing.T) {
 	w.sendTo(1, "bo@example.net")
 	w.s.Advance(200 * time.Hour)
 	w.sendTo(1, "bo@null.example") // moves the state time
-	w.setRoutes(route.Route{Destination: "example.net", PerDay: 1})
+	w.setRoutes(Route{Destination: "example.net", PerDay: 1})
 	w.start(1, accepting, nil)
 	w.equal(w.drained(), "1 bo@example.net")
 }
@@ -132,7 +131,7 @@ func (c slowResolver) Resolve(ctx context.Context, domain string) (*smtpclient.D
 
 func TestRouteRemovedDuringLookup(t *testing.T) {
 	w := newWorld(t)
-	w.setRoutes(route.Route{Destination: "example.net", Via: cluster.NodeID{2}})
+	w.setRoutes(Route{Destination: "example.net", Via: cluster.NodeID{2}})
 	w.sendTo(1, "bo@example.net")
 	slow := slowResolver{asked: new(atomic.Bool), proceed: make(chan struct{})}
 	w.start(1, accepting, func(c *Config) {

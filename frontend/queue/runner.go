@@ -13,8 +13,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/maillog"
-	"altmail.se/altmail/frontend/queue/receipt"
-	"altmail.se/altmail/frontend/queue/route"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -41,9 +39,9 @@ type Config struct {
 	// HelloNames are its other names in EHLO. They may be empty.
 	HelloNames []string
 
-	Receipts *receipt.File
+	Receipts *ReceiptFile
 	// Routes returns the postmaster's routes, and OthersUp the other nodes that answer.
-	Routes   func() ([]route.Route, error)
+	Routes   func() ([]Route, error)
 	OthersUp func() []cluster.NodeID
 
 	// ReplyTimeout is how long Client waits for the reply to the final dot. A claim
@@ -66,7 +64,7 @@ type Config struct {
 }
 
 const (
-	maxAttempts = 200 // of a node, until their results are committed; at most receipt.Slots
+	maxAttempts = 200 // of a node, until their results are committed; at most ReceiptSlots
 	maxLookups  = 100 // domains that are being resolved
 	checkEvery  = 10 * time.Minute
 	syncEvery   = 30 * time.Second // for groups that were added to this node
@@ -89,7 +87,7 @@ type Runner struct {
 	results     context.Context
 	stopResults context.CancelFunc
 
-	routes       atomic.Pointer[[]route.Route]
+	routes       atomic.Pointer[[]Route]
 	routesStale  atomic.Bool
 	reconfigured atomic.Bool // the client may find other destinations
 	// Only the goroutine of Run uses these two.
@@ -127,7 +125,7 @@ func New(cfg Config) *Runner {
 	r.cfg.Store(&cfg)
 	r.results, r.stopResults = context.WithCancel(context.Background())
 	r.health.Store(&smtpclient.Health{CanSend: true})
-	r.routes.Store(new([]route.Route))
+	r.routes.Store(new([]Route))
 	return r
 }
 

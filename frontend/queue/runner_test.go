@@ -16,8 +16,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message/ingest"
-	"altmail.se/altmail/frontend/queue/receipt"
-	"altmail.se/altmail/frontend/queue/route"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -33,7 +31,7 @@ type world struct {
 	s       *storetest.Stack
 	anna    *lookup.Account
 	runners []*Runner
-	routes  atomic.Pointer[[]route.Route]
+	routes  atomic.Pointer[[]Route]
 
 	mu        sync.Mutex
 	delivered []string // "node address", in order
@@ -98,17 +96,17 @@ func newWorld(t *testing.T) *world {
 
 // configure returns the settings of a node. No timer but a node's turn expires during a test.
 func (w *world) configure(node byte, p peer) Config {
-	w.routes.CompareAndSwap(nil, new([]route.Route))
+	w.routes.CompareAndSwap(nil, new([]Route))
 	return Config{
 		Lookup: w.s.Lookup, Commit: w.s.Commit, Client: client{w, node, p}, Groups: w.s.Mail, Self: cluster.NodeID{node}, Host: "mx.example.org",
 		ReplyTimeout: 10 * time.Minute, Retry: []time.Duration{time.Hour}, Lifetime: 100 * time.Hour, Log: slog.New(slog.DiscardHandler),
 		Receipts: w.openReceipts(filepath.Join(w.TempDir(), "receipts")),
-		Routes:   func() ([]route.Route, error) { return *w.routes.Load(), nil }, OthersUp: func() []cluster.NodeID { return nil },
+		Routes:   func() ([]Route, error) { return *w.routes.Load(), nil }, OthersUp: func() []cluster.NodeID { return nil },
 	}
 }
 
-func (w *world) openReceipts(path string) *receipt.File {
-	f, err := receipt.Open(path)
+func (w *world) openReceipts(path string) *ReceiptFile {
+	f, err := OpenReceipts(path)
 	w.must(err)
 	w.Cleanup(func() { w.must(f.Close()) })
 	return f

@@ -2,7 +2,6 @@ package smtp
 
 import (
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/smtp/forward"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -18,7 +17,7 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 	m.Arrival = s.describeArrival(tx.from)
 	m.Arrival.Author = tx.author
 	if out := s.srv.config().Outbound; out != nil {
-		tx.forward = &forward.Message{Raw: m.Raw, Removed: tx.removed, UTF8: tx.utf8, Auth: &tx.auth, Vouched: tx.vouched, Sign: out.Keys.Sign}
+		tx.forward = &forwardedMessage{Raw: m.Raw, Removed: tx.removed, UTF8: tx.utf8, Auth: &tx.auth, Vouched: tx.vouched, Sign: out.Keys.Sign}
 		if tx.unconfirmed != nil {
 			tx.forward.Auth = tx.unconfirmed
 		}

@@ -15,7 +15,6 @@ import (
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
-	"altmail.se/altmail/frontend/smtp/forward"
 	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -65,8 +64,8 @@ type transaction struct {
 	// only by default, or nil.
 	unconfirmed  *mailauth.Result
 	receivedBody []byte // see mailauth.Envelope
-	removed      []byte // see forward.Message
-	forward      *forward.Message
+	removed      []byte // see forwardedMessage
+	forward      *forwardedMessage
 
 	// For mail that leaves the cluster.
 	ret, envID string // RFC 3461

@@ -42,7 +42,7 @@ import (
 	"altmail.se/altmail/frontend/pop3"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
-	"altmail.se/altmail/frontend/queue/receipt"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/smtp"
@@ -194,7 +194,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	}
 	opened = append(opened, n.search.Close)
 	if err = n.space.Retry(func() (err error) {
-		n.sender.receipts, err = receipt.Open(filepath.Join(cfg.DataDir, "receipts"))
+		n.sender.receipts, err = queue.OpenReceipts(filepath.Join(cfg.DataDir, "receipts"))
 		return err
 	}); err != nil {
 		return nil, err

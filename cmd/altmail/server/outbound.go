@@ -17,11 +17,8 @@ import (
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/queue/domaintable"
-	"altmail.se/altmail/frontend/queue/receipt"
 	"altmail.se/altmail/frontend/queue/report/tlsrpt"
-	"altmail.se/altmail/frontend/queue/route"
 	"altmail.se/altmail/frontend/queue/smtpclient"
-	"altmail.se/altmail/frontend/queue/stscache"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/mailstore"
@@ -41,8 +38,8 @@ type sender struct {
 	keys     *sign.Keys
 	reports  *tlsrpt.Reporter
 	sieve    *delivery.Runner
-	routes   *route.Table
-	receipts *receipt.File
+	routes   *queue.RouteTable
+	receipts *queue.ReceiptFile
 
 	resolver *dns.Resolver // also for incoming mail
 
@@ -65,14 +62,14 @@ func (n *Node) openSender() (*smtp.Outbound, error) {
 	}
 	s.resolver = cfg.Resolver
 	store := domaintable.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}
-	cfg.Log, cfg.Policies = n.log, stscache.New(store, n.log)
+	cfg.Log, cfg.Policies = n.log, queue.NewPolicyCache(store, n.log)
 	s.reports = n.newReporter(cfg)
 	cfg.Observe = func(session smtpclient.TLSSession) {
 		if n.currentConfig().Outbound.TLSReports {
 			s.reports.Observe(session)
 		}
 	}
-	s.routes = route.New(store)
+	s.routes = queue.NewRouteTable(store)
 	runner := queue.Config{
 		Lookup: n.lookup, Commit: n.commit, Groups: n.node.Mail, Self: n.port.Self(), Host: n.cfg.Host(),
 		HelloNames: []string{o.HelloIPv4, o.HelloIPv6}, Log: n.log, MailLog: n.mailLog, Receipts: s.receipts, Routes: s.routes.List, OthersUp: n.listOthersUp,

@@ -1,7 +1,4 @@
-// Package route holds the postmaster's orders for single destinations: another node, a relay,
-// a rate, or an exception from a TLS policy. They are one sealed setting of the directory, so
-// they reach all nodes without a restart.
-package route
+package queue
 
 import (
 	"context"
@@ -18,16 +15,16 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// All is the destination that matches all mail.
-const All = "*"
+// AllDestinations is the destination that matches all mail.
+const AllDestinations = "*"
 
-// ErrNotFound means that a destination has no route.
-var ErrNotFound = errors.New("no such route")
+// ErrNoRoute means that a destination has no route.
+var ErrNoRoute = errors.New("no such route")
 
 // Route is the order for one destination. The JSON names are frozen.
 type Route struct {
 	// Destination is the name of a recipient domain or of an MX host, "*." and a name for
-	// all names below it, or All.
+	// all names below it, or AllDestinations.
 	Destination string `json:"destination"`
 	// Via, unless it is zero, is the only node that sends while it is up.
 	Via cluster.NodeID `json:"via,omitzero"`
@@ -59,7 +56,7 @@ func (r *Route) Interval() time.Duration {
 
 // CleanDestination returns the stored form of a destination, or mailstore.ErrBadName.
 func CleanDestination(s string) (string, error) {
-	if s == All {
+	if s == AllDestinations {
 		return s, nil
 	}
 	name := strings.TrimPrefix(s, "*.")
@@ -74,7 +71,7 @@ func (r *Route) Check() error {
 		return errors.New("the settings of a relay need its host")
 	case (r.User == "") != (r.Password == ""):
 		return errors.New("a login at the relay needs a user name and a password")
-	case r.TLSOptional && r.Destination == All:
+	case r.TLSOptional && r.Destination == AllDestinations:
 		return errors.New("an exception from DANE and MTA-STS must name its destination")
 	case r.TLSOptional && r.Relay != "":
 		return errors.New("DANE and MTA-STS do not apply to a relay")
@@ -96,10 +93,10 @@ func (r *Route) matchLength(name string) int {
 	return 0
 }
 
-// Find returns the route for a recipient domain, or the zero Route. hosts are the domain's best
+// FindRoute returns the route for a recipient domain, or the zero Route. hosts are the domain's best
 // MX hosts, and secure says whether DNSSEC has validated them. A route that names the domain
 // precedes one that names a host, and a longer name a shorter one.
-func Find(routes []Route, domain string, hosts []string, secure bool) (found Route) {
+func FindRoute(routes []Route, domain string, hosts []string, secure bool) (found Route) {
 	const byDomain = 1000 // more than any matchLength
 	best := 0
 	for _, r := range routes {
@@ -120,14 +117,20 @@ func Find(routes []Route, domain string, hosts []string, secure bool) (found Rou
 	return found
 }
 
-// Table is a node's access to the routes. It is safe for concurrent use.
-type Table struct{ shards *domaintable.Table[[]Route] }
+// RouteTable holds the postmaster's orders for single destinations: another node, a relay,
+// a rate, or an exception from a TLS policy. They are one sealed setting of the directory, so
+// they reach all nodes without a restart.
+//
+// It is safe for concurrent use.
+type RouteTable struct{ shards *domaintable.Table[[]Route] }
 
-// New returns a node's view of the routes.
-func New(store domaintable.Store) *Table { return &Table{domaintable.New[[]Route](store, "routes")} }
+// NewRouteTable returns a node's view of the routes.
+func NewRouteTable(store domaintable.Store) *RouteTable {
+	return &RouteTable{domaintable.New[[]Route](store, "routes")}
+}
 
 // List returns the routes that have not expired, by destination, from this node's state.
-func (t *Table) List() ([]Route, error) {
+func (t *RouteTable) List() ([]Route, error) {
 	all, err := t.shards.Read(0)
 	return slices.DeleteFunc(slices.Clone(all), hasExpired), err
 }
@@ -136,24 +139,24 @@ func hasExpired(r Route) bool { return r.Expires != 0 && r.Expires <= time.Now()
 
 // Set adds a route, or replaces the one with its destination. It returns mailstore.ErrLimit if
 // the table is full, which takes some hundred routes.
-func (t *Table) Set(ctx context.Context, r Route) error {
+func (t *RouteTable) Set(ctx context.Context, r Route) error {
 	return t.changeRoutes(ctx, func(all []Route) ([]Route, error) {
 		return append(slices.DeleteFunc(all, func(old Route) bool { return old.Destination == r.Destination }), r), nil
 	})
 }
 
-// Remove removes the route of a destination, or returns ErrNotFound.
-func (t *Table) Remove(ctx context.Context, destination string) error {
+// Remove removes the route of a destination, or returns ErrNoRoute.
+func (t *RouteTable) Remove(ctx context.Context, destination string) error {
 	return t.changeRoutes(ctx, func(all []Route) ([]Route, error) {
 		i := slices.IndexFunc(all, func(r Route) bool { return r.Destination == destination })
 		if i < 0 {
-			return all, fmt.Errorf("%w: %s; see altmail route list", ErrNotFound, destination)
+			return all, fmt.Errorf("%w: %s; see altmail route list", ErrNoRoute, destination)
 		}
 		return slices.Delete(all, i, i+1), nil
 	})
 }
 
-func (t *Table) changeRoutes(ctx context.Context, change func([]Route) ([]Route, error)) error {
+func (t *RouteTable) changeRoutes(ctx context.Context, change func([]Route) ([]Route, error)) error {
 	var before []Route
 	var refused error
 	err := t.shards.Change(ctx, 0, func(all *[]Route) {

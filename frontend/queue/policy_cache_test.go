@@ -1,4 +1,4 @@
-package stscache
+package queue
 
 import (
 	"bytes"
@@ -18,22 +18,22 @@ import (
 	"altmail.se/altmail/mailstore/storetest"
 )
 
-var _ smtpclient.PolicyCache = (*Cache)(nil)
+var _ smtpclient.PolicyCache = (*PolicyCache)(nil)
 
-func node(s *storetest.Stack) *Cache {
-	return New(domaintable.Store{Lookup: s.Lookup, Commit: s.Commit, Ring: s.Ring}, slog.Default())
+func newPolicyCache(s *storetest.Stack) *PolicyCache {
+	return NewPolicyCache(domaintable.Store{Lookup: s.Lookup, Commit: s.Commit, Ring: s.Ring}, slog.Default())
 }
 
-func put(t *testing.T, c *Cache, domain string, p smtpclient.Policy) {
+func putPolicy(t *testing.T, c *PolicyCache, domain string, p smtpclient.Policy) {
 	t.Helper()
 	if err := c.Put(t.Context(), domain, p); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestShared(t *testing.T) {
+func TestPolicyIsShared(t *testing.T) {
 	s := storetest.New(t)
-	a, b := node(s), node(s)
+	a, b := newPolicyCache(s), newPolicyCache(s)
 	p := smtpclient.Policy{ID: "1", Mode: "enforce", MX: []string{"*.example.net"}, Expires: time.Unix(4e9, 0)}
 	want := func(found bool) {
 		t.Helper()
@@ -42,7 +42,7 @@ func TestShared(t *testing.T) {
 		}
 	}
 	want(false)
-	put(t, a, "example.net", p)
+	putPolicy(t, a, "example.net", p)
 	want(true)
 
 	i, _ := a.table.Of("example.net")
@@ -57,13 +57,13 @@ func TestShared(t *testing.T) {
 	before, _ := s.Solo(cluster.Directory).Counts()
 	again := p
 	again.Expires = p.Expires.Add(time.Minute)
-	put(t, b, "example.net", again)
+	putPolicy(t, b, "example.net", again)
 	if after, _ := s.Solo(cluster.Directory).Counts(); after != before {
 		t.Error("a repeated policy was written")
 	}
 
 	p.ID, p.Mode = "2", "none"
-	put(t, a, "example.net", p)
+	putPolicy(t, a, "example.net", p)
 	want(true)
 
 	again.MX = slices.Repeat(p.MX, 200)
@@ -73,14 +73,14 @@ func TestShared(t *testing.T) {
 	want(false)
 
 	p.Expires = time.Unix(1e9, 0)
-	put(t, a, "example.net", p)
+	putPolicy(t, a, "example.net", p)
 	want(false)
 }
 
 // A policy that is stored while the clock is far ahead does not expire its neighbors (H21).
 func TestClockJumpKeepsPolicies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := node(storetest.New(t))
+		c := newPolicyCache(storetest.New(t))
 		shardOf := func(domain string) int {
 			i, err := c.table.Of(domain)
 			if err != nil {
@@ -92,9 +92,9 @@ func TestClockJumpKeepsPolicies(t *testing.T) {
 		for n := 0; shardOf(neighbor) != shardOf("example.net"); n++ {
 			neighbor = fmt.Sprintf("d%d.example", n)
 		}
-		put(t, c, neighbor, smtpclient.Policy{Mode: "enforce", Expires: time.Now().Add(time.Minute)})
+		putPolicy(t, c, neighbor, smtpclient.Policy{Mode: "enforce", Expires: time.Now().Add(time.Minute)})
 		time.Sleep(time.Hour) // the state's time stays at its last entry
-		put(t, c, "example.net", smtpclient.Policy{Mode: "enforce", Expires: time.Now().Add(time.Minute)})
+		putPolicy(t, c, "example.net", smtpclient.Policy{Mode: "enforce", Expires: time.Now().Add(time.Minute)})
 		if entries, err := c.table.Read(shardOf(neighbor)); err != nil || len(entries) != 2 {
 			t.Errorf("stored %v, %v", entries, err)
 		}
@@ -102,13 +102,13 @@ func TestClockJumpKeepsPolicies(t *testing.T) {
 }
 
 func TestFullShardEvictsOldest(t *testing.T) {
-	c := node(storetest.New(t))
+	c := newPolicyCache(storetest.New(t))
 	var domains []string
 	for n := 0; len(domains) < domaintable.MaxBytes/1000; n++ {
 		domain := fmt.Sprintf("d%d.example.net", n)
 		if i, _ := c.table.Of(domain); i == 0 {
 			domains = append(domains, domain)
-			put(t, c, domain, smtpclient.Policy{Mode: "enforce", MX: []string{strings.Repeat("x", 1000)}, Expires: time.Unix(4e9-int64(n), 0)})
+			putPolicy(t, c, domain, smtpclient.Policy{Mode: "enforce", MX: []string{strings.Repeat("x", 1000)}, Expires: time.Unix(4e9-int64(n), 0)})
 		}
 	}
 	_, first := c.Get(domains[0])

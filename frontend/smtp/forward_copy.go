@@ -1,12 +1,10 @@
-// Package forward prepares the copies of incoming mail that addresses forward and Sieve
-// scripts redirect. See docs/design/sending.md.
-package forward
+package smtp
 
 import (
 	"bytes"
 	"context"
 	"fmt"
-	"net/mail"
+	netmail "net/mail"
 	"slices"
 	"strings"
 	"sync"
@@ -20,23 +18,23 @@ import (
 )
 
 const (
-	// maxName bounds, in characters, each text of the author's choice in a display name. A
+	// maxDisplayName bounds, in characters, each text of the author's choice in a display name. A
 	// longer one could push "via" out of sight.
-	maxName = 40
+	maxDisplayName = 40
 	// maxReplyTo bounds the bytes of an author that is copied with the display name.
 	maxReplyTo = 900
 	// maxRenamed bounds mailstore.Rewrite.Renamed.
 	maxRenamed = 64
 )
 
-// renamed lists the fields that name an author, or whose signature covers one.
-var renamed = []string{"from", "sender", "resent-from", "resent-sender", "x-original-from", "dkim-signature"}
+// authorFields lists the fields that name an author, or whose signature covers one.
+var authorFields = []string{"from", "sender", "resent-from", "resent-sender", "x-original-from", "dkim-signature"}
 
 // repairing bounds the repaired copies of messages in memory, which no budget covers.
 var repairing = make(chan struct{}, 2)
 
-// Message is an incoming message that may be sent on. It is safe for concurrent use.
-type Message struct {
+// forwardedMessage is an incoming message that may be sent on. It is safe for concurrent use.
+type forwardedMessage struct {
 	Raw []byte // as it is stored
 	// Removed holds the signed fields that Raw has lost on arrival. A copy gets them back.
 	Removed []byte
@@ -56,7 +54,7 @@ type Message struct {
 
 // Prepare sets UTF8 and Rewrite in the envelope of a copy that an account sends on for one of
 // its addresses. Its errors come from the directory and from signing.
-func (m *Message) Prepare(ctx context.Context, a *lookup.Account, address string, e *mailstore.Envelope) error {
+func (m *forwardedMessage) Prepare(ctx context.Context, a *lookup.Account, address string, e *mailstore.Envelope) error {
 	e.UTF8 = m.UTF8 && hasUTF8LocalPart(m.Raw)
 	if m.Removed != nil {
 		e.Rewrite = &mailstore.Rewrite{Fields: m.Removed}
@@ -79,7 +77,7 @@ func (m *Message) Prepare(ctx context.Context, a *lookup.Account, address string
 }
 
 // rewriteOnce returns the result of rewriteAuthor, or nil if the author's signature stays valid.
-func (m *Message) rewriteOnce(prefix []byte, local, domain string) (*mailstore.Rewrite, error) {
+func (m *forwardedMessage) rewriteOnce(prefix []byte, local, domain string) (*mailstore.Rewrite, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if r, done := m.rewrites[local+"@"+domain]; done || m.signed {
@@ -102,7 +100,7 @@ func (m *Message) rewriteOnce(prefix []byte, local, domain string) (*mailstore.R
 
 // rewriteAuthor returns the signed change that makes an address the author of the message. It
 // returns nil if the message exceeds a bound.
-func (m *Message) rewriteAuthor(local, domain string) (*mailstore.Rewrite, error) {
+func (m *forwardedMessage) rewriteAuthor(local, domain string) (*mailstore.Rewrite, error) {
 	r, parts, at, done := &mailstore.Rewrite{}, [][]byte{nil}, 0, 0
 	var author []byte
 	replyTo := false
@@ -112,7 +110,7 @@ func (m *Message) rewriteAuthor(local, domain string) (*mailstore.Rewrite, error
 			author = message.Unfold(value)
 		}
 		replyTo = replyTo || name == "reply-to"
-		if slices.Contains(renamed, name) {
+		if slices.Contains(authorFields, name) {
 			r.Renamed = append(r.Renamed, int64(at))
 			parts, done = append(parts, m.Raw[done:at], []byte(mailstore.RenamedPrefix)), at
 		}
@@ -123,10 +121,10 @@ func (m *Message) rewriteAuthor(local, domain string) (*mailstore.Rewrite, error
 		return nil, nil
 	}
 	first := authors[0]
-	from := mail.Address{Name: describeAuthor(first, m.Auth.From) + " via " + domain, Address: local + "@" + domain}
+	from := netmail.Address{Name: describeAuthor(first, m.Auth.From) + " via " + domain, Address: local + "@" + domain}
 	r.Fields = fmt.Appendf(nil, "From: %s\r\n", &from)
 	if len(author) > maxReplyTo {
-		author = []byte((&mail.Address{Address: string(first.Mailbox) + "@" + m.Auth.From}).String())
+		author = []byte((&netmail.Address{Address: string(first.Mailbox) + "@" + m.Auth.From}).String())
 	}
 	if !replyTo && len(author) <= maxReplyTo {
 		r.Fields = fmt.Appendf(r.Fields, "Reply-To: %s\r\n", author)
@@ -155,16 +153,16 @@ func splitField(f message.Field) (name string, value []byte) {
 
 // describeAuthor returns a display name that shows an author's real domain and no address.
 func describeAuthor(a message.Address, domain string) string {
-	address := cleanName(a.Mailbox) + " at " + domain
-	if name := cleanName(message.DecodeWords(a.Name)); name != "" {
+	address := cleanDisplayName(a.Mailbox) + " at " + domain
+	if name := cleanDisplayName(message.DecodeWords(a.Name)); name != "" {
 		return name + " (" + address + ")"
 	}
 	return address
 }
 
-// cleanName keeps the start of a stranger's text, without characters that are invisible, change
+// cleanDisplayName keeps the start of a stranger's text, without characters that are invisible, change
 // the direction of writing, or delimit an address.
-func cleanName(text []byte) string {
+func cleanDisplayName(text []byte) string {
 	s := strings.Map(func(r rune) rune {
 		if unicode.In(r, unicode.Letter, unicode.Digit, unicode.Mark) && !unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector) ||
 			strings.ContainsRune(".,'&+-_!", r) {
@@ -173,7 +171,7 @@ func cleanName(text []byte) string {
 		return ' '
 	}, strings.ReplaceAll(string(text), "@", " at "))
 	name := []rune(strings.Join(strings.Fields(s), " "))
-	return strings.TrimSpace(string(name[:min(len(name), maxName)]))
+	return strings.TrimSpace(string(name[:min(len(name), maxDisplayName)]))
 }
 
 // hasUTF8LocalPart reports whether an address in a header has a local part that is not ASCII.

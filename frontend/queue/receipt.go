@@ -1,7 +1,4 @@
-// Package receipt keeps a remote server's acceptance of a message on this node's disk until
-// the cluster has recorded it. A node that restarts meanwhile therefore sends no second copy
-// (RFC 1047). docs/formats/mailstore.md gives the format.
-package receipt
+package queue
 
 import (
 	"encoding/binary"
@@ -15,12 +12,12 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// Slots is the number of receipts that a File holds. Frozen.
-const Slots = 256
+// ReceiptSlots is the number of receipts that a ReceiptFile holds. Frozen.
+const ReceiptSlots = 256
 
 const (
-	slotSize = 64 // divides a sector, so that a write cannot damage another slot
-	version  = 1
+	slotSize       = 64 // divides a sector, so that a write cannot damage another slot
+	receiptVersion = 1
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -36,7 +33,7 @@ type Receipt struct {
 
 func (r Receipt) encode() []byte {
 	b := make([]byte, slotSize)
-	if b[0] = version; r.PassedDSN {
+	if b[0] = receiptVersion; r.PassedDSN {
 		b[1] = 1
 	}
 	binary.BigEndian.PutUint32(b[4:], uint32(r.Group))
@@ -47,8 +44,8 @@ func (r Receipt) encode() []byte {
 	return b
 }
 
-// decode returns false for a slot that is empty or damaged.
-func decode(b []byte) (Receipt, bool) {
+// decodeReceipt returns false for a slot that is empty or damaged.
+func decodeReceipt(b []byte) (Receipt, bool) {
 	r := Receipt{
 		Group: cluster.GroupID(binary.BigEndian.Uint32(b[4:])), Entry: mailstore.EntryID(b[8:24]),
 		Attempt: binary.BigEndian.Uint32(b[24:]), Delivered: binary.BigEndian.Uint64(b[28:]), PassedDSN: b[1] == 1,
@@ -56,34 +53,38 @@ func decode(b []byte) (Receipt, bool) {
 	return r, string(r.encode()) == string(b)
 }
 
-// Slot is a place in a File.
-type Slot int
+// ReceiptSlot is a place in a ReceiptFile.
+type ReceiptSlot int
 
-// File is a node's receipts. Its size is fixed, so a full disk does not stop it. It is safe
+// ReceiptFile keeps a remote server's acceptance of a message on this node's disk until
+// the cluster has recorded it. A node that restarts meanwhile therefore sends no second copy
+// (RFC 1047). docs/formats/mailstore.md gives the format.
+//
+// Its size is fixed, so a full disk does not stop it. It is safe
 // for concurrent use.
-type File struct {
+type ReceiptFile struct {
 	f    *os.File
-	free chan Slot
-	// Found holds the receipts that Open has read. They keep their slots until Erase.
-	Found map[Slot]Receipt
+	free chan ReceiptSlot
+	// Found holds the receipts that OpenReceipts has read. They keep their slots until Erase.
+	Found map[ReceiptSlot]Receipt
 }
 
-// Open opens or creates the file.
-func Open(path string) (_ *File, err error) {
+// OpenReceipts opens or creates the file.
+func OpenReceipts(path string) (_ *ReceiptFile, err error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	b := make([]byte, Slots*slotSize)
+	b := make([]byte, ReceiptSlots*slotSize)
 	if _, err = f.ReadAt(b, 0); errors.Is(err, io.EOF) {
 		err = allocateFile(f, b)
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	file := &File{f: f, free: make(chan Slot, Slots), Found: map[Slot]Receipt{}}
-	for s := range Slot(Slots) {
-		if r, ok := decode(b[s*slotSize:][:slotSize]); ok {
+	file := &ReceiptFile{f: f, free: make(chan ReceiptSlot, ReceiptSlots), Found: map[ReceiptSlot]Receipt{}}
+	for s := range ReceiptSlot(ReceiptSlots) {
+		if r, ok := decodeReceipt(b[s*slotSize:][:slotSize]); ok {
 			file.Found[s] = r
 		} else {
 			file.free <- s
@@ -106,7 +107,7 @@ func allocateFile(f *os.File, b []byte) error {
 
 // Write stores a receipt in a free slot. It then survives the end of the process, and after
 // Sync a loss of power.
-func (f *File) Write(r Receipt) (Slot, error) {
+func (f *ReceiptFile) Write(r Receipt) (ReceiptSlot, error) {
 	select {
 	case s := <-f.free:
 		_, err := f.f.WriteAt(r.encode(), int64(s)*slotSize)
@@ -120,14 +121,14 @@ func (f *File) Write(r Receipt) (Slot, error) {
 }
 
 // Erase frees a slot, also if it returns an error. The receipt may then be found again.
-func (f *File) Erase(s Slot) error {
+func (f *ReceiptFile) Erase(s ReceiptSlot) error {
 	_, err := f.f.WriteAt(make([]byte, slotSize), int64(s)*slotSize)
 	f.free <- s
 	return err
 }
 
 // Sync makes the written receipts durable.
-func (f *File) Sync() error { return f.f.Sync() }
+func (f *ReceiptFile) Sync() error { return f.f.Sync() }
 
 // Close syncs and closes the file.
-func (f *File) Close() error { return errors.Join(f.f.Sync(), f.f.Close()) }
+func (f *ReceiptFile) Close() error { return errors.Join(f.f.Sync(), f.f.Close()) }

@@ -1,4 +1,4 @@
-package sievedir
+package maildir
 
 import (
 	"errors"
@@ -14,23 +14,23 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-func TestAllNamesComeBack(t *testing.T) {
+func TestAllScriptNamesComeBack(t *testing.T) {
 	var want []mailstore.Script
 	for _, name := range []string{"%2", ".", "../up", "A", "a", "a.sieve", strings.Repeat("å", 256)} {
 		want = append(want, mailstore.Script{Name: name, Active: name == "../up", Text: []byte("# " + name)})
 	}
 	dir := t.TempDir()
-	if err := Write(dir, want); err != nil {
+	if err := WriteScripts(dir, want); err != nil {
 		t.Fatal(err)
 	}
-	got, left, err := Read(dir)
+	got, left, err := ReadScripts(dir)
 	slices.SortFunc(got, func(a, b mailstore.Script) int { return strings.Compare(a.Name, b.Name) })
 	if err != nil || len(left) > 0 || !reflect.DeepEqual(got, want) {
 		t.Fatalf("got %+v, %v, %v", got, left, err)
 	}
 }
 
-func TestHostileDirectory(t *testing.T) {
+func TestHostileScriptDirectory(t *testing.T) {
 	outside, home, other := t.TempDir(), t.TempDir(), t.TempDir()
 	in := func(name string) string { return filepath.Join(home, "sieve", name) }
 	secret := filepath.Join(outside, "main.sieve")
@@ -48,9 +48,9 @@ func TestHostileDirectory(t *testing.T) {
 		left   int
 	}{
 		home:  {mailstore.Script{Name: "main", Active: true, Text: []byte("keep;")}, 3},
-		other: {mailstore.Script{Name: original, Active: true, Text: []byte("stop;")}, 1},
+		other: {mailstore.Script{Name: originalScript, Active: true, Text: []byte("stop;")}, 1},
 	} {
-		got, left, err := Read(dir)
+		got, left, err := ReadScripts(dir)
 		if err != nil || len(left) != want.left || !reflect.DeepEqual(got, []mailstore.Script{want.script}) {
 			t.Errorf("got %+v, %v, %v", got, left, err)
 		}

@@ -1,12 +1,4 @@
-// Package stscache shares MTA-STS policies (RFC 8461) between the nodes of a cluster.
-//
-// A cached policy defeats an attacker who suppresses its DNS record or its web server.
-// With a cache per node, that attacker could downgrade every node that has restarted or
-// has not met the domain yet.
-//
-// A full shard evicts the policy that was stored longest ago. Eviction by expiry would let
-// hostile domains with long lifetimes displace all others.
-package stscache
+package queue
 
 import (
 	"context"
@@ -24,8 +16,8 @@ import (
 // maxPolicy limits the text of a policy, so that a few domains cannot fill a shard.
 const maxPolicy = 2 << 10
 
-// entry is the stored form of a policy. The JSON names are frozen.
-type entry struct {
+// cachedPolicy is the stored form of a policy. The JSON names are frozen.
+type cachedPolicy struct {
 	Domain  string   `json:"domain"`
 	ID      string   `json:"id"`
 	Mode    string   `json:"mode"`
@@ -33,21 +25,28 @@ type entry struct {
 	Expires int64    `json:"expires"` // Unix seconds
 }
 
-// Cache implements smtpclient.PolicyCache.
-type Cache struct {
-	table  *domaintable.Table[[]entry]
+// PolicyCache shares MTA-STS policies (RFC 8461) between the nodes of a cluster.
+//
+// A cached policy defeats an attacker who suppresses its DNS record or its web server.
+// With a cache per node, that attacker could downgrade every node that has restarted or
+// has not met the domain yet.
+//
+// A full shard evicts the policy that was stored longest ago. Eviction by expiry would let
+// hostile domains with long lifetimes displace all others.
+type PolicyCache struct {
+	table  *domaintable.Table[[]cachedPolicy]
 	lookup *lookup.Reader
 	log    *slog.Logger
 }
 
-// New returns a node's view of the cache.
-func New(store domaintable.Store, log *slog.Logger) *Cache {
-	return &Cache{domaintable.New[[]entry](store, "sts"), store.Lookup, log}
+// NewPolicyCache returns a node's view of the cache.
+func NewPolicyCache(store domaintable.Store, log *slog.Logger) *PolicyCache {
+	return &PolicyCache{domaintable.New[[]cachedPolicy](store, "sts"), store.Lookup, log}
 }
 
 // Get returns the domain's policy from this node's state, unless it has expired.
-func (c *Cache) Get(domain string) (smtpclient.Policy, bool) {
-	var entries []entry
+func (c *PolicyCache) Get(domain string) (smtpclient.Policy, bool) {
+	var entries []cachedPolicy
 	i, err := c.table.Of(domain)
 	if err == nil {
 		entries, err = c.table.Read(i)
@@ -66,7 +65,7 @@ func (c *Cache) Get(domain string) (smtpclient.Policy, bool) {
 // Put stores the domain's policy for all nodes. It writes nothing if the policy is
 // unchanged and would gain less than an hour. A policy that is too large to store still
 // removes its predecessor, which would otherwise be enforced in its place.
-func (c *Cache) Put(ctx context.Context, domain string, p smtpclient.Policy) error {
+func (c *PolicyCache) Put(ctx context.Context, domain string, p smtpclient.Policy) error {
 	i, err := c.table.Of(domain)
 	if err != nil {
 		return err
@@ -75,18 +74,18 @@ func (c *Cache) Put(ctx context.Context, domain string, p smtpclient.Policy) err
 	for _, mx := range p.MX {
 		size += len(mx) + len(`"",`)
 	}
-	next := entry{domain, p.ID, p.Mode, p.MX, p.Expires.Unix()}
-	err = c.table.Change(ctx, i, func(entries *[]entry) {
+	next := cachedPolicy{domain, p.ID, p.Mode, p.MX, p.Expires.Unix()}
+	err = c.table.Change(ctx, i, func(entries *[]cachedPolicy) {
 		if slices.ContainsFunc(*entries, next.isRedundant) {
 			return
 		}
 		// A jump of the clock must not remove other domains' policies (H21).
 		now := min(time.Now().Unix(), int64(c.lookup.Time(cluster.Directory)/1000))
-		*entries = slices.DeleteFunc(*entries, func(e entry) bool { return e.Domain == domain || e.Expires <= now })
+		*entries = slices.DeleteFunc(*entries, func(e cachedPolicy) bool { return e.Domain == domain || e.Expires <= now })
 		if size <= maxPolicy {
 			*entries = append(*entries, next)
 		}
-	}, func(entries *[]entry) { *entries = (*entries)[1:] })
+	}, func(entries *[]cachedPolicy) { *entries = (*entries)[1:] })
 	if err == nil && size > maxPolicy {
 		return errors.New("the MTA-STS policy is too large for the cluster's cache")
 	}
@@ -94,7 +93,7 @@ func (c *Cache) Put(ctx context.Context, domain string, p smtpclient.Policy) err
 }
 
 // isRedundant reports whether e adds too little to old to be worth a log entry.
-func (e entry) isRedundant(old entry) bool {
+func (e cachedPolicy) isRedundant(old cachedPolicy) bool {
 	gain := e.Expires - old.Expires
 	return e.Domain == old.Domain && e.ID == old.ID && e.Mode == old.Mode && slices.Equal(e.MX, old.MX) &&
 		gain >= 0 && gain < min(3600, old.Expires-time.Now().Unix())

@@ -1,4 +1,4 @@
-package route
+package queue
 
 import (
 	"encoding/json"
@@ -13,10 +13,10 @@ import (
 	"altmail.se/altmail/mailstore/storetest"
 )
 
-func TestFind(t *testing.T) {
+func TestFindRoute(t *testing.T) {
 	var routes []Route
 	for _, d := range []string{"*", "*.mx.example", "*.eu.mx.example", "in.mx.example", "club.example", "*.club.example"} {
-		routes = append(routes, Route{Destination: d, TLSOptional: d != All})
+		routes = append(routes, Route{Destination: d, TLSOptional: d != AllDestinations})
 	}
 	for _, c := range []struct {
 		domain, host string
@@ -32,13 +32,13 @@ func TestFind(t *testing.T) {
 		{"other.example", "a.eu.mx.example", true, "*.eu.mx.example", true},
 		{"other.example", "a.mx.example", false, "*.mx.example", false},
 	} {
-		if got := Find(routes, c.domain, []string{c.host}, c.secure); got.Destination != c.want || got.TLSOptional != c.exception {
+		if got := FindRoute(routes, c.domain, []string{c.host}, c.secure); got.Destination != c.want || got.TLSOptional != c.exception {
 			t.Errorf("%+v: got %+v", c, got)
 		}
 	}
 }
 
-func TestGolden(t *testing.T) {
+func TestRouteGolden(t *testing.T) {
 	got, err := json.Marshal(Route{"*.example.org", cluster.NodeID{1}, "relay.example:465", "implicit", "user", "password", 2, true, 3})
 	if err != nil || string(got) != `{"destination":"*.example.org","via":"01000000000000000000000000000000","relay":"relay.example:465",`+
 		`"relay_tls":"implicit","user":"user","password":"password","per_day":2,"tls_optional":true,"expires":3}` {
@@ -46,9 +46,9 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-func TestCheck(t *testing.T) {
+func TestCheckRoute(t *testing.T) {
 	for _, r := range []Route{
-		{}, {Destination: All, TLSOptional: true}, {PerDay: 1, User: "u", Password: "p"}, {Relay: "no.port.example"}, {Relay: ":25"},
+		{}, {Destination: AllDestinations, TLSOptional: true}, {PerDay: 1, User: "u", Password: "p"}, {Relay: "no.port.example"}, {Relay: ":25"},
 		{Relay: "r:25", RelayTLS: "maybe"}, {Relay: "r:25", User: "u"}, {Relay: "r:25", RelayTLS: "none", User: "u", Password: "p"},
 		{Relay: "r:25", TLSOptional: true},
 	} {
@@ -58,9 +58,9 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-func TestTable(t *testing.T) {
+func TestRouteTable(t *testing.T) {
 	s := storetest.New(t)
-	table := New(domaintable.Store{Lookup: s.Lookup, Commit: s.Commit, Ring: s.Ring})
+	table := NewRouteTable(domaintable.Store{Lookup: s.Lookup, Commit: s.Commit, Ring: s.Ring})
 	check := func(err, wantErr error, want string) {
 		t.Helper()
 		routes, listErr := table.List()
@@ -79,7 +79,7 @@ func TestTable(t *testing.T) {
 	check(table.Set(ctx, Route{Destination: "expired", Expires: 1}), nil, "a=1 b=2")
 	check(table.Set(ctx, Route{Destination: "b", Password: strings.Repeat("x", domaintable.MaxBytes)}), mailstore.ErrLimit, "a=1 b=2")
 	check(table.Remove(ctx, "a"), nil, "b=2")
-	check(table.Remove(ctx, "a"), ErrNotFound, "b=2")
+	check(table.Remove(ctx, "a"), ErrNoRoute, "b=2")
 }
 
 func FuzzCleanDestination(f *testing.F) {
@@ -91,7 +91,7 @@ func FuzzCleanDestination(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again, err := CleanDestination(clean); err != nil || again != clean || clean != All && strings.Contains(strings.TrimPrefix(clean, "*."), "*") {
+		if again, err := CleanDestination(clean); err != nil || again != clean || clean != AllDestinations && strings.Contains(strings.TrimPrefix(clean, "*."), "*") {
 			t.Errorf("%q becomes %q, then %q, %v", s, clean, again, err)
 		}
 	})

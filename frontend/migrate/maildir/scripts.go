@@ -1,9 +1,4 @@
-// Package sievedir reads and writes Sieve scripts in Dovecot's layout: the files
-// sieve/NAME.sieve, and a symbolic link .dovecot.sieve to the active one.
-//
-// A name that cannot be that of a file is replaced. The file sieve/names.json then maps
-// the names of such files to the names of their scripts.
-package sievedir
+package maildir
 
 import (
 	"encoding/json"
@@ -23,34 +18,39 @@ import (
 )
 
 const (
-	folder     = "sieve"
-	suffix     = ".sieve"
-	activeLink = ".dovecot.sieve"
-	namesFile  = "sieve/names.json"
-	// original is Dovecot's name for a script that was in the place of the link.
-	original = "dovecot.orig"
+	scriptFolder = "sieve"
+	scriptSuffix = ".sieve"
+	activeLink   = ".dovecot.sieve"
+	namesFile    = "sieve/names.json"
+	// originalScript is Dovecot's name for a script that was in the place of the link.
+	originalScript = "dovecot.orig"
 )
 
-// Write writes scripts into a directory that has none. Without scripts it writes nothing.
-func Write(dir string, all []mailstore.Script) error {
+// WriteScripts writes Sieve scripts into a directory that has none. Without scripts it writes
+// nothing. It uses Dovecot's layout: the files
+// sieve/NAME.sieve, and a symbolic link .dovecot.sieve to the active one.
+//
+// A name that cannot be that of a file is replaced. The file sieve/names.json then maps
+// the names of such files to the names of their scripts.
+func WriteScripts(dir string, all []mailstore.Script) error {
 	if len(all) == 0 {
 		return nil
 	}
-	if err := os.Mkdir(filepath.Join(dir, folder), 0o700); err != nil {
+	if err := os.Mkdir(filepath.Join(dir, scriptFolder), 0o700); err != nil {
 		return err
 	}
 	names, used := map[string]string{}, map[string]bool{}
 	for i, s := range all {
-		file := s.Name + suffix
+		file := s.Name + scriptSuffix
 		// Some file systems ignore case. Replaced names begin with "%".
 		if len(file) > 255 || strings.Contains(file, "/") || file[0] == '.' || file[0] == '%' || used[strings.ToLower(file)] {
-			file = fmt.Sprintf("%%%d%s", i+1, suffix)
+			file = fmt.Sprintf("%%%d%s", i+1, scriptSuffix)
 			names[file] = s.Name
 		}
 		used[strings.ToLower(file)] = true
-		err := os.WriteFile(filepath.Join(dir, folder, file), s.Text, 0o600)
+		err := os.WriteFile(filepath.Join(dir, scriptFolder, file), s.Text, 0o600)
 		if err == nil && s.Active {
-			err = os.Symlink(filepath.Join(folder, file), filepath.Join(dir, activeLink))
+			err = os.Symlink(filepath.Join(scriptFolder, file), filepath.Join(dir, activeLink))
 		}
 		if err != nil {
 			return err
@@ -66,9 +66,9 @@ func Write(dir string, all []mailstore.Script) error {
 	return os.WriteFile(filepath.Join(dir, namesFile), b, 0o600)
 }
 
-// Read returns the scripts of a directory that an untrusted user controls, and a finding
+// ReadScripts returns the scripts of a directory that an untrusted user controls, and a finding
 // for each one that it leaves out. It follows no link out of the directory.
-func Read(dir string) (all []mailstore.Script, left []migrate.Finding, err error) {
+func ReadScripts(dir string) (all []mailstore.Script, left []migrate.Finding, err error) {
 	t, err := tree.Open(dir)
 	if err != nil {
 		return nil, nil, err
@@ -102,30 +102,30 @@ func Read(dir string) (all []mailstore.Script, left []migrate.Finding, err error
 	// old server.
 	target, err := t.Readlink(activeLink)
 	if _, lerr := t.Lstat(activeLink); err != nil && lerr == nil {
-		add(activeLink, original, true)
+		add(activeLink, originalScript, true)
 	}
 	names := map[string]string{}
 	if b, err := readScript(t, namesFile); err == nil && json.Unmarshal(b, &names) != nil {
 		leave(namesFile, errors.New("it is not valid"))
 	}
-	files, err := t.ReadDir(folder)
-	if st, lerr := t.Lstat(folder); err != nil && !errors.Is(lerr, fs.ErrNotExist) && (lerr != nil || !st.Mode().IsRegular()) {
-		leave(folder, err)
+	files, err := t.ReadDir(scriptFolder)
+	if st, lerr := t.Lstat(scriptFolder); err != nil && !errors.Is(lerr, fs.ErrNotExist) && (lerr != nil || !st.Mode().IsRegular()) {
+		leave(scriptFolder, err)
 	}
 	found := target == ""
 	for _, f := range files {
 		// A Maildir++ folder or a compiled script is not a script.
-		if name, ok := strings.CutSuffix(f.Name(), suffix); ok && !f.IsDir() && name != "" && name[0] != '.' {
+		if name, ok := strings.CutSuffix(f.Name(), scriptSuffix); ok && !f.IsDir() && name != "" && name[0] != '.' {
 			if real, ok := names[f.Name()]; ok {
 				name = real
 			}
 			active := f.Name() == filepath.Base(target)
 			found = found || active
-			add(filepath.Join(folder, f.Name()), name, active)
+			add(filepath.Join(scriptFolder, f.Name()), name, active)
 		}
 	}
 	if !found {
-		leave(activeLink, errors.New("the link does not name a script in "+folder))
+		leave(activeLink, errors.New("the link does not name a script in "+scriptFolder))
 	}
 	return all, left, nil
 }

@@ -1,5 +1,4 @@
-// Package account implements migrate.Sink for an account behind the admin API.
-package account
+package migrate
 
 import (
 	"cmp"
@@ -14,15 +13,14 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 )
 
-// Sink is an account that receives mail from one source.
-type Sink struct {
+// AccountSink is an account behind the admin API that receives mail from one source.
+type AccountSink struct {
 	Admin      adminpbconnect.AdminClient
 	Address    string
-	Source     string // migrate.Source.ID
+	Source     string // Source.ID
 	AcceptRisk []string
 	// Back is the final name of a deleted mailbox that is restored from a backup.
 	Back string
@@ -45,8 +43,8 @@ func call[Q, R any](ctx context.Context, f func(context.Context, *Q) (*R, error)
 	return f(ctx, q)
 }
 
-// Mailboxes implements migrate.Sink.
-func (s *Sink) Mailboxes(ctx context.Context) ([]string, error) {
+// Mailboxes implements Sink.
+func (s *AccountSink) Mailboxes(ctx context.Context) ([]string, error) {
 	r, err := call(ctx, s.Admin.ListImportMailboxes, &adminpb.ListImportMailboxesRequest{Address: s.Address})
 	if connect.CodeOf(err) == connect.CodeUnimplemented {
 		return nil, errOlderNode
@@ -54,8 +52,8 @@ func (s *Sink) Mailboxes(ctx context.Context) ([]string, error) {
 	return r.GetNames(), err
 }
 
-// List implements migrate.Sink.
-func (s *Sink) List(ctx context.Context, mailbox string) (out []migrate.Stored, validity uint32, err error) {
+// List implements Sink.
+func (s *AccountSink) List(ctx context.Context, mailbox string) (out []Stored, validity uint32, err error) {
 	for first := uint32(1); first != 0; {
 		r, err := call(ctx, s.Admin.ListImportMessages, &adminpb.ListImportMessagesRequest{Address: s.Address, Mailbox: mailbox, Source: s.Source, First: first})
 		if err != nil {
@@ -65,15 +63,15 @@ func (s *Sink) List(ctx context.Context, mailbox string) (out []migrate.Stored, 
 			validity = r.UidValidity
 		}
 		for _, m := range r.Messages {
-			out = append(out, migrate.Stored{UID: m.Uid, Size: m.Size, Origin: mailstore.Origin(m.Origin), Flags: mailstore.Flags(m.Flags), Keywords: m.Keywords})
+			out = append(out, Stored{UID: m.Uid, Size: m.Size, Origin: mailstore.Origin(m.Origin), Flags: mailstore.Flags(m.Flags), Keywords: m.Keywords})
 		}
 		first = r.Next
 	}
 	return out, validity, nil
 }
 
-// Hash implements migrate.Sink.
-func (s *Sink) Hash(ctx context.Context, mailbox string, uids []uint32, relaxed bool) (out []migrate.Digest, err error) {
+// Hash implements Sink.
+func (s *AccountSink) Hash(ctx context.Context, mailbox string, uids []uint32, relaxed bool) (out []Digest, err error) {
 	for len(out) < len(uids) {
 		page := uids[len(out):min(len(out)+callMessages, len(uids))]
 		r, err := call(ctx, s.Admin.HashImportMessages, &adminpb.HashImportMessagesRequest{Address: s.Address, Mailbox: mailbox, Uids: page, Relaxed: relaxed})
@@ -81,7 +79,7 @@ func (s *Sink) Hash(ctx context.Context, mailbox string, uids []uint32, relaxed 
 			return nil, err
 		}
 		for _, sum := range r.Sha256 {
-			var d migrate.Digest
+			var d Digest
 			copy(d[:], sum)
 			out = append(out, d)
 		}
@@ -89,33 +87,33 @@ func (s *Sink) Hash(ctx context.Context, mailbox string, uids []uint32, relaxed 
 	return out, nil
 }
 
-// Begin implements migrate.Sink.
-func (s *Sink) Begin(ctx context.Context) error {
+// Begin implements Sink.
+func (s *AccountSink) Begin(ctx context.Context) error {
 	_, err := call(ctx, s.Admin.BeginImport, &adminpb.BeginImportRequest{Address: s.Address, Source: s.Source, AcceptRisk: s.AcceptRisk})
 	return err
 }
 
-// Open implements migrate.Sink.
-func (s *Sink) Open(ctx context.Context, m migrate.Mailbox, modSeq uint64) (migrate.Place, error) {
+// Open implements Sink.
+func (s *AccountSink) Open(ctx context.Context, m Mailbox, modSeq uint64) (Place, error) {
 	p, err := call(ctx, s.Admin.OpenImport, &adminpb.OpenImportRequest{
 		Address: s.Address, Mailbox: m.Name, UidValidity: m.UIDValidity, ModSeq: modSeq, SpecialUse: uint32(m.SpecialUse), Back: s.Back,
 	})
 	if err != nil {
-		return migrate.Place{}, markRejected(err, connect.CodeInvalidArgument, connect.CodeResourceExhausted)
+		return Place{}, markRejected(err, connect.CodeInvalidArgument, connect.CodeResourceExhausted)
 	}
-	return migrate.Place{UIDValidity: p.UidValidity, UIDNext: p.UidNext, Last: p.Last, Kept: p.Kept}, nil
+	return Place{UIDValidity: p.UidValidity, UIDNext: p.UidNext, Last: p.Last, Kept: p.Kept}, nil
 }
 
-// markRejected adds migrate.ErrRejected to an error that the node sent with one of the codes.
+// markRejected adds ErrRejected to an error that the node sent with one of the codes.
 func markRejected(err error, codes ...connect.Code) error {
 	if connect.IsWireError(err) && slices.Contains(codes, connect.CodeOf(err)) {
-		return fmt.Errorf("%w: %w", migrate.ErrRejected, err)
+		return fmt.Errorf("%w: %w", ErrRejected, err)
 	}
 	return err
 }
 
-// Append implements migrate.Sink.
-func (s *Sink) Append(ctx context.Context, mailbox string, kept bool, msgs []*migrate.Message) (int, error) {
+// Append implements Sink.
+func (s *AccountSink) Append(ctx context.Context, mailbox string, kept bool, msgs []*Message) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
 	st, err := s.Admin.ImportMessages(ctx)
@@ -150,8 +148,8 @@ func (s *Sink) Append(ctx context.Context, mailbox string, kept bool, msgs []*mi
 	return int(r.DroppedKeywords), nil
 }
 
-// Update implements migrate.Sink.
-func (s *Sink) Update(ctx context.Context, mailbox string, validity uint32, u migrate.Update) (dropped int, err error) {
+// Update implements Sink.
+func (s *AccountSink) Update(ctx context.Context, mailbox string, validity uint32, u Update) (dropped int, err error) {
 	var requests []*adminpb.UpdateImportRequest
 	for rest := u.SetFlags; len(rest) > 0; {
 		q := &adminpb.UpdateImportRequest{}
@@ -184,14 +182,14 @@ func (s *Sink) Update(ctx context.Context, mailbox string, validity uint32, u mi
 	return dropped, nil
 }
 
-// Finish implements migrate.Sink.
-func (s *Sink) Finish(ctx context.Context, m migrate.Mailbox) error {
+// Finish implements Sink.
+func (s *AccountSink) Finish(ctx context.Context, m Mailbox) error {
 	_, err := call(ctx, s.Admin.FinishImport, &adminpb.FinishImportRequest{Address: s.Address, Mailbox: m.Name, UidNext: m.UIDNext, Back: s.Back})
 	return err
 }
 
-// ImportUIDLs implements migrate.Sink.
-func (s *Sink) ImportUIDLs(ctx context.Context, step string, former map[uint32]string, listed bool) ([]uint32, error) {
+// ImportUIDLs implements Sink.
+func (s *AccountSink) ImportUIDLs(ctx context.Context, step string, former map[uint32]string, listed bool) ([]uint32, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime*time.Duration(1+len(former)/callMessages))
 	defer cancel()
 	st, err := s.Admin.ImportUIDLs(ctx)
@@ -218,8 +216,8 @@ func (s *Sink) ImportUIDLs(ctx context.Context, step string, former map[uint32]s
 	return r.Different, nil
 }
 
-// Subscribe implements migrate.Sink.
-func (s *Sink) Subscribe(ctx context.Context, names []string) error {
+// Subscribe implements Sink.
+func (s *AccountSink) Subscribe(ctx context.Context, names []string) error {
 	if s.Back != "" {
 		return nil // restoring one mailbox does not change subscriptions
 	}
@@ -227,9 +225,9 @@ func (s *Sink) Subscribe(ctx context.Context, names []string) error {
 	return err
 }
 
-// Transient implements migrate.Sink. It is true if the node has no quorum, the
+// Transient implements Sink. It is true if the node has no quorum, the
 // connection broke, or the mailbox changed since it was listed.
-func (s *Sink) Transient(err error) bool {
+func (s *AccountSink) Transient(err error) bool {
 	var ce *connect.Error
 	if !errors.As(err, &ce) || errors.Is(err, context.Canceled) {
 		return false
