@@ -233,7 +233,7 @@ const (
 	MethodFetchState Method = 13 // snapshot: blocks of a View
 	MethodDigest     Method = 14 // group: digest at a check index
 	MethodNotice     Method = 15 // group: the leader's commit index
-	MethodLineage    Method = 16 // group: compare committed histories
+	MethodLineage    Method = 16 // group: compare committed histories and durable notices
 	MethodBodyPush   Method = 20 // body: sealed bytes, answered when durable
 	MethodBodyFetch  Method = 21 // body: a range of a body
 	MethodBodyHave   Method = 22 // body: which of these are durable here
@@ -248,7 +248,6 @@ const (
 
 	MethodPairForward   Method = 17 // group: MethodForward from a voter that states its term
 	MethodPairReadIndex Method = 18 // group: MethodReadIndex from such a voter
-	MethodPairLineage   Method = 19 // group: MethodLineage with the durable notices for the other member
 )
 
 // Peers reaches the other nodes. Calls on bulk methods (bodies, state) do not

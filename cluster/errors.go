@@ -27,7 +27,4 @@ var (
 	ErrGone = errors.New("body is gone")
 	// ErrNotHere: the body is not on that node.
 	ErrNotHere = errors.New("body not here")
-	// ErrClock: the leader's clock differs too much from the majority's. Only a leader of
-	// an older version refuses for this reason.
-	ErrClock = errors.New("this node's clock differs too much from the other nodes' clocks")
 )

@@ -104,7 +104,7 @@ func (g *Group) findReadIndex(ctx context.Context, r *raft.Raft, term uint64) ui
 		// applied what it has not stored, as far as its present run can tell.
 		if age >= g.o.Tuning.commitPatience() {
 			ctx, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/4)
-			if theirs, err := g.exchangePairLineage(ctx, nodeOf(id)); err == nil {
+			if theirs, err := g.exchangeReports(ctx, nodeOf(id)); err == nil {
 				n.index = max(n.formerIndex(theirs.run), min(n.index, theirs.durable))
 			}
 			cancel()
@@ -117,7 +117,7 @@ func (g *Group) findReadIndex(ctx context.Context, r *raft.Raft, term uint64) ui
 // commitPatience returns how long a read waits for an announced entry to commit.
 func (t *Tuning) commitPatience() time.Duration { return t.Heartbeat }
 
-// pairReport precedes a member's lineage, between members that know pairs.
+// pairReport precedes a member's lineage in a call of cluster.MethodLineage.
 type pairReport struct {
 	run, durable uint64       // of the sender
 	announced    announcement // to the receiver
@@ -163,21 +163,20 @@ func (g *Group) comparePairLineage(from cluster.NodeID, msg []byte) (pairReport,
 	return theirs, nil
 }
 
-func (g *Group) handlePairLineage(_ context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
+func (g *Group) handleLineage(_ context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
 	if _, err := g.comparePairLineage(from, req); err != nil {
 		return nil, err
 	}
 	return g.pairLineageMessage(from)
 }
 
-// exchangePairLineage swaps reports and lineages with a node. An older version answers
-// port.ErrNoMethod.
-func (g *Group) exchangePairLineage(ctx context.Context, node cluster.NodeID) (pairReport, error) {
+// exchangeReports swaps reports and lineages with a node.
+func (g *Group) exchangeReports(ctx context.Context, node cluster.NodeID) (pairReport, error) {
 	req, err := g.pairLineageMessage(node)
 	if err != nil {
 		return pairReport{}, err
 	}
-	resp, err := g.o.Router.call(ctx, g.o.Group, node, cluster.MethodPairLineage, req)
+	resp, err := g.o.Router.call(ctx, g.o.Group, node, cluster.MethodLineage, req)
 	if err != nil {
 		return pairReport{}, err
 	}

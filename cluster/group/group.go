@@ -73,8 +73,6 @@ type Group struct {
 	announced announcements
 	// confIndex is the newest configuration entry that was stored since Open, or 0.
 	confIndex atomic.Uint64
-	// unpairedTerm is a term whose leader runs a version without pairs.
-	unpairedTerm atomic.Uint64
 
 	inFlightBytes *semaphore.Weighted
 	slots         *semaphore.Weighted

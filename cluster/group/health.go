@@ -22,7 +22,6 @@ type peerReport struct {
 	complete  bool
 	hasSpace  bool
 	repairing bool // its state is being repaired
-	patient   bool // it needs a heartbeat only every Tuning.heartbeatInterval
 	term      uint64
 	last      uint64
 	applied   uint64
@@ -115,7 +114,6 @@ const (
 	flagHasSpace
 	flagInTerm
 	flagRepairing
-	flagPatient
 	flagShutOut
 	flagRefusing
 )
@@ -142,8 +140,7 @@ func (g *Group) askVoter(ctx context.Context, s raft.Server, term uint64) bool {
 	p := &peerReport{
 		at: sent, offset: theirs.Sub(wall.Add(took / 2)), server: raft.ServerID(resp[reportSize:]),
 		voter: flags&flagVoter != 0, complete: flags&flagComplete != 0, hasSpace: flags&flagHasSpace != 0, repairing: flags&flagRepairing != 0,
-		patient: flags&flagPatient != 0,
-		term:    u(0), last: u(1), applied: u(2), durable: u(3),
+		term: u(0), last: u(1), applied: u(2), durable: u(3),
 		shutOut: flags&flagShutOut != 0, refusing: flags&flagRefusing != 0, took: took,
 	}
 	g.health.mu.Lock()
@@ -174,7 +171,7 @@ func (g *Group) handleConfirm(_ context.Context, from cluster.NodeID, req []byte
 	if err != nil {
 		return nil, err
 	}
-	flags := byte(flagPatient)
+	var flags byte
 	if hasVote(r.GetConfiguration().Configuration(), g.self) {
 		flags |= flagVoter
 	}

@@ -25,11 +25,10 @@ func (t *Tuning) maxJitter() time.Duration { return t.Heartbeat / 4 }
 const slowdown = 50
 
 // sendHeartbeat sends a heartbeat at the first tick after the previous one. It does not
-// wait if the previous one failed, or if the member runs an older version, which has a
-// shorter timeout.
+// wait if the previous one failed.
 func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	g, node := t.g, nodeOf(id)
-	if p, _ := g.health.get(node); p.patient && !t.waitFor(time.Until(t.reach.nextHeartbeat(id)), args.Term) {
+	if !t.waitFor(time.Until(t.reach.nextHeartbeat(id)), args.Term) {
 		return errNotLeader
 	}
 	sent := time.Now()

@@ -43,8 +43,7 @@ func TestOneHeartbeatPerTick(t *testing.T) {
 	})
 }
 
-// TestHeartbeatWaits: a heartbeat waits for its tick only if the member has announced
-// the longer timeout and has answered the previous heartbeat.
+// A heartbeat waits for its tick only if the member has answered the previous one.
 func TestHeartbeatWaits(t *testing.T) {
 	w := newWorld(t, 1, fastTuning())
 	w.nodes[0].open(true, false)
@@ -52,13 +51,9 @@ func TestHeartbeatWaits(t *testing.T) {
 	node := cluster.NodeID{9} // unreachable
 	id := raft.ServerID(ServerName(node, 0))
 	for _, c := range []struct {
-		patient  bool
 		previous error
 		waits    bool
-	}{{false, nil, false}, {true, errAway, false}, {true, nil, true}} {
-		g.health.mu.Lock()
-		g.health.peers[node] = &peerReport{patient: c.patient}
-		g.health.mu.Unlock()
+	}{{errAway, false}, {nil, true}} {
 		g.trans.reach.recordHeartbeat(id, time.Now().Add(time.Hour), c.previous)
 		// This node does not lead, so a wait ends at once and nothing is sent.
 		err := g.trans.AppendEntries(id, raft.ServerAddress(id), &raft.AppendEntriesRequest{Term: 3}, new(raft.AppendEntriesResponse))

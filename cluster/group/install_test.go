@@ -120,7 +120,7 @@ func TestInstallCrash(t *testing.T) {
 func TestInstallWaitsForStart(t *testing.T) {
 	w := newWorld(t, 3, shortLogs())
 	for _, n := range w.nodes {
-		n.test.noLineage = true // only an older leader connects this early
+		n.test.noLineage = true // the comparison would keep the leader from connecting this early
 	}
 	w.start()
 	f := w.followers()[0]

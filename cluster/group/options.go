@@ -75,8 +75,8 @@ type testSwitches struct {
 	fastHeartbeats bool // without guard G1
 	looseCommit    bool // without the cap on the commit index
 	quiet          bool // without the push of commit notices
-	noLineage      bool // without guard G13, like an older version
-	unpaired       bool // does not call the leader as one of a pair, like an older version
+	noLineage      bool // without guard G13
+	unpaired       bool // does not call the leader as one of a pair, like a suspect member
 	early          early
 	onAppend       func(target raft.ServerAddress, req *raft.AppendEntriesRequest) error
 	onAttempt      func(raft.ServerID) // an append, or its repetition, goes to the network

@@ -3,7 +3,6 @@ package group
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"sync/atomic"
 
@@ -11,7 +10,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/logstore"
-	port "altmail.se/altmail/cluster/transport"
 )
 
 // With up to three voters, the leader and one follower are a majority: a pair. The
@@ -52,17 +50,15 @@ var pairMethods = map[cluster.Method]cluster.Method{
 // callLeader makes a forward or asks for a read index, as one of a pair if this node may.
 // It returns the term that it has stated, or 0.
 func (g *Group) callLeader(ctx context.Context, leader raft.ServerID, m cluster.Method, req []byte) (resp []byte, term uint64, err error) {
-	if r := g.raft.Load(); r != nil && g.mayPairWith(leader) && hasVote(r.GetConfiguration().Configuration(), g.self) {
-		if term = r.CurrentTerm(); term != g.unpairedTerm.Load() {
-			resp, err = g.o.Router.call(ctx, g.o.Group, nodeOf(leader), pairMethods[m], appendCaller(nil, caller{g.self, term, g.run}), req)
-			if !errors.Is(err, port.ErrNoMethod) {
-				return resp, term, err
-			}
-			g.unpairedTerm.Store(term)
-		}
+	r := g.raft.Load()
+	if r == nil || !g.mayPairWith(leader) || !hasVote(r.GetConfiguration().Configuration(), g.self) {
+		resp, err = g.o.Router.call(ctx, g.o.Group, nodeOf(leader), m, req)
+		return resp, 0, err
 	}
-	resp, err = g.o.Router.call(ctx, g.o.Group, nodeOf(leader), m, req)
-	return resp, 0, err
+	term = r.CurrentTerm()
+	header := appendCaller(nil, caller{g.self, term, g.run})
+	resp, err = g.o.Router.call(ctx, g.o.Group, nodeOf(leader), pairMethods[m], header, req)
+	return resp, term, err
 }
 
 // mayPairWith reports whether guard G13 lets this member rely on itself and another.

@@ -3,7 +3,6 @@ package group
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -13,7 +12,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/group/grouptest"
-	port "altmail.se/altmail/cluster/transport"
 )
 
 const wideTrip = 40 * time.Millisecond
@@ -219,13 +217,13 @@ func TestPairNeedsBodies(t *testing.T) {
 // leader does not know of the commit yet.
 func TestPairReadAfterAnswer(t *testing.T) {
 	for _, c := range []struct {
-		name   string
-		reader int
-		old    bool
-	}{{"leader", 0, false}, {"third node", 2, false}, {"older third node", 2, true}} {
+		name     string
+		reader   int
+		unpaired bool
+	}{{"leader", 0, false}, {"third node", 2, false}, {"unpaired third node", 2, true}} {
 		t.Run(c.name, func(t *testing.T) {
 			prepare := func(w *world) {
-				w.nodes[2].test.unpaired = c.old
+				w.nodes[2].test.unpaired = c.unpaired
 				w.net.SetDistance(w.nodes[0].id, w.nodes[2].id, time.Millisecond)
 			}
 			runWide(t, 3, prepare, func(t *testing.T, w *wideWorld) {
@@ -244,35 +242,19 @@ func TestPairReadAfterAnswer(t *testing.T) {
 	}
 }
 
-// TestPairOlderFollower: an older follower takes a read index as a commit notice, so it
+// A follower outside a pair takes a read index as a commit notice, so it
 // must not get an entry that is only announced.
-func TestPairOlderFollower(t *testing.T) {
+func TestPairUnpairedFollower(t *testing.T) {
 	runWide(t, 3, func(w *world) { w.nodes[2].test.unpaired = true }, func(t *testing.T, w *wideWorld) {
-		l, f, old := w.nodes[0], w.nodes[1], w.nodes[2]
-		expectTrips(t, old, 2)
+		l, f, unpaired := w.nodes[0], w.nodes[1], w.nodes[2]
+		expectTrips(t, unpaired, 2)
 		l.gate.Put(body(1).ID) // the followers wait for it
 		if _, err := f.proposeOp(2*wideTrip, withBodies(body(1))); err == nil {
 			t.Fatal("committed with one copy of the body")
 		}
-		old.mustRead()
-		if last := l.g.lastIndex(); old.g.lastIndex() == last || old.g.appliedIndex() == last {
-			t.Error("the older follower has taken the entry as committed")
-		}
-	})
-}
-
-func TestPairOlderLeader(t *testing.T) {
-	runWide(t, 3, nil, func(t *testing.T, w *wideWorld) {
-		for _, m := range pairMethods {
-			w.nodes[0].peers.Handle(m, func(context.Context, cluster.NodeID, []byte) ([]byte, error) {
-				return nil, fmt.Errorf("method %d: %w", m, port.ErrNoMethod)
-			})
-		}
-		f := w.nodes[1]
-		f.must("set a 0")
-		expectTrips(t, f, 2)
-		if n := f.g.Stats().Retried; n != 0 {
-			t.Errorf("%d retries", n)
+		unpaired.mustRead()
+		if last := l.g.lastIndex(); unpaired.g.lastIndex() == last || unpaired.g.appliedIndex() == last {
+			t.Error("the unpaired follower has taken the entry as committed")
 		}
 	})
 }

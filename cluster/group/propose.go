@@ -34,8 +34,8 @@ const (
 
 // Propose returns once the command is fsynced on a majority of voters and
 // applied on this node. It goes to the leader, here or by a forward, and is
-// tried again with the same operation id until ctx ends. ErrTooLarge, ErrNoSpace
-// and ErrClock mean that it did not happen; ErrUnavailable and ErrStopped that
+// tried again with the same operation id until ctx ends. ErrTooLarge and ErrNoSpace
+// mean that it did not happen; ErrUnavailable and ErrStopped that
 // it may have.
 func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcome, error) {
 	if len(p.Command) > MaxCommand || len(p.Bodies) > MaxBodies {
@@ -64,7 +64,7 @@ func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 		case errors.Is(err, errUnknown):
 			unknown = true
 		case errors.Is(err, errNotLeader):
-		case errors.Is(err, cluster.ErrNoSpace), errors.Is(err, cluster.ErrClock), errors.Is(err, cluster.ErrTooLarge), errors.Is(err, cluster.ErrRefused):
+		case errors.Is(err, cluster.ErrNoSpace), errors.Is(err, cluster.ErrTooLarge), errors.Is(err, cluster.ErrRefused):
 			if !unknown {
 				return cluster.Outcome{}, err
 			}

@@ -14,7 +14,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
-	port "altmail.se/altmail/cluster/transport"
 )
 
 // Raft assumes that a member never forgets what it has acknowledged. A data
@@ -251,13 +250,6 @@ func (m *memory) compareLineage(theirs *lineage, have uint64) (Alarm, bool) {
 	return Alarm{Kind: AlarmRolledBack, Index: us.index}, found
 }
 
-func (g *Group) handleLineage(_ context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
-	if err := g.compareLineage(from, req); err != nil {
-		return nil, err
-	}
-	return g.lineageMessage()
-}
-
 // exchangeLineage swaps lineages with a node. Afterwards both have compared them.
 func (g *Group) exchangeLineage(node cluster.NodeID) error {
 	if g.o.test.noLineage {
@@ -265,21 +257,8 @@ func (g *Group) exchangeLineage(node cluster.NodeID) error {
 	}
 	ctx, cancel := context.WithTimeout(g.ctx, g.o.Tuning.CallWait)
 	defer cancel()
-	if _, err := g.exchangePairLineage(ctx, node); !errors.Is(err, port.ErrNoMethod) {
-		return err
-	}
-	req, err := g.lineageMessage()
-	if err != nil {
-		return err
-	}
-	resp, err := g.o.Router.call(ctx, g.o.Group, node, cluster.MethodLineage, req)
-	if errors.Is(err, port.ErrNoMethod) {
-		return nil // a version without this guard
-	}
-	if err != nil {
-		return err
-	}
-	return g.compareLineage(node, resp)
+	_, err := g.exchangeReports(ctx, node)
+	return err
 }
 
 // vetted exchanges lineages before it opens a raft connection. A restart of

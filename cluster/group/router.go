@@ -29,7 +29,6 @@ func NewRouter(peers cluster.Peers) *Router {
 	r.handle(cluster.MethodDigest, (*Group).handleDigest)
 	r.handle(cluster.MethodNotice, (*Group).handleNotice)
 	r.handle(cluster.MethodLineage, (*Group).handleLineage)
-	r.handle(cluster.MethodPairLineage, (*Group).handlePairLineage)
 	return r
 }
 

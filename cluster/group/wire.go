@@ -21,10 +21,9 @@ const (
 	codeNotLeader = 2 // nothing happened
 	codeUnknown   = 3 // it may have happened
 	codeNoSpace   = 4
-	codeClock     = 5
-	codeTooLarge  = 6
-	codeRefused   = 7
-	codeStored    = 8 // a durable notice; only for the other node of a pair
+	codeTooLarge  = 5
+	codeRefused   = 6
+	codeStored    = 7 // a durable notice; only for the other node of a pair
 )
 
 func codeOf(err error) byte {
@@ -37,8 +36,6 @@ func codeOf(err error) byte {
 		return codeNotLeader
 	case errors.Is(err, cluster.ErrNoSpace):
 		return codeNoSpace
-	case errors.Is(err, cluster.ErrClock):
-		return codeClock
 	case errors.Is(err, cluster.ErrTooLarge):
 		return codeTooLarge
 	case errors.Is(err, cluster.ErrRefused):
@@ -57,8 +54,6 @@ func errOf(code byte) error {
 		return errNotLeader
 	case codeNoSpace:
 		return cluster.ErrNoSpace
-	case codeClock:
-		return cluster.ErrClock
 	case codeTooLarge:
 		return cluster.ErrTooLarge
 	case codeRefused:

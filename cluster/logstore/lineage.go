@@ -48,13 +48,6 @@ func (s *Store) readLineage() error {
 	if err != nil {
 		return fmt.Errorf("could not read the Raft log file: %w", err)
 	}
-	// An older version copies the record without resealing it and can then retire
-	// its key. That is not damage: the group starts a new record.
-	if epoch, err := EpochOf(rec); err == nil && epoch > 0 {
-		if _, err := s.o.Keys.LogKeyAt(epoch); err != nil {
-			return nil
-		}
-	}
 	s.lineage, err = s.sealer.Open(nil, PurposeLineage, 0, 0, 0, rec)
 	return err
 }

@@ -26,13 +26,11 @@ func clockOffset(theirs, sent time.Time, took time.Duration) time.Duration {
 	return max(offset-took, 0)
 }
 
-// clockOffsets returns the offsets of the nodes that report a time, ascending, and the
+// clockOffsets returns the offsets of the nodes' clocks, ascending, and the
 // difference between the extremes.
 func clockOffsets(reports map[cluster.NodeID]NodeReport) (offsets []time.Duration, skew time.Duration) {
 	for _, r := range reports {
-		if !r.Time.IsZero() {
-			offsets = append(offsets, r.ClockOffset)
-		}
+		offsets = append(offsets, r.ClockOffset)
 	}
 	if len(offsets) == 0 {
 		return nil, 0
@@ -44,7 +42,7 @@ func clockOffsets(reports map[cluster.NodeID]NodeReport) (offsets []time.Duratio
 // isClockOff reports whether a node's clock differs from the median of the sorted offsets
 // by maxSkew or more.
 func isClockOff(r NodeReport, offsets []time.Duration) bool {
-	return !r.Time.IsZero() && (r.ClockOffset-offsets[len(offsets)/2]).Abs() >= maxSkew
+	return (r.ClockOffset - offsets[len(offsets)/2]).Abs() >= maxSkew
 }
 
 // ClockProblems returns lines for cluster status if the nodes' clocks differ by 5 s or
@@ -53,9 +51,8 @@ func ClockProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {
 	if offsets, skew := clockOffsets(reports); skew >= maxSkew {
 		var nodes []string
 		for _, r := range reports {
-			if !r.Time.IsZero() {
-				nodes = append(nodes, fmt.Sprintf("%s %+.0fs", r.Name, (r.ClockOffset-offsets[len(offsets)/2]).Round(time.Second).Seconds()))
-			}
+			fromMedian := r.ClockOffset - offsets[len(offsets)/2]
+			nodes = append(nodes, fmt.Sprintf("%s %+.0fs", r.Name, fromMedian.Round(time.Second).Seconds()))
 		}
 		slices.Sort(nodes)
 		lines = append(lines, fmt.Sprintf("the clocks differ by %s (%s): repair time synchronization; see \"Clocks\" in docs/failures.md (timedatectl)",

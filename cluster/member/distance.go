@@ -114,14 +114,10 @@ func roundTripBetween(reports map[cluster.NodeID]NodeReport, a, b cluster.NodeID
 }
 
 // majorityRoundTrips returns, for each voter, how long it waits for a majority of the
-// voters. It returns nil, which makes all equally near, if a voter answers without
-// measurements: an older version chooses by id alone, and would hand the group back.
+// voters.
 func majorityRoundTrips(voters []Server, reports map[cluster.NodeID]NodeReport) map[cluster.NodeID]time.Duration {
 	waits := map[cluster.NodeID]time.Duration{}
 	for _, v := range voters {
-		if r, answers := reports[v.Node]; answers && len(r.RoundTrips) == 0 {
-			return nil
-		}
 		trips := []time.Duration{0} // its own vote
 		for _, other := range voters {
 			if other.Node != v.Node {

@@ -61,7 +61,7 @@ func TestPreferredByDistance(t *testing.T) {
 		{name: "a near pair of five is no majority", leader: 4, want: 1, far: true, d: distances{
 			{1, 2}: 9, {1, 3}: 9, {2, 3}: 9, {4, 5}: 1, {1, 4}: 40, {2, 4}: 40, {3, 4}: 40, {1, 5}: 40, {2, 5}: 40, {3, 5}: 40}},
 		{name: "a near node without a vote", d: nordic, leader: 1, want: 2, set: func(w *world) { w.conf[3].servers[2].Voter = false }},
-		{name: "an older version", d: nordic, leader: 2, want: 1, set: func(w *world) { w.on[nid(3)].m.ownRoundTrips.Store(nil) }},
+		{name: "a node has not measured yet", d: nordic, leader: 2, want: 2, set: func(w *world) { w.on[nid(3)].m.ownRoundTrips.Store(nil) }},
 		{name: "one end measures too much", d: nordic, leader: 2, want: 2, set: func(w *world) { (*w.on[nid(2)].m.ownRoundTrips.Load())[nid(3)] = time.Second }},
 		{name: "a negative measurement", d: nordic, leader: 2, want: 2, set: func(w *world) { (*w.on[nid(1)].m.ownRoundTrips.Load())[nid(3)] = -1 }},
 		{name: "the partner restarts", d: nordic, leader: 2, want: 2, set: func(w *world) { w.on[nid(3)].down = true }},

@@ -174,7 +174,7 @@ type Config struct {
 	// Warnings, if set, returns this node's warnings, which do not affect leadership.
 	Warnings func() []string
 	// Settings, if set, is included in this node's report.
-	Settings func() *Settings
+	Settings func() Settings
 	// Public is included in this node's report.
 	Public Public
 	// Removed is called once when this node finds it is no member any more.

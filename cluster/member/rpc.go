@@ -33,16 +33,16 @@ type NodeReport struct {
 	// Warnings lists what needs the operator but does not keep the node from leading.
 	Warnings []string `json:"warnings,omitempty"`
 	Public   Public   `json:"public,omitzero"`
-	// Settings is nil from an older version.
-	Settings *Settings `json:"settings,omitempty"`
+	// Settings describes the settings that the node applies.
+	Settings Settings `json:"settings,omitzero"`
 	// Unreachable lists the members that have not answered this node for some seconds.
 	Unreachable []cluster.NodeID `json:"unreachable,omitempty"`
-	// Time is the node's wall clock; zero from an older version.
+	// Time is the node's wall clock.
 	Time time.Time `json:"time,omitzero"`
 	// ClockOffset is how far that clock is at least ahead of the asking node's.
 	ClockOffset time.Duration `json:"-"`
 	// RoundTrips holds the node's shortest call to each member within the last 30 s, in
-	// nanoseconds; empty from an older version.
+	// nanoseconds.
 	RoundTrips map[cluster.NodeID]time.Duration `json:"round_trips,omitempty"`
 
 	took time.Duration // the call that returned this report

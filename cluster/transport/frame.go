@@ -187,10 +187,9 @@ var codes = []struct {
 	{8, cluster.ErrQuorum},
 	{9, cluster.ErrGone},
 	{10, cluster.ErrNotHere},
-	{11, cluster.ErrClock},
-	{12, context.DeadlineExceeded},
-	{13, context.Canceled},
-	{14, ErrNoMethod},
+	{11, context.DeadlineExceeded},
+	{12, context.Canceled},
+	{13, ErrNoMethod},
 }
 
 func codeOf(err error) code {

@@ -11,26 +11,6 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
-// An operator who has shares of an earlier version learns where to read on.
-func TestLeftoverShare(t *testing.T) {
-	const share = `{"version": 1, "need": 2, "number": 1}`
-	file := filepath.Join(t.TempDir(), "share-1.json")
-	if err := os.WriteFile(file, []byte(share), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for args, want := range map[string]int{
-		"key shares --out shares":                    exit.Usage,
-		"key unlock --share " + file:                 exit.Usage,
-		"backup restore --repo . --share " + file:    exit.Usage,
-		"backup restore --repo . --identity " + file: exit.Data,
-	} {
-		var said strings.Builder
-		if code := run(t.Context(), strings.Fields(args), strings.NewReader(""), io.Discard, &said); code != want || !strings.Contains(said.String(), sharesRemoved) {
-			t.Errorf("%s: exit code %d, %s", args, code, said.String())
-		}
-	}
-}
-
 // TestBackupUsage: invalid arguments are refused with the exit code that scripts
 // expect.
 func TestBackupUsage(t *testing.T) {

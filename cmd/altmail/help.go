@@ -96,9 +96,6 @@ func usageError(args []string, err error) string {
 	if args[0] == "bench" {
 		return "the benchmarks are a separate program: use altmail-bench"
 	}
-	if strings.HasPrefix(strings.Join(args, " "), "key shares") || slices.Contains(args, "--share") {
-		return sharesRemoved
-	}
 	for n := min(2, len(args)); n > 0; n-- {
 		typed := strings.Join(args[:n], " ")
 		if ours, ok := synonyms[typed]; ok {

@@ -117,9 +117,6 @@ func (c *keyUnlockCmd) Run(e *env) error {
 	return c.printResult(e, object{"unlocked": true}, nil)
 }
 
-// sharesRemoved is the answer to an operator who has share files of an earlier version.
-const sharesRemoved = "key shares were removed; CHANGELOG.md explains how to turn existing shares into a file for --identity"
-
 // readIdentities reads the age identities.
 func (c *identityFlag) readIdentities(e *env) ([]age.Identity, error) {
 	if c.Identity == "" {
@@ -130,9 +127,6 @@ func (c *identityFlag) readIdentities(e *env) ([]age.Identity, error) {
 		return nil, err
 	}
 	defer clear(text)
-	if bytes.Contains(text, []byte(`"need":`)) {
-		return nil, exit.Errorf(exit.Data, "%s is a share: %s", c.Identity, sharesRemoved)
-	}
 	ids, err := age.ParseIdentities(bytes.NewReader(text))
 	if err != nil {
 		return nil, exit.Errorf(exit.Data, "not an age identity") // the error could quote it

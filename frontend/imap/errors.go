@@ -114,7 +114,6 @@ var answers = []struct {
 	{mailstore.ErrNoAccount, goimap.ResponseCodeContactAdmin, "Account does not exist any more"},
 	{cluster.ErrNoSpace, goimap.ResponseCodeUnavailable, "No room for new messages at this time"},
 	{cluster.ErrDiskFull, goimap.ResponseCodeUnavailable, "The server's disk is full, try again later"},
-	{cluster.ErrClock, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
 	{cluster.ErrUnavailable, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
 	{cluster.ErrRefused, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
 	{cluster.ErrStopped, goimap.ResponseCodeUnavailable, "Server is shutting down"},

@@ -11,8 +11,7 @@ import (
 	"altmail.se/altmail/mailstore/commit"
 )
 
-// store puts a message into alice's INBOX without the limits of APPEND, as an
-// older version may have.
+// store puts a message into alice's INBOX without the limits of APPEND.
 func (k *kit) store(raw string) {
 	k.t.Helper()
 	x := message.Parse([]byte(raw))

@@ -53,7 +53,6 @@ var answers = []struct {
 	{mailstore.ErrNoAccount, response{"NO", "", "Account does not exist any more"}},
 	{mailstore.ErrExpired, tryLater},
 	{cluster.ErrNoSpace, tryLater},
-	{cluster.ErrClock, tryLater},
 	{cluster.ErrUnavailable, tryLater},
 	{cluster.ErrRefused, tryLater},
 	{cluster.ErrStopped, tryLater},

@@ -98,7 +98,7 @@ func TestDeliveryDuringImport(t *testing.T) {
 	r.want("INBOX:2=b INBOX:3=c INBOX:100004=a INBOX:100005=x")
 }
 
-// Messages that an older version imported have no origin.
+// A message without an origin, such as one that the user has copied, is matched by its content.
 func TestMessagesWithoutOrigin(t *testing.T) {
 	r := abc(t)
 	r.onAppend(func(msgs []*migrate.Message, store func([]*migrate.Message) error) error {

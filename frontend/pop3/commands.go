@@ -244,7 +244,6 @@ var refusals = []struct {
 	{mailstore.ErrDamaged, refusal{"[SYS/PERM] Stored message is damaged", plain}},
 	{mailstore.ErrExpired, errTryLater},
 	{cluster.ErrDiskFull, errTryLater},
-	{cluster.ErrClock, errTryLater},
 	{cluster.ErrUnavailable, errTryLater},
 	{cluster.ErrRefused, errTryLater},
 	{cluster.ErrStopped, errTryLater},

@@ -155,67 +155,65 @@ func (d *Cluster) Configure(name string) (*Node, error) {
 	path := filepath.Join(dir, "altmail.toml")
 	n := &Node{Name: name, DataDir: filepath.Join(dir, "data"), Config: path}
 	cfg, err := config.Load(path)
-	fresh := errors.Is(err, os.ErrNotExist)
-	if fresh {
-		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return nil, err
-		}
-		p, err := ports.Free(11)
-		if err != nil {
-			return nil, err
-		}
-		cfg = config.Default()
-		cfg.Name, cfg.DataDir, cfg.Hostname = name, n.DataDir, name+".altmail.example"
-		cfg.Key.File = filepath.Join(dir, "unlock.key")
-		cfg.Cluster.Listen = p[0]
-		cfg.SMTP.Listen, cfg.Submission.Listen, cfg.Submissions.Listen = p[1:2], p[2:3], p[3:4]
-		cfg.LMTP.Listen, cfg.IMAP.Listen, cfg.IMAPS.Listen = p[4:5], p[5:6], p[6:7]
-		cfg.Admin.HTTP, cfg.ManageSieve.Listen, cfg.POP3.Listen, cfg.POP3S.Listen = p[7], p[8:9], p[9:10], p[10:11]
-	} else if err != nil {
+	if errors.Is(err, os.ErrNotExist) {
+		cfg, err = d.createConfig(n)
+	}
+	if err != nil {
 		return nil, err
 	}
-	// The file is new, or from an older demo, whose settings would override the cluster's.
-	if len(cfg.Web.Listen) == 0 || !cfg.Outbound.LoopbackOnly {
-		if cfg.Web.Listen, err = d.pickUnusedPort(); err != nil {
-			return nil, err
-		}
-		unchanged := config.Default()
-		for _, s := range config.ListSettings() {
-			if _, ours := d.listSettings()[s.Key]; s.Shared && (ours || cfg.Get(s) == unchanged.Get(s)) {
-				cfg.RemoveOverride(s)
-			}
-		}
-		cfg.Outbound.LoopbackOnly = true
-		if err := os.WriteFile(path, cfg.Encode(), 0o600); err != nil {
-			return nil, err
-		}
-	}
-	n.SMTP, n.Submission, n.Submissions = cfg.SMTP.Listen[0], cfg.Submission.Listen[0], cfg.Submissions.Listen[0]
-	n.LMTP, n.IMAP, n.IMAPS = cfg.LMTP.Listen[0], cfg.IMAP.Listen[0], cfg.IMAPS.Listen[0]
-	n.Admin, n.Socket, n.Web = cfg.Admin.HTTP, cfg.AdminSocket(), cfg.Web.Listen[0]
-	// An older demo has none of these.
-	n.ManageSieve, n.POP3, n.POP3S = cmp.Or(cfg.ManageSieve.Listen...), cmp.Or(cfg.POP3.Listen...), cmp.Or(cfg.POP3S.Listen...)
+	n.SMTP = cmp.Or(cfg.SMTP.Listen...)
+	n.Submission = cmp.Or(cfg.Submission.Listen...)
+	n.Submissions = cmp.Or(cfg.Submissions.Listen...)
+	n.LMTP = cmp.Or(cfg.LMTP.Listen...)
+	n.IMAP = cmp.Or(cfg.IMAP.Listen...)
+	n.IMAPS = cmp.Or(cfg.IMAPS.Listen...)
+	n.ManageSieve = cmp.Or(cfg.ManageSieve.Listen...)
+	n.POP3 = cmp.Or(cfg.POP3.Listen...)
+	n.POP3S = cmp.Or(cfg.POP3S.Listen...)
+	n.Web = cmp.Or(cfg.Web.Listen...)
+	n.Admin = cfg.Admin.HTTP
+	n.Socket = cfg.AdminSocket()
 	return n, nil
 }
 
-// pickUnusedPort returns one free address that no node's file names, since the nodes of an
-// earlier run do not listen yet.
-func (d *Cluster) pickUnusedPort() ([]string, error) {
-	var taken []byte
-	for i := 1; ; i++ {
-		b, err := os.ReadFile(filepath.Join(d.Dir, fmt.Sprintf("node%d", i), "altmail.toml"))
-		if errors.Is(err, os.ErrNotExist) {
-			break
-		} else if err != nil {
-			return nil, err
-		}
-		taken = append(taken, b...)
+// createConfig writes the configuration file of a new node, with free ports on loopback.
+func (d *Cluster) createConfig(n *Node) (*config.Config, error) {
+	dir := filepath.Dir(n.Config)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
 	}
-	for {
-		if p, err := ports.Free(1); err != nil || !bytes.Contains(taken, []byte(p[0])) {
-			return p, err
+	free, err := ports.Free(12)
+	if err != nil {
+		return nil, err
+	}
+	cfg := config.Default()
+	cfg.Name = n.Name
+	cfg.DataDir = n.DataDir
+	cfg.Hostname = n.Name + ".altmail.example"
+	cfg.Key.File = filepath.Join(dir, "unlock.key")
+	cfg.Cluster.Listen = free[0]
+	cfg.SMTP.Listen = free[1:2]
+	cfg.Submission.Listen = free[2:3]
+	cfg.Submissions.Listen = free[3:4]
+	cfg.LMTP.Listen = free[4:5]
+	cfg.IMAP.Listen = free[5:6]
+	cfg.IMAPS.Listen = free[6:7]
+	cfg.Admin.HTTP = free[7]
+	cfg.ManageSieve.Listen = free[8:9]
+	cfg.POP3.Listen = free[9:10]
+	cfg.POP3S.Listen = free[10:11]
+	cfg.Web.Listen = free[11:12]
+	// A cluster's setting in the file would override the value that the cluster stores.
+	for _, s := range config.ListSettings() {
+		if s.Shared {
+			cfg.RemoveOverride(s)
 		}
 	}
+	cfg.Outbound.LoopbackOnly = true
+	if err := os.WriteFile(n.Config, cfg.Encode(), 0o600); err != nil {
+		return nil, err
+	}
+	return cfg, nil
 }
 
 // AddNode adds a node to the cluster, unless it is a member already, and starts it.

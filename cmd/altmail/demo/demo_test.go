@@ -7,8 +7,6 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
-
-	"altmail.se/altmail/cmd/altmail/config"
 )
 
 // TestDemoJSON: the line demo --json prints, which fault runs and people's
@@ -57,28 +55,5 @@ func TestStopStarting(t *testing.T) {
 		t.Error("it runs on")
 		_ = d.procs[n.Name].cmd.Process.Kill() // which lets Stop return
 		<-stopped
-	}
-}
-
-func TestOlderDemoGainsWeb(t *testing.T) {
-	d := &Cluster{Dir: t.TempDir()}
-	first, err := d.Configure("node1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg, err := config.Load(first.Config)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg.Web, cfg.Outbound.Smarthost = config.Web{}, "127.0.0.1:1"
-	if err := os.WriteFile(first.Config, cfg.Encode(), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	again, err := d.Configure("node1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if cfg, err = config.Load(first.Config); err != nil || again.IMAPS != first.IMAPS || cfg.Web.Listen[0] != again.Web || cfg.Outbound.Smarthost != "" {
-		t.Errorf("%+v, %v", again, err)
 	}
 }

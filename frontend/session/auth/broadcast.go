@@ -36,11 +36,10 @@ const (
 	maxEvents  = 1024
 	maxPending = 16 << 10
 
-	shareVersion = 2
+	shareVersion = 1
+	// eventSize is the size of an encoded event in bytes.
+	eventSize = 1 + 16 + 8 + 4
 )
-
-// eventSize is the size of an event in each version of the format.
-var eventSize = map[byte]int{1: 1 + 16, 2: 1 + 16 + 8 + 4}
 
 // errEvents means that another node sent a malformed message.
 var errEvents = errors.New("malformed message of a throttle")
@@ -103,16 +102,14 @@ func (s *sharing) run() {
 // broadcast sends a message to all other nodes. An unreachable node misses it, but an
 // isolated node accepts no logins.
 func (s *sharing) broadcast(events []event) {
-	msg := encodeEvents(shareVersion, events)
+	msg := encodeEvents(events)
 	ctx, cancel := context.WithTimeout(context.Background(), shareWait)
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, id := range s.others() {
 		wg.Go(func() {
-			if _, err := s.peers.Call(ctx, id, cluster.MethodThrottle, msg); err != nil && ctx.Err() == nil {
-				// A node of the previous release refuses version 2.
-				_, _ = s.peers.Call(ctx, id, cluster.MethodThrottle, encodeEvents(1, events))
-			}
+			// A node that misses the events still counts the failures that it sees itself.
+			_, _ = s.peers.Call(ctx, id, cluster.MethodThrottle, msg)
 		})
 	}
 	wg.Wait()
@@ -130,33 +127,32 @@ func (t *Throttle) receiveEvents(_ context.Context, _ cluster.NodeID, req []byte
 	return nil, nil
 }
 
-func encodeEvents(version byte, events []event) []byte {
-	dst := []byte{version}
+func encodeEvents(events []event) []byte {
+	dst := []byte{shareVersion}
 	for _, e := range events {
-		a := e.source.As16()
-		dst = append(append(dst, byte(e.how)), a[:]...)
-		if version > 1 {
-			dst = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(dst, e.user), e.password)
-		}
+		source := e.source.As16()
+		dst = append(dst, byte(e.how))
+		dst = append(dst, source[:]...)
+		dst = binary.BigEndian.AppendUint64(dst, e.user)
+		dst = binary.BigEndian.AppendUint32(dst, e.password)
 	}
 	return dst
 }
 
 func parseEvents(b []byte) ([]event, error) {
-	if len(b) == 0 || eventSize[b[0]] == 0 {
+	if len(b) == 0 || b[0] != shareVersion {
 		return nil, fmt.Errorf("%w: version", errEvents)
 	}
-	version, size := b[0], eventSize[b[0]]
 	b = b[1:]
-	if len(b)%size != 0 || len(b) > maxEvents*size {
+	if len(b)%eventSize != 0 || len(b) > maxEvents*eventSize {
 		return nil, fmt.Errorf("%w: %d bytes", errEvents, len(b))
 	}
-	events := make([]event, 0, len(b)/size)
-	for ; len(b) > 0; b = b[size:] {
-		e := event{client: client{source: netip.AddrFrom16([16]byte(b[1:17])).Unmap()}, how: outcome(b[0])}
-		if version > 1 {
-			e.user, e.password = binary.BigEndian.Uint64(b[17:]), binary.BigEndian.Uint32(b[25:])
-		}
+	events := make([]event, 0, len(b)/eventSize)
+	for ; len(b) > 0; b = b[eventSize:] {
+		e := event{how: outcome(b[0])}
+		e.source = netip.AddrFrom16([16]byte(b[1:17])).Unmap()
+		e.user = binary.BigEndian.Uint64(b[17:])
+		e.password = binary.BigEndian.Uint32(b[25:])
 		if e.how < wrong || e.how > rightApp {
 			return nil, fmt.Errorf("%w: outcome", errEvents)
 		}

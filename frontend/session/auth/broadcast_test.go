@@ -93,25 +93,6 @@ func TestThreeNodes(t *testing.T) {
 	})
 }
 
-// A node that knows only version 1 still counts the failures of the others.
-func TestOlderPeer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f, ths := newFabric(2)
-		f.handlers[node(1)] = func(ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
-			if req[0] != 1 {
-				return nil, errEvents
-			}
-			return ths[1].receiveEvents(ctx, from, req)
-		}
-		for i := range refuseAfter {
-			checked(t, ths[0], office, "anna", fmt.Sprint(i))
-		}
-		if checked(t, ths[1], office, "anna", "another") {
-			t.Error("the failures were not counted")
-		}
-	})
-}
-
 // Only a client's first success is sent, and a node that does not answer delays a
 // failed login only briefly.
 func TestShareCosts(t *testing.T) {
@@ -172,16 +153,14 @@ var sampleEvents = []event{
 }
 
 func TestEvents(t *testing.T) {
-	for version := range eventSize {
-		golden, err := os.ReadFile(fmt.Sprintf("testdata/events-v%d.hex", version))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got, want := hex.EncodeToString(encodeEvents(version, sampleEvents)), strings.Join(strings.Fields(string(golden)), ""); got != want {
-			t.Errorf("%s, want %s", got, want)
-		}
+	golden, err := os.ReadFile("testdata/events.hex")
+	if err != nil {
+		t.Fatal(err)
 	}
-	b := encodeEvents(shareVersion, sampleEvents)
+	b := encodeEvents(sampleEvents)
+	if got, want := hex.EncodeToString(b), strings.Join(strings.Fields(string(golden)), ""); got != want {
+		t.Errorf("%s, want %s", got, want)
+	}
 	if got, err := parseEvents(b); err != nil || !slices.Equal(got, sampleEvents) {
 		t.Errorf("%v, %v", got, err)
 	}
@@ -190,11 +169,11 @@ func TestEvents(t *testing.T) {
 	}
 	one := func(how byte, place string) []byte {
 		a := netip.MustParseAddr(place).As16()
-		return append([]byte{1, how}, a[:]...)
+		return slices.Concat([]byte{shareVersion, how}, a[:], make([]byte, 8+4))
 	}
 	for _, bad := range [][]byte{
 		nil, {}, {3}, b[1:], b[:len(b)-1], append(b[:len(b):len(b)], 1), one(0, "2001:db8::"), one(4, "2001:db8::"), one(1, "2001:db8::1"),
-		append([]byte{shareVersion}, make([]byte, (maxEvents+1)*eventSize[shareVersion])...),
+		append([]byte{shareVersion}, make([]byte, (maxEvents+1)*eventSize)...),
 	} {
 		if got, err := parseEvents(bad); !errors.Is(err, errEvents) {
 			t.Errorf("%.40x: %v, %v", bad, got, err)
@@ -203,8 +182,7 @@ func TestEvents(t *testing.T) {
 }
 
 func FuzzEvents(f *testing.F) {
-	f.Add(encodeEvents(1, sampleEvents))
-	f.Add(encodeEvents(2, sampleEvents))
+	f.Add(encodeEvents(sampleEvents))
 	f.Add([]byte{shareVersion})
 	f.Add([]byte{shareVersion, 1, 2})
 	f.Fuzz(func(t *testing.T, in []byte) {
@@ -212,7 +190,7 @@ func FuzzEvents(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again := encodeEvents(in[0], events); !bytes.Equal(again, in) {
+		if again := encodeEvents(events); !bytes.Equal(again, in) {
 			t.Fatalf("%x is %x", in, again)
 		}
 	})

@@ -47,7 +47,7 @@ func (n network) prefixOf(source netip.Addr) netip.Prefix {
 // client is one user name at one source.
 type client struct {
 	source netip.Addr
-	user   uint64 // a tag; 0 in events of format version 1
+	user   uint64 // a tag
 }
 
 type failure struct {

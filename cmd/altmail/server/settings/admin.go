@@ -189,7 +189,7 @@ func (m *Manager) awaitNodes(ctx context.Context, rec record, keys []string) *ad
 	for {
 		out := &adminpb.ChangeSettingsResponse{}
 		for _, r := range m.Reports(ctx) {
-			if r.Settings == nil || r.Settings.Version < rec.Version {
+			if r.Settings.Version < rec.Version {
 				out.Behind = append(out.Behind, r.Name)
 				continue
 			}

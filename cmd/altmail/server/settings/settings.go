@@ -168,9 +168,9 @@ func (m *Manager) Run(ctx context.Context, reload <-chan os.Signal) {
 }
 
 // Report returns this node's part of member.NodeReport.
-func (m *Manager) Report() *member.Settings {
+func (m *Manager) Report() member.Settings {
 	s := m.applied.Load()
-	return &member.Settings{Version: s.record.Version, Overrides: s.overrides, Warnings: s.warnings}
+	return member.Settings{Version: s.record.Version, Overrides: s.overrides, Warnings: s.warnings}
 }
 
 // ListWarnings returns the lines of cluster status about settings that this node cannot apply.
@@ -194,9 +194,6 @@ func (m *Manager) Compare(reports map[cluster.NodeID]member.NodeReport) (out []s
 		var deviating []string
 		values := map[string]bool{}
 		for _, r := range reports {
-			if r.Settings == nil { // an older version
-				continue
-			}
 			value, ok := r.Settings.Overrides[s.Key]
 			if ok && want == "" {
 				want = defaults.Get(s)

@@ -83,13 +83,12 @@ func TestChangeWaitsForTheUpgrade(t *testing.T) {
 func TestCompare(t *testing.T) {
 	for _, c := range []struct {
 		name, set string
-		files     []string // "old" for an older version
+		files     []string
 		want      string
 	}{
 		{"equal files", "", []string{"200", "200"}, ""},
 		{"a file with the default", "", []string{"1000", ""}, ""},
 		{"a file with the cluster's value", "200", []string{"200", ""}, ""},
-		{"during an upgrade", "", []string{"200", "old"}, ""},
 		{"one file", "", []string{"", "200"}, "is 1000 in the cluster, but b has 200 in"},
 		{"different files", "", []string{"300", "200"}, "a has 300 and b has 200"},
 		{"equal files against the cluster", "500", []string{"200", "200"}, "is 500 in the cluster"},
@@ -99,10 +98,8 @@ func TestCompare(t *testing.T) {
 			m.applied.Load().record.Values = map[string]string{"limits.recipients": c.set}
 		}
 		for i, value := range c.files {
-			r := member.NodeReport{Name: string(rune('a' + i)), Settings: &member.Settings{}}
-			if value == "old" {
-				r.Settings = nil
-			} else if value != "" {
+			r := member.NodeReport{Name: string(rune('a' + i))}
+			if value != "" {
 				r.Settings.Overrides = map[string]string{"limits.recipients": value}
 			}
 			reports[cluster.NodeID{byte(i)}] = r
