@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cmd/altmail/config"
@@ -170,9 +169,8 @@ func (c *accountPasswdCmd) Run(e *env, a adminClient) error {
 		} else if c.FormerFile != "" {
 			return exit.Errorf(exit.Usage, "the mail of %s is not locked, so the former password would not be checked; omit --former-file", c.Address)
 		}
-		// A node that is too old for this call has no app passwords.
 		apps, err = a.ListAppPasswords(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address})
-		if err != nil && connect.CodeOf(err) != connect.CodeUnimplemented {
+		if err != nil {
 			return err
 		}
 	}

@@ -370,11 +370,9 @@ func (c *clusterLeaveCmd) Run(e *env, a adminClient) error {
 	return c.printResult(e, r, nil)
 }
 
-// printOutlook prints what the next failure means. An older node sends no outlook.
+// printOutlook prints what the next failure means.
 func printOutlook(w io.Writer, outlook string) {
-	if outlook != "" {
-		fmt.Fprintln(w, "The cluster now has", outlook)
-	}
+	fmt.Fprintln(w, "The cluster now has", outlook)
 }
 
 type clusterEvictCmd struct {

@@ -8,8 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -116,7 +114,7 @@ func printChange(e *env, asJSON bool, r *adminpb.ChangeSettingsResponse, args []
 }
 
 // fetchSettings returns the settings in effect by key, and in their order. If the node does not
-// run, or is of an older version, they are those of its file. Notes go to stderr.
+// run, they are those of its file. Notes go to stderr.
 func (f configFlag) fetchSettings(e *env) (map[string]*adminpb.Setting, *adminpb.ListSettingsResponse, error) {
 	cfg, err := loadConfig(f.Config)
 	if err != nil {
@@ -128,9 +126,8 @@ func (f configFlag) fetchSettings(e *env) (map[string]*adminpb.Setting, *adminpb
 		if err != nil {
 			return nil, nil, err
 		}
-		if live, err := a.ListSettings(e.ctx, &adminpb.ListSettingsRequest{}); err == nil {
-			list = live
-		} else if connect.CodeOf(err) != connect.CodeUnimplemented {
+		list, err = a.ListSettings(e.ctx, &adminpb.ListSettingsRequest{})
+		if err != nil {
 			return nil, nil, err
 		}
 	} else {

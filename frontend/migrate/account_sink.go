@@ -34,9 +34,6 @@ const (
 	callBytes    = 256 << 10
 )
 
-var errOlderNode = errors.New("the running node is older than this program; restart the node, then run the command again")
-
-// call makes one call of the admin API, within callTime.
 func call[Q, R any](ctx context.Context, f func(context.Context, *Q) (*R, error), q *Q) (*R, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
@@ -46,9 +43,6 @@ func call[Q, R any](ctx context.Context, f func(context.Context, *Q) (*R, error)
 // Mailboxes implements Sink.
 func (s *AccountSink) Mailboxes(ctx context.Context) ([]string, error) {
 	r, err := call(ctx, s.Admin.ListImportMailboxes, &adminpb.ListImportMailboxesRequest{Address: s.Address})
-	if connect.CodeOf(err) == connect.CodeUnimplemented {
-		return nil, errOlderNode
-	}
 	return r.GetNames(), err
 }
 
@@ -208,9 +202,7 @@ func (s *AccountSink) ImportUIDLs(ctx context.Context, step string, former map[u
 	q.Address, q.Source, q.Step, q.Listed = s.Address, s.Source, step, listed
 	ok = ok && st.Send(q) == nil
 	r, err := st.CloseAndReceive()
-	if connect.CodeOf(err) == connect.CodeUnimplemented {
-		return nil, errOlderNode
-	} else if err != nil || !ok {
+	if err != nil || !ok {
 		return nil, cmp.Or(err, io.ErrShortWrite)
 	}
 	return r.Different, nil

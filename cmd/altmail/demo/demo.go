@@ -203,12 +203,6 @@ func (d *Cluster) createConfig(n *Node) (*config.Config, error) {
 	cfg.POP3.Listen = free[9:10]
 	cfg.POP3S.Listen = free[10:11]
 	cfg.Web.Listen = free[11:12]
-	// A cluster's setting in the file would override the value that the cluster stores.
-	for _, s := range config.ListSettings() {
-		if s.Shared {
-			cfg.RemoveOverride(s)
-		}
-	}
 	cfg.Outbound.LoopbackOnly = true
 	if err := os.WriteFile(n.Config, cfg.Encode(), 0o600); err != nil {
 		return nil, err
