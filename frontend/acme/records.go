@@ -93,7 +93,7 @@ type failure struct {
 
 // isPassing reports whether an error ends by itself and shows elsewhere in the status.
 func isPassing(ctx context.Context, err error) bool {
-	return ctx.Err() != nil || errors.Is(err, commit.ErrUnsupported) || errors.Is(err, cluster.ErrUnavailable)
+	return ctx.Err() != nil || errors.Is(err, cluster.ErrUnavailable)
 }
 
 func (m *Manager) readState() (state, error) {

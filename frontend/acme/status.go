@@ -14,7 +14,6 @@ import (
 
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -31,7 +30,7 @@ func (m *Manager) fetchIssuers(ctx context.Context, directory string) (issuers [
 }
 
 // DescribeForDNS returns the content of TLSA and CAA records, and creates the key if there is
-// none yet. The result has only Served without ACME, is empty during an upgrade to the level that has it,
+// none yet. The result has only Served without ACME,
 // and lacks the issuers until the authority has answered once.
 func (m *Manager) DescribeForDNS(ctx context.Context) (out provision.Certificates, err error) {
 	s := m.cfg.Settings()
@@ -39,18 +38,6 @@ func (m *Manager) DescribeForDNS(ctx context.Context) (out provision.Certificate
 		return out, err
 	}
 	st, err := m.ensureKeys(ctx)
-	// A new cluster reaches its feature level within moments.
-	for tries := 0; errors.Is(err, commit.ErrUnsupported); tries++ {
-		select {
-		case <-ctx.Done():
-			return out, ctx.Err()
-		case <-time.After(250 * time.Millisecond):
-		}
-		if tries == 12 {
-			return out, nil
-		}
-		st, err = m.ensureKeys(ctx)
-	}
 	if err != nil {
 		return out, err
 	}

@@ -12,7 +12,6 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -31,8 +30,6 @@ func onScripts[T any](ctx context.Context, s *Server, address string, call func(
 	case errors.Is(err, provision.ErrInvalidScript), errors.Is(err, lookup.ErrNoScript), errors.Is(err, lookup.ErrScriptName),
 		errors.Is(err, errNoneActive), errors.Is(err, errNoVersion):
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
-	case errors.Is(err, commit.ErrUnsupported):
-		return nil, connect.NewError(connect.CodeFailedPrecondition, err)
 	case errors.Is(err, mailstore.ErrLimit), errors.Is(err, mailstore.ErrOverQuota):
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the account has too many scripts, or they are too large together"))
 	}

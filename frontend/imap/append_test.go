@@ -118,8 +118,8 @@ func TestAppendAfterQuotaChange(t *testing.T) {
 // although this node has not yet applied that the former one was renamed.
 func TestOutdatedMailboxName(t *testing.T) {
 	commands := []string{"APPEND Work" + shortMessage, "COPY 1 Work", "MOVE 1 Work", "REPLACE 1 Work" + shortMessage, "SETACL Work bob@example.org lr"}
-	for i, cmd := range slices.Repeat(commands, 2) {
-		k := newKitWith(t, storetest.Options{Level: storetest.LevelBatch - uint32(i/len(commands))}, nil)
+	for _, cmd := range commands {
+		k := newKit(t, nil)
 		c, other := k.login("alice"), k.login("alice")
 		c.ok("CREATE Work")
 		c.ok("SELECT INBOX")

@@ -337,10 +337,9 @@ func dumpMailboxes(c *client) (dump []string) {
 // data and the responses that number messages, map their UIDs or report stored flags.
 func TestPipelineMatchesOneByOne(t *testing.T) {
 	t.Parallel()
-	kits := []*kit{newKit(t, nil), newKitWith(t, storetest.Options{Level: storetest.LevelBatch - 1}, nil)}
+	k := newKit(t, nil)
 	accounts := 0
 	rapid.Check(t, func(rt *rapid.T) {
-		k := kits[rapid.IntRange(0, 9).Draw(rt, "level")/9]
 		enable := rapid.SampledFrom([]string{"NOOP", "ENABLE CONDSTORE", "ENABLE QRESYNC", "ENABLE IMAP4rev2"}).Draw(rt, "enable")
 		quota := rapid.SampledFrom([]uint64{0, 0, 16}).Draw(rt, "quota")
 		commands := rapid.SliceOfN(rapid.Custom(drawCommand), 20, 60).Draw(rt, "commands")

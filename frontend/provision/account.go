@@ -351,7 +351,7 @@ func (s *Service) SuspendAccount(ctx context.Context, address string, operator b
 			c.Suspended = true
 			return nil
 		})
-		if errors.Is(err, mailstore.ErrDamaged) || errors.Is(err, commit.ErrUnsupported) { // its terms cannot be changed
+		if errors.Is(err, mailstore.ErrDamaged) { // its terms cannot be changed
 			return s.Commit.SuspendAccount(ctx, id)
 		}
 		return err
@@ -373,7 +373,7 @@ func (s *Service) ResumeAccount(ctx context.Context, address string, operator bo
 			c.Suspended, c.Terms.SuspendedByToken = false, false
 			return nil
 		})
-		if operator && (errors.Is(err, mailstore.ErrDamaged) || errors.Is(err, commit.ErrUnsupported)) {
+		if operator && errors.Is(err, mailstore.ErrDamaged) {
 			return s.Commit.ResumeAccount(ctx, id)
 		}
 		return err

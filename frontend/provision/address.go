@@ -52,7 +52,7 @@ func (s *Service) AddAddress(ctx context.Context, account, address string, opera
 // call succeeds.
 func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 	err := s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
-		err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 			stored, _, err := findOwn(c.Info, address)
 			if err != nil {
 				return mailstore.ErrNoAddress
@@ -61,10 +61,6 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 			}
 			return s.removeAlias(ctx, c, stored)
 		})
-		if errors.Is(err, commit.ErrUnsupported) {
-			return s.Commit.RemoveAddress(ctx, id, address)
-		}
-		return err
 	})
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		if former, ferr := s.findFormerOwner(ctx, address); ferr == nil {

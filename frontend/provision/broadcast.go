@@ -59,7 +59,7 @@ func (s *Service) SendBroadcast(ctx context.Context, b Broadcast) (accounts int,
 	}
 	now, _ := s.readClock()
 	id := fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", []string{b.Subject, b.Text, b.Plan, b.Domain})))
-	if err := commit.ChangeAccountsRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) error {
+	if err := commit.ChangeRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) error {
 		*all = slices.DeleteFunc(*all, func(x broadcast) bool { return len(x.Batch) == 0 && now.Sub(x.Began) > broadcastMemory })
 		if i := slices.IndexFunc(*all, func(x broadcast) bool { return x.ID == id }); i >= 0 {
 			notes = []string{"this broadcast began at " + formatTime((*all)[i].Began) + "; no account gets it twice"}
@@ -136,7 +136,7 @@ func (s *Service) readTerms(ctx context.Context, id mailstore.AccountID) (lookup
 func (s *Service) finishBroadcast(ctx context.Context, id string) (accounts int, err error) {
 	for more := true; more && err == nil; {
 		ctx, cancel := context.WithTimeout(ctx, addTimeout)
-		err = commit.ChangeAccountsRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) (err error) {
+		err = commit.ChangeRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) (err error) {
 			i := slices.IndexFunc(*all, func(x broadcast) bool { return x.ID == id })
 			if more = i >= 0; !more {
 				return nil

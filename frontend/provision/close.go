@@ -67,9 +67,6 @@ func (s *Service) CloseAccount(ctx context.Context, address string, operator boo
 			return nil
 		})
 	})
-	if errors.Is(err, commit.ErrUnsupported) {
-		err = newError(err, "a close can be undone only once every node is upgraded; to erase the account at once, add --now")
-	}
 	return out, err
 }
 

@@ -12,7 +12,6 @@ import (
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/commit"
 )
 
 // generateFirstKeys generates DKIM keys if a domain has none. Callers do so before their
@@ -76,12 +75,6 @@ func (s *Service) findOwner(ctx context.Context, domain string) (string, error) 
 	owner := s.describeProvider().Domain
 	if owner == "" || owner == domain {
 		return "", nil
-	}
-	// Nodes below the level of records would not sign. The empty change only tests for it.
-	if err := commit.ChangeRecord(ctx, s.Commit, nodesRecord, func(*knownNodes) error { return nil }); errors.Is(err, commit.ErrUnsupported) {
-		return "", nil
-	} else if err != nil {
-		return "", err
 	}
 	usable := false
 	err := s.Commit.ChangeDomainKeys(ctx, owner, func(old []byte) ([]byte, error) {

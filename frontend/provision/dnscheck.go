@@ -113,14 +113,10 @@ func (s *Service) storeResult(ctx context.Context, domain string, isWrong bool, 
 	if r.applyResult(domain, provider, isWrong, findings); err != nil || formatJSON(r) == before {
 		return err
 	}
-	err = commit.ChangeRecord(ctx, s.Commit, resultsRecord, func(r *checkResults) error {
+	return commit.ChangeRecord(ctx, s.Commit, resultsRecord, func(r *checkResults) error {
 		r.applyResult(domain, provider, isWrong, findings)
 		return nil
 	})
-	if errors.Is(err, commit.ErrUnsupported) {
-		return nil // the check is repeated after the upgrade
-	}
-	return err
 }
 
 // CheckRecords compares a domain's records with its authoritative servers, and updates
@@ -277,14 +273,10 @@ func (m *Monitor) recordMembers(ctx context.Context) error {
 	if known.update(members); err != nil || formatJSON(known) == before {
 		return err
 	}
-	err = commit.ChangeRecord(ctx, s.Commit, nodesRecord, func(k *knownNodes) error {
+	return commit.ChangeRecord(ctx, s.Commit, nodesRecord, func(k *knownNodes) error {
 		k.update(members)
 		return nil
 	})
-	if errors.Is(err, commit.ErrUnsupported) {
-		return nil
-	}
-	return err
 }
 
 // formatJSON returns a text by which plain values can be compared.

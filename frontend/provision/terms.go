@@ -214,7 +214,7 @@ func (s *Service) changeAccount(ctx context.Context, id mailstore.AccountID, edi
 		disconnect = err == nil && (c.Main != "" || before != after && max(before, after) >= lookup.StepReadOnly)
 		return err
 	})
-	if disconnect && !errors.Is(err, commit.ErrUnsupported) && !errors.Is(err, mailstore.ErrExists) {
+	if disconnect && !errors.Is(err, mailstore.ErrExists) {
 		s.disconnect(context.WithoutCancel(ctx), id)
 	}
 	return err

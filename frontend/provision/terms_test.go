@@ -40,10 +40,8 @@ type noPeers struct{ cluster.Peers }
 
 func (noPeers) Handle(cluster.Method, cluster.Handler) {}
 
-func newShop(t *testing.T) *shop { return newShopAt(t, 0) }
-
-func newShopAt(t *testing.T, level uint32) *shop {
-	store, log := storetest.NewWith(t, storetest.Options{Level: level}), slog.New(slog.DiscardHandler)
+func newShop(t *testing.T) *shop {
+	store, log := storetest.New(t), slog.New(slog.DiscardHandler)
 	s := &shop{T: t, ctx: t.Context(), store: store, policy: Policy{
 		Aliases: 2, Hold: 365 * day, UndoClose: 7 * day, Schedule: Schedule{7 * day, 14 * day, 30 * day, 60 * day},
 	}}
@@ -320,22 +318,6 @@ func TestBroadcastIsResumed(t *testing.T) {
 	if n, _, err := s.SendBroadcast(s.ctx, b); err != nil || n != 2 {
 		t.Errorf("%d accounts of one domain, %v", n, err)
 	}
-}
-
-func TestBeforeTheUpgradeEnds(t *testing.T) {
-	s := newShopAt(t, 6)
-	_, closeErr := s.CloseAccount(s.ctx, anna, true)
-	_, _, broadcastErr := s.SendBroadcast(s.ctx, Broadcast{Subject: "a", Text: "b"})
-	for _, err := range []error{
-		closeErr, broadcastErr, s.ClaimAlias(s.ctx, s.anna, "a@example.org", ""),
-		dropValue(s.SetPlan(s.ctx, "basic", func(*lookup.Plan) {})), dropValue(s.SetTerms(s.ctx, anna, TermsChange{Customer: "1"})),
-	} {
-		s.is(err, commit.ErrUnsupported)
-	}
-	s.is(dropValue(s.AddAddress(s.ctx, anna, "a@example.org", true)), nil)
-	s.is(s.RemoveAddress(s.ctx, "a@example.org"), nil)
-	s.close(anna, true)
-	s.pass(0)
 }
 
 func TestRecordFormats(t *testing.T) {

@@ -74,9 +74,9 @@ func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err er
 	if err := audit.About(ctx, about, strings.Join(words, " ")); err != nil {
 		return t, err
 	}
-	if q.Keep, err = s.Commit.CheckTrace(ctx); err != nil {
-		return t, err
-	} else if t.Keep = q.Keep; q.Keep == 0 {
+	q.Keep = s.Commit.TraceFor()
+	t.Keep = q.Keep
+	if q.Keep == 0 {
 		return t, newError(mailstore.ErrNotPermitted, "the trace is off (log.trace is 0, or log.addresses is off); switch it on with altmail config set log.trace 7d")
 	}
 	silent := s.Trace.FlushCluster(ctx)

@@ -10,7 +10,7 @@ import (
 )
 
 func TestScanAccount(t *testing.T) {
-	r := newRig(t, 0)
+	r := newRig(t)
 	for _, wait := range []time.Duration{time.Second, time.Second, 2 * time.Hour, time.Second} {
 		r.Advance(wait)
 		r.deliver(commit.Recipient{Account: r.anna.ID()}, commit.Recipient{Account: r.bo.ID()})

@@ -28,10 +28,10 @@ type rig struct {
 	anna, bo *lookup.Account
 }
 
-func newRig(t *testing.T, level uint32) *rig {
+func newRig(t *testing.T) *rig {
 	r := &rig{t: t}
 	r.keep.Store(int64(week))
-	r.Stack = storetest.NewWith(t, storetest.Options{Level: level, GiveUp: time.Millisecond, TraceFor: func() time.Duration { return time.Duration(r.keep.Load()) }})
+	r.Stack = storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond, TraceFor: func() time.Duration { return time.Duration(r.keep.Load()) }})
 	start := r.Now() // the limits see a clock that stands still
 	r.recorder = New(Config{Lookup: r.Lookup, Commit: r.Commit, Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return start }})
 	r.anna, r.bo = r.Account("anna@example.org", "password"), r.Account("bo@example.org", "password")
@@ -100,7 +100,7 @@ func (r *rig) findNeighbour(a *lookup.Account) *lookup.Account {
 }
 
 func TestDeliveryCarriesItsEvents(t *testing.T) {
-	r := newRig(t, 0)
+	r := newRig(t)
 	sender, before := r.findNeighbour(r.anna), r.countEntries()
 	r.deliver(commit.Recipient{Account: r.anna.ID(), Sender: sender.ID(), Mailbox: "Missing", Junk: true, Note: "private"})
 	if e := r.wantEvents(Query{}, 1)[0]; e.Outcome != "junk" || e.Detail != "in INBOX; private" || e.Remote == "" {
@@ -121,7 +121,7 @@ func TestDeliveryCarriesItsEvents(t *testing.T) {
 }
 
 func TestLockedAccountHasOnlyTheEnvelope(t *testing.T) {
-	r := newRig(t, 0)
+	r := newRig(t)
 	_, _, err := r.Commit.LockAccount(t.Context(), r.anna.ID(), []byte("password"))
 	r.must(err)
 	r.deliver(commit.Recipient{Account: r.anna.ID()}, commit.Recipient{Account: r.bo.ID()})
@@ -134,7 +134,7 @@ func TestLockedAccountHasOnlyTheEnvelope(t *testing.T) {
 }
 
 func TestFloodHidesNothingElse(t *testing.T) {
-	r := newRig(t, 0)
+	r := newRig(t)
 	r.deliver(commit.Recipient{Account: r.anna.ID()})
 	before := r.countEntries()
 	const flood = 3000
@@ -162,7 +162,7 @@ func TestFloodHidesNothingElse(t *testing.T) {
 }
 
 func TestRefusalsWaitForAMajority(t *testing.T) {
-	r := newRig(t, 0)
+	r := newRig(t)
 	r.refuse("client", "anna@example.org")
 	r.Solo(r.anna.Group()).After(func(cluster.Proposal) error { return cluster.ErrUnavailable })
 	if err := r.recorder.Flush(t.Context(), false); err == nil {
@@ -174,7 +174,7 @@ func TestRefusalsWaitForAMajority(t *testing.T) {
 }
 
 func TestEventsExpire(t *testing.T) {
-	r := newRig(t, 0)
+	r := newRig(t)
 	r.deliver(commit.Recipient{Account: r.anna.ID()})
 	r.refuse("client", "nobody@example.org")
 	r.wantEvents(Query{}, 2)
@@ -194,7 +194,7 @@ func TestEventsExpire(t *testing.T) {
 }
 
 func TestEventsGoWithTheirAccount(t *testing.T) {
-	r := newRig(t, 0)
+	r := newRig(t)
 	neighbour := r.findNeighbour(r.anna)
 	for range 3 {
 		r.deliver(commit.Recipient{Account: r.anna.ID()}, commit.Recipient{Account: neighbour.ID()})
@@ -206,16 +206,6 @@ func TestEventsGoWithTheirAccount(t *testing.T) {
 	r.runDriver()
 	r.Check() // it reports a row that is left
 	r.wantEvents(Query{Owner: neighbour}, 3)
-}
-
-func TestMailFlowsUntracedBelowTheLevel(t *testing.T) {
-	r := newRig(t, 6)
-	r.deliver(commit.Recipient{Account: r.anna.ID()})
-	r.refuse("client", "anna@example.org")
-	r.wantEvents(Query{}, 0)
-	if _, err := r.Commit.CheckTrace(t.Context()); !errors.Is(err, commit.ErrUnsupported) {
-		t.Errorf("got %v", err)
-	}
 }
 
 func TestMatchesAddress(t *testing.T) {
@@ -263,7 +253,7 @@ func FuzzHeader(f *testing.F) {
 }
 
 func TestOwnerSeesRefusalsOfSwitchedOffAlias(t *testing.T) {
-	r := newRig(t, 0)
+	r := newRig(t)
 	for _, alias := range []string{"shop@example.org", "bo+anna@example.org"} {
 		r.must(r.Commit.ChangeAccount(t.Context(), r.anna.ID(), func(c *commit.AccountChange) error {
 			c.Add, c.Aliases[alias] = alias, lookup.Alias{Off: true}

@@ -8,10 +8,7 @@ const (
 	MaxAccountRecord = 512 << 10
 )
 
-func checkRecord(level uint32, c *pb.PutRecord) error {
-	if level < LevelAccounts {
-		return invalidError("level")
-	}
+func checkRecord(c *pb.PutRecord) error {
 	return firstError(checkBetween("record name", len(c.GetName()), 1, maxRecordName), atMost("record", c.GetValue(), MaxAccountRecord))
 }
 
@@ -22,10 +19,8 @@ const (
 	maxHold          = 36_500 * 24 * 60 * 60 * 1000 // ms
 )
 
-func checkAccountChange(level uint32, c *pb.ChangeAccount) error {
+func checkAccountChange(c *pb.ChangeAccount) error {
 	switch {
-	case level < LevelAccounts:
-		return invalidError("level")
 	case c == nil || c.GetStep() > MaxStep || c.Hold > maxHold || len(c.Records) > maxChangeRecords:
 		return invalidError("step, hold or number of records")
 	case len(c.Settings) > maxChangeRecords:
@@ -34,16 +29,13 @@ func checkAccountChange(level uint32, c *pb.ChangeAccount) error {
 		return invalidError("address")
 	}
 	for _, r := range c.Records {
-		if err := checkRecord(level, r); err != nil {
+		if err := checkRecord(r); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func checkRelease(level uint32, c *pb.ReleaseHold) error {
-	if level < LevelAccounts {
-		return invalidError("level")
-	}
+func checkRelease(c *pb.ReleaseHold) error {
 	return checkLength("address hash", c.GetHash(), 16)
 }

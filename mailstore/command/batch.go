@@ -6,10 +6,7 @@ import pb "altmail.se/altmail/mailstore/command/commandpb"
 const MaxBatch = 512
 
 // checkBatch checks a Batch and the commands in it.
-func checkBatch(level uint32, b *pb.Batch) error {
-	if level < LevelBatch {
-		return invalidError("level of a batch")
-	}
+func checkBatch(b *pb.Batch) error {
 	if err := checkBetween("commands", len(b.GetCommands()), 1, MaxBatch); err != nil {
 		return err
 	}
@@ -23,7 +20,7 @@ func checkBatch(level uint32, b *pb.Batch) error {
 		if c.Level != 0 || c.As != nil {
 			return invalidError("level or actor in a batch")
 		}
-		if err := checkOperation(&pb.Command{Level: level, Op: c.Op}); err != nil {
+		if err := checkOperation(&pb.Command{Op: c.Op}); err != nil {
 			return err
 		}
 	}
@@ -36,7 +33,7 @@ func checkDestination(c *pb.Command, id uint32, name []byte) error {
 	if len(name) == 0 {
 		return nil
 	}
-	if c.Level < LevelBatch || c.As != nil || id != 0 {
+	if c.As != nil || id != 0 {
 		return invalidError("destination by name")
 	}
 	return checkLength("name hash", name, 16)

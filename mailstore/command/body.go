@@ -7,9 +7,6 @@ const MaxOffload = 1_000
 
 // checkBodyCommand checks the commands that change where a body is.
 func checkBodyCommand(c *pb.Command) (err error) {
-	if c.Level < LevelGrowth && (c.GetBodyLost() == nil || c.GetBodyLost().Suffix != 0) {
-		return invalidError("level")
-	}
 	switch o := c.Op.(type) {
 	case *pb.Command_BodyLost:
 		err = checkLength("body id", o.BodyLost.GetBody(), 32)

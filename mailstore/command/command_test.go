@@ -62,22 +62,22 @@ func samples() map[string]*pb.Command {
 		"subscribe":        {Op: &pb.Command_Subscribe{Subscribe: &pb.Subscribe{Account: 1, Name: sampleName(6), Remove: true}}},
 		"touch_recent":     {Op: &pb.Command_TouchRecent{TouchRecent: &pb.TouchRecent{Account: 1, Mailbox: 2, Uid: 3}}},
 		"purge":            {Op: &pb.Command_Purge{Purge: &pb.Purge{Limit: 100}}},
-		"set_undelete":     {Level: LevelAccounts, Op: &pb.Command_SetUndelete{SetUndelete: &pb.SetUndelete{Account: 1, Seconds: 259_200}}},
-		"undelete":         {Level: LevelAccounts, Op: &pb.Command_Undelete{Undelete: &pb.Undelete{Account: 1, Deletions: []uint64{2, 300}, Mailbox: 4, Limit: 5}}},
-		"undelete_named":   {Level: LevelAccounts, Op: &pb.Command_Undelete{Undelete: &pb.Undelete{Account: 1, Deletions: []uint64{2}, Create: []*pb.CreateMailbox{box}, Limit: 5}}},
-		"purge_deleted":    {Level: LevelAccounts, Op: &pb.Command_PurgeDeleted{PurgeDeleted: &pb.PurgeDeleted{Account: 1, Limit: 2}}},
+		"set_undelete":     {Op: &pb.Command_SetUndelete{SetUndelete: &pb.SetUndelete{Account: 1, Seconds: 259_200}}},
+		"undelete":         {Op: &pb.Command_Undelete{Undelete: &pb.Undelete{Account: 1, Deletions: []uint64{2, 300}, Mailbox: 4, Limit: 5}}},
+		"undelete_named":   {Op: &pb.Command_Undelete{Undelete: &pb.Undelete{Account: 1, Deletions: []uint64{2}, Create: []*pb.CreateMailbox{box}, Limit: 5}}},
+		"purge_deleted":    {Op: &pb.Command_PurgeDeleted{PurgeDeleted: &pb.PurgeDeleted{Account: 1, Limit: 2}}},
 		"drop_contents":    {Op: &pb.Command_DropContents{DropContents: &pb.DropContents{Account: 1, Contents: [][]byte{fillBytes(2, 16)}}}},
-		"change_account_guarded": {Level: LevelAccounts, Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: 1, Erase: true, Suspended: new(false),
+		"change_account_guarded": {Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: 1, Erase: true, Suspended: new(false),
 			Settings: []*pb.ChangeAccount_Setting{{Name: "name", Version: 2}}}}},
 		"open_handoff": {Op: &pb.Command_OpenHandoff{OpenHandoff: &pb.OpenHandoff{Id: fillBytes(1, 16), Body: fillBytes(2, 32), BodySize: 3,
 			Items: []*pb.OpenHandoff_Item{{Group: 4, Op: fillBytes(5, 16), Command: []byte("command")}}}}},
 		"close_handoff":       {Op: &pb.Command_CloseHandoff{CloseHandoff: &pb.CloseHandoff{Id: fillBytes(1, 16)}}},
 		"body_lost":           {Op: &pb.Command_BodyLost{BodyLost: &pb.BodyLost{Body: fillBytes(2, 32)}}},
-		"body_lost_offloaded": {Level: LevelGrowth, Op: &pb.Command_BodyLost{BodyLost: &pb.BodyLost{Body: fillBytes(2, 32), Suffix: 3}}},
-		"set_offload":         {Level: LevelGrowth, Op: &pb.Command_SetOffload{SetOffload: &pb.SetOffload{Generation: 1, Open: true}}},
-		"offload": {Level: LevelGrowth, Op: &pb.Command_Offload{Offload: &pb.Offload{Generation: 1, Recalls: 2,
+		"body_lost_offloaded": {Op: &pb.Command_BodyLost{BodyLost: &pb.BodyLost{Body: fillBytes(2, 32), Suffix: 3}}},
+		"set_offload":         {Op: &pb.Command_SetOffload{SetOffload: &pb.SetOffload{Generation: 1, Open: true}}},
+		"offload": {Op: &pb.Command_Offload{Offload: &pb.Offload{Generation: 1, Recalls: 2,
 			Items: []*pb.Offload_Item{{Account: 3, Content: fillBytes(4, 16), Body: fillBytes(5, 32), Suffix: 6}}}}},
-		"recall": {Level: LevelGrowth, Op: &pb.Command_Recall{Recall: &pb.Recall{Bodies: [][]byte{fillBytes(1, 32)}}}},
+		"recall": {Op: &pb.Command_Recall{Recall: &pb.Recall{Bodies: [][]byte{fillBytes(1, 32)}}}},
 		"jump":   {Op: &pb.Command_Jump{Jump: &pb.Jump{Uids: 1 << 20, Modseqs: 1 << 32}}},
 		"set_metadata": {Op: &pb.Command_SetMetadata{SetMetadata: &pb.SetMetadata{Account: 1, Mailbox: 2, Entries: []*pb.SetMetadata_Entry{
 			{Hash: fillBytes(3, 16), Sealed: []byte("sealed")}, {Hash: fillBytes(4, 16)}}}}},
@@ -87,26 +87,26 @@ func samples() map[string]*pb.Command {
 		"set_acl":               {As: as, Op: &pb.Command_SetAcl{SetAcl: &pb.SetACL{Account: 1, Mailbox: 2, Hash: fillBytes(3, 16), Sealed: []byte("sealed"), Mode: pb.SetACL_ADD, Rights: 2047}}},
 		"append_imported": {Op: &pb.Command_Append{Append: &pb.Append{Account: 1, Mailbox: 2, Messages: []*pb.Placed{samplePlaced(30), samplePlaced(40)},
 			SourceUids: []uint32{7, 300}, KeepUids: true}}},
-		"add_trace":    {Level: 7, Op: &pb.Command_AddTrace{AddTrace: &pb.AddTrace{Events: []*pb.AddTrace_Event{{Account: 1, Ring: 2, Sealed: []byte("event")}}}}},
-		"expire_trace": {Level: 7, Op: &pb.Command_ExpireTrace{ExpireTrace: &pb.ExpireTrace{Keep: 3600, Limit: 100}}},
-		"deliver_traced": {Level: 7, Op: &pb.Command_Deliver{Deliver: &pb.Deliver{To: []*pb.Deliver_To{
+		"add_trace":    {Op: &pb.Command_AddTrace{AddTrace: &pb.AddTrace{Events: []*pb.AddTrace_Event{{Account: 1, Ring: 2, Sealed: []byte("event")}}}}},
+		"expire_trace": {Op: &pb.Command_ExpireTrace{ExpireTrace: &pb.ExpireTrace{Keep: 3600, Limit: 100}}},
+		"deliver_traced": {Op: &pb.Command_Deliver{Deliver: &pb.Deliver{To: []*pb.Deliver_To{
 			{Account: 1, Message: samplePlaced(10), Trace: []byte("event"), SenderTrace: &pb.AddTrace_Event{Account: 2, Ring: 1, Sealed: []byte("own")}}}}}},
 		"begin_import":  {Op: &pb.Command_BeginImport{BeginImport: &pb.BeginImport{Account: 1, Source: fillBytes(3, 16), Mix: true}}},
 		"adopt_mailbox": {Op: &pb.Command_AdoptMailbox{AdoptMailbox: &pb.AdoptMailbox{Account: 1, Mailbox: 2, UidValidity: 1_400_000_000, UidNext: 300, ModSeq: 1 << 32}}},
-		"enqueue": {Level: 3, Op: &pb.Command_Enqueue{Enqueue: &pb.Enqueue{Account: 1, Body: fillBytes(2, 32), BodySize: 3, Size: 4,
+		"enqueue": {Op: &pb.Command_Enqueue{Enqueue: &pb.Enqueue{Account: 1, Body: fillBytes(2, 32), BodySize: 3, Size: 4,
 			Entries: []*pb.Enqueue_Entry{{Id: fillBytes(5, 16), Envelope: []byte("envelope"), Key: []byte("key"), Recipients: [][]byte{fillBytes(6, 16)}}},
 			Limits:  &pb.Enqueue_Limits{Recipients: 7, NewRecipients: 8, Entries: 9, Bytes: 10}, Node: fillBytes(11, 16), Pass: true, Forward: true}}},
-		"begin": {Level: 3, Op: &pb.Command_Begin{Begin: &pb.Begin{Id: fillBytes(1, 16), Node: fillBytes(2, 16), Wait: 3}}},
-		"claim": {Level: 3, Op: &pb.Command_Claim{Claim: &pb.Claim{Id: fillBytes(1, 16), Attempt: 2, Wait: 3}}},
-		"enqueue_refused": {Level: 5, Op: &pb.Command_Enqueue{Enqueue: &pb.Enqueue{Account: 1, Body: fillBytes(2, 32), BodySize: 3, Node: fillBytes(11, 16), Spam: true,
+		"begin": {Op: &pb.Command_Begin{Begin: &pb.Begin{Id: fillBytes(1, 16), Node: fillBytes(2, 16), Wait: 3}}},
+		"claim": {Op: &pb.Command_Claim{Claim: &pb.Claim{Id: fillBytes(1, 16), Attempt: 2, Wait: 3}}},
+		"enqueue_refused": {Op: &pb.Command_Enqueue{Enqueue: &pb.Enqueue{Account: 1, Body: fillBytes(2, 32), BodySize: 3, Node: fillBytes(11, 16), Spam: true,
 			Entries: []*pb.Enqueue_Entry{{Id: fillBytes(5, 16), Envelope: []byte("e"), Key: []byte("k"), Recipients: [][]byte{fillBytes(6, 16)}}}}}},
-		"finish_refused": {Level: 5, Op: &pb.Command_Finish{Finish: &pb.Finish{Id: fillBytes(1, 16), Attempt: 2,
+		"finish_refused": {Op: &pb.Command_Finish{Finish: &pb.Finish{Id: fillBytes(1, 16), Attempt: 2,
 			Recipients: []*pb.Finish_Recipient{{Index: 4, Status: 2, Refused: true}}}}},
-		"finish": {Level: 3, Op: &pb.Command_Finish{Finish: &pb.Finish{Id: fillBytes(1, 16), Attempt: 2, Wait: 3, Pass: true, Delayed: true, Unknown: 1,
+		"finish": {Op: &pb.Command_Finish{Finish: &pb.Finish{Id: fillBytes(1, 16), Attempt: 2, Wait: 3, Pass: true, Delayed: true,
 			Recipients: []*pb.Finish_Recipient{{Index: 4, Status: 2, Reply: []byte("reply")}}, Notice: samplePlaced(30)}}},
-		"change_queue": {Level: 3, Op: &pb.Command_ChangeQueue{ChangeQueue: &pb.ChangeQueue{Action: pb.ChangeQueue_DROP, Ids: [][]byte{fillBytes(1, 16)}}}},
-		"set_sending":  {Level: 3, Op: &pb.Command_SetSending{SetSending: &pb.SetSending{Account: 1, Delay: new(uint32(0)), Frozen: new(false), ResumeForwarding: true}}},
-		"deliver_filtered": {Level: 3, Op: &pb.Command_Deliver{Deliver: &pb.Deliver{To: []*pb.Deliver_To{{Account: 1, Message: samplePlaced(30), Scripts: new(uint64(0)),
+		"change_queue": {Op: &pb.Command_ChangeQueue{ChangeQueue: &pb.ChangeQueue{Action: pb.ChangeQueue_DROP, Ids: [][]byte{fillBytes(1, 16)}}}},
+		"set_sending":  {Op: &pb.Command_SetSending{SetSending: &pb.SetSending{Account: 1, Delay: new(uint32(0)), Frozen: new(false), ResumeForwarding: true}}},
+		"deliver_filtered": {Op: &pb.Command_Deliver{Deliver: &pb.Deliver{To: []*pb.Deliver_To{{Account: 1, Message: samplePlaced(30), Scripts: new(uint64(0)),
 			Filtered: &pb.Filtered{
 				Checks: []*pb.Filtered_Mark{{Key: fillBytes(2, 16), Seconds: 3, Seen: new(false)}}, Contents: []*pb.Content{samplePlaced(40).Content},
 				Copies: []*pb.Filtered_Copy{{Mailbox: fillBytes(4, 16), Create: []*pb.CreateMailbox{{Account: 1, Name: sampleName(4)}}, Flags: 5}},
@@ -114,13 +114,13 @@ func samples() map[string]*pb.Command {
 					Send: &pb.Enqueue{Account: 1, Body: fillBytes(2, 32), BodySize: 3, Node: fillBytes(11, 16), Forward: true, Automatic: true,
 						Entries: []*pb.Enqueue_Entry{{Id: fillBytes(5, 16), Envelope: []byte("e"), Key: []byte("k"), Recipients: [][]byte{fillBytes(6, 16)}}}}}},
 			}}}}}},
-		"put_script": {Level: 3, Op: &pb.Command_PutScript{PutScript: &pb.PutScript{Account: 1, Hash: fillBytes(2, 16), Name: []byte("name"),
+		"put_script": {Op: &pb.Command_PutScript{PutScript: &pb.PutScript{Account: 1, Hash: fillBytes(2, 16), Name: []byte("name"),
 			TextId: fillBytes(3, 16), Text: []byte("text")}}},
-		"change_script": {Level: 3, Op: &pb.Command_ChangeScript{ChangeScript: &pb.ChangeScript{Account: 1, Action: pb.ChangeScript_RENAME,
+		"change_script": {Op: &pb.Command_ChangeScript{ChangeScript: &pb.ChangeScript{Account: 1, Action: pb.ChangeScript_RENAME,
 			Hash: fillBytes(2, 16), NewHash: fillBytes(3, 16), NewName: []byte("name")}}},
-		"append_named":         {Level: 4, Op: &pb.Command_Append{Append: &pb.Append{Account: 1, MailboxName: fillBytes(2, 16), Messages: []*pb.Placed{samplePlaced(30)}}}},
-		"create_mailbox_named": {Level: 4, Op: &pb.Command_CreateMailbox{CreateMailbox: &pb.CreateMailbox{Account: 1, Name: sampleName(9), InheritName: fillBytes(2, 16)}}},
-		"batch": {Level: 4, Op: &pb.Command_Batch{Batch: &pb.Batch{Commands: []*pb.Command{
+		"append_named":         {Op: &pb.Command_Append{Append: &pb.Append{Account: 1, MailboxName: fillBytes(2, 16), Messages: []*pb.Placed{samplePlaced(30)}}}},
+		"create_mailbox_named": {Op: &pb.Command_CreateMailbox{CreateMailbox: &pb.CreateMailbox{Account: 1, Name: sampleName(9), InheritName: fillBytes(2, 16)}}},
+		"batch": {Op: &pb.Command_Batch{Batch: &pb.Batch{Commands: []*pb.Command{
 			{Op: &pb.Command_Copy{Copy: &pb.Copy{Account: 1, Mailbox: 2, Uids: rs, TargetName: fillBytes(3, 16)}}},
 			{Op: &pb.Command_TouchRecent{TouchRecent: &pb.TouchRecent{Account: 1, Mailbox: 2, Uid: 3}}}}}}},
 		"put_share":    {Op: &pb.Command_PutShare{PutShare: &pb.PutShare{Owner: 1, Grantee: 2}}},
@@ -130,7 +130,7 @@ func samples() map[string]*pb.Command {
 			PublicKey: []byte("key"), Level: 1, ExpectNew: true, Leaving: true}}},
 		"remove_node":   {Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: fillBytes(1, 16), Stolen: true}}},
 		"put_token":     {Op: &pb.Command_PutToken{PutToken: &pb.PutToken{Id: fillBytes(1, 16), Verifier: []byte("v"), Expires: 7}}},
-		"remove_token":  {Level: LevelGrowth, Op: &pb.Command_RemoveToken{RemoveToken: &pb.RemoveToken{Id: fillBytes(1, 16)}}},
+		"remove_token":  {Op: &pb.Command_RemoveToken{RemoveToken: &pb.RemoveToken{Id: fillBytes(1, 16)}}},
 		"use_token":     {Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: fillBytes(1, 16), PublicKey: []byte("key")}}},
 		"put_domain":    {Op: &pb.Command_PutDomain{PutDomain: &pb.PutDomain{Domain: sampleName(1)}}},
 		"remove_domain": {Op: &pb.Command_RemoveDomain{RemoveDomain: &pb.RemoveDomain{Hash: fillBytes(1, 16)}}},
@@ -143,17 +143,17 @@ func samples() map[string]*pb.Command {
 		"set_credential":          {Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: 1, Credential: sampleCredential(), Only: true}}},
 		"set_credential_imported": {Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: 1, Credential: sampleCredential(), Existing: true, Version: new(uint64(0))}}},
 		"remove_credential":       {Op: &pb.Command_RemoveCredential{RemoveCredential: &pb.RemoveCredential{Account: 1, Id: fillBytes(1, 16)}}},
-		"put_record":              {Level: LevelAccounts, Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: 1, Name: "terms", Value: []byte("sealed"), Version: 2}}},
-		"set_credential_labeled":  {Level: LevelAccounts, Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: 1, Credential: sampleCredential(), Only: true, KeepLabeled: true}}},
-		"release_hold":            {Level: LevelAccounts, Op: &pb.Command_ReleaseHold{ReleaseHold: &pb.ReleaseHold{Hash: fillBytes(2, 16)}}},
+		"put_record":              {Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: 1, Name: "terms", Value: []byte("sealed"), Version: 2}}},
+		"set_credential_labeled":  {Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: 1, Credential: sampleCredential(), Only: true, KeepLabeled: true}}},
+		"release_hold":            {Op: &pb.Command_ReleaseHold{ReleaseHold: &pb.ReleaseHold{Hash: fillBytes(2, 16)}}},
 		"add_address":             {Op: &pb.Command_AddAddress{AddAddress: &pb.AddAddress{Account: 1, Address: sampleName(2)}}},
 		"remove_address":          {Op: &pb.Command_RemoveAddress{RemoveAddress: &pb.RemoveAddress{Account: 1, Hash: fillBytes(2, 16)}}},
-		"change_account": {Level: LevelAccounts, Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{
+		"change_account": {Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{
 			Id: 1, Version: new(uint64(2)), Records: []*pb.PutRecord{{Name: "terms", Value: []byte("sealed"), Version: 3}}, Step: new(uint32(4)),
 			QuotaBytes: new(uint64(5)), Add: sampleName(2), Main: fillBytes(2, 16), Remove: fillBytes(3, 16), Erase: true, Hold: 6,
 		}}},
 		"put_group":         {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3}}},
-		"put_group_forming": {Level: LevelGrowth, Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3, Voters: [][]byte{fillBytes(1, 16), fillBytes(2, 16)}, ExpectNew: true}}},
+		"put_group_forming": {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3, Voters: [][]byte{fillBytes(1, 16), fillBytes(2, 16)}, ExpectNew: true}}},
 		"put_setting":       {Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: "ca", Value: []byte("sealed"), Expect: new(uint64(0))}}},
 		"shred_account":     {Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: 1}}},
 		"audit": {Op: &pb.Command_Audit{Audit: &pb.Audit{Node: fillBytes(1, 16), Sealed: []byte("sealed"),
@@ -422,31 +422,20 @@ func FuzzDecode(f *testing.F) {
 func TestValidateBatch(t *testing.T) {
 	inner := func(c *pb.Command) *pb.Command { return c.GetBatch().Commands[0] }
 	for name, spoil := range map[string]func(*pb.Command){
-		"old level":       func(c *pb.Command) { c.Level = LevelBatch - 1 },
 		"empty":           func(c *pb.Command) { c.GetBatch().Commands = nil },
 		"too long":        func(c *pb.Command) { c.GetBatch().Commands = slices.Repeat(c.GetBatch().Commands, MaxBatch) },
 		"actor":           func(c *pb.Command) { c.As = samples()["set_acl"].As },
 		"inner actor":     func(c *pb.Command) { inner(c).As = samples()["set_acl"].As },
-		"inner level":     func(c *pb.Command) { inner(c).Level = LevelBatch },
+		"inner level":     func(c *pb.Command) { inner(c).Level = 1 },
 		"nested":          func(c *pb.Command) { inner(c).Op = samples()["batch"].Op },
 		"other operation": func(c *pb.Command) { inner(c).Op = samples()["deliver"].Op },
 		"name and id":     func(c *pb.Command) { inner(c).GetCopy().Target = 1 },
 		"short name":      func(c *pb.Command) { inner(c).GetCopy().TargetName = []byte{1} },
-		"name, old level": func(c *pb.Command) { c.Level, c.Op = LevelBatch-1, inner(c).Op },
 		"name, actor":     func(c *pb.Command) { c.As, c.Op = samples()["set_acl"].As, inner(c).Op },
 	} {
 		c := samples()["batch"]
 		if spoil(c); !errors.Is(Validate(c), ErrInvalid) {
 			t.Errorf("%s: accepted", name)
-		}
-	}
-}
-
-func TestRefusalsNeedTheirLevel(t *testing.T) {
-	for _, name := range []string{"enqueue_refused", "finish_refused"} {
-		c := samples()[name]
-		if c.Level--; !errors.Is(Validate(c), ErrInvalid) {
-			t.Errorf("%s is valid at level %d", name, c.Level)
 		}
 	}
 }

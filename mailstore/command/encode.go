@@ -12,29 +12,7 @@ import (
 // Level is the newest feature level this build understands. A command carries
 // the level a machine needs to execute it; a machine that meets a higher one
 // stops rather than guess (R22).
-const Level = 8
-
-// LevelQueue is the feature level of the outbound queue and its commands.
-const LevelQueue = 3
-
-// LevelBatch is the feature level of Batch, and of destinations that are given by name.
-const LevelBatch = 4
-
-// LevelRefusals is the feature level at which the queue counts refusals by recipient, holds
-// spam and the mail of suspended accounts, and gives a released entry a new lifetime.
-const LevelRefusals = 5
-
-// LevelRecords is the feature level at which all members apply and reseal the cluster's
-// records, such as its settings and certificates. It adds no command.
-const LevelRecords = 6
-
-// LevelAccounts is the feature level of an account's records, app passwords, held addresses,
-// undelete and the trace.
-const LevelAccounts = 7
-
-// LevelGrowth is the feature level of offloaded bodies and of groups that are added to a
-// running cluster.
-const LevelGrowth = 8
+const Level = 1
 
 var (
 	// ErrMalformed: the bytes are no command, in this version or any other.

@@ -11,16 +11,8 @@ const (
 	maxCreate   = 1_000          // mailboxes of one copy
 )
 
-// IsFiltered reports whether a recipient of a Deliver needs LevelQueue.
-func IsFiltered(to *pb.Deliver_To) bool {
-	return to != nil && (to.Scripts != nil || to.Filtered != nil)
-}
-
-func checkFilters(level uint32, d *pb.Deliver) error {
+func checkFilters(d *pb.Deliver) error {
 	for _, to := range d.GetTo() {
-		if IsFiltered(to) && level < LevelQueue {
-			return invalidError("level")
-		}
 		if f := to.GetFiltered(); f != nil {
 			if err := checkFiltered(to.Account, f); err != nil {
 				return err

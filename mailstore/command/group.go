@@ -5,11 +5,8 @@ import pb "altmail.se/altmail/mailstore/command/commandpb"
 // maxFirstVoters bounds the first configuration of a group.
 const maxFirstVoters = 16
 
-func checkGroup(level uint32, c *pb.PutGroup) error {
+func checkGroup(c *pb.PutGroup) error {
 	voters := c.GetVoters()
-	if len(voters) > 0 && level < LevelGrowth {
-		return invalidError("level")
-	}
 	if len(voters) > maxFirstVoters || len(voters) == 0 && c.GetExpectNew() {
 		return invalidError("voters")
 	}

@@ -1,8 +1,6 @@
 package command
 
 import (
-	"slices"
-
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 )
@@ -19,10 +17,6 @@ const (
 )
 
 func checkQueueCommand(c *pb.Command) error {
-	refusals := c.GetEnqueue().GetSpam() || slices.ContainsFunc(c.GetFinish().GetRecipients(), (*pb.Finish_Recipient).GetRefused)
-	if c.Level < LevelQueue || refusals && c.Level < LevelRefusals {
-		return invalidError("level")
-	}
 	switch o := c.Op.(type) {
 	case *pb.Command_Enqueue:
 		return checkEnqueue(o.Enqueue)
@@ -84,8 +78,7 @@ func checkEnqueue(c *pb.Enqueue) error {
 }
 
 func checkFinish(c *pb.Finish) error {
-	if err := firstError(checkAttempt(c.GetId(), c.GetWait()), checkBetween("recipients", len(c.GetRecipients()), 0, MaxEntryRecipients),
-		checkBetween("unknown recipients", int(c.GetUnknown()), 0, len(c.GetRecipients()))); err != nil {
+	if err := firstError(checkAttempt(c.GetId(), c.GetWait()), checkBetween("recipients", len(c.GetRecipients()), 0, MaxEntryRecipients)); err != nil {
 		return err
 	}
 	for _, r := range c.Recipients {

@@ -9,9 +9,6 @@ const (
 )
 
 func checkScriptCommand(c *pb.Command) error {
-	if c.Level < LevelQueue {
-		return invalidError("level")
-	}
 	if p := c.GetPutScript(); p != nil {
 		return firstError(scriptName(p.Hash, p.Name), checkLength("text id", p.TextId, 16), checkBetween("script", len(p.Text), 1, maxScriptText))
 	}

@@ -1,8 +1,6 @@
 package command
 
 import (
-	"slices"
-
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 )
@@ -16,9 +14,6 @@ const (
 // checkTrace checks the commands of the trace, and the events that other commands carry.
 func checkTrace(c *pb.Command) (err error) {
 	checkEvent := func(sealed []byte) {
-		if len(sealed) > 0 && c.Level < LevelAccounts {
-			err = invalidError("level")
-		}
 		err = firstError(err, atMost("trace event", sealed, MaxTraceEvent))
 	}
 	checkEntries := func(q *pb.Enqueue) {
@@ -54,20 +49,7 @@ func checkTrace(c *pb.Command) (err error) {
 			checkOwnEvent(e)
 		}
 	case *pb.Command_ExpireTrace:
-		if c.Level < LevelAccounts {
-			return invalidError("level")
-		}
 		err = checkBetween("purge limit", int(o.ExpireTrace.GetLimit()), 1, MaxPurge)
 	}
 	return err
-}
-
-// IsTraced reports whether a recipient of a Deliver carries an event, and so needs LevelAccounts.
-func IsTraced(to *pb.Deliver_To) bool {
-	return len(to.GetTrace()) > 0 || slices.ContainsFunc(to.GetFiltered().GetEffects(), func(e *pb.Filtered_Effect) bool { return HasTrace(e.GetSend()) })
-}
-
-// HasTrace is IsTraced for an Enqueue.
-func HasTrace(c *pb.Enqueue) bool {
-	return slices.ContainsFunc(c.GetEntries(), func(e *pb.Enqueue_Entry) bool { return len(e.GetTrace()) > 0 })
 }

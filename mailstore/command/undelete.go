@@ -10,9 +10,6 @@ const (
 )
 
 func checkUndeleteCommand(c *pb.Command) error {
-	if c.Level < LevelAccounts {
-		return invalidError("level")
-	}
 	switch o := c.Op.(type) {
 	case *pb.Command_SetUndelete:
 		return checkBetween("undelete time", int(o.SetUndelete.GetSeconds()), 0, MaxUndeleteSeconds)

@@ -73,7 +73,7 @@ func checkOperation(c *pb.Command) error {
 	case *pb.Command_UpdateAccount, *pb.Command_CloseAccount, *pb.Command_TouchRecent:
 		return nil
 	case *pb.Command_Deliver:
-		return firstError(checkDeliver(o.Deliver), checkFilters(c.Level, o.Deliver))
+		return firstError(checkDeliver(o.Deliver), checkFilters(o.Deliver))
 	case *pb.Command_Append:
 		return firstError(appendTo(o.Append), checkDestination(c, o.Append.GetMailbox(), o.Append.GetMailboxName()))
 	case *pb.Command_StoreFlags:
@@ -83,7 +83,7 @@ func checkOperation(c *pb.Command) error {
 	case *pb.Command_Copy:
 		return firstError(checkRanges(o.Copy.GetUids()), checkFlags(o.Copy.GetDrop()), checkDestination(c, o.Copy.GetTarget(), o.Copy.GetTargetName()))
 	case *pb.Command_Batch:
-		return checkBatch(c.Level, o.Batch)
+		return checkBatch(o.Batch)
 	case *pb.Command_CreateMailbox:
 		return firstError(checkNewMailbox(o.CreateMailbox), checkDestination(c, o.CreateMailbox.GetInherit(), o.CreateMailbox.GetInheritName()))
 	case *pb.Command_DeleteMailbox:
@@ -143,9 +143,6 @@ func checkDirectoryCommand(c *pb.Command) error {
 	case *pb.Command_PutToken:
 		return firstError(checkLength("token id", o.PutToken.GetId(), 16), atMost("verifier", o.PutToken.GetVerifier(), MaxVerifier))
 	case *pb.Command_RemoveToken:
-		if c.Level < LevelGrowth {
-			return invalidError("level")
-		}
 		return checkLength("token id", o.RemoveToken.GetId(), 16)
 	case *pb.Command_UseToken:
 		return firstError(checkLength("token id", o.UseToken.GetId(), 16),
@@ -160,7 +157,7 @@ func checkDirectoryCommand(c *pb.Command) error {
 			return invalidError("account id or group")
 		}
 		if a.Record != nil {
-			if err := checkRecord(c.Level, a.Record); err != nil {
+			if err := checkRecord(a.Record); err != nil {
 				return err
 			}
 		}
@@ -174,9 +171,6 @@ func checkDirectoryCommand(c *pb.Command) error {
 	case *pb.Command_SetQuota, *pb.Command_ShredAccount:
 		return nil
 	case *pb.Command_SetCredential:
-		if o.SetCredential.GetKeepLabeled() && c.Level < LevelAccounts {
-			return invalidError("level")
-		}
 		return checkCredential(o.SetCredential.GetCredential())
 	case *pb.Command_RemoveCredential:
 		return checkLength("credential id", o.RemoveCredential.GetId(), 16)
@@ -185,11 +179,11 @@ func checkDirectoryCommand(c *pb.Command) error {
 	case *pb.Command_RemoveAddress:
 		return checkLength("address hash", o.RemoveAddress.GetHash(), 16)
 	case *pb.Command_ChangeAccount:
-		return checkAccountChange(c.Level, o.ChangeAccount)
+		return checkAccountChange(o.ChangeAccount)
 	case *pb.Command_ReleaseHold:
-		return checkRelease(c.Level, o.ReleaseHold)
+		return checkRelease(o.ReleaseHold)
 	case *pb.Command_PutGroup:
-		return checkGroup(c.Level, o.PutGroup)
+		return checkGroup(o.PutGroup)
 	case *pb.Command_PutShare:
 		return checkShare(o.PutShare.GetOwner(), o.PutShare.GetGrantee())
 	case *pb.Command_RemoveShare:
@@ -197,9 +191,9 @@ func checkDirectoryCommand(c *pb.Command) error {
 	case *pb.Command_PutSetting:
 		return firstError(checkBetween("setting name", len(o.PutSetting.GetName()), 1, MaxText), atMost("setting", o.PutSetting.GetValue(), MaxBlob))
 	case *pb.Command_PutRecord:
-		return checkRecord(c.Level, o.PutRecord)
+		return checkRecord(o.PutRecord)
 	case *pb.Command_Audit:
-		return checkAudit(c.Level, o.Audit)
+		return checkAudit(o.Audit)
 	case *pb.Command_KeepAudit:
 		return checkBetween("days", int(o.KeepAudit.GetDays()), MinAuditDays, MaxAuditDays)
 	case *pb.Command_BeginRoot:
@@ -216,7 +210,7 @@ func checkDirectoryCommand(c *pb.Command) error {
 
 // checkAudit checks a record and its wrapped command, which must be a directory command and
 // takes the outer command's level.
-func checkAudit(level uint32, a *pb.Audit) error {
+func checkAudit(a *pb.Audit) error {
 	if err := firstError(checkLength("node id", a.GetNode(), 16), checkBetween("record", len(a.GetSealed()), 1, MaxRecord)); err != nil {
 		return err
 	}
@@ -227,7 +221,7 @@ func checkAudit(level uint32, a *pb.Audit) error {
 	if _, again := c.Op.(*pb.Command_Audit); again || c.Level != 0 || c.As != nil {
 		return invalidError("audited command")
 	}
-	return checkDirectoryCommand(&pb.Command{Level: level, Op: c.Op})
+	return checkDirectoryCommand(&pb.Command{Op: c.Op})
 }
 
 func rootEpoch(e uint32) error { return checkBetween("root epoch", int(e), 1, 1<<31-1) }

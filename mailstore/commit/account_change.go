@@ -8,10 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/rowseal"
@@ -59,7 +57,7 @@ func (c *AccountChange) DependOn(names ...string) (err error) {
 // ChangeAccount applies edit to an account, and again after a conflict, and commits the result
 // in one step, unless nothing has changed. It returns any error of edit, mailstore.ErrExists if
 // the new address is taken or held, mailstore.ErrNoAccount once erasure has begun, ErrNoDomain,
-// mailstore.ErrLimit and ErrUnsupported. If it is interrupted, the driver brings the mail group
+// and mailstore.ErrLimit. If it is interrupted, the driver brings the mail group
 // up to date.
 func (w *Writer) ChangeAccount(ctx context.Context, id mailstore.AccountID, edit func(*AccountChange) error) error {
 	ctx, cancel := w.withDefaultTimeout(ctx)
@@ -76,7 +74,7 @@ func (w *Writer) ChangeAccount(ctx context.Context, id mailstore.AccountID, edit
 }
 
 func (w *Writer) proposeAccountChange(ctx context.Context, c *commandpb.ChangeAccount, copies bool) error {
-	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Level: command.LevelAccounts, Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}})
+	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}})
 	if err != nil || !copies && !c.Erase {
 		return err
 	}
@@ -190,10 +188,10 @@ func sealChangedRecord[T any](k rowseal.Keys, name string, version uint64, befor
 }
 
 // EraseAccount is CloseAccount, and keeps the addresses from other accounts for a time. It opens
-// none of the account's records, which may be damaged. Below command.LevelAccounts it holds nothing.
+// none of the account's records, which may be damaged.
 func (w *Writer) EraseAccount(ctx context.Context, id mailstore.AccountID, hold time.Duration) error {
 	err := w.proposeAccountChange(ctx, &commandpb.ChangeAccount{Id: uint64(id), Erase: true, Hold: millis(hold)}, false)
-	if errors.Is(err, ErrUnsupported) || errors.Is(err, mailstore.ErrNoAccount) { // an earlier call may have begun it
+	if errors.Is(err, mailstore.ErrNoAccount) { // an earlier call may have begun it
 		return w.CloseAccount(ctx, id)
 	}
 	return err
@@ -209,7 +207,7 @@ func (w *Writer) ReleaseHold(ctx context.Context, address string) error {
 	_, h, err := w.cfg.Lookup.HashAddress(address)
 	if err == nil {
 		c := &commandpb.ReleaseHold{Hash: h[:]}
-		_, err = w.proposeToDirectory(ctx, &commandpb.Command{Level: command.LevelAccounts, Op: &commandpb.Command_ReleaseHold{ReleaseHold: c}})
+		_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ReleaseHold{ReleaseHold: c}})
 	}
 	return err
 }
@@ -239,20 +237,9 @@ func (w *Writer) CopyAddressRules(ctx context.Context, a *lookup.Account, from, 
 	return err
 }
 
-// ChangeAccountsRecord is ChangeRecord for a record of the cluster that only members at
-// command.LevelAccounts obey.
-func ChangeAccountsRecord[T any](ctx context.Context, w *Writer, name string, edit func(*T) error) error {
-	ctx, cancel := w.withDefaultTimeout(ctx)
-	defer cancel()
-	if err := w.needLevel(ctx, cluster.Directory, command.LevelAccounts); err != nil {
-		return err
-	}
-	return ChangeRecord(ctx, w, name, edit)
-}
-
 // ChangePlans applies edit to the cluster's plans, as ChangeRecord does. It changes no account.
 func (w *Writer) ChangePlans(ctx context.Context, edit func(lookup.Plans) error) error {
-	return ChangeAccountsRecord(ctx, w, lookup.RecordPlans, func(plans *lookup.Plans) error {
+	return ChangeRecord(ctx, w, lookup.RecordPlans, func(plans *lookup.Plans) error {
 		if *plans == nil {
 			*plans = lookup.Plans{}
 		}

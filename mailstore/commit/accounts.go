@@ -13,7 +13,6 @@ import (
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
-	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/rowseal"
@@ -176,11 +175,9 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 	cmd := &commandpb.Command{Op: &commandpb.Command_AddAccount{AddAccount: c}}
 	if c.Record, err = sealChangedRecord(k, lookup.RecordTerms, 0, lookup.Terms{}, add.Terms); err != nil {
 		return 0, err
-	} else if c.Record != nil {
-		cmd.Level = command.LevelAccounts
 	}
 	if add.Invite {
-		cred.Scope, cmd.Level = lookup.ScopeInvited, command.LevelAccounts
+		cred.Scope = lookup.ScopeInvited
 	}
 	if _, err := w.proposeToDirectory(ctx, cmd); err != nil {
 		return 0, err

@@ -21,19 +21,17 @@ type Destination struct {
 	Name string
 }
 
-// encodeDestination returns a destination as an id or a name hash, and the feature level that
-// its command needs.
-func (w *Writer) encodeDestination(ctx context.Context, a *lookup.Account, to Destination) (id uint32, name []byte, level uint32, err error) {
-	if to.Name == "" || w.featureLevel(a.Group()) < command.LevelBatch {
-		box, err := resolveDestination(ctx, a, to)
-		return uint32(box), nil, 0, err
+// encodeDestination returns a destination as an id or as the hash of its name.
+func encodeDestination(a *lookup.Account, to Destination) (id uint32, name []byte, err error) {
+	if to.Name == "" {
+		return uint32(to.ID), nil, nil
 	}
 	clean, err := lookup.CleanName(to.Name)
 	if err != nil {
-		return 0, nil, 0, mailstore.ErrNoMailbox
+		return 0, nil, mailstore.ErrNoMailbox
 	}
 	h := a.Keys().NameHash(clean)
-	return 0, h[:], command.LevelBatch, nil
+	return 0, h[:], nil
 }
 
 // resolveDestination returns the id of a destination. It catches up before it looks up a name,
@@ -98,7 +96,7 @@ func (w *Writer) buildAppend(ctx context.Context, a *lookup.Account, dest Destin
 	}
 	c := &commandpb.Command{Op: &commandpb.Command_Append{Append: ap}}
 	ap.Account = uint64(a.ID())
-	if ap.Mailbox, ap.MailboxName, c.Level, err = w.encodeDestination(ctx, a, dest); err != nil {
+	if ap.Mailbox, ap.MailboxName, err = encodeDestination(a, dest); err != nil {
 		return nil, nil, err
 	}
 	to := need{mailstore.MailboxID(ap.Mailbox), mailstore.RightInsert}

@@ -27,8 +27,8 @@ const (
 // queues what the Writer's method of the same name does.
 //
 // A change that is large, needs several commands, or concerns another account runs alone
-// after the others, as does one that adds messages while disk space is low, and every change
-// below feature level 4. It makes the batch full.
+// after the others, as does one that adds messages while disk space is low.
+// It makes the batch full.
 //
 // A Batch is not safe for concurrent use.
 type Batch struct {
@@ -70,7 +70,7 @@ func (b *Batch) mayQueue(a *lookup.Account, messages uint64) bool {
 	if a.CheckWritable() != nil {
 		return false // alone, the change gets the error
 	}
-	return a == b.account && messages <= maxBatched && b.w.featureLevel(a.Group()) >= command.LevelBatch
+	return a == b.account && messages <= maxBatched
 }
 
 // isReserveInUse reports whether CheckReserve looks at the account, which earlier changes of
@@ -196,7 +196,7 @@ func (b *Batch) Create(a *lookup.Account, name string, use mailstore.SpecialUse)
 	var parent parentMailbox
 	queueLevel := func(name string, use mailstore.SpecialUse) Result[mailstore.MailboxID] {
 		c := buildCreate(a, name, parent, use)
-		c.Level, parent.hash = command.LevelBatch, c.GetCreateMailbox().Name.Hash
+		parent.hash = c.GetCreateMailbox().Name.Hash
 		return queueWrite(b, newWrite(1, c, nil), func(res *commandpb.Result) (mailstore.MailboxID, error) { return mailstore.MailboxID(res.Mailbox), nil })
 	}
 	// Only apply knows which superiors exist.
@@ -337,7 +337,7 @@ func (w *Writer) proposeWrites(ctx context.Context, a *lookup.Account, writes []
 	c, bodies := writes[0].cmd, writes[0].bodies
 	if len(writes) > 1 {
 		batch := &commandpb.Batch{Commands: make([]*commandpb.Command, len(writes))}
-		c, bodies = &commandpb.Command{Level: command.LevelBatch, Op: &commandpb.Command_Batch{Batch: batch}}, nil
+		c, bodies = &commandpb.Command{Op: &commandpb.Command_Batch{Batch: batch}}, nil
 		for i, x := range writes {
 			batch.Commands[i], bodies = &commandpb.Command{Op: x.cmd.Op}, append(bodies, x.bodies...)
 		}

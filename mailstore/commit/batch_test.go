@@ -20,21 +20,19 @@ func (p fixedPacer) Piece(_ context.Context, want int) (int, func(), error) {
 	return min(want, int(p)), func() {}, nil
 }
 
-// A batch takes as few entries as the pacer, the size of a command and the feature level allow,
+// A batch takes as few entries as the pacer and the size of a command allow,
 // and keeps its order across them. A change that no entry can hold fails alone.
 func TestBatchEntries(t *testing.T) {
 	for name, tc := range map[string]struct {
-		level   uint32
 		pace    fixedPacer
 		summary int // bytes
 		entries []int
 	}{
-		"small":     {pace: 100, entries: []int{10}},
-		"paced":     {pace: 4, entries: []int{4, 4, 2}},
-		"large":     {pace: 100, summary: commit.MaxSummary - 1000, entries: []int{4, 4, 2}},
-		"old level": {level: storetest.LevelBatch - 1, pace: 100, entries: slices.Repeat([]int{1}, 10)},
+		"small": {pace: 100, entries: []int{10}},
+		"paced": {pace: 4, entries: []int{4, 4, 2}},
+		"large": {pace: 100, summary: commit.MaxSummary - 1000, entries: []int{4, 4, 2}},
 	} {
-		s := storetest.NewWith(t, storetest.Options{Level: tc.level})
+		s := storetest.New(t)
 		a := s.Account("anna@example.org", "pw")
 		var entries []int
 		s.Solo(a.Group()).Before(func(p cluster.Proposal) error {

@@ -10,7 +10,6 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -55,9 +54,6 @@ func (w *Writer) ReplacePassword(ctx context.Context, a *lookup.Account, l *look
 func (w *Writer) putPassword(ctx context.Context, l *lookup.Login, cred *commandpb.Credential, keepApps bool) error {
 	set := &commandpb.SetCredential{Account: uint64(l.Account), Credential: cred, Only: true, Version: &l.Version, KeepLabeled: keepApps && len(l.Apps) > 0}
 	c := &commandpb.Command{Op: &commandpb.Command_SetCredential{SetCredential: set}}
-	if set.KeepLabeled || cred.Scope != "" {
-		c.Level = command.LevelAccounts
-	}
 	_, err := w.proposeToDirectory(ctx, c)
 	return err
 }
@@ -112,7 +108,7 @@ func (w *Writer) putAppPassword(ctx context.Context, a *lookup.Account, version 
 		Id: p.ID[:], Label: a.Keys().SealVerifier(p.ID, p.Name), Verifier: a.Keys().SealVerifier(p.ID, string(text)),
 		Created: uint64(max(p.Created.UnixMilli(), 0)),
 	}}
-	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Level: command.LevelAccounts, Op: &commandpb.Command_SetCredential{SetCredential: c}})
+	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_SetCredential{SetCredential: c}})
 	return err
 }
 

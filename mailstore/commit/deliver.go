@@ -211,12 +211,6 @@ func (p *part) add(i int, it item) {
 
 func (p *part) encode() (err error) {
 	c := &commandpb.Command{Op: &commandpb.Command_Deliver{Deliver: p.deliver}}
-	if slices.ContainsFunc(p.deliver.To, command.IsFiltered) {
-		c.Level = command.LevelQueue
-	}
-	if slices.ContainsFunc(p.deliver.To, command.IsTraced) {
-		c.Level = command.LevelAccounts
-	}
 	p.command, err = encodeCommand(c)
 	return err
 }
@@ -234,7 +228,7 @@ func (w *Writer) prepareRecipient(ctx context.Context, op cluster.OpID, s *seale
 	}
 	it = item{to: &commandpb.Deliver_To{Account: uint64(r.Account), Mailbox: targetHash(a, r.Mailbox), Message: msg}, group: a.Group()}
 	var run *FilterRun
-	if r.Filter != nil && w.featureLevel(it.group) >= command.LevelQueue {
+	if r.Filter != nil {
 		run = &FilterRun{Account: a, Again: again, writer: w, op: op, s: s, r: r}
 		if err = run.run(ctx, &it, available); err != nil {
 			return it, err

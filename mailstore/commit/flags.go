@@ -329,7 +329,7 @@ func (w *Writer) UndoCopy(ctx context.Context, a *lookup.Account, box mailstore.
 func (w *Writer) buildCopy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, dest Destination, move bool) (_ *commandpb.Command, _ []need, err error) {
 	c := &commandpb.Copy{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(uids), Move: move}
 	cmd := &commandpb.Command{Op: &commandpb.Command_Copy{Copy: c}}
-	if c.Target, c.TargetName, cmd.Level, err = w.encodeDestination(ctx, a, dest); err != nil {
+	if c.Target, c.TargetName, err = encodeDestination(a, dest); err != nil {
 		return nil, nil, err
 	}
 	from, to := need{box, mailstore.RightRead}, need{mailstore.MailboxID(c.Target), mailstore.RightInsert}

@@ -5,13 +5,12 @@ import (
 	"time"
 
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 func newLimitTest(t *testing.T, recipients, newRecipients uint32) *queueTest {
-	q := newDayTest(t, command.LevelAccounts)
+	q := newDayTest(t)
 	q.limits = commit.SendLimits{Recipients: recipients, NewRecipients: newRecipients}
 	return q
 }

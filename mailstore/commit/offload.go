@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 )
 
@@ -13,14 +12,14 @@ import (
 // the generation exceeds the group's.
 func (w *Writer) SetOffload(ctx context.Context, g cluster.GroupID, generation uint64, open bool) error {
 	c := &commandpb.SetOffload{Generation: generation, Open: open}
-	_, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Level: command.LevelGrowth, Op: &commandpb.Command_SetOffload{SetOffload: c}}, nil)
+	_, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_SetOffload{SetOffload: c}}, nil)
 	return err
 }
 
 // Offload lets the nodes free bodies that the caller has read back from the bucket (O2).
 // mailstore.ErrConflict means that the uploads no longer count.
 func (w *Writer) Offload(ctx context.Context, g cluster.GroupID, c *commandpb.Offload) error {
-	_, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Level: command.LevelGrowth, Op: &commandpb.Command_Offload{Offload: c}}, nil)
+	_, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_Offload{Offload: c}}, nil)
 	return err
 }
 
@@ -36,13 +35,11 @@ func (w *Writer) Recall(ctx context.Context, g cluster.GroupID, data [][]byte) e
 	}
 	ctx, cancel := context.WithTimeout(ctx, w.timeoutForSize(int64(size)))
 	defer cancel()
-	cmd, err := encodeCommand(&commandpb.Command{Level: command.LevelGrowth, Op: &commandpb.Command_Recall{Recall: c}})
-	if err == nil {
-		err = w.needLevel(ctx, g, command.LevelGrowth)
+	cmd, err := encodeCommand(&commandpb.Command{Op: &commandpb.Command_Recall{Recall: c}})
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		_, err = w.proposeWithBodies(ctx, g, NewOp(), cmd, bodies)
-	}
+	_, err = w.proposeWithBodies(ctx, g, NewOp(), cmd, bodies)
 	return err
 }
 
@@ -50,12 +47,6 @@ func (w *Writer) Recall(ctx context.Context, g cluster.GroupID, data [][]byte) e
 // if the body no longer has that suffix, and ErrNoSuch if it is dead.
 func (w *Writer) LoseObject(ctx context.Context, g cluster.GroupID, id cluster.BodyID, suffix uint64) error {
 	c := &commandpb.BodyLost{Body: id[:], Suffix: suffix}
-	_, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Level: command.LevelGrowth, Op: &commandpb.Command_BodyLost{BodyLost: c}}, nil)
+	_, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_BodyLost{BodyLost: c}}, nil)
 	return err
-}
-
-// CheckLevel returns ErrUnsupported unless the directory has reached a feature level, which
-// means that every node supports it.
-func (w *Writer) CheckLevel(ctx context.Context, level uint32) error {
-	return w.needLevel(ctx, cluster.Directory, level)
 }

@@ -100,7 +100,7 @@ func newQueued(res *commandpb.Result) Queued {
 // Deliver does. If it returns an error, no local recipient got the message, and only
 // cluster.ErrUnavailable leaves it open whether the message was queued. Other errors
 // are mailstore.ErrOverQuota, ErrNotPermitted (suspended), ErrBadName (a recipient's
-// domain), cluster.ErrNoSpace and ErrUnsupported. The same op queues a message once.
+// domain) and cluster.ErrNoSpace. The same op queues a message once.
 func (w *Writer) Send(ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient) (Queued, []error, error) {
 	errs := make([]error, len(to))
 	q, err := w.queueAndDeliver(ctx, op, m, out, to, errs)
@@ -147,13 +147,6 @@ func (w *Writer) enqueuePart(ctx context.Context, op cluster.OpID, s *sealed, ou
 	if err != nil {
 		return nil, err
 	}
-	level := uint32(command.LevelQueue)
-	if out.Spam {
-		level = command.LevelRefusals
-	}
-	if err := w.needLevel(ctx, a.Group(), level); err != nil {
-		return nil, err
-	}
 	if n == 0 && out.Cause != CauseWarning { // a recipient that forwards was checked as a recipient
 		if err := a.CheckWritable(); err != nil && !out.Report {
 			return nil, err
@@ -166,11 +159,8 @@ func (w *Writer) enqueuePart(ctx context.Context, op cluster.OpID, s *sealed, ou
 	if err != nil {
 		return nil, err
 	}
-	if command.HasTrace(c) {
-		level = command.LevelAccounts
-	}
 	p := &part{group: a.Group(), op: deriveOpID(op, opEnqueue, n, 0)}
-	p.command, err = encodeCommand(&commandpb.Command{Level: level, Op: &commandpb.Command_Enqueue{Enqueue: c}})
+	p.command, err = encodeCommand(&commandpb.Command{Op: &commandpb.Command_Enqueue{Enqueue: c}})
 	return p, err
 }
 
@@ -263,7 +253,6 @@ func refusedForward(err error) bool {
 // proposeQueue proposes a command of the queue. An entry that is gone is
 // lookup.ErrNoEntry.
 func (w *Writer) proposeQueue(ctx context.Context, g cluster.GroupID, op cluster.OpID, c *commandpb.Command) (*commandpb.Result, error) {
-	c.Level = command.LevelQueue
 	res, err := w.propose(ctx, g, op, c, nil)
 	return res, noEntry(err)
 }
@@ -345,19 +334,13 @@ type RecipientResult struct {
 func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f *Finished) (q Queued, err error) {
 	g, keys := e.Owner.Group(), e.Owner.Keys()
 	c := &commandpb.Finish{Id: e.ID[:], Attempt: f.Attempt, Wait: millis(f.Wait), Pass: f.Pass, Delayed: f.Delayed}
-	// Below LevelRefusals, apply takes every failure of forwarded mail for a refusal.
 	counts := func(r RecipientResult) bool { return r.Refused || r.Status == mailstore.Delivered }
 	c.Neutral = e.Report || !slices.ContainsFunc(f.Results, counts)
 	c.NullSender = e.From == "" || e.Automatic
-	level := min(max(w.featureLevel(g), command.LevelQueue), command.LevelRefusals)
 	for _, r := range f.Results {
 		reply, err := keys.SealQueued(e.ID, byte(r.Index), r.Reply)
 		if err != nil {
 			return q, err
-		}
-		if r.Refused && level < command.LevelRefusals {
-			r.Refused = false
-			c.Unknown++
 		}
 		c.Recipients = append(c.Recipients, &commandpb.Finish_Recipient{Index: uint32(r.Index), Status: uint32(r.Status), Reply: reply, Refused: r.Refused})
 	}
@@ -373,8 +356,8 @@ func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f
 		}
 		bodies = append(bodies, s)
 	}
-	level = w.traceResults(c, e, f, level)
-	cmd, err := encodeCommand(&commandpb.Command{Level: level, Op: &commandpb.Command_Finish{Finish: c}})
+	w.traceResults(c, e, f)
+	cmd, err := encodeCommand(&commandpb.Command{Op: &commandpb.Command_Finish{Finish: c}})
 	if err != nil {
 		return q, err
 	}
@@ -457,8 +440,7 @@ const MaxForwards = 10
 
 // SetForward makes an address forward its mail to outside addresses; without targets
 // it stops. The account keeps a copy of every message. It also resumes forwarding that
-// failures have ended. Errors are mailstore.ErrNoAddress, ErrBadName, ErrLimit and
-// ErrUnsupported.
+// failures have ended. Errors are mailstore.ErrNoAddress, ErrBadName and ErrLimit.
 func (w *Writer) SetForward(ctx context.Context, address string, targets []string) error {
 	return w.SetOwnForward(ctx, 0, address, targets)
 }
@@ -499,7 +481,7 @@ func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, addr
 const MaxSenders = 100
 
 // SetSenders replaces the list of other accounts that may send as an address. Errors are
-// mailstore.ErrNoAddress, ErrLimit and ErrUnsupported.
+// mailstore.ErrNoAddress and ErrLimit.
 func (w *Writer) SetSenders(ctx context.Context, address string, senders []mailstore.AccountID) error {
 	if len(senders) > MaxSenders {
 		return fmt.Errorf("%w: at most %d other accounts may send as one address", mailstore.ErrLimit, MaxSenders)
@@ -521,9 +503,6 @@ func (w *Writer) changeRules(ctx context.Context, id mailstore.AccountID, addres
 	}
 	a, err := w.cfg.Lookup.Open(ctx, t.Account)
 	if err != nil {
-		return 0, err
-	}
-	if err := w.needLevel(ctx, cluster.Directory, command.LevelQueue); err != nil {
 		return 0, err
 	}
 	setting, key := rowseal.AddressSetting(a.ID()), strings.ToLower(t.Address)

@@ -304,14 +304,6 @@ func TestRefusedSendStoresNothing(t *testing.T) {
 	q.is(send(), nil)
 }
 
-func TestSendNeedsItsLevel(t *testing.T) {
-	s := storetest.NewWith(t, storetest.Options{Level: 2})
-	q := &queueTest{T: t, s: s, a: s.Account("anna@example.org", "secret")}
-	_, _, err := s.Commit.Send(ctx, commit.NewOp(), message("m", 1), q.outgoing("bo@example.net"), nil)
-	q.is(err, commit.ErrUnsupported)
-	q.is(s.Commit.SetForward(ctx, "anna@example.org", []string{"bo@example.net"}), commit.ErrUnsupported)
-}
-
 func TestSendingDelay(t *testing.T) {
 	q := newQueueTest(t)
 	q.is(q.s.Commit.SetSending(ctx, q.a.ID(), new(10*time.Minute), nil), nil)

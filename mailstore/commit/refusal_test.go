@@ -6,15 +6,14 @@ import (
 	"time"
 
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
-// newDayTest returns a queue at a feature level, an hour after midnight.
-func newDayTest(t *testing.T, level uint32) *queueTest {
-	s := storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond, Level: level})
+// newDayTest returns a queue, an hour after midnight.
+func newDayTest(t *testing.T) *queueTest {
+	s := storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond})
 	s.Advance(s.Now().Truncate(24 * time.Hour).Add(25 * time.Hour).Sub(s.Now()))
 	return &queueTest{T: t, s: s, a: s.Account("anna@example.org", "secret"), limits: commit.SendLimits{NewRecipients: 200}}
 }
@@ -37,17 +36,15 @@ func (q *queueTest) decideAll(status mailstore.SendStatus, gone ...string) (aler
 }
 
 func TestRefusedRecipientsFreeze(t *testing.T) {
-	for _, level := range []uint32{command.LevelRefusals - 1, command.LevelRefusals} {
-		q := newDayTest(t, level)
-		q.send(strangers(30)...)
-		if !q.decideAll(mailstore.Pending, strangers(20)...) || q.only(lookup.QueueFilter{}).Hold != mailstore.HoldStolen {
-			t.Errorf("level %d: no freeze", level)
-		}
+	q := newDayTest(t)
+	q.send(strangers(30)...)
+	if !q.decideAll(mailstore.Pending, strangers(20)...) || q.only(lookup.QueueFilter{}).Hold != mailstore.HoldStolen {
+		t.Error("no freeze")
 	}
 }
 
 func TestEachAddressCountsOnceADay(t *testing.T) {
-	q := newDayTest(t, command.LevelRefusals)
+	q := newDayTest(t)
 	send := func(times int, to []string, gone ...string) (frozen bool) {
 		for range times {
 			q.send(to...)
@@ -77,7 +74,7 @@ func TestSpamIsHeld(t *testing.T) {
 		queued, _, err := q.s.Commit.Send(ctx, commit.NewOp(), message("out", 100), out, nil)
 		return queued, err
 	}
-	q := newDayTest(t, command.LevelRefusals)
+	q := newDayTest(t)
 	for _, step := range []struct {
 		to   int
 		want mailstore.Hold
@@ -86,8 +83,6 @@ func TestSpamIsHeld(t *testing.T) {
 			t.Errorf("%d recipients: %+v, %v", step.to, got, err)
 		}
 	}
-	_, err := send(newDayTest(t, command.LevelRefusals-1), "bo@example.net")
-	q.is(err, commit.ErrUnsupported)
 }
 
 func TestSuspensionHoldsQueue(t *testing.T) {
@@ -117,36 +112,32 @@ func (q *queueTest) forward(targets ...string) error {
 
 func TestForwardingEndsAfterRefusals(t *testing.T) {
 	const gone, good = "gone@example.net", "good@example.net"
-	for _, level := range []uint32{command.LevelRefusals - 1, command.LevelRefusals} {
-		q := newDayTest(t, level)
-		q.is(q.s.Commit.SetForward(ctx, "anna@example.org", []string{"bo@example.org"}), mailstore.ErrBadName)
-		// Failures for other reasons do not count, and a delivery starts the count again.
-		for range 10 {
-			q.is(q.forward(gone), nil)
-			q.decideAll(mailstore.Failed)
-		}
+	q := newDayTest(t)
+	q.is(q.s.Commit.SetForward(ctx, "anna@example.org", []string{"bo@example.org"}), mailstore.ErrBadName)
+	// Failures for other reasons do not count, and a delivery starts the count again.
+	for range 10 {
 		q.is(q.forward(gone), nil)
-		q.decideAll(mailstore.Failed, gone)
-		q.is(q.forward(gone), nil)
-		q.decideAll(mailstore.Delivered)
-		for i := range 10 {
-			if q.is(q.forward(gone), nil); q.decideAll(mailstore.Failed, gone) != (i == 9) {
-				t.Errorf("level %d: wrong alert at refusal %d", level, i+1)
-			}
+		q.decideAll(mailstore.Failed)
+	}
+	q.is(q.forward(gone), nil)
+	q.decideAll(mailstore.Failed, gone)
+	q.is(q.forward(gone), nil)
+	q.decideAll(mailstore.Delivered)
+	for i := range 10 {
+		if q.is(q.forward(gone), nil); q.decideAll(mailstore.Failed, gone) != (i == 9) {
+			t.Errorf("wrong alert at refusal %d", i+1)
 		}
-		q.is(q.forward(gone), mailstore.ErrNotPermitted)
-		q.inbox(23)
-		if level == command.LevelRefusals {
-			q.is(q.forward(gone, good), nil)
-			stopped := must[[]string](t)(q.a.StoppedTargets([]string{good, "Gone@Example.net"}))
-			if e := q.only(lookup.QueueFilter{}); !slices.Equal(e.Status, []mailstore.SendStatus{mailstore.Failed, mailstore.Pending}) || !slices.Equal(stopped, []string{"Gone@Example.net"}) {
-				t.Errorf("%v; stopped: %q", e.Status, stopped)
-			}
-		}
-		q.is(q.s.Commit.SetForward(ctx, "Anna@example.org", []string{gone}), nil)
-		q.is(q.forward(gone), nil)
-		if got := must[[]string](t)(q.a.Forwards("anna@example.org")); !slices.Equal(got, []string{gone}) {
-			t.Errorf("forwards to %q", got)
-		}
+	}
+	q.is(q.forward(gone), mailstore.ErrNotPermitted)
+	q.inbox(23)
+	q.is(q.forward(gone, good), nil)
+	stopped := must[[]string](t)(q.a.StoppedTargets([]string{good, "Gone@Example.net"}))
+	if e := q.only(lookup.QueueFilter{}); !slices.Equal(e.Status, []mailstore.SendStatus{mailstore.Failed, mailstore.Pending}) || !slices.Equal(stopped, []string{"Gone@Example.net"}) {
+		t.Errorf("%v; stopped: %q", e.Status, stopped)
+	}
+	q.is(q.s.Commit.SetForward(ctx, "Anna@example.org", []string{gone}), nil)
+	q.is(q.forward(gone), nil)
+	if got := must[[]string](t)(q.a.Forwards("anna@example.org")); !slices.Equal(got, []string{gone}) {
+		t.Errorf("forwards to %q", got)
 	}
 }

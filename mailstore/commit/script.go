@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -72,14 +71,10 @@ func (w *Writer) proposeScript(ctx context.Context, a *lookup.Account, c *comman
 	if _, shared := a.Actor(); shared {
 		return mailstore.ErrNotPermitted
 	}
-	c.Level = command.LevelQueue
 	// A script that a thief has left can always be turned off.
 	off := c.GetChangeScript().GetAction() == commandpb.ChangeScript_ACTIVATE && c.GetChangeScript().GetHash() == nil
 	if err := a.CheckWritable(); err != nil && !off {
 		return err
-	}
-	if off && w.featureLevel(a.Group()) >= command.LevelAccounts {
-		c.Level = command.LevelAccounts // also in a suspended account
 	}
 	_, err := w.propose(ctx, a.Group(), NewOp(), c, nil)
 	switch {

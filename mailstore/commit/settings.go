@@ -6,10 +6,8 @@ import (
 	"encoding/json"
 	"errors"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -45,15 +43,10 @@ var errSameRecord = errors.New("the record is unchanged")
 // ChangeRecord applies edit to the cluster's record of the given name (see
 // lookup.ReadRecord), and again after a conflict. It returns any error of edit. It commits
 // nothing if the JSON stays the same, and stores no bytes for the JSON of the zero T. The
-// name is not secret, and a record holds at most command.MaxBlob bytes. Below
-// command.LevelRecords it returns ErrUnsupported, because an older leader could not reseal
-// the record.
+// name is not secret, and a record holds at most command.MaxBlob bytes.
 func ChangeRecord[T any](ctx context.Context, w *Writer, name string, edit func(*T) error) error {
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	if err := w.needLevel(ctx, cluster.Directory, command.LevelRecords); err != nil {
-		return err
-	}
 	setting := lookup.SettingsRecord + name
 	err := w.ChangeSetting(ctx, setting, func(sealed []byte) ([]byte, error) {
 		value, err := lookup.OpenRecord[T](w.cfg.Lookup, name, sealed)
@@ -96,7 +89,7 @@ func editRecord[T any](value T, edit func(*T) error) ([]byte, error) {
 
 // ChangeAccountRecord is ChangeRecord for a record of an account (see
 // lookup.ReadAccountRecord), which holds at most command.MaxAccountRecord bytes. It also works
-// for a suspended account. Below command.LevelAccounts, a change is ErrUnsupported.
+// for a suspended account.
 // It empties no cache of package lookup, so terms and aliases need ChangeAccount.
 func ChangeAccountRecord[T any](ctx context.Context, w *Writer, id mailstore.AccountID, name string, edit func(*T) error) error {
 	ctx, cancel := w.withDefaultTimeout(ctx)
@@ -122,7 +115,7 @@ func ChangeAccountRecord[T any](ctx context.Context, w *Writer, id mailstore.Acc
 		case plain != nil:
 			c.Value = a.Keys().Seal(nil, keyring.KindRecord, []byte(name), plain)
 		}
-		_, err = w.proposeToDirectory(ctx, &commandpb.Command{Level: command.LevelAccounts, Op: &commandpb.Command_PutRecord{PutRecord: c}})
+		_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_PutRecord{PutRecord: c}})
 		if !errors.Is(err, mailstore.ErrConflict) || ctx.Err() != nil {
 			return err
 		}

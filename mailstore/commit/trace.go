@@ -28,26 +28,15 @@ const (
 	expireLimit = 1000
 )
 
-// TraceFor returns how long events are kept. It is 0 while the trace is off, and until all
-// nodes support it.
+// TraceFor returns how long events are kept. It is 0 while the trace is off.
 func (w *Writer) TraceFor() time.Duration {
-	if !w.isTraced(cluster.Directory) {
+	if w.cfg.TraceFor == nil {
 		return 0
 	}
 	return w.cfg.TraceFor()
 }
 
-// CheckTrace is TraceFor, but returns ErrUnsupported until all nodes support the trace.
-func (w *Writer) CheckTrace(ctx context.Context) (time.Duration, error) {
-	ctx, cancel := w.withDefaultTimeout(ctx)
-	defer cancel()
-	err := w.needLevel(ctx, cluster.Directory, command.LevelAccounts)
-	return w.TraceFor(), err
-}
-
-func (w *Writer) isTraced(g cluster.GroupID) bool {
-	return w.cfg.TraceFor != nil && w.cfg.TraceFor() > 0 && w.featureLevel(g) >= command.LevelAccounts
-}
+func (w *Writer) isTraced() bool { return w.TraceFor() > 0 }
 
 // sealEvent completes and seals an event. The lock of an account hides the header of its mail,
 // so its events have only the envelope.
@@ -65,7 +54,7 @@ func (w *Writer) sealEvent(a *lookup.Account, e mailstore.TraceEvent, messageID 
 
 // traceDelivery adds the events to the part of a recipient. run is nil if no filter ran.
 func (w *Writer) traceDelivery(ctx context.Context, to *commandpb.Deliver_To, a *lookup.Account, op cluster.OpID, m *Message, r *Recipient, run *FilterRun) {
-	if !w.isTraced(a.Group()) {
+	if !w.isTraced() {
 		return
 	}
 	e := mailstore.TraceEvent{Arrival: m.Arrival, ID: hex.EncodeToString(op[:6]), To: r.Addresses[:min(len(r.Addresses), maxTracedAddresses)]}
@@ -97,7 +86,7 @@ func tracedSize(to *commandpb.Deliver_To) int { return len(to.Trace) + len(to.Se
 // traceEntries adds the events to the entries of a message. m is the submitted or the incoming
 // message, and to has the recipients of each entry.
 func (w *Writer) traceEntries(a *lookup.Account, c *commandpb.Enqueue, m *Message, out *Outgoing, to [][]mailstore.Addressee) {
-	if out.untraced || !w.isTraced(a.Group()) {
+	if out.untraced || !w.isTraced() {
 		return
 	}
 	e := mailstore.TraceEvent{Arrival: m.Arrival, Outcome: mailstore.TraceQueued, Outgoing: true, Caused: isCaused(&out.Envelope), Detail: out.Note}
@@ -126,11 +115,11 @@ func (w *Writer) traceEntries(a *lookup.Account, c *commandpb.Enqueue, m *Messag
 
 func isCaused(e *mailstore.Envelope) bool { return e.Automatic || e.Forwarded != "" }
 
-// traceResults adds the events to the results of an attempt, and returns the command's level.
-func (w *Writer) traceResults(c *commandpb.Finish, entry *lookup.Entry, f *Finished, level uint32) uint32 {
+// traceResults adds the events to the results of an attempt.
+func (w *Writer) traceResults(c *commandpb.Finish, entry *lookup.Entry, f *Finished) {
 	a := entry.Owner
-	if !w.isTraced(a.Group()) {
-		return level
+	if !w.isTraced() {
+		return
 	}
 	outcomes := [...]mailstore.TraceOutcome{mailstore.Pending: mailstore.TraceDeferred, mailstore.Delivered: mailstore.TraceDelivered, mailstore.Failed: mailstore.TraceBounced}
 	for i, r := range f.Results {
@@ -145,7 +134,6 @@ func (w *Writer) traceResults(c *commandpb.Finish, entry *lookup.Entry, f *Finis
 		e := mailstore.TraceEvent{ID: entry.ID.QueueID(), To: []string{a.Address()}, Detail: "a notice about the message that was sent"}
 		c.NoticeTrace = w.sealEvent(a, e, f.Notice.MessageID)
 	}
-	return command.LevelAccounts
 }
 
 // Traced is an event that no other command carries, such as a refusal.
@@ -181,7 +169,7 @@ func (w *Writer) AddTrace(ctx context.Context, op cluster.OpID, events []Traced)
 		} else if !errors.Is(err, mailstore.ErrNoAccount) {
 			return err
 		}
-		if row.Sealed != nil && w.isTraced(g) {
+		if row.Sealed != nil && w.isTraced() {
 			byGroup[g] = append(byGroup[g], row)
 		}
 	}
@@ -191,7 +179,7 @@ func (w *Writer) AddTrace(ctx context.Context, op cluster.OpID, events []Traced)
 			for size := 0; n < min(len(rows), command.MaxTraceEvents) && size < maxPartBytes; n++ {
 				size += len(rows[n].Sealed)
 			}
-			c := &commandpb.Command{Level: command.LevelAccounts, Op: &commandpb.Command_AddTrace{AddTrace: &commandpb.AddTrace{Events: rows[:n]}}}
+			c := &commandpb.Command{Op: &commandpb.Command_AddTrace{AddTrace: &commandpb.AddTrace{Events: rows[:n]}}}
 			if _, err := w.propose(ctx, g, deriveOpID(op, opTrace, uint32(g), part), c, nil); err != nil {
 				return err
 			}
@@ -217,7 +205,7 @@ func (r *Driver) expireTrace(ctx context.Context, g cluster.GroupID) (more bool,
 		return false, err
 	}
 	c := &commandpb.ExpireTrace{Keep: uint32(keep), Limit: expireLimit}
-	res, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Level: command.LevelAccounts, Op: &commandpb.Command_ExpireTrace{ExpireTrace: c}}, nil)
+	res, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_ExpireTrace{ExpireTrace: c}}, nil)
 	if err == nil && res.Version == 0 {
 		r.expiredNothing = now
 	}

@@ -133,9 +133,9 @@ type AddAccount struct {
 	// place of Password (import).
 	Verifier                  string
 	QuotaBytes, QuotaMessages uint64 // 0: none
-	// Invite, in place of a password, makes one that logs in nowhere. It needs command.LevelAccounts.
+	// Invite, in place of a password, makes one that logs in nowhere.
 	Invite bool
 	// Distinct refuses an address that looks like one of another account, as mailstore.ErrExists.
 	Distinct bool
-	Terms    lookup.Terms // any but the zero value need command.LevelAccounts
+	Terms    lookup.Terms
 }

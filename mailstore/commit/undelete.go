@@ -24,9 +24,6 @@ func (w *Writer) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *t
 	}
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	if err := w.needLevel(ctx, a.Group(), command.LevelAccounts); err != nil {
-		return err
-	}
 	return w.ChangeTerms(ctx, a.ID(), func(t *lookup.Terms) error { t.Undelete = keep; return nil })
 }
 
@@ -47,11 +44,11 @@ func (w *Writer) copyUndeleteTime(ctx context.Context, id mailstore.AccountID) e
 			w.cfg.Logger.Warn("could not read an account's undelete time; the former one stays", "account", id, "err", err)
 			return nil
 		}
-		if err != nil || want == have || w.featureLevel(row.Group) < command.LevelAccounts {
-			return err // the driver copies it after the upgrade
+		if err != nil || want == have {
+			return err
 		}
 		c := &commandpb.SetUndelete{Account: uint64(id), Seconds: uint32(want / time.Second)}
-		if _, err := w.propose(ctx, row.Group, NewOp(), &commandpb.Command{Level: command.LevelAccounts, Op: &commandpb.Command_SetUndelete{SetUndelete: c}}, nil); err != nil {
+		if _, err := w.propose(ctx, row.Group, NewOp(), &commandpb.Command{Op: &commandpb.Command_SetUndelete{SetUndelete: c}}, nil); err != nil {
 			return err
 		}
 		w.Wake() // deletions may have expired
@@ -164,7 +161,6 @@ func (w *Writer) proposeUntilDone(ctx context.Context, a *lookup.Account, c *com
 	if _, shared := a.Actor(); shared {
 		return mailstore.ErrNotPermitted
 	}
-	c.Level = command.LevelAccounts
 	for {
 		piece, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
 		res, err := w.propose(piece, a.Group(), NewOp(), c, nil)

@@ -8,7 +8,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -231,12 +230,8 @@ func TestHiddenMailCountsForReserve(t *testing.T) {
 }
 
 func TestDriverCopiesUndeleteTime(t *testing.T) {
-	s := storetest.NewWith(t, storetest.Options{Level: command.LevelRecords})
+	s := storetest.New(t)
 	k := keeping{t, s, s.Account("anna@example.org", "pw")}
-	if err := s.Commit.SetUndeleteTime(ctx, k.a, new(time.Hour)); !errors.Is(err, commit.ErrUnsupported) {
-		t.Errorf("during an upgrade: %v", err)
-	}
-	s.RaiseLevel(command.LevelAccounts)
 	// The change of the terms is interrupted before it reaches the mail group.
 	k.check(commit.ChangeAccountRecord(ctx, s.Commit, k.a.ID(), lookup.RecordTerms, func(t *lookup.Terms) error { t.Undelete = new(time.Hour); return nil }))
 	s.Commit.NewDriver().Step(ctx)

@@ -175,17 +175,13 @@ func (r *Store) FormingGroups() (out map[cluster.GroupID][]cluster.NodeID, err e
 }
 
 // BeginGroup lists a mail group as forming; one that is listed already stays as it is. It
-// returns cluster.ErrRefused below command.LevelGrowth, or if a voter is no member or is leaving.
+// returns cluster.ErrRefused if a voter is no member or is leaving.
 func (r *Store) BeginGroup(ctx context.Context, g cluster.GroupID, voters []cluster.NodeID) error {
-	if level := r.dir.Level(); level < command.LevelGrowth {
-		return fmt.Errorf("%w: adding a group needs feature level %d, and the cluster uses %d until every node is upgraded; see altmail cluster status",
-			cluster.ErrRefused, command.LevelGrowth, level)
-	}
 	c := &pb.PutGroup{Group: uint32(g), ExpectNew: true}
 	for _, id := range voters {
 		c.Voters = append(c.Voters, id[:])
 	}
-	err := r.Propose(ctx, &pb.Command{Level: command.LevelGrowth, Op: &pb.Command_PutGroup{PutGroup: c}})
+	err := r.Propose(ctx, &pb.Command{Op: &pb.Command_PutGroup{PutGroup: c}})
 	switch {
 	case errors.Is(err, member.ErrNameTaken):
 		return nil
@@ -249,18 +245,13 @@ func (r *Store) Tokens() (tokens []member.Token, err error) {
 	return tokens, err
 }
 
-// RemoveToken revokes a join token. It returns member.ErrNoToken if there is none, and
-// cluster.ErrRefused below command.LevelGrowth.
+// RemoveToken revokes a join token. It returns member.ErrNoToken if there is none.
 func (r *Store) RemoveToken(ctx context.Context, id []byte) error {
-	if level := r.dir.Level(); level < command.LevelGrowth {
-		return fmt.Errorf("%w: revoking a token needs feature level %d, and the cluster uses %d until every node is upgraded; see altmail cluster status",
-			cluster.ErrRefused, command.LevelGrowth, level)
-	}
 	key, err := tokenKey(id)
 	if err != nil {
 		return err
 	}
-	err = r.Propose(ctx, &pb.Command{Level: command.LevelGrowth, Op: &pb.Command_RemoveToken{RemoveToken: &pb.RemoveToken{Id: key[:]}}})
+	err = r.Propose(ctx, &pb.Command{Op: &pb.Command_RemoveToken{RemoveToken: &pb.RemoveToken{Id: key[:]}}})
 	if errors.Is(err, errNoSuch) {
 		return member.ErrNoToken
 	}

@@ -543,12 +543,8 @@ func TestReaderCatchesUp(t *testing.T) {
 
 func TestAttachRefusals(t *testing.T) {
 	t.Parallel()
-	s, store := storetest.NewWith(t, storetest.Options{Level: command.LevelAccounts}), offloadtest.NewStore(t)
+	s, store := storetest.New(t), offloadtest.NewStore(t)
 	change := offload.Change{Address: store.Address, Keys: offloadtest.Keys}
-	if err := s.Offload.Attach(t.Context(), change); !errors.Is(err, commit.ErrUnsupported) {
-		t.Errorf("during an upgrade: %v", err)
-	}
-	s.RaiseLevel(command.Level)
 	answer := func(query, xml string) offloadtest.Fault {
 		return func(w http.ResponseWriter, r *http.Request) bool {
 			if !r.URL.Query().Has(query) {

@@ -11,7 +11,6 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/bucket"
-	"altmail.se/altmail/mailstore/command"
 )
 
 // The defaults of Change, and the bounds of its values.
@@ -95,7 +94,7 @@ func (m *Manager) syncFolder(ctx context.Context) (Settings, *Folder, error) {
 
 // Attach begins to offload to a bucket. With the address of the attached bucket it is Set, and
 // cancels a detach. The caller checks that there is a backup (O11). It returns
-// mailstore.ErrExists for another bucket, and commit.ErrUnsupported during an upgrade.
+// mailstore.ErrExists for another bucket.
 func (m *Manager) Attach(ctx context.Context, c Change) error {
 	was, err := m.syncSettings(ctx)
 	if err != nil {
@@ -106,9 +105,6 @@ func (m *Manager) Attach(ctx context.Context, c Change) error {
 			return fmt.Errorf("%w: %s is attached. altmail bucket set --address moves to a copy of it, and altmail bucket detach ends it", mailstore.ErrExists, was.Address)
 		}
 		return m.applyChange(ctx, &was, c, false)
-	}
-	if err := m.commit.CheckLevel(ctx, command.LevelGrowth); err != nil {
-		return err
 	}
 	s, err := NewSettings(ctx, c, was.Generation, m.cfg.ClusterTime())
 	if err != nil {

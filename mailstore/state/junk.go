@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
@@ -30,7 +29,7 @@ func decodeLesson(number, v []byte) (l mailstore.Lesson, err error) {
 // Junk to another mailbox than Trash.
 func (m *Mail) recordLessons(t *machine.Tx, a mailstore.AccountID, from, to mailstore.SpecialUse, n int, content func(int) mailstore.ContentID) error {
 	junk := to&mailstore.UseJunk != 0
-	if m.EntryLevel() < command.LevelQueue || junk == (from&mailstore.UseJunk != 0) || !junk && to&mailstore.UseTrash != 0 {
+	if junk == (from&mailstore.UseJunk != 0) || !junk && to&mailstore.UseTrash != 0 {
 		return nil
 	}
 	table := m.TableKey(nil, tabLesson)

@@ -82,7 +82,7 @@ func (m *Mail) findHold(t *machine.Tx, s *sender, c *pb.Enqueue, limit mailstore
 		return &pb.Result{}, nil
 	case s.Frozen != mailstore.NotHeld:
 		return &pb.Result{Hold: uint32(s.Frozen)}, nil
-	case canFreeze && maxNew > 0 && (uint64(s.New) > 2*uint64(maxNew) || c.Spam && m.isOftenRefused(s)):
+	case canFreeze && maxNew > 0 && (uint64(s.New) > 2*uint64(maxNew) || c.Spam && s.isOftenRefused()):
 		s.Exceeded |= limit
 		return &pb.Result{Hold: uint32(mailstore.HoldStolen), Limit: uint32(limit), Alert: true}, m.freezeSender(t, s, mailstore.HoldStolen)
 	case c.Spam:
@@ -137,9 +137,7 @@ func (m *Mail) countRecipient(s *sender, c *pb.Enqueue, k *knownRow) mailstore.D
 	if k.entries++; k.entries == 1 {
 		s.New = saturatingAdd(s.New, 1)
 	}
-	if m.hasRefusals() {
-		s.countAddress(k, c.Spam)
-	}
+	s.countAddress(k, c.Spam)
 	exceeded := s.findExceeded(c.Limits, 0, 0)
 	if isNew && exceeded != 0 { // held mail must not open the way for a forward
 		k.targetDay, k.late = s.Day, true

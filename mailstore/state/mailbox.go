@@ -110,7 +110,7 @@ func (m *Mail) updateAccount(t *machine.Tx, c *pb.UpdateAccount) (*pb.Result, er
 	if c.QuotaMessages != nil {
 		a.QuotaMessages = *c.QuotaMessages
 	}
-	if c.GetFrozen() && !a.Frozen && m.hasRefusals() {
+	if c.GetFrozen() && !a.Frozen {
 		if err := m.holdAll(t, a.ID, mailstore.HoldSuspended); err != nil {
 			return nil, err
 		}

@@ -309,7 +309,7 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 	if err := m.putEntry(t, e); err != nil {
 		return nil, err
 	}
-	if c.Attempt == 0 || c.Neutral || !e.Forward && c.Unknown == 0 && !slices.ContainsFunc(decided, (*pb.Finish_Recipient).GetRefused) {
+	if c.Attempt == 0 || c.Neutral || !e.Forward && !slices.ContainsFunc(decided, (*pb.Finish_Recipient).GetRefused) {
 		return machine.Code(pb.Code_OK), nil
 	}
 	return m.countResults(t, e, c, decided)
@@ -330,7 +330,7 @@ func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error)
 		case c.Action == pb.ChangeQueue_HOLD && !held:
 			e.Hold = mailstore.HoldOperator
 		case c.Action == pb.ChangeQueue_RELEASE && held, c.Action == pb.ChangeQueue_TRY && !held && !e.Sending:
-			if held && m.hasRefusals() {
+			if held {
 				e.Released = m.EntryTime()
 			}
 			e.Hold, e.Lost, e.Passes, e.Urgent = mailstore.NotHeld, 0, 0, true

@@ -146,7 +146,7 @@ type SenderRow struct {
 	Day     uint32         // the UTC day of DayCounts, counted from the Unix epoch
 	DayCounts
 	// FailedForwards counts forwarded messages that failed since the last success. From
-	// command.LevelRefusals on, Targets counts them instead.
+	// now on, Targets counts them instead.
 	FailedForwards uint32
 	Targets        []Target // the one that failed last is last
 }

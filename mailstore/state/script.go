@@ -6,7 +6,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -100,11 +99,11 @@ func (m *Mail) scriptsRow(t *machine.Tx, a mailstore.AccountID) (row ScriptsRow,
 }
 
 // editScripts lets edit change an account's row, and stores the row if edit succeeds.
-// An edit that refuses must not have written anything. From level 7, a suspended account's
+// An edit that refuses must not have written anything. A suspended account's
 // script can be turned off.
 func (m *Mail) editScripts(t *machine.Tx, e *cluster.Entry, c *pb.Command, account uint64, edit func(*ScriptsRow) (pb.Code, error)) (*pb.Result, error) {
 	a, cd, err := m.activeAccount(t, account)
-	off := c.Level >= command.LevelAccounts && c.GetChangeScript().GetAction() == pb.ChangeScript_ACTIVATE && len(c.GetChangeScript().GetHash()) == 0
+	off := c.GetChangeScript().GetAction() == pb.ChangeScript_ACTIVATE && len(c.GetChangeScript().GetHash()) == 0
 	if cd == pb.Code_NOT_PERMITTED && off {
 		cd = pb.Code_OK
 		a, err = m.accountRow(t, mailstore.AccountID(account))

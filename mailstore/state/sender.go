@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -44,8 +43,6 @@ type sender struct {
 	at      machine.Sum
 }
 
-func (m *Mail) hasRefusals() bool { return m.EntryLevel() >= command.LevelRefusals }
-
 // senderRow returns an account's row with the counters of the current day.
 func (m *Mail) senderRow(t *machine.Tx, a mailstore.AccountID) (*sender, error) {
 	s := &sender{account: a, key: m.AccountKey(nil, tabSender, a)}
@@ -53,9 +50,6 @@ func (m *Mail) senderRow(t *machine.Tx, a mailstore.AccountID) (*sender, error) 
 	if day := uint32(m.EntryTime() / dayMillis); s.Day != day {
 		s.Day = day
 		s.resetCounters()
-	}
-	if s.Distinct == 0 && m.hasRefusals() {
-		s.Distinct = s.Recipients // of the day on which the level rose
 	}
 	return s, err
 }
@@ -169,12 +163,8 @@ func (m *Mail) countWaiting(t *machine.Tx, e *EntryRow) error {
 	return nil
 }
 
-func (m *Mail) isOftenRefused(s *sender) bool {
-	all := s.Recipients
-	if m.hasRefusals() {
-		all = s.Distinct
-	}
-	return s.Refused >= minRefused && s.Refused >= all/refusedShare
+func (s *sender) isOftenRefused() bool {
+	return s.Refused >= minRefused && s.Refused >= s.Distinct/refusedShare
 }
 
 // freezeSender holds an account's present and future entries. The caller writes s.
@@ -183,29 +173,20 @@ func (m *Mail) freezeSender(t *machine.Tx, s *sender, why mailstore.Hold) error 
 	return m.holdAll(t, s.account, why)
 }
 
-// countResults counts the recipients that an attempt has decided, and c.Unknown further
-// refusals. Too many refusals freeze the account or end forwarding.
+// countResults counts the recipients that an attempt has decided.
+// Too many refusals freeze the account or end forwarding.
 func (m *Mail) countResults(t *machine.Tx, e *entry, c *pb.Finish, decided []*pb.Finish_Recipient) (*pb.Result, error) {
 	s, err := m.senderRow(t, e.Account)
 	if err != nil {
 		return nil, err
 	}
 	res := &pb.Result{}
-	switch {
-	case !e.Forward:
-		s.Refused = saturatingAdd(s.Refused, c.Unknown)
-	case m.hasRefusals():
+	if e.Forward {
 		for _, r := range decided {
 			if isDelivered(r) || !c.NullSender { // a target may refuse only that sender
 				res.Alert = s.countForward(e.Recipients[r.Index].Hash, r) || res.Alert
 			}
 		}
-	case s.ForwardingOff(nil):
-	case slices.ContainsFunc(decided, isDelivered):
-		s.FailedForwards = 0
-	case len(decided) > 0 && !c.NullSender:
-		s.FailedForwards++
-		res.Alert = s.ForwardingOff(nil)
 	}
 	if !e.canFreeze() {
 		return res, s.put(t)
@@ -214,7 +195,7 @@ func (m *Mail) countResults(t *machine.Tx, e *entry, c *pb.Finish, decided []*pb
 	if err := m.countRefusals(t, s, e, decided); err != nil {
 		return nil, err
 	}
-	if s.Frozen == mailstore.NotHeld && (!e.Forward || s.Refused > before) && m.isOftenRefused(s) {
+	if s.Frozen == mailstore.NotHeld && (!e.Forward || s.Refused > before) && s.isOftenRefused() {
 		res.Alert, res.Hold = true, uint32(mailstore.HoldStolen)
 		if err := m.freezeSender(t, s, mailstore.HoldStolen); err != nil {
 			return nil, err

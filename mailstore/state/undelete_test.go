@@ -15,16 +15,12 @@ import (
 	"altmail.se/altmail/mailstore/state/statetest"
 )
 
-func raiseToUndelete() *pb.Command {
-	return &pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: command.LevelAccounts}}}
-}
-
 func keepFor(a mailstore.AccountID, seconds uint32) *pb.Command {
-	return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_SetUndelete{SetUndelete: &pb.SetUndelete{Account: uint64(a), Seconds: seconds}}}
+	return &pb.Command{Op: &pb.Command_SetUndelete{SetUndelete: &pb.SetUndelete{Account: uint64(a), Seconds: seconds}}}
 }
 
 func undeleteTo(a mailstore.AccountID, name *pb.Name, limit int, deletions ...uint64) *pb.Command {
-	return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_Undelete{Undelete: &pb.Undelete{
+	return &pb.Command{Op: &pb.Command_Undelete{Undelete: &pb.Undelete{
 		Account: uint64(a), Deletions: deletions, Create: []*pb.CreateMailbox{{Name: name}}, Limit: uint32(limit),
 	}}}
 }
@@ -73,7 +69,7 @@ func TestUndeleteReplicas(t *testing.T) {
 			case 10, 11:
 				return keepFor(1, rapid.SampledFrom([]uint32{60, 5, 0, command.MaxUndeleteSeconds}).Draw(rt, "seconds"))
 			case 12:
-				return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_PurgeDeleted{PurgeDeleted: &pb.PurgeDeleted{Account: 1, Limit: 2}}}
+				return &pb.Command{Op: &pb.Command_PurgeDeleted{PurgeDeleted: &pb.PurgeDeleted{Account: 1, Limit: 2}}}
 			case 13, 14:
 				return &pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: 1, QuotaBytes: new(uint64(g.int("bytes", 0, 60)))}}}
 			case 15:
@@ -82,7 +78,7 @@ func TestUndeleteReplicas(t *testing.T) {
 			return g.deletingCommand()
 		})
 		script := map[int]*pb.Command{
-			0: raiseToUndelete(), 1: openAccount(1, "a", "b", "c"), 2: keepFor(1, command.MaxUndeleteSeconds),
+			0: openAccount(1, "a", "b", "c"), 1: keepFor(1, command.MaxUndeleteSeconds),
 			170: {Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: 1}}},
 		}
 		dbs, step := []*machine.DB{openDB(t), openDB(t)}, -1
@@ -131,7 +127,6 @@ func TestUndeleteLosesNothing(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		r, g := newRig(t, vfs.NewMem()), &gen{T: rt}
 		defer r.close()
-		r.must(raiseToUndelete())
 		r.must(openAccount(1, "a", "b", "c"))
 		r.must(keepFor(1, 3600))
 		var want []string
@@ -155,7 +150,6 @@ func TestUndeleteLosesNothing(t *testing.T) {
 // mailboxes that are deleted too. The hidden mail stays bounded, and the real mail comes back.
 func TestHiddenMailIsBounded(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(raiseToUndelete())
 	r.must(openAccount(1))
 	r.must(keepFor(1, 3600))
 	setQuota := func(n uint64) {

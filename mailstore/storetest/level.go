@@ -18,9 +18,6 @@ func (s *Stack) RaiseLevel(level uint32) {
 	}
 }
 
-// LevelBatch is the feature level from which changes share a command.
-const LevelBatch = command.LevelBatch
-
 // CountChanges returns how many changes a proposal holds, not counting marks of \Recent. It
 // returns 0 for a malformed one.
 func CountChanges(p cluster.Proposal) (n int) {

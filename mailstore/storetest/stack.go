@@ -87,8 +87,6 @@ type Options struct {
 	Extract lookup.Extract
 	// FS is the file system under state and bodies; one in memory.
 	FS vfs.FS
-	// Level is the feature level of all groups; command.Level.
-	Level uint32
 }
 
 // New returns a stack that is checked and closed when the test ends.
@@ -140,7 +138,6 @@ func NewWith(t testing.TB, opts Options) *Stack {
 	}
 	s.Offload.Connect(s.Lookup, s.Commit)
 	t.Cleanup(s.close)
-	s.RaiseLevel(cmp.Or(opts.Level, command.Level))
 	return s
 }
 

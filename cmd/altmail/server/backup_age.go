@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -26,7 +25,7 @@ func (n *Node) beginBackupPeriod(ctx context.Context) {
 				return nil
 			})
 		}
-		if err != nil && ctx.Err() == nil && !errors.Is(err, commit.ErrUnsupported) {
+		if err != nil && ctx.Err() == nil {
 			n.log.Info("could not begin to watch the age of backups; will try again", "err", err)
 		}
 		select {
@@ -45,7 +44,7 @@ func (n *Node) notePull(ctx context.Context, name string) {
 		p.Note(name, n.clusterTime())
 		return nil
 	})
-	if err != nil && !errors.Is(err, commit.ErrUnsupported) {
+	if err != nil {
 		n.log.Warn("could not save the time of a backup; cluster status may warn of its absence", "grant", name, "err", err)
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"os/signal"
 	"runtime"
 	"runtime/debug"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -285,12 +284,11 @@ func (n *Node) Stop() error {
 	return errors.Join(errs...)
 }
 
-// awaitNewCluster waits a few seconds for a new cluster's groups to reach their feature level,
+// awaitNewCluster waits a few seconds for a new cluster's mail groups,
 // so that the operator's first command works.
 func (n *Node) awaitNewCluster() {
-	isBehind := func(g cluster.GroupID) bool { return n.members.Levels.Level(g) < FeatureLevel }
 	for range 250 {
-		if mail := n.node.Mail(); len(mail) > 0 && !isBehind(cluster.Directory) && !slices.ContainsFunc(mail, isBehind) {
+		if len(n.node.Mail()) > 0 {
 			return
 		}
 		select {

@@ -26,7 +26,6 @@ import (
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/mailstore/command"
 )
 
 // Options are the flags of altmail setup.
@@ -184,8 +183,7 @@ func (s *Setup) awaitNode(ctx context.Context) (*adminpb.ClusterStatusResponse, 
 		status, err := adminclient.FetchStatus(ctx, s.cfg.AdminSocket())
 		if err == nil {
 			g := status.Groups
-			// With members of an older version the level stays lower.
-			usable := len(g) > 1 && g[0].Leader != "" && g[0].Level > 1 && (g[0].Level >= command.LevelRecords || len(status.Nodes) > 1)
+			usable := len(g) > 1 && g[0].Leader != ""
 			complete := slices.ContainsFunc(status.Nodes, func(n *adminpb.NodeStatus) bool {
 				return n.Id == status.Self && n.Whole && int(n.VoterIn) == len(g)
 			})

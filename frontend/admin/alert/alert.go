@@ -105,7 +105,7 @@ func (m *Mailer) Run(ctx context.Context) {
 			return
 		case <-cluster.Tick(tick):
 		}
-		if err := m.step(ctx, time.Now()); err != nil && ctx.Err() == nil && !errors.Is(err, commit.ErrUnsupported) {
+		if err := m.step(ctx, time.Now()); err != nil && ctx.Err() == nil {
 			m.Log.Warn("could not mail the status to provider.contact; will try again", "err", err)
 		}
 	}

@@ -280,7 +280,7 @@ func (s *Service) LockAccount(ctx context.Context, address string, password []by
 			err = s.changeRecord(ctx, u, func(r *record) error { r.Code = hashSecret(secret); return nil })
 		}
 	}
-	if err != nil && !errors.Is(err, commit.ErrUnsupported) { // the user must get the code anyway
+	if err != nil { // the user must get the code anyway
 		s.Log.Warn("a recovery code works only with a link from altmail account reset", "err", err)
 	}
 	return code, messages, nil

@@ -69,7 +69,7 @@ type Table struct {
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
 // Add creates a token that expires after ttl, or never for 0, and returns its secret. See Token
-// for domains. Errors are mailstore.ErrBadName, ErrExists, ErrLimit and commit.ErrUnsupported.
+// for domains. Errors are mailstore.ErrBadName, ErrExists and ErrLimit.
 func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.Duration, domains ...string) (secret string, token Token, err error) {
 	if !validName.MatchString(name) {
 		return "", token, provision.NewError(mailstore.ErrBadName, "a token's name has 1 to 64 letters, digits, dots, hyphens and underscores")
@@ -86,7 +86,7 @@ func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.D
 	if ttl > 0 {
 		token.Expires = token.Created.Add(ttl)
 	}
-	return secret, token, commit.ChangeAccountsRecord(ctx, t.Commit, recordName, func(all *[]Token) error {
+	return secret, token, commit.ChangeRecord(ctx, t.Commit, recordName, func(all *[]Token) error {
 		switch {
 		case slices.ContainsFunc(*all, func(t Token) bool { return t.Name == name }):
 			return provision.NewError(mailstore.ErrExists, "there is already a token named %[1]s; choose another name, or run altmail token revoke %[1]s", name)

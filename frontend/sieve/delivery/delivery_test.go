@@ -444,14 +444,6 @@ func TestHandoff(t *testing.T) {
 	w.want("Trash", 1)
 }
 
-func TestOldLevelDeliversPlainly(t *testing.T) {
-	w := newWorld(t, "")
-	w.s = storetest.NewWith(t, storetest.Options{Level: 2})
-	w.a = w.s.Account("anna@example.org", "secret")
-	w.deliver("1")
-	w.want("INBOX", 0)
-}
-
 func BenchmarkDeliver(b *testing.B) {
 	rules := strings.Repeat(`if anyof(address :domain "from" "x.example", header :contains "subject" "sale") { fileinto "Trash"; stop; }`, 10)
 	for _, name := range []string{"no-filter", "no-script", "ten-rules"} {

@@ -14,7 +14,6 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/storetest"
 )
 
 // school is a world with a fake controller.
@@ -154,17 +153,6 @@ func TestTrainingSkips(t *testing.T) {
 	if got := trainer.Stats(); got != (TrainerStats{Skipped: 4}) {
 		t.Errorf("%+v", got)
 	}
-}
-
-// Nodes of the previous release must compute the same state.
-func TestNoLessonsBeforeUpgrade(t *testing.T) {
-	w := &world{T: t, Stack: storetest.NewWith(t, storetest.Options{Level: 2})}
-	s, a := newSchool(w), w.Account("anna@example.org", "secret")
-	s.deliver(a, "", "\r\none")
-	s.copy(a, "INBOX", "Junk", true)
-	s.RaiseLevel(3)
-	s.copy(a, "Junk", "INBOX", true)
-	s.round(s.start(), true, "/learnham one")
 }
 
 func TestOldestLessonsAreDropped(t *testing.T) {

@@ -86,7 +86,7 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 		grants, granted, err = r.Setting(grant.Setting)
 	}
 	var unfinished []cluster.GroupID
-	if err == nil && d.Level() >= command.LevelGrowth {
+	if err == nil {
 		unfinished, err = listUnfinishedGroups(r, f.Groups)
 	}
 	if err := errors.Join(err, r.Close()); err != nil {
@@ -106,7 +106,7 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 		}}},
 	)
 	for _, g := range unfinished { // their former voters are gone
-		cmds = append(cmds, &pb.Command{Level: command.LevelGrowth, Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: uint32(g), Voters: [][]byte{n.ID[:]}}}})
+		cmds = append(cmds, &pb.Command{Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: uint32(g), Voters: [][]byte{n.ID[:]}}}})
 	}
 	if granted && len(grants.Value) > 0 {
 		cmds = append(cmds, &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: grant.Setting}}})

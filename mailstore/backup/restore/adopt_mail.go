@@ -139,7 +139,7 @@ func listDrops(r *state.Reader, gone map[cluster.BodyID]bool) ([]*pb.Command, er
 	err = r.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) {
 		if gone[e.Body.ID] {
 			drop := &pb.ChangeQueue{Action: pb.ChangeQueue_DROP, Ids: [][]byte{slices.Clone(e.ID[:])}}
-			cmds = append(cmds, &pb.Command{Level: command.LevelQueue, Op: &pb.Command_ChangeQueue{ChangeQueue: drop}})
+			cmds = append(cmds, &pb.Command{Op: &pb.Command_ChangeQueue{ChangeQueue: drop}})
 		}
 		return true, nil
 	})

@@ -52,9 +52,6 @@ func SuspendBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail
 	return writeBucket(ring, d, &b.Settings, now)
 }
 
-// ErrNoOffloading means that a snapshot's feature level allows no bucket.
-var ErrNoOffloading = errors.New("the snapshot is from a version without offloading; restore it without --bucket")
-
 // ReplaceBucket makes restored states forget the snapshot's bucket. With next, that folder takes
 // its place, with the former age and size, and the caller stores the offloaded bodies there.
 // With nil, all bodies become local, and the caller stores them on the node.
@@ -73,8 +70,6 @@ func ReplaceBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail
 				return err
 			}
 		}
-	case d.Level() < command.LevelGrowth:
-		return ErrNoOffloading
 	default:
 		if s = *next; former.IsAttached() {
 			s.After, s.MinSize = former.After, former.MinSize
@@ -105,7 +100,7 @@ func recallBodies(m *state.Mail, now time.Time) error {
 				cmds = nil
 			}
 			c = &pb.Recall{}
-			cmds = append(cmds, &pb.Command{Level: command.LevelGrowth, Op: &pb.Command_Recall{Recall: c}})
+			cmds = append(cmds, &pb.Command{Op: &pb.Command_Recall{Recall: c}})
 		}
 		c.Bodies = append(c.Bodies, b.ID[:])
 	}

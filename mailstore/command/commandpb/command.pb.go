@@ -1354,7 +1354,7 @@ type Command_ResealMail struct {
 }
 
 type Command_Enqueue struct {
-	// Mail groups: the outbound queue (level 3).
+	// Mail groups: the outbound queue.
 	Enqueue *Enqueue `protobuf:"bytes,33,opt,name=enqueue,proto3,oneof"`
 }
 
@@ -1379,7 +1379,7 @@ type Command_SetSending struct {
 }
 
 type Command_AddTrace struct {
-	// Mail groups: the trace (level 7).
+	// Mail groups: the trace.
 	AddTrace *AddTrace `protobuf:"bytes,50,opt,name=add_trace,json=addTrace,proto3,oneof"`
 }
 
@@ -1393,7 +1393,7 @@ type Command_SetLevel struct {
 }
 
 type Command_PutScript struct {
-	// Mail groups: Sieve scripts (level 3).
+	// Mail groups: Sieve scripts.
 	PutScript *PutScript `protobuf:"bytes,42,opt,name=put_script,json=putScript,proto3,oneof"`
 }
 
@@ -1402,12 +1402,12 @@ type Command_ChangeScript struct {
 }
 
 type Command_Batch struct {
-	// Mail groups (level 4).
+	// Mail groups.
 	Batch *Batch `protobuf:"bytes,44,opt,name=batch,proto3,oneof"`
 }
 
 type Command_SetUndelete struct {
-	// Mail groups: undelete (level 7).
+	// Mail groups: undelete.
 	SetUndelete *SetUndelete `protobuf:"bytes,45,opt,name=set_undelete,json=setUndelete,proto3,oneof"`
 }
 
@@ -1420,7 +1420,7 @@ type Command_PurgeDeleted struct {
 }
 
 type Command_SetOffload struct {
-	// Mail groups: bodies in a bucket (level 8).
+	// Mail groups: bodies in a bucket.
 	SetOffload *SetOffload `protobuf:"bytes,52,opt,name=set_offload,json=setOffload,proto3,oneof"`
 }
 
@@ -1536,7 +1536,6 @@ type Command_DropRoot struct {
 }
 
 type Command_PutRecord struct {
-	// Directory (level 7).
 	PutRecord *PutRecord `protobuf:"bytes,84,opt,name=put_record,json=putRecord,proto3,oneof"`
 }
 
@@ -1549,7 +1548,6 @@ type Command_ReleaseHold struct {
 }
 
 type Command_RemoveToken struct {
-	// Directory (level 8).
 	RemoveToken *RemoveToken `protobuf:"bytes,87,opt,name=remove_token,json=removeToken,proto3,oneof"`
 }
 
@@ -2403,7 +2401,7 @@ type Append struct {
 	// mailbox must have been adopted.
 	SourceUids []uint32 `protobuf:"varint,6,rep,packed,name=source_uids,json=sourceUids,proto3" json:"source_uids,omitempty"`
 	KeepUids   bool     `protobuf:"varint,7,opt,name=keep_uids,json=keepUids,proto3" json:"keep_uids,omitempty"`
-	// mailbox_name is the hash of the mailbox's name, in place of mailbox (level 4).
+	// mailbox_name is the hash of the mailbox's name, in place of mailbox.
 	MailboxName   []byte `protobuf:"bytes,8,opt,name=mailbox_name,json=mailboxName,proto3" json:"mailbox_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2737,7 +2735,7 @@ type Copy struct {
 	// no keywords (RFC 4314 section 4).
 	Drop         uint32 `protobuf:"varint,6,opt,name=drop,proto3" json:"drop,omitempty"`
 	DropKeywords bool   `protobuf:"varint,7,opt,name=drop_keywords,json=dropKeywords,proto3" json:"drop_keywords,omitempty"`
-	// target_name is the hash of the target's name, in place of target (level 4).
+	// target_name is the hash of the target's name, in place of target.
 	TargetName    []byte `protobuf:"bytes,8,opt,name=target_name,json=targetName,proto3" json:"target_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2841,7 +2839,7 @@ type CreateMailbox struct {
 	// inherit is the mailbox whose access list the new one begins with (RFC 4314
 	// section 4); 0: none.
 	Inherit uint32 `protobuf:"varint,6,opt,name=inherit,proto3" json:"inherit,omitempty"`
-	// inherit_name is the hash of that mailbox's name, in place of inherit (level 4).
+	// inherit_name is the hash of that mailbox's name, in place of inherit.
 	// The mailbox must exist.
 	InheritName   []byte `protobuf:"bytes,7,opt,name=inherit_name,json=inheritName,proto3" json:"inherit_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3581,7 +3579,7 @@ func (x *CloseHandoff) GetId() []byte {
 type BodyLost struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Body          []byte                 `protobuf:"bytes,1,opt,name=body,proto3" json:"body,omitempty"`
-	Suffix        uint64                 `protobuf:"fixed64,2,opt,name=suffix,proto3" json:"suffix,omitempty"` // level 8; if set, the body must be offloaded under it
+	Suffix        uint64                 `protobuf:"fixed64,2,opt,name=suffix,proto3" json:"suffix,omitempty"` // if set, the body must be offloaded under it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4218,7 +4216,7 @@ type Enqueue struct {
 	Forward  bool                   `protobuf:"varint,9,opt,name=forward,proto3" json:"forward,omitempty"` // the account did not write the message
 	// With forward: a script wrote it. It is sent even if forwarding has ended.
 	Automatic bool `protobuf:"varint,10,opt,name=automatic,proto3" json:"automatic,omitempty"`
-	// Level 5, not with forward: a filter takes the message for spam. It is held,
+	// Not with forward: a filter takes the message for spam. It is held,
 	// and its recipients count as refused.
 	Spam  bool          `protobuf:"varint,11,opt,name=spam,proto3" json:"spam,omitempty"`
 	Cause Enqueue_Cause `protobuf:"varint,12,opt,name=cause,proto3,enum=altmail.command.v1.Enqueue_Cause" json:"cause,omitempty"` // only with forward
@@ -4492,10 +4490,9 @@ type Finish struct {
 	Pass          bool                   `protobuf:"varint,5,opt,name=pass,proto3" json:"pass,omitempty"`                                  // another node makes the next attempt
 	Notice        *Placed                `protobuf:"bytes,6,opt,name=notice,proto3" json:"notice,omitempty"`                               // a delivery status notification for the account's INBOX
 	Delayed       bool                   `protobuf:"varint,7,opt,name=delayed,proto3" json:"delayed,omitempty"`                            // the delay notice is not due any more
-	Unknown       uint32                 `protobuf:"varint,8,opt,name=unknown,proto3" json:"unknown,omitempty"`                            // below level 5: the number of refused recipients
 	Neutral       bool                   `protobuf:"varint,9,opt,name=neutral,proto3" json:"neutral,omitempty"`                            // the results count neither for nor against the account
 	NullSender    bool                   `protobuf:"varint,10,opt,name=null_sender,json=nullSender,proto3" json:"null_sender,omitempty"`   // refusals do not end forwarding to a target
-	NoticeTrace   []byte                 `protobuf:"bytes,20,opt,name=notice_trace,json=noticeTrace,proto3" json:"notice_trace,omitempty"` // level 7: a sealed event for the notice, or empty
+	NoticeTrace   []byte                 `protobuf:"bytes,20,opt,name=notice_trace,json=noticeTrace,proto3" json:"notice_trace,omitempty"` // a sealed event for the notice, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4577,13 +4574,6 @@ func (x *Finish) GetDelayed() bool {
 		return x.Delayed
 	}
 	return false
-}
-
-func (x *Finish) GetUnknown() uint32 {
-	if x != nil {
-		return x.Unknown
-	}
-	return 0
 }
 
 func (x *Finish) GetNeutral() bool {
@@ -5434,7 +5424,7 @@ type AddAccount struct {
 	Credential    *Credential            `protobuf:"bytes,5,opt,name=credential,proto3" json:"credential,omitempty"`
 	QuotaBytes    uint64                 `protobuf:"varint,6,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
 	QuotaMessages uint64                 `protobuf:"varint,7,opt,name=quota_messages,json=quotaMessages,proto3" json:"quota_messages,omitempty"`
-	Record        *PutRecord             `protobuf:"bytes,12,opt,name=record,proto3" json:"record,omitempty"` // level 7: its first record; account and version are ignored
+	Record        *PutRecord             `protobuf:"bytes,12,opt,name=record,proto3" json:"record,omitempty"` // its first record; account and version are ignored
 	Traits        *AddressTraits         `protobuf:"bytes,13,opt,name=traits,proto3" json:"traits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5806,7 +5796,7 @@ type SetCredential struct {
 	Only       bool                   `protobuf:"varint,3,opt,name=only,proto3" json:"only,omitempty"`
 	Existing   bool                   `protobuf:"varint,4,opt,name=existing,proto3" json:"existing,omitempty"`
 	Version    *uint64                `protobuf:"varint,5,opt,name=version,proto3,oneof" json:"version,omitempty"`
-	// Level 7, with only: credentials that have a label (app passwords) stay.
+	// With only: credentials that have a label (app passwords) stay.
 	KeepLabeled   bool `protobuf:"varint,6,opt,name=keep_labeled,json=keepLabeled,proto3" json:"keep_labeled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6352,7 +6342,7 @@ func (x *ShredAccount) GetId() uint64 {
 	return 0
 }
 
-// PutGroup lists a mail group. With voters (level 8), the group is forming and takes no
+// PutGroup lists a mail group. With voters, the group is forming and takes no
 // accounts. Without, it is ready.
 type PutGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7304,14 +7294,14 @@ type Deliver_To struct {
 	Account uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
 	Mailbox []byte                 `protobuf:"bytes,2,opt,name=mailbox,proto3" json:"mailbox,omitempty"` // hash of the target; INBOX when it does not exist
 	Message *Placed                `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	// Level 3. Unless the account's scripts have had this many changes, the
+	// Unless the account's scripts have had this many changes, the
 	// whole command is STALE.
 	Scripts *uint64 `protobuf:"varint,4,opt,name=scripts,proto3,oneof" json:"scripts,omitempty"`
-	// Level 3. It replaces the copy above, which is then stored only if a
+	// It replaces the copy above, which is then stored only if a
 	// redirect is refused and there is no other copy.
 	Filtered      *Filtered       `protobuf:"bytes,5,opt,name=filtered,proto3" json:"filtered,omitempty"`
-	Trace         []byte          `protobuf:"bytes,20,opt,name=trace,proto3" json:"trace,omitempty"`                                // level 7: a sealed event, or empty
-	SenderTrace   *AddTrace_Event `protobuf:"bytes,21,opt,name=sender_trace,json=senderTrace,proto3" json:"sender_trace,omitempty"` // level 7: the event of a local sender
+	Trace         []byte          `protobuf:"bytes,20,opt,name=trace,proto3" json:"trace,omitempty"`                                // a sealed event, or empty
+	SenderTrace   *AddTrace_Event `protobuf:"bytes,21,opt,name=sender_trace,json=senderTrace,proto3" json:"sender_trace,omitempty"` // the event of a local sender
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7903,7 +7893,7 @@ type Enqueue_Entry struct {
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`               // the sealed message key
 	Recipients    [][]byte               `protobuf:"bytes,4,rep,name=recipients,proto3" json:"recipients,omitempty"` // a 16-byte hash of each address
 	Exempt        bool                   `protobuf:"varint,5,opt,name=exempt,proto3" json:"exempt,omitempty"`        // with forward: its cause is EXEMPT
-	Trace         []byte                 `protobuf:"bytes,20,opt,name=trace,proto3" json:"trace,omitempty"`          // level 7: a sealed event, or empty
+	Trace         []byte                 `protobuf:"bytes,20,opt,name=trace,proto3" json:"trace,omitempty"`          // a sealed event, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8054,10 +8044,10 @@ type Finish_Recipient struct {
 	Index  uint32                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	Status uint32                 `protobuf:"varint,2,opt,name=status,proto3" json:"status,omitempty"` // mailstore.SendStatus
 	Reply  []byte                 `protobuf:"bytes,3,opt,name=reply,proto3" json:"reply,omitempty"`    // sealed
-	// Level 5: the failure counts against the account, or against the target
+	// The failure counts against the account, or against the target
 	// if the entry is forwarded.
 	Refused       bool   `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
-	Trace         []byte `protobuf:"bytes,20,opt,name=trace,proto3" json:"trace,omitempty"` // level 7: a sealed event, or empty
+	Trace         []byte `protobuf:"bytes,20,opt,name=trace,proto3" json:"trace,omitempty"` // a sealed event, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8696,7 +8686,7 @@ const file_command_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x12\n" +
 	"\x04wait\x18\x03 \x01(\x04R\x04wait\x12\x14\n" +
-	"\x05renew\x18\x04 \x01(\bR\x05renew\"\xe7\x03\n" +
+	"\x05renew\x18\x04 \x01(\bR\x05renew\"\xcd\x03\n" +
 	"\x06Finish\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12D\n" +
@@ -8707,7 +8697,6 @@ const file_command_proto_rawDesc = "" +
 	"\x04pass\x18\x05 \x01(\bR\x04pass\x122\n" +
 	"\x06notice\x18\x06 \x01(\v2\x1a.altmail.command.v1.PlacedR\x06notice\x12\x18\n" +
 	"\adelayed\x18\a \x01(\bR\adelayed\x12\x18\n" +
-	"\aunknown\x18\b \x01(\rR\aunknown\x12\x18\n" +
 	"\aneutral\x18\t \x01(\bR\aneutral\x12\x1f\n" +
 	"\vnull_sender\x18\n" +
 	" \x01(\bR\n" +

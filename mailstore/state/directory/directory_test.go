@@ -171,8 +171,7 @@ func TestDirectoryCluster(t *testing.T) {
 	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: statetest.ID(7)}}})
 	r.do(pb.Code_NO_SUCH, &pb.Command{Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: statetest.ID(21), PublicKey: []byte("k7")}}})
 	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: statetest.ID(22), PublicKey: []byte("other")}}})
-	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: command.LevelGrowth}}})
-	revoke := &pb.Command{Level: command.LevelGrowth, Op: &pb.Command_RemoveToken{RemoveToken: &pb.RemoveToken{Id: statetest.ID(22)}}}
+	revoke := &pb.Command{Op: &pb.Command_RemoveToken{RemoveToken: &pb.RemoveToken{Id: statetest.ID(22)}}}
 	r.do(pb.Code_OK, revoke)
 	r.do(pb.Code_NO_SUCH, revoke)
 	r.do(pb.Code_NO_SUCH, &pb.Command{Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: statetest.ID(22), PublicKey: []byte("other")}}})

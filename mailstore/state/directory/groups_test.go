@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
@@ -13,14 +12,13 @@ import (
 // and keeps accounts out until the group is ready.
 func TestFormingGroup(t *testing.T) {
 	r := newRig(t)
-	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: command.LevelGrowth}}})
 	for i, name := range []string{"one", "two", "leaving"} {
 		r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
 			Id: statetest.ID(byte(i + 1)), Name: name, Address: "h:1", PublicKey: []byte(name), Leaving: i == 2, ExpectNew: true,
 		}}})
 	}
 	begin := func(voter byte) *pb.Command {
-		return &pb.Command{Level: command.LevelGrowth, Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 2, Voters: [][]byte{statetest.ID(voter)}, ExpectNew: true}}}
+		return &pb.Command{Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 2, Voters: [][]byte{statetest.ID(voter)}, ExpectNew: true}}}
 	}
 	account := &pb.Command{Op: &pb.Command_AddAccount{AddAccount: &pb.AddAccount{Id: 1, Group: 2, WrappedKeys: []byte("keys"), Address: statetest.Name("anna"), Credential: cred(1)}}}
 	want := func(ready []cluster.GroupID, forming map[cluster.GroupID][]cluster.NodeID) {

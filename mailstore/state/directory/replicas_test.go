@@ -75,9 +75,9 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 	case 21:
 		return &pb.Command{Op: &pb.Command_PutToken{PutToken: &pb.PutToken{Id: statetest.ID(b), Verifier: sealed(), Expires: statetest.StartTime + uint64(rng.IntN(100_000))}}}
 	case 23:
-		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: id, Name: addr, Value: []byte{b}, Version: other - 1}}}
+		return &pb.Command{Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: id, Name: addr, Value: []byte{b}, Version: other - 1}}}
 	case 24:
-		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: id, Credential: cred(b), Only: true, KeepLabeled: true}}}
+		return &pb.Command{Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: id, Credential: cred(b), Only: true, KeepLabeled: true}}}
 	case 26, 27, 28, 29:
 		c := &pb.ChangeAccount{Id: id, Step: new(uint32(other)), Erase: rng.IntN(10) == 0, Hold: uint64(rng.IntN(3) * 2000)}
 		c.Suspended = []*bool{nil, new(true), new(false)}[rng.IntN(3)]
@@ -89,9 +89,9 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 				*hash = statetest.Hash(string('a' + rune(rng.IntN(5))))
 			}
 		}
-		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_ChangeAccount{ChangeAccount: c}}
+		return &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: c}}
 	case 30:
-		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_ReleaseHold{ReleaseHold: &pb.ReleaseHold{Hash: statetest.Hash(addr)}}}
+		return &pb.Command{Op: &pb.Command_ReleaseHold{ReleaseHold: &pb.ReleaseHold{Hash: statetest.Hash(addr)}}}
 	case 22:
 		return &pb.Command{Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: statetest.ID(b), PublicKey: []byte{b}}}}
 	}

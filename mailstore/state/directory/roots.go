@@ -59,7 +59,7 @@ func (r *RootRow) decode(v []byte) error {
 const accountSettings = "imap/mask/"
 
 // sealedByAccount reports whether a setting is sealed under an account's keys. All
-// others are sealed under a root key. Names in "account/" need command.LevelQueue.
+// others are sealed under a root key.
 func sealedByAccount(name string) bool {
 	return strings.HasPrefix(name, accountSettings) || strings.HasPrefix(name, "account/")
 }

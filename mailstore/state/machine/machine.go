@@ -145,9 +145,6 @@ func (m *Machine) Group() cluster.GroupID { return m.group }
 // an executor may call it.
 func (m *Machine) EntryTime() uint64 { return m.clock.time }
 
-// EntryLevel is EntryTime for the feature level.
-func (m *Machine) EntryLevel() uint32 { return m.clock.level }
-
 // Applied implements cluster.Machine.
 func (m *Machine) Applied() (index, term uint64) {
 	m.mu.Lock()

@@ -101,9 +101,7 @@ func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *r
 	if err := checkRoom(o.bodies.Usage(), needed, former.Offloaded.Bytes, opt.Bucket != nil); err != nil {
 		return sum, err
 	}
-	if err := restore.ReplaceBucket(ring, o.states.Directory(), o.listMail(), opt.Bucket, time.Now()); errors.Is(err, restore.ErrNoOffloading) {
-		return sum, exit.With(exit.Usage, err)
-	} else if err != nil {
+	if err := restore.ReplaceBucket(ring, o.states.Directory(), o.listMail(), opt.Bucket, time.Now()); err != nil {
 		return sum, err
 	}
 	var folder *offload.Folder

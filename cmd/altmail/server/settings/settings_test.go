@@ -13,7 +13,6 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -69,14 +68,6 @@ func TestConcurrentChanges(t *testing.T) {
 	wg.Wait()
 	if r, err := lookup.ReadRecord[record](store.Lookup, recordName); err != nil || r.Version != 4 || !maps.Equal(r.Values, want) {
 		t.Errorf("%+v, %v", r, err)
-	}
-}
-
-// An older member would ignore a setting, and could not reseal the record.
-func TestChangeWaitsForTheUpgrade(t *testing.T) {
-	m := newManager(t, storetest.NewWith(t, storetest.Options{Level: 5}))
-	if _, err := m.Change(t.Context(), map[string]string{"stale_reads": "true"}, nil); err != commit.ErrUnsupported {
-		t.Errorf("got %v", err)
 	}
 }
 

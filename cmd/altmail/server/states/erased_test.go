@@ -22,11 +22,10 @@ func TestDeadRows(t *testing.T) {
 	t.Cleanup(func() { statetest.NoError(t, db.Close()) })
 	s, machines, index := New(), map[cluster.GroupID]cluster.Machine{}, map[cluster.GroupID]uint64{}
 	now := time.UnixMilli(statetest.StartTime)
-	apply := func(g cluster.GroupID, level uint32, commands ...*pb.Command) {
+	apply := func(g cluster.GroupID, commands ...*pb.Command) {
 		t.Helper()
 		for _, c := range commands {
 			index[g]++
-			c.Level = level
 			at := uint64(now.UnixMilli())
 			out, err := machines[g].Apply([]cluster.Entry{{
 				Index: index[g], Term: 1, Kind: cluster.KindCommand, Time: at, First: at, Op: statetest.OpID(index[g]), Command: statetest.Encode(t, c),
@@ -41,10 +40,9 @@ func TestDeadRows(t *testing.T) {
 		machines[g], err = s.Open(db, g, Hooks{Directory: func() {}, Dead: func(cluster.GroupID, uint64, []cluster.BodyID) {}})
 		statetest.NoError(t, err)
 		t.Cleanup(func() { statetest.NoError(t, machines[g].Close()) })
-		apply(g, 1, &pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: command.LevelAccounts}}})
 	}
-	toDirectory := func(c ...*pb.Command) { apply(cluster.Directory, command.LevelAccounts, c...) }
-	toMail := func(c ...*pb.Command) { apply(1, command.LevelAccounts, c...) }
+	toDirectory := func(c ...*pb.Command) { apply(cluster.Directory, c...) }
+	toMail := func(c ...*pb.Command) { apply(1, c...) }
 	expect := func(want string) {
 		t.Helper()
 		if got, err := s.FindDeadRows(now, 3*time.Hour); err != nil || !strings.Contains(got, want) || want == "" && got != "" {
