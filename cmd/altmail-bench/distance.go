@@ -14,7 +14,6 @@ import (
 type benchDistanceCmd struct {
 	jsonFlag
 	binFlag
-	Before    string        `help:"An older altmail program to compare with. It takes part in the first round only, except in the part smtp." type:"existingfile" placeholder:"FILE"`
 	Parts     []string      `help:"What to measure. follower: mbsync and pipelined commands at a follower. trips: round trips per action, at 40 ms. client: mbsync from a distance. local: pipelined commands without any delay. smtp: 64 connections with and without the delay. cities: leaders and times at unequal distances. Default: all." placeholder:"PART"`
 	Rounds    int           `help:"How often each server is measured, all in turn." default:"3"`
 	RTT       lab.RTT       `name:"rtt" help:"Round trip time between the nodes in the parts follower, client and smtp: one for all pairs, or three for the pairs 1-2, 1-3 and 2-3." default:"20ms"`
@@ -31,7 +30,7 @@ func (c *benchDistanceCmd) Run(e *env) error {
 		return err
 	}
 	r, err := distance.Run(e.ctx, distance.Options{
-		Altmail: bin, Before: c.Before, Parts: c.Parts, Rounds: c.Rounds, Quick: c.Quick,
+		Altmail: bin, Parts: c.Parts, Rounds: c.Rounds, Quick: c.Quick,
 		RTT: c.RTT, ClientRTT: c.ClientRTT, Cities: c.Cities, Settle: c.Settle,
 		Command: commandLine(os.Args[1:]), Log: e.stderr,
 	})

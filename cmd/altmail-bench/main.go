@@ -30,10 +30,8 @@ type cli struct {
 	Idle     benchIdleCmd     `cmd:"" help:"Time from a delivery's answer to its EXISTS on an IDLE; with --memory, what idle connections cost; with --all, the time to notify very many."`
 	Login    benchLoginCmd    `cmd:"" help:"Log in and out by IMAP over new connections."`
 	Failover benchFailoverCmd `cmd:"" help:"Kill the node that leads, again and again, and time the first answered write on every survivor."`
-	Backfill benchBackfillCmd `cmd:"" help:"Stop a node, deliver mail, start it again, and time how long it takes until it holds everything, and what that costs the others."`
-	Growth   benchGrowthCmd   `cmd:"" help:"Fill a mailbox and make accounts, and measure delivery, SELECT, memory and disk at each power of ten. With --previous, compare the costs of a large store in two builds."`
+	Growth   benchGrowthCmd   `cmd:"" help:"Fill a node to several sizes, and measure its speed, memory, erasure, restart and what a bucket saves."`
 	Relay    benchRelayCmd    `cmd:"" help:"Submit mail for the outside to altmail and Postfix in turn, and time its arrival at a local sink."`
-	Filter   benchFilterCmd   `cmd:"" help:"Deliver signed mail through SPF, DKIM, DMARC and a Sieve script, to altmail and to Postfix with Dovecot in turn."`
 	Distance benchDistanceCmd `cmd:"" help:"Put altmail's nodes apart, and time mbsync, pipelined IMAP commands and deliveries, next to Dovecot."`
 	Faults   benchFaultsCmd   `cmd:"" help:"Inject faults into an altmail cluster and check its contents against the answers that clients got."`
 	Compare  benchCompareCmd  `cmd:"" help:"Start other mail servers and altmail in turn, do the same work with each, and report figures, ratios and plots."`

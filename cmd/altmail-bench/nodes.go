@@ -150,12 +150,6 @@ func (d *demoNodes) Leader(ctx context.Context, a load.Account) (int, error) {
 // Kill does not wait for the exit, which would delay the probes of a failover.
 func (d *demoNodes) Kill(node int) error { return d.cluster.Nodes[node].Signal(syscall.SIGKILL) }
 
-func (d *demoNodes) Stop(_ context.Context, node int) error { return d.cluster.Nodes[node].Terminate() }
-
-func (d *demoNodes) Start(ctx context.Context, node int) error {
-	return d.cluster.StartNode(ctx, d.cluster.Nodes[node])
-}
-
 // Restart waits until the restarted node itself reports a healthy cluster: the others may
 // not have noticed yet that it was down. The wait is measured, so it polls often.
 func (d *demoNodes) Restart(ctx context.Context, node int) error {
@@ -213,3 +207,5 @@ func (n *shellNodes) Restart(ctx context.Context, node int) error {
 	n.pids[node] = pid
 	return nil
 }
+
+func benchAddress(i int) string { return fmt.Sprintf("bench%d@altmail.example", i) }

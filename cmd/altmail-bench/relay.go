@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/cluster/ports"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
 type benchRelayCmd struct {
@@ -119,13 +120,11 @@ func (c *benchRelayCmd) measureDeadQueue(e *env, t *load.Target, dir string, mai
 				return e.ctx.Err()
 			case <-time.After(c.Watch * time.Duration(i+1) / 2):
 			}
-			h, err := readReplica(e.ctx, cfg.AdminSocket())
+			committed, err := countCommitted(e.ctx, cfg.AdminSocket())
 			if err != nil {
 				return err
 			}
-			for _, index := range h.Commit {
-				entries += sign * int64(index)
-			}
+			entries += sign * committed
 			for node, pid := range pids {
 				stat, err := process.ReadStat(pid)
 				if err != nil {
@@ -144,4 +143,24 @@ func (c *benchRelayCmd) measureDeadQueue(e *env, t *load.Target, dir string, mai
 		}
 	}
 	return nil
+}
+
+// countCommitted returns the sum of the commit indexes of a node's groups.
+func countCommitted(ctx context.Context, socket string) (int64, error) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	r, err := adminAt(socket).Stats(ctx, &adminpb.StatsRequest{})
+	if err != nil {
+		return 0, err
+	}
+	var sum int64
+	for _, s := range r.Stats {
+		if strings.HasPrefix(s.Name, "altmail_raft_commit_index.") {
+			sum += int64(s.Value)
+		}
+	}
+	if sum == 0 {
+		return 0, errors.New("the node's statistics lack the commit index")
+	}
+	return sum, nil
 }

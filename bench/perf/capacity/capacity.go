@@ -1,8 +1,5 @@
-// Package capacity measures what a large store costs a node, in two builds of altmail.
-//
-// For each size the previous build fills one node and is measured. The node is then
-// upgraded in place and measured again, so both builds see the same store, and the disk
-// holds at most two copies of it.
+// Package capacity measures how the costs of a node grow with its store. For each size it
+// fills one node and then measures the selected parts.
 package capacity
 
 import (
@@ -25,23 +22,25 @@ import (
 // The parts of a run.
 const (
 	partMemory  = "memory"
+	partRestart = "restart"
 	partErase   = "erase"
 	partOffload = "offload"
 )
 
-var allParts = []string{partMemory, partErase, partOffload}
+var allParts = []string{partMemory, partRestart, partErase, partOffload}
 
 // minSize is the smallest store, in messages.
 const minSize = 4 * erasedMessages
 
-// Options configure Run. Only Dir, Parts and RTT are optional.
+// Options configure Run. Only Dir, Accounts, Parts and RTT are optional.
 type Options struct {
-	Altmail, Previous string   // the programs
-	Dir               string   // where the scratch directory is made; empty: the system's
-	Sizes             []int    // messages of each store, ascending
-	Parts             []string // memory, erase, offload; empty: all
-	Source            corpus.Source
-	StoreNodes        int // of Garage: 1 or 3
+	Altmail    string   // the program
+	Dir        string   // where the scratch directory is made; empty: the system's
+	Sizes      []int    // messages of each store, ascending
+	Accounts   int      // the least number of accounts that share a store
+	Parts      []string // of memory, restart, erase and offload; empty means all
+	Source     corpus.Source
+	StoreNodes int // of Garage: 1 or 3
 	// RTT, if set, adds a small cluster of three nodes that far apart to the part offload.
 	RTT lab.RTT
 	// Each delivery rate is the median of Rounds runs, of Count messages over Connections.
@@ -59,12 +58,14 @@ func (o *Options) check() error {
 	switch {
 	case len(o.Sizes) == 0 || o.Sizes[0] < minSize || !slices.IsSorted(o.Sizes):
 		return fmt.Errorf("%w: the sizes must ascend from at least %d messages", load.ErrTarget, minSize)
+	case o.Accounts > o.Sizes[0]:
+		return fmt.Errorf("%w: a store needs at least as many messages as accounts", load.ErrTarget)
 	case slices.ContainsFunc(o.Parts, func(p string) bool { return !slices.Contains(allParts, p) }):
 		return fmt.Errorf("%w: the parts are %q", load.ErrTarget, allParts)
 	case min(o.Connections, o.Count, o.Rounds) < 1 || o.StoreNodes != 1 && o.StoreNodes != 3:
 		return fmt.Errorf("%w: connections, count and rounds must be positive, and Garage has 1 or 3 nodes", load.ErrTarget)
 	case o.hasPart(partOffload) && !hasLargeMessage(o.Source, o.Sizes[0]/minAccounts):
-		return fmt.Errorf("%w: the messages are too short to be offloaded; give --size 0, or --parts memory,erase", load.ErrTarget)
+		return fmt.Errorf("%w: the messages are too short to be offloaded; give --size 0, or --parts memory,restart,erase", load.ErrTarget)
 	case o.hasPart(partOffload):
 		_, err := garage.Find()
 		return err
@@ -90,20 +91,26 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 		return nil, err
 	}
 	r := &Result{Date: time.Now(), Command: o.Command}
-	var err error
-	for _, size := range o.Sizes {
-		p := &Point{Messages: size, Nodes: 1}
-		if err = r.addPoint(ctx, &o, p, (*store).compareBuilds); err != nil {
-			break
-		}
-	}
-	if err == nil && o.hasPart(partOffload) && !o.RTT.IsZero() {
-		err = r.addPoint(ctx, &o, &Point{Messages: minSize, Nodes: 3, RTT: o.RTT.String()}, (*store).measureAtDistance)
-	}
+	err := r.addPoints(ctx, &o)
 	if len(r.Points) == 0 {
 		return nil, err
 	}
 	return r, err
+}
+
+// addPoints measures all stores, and stops at the first error.
+func (r *Result) addPoints(ctx context.Context, o *Options) error {
+	for _, size := range o.Sizes {
+		p := &Point{Messages: size, Nodes: 1}
+		if err := r.addPoint(ctx, o, p, (*store).measureParts); err != nil {
+			return err
+		}
+	}
+	if !o.hasPart(partOffload) || o.RTT.IsZero() {
+		return nil
+	}
+	p := &Point{Messages: max(minSize, o.Accounts), Nodes: 3, RTT: o.RTT.String()}
+	return r.addPoint(ctx, o, p, (*store).measureAtDistance)
 }
 
 // addPoint measures one store in a scratch directory, which it removes.
@@ -112,7 +119,7 @@ func (r *Result) addPoint(ctx context.Context, o *Options, p *Point, measure fun
 	if err != nil {
 		return err
 	}
-	p.Previous, p.Current = Figures{}, Figures{}
+	p.Figures = Figures{}
 	s := &store{o: o, point: p, dir: dir, began: time.Now()}
 	if err = measure(s, ctx); err != nil {
 		err = fmt.Errorf("%d messages: %w", p.Messages, err)
@@ -120,48 +127,31 @@ func (r *Result) addPoint(ctx context.Context, o *Options, p *Point, measure fun
 			err = fmt.Errorf("%w\n%s", err, s.node().Log(10))
 		}
 	}
-	if len(p.Previous)+len(p.Current) > 0 {
+	if len(p.Figures) > 0 {
 		r.Points = append(r.Points, p)
 	}
 	return errors.Join(err, s.stop(), os.RemoveAll(dir))
 }
 
-// compareBuilds fills one node and measures it with both builds.
-func (s *store) compareBuilds(ctx context.Context) (err error) {
-	launch := lab.Launch{Bin: s.o.Previous, Dir: filepath.Join(s.dir, "altmail"), Nodes: 1, MailGroups: 1, Plain: true, DefaultCache: true}
-	if s.cluster, err = launch.Start(ctx); err != nil {
+// measureParts fills one node, restarts it and measures the selected parts.
+func (s *store) measureParts(ctx context.Context) error {
+	launch := lab.Launch{
+		Bin:          s.o.Altmail,
+		Dir:          filepath.Join(s.dir, "altmail"),
+		Nodes:        1,
+		MailGroups:   1,
+		Plain:        true,
+		DefaultCache: true,
+	}
+	var err error
+	s.cluster, err = launch.Start(ctx)
+	if err != nil {
 		return err
 	}
 	if err := s.fillAccounts(ctx); err != nil {
 		return err
 	}
-	if err := s.measureMemoryAndErasure(ctx, s.point.Previous); err != nil {
-		return err
-	}
-	if s.o.hasPart(partOffload) {
-		if err := s.measureDiskAndJoin(ctx, s.point.Previous); err != nil {
-			return err
-		}
-	}
-	s.logStep("upgrading")
-	s.cluster.Bin = s.o.Altmail
-	if err := s.measureMemoryAndErasure(ctx, s.point.Current); err != nil {
-		return err
-	}
-	if !s.o.hasPart(partOffload) {
-		return nil
-	}
-	if err := s.offloadBodies(ctx); err != nil {
-		return err
-	}
-	if err := s.measureDiskAndJoin(ctx, s.point.Current); err != nil {
-		return err
-	}
-	return s.measureOutage(ctx)
-}
-
-// measureMemoryAndErasure restarts the node with the cluster's program and runs those parts.
-func (s *store) measureMemoryAndErasure(ctx context.Context, f Figures) error {
+	// The restart drops the memory that only the filling needed.
 	if err := s.node().Terminate(); err != nil {
 		return err
 	}
@@ -171,15 +161,50 @@ func (s *store) measureMemoryAndErasure(ctx context.Context, f Figures) error {
 	if err := s.waitComplete(ctx, s.node()); err != nil {
 		return err
 	}
-	if s.o.hasPart(partMemory) {
-		if err := s.measureMemory(ctx, f); err != nil {
-			return err
+	measures := map[string]func(context.Context) error{
+		partMemory:  s.measureMemory,
+		partRestart: s.measureRestart,
+		partErase:   s.measureErasure,
+		partOffload: s.measureOffload,
+	}
+	for _, part := range allParts {
+		if !s.o.hasPart(part) {
+			continue
+		}
+		if err := measures[part](ctx); err != nil {
+			return fmt.Errorf("part %s: %w", part, err)
 		}
 	}
-	if s.o.hasPart(partErase) {
-		return s.measureErasure(ctx, f)
-	}
 	return nil
+}
+
+// measureRestart measures the time from kill -9 until the node has answered a login and a SELECT.
+func (s *store) measureRestart(ctx context.Context) error {
+	s.logStep("killing and restarting")
+	var seconds []float64
+	for range s.o.Rounds {
+		began := time.Now()
+		if err := s.node().Kill(); err != nil {
+			return err
+		}
+		if err := s.cluster.StartNode(ctx, s.node()); err != nil {
+			return err
+		}
+		var refusal error
+		err := waitFor(ctx, "a SELECT", 10*time.Millisecond, func() (bool, error) {
+			if ended, err := s.node().Ended(); ended {
+				return false, errors.Join(errors.New("the node has ended"), err)
+			}
+			refusal = s.runCommands(0, "SELECT INBOX")
+			return refusal == nil, nil
+		})
+		if err != nil {
+			return errors.Join(err, refusal)
+		}
+		seconds = append(seconds, time.Since(began).Seconds())
+	}
+	s.point.Figures[restartTime] = median(seconds)
+	return s.waitComplete(ctx, s.node())
 }
 
 // measureAtDistance measures an outage of the store with three nodes that are apart.

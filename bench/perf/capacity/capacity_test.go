@@ -63,12 +63,12 @@ func TestBucketStatus(t *testing.T) {
 
 func TestResultFiles(t *testing.T) {
 	r := &Result{Points: []*Point{
-		{Messages: 1000, Previous: Figures{erasureBytes: 50, memory: 100}, Current: Figures{erasureBytes: 0.2, rateRunning: 800, rateStopped: 600}},
-		{Messages: 10000, Previous: Figures{erasureBytes: 500}, Current: Figures{}},
+		{Messages: 1000, Figures: Figures{erasureBytes: 0.2, memory: 100}},
+		{Messages: 10000, Figures: Figures{erasureBytes: 50, rateStopped: 600}},
 	}}
 	var b bytes.Buffer
 	must(t, r.Text(&b))
-	for _, want := range []string{`erase 100 messages +50.0 +0.200 +0.00400 × +≤ 0.01 ×`, `memory +100 +– +≤ 0.5 ×`, `stopped +– +600 +0.750 ×`} {
+	for _, want := range []string{`erase 100 messages +0.200 +50.0`, `memory +100 +–`, `stopped +– +600`} {
 		if !regexp.MustCompile(want).Match(b.Bytes()) {
 			t.Errorf("no line matches %q:\n%s", want, &b)
 		}

@@ -22,8 +22,8 @@ const (
 
 // measureErasure expunges messages that are spread evenly over the store, and counts the
 // bytes written to the body files until the node reports them as erased. The sizes of the
-// files miss writes in place, and older builds have no counter, so the larger figure counts.
-func (s *store) measureErasure(ctx context.Context, f Figures) (err error) {
+// files miss writes in place, so the node's counter is used if it is larger.
+func (s *store) measureErasure(ctx context.Context) (err error) {
 	s.logStep("erasing %d messages", erasedMessages)
 	w := &writeWatcher{dir: s.bodyDir()}
 	defer func() { err = errors.Join(err, w.close()) }()
@@ -38,7 +38,7 @@ func (s *store) measureErasure(ctx context.Context, f Figures) (err error) {
 	if err != nil {
 		return err
 	}
-	before, err := s.readReclaimWritten(ctx)
+	before, err := readMetric(ctx, s.node(), metricWritten)
 	if err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func (s *store) measureErasure(ctx context.Context, f Figures) (err error) {
 	if err := s.waitErased(ctx, w, quietTime/4, bodies-erasedMessages); err != nil {
 		return err
 	}
-	after, err := s.readReclaimWritten(ctx)
+	after, err := readMetric(ctx, s.node(), metricWritten)
 	if err != nil {
 		return err
 	}
@@ -57,29 +57,20 @@ func (s *store) measureErasure(ctx context.Context, f Figures) (err error) {
 	if err != nil {
 		return err
 	}
-	f[erasureBytes], f[stateBytes] = max(float64(w.written), after-before)/1e6, state/1e6
+	s.point.Figures[erasureBytes] = max(float64(w.written), after-before) / 1e6
+	s.point.Figures[stateBytes] = state / 1e6
 	return s.setEraseWithin(ctx, defaultDeadline)
-}
-
-// readReclaimWritten returns 0 for a build without the counter. Such a build only appends.
-func (s *store) readReclaimWritten(ctx context.Context) (float64, error) {
-	n, err := readMetric(ctx, s.node(), metricWritten)
-	if errors.Is(err, errNoMetric) {
-		return 0, nil
-	}
-	return n, err
 }
 
 func (s *store) bodyDir() string { return filepath.Join(s.node().DataDir, "bodies") }
 
-// expungeScattered expunges erasedMessages messages. A second call takes their neighbours.
+// expungeScattered expunges erasedMessages messages.
 func (s *store) expungeScattered() error {
 	uids := map[int][]uint32{}
 	for i := range erasedMessages {
-		at := i*(len(s.accounts)*s.each)/erasedMessages + s.erasures
+		at := i * (len(s.accounts) * s.each) / erasedMessages
 		uids[at/s.each] = append(uids[at/s.each], uint32(at%s.each+1))
 	}
-	s.erasures++
 	for account, list := range uids {
 		set := client.FormatSet(list)
 		if err := s.runCommands(account, "SELECT INBOX", "UID STORE "+set+` +FLAGS.SILENT (\Deleted)`, "UID EXPUNGE "+set); err != nil {

@@ -14,9 +14,8 @@ const (
 )
 
 // measureMemory uses the active accounts in several rounds, which fills the caches and
-// the Raft log. The resident memory is the median of samples from the last round. The
-// times show whether a build pays for less memory with speed.
-func (s *store) measureMemory(ctx context.Context, f Figures) error {
+// the Raft log. The resident memory is the median of samples from the last round.
+func (s *store) measureMemory(ctx context.Context) error {
 	s.logStep("delivering and reading")
 	samples := map[string][]float64{}
 	sampleMemory := func() error {
@@ -31,6 +30,7 @@ func (s *store) measureMemory(ctx context.Context, f Figures) error {
 			return err
 		}
 		samples[deliveryRate] = append(samples[deliveryRate], r.Rate)
+		samples[deliveryCPU] = append(samples[deliveryCPU], r.CPU.ServerPerOp*1000)
 		for account := range s.countActive() {
 			if err := s.timeReads(account, samples); err != nil {
 				return err
@@ -41,13 +41,13 @@ func (s *store) measureMemory(ctx context.Context, f Figures) error {
 		}
 	}
 	for name, values := range samples {
-		f[name] = median(values)
+		s.point.Figures[name] = median(values)
 	}
 	return nil
 }
 
 // timeReads reads an account like a client's first synchronization, and adds the times
-// to samples. It reads only messages of the filling, which are the same for both builds.
+// to samples. It reads only messages of the filling.
 func (s *store) timeReads(account int, samples map[string][]float64) error {
 	c, err := s.logIn(account)
 	if err != nil {
@@ -57,7 +57,7 @@ func (s *store) timeReads(account int, samples map[string][]float64) error {
 	for _, read := range []struct{ figure, command string }{
 		{selectTime, "SELECT INBOX"},
 		{listTime, fmt.Sprintf("UID FETCH 1:%d (FLAGS RFC822.SIZE ENVELOPE)", s.each)},
-		{fetchTime, fmt.Sprintf("UID FETCH %d:%d BODY.PEEK[]", s.each-99, s.each)},
+		{fetchTime, fmt.Sprintf("UID FETCH %d:%d BODY.PEEK[]", max(1, s.each-99), s.each)},
 	} {
 		began := time.Now()
 		if _, err := c.Do(read.command); err != nil {

@@ -21,15 +21,32 @@ import (
 // back after a twelfth of it. A shorter one would keep the node busy rewriting its state.
 const uploadDeadline = 4 * time.Minute
 
+// measureOffload measures the disk and a join without and with a bucket, and then an outage
+// of the bucket.
+func (s *store) measureOffload(ctx context.Context) error {
+	if err := s.measureDiskAndJoin(ctx, diskBytes, joinTime); err != nil {
+		return err
+	}
+	if err := s.offloadBodies(ctx); err != nil {
+		return err
+	}
+	if err := s.measureDiskAndJoin(ctx, diskBytesOffloaded, joinTimeOffloaded); err != nil {
+		return err
+	}
+	return s.measureOutage(ctx)
+}
+
 // measureDiskAndJoin measures the node's allocated disk space, and the time from the
-// join of a second node until that is complete. The second node then leaves.
-func (s *store) measureDiskAndJoin(ctx context.Context, f Figures) error {
+// join of a second node until that is complete. The second node then leaves. The arguments
+// name the two figures.
+func (s *store) measureDiskAndJoin(ctx context.Context, diskFigure, joinFigure string) error {
+	f := s.point.Figures
 	allocated, _, _, err := load.DiskUse([]string{s.node().DataDir})
 	if err != nil {
 		return err
 	}
-	f[diskBytes] = float64(allocated) / 1e6
-	s.logStep("adding a node to one of %.0f MB", f[diskBytes])
+	f[diskFigure] = float64(allocated) / 1e6
+	s.logStep("adding a node to one of %.0f MB", f[diskFigure])
 	s.joins++
 	n, err := s.cluster.Make(ctx, fmt.Sprint("joined", s.joins), nil)
 	if err != nil {
@@ -43,12 +60,7 @@ func (s *store) measureDiskAndJoin(ctx context.Context, f Figures) error {
 	if err := s.waitComplete(ctx, n); err != nil {
 		return err
 	}
-	f[joinTime] = time.Since(began).Seconds()
-	bodies, err := readMetric(ctx, n, metricBodies)
-	if err != nil {
-		return err
-	}
-	f[joinBodies] = bodies
+	f[joinFigure] = time.Since(began).Seconds()
 	if _, _, err := s.cluster.CLI(ctx, n, "cluster", "leave", "--accept-risk", "one-copy"); err != nil {
 		return err
 	}
@@ -93,7 +105,7 @@ func (s *store) offloadBodies(ctx context.Context) (err error) {
 	}); err != nil {
 		return err
 	}
-	f := s.point.Current
+	f := s.point.Figures
 	f[offloadTime], f[bucketBytes] = time.Since(began).Seconds(), sum["offloaded_bytes"]/1e6
 	s.logStep("freeing %.0f bodies", sum["offloaded_bodies"])
 	w := &writeWatcher{dir: s.bodyDir()}
@@ -166,7 +178,7 @@ func (s *store) measureOutage(ctx context.Context) error {
 		}
 	}
 	for name, values := range rates {
-		s.point.Current[name] = median(values)
+		s.point.Figures[name] = median(values)
 	}
 	return nil
 }

@@ -29,50 +29,55 @@ type Point struct {
 	MailBytes int64   `json:"mail_bytes"` // before compression
 	Nodes     int     `json:"nodes"`
 	RTT       string  `json:"rtt,omitempty"` // between the nodes
-	Previous  Figures `json:"previous"`
-	Current   Figures `json:"current"`
+	Figures   Figures `json:"figures"`
 }
 
-// Figures are one build's measurements by name. One that was not measured is absent.
+// Figures are the measurements of one store by name. One that was not measured is absent.
 type Figures map[string]float64
 
 // The names of the figures. MB is 1,000,000 bytes.
 const (
-	erasureBytes = "erasure_mb"
-	stateBytes   = "state_mb"
-	memory       = "resident_mb"
-	deliveryRate = "deliveries_per_second"
-	selectTime   = "select_ms"
-	listTime     = "list_ms"
-	fetchTime    = "fetch_ms"
-	diskBytes    = "disk_mb"
-	bucketBytes  = "bucket_mb"
-	offloadTime  = "offload_seconds"
-	joinTime     = "join_seconds"
-	joinBodies   = "join_bodies"
-	rateRunning  = "deliveries_per_second_store_running"
-	rateStopped  = "deliveries_per_second_store_stopped"
+	erasureBytes       = "erasure_mb"
+	stateBytes         = "state_mb"
+	memory             = "resident_mb"
+	deliveryRate       = "deliveries_per_second"
+	deliveryCPU        = "delivery_cpu_ms"
+	restartTime        = "restart_seconds"
+	selectTime         = "select_ms"
+	listTime           = "list_ms"
+	fetchTime          = "fetch_ms"
+	diskBytes          = "disk_mb"
+	bucketBytes        = "bucket_mb"
+	offloadTime        = "offload_seconds"
+	joinTime           = "join_seconds"
+	diskBytesOffloaded = "disk_mb_offloaded"
+	joinTimeOffloaded  = "join_seconds_offloaded"
+	rateRunning        = "deliveries_per_second_store_running"
+	rateStopped        = "deliveries_per_second_store_stopped"
 )
 
-// rows are the lines of a table. Those with a target are also plotted.
+// rows are the lines of the table.
 var rows = []struct {
 	figure, title string
-	target        float64 // the highest wanted ratio, with a million messages
+	plotted       bool
 }{
-	{erasureBytes, "MB written to erase 100 messages", 0.01},
-	{stateBytes, "MB of state, which each pass also rewrites", 0},
-	{memory, "MB of resident memory", 0.5},
-	{deliveryRate, "short deliveries per s", 0},
-	{selectTime, "ms for SELECT", 0},
-	{listTime, "ms to FETCH all envelopes", 0},
-	{fetchTime, "ms to FETCH 100 messages", 0},
-	{diskBytes, "MB on a node's disk", 0.2},
-	{bucketBytes, "MB in the bucket", 0},
-	{offloadTime, "s to offload them", 0},
-	{joinTime, "s until a new node is complete", 0.3},
-	{joinBodies, "bodies that it copies", 0},
-	{rateRunning, "deliveries per s, store running", 0},
-	{rateStopped, "deliveries per s, store stopped", 0},
+	{memory, "MB of resident memory", true},
+	{deliveryRate, "short deliveries per s", false},
+	{deliveryCPU, "ms of CPU per delivery", false},
+	{selectTime, "ms for SELECT", false},
+	{listTime, "ms to FETCH all envelopes", false},
+	{fetchTime, "ms to FETCH 100 messages", false},
+	{restartTime, "s from kill -9 to a SELECT", false},
+	{erasureBytes, "MB written to erase 100 messages", true},
+	{stateBytes, "MB of state, which each pass also rewrites", false},
+	{diskBytes, "MB on a node's disk", false},
+	{diskBytesOffloaded, "MB on a node's disk, with a bucket", true},
+	{bucketBytes, "MB in the bucket", false},
+	{offloadTime, "s to offload them", false},
+	{joinTime, "s until a new node is complete", false},
+	{joinTimeOffloaded, "s until a new node is complete, with a bucket", true},
+	{rateRunning, "deliveries per s, store running", false},
+	{rateStopped, "deliveries per s, store stopped", false},
 }
 
 // formatFigure writes three significant digits, or all digits of a large value.
@@ -83,81 +88,75 @@ func formatFigure(v float64) string {
 	return strconv.FormatFloat(v, 'f', 2-int(math.Floor(math.Log10(v))), 64)
 }
 
-func (p *Point) makeTable() report.Table {
-	t := report.Table{Head: []string{"", "previous", "this build", "ratio", "target"}}
+// describeStore returns the heading of the point's column.
+func (p *Point) describeStore() string {
+	text := fmt.Sprintf("%d messages, %s MB, %d accounts", p.Messages, formatFigure(float64(p.MailBytes)/1e6), p.Accounts)
+	if p.RTT != "" {
+		text += fmt.Sprintf(", %d nodes %s apart", p.Nodes, p.RTT)
+	}
+	return text
+}
+
+// makeTable returns a row for each measured figure and a column for each store.
+func (r *Result) makeTable() report.Table {
+	t := report.Table{Head: []string{""}}
+	for _, p := range r.Points {
+		t.Head = append(t.Head, p.describeStore())
+	}
 	for _, row := range rows {
-		before, hasBefore := p.Previous[row.figure]
-		now, hasNow := p.Current[row.figure]
-		cells := []string{row.title, "–", "–", "", ""}
-		if hasBefore {
-			cells[1] = formatFigure(before)
+		cells := []string{row.title}
+		measured := false
+		for _, p := range r.Points {
+			cell := "–"
+			if v, ok := p.Figures[row.figure]; ok {
+				cell = formatFigure(v)
+				measured = true
+			}
+			cells = append(cells, cell)
 		}
-		if hasNow {
-			cells[2] = formatFigure(now)
-		}
-		if row.figure == rateStopped {
-			before, cells[4] = p.Current[rateRunning], "1 × running"
-		}
-		if hasNow && before > 0 {
-			cells[3] = formatFigure(now/before) + " ×"
-		}
-		if row.target > 0 {
-			cells[4] = fmt.Sprintf("≤ %g ×", row.target)
-		}
-		if hasBefore || hasNow {
+		if measured {
 			t.Rows = append(t.Rows, cells)
 		}
 	}
 	return t
 }
 
-// Text writes one table for each store, for a terminal.
-func (r *Result) Text(w io.Writer) error { return r.writeTables(w, report.Table.Text) }
+// Text writes the table for a terminal.
+func (r *Result) Text(w io.Writer) error { return r.writeTable(w, report.Table.Text) }
 
 // JSON writes the result as one line.
 func (r *Result) JSON(w io.Writer) error { return json.NewEncoder(w).Encode(r) }
 
-func (r *Result) writeTables(w io.Writer, write func(report.Table, io.Writer) error) error {
-	var b bytes.Buffer
-	fmt.Fprintf(&b, "%s. The targets apply to a million messages.\n\n    %s\n", r.Date.Format(time.DateOnly), r.Command)
-	for _, p := range r.Points {
-		fmt.Fprintf(&b, "\n%d messages of together %s MB in %d accounts", p.Messages, formatFigure(float64(p.MailBytes)/1e6), p.Accounts)
-		if p.RTT != "" {
-			fmt.Fprintf(&b, ", %d nodes %s apart", p.Nodes, p.RTT)
-		}
-		b.WriteString(":\n\n")
-		if err := write(p.makeTable(), &b); err != nil {
-			return err
-		}
+func (r *Result) writeTable(w io.Writer, write func(report.Table, io.Writer) error) error {
+	if _, err := fmt.Fprintf(w, "%s\n\n    %s\n\n", r.Date.Format(time.DateOnly), r.Command); err != nil {
+		return err
 	}
-	_, err := b.WriteTo(w)
-	return err
+	return write(r.makeTable(), w)
 }
 
-// makePanels returns a plot of cost against size for each measured figure with a target.
+// makePanels returns a plot of cost against size for each plotted figure that was measured.
 func (r *Result) makePanels() (panels []report.Panel) {
 	for _, row := range rows {
-		lines := []report.Line{{Name: "previous"}, {Name: "this build"}}
+		line := report.Line{Name: "altmail"}
 		for _, p := range r.Points {
-			for i, f := range []Figures{p.Previous, p.Current} {
-				if v := f[row.figure]; v > 0 {
-					lines[i].X, lines[i].Y = append(lines[i].X, float64(p.Messages)), append(lines[i].Y, v)
-				}
+			if v := p.Figures[row.figure]; v > 0 {
+				line.X = append(line.X, float64(p.Messages))
+				line.Y = append(line.Y, v)
 			}
 		}
-		if row.target > 0 && len(lines[0].X)+len(lines[1].X) > 0 {
-			panels = append(panels, report.Panel{Title: row.title, X: "messages", LogY: row.figure != memory, Lines: lines})
+		if row.plotted && len(line.X) > 0 {
+			panels = append(panels, report.Panel{Title: row.title, X: "messages", LogY: row.figure != memory, Lines: []report.Line{line}})
 		}
 	}
 	return panels
 }
 
-// WriteFiles writes the tables into dir as Markdown and JSON, and the plot as SVG and PNG.
+// WriteFiles writes the table into dir as Markdown and JSON, and the plot as SVG and PNG.
 // The files are named "growth", with the format's extension.
 func (r *Result) WriteFiles(dir string) error {
 	files := map[string]func(io.Writer) error{
 		"json": r.JSON,
-		"md":   func(w io.Writer) error { return r.writeTables(w, report.Table.Markdown) },
+		"md":   func(w io.Writer) error { return r.writeTable(w, report.Table.Markdown) },
 	}
 	if panels := r.makePanels(); len(panels) > 0 {
 		for _, format := range []string{"svg", "png"} {

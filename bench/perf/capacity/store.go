@@ -46,8 +46,7 @@ type store struct {
 	garage   *garage.Cluster
 	accounts []load.Account
 	each     int // messages that the filling gave each account
-	erasures int // calls of measureErasure so far
-	joins    int // and of measureDiskAndJoin
+	joins    int // nodes that measureDiskAndJoin has added so far
 }
 
 func (s *store) node() *lab.Node { return s.cluster.Nodes[0] }
@@ -69,7 +68,7 @@ func (s *store) logStep(format string, args ...any) {
 // fillAccounts creates the accounts and gives each the same messages by MULTIAPPEND, which is
 // several times faster than delivery. Each copy is sealed and stored separately.
 func (s *store) fillAccounts(ctx context.Context) error {
-	n := max(minAccounts, (s.point.Messages+accountMessages-1)/accountMessages)
+	n := max(minAccounts, s.o.Accounts, (s.point.Messages+accountMessages-1)/accountMessages)
 	s.each = s.point.Messages / n
 	commands, size := makeAppends(s.o.Source, s.each)
 	s.point.Accounts, s.point.MailBytes = n, int64(n)*size
@@ -200,8 +199,6 @@ const (
 	metricResident   = "process_resident_memory_bytes"
 )
 
-var errNoMetric = errors.New("no such metric")
-
 // readMetric returns the value of one of a node's metrics.
 func readMetric(ctx context.Context, n *lab.Node, name string) (float64, error) {
 	c := http.Client{Timeout: commandTime, Transport: &http.Transport{
@@ -228,7 +225,7 @@ func readMetric(ctx context.Context, n *lab.Node, name string) (float64, error) 
 			return strconv.ParseFloat(strings.TrimSpace(value), 64)
 		}
 	}
-	return 0, fmt.Errorf("%s: %w: %s", n.Name, errNoMetric, name)
+	return 0, fmt.Errorf("%s has no metric %s", n.Name, name)
 }
 
 func median(values []float64) float64 {

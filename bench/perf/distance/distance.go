@@ -26,7 +26,6 @@ import (
 // Options configures Run.
 type Options struct {
 	Altmail string   // the program
-	Before  string   // an older build; empty: none
 	Parts   []string // none: all
 	Rounds  int
 	Quick   bool // far less work, and no targets
@@ -62,10 +61,7 @@ func (o *Options) selectParts() ([]*part, error) {
 // newPeer returns a server that is not started yet.
 func (o *Options) newPeer(s setup, accounts int) peers.Peer {
 	cfg, name := peers.Config{Altmail: o.Altmail, Accounts: accounts, RTT: s.rtt}, "altmail-3"
-	switch s.program {
-	case before:
-		cfg.Altmail = o.Before
-	case dovecot:
+	if s.program == dovecot {
 		name = "dovecot-sdbox-zstd"
 	}
 	return peers.All(cfg)[name]
@@ -111,7 +107,7 @@ func Run(ctx context.Context, o Options) (r *Result, err error) {
 		for round := 1; round <= o.Rounds; round++ {
 			for _, setup := range p.setups {
 				s := servers[setup.serverKey()]
-				if s == nil || setup.program == before && round > 1 && !p.everyRound {
+				if s == nil {
 					continue
 				}
 				if err := r.measureRound(ctx, p, s, setup.label, round, o.Log); err != nil {
@@ -125,10 +121,7 @@ func Run(ctx context.Context, o Options) (r *Result, err error) {
 
 // describePrograms records the version of each server, or why it is omitted.
 func (r *Result) describePrograms(ctx context.Context, o *Options) error {
-	for _, program := range []string{dovecot, current, before} {
-		if program == before && o.Before == "" {
-			continue
-		}
+	for _, program := range []string{dovecot, altmail} {
 		info := report.Peer{Name: program}
 		version, err := o.newPeer(setup{program: program}, 1).Version(ctx)
 		if errors.Is(err, peers.ErrNotInstalled) {

@@ -16,8 +16,7 @@ import (
 
 // The servers.
 const (
-	current = "altmail"
-	before  = "before"
+	altmail = "altmail"
 	dovecot = "Dovecot"
 )
 
@@ -39,7 +38,6 @@ type part struct {
 	name, title string
 	setups      []setup // in the order of each round
 	accounts    int     // that a server needs, if more than one
-	everyRound  bool    // the older build takes part in every round
 	works       []report.Work
 	columns     []string // if they are not the labels of the setups
 	ratios      [][2]string
@@ -56,9 +54,9 @@ type setup struct {
 	rtt            lab.RTT
 }
 
-// listSetups returns both builds with their nodes rtt apart, and the other programs.
+// listSetups returns altmail with its nodes rtt apart, and the other programs.
 func listSetups(rtt lab.RTT, others ...string) []setup {
-	out := []setup{{before, before, rtt}, {current, current, rtt}}
+	out := []setup{{altmail, altmail, rtt}}
 	for _, program := range others {
 		out = append(out, setup{program, program, nil})
 	}
@@ -142,7 +140,7 @@ func (o *Options) addPipelined(p *part, afterWrite func()) batches {
 	return n
 }
 
-var speedRatios = [][2]string{{before, current}, {current, dovecot}}
+var speedRatios = [][2]string{{altmail, dovecot}}
 
 func (o *Options) followerPart() *part {
 	p := &part{
@@ -150,9 +148,6 @@ func (o *Options) followerPart() *part {
 		setups: listSetups(o.RTT, dovecot), ratios: speedRatios,
 	}
 	upload := o.addUpload(p)
-	if o.hasDefaultRTT() {
-		p.addTarget("8 times as fast as before", current, before, 1.0/8)
-	}
 	n := o.addPipelined(p, func() {})
 	p.measure = func(ctx context.Context, s *server, name string) ([]report.Run, error) {
 		t := s.newTrial(name, s.findFollower())
@@ -173,7 +168,7 @@ func (o *Options) clientPart() *part {
 	}
 	upload := o.addUpload(p)
 	if o.hasDefaultRTT() && o.ClientRTT == defaultRTT {
-		p.addTarget("≤ 1.5 × Dovecot", current, dovecot, 1.5)
+		p.addTarget("≤ 1.5 × Dovecot", altmail, dovecot, 1.5)
 	}
 	p.measure = func(ctx context.Context, s *server, name string) ([]report.Run, error) {
 		far, stop, err := s.target.AtDistance(o.ClientRTT)
@@ -191,7 +186,7 @@ func (o *Options) clientPart() *part {
 
 func (o *Options) localPart() *part {
 	p := &part{name: "local", title: "Seconds at a follower, without any delay", setups: listSetups(nil, dovecot), ratios: speedRatios}
-	n := o.addPipelined(p, func() { p.addTarget("≤ Dovecot", current, dovecot, 1) })
+	n := o.addPipelined(p, func() { p.addTarget("≤ Dovecot", altmail, dovecot, 1) })
 	p.measure = func(ctx context.Context, s *server, name string) ([]report.Run, error) {
 		took, err := s.newTrial(name, s.findFollower()).timeBatches(ctx, n)
 		return p.newRuns("", took, time.Second), err
@@ -219,7 +214,7 @@ func (o *Options) tripsPart() *part {
 	p := &part{name: "trips", title: fmt.Sprintf("Round trips between nodes at the worst of three nodes, %s apart", rtt), setups: listSetups(rtt)}
 	add := func(action, title string, limit float64) {
 		p.addWork(action, title, trips)
-		p.addTarget(fmt.Sprint("≤ ", limit), current, "", limit)
+		p.addTarget(fmt.Sprint("≤ ", limit), altmail, "", limit)
 	}
 	for _, a := range singles {
 		add(a.action, a.title, a.limit)
@@ -255,19 +250,16 @@ func (o *Options) tripsPart() *part {
 }
 
 func (o *Options) smtpPart() *part {
-	p := &part{name: "smtp", title: "Deliveries per second, spread over the nodes", accounts: o.scaleCount(peers.DefaultAccounts), everyRound: true}
-	labelOf := func(program string, rtt lab.RTT) string { return fmt.Sprintf("%s at %s", program, rtt) }
-	for _, program := range []string{before, current} {
-		p.setups = append(p.setups, setup{labelOf(program, nil), program, nil}, setup{labelOf(program, o.RTT), program, o.RTT})
-	}
-	near, far, old := labelOf(current, nil), labelOf(current, o.RTT), labelOf(before, nil)
-	p.ratios = [][2]string{{far, near}, {near, old}}
+	p := &part{name: "smtp", title: "Deliveries per second, spread over the nodes", accounts: o.scaleCount(peers.DefaultAccounts)}
+	near := fmt.Sprintf("%s at %s", altmail, lab.RTT(nil))
+	far := fmt.Sprintf("%s at %s", altmail, o.RTT)
+	p.setups = []setup{{near, altmail, nil}, {far, altmail, o.RTT}}
+	p.ratios = [][2]string{{far, near}}
 	connections := o.scaleCount(64)
 	p.addWork("deliver", fmt.Sprintf("%d SMTP connections", connections), report.Rate)
 	if o.hasDefaultRTT() {
 		p.addTarget("≥ 0.8 × 0 ms", far, near, 0.8)
 	}
-	p.addTarget("≥ 0.95 × before", near, old, 0.95)
 	p.measure = func(ctx context.Context, s *server, name string) ([]report.Run, error) {
 		t := *s.target
 		t.Delivery, t.DataDirs = load.Delivery{Proto: load.SMTP}, nil
@@ -297,7 +289,7 @@ func (o *Options) citiesPart() *part {
 	far, farRTT := findFarNode(o.Cities)
 	p := &part{
 		name: "cities", title: fmt.Sprintf("Leaders, and milliseconds at each node, with the pairs 1-2, 1-3 and 2-3 %s apart", o.Cities),
-		setups: []setup{{current, current, o.Cities}}, columns: []string{"node1", "node2", "node3"},
+		setups: []setup{{altmail, altmail, o.Cities}}, columns: []string{"node1", "node2", "node3"},
 	}
 	p.columns[far] += " (far)"
 	p.addWork("directory", "leads the directory", groups)

@@ -42,8 +42,6 @@ type Result struct {
 	Memory *Memory `json:"memory,omitempty"`
 	Kills  []Kill  `json:"kills,omitempty"`
 
-	Backfill *Backfilled  `json:"backfill,omitempty"`
-	Growth   *GrowthPoint `json:"growth,omitempty"`
 	// SignedFields names the header fields that verified DKIM signatures cover.
 	SignedFields []string `json:"signed_fields,omitempty"`
 }
@@ -230,14 +228,6 @@ func (r *Result) notes() []string {
 			complete[i] = k.Complete
 		}
 		add("restarted node whole after %.0f ms", median(complete))
-	}
-	if b := r.Backfill; b != nil {
-		add("away for %d messages: whole after %.2f s (first answer %.2f s), %d bodies, %.1f MB/s stored, %.1f MB/s raw, %.1f MB/s while bodies came",
-			b.Messages, b.Complete, b.Answers, b.Bodies, b.StoredMBps, b.RawMBps, b.MovingMBps)
-		for _, p := range b.Steady {
-			out = append(out, p.String())
-		}
-		add("during/before: p50 %.2f p99 %.2f max %.2f", b.P50, b.P99, b.Max)
 	}
 	kinds := make([]string, 0, len(r.Errors))
 	for k := range r.Errors {

@@ -70,7 +70,7 @@ type Target struct {
 	DataDirs []string
 	// InsecureTLS accepts any certificate: for servers on loopback.
 	InsecureTLS bool
-	// Nodes can be killed by Failover and Growth; nil elsewhere.
+	// Nodes can be killed by Failover; nil elsewhere.
 	Nodes Nodes
 	// DKIM holds the TXT records, by name, of the keys that sign submitted mail.
 	DKIM map[string]string `json:"-"`

@@ -68,8 +68,6 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 	if a.cfg.Smarthost != "" {
 		flags = []string{"--smarthost", a.cfg.Smarthost}
 		settings = "[outbound]\nrecipients_per_day = 0\nnew_recipients_per_day = 0\nqueue_messages = 1000000\nqueue_size = \"10GiB\"\n"
-	} else if a.cfg.Filter {
-		settings = "[inbound]\ntrusted = []\n[outbound]\nresolver = \"" + nameServer + ":53\"\n"
 	}
 	launch := lab.Launch{Bin: a.cfg.Altmail, Dir: dir, Nodes: a.nodes, Settings: func(node string) string {
 		if node == "node1" && a.cfg.POP3S != "" {
@@ -94,8 +92,6 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 		addr := n.LMTP
 		if a.cfg.Smarthost != "" {
 			t.Delivery.Proto, addr = load.SMTP, n.Submission
-		} else if a.cfg.Filter {
-			t.Delivery.Proto, addr = load.SMTP, n.SMTP
 		}
 		t.Delivery.Addrs = append(t.Delivery.Addrs, addr)
 		t.IMAP.Addrs = append(t.IMAP.Addrs, n.IMAP)
@@ -112,8 +108,7 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 	return t, startedOr(ctx, a, err)
 }
 
-// addAccounts makes the accounts that are not there yet. With Filter it gives every
-// account the script.
+// addAccounts makes the accounts that are not there yet.
 func (a *altmail) addAccounts(ctx context.Context, accts []load.Account) error {
 	c, at := a.cluster, a.cluster.Nodes[0]
 	list, _, err := c.CLI(ctx, at, "account", "list", "--json")
@@ -123,11 +118,6 @@ func (a *altmail) addAccounts(ctx context.Context, accts []load.Account) error {
 	for _, acct := range accts {
 		if !strings.Contains(list, `"`+acct.Address+`"`) {
 			if err := c.AddAccount(ctx, at, lab.Account{Address: acct.Address, Password: acct.Password}); err != nil {
-				return err
-			}
-		}
-		if a.cfg.Filter {
-			if _, err := c.Pipe(ctx, at, rules, "sieve", "put", "--activate", acct.Address, "rules"); err != nil {
 				return err
 			}
 		}

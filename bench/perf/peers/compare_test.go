@@ -226,7 +226,7 @@ func TestJobs(t *testing.T) {
 }
 
 func TestOptions(t *testing.T) {
-	ok := Options{Peers: []string{"cyrus"}, Works: []string{"deliver.text", "read", "store.c1"}, Rounds: 1, Duration: time.Second, Messages: 1, Idle: 1, Repeat: 1}
+	ok := Options{Peers: []string{"dovecot-maildir"}, Works: []string{"deliver.text", "read", "store.c1"}, Rounds: 1, Duration: time.Second, Messages: 1, Idle: 1, Repeat: 1}
 	if err := ok.check(); err != nil {
 		t.Error(err)
 	}

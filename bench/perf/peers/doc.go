@@ -1,4 +1,4 @@
-// Package peers measures Dovecot, Cyrus, Postfix and altmail with the same workloads.
+// Package peers measures Dovecot, Postfix and altmail with the same workloads.
 // The servers run one at a time, on loopback and in scratch directories.
 //
 // Each peer is configured for durability (mail is fsynced before it is acknowledged)

@@ -149,13 +149,6 @@ func (d *dovecot) prepare(ctx context.Context, dir string, addrs []string) ([]lo
 		return nil, err
 	}
 	conf := d.config(dir, addrs, cert, key, who) + d.cfg.Dovecot
-	if d.cfg.Filter {
-		sieve, err := configurePigeonhole(mail, who)
-		if err != nil {
-			return nil, err
-		}
-		conf += sieve
-	}
 	if d.cfg.Smarthost != "" {
 		conf += "service auth {\n  unix_listener auth-postfix {\n    mode = 0666\n  }\n}\n"
 	}

@@ -54,9 +54,6 @@ type Config struct {
 	// Smarthost, if set, makes altmail and Postfix accept submissions and send them to
 	// this address in plain SMTP. Dovecot then only checks passwords for Postfix.
 	Smarthost string
-	// Filter makes altmail and Postfix check SPF, DKIM and DMARC at the DNS server of
-	// Sender, and run a Sieve script of ten rules for every account.
-	Filter bool
 	// Dovecot is added to dovecot.conf.
 	Dovecot string
 	// RTT puts the nodes of altmail-3 apart.
@@ -76,7 +73,7 @@ const domain = "altmail.example"
 // has some more.
 var Names = []string{
 	"dovecot-sdbox-zstd", "altmail-3", "dovecot-sdbox-zstd-crypt", "altmail-1",
-	"dovecot-sdbox", "dovecot-maildir", "cyrus", "postfix-dovecot",
+	"dovecot-sdbox", "dovecot-maildir", "postfix-dovecot",
 }
 
 // All returns every peer there is by name.
@@ -91,7 +88,6 @@ func All(cfg Config) map[string]Peer {
 		newDovecot(cfg, "dovecot-sdbox-zstd-crypt", format{sdbox: true, zstd: true, crypt: true}),
 		newDovecot(cfg, "dovecot-maildir", format{}),
 		newDovecot(cfg, "dovecot-maildir-zstd", format{zstd: true}),
-		newCyrus(cfg),
 		newPostfix(cfg),
 		newAltmail(cfg, 1),
 		newAltmail(cfg, 3),

@@ -58,7 +58,6 @@ func TestScope(t *testing.T) {
 		{"dovecot-sdbox-zstd", 24, 0, ""},
 		{"dovecot-sdbox-zstd-crypt", 13, 4, "read."},
 		{"dovecot-maildir", 23, 5, ""},
-		{"cyrus", 23, 6, ""},
 		{"postfix-dovecot", 6, 0, ""},
 	} {
 		first, next := measuredOf(o, 1, c.peer), measuredOf(o, 2, c.peer)

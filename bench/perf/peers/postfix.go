@@ -108,13 +108,7 @@ func (p *postfix) Start(ctx context.Context, dir string) (*load.Target, error) {
 	if err := os.WriteFile(filepath.Join(dir, "boxes"), []byte(boxes.String()), 0o644); err != nil {
 		return nil, startedOr(ctx, p, err)
 	}
-	var milters string
-	if p.cfg.Filter {
-		if milters, err = p.startMilters(ctx, dir); err != nil {
-			return nil, startedOr(ctx, p, err)
-		}
-	}
-	addr, err := p.startMTA(ctx, dir, milters+fmt.Sprintf("virtual_mailbox_domains = %s\nvirtual_mailbox_maps = texthash:%s/boxes\nvirtual_transport = lmtp:inet:%s",
+	addr, err := p.startMTA(ctx, dir, fmt.Sprintf("virtual_mailbox_domains = %s\nvirtual_mailbox_maps = texthash:%s/boxes\nvirtual_transport = lmtp:inet:%s",
 		domain, dir, t.Delivery.Addrs[0]))
 	if err != nil {
 		return nil, startedOr(ctx, p, err)

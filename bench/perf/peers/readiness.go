@@ -32,7 +32,7 @@ func writeKey(path string, k *ecdsa.PrivateKey) error {
 }
 
 // waitLogins waits until the server accepts deliveries and every account can log in
-// and select INBOX, which also makes Cyrus and Dovecot create it. It checks every
+// and select INBOX, which also makes Dovecot create it. It checks every
 // address. running returns an error if the server has exited.
 func waitLogins(ctx context.Context, t *load.Target, running func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, 60*time.Second)

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/frontend/mailauth/sign"
 )
@@ -120,4 +121,20 @@ func (a *altmail) readDKIMRecords(ctx context.Context) (map[string]string, error
 		return nil, fmt.Errorf("%s has %d DKIM keys, not 2", domain, len(keys))
 	}
 	return keys, nil
+}
+
+// startMilter starts a milter and waits until it listens at addr. The names of its files begin with base.
+func (p *postfix) startMilter(ctx context.Context, base, addr string, cmd *exec.Cmd) error {
+	proc, err := process.Start(ctx, base+".pid", base+".log", cmd)
+	if err != nil {
+		return err
+	}
+	p.milters = append(p.milters, proc)
+	return waitFor(ctx, proc.Ended, func() error {
+		c, err := prober.Dial(ctx, addr)
+		if err != nil {
+			return err
+		}
+		return c.Close()
+	})
 }

@@ -113,11 +113,10 @@ func (t Target) formatBound() string {
 // The targets are those of a three-node cluster and of one node on one
 // machine that is shared with the clients.
 const (
-	three    = "altmail-3"
-	one      = "altmail-1"
-	zstd     = "dovecot-sdbox-zstd"
-	crypt    = "dovecot-sdbox-zstd-crypt"
-	cyrusImp = "cyrus"
+	three = "altmail-3"
+	one   = "altmail-1"
+	zstd  = "dovecot-sdbox-zstd"
+	crypt = "dovecot-sdbox-zstd-crypt"
 )
 
 // Targets returns altmail's performance goals.
@@ -157,7 +156,6 @@ func Targets() []Target {
 	add(Target{Text: "delivery at node 1 → EXISTS on an IDLE at node 3", Peer: three, Work: "idle.exists", Metric: P50, Limit: 10})
 	add(Target{Text: "its tail", Peer: three, Work: "idle.exists", Metric: P99, Limit: 50})
 	add(Target{Text: "logins, TLS, 8 connections", Peer: three, Work: "login.c8", Metric: Rate, Against: zstd, Limit: 5})
-	add(Target{Text: "logins, TLS, 8 connections", Peer: three, Work: "login.c8", Metric: Rate, Against: cyrusImp, Limit: 1})
 	add(Target{Text: "CPU of an idle node", Peer: three, Work: "idle.cpu", Metric: IdleCPU, Limit: 0.5})
 	add(Target{Text: "memory per idle TLS IMAP connection", Peer: three, Work: "idle.memory", Metric: PSS, Limit: 40})
 	add(Target{Text: "disk per raw byte and node, mixed", Peer: three, Work: "disk.mixed", Metric: DiskPerRaw, Against: zstd, Limit: 0.9})
