@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"errors"
-	"html"
 	"io"
 	"strings"
 	"unicode"
@@ -123,7 +122,7 @@ func (o *messageReader) previewPart(p *message.Part, isHTML bool) ([]byte, error
 		raw = raw[:len(raw)-fulltext.Incomplete(raw)]
 	}
 	if isHTML {
-		return squeezePreview(stripHTML(raw)), nil
+		return previewHTMLText(raw), nil
 	}
 	return plainPreview(raw), nil
 }
@@ -185,91 +184,10 @@ func squeezePreview(raw []byte) []byte {
 	return out
 }
 
-// silentHTML lists the elements whose content is not displayed.
-var silentHTML = map[string]bool{"head": true, "style": true, "script": true, "title": true, "template": true, "noscript": true, "svg": true}
+// hiddenHTML lists the elements that a preview leaves out, besides scripts and styles.
+var hiddenHTML = []string{"head", "title", "template", "noscript", "svg"}
 
-// stripHTML returns the approximate visible text of HTML. It never fails, and its
-// output is never much longer than its input.
-func stripHTML(raw []byte) []byte {
-	out := make([]byte, 0, min(len(raw), 4<<10))
-	silent := "" // inside this element
-	for len(raw) > 0 && len(out) < 32*maxPreview {
-		at := bytes.IndexByte(raw, '<')
-		text := raw
-		if at >= 0 {
-			text = raw[:at]
-		}
-		if silent == "" {
-			out = append(out, text...)
-		}
-		if at < 0 {
-			break
-		}
-		raw = raw[at:]
-		if bytes.HasPrefix(raw, []byte("<!--")) {
-			end := bytes.Index(raw, []byte("-->"))
-			if end < 0 {
-				break
-			}
-			raw = raw[end+3:]
-			continue
-		}
-		name, closing, rest := htmlTag(raw)
-		if rest == nil { // "a < b"
-			if silent == "" {
-				out = append(out, '<')
-			}
-			raw = raw[1:]
-			continue
-		}
-		raw = rest
-		switch {
-		case silent != "":
-			if closing && name == silent {
-				silent = ""
-			}
-		case silentHTML[name] && !closing:
-			silent = name
-		case !inlineHTML[name]:
-			out = append(out, ' ')
-		}
-	}
-	return []byte(html.UnescapeString(string(out)))
-}
-
-// inlineHTML lists the elements that do not separate words.
-var inlineHTML = map[string]bool{"a": true, "abbr": true, "b": true, "em": true, "font": true, "i": true, "mark": true,
-	"s": true, "small": true, "span": true, "strong": true, "sub": true, "sup": true, "u": true, "wbr": true}
-
-// htmlTag reads a tag at the beginning of raw and returns what follows it; nil
-// if it is none.
-func htmlTag(raw []byte) (name string, closing bool, rest []byte) {
-	i := 1
-	if i < len(raw) && raw[i] == '/' {
-		closing = true
-		i++
-	}
-	start := i
-	for i < len(raw) && (raw[i]|0x20 >= 'a' && raw[i]|0x20 <= 'z' || i > start && raw[i] >= '0' && raw[i] <= '9') {
-		i++
-	}
-	if i == start && (i >= len(raw) || raw[i] != '!' && raw[i] != '?') {
-		return "", false, nil
-	}
-	name = strings.ToLower(string(raw[start:i]))
-	// The end is the first ">" outside of quotes.
-	quote := byte(0)
-	for ; i < len(raw); i++ {
-		switch c := raw[i]; {
-		case quote != 0:
-			if c == quote {
-				quote = 0
-			}
-		case c == '"' || c == '\'':
-			quote = c
-		case c == '>':
-			return name, closing, raw[i+1:]
-		}
-	}
-	return name, closing, raw[len(raw):]
+// previewHTMLText returns the preview of an HTML document.
+func previewHTMLText(document []byte) []byte {
+	return squeezePreview(fulltext.ConvertHTML(document, fulltext.HTMLOptions{Hidden: hiddenHTML}))
 }

@@ -34,7 +34,7 @@ func TestPreviewText(t *testing.T) {
 		"<p>One<p>Two":                                   "One Two",
 		"<b>b</b>old &amp; t<i>r</i>ue":                  "bold & true",
 		"<HTML><HEAD><title>no</title></HEAD><BODY>yes":  "yes",
-		"<style>a > b { }</style>x<script>1<2</script>y": "xy",
+		"<style>a > b { }</style>x<script>1<2</script>y": "x y",
 		"<style>a{}":                         "",
 		"a<!-- x > y -->b<!-- open":          "ab",
 		"1 < 2 <3":                           "1 < 2 <3",
@@ -43,9 +43,9 @@ func TestPreviewText(t *testing.T) {
 		"<unfinished":                        "",
 		"&lt;b&gt; &#8364; &nope; &":         "<b> € &nope; &",
 		"a<br>b<br/>c<td>d</td>":             "a b c d",
-		"</>x":                               "</>x",
+		"</>x":                               "x", // as in a browser
 	} {
-		if got := string(squeezePreview(stripHTML([]byte(in)))); got != want {
+		if got := string(previewHTMLText([]byte(in))); got != want {
 			t.Errorf("html %q: %q, want %q", in, got, want)
 		}
 	}
@@ -54,7 +54,7 @@ func TestPreviewText(t *testing.T) {
 func FuzzPreview(f *testing.F) {
 	f.Add([]byte("<p>One<p title='>'>Two</p> <!-- x --> &amp; > q\n-- \n"))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		for _, out := range [][]byte{plainPreview(in), squeezePreview(stripHTML(in))} {
+		for _, out := range [][]byte{plainPreview(in), previewHTMLText(in)} {
 			if n := utf8.RuneCount(out); n > maxPreview || !utf8.Valid(out) {
 				t.Fatalf("%d characters: %q", n, out)
 			}

@@ -7,9 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/net/html"
-
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/message/fulltext"
 )
 
 // subtreeEnd returns the index after a part's last descendant. Parts are in pre-order.
@@ -109,7 +108,7 @@ func (r *run) decodeContent(part int, plain bool) string {
 	if plain {
 		s = r.decodeContent(part, false)
 		r.spendBudget(4 * len(s))
-		s = visibleText(s)
+		s = extractVisibleText(s)
 	} else {
 		r.spendBudget(1000 + 2*p.Body.Len)
 		open := p.NewDecoder
@@ -131,26 +130,11 @@ func (r *run) decodeContent(part int, plain bool) string {
 
 func isText(p *message.Part) bool { return strings.EqualFold(string(p.Type), "text") }
 
-// visibleText returns the text of HTML. A tag separates words.
-func visibleText(s string) string {
-	var b []byte
-	hidden := false
-	for z := html.NewTokenizer(strings.NewReader(s)); ; {
-		switch kind := z.Next(); kind {
-		case html.ErrorToken:
-			return string(bytes.TrimSpace(b))
-		case html.TextToken:
-			if !hidden {
-				b = append(b, z.Text()...)
-			}
-		default:
-			name, _ := z.TagName()
-			hidden = kind == html.StartTagToken && (string(name) == "script" || string(name) == "style")
-			if len(b) > 0 && b[len(b)-1] > ' ' {
-				b = append(b, ' ')
-			}
-		}
-	}
+// extractVisibleText returns the text of HTML. A tag separates words, and lines end in LF.
+func extractVisibleText(s string) string {
+	document := strings.ReplaceAll(s, "\r\n", "\n")
+	text := fulltext.ConvertHTML([]byte(document), fulltext.HTMLOptions{Verbatim: true})
+	return string(bytes.TrimSpace(text))
 }
 
 // prologueAndEpilogue returns the prologue and the epilogue of a multipart.

@@ -3,14 +3,34 @@ package fulltext
 import (
 	"html"
 	"io"
+	"slices"
 	"strings"
 )
+
+// HTMLOptions adjust the conversion of HTML to text. SEARCH uses the zero value.
+type HTMLOptions struct {
+	// Hidden lists further elements, in lower case, whose content is left out like that of
+	// script and style.
+	Hidden []string
+	// Verbatim keeps white space as it is, and lets every tag or comment separate words by
+	// one space.
+	Verbatim bool
+}
+
+// ConvertHTML returns the visible text of an HTML document in UTF-8. It accepts any input.
+func ConvertHTML(document []byte, o HTMLOptions) []byte {
+	h := &htmlReader{HTMLOptions: o}
+	h.feed(document)
+	h.endDocument()
+	return h.out
+}
 
 // htmlReader extracts the visible text of HTML. It removes tags, comments, scripts and
 // styles, decodes character references and collapses white space. It follows the
 // relevant parts of the HTML standard's tokenizer, accepts any input and uses bounded
 // memory.
 type htmlReader struct {
+	HTMLOptions
 	r   io.Reader
 	err error
 	in  []byte
@@ -21,11 +41,11 @@ type htmlReader struct {
 	name    []byte // of the tag, in lower case
 	closing bool
 	afterEq bool   // the value of an attribute may begin
-	raw     string // the open script or style element
+	raw     string // the open element whose content is left out
 	dashes  int    // of the end of a comment
 	ref     []byte // a character reference
 	space   byte   // white space that is due before the next text; 0: none
-	any     bool   // text was written
+	inWord  bool   // text was written, and white space must separate it from the next
 }
 
 type htmlState uint8
@@ -83,20 +103,32 @@ func (h *htmlReader) Read(p []byte) (int, error) {
 // writeText writes text.
 func (h *htmlReader) writeText(text ...byte) {
 	if h.space != 0 {
-		if h.any {
+		if h.inWord {
 			h.out = append(h.out, h.space)
 		}
 		h.space = 0
 	}
-	h.any = true
+	h.inWord = !h.Verbatim || text[len(text)-1] > ' '
 	h.out = append(h.out, text...)
 }
 
 // queueSpace queues white space before the next text. A line end overrides a space.
 func (h *htmlReader) queueSpace(c byte) {
+	if h.Verbatim {
+		c = ' '
+	}
 	if h.space != '\n' {
 		h.space = c
 	}
+}
+
+// writeSpace writes white space of the document.
+func (h *htmlReader) writeSpace(text ...byte) {
+	if h.Verbatim {
+		h.writeText(text...)
+		return
+	}
+	h.queueSpace(' ')
 }
 
 // special marks the bytes that cannot be copied as plain text.
@@ -124,7 +156,7 @@ func (h *htmlReader) feed(b []byte) {
 			case '&':
 				h.state, h.ref = htmlReference, append(h.ref[:0], c)
 			default:
-				h.queueSpace(' ')
+				h.writeSpace(c)
 			}
 		case htmlReference:
 			if (isLetter(c) || c >= '0' && c <= '9' || c == '#' && len(h.ref) == 1) && len(h.ref) < maxRef {
@@ -146,6 +178,9 @@ func (h *htmlReader) feed(b []byte) {
 				h.state = htmlOpenEnd
 			case c == '!':
 				h.state = htmlDeclare
+				if h.Verbatim {
+					h.queueSpace(' ')
+				}
 			case c == '?':
 				h.state = htmlBogus
 			default:
@@ -253,7 +288,7 @@ func (h *htmlReader) writeCharReference() {
 	h.state = htmlText
 	text := html.UnescapeString(string(h.ref))
 	if strings.TrimLeft(text, " \t\r\n\f\u00a0") == "" {
-		h.queueSpace(' ')
+		h.writeSpace([]byte(text)...)
 		return
 	}
 	h.writeText([]byte(text)...)
@@ -264,12 +299,12 @@ func (h *htmlReader) endTag() {
 	h.state = htmlText
 	name := string(h.name)
 	switch {
-	case name == "script" || name == "style":
+	case name == "script" || name == "style" || slices.Contains(h.Hidden, name):
 		if !h.closing {
 			h.state, h.raw = htmlRaw, name
 		}
 		h.queueSpace('\n')
-	case name == "td" || name == "th":
+	case name == "td" || name == "th" || h.Verbatim:
 		h.queueSpace(' ')
 	case !inlineHTML[name] && !strings.Contains(name, ":"):
 		h.queueSpace('\n')
