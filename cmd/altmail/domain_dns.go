@@ -10,7 +10,7 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision/zone"
+	"altmail.se/altmail/frontend/domain/zone"
 )
 
 type domainDNSCmd struct {

@@ -21,7 +21,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/provision/zone"
+	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )

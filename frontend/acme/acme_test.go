@@ -27,8 +27,8 @@ import (
 	"altmail.se/altmail/frontend/acme/acmetest"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/zone"
+	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/frontend/web"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -86,7 +86,7 @@ func newWorld(t *testing.T, plain bool) *world {
 		Dial: new(net.Dialer).DialContext, Roots: func() (*x509.CertPool, error) { return roots, nil },
 	})
 	w.check(err)
-	server := web.New(web.Config{Provider: func() provision.Provider { return provision.Provider{} }, TLS: &tls.Config{}, Challenges: w.Manager, Log: log})
+	server := web.New(web.Config{Provider: func() domain.Provider { return domain.Provider{} }, TLS: &tls.Config{}, Challenges: w.Manager, Log: log})
 	var wg sync.WaitGroup
 	if plain {
 		wg.Go(func() { _ = server.ServePlain(listeners[0]) }) // a failure fails the orders

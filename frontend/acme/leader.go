@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sync/singleflight"
 	"golang.org/x/time/rate"
 
-	"altmail.se/altmail/frontend/provision/zone"
+	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -32,7 +32,7 @@ func (m *Manager) fetchIssuers(ctx context.Context, directory string) (issuers [
 // DescribeForDNS returns the content of TLSA and CAA records, and creates the key if there is
 // none yet. The result has only Served without ACME,
 // and lacks the issuers until the authority has answered once.
-func (m *Manager) DescribeForDNS(ctx context.Context) (out provision.Certificates, err error) {
+func (m *Manager) DescribeForDNS(ctx context.Context) (out domain.Certificates, err error) {
 	s := m.cfg.Settings()
 	if out.Served, err = m.listKeysWithFiles(); err != nil || s.Directory == "" {
 		return out, err

@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
@@ -98,7 +99,7 @@ func newServer(s *storetest.Stack, c *connected) *Server {
 	self := cluster.NodeID{1}
 	clients := session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }})
 	log := s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring})
-	rules := &provision.Service{Audit: log, Lookup: s.Lookup, Commit: s.Commit, Clients: clients, Log: slog.New(slog.DiscardHandler)}
+	rules := &provision.Service{Audit: log, Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Clients: clients, Log: slog.New(slog.DiscardHandler)}
 	return New(Config{
 		Tokens: token.Table{Lookup: s.Lookup, Commit: s.Commit, Now: s.Now},
 		Lookup: s.Lookup, Commit: s.Commit, Audit: log,

@@ -4,18 +4,18 @@ import (
 	"context"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision/zone"
+	"altmail.se/altmail/frontend/domain/zone"
 )
 
 // AddDomain makes the cluster accept mail for a domain. Adding it twice is no error.
 func (s *Server) AddDomain(ctx context.Context, r *adminpb.DomainRequest) (*adminpb.Notes, error) {
-	notes, err := s.c.Provision.AddDomain(ctx, r.Domain)
+	notes, err := s.c.Provision.Domains.AddDomain(ctx, r.Domain)
 	return &adminpb.Notes{Notes: notes}, err
 }
 
 // ListDomains lists the domains by name.
 func (s *Server) ListDomains(ctx context.Context, _ *adminpb.ListDomainsRequest) (*adminpb.ListDomainsResponse, error) {
-	domains, err := s.c.Provision.ListDomains(ctx)
+	domains, err := s.c.Provision.Domains.ListDomains(ctx)
 	out := &adminpb.ListDomainsResponse{}
 	for _, d := range domains {
 		out.Domains = append(out.Domains, &adminpb.ListDomainsResponse_Domain{
@@ -27,7 +27,7 @@ func (s *Server) ListDomains(ctx context.Context, _ *adminpb.ListDomainsRequest)
 
 // RemoveDomain removes a domain that has no addresses.
 func (s *Server) RemoveDomain(ctx context.Context, r *adminpb.DomainRequest) (*adminpb.Notes, error) {
-	notes, err := s.c.Provision.RemoveDomain(ctx, r.Domain)
+	notes, err := s.c.Provision.Domains.RemoveDomain(ctx, r.Domain)
 	return &adminpb.Notes{Notes: notes}, err
 }
 
@@ -39,13 +39,13 @@ func (s *Server) SetPostmaster(ctx context.Context, r *adminpb.SetPostmasterRequ
 
 // RotateDKIM takes the next step of a key rotation.
 func (s *Server) RotateDKIM(ctx context.Context, r *adminpb.RotateDKIMRequest) (*adminpb.DomainRecordsResponse, error) {
-	z, err := s.c.Provision.RotateDKIM(ctx, r.Domain, r.Restart)
+	z, err := s.c.Provision.Domains.RotateDKIM(ctx, r.Domain, r.Restart)
 	return replyZone(z, nil, err)
 }
 
 // DomainRecords lists the DNS records that a domain needs.
 func (s *Server) DomainRecords(ctx context.Context, r *adminpb.DomainRequest) (*adminpb.DomainRecordsResponse, error) {
-	return replyZone(s.c.Provision.ListRecords(ctx, r.Domain))
+	return replyZone(s.c.Provision.Domains.ListRecords(ctx, r.Domain))
 }
 
 func replyZone(z *zone.Zone, silent []string, err error) (*adminpb.DomainRecordsResponse, error) {
@@ -65,7 +65,7 @@ func replyZone(z *zone.Zone, silent []string, err error) (*adminpb.DomainRecords
 
 // CheckDomainRecords compares a domain's records with its authoritative servers.
 func (s *Server) CheckDomainRecords(ctx context.Context, r *adminpb.DomainRequest) (*adminpb.CheckDomainRecordsResponse, error) {
-	result, err := s.c.Provision.CheckRecords(ctx, r.Domain)
+	result, err := s.c.Provision.Domains.CheckRecords(ctx, r.Domain)
 	out := &adminpb.CheckDomainRecordsResponse{Domain: result.Domain, Notes: result.Notes}
 	for _, f := range result.Findings {
 		out.Findings = append(out.Findings, &adminpb.CheckDomainRecordsResponse_Finding{

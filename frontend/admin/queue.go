@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -58,7 +58,7 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 		words = append(words, f.ID)
 	}
 	if q.GetDomain() != "" {
-		if f.Domain, err = provision.CleanDomain(q.Domain); err != nil {
+		if f.Domain, err = domain.CleanName(q.Domain); err != nil {
 			return f, "", err
 		}
 		words = append(words, "domain="+f.Domain)

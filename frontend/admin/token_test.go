@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/mailstore/commit"
@@ -33,7 +34,7 @@ func newRemote(t *testing.T) *remote {
 	r.srv.c.Provision.Policy = func() provision.Policy {
 		return provision.Policy{DefaultQuota: 77, UndoClose: time.Hour, Hold: time.Hour}
 	}
-	r.srv.c.Provision.Provider = func() provision.Provider { return provision.Provider{Domain: "example.org"} }
+	r.srv.c.Provision.Domains.Provider = func() domain.Provider { return domain.Provider{Domain: "example.org"} }
 	r.handler = r.srv.Remote()
 	s.AddAccount("abuse@example.org", "secret")
 	if err := s.Commit.SetPostmaster(t.Context(), s.AddAccount("operator@example.org", "secret")); err != nil {

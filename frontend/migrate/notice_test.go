@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"testing"
 
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/mailstore/commit"
@@ -12,7 +13,7 @@ import (
 func TestAppPasswordBeforeImportKeepsUIDs(t *testing.T) {
 	r := newRig(t)
 	s := r.store
-	rules := &access.Service{Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Log: slog.New(slog.DiscardHandler)}, Now: s.Now,
+	rules := &access.Service{Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Log: slog.New(slog.DiscardHandler)}, Now: s.Now,
 		PageURL: func() (string, error) { return "https://example.se/account/", nil }}
 	s.Commit.OnGrant = rules.AnnounceGrants
 	s.Commit.OnMail = rules.ReleaseNotice

@@ -40,14 +40,14 @@ func (s *Service) checkMajority(ctx context.Context) error {
 // an account by an address passes it. For a token it knows no private alias; see ForToken.
 func (s *Service) Resolve(ctx context.Context, address string) (lookup.AccountInfo, error) {
 	if _, _, ok := strings.Cut(address, "@"); !ok {
-		return lookup.AccountInfo{}, newError(mailstore.ErrNoAddress, "name the account by a whole address, like anna@example.org")
+		return lookup.AccountInfo{}, mailstore.NewError(mailstore.ErrNoAddress, "name the account by a whole address, like anna@example.org")
 	}
 	if err := s.checkMajority(ctx); err != nil {
 		return lookup.AccountInfo{}, err
 	}
 	i, err := s.findAccount(ctx, address)
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		err = newError(err, "no account has the address %s", address)
+		err = mailstore.NewError(err, "no account has the address %s", address)
 	}
 	return i, err
 }
@@ -126,7 +126,7 @@ type NewAccount struct {
 	Imported bool
 }
 
-var errTwoPasswords = newError(mailstore.ErrBadName, "give either a password or a hashed one")
+var errTwoPasswords = mailstore.NewError(mailstore.ErrBadName, "give either a password or a hashed one")
 
 // The values of lookup.Terms.SignUp. Frozen.
 const (
@@ -137,11 +137,11 @@ const (
 func (n *NewAccount) checkPassword() error {
 	switch given := len(n.Password) > 0 || n.Verifier != ""; {
 	case given == n.Invite:
-		return newError(mailstore.ErrBadName, "a new account needs either a password or an invitation")
+		return mailstore.NewError(mailstore.ErrBadName, "a new account needs either a password or an invitation")
 	case len(n.Password) > 0 && n.Verifier != "":
 		return errTwoPasswords
 	case n.Verifier != "" && !n.Operator:
-		return newError(mailstore.ErrNotPermitted, "only the operator can give a hashed password")
+		return mailstore.NewError(mailstore.ErrNotPermitted, "only the operator can give a hashed password")
 	case len(n.Password) > 0:
 		return passwd.CheckStrength(n.Password, n.Address)
 	}
@@ -259,7 +259,7 @@ func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount, oper
 	}
 	difference := findDifference(add, i, terms)
 	if difference != "" {
-		return false, newError(mailstore.ErrExists, "%s exists already with another %s, so nothing was changed; to change it, use altmail account set or quota (SetTerms or SetQuota)", add.Address, difference)
+		return false, mailstore.NewError(mailstore.ErrExists, "%s exists already with another %s, so nothing was changed; to change it, use altmail account set or quota (SetTerms or SetQuota)", add.Address, difference)
 	}
 	same, err := s.isSameCredential(ctx, a, terms, add, operator)
 	if err != nil {
@@ -269,7 +269,7 @@ func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount, oper
 		return false, nil
 	}
 	if !same {
-		return false, newError(mailstore.ErrExists, "%s exists already, but not with this password or invitation, so nothing was changed; for a new password, use altmail account reset (ResetAccount)", add.Address)
+		return false, mailstore.NewError(mailstore.ErrExists, "%s exists already, but not with this password or invitation, so nothing was changed; for a new password, use altmail account reset (ResetAccount)", add.Address)
 	}
 	if i.Status == lookup.Opening {
 		return true, s.Commit.UpdateMailGroup(ctx, i.ID)
@@ -367,7 +367,7 @@ func (s *Service) ResumeAccount(ctx context.Context, address string, operator bo
 				return nil
 			}
 			if !operator && !c.Terms.SuspendedByToken {
-				return newError(mailstore.ErrNotPermitted, "the operator has suspended %s, so no token can resume it", address)
+				return mailstore.NewError(mailstore.ErrNotPermitted, "the operator has suspended %s, so no token can resume it", address)
 			}
 			restartStep(&c.Terms)
 			c.Suspended, c.Terms.SuspendedByToken = false, false

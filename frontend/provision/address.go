@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provision/spelling"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -57,7 +58,7 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 			if err != nil {
 				return mailstore.ErrNoAddress
 			} else if stored == c.Info.Addresses[0] {
-				return newError(mailstore.ErrNotPermitted, "%s is the account's main address and can't be removed; see altmail account rename", address)
+				return mailstore.NewError(mailstore.ErrNotPermitted, "%s is the account's main address and can't be removed; see altmail account rename", address)
 			}
 			return s.removeAlias(ctx, c, stored)
 		})
@@ -86,9 +87,9 @@ func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, e
 	}
 	switch i, err := s.Resolve(ctx, address); {
 	case err == nil && i.Status == lookup.Reopenable:
-		return false, newError(mailstore.ErrNotPermitted, "%[1]s belongs to a closed account that is not erased yet; first run: altmail account close --now %[1]s", address)
+		return false, mailstore.NewError(mailstore.ErrNotPermitted, "%[1]s belongs to a closed account that is not erased yet; first run: altmail account close --now %[1]s", address)
 	case err == nil:
-		return false, newError(mailstore.ErrNotPermitted, "%s is not held, but in use by %s", address, i.Addresses[0])
+		return false, mailstore.NewError(mailstore.ErrNotPermitted, "%s is not held, but in use by %s", address, i.Addresses[0])
 	case !errors.Is(err, mailstore.ErrNoAddress):
 		return false, err
 	}
@@ -106,13 +107,13 @@ func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, e
 func checkAddress(address string) error {
 	local, domain, ok := lookup.SplitAddress(address)
 	if !ok {
-		return newError(mailstore.ErrBadName, "an account needs a whole address, like anna@example.org")
+		return mailstore.NewError(mailstore.ErrBadName, "an account needs a whole address, like anna@example.org")
 	}
 	if _, _, err := lookup.CleanAddress(local, domain); err != nil {
-		return invalidName(address, err)
+		return mailstore.NewNameError(address, err)
 	}
 	if local != lookup.CatchAll && strings.Contains(local, lookup.CatchAll) {
-		return invalidName(address, errors.New("the only pattern is *@DOMAIN"))
+		return mailstore.NewNameError(address, errors.New("the only pattern is *@DOMAIN"))
 	}
 	return nil
 }
@@ -133,12 +134,12 @@ func (s *Service) explainTaken(address string, id mailstore.AccountID, operator 
 	case !operator:
 		return errUnavailable
 	case owner.ID == 0:
-		return newError(mailstore.ErrExists, "%[1]s is held until %[2]s, because a new owner would get the former one's mail; to give it out anyway, first run: altmail address release %[1]s",
+		return mailstore.NewError(mailstore.ErrExists, "%[1]s is held until %[2]s, because a new owner would get the former one's mail; to give it out anyway, first run: altmail address release %[1]s",
 			address, formatTime(hold.End))
 	case owner.Status == lookup.Reopenable:
-		return newError(mailstore.ErrExists, "%[1]s belongs to a closed account, and is held after its erasure; to undo the close: altmail account reopen %[1]s", address)
+		return mailstore.NewError(mailstore.ErrExists, "%[1]s belongs to a closed account, and is held after its erasure; to undo the close: altmail account reopen %[1]s", address)
 	}
-	return newError(mailstore.ErrExists, "%s belongs to the account %s already", address, owner.Addresses[0])
+	return mailstore.NewError(mailstore.ErrExists, "%s belongs to the account %s already", address, owner.Addresses[0])
 }
 
 // checkDomain refuses a valid address whose domain the cluster lacks. For the operator it names a
@@ -149,7 +150,7 @@ func (s *Service) checkDomain(ctx context.Context, address string, operator bool
 		return err
 	}
 	if !operator {
-		return newError(mailstore.ErrBadName, unavailable)
+		return mailstore.NewError(mailstore.ErrBadName, unavailable)
 	}
 	names, err := s.Lookup.ListDomainNames()
 	if err != nil {
@@ -161,7 +162,7 @@ func (s *Service) checkDomain(ctx context.Context, address string, operator bool
 			similar, best = " (did you mean "+name+"?)", n
 		}
 	}
-	return newError(mailstore.ErrBadName, "%[1]s is not a domain of this cluster%[2]s; to add it, run: altmail domain add %[1]s", domain, similar)
+	return mailstore.NewError(mailstore.ErrBadName, "%[1]s is not a domain of this cluster%[2]s; to add it, run: altmail domain add %[1]s", domain, similar)
 }
 
 // withDomain runs add, which creates a valid address, if the address's domain exists. The
@@ -177,29 +178,29 @@ func (s *Service) withDomain(ctx context.Context, address string, operator bool,
 		}
 		return nil, add()
 	}
-	domain := lookup.RecipientDomain(address)
-	keys, err := s.generateFirstKeys(domain)
+	name := lookup.RecipientDomain(address)
+	keys, err := s.Domains.GenerateFirstKeys(name)
 	if err == nil {
-		err = s.addDomain(audit.Step(ctx, "domain add", domain), domain, keys)
+		err = s.Domains.AddWithKeys(audit.Step(ctx, "domain add", name), name, keys)
 	}
 	if err != nil {
 		return nil, err
 	}
-	created := domain + " is a new domain: mail for it is now accepted here"
+	created := name + " is a new domain: mail for it is now accepted here"
 	if err := add(); err != nil {
 		return nil, fmt.Errorf("%w; %s", err, created)
 	}
-	return []string{created, s.postmasterNote(domain), recordsNote(domain)}, nil
+	return []string{created, s.Domains.DescribePostmaster(name), domain.DescribeRecords(name)}, nil
 }
 
 func checkTargets(targets []string) error {
 	for _, target := range targets {
 		local, domain, ok := lookup.SplitAddress(target)
 		if !ok {
-			return newError(mailstore.ErrBadName, "%q is not a whole address, like anna@example.net", target)
+			return mailstore.NewError(mailstore.ErrBadName, "%q is not a whole address, like anna@example.net", target)
 		}
 		if _, _, err := lookup.CleanAddress(local, domain); err != nil {
-			return invalidName(target, err)
+			return mailstore.NewNameError(target, err)
 		}
 	}
 	return nil
@@ -213,7 +214,7 @@ func (s *Service) checkForwarding(ctx context.Context, id mailstore.AccountID) e
 	}
 	allowed, err := a.ReadAllowance()
 	if err == nil && !allowed.Forwarding {
-		err = newError(mailstore.ErrNotPermitted, "the account's plan or state does not allow forwarding; see altmail account show %s", a.Address())
+		err = mailstore.NewError(mailstore.ErrNotPermitted, "the account's plan or state does not allow forwarding; see altmail account show %s", a.Address())
 	}
 	return err
 }

@@ -21,10 +21,10 @@ const (
 
 // The errors of a user's own calls. They reveal nothing about other accounts.
 var (
-	errUnavailable = newError(mailstore.ErrExists, unavailable)
-	errNotOwn      = newError(mailstore.ErrNoAddress, "this is not one of your addresses")
-	errReadOnly    = newError(mailstore.ErrReadOnly, "your account is read-only until it is paid for")
-	errDisabled    = newError(mailstore.ErrSuspended, "your account is suspended or closed")
+	errUnavailable = mailstore.NewError(mailstore.ErrExists, unavailable)
+	errNotOwn      = mailstore.NewError(mailstore.ErrNoAddress, "this is not one of your addresses")
+	errReadOnly    = mailstore.NewError(mailstore.ErrReadOnly, "your account is read-only until it is paid for")
+	errDisabled    = mailstore.NewError(mailstore.ErrSuspended, "your account is suspended or closed")
 )
 
 // Alias is an address of an account.
@@ -139,7 +139,7 @@ func (s *Service) listAliasDomains(i lookup.AccountInfo) (out []string, err erro
 
 func checkNote(note string) error {
 	if len(note) > maxNote || !utf8.ValidString(note) || strings.ContainsFunc(note, unicode.IsControl) {
-		return newError(mailstore.ErrBadName, "a note is one line of at most %d bytes", maxNote)
+		return mailstore.NewError(mailstore.ErrBadName, "a note is one line of at most %d bytes", maxNote)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 	local, domain, _ := lookup.SplitAddress(address)
 	_, key, err := lookup.CleanAddress(local, domain)
 	if err != nil {
-		return newError(mailstore.ErrBadName, "this is not a valid address")
+		return mailstore.NewError(mailstore.ErrBadName, "this is not a valid address")
 	}
 	if err := checkNote(note); err != nil {
 		return err
@@ -179,7 +179,7 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 		return errUnavailable
 	}
 	if errors.Is(err, commit.ErrNoDomain) {
-		return newError(mailstore.ErrNotPermitted, unavailable)
+		return mailstore.NewError(mailstore.ErrNotPermitted, unavailable)
 	}
 	return err
 }
@@ -188,10 +188,10 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 // would make (H26).
 func checkRepeatedClaim(a lookup.Alias, note string) error {
 	if a.Off {
-		return newError(mailstore.ErrNotPermitted, "you have this address already, but it is switched off; switch it on in the list")
+		return mailstore.NewError(mailstore.ErrNotPermitted, "you have this address already, but it is switched off; switch it on in the list")
 	}
 	if a.Note != note {
-		return newError(mailstore.ErrNotPermitted, "you have this address already, with another note; change the note in the list")
+		return mailstore.NewError(mailstore.ErrNotPermitted, "you have this address already, with another note; change the note in the list")
 	}
 	return nil
 }
@@ -212,9 +212,9 @@ func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) erro
 	}
 	switch {
 	case claimed >= limit:
-		return newError(mailstore.ErrLimit, "your plan allows no more aliases (the limit is %d)", limit)
+		return mailstore.NewError(mailstore.ErrLimit, "your plan allows no more aliases (the limit is %d)", limit)
 	case holds >= limit+spareHolds && hold.Account != c.Info.ID:
-		return newError(mailstore.ErrLimit, "you have removed too many aliases lately; you can still take one of those back")
+		return mailstore.NewError(mailstore.ErrLimit, "you have removed too many aliases lately; you can still take one of those back")
 	}
 	return nil
 }
@@ -224,7 +224,7 @@ func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) erro
 func (s *Service) ChangeAlias(ctx context.Context, id mailstore.AccountID, address, note string, off bool) error {
 	return s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
 		if _, key, err := findOwn(c.Info, address); err == nil && !c.Aliases[key].Claimed && off != c.Aliases[key].Off && s.readPolicy().isReserved(key) {
-			return newError(mailstore.ErrNotPermitted, "only your provider can switch this address off or on")
+			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can switch this address off or on")
 		}
 		return editAlias(c, address, &note, &off)
 	})
@@ -244,7 +244,7 @@ func editAlias(c *commit.AccountChange, address string, note *string, off *bool)
 		x.Off = *off
 	}
 	if x.Off && stored == c.Info.Addresses[0] {
-		return newError(mailstore.ErrNotPermitted, "the main address cannot be switched off")
+		return mailstore.NewError(mailstore.ErrNotPermitted, "the main address cannot be switched off")
 	}
 	c.Aliases[key] = x
 	return checkNote(x.Note)
@@ -262,7 +262,7 @@ func (s *Service) ReleaseAlias(ctx context.Context, id mailstore.AccountID, addr
 			return err
 		}
 		if !c.Aliases[key].Claimed {
-			return newError(mailstore.ErrNotPermitted, "only your provider can remove this address")
+			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can remove this address")
 		}
 		return s.removeAlias(ctx, c, stored)
 	})
@@ -294,15 +294,15 @@ func (s *Service) SetOwnForward(ctx context.Context, id mailstore.AccountID, add
 	case allowed.ReadOnly:
 		return errReadOnly
 	case !allowed.Forwarding:
-		return newError(mailstore.ErrNotPermitted, "your plan does not include forwarding")
+		return mailstore.NewError(mailstore.ErrNotPermitted, "your plan does not include forwarding")
 	case len(targets) > commit.MaxForwards:
-		return newError(mailstore.ErrLimit, "an address forwards to at most %d others", commit.MaxForwards)
+		return mailstore.NewError(mailstore.ErrLimit, "an address forwards to at most %d others", commit.MaxForwards)
 	}
 	if err := checkTargets(targets); err != nil {
 		return err
 	}
 	if err = s.Commit.SetOwnForward(ctx, id, stored, targets); errors.Is(err, mailstore.ErrBadName) {
-		return newError(err, "mail can be forwarded only to addresses at other providers")
+		return mailstore.NewError(err, "mail can be forwarded only to addresses at other providers")
 	}
 	return err
 }

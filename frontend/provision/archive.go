@@ -33,9 +33,9 @@ func (l *archives) beginArchive(id mailstore.AccountID) (end func(), err error) 
 	defer l.mu.Unlock()
 	switch {
 	case l.running[id]:
-		return nil, newError(mailstore.ErrLimit, "a download of this account is already running; wait for it or cancel it")
+		return nil, mailstore.NewError(mailstore.ErrLimit, "a download of this account is already running; wait for it or cancel it")
 	case len(l.running) >= maxArchives:
-		return nil, newError(mailstore.ErrLimit, "the server is busy; try again in a few minutes")
+		return nil, mailstore.NewError(mailstore.ErrLimit, "the server is busy; try again in a few minutes")
 	case l.running == nil:
 		l.running = map[mailstore.AccountID]bool{}
 	}

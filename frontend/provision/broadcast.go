@@ -10,6 +10,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -66,11 +67,11 @@ func (s *Service) SendBroadcast(ctx context.Context, b Broadcast) (accounts int,
 			return nil
 		}
 		if len(*all) >= maxBroadcasts || slices.ContainsFunc(*all, func(x broadcast) bool { return len(x.Batch) > 0 }) {
-			return newError(mailstore.ErrLimit, "another broadcast is being sent, or there were %d in the last week; try again later", maxBroadcasts)
+			return mailstore.NewError(mailstore.ErrLimit, "another broadcast is being sent, or there were %d in the last week; try again later", maxBroadcasts)
 		}
 		batch, err := s.selectBatch(ctx, b, 0)
 		if err == nil && len(batch) == 0 {
-			err = newError(mailstore.ErrNoAccount, "no account matches; see altmail account list")
+			err = mailstore.NewError(mailstore.ErrNoAccount, "no account matches; see altmail account list")
 		}
 		*all = append(*all, broadcast{Broadcast: b, ID: id, Began: now, Updated: now, Batch: batch})
 		return err
@@ -86,13 +87,13 @@ func (s *Service) SendBroadcast(ctx context.Context, b Broadcast) (accounts int,
 func (s *Service) checkBroadcast(ctx context.Context, b Broadcast) (_ Broadcast, err error) {
 	if strings.TrimSpace(b.Subject) == "" || len(b.Subject) > maxSubject || strings.TrimSpace(b.Text) == "" || len(b.Text) > MaxBroadcast ||
 		!utf8.ValidString(b.Subject+b.Text) || strings.ContainsRune(b.Subject+b.Text, 0) {
-		return b, newError(mailstore.ErrBadName, "a broadcast needs a subject of at most %d bytes and a text of at most %d KiB, in UTF-8", maxSubject, MaxBroadcast>>10)
+		return b, mailstore.NewError(mailstore.ErrBadName, "a broadcast needs a subject of at most %d bytes and a text of at most %d KiB, in UTF-8", maxSubject, MaxBroadcast>>10)
 	}
 	if err = s.checkMajority(ctx); err == nil && b.Plan != "" {
 		_, err = s.findPlan(b.Plan)
 	}
 	if err == nil && b.Domain != "" {
-		b.Domain, err = CleanDomain(b.Domain)
+		b.Domain, err = domain.CleanName(b.Domain)
 	}
 	return b, err
 }

@@ -95,13 +95,13 @@ func (s *Service) checkClaim(ctx context.Context, c claim) (notes []string, err 
 		for _, o := range objections {
 			reasons = append(reasons, o.reason)
 		}
-		return nil, newError(ErrObjection, "%s %s", c.address, strings.Join(reasons, "; it also "))
+		return nil, mailstore.NewError(ErrObjection, "%s %s", c.address, strings.Join(reasons, "; it also "))
 	case first == unusualName:
-		return nil, newError(first.kind, "the part before the @ may have only the letters a to z and digits, with single dots, hyphens or underscores between them")
+		return nil, mailstore.NewError(first.kind, "the part before the @ may have only the letters a to z and digits, with single dots, hyphens or underscores between them")
 	case c.by == tokenClaim:
 		s.Log.Info("refused an address to an API token", "rule", first.name)
 	}
-	return nil, newError(objections[0].kind, unavailable)
+	return nil, mailstore.NewError(objections[0].kind, unavailable)
 }
 
 // listObjections returns all that speaks against a claim.
@@ -149,7 +149,7 @@ func isUnusual(c claim) bool {
 // listPublicDomains returns the domains that the provider's customers share: its own, and those
 // for aliases. Without provider.domain, its own is that of the default postmaster.
 func (s *Service) listPublicDomains() ([]string, error) {
-	own := s.describeProvider().Domain
+	own := s.Domains.DescribeProvider().Domain
 	if own == "" {
 		postmaster, err := s.Lookup.Postmaster()
 		if errors.Is(err, mailstore.ErrNoAddress) {

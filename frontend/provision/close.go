@@ -121,7 +121,7 @@ func (s *Service) RefuseIfClosed(ctx context.Context, address string) error {
 	if err != nil || i.Status != lookup.Reopenable {
 		return err
 	}
-	return newError(mailstore.ErrNotPermitted, "%[1]s is closed and waits for its erasure, so nothing was changed; first run: altmail account reopen %[1]s", address)
+	return mailstore.NewError(mailstore.ErrNotPermitted, "%[1]s is closed and waits for its erasure, so nothing was changed; first run: altmail account reopen %[1]s", address)
 }
 
 // CloseOwnAccount closes an account for its user, also a read-only one, and returns when its
@@ -135,7 +135,7 @@ func (s *Service) CloseOwnAccount(ctx context.Context, id mailstore.AccountID) (
 		case c.Info.Status != lookup.Active:
 			return errDisabled
 		case s.isPostmaster(id):
-			return newError(mailstore.ErrNotPermitted, "only your provider can close this account")
+			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can close this account")
 		}
 		s.recordClosure(&c.Terms, byUser)
 		erasure = c.Terms.Closure.Erasure
@@ -155,7 +155,7 @@ func (s *Service) ReopenAccount(ctx context.Context, address string, operator bo
 				return nil
 			}
 			if t.Closure.InPerson && !operator {
-				return newError(mailstore.ErrNotPermitted, "the operator has closed %s, so no token can reopen it", address)
+				return mailstore.NewError(mailstore.ErrNotPermitted, "the operator has closed %s, so no token can reopen it", address)
 			}
 			t.Closure = lookup.Closure{}
 			if t.Unpaid.Step == lookup.StepClosed {
@@ -166,7 +166,7 @@ func (s *Service) ReopenAccount(ctx context.Context, address string, operator bo
 		})
 	})
 	if errors.Is(err, mailstore.ErrNoAddress) && s.isErased(ctx, address) {
-		return newError(err, "the account that had %s is erased; only a backup has its mail", address)
+		return mailstore.NewError(err, "the account that had %s is erased; only a backup has its mail", address)
 	}
 	return err
 }
@@ -194,7 +194,7 @@ func (s *Service) refuseIfQueued(ctx context.Context, id mailstore.AccountID, ad
 	case errors.Is(err, cluster.ErrUnavailable), ctx.Err() != nil:
 		return errors.Join(err, ctx.Err())
 	case st.Entries > 0:
-		return newError(mailstore.ErrNotPermitted,
+		return mailstore.NewError(mailstore.ErrNotPermitted,
 			"%[1]s has queued mail (entries: %[2]d); wait until it is sent, or discard it with: altmail queue delete --account %[1]s", address, st.Entries)
 	}
 	return nil

@@ -29,7 +29,7 @@ const noticePrefix = "Return-Path: <>\r\n"
 // composeNotice returns a mail from the postmaster of the provider's domain, or else of the fallback.
 func (s *Service) composeNotice(fallback, to, subject, text string) (commit.Message, error) {
 	now := s.findWaitStart()
-	from := "Postmaster <postmaster@" + cmp.Or(s.describeProvider().Domain, fallback) + ">"
+	from := "Postmaster <postmaster@" + cmp.Or(s.Domains.DescribeProvider().Domain, fallback) + ">"
 	return ingest.Message(sieve.Compose(from, to, strings.Join(strings.Fields(subject), " "), "Auto-Submitted: auto-generated\r\n", text, now))
 }
 
@@ -51,13 +51,13 @@ func (s *Service) NotifyUser(ctx context.Context, id mailstore.AccountID, subjec
 func (s *Service) checkPostmaster(ctx context.Context) error {
 	postmaster, err := s.Lookup.Postmaster()
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		return newError(err, "there is no default postmaster; choose one: altmail domain postmaster ADDRESS")
+		return mailstore.NewError(err, "there is no default postmaster; choose one: altmail domain postmaster ADDRESS")
 	}
 	if err != nil {
 		return err
 	}
 	if postmaster.Status == lookup.Suspended {
-		return newError(mailstore.ErrNotPermitted, "the default postmaster is suspended; run: altmail account resume %s", postmaster.Address)
+		return mailstore.NewError(mailstore.ErrNotPermitted, "the default postmaster is suspended; run: altmail account resume %s", postmaster.Address)
 	}
 	a, err := s.Lookup.Open(ctx, postmaster.Account)
 	if err != nil {
@@ -68,7 +68,7 @@ func (s *Service) checkPostmaster(ctx context.Context) error {
 		return err
 	}
 	if sending.Frozen != mailstore.NotHeld {
-		return newError(mailstore.ErrNotPermitted, "the default postmaster cannot send; run: altmail account sending %s --resume", postmaster.Address)
+		return mailstore.NewError(mailstore.ErrNotPermitted, "the default postmaster cannot send; run: altmail account sending %s --resume", postmaster.Address)
 	}
 	return nil
 }

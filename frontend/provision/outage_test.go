@@ -14,7 +14,7 @@ func (s *shop) restartAfter(outage time.Duration) {
 	s.Helper()
 	old := s.Service
 	s.Service = &Service{
-		Lookup: old.Lookup, Commit: old.Commit, Log: old.Log, Policy: old.Policy,
+		Lookup: old.Lookup, Commit: old.Commit, Domains: old.Domains, Log: old.Log, Policy: old.Policy,
 		Clock: old.Clock, WallClock: old.WallClock, Clients: old.Clients,
 	}
 	s.pass(outage)

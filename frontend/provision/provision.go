@@ -1,6 +1,5 @@
-// Package provision holds the rules for accounts, addresses and aliases, domains, Sieve
-// scripts, DKIM keys and DNS records. The admin API and ManageSieve both call it; it
-// depends on no protocol.
+// Package provision holds the rules for accounts, addresses and aliases, and Sieve
+// scripts. The admin API and ManageSieve both call it; it depends on no protocol.
 //
 // The methods of [Service] read linearizably. Their errors match those of mailstore and
 // cluster, and both errors and notes are sentences for the operator, or for the user
@@ -10,16 +9,13 @@ package provision
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/dns"
-	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/trace"
@@ -42,24 +38,12 @@ type Service struct {
 	Lookup  *lookup.Reader
 	Commit  *commit.Writer
 	Clients *session.Cluster
+	Domains *domain.Service
 	Audit   *audit.Log
 	Trace   *trace.Recorder
 	// Fair, if set, charges accounts for their archives.
 	Fair *fairshare.Scheduler
-	// NewDKIM generates a domain's DKIM keys. If it is nil, domains get none.
-	NewDKIM func(now time.Time) (*sign.Pair, error)
-	// StolenEpoch, if set, returns the epoch of the newest root key that a stolen node had, or 0.
-	StolenEpoch func() (uint32, error)
-	// Resolver returns a DNS resolver with an empty cache.
-	Resolver func() (*dns.Resolver, error)
-	// Provider returns the provider's current identity. If it is nil, there is none.
-	Provider func() Provider
-	// Certificates describes the automatic certificates. If it is nil, there are none.
-	Certificates func(context.Context) (Certificates, error)
-	// Members asks the nodes for their names. It and DNS are needed only for zones.
-	Members func(context.Context) ([]Member, error)
-	DNS     func() DNSSettings
-	Log     *slog.Logger
+	Log  *slog.Logger
 
 	// Policy returns the current settings for accounts. If it is nil, they are zero.
 	Policy func() Policy
@@ -86,29 +70,6 @@ type Service struct {
 	archives    archives
 	summary     erasureSummary
 }
-
-// reworded replaces the text of an error and keeps its kind.
-type reworded struct {
-	err  error
-	text string
-}
-
-func (e reworded) Error() string { return e.text }
-func (e reworded) Unwrap() error { return e.err }
-
-// newError returns an error that matches kind but has only the given text.
-func newError(kind error, format string, a ...any) error {
-	return reworded{kind, fmt.Sprintf(format, a...)}
-}
-
-// invalidName returns the error for a malformed address or domain.
-func invalidName(name string, err error) error {
-	why := strings.TrimPrefix(err.Error(), mailstore.ErrNoAddress.Error()+": ")
-	return newError(mailstore.ErrBadName, "%q is not valid: %s", name, why)
-}
-
-// NewError is newError for the packages below this one.
-func NewError(kind error, format string, a ...any) error { return newError(kind, format, a...) }
 
 // Disconnect ends the connections of an account on all nodes, even if ctx has ended.
 func (s *Service) Disconnect(ctx context.Context, a mailstore.AccountID) {

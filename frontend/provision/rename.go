@@ -47,7 +47,7 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 		return nil, err
 	}
 	if changesOnlyCase(i, r) {
-		return nil, newError(mailstore.ErrBadName, "%s is the main address already; a rename cannot change only its case", i.Addresses[0])
+		return nil, mailstore.NewError(mailstore.ErrBadName, "%s is the main address already; a rename cannot change only its case", i.Addresses[0])
 	}
 	var old string
 	err = s.changeAccount(ctx, i.ID, func(c *commit.AccountChange) error {
@@ -98,7 +98,7 @@ func checkRepeatedRename(i lookup.AccountInfo, r Rename) error {
 	_, _, err := findOwn(i, r.Old)
 	hasOld := err == nil
 	if hasOld && r.RemoveOld {
-		return newError(mailstore.ErrExists, "%s is the main address already, so nothing was removed; to remove an alias, use altmail address remove (RemoveAddress)", r.New)
+		return mailstore.NewError(mailstore.ErrExists, "%s is the main address already, so nothing was removed; to remove an alias, use altmail address remove (RemoveAddress)", r.New)
 	}
 	return nil
 }
@@ -159,7 +159,7 @@ func isMain(i lookup.AccountInfo, address string) bool {
 // checkMainAddress is checkAddress for a main address.
 func checkMainAddress(address string) error {
 	if strings.HasPrefix(address, lookup.CatchAll+"@") {
-		return invalidName(address, errors.New("a catch-all cannot be a main address; use altmail address add"))
+		return mailstore.NewNameError(address, errors.New("a catch-all cannot be a main address; use altmail address add"))
 	}
 	return checkAddress(address)
 }

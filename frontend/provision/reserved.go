@@ -42,10 +42,10 @@ func (s *Service) CheckCustomer(ctx context.Context, address string) error {
 		return err
 	}
 	speaksForProvider := func(a string) bool {
-		return s.Provider != nil && lookup.RecipientDomain(a) == s.Provider().Domain && (s.readPolicy().isReserved(a) || strings.HasPrefix(a, lookup.CatchAll+"@"))
+		return lookup.RecipientDomain(a) == s.Domains.DescribeProvider().Domain && (s.readPolicy().isReserved(a) || strings.HasPrefix(a, lookup.CatchAll+"@"))
 	}
 	if s.isPostmaster(i.ID) || slices.ContainsFunc(i.Addresses, speaksForProvider) {
-		return newError(mailstore.ErrNotPermitted, "only the operator can change the account of %s", address)
+		return mailstore.NewError(mailstore.ErrNotPermitted, "only the operator can change the account of %s", address)
 	}
 	return nil
 }

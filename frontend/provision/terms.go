@@ -39,7 +39,7 @@ func (s *Service) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) erro
 	}
 	day, err := parsePaidUntil(ch.PaidUntil)
 	if err != nil || day.IsZero() {
-		return newError(mailstore.ErrBadName, "only_later needs a date in paid_until, such as 2027-01-31")
+		return mailstore.NewError(mailstore.ErrBadName, "only_later needs a date in paid_until, such as 2027-01-31")
 	}
 	if !day.Before(t.PaidUntil) {
 		return s.applyTermsChange(ch, t, quota)
@@ -50,7 +50,7 @@ func (s *Service) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) erro
 	if err != nil || *t == before {
 		return err
 	}
-	return newError(mailstore.ErrExists, "the account is paid until %s, so this call is out of date, but it has another plan, customer or step; nothing was changed. To set those, leave out paid_until and only_later",
+	return mailstore.NewError(mailstore.ErrExists, "the account is paid until %s, so this call is out of date, but it has another plan, customer or step; nothing was changed. To set those, leave out paid_until and only_later",
 		before.PaidUntil.Format(time.DateOnly))
 }
 
@@ -61,7 +61,7 @@ func parsePaidUntil(text string) (time.Time, error) {
 	}
 	day, err := time.Parse(time.DateOnly, text)
 	if err != nil || day.Year() < 2000 || day.Year() > 2200 {
-		return time.Time{}, newError(mailstore.ErrBadName, "%.40q is not a date of these centuries, such as 2027-01-31, or %s", text, None)
+		return time.Time{}, mailstore.NewError(mailstore.ErrBadName, "%.40q is not a date of these centuries, such as 2027-01-31, or %s", text, None)
 	}
 	return day, nil
 }
@@ -78,7 +78,7 @@ func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint6
 		t.Plan, t.Copied, *quota = ch.Plan, listCopied(p), p.Quota
 	}
 	if c := ch.Customer; len(c) > maxCustomer || !utf8.ValidString(c) || strings.ContainsFunc(c, unicode.IsControl) {
-		return newError(mailstore.ErrBadName, "a customer reference is one line of at most %d bytes", maxCustomer)
+		return mailstore.NewError(mailstore.ErrBadName, "a customer reference is one line of at most %d bytes", maxCustomer)
 	} else if c == None {
 		t.Customer = ""
 	} else if c != "" {
@@ -100,7 +100,7 @@ func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint6
 			return nil
 		}
 	}
-	return newError(mailstore.ErrBadName, "%.40q is not one of %s, reminder, read-only, deferred, closed", ch.Step, None)
+	return mailstore.NewError(mailstore.ErrBadName, "%.40q is not one of %s, reminder, read-only, deferred, closed", ch.Step, None)
 }
 
 // recordPayment sets the last paid day. Another day ends all steps of non-payment. A close by the
@@ -146,7 +146,7 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 				c.Terms.FormerUndelete = s.findFormerUndelete(former, c.Terms, ch.ByToken)
 			}
 			if t = c.Terms; err == nil && ch.Step != "" && t.Unpaid.Step > lookup.StepReminder && s.isPostmaster(id) {
-				err = newError(mailstore.ErrNotPermitted, "this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
+				err = mailstore.NewError(mailstore.ErrNotPermitted, "this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
 			}
 			return err
 		}); err != nil {
@@ -227,7 +227,7 @@ func (s *Service) SetPostmaster(ctx context.Context, id mailstore.AccountID) err
 		return err
 	}
 	if i.Step > lookup.StepReminder {
-		return newError(mailstore.ErrNotPermitted, "the account is %v, and so cannot be the postmaster; see altmail account show", i.Step)
+		return mailstore.NewError(mailstore.ErrNotPermitted, "the account is %v, and so cannot be the postmaster; see altmail account show", i.Step)
 	}
 	return s.Commit.SetPostmaster(ctx, id)
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -47,6 +48,7 @@ func newShop(t *testing.T) *shop {
 	}}
 	s.Service = &Service{
 		Lookup: store.Lookup, Commit: store.Commit, Log: log, Policy: func() Policy { return s.policy },
+		Domains: &domain.Service{Lookup: store.Lookup, Commit: store.Commit},
 		Clock:   func() (time.Time, string) { return store.Now(), s.incarnation },
 		Clients: session.NewCluster(session.ClusterConfig{Server: noSessions{}, Peers: noPeers{}, Members: func() []cluster.NodeID { return nil }}),
 	}

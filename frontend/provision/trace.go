@@ -37,7 +37,7 @@ type Trace struct {
 // that match, oldest first. The main address of an account stands for all its addresses.
 func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err error) {
 	if f.To+f.From+f.ID == "" && f.Since.IsZero() {
-		return t, newError(mailstore.ErrBadName, "give --to, --from, --id or --since")
+		return t, mailstore.NewError(mailstore.ErrBadName, "give --to, --from, --id or --since")
 	}
 	if err := s.checkMajority(ctx); err != nil {
 		return t, err
@@ -77,7 +77,7 @@ func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err er
 	q.Keep = s.Commit.TraceFor()
 	t.Keep = q.Keep
 	if q.Keep == 0 {
-		return t, newError(mailstore.ErrNotPermitted, "the trace is off (log.trace is 0, or log.addresses is off); switch it on with altmail config set log.trace 7d")
+		return t, mailstore.NewError(mailstore.ErrNotPermitted, "the trace is off (log.trace is 0, or log.addresses is off); switch it on with altmail config set log.trace 7d")
 	}
 	silent := s.Trace.FlushCluster(ctx)
 	if t.Result, err = trace.Search(ctx, s.Lookup, q); err != nil {
@@ -118,7 +118,7 @@ func (s *Service) TraceAccount(ctx context.Context, a *lookup.Account, search st
 		found, err = trace.Search(ctx, s.Lookup, q)
 	}
 	if err != nil {
-		return nil, newError(err, "the history of the account's mail cannot be read now; try again later")
+		return nil, mailstore.NewError(err, "the history of the account's mail cannot be read now; try again later")
 	}
 	slices.Reverse(found.Events)
 	return found.Events, nil
@@ -161,7 +161,7 @@ func (s *Service) ListOwnQueue(ctx context.Context, a *lookup.Account, limit int
 		return nil
 	})
 	if err != nil && !errors.Is(err, enough) {
-		return nil, newError(err, "Your outgoing mail cannot be listed just now. Try again later.")
+		return nil, mailstore.NewError(err, "Your outgoing mail cannot be listed just now. Try again later.")
 	}
 	return list, nil
 }

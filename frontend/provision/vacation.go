@@ -96,16 +96,16 @@ func (v Vacation) checkFields() error {
 	}
 	for _, day := range []string{v.First, v.Last} {
 		if _, err := time.Parse(time.DateOnly, day); day != "" && err != nil {
-			return NewError(mailstore.ErrBadName, "write a day as YYYY-MM-DD")
+			return mailstore.NewError(mailstore.ErrBadName, "write a day as YYYY-MM-DD")
 		}
 	}
 	switch {
 	case !isText(v.Subject, "", MaxVacationSubject):
-		return NewError(mailstore.ErrBadName, "the subject is one line of at most %d characters", MaxVacationSubject)
+		return mailstore.NewError(mailstore.ErrBadName, "the subject is one line of at most %d characters", MaxVacationSubject)
 	case !isText(v.Text, "\n\t", MaxVacationText), v.On && strings.TrimSpace(v.Text) == "":
-		return NewError(mailstore.ErrBadName, "the reply needs a text of at most %d characters", MaxVacationText)
+		return mailstore.NewError(mailstore.ErrBadName, "the reply needs a text of at most %d characters", MaxVacationText)
 	case v.Last != "" && v.Last < v.First:
-		return NewError(mailstore.ErrBadName, "the last day is before the first")
+		return mailstore.NewError(mailstore.ErrBadName, "the last day is before the first")
 	}
 	return nil
 }
@@ -121,7 +121,7 @@ func SetVacation(ctx context.Context, w *commit.Writer, a *lookup.Account, v Vac
 		return err
 	}
 	if v.Script = old.Script; lookup.IncludeKey(v.Script) == vacationScript {
-		return NewError(mailstore.ErrExists, "your own filter has the name %s; rename it in your mail program first", vacationScript)
+		return mailstore.NewError(mailstore.ErrExists, "your own filter has the name %s; rename it in your mail program first", vacationScript)
 	}
 	if _, err := PutScript(ctx, w, a, vacationScript, v.formatScript()); err != nil || v.On == old.On {
 		return err
@@ -174,7 +174,7 @@ func SetFilter(ctx context.Context, w *commit.Writer, a *lookup.Account, f Filte
 		return nil, err
 	}
 	if lookup.IncludeKey(f.Name) == vacationScript && f.Name != v.Script {
-		return nil, NewError(mailstore.ErrBadName, "the name %s is for the vacation reply", vacationScript)
+		return nil, mailstore.NewError(mailstore.ErrBadName, "the name %s is for the vacation reply", vacationScript)
 	}
 	if warnings, err = PutScript(ctx, w, a, f.Name, f.Text); err != nil || f.On == (f.Name == v.Script) {
 		return warnings, err

@@ -16,7 +16,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/domain"
 )
 
 const (
@@ -41,7 +41,7 @@ type Ports struct{ IMAPS, IMAP, POP3S, POP3, Submissions, Submission, ManageSiev
 // Config configures a Server.
 type Config struct {
 	// Provider returns the provider's current identity.
-	Provider func() provision.Provider
+	Provider func() domain.Provider
 	// Host is the server of mail clients while the provider has no MailHost.
 	Host       string
 	Ports      Ports

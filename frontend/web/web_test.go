@@ -16,7 +16,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/domain"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -33,8 +33,8 @@ func (oneChallenge) AnswerALPN(context.Context, string) (*tls.Certificate, error
 
 func newServer() *Server {
 	return New(Config{
-		Provider: func() provision.Provider {
-			return provision.Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
+		Provider: func() domain.Provider {
+			return domain.Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
 		},
 		Ports: Ports{IMAPS: 993, IMAP: 143, Submission: 587, ManageSieve: 4190}, HasUserPage: func() bool { return true },
 		Challenges: oneChallenge{}, Log: slog.New(slog.DiscardHandler),

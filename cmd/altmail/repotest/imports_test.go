@@ -116,8 +116,8 @@ var rules = []rule{
 		why:   "the protocols share them",
 	},
 	{
-		name:  "provision does not import a protocol",
-		from:  []string{"frontend/provision"},
+		name:  "provision and domain do not import a protocol",
+		from:  []string{"frontend/provision", "frontend/domain/..."},
 		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/pop3/...", "./frontend/managesieve/...", "./frontend/admin/...", "connectrpc.com/..."},
 		why:   "every way to administer a cluster must be able to apply the same rules",
 		tests: true,
@@ -125,7 +125,7 @@ var rules = []rule{
 	{
 		name:  "the packages that provision uses do not import it",
 		from:  []string{"frontend/sieve/...", "frontend/session/...", "frontend/mailauth/...", "frontend/dns/..."},
-		never: []string{"./frontend/provision"},
+		never: []string{"./frontend/provision", "./frontend/domain"},
 		why:   "the folders of frontend have no import cycle",
 	},
 	{

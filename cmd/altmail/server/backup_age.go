@@ -78,7 +78,7 @@ func (n *Node) operatorMetrics(gauge gaugeFunc) {
 		gauge("altmail_backup_age_seconds", "Time since the last complete backup from any node, or since the cluster began to record backups.", age.Seconds())
 	}
 	gauge("altmail_backup_within_seconds", "Limit for that age (provider.backup_within); 0 is none.", time.Duration(n.currentConfig().Provider.BackupWithin).Seconds())
-	if domains, err := n.provision.ListWrongDomains(); err == nil {
+	if domains, err := n.domains.ListWrongDomains(); err == nil {
 		gauge("altmail_dns_wrong_domains", "Domains with missing or wrong DNS records.", float64(len(domains)))
 	}
 }

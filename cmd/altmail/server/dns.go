@@ -5,35 +5,35 @@ import (
 	"net/netip"
 	"time"
 
+	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/frontend/mailauth/sign"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/zone"
 )
 
-// openDNSCheck completes n.provision for zones, and returns their regular check.
-func (n *Node) openDNSCheck() *provision.Monitor {
-	n.provision.Members = n.listPublicMembers
-	n.provision.DNS = func() provision.DNSSettings {
+// openDNSCheck completes n.domains for zones, and returns their regular check.
+func (n *Node) openDNSCheck() *domain.Monitor {
+	n.domains.Members = n.listPublicMembers
+	n.domains.DNS = func() domain.DNSSettings {
 		cfg := n.currentConfig()
-		return provision.DNSSettings{
+		return domain.DNSSettings{
 			Relayed: cfg.Outbound.Smarthost != "", Unchecked: cfg.Provider.UncheckedDomains,
 			Forbidden: func(a netip.Addr) bool { return n.sender.client.Load().Forbidden(a) },
 		}
 	}
-	m := &provision.Monitor{Service: n.provision, Leads: n.leadsDirectory}
+	m := &domain.Monitor{Service: n.domains, Leads: n.leadsDirectory}
 	n.onDirectory = append(n.onDirectory, m.Notify)
-	n.clusterWarnings = append(n.clusterWarnings, n.provision.ListDNSWarnings)
+	n.clusterWarnings = append(n.clusterWarnings, n.domains.ListDNSWarnings)
 	return m
 }
 
 // listPublicMembers asks all members for their public names and addresses.
-func (n *Node) listPublicMembers(ctx context.Context) (out []provision.Member, err error) {
+func (n *Node) listPublicMembers(ctx context.Context) (out []domain.Member, err error) {
 	nodes, err := n.members.Store.Nodes()
 	reports := n.members.Reports(ctx)
 	for _, node := range nodes {
 		report, up := reports[node.ID]
 		p := report.Public
-		out = append(out, provision.Member{ID: node.ID.String(), Node: zone.Node{
+		out = append(out, domain.Member{ID: node.ID.String(), Node: zone.Node{
 			Name: node.Name, Host: p.Host, Addresses: p.Addresses, IPv4: zone.Origin(p.IPv4), IPv6: zone.Origin(p.IPv6), Down: !up,
 		}})
 	}

@@ -36,6 +36,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/acme"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/message/fulltext"
@@ -127,7 +128,8 @@ type Node struct {
 	onDirectory []func()
 
 	provision *provision.Service
-	dnsCheck  *provision.Monitor
+	domains   *domain.Service
+	dnsCheck  *domain.Monitor
 
 	bg sync.WaitGroup
 	// wired is set once all fields above are. The directory group starts, and may call
@@ -266,9 +268,12 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	n.clients = session.NewCluster(session.ClusterConfig{
 		Self: id.Node, Server: n.imap, Peers: n.port, Members: func() []cluster.NodeID { return n.otherMembers(cluster.Directory) },
 	})
+	n.domains = &domain.Service{
+		Lookup: n.lookup, Commit: n.commit, NewDKIM: n.newDKIMPair, Resolver: n.freshResolver, Log: n.log,
+		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch,
+	}
 	n.provision = &provision.Service{
-		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: n.newDKIMPair, Resolver: n.freshResolver, Log: n.log,
-		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch, Audit: n.audit, Trace: n.trace,
+		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, Domains: n.domains, Log: n.log, Audit: n.audit, Trace: n.trace,
 	}
 	n.connectAccountRules()
 	n.dnsCheck = n.openDNSCheck()

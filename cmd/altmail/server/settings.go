@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/mailstore"
 )
@@ -49,9 +49,9 @@ func (n *Node) followSettings() {
 
 func (n *Node) eraseWithin() time.Duration { return time.Duration(n.currentConfig().Store.EraseWithin) }
 
-func (n *Node) describeProvider() provision.Provider {
+func (n *Node) describeProvider() domain.Provider {
 	p := n.currentConfig().Provider
-	return provision.Provider{Domain: p.Domain, MailHost: p.Host(), MTASTS: p.MTASTS, FormerHosts: p.FormerHosts}
+	return domain.Provider{Domain: p.Domain, MailHost: p.Host(), MTASTS: p.MTASTS, FormerHosts: p.FormerHosts}
 }
 
 // isUnknown reports whether an address is in a domain of the cluster and certainly does not exist.

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/netip"
 
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/web/userpage"
 	"altmail.se/altmail/mailstore"
@@ -42,9 +41,9 @@ func (n *Node) findPageURL() (string, error) {
 	p, web := n.currentConfig().Provider, n.cfg.Web
 	switch {
 	case !p.UserPage:
-		return "", provision.NewError(mailstore.ErrNotPermitted, "the user's page is off; run altmail config set provider.user_page true")
+		return "", mailstore.NewError(mailstore.ErrNotPermitted, "the user's page is off; run altmail config set provider.user_page true")
 	case len(web.Listen) == 0 && !web.BehindProxy:
-		return "", provision.NewError(mailstore.ErrNotPermitted, "this node serves no HTTPS; under [web] in its file, set listen = [':443'] and restart it")
+		return "", mailstore.NewError(mailstore.ErrNotPermitted, "this node serves no HTTPS; under [web] in its file, set listen = [':443'] and restart it")
 	}
 	host := cmp.Or(p.Host(), n.cfg.Host())
 	if !web.BehindProxy && len(n.cfg.Proxy.From) == 0 {

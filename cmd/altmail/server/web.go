@@ -16,7 +16,7 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/acme"
-	"altmail.se/altmail/frontend/provision/zone"
+	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/frontend/web"
 	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/state/directory"

@@ -9,7 +9,6 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -53,7 +52,7 @@ func (s *Service) WithUser(ctx context.Context, address, app string, secret []by
 func (s *Service) AddApp(ctx context.Context, u *User, name string, scopes []string) (password string, app App, err error) {
 	name = strings.TrimSpace(name)
 	if n := utf8.RuneCountInString(name); n == 0 || n > maxAppName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }) {
-		return "", app, provision.NewError(mailstore.ErrBadName, "the name of an app password has 1 to %d printable characters", maxAppName)
+		return "", app, mailstore.NewError(mailstore.ErrBadName, "the name of an app password has 1 to %d printable characters", maxAppName)
 	}
 	known := auth.ListScopes()
 	if scopes = slices.Compact(slices.Sorted(slices.Values(scopes))); len(scopes) == 0 {
@@ -61,21 +60,21 @@ func (s *Service) AddApp(ctx context.Context, u *User, name string, scopes []str
 	}
 	for _, scope := range scopes {
 		if !slices.Contains(known, scope) {
-			return "", app, provision.NewError(mailstore.ErrBadName, "%.20q is not one of the scopes %s", scope, strings.Join(known, ", "))
+			return "", app, mailstore.NewError(mailstore.ErrBadName, "%.20q is not one of the scopes %s", scope, strings.Join(known, ", "))
 		}
 	}
 	err = s.retryOnConflict(ctx, u, func(l *lookup.Login) (err error) {
 		switch {
 		case l.FindAppName(name) >= 0:
-			return provision.NewError(mailstore.ErrExists, "there is already an app password named %q; remove it, or choose another name", name)
+			return mailstore.NewError(mailstore.ErrExists, "there is already an app password named %q; remove it, or choose another name", name)
 		case len(l.Apps) >= maxApps:
-			return provision.NewError(mailstore.ErrLimit, "an account has at most %d app passwords", maxApps)
+			return mailstore.NewError(mailstore.ErrLimit, "an account has at most %d app passwords", maxApps)
 		}
 		password, err = s.Commit.AddAppPassword(ctx, u.Account, l, u.key, name, scopes)
 		return err
 	})
 	if errors.Is(err, mailstore.ErrLocked) {
-		err = provision.NewError(err, "the mail is locked, so an app password needs the password or the recovery code")
+		err = mailstore.NewError(err, "the mail is locked, so an app password needs the password or the recovery code")
 	}
 	return password, App{Name: name, Scopes: scopes, Created: s.Now()}, err
 }

@@ -132,7 +132,7 @@ func (s *Service) listAddressGrants(a *lookup.Account) (grants []commit.Grant, e
 func (s *Service) ShareMailbox(ctx context.Context, u *User, mailbox, address string, rights mailstore.Rights) error {
 	box, err := u.Account.Mailbox(mailbox)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return provision.NewError(err, "you have no folder of that name")
+		return mailstore.NewError(err, "you have no folder of that name")
 	}
 	if err != nil {
 		return err
@@ -148,7 +148,7 @@ func (s *Service) ShareMailbox(ctx context.Context, u *User, mailbox, address st
 // explainUnknownUser gives one answer for all users that cannot get a share, and passes on other errors.
 func explainUnknownUser(err error) error {
 	if errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrNoAccount) {
-		return provision.NewError(mailstore.ErrNoAddress, "no user here has that address")
+		return mailstore.NewError(mailstore.ErrNoAddress, "no user here has that address")
 	}
 	return err
 }

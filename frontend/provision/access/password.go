@@ -10,7 +10,6 @@ import (
 
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/passwd"
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
@@ -109,10 +108,10 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration, b
 // findTheft returns a number that changes when a node is evicted as stolen. Its thief can read
 // the links that were made before.
 func (s *Service) findTheft() (uint32, error) {
-	if s.StolenEpoch == nil {
+	if s.Domains.StolenEpoch == nil {
 		return 0, nil
 	}
-	return s.StolenEpoch()
+	return s.Domains.StolenEpoch()
 }
 
 // OpenLink returns the user of the token at the end of a link, and changes nothing. Errors are
@@ -259,7 +258,7 @@ func (s *Service) replacePassword(ctx context.Context, u *User, password, remote
 	})
 	if err != nil {
 		s.Log.Warn("could not store a recovery code", "account", u.Account.ID(), "err", err)
-		return Renewal{}, provision.NewError(mailstore.ErrConflict, "the new password is set, but the rest failed; log in and make a new recovery code")
+		return Renewal{}, mailstore.NewError(mailstore.ErrConflict, "the new password is set, but the rest failed; log in and make a new recovery code")
 	}
 	r.RecoveryCode = code
 	return r, nil

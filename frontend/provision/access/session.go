@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -166,7 +165,7 @@ func (s *Service) retryOnConflict(ctx context.Context, u *User, change func(*loo
 			return err
 		}
 		if !l.HasCredential(u.Login.Credentials[0]) {
-			return provision.NewError(mailstore.ErrConflict, "the password was changed meanwhile")
+			return mailstore.NewError(mailstore.ErrConflict, "the password was changed meanwhile")
 		}
 	}
 }

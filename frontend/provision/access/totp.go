@@ -13,7 +13,6 @@ import (
 	"github.com/pquerna/otp/hotp"
 	"github.com/pquerna/otp/totp"
 
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 )
@@ -71,7 +70,7 @@ func (s *Service) checkCode(ctx context.Context, u *User, code, remote string) e
 			tries = &f.UsualTries
 		}
 		if *tries >= maxTries {
-			return provision.NewError(mailstore.ErrLimit, "there were too many wrong codes; try again in an hour")
+			return mailstore.NewError(mailstore.ErrLimit, "there were too many wrong codes; try again in an hour")
 		}
 		*tries++
 		wasLast = *tries == maxTries
@@ -120,14 +119,14 @@ func (u *User) ProposeTOTP(secret string) (*otp.Key, error) {
 func (s *Service) EnableTOTP(ctx context.Context, u *User, secret, code string) error {
 	f := factor{Secret: secret}
 	if raw, err := base32Bare.DecodeString(secret); err != nil || len(raw) != secretSize || !f.acceptCode(code, s.Now()) {
-		return provision.NewError(mailstore.ErrNotPermitted, "the code is wrong; check the key and the clock of your device")
+		return mailstore.NewError(mailstore.ErrNotPermitted, "the code is wrong; check the key and the clock of your device")
 	}
 	if i := slices.IndexFunc(u.record.Sessions, u.IsCurrent); i >= 0 {
 		f.Usual = u.record.Sessions[i].Remote
 	}
 	return s.changeRecord(ctx, u, func(r *record) error {
 		if r.TOTP.Secret != "" && r.TOTP.Secret != secret {
-			return provision.NewError(mailstore.ErrExists, "two-step login is already on")
+			return mailstore.NewError(mailstore.ErrExists, "two-step login is already on")
 		}
 		r.TOTP, r.Sessions = f, u.keepCurrent(r.Sessions)
 		return nil

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -72,10 +72,10 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 // for domains. Errors are mailstore.ErrBadName, ErrExists and ErrLimit.
 func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.Duration, domains ...string) (secret string, token Token, err error) {
 	if !validName.MatchString(name) {
-		return "", token, provision.NewError(mailstore.ErrBadName, "a token's name has 1 to 64 letters, digits, dots, hyphens and underscores")
+		return "", token, mailstore.NewError(mailstore.ErrBadName, "a token's name has 1 to 64 letters, digits, dots, hyphens and underscores")
 	}
 	if len(scopes) == 0 || slices.ContainsFunc(scopes, func(s string) bool { return !slices.Contains(Scopes, s) }) {
-		return "", token, provision.NewError(mailstore.ErrBadName, "a token has one or more of the scopes %s", strings.Join(Scopes, ", "))
+		return "", token, mailstore.NewError(mailstore.ErrBadName, "a token has one or more of the scopes %s", strings.Join(Scopes, ", "))
 	}
 	secret = prefix + strings.ToLower(rand.Text())
 	hash := sha256.Sum256([]byte(secret))
@@ -89,9 +89,9 @@ func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.D
 	return secret, token, commit.ChangeRecord(ctx, t.Commit, recordName, func(all *[]Token) error {
 		switch {
 		case slices.ContainsFunc(*all, func(t Token) bool { return t.Name == name }):
-			return provision.NewError(mailstore.ErrExists, "there is already a token named %[1]s; choose another name, or run altmail token revoke %[1]s", name)
+			return mailstore.NewError(mailstore.ErrExists, "there is already a token named %[1]s; choose another name, or run altmail token revoke %[1]s", name)
 		case len(*all) >= maxTokens:
-			return provision.NewError(mailstore.ErrLimit, "a cluster has at most %d tokens; see altmail token revoke", maxTokens)
+			return mailstore.NewError(mailstore.ErrLimit, "a cluster has at most %d tokens; see altmail token revoke", maxTokens)
 		}
 		*all = append(*all, token)
 		return nil
@@ -101,21 +101,21 @@ func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.D
 // cleanDomains returns the canonical names of a new token's domains, which the cluster must have.
 func (t Table) cleanDomains(ctx context.Context, names, scopes []string) (domains []string, err error) {
 	if len(names) > maxDomains || len(names) > 0 && !slices.Contains(scopes, Accounts) {
-		return nil, provision.NewError(mailstore.ErrBadName, "only a token with the scope %s has domains, and at most %d", Accounts, maxDomains)
+		return nil, mailstore.NewError(mailstore.ErrBadName, "only a token with the scope %s has domains, and at most %d", Accounts, maxDomains)
 	}
 	for _, name := range names {
-		domain, err := provision.CleanDomain(name)
+		clean, err := domain.CleanName(name)
 		if err != nil {
 			return nil, err
 		}
-		known, err := t.Lookup.HasDomain(ctx, domain)
+		known, err := t.Lookup.HasDomain(ctx, clean)
 		if err != nil {
 			return nil, err
 		}
 		if !known {
-			return nil, provision.NewError(mailstore.ErrBadName, "%s is not a domain of this cluster; see altmail domain list", domain)
+			return nil, mailstore.NewError(mailstore.ErrBadName, "%s is not a domain of this cluster; see altmail domain list", clean)
 		}
-		domains = append(domains, domain)
+		domains = append(domains, clean)
 	}
 	return domains, nil
 }

@@ -10,11 +10,11 @@ import (
 	"strings"
 
 	"altmail.se/altmail/crypto/passwd"
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
 )
 
 var (
@@ -38,7 +38,7 @@ func (q *request) readName() string {
 func (q *request) readNewPassword() (string, error) {
 	password := q.r.PostFormValue("new")
 	if password != q.r.PostFormValue("again") {
-		return "", provision.NewError(errInput, "the two new passwords differ")
+		return "", mailstore.NewError(errInput, "the two new passwords differ")
 	}
 	return password, nil
 }
@@ -151,7 +151,7 @@ func loadApps(q *request) (any, error) {
 func addApp(q *request) error {
 	scopes := q.r.PostForm["scope"]
 	if len(scopes) == 0 {
-		return provision.NewError(errInput, "choose what the app may do")
+		return mailstore.NewError(errInput, "choose what the app may do")
 	}
 	password, app, err := q.Access.AddApp(q.ctx, q.User, q.readField("name"), scopes)
 	if err == nil {

@@ -62,7 +62,7 @@ func TestLink(t *testing.T) {
 	s.Advance(24 * time.Hour)
 	b.post(link, "new", password, "again", password).want(404, "expired")
 	link = s.makeLink(anna)
-	s.rules.StolenEpoch = func() (uint32, error) { return 1, nil }
+	s.rules.Domains.StolenEpoch = func() (uint32, error) { return 1, nil }
 	b.get(link).want(404, "expired")
 	link = s.makeLink(anna)
 	s.check(s.rules.SuspendAccount(t.Context(), anna, true))

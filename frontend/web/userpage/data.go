@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore"
 )
 
 const (
@@ -62,7 +62,7 @@ func sendArchive(q *request) error {
 
 func closeAccount(q *request) error {
 	if !strings.EqualFold(q.readField("address"), q.User.Login.Address) {
-		return provision.NewError(errInput, "type your address exactly to close the account")
+		return mailstore.NewError(errInput, "type your address exactly to close the account")
 	}
 	erasure, err := q.Access.CloseOwnAccount(q.ctx, q.User.Account.ID())
 	if err == nil {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session"
@@ -68,7 +69,7 @@ func newSite(t *testing.T) *site {
 	s.AddAccount(bo, password)
 	clients := session.NewCluster(session.ClusterConfig{Self: cluster.NodeID{1}, Server: &s.kicks, Peers: noPeers{}, Members: func() []cluster.NodeID { return nil }})
 	s.rules = &access.Service{
-		Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Clients: clients, Log: log,
+		Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Clients: clients, Log: log,
 			Audit:  s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
 			Policy: func() provision.Policy { return provision.Policy{Aliases: 5, UndoClose: time.Hour, Hold: time.Hour} },
 		},

@@ -1,4 +1,4 @@
-package provision
+package domain
 
 import (
 	"crypto/sha256"

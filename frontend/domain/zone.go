@@ -1,4 +1,4 @@
-package provision
+package domain
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/frontend/dns"
-	"altmail.se/altmail/frontend/provision/zone"
+	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -112,7 +112,8 @@ type survey struct {
 	failed error    // of a lookup of addresses
 }
 
-func (s *Service) describeProvider() Provider {
+// DescribeProvider returns the provider's current identity, which is zero if there is none.
+func (s *Service) DescribeProvider() Provider {
 	if s.Provider == nil {
 		return Provider{}
 	}
@@ -122,7 +123,7 @@ func (s *Service) describeProvider() Provider {
 func (s *Service) surveyCluster(ctx context.Context, members []Member) (*survey, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	p, settings := s.describeProvider(), s.DNS()
+	p, settings := s.DescribeProvider(), s.DNS()
 	v := &survey{Cluster: zone.Cluster{Provider: p.Domain, MailHost: p.MailHost, Relayed: settings.Relayed}}
 	if _, v.PolicyID = p.FormatPolicy(); p.MTASTS == "none" {
 		v.PolicyNeed = zone.Optional

@@ -1,4 +1,4 @@
-package provision
+package domain
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/frontend/provision/zone"
+	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -65,7 +65,7 @@ func judgeResult(r zone.Result, provider string) (v verdict) {
 
 // resolveDoubt counts a failure of DNS as a fault if the provider's zone has never been correct.
 func (s *Service) resolveDoubt(v verdict, domain string) (verdict, error) {
-	if v != unsure || domain != s.describeProvider().Domain {
+	if v != unsure || domain != s.DescribeProvider().Domain {
 		return v, nil
 	}
 	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
@@ -107,7 +107,7 @@ func (r *checkResults) applyResult(domain, provider string, isWrong bool, findin
 func (s *Service) storeResult(ctx context.Context, domain string, isWrong bool, findings []zone.Finding) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	provider := s.describeProvider().Domain
+	provider := s.DescribeProvider().Domain
 	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
 	before := formatJSON(r)
 	if r.applyResult(domain, provider, isWrong, findings); err != nil || formatJSON(r) == before {
@@ -127,7 +127,7 @@ func (s *Service) CheckRecords(ctx context.Context, domain string) (zone.Result,
 		return zone.Result{}, err
 	}
 	if len(v.client.Resolver.Servers()) == 0 {
-		return zone.Result{}, errors.Join(v.failed, newError(mailstore.ErrNotPermitted, "this node cannot ask DNS; set outbound.resolver"))
+		return zone.Result{}, errors.Join(v.failed, mailstore.NewError(mailstore.ErrNotPermitted, "this node cannot ask DNS; set outbound.resolver"))
 	}
 	r := v.client.Check(ctx, &v.Cluster, z)
 	r.Notes = append(r.Notes, z.Notes...)
@@ -167,7 +167,7 @@ func (s *Service) ListDNSWarnings() (lines []string) {
 	if err != nil || failed != nil {
 		return []string{"the result of the DNS check cannot be read; run: altmail check"}
 	}
-	provider := s.describeProvider().Domain
+	provider := s.DescribeProvider().Domain
 	if i := slices.Index(domains, provider); i >= 0 {
 		if len(r.Records) == 0 {
 			r.Records = []string{"DNS " + provider}
@@ -297,7 +297,7 @@ type rota struct {
 
 // refresh follows the list of domains, and makes all due if their records have changed.
 func (r *rota) refresh(ctx context.Context) error {
-	s, p, changes := r.Service, r.Service.describeProvider(), r.changes.Load()
+	s, p, changes := r.Service, r.Service.DescribeProvider(), r.changes.Load()
 	settings := formatJSON(p, s.DNS())
 	if changes == r.seen && settings == r.settings && r.domains != nil {
 		return nil // all other inputs are in the directory

@@ -1,4 +1,4 @@
-package provision
+package domain
 
 import (
 	"bytes"
@@ -9,14 +9,14 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/frontend/mailauth/sign"
-	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore"
 )
 
-// generateFirstKeys generates DKIM keys if a domain has none. Callers do so before their
+// GenerateFirstKeys generates DKIM keys if a domain has none. Callers do so before their
 // timeout starts, because the search for RSA primes can take seconds on a busy node.
-func (s *Service) generateFirstKeys(domain string) (*sign.Pair, error) {
+func (s *Service) GenerateFirstKeys(domain string) (*sign.Pair, error) {
 	if s.NewDKIM == nil {
 		return nil, nil
 	}
@@ -39,7 +39,7 @@ func (k domainKeys) isStolen(p *sign.Pair) bool { return k.stolen > 0 && p.Epoch
 
 // readKeys returns the keys of a domain of this cluster.
 func (s *Service) readKeys(ctx context.Context, name string) (k domainKeys, err error) {
-	if k.domain, err = CleanDomain(name); err != nil {
+	if k.domain, err = CleanName(name); err != nil {
 		return k, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -72,7 +72,7 @@ func (s *Service) readLocalKeys(domain string) (k domainKeys, err error) {
 
 // findOwner returns the domain whose keys a domain should sign with, or "" for its own.
 func (s *Service) findOwner(ctx context.Context, domain string) (string, error) {
-	owner := s.describeProvider().Domain
+	owner := s.DescribeProvider().Domain
 	if owner == "" || owner == domain {
 		return "", nil
 	}
@@ -106,7 +106,7 @@ func (s *Service) findBorrower(k domainKeys) (string, error) {
 }
 
 func (s *Service) isShared(k domainKeys) bool {
-	return k.Shared || k.domain == s.describeProvider().Domain
+	return k.Shared || k.domain == s.DescribeProvider().Domain
 }
 
 // listKeyRecords returns the records of one of k's pairs: under its own selectors, and under
@@ -152,7 +152,7 @@ func (s *Service) addKeys(z *zone.Zone, k domainKeys) {
 	default:
 		z.AddNote("! the mail of %s is not signed; run: altmail domain dkim rotate %[1]s", k.domain)
 	}
-	if provider := s.describeProvider().Domain; k.NextOwner != "" {
+	if provider := s.DescribeProvider().Domain; k.NextOwner != "" {
 		addAliases(z, k.domain, k.NextOwner, zone.Optional)
 	} else if k.Next != nil {
 		s.addPair(z, k, k.Next, nextComment, zone.Optional)
@@ -189,7 +189,7 @@ func (s *Service) writeKeys(ctx context.Context, k domainKeys) error {
 		return k.Encode()
 	})
 	if err == nil && changed {
-		return newError(mailstore.ErrConflict, "another command changed the keys; see altmail domain dns %s", k.domain)
+		return mailstore.NewError(mailstore.ErrConflict, "another command changed the keys; see altmail domain dns %s", k.domain)
 	}
 	return err
 }
@@ -252,12 +252,12 @@ func (s *Service) finishRotation(ctx context.Context, out *zone.Zone, k domainKe
 	} else if owner, err := s.readLocalKeys(k.NextOwner); err != nil {
 		return err
 	} else if owner.Active == nil {
-		return newError(mailstore.ErrConflict, "%s has no keys; run: altmail domain dkim rotate %s --restart", k.NextOwner, k.domain)
+		return mailstore.NewError(mailstore.ErrConflict, "%s has no keys; run: altmail domain dkim rotate %s --restart", k.NextOwner, k.domain)
 	} else {
 		records = owner.Active.InSlot(owner.domain).Records(k.domain)
 	}
 	if err := s.checkPublished(ctx, records); err != nil {
-		return newError(mailstore.ErrConflict, "%v; the new keys do not sign yet. Publish the records of altmail domain dns %s, then try again", err, k.domain)
+		return mailstore.NewError(mailstore.ErrConflict, "%v; the new keys do not sign yet. Publish the records of altmail domain dns %s, then try again", err, k.domain)
 	}
 	k.Activate(time.Now())
 	s.addKeys(out, k)

@@ -1,4 +1,4 @@
-package provision
+package domain
 
 import (
 	"context"
@@ -12,41 +12,41 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// CleanDomain returns the canonical form of a domain's name, or an error that matches
+// CleanName returns the canonical form of a domain's name, or an error that matches
 // mailstore.ErrBadName.
-func CleanDomain(name string) (string, error) {
+func CleanName(name string) (string, error) {
 	domain, err := lookup.CleanDomain(name)
 	if err != nil {
-		return "", invalidName(name, err)
+		return "", mailstore.NewNameError(name, err)
 	}
 	return domain, nil
 }
 
 func unknownDomain(domain string) error {
-	return newError(mailstore.ErrNoAddress, "%s is not a domain of this cluster; see altmail domain list", domain)
+	return mailstore.NewError(mailstore.ErrNoAddress, "%s is not a domain of this cluster; see altmail domain list", domain)
 }
 
 // AddDomain makes the cluster accept mail for a domain. Adding it twice is no error.
 func (s *Service) AddDomain(ctx context.Context, name string) (notes []string, err error) {
-	domain, err := CleanDomain(name)
+	domain, err := CleanName(name)
 	if err != nil {
 		return nil, err
 	}
-	keys, err := s.generateFirstKeys(domain)
+	keys, err := s.GenerateFirstKeys(domain)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if err := s.addDomain(ctx, domain, keys); err != nil {
+	if err := s.AddWithKeys(ctx, domain, keys); err != nil {
 		return nil, err
 	}
-	return []string{"mail for " + domain + " is now accepted here", s.postmasterNote(domain), recordsNote(domain)}, nil
+	return []string{"mail for " + domain + " is now accepted here", s.DescribePostmaster(domain), DescribeRecords(domain)}, nil
 }
 
-// addDomain adds a domain and gives it keys, if it has none. A repeated call completes an
+// AddWithKeys adds a domain and gives it keys, if it has none. A repeated call completes an
 // interrupted one.
-func (s *Service) addDomain(ctx context.Context, domain string, keys *sign.Pair) error {
+func (s *Service) AddWithKeys(ctx context.Context, domain string, keys *sign.Pair) error {
 	if err := s.Commit.AddDomain(ctx, domain); err != nil || keys == nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (s *Service) addDomain(ctx context.Context, domain string, keys *sign.Pair)
 	set := sign.KeySet{Active: keys}
 	if owner != "" {
 		set = sign.KeySet{Owner: owner}
-	} else if domain == s.describeProvider().Domain {
+	} else if domain == s.DescribeProvider().Domain {
 		set.Active = keys.InSlot(domain)
 	}
 	if err == nil {
@@ -71,7 +71,8 @@ func (s *Service) addDomain(ctx context.Context, domain string, keys *sign.Pair)
 	return nil
 }
 
-func recordsNote(domain string) string {
+// DescribeRecords returns a note on how to see the DNS records of a domain.
+func DescribeRecords(domain string) string {
 	return "to see the DNS records to publish, run: altmail domain dns " + domain
 }
 
@@ -103,7 +104,7 @@ func (s *Service) ListDomains(ctx context.Context) (out []Domain, err error) {
 
 // RemoveDomain removes a domain that has no addresses.
 func (s *Service) RemoveDomain(ctx context.Context, name string) (notes []string, err error) {
-	domain, err := CleanDomain(name)
+	domain, err := CleanName(name)
 	if err != nil {
 		return nil, err
 	}
@@ -114,9 +115,9 @@ func (s *Service) RemoveDomain(ctx context.Context, name string) (notes []string
 	case !ok:
 		return nil, unknownDomain(domain)
 	case n > 0:
-		return nil, newError(mailstore.ErrNotPermitted, "%s still has addresses (%d): remove them, or erase their accounts with altmail account close --now; see altmail account list", domain, n)
-	case domain == s.describeProvider().Domain && len(counts) > 1:
-		return nil, newError(mailstore.ErrNotPermitted, "the DNS records of all other domains refer to %s; change provider.domain first", domain)
+		return nil, mailstore.NewError(mailstore.ErrNotPermitted, "%s still has addresses (%d): remove them, or erase their accounts with altmail account close --now; see altmail account list", domain, n)
+	case domain == s.DescribeProvider().Domain && len(counts) > 1:
+		return nil, mailstore.NewError(mailstore.ErrNotPermitted, "the DNS records of all other domains refer to %s; change provider.domain first", domain)
 	}
 	k, err := s.readLocalKeys(domain)
 	if err != nil {
@@ -125,7 +126,7 @@ func (s *Service) RemoveDomain(ctx context.Context, name string) (notes []string
 	if borrower, err := s.findBorrower(k); err != nil {
 		return nil, err
 	} else if borrower != "" {
-		return nil, newError(mailstore.ErrNotPermitted, "%s signs with the keys of %s; first run: altmail domain dkim rotate %[1]s", borrower, domain)
+		return nil, mailstore.NewError(mailstore.ErrNotPermitted, "%s signs with the keys of %s; first run: altmail domain dkim rotate %[1]s", borrower, domain)
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -163,8 +164,8 @@ func (s *Service) findReceiver(local, domain string) (string, error) {
 	return i.Addresses[0], nil
 }
 
-// postmasterNote says where a domain's postmaster mail goes.
-func (s *Service) postmasterNote(domain string) string {
+// DescribePostmaster says where a domain's postmaster mail goes.
+func (s *Service) DescribePostmaster(domain string) string {
 	switch to, err := s.findReceiver("postmaster", domain); {
 	case err != nil:
 		return fmt.Sprintf("could not look up postmaster@%s: %v", domain, err)

@@ -1,4 +1,4 @@
-package provision
+package domain
 
 import (
 	"errors"
@@ -10,8 +10,8 @@ import (
 
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
+	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/frontend/mailauth/sign"
-	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
 )
