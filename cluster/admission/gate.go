@@ -142,7 +142,10 @@ func (g *Gate) removeStranger(c *Conn) {
 	c.addWork(-c.pending)
 	c.setPlaces(0)
 	c.isStranger.Store(false)
-	c.networks, c.received, c.work, c.pending = [levels]*network{}, 0, 0, 0
+	c.networks = [levels]*network{}
+	c.received = 0
+	c.work = 0
+	c.pending = 0
 	delete(g.strangers, c)
 }
 
@@ -173,7 +176,7 @@ func (g *Gate) makeRoom(c *Conn, limits Limits) (victims []victim) {
 		{everybody, limits.Strangers, LimitStrangers},
 	} {
 		n := c.networks[bound.level]
-		if n == nil || bound.level != everybody && isThisHost(c.ip) && !c.isPeer {
+		if n == nil || (bound.level != everybody && isThisHost(c.ip) && !c.isPeer) {
 			continue
 		}
 		// A connection that is alone may exceed a low limit, or it could never succeed.
@@ -189,7 +192,7 @@ func (g *Gate) makeRoom(c *Conn, limits Limits) (victims []victim) {
 func (g *Gate) chooseVictim(c *Conn, within level) *Conn {
 	var worst *Conn
 	for other := range g.strangers {
-		if other.networks[within] == nil || within != everybody && other.networks[within] != c.networks[within] {
+		if other.networks[within] == nil || (within != everybody && other.networks[within] != c.networks[within]) {
 			continue
 		}
 		if worst == nil || compareStrangers(other, worst) > 0 {
@@ -214,7 +217,8 @@ func compareStrangers(a, b *Conn) int {
 			return order
 		}
 	}
-	if aWaits, bWaits := a.isWaiting(), b.isWaiting(); aWaits != bWaits {
+	aWaits, bWaits := a.isWaiting(), b.isWaiting()
+	if aWaits != bWaits {
 		if aWaits {
 			return 1
 		}
@@ -252,11 +256,13 @@ func (g *Gate) freeDescriptors() {
 func (g *Gate) chargeInput(c *Conn, n int, cost time.Duration) (pause, limit time.Duration) {
 	var victims []victim
 	g.mu.Lock()
-	if limit = maxPause; c.work > heavyWork {
+	limit = maxPause
+	if c.work > heavyWork {
 		limit = maxHeavyPause
 	}
 	if c.isStranger.Load() {
-		if pause = c.addWork(cost); pause > 0 {
+		pause = c.addWork(cost)
+		if pause > 0 {
 			c.pending = cost
 		}
 		c.received += n

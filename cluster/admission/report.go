@@ -54,7 +54,9 @@ func (g *Gate) reportLimit(l Limit, client netip.Addr) {
 	now := time.Now()
 	g.reports.mu.Lock()
 	r := &g.reports.limits[l]
-	r.count, r.last, r.client = r.count+1, now, client
+	r.count = r.count + 1
+	r.last = now
+	r.client = client
 	isDue := now.Sub(r.logged) >= logEvery
 	if isDue {
 		r.logged = now
@@ -70,7 +72,9 @@ const raiseDescriptors = "raise LimitNOFILE (systemctl edit altmail) and restart
 
 // describeLimit returns a sentence about the node. Its example is in a form that causes no new alert.
 func (g *Gate) describeLimit(l Limit, client netip.Addr) string {
-	limits, ports, advice := g.cfg.Limits(), g.cfg.Ports, g.cfg.Advice
+	limits := g.cfg.Limits()
+	ports := g.cfg.Ports
+	advice := g.cfg.Advice
 	switch l {
 	case LimitAddress:
 		return fmt.Sprintf("an address (such as %s) has reached its limit of %d connections without a login on %s; %s", client, limits.PerAddress, ports, advice)
@@ -116,6 +120,7 @@ func (g *Gate) Stats() (s Stats) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	s.Connections, s.Strangers = g.open, len(g.strangers)
+	s.Connections = g.open
+	s.Strangers = len(g.strangers)
 	return s
 }

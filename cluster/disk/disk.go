@@ -54,10 +54,10 @@ func ReplaceFile(fs vfs.FS, path, temp string, parts ...[]byte) error {
 // SyncDir makes the names in dir durable. Its errors wrap ErrSync.
 func SyncDir(fs vfs.FS, dir string) error {
 	d, err := fs.OpenDir(dir)
-	if err == nil {
-		err = errors.Join(d.Sync(), d.Close())
-	}
 	if err != nil {
+		return fmt.Errorf("directory %w: %w", ErrSync, err)
+	}
+	if err := errors.Join(d.Sync(), d.Close()); err != nil {
 		return fmt.Errorf("directory %w: %w", ErrSync, err)
 	}
 	return nil

@@ -24,7 +24,7 @@ type patient struct{ vfs.FS }
 func awaitDescriptor[T any](open func() (T, error)) (T, error) {
 	for deadline := time.Now().Add(descriptorWait); ; time.Sleep(descriptorRetry) {
 		result, err := open()
-		if !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE) || time.Now().After(deadline) {
+		if (!errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE)) || time.Now().After(deadline) {
 			return result, err
 		}
 	}

@@ -64,7 +64,10 @@ func (fs fileSystem) MkdirAll(dir string, perm os.FileMode) error {
 
 // Lock implements vfs.FS.
 func (fs fileSystem) Lock(name string) (l io.Closer, err error) {
-	err = fs.w.Retry(func() error { l, err = fs.FS.Lock(name); return err })
+	err = fs.w.Retry(func() error {
+		l, err = fs.FS.Lock(name)
+		return err
+	})
 	return l, err
 }
 
@@ -88,6 +91,9 @@ func (f file) Write(p []byte) (done int, err error) {
 
 // WriteAt implements vfs.File.
 func (f file) WriteAt(p []byte, off int64) (n int, err error) {
-	err = f.w.Retry(func() error { n, err = f.File.WriteAt(p, off); return err })
+	err = f.w.Retry(func() error {
+		n, err = f.File.WriteAt(p, off)
+		return err
+	})
 	return n, err
 }

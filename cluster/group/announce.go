@@ -45,7 +45,10 @@ func (a announcement) formerIndex(run uint64) uint64 {
 // enterTerm forgets earlier terms. It returns false if term is one of them. mu is held.
 func (a *announcements) enterTerm(term uint64) bool {
 	if term > a.term {
-		a.term, a.commit, a.watched, a.open = term, 0, 0, map[raft.ServerID]announcement{}
+		a.term = term
+		a.commit = 0
+		a.watched = 0
+		a.open = map[raft.ServerID]announcement{}
 	}
 	return term == a.term
 }
@@ -151,10 +154,10 @@ func (g *Group) pairLineageMessage(to cluster.NodeID) ([]byte, error) {
 // may have answered a client for an announced entry, so no candidate may lack it.
 func (g *Group) comparePairLineage(from cluster.NodeID, msg []byte) (pairReport, error) {
 	theirs, rest, err := decodePairReport(msg)
-	if err == nil {
-		err = g.compareLineage(from, rest)
-	}
 	if err != nil {
+		return theirs, err
+	}
+	if err := g.compareLineage(from, rest); err != nil {
 		return theirs, err
 	}
 	if index := theirs.announced.formerIndex(g.run); index > 0 {

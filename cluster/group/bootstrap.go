@@ -42,7 +42,7 @@ func Found(o Options) (err error) {
 	if err != nil {
 		return err
 	}
-	if m, ok := g.snaps.Newest(); last != 0 || ok && m.Index != index {
+	if m, ok := g.snaps.Newest(); last != 0 || (ok && m.Index != index) {
 		return fmt.Errorf("group %s: found: %w: it has a history of its own", o.Group, cluster.ErrRefused)
 	}
 	// An entry of this group must never be of an older term than the state.
@@ -50,7 +50,11 @@ func Found(o Options) (err error) {
 		return err
 	}
 	return g.snaps.Put(snapshot.Marker{
-		Index: index, Term: term, ConfigurationIndex: index, Floor: term, Taken: time.Now(),
+		Index:              index,
+		Term:               term,
+		ConfigurationIndex: index,
+		Floor:              term,
+		Taken:              time.Now(),
 		Configuration: raft.Configuration{Servers: []raft.Server{
 			{Suffrage: raft.Voter, ID: g.self, Address: raft.ServerAddress(g.self)},
 		}},

@@ -63,7 +63,9 @@ func (c *leaderClock) observeEntryTime(entryTime uint64, live bool) {
 	}
 	// A new leader may apply its predecessor's last entries only after its term has begun.
 	if entryTime > c.last {
-		c.start, c.base, c.last = time.Now(), entryTime, entryTime
+		c.start = time.Now()
+		c.base = entryTime
+		c.last = entryTime
 	}
 	if live && !c.current {
 		c.current = c.wallMillis() <= entryTime+uint64(maxTakeoverStep.Milliseconds())
@@ -82,7 +84,7 @@ func (c *leaderClock) beginLeadership(floor uint64, agreed bool) {
 		step = maxTakeoverStep
 	}
 	known := max(floor, c.estimateTime())
-	if known == 0 || agreed && now <= known+uint64(step.Milliseconds()) {
+	if known == 0 || (agreed && now <= known+uint64(step.Milliseconds())) {
 		known = now
 	}
 	c.start = time.Now()

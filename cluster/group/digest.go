@@ -225,7 +225,14 @@ func (g *Group) compareDigests(ctx context.Context, index uint64, lead bool) err
 			truth, best = d, n
 		}
 	}
-	res := CheckResult{Index: index, At: time.Now(), Agree: best, Differ: len(votes) - unknown - best, Unknown: unknown, Majority: best >= need}
+	res := CheckResult{
+		Index:    index,
+		At:       time.Now(),
+		Agree:    best,
+		Differ:   len(votes) - unknown - best,
+		Unknown:  unknown,
+		Majority: best >= need,
+	}
 	g.checks.mu.Lock()
 	g.checks.last = res
 	g.checks.mu.Unlock()
@@ -256,7 +263,8 @@ func (g *Group) compareDigests(ctx context.Context, index uint64, lead bool) err
 	var err error
 	for _, v := range votes {
 		if v.ok && v.d == truth && v.node != g.o.Node {
-			if err = g.repairState(ctx, v.node); err == nil || errors.Is(err, errBusy) {
+			err = g.repairState(ctx, v.node)
+			if err == nil || errors.Is(err, errBusy) {
 				return nil
 			}
 		}

@@ -48,7 +48,8 @@ func (g *Group) Entries(ctx context.Context, from, to uint64, fn func(*cluster.E
 func entryOf(l *raft.Log) (e cluster.Entry, err error) {
 	e.Kind = cluster.KindConfig
 	if l.Type == raft.LogCommand {
-		if e, err = decodeEntry(l.Data); err != nil {
+		e, err = decodeEntry(l.Data)
+		if err != nil {
 			return e, fmt.Errorf("entry %d: %w", l.Index, err)
 		}
 	}

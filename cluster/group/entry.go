@@ -84,10 +84,13 @@ func decodeEntry(b []byte) (e cluster.Entry, err error) {
 	e.First = binary.BigEndian.Uint64(b[10:])
 	copy(e.Op[:], b[18:])
 	e.Bodies, e.Command, err = decodeRefs(b[34:])
-	if err == nil && len(e.Command) > MaxCommand {
-		err = fmt.Errorf("%w: command of %d bytes", errEntry, len(e.Command))
+	if err != nil {
+		return e, err
 	}
-	return e, err
+	if len(e.Command) > MaxCommand {
+		return e, fmt.Errorf("%w: command of %d bytes", errEntry, len(e.Command))
+	}
+	return e, nil
 }
 
 // opOf returns the operation id of an encoded entry, or the zero id.

@@ -311,7 +311,8 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, c caller
 			if o.err == nil && o.term != term {
 				term = 0 // the results span two terms, so they are no commit notice
 			}
-			if size += len(o.out.Value); size > maxForwardBytes && size > len(o.out.Value) {
+			size += len(o.out.Value)
+			if size > maxForwardBytes && size > len(o.out.Value) {
 				as[i] = answer{code: codeUnknown} // the retry gets the remembered result
 			}
 		default:

@@ -52,7 +52,8 @@ func (g *Group) admitAppend(req *raft.AppendEntriesRequest) ([]pinned, error) {
 	done := g.trans.onCommitted(&gateWait{req.Term, want[len(want)-1].index, cancel})
 	from := nodeOf(raft.ServerID(req.RPCHeader.ID))
 	err := g.ensureBodies(ctx, from, missing)
-	if committed := done(); err != nil {
+	committed := done()
+	if err != nil {
 		g.pins.releaseUnlogged(pins)
 		if committed {
 			for _, w := range want {

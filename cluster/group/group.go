@@ -132,8 +132,12 @@ func Open(o Options) (_ *Group, err error) {
 		return nil, err
 	}
 	g.source = snapshot.NewSource(snapshot.SourceOptions{
-		View: o.Machine.View, Term: g.term, Configuration: g.confs.at, PinLog: g.pinLog,
-		Idle: o.Tuning.SessionIdle, Linger: o.Tuning.SessionLinger,
+		View:          o.Machine.View,
+		Term:          g.term,
+		Configuration: g.confs.at,
+		PinLog:        g.pinLog,
+		Idle:          o.Tuning.SessionIdle,
+		Linger:        o.Tuning.SessionLinger,
 	})
 	index, term := o.Machine.Applied()
 	g.applied.advance(index, term)
@@ -151,7 +155,10 @@ func Open(o Options) (_ *Group, err error) {
 		Logger:          newRaftLog(o.Log),
 	}), streams)
 	g.trans.pipelines.net = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: dialOnly{streams, g.trans.stop}, Timeout: raftTimeout, MaxRPCsInFlight: pipelineDepth, Logger: newRaftLog(o.Log),
+		Stream:          dialOnly{streams, g.trans.stop},
+		Timeout:         raftTimeout,
+		MaxRPCsInFlight: pipelineDepth,
+		Logger:          newRaftLog(o.Log),
 	})
 	g.trans.wg.Add(1)
 	go g.trans.pumpRequests()
@@ -178,7 +185,8 @@ func Open(o Options) (_ *Group, err error) {
 
 func newGroup(o Options) *Group {
 	g := &Group{
-		o: o, self: raft.ServerID(ServerName(o.Node, o.Incarnation)),
+		o:             o,
+		self:          raft.ServerID(ServerName(o.Node, o.Incarnation)),
 		changed:       make(chan struct{}),
 		watches:       make(map[*watch]struct{}),
 		inFlightBytes: semaphore.NewWeighted(o.Tuning.ProposeBytes),
@@ -189,7 +197,9 @@ func newGroup(o Options) *Group {
 	g.run = rand.Uint64()
 	g.fsm = &fsm{g: g}
 	g.lane = lane{
-		propose: g.submitEntries, life: g.ctx.Done(), full: make(chan struct{}, 1),
+		propose:   g.submitEntries,
+		life:      g.ctx.Done(),
+		full:      make(chan struct{}, 1),
 		roundTrip: func() time.Duration { return time.Duration(g.trans.pipelines.majorityTrip.Load()) },
 	}
 	g.inflight.ops = make(map[cluster.OpID]*op)
@@ -213,12 +223,13 @@ func (g *Group) openDisk() (err error) {
 	if err := g.openFiles(); err != nil {
 		return err
 	}
-	if err = g.recoverInstall(); err == nil {
-		index, _ := o.Machine.Applied()
-		g.lost.Store(index == 0 && g.snaps.Any())
-		err = g.checkDisk()
-	}
+	err = g.recoverInstall()
 	if err != nil {
+		return errors.Join(fmt.Errorf("group %s: %w", g.o.Group, err), g.store.Close())
+	}
+	index, _ := o.Machine.Applied()
+	g.lost.Store(index == 0 && g.snaps.Any())
+	if err := g.checkDisk(); err != nil {
 		return errors.Join(fmt.Errorf("group %s: %w", g.o.Group, err), g.store.Close())
 	}
 	return nil
@@ -227,16 +238,30 @@ func (g *Group) openDisk() (err error) {
 // openFiles opens log and markers.
 func (g *Group) openFiles() (err error) {
 	o := &g.o
-	if g.store, err = logstore.Open(logstore.Options{
-		Dir: o.Dir, Node: o.Node, Group: o.Group, Keys: o.Keys, Create: o.Create, Journal: o.Journal,
-		OnError: g.stopFatally, Space: o.Space, Fault: o.LogFault, NoSync: o.NoSync,
-	}); err != nil {
+	g.store, err = logstore.Open(logstore.Options{
+		Dir:     o.Dir,
+		Node:    o.Node,
+		Group:   o.Group,
+		Keys:    o.Keys,
+		Create:  o.Create,
+		Journal: o.Journal,
+		OnError: g.stopFatally,
+		Space:   o.Space,
+		Fault:   o.LogFault,
+		NoSync:  o.NoSync,
+	})
+	if err != nil {
 		return fmt.Errorf("group %s: %w", o.Group, err)
 	}
-	if g.snaps, err = snapshot.Open(snapshot.Options{
-		FS: o.Space.Wrap(o.FS), Dir: filepath.Join(o.Dir, "markers"), Node: o.Node, Group: o.Group,
-		Sealer: g.store.Sealer(), Durable: g.durableIndex,
-	}); err != nil {
+	g.snaps, err = snapshot.Open(snapshot.Options{
+		FS:      o.Space.Wrap(o.FS),
+		Dir:     filepath.Join(o.Dir, "markers"),
+		Node:    o.Node,
+		Group:   o.Group,
+		Sealer:  g.store.Sealer(),
+		Durable: g.durableIndex,
+	})
+	if err != nil {
 		return errors.Join(fmt.Errorf("group %s: %w", o.Group, err), g.store.Close())
 	}
 	return nil
@@ -263,7 +288,11 @@ func (g *Group) spawn(f func()) {
 func (g *Group) bootstrap(voters ...raft.ServerID) error {
 	var first raft.Configuration
 	for _, id := range voters {
-		first.Servers = append(first.Servers, raft.Server{Suffrage: raft.Voter, ID: id, Address: raft.ServerAddress(id)})
+		first.Servers = append(first.Servers, raft.Server{
+			Suffrage: raft.Voter,
+			ID:       id,
+			Address:  raft.ServerAddress(id),
+		})
 	}
 	// Raft needs the transport only for protocol versions below 3.
 	if err := raft.BootstrapCluster(g.o.raftConfig(g.o.Log), g.store, g.store, g.snaps, nil, first); err != nil {

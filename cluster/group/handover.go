@@ -39,7 +39,8 @@ func (g *Group) callBack(leader raft.ServerID, term uint64) (shutOut bool) {
 			failed := g.prefersOtherLeader(leader)
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			if c.running, c.shutOut = false, 0; failed {
+			c.running, c.shutOut = false, 0
+			if failed {
 				c.shutOut = term
 			}
 		}()
@@ -79,7 +80,9 @@ func (g *Group) yieldIfUnfit(polled time.Time) bool {
 		// A voter that can call this node can also replicate to it.
 		why, heir = AlarmPortClosed, slices.IndexFunc(reports, func(p peerReport) bool { return !isShutOut(p) })
 	case !g.clockAgreed(0, polled):
-		why, heir = AlarmClock, slices.IndexFunc(reports, func(p peerReport) bool { return g.clockAgreed(p.offset, polled) })
+		why, heir = AlarmClock, slices.IndexFunc(reports, func(p peerReport) bool {
+			return g.clockAgreed(p.offset, polled)
+		})
 		if heir < 0 {
 			return false // the right time is unknown, and entry time is safe under any leader
 		}

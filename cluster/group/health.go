@@ -138,10 +138,20 @@ func (g *Group) askVoter(ctx context.Context, s raft.Server, term uint64) bool {
 	u := func(i int) uint64 { return binary.BigEndian.Uint64(resp[2+8*i:]) }
 	theirs := time.UnixMilli(int64(u(4)))
 	p := &peerReport{
-		at: sent, offset: theirs.Sub(wall.Add(took / 2)), server: raft.ServerID(resp[reportSize:]),
-		voter: flags&flagVoter != 0, complete: flags&flagComplete != 0, hasSpace: flags&flagHasSpace != 0, repairing: flags&flagRepairing != 0,
-		term: u(0), last: u(1), applied: u(2), durable: u(3),
-		shutOut: flags&flagShutOut != 0, refusing: flags&flagRefusing != 0, took: took,
+		at:        sent,
+		offset:    theirs.Sub(wall.Add(took / 2)),
+		server:    raft.ServerID(resp[reportSize:]),
+		voter:     flags&flagVoter != 0,
+		complete:  flags&flagComplete != 0,
+		hasSpace:  flags&flagHasSpace != 0,
+		repairing: flags&flagRepairing != 0,
+		term:      u(0),
+		last:      u(1),
+		applied:   u(2),
+		durable:   u(3),
+		shutOut:   flags&flagShutOut != 0,
+		refusing:  flags&flagRefusing != 0,
+		took:      took,
 	}
 	g.health.mu.Lock()
 	if old := g.health.peers[node]; old == nil {

@@ -98,7 +98,8 @@ func (g *Group) keepTime(r *raft.Raft, done <-chan struct{}) {
 		if at := r.LastContact(); at.After(heard) {
 			heard, timeout = at, silence()
 		}
-		wait, left := cluster.Until(time.Now(), t.heartbeatInterval()), timeout-time.Since(heard)
+		wait := cluster.Until(time.Now(), t.heartbeatInterval())
+		left := timeout - time.Since(heard)
 		var err error
 		switch state := r.State(); {
 		case state == raft.Leader:

@@ -150,7 +150,7 @@ func (g *Group) swapState(f snapshot.Fetched) (bool, error) {
 	if err != nil && !errors.Is(err, raft.ErrLogNotFound) {
 		return false, err
 	}
-	if f.Index <= have || err == nil && l.Term == f.Term {
+	if f.Index <= have || (err == nil && l.Term == f.Term) {
 		// The log has caught up in the meantime. Its later entries may have been
 		// acknowledged and must not be dropped.
 		return false, f.Stage.Abort()

@@ -19,7 +19,7 @@ type position struct{ term, index uint64 }
 
 // before orders positions as an election does: by term, then by index.
 func (p position) before(q position) bool {
-	return p.term < q.term || p.term == q.term && p.index < q.index
+	return p.term < q.term || (p.term == q.term && p.index < q.index)
 }
 
 // link records a change of term in the committed history: next was applied

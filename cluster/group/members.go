@@ -266,7 +266,7 @@ func (g *Group) chooseSuccessor(ctx context.Context, r *raft.Raft, to cluster.No
 	var most uint64
 	for _, s := range r.GetConfiguration().Configuration().Servers {
 		node := nodeOf(s.ID)
-		if s.Suffrage != raft.Voter || s.ID == g.self || !to.IsZero() && node != to {
+		if s.Suffrage != raft.Voter || s.ID == g.self || (!to.IsZero() && node != to) {
 			continue
 		}
 		p, ok := g.health.get(node)

@@ -112,7 +112,8 @@ func (n *notices) recordAppendResult(id cluster.NodeID, taken bool, req *raft.Ap
 func (n *notices) recordHeartbeat(id cluster.NodeID, answered bool, now uint64) {
 	n.mu.Lock()
 	p := n.peerState(id)
-	if p.up = answered; !answered {
+	p.up = answered
+	if !answered {
 		p.index, p.announced = 0, 0
 	}
 	behind := answered && p.index < now

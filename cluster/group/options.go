@@ -202,7 +202,9 @@ func (o *Options) raftConfig(log *slog.Logger) *raft.Config {
 	t := o.Tuning
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(ServerName(o.Node, o.Incarnation))
-	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = t.Heartbeat, t.Election, t.Lease
+	c.HeartbeatTimeout = t.Heartbeat
+	c.ElectionTimeout = t.Election
+	c.LeaderLeaseTimeout = t.Lease
 	c.CommitTimeout = t.Commit
 	c.MaxAppendEntries = t.MaxAppend
 	c.BatchApplyCh = true

@@ -88,7 +88,7 @@ func (t *transport) recordRoundTrip(id raft.ServerID, heartbeat *raft.AppendEntr
 	trip, _ := ps.trips[id].Get()
 	maps.DeleteFunc(ps.trips, func(other raft.ServerID, _ *cluster.RecentMin) bool {
 		_, member := findNode(conf, nodeOf(other))
-		return !member || other == id && err != nil
+		return !member || (other == id && err != nil)
 	})
 	ps.majorityTrip.Store(int64(ps.findMajorityTrip(conf)))
 
@@ -103,7 +103,9 @@ func (t *transport) recordRoundTrip(id raft.ServerID, heartbeat *raft.AppendEntr
 		p = &pipeline{t: t, id: id, header: *heartbeat, closed: make(chan struct{}), progress: make(chan struct{}, 1)}
 		p.trip.Store(int64(trip))
 		p.window = cluster.Window{
-			Size: 1, Round: p.runRound, Go: p.spawn,
+			Size:      1,
+			Round:     p.runRound,
+			Go:        p.spawn,
 			RoundTrip: func() time.Duration { return time.Duration(p.trip.Load()) },
 		}
 		ps.open[id] = p
@@ -115,7 +117,8 @@ func (t *transport) recordRoundTrip(id raft.ServerID, heartbeat *raft.AppendEntr
 func (ps *pipelines) findMajorityTrip(conf raft.Configuration) time.Duration {
 	trips := []time.Duration{0} // the leader
 	for id, m := range ps.trips {
-		if d, _ := m.Get(); hasVote(conf, id) {
+		d, _ := m.Get()
+		if hasVote(conf, id) {
 			trips = append(trips, d)
 		}
 	}
@@ -217,7 +220,9 @@ func (p *pipeline) recordAppend(req *raft.AppendEntriesRequest, taken bool) {
 	p.mu.Lock()
 	begins := p.conn != nil && p.last.index == 0
 	if begins {
-		p.last, p.acked, p.reported = match, match.index, match.index
+		p.last = match
+		p.acked = match.index
+		p.reported = match.index
 	}
 	p.mu.Unlock()
 	if begins {
@@ -233,7 +238,9 @@ func (p *pipeline) awaitAcknowledged(req *raft.AppendEntriesRequest) bool {
 	}
 	for !p.isClosed() {
 		p.mu.Lock()
-		begun, acked, reported := p.last.index != 0, p.acked, p.reported
+		begun := p.last.index != 0
+		acked := p.acked
+		reported := p.reported
 		if begun && req.PrevLogEntry == reported && acked > reported {
 			req.Entries = req.Entries[:min(uint64(len(req.Entries)), acked-reported)]
 			p.reported = provenMatchIndex(req)
@@ -274,14 +281,17 @@ func (p *pipeline) sendEntries() (raft.AppendPipeline, error) {
 	p.sending.Lock()
 	defer p.sending.Unlock()
 	p.mu.Lock()
-	conn, last, room := p.conn, p.last, maxAppendBytes-p.flying
+	conn := p.conn
+	last := p.last
+	room := maxAppendBytes - p.flying
 	p.mu.Unlock()
 	end, err := g.store.LastIndex()
 	if err != nil || last.index == 0 || last.index >= end || room <= 0 || p.isClosed() {
 		return nil, err
 	}
 	req := p.header
-	req.PrevLogEntry, req.PrevLogTerm = last.index, last.term
+	req.PrevLogEntry = last.index
+	req.PrevLogTerm = last.term
 	size := 0
 	for last.index < end && len(req.Entries) < g.o.Tuning.MaxAppend {
 		e := new(raft.Log)

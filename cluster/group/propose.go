@@ -219,7 +219,9 @@ func (f *inflight) finish(id cluster.OpID, o *op, out cluster.Outcome, term uint
 			delete(f.ops, id)
 		}
 		f.mu.Unlock()
-		o.out, o.term, o.err = out, term, err
+		o.out = out
+		o.term = term
+		o.err = err
 		close(o.done)
 	})
 }
@@ -286,11 +288,14 @@ func (g *Group) submitInline(id cluster.OpID, o *op, buf []byte) bool {
 		return false
 	}
 	o.submitted.Store(true)
-	g.lane.add(&offer{buf: buf, done: func(res cluster.Result, index, term uint64, err error) {
-		g.inFlightBytes.Release(size)
-		g.slots.Release(1)
-		g.inflight.finish(id, o, cluster.Outcome{Index: index, Value: res.Value}, term, err)
-	}})
+	g.lane.add(&offer{
+		buf: buf,
+		done: func(res cluster.Result, index, term uint64, err error) {
+			g.inFlightBytes.Release(size)
+			g.slots.Release(1)
+			g.inflight.finish(id, o, cluster.Outcome{Index: index, Value: res.Value}, term, err)
+		},
+	})
 	return true
 }
 
@@ -338,10 +343,15 @@ func (g *Group) runProposal(o *op, limit time.Duration, from cluster.NodeID, buf
 	}
 	ended := make(chan struct{})
 	o.submitted.Store(true)
-	g.lane.add(&offer{buf: buf, done: func(res cluster.Result, index, at uint64, lerr error) {
-		out, term, err = cluster.Outcome{Index: index, Value: res.Value}, at, lerr
-		close(ended)
-	}})
+	g.lane.add(&offer{
+		buf: buf,
+		done: func(res cluster.Result, index, at uint64, lerr error) {
+			out = cluster.Outcome{Index: index, Value: res.Value}
+			term = at
+			err = lerr
+			close(ended)
+		},
+	})
 	<-ended
 	return out, term, err
 }

@@ -77,7 +77,8 @@ func (g *Group) ReadIndex(ctx context.Context) error {
 			need = at
 		}
 		if need.index != 0 {
-			if last = g.awaitReadIndex(ctx, need); last == nil {
+			last = g.awaitReadIndex(ctx, need)
+			if last == nil {
 				return nil
 			}
 			continue
@@ -128,7 +129,8 @@ func (g *Group) readRound(ctx context.Context) (position, error) {
 	if err != nil {
 		return position{}, err
 	}
-	switch n := (commitNotice{leader: id, term: at.term, index: at.index}); code {
+	n := (commitNotice{leader: id, term: at.term, index: at.index})
+	switch code {
 	case codeDone:
 		g.trans.passCommitNotice(n)
 	case codeStored:
@@ -163,14 +165,16 @@ func (g *Group) handleReadIndex(ctx context.Context, from cluster.NodeID, c call
 	if r == nil || term == 0 {
 		return appendReadIndex(nil, codeNotLeader, position{}), nil
 	}
-	at, confirmed := position{term: term}, g.isPairedWith(c) && c.term == term
+	at := position{term: term}
+	confirmed := g.isPairedWith(c) && c.term == term
 	if confirmed {
 		// The caller and this node were both in term after the read began.
 		at.index = g.findReadIndex(ctx, r, term)
 	} else {
 		// One round serves all.
 		got, err := g.readIdx.wait(ctx)
-		at.index, confirmed = got.index, err == nil && got.term == term
+		at.index = got.index
+		confirmed = err == nil && got.term == term
 	}
 	if confirmed && at.index > g.capAtDurable(r.CommitIndex()) {
 		if c.term == term && g.announceDurable(c, at.index) {
@@ -227,7 +231,8 @@ func (g *Group) CheckReady(ctx context.Context) error {
 	if err := g.ReadIndex(ctx); err != nil {
 		return err
 	}
-	last, refusing := g.store.Durable(), g.checkAccepting() != nil
+	last := g.store.Durable()
+	refusing := g.checkAccepting() != nil
 	if id, node := g.leader(); id != g.self {
 		p, ok := g.pollMember(ctx, id)
 		if !ok {

@@ -78,7 +78,8 @@ func (g *Group) recoverWith(conf raft.Configuration) (rec Recovered, err error) 
 		default:
 			continue
 		}
-		if logs = append(logs, l); len(logs) == chunk || i == last {
+		logs = append(logs, l)
+		if len(logs) == chunk || i == last {
 			if err := g.fsm.applyEntries(logs, nil); err != nil {
 				return rec, err
 			}

@@ -24,7 +24,8 @@ func (g *Group) Repair(ctx context.Context) error {
 			continue
 		}
 		// A copy is compared with its source's running digest before it is used.
-		if err = g.repairState(ctx, m.Node); err == nil {
+		err = g.repairState(ctx, m.Node)
+		if err == nil {
 			return nil
 		}
 	}
@@ -176,7 +177,8 @@ func (f *fsm) resumeApply() error {
 	have, _ := f.g.o.Machine.Applied()
 	for next, more := have+1, true; more; {
 		var err error
-		if next, more, err = f.catchUp(next); err != nil {
+		next, more, err = f.catchUp(next)
+		if err != nil {
 			return err
 		}
 	}

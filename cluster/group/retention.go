@@ -52,7 +52,9 @@ func (s *logSizes) countAppended(log raft.LogStore) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if first == 0 || s.end+1 < first {
-		s.marks, s.end, s.sum = nil, 0, 0
+		s.marks = nil
+		s.end = 0
+		s.sum = 0
 	}
 	if first == 0 {
 		return nil
@@ -66,7 +68,8 @@ func (s *logSizes) countAppended(log raft.LogStore) error {
 		if n == 0 {
 			s.end, s.sum = first-1, 0
 		} else {
-			s.end, s.sum = s.marks[n-1].index-1, s.marks[n-1].sum
+			s.end = s.marks[n-1].index - 1
+			s.sum = s.marks[n-1].sum
 			s.marks = s.marks[:n-1] // made again below
 		}
 	}

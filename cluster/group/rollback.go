@@ -150,11 +150,14 @@ func (m *memory) past() Past {
 func (g *Group) loadLineage() (err error) {
 	m := &g.memory
 	if b := g.store.Lineage(); b != nil {
-		if m.own, err = decodeLineage(b); err != nil {
+		m.own, err = decodeLineage(b)
+		if err != nil {
 			return fmt.Errorf("group %s: %w", g.o.Group, err)
 		}
 	}
-	m.own.server, m.copied, m.heard = g.self, g.o.Copied, map[raft.ServerID]logEnds{}
+	m.own.server = g.self
+	m.copied = g.o.Copied
+	m.heard = map[raft.ServerID]logEnds{}
 	m.announced = map[cluster.NodeID]position{}
 	index, term := g.o.Machine.Applied()
 	m.recordApplied(position{term, index}, nil)
@@ -384,7 +387,7 @@ func (g *Group) mayElect(last position) bool {
 	suspect := m.own.rolledBack || m.copied
 	for _, s := range servers {
 		ends, heard := m.heard[s.ID]
-		if last.before(ends.tip) || heard && last.before(m.announced[nodeOf(s.ID)]) {
+		if last.before(ends.tip) || (heard && last.before(m.announced[nodeOf(s.ID)])) {
 			return false
 		}
 		if suspect && s.ID != g.self && s.Suffrage == raft.Voter && (!heard || last.before(ends.last)) {

@@ -114,7 +114,8 @@ func (l *lane) runRound(run *laneRun) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(run.submitted, batch[0])
-	l.crowd, l.ended = len(batch)+len(l.queue)-l.returned, time.Now()
+	l.crowd = len(batch) + len(l.queue) - l.returned
+	l.ended = time.Now()
 	l.took += (l.ended.Sub(start) - l.took) / 8
 	return true
 }
@@ -153,7 +154,9 @@ func (l *lane) giveUp() {
 	if l.run != nil {
 		batch = slices.Concat(slices.Collect(maps.Values(l.run.submitted))...)
 	}
-	l.queue, l.run, l.crowd = nil, nil, 0
+	l.queue = nil
+	l.run = nil
+	l.crowd = 0
 	l.mu.Unlock()
 	for _, o := range waiting {
 		o.finishOffer(cluster.Result{}, 0, 0, fmt.Errorf("%w: raft has ended", errNotLeader))
@@ -205,7 +208,8 @@ func (g *Group) interpretResponse(fut raft.ApplyFuture, err error, before uint64
 	if a.err != nil {
 		return res, 0, fmt.Errorf("%w: %w", errUnknown, a.err)
 	}
-	if index = fut.Index(); a.res.Skipped || index <= before {
+	index = fut.Index()
+	if a.res.Skipped || index <= before {
 		// The state is ahead of the log (rule R4), so all further results would be wrong.
 		err := fmt.Errorf("proposal at index %d, but the state was at %d", index, before)
 		g.stopFatally(err)

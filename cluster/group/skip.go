@@ -39,7 +39,8 @@ func ParseEntryName(text string) (EntryName, error) {
 
 // explainFailure adds to a failure of apply where it happened and what the operator can do.
 func (g *Group) explainFailure(logs []*raft.Log, cause error) error {
-	first, last := logs[0].Index, logs[len(logs)-1].Index
+	first := logs[0].Index
+	last := logs[len(logs)-1].Index
 	applied, _ := g.o.Machine.Applied()
 	if applied >= last {
 		// The rows are complete. Once they are durable, the next start does not meet the entry.

@@ -52,10 +52,18 @@ type MemberStatus struct {
 // Status returns the present state of the group on this node.
 func (g *Group) Status() Status {
 	s := Status{
-		Group: g.o.Group, Role: "stopped", Serving: g.IsLeader(), Term: g.term(),
-		Applied: g.appliedIndex(), Durable: g.o.Machine.Durable(), LastContact: -1, Past: g.memory.past(),
-		Complete: g.isComplete(), Repairing: g.fetch.repairing.Load(), ReadOnly: g.checks.readOnly.Load(),
-		ClockLag: g.clock.wallClockLead(),
+		Group:       g.o.Group,
+		Role:        "stopped",
+		Serving:     g.IsLeader(),
+		Term:        g.term(),
+		Applied:     g.appliedIndex(),
+		Durable:     g.o.Machine.Durable(),
+		LastContact: -1,
+		Past:        g.memory.past(),
+		Complete:    g.isComplete(),
+		Repairing:   g.fetch.repairing.Load(),
+		ReadOnly:    g.checks.readOnly.Load(),
+		ClockLag:    g.clock.wallClockLead(),
 	}
 	if g.fetch.active() {
 		s.Fetching = g.fetch.bytes.Load()
@@ -95,8 +103,13 @@ func (g *Group) Status() Status {
 		}
 		ms := MemberStatus{Member: m}
 		if p, ok := g.health.get(m.Node); ok && s.Role == "leader" {
-			ms.Seen, ms.Last, ms.Applied, ms.Durable = p.at, p.last, p.applied, p.durable
-			ms.Complete, ms.HasSpace, ms.ClockOffset = p.complete, p.hasSpace, p.offset
+			ms.Seen = p.at
+			ms.Last = p.last
+			ms.Applied = p.applied
+			ms.Durable = p.durable
+			ms.Complete = p.complete
+			ms.HasSpace = p.hasSpace
+			ms.ClockOffset = p.offset
 		}
 		s.Members = append(s.Members, ms)
 	}
@@ -136,11 +149,17 @@ type Stats struct {
 // Stats returns the counters.
 func (g *Group) Stats() Stats {
 	return Stats{
-		Proposed: g.stats.proposed.Load(), Forwarded: g.stats.forwarded.Load(), Retried: g.stats.retried.Load(),
-		Applied: g.stats.applied.Load(), GateRefused: g.stats.gateRefused.Load(),
-		ReadRounds: g.stats.readRounds.Load(), Installs: g.stats.installs.Load(),
-		Elections: g.stats.elections.Load(),
-		Notices:   g.stats.notices.Load(), NoticesLost: g.stats.noticesLost.Load(),
-		Pins: g.pins.len(), Log: g.store.Stats(),
+		Proposed:    g.stats.proposed.Load(),
+		Forwarded:   g.stats.forwarded.Load(),
+		Retried:     g.stats.retried.Load(),
+		Applied:     g.stats.applied.Load(),
+		GateRefused: g.stats.gateRefused.Load(),
+		ReadRounds:  g.stats.readRounds.Load(),
+		Installs:    g.stats.installs.Load(),
+		Elections:   g.stats.elections.Load(),
+		Notices:     g.stats.notices.Load(),
+		NoticesLost: g.stats.noticesLost.Load(),
+		Pins:        g.pins.len(),
+		Log:         g.store.Stats(),
 	}
 }

@@ -79,7 +79,8 @@ func (c *trackedConn) Read(p []byte) (int, error) {
 func (c *trackedConn) Write(p []byte) (int, error) {
 	if !c.incoming && c.greet != nil {
 		n, err := c.Conn.Write(append(c.greet, p...))
-		if n -= len(c.greet); err != nil {
+		n -= len(c.greet)
+		if err != nil {
 			return max(n, 0), err
 		}
 		c.greet = nil

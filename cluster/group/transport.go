@@ -67,10 +67,13 @@ func (n commitNotice) isAfter(other commitNotice) bool {
 
 func newTransport(g *Group, inner *raft.NetworkTransport, s *streams) *transport {
 	return &transport{
-		NetworkTransport: inner, g: g, s: s,
-		addr: raft.ServerAddress(g.self),
-		out:  make(chan raft.RPC), stop: make(chan struct{}),
-		pipelines: pipelines{trips: map[raft.ServerID]*cluster.RecentMin{}, open: map[raft.ServerID]*pipeline{}},
+		NetworkTransport: inner,
+		g:                g,
+		s:                s,
+		addr:             raft.ServerAddress(g.self),
+		out:              make(chan raft.RPC),
+		stop:             make(chan struct{}),
+		pipelines:        pipelines{trips: map[raft.ServerID]*cluster.RecentMin{}, open: map[raft.ServerID]*pipeline{}},
 	}
 }
 
@@ -259,7 +262,8 @@ func (t *transport) capAtProven(req *raft.AppendEntriesRequest) {
 		for len(req.Entries) > 0 && req.Entries[0].Index <= base.index {
 			req.Entries = req.Entries[1:]
 		}
-		req.PrevLogEntry, req.PrevLogTerm = base.index, base.term
+		req.PrevLogEntry = base.index
+		req.PrevLogTerm = base.term
 	}
 	proven := provenMatchIndex(req)
 	t.mu.Lock()
@@ -384,8 +388,15 @@ func (t *transport) injectEmptyAppend() {
 			return // the running injection rechecks when it finishes
 		}
 		resp, ok := t.callRaft(&raft.AppendEntriesRequest{
-			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.leader), Addr: []byte(n.leader)},
-			Term:      n.term, PrevLogEntry: index, PrevLogTerm: n.term, LeaderCommitIndex: index,
+			RPCHeader: raft.RPCHeader{
+				ProtocolVersion: raft.ProtocolVersionMax,
+				ID:              []byte(n.leader),
+				Addr:            []byte(n.leader),
+			},
+			Term:              n.term,
+			PrevLogEntry:      index,
+			PrevLogTerm:       n.term,
+			LeaderCommitIndex: index,
 		})
 		t.busy.Store(false)
 		if !ok {

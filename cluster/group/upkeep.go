@@ -14,7 +14,9 @@ import (
 // digests and trims the log and markers.
 func (g *Group) runUpkeep() {
 	t := g.retention.Load()
-	sync, look, log := cluster.Tick(t.SyncEvery), cluster.Tick(t.Health), cluster.Tick(t.Upkeep)
+	sync := cluster.Tick(t.SyncEvery)
+	look := cluster.Tick(t.Health)
+	log := cluster.Tick(t.Upkeep)
 	var yielded time.Time
 	check := time.Tick(t.CheckEvery) // nil if it is negative
 	for {
@@ -76,7 +78,7 @@ func (g *Group) SetRetention(t Tuning) {
 // that, and refuse changes when it leads again.
 func (g *Group) checkNow() {
 	leads := g.leadingTerm() != 0
-	if !leads && !g.checks.readOnly.Load() || !g.checking.CompareAndSwap(false, true) {
+	if (!leads && !g.checks.readOnly.Load()) || !g.checking.CompareAndSwap(false, true) {
 		return
 	}
 	// The comparison may start a long repair.
@@ -104,7 +106,9 @@ func (g *Group) Trim() error {
 	trailing := g.trailingEntries()
 	t := g.retention.Load()
 	if err := g.reloadConfig(r, func(c *raft.ReloadableConfig) {
-		c.TrailingLogs, c.SnapshotThreshold, c.SnapshotInterval = trailing, t.SnapshotThreshold, t.Upkeep
+		c.TrailingLogs = trailing
+		c.SnapshotThreshold = t.SnapshotThreshold
+		c.SnapshotInterval = t.Upkeep
 	}); err != nil {
 		return err
 	}
@@ -146,7 +150,7 @@ func (g *Group) truncateLog(trailing uint64) error {
 func (g *Group) markerDue(trailing uint64) (bool, error) {
 	applied := g.appliedIndex()
 	m, has := g.snaps.Newest()
-	if applied == 0 || has && m.Index >= applied {
+	if applied == 0 || (has && m.Index >= applied) {
 		return false, nil
 	}
 	if has && isFurtherThan(m.Taken, g.retention.Load().SnapshotEvery) {

@@ -44,15 +44,22 @@ func (w *waiter) wake(err error) {
 
 // hasReached reports whether the wait of w is over. c.mu is held.
 func (c *counter) hasReached(w *waiter) bool {
-	return w.index <= c.applied || w.term != 0 && w.term < c.term
+	return w.index <= c.applied || (w.term != 0 && w.term < c.term)
 }
 
 type waitHeap []*waiter
 
 func (h waitHeap) Len() int           { return len(h) }
 func (h waitHeap) Less(i, j int) bool { return h[i].index < h[j].index }
-func (h waitHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i]; h[i].at, h[j].at = i, j }
-func (h *waitHeap) Push(x any)        { w := x.(*waiter); w.at = len(*h); *h = append(*h, w) }
+func (h waitHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].at, h[j].at = i, j
+}
+func (h *waitHeap) Push(x any) {
+	w := x.(*waiter)
+	w.at = len(*h)
+	*h = append(*h, w)
+}
 func (h *waitHeap) Pop() any {
 	old := *h
 	w := old[len(old)-1]

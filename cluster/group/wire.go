@@ -103,7 +103,8 @@ func decodeForward(b []byte) ([]forwarded, error) {
 		f.left = time.Duration(binary.BigEndian.Uint32(b[24:])) * time.Millisecond
 		size := int(binary.BigEndian.Uint32(b[28:]))
 		var err error
-		if f.p.Bodies, b, err = decodeRefs(b[fixed:]); err != nil {
+		f.p.Bodies, b, err = decodeRefs(b[fixed:])
+		if err != nil {
 			return nil, fmt.Errorf("%w: %w", errWire, err)
 		}
 		if size > MaxCommand || size > len(b) {

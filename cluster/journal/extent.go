@@ -47,15 +47,18 @@ func parseExtent(b []byte) (e extent, ok bool) {
 		return e, false
 	}
 	e = extent{
-		oldest: binary.LittleEndian.Uint64(b[8:]), newest: binary.LittleEndian.Uint64(b[16:]),
-		size: int64(binary.LittleEndian.Uint64(b[24:])), serial: binary.LittleEndian.Uint32(b[32:]),
+		oldest: binary.LittleEndian.Uint64(b[8:]),
+		newest: binary.LittleEndian.Uint64(b[16:]),
+		size:   int64(binary.LittleEndian.Uint64(b[24:])),
+		serial: binary.LittleEndian.Uint32(b[32:]),
 	}
 	return e, string(e.encode()) == string(b)
 }
 
 // openExtent opens or creates the extent file and checks the listed files against it.
 func (j *Journal) openExtent() (err error) {
-	if j.extentFile, err = j.fs.OpenReadWrite(j.fs.PathJoin(j.dir, extentName), vfs.WriteCategoryUnspecified); err != nil {
+	j.extentFile, err = j.fs.OpenReadWrite(j.fs.PathJoin(j.dir, extentName), vfs.WriteCategoryUnspecified)
+	if err != nil {
 		return err
 	}
 	found := false
@@ -67,7 +70,9 @@ func (j *Journal) openExtent() (err error) {
 		}
 		e, ok := parseExtent(b[:n])
 		if ok && (!found || cmp.Or(e.compareNewest(j.extent.newest, j.extent.serial), cmp.Compare(e.oldest, j.extent.oldest)) > 0) {
-			j.extent, j.slot, found = e, slot, true
+			j.extent = e
+			j.slot = slot
+			found = true
 		}
 	}
 	for _, s := range j.segs {
@@ -91,7 +96,7 @@ func (j *Journal) checkExtent() error {
 	order := 1 // of the extent's newest file and the newest one found
 	for _, s := range j.segs {
 		order = e.compareNewest(s.base, s.serial)
-		if order >= 0 && s.size != e.size || order == 0 && !s.trailer {
+		if (order >= 0 && s.size != e.size) || (order == 0 && !s.trailer) {
 			return fmt.Errorf("%w: the end of %s is missing", ErrDamaged, s.name)
 		}
 	}

@@ -105,9 +105,10 @@ func parseRecord(b []byte) (r record, content []byte, ok bool) {
 	}
 	end := recHeader + int(size)
 	r = record{
-		lsn: binary.LittleEndian.Uint64(b[8:]), durable: binary.LittleEndian.Uint64(b[16:]),
-		stream: Stream{cluster.GroupID(binary.LittleEndian.Uint32(b[24:])), Kind(b[28])},
-		size:   int(size),
+		lsn:     binary.LittleEndian.Uint64(b[8:]),
+		durable: binary.LittleEndian.Uint64(b[16:]),
+		stream:  Stream{cluster.GroupID(binary.LittleEndian.Uint32(b[24:])), Kind(b[28])},
+		size:    int(size),
 	}
 	if r.stream.Kind == 0 || crc32.Checksum(b[4:end], castagnoli) != binary.LittleEndian.Uint32(b) {
 		return r, nil, false

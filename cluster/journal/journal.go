@@ -212,7 +212,7 @@ func (w *Writer) append(urgent bool, parts [][]byte) (SyncWaiter, error) {
 	b.recs = append(b.recs, mark{end: len(b.buf), lsn: j.next, stream: w.stream})
 	j.next += uint64(n)
 	w.last = j.next
-	if at == 0 || urgent && !b.urgent {
+	if at == 0 || (urgent && !b.urgent) {
 		j.work.Signal()
 	}
 	b.urgent = b.urgent || urgent
@@ -332,8 +332,11 @@ func (j *Journal) Stats() Stats {
 		}
 	}
 	return Stats{
-		Syncs: j.stats.syncs.Load(), Records: j.stats.records.Load(), Bytes: j.stats.bytes.Load(),
-		Waits: j.stats.waits.Load(), Held: j.next - oldest,
+		Syncs:   j.stats.syncs.Load(),
+		Records: j.stats.records.Load(),
+		Bytes:   j.stats.bytes.Load(),
+		Waits:   j.stats.waits.Load(),
+		Held:    j.next - oldest,
 	}
 }
 

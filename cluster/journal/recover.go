@@ -31,7 +31,10 @@ func Open(fs vfs.FS, dir string, o Options) (*Journal, error) {
 		return nil, err
 	}
 	j := &Journal{
-		fs: fs, dir: dir, o: o, log: o.Logger,
+		fs:      fs,
+		dir:     dir,
+		o:       o,
+		log:     o.Logger,
 		build:   &batch{done: make(chan struct{})},
 		streams: make(map[Stream]*Writer),
 		found:   make(map[Stream][]found),
@@ -139,7 +142,8 @@ func (s *segment) readHeaders() (id ID, ok bool, err error) {
 	if err != nil {
 		return id, false, err
 	}
-	if s.size = st.Size(); s.size < 2*segHeader {
+	s.size = st.Size()
+	if s.size < 2*segHeader {
 		return id, false, nil
 	}
 	var h [segHeader]byte
@@ -153,7 +157,9 @@ func (s *segment) readHeaders() (id ID, ok bool, err error) {
 		}
 		if good {
 			id, ok = who, true
-			s.base, s.trailer, s.tracked = max(s.base, base), off > 0, s.tracked || h[offTracked] == 1
+			s.base = max(s.base, base)
+			s.trailer = off > 0
+			s.tracked = s.tracked || h[offTracked] == 1
 		}
 	}
 	return id, ok, nil
@@ -200,10 +206,10 @@ func (j *Journal) scanRecords() (end uint64, err error) {
 	}
 	for _, s := range j.free {
 		content, err := readAll(s.file)
-		if err == nil {
-			err = proveEnd(content, end)
-		}
 		if err != nil {
+			return 0, err
+		}
+		if err := proveEnd(content, end); err != nil {
 			return 0, err
 		}
 	}
@@ -345,10 +351,10 @@ func (j *Journal) Renew() error {
 		if j.failed != nil || j.closing {
 			err := j.failed
 			j.mu.Unlock()
-			if err == nil {
-				err = errClosed
+			if err != nil {
+				return err
 			}
-			return err
+			return errClosed
 		}
 		j.freeSegments()
 		if j.segs[0].base >= upTo || len(j.segs) == 1 {

@@ -66,7 +66,8 @@ func (j *Journal) runWriter() {
 		}
 		err := j.writeBatch(b)
 		if err == nil && b.turn {
-			if err = j.advanceSegment(durable, true); errors.Is(err, errNoFile) {
+			err = j.advanceSegment(durable, true)
+			if errors.Is(err, errNoFile) {
 				// Only Renew needed a new file. The journal continues in the current one.
 				b.turned, err = err, nil
 			}
@@ -235,7 +236,8 @@ func (j *Journal) useFile(base uint64, fresh bool) error {
 	j.mu.Unlock()
 	if s == nil {
 		var err error
-		if s, err = j.newSegment(serial); vfs.IsNoSpaceError(err) {
+		s, err = j.newSegment(serial)
+		if vfs.IsNoSpaceError(err) {
 			return fmt.Errorf("%w: %w", errNoFile, err)
 		} else if err != nil {
 			return fmt.Errorf("making a segment: %w", err)
@@ -267,7 +269,9 @@ func (j *Journal) beginSegment(s *segment, base uint64) error {
 	if err := s.file.SyncData(); err != nil {
 		return fmt.Errorf("syncing: %w", err)
 	}
-	s.base, s.used, s.last = base, segHeader, make(map[Stream]uint64)
+	s.base = base
+	s.used = segHeader
+	s.last = make(map[Stream]uint64)
 	return nil
 }
 
@@ -287,7 +291,7 @@ func (j *Journal) requestFlush(all bool) {
 		old = j.segs[n+1].base
 	}
 	for _, w := range j.streams {
-		if w.home < w.last && (all || w.home < old && w.asked < w.last) && w.flush != nil {
+		if w.home < w.last && (all || (w.home < old && w.asked < w.last)) && w.flush != nil {
 			w.asked = w.last
 			go w.flush()
 		}

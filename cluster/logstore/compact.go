@@ -57,7 +57,8 @@ func (s *Store) Compact() (err error) {
 			copyErr = errors.Join(copyErr, err)
 		}
 	}
-	if s.db, err = s.openDB(false); err != nil {
+	s.db, err = s.openDB(false)
+	if err != nil {
 		return s.fail(errors.Join(copyErr, err))
 	}
 	return copyErr
@@ -82,7 +83,8 @@ func (s *Store) copyTo(path string) (made time.Time, err error) {
 	}
 	var lineage []byte
 	if b := s.Lineage(); b != nil {
-		if lineage, err = s.sealer.Seal(nil, PurposeLineage, 0, 0, 0, b); err != nil {
+		lineage, err = s.sealer.Seal(nil, PurposeLineage, 0, 0, 0, b)
+		if err != nil {
 			return made, err
 		}
 	}
@@ -148,10 +150,10 @@ func (s *Store) OldestEpoch() (uint32, error) {
 		if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 			continue
 		}
-		if err == nil {
-			err = take(rec)
-		}
 		if err != nil {
+			return 0, fmt.Errorf("access log file: %w", err)
+		}
+		if err := take(rec); err != nil {
 			return 0, fmt.Errorf("access log file: %w", err)
 		}
 	}
@@ -165,10 +167,10 @@ func (s *Store) OldestEpoch() (uint32, error) {
 		if errors.Is(err, raft.ErrLogNotFound) {
 			continue // truncated in between
 		}
-		if err == nil {
-			err = take(l.Data)
-		}
 		if err != nil {
+			return 0, fmt.Errorf("access log file: %w", err)
+		}
+		if err := take(l.Data); err != nil {
 			return 0, fmt.Errorf("access log file: %w", err)
 		}
 		return oldest, nil

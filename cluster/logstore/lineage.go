@@ -28,10 +28,10 @@ func (s *Store) SetLineage(b []byte) error {
 		return err
 	}
 	rec, err := s.sealer.Seal(nil, PurposeLineage, 0, 0, 0, b)
-	if err == nil {
-		err = s.db.Set([]byte(recordLineage), rec)
-	}
 	if err != nil {
+		return s.fail(fmt.Errorf("could not write to the Raft log file: %w", err))
+	}
+	if err := s.db.Set([]byte(recordLineage), rec); err != nil {
 		return s.fail(fmt.Errorf("could not write to the Raft log file: %w", err))
 	}
 	s.mu.Lock()

@@ -122,7 +122,8 @@ func (w *walk) checkPage(p branch) error {
 	if native.Uint64(b) != id {
 		return w.pageError(id, "says it is another")
 	}
-	count, overflow := int64(native.Uint16(b[10:])), uint64(native.Uint32(b[12:]))
+	count := int64(native.Uint16(b[10:]))
+	overflow := uint64(native.Uint32(b[12:]))
 	if overflow >= w.pages-id {
 		return w.pageError(id, "goes on past the end")
 	}
@@ -162,7 +163,8 @@ func (w *walk) checkElements(p branch, b []byte, count int, flags uint16, total 
 	for i := range count {
 		at := int64(boltHeader + i*boltElement)
 		e := b[at : at+boltElement]
-		from, size := at+int64(native.Uint32(e)), int64(native.Uint32(e[4:]))
+		from := at + int64(native.Uint32(e))
+		size := int64(native.Uint32(e[4:]))
 		if leaf {
 			from, size = at+int64(native.Uint32(e[4:])), int64(native.Uint32(e[8:]))
 		}
@@ -186,7 +188,8 @@ func (w *walk) checkElements(p branch, b []byte, count int, flags uint16, total 
 			w.todo = append(w.todo, branch{native.Uint64(e[8:]), key, p.over})
 			continue
 		}
-		value, length := from+size, int64(native.Uint32(e[12:]))
+		value := from + size
+		length := int64(native.Uint32(e[12:]))
 		if value+length > total {
 			return w.pageError(p.id, "has a value outside")
 		}

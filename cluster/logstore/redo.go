@@ -79,20 +79,21 @@ func (s *Store) openRedo() error {
 			return err
 		}
 	}
-	if r.w, err = j.Stream(s.journalStream(), r.requestFlush); err != nil {
+	r.w, err = j.Stream(s.journalStream(), r.requestFlush)
+	if err != nil {
 		return fmt.Errorf("access log file: %w", err)
 	}
 	if !noted {
 		// The journal's records for this group belong to an earlier file. A durable empty
 		// record yields an LSN that no later record can reuse.
 		t, err := r.w.Append()
-		if err == nil {
-			err = t.Wait()
-		}
-		if err == nil {
-			err = s.writeHome(t.End)
-		}
 		if err != nil {
+			return errors.Join(fmt.Errorf("write log entries to journal: %w", err), r.w.Close())
+		}
+		if err := t.Wait(); err != nil {
+			return errors.Join(fmt.Errorf("write log entries to journal: %w", err), r.w.Close())
+		}
+		if err := s.writeHome(t.End); err != nil {
 			return errors.Join(fmt.Errorf("write log entries to journal: %w", err), r.w.Close())
 		}
 		j.ClearDropped(s.journalStream())
@@ -196,7 +197,9 @@ func (s *Store) flushPending() error {
 	r := s.redo
 	s.mu.Lock()
 	_ = r.recordDurable() // waiters on the failed record get the error
-	logs, end, failed := r.pending[:r.synced], r.end, s.failed
+	logs := r.pending[:r.synced]
+	end := r.end
+	failed := s.failed
 	s.mu.Unlock()
 	if failed != nil {
 		return failed
@@ -223,13 +226,15 @@ func (s *Store) storeHome(logs []raft.Log, end uint64) error {
 	s.handle.RLock()
 	err := s.db.StoreLogs(pointers(logs))
 	s.handle.RUnlock()
-	if err == nil {
-		s.stats.flushes.Add(1)
-		if err = s.injectedFault(OpFlush); err == nil {
-			err = s.writeHome(end)
-		}
-	}
 	if err != nil {
+		return s.fail(fmt.Errorf("flush log entries: %w", err))
+	}
+	s.stats.flushes.Add(1)
+	err = s.injectedFault(OpFlush)
+	if err != nil {
+		return s.fail(fmt.Errorf("flush log entries: %w", err))
+	}
+	if err := s.writeHome(end); err != nil {
 		return s.fail(fmt.Errorf("flush log entries: %w", err))
 	}
 	return nil
@@ -267,11 +272,13 @@ func (s *Store) storeRedo(logs, sealed []*raft.Log, size int) error {
 	since := int64(time.Since(s.epoch))
 	t, err := r.w.Append(encodeRedo(sealed)...)
 	ahead := mayGoAhead(logs)
-	if err == nil && !ahead {
-		err = t.Wait()
-	}
 	if err != nil {
 		return err
+	}
+	if !ahead {
+		if err := t.Wait(); err != nil {
+			return err
+		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -326,10 +333,10 @@ func (s *Store) storeLarge(logs, sealed []*raft.Log) error {
 		return err
 	}
 	t, err := r.w.Append()
-	if err == nil {
-		err = t.Wait()
-	}
 	if err != nil {
+		return err
+	}
+	if err := t.Wait(); err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -338,10 +345,10 @@ func (s *Store) storeLarge(logs, sealed []*raft.Log) error {
 	s.handle.RLock()
 	err = s.db.StoreLogs(sealed)
 	s.handle.RUnlock()
-	if err == nil {
-		err = s.writeHome(t.End)
-	}
 	if err != nil {
+		return err
+	}
+	if err := s.writeHome(t.End); err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -421,7 +428,8 @@ func decodeRedo(b []byte) ([]raft.Log, error) {
 	if len(b) < redoHeader || b[0] != redoVersion {
 		return nil, bad
 	}
-	n, index := binary.BigEndian.Uint32(b[1:]), binary.BigEndian.Uint64(b[5:])
+	n := binary.BigEndian.Uint32(b[1:])
+	index := binary.BigEndian.Uint64(b[5:])
 	b = b[redoHeader:]
 	if n == 0 || uint64(n) > uint64(len(b)/redoEntry) || index == 0 || index+uint64(n) < index {
 		return nil, bad
@@ -431,12 +439,15 @@ func decodeRedo(b []byte) ([]raft.Log, error) {
 		if len(b) < redoEntry {
 			return nil, bad
 		}
-		size, nanos := binary.BigEndian.Uint32(b[21:]), binary.BigEndian.Uint32(b[16:])
+		size := binary.BigEndian.Uint32(b[21:])
+		nanos := binary.BigEndian.Uint32(b[16:])
 		if uint64(size) > uint64(len(b)-redoEntry) || nanos >= 1e9 {
 			return nil, bad
 		}
 		out[i] = raft.Log{
-			Index: index + uint64(i), Term: binary.BigEndian.Uint64(b), Type: raft.LogType(b[20]),
+			Index:      index + uint64(i),
+			Term:       binary.BigEndian.Uint64(b),
+			Type:       raft.LogType(b[20]),
 			AppendedAt: time.Unix(int64(binary.BigEndian.Uint64(b[8:])), int64(nanos)),
 			Data:       b[redoEntry : redoEntry+int(size) : redoEntry+int(size)],
 		}

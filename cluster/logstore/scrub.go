@@ -18,10 +18,10 @@ const condemnedName = "damaged"
 
 func (s *Store) markDamaged() error {
 	f, err := os.OpenFile(filepath.Join(s.o.Dir, condemnedName), os.O_CREATE|os.O_WRONLY, 0o600)
-	if err == nil {
-		err = errors.Join(f.Close(), disk.SyncDir(disk.System, s.o.Dir))
-	}
 	if err != nil {
+		return fmt.Errorf("could not mark the Raft log as damaged: %w", err)
+	}
+	if err := errors.Join(f.Close(), disk.SyncDir(disk.System, s.o.Dir)); err != nil {
 		return fmt.Errorf("could not mark the Raft log as damaged: %w", err)
 	}
 	return nil

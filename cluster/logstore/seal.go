@@ -78,7 +78,8 @@ func (s *Sealer) aead(epoch uint32, key *[32]byte) (cipher.AEAD, error) {
 	}
 	if key == nil {
 		var err error
-		if key, err = s.keys.LogKeyAt(epoch); err != nil {
+		key, err = s.keys.LogKeyAt(epoch)
+		if err != nil {
 			return nil, fmt.Errorf("log key epoch %d: %w", epoch, err)
 		}
 	}
@@ -139,7 +140,8 @@ func (s *Sealer) Open(dst []byte, p Purpose, kind uint8, index, term uint64, rec
 	if len(record) < sealHeader {
 		return nil, fmt.Errorf("%w: record of %d bytes", ErrDamaged, len(record))
 	}
-	version, epoch := record[0], binary.BigEndian.Uint32(record[1:])
+	version := record[0]
+	epoch := binary.BigEndian.Uint32(record[1:])
 	if version != sealVersion {
 		return nil, fmt.Errorf("%w: seal version %d", ErrDamaged, version)
 	}

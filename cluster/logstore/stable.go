@@ -85,7 +85,8 @@ func (s *Store) writeVote(v vote) error {
 		return s.fail(fmt.Errorf("store vote: %w", err))
 	}
 	s.handle.RLock()
-	if err = s.db.Set([]byte(recordVote), rec); err == nil {
+	err = s.db.Set([]byte(recordVote), rec)
+	if err == nil {
 		// Update while the file is still locked: Compact copies this vote to the new file.
 		s.mu.Lock()
 		s.vote = v

@@ -127,13 +127,17 @@ func Open(o Options) (*Store, error) {
 		o.CacheBytes = defaultCache
 	}
 	s := &Store{
-		o: o, path: filepath.Join(o.Dir, FileName),
+		o:      o,
+		path:   filepath.Join(o.Dir, FileName),
 		sealer: NewSealer(o.Node, o.Group, o.Keys),
 		cache:  cache{limit: o.CacheBytes},
 		pins:   make(map[*pin]struct{}),
 		epoch:  time.Now(),
 		redo: &redo{
-			id: o.Journal.ID(), wake: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{}),
+			id:   o.Journal.ID(),
+			wake: make(chan struct{}, 1),
+			stop: make(chan struct{}),
+			done: make(chan struct{}),
 		},
 	}
 	s.redo.flushed.L = &s.mu
@@ -144,7 +148,7 @@ func Open(o Options) (*Store, error) {
 		return nil, err
 	}
 	info, err := os.Stat(s.path)
-	missing := errors.Is(err, os.ErrNotExist) || err == nil && info.Size() == 0
+	missing := errors.Is(err, os.ErrNotExist) || (err == nil && info.Size() == 0)
 	switch {
 	case missing && !o.Create:
 		return nil, fmt.Errorf("%w: group %s", ErrMissing, o.Group)
@@ -159,7 +163,8 @@ func Open(o Options) (*Store, error) {
 			return nil, err
 		}
 	}
-	if s.db, err = s.openDB(missing); err != nil {
+	s.db, err = s.openDB(missing)
+	if err != nil {
 		return nil, err
 	}
 	if err := s.load(missing); err != nil {
@@ -193,7 +198,11 @@ func (s *Store) openDB(fresh bool) (_ *boltFile, err error) {
 	}()
 	db := &boltFile{space: s.o.Space}
 	err = retryCommit(s.o.Space, func() (err error) {
-		db.BoltStore, err = raftboltdb.New(raftboltdb.Options{Path: s.path, BoltOptions: s.boltOptions(), NoSync: s.o.NoSync})
+		db.BoltStore, err = raftboltdb.New(raftboltdb.Options{
+			Path:        s.path,
+			BoltOptions: s.boltOptions(),
+			NoSync:      s.o.NoSync,
+		})
 		if fresh && diskfull.Is(err) {
 			// bbolt cannot open a file whose first pages are incomplete.
 			if rerr := os.Remove(s.path); !errors.Is(rerr, os.ErrNotExist) {
@@ -236,10 +245,12 @@ func (s *Store) load(fresh bool) error {
 		return err
 	}
 	var err error
-	if s.first, err = s.db.FirstIndex(); err != nil {
+	s.first, err = s.db.FirstIndex()
+	if err != nil {
 		return fmt.Errorf("access log file: %w", err)
 	}
-	if s.last, err = s.db.LastIndex(); err != nil {
+	s.last, err = s.db.LastIndex()
+	if err != nil {
 		return fmt.Errorf("access log file: %w", err)
 	}
 	return nil
@@ -423,7 +434,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	last := s.last
 	s.mu.Unlock()
 	for i, l := range logs {
-		if want := logs[0].Index + uint64(i); l.Index != want || last != 0 && i == 0 && l.Index != last+1 {
+		if want := logs[0].Index + uint64(i); l.Index != want || (last != 0 && i == 0 && l.Index != last+1) {
 			return s.fail(fmt.Errorf("%w: entry %d after %d", ErrGap, l.Index, max(last, want-1)))
 		}
 	}
@@ -470,11 +481,13 @@ func (s *Store) sealBatch(logs []*raft.Log) ([]*raft.Log, int, error) {
 		s.plain = append(append(s.plain, l.Data...), l.Extensions...)
 		at := len(buf)
 		var err error
-		if buf, err = s.sealer.Seal(buf, PurposeEntry, uint8(l.Type), l.Index, l.Term, s.plain); err != nil {
+		buf, err = s.sealer.Seal(buf, PurposeEntry, uint8(l.Type), l.Index, l.Term, s.plain)
+		if err != nil {
 			return nil, 0, err
 		}
 		recs[i] = *l
-		recs[i].Data, recs[i].Extensions = buf[at:len(buf):len(buf)], nil
+		recs[i].Data = buf[at:len(buf):len(buf)]
+		recs[i].Extensions = nil
 		out[i] = &recs[i]
 	}
 	if cap(s.plain) > 1<<20 {
@@ -496,8 +509,11 @@ func (s *Store) Size() (int64, error) {
 // Stats returns the counters.
 func (s *Store) Stats() Stats {
 	return Stats{
-		Batches: s.stats.batches.Load(), Entries: s.stats.entries.Load(),
-		Bytes: s.stats.bytes.Load(), Misses: s.stats.misses.Load(), Flushes: s.stats.flushes.Load(),
+		Batches:      s.stats.batches.Load(),
+		Entries:      s.stats.entries.Load(),
+		Bytes:        s.stats.bytes.Load(),
+		Misses:       s.stats.misses.Load(),
+		Flushes:      s.stats.flushes.Load(),
 		StoreTime:    time.Duration(s.stats.nanos.Load()),
 		SlowestStore: time.Duration(s.stats.slowest.Load()),
 	}

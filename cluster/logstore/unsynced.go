@@ -89,11 +89,13 @@ func (s *Store) WaitDurable(index uint64) error {
 		}
 	}
 	s.mu.Unlock()
-	if err == nil && wait {
-		err = t.Wait()
-	}
 	if err != nil {
 		return s.fail(fmt.Errorf("store log entries: %w", err))
+	}
+	if wait {
+		if err := t.Wait(); err != nil {
+			return s.fail(fmt.Errorf("store log entries: %w", err))
+		}
 	}
 	return nil
 }

@@ -77,7 +77,12 @@ var _ member.Host = (*Node)(nil)
 
 // New returns a Node that hosts nothing yet. Call it before the peers serve.
 func New(c Config) *Node {
-	n := &Node{c: c, router: group.NewRouter(c.Peers), groups: map[cluster.GroupID]*replica{}, copied: map[cluster.GroupID]bool{}}
+	n := &Node{
+		c:      c,
+		router: group.NewRouter(c.Peers),
+		groups: map[cluster.GroupID]*replica{},
+		copied: map[cluster.GroupID]bool{},
+	}
 	n.checkOrigin()
 	return n
 }
@@ -216,10 +221,24 @@ func (n *Node) tryOpenReplica(g cluster.GroupID, inc uint32, create func(*group.
 		return nil, err
 	}
 	o := group.Options{
-		Group: g, Node: n.c.Peers.Self(), Incarnation: inc, Dir: n.groupDir(g),
-		Copied: n.isCopied(g), CaughtUp: func() { n.noteCaughtUp(g) },
-		Machine: m, Gate: n.c.Gate, Stream: n.c.Layer(g), Router: n.router, Keys: n.c.Keys, Journal: n.c.Journal,
-		Log: n.c.Log, Fatal: n.c.Fatal, Tuning: n.c.Tuning, Wall: n.c.Wall, Space: n.c.Space, Full: n.c.Full,
+		Group:       g,
+		Node:        n.c.Peers.Self(),
+		Incarnation: inc,
+		Dir:         n.groupDir(g),
+		Copied:      n.isCopied(g),
+		CaughtUp:    func() { n.noteCaughtUp(g) },
+		Machine:     m,
+		Gate:        n.c.Gate,
+		Stream:      n.c.Layer(g),
+		Router:      n.router,
+		Keys:        n.c.Keys,
+		Journal:     n.c.Journal,
+		Log:         n.c.Log,
+		Fatal:       n.c.Fatal,
+		Tuning:      n.c.Tuning,
+		Wall:        n.c.Wall,
+		Space:       n.c.Space,
+		Full:        n.c.Full,
 		Alarm: func(a group.Alarm) {
 			if n.c.Alarm != nil {
 				n.c.Alarm(a)
@@ -235,7 +254,15 @@ func (n *Node) tryOpenReplica(g cluster.GroupID, inc uint32, create func(*group.
 	if err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
-	return &replica{Group: gr, inc: inc, self: n.c.Peers.Self(), machine: m, local: n.c.Local, space: n.c.Space, admit: n.c.Admit}, nil
+	return &replica{
+		Group:   gr,
+		inc:     inc,
+		self:    n.c.Peers.Self(),
+		machine: m,
+		local:   n.c.Local,
+		space:   n.c.Space,
+		admit:   n.c.Admit,
+	}, nil
 }
 
 // Group returns a group that runs here.

@@ -47,7 +47,8 @@ func (n *Node) checkOrigin() {
 	if err != nil {
 		n.c.Log.Warn("could not check whether the data directory is a copy", "err", err)
 	}
-	if n.wasCopy = copied; copied {
+	n.wasCopy = copied
+	if copied {
 		n.c.Log.Warn("the data directory is a copy and may be out of date: this node does not vote until it has caught up or reached all other nodes")
 		for g := range n.c.Local.Identity().Incarnations {
 			n.copied[g] = true

@@ -92,9 +92,15 @@ const pastAdvice = `Start all other nodes; if one is lost, follow "A data direct
 func (r *replica) Report() member.GroupReport {
 	s := r.Status()
 	rep := member.GroupReport{
-		Group: s.Group, ServerID: r.ServerID(), Leads: s.Serving,
-		Term: s.Term, Commit: s.Commit, Applied: s.Applied, Complete: s.Complete,
-		First: s.First, Last: s.Last,
+		Group:    s.Group,
+		ServerID: r.ServerID(),
+		Leads:    s.Serving,
+		Term:     s.Term,
+		Commit:   s.Commit,
+		Applied:  s.Applied,
+		Complete: s.Complete,
+		First:    s.First,
+		Last:     s.Last,
 	}
 	if s.Serving {
 		rep.ClockLag = s.ClockLag.Truncate(time.Minute)

@@ -30,7 +30,8 @@ func (n *Node) Scrub(ctx context.Context, g cluster.GroupID, rest func()) (done 
 	if r == nil {
 		return done, cluster.ErrStopped
 	}
-	if done.Repaired, err = n.ScrubState(ctx, g, rest); err != nil {
+	done.Repaired, err = n.ScrubState(ctx, g, rest)
+	if err != nil {
 		return done, err
 	}
 	done.Entries, err = r.ScrubLog(ctx, rest)

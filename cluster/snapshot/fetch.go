@@ -26,8 +26,12 @@ type Fetched struct {
 // Marker returns the marker of the state.
 func (f Fetched) Marker() Marker {
 	return Marker{
-		Index: f.Index, Term: f.Term, Configuration: f.Configuration,
-		ConfigurationIndex: f.ConfigurationIndex, Floor: f.SourceTerm, Taken: time.Now(),
+		Index:              f.Index,
+		Term:               f.Term,
+		Configuration:      f.Configuration,
+		ConfigurationIndex: f.ConfigurationIndex,
+		Floor:              f.SourceTerm,
+		Taken:              time.Now(),
 	}
 }
 
@@ -88,7 +92,8 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 	if f.Index < o.AtLeast {
 		return f, fmt.Errorf("%w: %d below %d", ErrStale, f.Index, o.AtLeast)
 	}
-	if f.Stage, err = o.Stage(f.Index, f.Term); err != nil {
+	f.Stage, err = o.Stage(f.Index, f.Term)
+	if err != nil {
 		return f, fmt.Errorf("stage state: %w", err)
 	}
 	var got uint64
@@ -97,11 +102,13 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 		req := binary.BigEndian.AppendUint64([]byte{opRead}, id)
 		req = binary.BigEndian.AppendUint32(req, MaxBlock)
 		req = binary.BigEndian.AppendUint16(req, uint16(len(after)))
-		if resp, err = callWithRetry(ctx, o, append(req, after...)); err != nil {
+		resp, err = callWithRetry(ctx, o, append(req, after...))
+		if err != nil {
 			return f, err
 		}
 		var block []byte
-		if block, _, done, err = decodeRead(resp); err != nil {
+		block, _, done, err = decodeRead(resp)
+		if err != nil {
 			return f, err
 		}
 		if len(block) > 0 {
@@ -167,7 +174,8 @@ func (f *Fetched) decodeOpen(b []byte) (id uint64, digest cluster.Digest, err er
 	copy(digest[:], b[32:])
 	f.ConfigurationIndex = binary.BigEndian.Uint64(b[48:])
 	var rest []byte
-	if f.Configuration, rest, err = DecodeConfiguration(b[56:]); err != nil {
+	f.Configuration, rest, err = DecodeConfiguration(b[56:])
+	if err != nil {
 		return 0, digest, err
 	}
 	if len(rest) != 0 || f.Index == 0 || f.Term == 0 || f.SourceTerm < f.Term || f.ConfigurationIndex > f.Index {

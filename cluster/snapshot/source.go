@@ -173,7 +173,8 @@ func (s *Source) Handle(_ context.Context, from cluster.NodeID, req []byte) ([]b
 	case op == opOpen && len(b) == 0:
 		return s.openSession(from)
 	case op == opRead && len(b) >= 14:
-		id, limit := binary.BigEndian.Uint64(b), binary.BigEndian.Uint32(b[8:])
+		id := binary.BigEndian.Uint64(b)
+		limit := binary.BigEndian.Uint32(b[8:])
 		n := int(binary.BigEndian.Uint16(b[12:]))
 		if len(b) != 14+n {
 			return nil, fmt.Errorf("%w: fetch request", errMalformed)
@@ -238,7 +239,8 @@ func (s *Source) openSession(from cluster.NodeID) ([]byte, error) {
 	b = binary.BigEndian.AppendUint64(b, s.o.Term())
 	b = append(b, digest[:]...)
 	b = binary.BigEndian.AppendUint64(b, confIndex)
-	if b, err = AppendConfiguration(b, conf); err != nil {
+	b, err = AppendConfiguration(b, conf)
+	if err != nil {
 		release()
 		return nil, errors.Join(err, view.Close())
 	}

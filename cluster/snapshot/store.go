@@ -127,7 +127,8 @@ func (s *Store) readMarker(name string) (m Marker, err error) {
 	if err != nil {
 		return m, err
 	}
-	if m, err = decodeMarker(s.o.Sealer, b); err != nil {
+	m, err = decodeMarker(s.o.Sealer, b)
+	if err != nil {
 		return m, fmt.Errorf("marker %s: %w", name, err)
 	}
 	return m, nil
@@ -303,7 +304,8 @@ func (s *Store) CommitInstall() error {
 		return fmt.Errorf("no install staged")
 	}
 	m := *s.staged
-	from, to := s.o.FS.PathJoin(s.o.Dir, stagedName), s.o.FS.PathJoin(s.o.Dir, markerName(m.Index))
+	from := s.o.FS.PathJoin(s.o.Dir, stagedName)
+	to := s.o.FS.PathJoin(s.o.Dir, markerName(m.Index))
 	if err := s.o.FS.Rename(from, to); err != nil {
 		return err
 	}
@@ -352,9 +354,13 @@ func (s *Store) List() ([]*raft.SnapshotMeta, error) {
 
 func snapshotMeta(m Marker) *raft.SnapshotMeta {
 	return &raft.SnapshotMeta{
-		Version: 1, ID: markerName(m.Index), Index: m.Index, Term: m.Term,
-		Configuration: m.Configuration, ConfigurationIndex: m.ConfigurationIndex,
-		Size: int64(OfferSize),
+		Version:            1,
+		ID:                 markerName(m.Index),
+		Index:              m.Index,
+		Term:               m.Term,
+		Configuration:      m.Configuration,
+		ConfigurationIndex: m.ConfigurationIndex,
+		Size:               int64(OfferSize),
 	}
 }
 
@@ -376,7 +382,10 @@ func (s *Store) Create(_ raft.SnapshotVersion, index, term uint64, c raft.Config
 	if index == 0 || term == 0 {
 		return nil, fmt.Errorf("marker at index %d, term %d", index, term)
 	}
-	return &Sink{s: s, m: Marker{Index: index, Term: term, Configuration: c.Clone(), ConfigurationIndex: ci, Taken: time.Now()}}, nil
+	return &Sink{
+		s: s,
+		m: Marker{Index: index, Term: term, Configuration: c.Clone(), ConfigurationIndex: ci, Taken: time.Now()},
+	}, nil
 }
 
 // Sink is a marker being made.

@@ -76,12 +76,15 @@ func (f *file) Write(p []byte) (int, error) {
 		f.stream.XORKeyStream(buf[:len(part)], part)
 		n, err := f.File.Write(buf[:len(part)])
 		done += n
-		if err == nil && n != len(part) {
-			err = io.ErrShortWrite
-		}
 		if err != nil {
 			f.failed = err
 			return done, err
+		}
+		if n != len(part) {
+			if err := io.ErrShortWrite; err != nil {
+				f.failed = err
+				return done, err
+			}
 		}
 	}
 	return done, nil

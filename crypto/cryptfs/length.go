@@ -49,7 +49,8 @@ func (fs *fileSystem) WithLengths(dir string, match func(name string) bool) (vfs
 // LengthRecord reports whether name is the name of a length record, and of
 // which file. A record is durably removed before its file is.
 func (*fileSystem) LengthRecord(name string) (of string, ok bool) {
-	if of, ok = strings.CutPrefix(name, lengthPrefix); !ok {
+	of, ok = strings.CutPrefix(name, lengthPrefix)
+	if !ok {
 		return "", false
 	}
 	return strings.CutSuffix(of, lengthSuffix)

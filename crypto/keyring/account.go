@@ -207,7 +207,8 @@ func (a *Account) keyAt(e Epoch) (*contentKey, error) {
 			return nil, fmt.Errorf("%w: account key epoch %d", ErrNoEpoch, e)
 		}
 		var err error
-		if l, err = a.fetch(e); err != nil {
+		l, err = a.fetch(e)
+		if err != nil {
 			return nil, fmt.Errorf("%w: account key epoch %d: %w", ErrNoEpoch, e, err)
 		}
 		a.later.Store(l)
@@ -326,7 +327,7 @@ func decodeAccount(id uint64, b []byte) (*Account, error) {
 		}
 		open = open || b[0] == slotSymmetric
 		slots[i] = slot{b[0], Epoch(binary.BigEndian.Uint32(b[1:])), [KeySize]byte(b[5:])}
-		if slots[i].epoch == 0 || i > 0 && slots[i].epoch <= slots[i-1].epoch {
+		if slots[i].epoch == 0 || (i > 0 && slots[i].epoch <= slots[i-1].epoch) {
 			return nil, fmt.Errorf("%w: account key epochs out of order", ErrDamaged)
 		}
 		b = b[accountSlot:]

@@ -74,7 +74,8 @@ func unlinkAndWipe(fs fileSystem, path string, f func() error) error {
 	if err != nil {
 		return err
 	}
-	if err = f(); err == nil {
+	err = f()
+	if err == nil {
 		err = fs.SyncDir(filepath.Dir(path))
 	}
 	if old == nil {

@@ -56,7 +56,8 @@ type unlock struct {
 }
 
 func (u *unlock) subkeys() (seal [KeySize]byte, check [16]byte, err error) {
-	if seal, err = deriveKey(&u.key, "altmail keyring file 1"); err != nil {
+	seal, err = deriveKey(&u.key, "altmail keyring file 1")
+	if err != nil {
 		return seal, check, err
 	}
 	ck, err := deriveKey(&u.key, "altmail keyring check 1")
@@ -114,12 +115,15 @@ func decodeFile(b []byte, src Source) (*contents, *unlock, error) {
 	if crc32.Checksum(body, crcTable) != binary.BigEndian.Uint32(b[len(body):]) {
 		return nil, nil, fmt.Errorf("%w: wrong checksum in the keyring file", ErrDamaged)
 	}
-	u := &unlock{method: Method(b[offMethod]), params: Params{
-		Salt:      [16]byte(b[offSalt:]),
-		Time:      binary.BigEndian.Uint32(b[offTime:]),
-		MemoryKiB: binary.BigEndian.Uint32(b[offMemory:]),
-		Threads:   b[offThreads],
-	}}
+	u := &unlock{
+		method: Method(b[offMethod]),
+		params: Params{
+			Salt:      [16]byte(b[offSalt:]),
+			Time:      binary.BigEndian.Uint32(b[offTime:]),
+			MemoryKiB: binary.BigEndian.Uint32(b[offMemory:]),
+			Threads:   b[offThreads],
+		},
+	}
 	if b[offZero] != 0 {
 		return nil, nil, fmt.Errorf("%w: keyring header", ErrVersion)
 	}
@@ -133,7 +137,8 @@ func decodeFile(b []byte, src Source) (*contents, *unlock, error) {
 		return nil, nil, err
 	}
 	var err error
-	if u.key, err = src.UnlockKey(u.params); err != nil {
+	u.key, err = src.UnlockKey(u.params)
+	if err != nil {
 		return nil, nil, err
 	}
 	sealKey, check, err := u.subkeys()
@@ -215,7 +220,8 @@ func decodeContents(b []byte) (*contents, error) {
 		if len(b) < 5 {
 			return bad("cut short")
 		}
-		kind, n := b[0], uint64(binary.BigEndian.Uint32(b[1:]))
+		kind := b[0]
+		n := uint64(binary.BigEndian.Uint32(b[1:]))
 		if n > uint64(len(b)-5) {
 			return bad("longer than the file")
 		}
@@ -226,7 +232,8 @@ func decodeContents(b []byte) (*contents, error) {
 			if len(rec) != 4+KeySize {
 				return bad("length of key")
 			}
-			e, key := Epoch(binary.BigEndian.Uint32(rec)), [KeySize]byte(rec[4:])
+			e := Epoch(binary.BigEndian.Uint32(rec))
+			key := [KeySize]byte(rec[4:])
 			into := map[byte]map[Epoch]*[KeySize]byte{recRoot: c.roots, recLogKey: c.logKeys, recFileKey: c.fileKeys}[kind]
 			if e == 0 || into[e] != nil {
 				return bad("key epoch")
@@ -266,7 +273,7 @@ func decodeContents(b []byte) (*contents, error) {
 			return nil, fmt.Errorf("%w: keyring record of kind %d", ErrVersion, kind)
 		}
 	}
-	if (c.currentRoot != 0) != (len(c.roots) > 0) || c.currentRoot != 0 && c.roots[c.currentRoot] == nil {
+	if (c.currentRoot != 0) != (len(c.roots) > 0) || (c.currentRoot != 0 && c.roots[c.currentRoot] == nil) {
 		return bad("current root is not among the roots")
 	}
 	if len(c.logKeys) == 0 || len(c.fileKeys) == 0 {

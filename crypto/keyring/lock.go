@@ -83,7 +83,8 @@ func newLocked(epoch Epoch, public *[KeySize]byte, held *LockKey) (*contentKey, 
 		return nil, fmt.Errorf("%w: lock of an account: %w", ErrDamaged, err)
 	}
 	c := &contentKey{epoch: epoch, key: *public, lock: &lockHalves{}}
-	if c.lock.public, err = hpke.NewDHKEMPublicKey(pub); err != nil {
+	c.lock.public, err = hpke.NewDHKEMPublicKey(pub)
+	if err != nil {
 		return nil, err
 	}
 	// A point of low order is refused here, so that sealing cannot fail.
@@ -93,7 +94,8 @@ func newLocked(epoch Epoch, public *[KeySize]byte, held *LockKey) (*contentKey, 
 	if held == nil || !bytes.Equal(held.private.PublicKey().Bytes(), public[:]) {
 		return c, nil
 	}
-	if c.lock.private, err = hpke.NewDHKEMPrivateKey(held.private); err != nil {
+	c.lock.private, err = hpke.NewDHKEMPrivateKey(held.private)
+	if err != nil {
 		return nil, err
 	}
 	secret := [KeySize]byte(held.private.Bytes())
@@ -218,5 +220,5 @@ func (a *Account) Fresh(sealed []byte) bool {
 	}
 	now := a.currentKey(KindMessageKey)
 	k := a.heldKey(e)
-	return k == now || k != nil && k.lock != nil && k.key == now.key
+	return k == now || (k != nil && k.lock != nil && k.key == now.key)
 }

@@ -66,8 +66,12 @@ type view struct {
 }
 
 func newView(c *contents) (*view, error) {
-	v := &view{contents: c, rootSeals: make(map[Epoch]*contentKey, len(c.roots)),
-		logEpoch: newestEpoch(c.logKeys), fileEpoch: newestEpoch(c.fileKeys)}
+	v := &view{
+		contents:  c,
+		rootSeals: make(map[Epoch]*contentKey, len(c.roots)),
+		logEpoch:  newestEpoch(c.logKeys),
+		fileEpoch: newestEpoch(c.fileKeys),
+	}
 	for e, key := range c.roots {
 		k, err := newContentKey(e, key, "root")
 		if err != nil {
@@ -119,7 +123,8 @@ func createRing(fs fileSystem, path string, src Source) (*Ring, error) {
 		return nil, fmt.Errorf("%w: %s", ErrExists, path)
 	}
 	r := &Ring{fs: fs, path: path}
-	if r.unlock, err = newUnlock(src); err != nil {
+	r.unlock, err = newUnlock(src)
+	if err != nil {
 		return nil, err
 	}
 	c := newContents()
@@ -144,7 +149,9 @@ func newUnlock(src Source) (u unlock, err error) {
 	switch u.method {
 	case MethodKey:
 	case MethodArgon2id:
-		u.params.Time, u.params.MemoryKiB, u.params.Threads = argonTime, argonMemoryKiB, argonThreads
+		u.params.Time = argonTime
+		u.params.MemoryKiB = argonMemoryKiB
+		u.params.Threads = argonThreads
 	default:
 		return u, fmt.Errorf("%w: %v", ErrKeySource, u.method)
 	}
@@ -189,10 +196,13 @@ func openRing(fs fileSystem, path string, src Source) (*Ring, error) {
 // so it is safe while a node uses the keyring.
 func Verify(path string, src Source) error {
 	b, err := diskFS{}.Read(path, maxFile)
-	if err == nil {
-		_, _, err = decodeFile(b, src)
+	if err != nil {
+		return err
 	}
-	return err
+	if _, _, err := decodeFile(b, src); err != nil {
+		return err
+	}
+	return nil
 }
 
 // Close forgets the keys. It does not zero keys that it returned earlier, because a

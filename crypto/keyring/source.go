@@ -218,7 +218,8 @@ func WriteFileKey(path string, key *[KeySize]byte) error {
 		if serr != nil || !info.Mode().IsRegular() || info.Size() > 0 {
 			return fmt.Errorf("%w: %s", ErrExists, path)
 		}
-		if f, err = os.OpenFile(path, os.O_WRONLY, 0); err == nil {
+		f, err = os.OpenFile(path, os.O_WRONLY, 0)
+		if err == nil {
 			if err = f.Chmod(0o600); err != nil {
 				err = errors.Join(err, f.Close())
 			}

@@ -74,10 +74,12 @@ func ParseArgon2id(s string) (*Argon2id, error) {
 	}
 	strict := base64.RawStdEncoding.Strict()
 	var err error
-	if a.salt, err = strict.DecodeString(parts[4]); err != nil || len(a.salt) < minSalt || len(a.salt) > maxSalt {
+	a.salt, err = strict.DecodeString(parts[4])
+	if err != nil || len(a.salt) < minSalt || len(a.salt) > maxSalt {
 		return bad("salt")
 	}
-	if a.hash, err = strict.DecodeString(parts[5]); err != nil || len(a.hash) < 16 || len(a.hash) > 64 {
+	a.hash, err = strict.DecodeString(parts[5])
+	if err != nil || len(a.hash) < 16 || len(a.hash) > 64 {
 		return bad("hash")
 	}
 	if a.Encode() != s {

@@ -49,7 +49,7 @@ func (f *Foreign) Check(pw []byte) bool {
 	if err != nil {
 		return false
 	}
-	return f.check(pw) || prepared != string(pw) && f.check([]byte(prepared))
+	return f.check(pw) || (prepared != string(pw) && f.check([]byte(prepared)))
 }
 
 // Encode returns the scheme in braces and the hash, as in a passwd-file.
@@ -121,11 +121,13 @@ func isCleartext(scheme string) bool {
 // splitField takes a field apart: {SCHEME.ENCODING}text.
 func splitField(field, fallback string) (scheme, encoding, text string, err error) {
 	text = field
-	if scheme = fallback; scheme == "" {
+	scheme = fallback
+	if scheme == "" {
 		scheme = "CRYPT"
 	}
 	if rest, ok := strings.CutPrefix(field, "{"); ok {
-		if scheme, text, ok = strings.Cut(rest, "}"); !ok {
+		scheme, text, ok = strings.Cut(rest, "}")
+		if !ok {
 			return "", "", "", fmt.Errorf("%w: a scheme without its closing brace", ErrFormat)
 		}
 	}

@@ -116,7 +116,8 @@ func (s *ScramServer) Next(ctx context.Context, in []byte) (out []byte, done boo
 		s.step = 1
 		return []byte(s.serverFirst), false, nil
 	case 1:
-		if out, err = s.handleClientFinal(string(in)); err != nil {
+		out, err = s.handleClientFinal(string(in))
+		if err != nil {
 			return nil, false, err
 		}
 		return out, true, nil
@@ -184,7 +185,8 @@ func (s *ScramServer) parseFirst(in string) error {
 		if !ok {
 			return bad("authorization identity")
 		}
-		if s.authz, ok = saslName(v); !ok {
+		s.authz, ok = saslName(v)
+		if !ok {
 			return bad("authorization identity")
 		}
 	}
@@ -195,7 +197,8 @@ func (s *ScramServer) parseFirst(in string) error {
 	if !ok || !strings.HasPrefix(user, "n=") {
 		return bad("user name")
 	}
-	if s.name, ok = saslName(user[2:]); !ok {
+	s.name, ok = saslName(user[2:])
+	if !ok {
 		return bad("user name")
 	}
 	nonce, _, _ := strings.Cut(rest, ",")

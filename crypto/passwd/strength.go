@@ -98,7 +98,7 @@ func isPattern(text []rune) bool {
 	}
 	backwards := slices.Clone(text)
 	slices.Reverse(backwards)
-	return year.MatchString(string(text)) || len(text) > 2 && slices.ContainsFunc(sequences, func(s string) bool {
+	return year.MatchString(string(text)) || (len(text) > 2 && slices.ContainsFunc(sequences, func(s string) bool {
 		return strings.Contains(s, string(text)) || strings.Contains(s, string(backwards))
-	})
+	}))
 }

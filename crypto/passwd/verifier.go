@@ -183,12 +183,14 @@ func Parse(s string) (*Verifier, error) {
 	}
 	v := new(Verifier)
 	var err error
-	if v.iterations, err = strconv.Atoi(count); err != nil || strconv.Itoa(v.iterations) != count ||
+	v.iterations, err = strconv.Atoi(count)
+	if err != nil || strconv.Itoa(v.iterations) != count ||
 		v.iterations < minIterations || v.iterations > maxIterations {
 		return bad("iterations")
 	}
 	strict := base64.StdEncoding.Strict()
-	if v.salt, err = strict.DecodeString(salt64); err != nil || len(v.salt) < minSalt || len(v.salt) > maxSalt {
+	v.salt, err = strict.DecodeString(salt64)
+	if err != nil || len(v.salt) < minSalt || len(v.salt) > maxSalt {
 		return bad("salt")
 	}
 	for _, k := range []struct {
@@ -214,10 +216,13 @@ func ParseChecker(s string) (Checker, error) {
 	}
 	if strings.HasPrefix(s, "{") {
 		c, err := ParseDovecot(s, "")
-		if err == nil && c.Encode() != s {
-			err = fmt.Errorf("%w: not in canonical form", ErrFormat)
+		if err != nil {
+			return c, err
 		}
-		return c, err
+		if c.Encode() != s {
+			return c, fmt.Errorf("%w: not in canonical form", ErrFormat)
+		}
+		return c, nil
 	}
 	return Parse(s)
 }

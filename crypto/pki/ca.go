@@ -285,7 +285,8 @@ func VerifyPinned(shown [][]byte, fingerprint [32]byte, now time.Time) (ca *x509
 		if Fingerprint(der) != fingerprint {
 			continue
 		}
-		if ca, err = ParseCACert(der); err != nil {
+		ca, err = ParseCACert(der)
+		if err != nil {
 			return nil, nil, err
 		}
 		peer, err = VerifyPeer(shown, []*x509.Certificate{ca}, ca.Subject.Organization[0], now)

@@ -20,12 +20,14 @@ var ErrGuestKey = errors.New("the credential has no valid private key")
 // the public key (SubjectPublicKeyInfo).
 func NewGuestKey() (pkcs8, spki []byte, err error) {
 	pub, key, err := ed25519.GenerateKey(rand.Reader)
-	if err == nil {
-		pkcs8, err = x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return nil, nil, fmt.Errorf("new key: %w", err)
 	}
-	if err == nil {
-		spki, err = x509.MarshalPKIXPublicKey(pub)
+	pkcs8, err = x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return nil, nil, fmt.Errorf("new key: %w", err)
 	}
+	spki, err = x509.MarshalPKIXPublicKey(pub)
 	if err != nil {
 		return nil, nil, fmt.Errorf("new key: %w", err)
 	}
@@ -44,9 +46,12 @@ func GuestCertificate(pkcs8 []byte, name string, now time.Time) (*tls.Certificat
 		return nil, ErrGuestKey
 	}
 	tmpl := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name},
-		NotBefore: now.Add(-24 * time.Hour), NotAfter: now.Add(24 * time.Hour),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		SerialNumber: big.NewInt(1),
+		Subject:      pkix.Name{CommonName: name},
+		NotBefore:    now.Add(-24 * time.Hour),
+		NotAfter:     now.Add(24 * time.Hour),
+		KeyUsage:     x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
 	if err != nil {

@@ -90,7 +90,9 @@ func unfoldBase64(dst, folded []byte, n int) ([]byte, bool) {
 		if len(folded) < foldHead {
 			return dst, false
 		}
-		gap, quads, size := get24(folded), int(folded[3]), get24(folded[4:])
+		gap := get24(folded)
+		quads := int(folded[3])
+		size := get24(folded[4:])
 		folded = folded[foldHead:]
 		if gap > len(folded) || gap > end-len(dst) {
 			return dst, false

@@ -112,7 +112,8 @@ func (r *Reader) readFront() error {
 		return fmt.Errorf("%w: key check", ErrDamaged)
 	}
 	var err error
-	if r.head, err = parseHead(plain); err != nil {
+	r.head, err = parseHead(plain)
+	if err != nil {
 		return err
 	}
 	n := r.head.chunkCount()
@@ -166,7 +167,10 @@ func (r *Reader) Close() {
 	if r.scratch != nil {
 		scratchPool.Put(r.scratch)
 	}
-	r.scratch, r.front, r.chunks, r.cached = nil, nil, nil, -1
+	r.scratch = nil
+	r.front = nil
+	r.chunks = nil
+	r.cached = -1
 }
 
 // Size returns the message's length in bytes.
@@ -196,7 +200,8 @@ func (r *Reader) AppendRange(dst []byte, off, n int64) ([]byte, error) {
 		i := r.head.chunkAt(start)
 		at, size := r.head.chunkSpan(i)
 		if at == start && at+size <= end && r.cached != i {
-			if dst, err = r.openChunk(dst, i); err != nil {
+			dst, err = r.openChunk(dst, i)
+			if err != nil {
 				return dst[:base], err
 			}
 			start += size
@@ -215,7 +220,7 @@ func (r *Reader) AppendRange(dst []byte, off, n int64) ([]byte, error) {
 
 // ReadAt reads len(p) bytes of the message from off, as io.ReaderAt says.
 func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
-	if off >= r.Size() && off > 0 || r.Size() == 0 {
+	if (off >= r.Size() && off > 0) || r.Size() == 0 {
 		if len(p) == 0 {
 			return 0, nil
 		}
@@ -286,7 +291,8 @@ func (r *Reader) loadChunk(i int) (plain []byte, at int, err error) {
 		return s.plain, at, nil
 	}
 	r.cached = -1
-	if s.plain, err = r.openChunk(s.plain[:0], i); err != nil {
+	s.plain, err = r.openChunk(s.plain[:0], i)
+	if err != nil {
 		return nil, at, err
 	}
 	r.cached = i

@@ -75,7 +75,8 @@ func (r *Resolver) joinFlight(q question, charge *Charge) *flight {
 		return f
 	}
 	if r.flights == nil {
-		r.flights, r.networks = map[question]*flight{}, map[netip.Prefix]int{}
+		r.flights = map[question]*flight{}
+		r.networks = map[netip.Prefix]int{}
 	}
 	if charge != nil && !r.hasRoom(charge.network) {
 		return nil
@@ -109,7 +110,8 @@ func (r *Resolver) countFlight(charge *Charge, by int) {
 		return
 	}
 	r.charged += by
-	if r.networks[charge.network] += by; r.networks[charge.network] == 0 {
+	r.networks[charge.network] += by
+	if r.networks[charge.network] == 0 {
 		delete(r.networks, charge.network)
 	}
 }

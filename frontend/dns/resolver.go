@@ -67,9 +67,12 @@ func New(server string) (*Resolver, error) {
 			return nil, fmt.Errorf("resolver %q is not IP:PORT: %w", server, err)
 		}
 		r.servers = append(r.servers, addr)
-		r.system = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, network, server)
-		}}
+		r.system = &net.Resolver{
+			PreferGo: true,
+			Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
+				return new(net.Dialer).DialContext(ctx, network, server)
+			},
+		}
 		return r, nil
 	}
 	switch conf, err := wire.ClientConfigFromFile("/etc/resolv.conf"); {
@@ -102,7 +105,8 @@ func (r *Resolver) lookup(ctx context.Context, name string, kind uint16) (answer
 	r.mu.RUnlock()
 	if !ok || !time.Now().Before(a.expires) {
 		var err error
-		if a, err = r.awaitAnswer(ctx, q); err != nil {
+		a, err = r.awaitAnswer(ctx, q)
+		if err != nil {
 			return answer{}, cmp.Or(ctx.Err(), fmt.Errorf("DNS lookup of %s %s: %w", wire.TypeToString[kind], name, err))
 		}
 	}
@@ -122,11 +126,13 @@ func (r *Resolver) askServers(q question) (answer, error) {
 	for range rounds {
 		for _, server := range r.servers {
 			var reply *wire.Msg
-			if reply, err = exchange(server, asked); err != nil {
+			reply, err = exchange(server, asked)
+			if err != nil {
 				continue
 			}
 			var a answer
-			if a, err = extractAnswer(asked, reply, time.Now()); err != nil {
+			a, err = extractAnswer(asked, reply, time.Now())
+			if err != nil {
 				continue
 			}
 			a.secure = reply.AuthenticatedData && server.Addr().IsLoopback()

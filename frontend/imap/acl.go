@@ -75,7 +75,7 @@ func (c *call) setACL(name, identifier string, mode commit.Mode, rights mailstor
 	}
 	if who == f.owner.ID() {
 		// The owner has all rights, and keeps them (LISTRIGHTS says so).
-		if mode == commit.Add || mode == commit.Remove && rights == 0 || rights == mailstore.AllRights && mode == commit.Set {
+		if mode == commit.Add || (mode == commit.Remove && rights == 0) || (rights == mailstore.AllRights && mode == commit.Set) {
 			return nil
 		}
 		return no(goimap.ResponseCodeNoPerm, "The owner keeps all rights")

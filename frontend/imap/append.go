@@ -47,7 +47,7 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 		total += uint64(f.Literals[i].Size)
 	}
 	exceeds := func(q lookup.Quota) bool {
-		return q.LimitBytes != 0 && q.UsedBytes+total > q.LimitBytes+freed || q.LimitMessages != 0 && q.UsedMessages+count > q.LimitMessages
+		return (q.LimitBytes != 0 && q.UsedBytes+total > q.LimitBytes+freed) || (q.LimitMessages != 0 && q.UsedMessages+count > q.LimitMessages)
 	}
 	if exceeds(s.pipeline.projectQuota(q)) {
 		// Space may have been freed through another node (H8), or by an earlier command.
@@ -55,7 +55,8 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 		if err := c.syncOwner(to.owner); err != nil {
 			return err
 		}
-		if q, err = to.owner.Quota(); err != nil {
+		q, err = to.owner.Quota()
+		if err != nil {
 			return err
 		}
 		if exceeds(q) {
@@ -66,7 +67,8 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 		return no(goimap.ResponseCodeLimit, "Too much for one command")
 	}
 	size := l.Size
-	if l.Data, err = s.growLiteral(nil, size); err != nil {
+	l.Data, err = s.growLiteral(nil, size)
+	if err != nil {
 		return err
 	}
 	if int64(len(l.Data)) < size {
@@ -195,10 +197,12 @@ func prepareNew(m *commit.AppendMessage, a *imapwire.AppendMessage) error {
 // prepareMessage indexes one message.
 func prepareMessage(m *commit.AppendMessage, a *imapwire.AppendMessage) error {
 	var err error
-	if m.Flags, m.Keywords, err = parseFlags(dropRecent(a.Flags)); err != nil {
+	m.Flags, m.Keywords, err = parseFlags(dropRecent(a.Flags))
+	if err != nil {
 		return err
 	}
-	if m.InternalDate = a.Date; a.Date.IsZero() {
+	m.InternalDate = a.Date
+	if a.Date.IsZero() {
 		m.InternalDate = time.Now()
 	}
 	raw := a.Literal.Data

@@ -105,7 +105,8 @@ func cmdAuthenticate(c *call) error {
 			initial = []byte{} // RFC 4959 section 3: an empty one
 		} else if c.args.Err() == nil {
 			var err error
-			if initial, err = decodeBase64(enc); err != nil {
+			initial, err = decodeBase64(enc)
+			if err != nil {
 				return err
 			}
 		}
@@ -146,11 +147,21 @@ func cmdUnauthenticate(c *call) error {
 	s.link.Logout()
 	s.srv.detachBudgets(s)
 	s.deselect()
-	s.account, s.sub, s.notify = nil, nil, nil
-	s.masked, s.optional, s.most = nil, nil, 0
-	s.rev2, s.utf8, s.condst, s.qresync, s.uidonly = false, false, false, false, false
+	s.account = nil
+	s.sub = nil
+	s.notify = nil
+	s.masked = nil
+	s.optional = nil
+	s.most = 0
+	s.rev2 = false
+	s.utf8 = false
+	s.condst = false
+	s.qresync = false
+	s.uidonly = false
 	s.w.UTF8 = false
-	s.stale, s.reset, s.signal = false, false, false
+	s.stale = false
+	s.reset = false
+	s.signal = false
 	s.loginFrom = time.Now()
 	c.code = withArgs(codeCapability, "%s", s.capabilities())
 	return nil
@@ -164,10 +175,15 @@ const maxResponse = 64 << 10
 func (c *call) runLogin(x *sasl.Exchange, msg []byte) error {
 	s := c.s
 	var mask []string
-	account, err := s.srv.Logins.Run(s.link, session.Dialogue{Exchange: x, Initial: msg, Ask: s.sendChallenge, Open: func(a *lookup.Account) (err error) {
-		mask, err = s.srv.config().Lookup.Mask(a)
-		return err
-	}})
+	account, err := s.srv.Logins.Run(s.link, session.Dialogue{
+		Exchange: x,
+		Initial:  msg,
+		Ask:      s.sendChallenge,
+		Open: func(a *lookup.Account) (err error) {
+			mask, err = s.srv.config().Lookup.Mask(a)
+			return err
+		},
+	})
 	if err != nil {
 		return c.countFailedLogin(err)
 	}
@@ -179,7 +195,8 @@ func (c *call) runLogin(x *sasl.Exchange, msg []byte) error {
 	s.account = account
 	s.applyMask(mask)
 	s.sub = s.srv.config().Feed.Subscribe(account.ID())
-	c.code, c.text = withArgs(codeCapability, "%s", s.capabilities()), "Logged in"
+	c.code = withArgs(codeCapability, "%s", s.capabilities())
+	c.text = "Logged in"
 	return nil
 }
 
@@ -217,7 +234,8 @@ func (c *call) countFailedLogin(err error) error {
 		return err
 	}
 	s.srv.stats.badLogins.Add(1)
-	if s.badAuth++; s.badAuth >= s.srv.config().Limits.BadLogins {
+	s.badAuth++
+	if s.badAuth >= s.srv.config().Limits.BadLogins {
 		if err := s.replyError(s.frame.Tag, s.frame.Name, err); err != nil {
 			return err
 		}

@@ -83,7 +83,8 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 		var b B
 		var octets int64
 		var err error
-		if b, octets, last, err = next(); err != nil {
+		b, octets, last, err = next()
+		if err != nil {
 			for len(queue) > 0 {
 				if perr := front(); perr != nil {
 					return perr
@@ -96,7 +97,7 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 				return err
 			}
 		}
-		if last && len(queue) == 0 || !a.reserved.TryAcquire(octets) {
+		if (last && len(queue) == 0) || !a.reserved.TryAcquire(octets) {
 			// This is the only batch, or too much output is already waiting.
 			for len(queue) > 0 {
 				if err := front(); err != nil {

@@ -61,7 +61,8 @@ func (c *call) joinParts(parts []imapwire.CatPart) ([]byte, error) {
 			continue
 		}
 		var err error
-		if raw, err = c.appendURL(raw, p.URL, reserve); err != nil {
+		raw, err = c.appendURL(raw, p.URL, reserve)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -112,7 +113,8 @@ func (c *call) urlContent(u *imapwire.MessageURL) (owner *lookup.Account, conten
 	switch {
 	case u.Mailbox != "":
 		var f found
-		if err = c.syncOwner(s.account); err == nil {
+		err = c.syncOwner(s.account)
+		if err == nil {
 			f, err = c.findMailbox(u.Mailbox, mailstore.RightRead)
 		}
 		owner, box = f.owner, f.box
@@ -133,10 +135,11 @@ func (c *call) urlContent(u *imapwire.MessageURL) (owner *lookup.Account, conten
 	err = mailstore.ErrExpunged
 	var id mailstore.ContentID
 	uid := mailstore.UID(u.UID)
-	if rerr := v.Messages(box.ID, mailstore.UIDSet{{First: uid, Last: uid}}, func(m *mailstore.Message) error {
+	rerr := v.Messages(box.ID, mailstore.UIDSet{{First: uid, Last: uid}}, func(m *mailstore.Message) error {
 		id, err = m.Content, nil
 		return nil
-	}); rerr != nil || err != nil {
+	})
+	if rerr != nil || err != nil {
 		return nil, nil, errors.Join(rerr, err)
 	}
 	content, err = v.Content(id)
@@ -160,7 +163,8 @@ func (o *messageReader) appendSection(raw []byte, sec *imapwire.Section, reserve
 	if !ok || err != nil {
 		return raw, ok, err
 	}
-	if p = applyPartial(sec, p); p.n == 0 {
+	p = applyPartial(sec, p)
+	if p.n == 0 {
 		return raw, true, nil
 	}
 	if err := reserve(p.n); err != nil {
@@ -170,8 +174,12 @@ func (o *messageReader) appendSection(raw []byte, sec *imapwire.Section, reserve
 		return raw, false, err
 	}
 	before := len(raw)
-	if raw, err = o.body.AppendRange(raw, p.off, p.n); err == nil && int64(len(raw)-before) != p.n {
-		err = fmt.Errorf("%w: a message is shorter than its summary says", mailstore.ErrDamaged)
+	raw, err = o.body.AppendRange(raw, p.off, p.n)
+	if err != nil {
+		return raw, true, err
 	}
-	return raw, true, err
+	if int64(len(raw)-before) != p.n {
+		return raw, true, fmt.Errorf("%w: a message is shorter than its summary says", mailstore.ErrDamaged)
+	}
+	return raw, true, nil
 }

@@ -121,7 +121,8 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 	if err != nil && !errors.Is(err, cluster.ErrUnavailable) && !errors.Is(err, cluster.ErrStopped) {
 		// The originals certainly remain, so undo the copy.
 		n := len(done.Dest) - len(res.UIDs)
-		done.Source, done.Dest = done.Source[:n], done.Dest[:n]
+		done.Source = done.Source[:n]
+		done.Dest = done.Dest[:n]
 		return s.srv.config().Commit.UndoCopy(c.ctx, to.owner, to.box.ID, res.UIDs, err)
 	}
 	return err
@@ -139,8 +140,12 @@ func (c *call) wholeMessage(m *mailstore.Message) (raw []byte, err error) {
 		return nil, err
 	}
 	raw, err = body.AppendRange(make([]byte, 0, m.Size), 0, int64(m.Size))
-	if err = errors.Join(err, body.Close()); err == nil && len(raw) != int(m.Size) {
-		err = fmt.Errorf("%w: a message is shorter than its summary says", mailstore.ErrDamaged)
+	err = errors.Join(err, body.Close())
+	if err != nil {
+		return raw, err
 	}
-	return raw, err
+	if len(raw) != int(m.Size) {
+		return raw, fmt.Errorf("%w: a message is shorter than its summary says", mailstore.ErrDamaged)
+	}
+	return raw, nil
 }

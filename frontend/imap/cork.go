@@ -19,7 +19,10 @@ type cork struct {
 // corkBuffer has room for a piece of output and what TLS adds to it.
 const corkBuffer = outputPiece + 1<<10
 
-var corkBuffers = sync.Pool{New: func() any { b := make([]byte, 0, corkBuffer); return &b }}
+var corkBuffers = sync.Pool{New: func() any {
+	b := make([]byte, 0, corkBuffer)
+	return &b
+}}
 
 func (c *cork) Write(p []byte) (int, error) {
 	c.mu.Lock()

@@ -55,7 +55,7 @@ func (s *clientSession) explainMissingMailbox(err error) error {
 func isBad(err error) bool {
 	var syn *imapwire.SyntaxError
 	var ref *goimap.Error
-	return errors.As(err, &syn) && !syn.BadName || errors.As(err, &ref) && ref.Type == goimap.StatusResponseTypeBad
+	return (errors.As(err, &syn) && !syn.BadName) || (errors.As(err, &ref) && ref.Type == goimap.StatusResponseTypeBad)
 }
 
 // connError is a failure of the connection.
@@ -132,22 +132,28 @@ func (s *clientSession) replyError(tag, name string, err error) error {
 	var syn *imapwire.SyntaxError
 	var ref *goimap.Error
 	var closed *mailstore.ClosedError
-	status, code, text := goimap.StatusResponseTypeNo, goimap.ResponseCodeServerBug, "Internal error"
+	status := goimap.StatusResponseTypeNo
+	code := goimap.ResponseCodeServerBug
+	text := "Internal error"
 	switch {
 	case errors.As(err, &syn):
 		status, code, text = goimap.StatusResponseTypeBad, "", capitalize(syn.Text)
 		if syn.BadName {
-			status, code = goimap.StatusResponseTypeNo, goimap.ResponseCodeCannot
+			status = goimap.StatusResponseTypeNo
+			code = goimap.ResponseCodeCannot
 		}
 	case errors.As(err, &ref):
-		status, code, text = ref.Type, ref.Code, ref.Text
+		status = ref.Type
+		code = ref.Code
+		text = ref.Text
 	case errors.As(err, &closed):
 		// Clients must show an ALERT to their user (RFC 9051 section 7.1).
 		code, text = goimap.ResponseCodeAlert, closed.Error()
 	default:
 		known := false
 		for i := range answers {
-			if known = errors.Is(err, answers[i].err); known {
+			known = errors.Is(err, answers[i].err)
+			if known {
 				code, text = answers[i].code, answers[i].text
 				break
 			}
@@ -162,7 +168,8 @@ func (s *clientSession) replyError(tag, name string, err error) error {
 	}
 	if status == goimap.StatusResponseTypeBad {
 		s.srv.stats.bad.Add(1)
-		if s.bad++; s.bad > s.srv.config().Limits.Bad || s.account == nil && s.bad > s.srv.config().Limits.BadPreAuth {
+		s.bad++
+		if s.bad > s.srv.config().Limits.Bad || (s.account == nil && s.bad > s.srv.config().Limits.BadPreAuth) {
 			return errTooBad
 		}
 		// RFC 9051 section 7.1: a command without a tag gets an untagged BAD.
@@ -199,7 +206,7 @@ func isTemporary(err error, code goimap.ResponseCode) bool {
 // because mutt, for example, closes the mailbox after a BYE. mbsync sends no ID, and its tags are
 // 1, 2, 3 and so on. Thunderbird has such tags too, but sends ID.
 func (s *clientSession) takesRefusalAsFinal(tag, name string) bool {
-	if s.identified || name != "UID FETCH" && name != "APPEND" {
+	if s.identified || (name != "UID FETCH" && name != "APPEND") {
 		return false
 	}
 	return strings.Trim(tag, "0123456789") == "" && !strings.HasPrefix(tag, "0")

@@ -88,13 +88,20 @@ func cmdFetch(c *call) error {
 		return err
 	}
 	uids, missing, err := c.resolveSet(q.Set)
-	if err == nil && q.Partial != nil {
-		if uids, err = c.selectPartial(uids, *q.Partial); err == nil && q.ChangedSince == nil && s.exceedsMessageLimit(uids) {
-			err = s.tooMany() // RFC 9738 section 3.1: that many were asked for
-		}
-	}
 	if err != nil {
 		return err
+	}
+	if q.Partial != nil {
+		uids, err = c.selectPartial(uids, *q.Partial)
+		if err != nil {
+			return err
+		}
+		if q.ChangedSince == nil && s.exceedsMessageLimit(uids) {
+			err = s.tooMany() // RFC 9738 section 3.1: that many were asked for
+			if err != nil {
+				return err
+			}
+		}
 	}
 	var since mailstore.ModSeq
 	if q.ChangedSince != nil {
@@ -144,7 +151,7 @@ func (f *fetcher) explainOmissions(missing bool) error {
 		return f.damaged
 	case f.unknownEncoding:
 		return message.ErrUnknownEncoding
-	case missing || f.expunged && !c.isUIDCommand():
+	case missing || (f.expunged && !c.isUIDCommand()):
 		// H23, RFC 2180 section 4.1.2: the other messages were sent.
 		return c.expungeIssued()
 	}
@@ -247,7 +254,8 @@ func (f *fetcher) nextBatch(uids *mailstore.UIDSet) (b *fetchBatch, octets int64
 	}
 	b.rows, f.rows = f.rows[:n:n], f.rows[n:]
 	b.later, b.found = f.rows, true
-	if b.streamed = f.need == needBody && octets > maxBody; b.streamed {
+	b.streamed = f.need == needBody && octets > maxBody
+	if b.streamed {
 		octets = bodyBatch
 	}
 	return b, octets, len(f.rows) == 0 && len(*uids) == 0, nil
@@ -284,7 +292,8 @@ func (f *fetcher) sendBatch(b *fetchBatch) error {
 			return b.err
 		}
 		if b.streamed {
-			if b.err = b.streamFirstRow(); b.err != nil {
+			b.err = b.streamFirstRow()
+			if b.err != nil {
 				return b.err
 			}
 		}
@@ -372,7 +381,8 @@ func (f *fetcher) queueSeen() (wait func()) {
 	stored := p.batch.Store(s.box.owner, s.box.id, f.seen, seenChange)
 	return func() {
 		res, err := stored(f.c.ctx)
-		if s.stale = true; len(res.Changed) > 0 {
+		s.stale = true
+		if len(res.Changed) > 0 {
 			s.recordOwnChange(res.ModSeq)
 		}
 		if err != nil {

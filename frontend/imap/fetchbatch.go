@@ -62,8 +62,15 @@ const maxKept = 4 << 20
 // reset prepares a batch for reuse and keeps its buffers.
 func (b *fetchBatch) reset() {
 	keep := fetchBatch{
-		out: memory{b.out.b[:0]}, seen: b.seen[:0], buf: b.buf[:0], ids: b.ids[:0], gathered: b.gathered,
-		content: b.content, env: b.env, index: b.index, fields: b.fields[:0],
+		out:      memory{b.out.b[:0]},
+		seen:     b.seen[:0],
+		buf:      b.buf[:0],
+		ids:      b.ids[:0],
+		gathered: b.gathered,
+		content:  b.content,
+		env:      b.env,
+		index:    b.index,
+		fields:   b.fields[:0],
 	}
 	if cap(keep.out.b) > maxKept {
 		keep.out = memory{}
@@ -84,10 +91,13 @@ type sink interface {
 // memory is a sink that keeps what it gets.
 type memory struct{ b []byte }
 
-func (m *memory) Buf() []byte                 { return m.b }
-func (m *memory) SetBuf(b []byte)             { m.b = b }
-func (m *memory) Write(p []byte) (int, error) { m.b = append(m.b, p...); return len(p), nil }
-func (m *memory) Err() error                  { return nil }
+func (m *memory) Buf() []byte     { return m.b }
+func (m *memory) SetBuf(b []byte) { m.b = b }
+func (m *memory) Write(p []byte) (int, error) {
+	m.b = append(m.b, p...)
+	return len(p), nil
+}
+func (m *memory) Err() error { return nil }
 
 // buildResponses puts the batch together, or as much of it as may be kept in memory.
 func (b *fetchBatch) buildResponses() {
@@ -98,7 +108,8 @@ func (b *fetchBatch) buildResponses() {
 		b.err = b.writeRows()
 		return
 	}
-	if b.err = b.lookUpRows(); b.err != nil || b.streamed {
+	b.err = b.lookUpRows()
+	if b.err != nil || b.streamed {
 		return
 	}
 	limit := maxOut
@@ -147,7 +158,8 @@ func (b *fetchBatch) writeRows() error {
 	uids := b.uids
 	b.uids = nil
 	err := v.Messages(s.box.id, uids, func(m *mailstore.Message) error {
-		if b.writeFromRow(m); len(b.out.b) < maxOut {
+		b.writeFromRow(m)
+		if len(b.out.b) < maxOut {
 			return nil
 		}
 		b.uids = uids.After(m.UID)
@@ -267,7 +279,8 @@ func (b *fetchBatch) writeFromSummary(m *mailstore.Message) (err error) {
 		return err
 	}
 	o := &b.o
-	if *o, err = b.f.s.newMessageReader(b.f.c.ctx, &b.meter, b.f.s.box.owner, &b.content); err != nil {
+	*o, err = b.f.s.newMessageReader(b.f.c.ctx, &b.meter, b.f.s.box.owner, &b.content)
+	if err != nil {
 		return err
 	}
 	o.buf, o.batch = &b.index, b
@@ -281,7 +294,8 @@ func (b *fetchBatch) writeFromSummary(m *mailstore.Message) (err error) {
 			out = append(out, ' ')
 		}
 		b.meter.Step()
-		if out, err = b.appendSummaryItem(out, &b.f.atts[i], m, o); err != nil {
+		out, err = b.appendSummaryItem(out, &b.f.atts[i], m, o)
+		if err != nil {
 			// Nothing of this message is in the buffer yet.
 			return b.skipUnreadable(m, err)
 		}
@@ -390,7 +404,8 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 		return nil
 	}
 	o := &b.o
-	if *o, err = b.f.s.newMessageReader(b.f.c.ctx, &b.meter, b.f.s.box.owner, &b.content); err != nil {
+	*o, err = b.f.s.newMessageReader(b.f.c.ctx, &b.meter, b.f.s.box.owner, &b.content)
+	if err != nil {
 		return err
 	}
 	o.buf, o.batch = &b.index, b
@@ -407,7 +422,8 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 	bins := make([]binary, len(atts))
 	for i := range atts {
 		if a := &atts[i]; a.Item == imapwire.FetchBinary || a.Item == imapwire.FetchBinarySize {
-			if bins[i], err = o.findBinaryPart(a.Section); err != nil {
+			bins[i], err = o.findBinaryPart(a.Section)
+			if err != nil {
 				return b.skipUnreadable(m, err)
 			}
 		} else if a.Section != nil && len(a.Section.Path) > 0 {
@@ -443,12 +459,14 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 		default:
 			out, err = b.appendSummaryItem(out, a, m, o)
 		}
-		if err == nil {
-			b.meter.Step()
-			w.SetBuf(out)
-			if out, err = w.Buf(), w.Err(); len(b.out.b)-begun > maxBody {
-				err = errStream
-			}
+		if err != nil {
+			return b.abortResponse(w, m, begun, err)
+		}
+		b.meter.Step()
+		w.SetBuf(out)
+		out, err = w.Buf(), w.Err()
+		if len(b.out.b)-begun > maxBody {
+			err = errStream
 		}
 		if err != nil {
 			return b.abortResponse(w, m, begun, err)

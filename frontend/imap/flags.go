@@ -27,7 +27,8 @@ next:
 					continue next
 				}
 			}
-			if keywords = append(keywords, f); len(keywords) > maxKeywords {
+			keywords = append(keywords, f)
+			if len(keywords) > maxKeywords {
 				return 0, nil, no(goimap.ResponseCodeLimit, "Too many keywords")
 			}
 			continue
@@ -80,7 +81,8 @@ func (s *clientSession) reportKeywords(used []string) {
 	}
 	text := string(list)
 	s.w.Untagged("FLAGS (").Raw(text).Raw(")").CRLF()
-	may, comment := permanentFlags(b.rights), "Permitted"
+	may := permanentFlags(b.rights)
+	comment := "Permitted"
 	switch {
 	case b.readOnly:
 		text, comment = "", "Read-only"

@@ -54,7 +54,8 @@ func (c *call) fuzzyKey(k *imapwire.SearchKey, b *view, decode func(string) (str
 		out.Kids = make([]imapwire.SearchKey, len(k.Kids))
 		for i := range k.Kids {
 			var err error
-			if out.Kids[i], err = c.fuzzyKey(&k.Kids[i], b, decode, now, scored && k.Op != imapwire.SearchNot); err != nil {
+			out.Kids[i], err = c.fuzzyKey(&k.Kids[i], b, decode, now, scored && k.Op != imapwire.SearchNot)
+			if err != nil {
 				return out, err
 			}
 		}
@@ -67,7 +68,8 @@ func (c *call) fuzzyKey(k *imapwire.SearchKey, b *view, decode func(string) (str
 	if err != nil {
 		return out, err
 	}
-	if out.Text, err = decode(k.Text); err != nil {
+	out.Text, err = decode(k.Text)
+	if err != nil {
 		return out, err
 	}
 	words := out

@@ -65,11 +65,15 @@ func (c *call) buildHierarchy(others []found) ([]*node, error) {
 	}
 	for i := range boxes {
 		n := get(boxes[i].Name)
-		n.box, n.owner, n.rights = &boxes[i], a, mailstore.AllRights
+		n.box = &boxes[i]
+		n.owner = a
+		n.rights = mailstore.AllRights
 	}
 	for i := range others {
 		if n := get(others[i].box.Name); n.box == nil {
-			n.box, n.owner, n.rights = &others[i].box, others[i].owner, others[i].rights
+			n.box = &others[i].box
+			n.owner = others[i].owner
+			n.rights = others[i].rights
 		}
 	}
 	for _, name := range subs {
@@ -173,7 +177,8 @@ func compilePatterns(ref string, pats []string) ([]string, error) {
 		return nil, nil
 	}
 	for _, p := range pats {
-		if p, possible = simplifyPattern(imapwire.CanonicalName(ref + p)); !possible {
+		p, possible = simplifyPattern(imapwire.CanonicalName(ref + p))
+		if !possible {
 			continue
 		}
 		if strings.ContainsAny(p, "*%") {
@@ -194,12 +199,13 @@ func compilePatterns(ref string, pats []string) ([]string, error) {
 // simplifyPattern reduces each run of wildcards to one. It returns false if the pattern is too
 // long for any name.
 func simplifyPattern(pat string) (string, bool) {
-	out, literal := make([]byte, 0, min(len(pat), 2*maxLiteral+1)), 0
+	out := make([]byte, 0, min(len(pat), 2*maxLiteral+1))
+	literal := 0
 	for i := 0; i < len(pat) && literal <= maxLiteral; i++ {
 		switch c, last := pat[i], len(out)-1; {
 		case c != '*' && c != '%':
 			out, literal = append(out, c), literal+1
-		case last < 0 || out[last] != '*' && out[last] != '%':
+		case last < 0 || (out[last] != '*' && out[last] != '%'):
 			out = append(out, c)
 		case c == '*':
 			out[last] = c
@@ -267,7 +273,8 @@ func cmdList(c *call) error {
 	s := c.s
 	if l.Metadata != nil {
 		var err error
-		if l.Metadata, err = cleanEntries(l.Metadata); err != nil {
+		l.Metadata, err = cleanEntries(l.Metadata)
+		if err != nil {
 			return err
 		}
 	}

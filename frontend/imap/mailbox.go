@@ -131,7 +131,7 @@ func cmdRename(c *call) error {
 		return err
 	}
 	target, innerTo, err := c.locateNew(to)
-	if errors.Is(err, mailstore.ErrNotPermitted) || err == nil && owner.ID() != target.ID() {
+	if errors.Is(err, mailstore.ErrNotPermitted) || (err == nil && owner.ID() != target.ID()) {
 		// Do not reveal whether the user exists.
 		return no(goimap.ResponseCodeCannot, "Cannot move a mailbox to another account")
 	}
@@ -165,10 +165,15 @@ func (c *call) locateNew(name string) (*lookup.Account, string, error) {
 // mayMove is locateName for a mailbox that is to be deleted or renamed.
 func (c *call) mayMove(name string) (*lookup.Account, string, error) {
 	owner, inner, err := c.locateName(name)
-	if err == nil && c.s.isShared(owner) {
-		_, err = c.findMailbox(name, mailstore.RightDelete)
+	if err != nil {
+		return owner, inner, err
 	}
-	return owner, inner, err
+	if c.s.isShared(owner) {
+		if _, err := c.findMailbox(name, mailstore.RightDelete); err != nil {
+			return owner, inner, err
+		}
+	}
+	return owner, inner, nil
 }
 
 func cmdSubscribe(c *call) error   { return c.setSubscription(true) }
@@ -183,10 +188,11 @@ func (c *call) setSubscription(on bool) error {
 	subscribed := c.s.openPipeline().batch.Subscribe(name, on)
 	c.finish = func() error {
 		err := subscribed(c.ctx)
-		if err == nil {
-			c.s.notify.recordOwnNames(name)
+		if err != nil {
+			return err
 		}
-		return err
+		c.s.notify.recordOwnNames(name)
+		return nil
 	}
 	return nil
 }
@@ -216,7 +222,8 @@ func (s *clientSession) writeStatus(f *found, items []imapwire.StatusItem) error
 			s.enableCondstore()
 		case imapwire.StatusRecent:
 			var err error
-			if recent, err = s.countRecent(f); err != nil {
+			recent, err = s.countRecent(f)
+			if err != nil {
 				return err
 			}
 			s.budget.Work(s.ctx, time.Duration(recent)*cpuPerRow)

@@ -114,7 +114,8 @@ func (c *call) compileKey(k *imapwire.SearchKey, b *view, decode func(string) (s
 	if k.Op == imapwire.SearchFuzzy {
 		return c.compileFuzzy(&k.Kids[0], b, decode, now)
 	}
-	if c.keys++; c.keys > maxKeys {
+	c.keys++
+	if c.keys > maxKeys {
 		return nil, no(goimap.ResponseCodeLimit, "Too many search keys")
 	}
 	m := &matcher{op: k.Op, cost: costRow}
@@ -242,7 +243,8 @@ func (m *matcher) eval(c *candidate) verdict {
 	case imapwire.SearchAnd:
 		all := yes
 		for _, k := range m.kids {
-			if all = min(all, k.eval(c)); all == never {
+			all = min(all, k.eval(c))
+			if all == never {
 				break
 			}
 		}
@@ -250,7 +252,8 @@ func (m *matcher) eval(c *candidate) verdict {
 	case imapwire.SearchOr:
 		any := never
 		for _, k := range m.kids {
-			if any = max(any, k.eval(c)); any == yes {
+			any = max(any, k.eval(c))
+			if any == yes {
 				break
 			}
 		}
@@ -332,7 +335,8 @@ func (m *matcher) evalContent(c *candidate) verdict {
 	if !c.deep {
 		return maybe
 	}
-	if c.err = c.ctx.Err(); c.err != nil {
+	c.err = c.ctx.Err()
+	if c.err != nil {
 		return never
 	}
 	zone := fulltext.Body
@@ -395,7 +399,10 @@ func (m *matcher) matchHeader(c *candidate) verdict {
 }
 
 // summaryBuffers pools the buffers for reading summary fields.
-var summaryBuffers = sync.Pool{New: func() any { b := make([]byte, 64<<10); return &b }}
+var summaryBuffers = sync.Pool{New: func() any {
+	b := make([]byte, 64<<10)
+	return &b
+}}
 
 func newNeedle(s string, decode func(string) (string, error)) (fulltext.Needle, error) {
 	s, err := decode(s)

@@ -48,7 +48,9 @@ func (s *clientSession) newMessageReader(ctx context.Context, meter *fairshare.M
 func (o *messageReader) close() error {
 	if o.release != nil {
 		o.release()
-		o.release, o.block, o.index = nil, nil, nil
+		o.release = nil
+		o.block = nil
+		o.index = nil
 	}
 	if o.body == nil {
 		return nil
@@ -93,7 +95,8 @@ func (o *messageReader) readRange(off, n int64) ([]byte, error) {
 	if n > maxPlainRead && o.release == nil {
 		var err error
 		o.meter.Pay()
-		if o.release, err = o.s.reserveMemory(o.ctx, int64(o.sum.Size)); err != nil {
+		o.release, err = o.s.reserveMemory(o.ctx, int64(o.sum.Size))
+		if err != nil {
 			return nil, err
 		}
 		o.meter.Skip()
@@ -183,7 +186,8 @@ var sectionWhat = map[goimap.PartSpecifier]message.What{
 func (o *messageReader) findSection(sec *imapwire.Section) (p piece, prefixed, ok bool, err error) {
 	x := &message.Index{Size: o.sum.Size, HeaderLen: o.sum.HeaderLen}
 	if len(sec.Path) > 0 {
-		if x, err = o.partTree(); err != nil {
+		x, err = o.partTree()
+		if err != nil {
 			return p, false, false, err
 		}
 	}
@@ -272,7 +276,8 @@ func (o *messageReader) findBinaryPart(sec *imapwire.Section) (b binary, err err
 	if err := o.openBody(); err != nil {
 		return b, err
 	}
-	if b.at, _, b.ok, err = o.findSection(sec); err != nil || !b.ok {
+	b.at, _, b.ok, err = o.findSection(sec)
+	if err != nil || !b.ok {
 		return b, err
 	}
 	if len(sec.Path) > 0 {
@@ -295,7 +300,8 @@ func (o *messageReader) decodePart(w io.Writer, b *binary) error {
 	var r io.Reader = bufio.NewReaderSize(io.NewSectionReader(meteredBody{o}, b.at.off, b.at.n), 64<<10)
 	if b.part != nil {
 		var err error
-		if r, err = b.part.NewDecoder(r); err != nil {
+		r, err = b.part.NewDecoder(r)
+		if err != nil {
 			return err
 		}
 	}

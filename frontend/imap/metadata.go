@@ -35,7 +35,8 @@ func cleanEntries(names []string) ([]string, error) {
 	out := make([]string, len(names))
 	for i, n := range names {
 		var err error
-		if out[i], err = lookup.CleanEntry(n); err != nil {
+		out[i], err = lookup.CleanEntry(n)
+		if err != nil {
 			// RFC 5464 section 3.2: BAD in any command.
 			return nil, &imapwire.SyntaxError{Text: "Invalid annotation name"}
 		}
@@ -280,7 +281,7 @@ func (n *notify) noteMetadata(a *lookup.Account, nodes []*node) error {
 // mailbox that was not known had none.
 func (s *clientSession) compareMetadata(box mailstore.MailboxID, name string, subscribed bool) error {
 	n := s.notify
-	if box != 0 && n.eventsFor(name, subscribed)&imapwire.NotifyMetadata == 0 || n.events&metadataEvent(box) == 0 {
+	if (box != 0 && n.eventsFor(name, subscribed)&imapwire.NotifyMetadata == 0) || n.events&metadataEvent(box) == 0 {
 		return nil
 	}
 	all, err := s.account.Metadata(box)

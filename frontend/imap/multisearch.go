@@ -139,11 +139,13 @@ func (c *call) searchOne(ctx context.Context, q *imapwire.MultiSearch, f *found,
 	}
 	r := &searchRun{c: c, box: b, modseq: q.ModSeq, progress: reported, scored: q.Relevancy}
 	var err error
-	if r.root, err = c.compileSearch(&q.Search, b); err != nil {
+	r.root, err = c.compileSearch(&q.Search, b)
+	if err != nil {
 		return err
 	}
 	uids := r.findCandidates()
-	if *seen += b.countKnown(uids); s.most > 0 && *seen > int(s.most) {
+	*seen += b.countKnown(uids)
+	if s.most > 0 && *seen > int(s.most) {
 		// A continuation UID would not identify the mailbox.
 		return s.tooMany()
 	}
@@ -212,7 +214,7 @@ func (c *call) sourceHas(src *imapwire.SearchSource, n *node) bool {
 	case imapwire.NotifySubtreeOne:
 		return slices.ContainsFunc(src.Mailboxes, func(top string) bool {
 			rest, below := strings.CutPrefix(n.name, top+"/")
-			return n.name == top || below && !strings.Contains(rest, "/")
+			return n.name == top || (below && !strings.Contains(rest, "/"))
 		})
 	}
 	if own := src.Filter == imapwire.NotifyPersonal || src.Filter == imapwire.NotifyInboxes; own && c.s.isShared(n.owner) {

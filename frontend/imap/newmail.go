@@ -105,7 +105,7 @@ func (s *clientSession) reportNew(from mailstore.UID, news []contextNews) error 
 func appendAtts(atts, more []imapwire.FetchAtt) []imapwire.FetchAtt {
 	for _, a := range more {
 		if !slices.ContainsFunc(atts, func(b imapwire.FetchAtt) bool {
-			return a.Item == b.Item && (a.Section == nil || a.Section.Name == b.Section.Name && a.Section.Length == b.Section.Length)
+			return a.Item == b.Item && (a.Section == nil || (a.Section.Name == b.Section.Name && a.Section.Length == b.Section.Length))
 		}) {
 			atts = append(atts, a)
 		}

@@ -43,7 +43,11 @@ type notify struct {
 }
 
 func newNotify() *notify {
-	return &notify{pending: map[mailstore.MailboxID]struct{}{}, left: map[string]struct{}{}, ownNames: map[string]struct{}{}}
+	return &notify{
+		pending:  map[mailstore.MailboxID]struct{}{},
+		left:     map[string]struct{}{},
+		ownNames: map[string]struct{}{},
+	}
 }
 
 // watched is the last reported state of a mailbox.
@@ -82,7 +86,8 @@ func cmdNotify(c *call) error {
 			return no(badEvent, "Unsupported event")
 		}
 		if g.Filter == imapwire.NotifySelected || g.Filter == imapwire.NotifySelectedDelayed {
-			n.selected, n.delayed = g.Events, g.Filter == imapwire.NotifySelectedDelayed
+			n.selected = g.Events
+			n.delayed = g.Filter == imapwire.NotifySelectedDelayed
 			n.atts = withoutSeen(g.Atts)
 			continue
 		}
@@ -105,7 +110,8 @@ func cmdNotify(c *call) error {
 	// Later changes are compared with the state read now.
 	s.notify = n
 	if err := c.beginNotify(q.Status); err != nil {
-		if s.notify = old; old != nil {
+		s.notify = old
+		if old != nil {
 			old.all = true // the new settings consumed its events
 		}
 		return err
@@ -162,7 +168,8 @@ func (n *notify) eventsFor(name string, subscribed bool) (ev imapwire.NotifyEven
 
 // takeBaseline returns the baseline for later comparisons.
 func (n *notify) takeBaseline(nodes []*node) (map[mailstore.MailboxID]watched, map[string]struct{}) {
-	boxes, subs := make(map[mailstore.MailboxID]watched), map[string]struct{}(nil)
+	boxes := make(map[mailstore.MailboxID]watched)
+	subs := map[string]struct{}(nil)
 	if n.events&imapwire.NotifySubscription != 0 {
 		subs = make(map[string]struct{})
 	}
@@ -243,7 +250,8 @@ func (s *clientSession) reportElsewhere() error {
 		return nil
 	}
 	pending, all := n.pending, n.all
-	n.pending, n.all = map[mailstore.MailboxID]struct{}{}, false
+	n.pending = map[mailstore.MailboxID]struct{}{}
+	n.all = false
 	list := n.list || all
 	n.list = false
 	if n.events == 0 {
@@ -290,7 +298,8 @@ func (s *clientSession) reportMailboxChanges(pending map[mailstore.MailboxID]str
 			_, there := fresh[id]
 			return id != 0 && !there
 		})
-		if n.boxes, n.subs = fresh, subs; len(fresh) > s.srv.config().Limits.Watched {
+		n.boxes, n.subs = fresh, subs
+		if len(fresh) > s.srv.config().Limits.Watched {
 			s.notify = newNotify()
 			s.w.Status("*", goimap.StatusResponseTypeOK, codeNotificationOverflow, "Too many mailboxes to watch: NOTIFY is off")
 			return s.w.Err()
@@ -443,7 +452,7 @@ func groupMatches(g *imapwire.NotifyGroup, name string, subscribed bool) bool {
 		return subscribed
 	case imapwire.NotifySubtree:
 		return slices.ContainsFunc(g.Mailboxes, func(top string) bool {
-			return name == top || strings.HasPrefix(name, top) && len(name) > len(top) && name[len(top)] == '/'
+			return name == top || (strings.HasPrefix(name, top) && len(name) > len(top) && name[len(top)] == '/')
 		})
 	case imapwire.NotifyMailboxes:
 		return slices.Contains(g.Mailboxes, name)

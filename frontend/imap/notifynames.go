@@ -40,10 +40,16 @@ func (s *clientSession) compareNames(nodes []*node) {
 	if n.events&(imapwire.NotifyName|imapwire.NotifySubscription) == 0 {
 		return
 	}
-	c := nameNews{s: s, n: n, own: own,
-		byName: make(map[string]*node, len(nodes)), there: make(map[mailstore.MailboxID]*node, len(nodes)),
-		names: make(map[mailstore.MailboxID]string, len(n.boxes)), holders: make(map[string]mailstore.MailboxID, len(n.boxes)),
-		affected: map[string]struct{}{}}
+	c := nameNews{
+		s:        s,
+		n:        n,
+		own:      own,
+		byName:   make(map[string]*node, len(nodes)),
+		there:    make(map[mailstore.MailboxID]*node, len(nodes)),
+		names:    make(map[mailstore.MailboxID]string, len(n.boxes)),
+		holders:  make(map[string]mailstore.MailboxID, len(n.boxes)),
+		affected: map[string]struct{}{},
+	}
 	for _, node := range nodes {
 		c.byName[node.name] = node
 		if node.box != nil {

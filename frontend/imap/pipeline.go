@@ -64,9 +64,9 @@ func (p *pipeline) admits(cmd *command) bool {
 func (p *pipeline) affectsSet(c *call, set imapwire.NumSet, uids mailstore.UIDSet) bool {
 	last := uint32(c.s.box.list.last())
 	isOpen := func(r imapwire.NumRange) bool {
-		return r.First == imapwire.Star || r.Last == imapwire.Star || c.isUIDCommand() && max(r.First, r.Last) > last
+		return r.First == imapwire.Star || r.Last == imapwire.Star || (c.isUIDCommand() && max(r.First, r.Last) > last)
 	}
-	return set.Saved || slices.ContainsFunc(set.Ranges, isOpen) || !c.isUIDCommand() && p.renumbers ||
+	return set.Saved || slices.ContainsFunc(set.Ranges, isOpen) || (!c.isUIDCommand() && p.renumbers) ||
 		uids.Count() > maxPipelineUIDs || c.s.exceedsMessageLimit(uids) || len(uids.Intersect(p.reported)) > 0
 }
 
@@ -75,9 +75,11 @@ func (p *pipeline) projectQuota(q lookup.Quota) lookup.Quota {
 	switch {
 	case p == nil:
 	case p.copies:
-		q.UsedBytes, q.UsedMessages = q.LimitBytes, q.LimitMessages
+		q.UsedBytes = q.LimitBytes
+		q.UsedMessages = q.LimitMessages
 	default:
-		q.UsedBytes, q.UsedMessages = q.UsedBytes+uint64(p.reserved), q.UsedMessages+p.literals
+		q.UsedBytes = q.UsedBytes + uint64(p.reserved)
+		q.UsedMessages = q.UsedMessages + p.literals
 	}
 	return q
 }
@@ -97,7 +99,7 @@ func (s *clientSession) deferCommand(c *call) error {
 	p.reserved, s.reserved = p.reserved+s.reserved, 0
 	s.frame.Reset()
 	// NOTIFY and search updates must learn of each change before the next.
-	watches := s.notify != nil || s.box != nil && len(s.box.contexts) > 0
+	watches := s.notify != nil || (s.box != nil && len(s.box.contexts) > 0)
 	if watches || p.batch.IsFull() || len(p.calls) >= maxPipelineCommands || p.text > maxPipelineText ||
 		p.reserved > maxPipelineOctets || s.w.Sent-p.sent > maxPipelineOctets {
 		return s.finishPipeline()
@@ -136,7 +138,8 @@ func (s *clientSession) finishPipeline() error {
 // recordOwnChange notes that the current command has changed the selected mailbox, at a
 // modification sequence.
 func (s *clientSession) recordOwnChange(seq mailstore.ModSeq) {
-	s.stale, s.box.ownUpTo = true, max(s.box.ownUpTo, seq)
+	s.stale = true
+	s.box.ownUpTo = max(s.box.ownUpTo, seq)
 }
 
 // readInput reads from the client. It finishes the pipeline before it waits.

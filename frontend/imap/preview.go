@@ -88,7 +88,8 @@ func (o *messageReader) buildPreview() ([]byte, error) {
 			if p.Kind != message.Leaf || p.Made || !p.Is("text", subtype) || strings.EqualFold(string(p.Disposition), "attachment") {
 				continue
 			}
-			if tried++; tried > previewParts {
+			tried++
+			if tried > previewParts {
 				break
 			}
 			text, err := o.previewPart(p, subtype == "html")
@@ -165,7 +166,7 @@ func squeezePreview(raw []byte) []byte {
 		case unicode.IsSpace(r):
 			space = n > 0
 			continue
-		case r == 0xad || r == 0x34f || unicode.In(r, unicode.Cc, unicode.Cf) && r != 0x200d:
+		case r == 0xad || r == 0x34f || (unicode.In(r, unicode.Cc, unicode.Cf) && r != 0x200d):
 			// Newsletters pad their first line with these. The joiner of
 			// emojis stays.
 			continue
@@ -174,10 +175,13 @@ func squeezePreview(raw []byte) []byte {
 			if n+1 >= maxPreview {
 				return out
 			}
-			out, n, space = append(out, ' '), n+1, false
+			out = append(out, ' ')
+			n = n + 1
+			space = false
 		}
 		out = utf8.AppendRune(out, r)
-		if n++; n >= maxPreview {
+		n++
+		if n >= maxPreview {
 			return out
 		}
 	}

@@ -119,7 +119,8 @@ func (b *view) matchedUID(q *imapwire.QResync) (up mailstore.UID) {
 				return up
 			}
 			up = u
-			if k++; uids[0].First+k-1 == uids[0].Last {
+			k++
+			if uids[0].First+k-1 == uids[0].Last {
 				uids, k = uids[1:], 0
 			}
 		}

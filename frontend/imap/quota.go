@@ -126,7 +126,8 @@ func cmdSetQuota(c *call) error {
 		a.Atom()
 		a.SP()
 		a.Number64()
-		if n++; n > maxResources {
+		n++
+		if n > maxResources {
 			a.Fail("too many resources")
 		}
 	})

@@ -47,7 +47,8 @@ func (c *call) runSearch(q *imapwire.Search, whole bool) (*searchRun, error) {
 	c.numbered = q.Numbered
 	r := &searchRun{c: c, box: c.s.box, modseq: q.ModSeq, scored: q.Relevancy, whole: whole}
 	var err error
-	if r.root, err = c.compileSearch(q, r.box); err != nil {
+	r.root, err = c.compileSearch(q, r.box)
+	if err != nil {
 		return nil, err
 	}
 	return r, r.run()
@@ -151,7 +152,7 @@ func (r *searchRun) askFor(ctx context.Context, m *matcher) error {
 			return err
 		}
 	}
-	if m.op != imapwire.SearchBody && m.op != imapwire.SearchText || r.progress == nil {
+	if (m.op != imapwire.SearchBody && m.op != imapwire.SearchText) || r.progress == nil {
 		return nil
 	}
 	key := textKey{r.box.owner, string(m.needle.Folded()), m.op == imapwire.SearchBody}
@@ -164,7 +165,8 @@ func (r *searchRun) askFor(ctx context.Context, m *matcher) error {
 		meter := r.c.s.budget.Meter(ctx)
 		defer meter.Pay()
 		var err error
-		if f, err = key.account.Search(ctx, m.needle.Folded(), key.body, r.progress.total); err != nil {
+		f, err = key.account.Search(ctx, m.needle.Folded(), key.body, r.progress.total)
+		if err != nil {
 			return err
 		}
 		if r.c.texts == nil {
@@ -303,7 +305,8 @@ func (s *clientSession) contextUntilHangup(parent context.Context) (ctx context.
 // scanBatches examines the messages in batches. Each batch holds a view only while it reads
 // the sealed data.
 func (r *searchRun) scanBatches(ctx context.Context, uids mailstore.UIDSet) error {
-	size, reserved := uint32(rowBatch), int64(rowBatch)<<8
+	size := uint32(rowBatch)
+	reserved := int64(rowBatch) << 8
 	if r.root.cost >= costSummary {
 		size, reserved = summaryBatch, summaryBatch<<10
 	}
@@ -323,7 +326,10 @@ func (r *searchRun) scanBatches(ctx context.Context, uids mailstore.UIDSet) erro
 			}
 		}
 		n := len(b.rows)
-		b.r, b.ctx, b.o, b.meter = nil, nil, messageReader{}, fairshare.Meter{}
+		b.r = nil
+		b.ctx = nil
+		b.o = messageReader{}
+		b.meter = fairshare.Meter{}
 		clear(b.rows)
 		searchBatches.Put(b)
 		return r.progress.step(n)
@@ -393,7 +399,8 @@ func (b *searchBatch) evaluateRows() error {
 		}
 		cand.row = &b.rows[i]
 		var err error
-		if b.verdicts[i], b.scores[i], err = b.evaluateContent(k, &cand); err != nil {
+		b.verdicts[i], b.scores[i], err = b.evaluateContent(k, &cand)
+		if err != nil {
 			return err
 		}
 		k++
@@ -403,12 +410,14 @@ func (b *searchBatch) evaluateRows() error {
 
 // needsContent reports whether a message must be opened, to match or to score it.
 func (b *searchBatch) needsContent(v verdict) bool {
-	return v == maybe || v == yes && b.r.scored && len(b.r.c.scorers) > 0
+	return v == maybe || (v == yes && b.r.scored && len(b.r.c.scorers) > 0)
 }
 
 // evalRows evaluates the search using only the rows and the index.
 func (b *searchBatch) evalRows(cand *candidate) error {
-	b.verdicts, b.scores, b.ids = b.verdicts[:0], b.scores[:0], b.ids[:0]
+	b.verdicts = b.verdicts[:0]
+	b.scores = b.scores[:0]
+	b.ids = b.ids[:0]
 	for i := range b.rows {
 		cand.row = &b.rows[i]
 		if b.r.root.keys > fewKeys && b.ctx.Err() != nil {
@@ -435,7 +444,8 @@ func (b *searchBatch) evaluateContent(i int, cand *candidate) (answer verdict, s
 	if !ok || err != nil {
 		return never, 0, err
 	}
-	if b.o, err = b.r.c.s.newMessageReader(b.ctx, &b.meter, b.r.box.owner, &b.content); err != nil {
+	b.o, err = b.r.c.s.newMessageReader(b.ctx, &b.meter, b.r.box.owner, &b.content)
+	if err != nil {
 		return never, 0, err
 	}
 	defer func() {
@@ -449,8 +459,11 @@ func (b *searchBatch) evaluateContent(i int, cand *candidate) (answer verdict, s
 		}
 	}()
 	b.o.batch, b.next = b, i+1
-	cand.o, cand.deep, cand.err = &b.o, false, nil
-	if answer = b.r.root.eval(cand); answer == maybe {
+	cand.o = &b.o
+	cand.deep = false
+	cand.err = nil
+	answer = b.r.root.eval(cand)
+	if answer == maybe {
 		cand.deep = true
 		answer = b.r.root.eval(cand)
 	}

@@ -62,7 +62,14 @@ func (r *searchRun) startUpdates(q *imapwire.Search, keys []imapwire.SortKey, wh
 		return
 	}
 	s.box.contexts = append(s.box.contexts, &searchContext{
-		tag: s.frame.Tag, where: where, uid: r.c.isUIDCommand(), root: r.root, keys: keys, atts: withoutSeen(q.UpdateAtts), result: slices.Clone(r.order), modseq: s.box.modseq,
+		tag:    s.frame.Tag,
+		where:  where,
+		uid:    r.c.isUIDCommand(),
+		root:   r.root,
+		keys:   keys,
+		atts:   withoutSeen(q.UpdateAtts),
+		result: slices.Clone(r.order),
+		modseq: s.box.modseq,
 	})
 }
 
@@ -240,7 +247,8 @@ func (x *searchContext) addUIDs(s *clientSession, uids []mailstore.UID) error {
 	slices.Sort(all)
 	if len(x.keys) > 0 {
 		var err error
-		if all, err = x.newCall(s).sortedIn(s.ctx, all, x.keys, nil); err != nil {
+		all, err = x.newCall(s).sortedIn(s.ctx, all, x.keys, nil)
+		if err != nil {
 			return err
 		}
 		all = withGone(all, x.result, uids)

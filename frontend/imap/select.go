@@ -38,24 +38,29 @@ func (c *call) readOpened(sel *imapwire.Select, owner *lookup.Account, name stri
 			return o, err
 		}
 		o.box, o.rights = f.box, f.rights
-		if o.keywords, err = keywordsIn(v, o.box.ID); err != nil {
+		o.keywords, err = keywordsIn(v, o.box.ID)
+		if err != nil {
 			return o, err
 		}
 	} else {
-		if o.box, err = v.MailboxByName(name); err != nil {
+		o.box, err = v.MailboxByName(name)
+		if err != nil {
 			return o, err
 		}
 		o.rights = mailstore.AllRights
-		if o.keywords, err = v.Keywords(); err != nil {
+		o.keywords, err = v.Keywords()
+		if err != nil {
 			return o, err
 		}
 	}
-	if o.uids, err = v.UIDRuns(o.box.ID); err != nil {
+	o.uids, err = v.UIDRuns(o.box.ID)
+	if err != nil {
 		return o, err
 	}
 	// RFC 3501 section 6.3.1 allows omitting UNSEEN, which avoids a long scan.
 	if !c.s.rev2 && !c.s.uidonly && o.box.Unseen > 0 {
-		if o.unseen, err = firstUnseen(v, o.box.ID); err != nil {
+		o.unseen, err = firstUnseen(v, o.box.ID)
+		if err != nil {
 			return o, err
 		}
 	}
@@ -128,9 +133,16 @@ func (c *call) selectMailbox(readOnly bool) error {
 	}
 	box := &o.box
 	b := &view{
-		owner: owner, rights: o.rights, sub: sub,
-		id: box.ID, uidValidity: box.UIDValidity, readOnly: readOnly || stale || unpaid != nil || o.rights&writable == 0,
-		list: newUIDList(o.uids), next: box.UIDNext, modseq: box.HighestModSeq, recentFrom: box.RecentFrom,
+		owner:       owner,
+		rights:      o.rights,
+		sub:         sub,
+		id:          box.ID,
+		uidValidity: box.UIDValidity,
+		readOnly:    readOnly || stale || unpaid != nil || o.rights&writable == 0,
+		list:        newUIDList(o.uids),
+		next:        box.UIDNext,
+		modseq:      box.HighestModSeq,
+		recentFrom:  box.RecentFrom,
 	}
 	w := s.w
 	w.UntaggedNum(b.list.n, "EXISTS").CRLF()
@@ -159,7 +171,8 @@ func (c *call) selectMailbox(readOnly bool) error {
 		// The HIGHESTMODSEQ above overrides any MODSEQ sent.
 		b.shown = 0
 	}
-	c.code, c.text = codeReadWrite, "SELECT completed"
+	c.code = codeReadWrite
+	c.text = "SELECT completed"
 	if readOnly {
 		c.text = "EXAMINE completed"
 	}
@@ -189,7 +202,8 @@ func firstUnseen(v unseenReader, id mailstore.MailboxID) (first mailstore.UID, e
 			first = m.UID
 			return errStop
 		}
-		if n++; n >= maxUnseenScan {
+		n++
+		if n >= maxUnseenScan {
 			return errStop
 		}
 		return nil
@@ -288,7 +302,8 @@ func cmdUIDExpunge(c *call) error {
 	if !s.box.rights.Has(mailstore.RightExpunge) {
 		return mailstore.ErrNotPermitted
 	}
-	if uids = c.applyMessageLimit(uids); s.box.countKnown(uids) == 0 {
+	uids = c.applyMessageLimit(uids)
+	if s.box.countKnown(uids) == 0 {
 		s.openPipeline()
 		c.finish = c.reportExpunged
 		return nil

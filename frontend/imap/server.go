@@ -80,8 +80,14 @@ func New(cfg Config) *Server {
 	s.cfg.Store(&cfg)
 	s.Registry = session.New(cfg.Limits.ConnectionsPerAccount, s.log)
 	s.Logins = &session.Logins{
-		Lookup: cfg.Lookup, Auth: cfg.Auth, FakeSecret: cfg.FakeSecret, Confirm: cfg.Confirm, Throttle: cfg.Throttle,
-		MailLog: cfg.MailLog, Certificate: cfg.Certificate, Timeout: cfg.Limits.Quorum,
+		Lookup:      cfg.Lookup,
+		Auth:        cfg.Auth,
+		FakeSecret:  cfg.FakeSecret,
+		Confirm:     cfg.Confirm,
+		Throttle:    cfg.Throttle,
+		MailLog:     cfg.MailLog,
+		Certificate: cfg.Certificate,
+		Timeout:     cfg.Limits.Quorum,
 	}
 	if cfg.Feed != nil {
 		cfg.Feed.Observe(s.Fair.Active)
@@ -106,12 +112,22 @@ func (s *Server) AppendMemory() membudget.BudgetStats { return s.memory.Stats() 
 func (s *Server) Stats() Stats {
 	c := &s.stats
 	return Stats{
-		Open: c.open.Load(), Idle: c.idle.Load(),
-		Connections: c.connections.Load(), HandshakeFailed: c.handshakeFailed.Load(),
-		Logins: c.logins.Load(), BadLogins: c.badLogins.Load(),
-		Commands: c.commands.Load(), Bad: c.bad.Load(), No: c.no.Load(), Unavailable: c.unavailable.Load(),
-		Errors: c.errors.Load(), Lost: c.lost.Load(), Panics: c.panics.Load(),
-		AppendedOctets: c.appended.Load(), SentOctets: c.fetched.Load(), Delayed: s.Fair.Delayed(),
+		Open:            c.open.Load(),
+		Idle:            c.idle.Load(),
+		Connections:     c.connections.Load(),
+		HandshakeFailed: c.handshakeFailed.Load(),
+		Logins:          c.logins.Load(),
+		BadLogins:       c.badLogins.Load(),
+		Commands:        c.commands.Load(),
+		Bad:             c.bad.Load(),
+		No:              c.no.Load(),
+		Unavailable:     c.unavailable.Load(),
+		Errors:          c.errors.Load(),
+		Lost:            c.lost.Load(),
+		Panics:          c.panics.Load(),
+		AppendedOctets:  c.appended.Load(),
+		SentOctets:      c.fetched.Load(),
+		Delayed:         s.Fair.Delayed(),
 	}
 }
 
@@ -175,11 +191,14 @@ func (s *Server) detachBudgets(sess *clientSession) {
 	defer s.mu.Unlock()
 	if a := sess.with; a != 0 {
 		sess.budget.Leave()
-		if sess.usage.sessions--; sess.usage.sessions == 0 {
+		sess.usage.sessions--
+		if sess.usage.sessions == 0 {
 			delete(s.accounts, a)
 		}
 	}
-	sess.with, sess.usage, sess.budget = 0, nil, nil
+	sess.with = 0
+	sess.usage = nil
+	sess.budget = nil
 }
 
 // SessionInfo describes a connection to an operator.

@@ -141,10 +141,14 @@ func (s *clientSession) writeOutput(p []byte) (int, error) {
 	}
 	s.cork.cork()
 	n, err := s.conn.Write(p)
-	if rerr := s.cork.uncork(); err == nil {
-		err = rerr
+	rerr := s.cork.uncork()
+	if err != nil {
+		return n, err
 	}
-	return n, err
+	if err := rerr; err != nil {
+		return n, err
+	}
+	return n, nil
 }
 
 // beforeRead is called before every read that may wait.
@@ -217,7 +221,9 @@ func (s *clientSession) startTLS() error {
 		return fmt.Errorf("handshake: %w", err)
 	}
 	// The peer's name in it may be anything; nothing of it is kept.
-	s.conn, s.cork, s.tls = c, under, true
+	s.conn = c
+	s.cork = under
+	s.tls = true
 	s.link.TLS.Store(true)
 	s.rd.Discard(c)
 	return nil
@@ -305,7 +311,8 @@ func (s *clientSession) executeCommands() error {
 		case err == nil:
 			err = s.executeCommand()
 		case errors.As(err, &refused):
-			if err = refused.Err; !isFatal(err) {
+			err = refused.Err
+			if !isFatal(err) {
 				err = s.refuseCommand(err)
 			}
 		}
@@ -437,7 +444,7 @@ func (s *clientSession) completeCommand(c *call, err error) (fatal error) {
 
 // allowsExpunge reports whether EXPUNGE responses may follow the command. They may not while
 // sequence numbers are in use (RFC 9051 section 7.5.1, RFC 7162 section 3.2.10.2).
-func (c *call) allowsExpunge() bool { return !c.cmd.sequence || c.isUIDCommand() && !c.numbered }
+func (c *call) allowsExpunge() bool { return !c.cmd.sequence || (c.isUIDCommand() && !c.numbered) }
 
 // announceAfter sends updates after a command.
 func (s *clientSession) announceAfter(c *call) error {

@@ -62,14 +62,14 @@ func (c *call) locateName(name string) (*lookup.Account, string, error) {
 	ctx, cancel := c.quorumContext()
 	defer cancel()
 	id, err := s.srv.config().Lookup.FindGrantee(ctx, rest[:at], domain)
-	if errors.Is(err, mailstore.ErrNoAddress) || err == nil && id == s.account.ID() {
+	if errors.Is(err, mailstore.ErrNoAddress) || (err == nil && id == s.account.ID()) {
 		return nil, "", mailstore.ErrNoMailbox
 	}
 	if err != nil {
 		return nil, "", err
 	}
 	owner, err := s.srv.config().Lookup.Open(ctx, id)
-	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && owner.Locked() {
+	if errors.Is(err, mailstore.ErrNoAccount) || (err == nil && owner.Locked()) {
 		err = mailstore.ErrNoMailbox // other users cannot read locked mail
 	}
 	if err != nil {
@@ -106,7 +106,8 @@ func (c *call) findMailbox(name string, need mailstore.Rights) (f found, err err
 // findIn is find in a view of another user's account.
 func (s *clientSession) findIn(v *lookup.View, owner *lookup.Account, inner string, need mailstore.Rights) (f found, err error) {
 	f.owner = owner
-	if f.box, err = v.MailboxByName(inner); err == nil {
+	f.box, err = v.MailboxByName(inner)
+	if err == nil {
 		f.rights, err = v.Rights(f.box.ID)
 	}
 	switch {
@@ -222,7 +223,7 @@ func (s *clientSession) sharingOwners(ctx context.Context) ([]*lookup.Account, e
 	out := make([]*lookup.Account, 0, len(ids))
 	for _, id := range ids {
 		a, err := s.srv.config().Lookup.Open(ctx, id)
-		if errors.Is(err, mailstore.ErrNoAccount) || err == nil && a.Locked() {
+		if errors.Is(err, mailstore.ErrNoAccount) || (err == nil && a.Locked()) {
 			continue
 		}
 		if err != nil {

@@ -21,10 +21,12 @@ func cmdSort(c *call) error {
 		return err
 	}
 	r, err := c.runSearch(&q.Search, true)
-	if err == nil {
-		c.relevancyOf = r.relevancyOf
-		r.order, err = c.sortMessages(r.found, q.Keys)
+	if err != nil {
+		c.notSaved(&q.Search, err)
+		return err
 	}
+	c.relevancyOf = r.relevancyOf
+	r.order, err = c.sortMessages(r.found, q.Keys)
 	if err != nil {
 		c.notSaved(&q.Search, err)
 		return err
@@ -84,7 +86,8 @@ func (c *call) sortedIn(ctx context.Context, uids []mailstore.UID, keys []imapwi
 				dst = append(dst, score)
 				continue
 			}
-			if dst, err = appendSortKey(dst, k, row, o); err != nil {
+			dst, err = appendSortKey(dst, k, row, o)
+			if err != nil {
 				return dst, err
 			}
 		}
@@ -136,7 +139,8 @@ func appendSortKey(dst []byte, k imapwire.SortKey, row *mailstore.Message, o *me
 		dst = be.BigEndian.AppendUint64(dst, date)
 	case imapwire.SortSubject:
 		var v []byte
-		if v, err = o.headerValue("Subject"); err == nil {
+		v, err = o.headerValue("Subject")
+		if err == nil {
 			base, _ := message.BaseSubject(v)
 			dst = appendSortText(dst, base)
 		}
@@ -144,7 +148,8 @@ func appendSortKey(dst []byte, k imapwire.SortKey, row *mailstore.Message, o *me
 		how := addressKeys[k.Kind]
 		var a message.Address
 		var found bool
-		if a, found, err = o.firstAddress(how.field); err == nil && found && how.display {
+		a, found, err = o.firstAddress(how.field)
+		if err == nil && found && how.display {
 			dst = appendSortText(dst, displayName(&a))
 		} else {
 			dst = appendSortText(dst, a.Mailbox)

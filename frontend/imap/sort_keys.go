@@ -61,7 +61,8 @@ func (p *keyPass) readKeys(ctx context.Context, uids []mailstore.UID) error {
 
 func (p *keyPass) scanBatches(ctx context.Context, uids mailstore.UIDSet) error {
 	s := p.c.s
-	size, reserved := uint32(rowBatch), int64(rowBatch)<<8
+	size := uint32(rowBatch)
+	reserved := int64(rowBatch) << 8
 	if p.summaries {
 		size, reserved = summaryBatch, summaryBatch<<10
 	}
@@ -85,7 +86,10 @@ func (p *keyPass) scanBatches(ctx context.Context, uids mailstore.UIDSet) error 
 			p.take(m.uid, keys[m.off:m.end:m.end])
 		}
 		n := len(b.rows)
-		b.p, b.ctx, b.o, b.meter = nil, nil, messageReader{}, fairshare.Meter{}
+		b.p = nil
+		b.ctx = nil
+		b.o = messageReader{}
+		b.meter = fairshare.Meter{}
 		clear(b.rows)
 		keyBatches.Put(b)
 		return p.progress.step(n)
@@ -171,7 +175,8 @@ func (b *keyBatch) readMessage(i int) (err error) {
 	if !ok {
 		return mailstore.ErrExpunged
 	}
-	if b.o, err = b.p.c.s.newMessageReader(b.ctx, &b.meter, b.p.c.s.box.owner, &b.content); err != nil {
+	b.o, err = b.p.c.s.newMessageReader(b.ctx, &b.meter, b.p.c.s.box.owner, &b.content)
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, b.o.close()) }()

@@ -23,7 +23,8 @@ func cmdStore(c *call) error {
 		change.Mode = commit.Remove
 	}
 	var err error
-	if change.Flags, change.Keywords, err = parseFlags(st.Flags); err != nil {
+	change.Flags, change.Keywords, err = parseFlags(st.Flags)
+	if err != nil {
 		return err
 	}
 	if st.UnchangedSince != nil {
@@ -45,7 +46,8 @@ func cmdStore(c *call) error {
 		return s.tooMany()
 	}
 	uids = c.applyMessageLimit(uids)
-	if may := permanentFlags(s.box.rights); may != mailstore.AllFlags && (change.Mode == commit.Set || change.Flags&^may != 0 || len(change.Keywords) > 0) {
+	may := permanentFlags(s.box.rights)
+	if may != mailstore.AllFlags && (change.Mode == commit.Set || change.Flags&^may != 0 || len(change.Keywords) > 0) {
 		// The client must see which flags it lacked the right to change.
 		st.Silent = false
 	}
@@ -59,7 +61,8 @@ func cmdStore(c *call) error {
 	if !st.Silent || change.UnchangedSince != nil {
 		p.willReport(uids)
 	}
-	before, saidFlags := s.box.account, s.box.saidFlags
+	before := s.box.account
+	saidFlags := s.box.saidFlags
 	stored := p.batch.Store(s.box.owner, s.box.id, uids, change)
 	c.finish = func() error {
 		res, err := stored(c.ctx)
@@ -85,7 +88,8 @@ func (c *call) reportStored(uids mailstore.UIDSet, res *commit.StoreResult, sile
 	reported := announce{uid: c.isUIDCommand(), force: true, own: res.Changed, ownSeq: res.ModSeq}
 	var done []mailstore.UID
 	if silent && hush {
-		reported.silent, reported.silentTo = res.Changed, res.ModSeq
+		reported.silent = res.Changed
+		reported.silentTo = res.ModSeq
 	} else if !silent {
 		reported.onSent = func(u mailstore.UID) {
 			if uids.Contains(u) {

@@ -77,7 +77,8 @@ func readThreads(ctx context.Context, f *threading.Forest, p *keyPass, uids []ma
 		var t message.Thread
 		if links {
 			var ok bool
-			if t, ok = o.sum.Thread(); !ok {
+			t, ok = o.sum.Thread()
+			if !ok {
 				h, err := o.sharedHeader()
 				if err != nil {
 					return dst, err

@@ -10,7 +10,9 @@ import (
 
 // errUIDRequired rejects sequence numbers in a UIDONLY session (RFC 9586 section 3).
 var errUIDRequired error = &goimap.Error{
-	Type: goimap.StatusResponseTypeBad, Code: codeUIDRequired, Text: "UIDONLY is enabled: use UID commands",
+	Type: goimap.StatusResponseTypeBad,
+	Code: codeUIDRequired,
+	Text: "UIDONLY is enabled: use UID commands",
 }
 
 // enableUIDOnly is ENABLE UIDONLY (RFC 9586 section 3): from here on no

@@ -111,7 +111,8 @@ func (s *clientSession) mayHaveChanged() bool {
 		}
 	}
 	s.signal = false
-	if evs := s.takeEvents(); s.box.sub == nil {
+	evs := s.takeEvents()
+	if s.box.sub == nil {
 		s.recordEvents(evs)
 	}
 	return s.stale
@@ -123,7 +124,7 @@ func (s *clientSession) recordEvents(evs []mailstore.Event) {
 	for _, ev := range evs {
 		// An event without a mailbox is about the list of mailboxes: this one
 		// may be gone.
-		if ev.Reset && (ev.Account == 0 || ev.Account == a.ID()) && ev.Group == a.Group() ||
+		if (ev.Reset && (ev.Account == 0 || ev.Account == a.ID()) && ev.Group == a.Group()) ||
 			ev.Mailbox == s.box.id || ev.Mailbox == 0 {
 			s.stale = true
 			s.reset = s.reset || ev.Reset
@@ -150,7 +151,8 @@ func (s *clientSession) announceChanges(o announce) error {
 			err = errBoxGone
 		}
 		if err != nil {
-			if s.stale = true; b.limited && errors.Is(err, errBoxGone) {
+			s.stale = true
+			if b.limited && errors.Is(err, errBoxGone) {
 				return nil // the last command of the pipeline ends the session
 			}
 			return err
@@ -216,7 +218,7 @@ func (s *clientSession) announceChanges(o announce) error {
 		}
 		hush := len(silent) > 0 && silent[0] == m.UID && m.ModSeq <= o.silentTo
 		seq := cur.seq(m.UID)
-		if seq == 0 || b.isGone(m.UID) || hush && !s.condst {
+		if seq == 0 || b.isGone(m.UID) || (hush && !s.condst) {
 			continue
 		}
 		for len(own) > 0 && own[0] < m.UID {
@@ -250,7 +252,8 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 	defer v.Close()
 	// A closed account is served no further, though its rows and this
 	// session's keys are still there (H2).
-	if n.account, err = v.HighestModSeq(); err != nil {
+	n.account, err = v.HighestModSeq()
+	if err != nil {
 		return n, err
 	}
 	if b.limited {
@@ -258,7 +261,8 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 	}
 	rights := mailstore.AllRights
 	if s.isShared(b.owner) {
-		if rights, err = v.Rights(b.id); err != nil {
+		rights, err = v.Rights(b.id)
+		if err != nil {
 			return n, err
 		}
 	}
@@ -293,7 +297,8 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 		if err != nil {
 			return n, err
 		}
-		if n.uids, err = v.UIDs(b.id); err != nil {
+		n.uids, err = v.UIDs(b.id)
+		if err != nil {
 			return n, err
 		}
 		missing, ok := b.compareAfterInstall(n.uids, n.UIDNext)
@@ -436,7 +441,7 @@ func (s *clientSession) appendFlags(out []byte, m *mailstore.Message) []byte {
 // expunged.
 func (c *call) resolveSet(set imapwire.NumSet) (uids mailstore.UIDSet, missing bool, err error) {
 	uids, missing, err = c.pickMessages(set)
-	if p := c.s.pipeline; p == nil || err == nil && !p.affectsSet(c, set, uids) {
+	if p := c.s.pipeline; p == nil || (err == nil && !p.affectsSet(c, set, uids)) {
 		return uids, missing, err
 	}
 	if err := c.s.finishPipeline(); err != nil {
@@ -475,7 +480,9 @@ func (b *view) pickUIDs(set imapwire.NumSet) mailstore.UIDSet {
 	last := b.list.last()
 	var uids mailstore.UIDSet
 	for _, r := range set.Resolve(uint32(last)) {
-		if f, l := mailstore.UID(r.First), min(mailstore.UID(r.Last), last); f <= l {
+		f := mailstore.UID(r.First)
+		l := min(mailstore.UID(r.Last), last)
+		if f <= l {
 			uids = append(uids, mailstore.Range{First: f, Last: l})
 		}
 	}
@@ -487,7 +494,8 @@ func (b *view) clipToKnown(rs mailstore.UIDSet) mailstore.UIDSet {
 	last := b.list.last()
 	var out mailstore.UIDSet
 	for _, r := range rs {
-		if r.Last = min(r.Last, last); r.First <= r.Last {
+		r.Last = min(r.Last, last)
+		if r.First <= r.Last {
 			out = append(out, r)
 		}
 	}

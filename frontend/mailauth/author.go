@@ -58,7 +58,8 @@ func listSuspects(from []byte) (domains []string, all bool) {
 	for name := range message.NamedDomains(from) {
 		d := findValidSuffix(name)
 		fresh := d != "" && !slices.Contains(domains, d)
-		if named++; named > maxNamed || fresh && len(domains) == maxSuspects {
+		named++
+		if named > maxNamed || (fresh && len(domains) == maxSuspects) {
 			return domains, false
 		}
 		if fresh {
@@ -102,7 +103,8 @@ func judgeMalformed(ctx context.Context, resolver *dns.Resolver, from []byte) (d
 	for i := range results {
 		switch r := results[i].DMARC; {
 		case r.Disposition == Reject, r.Disposition == Quarantine && verdict.Disposition != Reject:
-			domain, verdict = domains[i], DMARC{Status: Fail, Disposition: r.Disposition}
+			domain = domains[i]
+			verdict = DMARC{Status: Fail, Disposition: r.Disposition}
 		case r.Status == TempError && verdict.Status != Fail:
 			verdict.Status = TempError
 		}

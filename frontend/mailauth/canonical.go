@@ -48,7 +48,9 @@ func splitMessage(raw, received []byte) *signedMessage {
 	m.bodyHashes = map[bool][]func() []byte{}
 	for _, body := range bodies {
 		for _, relaxed := range []bool{false, true} {
-			m.bodyHashes[relaxed] = append(m.bodyHashes[relaxed], sync.OnceValue(func() []byte { return hashBody(body, relaxed) }))
+			m.bodyHashes[relaxed] = append(m.bodyHashes[relaxed], sync.OnceValue(func() []byte {
+				return hashBody(body, relaxed)
+			}))
 		}
 	}
 	return m
@@ -72,7 +74,9 @@ func parseCanonicalization(c string) (header, body, known bool) {
 func (m *signedMessage) matchesBody(tag map[string]string) bool {
 	_, relaxed, _ := parseCanonicalization(tag["c"])
 	want := decodeBase64(tag["bh"])
-	return slices.ContainsFunc(m.bodyHashes[relaxed], func(hash func() []byte) bool { return bytes.Equal(hash(), want) })
+	return slices.ContainsFunc(m.bodyHashes[relaxed], func(hash func() []byte) bool {
+		return bytes.Equal(hash(), want)
+	})
 }
 
 // hashBody returns the SHA-256 hash of a canonical body (RFC 6376 sections 3.4.3 and 3.4.4).
@@ -111,7 +115,7 @@ func writeRelaxed(w *bufio.Writer, text []byte, unfold bool) {
 		}
 		out := w.AvailableBuffer()
 		for _, c := range part {
-			isSpace := c <= ' ' && (c == ' ' || c == '\t' || unfold && (c == '\r' || c == '\n'))
+			isSpace := c <= ' ' && (c == ' ' || c == '\t' || (unfold && (c == '\r' || c == '\n')))
 			if !isSpace {
 				out = append(out, c)
 			} else if !inRun {

@@ -149,7 +149,8 @@ func (c *Checker) check(ctx context.Context, e Envelope, raw []byte) Result {
 func (c *Checker) runChecks(ctx context.Context, e Envelope, raw []byte) Result {
 	r := Result{Client: e.Client, DMARC: DMARC{Status: PermError}}
 	var malformed []byte
-	if r.From, malformed, r.BadFrom = authorDomain(raw); r.BadFrom {
+	r.From, malformed, r.BadFrom = authorDomain(raw)
+	if r.BadFrom {
 		return r
 	}
 	subject := message.Lookup(raw, "Subject")
@@ -241,7 +242,8 @@ func (c *Checker) checkReverseDNS(ctx context.Context, client netip.Addr) Revers
 	}
 	status := Fail
 	for _, name := range names[:min(len(names), maxNames)] {
-		if name = cleanDomain(name); name == "" {
+		name = cleanDomain(name)
+		if name == "" {
 			continue
 		}
 		addrs, _, err := c.cfg.DNS.Family(ctx, name, client.Is6())

@@ -43,7 +43,8 @@ func (c *Checker) startDKIM(ctx context.Context, wg *boundary.Group, m *signedMe
 	for n, i := range m.signatures {
 		s := &results[n]
 		if len(m.fields[i]) > maxSignature {
-			s.Status, s.Reason = Ignored, "signature too long"
+			s.Status = Ignored
+			s.Reason = "signature too long"
 			continue
 		}
 		tag, repeated := m.parseSignature(i)
@@ -59,7 +60,8 @@ func (r *Result) HasAuthorSignature(raw []byte) bool {
 	m := splitMessage(raw, nil)
 	for n, i := range m.signatures[:min(len(m.signatures), len(r.DKIM))] {
 		if s := &r.DKIM[n]; s.aligned {
-			if tag, _ := m.parseSignature(i); m.matchesBody(tag) && verifyDigest(s.key, m.hashHeader(i, tag), decodeBase64(tag["b"])) {
+			tag, _ := m.parseSignature(i)
+			if m.matchesBody(tag) && verifyDigest(s.key, m.hashHeader(i, tag), decodeBase64(tag["b"])) {
 				return true
 			}
 		}
@@ -71,7 +73,7 @@ func (r *Result) HasAuthorSignature(raw []byte) bool {
 // or that domain itself, and could not be checked. Any sender can cause a DNS failure elsewhere.
 func (r *Result) MayBeSigned() bool {
 	return slices.ContainsFunc(r.DKIM, func(s Signature) bool {
-		return s.Status == Pass || s.Status == TempError && (isWithin(s.Domain, r.From) || isWithin(r.From, s.Domain))
+		return s.Status == Pass || (s.Status == TempError && (isWithin(s.Domain, r.From) || isWithin(r.From, s.Domain)))
 	})
 }
 
@@ -114,7 +116,8 @@ func (s *Signature) setNames(tag map[string]string) {
 // verifySignature checks the signature in field i (RFC 6376 section 6.1) and writes its key to s.
 // tag and repeated come from parseSignature.
 func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, tag map[string]string, repeated bool, s *Signature) (_ Status, reason string) {
-	names, signature := splitList(tag["h"]), decodeBase64(tag["b"])
+	names := splitList(tag["h"])
+	signature := decodeBase64(tag["b"])
 	keyType, hash, _ := strings.Cut(strings.ToLower(tag["a"]), "-")
 	_, _, known := parseCanonicalization(tag["c"])
 	_, partial := tag["l"]
@@ -165,7 +168,8 @@ func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, 
 		if public, ok := key.(*rsa.PublicKey); ok && public.Size() != len(signature) {
 			continue // RFC 8017 section 8.2.2
 		}
-		if cost += estimateCost(key); cost > maxKeyCost {
+		cost += estimateCost(key)
+		if cost > maxKeyCost {
 			return Ignored, "key too large"
 		}
 		if verifyDigest(key, digest, signature) {
@@ -183,7 +187,8 @@ func estimateCost(key crypto.PublicKey) int {
 	if !ok {
 		return 100 // Ed25519
 	}
-	size, exponent := (public.N.BitLen()+1023)/1024, uint(public.E)
+	size := (public.N.BitLen() + 1023) / 1024
+	exponent := uint(public.E)
 	return size * size * (bits.Len(exponent) + bits.OnesCount(exponent) + 12)
 }
 
@@ -209,10 +214,12 @@ func parseKey(record, keyType string, subdomain bool) (_ crypto.PublicKey, testi
 	}
 	tag, _ := parseTags(zoneQuoting.Replace(record))
 	allows := func(name string, words ...string) bool {
-		return tag[name] == "" || slices.ContainsFunc(splitList(tag[name]), func(w string) bool { return slices.Contains(words, w) })
+		return tag[name] == "" || slices.ContainsFunc(splitList(tag[name]), func(w string) bool {
+			return slices.Contains(words, w)
+		})
 	}
 	if !allows("v", "dkim1") || !allows("k", keyType) || !allows("h", "sha256") || !allows("s", "email", "*") ||
-		subdomain && slices.Contains(splitList(tag["t"]), "s") {
+		(subdomain && slices.Contains(splitList(tag["t"]), "s")) {
 		return nil, false
 	}
 	testing = slices.Contains(splitList(tag["t"]), "y")

@@ -48,7 +48,8 @@ func recordOf(ctx context.Context, resolver *dns.Resolver, domain string) (*Reco
 func lastLabels(domain string, n int) string {
 	for i := len(domain) - 1; i >= 0; i-- {
 		if domain[i] == '.' {
-			if n--; n == 0 {
+			n--
+			if n == 0 {
 				return domain[i+1:]
 			}
 		}
@@ -113,7 +114,8 @@ func discoverPolicy(ctx context.Context, resolver *dns.Resolver, domain string) 
 	org, records, err := walkDNSTree(ctx, resolver, domain)
 	d := discovery{domain: domain, org: org}
 	if len(records) > 0 && records[0].Domain == domain {
-		d.record, d.action = records[0], records[0].Policy
+		d.record = records[0]
+		d.action = records[0].Policy
 		return d
 	}
 	if err != nil || len(records) == 0 {
@@ -123,7 +125,8 @@ func discoverPolicy(ctx context.Context, resolver *dns.Resolver, domain string) 
 	if i := slices.IndexFunc(records, func(r *Record) bool { return r.Domain == org }); i >= 0 {
 		d.record = records[i]
 	}
-	if d.action = d.record.Subdomains; d.record.Missing != d.action {
+	d.action = d.record.Subdomains
+	if d.record.Missing != d.action {
 		if _, _, err := resolver.Family(ctx, domain, false); errors.Is(err, dns.ErrNoDomain) {
 			d.action = d.record.Missing
 		}
@@ -223,10 +226,11 @@ func (d *discovery) evaluateDMARC(r *Result) {
 	for i := range r.DKIM {
 		s := &r.DKIM[i]
 		status := d.checkAlignment(s.Status, s.Domain, record.StrictDKIM)
-		unsure, s.aligned = unsure || status == TempError, status == Pass
+		unsure = unsure || status == TempError
+		s.aligned = status == Pass
 		out.DKIMAligned = out.DKIMAligned || s.aligned
 	}
-	out.Enforced = d.action == Reject || d.action == Quarantine && !record.Testing
+	out.Enforced = d.action == Reject || (d.action == Quarantine && !record.Testing)
 	r.Authenticated = out.SPFAligned || out.DKIMAligned
 	switch {
 	case d.record == nil && d.org == "":
@@ -240,7 +244,9 @@ func (d *discovery) evaluateDMARC(r *Result) {
 	case unsure:
 		out.Status, out.Record = TempError, d.record
 	default:
-		out.Status, out.Record, out.Disposition = Fail, d.record, d.action
+		out.Status = Fail
+		out.Record = d.record
+		out.Disposition = d.action
 		if record.Testing {
 			out.Disposition = Deliver
 			if d.action == Reject {
@@ -262,17 +268,20 @@ func (r *Result) WantsReport() bool {
 // aggregate reports. An address outside the domain's organisation must consent in DNS, and
 // may name other addresses at its own host (RFC 9990 section 4).
 func Destinations(ctx context.Context, resolver *dns.Resolver, domain string) (record *Record, to []string, err error) {
-	if record, err = recordOf(ctx, resolver, domain); record == nil || len(record.ReportTo) == 0 {
+	record, err = recordOf(ctx, resolver, domain)
+	if record == nil || len(record.ReportTo) == 0 {
 		return record, nil, err
 	}
 	d := discoverPolicy(ctx, resolver, domain)
 	hostOf := func(address string) string { return address[strings.IndexByte(address, '@')+1:] }
 	for _, address := range record.ReportTo {
-		host, addresses := hostOf(address), []string{address}
+		host := hostOf(address)
+		addresses := []string{address}
 		if same := d.compareOrganisation(ctx, resolver, host); same != Pass {
 			consent, lookupErr := recordsAt(ctx, resolver, domain+"._report._dmarc."+host)
 			if len(consent) == 0 {
-				if err = errors.Join(err, lookupErr); same == TempError {
+				err = errors.Join(err, lookupErr)
+				if same == TempError {
 					err = errors.Join(err, errors.New("DNS lookup of an organisational domain failed"))
 				}
 				continue

@@ -38,7 +38,8 @@ func (r *Result) Field(service string) string {
 		property("\r\n\t header.s=", s.Selector, "")
 		property(` header.b="`, s.Prefix, `"`)
 	}
-	if method("spf", r.SPF.Status); r.SPF.Helo {
+	method("spf", r.SPF.Status)
+	if r.SPF.Helo {
 		property(" smtp.helo=", r.SPF.Domain, "")
 	} else {
 		property(" smtp.mailfrom=", r.SPF.Domain, "")

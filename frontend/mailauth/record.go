@@ -53,7 +53,10 @@ func parseRecord(txt string) *Record {
 	r.Missing = cmp.Or(Action(word("np")), r.Subdomains)
 	for _, a := range [...]Action{r.Policy, r.Subdomains, r.Missing} {
 		if a != Deliver && a != Quarantine && a != Reject { // section 4.10.1
-			r.Policy, r.Subdomains, r.Missing, r.void = Deliver, Deliver, Deliver, len(r.ReportTo) == 0
+			r.Policy = Deliver
+			r.Subdomains = Deliver
+			r.Missing = Deliver
+			r.void = len(r.ReportTo) == 0
 		}
 	}
 	return r
@@ -70,10 +73,12 @@ func parseAddresses(list string) (to []string) {
 		}
 		address, err := url.PathUnescape(rest)
 		local, domain, _ := strings.Cut(address, "@")
-		if domain = cleanDomain(domain); err != nil || domain == "" || !strings.EqualFold(scheme, "mailto") || !localPart.MatchString(local) {
+		domain = cleanDomain(domain)
+		if err != nil || domain == "" || !strings.EqualFold(scheme, "mailto") || !localPart.MatchString(local) {
 			continue
 		}
-		if address = local + "@" + domain; len(to) < maxDestinations && !slices.Contains(to, address) {
+		address = local + "@" + domain
+		if len(to) < maxDestinations && !slices.Contains(to, address) {
 			to = append(to, address)
 		}
 	}

@@ -54,7 +54,8 @@ func (c *Checker) checkSPF(ctx context.Context, e Envelope, local, domain string
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var wg boundary.Group
-	control, failed := TempError, make(chan struct{})
+	control := TempError
+	failed := make(chan struct{})
 	runControl := func() {
 		select {
 		case <-ctx.Done():
@@ -64,7 +65,11 @@ func (c *Checker) checkSPF(ctx context.Context, e Envelope, local, domain string
 		}
 		control = evaluateSPF(ctx, &spfResolver{dns: c.cfg.DNS, client: e.Client}, standIn, standIn+"@"+domain)
 	}
-	resolver := &spfResolver{dns: c.cfg.DNS, client: e.Client, startControl: sync.OnceFunc(func() { wg.Go(runControl) })}
+	resolver := &spfResolver{
+		dns:          c.cfg.DNS,
+		client:       e.Client,
+		startControl: sync.OnceFunc(func() { wg.Go(runControl) }),
+	}
 	status := evaluateSPF(ctx, resolver, cleanDomain(e.Helo), local+"@"+domain)
 	if status != TempError {
 		cancel()

@@ -169,7 +169,8 @@ func (b *batch) Write(line []byte) (int, error) {
 	if len(b.pending)+len(line) > maxPending {
 		return 0, io.ErrShortWrite
 	}
-	if b.lines++; b.lines == 1 {
+	b.lines++
+	if b.lines == 1 {
 		time.AfterFunc(flushAfter, b.flush)
 	}
 	b.pending = append(b.pending, line...)
@@ -181,7 +182,9 @@ func (b *batch) flush() {
 	defer b.writing.Unlock()
 	b.mu.Lock()
 	out, lines := b.pending, b.lines
-	b.pending, b.lines, b.spare = b.spare[:0], 0, out
+	b.pending = b.spare[:0]
+	b.lines = 0
+	b.spare = out
 	if b.written != nil {
 		defer close(b.written)
 		b.written = nil

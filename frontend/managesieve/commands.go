@@ -62,7 +62,8 @@ func (s *clientSession) executeCommand() (*response, error) {
 		c, args, err = s.parseCommand(words)
 	}
 	if r, ok := errors.AsType[*response](err); ok && r.status == "NO" {
-		if s.bad++; s.bad > maxBad || s.account == nil && s.bad > maxBadPreAuth {
+		s.bad++
+		if s.bad > maxBad || (s.account == nil && s.bad > maxBadPreAuth) {
 			err = bye("", "Too many bad commands")
 		}
 	}
@@ -74,7 +75,8 @@ func (s *clientSession) executeCommand() (*response, error) {
 		s.budget.Work(s.link.Context, 0) // a new connection does not escape the account's debt
 		ctx, cancel := s.quorumContext()
 		err := s.account.Sync(ctx)
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return nil, err
 		}
 		// One command can compile all scripts of the account, so it pays for its time. The
@@ -103,7 +105,8 @@ func (s *clientSession) parseCommand(words []word) (c command, args [][]byte, er
 	}
 	form := ""
 	for _, w := range words[1:] {
-		if args = append(args, w.text); w.isString {
+		args = append(args, w.text)
+		if w.isString {
 			form += "s"
 		} else {
 			form += "n"
@@ -116,7 +119,7 @@ func (s *clientSession) parseCommand(words []word) (c command, args [][]byte, er
 }
 
 func (s *clientSession) mayLogin() bool {
-	return s.tls != nil || s.cfg.AllowPlaintext != nil && s.cfg.AllowPlaintext()
+	return s.tls != nil || (s.cfg.AllowPlaintext != nil && s.cfg.AllowPlaintext())
 }
 
 // writeCapabilities implements RFC 5804 section 1.7.
@@ -200,7 +203,8 @@ func (s *clientSession) authenticate(args [][]byte) (*response, error) {
 	case errors.Is(err, mailstore.ErrLimit):
 		return nil, no("TRYLATER", "Too many connections of this account")
 	case errors.Is(err, sasl.ErrCredentials):
-		if s.badLogins++; s.badLogins >= maxBadLogins {
+		s.badLogins++
+		if s.badLogins >= maxBadLogins {
 			return nil, bye("", "Too many failed logins")
 		}
 	}
@@ -267,7 +271,8 @@ func (s *clientSession) checkScript(args [][]byte) (*response, error) {
 func (s *clientSession) listScripts([][]byte) (*response, error) {
 	all, err := provision.ListScripts(s.account)
 	for _, x := range all {
-		if s.out = append(s.out, quoteString(x.Name)...); x.Active {
+		s.out = append(s.out, quoteString(x.Name)...)
+		if x.Active {
 			s.out = append(s.out, " ACTIVE"...)
 		}
 		s.out = append(s.out, "\r\n"...)
@@ -277,13 +282,16 @@ func (s *clientSession) listScripts([][]byte) (*response, error) {
 
 func (s *clientSession) getScript(args [][]byte) (*response, error) {
 	src, err := provision.GetScript(s.account, string(args[0]), 0)
-	if err == nil && len(src) > maxSmall {
-		err = s.reserveMemory(uint64(len(src)))
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		s.out = fmt.Appendf(s.out, "{%d}\r\n%s\r\n", len(src), src)
+	if len(src) > maxSmall {
+		if err := s.reserveMemory(uint64(len(src))); err != nil {
+			return nil, err
+		}
 	}
-	return nil, err
+	s.out = fmt.Appendf(s.out, "{%d}\r\n%s\r\n", len(src), src)
+	return nil, nil
 }
 
 func (s *clientSession) setActive(args [][]byte) (*response, error) {

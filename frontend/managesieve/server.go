@@ -64,7 +64,12 @@ func New(cfg Config) *Server {
 // Serve accepts connections until the listener fails, or returns session.ErrClosed after a
 // shutdown.
 func (srv *Server) Serve(l net.Listener) error {
-	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "managesieve", Counters: &srv.Counters, Run: srv.serveConn, Refusal: FormatRefusal})
+	return srv.cfg.Conns.Serve(l, session.Protocol{
+		Name:     "managesieve",
+		Counters: &srv.Counters,
+		Run:      srv.serveConn,
+		Refusal:  FormatRefusal,
+	})
 }
 
 // FormatRefusal returns the line that turns a client away; see admission.Service.
@@ -88,7 +93,13 @@ type clientSession struct {
 }
 
 func (srv *Server) serveConn(c *session.Conn) {
-	s := &clientSession{Server: srv, link: c, conn: c.Raw, r: bufio.NewReader(c.Raw), loginDue: time.Now().Add(loginTime)}
+	s := &clientSession{
+		Server:   srv,
+		link:     c,
+		conn:     c.Raw,
+		r:        bufio.NewReader(c.Raw),
+		loginDue: time.Now().Add(loginTime),
+	}
 	defer func() {
 		s.releaseMemory()
 		if s.budget != nil {
@@ -110,7 +121,8 @@ func (s *clientSession) serve() error {
 		}
 		s.releaseMemory()
 		var err error
-		if r, err = s.executeCommand(); err != nil {
+		r, err = s.executeCommand()
+		if err != nil {
 			if gone, ok := errors.AsType[*connError](err); ok {
 				return gone.error
 			}
@@ -132,10 +144,13 @@ func (s *clientSession) sendResponse(last string) error {
 	out := append(s.out, last...)
 	s.out = nil
 	err := s.conn.SetWriteDeadline(time.Now().Add(stepTime))
-	if err == nil {
-		_, err = s.conn.Write(out)
+	if err != nil {
+		return err
 	}
-	return err
+	if _, err := s.conn.Write(out); err != nil {
+		return err
+	}
+	return nil
 }
 
 // receiveCommand waits for a command or a SASL response and reads it.
@@ -170,7 +185,8 @@ func (s *clientSession) receiveCommand() ([]word, error) {
 func (s *clientSession) setReadDeadline(d time.Duration) error {
 	now := time.Now()
 	if s.account == nil {
-		if d = min(d, stepTime, s.loginDue.Sub(now)); d <= 0 {
+		d = min(d, stepTime, s.loginDue.Sub(now))
+		if d <= 0 {
 			return bye("", "Login took too long")
 		}
 	}

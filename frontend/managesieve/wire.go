@@ -121,7 +121,8 @@ func cutLiteral(line []byte) (rest []byte, size uint64, found bool) {
 // splitWords appends the atoms and quoted strings of a line to words.
 func splitWords(words []word, line []byte) ([]word, error) {
 	for {
-		if line = bytes.TrimLeft(line, " "); len(line) == 0 {
+		line = bytes.TrimLeft(line, " ")
+		if len(line) == 0 {
 			return words, nil
 		}
 		if len(words) >= maxWords {
@@ -136,7 +137,8 @@ func splitWords(words []word, line []byte) ([]word, error) {
 		text := []byte{}
 		for line = line[1:]; len(line) > 0 && line[0] != '"'; line = line[1:] {
 			if line[0] == '\\' {
-				if line = line[1:]; len(line) == 0 || line[0] != '"' && line[0] != '\\' {
+				line = line[1:]
+				if len(line) == 0 || (line[0] != '"' && line[0] != '\\') {
 					return nil, no("", "A backslash must be followed by a quote or a backslash")
 				}
 			}
@@ -145,7 +147,8 @@ func splitWords(words []word, line []byte) ([]word, error) {
 		if len(line) == 0 {
 			return nil, no("", "A quoted string does not end")
 		}
-		words, line = append(words, word{text, true}), line[1:]
+		words = append(words, word{text, true})
+		line = line[1:]
 	}
 }
 

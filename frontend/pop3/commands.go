@@ -86,10 +86,11 @@ func (s *clientSession) executeCommand(line string) error {
 	}
 	s.meter.Tick()
 	err := c.run(s, args)
-	if err == nil {
-		s.bad = 0
+	if err != nil {
+		return err
 	}
-	return err
+	s.bad = 0
+	return nil
 }
 
 func (s *clientSession) writeOK([]string) error {
@@ -140,7 +141,8 @@ func (s *clientSession) takeUser(args []string) error {
 
 func (s *clientSession) takePassword(args []string) error {
 	user := s.user
-	if s.user = ""; user == "" {
+	s.user = ""
+	if user == "" {
 		return refusal{"Send USER first", malformed}
 	}
 	return s.logIn(sasl.Plain, []byte("\x00"+user+"\x00"+args[0]))
@@ -159,7 +161,8 @@ func (s *clientSession) runSASL(args []string) (err error) {
 	case len(args) == 2 && args[1] == "=":
 		initial = []byte{}
 	case len(args) == 2:
-		if initial, err = sasl.DecodeResponse([]byte(args[1])); err != nil {
+		initial, err = sasl.DecodeResponse([]byte(args[1]))
+		if err != nil {
 			return err
 		}
 	}
@@ -185,11 +188,13 @@ func (s *clientSession) logIn(mechanism string, initial []byte) error {
 	}
 	at := s.cfg.Logins.Lookup.Now()
 	open := func(a *lookup.Account) error { return s.openMaildrop(a, at) }
-	if _, err = s.cfg.Logins.Run(s.link, session.Dialogue{Exchange: x, Initial: initial, Ask: s.sendChallenge, Open: open}); err == nil {
+	_, err = s.cfg.Logins.Run(s.link, session.Dialogue{Exchange: x, Initial: initial, Ask: s.sendChallenge, Open: open})
+	if err == nil {
 		s.writeLine("+OK Logged in")
 		return nil
 	}
-	if s.closeMaildrop(); errors.Is(err, sasl.ErrCredentials) {
+	s.closeMaildrop()
+	if errors.Is(err, sasl.ErrCredentials) {
 		s.badLogins++
 		s.done = s.badLogins >= maxBadLogins
 	}
@@ -262,7 +267,8 @@ func (srv *Server) findRefusal(err error) refusal {
 	r := refusal{"[SYS/TEMP] Internal error", plain}
 	for _, known := range refusals {
 		if errors.Is(err, known.err) {
-			if r = known.refusal; !errors.Is(known.err, mailstore.ErrDamaged) {
+			r = known.refusal
+			if !errors.Is(known.err, mailstore.ErrDamaged) {
 				return r
 			}
 			break
@@ -276,7 +282,8 @@ func (srv *Server) findRefusal(err error) refusal {
 func (s *clientSession) writeError(err error) {
 	r := s.findRefusal(err)
 	if r.kind == malformed {
-		if s.bad++; s.bad > maxBad || s.drop == nil && s.bad > maxBadPreAuth {
+		s.bad++
+		if s.bad > maxBad || (s.drop == nil && s.bad > maxBadPreAuth) {
 			r = refusal{"Too many bad commands", final}
 		}
 	}

@@ -51,7 +51,8 @@ func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err 
 	if err := s.cfg.Logins.Lookup.SyncTo(ctx, cluster.Directory, at); err != nil {
 		return err
 	}
-	if d.uidls, err = uidl.Read(a); err != nil {
+	d.uidls, err = uidl.Read(a)
+	if err != nil {
 		return err
 	}
 	if err := a.Sync(ctx); err != nil {
@@ -73,7 +74,8 @@ func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err 
 	}); err != nil {
 		return err
 	}
-	if err = d.uidls.Load(a); errors.Is(err, mailstore.ErrImporting) {
+	err = d.uidls.Load(a)
+	if errors.Is(err, mailstore.ErrImporting) {
 		s.waiting.Store(a)
 	}
 	return err
@@ -83,7 +85,9 @@ func (s *clientSession) closeMaildrop() {
 	if s.drop != nil {
 		s.memory.Release(s.drop.sender(), s.drop.reserved)
 		s.budget.Leave()
-		s.drop, s.budget, s.meter = nil, nil, fairshare.Meter{}
+		s.drop = nil
+		s.budget = nil
+		s.meter = fairshare.Meter{}
 	}
 }
 
@@ -140,10 +144,11 @@ func (s *clientSession) listUIDLs(args []string) error {
 func (s *clientSession) listMessages(args []string, value func(message) any) error {
 	if len(args) == 1 {
 		i, err := s.drop.findMessage(args[0])
-		if err == nil {
-			s.writeLine("+OK %d %v", i+1, value(s.drop.messages[i]))
+		if err != nil {
+			return err
 		}
-		return err
+		s.writeLine("+OK %d %v", i+1, value(s.drop.messages[i]))
+		return nil
 	}
 	s.writeLine("+OK")
 	for i, m := range s.drop.messages {
@@ -195,7 +200,8 @@ func (s *clientSession) endSession([]string) error {
 		s.budget.Begin(s.link.Context, 0, len(uids))
 		defer s.budget.End()
 		err := s.cfg.Commit.RemoveAtOnce(s.link.Context, s.drop.account, s.drop.inbox, uids)
-		if s.meter.Skip(); err != nil {
+		s.meter.Skip()
+		if err != nil {
 			return err
 		}
 	}
@@ -211,11 +217,14 @@ const readAhead = 32
 func (s *clientSession) sendMessage(args []string) error {
 	w := &dotWriter{s: s, lines: math.MaxInt, inHeader: true}
 	i, err := s.drop.findMessage(args[0])
-	if err == nil && len(args) == 2 {
-		w.lines, err = parseNumber(args[1])
-	}
 	if err != nil {
 		return err
+	}
+	if len(args) == 2 {
+		w.lines, err = parseNumber(args[1])
+		if err != nil {
+			return err
+		}
 	}
 	start, writes := len(s.out), s.writes
 	err = s.copyMessage(w, i)
@@ -279,7 +288,8 @@ func (d *maildrop) readContent(i, pending int) (*lookup.Content, error) {
 		if err != nil {
 			return err
 		}
-		if d.ahead[m.UID], size = c, size+len(c.Prefix)+len(c.Summary); size >= writeSize {
+		d.ahead[m.UID], size = c, size+len(c.Prefix)+len(c.Summary)
+		if size >= writeSize {
 			return errEnough
 		}
 		return nil
@@ -325,15 +335,18 @@ func (w *dotWriter) Write(p []byte) (int, error) {
 		}
 		var text []byte
 		var ended bool
-		if text, rest, ended = bytes.Cut(rest, []byte{'\n'}); len(text) > 0 {
+		text, rest, ended = bytes.Cut(rest, []byte{'\n'})
+		if len(text) > 0 {
 			if w.column == 0 && text[0] == '.' {
 				s.out = append(s.out, '.')
 			}
 			s.out = append(s.out, text...)
-			w.column, w.afterCR = w.column+len(text), text[len(text)-1] == '\r'
+			w.column = w.column + len(text)
+			w.afterCR = text[len(text)-1] == '\r'
 		}
 		if ended {
-			if w.endLine(); !w.inHeader && w.lines == 0 {
+			w.endLine()
+			if !w.inHeader && w.lines == 0 {
 				return len(p) - len(rest), errEnough
 			}
 		}
@@ -354,7 +367,8 @@ func (w *dotWriter) copyLines(p []byte) []byte {
 		}
 		n += end + 1
 	}
-	w.s.out, w.lines = append(w.s.out, p[:n]...), lines
+	w.s.out = append(w.s.out, p[:n]...)
+	w.lines = lines
 	return p[n:]
 }
 

@@ -68,18 +68,29 @@ func New(cfg Config) *Server {
 // Serve accepts connections until the listener fails, or returns session.ErrClosed after a
 // shutdown. With implicitTLS, they begin with a TLS handshake (RFC 8314).
 func (srv *Server) Serve(l net.Listener, implicitTLS bool) error {
-	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "pop3", Counters: &srv.Counters, Run: func(c *session.Conn) {
-		s := &clientSession{Server: srv, link: c, conn: c.Raw, r: bufio.NewReaderSize(c.Raw, maxLine), loginDue: time.Now().Add(loginTime)}
-		defer s.closeMaildrop()
-		if err := s.serveCommands(implicitTLS); err != nil {
-			srv.cfg.Logger.Debug("pop3: connection ended", "err", err)
-		}
-	}, Refusal: func(why error) string {
-		if implicitTLS {
-			return ""
-		}
-		return srv.FormatRefusal(why)
-	}})
+	return srv.cfg.Conns.Serve(l, session.Protocol{
+		Name:     "pop3",
+		Counters: &srv.Counters,
+		Run: func(c *session.Conn) {
+			s := &clientSession{
+				Server:   srv,
+				link:     c,
+				conn:     c.Raw,
+				r:        bufio.NewReaderSize(c.Raw, maxLine),
+				loginDue: time.Now().Add(loginTime),
+			}
+			defer s.closeMaildrop()
+			if err := s.serveCommands(implicitTLS); err != nil {
+				srv.cfg.Logger.Debug("pop3: connection ended", "err", err)
+			}
+		},
+		Refusal: func(why error) string {
+			if implicitTLS {
+				return ""
+			}
+			return srv.FormatRefusal(why)
+		},
+	})
 }
 
 // FormatRefusal returns the line that turns a client away; see admission.Service.
@@ -142,7 +153,9 @@ func (s *clientSession) shakeHands() error {
 		return connError{err}
 	}
 	// RFC 2595 section 4: forget all that the client has sent so far, even if it is unread.
-	s.conn, s.tls, s.user = c, c, ""
+	s.conn = c
+	s.tls = c
+	s.user = ""
 	s.r.Reset(c)
 	return nil
 }
@@ -163,7 +176,8 @@ func (s *clientSession) flushOutput() error {
 	if err == nil {
 		_, err = s.conn.Write(s.out)
 	}
-	if s.out, s.writes = s.out[:0], s.writes+1; err != nil {
+	s.out, s.writes = s.out[:0], s.writes+1
+	if err != nil {
 		return connError{err}
 	}
 	return nil

@@ -43,7 +43,8 @@ func FindMessageID(raw []byte) string {
 func HideSubject(reply string, raw []byte) string {
 	field := bytes.TrimSpace(message.Lookup(raw[:min(len(raw), MaxHeader)], "Subject"))
 	field = field[:min(len(field), maxSubject)]
-	text, hidden := foldReply(reply), make([]bool, len(reply))
+	text := foldReply(reply)
+	hidden := make([]bool, len(reply))
 	for _, subject := range []string{foldReply(string(field)), foldReply(string(message.DecodeWords(field)))} {
 		n := min(len(subject), minQuote)
 		for i := 0; n >= minSubject && i+n <= len(text); i++ {
@@ -70,7 +71,8 @@ func HideSubject(reply string, raw []byte) string {
 func foldReply(s string) string {
 	b := []byte(s)
 	for i, c := range b {
-		if b[i] = byte(unicode.ToLower(rune(c))); c >= utf8.RuneSelf {
+		b[i] = byte(unicode.ToLower(rune(c)))
+		if c >= utf8.RuneSelf {
 			b[i] = '?'
 		}
 	}

@@ -83,8 +83,13 @@ type source struct {
 // New returns a Recorder, and answers the calls of other nodes. Run commits its events.
 func New(cfg Config) *Recorder {
 	r := &Recorder{
-		cfg: cfg, wake: make(chan struct{}, 1), committing: make(chan struct{}, 1), bucket: rate.NewLimiter(1, bucketSize),
-		mirrors: map[mailstore.AccountID]int{}, accounts: map[mailstore.AccountID]int{}, clients: map[source]int{},
+		cfg:        cfg,
+		wake:       make(chan struct{}, 1),
+		committing: make(chan struct{}, 1),
+		bucket:     rate.NewLimiter(1, bucketSize),
+		mirrors:    map[mailstore.AccountID]int{},
+		accounts:   map[mailstore.AccountID]int{},
+		clients:    map[source]int{},
 	}
 	if cfg.Peers != nil {
 		cfg.Peers.Handle(cluster.MethodTrace, func(ctx context.Context, _ cluster.NodeID, _ []byte) ([]byte, error) {
@@ -142,11 +147,13 @@ func (r *Recorder) admitEvent(e *commit.Traced, network string, now time.Time) b
 		return r.mirrors[e.Account] <= maxMirrors
 	}
 	if hour := now.Truncate(time.Hour); !hour.Equal(r.hour) {
-		r.hour, r.accounts, r.clients = hour, map[mailstore.AccountID]int{}, map[source]int{}
+		r.hour = hour
+		r.accounts = map[mailstore.AccountID]int{}
+		r.clients = map[source]int{}
 	}
 	isFree := e.Account != 0 && countUse(r.accounts, e.Account) <= freeRefusals
 	isModest := countUse(r.clients, source{e.Account, network}) <= freeRefusals
-	return isFree || (isModest || r.bucket.TokensAt(now) >= bucketSize/2+1) && r.bucket.AllowN(now, 1)
+	return isFree || ((isModest || r.bucket.TokensAt(now) >= bucketSize/2+1) && r.bucket.AllowN(now, 1))
 }
 
 // countUse counts a key and returns its count. A key that finds no room counts as a heavy user.
@@ -209,7 +216,8 @@ func (r *Recorder) Flush(ctx context.Context, withDrops bool) error {
 	if withDrops && r.dropped > 0 {
 		e := mailstore.TraceEvent{Time: r.cfg.Now().UnixMilli(), Outcome: mailstore.TraceDropped, Count: r.dropped}
 		// This ring of no account has nothing else, so no flood replaces the event.
-		r.batch, r.dropped = append(r.batch, commit.Traced{TraceEvent: e, Ring: mailstore.RingReceived}), 0
+		r.batch = append(r.batch, commit.Traced{TraceEvent: e, Ring: mailstore.RingReceived})
+		r.dropped = 0
 	}
 	r.mu.Unlock()
 	return r.commitBatch(ctx)

@@ -105,8 +105,16 @@ func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error
 		hour int64
 	}
 	replaced := map[period]bool{}
-	scan := lookup.TraceScan{Account: q.Owner, Keep: q.Keep, Since: q.Since, Enough: func() bool { s.trimMatches(); return s.More }}
-	if s.Oldest, err = r.ScanTrace(ctx, scan, func(e *lookup.Traced) {
+	scan := lookup.TraceScan{
+		Account: q.Owner,
+		Keep:    q.Keep,
+		Since:   q.Since,
+		Enough: func() bool {
+			s.trimMatches()
+			return s.More
+		},
+	}
+	s.Oldest, err = r.ScanTrace(ctx, scan, func(e *lookup.Traced) {
 		if a := findStory(e).account; e.Replaced && (q.Recipient == 0 || a == q.Recipient) {
 			replaced[period{story{account: a}, e.Time / time.Hour.Milliseconds()}] = true
 		}
@@ -117,7 +125,8 @@ func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error
 		} else if s.matchesMessage(e) {
 			s.addMatch(e, s.selectRecipients(e))
 		}
-	}); err != nil {
+	})
+	if err != nil {
 		return Result{}, err
 	}
 	s.Replaced = uint64(len(replaced))
@@ -126,7 +135,8 @@ func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error
 	}
 	s.trimMatches()
 	for _, m := range s.found {
-		if s.Events, err = appendEvents(ctx, r, s.Events, m, q.Owner != nil); err != nil {
+		s.Events, err = appendEvents(ctx, r, s.Events, m, q.Owner != nil)
+		if err != nil {
 			return Result{}, err
 		}
 	}
@@ -152,7 +162,10 @@ func ScanAccount(ctx context.Context, r *lookup.Reader, a *lookup.Account, keep 
 		}
 		return failed != nil
 	}
-	if _, err := r.ScanTrace(ctx, lookup.TraceScan{Account: a, Keep: keep, Enough: passHour}, func(e *lookup.Traced) { s.addMatch(e, s.selectRecipients(e)) }); err != nil {
+	_, err := r.ScanTrace(ctx, lookup.TraceScan{Account: a, Keep: keep, Enough: passHour}, func(e *lookup.Traced) {
+		s.addMatch(e, s.selectRecipients(e))
+	})
+	if err != nil {
 		return err
 	}
 	passHour()
@@ -162,7 +175,8 @@ func ScanAccount(ctx context.Context, r *lookup.Reader, a *lookup.Account, keep 
 // addSequels adds what became of the matching messages in the queue. Those events lack the header's
 // fields, and forwarded mail has another envelope.
 func (s *search) addSequels(ctx context.Context, r *lookup.Reader, scan lookup.TraceScan) error {
-	isIncoming, accounts := map[story]bool{}, map[mailstore.AccountID]bool{}
+	isIncoming := map[story]bool{}
+	accounts := map[mailstore.AccountID]bool{}
 	for _, m := range s.found {
 		if k := findStory(m.Traced); k.id != "" {
 			isIncoming[k], accounts[k.account] = isIncoming[k] || !m.Outgoing, true
@@ -173,7 +187,8 @@ func (s *search) addSequels(ctx context.Context, r *lookup.Reader, scan lookup.T
 	}
 	s.trimMatches()
 	// A forwarded copy may be queued just before the delivery.
-	scan.Since, scan.Enough = time.UnixMilli(s.found[0].Time).Add(-time.Minute), nil
+	scan.Since = time.UnixMilli(s.found[0].Time).Add(-time.Minute)
+	scan.Enough = nil
 	scan.Wants = func(a mailstore.AccountID, ring mailstore.TraceRing) bool {
 		return ring == mailstore.RingSent && accounts[a]
 	}
@@ -192,10 +207,11 @@ func (s *search) addSequels(ctx context.Context, r *lookup.Reader, scan lookup.T
 }
 
 func (s *search) addMatch(e *lookup.Traced, to []string) {
-	if len(to) == 0 || e.Time < s.Since.UnixMilli() || e.Mirror && s.Owner == nil {
+	if len(to) == 0 || e.Time < s.Since.UnixMilli() || (e.Mirror && s.Owner == nil) {
 		return
 	}
-	if s.found = append(s.found, match{e, to}); s.Limit > 0 && len(s.found) > 2*s.Limit {
+	s.found = append(s.found, match{e, to})
+	if s.Limit > 0 && len(s.found) > 2*s.Limit {
 		s.trimMatches()
 	}
 }
@@ -206,7 +222,8 @@ func (s *search) trimMatches() {
 		return cmp.Or(cmp.Compare(a.Time, b.Time), cmp.Compare(a.Ring, b.Ring), cmp.Compare(a.Number, b.Number))
 	})
 	if extra := len(s.found) - s.Limit; s.Limit > 0 && extra > 0 {
-		s.found, s.More = slices.Delete(s.found, 0, extra), true
+		s.found = slices.Delete(s.found, 0, extra)
+		s.More = true
 	}
 }
 
@@ -223,7 +240,7 @@ func (s *search) matchesMessage(e *lookup.Traced) bool {
 		return e.From == ""
 	}
 	return matchesAddress(s.From, e.From) || matchesAddress(s.From, e.Author) ||
-		s.Sender != 0 && e.Outgoing && !e.Caused && findStory(e).account == s.Sender
+		(s.Sender != 0 && e.Outgoing && !e.Caused && findStory(e).account == s.Sender)
 }
 
 // selectRecipients returns the recipients of an event that match. An event before RCPT has one
@@ -245,12 +262,14 @@ func (s *search) selectRecipients(e *lookup.Traced) (to []string) {
 
 // foldAddress returns the form in which an address or a domain is compared.
 func foldAddress(s string) string {
-	if s = strings.TrimSpace(s); s == "" || s == "<>" {
+	s = strings.TrimSpace(s)
+	if s == "" || s == "<>" {
 		return s
 	}
 	s = strings.Trim(s, "<>")
 	at := strings.LastIndexByte(s, '@')
-	local, domain := strings.ReplaceAll(s[:max(at, 0)], `"`, ""), s[at+1:]
+	local := strings.ReplaceAll(s[:max(at, 0)], `"`, "")
+	domain := s[at+1:]
 	if _, key, err := lookup.CleanAddress(local, domain); err == nil {
 		return key
 	}
@@ -262,7 +281,8 @@ func foldAddress(s string) string {
 
 // matchesAddress compares an address with a pattern from foldAddress.
 func matchesAddress(pattern, address string) bool {
-	if address = foldAddress(address); address == pattern {
+	address = foldAddress(address)
+	if address == pattern {
 		return true
 	}
 	local, domain, ok := lookup.SplitAddress(address)
@@ -277,8 +297,15 @@ var skipTexts = [mailstore.TraceSkips]string{
 // appendEvents appends one Event for each recipient of a match.
 func appendEvents(ctx context.Context, r *lookup.Reader, list []Event, m match, forUser bool) ([]Event, error) {
 	e := Event{
-		Time: time.UnixMilli(m.Time).UTC(), ID: m.ID, From: m.From, Author: m.Author, Outcome: m.Outcome.String(),
-		Outgoing: m.Outgoing, Remote: m.Remote, Service: m.Service, Node: m.Node,
+		Time:     time.UnixMilli(m.Time).UTC(),
+		ID:       m.ID,
+		From:     m.From,
+		Author:   m.Author,
+		Outcome:  m.Outcome.String(),
+		Outgoing: m.Outgoing,
+		Remote:   m.Remote,
+		Service:  m.Service,
+		Node:     m.Node,
 	}
 	if m.Owner != nil {
 		e.Account = m.Owner.Address()
@@ -298,13 +325,15 @@ func appendEvents(ctx context.Context, r *lookup.Reader, list []Event, m match, 
 	var first string
 	switch {
 	case len(e.Mailboxes) > 0:
-		if first = "in " + strings.Join(e.Mailboxes, ", "); m.Outcome != mailstore.TraceJunk {
+		first = "in " + strings.Join(e.Mailboxes, ", ")
+		if m.Outcome != mailstore.TraceJunk {
 			e.Outcome = mailstore.TraceDelivered.String()
 		}
 	case m.Ring == mailstore.RingReceived && m.Outcome != mailstore.TraceRedirected:
 		e.Outcome = mailstore.TraceDiscarded.String()
 	case m.Skip != mailstore.NotSkipped:
-		e.Outcome, first = "not "+e.Outcome, skipTexts[m.Skip]
+		e.Outcome = "not " + e.Outcome
+		first = skipTexts[m.Skip]
 	case m.Hold != mailstore.NotHeld:
 		e.Outcome, first = "held", m.Hold.String()
 	}
@@ -314,7 +343,8 @@ func appendEvents(ctx context.Context, r *lookup.Reader, list []Event, m match, 
 		return nil, fmt.Errorf("queue entry %s: %w", m.ID, err)
 	}
 	for _, e.To = range m.to {
-		if list = append(list, e); entry != nil {
+		list = append(list, e)
+		if entry != nil {
 			list = appendChanges(list, e, m.Hold, entry)
 		}
 	}
@@ -326,8 +356,12 @@ func appendEvents(ctx context.Context, r *lookup.Reader, list []Event, m match, 
 func appendChanges(list []Event, e Event, hold mailstore.Hold, entry *lookup.Entry) []Event {
 	queued := e.Time
 	add := func(ms int64, outcome, detail string) {
-		e.Time, e.Outcome, e.Detail = time.UnixMilli(max(ms, queued.UnixMilli())).UTC(), outcome, detail
-		e.Node, e.Remote, e.Service = "", "", "queue"
+		e.Time = time.UnixMilli(max(ms, queued.UnixMilli())).UTC()
+		e.Outcome = outcome
+		e.Detail = detail
+		e.Node = ""
+		e.Remote = ""
+		e.Service = "queue"
 		list = append(list, e)
 	}
 	if entry.Released != 0 {

@@ -10,5 +10,8 @@ import (
 // NewGate returns a gate for so many connections in all, and so many strangers of one address.
 func NewGate(connections, perAddress int) *admission.Gate {
 	limits := admission.Limits{Connections: connections, Strangers: 4 * connections, PerAddress: perAddress}
-	return admission.New(admission.Config{Limits: func() admission.Limits { return limits }, Log: slog.New(slog.DiscardHandler)})
+	return admission.New(admission.Config{
+		Limits: func() admission.Limits { return limits },
+		Log:    slog.New(slog.DiscardHandler),
+	})
 }

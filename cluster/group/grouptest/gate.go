@@ -21,7 +21,12 @@ type Gate struct {
 
 // NewGate returns a gate that has nothing.
 func NewGate() *Gate {
-	return &Gate{have: map[cluster.BodyID]bool{}, pins: map[cluster.BodyID]int{}, missing: map[cluster.BodyID]bool{}, changed: make(chan struct{})}
+	return &Gate{
+		have:    map[cluster.BodyID]bool{},
+		pins:    map[cluster.BodyID]int{},
+		missing: map[cluster.BodyID]bool{},
+		changed: make(chan struct{}),
+	}
 }
 
 // Put makes a body durable here.
@@ -35,16 +40,32 @@ func (g *Gate) Put(id cluster.BodyID) {
 }
 
 // SetFull and SetComplete set what HasSpace and Complete answer.
-func (g *Gate) SetFull(full bool) { g.mu.Lock(); g.full = full; g.mu.Unlock() }
+func (g *Gate) SetFull(full bool) {
+	g.mu.Lock()
+	g.full = full
+	g.mu.Unlock()
+}
 
 // SetComplete sets what Complete answers while nothing is missing.
-func (g *Gate) SetComplete(w bool) { g.mu.Lock(); g.incomplete = !w; g.mu.Unlock() }
+func (g *Gate) SetComplete(w bool) {
+	g.mu.Lock()
+	g.incomplete = !w
+	g.mu.Unlock()
+}
 
 // Missing returns how many bodies wait to be fetched.
-func (g *Gate) Missing() int { g.mu.Lock(); defer g.mu.Unlock(); return len(g.missing) }
+func (g *Gate) Missing() int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return len(g.missing)
+}
 
 // Pinned returns how many bodies are pinned.
-func (g *Gate) Pinned() int { g.mu.Lock(); defer g.mu.Unlock(); return len(g.pins) }
+func (g *Gate) Pinned() int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return len(g.pins)
+}
 
 // Present implements cluster.Gate. A body without a pin counts as absent, so that
 // Ensure reports the mistake.
@@ -108,7 +129,8 @@ func (g *Gate) Pin(_ cluster.GroupID, refs []cluster.BodyRef) func() {
 			g.mu.Lock()
 			defer g.mu.Unlock()
 			for _, r := range refs {
-				if g.pins[r.ID]--; g.pins[r.ID] == 0 {
+				g.pins[r.ID]--
+				if g.pins[r.ID] == 0 {
 					delete(g.pins, r.ID)
 				}
 			}

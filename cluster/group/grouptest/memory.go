@@ -98,8 +98,10 @@ type packet struct {
 
 func (n *Net) delayWrites(raw net.Conn, from, to cluster.NodeID) net.Conn {
 	c := &delayedConn{
-		Conn: raw, arrival: func() time.Time { return n.arrival(from, to) },
-		sent: make(chan packet, 256), closed: make(chan struct{}),
+		Conn:    raw,
+		arrival: func() time.Time { return n.arrival(from, to) },
+		sent:    make(chan packet, 256),
+		closed:  make(chan struct{}),
 	}
 	go func() {
 		defer c.Close()

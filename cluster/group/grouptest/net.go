@@ -34,8 +34,10 @@ type Net struct {
 // NewNet returns a network without nodes.
 func NewNet() *Net {
 	return &Net{
-		nodes: map[cluster.NodeID]*Node{}, cut: map[[2]cluster.NodeID]bool{}, closed: map[[2]cluster.NodeID]bool{},
-		conns: map[*conn][2]cluster.NodeID{},
+		nodes:  map[cluster.NodeID]*Node{},
+		cut:    map[[2]cluster.NodeID]bool{},
+		closed: map[[2]cluster.NodeID]bool{},
+		conns:  map[*conn][2]cluster.NodeID{},
 	}
 }
 

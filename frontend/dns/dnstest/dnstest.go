@@ -46,7 +46,8 @@ func StartAt(t testing.TB, addr, zone string) *Server {
 	}
 	s.Addr = tcp.Addr().String()
 	for _, server := range []*dns.Server{{Listener: tcp}, {PacketConn: udp}} {
-		started, ended := make(chan struct{}), make(chan error, 1)
+		started := make(chan struct{})
+		ended := make(chan error, 1)
 		server.Handler = dns.HandlerFunc(s.serve)
 		server.NotifyStartedFunc = func() { close(started) }
 		go func() { ended <- server.ActivateAndServe() }()
@@ -67,10 +68,12 @@ func StartAt(t testing.TB, addr, zone string) *Server {
 // listenUDPAndTCP finds a port that is free for both protocols.
 func listenUDPAndTCP(addr string) (tcp net.Listener, udp net.PacketConn, err error) {
 	for range 100 {
-		if tcp, err = net.Listen("tcp", addr); err != nil {
+		tcp, err = net.Listen("tcp", addr)
+		if err != nil {
 			break
 		}
-		if udp, err = net.ListenPacket("udp", tcp.Addr().String()); err == nil {
+		udp, err = net.ListenPacket("udp", tcp.Addr().String())
+		if err == nil {
 			break
 		}
 		tcp.Close()
@@ -100,7 +103,9 @@ func (s *Server) Set(zone string) {
 func (s *Server) Remove(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.records = slices.DeleteFunc(s.records, func(rr dns.RR) bool { return rr.Header().Name == dns.CanonicalName(name) })
+	s.records = slices.DeleteFunc(s.records, func(rr dns.RR) bool {
+		return rr.Header().Name == dns.CanonicalName(name)
+	})
 }
 
 // Secure sets the AD bit for a name and the names below it. The longest name decides;
@@ -185,12 +190,15 @@ func (s *Server) answerQuery(query *dns.Msg) *dns.Msg {
 	defer s.mu.Unlock()
 	s.queries++
 	reply := new(dns.Msg).SetReply(query)
-	reply.RecursionAvailable, reply.AuthenticatedData = true, true
-	name, kind := dns.CanonicalName(query.Question[0].Name), query.Question[0].Qtype
+	reply.RecursionAvailable = true
+	reply.AuthenticatedData = true
+	name := dns.CanonicalName(query.Question[0].Name)
+	kind := query.Question[0].Qtype
 	if code := s.faults[dns.TypeToString[kind]+" "+name]; code == Silence {
 		return nil
 	} else if code != "" {
-		reply.Rcode, reply.AuthenticatedData = dns.StringToRcode[code], false
+		reply.Rcode = dns.StringToRcode[code]
+		reply.AuthenticatedData = false
 		return reply
 	}
 	for range 20 {
@@ -210,7 +218,8 @@ func (s *Server) answerQuery(query *dns.Msg) *dns.Msg {
 				continue
 			}
 			if h.Rrtype == kind {
-				reply.Answer, found = append(reply.Answer, rr), true
+				reply.Answer = append(reply.Answer, rr)
+				found = true
 			} else if alias, ok := rr.(*dns.CNAME); ok {
 				reply.Answer, next = append(reply.Answer, rr), dns.CanonicalName(alias.Target)
 			}

@@ -87,10 +87,10 @@ func (c *Conn) receive() error {
 	if n > 0 {
 		return nil
 	}
-	if err == nil {
-		err = io.ErrNoProgress
+	if err != nil {
+		return err
 	}
-	return err
+	return io.ErrNoProgress
 }
 
 // releaseCompressor releases the compressor while the connection waits for the peer.

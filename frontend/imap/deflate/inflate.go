@@ -118,7 +118,9 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 				z.step = stepStoredLen
 			case 1:
 				t := fixed()
-				z.lit, z.dst, z.step = t.lit, t.dst, stepSymbols
+				z.lit = t.lit
+				z.dst = t.dst
+				z.step = stepSymbols
 			case 2:
 				z.own = tablePool.Get().(*tables)
 				z.step = stepTable
@@ -142,7 +144,9 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 			}
 			if z.nbits == 0 {
 				c := copy(dst[n:], src[m:min(len(src), m+z.left)])
-				n, m, z.left = n+c, m+c, z.left-c
+				n = n + c
+				m = m + c
+				z.left = z.left - c
 			}
 			if z.left > 0 {
 				return n, m, nil
@@ -168,7 +172,8 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 			}
 			// The code-length table temporarily uses the memory of the literal table.
 			var ok bool
-			if z.own.lit, ok = buildTables(z.own.lit, z.clens[:], lenMeaning[:], lenRoot); !ok {
+			z.own.lit, ok = buildTables(z.own.lit, z.clens[:], lenMeaning[:], lenRoot)
+			if !ok {
 				return n, m, corruptError("code of the code lengths")
 			}
 			z.at, z.step = 0, stepLens
@@ -183,7 +188,8 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 			z.step = stepSymbols
 		case stepSymbols:
 			if len(src)-m >= 8 && len(dst)-n > maxMatch {
-				if n, m, err = z.decodeFast(dst, src, n, m); err != nil {
+				n, m, err = z.decodeFast(dst, src, n, m)
+				if err != nil {
 					return n, m, err
 				}
 				if z.step != stepSymbols {
@@ -191,7 +197,8 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 				}
 			}
 			var more bool
-			if n, more, err = z.decodeSymbol(dst, n, src, &m); err != nil || !more {
+			n, more, err = z.decodeSymbol(dst, n, src, &m)
+			if err != nil || !more {
 				return n, m, err
 			}
 		case stepMatch:
@@ -201,7 +208,8 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 			c := min(z.left, len(dst)-n)
 			z.copyMatch(dst, n, z.dist, c)
 			n += c
-			if z.left -= c; z.left == 0 {
+			z.left -= c
+			if z.left == 0 {
 				z.step = stepSymbols
 			}
 		case stepEnd:
@@ -269,10 +277,12 @@ func (z *Inflater) buildCodeTables() error {
 		return corruptError("a block without an end")
 	}
 	var ok bool
-	if t.lit, ok = buildTables(t.lit, t.lens[:z.nlit], litMeaning[:], litRoot); !ok {
+	t.lit, ok = buildTables(t.lit, t.lens[:z.nlit], litMeaning[:], litRoot)
+	if !ok {
 		return corruptError("code of the literals and lengths")
 	}
-	if t.dst, ok = buildTables(t.dst, t.lens[z.nlit:z.nlit+z.ndst], dstMeaning[:], dstRoot); !ok {
+	t.dst, ok = buildTables(t.dst, t.lens[z.nlit:z.nlit+z.ndst], dstMeaning[:], dstRoot)
+	if !ok {
 		return corruptError("code of the distances")
 	}
 	z.lit, z.dst = t.lit, t.dst
@@ -445,6 +455,7 @@ func (z *Inflater) decodeFast(dst, src []byte, n, m int) (int, int, error) {
 		}
 		n += length
 	}
-	z.bitBuffer, z.nbits = bitBuffer&(1<<nbits-1), nbits
+	z.bitBuffer = bitBuffer & (1<<nbits - 1)
+	z.nbits = nbits
 	return n, m, err
 }

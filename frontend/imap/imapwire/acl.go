@@ -48,9 +48,11 @@ func (s *Scanner) SetACL() (a SetACL) {
 	a.Rights = string(s.Astring())
 	switch {
 	case strings.HasPrefix(a.Rights, "+"):
-		a.Mode, a.Rights = goimap.StoreFlagsAdd, a.Rights[1:]
+		a.Mode = goimap.StoreFlagsAdd
+		a.Rights = a.Rights[1:]
 	case strings.HasPrefix(a.Rights, "-"):
-		a.Mode, a.Rights = goimap.StoreFlagsDel, a.Rights[1:]
+		a.Mode = goimap.StoreFlagsDel
+		a.Rights = a.Rights[1:]
 	}
 	return a
 }

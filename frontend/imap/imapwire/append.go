@@ -94,7 +94,8 @@ func (s *Scanner) appendSoFar() (mailbox string, message int, err error) {
 	for s.ok() && !r.stopped {
 		s.SP()
 		r.readMessage()
-		if message++; message > maxAppend {
+		message++
+		if message > maxAppend {
 			s.Fail("too many messages")
 		}
 	}
@@ -185,13 +186,15 @@ func (r *appendReader) readCatenateParts() []CatPart {
 				r.stopped, r.url = true, true
 				return nil
 			}
-			if p.URL = string(s.Astring()); len(p.URL) > maxURL {
+			p.URL = string(s.Astring())
+			if len(p.URL) > maxURL {
 				s.Fail("URL too long")
 			}
 		default:
 			s.Fail("unknown part")
 		}
-		if parts = append(parts, p); len(parts) > maxParts {
+		parts = append(parts, p)
+		if len(parts) > maxParts {
 			s.Fail("too many parts")
 		}
 		if !r.shouldContinue() || s.Take(')') {

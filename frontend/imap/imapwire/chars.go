@@ -16,7 +16,9 @@ const (
 
 var classes = func() (t [256]uint8) {
 	for c := 0x20; c < 0x7f; c++ {
-		atom, resp, wild := true, c == ']', c == '%' || c == '*'
+		atom := true
+		resp := c == ']'
+		wild := c == '%' || c == '*'
 		switch c {
 		case '(', ')', '{', ' ', '%', '*', '"', '\\', ']':
 			atom = false

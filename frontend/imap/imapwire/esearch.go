@@ -52,7 +52,8 @@ func (q *MultiSearch) readSources(s *Scanner) {
 			src.Mailboxes = s.oneOrMore()
 		}
 		q.Sources = append(q.Sources, src)
-		if names += len(src.Mailboxes); names > maxNotifyNames || len(q.Sources) > maxNotifyGroups {
+		names += len(src.Mailboxes)
+		if names > maxNotifyNames || len(q.Sources) > maxNotifyGroups {
 			s.Fail("too many sources")
 		}
 	})

@@ -169,7 +169,11 @@ func (f *Fetch) readItem(s *Scanner) {
 	case "RFC822":
 		f.Atts = append(f.Atts, FetchAtt{FetchSection, &Section{Name: "RFC822"}})
 	case "RFC822.HEADER":
-		f.Atts = append(f.Atts, FetchAtt{FetchSection, &Section{Name: "RFC822.HEADER", Text: goimap.PartSpecifierHeader, Peek: true}})
+		f.Atts = append(f.Atts, FetchAtt{FetchSection, &Section{
+			Name: "RFC822.HEADER",
+			Text: goimap.PartSpecifierHeader,
+			Peek: true,
+		}})
 	case "RFC822.TEXT":
 		f.Atts = append(f.Atts, FetchAtt{FetchSection, &Section{Name: "RFC822.TEXT", Text: goimap.PartSpecifierText}})
 	default:
@@ -243,7 +247,8 @@ func (f *Fetch) readSection(s *Scanner, item FetchItem, peek bool) {
 }
 
 func (sec *Section) readSpecifier(s *Scanner) {
-	switch sec.Text = goimap.PartSpecifier(s.Letters()); sec.Text {
+	sec.Text = goimap.PartSpecifier(s.Letters())
+	switch sec.Text {
 	case goimap.PartSpecifierHeader, goimap.PartSpecifierText:
 	case goimap.PartSpecifierMIME:
 		if len(sec.Path) == 0 {

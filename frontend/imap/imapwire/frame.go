@@ -202,10 +202,10 @@ func (rd *Reader) fill() error {
 	if n > 0 {
 		return nil
 	}
-	if err == nil {
-		err = io.ErrNoProgress
+	if err != nil {
+		return err
 	}
-	return err
+	return io.ErrNoProgress
 }
 
 // ReadAhead fills the buffer from readArrived, until that returns no bytes.
@@ -345,7 +345,8 @@ func (rd *Reader) skipLine(tail []byte, drain *int64) ([]byte, error) {
 			b = b[:i+1]
 		}
 		rd.r += len(b)
-		if *drain -= int64(len(b)); *drain < 0 {
+		*drain -= int64(len(b))
+		if *drain < 0 {
 			return nil, ErrTooMuch
 		}
 		tail = append(tail, b...)
@@ -359,7 +360,8 @@ func (rd *Reader) skipLine(tail []byte, drain *int64) ([]byte, error) {
 }
 
 func (rd *Reader) skip(n int64, drain *int64) error {
-	if *drain -= n; *drain < 0 {
+	*drain -= n
+	if *drain < 0 {
 		return ErrTooMuch
 	}
 	for n > 0 {
@@ -397,10 +399,10 @@ func (rd *Reader) readFull(p []byte) error {
 		n += m
 		rd.received += int64(m)
 		if m == 0 {
-			if err == nil {
-				err = io.ErrNoProgress
+			if err != nil {
+				return err
 			}
-			return err
+			return io.ErrNoProgress
 		}
 	}
 	return nil
@@ -438,7 +440,8 @@ func (rd *Reader) ReadFrame(f *Frame, policy LiteralPolicy) error {
 		line := f.Text[start:]
 		if refused != nil {
 			var err error
-			if tail, err = rd.skipLine(tail, &drain); err != nil {
+			tail, err = rd.skipLine(tail, &drain)
+			if err != nil {
 				return err
 			}
 			line = tail
@@ -475,11 +478,13 @@ func (rd *Reader) ReadFrame(f *Frame, policy LiteralPolicy) error {
 			if err := rd.readFull(l.Data[have:]); err != nil {
 				return err
 			}
-			if have = len(l.Data); int64(have) == l.Size {
+			have = len(l.Data)
+			if int64(have) == l.Size {
 				f.Literals = append(f.Literals, l)
 				break
 			}
-			if l.Data, refused = l.Grow(l.Data); refused != nil {
+			l.Data, refused = l.Grow(l.Data)
+			if refused != nil {
 				clear(f.Literals) // their memory is not held while the rest is skipped
 				if err := rd.skip(l.Size-int64(have), &drain); err != nil {
 					return err
@@ -532,7 +537,8 @@ func trailingLiteral(line []byte) (Literal, bool) {
 	}
 	var scale, digits int64 = 1, 0
 	for ; i >= 0 && b[i] >= '0' && b[i] <= '9'; i-- {
-		if digits++; digits > 18 {
+		digits++
+		if digits > 18 {
 			// This is still a literal, but too large ever to be accepted.
 			l.Size = 1 << 62
 			continue

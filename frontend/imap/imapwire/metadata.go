@@ -33,7 +33,8 @@ func (s *Scanner) GetMetadata() (g GetMetadata) {
 		at := s.pos
 		s.pos++
 		w := s.PeekWord()
-		if s.pos = at; w == "MAXSIZE" || w == "DEPTH" {
+		s.pos = at
+		if w == "MAXSIZE" || w == "DEPTH" {
 			s.metadataOptions(&g)
 			s.SP()
 		}
@@ -80,7 +81,8 @@ func (s *Scanner) readEntries() (names []string) {
 		return []string{string(s.Astring())}
 	}
 	s.List(func() {
-		if names = append(names, string(s.Astring())); len(names) > maxEntries {
+		names = append(names, string(s.Astring()))
+		if len(names) > maxEntries {
 			s.Fail("too many entries")
 		}
 	})
@@ -108,7 +110,8 @@ func (s *Scanner) SetMetadata() (mailbox string, values []MetadataValue) {
 		case s.Word() != "NIL":
 			s.Fail("expected a string or NIL")
 		}
-		if values = append(values, v); len(values) > maxEntries {
+		values = append(values, v)
+		if len(values) > maxEntries {
 			s.Fail("too many entries")
 		}
 	})

@@ -77,7 +77,8 @@ func (s *Scanner) Notify() (n Notify) {
 	names, selected := 0, false
 	for s.ok() {
 		g := s.notifyGroup(&n)
-		if names += len(g.Mailboxes); names > maxNotifyNames || len(n.Groups) >= maxNotifyGroups {
+		names += len(g.Mailboxes)
+		if names > maxNotifyNames || len(n.Groups) >= maxNotifyGroups {
 			s.Fail("too many mailboxes or event groups")
 		}
 		if g.Filter <= NotifySelectedDelayed {
@@ -130,7 +131,8 @@ func (s *Scanner) oneOrMore() (names []string) {
 		return []string{s.Mailbox()}
 	}
 	s.List(func() {
-		if names = append(names, s.Mailbox()); len(names) > maxNotifyNames {
+		names = append(names, s.Mailbox())
+		if len(names) > maxNotifyNames {
 			s.Fail("too many mailboxes")
 		}
 	})
@@ -146,7 +148,8 @@ func (s *Scanner) notifyEvents(n *Notify, g *NotifyGroup) {
 	var unknown bool
 	count := 0
 	s.List(func() {
-		if count++; count > maxNotifyEvents {
+		count++
+		if count > maxNotifyEvents {
 			s.Fail("too many events")
 		}
 		switch s.Word() {

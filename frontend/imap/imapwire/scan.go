@@ -102,7 +102,8 @@ func (s *Scanner) End() error {
 }
 
 func (s *Scanner) enterNesting() bool {
-	if s.depth++; s.depth > MaxDepth {
+	s.depth++
+	if s.depth > MaxDepth {
 		s.Fail("nested too deeply")
 		return false
 	}
@@ -170,7 +171,7 @@ func (s *Scanner) Letters() string {
 	start := s.pos
 	for s.pos < len(s.b) {
 		c := s.b[s.pos]
-		if !(c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '.' || c == '-') {
+		if !((c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' || c == '-') {
 			break
 		}
 		s.pos++
@@ -253,7 +254,7 @@ func (s *Scanner) Literal() *Literal {
 // AtLiteral reports whether a literal announcement comes next. In a frame passed to a
 // LiteralPolicy, it is the pending literal. An atom may also begin with "~".
 func (s *Scanner) AtLiteral() bool {
-	return s.Peek('{') || s.Peek('~') && s.pos+1 < len(s.b) && s.b[s.pos+1] == '{'
+	return s.Peek('{') || (s.Peek('~') && s.pos+1 < len(s.b) && s.b[s.pos+1] == '{')
 }
 
 // Octets reads a string: quoted or literal. The bytes are shared with the
@@ -334,7 +335,7 @@ func (s *Scanner) astring(class uint8) []byte {
 	at := s.pos
 	a := s.readRun(class)
 	// 8-bit atoms are invalid, but clients use them for names from a UTF-8 LIST.
-	for s.ok() && s.pos < len(s.b) && (classes[s.b[s.pos]]&class != 0 || s.b[s.pos] >= 0x80 && s.UTF8) {
+	for s.ok() && s.pos < len(s.b) && (classes[s.b[s.pos]]&class != 0 || (s.b[s.pos] >= 0x80 && s.UTF8)) {
 		s.pos++
 		a = s.b[at:s.pos]
 	}
@@ -382,7 +383,8 @@ func (s *Scanner) decodeMailbox(raw []byte) string {
 	name := string(raw)
 	if !s.UTF8 {
 		var ok bool
-		if name, ok = DecodeUTF7(name); !ok {
+		name, ok = DecodeUTF7(name)
+		if !ok {
 			s.err = &SyntaxError{Text: "mailbox name is not valid modified UTF-7", BadName: true}
 			return ""
 		}

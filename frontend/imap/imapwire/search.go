@@ -81,7 +81,8 @@ type Partial struct {
 // Of returns the selected positions in a result of n items as a zero-based, half-open
 // range, which may be empty.
 func (p Partial) Of(n int) (from, to int) {
-	a, b := int64(min(p.First, p.Last)), int64(max(p.First, p.Last))
+	a := int64(min(p.First, p.Last))
+	b := int64(max(p.First, p.Last))
 	if p.FromEnd {
 		a, b = int64(n)+1-b, int64(n)+1-a
 	}
@@ -311,7 +312,8 @@ func (s *Scanner) searchKey(q *Search) SearchKey {
 		return SearchKey{}
 	}
 	defer s.leaveNesting()
-	if q.keys++; q.keys > maxKeys {
+	q.keys++
+	if q.keys > maxKeys {
 		s.Fail("too many search keys")
 		return SearchKey{}
 	}
@@ -326,7 +328,7 @@ func (s *Scanner) searchKey(q *Search) SearchKey {
 		s.Need(')')
 		return k
 	}
-	if c := s.peek(); c >= '0' && c <= '9' || c == '*' || c == '$' {
+	if c := s.peek(); (c >= '0' && c <= '9') || c == '*' || c == '$' {
 		q.Numbered = q.Numbered || c != '$'
 		q.Saved = q.Saved || c == '$'
 		return SearchKey{Op: SearchSeq, Set: s.NumSet()}

@@ -53,7 +53,8 @@ func (s *Scanner) readQResync() *QResync {
 	s.Need('(')
 	q.UIDValidity = s.NZNumber()
 	s.SP()
-	if q.ModSeq = s.Number64(); q.ModSeq == 0 {
+	q.ModSeq = s.Number64()
+	if q.ModSeq == 0 {
 		s.Fail("modification sequence must not be zero")
 	}
 	if s.Peek(' ') {

@@ -47,15 +47,18 @@ func (s *Scanner) Sort() (q Sort) {
 	s.List(func() {
 		var k SortKey
 		word := s.Word()
-		if k.Reverse = word == "REVERSE"; k.Reverse {
+		k.Reverse = word == "REVERSE"
+		if k.Reverse {
 			s.SP()
 			word = s.Word()
 		}
-		if k.Kind = sortKinds[word]; k.Kind == 0 {
+		k.Kind = sortKinds[word]
+		if k.Kind == 0 {
 			s.Fail("unknown sort key")
 		}
 		q.Relevancy = q.Relevancy || k.Kind == SortRelevancy
-		if q.Keys = append(q.Keys, k); len(q.Keys) > maxSortKeys {
+		q.Keys = append(q.Keys, k)
+		if len(q.Keys) > maxSortKeys {
 			s.Fail("too many sort keys")
 		}
 	})
@@ -70,7 +73,8 @@ func (s *Scanner) Sort() (q Sort) {
 // always.
 func (q *Search) readCriteria(s *Scanner) {
 	s.SP()
-	if q.Charset = strings.ToUpper(string(s.Astring())); q.Charset == "" {
+	q.Charset = strings.ToUpper(string(s.Astring()))
+	if q.Charset == "" {
 		s.Fail("expected a charset")
 	}
 	s.SP()

@@ -24,13 +24,14 @@ func ParseMessageURL(url string) (u MessageURL, ok bool) {
 	}
 	// The mailbox may have slashes of its own: it ends before "/;UID=".
 	path, rest, ok := cutFold(url, ";uid=")
-	if !ok || path != "" && path[len(path)-1] != '/' {
+	if !ok || (path != "" && path[len(path)-1] != '/') {
 		return u, false
 	}
 	path = strings.TrimPrefix(strings.TrimSuffix(path, "/"), "/")
 	box, validity, given := cutFold(path, ";uidvalidity=")
 	if given {
-		if u.UIDValidity, ok = urlNumber(validity); !ok || box == "" {
+		u.UIDValidity, ok = urlNumber(validity)
+		if !ok || box == "" {
 			return u, false
 		}
 	}
@@ -42,7 +43,8 @@ func ParseMessageURL(url string) (u MessageURL, ok bool) {
 		u.Mailbox = CanonicalName(name)
 	}
 	uid, rest, more := strings.Cut(rest, "/")
-	if u.UID, ok = urlNumber(uid); !ok {
+	u.UID, ok = urlNumber(uid)
+	if !ok {
 		return u, false
 	}
 	section, partial := "", ""
@@ -53,7 +55,9 @@ func ParseMessageURL(url string) (u MessageURL, ok bool) {
 		}
 	}
 	if more && hasPrefixFold(rest, ";partial=") {
-		partial, rest, more = rest[len(";partial="):], "", false
+		partial = rest[len(";partial="):]
+		rest = ""
+		more = false
 		if partial == "" {
 			return u, false
 		}
@@ -84,11 +88,13 @@ func urlSection(section, partial string) (*Section, bool) {
 	off, length, both := strings.Cut(partial, ".")
 	sec.Partial, sec.Length = true, 1<<63-1
 	var err error
-	if sec.Offset, err = strconv.ParseUint(off, 10, 63); err != nil {
+	sec.Offset, err = strconv.ParseUint(off, 10, 63)
+	if err != nil {
 		return nil, false
 	}
 	if both {
-		if sec.Length, err = strconv.ParseUint(length, 10, 63); err != nil || sec.Length == 0 {
+		sec.Length, err = strconv.ParseUint(length, 10, 63)
+		if err != nil || sec.Length == 0 {
 			return nil, false
 		}
 	}

@@ -75,7 +75,8 @@ func DecodeUTF7(s string) (string, bool) {
 					return "", false
 				}
 				u += 2
-				if r = utf16.DecodeRune(r, rune(units[u])<<8|rune(units[u+1])); r == utf8.RuneError {
+				r = utf16.DecodeRune(r, rune(units[u])<<8|rune(units[u+1]))
+				if r == utf8.RuneError {
 					return "", false
 				}
 			} else if r >= 0x20 && r < 0x7f {

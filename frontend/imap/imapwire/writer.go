@@ -13,7 +13,10 @@ import (
 // writeBuffer is how much is collected before it is sent.
 const writeBuffer = 32 << 10
 
-var outBuffers = sync.Pool{New: func() any { b := make([]byte, 0, writeBuffer+4<<10); return &b }}
+var outBuffers = sync.Pool{New: func() any {
+	b := make([]byte, 0, writeBuffer+4<<10)
+	return &b
+}}
 
 // Writer builds responses and buffers them until Flush or until the buffer is full.
 // After an error it sends nothing more, and Err returns the error. A writer without
@@ -132,7 +135,11 @@ func (w *Writer) CRLF() { w.str("\r\n") }
 func (w *Writer) SP() *Writer { return w.str(" ") }
 
 // Open begins a parenthesized list.
-func (w *Writer) Open() *Writer { w.str("("); w.first = true; return w }
+func (w *Writer) Open() *Writer {
+	w.str("(")
+	w.first = true
+	return w
+}
 
 // Close ends a parenthesized list.
 func (w *Writer) Close() *Writer { return w.str(")") }
@@ -242,7 +249,9 @@ func (w *Writer) Status(tag string, status goimap.StatusResponseType, code goima
 // AppendString appends a string, quoted or as a literal. A NUL, which no
 // string may hold, is left out.
 func AppendString(dst []byte, s string, utf8ok bool) []byte {
-	quotable, ascii, nul := len(s) <= 1000, true, false
+	quotable := len(s) <= 1000
+	ascii := true
+	nul := false
 	for i := range len(s) {
 		switch c := s[i]; {
 		case c == 0:
@@ -262,7 +271,7 @@ func AppendString(dst []byte, s string, utf8ok bool) []byte {
 		}
 		return AppendString(dst, string(clean), utf8ok)
 	}
-	if quotable && (ascii || utf8ok && utf8.ValidString(s)) {
+	if quotable && (ascii || (utf8ok && utf8.ValidString(s))) {
 		dst = append(dst, '"')
 		for i := range len(s) {
 			if c := s[i]; c == '"' || c == '\\' {

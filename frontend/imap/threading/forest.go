@@ -50,8 +50,14 @@ type Message struct {
 
 func (f *Forest) addNode(m Message) int32 {
 	f.nodes = append(f.nodes, threadNode{
-		parent: none, child: none, next: none, last: none,
-		uid: m.UID, date: m.Date, reply: m.Reply, subject: m.Subject,
+		parent:  none,
+		child:   none,
+		next:    none,
+		last:    none,
+		uid:     m.UID,
+		date:    m.Date,
+		reply:   m.Reply,
+		subject: m.Subject,
 	})
 	return int32(len(f.nodes) - 1)
 }
@@ -66,7 +72,10 @@ func (f *Forest) Add(m Message, refs []uint64) {
 			f.byID[m.ID] = n
 		} else if f.nodes[at].uid == 0 {
 			n = at
-			f.nodes[n].uid, f.nodes[n].date, f.nodes[n].reply, f.nodes[n].subject = m.UID, m.Date, m.Reply, m.Subject
+			f.nodes[n].uid = m.UID
+			f.nodes[n].date = m.Date
+			f.nodes[n].reply = m.Reply
+			f.nodes[n].subject = m.Subject
 		}
 	}
 	if n == none {
@@ -90,7 +99,7 @@ func (f *Forest) Add(m Message, refs []uint64) {
 		f.unlink(n)
 		return
 	}
-	if f.nodes[n].parent == last || f.nodes[n].parent != none && f.steps < 0 {
+	if f.nodes[n].parent == last || (f.nodes[n].parent != none && f.steps < 0) {
 		return
 	}
 	if f.isAncestor(n, last) {
@@ -114,7 +123,8 @@ func (f *Forest) isAncestor(n, m int32) bool {
 		if m == n {
 			return true
 		}
-		if f.steps--; f.steps < 0 {
+		f.steps--
+		if f.steps < 0 {
 			return true
 		}
 	}
@@ -123,7 +133,8 @@ func (f *Forest) isAncestor(n, m int32) bool {
 
 // linkChild makes n, which has no parent, the last child of another.
 func (f *Forest) linkChild(n, parent int32) {
-	f.nodes[n].parent, f.nodes[n].next = parent, none
+	f.nodes[n].parent = parent
+	f.nodes[n].next = none
 	p := &f.nodes[parent]
 	if p.last == none {
 		p.child = n
@@ -219,7 +230,7 @@ func (f *Forest) pruneDummies() {
 		var kids []int32
 		for k := f.nodes[n].child; k != none; k = f.nodes[k].next {
 			d := &f.nodes[k]
-			if d.uid != 0 || n == root && d.child != d.last {
+			if d.uid != 0 || (n == root && d.child != d.last) {
 				kids = append(kids, k)
 				continue
 			}
@@ -344,7 +355,7 @@ func (f *Forest) bySubject() {
 			continue
 		}
 		old, ok := table[k]
-		if !ok || f.nodes[old].uid != 0 && (f.nodes[n].uid == 0 || f.nodes[old].reply && !f.nodes[n].reply) {
+		if !ok || (f.nodes[old].uid != 0 && (f.nodes[n].uid == 0 || (f.nodes[old].reply && !f.nodes[n].reply))) {
 			table[k] = n
 		}
 	}
@@ -360,7 +371,8 @@ func (f *Forest) bySubject() {
 		if into == n {
 			continue
 		}
-		here, there := f.nodes[n].uid != 0, f.nodes[into].uid != 0
+		here := f.nodes[n].uid != 0
+		there := f.nodes[into].uid != 0
 		switch {
 		case !here && !there:
 			kids := slices.Clone(f.children(n))

@@ -29,7 +29,8 @@ func shortenLines(raw []byte) []byte {
 func (s *shortener) shortenPart(p *message.Part, whole bool) {
 	var body []byte
 	var encoding string // the new one, if it changes
-	if old := p.Body.Of(s.raw); (p.Kind == message.Leaf || p.Kind == message.Message && s.parts[p.Child].Made) && hasLongLine(old) {
+	old := p.Body.Of(s.raw)
+	if (p.Kind == message.Leaf || (p.Kind == message.Message && s.parts[p.Child].Made)) && hasLongLine(old) {
 		body, encoding = encodeBody(p, old)
 	}
 	at, version := p.Header.Off, false
@@ -77,12 +78,13 @@ func encodeBody(p *message.Part, body []byte) (out []byte, encoding string) {
 	case equalsASCII(e, "quoted-printable"):
 		for line := range bytes.Lines(body) {
 			text, ended := bytes.CutSuffix(line, crlf)
-			if out = appendSoftBroken(out, bytes.TrimRight(text, " \t")); ended {
+			out = appendSoftBroken(out, bytes.TrimRight(text, " \t"))
+			if ended {
 				out = append(out, crlf...)
 			}
 		}
 		return out, ""
-	case len(e) > 0 && !equalsASCII(e, "7bit") && !equalsASCII(e, "8bit") && !equalsASCII(e, "binary") || p.Kind != message.Leaf:
+	case (len(e) > 0 && !equalsASCII(e, "7bit") && !equalsASCII(e, "8bit") && !equalsASCII(e, "binary")) || p.Kind != message.Leaf:
 		return nil, ""
 	case !equalsASCII(p.Type, "text"):
 		return appendBroken(nil, base64.StdEncoding.AppendEncode(nil, body)), "base64"
@@ -92,14 +94,15 @@ func encodeBody(p *message.Part, body []byte) (out []byte, encoding string) {
 		text, ended := bytes.CutSuffix(line, crlf)
 		quoted = quoted[:0]
 		for i, c := range text {
-			if c > ' ' && c <= '~' && c != '=' || (c == ' ' || c == '\t') && i < len(text)-1 {
+			if (c > ' ' && c <= '~' && c != '=') || ((c == ' ' || c == '\t') && i < len(text)-1) {
 				quoted = append(quoted, c)
 			} else {
 				const hex = "0123456789ABCDEF"
 				quoted = append(quoted, '=', hex[c>>4], hex[c&15])
 			}
 		}
-		if out = appendSoftBroken(out, quoted); ended {
+		out = appendSoftBroken(out, quoted)
+		if ended {
 			out = append(out, crlf...)
 		}
 	}
@@ -120,7 +123,9 @@ func appendSoftBroken(dst, line []byte) []byte {
 	for {
 		available := encodedLine
 		if bytes.HasPrefix(line, []byte("--")) {
-			dst, line, available = append(dst, "=2D"...), line[1:], available-3
+			dst = append(dst, "=2D"...)
+			line = line[1:]
+			available = available - 3
 		}
 		if len(line) <= available {
 			return append(dst, line...)
@@ -129,6 +134,7 @@ func appendSoftBroken(dst, line []byte) []byte {
 		if i := bytes.IndexByte(line[n-2:n], '='); i >= 0 {
 			n += i - 2
 		}
-		dst, line = append(append(dst, line[:n]...), "=\r\n"...), line[n:]
+		dst = append(append(dst, line[:n]...), "=\r\n"...)
+		line = line[n:]
 	}
 }

@@ -61,7 +61,11 @@ func newHeaderText(raw []byte) headerText {
 	declared := sync.OnceValue(func() *message.Part {
 		for _, p := range message.Parse(raw).Parts {
 			if charset, ok := p.Param("charset"); ok {
-				return &message.Part{Type: p.Type, Subtype: p.Subtype, Params: []message.Param{{Name: []byte("charset"), Value: charset}}}
+				return &message.Part{
+					Type:    p.Type,
+					Subtype: p.Subtype,
+					Params:  []message.Param{{Name: []byte("charset"), Value: charset}},
+				}
 			}
 		}
 		return nil
@@ -90,8 +94,11 @@ func encodeField(name, value []byte, text headerText) []byte {
 		if encoded := encodeNames(v, text); slices.Equal(splitMailboxes(encoded), splitMailboxes(v)) {
 			v = encoded
 		}
-		if v = encodeDomains(v, text); equalsASCII(name, "list-id") { // RFC 2919: a name without "@"
-			v = listID.ReplaceAllFunc(v, func(id []byte) []byte { return []byte(message.EncodeDomain(string(id[:len(id)-1])) + ">") })
+		v = encodeDomains(v, text)
+		if equalsASCII(name, "list-id") { // RFC 2919: a name without "@"
+			v = listID.ReplaceAllFunc(v, func(id []byte) []byte {
+				return []byte(message.EncodeDomain(string(id[:len(id)-1])) + ">")
+			})
 		}
 	case identifiers, opaque:
 		if !bytes.HasPrefix(bytes.ToLower(name), []byte("content-")) { // the body refers to a Content-ID
@@ -99,7 +106,8 @@ func encodeField(name, value []byte, text headerText) []byte {
 		}
 	case parameters:
 		// RFC 2231 section 4.
-		if kind, params, err := mime.ParseMediaType(string(v)); err == nil && utf8.Valid(v) && isASCII([]byte(params["boundary"])) {
+		kind, params, err := mime.ParseMediaType(string(v))
+		if err == nil && utf8.Valid(v) && isASCII([]byte(params["boundary"])) {
 			if s := mime.FormatMediaType(kind, params); s != "" {
 				v = []byte(s)
 			}
@@ -122,12 +130,15 @@ func encodeDomains(v []byte, text headerText) (out []byte) {
 		if v[0] == '"' || v[0] == '(' {
 			t = v[:tokenLength(v)]
 		}
-		if v = v[len(t):]; t[0] == '(' && !isASCII(t) && message.Enclosed(t) > 0 {
+		v = v[len(t):]
+		if t[0] == '(' && !isASCII(t) && message.Enclosed(t) > 0 {
 			t = append(appendWords([]byte("("), text(unquote(t))), ')')
 		}
-		if out = append(out, t...); t[0] == '@' || bytes.HasSuffix(out, []byte("://")) {
+		out = append(out, t...)
+		if t[0] == '@' || bytes.HasSuffix(out, []byte("://")) {
 			domain := leadingDomain.Find(v)
-			out, v = append(out, message.EncodeDomain(string(domain))...), v[len(domain):]
+			out = append(out, message.EncodeDomain(string(domain))...)
+			v = v[len(domain):]
 		}
 	}
 	return out
@@ -152,7 +163,8 @@ func appendWords(dst, text []byte) []byte {
 			n--
 		}
 		dst = append(base64.StdEncoding.AppendEncode(append(dst, "=?utf-8?b?"...), text[:n]), "?="...)
-		if text = text[n:]; len(text) > 0 {
+		text = text[n:]
+		if len(text) > 0 {
 			dst = append(dst, ' ')
 		}
 	}
@@ -172,7 +184,8 @@ func tokenLength(v []byte) int {
 		case c == '\\':
 			i++
 		case c == `")>`[kind]:
-			if depth--; depth == 0 {
+			depth--
+			if depth == 0 {
 				return i + 1
 			}
 		case c == '(' && v[0] == '(':
@@ -242,7 +255,8 @@ func foldField(field []byte, limit int) (out []byte) {
 			}
 			i := bytes.LastIndexAny(line[first:max(first, foldAt+1)], space)
 			if i < 0 {
-				if i = bytes.IndexAny(line[first:end], space); i < 0 {
+				i = bytes.IndexAny(line[first:end], space)
+				if i < 0 {
 					break
 				}
 			}
@@ -271,7 +285,7 @@ func shortenField(f message.Field, text headerText) []byte {
 		for len(v) > 0 {
 			t := v[:tokenLength(v)]
 			spaced, v = append(spaced, t...), v[len(t):]
-			if s == addresses && t[0] == ',' || s == parameters && t[0] == ';' || s == identifiers && t[0] == '<' {
+			if (s == addresses && t[0] == ',') || (s == parameters && t[0] == ';') || (s == identifiers && t[0] == '<') {
 				spaced = append(spaced, ' ')
 			}
 		}

@@ -107,7 +107,10 @@ func (s *KeySet) Activate(now time.Time) {
 		s.Retired = append(s.Retired, *old)
 	}
 	s.Retired = s.Retired[max(0, len(s.Retired)-maxRetired):]
-	s.Active, s.Next, s.Owner, s.NextOwner = s.Next, nil, s.NextOwner, ""
+	s.Active = s.Next
+	s.Next = nil
+	s.Owner = s.NextOwner
+	s.NextOwner = ""
 }
 
 // Published returns the retired pairs that must still be in DNS.
@@ -135,7 +138,8 @@ func (r Record) Matches(txt []string) bool {
 	if len(txt) != 1 {
 		return false
 	}
-	want, got := parseKeyRecord(r.Value), parseKeyRecord(txt[0])
+	want := parseKeyRecord(r.Value)
+	got := parseKeyRecord(txt[0])
 	return got["p"] == want["p"] && got["k"] == want["k"] && got["v"] == want["v"]
 }
 

@@ -101,7 +101,8 @@ func Prepare(raw []byte, o Options) ([]byte, Facts, error) {
 		return nil, Facts{}, err
 	}
 	if hasLongLine(raw) {
-		if raw = shortenLines(raw); hasLongLine(raw) {
+		raw = shortenLines(raw)
+		if hasLongLine(raw) {
 			return nil, Facts{}, ErrLongLine
 		}
 	}
@@ -140,7 +141,9 @@ func prepareHeader(raw []byte, o Options, keep map[string]bool) ([]byte, error) 
 		case "bcc", "resent-bcc", "return-path", "authentication-results", "received-spf":
 			field = nil
 		default:
-			date, id, from = date || lower == "date", id || lower == "message-id", from || lower == "from"
+			date = date || lower == "date"
+			id = id || lower == "message-id"
+			from = from || lower == "from"
 			if !isASCII(value) && !keep[lower] {
 				field = foldField(encodeField(name, value, text), foldAt)
 			}
@@ -163,7 +166,7 @@ func prepareHeader(raw []byte, o Options, keep map[string]bool) ([]byte, error) 
 	switch {
 	case at == len(raw):
 		add = append(add, crlf...)
-	case !bytes.HasPrefix(raw[at:], crlf) || at > 0 && raw[at-1] != '\n':
+	case !bytes.HasPrefix(raw[at:], crlf) || (at > 0 && raw[at-1] != '\n'):
 		return nil, ErrBigHeader // message.Fields stopped before the end
 	}
 	if add != nil {

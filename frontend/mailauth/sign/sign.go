@@ -107,10 +107,12 @@ func headerKeys(raw []byte) []string {
 			present[i]++
 		}
 	}
-	names, size := make([]string, 0, 2*len(signed)), 0
+	names := make([]string, 0, 2*len(signed))
+	size := 0
 	add := func(name string, times int) {
 		for range min(times, maxListed) {
-			if size += len(name) + 1; size <= maxNames {
+			size += len(name) + 1
+			if size <= maxNames {
 				names = append(names, name)
 			}
 		}
