@@ -130,9 +130,9 @@ func (f *field) waitComplete(ctx context.Context, n *lab.Node, vote bool) error 
 			}
 			return false, nil
 		}
-		whole := false
+		complete := false
 		for _, x := range s.Nodes {
-			whole = whole || x.ID == s.Self && x.Complete
+			complete = complete || x.ID == s.Self && x.Complete
 		}
 		var mute []uint32
 		for _, g := range s.Groups {
@@ -144,11 +144,11 @@ func (f *field) waitComplete(ctx context.Context, n *lab.Node, vote bool) error 
 				mute = append(mute, g.Group)
 			}
 		}
-		last = fmt.Sprintf("whole: %v, without a vote in %v, problems %q", whole, mute, s.Problems)
-		return whole && len(mute) == 0, nil
+		last = fmt.Sprintf("complete: %v, without a vote in %v, problems %q", complete, mute, s.Problems)
+		return complete && len(mute) == 0, nil
 	})
 	if err != nil {
-		return fmt.Errorf("%s is not whole: %w (%s)\n%s", n.Name, err, last, n.Log(30))
+		return fmt.Errorf("%s is not complete: %w (%s)\n%s", n.Name, err, last, n.Log(30))
 	}
 	return nil
 }
@@ -181,7 +181,7 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 	if err := f.joinNode(ctx, n, len(f.c.Nodes) < maxVoters); err != nil {
 		return errors.Join(err, n.Terminate())
 	}
-	f.rec.logLine("%s is whole", name)
+	f.rec.logLine("%s is complete", name)
 	f.serving(append(f.c.Nodes[:len(f.c.Nodes):len(f.c.Nodes)], n))
 	waitInRound(ctx, randomDuration(rng, time.Second, 5*time.Second))
 	f.serving(f.c.Nodes)

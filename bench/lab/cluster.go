@@ -240,7 +240,7 @@ type Status struct {
 		ID        string `json:"id"`
 		Name      string `json:"name"`
 		Reachable bool   `json:"reachable"`
-		Complete  bool   `json:"whole"`
+		Complete  bool   `json:"complete"`
 	} `json:"nodes"`
 	Groups []struct {
 		Group    uint32 `json:"group"`

@@ -58,7 +58,7 @@ type fakeNode struct {
 	behind  []Node // what its member store says instead, when not nil
 	adrift  bool   // its member store cannot Sync
 	inc     map[cluster.GroupID]uint32
-	say     map[cluster.GroupID]*GroupReport // whole, alarm, applied
+	say     map[cluster.GroupID]*GroupReport // complete, alarm, applied
 	removed int
 	drained int
 	cut     []cluster.NodeID

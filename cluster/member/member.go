@@ -116,7 +116,7 @@ type GroupReport struct {
 	Applied  uint64          `json:"applied"`
 	First    uint64          `json:"first"` // oldest entry in the log
 	Last     uint64          `json:"last"`
-	Complete bool            `json:"whole"`
+	Complete bool            `json:"complete"`
 	Alarm    string          `json:"alarm,omitempty"`
 	// ClockLag is how far entry time is behind the leader's clock, in whole minutes. Other
 	// nodes report 0.

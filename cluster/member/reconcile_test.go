@@ -70,7 +70,7 @@ func TestReconcile(t *testing.T) {
 			set: func(w *world) { w.on[nid(2)].inc[g] = 2 }, want: []string{"1 remove 2.1"}},
 		{name: "unless the rest is no quorum", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 3,
 			set: func(w *world) { w.on[nid(2)].inc[g] = 2; w.on[nid(3)].down = true }, err: cluster.ErrQuorum},
-		{name: "or would not be whole", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 3,
+		{name: "or would not be complete", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 3,
 			set: func(w *world) { w.on[nid(2)].inc[g] = 2; w.on[nid(3)].say[g].Complete = false }, err: cluster.ErrQuorum},
 		{name: "a change that fails is reported", servers: []Server{voter(1)}, nodes: 2,
 			set: func(w *world) { w.conf[g].failing = errInjected }, want: []string{"1 add 2.1"}, err: errInjected},

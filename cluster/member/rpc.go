@@ -29,7 +29,7 @@ type NodeReport struct {
 	// Process is a random value that changes with every start.
 	Process string `json:"process,omitempty"`
 	// Degraded lists the node's problems outside its groups.
-	Degraded []string `json:"ailing,omitempty"` // the name is frozen: older members read it
+	Degraded []string `json:"degraded,omitempty"`
 	// Warnings lists what needs the operator but does not keep the node from leading.
 	Warnings []string `json:"warnings,omitempty"`
 	Public   Public   `json:"public,omitzero"`

@@ -108,14 +108,14 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 		return errors.Join(err, x.manifest.close())
 	}
 	x.dir = dir
-	whole := false
+	complete := false
 	for st.Receive() {
-		if whole, err = x.takePart(st.Msg()); err != nil {
+		if complete, err = x.takePart(st.Msg()); err != nil {
 			break
 		}
 	}
 	if err == nil {
-		if err = st.Err(); err == nil && !whole {
+		if err = st.Err(); err == nil && !complete {
 			err = errors.New("the node ended the export early; run the command again")
 		}
 	}
@@ -148,8 +148,8 @@ func (x *export) createFile(name string) (err error) {
 	return err
 }
 
-// takePart takes one part of the stream; whole is true for the last.
-func (x *export) takePart(r *adminpb.ExportAccountResponse) (whole bool, err error) {
+// takePart takes one part of the stream; complete is true for the last.
+func (x *export) takePart(r *adminpb.ExportAccountResponse) (complete bool, err error) {
 	switch p := r.Part.(type) {
 	case *adminpb.ExportAccountResponse_Mailbox_:
 		m := p.Mailbox
@@ -206,7 +206,7 @@ func (x *export) takePart(r *adminpb.ExportAccountResponse) (whole bool, err err
 	return false, nil
 }
 
-// writeMessage writes a message that is whole.
+// writeMessage writes a message that is complete.
 func (x *export) writeMessage() error {
 	m := x.msg
 	x.msg = nil

@@ -48,11 +48,8 @@ func (c *addressListCmd) Run(e *env, a adminClient) error {
 	if c.JSON {
 		return printJSON(e.stdout, r)
 	}
-	for n, x := range r.Addresses {
-		if n < len(r.Details) {
-			x = formatAlias(r.Details[n])
-		}
-		if _, err := fmt.Fprintln(e.stdout, x); err != nil {
+	for _, alias := range r.Addresses {
+		if _, err := fmt.Fprintln(e.stdout, formatAlias(alias)); err != nil {
 			return err
 		}
 	}

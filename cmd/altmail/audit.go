@@ -141,7 +141,7 @@ func (c *auditVerifyCmd) Run(e *env, a adminClient) error {
 	switch {
 	case err != nil:
 		return err
-	case !r.Whole:
+	case !r.Intact:
 		return exit.Errorf(exit.Failed, "the audit log was changed or is damaged")
 	case st.code != exit.Done:
 		return exit.Errorf(st.code, "%s", st.text)

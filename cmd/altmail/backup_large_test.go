@@ -107,7 +107,7 @@ func TestLargeBackup(t *testing.T) {
 	step = time.Now()
 
 	r := o.restored("b")
-	took("restore, and two more nodes whole")
+	took("restore, and two more nodes complete")
 	gotMessages, gotBoxes := read(r)
 	took("reading them again")
 	if !maps.Equal(gotMessages, messages) || len(messages) < int(*largeBackup) {

@@ -45,7 +45,7 @@ type outside struct {
 	to   string
 	rng  *rand.Rand
 	sent int
-	slow time.Duration // how much longer than usual nodes may take to be whole
+	slow time.Duration // how much longer than usual nodes may take to be complete
 }
 
 func newOutside(t *testing.T) *outside {

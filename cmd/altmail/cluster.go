@@ -291,7 +291,7 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 			state, version, level = "DOWN", "-", "-"
 		case n.Leaving:
 			state = "leaving"
-		case !n.Whole:
+		case !n.Complete:
 			state = "filling"
 		}
 		self := ""

@@ -212,15 +212,15 @@ func printSurvivors(w io.Writer, all []survivorReport) error {
 			if g.Group == 0 {
 				what = "directory"
 			}
-			whole := "yes"
+			complete := "yes"
 			if g.Missing > 0 {
-				whole = fmt.Sprintf("lacks %d bodies", g.Missing)
+				complete = fmt.Sprintf("lacks %d bodies", g.Missing)
 			}
 			if g.Damaged != "" {
-				whole = "LOG DAMAGED"
+				complete = "LOG DAMAGED"
 			}
 			rows = append(rows, []string{
-				n.Name, fmt.Sprint(g.Group), what, fmt.Sprint(g.Applied), fmt.Sprint(g.Index), fmt.Sprint(g.Term), when(g.Heard), when(g.Changed), whole,
+				n.Name, fmt.Sprint(g.Group), what, fmt.Sprint(g.Applied), fmt.Sprint(g.Index), fmt.Sprint(g.Term), when(g.Heard), when(g.Changed), complete,
 			})
 		}
 	}

@@ -59,7 +59,7 @@ func flipBit(n *demo.Node, pattern string, eighth int) error {
 }
 
 // TestDamage flips one bit in each kind of file of a node, which runs or does
-// not: no client ever sees a wrong byte, and the node is whole and consistent
+// not: no client ever sees a wrong byte, and the node is complete and consistent
 // again, by itself or when it is started as systemd does.
 func TestDamage(t *testing.T) {
 	t.Parallel()

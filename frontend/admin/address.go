@@ -30,8 +30,7 @@ func (s *Server) ListAddresses(ctx context.Context, r *adminpb.ListAddressesRequ
 	all, err := s.c.Provision.DescribeAliases(ctx, i)
 	out := &adminpb.ListAddressesResponse{}
 	for _, a := range all {
-		out.Addresses = append(out.Addresses, a.Address)
-		out.Details = append(out.Details, &adminpb.Alias{Address: a.Address, Note: a.Note, Off: a.Off, MadeByUser: a.Removable})
+		out.Addresses = append(out.Addresses, &adminpb.Alias{Address: a.Address, Note: a.Note, Off: a.Off, MadeByUser: a.Removable})
 	}
 	return out, err
 }
@@ -46,7 +45,7 @@ func (s *Server) SetAlias(ctx context.Context, r *adminpb.SetAliasRequest) (*adm
 		return nil, err
 	}
 	key, _, err := s.c.Lookup.HashAddress(r.Address)
-	for _, a := range all.Details {
+	for _, a := range all.Addresses {
 		if strings.ToLower(a.Address) == key {
 			return a, nil
 		}

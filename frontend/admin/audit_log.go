@@ -143,7 +143,7 @@ func (s *Server) VerifyAudit(ctx context.Context, r *adminpb.VerifyAuditRequest)
 	own := &copies[0]
 	out := &adminpb.VerifyAuditResponse{
 		Head: own.End.String(), Records: own.Records, Dropped: own.Base, Early: own.Early, Days: uint32(own.Days),
-		Standing: string(own.Kept), Whole: true,
+		Standing: string(own.Kept), Intact: true,
 	}
 	for i := range copies {
 		c := &copies[i]
@@ -157,7 +157,7 @@ func (s *Server) VerifyAudit(ctx context.Context, r *adminpb.VerifyAuditRequest)
 				p.Problems = append(p.Problems, "the head that was kept "+string(c.Kept)+" here, on "+name(own.Node)+" it "+string(own.Kept))
 			}
 		}
-		out.Whole = out.Whole && len(p.Problems) == 0
+		out.Intact = out.Intact && len(p.Problems) == 0
 		out.Copies = append(out.Copies, p)
 	}
 	return out, nil

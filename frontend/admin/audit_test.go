@@ -241,7 +241,7 @@ func TestCallsAreAudited(t *testing.T) {
 		t.Errorf("addresses of a closed account: %q", got)
 	}
 	v, code := call(t, c.VerifyAudit, &adminpb.VerifyAuditRequest{})
-	if code != 0 || !v.Whole || v.Records != uint64(len(want)) || v.Days != 100 {
+	if code != 0 || !v.Intact || v.Records != uint64(len(want)) || v.Days != 100 {
 		t.Errorf("verified: %v, %v", v, code)
 	}
 	call(t, c.AddAccount, &adminpb.AddAccountRequest{Address: anna, Password: pw})

@@ -57,13 +57,13 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequ
 	byNode := map[cluster.NodeID]*adminpb.NodeStatus{}
 	for _, n := range nodes {
 		rep, up := reports[n.ID]
-		ns := &adminpb.NodeStatus{Id: n.ID.String(), Name: n.Name, Address: n.Address, Reachable: up, Leaving: n.Leaving, Whole: up, Version: rep.Version, Level: rep.Level}
+		ns := &adminpb.NodeStatus{Id: n.ID.String(), Name: n.Name, Address: n.Address, Reachable: up, Leaving: n.Leaving, Complete: up, Version: rep.Version, Level: rep.Level}
 		// A replica that no leader has reached yet (term 0) is empty but reports Complete.
 		held := 0
 		for _, g := range rep.Groups {
 			if len(want) == 0 || g.Group == cluster.Directory || slices.Contains(want, g.Group) {
 				held++
-				ns.Whole = ns.Whole && g.Complete && g.Term > 0
+				ns.Complete = ns.Complete && g.Complete && g.Term > 0
 			}
 			if g.Leads && forming[g.Group] == nil {
 				ns.Leads++
@@ -72,7 +72,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequ
 				out.Problems = append(out.Problems, fmt.Sprintf("%s, group %s: %s", n.Name, g.Group, g.Alarm))
 			}
 		}
-		ns.Whole = ns.Whole && held > len(want)
+		ns.Complete = ns.Complete && held > len(want)
 		for _, what := range rep.Degraded {
 			out.Problems = append(out.Problems, fmt.Sprintf("%s: %s", n.Name, what))
 		}
@@ -81,7 +81,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequ
 		}
 		if !up {
 			out.Problems = append(out.Problems, alert.DescribeSilence(n.Name)+"; run there: systemctl status altmail. To take it out of DNS: altmail domain dns --check. If it is lost: altmail cluster evict "+n.Name)
-		} else if !ns.Whole {
+		} else if !ns.Complete {
 			out.Problems = append(out.Problems, fmt.Sprintf("node %s does not hold all mail yet"+waitAdvice, n.Name))
 		}
 		names[n.ID] = n.Name
@@ -194,7 +194,7 @@ func groupStatus(r member.Replica, reports map[cluster.NodeID]member.NodeReport)
 		if rep, ok := reports[sv.Node]; ok {
 			for _, gr := range rep.Groups {
 				if gr.Group == r.ID() && gr.ServerID == sv.ID {
-					p.Reachable, p.Whole, p.Applied = true, gr.Complete, gr.Applied
+					p.Reachable, p.Complete, p.Applied = true, gr.Complete, gr.Applied
 					p.Lag = g.Commit - min(g.Commit, gr.Applied)
 				}
 			}

@@ -255,7 +255,7 @@ func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (targ
 		return nil, nil, 0, err
 	}
 	if target == nil || missing > 0 || len(msgs) == 0 {
-		return nil, nil, 0, malformedError("the batch is not whole")
+		return nil, nil, 0, malformedError("the batch is incomplete")
 	}
 	return target, msgs, dropped, nil
 }

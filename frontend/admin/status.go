@@ -50,7 +50,7 @@ func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []string {
 		out = append(out, fmt.Sprintf("%s. If that is intended: altmail config set cluster.min_nodes %d", w, len(nodes)))
 	}
 	for _, n := range nodes {
-		if n.Whole {
+		if n.Complete {
 			copies = append(copies, n.Name)
 		}
 	}

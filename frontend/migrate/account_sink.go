@@ -1,7 +1,6 @@
 package migrate
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,6 +33,7 @@ const (
 	callBytes    = 256 << 10
 )
 
+// call makes one call of the admin API, within callTime.
 func call[Q, R any](ctx context.Context, f func(context.Context, *Q) (*R, error), q *Q) (*R, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
@@ -202,8 +202,11 @@ func (s *AccountSink) ImportUIDLs(ctx context.Context, step string, former map[u
 	q.Address, q.Source, q.Step, q.Listed = s.Address, s.Source, step, listed
 	ok = ok && st.Send(q) == nil
 	r, err := st.CloseAndReceive()
-	if err != nil || !ok {
-		return nil, cmp.Or(err, io.ErrShortWrite)
+	if err != nil {
+		return nil, err
+	}
+	if !ok {
+		return nil, io.ErrShortWrite
 	}
 	return r.Different, nil
 }

@@ -78,7 +78,7 @@ func TestHoleAtStart(t *testing.T) {
 			}
 		}
 		if !s.Complete(1) {
-			t.Errorf("record %d: not whole", record)
+			t.Errorf("record %d: not complete", record)
 		}
 		mustClose(t, s)
 	}

@@ -46,7 +46,7 @@ func TestScrub(t *testing.T) {
 		}
 		done, err := n[0].Scrub(t.Context(), 1)
 		if err != nil || done.Damaged != 4 || n[0].Complete(1) {
-			t.Fatalf("%+v %v, whole %v", done, err, n[0].Complete(1))
+			t.Fatalf("%+v %v, complete %v", done, err, n[0].Complete(1))
 		}
 		for i := range 4 {
 			if n[0].Has(1, refs[i*5].ID) {
@@ -125,7 +125,7 @@ func TestQuarantineSurvivesRestart(t *testing.T) {
 	}
 	reconcile(t, s, state)
 	if s.Complete(1) {
-		t.Error("whole without it")
+		t.Error("complete without it")
 	}
 	mustPut(t, s, 1, data)
 	if err := readBody(s, 1, ref.ID); err != nil || !s.Complete(1) {
@@ -179,7 +179,7 @@ func TestLastCopy(t *testing.T) {
 			}
 		}
 		if !s.Complete(1) {
-			t.Error("not whole with all bodies")
+			t.Error("not complete with all bodies")
 		}
 
 		if err := g.rotateSegment(t.Context()); err != nil {

@@ -163,12 +163,12 @@ func TestEnsureGone(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n[1].Complete(1) {
-			t.Error("whole before the death was applied here")
+			t.Error("complete before the death was applied here")
 		}
 		n[1].state.apply(nil, nil)
 		n[1].state.apply(nil, nil)
 		if !n[1].Complete(1) {
-			t.Error("not whole after it")
+			t.Error("not complete after it")
 		}
 		if err := ensure(n[1], n[0].id, 3, ref); err == nil {
 			t.Error("the proof was taken for a later entry")

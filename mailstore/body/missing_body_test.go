@@ -66,7 +66,7 @@ func TestHealIgnoresALaggingMember(t *testing.T) {
 					}
 				}
 				if n[0].Complete(1) {
-					t.Fatal("whole with bodies missing")
+					t.Fatal("complete with bodies missing")
 				}
 				ctx, stop := context.WithCancel(t.Context())
 				var wg sync.WaitGroup
@@ -76,7 +76,7 @@ func TestHealIgnoresALaggingMember(t *testing.T) {
 				wg.Wait()
 				for _, r := range refs {
 					if err := readBody(n[0].Store, 1, r.ID); err != nil {
-						t.Errorf("whole, but: %v", err)
+						t.Errorf("complete, but: %v", err)
 					}
 				}
 			})
@@ -100,16 +100,16 @@ func TestReplayedEntryWithoutItsBody(t *testing.T) {
 		release := n[2].Pin(1, []cluster.BodyRef{ref})
 		reconcile(t, n[2].Store, n[2].state)
 		if n[2].Complete(1) {
-			t.Error("whole before the entry is applied")
+			t.Error("complete before the entry is applied")
 		}
 		n[2].state.apply([]cluster.BodyRef{ref}, nil)
 		if n[2].Complete(1) {
-			t.Error("whole although the body is missing")
+			t.Error("complete although the body is missing")
 		}
 		n[2].state.sync()
 		release()
 		if n[2].Complete(1) {
-			t.Error("whole although the body is missing and the entry durable")
+			t.Error("complete although the body is missing and the entry durable")
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -118,7 +118,7 @@ func TestReplayedEntryWithoutItsBody(t *testing.T) {
 		stop()
 		wg.Wait()
 		if err := readBody(n[2].Store, 1, ref.ID); err != nil {
-			t.Errorf("whole, but: %v", err)
+			t.Errorf("complete, but: %v", err)
 		}
 
 		// One that is not referred to once its entry is durable, or that came
@@ -129,14 +129,14 @@ func TestReplayedEntryWithoutItsBody(t *testing.T) {
 		release = n[2].Pin(1, []cluster.BodyRef{dead, live})
 		reconcile(t, n[2].Store, n[2].state)
 		if n[2].Complete(1) {
-			t.Error("whole before the entries are applied")
+			t.Error("complete before the entries are applied")
 		}
 		mustPut(t, n[2].Store, 1, pushed)
 		n[2].state.apply([]cluster.BodyRef{live}, nil)
 		n[2].state.sync()
 		release()
 		if !n[2].Complete(1) {
-			t.Errorf("not whole, %d missing", n[2].Stats().Missing)
+			t.Errorf("not complete, %d missing", n[2].Stats().Missing)
 		}
 	})
 }

@@ -425,13 +425,13 @@ func TestBackfillOfAnEmptyNode(t *testing.T) {
 			o.state.sync()
 		}
 		if n[2].Complete(1) {
-			t.Error("whole before Reconcile")
+			t.Error("complete before Reconcile")
 		}
 		if err := n[2].Reconcile(t.Context(), 1, n[2].state.live); err != nil {
 			t.Fatal(err)
 		}
 		if m := n[2].Stats().Missing; m != len(refs) || n[2].Complete(1) {
-			t.Errorf("%d missing; whole: %v", m, n[2].Complete(1))
+			t.Errorf("%d missing; complete: %v", m, n[2].Complete(1))
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -452,7 +452,7 @@ func TestBackfillOfAnEmptyNode(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		if st := n[2].Stats(); n[2].Complete(1) || st.Missing != 1 || st.Unavailable == 0 {
-			t.Errorf("a lost body: whole %v, %d missing", n[2].Complete(1), st.Missing)
+			t.Errorf("a lost body: complete %v, %d missing", n[2].Complete(1), st.Missing)
 		}
 		n[2].state.apply(nil, []cluster.BodyRef{lost})
 		waitBubble(t, "the lost body to be dropped with its message", func() bool { return n[2].Complete(1) })
@@ -494,7 +494,7 @@ func TestBackfillQueueIsBounded(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if n[2].Complete(1) {
-			t.Error("whole although a body of an entry was dropped from the queue")
+			t.Error("complete although a body of an entry was dropped from the queue")
 		}
 		n[2].state.apply([]cluster.BodyRef{late}, nil)
 		waitBubble(t, "the backfill", func() bool { return n[2].Complete(1) })

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	guestName = "altmail custody"
+	guestName = "altmail escrow"
 	askTime   = 5 * time.Second // for one member
 	maxAnswer = 4 << 10
 )

@@ -11,7 +11,7 @@ import (
 )
 
 // Setting is the name of the directory's setting that holds the keys. Frozen.
-const Setting = "key/custody"
+const Setting = "key/escrow"
 
 // ErrUnknown means that no key is stored for the requesting node.
 var ErrUnknown = errors.New("no unlock key is stored for this node")

@@ -215,7 +215,7 @@ func TestReceipt(t *testing.T) {
 
 // TestGoldenReceipt: a receipt that was written once is read forever.
 func TestGoldenReceipt(t *testing.T) {
-	b := must[[]byte](t)(os.ReadFile("testdata/custody.json"))
+	b := must[[]byte](t)(os.ReadFile("testdata/escrow.json"))
 	g := must[*Receipt](t)(parseReceipt(b))
 	if g.Node != (cluster.NodeID{3}) || g.Cluster != "test.1" || len(g.Nodes) != 2 {
 		t.Fatalf("%+v", g)
@@ -223,7 +223,7 @@ func TestGoldenReceipt(t *testing.T) {
 }
 
 func FuzzParseReceipt(f *testing.F) {
-	b, err := os.ReadFile("testdata/custody.json")
+	b, err := os.ReadFile("testdata/escrow.json")
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -22,7 +22,7 @@ import (
 )
 
 // ReceiptFile is the receipt's name in a node's data directory. Frozen.
-const ReceiptFile = "custody.json"
+const ReceiptFile = "escrow.json"
 
 const (
 	receiptVersion = 1

@@ -14,7 +14,7 @@ import (
 )
 
 // Proto is the protocol's name in the handshake (ALPN, RFC 7301). Frozen.
-const Proto = "altmail-custody/1"
+const Proto = "altmail-escrow/1"
 
 // serveTime limits the duration of a request.
 const serveTime = 10 * time.Second

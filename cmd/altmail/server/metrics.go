@@ -54,7 +54,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		gauge("altmail_raft_commit_index", "Newest committed entry known here.", float64(rep.Commit), "group", g)
 		gauge("altmail_raft_applied_index", "Newest entry applied here.", float64(rep.Applied), "group", g)
 		gauge("altmail_raft_log_entries", "Entries in the log.", float64(logLength(rep.First, rep.Last)), "group", g)
-		gauge("altmail_body_whole", "1 when this node holds every body of the group.", boolToFloat(rep.Complete), "group", g)
+		gauge("altmail_body_complete", "1 when this node holds every body of the group.", boolToFloat(rep.Complete), "group", g)
 	}
 	c.n.queueMetrics(gauge, count)
 	b := c.n.bodies.Stats()

@@ -185,7 +185,7 @@ func (s *Setup) awaitNode(ctx context.Context) (*adminpb.ClusterStatusResponse, 
 			g := status.Groups
 			usable := len(g) > 1 && g[0].Leader != ""
 			complete := slices.ContainsFunc(status.Nodes, func(n *adminpb.NodeStatus) bool {
-				return n.Id == status.Self && n.Whole && int(n.VoterIn) == len(g)
+				return n.Id == status.Self && n.Complete && int(n.VoterIn) == len(g)
 			})
 			if usable && (status.Healthy || complete && len(status.Nodes) > 1 || time.Since(start) > copyWait) {
 				if !complete && !status.Healthy {

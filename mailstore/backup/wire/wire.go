@@ -19,7 +19,7 @@ type Kind uint8
 
 // The kinds of frame.
 const (
-	KindEnd     Kind = 0 // the stream is whole
+	KindEnd     Kind = 0 // the stream is complete
 	KindChunk   Kind = 1 // id 32, bytes of records u32: one chunk of a group
 	KindSealed  Kind = 2 // number u32, id 32, the sealed bytes
 	KindBodies  Kind = 3 // a piece of the list of bodies
@@ -110,8 +110,8 @@ func noEOF(err error) error {
 type Status struct {
 	Cluster  string `json:"cluster"`
 	Node     string `json:"node"`
-	Leads    int    `json:"leads"` // groups it leads
-	Complete bool   `json:"whole"` // holds every body
+	Leads    int    `json:"leads"`    // groups it leads
+	Complete bool   `json:"complete"` // holds every body
 }
 
 // Opened begins a session: every group is pinned at one index.
