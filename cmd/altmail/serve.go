@@ -7,7 +7,6 @@ import (
 	"syscall"
 
 	"altmail.se/altmail/cmd/altmail/server"
-	"altmail.se/altmail/cmd/altmail/server/gctune"
 )
 
 // serveCmd runs a node until SIGTERM, SIGINT or a fatal error.
@@ -27,7 +26,7 @@ func (c *serveCmd) Run(e *env) error {
 	}
 	// A closed log pipe, for example during a journald restart, must not end the node.
 	signal.Ignore(syscall.SIGPIPE)
-	gctune.Start()
+	tuneCollector()
 	log := slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
 	slog.SetDefault(log) // for package boundary
 	n, err := server.Open(e.ctx, cfg, keySource(e, cfg), log, e.stderr)

@@ -31,10 +31,10 @@ func (n *Node) localProblems() (out []string) {
 	} else if !hasSpace {
 		out = append(out, "its disk is nearly full; it takes no new mail. Free some space (df "+n.cfg.DataDir+"), or "+moreSpace)
 	}
-	if time.Now().After(n.cert.now.Load().Leaf.NotAfter) {
+	if time.Now().After(n.cert.Now.Load().Leaf.NotAfter) {
 		out = append(out, "its certificate for mail clients has expired; renew tls.cert_file, then run systemctl reload altmail")
 	}
-	if why := n.cert.failure.Load(); why != nil {
+	if why := n.cert.Failure.Load(); why != nil {
 		out = append(out, "it WILL NOT START AGAIN until its certificate is fixed: "+*why+"; repair the files until altmail config check passes")
 	}
 	return out
@@ -53,7 +53,7 @@ func (n *Node) localWarnings() (out []string) {
 
 // intakeWarnings returns the lines of cluster status about deferred mail.
 func (n *Node) intakeWarnings() (out []string) {
-	out = slices.Concat(n.ports.listWarnings(), n.sources.listWarnings(), n.pop3.ListWarnings())
+	out = slices.Concat(n.ports.ListWarnings(), n.sources.ListWarnings(), n.pop3.ListWarnings())
 	if checker := n.policy.checker.Load(); checker != nil {
 		out = append(out, checker.ListWarnings()...)
 	}

@@ -22,6 +22,7 @@ import (
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/managesieve"
 	"altmail.se/altmail/frontend/pop3"
+	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/frontend/session/proxyproto"
@@ -116,7 +117,7 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 		Ports: "the mail and web ports", Log: n.log, Limits: n.readConnectionLimits,
 		Advice: "block it in the firewall, or raise limits.connections_per_ip if these are customers (altmail config set)",
 	})
-	tlsConfig := n.cert.config()
+	tlsConfig := n.cert.TLSConfig()
 	index, ok := n.ring.IndexKey()
 	if !ok {
 		return errors.New("the keyring has no index key")
@@ -128,7 +129,7 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 	memory := membudget.NewBudget(int64(n.cfg.Limits.MemoryInFlight), n.log.With("service", "smtp"))
 	imapConfig := imap.Config{
 		Lookup: n.lookup, Commit: n.commit, Feed: n.feed, Auth: n.auth, Confirm: n.auth.Confirm, FakeSecret: saslOptions.FakeSecret,
-		Certificate: n.cert.leaf, Throttle: n.throttle, MailLog: n.mailLog,
+		Certificate: n.cert.FindLeaf, Throttle: n.throttle, MailLog: n.mailLog,
 		TLS: tlsConfig, Logger: n.log,
 	}
 	n.imap = imap.New(addIMAPSettings(imapConfig, n.currentConfig()))
@@ -195,7 +196,7 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 	n.pop3 = pop3.New(pop3.Config{Conns: n.imap.Registry, Logins: n.imap.Logins, Commit: n.commit, TLS: tlsConfig, AllowPlaintext: allowPlaintext, Logger: n.log})
 	sieve := managesieve.New(managesieve.Config{
 		Conns: n.imap.Registry, Logins: n.imap.Logins, Commit: n.commit,
-		TLS: n.cert.config(), AllowPlaintext: allowPlaintext, Logger: n.log,
+		TLS: n.cert.TLSConfig(), AllowPlaintext: allowPlaintext, Logger: n.log,
 	})
 	n.listeners = append(n.listeners,
 		listener{"imap", n.cfg.IMAP.Listen, func(l net.Listener) error { return n.imap.Serve(l, false) }, imap.FormatRefusal, n.imap.Shutdown, imapMetrics(n.imap)},
@@ -237,11 +238,11 @@ func (n *Node) serveListeners() error {
 		return err
 	}
 	keepAlive := func() time.Duration { return time.Duration(n.currentConfig().KeepAlive.TCP) }
-	var ports []*mailPort
+	var ports []*session.Port
 	var servers []func()
 	for _, s := range n.listeners {
 		for _, addr := range s.addrs {
-			port, err := openMailPort(s.name, func() (net.Listener, error) { return listenAddr(addr, keepAlive) })
+			port, err := session.OpenPort(s.name, func() (net.Listener, error) { return listenAddr(addr, keepAlive) })
 			if config.IsWebListener(s.name) && errors.Is(err, syscall.EADDRINUSE) {
 				n.log.Error("another program has a web port; serving mail without it", "service", s.name, "err", err)
 			} else if err != nil {
@@ -259,7 +260,7 @@ func (n *Node) serveListeners() error {
 				}
 				l = n.gate.Listen(l, admission.Service{Name: s.name, FormatRefusal: s.refusal, Trusted: trusted})
 				if s.name == "smtp" {
-					l = &sourceListener{Listener: l, sources: &n.sources, log: n.log, proxies: proxies}
+					l = &smtp.SourceListener{Listener: l, Sources: &n.sources, Log: n.log, Proxies: proxies}
 				}
 				err := s.serve(l)
 				drained := errors.Is(err, smtp.ErrClosed) || errors.Is(err, imap.ErrClosed)
@@ -269,7 +270,7 @@ func (n *Node) serveListeners() error {
 			})
 		}
 	}
-	n.bg.Go(func() { n.ports.watchMajority(n.ctx, n.log, ports, n.confirmMajority) })
+	n.bg.Go(func() { n.ports.WatchMajority(n.ctx, n.log, ports, n.confirmMajority) })
 	for _, serve := range servers {
 		n.bg.Go(serve)
 	}
@@ -320,4 +321,21 @@ func (l keepAliveListener) Accept() (net.Conn, error) {
 		tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: l.idle(), Interval: 30 * time.Second, Count: 4})
 	}
 	return c, err
+}
+
+// confirmMajority takes a read index of the directory and of one mail group. One is enough:
+// a group that fails on all nodes must not stop the accounts of the other groups. These
+// read indexes also spare clients those of lookup.Reader.Refresh.
+func (n *Node) confirmMajority(ctx context.Context) error {
+	if n.currentConfig().StaleReads {
+		return nil // the ports stay open
+	}
+	if err := n.lookup.SyncDirectory(ctx); err != nil {
+		return err
+	}
+	var groups []func(context.Context) error
+	for _, id := range n.node.Mail() {
+		groups = append(groups, func(ctx context.Context) error { return n.lookup.Sync(ctx, id) })
+	}
+	return session.ConfirmAny(ctx, groups)
 }

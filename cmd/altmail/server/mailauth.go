@@ -26,7 +26,7 @@ func (n *Node) openPolicy() {
 		if err != nil {
 			return err
 		}
-		n.sources.setTrusted(trusted)
+		n.sources.SetTrusted(trusted)
 		next := mailauth.Config{DNS: n.sender.resolver, Timeout: time.Duration(in.DNSTimeout), Trusted: trusted, Unconfirmed: in.TrustedByDefault, Log: n.log}
 		if !in.Authenticate {
 			n.policy.checker.Store(nil)

@@ -186,7 +186,7 @@ func boolToFloat(b bool) float64 {
 // intakeMetrics reports the limits on incoming messages.
 func (n *Node) intakeMetrics(gauge gaugeFunc, count countFunc) {
 	n.policyMetrics(count)
-	gauge("altmail_mail_ports_closed", "1 while a mail port is closed for lack of a majority or cannot be reopened.", boolToFloat(n.ports.listWarnings() != nil))
+	gauge("altmail_mail_ports_closed", "1 while a mail port is closed for lack of a majority or cannot be reopened.", boolToFloat(n.ports.ListWarnings() != nil))
 	mx, uploads := n.mx.Stats(), n.imap.AppendMemory()
 	count("altmail_smtp_rate_limited_total", "Recipients and messages deferred by the limits in [inbound].", mx.RateLimited)
 	count("altmail_smtp_delayed_recipients_total", "Recipients delayed after many unknown ones.", mx.DelayedRecipients)

@@ -100,7 +100,7 @@ type Node struct {
 	// gate and throttle are shared by all frontends.
 	gate      *admission.Gate
 	throttle  *auth.Throttle
-	cert      *mailCert
+	cert      *acme.MailCert
 	acme      *acme.Manager
 	mailLog   *maillog.Log
 	trace     *trace.Recorder
@@ -115,8 +115,8 @@ type Node struct {
 	access    *access.Service
 	recorder  *access.Recorder
 	web       *web.Server
-	ports     mailPorts
-	sources   sources
+	ports     session.Ports
+	sources   smtp.Sources
 	admin     []*http.Server
 	clock     *clock
 	damage    *upkeep.Damage

@@ -208,7 +208,7 @@ func (n *Node) Start() error {
 		hup := make(chan os.Signal, 1)
 		signal.Notify(hup, syscall.SIGHUP)
 		defer signal.Stop(hup)
-		n.cert.reloadPeriodically(n.ctx, hup)
+		n.cert.ReloadPeriodically(n.ctx, hup)
 	})
 	n.bg.Go(func() { n.unlock.RefreshReceipt(n.ctx) })
 	n.bg.Go(func() { n.keys.Run(n.ctx) })

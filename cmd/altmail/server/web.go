@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/acme"
 	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/frontend/web"
@@ -24,7 +26,7 @@ import (
 
 // openCertificates loads this node's certificate and connects it to those of the cluster.
 func (n *Node) openCertificates() (err error) {
-	if n.cert, err = newMailCert(func() (*tls.Certificate, error) { return mailCertificate(n.cfg, n.ring) }, n.log); err != nil {
+	if n.cert, err = acme.NewMailCert(func() (*tls.Certificate, error) { return mailCertificate(n.cfg, n.ring) }, n.log); err != nil {
 		return err
 	}
 	addresses, err := n.cfg.PublicAddrs()
@@ -62,9 +64,9 @@ func (n *Node) openCertificates() (err error) {
 		Dial:  n.dialAuthority,
 		Roots: func() (*x509.CertPool, error) { return n.currentConfig().Outbound.Roots() },
 	})
-	n.cert.choose = n.chooseCertificate
+	n.cert.Choose = n.chooseCertificate
 	if n.cfg.TLS.CertFile != "" {
-		n.cert.check = func(old, next *x509.Certificate) error {
+		n.cert.Check = func(old, next *x509.Certificate) error {
 			return n.currentConfig().CheckReplacement(old, next, time.Now())
 		}
 	}
@@ -134,15 +136,15 @@ func (n *Node) findCertificateFile() *x509.Certificate {
 	if n.cfg.TLS.CertFile == "" {
 		return nil
 	}
-	return n.cert.now.Load().Leaf
+	return n.cert.Now.Load().Leaf
 }
 
 // findEarliestExpiry returns when the first of the certificates for the provider's names expires.
 func (n *Node) findEarliestExpiry() time.Time {
-	earliest := n.cert.leaf("").NotAfter
+	earliest := n.cert.FindLeaf("").NotAfter
 	if p := n.currentConfig().Provider; p.Domain != "" {
 		for _, name := range []string{p.Host(), "mta-sts." + p.Domain, "autoconfig." + p.Domain} {
-			if end := n.cert.leaf(name).NotAfter; end.Before(earliest) {
+			if end := n.cert.FindLeaf(name).NotAfter; end.Before(earliest) {
 				earliest = end
 			}
 		}
@@ -151,14 +153,14 @@ func (n *Node) findEarliestExpiry() time.Time {
 }
 
 func (n *Node) listCertificateWarnings() (out []string) {
-	c, leaf := n.currentConfig(), n.cert.now.Load().Leaf
+	c, leaf := n.currentConfig(), n.cert.Now.Load().Leaf
 	hasFile := n.cfg.TLS.CertFile != ""
 	if hasFile {
 		for _, flaw := range c.ListCertificateFlaws(leaf, time.Now()) {
 			out = append(out, flaw+", then run systemctl reload altmail")
 		}
 	}
-	if why := n.cert.refusal.Load(); why != nil {
+	if why := n.cert.Refusal.Load(); why != nil {
 		out = append(out, "it keeps its previous certificate until its next start, because "+*why+"; replace tls.cert_file and run altmail config check")
 	}
 	// With an authority, the cluster's warnings name what is missing.
@@ -186,7 +188,7 @@ func (n *Node) openWeb() []listener {
 	s := web.New(web.Config{
 		HasUserPage: func() bool { return n.currentConfig().Provider.UserPage }, BehindProxy: n.cfg.Web.BehindProxy,
 		ProxySocket: slices.ContainsFunc(n.cfg.Web.Plain, func(addr string) bool { return strings.HasPrefix(addr, "unix:") }),
-		Provider:    n.describeProvider, Host: n.cfg.Host(), TLS: n.cert.config(), Challenges: n.acme, Log: n.log,
+		Provider:    n.describeProvider, Host: n.cfg.Host(), TLS: n.cert.TLSConfig(), Challenges: n.acme, Log: n.log,
 		Ports: web.Ports{
 			IMAPS: choosePort(n.cfg.IMAPS, 993), IMAP: choosePort(n.cfg.IMAP, 143), ManageSieve: choosePort(n.cfg.ManageSieve, 4190),
 			POP3S: choosePort(n.cfg.POP3S, 995), POP3: choosePort(n.cfg.POP3, 110),
@@ -209,4 +211,18 @@ func (n *Node) findStolenEpoch() (epoch uint32, err error) {
 		return err
 	})
 	return epoch, err
+}
+
+// mailCertificate returns what mail clients are shown: the configured
+// certificate, or a self-signed one that is made once and kept.
+func mailCertificate(cfg *config.Config, ring *keyring.Ring) (*tls.Certificate, error) {
+	if cfg.TLS.CertFile != "" {
+		c, err := cfg.TLS.Load()
+		return c, exit.With(exit.Config, err)
+	}
+	hosts := []string{cfg.Host(), "localhost", "127.0.0.1", "::1"}
+	if h, _, err := net.SplitHostPort(cfg.Cluster.AdvertiseAddr()); err == nil {
+		hosts = append(hosts, h)
+	}
+	return acme.LoadSelfSigned(ring, hosts)
 }

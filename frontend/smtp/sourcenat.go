@@ -1,4 +1,4 @@
-package server
+package smtp
 
 import (
 	"fmt"
@@ -19,9 +19,9 @@ const (
 // sharedSpace is the network of carrier-grade NAT (RFC 6598).
 var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
 
-// sources notices that source NAT or a proxy hides the addresses of the clients of port 25.
+// Sources notices that source NAT or a proxy hides the addresses of the clients of port 25.
 // SPF, blocklists and the limits per client then see only one address.
-type sources struct {
+type Sources struct {
 	mu     sync.Mutex
 	recent []netip.Addr // a ring of up to sourceWindow
 	next   int
@@ -31,32 +31,32 @@ type sources struct {
 	hiding  netip.Addr // the address that the node warns of
 }
 
-// sourceListener records the clients of a listener.
-type sourceListener struct {
+// SourceListener records the clients of a listener.
+type SourceListener struct {
 	net.Listener
-	sources *sources
-	log     *slog.Logger
-	proxies []netip.Prefix // their health checks do not count
+	Sources *Sources
+	Log     *slog.Logger
+	Proxies []netip.Prefix // their health checks do not count
 }
 
 // Accept implements net.Listener.
-func (l *sourceListener) Accept() (net.Conn, error) {
+func (l *SourceListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
 	if remote, ok := c.RemoteAddr().(*net.TCPAddr); ok {
 		a := remote.AddrPort().Addr().Unmap().WithZone("")
-		known := a.IsLoopback() || slices.ContainsFunc(l.proxies, func(p netip.Prefix) bool { return p.Contains(a) })
-		if !known && l.sources.record(a) {
-			l.log.Warn(describeHiding(a))
+		known := a.IsLoopback() || slices.ContainsFunc(l.Proxies, func(p netip.Prefix) bool { return p.Contains(a) })
+		if !known && l.Sources.record(a) {
+			l.Log.Warn(describeHiding(a))
 		}
 	}
 	return c, nil
 }
 
-// setTrusted replaces the networks of inbound.trusted.
-func (s *sources) setTrusted(trusted []netip.Prefix) {
+// SetTrusted replaces the networks of inbound.trusted.
+func (s *Sources) SetTrusted(trusted []netip.Prefix) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.trusted = trusted; s.hiding.IsValid() && s.isRelay(s.hiding) {
@@ -64,12 +64,12 @@ func (s *sources) setTrusted(trusted []netip.Prefix) {
 	}
 }
 
-func (s *sources) isRelay(a netip.Addr) bool {
+func (s *Sources) isRelay(a netip.Addr) bool {
 	return slices.Contains(s.trusted, netip.PrefixFrom(a, a.BitLen()))
 }
 
 // record adds a client and reports whether a warning about it begins.
-func (s *sources) record(a netip.Addr) bool {
+func (s *Sources) record(a netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isRelay(a) {
@@ -101,8 +101,8 @@ func (s *sources) record(a netip.Addr) bool {
 	return true
 }
 
-// listWarnings returns the lines of cluster status about hidden clients.
-func (s *sources) listWarnings() []string {
+// ListWarnings returns the lines of cluster status about hidden clients.
+func (s *Sources) ListWarnings() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.hiding.IsValid() {

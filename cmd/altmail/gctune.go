@@ -1,11 +1,4 @@
-// Package gctune keeps the garbage collector from doubling a node's large tables.
-//
-// By default the heap grows to twice its live size between collections. Most of a large
-// node's heap is the block cache, the memtables and the table of bodies. They hold no
-// pointers and cost the collector almost nothing, so they need no such headroom. This
-// package sizes the headroom by what a collection has to scan instead, which keeps the
-// collector's CPU time per allocated byte bounded.
-package gctune
+package main
 
 import (
 	"os"
@@ -21,13 +14,20 @@ const (
 	maxPercent  = 100      // Go's default
 )
 
-var started sync.Once
+var collectorTuned sync.Once
 
-// Start adjusts the collector after each collection until the process ends. It does
-// nothing if the environment sets GOGC, or if it was called before.
-func Start() {
+// tuneCollector keeps the garbage collector from doubling a node's large tables. It adjusts the
+// collector after each collection until the process ends. It does nothing if the environment sets
+// GOGC, or if it was called before.
+//
+// By default the heap grows to twice its live size between collections. Most of a large
+// node's heap is the block cache, the memtables and the table of bodies. They hold no
+// pointers and cost the collector almost nothing, so they need no such headroom. The
+// headroom is sized by what a collection has to scan instead, which keeps the
+// collector's CPU time per allocated byte bounded.
+func tuneCollector() {
 	if os.Getenv("GOGC") == "" {
-		started.Do(adjustCollector)
+		collectorTuned.Do(adjustCollector)
 	}
 }
 

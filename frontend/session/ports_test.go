@@ -1,4 +1,4 @@
-package server
+package session
 
 import (
 	"context"
@@ -55,9 +55,9 @@ func TestPortsFollowTheMajority(t *testing.T) {
 
 func TestClosedPortsNameAFullDisk(t *testing.T) {
 	var log strings.Builder
-	m := new(mailPorts)
+	m := new(Ports)
 	m.update(slog.New(slog.NewTextHandler(&log, nil)), errors.Join(cluster.ErrUnavailable, cluster.ErrDiskFull))
-	for _, text := range []string{log.String(), strings.Join(m.listWarnings(), "")} {
+	for _, text := range []string{log.String(), strings.Join(m.ListWarnings(), "")} {
 		if strings.Contains(text, "majority") || !strings.Contains(text, "disk") {
 			t.Errorf("the wrong cause: %s", text)
 		}
@@ -67,7 +67,7 @@ func TestClosedPortsNameAFullDisk(t *testing.T) {
 func followMajority(t *testing.T, fail func(context.Context) error) {
 	var open, taken, majority atomic.Bool
 	clients, served := make(chan net.Conn), make(chan error)
-	p, err := openMailPort("imap", func() (net.Listener, error) {
+	p, err := OpenPort("imap", func() (net.Listener, error) {
 		if taken.Load() {
 			return nil, errors.New("in use")
 		}
@@ -82,8 +82,8 @@ func followMajority(t *testing.T, fail func(context.Context) error) {
 			_, err = p.Accept()
 		}
 	}()
-	m := new(mailPorts)
-	go m.watchMajority(t.Context(), slog.New(slog.DiscardHandler), []*mailPort{p}, func(ctx context.Context) error {
+	m := new(Ports)
+	go m.WatchMajority(t.Context(), slog.New(slog.DiscardHandler), []*Port{p}, func(ctx context.Context) error {
 		if majority.Load() {
 			return nil
 		}
@@ -93,7 +93,7 @@ func followMajority(t *testing.T, fail func(context.Context) error) {
 		t.Helper()
 		<-time.After(d)
 		synctest.Wait()
-		if got := strings.Join(m.listWarnings(), ""); open.Load() != want || !strings.Contains(got, warning) || (got == "") != want {
+		if got := strings.Join(m.ListWarnings(), ""); open.Load() != want || !strings.Contains(got, warning) || (got == "") != want {
 			t.Fatalf("open: %t, warnings %q", open.Load(), got)
 		}
 	}
@@ -126,10 +126,10 @@ func TestOneMailGroupIsEnough(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), closeAfter)
 		defer cancel()
 		checks := []func(context.Context) error{awaitEnd, awaitEnd, func(context.Context) error { return nil }}
-		if err := confirmAny(ctx, checks); err != nil || ctx.Err() != nil {
+		if err := ConfirmAny(ctx, checks); err != nil || ctx.Err() != nil {
 			t.Errorf("with one working group: %v, %v", err, ctx.Err())
 		}
-		if confirmAny(ctx, checks[:2]) == nil || confirmAny(t.Context(), nil) == nil {
+		if ConfirmAny(ctx, checks[:2]) == nil || ConfirmAny(t.Context(), nil) == nil {
 			t.Error("confirmed without a working group")
 		}
 	})

@@ -1,7 +1,9 @@
-package gctune
+package main
 
 import (
 	"math/bits"
+	"os"
+	"os/exec"
 	"runtime"
 	"runtime/metrics"
 	"testing"
@@ -21,8 +23,16 @@ func collectUntil(t *testing.T, least, most uint64) {
 }
 
 func TestHeadroomFollowsThePointers(t *testing.T) {
-	t.Setenv("GOGC", "")
-	Start()
+	// The other tests leave live memory behind, so this one needs a process of its own.
+	if os.Getenv("ALTMAIL_TEST_ALONE") == "" {
+		alone := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+		alone.Env = append(os.Environ(), "ALTMAIL_TEST_ALONE=1", "GOGC=")
+		if out, err := alone.CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		return
+	}
+	tuneCollector()
 	table := make([]byte, 128<<20)
 	collectUntil(t, 23, 25) // minHeadroom
 	pointers := make([]*byte, 32<<20/(bits.UintSize/8))

@@ -1,4 +1,4 @@
-package server
+package session
 
 import (
 	"context"
@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cmd/altmail/server/upkeep"
 )
 
 const (
@@ -23,8 +22,8 @@ const (
 	majorityRetry = 100 * time.Millisecond
 )
 
-// mailPort is a listener whose socket can be closed and opened again while Accept waits.
-type mailPort struct {
+// Port is a listener whose socket can be closed and opened again while Accept waits.
+type Port struct {
 	name string
 	addr net.Addr
 	bind func() (net.Listener, error)
@@ -37,9 +36,9 @@ type mailPort struct {
 	closed  bool
 }
 
-// openMailPort returns a port also with an error. watchMajority then keeps trying to open it.
-func openMailPort(name string, bind func() (net.Listener, error)) (*mailPort, error) {
-	p := &mailPort{name: name, addr: &net.TCPAddr{}, bind: bind}
+// OpenPort returns a port also with an error. WatchMajority then keeps trying to open it.
+func OpenPort(name string, bind func() (net.Listener, error)) (*Port, error) {
+	p := &Port{name: name, addr: &net.TCPAddr{}, bind: bind}
 	p.changed.L = &p.mu
 	if p.socket, p.failure = bind(); p.failure == nil {
 		p.addr = p.socket.Addr()
@@ -48,7 +47,7 @@ func openMailPort(name string, bind func() (net.Listener, error)) (*mailPort, er
 }
 
 // Accept implements net.Listener.
-func (p *mailPort) Accept() (net.Conn, error) {
+func (p *Port) Accept() (net.Conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for !p.closed {
@@ -69,10 +68,10 @@ func (p *mailPort) Accept() (net.Conn, error) {
 }
 
 // Addr implements net.Listener.
-func (p *mailPort) Addr() net.Addr { return p.addr }
+func (p *Port) Addr() net.Addr { return p.addr }
 
 // Close closes the port for good.
-func (p *mailPort) Close() error {
+func (p *Port) Close() error {
 	p.mu.Lock()
 	p.closed = true
 	p.mu.Unlock()
@@ -82,7 +81,7 @@ func (p *mailPort) Close() error {
 
 // setOpen opens or closes the socket. It reports whether the result is news: an error that
 // follows another one is not.
-func (p *mailPort) setOpen(open bool) (news bool, err error) {
+func (p *Port) setOpen(open bool) (news bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer p.changed.Broadcast()
@@ -99,23 +98,23 @@ func (p *mailPort) setOpen(open bool) (news bool, err error) {
 	return err != nil, err
 }
 
-// mailPorts are the listeners of all mail protocols.
-type mailPorts struct {
+// Ports are the listeners of all mail protocols.
+type Ports struct {
 	mu   sync.Mutex
-	all  []*mailPort
+	all  []*Port
 	lost error // why the ports are closed; nil while they are open
 }
 
-// watchMajority closes the ports when confirm has not succeeded for closeAfter, and opens them
+// WatchMajority closes the ports when confirm has not succeeded for closeAfter, and opens them
 // when it succeeds again. It returns when ctx ends.
-func (m *mailPorts) watchMajority(ctx context.Context, log *slog.Logger, ports []*mailPort, confirm func(context.Context) error) {
+func (m *Ports) WatchMajority(ctx context.Context, log *slog.Logger, ports []*Port, confirm func(context.Context) error) {
 	m.mu.Lock()
 	m.all = ports
 	m.mu.Unlock()
 	for {
 		limited, cancel := context.WithTimeout(ctx, closeAfter)
 		err := confirm(limited)
-		for err != nil && upkeep.Sleep(limited, majorityRetry) {
+		for err != nil && sleep(limited, majorityRetry) {
 			err = confirm(limited)
 		}
 		cancel()
@@ -123,14 +122,14 @@ func (m *mailPorts) watchMajority(ctx context.Context, log *slog.Logger, ports [
 			return
 		}
 		m.update(log, err)
-		if err == nil && !upkeep.Sleep(ctx, majorityEvery) {
+		if err == nil && !sleep(ctx, majorityEvery) {
 			return
 		}
 	}
 }
 
 // update applies the result of a check for a majority to all ports.
-func (m *mailPorts) update(log *slog.Logger, lost error) {
+func (m *Ports) update(log *slog.Logger, lost error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
@@ -151,8 +150,8 @@ func (m *mailPorts) update(log *slog.Logger, lost error) {
 	}
 }
 
-// listWarnings returns the lines of cluster status about closed ports.
-func (m *mailPorts) listWarnings() (out []string) {
+// ListWarnings returns the lines of cluster status about closed ports.
+func (m *Ports) ListWarnings() (out []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
@@ -171,32 +170,15 @@ func (m *mailPorts) listWarnings() (out []string) {
 	return out
 }
 
-// confirmMajority takes a read index of the directory and of one mail group. One is enough:
-// a group that fails on all nodes must not stop the accounts of the other groups. These
-// read indexes also spare clients those of lookup.Reader.Refresh.
-func (n *Node) confirmMajority(ctx context.Context) error {
-	if n.currentConfig().StaleReads {
-		return nil // the ports stay open
-	}
-	if err := n.lookup.SyncDirectory(ctx); err != nil {
-		return err
-	}
-	var groups []func(context.Context) error
-	for _, id := range n.node.Mail() {
-		groups = append(groups, func(ctx context.Context) error { return n.lookup.Sync(ctx, id) })
-	}
-	return confirmAny(ctx, groups)
-}
-
-// confirmAny returns nil as soon as one check does. The checks start one after the other
+// ConfirmAny returns nil as soon as one check does. The checks start one after the other
 // within a second, so that a healthy node needs only the first.
-func confirmAny(ctx context.Context, checks []func(context.Context) error) error {
+func ConfirmAny(ctx context.Context, checks []func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan error, len(checks))
 	for i, check := range checks {
 		go func() {
-			if upkeep.Sleep(ctx, time.Duration(i)*time.Second/time.Duration(len(checks))) {
+			if sleep(ctx, time.Duration(i)*time.Second/time.Duration(len(checks))) {
 				results <- check(ctx)
 			} else {
 				results <- ctx.Err()
@@ -212,4 +194,16 @@ func confirmAny(ctx context.Context, checks []func(context.Context) error) error
 		err = errors.Join(err, result)
 	}
 	return err
+}
+
+// sleep waits for d. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-ctx.Done():
+		return false
+	case <-t.C:
+		return true
+	}
 }

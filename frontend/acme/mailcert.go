@@ -1,4 +1,4 @@
-package server
+package acme
 
 import (
 	"bytes"
@@ -9,14 +9,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"slices"
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
@@ -27,33 +24,33 @@ const certEvery = time.Minute
 // mailTLSFact is where a self-signed certificate lies in the keyring.
 const mailTLSFact = "mail-tls"
 
-// mailCert is the certificate for mail clients. It is reloaded at run time, so a
+// MailCert is the certificate for mail clients. It is reloaded at run time, so a
 // renewal only has to write the files.
-type mailCert struct {
+type MailCert struct {
 	load func() (*tls.Certificate, error) // with its Leaf
 	log  *slog.Logger
-	now  atomic.Pointer[tls.Certificate]
-	// failure is why the last load failed, or nil. The next start would fail too.
-	failure atomic.Pointer[string]
-	// check, if set, says why a reload must not replace a certificate. refusal is its last result.
-	check   func(old, next *x509.Certificate) error
-	refusal atomic.Pointer[string]
-	// choose, if set, returns the certificate for a server name, given the node's own.
-	choose func(name string, own *tls.Certificate) *tls.Certificate
+	Now  atomic.Pointer[tls.Certificate]
+	// Failure is why the last load failed, or nil. The next start would fail too.
+	Failure atomic.Pointer[string]
+	// Check, if set, says why a reload must not replace a certificate. Refusal is its last result.
+	Check   func(old, next *x509.Certificate) error
+	Refusal atomic.Pointer[string]
+	// Choose, if set, returns the certificate for a server name, given the node's own.
+	Choose func(name string, own *tls.Certificate) *tls.Certificate
 }
 
-func newMailCert(load func() (*tls.Certificate, error), log *slog.Logger) (*mailCert, error) {
+func NewMailCert(load func() (*tls.Certificate, error), log *slog.Logger) (*MailCert, error) {
 	first, err := load()
 	if err != nil {
 		return nil, err
 	}
-	c := &mailCert{load: load, log: log}
-	c.now.Store(first)
+	c := &MailCert{load: load, log: log}
+	c.Now.Store(first)
 	return c, nil
 }
 
-// config is for the servers of the mail protocols.
-func (c *mailCert) config() *tls.Config {
+// TLSConfig is for the servers of the mail protocols.
+func (c *MailCert) TLSConfig() *tls.Config {
 	var tickets tls.Config // holds the session ticket keys
 	return &tls.Config{
 		MinVersion:     tls.VersionTLS12,
@@ -75,24 +72,24 @@ func (c *mailCert) config() *tls.Config {
 }
 
 // sessionTag returns the tag that identifies the current certificate of a name in a session.
-func (c *mailCert) sessionTag(name string) []byte {
-	h := sha256.Sum256(c.leaf(name).Raw)
+func (c *MailCert) sessionTag(name string) []byte {
+	h := sha256.Sum256(c.FindLeaf(name).Raw)
 	return h[:]
 }
 
 // find returns the certificate that is served under a name, which is empty without SNI.
-func (c *mailCert) find(name string) *tls.Certificate {
-	if c.choose == nil {
-		return c.now.Load()
+func (c *MailCert) find(name string) *tls.Certificate {
+	if c.Choose == nil {
+		return c.Now.Load()
 	}
-	return c.choose(name, c.now.Load())
+	return c.Choose(name, c.Now.Load())
 }
 
-func (c *mailCert) leaf(name string) *x509.Certificate { return c.find(name).Leaf }
+func (c *MailCert) FindLeaf(name string) *x509.Certificate { return c.find(name).Leaf }
 
-// reloadPeriodically reloads the certificate periodically, and on each signal from now, until ctx
+// ReloadPeriodically reloads the certificate periodically, and on each signal from now, until ctx
 // ends.
-func (c *mailCert) reloadPeriodically(ctx context.Context, now <-chan os.Signal) {
+func (c *MailCert) ReloadPeriodically(ctx context.Context, now <-chan os.Signal) {
 	t := time.NewTicker(certEvery)
 	defer t.Stop()
 	for {
@@ -107,23 +104,23 @@ func (c *mailCert) reloadPeriodically(ctx context.Context, now <-chan os.Signal)
 			// Certificate and key are written one after the other, so they can briefly
 			// mismatch.
 			why := err.Error()
-			if last := c.failure.Swap(&why); last == nil || *last != why {
+			if last := c.Failure.Swap(&why); last == nil || *last != why {
 				c.log.Error("cannot load the certificate: clients see the previous one, and this node WILL NOT START AGAIN until that is fixed", "err", err)
 			}
 			continue
 		}
-		c.failure.Store(nil)
-		if c.check != nil {
-			if err := c.check(c.now.Load().Leaf, next.Leaf); err != nil {
+		c.Failure.Store(nil)
+		if c.Check != nil {
+			if err := c.Check(c.Now.Load().Leaf, next.Leaf); err != nil {
 				why := err.Error()
-				if last := c.refusal.Swap(&why); last == nil || *last != why {
+				if last := c.Refusal.Swap(&why); last == nil || *last != why {
 					c.log.Error("keeping the previous certificate for mail clients", "err", err)
 				}
 				continue
 			}
 		}
-		c.refusal.Store(nil)
-		if before := c.now.Swap(next); !next.Leaf.Equal(before.Leaf) {
+		c.Refusal.Store(nil)
+		if before := c.Now.Swap(next); !next.Leaf.Equal(before.Leaf) {
 			c.log.Info("loaded a new certificate for mail clients", "until", next.Leaf.NotAfter)
 		}
 	}
@@ -134,13 +131,9 @@ type mailTLS struct {
 	Key  []byte `json:"key"`  // PKCS #8
 }
 
-// mailCertificate returns what mail clients are shown: the configured
-// certificate, or a self-signed one that is made once and kept.
-func mailCertificate(cfg *config.Config, ring *keyring.Ring) (*tls.Certificate, error) {
-	if cfg.TLS.CertFile != "" {
-		c, err := cfg.TLS.Load()
-		return c, exit.With(exit.Config, err)
-	}
+// LoadSelfSigned returns a self-signed certificate for hosts, which is made once and kept in the
+// keyring. The first host is the node's own name.
+func LoadSelfSigned(ring *keyring.Ring, hosts []string) (*tls.Certificate, error) {
 	if b, ok := ring.Get(mailTLSFact); ok {
 		var m mailTLS
 		if err := json.Unmarshal(b, &m); err != nil {
@@ -155,14 +148,10 @@ func mailCertificate(cfg *config.Config, ring *keyring.Ring) (*tls.Certificate, 
 			return nil, fmt.Errorf("certificate in the keyring: %w", err)
 		}
 		// VerifyHostname does not match a bracketed address listed in DNSNames.
-		named := leaf.VerifyHostname(cfg.Host()) == nil || slices.Contains(leaf.DNSNames, cfg.Host())
+		named := leaf.VerifyHostname(hosts[0]) == nil || slices.Contains(leaf.DNSNames, hosts[0])
 		if named && time.Now().Before(leaf.NotAfter.Add(-30*24*time.Hour)) {
 			return &tls.Certificate{Certificate: [][]byte{m.Cert}, PrivateKey: key, Leaf: leaf}, nil
 		}
-	}
-	hosts := []string{cfg.Host(), "localhost", "127.0.0.1", "::1"}
-	if h, _, err := net.SplitHostPort(cfg.Cluster.AdvertiseAddr()); err == nil {
-		hosts = append(hosts, h)
 	}
 	c, err := pki.SelfSigned(hosts, time.Now())
 	if err != nil {

@@ -1,4 +1,4 @@
-package server
+package acme
 
 import (
 	"crypto/tls"
@@ -13,7 +13,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
@@ -22,8 +21,7 @@ import (
 // mismatched pair.
 func TestCertificateRenewed(t *testing.T) {
 	dir := t.TempDir()
-	cfg := config.Default()
-	cfg.TLS = config.TLS{CertFile: filepath.Join(dir, "cert.pem"), KeyFile: filepath.Join(dir, "key.pem")}
+	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	write := func(path, kind string, der []byte) {
 		if err := os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
 			t.Fatal(err)
@@ -41,34 +39,37 @@ func TestCertificateRenewed(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		first, firstKey := issue()
-		write(cfg.TLS.CertFile, "CERTIFICATE", first)
-		write(cfg.TLS.KeyFile, "PRIVATE KEY", firstKey)
-		c, err := newMailCert(func() (*tls.Certificate, error) { return mailCertificate(cfg, nil) }, slog.New(slog.DiscardHandler))
+		write(certFile, "CERTIFICATE", first)
+		write(keyFile, "PRIVATE KEY", firstKey)
+		c, err := NewMailCert(func() (*tls.Certificate, error) {
+			pair, err := tls.LoadX509KeyPair(certFile, keyFile)
+			return &pair, err
+		}, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
 		hup := make(chan os.Signal)
-		go c.reloadPeriodically(t.Context(), hup)
+		go c.ReloadPeriodically(t.Context(), hup)
 		want := func(when string, der []byte) {
 			t.Helper()
 			time.Sleep(certEvery + time.Second)
 			synctest.Wait()
-			if got := shown(t, c.config()); string(got.Raw) != string(der) || !got.Equal(c.leaf("")) {
+			if got := shown(t, c.TLSConfig()); string(got.Raw) != string(der) || !got.Equal(c.FindLeaf("")) {
 				t.Errorf("%s: another certificate is shown", when)
 			}
 		}
 		want("at first", first)
 		second, secondKey := issue()
-		write(cfg.TLS.CertFile, "CERTIFICATE", second)
+		write(certFile, "CERTIFICATE", second)
 		want("with the key still to come", first)
-		write(cfg.TLS.KeyFile, "PRIVATE KEY", secondKey)
+		write(keyFile, "PRIVATE KEY", secondKey)
 		want("renewed", second)
 		third, thirdKey := issue()
-		write(cfg.TLS.CertFile, "CERTIFICATE", third)
-		write(cfg.TLS.KeyFile, "PRIVATE KEY", thirdKey)
+		write(certFile, "CERTIFICATE", third)
+		write(keyFile, "PRIVATE KEY", thirdKey)
 		hup <- syscall.SIGHUP
 		synctest.Wait()
-		if got := shown(t, c.config()); string(got.Raw) != string(third) {
+		if got := shown(t, c.TLSConfig()); string(got.Raw) != string(third) {
 			t.Error("a reload takes no new certificate")
 		}
 	})
@@ -78,13 +79,13 @@ func TestCertificateRenewed(t *testing.T) {
 // the former certificate would bind its logins to that one, and be refused.
 func TestSessionOfFormerCertificate(t *testing.T) {
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
-		c, err := newMailCert(func() (*tls.Certificate, error) {
+		c, err := NewMailCert(func() (*tls.Certificate, error) {
 			return pki.SelfSigned([]string{"mx.here.example"}, time.Now())
 		}, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
-		server := c.config()
+		server := c.TLSConfig()
 		client := &tls.Config{
 			InsecureSkipVerify: true, //nolint:gosec // as in shown
 			MaxVersion:         version, ClientSessionCache: tls.NewLRUClientSessionCache(1),
@@ -97,8 +98,8 @@ func TestSessionOfFormerCertificate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.now.Store(next)
-		if !talk(t, server, client).PeerCertificates[0].Equal(c.leaf("")) {
+		c.Now.Store(next)
+		if !talk(t, server, client).PeerCertificates[0].Equal(c.FindLeaf("")) {
 			t.Errorf("%s: client and server differ about the certificate", tls.VersionName(version))
 		}
 	}
@@ -109,14 +110,12 @@ func TestSessionOfFormerCertificate(t *testing.T) {
 func TestSelfSignedStays(t *testing.T) {
 	ring := newRing(t)
 	defer ring.Close()
-	cfg := config.Default()
 	for _, name := range []string{"mx.here.example", "192.0.2.1", "[192.0.2.2]"} {
-		cfg.Hostname = name
-		first, err := mailCertificate(cfg, ring)
+		first, err := LoadSelfSigned(ring, []string{name})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if again, err := mailCertificate(cfg, ring); err != nil || !again.Leaf.Equal(first.Leaf) {
+		if again, err := LoadSelfSigned(ring, []string{name}); err != nil || !again.Leaf.Equal(first.Leaf) {
 			t.Errorf("%s: another certificate at the next look, %v", name, err)
 		}
 	}
@@ -165,25 +164,25 @@ func newRing(t *testing.T) *keyring.Ring {
 func TestSessionOfOneName(t *testing.T) {
 	issue := func() (*tls.Certificate, error) { return pki.SelfSigned([]string{"here.example"}, time.Now()) }
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
-		c, err := newMailCert(issue, slog.New(slog.DiscardHandler))
+		c, err := NewMailCert(issue, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
 		var shared *tls.Certificate
-		c.choose = func(name string, own *tls.Certificate) *tls.Certificate {
+		c.Choose = func(name string, own *tls.Certificate) *tls.Certificate {
 			if name == "mail.here.example" {
 				return shared
 			}
 			return own
 		}
-		server := c.config()
+		server := c.TLSConfig()
 		//nolint:gosec // as in shown
 		client := &tls.Config{InsecureSkipVerify: true, ServerName: "mail.here.example", MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
 		for range 2 {
 			if shared, err = issue(); err != nil {
 				t.Fatal(err)
 			}
-			if got := talk(t, server, client).PeerCertificates[0]; !got.Equal(shared.Leaf) || !got.Equal(c.leaf(client.ServerName)) {
+			if got := talk(t, server, client).PeerCertificates[0]; !got.Equal(shared.Leaf) || !got.Equal(c.FindLeaf(client.ServerName)) {
 				t.Errorf("%s: client and server differ about the certificate", tls.VersionName(version))
 			}
 			if !talk(t, server, client).DidResume {

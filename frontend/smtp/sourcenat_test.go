@@ -1,4 +1,4 @@
-package server
+package smtp
 
 import (
 	"net/netip"
@@ -6,7 +6,7 @@ import (
 )
 
 func TestOnePrivateSource(t *testing.T) {
-	var s sources
+	var s Sources
 	for _, x := range []struct {
 		from               string
 		connections, lines int
@@ -27,7 +27,7 @@ func TestOnePrivateSource(t *testing.T) {
 				lines++
 			}
 		}
-		if got := s.listWarnings(); lines != x.lines || (got != nil) != x.warned {
+		if got := s.ListWarnings(); lines != x.lines || (got != nil) != x.warned {
 			t.Errorf("%+v: %d lines in the log, status %q", x, lines, got)
 		}
 	}
