@@ -59,7 +59,7 @@ type accountAddCmd struct {
 	termsFlags
 }
 
-func (c *accountAddCmd) Run(e *env, a adminClient) error {
+func (c *accountAddCmd) Run(e *env) error {
 	var pw []byte
 	verifier := ""
 	var err error
@@ -68,6 +68,10 @@ func (c *accountAddCmd) Run(e *env, a adminClient) error {
 	} else if !c.Invite {
 		pw, err = readPassword(e, c.PasswordFile)
 	}
+	if err != nil {
+		return err
+	}
+	a, err := c.dial()
 	if err != nil {
 		return err
 	}
@@ -153,8 +157,12 @@ type accountPasswdCmd struct {
 	FormerFile   string `help:"For a locked account: file whose first line is the old password or the recovery code." placeholder:"FILE"`
 }
 
-func (c *accountPasswdCmd) Run(e *env, a adminClient) error {
+func (c *accountPasswdCmd) Run(e *env) error {
 	pw, err := readPassword(e, c.PasswordFile)
+	if err != nil {
+		return err
+	}
+	a, err := c.dial()
 	if err != nil {
 		return err
 	}

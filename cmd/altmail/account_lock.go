@@ -15,8 +15,12 @@ type accountLockCmd struct {
 }
 
 // Run prints the recovery code, which is not stored anywhere.
-func (c *accountLockCmd) Run(e *env, a adminClient) error {
+func (c *accountLockCmd) Run(e *env) error {
 	pw, err := readSecret(e, c.PasswordFile, "Password of "+c.Address+": ")
+	if err != nil {
+		return err
+	}
+	a, err := c.dial()
 	if err != nil {
 		return err
 	}
@@ -46,8 +50,12 @@ type accountUnlockCmd struct {
 	PasswordFile string `help:"File with the account's password or recovery code on its first line; - is standard input." placeholder:"FILE"`
 }
 
-func (c *accountUnlockCmd) Run(e *env, a adminClient) error {
+func (c *accountUnlockCmd) Run(e *env) error {
 	secret, err := readSecret(e, c.PasswordFile, "Password or recovery code of "+c.Address+": ")
+	if err != nil {
+		return err
+	}
+	a, err := c.dial()
 	if err != nil {
 		return err
 	}

@@ -43,8 +43,12 @@ type passwdLine struct {
 }
 
 // Run reads the whole file before it changes anything.
-func (c *accountImportPasswdCmd) Run(e *env, a adminClient) error {
+func (c *accountImportPasswdCmd) Run(e *env) error {
 	users, bad, err := c.readFile(e)
+	if err != nil {
+		return err
+	}
+	a, err := c.dial()
 	if err != nil {
 		return err
 	}
