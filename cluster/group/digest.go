@@ -149,6 +149,53 @@ func (g *Group) Check(ctx context.Context) error {
 	return g.compareDigests(ctx, index, true)
 }
 
+// digestVote is a voter's digest at a check. If the voter did not answer, ok is false.
+type digestVote struct {
+	node cluster.NodeID
+	d    cluster.Digest
+	ok   bool
+}
+
+// collectDigests returns one vote for each voter of the group, at the check with an index.
+func (g *Group) collectDigests(ctx context.Context, r *raft.Raft, index uint64, own cluster.Digest) []digestVote {
+	ctx, cancel := context.WithTimeout(ctx, 2*g.o.Tuning.CallWait)
+	defer cancel()
+	servers := r.GetConfiguration().Configuration().Servers
+	answers := make(chan digestVote, len(servers))
+	asked := 0
+	var votes []digestVote
+	for _, s := range servers {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		if s.ID == g.self {
+			votes = append(votes, digestVote{g.o.Node, own, true})
+			continue
+		}
+		asked++
+		go func() { answers <- g.awaitDigest(ctx, nodeOf(s.ID), index) }()
+	}
+	for range asked {
+		votes = append(votes, <-answers)
+	}
+	return votes
+}
+
+// awaitDigest asks a voter for its digest until it has applied the check, or until ctx ends.
+func (g *Group) awaitDigest(ctx context.Context, node cluster.NodeID, index uint64) digestVote {
+	for {
+		d, known, err := g.digestOf(ctx, node, digestAsk, index)
+		if err == nil && known {
+			return digestVote{node, d, true}
+		}
+		select {
+		case <-time.After(g.o.Tuning.retryDelay()):
+		case <-ctx.Done():
+			return digestVote{node: node}
+		}
+	}
+}
+
 // compareDigests asks every voter for its digest at a check. The value of a majority of all
 // voters is correct. If this node differs, it repairs itself from a node of the
 // majority; a leader asks other differing nodes to run their own comparison. Without a
@@ -162,52 +209,7 @@ func (g *Group) compareDigests(ctx context.Context, index uint64, lead bool) err
 	if !ok {
 		return fmt.Errorf("check %d is not known here", index)
 	}
-	type vote struct {
-		node cluster.NodeID
-		d    cluster.Digest
-		ok   bool
-	}
-	var voters []raft.Server
-	for _, s := range r.GetConfiguration().Configuration().Servers {
-		if s.Suffrage == raft.Voter {
-			voters = append(voters, s)
-		}
-	}
-	ch := make(chan vote, len(voters))
-	actx, cancel := context.WithTimeout(ctx, 2*g.o.Tuning.CallWait)
-	defer cancel()
-	asked := 0
-	votes := make([]vote, 0, len(voters))
-	for _, s := range voters {
-		if s.ID == g.self {
-			votes = append(votes, vote{g.o.Node, own, true})
-			continue
-		}
-		asked++
-		node := nodeOf(s.ID)
-		go func() {
-			// A voter that has not applied the check yet is asked again.
-			for {
-				d, ok, err := g.digestOf(actx, node, digestAsk, index)
-				if err == nil && ok {
-					ch <- vote{node, d, true}
-					return
-				}
-				t := time.NewTimer(g.o.Tuning.retryDelay())
-				select {
-				case <-t.C:
-				case <-actx.Done():
-					t.Stop()
-					ch <- vote{node: node}
-					return
-				}
-			}
-		}()
-	}
-	for ; asked > 0; asked-- {
-		votes = append(votes, <-ch)
-	}
-
+	votes := g.collectDigests(ctx, r, index, own)
 	count := make(map[cluster.Digest]int)
 	unknown := 0
 	for _, v := range votes {
@@ -217,7 +219,7 @@ func (g *Group) compareDigests(ctx context.Context, index uint64, lead bool) err
 			unknown++
 		}
 	}
-	need := len(voters)/2 + 1
+	need := len(votes)/2 + 1
 	var truth cluster.Digest
 	best := 0
 	for d, n := range count {

@@ -141,22 +141,25 @@ func (f *forwarder) takeBatch() []*fwdOp {
 	rest := f.queue[:0]
 	for _, op := range f.queue {
 		n := len(op.p.Command) + len(op.p.Bodies)*refSize + 64
-		switch {
-		case op.ctx.Err() != nil:
-			// its caller has left
-		case len(batch) > 0 && (op.id != batch[0].id || len(batch) == maxForwardOps/2 || size+n > maxForwardBytes/2):
-			rest = append(rest, op)
-		default:
-			batch = append(batch, op)
-			size += n
+		if op.ctx.Err() != nil {
+			continue // its caller has left
 		}
+		isFull := len(batch) == maxForwardOps/2 || size+n > maxForwardBytes/2
+		if len(batch) > 0 && (isFull || op.id != batch[0].id) {
+			rest = append(rest, op)
+			continue
+		}
+		batch = append(batch, op)
+		size += n
 	}
 	clear(f.queue[len(rest):])
 	f.queue = rest
 	return batch
 }
 
-func (f *forwarder) sendBatch(batch []*fwdOp) (answered bool) {
+// callForward sends a batch to its leader. It returns one answer for each operation, the
+// leader's term, and the term that this node has stated as one of a pair, or 0.
+func (f *forwarder) callForward(batch []*fwdOp) (as []answer, term, pairTerm uint64, err error) {
 	g := f.g
 	id := batch[0].id
 	req := []byte{wireVersion}
@@ -172,24 +175,32 @@ func (f *forwarder) sendBatch(batch []*fwdOp) (answered bool) {
 	defer cancel()
 	// Cancel the call if the leader changes.
 	stop := g.whileLeader(id, cancel)
-	var resp []byte
-	stored := commitNotice{leader: id}
-	var err error
-	if f := g.o.test.onForward; f != nil {
-		err = f()
+	defer stop()
+	if inject := g.o.test.onForward; inject != nil {
+		if err := inject(); err != nil {
+			return nil, 0, 0, err
+		}
 	}
-	if err == nil {
-		resp, stored.term, err = g.callLeader(ctx, id, cluster.MethodForward, req)
+	resp, pairTerm, err := g.callLeader(ctx, id, cluster.MethodForward, req)
+	if err != nil {
+		return nil, 0, 0, err
 	}
-	stop()
-	var term uint64
-	var as []answer
-	if err == nil {
-		term, as, err = decodeAnswers(resp)
+	term, as, err = decodeAnswers(resp)
+	if err != nil {
+		return nil, 0, 0, err
 	}
-	if err == nil && len(as) != len(batch) {
-		err = fmt.Errorf("%w: %d answers to %d operations", errWire, len(as), len(batch))
+	if len(as) != len(batch) {
+		return nil, 0, 0, fmt.Errorf("%w: %d answers to %d operations", errWire, len(as), len(batch))
 	}
+	return as, term, pairTerm, nil
+}
+
+// sendBatch forwards a batch, passes each answer to its operation, and reports whether the
+// leader has answered.
+func (f *forwarder) sendBatch(batch []*fwdOp) (answered bool) {
+	g := f.g
+	id := batch[0].id
+	as, term, pairTerm, err := f.callForward(batch)
 	if err != nil {
 		// A call had no effect if it was never sent or reached a node outside the group.
 		// After any other failure the outcome is unknown.
@@ -203,6 +214,7 @@ func (f *forwarder) sendBatch(batch []*fwdOp) (answered bool) {
 		return false
 	}
 	notice := commitNotice{leader: id, term: term}
+	stored := commitNotice{leader: id, term: pairTerm}
 	var again []*fwdOp
 	for i, a := range as {
 		op := batch[i]

@@ -140,12 +140,11 @@ func (f *fsm) executeBatch(logs []*raft.Log, out []applied) error {
 		f.entries = append(f.entries, e)
 	}
 	results, err := g.o.Machine.Apply(f.entries)
-	if err == nil && len(results) != len(f.entries) {
-		err = fmt.Errorf("%d results for %d entries", len(results), len(f.entries))
-	}
-	last := &f.entries[len(f.entries)-1]
 	if err != nil {
 		return err
+	}
+	if len(results) != len(f.entries) {
+		return fmt.Errorf("%d results for %d entries", len(results), len(f.entries))
 	}
 	for i := range results {
 		if out != nil {
@@ -155,6 +154,7 @@ func (f *fsm) executeBatch(logs []*raft.Log, out []applied) error {
 			g.checks.store(f.entries[i].Index, cluster.Digest(results[i].Value))
 		}
 	}
+	last := &f.entries[len(f.entries)-1]
 	index, term := last.Index, last.Term
 	g.memory.recordApplied(position{haveTerm, have}, f.entries)
 	g.clock.observeEntryTime(g.o.Machine.Time(), term == g.term())

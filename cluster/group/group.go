@@ -68,7 +68,7 @@ type Group struct {
 	notices  notices
 	memory   memory
 
-	// run is a random number that tells this opening of the group from earlier ones.
+	// run is a random number that distinguishes this opening of the group from earlier ones.
 	run       uint64
 	announced announcements
 	// confIndex is the newest configuration entry that was stored since Open, or 0.

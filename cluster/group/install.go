@@ -51,6 +51,15 @@ func (f *fetching) active() bool {
 	return f.running
 }
 
+// fetchAndInstall copies the state that an offer names, and installs it.
+func (g *Group) fetchAndInstall(ctx context.Context, t snapshot.Offer) error {
+	f, err := g.fetchFrom(ctx, t.Source, t.Index)
+	if err != nil {
+		return err
+	}
+	return g.installState(f)
+}
+
 // startFetch starts fetching the state that an offer names, unless a fetch is running.
 func (g *Group) startFetch(t snapshot.Offer) {
 	g.mu.Lock()
@@ -67,10 +76,7 @@ func (g *Group) startFetch(t snapshot.Offer) {
 		ctx, cancel := context.WithCancel(g.ctx)
 		defer cancel()
 		g.spawn(func() { g.watchSource(ctx, t.Source, cancel) })
-		f, err := g.fetchFrom(ctx, t.Source, t.Index)
-		if err == nil {
-			err = g.installState(f)
-		}
+		err := g.fetchAndInstall(ctx, t)
 		if err != nil && g.ctx.Err() == nil {
 			g.o.Log.Warn("could not install the copied state", "err", err)
 			g.raiseAlarm(Alarm{Kind: AlarmFetch, Index: t.Index})
@@ -150,7 +156,8 @@ func (g *Group) swapState(f snapshot.Fetched) (bool, error) {
 	if err != nil && !errors.Is(err, raft.ErrLogNotFound) {
 		return false, err
 	}
-	if f.Index <= have || (err == nil && l.Term == f.Term) {
+	isInLog := err == nil && l.Term == f.Term
+	if f.Index <= have || isInLog {
 		// The log has caught up in the meantime. Its later entries may have been
 		// acknowledged and must not be dropped.
 		return false, f.Stage.Abort()

@@ -16,7 +16,7 @@ import (
 // lead.
 var ErrNotLeader = errNotLeader
 
-// ErrBehind: the node has not caught up, or lacks bodies.
+// ErrBehind means that the node has not caught up, or lacks bodies.
 var ErrBehind = errors.New("the node has not caught up")
 
 // promoteLag is how many entries a new voter may be behind.
@@ -244,15 +244,15 @@ func (g *Group) transferLeadership(r *raft.Raft, s raft.Server, await func(raft.
 	err := await(r.LeadershipTransferToServer(s.ID, s.Address))
 	g.asked.mu.Lock()
 	defer g.asked.mu.Unlock()
-	if err == nil {
-		delete(g.asked.until, s.ID)
-		return nil
+	if err != nil {
+		if g.asked.until == nil {
+			g.asked.until = map[raft.ServerID]uint64{}
+		}
+		g.asked.until[s.ID] = last
+		return err
 	}
-	if g.asked.until == nil {
-		g.asked.until = map[raft.ServerID]uint64{}
-	}
-	g.asked.until[s.ID] = last
-	return err
+	delete(g.asked.until, s.ID)
+	return nil
 }
 
 // chooseSuccessor selects the target of a leadership transfer: to, or the most up-to-date voter
@@ -266,11 +266,18 @@ func (g *Group) chooseSuccessor(ctx context.Context, r *raft.Raft, to cluster.No
 	var most uint64
 	for _, s := range r.GetConfiguration().Configuration().Servers {
 		node := nodeOf(s.ID)
-		if s.Suffrage != raft.Voter || s.ID == g.self || (!to.IsZero() && node != to) {
+		if s.Suffrage != raft.Voter || s.ID == g.self {
+			continue
+		}
+		if !to.IsZero() && node != to {
 			continue
 		}
 		p, ok := g.health.get(node)
-		if !ok || p.at.Before(start) || p.server != s.ID || p.repairing || g.trans.reach.whenReachable(s.ID) != nil || g.asked.isWaitingFor(s.ID, p.last) {
+		hasAnswered := ok && !p.at.Before(start) && p.server == s.ID
+		if !hasAnswered || p.repairing {
+			continue
+		}
+		if g.trans.reach.whenReachable(s.ID) != nil || g.asked.isWaitingFor(s.ID, p.last) {
 			continue
 		}
 		if heir.ID == "" || p.last > most {

@@ -15,7 +15,7 @@ import (
 	"altmail.se/altmail/cluster/logstore"
 )
 
-// Options of Open.
+// Options configure Open.
 type Options struct {
 	Group cluster.GroupID
 	Node  cluster.NodeID
@@ -85,7 +85,8 @@ type testSwitches struct {
 	onForward      func() error // fails a forward in place of the network
 }
 
-// Tuning are the times and sizes of a group; zero means the default.
+// Tuning holds the times and sizes of a group. Zero selects the default, which each
+// comment gives in parentheses.
 type Tuning struct {
 	Heartbeat time.Duration // leader silence that starts an election (600 ms)
 	Election  time.Duration // election timeout of a candidate (600 ms)

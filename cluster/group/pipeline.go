@@ -264,15 +264,25 @@ func (p *pipeline) awaitAcknowledged(req *raft.AppendEntriesRequest) bool {
 
 // runRound sends one append and takes one reply. Replies come in order.
 func (p *pipeline) runRound() (answered bool) {
-	conn, err := p.sendEntries()
-	if err == nil && conn != nil {
-		err = p.takeReply(conn)
-	}
+	answered, err := p.exchangeAppend()
 	if err != nil {
 		p.t.g.o.Log.Debug("pipeline closed", "member", p.id, "err", err)
 		p.close()
 	}
-	return err == nil && conn != nil
+	return answered
+}
+
+// exchangeAppend is runRound without the handling of errors. It returns false if there was
+// nothing to send.
+func (p *pipeline) exchangeAppend() (answered bool, err error) {
+	conn, err := p.sendEntries()
+	if err != nil || conn == nil {
+		return false, err
+	}
+	if err := p.takeReply(conn); err != nil {
+		return false, err
+	}
+	return true, nil
 }
 
 // sendEntries sends the next entries of the log. It returns the connection if there were any.
@@ -301,7 +311,9 @@ func (p *pipeline) sendEntries() (raft.AppendPipeline, error) {
 		if size > 0 && size+entrySize(e) > room {
 			break
 		}
-		req.Entries, size, last = append(req.Entries, e), size+entrySize(e), position{e.Term, e.Index}
+		req.Entries = append(req.Entries, e)
+		size += entrySize(e)
+		last = position{e.Term, e.Index}
 	}
 	// The entries and the commit index count only if this node still leads after reading them.
 	r := p.t.replicatingRaft(p.id, req.Term)

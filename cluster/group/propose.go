@@ -17,11 +17,11 @@ import (
 
 // Errors of a single proposal attempt.
 var (
-	// errNotLeader: the attempt had no effect; another node may be the leader.
+	// errNotLeader means that the attempt had no effect; another node may be the leader.
 	errNotLeader = errors.New("not the leader")
-	// errUnknown: it may have happened. The same operation id is tried again.
+	// errUnknown means that the attempt may have happened. The same operation id is tried again.
 	errUnknown = errors.New("outcome unknown")
-	// errPending: the leader is still processing the proposal.
+	// errPending means that the leader is still processing the proposal.
 	errPending = errors.New("the operation is still in progress")
 )
 

@@ -105,6 +105,17 @@ func (g *Group) replaceAll(f snapshot.Fetched) error {
 	return nil
 }
 
+// copyStateFrom replaces the local state with that of a node, which must have applied index.
+func (g *Group) copyStateFrom(node cluster.NodeID, index uint64) error {
+	f, err := g.fetchFrom(g.ctx, node, index)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(g.ctx, logWait)
+	defer cancel()
+	return g.replaceState(ctx, f)
+}
+
 // rebuildState fetches a replacement for a lost state from any member, retrying until it
 // succeeds. Meanwhile this member votes and stores entries but serves no requests.
 // Open has already reserved the fetch and paused applying.
@@ -120,12 +131,7 @@ func (g *Group) rebuildState() {
 			if m.Node == g.o.Node {
 				continue
 			}
-			f, err := g.fetchFrom(g.ctx, m.Node, marker.Index)
-			if err == nil {
-				ctx, cancel := context.WithTimeout(g.ctx, logWait)
-				err = g.replaceState(ctx, f)
-				cancel()
-			}
+			err := g.copyStateFrom(m.Node, marker.Index)
 			if err == nil {
 				g.lost.Store(false)
 				g.rebaseOnMarker()

@@ -33,7 +33,7 @@ type logSizes struct {
 	sum   int64      // total size of the counted entries
 }
 
-// sizeMark: the entries before index add up to sum.
+// sizeMark records that the entries before index add up to sum.
 type sizeMark struct {
 	index uint64
 	sum   int64

@@ -128,8 +128,8 @@ func (m *memory) retainMembers(servers []raft.Server) {
 
 // Past describes the signs that a member's data was restored from an older copy.
 type Past struct {
-	// RolledBack: another member proved that this one lost acknowledged entries.
-	// Copied: see Options.Copied. Both end when this member has caught up.
+	// RolledBack means that another member proved that this one lost acknowledged entries.
+	// Copied is Options.Copied. Both end when this member has caught up.
 	RolledBack, Copied bool
 	// Forked lists the members that have committed a different history.
 	Forked []cluster.NodeID
@@ -322,14 +322,22 @@ const restingPolls = 4
 // lineage that all members have. It polls as soon as the leader is lost.
 func (g *Group) watchLineage() {
 	var known []byte // the lineage that all members have
-	for skipped := 0; ; {
+	skipped := 0
+	for {
 		var changed <-chan struct{}
 		next := g.leaderChanged()
 		own, err := g.lineageMessage()
-		if _, led := g.Leader(); led && err == nil && skipped < restingPolls && bytes.Equal(own, known) {
-			skipped, changed = skipped+1, next
-		} else if skipped, known = 0, nil; g.pollLineages() {
-			known = own
+		unchanged := err == nil && bytes.Equal(own, known)
+		_, hasLeader := g.Leader()
+		if hasLeader && unchanged && skipped < restingPolls {
+			skipped++
+			changed = next
+		} else {
+			skipped = 0
+			known = nil
+			if g.pollLineages() {
+				known = own
+			}
 		}
 		pause := g.o.Tuning.Health
 		if !g.caughtUp() || !g.memory.polled.Load() {
@@ -390,7 +398,8 @@ func (g *Group) mayElect(last position) bool {
 		if last.before(ends.tip) || (heard && last.before(m.announced[nodeOf(s.ID)])) {
 			return false
 		}
-		if suspect && s.ID != g.self && s.Suffrage == raft.Voter && (!heard || last.before(ends.last)) {
+		isOtherVoter := s.ID != g.self && s.Suffrage == raft.Voter
+		if suspect && isOtherVoter && (!heard || last.before(ends.last)) {
 			return false
 		}
 	}
@@ -428,11 +437,13 @@ func (t *transport) requestVoteIfEligible(last position, send func() error) erro
 	if !t.g.mayElect(last) {
 		return errAbstain
 	}
-	err := send()
-	if err == nil && !t.g.mayElect(last) {
+	if err := send(); err != nil {
+		return err
+	}
+	if !t.g.mayElect(last) {
 		return errAbstain
 	}
-	return err
+	return nil
 }
 
 // RequestVote asks for a vote unless this member may lack committed entries.

@@ -92,7 +92,7 @@ func (t *transport) Consumer() <-chan raft.RPC { return t.out }
 // LocalAddr is this member's server name, whatever the stream layer calls it.
 func (t *transport) LocalAddr() raft.ServerAddress { return t.addr }
 
-// EncodePeer and DecodePeer: an address is a server name.
+// EncodePeer implements raft.Transport. An address is a server name.
 func (t *transport) EncodePeer(_ raft.ServerID, a raft.ServerAddress) []byte { return []byte(a) }
 
 // Close does nothing: raft closes its transport when it shuts down, and an
@@ -417,8 +417,11 @@ func (t *transport) serveInstall(rpc raft.RPC, req *raft.InstallSnapshotRequest)
 	term := t.g.term()
 	resp := &raft.InstallSnapshotResponse{Term: term}
 	stateOffer, err := readOffer(rpc.Reader, req)
+	if err != nil {
+		rpc.Respond(resp, err)
+		return
+	}
 	switch {
-	case err != nil:
 	case stateOffer.Group != t.g.o.Group || stateOffer.Index != req.LastLogIndex || stateOffer.Source == t.g.o.Node:
 		err = fmt.Errorf("state offer for group %s at %d", stateOffer.Group, stateOffer.Index)
 	case req.Term < term:

@@ -49,24 +49,25 @@ func (r *reach) recordHeartbeat(id raft.ServerID, next time.Time, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	maps.DeleteFunc(r.next, func(other raft.ServerID, at time.Time) bool { return other == id || time.Since(at) > 0 })
-	if err == nil {
-		if r.next == nil {
-			r.next = map[raft.ServerID]time.Time{}
-		}
-		r.next[id] = next
-	}
 	m := r.miss[id]
-	switch {
-	case err == nil && m != nil:
+	if err != nil {
+		if m == nil {
+			m = &missed{back: make(chan struct{})}
+			if r.miss == nil {
+				r.miss = map[raft.ServerID]*missed{}
+			}
+			r.miss[id] = m
+		}
+		m.n++
+		return
+	}
+	if r.next == nil {
+		r.next = map[raft.ServerID]time.Time{}
+	}
+	r.next[id] = next
+	if m != nil {
 		close(m.back)
 		delete(r.miss, id)
-	case err != nil && m == nil:
-		if r.miss == nil {
-			r.miss = map[raft.ServerID]*missed{}
-		}
-		r.miss[id] = &missed{n: 1, back: make(chan struct{})}
-	case err != nil:
-		m.n++
 	}
 }
 

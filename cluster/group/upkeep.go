@@ -34,7 +34,9 @@ func (g *Group) runUpkeep() {
 		case <-look:
 			look = cluster.Tick(t.Health)
 			if now := g.retention.Load(); now != t {
-				t, check, log = now, time.Tick(now.CheckEvery), cluster.Tick(now.Upkeep)
+				t = now
+				check = time.Tick(t.CheckEvery)
+				log = cluster.Tick(t.Upkeep)
 			}
 			if err := g.source.Sweep(time.Now()); err != nil {
 				g.o.Log.Warn("could not close a state transfer", "err", err)

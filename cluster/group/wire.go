@@ -126,7 +126,7 @@ type answer struct {
 	value []byte
 }
 
-// appendAnswers: the leader's term, then one answer for each operation.
+// appendAnswers appends the leader's term, then one answer for each operation.
 func appendAnswers(b []byte, term uint64, as []answer) []byte {
 	b = append(b, wireVersion)
 	b = binary.BigEndian.AppendUint64(b, term)
