@@ -176,7 +176,8 @@ func (g *Gate) makeRoom(c *Conn, limits Limits) (victims []victim) {
 		{everybody, limits.Strangers, LimitStrangers},
 	} {
 		n := c.networks[bound.level]
-		if n == nil || (bound.level != everybody && isThisHost(c.ip) && !c.isPeer) {
+		isExempt := bound.level != everybody && isThisHost(c.ip) && !c.isPeer
+		if n == nil || isExempt {
 			continue
 		}
 		// A connection that is alone may exceed a low limit, or it could never succeed.

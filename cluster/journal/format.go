@@ -58,8 +58,10 @@ func putSegHeader(b []byte, id ID, base uint64) {
 // parseSegHeader returns the segment's journal id and the LSN of its first record. ok
 // is false for a segment that was never used or whose reuse was torn.
 func parseSegHeader(b []byte) (id ID, base uint64, ok bool, err error) {
-	if len(b) < segHeader || string(b[:8]) != segMagic ||
-		binary.LittleEndian.Uint32(b[segHeader-4:]) != crc32.Checksum(b[:segHeader-4], castagnoli) {
+	if len(b) < segHeader || string(b[:8]) != segMagic {
+		return id, 0, false, nil
+	}
+	if binary.LittleEndian.Uint32(b[segHeader-4:]) != crc32.Checksum(b[:segHeader-4], castagnoli) {
 		return id, 0, false, nil
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != segVersion {

@@ -26,7 +26,8 @@ type Options struct {
 	// Append waits. Three or four are enough for a busy node.
 	SegmentSize int64
 	Segments    int
-	// Linger is how long records may stay buffered while no caller waits for them; 2 ms.
+	// Linger is how long records may stay buffered while no caller waits for them.
+	// Default: 2 ms.
 	Linger time.Duration
 }
 
@@ -101,7 +102,7 @@ type Stats struct {
 // errClosed is returned by operations that Close interrupts.
 var errClosed = fmt.Errorf("the journal is closed: %w", cluster.ErrStopped)
 
-// errNoFile: the disk is too full for another file; nothing has changed.
+// errNoFile means that the disk is too full for another file. Nothing has changed.
 var errNoFile = errors.New("no space for another journal file")
 
 const (

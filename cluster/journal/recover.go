@@ -342,8 +342,11 @@ func (j *Journal) Renew() error {
 	j.work.Signal()
 	j.mu.Unlock()
 	<-b.done
-	if err := cmp.Or(b.err, b.turned); err != nil {
-		return err
+	if b.err != nil {
+		return b.err
+	}
+	if b.turned != nil {
+		return b.turned
 	}
 	j.mu.Lock()
 	upTo := j.segs[len(j.segs)-1].base

@@ -56,6 +56,23 @@ func (j *Journal) newSegment(serial uint32) (s *segment, err error) {
 	return s, disk.SyncDir(j.fs, j.dir)
 }
 
+// writeAndTurn writes a batch, and then begins a new file if the batch asks for one.
+func (j *Journal) writeAndTurn(b *batch, durable uint64) error {
+	if err := j.writeBatch(b); err != nil {
+		return err
+	}
+	if !b.turn {
+		return nil
+	}
+	err := j.advanceSegment(durable, true)
+	if errors.Is(err, errNoFile) {
+		// Only Renew needed a new file. The journal continues in the current one.
+		b.turned = err
+		return nil
+	}
+	return err
+}
+
 // runWriter is the only writer. It writes and syncs one batch while the next accumulates.
 func (j *Journal) runWriter() {
 	defer close(j.stopped)
@@ -64,14 +81,7 @@ func (j *Journal) runWriter() {
 		if b == nil {
 			return
 		}
-		err := j.writeBatch(b)
-		if err == nil && b.turn {
-			err = j.advanceSegment(durable, true)
-			if errors.Is(err, errNoFile) {
-				// Only Renew needed a new file. The journal continues in the current one.
-				b.turned, err = err, nil
-			}
-		}
+		err := j.writeAndTurn(b, durable)
 		switch {
 		case errors.Is(err, errClosed):
 			// Not a failure of the disk, but nothing may follow the gap.
@@ -291,7 +301,11 @@ func (j *Journal) requestFlush(all bool) {
 		old = j.segs[n+1].base
 	}
 	for _, w := range j.streams {
-		if w.home < w.last && (all || (w.home < old && w.asked < w.last)) && w.flush != nil {
+		if w.home >= w.last || w.flush == nil {
+			continue
+		}
+		isDue := w.home < old && w.asked < w.last
+		if all || isDue {
 			w.asked = w.last
 			go w.flush()
 		}

@@ -39,10 +39,7 @@ func (s *Store) Compact() (err error) {
 	if err := s.db.Close(); err != nil {
 		return s.fail(fmt.Errorf("compact log file: %w", err))
 	}
-	made, copyErr := s.copyTo(s.path + compactSuffix)
-	if copyErr == nil {
-		copyErr = os.Rename(s.path+compactSuffix, s.path)
-	}
+	made, copyErr := s.replaceByCopy()
 	if copyErr == nil {
 		if err := disk.SyncDir(disk.System, s.o.Dir); err != nil {
 			// A crash could undo the rename, so it is unknown which file is the log.
@@ -51,12 +48,8 @@ func (s *Store) Compact() (err error) {
 		s.mu.Lock()
 		s.made = made
 		s.mu.Unlock()
-	} else {
-		copyErr = fmt.Errorf("compact log file: %w", copyErr)
-		if err := os.Remove(s.path + compactSuffix); err != nil && !errors.Is(err, os.ErrNotExist) {
-			copyErr = errors.Join(copyErr, err)
-		}
 	}
+	// After a failed copy, the store goes on with the old file.
 	s.db, err = s.openDB(false)
 	if err != nil {
 		return s.fail(errors.Join(copyErr, err))
@@ -64,6 +57,28 @@ func (s *Store) Compact() (err error) {
 	return copyErr
 }
 
+// replaceByCopy renames a compact copy of the closed log file over it, and returns the time
+// in its stamp. After an error the file is unchanged.
+func (s *Store) replaceByCopy() (time.Time, error) {
+	temporary := s.path + compactSuffix
+	discard := func(cause error) (time.Time, error) {
+		err := os.Remove(temporary)
+		if errors.Is(err, os.ErrNotExist) {
+			err = nil
+		}
+		return time.Time{}, errors.Join(fmt.Errorf("compact log file: %w", cause), err)
+	}
+	made, err := s.copyTo(temporary)
+	if err != nil {
+		return discard(err)
+	}
+	if err := os.Rename(temporary, s.path); err != nil {
+		return discard(err)
+	}
+	return made, nil
+}
+
+// copyTo writes a compact copy of the log file, with a new stamp, and returns the stamp's time.
 func (s *Store) copyTo(path string) (made time.Time, err error) {
 	made, stamp, err := s.newStamp()
 	if err != nil {
@@ -101,21 +116,29 @@ func (s *Store) copyTo(path string) (made time.Time, err error) {
 	if err != nil {
 		return made, err
 	}
-	err = bbolt.Compact(dst, src, compactTx)
-	if err == nil {
-		err = dst.Update(func(tx *bbolt.Tx) error {
-			conf := tx.Bucket([]byte("conf"))
-			err := errors.Join(conf.Put([]byte(recordStamp), stamp), conf.Put([]byte(recordVote), voted))
-			if lineage != nil {
-				err = errors.Join(err, conf.Put([]byte(recordLineage), lineage))
+	defer func() { err = errors.Join(err, dst.Close()) }()
+	if err := bbolt.Compact(dst, src, compactTx); err != nil {
+		return made, err
+	}
+	err = dst.Update(func(tx *bbolt.Tx) error {
+		conf := tx.Bucket([]byte("conf"))
+		if err := conf.Put([]byte(recordStamp), stamp); err != nil {
+			return err
+		}
+		if err := conf.Put([]byte(recordVote), voted); err != nil {
+			return err
+		}
+		if lineage != nil {
+			if err := conf.Put([]byte(recordLineage), lineage); err != nil {
+				return err
 			}
-			return errors.Join(err, conf.Put([]byte(recordHome), home))
-		})
+		}
+		return conf.Put([]byte(recordHome), home)
+	})
+	if err != nil {
+		return made, err
 	}
-	if err == nil {
-		err = dst.Sync()
-	}
-	return made, errors.Join(err, dst.Close())
+	return made, dst.Sync()
 }
 
 // OldestEpoch returns the lowest key epoch that a record in the file, or pending in

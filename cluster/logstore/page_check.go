@@ -92,7 +92,9 @@ func (w *walk) findRoot() (root uint64, err error) {
 		}
 		w.size = size
 		if tx := native.Uint64(b[48:]); root == 0 || tx > newest {
-			newest, root, w.pages = tx, native.Uint64(b[16:]), native.Uint64(b[40:])
+			newest = tx
+			root = native.Uint64(b[16:])
+			w.pages = native.Uint64(b[40:])
 		}
 	}
 	return root, nil

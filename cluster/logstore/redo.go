@@ -153,11 +153,14 @@ func (s *Store) replayJournal(home uint64) error {
 		}
 		return nil
 	})
-	if err == nil {
-		err = store()
-	}
-	if err != nil || end == home {
+	if err != nil {
 		return err
+	}
+	if err := store(); err != nil {
+		return err
+	}
+	if end == home {
+		return nil
 	}
 	return s.writeHome(end)
 }

@@ -84,18 +84,23 @@ func (s *Store) writeVote(v vote) error {
 	if err := s.injectedFault(OpSetStable); err != nil {
 		return s.fail(fmt.Errorf("store vote: %w", err))
 	}
-	s.handle.RLock()
-	err = s.db.Set([]byte(recordVote), rec)
-	if err == nil {
-		// Update while the file is still locked: Compact copies this vote to the new file.
-		s.mu.Lock()
-		s.vote = v
-		s.mu.Unlock()
-	}
-	s.handle.RUnlock()
-	if err != nil {
+	if err := s.setVoteRecord(v, rec); err != nil {
 		return s.fail(fmt.Errorf("store vote: %w", err))
 	}
+	return nil
+}
+
+// setVoteRecord stores a vote's sealed record. It updates the vote in memory while the file is
+// still locked, because Compact copies that vote to the new file.
+func (s *Store) setVoteRecord(v vote, rec []byte) error {
+	s.handle.RLock()
+	defer s.handle.RUnlock()
+	if err := s.db.Set([]byte(recordVote), rec); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.vote = v
 	return nil
 }
 

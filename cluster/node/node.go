@@ -135,6 +135,35 @@ func (n *Node) SetRetention(t group.Tuning) {
 	}
 }
 
+// reopenReplica opens a replica that the node has had before. It returns nil and no error if
+// the replica must begin again with an empty state.
+func (n *Node) reopenReplica(g cluster.GroupID, id member.Identity) (*replica, error) {
+	isFounding := id.Seed != nil
+	r, err := n.tryOpenReplica(g, id.Incarnations[g], nil)
+	if group.Lost(err) {
+		if isFounding {
+			return nil, nil
+		}
+		if len(id.Peers) == 1 {
+			return nil, fmt.Errorf("%w; no other node has this group, so its state was kept: run altmail cluster recover to continue from it", err)
+		}
+		n.c.Log.Error("the log of a group is lost or damaged; this node rejoins the group and copies its data from other nodes", "group", g, "err", err)
+		if n.c.Alarm != nil {
+			n.c.Alarm(group.Alarm{Kind: group.AlarmLogLost, Group: g})
+		}
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if isFounding && len(r.Configuration()) == 0 {
+		// The first node crashed between creating the group's files and bootstrapping
+		// it. No other node will add it.
+		return nil, errors.Join(r.Close(), r.machine.Close())
+	}
+	return r, nil
+}
+
 // openReplica opens a group's replica. If the log is missing or damaged, the replica must not
 // keep its id, because it may have voted (R25). It starts with an empty state under
 // the next incarnation and waits to be added.
@@ -142,27 +171,9 @@ func (n *Node) openReplica(g cluster.GroupID, voters []cluster.NodeID) (*replica
 	id := n.c.Local.Identity()
 	inc := id.Incarnations[g]
 	if inc > 0 {
-		r, err := n.tryOpenReplica(g, inc, nil)
-		if err == nil && (id.Seed == nil || len(r.Configuration()) > 0) {
-			return r, nil
-		}
-		if err == nil {
-			// The first node crashed between creating the group's files and bootstrapping
-			// it. No other node will add it.
-			if err := errors.Join(r.Close(), r.machine.Close()); err != nil {
-				return nil, err
-			}
-		} else if !group.Lost(err) {
-			return nil, err
-		}
-		if id.Seed == nil && len(id.Peers) == 1 {
-			return nil, fmt.Errorf("%w; no other node has this group, so its state was kept: run altmail cluster recover to continue from it", err)
-		}
-		if id.Seed == nil {
-			n.c.Log.Error("the log of a group is lost or damaged; this node rejoins the group and copies its data from other nodes", "group", g, "err", err)
-			if n.c.Alarm != nil {
-				n.c.Alarm(group.Alarm{Kind: group.AlarmLogLost, Group: g})
-			}
+		r, err := n.reopenReplica(g, id)
+		if err != nil || r != nil {
+			return r, err
 		}
 		if err := os.RemoveAll(n.groupDir(g)); err != nil {
 			return nil, err
@@ -180,12 +191,13 @@ func (n *Node) openReplica(g cluster.GroupID, voters []cluster.NodeID) (*replica
 			i.Groups = append(i.Groups, g)
 		}
 	}
-	if inc == 1 && n.wasCopy && (voters == nil || n.isCopied(cluster.Directory)) {
+	isNew := inc == 1
+	if isNew && n.wasCopy && (voters == nil || n.isCopied(cluster.Directory)) {
 		// The group may have been added after the copy was made, and count on this replica.
 		n.markCopied(g)
 	}
 	save := func() error { return n.c.Space.Retry(func() error { return n.c.Local.Update(record) }) }
-	if inc == 1 && slices.Contains(voters, id.Node) {
+	if isNew && slices.Contains(voters, id.Node) {
 		// The log comes before its record. In the other order, a crash would look like a lost
 		// log, and a power failure of all nodes would leave the group without voters.
 		return n.tryOpenReplica(g, inc, func(o *group.Options) error {

@@ -127,6 +127,22 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 	return f, nil
 }
 
+// decodeResponse returns the content of a source's response, or the error that its status names.
+func decodeResponse(resp []byte) ([]byte, error) {
+	if len(resp) < 1 {
+		return nil, fmt.Errorf("%w: fetch response", errMalformed)
+	}
+	switch resp[0] {
+	case statusOK:
+		return resp[1:], nil
+	case statusNoSess:
+		return nil, ErrSessionOver
+	case statusRefused:
+		return nil, ErrRefused
+	}
+	return nil, fmt.Errorf("%w: fetch status %d", errMalformed, resp[0])
+}
+
 // callWithRetry sends a request, and again after a failure of the connection: reads are
 // repeatable on a session.
 func callWithRetry(ctx context.Context, o FetchOptions, req []byte) ([]byte, error) {
@@ -136,18 +152,7 @@ func callWithRetry(ctx context.Context, o FetchOptions, req []byte) ([]byte, err
 		resp, err := o.Call(cctx, req)
 		cancel()
 		if err == nil {
-			if len(resp) < 1 {
-				return nil, fmt.Errorf("%w: fetch response", errMalformed)
-			}
-			switch resp[0] {
-			case statusOK:
-				return resp[1:], nil
-			case statusNoSess:
-				return nil, ErrSessionOver
-			case statusRefused:
-				return nil, ErrRefused
-			}
-			return nil, fmt.Errorf("%w: fetch status %d", errMalformed, resp[0])
+			return decodeResponse(resp)
 		}
 		if ctx.Err() != nil || try == o.Retries {
 			return nil, fmt.Errorf("fetch state: %w", err)

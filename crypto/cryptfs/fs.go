@@ -125,14 +125,24 @@ func Epoch(under vfs.FS, name string) (epoch uint32, ok bool, err error) {
 	if err != nil {
 		return 0, false, err
 	}
-	h, written, err := readHeader(f)
-	if err == nil && written {
-		epoch, err = parseEpoch(h)
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	epoch, ok, err = readEpoch(f)
+	if err := errors.Join(err, f.Close()); err != nil {
 		return 0, false, fmt.Errorf("read header of %s: %w", under.PathBase(name), err)
 	}
-	return epoch, written, nil
+	return epoch, ok, nil
+}
+
+// readEpoch is Epoch for an open file.
+func readEpoch(f vfs.File) (epoch uint32, ok bool, err error) {
+	h, written, err := readHeader(f)
+	if err != nil || !written {
+		return 0, false, err
+	}
+	epoch, err = parseEpoch(h)
+	if err != nil {
+		return 0, false, err
+	}
+	return epoch, true, nil
 }
 
 // EpochsInUse counts the files under dir, and in its subdirectories, by the

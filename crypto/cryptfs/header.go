@@ -33,16 +33,15 @@ const hkdfInfo = "altmail cryptfs v1"
 
 // The errors of this package.
 var (
-	// ErrDamaged: a file that holds data has a header that does not verify:
-	// it is damaged, or was written under another key. Or a file is shorter
-	// than its length record.
+	// ErrDamaged means that a file's header does not verify, because it is damaged or was
+	// written under another key, or that the file is shorter than its length record.
 	ErrDamaged error = damageError{}
-	// ErrVersion: the file was written by a newer version of altmail.
+	// ErrVersion means that the file was written by a newer version of altmail.
 	ErrVersion = errors.New("encrypted file has an unknown format version")
-	// ErrRewrite: the call could encrypt a second content at an offset that
+	// ErrRewrite means that the call could encrypt a second content at an offset that
 	// was already written, which would give both away.
 	ErrRewrite = errors.New("files are written once, from start to end")
-	// ErrFailed: an earlier write to this file failed, so how much of it
+	// ErrFailed means that an earlier write to this file failed, so how much of it
 	// reached the disk is unknown and nothing more may be written.
 	ErrFailed = errors.New("an earlier write failed")
 )

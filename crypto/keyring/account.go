@@ -276,13 +276,14 @@ func (a *Account) UnwrapKey(object, wrapped []byte) (key [KeySize]byte, err erro
 		return key, err
 	}
 	b := keyPool.Get().(*[]byte)
+	defer keyPool.Put(b)
 	*b, err = k.open((*b)[:0], a.id, KindMessageKey, object, wrapped)
-	if err == nil {
-		copy(key[:], *b)
-		clear(*b)
+	if err != nil {
+		return key, err
 	}
-	keyPool.Put(b)
-	return key, err
+	copy(key[:], *b)
+	clear(*b)
+	return key, nil
 }
 
 // Hash returns HMAC(index key, kind ‖ data) truncated to 16 bytes. The state uses it

@@ -39,6 +39,15 @@ type pinnedFile interface {
 	io.Closer
 }
 
+// writeAndClose makes data durable in a new file. It closes the file in any case.
+func writeAndClose(f file, data []byte) (err error) {
+	defer func() { err = errors.Join(err, f.Close()) }()
+	if _, err := f.Write(data); err != nil {
+		return err
+	}
+	return f.Sync()
+}
+
 // replaceFile atomically replaces a file's contents. After a crash the file has either
 // the old or the new contents. A nil result means that the new contents are durable.
 func replaceFile(fs fileSystem, path string, data []byte) error {
@@ -47,11 +56,7 @@ func replaceFile(fs fileSystem, path string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(data)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	if err := writeAndClose(f, data); err != nil {
 		return err
 	}
 	return unlinkAndWipe(fs, path, func() error { return fs.Rename(tmp, path) })
@@ -69,22 +74,24 @@ func dropLeftover(fs fileSystem, path string) error {
 
 // unlinkAndWipe runs f, which removes or replaces the file at path. It then syncs the
 // directory and overwrites the old file.
-func unlinkAndWipe(fs fileSystem, path string, f func() error) error {
+func unlinkAndWipe(fs fileSystem, path string, f func() error) (err error) {
 	old, err := fs.Pin(path)
 	if err != nil {
 		return err
 	}
-	err = f()
-	if err == nil {
-		err = fs.SyncDir(filepath.Dir(path))
+	if old != nil {
+		defer func() { err = errors.Join(err, old.Close()) }()
 	}
-	if old == nil {
+	if err := f(); err != nil {
 		return err
 	}
-	if err == nil {
-		err = old.Overwrite()
+	if err := fs.SyncDir(filepath.Dir(path)); err != nil {
+		return err
 	}
-	return errors.Join(err, old.Close())
+	if old == nil {
+		return nil
+	}
+	return old.Overwrite()
 }
 
 func tmpName(path string) string { return path + ".new" }

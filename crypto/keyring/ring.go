@@ -166,11 +166,11 @@ func Open(path string, src Source) (*Ring, error) { return openRing(diskFS{}, pa
 
 func openRing(fs fileSystem, path string, src Source) (*Ring, error) {
 	exists, err := fs.Exists(path)
-	if err == nil && !exists {
-		return nil, fmt.Errorf("%w: %s", ErrNoKeyring, path)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("open keyring: %w", err)
+	}
+	if !exists {
+		return nil, fmt.Errorf("%w: %s", ErrNoKeyring, path)
 	}
 	b, err := fs.Read(path, maxFile)
 	if err != nil {

@@ -64,8 +64,10 @@ func (p Params) check(m Method) error {
 	if m != MethodArgon2id {
 		return nil
 	}
-	if p.Time == 0 || p.Time > maxArgonTime || p.MemoryKiB < 8 || p.MemoryKiB > maxArgonMemoryKiB ||
-		p.Threads == 0 || p.Threads > maxArgonThreads {
+	timeOK := p.Time >= 1 && p.Time <= maxArgonTime
+	memoryOK := p.MemoryKiB >= 8 && p.MemoryKiB <= maxArgonMemoryKiB
+	threadsOK := p.Threads >= 1 && p.Threads <= maxArgonThreads
+	if !timeOK || !memoryOK || !threadsOK {
 		return fmt.Errorf("%w: argon2id parameters out of bounds", ErrDamaged)
 	}
 	return nil
@@ -212,38 +214,48 @@ func CreateFileKey(path string) error {
 
 // WriteFileKey is like CreateFileKey but writes the given key.
 func WriteFileKey(path string, key *[KeySize]byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if errors.Is(err, fs.ErrExist) {
-		info, serr := os.Lstat(path)
-		if serr != nil || !info.Mode().IsRegular() || info.Size() > 0 {
-			return fmt.Errorf("%w: %s", ErrExists, path)
-		}
-		f, err = os.OpenFile(path, os.O_WRONLY, 0)
-		if err == nil {
-			if err = f.Chmod(0o600); err != nil {
-				err = errors.Join(err, f.Close())
-			}
-		}
-	}
+	f, err := createKeyFile(path)
 	if err != nil {
-		return fmt.Errorf("create key file: %w", err)
+		return err
 	}
 	text := hex.AppendEncode(nil, key[:])
 	text = append(text, '\n')
-	_, err = f.Write(text)
-	clear(text)
-	if err == nil {
-		err = f.Sync()
+	defer clear(text)
+	// An incomplete key file must not stay behind.
+	discard := func(cause error) error {
+		return fmt.Errorf("create key file: %w", errors.Join(cause, os.Remove(path)))
 	}
-	err = errors.Join(err, f.Close())
-	if err == nil {
-		err = diskFS{}.SyncDir(filepath.Dir(path))
+	if err := writeAndClose(f, text); err != nil {
+		return discard(err)
 	}
-	if err != nil {
-		// Do not leave an incomplete key file behind.
-		return fmt.Errorf("create key file: %w", errors.Join(err, os.Remove(path)))
+	if err := (diskFS{}).SyncDir(filepath.Dir(path)); err != nil {
+		return discard(err)
 	}
 	return nil
+}
+
+// createKeyFile creates a file that only its owner can read. It takes over an empty regular
+// file, and returns ErrExists for anything else at the path.
+func createKeyFile(path string) (*os.File, error) {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err == nil {
+		return f, nil
+	}
+	if !errors.Is(err, fs.ErrExist) {
+		return nil, fmt.Errorf("create key file: %w", err)
+	}
+	info, err := os.Lstat(path)
+	if err != nil || !info.Mode().IsRegular() || info.Size() > 0 {
+		return nil, fmt.Errorf("%w: %s", ErrExists, path)
+	}
+	f, err = os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return nil, fmt.Errorf("create key file: %w", err)
+	}
+	if err := f.Chmod(0o600); err != nil {
+		return nil, fmt.Errorf("create key file: %w", errors.Join(err, f.Close()))
+	}
+	return f, nil
 }
 
 // SameDevice reports whether two paths are on one file system. A key stored beside its

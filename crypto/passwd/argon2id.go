@@ -68,8 +68,10 @@ func ParseArgon2id(s string) (*Argon2id, error) {
 	if _, err := fmt.Sscanf(parts[3], "m=%d,t=%d,p=%d", &a.memory, &a.time, &a.threads); err != nil {
 		return bad("parameters")
 	}
-	if a.time < 1 || a.time > maxArgonTime || a.memory < 8*uint32(a.threads) || a.memory > maxArgonMemoryKiB ||
-		a.threads < 1 || a.threads > maxArgonThreads {
+	timeOK := a.time >= 1 && a.time <= maxArgonTime
+	memoryOK := a.memory >= 8*uint32(a.threads) && a.memory <= maxArgonMemoryKiB
+	threadsOK := a.threads >= 1 && a.threads <= maxArgonThreads
+	if !timeOK || !memoryOK || !threadsOK {
 		return bad("parameters out of bounds")
 	}
 	strict := base64.RawStdEncoding.Strict()

@@ -96,9 +96,15 @@ func isPattern(text []rune) bool {
 			return true
 		}
 	}
+	if year.MatchString(string(text)) {
+		return true
+	}
+	if len(text) <= 2 {
+		return false
+	}
 	backwards := slices.Clone(text)
 	slices.Reverse(backwards)
-	return year.MatchString(string(text)) || (len(text) > 2 && slices.ContainsFunc(sequences, func(s string) bool {
+	return slices.ContainsFunc(sequences, func(s string) bool {
 		return strings.Contains(s, string(text)) || strings.Contains(s, string(backwards))
-	}))
+	})
 }

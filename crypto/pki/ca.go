@@ -32,16 +32,16 @@ const (
 
 // The errors of this package.
 var (
-	// ErrCertificate: not a certificate a node of this cluster may show.
+	// ErrCertificate means that no node of this cluster may show the certificate.
 	ErrCertificate = errors.New("not a node certificate of this cluster's CA")
-	// ErrCluster: the certificate is of another cluster or an older
+	// ErrCluster means that the certificate is of another cluster or an older
 	// incarnation of this one.
 	ErrCluster = errors.New("the certificate belongs to another cluster, or to this cluster before a restore or recover")
-	// ErrFingerprint: no certificate shown has the pinned fingerprint.
+	// ErrFingerprint means that no certificate shown has the pinned fingerprint.
 	ErrFingerprint = errors.New("the node's CA does not match the fingerprint in the token or credential")
-	// ErrCSR: the certificate request is malformed or not signed by its key.
+	// ErrCSR means that the certificate request is malformed or not signed by its key.
 	ErrCSR = errors.New("invalid certificate request")
-	// ErrToken: the text is not a join token, or was mistyped.
+	// ErrToken means that the text is not a join token, or was mistyped.
 	ErrToken = errors.New("not a join token")
 )
 

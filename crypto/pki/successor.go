@@ -47,8 +47,8 @@ func Successor(shown [][]byte, cas []*x509.Certificate) (clusterID string, ok bo
 			continue
 		}
 		for _, ca := range cas {
-			if len(ca.Subject.Organization) == 1 && Later(c.Subject.Organization[0], ca.Subject.Organization[0]) &&
-				c.CheckSignatureFrom(ca) == nil {
+			isLater := len(ca.Subject.Organization) == 1 && Later(c.Subject.Organization[0], ca.Subject.Organization[0])
+			if isLater && c.CheckSignatureFrom(ca) == nil {
 				return c.Subject.Organization[0], true
 			}
 		}

@@ -36,6 +36,15 @@ func textLen(size, quads int) int {
 	return n
 }
 
+// resemblesBase64 reports whether b begins with a line of n bytes and a CR that is worth
+// decoding. It looks at only two of its letters.
+func resemblesBase64(b []byte, n int) bool {
+	if n < 40 || n > 4*maxQuads || n%4 != 0 {
+		return false
+	}
+	return letters[b[0]] >= 0 && letters[b[n/2]] >= 0 && b[n] == '\r'
+}
+
 // foldBase64 appends the folded form of plain, of at most ChunkSize bytes, to dst. It
 // reports false, and appends nothing, where there is no base64 to fold.
 func foldBase64(dst, plain []byte) ([]byte, bool) {
@@ -47,7 +56,7 @@ func foldBase64(dst, plain []byte) ([]byte, bool) {
 			break
 		}
 		n := end - 1 // letters of the line
-		if n < 40 || n > 4*maxQuads || n%4 != 0 || letters[plain[pos]] < 0 || letters[plain[pos+n/2]] < 0 || plain[pos+n] != '\r' {
+		if !resemblesBase64(plain[pos:], n) {
 			pos += end + 1
 			continue
 		}
