@@ -42,7 +42,7 @@ perf script -i "$dir/perf" -F ip,sym | awk -v cpu="$(field server_seconds_per_op
 function rule(name, pattern) { names[++rules] = name; patterns[rules] = pattern }
 BEGIN {
 	RS = ""; FS = "\n"
-	rule("compression", "klauspost/compress|crypto/seal[.](fold|compress)|rowseal/pack")
+	rule("compression", "klauspost/compress|crypto/seal[.](fold|compress)")
 	rule("sealing", "chacha20|crypto/(seal|keyring|cryptfs)[.]")
 	rule("hashing", "sha256|crc32|xxhash")
 	rule("TLS between nodes", "crypto/tls")

@@ -127,7 +127,7 @@ type Envelope struct {
 	// Prefix holds header fields that are sent before the stored message.
 	Prefix []byte `json:"prefix,omitempty"`
 	// Rewrite, if not nil, changes the header of a forwarded message on its way to another
-	// server. Earlier versions ignore it and send the message unchanged (P8).
+	// server.
 	Rewrite *Rewrite `json:"rewrite,omitempty"`
 
 	EightBit    bool `json:"8bit,omitempty"`         // RFC 6152

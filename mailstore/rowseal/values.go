@@ -8,7 +8,6 @@ import (
 
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/rowseal/pack"
 )
 
 // Keys seals and opens an account's values. docs/formats/mailstore.md lists the binding
@@ -101,16 +100,9 @@ func (k Keys) OpenVerifier(id []byte, sealed []byte) (string, error) {
 	return string(b), nil
 }
 
-// The first byte of a sealed summary's plaintext. Frozen. Only the first form is still
-// written.
-const (
-	summaryPlain  = 1 // the length of the prefix, the prefix and the summary
-	summaryPacked = 2 // the same, packed
-	summaryFront  = 3 // an unused length and that of the prefix; then summary and prefix, packed
-)
-
-// beforePrefix separates summary and prefix in the form summaryFront.
-const beforePrefix = 'A'
+// summaryVersion is the first byte of a sealed summary's plaintext. The length of the prefix,
+// the prefix and the summary follow.
+const summaryVersion = 1
 
 // MaxPrefix bounds the header lines that one recipient has of its own.
 const MaxPrefix = 64 << 10
@@ -119,7 +111,7 @@ const MaxPrefix = 64 << 10
 // bytes, bound to the content id.
 func (k Keys) SealSummary(id mailstore.ContentID, prefix, summary []byte) []byte {
 	buf := scratch.Get().(*[]byte)
-	b := append((*buf)[:0], summaryPlain)
+	b := append((*buf)[:0], summaryVersion)
 	b = binary.AppendUvarint(b, uint64(len(prefix)))
 	b = append(append(b, prefix...), summary...)
 	sealed := k.Seal(make([]byte, 0, len(b)+keyring.Overhead), keyring.KindSummary, id[:], b)
@@ -154,13 +146,13 @@ type Opened struct {
 	Prefix, Summary []byte
 }
 
-// OpenSummary appends the plaintext to dst, unpacked if necessary.
+// OpenSummary appends the plaintext to dst.
 func (k Keys) OpenSummary(dst []byte, id mailstore.ContentID, sealed []byte) (Opened, error) {
 	buf := scratch.Get().(*[]byte)
 	b, err := k.Account.Open((*buf)[:0], keyring.KindSummary, id[:], sealed)
 	o := Opened{Plain: dst}
 	if err == nil {
-		o, err = unpackSummary(dst, b)
+		o, err = decodeSummary(dst, b)
 	}
 	clear(b)
 	*buf = b[:0]
@@ -171,56 +163,19 @@ func (k Keys) OpenSummary(dst []byte, id mailstore.ContentID, sealed []byte) (Op
 	return o, nil
 }
 
-var errTooShort = errors.New("its parts are longer than it")
-
-// unpackSummary decodes a summary's plaintext and appends it to dst.
-func unpackSummary(dst, b []byte) (o Opened, err error) {
-	if len(b) == 0 {
-		return o, errTooShort
+// decodeSummary decodes a summary's plaintext and appends it to dst.
+func decodeSummary(dst, b []byte) (Opened, error) {
+	if len(b) == 0 || b[0] != summaryVersion {
+		return Opened{}, errors.New("unknown version")
 	}
-	version, b := b[0], b[1:]
-	start := len(dst)
-	switch version {
-	case summaryPlain:
-		o.Plain = append(dst, b...)
-	case summaryPacked:
-		if o.Plain, err = pack.Unpack(dst, b); err != nil {
-			return o, err
-		}
-	case summaryFront:
-		var n [2]uint64
-		for i := range n {
-			k := 0
-			if n[i], k = binary.Uvarint(b); k <= 0 || n[i] > pack.Max {
-				return o, errTooShort
-			}
-			b = b[k:]
-		}
-		if o.Plain, err = pack.Unpack(dst, b); err != nil {
-			return o, err
-		}
-		all := o.Plain[start:]
-		if n[1] == 0 {
-			o.Summary = all
-			return o, nil
-		}
-		cut := len(all) - int(n[1]) - 1
-		if cut < 0 || all[cut] != beforePrefix {
-			return o, errTooShort
-		}
-		o.Summary, o.Prefix = all[:cut:cut], all[cut+1:]
-		return o, nil
-	default:
-		return o, errors.New("a version that is not known here")
+	plain := append(dst, b[1:]...)
+	rest := plain[len(dst):]
+	prefixLen, n := binary.Uvarint(rest)
+	if n <= 0 || prefixLen > uint64(len(rest)-n) {
+		return Opened{}, errors.New("the prefix is longer than the plaintext")
 	}
-	all := o.Plain[start:]
-	n, k := binary.Uvarint(all)
-	if k <= 0 || n > uint64(len(all)-k) {
-		return o, errTooShort
-	}
-	all = all[k:]
-	o.Prefix, o.Summary = all[:n:n], all[n:]
-	return o, nil
+	rest = rest[n:]
+	return Opened{Plain: plain, Prefix: rest[:prefixLen:prefixLen], Summary: rest[prefixLen:]}, nil
 }
 
 // Damaged wraps the failure to open a value as mailstore.ErrLocked or ErrDamaged.

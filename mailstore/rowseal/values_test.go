@@ -12,7 +12,6 @@ import (
 
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/rowseal/pack"
 )
 
 var update = flag.Bool("update", false, "write the golden files")
@@ -91,57 +90,18 @@ func TestSummaryGolden(t *testing.T) {
 	}
 }
 
-// packedSummaries are what the files in testdata hold. Their encoder no longer exists.
-var packedSummaries = map[string]struct{ prefix, summary []byte }{
-	"summary-packed":     {goldenPrefix, goldenSummary},
-	"summary-front":      {goldenPrefix, goldenSummary},
-	"summary-front-bare": {nil, goldenSummary},
-	"summary":            {[]byte("Return-Path: <>\r\n"), []byte{0xca, 0xfe}},
-}
-
-func readPacked(t testing.TB, name string) []byte {
-	t.Helper()
-	b, err := os.ReadFile(filepath.Join("testdata", name+".golden"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if b, err = hex.DecodeString(strings.TrimSpace(string(b))); err != nil {
-		t.Fatal(err)
-	}
-	return b
-}
-
-// Summaries in the packed forms still open.
-func TestSummaryOlder(t *testing.T) {
-	k := newKeys(t, 7)
-	id := mailstore.ContentID{1}
-	for name, want := range packedSummaries {
-		sealed := k.Seal(nil, keyring.KindSummary, id[:], readPacked(t, name))
-		o, err := k.OpenSummary([]byte("before"), id, sealed)
-		if err != nil || !bytes.Equal(o.Prefix, want.prefix) || !bytes.Equal(o.Summary, want.summary) {
-			t.Errorf("%s: %q, %q, %v", name, o.Prefix, o.Summary, err)
-		}
-	}
-}
-
-func FuzzUnpackSummary(f *testing.F) {
+func FuzzDecodeSummary(f *testing.F) {
 	f.Add([]byte{1, 0})
 	f.Add([]byte{1, 2, 'a', 'b', 'c'})
 	f.Add([]byte{1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1})
 	f.Add([]byte{2})
 	f.Add([]byte{9, 0})
-	for name := range packedSummaries {
-		f.Add(readPacked(f, name))
-	}
-	packed := readPacked(f, "summary-front")[3:]
-	f.Add(append([]byte{summaryFront, 0, 200}, packed...))
-	f.Add(append([]byte{summaryFront, 255, 255, 3, 0}, packed...))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		o, err := unpackSummary(nil, b)
+		o, err := decodeSummary(nil, b)
 		if err != nil {
 			return
 		}
-		if len(o.Plain) > max(len(b), pack.Max) || len(o.Prefix)+len(o.Summary) > len(o.Plain) {
+		if len(o.Plain) > len(b) || len(o.Prefix)+len(o.Summary) > len(o.Plain) {
 			t.Fatalf("%d bytes, %d and %d", len(o.Plain), len(o.Prefix), len(o.Summary))
 		}
 	})
@@ -150,22 +110,18 @@ func FuzzUnpackSummary(f *testing.F) {
 func BenchmarkSummary(b *testing.B) {
 	k := newKeys(b, 7)
 	id := mailstore.ContentID{1}
-	for name, sealed := range map[string][]byte{
-		"open":   k.SealSummary(id, goldenPrefix, goldenSummary),
-		"packed": k.Seal(nil, keyring.KindSummary, id[:], readPacked(b, "summary-front")),
-	} {
-		b.Run(name, func(b *testing.B) {
-			var buf []byte
-			b.ReportAllocs()
-			for b.Loop() {
-				o, err := k.OpenSummary(buf[:0], id, sealed)
-				if err != nil {
-					b.Fatal(err)
-				}
-				buf = o.Plain
+	sealed := k.SealSummary(id, goldenPrefix, goldenSummary)
+	b.Run("open", func(b *testing.B) {
+		var buf []byte
+		b.ReportAllocs()
+		for b.Loop() {
+			o, err := k.OpenSummary(buf[:0], id, sealed)
+			if err != nil {
+				b.Fatal(err)
 			}
-		})
-	}
+			buf = o.Plain
+		}
+	})
 	b.Run("seal", func(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {

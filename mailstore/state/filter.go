@@ -215,14 +215,3 @@ func (f *filtering) storeCopy(c *pb.Filtered_Copy, incoming bool) error {
 	}
 	return f.insertMessageRow(t, a, b, &row)
 }
-
-// resumeForwarding lets redirects leave again after failures have ended them. A user does
-// this by correcting the script.
-func (m *Mail) resumeForwarding(t *machine.Tx, a mailstore.AccountID) error {
-	s, err := m.senderRow(t, a)
-	if err != nil || s.FailedForwards == 0 {
-		return err
-	}
-	s.FailedForwards = 0
-	return s.put(t)
-}

@@ -363,7 +363,7 @@ func (m *Mail) setSending(t *machine.Tx, c *pb.SetSending) (*pb.Result, error) {
 		s.Delay = *c.Delay
 	}
 	if c.ResumeForwarding {
-		s.FailedForwards, s.Targets = 0, nil
+		s.Targets = nil
 	}
 	if c.GetFrozen() {
 		if err := m.freezeSender(t, s, mailstore.HoldOperator); err != nil {

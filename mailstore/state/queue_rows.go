@@ -50,22 +50,9 @@ func (e *EntryRow) isLasting() bool {
 	return e.Forward && (e.Cause == pb.Enqueue_INCOMING || e.Cause == pb.Enqueue_EXEMPT)
 }
 
-// The versions of rows that begin with fields that are usually zero.
-const (
-	releasedVersion = 2 // an entry with Released
-	causeVersion    = 3 // an entry with Released, which may be zero, Limit and Cause
-	indirectVersion = 2 // a sender for which needsIndirectVersion is true
-)
-
 func (e *EntryRow) encode(b []byte) []byte {
-	switch {
-	case e.Limit != 0 || e.Cause != 0:
-		b = append(machine.PutUint(append(b, causeVersion), e.Released), byte(e.Limit), byte(e.Cause))
-	case e.Released != 0:
-		b = machine.PutUint(append(b, releasedVersion), e.Released)
-	default:
-		b = append(b, machine.RowVersion)
-	}
+	b = machine.PutUint(append(b, machine.RowVersion), e.Released)
+	b = append(b, byte(e.Limit), byte(e.Cause))
 	b = machine.PutUint(machine.PutUint(machine.PutUint(b, uint64(e.Account)), e.Created), e.Due)
 	b = append(machine.PutUint(append(b, e.Node[:]...), uint64(e.Passes)), byte(e.Hold))
 	for _, flag := range [...]bool{e.Urgent, e.Noticed, e.Done, e.Forward, e.Sending, e.Claimed} {
@@ -84,20 +71,10 @@ func (e *EntryRow) encode(b []byte) []byte {
 
 // decode fills all fields but ID. The sealed values alias v.
 func (e *EntryRow) decode(v []byte) error {
-	e.Released, e.Limit, e.Cause = 0, 0, 0
 	d := machine.Decode(v)
-	if len(v) > 0 && v[0] == releasedVersion {
-		d = machine.Decoder{Rest: v[1:]}
-		if e.Released = d.Uint(); e.Released == 0 {
-			d.Fail()
-		}
-	}
-	if len(v) > 0 && v[0] == causeVersion {
-		d = machine.Decoder{Rest: v[1:]}
-		e.Released, e.Limit, e.Cause = d.Uint(), decodeLimit(&d), pb.Enqueue_Cause(d.Byte())
-		if e.Cause > pb.Enqueue_COMPUTED || e.Limit == 0 && e.Cause == 0 {
-			d.Fail()
-		}
+	e.Released, e.Limit, e.Cause = d.Uint(), decodeLimit(&d), pb.Enqueue_Cause(d.Byte())
+	if e.Cause > pb.Enqueue_COMPUTED {
+		d.Fail()
 	}
 	e.Account, e.Created, e.Due = mailstore.AccountID(d.Uint()), d.Uint(), d.Uint()
 	e.Node, e.Passes, e.Hold = cluster.NodeID(d.Hash()), d.Uint32(), decodeHold(&d)
@@ -145,10 +122,7 @@ type SenderRow struct {
 	Bytes   uint64         // the sum of their sizes
 	Day     uint32         // the UTC day of DayCounts, counted from the Unix epoch
 	DayCounts
-	// FailedForwards counts forwarded messages that failed since the last success. From
-	// now on, Targets counts them instead.
-	FailedForwards uint32
-	Targets        []Target // the one that failed last is last
+	Targets []Target // the one that failed last is last
 }
 
 // DayCounts is what an account has sent on one day.
@@ -174,39 +148,23 @@ type Target struct {
 // ForwardingOff reports whether too many forwarded messages in a row have failed at the
 // target with the given hash, or at any target if h is nil.
 func (s *SenderRow) ForwardingOff(h *mailstore.Hash) bool {
-	return s.FailedForwards >= maxFailedForwards ||
-		slices.ContainsFunc(s.Targets, func(t Target) bool { return t.Failures >= maxFailedForwards && (h == nil || t.Hash == *h) })
+	return slices.ContainsFunc(s.Targets, func(t Target) bool { return t.Failures >= maxFailedForwards && (h == nil || t.Hash == *h) })
 }
 
-func (s *SenderRow) counters() [7]*uint32 {
-	return [...]*uint32{&s.Delay, &s.Entries, &s.Day, &s.Recipients, &s.New, &s.Refused, &s.FailedForwards}
-}
-
-// indirectCounts returns the counts that only forwards and replies change.
-func (s *SenderRow) indirectCounts() [4]*uint32 {
-	return [...]*uint32{&s.FreeTargets, &s.FreeScriptTargets, &s.Indirect, &s.NewReplies}
-}
-
-// needsIndirectVersion reports whether a limit was reached, or one of indirectCounts is not zero.
-func (s *SenderRow) needsIndirectVersion() bool {
-	return s.Exceeded|s.RepliesStopped != 0 || s.FreeTargets|s.FreeScriptTargets|s.Indirect|s.NewReplies != 0
+// counters returns the row's 32-bit numbers in the order in which they are stored.
+func (s *SenderRow) counters() [11]*uint32 {
+	return [...]*uint32{
+		&s.Delay, &s.Entries, &s.Day,
+		&s.Recipients, &s.Distinct, &s.New, &s.Refused,
+		&s.FreeTargets, &s.FreeScriptTargets, &s.Indirect, &s.NewReplies,
+	}
 }
 
 func (s *SenderRow) encode(b []byte) []byte {
-	if s.needsIndirectVersion() {
-		b = append(b, indirectVersion, byte(s.Exceeded), byte(s.RepliesStopped))
-		for _, n := range s.indirectCounts() {
-			b = machine.PutUint(b, uint64(*n))
-		}
-	} else {
-		b = append(b, machine.RowVersion)
-	}
-	b = machine.PutUint(append(b, byte(s.Frozen)), s.Bytes)
+	b = append(b, machine.RowVersion, byte(s.Frozen), byte(s.Exceeded), byte(s.RepliesStopped))
+	b = machine.PutUint(b, s.Bytes)
 	for _, n := range s.counters() {
 		b = machine.PutUint(b, uint64(*n))
-	}
-	if s.Distinct > 0 || len(s.Targets) > 0 {
-		b = machine.PutUint(b, uint64(s.Distinct))
 	}
 	for _, t := range s.Targets {
 		b = machine.PutUint(append(b, t.Hash[:]...), uint64(t.Failures))
@@ -216,25 +174,10 @@ func (s *SenderRow) encode(b []byte) []byte {
 
 func (s *SenderRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	s.DayCounts = DayCounts{}
-	if len(v) > 0 && v[0] == indirectVersion {
-		d = machine.Decoder{Rest: v[1:]}
-		s.Exceeded, s.RepliesStopped = decodeLimit(&d), decodeLimit(&d)
-		for _, n := range s.indirectCounts() {
-			*n = d.Uint32()
-		}
-		if !s.needsIndirectVersion() {
-			d.Fail()
-		}
-	}
-	s.Frozen, s.Bytes = decodeHold(&d), d.Uint()
+	s.Frozen, s.Exceeded, s.RepliesStopped = decodeHold(&d), decodeLimit(&d), decodeLimit(&d)
+	s.Bytes = d.Uint()
 	for _, n := range s.counters() {
 		*n = d.Uint32()
-	}
-	if len(d.Rest) > 0 {
-		if s.Distinct = d.Uint32(); s.Distinct == 0 && len(d.Rest) == 0 {
-			d.Fail()
-		}
 	}
 	for len(d.Rest) > 0 {
 		s.Targets = append(s.Targets, Target{d.Hash(), d.Uint32()})
@@ -259,32 +202,23 @@ func (k *knownRow) isUnused() bool { return k.entries == 0 && k.forwards == 0 }
 
 func (k *knownRow) isEmpty() bool { return k.isUnused() && k.waiting == 0 }
 
-func (k *knownRow) hasTarget() bool { return k.forwards > 0 || k.waiting > 0 || k.targetDay != 0 }
-
 func (k *knownRow) encode(b []byte) []byte {
-	if b = machine.PutUint(b, k.entries); k.day != 0 || k.hasTarget() {
-		b = machine.PutBool(machine.PutUint(b, uint64(k.day)), k.refused)
-	}
-	if k.hasTarget() {
-		b = machine.PutUint(machine.PutUint(machine.PutUint(b, k.forwards), k.waiting), uint64(k.targetDay))
-		b = machine.PutBool(machine.PutBool(b, k.free), k.late)
-	}
-	return b
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, k.entries)
+	b = machine.PutUint(b, uint64(k.day))
+	b = machine.PutBool(b, k.refused)
+	b = machine.PutUint(b, k.forwards)
+	b = machine.PutUint(b, k.waiting)
+	b = machine.PutUint(b, uint64(k.targetDay))
+	b = machine.PutBool(b, k.free)
+	return machine.PutBool(b, k.late)
 }
 
 func (k *knownRow) decode(v []byte) error {
-	d := machine.Decoder{Rest: v}
-	if k.entries = d.Uint(); len(d.Rest) > 0 {
-		if k.day, k.refused = d.Uint32(), d.Bool(); k.day == 0 && len(d.Rest) == 0 {
-			d.Fail()
-		}
-	}
-	if len(d.Rest) > 0 {
-		k.forwards, k.waiting, k.targetDay = d.Uint(), d.Uint(), d.Uint32()
-		if k.free, k.late = d.Bool(), d.Bool(); !k.hasTarget() {
-			d.Fail()
-		}
-	}
+	d := machine.Decode(v)
+	k.entries, k.day, k.refused = d.Uint(), d.Uint32(), d.Bool()
+	k.forwards, k.waiting, k.targetDay = d.Uint(), d.Uint(), d.Uint32()
+	k.free, k.late = d.Bool(), d.Bool()
 	return d.Done("known recipient")
 }
 

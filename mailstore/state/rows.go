@@ -4,7 +4,6 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state/machine"
-	"encoding/binary"
 )
 
 // NameRow is a name the state cannot read: a keyed hash and the sealed text.
@@ -308,10 +307,7 @@ type bodyRow struct {
 func (r *bodyRow) encode(b []byte) []byte {
 	b = machine.PutUint(append(b, machine.RowVersion), r.refs)
 	b = machine.PutBool(machine.PutUint(b, uint64(r.size)), r.lost)
-	if r.suffix != 0 {
-		b = binary.BigEndian.AppendUint64(b, r.suffix)
-	}
-	return b
+	return machine.PutUint(b, r.suffix)
 }
 
 func (r *bodyRow) decode(v []byte) error {
@@ -319,11 +315,9 @@ func (r *bodyRow) decode(v []byte) error {
 	r.refs = d.Uint()
 	r.size = d.Uint32()
 	r.lost = d.Bool()
-	r.suffix = 0
-	if len(d.Rest) == 8 && !r.lost {
-		if r.suffix = binary.BigEndian.Uint64(d.Take(8)); r.suffix == 0 {
-			d.Fail()
-		}
+	r.suffix = d.Uint()
+	if r.lost && r.suffix != 0 {
+		d.Fail()
 	}
 	return d.Done("body")
 }

@@ -54,7 +54,7 @@ func sampleRows() map[string]statetest.Sample[coded] {
 			Forward:  true, Body: body, Size: 7, Key: []byte("key"), Envelope: []byte("envelope"),
 			Recipients: []EntryRecipient{{Hash: h(8), Status: mailstore.Failed, Reply: []byte("reply")}},
 		}, Empty: &EntryRow{}},
-		"sender": {Row: &SenderRow{Delay: 1, Frozen: mailstore.HoldStolen, Entries: 2, Bytes: 3, Day: 4, FailedForwards: 8, DayCounts: DayCounts{Recipients: 5, New: 6, Refused: 7}},
+		"sender": {Row: &SenderRow{Delay: 1, Frozen: mailstore.HoldStolen, Entries: 2, Bytes: 3, Day: 4, DayCounts: DayCounts{Recipients: 5, New: 6, Refused: 7}},
 			Empty: &SenderRow{}},
 		"entry_released": {Row: &EntryRow{
 			Schedule: mailstore.Schedule{Account: 1, Created: 2, Released: 300, Hold: mailstore.HoldSuspended}, Body: body, Key: []byte("key"), Envelope: []byte("envelope"),
@@ -67,6 +67,7 @@ func sampleRows() map[string]statetest.Sample[coded] {
 			FreeTargets: 1, FreeScriptTargets: 2, Indirect: 3, NewReplies: 4, Exceeded: mailstore.LimitRecipients, RepliesStopped: mailstore.LimitNewRecipients,
 		}}, Empty: &SenderRow{}},
 		"sender_targets": {Row: &SenderRow{DayCounts: DayCounts{Distinct: 1}, Targets: []Target{{h(2), 3}}}, Empty: &SenderRow{}},
+		"known":          {Row: &knownRow{entries: 1, day: 20_000, refused: true, forwards: 2, waiting: 4, targetDay: 3, free: true}, Empty: &knownRow{}},
 		"memory_use":     {Row: &memoryUse{keys: 1, day: 20_000, sent: 3}, Empty: &memoryUse{}},
 		"undelete":       {Row: &UndeleteRow{259_200, 2, 300, 4, 5, 6, 7, 1_800_000_000_000}, Empty: &UndeleteRow{}},
 		"hidden_copies":  {Row: &copiesRow{[]hiddenID{{300, 1}, {2, 400}}}, Empty: &copiesRow{}},
@@ -82,22 +83,3 @@ func TestGoldenRows(t *testing.T) {
 }
 
 func FuzzRows(f *testing.F) { statetest.FuzzRows(f, sampleRows, coded.encode, coded.decode) }
-
-// The row of a known recipient has no version. Its first form is a count alone.
-func TestGoldenKnown(t *testing.T) {
-	for golden, want := range map[string]knownRow{
-		"\x02":                             {entries: 2},
-		"\x01\xa0\x9c\x01\x01":             {entries: 1, day: 20_000, refused: true},
-		"\x00\x00\x00\x02\x04\x03\x01\x00": {forwards: 2, waiting: 4, targetDay: 3, free: true},
-	} {
-		var got knownRow
-		if err := got.decode([]byte(golden)); err != nil || got != want || string(want.encode(nil)) != golden {
-			t.Errorf("%x is %+v, %v", golden, got, err)
-		}
-	}
-	for _, bad := range []string{"", "\x01\x00\x00", "\x01\x01", "\x01\x01\x02", "\x01\x01\x01\x01"} {
-		if new(knownRow).decode([]byte(bad)) == nil {
-			t.Errorf("%x is accepted", bad)
-		}
-	}
-}

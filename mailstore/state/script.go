@@ -120,9 +120,6 @@ func (m *Mail) editScripts(t *machine.Tx, e *cluster.Entry, c *pb.Command, accou
 	}
 	row.Changes++
 	a.scripts = nil
-	if err := m.resumeForwarding(t, a.ID); err != nil {
-		return nil, err
-	}
 	m.scriptsAt.Store(e.Index)
 	_, err = t.Put(m.AccountKey(nil, tabScripts, a.ID), at, row.encode(nil))
 	return &pb.Result{Version: row.Changes}, err

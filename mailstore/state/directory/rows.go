@@ -143,10 +143,7 @@ func (r *AccountRow) encode(b []byte) []byte {
 	b = machine.PutUint(b, r.Version)
 	b = machine.PutUint(b, uint64(r.Credentials))
 	b = machine.PutUint(b, uint64(r.Addresses))
-	if r.Step != 0 {
-		b = machine.PutUint(b, uint64(r.Step))
-	}
-	return b
+	return machine.PutUint(b, uint64(r.Step))
 }
 
 func (r *AccountRow) decode(v []byte) error {
@@ -165,10 +162,9 @@ func (r *AccountRow) decode(v []byte) error {
 	r.Version = d.Uint()
 	r.Credentials = d.Uint32()
 	r.Addresses = d.Uint32()
-	if r.Step = 0; len(d.Rest) > 0 {
-		if r.Step = d.Uint32(); r.Step == 0 || r.Step > command.MaxStep {
-			d.Fail()
-		}
+	r.Step = d.Uint32()
+	if r.Step > command.MaxStep {
+		d.Fail()
 	}
 	return d.Done("directory account")
 }

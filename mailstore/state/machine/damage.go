@@ -62,7 +62,7 @@ func guardFiles(fs vfs.FS, dir string) (vfs.FS, error) {
 		return orderedMarkers{fs}, nil
 	}
 	// A crash in Open can leave no log, but then it leaves no record of one either.
-	// The previous release removes logs without their records, but writes newer logs.
+	// A record of a removed log is harmless if a newer log exists.
 	for _, name := range names {
 		of, ok := lengths.LengthRecord(name)
 		notOlder := func(n string) bool { return isLog(n) && (len(n) > len(of) || len(n) == len(of) && n >= of) }

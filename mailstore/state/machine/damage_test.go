@@ -98,7 +98,7 @@ func TestVerifyAtOpen(t *testing.T) {
 	old, cut, flipped := clone(), clone(), clone()
 	for _, name := range names {
 		switch {
-		case strings.HasSuffix(name, ".len"): // earlier versions wrote none
+		case strings.HasSuffix(name, ".len"):
 			statetest.NoError(t, errors.Join(old.Remove("state/"+name), cut.Remove("state/"+name)))
 		case strings.HasPrefix(name, "MANIFEST-"):
 			editFile(t, cut, name, func(b []byte) []byte { return b[:len(b)-22] })

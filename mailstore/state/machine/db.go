@@ -21,7 +21,7 @@ import (
 )
 
 // pebbleFormat is pinned: a newer Pebble must not make a data directory that
-// the previous release cannot open (P8).
+// a node cannot open after a rollback (P8).
 const pebbleFormat = pebble.FormatTableFormatV6
 
 // Options configure a DB. The zero value works.
@@ -167,7 +167,7 @@ func (db *DB) Compact(ctx context.Context) error {
 	if err := db.p.Flush(); err != nil {
 		return fmt.Errorf("flush state: %w", err)
 	}
-	if err := db.p.Compact(ctx, []byte{spaceReplicated}, []byte{spaceLocal + 1}, true); err != nil {
+	if err := db.p.Compact(ctx, []byte{spaceReplicated}, []byte{spaceReplicated + 1}, true); err != nil {
 		return fmt.Errorf("compact state: %w", err)
 	}
 	if err := db.rewriteTables(ctx, old); err != nil {
@@ -334,12 +334,9 @@ func (db *DB) Drop(g cluster.GroupID) error {
 		return fmt.Errorf("group %s is open", g)
 	}
 	b := db.p.NewBatch()
-	for _, space := range []byte{spaceReplicated, spaceLocal} {
-		prefix := groupPrefix(g)
-		prefix[0] = space
-		if err := b.DeleteRange(prefix, Upper(prefix), nil); err != nil {
-			return fmt.Errorf("drop group %s: %w", g, err)
-		}
+	prefix := groupPrefix(g)
+	if err := b.DeleteRange(prefix, Upper(prefix), nil); err != nil {
+		return fmt.Errorf("drop group %s: %w", g, err)
 	}
 	if err := b.Commit(pebble.Sync); err != nil {
 		return fmt.Errorf("drop group %s: %w", g, err)

@@ -7,11 +7,8 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// The first byte of every key. Frozen: the keys are on disk.
-const (
-	spaceReplicated = 0x01 // group u32, table u8, ...: the state of a group
-	spaceLocal      = 0x02 // group u32, ...: written only by earlier versions
-)
+// spaceReplicated is the first byte of every key. The group (u32) and the table (u8) follow.
+const spaceReplicated = 0x01
 
 // Tables of every group. Frozen: the bytes are on disk and in snapshots.
 const (

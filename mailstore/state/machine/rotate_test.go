@@ -170,7 +170,7 @@ func TestCompactRewritesDormantTables(t *testing.T) {
 	mem := vfs.NewMem()
 	keys := &fileKeys{now: 1, keys: map[uint32]bool{1: true}}
 	r := newRig(t, cryptfs.New(mem, keys))
-	single := []byte{spaceLocal, 0, 0, 0, 7, 1}
+	single := []byte{spaceReplicated, 0, 0, 0, 7, 1}
 	statetest.NoError(t, r.db.p.Set(single, []byte("kept"), nil))
 	statetest.NoError(t, r.db.Compact(t.Context()))
 	fill(r, 20)
