@@ -133,7 +133,7 @@ func Carry(ctx context.Context, c *pb.Command) (with *pb.Command, recorded func(
 		return nil, nil, fmt.Errorf("%w: %w", ErrNotRecorded, err)
 	}
 	rec.Command = &pb.Command{As: c.As, Op: c.Op} // only the outer command has a level
-	return &pb.Command{Level: c.Level, Op: &pb.Command_Audit{Audit: rec}}, func() {
+	return &pb.Command{Op: &pb.Command_Audit{Audit: rec}}, func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		a.done = true

@@ -9,11 +9,6 @@ import (
 	"altmail.se/altmail/mailstore/command/commandpb"
 )
 
-// Level is the newest feature level this build understands. A command carries
-// the level a machine needs to execute it; a machine that meets a higher one
-// stops rather than guess (R22).
-const Level = 1
-
 var (
 	// ErrMalformed: the bytes are no command, in this version or any other.
 	ErrMalformed = errors.New("malformed command")
@@ -28,11 +23,10 @@ var (
 // the golden bytes in testdata pin that.
 var marshal = proto.MarshalOptions{Deterministic: true}
 
-// Encode validates c and returns its bytes. A zero level is set to 1; the
-// proposer of a newer operation or field sets the level itself.
+// Encode sets c.Level to the level that c needs, validates c and returns its bytes.
 func Encode(c *commandpb.Command) ([]byte, error) {
-	if c.GetLevel() == 0 && c != nil {
-		c.Level = 1
+	if c != nil {
+		c.Level = requiredLevel(c)
 	}
 	if err := Validate(c); err != nil {
 		return nil, err

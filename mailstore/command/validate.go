@@ -57,7 +57,7 @@ func Validate(c *pb.Command) error {
 	if c == nil {
 		return invalidError("no command")
 	}
-	if c.Level == 0 || c.Level > Level {
+	if c.Level < requiredLevel(c) || c.Level > Level {
 		return invalidError("level")
 	}
 	if err := checkActor(c); err != nil {

@@ -178,6 +178,7 @@ func (w *Writer) buildParts(ctx context.Context, op cluster.OpID, s *sealed, to 
 		p.add(i, item)
 	}
 	for _, p := range parts {
+		command.UseNewestForm(p.deliver, w.featureLevel(p.group))
 		if err := p.encode(); err != nil {
 			return nil, err
 		}

@@ -1,4 +1,4 @@
 package commit
 
-// Propose lets external tests propose a command that no public method builds.
-var Propose = (*Writer).propose
+// ProposeBytes lets external tests propose a command that no public method builds.
+var ProposeBytes = (*Writer).proposeBytes

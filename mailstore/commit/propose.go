@@ -111,9 +111,6 @@ func (w *Writer) propose(ctx context.Context, g cluster.GroupID, op cluster.OpID
 	}
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	if err := w.needLevel(ctx, g, c.Level); err != nil {
-		return nil, err
-	}
 	return w.proposeBytes(ctx, g, op, b, bodies)
 }
 
@@ -147,7 +144,11 @@ func (w *Writer) featureLevel(g cluster.GroupID) uint32 {
 	return 0
 }
 
+// proposeBytes is propose for an encoded command. Every proposal of a Writer passes here.
 func (w *Writer) proposeBytes(ctx context.Context, gid cluster.GroupID, op cluster.OpID, cmd []byte, bodies []cluster.BodyRef) (*commandpb.Result, error) {
+	if err := w.needLevel(ctx, gid, command.ReadLevel(cmd)); err != nil {
+		return nil, err
+	}
 	g, ok := w.cfg.Groups.Group(gid)
 	if !ok {
 		return nil, fmt.Errorf("%w: group %v is not on this node", cluster.ErrUnavailable, gid)

@@ -86,6 +86,9 @@ func (r *Store) propose(ctx context.Context, id cluster.GroupID, now uint64, c *
 	if err != nil {
 		return err
 	}
+	if c.Level > r.dir.Level() { // members that lack the level would stop at the command
+		return fmt.Errorf("%w: not supported until every node is upgraded", cluster.ErrRefused)
+	}
 	var op cluster.OpID
 	if _, err := rand.Read(op[:]); err != nil {
 		return err

@@ -170,7 +170,7 @@ func waitBounded(d time.Duration, f func()) error {
 
 // Start runs everything: the port first, then the groups, then the services.
 func (n *Node) Start() error {
-	founding := n.local.Identity().Seed != nil
+	seed := n.local.Identity().Seed // only the first node of a new cluster has one
 	l, err := transport.Listen(n.ctx, n.cfg.Cluster.Listen)
 	if err != nil {
 		return err
@@ -248,8 +248,8 @@ func (n *Node) Start() error {
 	n.startSender()
 	n.bg.Go(func() { n.dnsCheck.Run(n.ctx) })
 	n.sender.running.Go(func() { n.provision.Run(n.sender.ctx, n.maySweepAccounts) })
-	if founding {
-		n.awaitNewCluster()
+	if seed != nil {
+		n.awaitNewCluster(int(seed.MailGroups))
 	}
 	return n.serveAdmin(n.cfg, n.startAlerts(api))
 }
@@ -286,9 +286,9 @@ func (n *Node) Stop() error {
 
 // awaitNewCluster waits a few seconds for a new cluster's mail groups,
 // so that the operator's first command works.
-func (n *Node) awaitNewCluster() {
+func (n *Node) awaitNewCluster(mailGroups int) {
 	for range 250 {
-		if len(n.node.Mail()) > 0 {
+		if len(n.node.Mail()) >= mailGroups {
 			return
 		}
 		select {

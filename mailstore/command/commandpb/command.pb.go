@@ -8302,7 +8302,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xa3$\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\x9d$\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -8390,7 +8390,7 @@ const file_command_proto_rawDesc = "" +
 	"\x0echange_account\x18U \x01(\v2!.altmail.command.v1.ChangeAccountH\x00R\rchangeAccount\x12D\n" +
 	"\frelease_hold\x18V \x01(\v2\x1f.altmail.command.v1.ReleaseHoldH\x00R\vreleaseHold\x12D\n" +
 	"\fremove_token\x18W \x01(\v2\x1f.altmail.command.v1.RemoveTokenH\x00R\vremoveTokenB\x04\n" +
-	"\x02opJ\x04\b)\x10*\"\x8b\x01\n" +
+	"\x02op\"\x8b\x01\n" +
 	"\x05Actor\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x124\n" +
 	"\x05needs\x18\x02 \x03(\v2\x1e.altmail.command.v1.Actor.NeedR\x05needs\x1a8\n" +

@@ -18,7 +18,7 @@ func TestDirectoryReplicas(t *testing.T) {
 		statetest.Replicas(t, seed, func(i int) (*Machine, error) { return Open(dbs[i]) }, func(rng *rand.Rand) *pb.Command {
 			c := directoryCommand(rng)
 			if c.GetPurge() == nil && rng.IntN(3) == 0 {
-				c = &pb.Command{Level: c.Level, Op: &pb.Command_Audit{Audit: &pb.Audit{Node: statetest.ID(1), Sealed: []byte("x"), Command: &pb.Command{Op: c.Op}}}}
+				c = &pb.Command{Op: &pb.Command_Audit{Audit: &pb.Audit{Node: statetest.ID(1), Sealed: []byte("x"), Command: &pb.Command{Op: c.Op}}}}
 			}
 			if rng.IntN(20) == 0 {
 				c = &pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: command.Level}}}

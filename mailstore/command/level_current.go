@@ -1,0 +1,17 @@
+//go:build !nextlevel
+
+package command
+
+import pb "altmail.se/altmail/mailstore/command/commandpb"
+
+// Level is the newest feature level that this build understands. A command carries the level
+// that a machine needs to execute it. A machine that meets a higher one stops (R22).
+const Level = 1
+
+// operationLevel returns the feature level that introduced c's operation and the fields that it
+// uses. This is the only place with that rule: Encode applies it to every command.
+func operationLevel(*pb.Command) uint32 { return 1 }
+
+// UseNewestForm rewrites a delivery in the newest form that a group at the given level knows.
+// So far there is one form.
+func UseNewestForm(*pb.Deliver, uint32) {}

@@ -1,0 +1,21 @@
+package storetest
+
+import (
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore/command"
+)
+
+// CountChanges returns how many changes a proposal holds, not counting marks of \Recent. It
+// returns 0 for a malformed one.
+func CountChanges(p cluster.Proposal) (n int) {
+	c, err := command.Decode(p.Command)
+	if err != nil {
+		return 0
+	}
+	for _, one := range append(c.GetBatch().GetCommands(), c) {
+		if one.GetBatch() == nil && one.GetTouchRecent() == nil {
+			n++
+		}
+	}
+	return n
+}
