@@ -26,7 +26,7 @@ import (
 )
 
 // JoinALPN is the protocol name of the join call on the cluster port.
-const JoinALPN = "altmail-join/1"
+const JoinALPN = "altmail-join/2"
 
 // maxJoinFrame bounds one message of the join call.
 const maxJoinFrame = 256 << 10

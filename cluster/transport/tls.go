@@ -17,9 +17,9 @@ import (
 
 // The protocols of the port (RFC 7301). A change of a protocol is a new name.
 const (
-	alpnRaft = "altmail-raft/1"
-	alpnRPC  = "altmail-rpc/1"
-	alpnJoin = "altmail-join/1"
+	alpnRaft = "altmail-raft/2"
+	alpnRPC  = "altmail-rpc/2"
+	alpnJoin = "altmail-join/2"
 )
 
 // baseConfig: TLS 1.3 only; no resumption, because each handshake must ask

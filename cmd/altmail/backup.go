@@ -22,6 +22,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/bucket"
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/backup/pull"
@@ -206,7 +207,7 @@ func repoError(err error) error {
 	case errors.Is(err, repo.ErrExists), errors.Is(err, repo.ErrOther), errors.Is(err, grant.ErrRefused):
 		return exit.With(exit.NotAllowed, err)
 	case errors.Is(err, repo.ErrNoRepo), errors.Is(err, repo.ErrVersion), errors.Is(err, repo.ErrDamaged),
-		errors.Is(err, repo.ErrMissing), errors.Is(err, repo.ErrSignature):
+		errors.Is(err, repo.ErrMissing), errors.Is(err, repo.ErrSignature), errors.Is(err, mailstore.ErrFormat):
 		return exit.With(exit.Data, err)
 	case errors.Is(err, context.Canceled):
 		return exit.Errorf(exit.TryAgain, "interrupted; run the same command again to continue")

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"maps"
+	"os"
 	"slices"
 
 	"golang.org/x/crypto/chacha20poly1305"
@@ -16,7 +17,7 @@ import (
 // The layout of the keyring file; see docs/formats/crypto.md. Frozen.
 const (
 	fileMagic   = "altmail-keyring\n"
-	fileVersion = 1
+	fileVersion = 2
 
 	offVersion = 16
 	offMethod  = 17
@@ -99,6 +100,22 @@ func encodeFile(c *contents, u *unlock, nonce *[chacha20poly1305.NonceSizeX]byte
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, crcTable)), nil
 }
 
+// IsDevelopmentFormat reports whether path is an intact keyring file of a format that only
+// development builds write. It needs no key and writes nothing. It returns false for a file
+// that it cannot read; Open reports why.
+func IsDevelopmentFormat(path string) bool {
+	b, err := os.ReadFile(path)
+	if err != nil || len(b) < offBody+crcSize || string(b[:len(fileMagic)]) != fileMagic {
+		return false
+	}
+	return b[offVersion] < fileVersion && hasValidChecksum(b)
+}
+
+func hasValidChecksum(file []byte) bool {
+	end := len(file) - crcSize
+	return crc32.Checksum(file[:end], crcTable) == binary.BigEndian.Uint32(file[end:])
+}
+
 // decodeFile decrypts and parses the file. The checksum distinguishes damage from a
 // wrong key; the seal authenticates the contents.
 func decodeFile(b []byte, src Source) (*contents, *unlock, error) {
@@ -112,7 +129,7 @@ func decodeFile(b []byte, src Source) (*contents, *unlock, error) {
 		return nil, nil, fmt.Errorf("%w: keyring file of version %d", ErrVersion, v)
 	}
 	body := b[:len(b)-crcSize]
-	if crc32.Checksum(body, crcTable) != binary.BigEndian.Uint32(b[len(body):]) {
+	if !hasValidChecksum(b) {
 		return nil, nil, fmt.Errorf("%w: wrong checksum in the keyring file", ErrDamaged)
 	}
 	u := &unlock{

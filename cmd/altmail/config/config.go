@@ -304,6 +304,9 @@ func Load(path string) (*Config, error) {
 	if err := cmp.Or(c.recordFileKeys(b), c.Check(), c.Outbound.checkLogin()); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
+	if err := c.CheckDataFormat(); err != nil {
+		return nil, err
+	}
 	return c, nil
 }
 

@@ -208,6 +208,9 @@ func (s *Setup) planNode(ctx context.Context) (isNew bool, err error) {
 	if err := c.Check(); err != nil {
 		return false, exit.With(exit.Usage, err)
 	}
+	if err := c.CheckDataFormat(); err != nil {
+		return false, exit.With(exit.Config, err)
+	}
 	if s.hasKeyring() {
 		return false, exit.Errorf(exit.Config, "%s holds a node, but %s is missing; put the file back, or choose another --data-dir", c.DataDir, s.Path)
 	}

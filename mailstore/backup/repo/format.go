@@ -3,11 +3,15 @@ package repo
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
+
+	"altmail.se/altmail/mailstore"
 )
 
 // The folders of a repository. Frozen.
@@ -21,8 +25,19 @@ const (
 	replacedName   = "replaced"
 )
 
-// Version is what this build writes; it reads no later one.
-const Version = 1
+// Version is the format of repositories and snapshots. This build reads no other.
+const Version = 2
+
+// checkVersion returns mailstore.ErrFormat or ErrVersion unless the named place has this build's format.
+func checkVersion(place string, version int) error {
+	if version < Version {
+		return fmt.Errorf("%s %w", place, mailstore.ErrFormat)
+	}
+	if version > Version {
+		return fmt.Errorf("%s: %w: %d", place, ErrVersion, version)
+	}
+	return nil
+}
 
 // ID names an object, or a file by the SHA-256 of its bytes.
 type ID [32]byte
@@ -295,15 +310,30 @@ type config struct {
 	Cluster string `json:"cluster"` // the part of the cluster's id that a restore keeps
 }
 
-func parseConfig(b []byte) (c config, err error) {
+// readConfig reads the file "repo" and checks the repository's format. It writes nothing.
+func readConfig(ctx context.Context, st Storage) (config, error) {
+	b, err := st.Read(ctx, configName, 0, -1)
+	if errors.Is(err, ErrMissing) {
+		return config{}, fmt.Errorf("%w: %s", ErrNoRepo, st)
+	}
+	if err != nil {
+		return config{}, err
+	}
+	return parseConfig(st.String(), b)
+}
+
+func parseConfig(place string, b []byte) (c config, err error) {
 	if err := json.Unmarshal(b, &c); err != nil {
-		return c, fmt.Errorf("%w: %w", ErrNoRepo, err)
+		return c, fmt.Errorf("%s: %w: %w", place, ErrNoRepo, err)
 	}
-	if c.Version > Version {
-		return c, fmt.Errorf("%w: %d", ErrVersion, c.Version)
+	if c.Version < 1 {
+		return c, fmt.Errorf("%s: %w", place, ErrNoRepo)
 	}
-	if c.Version < 1 || c.ID == "" || c.Cluster == "" {
-		return c, ErrNoRepo
+	if err := checkVersion(place, c.Version); err != nil {
+		return c, err
+	}
+	if c.ID == "" || c.Cluster == "" {
+		return c, fmt.Errorf("%s: %w", place, ErrNoRepo)
 	}
 	return c, nil
 }

@@ -62,15 +62,10 @@ func Open(ctx context.Context, st Storage, options ...Option) (*Repo, error) {
 	for _, apply := range options {
 		apply(r)
 	}
-	b, err := st.Read(ctx, configName, 0, -1)
-	if errors.Is(err, ErrMissing) {
-		return nil, fmt.Errorf("%w: %s", ErrNoRepo, st)
-	}
+	var err error
+	r.cfg, err = readConfig(ctx, st)
 	if err != nil {
 		return nil, err
-	}
-	if r.cfg, err = parseConfig(b); err != nil {
-		return nil, fmt.Errorf("%s: %w", st, err)
 	}
 	return r, r.loadIndex(ctx)
 }

@@ -134,8 +134,8 @@ func decodeSnapshot(b []byte) (*Snapshot, error) {
 	if err := json.Unmarshal(s.CoreBytes, &s.Core); err != nil {
 		return bad(err.Error())
 	}
-	if s.Core.Version > Version {
-		return nil, fmt.Errorf("%w: %d", ErrVersion, s.Core.Version)
+	if err := checkVersion("the snapshot", s.Core.Version); err != nil {
+		return nil, err
 	}
 	if len(s.Parts) != len(s.Core.Groups) {
 		return bad("parts")

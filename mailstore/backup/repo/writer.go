@@ -38,10 +38,11 @@ type Writer struct {
 // ErrOther: it holds another cluster's backups. With a cluster, the objects of
 // unreadable packs count as missing. Close it.
 func NewWriter(ctx context.Context, st Storage, cluster string, options ...Option) (_ *Writer, err error) {
-	if cluster == "" { // locking would create folders where there is no repository
-		if _, err := st.Read(ctx, configName, 0, -1); errors.Is(err, ErrMissing) {
-			return nil, fmt.Errorf("%w: %s", ErrNoRepo, st)
-		}
+	// Locking writes, so a place that cannot be used is refused first.
+	_, err = readConfig(ctx, st)
+	mayCreate := cluster != "" && errors.Is(err, ErrNoRepo)
+	if err != nil && !mayCreate {
+		return nil, err
 	}
 	release, err := st.Lock(ctx)
 	if err != nil {
