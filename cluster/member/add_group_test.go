@@ -19,7 +19,7 @@ func TestFormingWaits(t *testing.T) {
 		"to elect a leader":    func(w *world, _ *fakeNode) { w.conf[2].leader = cluster.NodeID{} },
 		"to update its voters": func(w *world, _ *fakeNode) { w.conf[2].servers[2].Voter = false },
 		"update its voters":    func(w *world, _ *fakeNode) { w.nodes = w.nodes[:2] },
-		"feature level 8":      func(w *world, _ *fakeNode) { w.levels[cluster.Directory] = 8 },
+		"feature level 2":      func(w *world, _ *fakeNode) { w.levels[cluster.Directory] = 2 },
 	} {
 		w := newWorld(t, 1, 2)
 		nodes := w.cluster(3)

@@ -23,7 +23,6 @@ const (
 
 const (
 	summaryVersion = 2
-	summaryOld     = 1 // fields before the tree, in the order of the header
 
 	flagNoTree = 1 << 0
 	// The other bits of the flags are the subject's place.
@@ -210,7 +209,7 @@ type Summary struct {
 // OpenSummary reads the fixed part of a summary.
 func OpenSummary(b []byte) (Summary, error) {
 	var s Summary
-	if len(b) < 2 || b[0] != summaryVersion && b[0] != summaryOld {
+	if len(b) < 2 || b[0] != summaryVersion {
 		return s, ErrSummary
 	}
 	s.noTree = b[1]&flagNoTree != 0
@@ -220,18 +219,13 @@ func OpenSummary(b []byte) (Summary, error) {
 	k := &s.kept
 	k.known.set = int(r.byte())
 	k.known.dropped = r.uvarint()
-	if b[0] == summaryOld {
-		k.rest = r.bytes()
-		s.tree = r.b
-	} else {
-		k.place = int(b[1] >> placeShift)
-		s.tree = r.bytes()
-		k.rest = r.b
-		if k.place > 0 {
-			id, _, _, rest, ok := k.rest.next()
-			r.bad = r.bad || !ok || id != fieldSubject
-			k.subject, k.rest = k.rest[:len(k.rest)-len(rest)], rest
-		}
+	k.place = int(b[1] >> placeShift)
+	s.tree = r.bytes()
+	k.rest = r.b
+	if k.place > 0 {
+		id, _, _, rest, ok := k.rest.next()
+		r.bad = r.bad || !ok || id != fieldSubject
+		k.subject, k.rest = k.rest[:len(k.rest)-len(rest)], rest
 	}
 	if r.bad || s.HeaderLen > s.Size || k.known.set == 0 {
 		return Summary{}, ErrSummary

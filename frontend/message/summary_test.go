@@ -41,7 +41,7 @@ func TestGolden(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		file := filepath.Join("testdata", "summary2-"+name+".hex")
+		file := filepath.Join("testdata", "summary-"+name+".hex")
 		if *update {
 			if err := os.WriteFile(file, []byte(hex.Dump(b)), 0o644); err != nil {
 				t.Fatal(err)
@@ -53,22 +53,6 @@ func TestGolden(t *testing.T) {
 		}
 		if hex.Dump(b) != string(want) {
 			t.Errorf("%s: the summary is not the golden one:\n%s", name, hex.Dump(b))
-		}
-		// The same in version 1, which is not written any more.
-		old := undump(t, filepath.Join("testdata", "summary-"+name+".hex"))
-		x, err := Decode(old)
-		if err != nil {
-			t.Fatalf("%s: version 1: %v", name, err)
-		}
-		if again, err := x.AppendBinary(nil); err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%s: version 1 holds something else: %v\n%s", name, err, hex.Dump(again))
-		}
-		s, err := OpenSummary(old)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got, ok := s.AppendFields(nil, fieldNames[1:]); ok && !bytes.Equal(got, AppendFields(nil, fieldNames[1:], false, raw)) {
-			t.Errorf("%s: fields of version 1: %q", name, got)
 		}
 	}
 }

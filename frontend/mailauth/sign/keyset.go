@@ -44,7 +44,7 @@ type Pair struct {
 	Until time.Time `json:"until,omitzero"`
 	// Slot, below Slots, gives the selectors under which the pair signs for other domains.
 	Slot int `json:"slot,omitempty"`
-	// Epoch is that of the cluster's root key when the pair was made; 0 before feature level 6.
+	// Epoch is that of the cluster's root key when the pair was made.
 	Epoch uint32 `json:"epoch,omitempty"`
 }
 
