@@ -147,7 +147,6 @@ func samples() map[string]*pb.Command {
 		"set_credential_labeled":  {Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: 1, Credential: sampleCredential(), Only: true, KeepLabeled: true}}},
 		"release_hold":            {Op: &pb.Command_ReleaseHold{ReleaseHold: &pb.ReleaseHold{Hash: fillBytes(2, 16)}}},
 		"add_address":             {Op: &pb.Command_AddAddress{AddAddress: &pb.AddAddress{Account: 1, Address: sampleName(2)}}},
-		"remove_address":          {Op: &pb.Command_RemoveAddress{RemoveAddress: &pb.RemoveAddress{Account: 1, Hash: fillBytes(2, 16)}}},
 		"change_account": {Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{
 			Id: 1, Version: new(uint64(2)), Records: []*pb.PutRecord{{Name: "terms", Value: []byte("sealed"), Version: 3}}, Step: new(uint32(4)),
 			QuotaBytes: new(uint64(5)), Add: sampleName(2), Main: fillBytes(2, 16), Remove: fillBytes(3, 16), Erase: true, Hold: 6,

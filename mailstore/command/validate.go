@@ -176,8 +176,6 @@ func checkDirectoryCommand(c *pb.Command) error {
 		return checkLength("credential id", o.RemoveCredential.GetId(), 16)
 	case *pb.Command_AddAddress:
 		return firstError(checkName(o.AddAddress.GetAddress()), checkTraits(o.AddAddress.GetTraits()))
-	case *pb.Command_RemoveAddress:
-		return checkLength("address hash", o.RemoveAddress.GetHash(), 16)
 	case *pb.Command_ChangeAccount:
 		return checkAccountChange(o.ChangeAccount)
 	case *pb.Command_ReleaseHold:

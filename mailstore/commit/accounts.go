@@ -345,32 +345,6 @@ func (w *Writer) addAddress(ctx context.Context, a mailstore.AccountID, address 
 	return err
 }
 
-// RemoveAddress takes an address from an account. mailstore.ErrNoAddress: it
-// has none such; mailstore.ErrNotPermitted: it is its main address.
-func (w *Writer) RemoveAddress(ctx context.Context, a mailstore.AccountID, address string) error {
-	local, domain, ok := lookup.SplitAddress(address)
-	if !ok {
-		return mailstore.ErrNoAddress
-	}
-	_, key, err := lookup.CleanAddress(local, domain)
-	if err != nil {
-		return err
-	}
-	h, err := w.cfg.Lookup.AddressHash(key)
-	if err != nil {
-		return err
-	}
-	c := &commandpb.RemoveAddress{Account: uint64(a), Hash: h[:]}
-	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveAddress{RemoveAddress: c}})
-	switch {
-	case errors.Is(err, ErrNoSuch):
-		return mailstore.ErrNoAddress
-	case errors.Is(err, mailstore.ErrNotPermitted):
-		return fmt.Errorf("%w: %s is the account's main address and can't be removed", err, address)
-	}
-	return err
-}
-
 // SetQuota changes what an account may use; 0 is no limit. The directory has
 // it first; its mail group follows, by the driver if this is interrupted.
 func (w *Writer) SetQuota(ctx context.Context, a mailstore.AccountID, bytes, messages uint64) error {

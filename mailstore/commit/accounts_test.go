@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -49,13 +48,7 @@ func TestAddAccountRefused(t *testing.T) {
 	if err := s.Commit.AddAddress(ctx, b, "x@elsewhere.example"); !errors.Is(err, commit.ErrNoDomain) {
 		t.Errorf("no domain: %v", err)
 	}
-	if err := s.Commit.RemoveAddress(ctx, b, "post@example.org"); !errors.Is(err, mailstore.ErrNoAddress) {
-		t.Errorf("another's address: %v", err)
-	}
-	if err := s.Commit.RemoveAddress(ctx, a, "anna@example.org"); !errors.Is(err, mailstore.ErrNotPermitted) || !strings.Contains(err.Error(), "main address") {
-		t.Errorf("its main address: %v", err)
-	}
-	if err := s.Commit.RemoveAddress(ctx, a, "post@example.org"); err != nil {
+	if err := s.RemoveAddress(a, "post@example.org"); err != nil {
 		t.Error(err)
 	}
 	if err := s.Commit.AddAddress(ctx, b, "post@example.org"); err != nil {

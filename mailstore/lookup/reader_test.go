@@ -104,7 +104,7 @@ func TestALaggingNodeCatchesUp(t *testing.T) {
 	}
 	// An address that changed hands.
 	late(func() error {
-		if err := s.Commit.RemoveAddress(ctx, a, "new@example.org"); err != nil {
+		if err := s.RemoveAddress(a, "new@example.org"); err != nil {
 			return err
 		}
 		return s.Commit.AddAddress(ctx, b, "new@example.org")
@@ -165,7 +165,7 @@ func TestRouteWaitsAfterStart(t *testing.T) {
 	dir.Unavailable(false)
 	dir.OnRead(func() error {
 		dir.OnRead(nil)
-		return errors.Join(s.Commit.RemoveAddress(ctx, former, "info@example.org"), s.Commit.AddAddress(ctx, present, "info@example.org"))
+		return errors.Join(s.RemoveAddress(former, "info@example.org"), s.Commit.AddAddress(ctx, present, "info@example.org"))
 	})
 	if got, err := r.Route(ctx, "info", "example.org"); err != nil || got.Account != present {
 		t.Errorf("routed to %v, want %v: %v", got.Account, present, err)

@@ -56,7 +56,7 @@ func TestReturnPathCatchesUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	path, err := a.ReturnPath(ctx, "anna@b.example", now)
-	if err := errors.Join(err, s.Commit.RemoveAddress(ctx, a.ID(), "anna@b.example")); err != nil {
+	if err := errors.Join(err, s.RemoveAddress(a.ID(), "anna@b.example")); err != nil {
 		t.Fatal(err)
 	}
 	dir := s.Solo(cluster.Directory)
@@ -97,7 +97,7 @@ func TestReturnPathDomains(t *testing.T) {
 	for _, domain := range append(domains, "other.example") {
 		want(locals["b.example"], domain, domain == "b.example")
 	}
-	if err := s.Commit.RemoveAddress(ctx, a.ID(), "anna@b.example"); err != nil {
+	if err := s.RemoveAddress(a.ID(), "anna@b.example"); err != nil {
 		t.Fatal(err)
 	}
 	want(locals["b.example"], "b.example", false)

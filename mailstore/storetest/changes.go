@@ -2,8 +2,18 @@ package storetest
 
 import (
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
+	"altmail.se/altmail/mailstore/commit"
 )
+
+// RemoveAddress takes an address from an account, and does not hold it.
+func (s *Stack) RemoveAddress(id mailstore.AccountID, address string) error {
+	return s.Commit.ChangeAccount(s.t.Context(), id, func(c *commit.AccountChange) error {
+		c.Remove = address
+		return nil
+	})
+}
 
 // CountChanges returns how many changes a proposal holds, not counting marks of \Recent. It
 // returns 0 for a malformed one.

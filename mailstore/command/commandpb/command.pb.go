@@ -488,7 +488,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{78, 0}
+	return file_command_proto_rawDescGZIP(), []int{77, 0}
 }
 
 // Command is what one log entry carries.
@@ -553,7 +553,6 @@ type Command struct {
 	//	*Command_SetCredential
 	//	*Command_RemoveCredential
 	//	*Command_AddAddress
-	//	*Command_RemoveAddress
 	//	*Command_PutGroup
 	//	*Command_PutSetting
 	//	*Command_ShredAccount
@@ -1103,15 +1102,6 @@ func (x *Command) GetAddAddress() *AddAddress {
 	return nil
 }
 
-func (x *Command) GetRemoveAddress() *RemoveAddress {
-	if x != nil {
-		if x, ok := x.Op.(*Command_RemoveAddress); ok {
-			return x.RemoveAddress
-		}
-	}
-	return nil
-}
-
 func (x *Command) GetPutGroup() *PutGroup {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PutGroup); ok {
@@ -1482,10 +1472,6 @@ type Command_AddAddress struct {
 	AddAddress *AddAddress `protobuf:"bytes,70,opt,name=add_address,json=addAddress,proto3,oneof"`
 }
 
-type Command_RemoveAddress struct {
-	RemoveAddress *RemoveAddress `protobuf:"bytes,71,opt,name=remove_address,json=removeAddress,proto3,oneof"`
-}
-
 type Command_PutGroup struct {
 	PutGroup *PutGroup `protobuf:"bytes,72,opt,name=put_group,json=putGroup,proto3,oneof"`
 }
@@ -1656,8 +1642,6 @@ func (*Command_SetCredential) isCommand_Op() {}
 func (*Command_RemoveCredential) isCommand_Op() {}
 
 func (*Command_AddAddress) isCommand_Op() {}
-
-func (*Command_RemoveAddress) isCommand_Op() {}
 
 func (*Command_PutGroup) isCommand_Op() {}
 
@@ -5986,58 +5970,6 @@ func (x *AddAddress) GetTraits() *AddressTraits {
 	return nil
 }
 
-type RemoveAddress struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
-	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveAddress) Reset() {
-	*x = RemoveAddress{}
-	mi := &file_command_proto_msgTypes[65]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveAddress) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveAddress) ProtoMessage() {}
-
-func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveAddress.ProtoReflect.Descriptor instead.
-func (*RemoveAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
-}
-
-func (x *RemoveAddress) GetAccount() uint64 {
-	if x != nil {
-		return x.Account
-	}
-	return 0
-}
-
-func (x *RemoveAddress) GetHash() []byte {
-	if x != nil {
-		return x.Hash
-	}
-	return nil
-}
-
 // ChangeAccount makes several changes of an account, or none. It is CONFLICT if the
 // account or one of the records has another version.
 type ChangeAccount struct {
@@ -6064,7 +5996,7 @@ type ChangeAccount struct {
 
 func (x *ChangeAccount) Reset() {
 	*x = ChangeAccount{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6076,7 +6008,7 @@ func (x *ChangeAccount) String() string {
 func (*ChangeAccount) ProtoMessage() {}
 
 func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6089,7 +6021,7 @@ func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount.ProtoReflect.Descriptor instead.
 func (*ChangeAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ChangeAccount) GetId() uint64 {
@@ -6193,7 +6125,7 @@ type ReleaseHold struct {
 
 func (x *ReleaseHold) Reset() {
 	*x = ReleaseHold{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6205,7 +6137,7 @@ func (x *ReleaseHold) String() string {
 func (*ReleaseHold) ProtoMessage() {}
 
 func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6218,7 +6150,7 @@ func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
 func (*ReleaseHold) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReleaseHold) GetHash() []byte {
@@ -6241,7 +6173,7 @@ type PutRecord struct {
 
 func (x *PutRecord) Reset() {
 	*x = PutRecord{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6253,7 +6185,7 @@ func (x *PutRecord) String() string {
 func (*PutRecord) ProtoMessage() {}
 
 func (x *PutRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6266,7 +6198,7 @@ func (x *PutRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
 func (*PutRecord) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PutRecord) GetAccount() uint64 {
@@ -6307,7 +6239,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6319,7 +6251,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6332,7 +6264,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{69}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -6355,7 +6287,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6367,7 +6299,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6380,7 +6312,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -6417,7 +6349,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6429,7 +6361,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6442,7 +6374,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{71}
+	return file_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -6471,7 +6403,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6483,7 +6415,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6496,7 +6428,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{72}
+	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -6533,7 +6465,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6545,7 +6477,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6558,7 +6490,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{73}
+	return file_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *PutSetting) GetName() string {
@@ -6597,7 +6529,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6609,7 +6541,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6622,7 +6554,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{74}
+	return file_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -6656,7 +6588,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6668,7 +6600,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6681,7 +6613,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75}
+	return file_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -6709,7 +6641,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6721,7 +6653,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6734,7 +6666,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{76}
+	return file_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -6783,7 +6715,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6795,7 +6727,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6808,7 +6740,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{77}
+	return file_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -6829,7 +6761,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6841,7 +6773,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6854,7 +6786,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{78}
+	return file_command_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -6875,7 +6807,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6887,7 +6819,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6900,7 +6832,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{79}
+	return file_command_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -6940,7 +6872,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6952,7 +6884,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6965,7 +6897,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{80}
+	return file_command_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Result) GetCode() Code {
@@ -7116,7 +7048,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7128,7 +7060,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7141,7 +7073,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{81}
+	return file_command_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Stored) GetCode() Code {
@@ -7202,7 +7134,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7214,7 +7146,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7227,7 +7159,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{82}
+	return file_command_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -7247,7 +7179,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7259,7 +7191,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7308,7 +7240,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7320,7 +7252,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7399,7 +7331,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7411,7 +7343,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7462,7 +7394,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7474,7 +7406,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7537,7 +7469,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7549,7 +7481,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7596,7 +7528,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7608,7 +7540,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7649,7 +7581,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7661,7 +7593,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7710,7 +7642,7 @@ type Offload_Item struct {
 
 func (x *Offload_Item) Reset() {
 	*x = Offload_Item{}
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7722,7 +7654,7 @@ func (x *Offload_Item) String() string {
 func (*Offload_Item) ProtoMessage() {}
 
 func (x *Offload_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7776,7 +7708,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7788,7 +7720,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7830,7 +7762,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7842,7 +7774,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7900,7 +7832,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7912,7 +7844,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7983,7 +7915,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7995,7 +7927,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8054,7 +7986,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[95]
+	mi := &file_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8066,7 +7998,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[95]
+	mi := &file_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8128,7 +8060,7 @@ type AddTrace_Event struct {
 
 func (x *AddTrace_Event) Reset() {
 	*x = AddTrace_Event{}
-	mi := &file_command_proto_msgTypes[96]
+	mi := &file_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8140,7 +8072,7 @@ func (x *AddTrace_Event) String() string {
 func (*AddTrace_Event) ProtoMessage() {}
 
 func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[96]
+	mi := &file_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8188,7 +8120,7 @@ type ChangeAccount_Setting struct {
 
 func (x *ChangeAccount_Setting) Reset() {
 	*x = ChangeAccount_Setting{}
-	mi := &file_command_proto_msgTypes[97]
+	mi := &file_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8200,7 +8132,7 @@ func (x *ChangeAccount_Setting) String() string {
 func (*ChangeAccount_Setting) ProtoMessage() {}
 
 func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[97]
+	mi := &file_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8213,7 +8145,7 @@ func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount_Setting.ProtoReflect.Descriptor instead.
 func (*ChangeAccount_Setting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66, 0}
+	return file_command_proto_rawDescGZIP(), []int{65, 0}
 }
 
 func (x *ChangeAccount_Setting) GetName() string {
@@ -8242,7 +8174,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[98]
+	mi := &file_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8254,7 +8186,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[98]
+	mi := &file_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8267,7 +8199,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{78, 0}
+	return file_command_proto_rawDescGZIP(), []int{77, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -8302,7 +8234,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\x9d$\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xd1#\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -8368,8 +8300,7 @@ const file_command_proto_rawDesc = "" +
 	"\x0eset_credential\x18D \x01(\v2!.altmail.command.v1.SetCredentialH\x00R\rsetCredential\x12S\n" +
 	"\x11remove_credential\x18E \x01(\v2$.altmail.command.v1.RemoveCredentialH\x00R\x10removeCredential\x12A\n" +
 	"\vadd_address\x18F \x01(\v2\x1e.altmail.command.v1.AddAddressH\x00R\n" +
-	"addAddress\x12J\n" +
-	"\x0eremove_address\x18G \x01(\v2!.altmail.command.v1.RemoveAddressH\x00R\rremoveAddress\x12;\n" +
+	"addAddress\x12;\n" +
 	"\tput_group\x18H \x01(\v2\x1c.altmail.command.v1.PutGroupH\x00R\bputGroup\x12A\n" +
 	"\vput_setting\x18I \x01(\v2\x1e.altmail.command.v1.PutSettingH\x00R\n" +
 	"putSetting\x12G\n" +
@@ -8835,10 +8766,7 @@ const file_command_proto_rawDesc = "" +
 	"AddAddress\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x122\n" +
 	"\aaddress\x18\x02 \x01(\v2\x18.altmail.command.v1.NameR\aaddress\x129\n" +
-	"\x06traits\x18\x03 \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\"=\n" +
-	"\rRemoveAddress\x12\x18\n" +
-	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xc9\x04\n" +
+	"\x06traits\x18\x03 \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\"\xc9\x04\n" +
 	"\rChangeAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x127\n" +
@@ -8997,7 +8925,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 99)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),            // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                     // 1: altmail.command.v1.Code
@@ -9072,40 +9000,39 @@ var file_command_proto_goTypes = []any{
 	(*SetCredential)(nil),         // 70: altmail.command.v1.SetCredential
 	(*RemoveCredential)(nil),      // 71: altmail.command.v1.RemoveCredential
 	(*AddAddress)(nil),            // 72: altmail.command.v1.AddAddress
-	(*RemoveAddress)(nil),         // 73: altmail.command.v1.RemoveAddress
-	(*ChangeAccount)(nil),         // 74: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),           // 75: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),             // 76: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),          // 77: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),              // 78: altmail.command.v1.PutGroup
-	(*PutShare)(nil),              // 79: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),           // 80: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),            // 81: altmail.command.v1.PutSetting
-	(*Audit)(nil),                 // 82: altmail.command.v1.Audit
-	(*KeepAudit)(nil),             // 83: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),             // 84: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),               // 85: altmail.command.v1.UseRoot
-	(*Reseal)(nil),                // 86: altmail.command.v1.Reseal
-	(*DropRoot)(nil),              // 87: altmail.command.v1.DropRoot
-	(*Result)(nil),                // 88: altmail.command.v1.Result
-	(*Stored)(nil),                // 89: altmail.command.v1.Stored
-	(*Changed)(nil),               // 90: altmail.command.v1.Changed
-	(*Actor_Need)(nil),            // 91: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),            // 92: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),         // 93: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),         // 94: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),       // 95: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil),  // 96: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),      // 97: altmail.command.v1.OpenHandoff.Item
-	(*Offload_Item)(nil),          // 98: altmail.command.v1.Offload.Item
-	(*SetMetadata_Entry)(nil),     // 99: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),       // 100: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),         // 101: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),        // 102: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),      // 103: altmail.command.v1.Finish.Recipient
-	(*AddTrace_Event)(nil),        // 104: altmail.command.v1.AddTrace.Event
-	(*ChangeAccount_Setting)(nil), // 105: altmail.command.v1.ChangeAccount.Setting
-	(*Reseal_Item)(nil),           // 106: altmail.command.v1.Reseal.Item
+	(*ChangeAccount)(nil),         // 73: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),           // 74: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),             // 75: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),          // 76: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),              // 77: altmail.command.v1.PutGroup
+	(*PutShare)(nil),              // 78: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),           // 79: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),            // 80: altmail.command.v1.PutSetting
+	(*Audit)(nil),                 // 81: altmail.command.v1.Audit
+	(*KeepAudit)(nil),             // 82: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),             // 83: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),               // 84: altmail.command.v1.UseRoot
+	(*Reseal)(nil),                // 85: altmail.command.v1.Reseal
+	(*DropRoot)(nil),              // 86: altmail.command.v1.DropRoot
+	(*Result)(nil),                // 87: altmail.command.v1.Result
+	(*Stored)(nil),                // 88: altmail.command.v1.Stored
+	(*Changed)(nil),               // 89: altmail.command.v1.Changed
+	(*Actor_Need)(nil),            // 90: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),            // 91: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),         // 92: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),         // 93: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),       // 94: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil),  // 95: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),      // 96: altmail.command.v1.OpenHandoff.Item
+	(*Offload_Item)(nil),          // 97: altmail.command.v1.Offload.Item
+	(*SetMetadata_Entry)(nil),     // 98: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),       // 99: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),         // 100: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),        // 101: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),      // 102: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),        // 103: altmail.command.v1.AddTrace.Event
+	(*ChangeAccount_Setting)(nil), // 104: altmail.command.v1.ChangeAccount.Setting
+	(*Reseal_Item)(nil),           // 105: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	9,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -9162,93 +9089,92 @@ var file_command_proto_depIdxs = []int32{
 	70,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
 	71,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
 	72,  // 53: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	73,  // 54: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	78,  // 55: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	81,  // 56: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	77,  // 57: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	69,  // 58: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	79,  // 59: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	80,  // 60: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	82,  // 61: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	83,  // 62: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	84,  // 63: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	85,  // 64: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	86,  // 65: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	87,  // 66: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	76,  // 67: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	74,  // 68: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	75,  // 69: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
-	62,  // 70: altmail.command.v1.Command.remove_token:type_name -> altmail.command.v1.RemoveToken
-	91,  // 71: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	12,  // 72: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	11,  // 73: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	25,  // 74: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	92,  // 75: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	93,  // 76: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	12,  // 77: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	94,  // 78: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	95,  // 79: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	13,  // 80: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	8,   // 81: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	14,  // 82: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 83: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	11,  // 84: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	14,  // 85: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	14,  // 86: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	10,  // 87: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	96,  // 88: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	10,  // 89: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	25,  // 90: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
-	97,  // 91: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	98,  // 92: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
-	99,  // 93: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 94: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	100, // 95: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	101, // 96: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	102, // 97: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	4,   // 98: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
-	103, // 99: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	13,  // 100: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	5,   // 101: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	104, // 102: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
-	6,   // 103: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	10,  // 104: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	10,  // 105: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	67,  // 106: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	76,  // 107: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
-	66,  // 108: altmail.command.v1.AddAccount.traits:type_name -> altmail.command.v1.AddressTraits
-	0,   // 109: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 110: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	67,  // 111: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	10,  // 112: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	66,  // 113: altmail.command.v1.AddAddress.traits:type_name -> altmail.command.v1.AddressTraits
-	76,  // 114: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
-	10,  // 115: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	105, // 116: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
-	66,  // 117: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
-	8,   // 118: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	106, // 119: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 120: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	89,  // 121: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	90,  // 122: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	14,  // 123: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	88,  // 124: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 125: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	13,  // 126: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	19,  // 127: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	104, // 128: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
-	25,  // 129: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	11,  // 130: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	93,  // 131: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	47,  // 132: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	94,  // 133: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	10,  // 134: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	7,   // 135: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	136, // [136:136] is the sub-list for method output_type
-	136, // [136:136] is the sub-list for method input_type
-	136, // [136:136] is the sub-list for extension type_name
-	136, // [136:136] is the sub-list for extension extendee
-	0,   // [0:136] is the sub-list for field type_name
+	77,  // 54: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	80,  // 55: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	76,  // 56: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	69,  // 57: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
+	78,  // 58: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	79,  // 59: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	81,  // 60: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	82,  // 61: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	83,  // 62: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	84,  // 63: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	85,  // 64: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	86,  // 65: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	75,  // 66: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	73,  // 67: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	74,  // 68: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	62,  // 69: altmail.command.v1.Command.remove_token:type_name -> altmail.command.v1.RemoveToken
+	90,  // 70: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	12,  // 71: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	11,  // 72: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	25,  // 73: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	91,  // 74: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	92,  // 75: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	12,  // 76: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	93,  // 77: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	94,  // 78: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	13,  // 79: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	8,   // 80: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	14,  // 81: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 82: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	11,  // 83: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	14,  // 84: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	14,  // 85: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	10,  // 86: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	95,  // 87: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	10,  // 88: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	25,  // 89: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
+	96,  // 90: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	97,  // 91: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
+	98,  // 92: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 93: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	99,  // 94: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	100, // 95: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	101, // 96: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	4,   // 97: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
+	102, // 98: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	13,  // 99: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	5,   // 100: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	103, // 101: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
+	6,   // 102: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	10,  // 103: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	10,  // 104: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	67,  // 105: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	75,  // 106: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	66,  // 107: altmail.command.v1.AddAccount.traits:type_name -> altmail.command.v1.AddressTraits
+	0,   // 108: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 109: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	67,  // 110: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	10,  // 111: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	66,  // 112: altmail.command.v1.AddAddress.traits:type_name -> altmail.command.v1.AddressTraits
+	75,  // 113: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	10,  // 114: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	104, // 115: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
+	66,  // 116: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
+	8,   // 117: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	105, // 118: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 119: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	88,  // 120: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	89,  // 121: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	14,  // 122: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	87,  // 123: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 124: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	13,  // 125: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	19,  // 126: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	103, // 127: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
+	25,  // 128: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	11,  // 129: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	92,  // 130: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	47,  // 131: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	93,  // 132: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	10,  // 133: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	7,   // 134: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	135, // [135:135] is the sub-list for method output_type
+	135, // [135:135] is the sub-list for method input_type
+	135, // [135:135] is the sub-list for extension type_name
+	135, // [135:135] is the sub-list for extension extendee
+	0,   // [0:135] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -9310,7 +9236,6 @@ func file_command_proto_init() {
 		(*Command_SetCredential)(nil),
 		(*Command_RemoveCredential)(nil),
 		(*Command_AddAddress)(nil),
-		(*Command_RemoveAddress)(nil),
 		(*Command_PutGroup)(nil),
 		(*Command_PutSetting)(nil),
 		(*Command_ShredAccount)(nil),
@@ -9335,17 +9260,17 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
 	file_command_proto_msgTypes[44].OneofWrappers = []any{}
 	file_command_proto_msgTypes[62].OneofWrappers = []any{}
-	file_command_proto_msgTypes[66].OneofWrappers = []any{}
-	file_command_proto_msgTypes[73].OneofWrappers = []any{}
+	file_command_proto_msgTypes[65].OneofWrappers = []any{}
+	file_command_proto_msgTypes[72].OneofWrappers = []any{}
+	file_command_proto_msgTypes[83].OneofWrappers = []any{}
 	file_command_proto_msgTypes[84].OneofWrappers = []any{}
-	file_command_proto_msgTypes[85].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   99,
+			NumMessages:   98,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -239,27 +239,6 @@ func (m *Machine) addAddress(t *machine.Tx, c *pb.AddAddress) (*pb.Result, error
 	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
-func (m *Machine) removeAddress(t *machine.Tx, c *pb.RemoveAddress) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
-	}
-	owner, taken, err := m.addressOwner(t, c.Hash)
-	switch {
-	case err != nil:
-		return nil, err
-	case !taken || owner != row.ID:
-		return machine.Code(pb.Code_NO_SUCH), nil
-	case string(row.Main[:]) == string(c.Hash):
-		return machine.Code(pb.Code_NOT_PERMITTED), nil // an account keeps its main address
-	}
-	if err := m.unbindAddress(t, row.ID, c.Hash); err != nil {
-		return nil, err
-	}
-	row.Addresses--
-	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
-}
-
 // shredAccount destroys a closing account's keys, credentials, addresses, records and
 // shares. The row stays, because ids are never reused.
 func (m *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, error) {

@@ -132,8 +132,6 @@ func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command
 		return m.removeCredential(t, o.RemoveCredential)
 	case *pb.Command_AddAddress:
 		return m.addAddress(t, o.AddAddress)
-	case *pb.Command_RemoveAddress:
-		return m.removeAddress(t, o.RemoveAddress)
 	case *pb.Command_ChangeAccount:
 		return m.changeAccount(t, o.ChangeAccount)
 	case *pb.Command_ReleaseHold:

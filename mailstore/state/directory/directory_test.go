@@ -93,7 +93,7 @@ func TestDirectoryAccounts(t *testing.T) {
 	r.do(pb.Code_EXISTS, addr(2, "alias@example.org"))
 	r.do(pb.Code_OK, addr(1, "alias@example.org"))
 	remove := func(id uint64, a string) *pb.Command {
-		return &pb.Command{Op: &pb.Command_RemoveAddress{RemoveAddress: &pb.RemoveAddress{Account: id, Hash: statetest.Hash(a)}}}
+		return &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: id, Remove: statetest.Hash(a)}}}
 	}
 	r.do(pb.Code_NOT_PERMITTED, remove(1, "a@example.org"))
 	r.do(pb.Code_NO_SUCH, remove(2, "alias@example.org"))

@@ -49,7 +49,7 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 	case 8, 9:
 		return &pb.Command{Op: &pb.Command_AddAddress{AddAddress: &pb.AddAddress{Account: id, Address: statetest.Name(addr)}}}
 	case 10:
-		return &pb.Command{Op: &pb.Command_RemoveAddress{RemoveAddress: &pb.RemoveAddress{Account: id, Hash: statetest.Hash(addr)}}}
+		return &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: id, Remove: statetest.Hash(addr)}}}
 	case 11:
 		return &pb.Command{Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: id}}}
 	case 12, 13:
