@@ -8,44 +8,79 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/alert"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// connectAccountRules gives the rules for accounts their settings and clock.
-func (n *Node) connectAccountRules() {
-	s := n.provision
-	s.Relay = n.relayNotice
-	s.ListRedirects = func(ctx context.Context, a *lookup.Account, notice *commit.Message) ([]string, error) {
-		return n.sender.sieve.ListNoticeRedirects(ctx, a, notice, n.clock.now())
+// rules has the rules for accounts and domains, which the admin API and the user's page apply.
+type rules struct {
+	provision *provision.Service
+	domains   *domain.Service
+	dnsCheck  *domain.Monitor
+	access    *access.Service
+	recorder  *access.Recorder // of logins
+}
+
+// createRules creates the rules for domains, accounts and logins.
+func (n *Node) createRules() error {
+	n.domains = &domain.Service{
+		Lookup: n.lookup, Commit: n.commit, NewDKIM: n.newDKIMPair, Resolver: n.freshResolver, Log: n.log,
+		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch,
+		Members: n.listPublicMembers, DNS: n.readDNSSettings,
 	}
-	s.Alert = func(ctx context.Context, op cluster.OpID, contact, subject, text string) error {
-		return n.queueAlert(ctx, contact, &alert.Mail{ID: hex.EncodeToString(op[:]), Date: n.clock.now().Unix(), Subject: subject, Body: text})
+	n.dnsCheck = &domain.Monitor{Service: n.domains, Leads: n.leadsDirectory}
+	n.provision = &provision.Service{
+		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, Domains: n.domains, Log: n.log, Audit: n.audit, Trace: n.trace,
+		Fair: n.imap.Fair, Relay: n.relayNotice, ListRedirects: n.listNoticeRedirects, Alert: n.alertContact,
+		Policy: n.readAccountPolicy, SyncPolicy: n.settings.Sync, Clock: n.readAccountClock, WallClock: n.clock.now,
 	}
-	s.SyncPolicy = n.settings.Sync
-	s.Policy = func() provision.Policy {
-		c := n.currentConfig()
-		a := c.Accounts
-		return provision.Policy{
-			DefaultPlan: a.DefaultPlan, DefaultQuota: uint64(c.Limits.DefaultQuota), Aliases: a.Aliases, AliasDomains: a.AliasDomains,
-			Reserved: a.Reserved, Hold: time.Duration(a.Hold), UndoClose: time.Duration(a.UndoClose), Contact: c.Provider.Contact,
-			Schedule: provision.Schedule{
-				RemindBefore: time.Duration(a.RemindBefore), ReadOnlyAfter: time.Duration(a.ReadOnlyAfter),
-				DeferAfter: time.Duration(a.DeferAfter), CloseAfter: time.Duration(a.CloseAfter),
-			},
-		}
+	n.access = &access.Service{Service: n.provision, Auth: n.auth, Now: n.clusterTime, PageURL: n.findPageURL}
+	n.provision.ExportAccess = n.access.DescribeAccess
+	n.commit.OnGrant = n.access.AnnounceGrants
+	n.commit.OnMail = n.access.ReleaseNotice
+
+	var err error
+	n.recorder, err = n.access.NewRecorder()
+	if err != nil {
+		return err
 	}
-	s.Clock = func() (time.Time, string) {
-		// A clock that is behind would shorten the waits that begin now.
-		now := max(n.clusterTime().UnixMilli(), int64(n.lookup.Time(cluster.Directory)))
-		return time.UnixMilli(now), n.local.Identity().Cluster
+	n.loginCounts.Record = n.recorder.RecordLogin
+	return nil
+}
+
+func (n *Node) listNoticeRedirects(ctx context.Context, a *lookup.Account, notice *commit.Message) ([]string, error) {
+	return n.sender.sieve.ListNoticeRedirects(ctx, a, notice, n.clock.now())
+}
+
+func (n *Node) alertContact(ctx context.Context, op cluster.OpID, contact, subject, text string) error {
+	mail := &alert.Mail{ID: hex.EncodeToString(op[:]), Date: n.clock.now().Unix(), Subject: subject, Body: text}
+	return n.queueAlert(ctx, contact, mail)
+}
+
+func (n *Node) readAccountPolicy() provision.Policy {
+	c := n.currentConfig()
+	a := c.Accounts
+	return provision.Policy{
+		DefaultPlan: a.DefaultPlan, DefaultQuota: uint64(c.Limits.DefaultQuota), Aliases: a.Aliases, AliasDomains: a.AliasDomains,
+		Reserved: a.Reserved, Hold: time.Duration(a.Hold), UndoClose: time.Duration(a.UndoClose), Contact: c.Provider.Contact,
+		Schedule: provision.Schedule{
+			RemindBefore: time.Duration(a.RemindBefore), ReadOnlyAfter: time.Duration(a.ReadOnlyAfter),
+			DeferAfter: time.Duration(a.DeferAfter), CloseAfter: time.Duration(a.CloseAfter),
+		},
 	}
-	s.WallClock = n.clock.now
-	n.onDirectory = append(n.onDirectory, s.NoteChange)
+}
+
+// readAccountClock returns the time for the steps of accounts, and the cluster's incarnation.
+func (n *Node) readAccountClock() (time.Time, string) {
+	// A clock that is behind would shorten the waits that begin now.
+	now := max(n.clusterTime().UnixMilli(), int64(n.lookup.Time(cluster.Directory)))
+	return time.UnixMilli(now), n.local.Identity().Cluster
 }
 
 // maySweepAccounts reports whether this node takes the automatic steps of accounts. After a skipped

@@ -30,8 +30,8 @@ import (
 // outageFile, in the data directory, holds a sealed alert.Outage until the majority is back.
 const outageFile = "outage"
 
-// startAlerts mails the changes of a server's cluster status to the contact, and returns the server.
-func (n *Node) startAlerts(s *admin.Server) *admin.Server {
+// startAlerts mails the changes of a server's cluster status to the contact.
+func (n *Node) startAlerts(s *admin.Server) {
 	outage, err := n.loadOutage()
 	if err != nil {
 		n.log.Warn("could not read the note of an outage; it may be mailed again", "err", err)
@@ -48,9 +48,8 @@ func (n *Node) startAlerts(s *admin.Server) *admin.Server {
 		},
 		Queue: n.queueAlert, SendDirectly: n.sendAlert, Outage: outage, SaveOutage: n.saveOutage,
 	})
-	n.sender.running.Go(func() { m.Run(n.sender.ctx) })
-	n.sender.running.Go(func() { n.beginBackupPeriod(n.sender.ctx) })
-	return s
+	n.sender.runTask(m.Run)
+	n.sender.runTask(n.beginBackupPeriod)
 }
 
 func (n *Node) loadOutage() (o *alert.Outage, err error) {
@@ -115,7 +114,7 @@ func (n *Node) findContact(ctx context.Context, address string) (contact, error)
 		return contact{address: address, outside: []string{address}}, nil
 	}
 	t, forwards, err := n.lookup.FindForwards(ctx, address)
-	unknown := errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName)
+	unknown := meansUnknown(err)
 	if err != nil && !unknown {
 		return contact{}, err
 	}

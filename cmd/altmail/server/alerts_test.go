@@ -33,7 +33,7 @@ func (f *contactFixture) must(err error) {
 func newContactFixture(t *testing.T) *contactFixture {
 	s := storetest.New(t)
 	cfg := config.Default()
-	n := &Node{ctx: t.Context(), lookup: s.Lookup, commit: s.Commit, cfg: cfg, settings: settings.New(cfg)}
+	n := &Node{ctx: t.Context(), mailAPI: mailAPI{lookup: s.Lookup, commit: s.Commit}, cfg: cfg, settings: settings.New(cfg)}
 	n.sender.runner = queue.New(queue.Config{})
 	n.sender.keys = sign.NewKeys(s.Lookup)
 	f := &contactFixture{T: t, stack: s, node: n}

@@ -41,12 +41,7 @@ func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Ser
 func (n *Node) backupGuest() *transport.Guest {
 	return &transport.Guest{
 		Proto: wire.Proto,
-		Admit: func(spki []byte) error {
-			if !n.wired.Load() {
-				return errNotWired
-			}
-			return n.backup.Admit(spki)
-		},
+		Admit: func(spki []byte) error { return n.backup.Admit(spki) },
 		Serve: func(ctx context.Context, c net.Conn, spki []byte) { n.backup.Serve(ctx, c, spki) },
 	}
 }

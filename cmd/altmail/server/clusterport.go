@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"time"
@@ -42,53 +43,61 @@ func (n *Node) serveJoin(ctx context.Context, conn net.Conn, exporter []byte) {
 	n.members.ServeJoin(ctx, conn, exporter)
 }
 
-// openPort makes the port between nodes.
-func (n *Node) openPort(id member.Identity) (*transport.Transport, error) {
+// createPort creates the port between nodes. It neither listens nor dials yet, so its callbacks
+// may use parts that are created later.
+func (n *Node) createPort() error {
+	id := n.local.Identity()
 	ca, err := pki.ParseCACert(id.CA)
 	if err != nil {
-		return nil, err
+		return fmt.Errorf("read the cluster's CA: %w", err)
 	}
-	return transport.New(transport.Config{
+	n.port, err = transport.New(transport.Config{
 		Self: id.Node, ClusterID: id.Cluster, Log: n.log,
-		Certificate: func() (*tls.Certificate, error) {
-			keyDER, cert, ok := n.ring.Identity()
-			if !ok {
-				return nil, errors.New("the node has no certificate")
-			}
-			key, err := x509.ParsePKCS8PrivateKey(keyDER)
-			if err != nil {
-				return nil, err
-			}
-			chain, err := n.successionProofs()
-			return &tls.Certificate{Certificate: append([][]byte{cert, id.CA}, chain...), PrivateKey: key}, err
-		},
-		CAs:      func() []*x509.Certificate { return []*x509.Certificate{ca} },
-		Resolver: resolver{n},
-		Admit: func(node cluster.NodeID, spki []byte) error {
-			if !n.wired.Load() {
-				return errNotWired
-			}
-			return n.members.Admit(node, spki)
-		},
-		Join: n.serveJoin, Guests: []*transport.Guest{n.backupGuest(), n.escrowGuest()}, Superseded: n.stopSuperseded,
+		Certificate: func() (*tls.Certificate, error) { return n.loadNodeCertificate(id.CA) },
+		CAs:         func() []*x509.Certificate { return []*x509.Certificate{ca} },
+		Resolver:    resolver{n},
+		Admit:       func(node cluster.NodeID, spki []byte) error { return n.members.Admit(node, spki) },
+		Join:        n.serveJoin,
+		Guests:      []*transport.Guest{n.backupGuest(), n.escrowGuest()},
+		Superseded:  n.stopSuperseded,
 	})
+	return err
+}
+
+// loadNodeCertificate returns the chain that this node shows to other nodes: its certificate, the
+// CA's, and the proofs that this incarnation of the cluster took over from others.
+func (n *Node) loadNodeCertificate(ca []byte) (*tls.Certificate, error) {
+	keyDER, cert, ok := n.ring.Identity()
+	if !ok {
+		return nil, errors.New("the node has no certificate")
+	}
+	key, err := x509.ParsePKCS8PrivateKey(keyDER)
+	if err != nil {
+		return nil, fmt.Errorf("parse the node's key: %w", err)
+	}
+	proofs, err := n.successionProofs()
+	if err != nil {
+		return nil, fmt.Errorf("read the proofs of succession: %w", err)
+	}
+	chain := append([][]byte{cert, ca}, proofs...)
+	return &tls.Certificate{Certificate: chain, PrivateKey: key}, nil
 }
 
 // successionProofs returns the proofs that this incarnation of the cluster took over
 // from others, for their nodes to see.
 func (n *Node) successionProofs() (proofs [][]byte, err error) {
-	if !n.wired.Load() {
-		return nil, nil
-	}
 	b, err := n.lookup.Setting(members.SettingSuccession)
 	if err != nil {
 		return nil, err
 	}
 	certs, err := x509.ParseCertificates(b)
+	if err != nil {
+		return nil, err
+	}
 	for _, c := range certs {
 		proofs = append(proofs, c.Raw)
 	}
-	return proofs, err
+	return proofs, nil
 }
 
 // stopSuperseded ends the node because a later incarnation has taken over. It acts at
@@ -101,12 +110,10 @@ func (n *Node) stopSuperseded(by string) {
 	os.Exit(exit.NotAllowed)
 }
 
-// resolver finds members' addresses; membership is wired after the port.
+// resolver finds members' addresses. Membership is created after the port.
 type resolver struct{ n *Node }
 
+// Addr implements transport.Resolver.
 func (r resolver) Addr(id cluster.NodeID) (string, error) {
-	if !r.n.wired.Load() {
-		return "", errNotWired
-	}
 	return r.n.members.Addr(id)
 }

@@ -10,21 +10,13 @@ import (
 	"altmail.se/altmail/frontend/mailauth/sign"
 )
 
-// openDNSCheck completes n.domains for zones, and returns their regular check.
-func (n *Node) openDNSCheck() *domain.Monitor {
-	n.domains.Members = n.listPublicMembers
-	n.domains.DNS = func() domain.DNSSettings {
-		cfg := n.currentConfig()
-		return domain.DNSSettings{
-			Relayed: cfg.Outbound.Smarthost != "", Unchecked: cfg.Provider.UncheckedDomains,
-			Forbidden: func(a netip.Addr) bool { return n.sender.client.Load().Forbidden(a) },
-		}
-	}
-	m := &domain.Monitor{Service: n.domains, Leads: n.leadsDirectory}
-	n.onDirectory = append(n.onDirectory, m.Notify)
-	n.clusterWarnings = append(n.clusterWarnings, n.domains.ListDNSWarnings)
-	return m
+func (n *Node) readDNSSettings() domain.DNSSettings {
+	cfg := n.currentConfig()
+	return domain.DNSSettings{Relayed: cfg.Outbound.Smarthost != "", Unchecked: cfg.Provider.UncheckedDomains, Forbidden: n.isForbidden}
 }
+
+// isForbidden reports whether the settings forbid connections to an address.
+func (n *Node) isForbidden(a netip.Addr) bool { return n.sender.client.Load().Forbidden(a) }
 
 // listPublicMembers asks all members for their public names and addresses.
 func (n *Node) listPublicMembers(ctx context.Context) (out []domain.Member, err error) {

@@ -24,12 +24,7 @@ func (n *Node) newEscrow() *escrow.Server {
 func (n *Node) escrowGuest() *transport.Guest {
 	return &transport.Guest{
 		Proto: escrow.Proto,
-		Admit: func(spki []byte) error {
-			if !n.wired.Load() {
-				return errNotWired
-			}
-			return n.escrow.Admit(spki)
-		},
+		Admit: func(spki []byte) error { return n.escrow.Admit(spki) },
 		Serve: func(ctx context.Context, c net.Conn, spki []byte) { n.escrow.Serve(ctx, c, spki) },
 	}
 }

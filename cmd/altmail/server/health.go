@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/alert"
 )
@@ -41,14 +42,18 @@ func (n *Node) localProblems() (out []string) {
 }
 
 // localWarnings returns this node's lines of cluster status that do not affect leadership.
-func (n *Node) localWarnings() (out []string) {
-	for _, list := range n.warnings {
-		out = append(out, list()...)
-	}
-	if r := n.upkeep.Load(); r != nil {
-		out = append(out, r.ListWarnings()...)
-	}
-	return out
+func (n *Node) localWarnings() []string {
+	return slices.Concat(
+		n.settings.ListWarnings(),
+		n.listCertificateWarnings(),
+		n.gate.ListWarnings(),
+		n.port.Gate().ListWarnings(),
+		n.throttle.ListWarnings(),
+		n.offload.ListNodeWarnings(),
+		boundary.ListWarnings(),
+		n.brake.ListNodeWarnings(),
+		n.upkeep.ListWarnings(),
+	)
 }
 
 // intakeWarnings returns the lines of cluster status about deferred mail.

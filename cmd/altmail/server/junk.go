@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/frontend/smtp/junk"
@@ -24,15 +23,15 @@ type filtering struct {
 	trainer atomic.Pointer[junk.Trainer] // nil without rspamd's controller
 }
 
-// openJunk creates the judge of junk, and replaces it when its settings change.
-func (n *Node) openJunk(secret []byte) {
+// createJunkJudge creates the judge of junk, and replaces it when its settings change.
+func (n *Node) createJunkJudge() error {
 	var last *config.Config
 	stop := func() {}
 	n.settings.Follow(func(cfg *config.Config) error {
 		if last != nil && reflect.DeepEqual(cfg.Junk, last.Junk) && slices.Equal(cfg.Inbound.Trusted, last.Inbound.Trusted) {
 			return nil
 		}
-		judge, err := n.newJudge(cfg, secret)
+		judge, err := n.newJudge(cfg)
 		if err != nil {
 			return err
 		}
@@ -41,9 +40,11 @@ func (n *Node) openJunk(secret []byte) {
 		}
 		n.junk.judge.Store(judge)
 		stop()
-		last, stop = cfg, n.runStoppable(judge.Run)
+		stop = n.runStoppable(judge.Run)
+		last = cfg
 		return nil
 	})
+	return nil
 }
 
 // runStoppable runs a task in the background until the node ends, or until stop has ended it.
@@ -57,7 +58,7 @@ func (n *Node) runStoppable(task func(context.Context)) (stop func()) {
 	return func() { cancel(); <-done }
 }
 
-func (n *Node) newJudge(settings *config.Config, secret []byte) (*junk.Judge, error) {
+func (n *Node) newJudge(settings *config.Config) (*junk.Judge, error) {
 	c := settings.Junk
 	trusted, err := settings.Inbound.TrustedPrefixes()
 	if err != nil {
@@ -66,7 +67,7 @@ func (n *Node) newJudge(settings *config.Config, secret []byte) (*junk.Judge, er
 	cfg := junk.Config{
 		Lookup: n.lookup, Log: n.log, Host: n.cfg.Host(), Rspamd: c.Rspamd, Milters: c.Milters, Timeout: time.Duration(c.Timeout),
 		DNS: n.sender.resolver, Blocklists: c.Blocklists, OnListed: junk.Junk, Trusted: trusted,
-		Greylist: time.Duration(c.Greylist), Secret: secret, Peers: n.port, Others: func() []cluster.NodeID { return n.otherMembers(cluster.Directory) },
+		Greylist: time.Duration(c.Greylist), Secret: n.indexKey, Peers: n.port, Others: n.listOtherNodes,
 		Builtin: c.Builtin, Bounces: c.Bounces,
 	}
 	if cfg.ForwarderNetworks, cfg.ForwarderDomains, err = c.Forwarders(); err != nil {
@@ -81,8 +82,8 @@ func (n *Node) newJudge(settings *config.Config, secret []byte) (*junk.Judge, er
 	return junk.New(cfg), nil
 }
 
-// startJunk trains rspamd while junk.rspamd_controller is set.
-func (n *Node) startJunk() {
+// startJunkTraining trains rspamd while junk.rspamd_controller is set.
+func (n *Node) startJunkTraining() {
 	var last [2]string
 	stop := func() {}
 	n.settings.Follow(func(cfg *config.Config) error {

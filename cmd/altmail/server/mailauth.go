@@ -16,9 +16,10 @@ type authentication struct {
 	reports *dmarcrpt.Reporter
 }
 
-// openPolicy creates the checks of port 25, and replaces them when their settings change.
-func (n *Node) openPolicy() {
-	n.policy.reports = dmarcrpt.New(n.reportConfig(func(cfg *config.Config) bool { return cfg.Inbound.Authenticate && cfg.Inbound.DMARCReports }), n.sender.resolver)
+// createPolicy creates the checks of port 25, and replaces them when their settings change.
+func (n *Node) createPolicy() error {
+	wantsReports := func(cfg *config.Config) bool { return cfg.Inbound.Authenticate && cfg.Inbound.DMARCReports }
+	n.policy.reports = dmarcrpt.New(n.reportConfig(wantsReports), n.sender.resolver)
 	var last mailauth.Config
 	n.settings.Follow(func(cfg *config.Config) error {
 		in := cfg.Inbound
@@ -36,6 +37,7 @@ func (n *Node) openPolicy() {
 		last = next
 		return nil
 	})
+	return nil
 }
 
 func (n *Node) policyMetrics(count countFunc) {

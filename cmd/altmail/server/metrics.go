@@ -82,7 +82,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		count("altmail_bucket_uploads_total", "Objects that this node uploaded.", m.Uploads)
 		count("altmail_bucket_deletions_total", "Objects that this node deleted.", m.Deletions)
 	}
-	if dead, err := c.n.upkeep.Load().ListDead(context.Background(), false); err == nil {
+	if dead, err := c.n.upkeep.ListDead(context.Background(), false); err == nil {
 		for _, p := range dead {
 			gauge("altmail_erase_oldest_dead_seconds", "Upper bound for the age of deleted data that is still on disk.", float64(p.OldestSeconds), "part", p.Part)
 		}
@@ -132,7 +132,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	count("altmail_auth_throttle_refused_total", "Attempts to log in that were refused without checking the password.", t.Refused)
 	count("altmail_auth_repeated_passwords_total", "Failed logins that repeated a wrong password and were not counted as guesses.", t.Repeated)
 	gauge("altmail_tls_certificate_end_timestamp_seconds", "When the first of the certificates that this node needs expires.", float64(c.n.findEarliestExpiry().Unix()))
-	for r, v := range c.n.logins.Counts() {
+	for r, v := range c.n.loginCounts.Counts() {
 		count("altmail_auth_logins_total", "Logins by protocol and result: ok, or the reason in the mail log.", v, "protocol", r.Protocol, "result", r.Result)
 	}
 	for _, l := range c.n.listeners {

@@ -20,7 +20,6 @@ import (
 	"altmail.se/altmail/frontend/queue/report/tlsrpt"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/frontend/sieve/delivery"
-	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -43,70 +42,98 @@ type sender struct {
 
 	resolver *dns.Resolver // also for incoming mail
 
+	// Once the sender is created, only applySettings changes these.
+	clientConfig smtpclient.Config
+	runnerConfig queue.Config    // without the settings that can change
+	applied      config.Outbound // the settings in effect
+	clientErr    error           // why the last settings gave no client
+
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 	started time.Time
 }
 
-// openSender builds the sender and returns the SMTP servers' access to it.
-func (n *Node) openSender() (*smtp.Outbound, error) {
-	o, s := &n.cfg.Outbound, &n.sender
+// createSender creates the queue's runner, and the parts that sign, filter and report mail.
+func (n *Node) createSender() error {
+	file := n.cfg.Outbound
 	// A fault in the file keeps the node from starting; one in the cluster's settings must not.
-	if _, err := listRelays(*o); err != nil {
-		return nil, err
+	if _, err := listRelays(file); err != nil {
+		return err
 	}
-	cfg, err := outboundConfig(n.cfg)
+	client, err := outboundConfig(n.cfg)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	s.resolver = cfg.Resolver
+	s := &n.sender
 	store := domaintable.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}
-	cfg.Log, cfg.Policies = n.log, queue.NewPolicyCache(store, n.log)
-	s.reports = n.newReporter(cfg)
-	cfg.Observe = func(session smtpclient.TLSSession) {
+	s.resolver = client.Resolver
+	s.reports = n.newReporter(client)
+	s.routes = queue.NewRouteTable(store)
+	client.Log = n.log
+	client.Policies = queue.NewPolicyCache(store, n.log)
+	client.Observe = func(session smtpclient.TLSSession) {
 		if n.currentConfig().Outbound.TLSReports {
 			s.reports.Observe(session)
 		}
 	}
-	s.routes = queue.NewRouteTable(store)
-	runner := queue.Config{
+	s.clientConfig = client
+	s.runnerConfig = queue.Config{
 		Lookup: n.lookup, Commit: n.commit, Groups: n.node.Mail, Self: n.port.Self(), Host: n.cfg.Host(),
-		HelloNames: []string{o.HelloIPv4, o.HelloIPv6}, Log: n.log, MailLog: n.mailLog, Receipts: s.receipts, Routes: s.routes.List, OthersUp: n.listOthersUp,
+		HelloNames: []string{file.HelloIPv4, file.HelloIPv6}, Log: n.log, MailLog: n.mailLog,
+		Receipts: s.receipts, Routes: s.routes.List, OthersUp: n.listOthersUp,
 		Local: func(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
 			return n.lmtp.Inject(op, from, to, raw)
 		},
 	}
-	s.runner = queue.New(runner)
-	var last config.Outbound
-	n.settings.Follow(func(settings *config.Config) error {
-		o := settings.Outbound
-		relays, unreadable := listRelays(o)
-		// A replaced client finishes its transactions, and its idle connections expire.
-		if s.client.Load() == nil || !maps.Equal(relays, cfg.Relays) || o.AllowPrivate != last.AllowPrivate || o.ReplyTimeout != last.ReplyTimeout {
-			cfg.Relays, cfg.AllowPrivate, cfg.ReplyTimeout = relays, o.AllowPrivate, time.Duration(o.ReplyTimeout)
-			var client *smtpclient.Client
-			if client, err = smtpclient.New(cfg); err != nil {
-				return err
-			}
-			s.client.Store(client)
-		} else if reflect.DeepEqual(o, last) {
-			return unreadable
-		}
-		last, runner.Client = o, s.client.Load()
-		s.runner.Reconfigure(addQueueSettings(runner, o))
-		return unreadable
-	})
-	if err != nil {
-		return nil, err
-	}
+	s.runner = queue.New(s.runnerConfig)
 	s.keys = sign.NewKeys(n.lookup)
 	s.sieve = delivery.New(delivery.Config{
 		Lookup: n.lookup, Outgoing: s.runner.Outgoing, Sign: s.keys.Sign, Host: n.cfg.Host(), Version: Release(), MailLog: n.mailLog,
 		Fair: n.imap.Fair,
 	})
 	s.ctx, s.cancel = context.WithCancel(n.ctx)
-	return &smtp.Outbound{Lookup: n.lookup, Commit: n.commit, Runner: s.runner, Keys: s.keys}, nil
+	n.settings.Follow(s.applySettings)
+	return nil
+}
+
+// applySettings reconfigures the runner, with a new SMTP client if that has changed. It also does
+// so if it returns the error of a relay whose password cannot be read.
+func (s *sender) applySettings(cfg *config.Config) error {
+	o := cfg.Outbound
+	relays, passwordErr := listRelays(o)
+	sameClient := s.client.Load() != nil && maps.Equal(relays, s.clientConfig.Relays) &&
+		o.AllowPrivate == s.applied.AllowPrivate && o.ReplyTimeout == s.applied.ReplyTimeout
+	if sameClient && reflect.DeepEqual(o, s.applied) {
+		return passwordErr
+	}
+	if !sameClient {
+		s.clientErr = s.replaceClient(o, relays)
+		if s.clientErr != nil {
+			return s.clientErr
+		}
+	}
+	s.applied = o
+	runner := addQueueSettings(s.runnerConfig, o)
+	runner.Client = s.client.Load()
+	s.runner.Reconfigure(runner)
+	return passwordErr
+}
+
+// replaceClient creates a new SMTP client. The former one finishes its transactions, and its idle
+// connections expire.
+func (s *sender) replaceClient(o config.Outbound, relays map[string]smtpclient.Relay) error {
+	next := s.clientConfig
+	next.Relays = relays
+	next.AllowPrivate = o.AllowPrivate
+	next.ReplyTimeout = time.Duration(o.ReplyTimeout)
+	client, err := smtpclient.New(next)
+	if err != nil {
+		return err
+	}
+	s.clientConfig = next
+	s.client.Store(client)
+	return nil
 }
 
 func addQueueSettings(c queue.Config, o config.Outbound) queue.Config {
@@ -141,6 +168,11 @@ func (n *Node) startSender() {
 	})
 	s.running.Go(func() { n.runReports(s.reports) })
 	s.running.Go(func() { n.runReports(n.policy.reports) })
+}
+
+// runTask runs a task that queues or sends mail. Its context ends with sending, and stop waits for it.
+func (s *sender) runTask(task func(context.Context)) {
+	s.running.Go(func() { task(s.ctx) })
 }
 
 // stop ends sending. It must precede the end of the groups, which record the results.

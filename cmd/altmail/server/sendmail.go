@@ -2,11 +2,9 @@ package server
 
 import (
 	"os"
-	"time"
 
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/sendmail"
-	"altmail.se/altmail/frontend/smtp"
 )
 
 // serveSendmail opens the socket of altmail sendmail, if the environment names one. The node
@@ -23,28 +21,26 @@ func (n *Node) serveSendmail() {
 	}
 	server := &sendmail.Server{
 		Lookup: n.lookup, Commit: n.commit, Runner: n.sender.runner, Keys: n.sender.keys, MailLog: n.mailLog, User: admin.CallerName,
-		Directory: smtp.NewDirectory(n.lookup, n.currentConfig().Host(), n.lookup.HasDomain),
+		Directory: n.newSMTPDirectory(),
 		Settings: func() sendmail.Settings {
 			c := n.currentConfig()
 			return sendmail.Settings{Host: c.Host(), Domain: c.Provider.Domain, Contact: c.Provider.Contact, MaxMessage: int64(c.Limits.MessageSize)}
 		},
 	}
 	n.startPickup(server, sendmail.FindSpool(path))
-	s := admin.NewHTTPServer(server, false)
-	n.admin = append(n.admin, s)
-	n.serveHTTP(l, s)
+	n.serveHTTP(l, admin.NewHTTPServer(server, false))
 }
 
 // startPickup begins to queue the mail that altmail sendmail has kept.
 func (n *Node) startPickup(server *sendmail.Server, spool string) {
 	p := &sendmail.Pickup{
 		Server: server, Spool: spool, Ring: n.ring, Log: n.log,
-		EraseWithin: func() time.Duration { return time.Duration(n.currentConfig().Store.EraseWithin) },
+		EraseWithin: n.eraseWithin,
 	}
 	err := p.Open()
 	if err != nil {
 		n.log.Error("could not open the spool of altmail sendmail", "err", err)
 		return
 	}
-	n.sender.running.Go(func() { p.Run(n.sender.ctx) })
+	n.sender.runTask(p.Run)
 }

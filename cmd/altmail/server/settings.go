@@ -11,30 +11,39 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/domain"
-	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/mailstore"
 )
 
 // currentConfig returns the configuration in effect. The caller must not modify it.
 func (n *Node) currentConfig() *config.Config { return n.settings.Current() }
 
-// loadSettings merges the cluster's settings into the configuration, and makes the stores follow
-// them. The stores were opened with the file alone, because they hold those settings.
-func (n *Node) loadSettings() {
+// connectSettings completes the manager of the settings, and makes the stores follow them. The
+// stores are opened with the file alone, because they hold the cluster's settings.
+func (n *Node) connectSettings() error {
 	m := n.settings
-	m.Lookup, m.Commit, m.Reports, m.Log = n.lookup, n.commit, n.members.Reports, n.log
-	m.Members, m.IsUnknown = n.members.Store.Nodes, n.isUnknown
+	m.Lookup = n.lookup
+	m.Commit = n.commit
+	m.Reports = n.members.Reports
+	m.Members = n.members.Store.Nodes
+	m.IsUnknown = n.isUnknown
 	m.ListContactNotes = n.listContactNotes
-	if err := m.Load(); err != nil {
-		// A damaged directory is replaced once the node runs, and then read again.
-		n.log.Error("could not read the cluster's settings; starting with the file alone", "err", err)
-	}
+	m.Log = n.log
 	m.Follow(func(cfg *config.Config) error {
 		n.node.SetRetention(groupTuning(cfg))
 		n.bodies.SetDeadlines(bodyDeadlines(cfg))
 		return nil
 	})
-	n.onDirectory, n.warnings = append(n.onDirectory, m.Kick), append(n.warnings, m.ListWarnings)
+	return nil
+}
+
+// loadSettings merges the cluster's settings into the configuration, and applies it to all parts.
+func (n *Node) loadSettings() error {
+	if err := n.settings.Load(); err != nil {
+		// A damaged directory is replaced once the node runs, and then read again.
+		n.log.Error("could not read the cluster's settings; starting with the file alone", "err", err)
+	}
+	// Other settings that fail become warnings, but no node runs without an SMTP client.
+	return n.sender.clientErr
 }
 
 // followSettings applies changes of the cluster's settings, and of the file at SIGHUP.
@@ -58,8 +67,17 @@ func (n *Node) describeProvider() domain.Provider {
 func (n *Node) isUnknown(ctx context.Context, address string) bool {
 	local, domain, _ := strings.Cut(address, "@")
 	ours, err := n.lookup.LocalDomain(strings.ToLower(domain))
-	if ours && err == nil {
-		_, err = smtp.NewDirectory(n.lookup, n.cfg.Host(), n.lookup.HasDomain).Route(ctx, local, domain, 0)
+	if err != nil {
+		return meansUnknown(err)
 	}
+	if !ours {
+		return false
+	}
+	_, err = n.newSMTPDirectory().Route(ctx, local, domain, 0)
+	return meansUnknown(err)
+}
+
+// meansUnknown reports whether an error says that an address does not exist.
+func meansUnknown(err error) bool {
 	return errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName)
 }

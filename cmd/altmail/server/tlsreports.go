@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -35,7 +34,7 @@ func (n *Node) reportConfig(enabled func(*config.Config) bool) report.Config {
 func (n *Node) newReporter(client smtpclient.Config) *tlsrpt.Reporter {
 	return tlsrpt.New(tlsrpt.Config{
 		Config: n.reportConfig(func(cfg *config.Config) bool { return cfg.Outbound.TLSReports }), DNS: client.Resolver, Roots: client.Roots,
-		Forbidden: func(addr netip.Addr) bool { return n.sender.client.Load().Forbidden(addr) },
+		Forbidden: n.isForbidden,
 	})
 }
 

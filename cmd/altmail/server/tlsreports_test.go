@@ -20,7 +20,7 @@ func TestReportIsSignedAndQueuedOnce(t *testing.T) {
 		}
 	}
 	s, ctx := storetest.New(t), t.Context()
-	n := &Node{ctx: ctx, lookup: s.Lookup, commit: s.Commit}
+	n := &Node{ctx: ctx, mailAPI: mailAPI{lookup: s.Lookup, commit: s.Commit}}
 	n.sender.runner, n.sender.keys = queue.New(queue.Config{}), sign.NewKeys(s.Lookup)
 	must(s.Commit.SetPostmaster(ctx, s.AddAccount("anna@example.org", "secret")))
 	from, err := n.reportFrom()

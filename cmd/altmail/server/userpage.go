@@ -2,38 +2,32 @@ package server
 
 import (
 	"cmp"
+	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
 
-	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/web/userpage"
 	"altmail.se/altmail/mailstore"
 )
 
-// openUserPage creates the rules for logins and serves the page that uses them.
-func (n *Node) openUserPage() (err error) {
-	n.access = &access.Service{Service: n.provision, Auth: n.auth, Now: n.clusterTime, PageURL: n.findPageURL}
-	n.provision.ExportAccess = n.access.DescribeAccess
-	n.provision.Fair = n.imap.Fair
-	n.commit.OnGrant = n.access.AnnounceGrants
-	n.commit.OnMail = n.access.ReleaseNotice
-	if n.recorder, err = n.access.NewRecorder(); err != nil {
-		return err
-	}
-	n.logins.Record = n.recorder.RecordLogin
+// createUserPage adds the user's page to the web server.
+func (n *Node) createUserPage() error {
 	page, err := userpage.New(userpage.Config{
-		Access: n.access, Throttle: n.throttle, Counts: &n.logins, MailLog: n.mailLog, Log: n.log,
+		Access: n.access, Throttle: n.throttle, Counts: &n.loginCounts, MailLog: n.mailLog, Log: n.log,
 		Provider: func() string { return cmp.Or(n.currentConfig().Provider.Domain, "altmail") },
 	})
+	if err != nil {
+		return fmt.Errorf("create the user's page: %w", err)
+	}
 	n.web.HandleSecure(userpage.Path, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if n.currentConfig().Provider.UserPage {
-			page.ServeHTTP(w, r)
-		} else {
+		if !n.currentConfig().Provider.UserPage {
 			http.NotFound(w, r)
+			return
 		}
+		page.ServeHTTP(w, r)
 	}))
-	return err
+	return nil
 }
 
 // findPageURL returns the address of the user's page, at the name of all nodes if there is one.

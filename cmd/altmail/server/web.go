@@ -1,228 +1,54 @@
 package server
 
 import (
-	"context"
-	"crypto/sha256"
-	"crypto/tls"
-	"crypto/x509"
-	"errors"
-	"net"
-	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
-	"time"
 
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/exit"
-	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/acme"
-	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/frontend/web"
-	"altmail.se/altmail/mailstore/members"
-	"altmail.se/altmail/mailstore/state/directory"
 )
 
-// openCertificates loads this node's certificate and connects it to those of the cluster.
-func (n *Node) openCertificates() (err error) {
-	if n.cert, err = acme.NewMailCert(func() (*tls.Certificate, error) { return mailCertificate(n.cfg, n.ring) }, n.log); err != nil {
-		return err
-	}
-	addresses, err := n.cfg.PublicAddrs()
-	if err != nil {
-		return err
-	}
-	store := members.New(n.node, n.states.Directory())
-	n.acme, err = acme.New(acme.Config{
-		Lookup: n.lookup, Commit: n.commit, Ring: n.ring, Log: n.log, Self: n.port.Self().String(), Leads: n.leadsDirectory,
-		Settings: func() acme.Settings {
-			c := n.currentConfig()
-			return acme.Settings{Directory: c.ACME.Directory, Contact: c.Provider.Contact, Domain: c.Provider.Domain, MailHost: c.Provider.Host()}
-		},
-		Describe: func() acme.Node {
-			self := acme.Node{Host: strings.ToLower(n.cfg.Host()), Addresses: addresses, HTTP: len(n.cfg.Web.Plain) > 0, ALPN: len(n.cfg.Web.Listen) > 0}
-			if leaf := n.findCertificateFile(); leaf != nil {
-				digest := sha256.Sum256(leaf.RawSubjectPublicKeyInfo)
-				self.FileKey = digest[:]
-			}
-			return self
-		},
-		Members: func() (map[string]bool, error) {
-			nodes, err := store.Nodes()
-			alive := map[string]bool{}
-			for _, m := range nodes {
-				alive[m.ID.String()] = m.ID == n.port.Self() || time.Since(n.port.Peer(m.ID).LastContact) < 5*time.Second
-			}
-			return alive, err
-		},
-		StolenEpoch: n.findStolenEpoch,
-		DNS: func() (zone.Client, error) {
-			r, err := n.freshResolver()
-			return zone.Client{Resolver: r, Forbidden: n.sender.client.Load().Forbidden}, err
-		},
-		Dial:  n.dialAuthority,
-		Roots: func() (*x509.CertPool, error) { return n.currentConfig().Outbound.Roots() },
-	})
-	n.cert.Choose = n.chooseCertificate
-	if n.cfg.TLS.CertFile != "" {
-		n.cert.Check = func(old, next *x509.Certificate) error {
-			return n.currentConfig().CheckReplacement(old, next, time.Now())
-		}
-	}
-	n.onDirectory = append(n.onDirectory, n.acme.Notify)
-	n.warnings = append(n.warnings, n.listCertificateWarnings)
-	n.clusterWarnings = append(n.clusterWarnings, n.acme.ListWarnings)
-	return err
-}
-
-// dialAuthority connects to the certificate authority. The operator chose it, so like a relay it
-// may have a private address.
-func (n *Node) dialAuthority(ctx context.Context, network, address string) (net.Conn, error) {
-	resolver, err := n.freshResolver()
-	if err != nil {
-		return nil, err
-	}
-	dialer := net.Dialer{Timeout: 20 * time.Second, Resolver: resolver.System()}
-	if o := n.currentConfig().Outbound; o.LoopbackOnly {
-		refusal := errors.New("outbound.loopback_only forbids other hosts")
-		dialer.Control = func(_, address string, _ syscall.RawConn) error {
-			if a, err := netip.ParseAddrPort(address); err != nil || !a.Addr().IsLoopback() {
-				return refusal
-			}
-			return nil
-		}
-		if o.Resolver == "" { // only /etc/hosts
-			dialer.Resolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, refusal }}
-		}
-	}
-	return dialer.DialContext(ctx, network, address)
-}
-
-// chooseCertificate returns the certificate for a client that asks for a name, or for none. own
-// is the node's file or its self-signed certificate.
-func (n *Node) chooseCertificate(name string, own *tls.Certificate) *tls.Certificate {
-	hasFile := n.cfg.TLS.CertFile != ""
-	if hasFile && (name == "" || own.Leaf.VerifyHostname(name) == nil) || !n.acme.HasKey() {
-		return own
-	}
-	if c := n.acme.FindCertificate(name); c != nil {
-		return c
-	}
-	if hasFile {
-		return own
-	}
-	names := []string{n.cfg.Host()}
-	if shared := n.currentConfig().Provider.Host(); shared != "" {
-		names = append(names, shared)
-	}
-	for _, name := range names {
-		if c := n.acme.FindCertificate(name); c != nil {
-			return c
-		}
-	}
-	standIn, err := n.acme.MakeStandIn(names)
-	if err != nil {
-		n.log.Debug("could not make a certificate with the cluster's key", "err", err)
-	}
-	if standIn == nil {
-		return own
-	}
-	return standIn
-}
-
-// findCertificateFile returns the certificate that was loaded from tls.cert_file, or nil.
-func (n *Node) findCertificateFile() *x509.Certificate {
-	if n.cfg.TLS.CertFile == "" {
-		return nil
-	}
-	return n.cert.Now.Load().Leaf
-}
-
-// findEarliestExpiry returns when the first of the certificates for the provider's names expires.
-func (n *Node) findEarliestExpiry() time.Time {
-	earliest := n.cert.FindLeaf("").NotAfter
-	if p := n.currentConfig().Provider; p.Domain != "" {
-		for _, name := range []string{p.Host(), "mta-sts." + p.Domain, "autoconfig." + p.Domain} {
-			if end := n.cert.FindLeaf(name).NotAfter; end.Before(earliest) {
-				earliest = end
-			}
-		}
-	}
-	return earliest
-}
-
-func (n *Node) listCertificateWarnings() (out []string) {
-	c, leaf := n.currentConfig(), n.cert.Now.Load().Leaf
-	hasFile := n.cfg.TLS.CertFile != ""
-	if hasFile {
-		for _, flaw := range c.ListCertificateFlaws(leaf, time.Now()) {
-			out = append(out, flaw+", then run systemctl reload altmail")
-		}
-	}
-	if why := n.cert.Refusal.Load(); why != nil {
-		out = append(out, "it keeps its previous certificate until its next start, because "+*why+"; replace tls.cert_file and run altmail config check")
-	}
-	// With an authority, the cluster's warnings name what is missing.
-	if !hasFile && c.ACME.Directory == "" && !c.Outbound.LoopbackOnly && (c.Provider.Domain != "" || n.acme.HasKey()) {
-		out = append(out, "it has only a self-signed certificate, or one that nobody renews; set tls.cert_file, or run altmail config set acme.directory "+config.LetsEncrypt)
-	}
-	return out
-}
-
-// openWeb creates the web server and returns its rows of n.listeners.
-func (n *Node) openWeb() []listener {
-	// Behind a load balancer, a listener's own port says nothing about the public one.
-	choosePort := func(l config.Listen, standard int) (port int) {
-		for _, addr := range l.Listen {
-			p, err := strconv.Atoi(addr[strings.LastIndex(addr, ":")+1:])
-			if err != nil || p == standard || len(n.cfg.Proxy.From) > 0 {
-				return standard
-			}
-			if port == 0 {
-				port = p
-			}
-		}
-		return port
-	}
-	s := web.New(web.Config{
-		HasUserPage: func() bool { return n.currentConfig().Provider.UserPage }, BehindProxy: n.cfg.Web.BehindProxy,
-		ProxySocket: slices.ContainsFunc(n.cfg.Web.Plain, func(addr string) bool { return strings.HasPrefix(addr, "unix:") }),
+// addWebListeners creates the web server and adds its rows to n.listeners.
+func (n *Node) addWebListeners() {
+	isSocket := func(addr string) bool { return strings.HasPrefix(addr, "unix:") }
+	n.web = web.New(web.Config{
+		HasUserPage: func() bool { return n.currentConfig().Provider.UserPage },
+		BehindProxy: n.cfg.Web.BehindProxy,
+		ProxySocket: slices.ContainsFunc(n.cfg.Web.Plain, isSocket),
 		Provider:    n.describeProvider, Host: n.cfg.Host(), TLS: n.cert.TLSConfig(), Challenges: n.acme, Log: n.log,
 		Ports: web.Ports{
-			IMAPS: choosePort(n.cfg.IMAPS, 993), IMAP: choosePort(n.cfg.IMAP, 143), ManageSieve: choosePort(n.cfg.ManageSieve, 4190),
-			POP3S: choosePort(n.cfg.POP3S, 995), POP3: choosePort(n.cfg.POP3, 110),
-			Submissions: choosePort(n.cfg.Submissions, 465), Submission: choosePort(n.cfg.Submission, 587),
+			IMAPS:       n.choosePublicPort(n.cfg.IMAPS, 993),
+			IMAP:        n.choosePublicPort(n.cfg.IMAP, 143),
+			ManageSieve: n.choosePublicPort(n.cfg.ManageSieve, 4190),
+			POP3S:       n.choosePublicPort(n.cfg.POP3S, 995),
+			POP3:        n.choosePublicPort(n.cfg.POP3, 110),
+			Submissions: n.choosePublicPort(n.cfg.Submissions, 465),
+			Submission:  n.choosePublicPort(n.cfg.Submission, 587),
 		},
 	})
-	n.web = s
-	return []listener{{"web", n.cfg.Web.Listen, s.ServeTLS, nil, s.Shutdown, nil}, {"web.plain", n.cfg.Web.Plain, s.ServePlain, nil, nil, nil}}
+	n.listeners = append(n.listeners,
+		listener{name: "web", addrs: n.cfg.Web.Listen, serve: n.web.ServeTLS, shutdown: n.web.Shutdown},
+		listener{name: "web.plain", addrs: n.cfg.Web.Plain, serve: n.web.ServePlain},
+	)
 }
 
-// findStolenEpoch returns the epoch of the newest root key that a stolen node had, or 0.
-func (n *Node) findStolenEpoch() (epoch uint32, err error) {
-	err = members.New(n.node, n.states.Directory()).Read(func(r *directory.Reader) error {
-		rows, err := r.Roots()
-		for _, row := range rows {
-			if row.Stolen {
-				epoch = max(epoch, row.Epoch)
-			}
+// choosePublicPort returns the port that clients should use for a service: the standard one if it
+// is served, else the first one, or 0 if the service is off.
+func (n *Node) choosePublicPort(l config.Listen, standard int) int {
+	// Behind a load balancer, a listener's own port says nothing about the public one.
+	if len(l.Listen) > 0 && len(n.cfg.Proxy.From) > 0 {
+		return standard
+	}
+	first := 0
+	for _, addr := range l.Listen {
+		port, err := strconv.Atoi(addr[strings.LastIndex(addr, ":")+1:])
+		if err != nil || port == standard {
+			return standard
 		}
-		return err
-	})
-	return epoch, err
-}
-
-// mailCertificate returns what mail clients are shown: the configured
-// certificate, or a self-signed one that is made once and kept.
-func mailCertificate(cfg *config.Config, ring *keyring.Ring) (*tls.Certificate, error) {
-	if cfg.TLS.CertFile != "" {
-		c, err := cfg.TLS.Load()
-		return c, exit.With(exit.Config, err)
+		if first == 0 {
+			first = port
+		}
 	}
-	hosts := []string{cfg.Host(), "localhost", "127.0.0.1", "::1"}
-	if h, _, err := net.SplitHostPort(cfg.Cluster.AdvertiseAddr()); err == nil {
-		hosts = append(hosts, h)
-	}
-	return acme.LoadSelfSigned(ring, hosts)
+	return first
 }

@@ -38,10 +38,16 @@ var _ cluster.Machine = (*Machine)(nil)
 // Open opens the machine of group 0.
 func Open(db *machine.DB) (*Machine, error) {
 	d := &Machine{}
-	if err := d.Init(db, cluster.Directory, d, tables); err != nil {
+	if err := d.Open(db); err != nil {
 		return nil, err
 	}
 	return d, nil
+}
+
+// Open makes m the open machine of group 0. It must be new or closed, and nobody may be using it.
+func (m *Machine) Open(db *machine.DB) error {
+	*m = Machine{}
+	return m.Init(db, cluster.Directory, m, tables)
 }
 
 // Flush implements machine.Executor.

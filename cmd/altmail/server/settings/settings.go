@@ -50,6 +50,7 @@ type Manager struct {
 	ListContactNotes func(ctx context.Context, address string) []string
 	Log              *slog.Logger
 
+	loaded bool // Load was called
 	appliers []func(*config.Config) error
 	wake     chan struct{}
 	syncs    chan chan<- error // each gets the result of an update
@@ -69,11 +70,19 @@ func New(file *config.Config) *Manager {
 // Current returns the configuration in effect. The caller must not modify it.
 func (m *Manager) Current() *config.Config { return m.merged.Load() }
 
-// Follow calls apply with the configuration in effect, now and after each change. The calls of
-// all such functions are made one at a time, in the order of Follow. Their errors become
-// warnings of the node. Follow must not be called once Run has begun.
+// Follow has apply called with the configuration in effect, and again after each change. The first
+// call is made by Load, or at once if that has run. The calls of all such functions are made one
+// at a time, in the order of Follow. Their errors become warnings of the node. Follow must not be
+// called once Run has begun.
 func (m *Manager) Follow(apply func(*config.Config) error) {
 	m.appliers = append(m.appliers, apply)
+	if m.loaded {
+		m.applyCurrent(apply)
+	}
+}
+
+// applyCurrent calls apply with the configuration in effect, and adds its error to the warnings.
+func (m *Manager) applyCurrent(apply func(*config.Config) error) {
 	if err := apply(m.Current()); err != nil {
 		next := *m.applied.Load()
 		next.warnings = append(slices.Clone(next.warnings), describeFailure(err))
@@ -85,8 +94,18 @@ func describeFailure(err error) string {
 	return fmt.Sprintf("a setting does not work here: %v; correct that, then run systemctl reload altmail", err)
 }
 
-// Load applies the cluster's settings as this node knows them.
-func (m *Manager) Load() error { return m.update(m.applied.Load().file, true) }
+// Load applies the cluster's settings as this node knows them. If it cannot read them, it applies
+// the file alone and returns the error.
+func (m *Manager) Load() error {
+	m.loaded = true
+	err := m.update(m.applied.Load().file, true)
+	if err != nil {
+		for _, apply := range m.appliers {
+			m.applyCurrent(apply)
+		}
+	}
+	return err
+}
 
 func (m *Manager) update(file *config.Config, force bool) error {
 	old := m.applied.Load()

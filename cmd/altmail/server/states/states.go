@@ -21,15 +21,18 @@ import (
 // Set holds the state machines of the groups on this node. It implements
 // body.Liveness and is safe for concurrent use.
 type Set struct {
+	dir *directory.Machine // always the same, so that other parts can keep it
+
 	mu   sync.RWMutex
-	dir  *directory.Machine
 	mail map[cluster.GroupID]*state.Mail
 }
 
 var _ body.Liveness = (*Set)(nil)
 
 // New returns an empty Set.
-func New() *Set { return &Set{mail: map[cluster.GroupID]*state.Mail{}} }
+func New() *Set {
+return &Set{dir: new(directory.Machine), mail: map[cluster.GroupID]*state.Mail{}}
+}
 
 // Hooks receive the effects of applied entries.
 type Hooks struct {
@@ -42,15 +45,11 @@ type Hooks struct {
 // Open opens the machine of a group.
 func (s *Set) Open(db *machine.DB, g cluster.GroupID, h Hooks) (cluster.Machine, error) {
 	if g == cluster.Directory {
-		d, err := directory.Open(db)
-		if err != nil {
+		if err := s.dir.Open(db); err != nil {
 			return nil, err
 		}
-		d.OnChange = func(uint64) { h.Directory() }
-		s.mu.Lock()
-		s.dir = d
-		s.mu.Unlock()
-		return d, nil
+		s.dir.OnChange = func(uint64) { h.Directory() }
+		return s.dir, nil
 	}
 	m, err := state.Open(db, g)
 	if err != nil {
@@ -67,12 +66,9 @@ func (s *Set) Open(db *machine.DB, g cluster.GroupID, h Hooks) (cluster.Machine,
 	return m, nil
 }
 
-// Directory returns the machine of the directory group, or nil before it is opened.
-func (s *Set) Directory() *directory.Machine {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.dir
-}
+// Directory returns the machine of the directory group. It may be kept at any time, but not be
+// read before Open has opened it.
+func (s *Set) Directory() *directory.Machine { return s.dir }
 
 // Mail returns the machine of a mail group, if it is open.
 func (s *Set) Mail(g cluster.GroupID) (*state.Mail, bool) {
@@ -144,11 +140,7 @@ func (s *Set) Live(g cluster.GroupID) body.Live {
 
 // ListForming returns the mail groups that are being added and hold no mail yet.
 func (s *Set) ListForming() ([]cluster.GroupID, error) {
-	dir := s.Directory()
-	if dir == nil {
-		return nil, nil
-	}
-	r := dir.Read()
+	r := s.dir.Read()
 	forming, err := r.FormingGroups()
 	return slices.Collect(maps.Keys(forming)), errors.Join(err, r.Close())
 }

@@ -1,0 +1,233 @@
+package server
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/frontend/acme"
+	"altmail.se/altmail/frontend/domain/zone"
+	"altmail.se/altmail/mailstore/state/directory"
+)
+
+// certificates has the certificates that clients are shown.
+type certificates struct {
+	cert *acme.MailCert // this node's own: from a file, or self-signed
+	acme *acme.Manager  // those of the cluster
+}
+
+// aliveWithin is the silence after which a node is not counted on to answer challenges.
+const aliveWithin = 5 * time.Second
+
+// createCertificates loads this node's certificate and connects it to those of the cluster.
+func (n *Node) createCertificates() error {
+	var err error
+	n.cert, err = acme.NewMailCert(func() (*tls.Certificate, error) { return mailCertificate(n.cfg, n.ring) }, n.log)
+	if err != nil {
+		return err
+	}
+	n.cert.Choose = n.chooseCertificate
+	if n.cfg.TLS.CertFile != "" {
+		n.cert.Check = func(old, next *x509.Certificate) error {
+			return n.currentConfig().CheckReplacement(old, next, time.Now())
+		}
+	}
+	addresses, err := n.cfg.PublicAddrs()
+	if err != nil {
+		return err
+	}
+	n.acme, err = acme.New(acme.Config{
+		Lookup: n.lookup, Commit: n.commit, Ring: n.ring, Log: n.log, Self: n.port.Self().String(), Leads: n.leadsDirectory,
+		Settings:    n.readACMESettings,
+		Describe:    func() acme.Node { return n.describeForACME(addresses) },
+		Members:     n.listAliveMembers,
+		StolenEpoch: n.findStolenEpoch,
+		DNS:         n.newZoneClient,
+		Dial:        n.dialAuthority,
+		Roots:       func() (*x509.CertPool, error) { return n.currentConfig().Outbound.Roots() },
+	})
+	return err
+}
+
+func (n *Node) readACMESettings() acme.Settings {
+	c := n.currentConfig()
+	return acme.Settings{Directory: c.ACME.Directory, Contact: c.Provider.Contact, Domain: c.Provider.Domain, MailHost: c.Provider.Host()}
+}
+
+// describeForACME returns what the leader must know to order a certificate for this node.
+func (n *Node) describeForACME(addresses []netip.Addr) acme.Node {
+	self := acme.Node{
+		Host: strings.ToLower(n.cfg.Host()), Addresses: addresses,
+		HTTP: len(n.cfg.Web.Plain) > 0, ALPN: len(n.cfg.Web.Listen) > 0,
+	}
+	if leaf := n.findCertificateFile(); leaf != nil {
+		digest := sha256.Sum256(leaf.RawSubjectPublicKeyInfo)
+		self.FileKey = digest[:]
+	}
+	return self
+}
+
+// listAliveMembers returns for the id of each member whether this node hears it.
+func (n *Node) listAliveMembers() (map[string]bool, error) {
+	nodes, err := n.members.Store.Nodes()
+	if err != nil {
+		return nil, err
+	}
+	alive := map[string]bool{}
+	for _, m := range nodes {
+		alive[m.ID.String()] = m.ID == n.port.Self() || time.Since(n.port.Peer(m.ID).LastContact) < aliveWithin
+	}
+	return alive, nil
+}
+
+func (n *Node) newZoneClient() (zone.Client, error) {
+	resolver, err := n.freshResolver()
+	if err != nil {
+		return zone.Client{}, err
+	}
+	return zone.Client{Resolver: resolver, Forbidden: n.sender.client.Load().Forbidden}, nil
+}
+
+// reloadCertificate keeps this node's certificate current until the node ends.
+func (n *Node) reloadCertificate() {
+	// A renewal tool may send SIGHUP to reload the certificate. Unhandled, the signal
+	// would end the node.
+	hup := make(chan os.Signal, 1)
+	signal.Notify(hup, syscall.SIGHUP)
+	defer signal.Stop(hup)
+	n.cert.ReloadPeriodically(n.ctx, hup)
+}
+
+// mailCertificate returns what mail clients are shown: the configured
+// certificate, or a self-signed one that is made once and kept.
+func mailCertificate(cfg *config.Config, ring *keyring.Ring) (*tls.Certificate, error) {
+	if cfg.TLS.CertFile != "" {
+		c, err := cfg.TLS.Load()
+		return c, exit.With(exit.Config, err)
+	}
+	hosts := []string{cfg.Host(), "localhost", "127.0.0.1", "::1"}
+	if h, _, err := net.SplitHostPort(cfg.Cluster.AdvertiseAddr()); err == nil {
+		hosts = append(hosts, h)
+	}
+	return acme.LoadSelfSigned(ring, hosts)
+}
+
+// dialAuthority connects to the certificate authority. The operator chose it, so like a relay it
+// may have a private address.
+func (n *Node) dialAuthority(ctx context.Context, network, address string) (net.Conn, error) {
+	resolver, err := n.freshResolver()
+	if err != nil {
+		return nil, err
+	}
+	dialer := net.Dialer{Timeout: 20 * time.Second, Resolver: resolver.System()}
+	if o := n.currentConfig().Outbound; o.LoopbackOnly {
+		refusal := errors.New("outbound.loopback_only forbids other hosts")
+		dialer.Control = func(_, address string, _ syscall.RawConn) error {
+			if a, err := netip.ParseAddrPort(address); err != nil || !a.Addr().IsLoopback() {
+				return refusal
+			}
+			return nil
+		}
+		if o.Resolver == "" { // only /etc/hosts
+			dialer.Resolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, refusal }}
+		}
+	}
+	return dialer.DialContext(ctx, network, address)
+}
+
+// chooseCertificate returns the certificate for a client that asks for a name, or for none. own
+// is the node's file or its self-signed certificate.
+func (n *Node) chooseCertificate(name string, own *tls.Certificate) *tls.Certificate {
+	hasFile := n.cfg.TLS.CertFile != ""
+	if hasFile && (name == "" || own.Leaf.VerifyHostname(name) == nil) || !n.acme.HasKey() {
+		return own
+	}
+	if c := n.acme.FindCertificate(name); c != nil {
+		return c
+	}
+	if hasFile {
+		return own
+	}
+	names := []string{n.cfg.Host()}
+	if shared := n.currentConfig().Provider.Host(); shared != "" {
+		names = append(names, shared)
+	}
+	for _, name := range names {
+		if c := n.acme.FindCertificate(name); c != nil {
+			return c
+		}
+	}
+	standIn, err := n.acme.MakeStandIn(names)
+	if err != nil {
+		n.log.Debug("could not make a certificate with the cluster's key", "err", err)
+	}
+	if standIn == nil {
+		return own
+	}
+	return standIn
+}
+
+// findCertificateFile returns the certificate that was loaded from tls.cert_file, or nil.
+func (n *Node) findCertificateFile() *x509.Certificate {
+	if n.cfg.TLS.CertFile == "" {
+		return nil
+	}
+	return n.cert.Now.Load().Leaf
+}
+
+// findEarliestExpiry returns when the first of the certificates for the provider's names expires.
+func (n *Node) findEarliestExpiry() time.Time {
+	earliest := n.cert.FindLeaf("").NotAfter
+	if p := n.currentConfig().Provider; p.Domain != "" {
+		for _, name := range []string{p.Host(), "mta-sts." + p.Domain, "autoconfig." + p.Domain} {
+			if end := n.cert.FindLeaf(name).NotAfter; end.Before(earliest) {
+				earliest = end
+			}
+		}
+	}
+	return earliest
+}
+
+func (n *Node) listCertificateWarnings() (out []string) {
+	c, leaf := n.currentConfig(), n.cert.Now.Load().Leaf
+	hasFile := n.cfg.TLS.CertFile != ""
+	if hasFile {
+		for _, flaw := range c.ListCertificateFlaws(leaf, time.Now()) {
+			out = append(out, flaw+", then run systemctl reload altmail")
+		}
+	}
+	if why := n.cert.Refusal.Load(); why != nil {
+		out = append(out, "it keeps its previous certificate until its next start, because "+*why+"; replace tls.cert_file and run altmail config check")
+	}
+	// With an authority, the cluster's warnings name what is missing.
+	if !hasFile && c.ACME.Directory == "" && !c.Outbound.LoopbackOnly && (c.Provider.Domain != "" || n.acme.HasKey()) {
+		out = append(out, "it has only a self-signed certificate, or one that nobody renews; set tls.cert_file, or run altmail config set acme.directory "+config.LetsEncrypt)
+	}
+	return out
+}
+
+// findStolenEpoch returns the epoch of the newest root key that a stolen node had, or 0.
+func (n *Node) findStolenEpoch() (epoch uint32, err error) {
+	err = n.newMemberStore().Read(func(r *directory.Reader) error {
+		rows, err := r.Roots()
+		for _, row := range rows {
+			if row.Stolen {
+				epoch = max(epoch, row.Epoch)
+			}
+		}
+		return err
+	})
+	return epoch, err
+}

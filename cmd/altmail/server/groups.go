@@ -1,0 +1,144 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/group"
+	"altmail.se/altmail/cluster/node"
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/server/skipped"
+	"altmail.se/altmail/cmd/altmail/server/states"
+	"altmail.se/altmail/mailstore"
+)
+
+// createGroups creates the host of the replicated groups. It starts none of them.
+func (n *Node) createGroups() error {
+	var err error
+	n.brake, err = skipped.Open(n.cfg.DataDir, n.settings)
+	if err != nil {
+		return fmt.Errorf("read the notes of skipped entries: %w", err)
+	}
+	n.node = node.New(node.Config{
+		Dir: n.cfg.DataDir, Local: n.local, Peers: n.port, Layer: n.port.RaftLayer,
+		Space: n.space, Full: n.bodies.Full, Gate: n.bodies, Keys: n.ring.Logs(), Tuning: groupTuning(n.cfg), Journal: n.journal,
+		Machine: n.openMachine, Forming: n.listFormingGroups, Started: n.onGroupStarted, Fatal: n.die, Alarm: n.damage.HandleAlarm,
+		Drain: n.drain, Cut: n.port.Disconnect, Log: n.log, Wall: n.clock.now, Admit: n.brake.AdmitCommand,
+	})
+	// Both use the stores, so they are closed before those.
+	n.closers = append(n.closers, n.port.Close, n.node.Close)
+	return nil
+}
+
+// startDirectory starts the directory group. The mail groups follow in Start.
+func (n *Node) startDirectory() error { return n.node.EnsureGroup(cluster.Directory) }
+
+// openMachine opens a group's state. With reset, it discards the state first.
+func (n *Node) openMachine(g cluster.GroupID, reset bool) (cluster.Machine, error) {
+	if reset {
+		if err := n.db.Drop(g); err != nil {
+			return nil, err
+		}
+	}
+	return n.states.Open(n.db, g, states.Hooks{
+		Events:    n.onMailEvents,
+		Dead:      func(g cluster.GroupID, index uint64, ids []cluster.BodyID) { n.bodies.Dead(g, index, ids...) },
+		Queue:     n.sender.runner.Changed,
+		Directory: n.onDirectoryChange,
+	})
+}
+
+// onMailEvents publishes the events of a mail group. An event with Reset means that a state was
+// installed.
+func (n *Node) onMailEvents(events []mailstore.Event) {
+	// Drop what was cached from the old state before readers look for changes.
+	for _, e := range events {
+		if e.Reset {
+			n.lookup.Reset()
+			n.sender.runner.Reset(e.Group)
+		}
+	}
+	n.feed.Publish(events)
+	for _, e := range events {
+		if e.Reset {
+			n.reconcileBodies(e.Group)
+		}
+	}
+}
+
+// onDirectoryChange wakes the parts that follow the directory. None of these calls blocks.
+func (n *Node) onDirectoryChange() {
+	n.members.Kick()
+	n.keys.Kick()
+	n.sender.runner.RoutesChanged()
+	n.settings.Kick()
+	n.acme.Notify()
+	n.provision.NoteChange()
+	n.dnsCheck.Notify()
+	n.offload.Kick()
+}
+
+// onGroupStarted is called when a group has started. Open has pinned the bodies of unapplied
+// entries, so reconciling is safe.
+func (n *Node) onGroupStarted(g cluster.Group) { n.reconcileBodies(g.ID()) }
+
+// reconcileBodies compares a group's bodies with its state in the background and fetches the
+// missing ones. The node is not complete until they have arrived.
+func (n *Node) reconcileBodies(g cluster.GroupID) {
+	n.bg.Go(func() {
+		if err := n.bodies.Reconcile(n.ctx, g, n.states.Live(g)); err != nil && n.ctx.Err() == nil {
+			n.log.Error("could not check for missing message bodies", "group", g, "err", err)
+		}
+	})
+}
+
+// verifyState recomputes a group's digest, and replaces a state that does not match.
+func (n *Node) verifyState(ctx context.Context, g cluster.GroupID) error {
+	_, err := n.node.ScrubState(ctx, g, nil)
+	return err
+}
+
+// groupTuning derives the groups' settings from the configuration.
+func groupTuning(cfg *config.Config) group.Tuning {
+	keep := uint64(cfg.Store.LogEntries)
+	return group.Tuning{
+		EraseWithin: time.Duration(cfg.Store.EraseWithin),
+		TrailingMax: keep, SnapshotThreshold: max(keep/10, 32),
+		Upkeep: min(10*time.Second, time.Duration(cfg.Store.EraseWithin)/32),
+	}
+}
+
+// clusterTime returns the wall clock's time, unless that has jumped ahead of the
+// directory's entry time (H21).
+func (n *Node) clusterTime() time.Time {
+	if r, ok := n.node.Replica(cluster.Directory); ok {
+		return r.Now()
+	}
+	return n.clock.now()
+}
+
+// otherMembers lists the other members of a group.
+func (n *Node) otherMembers(g cluster.GroupID) []cluster.NodeID {
+	return slices.DeleteFunc(n.node.Members(g), func(id cluster.NodeID) bool { return id == n.port.Self() })
+}
+
+// listOtherNodes lists the other members of the cluster.
+func (n *Node) listOtherNodes() []cluster.NodeID { return n.otherMembers(cluster.Directory) }
+
+// listFormingGroups returns the groups that are being added. If the directory is unreadable,
+// they count as ready; apply still gives them no account.
+func (n *Node) listFormingGroups() []cluster.GroupID {
+	groups, err := n.states.ListForming()
+	if err != nil {
+		n.log.Error("could not read the list of groups", "err", err)
+	}
+	return groups
+}
+
+func (n *Node) leadsDirectory() bool {
+	g, ok := n.node.Group(cluster.Directory)
+	return ok && g.IsLeader()
+}

@@ -1,0 +1,61 @@
+package server
+
+import (
+	"time"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/server/upkeep"
+	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/mailstore/change"
+	"altmail.se/altmail/mailstore/search"
+)
+
+// maintenance has the parts that look after the node's disk in the background.
+type maintenance struct {
+	indexer *search.Indexer
+	upkeep  *upkeep.Runner
+}
+
+func (n *Node) createMaintenance() error {
+	n.indexer = search.NewIndexer(n.search, n.lookup.Indexed(fulltext.Extract), search.IndexerOptions{})
+	n.settings.Follow(func(cfg *config.Config) error {
+		// Deleted data is found and removed within a quarter of erase_within. The file key
+		// is destroyed later.
+		n.indexer.SetSweep(time.Duration(cfg.Store.EraseWithin) / 8)
+		return nil
+	})
+	n.upkeep = &upkeep.Runner{
+		Config: n.cfg, Ring: n.ring, Node: n.node, States: n.states, DB: n.db, Journal: n.journal, Bodies: n.bodies, Offload: n.offload,
+		Search: n.search, Indexer: n.indexer, Mail: n.lookup.Indexed(fulltext.Extract), Audit: n.audit, Damage: n.damage, Log: n.log,
+		EraseWithin: n.eraseWithin, Now: n.clock.now, ClusterTime: n.clusterTime, TraceFor: n.traceFor,
+	}
+	return nil
+}
+
+func (n *Node) startMaintenance() {
+	changes := n.feed.Subscribe(0)
+	n.bg.Go(func() {
+		defer changes.Close()
+		n.notifyIndexer(changes)
+	})
+	n.runTask(n.indexer.Run)
+	n.runTask(n.upkeep.Run)
+}
+
+// notifyIndexer passes the changed accounts to the indexer until the node ends.
+func (n *Node) notifyIndexer(changes *change.Subscription) {
+	for {
+		select {
+		case <-n.ctx.Done():
+			return
+		case <-changes.C():
+		}
+		for _, e := range changes.Take() {
+			if e.Reset && e.Account == 0 {
+				n.indexer.ChangedAll()
+			} else {
+				n.indexer.Changed(e.Account)
+			}
+		}
+	}
+}

@@ -1,0 +1,202 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/transport"
+	"altmail.se/altmail/cmd/altmail/server/states"
+	"altmail.se/altmail/cmd/altmail/server/upkeep"
+	"altmail.se/altmail/frontend/admin"
+	"altmail.se/altmail/frontend/provision/token"
+)
+
+// Start runs everything: the cluster port first, then the groups, then the services.
+func (n *Node) Start() error {
+	seed := n.local.Identity().Seed // only the first node of a new cluster has one
+	if err := n.serveClusterPort(); err != nil {
+		return err
+	}
+	greeted := n.greetMembers()
+	if err := n.startMailGroups(); err != nil {
+		return err
+	}
+	n.members.Start()
+	n.startTasks()
+	n.startMaintenance()
+	n.startJunkTraining()
+	n.followSettings()
+	n.runTask(func(ctx context.Context) { n.brake.Publish(ctx, n.provision.PauseAfterSkip, n.audit, n.log) })
+
+	// A node that was removed while it was down must not serve clients.
+	<-greeted
+	if n.local.Identity().Removed {
+		return removedError(n.cfg)
+	}
+	api := n.newAdminAPI()
+	n.web.HandleSecure(admin.RemotePath, api.Remote())
+	if err := n.serveListeners(); err != nil {
+		return err
+	}
+	n.startSender()
+	n.runTask(n.dnsCheck.Run)
+	n.sender.runTask(func(ctx context.Context) { n.provision.Run(ctx, n.maySweepAccounts) })
+	if seed != nil {
+		n.awaitNewCluster(int(seed.MailGroups))
+	}
+	n.startAlerts(api)
+	return n.serveAdmin(api)
+}
+
+// runTask runs a task in the background. Its context ends with the node, and Stop waits for it.
+func (n *Node) runTask(task func(context.Context)) {
+	n.bg.Go(func() { task(n.ctx) })
+}
+
+func (n *Node) serveClusterPort() error {
+	l, err := transport.Listen(n.ctx, n.cfg.Cluster.Listen)
+	if err != nil {
+		return err
+	}
+	n.bg.Go(func() {
+		err := n.port.Serve(l)
+		if err != nil && !errors.Is(err, cluster.ErrStopped) {
+			n.end(fmt.Errorf("cluster port: %w", err))
+		}
+	})
+	return nil
+}
+
+// greetMembers greets the other members in the background, and closes the channel when it is done.
+func (n *Node) greetMembers() <-chan struct{} {
+	done := make(chan struct{})
+	n.bg.Go(func() {
+		defer close(done)
+		n.members.Greet(n.ctx)
+	})
+	return done
+}
+
+func (n *Node) startMailGroups() error {
+	if err := n.node.Start(); err != nil {
+		return err
+	}
+	// All owners have replayed their records. The rest belong to groups that this node
+	// does not host.
+	return n.journal.Settle()
+}
+
+// startTasks starts the background work on mail, logins, certificates and keys.
+func (n *Node) startTasks() {
+	n.runTask(n.bodies.Run)
+	n.runTask(n.commit.NewDriver().Run)
+	n.runTask(n.offload.Run)
+	n.runTask(n.trace.Run)
+	n.runTask(n.recorder.Run)
+	n.runTask(func(ctx context.Context) { n.imap.Registry.WatchRevoked(ctx, n.lookup) })
+	n.bg.Go(n.renewCertificate)
+	n.bg.Go(n.reloadCertificate)
+	n.runTask(n.acme.Run)
+	n.runTask(n.unlock.RefreshReceipt)
+	n.runTask(n.keys.Run)
+}
+
+func (n *Node) newAdminAPI() *admin.Server {
+	var listeners []string
+	for _, l := range n.cfg.Listeners() {
+		listeners = append(listeners, l.Addr)
+	}
+	return admin.New(admin.Config{
+		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Clients: n.clients, Offload: n.offload,
+		Provision: n.provision, Access: n.access, Settings: n.settings, Routes: n.sender.routes, Sieve: n.sender.sieve,
+		Certificates: n.acme, CertificateFile: n.findCertificateFile, Listeners: listeners, Log: n.log,
+		Tokens:    token.Table{Lookup: n.lookup, Commit: n.commit, Now: n.clusterTime},
+		Check:     n.upkeep.Check,
+		KeySource: n.unlock.ChangeSource,
+		Pseudonym: n.mailLog.Pseudonym,
+		Bounce:    n.bounce,
+		Left:      func() { n.endRemoved(errLeft) },
+		MinNodes:  func() int { return n.currentConfig().Cluster.MinNodes },
+
+		Metrics:  n.metricsCollector(),
+		Live:     []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
+		Ready:    n.readinessProbes(),
+		Problems: n.queueProblems,
+		Warnings: []func() []string{
+			n.acme.ListWarnings,
+			n.domains.ListDNSWarnings,
+			n.backupWarnings,
+			n.offload.ListWarnings,
+			states.NewGrowthAdvice(n.states, n.clock.now).ListWarnings,
+			n.brake.ListWarnings,
+		},
+		Notes: func(ctx context.Context) []string { return n.listContactNotes(ctx, n.currentConfig().Provider.Contact) },
+	})
+}
+
+// awaitNewCluster waits a few seconds for a new cluster's mail groups,
+// so that the operator's first command works.
+func (n *Node) awaitNewCluster(mailGroups int) {
+	for range 250 {
+		if len(n.node.Mail()) >= mailGroups || !upkeep.Sleep(n.ctx, 20*time.Millisecond) {
+			return
+		}
+	}
+}
+
+// Stop ends everything in order: clients, leadership, membership, groups,
+// stores. Each store is closed even when one before it fails to.
+func (n *Node) Stop() error {
+	n.end(nil)
+	errs := []error{n.drain(context.Background())}
+	n.handOver()
+	n.members.Close()
+	n.commit.Close()
+	for _, s := range n.localServers {
+		errs = append(errs, stopHTTP(s))
+	}
+	errs = append(errs, n.backup.Close(), n.node.Close())
+	if err := n.port.Close(); !errors.Is(err, cluster.ErrStopped) {
+		errs = append(errs, err)
+	}
+	errs = append(errs, n.bodies.Close(), n.journal.Close())
+	errs = append(errs, n.awaitTasks())
+	errs = append(errs, n.sender.receipts.Close(), n.search.Close(), n.db.Close(), n.data.Close())
+	return errors.Join(errs...)
+}
+
+// handOver gives the other nodes a short time to take the leadership of this node's groups.
+func (n *Node) handOver() {
+	ctx, cancel := context.WithTimeout(context.Background(), handOverTime)
+	defer cancel()
+	n.node.HandOver(ctx)
+}
+
+// stopHTTP closes a server. It first waits for running calls, such as the one that made the node leave.
+func stopHTTP(s *http.Server) error {
+	ctx, cancel := context.WithTimeout(context.Background(), answerTime)
+	defer cancel()
+	if err := s.Shutdown(ctx); err != nil {
+		return s.Close()
+	}
+	return nil
+}
+
+// awaitTasks waits for the background tasks, but not for ever.
+func (n *Node) awaitTasks() error {
+	done := make(chan struct{})
+	go func() {
+		n.bg.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+		return nil
+	case <-time.After(closeTime):
+		return fmt.Errorf("still busy after %s", closeTime)
+	}
+}
