@@ -27,29 +27,57 @@ const mailTLSFact = "mail-tls"
 // MailCert is the certificate for mail clients. It is reloaded at run time, so a
 // renewal only has to write the files.
 type MailCert struct {
-	load func() (*tls.Certificate, error) // with its Leaf
-	log  *slog.Logger
-	Now  atomic.Pointer[tls.Certificate]
-	// Failure is why the last load failed, or nil. The next start would fail too.
-	Failure atomic.Pointer[string]
-	// Check, if set, says why a reload must not replace a certificate. Refusal is its last result.
-	Check   func(old, next *x509.Certificate) error
-	Refusal atomic.Pointer[string]
+	load             func() (*tls.Certificate, error) // with its Leaf
+	log              *slog.Logger
+	own              atomic.Pointer[tls.Certificate]
+	failure, refusal lastReason
+
+	// Check, if set, says why a reload must not replace a certificate.
+	Check func(old, next *x509.Certificate) error
 	// Choose, if set, returns the certificate for a server name, given the node's own.
 	Choose func(name string, own *tls.Certificate) *tls.Certificate
 }
 
+// lastReason holds the text of an error for as long as it lasts.
+type lastReason struct{ text atomic.Pointer[string] }
+
+// set stores the text of err, and reports whether it is new.
+func (r *lastReason) set(err error) bool {
+	text := err.Error()
+	last := r.text.Swap(&text)
+	return last == nil || *last != text
+}
+
+func (r *lastReason) clear() { r.text.Store(nil) }
+
+func (r *lastReason) get() string {
+	if text := r.text.Load(); text != nil {
+		return *text
+	}
+	return ""
+}
+
+// Failure returns why the last load failed, or "". The next start would fail too.
+func (c *MailCert) Failure() string { return c.failure.get() }
+
+// Refusal returns why Check refused the certificate that was loaded last, or "".
+func (c *MailCert) Refusal() string { return c.refusal.get() }
+
+// OwnLeaf returns the node's own certificate, whatever Choose prefers.
+func (c *MailCert) OwnLeaf() *x509.Certificate { return c.own.Load().Leaf }
+
+// NewMailCert calls load for the first certificate, and keeps it for reloads.
 func NewMailCert(load func() (*tls.Certificate, error), log *slog.Logger) (*MailCert, error) {
 	first, err := load()
 	if err != nil {
 		return nil, err
 	}
 	c := &MailCert{load: load, log: log}
-	c.Now.Store(first)
+	c.own.Store(first)
 	return c, nil
 }
 
-// TLSConfig is for the servers of the mail protocols.
+// TLSConfig returns a configuration for the servers of the mail protocols.
 func (c *MailCert) TLSConfig() *tls.Config {
 	var tickets tls.Config // holds the session ticket keys
 	return &tls.Config{
@@ -63,8 +91,12 @@ func (c *MailCert) TLSConfig() *tls.Config {
 		},
 		UnwrapSession: func(ticket []byte, cs tls.ConnectionState) (*tls.SessionState, error) {
 			s, err := tickets.DecryptTicket(ticket, cs)
-			if err != nil || s == nil || !slices.ContainsFunc(s.Extra, func(b []byte) bool { return bytes.Equal(b, c.sessionTag(cs.ServerName)) }) {
-				return nil, err // forces a full handshake
+			if err != nil || s == nil {
+				return nil, err
+			}
+			tag := c.sessionTag(cs.ServerName)
+			if !slices.ContainsFunc(s.Extra, func(b []byte) bool { return bytes.Equal(b, tag) }) {
+				return nil, nil // forces a full handshake
 			}
 			return s, nil
 		},
@@ -80,11 +112,12 @@ func (c *MailCert) sessionTag(name string) []byte {
 // find returns the certificate that is served under a name, which is empty without SNI.
 func (c *MailCert) find(name string) *tls.Certificate {
 	if c.Choose == nil {
-		return c.Now.Load()
+		return c.own.Load()
 	}
-	return c.Choose(name, c.Now.Load())
+	return c.Choose(name, c.own.Load())
 }
 
+// FindLeaf returns the certificate that a client gets for a server name.
 func (c *MailCert) FindLeaf(name string) *x509.Certificate { return c.find(name).Leaf }
 
 // ReloadPeriodically reloads the certificate periodically, and on each signal from now, until ctx
@@ -99,30 +132,33 @@ func (c *MailCert) ReloadPeriodically(ctx context.Context, now <-chan os.Signal)
 		case <-t.C:
 		case <-now:
 		}
-		next, err := c.load()
-		if err != nil {
-			// Certificate and key are written one after the other, so they can briefly
-			// mismatch.
-			why := err.Error()
-			if last := c.Failure.Swap(&why); last == nil || *last != why {
-				c.log.Error("cannot load the certificate: clients see the previous one, and this node WILL NOT START AGAIN until that is fixed", "err", err)
+		c.reload()
+	}
+}
+
+// reload replaces the certificate if the new one is usable. It logs each reason against that once.
+func (c *MailCert) reload() {
+	next, err := c.load()
+	if err != nil {
+		// Certificate and key are written one after the other, so they can briefly mismatch.
+		if c.failure.set(err) {
+			c.log.Error("cannot load the certificate: clients see the previous one, and this node WILL NOT START AGAIN until that is fixed", "err", err)
+		}
+		return
+	}
+	c.failure.clear()
+	if c.Check != nil {
+		if err := c.Check(c.OwnLeaf(), next.Leaf); err != nil {
+			if c.refusal.set(err) {
+				c.log.Error("keeping the previous certificate for mail clients", "err", err)
 			}
-			continue
+			return
 		}
-		c.Failure.Store(nil)
-		if c.Check != nil {
-			if err := c.Check(c.Now.Load().Leaf, next.Leaf); err != nil {
-				why := err.Error()
-				if last := c.Refusal.Swap(&why); last == nil || *last != why {
-					c.log.Error("keeping the previous certificate for mail clients", "err", err)
-				}
-				continue
-			}
-		}
-		c.Refusal.Store(nil)
-		if before := c.Now.Swap(next); !next.Leaf.Equal(before.Leaf) {
-			c.log.Info("loaded a new certificate for mail clients", "until", next.Leaf.NotAfter)
-		}
+	}
+	c.refusal.clear()
+	before := c.own.Swap(next)
+	if !next.Leaf.Equal(before.Leaf) {
+		c.log.Info("loaded a new certificate for mail clients", "until", next.Leaf.NotAfter)
 	}
 }
 
@@ -134,25 +170,42 @@ type mailTLS struct {
 // LoadSelfSigned returns a self-signed certificate for hosts, which is made once and kept in the
 // keyring. The first host is the node's own name.
 func LoadSelfSigned(ring *keyring.Ring, hosts []string) (*tls.Certificate, error) {
-	if b, ok := ring.Get(mailTLSFact); ok {
-		var m mailTLS
-		if err := json.Unmarshal(b, &m); err != nil {
-			return nil, fmt.Errorf("certificate in the keyring: %w", err)
-		}
-		leaf, err := x509.ParseCertificate(m.Cert)
-		if err != nil {
-			return nil, fmt.Errorf("certificate in the keyring: %w", err)
-		}
-		key, err := x509.ParsePKCS8PrivateKey(m.Key)
-		if err != nil {
-			return nil, fmt.Errorf("certificate in the keyring: %w", err)
-		}
-		// VerifyHostname does not match a bracketed address listed in DNSNames.
-		named := leaf.VerifyHostname(hosts[0]) == nil || slices.Contains(leaf.DNSNames, hosts[0])
-		if named && time.Now().Before(leaf.NotAfter.Add(-30*24*time.Hour)) {
-			return &tls.Certificate{Certificate: [][]byte{m.Cert}, PrivateKey: key, Leaf: leaf}, nil
-		}
+	b, ok := ring.Get(mailTLSFact)
+	if !ok {
+		return createSelfSigned(ring, hosts)
 	}
+	kept, err := parseSelfSigned(b)
+	if err != nil {
+		return nil, fmt.Errorf("certificate in the keyring: %w", err)
+	}
+	// VerifyHostname does not match a bracketed address listed in DNSNames.
+	hasName := kept.Leaf.VerifyHostname(hosts[0]) == nil || slices.Contains(kept.Leaf.DNSNames, hosts[0])
+	if !hasName || time.Until(kept.Leaf.NotAfter) <= renewSelfSigned {
+		return createSelfSigned(ring, hosts)
+	}
+	return kept, nil
+}
+
+// renewSelfSigned is how long before its end a self-signed certificate is replaced.
+const renewSelfSigned = 30 * 24 * time.Hour
+
+func parseSelfSigned(b []byte) (*tls.Certificate, error) {
+	var m mailTLS
+	if err := json.Unmarshal(b, &m); err != nil {
+		return nil, err
+	}
+	leaf, err := x509.ParseCertificate(m.Cert)
+	if err != nil {
+		return nil, err
+	}
+	key, err := x509.ParsePKCS8PrivateKey(m.Key)
+	if err != nil {
+		return nil, err
+	}
+	return &tls.Certificate{Certificate: [][]byte{m.Cert}, PrivateKey: key, Leaf: leaf}, nil
+}
+
+func createSelfSigned(ring *keyring.Ring, hosts []string) (*tls.Certificate, error) {
 	c, err := pki.SelfSigned(hosts, time.Now())
 	if err != nil {
 		return nil, err

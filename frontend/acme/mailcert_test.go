@@ -98,7 +98,7 @@ func TestSessionOfFormerCertificate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.Now.Store(next)
+		c.own.Store(next)
 		if !talk(t, server, client).PeerCertificates[0].Equal(c.FindLeaf("")) {
 			t.Errorf("%s: client and server differ about the certificate", tls.VersionName(version))
 		}

@@ -36,11 +36,13 @@ type Port struct {
 	closed  bool
 }
 
-// OpenPort returns a port also with an error. WatchMajority then keeps trying to open it.
+// OpenPort opens a port by calling bind. If that fails, it returns the closed port with the error,
+// and WatchMajority keeps trying to open it.
 func OpenPort(name string, bind func() (net.Listener, error)) (*Port, error) {
 	p := &Port{name: name, addr: &net.TCPAddr{}, bind: bind}
 	p.changed.L = &p.mu
-	if p.socket, p.failure = bind(); p.failure == nil {
+	p.socket, p.failure = bind()
+	if p.failure == nil {
 		p.addr = p.socket.Addr()
 	}
 	return p, p.failure
@@ -59,8 +61,9 @@ func (p *Port) Accept() (net.Conn, error) {
 		p.mu.Unlock()
 		c, err := l.Accept()
 		p.mu.Lock()
-		// An error of a socket that was closed meanwhile is none.
-		if err == nil || p.socket != nil && p.binds == binds {
+		// If the socket was closed meanwhile, its error means only that.
+		stillOpen := p.socket != nil && p.binds == binds
+		if err == nil || stillOpen {
 			return c, err
 		}
 	}
@@ -92,7 +95,8 @@ func (p *Port) setOpen(open bool) (news bool, err error) {
 		p.socket, p.failure = p.bind()
 		return failed != (p.failure != nil), p.failure
 	case !open && p.socket != nil:
-		err, p.socket = p.socket.Close(), nil
+		err = p.socket.Close()
+		p.socket = nil
 	}
 	p.failure = nil
 	return err != nil, err
@@ -142,7 +146,8 @@ func (m *Ports) update(log *slog.Logger, lost error) {
 	}
 	m.lost = lost
 	for _, p := range m.all {
-		if news, err := p.setOpen(lost == nil); news && err != nil {
+		news, err := p.setOpen(lost == nil)
+		if news && err != nil {
 			log.Error("could not close or reopen a mail port", "service", p.name, "err", err)
 		} else if news {
 			log.Info("a mail port is open again", "service", p.name)

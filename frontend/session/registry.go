@@ -3,6 +3,7 @@
 //
 // The protocols share one Registry, so a limit counts the connections of all, and a
 // changed password ends all. Cluster lists and closes the connections of all nodes.
+// Ports closes the listeners of all protocols while the node has no majority.
 //
 // The packages below it serve every protocol: auth checks passwords and limits failed
 // logins, sasl has the mechanisms, proxyproto reads a load balancer's header, fairshare

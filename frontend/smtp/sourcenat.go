@@ -59,7 +59,8 @@ func (l *SourceListener) Accept() (net.Conn, error) {
 func (s *Sources) SetTrusted(trusted []netip.Prefix) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.trusted = trusted; s.hiding.IsValid() && s.isRelay(s.hiding) {
+	s.trusted = trusted
+	if s.hiding.IsValid() && s.isRelay(s.hiding) {
 		s.hiding = netip.Addr{}
 	}
 }
@@ -78,27 +79,34 @@ func (s *Sources) record(a netip.Addr) bool {
 	if len(s.recent) < sourceWindow {
 		s.recent = append(s.recent, a)
 	}
-	s.recent[s.next], s.next = a, (s.next+1)%sourceWindow
-	count := func(a netip.Addr) (n int) {
-		for _, b := range s.recent {
-			if a == b {
-				n++
-			}
-		}
-		return n
-	}
+	s.recent[s.next] = a
+	s.next = (s.next + 1) % sourceWindow
+
 	// The warning ends at a quarter, so that it does not come and go.
-	if s.hiding.IsValid() && 4*count(s.hiding) <= len(s.recent) {
+	if s.hiding.IsValid() && 4*s.countRecent(s.hiding) <= len(s.recent) {
 		s.hiding = netip.Addr{}
 	}
-	if a == s.hiding || !a.IsPrivate() && !a.IsLinkLocalUnicast() && !sharedSpace.Contains(a) {
+	isPrivate := a.IsPrivate() || a.IsLinkLocalUnicast() || sharedSpace.Contains(a)
+	if !isPrivate || a == s.hiding {
 		return false
 	}
-	if n := count(a); n < minFromSource || 2*n <= len(s.recent) {
+	n := s.countRecent(a)
+	if n < minFromSource || 2*n <= len(s.recent) {
 		return false
 	}
 	s.hiding = a
 	return true
+}
+
+// countRecent returns how many of the recent connections came from an address.
+func (s *Sources) countRecent(a netip.Addr) int {
+	n := 0
+	for _, b := range s.recent {
+		if a == b {
+			n++
+		}
+	}
+	return n
 }
 
 // ListWarnings returns the lines of cluster status about hidden clients.

@@ -52,37 +52,46 @@ func (n *Node) startAlerts(s *admin.Server) {
 	n.sender.runTask(n.beginBackupPeriod)
 }
 
-func (n *Node) loadOutage() (o *alert.Outage, err error) {
-	b, err := os.ReadFile(filepath.Join(n.cfg.DataDir, outageFile))
+// loadOutage returns the saved outage, or nil if there is none.
+func (n *Node) loadOutage() (*alert.Outage, error) {
+	sealed, err := os.ReadFile(filepath.Join(n.cfg.DataDir, outageFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	if err == nil {
-		b, err = n.ring.OpenRoot(keyring.KindRecord, []byte(outageFile), b)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		err = json.Unmarshal(b, &o)
+	plain, err := n.ring.OpenRoot(keyring.KindRecord, []byte(outageFile), sealed)
+	if err != nil {
+		return nil, fmt.Errorf("unseal the outage: %w", err)
 	}
-	return o, err
+	var o *alert.Outage
+	if err := json.Unmarshal(plain, &o); err != nil {
+		return nil, fmt.Errorf("decode the outage: %w", err)
+	}
+	return o, nil
 }
 
-// saveOutage does not sync: a lost note only repeats a mail.
+// saveOutage saves an outage, or with nil removes it. It does not sync: a lost note only repeats a
+// mail.
 func (n *Node) saveOutage(o *alert.Outage) error {
 	path := filepath.Join(n.cfg.DataDir, outageFile)
 	if o == nil {
-		if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
-			return err
+		err := os.Remove(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
 		}
-		return nil
-	}
-	b, err := json.Marshal(o)
-	if err == nil {
-		b, err = n.ring.SealRoot(keyring.KindRecord, []byte(outageFile), b)
-	}
-	if err != nil {
 		return err
 	}
-	return os.WriteFile(path, b, 0o600)
+	plain, err := json.Marshal(o)
+	if err != nil {
+		return fmt.Errorf("encode the outage: %w", err)
+	}
+	sealed, err := n.ring.SealRoot(keyring.KindRecord, []byte(outageFile), plain)
+	if err != nil {
+		return fmt.Errorf("seal the outage: %w", err)
+	}
+	return os.WriteFile(path, sealed, 0o600)
 }
 
 // signAlert returns a mail from the provider's domain, or else from the fallback.
@@ -244,22 +253,25 @@ func (n *Node) sendAlert(ctx context.Context, to string, mail *alert.Mail) error
 	return nil
 }
 
+// sendAlertTo delivers a mail to one outside address, in one attempt.
 func (n *Node) sendAlertTo(ctx context.Context, to string, mail *alert.Mail) error {
-	domain := lookup.RecipientDomain(to)
 	raw, err := n.signAlert(strings.ToLower(n.cfg.Host()), to, mail)
 	if err != nil {
 		return err
 	}
-	destination, result := n.sender.client.Load().Resolve(ctx, domain)
-	if result == nil {
-		o := n.sender.client.Load().Send(ctx, destination, &smtpclient.Message{
-			To: []smtpclient.Recipient{{Address: to}}, Size: int64(len(raw)), EightBit: sign.Inspect(raw).EightBit, Attempt: 1,
-			Open:  func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(raw)), nil },
-			Claim: func(context.Context) error { return nil },
-		})
-		if result = &o.Results[0]; result.Status == smtpclient.Delivered {
-			return nil
-		}
+	client := n.sender.client.Load()
+	destination, failure := client.Resolve(ctx, lookup.RecipientDomain(to))
+	if failure != nil {
+		return fmt.Errorf("direct delivery failed: %s %s", failure.Code, failure.Reply)
 	}
-	return fmt.Errorf("direct delivery failed: %s %s", result.Code, result.Reply)
+	outcome := client.Send(ctx, destination, &smtpclient.Message{
+		To: []smtpclient.Recipient{{Address: to}}, Size: int64(len(raw)), EightBit: sign.Inspect(raw).EightBit, Attempt: 1,
+		Open:  func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(raw)), nil },
+		Claim: func(context.Context) error { return nil },
+	})
+	result := outcome.Results[0]
+	if result.Status != smtpclient.Delivered {
+		return fmt.Errorf("direct delivery failed: %s %s", result.Code, result.Reply)
+	}
+	return nil
 }

@@ -5,35 +5,47 @@ import (
 	"fmt"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// beginBackupPeriod stores the time from which a cluster without any backup counts.
+// beginBackupPeriod returns once the cluster has stored the time from which it counts as being
+// without any backup. The leader of the directory stores it.
 func (n *Node) beginBackupPeriod(ctx context.Context) {
 	for {
-		p, err := lookup.ReadRecord[grant.Pulls](n.lookup, grant.PullsRecord)
-		if p.Since != 0 {
+		begun, err := n.tryBeginBackupPeriod(ctx)
+		if begun {
 			return
-		}
-		if err == nil && n.leadsDirectory() {
-			err = commit.ChangeRecord(ctx, n.commit, grant.PullsRecord, func(p *grant.Pulls) error {
-				if p.Since == 0 {
-					p.Since = n.clusterTime().Unix()
-				}
-				return nil
-			})
 		}
 		if err != nil && ctx.Err() == nil {
 			n.log.Info("could not begin to watch the age of backups; will try again", "err", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !upkeep.Sleep(ctx, time.Second) {
 			return
-		case <-time.After(time.Second):
 		}
 	}
+}
+
+func (n *Node) tryBeginBackupPeriod(ctx context.Context) (begun bool, err error) {
+	pulls, err := lookup.ReadRecord[grant.Pulls](n.lookup, grant.PullsRecord)
+	if err != nil {
+		return false, err
+	}
+	if pulls.Since != 0 {
+		return true, nil
+	}
+	if !n.leadsDirectory() {
+		return false, nil
+	}
+	err = commit.ChangeRecord(ctx, n.commit, grant.PullsRecord, func(p *grant.Pulls) error {
+		if p.Since == 0 {
+			p.Since = n.clusterTime().Unix()
+		}
+		return nil
+	})
+	return err == nil, err
 }
 
 // notePull records a complete backup for the whole cluster.
@@ -55,14 +67,16 @@ func (n *Node) readBackupAge() (time.Duration, error) {
 }
 
 func (n *Node) backupWarnings() []string {
-	limit := time.Duration(n.currentConfig().Provider.BackupWithin)
-	if age, err := n.readBackupAge(); err != nil {
+	age, err := n.readBackupAge()
+	if err != nil {
 		return []string{"the time of the last backup cannot be read; run: altmail check"}
-	} else if limit > 0 && age > limit {
-		return []string{fmt.Sprintf("no backup has been pulled for %s; run systemctl start altmail-backup on the backup host. "+
-			"altmail backup grants shows the last pulls, and docs/backup.md the setup", formatAge(age))}
 	}
-	return nil
+	limit := time.Duration(n.currentConfig().Provider.BackupWithin)
+	if limit <= 0 || age <= limit {
+		return nil
+	}
+	return []string{fmt.Sprintf("no backup has been pulled for %s; run systemctl start altmail-backup on the backup host. "+
+		"altmail backup grants shows the last pulls, and docs/backup.md the setup", formatAge(age))}
 }
 
 func formatAge(age time.Duration) string {

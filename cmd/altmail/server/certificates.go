@@ -132,26 +132,35 @@ func (n *Node) dialAuthority(ctx context.Context, network, address string) (net.
 		return nil, err
 	}
 	dialer := net.Dialer{Timeout: 20 * time.Second, Resolver: resolver.System()}
-	if o := n.currentConfig().Outbound; o.LoopbackOnly {
-		refusal := errors.New("outbound.loopback_only forbids other hosts")
-		dialer.Control = func(_, address string, _ syscall.RawConn) error {
-			if a, err := netip.ParseAddrPort(address); err != nil || !a.Addr().IsLoopback() {
-				return refusal
-			}
-			return nil
-		}
-		if o.Resolver == "" { // only /etc/hosts
-			dialer.Resolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, refusal }}
-		}
+	o := n.currentConfig().Outbound
+	if o.LoopbackOnly {
+		dialer.Control = allowOnlyLoopback
+	}
+	if o.LoopbackOnly && o.Resolver == "" {
+		// Without a way to a DNS server, only /etc/hosts is used.
+		refuse := func(context.Context, string, string) (net.Conn, error) { return nil, errLoopbackOnly }
+		dialer.Resolver = &net.Resolver{PreferGo: true, Dial: refuse}
 	}
 	return dialer.DialContext(ctx, network, address)
+}
+
+var errLoopbackOnly = errors.New("outbound.loopback_only forbids other hosts")
+
+// allowOnlyLoopback is a net.Dialer.Control that refuses other hosts.
+func allowOnlyLoopback(_, address string, _ syscall.RawConn) error {
+	a, err := netip.ParseAddrPort(address)
+	if err != nil || !a.Addr().IsLoopback() {
+		return errLoopbackOnly
+	}
+	return nil
 }
 
 // chooseCertificate returns the certificate for a client that asks for a name, or for none. own
 // is the node's file or its self-signed certificate.
 func (n *Node) chooseCertificate(name string, own *tls.Certificate) *tls.Certificate {
 	hasFile := n.cfg.TLS.CertFile != ""
-	if hasFile && (name == "" || own.Leaf.VerifyHostname(name) == nil) || !n.acme.HasKey() {
+	fileFits := hasFile && (name == "" || own.Leaf.VerifyHostname(name) == nil)
+	if fileFits || !n.acme.HasKey() {
 		return own
 	}
 	if c := n.acme.FindCertificate(name); c != nil {
@@ -160,6 +169,12 @@ func (n *Node) chooseCertificate(name string, own *tls.Certificate) *tls.Certifi
 	if hasFile {
 		return own
 	}
+	return n.chooseDefaultCertificate(own)
+}
+
+// chooseDefaultCertificate returns a certificate of the cluster for this node's name or the
+// provider's, a stand-in with the cluster's key until one is issued, or else own.
+func (n *Node) chooseDefaultCertificate(own *tls.Certificate) *tls.Certificate {
 	names := []string{n.cfg.Host()}
 	if shared := n.currentConfig().Provider.Host(); shared != "" {
 		names = append(names, shared)
@@ -184,7 +199,7 @@ func (n *Node) findCertificateFile() *x509.Certificate {
 	if n.cfg.TLS.CertFile == "" {
 		return nil
 	}
-	return n.cert.Now.Load().Leaf
+	return n.cert.OwnLeaf()
 }
 
 // findEarliestExpiry returns when the first of the certificates for the provider's names expires.
@@ -201,18 +216,20 @@ func (n *Node) findEarliestExpiry() time.Time {
 }
 
 func (n *Node) listCertificateWarnings() (out []string) {
-	c, leaf := n.currentConfig(), n.cert.Now.Load().Leaf
+	c := n.currentConfig()
 	hasFile := n.cfg.TLS.CertFile != ""
 	if hasFile {
-		for _, flaw := range c.ListCertificateFlaws(leaf, time.Now()) {
+		for _, flaw := range c.ListCertificateFlaws(n.cert.OwnLeaf(), time.Now()) {
 			out = append(out, flaw+", then run systemctl reload altmail")
 		}
 	}
-	if why := n.cert.Refusal.Load(); why != nil {
-		out = append(out, "it keeps its previous certificate until its next start, because "+*why+"; replace tls.cert_file and run altmail config check")
+	if why := n.cert.Refusal(); why != "" {
+		out = append(out, "it keeps its previous certificate until its next start, because "+why+"; replace tls.cert_file and run altmail config check")
 	}
 	// With an authority, the cluster's warnings name what is missing.
-	if !hasFile && c.ACME.Directory == "" && !c.Outbound.LoopbackOnly && (c.Provider.Domain != "" || n.acme.HasKey()) {
+	hasSource := hasFile || c.ACME.Directory != ""
+	isPublic := !c.Outbound.LoopbackOnly && (c.Provider.Domain != "" || n.acme.HasKey())
+	if isPublic && !hasSource {
 		out = append(out, "it has only a self-signed certificate, or one that nobody renews; set tls.cert_file, or run altmail config set acme.directory "+config.LetsEncrypt)
 	}
 	return out
@@ -222,12 +239,15 @@ func (n *Node) listCertificateWarnings() (out []string) {
 func (n *Node) findStolenEpoch() (epoch uint32, err error) {
 	err = n.newMemberStore().Read(func(r *directory.Reader) error {
 		rows, err := r.Roots()
+		if err != nil {
+			return err
+		}
 		for _, row := range rows {
 			if row.Stolen {
 				epoch = max(epoch, row.Epoch)
 			}
 		}
-		return err
+		return nil
 	})
 	return epoch, err
 }

@@ -61,12 +61,14 @@ func (c *clock) setError(offset, drift string) error {
 	var d float64
 	var err error
 	if offset != "" {
-		if o, err = time.ParseDuration(offset); err != nil || o.Abs() > maxOffset {
+		o, err = time.ParseDuration(offset)
+		if err != nil || o.Abs() > maxOffset {
 			return fmt.Errorf("offset %q: a duration of at most %s is wanted", offset, maxOffset)
 		}
 	}
 	if drift != "" {
-		if d, err = strconv.ParseFloat(drift, 64); err != nil || !(d >= -1 && d <= maxDrift) {
+		d, err = strconv.ParseFloat(drift, 64)
+		if err != nil || !(d >= -1 && d <= maxDrift) {
 			return fmt.Errorf("drift %q: seconds a second are wanted, from -1 to %d", drift, maxDrift)
 		}
 	}

@@ -25,8 +25,9 @@ type Data struct {
 }
 
 // OpenData locks the data directory of an existing node and opens its keyring.
-func OpenData(cfg *config.Config, key keyring.Source) (_ *Data, err error) {
+func OpenData(cfg *config.Config, key keyring.Source) (*Data, error) {
 	d := &Data{}
+	var err error
 	d.lock, err = datadir.Acquire(cfg.DataDir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, noNode(cfg)
@@ -42,11 +43,12 @@ func OpenData(cfg *config.Config, key keyring.Source) (_ *Data, err error) {
 		return nil, errors.Join(err, d.lock.Close())
 	}
 	var isNode bool
-	if d.Local, isNode, err = member.LoadLocal(d.Ring); err == nil && !isNode {
-		err = noNode(cfg)
-	}
+	d.Local, isNode, err = member.LoadLocal(d.Ring)
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
+	}
+	if !isNode {
+		return nil, errors.Join(noNode(cfg), d.Close())
 	}
 	return d, nil
 }
@@ -69,30 +71,33 @@ func CheckStart(cfg *config.Config, key keyring.Source) error {
 
 // mayServe returns an error if the node must not run on this data.
 func (d *Data) mayServe() error {
-	switch id := d.Local.Identity(); {
+	id := d.Local.Identity()
+	switch {
 	case id.Removed:
 		return exit.With(exit.NotAllowed, member.ErrRemoved)
 	case id.Superseded != "":
 		return exit.Errorf(exit.NotAllowed, "cluster %s has taken over from this node's: wipe its data directory and join again", id.Superseded)
 	}
 	plan, err := member.LoadPlan(d.Ring)
-	if err == nil && plan != nil {
-		err = exit.Errorf(exit.NotAllowed, "a recover is unfinished here: run altmail cluster recover to finish it")
+	if err != nil {
+		return err
 	}
-	return err
+	if plan != nil {
+		return exit.Errorf(exit.NotAllowed, "a recover is unfinished here: run altmail cluster recover to finish it")
+	}
+	return nil
 }
 
 // CheckNoStores returns an error with the given exit code if the data directory
 // holds a store. Call it when the directory has no keyring of a node.
 func CheckNoStores(cfg *config.Config, code int) error {
 	for _, dir := range []string{cfg.StateDir(), cfg.DamagedStateDir(), cfg.GroupsDir(), cfg.BodyDir(), cfg.SearchDir(), node.JournalDir(cfg.DataDir)} {
-		// An empty directory may be a mount point that the operator has prepared.
-		entries, err := os.ReadDir(dir)
-		entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return e.Name() == "lost+found" })
-		if errors.Is(err, os.ErrNotExist) || err == nil && len(entries) == 0 {
-			continue
-		} else if err != nil {
+		used, err := holdsData(dir)
+		if err != nil {
 			return err
+		}
+		if !used {
+			continue
 		}
 		return exit.Errorf(code, "%s holds data (%s), but its keyring is missing or incomplete. "+
 			"If altmail backup restore was interrupted, run it again. Otherwise put %s back; "+
@@ -102,6 +107,20 @@ func CheckNoStores(cfg *config.Config, code int) error {
 	return nil
 }
 
+// holdsData reports whether a directory exists and is not empty. An empty one may be a mount point
+// that the operator has prepared.
+func holdsData(dir string) (bool, error) {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != "lost+found" }), nil
+}
+
+// noNode returns the error for a data directory without the keyring of a node.
 func noNode(cfg *config.Config) error {
 	if err := CheckNoStores(cfg, exit.Config); err != nil {
 		return err

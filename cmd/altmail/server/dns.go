@@ -21,6 +21,9 @@ func (n *Node) isForbidden(a netip.Addr) bool { return n.sender.client.Load().Fo
 // listPublicMembers asks all members for their public names and addresses.
 func (n *Node) listPublicMembers(ctx context.Context) (out []domain.Member, err error) {
 	nodes, err := n.members.Store.Nodes()
+	if err != nil {
+		return nil, err
+	}
 	reports := n.members.Reports(ctx)
 	for _, node := range nodes {
 		report, up := reports[node.ID]
@@ -29,15 +32,16 @@ func (n *Node) listPublicMembers(ctx context.Context) (out []domain.Member, err 
 			Name: node.Name, Host: p.Host, Addresses: p.Addresses, IPv4: zone.Origin(p.IPv4), IPv6: zone.Origin(p.IPv6), Down: !up,
 		}})
 	}
-	return out, err
+	return out, nil
 }
 
-// newDKIMPair returns new keys with the epoch that tells them from stolen ones.
+// newDKIMPair returns new keys with the epoch that distinguishes them from stolen ones.
 func (n *Node) newDKIMPair(now time.Time) (*sign.Pair, error) {
 	epoch := uint32(n.ring.CurrentRoot())
 	p, err := sign.NewPair(now)
-	if err == nil {
-		p.Epoch = epoch
+	if err != nil {
+		return nil, err
 	}
-	return p, err
+	p.Epoch = epoch
+	return p, nil
 }

@@ -55,7 +55,10 @@ func (n *Node) runStoppable(task func(context.Context)) (stop func()) {
 		defer close(done)
 		task(ctx)
 	})
-	return func() { cancel(); <-done }
+	return func() {
+		cancel()
+		<-done
+	}
 }
 
 func (n *Node) newJudge(settings *config.Config) (*junk.Judge, error) {
@@ -70,7 +73,8 @@ func (n *Node) newJudge(settings *config.Config) (*junk.Judge, error) {
 		Greylist: time.Duration(c.Greylist), Secret: n.indexKey, Peers: n.port, Others: n.listOtherNodes,
 		Builtin: c.Builtin, Bounces: c.Bounces,
 	}
-	if cfg.ForwarderNetworks, cfg.ForwarderDomains, err = c.Forwarders(); err != nil {
+	cfg.ForwarderNetworks, cfg.ForwarderDomains, err = c.Forwarders()
+	if err != nil {
 		return nil, err
 	}
 	if c.OnFailure == "defer" {
@@ -84,28 +88,37 @@ func (n *Node) newJudge(settings *config.Config) (*junk.Judge, error) {
 
 // startJunkTraining trains rspamd while junk.rspamd_controller is set.
 func (n *Node) startJunkTraining() {
-	var last [2]string
+	var running controller
 	stop := func() {}
 	n.settings.Follow(func(cfg *config.Config) error {
-		var password string
-		var err error
-		controller := cfg.Junk.RspamdController
-		if controller != "" {
-			if password, err = cfg.Junk.Password(); err != nil {
-				controller = ""
-			}
+		wanted, err := readController(cfg.Junk) // an error ends the training
+		if wanted == running {
+			return err
 		}
-		if next := [2]string{controller, password}; next != last {
-			stop()
-			n.junk.trainer.Store(nil)
-			if last = next; controller != "" {
-				trainer := n.newTrainer(controller, password)
-				n.junk.trainer.Store(trainer)
-				stop = n.runStoppable(trainer.Run)
-			}
+		stop()
+		n.junk.trainer.Store(nil)
+		running = wanted
+		if wanted.address != "" {
+			trainer := n.newTrainer(wanted.address, wanted.password)
+			n.junk.trainer.Store(trainer)
+			stop = n.runStoppable(trainer.Run)
 		}
 		return err
 	})
+}
+
+// controller is the way to rspamd's controller. The zero value means that there is none.
+type controller struct{ address, password string }
+
+func readController(c config.Junk) (controller, error) {
+	if c.RspamdController == "" {
+		return controller{}, nil
+	}
+	password, err := c.Password()
+	if err != nil {
+		return controller{}, err
+	}
+	return controller{c.RspamdController, password}, nil
 }
 
 func (n *Node) newTrainer(controller, password string) *junk.Trainer {
@@ -131,15 +144,19 @@ type trainingRecord struct {
 // load returns no progress for another incarnation of the cluster, whose lessons may
 // have had the same numbers (R23).
 func (f trainingFile) load() (junk.Progress, error) {
-	var r trainingRecord
 	b, err := os.ReadFile(f.path)
-	if err == nil {
-		err = json.Unmarshal(b, &r)
-	} else if errors.Is(err, os.ErrNotExist) {
-		err = nil
+	if errors.Is(err, os.ErrNotExist) {
+		return junk.Progress{}, nil
 	}
-	if err != nil || r.Cluster != f.cluster || r.Lessons == nil {
+	if err != nil {
 		return junk.Progress{}, err
+	}
+	var r trainingRecord
+	if err := json.Unmarshal(b, &r); err != nil {
+		return junk.Progress{}, fmt.Errorf("decode %s: %w", f.path, err)
+	}
+	if r.Cluster != f.cluster || r.Lessons == nil {
+		return junk.Progress{}, nil
 	}
 	return r.Lessons, nil
 }
@@ -154,7 +171,8 @@ func (f trainingFile) save(p junk.Progress) error {
 
 // junkWarnings returns the lines of cluster status about failing filters.
 func (n *Node) junkWarnings() (out []string) {
-	s, fate := n.junk.judge.Load().Stats(), "accepted without its verdict"
+	s := n.junk.judge.Load().Stats()
+	fate := "accepted without its verdict"
 	if n.currentConfig().Junk.OnFailure == "defer" {
 		fate = "deferred"
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"strings"
 	"sync"
@@ -69,80 +70,101 @@ func (n *Node) drain(ctx context.Context) error {
 	return nil
 }
 
-// serveListeners opens the ports of all listeners, then serves each.
+// serveListeners opens the ports of all listeners. If all are open, it serves each.
 func (n *Node) serveListeners() error {
 	proxies, err := n.cfg.Proxy.Prefixes()
 	if err != nil {
 		return err
 	}
-	keepAlive := func() time.Duration { return time.Duration(n.currentConfig().KeepAlive.TCP) }
 	var ports []*session.Port
 	var servers []func()
-	for _, s := range n.listeners {
-		for _, addr := range s.addrs {
-			port, err := session.OpenPort(s.name, func() (net.Listener, error) { return listenAddr(addr, keepAlive) })
-			if config.IsWebListener(s.name) && errors.Is(err, syscall.EADDRINUSE) {
-				n.log.Error("another program has a web port; serving mail without it", "service", s.name, "err", err)
-			} else if err != nil {
-				for _, p := range ports {
-					p.Close()
-				}
-				return fmt.Errorf("%s: %w", s.name, err)
+	for _, service := range n.listeners {
+		for _, addr := range service.addrs {
+			port, err := n.openServicePort(service.name, addr)
+			if err != nil {
+				return errors.Join(fmt.Errorf("%s: %w", service.name, err), closePorts(ports))
 			}
 			ports = append(ports, port)
-			servers = append(servers, func() {
-				var l net.Listener = port
-				trusted := s.name == "lmtp"
-				if !trusted {
-					l = proxyproto.Listen(l, proxyproto.Config{From: proxies, Logger: n.log})
-				}
-				l = n.gate.Listen(l, admission.Service{Name: s.name, FormatRefusal: s.refusal, Trusted: trusted})
-				if s.name == "smtp" {
-					l = &smtp.SourceListener{Listener: l, Sources: &n.sources, Log: n.log, Proxies: proxies}
-				}
-				err := s.serve(l)
-				drained := errors.Is(err, smtp.ErrClosed) || errors.Is(err, imap.ErrClosed)
-				if err != nil && !drained && n.ctx.Err() == nil {
-					n.end(fmt.Errorf("%s on %s: %w", s.name, addr, err))
-				}
-			})
+			servers = append(servers, func() { n.servePort(service, addr, port, proxies) })
 		}
 	}
-	n.bg.Go(func() { n.ports.WatchMajority(n.ctx, n.log, ports, n.confirmMajority) })
+	n.runTask(func(ctx context.Context) { n.ports.WatchMajority(ctx, n.log, ports, n.confirmMajority) })
 	for _, serve := range servers {
 		n.bg.Go(serve)
 	}
 	return nil
 }
 
+// openServicePort opens a port. A web port that another program holds is returned closed, and is
+// opened when it becomes free.
+func (n *Node) openServicePort(service, addr string) (*session.Port, error) {
+	keepAlive := func() time.Duration { return time.Duration(n.currentConfig().KeepAlive.TCP) }
+	port, err := session.OpenPort(service, func() (net.Listener, error) { return listenAddr(addr, keepAlive) })
+	if config.IsWebListener(service) && errors.Is(err, syscall.EADDRINUSE) {
+		n.log.Error("another program has a web port; serving mail without it", "service", service, "err", err)
+		return port, nil
+	}
+	return port, err
+}
+
+func closePorts(ports []*session.Port) error {
+	var errs []error
+	for _, p := range ports {
+		errs = append(errs, p.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// servePort serves one port behind admission. If the server fails, the node ends.
+func (n *Node) servePort(service listener, addr string, l net.Listener, proxies []netip.Prefix) {
+	trusted := service.name == "lmtp"
+	if !trusted {
+		l = proxyproto.Listen(l, proxyproto.Config{From: proxies, Logger: n.log})
+	}
+	l = n.gate.Listen(l, admission.Service{Name: service.name, FormatRefusal: service.refusal, Trusted: trusted})
+	if service.name == "smtp" {
+		l = &smtp.SourceListener{Listener: l, Sources: &n.sources, Log: n.log, Proxies: proxies}
+	}
+	err := service.serve(l)
+	drained := errors.Is(err, smtp.ErrClosed) || errors.Is(err, imap.ErrClosed)
+	if err != nil && !drained && n.ctx.Err() == nil {
+		n.end(fmt.Errorf("%s on %s: %w", service.name, addr, err))
+	}
+}
+
 // listenAddr listens on host:port or unix:/path. A TCP connection is probed after
 // keepAlive of silence; Go's default of 15 s would keep a phone's radio awake.
-func listenAddr(a string, keepAlive func() time.Duration) (net.Listener, error) {
-	if p, ok := strings.CutPrefix(a, "unix:"); ok {
-		if c, err := net.DialTimeout("unix", p, time.Second); err == nil {
-			c.Close()
-			return nil, fmt.Errorf("%s is in use", p)
-		}
-		if err := os.Remove(p); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return nil, err
-		}
-		l, err := net.Listen("unix", p)
-		if err != nil {
-			return nil, err
-		}
-		// The MTA runs as another user. As on a TCP port, any client may deliver; the
-		// permissions of the socket's directory control access.
-		if err := os.Chmod(p, 0o666); err != nil {
-			return nil, errors.Join(err, l.Close())
-		}
-		return l, nil
+func listenAddr(addr string, keepAlive func() time.Duration) (net.Listener, error) {
+	if path, ok := strings.CutPrefix(addr, "unix:"); ok {
+		return listenUnix(path)
 	}
 	lc := net.ListenConfig{KeepAlive: -1}
-	l, err := lc.Listen(context.Background(), "tcp", a)
+	l, err := lc.Listen(context.Background(), "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
 	return keepAliveListener{l, keepAlive}, nil
+}
+
+// listenUnix listens on a socket that every user may open. It replaces one that a crash has left.
+func listenUnix(path string) (net.Listener, error) {
+	if c, err := net.DialTimeout("unix", path, time.Second); err == nil {
+		c.Close()
+		return nil, fmt.Errorf("%s is in use", path)
+	}
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	l, err := net.Listen("unix", path)
+	if err != nil {
+		return nil, err
+	}
+	// The MTA runs as another user. As on a TCP port, any client may deliver; the
+	// permissions of the socket's directory control access.
+	if err := os.Chmod(path, 0o666); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
 }
 
 // keepAliveListener gives each TCP connection the current keep_alive.tcp.

@@ -140,7 +140,9 @@ func addQueueSettings(c queue.Config, o config.Outbound) queue.Config {
 	for _, d := range o.Retry {
 		c.Retry = append(c.Retry, time.Duration(d))
 	}
-	c.ReplyTimeout, c.DelayNotice, c.Lifetime = time.Duration(o.ReplyTimeout), time.Duration(o.DelayNotice), time.Duration(o.Lifetime)
+	c.ReplyTimeout = time.Duration(o.ReplyTimeout)
+	c.DelayNotice = time.Duration(o.DelayNotice)
+	c.Lifetime = time.Duration(o.Lifetime)
 	c.Limits = commit.SendLimits{
 		Recipients: uint32(o.RecipientsPerDay), NewRecipients: uint32(o.NewRecipientsPerDay),
 		Entries: uint32(o.QueueMessages), Bytes: uint64(o.QueueSize),
@@ -155,7 +157,8 @@ const downAfter = 15 * time.Second
 // time to be heard.
 func (n *Node) listOthersUp() []cluster.NodeID {
 	return slices.DeleteFunc(n.otherMembers(cluster.Directory), func(id cluster.NodeID) bool {
-		return min(time.Since(n.sender.started), time.Since(n.port.Peer(id).LastContact)) > downAfter
+		silence := min(time.Since(n.sender.started), time.Since(n.port.Peer(id).LastContact))
+		return silence > downAfter
 	})
 }
 
@@ -192,7 +195,8 @@ func (n *Node) senderWarnings() (out []string) {
 		out = append(out, "it leaves outgoing mail to the other nodes; "+strings.Join(warnings, "; ")+". Run altmail config check there; altmail queue list shows what waits")
 	}
 	if all := n.sender.runner.Blocklistings(); len(all) > 0 {
-		b, others := all[0], ""
+		b := all[0]
+		others := ""
 		if len(all) > 1 {
 			others = fmt.Sprintf(" and %d more", len(all)-1)
 		}
@@ -206,13 +210,15 @@ func (n *Node) senderWarnings() (out []string) {
 func (n *Node) queueProblems() (out []string) {
 	s := n.sender.runner.Stats()
 	for reason, entries := range s.Held {
-		if hold := mailstore.Hold(reason); entries > 0 && hold != mailstore.NotHeld {
-			why := hold.String()
-			if hold == mailstore.HoldLimit {
-				why += ": " + s.Limits.String()
-			}
-			out = append(out, fmt.Sprintf("held entries in the outbound queue: %d (%s); review them with altmail queue list, then release or delete them", entries, why))
+		hold := mailstore.Hold(reason)
+		if entries == 0 || hold == mailstore.NotHeld {
+			continue
 		}
+		why := hold.String()
+		if hold == mailstore.HoldLimit {
+			why += ": " + s.Limits.String()
+		}
+		out = append(out, fmt.Sprintf("held entries in the outbound queue: %d (%s); review them with altmail queue list, then release or delete them", entries, why))
 	}
 	if host := n.currentConfig().Outbound.Smarthost; host != "" && s.Deferred > 4*time.Minute {
 		out = append(out, "mail waits for the smarthost "+host+"; altmail queue list shows the replies, and altmail config set outbound.smarthost changes it")

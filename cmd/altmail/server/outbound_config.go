@@ -24,14 +24,17 @@ func outboundConfig(cfg *config.Config) (smtpclient.Config, error) {
 	var err error
 	// The system's resolver would forward queries to the Internet even if it is on loopback.
 	if o.Resolver != "" || !o.LoopbackOnly {
-		if out.Resolver, err = dns.New(o.Resolver); err != nil {
+		out.Resolver, err = dns.New(o.Resolver)
+		if err != nil {
 			return smtpclient.Config{}, err
 		}
 	}
-	if out.IPv4.Source, out.IPv6.Source, err = o.Sources(); err != nil {
+	out.IPv4.Source, out.IPv6.Source, err = o.Sources()
+	if err != nil {
 		return smtpclient.Config{}, err
 	}
-	if out.Roots, err = o.Roots(); err != nil {
+	out.Roots, err = o.Roots()
+	if err != nil {
 		return smtpclient.Config{}, err
 	}
 	return out, nil
@@ -43,7 +46,9 @@ func listRelays(o config.Outbound) (relays map[string]smtpclient.Relay, failed e
 	relays = map[string]smtpclient.Relay{}
 	for _, r := range o.Relays() {
 		password, err := r.Password()
-		failed = cmp.Or(failed, err)
+		if err != nil && failed == nil {
+			failed = err
+		}
 		relays[strings.ToLower(r.Domain)] = smtpclient.Relay{Host: r.Host, TLS: r.TLS, User: r.User, Password: password}
 	}
 	return relays, failed
@@ -56,11 +61,14 @@ func publicNames(cfg *config.Config) (member.Public, error) {
 		return member.Public{}, err
 	}
 	v4, v6, err := cfg.Outbound.Sources()
+	if err != nil {
+		return member.Public{}, err
+	}
 	return member.Public{
 		Host: cfg.Host(), Addresses: addresses,
 		IPv4: member.Origin{Name: cmp.Or(cfg.Outbound.HelloIPv4, cfg.Host()), Address: v4},
 		IPv6: member.Origin{Name: cmp.Or(cfg.Outbound.HelloIPv6, cfg.Host()), Address: v6},
-	}, err
+	}, nil
 }
 
 // freshResolver returns a resolver with an empty cache.

@@ -14,7 +14,7 @@ func (n *Node) serveSendmail() {
 	if path == "" {
 		return
 	}
-	l, err := listenAddr("unix:"+path, nil)
+	l, err := listenUnix(path)
 	if err != nil {
 		n.log.Error("could not open the socket of altmail sendmail", "err", err)
 		return

@@ -38,11 +38,14 @@ func (n *Node) newReporter(client smtpclient.Config) *tlsrpt.Reporter {
 	})
 }
 
-// runReports runs a reporter until the sender stops, and then stores its counts.
-func (n *Node) runReports(r interface {
+// reporter counts events and mails daily reports of them.
+type reporter interface {
 	Run(context.Context)
 	Flush(context.Context) error
-}) {
+}
+
+// runReports runs a reporter until the sender stops, and then stores its counts.
+func (n *Node) runReports(r reporter) {
 	r.Run(n.sender.ctx)
 	ctx, cancel := context.WithTimeout(context.Background(), flushTime)
 	defer cancel()
@@ -56,7 +59,8 @@ func (n *Node) reportFrom() (string, error) {
 	t, err := n.lookup.Postmaster()
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return "", errors.New("reports need a default postmaster; choose one with altmail domain postmaster")
-	} else if err != nil {
+	}
+	if err != nil {
 		return "", err
 	}
 	a, err := n.lookup.Open(n.ctx, t.Account)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"net/netip"
 
 	"altmail.se/altmail/frontend/web/userpage"
 	"altmail.se/altmail/mailstore"
@@ -39,19 +38,34 @@ func (n *Node) findPageURL() (string, error) {
 	case len(web.Listen) == 0 && !web.BehindProxy:
 		return "", mailstore.NewError(mailstore.ErrNotPermitted, "this node serves no HTTPS; under [web] in its file, set listen = [':443'] and restart it")
 	}
-	host := cmp.Or(p.Host(), n.cfg.Host())
-	if !web.BehindProxy && len(n.cfg.Proxy.From) == 0 {
-		addr, port, err := net.SplitHostPort(web.Listen[0])
-		if err != nil {
-			return "", err
-		}
-		ip, _ := netip.ParseAddr(addr)
-		switch local := ip.IsLoopback() || addr == "localhost"; {
-		case local && (p.Domain == "" || n.currentConfig().Outbound.LoopbackOnly):
-			host = web.Listen[0]
-		case !local && port != "443": // on loopback, another web server passes port 443 on
-			host += ":" + port
-		}
+	host, err := n.findPageHost()
+	if err != nil {
+		return "", err
 	}
 	return "https://" + host + userpage.Path, nil
+}
+
+// findPageHost returns the host at which browsers reach the page, with its port if that is needed.
+func (n *Node) findPageHost() (string, error) {
+	c := n.currentConfig()
+	host := cmp.Or(c.Provider.Host(), n.cfg.Host())
+	if n.cfg.Web.BehindProxy || len(n.cfg.Proxy.From) > 0 {
+		return host, nil
+	}
+	listen := n.cfg.Web.Listen[0]
+	addr, port, err := net.SplitHostPort(listen)
+	if err != nil {
+		return "", err
+	}
+	onLoopback := addr == "localhost" || net.ParseIP(addr).IsLoopback()
+	isPrivate := c.Provider.Domain == "" || c.Outbound.LoopbackOnly
+	switch {
+	case onLoopback && isPrivate:
+		return listen, nil
+	case onLoopback: // another web server passes port 443 on
+		return host, nil
+	case port == "443":
+		return host, nil
+	}
+	return host + ":" + port, nil
 }
