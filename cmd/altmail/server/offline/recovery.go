@@ -1,6 +1,7 @@
 package offline
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -81,16 +82,23 @@ func (r *Recovery) Look() (groups []GroupReport, err error) {
 }
 
 // Run executes the remaining steps of the plan.
-func (r *Recovery) Run() (sum restore.Adopted, err error) {
+func (r *Recovery) Run() (restore.Adopted, error) {
 	o, err := openStores(r.Config, r.Ring, r.Was.Groups)
 	if err != nil {
+		return restore.Adopted{}, err
+	}
+	sum, err := r.convertStores(o)
+	if err := errors.Join(err, o.close()); err != nil {
 		return sum, err
 	}
-	defer func() {
-		if o != nil {
-			err = errors.Join(err, o.close())
-		}
-	}()
+	if err := r.finishStep("founded"); err != nil {
+		return sum, err
+	}
+	return sum, r.Plan.Keep(r.Ring)
+}
+
+// convertStores executes the steps that need the stores.
+func (r *Recovery) convertStores(o *stores) (sum restore.Adopted, err error) {
 	if r.Plan.Step < stepApplied {
 		if err := r.applyRemaining(o); err != nil {
 			return sum, err
@@ -101,43 +109,47 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 		return sum, err
 	}
 	if r.Plan.Step < stepAdopted {
-		if sum, err = r.adoptStates(o); err != nil {
+		sum, err = r.adoptStates(o)
+		if err != nil {
 			return sum, err
 		}
 	}
-	bucket, err := restore.ReadBucket(r.Ring, o.states.Directory(), o.listMail())
-	if err != nil {
+	if err := r.collectFindings(o); err != nil {
 		return sum, err
 	}
-	if r.NeedsClaim = bucket.IsAttached(); !r.NeedsClaim {
+	return sum, r.replaceLogs(o)
+}
+
+// collectFindings sets the fields that the operator must hear of.
+func (r *Recovery) collectFindings(o *stores) error {
+	bucket, err := restore.ReadBucket(r.Ring, o.states.Directory(), o.listMail())
+	if err != nil {
+		return err
+	}
+	r.NeedsClaim = bucket.IsAttached()
+	if !r.NeedsClaim {
 		r.Stranded = bucket.Offloaded.Bodies
 	}
 	r.Unreadable, err = listUnreadable(context.Background(), r.Ring, o.states)
 	if err != nil {
-		return sum, err
+		return err
 	}
 	r.Rights = listRights(context.Background(), r.Ring, o.states)
+	return nil
+}
+
+// replaceLogs removes the former logs, and creates those of the new incarnation.
+func (r *Recovery) replaceLogs(o *stores) error {
 	if err := os.RemoveAll(r.Config.GroupsDir()); err != nil {
-		return sum, err
+		return err
 	}
 	if err := disk.SyncDir(disk.Private, r.Config.DataDir); err != nil {
-		return sum, err
+		return err
 	}
 	if err := o.bootstrapGroups(r.Config, r.Ring, r.Plan); err != nil {
-		return sum, err
+		return err
 	}
-	if err := disk.SyncDir(disk.Private, r.Config.DataDir); err != nil {
-		return sum, err
-	}
-	err = o.close()
-	o = nil
-	if err == nil {
-		err = r.finishStep("founded")
-	}
-	if err != nil {
-		return sum, err
-	}
-	return sum, r.Plan.Keep(r.Ring)
+	return disk.SyncDir(disk.Private, r.Config.DataDir)
 }
 
 func (r *Recovery) finishStep(step string) error {
@@ -191,7 +203,8 @@ func (r *Recovery) adoptStates(o *stores) (sum restore.Adopted, err error) {
 	}
 	// The same disk, or another of that time, may be recovered again.
 	of := time.UnixMilli(int64(o.states.Directory().Time()))
-	if sum, err = adoptGroups(o.states, missing, r.Plan, succession, r.LoginsClosed, of); err != nil {
+	sum, err = adoptGroups(o.states, missing, r.Plan, succession, r.LoginsClosed, of)
+	if err != nil {
 		return sum, err
 	}
 	return sum, r.recordStep(stepAdopted, "adopted")
@@ -206,8 +219,11 @@ func (r *Recovery) successionProofs(rd *directory.Reader) ([]byte, error) {
 		return nil, err
 	}
 	proofs, _, err := rd.Setting(members.SettingSuccession)
-	if err != nil || string(ca.Value) == string(r.Plan.SealedCA) {
-		return proofs.Value, err
+	if err != nil {
+		return nil, err
+	}
+	if bytes.Equal(ca.Value, r.Plan.SealedCA) {
+		return proofs.Value, nil
 	}
 	return r.Plan.Succeed(r.Ring, r.Was.Cluster, ca.Value, proofs.Value)
 }

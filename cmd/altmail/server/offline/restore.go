@@ -52,98 +52,159 @@ type Restored struct {
 // Restore fills a data directory from a backup, for the first node of the
 // incarnation next. It replaces any state and logs there: the caller holds the
 // lock and has checked that the directory does not belong to a node.
-func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *restore.Source, next *member.Refounded, opt RestoreOptions) (sum Restored, err error) {
+func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *restore.Source, next *member.Refounded, opt RestoreOptions) (Restored, error) {
 	if err := clearRestore(cfg); err != nil {
-		return sum, err
+		return Restored{}, err
 	}
-	ids := []cluster.GroupID{}
+	var groups []cluster.GroupID
 	for _, g := range src.Groups() {
-		ids = append(ids, cluster.GroupID(g.Group))
+		groups = append(groups, cluster.GroupID(g.Group))
 	}
-	if !slices.Contains(ids, cluster.Directory) {
-		return sum, exit.Errorf(exit.Data, "the snapshot has no directory")
+	if !slices.Contains(groups, cluster.Directory) {
+		return Restored{}, exit.Errorf(exit.Data, "the snapshot has no directory")
 	}
-	o, err := openStores(cfg, ring, ids)
+	o, err := openStores(cfg, ring, groups)
 	if err != nil {
-		return sum, err
+		return Restored{}, err
 	}
-	defer func() { err = errors.Join(err, o.close()) }()
-	var all, done int64
-	for i, g := range src.Groups() {
-		all += g.BodyBytes
-		if err := src.Install(ctx, i, o.machines[ids[i]], func(done, of int) {
-			opt.Metadata(ids[i], done, of)
-		}); err != nil {
-			return sum, err
+	r := &restorer{stores: o, cfg: cfg, ring: ring, src: src, groups: groups, opt: opt}
+	err = r.fillStores(ctx, next)
+	return r.sum, errors.Join(err, o.close())
+}
+
+// restorer is one run of Restore.
+type restorer struct {
+	*stores
+	cfg    *config.Config
+	ring   *keyring.Ring
+	src    *restore.Source
+	groups []cluster.GroupID // in the order of src.Groups
+	opt    RestoreOptions
+	sum    Restored
+}
+
+func (r *restorer) fillStores(ctx context.Context, next *member.Refounded) error {
+	if err := r.installStates(ctx); err != nil {
+		return err
+	}
+	if err := r.checkKeys(ctx); err != nil {
+		return err
+	}
+	folder, err := r.prepareForBodies()
+	if err != nil {
+		return err
+	}
+	missing, err := r.copyBodies(ctx, folder)
+	if err != nil {
+		return err
+	}
+	r.sum.Adopted, err = adoptGroups(r.states, missing, next, nil, r.opt.LoginsClosed, r.src.Time())
+	if err != nil {
+		return err
+	}
+	bucket, err := restore.ReadBucket(r.ring, r.states.Directory(), r.listMail())
+	if err != nil {
+		return err
+	}
+	r.sum.InBucket = bucket.Offloaded
+	r.sum.Rights = listRights(ctx, r.ring, r.states)
+	return r.bootstrapGroups(r.cfg, r.ring, next)
+}
+
+func (r *restorer) installStates(ctx context.Context) error {
+	for i, g := range r.groups {
+		progress := func(done, all int) { r.opt.Metadata(g, done, all) }
+		if err := r.src.Install(ctx, i, r.machines[g], progress); err != nil {
+			return err
 		}
 	}
-	if err := o.journal.Settle(); err != nil {
-		return sum, err
-	}
-	sum.Unreadable, err = listUnreadable(ctx, ring, o.states)
+	return r.journal.Settle()
+}
+
+// checkKeys refuses states with mail that their keys do not open, unless the operator accepts that.
+func (r *restorer) checkKeys(ctx context.Context) error {
+	var err error
+	r.sum.Unreadable, err = listUnreadable(ctx, r.ring, r.states)
 	if err != nil {
-		return sum, err
+		return err
 	}
-	if len(sum.Unreadable) > 0 && !opt.LoseMessages {
-		return sum, exit.Errorf(exit.NotAllowed, "%s; empty %s and choose another time or snapshot, or restore the rest with --accept-risk=lose-messages",
-			sum.Unreadable.Describe(), cfg.DataDir)
+	if len(r.sum.Unreadable) > 0 && !r.opt.LoseMessages {
+		return exit.Errorf(exit.NotAllowed, "%s; empty %s and choose another time or snapshot, or restore the rest with --accept-risk=lose-messages",
+			r.sum.Unreadable.Describe(), r.cfg.DataDir)
 	}
-	former, err := restore.ReadBucket(ring, o.states.Directory(), o.listMail())
+	return nil
+}
+
+// sumBodyBytes returns the size of all bodies in the snapshot.
+func (r *restorer) sumBodyBytes() int64 {
+	var all int64
+	for _, g := range r.src.Groups() {
+		all += g.BodyBytes
+	}
+	return all
+}
+
+// prepareForBodies checks that the disk can take the bodies, and replaces the snapshot's bucket. It
+// returns the folder for the offloaded bodies, or nil if they come to the node.
+func (r *restorer) prepareForBodies() (*offload.Folder, error) {
+	former, err := restore.ReadBucket(r.ring, r.states.Directory(), r.listMail())
 	if err != nil {
-		return sum, err
+		return nil, err
 	}
-	sum.FormerAddress, sum.FormerPrefix = former.Address, former.Prefix
-	needed := uint64(all)
-	for _, g := range ids {
-		_, stored := o.bodies.MeasureGroup(g) // by an interrupted run
+	r.sum.FormerAddress, r.sum.FormerPrefix = former.Address, former.Prefix
+	needed := uint64(r.sumBodyBytes())
+	for _, g := range r.groups {
+		_, stored := r.bodies.MeasureGroup(g) // by an interrupted run
 		needed -= min(stored, needed)
 	}
-	if err := checkRoom(o.bodies.Usage(), needed, former.Offloaded.Bytes, opt.Bucket != nil); err != nil {
-		return sum, err
+	if err := checkRoom(r.bodies.Usage(), needed, former.Offloaded.Bytes, r.opt.Bucket != nil); err != nil {
+		return nil, err
 	}
-	if err := restore.ReplaceBucket(ring, o.states.Directory(), o.listMail(), opt.Bucket, time.Now()); err != nil {
-		return sum, err
+	if err := restore.ReplaceBucket(r.ring, r.states.Directory(), r.listMail(), r.opt.Bucket, time.Now()); err != nil {
+		return nil, err
 	}
-	var folder *offload.Folder
-	if opt.Bucket != nil {
-		if folder, err = offload.OpenFolder(opt.Bucket); err != nil {
-			return sum, err
-		}
+	if r.opt.Bucket == nil {
+		return nil, nil
 	}
-	missing := make([]restore.Missing, len(src.Groups()))
+	return offload.OpenFolder(r.opt.Bucket)
+}
+
+// copyBodies copies all bodies from the repository, and returns for each group those that it lacks.
+func (r *restorer) copyBodies(ctx context.Context, folder *offload.Folder) (map[cluster.GroupID]restore.Missing, error) {
+	all := r.sumBodyBytes()
+	var done int64
+	progress := func(size int64) {
+		done += size
+		r.opt.Bodies(done, all)
+	}
+	missing := map[cluster.GroupID]restore.Missing{}
 	lost := 0
-	for i, g := range ids {
-		missing[i], err = src.Bodies(ctx, i, o.machines[g], func(id cluster.BodyID, data []byte) error {
-			b, _, err := o.states.FindBody(g, id)
-			if err != nil {
-				return err
-			} else if b.Suffix == 0 {
-				return o.bodies.PutVerified(ctx, g, id, data)
-			}
-			// The folder is new, so the row can keep its suffix.
-			return folder.Restore(ctx, g, offload.Object{Body: id, Suffix: b.Suffix}, data, opt.IsResumed)
-		}, func(size int64) { done += size; opt.Bodies(done, all) })
+	for i, g := range r.groups {
+		store := func(id cluster.BodyID, data []byte) error { return r.storeBody(ctx, folder, g, id, data) }
+		lacking, err := r.src.Bodies(ctx, i, r.machines[g], store, progress)
 		if err != nil {
-			return sum, err
+			return nil, err
 		}
-		lost += len(missing[i].Lost)
+		missing[g] = lacking
+		lost += len(lacking.Lost)
 	}
-	if lost > 0 && !opt.LoseMessages {
-		return sum, exit.Errorf(exit.NotAllowed, "%d bodies are damaged or missing in %s (see altmail backup verify --read-data); to restore the rest: --accept-risk=lose-messages", lost, src.Repo)
+	if lost > 0 && !r.opt.LoseMessages {
+		return nil, exit.Errorf(exit.NotAllowed, "%d bodies are damaged or missing in %s (see altmail backup verify --read-data); to restore the rest: --accept-risk=lose-messages", lost, r.src.Repo)
 	}
-	byGroup := map[cluster.GroupID]restore.Missing{}
-	for i, g := range src.Groups() {
-		byGroup[cluster.GroupID(g.Group)] = missing[i]
+	return missing, nil
+}
+
+// storeBody puts a body where its row says: on the node, or in the bucket.
+func (r *restorer) storeBody(ctx context.Context, folder *offload.Folder, g cluster.GroupID, id cluster.BodyID, data []byte) error {
+	row, _, err := r.states.FindBody(g, id)
+	if err != nil {
+		return err
 	}
-	if sum.Adopted, err = adoptGroups(o.states, byGroup, next, nil, opt.LoginsClosed, src.Time()); err != nil {
-		return sum, err
+	if row.Suffix == 0 {
+		return r.bodies.PutVerified(ctx, g, id, data)
 	}
-	now, err := restore.ReadBucket(ring, o.states.Directory(), o.listMail())
-	if sum.InBucket = now.Offloaded; err != nil {
-		return sum, err
-	}
-	sum.Rights = listRights(ctx, ring, o.states)
-	return sum, o.bootstrapGroups(cfg, ring, next)
+	// The folder is new, so the row can keep its suffix.
+	return folder.Restore(ctx, g, offload.Object{Body: id, Suffix: row.Suffix}, data, r.opt.IsResumed)
 }
 
 // Rights lists the tokens, app passwords and shares of a restored or recovered cluster. Err says

@@ -43,20 +43,28 @@ type stores struct {
 
 // openStores opens the stores and the states of the groups, but not their logs. A
 // caller that needs a log must open it before the journal is settled.
-func openStores(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID) (o *stores, err error) {
-	o = &stores{states: states.New(), machines: map[cluster.GroupID]cluster.Machine{}}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, o.close())
-		}
-	}()
-	die := func(err error) { o.failed = errors.Join(o.failed, err) }
-	db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), cfg.StateDir(), machine.Options{CacheBytes: int64(cfg.Store.Cache), Fatal: die, VerifyUpTo: math.MaxInt64})
+func openStores(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID) (*stores, error) {
+	o := &stores{states: states.New(), machines: map[cluster.GroupID]cluster.Machine{}}
+	if err := o.openStates(cfg, ring, groups); err != nil {
+		return nil, errors.Join(err, o.close())
+	}
+	if err := o.openBodies(cfg); err != nil {
+		return nil, errors.Join(err, o.close())
+	}
+	return o, nil
+}
+
+// noteFailure keeps a disk failure for close.
+func (o *stores) noteFailure(err error) { o.failed = errors.Join(o.failed, err) }
+
+func (o *stores) openStates(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID) error {
+	options := machine.Options{CacheBytes: int64(cfg.Store.Cache), Fatal: o.noteFailure, VerifyUpTo: math.MaxInt64}
+	db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), cfg.StateDir(), options)
 	if machine.IsDamage(err) {
-		return o, fmt.Errorf("%w; start the node to fetch a copy from another node, or restore a backup", err)
+		return fmt.Errorf("%w; start the node to fetch a copy from another node, or restore a backup", err)
 	}
 	if err != nil {
-		return o, err
+		return err
 	}
 	o.opened = append(o.opened, db.Close)
 	nothing := states.Hooks{
@@ -65,24 +73,32 @@ func openStores(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID
 	for _, g := range groups {
 		m, err := o.states.Open(db, g, nothing)
 		if err != nil {
-			return o, err
+			return err
 		}
 		o.opened = append(o.opened, m.Close)
 		o.machines[g] = m
 	}
-	if o.journal, err = journal.Open(vfs.Default, node.JournalDir(cfg.DataDir), journal.Options{Fatal: die}); errors.Is(err, journal.ErrDamaged) {
-		return o, fmt.Errorf("%w; start the node once, so that it moves the journal aside", err)
-	} else if err != nil {
-		return o, err
+	return nil
+}
+
+// openBodies opens the journal and the body store.
+func (o *stores) openBodies(cfg *config.Config) error {
+	var err error
+	o.journal, err = journal.Open(vfs.Default, node.JournalDir(cfg.DataDir), journal.Options{Fatal: o.noteFailure})
+	if errors.Is(err, journal.ErrDamaged) {
+		return fmt.Errorf("%w; start the node once, so that it moves the journal aside", err)
+	}
+	if err != nil {
+		return err
 	}
 	o.opened = append(o.opened, o.journal.Close)
-	if o.bodies, err = body.Open(vfs.Default, cfg.BodyDir(), o.journal, body.Options{
-		Fatal: die, Live: o.states, Members: func(cluster.GroupID) []cluster.NodeID { return nil },
-	}); err != nil {
-		return o, err
+	noMembers := func(cluster.GroupID) []cluster.NodeID { return nil }
+	o.bodies, err = body.Open(vfs.Default, cfg.BodyDir(), o.journal, body.Options{Fatal: o.noteFailure, Live: o.states, Members: noMembers})
+	if err != nil {
+		return err
 	}
 	o.opened = append(o.opened, o.bodies.Close)
-	return o, nil
+	return nil
 }
 
 // close closes the stores in reverse order and returns any disk failure since they
@@ -117,10 +133,11 @@ func (o *stores) listMail() (all []*state.Mail) {
 // incarnation. No group has a log yet.
 func (o *stores) bootstrapGroups(cfg *config.Config, ring *keyring.Ring, next *member.Refounded) error {
 	for id, m := range o.machines {
-		if err := group.Found(group.Options{
+		err := group.Found(group.Options{
 			Group: id, Node: next.Self.ID, Incarnation: next.ID.Incarnations[id], Dir: node.GroupDir(cfg.DataDir, id),
 			Machine: m, Gate: o.bodies, Keys: ring.Logs(), Journal: o.journal,
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
@@ -135,10 +152,10 @@ func Check(ctx context.Context, cfg *config.Config, ring *keyring.Ring, groups [
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
 	out, err := o.states.Check(ctx, &states.BodyCheck{Bodies: o.bodies, Live: o.states, Read: read})
-	if err == nil {
-		err = o.states.CountOffloaded(ring, out)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := o.states.CountOffloaded(ring, out); err != nil {
 		return nil, err
 	}
 	index, err := search.Open(cryptfs.New(vfs.Default, ring.Files()), cfg.SearchDir(), search.Options{Text: fulltext.Version})

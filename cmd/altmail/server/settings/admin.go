@@ -11,6 +11,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/audit"
@@ -68,68 +69,94 @@ func invalidArgument(err error) error { return connect.NewError(connect.CodeInva
 // findShared returns the setting of a key that belongs to the cluster.
 func findShared(key string) (config.Setting, error) {
 	s, err := config.FindSetting(key)
-	if err == nil && !s.Shared {
-		err = fmt.Errorf("%s belongs to one node: edit its file, then run altmail config check && systemctl restart altmail", key)
+	if err != nil {
+		return s, err
 	}
-	return s, err
+	if !s.Shared {
+		return s, fmt.Errorf("%s belongs to one node: edit its file, then run altmail config check && systemctl restart altmail", key)
+	}
+	return s, nil
+}
+
+// request is a change of settings whose keys and values are well-formed.
+type request struct {
+	keys    []string          // those that are set, then those that are unset
+	values  map[string]string // TOML, of those that are set
+	parsed  *config.Config    // the defaults with these values
+	audited []string          // each key with its new value, unless that is secret
+}
+
+func parseRequest(set map[string]string, unset []string) (*request, error) {
+	q := &request{keys: slices.Concat(slices.Sorted(maps.Keys(set)), unset), values: map[string]string{}, parsed: config.Default()}
+	for _, key := range q.keys {
+		s, err := findShared(key)
+		if err != nil {
+			return nil, err
+		}
+		text, isSet := set[key]
+		if !isSet {
+			q.audited = append(q.audited, key)
+			continue
+		}
+		if err := q.parsed.Set(s, text); err != nil {
+			return nil, err
+		}
+		q.values[key] = q.parsed.Get(s)
+		q.audited = append(q.audited, key+"="+config.FormatPlain(describeValue(s, q.values[key])))
+	}
+	return q, nil
 }
 
 // Change sets and unsets settings of the cluster in one step, and waits until the nodes that
 // answer have applied them. Invalid input changes nothing and gives connect.CodeInvalidArgument.
 func (m *Manager) Change(ctx context.Context, set map[string]string, unset []string) (*adminpb.ChangeSettingsResponse, error) {
-	values, parsed := map[string]string{}, config.Default()
-	keys := slices.Concat(slices.Sorted(maps.Keys(set)), unset)
-	var audited []string
-	for _, key := range keys {
-		s, err := findShared(key)
-		if text, ok := set[key]; ok && err == nil {
-			err = parsed.Set(s, text)
-			values[key] = parsed.Get(s)
-			key += "=" + config.FormatPlain(describeValue(s, values[key]))
-		}
-		if err != nil {
-			return nil, invalidArgument(err)
-		}
-		audited = append(audited, key)
+	q, err := parseRequest(set, unset)
+	if err != nil {
+		return nil, invalidArgument(err)
 	}
-	if contact := parsed.Provider.Contact; config.IsAddress(contact) && m.IsUnknown(ctx, contact) {
+	contact := q.parsed.Provider.Contact
+	if config.IsAddress(contact) && m.IsUnknown(ctx, contact) {
 		return nil, invalidArgument(fmt.Errorf("provider.contact: %s does not exist; type an address at another provider, or first run altmail account add %[1]s", contact))
 	}
-	if err := m.checkPlan(ctx, parsed.Accounts.DefaultPlan); err != nil {
+	if err := m.checkPlan(ctx, q.parsed.Accounts.DefaultPlan); err != nil {
 		return nil, err
 	}
-	var rec record
-	err := commit.ChangeRecord(ctx, m.Commit, recordName, func(r *record) error {
+	var stored record
+	err = commit.ChangeRecord(ctx, m.Commit, recordName, func(r *record) error {
 		next := map[string]string{}
 		maps.Copy(next, r.Values)
-		maps.Copy(next, values)
+		maps.Copy(next, q.values)
 		for _, key := range unset {
 			delete(next, key)
 		}
-		if err := m.checkValues(r.Values, next, values); err != nil {
+		if err := m.checkValues(r.Values, next, q.values); err != nil {
 			return err
 		}
 		if !maps.Equal(next, r.Values) {
-			*r = record{r.Version + 1, next}
+			*r = record{Version: r.Version + 1, Values: next}
 		}
-		rec = *r
+		stored = *r
 		// Only now is the input known not to be a password that was typed in the wrong place.
-		return audit.About(ctx, 0, strings.Join(audited, " "))
+		return audit.About(ctx, 0, strings.Join(q.audited, " "))
 	})
 	if err != nil {
 		return nil, err
 	}
-	out := m.awaitNodes(ctx, rec, keys)
-	if parsed.Provider.Contact != "" {
-		out.Notes = m.ListContactNotes(ctx, parsed.Provider.Contact)
+	out := m.awaitNodes(ctx, stored, q.keys)
+	if contact != "" {
+		out.Notes = m.ListContactNotes(ctx, contact)
 	}
 	nodes, err := m.Members()
+	if err != nil {
+		return nil, err
+	}
 	for _, n := range nodes {
-		if !slices.Contains(out.Applied, n.Name) && !slices.Contains(out.Behind, n.Name) {
+		answered := slices.Contains(out.Applied, n.Name) || slices.Contains(out.Behind, n.Name)
+		if !answered {
 			out.Behind = append(out.Behind, n.Name)
 		}
 	}
-	return out, err
+	return out, nil
 }
 
 // checkValues returns an error unless a node with this node's own settings could use next. It
@@ -150,32 +177,50 @@ func (m *Manager) checkValues(old, next, changed map[string]string) error {
 			return invalidArgument(refused[key])
 		}
 	}
-	if o := merged.Outbound; changed["outbound.smarthost_user"] != "" {
-		if _, err := (config.Route{User: o.SmarthostUser, PasswordFile: o.SmarthostPasswordFile}).Password(); err != nil {
+	if changed["outbound.smarthost_user"] != "" {
+		login := config.Route{User: merged.Outbound.SmarthostUser, PasswordFile: merged.Outbound.SmarthostPasswordFile}
+		if _, err := login.Password(); err != nil {
 			return invalidArgument(err)
 		}
 	}
-	// Senders refuse an MX that the MTA-STS policy does not name.
-	switch was, is := former.Provider.Host(), merged.Provider.Host(); {
-	case was == "" || is == was:
-	case is == "" && former.Provider.MTASTS == "enforce":
-		return invalidArgument(errors.New("senders have cached the MTA-STS policy; run altmail config set provider.mta_sts none, change DNS, and repeat this command after a week"))
-	default:
-		s, err := config.FindSetting("provider.former_hosts")
-		if err != nil {
-			return err
-		}
-		hosts := slices.DeleteFunc(slices.Clone(merged.Provider.FormerHosts), func(h string) bool { return h == was || h == is })
-		merged.Provider.FormerHosts = append(hosts, was)
-		next[s.Key] = merged.Get(s)
+	if err := keepFormerHost(former, merged, next); err != nil {
+		return err
 	}
-	if domain := merged.Provider.Domain; changed["provider.domain"] != "" && domain != "" {
-		// A new cluster may name it first, so that the domain begins with the shared DKIM selectors.
-		if all, err := m.Lookup.DomainNames(); err != nil {
-			return err
-		} else if len(all) > 0 && !slices.Contains(all, domain) {
-			return invalidArgument(errors.New("provider.domain must be a domain of the cluster; first run altmail domain add " + domain))
-		}
+	if changed["provider.domain"] != "" && merged.Provider.Domain != "" {
+		return m.checkProviderDomain(merged.Provider.Domain)
+	}
+	return nil
+}
+
+// keepFormerHost adds a replaced mail host to provider.former_hosts in values, because senders
+// refuse an MX that the MTA-STS policy does not name.
+func keepFormerHost(former, merged *config.Config, values map[string]string) error {
+	was, is := former.Provider.Host(), merged.Provider.Host()
+	if was == "" || is == was {
+		return nil
+	}
+	if is == "" && former.Provider.MTASTS == "enforce" {
+		return invalidArgument(errors.New("senders have cached the MTA-STS policy; run altmail config set provider.mta_sts none, change DNS, and repeat this command after a week"))
+	}
+	s, err := config.FindSetting("provider.former_hosts")
+	if err != nil {
+		return err
+	}
+	hosts := slices.DeleteFunc(slices.Clone(merged.Provider.FormerHosts), func(h string) bool { return h == was || h == is })
+	merged.Provider.FormerHosts = append(hosts, was)
+	values[s.Key] = merged.Get(s)
+	return nil
+}
+
+// checkProviderDomain refuses a domain that the cluster does not have. A cluster without domains
+// may name it first, so that the domain begins with the shared DKIM selectors.
+func (m *Manager) checkProviderDomain(domain string) error {
+	all, err := m.Lookup.DomainNames()
+	if err != nil {
+		return err
+	}
+	if len(all) > 0 && !slices.Contains(all, domain) {
+		return invalidArgument(errors.New("provider.domain must be a domain of the cluster; first run altmail domain add " + domain))
 	}
 	return nil
 }
@@ -185,7 +230,6 @@ func (m *Manager) checkValues(old, next, changed map[string]string) error {
 func (m *Manager) awaitNodes(ctx context.Context, rec record, keys []string) *adminpb.ChangeSettingsResponse {
 	ctx, cancel := context.WithTimeout(ctx, applyWait)
 	defer cancel()
-	defaults := config.Default()
 	for {
 		out := &adminpb.ChangeSettingsResponse{}
 		for _, r := range m.Reports(ctx) {
@@ -194,19 +238,7 @@ func (m *Manager) awaitNodes(ctx context.Context, rec record, keys []string) *ad
 				continue
 			}
 			out.Applied = append(out.Applied, r.Name)
-			for _, s := range config.ListSettings() {
-				want, isSet := rec.Values[s.Key]
-				if !isSet {
-					want = defaults.Get(s)
-				}
-				if value, ok := r.Settings.Overrides[s.Key]; ok && value != want && slices.Contains(keys, s.Key) {
-					out.Obstacles = append(out.Obstacles, fmt.Sprintf("%s keeps %s = %s from its file; remove that line, then run systemctl reload altmail there",
-						r.Name, s.Key, describeValue(s, value)))
-				}
-			}
-			for _, w := range r.Settings.Warnings {
-				out.Obstacles = append(out.Obstacles, r.Name+": "+w)
-			}
+			out.Obstacles = append(out.Obstacles, listObstacles(r, rec, keys)...)
 		}
 		slices.Sort(out.Applied)
 		slices.Sort(out.Behind)
@@ -222,6 +254,29 @@ func (m *Manager) awaitNodes(ctx context.Context, rec record, keys []string) *ad
 	}
 }
 
+// listObstacles returns the reasons why the keys of a record may have no effect on a node.
+func listObstacles(node member.NodeReport, rec record, keys []string) (out []string) {
+	defaults := config.Default()
+	for _, s := range config.ListSettings() {
+		value, overridden := node.Settings.Overrides[s.Key]
+		if !overridden || !slices.Contains(keys, s.Key) {
+			continue
+		}
+		want, isSet := rec.Values[s.Key]
+		if !isSet {
+			want = defaults.Get(s)
+		}
+		if value != want {
+			out = append(out, fmt.Sprintf("%s keeps %s = %s from its file; remove that line, then run systemctl reload altmail there",
+				node.Name, s.Key, describeValue(s, value)))
+		}
+	}
+	for _, w := range node.Settings.Warnings {
+		out = append(out, node.Name+": "+w)
+	}
+	return out
+}
+
 // checkPlan refuses a default plan that does not exist, with which no account could be added.
 func (m *Manager) checkPlan(ctx context.Context, name string) error {
 	if name == "" {
@@ -231,8 +286,11 @@ func (m *Manager) checkPlan(ctx context.Context, name string) error {
 		return err
 	}
 	plans, err := lookup.ReadRecord[lookup.Plans](m.Lookup, lookup.RecordPlans)
-	if _, ok := plans[name]; err == nil && !ok {
-		err = invalidArgument(fmt.Errorf("accounts.default_plan: there is no plan %.50q; see altmail plan list", name))
+	if err != nil {
+		return err
 	}
-	return err
+	if _, ok := plans[name]; !ok {
+		return invalidArgument(fmt.Errorf("accounts.default_plan: there is no plan %.50q; see altmail plan list", name))
+	}
+	return nil
 }

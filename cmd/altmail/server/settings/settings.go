@@ -50,7 +50,7 @@ type Manager struct {
 	ListContactNotes func(ctx context.Context, address string) []string
 	Log              *slog.Logger
 
-	loaded bool // Load was called
+	loaded   bool // Load was called
 	appliers []func(*config.Config) error
 	wake     chan struct{}
 	syncs    chan chan<- error // each gets the result of an update
@@ -107,29 +107,23 @@ func (m *Manager) Load() error {
 	return err
 }
 
+// update merges the cluster's settings into file and applies the result. Without force, it does
+// nothing if the cluster's settings are unchanged.
 func (m *Manager) update(file *config.Config, force bool) error {
 	old := m.applied.Load()
 	rec, err := lookup.ReadRecord[record](m.Lookup, recordName)
-	if err != nil || !force && rec.Version == old.record.Version && maps.Equal(rec.Values, old.record.Values) {
+	if err != nil {
 		return err
 	}
-	merged, refused := file.Merge(rec.Values)
-	next := &state{file: file, merged: merged, record: rec, overrides: map[string]string{}}
-	for _, key := range slices.Sorted(maps.Keys(refused)) {
-		next.warnings = append(next.warnings, fmt.Sprintf("it ignores the cluster's %s (%v); correct its file, or run altmail config unset %[1]s", key, refused[key]))
+	unchanged := rec.Version == old.record.Version && maps.Equal(rec.Values, old.record.Values)
+	if unchanged && !force {
+		return nil
 	}
-	for _, s := range config.ListSettings() {
-		value := merged.Get(s)
-		if s.Shared && merged.Origin(s) == config.FromFile && !slices.Contains(file.IntendedOverrides, s.Key) {
-			next.overrides[s.Key] = value
-		}
-		if value != old.merged.Get(s) {
-			m.Log.Info("a setting has a new value", "key", s.Key, "value", describeValue(s, value), "from", merged.Origin(s))
-		}
-	}
-	m.merged.Store(merged)
+	next := merge(file, rec)
+	m.logChanges(old.merged, next.merged)
+	m.merged.Store(next.merged)
 	for _, apply := range m.appliers {
-		if err := apply(merged); err != nil {
+		if err := apply(next.merged); err != nil {
 			next.warnings = append(next.warnings, describeFailure(err))
 		}
 	}
@@ -138,6 +132,29 @@ func (m *Manager) update(file *config.Config, force bool) error {
 	}
 	m.applied.Store(next)
 	return nil
+}
+
+// merge returns the state of a node with this file, in a cluster with these settings.
+func merge(file *config.Config, rec record) *state {
+	merged, refused := file.Merge(rec.Values)
+	next := &state{file: file, merged: merged, record: rec, overrides: map[string]string{}}
+	for _, key := range slices.Sorted(maps.Keys(refused)) {
+		next.warnings = append(next.warnings, fmt.Sprintf("it ignores the cluster's %s (%v); correct its file, or run altmail config unset %[1]s", key, refused[key]))
+	}
+	for _, s := range config.ListSettings() {
+		if s.Shared && merged.Origin(s) == config.FromFile && !slices.Contains(file.IntendedOverrides, s.Key) {
+			next.overrides[s.Key] = merged.Get(s)
+		}
+	}
+	return next
+}
+
+func (m *Manager) logChanges(old, next *config.Config) {
+	for _, s := range config.ListSettings() {
+		if value := next.Get(s); value != old.Get(s) {
+			m.Log.Info("a setting has a new value", "key", s.Key, "value", describeValue(s, value), "from", next.Origin(s))
+		}
+	}
 }
 
 func describeValue(s config.Setting, value string) string {
@@ -158,9 +175,11 @@ func (m *Manager) Kick() {
 // Run applies changes of the cluster's settings, and of the file at each signal from reload,
 // until ctx ends.
 func (m *Manager) Run(ctx context.Context, reload <-chan os.Signal) {
-	var failed error
-	for m.Kick(); ; {
-		file, force := m.applied.Load().file, false
+	failing := false // the last update failed
+	m.Kick()
+	for {
+		file := m.applied.Load().file
+		force := failing
 		select {
 		case <-ctx.Done():
 			return
@@ -168,22 +187,34 @@ func (m *Manager) Run(ctx context.Context, reload <-chan os.Signal) {
 		case done := <-m.syncs:
 			done <- m.update(file, false)
 		case <-reload:
-			next, restart, err := file.Reload()
-			if m.badFile.Store(err != nil); err != nil {
-				m.Log.Error("could not reload the configuration; the old one stays in effect", "err", err)
+			next, ok := m.reloadFile(file)
+			if !ok {
 				continue
 			}
-			m.Log.Info("reloaded the configuration")
-			if file, force = next, true; len(restart) > 0 {
-				m.Log.Warn("some changes in the file need systemctl restart altmail", "keys", strings.Join(restart, " "))
-			}
+			file = next
+			force = true
 		}
-		err := m.update(file, force || failed != nil)
-		if err != nil && failed == nil && !errors.Is(err, cluster.ErrStopped) {
+		err := m.update(file, force)
+		if err != nil && !failing && !errors.Is(err, cluster.ErrStopped) {
 			m.Log.Error("could not read the cluster's settings; the old ones stay in effect", "err", err)
 		}
-		failed = err
+		failing = err != nil
 	}
+}
+
+// reloadFile reads the node's file again, and logs the outcome.
+func (m *Manager) reloadFile(file *config.Config) (next *config.Config, ok bool) {
+	next, needRestart, err := file.Reload()
+	m.badFile.Store(err != nil)
+	if err != nil {
+		m.Log.Error("could not reload the configuration; the old one stays in effect", "err", err)
+		return nil, false
+	}
+	m.Log.Info("reloaded the configuration")
+	if len(needRestart) > 0 {
+		m.Log.Warn("some changes in the file need systemctl restart altmail", "keys", strings.Join(needRestart, " "))
+	}
+	return next, true
 }
 
 // Report returns this node's part of member.NodeReport.
@@ -204,27 +235,30 @@ func (m *Manager) ListWarnings() []string {
 // Compare returns a line of cluster status for each setting on which the nodes disagree with
 // each other, or with the value that was set for the cluster.
 func (m *Manager) Compare(reports map[cluster.NodeID]member.NodeReport) (out []string) {
-	set, defaults := m.applied.Load().record.Values, config.Default()
+	set := m.applied.Load().record.Values
+	defaults := config.Default()
 	for _, s := range config.ListSettings() {
 		if !s.Shared {
 			continue
 		}
 		want, isSet := set[s.Key]
+		if want == "" {
+			want = defaults.Get(s)
+		}
 		var deviating []string
-		values := map[string]bool{}
+		inEffect := map[string]bool{}
 		for _, r := range reports {
-			value, ok := r.Settings.Overrides[s.Key]
-			if ok && want == "" {
-				want = defaults.Get(s)
+			value, overridden := r.Settings.Overrides[s.Key]
+			if !overridden {
+				value = want
 			}
-			if !ok || value == want {
-				value = ""
-			} else {
+			inEffect[value] = true
+			if value != want {
 				deviating = append(deviating, r.Name+" has "+describeValue(s, value))
 			}
-			values[value] = true
 		}
-		if len(deviating) > 0 && (isSet || len(values) > 1) {
+		// Files that agree with each other may deviate from a mere default.
+		if len(deviating) > 0 && (isSet || len(inEffect) > 1) {
 			slices.Sort(deviating)
 			out = append(out, fmt.Sprintf("%s is %s in the cluster, but %s in its file; remove that line or list the key in intended_overrides, "+
 				"then run systemctl reload altmail there", s.Key, describeValue(s, want), strings.Join(deviating, " and ")))

@@ -24,60 +24,64 @@ func (s *Set) Check(ctx context.Context, bodies *BodyCheck) (*adminpb.CheckRespo
 	if err != nil {
 		return nil, err
 	}
-	out, dir, mail := &adminpb.CheckResponse{Problems: problems}, s.Directory(), s.listMail()
-	var accounts []directory.AccountRow
-	rd := dir.Read()
-	err = rd.Accounts(func(a *directory.AccountRow) error {
-		accounts = append(accounts, *a)
-		return nil
-	})
-	if err := errors.Join(err, rd.Close()); err != nil {
+	out := &adminpb.CheckResponse{Problems: problems}
+	mail := s.listMail()
+	accounts, err := s.listOpenAccounts()
+	if err != nil {
 		return nil, err
 	}
 	for g, m := range mail {
-		for ref, err := range m.BodiesAfter(cluster.BodyID{}) {
-			if err != nil {
-				return nil, err
-			}
-			if err := ctx.Err(); err != nil {
-				return nil, err
-			}
-			out.Bodies++
-			what, err := bodies.checkBody(ctx, g, ref.ID)
-			if err != nil {
-				return nil, err
-			}
-			if what != "" {
-				out.Problems = append(out.Problems, fmt.Sprintf("group %s: body %s %s", g, ref.ID, what))
-			}
+		if err := bodies.checkGroup(ctx, g, m, out); err != nil {
+			return nil, err
 		}
 	}
 	for _, a := range accounts {
-		if st := lookup.Status(a.Status); st != lookup.Active && st != lookup.Suspended {
-			continue
-		}
 		m, ok := mail[a.Group]
 		if !ok {
 			continue
 		}
 		r := m.Read()
-		row, found, err := r.Account(a.ID)
-		var boxes []state.MailboxRow
-		if err == nil {
-			boxes, err = r.Mailboxes(a.ID)
-		}
+		err := countAccount(r, a, out)
 		if err := errors.Join(err, r.Close()); err != nil {
 			return nil, err
 		}
-		if !found {
-			out.Problems = append(out.Problems, fmt.Sprintf("group %s: account %s is not in its mail group", a.Group, a.ID))
-			continue
-		}
-		out.Accounts++
-		out.Mailboxes += uint64(len(boxes))
-		out.Messages += row.UsedMessages
 	}
 	return out, nil
+}
+
+// listOpenAccounts returns the accounts that are active or suspended.
+func (s *Set) listOpenAccounts() ([]directory.AccountRow, error) {
+	var accounts []directory.AccountRow
+	r := s.Directory().Read()
+	err := r.Accounts(func(a *directory.AccountRow) error {
+		status := lookup.Status(a.Status)
+		if status == lookup.Active || status == lookup.Suspended {
+			accounts = append(accounts, *a)
+		}
+		return nil
+	})
+	return accounts, errors.Join(err, r.Close())
+}
+
+// countAccount adds an account's mailboxes and messages to a check result, or else the problem that
+// its mail group lacks it.
+func countAccount(r *state.Reader, a directory.AccountRow, out *adminpb.CheckResponse) error {
+	row, found, err := r.Account(a.ID)
+	if err != nil {
+		return err
+	}
+	boxes, err := r.Mailboxes(a.ID)
+	if err != nil {
+		return err
+	}
+	if !found {
+		out.Problems = append(out.Problems, fmt.Sprintf("group %s: account %s is not in its mail group", a.Group, a.ID))
+		return nil
+	}
+	out.Accounts++
+	out.Mailboxes += uint64(len(boxes))
+	out.Messages += row.UsedMessages
+	return nil
 }
 
 // CountOffloaded adds the offloaded bodies and their missing objects to a check result.
@@ -136,22 +140,27 @@ type BodyCheck struct {
 // checkBody describes any problem with a body that the state referenced when the check
 // began.
 func (c *BodyCheck) checkBody(ctx context.Context, g cluster.GroupID, id cluster.BodyID) (what string, err error) {
-	for deadline := time.Now().Add(lateBody); ; {
-		has := c.Bodies.Has(g, id)
-		if !has {
-			what = "is missing"
-		} else if !c.Read {
-			return "", nil
-		} else if err := c.Bodies.Verify(ctx, g, id); err != nil {
-			what = fmt.Sprintf("cannot be read: %v", err)
-		} else {
+	deadline := time.Now().Add(lateBody)
+	for {
+		isHere := c.Bodies.Has(g, id)
+		what = "is missing"
+		if isHere {
+			what = c.readBody(ctx, g, id)
+		}
+		if what == "" {
 			return "", nil
 		}
-		// A body that was deleted during the check is not lost.
-		if wanted, err := c.Live.Referenced(g, id); err != nil || !wanted {
+		wanted, err := c.Live.Referenced(g, id)
+		if err != nil {
 			return "", err
 		}
-		if c.Wait = c.Wait && time.Now().Before(deadline); has || !c.Wait {
+		if !wanted { // it was deleted during the check, and is not lost
+			return "", nil
+		}
+		if !time.Now().Before(deadline) {
+			c.Wait = false
+		}
+		if isHere || !c.Wait {
 			return what, nil
 		}
 		select {
@@ -160,4 +169,36 @@ func (c *BodyCheck) checkBody(ctx context.Context, g cluster.GroupID, id cluster
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
+}
+
+// readBody describes why a body cannot be read. It returns "" if it can, or if Read is not set.
+func (c *BodyCheck) readBody(ctx context.Context, g cluster.GroupID, id cluster.BodyID) string {
+	if !c.Read {
+		return ""
+	}
+	if err := c.Bodies.Verify(ctx, g, id); err != nil {
+		return fmt.Sprintf("cannot be read: %v", err)
+	}
+	return ""
+}
+
+// checkGroup counts the bodies of a group in a check result, and adds their problems.
+func (c *BodyCheck) checkGroup(ctx context.Context, g cluster.GroupID, m *state.Mail, out *adminpb.CheckResponse) error {
+	for ref, err := range m.BodiesAfter(cluster.BodyID{}) {
+		if err != nil {
+			return err
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		out.Bodies++
+		what, err := c.checkBody(ctx, g, ref.ID)
+		if err != nil {
+			return err
+		}
+		if what != "" {
+			out.Problems = append(out.Problems, fmt.Sprintf("group %s: body %s %s", g, ref.ID, what))
+		}
+	}
+	return nil
 }

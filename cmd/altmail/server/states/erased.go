@@ -49,18 +49,21 @@ func (s *Set) FindDeadRows(now time.Time, traceFor time.Duration) (what string, 
 		if lookup.Status(a.Status) < lookup.Closing {
 			return nil
 		}
-		if erased[a.Group] = append(erased[a.Group], a.ID); len(a.WrappedKeys) > 0 || a.Credentials > 0 {
+		erased[a.Group] = append(erased[a.Group], a.ID)
+		if len(a.WrappedKeys) > 0 || a.Credentials > 0 {
 			what = fmt.Sprintf("the keys or credentials of the erased account %s", a.ID)
 		}
 		return nil
 	})
-	if err = errors.Join(err, dir.Close()); err != nil || what != "" {
+	err = errors.Join(err, dir.Close())
+	if err != nil || what != "" {
 		return what, err
 	}
 	for g, m := range s.listMail() {
 		r := m.Read()
 		what, err = findDeadMail(r, erased[g], uint64(now.UnixMilli()), uint64(traceFor.Milliseconds()))
-		if err = errors.Join(err, r.Close()); err != nil || what != "" {
+		err = errors.Join(err, r.Close())
+		if err != nil || what != "" {
 			return what, err
 		}
 	}
@@ -70,18 +73,34 @@ func (s *Set) FindDeadRows(now time.Time, traceFor time.Duration) (what string, 
 // findDeadMail is FindDeadRows for a mail group. Times are in milliseconds.
 func findDeadMail(r *state.Reader, erased []mailstore.AccountID, now, traceFor uint64) (string, error) {
 	for _, id := range erased {
-		if row, found, err := r.Account(id); err != nil || found && !row.Closed {
-			return fmt.Sprintf("the mail of the erased account %s", id), err
+		row, found, err := r.Account(id)
+		if err != nil {
+			return "", err
+		}
+		if found && !row.Closed {
+			return fmt.Sprintf("the mail of the erased account %s", id), nil
 		}
 	}
-	if dying, err := r.NeedsPurge(); err != nil || dying {
-		return "deleted mailboxes, erased accounts or expired history", err
+	needsPurge, err := r.NeedsPurge()
+	if err != nil {
+		return "", err
 	}
-	if due, err := r.UndeleteDue(); err != nil || due != 0 && due <= now {
-		return "hidden mail whose undelete time has ended", err
+	if needsPurge {
+		return "deleted mailboxes, erased accounts or expired history", nil
 	}
-	if hour, found, err := r.OldestTraceHour(); err != nil || found && state.IsTraceExpired(hour, now, traceFor) {
-		return "expired events of the trace", err
+	due, err := r.UndeleteDue()
+	if err != nil {
+		return "", err
+	}
+	if due != 0 && due <= now {
+		return "hidden mail whose undelete time has ended", nil
+	}
+	hour, found, err := r.OldestTraceHour()
+	if err != nil {
+		return "", err
+	}
+	if found && state.IsTraceExpired(hour, now, traceFor) {
+		return "expired events of the trace", nil
 	}
 	return "", nil
 }

@@ -42,10 +42,10 @@ func NewGrowthAdvice(s *Set, now func() time.Time) *GrowthAdvice {
 func (a *GrowthAdvice) ListWarnings() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	switch err := a.countGroups(); {
-	case err != nil:
+	if err := a.countGroups(); err != nil {
 		return []string{fmt.Sprintf("could not count the messages of the groups: %v; run altmail check", err)}
-	case a.full && len(a.groups) < member.MaxMailGroups:
+	}
+	if a.full && len(a.groups) < member.MaxMailGroups {
 		return []string{fmt.Sprintf("every mail group has reached %d million messages; give new accounts a new group: altmail cluster add-group", fullGroup/1_000_000)}
 	}
 	return nil
@@ -54,11 +54,15 @@ func (a *GrowthAdvice) ListWarnings() []string {
 // countGroups counts the groups, newest first, up to the first that is not full.
 func (a *GrowthAdvice) countGroups() error {
 	groups, err := a.listGroups()
-	now := a.now()
-	if err != nil || slices.Equal(groups, a.groups) && now.Sub(a.counted).Abs() < recountAfter {
+	if err != nil {
 		return err
 	}
-	limit, full := uint64(fullGroup), false
+	now := a.now()
+	if slices.Equal(groups, a.groups) && now.Sub(a.counted).Abs() < recountAfter {
+		return nil
+	}
+	full := false
+	limit := uint64(fullGroup)
 	if a.full {
 		limit -= limit / 10
 	}
@@ -67,7 +71,8 @@ func (a *GrowthAdvice) countGroups() error {
 		if err != nil {
 			return err
 		}
-		if full = messages >= limit; !full {
+		full = messages >= limit
+		if !full {
 			break
 		}
 	}

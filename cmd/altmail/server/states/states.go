@@ -31,7 +31,7 @@ var _ body.Liveness = (*Set)(nil)
 
 // New returns an empty Set.
 func New() *Set {
-return &Set{dir: new(directory.Machine), mail: map[cluster.GroupID]*state.Mail{}}
+	return &Set{dir: new(directory.Machine), mail: map[cluster.GroupID]*state.Mail{}}
 }
 
 // Hooks receive the effects of applied entries.

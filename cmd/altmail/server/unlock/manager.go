@@ -59,11 +59,15 @@ func (m *Manager) Describe() rekey.Local {
 	// Do not rely on the receipt file, which may be stale.
 	if now := m.source.Load(); now != nil {
 		l.Source = *now
-		l.Place = map[string]string{config.SourcePeers: config.PeersPlace, config.SourceFile: m.Config.Key.File}[*now]
+		l.Place = m.Config.Key.File
+		if l.Source == config.SourcePeers {
+			l.Place = config.PeersPlace
+		}
 	}
 	if l.Source == config.SourceFile {
 		// An error means that the file has been removed, which adds no risk.
-		l.Beside, _ = keyring.SameDevice(m.Config.Key.File, m.Config.DataDir)
+		same, err := keyring.SameDevice(m.Config.Key.File, m.Config.DataDir)
+		l.Beside = err == nil && same
 	}
 	l.Changed = upkeep.KeysChanged(m.Ring)
 	return l
@@ -92,13 +96,16 @@ func (m *Manager) RecordRelease(ctx context.Context, name string) {
 // listPeerAddrs lists where the other members are reached.
 func (m *Manager) listPeerAddrs() ([]string, error) {
 	nodes, err := m.Members.Nodes()
+	if err != nil {
+		return nil, err
+	}
 	var out []string
 	for _, other := range nodes {
 		if other.ID != m.Local.Identity().Node && !other.Leaving {
 			out = append(out, other.Address)
 		}
 	}
-	return out, err
+	return out, nil
 }
 
 // RefreshReceipt keeps the addresses in this node's receipt current, until ctx ends.
@@ -106,11 +113,7 @@ func (m *Manager) RefreshReceipt(ctx context.Context) {
 	t := time.NewTicker(time.Minute)
 	defer t.Stop()
 	for {
-		addrs, err := m.listPeerAddrs()
-		if err == nil {
-			err = escrow.Refresh(m.Config.DataDir, addrs)
-		}
-		if err != nil {
+		if err := m.updateReceipt(); err != nil {
 			m.Log.Error("could not update this node's unlock receipt", "err", err)
 		}
 		select {
@@ -119,6 +122,14 @@ func (m *Manager) RefreshReceipt(ctx context.Context) {
 		case <-t.C:
 		}
 	}
+}
+
+func (m *Manager) updateReceipt() error {
+	addrs, err := m.listPeerAddrs()
+	if err != nil {
+		return err
+	}
+	return escrow.Refresh(m.Config.DataDir, addrs)
 }
 
 // ChangeSource changes where this node's unlock key comes from.
@@ -155,17 +166,19 @@ func (m *Manager) moveToPeers(ctx context.Context, recipients []string) (*adminp
 	var key [keyring.KeySize]byte
 	defer clear(key[:])
 	err = m.changeEscrow(ctx, func(list []escrow.Deposit) ([]escrow.Deposit, error) {
-		h, ok := escrow.Of(list, id.Node)
-		if !ok || m.isInFile(h.Unlock) {
-			if key, err = keyring.NewUnlockKey(); err != nil {
+		// Keep an existing key, because the keyring may be sealed under it.
+		deposit, ok := escrow.Of(list, id.Node)
+		if !ok || m.isInFile(deposit.Unlock) {
+			var err error
+			key, err = keyring.NewUnlockKey()
+			if err != nil {
 				return nil, err
 			}
-			h = escrow.Deposit{Node: id.Node, Unlock: key[:], Created: time.Now().UnixMilli()}
+			deposit = escrow.Deposit{Node: id.Node, Unlock: key[:], Created: time.Now().UnixMilli()}
 		}
-		// Keep an existing key, because the keyring may be sealed under it.
-		key = [keyring.KeySize]byte(h.Unlock)
-		h.Guest = spki
-		return escrow.Put(list, h), nil
+		key = [keyring.KeySize]byte(deposit.Unlock)
+		deposit.Guest = spki
+		return escrow.Put(list, deposit), nil
 	})
 	if err != nil {
 		return nil, err
@@ -175,8 +188,8 @@ func (m *Manager) moveToPeers(ctx context.Context, recipients []string) (*adminp
 		return nil, err
 	}
 	ca := pki.Fingerprint(id.CA)
-	t := &escrow.Receipt{Node: id.Node, Cluster: id.Cluster, CA: hex.EncodeToString(ca[:]), Nodes: addrs, Key: pkcs8, Sealed: sealed}
-	if err := t.Write(m.Config.DataDir); err != nil {
+	receipt := &escrow.Receipt{Node: id.Node, Cluster: id.Cluster, CA: hex.EncodeToString(ca[:]), Nodes: addrs, Key: pkcs8, Sealed: sealed}
+	if err := receipt.Write(m.Config.DataDir); err != nil {
 		return nil, err
 	}
 	if err := m.resealKeyring(config.SourcePeers, keyring.KeySource(key)); err != nil {

@@ -48,14 +48,13 @@ type peerSource struct {
 func (peerSource) Method() keyring.Method { return keyring.MethodKey }
 
 func (s peerSource) UnlockKey(keyring.Params) (key [keyring.KeySize]byte, err error) {
-	t, err := escrow.ReadReceipt(s.dir)
-	if err == nil {
-		if key, err = t.Ask(s.ctx, dialGuest); err != nil {
-			err = fmt.Errorf("%w; if no other node is running, altmail key unlock --write FILE writes a key file for key.source = \"file\"", err)
-		}
-	}
+	receipt, err := escrow.ReadReceipt(s.dir)
 	if err != nil {
 		return key, fmt.Errorf("%w: %w", keyring.ErrKeySource, err)
+	}
+	key, err = receipt.Ask(s.ctx, dialGuest)
+	if err != nil {
+		return key, fmt.Errorf("%w: %w; if no other node is running, altmail key unlock --write FILE writes a key file for key.source = \"file\"", keyring.ErrKeySource, err)
 	}
 	return key, nil
 }
@@ -89,11 +88,11 @@ func (s WaitSource) UnlockKey(keyring.Params) (key [keyring.KeySize]byte, err er
 	fail := func(err error) ([keyring.KeySize]byte, error) {
 		return key, fmt.Errorf("%w: %w", keyring.ErrKeySource, err)
 	}
-	t, err := escrow.ReadReceipt(s.Config.DataDir)
+	receipt, err := escrow.ReadReceipt(s.Config.DataDir)
 	if err != nil {
 		return fail(err)
 	}
-	ca, err := t.Fingerprint()
+	ca, err := receipt.Fingerprint()
 	if err != nil {
 		return fail(err)
 	}
@@ -104,17 +103,19 @@ func (s WaitSource) UnlockKey(keyring.Params) (key [keyring.KeySize]byte, err er
 	defer stop()
 	tick := time.NewTicker(askEvery)
 	defer tick.Stop()
-	for said := false; ; {
-		if key, err = t.Ask(s.Context, dialGuest); err == nil {
+	logged := false
+	for {
+		key, err = receipt.Ask(s.Context, dialGuest)
+		if err == nil {
 			s.Log.Info("another member gave the unlock key")
 			return key, nil
 		}
-		if errors.Is(err, cluster.ErrNotMember) && member.WasRemoved(s.Context, t.Node, ca, t.Nodes...) {
+		if errors.Is(err, cluster.ErrNotMember) && member.WasRemoved(s.Context, receipt.Node, ca, receipt.Nodes...) {
 			return key, s.Removed
 		}
-		if !said {
+		if !logged {
 			s.Log.Warn("waiting for the unlock key from another member, or by altmail key unlock", "err", err)
-			said = true
+			logged = true
 		}
 		// Otherwise systemd would treat the wait as a hung start.
 		s.Notify("STATUS=waiting for the unlock key\nEXTEND_TIMEOUT_USEC=60000000")
@@ -139,52 +140,62 @@ func (s WaitSource) listen() (given <-chan [keyring.KeySize]byte, stop func(), e
 	if err != nil {
 		return nil, nil, err
 	}
-	ch := make(chan [keyring.KeySize]byte, 1)
+	keys := make(chan [keyring.KeySize]byte, 1)
 	mux := http.NewServeMux()
-	mux.HandleFunc("POST "+Path, func(w http.ResponseWriter, r *http.Request) {
-		b, err := io.ReadAll(io.LimitReader(r.Body, keyring.KeySize+1))
-		defer clear(b)
-		if err != nil || len(b) != keyring.KeySize {
-			http.Error(w, "not an unlock key", http.StatusBadRequest)
-			return
-		}
-		key := [keyring.KeySize]byte(b)
-		ring, err := keyring.Open(s.Config.KeyringPath(), keyring.KeySource(key))
-		if err != nil {
-			http.Error(w, err.Error(), http.StatusForbidden)
-			return
-		}
-		ring.Close()
-		select {
-		case ch <- key:
-		default: // a key was already received
-		}
-		w.WriteHeader(http.StatusNoContent)
-	})
-	waits := errors.New("the node waits for its unlock key: start another node, or run altmail key unlock")
-	rpc := connect.NewErrorWriter()
-	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		if !rpc.IsSupported(r) {
-			http.Error(w, waits.Error(), http.StatusServiceUnavailable)
-		} else if err := rpc.Write(w, r, connect.NewError(connect.CodeUnavailable, waits)); err != nil {
-			s.Log.Warn("the operator's socket", "err", err)
-		}
-	})
+	mux.HandleFunc("POST "+Path, func(w http.ResponseWriter, r *http.Request) { s.receiveKey(w, r, keys) })
+	mux.HandleFunc("/", s.refuseCall)
 	srv := admin.NewHTTPServer(mux, false)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			s.Log.Error("the operator's socket", "err", err)
+			s.Log.Error("could not serve the admin socket", "err", err)
 		}
 	}()
-	return ch, func() {
+	stop = func() {
 		// The client that sent the key is still waiting for the response.
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
 		if err := srv.Shutdown(ctx); err != nil {
-			s.Log.Warn("the operator's socket", "err", err)
+			s.Log.Warn("could not close the admin socket", "err", err)
 		}
 		<-done
-	}, nil
+	}
+	return keys, stop, nil
+}
+
+// receiveKey sends the key in a request to keys, if it opens the keyring.
+func (s WaitSource) receiveKey(w http.ResponseWriter, r *http.Request, keys chan<- [keyring.KeySize]byte) {
+	b, err := io.ReadAll(io.LimitReader(r.Body, keyring.KeySize+1))
+	defer clear(b)
+	if err != nil || len(b) != keyring.KeySize {
+		http.Error(w, "not an unlock key", http.StatusBadRequest)
+		return
+	}
+	key := [keyring.KeySize]byte(b)
+	ring, err := keyring.Open(s.Config.KeyringPath(), keyring.KeySource(key))
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusForbidden)
+		return
+	}
+	ring.Close()
+	select {
+	case keys <- key:
+	default: // a key was already received
+	}
+	w.WriteHeader(http.StatusNoContent)
+}
+
+var errWaiting = errors.New("the node waits for its unlock key: start another node, or run altmail key unlock")
+
+// refuseCall answers any other request with errWaiting, in the protocol of the request.
+func (s WaitSource) refuseCall(w http.ResponseWriter, r *http.Request) {
+	rpc := connect.NewErrorWriter()
+	if !rpc.IsSupported(r) {
+		http.Error(w, errWaiting.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	if err := rpc.Write(w, r, connect.NewError(connect.CodeUnavailable, errWaiting)); err != nil {
+		s.Log.Warn("could not answer a call on the admin socket", "err", err)
+	}
 }

@@ -2,7 +2,6 @@ package upkeep
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/server/states"
@@ -22,7 +21,8 @@ func (r *Runner) Check(ctx context.Context, req *adminpb.CheckRequest) (*adminpb
 	var repaired []string
 	if req.Repair {
 		var err error
-		if repaired, err = r.scrubAll(ctx); err != nil {
+		repaired, err = r.scrubAll(ctx)
+		if err != nil {
 			return nil, err
 		}
 		if err := r.awaitHealing(ctx); err != nil {
@@ -33,13 +33,13 @@ func (r *Runner) Check(ctx context.Context, req *adminpb.CheckRequest) (*adminpb
 		return nil, err
 	}
 	out, err := r.States.Check(ctx, &states.BodyCheck{Bodies: r.Bodies, Live: r.States, Read: req.Bodies, Wait: true})
-	if err == nil {
-		err = r.States.CountOffloaded(r.Ring, out)
-	}
-	if err == nil {
-		err = r.States.CheckIndex(ctx, r.Search, r.Ring, r.Mail, req.Bodies, out)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := r.States.CountOffloaded(r.Ring, out); err != nil {
+		return nil, err
+	}
+	if err := r.States.CheckIndex(ctx, r.Search, r.Ring, r.Mail, req.Bodies, out); err != nil {
 		return nil, err
 	}
 	out.Repaired = repaired
@@ -52,17 +52,9 @@ const healPatience = time.Minute
 // awaitHealing waits until all bodies known to be missing have been fetched. The check
 // reports those that do not arrive.
 func (r *Runner) awaitHealing(ctx context.Context) error {
-	wctx, cancel := context.WithTimeout(ctx, healPatience)
-	defer cancel()
-	t := time.NewTicker(50 * time.Millisecond)
-	defer t.Stop()
-	for r.Bodies.Stats().Missing > 0 {
-		select {
-		case <-t.C:
-		case <-wctx.Done():
-			if errors.Is(wctx.Err(), context.DeadlineExceeded) && ctx.Err() == nil {
-				return nil
-			}
+	deadline := time.Now().Add(healPatience)
+	for r.Bodies.Stats().Missing > 0 && time.Now().Before(deadline) {
+		if !Sleep(ctx, 50*time.Millisecond) {
 			return ctx.Err()
 		}
 	}

@@ -2,7 +2,9 @@ package upkeep
 
 import (
 	"errors"
+	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -39,49 +41,58 @@ func MarkDamage(cfg *config.Config, die func(error)) func(error) {
 // from other nodes. A node without peers keeps its damaged state and does not start.
 func OpenState(fs vfs.FS, cfg *config.Config, ring *keyring.Ring, id member.Identity, o machine.Options, found func()) (*machine.DB, error) {
 	o.VerifyUpTo = verifyAtStart
-	open := func() (*machine.DB, error) {
-		return machine.Open(cryptfs.New(fs, ring.Files()), cfg.StateDir(), o)
-	}
+	files := cryptfs.New(fs, ring.Files())
 	_, err := os.Stat(suspectFile(cfg))
-	switch {
-	case errors.Is(err, os.ErrNotExist):
-		begun := time.Now()
-		db, err := open()
-		if err == nil && db.Verified() {
-			o.Logger.Info("verified the state", "took", time.Since(begun).Round(time.Millisecond))
-		}
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	isSuspect := err == nil
+	if !isSuspect {
+		db, err := openVerified(files, cfg, o)
 		if err == nil || !machine.IsDamage(err) {
 			return db, err
 		}
 		o.Logger.Error("the state is damaged", "err", err)
-	case err != nil:
-		return nil, err
 	}
-	others := 0
-	for _, p := range id.Peers {
-		if p.ID != id.Node {
-			others++
-		}
-	}
-	if others == 0 {
+	hasOthers := slices.ContainsFunc(id.Peers, func(p member.Node) bool { return p.ID != id.Node })
+	if !hasOthers {
 		return nil, exit.Errorf(exit.Failed, "the state in %s is damaged, and there is no other node to fetch it from: run altmail backup restore with an empty data directory, or see \"Damaged disks\" in the runbook", cfg.StateDir())
 	}
 	o.Logger.Error("the state is damaged; moving it aside and fetching a copy from another node; check this disk", "dir", cfg.DamagedStateDir())
 	found()
-	// If a state was already moved aside, its replacement may be incomplete. Keep the
-	// older one.
-	if _, err := os.Stat(cfg.DamagedStateDir()); err == nil {
-		if err := os.RemoveAll(cfg.StateDir()); err != nil {
-			return nil, err
-		}
-	} else if err := os.Rename(cfg.StateDir(), cfg.DamagedStateDir()); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := moveStateAside(cfg); err != nil {
+		return nil, fmt.Errorf("move the damaged state aside: %w", err)
+	}
+	return machine.Open(files, cfg.StateDir(), o)
+}
+
+// openVerified opens the state, and logs how long that took if all of it was read.
+func openVerified(files vfs.FS, cfg *config.Config, o machine.Options) (*machine.DB, error) {
+	begun := time.Now()
+	db, err := machine.Open(files, cfg.StateDir(), o)
+	if err != nil {
 		return nil, err
+	}
+	if db.Verified() {
+		o.Logger.Info("verified the state", "took", time.Since(begun).Round(time.Millisecond))
+	}
+	return db, nil
+}
+
+// moveStateAside durably frees the place of the state, and removes its mark.
+func moveStateAside(cfg *config.Config) error {
+	if _, err := os.Stat(cfg.DamagedStateDir()); err == nil {
+		// A state was already moved aside, and its replacement may be incomplete. Keep the older one.
+		if err := os.RemoveAll(cfg.StateDir()); err != nil {
+			return err
+		}
+	}
+	// Either may be gone already.
+	if err := os.Rename(cfg.StateDir(), cfg.DamagedStateDir()); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
 	}
 	if err := os.Remove(suspectFile(cfg)); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, err
+		return err
 	}
-	if err := disk.SyncDir(disk.Private, cfg.DataDir); err != nil {
-		return nil, err
-	}
-	return open()
+	return disk.SyncDir(disk.Private, cfg.DataDir)
 }

@@ -70,6 +70,7 @@ func (r *Runner) eraseLogs(ctx context.Context) error {
 		return err
 	}
 	// What was moved aside as damaged must be erased too.
+	// Each of the three is tried, also if another fails.
 	return errors.Join(r.Journal.Renew(), node.ForgetDamaged(r.Config.DataDir), os.RemoveAll(r.Config.DamagedStateDir()))
 }
 
@@ -78,10 +79,11 @@ func (r *Runner) eraseFiles(ctx context.Context) error {
 		return err
 	}
 	begun := r.Now()
-	if err := rotateFiles(ctx, r.Ring, r.filesSince(), []rewritten{
+	files := []rewritten{
 		{r.Config.StateDir(), r.DB.Compact},
 		{r.Config.SearchDir(), func(ctx context.Context) error { return renewIndex(ctx, r.Ring, r.Search) }},
-	}); err != nil {
+	}
+	if err := rotateFiles(ctx, r.Ring, r.filesSince(), files); err != nil {
 		return err
 	}
 	r.Log.Info("file key changed, state and search index rewritten", "took", r.Now().Sub(begun))

@@ -138,10 +138,12 @@ func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, 
 	state, _ := factTime(r.Ring, filesFact)
 	search := r.searchSince()
 	if look {
-		if state, err = lookAt(r.Config.StateDir(), files, state); err != nil {
+		state, err = inspectFiles(r.Config.StateDir(), files, state)
+		if err != nil {
 			return nil, err
 		}
-		if search, err = lookAt(r.Config.SearchDir(), files, search); err != nil {
+		search, err = inspectFiles(r.Config.SearchDir(), files, search)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -181,8 +183,12 @@ func (r *Runner) findRowsSince(look bool) (time.Time, error) {
 	if !look {
 		return since, nil
 	}
-	if what, err := r.findDeadRows(); err != nil || what == "" {
+	what, err := r.findDeadRows()
+	if err != nil {
 		return time.Time{}, err
+	}
+	if what == "" {
+		return time.Time{}, nil
 	}
 	return since, nil
 }
@@ -197,9 +203,10 @@ func oldestKey(since map[keyring.Epoch]time.Time, held []keyring.Epoch) (oldest 
 	return oldest
 }
 
-// lookAt inspects the files of a directory. A file under a key older than the last two
+// inspectFiles returns noted, or an earlier time if the keys of the files in a directory show one.
+// A file under a key older than the last two
 // has missed a rewrite.
-func lookAt(dir string, since map[keyring.Epoch]time.Time, noted time.Time) (time.Time, error) {
+func inspectFiles(dir string, since map[keyring.Epoch]time.Time, noted time.Time) (time.Time, error) {
 	epochs, err := cryptfs.EpochsInUse(vfs.Default, dir)
 	if err != nil {
 		return noted, err
@@ -209,7 +216,9 @@ func lookAt(dir string, since map[keyring.Epoch]time.Time, noted time.Time) (tim
 		newest = max(newest, e)
 	}
 	for e := range epochs {
-		if at, ok := since[keyring.Epoch(e)]; ok && keyring.Epoch(e)+1 < newest && at.Before(noted) {
+		missedRewrite := keyring.Epoch(e)+1 < newest
+		at, ok := since[keyring.Epoch(e)]
+		if ok && missedRewrite && at.Before(noted) {
 			noted = at
 		}
 	}
@@ -219,9 +228,10 @@ func lookAt(dir string, since map[keyring.Epoch]time.Time, noted time.Time) (tim
 // KeysChanged returns the Unix time by which both the log key and the file key had
 // last been rotated, or 0 if that is not recorded.
 func KeysChanged(ring *keyring.Ring) int64 {
-	logs, ok := factTime(ring, journalFact)
-	if files, both := factTime(ring, filesFact); ok && both {
-		return min(logs.Unix(), files.Unix())
+	logs, hasLogs := factTime(ring, journalFact)
+	files, hasFiles := factTime(ring, filesFact)
+	if !hasLogs || !hasFiles {
+		return 0
 	}
-	return 0
+	return min(logs.Unix(), files.Unix())
 }

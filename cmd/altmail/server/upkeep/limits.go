@@ -62,7 +62,9 @@ func (l *limits) timeTask(fact string, do func() error) error {
 	err := do()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if took := time.Since(l.begun[fact]); err == nil || took > l.took[fact] {
+	// A run that failed shows only how long the task takes at least.
+	took := time.Since(l.begun[fact])
+	if err == nil || took > l.took[fact] {
 		l.took[fact] = took
 	}
 	delete(l.begun, fact)
@@ -82,17 +84,22 @@ func (l *limits) measureTask(fact string) time.Duration {
 // updateWarnings warns of each limit of which three quarters are used. The lines have no
 // changing figures, because every new line is mailed.
 func (l *limits) updateWarnings(u usage) {
-	isSlow := func(took, limit time.Duration) bool { return min(took, u.uptime) > minSlow && took > limit/4*3 }
+	isSlow := func(took, limit time.Duration) bool {
+		return min(took, u.uptime) > minSlow && took > limit/4*3
+	}
 	const remedy = "; use a faster disk, or raise store.erase_within (altmail config set)"
 	var out []string
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// Reclaim begins at half of erase_within and plans for another quarter.
-	if l.bodies.holdWarning(u, isSlow(u.bodies-u.within/2, u.within/2)) {
+	bodiesLate := isSlow(u.bodies-u.within/2, u.within/2)
+	if l.bodies.holdWarning(u, bodiesLate) {
 		out = append(out, "it may not erase deleted messages in time (altmail check --erased). If its log has no reclaim error, its disk is too slow"+remedy)
 	}
 	// A rewrite must end before the next is due. The search index has two such periods.
-	if l.search.holdWarning(u, isSlow(u.search, 2*u.within/fileParts)) || isSlow(u.files, u.within/fileParts) {
+	filesLate := isSlow(u.files, u.within/fileParts)
+	searchLate := isSlow(u.search, 2*u.within/fileParts)
+	if l.search.holdWarning(u, searchLate) || filesLate {
 		out = append(out, "it may not erase deleted mail from its state and search index in time (altmail check --erased)"+remedy)
 	}
 	if isSlow(u.scrub, body.ScrubEvery) {
@@ -101,7 +108,11 @@ func (l *limits) updateWarnings(u usage) {
 	// Twice the table leaves room for the Bloom filters and the garbage collector. The
 	// warning ends only well below its threshold.
 	need := 2*u.table + u.cache
-	l.lowRAM = u.ram > 0 && (need > u.ram/4*3 || l.lowRAM && need > u.ram/3*2)
+	threshold := u.ram / 4 * 3
+	if l.lowRAM {
+		threshold = u.ram / 3 * 2
+	}
+	l.lowRAM = u.ram > 0 && need > threshold
 	if l.lowRAM {
 		out = append(out, fmt.Sprintf("its table of messages and store.cache need most of its %d MiB of memory; add memory, lower store.cache in its file, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)", u.ram>>20))
 	}
@@ -110,7 +121,8 @@ func (l *limits) updateWarnings(u usage) {
 
 // watchLimits updates the warnings once a minute.
 func (r *Runner) watchLimits(ctx context.Context) {
-	for started := time.Now(); Sleep(ctx, time.Minute); {
+	started := time.Now()
+	for Sleep(ctx, time.Minute) {
 		st := r.Bodies.Stats()
 		u := usage{
 			within: r.EraseWithin(), uptime: time.Since(started), bodies: st.OldestDead, search: time.Since(started),

@@ -22,19 +22,32 @@ func measureMemory() uint64 {
 // applyCgroupLimit lowers ram to the limits of the process's cgroup (version 2) and its parents.
 func applyCgroupLimit(root fs.FS, ram uint64) uint64 {
 	groups, err := fs.ReadFile(root, "proc/self/cgroup")
-	_, dir, ok := strings.Cut(string(groups), "0::/")
-	if err != nil || !ok {
+	if err != nil {
 		return ram
 	}
-	for dir, _, _ = strings.Cut(dir, "\n"); ; dir = path.Dir(dir) {
-		// A cgroup without a limit has no such file, or "max" in it.
-		if b, err := fs.ReadFile(root, path.Join("sys/fs/cgroup", dir, "memory.max")); err == nil {
-			if limit, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64); err == nil {
-				ram = min(ram, limit)
-			}
+	_, rest, ok := strings.Cut(string(groups), "0::/")
+	if !ok {
+		return ram
+	}
+	dir, _, _ := strings.Cut(rest, "\n")
+	for {
+		if limit, ok := readMemoryLimit(root, dir); ok {
+			ram = min(ram, limit)
 		}
-		if dir == path.Dir(dir) {
+		parent := path.Dir(dir)
+		if parent == dir {
 			return ram
 		}
+		dir = parent
 	}
+}
+
+// readMemoryLimit returns the limit of a cgroup. One without a limit has no such file, or "max" in it.
+func readMemoryLimit(root fs.FS, cgroup string) (uint64, bool) {
+	b, err := fs.ReadFile(root, path.Join("sys/fs/cgroup", cgroup, "memory.max"))
+	if err != nil {
+		return 0, false
+	}
+	limit, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64)
+	return limit, err == nil
 }

@@ -24,17 +24,23 @@ const (
 
 // scrubWeekly rereads all data on this node's disk once a week and repairs damage.
 func (r *Runner) scrubWeekly(ctx context.Context) {
-	r.runEvery(ctx, scrubFact, func() time.Duration { return body.ScrubEvery }, "could not finish verifying the disk", func(ctx context.Context) error {
-		begun, rest := time.Now(), newThrottle(ctx)
-		err := r.resumeScrub(ctx, r.listGroups(), func(g cluster.GroupID, after uint32, finished func(uint32)) error {
-			_, err := r.scrubGroup(ctx, g, rest, after, finished)
-			return err
-		})
-		if err == nil {
-			r.Log.Info("finished verifying the disk", "took", time.Since(begun).Round(time.Second))
-		}
+	weekly := func() time.Duration { return body.ScrubEvery }
+	r.runEvery(ctx, scrubFact, weekly, "could not finish verifying the disk", r.scrubSlowly)
+}
+
+// scrubSlowly completes one scrub, with pauses for the other work.
+func (r *Runner) scrubSlowly(ctx context.Context) error {
+	begun := time.Now()
+	rest := newThrottle(ctx)
+	err := r.resumeScrub(ctx, r.listGroups(), func(g cluster.GroupID, after uint32, finished func(uint32)) error {
+		_, err := r.scrubGroup(ctx, g, rest, after, finished)
 		return err
 	})
+	if err != nil {
+		return err
+	}
+	r.Log.Info("finished verifying the disk", "took", time.Since(begun).Round(time.Second))
+	return nil
 }
 
 // newThrottle returns a function that pauses its caller, so that it works a fifth of the
@@ -50,36 +56,58 @@ func newThrottle(ctx context.Context) func() {
 // resumeScrub calls scrub for the ascending groups, from the position at which the last run
 // was interrupted. A group that fails does not keep the others from being verified.
 func (r *Runner) resumeScrub(ctx context.Context, groups []cluster.GroupID, scrub func(g cluster.GroupID, after uint32, finished func(segment uint32)) error) error {
-	var group, segment uint32
-	if b, _ := r.Ring.Get(positionFact); len(b) == 8 {
-		group, segment = binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:])
-	}
-	saved := time.Now()
-	save := func() {
-		saved = time.Now()
-		if err := r.Ring.Put(positionFact, binary.BigEndian.AppendUint64(nil, uint64(group)<<32|uint64(segment))); err != nil {
-			r.Log.Warn("could not save how much of the disk is verified", "err", err)
-		}
-	}
-	advance := func(g, finished uint32) {
-		if group, segment = g, finished; time.Since(saved) >= savePositionEvery {
-			save()
-		}
-	}
+	at := r.loadScrubPosition()
 	var errs error
 	for _, g := range groups {
-		if uint32(g) < group {
+		if g < at.group {
 			continue
-		} else if uint32(g) > group {
-			advance(uint32(g), 0)
 		}
-		err := scrub(g, segment, func(finished uint32) { advance(group, finished) })
-		if errs = errors.Join(errs, err); err != nil && (ctx.Err() != nil || errors.Is(err, cluster.ErrStopped)) {
-			save()
+		if g > at.group {
+			at.advance(g, 0)
+		}
+		err := scrub(g, at.segment, func(finished uint32) { at.advance(g, finished) })
+		errs = errors.Join(errs, err)
+		stopping := ctx.Err() != nil || errors.Is(err, cluster.ErrStopped)
+		if err != nil && stopping {
+			at.save()
 			return errs
 		}
 	}
 	return errors.Join(errs, r.Ring.Put(positionFact, nil))
+}
+
+// scrubPosition is how far a scrub has come: its group, and the last verified segment of that.
+type scrubPosition struct {
+	runner  *Runner
+	group   cluster.GroupID
+	segment uint32
+	saved   time.Time
+}
+
+func (r *Runner) loadScrubPosition() *scrubPosition {
+	p := &scrubPosition{runner: r, saved: time.Now()}
+	if b, ok := r.Ring.Get(positionFact); ok && len(b) == 8 {
+		p.group = cluster.GroupID(binary.BigEndian.Uint32(b))
+		p.segment = binary.BigEndian.Uint32(b[4:])
+	}
+	return p
+}
+
+// advance moves the position, and saves it if that is due.
+func (p *scrubPosition) advance(g cluster.GroupID, segment uint32) {
+	p.group, p.segment = g, segment
+	if time.Since(p.saved) >= savePositionEvery {
+		p.save()
+	}
+}
+
+func (p *scrubPosition) save() {
+	p.saved = time.Now()
+	b := binary.BigEndian.AppendUint32(nil, uint32(p.group))
+	b = binary.BigEndian.AppendUint32(b, p.segment)
+	if err := p.runner.Ring.Put(positionFact, b); err != nil {
+		p.runner.Log.Warn("could not save how much of the disk is verified", "err", err)
+	}
 }
 
 func (r *Runner) listGroups() (groups []cluster.GroupID) {
@@ -93,7 +121,8 @@ func (r *Runner) listGroups() (groups []cluster.GroupID) {
 func (r *Runner) scrubAll(ctx context.Context) (found []string, err error) {
 	for _, g := range r.listGroups() {
 		more, err := r.scrubGroup(ctx, g, func() {}, 0, func(uint32) {})
-		if found = append(found, more...); err != nil {
+		found = append(found, more...)
+		if err != nil {
 			return found, err
 		}
 	}
@@ -129,10 +158,11 @@ func (r *Runner) verifyLater(ctx context.Context) {
 		return
 	}
 	begun := time.Now()
-	switch err := r.DB.Verify(ctx, newThrottle(ctx)); {
+	err := r.DB.Verify(ctx, newThrottle(ctx))
+	switch {
 	case err == nil:
 		r.Log.Info("verified the state", "took", time.Since(begun).Round(time.Millisecond))
-	case ctx.Err() != nil:
+	case ctx.Err() != nil: // the node stops
 	case machine.IsDamage(err):
 		r.DB.Fail(err)
 	default:

@@ -69,37 +69,54 @@ func (r *Runner) Run(ctx context.Context) {
 	wg.Wait()
 }
 
-// runEvery runs a task periodically and keeps its schedule across restarts.
+// runEvery runs a task periodically and keeps its schedule across restarts, in the keyring entry
+// fact. It logs the message failed with an error of the task.
 func (r *Runner) runEvery(ctx context.Context, fact string, period func() time.Duration, failed string, do func(context.Context) error) {
-	for {
-		now := r.Now()
-		var waited time.Duration
-		if at, ok := factTime(r.Ring, fact); ok {
-			waited = max(now.Sub(at), 0) // the clock may have been ahead then
-		} else if err := putTime(r.Ring, fact, now); err != nil { // the first period begins now
-			r.Log.Error("could not save the time of the last run", "what", fact, "err", err)
+	for r.awaitTurn(ctx, fact, period) {
+		err := r.runTask(ctx, fact, do)
+		if err == nil || ctx.Err() != nil {
+			continue
 		}
-		// The period may change meanwhile.
-		for first := true; first || waited < period(); first = false {
-			step := min(max(period()-waited, time.Second), 10*time.Second)
-			if !Sleep(ctx, step) {
-				return
-			}
-			waited += step
-		}
-		begun := r.Now()
-		err := r.limits.timeTask(fact, func() error { return do(ctx) })
-		if err == nil {
-			err = putTime(r.Ring, fact, begun)
-		}
-		if err != nil && ctx.Err() == nil {
-			r.Log.Error(failed, "err", err)
-			// Retry after a pause, without waiting a full period.
-			if !Sleep(ctx, min(period(), time.Hour)) {
-				return
-			}
+		r.Log.Error(failed, "err", err)
+		// Retry after a pause, without waiting a full period.
+		if !Sleep(ctx, min(period(), time.Hour)) {
+			return
 		}
 	}
+}
+
+// awaitTurn waits until a period has passed since a task's last successful run, and at least for a
+// second. It returns false if ctx ends first.
+func (r *Runner) awaitTurn(ctx context.Context, fact string, period func() time.Duration) bool {
+	now := r.Now()
+	last, ok := factTime(r.Ring, fact)
+	if !ok { // the first period begins now
+		last = now
+		if err := putTime(r.Ring, fact, now); err != nil {
+			r.Log.Error("could not save the time of the last run", "what", fact, "err", err)
+		}
+	}
+	waited := max(now.Sub(last), 0) // the clock may have been ahead then
+	// The steps are short, because the period may change meanwhile.
+	for {
+		step := min(max(period()-waited, time.Second), 10*time.Second)
+		if !Sleep(ctx, step) {
+			return false
+		}
+		waited += step
+		if waited >= period() {
+			return true
+		}
+	}
+}
+
+// runTask runs a task once. If it succeeds, it saves when the task began.
+func (r *Runner) runTask(ctx context.Context, fact string, do func(context.Context) error) error {
+	begun := r.Now()
+	if err := r.limits.timeTask(fact, func() error { return do(ctx) }); err != nil {
+		return err
+	}
+	return putTime(r.Ring, fact, begun)
 }
 
 // Sleep waits for d. It returns false if ctx ends first.
