@@ -74,25 +74,15 @@ func (d *Damage) HandleAlarm(a group.Alarm) {
 
 // recordFindings writes findings and repairs to the audit log as soon as the cluster
 // accepts them.
-func (d *Damage) recordFindings(ctx context.Context, log *audit.Log) {
+func (d *Damage) recordFindings(ctx context.Context, write func(context.Context, audit.Event) error) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-d.wake:
 		}
-		d.mu.Lock()
-		todo := d.todo
-		d.todo = map[finding]struct{}{}
-		d.mu.Unlock()
-		for f := range todo {
-			for {
-				ctx, cancel := context.WithTimeout(ctx, time.Minute)
-				err := log.Write(ctx, audit.Event{Verb: "node damage", Object: "group " + f.group.String(), Detail: string(f.kind), Outcome: audit.Done})
-				cancel()
-				if err == nil {
-					break
-				}
+		for f := range d.takeFindings() {
+			for f.record(ctx, write) != nil {
 				if !Sleep(ctx, time.Second) {
 					return
 				}
@@ -102,6 +92,21 @@ func (d *Damage) recordFindings(ctx context.Context, log *audit.Log) {
 			return
 		}
 	}
+}
+
+func (d *Damage) takeFindings() map[finding]struct{} {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	todo := d.todo
+	d.todo = map[finding]struct{}{}
+	return todo
+}
+
+// record tries once to write a finding to the audit log.
+func (f finding) record(ctx context.Context, write func(context.Context, audit.Event) error) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	return write(ctx, audit.Event{Verb: "node damage", Object: "group " + f.group.String(), Detail: string(f.kind), Outcome: audit.Done})
 }
 
 // HandleHeal counts a damaged body or, with done, its repair.

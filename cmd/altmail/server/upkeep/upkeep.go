@@ -65,7 +65,7 @@ func (r *Runner) Run(ctx context.Context) {
 	wg.Go(func() { r.verifyLater(ctx) })
 	wg.Go(func() { r.watchLimits(ctx) })
 	wg.Go(func() { r.scrubWeekly(ctx) })
-	wg.Go(func() { r.Damage.recordFindings(ctx, r.Audit) })
+	wg.Go(func() { r.Damage.recordFindings(ctx, r.Audit.Write) })
 	wg.Wait()
 }
 
