@@ -138,14 +138,22 @@ func (n *Node) newAdminAPI() *admin.Server {
 	})
 }
 
-// awaitNewCluster waits a few seconds for a new cluster's mail groups,
-// so that the operator's first command works.
+// awaitNewCluster waits a few seconds for a new cluster to work, so that the operator's first
+// command does.
 func (n *Node) awaitNewCluster(mailGroups int) {
-	for range 250 {
-		if len(n.node.Mail()) >= mailGroups || !upkeep.Sleep(n.ctx, 20*time.Millisecond) {
+	ctx, cancel := context.WithTimeout(n.ctx, 5*time.Second)
+	defer cancel()
+	for !n.isFounded(ctx, mailGroups) {
+		if !upkeep.Sleep(ctx, 20*time.Millisecond) {
 			return
 		}
 	}
+}
+
+// isFounded reports whether the directory has its first rows, and all groups run and have a leader.
+func (n *Node) isFounded(ctx context.Context, mailGroups int) bool {
+	isSeeded := n.local.Identity().Seed == nil
+	return isSeeded && len(n.node.Mail()) >= mailGroups && n.probeLeaders(ctx) == nil
 }
 
 // Stop ends everything in order: clients, leadership, membership, groups,
