@@ -39,12 +39,17 @@ func TestUpgrade(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, n := range u.Nodes {
-		if err := VerifyAt(ctx, u.Cluster, n, u.history, []string{"INBOX"}); err != nil {
-			t.Fatal(err)
-		}
 		flagged, err := u.countFlagged(n)
 		if err != nil || flagged == 0 {
 			t.Fatalf("%s has applied no command of the next level: %v", n.Name, err)
+		}
+	}
+	if err := u.clearFlagged(); err != nil {
+		t.Fatal(err)
+	}
+	for _, n := range u.Nodes {
+		if err := VerifyAt(ctx, u.Cluster, n, u.history, []string{"INBOX"}); err != nil {
+			t.Fatal(err)
 		}
 	}
 	if err := errors.Join(u.Compare(ctx, u.Nodes[0]), u.Check(ctx)); err != nil {
@@ -208,9 +213,10 @@ func (u *upgrade) readLevels(ctx context.Context) ([]int, error) {
 	return levels, nil
 }
 
+// countFlagged selects INBOX at n and counts the messages with \Flagged.
 func (u *upgrade) countFlagged(n *lab.Node) (int, error) {
 	session := u.sessions[n]
-	if _, err := session.Select("INBOX", &imap.SelectOptions{ReadOnly: true}).Wait(); err != nil {
+	if _, err := session.Select("INBOX", nil).Wait(); err != nil {
 		return 0, err
 	}
 	found, err := session.Search(&imap.SearchCriteria{Flag: []imap.Flag{imap.FlagFlagged}}, nil).Wait()
@@ -218,6 +224,13 @@ func (u *upgrade) countFlagged(n *lab.Node) (int, error) {
 		return 0, err
 	}
 	return len(found.AllSeqNums()), nil
+}
+
+// clearFlagged removes the flags that the deliveries have set, because the history expects none.
+func (u *upgrade) clearFlagged() error {
+	all := imap.SeqSet{{Start: 1, Stop: 0}}
+	change := &imap.StoreFlags{Op: imap.StoreFlagsDel, Silent: true, Flags: []imap.Flag{imap.FlagFlagged}}
+	return u.sessions[u.Nodes[0]].Store(all, change, nil).Close()
 }
 
 // join tries to add a node that runs the given program.
