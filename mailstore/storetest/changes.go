@@ -4,15 +4,31 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
+	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/commit"
 )
 
-// RemoveAddress takes an address from an account, and does not hold it.
+// RemoveAddress takes an address from an account, and does not hold it. It proposes the command
+// without a read index, so a hook of Group.OnRead can call it.
 func (s *Stack) RemoveAddress(id mailstore.AccountID, address string) error {
-	return s.Commit.ChangeAccount(s.t.Context(), id, func(c *commit.AccountChange) error {
-		c.Remove = address
-		return nil
-	})
+	_, hash, err := s.Lookup.HashAddress(address)
+	if err != nil {
+		return err
+	}
+	change := &commandpb.ChangeAccount{Id: uint64(id), Remove: hash[:]}
+	b, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: change}})
+	if err != nil {
+		return err
+	}
+	out, err := s.groups[cluster.Directory].Propose(s.t.Context(), cluster.Proposal{Op: commit.NewOp(), First: s.dir.Time(), Command: b})
+	if err != nil {
+		return err
+	}
+	res, err := command.DecodeResult(out.Value)
+	if err != nil {
+		return err
+	}
+	return command.Err(res.Code)
 }
 
 // CountChanges returns how many changes a proposal holds, not counting marks of \Recent. It
