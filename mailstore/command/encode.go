@@ -23,10 +23,10 @@ var (
 // the golden bytes in testdata pin that.
 var marshal = proto.MarshalOptions{Deterministic: true}
 
-// Encode sets c.Level to the level that c needs, validates c and returns its bytes.
+// Encode raises c.Level to the level that c needs, validates c and returns its bytes.
 func Encode(c *commandpb.Command) ([]byte, error) {
 	if c != nil {
-		c.Level = requiredLevel(c)
+		c.Level = max(c.Level, requiredLevel(c))
 	}
 	if err := Validate(c); err != nil {
 		return nil, err
