@@ -95,6 +95,10 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 	if o.Pause <= 0 {
 		o.Pause = 2 * time.Second
 	}
+	// The nodes that filled such a repository would refuse the connection, which hides the cause.
+	if err := repo.CheckFormat(ctx, o.Storage); err != nil {
+		return nil, err
+	}
 	p := &puller{o: o, lacked: map[string]int{}}
 	for _, a := range o.Nodes {
 		p.nodes = append(p.nodes, newNode(a, o.Dial, p.trackConn))

@@ -310,6 +310,16 @@ type config struct {
 	Cluster string `json:"cluster"` // the part of the cluster's id that a restore keeps
 }
 
+// CheckFormat returns mailstore.ErrFormat if st holds a repository of another format. It leaves
+// other errors to Open and NewWriter.
+func CheckFormat(ctx context.Context, st Storage) error {
+	_, err := readConfig(ctx, st)
+	if errors.Is(err, mailstore.ErrFormat) {
+		return err
+	}
+	return nil
+}
+
 // readConfig reads the file "repo" and checks the repository's format. It writes nothing.
 func readConfig(ctx context.Context, st Storage) (config, error) {
 	b, err := st.Read(ctx, configName, 0, -1)
