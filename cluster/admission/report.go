@@ -54,7 +54,7 @@ func (g *Gate) reportLimit(l Limit, client netip.Addr) {
 	now := time.Now()
 	g.reports.mu.Lock()
 	r := &g.reports.limits[l]
-	r.count = r.count + 1
+	r.count++
 	r.last = now
 	r.client = client
 	isDue := now.Sub(r.logged) >= logEvery

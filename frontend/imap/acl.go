@@ -75,7 +75,9 @@ func (c *call) setACL(name, identifier string, mode commit.Mode, rights mailstor
 	}
 	if who == f.owner.ID() {
 		// The owner has all rights, and keeps them (LISTRIGHTS says so).
-		if mode == commit.Add || (mode == commit.Remove && rights == 0) || (rights == mailstore.AllRights && mode == commit.Set) {
+		removesNone := mode == commit.Remove && rights == 0
+		setsAll := mode == commit.Set && rights == mailstore.AllRights
+		if mode == commit.Add || removesNone || setsAll {
 			return nil
 		}
 		return no(goimap.ResponseCodeNoPerm, "The owner keeps all rights")

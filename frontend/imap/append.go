@@ -47,7 +47,9 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 		total += uint64(f.Literals[i].Size)
 	}
 	exceeds := func(q lookup.Quota) bool {
-		return (q.LimitBytes != 0 && q.UsedBytes+total > q.LimitBytes+freed) || (q.LimitMessages != 0 && q.UsedMessages+count > q.LimitMessages)
+		tooLarge := q.LimitBytes != 0 && q.UsedBytes+total > q.LimitBytes+freed
+		tooMany := q.LimitMessages != 0 && q.UsedMessages+count > q.LimitMessages
+		return tooLarge || tooMany
 	}
 	if exceeds(s.pipeline.projectQuota(q)) {
 		// Space may have been freed through another node (H8), or by an earlier command.

@@ -2,7 +2,6 @@ package imap
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
@@ -222,7 +221,10 @@ func (c *call) countFailedLogin(err error) error {
 	case isFatal(err):
 		return err
 	case errors.Is(err, context.Canceled):
-		return cmp.Or(s.link.Ending(), err)
+		if why := s.link.Ending(); why != nil {
+			return why
+		}
+		return err
 	case errors.Is(err, auth.ErrThrottled):
 		return no(goimap.ResponseCodeLimit, "Too many failed logins from your network, try again in 15 minutes")
 	case errors.Is(err, mailstore.ErrLimit):

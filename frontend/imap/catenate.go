@@ -100,30 +100,36 @@ func (c *call) appendURL(raw []byte, url string, reserve func(int64) error) ([]b
 	}()
 	if errors.Is(err, mailstore.ErrExpunged) {
 		return raw, badURL(url, "No such message")
-	} else if err == nil && !ok {
+	}
+	if err != nil {
+		return raw, err
+	}
+	if !ok {
 		return raw, badURL(url, "No such part")
 	}
-	return raw, err
+	return raw, nil
+}
+
+// findURLMailbox returns the mailbox that a URL names, or else the selected one.
+func (c *call) findURLMailbox(u *imapwire.MessageURL) (*lookup.Account, mailstore.Mailbox, error) {
+	s := c.s
+	if u.Mailbox == "" {
+		if s.box == nil {
+			return nil, mailstore.Mailbox{}, mailstore.ErrNoMailbox
+		}
+		box, err := s.box.owner.MailboxByID(s.box.id)
+		return s.box.owner, box, err
+	}
+	if err := c.syncOwner(s.account); err != nil {
+		return nil, mailstore.Mailbox{}, err
+	}
+	f, err := c.findMailbox(u.Mailbox, mailstore.RightRead)
+	return f.owner, f.box, err
 }
 
 // urlContent returns the content of a message that a URL names.
-func (c *call) urlContent(u *imapwire.MessageURL) (owner *lookup.Account, content *lookup.Content, err error) {
-	s := c.s
-	var box mailstore.Mailbox
-	switch {
-	case u.Mailbox != "":
-		var f found
-		err = c.syncOwner(s.account)
-		if err == nil {
-			f, err = c.findMailbox(u.Mailbox, mailstore.RightRead)
-		}
-		owner, box = f.owner, f.box
-	case s.box != nil:
-		owner = s.box.owner
-		box, err = owner.MailboxByID(s.box.id)
-	default:
-		err = mailstore.ErrNoMailbox
-	}
+func (c *call) urlContent(u *imapwire.MessageURL) (*lookup.Account, *lookup.Content, error) {
+	owner, box, err := c.findURLMailbox(u)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -132,17 +138,20 @@ func (c *call) urlContent(u *imapwire.MessageURL) (owner *lookup.Account, conten
 	}
 	v := owner.Read()
 	defer v.Close()
-	err = mailstore.ErrExpunged
+	exists := false
 	var id mailstore.ContentID
 	uid := mailstore.UID(u.UID)
-	rerr := v.Messages(box.ID, mailstore.UIDSet{{First: uid, Last: uid}}, func(m *mailstore.Message) error {
-		id, err = m.Content, nil
+	err = v.Messages(box.ID, mailstore.UIDSet{{First: uid, Last: uid}}, func(m *mailstore.Message) error {
+		id, exists = m.Content, true
 		return nil
 	})
-	if rerr != nil || err != nil {
-		return nil, nil, errors.Join(rerr, err)
+	if err != nil {
+		return nil, nil, err
 	}
-	content, err = v.Content(id)
+	if !exists {
+		return nil, nil, mailstore.ErrExpunged
+	}
+	content, err := v.Content(id)
 	return owner, content, err
 }
 

@@ -19,6 +19,19 @@ const (
 	acrossOctets   = 16 << 20
 )
 
+// countStepRows returns how many of the first rows fit into one step, and their size in
+// bytes. The first row always fits.
+func countStepRows(rows []mailstore.Message) (n int, size int64) {
+	for _, row := range rows {
+		if n > 0 && size+int64(row.Size) > acrossOctets {
+			break
+		}
+		size += int64(row.Size)
+		n++
+	}
+	return n, size
+}
+
 // copyAcross implements COPY and MOVE to another account. It appends the messages in
 // steps, under that account's keys. MOVE removes them from the source after each step.
 // A failed COPY undoes its earlier steps (RFC 9051 section 6.4.7). A failed MOVE may
@@ -29,30 +42,30 @@ func (c *call) copyAcross(uids mailstore.UIDSet, to *found, move bool) error {
 	var rows []mailstore.Message // of one step: there may be millions
 	done := commit.Copied{}
 	most := acrossMessages
+	abort := func(err error) error {
+		s.stale = true
+		if move {
+			c.reportMoved(&done, to)
+			return err
+		}
+		return s.srv.config().Commit.UndoCopy(c.ctx, to.owner, to.box.ID, done.Dest, err)
+	}
 	for len(uids) > 0 {
 		rest, err := s.box.readRows(&rows, uids, most)
-		n, size := 0, int64(0)
-		for n < len(rows) && (n == 0 || size+int64(rows[n].Size) <= acrossOctets) {
-			size += int64(rows[n].Size)
-			n++
+		if err != nil {
+			return abort(err)
 		}
+		n, size := countStepRows(rows)
 		if n < len(rows) {
 			rest = uids.After(rows[n-1].UID)
 		}
-		if err == nil {
-			err = c.acrossStep(rows[:n], size, to, move, &done)
-		}
+		err = c.acrossStep(rows[:n], size, to, move, &done)
 		if errors.Is(err, cluster.ErrTooLarge) && n > 1 {
 			most = n / 2 // messages with many parts have large summaries
 			continue
 		}
 		if err != nil {
-			s.stale = true
-			if move {
-				c.reportMoved(&done, to)
-				return err
-			}
-			return s.srv.config().Commit.UndoCopy(c.ctx, to.owner, to.box.ID, done.Dest, err)
+			return abort(err)
 		}
 		uids = rest
 	}

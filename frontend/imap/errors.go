@@ -54,8 +54,11 @@ func (s *clientSession) explainMissingMailbox(err error) error {
 // isBad reports whether an error is answered with BAD.
 func isBad(err error) bool {
 	var syn *imapwire.SyntaxError
+	if errors.As(err, &syn) && !syn.BadName {
+		return true
+	}
 	var ref *goimap.Error
-	return (errors.As(err, &syn) && !syn.BadName) || (errors.As(err, &ref) && ref.Type == goimap.StatusResponseTypeBad)
+	return errors.As(err, &ref) && ref.Type == goimap.StatusResponseTypeBad
 }
 
 // connError is a failure of the connection.
@@ -127,42 +130,43 @@ var answers = []struct {
 	{sasl.ErrMalformed, "", "Malformed response"},
 }
 
-// replyError sends the response for a failed command.
-func (s *clientSession) replyError(tag, name string, err error) error {
+// chooseResponse returns the response to a command that failed. It logs an error that is the
+// server's own fault.
+func (s *clientSession) chooseResponse(name string, err error) (goimap.StatusResponseType, goimap.ResponseCode, string) {
 	var syn *imapwire.SyntaxError
+	if errors.As(err, &syn) {
+		if syn.BadName {
+			return goimap.StatusResponseTypeNo, goimap.ResponseCodeCannot, capitalize(syn.Text)
+		}
+		return goimap.StatusResponseTypeBad, "", capitalize(syn.Text)
+	}
 	var ref *goimap.Error
+	if errors.As(err, &ref) {
+		return ref.Type, ref.Code, ref.Text
+	}
 	var closed *mailstore.ClosedError
-	status := goimap.StatusResponseTypeNo
+	if errors.As(err, &closed) {
+		// Clients must show an ALERT to their user (RFC 9051 section 7.1).
+		return goimap.StatusResponseTypeNo, goimap.ResponseCodeAlert, closed.Error()
+	}
 	code := goimap.ResponseCodeServerBug
 	text := "Internal error"
-	switch {
-	case errors.As(err, &syn):
-		status, code, text = goimap.StatusResponseTypeBad, "", capitalize(syn.Text)
-		if syn.BadName {
-			status = goimap.StatusResponseTypeNo
-			code = goimap.ResponseCodeCannot
-		}
-	case errors.As(err, &ref):
-		status = ref.Type
-		code = ref.Code
-		text = ref.Text
-	case errors.As(err, &closed):
-		// Clients must show an ALERT to their user (RFC 9051 section 7.1).
-		code, text = goimap.ResponseCodeAlert, closed.Error()
-	default:
-		known := false
-		for i := range answers {
-			known = errors.Is(err, answers[i].err)
-			if known {
-				code, text = answers[i].code, answers[i].text
-				break
-			}
-		}
-		if !known || code == goimap.ResponseCodeServerBug {
-			s.srv.stats.errors.Add(1)
-			s.srv.log.Error("imap: command failed", "command", name, "err", err)
+	for _, answer := range answers {
+		if errors.Is(err, answer.err) {
+			code, text = answer.code, answer.text
+			break
 		}
 	}
+	if code == goimap.ResponseCodeServerBug {
+		s.srv.stats.errors.Add(1)
+		s.srv.log.Error("imap: command failed", "command", name, "err", err)
+	}
+	return goimap.StatusResponseTypeNo, code, text
+}
+
+// replyError sends the response for a failed command.
+func (s *clientSession) replyError(tag, name string, err error) error {
+	status, code, text := s.chooseResponse(name, err)
 	if isTemporary(err, code) && s.takesRefusalAsFinal(tag, name) {
 		return errTransfer
 	}
@@ -172,7 +176,6 @@ func (s *clientSession) replyError(tag, name string, err error) error {
 		if s.bad > s.srv.config().Limits.Bad || (s.account == nil && s.bad > s.srv.config().Limits.BadPreAuth) {
 			return errTooBad
 		}
-		// RFC 9051 section 7.1: a command without a tag gets an untagged BAD.
 	} else {
 		s.bad = 0
 		s.srv.stats.no.Add(1)
@@ -181,6 +184,7 @@ func (s *clientSession) replyError(tag, name string, err error) error {
 		}
 	}
 	if tag == "" {
+		// A command without a tag gets an untagged BAD (RFC 9051 section 7.1).
 		tag = "*"
 	}
 	s.w.Status(tag, status, code, text)

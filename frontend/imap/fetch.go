@@ -244,13 +244,16 @@ func (f *fetcher) nextBatch(uids *mailstore.UIDSet) (b *fetchBatch, octets int64
 		}
 	}
 	n := 0
-	for n < len(f.rows) && n < size && (octets < bodyBatch || f.need < needBody) {
-		if o := f.estimateBytes(&f.rows[n]); n == 0 || octets+o <= maxBody {
-			octets += o
-			n++
-			continue
+	for n < min(len(f.rows), size) {
+		if f.need >= needBody && octets >= bodyBatch {
+			break
 		}
-		break
+		estimate := f.estimateBytes(&f.rows[n])
+		if n > 0 && octets+estimate > maxBody {
+			break
+		}
+		octets += estimate
+		n++
 	}
 	b.rows, f.rows = f.rows[:n:n], f.rows[n:]
 	b.later, b.found = f.rows, true

@@ -116,7 +116,7 @@ func (b *fetchBatch) buildResponses() {
 	if b.f.need == needBody {
 		limit = maxBody
 	}
-	for len(b.rows) > 0 && len(b.out.b) < limit && b.err == nil {
+	for len(b.rows) > 0 && len(b.out.b) < limit {
 		if b.f.need == needBody {
 			b.err = b.writeFromBody(&b.out, &b.rows[0])
 		} else {
@@ -124,10 +124,15 @@ func (b *fetchBatch) buildResponses() {
 		}
 		if errors.Is(b.err, errStream) {
 			// The copy drops the memory that the attempt has grown.
-			b.out.b, b.streamed, b.err = bytes.Clone(b.out.b), true, nil
+			b.out.b = bytes.Clone(b.out.b)
+			b.streamed = true
+			b.err = nil
 			return
 		}
 		b.rows = b.rows[1:]
+		if b.err != nil {
+			return
+		}
 	}
 }
 

@@ -75,23 +75,41 @@ func (s *clientSession) announceIdle() error {
 }
 
 // idleOnce waits for the next thing to happen.
-func (s *clientSession) idleOnce(over, sign <-chan time.Time) (err error) {
-	news := s.rd.Watch(false)
+func (s *clientSession) idleOnce(over, sign <-chan time.Time) error {
+	err := s.watchInput(func(input <-chan struct{}) error { return s.idleUntilInput(input, over, sign) })
+	if err != nil {
+		return err
+	}
+	if !s.rd.HasLine() && s.rd.Len() > maxIdleLine {
+		return imapwire.ErrTooMuch
+	}
+	return nil
+}
+
+// watchInput calls wait while it reads from the client in the background. The channel signals
+// that the read has ended.
+func (s *clientSession) watchInput(wait func(input <-chan struct{}) error) (err error) {
+	input := s.rd.Watch(false)
 	defer func() {
 		// Always wait for the background read, so it cannot race with the session.
-		if rerr := s.rd.Unwatch(); err == nil && rerr != nil {
-			err = &connError{rerr}
+		readErr := s.rd.Unwatch()
+		if err != nil {
+			return
 		}
-		if err == nil {
-			err = s.link.Ending()
+		if readErr != nil {
+			err = &connError{readErr}
+			return
 		}
-		if err == nil && !s.rd.HasLine() && s.rd.Len() > maxIdleLine {
-			err = imapwire.ErrTooMuch
-		}
+		err = s.link.Ending()
 	}()
+	return wait(input)
+}
+
+// idleUntilInput sends updates until the client sends something or IDLE must end.
+func (s *clientSession) idleUntilInput(input <-chan struct{}, over, sign <-chan time.Time) error {
 	for {
 		select {
-		case <-news:
+		case <-input:
 			return nil
 		case <-s.boxNews():
 			if err := s.announceIdle(); err != nil {

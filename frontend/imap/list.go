@@ -154,8 +154,11 @@ func mayBeOther(pat string) bool {
 	if i := strings.IndexAny(pat, "*%"); i >= 0 {
 		fixed = pat[:i]
 	}
-	n := min(len(fixed), len(otherUsers))
-	return fixed[:n] == otherUsers[:n] && (len(fixed) <= n || fixed[n] == '/') && (len(fixed) >= len(otherUsers) || fixed != pat)
+	if len(fixed) < len(otherUsers) {
+		hasWildcard := fixed != pat
+		return hasWildcard && strings.HasPrefix(otherUsers, fixed)
+	}
+	return fixed == otherUsers || strings.HasPrefix(fixed, otherUsers+"/")
 }
 
 // sortKey puts INBOX first and inferiors behind their superior.
@@ -188,9 +191,10 @@ func compilePatterns(ref string, pats []string) ([]string, error) {
 			return nil, no(goimap.ResponseCodeLimit, "Too many patterns")
 		}
 		out = append(out, p)
-		if len(p) > 5 && (p[5] == '*' || p[5] == '%') && strings.EqualFold(p[:5], "INBOX") {
+		wildcard := strings.IndexAny(p, "*%")
+		if wildcard == len("INBOX") && strings.EqualFold(p[:wildcard], "INBOX") {
 			// INBOX is case-insensitive, but the pattern may also match other names.
-			out = append(out, "INBOX"+p[5:])
+			out = append(out, "INBOX"+p[wildcard:])
 		}
 	}
 	return out, nil

@@ -131,12 +131,12 @@ func cmdRename(c *call) error {
 		return err
 	}
 	target, innerTo, err := c.locateNew(to)
-	if errors.Is(err, mailstore.ErrNotPermitted) || (err == nil && owner.ID() != target.ID()) {
-		// Do not reveal whether the user exists.
-		return no(goimap.ResponseCodeCannot, "Cannot move a mailbox to another account")
-	}
-	if err != nil {
+	if err != nil && !errors.Is(err, mailstore.ErrNotPermitted) {
 		return err
+	}
+	if err != nil || owner.ID() != target.ID() {
+		// Both get one answer, which does not reveal whether the user exists.
+		return no(goimap.ResponseCodeCannot, "Cannot move a mailbox to another account")
 	}
 	if err := c.s.srv.config().Commit.Rename(c.ctx, owner, innerFrom, innerTo); err != nil {
 		return err
@@ -152,14 +152,15 @@ func (c *call) locateNew(name string) (*lookup.Account, string, error) {
 	owner, inner, err := c.locateName(name)
 	switch {
 	case errors.Is(err, mailstore.ErrNoMailbox):
-		err = mailstore.ErrNotPermitted
+		return nil, "", mailstore.ErrNotPermitted
 	case err != nil:
+		return nil, "", err
 	case c.s.isShared(owner):
-		err = c.syncOwner(owner)
+		return owner, inner, c.syncOwner(owner)
 	case isOther(name):
-		err = no(goimap.ResponseCodeCannot, "This name is reserved for shared mailboxes")
+		return nil, "", no(goimap.ResponseCodeCannot, "This name is reserved for shared mailboxes")
 	}
-	return owner, inner, err
+	return owner, inner, nil
 }
 
 // mayMove is locateName for a mailbox that is to be deleted or renamed.

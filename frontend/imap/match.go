@@ -201,7 +201,8 @@ func (b *view) searchUIDs(set imapwire.NumSet) mailstore.UIDSet {
 		if r.First == imapwire.Star {
 			r.First, r.Last = r.Last, r.First
 		}
-		if r.Last == imapwire.Star && r.First != imapwire.Star && (last == 0 || r.First <= last) {
+		isOpenEnded := r.Last == imapwire.Star && r.First != imapwire.Star
+		if isOpenEnded && (last == 0 || r.First <= last) {
 			r.Last = 1<<32 - 1
 		}
 	}

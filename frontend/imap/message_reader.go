@@ -33,7 +33,7 @@ type messageReader struct {
 	body  *lookup.Body
 	block []byte // the shared header block
 	index *message.Index
-	buf   *message.Index // for index; nil: a new one
+	buf   *message.Index // memory for index, or nil to allocate it
 }
 
 // newMessageReader opens the summary of a message.
@@ -68,14 +68,18 @@ func (o *messageReader) prefixLength() int64 { return int64(len(o.content.Prefix
 
 // openBody opens the body.
 func (o *messageReader) openBody() (err error) {
-	if o.body == nil {
-		o.body, err = o.account.OpenBody(o.ctx, o.content)
-		if err == nil && o.batch != nil && o.body.IsOffloaded() {
-			o.batch.prefetchBodies()
-			o.meter.Skip() // waiting for the bucket is no work
-		}
+	if o.body != nil {
+		return nil
 	}
-	return err
+	o.body, err = o.account.OpenBody(o.ctx, o.content)
+	if err != nil {
+		return err
+	}
+	if o.batch != nil && o.body.IsOffloaded() {
+		o.batch.prefetchBodies()
+		o.meter.Skip() // waiting for the bucket is no work
+	}
+	return nil
 }
 
 // copyRange writes a range of the message.

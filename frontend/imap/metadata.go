@@ -174,7 +174,8 @@ func cmdSetMetadata(c *call) error {
 		return err
 	}
 	s := c.s
-	if s.isShared(owner) && slices.ContainsFunc(changes, func(m commit.MetadataChange) bool { return lookup.PrivateEntry(m.Name) }) {
+	isPrivate := func(m commit.MetadataChange) bool { return lookup.PrivateEntry(m.Name) }
+	if s.isShared(owner) && slices.ContainsFunc(changes, isPrivate) {
 		// RFC 5464 section 4.3: private annotations belong to the owner.
 		return no(codeMetadata+" "+goimap.ResponseCodeNoPrivate, "Private annotations are for the owner of a mailbox")
 	}

@@ -178,7 +178,10 @@ func (c *call) searchSources(srcs []imapwire.SearchSource) ([]*found, error) {
 	}
 	var out []*found
 	for _, n := range nodes {
-		if n.box != nil && n.rights.Has(mailstore.RightRead) && slices.ContainsFunc(srcs, func(src imapwire.SearchSource) bool { return c.sourceHas(&src, n) }) {
+		if n.box == nil || !n.rights.Has(mailstore.RightRead) {
+			continue
+		}
+		if slices.ContainsFunc(srcs, func(src imapwire.SearchSource) bool { return c.sourceHas(&src, n) }) {
 			out = append(out, n.asFound())
 		}
 	}

@@ -104,9 +104,13 @@ func (s *clientSession) reportNew(from mailstore.UID, news []contextNews) error 
 // appendAtts adds the fetch items that atts lacks.
 func appendAtts(atts, more []imapwire.FetchAtt) []imapwire.FetchAtt {
 	for _, a := range more {
-		if !slices.ContainsFunc(atts, func(b imapwire.FetchAtt) bool {
-			return a.Item == b.Item && (a.Section == nil || (a.Section.Name == b.Section.Name && a.Section.Length == b.Section.Length))
-		}) {
+		isSame := func(b imapwire.FetchAtt) bool {
+			if a.Item != b.Item {
+				return false
+			}
+			return a.Section == nil || (a.Section.Name == b.Section.Name && a.Section.Length == b.Section.Length)
+		}
+		if !slices.ContainsFunc(atts, isSame) {
 			atts = append(atts, a)
 		}
 	}

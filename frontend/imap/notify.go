@@ -403,16 +403,12 @@ func (s *clientSession) notifyUntilCommand() error {
 }
 
 // awaitOnce waits for the client or for news.
-func (s *clientSession) awaitOnce(over <-chan time.Time) (err error) {
-	input := s.rd.Watch(false)
-	defer func() {
-		if rerr := s.rd.Unwatch(); err == nil && rerr != nil {
-			err = &connError{rerr}
-		}
-		if err == nil {
-			err = s.link.Ending()
-		}
-	}()
+func (s *clientSession) awaitOnce(over <-chan time.Time) error {
+	return s.watchInput(func(input <-chan struct{}) error { return s.notifyUntilInput(input, over) })
+}
+
+// notifyUntilInput sends updates until the client sends something or the wait must end.
+func (s *clientSession) notifyUntilInput(input <-chan struct{}, over <-chan time.Time) error {
 	for {
 		select {
 		case <-input:
@@ -452,7 +448,8 @@ func groupMatches(g *imapwire.NotifyGroup, name string, subscribed bool) bool {
 		return subscribed
 	case imapwire.NotifySubtree:
 		return slices.ContainsFunc(g.Mailboxes, func(top string) bool {
-			return name == top || (strings.HasPrefix(name, top) && len(name) > len(top) && name[len(top)] == '/')
+			rest, ok := strings.CutPrefix(name, top)
+			return ok && (rest == "" || rest[0] == '/')
 		})
 	case imapwire.NotifyMailboxes:
 		return slices.Contains(g.Mailboxes, name)

@@ -64,10 +64,19 @@ func (p *pipeline) admits(cmd *command) bool {
 func (p *pipeline) affectsSet(c *call, set imapwire.NumSet, uids mailstore.UIDSet) bool {
 	last := uint32(c.s.box.list.last())
 	isOpen := func(r imapwire.NumRange) bool {
-		return r.First == imapwire.Star || r.Last == imapwire.Star || (c.isUIDCommand() && max(r.First, r.Last) > last)
+		if r.First == imapwire.Star || r.Last == imapwire.Star {
+			return true
+		}
+		return c.isUIDCommand() && max(r.First, r.Last) > last
 	}
-	return set.Saved || slices.ContainsFunc(set.Ranges, isOpen) || (!c.isUIDCommand() && p.renumbers) ||
-		uids.Count() > maxPipelineUIDs || c.s.exceedsMessageLimit(uids) || len(uids.Intersect(p.reported)) > 0
+	if set.Saved || slices.ContainsFunc(set.Ranges, isOpen) {
+		return true
+	}
+	if !c.isUIDCommand() && p.renumbers {
+		return true
+	}
+	isLarge := uids.Count() > maxPipelineUIDs || c.s.exceedsMessageLimit(uids)
+	return isLarge || len(uids.Intersect(p.reported)) > 0
 }
 
 // projectQuota returns the most that the account may use after the pipeline, which may be nil.
@@ -78,8 +87,8 @@ func (p *pipeline) projectQuota(q lookup.Quota) lookup.Quota {
 		q.UsedBytes = q.LimitBytes
 		q.UsedMessages = q.LimitMessages
 	default:
-		q.UsedBytes = q.UsedBytes + uint64(p.reserved)
-		q.UsedMessages = q.UsedMessages + p.literals
+		q.UsedBytes += uint64(p.reserved)
+		q.UsedMessages += p.literals
 	}
 	return q
 }
@@ -96,12 +105,14 @@ func (s *clientSession) deferCommand(c *call) error {
 		p.text += s.frame.Literals[i].Size
 	}
 	p.text -= s.reserved
-	p.reserved, s.reserved = p.reserved+s.reserved, 0
+	p.reserved += s.reserved
+	s.reserved = 0
 	s.frame.Reset()
 	// NOTIFY and search updates must learn of each change before the next.
 	watches := s.notify != nil || (s.box != nil && len(s.box.contexts) > 0)
-	if watches || p.batch.IsFull() || len(p.calls) >= maxPipelineCommands || p.text > maxPipelineText ||
-		p.reserved > maxPipelineOctets || s.w.Sent-p.sent > maxPipelineOctets {
+	hasTooMany := p.batch.IsFull() || len(p.calls) >= maxPipelineCommands
+	isTooLarge := p.text > maxPipelineText || p.reserved > maxPipelineOctets || s.w.Sent-p.sent > maxPipelineOctets
+	if watches || hasTooMany || isTooLarge {
 		return s.finishPipeline()
 	}
 	return nil

@@ -154,6 +154,19 @@ func plainPreview(raw []byte) []byte {
 	return squeezePreview(raw)
 }
 
+// isInvisible reports whether a character is one of those with which newsletters pad their
+// first line. The joiner of emojis is not.
+func isInvisible(r rune) bool {
+	const (
+		graphemeJoiner  = 0x34f
+		zeroWidthJoiner = 0x200d
+	)
+	if r == zeroWidthJoiner {
+		return false
+	}
+	return r == graphemeJoiner || unicode.In(r, unicode.Cc, unicode.Cf)
+}
+
 // squeezePreview collapses white space, removes zero-width characters and truncates to
 // maxPreview characters.
 func squeezePreview(raw []byte) []byte {
@@ -166,9 +179,7 @@ func squeezePreview(raw []byte) []byte {
 		case unicode.IsSpace(r):
 			space = n > 0
 			continue
-		case r == 0xad || r == 0x34f || (unicode.In(r, unicode.Cc, unicode.Cf) && r != 0x200d):
-			// Newsletters pad their first line with these. The joiner of
-			// emojis stays.
+		case isInvisible(r):
 			continue
 		}
 		if space {
@@ -176,7 +187,7 @@ func squeezePreview(raw []byte) []byte {
 				return out
 			}
 			out = append(out, ' ')
-			n = n + 1
+			n++
 			space = false
 		}
 		out = utf8.AppendRune(out, r)

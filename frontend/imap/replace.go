@@ -36,13 +36,16 @@ func (c *call) findReplaced(what imapwire.NumSet) (old mailstore.Message, err er
 		old = *m
 		return nil
 	})
-	if err == nil && old.UID == 0 {
-		if len(uids) > 0 && c.s.box.countKnown(uids) > 0 {
-			return old, mailstore.ErrExpunged
-		}
-		return old, no(goimap.ResponseCodeNonExistent, "No such message")
+	if err != nil {
+		return old, err
 	}
-	return old, err
+	if old.UID != 0 {
+		return old, nil
+	}
+	if len(uids) > 0 && c.s.box.countKnown(uids) > 0 {
+		return old, mailstore.ErrExpunged
+	}
+	return old, no(goimap.ResponseCodeNonExistent, "No such message")
 }
 
 // cmdReplace implements RFC 8508. One replicated command appends and expunges

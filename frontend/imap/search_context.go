@@ -134,11 +134,13 @@ func (s *clientSession) reportUpdates(first mailstore.UID) error {
 		}
 		n, err := x.findChanges(s)
 		x.modseq = b.modseq
-		if err == nil {
-			news = append(news, n)
-		} else if err = s.stopUpdates(x, err); err != nil {
-			return err
+		if err != nil {
+			if err := s.stopUpdates(x, err); err != nil {
+				return err
+			}
+			continue
 		}
+		news = append(news, n)
 	}
 	// RFC 5465 section 7: FETCH comes before ESEARCH.
 	if err := s.reportNew(first, news); err != nil {

@@ -332,25 +332,40 @@ func (c *call) reportExpunged() error {
 // errNoneDeleted means that as far as this node knows there is nothing to expunge.
 var errNoneDeleted = errors.New("no message is marked")
 
+// hasDeleted reports whether this node knows of a message with \Deleted in the selected mailbox.
+func (s *clientSession) hasDeleted() (bool, error) {
+	box, err := s.box.owner.MailboxByID(s.box.id)
+	if errors.Is(err, mailstore.ErrNoMailbox) {
+		return false, errBoxGone
+	}
+	if err != nil {
+		return false, err
+	}
+	return box.Deleted != 0, nil
+}
+
 // expungeAll removes the announced messages that have \Deleted.
 func (c *call) expungeAll() error {
 	s := c.s
 	if s.box.list.n == 0 {
 		return nil
 	}
-	box, err := s.box.owner.MailboxByID(s.box.id)
-	if err == nil && box.Deleted == 0 {
+	deleted, err := s.hasDeleted()
+	if err != nil {
+		return err
+	}
+	if !deleted {
 		// A \Deleted that was set on another node may not be known here yet.
 		if err := c.syncOwner(s.box.owner); err != nil {
 			return fmt.Errorf("%w: %w", errNoneDeleted, err)
 		}
-		box, err = s.box.owner.MailboxByID(s.box.id)
+		deleted, err = s.hasDeleted()
+		if err != nil {
+			return err
+		}
 	}
-	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return errBoxGone
-	}
-	if err != nil || box.Deleted == 0 {
-		return err
+	if !deleted {
+		return nil
 	}
 	_, _, err = s.srv.config().Commit.Expunge(c.ctx, s.box.owner, s.box.id, mailstore.UIDSet{{First: 1, Last: s.box.list.last()}})
 	return err

@@ -182,7 +182,9 @@ func (s *Server) attachBudgets(sess *clientSession, a mailstore.AccountID) {
 		s.accounts[a] = u
 	}
 	u.sessions++
-	sess.with, sess.usage, sess.budget = a, u, s.Fair.Join(a)
+	sess.with = a
+	sess.usage = u
+	sess.budget = s.Fair.Join(a)
 }
 
 // detachBudgets undoes enter.

@@ -1,7 +1,6 @@
 package imap
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -237,7 +236,22 @@ func (s *clientSession) serve(implicitTLS bool) {
 		}
 	}
 	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeCapability, "%s", s.capabilities()), "altmail ready")
-	err := s.executeCommands()
+	s.sayGoodbye(s.executeCommands())
+	s.link.Part()
+	s.srv.detachBudgets(s)
+	if s.w.Flush() != nil || !s.tls {
+		return
+	}
+	// Send close_notify, so the peer knows that nothing was truncated.
+	if c, ok := s.tlsConn(); ok {
+		if err := c.CloseWrite(); err != nil {
+			s.srv.log.Debug("imap: close notify", "err", err)
+		}
+	}
+}
+
+// sayGoodbye sends the BYE for the error that ends the connection, if the client can still get one.
+func (s *clientSession) sayGoodbye(err error) {
 	switch {
 	case errors.Is(err, errLogout):
 	case s.w.Err() != nil:
@@ -280,21 +294,23 @@ func (s *clientSession) serve(implicitTLS bool) {
 		}
 		s.srv.log.Debug("imap: connection ended", "err", err)
 	}
-	s.link.Part()
-	s.srv.detachBudgets(s)
-	if err := s.w.Flush(); err == nil && s.tls {
-		// Send close_notify, so the peer knows that nothing was truncated.
-		if c, ok := s.tlsConn(); ok {
-			if err := c.CloseWrite(); err != nil {
-				s.srv.log.Debug("imap: close notify", "err", err)
-			}
-		}
-	}
+
 }
 
 // bye sends BYE and ignores errors.
 func (s *clientSession) bye(code goimap.ResponseCode, text string) {
 	s.w.Status("*", goimap.StatusResponseTypeBye, code, text)
+}
+
+// findEndReason returns why the connection must end after a command that returned err, or nil.
+func (s *clientSession) findEndReason(err error) error {
+	if err != nil {
+		return err
+	}
+	if err := s.w.Err(); err != nil {
+		return err
+	}
+	return s.link.Ending()
 }
 
 // executeCommands executes commands until the connection ends.
@@ -320,8 +336,11 @@ func (s *clientSession) executeCommands() error {
 		if breaksOutput(err) {
 			return err
 		}
-		if err = cmp.Or(err, s.w.Err(), s.link.Ending()); err != nil {
-			return cmp.Or(s.finishPipeline(), err)
+		if reason := s.findEndReason(err); reason != nil {
+			if err := s.finishPipeline(); err != nil {
+				return err
+			}
+			return reason
 		}
 		if s.pipeline == nil {
 			s.endWork()
@@ -407,11 +426,14 @@ func (s *clientSession) completeCommand(c *call, err error) (fatal error) {
 	if s.box != nil && !c.cmd.quiet && !c.done {
 		var syn *imapwire.SyntaxError
 		if !errors.As(err, &syn) {
-			if perr := s.announceAfter(c); errors.Is(perr, errBoxGone) && c.finish != nil && err == nil {
+			perr := s.announceAfter(c)
+			isCommitted := c.finish != nil && err == nil
+			switch {
+			case isCommitted && errors.Is(perr, errBoxGone):
 				fatal = perr // after the OK, or the client would repeat a committed change
-			} else if isFatal(perr) {
+			case isFatal(perr):
 				return perr
-			} else if perr != nil {
+			case perr != nil:
 				// Keep the command's result: if a committed change looked refused, the client
 				// would repeat it. The updates follow after the next command.
 				s.srv.log.Warn("imap: could not read changes of the selected mailbox", "err", perr)

@@ -51,7 +51,7 @@ func (c *call) locateName(name string) (*lookup.Account, string, error) {
 		return s.account, name, nil
 	}
 	if _, err := s.account.Mailbox(name); !errors.Is(err, mailstore.ErrNoMailbox) {
-		return s.account, name, err // created before the namespace existed
+		return s.account, name, err // an import or a filter can create such a name
 	}
 	// An address may have a "/" in it, but no domain has.
 	at := strings.IndexByte(rest, '@')
@@ -62,18 +62,24 @@ func (c *call) locateName(name string) (*lookup.Account, string, error) {
 	ctx, cancel := c.quorumContext()
 	defer cancel()
 	id, err := s.srv.config().Lookup.FindGrantee(ctx, rest[:at], domain)
-	if errors.Is(err, mailstore.ErrNoAddress) || (err == nil && id == s.account.ID()) {
+	if errors.Is(err, mailstore.ErrNoAddress) {
 		return nil, "", mailstore.ErrNoMailbox
 	}
 	if err != nil {
 		return nil, "", err
 	}
+	if id == s.account.ID() {
+		return nil, "", mailstore.ErrNoMailbox
+	}
 	owner, err := s.srv.config().Lookup.Open(ctx, id)
-	if errors.Is(err, mailstore.ErrNoAccount) || (err == nil && owner.Locked()) {
-		err = mailstore.ErrNoMailbox // other users cannot read locked mail
+	if errors.Is(err, mailstore.ErrNoAccount) {
+		return nil, "", mailstore.ErrNoMailbox
 	}
 	if err != nil {
 		return nil, "", err
+	}
+	if owner.Locked() {
+		return nil, "", mailstore.ErrNoMailbox // other users cannot read locked mail
 	}
 	return owner.AsUser(s.account), inner, nil
 }
@@ -103,22 +109,29 @@ func (c *call) findMailbox(name string, need mailstore.Rights) (f found, err err
 	return c.s.findIn(v, owner, inner, need)
 }
 
+// hideMissingAccount makes the error for a missing account that for a missing mailbox.
+func hideMissingAccount(err error) error {
+	if errors.Is(err, mailstore.ErrNoAccount) {
+		return mailstore.ErrNoMailbox
+	}
+	return err
+}
+
 // findIn is find in a view of another user's account.
 func (s *clientSession) findIn(v *lookup.View, owner *lookup.Account, inner string, need mailstore.Rights) (f found, err error) {
 	f.owner = owner
 	f.box, err = v.MailboxByName(inner)
-	if err == nil {
-		f.rights, err = v.Rights(f.box.ID)
+	if err != nil {
+		return f, hideMissingAccount(err)
 	}
-	switch {
-	case errors.Is(err, mailstore.ErrNoAccount):
-		return f, mailstore.ErrNoMailbox
-	case err != nil:
-		return f, err
-	case f.rights.Has(need):
-	case f.rights.Has(mailstore.RightLookup):
-		return f, mailstore.ErrNotPermitted
-	default:
+	f.rights, err = v.Rights(f.box.ID)
+	if err != nil {
+		return f, hideMissingAccount(err)
+	}
+	if !f.rights.Has(need) {
+		if f.rights.Has(mailstore.RightLookup) {
+			return f, mailstore.ErrNotPermitted
+		}
 		return f, mailstore.ErrNoMailbox
 	}
 	s.asSeen(&f.box, owner)
@@ -223,13 +236,15 @@ func (s *clientSession) sharingOwners(ctx context.Context) ([]*lookup.Account, e
 	out := make([]*lookup.Account, 0, len(ids))
 	for _, id := range ids {
 		a, err := s.srv.config().Lookup.Open(ctx, id)
-		if errors.Is(err, mailstore.ErrNoAccount) || (err == nil && a.Locked()) {
+		if errors.Is(err, mailstore.ErrNoAccount) {
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, a.AsUser(s.account))
+		if !a.Locked() {
+			out = append(out, a.AsUser(s.account))
+		}
 	}
 	return out, nil
 }
@@ -272,7 +287,8 @@ func (c *call) othersMailboxes() (out []found, err error) {
 func (s *clientSession) acceptsSharesOf(owner *lookup.Account, subscribed []string) bool {
 	_, theirs, _ := lookup.SplitAddress(owner.Address())
 	_, ours, _ := lookup.SplitAddress(s.account.Address())
-	if theirs == ours && slices.ContainsFunc(s.srv.config().SharingDomains, func(d string) bool { return strings.EqualFold(d, ours) }) {
+	isOurs := func(domain string) bool { return strings.EqualFold(domain, ours) }
+	if theirs == ours && slices.ContainsFunc(s.srv.config().SharingDomains, isOurs) {
 		return true
 	}
 	prefix := owner.SharedName("")

@@ -127,29 +127,31 @@ const maxSortText = 512
 // bits.
 func appendSortKey(dst []byte, k imapwire.SortKey, row *mailstore.Message, o *messageReader) ([]byte, error) {
 	at := len(dst)
-	var err error
 	switch k.Kind {
 	case imapwire.SortArrival:
 		dst = be.BigEndian.AppendUint64(dst, orderedTime(row.InternalDate.Unix()))
 	case imapwire.SortSize:
 		dst = be.BigEndian.AppendUint32(dst, row.Size)
 	case imapwire.SortDate:
-		var date uint64
-		date, err = sentDate(row, o)
+		date, err := sentDate(row, o)
+		if err != nil {
+			return dst, err
+		}
 		dst = be.BigEndian.AppendUint64(dst, date)
 	case imapwire.SortSubject:
-		var v []byte
-		v, err = o.headerValue("Subject")
-		if err == nil {
-			base, _ := message.BaseSubject(v)
-			dst = appendSortText(dst, base)
+		subject, err := o.headerValue("Subject")
+		if err != nil {
+			return dst, err
 		}
+		base, _ := message.BaseSubject(subject)
+		dst = appendSortText(dst, base)
 	default:
 		how := addressKeys[k.Kind]
-		var a message.Address
-		var found bool
-		a, found, err = o.firstAddress(how.field)
-		if err == nil && found && how.display {
+		a, found, err := o.firstAddress(how.field)
+		if err != nil {
+			return dst, err
+		}
+		if found && how.display {
 			dst = appendSortText(dst, displayName(&a))
 		} else {
 			dst = appendSortText(dst, a.Mailbox)
@@ -160,7 +162,7 @@ func appendSortKey(dst []byte, k imapwire.SortKey, row *mailstore.Message, o *me
 			dst[at+i] ^= 0xff
 		}
 	}
-	return dst, err
+	return dst, nil
 }
 
 var addressKeys = map[imapwire.SortKind]struct {

@@ -47,7 +47,8 @@ func cmdStore(c *call) error {
 	}
 	uids = c.applyMessageLimit(uids)
 	may := permanentFlags(s.box.rights)
-	if may != mailstore.AllFlags && (change.Mode == commit.Set || change.Flags&^may != 0 || len(change.Keywords) > 0) {
+	mayNeedMore := change.Mode == commit.Set || change.Flags&^may != 0 || len(change.Keywords) > 0
+	if may != mailstore.AllFlags && mayNeedMore {
 		// The client must see which flags it lacked the right to change.
 		st.Silent = false
 	}

@@ -124,8 +124,8 @@ func (s *clientSession) recordEvents(evs []mailstore.Event) {
 	for _, ev := range evs {
 		// An event without a mailbox is about the list of mailboxes: this one
 		// may be gone.
-		if (ev.Reset && (ev.Account == 0 || ev.Account == a.ID()) && ev.Group == a.Group()) ||
-			ev.Mailbox == s.box.id || ev.Mailbox == 0 {
+		coversAccount := ev.Group == a.Group() && (ev.Account == 0 || ev.Account == a.ID())
+		if (ev.Reset && coversAccount) || ev.Mailbox == s.box.id || ev.Mailbox == 0 {
 			s.stale = true
 			s.reset = s.reset || ev.Reset
 		}
@@ -143,7 +143,9 @@ func (s *clientSession) announceChanges(o announce) error {
 		return nil
 	}
 	var n news
-	if (s.mayHaveChanged() || o.force) && !(b.limited && (b.ownUpTo <= b.modseq || s.reset)) {
+	mustLook := s.mayHaveChanged() || o.force
+	mustWait := b.limited && (b.ownUpTo <= b.modseq || s.reset)
+	if mustLook && !mustWait {
 		s.stale = false
 		var err error
 		n, err = s.readNews(&o)
@@ -209,6 +211,13 @@ func (s *clientSession) announceChanges(o announce) error {
 		b.recordUnannounced(modseq)
 		changed = nil
 	}
+	s.reportChangedFlags(changed, &o)
+	return s.reportUpdates(first)
+}
+
+// reportChangedFlags sends the flags of announced messages, which are in the order of their UIDs.
+func (s *clientSession) reportChangedFlags(changed []mailstore.Message, o *announce) {
+	b := s.box
 	cur := cursor{list: &b.list}
 	silent, own := o.silent, o.own
 	for i := range changed {
@@ -230,7 +239,6 @@ func (s *clientSession) announceChanges(o announce) error {
 			o.onSent(m.UID)
 		}
 	}
-	return s.reportUpdates(first)
 }
 
 // news holds the changes to announce.
@@ -441,9 +449,14 @@ func (s *clientSession) appendFlags(out []byte, m *mailstore.Message) []byte {
 // expunged.
 func (c *call) resolveSet(set imapwire.NumSet) (uids mailstore.UIDSet, missing bool, err error) {
 	uids, missing, err = c.pickMessages(set)
-	if p := c.s.pipeline; p == nil || (err == nil && !p.affectsSet(c, set, uids)) {
+	p := c.s.pipeline
+	if p == nil {
 		return uids, missing, err
 	}
+	if err == nil && !p.affectsSet(c, set, uids) {
+		return uids, missing, nil
+	}
+	// After the earlier commands, even a set that was refused may be valid.
 	if err := c.s.finishPipeline(); err != nil {
 		return nil, false, err
 	}

@@ -341,7 +341,7 @@ func (w *dotWriter) Write(p []byte) (int, error) {
 				s.out = append(s.out, '.')
 			}
 			s.out = append(s.out, text...)
-			w.column = w.column + len(text)
+			w.column += len(text)
 			w.afterCR = text[len(text)-1] == '\r'
 		}
 		if ended {

@@ -103,6 +103,16 @@ func (c *Conn) releaseCompressor(waiting bool) {
 	}
 }
 
+// writeCompressed compresses p and sends the result. mu is held.
+func (c *Conn) writeCompressed(p []byte) error {
+	b, err := c.out.Deflate(p)
+	if err != nil || len(b) == 0 {
+		return err
+	}
+	_, err = c.Conn.Write(b)
+	return err
+}
+
 // Write implements net.Conn. An error leaves the stream incomplete, so all later
 // writes fail too.
 func (c *Conn) Write(p []byte) (int, error) {
@@ -111,10 +121,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 	if c.werr != nil {
 		return 0, c.werr
 	}
-	b, err := c.out.Deflate(p)
-	if err == nil && len(b) > 0 {
-		_, err = c.Conn.Write(b)
-	}
+	err := c.writeCompressed(p)
 	if c.waiting {
 		c.out.Rest()
 	}

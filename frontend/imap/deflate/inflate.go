@@ -144,9 +144,9 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 			}
 			if z.nbits == 0 {
 				c := copy(dst[n:], src[m:min(len(src), m+z.left)])
-				n = n + c
-				m = m + c
-				z.left = z.left - c
+				n += c
+				m += c
+				z.left -= c
 			}
 			if z.left > 0 {
 				return n, m, nil
@@ -156,7 +156,11 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 			if !z.needBits(14, src, &m) {
 				return n, m, nil
 			}
-			z.nlit, z.ndst, z.nlen, z.at = z.takeBits(5)+257, z.takeBits(5)+1, z.takeBits(4)+4, 0
+			// These are HLIT, HDIST and HCLEN of RFC 1951 section 3.2.7.
+			z.nlit = z.takeBits(5) + 257
+			z.ndst = z.takeBits(5) + 1
+			z.nlen = z.takeBits(4) + 4
+			z.at = 0
 			if z.nlit > maxLit || z.ndst > maxDst {
 				return n, m, corruptError("too many codes")
 			}

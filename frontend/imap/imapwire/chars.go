@@ -64,6 +64,11 @@ var tokens = strings.Fields(`NIL OK NO BAD BYE PREAUTH CAPABILITY ENABLED LIST L
 // that no client can mistake for a word of the grammar, a number, a sequence set,
 // a continuation, a binary literal or the start of a section.
 func isPlainName(s string) bool {
-	return IsAtom(s) && s[0] != '+' && s[0] != '~' && !strings.Contains(s, "[") && strings.Trim(s, "0123456789:,$") != "" &&
-		!slices.ContainsFunc(tokens, func(t string) bool { return len(t) == len(s) && strings.EqualFold(s, t) })
+	if !IsAtom(s) || s[0] == '+' || s[0] == '~' || strings.Contains(s, "[") {
+		return false
+	}
+	if strings.Trim(s, "0123456789:,$") == "" {
+		return false
+	}
+	return !slices.ContainsFunc(tokens, func(t string) bool { return len(t) == len(s) && strings.EqualFold(s, t) })
 }

@@ -19,6 +19,14 @@ type NumSet struct {
 	Ranges []NumRange
 }
 
+// isSuccessorOf reports whether r is the single number that follows an ascending range.
+func (r NumRange) isSuccessorOf(before NumRange) bool {
+	if r.First == Star || before.First == Star || before.Last == Star {
+		return false
+	}
+	return r.First == r.Last && before.First <= before.Last && before.Last+1 == r.First
+}
+
 // NumSet reads a set of numbers.
 func (s *Scanner) NumSet() NumSet {
 	if s.Take('$') {
@@ -33,8 +41,7 @@ func (s *Scanner) NumSet() NumSet {
 		}
 		// Clients send long lists of single numbers: neighbours are merged as
 		// they come.
-		if n := len(set.Ranges); n > 0 && r.First != Star && r.First == r.Last &&
-			set.Ranges[n-1].Last != Star && set.Ranges[n-1].First != Star && set.Ranges[n-1].First <= set.Ranges[n-1].Last && set.Ranges[n-1].Last+1 == r.First {
+		if n := len(set.Ranges); n > 0 && r.isSuccessorOf(set.Ranges[n-1]) {
 			set.Ranges[n-1].Last = r.First
 		} else {
 			set.Ranges = append(set.Ranges, r)

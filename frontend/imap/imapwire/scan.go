@@ -171,7 +171,9 @@ func (s *Scanner) Letters() string {
 	start := s.pos
 	for s.pos < len(s.b) {
 		c := s.b[s.pos]
-		if !((c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' || c == '-') {
+		isLetter := (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z')
+		isDigit := c >= '0' && c <= '9'
+		if !isLetter && !isDigit && c != '.' && c != '-' {
 			break
 		}
 		s.pos++
@@ -232,13 +234,13 @@ func (s *Scanner) Number64() uint64 {
 }
 
 func (s *Scanner) readLiteral() (*Literal, bool) {
-	if s.err == nil && s.lit < len(s.f.Literals) && s.f.Literals[s.lit].Pos == s.pos {
-		l := &s.f.Literals[s.lit]
-		s.lit++
-		s.pos = l.Next
-		return l, true
+	if s.err != nil || s.lit >= len(s.f.Literals) || s.f.Literals[s.lit].Pos != s.pos {
+		return nil, false
 	}
-	return nil, false
+	l := &s.f.Literals[s.lit]
+	s.lit++
+	s.pos = l.Next
+	return l, true
 }
 
 // Literal reads a literal or a binary literal, as APPEND accepts.
@@ -254,7 +256,10 @@ func (s *Scanner) Literal() *Literal {
 // AtLiteral reports whether a literal announcement comes next. In a frame passed to a
 // LiteralPolicy, it is the pending literal. An atom may also begin with "~".
 func (s *Scanner) AtLiteral() bool {
-	return s.Peek('{') || (s.Peek('~') && s.pos+1 < len(s.b) && s.b[s.pos+1] == '{')
+	if s.Peek('~') {
+		return s.pos+1 < len(s.b) && s.b[s.pos+1] == '{'
+	}
+	return s.Peek('{')
 }
 
 // Octets reads a string: quoted or literal. The bytes are shared with the
@@ -335,7 +340,12 @@ func (s *Scanner) astring(class uint8) []byte {
 	at := s.pos
 	a := s.readRun(class)
 	// 8-bit atoms are invalid, but clients use them for names from a UTF-8 LIST.
-	for s.ok() && s.pos < len(s.b) && (classes[s.b[s.pos]]&class != 0 || (s.b[s.pos] >= 0x80 && s.UTF8)) {
+	for s.ok() && s.pos < len(s.b) {
+		c := s.b[s.pos]
+		isUTF8 := c >= 0x80 && s.UTF8
+		if classes[c]&class == 0 && !isUTF8 {
+			break
+		}
 		s.pos++
 		a = s.b[at:s.pos]
 	}
@@ -404,8 +414,9 @@ func (s *Scanner) decodeMailbox(raw []byte) string {
 // also as a parent (RFC 9051 section 5.1).
 func CanonicalName(name string) string {
 	name = norm.NFC.String(name)
-	if len(name) >= 5 && (len(name) == 5 || name[5] == '/') && strings.EqualFold(name[:5], "INBOX") {
-		return "INBOX" + name[5:]
+	top, _, _ := strings.Cut(name, "/")
+	if len(top) == len("INBOX") && strings.EqualFold(top, "INBOX") {
+		return "INBOX" + name[len(top):]
 	}
 	return name
 }

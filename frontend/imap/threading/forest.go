@@ -44,7 +44,7 @@ type Message struct {
 	UID     mailstore.UID
 	Date    uint64 // the sent date, as any number that sorts
 	Reply   bool   // the subject marks a reply or a forward
-	ID      uint64 // a hash of the message id; 0: none
+	ID      uint64 // a hash of the message id, or 0 if there is none
 	Subject []byte // the collated base subject
 }
 
@@ -338,6 +338,15 @@ func (f *Forest) sortBelow() {
 // child.
 func (f *Forest) subjectOf(n int32) []byte { return f.sortMessage(n).subject }
 
+// isBetterTop reports whether n should absorb the threads of its subject instead of old. A
+// dummy is preferred to a message, and a message that is no reply to a reply.
+func (f *Forest) isBetterTop(n, old int32) bool {
+	if f.nodes[old].uid == 0 {
+		return false
+	}
+	return f.nodes[n].uid == 0 || (f.nodes[old].reply && !f.nodes[n].reply)
+}
+
 // bySubject is step 5: threads with one base subject become one.
 func (f *Forest) bySubject() {
 	seed := maphash.MakeSeed()
@@ -347,15 +356,14 @@ func (f *Forest) bySubject() {
 		return maphash.Bytes(seed, s), len(s) > 0
 	}
 	tops := slices.Clone(f.children(root))
-	// (B) Choose the thread that absorbs the others. Prefer a dummy to a message, and a
-	// non-reply to a reply.
+	// (B) Choose the thread that absorbs the others.
 	for _, n := range tops {
 		k, ok := key(n)
 		if !ok {
 			continue
 		}
 		old, ok := table[k]
-		if !ok || (f.nodes[old].uid != 0 && (f.nodes[n].uid == 0 || (f.nodes[old].reply && !f.nodes[n].reply))) {
+		if !ok || f.isBetterTop(n, old) {
 			table[k] = n
 		}
 	}

@@ -125,7 +125,7 @@ func appendSoftBroken(dst, line []byte) []byte {
 		if bytes.HasPrefix(line, []byte("--")) {
 			dst = append(dst, "=2D"...)
 			line = line[1:]
-			available = available - 3
+			available -= 3
 		}
 		if len(line) <= available {
 			return append(dst, line...)
