@@ -7,7 +7,7 @@ import "strconv"
 // change or reuse one.
 type Kind byte
 
-// The kinds. The missing numbers were never stored.
+// The kinds. The missing numbers are unused.
 const (
 	KindMailboxName Kind = 1  // a mailbox's name
 	KindKeyword     Kind = 2  // a keyword (RFC 9051 section 2.3.2)
@@ -17,24 +17,19 @@ const (
 	KindAddress     Kind = 6  // a mail address
 	KindMetadata    Kind = 10 // an annotation (RFC 5464)
 	KindSubject     Kind = 11 // a base subject (RFC 5256 section 2.1)
-	KindAccount     Kind = 14 // an account's record
 	KindAccountKeys Kind = 15 // an account's wrapped keys
 	KindCredential  Kind = 16 // a password verifier
 	KindDomain      Kind = 17 // a mail domain
 	KindCAKey       Kind = 18 // the cluster CA's private key
 	KindJoinToken   Kind = 21 // a join token's verifier
 	KindSearch      Kind = 25 // a search posting
-	KindBackup      Kind = 26 // a backup grant or recipient
 	KindAudit       Kind = 27 // an audit record
-	KindDKIM        Kind = 28 // the DKIM keys of a domain
 	KindMailboxPath Kind = 29 // a normalised mailbox name, for its uniqueness
 	KindCommand     Kind = 30 // a sealed part of a logged command
 	KindIdentifier  Kind = 33 // the identifier of an access list entry (RFC 4314)
 	KindSource      Kind = 34 // where mail is imported from
-	KindUnlock      Kind = 35 // unlock keys of other nodes
 	KindLock        Kind = 36 // the key of an account's lock
 	KindScript      Kind = 40 // the name or text of a Sieve script; never locked
-	KindRemote      Kind = 45 // MTA-STS policies and TLS results of other domains
 	KindQueue       Kind = 48 // a part of an outbound queue entry; never locked
 	KindRecord      Kind = 49 // a record of the cluster, such as its settings, or of an account; never locked
 	KindTrace       Kind = 54 // an event of the trace; never locked

@@ -60,7 +60,7 @@ type (
 // last ones: after a rotation, a node may get a record before the root key that opens it.
 func (m *Manager) loadKeys() (*parsedKeys, error) {
 	last := m.keys.Load()
-	sealed, err := m.cfg.Lookup.Setting(lookup.SettingsRecord + stateRecord)
+	sealed, err := m.cfg.Lookup.Setting(stateRecord)
 	if err != nil || last != nil && bytes.Equal(last.sealed, sealed) {
 		return last, err
 	}
@@ -122,7 +122,7 @@ func (m *Manager) loadChain(name string, keys *parsedKeys, last *parsedChain) (*
 	if err != nil {
 		return nil, err
 	}
-	sealed, err := m.cfg.Lookup.Setting(lookup.SettingsRecord + record)
+	sealed, err := m.cfg.Lookup.Setting(record)
 	if err != nil || len(sealed) == 0 { // strangers' names stay out of the cache
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/backup/grant"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -50,16 +51,9 @@ func (s *Server) RevokeBackup(ctx context.Context, r *adminpb.RevokeBackupReques
 }
 
 func (s *Server) changeGrants(ctx context.Context, change func([]grant.Grant) ([]grant.Grant, error)) error {
-	ring := s.c.Members.Ring
-	err := s.c.Commit.ChangeSetting(ctx, grant.Setting, func(old []byte) ([]byte, error) {
-		list, err := grant.Open(ring, old)
-		if err == nil {
-			list, err = change(list)
-		}
-		if err != nil {
-			return nil, err
-		}
-		return grant.Seal(ring, list)
+	err := commit.ChangeRecord(ctx, s.c.Commit, grant.Record, func(list *[]grant.Grant) (err error) {
+		*list, err = change(*list)
+		return err
 	})
 	return grantError(err)
 }
@@ -83,11 +77,7 @@ func (s *Server) ListBackupGrants(ctx context.Context, _ *adminpb.ListBackupGran
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
 		return nil, err
 	}
-	value, err := s.c.Lookup.Setting(grant.Setting)
-	if err != nil {
-		return nil, err
-	}
-	list, err := grant.Open(s.c.Members.Ring, value)
+	list, err := lookup.ReadRecord[[]grant.Grant](s.c.Lookup, grant.Record)
 	if err != nil {
 		return nil, err
 	}

@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/alert"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -315,10 +316,12 @@ func (s *Server) OpenLogins(ctx context.Context, _ *adminpb.OpenLoginsRequest) (
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	out := &adminpb.OpenLoginsResponse{}
-	if err := s.c.Commit.ChangeSetting(ctx, lookup.SettingLoginsClosed, func(old []byte) ([]byte, error) {
-		out.Held = string(old)
-		return nil, nil
-	}); err != nil {
+	err := commit.ChangeRecord(ctx, s.c.Commit, lookup.RecordLoginsClosed, func(reason *string) error {
+		out.Held = *reason
+		*reason = ""
+		return nil
+	})
+	if err != nil {
 		return nil, err
 	}
 	s.c.Log.Info("logins are open", "were_closed_by", out.Held)

@@ -280,7 +280,7 @@ func TestTokensWaitForOpenLogins(t *testing.T) {
 	r := newRemote(t)
 	secret := r.addToken(0, token.Read)
 	for reason, code := range map[string]string{"restore": "unavailable", "": "ok"} {
-		err := r.Commit.ChangeSetting(t.Context(), lookup.SettingLoginsClosed, func([]byte) ([]byte, error) { return []byte(reason), nil })
+		err := commit.SetRecord(t.Context(), r.Commit, lookup.RecordLoginsClosed, reason)
 		if err != nil {
 			t.Fatal(err)
 		}

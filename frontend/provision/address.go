@@ -60,7 +60,8 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 			} else if stored == c.Info.Addresses[0] {
 				return mailstore.NewError(mailstore.ErrNotPermitted, "%s is the account's main address and can't be removed; see altmail account rename", address)
 			}
-			return s.removeAlias(ctx, c, stored)
+			s.removeAlias(c, stored)
+			return nil
 		})
 	})
 	if errors.Is(err, mailstore.ErrNoAddress) {

@@ -93,18 +93,14 @@ func (s *Service) DescribeAliases(ctx context.Context, i lookup.AccountInfo) ([]
 	if err != nil {
 		return nil, err
 	}
-	all, _, err := lookup.ReadAccountRecord[lookup.Aliases](a, lookup.RecordAliases)
+	all, err := a.ReadAliases()
 	if err != nil {
 		return nil, err
 	}
 	out := make([]Alias, len(i.Addresses))
 	for n, address := range i.Addresses {
-		targets, err := a.Forwards(address)
-		if err != nil {
-			return nil, err
-		}
 		x := all[strings.ToLower(address)]
-		out[n] = Alias{Address: address, Note: x.Note, Main: n == 0, Off: x.Off, Removable: x.Claimed, Forward: slices.Clone(targets)}
+		out[n] = Alias{Address: address, Note: x.Note, Main: n == 0, Off: x.Off, Removable: x.Claimed, Forward: slices.Clone(x.Forward)}
 	}
 	slices.SortFunc(out[min(1, len(out)):], func(x, y Alias) int { return strings.Compare(x.Address, y.Address) })
 	return out, nil
@@ -264,14 +260,15 @@ func (s *Service) ReleaseAlias(ctx context.Context, id mailstore.AccountID, addr
 		if !c.Aliases[key].Claimed {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can remove this address")
 		}
-		return s.removeAlias(ctx, c, stored)
+		s.removeAlias(c, stored)
+		return nil
 	})
 }
 
-// removeAlias also ends the address's forwarding, which must not return with the address.
-func (s *Service) removeAlias(ctx context.Context, c *commit.AccountChange, stored string) error {
-	c.Remove, c.Hold = stored, s.readPolicy().Hold
-	return s.Commit.CopyAddressRules(ctx, c.Account, "", stored)
+// removeAlias makes a change remove and hold an address. Its note, targets and senders go with it.
+func (s *Service) removeAlias(c *commit.AccountChange, stored string) {
+	c.Remove = stored
+	c.Hold = s.readPolicy().Hold
 }
 
 // SetOwnForward replaces the targets of one of a user's addresses. Ending a forward is allowed

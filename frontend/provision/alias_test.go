@@ -200,11 +200,49 @@ func TestRepeatedRenameEndsTheOldRules(t *testing.T) {
 	s := newShop(t)
 	s.is(s.SetSenders(s.ctx, anna, []string{bo}), nil)
 	r := Rename{Old: anna, New: "new@example.org", RemoveOld: true}
-	s.failOnce(3) // the rules are copied and the account is renamed
+	s.failOnce(1)
 	s.is(dropValue(s.RenameAccount(s.ctx, r)), cluster.ErrUnavailable)
 	s.is(dropValue(s.RenameAccount(s.ctx, r)), nil)
 	s.is(s.ClaimAlias(s.ctx, s.anna, anna, ""), nil)
 	if may, err := s.Lookup.MaySendAs(s.ctx, s.bo, anna); err != nil || may {
 		t.Errorf("the sender came back with the address: %v, %v", may, err)
 	}
+}
+
+// An address and its targets change together, in one commit.
+func TestAliasChangesAreOneCommit(t *testing.T) {
+	const alias, renamed, target = "shop@example.org", "anne@example.org", "anna@example.net"
+	s := newShop(t)
+	inOneCommit := func(name string, change func() error) {
+		t.Helper()
+		commits := 0
+		s.store.Solo(cluster.Directory).Before(func(cluster.Proposal) error {
+			commits++
+			return nil
+		})
+		s.is(change(), nil)
+		if commits != 1 {
+			t.Errorf("%s: %d commits", name, commits)
+		}
+	}
+	expectTargets := func(address string, want int) {
+		t.Helper()
+		targets, err := s.store.Open(s.anna).Forwards(address)
+		if err != nil || len(targets) != want {
+			t.Errorf("%s forwards to %q, error %v", address, targets, err)
+		}
+	}
+	inOneCommit("claim", func() error { return s.ClaimAlias(s.ctx, s.anna, alias, "") })
+	inOneCommit("forward", func() error { return s.SetForward(s.ctx, alias, []string{target}) })
+	inOneCommit("note", func() error { return s.ChangeAlias(s.ctx, s.anna, alias, "a shop", false) })
+	expectTargets(alias, 1)
+	inOneCommit("release", func() error { return s.ReleaseAlias(s.ctx, s.anna, alias) })
+	expectTargets(alias, 0)
+
+	s.is(s.SetForward(s.ctx, anna, []string{target}), nil)
+	inOneCommit("rename", func() error {
+		return dropValue(s.RenameAccount(s.ctx, Rename{Old: anna, New: renamed, RemoveOld: true, Operator: true}))
+	})
+	expectTargets(anna, 0)
+	expectTargets(renamed, 1)
 }

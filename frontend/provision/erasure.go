@@ -50,7 +50,7 @@ func (s *Service) readConditions() (conditions, error) {
 // effect only if the pause and the settings are still the same then. So no step acts on former
 // conditions once PauseErasure or a change of settings has returned.
 func (s *Service) confirmConditions(ctx context.Context, c *commit.AccountChange) (conditions, error) {
-	err := c.DependOn(lookup.SettingErasurePaused, lookup.SettingsRecord+lookup.RecordSettings)
+	err := c.DependOn(lookup.RecordErasurePaused, lookup.RecordSettings)
 	if err != nil {
 		return conditions{}, err
 	}
@@ -83,9 +83,7 @@ func (s *Service) ResumeErasure(ctx context.Context) error {
 func (s *Service) setPause(ctx context.Context, reason string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	return s.Commit.ChangeSetting(ctx, lookup.SettingErasurePaused, func([]byte) ([]byte, error) {
-		return []byte(reason), nil
-	})
+	return commit.SetRecord(ctx, s.Commit, lookup.RecordErasurePaused, reason)
 }
 
 // explainKeeping returns why a closed account is not erased automatically, or "" if it is.

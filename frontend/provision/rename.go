@@ -61,10 +61,13 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 		}
 		old, c.Main = c.Info.Addresses[0], r.New
 		if r.RemoveOld {
-			c.Remove, c.Hold = old, s.readPolicy().Hold
+			s.removeAlias(c, old)
 		}
 		if _, key, err := findOwn(visible, r.New); err == nil {
-			c.Aliases[key] = lookup.Alias{Note: c.Aliases[key].Note}
+			alias := c.Aliases[key]
+			alias.Off = false
+			alias.Claimed = false
+			c.Aliases[key] = alias
 			return nil
 		}
 		if notes, err = s.checkClaim(ctx, claim{chooseClaimant(r.Operator), r.New, visible}); err != nil {
@@ -75,16 +78,22 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 		if err != nil {
 			return err
 		}
-		return s.Commit.CopyAddressRules(audit.Step(ctx, "address forward", r.New+" as "+old), c.Account, old, key)
+		former := c.Aliases[strings.ToLower(old)]
+		c.Aliases[key] = lookup.Alias{Forward: former.Forward, ByOperator: former.ByOperator, Senders: former.Senders}
+		if len(former.Forward) > 0 || len(former.Senders) > 0 {
+			audit.AddDetail(ctx, "forwarding-copied")
+		}
+		return nil
 	})
-	if err == nil { // a repeated call completes these steps
-		err = s.dropFormerRules(ctx, i.ID, cmp.Or(old, r.Old))
-	}
-	if err == nil {
-		err = s.moveSubscriptions(ctx, i.ID, cmp.Or(old, r.Old))
-	}
-	if err != nil || old == "" {
+	if err != nil {
 		return nil, err
+	}
+	// A repeated call completes this step.
+	if err := s.moveSubscriptions(ctx, i.ID, cmp.Or(old, r.Old)); err != nil {
+		return nil, err
+	}
+	if old == "" {
+		return nil, nil
 	}
 	if r.RemoveOld {
 		return notes, nil
@@ -101,18 +110,6 @@ func checkRepeatedRename(i lookup.AccountInfo, r Rename) error {
 		return mailstore.NewError(mailstore.ErrExists, "%s is the main address already, so nothing was removed; to remove an alias, use altmail address remove (RemoveAddress)", r.New)
 	}
 	return nil
-}
-
-// dropFormerRules ends the forwarding and senders of an address if the account no longer has it.
-// They must not return with the address.
-func (s *Service) dropFormerRules(ctx context.Context, id mailstore.AccountID, address string) error {
-	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		key, _, err := s.Lookup.HashAddress(address)
-		if _, _, notOwn := findOwn(c.Info, address); err != nil || notOwn == nil {
-			return err
-		}
-		return s.Commit.CopyAddressRules(ctx, c.Account, "", key)
-	})
 }
 
 // moveSubscriptions lets other users keep seeing the mailboxes that a renamed account shares,

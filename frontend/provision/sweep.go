@@ -71,8 +71,11 @@ func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
 	if err != nil {
 		return retry, fmt.Errorf("renew the heartbeat: %w", err)
 	}
-	loginsClosed, err := s.Lookup.Setting(lookup.SettingLoginsClosed)
-	if err != nil || len(loginsClosed) > 0 {
+	err = s.Lookup.CheckLoginsOpen()
+	if errors.Is(err, mailstore.ErrLoginsClosed) {
+		return retry, nil
+	}
+	if err != nil {
 		return retry, err
 	}
 	now, err := s.readConditions()

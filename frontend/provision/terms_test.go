@@ -160,7 +160,7 @@ func TestNoStepWithoutNotice(t *testing.T) {
 		"another next step":            {func(s *shop) { s.policy.Schedule = Schedule{CloseAfter: day} }, lookup.StepReminder, 2},
 		"all steps off":                {func(s *shop) { s.policy.Schedule = Schedule{} }, lookup.StepReminder, 1},
 		"closed logins": {func(s *shop) {
-			s.is(s.Commit.ChangeSetting(s.ctx, lookup.SettingLoginsClosed, func([]byte) ([]byte, error) { return []byte("restore"), nil }), nil)
+			s.is(commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, "restore"), nil)
 		}, lookup.StepReminder, 1},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -27,7 +27,7 @@ type reader interface {
 	Refresh(ctx context.Context, group cluster.GroupID) error
 	// Quota catches up first if current is set.
 	Quota(ctx context.Context, a mailstore.AccountID, current bool) (lookup.Quota, error)
-	Setting(name string) ([]byte, error)
+	CheckLoginsOpen() error
 	ReadErasurePause() (string, error)
 	Fallback(local, domain string) (lookup.Target, error)
 	Postmaster() (lookup.Target, error)
@@ -138,12 +138,8 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		// A restore or recover may have lost the address, and it may be recreated before
 		// logins are opened (H9).
-		loginsClosed, herr := d.store.Setting(lookup.SettingLoginsClosed)
-		if herr != nil {
-			return Recipient{}, herr
-		}
-		if len(loginsClosed) > 0 {
-			return Recipient{}, mailstore.ErrLoginsClosed
+		if err := d.store.CheckLoginsOpen(); err != nil {
+			return Recipient{}, err
 		}
 		wasClosed := errors.Is(err, lookup.ErrClosed)
 		t, err = d.store.Fallback(local, domain)

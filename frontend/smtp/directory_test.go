@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -51,7 +52,7 @@ func (fakeReader) Postmaster() (t lookup.Target, err error) { return t, mailstor
 
 func (fakeReader) ReadErasurePause() (string, error) { return "", nil }
 
-func (fakeReader) Setting(string) ([]byte, error) { return nil, nil }
+func (fakeReader) CheckLoginsOpen() error { return nil }
 
 func (fakeReader) Quota(_ context.Context, a mailstore.AccountID, _ bool) (lookup.Quota, error) {
 	switch a {
@@ -230,7 +231,7 @@ func TestUnknownWhileHeld(t *testing.T) {
 	id := s.AddAccount("anna@example.org", "pw")
 	hold := func(why string) {
 		t.Helper()
-		if err := s.Commit.ChangeSetting(t.Context(), lookup.SettingLoginsClosed, func([]byte) ([]byte, error) { return []byte(why), nil }); err != nil {
+		if err := commit.SetRecord(t.Context(), s.Commit, lookup.RecordLoginsClosed, why); err != nil {
 			t.Fatal(err)
 		}
 	}

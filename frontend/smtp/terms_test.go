@@ -89,7 +89,7 @@ func TestClosedAccount(t *testing.T) {
 	p.must(p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
 	p.setTerms(p.bo, lookup.StepClosed, lookup.Plan{})
 	for pause, reply := range map[string]string{"": "550 5.2.1 this mailbox is closed", lookup.PausedByOperator: "450 4.2.1"} {
-		p.must(p.s.Commit.ChangeSetting(t.Context(), lookup.SettingErasurePaused, func([]byte) ([]byte, error) { return []byte(pause), nil }))
+		p.must(commit.SetRecord(t.Context(), p.s.Commit, lookup.RecordErasurePaused, pause))
 		c := p.connect(MX)
 		c.talk("C: MAIL FROM:<a@x.example>\nS: 250")
 		for _, local := range []string{"bo", "bo+tag", "caught"} {

@@ -2,6 +2,10 @@ package command
 
 import pb "altmail.se/altmail/mailstore/command/commandpb"
 
+// MaxClusterRecord bounds the JSON of a record of the cluster, in bytes. A Reseal carries the value
+// twice, and must fit in one log entry of 512 KiB.
+const MaxClusterRecord = 250 << 10
+
 // The bounds of an account's record, in bytes.
 const (
 	maxRecordName    = 32
@@ -15,7 +19,7 @@ func checkRecord(c *pb.PutRecord) error {
 // The bounds of a ChangeAccount.
 const (
 	MaxStep          = 4
-	maxChangeRecords = 4                            // and as many settings
+	maxChangeRecords = 32                            // and as many settings
 	maxHold          = 36_500 * 24 * 60 * 60 * 1000 // ms
 )
 

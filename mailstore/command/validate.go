@@ -168,14 +168,12 @@ func checkDirectoryCommand(c *pb.Command) error {
 			return invalidError("account status")
 		}
 		return nil
-	case *pb.Command_SetQuota, *pb.Command_ShredAccount:
+	case *pb.Command_ShredAccount:
 		return nil
 	case *pb.Command_SetCredential:
 		return checkCredential(o.SetCredential.GetCredential())
 	case *pb.Command_RemoveCredential:
 		return checkLength("credential id", o.RemoveCredential.GetId(), 16)
-	case *pb.Command_AddAddress:
-		return firstError(checkName(o.AddAddress.GetAddress()), checkTraits(o.AddAddress.GetTraits()))
 	case *pb.Command_ChangeAccount:
 		return checkAccountChange(o.ChangeAccount)
 	case *pb.Command_ReleaseHold:

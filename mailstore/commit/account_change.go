@@ -4,15 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"slices"
 	"strings"
 	"time"
 
-	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/rowseal"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // AccountChange is an account's current state, which the caller of ChangeAccount edits.
@@ -21,12 +21,13 @@ type AccountChange struct {
 	Account *lookup.Account
 	Info    lookup.AccountInfo
 
-	Terms      lookup.Terms
-	Aliases    lookup.Aliases // not nil
-	QuotaBytes uint64
+	Terms lookup.Terms
+	// Aliases is not nil. An edit may replace the slices of an Alias, but must not write into them.
+	Aliases                   lookup.Aliases
+	QuotaBytes, QuotaMessages uint64
 	// Suspended is changed in the directory only. UpdateMailGroup must follow.
 	Suspended bool
-	// Add is a new address, Main the new main address, and Remove one to give up.
+	// Add is a new address, Main the new main address, and Remove one to give up, with its Alias.
 	Add, Main, Remove string
 	// Distinct refuses an Add that looks like an address of another account.
 	Distinct bool
@@ -39,7 +40,12 @@ type AccountChange struct {
 	settings []*commandpb.ChangeAccount_Setting
 }
 
-// DependOn makes the change take effect only if the named settings of the cluster stay as they
+// hasAddress reports whether the account has the address with a key of lookup.Aliases.
+func (c *AccountChange) hasAddress(key string) bool {
+	return slices.ContainsFunc(c.Info.Addresses, func(address string) bool { return strings.ToLower(address) == key })
+}
+
+// DependOn makes the change take effect only if the named records of the cluster stay as they
 // are now. Otherwise ChangeAccount edits the account again. Call it before reading them.
 func (c *AccountChange) DependOn(names ...string) (err error) {
 	r := c.writer.cfg.Directory.Read()
@@ -54,92 +60,162 @@ func (c *AccountChange) DependOn(names ...string) (err error) {
 	return nil
 }
 
-// ChangeAccount applies edit to an account, and again after a conflict, and commits the result
-// in one step, unless nothing has changed. It returns any error of edit, mailstore.ErrExists if
-// the new address is taken or held, mailstore.ErrNoAccount once erasure has begun, ErrNoDomain,
-// and mailstore.ErrLimit. If it is interrupted, the driver brings the mail group
-// up to date.
+// ChangeAccount applies edit to an account, and again after a conflict, so edit must commit nothing
+// itself. It commits the result in one step, unless nothing has changed. It returns any error of
+// edit, mailstore.ErrExists if the new address is taken or held, mailstore.ErrNoAccount once
+// erasure has begun, ErrNoDomain and mailstore.ErrLimit. If it is interrupted, the driver brings
+// the mail group up to date.
 func (w *Writer) ChangeAccount(ctx context.Context, id mailstore.AccountID, edit func(*AccountChange) error) error {
-	ctx, cancel := w.withDefaultTimeout(ctx)
-	defer cancel()
-	for {
-		c, copies, err := w.buildAccountChange(ctx, id, edit)
+	return w.retryOnConflict(ctx, func(ctx context.Context) error {
+		before, err := w.readAccount(ctx, id)
+		if err != nil {
+			return err
+		}
+		ch := &AccountChange{
+			Account: before.account, Info: before.info, Terms: before.terms, Aliases: lookup.JoinAliasPages(before.pages),
+			QuotaBytes: before.row.QuotaBytes, QuotaMessages: before.row.QuotaMessages, Suspended: before.info.Suspended, writer: w,
+		}
+		if err := edit(ch); err != nil {
+			return err
+		}
+		c, err := w.buildAccountChange(ctx, before, ch)
 		if err != nil || c == nil {
 			return err
 		}
-		if err = w.proposeAccountChange(ctx, c, copies); !errors.Is(err, mailstore.ErrConflict) || ctx.Err() != nil {
+		if err := w.proposeGuarded(ctx, &commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}}); err != nil {
 			return err
 		}
-	}
+		if !ch.concernsMailGroup(before) {
+			return nil
+		}
+		return w.finishAccountChange(ctx, id)
+	})
 }
 
-func (w *Writer) proposeAccountChange(ctx context.Context, c *commandpb.ChangeAccount, copies bool) error {
-	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}})
-	if err != nil || !copies && !c.Erase {
-		return err
-	}
-	if err := w.finishPlan(ctx, mailstore.AccountID(c.Id)); err != nil {
+// finishAccountChange brings the mail group up to date after a change of the directory.
+func (w *Writer) finishAccountChange(ctx context.Context, id mailstore.AccountID) error {
+	if err := w.finishPlan(ctx, id); err != nil {
 		w.Wake()
 		return fmt.Errorf("the change has begun and will be finished automatically: %w", err)
 	}
 	return nil
 }
 
-// buildAccountChange returns the command for an edit, or nil. copies is set if it changes values
-// that the mail group copies.
-func (w *Writer) buildAccountChange(ctx context.Context, id mailstore.AccountID, edit func(*AccountChange) error) (c *commandpb.ChangeAccount, copies bool, err error) {
-	if err := w.cfg.Lookup.SyncDirectory(ctx); err != nil {
-		return nil, false, err
-	}
-	// The version is read first, so a change of anything that is read later is a conflict.
+// storedAccount is an account before an edit.
+type storedAccount struct {
+	row          directory.AccountRow
+	account      *lookup.Account
+	info         lookup.AccountInfo
+	terms        lookup.Terms
+	termsVersion uint64
+	pages        map[string]lookup.AliasPage
+}
+
+// readAccount reads all that an AccountChange starts from.
+func (w *Writer) readAccount(ctx context.Context, id mailstore.AccountID) (*storedAccount, error) {
+	// The row's version is read first, so a change of anything that is read later is a conflict.
 	row, found, err := w.dirAccount(id)
 	if err != nil {
-		return nil, false, err
-	} else if !found || lookup.Status(row.Status) >= lookup.Closing {
-		return nil, false, mailstore.ErrNoAccount
+		return nil, err
 	}
-	a, err := w.cfg.Lookup.Open(ctx, id)
+	if !found || lookup.Status(row.Status) >= lookup.Closing {
+		return nil, mailstore.ErrNoAccount
+	}
+	s := &storedAccount{row: row}
+	s.account, err = w.cfg.Lookup.Open(ctx, id)
 	if err != nil {
-		return nil, false, err
+		return nil, err
 	}
-	info, infoErr := w.cfg.Lookup.AccountByID(id)
-	terms, termsVersion, termsErr := lookup.ReadAccountRecord[lookup.Terms](a, lookup.RecordTerms)
-	aliases, aliasesVersion, aliasesErr := lookup.ReadAccountRecord[lookup.Aliases](a, lookup.RecordAliases)
-	if err := errors.Join(infoErr, termsErr, aliasesErr); err != nil {
-		return nil, false, err
-	} else if len(info.Addresses) == 0 {
-		return nil, false, mailstore.ErrNoAccount
+	s.info, err = w.cfg.Lookup.AccountByID(id)
+	if err != nil {
+		return nil, err
 	}
-	ch := &AccountChange{Account: a, Info: info, Terms: terms, Aliases: lookup.Aliases{}, QuotaBytes: row.QuotaBytes, Suspended: info.Suspended, writer: w}
-	maps.Copy(ch.Aliases, aliases)
-	if err := edit(ch); err != nil {
-		return nil, false, err
+	if len(s.info.Addresses) == 0 {
+		return nil, mailstore.ErrNoAccount
 	}
-	c = &commandpb.ChangeAccount{
-		Id: uint64(id), Version: &row.Version, Step: new(uint32(ch.Terms.FindStep())), QuotaBytes: &ch.QuotaBytes, Erase: ch.Erase, Hold: millis(ch.Hold),
-		Settings: ch.settings,
+	s.terms, s.termsVersion, err = lookup.ReadAccountRecord[lookup.Terms](s.account, lookup.RecordTerms)
+	if err != nil {
+		return nil, err
 	}
-	if ch.Suspended != info.Suspended {
+	s.pages, err = s.account.ReadAliasPages()
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+func (c *AccountChange) changesQuota(before *storedAccount) bool {
+	return c.QuotaBytes != before.row.QuotaBytes || c.QuotaMessages != before.row.QuotaMessages
+}
+
+// concernsMailGroup reports whether the change erases the account, or alters a value that its mail
+// group copies.
+func (c *AccountChange) concernsMailGroup(before *storedAccount) bool {
+	if c.Erase || c.changesQuota(before) {
+		return true
+	}
+	return c.Terms.Copied != before.terms.Copied || c.Terms.FormerUndelete.Keep != before.terms.FormerUndelete.Keep
+}
+
+// buildAccountChange returns the command for an edit, or nil if the edit has changed nothing.
+func (w *Writer) buildAccountChange(ctx context.Context, before *storedAccount, ch *AccountChange) (*commandpb.ChangeAccount, error) {
+	c := &commandpb.ChangeAccount{
+		Id: uint64(before.account.ID()), Version: &before.row.Version, Step: new(uint32(ch.Terms.FindStep())),
+		QuotaBytes: &ch.QuotaBytes, QuotaMessages: &ch.QuotaMessages, Erase: ch.Erase, Hold: millis(ch.Hold), Settings: ch.settings,
+	}
+	if ch.Suspended != before.info.Suspended {
 		c.Suspended = &ch.Suspended
 	}
 	if err := w.sealAddresses(ctx, ch, c); err != nil {
-		return nil, false, err
+		return nil, err
 	}
-	if maps.DeleteFunc(ch.Aliases, func(_ string, x lookup.Alias) bool { return x == lookup.Alias{} }); len(ch.Aliases) == 0 {
-		ch.Aliases = nil
+	terms, err := sealChangedRecord(before.account.Keys(), lookup.RecordTerms, before.termsVersion, before.terms, ch.Terms)
+	if err != nil {
+		return nil, err
 	}
-	newTerms, termsErr := sealChangedRecord(a.Keys(), lookup.RecordTerms, termsVersion, terms, ch.Terms)
-	newAliases, aliasesErr := sealChangedRecord(a.Keys(), lookup.RecordAliases, aliasesVersion, aliases, ch.Aliases)
-	for _, r := range []*commandpb.PutRecord{newTerms, newAliases} {
-		if r != nil {
-			c.Records = append(c.Records, r)
+	c.Records, err = sealChangedAliases(before, ch.Aliases)
+	if err != nil {
+		return nil, err
+	}
+	if terms != nil {
+		c.Records = append(c.Records, terms)
+	}
+	changesAddresses := ch.Add != "" || ch.Main != "" || ch.Remove != ""
+	changesStatus := c.Suspended != nil || ch.Erase
+	if len(c.Records) == 0 && !changesAddresses && !changesStatus && !ch.changesQuota(before) {
+		return nil, nil
+	}
+	return c, nil
+}
+
+// sealChangedAliases returns the commands that replace those pages of aliases that an edit has changed.
+func sealChangedAliases(before *storedAccount, aliases lookup.Aliases) ([]*commandpb.PutRecord, error) {
+	pages := map[string]lookup.Aliases{}
+	for name := range before.pages {
+		pages[name] = nil // it becomes empty unless an alias is left in it
+	}
+	for key, alias := range aliases {
+		if alias.IsEmpty() {
+			continue
+		}
+		name := before.account.NameAliasPage(key)
+		if pages[name] == nil {
+			pages[name] = lookup.Aliases{}
+		}
+		pages[name][key] = alias
+	}
+	var records []*commandpb.PutRecord
+	for name, after := range pages {
+		old := before.pages[name]
+		record, err := sealChangedRecord(before.account.Keys(), name, old.Version, old.Aliases, after)
+		if err != nil {
+			return nil, err
+		}
+		if record != nil {
+			records = append(records, record)
 		}
 	}
-	if len(c.Records) == 0 && c.Suspended == nil && !ch.Erase && ch.Add+ch.Main+ch.Remove == "" && ch.QuotaBytes == row.QuotaBytes {
-		c = nil
-	}
-	copies = ch.QuotaBytes != row.QuotaBytes || ch.Terms.Copied != terms.Copied || ch.Terms.FormerUndelete.Keep != terms.FormerUndelete.Keep
-	return c, copies, errors.Join(termsErr, aliasesErr)
+	return records, nil
 }
 
 // sealAddresses puts the addresses of a change into its command.
@@ -175,26 +251,28 @@ func (w *Writer) sealAddresses(ctx context.Context, ch *AccountChange, c *comman
 
 // sealChangedRecord returns the command that replaces an account's record, or nil if it stays the same.
 func sealChangedRecord[T any](k rowseal.Keys, name string, version uint64, before, after T) (*commandpb.PutRecord, error) {
-	c := &commandpb.PutRecord{Name: name, Version: version}
-	switch plain, err := editRecord(before, func(v *T) error { *v = after; return nil }); {
-	case errors.Is(err, errSameRecord):
-		return nil, nil
-	case err != nil:
+	plain, changed, err := editRecord(before, func(value *T) error {
+		*value = after
+		return nil
+	})
+	if err != nil || !changed {
 		return nil, err
-	case plain != nil:
-		c.Value = k.Seal(nil, keyring.KindRecord, []byte(name), plain)
 	}
-	return c, nil
+	return &commandpb.PutRecord{Name: name, Version: version, Value: rowseal.SealAccountRecord(k, name, plain)}, nil
 }
 
 // EraseAccount is CloseAccount, and keeps the addresses from other accounts for a time. It opens
 // none of the account's records, which may be damaged.
 func (w *Writer) EraseAccount(ctx context.Context, id mailstore.AccountID, hold time.Duration) error {
-	err := w.proposeAccountChange(ctx, &commandpb.ChangeAccount{Id: uint64(id), Erase: true, Hold: millis(hold)}, false)
+	c := &commandpb.ChangeAccount{Id: uint64(id), Erase: true, Hold: millis(hold)}
+	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}})
 	if errors.Is(err, mailstore.ErrNoAccount) { // an earlier call may have begun it
 		return w.CloseAccount(ctx, id)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return w.finishAccountChange(ctx, id)
 }
 
 // UpdateMailGroup copies an account's limits and suspension, as the directory has them now, to its mail group.
@@ -208,31 +286,6 @@ func (w *Writer) ReleaseHold(ctx context.Context, address string) error {
 	if err == nil {
 		c := &commandpb.ReleaseHold{Hash: h[:]}
 		_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ReleaseHold{ReleaseHold: c}})
-	}
-	return err
-}
-
-// CopyAddressRules gives one address of an account the forwarding targets and senders of another,
-// or none if from is empty. Both are in the form of lookup.AccountInfo, and need not exist.
-func (w *Writer) CopyAddressRules(ctx context.Context, a *lookup.Account, from, to string) error {
-	setting := rowseal.AddressSetting(a.ID())
-	from, to = strings.ToLower(from), strings.ToLower(to)
-	err := w.ChangeSetting(ctx, setting, func(old []byte) ([]byte, error) {
-		all, err := a.Keys().OpenAddressRules(setting, old)
-		if err != nil {
-			return nil, err
-		}
-		if rules, ok := all[from]; ok {
-			all[to] = rules
-		} else if _, ok := all[to]; ok {
-			delete(all, to)
-		} else {
-			return nil, errSameRecord
-		}
-		return a.Keys().SealAddressRules(setting, all)
-	})
-	if errors.Is(err, errSameRecord) {
-		return nil
 	}
 	return err
 }

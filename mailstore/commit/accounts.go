@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
@@ -67,9 +68,7 @@ func (w *Writer) AddDomain(ctx context.Context, name string) error {
 
 // SetPostmaster makes an account the default postmaster (see lookup.Reader.Fallback).
 func (w *Writer) SetPostmaster(ctx context.Context, a mailstore.AccountID) error {
-	return w.ChangeSetting(ctx, lookup.SettingPostmaster, func([]byte) ([]byte, error) {
-		return fmt.Appendf(nil, "%016x", uint64(a)), nil
-	})
+	return SetRecord(ctx, w, lookup.RecordPostmaster, a)
 }
 
 // RemoveDomain removes a domain and its DKIM keys. Addresses in it keep receiving mail, so
@@ -325,34 +324,34 @@ func (w *Writer) AddDistinctAddress(ctx context.Context, a mailstore.AccountID, 
 }
 
 func (w *Writer) addAddress(ctx context.Context, a mailstore.AccountID, address string, distinct bool) error {
-	shown, h, err := w.addressParts(ctx, address)
+	shown, _, err := w.addressParts(ctx, address)
 	if err != nil {
 		return err
 	}
-	acc, err := w.cfg.Lookup.Open(ctx, a)
-	if err != nil {
-		return err
-	}
-	s := acc.Keys().SealAddress(h, shown)
 	if err := audit.About(ctx, a, shown); err != nil {
 		return err
 	}
-	c := &commandpb.AddAddress{Account: uint64(a), Address: &commandpb.Name{Hash: s.Hash[:], Sealed: s.Sealed}}
-	if c.Traits, err = w.buildTraits(shown, distinct); err != nil {
-		return err
-	}
-	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_AddAddress{AddAddress: c}})
-	return err
+	return w.ChangeAccount(ctx, a, func(c *AccountChange) error {
+		if !c.hasAddress(strings.ToLower(shown)) {
+			c.Add = shown
+			c.Distinct = distinct
+		}
+		return nil
+	})
 }
 
 // SetQuota changes what an account may use; 0 is no limit. The directory has
 // it first; its mail group follows, by the driver if this is interrupted.
 func (w *Writer) SetQuota(ctx context.Context, a mailstore.AccountID, bytes, messages uint64) error {
-	c := &commandpb.SetQuota{Id: uint64(a), QuotaBytes: bytes, QuotaMessages: messages}
-	if _, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_SetQuota{SetQuota: c}}); err != nil {
+	err := w.ChangeAccount(ctx, a, func(c *AccountChange) error {
+		c.QuotaBytes = bytes
+		c.QuotaMessages = messages
+		return nil
+	})
+	if err != nil {
 		return err
 	}
-	return w.finishPlan(ctx, a)
+	return w.finishPlan(ctx, a) // an earlier call may have changed only the directory
 }
 
 // SuspendAccount ends logins and changes; mail is still taken.

@@ -48,6 +48,12 @@ func TestAddAccountRefused(t *testing.T) {
 	if err := s.Commit.AddAddress(ctx, b, "x@elsewhere.example"); !errors.Is(err, commit.ErrNoDomain) {
 		t.Errorf("no domain: %v", err)
 	}
+	if err := s.RemoveAddress(b, "post@example.org"); !errors.Is(err, commit.ErrNoSuch) {
+		t.Errorf("another's address: %v", err)
+	}
+	if err := s.RemoveAddress(a, "anna@example.org"); !errors.Is(err, mailstore.ErrNotPermitted) {
+		t.Errorf("its main address: %v", err)
+	}
 	if err := s.RemoveAddress(a, "post@example.org"); err != nil {
 		t.Error(err)
 	}
@@ -393,9 +399,14 @@ func TestQuotaRaceBetweenNodes(t *testing.T) {
 	})
 	// What the other node did first comes here last.
 	catchUp := sync.OnceFunc(func() {
-		other(cluster.Directory, &pb.Command{Op: &pb.Command_SetQuota{SetQuota: &pb.SetQuota{Id: uint64(a.ID()), QuotaBytes: 2000}}})
+		other(cluster.Directory, &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: uint64(a.ID()), QuotaBytes: new(uint64(2000))}}})
 	})
-	s.Solo(cluster.Directory).OnRead(func() error { catchUp(); return nil })
+	dir := s.Solo(cluster.Directory)
+	dir.Before(func(cluster.Proposal) error {
+		dir.Before(nil)
+		dir.OnRead(func() error { catchUp(); return nil })
+		return nil
+	})
 	if err := s.Commit.SetQuota(ctx, a.ID(), 1000, 0); err != nil {
 		t.Fatal(err)
 	}

@@ -7,7 +7,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/rowseal"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // GrantKind says in which way a Grant reaches an account's mail.
@@ -57,8 +57,8 @@ func (w *Writer) reportDeliveries(to []Recipient, errs []error) {
 	}
 }
 
-// describeNewRules returns the grants that a change of an address's rules adds.
-func (w *Writer) describeNewRules(address string, before, after rowseal.AddressRules) (added []Grant) {
+// listNewGrants returns the grants that a change of an alias adds.
+func (w *Writer) listNewGrants(address string, before, after lookup.Alias) (added []Grant) {
 	for _, target := range after.Forward {
 		if !slices.Contains(before.Forward, target) {
 			added = append(added, Grant{GrantForward, address, target})

@@ -4,9 +4,7 @@ import (
 	"context"
 
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/rowseal"
 )
 
 // SetMask sets the IMAP capabilities to hide from an account's clients, starting with
@@ -18,12 +16,11 @@ func (w *Writer) SetMask(ctx context.Context, id mailstore.AccountID, caps []str
 	if err != nil {
 		return err
 	}
-	a, err := w.cfg.Lookup.Open(ctx, id)
-	if err != nil {
-		return err
+	if len(clean) == 0 {
+		clean = nil // an empty record
 	}
-	name := rowseal.MaskSetting(a.ID())
-	sealed := a.Keys().SealMask(name, clean)
-	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_PutSetting{PutSetting: &commandpb.PutSetting{Name: name, Value: sealed}}})
-	return err
+	return ChangeAccountRecord(ctx, w, id, lookup.RecordMask, func(mask *[]string) error {
+		*mask = clean
+		return nil
+	})
 }

@@ -468,8 +468,10 @@ func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, addr
 		clean[i] = shown
 	}
 	slices.Sort(clean)
-	owner, err := w.changeRules(ctx, id, address, func(r *rowseal.AddressRules) {
-		r.Forward, r.ByOperator = slices.Compact(slices.Clone(clean)), id == 0 && len(clean) > 0
+	clean = slices.Compact(clean)
+	owner, err := w.changeAlias(ctx, id, address, func(alias *lookup.Alias) {
+		alias.Forward = clean
+		alias.ByOperator = id == 0 && len(clean) > 0
 	})
 	if err != nil {
 		return err
@@ -488,38 +490,34 @@ func (w *Writer) SetSenders(ctx context.Context, address string, senders []mails
 	}
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	_, err := w.changeRules(ctx, 0, address, func(r *rowseal.AddressRules) { r.Senders = slices.Compact(slices.Sorted(slices.Values(senders))) })
+	_, err := w.changeAlias(ctx, 0, address, func(alias *lookup.Alias) {
+		alias.Senders = slices.Compact(slices.Sorted(slices.Values(senders)))
+	})
 	return err
 }
 
-// changeRules changes the rules of an address, which belongs to id unless that is 0, and returns its account.
-func (w *Writer) changeRules(ctx context.Context, id mailstore.AccountID, address string, change func(*rowseal.AddressRules)) (mailstore.AccountID, error) {
+// changeAlias changes the Alias of an address, which belongs to id unless that is 0, and returns its account.
+func (w *Writer) changeAlias(ctx context.Context, id mailstore.AccountID, address string, change func(*lookup.Alias)) (mailstore.AccountID, error) {
 	local, domain, _ := lookup.SplitAddress(address)
 	t, err := w.cfg.Lookup.Route(ctx, local, domain)
 	if err != nil && !errors.Is(err, lookup.ErrSwitchedOff) && !errors.Is(err, lookup.ErrClosed) {
 		return 0, err
-	} else if id != 0 && id != t.Account {
+	}
+	if id != 0 && id != t.Account {
 		return 0, mailstore.ErrNoAddress
 	}
-	a, err := w.cfg.Lookup.Open(ctx, t.Account)
-	if err != nil {
-		return 0, err
-	}
-	setting, key := rowseal.AddressSetting(a.ID()), strings.ToLower(t.Address)
+	key := strings.ToLower(t.Address)
 	var added []Grant
-	err = w.ChangeSetting(ctx, setting, func(old []byte) ([]byte, error) {
-		all, err := a.Keys().OpenAddressRules(setting, old)
-		if err != nil {
-			return nil, err
+	err = w.ChangeAccount(ctx, t.Account, func(c *AccountChange) error {
+		if !c.hasAddress(key) {
+			return mailstore.ErrNoAddress // it was removed meanwhile
 		}
-		rules := all[key]
-		change(&rules)
-		added = w.describeNewRules(t.Address, all[key], rules)
-		if all[key] = rules; len(rules.Forward)+len(rules.Senders) == 0 {
-			delete(all, key)
-		}
-		return a.Keys().SealAddressRules(setting, all)
+		alias := c.Aliases[key]
+		change(&alias)
+		added = w.listNewGrants(t.Address, c.Aliases[key], alias)
+		c.Aliases[key] = alias
+		return nil
 	})
-	w.ReportGrants(ctx, a.ID(), err, added...)
-	return a.ID(), err
+	w.ReportGrants(ctx, t.Account, err, added...)
+	return t.Account, err
 }

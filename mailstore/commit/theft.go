@@ -3,16 +3,15 @@ package commit
 import (
 	"context"
 	"errors"
-	"strconv"
 
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
-// settingResealed names the setting that holds the root key epoch, in decimal, up to
-// which mail has been resealed after thefts. Frozen.
-const settingResealed = "mail/resealed"
+// recordResealed names the cluster's record that holds the root key epoch up to which mail has
+// been resealed after thefts.
+const recordResealed = "mail/resealed"
 
 // resealAfterTheft reseals mail once the accounts have keys that a stolen node never had.
 // Otherwise the thief's keys would open mail received between theft and eviction. It
@@ -21,8 +20,7 @@ const settingResealed = "mail/resealed"
 func (r *Driver) resealAfterTheft() error {
 	rd := r.writer.cfg.Directory.Read()
 	rows, err := rd.Roots()
-	done, _, serr := rd.Setting(settingResealed)
-	if err := errors.Join(err, serr, rd.Close()); err != nil {
+	if err := errors.Join(err, rd.Close()); err != nil {
 		return err
 	}
 	newest := uint64(0)
@@ -35,9 +33,12 @@ func (r *Driver) resealAfterTheft() error {
 		}
 		newest = max(newest, uint64(rows[i].Epoch))
 	}
-	// An unparsable value means that the setting was never written, so start over.
-	if upTo, err := strconv.ParseUint(string(done.Value), 10, 32); newest == 0 || err == nil && upTo >= newest {
+	if newest == 0 {
 		return nil
+	}
+	upTo, err := lookup.ReadRecord[uint64](r.writer.cfg.Lookup, recordResealed)
+	if err != nil || upTo >= newest {
+		return err
 	}
 	if !r.resealing.CompareAndSwap(false, true) {
 		return nil
@@ -46,9 +47,7 @@ func (r *Driver) resealAfterTheft() error {
 		defer r.resealing.Store(false)
 		n, err := r.resealAll(r.writer.ctx)
 		if err == nil {
-			err = r.writer.ChangeSetting(r.writer.ctx, settingResealed, func([]byte) ([]byte, error) {
-				return strconv.AppendUint(nil, newest, 10), nil
-			})
+			err = SetRecord(r.writer.ctx, r.writer, recordResealed, newest)
 		}
 		if err != nil {
 			if r.writer.ctx.Err() == nil {

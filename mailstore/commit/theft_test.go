@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"testing"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -78,13 +80,11 @@ func TestTheft(t *testing.T) {
 	}
 	dropRoot(t, l, propose)
 	setting := func() string {
-		r := l.s.Directory().Read()
-		defer r.Close()
-		row, _, err := r.Setting("mail/resealed")
+		upTo, err := lookup.ReadRecord[json.RawMessage](l.s.Lookup, "mail/resealed")
 		if err != nil {
 			t.Fatal(err)
 		}
-		return string(row.Value)
+		return string(upTo)
 	}
 	// The group does not answer at first; the next step begins again.
 	group := l.s.Solo(a.Group())

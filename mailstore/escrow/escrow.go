@@ -2,16 +2,14 @@ package escrow
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"slices"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/crypto/keyring"
 )
 
-// Setting is the name of the directory's setting that holds the keys. Frozen.
-const Setting = "key/escrow"
+// Record names the cluster's record that holds the list of deposits.
+const Record = "key/escrow"
 
 // ErrUnknown means that no key is stored for the requesting node.
 var ErrUnknown = errors.New("no unlock key is stored for this node")
@@ -24,38 +22,6 @@ type Deposit struct {
 	Guest   []byte `json:"guest"`
 	Unlock  []byte `json:"unlock"`
 	Created int64  `json:"created"` // ms
-}
-
-// Ring seals the list: *keyring.Ring.
-type Ring interface {
-	SealRoot(kind keyring.Kind, object, plaintext []byte) ([]byte, error)
-	OpenRoot(kind keyring.Kind, object, sealed []byte) ([]byte, error)
-}
-
-// Seal returns the setting's value.
-func Seal(r Ring, list []Deposit) ([]byte, error) {
-	b, err := json.Marshal(list)
-	if err != nil {
-		return nil, err
-	}
-	defer clear(b)
-	return r.SealRoot(keyring.KindUnlock, []byte(Setting), b)
-}
-
-// Open reads it; an empty value is an empty list.
-func Open(r Ring, sealed []byte) (list []Deposit, err error) {
-	if len(sealed) == 0 {
-		return nil, nil
-	}
-	b, err := r.OpenRoot(keyring.KindUnlock, []byte(Setting), sealed)
-	if err != nil {
-		return nil, err
-	}
-	defer clear(b)
-	if err := json.Unmarshal(b, &list); err != nil {
-		return nil, err
-	}
-	return list, nil
 }
 
 // Put returns the list with h in place of what it had for the same node.

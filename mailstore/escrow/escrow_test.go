@@ -70,8 +70,7 @@ func (w *world) dial(ctx context.Context, addr, proto string, _ [32]byte, cert *
 		w.t.Errorf("asked by %s with %d certificates", proto, len(cert.Certificate))
 	}
 	s := NewServer(Config{
-		Ring:    w.ring,
-		Setting: func() ([]byte, error) { return Seal(w.ring, w.list) },
+		Deposits: func() ([]Deposit, error) { return w.list, nil },
 		Member: func(id cluster.NodeID) (string, string, bool) {
 			return "n3", w.member, id == cluster.NodeID{3} && w.member != ""
 		},
@@ -149,11 +148,7 @@ func TestGuestKey(t *testing.T) {
 
 func TestList(t *testing.T) {
 	w := newWorld(t)
-	sealed := must[[]byte](t)(Seal(w.ring, w.list))
-	if bytes.Contains(sealed, w.key[:]) {
-		t.Fatal("the key is in clear")
-	}
-	list := must[[]Deposit](t)(Open(w.ring, sealed))
+	list := w.list
 	if h, ok := Of(list, cluster.NodeID{3}); !ok || !bytes.Equal(h.Unlock, w.key[:]) {
 		t.Fatalf("%+v", list)
 	}
@@ -163,9 +158,6 @@ func TestList(t *testing.T) {
 	}
 	if l := Remove(list, func(id cluster.NodeID) bool { return id == cluster.NodeID{3} }); len(l) != 0 || len(list) != 1 {
 		t.Fatalf("%+v, %+v", l, list)
-	}
-	if l, err := Open(w.ring, nil); l != nil || err != nil {
-		t.Fatalf("%+v, %v", l, err)
 	}
 }
 

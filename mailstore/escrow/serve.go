@@ -27,10 +27,9 @@ type answer struct {
 
 // Config configures a Server; all fields are needed.
 type Config struct {
-	Ring Ring
-	// Setting returns the value of Setting as this node has it. It must not need
+	// Deposits returns the value of Record as this node has it. It must not need
 	// a majority: after a loss of power the first node up serves the second.
-	Setting func() ([]byte, error)
+	Deposits func() ([]Deposit, error)
 	// Member returns name and address of a node that is a member now.
 	Member func(cluster.NodeID) (name, addr string, ok bool)
 	// Released is called for each key released.
@@ -46,11 +45,7 @@ func NewServer(c Config) *Server { return &Server{c} }
 
 // findKey returns the unlock key and node that belong to a guest's public key.
 func (s *Server) findKey(spki []byte) (h Deposit, name, addr string, err error) {
-	v, err := s.c.Setting()
-	if err != nil {
-		return h, "", "", err
-	}
-	list, err := Open(s.c.Ring, v)
+	list, err := s.c.Deposits()
 	if err != nil {
 		return h, "", "", err
 	}

@@ -38,7 +38,7 @@ type opened struct {
 	replicated atomic.Bool // this node's replica of the mail group has had the account's row
 
 	active    atomic.Pointer[activeScript]
-	rules     atomic.Pointer[addressRules]
+	aliases   atomic.Pointer[cached[Aliases]]
 	step      atomic.Pointer[cached[Step]]
 	allowance atomic.Pointer[cached[Allowance]]
 

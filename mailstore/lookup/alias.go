@@ -5,25 +5,103 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 	"time"
 
+	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
-// RecordAliases names the account's record that holds its Aliases. Frozen.
-const RecordAliases = "aliases"
+// An account's aliases are spread over aliasPages records, whose names begin with aliasPrefix.
+// One record could not hold the notes and targets of directory.MaxAddresses addresses.
+const (
+	aliasPrefix = "aliases/"
+	aliasPages  = 16
+)
 
-// Aliases describes an account's addresses, by the key of CleanAddress. An address with the
-// zero Alias is left out.
+// Aliases describes an account's addresses, by the key of CleanAddress. An address with an
+// empty Alias is left out.
 type Aliases map[string]Alias
 
-// Alias describes one address. The JSON is frozen.
+// Alias describes one address, which may be the main one. It is stored as JSON.
 type Alias struct {
 	Note    string `json:"note,omitempty"`
 	Off     bool   `json:"off,omitempty"`
 	Claimed bool   `json:"claimed,omitempty"` // the user made it, so it is private and counts against the plan
+
+	Forward []string `json:"forward,omitempty"` // outside addresses that get a copy
+	// ByOperator is set if the operator chose Forward, which the sending limits then ignore.
+	ByOperator bool                  `json:"by_operator,omitempty"`
+	Senders    []mailstore.AccountID `json:"senders,omitempty"` // other accounts that may send as it
+}
+
+// IsEmpty reports whether there is nothing to store about an address.
+func (x Alias) IsEmpty() bool {
+	return x.Note == "" && !x.Off && !x.Claimed && len(x.Forward) == 0 && len(x.Senders) == 0
+}
+
+// AliasPage is one of the records that hold an account's aliases.
+type AliasPage struct {
+	Version uint64
+	Aliases Aliases
+}
+
+// NameAliasPage returns the name of the record that holds the Alias with a key.
+func (a *Account) NameAliasPage(key string) string {
+	h := a.keys.Hash(keyring.KindRecord, []byte(key))
+	return fmt.Sprintf("%s%x", aliasPrefix, h[0]%aliasPages)
+}
+
+// ReadAliasPages returns the records of the account's aliases by name, from this node's state.
+func (a *Account) ReadAliasPages() (map[string]AliasPage, error) {
+	snap := a.reader.cfg.Directory.Read()
+	defer a.reader.close(snap)
+	rows, err := snap.Records(a.id, aliasPrefix)
+	if err != nil {
+		return nil, err
+	}
+	pages := map[string]AliasPage{}
+	for _, row := range rows {
+		aliases, err := rowseal.OpenAccountRecord[Aliases](a.keys, row.Name, row.Value)
+		if err != nil {
+			return nil, err
+		}
+		pages[row.Name] = AliasPage{Version: row.Version, Aliases: aliases}
+	}
+	return pages, nil
+}
+
+// JoinAliasPages returns the aliases of all pages in a new map.
+func JoinAliasPages(pages map[string]AliasPage) Aliases {
+	all := Aliases{}
+	for _, page := range pages {
+		maps.Copy(all, page.Aliases)
+	}
+	return all
+}
+
+// ReadAliases returns the account's aliases from this node's state. It decodes them once for each
+// state of the directory, so the caller must not change them.
+func (a *Account) ReadAliases() (Aliases, error) {
+	return readCached(a.reader, &a.aliases, func() (Aliases, error) {
+		pages, err := a.ReadAliasPages()
+		if err != nil {
+			return nil, err
+		}
+		return JoinAliasPages(pages), nil
+	})
+}
+
+// ReadAlias is ReadAliases for one address, in the form of AccountInfo.
+func (a *Account) ReadAlias(address string) (Alias, error) {
+	all, err := a.ReadAliases()
+	if err != nil || len(all) == 0 {
+		return Alias{}, err
+	}
+	return all[strings.ToLower(address)], nil
 }
 
 // ErrSwitchedOff is the mailstore.ErrNoAddress of an alias that is off. Its mail must not go to

@@ -2,9 +2,10 @@ package lookup
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"golang.org/x/net/publicsuffix"
@@ -19,9 +20,8 @@ import (
 // unknown recipients.
 const CatchAll = "*"
 
-// SettingPostmaster names the setting that holds the id, in hexadecimal, of the
-// default postmaster's account. Frozen.
-const SettingPostmaster = "postmaster"
+// RecordPostmaster names the cluster's record that holds the id of the default postmaster's account.
+const RecordPostmaster = "postmaster"
 
 // Fallback returns the account that receives mail for an address that Route has just
 // reported unknown. In this order: for abuse the domain's postmaster; the domain's
@@ -63,15 +63,14 @@ func (r *Reader) Fallback(local, domain string) (Target, error) {
 // Postmaster returns the default postmaster as this node knows it, or
 // mailstore.ErrNoAddress if none is set or the account is closed.
 func (r *Reader) Postmaster() (Target, error) {
-	value, err := r.Setting(SettingPostmaster)
-	if err != nil || len(value) == 0 {
-		return Target{}, cmp.Or(err, mailstore.ErrNoAddress)
-	}
-	id, err := strconv.ParseUint(string(value), 16, 64)
+	id, err := ReadRecord[mailstore.AccountID](r, RecordPostmaster)
 	if err != nil {
-		return Target{}, rowseal.Damaged("the postmaster setting", err)
+		return Target{}, err
 	}
-	i, err := r.AccountByID(mailstore.AccountID(id))
+	if id == 0 {
+		return Target{}, mailstore.ErrNoAddress
+	}
+	i, err := r.AccountByID(id)
 	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && i.Status >= Closing {
 		err = mailstore.ErrNoAddress
 	}
@@ -135,31 +134,24 @@ func (r *Reader) HasOrganization(org string) (bool, error) {
 	return all[org], nil
 }
 
-// DomainKeys returns the DKIM keys of a domain as this node knows them, or nil. The domain
-// is a result of CleanDomain. frontend/mailauth/sign defines the encoding.
-func (r *Reader) DomainKeys(domain string) ([]byte, error) {
+// NameKeysRecord returns the name of the record with the DKIM keys of a domain, which is a result
+// of CleanDomain. Names of records are not secret, so it has only a keyed hash of the domain.
+func (r *Reader) NameKeysRecord(domain string) (string, error) {
 	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(domain))
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-	setting := rowseal.DKIMSetting(h)
-	sealed, err := r.Setting(setting)
-	if err != nil {
-		return nil, err
-	}
-	return r.OpenDomainKeys(setting, sealed)
+	return fmt.Sprintf("dkim/%x", h), nil
 }
 
-// OpenDomainKeys opens the value of a setting with DKIM keys. No value means no keys.
-func (r *Reader) OpenDomainKeys(setting string, sealed []byte) ([]byte, error) {
-	if len(sealed) == 0 {
-		return nil, nil
-	}
-	keys, err := r.cfg.Ring.OpenRoot(keyring.KindDKIM, []byte(setting), sealed)
+// DomainKeys returns the JSON of a domain's DKIM keys as this node knows them, or nil. The domain
+// is a result of CleanDomain. frontend/mailauth/sign defines the JSON.
+func (r *Reader) DomainKeys(domain string) ([]byte, error) {
+	name, err := r.NameKeysRecord(domain)
 	if err != nil {
-		return nil, rowseal.Damaged("a domain's DKIM keys", err)
+		return nil, err
 	}
-	return keys, nil
+	return ReadRecord[json.RawMessage](r, name)
 }
 
 // DomainNames returns the names of all domains, sorted. Unlike Domains, it reads no account.

@@ -38,10 +38,28 @@ type Login struct {
 	Lock *Lock
 }
 
-// SettingLoginsClosed names the setting that, while not empty, blocks logins after a restore
-// or recovery, because clients would delete mail that the server no longer lists (H9).
-// Its value is the reason. Frozen.
-const SettingLoginsClosed = "logins/held"
+// RecordLoginsClosed names the cluster's record that, while not empty, blocks logins after a restore
+// or recovery, because clients would delete mail that the server no longer lists (H9). It holds
+// the reason as a string.
+const RecordLoginsClosed = "logins/held"
+
+// CheckLoginsOpen returns mailstore.ErrLoginsClosed if logins are closed, as this node knows it.
+func (r *Reader) CheckLoginsOpen() error {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	return checkLoginsOpen(snap)
+}
+
+func checkLoginsOpen(snap *directory.Reader) error {
+	row, _, err := snap.Setting(RecordLoginsClosed)
+	if err != nil {
+		return err
+	}
+	if len(row.Value) > 0 {
+		return mailstore.ErrLoginsClosed
+	}
+	return nil
+}
 
 // Login returns the login data of the account with this address. The node catches up
 // first (H8). Errors are mailstore.ErrNoAccount, mailstore.ErrLoginsClosed and
@@ -187,10 +205,8 @@ func (r *Reader) completeAddress(snap *directory.Reader, local string) (key stri
 // readLogin reads the Login for an address.
 func (r *Reader) readLogin(snap *directory.Reader, h mailstore.Hash) (*Login, error) {
 	// Check this first, so that unknown users get the same answer.
-	if reason, _, err := snap.Setting(SettingLoginsClosed); err != nil {
+	if err := checkLoginsOpen(snap); err != nil {
 		return nil, err
-	} else if len(reason.Value) > 0 {
-		return nil, mailstore.ErrLoginsClosed
 	}
 	addr, ok, err := findLoginAddress(snap, h)
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -16,7 +17,7 @@ func TestHeld(t *testing.T) {
 	s.AddAccount("anna@example.org", "pw")
 	put := func(v string) {
 		t.Helper()
-		if err := s.Commit.ChangeSetting(t.Context(), lookup.SettingLoginsClosed, func([]byte) ([]byte, error) { return []byte(v), nil }); err != nil {
+		if err := commit.SetRecord(t.Context(), s.Commit, lookup.RecordLoginsClosed, v); err != nil {
 			t.Fatal(err)
 		}
 	}

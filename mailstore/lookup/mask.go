@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/rowseal"
 )
 
 // Limits of the IMAP capabilities that are kept from an account's clients.
@@ -65,15 +64,12 @@ func SplitMask(caps []string) (hidden, on []string) {
 	return hidden, on
 }
 
+// RecordMask names the account's record that holds a result of CleanMask.
+const RecordMask = "mask"
+
 // Mask returns the IMAP capabilities hidden from or enabled for the account's clients
 // (see SplitMask), from this node's state.
 func (r *Reader) Mask(a *Account) ([]string, error) {
-	snap := r.cfg.Directory.Read()
-	defer r.close(snap)
-	setting := rowseal.MaskSetting(a.id)
-	row, ok, err := snap.Setting(setting)
-	if err != nil || !ok {
-		return nil, err
-	}
-	return a.keys.OpenMask(setting, row.Value)
+	mask, _, err := ReadAccountRecord[[]string](a, RecordMask)
+	return mask, err
 }

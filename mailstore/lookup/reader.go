@@ -308,10 +308,11 @@ func (r *Reader) resolveRoute(key string) (Target, error) {
 	}
 	t := Target{Account: row.ID, Group: row.Group, Status: Status(row.Status), Step: Step(row.Step), Address: shown}
 	if h != row.Main {
-		switch aliases, _, err := ReadAccountRecord[Aliases](a, RecordAliases); {
-		case err != nil:
+		alias, err := a.ReadAlias(key)
+		if err != nil {
 			return Target{}, err
-		case aliases[key].Off:
+		}
+		if alias.Off {
 			return t, ErrSwitchedOff
 		}
 	}

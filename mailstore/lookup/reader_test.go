@@ -71,10 +71,9 @@ func TestALaggingNodeCatchesUp(t *testing.T) {
 	a := s.AddAccount("anna@example.org", "first")
 	dir := s.Solo(cluster.Directory)
 	late := func(fn func() error) {
-		var once sync.Once
-		dir.OnRead(func() (err error) {
-			once.Do(func() { err = fn() })
-			return err
+		dir.OnRead(func() error {
+			dir.OnRead(nil)
+			return fn()
 		})
 	}
 	late(func() error { return s.Commit.AddAddress(ctx, a, "new@example.org") })

@@ -1,26 +1,52 @@
 package lookup
 
 import (
-	"encoding/json"
 	"errors"
-	"strings"
 
-	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
+// Setting returns the stored bytes of a record of the cluster, or of the CA or its succession, as
+// this node knows them. It returns nil if there are none.
+func (r *Reader) Setting(name string) ([]byte, error) {
+	snap := r.cfg.Directory.Read()
+	row, _, err := snap.Setting(name)
+	return row.Value, errors.Join(err, snap.Close())
+}
+
+// ReadRecord returns the cluster's record of the given name as this node knows it, or the zero T
+// if there is none. A record is JSON in the directory, sealed under the root key.
+// commit.ChangeRecord writes it.
+func ReadRecord[T any](r *Reader, name string) (value T, err error) {
+	sealed, err := r.Setting(name)
+	if err != nil {
+		return value, err
+	}
+	return OpenRecord[T](r, name, sealed)
+}
+
+// OpenRecord decodes a result of Setting. It is for callers that decode a record only when its
+// bytes have changed.
+func OpenRecord[T any](r *Reader, name string, sealed []byte) (T, error) {
+	return rowseal.OpenRecord[T](r.cfg.Ring, name, sealed)
+}
+
 // ScanRecords calls fn for each of the cluster's records whose name begins with prefix.
 func ScanRecords[T any](r *Reader, prefix string, fn func(T)) error {
 	snap := r.cfg.Directory.Read()
-	err := snap.Settings(SettingsRecord+prefix, func(row *directory.SettingRow) error {
-		value, err := OpenRecord[T](r, strings.TrimPrefix(row.Name, SettingsRecord), row.Value)
-		if err == nil && len(row.Value) > 0 {
-			fn(value)
+	defer r.close(snap)
+	return snap.Settings(prefix, func(row *directory.SettingRow) error {
+		if len(row.Value) == 0 {
+			return nil
 		}
-		return err
+		value, err := OpenRecord[T](r, row.Name, row.Value)
+		if err != nil {
+			return err
+		}
+		fn(value)
+		return nil
 	})
-	return errors.Join(err, snap.Close())
 }
 
 // ListDomainNames returns the names of all domains as this node knows them, sorted. Unlike
@@ -36,16 +62,11 @@ func (r *Reader) ListDomainNames() ([]string, error) {
 // account's keys and erased with them. commit.ChangeAccountRecord writes it.
 func ReadAccountRecord[T any](a *Account, name string) (value T, version uint64, err error) {
 	snap := a.reader.cfg.Directory.Read()
+	defer a.reader.close(snap)
 	row, err := snap.Record(a.id, name)
-	if err = errors.Join(err, snap.Close()); err != nil || len(row.Value) == 0 {
-		return value, row.Version, err
-	}
-	plain, err := a.keys.Account.Open(nil, keyring.KindRecord, []byte(name), row.Value)
-	if err == nil {
-		err = json.Unmarshal(plain, &value)
-	}
 	if err != nil {
-		err = rowseal.Damaged("the record "+name, err)
+		return value, 0, err
 	}
+	value, err = rowseal.OpenAccountRecord[T](a.keys, name, row.Value)
 	return value, row.Version, err
 }

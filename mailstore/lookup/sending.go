@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/rowseal"
 )
 
 // Sending describes how an account sends mail to the outside.
@@ -61,41 +60,10 @@ func (a *Account) StoppedTargets(targets []string) ([]string, error) {
 
 func day(t time.Time) int64 { return t.Unix() / (24 * 60 * 60) }
 
-// addressRules is the rules of an account's addresses at one state of the directory.
-type addressRules struct {
-	at  directoryAt
-	all map[string]rowseal.AddressRules
-}
-
-func (a *Account) readAllRules() (map[string]rowseal.AddressRules, error) {
-	r, at := a.rules.Load(), a.reader.currentState()
-	if r == nil || r.at != at {
-		setting := rowseal.AddressSetting(a.id)
-		sealed, err := a.reader.Setting(setting)
-		if err != nil {
-			return nil, err
-		}
-		r = &addressRules{at: at}
-		if r.all, err = a.keys.OpenAddressRules(setting, sealed); err != nil {
-			return nil, err
-		}
-		a.rules.Store(r)
-	}
-	return r.all, nil
-}
-
-func (a *Account) addressRules(address string) (none rowseal.AddressRules, err error) {
-	all, err := a.readAllRules()
-	if len(all) == 0 {
-		return none, err
-	}
-	return all[strings.ToLower(address)], nil
-}
-
 // CountOwnTargets returns the number of forwarding targets that the user has set for all addresses of
 // the account, from this node's state. A target of several addresses counts for each.
 func (a *Account) CountOwnTargets() (n int, err error) {
-	all, err := a.readAllRules()
+	all, err := a.ReadAliases()
 	for _, r := range all {
 		if !r.ByOperator {
 			n += len(r.Forward)
@@ -107,20 +75,20 @@ func (a *Account) CountOwnTargets() (n int, err error) {
 // Forwards returns the outside addresses that get a copy of the mail for one of the
 // account's addresses, from this node's state. The caller must not change them.
 func (a *Account) Forwards(address string) ([]string, error) {
-	r, err := a.addressRules(address)
+	r, err := a.ReadAlias(address)
 	return r.Forward, err
 }
 
 // IsForwardedByOperator reports whether the operator chose the result of Forwards.
 func (a *Account) IsForwardedByOperator(address string) (bool, error) {
-	r, err := a.addressRules(address)
+	r, err := a.ReadAlias(address)
 	return r.ByOperator, err
 }
 
 // Senders returns the other accounts that may send as one of the account's addresses,
 // from this node's state. The caller must not change them.
 func (a *Account) Senders(address string) ([]mailstore.AccountID, error) {
-	r, err := a.addressRules(address)
+	r, err := a.ReadAlias(address)
 	return r.Senders, err
 }
 

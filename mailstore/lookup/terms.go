@@ -1,11 +1,9 @@
 package lookup
 
 import (
-	"encoding/json"
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -18,9 +16,9 @@ const (
 	RecordSettings = "settings" // of the cluster: the values of altmail config set
 )
 
-// SettingErasurePaused names the setting that, while not empty, stops all automatic steps of
+// RecordErasurePaused names the cluster's record that, while not empty, stops all automatic steps of
 // non-payment and all automatic erasure (H25). Its value is one of the reasons below. Frozen.
-const SettingErasurePaused = "erasure/paused"
+const RecordErasurePaused = "erasure/paused"
 
 // The reasons for a pause of erasure. Frozen.
 const (
@@ -31,8 +29,7 @@ const (
 
 // ReadErasurePause returns why erasure is paused as this node knows it, or "" if it is not.
 func (r *Reader) ReadErasurePause() (string, error) {
-	reason, err := r.Setting(SettingErasurePaused)
-	return string(reason), err
+	return ReadRecord[string](r, RecordErasurePaused)
 }
 
 // Step is how far an account is restricted. Each step includes the earlier ones. The values
@@ -174,15 +171,7 @@ func (r *Reader) ListTerms() (map[mailstore.AccountID]Terms, error) {
 		if err != nil || len(record.Value) == 0 || Status(row.Status) >= Closing {
 			return err
 		}
-		var t Terms
-		var plain []byte
-		keys, err := r.cfg.Ring.UnwrapAccount(uint64(row.ID), row.WrappedKeys)
-		if err == nil {
-			plain, err = keys.Open(nil, keyring.KindRecord, []byte(RecordTerms), record.Value)
-		}
-		if err == nil {
-			err = json.Unmarshal(plain, &t)
-		}
+		t, err := r.openTerms(row, record.Value)
 		if err != nil {
 			damaged = rowseal.Damaged("the terms of account "+row.ID.String(), err)
 		} else {
@@ -193,6 +182,14 @@ func (r *Reader) ListTerms() (map[mailstore.AccountID]Terms, error) {
 		return nil, err
 	}
 	return all, damaged
+}
+
+func (r *Reader) openTerms(row *directory.AccountRow, sealed []byte) (Terms, error) {
+	keys, err := r.cfg.Ring.UnwrapAccount(uint64(row.ID), row.WrappedKeys)
+	if err != nil {
+		return Terms{}, err
+	}
+	return rowseal.OpenAccountRecord[Terms](rowseal.Keys{Account: keys}, RecordTerms, sealed)
 }
 
 // cached is a value at one state of the directory.

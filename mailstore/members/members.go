@@ -28,7 +28,8 @@ type Store struct {
 
 var _ member.Store = (*Store)(nil)
 
-// Names of settings. Frozen.
+// The names of the two values that are stored beside the cluster's records, but are none. Package
+// member defines their formats.
 const (
 	// SettingCA holds the cluster's CA, sealed.
 	SettingCA = "ca"

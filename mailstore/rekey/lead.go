@@ -9,12 +9,8 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/mailstore/backup/grant"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/escrow"
-	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/members"
-	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -220,26 +216,9 @@ func (k *Keeper) resealValue(s directory.Sealed, renew bool) ([]byte, error) {
 	case pb.Reseal_TOKEN:
 		kind, object = keyring.KindJoinToken, object[:members.TokenID]
 	case pb.Reseal_SETTING:
-		if bytes.HasPrefix(s.Key, []byte(lookup.SettingsRemote)) {
-			kind = keyring.KindRemote
-			break
-		}
-		if bytes.HasPrefix(s.Key, []byte(lookup.SettingsRecord)) {
-			kind = keyring.KindRecord
-			break
-		}
-		switch string(s.Key) {
-		case members.SettingCA:
+		kind = keyring.KindRecord
+		if string(s.Key) == members.SettingCA {
 			kind, object = keyring.KindCAKey, []byte(k.Cluster)
-		case grant.Setting:
-			kind = keyring.KindBackup
-		case escrow.Setting:
-			kind = keyring.KindUnlock
-		default:
-			if !bytes.HasPrefix(s.Key, []byte(rowseal.DKIMPrefix)) {
-				return nil, errors.New("a setting has an unknown format version")
-			}
-			kind = keyring.KindDKIM
 		}
 	}
 	plain, err := k.Ring.OpenRoot(kind, object, s.Value)

@@ -17,12 +17,9 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/members"
-	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -201,14 +198,14 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 		w.must(err)
 		return b
 	}
-	dkim := rowseal.DKIMSetting(mailstore.Hash(domain))
+	const record = "a name that the program does not know"
 	token := []byte{1, 2, 3, 4, 5, 6, 7, byte(base >> 16)}
 	for _, c := range []*pb.Command{
 		{Op: &pb.Command_PutDomain{PutDomain: &pb.PutDomain{Domain: &pb.Name{Hash: domain, Sealed: seal(keyring.KindDomain, domain)}}}},
 		{Op: &pb.Command_PutToken{PutToken: &pb.PutToken{Id: append(bytes.Clone(token), make([]byte, 8)...), Verifier: seal(keyring.KindJoinToken, token), Expires: 1 << 60}}},
 		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingCA, Value: seal(keyring.KindCAKey, []byte(clusterID))}}},
-		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: grant.Setting, Value: seal(keyring.KindBackup, []byte(grant.Setting))}}},
-		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: dkim, Value: seal(keyring.KindDKIM, []byte(dkim))}}},
+		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: "other", Value: seal(keyring.KindRecord, []byte("other"))}}},
+		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: record, Value: seal(keyring.KindRecord, []byte(record))}}},
 	} {
 		w.must(n.keeper.Members.Propose(w.t.Context(), c))
 	}
@@ -241,9 +238,9 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 		s, _, err := rd.Setting(members.SettingCA)
 		w.must(err)
 		open(keyring.KindCAKey, []byte(clusterID), s.Value)
-		s, _, err = rd.Setting(dkim)
+		s, _, err = rd.Setting(record)
 		w.must(err)
-		open(keyring.KindDKIM, []byte(dkim), s.Value)
+		open(keyring.KindRecord, []byte(record), s.Value)
 	}
 }
 
@@ -315,16 +312,16 @@ func TestRotate(t *testing.T) {
 	}
 }
 
-// Settings about other domains are resealed, although together they exceed one command.
-func TestRotateLargeSettings(t *testing.T) {
+// Records of the maximum size are resealed, although together they exceed one command.
+func TestRotateLargeRecords(t *testing.T) {
 	w := newWorld(t, 1)
 	n := w.nodes[0]
 	w.fill(n, 1)
-	plain := make([]byte, 48<<10)
+	plain := make([]byte, command.MaxClusterRecord)
 	var names []string
 	for i := range 12 {
-		name := lookup.SettingsRemote + string(rune('a'+i))
-		sealed, err := n.ring.SealRoot(keyring.KindRemote, []byte(name), plain)
+		name := "remote/" + string(rune('a'+i))
+		sealed, err := n.ring.SealRoot(keyring.KindRecord, []byte(name), plain)
 		w.must(err)
 		w.must(n.keeper.Members.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name, Value: sealed}}}))
 		names = append(names, name)
@@ -344,7 +341,7 @@ func TestRotateLargeSettings(t *testing.T) {
 	for _, name := range names {
 		s, _, err := rd.Setting(name)
 		w.must(err)
-		if b, err := n.ring.OpenRoot(keyring.KindRemote, []byte(name), s.Value); err != nil || !bytes.Equal(b, plain) {
+		if b, err := n.ring.OpenRoot(keyring.KindRecord, []byte(name), s.Value); err != nil || !bytes.Equal(b, plain) {
 			t.Errorf("%s: %d bytes, %v", name, len(b), err)
 		}
 	}

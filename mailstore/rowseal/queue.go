@@ -2,7 +2,6 @@ package rowseal
 
 import (
 	"encoding/json"
-	"fmt"
 
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
@@ -34,34 +33,6 @@ func (k Keys) RecipientHash(address string) mailstore.Hash {
 // marks forwarded messages and authenticates their envelope senders.
 func (k Keys) ForwardMark(text string) mailstore.Hash {
 	return k.Hash(keyring.KindQueue, []byte("forward "+text))
-}
-
-// AddressSetting is the name of the setting that holds the rules of an account's
-// addresses.
-func AddressSetting(a mailstore.AccountID) string {
-	return fmt.Sprintf("account/addresses/%016x", uint64(a))
-}
-
-// AddressRules holds the rules of one address. It is stored as JSON.
-type AddressRules struct {
-	Forward []string              `json:"forward,omitempty"` // outside addresses that get a copy
-	Senders []mailstore.AccountID `json:"senders,omitempty"` // other accounts that may send as it
-	// ByOperator is set if the operator chose Forward, which the sending limits then ignore.
-	ByOperator bool `json:"by_operator,omitempty"`
-}
-
-// SealAddressRules seals the rules of an account's addresses, by address in lower case.
-func (k Keys) SealAddressRules(setting string, rules map[string]AddressRules) ([]byte, error) {
-	return k.sealJSON(keyring.KindAccount, []byte(setting), rules)
-}
-
-// OpenAddressRules is the inverse of SealAddressRules. An empty value has no rules.
-func (k Keys) OpenAddressRules(setting string, sealed []byte) (map[string]AddressRules, error) {
-	rules := map[string]AddressRules{}
-	if len(sealed) == 0 {
-		return rules, nil
-	}
-	return rules, k.openJSON("the rules of an account's addresses", keyring.KindAccount, []byte(setting), sealed, &rules)
 }
 
 func (k Keys) sealJSON(kind keyring.Kind, object []byte, v any) ([]byte, error) {

@@ -6,13 +6,13 @@ import (
 
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/mailstore/escrow"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // newEscrow creates the server that gives other members their unlock keys.
 func (n *Node) newEscrow() *escrow.Server {
 	return escrow.NewServer(escrow.Config{
-		Ring:     n.ring,
-		Setting:  func() ([]byte, error) { return n.lookup.Setting(escrow.Setting) },
+		Deposits: func() ([]escrow.Deposit, error) { return lookup.ReadRecord[[]escrow.Deposit](n.lookup, escrow.Record) },
 		Member:   n.unlock.FindMember,
 		Released: func(name string) { n.bg.Go(func() { n.unlock.RecordRelease(n.ctx, name) }) },
 		Log:      n.log,

@@ -8,7 +8,6 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -20,9 +19,6 @@ const Overlap = 12 * 24 * time.Hour
 
 // maxRetired bounds the replaced pairs that a KeySet lists.
 const maxRetired = 16
-
-// keySetVersion is the first byte of an encoded KeySet. JSON follows.
-const keySetVersion = 1
 
 // KeySet holds the DKIM keys of one domain. The JSON names are frozen.
 type KeySet struct {
@@ -84,10 +80,7 @@ func ParseKeySet(b []byte) (*KeySet, error) {
 	if len(b) == 0 {
 		return s, nil
 	}
-	if b[0] != keySetVersion {
-		return nil, fmt.Errorf("the DKIM keys have the unknown format version %d", b[0])
-	}
-	if json.Unmarshal(b[1:], s) != nil {
+	if json.Unmarshal(b, s) != nil {
 		return nil, errors.New("the DKIM keys are malformed") // the cause could quote a key
 	}
 	return s, nil
@@ -95,8 +88,7 @@ func ParseKeySet(b []byte) (*KeySet, error) {
 
 // Encode returns the stored form of the set. It contains the private keys.
 func (s *KeySet) Encode() ([]byte, error) {
-	b, err := json.Marshal(s)
-	return append([]byte{keySetVersion}, b...), err
+	return json.Marshal(s)
 }
 
 // Activate makes Next, or the keys of NextOwner, sign. It retires the former pair without its private keys.

@@ -126,7 +126,7 @@ func smallPair(name string) *Pair {
 	return &Pair{RSA: Key{name + "-rsa", []byte{1}, []byte{2}}, Ed25519: Key{name + "-ed", []byte{3}, []byte{4}}}
 }
 
-const goldenKeySet = "\x01" + `{"active":{"rsa":{"selector":"b-rsa","public":"AQ==","private":"Ag=="},"ed25519":{"selector":"b-ed","public":"Aw==","private":"BA=="}},` +
+const goldenKeySet = `{"active":{"rsa":{"selector":"b-rsa","public":"AQ==","private":"Ag=="},"ed25519":{"selector":"b-ed","public":"Aw==","private":"BA=="}},` +
 	`"next":{"rsa":{"selector":"c-rsa","public":"AQ==","private":"Ag=="},"ed25519":{"selector":"c-ed","public":"Aw==","private":"BA=="}},` +
 	`"retired":[{"rsa":{"selector":"a-rsa","public":"AQ=="},"ed25519":{"selector":"a-ed","public":"Aw=="},"until":"2026-12-13T10:00:00Z"}]}`
 
@@ -152,7 +152,7 @@ func TestKeySet(t *testing.T) {
 		t.Errorf("%d retired pairs", len(s.Retired))
 	}
 	if _, err := ParseKeySet([]byte("\x02{}")); err == nil {
-		t.Error("accepted an unknown version")
+		t.Error("accepted malformed keys")
 	}
 }
 

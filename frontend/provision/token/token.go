@@ -155,12 +155,8 @@ func (t Table) Find(ctx context.Context, secret string) (Token, error) {
 	if err != nil {
 		return Token{}, err
 	}
-	loginsClosed, err := t.Lookup.Setting(lookup.SettingLoginsClosed)
-	if err != nil {
+	if err := t.Lookup.CheckLoginsOpen(); err != nil {
 		return Token{}, err
-	}
-	if len(loginsClosed) > 0 {
-		return Token{}, mailstore.ErrLoginsClosed
 	}
 	hash := sha256.Sum256([]byte(secret))
 	for _, token := range all {

@@ -1,6 +1,6 @@
 // Package grant manages permissions to pull backups. Each has a name, a public key and
-// the age recipients that its backups are sealed to. The list is one sealed setting of
-// the directory. The private key never leaves the file in which it was created.
+// the age recipients that its backups are sealed to. The list is one record of
+// the cluster. The private key never leaves the file in which it was created.
 package grant
 
 import (
@@ -19,12 +19,11 @@ import (
 
 	"filippo.io/age"
 
-	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
 
-// Setting is the name of the setting in the directory. Frozen.
-const Setting = "backup/grants"
+// Record names the cluster's record that holds the list of grants.
+const Record = "backup/grants"
 
 // Limits of a list.
 const (
@@ -101,36 +100,6 @@ func Recipients(text []string) ([]age.Recipient, error) {
 		return nil, fmt.Errorf("%w: %w; use only classic (age1...) or only post-quantum (age1pq1...) keys", ErrRecipients, err)
 	}
 	return out, nil
-}
-
-// Ring seals the list: *keyring.Ring.
-type Ring interface {
-	SealRoot(kind keyring.Kind, object, plaintext []byte) ([]byte, error)
-	OpenRoot(kind keyring.Kind, object, sealed []byte) ([]byte, error)
-}
-
-// Seal returns the setting's value.
-func Seal(r Ring, list []Grant) ([]byte, error) {
-	b, err := json.Marshal(list)
-	if err != nil {
-		return nil, err
-	}
-	return r.SealRoot(keyring.KindBackup, []byte(Setting), b)
-}
-
-// Open reads it; an empty value is an empty list.
-func Open(r Ring, sealed []byte) (list []Grant, err error) {
-	if len(sealed) == 0 {
-		return nil, nil
-	}
-	b, err := r.OpenRoot(keyring.KindBackup, []byte(Setting), sealed)
-	if err != nil {
-		return nil, err
-	}
-	if err := json.Unmarshal(b, &list); err != nil {
-		return nil, err
-	}
-	return list, nil
 }
 
 // Add returns the list with one more.

@@ -149,7 +149,7 @@ func (k *kit) must(err error) {
 
 func (k *kit) grants(list ...grant.Grant) {
 	k.t.Helper()
-	k.must(k.Commit.ChangeSetting(context.Background(), grant.Setting, func([]byte) ([]byte, error) { return grant.Seal(k.Ring, list) }))
+	k.must(commit.SetRecord(context.Background(), k.Commit, grant.Record, list))
 }
 
 // bodies hides some.

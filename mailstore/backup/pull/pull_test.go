@@ -157,7 +157,7 @@ func TestGivesUp(t *testing.T) {
 	k := newKit(t)
 	k.deliver(1000, k.Account("anna@example.se", "password one"))
 	k.audit = func() { // it is written down in the directory
-		k.must(k.Commit.ChangeSetting(context.Background(), "log", func(b []byte) ([]byte, error) { return append(b, 'x'), nil }))
+		k.must(commit.ChangeRecord(context.Background(), k.Commit, "log", func(s *string) error { *s += "x"; return nil }))
 	}
 	const enough = 100
 	var tries atomic.Int64

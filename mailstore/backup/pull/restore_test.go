@@ -22,6 +22,7 @@ import (
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -89,7 +90,7 @@ func (k *kit) restore(src *restore.Source) *restored {
 		r.sum.Expunged += a.Expunged
 		r.sum.Lost += a.Lost
 	}
-	k.must(restore.AdoptDirectory(r.dir, restore.Founding{
+	k.must(restore.AdoptDirectory(k.Ring, r.dir, restore.Founding{
 		Node:     restore.Node{ID: cluster.NodeID{9}, Name: "new", Address: "x:1", PublicKey: []byte("key"), Level: 1},
 		SealedCA: []byte("ca"),
 	}, closed, time.Now()))
@@ -175,10 +176,36 @@ func TestRestore(t *testing.T) {
 	dr := r.dir.Read()
 	nodes, err := dr.Nodes()
 	k.must(err)
-	grants, _, err := dr.Setting(grant.Setting)
+	grants, _, err := dr.Setting(grant.Record)
 	k.must(errors.Join(err, dr.Close()))
 	if len(nodes) != 1 || nodes[0].Name != "new" || len(grants.Value) != 0 {
 		t.Errorf("nodes %+v, %d bytes of grants", nodes, len(grants.Value))
+	}
+}
+
+// Records whose names the program does not know are backed up and restored.
+func TestRestoreUnknownRecords(t *testing.T) {
+	k := newKit(t)
+	anna := k.Account("anna@example.se", "password one")
+	k.must(commit.SetRecord(t.Context(), k.Commit, "unknown", "of the cluster"))
+	k.must(commit.ChangeAccountRecord(t.Context(), k.Commit, anna.ID(), "unknown", func(s *string) error {
+		*s = "of anna"
+		return nil
+	}))
+	st := repo.NewDir(vfs.NewMem(), "r")
+	_, err := k.pull(st)
+	k.must(err)
+	restored := k.restore(k.source(st, "latest")).dir
+	got, err := lookup.ReadRecord[string](lookup.New(lookup.Config{Ring: k.Ring, Directory: restored}), "unknown")
+	if err != nil || got != "of the cluster" {
+		t.Errorf("the cluster's record: %q, %v", got, err)
+	}
+	rd := restored.Read()
+	row, err := rd.Record(anna.ID(), "unknown")
+	k.must(errors.Join(err, rd.Close()))
+	got, err = rowseal.OpenAccountRecord[string](anna.Keys(), "unknown", row.Value)
+	if err != nil || got != "of anna" {
+		t.Errorf("the account's record: %q, %v", got, err)
 	}
 }
 

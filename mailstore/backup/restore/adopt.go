@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -8,12 +9,14 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/members"
+	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -68,7 +71,7 @@ type Adopted struct {
 // AdoptDirectory turns the directory into that of a new incarnation with one node. It
 // removes former members, join tokens bound to them and backup grants, and pauses erasure (H25).
 // closed holds the accounts that are closed in their mail group.
-func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.AccountID]bool, now time.Time) error {
+func AdoptDirectory(ring *keyring.Ring, d *directory.Machine, f Founding, closed map[mailstore.AccountID]bool, now time.Time) error {
 	n := f.Node
 	r := d.Read()
 	nodes, err := r.Nodes()
@@ -80,10 +83,6 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 			}
 			return nil
 		})
-	}
-	grants, granted := directory.SettingRow{}, false
-	if err == nil {
-		grants, granted, err = r.Setting(grant.Setting)
 	}
 	var unfinished []cluster.GroupID
 	if err == nil {
@@ -99,8 +98,6 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 	cmds = append(cmds,
 		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingCA, Value: f.SealedCA}}},
 		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingSuccession, Value: f.Succession}}},
-		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: lookup.SettingLoginsClosed, Value: []byte(f.LoginsClosed)}}},
-		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: lookup.SettingErasurePaused, Value: []byte(lookup.PausedByRestore)}}},
 		&pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
 			Id: n.ID[:], Name: n.Name, Address: n.Address, PublicKey: n.PublicKey, Level: n.Level, ExpectNew: true,
 		}}},
@@ -108,9 +105,11 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 	for _, g := range unfinished { // their former voters are gone
 		cmds = append(cmds, &pb.Command{Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: uint32(g), Voters: [][]byte{n.ID[:]}}}})
 	}
-	if granted && len(grants.Value) > 0 {
-		cmds = append(cmds, &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: grant.Setting}}})
+	records, err := buildAdoptedRecords(ring, f.LoginsClosed)
+	if err != nil {
+		return err
 	}
+	cmds = append(cmds, records...)
 	for _, a := range closing { // the running node completes the closing
 		cmds = append(cmds, &pb.Command{Op: &pb.Command_SetAccountStatus{SetAccountStatus: &pb.SetAccountStatus{
 			Id: uint64(a), Status: pb.AccountStatus_CLOSING,
@@ -118,6 +117,41 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 	}
 	cmds = append(cmds, jumpCommand(f.Of, now))
 	return applyCommands(d, cmds, now)
+}
+
+// buildAdoptedRecords returns the commands that pause erasure, close logins if there is a reason,
+// and remove all backup grants, of which some may have been revoked since. All other records stay.
+func buildAdoptedRecords(ring *keyring.Ring, loginsClosed string) ([]*pb.Command, error) {
+	pause, err := buildRecord(ring, lookup.RecordErasurePaused, lookup.PausedByRestore)
+	if err != nil {
+		return nil, err
+	}
+	logins := buildEmptyRecord(lookup.RecordLoginsClosed)
+	if loginsClosed != "" {
+		logins, err = buildRecord(ring, lookup.RecordLoginsClosed, loginsClosed)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return []*pb.Command{pause, logins, buildEmptyRecord(grant.Record)}, nil
+}
+
+// buildRecord returns the command that replaces a record of the cluster.
+func buildRecord(ring *keyring.Ring, name string, value any) (*pb.Command, error) {
+	plain, err := json.Marshal(value)
+	if err != nil {
+		return nil, fmt.Errorf("encode the record %s: %w", name, err)
+	}
+	sealed, err := rowseal.SealRecord(ring, name, plain)
+	if err != nil {
+		return nil, fmt.Errorf("seal the record %s: %w", name, err)
+	}
+	return &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name, Value: sealed}}}, nil
+}
+
+// buildEmptyRecord returns the command that empties a record of the cluster.
+func buildEmptyRecord(name string) *pb.Command {
+	return &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name}}}
 }
 
 // listUnfinishedGroups returns the groups that are forming, and those that are either listed or

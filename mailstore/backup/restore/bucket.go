@@ -1,7 +1,6 @@
 package restore
 
 import (
-	"encoding/json"
 	"errors"
 	"time"
 
@@ -108,14 +107,9 @@ func recallBodies(m *state.Mail, now time.Time) error {
 }
 
 func writeBucket(ring *keyring.Ring, d *directory.Machine, s *offload.Settings, now time.Time) error {
-	const name = lookup.SettingsRecord + offload.SettingsRecord
-	plain, err := json.Marshal(s)
+	c, err := buildRecord(ring, offload.SettingsRecord, s)
 	if err != nil {
 		return err
 	}
-	sealed, err := ring.SealRoot(keyring.KindRecord, []byte(name), plain)
-	if err != nil {
-		return err
-	}
-	return applyCommands(d, []*pb.Command{{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name, Value: sealed}}}}, now)
+	return applyCommands(d, []*pb.Command{c}, now)
 }

@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/body"
+	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 )
@@ -53,7 +54,7 @@ type Bodies interface {
 
 // Ring is the part of *keyring.Ring that this package uses.
 type Ring interface {
-	grant.Ring
+	rowseal.RootOpener
 	Roots() map[keyring.Epoch][keyring.KeySize]byte
 	CurrentRoot() keyring.Epoch
 	IndexKey() ([keyring.KeySize]byte, bool)
@@ -154,11 +155,11 @@ func (s *Server) Close() error {
 // Grant returns what the holder of a key may do, or grant.ErrRefused.
 func (s *Server) Grant(spki []byte) (grant.Grant, error) {
 	r := s.c.Directory.Read()
-	row, _, err := r.Setting(grant.Setting)
+	row, _, err := r.Setting(grant.Record)
 	if err := errors.Join(err, r.Close()); err != nil {
 		return grant.Grant{}, err
 	}
-	list, err := grant.Open(s.c.Ring, row.Value)
+	list, err := rowseal.OpenRecord[[]grant.Grant](s.c.Ring, grant.Record, row.Value)
 	if err != nil {
 		return grant.Grant{}, err
 	}

@@ -488,7 +488,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{77, 0}
+	return file_command_proto_rawDescGZIP(), []int{75, 0}
 }
 
 // Command is what one log entry carries.
@@ -552,11 +552,9 @@ type Command struct {
 	//	*Command_SetAccountStatus
 	//	*Command_SetCredential
 	//	*Command_RemoveCredential
-	//	*Command_AddAddress
 	//	*Command_PutGroup
 	//	*Command_PutSetting
 	//	*Command_ShredAccount
-	//	*Command_SetQuota
 	//	*Command_PutShare
 	//	*Command_RemoveShare
 	//	*Command_Audit
@@ -1093,15 +1091,6 @@ func (x *Command) GetRemoveCredential() *RemoveCredential {
 	return nil
 }
 
-func (x *Command) GetAddAddress() *AddAddress {
-	if x != nil {
-		if x, ok := x.Op.(*Command_AddAddress); ok {
-			return x.AddAddress
-		}
-	}
-	return nil
-}
-
 func (x *Command) GetPutGroup() *PutGroup {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PutGroup); ok {
@@ -1124,15 +1113,6 @@ func (x *Command) GetShredAccount() *ShredAccount {
 	if x != nil {
 		if x, ok := x.Op.(*Command_ShredAccount); ok {
 			return x.ShredAccount
-		}
-	}
-	return nil
-}
-
-func (x *Command) GetSetQuota() *SetQuota {
-	if x != nil {
-		if x, ok := x.Op.(*Command_SetQuota); ok {
-			return x.SetQuota
 		}
 	}
 	return nil
@@ -1468,10 +1448,6 @@ type Command_RemoveCredential struct {
 	RemoveCredential *RemoveCredential `protobuf:"bytes,69,opt,name=remove_credential,json=removeCredential,proto3,oneof"`
 }
 
-type Command_AddAddress struct {
-	AddAddress *AddAddress `protobuf:"bytes,70,opt,name=add_address,json=addAddress,proto3,oneof"`
-}
-
 type Command_PutGroup struct {
 	PutGroup *PutGroup `protobuf:"bytes,72,opt,name=put_group,json=putGroup,proto3,oneof"`
 }
@@ -1482,10 +1458,6 @@ type Command_PutSetting struct {
 
 type Command_ShredAccount struct {
 	ShredAccount *ShredAccount `protobuf:"bytes,74,opt,name=shred_account,json=shredAccount,proto3,oneof"`
-}
-
-type Command_SetQuota struct {
-	SetQuota *SetQuota `protobuf:"bytes,75,opt,name=set_quota,json=setQuota,proto3,oneof"`
 }
 
 type Command_PutShare struct {
@@ -1641,15 +1613,11 @@ func (*Command_SetCredential) isCommand_Op() {}
 
 func (*Command_RemoveCredential) isCommand_Op() {}
 
-func (*Command_AddAddress) isCommand_Op() {}
-
 func (*Command_PutGroup) isCommand_Op() {}
 
 func (*Command_PutSetting) isCommand_Op() {}
 
 func (*Command_ShredAccount) isCommand_Op() {}
-
-func (*Command_SetQuota) isCommand_Op() {}
 
 func (*Command_PutShare) isCommand_Op() {}
 
@@ -5708,68 +5676,6 @@ func (x *SetAccountStatus) GetFrom() []AccountStatus {
 	return nil
 }
 
-// SetQuota changes the quota in the directory; the mail group follows by
-// UpdateAccount.
-type SetQuota struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
-	QuotaBytes    uint64                 `protobuf:"varint,2,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
-	QuotaMessages uint64                 `protobuf:"varint,3,opt,name=quota_messages,json=quotaMessages,proto3" json:"quota_messages,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetQuota) Reset() {
-	*x = SetQuota{}
-	mi := &file_command_proto_msgTypes[61]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetQuota) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetQuota) ProtoMessage() {}
-
-func (x *SetQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetQuota.ProtoReflect.Descriptor instead.
-func (*SetQuota) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
-}
-
-func (x *SetQuota) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *SetQuota) GetQuotaBytes() uint64 {
-	if x != nil {
-		return x.QuotaBytes
-	}
-	return 0
-}
-
-func (x *SetQuota) GetQuotaMessages() uint64 {
-	if x != nil {
-		return x.QuotaMessages
-	}
-	return 0
-}
-
 // SetCredential adds or replaces a credential by id. With only, all others are
 // removed. With existing, the id must exist. With version, the account must be
 // unchanged, because the replaced credential may be the only way to open its mail.
@@ -5788,7 +5694,7 @@ type SetCredential struct {
 
 func (x *SetCredential) Reset() {
 	*x = SetCredential{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5800,7 +5706,7 @@ func (x *SetCredential) String() string {
 func (*SetCredential) ProtoMessage() {}
 
 func (x *SetCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5813,7 +5719,7 @@ func (x *SetCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredential.ProtoReflect.Descriptor instead.
 func (*SetCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetCredential) GetAccount() uint64 {
@@ -5868,7 +5774,7 @@ type RemoveCredential struct {
 
 func (x *RemoveCredential) Reset() {
 	*x = RemoveCredential{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5880,7 +5786,7 @@ func (x *RemoveCredential) String() string {
 func (*RemoveCredential) ProtoMessage() {}
 
 func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5893,7 +5799,7 @@ func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredential.ProtoReflect.Descriptor instead.
 func (*RemoveCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RemoveCredential) GetAccount() uint64 {
@@ -5906,66 +5812,6 @@ func (x *RemoveCredential) GetAccount() uint64 {
 func (x *RemoveCredential) GetId() []byte {
 	if x != nil {
 		return x.Id
-	}
-	return nil
-}
-
-type AddAddress struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
-	Address       *Name                  `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	Traits        *AddressTraits         `protobuf:"bytes,3,opt,name=traits,proto3" json:"traits,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AddAddress) Reset() {
-	*x = AddAddress{}
-	mi := &file_command_proto_msgTypes[64]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AddAddress) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AddAddress) ProtoMessage() {}
-
-func (x *AddAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AddAddress.ProtoReflect.Descriptor instead.
-func (*AddAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
-}
-
-func (x *AddAddress) GetAccount() uint64 {
-	if x != nil {
-		return x.Account
-	}
-	return 0
-}
-
-func (x *AddAddress) GetAddress() *Name {
-	if x != nil {
-		return x.Address
-	}
-	return nil
-}
-
-func (x *AddAddress) GetTraits() *AddressTraits {
-	if x != nil {
-		return x.Traits
 	}
 	return nil
 }
@@ -5989,14 +5835,15 @@ type ChangeAccount struct {
 	Settings []*ChangeAccount_Setting `protobuf:"bytes,11,rep,name=settings,proto3" json:"settings,omitempty"`
 	Traits   *AddressTraits           `protobuf:"bytes,12,opt,name=traits,proto3" json:"traits,omitempty"` // of add
 	// suspended makes an ACTIVE account SUSPENDED, or the reverse. It is ignored while OPENING.
-	Suspended     *bool `protobuf:"varint,13,opt,name=suspended,proto3,oneof" json:"suspended,omitempty"`
+	Suspended     *bool   `protobuf:"varint,13,opt,name=suspended,proto3,oneof" json:"suspended,omitempty"`
+	QuotaMessages *uint64 `protobuf:"varint,14,opt,name=quota_messages,json=quotaMessages,proto3,oneof" json:"quota_messages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeAccount) Reset() {
 	*x = ChangeAccount{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6008,7 +5855,7 @@ func (x *ChangeAccount) String() string {
 func (*ChangeAccount) ProtoMessage() {}
 
 func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6021,7 +5868,7 @@ func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount.ProtoReflect.Descriptor instead.
 func (*ChangeAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ChangeAccount) GetId() uint64 {
@@ -6115,6 +5962,13 @@ func (x *ChangeAccount) GetSuspended() bool {
 	return false
 }
 
+func (x *ChangeAccount) GetQuotaMessages() uint64 {
+	if x != nil && x.QuotaMessages != nil {
+		return *x.QuotaMessages
+	}
+	return 0
+}
+
 // ReleaseHold ends the hold of an address.
 type ReleaseHold struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6125,7 +5979,7 @@ type ReleaseHold struct {
 
 func (x *ReleaseHold) Reset() {
 	*x = ReleaseHold{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6137,7 +5991,7 @@ func (x *ReleaseHold) String() string {
 func (*ReleaseHold) ProtoMessage() {}
 
 func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6150,7 +6004,7 @@ func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
 func (*ReleaseHold) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ReleaseHold) GetHash() []byte {
@@ -6173,7 +6027,7 @@ type PutRecord struct {
 
 func (x *PutRecord) Reset() {
 	*x = PutRecord{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6185,7 +6039,7 @@ func (x *PutRecord) String() string {
 func (*PutRecord) ProtoMessage() {}
 
 func (x *PutRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6198,7 +6052,7 @@ func (x *PutRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
 func (*PutRecord) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PutRecord) GetAccount() uint64 {
@@ -6239,7 +6093,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6251,7 +6105,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6264,7 +6118,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -6287,7 +6141,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6299,7 +6153,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6312,7 +6166,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{69}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -6349,7 +6203,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6361,7 +6215,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6374,7 +6228,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -6403,7 +6257,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6415,7 +6269,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6428,7 +6282,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{71}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -6452,7 +6306,7 @@ func (x *RemoveShare) GetVersion() uint64 {
 	return 0
 }
 
-// PutSetting stores a named, sealed cluster setting (CA key, policy).
+// PutSetting stores a sealed record of the cluster, or the CA or its succession.
 type PutSetting struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -6465,7 +6319,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6477,7 +6331,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6490,7 +6344,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{72}
+	return file_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PutSetting) GetName() string {
@@ -6529,7 +6383,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6541,7 +6395,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6554,7 +6408,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{73}
+	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -6588,7 +6442,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6600,7 +6454,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6613,7 +6467,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{74}
+	return file_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -6641,7 +6495,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6653,7 +6507,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6666,7 +6520,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75}
+	return file_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -6715,7 +6569,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6727,7 +6581,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6740,7 +6594,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{76}
+	return file_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -6761,7 +6615,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6773,7 +6627,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6786,7 +6640,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{77}
+	return file_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -6807,7 +6661,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6819,7 +6673,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6832,7 +6686,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{78}
+	return file_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -6872,7 +6726,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6884,7 +6738,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6897,7 +6751,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{79}
+	return file_command_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Result) GetCode() Code {
@@ -7048,7 +6902,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7060,7 +6914,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7073,7 +6927,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{80}
+	return file_command_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Stored) GetCode() Code {
@@ -7134,7 +6988,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7146,7 +7000,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7159,7 +7013,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{81}
+	return file_command_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -7179,7 +7033,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7191,7 +7045,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7240,7 +7094,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7252,7 +7106,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7331,7 +7185,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7343,7 +7197,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7394,7 +7248,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7406,7 +7260,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7469,7 +7323,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7481,7 +7335,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7528,7 +7382,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7540,7 +7394,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7581,7 +7435,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7593,7 +7447,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7642,7 +7496,7 @@ type Offload_Item struct {
 
 func (x *Offload_Item) Reset() {
 	*x = Offload_Item{}
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7654,7 +7508,7 @@ func (x *Offload_Item) String() string {
 func (*Offload_Item) ProtoMessage() {}
 
 func (x *Offload_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7708,7 +7562,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7720,7 +7574,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7762,7 +7616,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7774,7 +7628,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7832,7 +7686,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7844,7 +7698,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7915,7 +7769,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7927,7 +7781,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7986,7 +7840,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7998,7 +7852,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8060,7 +7914,7 @@ type AddTrace_Event struct {
 
 func (x *AddTrace_Event) Reset() {
 	*x = AddTrace_Event{}
-	mi := &file_command_proto_msgTypes[95]
+	mi := &file_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8072,7 +7926,7 @@ func (x *AddTrace_Event) String() string {
 func (*AddTrace_Event) ProtoMessage() {}
 
 func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[95]
+	mi := &file_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8120,7 +7974,7 @@ type ChangeAccount_Setting struct {
 
 func (x *ChangeAccount_Setting) Reset() {
 	*x = ChangeAccount_Setting{}
-	mi := &file_command_proto_msgTypes[96]
+	mi := &file_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8132,7 +7986,7 @@ func (x *ChangeAccount_Setting) String() string {
 func (*ChangeAccount_Setting) ProtoMessage() {}
 
 func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[96]
+	mi := &file_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8145,7 +7999,7 @@ func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount_Setting.ProtoReflect.Descriptor instead.
 func (*ChangeAccount_Setting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65, 0}
+	return file_command_proto_rawDescGZIP(), []int{63, 0}
 }
 
 func (x *ChangeAccount_Setting) GetName() string {
@@ -8174,7 +8028,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[97]
+	mi := &file_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8186,7 +8040,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[97]
+	mi := &file_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8199,7 +8053,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{77, 0}
+	return file_command_proto_rawDescGZIP(), []int{75, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -8234,7 +8088,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xd1#\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xd1\"\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -8298,14 +8152,11 @@ const file_command_proto_rawDesc = "" +
 	"addAccount\x12T\n" +
 	"\x12set_account_status\x18C \x01(\v2$.altmail.command.v1.SetAccountStatusH\x00R\x10setAccountStatus\x12J\n" +
 	"\x0eset_credential\x18D \x01(\v2!.altmail.command.v1.SetCredentialH\x00R\rsetCredential\x12S\n" +
-	"\x11remove_credential\x18E \x01(\v2$.altmail.command.v1.RemoveCredentialH\x00R\x10removeCredential\x12A\n" +
-	"\vadd_address\x18F \x01(\v2\x1e.altmail.command.v1.AddAddressH\x00R\n" +
-	"addAddress\x12;\n" +
+	"\x11remove_credential\x18E \x01(\v2$.altmail.command.v1.RemoveCredentialH\x00R\x10removeCredential\x12;\n" +
 	"\tput_group\x18H \x01(\v2\x1c.altmail.command.v1.PutGroupH\x00R\bputGroup\x12A\n" +
 	"\vput_setting\x18I \x01(\v2\x1e.altmail.command.v1.PutSettingH\x00R\n" +
 	"putSetting\x12G\n" +
 	"\rshred_account\x18J \x01(\v2 .altmail.command.v1.ShredAccountH\x00R\fshredAccount\x12;\n" +
-	"\tset_quota\x18K \x01(\v2\x1c.altmail.command.v1.SetQuotaH\x00R\bsetQuota\x12;\n" +
 	"\tput_share\x18L \x01(\v2\x1c.altmail.command.v1.PutShareH\x00R\bputShare\x12D\n" +
 	"\fremove_share\x18M \x01(\v2\x1f.altmail.command.v1.RemoveShareH\x00R\vremoveShare\x121\n" +
 	"\x05audit\x18N \x01(\v2\x19.altmail.command.v1.AuditH\x00R\x05audit\x12>\n" +
@@ -8742,12 +8593,7 @@ const file_command_proto_rawDesc = "" +
 	"\x10SetAccountStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x129\n" +
 	"\x06status\x18\x02 \x01(\x0e2!.altmail.command.v1.AccountStatusR\x06status\x125\n" +
-	"\x04from\x18\x03 \x03(\x0e2!.altmail.command.v1.AccountStatusR\x04from\"b\n" +
-	"\bSetQuota\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1f\n" +
-	"\vquota_bytes\x18\x02 \x01(\x04R\n" +
-	"quotaBytes\x12%\n" +
-	"\x0equota_messages\x18\x03 \x01(\x04R\rquotaMessages\"\xe7\x01\n" +
+	"\x04from\x18\x03 \x03(\x0e2!.altmail.command.v1.AccountStatusR\x04from\"\xe7\x01\n" +
 	"\rSetCredential\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12>\n" +
 	"\n" +
@@ -8761,12 +8607,7 @@ const file_command_proto_rawDesc = "" +
 	"\b_version\"<\n" +
 	"\x10RemoveCredential\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\fR\x02id\"\x95\x01\n" +
-	"\n" +
-	"AddAddress\x12\x18\n" +
-	"\aaccount\x18\x01 \x01(\x06R\aaccount\x122\n" +
-	"\aaddress\x18\x02 \x01(\v2\x18.altmail.command.v1.NameR\aaddress\x129\n" +
-	"\x06traits\x18\x03 \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\"\xc9\x04\n" +
+	"\x02id\x18\x02 \x01(\fR\x02id\"\x88\x05\n" +
 	"\rChangeAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x127\n" +
@@ -8782,7 +8623,8 @@ const file_command_proto_rawDesc = "" +
 	" \x01(\x04R\x04hold\x12E\n" +
 	"\bsettings\x18\v \x03(\v2).altmail.command.v1.ChangeAccount.SettingR\bsettings\x129\n" +
 	"\x06traits\x18\f \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\x12!\n" +
-	"\tsuspended\x18\r \x01(\bH\x03R\tsuspended\x88\x01\x01\x1a7\n" +
+	"\tsuspended\x18\r \x01(\bH\x03R\tsuspended\x88\x01\x01\x12*\n" +
+	"\x0equota_messages\x18\x0e \x01(\x04H\x04R\rquotaMessages\x88\x01\x01\x1a7\n" +
 	"\aSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversionB\n" +
@@ -8791,7 +8633,8 @@ const file_command_proto_rawDesc = "" +
 	"\x05_stepB\x0e\n" +
 	"\f_quota_bytesB\f\n" +
 	"\n" +
-	"_suspended\"!\n" +
+	"_suspendedB\x11\n" +
+	"\x0f_quota_messages\"!\n" +
 	"\vReleaseHold\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\"i\n" +
 	"\tPutRecord\x12\x18\n" +
@@ -8925,7 +8768,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),            // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                     // 1: altmail.command.v1.Code
@@ -8996,43 +8839,41 @@ var file_command_proto_goTypes = []any{
 	(*AddressTraits)(nil),         // 66: altmail.command.v1.AddressTraits
 	(*Credential)(nil),            // 67: altmail.command.v1.Credential
 	(*SetAccountStatus)(nil),      // 68: altmail.command.v1.SetAccountStatus
-	(*SetQuota)(nil),              // 69: altmail.command.v1.SetQuota
-	(*SetCredential)(nil),         // 70: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),      // 71: altmail.command.v1.RemoveCredential
-	(*AddAddress)(nil),            // 72: altmail.command.v1.AddAddress
-	(*ChangeAccount)(nil),         // 73: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),           // 74: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),             // 75: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),          // 76: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),              // 77: altmail.command.v1.PutGroup
-	(*PutShare)(nil),              // 78: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),           // 79: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),            // 80: altmail.command.v1.PutSetting
-	(*Audit)(nil),                 // 81: altmail.command.v1.Audit
-	(*KeepAudit)(nil),             // 82: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),             // 83: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),               // 84: altmail.command.v1.UseRoot
-	(*Reseal)(nil),                // 85: altmail.command.v1.Reseal
-	(*DropRoot)(nil),              // 86: altmail.command.v1.DropRoot
-	(*Result)(nil),                // 87: altmail.command.v1.Result
-	(*Stored)(nil),                // 88: altmail.command.v1.Stored
-	(*Changed)(nil),               // 89: altmail.command.v1.Changed
-	(*Actor_Need)(nil),            // 90: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),            // 91: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),         // 92: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),         // 93: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),       // 94: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil),  // 95: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),      // 96: altmail.command.v1.OpenHandoff.Item
-	(*Offload_Item)(nil),          // 97: altmail.command.v1.Offload.Item
-	(*SetMetadata_Entry)(nil),     // 98: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),       // 99: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),         // 100: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),        // 101: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),      // 102: altmail.command.v1.Finish.Recipient
-	(*AddTrace_Event)(nil),        // 103: altmail.command.v1.AddTrace.Event
-	(*ChangeAccount_Setting)(nil), // 104: altmail.command.v1.ChangeAccount.Setting
-	(*Reseal_Item)(nil),           // 105: altmail.command.v1.Reseal.Item
+	(*SetCredential)(nil),         // 69: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),      // 70: altmail.command.v1.RemoveCredential
+	(*ChangeAccount)(nil),         // 71: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),           // 72: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),             // 73: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),          // 74: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),              // 75: altmail.command.v1.PutGroup
+	(*PutShare)(nil),              // 76: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),           // 77: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),            // 78: altmail.command.v1.PutSetting
+	(*Audit)(nil),                 // 79: altmail.command.v1.Audit
+	(*KeepAudit)(nil),             // 80: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),             // 81: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),               // 82: altmail.command.v1.UseRoot
+	(*Reseal)(nil),                // 83: altmail.command.v1.Reseal
+	(*DropRoot)(nil),              // 84: altmail.command.v1.DropRoot
+	(*Result)(nil),                // 85: altmail.command.v1.Result
+	(*Stored)(nil),                // 86: altmail.command.v1.Stored
+	(*Changed)(nil),               // 87: altmail.command.v1.Changed
+	(*Actor_Need)(nil),            // 88: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),            // 89: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),         // 90: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),         // 91: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),       // 92: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil),  // 93: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),      // 94: altmail.command.v1.OpenHandoff.Item
+	(*Offload_Item)(nil),          // 95: altmail.command.v1.Offload.Item
+	(*SetMetadata_Entry)(nil),     // 96: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),       // 97: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),         // 98: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),        // 99: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),      // 100: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),        // 101: altmail.command.v1.AddTrace.Event
+	(*ChangeAccount_Setting)(nil), // 102: altmail.command.v1.ChangeAccount.Setting
+	(*Reseal_Item)(nil),           // 103: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	9,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -9086,95 +8927,91 @@ var file_command_proto_depIdxs = []int32{
 	64,  // 48: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
 	65,  // 49: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
 	68,  // 50: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	70,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	71,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	72,  // 53: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	77,  // 54: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	80,  // 55: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	76,  // 56: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	69,  // 57: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	78,  // 58: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	79,  // 59: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	81,  // 60: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	82,  // 61: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	83,  // 62: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	84,  // 63: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	85,  // 64: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	86,  // 65: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	75,  // 66: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	73,  // 67: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	74,  // 68: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
-	62,  // 69: altmail.command.v1.Command.remove_token:type_name -> altmail.command.v1.RemoveToken
-	90,  // 70: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	12,  // 71: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	11,  // 72: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	25,  // 73: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	91,  // 74: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	92,  // 75: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	12,  // 76: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	93,  // 77: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	94,  // 78: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	13,  // 79: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	8,   // 80: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	14,  // 81: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 82: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	11,  // 83: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	14,  // 84: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	14,  // 85: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	10,  // 86: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	95,  // 87: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	10,  // 88: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	25,  // 89: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
-	96,  // 90: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	97,  // 91: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
-	98,  // 92: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 93: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	99,  // 94: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	100, // 95: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	101, // 96: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	4,   // 97: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
-	102, // 98: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	13,  // 99: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	5,   // 100: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	103, // 101: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
-	6,   // 102: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	10,  // 103: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	10,  // 104: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	67,  // 105: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	75,  // 106: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
-	66,  // 107: altmail.command.v1.AddAccount.traits:type_name -> altmail.command.v1.AddressTraits
-	0,   // 108: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 109: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	67,  // 110: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	10,  // 111: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	66,  // 112: altmail.command.v1.AddAddress.traits:type_name -> altmail.command.v1.AddressTraits
-	75,  // 113: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
-	10,  // 114: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	104, // 115: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
-	66,  // 116: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
-	8,   // 117: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	105, // 118: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 119: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	88,  // 120: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	89,  // 121: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	14,  // 122: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	87,  // 123: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 124: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	13,  // 125: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	19,  // 126: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	103, // 127: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
-	25,  // 128: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	11,  // 129: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	92,  // 130: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	47,  // 131: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	93,  // 132: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	10,  // 133: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	7,   // 134: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	135, // [135:135] is the sub-list for method output_type
-	135, // [135:135] is the sub-list for method input_type
-	135, // [135:135] is the sub-list for extension type_name
-	135, // [135:135] is the sub-list for extension extendee
-	0,   // [0:135] is the sub-list for field type_name
+	69,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	70,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	75,  // 53: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	78,  // 54: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	74,  // 55: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	76,  // 56: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	77,  // 57: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	79,  // 58: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	80,  // 59: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	81,  // 60: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	82,  // 61: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	83,  // 62: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	84,  // 63: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	73,  // 64: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	71,  // 65: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	72,  // 66: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	62,  // 67: altmail.command.v1.Command.remove_token:type_name -> altmail.command.v1.RemoveToken
+	88,  // 68: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	12,  // 69: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	11,  // 70: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	25,  // 71: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	89,  // 72: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	90,  // 73: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	12,  // 74: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	91,  // 75: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	92,  // 76: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	13,  // 77: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	8,   // 78: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	14,  // 79: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 80: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	11,  // 81: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	14,  // 82: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	14,  // 83: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	10,  // 84: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	93,  // 85: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	10,  // 86: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	25,  // 87: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
+	94,  // 88: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	95,  // 89: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
+	96,  // 90: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 91: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	97,  // 92: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	98,  // 93: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	99,  // 94: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	4,   // 95: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
+	100, // 96: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	13,  // 97: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	5,   // 98: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	101, // 99: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
+	6,   // 100: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	10,  // 101: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	10,  // 102: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	67,  // 103: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	73,  // 104: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	66,  // 105: altmail.command.v1.AddAccount.traits:type_name -> altmail.command.v1.AddressTraits
+	0,   // 106: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 107: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	67,  // 108: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	73,  // 109: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	10,  // 110: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	102, // 111: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
+	66,  // 112: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
+	8,   // 113: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	103, // 114: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 115: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	86,  // 116: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	87,  // 117: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	14,  // 118: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	85,  // 119: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 120: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	13,  // 121: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	19,  // 122: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	101, // 123: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
+	25,  // 124: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	11,  // 125: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	90,  // 126: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	47,  // 127: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	91,  // 128: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	10,  // 129: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	7,   // 130: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	131, // [131:131] is the sub-list for method output_type
+	131, // [131:131] is the sub-list for method input_type
+	131, // [131:131] is the sub-list for extension type_name
+	131, // [131:131] is the sub-list for extension extendee
+	0,   // [0:131] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -9235,11 +9072,9 @@ func file_command_proto_init() {
 		(*Command_SetAccountStatus)(nil),
 		(*Command_SetCredential)(nil),
 		(*Command_RemoveCredential)(nil),
-		(*Command_AddAddress)(nil),
 		(*Command_PutGroup)(nil),
 		(*Command_PutSetting)(nil),
 		(*Command_ShredAccount)(nil),
-		(*Command_SetQuota)(nil),
 		(*Command_PutShare)(nil),
 		(*Command_RemoveShare)(nil),
 		(*Command_Audit)(nil),
@@ -9259,18 +9094,18 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
 	file_command_proto_msgTypes[44].OneofWrappers = []any{}
-	file_command_proto_msgTypes[62].OneofWrappers = []any{}
-	file_command_proto_msgTypes[65].OneofWrappers = []any{}
-	file_command_proto_msgTypes[72].OneofWrappers = []any{}
-	file_command_proto_msgTypes[83].OneofWrappers = []any{}
-	file_command_proto_msgTypes[84].OneofWrappers = []any{}
+	file_command_proto_msgTypes[61].OneofWrappers = []any{}
+	file_command_proto_msgTypes[63].OneofWrappers = []any{}
+	file_command_proto_msgTypes[70].OneofWrappers = []any{}
+	file_command_proto_msgTypes[81].OneofWrappers = []any{}
+	file_command_proto_msgTypes[82].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   98,
+			NumMessages:   96,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -142,15 +142,6 @@ func (m *Machine) setStatus(t *machine.Tx, c *pb.SetAccountStatus) (*pb.Result, 
 	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
-func (m *Machine) setQuota(t *machine.Tx, c *pb.SetQuota) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Id)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
-	}
-	row.QuotaBytes, row.QuotaMessages = c.QuotaBytes, c.QuotaMessages
-	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
-}
-
 func (m *Machine) setCredential(t *machine.Tx, c *pb.SetCredential) (*pb.Result, error) {
 	row, at, cd, err := m.openAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
@@ -211,32 +202,6 @@ func (m *Machine) removeCredential(t *machine.Tx, c *pb.RemoveCredential) (*pb.R
 	}
 	row.Credentials--
 	return res, m.putAccount(t, &row, at)
-}
-
-func (m *Machine) addAddress(t *machine.Tx, c *pb.AddAddress) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
-	}
-	owner, taken, err := m.addressOwner(t, c.Address.Hash)
-	switch {
-	case err != nil:
-		return nil, err
-	case taken && owner == row.ID:
-		return machine.Code(pb.Code_OK), nil
-	case taken:
-		return machine.Code(pb.Code_EXISTS), nil
-	case row.Addresses >= MaxAddresses:
-		return machine.Code(pb.Code_LIMIT), nil
-	}
-	if free, err := m.isAvailable(t, row.ID, c.Address.Hash, c.Traits); err != nil || !free {
-		return machine.Code(pb.Code_EXISTS), err
-	}
-	if err := m.bindAddress(t, row.ID, c.Address, c.Traits); err != nil {
-		return nil, err
-	}
-	row.Addresses++
-	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
 // shredAccount destroys a closing account's keys, credentials, addresses, records and

@@ -130,14 +130,10 @@ func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command
 		return m.addAccount(t, o.AddAccount)
 	case *pb.Command_SetAccountStatus:
 		return m.setStatus(t, o.SetAccountStatus)
-	case *pb.Command_SetQuota:
-		return m.setQuota(t, o.SetQuota)
 	case *pb.Command_SetCredential:
 		return m.setCredential(t, o.SetCredential)
 	case *pb.Command_RemoveCredential:
 		return m.removeCredential(t, o.RemoveCredential)
-	case *pb.Command_AddAddress:
-		return m.addAddress(t, o.AddAddress)
 	case *pb.Command_ChangeAccount:
 		return m.changeAccount(t, o.ChangeAccount)
 	case *pb.Command_ReleaseHold:

@@ -87,11 +87,11 @@ func TestDirectoryAccounts(t *testing.T) {
 	r.do(pb.Code_OK, status(1, pb.AccountStatus_ACTIVE, pb.AccountStatus_OPENING))
 	r.do(pb.Code_CONFLICT, status(2, pb.AccountStatus_SUSPENDED, pb.AccountStatus_ACTIVE))
 	addr := func(id uint64, a string) *pb.Command {
-		return &pb.Command{Op: &pb.Command_AddAddress{AddAddress: &pb.AddAddress{Account: id, Address: statetest.Name(a)}}}
+		return &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: id, Add: statetest.Name(a)}}}
 	}
 	r.do(pb.Code_OK, addr(1, "alias@example.org"))
 	r.do(pb.Code_EXISTS, addr(2, "alias@example.org"))
-	r.do(pb.Code_OK, addr(1, "alias@example.org"))
+	r.do(pb.Code_EXISTS, addr(1, "alias@example.org"))
 	remove := func(id uint64, a string) *pb.Command {
 		return &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: id, Remove: statetest.Hash(a)}}}
 	}

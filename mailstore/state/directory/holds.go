@@ -168,6 +168,9 @@ func (m *Machine) changeAccount(t *machine.Tx, c *pb.ChangeAccount) (*pb.Result,
 	if c.QuotaBytes != nil {
 		row.QuotaBytes = *c.QuotaBytes
 	}
+	if c.QuotaMessages != nil {
+		row.QuotaMessages = *c.QuotaMessages
+	}
 	if err := m.changeAddresses(t, &row, c); err != nil {
 		return nil, err
 	}

@@ -45,6 +45,20 @@ func (r *Reader) Record(a mailstore.AccountID, name string) (SettingRow, error) 
 	return row, err
 }
 
+// Records returns those of an account's records whose names begin with prefix.
+func (r *Reader) Records(a mailstore.AccountID, prefix string) ([]SettingRow, error) {
+	var rows []SettingRow
+	err := r.Scan(append(r.AccountKey(nil, tabRecord, a), prefix...), func(k, v []byte) error {
+		row := SettingRow{Name: prefix + string(k)}
+		if err := row.decode(bytes.Clone(v)); err != nil {
+			return err
+		}
+		rows = append(rows, row)
+		return nil
+	})
+	return rows, err
+}
+
 func (c *checker) checkRecords(r *Reader) error {
 	return c.Scan(c.TableKey(nil, tabRecord), func(k, v []byte) error {
 		if len(k) <= 8 {

@@ -41,13 +41,13 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 	case 2, 3:
 		return &pb.Command{Op: &pb.Command_SetAccountStatus{SetAccountStatus: &pb.SetAccountStatus{Id: id, Status: pb.AccountStatus(rng.IntN(5) + 1)}}}
 	case 4:
-		return &pb.Command{Op: &pb.Command_SetQuota{SetQuota: &pb.SetQuota{Id: id, QuotaBytes: 5}}}
+		return &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: id, QuotaBytes: new(uint64(5))}}}
 	case 5, 6:
 		return &pb.Command{Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: id, Credential: cred(b), Only: rng.IntN(2) == 0, Existing: rng.IntN(3) == 0}}}
 	case 7:
 		return &pb.Command{Op: &pb.Command_RemoveCredential{RemoveCredential: &pb.RemoveCredential{Account: id, Id: statetest.ID(b)}}}
 	case 8, 9:
-		return &pb.Command{Op: &pb.Command_AddAddress{AddAddress: &pb.AddAddress{Account: id, Address: statetest.Name(addr)}}}
+		return &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: id, Add: statetest.Name(addr)}}}
 	case 10:
 		return &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: id, Remove: statetest.Hash(addr)}}}
 	case 11:

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"slices"
-	"strings"
 
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -55,15 +54,6 @@ func (r *RootRow) decode(v []byte) error {
 	return d.Done("root key")
 }
 
-// accountSettings is a name prefix of settings sealed under an account's keys.
-const accountSettings = "imap/mask/"
-
-// sealedByAccount reports whether a setting is sealed under an account's keys. All
-// others are sealed under a root key.
-func sealedByAccount(name string) bool {
-	return strings.HasPrefix(name, accountSettings) || strings.HasPrefix(name, "account/")
-}
-
 // sealedEpoch returns the key epoch in a value sealed by crypto/keyring, or 0 if v is
 // not such a value.
 func sealedEpoch(v []byte) uint32 {
@@ -95,9 +85,7 @@ func (m *Machine) sealedForNobody(t *machine.Tx, c *pb.Command) (bool, error) {
 	case *pb.Command_PutToken:
 		sealed = o.PutToken.Verifier
 	case *pb.Command_PutSetting:
-		if !sealedByAccount(o.PutSetting.Name) {
-			sealed = o.PutSetting.Value
-		}
+		sealed = o.PutSetting.Value
 	}
 	return m.usesDestroyedRoot(t, sealed)
 }
@@ -331,9 +319,6 @@ func scanSealed(k machine.Keys, scan func(prefix []byte, fn func(k, v []byte) (b
 		row := s.row()
 		if err := scan(k.TableKey(nil, s.table), func(key, v []byte) (bool, error) {
 			id := key[machine.PrefixLen+1:]
-			if s.what == pb.Reseal_SETTING && sealedByAccount(string(id)) {
-				return true, nil
-			}
 			err := row.decode(v)
 			if err == nil && len(*row.sealedField()) > 0 {
 				more, err = fn(Sealed{s.what, id, *row.sealedField()})

@@ -34,6 +34,9 @@ func TestRoots(t *testing.T) {
 	setting := func(name string, epoch uint32) *pb.Command {
 		return &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name, Value: under(epoch, name)}}}
 	}
+	accountRecord := func(version uint64) *pb.Command {
+		return &pb.Command{Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: 1, Name: "mask", Value: under(1, "mask"), Version: version}}}
+	}
 	reseal := func(what pb.Reseal_What, key, old, sealed []byte) *pb.Command {
 		return &pb.Command{Op: &pb.Command_Reseal{Reseal: &pb.Reseal{Items: []*pb.Reseal_Item{{What: what, Key: key, Old: old, Sealed: sealed}}}}}
 	}
@@ -57,7 +60,7 @@ func TestRoots(t *testing.T) {
 	r.do(pb.Code_OK, begin(1, 1, true, 0))
 	r.do(pb.Code_OK, account(1, 1))
 	r.do(pb.Code_OK, setting("ca", 1))
-	r.do(pb.Code_OK, setting(accountSettings+"1", 1)) // under the account's first key
+	r.do(pb.Code_OK, accountRecord(0)) // under the account's first key
 	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_PutDomain{PutDomain: &pb.PutDomain{Domain: &pb.Name{Hash: statetest.ID(9), Sealed: under(1, "d")}}}})
 	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_PutToken{PutToken: &pb.PutToken{Id: statetest.ID(8), Verifier: under(1, "t"), Expires: r.now * 2}}})
 
@@ -100,7 +103,7 @@ func TestRoots(t *testing.T) {
 	// By one that is further behind: nobody could open it.
 	r.do(pb.Code_CONFLICT, account(3, 1))
 	r.do(pb.Code_CONFLICT, setting("ca", 1))
-	r.do(pb.Code_OK, setting(accountSettings+"1", 1))
+	r.do(pb.Code_OK, accountRecord(1))
 	r.do(pb.Code_OK, account(3, 3))
 }
 

@@ -95,7 +95,7 @@ func (r *TokenRow) decode(v []byte) error {
 	return d.Done("token")
 }
 
-// SettingRow is a named, sealed cluster setting.
+// SettingRow is a record of the cluster or of an account, or the CA or its succession.
 type SettingRow struct {
 	Name    string
 	Version uint64 // raised by every change, from 1

@@ -203,7 +203,7 @@ func (r *Recovery) adoptStates(o *stores) (sum restore.Adopted, err error) {
 	}
 	// The same disk, or another of that time, may be recovered again.
 	of := time.UnixMilli(int64(o.states.Directory().Time()))
-	sum, err = adoptGroups(o.states, missing, r.Plan, succession, r.LoginsClosed, of)
+	sum, err = adoptGroups(r.Ring, o.states, missing, r.Plan, succession, r.LoginsClosed, of)
 	if err != nil {
 		return sum, err
 	}

@@ -98,7 +98,7 @@ func (r *restorer) fillStores(ctx context.Context, next *member.Refounded) error
 	if err != nil {
 		return err
 	}
-	r.sum.Adopted, err = adoptGroups(r.states, missing, next, nil, r.opt.LoginsClosed, r.src.Time())
+	r.sum.Adopted, err = adoptGroups(r.ring, r.states, missing, next, nil, r.opt.LoginsClosed, r.src.Time())
 	if err != nil {
 		return err
 	}
@@ -258,7 +258,7 @@ func clearRestore(cfg *config.Config) error {
 
 // adoptGroups converts the states to a new incarnation. missing has an entry for every
 // group. of is the time of the states; zero means now.
-func adoptGroups(s *states.Set, missing map[cluster.GroupID]restore.Missing, next *member.Refounded, succession []byte, loginsClosed string, of time.Time) (sum restore.Adopted, err error) {
+func adoptGroups(ring *keyring.Ring, s *states.Set, missing map[cluster.GroupID]restore.Missing, next *member.Refounded, succession []byte, loginsClosed string, of time.Time) (sum restore.Adopted, err error) {
 	known := map[mailstore.AccountID]bool{}
 	r := s.Directory().Read()
 	err = r.Accounts(func(a *directory.AccountRow) error {
@@ -290,7 +290,7 @@ func adoptGroups(s *states.Set, missing map[cluster.GroupID]restore.Missing, nex
 		sum.Lost += a.Lost
 		sum.Closed += a.Closed
 	}
-	return sum, restore.AdoptDirectory(s.Directory(), restore.Founding{
+	return sum, restore.AdoptDirectory(ring, s.Directory(), restore.Founding{
 		Node: restore.Node{
 			ID: next.Self.ID, Name: next.Self.Name, Address: next.Self.Address, PublicKey: next.Self.PublicKey, Level: next.Self.Level,
 		},

@@ -32,11 +32,11 @@ func TestRecordFormat(t *testing.T) {
 	if _, err := newManager(t, store).Change(t.Context(), map[string]string{"limits.message_size": "1024k", "stale_reads": "true"}, nil); err != nil {
 		t.Fatal(err)
 	}
-	sealed, err := store.Lookup.Setting("record/settings")
+	sealed, err := store.Lookup.Setting("settings")
 	if err != nil {
 		t.Fatal(err)
 	}
-	plain, err := store.Ring.OpenRoot(keyring.Kind(49), []byte("record/settings"), sealed)
+	plain, err := store.Ring.OpenRoot(keyring.Kind(49), []byte("settings"), sealed)
 	if want := `{"version":1,"values":{"limits.message_size":"'1000KiB'","stale_reads":"true"}}`; err != nil || string(plain) != want {
 		t.Errorf("got %s, %v", plain, err)
 	}

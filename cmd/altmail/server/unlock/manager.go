@@ -250,23 +250,16 @@ func (m *Manager) moveToFile(ctx context.Context) (*adminpb.SetKeySourceResponse
 
 // changeEscrow changes the list of keys, and drops those of nodes that are gone.
 func (m *Manager) changeEscrow(ctx context.Context, change func([]escrow.Deposit) ([]escrow.Deposit, error)) error {
-	return m.Commit.ChangeSetting(ctx, escrow.Setting, func(old []byte) ([]byte, error) {
-		list, err := escrow.Open(m.Ring, old)
-		if err != nil {
-			return nil, err
-		}
+	return commit.ChangeRecord(ctx, m.Commit, escrow.Record, func(list *[]escrow.Deposit) error {
 		nodes, err := m.Members.Nodes()
 		if err != nil {
-			return nil, err
+			return err
 		}
 		here := map[cluster.NodeID]bool{}
 		for _, other := range nodes {
 			here[other.ID] = true
 		}
-		list, err = change(escrow.Remove(list, func(id cluster.NodeID) bool { return !here[id] }))
-		if err != nil {
-			return nil, err
-		}
-		return escrow.Seal(m.Ring, list)
+		*list, err = change(escrow.Remove(*list, func(id cluster.NodeID) bool { return !here[id] }))
+		return err
 	})
 }
