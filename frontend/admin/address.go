@@ -1,13 +1,10 @@
 package admin
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"strings"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/frontend/provision"
 )
 
 // Pseudonym returns the name of any address in the mail log.
@@ -30,27 +27,19 @@ func (s *Server) ListAddresses(ctx context.Context, r *adminpb.ListAddressesRequ
 	all, err := s.c.Provision.DescribeAliases(ctx, i)
 	out := &adminpb.ListAddressesResponse{}
 	for _, a := range all {
-		out.Addresses = append(out.Addresses, &adminpb.Alias{Address: a.Address, Note: a.Note, Off: a.Off, MadeByUser: a.Removable})
+		out.Addresses = append(out.Addresses, convertAlias(a))
 	}
 	return out, err
 }
 
 // SetAlias sets the note of an address, or switches it off or on.
 func (s *Server) SetAlias(ctx context.Context, r *adminpb.SetAliasRequest) (*adminpb.Alias, error) {
-	if err := s.c.Provision.SetAlias(ctx, r.Address, r.Note, r.Off); err != nil {
-		return nil, err
-	}
-	all, err := s.ListAddresses(ctx, &adminpb.ListAddressesRequest{Account: r.Address})
-	if err != nil {
-		return nil, err
-	}
-	key, _, err := s.c.Lookup.HashAddress(r.Address)
-	for _, a := range all.Addresses {
-		if strings.ToLower(a.Address) == key {
-			return a, nil
-		}
-	}
-	return nil, cmp.Or(err, mailstore.ErrNoAddress)
+	alias, err := s.c.Provision.SetAlias(ctx, r.Address, r.Note, r.Off)
+	return convertAlias(alias), err
+}
+
+func convertAlias(a provision.Alias) *adminpb.Alias {
+	return &adminpb.Alias{Address: a.Address, Note: a.Note, Off: a.Off, MadeByUser: a.Removable}
 }
 
 // ReleaseHold lets any account have a held address.
@@ -66,30 +55,8 @@ func (s *Server) RemoveAddress(ctx context.Context, r *adminpb.RemoveAddressRequ
 
 // ShowForward shows where an address forwards its mail.
 func (s *Server) ShowForward(ctx context.Context, r *adminpb.ShowForwardRequest) (*adminpb.Forward, error) {
-	out := &adminpb.Forward{}
-	if err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
-		a, _, err := s.c.Provision.OpenSending(ctx, id)
-		if err != nil {
-			return err
-		}
-		allowed, err := a.ReadAllowance()
-		if err != nil {
-			return err
-		}
-		out.Forbidden = !allowed.Forwarding
-		key, _, err := s.c.Lookup.HashAddress(r.Address)
-		if err == nil {
-			out.Targets, err = a.Forwards(key)
-		}
-		if err == nil {
-			out.StoppedTargets, err = a.StoppedTargets(out.Targets)
-		}
-		out.Stopped = len(out.StoppedTargets) > 0
-		return err
-	}); err != nil {
-		return nil, err
-	}
-	return out, nil
+	f, err := s.c.Provision.ReadForward(ctx, r.Address)
+	return &adminpb.Forward{Targets: f.Targets, StoppedTargets: f.Stopped, Stopped: len(f.Stopped) > 0, Forbidden: f.Forbidden}, err
 }
 
 // SetForward replaces the targets of an address.
@@ -102,31 +69,8 @@ func (s *Server) SetForward(ctx context.Context, r *adminpb.SetForwardRequest) (
 
 // ShowSenders lists the other accounts that may send as an address.
 func (s *Server) ShowSenders(ctx context.Context, r *adminpb.Senders) (*adminpb.Senders, error) {
-	out := &adminpb.Senders{Address: r.Address}
-	if err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
-		a, err := s.c.Lookup.Open(ctx, id)
-		if err != nil {
-			return err
-		}
-		key, _, err := s.c.Lookup.HashAddress(r.Address)
-		if err != nil {
-			return err
-		}
-		senders, err := a.Senders(key)
-		for _, id := range senders {
-			i, err := s.c.Lookup.AccountByID(id)
-			if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
-				return err
-			}
-			if len(i.Addresses) > 0 { // a closed account has none
-				out.Accounts = append(out.Accounts, i.Addresses[0])
-			}
-		}
-		return err
-	}); err != nil {
-		return nil, err
-	}
-	return out, nil
+	accounts, err := s.c.Provision.ListSenders(ctx, r.Address)
+	return &adminpb.Senders{Address: r.Address, Accounts: accounts}, err
 }
 
 // SetSenders replaces the other accounts that may send as an address.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"altmail.se/altmail/frontend/domain"
@@ -72,11 +73,25 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 	return err
 }
 
-// SetAlias sets those of an address's note and off switch that are not nil.
-func (s *Service) SetAlias(ctx context.Context, address string, note *string, off *bool) error {
-	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
-		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error { return editAlias(c, address, note, off) })
+// SetAlias sets those of an address's note and off switch that are not nil, and returns the result.
+func (s *Service) SetAlias(ctx context.Context, address string, note *string, off *bool) (alias Alias, err error) {
+	err = s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+			stored, key, err := findOwn(c.Info, address)
+			if err != nil {
+				return err
+			}
+			if err := editAlias(c, address, note, off); err != nil {
+				return err
+			}
+			alias = describeAlias(c.Info, stored, c.Aliases[key])
+			return nil
+		})
 	})
+	if err != nil {
+		return Alias{}, err
+	}
+	return alias, nil
 }
 
 // ReleaseHold lets any account have a held address, and reports whether it was held.
@@ -220,6 +235,56 @@ func (s *Service) checkForwarding(ctx context.Context, id mailstore.AccountID) e
 	return err
 }
 
+// openAlias returns the account of an address and what is stored about the address, with all
+// acknowledged changes applied.
+func (s *Service) openAlias(ctx context.Context, address string) (*lookup.Account, lookup.Alias, error) {
+	i, err := s.Find(ctx, address)
+	if err != nil {
+		return nil, lookup.Alias{}, err
+	}
+	key, _, err := s.Lookup.HashAddress(address)
+	if err != nil {
+		return nil, lookup.Alias{}, err
+	}
+	a, err := s.Lookup.Open(ctx, i.ID)
+	if err != nil {
+		return nil, lookup.Alias{}, err
+	}
+	alias, err := a.ReadAlias(key)
+	return a, alias, err
+}
+
+// Forward describes where an address forwards its mail.
+type Forward struct {
+	Targets []string
+	// Stopped has those of Targets that have refused too many messages in a row.
+	Stopped []string
+	// Forbidden is set if the account's plan or step does not allow forwarding.
+	Forbidden bool
+}
+
+// ReadForward returns where an address forwards its mail.
+func (s *Service) ReadForward(ctx context.Context, address string) (Forward, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	a, alias, err := s.openAlias(ctx, address)
+	if err != nil {
+		return Forward{}, err
+	}
+	allowed, err := a.ReadAllowance()
+	if err != nil {
+		return Forward{}, err
+	}
+	if err := a.Sync(ctx); err != nil { // the mail group counts the refusals
+		return Forward{}, err
+	}
+	stopped, err := a.StoppedTargets(alias.Forward)
+	if err != nil {
+		return Forward{}, err
+	}
+	return Forward{Targets: slices.Clone(alias.Forward), Stopped: stopped, Forbidden: !allowed.Forwarding}, nil
+}
+
 // SetForward replaces the targets of an address. The audit record names them, because
 // forwarding gives them the account's mail.
 func (s *Service) SetForward(ctx context.Context, address string, targets []string) error {
@@ -243,6 +308,27 @@ func (s *Service) SetForward(ctx context.Context, address string, targets []stri
 		err = s.Commit.SetForward(ctx, address, targets)
 	}
 	return err
+}
+
+// ListSenders returns the main addresses of the other accounts that may send as an address.
+func (s *Service) ListSenders(ctx context.Context, address string) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	_, alias, err := s.openAlias(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	var accounts []string
+	for _, id := range alias.Senders {
+		i, err := s.Lookup.AccountByID(id)
+		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+			return nil, err
+		}
+		if len(i.Addresses) > 0 { // an erased account has none
+			accounts = append(accounts, i.Addresses[0])
+		}
+	}
+	return accounts, nil
 }
 
 // SetSenders replaces the other accounts that may send as an address.

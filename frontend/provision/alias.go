@@ -99,11 +99,14 @@ func (s *Service) DescribeAliases(ctx context.Context, i lookup.AccountInfo) ([]
 	}
 	out := make([]Alias, len(i.Addresses))
 	for n, address := range i.Addresses {
-		x := all[strings.ToLower(address)]
-		out[n] = Alias{Address: address, Note: x.Note, Main: n == 0, Off: x.Off, Removable: x.Claimed, Forward: slices.Clone(x.Forward)}
+		out[n] = describeAlias(i, address, all[strings.ToLower(address)])
 	}
 	slices.SortFunc(out[min(1, len(out)):], func(x, y Alias) int { return strings.Compare(x.Address, y.Address) })
 	return out, nil
+}
+
+func describeAlias(i lookup.AccountInfo, address string, x lookup.Alias) Alias {
+	return Alias{Address: address, Note: x.Note, Main: address == i.Addresses[0], Off: x.Off, Removable: x.Claimed, Forward: slices.Clone(x.Forward)}
 }
 
 // ListAliasDomains returns the domains in which a user may make aliases, that of the main
