@@ -3,12 +3,11 @@ package main
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/exit"
-	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -65,43 +64,24 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (
 	if into == "" {
 		into = "Restored/" + x.Time.Format("2006-01-02 15.04.05")
 	}
-	stream, err := a.RestoreMessages(e.ctx)
+	restorer, err := migrate.BeginRestore(e.ctx, &migrate.AccountSink{Admin: a, Address: to, AcceptRisk: c.AcceptRisk, Restore: true})
 	if err != nil {
 		return nil, err
 	}
-	send := func(q *adminpb.RestoreMessagesRequest) error { return stream.Send(q) }
-	err = send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Account_{Account: &adminpb.RestoreMessagesRequest_Account{
-		Address: to, AcceptDuplicates: slices.Contains(c.AcceptRisk, "duplicate-messages"),
-	}}})
-	n, lost := 0, 0
-	if err == nil {
-		err = x.Messages(0, func(m *restore.Message) error {
-			n++
-			_, zone := m.InternalDate.Zone()
-			if err := send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Begin_{Begin: &adminpb.RestoreMessagesRequest_Begin{
-				Mailbox: into + "/" + m.Mailbox, Flags: uint32(m.Flags), Keywords: m.Keywords,
-				InternalDate: m.InternalDate.Unix(), Zone: int32(zone / 60), Size: uint32(len(m.Raw)),
-			}}}); err != nil {
-				return err
-			}
-			for piece := range slices.Chunk(m.Raw, octetsStep) {
-				if err := send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Octets{Octets: piece}}); err != nil {
-					return err
-				}
-			}
-			bar.showCount("restoring", n, 0, "messages")
-			return nil
-		}, func(mailstore.UID) { lost++ })
+	read, lost := 0, 0
+	err = x.Messages(0, func(m *restore.Message) error {
+		read++
+		bar.showCount("restoring", read, 0, "messages")
+		return restorer.Add(e.ctx, into+"/"+m.Mailbox, &migrate.Message{Flags: m.Flags, Keywords: m.Keywords, Date: m.InternalDate, Raw: m.Raw})
+	}, func(mailstore.UID) { lost++ })
+	// The messages that were read before an error are stored too.
+	if err := errors.Join(err, restorer.Flush(e.ctx)); err != nil {
+		return nil, err
 	}
-	// The reason for a refusal is in the node's response, not in the stream error.
-	resp, rerr := stream.CloseAndReceive()
 	bar.end()
-	if rerr != nil {
-		return nil, rerr
+	if restorer.DroppedKeywords > 0 {
+		fmt.Fprintf(e.stderr, "! %d keywords were left out, because a message or the account has too many\n", restorer.DroppedKeywords)
 	}
-	if err != nil {
-		return nil, err
-	}
-	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into %s of %s\n", messageCount(int(resp.Messages)), x.Time.Format(time.DateTime), into, to)
-	return describeRestore(x, to, into, int(resp.Messages), lost), lostMessages(lost)
+	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into %s of %s\n", messageCount(restorer.Stored), x.Time.Format(time.DateTime), into, to)
+	return describeRestore(x, to, into, restorer.Stored, lost), lostMessages(lost)
 }

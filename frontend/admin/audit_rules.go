@@ -157,7 +157,6 @@ var rules = map[string]rule{
 	adminpbconnect.AdminImportUIDLsProcedure:         auditMailAccessOnce("account import"),
 	adminpbconnect.AdminImportSubscriptionsProcedure: auditMailAccessOnce("account import"),
 	adminpbconnect.AdminExportAccountProcedure:       auditMailAccess("account export"),
-	adminpbconnect.AdminRestoreMessagesProcedure:     auditMailAccess("backup restore"),
 
 	adminpbconnect.AdminTraceMailProcedure:    auditMailAccess("trace"),
 	adminpbconnect.AdminListQueueProcedure:    auditNever("shows envelopes, and no content"),

@@ -66,7 +66,7 @@ func (s *Server) RepairBodies(ctx context.Context, stream *connect.ClientStream[
 	}
 	for stream.Receive() {
 		m := stream.Msg()
-		if group != 0 && group != cluster.GroupID(m.Group) || len(next)+len(m.Data) > restoreMessage {
+		if group != 0 && group != cluster.GroupID(m.Group) || len(next)+len(m.Data) > maxMessage {
 			return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a body is too large, or of another group"))
 		}
 		if group, next = cluster.GroupID(m.Group), append(next, m.Data...); m.Last {

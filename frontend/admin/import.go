@@ -41,6 +41,10 @@ const (
 func (s *Server) BeginImport(ctx context.Context, r *adminpb.BeginImportRequest) (*adminpb.BeginImportResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	if r.Restore {
+		_, err := s.openForRestore(ctx, r.Address)
+		return &adminpb.BeginImportResponse{}, err
+	}
 	a, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
 		return nil, err
@@ -61,6 +65,9 @@ func (s *Server) BeginImport(ctx context.Context, r *adminpb.BeginImportRequest)
 func (s *Server) OpenImport(ctx context.Context, r *adminpb.OpenImportRequest) (*adminpb.ImportPlace, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	if r.Restore {
+		return s.openRestoredMailbox(ctx, r)
+	}
 	a, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
 		return nil, err
@@ -162,7 +169,11 @@ func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[ad
 	}
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	a, err := s.c.Provision.OpenForImport(ctx, target.Address)
+	open := s.c.Provision.OpenForImport
+	if target.Restore {
+		open = s.openForRestore
+	}
+	a, err := open(ctx, target.Address)
 	if err != nil {
 		return nil, err
 	}
@@ -218,6 +229,9 @@ func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (targ
 			if total += int(m.Size); total > maxBatch || len(msgs) >= maxBatchMessages {
 				return nil, nil, 0, malformedError("too much at once")
 			}
+			if target.Restore != (m.Uid == 0) {
+				return nil, nil, 0, malformedError("a message has a UID unless it is restored")
+			}
 			missing = int(m.Size)
 			x := commit.ImportMessage{Source: mailstore.UID(m.Uid), From: target.Source, Origin: mailstore.Origin(m.Origin)}
 			x.Flags = mailstore.Flags(m.Flags) & mailstore.AllFlags
@@ -239,7 +253,7 @@ func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (targ
 			missing -= len(p.Octets)
 			if missing == 0 {
 				err := ingest.CheckHeader(x.Raw)
-				if err != nil {
+				if err != nil && !target.Restore { // what was stored once can be stored again
 					// With this code the importer leaves out and names the message.
 					return nil, nil, 0, connect.NewError(connect.CodeOutOfRange, err)
 				}

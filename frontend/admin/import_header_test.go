@@ -19,7 +19,7 @@ func TestImportHeaderLimit(t *testing.T) {
 	}
 	for _, part := range []*adminpb.ImportMessagesRequest{
 		{Part: &adminpb.ImportMessagesRequest_Target_{Target: &adminpb.ImportMessagesRequest_Target{}}},
-		{Part: &adminpb.ImportMessagesRequest_Message_{Message: &adminpb.ImportMessagesRequest_Message{Size: uint32(len(raw))}}},
+		{Part: &adminpb.ImportMessagesRequest_Message_{Message: &adminpb.ImportMessagesRequest_Message{Uid: 1, Size: uint32(len(raw))}}},
 		{Part: &adminpb.ImportMessagesRequest_Octets{Octets: raw}},
 	} {
 		if st.Send(part) != nil {

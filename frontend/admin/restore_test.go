@@ -2,35 +2,68 @@ package admin
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/migrate"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
+
+// restoreMessages stores messages as altmail backup restore does.
+func restoreMessages(t *testing.T, s *storetest.Stack, address, mailbox string, msgs ...*migrate.Message) error {
+	r, err := migrate.BeginRestore(t.Context(), &migrate.AccountSink{Admin: socket(t, s), Address: address, Restore: true})
+	if err != nil {
+		return err
+	}
+	for _, m := range msgs {
+		if err := r.Add(t.Context(), mailbox, m); err != nil {
+			return err
+		}
+	}
+	if err := r.Flush(t.Context()); err != nil {
+		return err
+	}
+	if r.Stored != len(msgs) {
+		return fmt.Errorf("stored %d of %d messages", r.Stored, len(msgs))
+	}
+	return nil
+}
+
+// A restore leaves an import able to continue, and a repeated one stores nothing.
+func TestRestoreBesideImport(t *testing.T) {
+	s, ctx := storetest.New(t), t.Context()
+	anna := s.Account("anna@example.se", "password one")
+	inbox, err := anna.Mailbox(lookup.Inbox)
+	if err := errors.Join(err, s.Commit.BeginImport(ctx, anna, "old", false)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.Commit.Adopt(ctx, anna, inbox.ID, commit.Adoption{UIDValidity: 7}); err != nil {
+		t.Fatal(err)
+	}
+	m := &migrate.Message{Raw: []byte("Subject: a\r\n\r\n")}
+	if err := restoreMessages(t, s, "anna@example.se", "Restored", m); err != nil {
+		t.Fatal(err)
+	}
+	if _, kept, err := anna.Imported(inbox.ID); err != nil || !kept {
+		t.Errorf("the import has lost its UIDs: %v", err)
+	}
+	err = restoreMessages(t, s, "anna@example.se", "Restored", m)
+	if err == nil || !strings.Contains(err.Error(), RiskDuplicates) {
+		t.Errorf("a repeated restore: %v", err)
+	}
+}
 
 // A message that could be imported can be restored, however long it is.
 func TestRestoreLong(t *testing.T) {
 	s := storetest.New(t)
 	s.Account("anna@example.se", "password one")
-	a := socket(t, s)
 	raw := append([]byte("Subject: long\r\n\r\n"), bytes.Repeat([]byte("a line of many\r\n"), 65<<16)...)
-	st, err := a.RestoreMessages(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	send := func(q *adminpb.RestoreMessagesRequest) {
-		// Closing the stream returns the error.
-		_ = st.Send(q)
-	}
-	send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Account_{Account: &adminpb.RestoreMessagesRequest_Account{Address: "anna@example.se"}}})
-	send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Begin_{Begin: &adminpb.RestoreMessagesRequest_Begin{Mailbox: "Restored", Size: uint32(len(raw))}}})
-	for len(raw) > 0 {
-		n := min(len(raw), 512<<10)
-		send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Octets{Octets: raw[:n]}})
-		raw = raw[n:]
-	}
-	if r, err := st.CloseAndReceive(); err != nil || r.Messages != 1 {
+	if err := restoreMessages(t, s, "anna@example.se", "Restored", &migrate.Message{Raw: raw}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -40,26 +73,13 @@ func TestRestoreLong(t *testing.T) {
 func TestRestoreDigests(t *testing.T) {
 	s := storetest.New(t)
 	s.Account("anna@example.se", "password one")
-	a := socket(t, s)
 	raw := []byte("Subject: digest\r\nMIME-Version: 1.0\r\nContent-Type: multipart/digest; boundary=x\r\n\r\n")
 	for i := range 150 {
 		raw = fmt.Appendf(raw, "--x\r\n\r\nFrom: somebody of the list <member%d@lists.example.org>\r\nSubject: what is said in %d\r\n\r\nhello\r\n", i, i)
 	}
 	raw = append(raw, "--x--\r\n"...)
-	st, err := a.RestoreMessages(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	send := func(q *adminpb.RestoreMessagesRequest) {
-		// Closing the stream returns the error.
-		_ = st.Send(q)
-	}
-	send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Account_{Account: &adminpb.RestoreMessagesRequest_Account{Address: "anna@example.se"}}})
-	for range restoreCount {
-		send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Begin_{Begin: &adminpb.RestoreMessagesRequest_Begin{Mailbox: "Restored", Size: uint32(len(raw))}}})
-		send(&adminpb.RestoreMessagesRequest{Step: &adminpb.RestoreMessagesRequest_Octets{Octets: raw}})
-	}
-	if r, err := st.CloseAndReceive(); err != nil || r.Messages != restoreCount {
+	digests := slices.Repeat([]*migrate.Message{{Raw: raw}}, 50)
+	if err := restoreMessages(t, s, "anna@example.se", "Restored", digests...); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -68,23 +88,12 @@ func TestRestoreDigests(t *testing.T) {
 func TestRestoreManyKeywords(t *testing.T) {
 	s := storetest.New(t)
 	anna := s.Account("anna@example.se", "password one")
-	st, err := socket(t, s).RestoreMessages(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
 	raw := []byte("Subject: a\r\n\r\n")
 	var words []string
 	for i := range 150 {
 		words = append(words, fmt.Sprintf("word%d", i))
 	}
-	for _, q := range []*adminpb.RestoreMessagesRequest{
-		{Step: &adminpb.RestoreMessagesRequest_Account_{Account: &adminpb.RestoreMessagesRequest_Account{Address: "anna@example.se"}}},
-		{Step: &adminpb.RestoreMessagesRequest_Begin_{Begin: &adminpb.RestoreMessagesRequest_Begin{Mailbox: "Restored/Then", Size: uint32(len(raw)), Keywords: words}}},
-		{Step: &adminpb.RestoreMessagesRequest_Octets{Octets: raw}},
-	} {
-		_ = st.Send(q) // closing the stream returns the error
-	}
-	if r, err := st.CloseAndReceive(); err != nil || r.Messages != 1 {
+	if err := restoreMessages(t, s, "anna@example.se", "Restored/Then", &migrate.Message{Raw: raw, Keywords: words}); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"Restored", "Restored/Then"} {

@@ -111,7 +111,7 @@ func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[ad
 	var raw []byte
 	for stream.Receive() {
 		first = cmp.Or(first, stream.Msg())
-		if raw = append(raw, stream.Msg().Octets...); len(raw) > restoreMessage {
+		if raw = append(raw, stream.Msg().Octets...); len(raw) > maxMessage {
 			return nil, mailstore.ErrTooBig
 		}
 	}

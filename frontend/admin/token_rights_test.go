@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/mailstore/lookup"
@@ -111,16 +112,7 @@ func TestStoredMailVoidsTokenInvitation(t *testing.T) {
 			r.check(st.CloseAndReceive())
 		},
 		"restore": func(r *remote) {
-			st, err := socket(r.T, r.Stack).RestoreMessages(r.Context())
-			r.check(nil, err)
-			for _, q := range []*adminpb.RestoreMessagesRequest{
-				{Step: &adminpb.RestoreMessagesRequest_Account_{Account: &adminpb.RestoreMessagesRequest_Account{Address: cleo}}},
-				{Step: &adminpb.RestoreMessagesRequest_Begin_{Begin: &adminpb.RestoreMessagesRequest_Begin{Mailbox: "INBOX", Size: uint32(len(raw))}}},
-				{Step: &adminpb.RestoreMessagesRequest_Octets{Octets: raw}},
-			} {
-				r.check(nil, st.Send(q))
-			}
-			r.check(st.CloseAndReceive())
+			r.check(nil, restoreMessages(r.T, r.Stack, cleo, "INBOX", &migrate.Message{Raw: raw}))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -23,6 +23,9 @@ type AccountSink struct {
 	AcceptRisk []string
 	// Back is the final name of a deleted mailbox that is restored from a backup.
 	Back string
+	// Restore means that the mail is from a backup and is stored as new messages, which have no UID.
+	// Such a sink needs no Source, and only Begin, Open and Append.
+	Restore bool
 }
 
 const (
@@ -83,7 +86,7 @@ func (s *AccountSink) Hash(ctx context.Context, mailbox string, uids []uint32, r
 
 // Begin implements Sink.
 func (s *AccountSink) Begin(ctx context.Context) error {
-	_, err := call(ctx, s.Admin.BeginImport, &adminpb.BeginImportRequest{Address: s.Address, Source: s.Source, AcceptRisk: s.AcceptRisk})
+	_, err := call(ctx, s.Admin.BeginImport, &adminpb.BeginImportRequest{Address: s.Address, Source: s.Source, AcceptRisk: s.AcceptRisk, Restore: s.Restore})
 	return err
 }
 
@@ -91,6 +94,7 @@ func (s *AccountSink) Begin(ctx context.Context) error {
 func (s *AccountSink) Open(ctx context.Context, m Mailbox, modSeq uint64) (Place, error) {
 	p, err := call(ctx, s.Admin.OpenImport, &adminpb.OpenImportRequest{
 		Address: s.Address, Mailbox: m.Name, UidValidity: m.UIDValidity, ModSeq: modSeq, SpecialUse: uint32(m.SpecialUse), Back: s.Back,
+		Restore: s.Restore, AcceptRisk: s.AcceptRisk,
 	})
 	if err != nil {
 		return Place{}, markRejected(err, connect.CodeInvalidArgument, connect.CodeResourceExhausted)
@@ -117,7 +121,7 @@ func (s *AccountSink) Append(ctx context.Context, mailbox string, kept bool, msg
 	// CloseAndReceive returns the reason for a failed Send.
 	send := func(r *adminpb.ImportMessagesRequest) bool { return st.Send(r) == nil }
 	ok := send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Target_{
-		Target: &adminpb.ImportMessagesRequest_Target{Address: s.Address, Mailbox: mailbox, KeepUids: kept, Source: s.Source},
+		Target: &adminpb.ImportMessagesRequest_Target{Address: s.Address, Mailbox: mailbox, KeepUids: kept, Source: s.Source, Restore: s.Restore},
 	}})
 	for _, x := range msgs {
 		d := x.Date

@@ -83,6 +83,18 @@ func About(ctx context.Context, id mailstore.AccountID, name string) error {
 	return a.Record(ctx)
 }
 
+// SetVerb replaces the verb of ctx's action, if there is one. It is for a call that serves two
+// commands. Call it before the action is recorded.
+func SetVerb(ctx context.Context, verb string) {
+	a := actionFromContext(ctx)
+	if a == nil {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.event.Verb = verb
+}
+
 // AddDetail appends a word to the detail of ctx's action, if there is one and it lacks the word.
 // Call it before the action is recorded.
 func AddDetail(ctx context.Context, word string) {

@@ -14,6 +14,7 @@ import (
 // ImportMessage is a message with its UID at the source.
 type ImportMessage struct {
 	AppendMessage
+	// Source is 0 for all messages of a restore, which then leaves the progress of an import alone.
 	Source mailstore.UID
 	// From names the source, as in BeginImport. Origin must be zero or unique in
 	// the mailbox; lookup.Account.Origin returns it later.
@@ -123,7 +124,10 @@ func (w *Writer) importSome(ctx context.Context, a *lookup.Account, box mailstor
 		if size += placedSize(p); i > 0 && size > maxImportBytes {
 			break // it is sealed again for the next command
 		}
-		ap.Messages, ap.SourceUids = append(ap.Messages, p), append(ap.SourceUids, uint32(m.Source))
+		ap.Messages = append(ap.Messages, p)
+		if m.Source != 0 {
+			ap.SourceUids = append(ap.SourceUids, uint32(m.Source))
+		}
 		bodies = append(bodies, s)
 	}
 	cmd, err := encodeCommand(&commandpb.Command{Op: &commandpb.Command_Append{Append: ap}})

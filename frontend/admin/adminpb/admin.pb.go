@@ -6163,7 +6163,10 @@ type BeginImportRequest struct {
 	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Source  string                 `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"` // identifies the source; the same in every run
 	// mix-mail: import although the account has mail from elsewhere.
-	AcceptRisk    []string `protobuf:"bytes,3,rep,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"`
+	AcceptRisk []string `protobuf:"bytes,3,rep,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"`
+	// restore marks the calls that store mail from a backup as new messages. They need no source, use
+	// no UIDs of one, and leave the progress of an import alone. They are audited as backup restore.
+	Restore       bool `protobuf:"varint,4,opt,name=restore,proto3" json:"restore,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6219,6 +6222,13 @@ func (x *BeginImportRequest) GetAcceptRisk() []string {
 	return nil
 }
 
+func (x *BeginImportRequest) GetRestore() bool {
+	if x != nil {
+		return x.Restore
+	}
+	return false
+}
+
 type BeginImportResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -6266,7 +6276,10 @@ type OpenImportRequest struct {
 	// back is the name of a deleted mailbox being restored. FinishImport gives this
 	// mailbox that name. The call fails if the name is in use or the UIDVALIDITY is
 	// unavailable.
-	Back          string `protobuf:"bytes,6,opt,name=back,proto3" json:"back,omitempty"`
+	Back string `protobuf:"bytes,6,opt,name=back,proto3" json:"back,omitempty"`
+	// restore is as in BeginImportRequest. The mailbox is subscribed, and must hold no messages.
+	Restore       bool     `protobuf:"varint,7,opt,name=restore,proto3" json:"restore,omitempty"`
+	AcceptRisk    []string `protobuf:"bytes,8,rep,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"` // duplicate-messages: restore although it holds some
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6341,6 +6354,20 @@ func (x *OpenImportRequest) GetBack() string {
 		return x.Back
 	}
 	return ""
+}
+
+func (x *OpenImportRequest) GetRestore() bool {
+	if x != nil {
+		return x.Restore
+	}
+	return false
+}
+
+func (x *OpenImportRequest) GetAcceptRisk() []string {
+	if x != nil {
+		return x.AcceptRisk
+	}
+	return nil
 }
 
 type ImportPlace struct {
@@ -10550,150 +10577,6 @@ func (x *ListBackupGrantsResponse) GetGrants() []*ListBackupGrantsResponse_Grant
 	return nil
 }
 
-// RestoreMessagesRequest is one part of a stream: first the account, then for each
-// message its metadata and the announced number of bytes.
-type RestoreMessagesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Step:
-	//
-	//	*RestoreMessagesRequest_Account_
-	//	*RestoreMessagesRequest_Begin_
-	//	*RestoreMessagesRequest_Octets
-	Step          isRestoreMessagesRequest_Step `protobuf_oneof:"step"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestoreMessagesRequest) Reset() {
-	*x = RestoreMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[176]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreMessagesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreMessagesRequest) ProtoMessage() {}
-
-func (x *RestoreMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[176]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreMessagesRequest.ProtoReflect.Descriptor instead.
-func (*RestoreMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{176}
-}
-
-func (x *RestoreMessagesRequest) GetStep() isRestoreMessagesRequest_Step {
-	if x != nil {
-		return x.Step
-	}
-	return nil
-}
-
-func (x *RestoreMessagesRequest) GetAccount() *RestoreMessagesRequest_Account {
-	if x != nil {
-		if x, ok := x.Step.(*RestoreMessagesRequest_Account_); ok {
-			return x.Account
-		}
-	}
-	return nil
-}
-
-func (x *RestoreMessagesRequest) GetBegin() *RestoreMessagesRequest_Begin {
-	if x != nil {
-		if x, ok := x.Step.(*RestoreMessagesRequest_Begin_); ok {
-			return x.Begin
-		}
-	}
-	return nil
-}
-
-func (x *RestoreMessagesRequest) GetOctets() []byte {
-	if x != nil {
-		if x, ok := x.Step.(*RestoreMessagesRequest_Octets); ok {
-			return x.Octets
-		}
-	}
-	return nil
-}
-
-type isRestoreMessagesRequest_Step interface {
-	isRestoreMessagesRequest_Step()
-}
-
-type RestoreMessagesRequest_Account_ struct {
-	Account *RestoreMessagesRequest_Account `protobuf:"bytes,1,opt,name=account,proto3,oneof"`
-}
-
-type RestoreMessagesRequest_Begin_ struct {
-	Begin *RestoreMessagesRequest_Begin `protobuf:"bytes,2,opt,name=begin,proto3,oneof"`
-}
-
-type RestoreMessagesRequest_Octets struct {
-	Octets []byte `protobuf:"bytes,3,opt,name=octets,proto3,oneof"` // at most 512 KiB
-}
-
-func (*RestoreMessagesRequest_Account_) isRestoreMessagesRequest_Step() {}
-
-func (*RestoreMessagesRequest_Begin_) isRestoreMessagesRequest_Step() {}
-
-func (*RestoreMessagesRequest_Octets) isRestoreMessagesRequest_Step() {}
-
-type RestoreMessagesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Messages      uint64                 `protobuf:"varint,1,opt,name=messages,proto3" json:"messages,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestoreMessagesResponse) Reset() {
-	*x = RestoreMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[177]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreMessagesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreMessagesResponse) ProtoMessage() {}
-
-func (x *RestoreMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[177]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreMessagesResponse.ProtoReflect.Descriptor instead.
-func (*RestoreMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{177}
-}
-
-func (x *RestoreMessagesResponse) GetMessages() uint64 {
-	if x != nil {
-		return x.Messages
-	}
-	return 0
-}
-
 // ListAuditRequest selects records. An empty or zero field matches all.
 type ListAuditRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -10710,7 +10593,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_admin_proto_msgTypes[178]
+	mi := &file_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10722,7 +10605,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[178]
+	mi := &file_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10735,7 +10618,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{178}
+	return file_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *ListAuditRequest) GetAfter() uint64 {
@@ -10797,7 +10680,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_admin_proto_msgTypes[179]
+	mi := &file_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10809,7 +10692,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[179]
+	mi := &file_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10822,7 +10705,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{179}
+	return file_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *ListAuditResponse) GetRecords() []*AuditRecord {
@@ -10856,7 +10739,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_admin_proto_msgTypes[180]
+	mi := &file_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10868,7 +10751,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[180]
+	mi := &file_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10881,7 +10764,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{180}
+	return file_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *AuditRecord) GetNumber() uint64 {
@@ -10956,7 +10839,7 @@ type VerifyAuditRequest struct {
 
 func (x *VerifyAuditRequest) Reset() {
 	*x = VerifyAuditRequest{}
-	mi := &file_admin_proto_msgTypes[181]
+	mi := &file_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10968,7 +10851,7 @@ func (x *VerifyAuditRequest) String() string {
 func (*VerifyAuditRequest) ProtoMessage() {}
 
 func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[181]
+	mi := &file_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10981,7 +10864,7 @@ func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditRequest.ProtoReflect.Descriptor instead.
 func (*VerifyAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{181}
+	return file_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *VerifyAuditRequest) GetHead() string {
@@ -11009,7 +10892,7 @@ type VerifyAuditResponse struct {
 
 func (x *VerifyAuditResponse) Reset() {
 	*x = VerifyAuditResponse{}
-	mi := &file_admin_proto_msgTypes[182]
+	mi := &file_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11021,7 +10904,7 @@ func (x *VerifyAuditResponse) String() string {
 func (*VerifyAuditResponse) ProtoMessage() {}
 
 func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[182]
+	mi := &file_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11034,7 +10917,7 @@ func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{182}
+	return file_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *VerifyAuditResponse) GetHead() string {
@@ -11102,7 +10985,7 @@ type KeepAuditRequest struct {
 
 func (x *KeepAuditRequest) Reset() {
 	*x = KeepAuditRequest{}
-	mi := &file_admin_proto_msgTypes[183]
+	mi := &file_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11114,7 +10997,7 @@ func (x *KeepAuditRequest) String() string {
 func (*KeepAuditRequest) ProtoMessage() {}
 
 func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[183]
+	mi := &file_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11127,7 +11010,7 @@ func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAuditRequest.ProtoReflect.Descriptor instead.
 func (*KeepAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{183}
+	return file_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *KeepAuditRequest) GetDays() uint32 {
@@ -11145,7 +11028,7 @@ type KeepAuditResponse struct {
 
 func (x *KeepAuditResponse) Reset() {
 	*x = KeepAuditResponse{}
-	mi := &file_admin_proto_msgTypes[184]
+	mi := &file_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11157,7 +11040,7 @@ func (x *KeepAuditResponse) String() string {
 func (*KeepAuditResponse) ProtoMessage() {}
 
 func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[184]
+	mi := &file_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11170,7 +11053,7 @@ func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAuditResponse.ProtoReflect.Descriptor instead.
 func (*KeepAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{184}
+	return file_admin_proto_rawDescGZIP(), []int{182}
 }
 
 type KeyStatusRequest struct {
@@ -11181,7 +11064,7 @@ type KeyStatusRequest struct {
 
 func (x *KeyStatusRequest) Reset() {
 	*x = KeyStatusRequest{}
-	mi := &file_admin_proto_msgTypes[185]
+	mi := &file_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11193,7 +11076,7 @@ func (x *KeyStatusRequest) String() string {
 func (*KeyStatusRequest) ProtoMessage() {}
 
 func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[185]
+	mi := &file_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11206,7 +11089,7 @@ func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusRequest.ProtoReflect.Descriptor instead.
 func (*KeyStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{185}
+	return file_admin_proto_rawDescGZIP(), []int{183}
 }
 
 type KeyStatusResponse struct {
@@ -11219,7 +11102,7 @@ type KeyStatusResponse struct {
 
 func (x *KeyStatusResponse) Reset() {
 	*x = KeyStatusResponse{}
-	mi := &file_admin_proto_msgTypes[186]
+	mi := &file_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11231,7 +11114,7 @@ func (x *KeyStatusResponse) String() string {
 func (*KeyStatusResponse) ProtoMessage() {}
 
 func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[186]
+	mi := &file_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11244,7 +11127,7 @@ func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{186}
+	return file_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *KeyStatusResponse) GetRoots() []*KeyStatusResponse_Root {
@@ -11269,7 +11152,7 @@ type RotateKeysRequest struct {
 
 func (x *RotateKeysRequest) Reset() {
 	*x = RotateKeysRequest{}
-	mi := &file_admin_proto_msgTypes[187]
+	mi := &file_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11281,7 +11164,7 @@ func (x *RotateKeysRequest) String() string {
 func (*RotateKeysRequest) ProtoMessage() {}
 
 func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[187]
+	mi := &file_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11294,7 +11177,7 @@ func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeysRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{187}
+	return file_admin_proto_rawDescGZIP(), []int{185}
 }
 
 type RotateKeysResponse struct {
@@ -11306,7 +11189,7 @@ type RotateKeysResponse struct {
 
 func (x *RotateKeysResponse) Reset() {
 	*x = RotateKeysResponse{}
-	mi := &file_admin_proto_msgTypes[188]
+	mi := &file_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11318,7 +11201,7 @@ func (x *RotateKeysResponse) String() string {
 func (*RotateKeysResponse) ProtoMessage() {}
 
 func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[188]
+	mi := &file_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11331,7 +11214,7 @@ func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeysResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{188}
+	return file_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *RotateKeysResponse) GetEpoch() uint32 {
@@ -11351,7 +11234,7 @@ type SetKeySourceRequest struct {
 
 func (x *SetKeySourceRequest) Reset() {
 	*x = SetKeySourceRequest{}
-	mi := &file_admin_proto_msgTypes[189]
+	mi := &file_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11363,7 +11246,7 @@ func (x *SetKeySourceRequest) String() string {
 func (*SetKeySourceRequest) ProtoMessage() {}
 
 func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[189]
+	mi := &file_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11376,7 +11259,7 @@ func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceRequest.ProtoReflect.Descriptor instead.
 func (*SetKeySourceRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{189}
+	return file_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *SetKeySourceRequest) GetSource() string {
@@ -11402,7 +11285,7 @@ type SetKeySourceResponse struct {
 
 func (x *SetKeySourceResponse) Reset() {
 	*x = SetKeySourceResponse{}
-	mi := &file_admin_proto_msgTypes[190]
+	mi := &file_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11414,7 +11297,7 @@ func (x *SetKeySourceResponse) String() string {
 func (*SetKeySourceResponse) ProtoMessage() {}
 
 func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[190]
+	mi := &file_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11427,7 +11310,7 @@ func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceResponse.ProtoReflect.Descriptor instead.
 func (*SetKeySourceResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{190}
+	return file_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *SetKeySourceResponse) GetFormer() string {
@@ -11446,7 +11329,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[191]
+	mi := &file_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11458,7 +11341,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[191]
+	mi := &file_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11471,7 +11354,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{191}
+	return file_admin_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *ListSessionsRequest) GetAccount() string {
@@ -11492,7 +11375,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[192]
+	mi := &file_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11504,7 +11387,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[192]
+	mi := &file_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11517,7 +11400,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{192}
+	return file_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*ListSessionsResponse_Session {
@@ -11552,7 +11435,7 @@ type KickSessionsRequest struct {
 
 func (x *KickSessionsRequest) Reset() {
 	*x = KickSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[193]
+	mi := &file_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11564,7 +11447,7 @@ func (x *KickSessionsRequest) String() string {
 func (*KickSessionsRequest) ProtoMessage() {}
 
 func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[193]
+	mi := &file_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11577,7 +11460,7 @@ func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsRequest.ProtoReflect.Descriptor instead.
 func (*KickSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{193}
+	return file_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *KickSessionsRequest) GetAccount() string {
@@ -11611,7 +11494,7 @@ type KickSessionsResponse struct {
 
 func (x *KickSessionsResponse) Reset() {
 	*x = KickSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[194]
+	mi := &file_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11623,7 +11506,7 @@ func (x *KickSessionsResponse) String() string {
 func (*KickSessionsResponse) ProtoMessage() {}
 
 func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[194]
+	mi := &file_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11636,7 +11519,7 @@ func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsResponse.ProtoReflect.Descriptor instead.
 func (*KickSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{194}
+	return file_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *KickSessionsResponse) GetCount() uint64 {
@@ -11666,7 +11549,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_admin_proto_msgTypes[195]
+	mi := &file_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11678,7 +11561,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[195]
+	mi := &file_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11691,7 +11574,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{195}
+	return file_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *Setting) GetKey() string {
@@ -11731,7 +11614,7 @@ type ListSettingsRequest struct {
 
 func (x *ListSettingsRequest) Reset() {
 	*x = ListSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[196]
+	mi := &file_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11743,7 +11626,7 @@ func (x *ListSettingsRequest) String() string {
 func (*ListSettingsRequest) ProtoMessage() {}
 
 func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[196]
+	mi := &file_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11756,7 +11639,7 @@ func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ListSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{196}
+	return file_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *ListSettingsRequest) GetCurrent() bool {
@@ -11775,7 +11658,7 @@ type ListSettingsResponse struct {
 
 func (x *ListSettingsResponse) Reset() {
 	*x = ListSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[197]
+	mi := &file_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11787,7 +11670,7 @@ func (x *ListSettingsResponse) String() string {
 func (*ListSettingsResponse) ProtoMessage() {}
 
 func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[197]
+	mi := &file_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11800,7 +11683,7 @@ func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ListSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{197}
+	return file_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *ListSettingsResponse) GetSettings() []*Setting {
@@ -11819,7 +11702,7 @@ type SetSettingsRequest struct {
 
 func (x *SetSettingsRequest) Reset() {
 	*x = SetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[198]
+	mi := &file_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11831,7 +11714,7 @@ func (x *SetSettingsRequest) String() string {
 func (*SetSettingsRequest) ProtoMessage() {}
 
 func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[198]
+	mi := &file_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11844,7 +11727,7 @@ func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*SetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{198}
+	return file_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *SetSettingsRequest) GetValues() map[string]string {
@@ -11863,7 +11746,7 @@ type UnsetSettingsRequest struct {
 
 func (x *UnsetSettingsRequest) Reset() {
 	*x = UnsetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[199]
+	mi := &file_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11875,7 +11758,7 @@ func (x *UnsetSettingsRequest) String() string {
 func (*UnsetSettingsRequest) ProtoMessage() {}
 
 func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[199]
+	mi := &file_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11888,7 +11771,7 @@ func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UnsetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{199}
+	return file_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *UnsetSettingsRequest) GetKeys() []string {
@@ -11911,7 +11794,7 @@ type ChangeSettingsResponse struct {
 
 func (x *ChangeSettingsResponse) Reset() {
 	*x = ChangeSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[200]
+	mi := &file_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11923,7 +11806,7 @@ func (x *ChangeSettingsResponse) String() string {
 func (*ChangeSettingsResponse) ProtoMessage() {}
 
 func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[200]
+	mi := &file_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11936,7 +11819,7 @@ func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{200}
+	return file_admin_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *ChangeSettingsResponse) GetApplied() []string {
@@ -11979,7 +11862,7 @@ type ListJoinTokensResponse_Token struct {
 
 func (x *ListJoinTokensResponse_Token) Reset() {
 	*x = ListJoinTokensResponse_Token{}
-	mi := &file_admin_proto_msgTypes[201]
+	mi := &file_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11991,7 +11874,7 @@ func (x *ListJoinTokensResponse_Token) String() string {
 func (*ListJoinTokensResponse_Token) ProtoMessage() {}
 
 func (x *ListJoinTokensResponse_Token) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[201]
+	mi := &file_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12045,7 +11928,7 @@ type ListAccessResponse_Right struct {
 
 func (x *ListAccessResponse_Right) Reset() {
 	*x = ListAccessResponse_Right{}
-	mi := &file_admin_proto_msgTypes[202]
+	mi := &file_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12057,7 +11940,7 @@ func (x *ListAccessResponse_Right) String() string {
 func (*ListAccessResponse_Right) ProtoMessage() {}
 
 func (x *ListAccessResponse_Right) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[202]
+	mi := &file_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12101,7 +11984,7 @@ type CompareReplicasResponse_Group struct {
 
 func (x *CompareReplicasResponse_Group) Reset() {
 	*x = CompareReplicasResponse_Group{}
-	mi := &file_admin_proto_msgTypes[203]
+	mi := &file_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12113,7 +11996,7 @@ func (x *CompareReplicasResponse_Group) String() string {
 func (*CompareReplicasResponse_Group) ProtoMessage() {}
 
 func (x *CompareReplicasResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[203]
+	mi := &file_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12184,7 +12067,7 @@ type QueueEntry_Recipient struct {
 
 func (x *QueueEntry_Recipient) Reset() {
 	*x = QueueEntry_Recipient{}
-	mi := &file_admin_proto_msgTypes[204]
+	mi := &file_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12196,7 +12079,7 @@ func (x *QueueEntry_Recipient) String() string {
 func (*QueueEntry_Recipient) ProtoMessage() {}
 
 func (x *QueueEntry_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[204]
+	mi := &file_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12263,7 +12146,7 @@ type Erasures_Pending struct {
 
 func (x *Erasures_Pending) Reset() {
 	*x = Erasures_Pending{}
-	mi := &file_admin_proto_msgTypes[205]
+	mi := &file_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12275,7 +12158,7 @@ func (x *Erasures_Pending) String() string {
 func (*Erasures_Pending) ProtoMessage() {}
 
 func (x *Erasures_Pending) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[205]
+	mi := &file_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12345,14 +12228,15 @@ type ImportMessagesRequest_Target struct {
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Mailbox       string                 `protobuf:"bytes,2,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
 	KeepUids      bool                   `protobuf:"varint,3,opt,name=keep_uids,json=keepUids,proto3" json:"keep_uids,omitempty"`
-	Source        string                 `protobuf:"bytes,160,opt,name=source,proto3" json:"source,omitempty"` // as in BeginImportRequest
+	Source        string                 `protobuf:"bytes,160,opt,name=source,proto3" json:"source,omitempty"`  // as in BeginImportRequest
+	Restore       bool                   `protobuf:"varint,5,opt,name=restore,proto3" json:"restore,omitempty"` // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ImportMessagesRequest_Target) Reset() {
 	*x = ImportMessagesRequest_Target{}
-	mi := &file_admin_proto_msgTypes[206]
+	mi := &file_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12364,7 +12248,7 @@ func (x *ImportMessagesRequest_Target) String() string {
 func (*ImportMessagesRequest_Target) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Target) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[206]
+	mi := &file_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12408,6 +12292,13 @@ func (x *ImportMessagesRequest_Target) GetSource() string {
 	return ""
 }
 
+func (x *ImportMessagesRequest_Target) GetRestore() bool {
+	if x != nil {
+		return x.Restore
+	}
+	return false
+}
+
 type ImportMessagesRequest_Message struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`     // at the source
@@ -12423,7 +12314,7 @@ type ImportMessagesRequest_Message struct {
 
 func (x *ImportMessagesRequest_Message) Reset() {
 	*x = ImportMessagesRequest_Message{}
-	mi := &file_admin_proto_msgTypes[207]
+	mi := &file_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12435,7 +12326,7 @@ func (x *ImportMessagesRequest_Message) String() string {
 func (*ImportMessagesRequest_Message) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[207]
+	mi := &file_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12513,7 +12404,7 @@ type Deleted_Mailbox struct {
 
 func (x *Deleted_Mailbox) Reset() {
 	*x = Deleted_Mailbox{}
-	mi := &file_admin_proto_msgTypes[208]
+	mi := &file_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12525,7 +12416,7 @@ func (x *Deleted_Mailbox) String() string {
 func (*Deleted_Mailbox) ProtoMessage() {}
 
 func (x *Deleted_Mailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[208]
+	mi := &file_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12589,7 +12480,7 @@ type ExportAccountResponse_Mailbox struct {
 
 func (x *ExportAccountResponse_Mailbox) Reset() {
 	*x = ExportAccountResponse_Mailbox{}
-	mi := &file_admin_proto_msgTypes[209]
+	mi := &file_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12601,7 +12492,7 @@ func (x *ExportAccountResponse_Mailbox) String() string {
 func (*ExportAccountResponse_Mailbox) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Mailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[209]
+	mi := &file_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12667,7 +12558,7 @@ type ExportAccountResponse_Message struct {
 
 func (x *ExportAccountResponse_Message) Reset() {
 	*x = ExportAccountResponse_Message{}
-	mi := &file_admin_proto_msgTypes[210]
+	mi := &file_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12679,7 +12570,7 @@ func (x *ExportAccountResponse_Message) String() string {
 func (*ExportAccountResponse_Message) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[210]
+	mi := &file_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12753,7 +12644,7 @@ type ExportAccountResponse_Subscriptions struct {
 
 func (x *ExportAccountResponse_Subscriptions) Reset() {
 	*x = ExportAccountResponse_Subscriptions{}
-	mi := &file_admin_proto_msgTypes[211]
+	mi := &file_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12765,7 +12656,7 @@ func (x *ExportAccountResponse_Subscriptions) String() string {
 func (*ExportAccountResponse_Subscriptions) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Subscriptions) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[211]
+	mi := &file_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12799,7 +12690,7 @@ type ListScriptsResponse_Version struct {
 
 func (x *ListScriptsResponse_Version) Reset() {
 	*x = ListScriptsResponse_Version{}
-	mi := &file_admin_proto_msgTypes[212]
+	mi := &file_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12811,7 +12702,7 @@ func (x *ListScriptsResponse_Version) String() string {
 func (*ListScriptsResponse_Version) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Version) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[212]
+	mi := &file_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12859,7 +12750,7 @@ type ListScriptsResponse_Entry struct {
 
 func (x *ListScriptsResponse_Entry) Reset() {
 	*x = ListScriptsResponse_Entry{}
-	mi := &file_admin_proto_msgTypes[213]
+	mi := &file_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12871,7 +12762,7 @@ func (x *ListScriptsResponse_Entry) String() string {
 func (*ListScriptsResponse_Entry) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[213]
+	mi := &file_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12920,7 +12811,7 @@ type TestScriptResponse_Action struct {
 
 func (x *TestScriptResponse_Action) Reset() {
 	*x = TestScriptResponse_Action{}
-	mi := &file_admin_proto_msgTypes[214]
+	mi := &file_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12932,7 +12823,7 @@ func (x *TestScriptResponse_Action) String() string {
 func (*TestScriptResponse_Action) ProtoMessage() {}
 
 func (x *TestScriptResponse_Action) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[214]
+	mi := &file_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12990,7 +12881,7 @@ type ListDomainsResponse_Domain struct {
 
 func (x *ListDomainsResponse_Domain) Reset() {
 	*x = ListDomainsResponse_Domain{}
-	mi := &file_admin_proto_msgTypes[215]
+	mi := &file_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13002,7 +12893,7 @@ func (x *ListDomainsResponse_Domain) String() string {
 func (*ListDomainsResponse_Domain) ProtoMessage() {}
 
 func (x *ListDomainsResponse_Domain) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[215]
+	mi := &file_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13066,7 +12957,7 @@ type DomainRecordsResponse_Record struct {
 
 func (x *DomainRecordsResponse_Record) Reset() {
 	*x = DomainRecordsResponse_Record{}
-	mi := &file_admin_proto_msgTypes[216]
+	mi := &file_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13078,7 +12969,7 @@ func (x *DomainRecordsResponse_Record) String() string {
 func (*DomainRecordsResponse_Record) ProtoMessage() {}
 
 func (x *DomainRecordsResponse_Record) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[216]
+	mi := &file_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13143,7 +13034,7 @@ type CheckDomainRecordsResponse_Finding struct {
 
 func (x *CheckDomainRecordsResponse_Finding) Reset() {
 	*x = CheckDomainRecordsResponse_Finding{}
-	mi := &file_admin_proto_msgTypes[217]
+	mi := &file_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13155,7 +13046,7 @@ func (x *CheckDomainRecordsResponse_Finding) String() string {
 func (*CheckDomainRecordsResponse_Finding) ProtoMessage() {}
 
 func (x *CheckDomainRecordsResponse_Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[217]
+	mi := &file_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13223,7 +13114,7 @@ type StatsResponse_Stat struct {
 
 func (x *StatsResponse_Stat) Reset() {
 	*x = StatsResponse_Stat{}
-	mi := &file_admin_proto_msgTypes[218]
+	mi := &file_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13235,7 +13126,7 @@ func (x *StatsResponse_Stat) String() string {
 func (*StatsResponse_Stat) ProtoMessage() {}
 
 func (x *StatsResponse_Stat) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[218]
+	mi := &file_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13283,7 +13174,7 @@ type Bucket_Group struct {
 
 func (x *Bucket_Group) Reset() {
 	*x = Bucket_Group{}
-	mi := &file_admin_proto_msgTypes[219]
+	mi := &file_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13295,7 +13186,7 @@ func (x *Bucket_Group) String() string {
 func (*Bucket_Group) ProtoMessage() {}
 
 func (x *Bucket_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[219]
+	mi := &file_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13393,7 +13284,7 @@ type Bucket_Message struct {
 
 func (x *Bucket_Message) Reset() {
 	*x = Bucket_Message{}
-	mi := &file_admin_proto_msgTypes[220]
+	mi := &file_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13405,7 +13296,7 @@ func (x *Bucket_Message) String() string {
 func (*Bucket_Message) ProtoMessage() {}
 
 func (x *Bucket_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[220]
+	mi := &file_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13461,7 +13352,7 @@ type ListBackupGrantsResponse_Grant struct {
 
 func (x *ListBackupGrantsResponse_Grant) Reset() {
 	*x = ListBackupGrantsResponse_Grant{}
-	mi := &file_admin_proto_msgTypes[221]
+	mi := &file_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13473,7 +13364,7 @@ func (x *ListBackupGrantsResponse_Grant) String() string {
 func (*ListBackupGrantsResponse_Grant) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[221]
+	mi := &file_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13517,143 +13408,6 @@ func (x *ListBackupGrantsResponse_Grant) GetLastPull() int64 {
 	return 0
 }
 
-type RestoreMessagesRequest_Account struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	// accept_duplicates: also into mailboxes that hold messages.
-	AcceptDuplicates bool `protobuf:"varint,2,opt,name=accept_duplicates,json=acceptDuplicates,proto3" json:"accept_duplicates,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
-}
-
-func (x *RestoreMessagesRequest_Account) Reset() {
-	*x = RestoreMessagesRequest_Account{}
-	mi := &file_admin_proto_msgTypes[222]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreMessagesRequest_Account) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreMessagesRequest_Account) ProtoMessage() {}
-
-func (x *RestoreMessagesRequest_Account) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[222]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreMessagesRequest_Account.ProtoReflect.Descriptor instead.
-func (*RestoreMessagesRequest_Account) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{176, 0}
-}
-
-func (x *RestoreMessagesRequest_Account) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
-func (x *RestoreMessagesRequest_Account) GetAcceptDuplicates() bool {
-	if x != nil {
-		return x.AcceptDuplicates
-	}
-	return false
-}
-
-type RestoreMessagesRequest_Begin struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Mailbox       string                 `protobuf:"bytes,1,opt,name=mailbox,proto3" json:"mailbox,omitempty"` // made if it is not there
-	Flags         uint32                 `protobuf:"varint,2,opt,name=flags,proto3" json:"flags,omitempty"`    // mailstore.Flags
-	Keywords      []string               `protobuf:"bytes,3,rep,name=keywords,proto3" json:"keywords,omitempty"`
-	InternalDate  int64                  `protobuf:"varint,4,opt,name=internal_date,json=internalDate,proto3" json:"internal_date,omitempty"` // seconds since the Unix epoch
-	Zone          int32                  `protobuf:"zigzag32,5,opt,name=zone,proto3" json:"zone,omitempty"`                                   // minutes east
-	Size          uint32                 `protobuf:"varint,6,opt,name=size,proto3" json:"size,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestoreMessagesRequest_Begin) Reset() {
-	*x = RestoreMessagesRequest_Begin{}
-	mi := &file_admin_proto_msgTypes[223]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreMessagesRequest_Begin) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreMessagesRequest_Begin) ProtoMessage() {}
-
-func (x *RestoreMessagesRequest_Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[223]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreMessagesRequest_Begin.ProtoReflect.Descriptor instead.
-func (*RestoreMessagesRequest_Begin) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{176, 1}
-}
-
-func (x *RestoreMessagesRequest_Begin) GetMailbox() string {
-	if x != nil {
-		return x.Mailbox
-	}
-	return ""
-}
-
-func (x *RestoreMessagesRequest_Begin) GetFlags() uint32 {
-	if x != nil {
-		return x.Flags
-	}
-	return 0
-}
-
-func (x *RestoreMessagesRequest_Begin) GetKeywords() []string {
-	if x != nil {
-		return x.Keywords
-	}
-	return nil
-}
-
-func (x *RestoreMessagesRequest_Begin) GetInternalDate() int64 {
-	if x != nil {
-		return x.InternalDate
-	}
-	return 0
-}
-
-func (x *RestoreMessagesRequest_Begin) GetZone() int32 {
-	if x != nil {
-		return x.Zone
-	}
-	return 0
-}
-
-func (x *RestoreMessagesRequest_Begin) GetSize() uint32 {
-	if x != nil {
-		return x.Size
-	}
-	return 0
-}
-
 type VerifyAuditResponse_Copy struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -13666,7 +13420,7 @@ type VerifyAuditResponse_Copy struct {
 
 func (x *VerifyAuditResponse_Copy) Reset() {
 	*x = VerifyAuditResponse_Copy{}
-	mi := &file_admin_proto_msgTypes[224]
+	mi := &file_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13678,7 +13432,7 @@ func (x *VerifyAuditResponse_Copy) String() string {
 func (*VerifyAuditResponse_Copy) ProtoMessage() {}
 
 func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[224]
+	mi := &file_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13691,7 +13445,7 @@ func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse_Copy.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse_Copy) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{182, 0}
+	return file_admin_proto_rawDescGZIP(), []int{180, 0}
 }
 
 func (x *VerifyAuditResponse_Copy) GetNode() string {
@@ -13737,7 +13491,7 @@ type KeyStatusResponse_Root struct {
 
 func (x *KeyStatusResponse_Root) Reset() {
 	*x = KeyStatusResponse_Root{}
-	mi := &file_admin_proto_msgTypes[225]
+	mi := &file_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13749,7 +13503,7 @@ func (x *KeyStatusResponse_Root) String() string {
 func (*KeyStatusResponse_Root) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[225]
+	mi := &file_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13762,7 +13516,7 @@ func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Root.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Root) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{186, 0}
+	return file_admin_proto_rawDescGZIP(), []int{184, 0}
 }
 
 func (x *KeyStatusResponse_Root) GetEpoch() uint32 {
@@ -13832,7 +13586,7 @@ type KeyStatusResponse_Node struct {
 
 func (x *KeyStatusResponse_Node) Reset() {
 	*x = KeyStatusResponse_Node{}
-	mi := &file_admin_proto_msgTypes[226]
+	mi := &file_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13844,7 +13598,7 @@ func (x *KeyStatusResponse_Node) String() string {
 func (*KeyStatusResponse_Node) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[226]
+	mi := &file_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13857,7 +13611,7 @@ func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Node.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Node) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{186, 1}
+	return file_admin_proto_rawDescGZIP(), []int{184, 1}
 }
 
 func (x *KeyStatusResponse_Node) GetName() string {
@@ -13945,7 +13699,7 @@ type ListSessionsResponse_Session struct {
 
 func (x *ListSessionsResponse_Session) Reset() {
 	*x = ListSessionsResponse_Session{}
-	mi := &file_admin_proto_msgTypes[227]
+	mi := &file_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13957,7 +13711,7 @@ func (x *ListSessionsResponse_Session) String() string {
 func (*ListSessionsResponse_Session) ProtoMessage() {}
 
 func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[227]
+	mi := &file_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13970,7 +13724,7 @@ func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse_Session.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse_Session) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{192, 0}
+	return file_admin_proto_rawDescGZIP(), []int{190, 0}
 }
 
 func (x *ListSessionsResponse_Session) GetNode() string {
@@ -14522,13 +14276,14 @@ const file_admin_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\fR\x06secret\"3\n" +
 	"\x15UnlockAccountResponse\x12\x1a\n" +
-	"\bmessages\x18\x01 \x01(\x04R\bmessages\"g\n" +
+	"\bmessages\x18\x01 \x01(\x04R\bmessages\"\x81\x01\n" +
 	"\x12BeginImportRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1f\n" +
 	"\vaccept_risk\x18\x03 \x03(\tR\n" +
-	"acceptRisk\"\x15\n" +
-	"\x13BeginImportResponse\"\xb8\x01\n" +
+	"acceptRisk\x12\x18\n" +
+	"\arestore\x18\x04 \x01(\bR\arestore\"\x15\n" +
+	"\x13BeginImportResponse\"\xf3\x01\n" +
 	"\x11OpenImportRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\tR\amailbox\x12!\n" +
@@ -14536,21 +14291,25 @@ const file_admin_proto_rawDesc = "" +
 	"\amod_seq\x18\x04 \x01(\x04R\x06modSeq\x12\x1f\n" +
 	"\vspecial_use\x18\x05 \x01(\rR\n" +
 	"specialUse\x12\x12\n" +
-	"\x04back\x18\x06 \x01(\tR\x04back\"t\n" +
+	"\x04back\x18\x06 \x01(\tR\x04back\x12\x18\n" +
+	"\arestore\x18\a \x01(\bR\arestore\x12\x1f\n" +
+	"\vaccept_risk\x18\b \x03(\tR\n" +
+	"acceptRisk\"t\n" +
 	"\vImportPlace\x12!\n" +
 	"\fuid_validity\x18\x01 \x01(\rR\vuidValidity\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\x12\x12\n" +
 	"\x04kept\x18\x03 \x01(\bR\x04kept\x12\x1a\n" +
-	"\buid_next\x18\xa0\x01 \x01(\rR\auidNext\"\xe9\x03\n" +
+	"\buid_next\x18\xa0\x01 \x01(\rR\auidNext\"\x84\x04\n" +
 	"\x15ImportMessagesRequest\x12H\n" +
 	"\x06target\x18\x01 \x01(\v2..altmail.admin.v1.ImportMessagesRequest.TargetH\x00R\x06target\x12K\n" +
 	"\amessage\x18\x02 \x01(\v2/.altmail.admin.v1.ImportMessagesRequest.MessageH\x00R\amessage\x12\x18\n" +
-	"\x06octets\x18\x03 \x01(\fH\x00R\x06octets\x1ar\n" +
+	"\x06octets\x18\x03 \x01(\fH\x00R\x06octets\x1a\x8c\x01\n" +
 	"\x06Target\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\tR\amailbox\x12\x1b\n" +
 	"\tkeep_uids\x18\x03 \x01(\bR\bkeepUids\x12\x17\n" +
-	"\x06source\x18\xa0\x01 \x01(\tR\x06source\x1a\xa2\x01\n" +
+	"\x06source\x18\xa0\x01 \x01(\tR\x06source\x12\x18\n" +
+	"\arestore\x18\x05 \x01(\bR\arestore\x1a\xa2\x01\n" +
 	"\aMessage\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x14\n" +
 	"\x05flags\x18\x02 \x01(\rR\x05flags\x12\x1a\n" +
@@ -14906,24 +14665,7 @@ const file_admin_proto_rawDesc = "" +
 	"recipients\x18\x02 \x03(\tR\n" +
 	"recipients\x12\x18\n" +
 	"\acreated\x18\x03 \x01(\x03R\acreated\x12\x1b\n" +
-	"\tlast_pull\x18\x04 \x01(\x03R\blastPull\"\xc5\x03\n" +
-	"\x16RestoreMessagesRequest\x12L\n" +
-	"\aaccount\x18\x01 \x01(\v20.altmail.admin.v1.RestoreMessagesRequest.AccountH\x00R\aaccount\x12F\n" +
-	"\x05begin\x18\x02 \x01(\v2..altmail.admin.v1.RestoreMessagesRequest.BeginH\x00R\x05begin\x12\x18\n" +
-	"\x06octets\x18\x03 \x01(\fH\x00R\x06octets\x1aP\n" +
-	"\aAccount\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\x12+\n" +
-	"\x11accept_duplicates\x18\x02 \x01(\bR\x10acceptDuplicates\x1a\xa0\x01\n" +
-	"\x05Begin\x12\x18\n" +
-	"\amailbox\x18\x01 \x01(\tR\amailbox\x12\x14\n" +
-	"\x05flags\x18\x02 \x01(\rR\x05flags\x12\x1a\n" +
-	"\bkeywords\x18\x03 \x03(\tR\bkeywords\x12#\n" +
-	"\rinternal_date\x18\x04 \x01(\x03R\finternalDate\x12\x12\n" +
-	"\x04zone\x18\x05 \x01(\x11R\x04zone\x12\x12\n" +
-	"\x04size\x18\x06 \x01(\rR\x04sizeB\x06\n" +
-	"\x04step\"5\n" +
-	"\x17RestoreMessagesResponse\x12\x1a\n" +
-	"\bmessages\x18\x01 \x01(\x04R\bmessages\"\xac\x01\n" +
+	"\tlast_pull\x18\x04 \x01(\x03R\blastPull\"\xac\x01\n" +
 	"\x10ListAuditRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12\x14\n" +
@@ -15040,7 +14782,7 @@ const file_admin_proto_rawDesc = "" +
 	"\aapplied\x18\x01 \x03(\tR\aapplied\x12\x16\n" +
 	"\x06behind\x18\x02 \x03(\tR\x06behind\x12\x1c\n" +
 	"\tobstacles\x18\x03 \x03(\tR\tobstacles\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes2\xcdQ\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes2\xe3P\n" +
 	"\x05Admin\x12`\n" +
 	"\rClusterStatus\x12&.altmail.admin.v1.ClusterStatusRequest\x1a'.altmail.admin.v1.ClusterStatusResponse\x12Z\n" +
 	"\vCreateToken\x12$.altmail.admin.v1.CreateTokenRequest\x1a%.altmail.admin.v1.CreateTokenResponse\x12c\n" +
@@ -15153,8 +14895,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x0eRevokeAPIToken\x12!.altmail.admin.v1.APITokenRequest\x1a(.altmail.admin.v1.RevokeAPITokenResponse\x12Z\n" +
 	"\vGrantBackup\x12$.altmail.admin.v1.GrantBackupRequest\x1a%.altmail.admin.v1.GrantBackupResponse\x12]\n" +
 	"\fRevokeBackup\x12%.altmail.admin.v1.RevokeBackupRequest\x1a&.altmail.admin.v1.RevokeBackupResponse\x12i\n" +
-	"\x10ListBackupGrants\x12).altmail.admin.v1.ListBackupGrantsRequest\x1a*.altmail.admin.v1.ListBackupGrantsResponse\x12h\n" +
-	"\x0fRestoreMessages\x12(.altmail.admin.v1.RestoreMessagesRequest\x1a).altmail.admin.v1.RestoreMessagesResponse(\x01\x12I\n" +
+	"\x10ListBackupGrants\x12).altmail.admin.v1.ListBackupGrantsRequest\x1a*.altmail.admin.v1.ListBackupGrantsResponse\x12I\n" +
 	"\fAttachBucket\x12\x1f.altmail.admin.v1.BucketRequest\x1a\x18.altmail.admin.v1.Bucket\x12F\n" +
 	"\tSetBucket\x12\x1f.altmail.admin.v1.BucketRequest\x1a\x18.altmail.admin.v1.Bucket\x12M\n" +
 	"\vClaimBucket\x12$.altmail.admin.v1.ClaimBucketRequest\x1a\x18.altmail.admin.v1.Bucket\x12O\n" +
@@ -15188,7 +14929,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 229)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 225)
 var file_admin_proto_goTypes = []any{
 	(*ClusterStatusRequest)(nil),                // 0: altmail.admin.v1.ClusterStatusRequest
 	(*ClusterStatusResponse)(nil),               // 1: altmail.admin.v1.ClusterStatusResponse
@@ -15366,59 +15107,55 @@ var file_admin_proto_goTypes = []any{
 	(*RevokeBackupResponse)(nil),                // 173: altmail.admin.v1.RevokeBackupResponse
 	(*ListBackupGrantsRequest)(nil),             // 174: altmail.admin.v1.ListBackupGrantsRequest
 	(*ListBackupGrantsResponse)(nil),            // 175: altmail.admin.v1.ListBackupGrantsResponse
-	(*RestoreMessagesRequest)(nil),              // 176: altmail.admin.v1.RestoreMessagesRequest
-	(*RestoreMessagesResponse)(nil),             // 177: altmail.admin.v1.RestoreMessagesResponse
-	(*ListAuditRequest)(nil),                    // 178: altmail.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),                   // 179: altmail.admin.v1.ListAuditResponse
-	(*AuditRecord)(nil),                         // 180: altmail.admin.v1.AuditRecord
-	(*VerifyAuditRequest)(nil),                  // 181: altmail.admin.v1.VerifyAuditRequest
-	(*VerifyAuditResponse)(nil),                 // 182: altmail.admin.v1.VerifyAuditResponse
-	(*KeepAuditRequest)(nil),                    // 183: altmail.admin.v1.KeepAuditRequest
-	(*KeepAuditResponse)(nil),                   // 184: altmail.admin.v1.KeepAuditResponse
-	(*KeyStatusRequest)(nil),                    // 185: altmail.admin.v1.KeyStatusRequest
-	(*KeyStatusResponse)(nil),                   // 186: altmail.admin.v1.KeyStatusResponse
-	(*RotateKeysRequest)(nil),                   // 187: altmail.admin.v1.RotateKeysRequest
-	(*RotateKeysResponse)(nil),                  // 188: altmail.admin.v1.RotateKeysResponse
-	(*SetKeySourceRequest)(nil),                 // 189: altmail.admin.v1.SetKeySourceRequest
-	(*SetKeySourceResponse)(nil),                // 190: altmail.admin.v1.SetKeySourceResponse
-	(*ListSessionsRequest)(nil),                 // 191: altmail.admin.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),                // 192: altmail.admin.v1.ListSessionsResponse
-	(*KickSessionsRequest)(nil),                 // 193: altmail.admin.v1.KickSessionsRequest
-	(*KickSessionsResponse)(nil),                // 194: altmail.admin.v1.KickSessionsResponse
-	(*Setting)(nil),                             // 195: altmail.admin.v1.Setting
-	(*ListSettingsRequest)(nil),                 // 196: altmail.admin.v1.ListSettingsRequest
-	(*ListSettingsResponse)(nil),                // 197: altmail.admin.v1.ListSettingsResponse
-	(*SetSettingsRequest)(nil),                  // 198: altmail.admin.v1.SetSettingsRequest
-	(*UnsetSettingsRequest)(nil),                // 199: altmail.admin.v1.UnsetSettingsRequest
-	(*ChangeSettingsResponse)(nil),              // 200: altmail.admin.v1.ChangeSettingsResponse
-	(*ListJoinTokensResponse_Token)(nil),        // 201: altmail.admin.v1.ListJoinTokensResponse.Token
-	(*ListAccessResponse_Right)(nil),            // 202: altmail.admin.v1.ListAccessResponse.Right
-	(*CompareReplicasResponse_Group)(nil),       // 203: altmail.admin.v1.CompareReplicasResponse.Group
-	(*QueueEntry_Recipient)(nil),                // 204: altmail.admin.v1.QueueEntry.Recipient
-	(*Erasures_Pending)(nil),                    // 205: altmail.admin.v1.Erasures.Pending
-	(*ImportMessagesRequest_Target)(nil),        // 206: altmail.admin.v1.ImportMessagesRequest.Target
-	(*ImportMessagesRequest_Message)(nil),       // 207: altmail.admin.v1.ImportMessagesRequest.Message
-	(*Deleted_Mailbox)(nil),                     // 208: altmail.admin.v1.Deleted.Mailbox
-	(*ExportAccountResponse_Mailbox)(nil),       // 209: altmail.admin.v1.ExportAccountResponse.Mailbox
-	(*ExportAccountResponse_Message)(nil),       // 210: altmail.admin.v1.ExportAccountResponse.Message
-	(*ExportAccountResponse_Subscriptions)(nil), // 211: altmail.admin.v1.ExportAccountResponse.Subscriptions
-	(*ListScriptsResponse_Version)(nil),         // 212: altmail.admin.v1.ListScriptsResponse.Version
-	(*ListScriptsResponse_Entry)(nil),           // 213: altmail.admin.v1.ListScriptsResponse.Entry
-	(*TestScriptResponse_Action)(nil),           // 214: altmail.admin.v1.TestScriptResponse.Action
-	(*ListDomainsResponse_Domain)(nil),          // 215: altmail.admin.v1.ListDomainsResponse.Domain
-	(*DomainRecordsResponse_Record)(nil),        // 216: altmail.admin.v1.DomainRecordsResponse.Record
-	(*CheckDomainRecordsResponse_Finding)(nil),  // 217: altmail.admin.v1.CheckDomainRecordsResponse.Finding
-	(*StatsResponse_Stat)(nil),                  // 218: altmail.admin.v1.StatsResponse.Stat
-	(*Bucket_Group)(nil),                        // 219: altmail.admin.v1.Bucket.Group
-	(*Bucket_Message)(nil),                      // 220: altmail.admin.v1.Bucket.Message
-	(*ListBackupGrantsResponse_Grant)(nil),      // 221: altmail.admin.v1.ListBackupGrantsResponse.Grant
-	(*RestoreMessagesRequest_Account)(nil),      // 222: altmail.admin.v1.RestoreMessagesRequest.Account
-	(*RestoreMessagesRequest_Begin)(nil),        // 223: altmail.admin.v1.RestoreMessagesRequest.Begin
-	(*VerifyAuditResponse_Copy)(nil),            // 224: altmail.admin.v1.VerifyAuditResponse.Copy
-	(*KeyStatusResponse_Root)(nil),              // 225: altmail.admin.v1.KeyStatusResponse.Root
-	(*KeyStatusResponse_Node)(nil),              // 226: altmail.admin.v1.KeyStatusResponse.Node
-	(*ListSessionsResponse_Session)(nil),        // 227: altmail.admin.v1.ListSessionsResponse.Session
-	nil,                                         // 228: altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	(*ListAuditRequest)(nil),                    // 176: altmail.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),                   // 177: altmail.admin.v1.ListAuditResponse
+	(*AuditRecord)(nil),                         // 178: altmail.admin.v1.AuditRecord
+	(*VerifyAuditRequest)(nil),                  // 179: altmail.admin.v1.VerifyAuditRequest
+	(*VerifyAuditResponse)(nil),                 // 180: altmail.admin.v1.VerifyAuditResponse
+	(*KeepAuditRequest)(nil),                    // 181: altmail.admin.v1.KeepAuditRequest
+	(*KeepAuditResponse)(nil),                   // 182: altmail.admin.v1.KeepAuditResponse
+	(*KeyStatusRequest)(nil),                    // 183: altmail.admin.v1.KeyStatusRequest
+	(*KeyStatusResponse)(nil),                   // 184: altmail.admin.v1.KeyStatusResponse
+	(*RotateKeysRequest)(nil),                   // 185: altmail.admin.v1.RotateKeysRequest
+	(*RotateKeysResponse)(nil),                  // 186: altmail.admin.v1.RotateKeysResponse
+	(*SetKeySourceRequest)(nil),                 // 187: altmail.admin.v1.SetKeySourceRequest
+	(*SetKeySourceResponse)(nil),                // 188: altmail.admin.v1.SetKeySourceResponse
+	(*ListSessionsRequest)(nil),                 // 189: altmail.admin.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),                // 190: altmail.admin.v1.ListSessionsResponse
+	(*KickSessionsRequest)(nil),                 // 191: altmail.admin.v1.KickSessionsRequest
+	(*KickSessionsResponse)(nil),                // 192: altmail.admin.v1.KickSessionsResponse
+	(*Setting)(nil),                             // 193: altmail.admin.v1.Setting
+	(*ListSettingsRequest)(nil),                 // 194: altmail.admin.v1.ListSettingsRequest
+	(*ListSettingsResponse)(nil),                // 195: altmail.admin.v1.ListSettingsResponse
+	(*SetSettingsRequest)(nil),                  // 196: altmail.admin.v1.SetSettingsRequest
+	(*UnsetSettingsRequest)(nil),                // 197: altmail.admin.v1.UnsetSettingsRequest
+	(*ChangeSettingsResponse)(nil),              // 198: altmail.admin.v1.ChangeSettingsResponse
+	(*ListJoinTokensResponse_Token)(nil),        // 199: altmail.admin.v1.ListJoinTokensResponse.Token
+	(*ListAccessResponse_Right)(nil),            // 200: altmail.admin.v1.ListAccessResponse.Right
+	(*CompareReplicasResponse_Group)(nil),       // 201: altmail.admin.v1.CompareReplicasResponse.Group
+	(*QueueEntry_Recipient)(nil),                // 202: altmail.admin.v1.QueueEntry.Recipient
+	(*Erasures_Pending)(nil),                    // 203: altmail.admin.v1.Erasures.Pending
+	(*ImportMessagesRequest_Target)(nil),        // 204: altmail.admin.v1.ImportMessagesRequest.Target
+	(*ImportMessagesRequest_Message)(nil),       // 205: altmail.admin.v1.ImportMessagesRequest.Message
+	(*Deleted_Mailbox)(nil),                     // 206: altmail.admin.v1.Deleted.Mailbox
+	(*ExportAccountResponse_Mailbox)(nil),       // 207: altmail.admin.v1.ExportAccountResponse.Mailbox
+	(*ExportAccountResponse_Message)(nil),       // 208: altmail.admin.v1.ExportAccountResponse.Message
+	(*ExportAccountResponse_Subscriptions)(nil), // 209: altmail.admin.v1.ExportAccountResponse.Subscriptions
+	(*ListScriptsResponse_Version)(nil),         // 210: altmail.admin.v1.ListScriptsResponse.Version
+	(*ListScriptsResponse_Entry)(nil),           // 211: altmail.admin.v1.ListScriptsResponse.Entry
+	(*TestScriptResponse_Action)(nil),           // 212: altmail.admin.v1.TestScriptResponse.Action
+	(*ListDomainsResponse_Domain)(nil),          // 213: altmail.admin.v1.ListDomainsResponse.Domain
+	(*DomainRecordsResponse_Record)(nil),        // 214: altmail.admin.v1.DomainRecordsResponse.Record
+	(*CheckDomainRecordsResponse_Finding)(nil),  // 215: altmail.admin.v1.CheckDomainRecordsResponse.Finding
+	(*StatsResponse_Stat)(nil),                  // 216: altmail.admin.v1.StatsResponse.Stat
+	(*Bucket_Group)(nil),                        // 217: altmail.admin.v1.Bucket.Group
+	(*Bucket_Message)(nil),                      // 218: altmail.admin.v1.Bucket.Message
+	(*ListBackupGrantsResponse_Grant)(nil),      // 219: altmail.admin.v1.ListBackupGrantsResponse.Grant
+	(*VerifyAuditResponse_Copy)(nil),            // 220: altmail.admin.v1.VerifyAuditResponse.Copy
+	(*KeyStatusResponse_Root)(nil),              // 221: altmail.admin.v1.KeyStatusResponse.Root
+	(*KeyStatusResponse_Node)(nil),              // 222: altmail.admin.v1.KeyStatusResponse.Node
+	(*ListSessionsResponse_Session)(nil),        // 223: altmail.admin.v1.ListSessionsResponse.Session
+	nil,                                         // 224: altmail.admin.v1.SetSettingsRequest.ValuesEntry
 }
 var file_admin_proto_depIdxs = []int32{
 	3,   // 0: altmail.admin.v1.ClusterStatusResponse.nodes:type_name -> altmail.admin.v1.NodeStatus
@@ -15426,296 +15163,292 @@ var file_admin_proto_depIdxs = []int32{
 	2,   // 2: altmail.admin.v1.ClusterStatusResponse.round_trips:type_name -> altmail.admin.v1.RoundTrip
 	5,   // 3: altmail.admin.v1.GroupStatus.replicas:type_name -> altmail.admin.v1.ReplicaStatus
 	7,   // 4: altmail.admin.v1.ListAPITokensResponse.tokens:type_name -> altmail.admin.v1.APIToken
-	201, // 5: altmail.admin.v1.ListJoinTokensResponse.tokens:type_name -> altmail.admin.v1.ListJoinTokensResponse.Token
-	202, // 6: altmail.admin.v1.ListAccessResponse.rights:type_name -> altmail.admin.v1.ListAccessResponse.Right
-	203, // 7: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
+	199, // 5: altmail.admin.v1.ListJoinTokensResponse.tokens:type_name -> altmail.admin.v1.ListJoinTokensResponse.Token
+	200, // 6: altmail.admin.v1.ListAccessResponse.rights:type_name -> altmail.admin.v1.ListAccessResponse.Right
+	201, // 7: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
 	35,  // 8: altmail.admin.v1.TraceMailResponse.events:type_name -> altmail.admin.v1.TraceEvent
 	36,  // 9: altmail.admin.v1.ListQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
 	39,  // 10: altmail.admin.v1.ListQueueResponse.entries:type_name -> altmail.admin.v1.QueueEntry
-	204, // 11: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
+	202, // 11: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
 	40,  // 12: altmail.admin.v1.ListRoutesResponse.routes:type_name -> altmail.admin.v1.Route
 	46,  // 13: altmail.admin.v1.ListCertificatesResponse.certificates:type_name -> altmail.admin.v1.Certificate
 	36,  // 14: altmail.admin.v1.ChangeQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
 	60,  // 15: altmail.admin.v1.ListAccountsResponse.accounts:type_name -> altmail.admin.v1.Account
 	70,  // 16: altmail.admin.v1.ListAppPasswordsResponse.app_passwords:type_name -> altmail.admin.v1.AppPassword
 	76,  // 17: altmail.admin.v1.ListSharesResponse.shares:type_name -> altmail.admin.v1.Share
-	205, // 18: altmail.admin.v1.Erasures.accounts:type_name -> altmail.admin.v1.Erasures.Pending
+	203, // 18: altmail.admin.v1.Erasures.accounts:type_name -> altmail.admin.v1.Erasures.Pending
 	90,  // 19: altmail.admin.v1.ListPlansResponse.plans:type_name -> altmail.admin.v1.Plan
-	206, // 20: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
-	207, // 21: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
+	204, // 20: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
+	205, // 21: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
 	110, // 22: altmail.admin.v1.ListImportMessagesResponse.messages:type_name -> altmail.admin.v1.ImportedMessage
 	110, // 23: altmail.admin.v1.UpdateImportRequest.set_flags:type_name -> altmail.admin.v1.ImportedMessage
 	110, // 24: altmail.admin.v1.ImportUIDLsRequest.messages:type_name -> altmail.admin.v1.ImportedMessage
-	208, // 25: altmail.admin.v1.Deleted.mailboxes:type_name -> altmail.admin.v1.Deleted.Mailbox
-	209, // 26: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
-	210, // 27: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
-	211, // 28: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
+	206, // 25: altmail.admin.v1.Deleted.mailboxes:type_name -> altmail.admin.v1.Deleted.Mailbox
+	207, // 26: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
+	208, // 27: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
+	209, // 28: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
 	128, // 29: altmail.admin.v1.ExportAccountResponse.script:type_name -> altmail.admin.v1.Script
-	213, // 30: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
-	214, // 31: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
-	215, // 32: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
-	216, // 33: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	216, // 34: altmail.admin.v1.DomainRecordsResponse.head:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	216, // 35: altmail.admin.v1.DomainRecordsResponse.elsewhere:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	217, // 36: altmail.admin.v1.CheckDomainRecordsResponse.findings:type_name -> altmail.admin.v1.CheckDomainRecordsResponse.Finding
+	211, // 30: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
+	212, // 31: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
+	213, // 32: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
+	214, // 33: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	214, // 34: altmail.admin.v1.DomainRecordsResponse.head:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	214, // 35: altmail.admin.v1.DomainRecordsResponse.elsewhere:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	215, // 36: altmail.admin.v1.CheckDomainRecordsResponse.findings:type_name -> altmail.admin.v1.CheckDomainRecordsResponse.Finding
 	141, // 37: altmail.admin.v1.DomainChecks.domains:type_name -> altmail.admin.v1.CheckDomainRecordsResponse
 	148, // 38: altmail.admin.v1.ListAddressesResponse.addresses:type_name -> altmail.admin.v1.Alias
 	156, // 39: altmail.admin.v1.CheckResponse.dead:type_name -> altmail.admin.v1.DeadPart
-	218, // 40: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
-	219, // 41: altmail.admin.v1.Bucket.groups:type_name -> altmail.admin.v1.Bucket.Group
-	220, // 42: altmail.admin.v1.Bucket.missing_messages:type_name -> altmail.admin.v1.Bucket.Message
-	221, // 43: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
-	222, // 44: altmail.admin.v1.RestoreMessagesRequest.account:type_name -> altmail.admin.v1.RestoreMessagesRequest.Account
-	223, // 45: altmail.admin.v1.RestoreMessagesRequest.begin:type_name -> altmail.admin.v1.RestoreMessagesRequest.Begin
-	180, // 46: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
-	224, // 47: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
-	225, // 48: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
-	226, // 49: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
-	227, // 50: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
-	195, // 51: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
-	228, // 52: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
-	212, // 53: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
-	0,   // 54: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
-	11,  // 55: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
-	13,  // 56: altmail.admin.v1.Admin.ListJoinTokens:input_type -> altmail.admin.v1.ListJoinTokensRequest
-	15,  // 57: altmail.admin.v1.Admin.RevokeJoinToken:input_type -> altmail.admin.v1.RevokeJoinTokenRequest
-	17,  // 58: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
-	19,  // 59: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
-	21,  // 60: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
-	23,  // 61: altmail.admin.v1.Admin.AddGroup:input_type -> altmail.admin.v1.AddGroupRequest
-	25,  // 62: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
-	31,  // 63: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
-	27,  // 64: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
-	29,  // 65: altmail.admin.v1.Admin.ListAccess:input_type -> altmail.admin.v1.ListAccessRequest
-	61,  // 66: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
-	62,  // 67: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
-	64,  // 68: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
-	65,  // 69: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
-	67,  // 70: altmail.admin.v1.Admin.ResetAccount:input_type -> altmail.admin.v1.ResetAccountRequest
-	69,  // 71: altmail.admin.v1.Admin.AddAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
-	64,  // 72: altmail.admin.v1.Admin.ListAppPasswords:input_type -> altmail.admin.v1.ShowAccountRequest
-	69,  // 73: altmail.admin.v1.Admin.RemoveAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
-	73,  // 74: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
-	74,  // 75: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
-	75,  // 76: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
-	77,  // 77: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
-	79,  // 78: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
-	80,  // 79: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
-	81,  // 80: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
-	85,  // 81: altmail.admin.v1.Admin.ReopenAccount:input_type -> altmail.admin.v1.ReopenAccountRequest
-	86,  // 82: altmail.admin.v1.Admin.SetTerms:input_type -> altmail.admin.v1.SetTermsRequest
-	87,  // 83: altmail.admin.v1.Admin.RenameAccount:input_type -> altmail.admin.v1.RenameAccountRequest
-	88,  // 84: altmail.admin.v1.Admin.Broadcast:input_type -> altmail.admin.v1.BroadcastRequest
-	83,  // 85: altmail.admin.v1.Admin.ListErasures:input_type -> altmail.admin.v1.ErasuresRequest
-	83,  // 86: altmail.admin.v1.Admin.PauseErasure:input_type -> altmail.admin.v1.ErasuresRequest
-	83,  // 87: altmail.admin.v1.Admin.ResumeErasure:input_type -> altmail.admin.v1.ErasuresRequest
-	91,  // 88: altmail.admin.v1.Admin.SetPlan:input_type -> altmail.admin.v1.SetPlanRequest
-	92,  // 89: altmail.admin.v1.Admin.ListPlans:input_type -> altmail.admin.v1.ListPlansRequest
-	94,  // 90: altmail.admin.v1.Admin.RemovePlan:input_type -> altmail.admin.v1.RemovePlanRequest
-	96,  // 91: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
-	98,  // 92: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
-	120, // 93: altmail.admin.v1.Admin.ListDeleted:input_type -> altmail.admin.v1.ListDeletedRequest
-	121, // 94: altmail.admin.v1.Admin.SetUndeleteTime:input_type -> altmail.admin.v1.SetUndeleteTimeRequest
-	122, // 95: altmail.admin.v1.Admin.Undelete:input_type -> altmail.admin.v1.UndeleteRequest
-	123, // 96: altmail.admin.v1.Admin.PurgeDeleted:input_type -> altmail.admin.v1.PurgeDeletedRequest
-	100, // 97: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
-	102, // 98: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
-	104, // 99: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
-	106, // 100: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
-	108, // 101: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
-	111, // 102: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
-	113, // 103: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
-	115, // 104: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
-	116, // 105: altmail.admin.v1.Admin.ImportUIDLs:input_type -> altmail.admin.v1.ImportUIDLsRequest
-	118, // 106: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
-	125, // 107: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
-	127, // 108: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
-	127, // 109: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
-	132, // 110: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
-	127, // 111: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
-	130, // 112: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
-	136, // 113: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
-	137, // 114: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
-	136, // 115: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
-	136, // 116: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	136, // 117: altmail.admin.v1.Admin.CheckDomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	139, // 118: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
-	143, // 119: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
-	133, // 120: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
-	144, // 121: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
-	146, // 122: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
-	152, // 123: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
-	149, // 124: altmail.admin.v1.Admin.SetAlias:input_type -> altmail.admin.v1.SetAliasRequest
-	150, // 125: altmail.admin.v1.Admin.ReleaseHold:input_type -> altmail.admin.v1.ReleaseHoldRequest
-	33,  // 126: altmail.admin.v1.Admin.TraceMail:input_type -> altmail.admin.v1.TraceMailRequest
-	37,  // 127: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
-	51,  // 128: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	51,  // 129: altmail.admin.v1.Admin.HoldQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	51,  // 130: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	51,  // 131: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	51,  // 132: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	196, // 133: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
-	198, // 134: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
-	199, // 135: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
-	41,  // 136: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
-	43,  // 137: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
-	44,  // 138: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
-	47,  // 139: altmail.admin.v1.Admin.ListCertificates:input_type -> altmail.admin.v1.ListCertificatesRequest
-	49,  // 140: altmail.admin.v1.Admin.RenewCertificates:input_type -> altmail.admin.v1.RenewCertificatesRequest
-	53,  // 141: altmail.admin.v1.Admin.ShowSending:input_type -> altmail.admin.v1.ShowSendingRequest
-	54,  // 142: altmail.admin.v1.Admin.SetSending:input_type -> altmail.admin.v1.SetSendingRequest
-	56,  // 143: altmail.admin.v1.Admin.ShowForward:input_type -> altmail.admin.v1.ShowForwardRequest
-	57,  // 144: altmail.admin.v1.Admin.SetForward:input_type -> altmail.admin.v1.SetForwardRequest
-	59,  // 145: altmail.admin.v1.Admin.ShowSenders:input_type -> altmail.admin.v1.Senders
-	59,  // 146: altmail.admin.v1.Admin.SetSenders:input_type -> altmail.admin.v1.Senders
-	6,   // 147: altmail.admin.v1.Admin.AddAPIToken:input_type -> altmail.admin.v1.APITokenRequest
-	8,   // 148: altmail.admin.v1.Admin.ListAPITokens:input_type -> altmail.admin.v1.ListAPITokensRequest
-	6,   // 149: altmail.admin.v1.Admin.RevokeAPIToken:input_type -> altmail.admin.v1.APITokenRequest
-	170, // 150: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
-	172, // 151: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
-	174, // 152: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
-	176, // 153: altmail.admin.v1.Admin.RestoreMessages:input_type -> altmail.admin.v1.RestoreMessagesRequest
-	159, // 154: altmail.admin.v1.Admin.AttachBucket:input_type -> altmail.admin.v1.BucketRequest
-	159, // 155: altmail.admin.v1.Admin.SetBucket:input_type -> altmail.admin.v1.BucketRequest
-	160, // 156: altmail.admin.v1.Admin.ClaimBucket:input_type -> altmail.admin.v1.ClaimBucketRequest
-	161, // 157: altmail.admin.v1.Admin.DetachBucket:input_type -> altmail.admin.v1.DetachBucketRequest
-	162, // 158: altmail.admin.v1.Admin.ShowBucket:input_type -> altmail.admin.v1.ShowBucketRequest
-	164, // 159: altmail.admin.v1.Admin.ListMissingBodies:input_type -> altmail.admin.v1.ListMissingBodiesRequest
-	166, // 160: altmail.admin.v1.Admin.RepairBodies:input_type -> altmail.admin.v1.RepairBodiesRequest
-	168, // 161: altmail.admin.v1.Admin.DeclareBodiesLost:input_type -> altmail.admin.v1.DeclareBodiesLostRequest
-	178, // 162: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
-	181, // 163: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
-	183, // 164: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
-	191, // 165: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
-	193, // 166: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
-	185, // 167: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
-	187, // 168: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
-	189, // 169: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
-	154, // 170: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
-	157, // 171: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
-	1,   // 172: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
-	12,  // 173: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
-	14,  // 174: altmail.admin.v1.Admin.ListJoinTokens:output_type -> altmail.admin.v1.ListJoinTokensResponse
-	16,  // 175: altmail.admin.v1.Admin.RevokeJoinToken:output_type -> altmail.admin.v1.RevokeJoinTokenResponse
-	18,  // 176: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
-	20,  // 177: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
-	22,  // 178: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
-	24,  // 179: altmail.admin.v1.Admin.AddGroup:output_type -> altmail.admin.v1.AddGroupResponse
-	26,  // 180: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
-	32,  // 181: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
-	28,  // 182: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
-	30,  // 183: altmail.admin.v1.Admin.ListAccess:output_type -> altmail.admin.v1.ListAccessResponse
-	60,  // 184: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
-	63,  // 185: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
-	60,  // 186: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
-	66,  // 187: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
-	68,  // 188: altmail.admin.v1.Admin.ResetAccount:output_type -> altmail.admin.v1.Link
-	70,  // 189: altmail.admin.v1.Admin.AddAppPassword:output_type -> altmail.admin.v1.AppPassword
-	71,  // 190: altmail.admin.v1.Admin.ListAppPasswords:output_type -> altmail.admin.v1.ListAppPasswordsResponse
-	72,  // 191: altmail.admin.v1.Admin.RemoveAppPassword:output_type -> altmail.admin.v1.RemoveAppPasswordResponse
-	60,  // 192: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
-	60,  // 193: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
-	76,  // 194: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
-	78,  // 195: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
-	60,  // 196: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
-	60,  // 197: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
-	82,  // 198: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
-	60,  // 199: altmail.admin.v1.Admin.ReopenAccount:output_type -> altmail.admin.v1.Account
-	60,  // 200: altmail.admin.v1.Admin.SetTerms:output_type -> altmail.admin.v1.Account
-	60,  // 201: altmail.admin.v1.Admin.RenameAccount:output_type -> altmail.admin.v1.Account
-	89,  // 202: altmail.admin.v1.Admin.Broadcast:output_type -> altmail.admin.v1.BroadcastResponse
-	84,  // 203: altmail.admin.v1.Admin.ListErasures:output_type -> altmail.admin.v1.Erasures
-	84,  // 204: altmail.admin.v1.Admin.PauseErasure:output_type -> altmail.admin.v1.Erasures
-	84,  // 205: altmail.admin.v1.Admin.ResumeErasure:output_type -> altmail.admin.v1.Erasures
-	90,  // 206: altmail.admin.v1.Admin.SetPlan:output_type -> altmail.admin.v1.Plan
-	93,  // 207: altmail.admin.v1.Admin.ListPlans:output_type -> altmail.admin.v1.ListPlansResponse
-	95,  // 208: altmail.admin.v1.Admin.RemovePlan:output_type -> altmail.admin.v1.RemovePlanResponse
-	97,  // 209: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
-	99,  // 210: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
-	124, // 211: altmail.admin.v1.Admin.ListDeleted:output_type -> altmail.admin.v1.Deleted
-	124, // 212: altmail.admin.v1.Admin.SetUndeleteTime:output_type -> altmail.admin.v1.Deleted
-	124, // 213: altmail.admin.v1.Admin.Undelete:output_type -> altmail.admin.v1.Deleted
-	124, // 214: altmail.admin.v1.Admin.PurgeDeleted:output_type -> altmail.admin.v1.Deleted
-	101, // 215: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
-	103, // 216: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
-	105, // 217: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
-	107, // 218: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
-	109, // 219: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
-	112, // 220: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
-	114, // 221: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
-	103, // 222: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
-	117, // 223: altmail.admin.v1.Admin.ImportUIDLs:output_type -> altmail.admin.v1.ImportUIDLsResponse
-	119, // 224: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
-	126, // 225: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
-	129, // 226: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
-	128, // 227: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
-	135, // 228: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
-	135, // 229: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
-	131, // 230: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
-	135, // 231: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
-	138, // 232: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
-	135, // 233: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
-	140, // 234: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
-	141, // 235: altmail.admin.v1.Admin.CheckDomainRecords:output_type -> altmail.admin.v1.CheckDomainRecordsResponse
-	140, // 236: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
-	135, // 237: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
-	134, // 238: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
-	145, // 239: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
-	147, // 240: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
-	153, // 241: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
-	148, // 242: altmail.admin.v1.Admin.SetAlias:output_type -> altmail.admin.v1.Alias
-	151, // 243: altmail.admin.v1.Admin.ReleaseHold:output_type -> altmail.admin.v1.ReleaseHoldResponse
-	34,  // 244: altmail.admin.v1.Admin.TraceMail:output_type -> altmail.admin.v1.TraceMailResponse
-	38,  // 245: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
-	52,  // 246: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 247: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 248: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 249: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 250: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	197, // 251: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
-	200, // 252: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	200, // 253: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	42,  // 254: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
-	40,  // 255: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
-	45,  // 256: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
-	48,  // 257: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
-	50,  // 258: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
-	55,  // 259: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
-	55,  // 260: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
-	58,  // 261: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
-	58,  // 262: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
-	59,  // 263: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
-	59,  // 264: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
-	7,   // 265: altmail.admin.v1.Admin.AddAPIToken:output_type -> altmail.admin.v1.APIToken
-	9,   // 266: altmail.admin.v1.Admin.ListAPITokens:output_type -> altmail.admin.v1.ListAPITokensResponse
-	10,  // 267: altmail.admin.v1.Admin.RevokeAPIToken:output_type -> altmail.admin.v1.RevokeAPITokenResponse
-	171, // 268: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
-	173, // 269: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
-	175, // 270: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
-	177, // 271: altmail.admin.v1.Admin.RestoreMessages:output_type -> altmail.admin.v1.RestoreMessagesResponse
-	163, // 272: altmail.admin.v1.Admin.AttachBucket:output_type -> altmail.admin.v1.Bucket
-	163, // 273: altmail.admin.v1.Admin.SetBucket:output_type -> altmail.admin.v1.Bucket
-	163, // 274: altmail.admin.v1.Admin.ClaimBucket:output_type -> altmail.admin.v1.Bucket
-	163, // 275: altmail.admin.v1.Admin.DetachBucket:output_type -> altmail.admin.v1.Bucket
-	163, // 276: altmail.admin.v1.Admin.ShowBucket:output_type -> altmail.admin.v1.Bucket
-	165, // 277: altmail.admin.v1.Admin.ListMissingBodies:output_type -> altmail.admin.v1.ListMissingBodiesResponse
-	167, // 278: altmail.admin.v1.Admin.RepairBodies:output_type -> altmail.admin.v1.RepairBodiesResponse
-	169, // 279: altmail.admin.v1.Admin.DeclareBodiesLost:output_type -> altmail.admin.v1.DeclareBodiesLostResponse
-	179, // 280: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
-	182, // 281: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
-	184, // 282: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
-	192, // 283: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
-	194, // 284: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
-	186, // 285: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
-	188, // 286: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
-	190, // 287: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
-	155, // 288: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
-	158, // 289: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
-	172, // [172:290] is the sub-list for method output_type
-	54,  // [54:172] is the sub-list for method input_type
-	54,  // [54:54] is the sub-list for extension type_name
-	54,  // [54:54] is the sub-list for extension extendee
-	0,   // [0:54] is the sub-list for field type_name
+	216, // 40: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
+	217, // 41: altmail.admin.v1.Bucket.groups:type_name -> altmail.admin.v1.Bucket.Group
+	218, // 42: altmail.admin.v1.Bucket.missing_messages:type_name -> altmail.admin.v1.Bucket.Message
+	219, // 43: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
+	178, // 44: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
+	220, // 45: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
+	221, // 46: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
+	222, // 47: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
+	223, // 48: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
+	193, // 49: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
+	224, // 50: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	210, // 51: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
+	0,   // 52: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
+	11,  // 53: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
+	13,  // 54: altmail.admin.v1.Admin.ListJoinTokens:input_type -> altmail.admin.v1.ListJoinTokensRequest
+	15,  // 55: altmail.admin.v1.Admin.RevokeJoinToken:input_type -> altmail.admin.v1.RevokeJoinTokenRequest
+	17,  // 56: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
+	19,  // 57: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
+	21,  // 58: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
+	23,  // 59: altmail.admin.v1.Admin.AddGroup:input_type -> altmail.admin.v1.AddGroupRequest
+	25,  // 60: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
+	31,  // 61: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
+	27,  // 62: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
+	29,  // 63: altmail.admin.v1.Admin.ListAccess:input_type -> altmail.admin.v1.ListAccessRequest
+	61,  // 64: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
+	62,  // 65: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
+	64,  // 66: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
+	65,  // 67: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
+	67,  // 68: altmail.admin.v1.Admin.ResetAccount:input_type -> altmail.admin.v1.ResetAccountRequest
+	69,  // 69: altmail.admin.v1.Admin.AddAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
+	64,  // 70: altmail.admin.v1.Admin.ListAppPasswords:input_type -> altmail.admin.v1.ShowAccountRequest
+	69,  // 71: altmail.admin.v1.Admin.RemoveAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
+	73,  // 72: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
+	74,  // 73: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
+	75,  // 74: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
+	77,  // 75: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
+	79,  // 76: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
+	80,  // 77: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
+	81,  // 78: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
+	85,  // 79: altmail.admin.v1.Admin.ReopenAccount:input_type -> altmail.admin.v1.ReopenAccountRequest
+	86,  // 80: altmail.admin.v1.Admin.SetTerms:input_type -> altmail.admin.v1.SetTermsRequest
+	87,  // 81: altmail.admin.v1.Admin.RenameAccount:input_type -> altmail.admin.v1.RenameAccountRequest
+	88,  // 82: altmail.admin.v1.Admin.Broadcast:input_type -> altmail.admin.v1.BroadcastRequest
+	83,  // 83: altmail.admin.v1.Admin.ListErasures:input_type -> altmail.admin.v1.ErasuresRequest
+	83,  // 84: altmail.admin.v1.Admin.PauseErasure:input_type -> altmail.admin.v1.ErasuresRequest
+	83,  // 85: altmail.admin.v1.Admin.ResumeErasure:input_type -> altmail.admin.v1.ErasuresRequest
+	91,  // 86: altmail.admin.v1.Admin.SetPlan:input_type -> altmail.admin.v1.SetPlanRequest
+	92,  // 87: altmail.admin.v1.Admin.ListPlans:input_type -> altmail.admin.v1.ListPlansRequest
+	94,  // 88: altmail.admin.v1.Admin.RemovePlan:input_type -> altmail.admin.v1.RemovePlanRequest
+	96,  // 89: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
+	98,  // 90: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
+	120, // 91: altmail.admin.v1.Admin.ListDeleted:input_type -> altmail.admin.v1.ListDeletedRequest
+	121, // 92: altmail.admin.v1.Admin.SetUndeleteTime:input_type -> altmail.admin.v1.SetUndeleteTimeRequest
+	122, // 93: altmail.admin.v1.Admin.Undelete:input_type -> altmail.admin.v1.UndeleteRequest
+	123, // 94: altmail.admin.v1.Admin.PurgeDeleted:input_type -> altmail.admin.v1.PurgeDeletedRequest
+	100, // 95: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
+	102, // 96: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
+	104, // 97: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
+	106, // 98: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
+	108, // 99: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
+	111, // 100: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
+	113, // 101: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
+	115, // 102: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
+	116, // 103: altmail.admin.v1.Admin.ImportUIDLs:input_type -> altmail.admin.v1.ImportUIDLsRequest
+	118, // 104: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
+	125, // 105: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
+	127, // 106: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
+	127, // 107: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
+	132, // 108: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
+	127, // 109: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
+	130, // 110: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
+	136, // 111: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
+	137, // 112: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
+	136, // 113: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
+	136, // 114: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	136, // 115: altmail.admin.v1.Admin.CheckDomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	139, // 116: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
+	143, // 117: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
+	133, // 118: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
+	144, // 119: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
+	146, // 120: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
+	152, // 121: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
+	149, // 122: altmail.admin.v1.Admin.SetAlias:input_type -> altmail.admin.v1.SetAliasRequest
+	150, // 123: altmail.admin.v1.Admin.ReleaseHold:input_type -> altmail.admin.v1.ReleaseHoldRequest
+	33,  // 124: altmail.admin.v1.Admin.TraceMail:input_type -> altmail.admin.v1.TraceMailRequest
+	37,  // 125: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
+	51,  // 126: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	51,  // 127: altmail.admin.v1.Admin.HoldQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	51,  // 128: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	51,  // 129: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	51,  // 130: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	194, // 131: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
+	196, // 132: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
+	197, // 133: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
+	41,  // 134: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
+	43,  // 135: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
+	44,  // 136: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
+	47,  // 137: altmail.admin.v1.Admin.ListCertificates:input_type -> altmail.admin.v1.ListCertificatesRequest
+	49,  // 138: altmail.admin.v1.Admin.RenewCertificates:input_type -> altmail.admin.v1.RenewCertificatesRequest
+	53,  // 139: altmail.admin.v1.Admin.ShowSending:input_type -> altmail.admin.v1.ShowSendingRequest
+	54,  // 140: altmail.admin.v1.Admin.SetSending:input_type -> altmail.admin.v1.SetSendingRequest
+	56,  // 141: altmail.admin.v1.Admin.ShowForward:input_type -> altmail.admin.v1.ShowForwardRequest
+	57,  // 142: altmail.admin.v1.Admin.SetForward:input_type -> altmail.admin.v1.SetForwardRequest
+	59,  // 143: altmail.admin.v1.Admin.ShowSenders:input_type -> altmail.admin.v1.Senders
+	59,  // 144: altmail.admin.v1.Admin.SetSenders:input_type -> altmail.admin.v1.Senders
+	6,   // 145: altmail.admin.v1.Admin.AddAPIToken:input_type -> altmail.admin.v1.APITokenRequest
+	8,   // 146: altmail.admin.v1.Admin.ListAPITokens:input_type -> altmail.admin.v1.ListAPITokensRequest
+	6,   // 147: altmail.admin.v1.Admin.RevokeAPIToken:input_type -> altmail.admin.v1.APITokenRequest
+	170, // 148: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
+	172, // 149: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
+	174, // 150: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
+	159, // 151: altmail.admin.v1.Admin.AttachBucket:input_type -> altmail.admin.v1.BucketRequest
+	159, // 152: altmail.admin.v1.Admin.SetBucket:input_type -> altmail.admin.v1.BucketRequest
+	160, // 153: altmail.admin.v1.Admin.ClaimBucket:input_type -> altmail.admin.v1.ClaimBucketRequest
+	161, // 154: altmail.admin.v1.Admin.DetachBucket:input_type -> altmail.admin.v1.DetachBucketRequest
+	162, // 155: altmail.admin.v1.Admin.ShowBucket:input_type -> altmail.admin.v1.ShowBucketRequest
+	164, // 156: altmail.admin.v1.Admin.ListMissingBodies:input_type -> altmail.admin.v1.ListMissingBodiesRequest
+	166, // 157: altmail.admin.v1.Admin.RepairBodies:input_type -> altmail.admin.v1.RepairBodiesRequest
+	168, // 158: altmail.admin.v1.Admin.DeclareBodiesLost:input_type -> altmail.admin.v1.DeclareBodiesLostRequest
+	176, // 159: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
+	179, // 160: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
+	181, // 161: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
+	189, // 162: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
+	191, // 163: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
+	183, // 164: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
+	185, // 165: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
+	187, // 166: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
+	154, // 167: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
+	157, // 168: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
+	1,   // 169: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
+	12,  // 170: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
+	14,  // 171: altmail.admin.v1.Admin.ListJoinTokens:output_type -> altmail.admin.v1.ListJoinTokensResponse
+	16,  // 172: altmail.admin.v1.Admin.RevokeJoinToken:output_type -> altmail.admin.v1.RevokeJoinTokenResponse
+	18,  // 173: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
+	20,  // 174: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
+	22,  // 175: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
+	24,  // 176: altmail.admin.v1.Admin.AddGroup:output_type -> altmail.admin.v1.AddGroupResponse
+	26,  // 177: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
+	32,  // 178: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
+	28,  // 179: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
+	30,  // 180: altmail.admin.v1.Admin.ListAccess:output_type -> altmail.admin.v1.ListAccessResponse
+	60,  // 181: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
+	63,  // 182: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
+	60,  // 183: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
+	66,  // 184: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
+	68,  // 185: altmail.admin.v1.Admin.ResetAccount:output_type -> altmail.admin.v1.Link
+	70,  // 186: altmail.admin.v1.Admin.AddAppPassword:output_type -> altmail.admin.v1.AppPassword
+	71,  // 187: altmail.admin.v1.Admin.ListAppPasswords:output_type -> altmail.admin.v1.ListAppPasswordsResponse
+	72,  // 188: altmail.admin.v1.Admin.RemoveAppPassword:output_type -> altmail.admin.v1.RemoveAppPasswordResponse
+	60,  // 189: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
+	60,  // 190: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
+	76,  // 191: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
+	78,  // 192: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
+	60,  // 193: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
+	60,  // 194: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
+	82,  // 195: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
+	60,  // 196: altmail.admin.v1.Admin.ReopenAccount:output_type -> altmail.admin.v1.Account
+	60,  // 197: altmail.admin.v1.Admin.SetTerms:output_type -> altmail.admin.v1.Account
+	60,  // 198: altmail.admin.v1.Admin.RenameAccount:output_type -> altmail.admin.v1.Account
+	89,  // 199: altmail.admin.v1.Admin.Broadcast:output_type -> altmail.admin.v1.BroadcastResponse
+	84,  // 200: altmail.admin.v1.Admin.ListErasures:output_type -> altmail.admin.v1.Erasures
+	84,  // 201: altmail.admin.v1.Admin.PauseErasure:output_type -> altmail.admin.v1.Erasures
+	84,  // 202: altmail.admin.v1.Admin.ResumeErasure:output_type -> altmail.admin.v1.Erasures
+	90,  // 203: altmail.admin.v1.Admin.SetPlan:output_type -> altmail.admin.v1.Plan
+	93,  // 204: altmail.admin.v1.Admin.ListPlans:output_type -> altmail.admin.v1.ListPlansResponse
+	95,  // 205: altmail.admin.v1.Admin.RemovePlan:output_type -> altmail.admin.v1.RemovePlanResponse
+	97,  // 206: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
+	99,  // 207: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
+	124, // 208: altmail.admin.v1.Admin.ListDeleted:output_type -> altmail.admin.v1.Deleted
+	124, // 209: altmail.admin.v1.Admin.SetUndeleteTime:output_type -> altmail.admin.v1.Deleted
+	124, // 210: altmail.admin.v1.Admin.Undelete:output_type -> altmail.admin.v1.Deleted
+	124, // 211: altmail.admin.v1.Admin.PurgeDeleted:output_type -> altmail.admin.v1.Deleted
+	101, // 212: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
+	103, // 213: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
+	105, // 214: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
+	107, // 215: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
+	109, // 216: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
+	112, // 217: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
+	114, // 218: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
+	103, // 219: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
+	117, // 220: altmail.admin.v1.Admin.ImportUIDLs:output_type -> altmail.admin.v1.ImportUIDLsResponse
+	119, // 221: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
+	126, // 222: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
+	129, // 223: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
+	128, // 224: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
+	135, // 225: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
+	135, // 226: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
+	131, // 227: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
+	135, // 228: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
+	138, // 229: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
+	135, // 230: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
+	140, // 231: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
+	141, // 232: altmail.admin.v1.Admin.CheckDomainRecords:output_type -> altmail.admin.v1.CheckDomainRecordsResponse
+	140, // 233: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
+	135, // 234: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
+	134, // 235: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
+	145, // 236: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
+	147, // 237: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
+	153, // 238: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
+	148, // 239: altmail.admin.v1.Admin.SetAlias:output_type -> altmail.admin.v1.Alias
+	151, // 240: altmail.admin.v1.Admin.ReleaseHold:output_type -> altmail.admin.v1.ReleaseHoldResponse
+	34,  // 241: altmail.admin.v1.Admin.TraceMail:output_type -> altmail.admin.v1.TraceMailResponse
+	38,  // 242: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
+	52,  // 243: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 244: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 245: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 246: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 247: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	195, // 248: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
+	198, // 249: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	198, // 250: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	42,  // 251: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
+	40,  // 252: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
+	45,  // 253: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
+	48,  // 254: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
+	50,  // 255: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
+	55,  // 256: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
+	55,  // 257: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
+	58,  // 258: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
+	58,  // 259: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
+	59,  // 260: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
+	59,  // 261: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
+	7,   // 262: altmail.admin.v1.Admin.AddAPIToken:output_type -> altmail.admin.v1.APIToken
+	9,   // 263: altmail.admin.v1.Admin.ListAPITokens:output_type -> altmail.admin.v1.ListAPITokensResponse
+	10,  // 264: altmail.admin.v1.Admin.RevokeAPIToken:output_type -> altmail.admin.v1.RevokeAPITokenResponse
+	171, // 265: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
+	173, // 266: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
+	175, // 267: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
+	163, // 268: altmail.admin.v1.Admin.AttachBucket:output_type -> altmail.admin.v1.Bucket
+	163, // 269: altmail.admin.v1.Admin.SetBucket:output_type -> altmail.admin.v1.Bucket
+	163, // 270: altmail.admin.v1.Admin.ClaimBucket:output_type -> altmail.admin.v1.Bucket
+	163, // 271: altmail.admin.v1.Admin.DetachBucket:output_type -> altmail.admin.v1.Bucket
+	163, // 272: altmail.admin.v1.Admin.ShowBucket:output_type -> altmail.admin.v1.Bucket
+	165, // 273: altmail.admin.v1.Admin.ListMissingBodies:output_type -> altmail.admin.v1.ListMissingBodiesResponse
+	167, // 274: altmail.admin.v1.Admin.RepairBodies:output_type -> altmail.admin.v1.RepairBodiesResponse
+	169, // 275: altmail.admin.v1.Admin.DeclareBodiesLost:output_type -> altmail.admin.v1.DeclareBodiesLostResponse
+	177, // 276: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
+	180, // 277: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
+	182, // 278: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
+	190, // 279: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
+	192, // 280: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
+	184, // 281: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
+	186, // 282: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
+	188, // 283: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
+	155, // 284: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
+	158, // 285: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
+	169, // [169:286] is the sub-list for method output_type
+	52,  // [52:169] is the sub-list for method input_type
+	52,  // [52:52] is the sub-list for extension type_name
+	52,  // [52:52] is the sub-list for extension extendee
+	0,   // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -15747,18 +15480,13 @@ func file_admin_proto_init() {
 	file_admin_proto_msgTypes[130].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[149].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[159].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[176].OneofWrappers = []any{
-		(*RestoreMessagesRequest_Account_)(nil),
-		(*RestoreMessagesRequest_Begin_)(nil),
-		(*RestoreMessagesRequest_Octets)(nil),
-	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   229,
+			NumMessages:   225,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

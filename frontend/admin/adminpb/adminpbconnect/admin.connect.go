@@ -243,8 +243,6 @@ const (
 	AdminRevokeBackupProcedure = "/altmail.admin.v1.Admin/RevokeBackup"
 	// AdminListBackupGrantsProcedure is the fully-qualified name of the Admin's ListBackupGrants RPC.
 	AdminListBackupGrantsProcedure = "/altmail.admin.v1.Admin/ListBackupGrants"
-	// AdminRestoreMessagesProcedure is the fully-qualified name of the Admin's RestoreMessages RPC.
-	AdminRestoreMessagesProcedure = "/altmail.admin.v1.Admin/RestoreMessages"
 	// AdminAttachBucketProcedure is the fully-qualified name of the Admin's AttachBucket RPC.
 	AdminAttachBucketProcedure = "/altmail.admin.v1.Admin/AttachBucket"
 	// AdminSetBucketProcedure is the fully-qualified name of the Admin's SetBucket RPC.
@@ -401,7 +399,6 @@ type AdminClient interface {
 	GrantBackup(context.Context, *adminpb.GrantBackupRequest) (*adminpb.GrantBackupResponse, error)
 	RevokeBackup(context.Context, *adminpb.RevokeBackupRequest) (*adminpb.RevokeBackupResponse, error)
 	ListBackupGrants(context.Context, *adminpb.ListBackupGrantsRequest) (*adminpb.ListBackupGrantsResponse, error)
-	RestoreMessages(context.Context) (*connect.ClientStreamForClientSimple[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse], error)
 	// The bucket for old mail.
 	AttachBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error)
 	SetBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error)
@@ -1032,12 +1029,6 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("ListBackupGrants")),
 			connect.WithClientOptions(opts...),
 		),
-		restoreMessages: connect.NewClient[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse](
-			httpClient,
-			baseURL+AdminRestoreMessagesProcedure,
-			connect.WithSchema(adminMethods.ByName("RestoreMessages")),
-			connect.WithClientOptions(opts...),
-		),
 		attachBucket: connect.NewClient[adminpb.BucketRequest, adminpb.Bucket](
 			httpClient,
 			baseURL+AdminAttachBucketProcedure,
@@ -1250,7 +1241,6 @@ type adminClient struct {
 	grantBackup         *connect.Client[adminpb.GrantBackupRequest, adminpb.GrantBackupResponse]
 	revokeBackup        *connect.Client[adminpb.RevokeBackupRequest, adminpb.RevokeBackupResponse]
 	listBackupGrants    *connect.Client[adminpb.ListBackupGrantsRequest, adminpb.ListBackupGrantsResponse]
-	restoreMessages     *connect.Client[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse]
 	attachBucket        *connect.Client[adminpb.BucketRequest, adminpb.Bucket]
 	setBucket           *connect.Client[adminpb.BucketRequest, adminpb.Bucket]
 	claimBucket         *connect.Client[adminpb.ClaimBucketRequest, adminpb.Bucket]
@@ -2142,11 +2132,6 @@ func (c *adminClient) ListBackupGrants(ctx context.Context, req *adminpb.ListBac
 	return nil, err
 }
 
-// RestoreMessages calls altmail.admin.v1.Admin.RestoreMessages.
-func (c *adminClient) RestoreMessages(ctx context.Context) (*connect.ClientStreamForClientSimple[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse], error) {
-	return c.restoreMessages.CallClientStreamSimple(ctx)
-}
-
 // AttachBucket calls altmail.admin.v1.Admin.AttachBucket.
 func (c *adminClient) AttachBucket(ctx context.Context, req *adminpb.BucketRequest) (*adminpb.Bucket, error) {
 	response, err := c.attachBucket.CallUnary(ctx, connect.NewRequest(req))
@@ -2423,7 +2408,6 @@ type AdminHandler interface {
 	GrantBackup(context.Context, *adminpb.GrantBackupRequest) (*adminpb.GrantBackupResponse, error)
 	RevokeBackup(context.Context, *adminpb.RevokeBackupRequest) (*adminpb.RevokeBackupResponse, error)
 	ListBackupGrants(context.Context, *adminpb.ListBackupGrantsRequest) (*adminpb.ListBackupGrantsResponse, error)
-	RestoreMessages(context.Context, *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*adminpb.RestoreMessagesResponse, error)
 	// The bucket for old mail.
 	AttachBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error)
 	SetBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error)
@@ -3050,12 +3034,6 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("ListBackupGrants")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRestoreMessagesHandler := connect.NewClientStreamHandlerSimple(
-		AdminRestoreMessagesProcedure,
-		svc.RestoreMessages,
-		connect.WithSchema(adminMethods.ByName("RestoreMessages")),
-		connect.WithHandlerOptions(opts...),
-	)
 	adminAttachBucketHandler := connect.NewUnaryHandlerSimple(
 		AdminAttachBucketProcedure,
 		svc.AttachBucket,
@@ -3364,8 +3342,6 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminRevokeBackupHandler.ServeHTTP(w, r)
 		case AdminListBackupGrantsProcedure:
 			adminListBackupGrantsHandler.ServeHTTP(w, r)
-		case AdminRestoreMessagesProcedure:
-			adminRestoreMessagesHandler.ServeHTTP(w, r)
 		case AdminAttachBucketProcedure:
 			adminAttachBucketHandler.ServeHTTP(w, r)
 		case AdminSetBucketProcedure:
@@ -3805,10 +3781,6 @@ func (UnimplementedAdminHandler) RevokeBackup(context.Context, *adminpb.RevokeBa
 
 func (UnimplementedAdminHandler) ListBackupGrants(context.Context, *adminpb.ListBackupGrantsRequest) (*adminpb.ListBackupGrantsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListBackupGrants is not implemented"))
-}
-
-func (UnimplementedAdminHandler) RestoreMessages(context.Context, *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*adminpb.RestoreMessagesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RestoreMessages is not implemented"))
 }
 
 func (UnimplementedAdminHandler) AttachBucket(context.Context, *adminpb.BucketRequest) (*adminpb.Bucket, error) {
