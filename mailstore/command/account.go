@@ -19,7 +19,7 @@ func checkRecord(c *pb.PutRecord) error {
 // The bounds of a ChangeAccount.
 const (
 	MaxStep          = 4
-	maxChangeRecords = 32                            // and as many settings
+	maxChangeRecords = 32                           // and as many settings
 	maxHold          = 36_500 * 24 * 60 * 60 * 1000 // ms
 )
 
