@@ -30,13 +30,15 @@ func (m *Manager) AddGroup(ctx context.Context, g cluster.GroupID, report func(g
 	if err := report(g, last); err != nil {
 		return g, err
 	}
-	if waitErr := m.pollUntil(ctx, func() bool {
+	waitErr := m.pollUntil(ctx, func() bool {
 		var what string
-		if what, err = m.describeForming(ctx, g); err == nil && what != "" && what != last && ctx.Err() == nil {
+		what, err = m.describeForming(ctx, g)
+		if err == nil && what != "" && what != last && ctx.Err() == nil {
 			last, err = what, report(g, what)
 		}
 		return err != nil || what == ""
-	}); err != nil || waitErr != nil {
+	})
+	if err != nil || waitErr != nil {
 		return g, errors.Join(err, waitErr)
 	}
 	if err := m.Store.PutGroup(ctx, g); err != nil {
@@ -159,7 +161,8 @@ func (m *Manager) hostFormingGroups(ctx context.Context) error {
 	if err := m.Store.Sync(ctx); err != nil {
 		return err
 	}
-	if forming, err = m.Store.FormingGroups(); err != nil {
+	forming, err = m.Store.FormingGroups()
+	if err != nil {
 		return err
 	}
 	for g, voters := range forming {

@@ -157,7 +157,7 @@ func (m *Manager) balanceLeaders(ctx context.Context, led []Replica, nodes []Nod
 		}
 		here := r.Report()
 		target, far := preferredLeader(g, m.Self, servers, nodes, reports, here)
-		if target == m.Self || g == cluster.Directory && !far {
+		if target == m.Self || (g == cluster.Directory && !far) {
 			target = cluster.NodeID{}
 		}
 		// Call due for every group, so that its records stay current.

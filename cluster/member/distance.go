@@ -66,7 +66,8 @@ func (m *Manager) noteRoundTrips(o *observations, reports map[cluster.NodeID]Nod
 		}
 		o.polls[id] = polls
 		own[id] = slices.MinFunc(polls, func(a, b poll) int { return cmp.Compare(a.took, b.took) }).took
-		if _, answered := reports[id]; answered && (len(polls) < minPolls || polls[len(polls)-1].took > own[id]+computeMargin(own[id])) {
+		_, answered := reports[id]
+		if answered && (len(polls) < minPolls || polls[len(polls)-1].took > own[id]+computeMargin(own[id])) {
 			enough = false
 		}
 	}
@@ -140,7 +141,7 @@ func chooseNearest(candidates []cluster.NodeID, leader cluster.NodeID, waits map
 	margin := computeMargin(best)
 	leaderIsFar = waits[leader] > best+2*margin
 	for _, id := range candidates {
-		if waits[id] <= best+margin || id == leader && !leaderIsFar {
+		if waits[id] <= best+margin || (id == leader && !leaderIsFar) {
 			return id, leaderIsFar
 		}
 	}

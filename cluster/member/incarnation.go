@@ -51,14 +51,16 @@ func Refound(ring *keyring.Ring, former, name, address string, groups []cluster.
 		return nil, err
 	}
 	r := &Refounded{Cluster: next}
-	if r.SealedCA, err = ring.SealRoot(keyring.KindCAKey, []byte(next), caBlob(ca.Cert().Raw, caKey)); err != nil {
+	r.SealedCA, err = ring.SealRoot(keyring.KindCAKey, []byte(next), caBlob(ca.Cert().Raw, caKey))
+	if err != nil {
 		return nil, err
 	}
 	node, key, csr, err := newNode()
 	if err != nil {
 		return nil, err
 	}
-	if r.Cert, err = ca.Sign(csr, node.String(), pki.NodeTTL, time.Now()); err != nil {
+	r.Cert, err = ca.Sign(csr, node.String(), pki.NodeTTL, time.Now())
+	if err != nil {
 		return nil, err
 	}
 	r.Key = key
@@ -68,8 +70,14 @@ func Refound(ring *keyring.Ring, former, name, address string, groups []cluster.
 	}
 	r.Self = Node{ID: node, Name: name, Address: address, PublicKey: pub, Level: level}
 	r.ID = Identity{
-		Node: node, Name: name, Address: address, Cluster: next, CA: ca.Cert().Raw,
-		Groups: groups, Incarnations: map[cluster.GroupID]uint32{}, Peers: []Node{r.Self},
+		Node:         node,
+		Name:         name,
+		Address:      address,
+		Cluster:      next,
+		CA:           ca.Cert().Raw,
+		Groups:       groups,
+		Incarnations: map[cluster.GroupID]uint32{},
+		Peers:        []Node{r.Self},
 	}
 	for _, g := range groups {
 		r.ID.Incarnations[g] = 1

@@ -111,10 +111,14 @@ func Init(ring *keyring.Ring, name, address string, mailGroups, level uint32) (I
 		return Identity{}, err
 	}
 	id := Identity{
-		Node: node, Name: name, Address: address, Cluster: clusterID, CA: ca.Cert().Raw,
-		Seed:   &Seed{CAKey: sealedCA, MailGroups: mailGroups},
-		Groups: []cluster.GroupID{cluster.Directory},
-		Peers:  []Node{{ID: node, Name: name, Address: address, PublicKey: pub, Level: level}},
+		Node:    node,
+		Name:    name,
+		Address: address,
+		Cluster: clusterID,
+		CA:      ca.Cert().Raw,
+		Seed:    &Seed{CAKey: sealedCA, MailGroups: mailGroups},
+		Groups:  []cluster.GroupID{cluster.Directory},
+		Peers:   []Node{{ID: node, Name: name, Address: address, PublicKey: pub, Level: level}},
 	}
 	for g := uint32(1); g <= mailGroups; g++ {
 		id.Groups = append(id.Groups, cluster.GroupID(g))
@@ -153,7 +157,8 @@ func newNode() (node cluster.NodeID, keyDER, csr []byte, err error) {
 	if err != nil {
 		return
 	}
-	if keyDER, err = pki.MarshalKey(key); err != nil {
+	keyDER, err = pki.MarshalKey(key)
+	if err != nil {
 		return
 	}
 	csr, err = pki.NewCSR(key)
@@ -216,7 +221,12 @@ func Join(ctx context.Context, ring *keyring.Ring, tok *pki.Token, name, address
 	var errs []error
 	for _, addr := range tok.Addrs {
 		grant, err := askToJoin(ctx, addr, tok, joinRequest{
-			Token: tok.ID[:], CSR: csr, Node: p.Node.String(), Name: name, Address: address, Level: level,
+			Token:   tok.ID[:],
+			CSR:     csr,
+			Node:    p.Node.String(),
+			Name:    name,
+			Address: address,
+			Level:   level,
 		})
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", addr, err))
@@ -251,8 +261,13 @@ func acceptGrant(ring *keyring.Ring, g *joinGrant, p pending, name, address stri
 		return Identity{}, err
 	}
 	id := Identity{
-		Node: p.Node, Name: name, Address: address, Cluster: g.Cluster, CA: g.CA,
-		Groups: g.Groups, Peers: g.Nodes,
+		Node:    p.Node,
+		Name:    name,
+		Address: address,
+		Cluster: g.Cluster,
+		CA:      g.CA,
+		Groups:  g.Groups,
+		Peers:   g.Nodes,
 	}
 	return id, saveIdentity(ring, id, p.Key, g.Cert)
 }
@@ -492,7 +507,8 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	if err := m.Trust(ctx, req.Name, false); err != nil {
 		return nil, nil, err
 	}
-	if nodes, err = m.Store.Nodes(); err != nil {
+	nodes, err = m.Store.Nodes()
+	if err != nil {
 		return nil, nil, err
 	}
 	n := Node{ID: node, Name: req.Name, Address: req.Address, PublicKey: pub, Level: req.Level}
@@ -517,8 +533,13 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 		return nil, nil, err
 	}
 	g := joinGrant{
-		Cluster: m.Local.Identity().Cluster, Cert: cert, CA: ca.Cert().Raw, Roots: map[uint32][]byte{}, Current: uint32(m.Ring.CurrentRoot()),
-		Nodes: nodes, Groups: append([]cluster.GroupID{cluster.Directory}, groups...),
+		Cluster: m.Local.Identity().Cluster,
+		Cert:    cert,
+		CA:      ca.Cert().Raw,
+		Roots:   map[uint32][]byte{},
+		Current: uint32(m.Ring.CurrentRoot()),
+		Nodes:   nodes,
+		Groups:  append([]cluster.GroupID{cluster.Directory}, groups...),
 	}
 	for e, k := range m.Ring.Roots() {
 		g.Roots[uint32(e)] = k[:]

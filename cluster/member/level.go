@@ -41,7 +41,8 @@ func CommonLevel(nodes []Node, reports map[cluster.NodeID]NodeReport) uint32 {
 func (m *Manager) raiseLevels(ctx context.Context, led []Replica, nodes []Node, reports map[cluster.NodeID]NodeReport) error {
 	for _, r := range led {
 		g := r.ID()
-		have, want := m.Levels.Level(g), m.Levels.Level(cluster.Directory)
+		have := m.Levels.Level(g)
+		want := m.Levels.Level(cluster.Directory)
 		if g == cluster.Directory && CommonLevel(nodes, reports) > have {
 			// An older node may have joined since the member store was read.
 			if err := m.Store.Sync(ctx); err != nil {

@@ -238,9 +238,15 @@ const movedFor = time.Minute
 // New returns a Manager and registers its RPC method. Start runs it.
 func New(c Config) *Manager {
 	m := &Manager{
-		Config: c, kick: make(chan struct{}, 1), stop: func() {}, now: c.Now, process: rand.Text(),
-		present: map[cluster.NodeID]bool{}, pinned: map[cluster.GroupID]time.Time{},
-		met: map[cluster.NodeID]uint64{}, moves: map[cluster.NodeID]relocation{},
+		Config:  c,
+		kick:    make(chan struct{}, 1),
+		stop:    func() {},
+		now:     c.Now,
+		process: rand.Text(),
+		present: map[cluster.NodeID]bool{},
+		pinned:  map[cluster.GroupID]time.Time{},
+		met:     map[cluster.NodeID]uint64{},
+		moves:   map[cluster.NodeID]relocation{},
 		joinLog: rate.Sometimes{First: 10, Interval: 10 * time.Second},
 	}
 	if m.now == nil {

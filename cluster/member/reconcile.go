@@ -46,7 +46,8 @@ func (m *Manager) run(ctx context.Context) {
 		case <-again:
 		}
 		err := m.runRound(ctx)
-		if failed = err != nil; failed && ctx.Err() == nil {
+		failed = err != nil
+		if failed && ctx.Err() == nil {
 			level := slog.LevelDebug
 			if time.Since(warned) >= outageRepeat {
 				level, warned = slog.LevelWarn, time.Now()
@@ -73,7 +74,8 @@ func (m *Manager) runRound(ctx context.Context) error {
 		return err
 	}
 	known, self := nodes, true
-	if _, self = findNode(nodes, m.Self); !self {
+	_, self = findNode(nodes, m.Self)
+	if !self {
 		// The directory has not arrived here, is older than this node's
 		// joining, or does not list it any more.
 		known = m.Local.Identity().Peers
@@ -418,7 +420,7 @@ func (m *Manager) reconcileGroup(ctx context.Context, r Replica, nodes []Node, r
 	}
 	for _, n := range nodes {
 		s, in := byNode[n.ID]
-		if n.Leaving || in && s.Voter {
+		if n.Leaving || (in && s.Voter) {
 			continue
 		}
 		gr, hosts := reports[n.ID].group(r.ID())

@@ -83,7 +83,14 @@ func (r NodeReport) group(g cluster.GroupID) (GroupReport, bool) {
 
 // Report says what this node hosts.
 func (m *Manager) Report() NodeReport {
-	r := NodeReport{Node: m.Self, Process: m.process, Name: m.Local.Identity().Name, Version: m.Version, Level: m.Level, Public: m.Public}
+	r := NodeReport{
+		Node:    m.Self,
+		Process: m.process,
+		Name:    m.Local.Identity().Name,
+		Version: m.Version,
+		Level:   m.Level,
+		Public:  m.Public,
+	}
 	r.Groups, r.Time = m.groupReports(), m.now().UTC()
 	if ids := m.unreachable.Load(); ids != nil {
 		r.Unreachable = *ids

@@ -131,7 +131,8 @@ func (m *Manager) noteSilent(o *observations, silent []cluster.NodeID, now time.
 	since := map[cluster.NodeID]time.Time{}
 	var unreachable []cluster.NodeID
 	for _, id := range silent {
-		if since[id] = o.silentSince[id]; since[id].IsZero() {
+		since[id] = o.silentSince[id]
+		if since[id].IsZero() {
 			since[id] = now
 		} else if now.Sub(since[id]) >= outageGrace {
 			unreachable = append(unreachable, id)

@@ -122,8 +122,15 @@ func (t *Transport) newClientConn(ctx context.Context, p *peer, ln lane) (*clien
 	if err != nil {
 		return nil, err
 	}
-	c := &clientConn{t: t, p: p, c: sc, r: bufio.NewReaderSize(sc, readBuffer), w: newFrameWriter(sc),
-		ended: make(chan struct{}), pending: make(map[uint64]pendingCall)}
+	c := &clientConn{
+		t:       t,
+		p:       p,
+		c:       sc,
+		r:       bufio.NewReaderSize(sc, readBuffer),
+		w:       newFrameWriter(sc),
+		ended:   make(chan struct{}),
+		pending: make(map[uint64]pendingCall),
+	}
 	// In TLS 1.3 the server may still refuse our certificate when our side of
 	// the handshake is done. Its hello says that it did not.
 	err = func() error {
@@ -409,7 +416,8 @@ func (c *clientConn) keepAlive() {
 			c.pinged = time.Now()
 			c.mu.Unlock()
 			var err error
-			if ping, err = c.w.send(&header{kind: kindPing}, nil, false, false); err != nil {
+			ping, err = c.w.send(&header{kind: kindPing}, nil, false, false)
+			if err != nil {
 				c.failCalls(err)
 				return
 			}

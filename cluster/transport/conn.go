@@ -101,10 +101,14 @@ func (c *secureConn) Write(p []byte) (int, error) {
 	}
 	c.raw.cork()
 	n, err := c.Conn.Write(p)
-	if rerr := c.raw.uncork(); err == nil {
-		err = rerr
+	rerr := c.raw.uncork()
+	if err != nil {
+		return n, err
 	}
-	return n, err
+	if err := rerr; err != nil {
+		return n, err
+	}
+	return n, nil
 }
 
 // writeParts writes all parts with one flush.
@@ -121,10 +125,11 @@ func (c *secureConn) writeParts(first []byte, parts [][]byte) error {
 			_, err = c.Conn.Write(p)
 		}
 	}
-	if rerr := c.raw.uncork(); err == nil {
-		err = rerr
+	rerr := c.raw.uncork()
+	if err != nil {
+		return err
 	}
-	return err
+	return rerr
 }
 
 // Close closes the connection at once. tls.Conn.Close would first wait up to

@@ -161,8 +161,12 @@ func parseHello(b []byte) (hello, error) {
 	if len(b) < 10 {
 		return hello{}, fmt.Errorf("%w: short hello", ErrProtocol)
 	}
-	h := hello{version: b[0], lane: lane(b[1]),
-		calls: binary.BigEndian.Uint32(b[2:]), bytes: binary.BigEndian.Uint32(b[6:])}
+	h := hello{
+		version: b[0],
+		lane:    lane(b[1]),
+		calls:   binary.BigEndian.Uint32(b[2:]),
+		bytes:   binary.BigEndian.Uint32(b[6:]),
+	}
 	if h.version < 1 || h.lane >= lanes {
 		return hello{}, fmt.Errorf("%w: hello of version %d for lane %d", ErrProtocol, h.version, h.lane)
 	}

@@ -109,11 +109,13 @@ func DialGuest(ctx context.Context, addr, proto string, fingerprint [32]byte, ce
 	}
 	tc := tls.Client(gc.raw, cfg)
 	err = tc.HandshakeContext(ctx)
-	if err == nil && tc.ConnectionState().NegotiatedProtocol != proto {
-		err = errors.New("the node does not support this protocol")
-	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("handshake: %w", classifyRefusal(err)), c.Close())
+	}
+	if tc.ConnectionState().NegotiatedProtocol != proto {
+		if err := errors.New("the node does not support this protocol"); err != nil {
+			return nil, errors.Join(fmt.Errorf("handshake: %w", classifyRefusal(err)), c.Close())
+		}
 	}
 	gc.Conn = &secureConn{Conn: tc, raw: gc.raw}
 	return gc, nil

@@ -120,12 +120,16 @@ func (l *raftLayer) end() {
 func (t *Transport) serveRaft(sc *secureConn) {
 	var head [raftHead]byte
 	err := sc.SetReadDeadline(time.Now().Add(handshakeTimeout))
-	if err == nil {
-		_, err = io.ReadFull(sc, head[:])
+	if err != nil {
+		t.closeRegistered(sc)
+		return
 	}
-	if err == nil {
-		err = sc.SetReadDeadline(time.Time{})
+	_, err = io.ReadFull(sc, head[:])
+	if err != nil {
+		t.closeRegistered(sc)
+		return
 	}
+	err = sc.SetReadDeadline(time.Time{})
 	if err != nil {
 		t.closeRegistered(sc)
 		return

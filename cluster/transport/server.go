@@ -34,8 +34,14 @@ type serverConn struct {
 
 // serveRPC serves an accepted connection until it ends.
 func (t *Transport) serveRPC(sc *secureConn) {
-	s := &serverConn{t: t, c: sc, r: bufio.NewReaderSize(sc, readBuffer), w: newFrameWriter(sc),
-		peer: t.peer(sc.peer), calls: make(map[uint64]context.CancelFunc)}
+	s := &serverConn{
+		t:     t,
+		c:     sc,
+		r:     bufio.NewReaderSize(sc, readBuffer),
+		w:     newFrameWriter(sc),
+		peer:  t.peer(sc.peer),
+		calls: make(map[uint64]context.CancelFunc),
+	}
 	s.ctx, s.cancel = context.WithCancel(t.ctx)
 	t.mu.Lock()
 	t.servers[s] = struct{}{}

@@ -151,8 +151,11 @@ func New(cfg Config) (*Transport, error) {
 		peers:     make(map[cluster.NodeID]*peer),
 	}
 	t.gate = admission.New(admission.Config{
-		Ports: "the cluster port", Advice: "restrict that port to nodes and backup hosts", Log: cfg.Log,
-		Limits: readLimits, IsPeer: t.members.hasAddress,
+		Ports:  "the cluster port",
+		Advice: "restrict that port to nodes and backup hosts",
+		Log:    cfg.Log,
+		Limits: readLimits,
+		IsPeer: t.members.hasAddress,
 	})
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.handlers.Store(&map[cluster.Method]cluster.Handler{cluster.MethodPing: handlePing})
@@ -162,8 +165,9 @@ func New(cfg Config) (*Transport, error) {
 // readLimits returns the limits of strangers. acceptConn bounds the other connections.
 func readLimits() admission.Limits {
 	return admission.Limits{
-		Connections: math.MaxInt, PerAddress: maxStrangersPerAddress,
-		Strangers: min(maxStrangers, admission.ReadDescriptorLimit()/16),
+		Connections: math.MaxInt,
+		PerAddress:  maxStrangersPerAddress,
+		Strangers:   min(maxStrangers, admission.ReadDescriptorLimit()/16),
 	}
 }
 

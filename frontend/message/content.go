@@ -180,7 +180,8 @@ func (p *Part) parseDisposition(v []byte) {
 	} else {
 		p.Disposition = s.readToken(";=(")
 	}
-	if s.skipCFWS(); s.i < len(s.b) && s.b[s.i] == '=' {
+	s.skipCFWS()
+	if s.i < len(s.b) && s.b[s.i] == '=' {
 		// A file name where the type should be.
 		p.Disposition = nil
 		s = scanner{b: append([]byte{';'}, v...)}

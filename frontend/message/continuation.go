@@ -13,13 +13,14 @@ func joinParams(params []Param) []Param {
 	any := false
 	for i := range params {
 		_, n, _, ok := params[i].parsePieceName()
-		any = any || ok && n == 0
+		any = any || (ok && n == 0)
 	}
 	if !any {
 		return params
 	}
 	out := append([]Param(nil), params...)
-	used, joined := make([]bool, len(params)), make([]bool, len(params))
+	used := make([]bool, len(params))
+	joined := make([]bool, len(params))
 	for i := range params {
 		if name, n, _, ok := params[i].parsePieceName(); ok && n == 0 && !used[i] {
 			out[i] = joinFrom(params, used, name)
@@ -89,7 +90,7 @@ func (p *Param) parsePieceName() (name []byte, n int, encoded, ok bool) {
 		rest, encoded = rest[:k-1], true
 	}
 	// No leading zeros (section 3), and no more than there may be parameters.
-	if len(rest) == 0 || len(rest) > 2 || len(rest) > 1 && rest[0] == '0' {
+	if len(rest) == 0 || len(rest) > 2 || (len(rest) > 1 && rest[0] == '0') {
 		return nil, 0, false, false
 	}
 	for _, c := range rest {

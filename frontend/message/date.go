@@ -92,13 +92,14 @@ func (d *dateParser) readWord() {
 		}
 	}
 	if n == 2 && low[1] == 'm' && d.timed {
-		d.am, d.pm = d.am || low[0] == 'a', d.pm || low[0] == 'p'
+		d.am = d.am || low[0] == 'a'
+		d.pm = d.pm || low[0] == 'p'
 	}
 	if d.timed && !d.zoned && n < len(low) {
 		if h, ok := zoneNames[string(low[:n])]; ok {
 			// "GMT+0100" gives the offset after the name.
 			d.zone = h * 3600
-			d.zoned = d.i >= len(d.b) || d.b[d.i] != '+' && d.b[d.i] != '-'
+			d.zoned = d.i >= len(d.b) || (d.b[d.i] != '+' && d.b[d.i] != '-')
 		}
 	}
 }
@@ -122,7 +123,8 @@ func (d *dateParser) readNumber() {
 	if n <= 2 && !d.timed {
 		// RFC 5322 section 4.3 allows comments around the colons.
 		end := d.i
-		if d.skipCFWS(); d.at(':') {
+		d.skipCFWS()
+		if d.at(':') {
 			d.readTime(v)
 			return
 		}
@@ -138,7 +140,9 @@ func (d *dateParser) readNumber() {
 		}
 		d.i++
 		day, _ := d.readDigits()
-		d.year, d.month, d.day = v, month, day
+		d.year = v
+		d.month = month
+		d.day = day
 		if d.at('T') || d.at('t') {
 			d.i++
 		}
@@ -161,7 +165,8 @@ func (d *dateParser) readTime(hour int) {
 	d.skipCFWS()
 	min, n := d.readDigits()
 	sec, end := 0, d.i
-	if d.skipCFWS(); n > 0 && d.at(':') {
+	d.skipCFWS()
+	if n > 0 && d.at(':') {
 		d.i++
 		d.skipCFWS()
 		sec, _ = d.readDigits()
@@ -174,7 +179,9 @@ func (d *dateParser) readTime(hour int) {
 	}
 	d.timed = true
 	if hour <= 24 && min < 60 && sec <= 60 {
-		d.hour, d.min, d.sec = hour, min, sec
+		d.hour = hour
+		d.min = min
+		d.sec = sec
 	}
 }
 

@@ -31,8 +31,13 @@ type Envelope struct {
 // Reset empties the envelope and keeps its memory.
 func (e *Envelope) Reset() {
 	*e = Envelope{
-		From: e.From[:0], Sender: e.Sender[:0], ReplyTo: e.ReplyTo[:0],
-		To: e.To[:0], Cc: e.Cc[:0], Bcc: e.Bcc[:0], arena: e.arena[:0],
+		From:    e.From[:0],
+		Sender:  e.Sender[:0],
+		ReplyTo: e.ReplyTo[:0],
+		To:      e.To[:0],
+		Cc:      e.Cc[:0],
+		Bcc:     e.Bcc[:0],
+		arena:   e.arena[:0],
 	}
 }
 
@@ -181,7 +186,8 @@ func (p *addrParser) skipComment() {
 		case '(':
 			depth++
 		case ')':
-			if depth--; depth == 0 {
+			depth--
+			if depth == 0 {
 				return
 			}
 		}
@@ -273,7 +279,7 @@ func (p *addrParser) readAddress() {
 		// part; other words before it are a name without angle brackets.
 		local, name := text, []byte(nil)
 		if lastWord > 0 {
-			if text[lastWord-2] == '.' || lastWord < len(text) && text[lastWord] == '.' {
+			if text[lastWord-2] == '.' || (lastWord < len(text) && text[lastWord] == '.') {
 				n := start
 				for _, c := range text {
 					if c != ' ' {
@@ -284,7 +290,8 @@ func (p *addrParser) readAddress() {
 				p.arena = p.arena[:n]
 				local = p.textSince(start)
 			} else {
-				local, name = text[lastWord:], text[:lastWord-1:lastWord-1]
+				local = text[lastWord:]
+				name = text[: lastWord-1 : lastWord-1]
 			}
 		}
 		host := p.readDomain()

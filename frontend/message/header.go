@@ -50,7 +50,7 @@ func headerLen(b []byte) int {
 // empty line that ends a header is not a field: ok is false there and at the
 // end.
 func nextField(h []byte) (f Field, rest []byte, ok bool) {
-	if len(h) == 0 || h[0] == '\n' || h[0] == '\r' && len(h) > 1 && h[1] == '\n' {
+	if len(h) == 0 || h[0] == '\n' || (h[0] == '\r' && len(h) > 1 && h[1] == '\n') {
 		return Field{}, nil, false
 	}
 	end := 0
@@ -63,7 +63,7 @@ func nextField(h []byte) (f Field, rest []byte, ok bool) {
 		end += i + 1
 		// A continuation begins with white space (RFC 5322 section 2.2.3), even
 		// one of white space only (section 4.2, obs-FWS).
-		if end == len(h) || h[end] != ' ' && h[end] != '\t' {
+		if end == len(h) || (h[end] != ' ' && h[end] != '\t') {
 			break
 		}
 	}
@@ -200,17 +200,20 @@ func lower(c byte) byte {
 // HashRelaxed returns the SHA-256 of a message without what differs between its copies from
 // POP3, IMAP and disk: line ends, empty lines, mbox's ">From ", and Dovecot's 0x80 for NUL.
 func HashRelaxed(r io.Reader) ([32]byte, error) {
-	h, in := sha256.New(), bufio.NewReaderSize(r, 64<<10)
+	h := sha256.New()
+	in := bufio.NewReaderSize(r, 64<<10)
 	for start := true; ; {
 		line, err := in.ReadSlice('\n')
 		if rest := bytes.TrimLeft(line, ">"); start && bytes.HasPrefix(rest, []byte("From ")) {
 			line = rest
 		}
-		if line = bytes.ReplaceAll(bytes.TrimRight(line, "\r\n"), []byte{0}, []byte{0x80}); start && len(line) > 0 {
+		line = bytes.ReplaceAll(bytes.TrimRight(line, "\r\n"), []byte{0}, []byte{0x80})
+		if start && len(line) > 0 {
 			h.Write([]byte("\n"))
 		}
 		h.Write(line)
-		if start = err == nil; errors.Is(err, io.EOF) {
+		start = err == nil
+		if errors.Is(err, io.EOF) {
 			return [32]byte(h.Sum(nil)), nil
 		} else if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
 			return [32]byte{}, err
@@ -242,7 +245,7 @@ func unfold(arena, v []byte) (out, grown []byte) {
 	}
 	start := len(arena)
 	for i, c := range v {
-		if c == 0 || c == '\n' || c == '\r' && i+1 < len(v) && v[i+1] == '\n' {
+		if c == 0 || c == '\n' || (c == '\r' && i+1 < len(v) && v[i+1] == '\n') {
 			continue
 		}
 		arena = append(arena, c)

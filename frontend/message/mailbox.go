@@ -21,7 +21,8 @@ func Enclosed(v []byte) int {
 		case comment && c == '(':
 			depth++
 		case comment && c == ')', !comment && c == '"':
-			if depth--; depth == 0 {
+			depth--
+			if depth == 0 {
 				return i + 1
 			}
 		}
@@ -36,7 +37,8 @@ func Outline(v []byte) ([]byte, bool) {
 	for len(v) > 0 {
 		end := 1
 		if v[0] == '"' || v[0] == '(' {
-			if end = Enclosed(v); end < 0 {
+			end = Enclosed(v)
+			if end < 0 {
 				return nil, false
 			}
 		}
@@ -65,11 +67,12 @@ var mailboxList = func() *regexp.Regexp {
 func IsMailboxList(value []byte) bool {
 	value = Unfold(value)
 	outline, ok := Outline(value)
-	if !ok || bytes.ContainsFunc(value, func(c rune) bool { return c < ' ' && c != '\t' || c == 0x7f }) || !mailboxList.Match(outline) {
+	if !ok || bytes.ContainsFunc(value, func(c rune) bool { return (c < ' ' && c != '\t') || c == 0x7f }) || !mailboxList.Match(outline) {
 		return false
 	}
 	for _, a := range ParseAddresses(value) {
-		if address := string(a.Mailbox) + "@" + string(a.Host); strings.Contains(address, "=?") && strings.Contains(address, "?=") {
+		address := string(a.Mailbox) + "@" + string(a.Host)
+		if strings.Contains(address, "=?") && strings.Contains(address, "?=") {
 			return false
 		}
 	}
@@ -84,7 +87,7 @@ func NamedDomains(value []byte) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		texts := [][]byte{Unfold(value)}
 		shown := bytes.Map(func(c rune) rune {
-			if c == '"' || c == '\\' || unicode.In(c, unicode.Cc, unicode.Cf) && c != '\t' {
+			if c == '"' || c == '\\' || (unicode.In(c, unicode.Cc, unicode.Cf) && c != '\t') {
 				return -1
 			}
 			return c
@@ -95,8 +98,9 @@ func NamedDomains(value []byte) iter.Seq[string] {
 		for _, text := range texts {
 			for i := bytes.IndexByte(text, '@'); i >= 0; i = bytes.IndexByte(text, '@') {
 				text = text[i+1:]
-				plain, joined := firstName(text), firstName(Domain(text))
-				if !yield(plain) || joined != plain && !yield(joined) {
+				plain := firstName(text)
+				joined := firstName(Domain(text))
+				if !yield(plain) || (joined != plain && !yield(joined)) {
 					return
 				}
 			}

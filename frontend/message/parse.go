@@ -153,7 +153,7 @@ func (p *parser) matchDelimiter(start int) (delim, bool) {
 	line := bytes.TrimRight(b[start+2:end], " \t\r\n")
 	for l := len(p.open) - 1; l >= 0; l-- {
 		rest, ok := bytes.CutPrefix(line, p.open[l])
-		if !ok || len(rest) != 0 && (len(rest) != 2 || rest[0] != '-' || rest[1] != '-') {
+		if !ok || (len(rest) != 0 && (len(rest) != 2 || rest[0] != '-' || rest[1] != '-')) {
 			continue
 		}
 		return delim{start: start, end: end, level: l, last: len(rest) != 0}, true
@@ -236,14 +236,16 @@ func (p *parser) parsePart(start, depth int, digest bool) delim {
 	i := p.addNode(Part{Type: typeText, Subtype: typePlain})
 	if digest {
 		// RFC 2046 section 5.1.5.
-		p.parts[i].Type, p.parts[i].Subtype = typeMessage, typeRFC822
+		p.parts[i].Type = typeMessage
+		p.parts[i].Subtype = typeRFC822
 	}
 	body, d, cut := p.findHeaderEnd(start)
 	if !cut {
 		// An empty line just before a delimiter belongs to the delimiter, not to this
 		// header (RFC 2046 section 5.1.1). The exception is a part that reuses the
 		// boundary for its own delimiters.
-		if d, cut = p.matchDelimiter(body); cut {
+		d, cut = p.matchDelimiter(body)
+		if cut {
 			q := Part{Type: typeText}
 			q.fromHeader(p.raw[start:body])
 			cut = !equalFold(q.Type, "multipart") || !bytes.Equal(q.boundary(), p.open[d.level])
@@ -293,11 +295,18 @@ func (p *parser) parsePart(start, depth int, digest bool) delim {
 		n.Lines++
 	}
 	if n.Kind != Leaf && n.Child < 0 {
-		made := Part{Type: typeText, Subtype: typePlain, Made: true,
-			Header: Range{end, 0}, Body: Range{end, 0}}
+		made := Part{
+			Type:    typeText,
+			Subtype: typePlain,
+			Made:    true,
+			Header:  Range{end, 0},
+			Body:    Range{end, 0},
+		}
 		if n.Kind == Multipart {
 			// Keep the content readable.
-			made.Header.Off, made.Body, made.Lines = body, n.Body, n.Lines
+			made.Header.Off = body
+			made.Body = n.Body
+			made.Lines = n.Lines
 		}
 		n.Child = len(p.parts)
 		p.addNode(made)

@@ -245,7 +245,8 @@ func newThread(id, refs, reply []byte) Thread {
 	if id, _, ok := nextMessageID(id); ok {
 		t.ID = id
 	}
-	if t.References = MessageIDs(refs); len(t.References) == 0 {
+	t.References = MessageIDs(refs)
+	if len(t.References) == 0 {
 		if id, _, ok := nextMessageID(reply); ok {
 			t.References = [][]byte{id}
 		}

@@ -73,7 +73,9 @@ func (k *keptFields) cutSubject(buf []byte) {
 				k.place = 0 // not alone
 				return
 			}
-			k.place, from, to = n, len(k.rest)-len(b), len(k.rest)-len(rest)
+			k.place = n
+			from = len(k.rest) - len(b)
+			to = len(k.rest) - len(rest)
 		}
 		b = rest
 	}
@@ -225,7 +227,8 @@ func OpenSummary(b []byte) (Summary, error) {
 	if k.place > 0 {
 		id, _, _, rest, ok := k.rest.next()
 		r.bad = r.bad || !ok || id != fieldSubject
-		k.subject, k.rest = k.rest[:len(k.rest)-len(rest)], rest
+		k.subject = k.rest[:len(k.rest)-len(rest)]
+		k.rest = rest
 	}
 	if r.bad || s.HeaderLen > s.Size || k.known.set == 0 {
 		return Summary{}, ErrSummary
@@ -289,7 +292,8 @@ func (s *Summary) AppendFields(dst []byte, names []string) ([]byte, bool) {
 		if !ok {
 			return append(dst, '\r', '\n'), true
 		}
-		if b = rest; want&(1<<id) != 0 {
+		b = rest
+		if want&(1<<id) != 0 {
 			dst = appendKept(dst, id, raw, value)
 		}
 	}
@@ -365,7 +369,7 @@ func (s *Summary) IndexInto(x *Index) error {
 	n := 1
 	for b := s.kept.rest; len(b) > 0; n++ {
 		id, _, _, rest, ok := b.next()
-		if !ok || id == 0 || int(id) > s.kept.known.set || id == fieldSubject && s.kept.place > 0 {
+		if !ok || id == 0 || int(id) > s.kept.known.set || (id == fieldSubject && s.kept.place > 0) {
 			return ErrSummary
 		}
 		b = rest

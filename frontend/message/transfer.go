@@ -117,7 +117,8 @@ func (c *base64Codec) decode(dst, src []byte, eof bool) ([]byte, int, error) {
 		v := base64Values[ch]
 		if v < 64 {
 			bits = bits<<6 | uint32(v)
-			if n++; n == 4 {
+			n++
+			if n == 4 {
 				dst = append(dst, byte(bits>>16), byte(bits>>8), byte(bits))
 				n = 0
 			}
@@ -164,7 +165,8 @@ func (quotedCodec) decode(dst, src []byte, eof bool) ([]byte, int, error) {
 			n++
 		}
 		dst = append(dst, src[i:i+n]...)
-		if i += n; i == len(src) {
+		i += n
+		if i == len(src) {
 			break
 		}
 		end := i + 1 // after the "=" or white space at i, and white space behind

@@ -70,7 +70,8 @@ func (r *reader) text() []byte {
 	if n&1 == 0 {
 		return r.take(n >> 1)
 	}
-	if n >>= 1; n >= uint64(len(texts)) {
+	n >>= 1
+	if n >= uint64(len(texts)) {
 		r.bad, r.b = true, nil
 		return nil
 	}
@@ -258,7 +259,8 @@ func (r *treeReader) readPart(from, depth int) {
 		p.envelope = r.bytes()
 		children = 1
 	case Multipart:
-		if children = r.uvarint(); children == 0 {
+		children = r.uvarint()
+		if children == 0 {
 			r.bad = true
 		}
 	}

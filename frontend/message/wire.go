@@ -35,7 +35,7 @@ func AppendString(dst, s []byte, utf8ok bool) []byte {
 		switch {
 		case c == '"' || c == '\\':
 			dst = append(dst, '\\')
-		case c == 0 || c == '\r' || c == '\n' || c >= 0x80 && !utf8ok || i > 4096:
+		case c == 0 || c == '\r' || c == '\n' || (c >= 0x80 && !utf8ok) || i > 4096:
 			return appendLiteral(dst[:start], s)
 		case c >= 0x80:
 			high = true
@@ -78,7 +78,9 @@ func AppendEnvelope(dst []byte, e *Envelope, utf8ok bool) []byte {
 	dst = AppendNString(dst, e.Date, utf8ok)
 	dst = append(dst, ' ')
 	dst = AppendNString(dst, e.Subject, utf8ok)
-	from, sender, reply := e.From, e.Sender, e.ReplyTo
+	from := e.From
+	sender := e.Sender
+	reply := e.ReplyTo
 	// "If the Sender or Reply-To header lines are absent or present but empty,
 	// the server sets them to From", section 7.5.2.
 	if len(sender) == 0 {

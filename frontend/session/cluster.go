@@ -93,9 +93,16 @@ func (s *Cluster) serveCall(_ context.Context, _ cluster.NodeID, b []byte) ([]by
 			if !r.match(i) {
 				continue
 			}
-			if out.Count++; out.Count <= ListLimit {
+			out.Count++
+			if out.Count <= ListLimit {
 				out.Sessions = append(out.Sessions, Session{
-					Node: s.c.Self, ID: i.ID, Account: i.Account, Remote: i.Remote, Since: i.Since, TLS: i.TLS, Idle: i.Idle,
+					Node:    s.c.Self,
+					ID:      i.ID,
+					Account: i.Account,
+					Remote:  i.Remote,
+					Since:   i.Since,
+					TLS:     i.TLS,
+					Idle:    i.Idle,
 				})
 			}
 		}

@@ -76,10 +76,12 @@ func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
 		var challenge []byte
 		var done bool
 		last = lastMessage{c.r.kicks.Load(), l.Lookup.Now()}
-		if challenge, done, err = l.stepExchange(c, d.Exchange, msg); err != nil || done {
+		challenge, done, err = l.stepExchange(c, d.Exchange, msg)
+		if err != nil || done {
 			break
 		}
-		if msg, err = d.Ask(challenge); err != nil {
+		msg, err = d.Ask(challenge)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -140,7 +142,8 @@ func (l *Logins) openAccount(ctx context.Context, id sasl.Identity) (*lookup.Acc
 		return nil, err
 	}
 	if id.Key != nil {
-		if a, err = a.With(id.Key); err != nil {
+		a, err = a.With(id.Key)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -62,9 +62,12 @@ type Registry struct {
 // New returns an empty Registry that allows each account perAccount connections.
 func New(perAccount int, log *slog.Logger) *Registry {
 	r := &Registry{
-		perAccount: perAccount, log: log, closing: make(chan struct{}),
-		listeners: map[net.Listener]struct{}{}, conns: map[uint64]*Conn{},
-		accounts: map[mailstore.AccountID]int{},
+		perAccount: perAccount,
+		log:        log,
+		closing:    make(chan struct{}),
+		listeners:  map[net.Listener]struct{}{},
+		conns:      map[uint64]*Conn{},
+		accounts:   map[mailstore.AccountID]int{},
 	}
 	r.Fair = fairshare.New(runtime.GOMAXPROCS(0), r.closing, log)
 	return r
@@ -127,7 +130,14 @@ func (r *Registry) Serve(l net.Listener, p Protocol) error {
 }
 
 func (r *Registry) startConn(raw net.Conn, p Protocol) {
-	c := &Conn{Raw: raw, admitted: admission.Find(raw), r: r, protocol: p.Name, counters: cmp.Or(p.Counters, new(Counters)), born: time.Now()}
+	c := &Conn{
+		Raw:      raw,
+		admitted: admission.Find(raw),
+		r:        r,
+		protocol: p.Name,
+		counters: cmp.Or(p.Counters, new(Counters)),
+		born:     time.Now(),
+	}
 	if why := r.add(c); why != nil {
 		// Best effort: do not wait for a client that is not reading.
 		if line := p.Refusal(why); line != "" && raw.SetWriteDeadline(time.Now().Add(10*time.Millisecond)) == nil {
@@ -271,11 +281,13 @@ type Conn struct {
 func (c *Conn) setAccount(account mailstore.AccountID) {
 	accounts := c.r.accounts
 	if c.account != 0 {
-		if accounts[c.account]--; accounts[c.account] == 0 {
+		accounts[c.account]--
+		if accounts[c.account] == 0 {
 			delete(accounts, c.account)
 		}
 	}
-	if c.account = account; account != 0 {
+	c.account = account
+	if account != 0 {
 		accounts[account]++
 	}
 }
@@ -297,7 +309,8 @@ func (c *Conn) StartTLS(cfg *tls.Config) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(c.Context, 5*time.Second)
 	defer cancel()
 	err := conn.HandshakeContext(ctx)
-	if c.TLS.Store(err == nil); err != nil {
+	c.TLS.Store(err == nil)
+	if err != nil {
 		c.counters.FailedHandshakes.Add(1)
 	}
 	return conn, err
@@ -352,5 +365,12 @@ func (c *Conn) close() {
 
 // info is called with the lock held.
 func (c *Conn) info() Info {
-	return Info{ID: c.id, Account: c.account, Remote: c.Raw.RemoteAddr().String(), Since: c.born, TLS: c.TLS.Load(), Idle: c.Idle.Load()}
+	return Info{
+		ID:      c.id,
+		Account: c.account,
+		Remote:  c.Raw.RemoteAddr().String(),
+		Since:   c.born,
+		TLS:     c.TLS.Load(),
+		Idle:    c.Idle.Load(),
+	}
 }

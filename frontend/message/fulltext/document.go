@@ -21,10 +21,12 @@ func Append(ctx context.Context, dst []byte, src Source, limit int) (out []byte,
 		if z == Body && body < 0 {
 			body = len(dst) - base
 		}
-		if over = len(dst)-base+len(piece)+1 > limit; over {
+		over = len(dst)-base+len(piece)+1 > limit
+		if over {
 			return true
 		}
-		if dst = append(dst, piece...); last {
+		dst = append(dst, piece...)
+		if last {
 			dst = append(dst, lookup.EndOfText)
 		}
 		return false
@@ -44,10 +46,12 @@ func Append(ctx context.Context, dst []byte, src Source, limit int) (out []byte,
 // Extract is a lookup.Extract.
 func Extract(ctx context.Context, a *lookup.Account, c *lookup.Content, dst []byte, limit int) (out []byte, body int, err error) {
 	s := &stored{content: c}
-	if s.sum, err = message.OpenSummary(c.Summary); err != nil {
+	s.sum, err = message.OpenSummary(c.Summary)
+	if err != nil {
 		return dst, 0, errors.Join(mailstore.ErrDamaged, err)
 	}
-	if s.body, err = a.OpenBodyToIndex(ctx, c); err != nil {
+	s.body, err = a.OpenBodyToIndex(ctx, c)
+	if err != nil {
 		return dst, 0, err
 	}
 	defer func() { err = errors.Join(err, s.body.Close()) }()

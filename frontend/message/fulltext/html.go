@@ -159,7 +159,7 @@ func (h *htmlReader) feed(b []byte) {
 				h.writeSpace(c)
 			}
 		case htmlReference:
-			if (isLetter(c) || c >= '0' && c <= '9' || c == '#' && len(h.ref) == 1) && len(h.ref) < maxRef {
+			if (isLetter(c) || (c >= '0' && c <= '9') || (c == '#' && len(h.ref) == 1)) && len(h.ref) < maxRef {
 				h.ref = append(h.ref, c)
 				break
 			}
@@ -172,7 +172,9 @@ func (h *htmlReader) feed(b []byte) {
 		case htmlOpen:
 			switch {
 			case isLetter(c):
-				h.state, h.closing, h.name = htmlName, false, h.name[:0]
+				h.state = htmlName
+				h.closing = false
+				h.name = h.name[:0]
 				continue
 			case c == '/':
 				h.state = htmlOpenEnd
@@ -190,21 +192,26 @@ func (h *htmlReader) feed(b []byte) {
 			}
 		case htmlOpenEnd:
 			if isLetter(c) {
-				h.state, h.closing, h.name = htmlName, true, h.name[:0]
+				h.state = htmlName
+				h.closing = true
+				h.name = h.name[:0]
 				continue
 			}
-			if h.state = htmlBogus; c == '>' {
+			h.state = htmlBogus
+			if c == '>' {
 				h.state = htmlText
 			}
 		case htmlDeclare:
-			if h.state = htmlBogus; c == '-' {
+			h.state = htmlBogus
+			if c == '-' {
 				h.state = htmlDash
 			} else if c == '>' {
 				h.state = htmlText
 			}
 		case htmlDash:
 			// "<!-->" is a complete comment.
-			if h.state, h.dashes = htmlBogus, 2; c == '-' {
+			h.state, h.dashes = htmlBogus, 2
+			if c == '-' {
 				h.state = htmlComment
 			} else if c == '>' {
 				h.state = htmlText
@@ -245,7 +252,8 @@ func (h *htmlReader) feed(b []byte) {
 			case ' ', '\t', '\n', '\r', '\f':
 			case '"', '\'':
 				if h.afterEq {
-					if h.state = htmlDouble; c == '\'' {
+					h.state = htmlDouble
+					if c == '\'' {
 						h.state = htmlSingle
 					}
 				}
@@ -254,7 +262,7 @@ func (h *htmlReader) feed(b []byte) {
 				h.afterEq = false
 			}
 		case htmlDouble, htmlSingle:
-			if c == '"' && h.state == htmlDouble || c == '\'' && h.state == htmlSingle {
+			if (c == '"' && h.state == htmlDouble) || (c == '\'' && h.state == htmlSingle) {
 				h.state = htmlAttrs
 			}
 		case htmlRaw:
@@ -262,7 +270,8 @@ func (h *htmlReader) feed(b []byte) {
 				h.state = htmlRawOpen
 			}
 		case htmlRawOpen:
-			if h.state = htmlRaw; c == '/' {
+			h.state = htmlRaw
+			if c == '/' {
 				h.state, h.name = htmlRawName, h.name[:0]
 			} else if c == '<' {
 				h.state = htmlRawOpen
@@ -273,7 +282,9 @@ func (h *htmlReader) feed(b []byte) {
 				break
 			}
 			if string(h.name) == h.raw && !isLetter(c) {
-				h.state, h.closing, h.afterEq = htmlAttrs, true, false
+				h.state = htmlAttrs
+				h.closing = true
+				h.afterEq = false
 			} else {
 				h.state = htmlRaw
 			}

@@ -98,14 +98,16 @@ type finder struct {
 func (n *Needle) newFinder() *finder { return &finder{needle: n.folded} }
 
 func (f *finder) text(_ Zone, piece []byte, last bool) (stop bool) {
-	if f.found = bytes.Contains(piece, f.needle); f.found {
+	f.found = bytes.Contains(piece, f.needle)
+	if f.found {
 		return true
 	}
 	over := len(f.needle) - 1
 	if len(f.seam) > 0 && len(piece) > 0 {
 		// Check for a match that begins in an earlier piece.
 		f.seam = append(f.seam, piece[:min(over, len(piece))]...)
-		if f.found = bytes.Contains(f.seam, f.needle); f.found {
+		f.found = bytes.Contains(f.seam, f.needle)
+		if f.found {
 			return true
 		}
 	}

@@ -116,7 +116,8 @@ func (w *walker) walkPartHeaders(in io.ReaderAt, x *message.Index) (stop bool, e
 			continue
 		}
 		if i > 0 && !isEmbeddedMessage(x, i) {
-			if stop, err = w.walkHeaderBlock(Header, in, p.Header); stop || err != nil {
+			stop, err = w.walkHeaderBlock(Header, in, p.Header)
+			if stop || err != nil {
 				return stop, err
 			}
 		}
@@ -135,7 +136,10 @@ func isEmbeddedMessage(x *message.Index, i int) bool {
 	return p.Kind == message.Message && p.Child == i
 }
 
-var buffers = sync.Pool{New: func() any { b := make([]byte, 64<<10); return &b }}
+var buffers = sync.Pool{New: func() any {
+	b := make([]byte, 64<<10)
+	return &b
+}}
 
 // walkFields gives the fields of a header block, names and decoded values.
 func (w *walker) walkFields(z Zone, block []byte) (stop bool) {
@@ -194,7 +198,8 @@ func isUTF8(p *message.Part) bool {
 
 // walkStream yields a UTF-8 stream as one text, using bounded memory.
 func (w *walker) walkStream(r io.Reader) (stop bool, err error) {
-	buf, buf2 := buffers.Get().(*[]byte), buffers.Get().(*[]byte)
+	buf := buffers.Get().(*[]byte)
+	buf2 := buffers.Get().(*[]byte)
 	defer buffers.Put(buf)
 	defer buffers.Put(buf2)
 	in := *buf

@@ -21,7 +21,8 @@ func CheckHeader(raw []byte) error {
 	}
 	size := 0
 	for f := range message.Fields(raw) {
-		if size += len(f.Raw); size > MaxHeader {
+		size += len(f.Raw)
+		if size > MaxHeader {
 			return ErrHeaderTooBig
 		}
 	}

@@ -14,7 +14,8 @@ import (
 func Message(raw []byte) (m commit.Message, err error) {
 	x := message.Parse(raw)
 	m.Raw, m.HeaderLen = raw, x.HeaderLen
-	if m.Summary, err = x.AppendBinary(nil); err != nil {
+	m.Summary, err = x.AppendBinary(nil)
+	if err != nil {
 		return m, fmt.Errorf("encode summary: %w", err)
 	}
 	header := raw[:x.HeaderLen]

@@ -87,7 +87,9 @@ func (a *Authenticator) Plain(ctx context.Context, user, password string) (sasl.
 		return sasl.Identity{}, err
 	} else if app != nil {
 		id := loginIdentity(login)
-		id.Credentials, id.App, id.Key = [][16]byte{app.ID}, app.Name, key
+		id.Credentials = [][16]byte{app.ID}
+		id.App = app.Name
+		id.Key = key
 		return id, lerr
 	}
 	client, ok, err := a.checkPassword(ctx, login, pw)
@@ -100,7 +102,8 @@ func (a *Authenticator) Plain(ctx context.Context, user, password string) (sasl.
 	id := loginIdentity(login)
 	if login.Lock != nil {
 		id.Key, err = login.Lock.Open(&client)
-		if clear(client[:]); err != nil {
+		clear(client[:])
+		if err != nil {
 			return sasl.Identity{}, err
 		}
 	}
@@ -228,7 +231,7 @@ func hasIdentity(l *lookup.Login, id sasl.Identity) bool {
 // acknowledged before an instant, and returns the same errors as Plain.
 func (a *Authenticator) Confirm(ctx context.Context, id sasl.Identity, at lookup.Instant) error {
 	l, err := a.lookup.LoginAt(ctx, id.Address, at)
-	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && (l.Account != id.Account || !hasIdentity(l, id)) {
+	if errors.Is(err, mailstore.ErrNoAccount) || (err == nil && (l.Account != id.Account || !hasIdentity(l, id))) {
 		return sasl.ErrCredentials
 	}
 	return err

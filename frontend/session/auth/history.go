@@ -159,8 +159,10 @@ func (h *history) recordFailure(c client, password uint32, now seconds) bool {
 		return false
 	}
 	list := unexpiredFailures(h.sources[c.source], now)
-	if own, _ := countFailures(list, c.user); len(list) < maxFailures || now < h.known[c] && own < freeFailures {
-		putBounded(h.sources, c.source, append(list, failure{c.user, password, now + forget}), func(l []failure) int { return len(unexpiredFailures(l, now)) })
+	if own, _ := countFailures(list, c.user); len(list) < maxFailures || (now < h.known[c] && own < freeFailures) {
+		putBounded(h.sources, c.source, append(list, failure{c.user, password, now + forget}), func(l []failure) int {
+			return len(unexpiredFailures(l, now))
+		})
 	}
 	for _, n := range networksOf(c.source) {
 		prefix := n.prefixOf(c.source)
@@ -181,7 +183,8 @@ func (h *history) recordSuccess(c client, now seconds) (changed bool) {
 		list = unexpiredFailures(list, now)
 		rest := slices.DeleteFunc(list, func(f failure) bool { return f.user == c.user })
 		changed = len(rest) < len(list)
-		if h.sources[c.source] = rest; len(rest) == 0 {
+		h.sources[c.source] = rest
+		if len(rest) == 0 {
 			delete(h.sources, c.source)
 		}
 	}
@@ -208,7 +211,8 @@ func putBounded[K comparable, V any](m map[K]V, key K, value V, worth func(V) in
 			if w := worth(v); seen == 0 || w < least {
 				victim, least = k, w
 			}
-			if seen++; seen == sample {
+			seen++
+			if seen == sample {
 				break
 			}
 		}

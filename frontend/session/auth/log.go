@@ -34,7 +34,8 @@ var reasons = []struct {
 // LogLogin writes the mail log line for an attempt that ended with err, which is
 // nil for a successful login. The user name, which the client chose, comes last.
 func LogLogin(l *maillog.Log, protocol string, remote net.Addr, name string, id sasl.Identity, err error) {
-	by, user := slog.String("protocol", protocol), l.Address("user", name)
+	by := slog.String("protocol", protocol)
+	user := l.Address("user", name)
 	if err == nil {
 		l.Line("login", maillog.Remote(remote), by, l.Account(id.Account), user)
 		return

@@ -81,15 +81,23 @@ type ThrottleStats struct {
 func (t *Throttle) Stats() ThrottleStats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return ThrottleStats{Places: len(t.history.sources), Delayed: t.delayed.Load(), Refused: t.refused.Load(), Repeated: t.repeated.Load()}
+	return ThrottleStats{
+		Places:   len(t.history.sources),
+		Delayed:  t.delayed.Load(),
+		Refused:  t.refused.Load(),
+		Repeated: t.repeated.Load(),
+	}
 }
 
 // NewThrottle returns an empty Throttle that counts alone. User names and wrong
 // passwords are remembered as short hashes keyed with secret.
 func NewThrottle(secret []byte) *Throttle {
 	return &Throttle{
-		key: sha256.Sum256(append([]byte("altmail failed logins"), secret...)), start: time.Now(),
-		history: newHistory(), timeouts: newHistory(), sites: map[netip.Prefix]*site{},
+		key:      sha256.Sum256(append([]byte("altmail failed logins"), secret...)),
+		start:    time.Now(),
+		history:  newHistory(),
+		timeouts: newHistory(),
+		sites:    map[netip.Prefix]*site{},
 	}
 }
 
@@ -197,7 +205,8 @@ func (t *Throttle) enterSite(network netip.Prefix) (s *site, leave func()) {
 	return s, func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		if s.users--; s.users == 0 {
+		s.users--
+		if s.users == 0 {
 			delete(t.sites, network)
 		}
 	}
@@ -335,7 +344,8 @@ func (t *Throttle) recordLocally(e event) bool {
 func (t *Throttle) recordEverywhere(e event) bool {
 	news := t.recordLocally(e)
 	if news && t.share != nil {
-		if sent := t.share.queueEvent(e); e.how == wrong {
+		sent := t.share.queueEvent(e)
+		if e.how == wrong {
 			<-sent // the next guess may go to any node
 		}
 	}

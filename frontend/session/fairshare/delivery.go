@@ -37,7 +37,8 @@ func (s *Scheduler) AdmitDelivery(ctx context.Context, id mailstore.AccountID, p
 	}
 	c := s.Join(id)
 	defer c.Leave()
-	if ok = wait <= patience; ok {
+	ok = wait <= patience
+	if ok {
 		prepaid = usual
 		c.chargeCost(prepaid)
 	}

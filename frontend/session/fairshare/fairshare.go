@@ -125,7 +125,9 @@ func (s *Scheduler) Join(id mailstore.AccountID) *Client {
 	// A debt outlives its sessions, or reconnecting would clear it.
 	if now.Sub(s.swept) > time.Minute {
 		s.swept = now
-		maps.DeleteFunc(s.accounts, func(_ mailstore.AccountID, a *account) bool { return a.clients == 0 && a.paid.Before(now) })
+		maps.DeleteFunc(s.accounts, func(_ mailstore.AccountID, a *account) bool {
+			return a.clients == 0 && a.paid.Before(now)
+		})
 	}
 	a := s.accounts[id]
 	if a == nil {
@@ -145,7 +147,9 @@ func (c *Client) Leave() {
 
 // chargeCost books a cost. It returns how long the caller has to wait.
 func (c *Client) chargeCost(cost time.Duration) (delay time.Duration) {
-	s, a, now := c.s, c.a, time.Now()
+	s := c.s
+	a := c.a
+	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !a.isOverBudget(now) {
@@ -232,7 +236,8 @@ func (c *Client) Piece(ctx context.Context, want int) (n int, done func(), err e
 	n = min(want, maxInLog)
 	now := time.Now()
 	c.s.mu.Lock()
-	if other := c.s.lastOther(c.a); now.Sub(other) < memory && (other.After(c.joined) || c.a.isOverBudget(now) && other.After(c.a.since)) {
+	other := c.s.lastOther(c.a)
+	if now.Sub(other) < memory && (other.After(c.joined) || (c.a.isOverBudget(now) && other.After(c.a.since))) {
 		n = min(n, smallPiece)
 	}
 	c.s.mu.Unlock()

@@ -52,7 +52,8 @@ func (m *Meter) Step() {
 	if m == nil {
 		return
 	}
-	if m.steps++; m.steps%stepsPerTick == 0 {
+	m.steps++
+	if m.steps%stepsPerTick == 0 {
 		m.Tick()
 	}
 }

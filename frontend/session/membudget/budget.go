@@ -64,7 +64,8 @@ func (b *Budget) Stats() BudgetStats {
 	defer b.mu.Unlock()
 	return BudgetStats{
 		Used:    b.classes[Stranger] + b.classes[Submitter] + b.classes[Any],
-		Refused: b.refused, Short: time.Since(b.short) < shortFor,
+		Refused: b.refused,
+		Short:   time.Since(b.short) < shortFor,
 	}
 }
 
@@ -130,7 +131,7 @@ func (b *Budget) fits(s Sender, held, n int64) (own, shared bool) {
 	spare := min(b.size/8, 16*(sender+n))
 	outside := b.classes[Stranger] + b.classes[Submitter]
 	shared = within(outside+b.classes[Any], b.size-spare) &&
-		(s.Class == Any || within(b.classes[s.Class], b.size/8*5-spare) && within(outside, b.size/16*15-spare))
+		(s.Class == Any || (within(b.classes[s.Class], b.size/8*5-spare) && within(outside, b.size/16*15-spare)))
 	return within(sender, b.size/5*2), shared
 }
 
@@ -156,7 +157,8 @@ func (b *Budget) Release(s Sender, n int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.classes[s.Class] -= n
-	if b.senders[s] -= n; b.senders[s] == 0 {
+	b.senders[s] -= n
+	if b.senders[s] == 0 {
 		delete(b.senders, s)
 	}
 	if b.freed != nil {

@@ -53,7 +53,13 @@ func Listen(l net.Listener, cfg Config) net.Listener {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	p := &Listener{Listener: l, cfg: cfg, ready: make(chan accepted), done: make(chan struct{}), reading: map[net.Conn]struct{}{}}
+	p := &Listener{
+		Listener: l,
+		cfg:      cfg,
+		ready:    make(chan accepted),
+		done:     make(chan struct{}),
+		reading:  map[net.Conn]struct{}{},
+	}
 	go p.acceptLoop()
 	return p
 }
@@ -173,7 +179,8 @@ func (l *Listener) readHeader(c net.Conn) (client *net.TCPAddr, ahead []byte, er
 	if err := c.SetReadDeadline(time.Now().Add(l.cfg.Timeout)); err != nil {
 		return nil, nil, err
 	}
-	if client, ahead, err = readHeader(c); err != nil {
+	client, ahead, err = readHeader(c)
+	if err != nil {
 		return nil, nil, err
 	}
 	return client, ahead, c.SetReadDeadline(time.Time{})

@@ -75,7 +75,8 @@ func (o *Options) startSCRAM(plus bool) step {
 		if lock != nil {
 			client := server.ClientKey()
 			id.Key, err = lock.Open(&client)
-			if clear(client[:]); err != nil {
+			clear(client[:])
+			if err != nil {
 				return nil, nil, err
 			}
 		}
