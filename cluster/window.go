@@ -143,16 +143,20 @@ func (w *Window) runRounds() {
 		if w.running == 1 && start.Sub(w.started) > time.Second+w.excess {
 			w.excess = 0 // nothing is queued anywhere after a pause
 		}
-		w.wanted, w.hurried, w.started = false, false, start
+		w.wanted = false
+		w.hurried = false
+		w.started = start
 		w.mu.Unlock()
 		answered := w.Round()
 		w.mu.Lock()
 		w.running--
-		if took := time.Since(start); answered {
+		if answered {
+			took := time.Since(start)
 			w.shortest.Record(took)
 			// The cap lets the window recover soon from a single stall.
 			trip := w.roundTrip()
-			w.excess += (min(max(took-trip, 0), 4*trip) - w.excess) / 4
+			excess := min(max(took-trip, 0), 4*trip)
+			w.excess += (excess - w.excess) / 4
 		}
 	}
 }
@@ -169,9 +173,13 @@ func (m *RecentMin) Record(d time.Duration) {
 	const span = 2 * time.Second
 	switch age := time.Since(m.since); {
 	case age > 2*span:
-		m.current, m.previous, m.since = d, d, time.Now()
+		m.previous = d
+		m.current = d
+		m.since = time.Now()
 	case age > span:
-		m.current, m.previous, m.since = d, m.current, time.Now()
+		m.previous = m.current
+		m.current = d
+		m.since = time.Now()
 	default:
 		m.current = min(m.current, d)
 	}

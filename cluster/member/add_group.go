@@ -33,10 +33,14 @@ func (m *Manager) AddGroup(ctx context.Context, g cluster.GroupID, report func(g
 	waitErr := m.pollUntil(ctx, func() bool {
 		var what string
 		what, err = m.describeForming(ctx, g)
-		if err == nil && what != "" && what != last && ctx.Err() == nil {
-			last, err = what, report(g, what)
+		if err != nil || what == "" {
+			return true
 		}
-		return err != nil || what == ""
+		if what != last && ctx.Err() == nil {
+			last = what
+			err = report(g, what)
+		}
+		return err != nil
 	})
 	if err != nil || waitErr != nil {
 		return g, errors.Join(err, waitErr)
@@ -192,17 +196,20 @@ func (m *Manager) awaitFormingGroups(ctx context.Context) error {
 	}
 	limited, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	// After the timeout, the caller's check names the group that lacks voters.
-	if m.pollUntil(limited, func() bool {
+	allRun := func() bool {
 		for id, report := range m.Reports(limited) {
 			for g, voters := range forming {
-				if gr, _ := report.group(g); gr.Applied == 0 && (id == m.Self || slices.Contains(voters, id)) {
+				gr, _ := report.group(g)
+				mustRun := id == m.Self || slices.Contains(voters, id)
+				if mustRun && gr.Applied == 0 {
 					return false
 				}
 			}
 		}
 		return true
-	}) != nil {
+	}
+	// After the timeout, the caller's check names the group that lacks voters.
+	if err := m.pollUntil(limited, allRun); err != nil {
 		return ctx.Err()
 	}
 	return nil

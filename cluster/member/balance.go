@@ -18,7 +18,7 @@ const (
 	// pace is the least time between two hand-overs by this node, unless it is too far
 	// from a majority to lead.
 	pace = 5 * time.Second
-	// boomerang: a group whose leadership returns within this time is held here.
+	// A group whose leadership returns within the time boomerang is held here.
 	boomerang = time.Minute
 	// pinTime is how long such a group, or one that an operator moved, stays.
 	pinTime = 10 * time.Minute
@@ -66,9 +66,10 @@ func (s *spread) isHandoverDue(now time.Time, g cluster.GroupID, term uint64, ta
 		s.led = map[cluster.GroupID]tenure{}
 	}
 	s.led[g] = t
-	return !target.IsZero() && !now.Before(s.until[g]) &&
-		now.Sub(t.fit) >= settle &&
-		(far || s.last.IsZero() || now.Sub(s.last) >= pace)
+	if target.IsZero() || now.Before(s.until[g]) || now.Sub(t.fit) < settle {
+		return false
+	}
+	return far || s.last.IsZero() || now.Sub(s.last) >= pace
 }
 
 // isHandoverPending reports whether a hand-over only waits for its time.

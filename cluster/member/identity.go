@@ -38,7 +38,7 @@ type Identity struct {
 	// Peers are the members as last seen, to find them before the directory
 	// is readable.
 	Peers []Node `json:"peers"`
-	// Removed: the node left or was evicted; it must not start again.
+	// Removed means that the node left or was evicted. It must not start again.
 	Removed bool `json:"removed,omitempty"`
 	// Superseded names a later incarnation of the cluster that excludes this node. The
 	// node must not start again, but can be the source of a recovery.

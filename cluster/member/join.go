@@ -462,26 +462,9 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := m.Store.Sync(ctx); err != nil {
-		return nil, nil, err
-	}
-	tok, ok, err := m.Store.Token(req.Token)
+	tok, verifier, err := m.checkProof(ctx, req, exporter)
 	if err != nil {
 		return nil, nil, err
-	}
-	if !ok || m.now().After(tok.Expires) {
-		return nil, nil, ErrNoToken
-	}
-	v, err := m.Ring.OpenRoot(keyring.KindJoinToken, req.Token, tok.Verifier)
-	if err != nil {
-		return nil, nil, err
-	}
-	if len(v) != 32 {
-		return nil, nil, ErrNoToken
-	}
-	verifier := [32]byte(v)
-	if !pki.VerifyProof(&verifier, exporter, req.CSR, req.Proof) {
-		return nil, nil, ErrNoToken
 	}
 	if need := m.Levels.Level(cluster.Directory); req.Level < need {
 		return nil, nil, fmt.Errorf("%w (it supports feature level %d, the cluster uses %d)", ErrTooOld, req.Level, need)
@@ -491,7 +474,8 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 		return nil, nil, err
 	}
 	// A mistaken name must not cost the token. PutNode decides if two nodes race for a name.
-	if len(tok.UsedBy) == 0 && slices.ContainsFunc(nodes, func(n Node) bool { return n.Name == req.Name && n.ID != node }) {
+	hasName := func(n Node) bool { return n.Name == req.Name && n.ID != node }
+	if len(tok.UsedBy) == 0 && slices.ContainsFunc(nodes, hasName) {
 		return nil, nil, ErrNameTaken
 	}
 	// The first use binds the token to this key; the same key may repeat it until it
@@ -499,7 +483,8 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	if err := m.Store.UseToken(ctx, req.Token, pub); err != nil {
 		// It may also have expired by the cluster's time, which can be ahead.
 		now, _, terr := m.Store.Token(req.Token)
-		if errors.Is(err, ErrNoToken) && terr == nil && len(now.UsedBy) > 0 && string(now.UsedBy) != string(pub) {
+		usedByOther := terr == nil && len(now.UsedBy) > 0 && string(now.UsedBy) != string(pub)
+		if errors.Is(err, ErrNoToken) && usedByOther {
 			err = errors.Join(err, m.Trust(ctx, req.Name, true))
 		}
 		return nil, nil, err
@@ -520,17 +505,54 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 		m.Log.Info("node joins", "node", node, "name", n.Name, "address", n.Address)
 	}
 	m.Kick()
-	ca, err := m.openCA()
+	grant, err = m.encodeGrant(req, nodes)
 	if err != nil {
 		return nil, nil, err
+	}
+	a := pki.Answer(verifier, exporter, grant)
+	return grant, a[:], nil
+}
+
+// checkProof returns the token of a request and its verifier. It returns ErrNoToken unless the
+// request proves that the joining node knows a token that has not expired.
+func (m *Manager) checkProof(ctx context.Context, req *joinRequest, exporter []byte) (Token, *[32]byte, error) {
+	if err := m.Store.Sync(ctx); err != nil {
+		return Token{}, nil, err
+	}
+	tok, ok, err := m.Store.Token(req.Token)
+	if err != nil {
+		return Token{}, nil, err
+	}
+	if !ok || m.now().After(tok.Expires) {
+		return Token{}, nil, ErrNoToken
+	}
+	v, err := m.Ring.OpenRoot(keyring.KindJoinToken, req.Token, tok.Verifier)
+	if err != nil {
+		return Token{}, nil, err
+	}
+	if len(v) != 32 {
+		return Token{}, nil, ErrNoToken
+	}
+	verifier := (*[32]byte)(v)
+	if !pki.VerifyProof(verifier, exporter, req.CSR, req.Proof) {
+		return Token{}, nil, ErrNoToken
+	}
+	return tok, verifier, nil
+}
+
+// encodeGrant returns what a joining node gets: its certificate, the keys and the members.
+func (m *Manager) encodeGrant(req *joinRequest, nodes []Node) ([]byte, error) {
+	ca, err := m.openCA()
+	if err != nil {
+		return nil, err
 	}
 	cert, err := ca.Sign(req.CSR, req.Node, pki.NodeTTL, time.Now())
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	groups, err := m.Store.Groups()
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	g := joinGrant{
 		Cluster: m.Local.Identity().Cluster,
@@ -546,15 +568,10 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	}
 	index, ok := m.Ring.IndexKey()
 	if !ok {
-		return nil, nil, errors.New("no index key")
+		return nil, errors.New("no index key")
 	}
 	g.Index = index[:]
-	b, err := json.Marshal(g)
-	if err != nil {
-		return nil, nil, err
-	}
-	a := pki.Answer(&verifier, exporter, b)
-	return b, a[:], nil
+	return json.Marshal(g)
 }
 
 // A frame of the join call is a big-endian length and that much JSON.

@@ -155,8 +155,8 @@ type Config struct {
 	Self    cluster.NodeID
 	Version string
 	Level   uint32
-	// Address is where others reach this node now, host:port; empty: where the
-	// member store says.
+	// Address is where others reach this node now, as host:port. If it is empty, the
+	// address in the member store is right.
 	Address string
 	Local   *Local
 	Store   Store

@@ -193,17 +193,18 @@ func (m *Manager) updateOwnAddress(ctx context.Context, nodes []Node) error {
 		cctx, cancel := context.WithTimeout(ctx, stepTimeout/5)
 		err := m.callNode(cctx, n.ID, "moved", m.Address, nil)
 		cancel()
-		if err == nil {
-			m.Log.Info("announced this node's new address", "was", self.Address, "is", m.Address)
-			return m.Local.Update(func(i *Identity) {
-				for k := range i.Peers {
-					if i.Peers[k].ID == m.Self {
-						i.Peers[k].Address = m.Address
-					}
-				}
-			})
+		if err != nil {
+			errs = append(errs, err)
+			continue
 		}
-		errs = append(errs, err)
+		m.Log.Info("announced this node's new address", "was", self.Address, "is", m.Address)
+		return m.Local.Update(func(i *Identity) {
+			for k := range i.Peers {
+				if i.Peers[k].ID == m.Self {
+					i.Peers[k].Address = m.Address
+				}
+			}
+		})
 	}
 	return fmt.Errorf("could not announce this node's new address: %w", errors.Join(errs...))
 }

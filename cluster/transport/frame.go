@@ -48,7 +48,7 @@ type header struct {
 	timeout uint32         // kindRequest: milliseconds left to the caller, 0 for no limit
 }
 
-// ErrProtocol: the peer sent something that no version of altmail sends.
+// ErrProtocol means that the peer sent something that no version of altmail sends.
 var ErrProtocol = errors.New("protocol between nodes violated")
 
 func (h *header) append(dst []byte) []byte {

@@ -53,10 +53,7 @@ func (t *Transport) serveRPC(sc *secureConn) {
 			t.discardConn(sc)
 		}
 	})
-	err := s.exchangeHello()
-	for err == nil {
-		err = s.readFrame()
-	}
+	err := s.readFrames()
 	s.w.stop()
 	t.mu.Lock()
 	delete(t.servers, s)
@@ -223,24 +220,45 @@ func (s *serverConn) readPayload(b []byte) error {
 	return nil
 }
 
+// readFrames serves the connection, and returns the error that ends it.
+func (s *serverConn) readFrames() error {
+	if err := s.exchangeHello(); err != nil {
+		return err
+	}
+	for {
+		if err := s.readFrame(); err != nil {
+			return err
+		}
+	}
+}
+
+// callHandler returns the response to a request.
+func (s *serverConn) callHandler(ctx context.Context, method cluster.Method, req []byte) ([]byte, error) {
+	handler := s.t.handler(method)
+	if handler == nil {
+		return nil, ErrNoMethod
+	}
+	if s.t.draining.Load() {
+		return nil, cluster.ErrStopped
+	}
+	s.w.waitForBacklog()
+	resp, err := handler(ctx, s.c.peer, req)
+	if err != nil {
+		return nil, err
+	}
+	if len(resp) > maxPayload(method) {
+		return nil, fmt.Errorf("%w: response of %d bytes", cluster.ErrTooLarge, len(resp))
+	}
+	return resp, nil
+}
+
+// handleRequest answers a request, and returns its buffer and its credit.
 func (s *serverConn) handleRequest(ctx context.Context, cancel context.CancelFunc, h header, buf *[]byte, weight int64) {
 	defer s.t.wg.Done()
 	defer s.t.running.leave()
-	var resp []byte
-	var err error
-	if handler := s.t.handler(h.method); handler == nil {
-		err = ErrNoMethod
-	} else if s.t.draining.Load() {
-		err = cluster.ErrStopped
-	} else {
-		s.w.waitForBacklog()
-		resp, err = handler(ctx, s.c.peer, (*buf)[:h.size])
-	}
+	resp, err := s.callHandler(ctx, h.method, (*buf)[:h.size])
 	cancel()
 	putBuffer(buf)
-	if err == nil && len(resp) > maxPayload(h.method) {
-		err = fmt.Errorf("%w: response of %d bytes", cluster.ErrTooLarge, len(resp))
-	}
 	// The credit goes back before the answer can reach the client, which
 	// spends it again at once.
 	s.mu.Lock()

@@ -22,8 +22,8 @@ const (
 	alpnJoin = "altmail-join/2"
 )
 
-// baseConfig: TLS 1.3 only; no resumption, because each handshake must ask
-// Admit with the peer's certificate; full records from the start.
+// baseConfig allows only TLS 1.3 and sends full records from the start. It allows no
+// resumption, because each handshake must ask Admit with the peer's certificate.
 func baseConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion:                  tls.VersionTLS13,
@@ -80,7 +80,7 @@ func (t *Transport) clientConfig(to cluster.NodeID, proto string) *tls.Config {
 	return c
 }
 
-// ErrAddress: another node listens at the address the resolver gave.
+// ErrAddress means that another node listens at the address the resolver gave.
 var ErrAddress = errors.New("wrong node at this address")
 
 // admitPeer decides whether to accept the peer that presented these certificates.

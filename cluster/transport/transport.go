@@ -21,12 +21,12 @@ import (
 // The errors of this package; Call also returns those of package cluster that
 // the other node's handler returned, as a RemoteError.
 var (
-	// ErrNotSent: the request was never given to the network, so nothing
+	// ErrNotSent means that the request was never given to the network, so nothing
 	// happened and it may be sent again.
 	ErrNotSent = errors.New("call not sent")
-	// ErrUnknown: the request may have been executed; no answer came.
+	// ErrUnknown means that the request may have been executed; no answer came.
 	ErrUnknown = errors.New("no answer, outcome unknown")
-	// ErrNoMethod: the node has no handler for the method; nothing happened.
+	// ErrNoMethod means that the node has no handler for the method; nothing happened.
 	ErrNoMethod = errors.New("method not served")
 )
 
@@ -125,8 +125,8 @@ var _ cluster.Peers = (*Transport)(nil)
 
 // New makes a Transport. It listens nowhere until Serve.
 func New(cfg Config) (*Transport, error) {
-	if cfg.Self.IsZero() || cfg.ClusterID == "" || cfg.Certificate == nil || cfg.CAs == nil ||
-		cfg.Resolver == nil || cfg.Admit == nil || cfg.Log == nil {
+	hasIdentity := !cfg.Self.IsZero() && cfg.ClusterID != "" && cfg.Certificate != nil && cfg.CAs != nil
+	if !hasIdentity || cfg.Resolver == nil || cfg.Admit == nil || cfg.Log == nil {
 		return nil, errors.New("incomplete transport configuration")
 	}
 	if cfg.Now == nil {

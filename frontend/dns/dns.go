@@ -57,7 +57,8 @@ func (r *Resolver) Addrs(ctx context.Context, name string) (addrs []netip.Addr, 
 	secure = true
 	for _, kind := range [...]uint16{wire.TypeA, wire.TypeAAAA} {
 		a, failed := r.lookup(ctx, name, kind)
-		if errors.Is(failed, ErrNoDomain) && a.secure && len(addrs) == 0 && err == nil {
+		knowsNothing := len(addrs) == 0 && err == nil
+		if knowsNothing && errors.Is(failed, ErrNoDomain) && a.secure {
 			return nil, true, failed
 		}
 		if failed != nil {

@@ -61,7 +61,8 @@ func (r *Resolver) awaitAnswer(ctx context.Context, q question) (a answer, err e
 			a, err = f.answer, f.err
 		}
 	}
-	if charge != nil && (errors.Is(err, ErrBusy) || errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)) {
+	isOwnShortage := errors.Is(err, ErrBusy) || errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
+	if charge != nil && isOwnShortage {
 		charge.refused.Store(true)
 	}
 	return a, err

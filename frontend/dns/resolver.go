@@ -75,15 +75,18 @@ func New(server string) (*Resolver, error) {
 		}
 		return r, nil
 	}
-	switch conf, err := wire.ClientConfigFromFile("/etc/resolv.conf"); {
-	case err == nil:
-		for _, s := range conf.Servers {
-			if addr, err := netip.ParseAddr(s); err == nil && len(r.servers) < 3 {
-				r.servers = append(r.servers, netip.AddrPortFrom(addr, 53))
-			}
+	conf, err := wire.ClientConfigFromFile("/etc/resolv.conf")
+	if errors.Is(err, fs.ErrNotExist) {
+		conf = &wire.ClientConfig{}
+	} else if err != nil {
+		return nil, fmt.Errorf("read the system's name servers: %w", err)
+	}
+	for _, s := range conf.Servers {
+		addr, err := netip.ParseAddr(s)
+		if err != nil || len(r.servers) == 3 {
+			continue // as the C library does
 		}
-	case !errors.Is(err, fs.ErrNotExist):
-		return nil, err
+		r.servers = append(r.servers, netip.AddrPortFrom(addr, 53))
 	}
 	if len(r.servers) == 0 { // the default of resolv.conf(5)
 		r.servers = append(r.servers, netip.MustParseAddrPort("127.0.0.1:53"))
@@ -107,7 +110,10 @@ func (r *Resolver) lookup(ctx context.Context, name string, kind uint16) (answer
 		var err error
 		a, err = r.awaitAnswer(ctx, q)
 		if err != nil {
-			return answer{}, cmp.Or(ctx.Err(), fmt.Errorf("DNS lookup of %s %s: %w", wire.TypeToString[kind], name, err))
+			if ctx.Err() != nil {
+				return answer{}, ctx.Err()
+			}
+			return answer{}, fmt.Errorf("DNS lookup of %s %s: %w", wire.TypeToString[kind], name, err)
 		}
 	}
 	if a.missing {
@@ -175,8 +181,9 @@ func extractAnswer(q question, reply *wire.Msg, now time.Time) (answer, error) {
 		return answer{}, fmt.Errorf("the resolver answered %s", wire.RcodeToString[reply.Rcode])
 	}
 	name := q.name + "."
-	if !reply.Response || reply.Truncated || len(reply.Question) != 1 ||
-		reply.Question[0].Qtype != q.kind || !strings.EqualFold(reply.Question[0].Name, name) {
+	asked := reply.Question
+	repeatsQuestion := len(asked) == 1 && asked[0].Qtype == q.kind && strings.EqualFold(asked[0].Name, name)
+	if !reply.Response || reply.Truncated || !repeatsQuestion {
 		return answer{}, errors.New("the resolver's reply does not match the question")
 	}
 	// An empty referral does not mean that the record is missing.

@@ -67,7 +67,8 @@ func (m *signedMessage) parseSignature(i int) (tags map[string]string, repeated 
 func parseCanonicalization(c string) (header, body, known bool) {
 	h, b, _ := strings.Cut(strings.ToLower(c), "/")
 	header, body = h == "relaxed", b == "relaxed"
-	return header, body, (header || h == "simple" || h == "") && (body || b == "simple" || b == "")
+	isKnown := func(name string) bool { return name == "relaxed" || name == "simple" || name == "" }
+	return header, body, isKnown(h) && isKnown(b)
 }
 
 // matchesBody reports whether a form of the body has the hash in a signature's tags.
@@ -115,7 +116,11 @@ func writeRelaxed(w *bufio.Writer, text []byte, unfold bool) {
 		}
 		out := w.AvailableBuffer()
 		for _, c := range part {
-			isSpace := c <= ' ' && (c == ' ' || c == '\t' || (unfold && (c == '\r' || c == '\n')))
+			isSpace := false
+			if c <= ' ' {
+				isLineEnd := c == '\r' || c == '\n'
+				isSpace = c == ' ' || c == '\t' || (unfold && isLineEnd)
+			}
 			if !isSpace {
 				out = append(out, c)
 			} else if !inRun {

@@ -71,7 +71,8 @@ func New(cfg Config) *Checker { return &Checker{cfg: cfg, counts: map[Count]uint
 // It does not use raw after it has returned.
 func (c *Checker) Check(ctx context.Context, e Envelope, raw []byte) Result {
 	e.Client = e.Client.Unmap().WithZone("")
-	if !e.Client.IsValid() || slices.ContainsFunc(c.cfg.Trusted, func(p netip.Prefix) bool { return p.Contains(e.Client) }) {
+	hasClient := func(p netip.Prefix) bool { return p.Contains(e.Client) }
+	if !e.Client.IsValid() || slices.ContainsFunc(c.cfg.Trusted, hasClient) {
 		return Result{}
 	}
 	return c.check(ctx, e, raw)

@@ -73,7 +73,10 @@ func (r *Result) HasAuthorSignature(raw []byte) bool {
 // or that domain itself, and could not be checked. Any sender can cause a DNS failure elsewhere.
 func (r *Result) MayBeSigned() bool {
 	return slices.ContainsFunc(r.DKIM, func(s Signature) bool {
-		return s.Status == Pass || (s.Status == TempError && (isWithin(s.Domain, r.From) || isWithin(r.From, s.Domain)))
+		if s.Status == TempError {
+			return isWithin(s.Domain, r.From) || isWithin(r.From, s.Domain)
+		}
+		return s.Status == Pass
 	})
 }
 
@@ -218,8 +221,10 @@ func parseKey(record, keyType string, subdomain bool) (_ crypto.PublicKey, testi
 			return slices.Contains(words, w)
 		})
 	}
-	if !allows("v", "dkim1") || !allows("k", keyType) || !allows("h", "sha256") || !allows("s", "email", "*") ||
-		(subdomain && slices.Contains(splitList(tag["t"]), "s")) {
+	if !allows("v", "dkim1") || !allows("k", keyType) || !allows("h", "sha256") || !allows("s", "email", "*") {
+		return nil, false
+	}
+	if subdomain && slices.Contains(splitList(tag["t"]), "s") {
 		return nil, false
 	}
 	testing = slices.Contains(splitList(tag["t"]), "y")
@@ -235,10 +240,14 @@ func parseKey(record, keyType string, subdomain bool) (_ crypto.PublicKey, testi
 	if keyType == "ed25519" && tag["k"] != "" && len(der) == ed25519.PublicKeySize {
 		return ed25519.PublicKey(der), testing
 	}
-	if key, err := x509.ParsePKCS1PublicKey(der); keyType == "rsa" && err == nil && key.N.BitLen() >= minRSABits {
-		return key, testing
+	if keyType != "rsa" {
+		return nil, false
 	}
-	return nil, false
+	key, err := x509.ParsePKCS1PublicKey(der)
+	if err != nil || key.N.BitLen() < minRSABits {
+		return nil, false
+	}
+	return key, testing
 }
 
 // verifyDigest verifies the signature of a SHA-256 digest (RFC 6376 section 3.3, RFC 8463 section 3).

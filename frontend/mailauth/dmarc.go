@@ -261,7 +261,10 @@ func (d *discovery) evaluateDMARC(r *Result) {
 // Reports are left out, or two servers would report to each other forever.
 func (r *Result) WantsReport() bool {
 	record := r.DMARC.Record
-	return record != nil && !r.report && len(record.ReportTo) > 0 && (record.psd != "y" || record.Domain == r.From)
+	if record == nil || r.report || len(record.ReportTo) == 0 {
+		return false
+	}
+	return record.psd != "y" || record.Domain == r.From
 }
 
 // Destinations returns the current record of a domain, or nil, and the addresses for its

@@ -53,22 +53,28 @@ var commands = map[string]command{
 	"RENAMESCRIPT": {afterLogin, []string{"ss"}, (*clientSession).renameScript},
 }
 
+// countBadCommand counts a command that could not be read or parsed. It returns err, or a BYE
+// after too many such commands.
+func (s *clientSession) countBadCommand(err error) error {
+	if r, ok := errors.AsType[*response](err); !ok || r.status != "NO" {
+		return err
+	}
+	s.bad++
+	if s.bad > maxBad || (s.account == nil && s.bad > maxBadPreAuth) {
+		return bye("", "Too many bad commands")
+	}
+	return err
+}
+
 // executeCommand reads and executes one command.
 func (s *clientSession) executeCommand() (*response, error) {
 	words, err := s.receiveCommand()
-	var c command
-	var args [][]byte
-	if err == nil {
-		c, args, err = s.parseCommand(words)
-	}
-	if r, ok := errors.AsType[*response](err); ok && r.status == "NO" {
-		s.bad++
-		if s.bad > maxBad || (s.account == nil && s.bad > maxBadPreAuth) {
-			err = bye("", "Too many bad commands")
-		}
-	}
 	if err != nil {
-		return nil, err
+		return nil, s.countBadCommand(err)
+	}
+	c, args, err := s.parseCommand(words)
+	if err != nil {
+		return nil, s.countBadCommand(err)
 	}
 	s.bad = 0
 	if c.state == afterLogin {
@@ -182,20 +188,30 @@ func (s *clientSession) startTLS([][]byte) (*response, error) {
 	return nil, nil
 }
 
+// runExchange runs the SASL exchange that the arguments of AUTHENTICATE begin.
+func (s *clientSession) runExchange(args [][]byte) (*lookup.Account, error) {
+	x, err := s.cfg.Logins.SASL(s.tls).Start(string(args[0]))
+	if err != nil {
+		return nil, err
+	}
+	d := session.Dialogue{Exchange: x, Ask: s.sendChallenge}
+	if len(args) == 2 {
+		d.Initial, err = sasl.DecodeResponse(args[1])
+		if err != nil {
+			return nil, err
+		}
+	}
+	return s.cfg.Logins.Run(s.link, d)
+}
+
 // authenticate implements RFC 5804 section 2.1. No mechanism has a security layer, so the
 // capabilities are not sent again.
 func (s *clientSession) authenticate(args [][]byte) (*response, error) {
 	if !s.mayLogin() {
 		return nil, no("ENCRYPT-NEEDED", "Use STARTTLS first")
 	}
-	x, err := s.cfg.Logins.SASL(s.tls).Start(string(args[0]))
-	d := session.Dialogue{Exchange: x, Ask: s.sendChallenge}
-	if err == nil && len(args) == 2 {
-		d.Initial, err = sasl.DecodeResponse(args[1])
-	}
-	if err == nil {
-		s.account, err = s.cfg.Logins.Run(s.link, d)
-	}
+	var err error
+	s.account, err = s.runExchange(args)
 	switch {
 	case err == nil:
 		s.budget = s.cfg.Conns.Fair.Join(s.account.ID())
@@ -243,10 +259,14 @@ func (s *clientSession) haveSpace(args [][]byte) (*response, error) {
 		return nil, errScriptSize
 	}
 	all, err := provision.ListScripts(s.account)
-	if len(all) >= lookup.MaxScripts && !slices.ContainsFunc(all, func(x lookup.Script) bool { return x.Name == name }) {
-		err = mailstore.ErrLimit
+	if err != nil {
+		return nil, err
 	}
-	return nil, err
+	exists := slices.ContainsFunc(all, func(x lookup.Script) bool { return x.Name == name })
+	if !exists && len(all) >= lookup.MaxScripts {
+		return nil, mailstore.ErrLimit
+	}
+	return nil, nil
 }
 
 func warningResponse(warnings []string, err error) (*response, error) {

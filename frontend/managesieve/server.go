@@ -153,23 +153,32 @@ func (s *clientSession) sendResponse(last string) error {
 	return nil
 }
 
-// receiveCommand waits for a command or a SASL response and reads it.
+// awaitCommand waits for the first byte of a command, and then reads the command.
+func (s *clientSession) awaitCommand() ([]word, error) {
+	if err := s.setReadDeadline(idleTime); err != nil {
+		return nil, err
+	}
+	s.link.Idle.Store(true)
+	_, err := s.r.Peek(1)
+	s.link.Idle.Store(false)
+	if err != nil {
+		return nil, err
+	}
+	// One deadline covers all of it, because a literal holds shared memory.
+	if err := s.setReadDeadline(stepTime); err != nil {
+		return nil, err
+	}
+	return s.readCommand()
+}
+
+// receiveCommand returns the next command or SASL response. Its error is a response or the
+// reason why the connection ends.
 func (s *clientSession) receiveCommand() ([]word, error) {
-	err := s.setReadDeadline(idleTime)
+	words, err := s.awaitCommand()
 	if err == nil {
-		s.link.Idle.Store(true)
-		_, err = s.r.Peek(1)
-		s.link.Idle.Store(false)
+		return words, nil
 	}
-	if err == nil {
-		// One deadline for all of it, because a literal holds shared memory.
-		err = s.setReadDeadline(stepTime)
-	}
-	var words []word
-	if err == nil {
-		words, err = s.readCommand()
-	}
-	if _, refused := errors.AsType[*response](err); err == nil || refused {
+	if _, refused := errors.AsType[*response](err); refused {
 		return words, err
 	}
 	if why := s.link.Ending(); why != nil {

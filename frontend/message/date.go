@@ -56,12 +56,14 @@ func (d *dateParser) readToken() bool {
 	if d.i >= len(d.b) {
 		return false
 	}
-	switch c := d.b[d.i]; {
+	c := d.b[d.i]
+	isSignedNumber := (c == '+' || c == '-') && d.i+1 < len(d.b) && isDigit(d.b[d.i+1])
+	switch {
 	case isAlpha(c):
 		d.readWord()
 	case isDigit(c):
 		d.readNumber()
-	case (c == '+' || c == '-') && d.timed && !d.zoned && d.i+1 < len(d.b) && isDigit(d.b[d.i+1]):
+	case isSignedNumber && d.timed && !d.zoned:
 		d.i++
 		d.readZoneOffset(c == '-')
 	default:

@@ -329,8 +329,8 @@ func (p *addrParser) readDomain() []byte {
 		end := p.i
 		p.skipCFWS()
 		// White space may stand around dots, RFC 5322 section 4.4.
-		if p.i < len(p.b) && end > start && addrClass[p.b[p.i]] < classOpen &&
-			(p.b[p.i] == '.' || p.b[end-1] == '.') {
+		atomFollows := p.i < len(p.b) && end > start && addrClass[p.b[p.i]] < classOpen
+		if atomFollows && (p.b[p.i] == '.' || p.b[end-1] == '.') {
 			continue
 		}
 		if host := p.b[start:end:end]; !hasSpace(host) {

@@ -38,10 +38,11 @@ func paramText(params []Param, name string) []byte {
 			coded = decodeExtended(q.Value)
 		case strings.HasPrefix(rest, "*"):
 			n, err := strconv.Atoi(strings.TrimSuffix(rest[1:], "*"))
-			if err == nil && n >= 0 && n < maxSections {
-				if _, ok := pieces[n]; !ok {
-					pieces[n] = q
-				}
+			if err != nil || n < 0 || n >= maxSections {
+				continue
+			}
+			if _, ok := pieces[n]; !ok {
+				pieces[n] = q
 			}
 		}
 	}

@@ -50,7 +50,7 @@ func headerLen(b []byte) int {
 // empty line that ends a header is not a field: ok is false there and at the
 // end.
 func nextField(h []byte) (f Field, rest []byte, ok bool) {
-	if len(h) == 0 || h[0] == '\n' || (h[0] == '\r' && len(h) > 1 && h[1] == '\n') {
+	if len(h) == 0 || h[0] == '\n' || bytes.HasPrefix(h, []byte("\r\n")) {
 		return Field{}, nil, false
 	}
 	end := 0

@@ -15,8 +15,9 @@ func EncodeDomain(address string) string {
 	if len(domain) > 1024 || !utf8.ValidString(domain) || utf8.RuneCountInString(domain) == len(domain) {
 		return address
 	}
-	if ascii, err := idna.Lookup.ToASCII(domain); err == nil && ascii != "" {
-		return address[:at] + ascii
+	ascii, err := idna.Lookup.ToASCII(domain)
+	if err != nil || ascii == "" {
+		return address
 	}
-	return address
+	return address[:at] + ascii
 }

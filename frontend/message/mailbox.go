@@ -67,7 +67,8 @@ var mailboxList = func() *regexp.Regexp {
 func IsMailboxList(value []byte) bool {
 	value = Unfold(value)
 	outline, ok := Outline(value)
-	if !ok || bytes.ContainsFunc(value, func(c rune) bool { return (c < ' ' && c != '\t') || c == 0x7f }) || !mailboxList.Match(outline) {
+	isControl := func(c rune) bool { return (c < ' ' && c != '\t') || c == 0x7f }
+	if !ok || bytes.ContainsFunc(value, isControl) || !mailboxList.Match(outline) {
 		return false
 	}
 	for _, a := range ParseAddresses(value) {
@@ -87,7 +88,8 @@ func NamedDomains(value []byte) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		texts := [][]byte{Unfold(value)}
 		shown := bytes.Map(func(c rune) rune {
-			if c == '"' || c == '\\' || (unicode.In(c, unicode.Cc, unicode.Cf) && c != '\t') {
+			isInvisible := unicode.In(c, unicode.Cc, unicode.Cf) && c != '\t'
+			if c == '"' || c == '\\' || isInvisible {
 				return -1
 			}
 			return c

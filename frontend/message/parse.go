@@ -153,7 +153,7 @@ func (p *parser) matchDelimiter(start int) (delim, bool) {
 	line := bytes.TrimRight(b[start+2:end], " \t\r\n")
 	for l := len(p.open) - 1; l >= 0; l-- {
 		rest, ok := bytes.CutPrefix(line, p.open[l])
-		if !ok || (len(rest) != 0 && (len(rest) != 2 || rest[0] != '-' || rest[1] != '-')) {
+		if !ok || (len(rest) != 0 && string(rest) != "--") {
 			continue
 		}
 		return delim{start: start, end: end, level: l, last: len(rest) != 0}, true

@@ -29,7 +29,7 @@ func (x *Index) Find(path []int) (int, bool) {
 	if len(x.Parts) == 0 {
 		return 0, false
 	}
-	// entity: the part is a message's outermost one, whose part 1 is its own
+	// entity means that the part is a message's outermost one, whose part 1 is its own
 	// text unless it is a multipart.
 	entity := true
 	for _, n := range path {

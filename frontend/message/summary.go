@@ -1,6 +1,7 @@
 package message
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -114,7 +115,7 @@ func (b fieldBlock) next() (id byte, raw, value []byte, rest fieldBlock, ok bool
 func appendFields(dst []byte, header []byte, last byte, limit int) ([]byte, uint64) {
 	var dropped uint64
 	if len(header) > maxHeader {
-		// H22: fields after the first MiB are unknown. ENVELOPE ignores them and may use
+		// Fields after the first MiB are unknown (H22). ENVELOPE ignores them and may use
 		// the summary; HEADER.FIELDS must read the header.
 		dropped = ^uint64(0) &^ envelopeBits
 	}
@@ -144,10 +145,12 @@ func appendFields(dst []byte, header []byte, last byte, limit int) ([]byte, uint
 func appendField(dst []byte, id byte, f Field) []byte {
 	name := fieldNames[id]
 	// "Name: value CRLF" is written without name, colon, space and line end.
-	if n := len(f.Raw); string(f.Name) == name && n >= len(name)+4 &&
-		f.Raw[len(name)] == ':' && f.Raw[len(name)+1] == ' ' && f.Raw[n-2] == '\r' && f.Raw[n-1] == '\n' {
-		dst = append(dst, id)
-		return appendBytes(dst, f.Raw[len(name)+2:n-2])
+	if string(f.Name) == name {
+		rest, hasSeparator := bytes.CutPrefix(f.Raw[len(name):], []byte(": "))
+		value, hasLineEnd := bytes.CutSuffix(rest, []byte("\r\n"))
+		if hasSeparator && hasLineEnd {
+			return appendBytes(append(dst, id), value)
+		}
 	}
 	return appendBytes(append(dst, id|spelled), f.Raw)
 }
@@ -369,7 +372,9 @@ func (s *Summary) IndexInto(x *Index) error {
 	n := 1
 	for b := s.kept.rest; len(b) > 0; n++ {
 		id, _, _, rest, ok := b.next()
-		if !ok || id == 0 || int(id) > s.kept.known.set || (id == fieldSubject && s.kept.place > 0) {
+		isKnown := id != 0 && int(id) <= s.kept.known.set
+		isSecondSubject := id == fieldSubject && s.kept.place > 0
+		if !ok || !isKnown || isSecondSubject {
 			return ErrSummary
 		}
 		b = rest

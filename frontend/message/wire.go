@@ -17,13 +17,16 @@ func AppendNString(dst, s []byte, utf8ok bool) []byte {
 	return AppendString(dst, s, utf8ok)
 }
 
+// maxQuoted is the length in bytes above which a string is sent as a literal.
+const maxQuoted = 4096
+
 // AppendString is AppendNString for a text that is never NIL.
 func AppendString(dst, s []byte, utf8ok bool) []byte {
 	n := 0
 	for n < len(s) && quotable[s[n]] {
 		n++
 	}
-	if n == len(s) && n <= 4096 {
+	if n == len(s) && n <= maxQuoted {
 		dst = append(dst, '"')
 		dst = append(dst, s...)
 		return append(dst, '"')
@@ -35,7 +38,7 @@ func AppendString(dst, s []byte, utf8ok bool) []byte {
 		switch {
 		case c == '"' || c == '\\':
 			dst = append(dst, '\\')
-		case c == 0 || c == '\r' || c == '\n' || (c >= 0x80 && !utf8ok) || i > 4096:
+		case c == 0, c == '\r', c == '\n', c >= 0x80 && !utf8ok, i > maxQuoted:
 			return appendLiteral(dst[:start], s)
 		case c >= 0x80:
 			high = true

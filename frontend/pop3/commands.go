@@ -189,16 +189,16 @@ func (s *clientSession) logIn(mechanism string, initial []byte) error {
 	at := s.cfg.Logins.Lookup.Now()
 	open := func(a *lookup.Account) error { return s.openMaildrop(a, at) }
 	_, err = s.cfg.Logins.Run(s.link, session.Dialogue{Exchange: x, Initial: initial, Ask: s.sendChallenge, Open: open})
-	if err == nil {
-		s.writeLine("+OK Logged in")
-		return nil
+	if err != nil {
+		s.closeMaildrop()
+		if errors.Is(err, sasl.ErrCredentials) {
+			s.badLogins++
+			s.done = s.badLogins >= maxBadLogins
+		}
+		return err
 	}
-	s.closeMaildrop()
-	if errors.Is(err, sasl.ErrCredentials) {
-		s.badLogins++
-		s.done = s.badLogins >= maxBadLogins
-	}
-	return err
+	s.writeLine("+OK Logged in")
+	return nil
 }
 
 // refusal is a -ERR response.

@@ -66,12 +66,15 @@ func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err 
 	if !s.memory.Take(ctx, d.sender(), 0, need, s.cfg.Logins.Timeout) {
 		return refusal{"[SYS/TEMP] Too many large mailboxes are open, try again", plain}
 	}
-	d.reserved, d.inbox, d.messages = need, inbox.ID, make([]message, 0, inbox.Exists)
+	d.reserved = need
+	d.inbox = inbox.ID
+	d.messages = make([]message, 0, inbox.Exists)
 	s.meter = s.budget.Meter(s.link.Context)
-	if err := d.scanMessages(1, math.MaxUint32, func(_ *lookup.View, m *mailstore.Message) error {
+	err = d.scanMessages(1, math.MaxUint32, func(_ *lookup.View, m *mailstore.Message) error {
 		d.messages = append(d.messages, message{uid: m.UID, size: m.Size})
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	err = d.uidls.Load(a)
@@ -229,7 +232,10 @@ func (s *clientSession) sendMessage(args []string) error {
 	start, writes := len(s.out), s.writes
 	err = s.copyMessage(w, i)
 	s.drop.messages[i].failed = err != nil && !errors.Is(err, mailstore.ErrExpunged)
-	if _, broken := errors.AsType[connError](err); err == nil || broken {
+	if err == nil {
+		return nil
+	}
+	if _, broken := errors.AsType[connError](err); broken {
 		return err
 	}
 	if s.writes != writes { // the final dot would turn the part that was sent into a message
@@ -288,7 +294,8 @@ func (d *maildrop) readContent(i, pending int) (*lookup.Content, error) {
 		if err != nil {
 			return err
 		}
-		d.ahead[m.UID], size = c, size+len(c.Prefix)+len(c.Summary)
+		d.ahead[m.UID] = c
+		size += len(c.Prefix) + len(c.Summary)
 		if size >= writeSize {
 			return errEnough
 		}
@@ -296,10 +303,11 @@ func (d *maildrop) readContent(i, pending int) (*lookup.Content, error) {
 	})
 	if c := d.ahead[uid]; c != nil {
 		return c, nil // an error of a later message recurs when that one is asked for
-	} else if len(d.ahead) > 0 || err == nil {
-		return nil, mailstore.ErrExpunged
 	}
-	return nil, err
+	if err != nil && len(d.ahead) == 0 {
+		return nil, err
+	}
+	return nil, mailstore.ErrExpunged
 }
 
 // findUID returns the UID of the message at index i, or of the last if there are fewer.

@@ -118,6 +118,15 @@ type clientSession struct {
 	done      bool // the response to this command is the last
 }
 
+// serveCommand reads one command and executes it.
+func (s *clientSession) serveCommand() error {
+	line, err := s.readLine()
+	if err != nil {
+		return err
+	}
+	return s.executeCommand(line)
+}
+
 // serveCommands answers commands until the connection ends.
 func (s *clientSession) serveCommands(implicitTLS bool) error {
 	if implicitTLS {
@@ -127,13 +136,11 @@ func (s *clientSession) serveCommands(implicitTLS bool) error {
 	}
 	s.writeLine("+OK altmail ready")
 	for !s.done {
-		line, err := s.readLine()
-		if err == nil {
-			err = s.executeCommand(line)
-		}
+		err := s.serveCommand()
 		if broken, ok := errors.AsType[connError](err); ok {
 			return broken.error
-		} else if err != nil {
+		}
+		if err != nil {
 			s.writeError(err)
 		}
 	}
@@ -172,12 +179,13 @@ func (s *clientSession) flushOutput() error {
 	s.meter.Pay()
 	s.budget.Work(s.link.Context, time.Duration(len(s.out))*time.Nanosecond)
 	defer s.meter.Skip()
-	err := s.conn.SetWriteDeadline(time.Now().Add(stepTime))
-	if err == nil {
-		_, err = s.conn.Write(s.out)
+	out := s.out
+	s.out = s.out[:0]
+	s.writes++
+	if err := s.conn.SetWriteDeadline(time.Now().Add(stepTime)); err != nil {
+		return connError{err}
 	}
-	s.out, s.writes = s.out[:0], s.writes+1
-	if err != nil {
+	if _, err := s.conn.Write(out); err != nil {
 		return connError{err}
 	}
 	return nil
@@ -196,34 +204,46 @@ func (s *clientSession) peekInput() []byte {
 	return input
 }
 
-// readLine returns the next command or SASL response without its line end. The responses to
-// pipelined commands are sent together. A line that the client did not finish is never returned.
-func (s *clientSession) readLine() (_ string, err error) {
+// receiveLine reads up to the next line end, and sends the collected responses before it waits.
+// It also returns how many bytes of an overlong line it has skipped. It reads nothing if the
+// connection is ending.
+func (s *clientSession) receiveLine() (line []byte, skipped int, err error) {
 	waits := bytes.IndexByte(s.peekInput(), '\n') < 0
 	if waits && s.drop != nil {
 		clear(s.drop.ahead)
 	}
 	if waits || len(s.out) >= writeSize {
-		err = s.flushOutput()
+		if err := s.flushOutput(); err != nil {
+			return nil, 0, err
+		}
 	}
-	if err == nil && waits {
+	if waits {
+		defer s.meter.Skip()
 		due := time.Now().Add(idleTime)
 		if s.drop == nil {
 			due = time.Now().Add(min(stepTime, time.Until(s.loginDue)))
 		}
-		err = s.conn.SetReadDeadline(due)
-		defer s.meter.Skip()
-	}
-	var line []byte
-	skipped := 0
-	if err == nil && s.link.Ending() == nil {
-		s.link.Idle.Store(waits)
-		line, err = s.r.ReadSlice('\n')
-		for ; errors.Is(err, bufio.ErrBufferFull) && skipped < maxSkipped; skipped += maxLine {
-			_, err = s.r.ReadSlice('\n')
+		if err := s.conn.SetReadDeadline(due); err != nil {
+			return nil, 0, err
 		}
-		s.link.Idle.Store(false)
 	}
+	if s.link.Ending() != nil {
+		return nil, 0, nil
+	}
+	s.link.Idle.Store(waits)
+	defer s.link.Idle.Store(false)
+	line, err = s.r.ReadSlice('\n')
+	for errors.Is(err, bufio.ErrBufferFull) && skipped < maxSkipped {
+		_, err = s.r.ReadSlice('\n')
+		skipped += maxLine
+	}
+	return line, skipped, err
+}
+
+// readLine returns the next command or SASL response without its line end. The responses to
+// pipelined commands are sent together. A line that the client did not finish is never returned.
+func (s *clientSession) readLine() (string, error) {
+	line, skipped, err := s.receiveLine()
 	switch why := s.link.Ending(); {
 	case why != nil:
 		return "", why

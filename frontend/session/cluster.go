@@ -36,7 +36,10 @@ type Filter struct {
 }
 
 func (f Filter) match(i Info) bool {
-	return (f.Account == 0 || i.Account == f.Account) && (f.ID == 0 || i.ID == f.ID)
+	if f.Account != 0 && i.Account != f.Account {
+		return false
+	}
+	return f.ID == 0 || i.ID == f.ID
 }
 
 // Server holds this node's connections. The IMAP server implements it.
@@ -114,6 +117,23 @@ func (s *Cluster) serveCall(_ context.Context, _ cluster.NodeID, b []byte) ([]by
 	return json.Marshal(&out)
 }
 
+// askNode sends an encoded request to one node, which may be this one.
+func (s *Cluster) askNode(ctx context.Context, node cluster.NodeID, req []byte) (reply, error) {
+	var answer []byte
+	var err error
+	if node == s.c.Self {
+		answer, err = s.serveCall(ctx, node, req)
+	} else {
+		answer, err = s.c.Peers.Call(ctx, node, cluster.MethodClients, req)
+	}
+	if err != nil {
+		return reply{}, err
+	}
+	var r reply
+	err = json.Unmarshal(answer, &r)
+	return r, err
+}
+
 // askNodes queries one node, or all for the zero id, and merges the replies. silent lists
 // the nodes that did not answer.
 func (s *Cluster) askNodes(ctx context.Context, node cluster.NodeID, r request) (sum reply, silent []cluster.NodeID, err error) {
@@ -138,17 +158,8 @@ func (s *Cluster) askNodes(ctx context.Context, node cluster.NodeID, r request) 
 	results := make(chan result, len(nodes))
 	for _, id := range nodes {
 		go func() {
-			one := result{node: id}
-			var answer []byte
-			if id == s.c.Self {
-				answer, one.err = s.serveCall(ctx, id, b)
-			} else {
-				answer, one.err = s.c.Peers.Call(ctx, id, cluster.MethodClients, b)
-			}
-			if one.err == nil {
-				one.err = json.Unmarshal(answer, &one.reply)
-			}
-			results <- one
+			answer, err := s.askNode(ctx, id, b)
+			results <- result{id, answer, err}
 		}()
 	}
 	for range nodes {

@@ -70,33 +70,38 @@ type Dialogue struct {
 // Run runs an exchange to its end and writes its result to the mail log. After a
 // success, the connection counts against the account. An account with too many
 // connections gets mailstore.ErrLimit.
-func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
-	var last lastMessage
-	for msg := d.Initial; ; {
-		var challenge []byte
-		var done bool
-		last = lastMessage{c.r.kicks.Load(), l.Lookup.Now()}
-		challenge, done, err = l.stepExchange(c, d.Exchange, msg)
-		if err != nil || done {
-			break
+func (l *Logins) Run(c *Conn, d Dialogue) (*lookup.Account, error) {
+	msg := d.Initial
+	for {
+		last := lastMessage{c.r.kicks.Load(), l.Lookup.Now()}
+		challenge, done, err := l.stepExchange(c, d.Exchange, msg)
+		if err != nil {
+			l.recordResult(c, d, err)
+			return nil, err
+		}
+		if done {
+			a, err := l.admitAccount(c, d, last)
+			l.recordResult(c, d, err)
+			return a, err
 		}
 		msg, err = d.Ask(challenge)
 		if err != nil {
 			return nil, err
 		}
 	}
-	if err == nil {
-		a, err = l.admitAccount(c, d, last)
-	}
-	if err == nil {
+}
+
+// recordResult counts and logs an exchange that has ended with err, which is nil for a login.
+func (l *Logins) recordResult(c *Conn, d Dialogue, err error) {
+	switch {
+	case err == nil:
 		c.counters.Logins.Add(1)
-	} else if errors.Is(err, sasl.ErrCredentials) {
+	case errors.Is(err, sasl.ErrCredentials):
 		c.counters.BadLogins.Add(1)
 	}
 	id, _ := d.Exchange.Identity()
 	l.Counts.Add(c.protocol, c.Raw.RemoteAddr(), id, err)
 	auth.LogLogin(l.MailLog, c.protocol, c.Raw.RemoteAddr(), d.Exchange.User(), id, err)
-	return a, err
 }
 
 // stepExchange passes a client message to the exchange, through the throttle if the message

@@ -153,7 +153,14 @@ func (r *Recorder) admitEvent(e *commit.Traced, network string, now time.Time) b
 	}
 	isFree := e.Account != 0 && countUse(r.accounts, e.Account) <= freeRefusals
 	isModest := countUse(r.clients, source{e.Account, network}) <= freeRefusals
-	return isFree || ((isModest || r.bucket.TokensAt(now) >= bucketSize/2+1) && r.bucket.AllowN(now, 1))
+	if isFree {
+		return true
+	}
+	// The second half of the bucket is kept for clients with few events.
+	if !isModest && r.bucket.TokensAt(now) < bucketSize/2+1 {
+		return false
+	}
+	return r.bucket.AllowN(now, 1)
 }
 
 // countUse counts a key and returns its count. A key that finds no room counts as a heavy user.
@@ -211,7 +218,9 @@ func (r *Recorder) Flush(ctx context.Context, withDrops bool) error {
 		return err
 	}
 	r.mu.Lock()
-	r.batch, r.waiting, r.op = r.waiting, nil, commit.NewOp()
+	r.batch = r.waiting
+	r.waiting = nil
+	r.op = commit.NewOp()
 	clear(r.mirrors)
 	if withDrops && r.dropped > 0 {
 		e := mailstore.TraceEvent{Time: r.cfg.Now().UnixMilli(), Outcome: mailstore.TraceDropped, Count: r.dropped}

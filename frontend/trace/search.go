@@ -49,7 +49,7 @@ type Query struct {
 	Text  string
 
 	Keep  time.Duration // how long events are kept
-	Limit int           // only the newest events; 0: all
+	Limit int           // only the newest events, or all if it is 0
 }
 
 // Result is the answer to a Query.
@@ -96,7 +96,10 @@ type search struct {
 // period, or all of the Owner's.
 func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error) {
 	s := &search{Query: q}
-	s.To, s.From, s.Text, s.ID = foldAddress(q.To), foldAddress(q.From), strings.ToLower(q.Text), strings.Trim(q.ID, "<> ")
+	s.To = foldAddress(q.To)
+	s.From = foldAddress(q.From)
+	s.Text = strings.ToLower(q.Text)
+	s.ID = strings.Trim(q.ID, "<> ")
 	if m := queueID.FindStringSubmatch(strings.ToLower(s.ID)); m != nil {
 		s.queueID = m[1]
 	}
@@ -207,7 +210,8 @@ func (s *search) addSequels(ctx context.Context, r *lookup.Reader, scan lookup.T
 }
 
 func (s *search) addMatch(e *lookup.Traced, to []string) {
-	if len(to) == 0 || e.Time < s.Since.UnixMilli() || (e.Mirror && s.Owner == nil) {
+	isSecondCopy := e.Mirror && s.Owner == nil
+	if len(to) == 0 || e.Time < s.Since.UnixMilli() || isSecondCopy {
 		return
 	}
 	s.found = append(s.found, match{e, to})
@@ -232,15 +236,22 @@ func (s *search) matchesMessage(e *lookup.Traced) bool {
 	switch {
 	case s.queueID != "" && e.ID != s.queueID:
 		return false
-	case s.queueID == "" && s.ID != "" && (e.MessageHash == "" || e.Owner == nil || e.MessageHash != e.Owner.Keys().TraceHash(s.ID)):
+	case s.queueID == "" && s.ID != "" && !hasMessageID(e, s.ID):
 		return false
 	case s.Query.From == "":
 		return true
 	case s.From == "<>":
 		return e.From == ""
 	}
-	return matchesAddress(s.From, e.From) || matchesAddress(s.From, e.Author) ||
-		(s.Sender != 0 && e.Outgoing && !e.Caused && findStory(e).account == s.Sender)
+	if matchesAddress(s.From, e.From) || matchesAddress(s.From, e.Author) {
+		return true
+	}
+	return s.Sender != 0 && e.Outgoing && !e.Caused && findStory(e).account == s.Sender
+}
+
+// hasMessageID reports whether an event is about the message with a Message-ID.
+func hasMessageID(e *lookup.Traced, id string) bool {
+	return e.MessageHash != "" && e.Owner != nil && e.MessageHash == e.Owner.Keys().TraceHash(id)
 }
 
 // selectRecipients returns the recipients of an event that match. An event before RCPT has one
@@ -253,7 +264,10 @@ func (s *search) selectRecipients(e *lookup.Traced) (to []string) {
 	hasText := func(field string) bool { return strings.Contains(strings.ToLower(field), s.Text) }
 	isOwn := s.Recipient != 0 && !e.Outgoing && findStory(e).account == s.Recipient
 	for _, address := range all {
-		if (s.To == "" || isOwn || matchesAddress(s.To, address)) && (s.Text == "" || slices.ContainsFunc([]string{address, e.From, e.Author, e.ID}, hasText)) {
+		if s.To != "" && !isOwn && !matchesAddress(s.To, address) {
+			continue
+		}
+		if s.Text == "" || slices.ContainsFunc([]string{address, e.From, e.Author, e.ID}, hasText) {
 			to = append(to, address)
 		}
 	}
@@ -286,7 +300,11 @@ func matchesAddress(pattern, address string) bool {
 		return true
 	}
 	local, domain, ok := lookup.SplitAddress(address)
-	return ok && (domain == pattern || strings.HasSuffix(domain, "."+pattern) || lookup.CutSubaddress(local)+"@"+domain == pattern)
+	if !ok {
+		return false
+	}
+	isInDomain := domain == pattern || strings.HasSuffix(domain, "."+pattern)
+	return isInDomain || lookup.CutSubaddress(local)+"@"+domain == pattern
 }
 
 var skipTexts = [mailstore.TraceSkips]string{
@@ -367,13 +385,18 @@ func appendChanges(list []Event, e Event, hold mailstore.Hold, entry *lookup.Ent
 	if entry.Released != 0 {
 		add(int64(entry.Released), "released", "by the operator")
 	}
-	switch i := slices.IndexFunc(entry.To, func(to mailstore.Addressee) bool { return to.Address == e.To }); {
-	case i < 0:
-	case entry.Status[i] == mailstore.Pending && entry.Hold != mailstore.NotHeld && (entry.Hold != hold || entry.Released != 0):
+	i := slices.IndexFunc(entry.To, func(to mailstore.Addressee) bool { return to.Address == e.To })
+	if i < 0 {
+		return list
+	}
+	isHeldAnew := entry.Hold != mailstore.NotHeld && (entry.Hold != hold || entry.Released != 0)
+	isDeleted := entry.Status[i] == mailstore.Failed && entry.Replies[i] == mailstore.Reply{}
+	switch {
+	case entry.Status[i] == mailstore.Pending && isHeldAnew:
 		add(time.Now().UnixMilli(), "held", entry.Hold.String()+" (at present)")
-	case entry.Status[i] == mailstore.Failed && entry.Replies[i] == mailstore.Reply{} && entry.Forwarded != "":
+	case isDeleted && entry.Forwarded != "":
 		add(int64(entry.Due), "deleted", "by the operator, or left out because of a limit, or forwarding to this address has stopped")
-	case entry.Status[i] == mailstore.Failed && entry.Replies[i] == mailstore.Reply{}:
+	case isDeleted:
 		add(int64(entry.Due), "deleted", "by the operator")
 	}
 	return list

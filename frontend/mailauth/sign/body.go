@@ -30,7 +30,8 @@ func (s *shortener) shortenPart(p *message.Part, whole bool) {
 	var body []byte
 	var encoding string // the new one, if it changes
 	old := p.Body.Of(s.raw)
-	if (p.Kind == message.Leaf || (p.Kind == message.Message && s.parts[p.Child].Made)) && hasLongLine(old) {
+	hasNoChildren := p.Kind == message.Leaf || (p.Kind == message.Message && s.parts[p.Child].Made)
+	if hasNoChildren && hasLongLine(old) {
 		body, encoding = encodeBody(p, old)
 	}
 	at, version := p.Header.Off, false
@@ -68,7 +69,9 @@ func (s *shortener) shortenPart(p *message.Part, whole bool) {
 // encodeBody returns the body in short lines, and its transfer encoding if that is a new
 // one. It returns nil for an unknown encoding.
 func encodeBody(p *message.Part, body []byte) (out []byte, encoding string) {
-	switch e := p.Encoding; {
+	e := p.Encoding
+	isUnencoded := len(e) == 0 || equalsASCII(e, "7bit") || equalsASCII(e, "8bit") || equalsASCII(e, "binary")
+	switch {
 	case equalsASCII(e, "base64"):
 		for line := range bytes.Lines(body) {
 			// Decoders skip hyphens, but a line that begins with two can be a delimiter.
@@ -84,7 +87,7 @@ func encodeBody(p *message.Part, body []byte) (out []byte, encoding string) {
 			}
 		}
 		return out, ""
-	case (len(e) > 0 && !equalsASCII(e, "7bit") && !equalsASCII(e, "8bit") && !equalsASCII(e, "binary")) || p.Kind != message.Leaf:
+	case !isUnencoded || p.Kind != message.Leaf:
 		return nil, ""
 	case !equalsASCII(p.Type, "text"):
 		return appendBroken(nil, base64.StdEncoding.AppendEncode(nil, body)), "base64"
@@ -94,7 +97,9 @@ func encodeBody(p *message.Part, body []byte) (out []byte, encoding string) {
 		text, ended := bytes.CutSuffix(line, crlf)
 		quoted = quoted[:0]
 		for i, c := range text {
-			if (c > ' ' && c <= '~' && c != '=') || ((c == ' ' || c == '\t') && i < len(text)-1) {
+			isPrintable := c > ' ' && c <= '~' && c != '='
+			isInnerSpace := (c == ' ' || c == '\t') && i < len(text)-1
+			if isPrintable || isInnerSpace {
 				quoted = append(quoted, c)
 			} else {
 				const hex = "0123456789ABCDEF"

@@ -72,15 +72,24 @@ func newHeaderText(raw []byte) headerText {
 	})
 	return func(v []byte) []byte {
 		if !utf8.Valid(v) && declared() != nil {
-			// If this fails, DecodeWords assumes Windows-1252.
-			if r, err := declared().NewTextReader(bytes.NewReader(v)); err == nil {
-				if text, err := io.ReadAll(r); err == nil && !bytes.ContainsRune(text, utf8.RuneError) {
-					v = text
-				}
-			}
+			v = convertCharset(declared(), v)
 		}
 		return message.DecodeWords(v)
 	}
+}
+
+// convertCharset converts text from the charset of a part to UTF-8. If that fails, it returns
+// the text as it is, and message.DecodeWords assumes Windows-1252.
+func convertCharset(p *message.Part, text []byte) []byte {
+	r, err := p.NewTextReader(bytes.NewReader(text))
+	if err != nil {
+		return text
+	}
+	converted, err := io.ReadAll(r)
+	if err != nil || bytes.ContainsRune(converted, utf8.RuneError) {
+		return text
+	}
+	return converted
 }
 
 // encodeField returns a field whose value is in ASCII as far as its grammar allows.
@@ -268,6 +277,19 @@ func foldField(field []byte, limit int) (out []byte) {
 	return out
 }
 
+// allowsSpaceAfter reports whether the grammar ignores white space after a token that begins with c.
+func (s syntax) allowsSpaceAfter(c byte) bool {
+	switch s {
+	case addresses:
+		return c == ','
+	case parameters:
+		return c == ';'
+	case identifiers:
+		return c == '<'
+	}
+	return false
+}
+
 // shortenField folds a field with a long line. If that is not enough, it adds white space
 // where the grammar ignores it, or encodes the text.
 func shortenField(f message.Field, text headerText) []byte {
@@ -284,8 +306,9 @@ func shortenField(f message.Field, text headerText) []byte {
 	default:
 		for len(v) > 0 {
 			t := v[:tokenLength(v)]
-			spaced, v = append(spaced, t...), v[len(t):]
-			if (s == addresses && t[0] == ',') || (s == parameters && t[0] == ';') || (s == identifiers && t[0] == '<') {
+			spaced = append(spaced, t...)
+			v = v[len(t):]
+			if s.allowsSpaceAfter(t[0]) {
 				spaced = append(spaced, ' ')
 			}
 		}

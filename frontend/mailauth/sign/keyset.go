@@ -95,7 +95,9 @@ func (s *KeySet) Encode() ([]byte, error) {
 func (s *KeySet) Activate(now time.Time) {
 	s.Retired = s.Published(now)
 	if old := s.Active; old != nil {
-		old.RSA.Private, old.Ed25519.Private, old.Until = nil, nil, now.Add(Overlap).UTC().Truncate(time.Second)
+		old.RSA.Private = nil
+		old.Ed25519.Private = nil
+		old.Until = now.Add(Overlap).UTC().Truncate(time.Second)
 		s.Retired = append(s.Retired, *old)
 	}
 	s.Retired = s.Retired[max(0, len(s.Retired)-maxRetired):]

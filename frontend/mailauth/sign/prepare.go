@@ -95,10 +95,13 @@ func Prepare(raw []byte, o Options) ([]byte, Facts, error) {
 	if err != nil {
 		return nil, Facts{}, err
 	}
-	if !o.KeepSigned {
+	if o.KeepSigned {
+		raw, err = prepareHeader(raw, o, findSignedNames(raw))
+		if err != nil {
+			return nil, Facts{}, err
+		}
+	} else {
 		raw = encoded
-	} else if raw, err = prepareHeader(raw, o, findSignedNames(raw)); err != nil {
-		return nil, Facts{}, err
 	}
 	if hasLongLine(raw) {
 		raw = shortenLines(raw)

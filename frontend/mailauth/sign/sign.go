@@ -70,13 +70,19 @@ func (k *Keys) Sign(domain string, raw []byte) ([]byte, error) {
 		return nil, nil
 	}
 	p, err := k.load(domain)
-	keys := p.keys
-	if err == nil && p.owner != "" {
-		p, err = k.load(p.owner)
-		keys = p.shared
-	}
-	if err != nil || len(keys) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	keys := p.keys
+	if p.owner != "" {
+		owner, err := k.load(p.owner)
+		if err != nil {
+			return nil, err
+		}
+		keys = owner.shared
+	}
+	if len(keys) == 0 {
+		return nil, nil
 	}
 	return mailauth.Sign(repairFieldNames(raw), domain, headerKeys(raw), keys)
 }

@@ -44,7 +44,7 @@ type htmlReader struct {
 	raw     string // the open element whose content is left out
 	dashes  int    // of the end of a comment
 	ref     []byte // a character reference
-	space   byte   // white space that is due before the next text; 0: none
+	space   byte   // white space that is due before the next text, or 0
 	inWord  bool   // text was written, and white space must separate it from the next
 }
 
@@ -136,6 +136,8 @@ var special = [256]bool{'<': true, '&': true, ' ': true, '\t': true, '\n': true,
 
 func isLetter(c byte) bool { return c|0x20 >= 'a' && c|0x20 <= 'z' }
 
+// feed runs the tokenizer over the next bytes. A state that ends with continue passes the same
+// byte on to the next state.
 func (h *htmlReader) feed(b []byte) {
 	for i := 0; i < len(b); {
 		c := b[i]
@@ -159,7 +161,9 @@ func (h *htmlReader) feed(b []byte) {
 				h.writeSpace(c)
 			}
 		case htmlReference:
-			if (isLetter(c) || (c >= '0' && c <= '9') || (c == '#' && len(h.ref) == 1)) && len(h.ref) < maxRef {
+			isDigit := c >= '0' && c <= '9'
+			beginsNumber := c == '#' && len(h.ref) == 1
+			if (isLetter(c) || isDigit || beginsNumber) && len(h.ref) < maxRef {
 				h.ref = append(h.ref, c)
 				break
 			}
@@ -261,8 +265,12 @@ func (h *htmlReader) feed(b []byte) {
 			default:
 				h.afterEq = false
 			}
-		case htmlDouble, htmlSingle:
-			if (c == '"' && h.state == htmlDouble) || (c == '\'' && h.state == htmlSingle) {
+		case htmlDouble:
+			if c == '"' {
+				h.state = htmlAttrs
+			}
+		case htmlSingle:
+			if c == '\'' {
 				h.state = htmlAttrs
 			}
 		case htmlRaw:

@@ -33,8 +33,10 @@ func (n *Needle) In(text []byte) bool {
 // InField looks in the decoded values of the fields with a name.
 func (n *Needle) InField(block []byte, name string) bool {
 	for f := range message.Fields(block) {
-		if len(f.Name) == len(name) && strings.EqualFold(string(f.Name), name) &&
-			(n.Empty() || n.In(message.DecodeWords(message.Unfold(f.Value))) || n.inAddresses(name, f.Value)) {
+		if len(f.Name) != len(name) || !strings.EqualFold(string(f.Name), name) {
+			continue
+		}
+		if n.Empty() || n.In(message.DecodeWords(message.Unfold(f.Value))) || n.inAddresses(name, f.Value) {
 			return true
 		}
 	}

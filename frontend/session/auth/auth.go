@@ -179,10 +179,10 @@ func (a *Authenticator) Scram(ctx context.Context, user string) (*passwd.Verifie
 		return nil, nil, sasl.Identity{}, err
 	case login == nil || len(login.Verifiers) == 0 || login.Revoked:
 		address, err := a.lookup.LoginAddress(user)
-		if err == nil || errors.Is(err, mailstore.ErrNoAccount) {
-			err = sasl.ErrCredentials
+		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+			return nil, nil, sasl.Identity{Address: address}, err
 		}
-		return nil, nil, sasl.Identity{Address: address}, err
+		return nil, nil, sasl.Identity{Address: address}, sasl.ErrCredentials
 	case login.Lock == nil:
 		return login.Verifiers[0], nil, loginIdentity(login), err
 	}
@@ -209,10 +209,13 @@ func (a *Authenticator) StillValid(ctx context.Context, id sasl.Identity) (bool,
 		return false, err
 	}
 	account, err := a.lookup.Open(ctx, id.Account)
-	var now *lookup.Login
-	if err == nil {
-		now, err = a.lookup.Credentials(account)
+	if errors.Is(err, mailstore.ErrNoAccount) {
+		return false, nil
 	}
+	if err != nil {
+		return false, err
+	}
+	now, err := a.lookup.Credentials(account)
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		return false, nil
 	}
@@ -231,8 +234,14 @@ func hasIdentity(l *lookup.Login, id sasl.Identity) bool {
 // acknowledged before an instant, and returns the same errors as Plain.
 func (a *Authenticator) Confirm(ctx context.Context, id sasl.Identity, at lookup.Instant) error {
 	l, err := a.lookup.LoginAt(ctx, id.Address, at)
-	if errors.Is(err, mailstore.ErrNoAccount) || (err == nil && (l.Account != id.Account || !hasIdentity(l, id))) {
+	if errors.Is(err, mailstore.ErrNoAccount) {
 		return sasl.ErrCredentials
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	if l.Account != id.Account || !hasIdentity(l, id) {
+		return sasl.ErrCredentials
+	}
+	return nil
 }

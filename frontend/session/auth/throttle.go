@@ -1,7 +1,6 @@
 package auth
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -133,10 +132,16 @@ func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, c
 	rank, done, err := t.admitAttempt(ctx, e)
 	if errors.Is(err, ErrThrottled) {
 		t.recordRefusal(e.client)
-		return cmp.Or(pause(ctx, repeatPause), err)
+		if err := waitOrCancel(ctx, repeatPause); err != nil {
+			return err
+		}
+		return err
 	}
 	if err != nil {
-		return cmp.Or(ctx.Err(), err)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		return err
 	}
 	defer done()
 	id, err := check(rank)
@@ -173,7 +178,7 @@ func (t *Throttle) isKnownApp(c client, claim sasl.Claim) bool {
 	return ok
 }
 
-func pause(ctx context.Context, d time.Duration) error {
+func waitOrCancel(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
 		return nil
@@ -258,7 +263,7 @@ func (t *Throttle) delayAttempt(ctx context.Context, e event) error {
 	}
 	if failures > freeFailures {
 		t.delayed.Add(1)
-		if err := pause(ctx, min(100*time.Millisecond<<(failures-freeFailures), maxPause)); err != nil {
+		if err := waitOrCancel(ctx, min(100*time.Millisecond<<(failures-freeFailures), maxPause)); err != nil {
 			return err
 		}
 	}
@@ -275,7 +280,7 @@ func (t *Throttle) delayAttempt(ctx context.Context, e event) error {
 		return ErrThrottled
 	}
 	defer s.repeats.Release(1)
-	if pause(ctx, repeatPause) != nil {
+	if waitOrCancel(ctx, repeatPause) != nil {
 		return ErrThrottled
 	}
 	return nil

@@ -237,8 +237,11 @@ func (c *Client) Piece(ctx context.Context, want int) (n int, done func(), err e
 	now := time.Now()
 	c.s.mu.Lock()
 	other := c.s.lastOther(c.a)
-	if now.Sub(other) < memory && (other.After(c.joined) || (c.a.isOverBudget(now) && other.After(c.a.since))) {
-		n = min(n, smallPiece)
+	if now.Sub(other) < memory {
+		sinceLogin := other.After(c.joined)
+		if sinceLogin || (c.a.isOverBudget(now) && other.After(c.a.since)) {
+			n = min(n, smallPiece)
+		}
 	}
 	c.s.mu.Unlock()
 	c.chargeAndWait(ctx, time.Duration(n)*messageCost)

@@ -130,8 +130,12 @@ func (b *Budget) fits(s Sender, held, n int64) (own, shared bool) {
 	// eighth for small messages of many different senders.
 	spare := min(b.size/8, 16*(sender+n))
 	outside := b.classes[Stranger] + b.classes[Submitter]
-	shared = within(outside+b.classes[Any], b.size-spare) &&
-		(s.Class == Any || (within(b.classes[s.Class], b.size/8*5-spare) && within(outside, b.size/16*15-spare)))
+	shared = within(outside+b.classes[Any], b.size-spare)
+	if s.Class != Any {
+		fitsClass := within(b.classes[s.Class], b.size/8*5-spare)
+		fitsOutside := within(outside, b.size/16*15-spare)
+		shared = shared && fitsClass && fitsOutside
+	}
 	return within(sender, b.size/5*2), shared
 }
 
