@@ -59,7 +59,8 @@ func (w *Window) Hurry() { w.requestRound(true) }
 func (w *Window) requestRound(hurried bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.wanted, w.hurried = true, w.hurried || hurried
+	w.wanted = true
+	w.hurried = w.hurried || hurried
 	w.startRound()
 }
 

@@ -45,7 +45,7 @@ func MergeRanges(ranges []Range) UIDSet {
 
 func isMerged(ranges []Range) bool {
 	for i, r := range ranges {
-		if r.First == 0 || r.First > r.Last || i > 0 && r.First-1 <= ranges[i-1].Last {
+		if r.First == 0 || r.First > r.Last || (i > 0 && r.First-1 <= ranges[i-1].Last) {
 			return false
 		}
 	}

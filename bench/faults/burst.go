@@ -70,7 +70,8 @@ func (b *burst) send(commands ...command) {
 			op.Client, op.Node, op.Burst, op.Seq, op.Start = b.w.name, b.w.node.Name, b.id, len(b.ops)+1, b.w.rec.now()
 			b.ops = append(b.ops, op)
 		}
-		if b.err = b.w.imap.SetWriteDeadline(time.Now().Add(answerTime)); b.err == nil {
+		b.err = b.w.imap.SetWriteDeadline(time.Now().Add(answerTime))
+		if b.err == nil {
 			_, b.err = b.w.imap.Write(out[from:cuts[0]])
 		}
 	}
@@ -132,7 +133,11 @@ func applyReply(op *check.Op, t *client.Tagged) {
 	}
 	switch {
 	case op.Kind == check.Status && t.Counts["UIDNEXT"] != 0:
-		op.Counts = &check.Counts{Messages: int(t.Counts["MESSAGES"]), Next: uint32(t.Counts["UIDNEXT"]), Highest: t.Counts["HIGHESTMODSEQ"]}
+		op.Counts = &check.Counts{
+			Messages: int(t.Counts["MESSAGES"]),
+			Next:     uint32(t.Counts["UIDNEXT"]),
+			Highest:  t.Counts["HIGHESTMODSEQ"],
+		}
 	case op.Kind == check.Store && t.Reply.Code == "MODIFIED":
 		op.Kind = check.Modified
 	case op.Kind == check.Store && op.Outcome == check.Answered && !op.ByFetch:

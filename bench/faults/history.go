@@ -68,7 +68,8 @@ func (h *History) Storing(id string, flags []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	r := h.msgs[id]
-	r.maybe, r.inDoubt = slices.Sorted(slices.Values(flags)), true
+	r.maybe = slices.Sorted(slices.Values(flags))
+	r.inDoubt = true
 }
 
 // Stored records how that STORE ended.

@@ -111,7 +111,8 @@ func (h *hostileScripts) countCopies(at *lab.Node) (copies int, err error) {
 			return 0, err
 		}
 		box, err := c.Select("INBOX", "")
-		if c.Close(); err != nil {
+		c.Close()
+		if err != nil {
 			return 0, err
 		}
 		copies += int(box.Exists)

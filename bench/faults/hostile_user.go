@@ -54,10 +54,11 @@ func numbered(n int, format string) string {
 func newHostileUser(ctx context.Context, c *lab.Cluster, a lab.Account, n uint32) (*hostileUser, error) {
 	h := &hostileUser{Account: a}
 	var last error
-	if err := c.Wait(ctx, func() (bool, error) {
+	err := c.Wait(ctx, func() (bool, error) {
 		last = h.fillMailbox(c.Nodes[0], n)
 		return last == nil, nil
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, fmt.Errorf("fill the hostile account: %w", errors.Join(err, last))
 	}
 	return h, nil
@@ -122,7 +123,8 @@ func (h *hostileUser) repeatAttack(ctx context.Context, at *lab.Node, scratch st
 		return err
 	}
 	for {
-		if h.sent.Add(1); a.pipelined {
+		h.sent.Add(1)
+		if a.pipelined {
 			if _, err := c.DoAll(a.commands...); err != nil {
 				return err
 			}

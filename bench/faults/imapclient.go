@@ -167,7 +167,11 @@ func List(c *imapclient.Client, mailbox string) (validity uint32, seen []Seen, e
 		if len(m.BodySection) != 1 {
 			return 0, nil, fmt.Errorf("UID %d came without its body", m.UID)
 		}
-		seen = append(seen, Seen{UID: uint32(m.UID), Flags: imapFlagNames(m.Flags), Raw: bytes.Clone(m.BodySection[0].Bytes)})
+		seen = append(seen, Seen{
+			UID:   uint32(m.UID),
+			Flags: imapFlagNames(m.Flags),
+			Raw:   bytes.Clone(m.BodySection[0].Bytes),
+		})
 	}
 	announced := sel.NumMessages
 	if box := c.Mailbox(); box != nil {

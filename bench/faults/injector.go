@@ -45,9 +45,17 @@ type wire struct{ from, to *lan.Host }
 // immediately, so that every partition includes it. Otherwise a guest could become
 // leader and serve a node that should be isolated.
 func newField(c *lab.Cluster, rec *recorder) (*field, error) {
-	f := &field{c: c, rec: rec, changed: make(chan struct{}), hurt: map[*lab.Node]bool{},
-		frail: map[*lab.Node]time.Time{}, stateDamaged: map[*lab.Node]bool{}, cut: map[wire]int{},
-		serving: func([]*lab.Node) {}, member: make(chan struct{}, 1)}
+	f := &field{
+		c:            c,
+		rec:          rec,
+		changed:      make(chan struct{}),
+		hurt:         map[*lab.Node]bool{},
+		frail:        map[*lab.Node]time.Time{},
+		stateDamaged: map[*lab.Node]bool{},
+		cut:          map[wire]int{},
+		serving:      func([]*lab.Node) {},
+		member:       make(chan struct{}, 1),
+	}
 	if c.Net != nil {
 		h, err := c.Net.AddHost("guest")
 		if err != nil {
@@ -169,7 +177,8 @@ func (f *field) cutWires(wires []wire) (mend func()) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		for _, w := range wires {
-			if f.cut[w]--; f.cut[w] == 0 {
+			f.cut[w]--
+			if f.cut[w] == 0 {
 				f.setCut(w, false)
 			}
 		}
@@ -436,8 +445,11 @@ func playFlap(ctx context.Context, f *field, rng *rand.Rand) error {
 // playSlowNet degrades all wires for a while without isolating any node.
 func playSlowNet(ctx context.Context, f *field, rng *rand.Rand) error {
 	bad := lan.Rule{
-		Delay: randomDuration(rng, 0, 60*time.Millisecond), Jitter: randomDuration(rng, 0, 30*time.Millisecond),
-		Loss: rng.Float64() * 0.05, Duplicate: rng.Float64() * 0.05, Reorder: rng.Float64() * 0.1,
+		Delay:     randomDuration(rng, 0, 60*time.Millisecond),
+		Jitter:    randomDuration(rng, 0, 30*time.Millisecond),
+		Loss:      rng.Float64() * 0.05,
+		Duplicate: rng.Float64() * 0.05,
+		Reorder:   rng.Float64() * 0.1,
 	}
 	if rng.IntN(3) == 0 {
 		bad.Bandwidth = 500_000 + rng.Int64N(5_000_000)

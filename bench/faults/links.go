@@ -38,7 +38,8 @@ func playLag(ctx context.Context, f *field, rng *rand.Rand) error {
 		return atEnd(err)
 	}
 	defer release()
-	slow, lagging := lan.Rule{Delay: randomDuration(rng, 50*time.Millisecond, 200*time.Millisecond)}, slices.Index(f.c.Nodes, n[0])
+	slow := lan.Rule{Delay: randomDuration(rng, 50*time.Millisecond, 200*time.Millisecond)}
+	lagging := slices.Index(f.c.Nodes, n[0])
 	over := f.rec.recordFault("wires to " + n[0].Name + " " + slow.String())
 	defer over()
 	f.setWireRules(func(i, j int) lan.Rule {

@@ -33,10 +33,11 @@ func diskUsage(dir string) (n int64, err error) {
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
-		if err == nil {
-			n += i.Size()
+		if err != nil {
+			return err
 		}
-		return err
+		n += i.Size()
+		return nil
 	})
 	return n, err
 }
@@ -132,13 +133,13 @@ func (f *field) waitComplete(ctx context.Context, n *lab.Node, vote bool) error 
 		}
 		complete := false
 		for _, x := range s.Nodes {
-			complete = complete || x.ID == s.Self && x.Complete
+			complete = complete || (x.ID == s.Self && x.Complete)
 		}
 		var mute []uint32
 		for _, g := range s.Groups {
 			votes := !vote
 			for _, r := range g.Replicas {
-				votes = votes || r.Node == s.Self && r.Voter
+				votes = votes || (r.Node == s.Self && r.Voter)
 			}
 			if !votes {
 				mute = append(mute, g.Group)

@@ -30,8 +30,10 @@ type recorder struct {
 
 func newRecorder(log io.Writer) *recorder {
 	return &recorder{
-		begin: time.Now(), log: log, counts: map[check.Outcome]int{},
-		h: check.History{Known: map[check.Place]map[uint32]string{}, Validity: map[check.Place]uint32{}},
+		begin:  time.Now(),
+		log:    log,
+		counts: map[check.Outcome]int{},
+		h:      check.History{Known: map[check.Place]map[uint32]string{}, Validity: map[check.Place]uint32{}},
 	}
 }
 
@@ -149,9 +151,20 @@ func (r *recorder) compactHistory(rest []check.Op) {
 			there[row.Msg] = true
 			op := created[p][row.Msg]
 			ops = append(ops, check.Op{
-				ID: op.ID, Client: op.Client, Node: op.Node, Kind: check.Append, Start: op.Start, End: op.End, Outcome: check.Answered,
-				Note: "of an earlier round", Msg: row.Msg, To: []check.Place{p}, ToUID: row.UID, Validity: v.Validity, Flags: row.Flags,
-				Later: op.Later || op.Outcome != check.Answered,
+				ID:       op.ID,
+				Client:   op.Client,
+				Node:     op.Node,
+				Kind:     check.Append,
+				Start:    op.Start,
+				End:      op.End,
+				Outcome:  check.Answered,
+				Note:     "of an earlier round",
+				Msg:      row.Msg,
+				To:       []check.Place{p},
+				ToUID:    row.UID,
+				Validity: v.Validity,
+				Flags:    row.Flags,
+				Later:    op.Later || op.Outcome != check.Answered,
 			})
 		}
 		for msg, op := range created[p] {

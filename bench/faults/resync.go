@@ -101,9 +101,17 @@ func (w *worker) tryCatchUp(box string, rest bool) (*check.Op, error) {
 			now.rows[f.UID] = rowFromFetch(&f, box, false)
 		}
 	}
-	v := &check.View{Validity: sel.Validity, Next: sel.Next, Highest: sel.Highest, Rest: rest, KeptAt: sel.Highest, KeptNext: sel.Next}
+	v := &check.View{
+		Validity: sel.Validity,
+		Next:     sel.Next,
+		Highest:  sel.Highest,
+		Rest:     rest,
+		KeptAt:   sel.Highest,
+		KeptNext: sel.Next,
+	}
 	if sel.Exists > 0 {
-		if v.Rows, err = w.listSelected(box, false); err != nil {
+		v.Rows, err = w.listSelected(box, false)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -126,7 +126,8 @@ func (r *trial) runRounds(ctx context.Context) (err error) {
 	}
 	sctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	if r.c, err = l.Start(sctx); err != nil {
+	r.c, err = l.Start(sctx)
+	if err != nil {
 		return err
 	}
 	defer func() {
@@ -137,14 +138,23 @@ func (r *trial) runRounds(ctx context.Context) (err error) {
 	if err := r.onlyPossible(sctx); err != nil {
 		return err
 	}
-	if r.field, err = newField(r.c, r.rec); err != nil {
+	r.field, err = newField(r.c, r.rec)
+	if err != nil {
 		return err
 	}
 	r.field.resetWires()
 	r.load = &load{c: r.c, rec: r.rec, seed: r.o.Seed, think: r.o.Think, groups: map[string]uint32{}}
 	r.load.setNodes(r.c.Nodes)
-	r.field.serving, r.field.patience = r.load.setNodes, r.o.Heal*3/2
-	r.watch = &worker{load: r.load, name: "verifier", rng: rand.New(rand.NewPCG(r.o.Seed, 999)), rows: map[string][]check.Row{}, used: map[string]bool{}, kept: map[string]*replica{}}
+	r.field.serving = r.load.setNodes
+	r.field.patience = r.o.Heal * 3 / 2
+	r.watch = &worker{
+		load: r.load,
+		name: "verifier",
+		rng:  rand.New(rand.NewPCG(r.o.Seed, 999)),
+		rows: map[string][]check.Row{},
+		used: map[string]bool{},
+		kept: map[string]*replica{},
+	}
 	if err := r.createMailboxes(sctx); err != nil {
 		return err
 	}
@@ -339,7 +349,10 @@ func (r *trial) answersAgain(ctx context.Context) error {
 	for _, n := range r.c.Nodes {
 		for _, a := range r.c.Accounts {
 			r.watch.account = a
-			if err := r.c.Wait(ctx, func() (bool, error) { return r.watch.deliverTo(n, []string{a.Address}), r.restartExited() }); err != nil {
+			err := r.c.Wait(ctx, func() (bool, error) {
+				return r.watch.deliverTo(n, []string{a.Address}), r.restartExited()
+			})
+			if err != nil {
 				return fmt.Errorf("%s takes no mail for %s again: %w", n.Name, a.Address, err)
 			}
 		}
@@ -354,7 +367,9 @@ func (r *trial) sessionAt(n *lab.Node, a lab.Account) error {
 	if err != nil {
 		return fmt.Errorf("%s: %s: %w", n.Name, a.Address, err)
 	}
-	r.watch.node, r.watch.imap, r.watch.account = n, c, a
+	r.watch.node = n
+	r.watch.imap = c
+	r.watch.account = a
 	return nil
 }
 
@@ -405,7 +420,8 @@ func (r *trial) verify(ctx context.Context) ([]check.Violation, error) {
 	if err := r.c.Check(ctx); err != nil {
 		asked = append(asked, check.Violation{Rule: "check", At: r.rec.now(), Text: err.Error()})
 	}
-	if violations = mergeViolations(ctx, violations, asked); len(violations) == 0 {
+	violations = mergeViolations(ctx, violations, asked)
+	if len(violations) == 0 {
 		r.rec.compactHistory(last)
 	}
 	return violations, nil
@@ -427,10 +443,11 @@ func (r *trial) compareReplicas(ctx context.Context) error {
 	wctx, cancel := context.WithTimeout(ctx, settleTime)
 	defer cancel()
 	var last error
-	if err := r.c.Wait(wctx, func() (bool, error) {
+	err := r.c.Wait(wctx, func() (bool, error) {
 		last = r.c.Compare(wctx, r.c.Nodes[0])
 		return last == nil, nil
-	}); err != nil {
+	})
+	if err != nil {
 		return errors.Join(last, err)
 	}
 	return nil
@@ -519,13 +536,16 @@ func (r *trial) checkIdleCounts(ctx context.Context, rest []check.Op) (out []che
 			var node string
 			var count int
 			// A disconnected watcher will reconnect and get a fresh count.
-			if err := r.c.Wait(wctx, func() (bool, error) {
+			err := r.c.Wait(wctx, func() (bool, error) {
 				node, count = w.lastCount()
 				return node != "" && count == len(l.View.Rows), nil
-			}); err != nil {
+			})
+			if err != nil {
 				out = append(out, check.Violation{
-					Rule: "idle", Place: l.From, At: r.rec.now(),
-					Text: fmt.Sprintf("IDLE at %q was told of %d messages, there are %d", node, count, len(l.View.Rows)),
+					Rule:  "idle",
+					Place: l.From,
+					At:    r.rec.now(),
+					Text:  fmt.Sprintf("IDLE at %q was told of %d messages, there are %d", node, count, len(l.View.Rows)),
 				})
 			}
 		}

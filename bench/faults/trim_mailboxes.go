@@ -51,13 +51,19 @@ func (r *trial) expungeAll(box string, rows []check.Row) error {
 	for _, row := range rows {
 		op.Msg, op.From, op.UID = row.Msg, w.place(box), row.UID
 		s := op
-		s.Kind, s.Mode, s.Flags, s.End, s.Outcome = check.Store, check.Add, check.Deleted, marked, mark
+		s.Kind = check.Store
+		s.Mode = check.Add
+		s.Flags = check.Deleted
+		s.End = marked
+		s.Outcome = mark
 		w.rec.add(s)
 		if mark != check.Answered {
 			continue
 		}
 		e := op
-		e.Start, e.End, e.Outcome = marked, end, gone
+		e.Start = marked
+		e.End = end
+		e.Outcome = gone
 		w.rec.add(e)
 	}
 	return err

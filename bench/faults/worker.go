@@ -141,13 +141,16 @@ func (w *worker) dropSession() {
 		// The close error does not matter.
 		_ = w.imap.Close()
 	}
-	w.imap, w.node, w.uses = nil, nil, 0
+	w.imap = nil
+	w.node = nil
+	w.uses = 0
 }
 
 // ensureSession ensures that the worker has a session, and occasionally reconnects to a
 // random node. It returns false if it cannot connect.
 func (w *worker) ensureSession() bool {
-	if w.uses++; w.imap != nil && w.uses > 10 && w.rng.IntN(20) == 0 {
+	w.uses++
+	if w.imap != nil && w.uses > 10 && w.rng.IntN(20) == 0 {
 		w.dropSession()
 	}
 	return w.imap != nil || w.openSession(w.pickNode(w.rng))
@@ -237,7 +240,9 @@ func (w *worker) deliverTo(n *lab.Node, to []string) bool {
 		groups[w.groups[a]] = true
 	}
 	op, done := w.beginOp(check.Deliver)
-	op.Node, op.Msg, op.Later = n.Name, name, len(groups) > 1
+	op.Node = n.Name
+	op.Msg = name
+	op.Later = len(groups) > 1
 	lmtp := w.rng.IntN(3) == 0
 	addr := n.SMTP
 	if lmtp {
@@ -313,7 +318,8 @@ func (w *worker) listMailbox(box string, bodies, rest bool) (*check.Op, error) {
 	}
 	v := &check.View{Validity: sel.Validity, Next: sel.Next, Highest: sel.Highest, Rest: rest}
 	if sel.Exists > 0 {
-		if v.Rows, err = w.listSelected(box, bodies); err != nil {
+		v.Rows, err = w.listSelected(box, bodies)
+		if err != nil {
 			w.classifyFailure(err)
 			return nil, err
 		}
@@ -357,7 +363,8 @@ func rowFromFetch(f *client.Fetched, box string, bodies bool) check.Row {
 	case f.Data == nil:
 	case bodies:
 		var bad string
-		if r.Msg, bad = client.Judge(f.Data, box == "INBOX"); bad != "" {
+		r.Msg, bad = client.Judge(f.Data, box == "INBOX")
+		if bad != "" {
 			r.Bad = bad
 		}
 	default:
@@ -561,7 +568,8 @@ func (w *worker) expungeRow(box string, r check.Row) {
 	o = w.classifyFailure(err)
 	if o == check.Answered {
 		left, serr := w.imap.Search(fmt.Sprintf("UID %d", r.UID))
-		if err = serr; err != nil || len(left) > 0 {
+		err = serr
+		if err != nil || len(left) > 0 {
 			o = check.Unknown
 			w.classifyFailure(err)
 		}

@@ -15,7 +15,12 @@ const storesPerBurst = 3
 var storeVerbs = map[check.Mode]string{check.Set: "FLAGS", check.Add: "+FLAGS", check.Remove: "-FLAGS"}
 
 func (w *worker) buildAppend(box string) command {
-	op := check.Op{Kind: check.Append, Msg: w.rec.newMessageName(), To: []check.Place{w.place(box)}, Flags: w.randomFlags()}
+	op := check.Op{
+		Kind:  check.Append,
+		Msg:   w.rec.newMessageName(),
+		To:    []check.Place{w.place(box)},
+		Flags: w.randomFlags(),
+	}
 	raw := client.Octets(op.Msg, w.randomSize())
 	return command{fmt.Sprintf("APPEND %s (%s) {%d+}\r\n%s", box, op.Flags, len(raw), raw), op}
 }
@@ -34,7 +39,12 @@ func (w *worker) buildInvalid() command {
 
 // buildOn returns a command on one message of the selected mailbox.
 func (w *worker) buildOn(kind check.Kind, box string, r check.Row, verb, arguments string) command {
-	return command{fmt.Sprintf("UID %s %d%s", verb, r.UID, arguments), check.Op{Kind: kind, Msg: r.Msg, From: w.place(box), UID: r.UID}}
+	return command{fmt.Sprintf("UID %s %d%s", verb, r.UID, arguments), check.Op{
+		Kind: kind,
+		Msg:  r.Msg,
+		From: w.place(box),
+		UID:  r.UID,
+	}}
 }
 
 // buildStore returns a STORE; since is its UNCHANGEDSINCE, or 0.
@@ -44,7 +54,9 @@ func (w *worker) buildStore(box string, r check.Row, mode check.Mode, flags chec
 		condition = fmt.Sprintf(" (UNCHANGEDSINCE %d)", since)
 	}
 	c := w.buildOn(check.Store, box, r, "STORE", fmt.Sprintf("%s %s (%s)", condition, storeVerbs[mode], flags))
-	c.op.Mode, c.op.Flags, c.op.Since = mode, flags, since
+	c.op.Mode = mode
+	c.op.Flags = flags
+	c.op.Since = since
 	return c
 }
 
@@ -69,13 +81,14 @@ func (w *worker) mergeScripts(scripts [][]command, boxes ...string) (commands []
 	for len(scripts) > 0 {
 		i := w.rng.IntN(len(scripts))
 		commands = append(commands, scripts[i][0])
-		if scripts[i] = scripts[i][1:]; len(scripts[i]) == 0 {
+		scripts[i] = scripts[i][1:]
+		if len(scripts[i]) == 0 {
 			scripts = slices.Delete(scripts, i, i+1)
 		}
 		switch n := w.rng.IntN(10); {
 		case n == 0:
 			commands = append(commands, w.buildInvalid())
-		case n == 1 || len(scripts) == 0 && (n < 6 || len(commands) == 1):
+		case n == 1 || (len(scripts) == 0 && (n < 6 || len(commands) == 1)):
 			commands = append(commands, w.buildStatus(boxes[w.rng.IntN(len(boxes))]))
 		}
 	}
@@ -134,7 +147,8 @@ func (w *worker) buildMoveScript(r check.Row) []command {
 		c.op.To = []check.Place{w.place("Done")}
 		return c
 	}
-	mark, unmark := w.buildStore("Work", r, check.Add, check.Deleted, 0), w.buildStore("Work", r, check.Remove, check.Deleted, 0)
+	mark := w.buildStore("Work", r, check.Add, check.Deleted, 0)
+	unmark := w.buildStore("Work", r, check.Remove, check.Deleted, 0)
 	expunge := w.buildOn(check.Expunge, "Work", r, "EXPUNGE", "")
 	switch w.rng.IntN(6) {
 	case 0, 1:
@@ -144,7 +158,9 @@ func (w *worker) buildMoveScript(r check.Row) []command {
 		return slices.Insert(stores, w.rng.IntN(len(stores)+1), transfer(check.Copy, "COPY"))
 	case 4:
 		read := w.buildOn(check.Store, "Work", r, "FETCH", " BODY[HEADER.FIELDS (SUBJECT)]")
-		read.op.Mode, read.op.Flags, read.op.ByFetch = check.Add, check.Seen, true
+		read.op.Mode = check.Add
+		read.op.Flags = check.Seen
+		read.op.ByFetch = true
 		return []command{w.buildStore("Work", r, check.Remove, check.Seen, 0), read, transfer(check.Move, "MOVE")}
 	}
 	return [][]command{{mark, expunge}, {mark, unmark, expunge}, {expunge, mark}}[w.rng.IntN(3)]
@@ -165,14 +181,16 @@ func predictEffects(ops []check.Op, flags map[string]check.Flags) {
 			unsure[op.Msg] = unsure[op.Msg] || op.Outcome != check.Answered
 		case check.Copy, check.Move:
 			// An unknown COPY may take effect after later STOREs.
-			op.Flags, op.AnyFlags = flags[op.Msg], unsure[op.Msg] || op.Outcome == check.Unknown
+			op.Flags = flags[op.Msg]
+			op.AnyFlags = unsure[op.Msg] || op.Outcome == check.Unknown
 		case check.Expunge:
 			switch {
 			case op.Outcome != check.Answered:
 			case unsure[op.Msg]:
 				op.Outcome = check.Unknown
 			case flags[op.Msg]&check.Deleted == 0:
-				op.Outcome, op.Note = check.Refused, `not \Deleted`
+				op.Outcome = check.Refused
+				op.Note = `not \Deleted`
 			}
 		}
 	}
@@ -193,7 +211,8 @@ func (w *worker) readBehindWrites() {
 		if w.rng.IntN(3) == 0 {
 			read.text = "SELECT Flags (CONDSTORE)"
 		}
-		if b.send(read); writes == 0 || b.unsure {
+		b.send(read)
+		if writes == 0 || b.unsure {
 			break
 		}
 		if _, _, _, ok := writer.appendTo("Flags"); !ok {

@@ -24,8 +24,9 @@ type Certificate struct {
 // NewAuthority creates a certificate authority with its files in dir.
 func NewAuthority(dir string) (*Certificate, error) {
 	return writeCertificate(newFiles(dir), nil, &x509.Certificate{
-		Subject: pkix.Name{CommonName: "altmail test authority"},
-		IsCA:    true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+		Subject:  pkix.Name{CommonName: "altmail test authority"},
+		IsCA:     true,
+		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	})
 }
 
@@ -52,8 +53,9 @@ func newFiles(dir string) *Certificate {
 
 func newLeaf(name string, more ...string) *x509.Certificate {
 	leaf := &x509.Certificate{
-		Subject:  pkix.Name{CommonName: name},
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		Subject:     pkix.Name{CommonName: name},
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	for _, n := range append([]string{name}, more...) {
 		if ip := net.ParseIP(n); ip != nil {

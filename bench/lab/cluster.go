@@ -97,7 +97,8 @@ func (c *Cluster) runDemo(ctx context.Context, nodes int, flags ...string) error
 		return fmt.Errorf("altmail demo: %w\n%s", err, process.LastLines(c.demo.Log, 40))
 	}
 	for _, n := range c.Nodes {
-		if n.handle, err = os.FindProcess(n.PID); err != nil {
+		n.handle, err = os.FindProcess(n.PID)
+		if err != nil {
 			return errors.Join(err, c.Stop())
 		}
 	}
@@ -153,7 +154,9 @@ func (c *Cluster) StartNode(ctx context.Context, n *Node) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.handle, n.child, n.PID = p.Process, p, p.Pid
+	n.handle = p.Process
+	n.child = p
+	n.PID = p.Pid
 	return nil
 }
 
@@ -175,7 +178,8 @@ func (c *Cluster) Serve(ctx context.Context, n *Node) error {
 // The error is set when it could not be run or ended with a code other than 0
 // and 3.
 func (c *Cluster) CLI(ctx context.Context, n *Node, args ...string) (stdout string, code int, err error) {
-	if stdout, code, err = c.runCommand(ctx, n, nil, "", args); code == 3 {
+	stdout, code, err = c.runCommand(ctx, n, nil, "", args)
+	if code == 3 {
 		err = nil
 	}
 	return stdout, code, err
@@ -218,7 +222,9 @@ type Result struct {
 func (c *Cluster) Run(ctx context.Context, stdin string, args ...string) (Result, error) {
 	cmd := exec.CommandContext(ctx, c.Bin, args...)
 	var stdout, stderr strings.Builder
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &stdout, &stderr
+	cmd.Stdin = strings.NewReader(stdin)
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	err := cmd.Run()
 	_, exited := errors.AsType[*exec.ExitError](err)
 	if err != nil && !exited {
@@ -306,10 +312,13 @@ func (c *Cluster) Groups(ctx context.Context, at *Node) (map[uint32]*Node, error
 // Leader returns the node that leads a group, as a node sees it.
 func (c *Cluster) Leader(ctx context.Context, at *Node, group uint32) (*Node, error) {
 	leaders, err := c.Groups(ctx, at)
-	if err == nil && leaders[group] == nil {
-		err = fmt.Errorf("group %d has no leader", group)
+	if err != nil {
+		return leaders[group], err
 	}
-	return leaders[group], err
+	if leaders[group] == nil {
+		return leaders[group], fmt.Errorf("group %d has no leader", group)
+	}
+	return leaders[group], nil
 }
 
 // AccountGroup returns the mail group an account lives in.
@@ -333,10 +342,11 @@ func (c *Cluster) Compare(ctx context.Context, at *Node) error {
 	var out string
 	var code int
 	var err error
-	if werr := c.Wait(within, func() (bool, error) {
+	werr := c.Wait(within, func() (bool, error) {
 		out, code, err = c.CLI(ctx, at, "cluster", "compare", "--json")
 		return code != 69, nil // EX_UNAVAILABLE: no quorum or leader
-	}); werr != nil || err != nil {
+	})
+	if werr != nil || err != nil {
 		return errors.Join(err, werr)
 	}
 	if code != 0 {

@@ -98,7 +98,10 @@ func (c *Cluster) begin(ctx context.Context, l Launch) error {
 		}
 	}
 	for i := range max(l.Accounts, 1) {
-		a := Account{Address: fmt.Sprintf("user%d@altmail.example", i+1), Password: fmt.Sprintf("passwort-%d-%x", i+1, l.Seed)}
+		a := Account{
+			Address:  fmt.Sprintf("user%d@altmail.example", i+1),
+			Password: fmt.Sprintf("passwort-%d-%x", i+1, l.Seed),
+		}
 		if err := c.AddAccount(ctx, c.Nodes[i%len(c.Nodes)], a); err != nil {
 			return err
 		}
@@ -119,7 +122,8 @@ func (l Launch) StartBenchmark(ctx context.Context, flags ...string) (_ *Cluster
 	if err := os.MkdirAll(l.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	if l.CertFile, l.KeyFile, err = WriteSelfSigned(l.Dir); err != nil {
+	l.CertFile, l.KeyFile, err = WriteSelfSigned(l.Dir)
+	if err != nil {
 		return nil, err
 	}
 	c := &Cluster{Bin: l.Bin, Dir: l.Dir, Launch: l, benchmark: true}
@@ -135,14 +139,16 @@ func (l Launch) StartBenchmark(ctx context.Context, flags ...string) (_ *Cluster
 		return nil, err
 	}
 	for i := range l.Nodes {
-		n, addrs := c.newNode(nodeName(i)), free[each*i:]
+		n := c.newNode(nodeName(i))
+		addrs := free[each*i:]
 		if _, err := os.Stat(n.Config); err == nil {
 			if _, err := c.startRelay(n, i, ""); err != nil {
 				return nil, err
 			}
 			continue
 		}
-		if n.advertise, err = c.startRelay(n, i, addrs[1]); err != nil {
+		n.advertise, err = c.startRelay(n, i, addrs[1])
+		if err != nil {
 			return nil, err
 		}
 		if err := c.writeConfig(n, addrs[1:], fmt.Sprintf("[admin]\nhttp = %q\n", addrs[0])); err != nil {
@@ -156,7 +162,8 @@ func (l Launch) StartBenchmark(ctx context.Context, flags ...string) (_ *Cluster
 
 // AddAccount makes a mail account, and its domain if that is not the first account's.
 func (c *Cluster) AddAccount(ctx context.Context, at *Node, a Account) error {
-	if _, domain, _ := strings.Cut(a.Address, "@"); c.Account.Address != "" && !strings.HasSuffix(c.Account.Address, "@"+domain) {
+	_, domain, _ := strings.Cut(a.Address, "@")
+	if c.Account.Address != "" && !strings.HasSuffix(c.Account.Address, "@"+domain) {
 		if _, _, err := c.CLI(ctx, at, "domain", "add", domain); err != nil {
 			return err
 		}
@@ -229,8 +236,10 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (n *Nod
 	}
 	var addrs []string
 	if c.Net != nil {
-		if n.Host = host; host == nil {
-			if n.Host, err = c.Net.AddHost(name); err != nil {
+		n.Host = host
+		if host == nil {
+			n.Host, err = c.Net.AddHost(name)
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -246,13 +255,21 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (n *Nod
 	} else if addrs, err = ports.Free(len(listeners) + 2); err != nil {
 		return nil, err
 	} else if l.POP3AndWeb {
-		n.POP3, n.Web = addrs[len(listeners)], addrs[len(listeners)+1]
+		n.POP3 = addrs[len(listeners)]
+		n.Web = addrs[len(listeners)+1]
 		tables += fmt.Sprintf("[pop3]\nlisten = [%q]\n[web]\nlisten = [%q]\n", n.POP3, n.Web)
 	}
-	if err = c.writeConfig(n, addrs, tables); err == nil && l.Disks {
-		n.Disk, err = disk.Mount(ctx, n.path("disk"), n.DataDir, disk.Options{Rules: l.DiskRules, Seed: l.Seed, Log: l.Log})
+	err = c.writeConfig(n, addrs, tables)
+	if err != nil {
+		return n, err
 	}
-	return n, err
+	if l.Disks {
+		n.Disk, err = disk.Mount(ctx, n.path("disk"), n.DataDir, disk.Options{Rules: l.DiskRules, Seed: l.Seed, Log: l.Log})
+		if err != nil {
+			return n, err
+		}
+	}
+	return n, nil
 }
 
 // Join makes a node a member with a token from another and serves it.

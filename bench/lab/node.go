@@ -149,7 +149,7 @@ func (n *Node) Log(lines int) string {
 	}
 	all := strings.Split(strings.TrimRight(string(b), "\n"), "\n")
 	all = slices.DeleteFunc(all, func(l string) bool {
-		return strings.Contains(l, `msg="mail delivered"`) || strings.Contains(l, "level=INFO") && strings.Contains(l, " remote=")
+		return strings.Contains(l, `msg="mail delivered"`) || (strings.Contains(l, "level=INFO") && strings.Contains(l, " remote="))
 	})
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }

@@ -14,13 +14,16 @@ const clockPath = "/faults/clock"
 
 // AskSocket sends one request to the node's admin socket and returns its status.
 func (n *Node) AskSocket(ctx context.Context, method, target string) (int, error) {
-	c := http.Client{Transport: &http.Transport{
-		DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			var d net.Dialer
-			return d.DialContext(ctx, "unix", n.Socket)
+	c := http.Client{
+		Transport: &http.Transport{
+			DisableKeepAlives: true,
+			DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+				var d net.Dialer
+				return d.DialContext(ctx, "unix", n.Socket)
+			},
 		},
-	}, Timeout: 10 * time.Second}
+		Timeout: 10 * time.Second,
+	}
 	req, err := http.NewRequestWithContext(ctx, method, "http://node"+target, nil)
 	if err != nil {
 		return 0, err

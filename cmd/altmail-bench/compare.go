@@ -105,11 +105,21 @@ func (c *benchCompareCmd) Run(e *env) error {
 // open begins or continues a comparison.
 func (c *benchCompareCmd) open(e *env) (*peers.Comparison, string, error) {
 	o := peers.Options{
-		Peers: c.Peers, Works: c.Works, Rounds: c.Rounds, Duration: c.Duration, Messages: c.Messages, Idle: c.Idle,
-		Repeat: 5, Seed: c.Seed, Full: c.Full, Baseline: "dovecot-sdbox-zstd", Scratch: c.Scratch,
-		RTT: c.RTT, ClientRTT: c.ClientRTT,
-		Command:  commandLine(os.Args[1:]),
-		Progress: progressLine(e),
+		Peers:     c.Peers,
+		Works:     c.Works,
+		Rounds:    c.Rounds,
+		Duration:  c.Duration,
+		Messages:  c.Messages,
+		Idle:      c.Idle,
+		Repeat:    5,
+		Seed:      c.Seed,
+		Full:      c.Full,
+		Baseline:  "dovecot-sdbox-zstd",
+		Scratch:   c.Scratch,
+		RTT:       c.RTT,
+		ClientRTT: c.ClientRTT,
+		Command:   commandLine(os.Args[1:]),
+		Progress:  progressLine(e),
 		Log: func(s string) {
 			clearLine(e)
 			fmt.Fprintln(e.stderr, s)

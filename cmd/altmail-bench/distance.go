@@ -30,9 +30,16 @@ func (c *benchDistanceCmd) Run(e *env) error {
 		return err
 	}
 	r, err := distance.Run(e.ctx, distance.Options{
-		Altmail: bin, Parts: c.Parts, Rounds: c.Rounds, Quick: c.Quick,
-		RTT: c.RTT, ClientRTT: c.ClientRTT, Cities: c.Cities, Settle: c.Settle,
-		Command: commandLine(os.Args[1:]), Log: e.stderr,
+		Altmail:   bin,
+		Parts:     c.Parts,
+		Rounds:    c.Rounds,
+		Quick:     c.Quick,
+		RTT:       c.RTT,
+		ClientRTT: c.ClientRTT,
+		Cities:    c.Cities,
+		Settle:    c.Settle,
+		Command:   commandLine(os.Args[1:]),
+		Log:       e.stderr,
 	})
 	if errors.Is(err, load.ErrTarget) {
 		return exit.With(exit.Usage, err)

@@ -52,23 +52,36 @@ func (c *benchFaultsCmd) Run(e *env) error {
 	}
 	dir := c.Dir
 	if dir == "" {
-		if dir, err = os.MkdirTemp("", "altmail-faults-"); err != nil {
+		dir, err = os.MkdirTemp("", "altmail-faults-")
+		if err != nil {
 			return err
 		}
 	}
 	fmt.Fprintf(e.stderr, "seed %d\n", c.Seed)
 	res, err := faults.Run(e.ctx, faults.Options{
-		Bin: bin, Dir: dir, Seed: c.Seed, Duration: c.Duration, Round: c.Round, Nodes: c.Nodes, Accounts: c.Accounts, Think: c.Think,
-		Faults: c.Faults, Nordic: c.Nordic, Plain: c.Plain, NoDisks: c.NoDisks, Progress: e.stderr,
-		Log: slog.New(slog.NewTextHandler(e.stderr, nil)),
+		Bin:      bin,
+		Dir:      dir,
+		Seed:     c.Seed,
+		Duration: c.Duration,
+		Round:    c.Round,
+		Nodes:    c.Nodes,
+		Accounts: c.Accounts,
+		Think:    c.Think,
+		Faults:   c.Faults,
+		Nordic:   c.Nordic,
+		Plain:    c.Plain,
+		NoDisks:  c.NoDisks,
+		Progress: e.stderr,
+		Log:      slog.New(slog.NewTextHandler(e.stderr, nil)),
 	})
 	if err == nil && res.Held() && c.Dir == "" {
 		err = os.RemoveAll(dir)
 	}
-	if perr := c.print(e.stdout, res); err == nil {
-		err = perr
-	}
+	perr := c.print(e.stdout, res)
 	if err != nil {
+		return fmt.Errorf("seed %d, in %s: %w", c.Seed, dir, err)
+	}
+	if err := perr; err != nil {
 		return fmt.Errorf("seed %d, in %s: %w", c.Seed, dir, err)
 	}
 	if !res.Held() {

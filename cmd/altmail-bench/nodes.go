@@ -41,7 +41,14 @@ func fillInbox(ctx context.Context, e *env, t *load.Target, m mail, account, n i
 	if n == 0 {
 		return nil
 	}
-	r, err := load.Fill(ctx, t, load.FillOptions{Count: n, Source: m, Account: account, Connections: 8, Append: len(t.Delivery.Addrs) == 0, Progress: progressLine(e)})
+	r, err := load.Fill(ctx, t, load.FillOptions{
+		Count:       n,
+		Source:      m,
+		Account:     account,
+		Connections: 8,
+		Append:      len(t.Delivery.Addrs) == 0,
+		Progress:    progressLine(e),
+	})
 	if err != nil {
 		return err
 	}
@@ -60,9 +67,11 @@ func (b *benchTarget) startDemo(e *env, tls load.TLSMode) (*load.Target, func(),
 	if err != nil {
 		return nil, nil, err
 	}
-	dir, remove := b.DemoDir, func() error { return nil }
+	dir := b.DemoDir
+	remove := func() error { return nil }
 	if dir == "" {
-		if dir, err = os.MkdirTemp("", "altmail-bench-"); err != nil {
+		dir, err = os.MkdirTemp("", "altmail-bench-")
+		if err != nil {
 			return nil, nil, err
 		}
 		remove = func() error { return os.RemoveAll(dir) }
@@ -85,7 +94,12 @@ func (b *benchTarget) startDemo(e *env, tls load.TLSMode) (*load.Target, func(),
 }
 
 func (b *benchTarget) demoTarget(ctx context.Context, d *demoNodes, tls load.TLSMode) (*load.Target, error) {
-	t := &load.Target{Name: b.Name, Delivery: load.Delivery{Proto: load.LMTP}, IMAP: load.IMAP{TLS: tls}, InsecureTLS: true}
+	t := &load.Target{
+		Name:        b.Name,
+		Delivery:    load.Delivery{Proto: load.LMTP},
+		IMAP:        load.IMAP{TLS: tls},
+		InsecureTLS: true,
+	}
 	if t.Name == "" {
 		t.Name = fmt.Sprintf("altmail-%d", b.Nodes)
 	}
@@ -114,7 +128,10 @@ func (d *demoNodes) benchAccounts(ctx context.Context, n int) ([]load.Account, e
 	for i := range out {
 		out[i] = load.Account{Address: benchAddress(i), Password: password}
 		if _, err := a.ShowAccount(ctx, &adminpb.ShowAccountRequest{Address: out[i].Address}); err == nil {
-			_, err = a.SetPassword(ctx, &adminpb.SetPasswordRequest{Address: out[i].Address, Password: []byte(password)})
+			_, err = a.SetPassword(ctx, &adminpb.SetPasswordRequest{
+				Address:  out[i].Address,
+				Password: []byte(password),
+			})
 			if err != nil {
 				return nil, err
 			}

@@ -40,7 +40,9 @@ func (c *benchRelayCmd) Run(e *env) (err error) {
 		if err != nil {
 			return err
 		}
-		return c.runWithServer(e, "altmail-3", closed[0], func(t *load.Target, dir string) error { return c.measureDeadQueue(e, t, dir, mail) })
+		return c.runWithServer(e, "altmail-3", closed[0], func(t *load.Target, dir string) error {
+			return c.measureDeadQueue(e, t, dir, mail)
+		})
 	}
 	sink, err := load.NewSink()
 	if err != nil {
@@ -78,7 +80,8 @@ func (c *benchRelayCmd) runWithServer(e *env, name, smarthost string, work func(
 // withPeer runs work against a new server in a temporary directory.
 func (f binFlag) withPeer(e *env, name string, cfg peers.Config, work func(p peers.Peer, t *load.Target, dir string) error) (err error) {
 	if strings.HasPrefix(name, "altmail") {
-		if cfg.Altmail, err = f.program(); err != nil {
+		cfg.Altmail, err = f.program()
+		if err != nil {
 			return err
 		}
 	}
@@ -113,7 +116,8 @@ func (c *benchRelayCmd) measureDeadQueue(e *env, t *load.Target, dir string, mai
 			}
 		}
 		// The first sample is subtracted from the second.
-		entries, percent := int64(0), make([]float64, len(pids))
+		entries := int64(0)
+		percent := make([]float64, len(pids))
 		for i, sign := range []int64{-1, 1} {
 			select {
 			case <-e.ctx.Done():

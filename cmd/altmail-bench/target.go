@@ -48,7 +48,14 @@ type benchRun struct {
 }
 
 func (r benchRun) options(e *env) load.Options {
-	o := load.Options{Connections: r.Connections, Duration: r.Duration, Count: r.Count, Warmup: r.Warmup, Rate: r.Rate, Progress: progressLine(e)}
+	o := load.Options{
+		Connections: r.Connections,
+		Duration:    r.Duration,
+		Count:       r.Count,
+		Warmup:      r.Warmup,
+		Rate:        r.Rate,
+		Progress:    progressLine(e),
+	}
 	if r.Count > 0 && r.Duration == 10*time.Second {
 		o.Duration = 0
 	}
@@ -115,12 +122,15 @@ func (b *benchTarget) locateServers(e *env, tls load.TLSMode) (t *load.Target, s
 		return b.startDemo(e, tls)
 	}
 	t = &load.Target{
-		Name:     b.Name,
-		Delivery: load.Delivery{Proto: load.SMTP, Addrs: b.SMTP, TLS: load.TLSMode(b.SMTPTLS)},
-		IMAP:     load.IMAP{Addrs: b.IMAP, TLS: tls}, DataDirs: b.DataDir, InsecureTLS: b.Insecure,
+		Name:        b.Name,
+		Delivery:    load.Delivery{Proto: load.SMTP, Addrs: b.SMTP, TLS: load.TLSMode(b.SMTPTLS)},
+		IMAP:        load.IMAP{Addrs: b.IMAP, TLS: tls},
+		DataDirs:    b.DataDir,
+		InsecureTLS: b.Insecure,
 	}
 	if len(b.LMTP) > 0 {
-		t.Delivery.Proto, t.Delivery.Addrs = load.LMTP, b.LMTP
+		t.Delivery.Proto = load.LMTP
+		t.Delivery.Addrs = b.LMTP
 	}
 	if len(t.Delivery.Addrs)+len(t.IMAP.Addrs) == 0 {
 		return nil, nil, exit.Errorf(exit.Usage, "nothing to measure: give --smtp or --lmtp, --imap and --accounts, or --demo")
@@ -131,7 +141,8 @@ func (b *benchTarget) locateServers(e *env, tls load.TLSMode) (t *load.Target, s
 	if t.Name == "" {
 		t.Name = append(append([]string{}, t.Delivery.Addrs...), t.IMAP.Addrs...)[0]
 	}
-	if t.Accounts, err = readAccounts(b.Accounts); err != nil {
+	t.Accounts, err = readAccounts(b.Accounts)
+	if err != nil {
 		return nil, nil, err
 	}
 	if len(b.PID) > 0 {

@@ -19,7 +19,12 @@ type benchDeliverCmd struct {
 
 func (c *benchDeliverCmd) Run(e *env) error {
 	return c.runWithMail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
-		r, err := load.Deliver(ctx, t, load.DeliverOptions{Options: c.options(e), Source: m, From: c.From, BDAT: c.BDAT})
+		r, err := load.Deliver(ctx, t, load.DeliverOptions{
+			Options: c.options(e),
+			Source:  m,
+			From:    c.From,
+			BDAT:    c.BDAT,
+		})
 		return singleResult(r), err
 	})
 }
@@ -61,7 +66,12 @@ func (c *benchStoreCmd) Run(e *env) error {
 				return nil, err
 			}
 		}
-		r, err := load.Store(ctx, t, load.StoreOptions{Options: c.options(e), Mailbox: c.Mailbox, SameAccount: c.SameAccount, Silent: c.Silent})
+		r, err := load.Store(ctx, t, load.StoreOptions{
+			Options:     c.options(e),
+			Mailbox:     c.Mailbox,
+			SameAccount: c.SameAccount,
+			Silent:      c.Silent,
+		})
 		return singleResult(r), err
 	})
 }
@@ -87,8 +97,15 @@ func (c *benchIMAPCmd) Run(e *env) error {
 			return nil, err
 		}
 		return load.Read(ctx, t, load.ReadOptions{
-			Mailbox: c.Mailbox, Node: c.Node, Repeat: c.Repeat, Connections: c.Readers, Random: c.Random,
-			Works: c.Works, Word: c.Word, Timeout: c.Timeout, Progress: progressLine(e),
+			Mailbox:     c.Mailbox,
+			Node:        c.Node,
+			Repeat:      c.Repeat,
+			Connections: c.Readers,
+			Random:      c.Random,
+			Works:       c.Works,
+			Word:        c.Word,
+			Timeout:     c.Timeout,
+			Progress:    progressLine(e),
 		})
 	})
 }
@@ -110,7 +127,11 @@ type benchIdleCmd struct {
 func (c *benchIdleCmd) Run(e *env) error {
 	if c.Memory > 0 {
 		return c.runWorkload(e, c.JSON, load.TLSImplicit, func(ctx context.Context, t *load.Target) ([]*load.Result, error) {
-			r, err := load.IdleMemory(ctx, t, load.IdleMemoryOptions{Connections: c.Memory, Settle: c.Settle, Progress: progressLine(e)})
+			r, err := load.IdleMemory(ctx, t, load.IdleMemoryOptions{
+				Connections: c.Memory,
+				Settle:      c.Settle,
+				Progress:    progressLine(e),
+			})
 			return singleResult(r), err
 		})
 	}
@@ -127,7 +148,13 @@ func (c *benchIdleCmd) Run(e *env) error {
 		if node == -1 {
 			node = len(t.IMAP.Addrs) - 1
 		}
-		r, err := load.Idle(ctx, t, load.IdleOptions{Options: c.options(e), Source: m, DeliverNode: c.DeliverNode, IMAPNode: node, Timeout: c.Timeout})
+		r, err := load.Idle(ctx, t, load.IdleOptions{
+			Options:     c.options(e),
+			Source:      m,
+			DeliverNode: c.DeliverNode,
+			IMAPNode:    node,
+			Timeout:     c.Timeout,
+		})
 		return singleResult(r), err
 	})
 }
@@ -170,7 +197,12 @@ func (c *benchFailoverCmd) Run(e *env) error {
 			t.Nodes = &shellNodes{pids: c.NodePID, restart: c.Restart}
 		}
 		r, err := load.Failover(ctx, t, load.FailoverOptions{
-			Kills: c.Kills, Source: m, Probes: c.Probes, Timeout: c.Timeout, Pause: c.Pause, Progress: progressLine(e),
+			Kills:    c.Kills,
+			Source:   m,
+			Probes:   c.Probes,
+			Timeout:  c.Timeout,
+			Pause:    c.Pause,
+			Progress: progressLine(e),
 		})
 		return singleResult(r), err
 	})

@@ -76,8 +76,15 @@ func (c *accountAddCmd) Run(e *env) error {
 		return err
 	}
 	r, err := a.AddAccount(e.ctx, &adminpb.AddAccountRequest{
-		Address: c.Address, Password: pw, Verifier: verifier, QuotaBytes: countQuotaBytes(c.Quota), QuotaMessages: c.QuotaMessages,
-		Invite: c.Invite, Plan: c.Plan, Customer: c.Customer, PaidUntil: c.PaidUntil,
+		Address:       c.Address,
+		Password:      pw,
+		Verifier:      verifier,
+		QuotaBytes:    countQuotaBytes(c.Quota),
+		QuotaMessages: c.QuotaMessages,
+		Invite:        c.Invite,
+		Plan:          c.Plan,
+		Customer:      c.Customer,
+		PaidUntil:     c.PaidUntil,
 	})
 	if err != nil {
 		return err
@@ -104,7 +111,9 @@ func (c *accountListCmd) Run(e *env, a adminClient) error {
 	var rows [][]string
 	imported := 0
 	head := []string{"ADDRESSES", "STATUS", "GROUP", "MESSAGES", "SIZE", "QUOTA", "ID"}
-	hasTerms := slices.ContainsFunc(all.Accounts, func(a *adminpb.Account) bool { return a.Plan+a.PaidUntil+a.Customer != "" })
+	hasTerms := slices.ContainsFunc(all.Accounts, func(a *adminpb.Account) bool {
+		return a.Plan+a.PaidUntil+a.Customer != ""
+	})
 	if hasTerms {
 		head = append(head, "PLAN", "PAID-UNTIL", "CUSTOMER")
 	}
@@ -129,10 +138,16 @@ func (c *accountListCmd) Run(e *env, a adminClient) error {
 	}
 	slices.SortFunc(rows, slices.Compare)
 	err = printTable(e.stdout, head, rows)
-	if err == nil && imported > 0 {
-		_, err = fmt.Fprintf(e.stdout, "\nImported password hashes: %d. SCRAM is not offered while an active account has one; a login or altmail account passwd replaces it.\n", imported)
+	if err != nil {
+		return err
 	}
-	return err
+	if imported > 0 {
+		_, err = fmt.Fprintf(e.stdout, "\nImported password hashes: %d. SCRAM is not offered while an active account has one; a login or altmail account passwd replaces it.\n", imported)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 type accountShowCmd struct {
@@ -171,7 +186,8 @@ func (c *accountPasswdCmd) Run(e *env) error {
 	// SetPassword reports any problem with the address.
 	if shown, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address}); err == nil {
 		if shown.Locked {
-			if former, err = readSecret(e, c.FormerFile, "Former password or recovery code: "); err != nil || len(former) == 0 {
+			former, err = readSecret(e, c.FormerFile, "Former password or recovery code: ")
+			if err != nil || len(former) == 0 {
 				return lockedOut(c.Address)
 			}
 		} else if c.FormerFile != "" {
@@ -199,7 +215,11 @@ type accountQuotaCmd struct {
 }
 
 func (c *accountQuotaCmd) Run(e *env, a adminClient) error {
-	r, err := a.SetQuota(e.ctx, &adminpb.SetQuotaRequest{Address: c.Address, QuotaBytes: new(uint64(c.Bytes)), QuotaMessages: c.Messages})
+	r, err := a.SetQuota(e.ctx, &adminpb.SetQuotaRequest{
+		Address:       c.Address,
+		QuotaBytes:    new(uint64(c.Bytes)),
+		QuotaMessages: c.Messages,
+	})
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}

@@ -21,7 +21,8 @@ func (c *accountResetCmd) Run(e *env, a adminClient) error {
 	if err != nil {
 		return err
 	}
-	if printNotes(e, r.Notes); c.JSON {
+	printNotes(e, r.Notes)
+	if c.JSON {
 		return printJSON(e.stdout, r)
 	}
 	if r.Link != "" {

@@ -52,13 +52,14 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 	x := &export{e: e, bar: newProgress(e, "exported")}
 	err = x.writeAccount(c, a.ExportAccount, tmp)
 	x.bar.bar.end()
-	if err == nil {
-		err = syncTree(tmp) // the user may close the account next
-	}
-	if err == nil {
-		err = os.Rename(tmp, c.To)
-	}
 	if err != nil {
+		return errors.Join(err, os.RemoveAll(tmp))
+	}
+	err = syncTree(tmp) // the user may close the account next
+	if err != nil {
+		return errors.Join(err, os.RemoveAll(tmp))
+	}
+	if err := os.Rename(tmp, c.To); err != nil {
 		return errors.Join(err, os.RemoveAll(tmp))
 	}
 	if err := disk.SyncDir(disk.Private, filepath.Dir(c.To)); err != nil {
@@ -110,12 +111,14 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 	x.dir = dir
 	complete := false
 	for st.Receive() {
-		if complete, err = x.takePart(st.Msg()); err != nil {
+		complete, err = x.takePart(st.Msg())
+		if err != nil {
 			break
 		}
 	}
 	if err == nil {
-		if err = st.Err(); err == nil && !complete {
+		err = st.Err()
+		if err == nil && !complete {
 			err = errors.New("the node ended the export early; run the command again")
 		}
 	}
@@ -142,10 +145,15 @@ func (x *export) createFile(name string) (err error) {
 		x.bar.printNote("no node has the bodies of some deleted messages; missing.json counts them")
 	}
 	path := filepath.Join(x.dir, name)
-	if err = errors.Join(x.closeFile(), os.MkdirAll(filepath.Dir(path), 0o700)); err == nil {
-		x.file, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	err = errors.Join(x.closeFile(), os.MkdirAll(filepath.Dir(path), 0o700))
+	if err != nil {
+		return err
 	}
-	return err
+	x.file, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	return nil
 }
 
 // takePart takes one part of the stream; complete is true for the last.
@@ -154,7 +162,11 @@ func (x *export) takePart(r *adminpb.ExportAccountResponse) (complete bool, err 
 	case *adminpb.ExportAccountResponse_Mailbox_:
 		m := p.Mailbox
 		x.box = migrate.Mailbox{
-			Name: m.Name, UIDValidity: m.UidValidity, UIDNext: m.UidNext, SpecialUse: mailstore.SpecialUse(m.SpecialUse), Messages: int(m.Messages),
+			Name:        m.Name,
+			UIDValidity: m.UidValidity,
+			UIDNext:     m.UidNext,
+			SpecialUse:  mailstore.SpecialUse(m.SpecialUse),
+			Messages:    int(m.Messages),
 		}
 		x.mailboxes++
 		x.total += int(m.Messages)
@@ -170,8 +182,12 @@ func (x *export) takePart(r *adminpb.ExportAccountResponse) (complete bool, err 
 	case *adminpb.ExportAccountResponse_Message_:
 		m := p.Message
 		x.msg = &migrate.Message{
-			UID: m.Uid, UIDL: m.Uidl, Flags: mailstore.Flags(m.Flags), Keywords: m.Keywords,
-			Date: time.Unix(m.Date, 0).In(time.FixedZone("", int(m.Zone)*60)), Raw: make([]byte, 0, m.Size),
+			UID:      m.Uid,
+			UIDL:     m.Uidl,
+			Flags:    mailstore.Flags(m.Flags),
+			Keywords: m.Keywords,
+			Date:     time.Unix(m.Date, 0).In(time.FixedZone("", int(m.Zone)*60)),
+			Raw:      make([]byte, 0, m.Size),
 		}
 		x.missing = int(m.Size)
 		if x.missing == 0 {
@@ -182,11 +198,16 @@ func (x *export) takePart(r *adminpb.ExportAccountResponse) (complete bool, err 
 			return false, errors.New("the export is garbled")
 		}
 		x.msg.Raw = append(x.msg.Raw, p.Octets...)
-		if x.missing -= len(p.Octets); x.missing == 0 {
+		x.missing -= len(p.Octets)
+		if x.missing == 0 {
 			return false, x.writeMessage()
 		}
 	case *adminpb.ExportAccountResponse_Script:
-		x.scripts = append(x.scripts, mailstore.Script{Name: p.Script.Name, Active: p.Script.Active, Text: p.Script.Text})
+		x.scripts = append(x.scripts, mailstore.Script{
+			Name:   p.Script.Name,
+			Active: p.Script.Active,
+			Text:   p.Script.Text,
+		})
 	case *adminpb.ExportAccountResponse_File:
 		return false, x.createFile(p.File)
 	case *adminpb.ExportAccountResponse_FileBytes:
@@ -220,11 +241,22 @@ func (x *export) writeMessage() error {
 	}
 	x.messages++
 	x.bytes += int64(len(m.Raw))
-	x.bar.show(migrate.Progress{Mailbox: x.box.Name, Done: x.messages, Total: x.total, Stored: x.messages, Bytes: x.bytes})
+	x.bar.show(migrate.Progress{
+		Mailbox: x.box.Name,
+		Done:    x.messages,
+		Total:   x.total,
+		Stored:  x.messages,
+		Bytes:   x.bytes,
+	})
 	sum := sha256.Sum256(m.Raw)
 	return x.manifest.writeLine(manifestLine{
-		Type: "message", Mailbox: x.box.Name, UID: m.UID, Flags: flagNames(m), Date: m.Date.UTC().Format(time.RFC3339),
-		Size: len(m.Raw), SHA256: hex.EncodeToString(sum[:]),
+		Type:    "message",
+		Mailbox: x.box.Name,
+		UID:     m.UID,
+		Flags:   flagNames(m),
+		Date:    m.Date.UTC().Format(time.RFC3339),
+		Size:    len(m.Raw),
+		SHA256:  hex.EncodeToString(sum[:]),
 	})
 }
 
@@ -267,7 +299,8 @@ type manifest struct {
 }
 
 func (m *manifest) create(path string) (err error) {
-	if m.f, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
+	m.f, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
 		return err
 	}
 	m.w = bufio.NewWriter(m.f)

@@ -83,8 +83,10 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 	}
 	defer clear(login.Password)
 	var listed []migrate.ListedUIDL
-	if login.Address = c.POP3; c.POP3 != "" {
-		if listed, err = remote.ListPOP3(e.ctx, login); err != nil {
+	login.Address = c.POP3
+	if c.POP3 != "" {
+		listed, err = remote.ListPOP3(e.ctx, login)
+		if err != nil {
 			return fmt.Errorf("--pop3: %w", explainDialError(err))
 		}
 	}
@@ -94,13 +96,26 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 	}
 	bar := newProgress(e, "imported")
 	o := migrate.Options{
-		Progress: bar.show, Found: func(f migrate.Finding) { bar.printNote("%s", f) }, Patience: 2 * time.Minute,
-		Follow: c.Follow, Check: c.Check, Include: c.Include, Exclude: c.Exclude, AcceptRisk: c.AcceptRisk, KeepUIDLs: true, POP3: listed,
+		Progress:   bar.show,
+		Found:      func(f migrate.Finding) { bar.printNote("%s", f) },
+		Patience:   2 * time.Minute,
+		Follow:     c.Follow,
+		Check:      c.Check,
+		Include:    c.Include,
+		Exclude:    c.Exclude,
+		AcceptRisk: c.AcceptRisk,
+		KeepUIDLs:  true,
+		POP3:       listed,
 	}
 	if c.Check {
 		bar.verb, o.Found = "compared", nil
 	}
-	report, err := migrate.Run(e.ctx, src, &migrate.AccountSink{Admin: a, Address: c.Address, Source: src.ID(), AcceptRisk: c.AcceptRisk}, o)
+	report, err := migrate.Run(e.ctx, src, &migrate.AccountSink{
+		Admin:      a,
+		Address:    c.Address,
+		Source:     src.ID(),
+		AcceptRisk: c.AcceptRisk,
+	}, o)
 	bar.bar.end()
 	if err == nil {
 		err = c.importScripts(e, a, report)
@@ -109,9 +124,13 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 		fmt.Fprintln(e.stderr, "altmail: closing the source:", cerr)
 	}
 	if err != nil {
-		report.Findings = append(report.Findings, migrate.Finding{Kind: migrate.Missing, Reason: "the run did not finish: " + err.Error()})
+		report.Findings = append(report.Findings, migrate.Finding{
+			Kind:   migrate.Missing,
+			Reason: "the run did not finish: " + err.Error(),
+		})
 	}
-	switch err = errors.Join(err, c.printReport(e.stdout, report), c.writeManifest(report)); {
+	err = errors.Join(err, c.printReport(e.stdout, report), c.writeManifest(report))
+	switch {
 	case errors.Is(err, context.Canceled):
 		return exit.Errorf(exit.TryAgain, "interrupted; run the same command again to continue")
 	case errors.Is(err, migrate.ErrUnreachable):
@@ -151,7 +170,8 @@ func (c *accountImportCmd) printReport(out io.Writer, r *migrate.Report) error {
 	fmt.Fprintln(w)
 	shown := map[migrate.Kind]int{}
 	for _, f := range r.Findings {
-		if shown[f.Kind]++; shown[f.Kind] <= maxCheckLines {
+		shown[f.Kind]++
+		if shown[f.Kind] <= maxCheckLines {
 			fmt.Fprintln(w, f)
 		} else if shown[f.Kind] == maxCheckLines+1 {
 			fmt.Fprintf(w, "%s: %d more; --manifest lists them all\n", f.Kind, r.Count(f.Kind)-maxCheckLines)
@@ -267,7 +287,7 @@ func isLoopback(address string) bool {
 		return false
 	}
 	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
+	return host == "localhost" || (ip != nil && ip.IsLoopback())
 }
 
 // openSecret opens a file with secrets. Other users must not be able to read it.
@@ -277,12 +297,16 @@ func openSecret(path string) (*os.File, error) {
 		return nil, exit.With(exit.Data, err)
 	}
 	st, err := f.Stat()
-	if err == nil && st.Mode().Perm()&0o077 != 0 {
-		err = exit.Errorf(exit.NotAllowed, "%s holds passwords and others may read it: chmod 600 it", path)
-	}
 	if err != nil {
 		f.Close()
 		return nil, err
+	}
+	if st.Mode().Perm()&0o077 != 0 {
+		err = exit.Errorf(exit.NotAllowed, "%s holds passwords and others may read it: chmod 600 it", path)
+		if err != nil {
+			f.Close()
+			return nil, err
+		}
 	}
 	return f, nil
 }

@@ -141,7 +141,8 @@ func (c *accountImportPasswdCmd) parseLine(n int, text string) (*passwdLine, err
 	var err error
 	u.check, err = passwd.ParseDovecot(field, c.Scheme)
 	if errors.Is(err, passwd.ErrCleartext) && slices.Contains(c.AcceptRisk, riskPlain) {
-		if u.clear, ok = passwd.Cleartext(field, c.Scheme); ok {
+		u.clear, ok = passwd.Cleartext(field, c.Scheme)
+		if ok {
 			err = passwd.Usable(u.clear)
 		}
 	}
@@ -155,7 +156,11 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminClient, u *passwdLine
 		verifier = u.check.Encode()
 	}
 	r, err := a.AddAccount(e.ctx, &adminpb.AddAccountRequest{
-		Address: u.address, Password: u.clear, Verifier: verifier, QuotaBytes: countQuotaBytes(c.Quota), Imported: !slices.Contains(c.AcceptRisk, riskAddresses),
+		Address:    u.address,
+		Password:   u.clear,
+		Verifier:   verifier,
+		QuotaBytes: countQuotaBytes(c.Quota),
+		Imported:   !slices.Contains(c.AcceptRisk, riskAddresses),
 	})
 	if refusal, ok := errors.AsType[*connect.Error](err); ok && refusal.Code() == connect.CodePermissionDenied {
 		fmt.Fprintf(e.stderr, "%s:%d: %s (--accept-risk=%s to import it)\n", c.File, u.number, refusal.Message(), riskAddresses)
@@ -175,7 +180,11 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminClient, u *passwdLine
 	if !slices.Contains(c.AcceptRisk, riskReplace) {
 		return "kept", nil
 	}
-	_, err = a.SetPassword(e.ctx, &adminpb.SetPasswordRequest{Address: u.address, Password: u.clear, Verifier: verifier})
+	_, err = a.SetPassword(e.ctx, &adminpb.SetPasswordRequest{
+		Address:  u.address,
+		Password: u.clear,
+		Verifier: verifier,
+	})
 	return "replaced", err
 }
 

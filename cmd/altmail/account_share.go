@@ -41,7 +41,12 @@ func (c *accountShareCmd) Run(e *env, a adminClient) error {
 		}
 		rights = c.Rights
 	}
-	r, err := a.ShareMailbox(e.ctx, &adminpb.ShareMailboxRequest{Address: c.Address, Mailbox: c.Mailbox, User: c.User, Rights: rights})
+	r, err := a.ShareMailbox(e.ctx, &adminpb.ShareMailboxRequest{
+		Address: c.Address,
+		Mailbox: c.Mailbox,
+		User:    c.User,
+		Rights:  rights,
+	})
 	switch {
 	case err != nil:
 		return err

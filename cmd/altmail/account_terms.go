@@ -72,7 +72,13 @@ func (c *accountSetCmd) checkUsage() error {
 }
 
 func (c *accountSetCmd) Run(e *env, a adminClient) error {
-	r, err := a.SetTerms(e.ctx, &adminpb.SetTermsRequest{Address: c.Address, Plan: c.Plan, PaidUntil: c.PaidUntil, Customer: c.Customer, Step: c.Step})
+	r, err := a.SetTerms(e.ctx, &adminpb.SetTermsRequest{
+		Address:   c.Address,
+		Plan:      c.Plan,
+		PaidUntil: c.PaidUntil,
+		Customer:  c.Customer,
+		Step:      c.Step,
+	})
 	return c.printChanged(e, r, err)
 }
 
@@ -85,7 +91,11 @@ type accountRenameCmd struct {
 }
 
 func (c *accountRenameCmd) Run(e *env, a adminClient) error {
-	r, err := a.RenameAccount(e.ctx, &adminpb.RenameAccountRequest{Address: c.Old, NewAddress: c.New, RemoveOld: c.RemoveOld})
+	r, err := a.RenameAccount(e.ctx, &adminpb.RenameAccountRequest{
+		Address:    c.Old,
+		NewAddress: c.New,
+		RemoveOld:  c.RemoveOld,
+	})
 	return c.printChanged(e, r, err)
 }
 
@@ -177,8 +187,14 @@ func (c *accountBroadcastCmd) Run(e *env, a adminClient) error {
 	if len(text) > provision.MaxBroadcast || !utf8.Valid(text) {
 		return exit.Errorf(exit.Data, "the text must be UTF-8, and at most %d KiB", provision.MaxBroadcast>>10)
 	}
-	r, err := a.Broadcast(e.ctx, &adminpb.BroadcastRequest{Subject: c.Subject, Text: string(text), Plan: c.Plan, Domain: c.Domain})
-	if printNotes(e, r.GetNotes()); err != nil || c.JSON {
+	r, err := a.Broadcast(e.ctx, &adminpb.BroadcastRequest{
+		Subject: c.Subject,
+		Text:    string(text),
+		Plan:    c.Plan,
+		Domain:  c.Domain,
+	})
+	printNotes(e, r.GetNotes())
+	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
 	_, err = fmt.Fprintln(e.stdout, "stored in", formatCount(r.Accounts, "account", "accounts"))

@@ -27,7 +27,8 @@ func (d duration) roundSeconds() uint32 {
 }
 
 func (c *accountUndeleteCmd) Run(e *env) error {
-	set, restore := &adminpb.SetUndeleteTimeRequest{Address: c.Address}, &adminpb.UndeleteRequest{Address: c.Address, Mailbox: c.Mailbox}
+	set := &adminpb.SetUndeleteTimeRequest{Address: c.Address}
+	restore := &adminpb.UndeleteRequest{Address: c.Address, Mailbox: c.Mailbox}
 	if c.Keep != "" && c.Keep != "plan" {
 		var keep duration
 		if err := keep.UnmarshalText([]byte(c.Keep)); err != nil {
@@ -36,7 +37,8 @@ func (c *accountUndeleteCmd) Run(e *env) error {
 		set.KeepSeconds = new(keep.roundSeconds())
 	}
 	if c.Since != nil {
-		if restore.SinceSeconds = c.Since.roundSeconds(); restore.SinceSeconds == 0 {
+		restore.SinceSeconds = c.Since.roundSeconds()
+		if restore.SinceSeconds == 0 {
 			return exit.Errorf(exit.Usage, "--since needs a time above 0, such as 1h")
 		}
 	}

@@ -70,7 +70,13 @@ var failureTexts = map[string]string{
 }
 
 func (c *auditListCmd) Run(e *env, a adminClient) error {
-	q := &adminpb.ListAuditRequest{Since: c.Since.unix(), Until: c.Until.unix(), Account: c.Account, Node: c.Node, Verb: c.Verb}
+	q := &adminpb.ListAuditRequest{
+		Since:   c.Since.unix(),
+		Until:   c.Until.unix(),
+		Account: c.Account,
+		Node:    c.Node,
+		Verb:    c.Verb,
+	}
 	all := &adminpb.ListAuditResponse{}
 	for {
 		r, err := a.ListAudit(e.ctx, q)

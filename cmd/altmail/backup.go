@@ -82,7 +82,14 @@ func (c *backupGrantCmd) Run(e *env) (err error) {
 	if err != nil {
 		return err
 	}
-	b, err := (&grant.Credential{Version: 1, Name: c.Name, Cluster: r.Cluster, CA: r.Ca, Nodes: r.Nodes, Key: key}).Encode()
+	b, err := (&grant.Credential{
+		Version: 1,
+		Name:    c.Name,
+		Cluster: r.Cluster,
+		CA:      r.Ca,
+		Nodes:   r.Nodes,
+		Key:     key,
+	}).Encode()
 	if err != nil {
 		return err
 	}
@@ -110,7 +117,8 @@ func ageRecipients(to []string, file string) ([]string, error) {
 			return nil, exit.With(exit.Usage, err)
 		}
 		for l := range strings.Lines(string(b)) {
-			if l = strings.TrimSpace(l); l != "" && !strings.HasPrefix(l, "#") {
+			l = strings.TrimSpace(l)
+			if l != "" && !strings.HasPrefix(l, "#") {
 				to = append(to, l)
 			}
 		}
@@ -255,7 +263,11 @@ func (c *backupPullCmd) Run(e *env) error {
 	}
 	bar := newBar(e.stderr, c.Quiet)
 	o := pull.Options{
-		Storage: st, Nodes: cred.Nodes, CA: ca, Log: log, Logs: c.Logs,
+		Storage: st,
+		Nodes:   cred.Nodes,
+		CA:      ca,
+		Log:     log,
+		Logs:    c.Logs,
 		Dial: func(ctx context.Context, addr string) (pull.Conn, error) {
 			conn, err := transport.DialGuest(ctx, addr, wire.Proto, ca, cert)
 			if err != nil {
@@ -329,7 +341,15 @@ func (c *backupListCmd) Run(e *env) error {
 	times := map[repo.ID]string{}
 	for _, s := range all {
 		times[s.ID] = s.Time().Format(time.RFC3339)
-		l := line{ID: s.ID, Time: s.Time().Format(time.RFC3339), Cluster: s.Core.Cluster, Node: s.Core.Node, New: s.New, Moved: s.Moved, Audit: s.Core.Audit}
+		l := line{
+			ID:      s.ID,
+			Time:    s.Time().Format(time.RFC3339),
+			Cluster: s.Core.Cluster,
+			Node:    s.Core.Node,
+			New:     s.New,
+			Moved:   s.Moved,
+			Audit:   s.Core.Audit,
+		}
 		for _, g := range s.Core.Groups {
 			l.Bodies += g.Bodies
 			l.Bytes += g.BodyBytes
@@ -373,7 +393,8 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 	var r *repo.Repo
 	var w *repo.Writer
 	if c.Repair {
-		if w, err = repo.NewWriter(e.ctx, st, ""); err != nil {
+		w, err = repo.NewWriter(e.ctx, st, "")
+		if err != nil {
 			return repoError(err)
 		}
 		defer func() { err = errors.Join(err, w.Close()) }()

@@ -85,9 +85,17 @@ func (c *backupRestoreCmd) restoreAccount(e *env, src *restore.Source) (err erro
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
 	uids := mailstore.Range{First: 1, Last: 1<<32 - 1}
-	x := &restore.Extract{Account: c.Account, AccountID: acc.ID().String(), Snapshot: src.Snap.ID.String(), Time: src.Time()}
+	x := &restore.Extract{
+		Account:   c.Account,
+		AccountID: acc.ID().String(),
+		Snapshot:  src.Snap.ID.String(),
+		Time:      src.Time(),
+	}
 	x.Messages = func(after mailstore.UID, fn func(*restore.Message) error, lost func(mailstore.UID)) error {
-		return r.Messages(e.ctx, acc, c.Mailbox, mailstore.Range{First: max(uids.First, after+1), Last: uids.Last}, fn, lost)
+		return r.Messages(e.ctx, acc, c.Mailbox, mailstore.Range{
+			First: max(uids.First, after+1),
+			Last:  uids.Last,
+		}, fn, lost)
 	}
 	if c.Mailbox != "" {
 		b, err := acc.Mailbox(c.Mailbox)
@@ -96,7 +104,13 @@ func (c *backupRestoreCmd) restoreAccount(e *env, src *restore.Source) (err erro
 		} else if err != nil {
 			return repoError(err)
 		}
-		x.Mailbox = &restore.ExtractMailbox{Name: b.Name, UIDValidity: b.UIDValidity, UIDNext: b.UIDNext, HighestModSeq: b.HighestModSeq, Exists: b.Exists}
+		x.Mailbox = &restore.ExtractMailbox{
+			Name:          b.Name,
+			UIDValidity:   b.UIDValidity,
+			UIDNext:       b.UIDNext,
+			HighestModSeq: b.HighestModSeq,
+			Exists:        b.Exists,
+		}
 	} else if x.Scripts, err = acc.AllScripts(); err != nil {
 		return repoError(err)
 	}

@@ -47,7 +47,13 @@ func (l *lostBox) List(ctx context.Context, _ *migrate.Mailbox) (out []migrate.E
 	add := func(m *mailstore.Message) {
 		name := fmt.Sprint("UID ", m.UID)
 		l.uids = append(l.uids, m.UID)
-		out = append(out, migrate.Entry{Key: name, Name: name, UID: uint32(m.UID), Flags: m.Flags & mailstore.AllFlags, Keywords: slices.Clone(m.Keywords)})
+		out = append(out, migrate.Entry{
+			Key:      name,
+			Name:     name,
+			UID:      uint32(m.UID),
+			Flags:    m.Flags & mailstore.AllFlags,
+			Keywords: slices.Clone(m.Keywords),
+		})
 	}
 	if err := l.x.Messages(0, func(m *restore.Message) error {
 		add(m.Message)
@@ -80,7 +86,13 @@ func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract, addres
 	box := x.Mailbox
 	from := &lostBox{x: x, box: box}
 	// Other mail in the account is no risk, because this mailbox is new.
-	to := &migrate.AccountSink{Admin: a, Address: address, Source: from.ID(), AcceptRisk: []string{"mix-mail"}, Back: box.Name}
+	to := &migrate.AccountSink{
+		Admin:      a,
+		Address:    address,
+		Source:     from.ID(),
+		AcceptRisk: []string{"mix-mail"},
+		Back:       box.Name,
+	}
 	report, err := migrate.Run(e.ctx, from, to, migrate.Options{
 		Patience: 2 * time.Minute,
 		Progress: func(p migrate.Progress) { bar.showCount("restoring", p.Done, p.Total, "messages") },

@@ -18,7 +18,9 @@ const octetsStep = 512 << 10
 
 // snapshotAccount opens the account in a snapshot; dir is an empty directory.
 func (c *backupRestoreCmd) snapshotAccount(e *env, src *restore.Source, dir string, bar *bar) (*restore.Reader, *lookup.Account, error) {
-	r, err := restore.NewReader(e.ctx, src, dir, func(done, all int) { bar.showCount("reading", done, all, "pieces of metadata") })
+	r, err := restore.NewReader(e.ctx, src, dir, func(done, all int) {
+		bar.showCount("reading", done, all, "pieces of metadata")
+	})
 	if err != nil {
 		return nil, nil, repoError(err)
 	}
@@ -29,7 +31,8 @@ func (c *backupRestoreCmd) snapshotAccount(e *env, src *restore.Source, dir stri
 	case err != nil:
 		err = repoError(err)
 	case acc.Locked():
-		if acc, err = c.unlockAccount(e, r, acc); err == nil {
+		acc, err = c.unlockAccount(e, r, acc)
+		if err == nil {
 			return r, acc, nil
 		}
 	default:
@@ -64,7 +67,12 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (
 	if into == "" {
 		into = "Restored/" + x.Time.Format("2006-01-02 15.04.05")
 	}
-	restorer, err := migrate.BeginRestore(e.ctx, &migrate.AccountSink{Admin: a, Address: to, AcceptRisk: c.AcceptRisk, Restore: true})
+	restorer, err := migrate.BeginRestore(e.ctx, &migrate.AccountSink{
+		Admin:      a,
+		Address:    to,
+		AcceptRisk: c.AcceptRisk,
+		Restore:    true,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +80,12 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (
 	err = x.Messages(0, func(m *restore.Message) error {
 		read++
 		bar.showCount("restoring", read, 0, "messages")
-		return restorer.Add(e.ctx, into+"/"+m.Mailbox, &migrate.Message{Flags: m.Flags, Keywords: m.Keywords, Date: m.InternalDate, Raw: m.Raw})
+		return restorer.Add(e.ctx, into+"/"+m.Mailbox, &migrate.Message{
+			Flags:    m.Flags,
+			Keywords: m.Keywords,
+			Date:     m.InternalDate,
+			Raw:      m.Raw,
+		})
 	}, func(mailstore.UID) { lost++ })
 	// The messages that were read before an error are stored too.
 	if err := errors.Join(err, restorer.Flush(e.ctx)); err != nil {

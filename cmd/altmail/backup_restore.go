@@ -51,7 +51,7 @@ func (c *backupRestoreCmd) Run(e *env) (err error) {
 	if c.Out != "" && (c.Account == "" || c.Back || c.To != "" || c.Into != "") {
 		return exit.Errorf(exit.Usage, "--out needs --account; give --to, --into and --back to altmail backup load instead")
 	}
-	if (c.Bucket == "") != (c.BucketKeys == "") || c.Bucket != "" && c.Account != "" {
+	if (c.Bucket == "") != (c.BucketKeys == "") || (c.Bucket != "" && c.Account != "") {
 		return exit.Errorf(exit.Usage, "--bucket and --bucket-keys need each other, and cannot be used with --account")
 	}
 	src, err := c.openSnapshot(e)
@@ -174,7 +174,8 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	if err != nil {
 		return err
 	} else if bucket != nil {
-		plan.Bucket, plan.Prefix = bucket.Address, bucket.Prefix
+		plan.Bucket = bucket.Address
+		plan.Prefix = bucket.Prefix
 	}
 	if err := beginRestore(e, cfg, &plan); err != nil {
 		return err
@@ -206,8 +207,10 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	}
 	bar := newBar(e.stderr, c.Quiet)
 	done, err := offline.Restore(e.ctx, cfg, ring, src, next, offline.RestoreOptions{
-		LoginsClosed: loginsClosedReason(c.Open, "restore"), LoseMessages: slices.Contains(c.AcceptRisk, "lose-messages"),
-		Bucket: bucket, IsResumed: isResumed,
+		LoginsClosed: loginsClosedReason(c.Open, "restore"),
+		LoseMessages: slices.Contains(c.AcceptRisk, "lose-messages"),
+		Bucket:       bucket,
+		IsResumed:    isResumed,
 		Metadata: func(g cluster.GroupID, done, all int) {
 			bar.showCount(fmt.Sprintf("group %d:", g), done, all, "pieces of metadata")
 		},
@@ -296,7 +299,8 @@ func beginRestore(e *env, cfg *config.Config, p *restorePlan) error {
 	case old.Bucket != "":
 		fmt.Fprintf(e.stderr, "! the interrupted restore may have left objects in the folder %s of %s; delete it\n", old.Prefix, old.Bucket)
 	}
-	if b, err = json.Marshal(p); err != nil {
+	b, err = json.Marshal(p)
+	if err != nil {
 		return err
 	}
 	return datadir.WriteFile(path, b)

@@ -35,7 +35,8 @@ func readS3Keys(file string) (keys bucket.Keys, err error) {
 	if err != nil {
 		return keys, exit.With(exit.Usage, err)
 	}
-	if keys, err = bucket.ParseKeys(b); err != nil {
+	keys, err = bucket.ParseKeys(b)
+	if err != nil {
 		return keys, exit.With(exit.Data, fmt.Errorf("%s: %w", file, err))
 	}
 	return keys, nil
@@ -58,7 +59,8 @@ func (f *bucketFlags) buildRequest(address string, needsKeys bool) (*adminpb.Buc
 		if _, err := bucket.Locate(address, bucket.Keys{}, 0); err != nil {
 			return nil, exit.With(exit.Usage, err)
 		}
-		if _, query, _ := strings.Cut(address, "?"); query != "" && (!strings.HasPrefix(query, "region=") || strings.ContainsAny(query, "&;")) {
+		_, query, _ := strings.Cut(address, "?")
+		if query != "" && (!strings.HasPrefix(query, "region=") || strings.ContainsAny(query, "&;")) {
 			return nil, exit.With(exit.Usage, bucket.ErrURL)
 		}
 	}
@@ -67,7 +69,8 @@ func (f *bucketFlags) buildRequest(address string, needsKeys bool) (*adminpb.Buc
 		if err != nil {
 			return nil, err
 		}
-		r.AccessKey, r.SecretKey = keys.Access, keys.Secret
+		r.AccessKey = keys.Access
+		r.SecretKey = keys.Secret
 	}
 	if f.After != nil {
 		r.AfterSeconds = new(int64(time.Duration(*f.After) / time.Second))
@@ -91,7 +94,7 @@ func (f *bucketFlags) finishChange(e *env, a adminClient, b *adminpb.Bucket) (er
 		sum := sumGroups(b)
 		done := int64(sum.OffloadedBytes - min(first, sum.OffloadedBytes))
 		progress.showBytes("offloaded", done, done+int64(sum.BacklogBytes))
-		return sum.BacklogCounted && sum.BacklogBodies == 0 || b.Detaching || !b.Attached
+		return (sum.BacklogCounted && sum.BacklogBodies == 0) || b.Detaching || !b.Attached
 	})
 	if err == nil {
 		fmt.Fprintf(f.textOutput(e), "%s in the bucket\n", formatBodies(sumGroups(b).OffloadedBodies, sumGroups(b).OffloadedBytes))
@@ -252,7 +255,8 @@ func printBucket(w io.Writer, b *adminpb.Bucket) error {
 			backlog, swept, strconv.FormatUint(g.Missing, 10),
 		})
 	}
-	if err := printTable(w, []string{"GROUP", "ON THIS NODE", "IN THE BUCKET", "BACKLOG", "LAST SWEEP", "MISSING"}, rows); err != nil || len(b.MissingMessages) == 0 {
+	err := printTable(w, []string{"GROUP", "ON THIS NODE", "IN THE BUCKET", "BACKLOG", "LAST SWEEP", "MISSING"}, rows)
+	if err != nil || len(b.MissingMessages) == 0 {
 		return err
 	}
 	rows = nil
@@ -298,7 +302,7 @@ func (c *bucketDetachCmd) Run(e *env, a adminClient) error {
 	b, err = followBucket(e, a, func(b *adminpb.Bucket, progress *bar) bool {
 		left := sumGroups(b)
 		progress.showBytes("brought back", int64(all.OffloadedBytes-min(left.OffloadedBytes, all.OffloadedBytes)), int64(all.OffloadedBytes))
-		return !b.Detaching || left.OffloadedBodies == 0 && !c.KeepObjects
+		return !b.Detaching || (left.OffloadedBodies == 0 && !c.KeepObjects)
 	})
 	switch {
 	case err != nil:

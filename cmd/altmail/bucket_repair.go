@@ -44,7 +44,8 @@ type bucketRepair struct {
 
 func (c *bucketRepairCmd) Run(e *env, a adminClient) (err error) {
 	r := &bucketRepair{bucketRepairCmd: c, e: e, admin: a, progress: newBar(e.stderr, c.Quiet)}
-	if r.backup, err = c.open(e.ctx); err != nil {
+	r.backup, err = c.open(e.ctx)
+	if err != nil {
 		return err
 	}
 	b, err := r.admin.ShowBucket(e.ctx, &adminpb.ShowBucketRequest{})
@@ -56,7 +57,8 @@ func (c *bucketRepairCmd) Run(e *env, a adminClient) (err error) {
 			err = r.repairGroup(g.Group, false)
 		}
 	}
-	if r.progress.end(); err != nil {
+	r.progress.end()
+	if err != nil {
 		return fmt.Errorf("%w; %d bodies were repaired, and the same command continues", repoError(err), r.repaired)
 	}
 	fmt.Fprintf(c.textOutput(e), "%s restored from the backup\n", formatCount(r.repaired, "body", "bodies"))
@@ -88,13 +90,14 @@ func (r *bucketRepair) repairGroup(group uint32, lost bool) error {
 			round = append(round, repo.Body{ID: repo.ID(id)})
 		}
 		r.progress.show(fmt.Sprintf("group %d: %d missing bodies found", group, len(round)), 0, 0)
-		if len(round) >= repairRound || len(round) > 0 && len(page.Next) == 0 {
+		if len(round) >= repairRound || (len(round) > 0 && len(page.Next) == 0) {
 			if err := r.repairBodies(group, round, lost); err != nil {
 				return err
 			}
 			round = nil
 		}
-		if request.After = page.Next; len(page.Next) == 0 {
+		request.After = page.Next
+		if len(page.Next) == 0 {
 			return nil
 		}
 	}
@@ -124,11 +127,16 @@ func (r *bucketRepair) repairBodies(group uint32, list []repo.Body, lost bool) e
 		r.stillLost += len(lacking)
 		return nil
 	}
-	if r.lacking += len(lacking); len(r.AcceptRisk) == 0 {
+	r.lacking += len(lacking)
+	if len(r.AcceptRisk) == 0 {
 		return nil
 	}
 	for ids := range slices.Chunk(lacking, lostPerCall) {
-		resp, err := r.admin.DeclareBodiesLost(r.e.ctx, &adminpb.DeclareBodiesLostRequest{Group: group, Ids: ids, AcceptRisk: r.AcceptRisk})
+		resp, err := r.admin.DeclareBodiesLost(r.e.ctx, &adminpb.DeclareBodiesLostRequest{
+			Group:      group,
+			Ids:        ids,
+			AcceptRisk: r.AcceptRisk,
+		})
 		if err != nil {
 			return err
 		}

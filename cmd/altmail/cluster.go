@@ -173,10 +173,13 @@ func newKeyring(e *env, path string, restoring bool) (*config.Config, *keyring.R
 	}
 	if _, is, err := member.LoadLocal(ring); err != nil || is {
 		ring.Close()
-		if err == nil {
-			err = exit.Errorf(exit.NotAllowed, "%s %w", cfg.DataDir, setup.ErrMember)
+		if err != nil {
+			return nil, nil, err
 		}
-		return nil, nil, err
+		if err := exit.Errorf(exit.NotAllowed, "%s %w", cfg.DataDir, setup.ErrMember); err != nil {
+			return nil, nil, err
+		}
+		return nil, nil, nil
 	}
 	if occupied != nil {
 		ring.Close()
@@ -285,7 +288,9 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 	var rows [][]string
 	for _, n := range r.Nodes {
 		names[n.Id] = n.Name
-		state, version, level := "up", n.Version, fmt.Sprint(n.Level)
+		state := "up"
+		version := n.Version
+		level := fmt.Sprint(n.Level)
 		switch {
 		case !n.Reachable:
 			state, version, level = "DOWN", "-", "-"
@@ -325,7 +330,8 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 			if p.Node == g.Leader {
 				role = "leader"
 			}
-			applied, lag := fmt.Sprint(p.Applied), fmt.Sprint(p.Lag)
+			applied := fmt.Sprint(p.Applied)
+			lag := fmt.Sprint(p.Lag)
 			if !p.Reachable {
 				applied, lag = "-", "?"
 			}

@@ -71,11 +71,17 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	}
 	defer d.Close()
 	ring := d.Ring
-	r := &offline.Recovery{Config: cfg, Ring: ring, Was: d.Local.Identity(), LoginsClosed: loginsClosedReason(c.Open, "recover")}
+	r := &offline.Recovery{
+		Config:       cfg,
+		Ring:         ring,
+		Was:          d.Local.Identity(),
+		LoginsClosed: loginsClosedReason(c.Open, "recover"),
+	}
 	if r.Was.Removed {
 		return exit.Errorf(exit.NotAllowed, "this node left its cluster, or was evicted: its data is out of date; recover from another node")
 	}
-	if r.Plan, err = member.LoadPlan(ring); err != nil {
+	r.Plan, err = member.LoadPlan(ring)
+	if err != nil {
 		return err
 	}
 	if r.Plan != nil {
@@ -89,7 +95,13 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	mine := survivorReport{Cluster: r.Was.Cluster, Node: r.Was.Node, Name: r.Was.Name, Groups: held, Others: []otherNode{}}
+	mine := survivorReport{
+		Cluster: r.Was.Cluster,
+		Node:    r.Was.Node,
+		Name:    r.Was.Name,
+		Groups:  held,
+		Others:  []otherNode{},
+	}
 	for _, n := range r.Was.Peers {
 		if n.ID != r.Was.Node {
 			mine.Others = append(mine.Others, otherNode{n.Name, n.Address})
@@ -113,7 +125,8 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	if pki.Later(r.Was.Superseded, former) {
 		former = r.Was.Superseded
 	}
-	if r.Plan, err = member.Refound(ring, former, cfg.Name, cfg.Cluster.AdvertiseAddr(), r.Was.Groups, server.FeatureLevel); err != nil {
+	r.Plan, err = member.Refound(ring, former, cfg.Name, cfg.Cluster.AdvertiseAddr(), r.Was.Groups, server.FeatureLevel)
+	if err != nil {
 		return err
 	}
 	r.Plan.OpensLogins = c.Open
@@ -224,7 +237,8 @@ func printSurvivors(w io.Writer, all []survivorReport) error {
 			})
 		}
 	}
-	if err := printTable(w, []string{"NODE", "GROUP", "HOLDS", "APPLIED", "LAST ENTRY", "OF TERM", "LAST CONTACT (UTC)", "NEWEST CHANGE (UTC)", "COMPLETE"}, rows); err != nil {
+	err := printTable(w, []string{"NODE", "GROUP", "HOLDS", "APPLIED", "LAST ENTRY", "OF TERM", "LAST CONTACT (UTC)", "NEWEST CHANGE (UTC)", "COMPLETE"}, rows)
+	if err != nil {
 		return err
 	}
 	if len(all) > 1 {

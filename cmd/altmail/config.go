@@ -140,8 +140,9 @@ func (f configFlag) fetchSettings(e *env) (map[string]*adminpb.Setting, *adminpb
 		if err != nil { // the node is of another version
 			continue
 		}
-		inFile, wasInFile := cfg.Origin(s) == config.FromFile, v.Origin == config.FromFile
-		if s.Shared && inFile != wasInFile || (inFile || wasInFile) && cfg.Get(s) != v.Value {
+		inFile := cfg.Origin(s) == config.FromFile
+		wasInFile := v.Origin == config.FromFile
+		if (s.Shared && inFile != wasInFile) || ((inFile || wasInFile) && cfg.Get(s) != v.Value) {
 			verb := "restart"
 			if s.Shared || s.Key == "intended_overrides" {
 				verb = "reload"
@@ -158,10 +159,13 @@ func (f configFlag) fetchSetting(e *env, key string) (*adminpb.Setting, error) {
 		return nil, exit.With(exit.Data, err)
 	}
 	all, _, err := f.fetchSettings(e)
-	if err == nil && all[key] == nil {
-		err = fmt.Errorf("the running node does not know %s; restart it", key)
+	if err != nil {
+		return all[key], err
 	}
-	return all[key], err
+	if all[key] == nil {
+		return all[key], fmt.Errorf("the running node does not know %s; restart it", key)
+	}
+	return all[key], nil
 }
 
 type configGetCmd struct {

@@ -40,14 +40,16 @@ func (c *configCheckCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	scope, p := "syntax only", &preflight{e: e, cfg: cfg, problems: []string{}, warnings: []string{}}
+	scope := "syntax only"
+	p := &preflight{e: e, cfg: cfg, problems: []string{}, warnings: []string{}}
 	if !c.SyntaxOnly {
 		p.running = isListening(cfg.AdminSocket())
 		p.mergeClusterSettings()
 		// Ports come first: the service may bind low ones, but its user alone may not.
 		p.checkPorts()
 		p.checkName()
-		if p.user, err = c.becomeServiceUser(cfg); err != nil {
+		p.user, err = c.becomeServiceUser(cfg)
+		if err != nil {
 			return err
 		}
 		p.checkFiles(c.Config)
@@ -81,7 +83,8 @@ func (c *configCheckCmd) becomeServiceUser(cfg *config.Config) (string, error) {
 	}
 	if c.User != "" {
 		var err error
-		if u, err = user.Lookup(c.User); err != nil {
+		u, err = user.Lookup(c.User)
+		if err != nil {
 			return "", exit.Errorf(exit.Usage, "--user: %w", err)
 		}
 	} else if unit, err := user.Lookup("altmail"); err == nil && u.Uid == "0" && c.Config == defaultConfig {
@@ -136,9 +139,11 @@ func (p *preflight) mergeClusterSettings() {
 	defer cancel()
 	var live *adminpb.ListSettingsResponse
 	a, err := adminclient.Dial(p.cfg.AdminSocket())
-	if err == nil {
-		live, err = a.ListSettings(ctx, &adminpb.ListSettingsRequest{})
+	if err != nil {
+		p.note("the cluster's settings were not checked: %s", formatError(err))
+		return
 	}
+	live, err = a.ListSettings(ctx, &adminpb.ListSettingsRequest{})
 	if err != nil {
 		p.note("the cluster's settings were not checked: %s", formatError(err))
 		return
@@ -214,7 +219,9 @@ func (p *preflight) checkFiles(configFile string) {
 	cfg := p.cfg
 	p.checkReadable("--config", configFile)
 	if t := cfg.TLS; t.CertFile != "" {
-		if cert, key := p.checkReadable("tls.cert_file", t.CertFile), p.checkReadable("tls.key_file", t.KeyFile); cert && key {
+		cert := p.checkReadable("tls.cert_file", t.CertFile)
+		key := p.checkReadable("tls.key_file", t.KeyFile)
+		if cert && key {
 			if c, err := t.Load(); err != nil {
 				p.fail("%v", err)
 			} else if time.Now().After(c.Leaf.NotAfter) {
@@ -353,7 +360,8 @@ func (p *preflight) checkKey() {
 	case !isNode:
 		_, err = key.UnlockKey(keyring.Params{})
 	default:
-		if err = keyring.Verify(cfg.KeyringPath(), key); err == nil && !p.running {
+		err = keyring.Verify(cfg.KeyringPath(), key)
+		if err == nil && !p.running {
 			if err := server.CheckStart(cfg, key); err != nil {
 				p.fail("data_dir: %v", err)
 			}

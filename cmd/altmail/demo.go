@@ -42,9 +42,19 @@ func (c *demoCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	d := &demo.Cluster{Context: e.ctx, Stderr: e.stderr, Exe: exe, Dir: c.Dir, Verbose: !c.JSON, Smarthost: c.Smarthost, Bucket: c.Bucket, S3Keys: c.S3Keys}
+	d := &demo.Cluster{
+		Context:   e.ctx,
+		Stderr:    e.stderr,
+		Exe:       exe,
+		Dir:       c.Dir,
+		Verbose:   !c.JSON,
+		Smarthost: c.Smarthost,
+		Bucket:    c.Bucket,
+		S3Keys:    c.S3Keys,
+	}
 	if d.Dir == "" {
-		if d.Dir, err = os.MkdirTemp("", "altmail-demo-"); err != nil {
+		d.Dir, err = os.MkdirTemp("", "altmail-demo-")
+		if err != nil {
 			return err
 		}
 		defer os.RemoveAll(d.Dir)

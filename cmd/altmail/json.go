@@ -35,7 +35,7 @@ func (f jsonFlag) adviceOutput(e *env) io.Writer {
 
 // printResult returns err. With --json it prints v, if the verb was done fully or partly.
 func (f jsonFlag) printResult(e *env, v any, err error) error {
-	if !f.JSON || err != nil && exit.Code(err) != exit.Partly {
+	if !f.JSON || (err != nil && exit.Code(err) != exit.Partly) {
 		return err
 	}
 	if m, ok := v.(proto.Message); ok {

@@ -37,7 +37,8 @@ func (c *keySourceCmd) Run(e *env) error {
 			return exit.Errorf(exit.Usage, "name an age recipient: if all nodes are down at once, only its identity can unlock the cluster (age-keygen creates one)")
 		}
 		var err error
-		if to, err = ageRecipients(c.Recipient, c.RecipientsFile); err != nil {
+		to, err = ageRecipients(c.Recipient, c.RecipientsFile)
+		if err != nil {
 			return err
 		}
 	} else if len(c.Recipient) > 0 || c.RecipientsFile != "" {

@@ -96,10 +96,11 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	out := &result{w: stdout}
 	err = runVerb(&env{ctx, stdin, out, stderr}, cmd)
-	if err == nil {
-		err = out.failed()
-	}
 	if err != nil {
+		fmt.Fprintln(stderr, "altmail:", formatError(err))
+		return exit.Code(err)
+	}
+	if err := out.failed(); err != nil {
 		fmt.Fprintln(stderr, "altmail:", formatError(err))
 		return exit.Code(err)
 	}

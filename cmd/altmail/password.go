@@ -62,10 +62,13 @@ func readSecret(e *env, file, prompt string) ([]byte, error) {
 		defer f.Close()
 		line, err = firstLine(f)
 	}
-	if err == nil && len(line) == 0 {
-		err = exit.Errorf(exit.Data, "the password is empty")
+	if err != nil {
+		return line, err
 	}
-	return line, err
+	if len(line) == 0 {
+		return line, exit.Errorf(exit.Data, "the password is empty")
+	}
+	return line, nil
 }
 
 // askSecret reads a line from the terminal without showing it.

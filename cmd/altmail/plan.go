@@ -58,7 +58,8 @@ func (c *planSetCmd) Run(e *env, a adminClient) error {
 		set.UndeleteSeconds = new(uint32(min(math.Ceil(time.Duration(*c.Undelete).Seconds()), math.MaxUint32)))
 	}
 	r, err := a.SetPlan(e.ctx, set)
-	if printNotes(e, r.GetNotes()); err != nil || c.JSON {
+	printNotes(e, r.GetNotes())
+	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
 	if r.QuotaBytes > 0 && r.QuotaBytes < 1e6 {

@@ -41,7 +41,10 @@ type queueFlags struct {
 
 func (c *queueFlags) filter() *adminpb.QueueFilter {
 	return &adminpb.QueueFilter{
-		Id: c.ID, Account: c.Account, Domain: c.Domain, Reason: c.Reason,
+		Id:               c.ID,
+		Account:          c.Account,
+		Domain:           c.Domain,
+		Reason:           c.Reason,
 		OlderThanSeconds: uint64((time.Duration(c.OlderThan) + time.Second - 1) / time.Second),
 	}
 }
@@ -140,10 +143,13 @@ func (c *queueShowCmd) checkUsage() error { return c.needSelection() }
 
 func (c *queueShowCmd) Run(e *env, a adminClient) error {
 	n, err := c.listEntries(e, a, true, printEntries)
-	if err == nil && n == 0 {
-		err = exit.Errorf(exit.NoAccount, "no entry matches in the queue or in its history of 14 days")
+	if err != nil {
+		return err
 	}
-	return err
+	if n == 0 {
+		return exit.Errorf(exit.NoAccount, "no entry matches in the queue or in its history of 14 days")
+	}
+	return nil
 }
 
 // holdTexts explains the reasons for a hold.

@@ -95,8 +95,14 @@ type routeSetCmd struct {
 
 func (c *routeSetCmd) Run(e *env, a adminClient) error {
 	set := &adminpb.SetRouteRequest{
-		Destination: c.Destination, Via: c.Via, Relay: c.Relay, RelayTls: c.RelayTLS, User: c.User, PerDay: uint32(c.Rate), TlsOptional: c.TLSOptional,
-		Seconds: uint32(min(math.Ceil(time.Duration(c.For).Seconds()), math.MaxUint32)),
+		Destination: c.Destination,
+		Via:         c.Via,
+		Relay:       c.Relay,
+		RelayTls:    c.RelayTLS,
+		User:        c.User,
+		PerDay:      uint32(c.Rate),
+		TlsOptional: c.TLSOptional,
+		Seconds:     uint32(min(math.Ceil(time.Duration(c.For).Seconds()), math.MaxUint32)),
 	}
 	if c.User+c.PasswordFile != "" {
 		password, err := readSecret(e, c.PasswordFile, "Password at the relay: ")

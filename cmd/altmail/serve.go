@@ -33,7 +33,8 @@ func (c *serveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	if err = n.Start(); err == nil {
+	err = n.Start()
+	if err == nil {
 		err = n.Wait()
 	}
 	return errors.Join(err, n.Stop())

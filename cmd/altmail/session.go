@@ -32,10 +32,10 @@ func (c *sessionListCmd) Run(e *env, a adminClient) error {
 	} else {
 		err = printSessions(e, r)
 	}
-	if err == nil {
-		err = reportSilentNodes(r.Silent)
+	if err != nil {
+		return err
 	}
-	return err
+	return reportSilentNodes(r.Silent)
 }
 
 func printSessions(e *env, r *adminpb.ListSessionsResponse) error {

@@ -32,16 +32,24 @@ func (c *setupCmd) Run(e *env) (err error) {
 		s.Ask = newQuestioner(e)
 	}
 	if c.PasswordFile != "" {
-		if s.Password, err = readPassword(e, c.PasswordFile); err != nil {
+		s.Password, err = readPassword(e, c.PasswordFile)
+		if err != nil {
 			return err
 		}
 	}
-	s.Enroll = func() error { _, _, err := initCluster(e, c.Config, 1); return err }
+	s.Enroll = func() error {
+		_, _, err := initCluster(e, c.Config, 1)
+		return err
+	}
 	if c.Join {
-		if s.Token, err = c.readToken(e, s.Ask); err != nil {
+		s.Token, err = c.readToken(e, s.Ask)
+		if err != nil {
 			return err
 		}
-		s.Enroll = func() error { _, _, err := joinCluster(e, c.Config, s.Token); return err }
+		s.Enroll = func() error {
+			_, _, err := joinCluster(e, c.Config, s.Token)
+			return err
+		}
 	} else if c.TokenFile != "" {
 		return exit.Errorf(exit.Usage, "--token-file is for a further host: add --join")
 	}

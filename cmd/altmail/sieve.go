@@ -154,14 +154,19 @@ func (c *sieveTestCmd) Run(e *env, a adminClient) error {
 		return exit.Errorf(exit.Data, "standard input must be a message of 1 to %d bytes", migrate.MaxMessage)
 	}
 	raw = bytes.ReplaceAll(bytes.ReplaceAll(raw, []byte("\r\n"), []byte("\n")), []byte("\n"), []byte("\r\n"))
-	q := &adminpb.TestScriptRequest{Address: c.Address, From: *cmp.Or(c.From, new(senderOf(raw))), To: cmp.Or(c.To, c.Address)}
+	q := &adminpb.TestScriptRequest{
+		Address: c.Address,
+		From:    *cmp.Or(c.From, new(senderOf(raw))),
+		To:      cmp.Or(c.To, c.Address),
+	}
 	if c.File != "" {
 		f, err := os.Open(c.File)
 		if err != nil {
 			return exit.With(exit.Data, err)
 		}
 		defer f.Close()
-		if q.Script, err = readScript(f); err != nil {
+		q.Script, err = readScript(f)
+		if err != nil {
 			return err
 		}
 	}
@@ -185,10 +190,13 @@ func (c *sieveTestCmd) Run(e *env, a adminClient) error {
 	} else {
 		err = printActions(e.stdout, r.Actions)
 	}
-	if err == nil && r.Error != "" {
-		err = exit.Errorf(exit.Data, "the script fails, so the message would be kept: %s", r.Error)
+	if err != nil {
+		return err
 	}
-	return err
+	if r.Error != "" {
+		return exit.Errorf(exit.Data, "the script fails, so the message would be kept: %s", r.Error)
+	}
+	return nil
 }
 
 func printActions(w io.Writer, actions []*adminpb.TestScriptResponse_Action) error {

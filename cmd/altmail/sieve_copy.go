@@ -35,12 +35,16 @@ type scriptCopy struct {
 }
 
 func (c *scriptCopy) recordFinding(kind migrate.Kind, name, format string, args ...any) {
-	c.findings = append(c.findings, migrate.Finding{Kind: kind, Reason: fmt.Sprintf("Sieve script %q: ", name) + fmt.Sprintf(format, args...)})
+	c.findings = append(c.findings, migrate.Finding{
+		Kind:   kind,
+		Reason: fmt.Sprintf("Sieve script %q: ", name) + fmt.Sprintf(format, args...),
+	})
 }
 
 // recordRefusal turns the node's refusal of one script into a finding.
 func (c *scriptCopy) recordRefusal(kind migrate.Kind, name, what string, err error) error {
-	if e, ok := errors.AsType[*connect.Error](err); ok && (e.Code() == connect.CodeInvalidArgument || e.Code() == connect.CodeFailedPrecondition) {
+	e, ok := errors.AsType[*connect.Error](err)
+	if ok && (e.Code() == connect.CodeInvalidArgument || e.Code() == connect.CodeFailedPrecondition) {
 		c.recordFinding(kind, name, "%s: %s", what, e.Message())
 		return nil
 	}
@@ -58,7 +62,8 @@ func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 	c.here = map[string]bool{}
 	var activeHere, activeThere string
 	for _, s := range list.Scripts {
-		if c.here[s.Name] = true; s.Active {
+		c.here[s.Name] = true
+		if s.Active {
 			activeHere = s.Name
 		}
 	}
@@ -77,7 +82,7 @@ func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 	case activeThere == "" || activeThere == activeHere:
 	case c.check:
 		c.recordFinding(migrate.Different, activeThere, "it is active only at the source")
-	case !usable || c.inactive || !c.follow && (activeHere != "" || c.here[activeThere]):
+	case !usable || c.inactive || (!c.follow && (activeHere != "" || c.here[activeThere])):
 		c.recordFinding(migrate.Note, activeThere, "it was active, but it is not activated here; see altmail sieve activate")
 	default:
 		if _, err := c.admin.ActivateScript(ctx, &adminpb.ScriptRequest{Address: c.address, Name: activeThere}); err != nil {
@@ -99,7 +104,8 @@ func (c *scriptCopy) hasScript(ctx context.Context, name string, text []byte) (b
 
 // storeScript reports whether the account afterwards has the script under its own name.
 func (c *scriptCopy) storeScript(ctx context.Context, s mailstore.Script) (same bool, err error) {
-	if same, err = c.hasScript(ctx, s.Name, s.Text); same || err != nil {
+	same, err = c.hasScript(ctx, s.Name, s.Text)
+	if same || err != nil {
 		return same, err
 	}
 	name := s.Name
@@ -116,7 +122,12 @@ func (c *scriptCopy) storeScript(ctx context.Context, s mailstore.Script) (same 
 			return false, err
 		}
 	}
-	r, err := c.admin.PutScript(ctx, &adminpb.PutScriptRequest{Address: c.address, Name: name, Text: s.Text, KeepInvalid: true})
+	r, err := c.admin.PutScript(ctx, &adminpb.PutScriptRequest{
+		Address:     c.address,
+		Name:        name,
+		Text:        s.Text,
+		KeepInvalid: true,
+	})
 	if err != nil {
 		return false, c.recordRefusal(migrate.Missing, s.Name, "it cannot be stored", err)
 	}
@@ -148,7 +159,8 @@ func (c *accountImportCmd) scriptDirs() (dirs []string) {
 	// These names are used in a home directory and in an export. The directory above any
 	// other one may belong to other users.
 	mail := cmp.Or(c.Maildir, c.Mbox)
-	if st, err := os.Stat(mail); err == nil && st.IsDir() && (filepath.Base(mail) == "Maildir" || filepath.Base(mail) == "mbox") {
+	st, err := os.Stat(mail)
+	if err == nil && st.IsDir() && (filepath.Base(mail) == "Maildir" || filepath.Base(mail) == "mbox") {
 		dirs = append(dirs, filepath.Dir(mail))
 	}
 	return dirs
@@ -193,10 +205,13 @@ func (c *accountImportCmd) onlyScripts(e *env, a adminClient) error {
 			fmt.Fprintln(e.stdout, f)
 		}
 	}
-	if err == nil && !report.Clean() {
-		err = exit.Errorf(exit.Partly, "the account differs from the source; see above")
+	if err != nil {
+		return err
 	}
-	return err
+	if !report.Clean() {
+		return exit.Errorf(exit.Partly, "the account differs from the source; see above")
+	}
+	return nil
 }
 
 // restoreScripts restores the scripts of a whole account. They stay inactive, because a script that
@@ -211,8 +226,11 @@ func (c *restoreTarget) restoreScripts(e *env, x *restore.Extract, address strin
 	for _, f := range to.findings {
 		fmt.Fprintln(e.stderr, f)
 	}
-	if err == nil && !(&migrate.Report{Findings: to.findings}).Clean() {
-		err = exit.Errorf(exit.Partly, "could not restore all Sieve scripts; see above")
+	if err != nil {
+		return err
 	}
-	return err
+	if !(&migrate.Report{Findings: to.findings}).Clean() {
+		return exit.Errorf(exit.Partly, "could not restore all Sieve scripts; see above")
+	}
+	return nil
 }

@@ -29,7 +29,12 @@ type tokenAddCmd struct {
 
 func (c *tokenAddCmd) Run(e *env, a adminClient) error {
 	seconds := (time.Duration(c.TTL) + time.Second - 1) / time.Second
-	r, err := a.AddAPIToken(e.ctx, &adminpb.APITokenRequest{Name: c.Name, Scopes: c.Scope, Domains: c.Domain, TtlSeconds: uint32(min(seconds, math.MaxUint32))})
+	r, err := a.AddAPIToken(e.ctx, &adminpb.APITokenRequest{
+		Name:       c.Name,
+		Scopes:     c.Scope,
+		Domains:    c.Domain,
+		TtlSeconds: uint32(min(seconds, math.MaxUint32)),
+	})
 	if err != nil {
 		return err
 	}

@@ -42,7 +42,8 @@ func (c *traceCmd) Run(e *env, a adminClient) error {
 			reach = "reaches back to " + r.Oldest
 		}
 		keep := (time.Duration(r.KeepSeconds) * time.Second).String()
-		if days := r.KeepSeconds / (24 * 60 * 60); r.KeepSeconds%(24*60*60) == 0 {
+		days := r.KeepSeconds / (24 * 60 * 60)
+		if r.KeepSeconds%(24*60*60) == 0 {
 			keep = formatCount(days, "day", "days")
 		}
 		fmt.Fprintf(e.stderr, "no event matches; the trace %s and keeps events for %s (log.trace)\n", reach, keep)

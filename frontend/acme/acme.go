@@ -87,8 +87,11 @@ type Manager struct {
 func New(cfg Config) (*Manager, error) {
 	chains, err := lru.New[string, *parsedChain](256)
 	return &Manager{
-		cfg: cfg, changed: make(chan struct{}, 1), chains: chains,
-		syncing: make(chan struct{}, 1), syncs: rate.NewLimiter(10, 1),
+		cfg:     cfg,
+		changed: make(chan struct{}, 1),
+		chains:  chains,
+		syncing: make(chan struct{}, 1),
+		syncs:   rate.NewLimiter(10, 1),
 	}, err
 }
 
@@ -116,7 +119,7 @@ func (m *Manager) Run(ctx context.Context) {
 		st, err := m.readState()
 		active := err == nil && (s.Directory != "" || st.Key != nil)
 		// A file is published early, so that no TLSA record is offered in ignorance of it.
-		if active || s.Domain != "" && m.cfg.Describe().FileKey != nil {
+		if active || (s.Domain != "" && m.cfg.Describe().FileKey != nil) {
 			err = m.publishNode(ctx)
 		}
 		if leads := active && m.cfg.Leads(); l != nil && (!leads || l.isObsolete(s, st)) {

@@ -91,13 +91,20 @@ func (m *Manager) startLeader(ctx context.Context, s Settings) (*leader, error) 
 		return nil, err
 	}
 	l := &leader{
-		Manager: m, settings: s, begun: st, client: m.newClient(s.Directory), names: map[string]*entry{},
-		pace: rate.NewLimiter(rate.Every(orderPace), orderBurst), lookupPace: rate.NewLimiter(lookupsPerSecond, maxLookups),
+		Manager:    m,
+		settings:   s,
+		begun:      st,
+		client:     m.newClient(s.Directory),
+		names:      map[string]*entry{},
+		pace:       rate.NewLimiter(rate.Every(orderPace), orderBurst),
+		lookupPace: rate.NewLimiter(lookupsPerSecond, maxLookups),
 	}
-	if l.key, err = parseKey(st.Key); err != nil {
+	l.key, err = parseKey(st.Key)
+	if err != nil {
 		return nil, err
 	}
-	if l.accountKey, err = parseKey(st.AccountKey); err != nil {
+	l.accountKey, err = parseKey(st.AccountKey)
+	if err != nil {
 		return nil, err
 	}
 	if err := lookup.ScanRecords(m.cfg.Lookup, namePrefix, func(r nameRecord) { l.names[r.Name] = &entry{record: r} }); err != nil {
@@ -126,7 +133,8 @@ func (l *leader) startDueWork() error {
 		return err
 	}
 	var v survey
-	if v.nodes, v.alive, err = l.readNodes(); err != nil {
+	v.nodes, v.alive, err = l.readNodes()
+	if err != nil {
 		return err
 	}
 	if err := l.listNames(v, len(st.Requests) > 0); err != nil {
@@ -228,7 +236,8 @@ func (l *leader) takeRequests(requests []string) error {
 	for _, name := range requests {
 		l.mu.Lock()
 		e := l.names[name]
-		busy, stored := e != nil && e.busy, e != nil && (e.record.Current.Chain != nil || e.record.Failure.Count > 0)
+		busy := e != nil && e.busy
+		stored := e != nil && (e.record.Current.Chain != nil || e.record.Failure.Count > 0)
 		if e != nil && !busy {
 			e.lookAt, e.pause = time.Time{}, 0
 		}
@@ -237,7 +246,8 @@ func (l *leader) takeRequests(requests []string) error {
 			continue
 		}
 		if stored {
-			if err := l.changeName(e, func(r *nameRecord) { r.RenewAt, r.Failure.RetryAt = time.Time{}, time.Time{} }); err != nil {
+			err := l.changeName(e, func(r *nameRecord) { r.RenewAt, r.Failure.RetryAt = time.Time{}, time.Time{} })
+			if err != nil {
 				return err
 			}
 		}
@@ -284,7 +294,7 @@ func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, 
 	var due []*entry
 	for name, e := range l.names {
 		r := &e.record
-		if e.customer && r.Obstacle == "" && (r.isEndangered(l.settings.Directory, now) || r.Current.Chain == nil && r.Failure.Count >= warnAfter) {
+		if e.customer && r.Obstacle == "" && (r.isEndangered(l.settings.Directory, now) || (r.Current.Chain == nil && r.Failure.Count >= warnAfter)) {
 			failing++
 		}
 		switch needed := e.own || e.customer; {
@@ -293,7 +303,9 @@ func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, 
 			delete(l.names, name)
 		case !needed:
 			if now.After(r.Current.Expires) { // until then it may have to be revoked
-				l.startJob(e, &l.lookups, maxLookups, func() error { return l.changeName(e, func(r *nameRecord) { *r = nameRecord{} }) })
+				l.startJob(e, &l.lookups, maxLookups, func() error {
+					return l.changeName(e, func(r *nameRecord) { *r = nameRecord{} })
+				})
 			}
 		case r.isDue(l.settings.Directory, l.key.digest, now):
 			if r.Failure.Directory != l.settings.Directory || !now.Before(r.Failure.RetryAt) {
@@ -315,19 +327,21 @@ func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, 
 		}
 		return 0
 	}
-	slices.SortFunc(due, func(a, b *entry) int { return cmp.Or(cmp.Compare(rank(a), rank(b)), a.lookAt.Compare(b.lookAt)) })
+	slices.SortFunc(due, func(a, b *entry) int {
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), a.lookAt.Compare(b.lookAt))
+	})
 	for _, e := range due {
 		r, own := e.record, e.own
 		if !own && !e.published {
 			if l.lookups < maxLookups && l.lookupPace.Allow() {
 				l.startJob(e, &l.lookups, maxLookups, func() error { return l.renewName(e, r, v, false, false) })
 			}
-		} else if own || l.orders < maxOrders && l.pace.Allow() {
+		} else if own || (l.orders < maxOrders && l.pace.Allow()) {
 			l.startJob(e, &l.orders, maxOrders, func() error { return l.renewName(e, r, v, own, true) })
 		}
 	}
 	for name := range orders {
-		if e := l.names[name]; e == nil || !e.busy && !((e.own || e.customer) && e.record.isDue(l.settings.Directory, l.key.digest, now)) {
+		if e := l.names[name]; e == nil || (!e.busy && !((e.own || e.customer) && e.record.isDue(l.settings.Directory, l.key.digest, now))) {
 			abandoned = append(abandoned, name)
 		}
 	}
@@ -353,7 +367,8 @@ func (l *leader) startJob(e *entry, lane *int, limit int, job func() error) bool
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		*lane--
-		if e.busy = false; err != nil {
+		e.busy = false
+		if err != nil {
 			e.lookAt = time.Now().Add(lookEvery)
 		}
 		if customer && (e.published || lane == &l.orders) {
@@ -370,8 +385,10 @@ func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) er
 		obstacle = l.checkDNS(r.Name, v)
 	}
 	l.mu.Lock()
-	if e.published = obstacle == ""; !e.published {
-		if e.pause = min(max(2*e.pause, lookEvery), retryEvery); own {
+	e.published = obstacle == ""
+	if !e.published {
+		e.pause = min(max(2*e.pause, lookEvery), retryEvery)
+		if own {
 			e.pause = lookEvery
 		}
 		e.lookAt = time.Now().Add(e.pause)
@@ -379,7 +396,7 @@ func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) er
 	l.mu.Unlock()
 	// A customer's name that was never published gets no record, and a passing DNS failure
 	// does not end a warning about one.
-	keep := own || obstacle != lookupFails && (r.Current.Chain != nil || r.Failure.Count > 0)
+	keep := own || (obstacle != lookupFails && (r.Current.Chain != nil || r.Failure.Count > 0))
 	if obstacle != r.Obstacle && keep {
 		if err := l.changeName(e, func(r *nameRecord) { r.Obstacle = obstacle }); err != nil {
 			return err
@@ -444,7 +461,8 @@ func (r *nameRecord) noteFailure(directory string, cause error, retryAfter, now 
 	f.Reason = strings.ToValidUTF8(fmt.Sprintf("%.500s", strings.Join(strings.FieldsFunc(cause.Error(), func(c rune) bool { return c <= ' ' }), " ")), "?")
 	pause := min(time.Second<<min(f.Count, 10), retryEvery)
 	if proof, ok := errors.AsType[*proofError](cause); ok {
-		switch f.Validations++; {
+		f.Validations++
+		switch {
 		case f.Validations <= len(proofPauses):
 			pause = proofPauses[f.Validations-1]
 		case f.Validations > 100: // authorities suspend a name that fails for weeks at the full rate
@@ -452,7 +470,8 @@ func (r *nameRecord) noteFailure(directory string, cause error, retryAfter, now 
 		default:
 			pause = retryEvery
 		}
-		if r.Challenge = wire.ChallengeTypeHTTP01; proof.challenge == r.Challenge {
+		r.Challenge = wire.ChallengeTypeHTTP01
+		if proof.challenge == r.Challenge {
 			r.Challenge = wire.ChallengeTypeTLSALPN01
 		}
 	}
@@ -486,7 +505,7 @@ func (v survey) listChallenges(name string, shared bool, preferred string) (type
 	}
 	types = slices.Sorted(maps.Keys(offers))
 	// A failure leads to the other type. At first, the one that more nodes answer is better.
-	if len(types) == 2 && (preferred == types[1] || preferred == "" && offers[types[1]] > offers[types[0]]) {
+	if len(types) == 2 && (preferred == types[1] || (preferred == "" && offers[types[1]] > offers[types[0]])) {
 		slices.Reverse(types)
 	}
 	return types, ""
@@ -501,10 +520,12 @@ func (l *leader) checkDNS(name string, v survey) string {
 	defer cancel()
 	client, err := l.cfg.DNS()
 	published := client.ReadPublished(ctx)
-	var addrs []netip.Addr
-	if err == nil {
-		addrs, err = published.Addrs(name)
+	if err != nil {
+		l.cfg.Log.Debug(lookupFails, "name", name, "err", err)
+		return lookupFails
 	}
+	var addrs []netip.Addr
+	addrs, err = published.Addrs(name)
 	if err != nil {
 		l.cfg.Log.Debug(lookupFails, "name", name, "err", err)
 		return lookupFails
@@ -524,7 +545,8 @@ func (l *leader) hasAddress(published zone.Published, n Node, addrs []netip.Addr
 	own := n.Addresses
 	if len(own) == 0 {
 		var err error
-		if own, err = published.Addrs(n.Host); err != nil {
+		own, err = published.Addrs(n.Host)
+		if err != nil {
 			l.cfg.Log.Debug(lookupFails, "name", n.Host, "err", err)
 		}
 	}

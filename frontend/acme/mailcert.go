@@ -81,8 +81,10 @@ func NewMailCert(load func() (*tls.Certificate, error), log *slog.Logger) (*Mail
 func (c *MailCert) TLSConfig() *tls.Config {
 	var tickets tls.Config // holds the session ticket keys
 	return &tls.Config{
-		MinVersion:     tls.VersionTLS12,
-		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) { return c.find(hello.ServerName), nil },
+		MinVersion: tls.VersionTLS12,
+		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+			return c.find(hello.ServerName), nil
+		},
 		// A client that resumes a session binds its login to the session's original
 		// certificate, so that must still be the current one.
 		WrapSession: func(cs tls.ConnectionState, s *tls.SessionState) ([]byte, error) {

@@ -33,8 +33,10 @@ const (
 // newClient returns a client of the authority at a directory URL.
 func (m *Manager) newClient(directory string) *wire.Client {
 	return &wire.Client{
-		Directory: directory, UserAgent: "altmail", PollTimeout: proofTime,
-		HTTPClient: &http.Client{Transport: transport{m}, Timeout: 30 * time.Second},
+		Directory:   directory,
+		UserAgent:   "altmail",
+		PollTimeout: proofTime,
+		HTTPClient:  &http.Client{Transport: transport{m}, Timeout: 30 * time.Second},
 	}
 }
 
@@ -54,8 +56,11 @@ func (t transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	resp, err := (&http.Transport{
-		DialContext: t.m.cfg.Dial, TLSClientConfig: &tls.Config{RootCAs: roots}, TLSHandshakeTimeout: 30 * time.Second,
-		DisableKeepAlives: true, MaxResponseHeaderBytes: maxResponse,
+		DialContext:            t.m.cfg.Dial,
+		TLSClientConfig:        &tls.Config{RootCAs: roots},
+		TLSHandshakeTimeout:    30 * time.Second,
+		DisableKeepAlives:      true,
+		MaxResponseHeaderBytes: maxResponse,
 	}).RoundTrip(req)
 	if err != nil {
 		return nil, err
@@ -140,7 +145,8 @@ type attempt struct {
 func (a *attempt) obtainCertificate(ctx context.Context) (cert issued, renewAt time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, orderTime)
 	defer cancel()
-	if a.acct, err = a.openAccount(ctx); err != nil {
+	a.acct, err = a.openAccount(ctx)
+	if err != nil {
 		return cert, renewAt, err
 	}
 	order, err := a.openOrder(ctx)
@@ -154,14 +160,16 @@ func (a *attempt) obtainCertificate(ctx context.Context) (cert issued, renewAt t
 			}
 		}
 	}
-	if order, err = a.finishOrder(ctx, order); err != nil {
+	order, err = a.finishOrder(ctx, order)
+	if err != nil {
 		return cert, renewAt, err
 	}
 	chains, err := a.client.GetCertificateChain(ctx, a.acct, order.Certificate)
 	if err != nil {
 		return cert, renewAt, err
 	}
-	if cert, err = parseChain(chains[0].ChainPEM, a.record.Name, a.key.digest, time.Now()); err != nil {
+	cert, err = parseChain(chains[0].ChainPEM, a.record.Name, a.key.digest, time.Now())
+	if err != nil {
 		a.spent = true
 		return cert, renewAt, err
 	}
@@ -187,7 +195,8 @@ func (a *attempt) openOrder(ctx context.Context) (wire.Order, error) {
 	if err != nil {
 		return wire.Order{}, err
 	}
-	if a.open = orders[name]; a.open.Directory == a.settings.Directory {
+	a.open = orders[name]
+	if a.open.Directory == a.settings.Directory {
 		order, err := a.client.GetOrder(ctx, a.acct, wire.Order{Location: a.open.URL})
 		if !isRefusal(err) { // it may have expired, or belong to a former account
 			a.cfg.Log.Info("resuming the order of a certificate", "name", name)
@@ -210,12 +219,14 @@ func (a *attempt) openOrder(ctx context.Context) (wire.Order, error) {
 		if err != nil {
 			return wire.Order{}, err
 		}
-		if want.Replaces, err = wire.ARIUniqueIdentifier(leaf); err != nil {
+		want.Replaces, err = wire.ARIUniqueIdentifier(leaf)
+		if err != nil {
 			return wire.Order{}, err
 		}
 	}
 	order, err := a.client.NewOrder(ctx, a.acct, want)
-	if _, answered := errors.AsType[wire.Problem](err); want.Replaces != "" && answered && !isProblem(err, wire.ProblemTypeRateLimited) {
+	_, answered := errors.AsType[wire.Problem](err)
+	if want.Replaces != "" && answered && !isProblem(err, wire.ProblemTypeRateLimited) {
 		want.Replaces = "" // the certificate may be of another account, or replaced already
 		order, err = a.client.NewOrder(ctx, a.acct, want)
 	}
@@ -243,7 +254,9 @@ func (a *attempt) proveName(ctx context.Context, url string) error {
 		if challenge.Type == "" || len(challenge.KeyAuthorization) > 1024 {
 			return fmt.Errorf("the authority offers no usable challenge of the types %v; set both web.listen and web.plain", a.challenges)
 		}
-		a.open.Challenge, a.open.Token, a.open.Answer = challenge.Type, challenge.Token, challenge.KeyAuthorization
+		a.open.Challenge = challenge.Type
+		a.open.Token = challenge.Token
+		a.open.Answer = challenge.KeyAuthorization
 		if err := a.putOrder(ctx, a.record.Name, a.open); err != nil {
 			return err
 		}
@@ -254,7 +267,8 @@ func (a *attempt) proveName(ctx context.Context, url string) error {
 			}
 		}
 	}
-	if authz, err = a.client.PollAuthorization(ctx, a.acct, authz); err == nil {
+	authz, err = a.client.PollAuthorization(ctx, a.acct, authz)
+	if err == nil {
 		return nil
 	}
 	a.spent = true
@@ -269,7 +283,8 @@ func (a *attempt) proveName(ctx context.Context, url string) error {
 // finishOrder sends the certificate request if that is still to do, and waits for the certificate.
 func (a *attempt) finishOrder(ctx context.Context, order wire.Order) (_ wire.Order, err error) {
 	for {
-		if order, err = a.client.GetOrder(ctx, a.acct, order); err != nil {
+		order, err = a.client.GetOrder(ctx, a.acct, order)
+		if err != nil {
 			return order, err
 		}
 		switch order.Status {
@@ -318,7 +333,8 @@ func parseChain(text []byte, name string, key []byte, now time.Time) (issued, er
 	if digest := sha256.Sum256(leaf.RawSubjectPublicKeyInfo); !bytes.Equal(digest[:], key) {
 		return cert, errors.New("the authority's certificate is for another key")
 	}
-	if cert.Expires = leaf.NotAfter; !now.Before(cert.Expires) {
+	cert.Expires = leaf.NotAfter
+	if !now.Before(cert.Expires) {
 		return cert, errors.New("the authority's certificate has expired; check this node's clock")
 	}
 	return cert, leaf.VerifyHostname(name)

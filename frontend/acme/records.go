@@ -101,7 +101,10 @@ func (m *Manager) readState() (state, error) {
 }
 
 func (m *Manager) changeState(ctx context.Context, edit func(*state)) error {
-	return commit.ChangeRecord(ctx, m.cfg.Commit, stateRecord, func(st *state) error { edit(st); return nil })
+	return commit.ChangeRecord(ctx, m.cfg.Commit, stateRecord, func(st *state) error {
+		edit(st)
+		return nil
+	})
 }
 
 func (m *Manager) readOrders() (map[string]openOrder, error) {
@@ -114,7 +117,8 @@ func (m *Manager) putOrder(ctx context.Context, name string, o openOrder) error 
 		if *all == nil {
 			*all = map[string]openOrder{}
 		}
-		if (*all)[name] = o; o == (openOrder{}) {
+		(*all)[name] = o
+		if o == (openOrder{}) {
 			delete(*all, name)
 		}
 		if len(*all) == 0 {
@@ -139,11 +143,15 @@ func (m *Manager) readName(name string) (nameRecord, error) {
 
 // readNodes returns the descriptions of the members, and whether each is alive.
 func (m *Manager) readNodes() (nodes map[string]Node, alive map[string]bool, err error) {
-	if alive, err = m.cfg.Members(); err != nil {
+	alive, err = m.cfg.Members()
+	if err != nil {
 		return nil, nil, err
 	}
 	nodes, err = lookup.ReadRecord[map[string]Node](m.cfg.Lookup, nodesRecord)
-	maps.DeleteFunc(nodes, func(id string, _ Node) bool { _, member := alive[id]; return !member })
+	maps.DeleteFunc(nodes, func(id string, _ Node) bool {
+		_, member := alive[id]
+		return !member
+	})
 	return nodes, alive, err
 }
 
@@ -173,7 +181,8 @@ func generateKeys() (key, account []byte, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	if key, err = x509.MarshalPKCS8PrivateKey(r); err != nil {
+	key, err = x509.MarshalPKCS8PrivateKey(r)
+	if err != nil {
 		return nil, nil, err
 	}
 	account, err = x509.MarshalPKCS8PrivateKey(e)
@@ -229,7 +238,8 @@ const warnAfter = 3
 // isEndangered reports whether renewal, which begins with a third of the lifetime left, is
 // overdue, or fails at the new authority at directory.
 func (r *nameRecord) isEndangered(directory string, now time.Time) bool {
-	life, left := r.Current.Expires.Sub(r.Current.Obtained), r.Current.Expires.Sub(now)
+	life := r.Current.Expires.Sub(r.Current.Obtained)
+	left := r.Current.Expires.Sub(now)
 	refused := r.Current.Directory != directory && r.Failure.Directory == directory && r.Failure.Count >= warnAfter
 	return r.Current.Chain != nil && (left < life/4 || refused)
 }

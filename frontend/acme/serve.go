@@ -61,7 +61,7 @@ type (
 func (m *Manager) loadKeys() (*parsedKeys, error) {
 	last := m.keys.Load()
 	sealed, err := m.cfg.Lookup.Setting(stateRecord)
-	if err != nil || last != nil && bytes.Equal(last.sealed, sealed) {
+	if err != nil || (last != nil && bytes.Equal(last.sealed, sealed)) {
 		return last, err
 	}
 	st, err := lookup.OpenRecord[state](m.cfg.Lookup, stateRecord, sealed)
@@ -161,9 +161,14 @@ func (m *Manager) MakeStandIn(names []string) (*tls.Certificate, error) {
 		return last, nil
 	}
 	template := &x509.Certificate{
-		SerialNumber: serial, Subject: pkix.Name{Organization: []string{"altmail self-signed"}, CommonName: names[0]},
-		NotBefore: year.AddDate(0, 0, -1), NotAfter: year.AddDate(2, 0, 0), DNSNames: names, BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		SerialNumber:          serial,
+		Subject:               pkix.Name{Organization: []string{"altmail self-signed"}, CommonName: names[0]},
+		NotBefore:             year.AddDate(0, 0, -1),
+		NotAfter:              year.AddDate(2, 0, 0),
+		DNSNames:              names,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.signer.Public(), key.signer)
 	if err != nil {
@@ -211,7 +216,10 @@ func (m *Manager) AnswerALPN(ctx context.Context, name string) (*tls.Certificate
 	if orders[name].Challenge != wire.ChallengeTypeTLSALPN01 {
 		return nil, errors.New("no challenge is open for the name")
 	}
-	return acmez.TLSALPN01ChallengeCert(wire.Challenge{Identifier: wire.Identifier{Type: "dns", Value: name}, KeyAuthorization: orders[name].Answer})
+	return acmez.TLSALPN01ChallengeCert(wire.Challenge{
+		Identifier:       wire.Identifier{Type: "dns", Value: name},
+		KeyAuthorization: orders[name].Answer,
+	})
 }
 
 // catchUp takes a read index, because the authority can be faster than replication. All

@@ -34,17 +34,20 @@ func (m *Manager) fetchIssuers(ctx context.Context, directory string) (issuers [
 // and lacks the issuers until the authority has answered once.
 func (m *Manager) DescribeForDNS(ctx context.Context) (out domain.Certificates, err error) {
 	s := m.cfg.Settings()
-	if out.Served, err = m.listKeysWithFiles(); err != nil || s.Directory == "" {
+	out.Served, err = m.listKeysWithFiles()
+	if err != nil || s.Directory == "" {
 		return out, err
 	}
 	st, err := m.ensureKeys(ctx)
 	if err != nil {
 		return out, err
 	}
-	if out.Issuers = st.Issuers; st.Directory != s.Directory {
+	out.Issuers = st.Issuers
+	if st.Directory != s.Directory {
 		short, cancel := context.WithTimeout(ctx, 3*time.Second)
 		defer cancel()
-		if out.Issuers, err = m.fetchIssuers(short, s.Directory); err != nil {
+		out.Issuers, err = m.fetchIssuers(short, s.Directory)
+		if err != nil {
 			m.cfg.Log.Debug("could not read the directory of the certificate authority", "err", err)
 		}
 	}
@@ -172,7 +175,7 @@ type Status struct {
 func (m *Manager) List() (out []Status, err error) {
 	s := m.cfg.Settings()
 	st, err := m.readState()
-	if err != nil || s.Directory == "" && st.Key == nil {
+	if err != nil || (s.Directory == "" && st.Key == nil) {
 		return nil, err
 	}
 	nodes, _, err := m.readNodes()
@@ -196,7 +199,8 @@ func (m *Manager) List() (out []Status, err error) {
 	slices.SortFunc(records[len(own):], func(a, b nameRecord) int { return strings.Compare(a.Name, b.Name) })
 	var key keyPair
 	if st.Key != nil {
-		if key, err = parseKey(st.Key); err != nil {
+		key, err = parseKey(st.Key)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -208,7 +212,8 @@ func (m *Manager) List() (out []Status, err error) {
 		}
 		row := Status{Name: r.Name, RenewAt: r.RenewAt, Due: r.isDue(s.Directory, key.digest, time.Now())}
 		if r.Current.Chain != nil {
-			if row.Leaf, err = x509.ParseCertificate(r.Current.Chain[0]); err != nil {
+			row.Leaf, err = x509.ParseCertificate(r.Current.Chain[0])
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -258,12 +263,13 @@ func (m *Manager) Renew(ctx context.Context, name string) (names []string, err e
 		return nil, err
 	}
 	if name != "" {
-		if name, err = lookup.CleanDomain(name); err != nil {
+		name, err = lookup.CleanDomain(name)
+		if err != nil {
 			return nil, fmt.Errorf("%w: %v", mailstore.ErrBadName, err)
 		}
 	}
 	for _, row := range all {
-		if row.Name == name || name == "" && row.Due && len(names) < maxRequests {
+		if row.Name == name || (name == "" && row.Due && len(names) < maxRequests) {
 			names = append(names, row.Name)
 		}
 	}

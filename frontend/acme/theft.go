@@ -60,7 +60,11 @@ func (l *leader) closeAccount(directory string, der []byte) error {
 		client := l.newClient(directory)
 		a, err := client.GetAccount(l.ctx, wire.Account{PrivateKey: key.signer})
 		if err == nil {
-			_, err = client.UpdateAccount(l.ctx, wire.Account{PrivateKey: key.signer, Location: a.Location, Status: wire.StatusDeactivated})
+			_, err = client.UpdateAccount(l.ctx, wire.Account{
+				PrivateKey: key.signer,
+				Location:   a.Location,
+				Status:     wire.StatusDeactivated,
+			})
 		}
 		if err != nil && !isProblem(err, wire.ProblemTypeAccountDoesNotExist, wire.ProblemTypeUnauthorized) {
 			return fmt.Errorf("deactivate the account: %w", err)
@@ -88,7 +92,7 @@ func (l *leader) switchKey(st state) error {
 		case !bytes.Equal(s.NextKey, st.NextKey):
 		case !ready:
 			s.SwitchAt = time.Time{}
-		case wait == 0 || !s.SwitchAt.IsZero() && now.After(s.SwitchAt):
+		case wait == 0 || (!s.SwitchAt.IsZero() && now.After(s.SwitchAt)):
 			s.StolenKeys, s.Key, s.NextKey, s.SwitchAt = append(s.StolenKeys, s.Key), s.NextKey, nil, now
 		case s.SwitchAt.IsZero():
 			s.SwitchAt = now.Add(min(wait, replaceWithin))
@@ -145,8 +149,8 @@ func (l *leader) revokeStolen(st state) error {
 	l.mu.Lock()
 	for _, e := range l.names {
 		r := e.record
-		inUse := (e.own || e.customer && r.Obstacle == "") && l.settings.Directory != ""
-		waiting = waiting || inUse && now.Before(r.Current.Expires) && !bytes.Equal(r.Current.Key, l.key.digest)
+		inUse := (e.own || (e.customer && r.Obstacle == "")) && l.settings.Directory != ""
+		waiting = waiting || (inUse && now.Before(r.Current.Expires) && !bytes.Equal(r.Current.Key, l.key.digest))
 		old = append(append(old, r.Former...), r.Current)
 	}
 	l.mu.Unlock()
@@ -169,7 +173,9 @@ func (l *leader) revokeStolen(st state) error {
 		return err
 	}
 	l.cfg.Log.Info("revoked the certificates of the stolen key")
-	return l.changeState(l.ctx, func(s *state) { s.StolenKeys = s.StolenKeys[min(len(st.StolenKeys), len(s.StolenKeys)):] })
+	return l.changeState(l.ctx, func(s *state) {
+		s.StolenKeys = s.StolenKeys[min(len(st.StolenKeys), len(s.StolenKeys)):]
+	})
 }
 
 func (l *leader) revokeCertificate(cert issued, key keyPair, st state) error {

@@ -31,7 +31,12 @@ func (s *Server) ResetAccount(ctx context.Context, r *adminpb.ResetAccountReques
 }
 
 func describeApp(a access.App) *adminpb.AppPassword {
-	return &adminpb.AppPassword{Name: a.Name, Scopes: a.Scopes, Created: formatMoment(a.Created), LastUse: formatMoment(a.LastUse)}
+	return &adminpb.AppPassword{
+		Name:    a.Name,
+		Scopes:  a.Scopes,
+		Created: formatMoment(a.Created),
+		LastUse: formatMoment(a.LastUse),
+	}
 }
 
 // AddAppPassword creates an app password.
@@ -74,7 +79,10 @@ func (s *Server) ListAccess(ctx context.Context, r *adminpb.ListAccessRequest) (
 	rights, next, err := access.ListRights(ctx, s.c.Lookup, mailstore.AccountID(r.After))
 	out := &adminpb.ListAccessResponse{Next: uint64(next)}
 	for _, right := range rights {
-		out.Rights = append(out.Rights, &adminpb.ListAccessResponse_Right{Description: right.Description, Command: right.Command})
+		out.Rights = append(out.Rights, &adminpb.ListAccessResponse_Right{
+			Description: right.Description,
+			Command:     right.Command,
+		})
 	}
 	return out, err
 }

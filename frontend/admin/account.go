@@ -22,8 +22,13 @@ const callTimeout = 10 * time.Second
 // describeAccount adds what the account's mail group knows.
 func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*adminpb.Account, error) {
 	a := &adminpb.Account{
-		Id: i.ID.String(), Addresses: i.Addresses, Status: i.Status.String(), Group: uint32(i.Group),
-		QuotaBytes: i.QuotaBytes, QuotaMessages: i.QuotaMessages, Locked: i.Locked,
+		Id:            i.ID.String(),
+		Addresses:     i.Addresses,
+		Status:        i.Status.String(),
+		Group:         uint32(i.Group),
+		QuotaBytes:    i.QuotaBytes,
+		QuotaMessages: i.QuotaMessages,
+		Locked:        i.Locked,
 	}
 	if i.Status != lookup.Active && i.Status != lookup.Suspended && i.Status != lookup.Reopenable {
 		return a, nil
@@ -39,7 +44,8 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 	if err != nil {
 		return nil, err
 	}
-	a.UsedBytes, a.UsedMessages = q.UsedBytes, q.UsedMessages
+	a.UsedBytes = q.UsedBytes
+	a.UsedMessages = q.UsedMessages
 	boxes, _, err := acct.Mailboxes()
 	if err != nil {
 		return nil, err
@@ -49,9 +55,12 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 	if err != nil {
 		return nil, err
 	}
-	a.UndeleteSeconds, a.DeletedMessages, a.DeletedBytes = uint32(hidden.Keep/time.Second), hidden.Messages, hidden.Bytes
+	a.UndeleteSeconds = uint32(hidden.Keep / time.Second)
+	a.DeletedMessages = hidden.Messages
+	a.DeletedBytes = hidden.Bytes
 	// A damaged password record must not hide the account from the operator.
-	if a.ImportedHash, err = acct.HasImportedHash(); err != nil && !errors.Is(err, mailstore.ErrDamaged) {
+	a.ImportedHash, err = acct.HasImportedHash()
+	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
 		return nil, err
 	}
 	if login, err := s.c.Lookup.Credentials(acct); err == nil {
@@ -69,11 +78,18 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 // AddAccount creates an account.
 func (s *Server) AddAccount(ctx context.Context, r *adminpb.AddAccountRequest) (*adminpb.Account, error) {
 	n := provision.NewAccount{
-		Address: r.Address, Password: r.Password, Verifier: r.Verifier, QuotaBytes: r.QuotaBytes, QuotaMessages: r.QuotaMessages, Invite: r.Invite, Operator: isOperator(ctx),
-		Imported: r.Imported,
-		Terms:    provision.TermsChange{Plan: r.Plan, Customer: r.Customer, PaidUntil: r.PaidUntil},
+		Address:       r.Address,
+		Password:      r.Password,
+		Verifier:      r.Verifier,
+		QuotaBytes:    r.QuotaBytes,
+		QuotaMessages: r.QuotaMessages,
+		Invite:        r.Invite,
+		Operator:      isOperator(ctx),
+		Imported:      r.Imported,
+		Terms:         provision.TermsChange{Plan: r.Plan, Customer: r.Customer, PaidUntil: r.PaidUntil},
 	}
-	if n.Token = findTokenID(ctx); n.Invite {
+	n.Token = findTokenID(ctx)
+	if n.Invite {
 		if _, err := s.c.Access.PageURL(); err != nil {
 			return nil, err
 		}
@@ -89,7 +105,8 @@ func (s *Server) AddAccount(ctx context.Context, r *adminpb.AddAccountRequest) (
 		return nil, err
 	}
 	// A token must not get a new way to mail that has arrived for an invited user.
-	if resp.Notes, resp.Existed = notes, existed; n.Invite && (n.Operator || !existed || resp.UsedMessages == 0) {
+	resp.Notes, resp.Existed = notes, existed
+	if n.Invite && (n.Operator || !existed || resp.UsedMessages == 0) {
 		link, err := s.c.Access.CreateInvitation(ctx, r.Address, n.Token)
 		resp.Link, resp.LinkExpires = link.URL, formatMoment(link.Expires)
 		return resp, err
@@ -216,7 +233,12 @@ func (s *Server) CloseAccount(ctx context.Context, r *adminpb.CloseAccountReques
 }
 
 func describeClosed(c provision.Closed, err error) (*adminpb.CloseAccountResponse, error) {
-	return &adminpb.CloseAccountResponse{Notes: c.Notes, Erased: c.Erased, Erasure: formatMoment(c.Erasure), Obstacle: c.Obstacle}, err
+	return &adminpb.CloseAccountResponse{
+		Notes:    c.Notes,
+		Erased:   c.Erased,
+		Erasure:  formatMoment(c.Erasure),
+		Obstacle: c.Obstacle,
+	}, err
 }
 
 // LockAccount locks an account's mail with its password.

@@ -56,7 +56,12 @@ func (s *Server) RemoveAddress(ctx context.Context, r *adminpb.RemoveAddressRequ
 // ShowForward shows where an address forwards its mail.
 func (s *Server) ShowForward(ctx context.Context, r *adminpb.ShowForwardRequest) (*adminpb.Forward, error) {
 	f, err := s.c.Provision.ReadForward(ctx, r.Address)
-	return &adminpb.Forward{Targets: f.Targets, StoppedTargets: f.Stopped, Stopped: len(f.Stopped) > 0, Forbidden: f.Forbidden}, err
+	return &adminpb.Forward{
+		Targets:        f.Targets,
+		StoppedTargets: f.Stopped,
+		Stopped:        len(f.Stopped) > 0,
+		Forbidden:      f.Forbidden,
+	}, err
 }
 
 // SetForward replaces the targets of an address.

@@ -43,7 +43,8 @@ func (s *Server) ListAudit(ctx context.Context, r *adminpb.ListAuditRequest) (*a
 	q := r
 	concerns := func(*audit.Record) bool { return true }
 	if q.Account != "" {
-		if concerns, err = s.matchAccount(ctx, q.Account); err != nil {
+		concerns, err = s.matchAccount(ctx, q.Account)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -67,14 +68,22 @@ func (s *Server) ListAudit(ctx context.Context, r *adminpb.ListAuditRequest) (*a
 			return false
 		}
 		p := &adminpb.AuditRecord{
-			Number: x.Seq, TimeMs: x.Time.UnixMilli(), Node: name(x.Node), Who: x.Who.String(), Verb: x.Verb,
-			Object: x.Object, Outcome: string(x.Outcome), Detail: x.Detail,
+			Number:  x.Seq,
+			TimeMs:  x.Time.UnixMilli(),
+			Node:    name(x.Node),
+			Who:     x.Who.String(),
+			Verb:    x.Verb,
+			Object:  x.Object,
+			Outcome: string(x.Outcome),
+			Detail:  x.Detail,
 		}
 		if x.Account != 0 {
 			p.Account = x.Account.String()
 		}
 		if x.Mark {
-			p.Node, p.Who, p.Outcome = "", "", "mark"
+			p.Node = ""
+			p.Who = ""
+			p.Outcome = "mark"
 			p.Detail = "the cluster was recovered or restored: numbers before this one may be lost"
 		}
 		out.Records = append(out.Records, p)
@@ -116,7 +125,9 @@ func (s *Server) matchAccount(ctx context.Context, name string) (func(*audit.Rec
 			return x.Account == id
 		}
 		// Some calls are recorded by the address alone.
-		return !x.Time.Before(i.Created) && slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(x.Object, n) })
+		return !x.Time.Before(i.Created) && slices.ContainsFunc(names, func(n string) bool {
+			return strings.EqualFold(x.Object, n)
+		})
 	}, nil
 }
 
@@ -142,8 +153,13 @@ func (s *Server) VerifyAudit(ctx context.Context, r *adminpb.VerifyAuditRequest)
 	}
 	own := &copies[0]
 	out := &adminpb.VerifyAuditResponse{
-		Head: own.End.String(), Records: own.Records, Dropped: own.Base, Early: own.Early, Days: uint32(own.Days),
-		Standing: string(own.Kept), Intact: true,
+		Head:     own.End.String(),
+		Records:  own.Records,
+		Dropped:  own.Base,
+		Early:    own.Early,
+		Days:     uint32(own.Days),
+		Standing: string(own.Kept),
+		Intact:   true,
 	}
 	for i := range copies {
 		c := &copies[i]

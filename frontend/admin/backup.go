@@ -43,7 +43,8 @@ func (s *Server) GrantBackup(ctx context.Context, r *adminpb.GrantBackupRequest)
 func (s *Server) RevokeBackup(ctx context.Context, r *adminpb.RevokeBackupRequest) (*adminpb.RevokeBackupResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if err := s.changeGrants(ctx, func(l []grant.Grant) ([]grant.Grant, error) { return grant.Remove(l, r.Name) }); err != nil {
+	err := s.changeGrants(ctx, func(l []grant.Grant) ([]grant.Grant, error) { return grant.Remove(l, r.Name) })
+	if err != nil {
 		return nil, err
 	}
 	s.c.Log.Info("backup grant revoked", "grant", r.Name)
@@ -87,7 +88,12 @@ func (s *Server) ListBackupGrants(ctx context.Context, _ *adminpb.ListBackupGran
 	}
 	out := &adminpb.ListBackupGrantsResponse{}
 	for _, g := range list {
-		out.Grants = append(out.Grants, &adminpb.ListBackupGrantsResponse_Grant{Name: g.Name, Recipients: g.Recipients, Created: g.Created / 1000, LastPull: pulls.Last[g.Name]})
+		out.Grants = append(out.Grants, &adminpb.ListBackupGrantsResponse_Grant{
+			Name:       g.Name,
+			Recipients: g.Recipients,
+			Created:    g.Created / 1000,
+			LastPull:   pulls.Last[g.Name],
+		})
 	}
 	return out, nil
 }

@@ -43,12 +43,17 @@ func (s *Server) SetBucket(ctx context.Context, r *adminpb.BucketRequest) (*admi
 }
 
 func (s *Server) changeBucket(ctx context.Context, r *adminpb.BucketRequest, change func(context.Context, offload.Change) error) (*adminpb.Bucket, error) {
-	c := offload.Change{Address: r.Address, Keys: bucket.Keys{Access: r.AccessKey, Secret: r.SecretKey}, MinSize: r.MinSize}
+	c := offload.Change{
+		Address: r.Address,
+		Keys:    bucket.Keys{Access: r.AccessKey, Secret: r.SecretKey},
+		MinSize: r.MinSize,
+	}
 	if r.AfterSeconds != nil {
 		c.After = new(time.Duration(min(max(*r.AfterSeconds, -1), math.MaxInt64/int64(time.Second))) * time.Second)
 	}
 	for _, risk := range r.AcceptRisk {
-		if c.AcceptMissing = true; risk != "missing-objects" {
+		c.AcceptMissing = true
+		if risk != "missing-objects" {
 			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("unknown risk %q; the only one is missing-objects", risk))
 		}
 	}
@@ -96,17 +101,30 @@ func (s *Server) ShowBucket(ctx context.Context, r *adminpb.ShowBucketRequest) (
 		return nil, mapBucketError(err)
 	}
 	out := &adminpb.Bucket{
-		Attached: st.Attached, Detaching: st.Detaching, NeedsClaim: st.Foreign, Address: st.Address, Prefix: st.Prefix,
-		AfterSeconds: int64(st.After / time.Second), CurrentAfterSeconds: int64(st.Age / time.Second), MinSize: uint64(st.MinSize),
-		SettleSeconds: int64(s.c.Offload.SettleTime() / time.Second), Warnings: st.Warnings,
+		Attached:            st.Attached,
+		Detaching:           st.Detaching,
+		NeedsClaim:          st.Foreign,
+		Address:             st.Address,
+		Prefix:              st.Prefix,
+		AfterSeconds:        int64(st.After / time.Second),
+		CurrentAfterSeconds: int64(st.Age / time.Second),
+		MinSize:             uint64(st.MinSize),
+		SettleSeconds:       int64(s.c.Offload.SettleTime() / time.Second),
+		Warnings:            st.Warnings,
 	}
 	for _, g := range st.Groups {
 		one := &adminpb.Bucket_Group{
-			Group: uint32(g.Group), LocalBodies: g.Local.Bodies, LocalBytes: g.Local.Bytes,
-			OffloadedBodies: g.Offloaded.Bodies, OffloadedBytes: g.Offloaded.Bytes, Missing: g.Missing,
+			Group:           uint32(g.Group),
+			LocalBodies:     g.Local.Bodies,
+			LocalBytes:      g.Local.Bytes,
+			OffloadedBodies: g.Offloaded.Bodies,
+			OffloadedBytes:  g.Offloaded.Bytes,
+			Missing:         g.Missing,
 		}
 		if g.Backlog != nil {
-			one.BacklogCounted, one.BacklogBodies, one.BacklogBytes = true, g.Backlog.Bodies, g.Backlog.Bytes
+			one.BacklogCounted = true
+			one.BacklogBodies = g.Backlog.Bodies
+			one.BacklogBytes = g.Backlog.Bytes
 		}
 		if !g.Swept.IsZero() {
 			one.LastSweep = g.Swept.Unix()
@@ -121,7 +139,12 @@ func (s *Server) ShowBucket(ctx context.Context, r *adminpb.ShowBucketRequest) (
 		return nil, err
 	}
 	for _, m := range missing {
-		one := &adminpb.Bucket_Message{Account: m.Account.String(), EmailId: m.ID.EmailID(), Stored: m.ID.Time().Unix(), Object: m.Object}
+		one := &adminpb.Bucket_Message{
+			Account: m.Account.String(),
+			EmailId: m.ID.EmailID(),
+			Stored:  m.ID.Time().Unix(),
+			Object:  m.Object,
+		}
 		if a, err := s.c.Lookup.Open(ctx, m.Account); err == nil {
 			one.Account = a.Address()
 		} else if !errors.Is(err, mailstore.ErrNoAccount) {

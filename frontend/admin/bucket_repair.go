@@ -22,7 +22,8 @@ var errBodyID = errors.New("the id of a body has 32 bytes")
 // ListMissingBodies returns a page of the bodies whose objects are missing, or of the lost ones.
 func (s *Server) ListMissingBodies(ctx context.Context, r *adminpb.ListMissingBodiesRequest) (*adminpb.ListMissingBodiesResponse, error) {
 	var after cluster.BodyID
-	if copy(after[:], r.After); len(r.After) != 0 && len(r.After) != len(after) {
+	copy(after[:], r.After)
+	if len(r.After) != 0 && len(r.After) != len(after) {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errBodyID)
 	}
 	list := s.c.Offload.ListMissing
@@ -66,11 +67,14 @@ func (s *Server) RepairBodies(ctx context.Context, stream *connect.ClientStream[
 	}
 	for stream.Receive() {
 		m := stream.Msg()
-		if group != 0 && group != cluster.GroupID(m.Group) || len(next)+len(m.Data) > maxMessage {
+		if (group != 0 && group != cluster.GroupID(m.Group)) || len(next)+len(m.Data) > maxMessage {
 			return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a body is too large, or of another group"))
 		}
-		if group, next = cluster.GroupID(m.Group), append(next, m.Data...); m.Last {
-			batch, bytes, next = append(batch, next), bytes+len(next), nil
+		group, next = cluster.GroupID(m.Group), append(next, m.Data...)
+		if m.Last {
+			batch = append(batch, next)
+			bytes += len(next)
+			next = nil
 		}
 		if len(batch) >= repairBodies || bytes >= repairBytes {
 			if err := storeBatch(); err != nil {
@@ -99,7 +103,8 @@ func (s *Server) DeclareBodiesLost(ctx context.Context, r *adminpb.DeclareBodies
 		}
 		ctx, cancel := context.WithTimeout(ctx, 15*bucketTimeout) // two downloads of the largest body
 		lost, err := s.c.Offload.DeclareLost(ctx, cluster.GroupID(r.Group), cluster.BodyID(id))
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return nil, mapBucketError(err)
 		} else if lost {
 			out.Lost++

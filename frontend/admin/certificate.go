@@ -23,7 +23,8 @@ func (s *Server) ListCertificates(context.Context, *adminpb.ListCertificatesRequ
 	}
 	for _, c := range all {
 		row := describeCertificate(c.Name, "valid", c.Leaf)
-		if row.Problem = c.Problem; c.Leaf == nil {
+		row.Problem = c.Problem
+		if c.Leaf == nil {
 			row.State = "missing"
 		} else if time.Now().After(c.Leaf.NotAfter) {
 			row.State = "expired"

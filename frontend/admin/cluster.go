@@ -58,7 +58,16 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequ
 	byNode := map[cluster.NodeID]*adminpb.NodeStatus{}
 	for _, n := range nodes {
 		rep, up := reports[n.ID]
-		ns := &adminpb.NodeStatus{Id: n.ID.String(), Name: n.Name, Address: n.Address, Reachable: up, Leaving: n.Leaving, Complete: up, Version: rep.Version, Level: rep.Level}
+		ns := &adminpb.NodeStatus{
+			Id:        n.ID.String(),
+			Name:      n.Name,
+			Address:   n.Address,
+			Reachable: up,
+			Leaving:   n.Leaving,
+			Complete:  up,
+			Version:   rep.Version,
+			Level:     rep.Level,
+		}
 		// A replica that no leader has reached yet (term 0) is empty but reports Complete.
 		held := 0
 		for _, g := range rep.Groups {
@@ -138,7 +147,11 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequ
 		out.Problems = append(out.Problems, s.c.Problems()...)
 	}
 	for _, t := range member.ListRoundTrips(reports) {
-		out.RoundTrips = append(out.RoundTrips, &adminpb.RoundTrip{From: t.From.String(), To: t.To.String(), Milliseconds: float64(t.Duration.Microseconds()) / 1000})
+		out.RoundTrips = append(out.RoundTrips, &adminpb.RoundTrip{
+			From:         t.From.String(),
+			To:           t.To.String(),
+			Milliseconds: float64(t.Duration.Microseconds()) / 1000,
+		})
 	}
 	out.Warnings, out.Listeners = slices.Concat(redundancyWarnings(out.Nodes, s.c.MinNodes()), s.c.Settings.Compare(reports), out.Warnings), s.c.Listeners
 	for _, list := range s.c.Warnings {
@@ -195,7 +208,9 @@ func groupStatus(r member.Replica, reports map[cluster.NodeID]member.NodeReport)
 		if rep, ok := reports[sv.Node]; ok {
 			for _, gr := range rep.Groups {
 				if gr.Group == r.ID() && gr.ServerID == sv.ID {
-					p.Reachable, p.Complete, p.Applied = true, gr.Complete, gr.Applied
+					p.Reachable = true
+					p.Complete = gr.Complete
+					p.Applied = gr.Applied
 					p.Lag = g.Commit - min(g.Commit, gr.Applied)
 				}
 			}
@@ -214,7 +229,11 @@ func (s *Server) CreateToken(ctx context.Context, r *adminpb.CreateTokenRequest)
 	if err != nil {
 		return nil, err
 	}
-	return &adminpb.CreateTokenResponse{Token: tok.Text(), Expires: expires.Unix(), Id: hex.EncodeToString(tok.ID[:])}, nil
+	return &adminpb.CreateTokenResponse{
+		Token:   tok.Text(),
+		Expires: expires.Unix(),
+		Id:      hex.EncodeToString(tok.ID[:]),
+	}, nil
 }
 
 // Leave takes this node out of the cluster and stops it.
@@ -304,8 +323,12 @@ func (s *Server) CompareReplicas(ctx context.Context, _ *adminpb.CompareReplicas
 	for _, d := range all {
 		out.Equal = out.Equal && d.Equal()
 		out.Groups = append(out.Groups, &adminpb.CompareReplicasResponse_Group{
-			Group: uint32(d.Group), Index: d.Index, Equal: d.Equal(),
-			Agree: uint32(d.Agree), Differ: uint32(d.Differ), Unknown: uint32(d.Unknown),
+			Group:   uint32(d.Group),
+			Index:   d.Index,
+			Equal:   d.Equal(),
+			Agree:   uint32(d.Agree),
+			Differ:  uint32(d.Differ),
+			Unknown: uint32(d.Unknown),
 		})
 	}
 	return out, nil

@@ -19,7 +19,11 @@ func (s *Server) ListDomains(ctx context.Context, _ *adminpb.ListDomainsRequest)
 	out := &adminpb.ListDomainsResponse{}
 	for _, d := range domains {
 		out.Domains = append(out.Domains, &adminpb.ListDomainsResponse_Domain{
-			Name: d.Name, Addresses: uint32(d.Addresses), Postmaster: d.Postmaster, Abuse: d.Abuse, CatchAll: d.CatchAll,
+			Name:       d.Name,
+			Addresses:  uint32(d.Addresses),
+			Postmaster: d.Postmaster,
+			Abuse:      d.Abuse,
+			CatchAll:   d.CatchAll,
 		})
 	}
 	return out, err
@@ -54,12 +58,23 @@ func replyZone(z *zone.Zone, silent []string, err error) (*adminpb.DomainRecords
 	}
 	convert := func(records []zone.Record) (out []*adminpb.DomainRecordsResponse_Record) {
 		for _, r := range records {
-			out = append(out, &adminpb.DomainRecordsResponse_Record{Name: r.Name, Type: r.Type, Value: r.Value, Comment: r.Comment, Ttl: r.TTL})
+			out = append(out, &adminpb.DomainRecordsResponse_Record{
+				Name:    r.Name,
+				Type:    r.Type,
+				Value:   r.Value,
+				Comment: r.Comment,
+				Ttl:     r.TTL,
+			})
 		}
 		return out
 	}
 	return &adminpb.DomainRecordsResponse{
-		Head: convert(z.Head), Records: convert(z.Records), Elsewhere: convert(z.Elsewhere), Notes: z.Notes, Gaps: z.Gaps, SilentNodes: silent,
+		Head:        convert(z.Head),
+		Records:     convert(z.Records),
+		Elsewhere:   convert(z.Elsewhere),
+		Notes:       z.Notes,
+		Gaps:        z.Gaps,
+		SilentNodes: silent,
 	}, nil
 }
 
@@ -69,7 +84,12 @@ func (s *Server) CheckDomainRecords(ctx context.Context, r *adminpb.DomainReques
 	out := &adminpb.CheckDomainRecordsResponse{Domain: result.Domain, Notes: result.Notes}
 	for _, f := range result.Findings {
 		out.Findings = append(out.Findings, &adminpb.CheckDomainRecordsResponse_Finding{
-			Name: f.Name, Type: f.Type, Problem: f.Problem, Remove: f.Remove, Add: f.Add, Optional: f.Optional,
+			Name:     f.Name,
+			Type:     f.Type,
+			Problem:  f.Problem,
+			Remove:   f.Remove,
+			Add:      f.Add,
+			Optional: f.Optional,
 		})
 	}
 	return out, err

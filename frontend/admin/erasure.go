@@ -19,8 +19,13 @@ func (s *Server) ListErasures(ctx context.Context, _ *adminpb.ErasuresRequest) (
 	out := &adminpb.Erasures{Paused: pause}
 	for _, p := range pending {
 		out.Accounts = append(out.Accounts, &adminpb.Erasures_Pending{
-			Address: p.Address, PaidUntil: formatOptionalTime(p.PaidUntil, time.DateOnly), Step: p.Step, ClosedBy: p.ClosedBy,
-			NextStep: p.NextStep, NextStepAt: formatMoment(p.NextStepAt), Obstacle: p.Obstacle,
+			Address:    p.Address,
+			PaidUntil:  formatOptionalTime(p.PaidUntil, time.DateOnly),
+			Step:       p.Step,
+			ClosedBy:   p.ClosedBy,
+			NextStep:   p.NextStep,
+			NextStepAt: formatMoment(p.NextStepAt),
+			Obstacle:   p.Obstacle,
 		})
 	}
 	return out, err

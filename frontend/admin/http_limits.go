@@ -31,11 +31,16 @@ const (
 // with streams may a request and its reply take any time.
 func NewHTTPServer(h http.Handler, streams bool) *http.Server {
 	s := &http.Server{
-		Handler: boundary.WrapHandler(h), ConnContext: ConnContext, ConnState: new(connLimit).track,
-		MaxHeaderBytes: maxHeader, ReadHeaderTimeout: requestTime, IdleTimeout: idleTime,
+		Handler:           boundary.WrapHandler(h),
+		ConnContext:       ConnContext,
+		ConnState:         new(connLimit).track,
+		MaxHeaderBytes:    maxHeader,
+		ReadHeaderTimeout: requestTime,
+		IdleTimeout:       idleTime,
 	}
 	if !streams {
-		s.ReadTimeout, s.WriteTimeout = requestTime, replyTime
+		s.ReadTimeout = requestTime
+		s.WriteTimeout = replyTime
 	}
 	return s
 }

@@ -79,7 +79,8 @@ func (s *Server) OpenImport(ctx context.Context, r *adminpb.OpenImportRequest) (
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		err = s.createForImport(ctx, a, r.Mailbox, mailstore.SpecialUse(r.SpecialUse))
 		if err == nil || errors.Is(err, mailstore.ErrMailboxExists) {
-			if err = a.Sync(ctx); err == nil {
+			err = a.Sync(ctx)
+			if err == nil {
 				box, err = a.Mailbox(r.Mailbox)
 			}
 		}
@@ -95,10 +96,10 @@ func (s *Server) OpenImport(ctx context.Context, r *adminpb.OpenImportRequest) (
 	if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, mailstore.ErrExists) || errors.Is(err, mailstore.ErrLimit) {
 		err = nil // it keeps its own; the answer says so
 	}
-	if err == nil {
-		err = a.Sync(ctx)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := a.Sync(ctx); err != nil {
 		return nil, err
 	}
 	return importPosition(a, box.ID)
@@ -152,7 +153,12 @@ func importPosition(a *lookup.Account, box mailstore.MailboxID) (*adminpb.Import
 	if err != nil {
 		return nil, err
 	}
-	return &adminpb.ImportPlace{UidValidity: m.UIDValidity, Last: uint32(last), Kept: kept, UidNext: uint32(m.UIDNext)}, nil
+	return &adminpb.ImportPlace{
+		UidValidity: m.UIDValidity,
+		Last:        uint32(last),
+		Kept:        kept,
+		UidNext:     uint32(m.UIDNext),
+	}, nil
 }
 
 // ImportMessages stores a batch.
@@ -226,14 +232,19 @@ func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (targ
 			if target == nil || missing > 0 || m.Size == 0 {
 				return nil, nil, 0, malformedError("a message in the wrong place, or without octets")
 			}
-			if total += int(m.Size); total > maxBatch || len(msgs) >= maxBatchMessages {
+			total += int(m.Size)
+			if total > maxBatch || len(msgs) >= maxBatchMessages {
 				return nil, nil, 0, malformedError("too much at once")
 			}
 			if target.Restore != (m.Uid == 0) {
 				return nil, nil, 0, malformedError("a message has a UID unless it is restored")
 			}
 			missing = int(m.Size)
-			x := commit.ImportMessage{Source: mailstore.UID(m.Uid), From: target.Source, Origin: mailstore.Origin(m.Origin)}
+			x := commit.ImportMessage{
+				Source: mailstore.UID(m.Uid),
+				From:   target.Source,
+				Origin: mailstore.Origin(m.Origin),
+			}
 			x.Flags = mailstore.Flags(m.Flags) & mailstore.AllFlags
 			for _, k := range m.Keywords {
 				if lookup.CheckKeyword(k) != nil || len(x.Keywords) >= maxImportKeywords {
@@ -257,7 +268,8 @@ func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (targ
 					// With this code the importer leaves out and names the message.
 					return nil, nil, 0, connect.NewError(connect.CodeOutOfRange, err)
 				}
-				if x.Message, err = ingest.Message(x.Raw); err != nil {
+				x.Message, err = ingest.Message(x.Raw)
+				if err != nil {
 					return nil, nil, 0, err
 				}
 			}
@@ -293,7 +305,8 @@ func (s *Server) FinishImport(ctx context.Context, r *adminpb.FinishImportReques
 	box, err := a.Mailbox(r.Mailbox)
 	if errors.Is(err, mailstore.ErrNoMailbox) && r.Back != "" {
 		// The answer to this call was lost.
-		if box, err = a.Mailbox(r.Back); err == nil {
+		box, err = a.Mailbox(r.Back)
+		if err == nil {
 			return importPosition(a, box.ID)
 		}
 	}
@@ -490,7 +503,8 @@ func exportMessage(m *mailstore.Message, uidl string, b *lookup.Body, st *connec
 	}
 	var buf []byte
 	for off := int64(0); off < b.Size(); off += octetsAtATime {
-		if buf, err = b.AppendRange(buf[:0], off, min(octetsAtATime, b.Size()-off)); err != nil {
+		buf, err = b.AppendRange(buf[:0], off, min(octetsAtATime, b.Size()-off))
+		if err != nil {
 			return err
 		}
 		if err := st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Octets{Octets: buf}}); err != nil {

@@ -75,8 +75,11 @@ func (s *Server) ListImportMessages(ctx context.Context, r *adminpb.ListImportMe
 	out := &adminpb.ListImportMessagesResponse{UidValidity: box.UIDValidity}
 	for _, m := range msgs {
 		out.Messages = append(out.Messages, &adminpb.ImportedMessage{
-			Uid: uint32(m.UID), Flags: uint32(m.Flags & mailstore.AllFlags), Keywords: m.Keywords, Size: m.Size,
-			Origin: uint64(a.Origin(m.Content, r.Source, box.ID)),
+			Uid:      uint32(m.UID),
+			Flags:    uint32(m.Flags & mailstore.AllFlags),
+			Keywords: m.Keywords,
+			Size:     m.Size,
+			Origin:   uint64(a.Origin(m.Content, r.Source, box.ID)),
 		})
 	}
 	if len(msgs) == importPage {
@@ -93,14 +96,16 @@ func (s *Server) HashImportMessages(ctx context.Context, r *adminpb.HashImportMe
 	if err != nil {
 		return nil, err
 	}
-	out, total := &adminpb.HashImportMessagesResponse{}, int64(0)
+	out := &adminpb.HashImportMessagesResponse{}
+	total := int64(0)
 	for _, uid := range r.Uids {
 		sum, size, err := hashMessage(ctx, a, box.ID, uid, r.Relaxed)
 		if err != nil && !errors.Is(err, mailstore.ErrLocked) && !errors.Is(err, mailstore.ErrDamaged) && !errors.Is(err, mailstore.ErrExpunged) {
 			return nil, err
 		}
 		out.Sha256 = append(out.Sha256, sum)
-		if total += size; total >= maxHashBytes || len(out.Sha256) == importPage {
+		total += size
+		if total >= maxHashBytes || len(out.Sha256) == importPage {
 			break
 		}
 	}
@@ -159,28 +164,40 @@ func (s *Server) UpdateImport(ctx context.Context, r *adminpb.UpdateImportReques
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("the mailbox was replaced during the import; run the command again"))
 	}
 	dropped, err := s.setImportedFlags(ctx, a, box.ID, q.SetFlags)
-	if err == nil && mailstore.UID(q.UidNext) > box.UIDNext {
-		_, err = s.c.Commit.Adopt(ctx, a, box.ID, commit.Adoption{UIDNext: mailstore.UID(q.UidNext)})
-	}
-	if err == nil && len(q.Renumber) > 0 {
-		// A move is atomic: the message exists at every moment.
-		_, err = s.c.Commit.Copy(ctx, a, box.ID, uidRanges(q.Renumber...), box.ID, true)
-	}
-	if err == nil && len(q.Remove) > 0 {
-		err = s.removeImported(ctx, a, box.ID, q.Source, q.Remove)
-	}
 	if err != nil {
 		return nil, err
+	}
+	if mailstore.UID(q.UidNext) > box.UIDNext {
+		_, err = s.c.Commit.Adopt(ctx, a, box.ID, commit.Adoption{UIDNext: mailstore.UID(q.UidNext)})
+		if err != nil {
+			return nil, err
+		}
+	}
+	if len(q.Renumber) > 0 {
+		// A move is atomic: the message exists at every moment.
+		if _, err := s.c.Commit.Copy(ctx, a, box.ID, uidRanges(q.Renumber...), box.ID, true); err != nil {
+			return nil, err
+		}
+	}
+	if len(q.Remove) > 0 {
+		if err := s.removeImported(ctx, a, box.ID, q.Source, q.Remove); err != nil {
+			return nil, err
+		}
 	}
 	return &adminpb.UpdateImportResponse{DroppedKeywords: dropped}, nil
 }
 
 // setImportedFlags proposes one change for each distinct set of flags.
 func (s *Server) setImportedFlags(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []*adminpb.ImportedMessage) (dropped uint32, err error) {
-	changes, uids := map[string]commit.FlagChange{}, map[string][]uint32{}
+	changes := map[string]commit.FlagChange{}
+	uids := map[string][]uint32{}
 	for _, m := range msgs {
 		key := fmt.Sprint(m.Flags, m.Keywords)
-		changes[key] = commit.FlagChange{Mode: commit.Set, Flags: mailstore.Flags(m.Flags) & mailstore.AllFlags, Keywords: m.Keywords}
+		changes[key] = commit.FlagChange{
+			Mode:     commit.Set,
+			Flags:    mailstore.Flags(m.Flags) & mailstore.AllFlags,
+			Keywords: m.Keywords,
+		}
 		uids[key] = append(uids[key], m.Uid)
 	}
 	for key, c := range changes {
@@ -188,7 +205,8 @@ func (s *Server) setImportedFlags(ctx context.Context, a *lookup.Account, box ma
 		_, err := s.c.Commit.Store(ctx, a, box, set, c)
 		if errors.Is(err, mailstore.ErrLimit) {
 			var known keywordSet
-			if known, err = knownKeywords(a); err == nil {
+			known, err = knownKeywords(a)
+			if err == nil {
 				dropped += known.filter(&c.Keywords)
 				_, err = s.c.Commit.Store(ctx, a, box, set, c)
 			}
@@ -211,7 +229,7 @@ func (s *Server) removeImported(ctx context.Context, a *lookup.Account, box mail
 		}
 		// One random id in 2^32 looks imported. Only delivered mail has a prefix.
 		c, err := v.Content(m.Content)
-		if errors.Is(err, mailstore.ErrLocked) || err == nil && len(c.Prefix) == 0 {
+		if errors.Is(err, mailstore.ErrLocked) || (err == nil && len(c.Prefix) == 0) {
 			imported = append(imported, uint32(m.UID))
 			return nil
 		}
@@ -226,10 +244,13 @@ func (s *Server) removeImported(ctx context.Context, a *lookup.Account, box mail
 
 // ImportUIDLs compares or stores the UIDLs that the messages of INBOX had on another server.
 func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*adminpb.ImportUIDLsResponse, error) {
-	q, former, out := &adminpb.ImportUIDLsRequest{}, map[mailstore.UID]string{}, &adminpb.ImportUIDLsResponse{}
+	q := &adminpb.ImportUIDLsRequest{}
+	former := map[mailstore.UID]string{}
+	out := &adminpb.ImportUIDLsResponse{}
 	for size := 0; st.Receive(); {
 		q = st.Msg()
-		if size += proto.Size(q); size > maxBatch {
+		size += proto.Size(q)
+		if size > maxBatch {
 			return nil, malformedError("too many UIDLs")
 		}
 		for _, m := range q.Messages {
@@ -247,7 +268,11 @@ func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[admin
 	case q.Step == "begin":
 		err = uidl.BeginImport(ctx, s.c.Commit, a)
 	case q.Step == "finish":
-		out.Different, err = uidl.FinishImport(ctx, s.c.Commit, a, uidl.Former{Source: q.Source, Listed: q.Listed, UIDLs: former})
+		out.Different, err = uidl.FinishImport(ctx, s.c.Commit, a, uidl.Former{
+			Source: q.Source,
+			Listed: q.Listed,
+			UIDLs:  former,
+		})
 	default:
 		out.Different, err = uidl.CompareFormer(a, former)
 	}

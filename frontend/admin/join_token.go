@@ -20,7 +20,11 @@ func (s *Server) ListJoinTokens(ctx context.Context, _ *adminpb.ListJoinTokensRe
 	nodes, err := s.c.Members.Store.Nodes()
 	out := &adminpb.ListJoinTokensResponse{}
 	for _, t := range tokens {
-		listed := &adminpb.ListJoinTokensResponse_Token{Id: hex.EncodeToString(t.ID), Expires: formatMoment(t.Expires), Used: len(t.UsedBy) > 0}
+		listed := &adminpb.ListJoinTokensResponse_Token{
+			Id:      hex.EncodeToString(t.ID),
+			Expires: formatMoment(t.Expires),
+			Used:    len(t.UsedBy) > 0,
+		}
 		for _, n := range nodes {
 			if listed.Used && bytes.Equal(n.PublicKey, t.UsedBy) {
 				listed.Node = n.Name

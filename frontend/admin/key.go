@@ -19,14 +19,27 @@ func (s *Server) KeyStatus(ctx context.Context, _ *adminpb.KeyStatusRequest) (*a
 	out := &adminpb.KeyStatusResponse{}
 	for _, r := range st.Roots {
 		out.Roots = append(out.Roots, &adminpb.KeyStatusResponse_Root{
-			Epoch: r.Epoch, State: r.State, Created: unixSeconds(r.Created), Since: unixSeconds(r.Since),
-			Accounts: uint32(r.Accounts), Others: uint32(r.Others), Waits: r.Waits,
+			Epoch:    r.Epoch,
+			State:    r.State,
+			Created:  unixSeconds(r.Created),
+			Since:    unixSeconds(r.Since),
+			Accounts: uint32(r.Accounts),
+			Others:   uint32(r.Others),
+			Waits:    r.Waits,
 		})
 	}
 	for _, n := range st.Nodes {
 		out.Nodes = append(out.Nodes, &adminpb.KeyStatusResponse_Node{
-			Name: n.Name, Id: n.ID.String(), Reachable: !n.Silent, Source: n.Source, Place: n.Place, OnDataDisk: n.Beside,
-			Root: n.Current, LogKeys: n.Logs, FileKeys: n.Files, Changed: n.Changed,
+			Name:       n.Name,
+			Id:         n.ID.String(),
+			Reachable:  !n.Silent,
+			Source:     n.Source,
+			Place:      n.Place,
+			OnDataDisk: n.Beside,
+			Root:       n.Current,
+			LogKeys:    n.Logs,
+			FileKeys:   n.Files,
+			Changed:    n.Changed,
 		})
 	}
 	return out, nil

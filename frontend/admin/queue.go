@@ -52,13 +52,15 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 		f.Account, words = i.ID, append(words, q.Account)
 	}
 	if q.GetId() != "" {
-		if f.ID = strings.ToLower(q.Id); !queueID.MatchString(f.ID) {
+		f.ID = strings.ToLower(q.Id)
+		if !queueID.MatchString(f.ID) {
 			return f, "", invalidError("%q is not a queue id such as 5f3c9a01b2c4 or 5f3c9a01b2c4-1", q.Id)
 		}
 		words = append(words, f.ID)
 	}
 	if q.GetDomain() != "" {
-		if f.Domain, err = domain.CleanName(q.Domain); err != nil {
+		f.Domain, err = domain.CleanName(q.Domain)
+		if err != nil {
 			return f, "", err
 		}
 		words = append(words, "domain="+f.Domain)
@@ -116,8 +118,17 @@ func (s *Server) ListQueue(ctx context.Context, r *adminpb.ListQueueRequest) (*a
 func queueEntry(e *lookup.Entry, account string) *adminpb.QueueEntry {
 	stamp := func(ms uint64) string { return time.UnixMilli(int64(ms)).UTC().Format(time.RFC3339) }
 	out := &adminpb.QueueEntry{
-		Id: e.ID.String(), Account: account, Domain: e.Domain(), State: "waiting", HoldReason: holdReasons[e.Hold],
-		Tries: e.Attempts, Created: stamp(e.Created), Due: stamp(e.Due), From: e.From, Forwarded: e.Forwarded, Size: uint32(e.Size),
+		Id:         e.ID.String(),
+		Account:    account,
+		Domain:     e.Domain(),
+		State:      "waiting",
+		HoldReason: holdReasons[e.Hold],
+		Tries:      e.Attempts,
+		Created:    stamp(e.Created),
+		Due:        stamp(e.Due),
+		From:       e.From,
+		Forwarded:  e.Forwarded,
+		Size:       uint32(e.Size),
 	}
 	switch {
 	case e.Done:
@@ -130,12 +141,17 @@ func queueEntry(e *lookup.Entry, account string) *adminpb.QueueEntry {
 	for i, to := range e.To {
 		reply := e.Replies[i]
 		if e.Status[i] == mailstore.Failed && reply.Text == "" {
-			if reply.Text = "deleted by the operator"; e.Forwarded != "" {
+			reply.Text = "deleted by the operator"
+			if e.Forwarded != "" {
 				reply.Text += ", or left out because of a limit, or forwarding to this address has stopped"
 			}
 		}
 		out.Recipients = append(out.Recipients, &adminpb.QueueEntry_Recipient{
-			Address: to.Address, Status: e.Status[i].String(), Reply: reply.Text, Code: reply.Code, Remote: reply.Remote,
+			Address: to.Address,
+			Status:  e.Status[i].String(),
+			Reply:   reply.Text,
+			Code:    reply.Code,
+			Remote:  reply.Remote,
 		})
 	}
 	return out

@@ -33,7 +33,14 @@ func (s *Server) ListRoutes(ctx context.Context, _ *adminpb.ListRoutesRequest) (
 }
 
 func (s *Server) describeRoute(r queue.Route) *adminpb.Route {
-	out := &adminpb.Route{Destination: r.Destination, Relay: r.Relay, RelayTls: r.RelayTLS, User: r.User, PerDay: r.PerDay, TlsOptional: r.TLSOptional}
+	out := &adminpb.Route{
+		Destination: r.Destination,
+		Relay:       r.Relay,
+		RelayTls:    r.RelayTLS,
+		User:        r.User,
+		PerDay:      r.PerDay,
+		TlsOptional: r.TLSOptional,
+	}
 	if !r.Via.IsZero() {
 		out.Via = r.Via.String() // a node that has left has no name
 		if n, err := s.c.Members.Lookup(out.Via); err == nil {
@@ -54,7 +61,13 @@ func (s *Server) SetRoute(ctx context.Context, req *adminpb.SetRouteRequest) (*a
 		return nil, err
 	}
 	r := queue.Route{
-		Destination: destination, Relay: m.Relay, RelayTLS: m.RelayTls, User: m.User, Password: m.Password, PerDay: m.PerDay, TLSOptional: m.TlsOptional,
+		Destination: destination,
+		Relay:       m.Relay,
+		RelayTLS:    m.RelayTls,
+		User:        m.User,
+		Password:    m.Password,
+		PerDay:      m.PerDay,
+		TLSOptional: m.TlsOptional,
 	}
 	if m.Via != "" {
 		n, err := s.c.Members.Lookup(m.Via)

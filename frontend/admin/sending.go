@@ -20,9 +20,16 @@ func (s *Server) ShowSending(ctx context.Context, r *adminpb.ShowSendingRequest)
 		return nil, err
 	}
 	return &adminpb.Sending{
-		DelaySeconds: uint32(st.Delay / time.Second), Frozen: holdReasons[st.Frozen], QueuedEntries: uint32(st.Entries), QueuedBytes: st.Bytes,
-		Recipients: uint32(st.Recipients), NewRecipients: uint32(st.New), UnknownRecipients: uint32(st.Refused), ForwardingStopped: st.ForwardingOff,
-		IndirectRecipients: uint32(st.Indirect), LimitReached: st.Exceeded.String(),
+		DelaySeconds:       uint32(st.Delay / time.Second),
+		Frozen:             holdReasons[st.Frozen],
+		QueuedEntries:      uint32(st.Entries),
+		QueuedBytes:        st.Bytes,
+		Recipients:         uint32(st.Recipients),
+		NewRecipients:      uint32(st.New),
+		UnknownRecipients:  uint32(st.Refused),
+		ForwardingStopped:  st.ForwardingOff,
+		IndirectRecipients: uint32(st.Indirect),
+		LimitReached:       st.Exceeded.String(),
 	}, nil
 }
 
@@ -30,7 +37,8 @@ func (s *Server) ShowSending(ctx context.Context, r *adminpb.ShowSendingRequest)
 func (s *Server) SetSending(ctx context.Context, r *adminpb.SetSendingRequest) (*adminpb.Sending, error) {
 	var delay *time.Duration
 	if r.DelaySeconds != nil {
-		if delay = new(time.Duration(*r.DelaySeconds) * time.Second); *delay > commit.MaxSendDelay {
+		delay = new(time.Duration(*r.DelaySeconds) * time.Second)
+		if *delay > commit.MaxSendDelay {
 			return nil, invalidError("the delay must not exceed %v", commit.MaxSendDelay)
 		}
 	}
@@ -40,9 +48,10 @@ func (s *Server) SetSending(ctx context.Context, r *adminpb.SetSendingRequest) (
 	} else if r.Freeze || r.Resume {
 		frozen = &r.Freeze
 	}
-	if err := s.c.Provision.WithAccount(ctx, r.Account, func(ctx context.Context, id mailstore.AccountID) error {
+	err := s.c.Provision.WithAccount(ctx, r.Account, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.c.Commit.SetSending(ctx, id, delay, frozen)
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	return s.ShowSending(ctx, &adminpb.ShowSendingRequest{Account: r.Account})

@@ -43,13 +43,20 @@ func (s *Server) ListSessions(ctx context.Context, r *adminpb.ListSessionsReques
 			if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
 				return nil, err
 			}
-			if a = c.Account.String(); len(i.Addresses) > 0 {
+			a = c.Account.String()
+			if len(i.Addresses) > 0 {
 				a = i.Addresses[0]
 			}
 			address[c.Account] = a
 		}
 		out.Sessions = append(out.Sessions, &adminpb.ListSessionsResponse_Session{
-			Node: name(c.Node), Id: c.ID, Account: a, Remote: c.Remote, Since: c.Since.Unix(), Tls: c.TLS, Idle: c.Idle,
+			Node:    name(c.Node),
+			Id:      c.ID,
+			Account: a,
+			Remote:  c.Remote,
+			Since:   c.Since.Unix(),
+			Tls:     c.TLS,
+			Idle:    c.Idle,
 		})
 	}
 	return out, nil
@@ -80,7 +87,8 @@ func (s *Server) KickSessions(ctx context.Context, r *adminpb.KickSessionsReques
 	}
 	if r.Node != "" {
 		var err error
-		if node, err = s.nodeByName(r.Node); err != nil {
+		node, err = s.nodeByName(r.Node)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -102,7 +110,7 @@ func (s *Server) nodeByName(text string) (cluster.NodeID, error) {
 		return cluster.NodeID{}, err
 	}
 	for _, n := range nodes {
-		if n.Name == text || len(text) >= 8 && strings.HasPrefix(n.ID.String(), text) {
+		if n.Name == text || (len(text) >= 8 && strings.HasPrefix(n.ID.String(), text)) {
 			return n.ID, nil
 		}
 	}

@@ -98,5 +98,10 @@ func (s *Server) ListShares(ctx context.Context, r *adminpb.ListSharesRequest) (
 }
 
 func shareOf(owner *lookup.Account, mailbox string, user *lookup.Account, rights mailstore.Rights) *adminpb.Share {
-	return &adminpb.Share{Mailbox: mailbox, User: user.Address(), Rights: lookup.FormatRights(rights), SharedName: owner.SharedName(mailbox)}
+	return &adminpb.Share{
+		Mailbox:    mailbox,
+		User:       user.Address(),
+		Rights:     lookup.FormatRights(rights),
+		SharedName: owner.SharedName(mailbox),
+	}
 }

@@ -50,7 +50,11 @@ func (s *Server) ListScripts(ctx context.Context, r *adminpb.ScriptRequest) (*ad
 				if err != nil {
 					return nil, err
 				}
-				e.Versions = append(e.Versions, &adminpb.ListScriptsResponse_Version{Version: ver.Number, Time: ver.Time.Unix(), Size: uint32(len(text))})
+				e.Versions = append(e.Versions, &adminpb.ListScriptsResponse_Version{
+					Version: ver.Number,
+					Time:    ver.Time.Unix(),
+					Size:    uint32(len(text)),
+				})
 			}
 			out.Scripts = append(out.Scripts, e)
 		}
@@ -67,7 +71,7 @@ func (s *Server) GetScript(ctx context.Context, r *adminpb.ScriptRequest) (*admi
 		if err != nil {
 			return nil, err
 		}
-		i := slices.IndexFunc(all, func(x lookup.Script) bool { return x.Name == r.Name || r.Name == "" && x.Active })
+		i := slices.IndexFunc(all, func(x lookup.Script) bool { return x.Name == r.Name || (r.Name == "" && x.Active) })
 		if i < 0 && r.Name == "" {
 			return nil, errNoneActive
 		} else if i < 0 {
@@ -111,7 +115,8 @@ func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[ad
 	var raw []byte
 	for stream.Receive() {
 		first = cmp.Or(first, stream.Msg())
-		if raw = append(raw, stream.Msg().Octets...); len(raw) > maxMessage {
+		raw = append(raw, stream.Msg().Octets...)
+		if len(raw) > maxMessage {
 			return nil, mailstore.ErrTooBig
 		}
 	}
@@ -121,7 +126,8 @@ func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[ad
 	return onScripts(ctx, s, first.GetAddress(), func(ctx context.Context, a *lookup.Account) (_ *adminpb.TestScriptResponse, err error) {
 		src := first.Script
 		if src == nil {
-			if _, src, _, err = a.ActiveScript(); err != nil || src == nil {
+			_, src, _, err = a.ActiveScript()
+			if err != nil || src == nil {
 				return nil, cmp.Or[error](err, errNoneActive)
 			}
 		}
@@ -132,7 +138,10 @@ func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[ad
 		}
 		for _, x := range actions {
 			out.Actions = append(out.Actions, &adminpb.TestScriptResponse_Action{
-				Action: x.Kind, Target: strings.ToValidUTF8(x.Target, "?"), Flags: x.Flags, Notes: x.Notes,
+				Action: x.Kind,
+				Target: strings.ToValidUTF8(x.Target, "?"),
+				Flags:  x.Flags,
+				Notes:  x.Notes,
 			})
 		}
 		return out, err

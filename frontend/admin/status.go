@@ -64,9 +64,11 @@ func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []string {
 func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 	var b []byte
 	st, err := s.ClusterStatus(r.Context(), nil)
-	if err == nil {
-		b, err = protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(st)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
 	}
+	b, err = protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(st)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
@@ -85,7 +87,8 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 func (s *Server) serveMetrics() prometheus.Gatherer {
 	r := prometheus.NewRegistry()
 	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "altmail_cluster_problems", Help: "Problems and warnings that altmail cluster status reports.",
+		Name: "altmail_cluster_problems",
+		Help: "Problems and warnings that altmail cluster status reports.",
 	}, func() float64 {
 		st, err := s.ClusterStatus(context.Background(), nil)
 		if err != nil {

@@ -24,7 +24,8 @@ func formatOptionalTime(t time.Time, layout string) string {
 func (s *Server) addStanding(out *adminpb.Account, a *lookup.Account) error {
 	st, err := s.c.Provision.DescribeStanding(a)
 	if errors.Is(err, mailstore.ErrDamaged) {
-		out.Notes, err = []string{"! " + err.Error()}, nil
+		out.Notes = []string{"! " + err.Error()}
+		err = nil
 	}
 	out.Plan, out.Customer, out.PaidUntil = st.Plan, st.Customer, formatOptionalTime(st.PaidUntil, time.DateOnly)
 	out.Step, out.NextStep, out.NextStepAt, out.ClosedBy = st.Step, st.NextStep, formatOptionalTime(st.NextStepAt, time.RFC3339), st.ClosedBy
@@ -40,17 +41,23 @@ func (s *Server) describeChanged(ctx context.Context, address string, notes []st
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	resp, err := s.accountResponse(ctx, address)
-	if err == nil {
-		resp.Notes = append(resp.Notes, notes...)
+	if err != nil {
+		return resp, err
 	}
-	return resp, err
+	resp.Notes = append(resp.Notes, notes...)
+	return resp, nil
 }
 
 // SetTerms changes an account's plan, paid-until date, customer reference or step.
 func (s *Server) SetTerms(ctx context.Context, r *adminpb.SetTermsRequest) (*adminpb.Account, error) {
 	m := r
 	notes, err := s.c.Provision.SetTerms(ctx, m.Address, provision.TermsChange{
-		Plan: m.Plan, Customer: m.Customer, PaidUntil: m.PaidUntil, Step: m.Step, OnlyLater: m.OnlyLater, ByToken: !isOperator(ctx),
+		Plan:      m.Plan,
+		Customer:  m.Customer,
+		PaidUntil: m.PaidUntil,
+		Step:      m.Step,
+		OnlyLater: m.OnlyLater,
+		ByToken:   !isOperator(ctx),
 	})
 	return s.describeChanged(ctx, m.Address, notes, err)
 }
@@ -62,20 +69,37 @@ func (s *Server) ReopenAccount(ctx context.Context, r *adminpb.ReopenAccountRequ
 
 // RenameAccount changes an account's main address.
 func (s *Server) RenameAccount(ctx context.Context, r *adminpb.RenameAccountRequest) (*adminpb.Account, error) {
-	notes, err := s.c.Provision.RenameAccount(ctx, provision.Rename{Old: r.Address, New: r.NewAddress, RemoveOld: r.RemoveOld, Operator: isOperator(ctx)})
+	notes, err := s.c.Provision.RenameAccount(ctx, provision.Rename{
+		Old:       r.Address,
+		New:       r.NewAddress,
+		RemoveOld: r.RemoveOld,
+		Operator:  isOperator(ctx),
+	})
 	return s.describeChanged(ctx, r.NewAddress, notes, err)
 }
 
 // Broadcast stores a mail in many accounts.
 func (s *Server) Broadcast(ctx context.Context, r *adminpb.BroadcastRequest) (*adminpb.BroadcastResponse, error) {
-	n, notes, err := s.c.Provision.SendBroadcast(ctx, provision.Broadcast{Subject: r.Subject, Text: r.Text, Plan: r.Plan, Domain: r.Domain})
+	n, notes, err := s.c.Provision.SendBroadcast(ctx, provision.Broadcast{
+		Subject: r.Subject,
+		Text:    r.Text,
+		Plan:    r.Plan,
+		Domain:  r.Domain,
+	})
 	return &adminpb.BroadcastResponse{Accounts: uint32(n), Notes: notes}, err
 }
 
 func describePlan(name string, p lookup.Plan, accounts int) *adminpb.Plan {
 	return &adminpb.Plan{
-		Name: name, QuotaBytes: p.Quota, Aliases: uint32(p.Aliases), Recipients: p.Recipients, NewRecipients: p.NewRecipients,
-		UndeleteSeconds: uint32(p.Undelete / time.Second), Forwarding: p.Forwarding, Redirects: p.Redirects, Accounts: uint32(accounts),
+		Name:            name,
+		QuotaBytes:      p.Quota,
+		Aliases:         uint32(p.Aliases),
+		Recipients:      p.Recipients,
+		NewRecipients:   p.NewRecipients,
+		UndeleteSeconds: uint32(p.Undelete / time.Second),
+		Forwarding:      p.Forwarding,
+		Redirects:       p.Redirects,
+		Accounts:        uint32(accounts),
 	}
 }
 

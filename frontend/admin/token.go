@@ -114,7 +114,8 @@ func (s *Server) admitCall(ctx context.Context, r *http.Request, limiters *token
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	t, err := s.c.Tokens.Find(ctx, strings.TrimSpace(secret))
-	need, cost := rules[r.URL.Path].scope, changeCost
+	need := rules[r.URL.Path].scope
+	cost := changeCost
 	if need == token.Read {
 		cost = 1
 	}
@@ -159,7 +160,13 @@ func (s *Server) limitRequests() connect.UnaryInterceptorFunc {
 }
 
 func describeToken(t token.Token) *adminpb.APIToken {
-	return &adminpb.APIToken{Name: t.Name, Scopes: t.Scopes, Domains: t.Domains, Created: formatMoment(t.Created), Expires: formatMoment(t.Expires)}
+	return &adminpb.APIToken{
+		Name:    t.Name,
+		Scopes:  t.Scopes,
+		Domains: t.Domains,
+		Created: formatMoment(t.Created),
+		Expires: formatMoment(t.Expires),
+	}
 }
 
 // AddAPIToken creates a token for the API on the web listener.

@@ -16,7 +16,12 @@ func (s *Server) TraceMail(ctx context.Context, r *adminpb.TraceMailRequest) (*a
 		f.Since = time.Unix(r.Since, 0)
 	}
 	t, err := s.c.Provision.TraceMail(ctx, f)
-	out := &adminpb.TraceMailResponse{KeepSeconds: uint32(t.Keep / time.Second), Notes: t.Notes, Dropped: uint32(min(t.Dropped, 1<<32-1)), More: t.More}
+	out := &adminpb.TraceMailResponse{
+		KeepSeconds: uint32(t.Keep / time.Second),
+		Notes:       t.Notes,
+		Dropped:     uint32(min(t.Dropped, 1<<32-1)),
+		More:        t.More,
+	}
 	if !t.Oldest.IsZero() {
 		out.Oldest = t.Oldest.UTC().Format(time.RFC3339)
 	}
@@ -24,8 +29,19 @@ func (s *Server) TraceMail(ctx context.Context, r *adminpb.TraceMailRequest) (*a
 	clean := func(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
 	for _, e := range t.Events {
 		out.Events = append(out.Events, &adminpb.TraceEvent{
-			Time: e.Time.Format("2006-01-02T15:04:05.000Z07:00"), Node: e.Node, Id: e.ID, From: clean(e.From), Author: clean(e.Author), To: clean(e.To),
-			Remote: clean(e.Remote), Service: e.Service, Account: e.Account, Outgoing: e.Outgoing, Outcome: e.Outcome, Detail: clean(e.Detail), Mailboxes: e.Mailboxes,
+			Time:      e.Time.Format("2006-01-02T15:04:05.000Z07:00"),
+			Node:      e.Node,
+			Id:        e.ID,
+			From:      clean(e.From),
+			Author:    clean(e.Author),
+			To:        clean(e.To),
+			Remote:    clean(e.Remote),
+			Service:   e.Service,
+			Account:   e.Account,
+			Outgoing:  e.Outgoing,
+			Outcome:   e.Outcome,
+			Detail:    clean(e.Detail),
+			Mailboxes: e.Mailboxes,
 		})
 	}
 	return out, err

@@ -17,17 +17,21 @@ func (s *Server) changeDeleted(ctx context.Context, address string, change func(
 	defer cancel()
 	out := &adminpb.Deleted{}
 	a, err := s.c.Provision.Open(opening, address)
-	if err == nil {
-		err = change(a, out)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := change(a, out); err != nil {
 		return nil, err
 	}
 	deleted, err := s.c.Provision.ListDeleted(ctx, a)
 	out.KeepSeconds = uint32(deleted.Keep / time.Second)
 	for _, m := range deleted.Mailboxes {
 		out.Mailboxes = append(out.Mailboxes, &adminpb.Deleted_Mailbox{
-			Name: m.Name, Gone: m.Gone, Messages: uint32(m.Messages), Bytes: m.Bytes, Last: m.Last.Format(time.RFC3339),
+			Name:     m.Name,
+			Gone:     m.Gone,
+			Messages: uint32(m.Messages),
+			Bytes:    m.Bytes,
+			Last:     m.Last.Format(time.RFC3339),
 		})
 	}
 	return out, err
@@ -44,14 +48,17 @@ func (s *Server) SetUndeleteTime(ctx context.Context, r *adminpb.SetUndeleteTime
 	if r.KeepSeconds != nil {
 		keep = new(time.Duration(*r.KeepSeconds) * time.Second)
 	}
-	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, _ *adminpb.Deleted) error { return s.c.Provision.SetUndeleteTime(ctx, a, keep) })
+	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, _ *adminpb.Deleted) error {
+		return s.c.Provision.SetUndeleteTime(ctx, a, keep)
+	})
 }
 
 // Undelete brings deleted mail back.
 func (s *Server) Undelete(ctx context.Context, r *adminpb.UndeleteRequest) (*adminpb.Deleted, error) {
 	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, out *adminpb.Deleted) error {
 		done, err := s.c.Provision.Undelete(ctx, a, time.Duration(r.SinceSeconds)*time.Second, r.Mailbox)
-		out.RestoredMessages, out.RestoredMailboxes = uint32(done.Messages), uint32(done.Mailboxes)
+		out.RestoredMessages = uint32(done.Messages)
+		out.RestoredMailboxes = uint32(done.Mailboxes)
 		if errors.Is(err, mailstore.ErrOverQuota) {
 			err = fmt.Errorf("%w: raise the limit with altmail account quota, then run the command again", err)
 		}
@@ -61,5 +68,7 @@ func (s *Server) Undelete(ctx context.Context, r *adminpb.UndeleteRequest) (*adm
 
 // PurgeDeleted makes an account's deleted mail unrecoverable.
 func (s *Server) PurgeDeleted(ctx context.Context, r *adminpb.PurgeDeletedRequest) (*adminpb.Deleted, error) {
-	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, _ *adminpb.Deleted) error { return s.c.Provision.PurgeDeleted(ctx, a) })
+	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, _ *adminpb.Deleted) error {
+		return s.c.Provision.PurgeDeleted(ctx, a)
+	})
 }

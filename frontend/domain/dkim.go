@@ -39,7 +39,8 @@ func (k domainKeys) isStolen(p *sign.Pair) bool { return k.stolen > 0 && p.Epoch
 
 // readKeys returns the keys of a domain of this cluster.
 func (s *Service) readKeys(ctx context.Context, name string) (k domainKeys, err error) {
-	if k.domain, err = CleanName(name); err != nil {
+	k.domain, err = CleanName(name)
+	if err != nil {
 		return k, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -58,16 +59,25 @@ func (s *Service) readKeys(ctx context.Context, name string) (k domainKeys, err 
 // readLocalKeys returns a domain's keys as this node knows them.
 func (s *Service) readLocalKeys(domain string) (k domainKeys, err error) {
 	k.domain = domain
-	if k.encoded, err = s.Lookup.DomainKeys(domain); err == nil {
-		k.KeySet, err = sign.ParseKeySet(k.encoded)
+	k.encoded, err = s.Lookup.DomainKeys(domain)
+	if err != nil {
+		return k, err
 	}
-	if err == nil && s.StolenEpoch != nil {
+	k.KeySet, err = sign.ParseKeySet(k.encoded)
+	if err != nil {
+		return k, err
+	}
+	if s.StolenEpoch != nil {
 		k.stolen, err = s.StolenEpoch()
+		if err != nil {
+			return k, err
+		}
 	}
-	if err == nil && k.Next != nil { // an older version chose no slot
+	if k.Next != nil {
+		// an older version chose no slot
 		k.Next.Slot = k.ChooseNextSlot()
 	}
-	return k, err
+	return k, nil
 }
 
 // findOwner returns the domain whose keys a domain should sign with, or "" for its own.
@@ -79,7 +89,8 @@ func (s *Service) findOwner(ctx context.Context, domain string) (string, error) 
 	usable := false
 	err := s.Commit.ChangeDomainKeys(ctx, owner, func(old []byte) ([]byte, error) {
 		set, err := sign.ParseKeySet(old)
-		if usable = err == nil && set.Active != nil && set.NextOwner == ""; !usable {
+		usable = err == nil && set.Active != nil && set.NextOwner == ""
+		if !usable {
 			return old, err
 		}
 		set.Shared = true
@@ -112,8 +123,10 @@ func (s *Service) isShared(k domainKeys) bool {
 // listKeyRecords returns the records of one of k's pairs: under its own selectors, and under
 // those for other domains.
 func (s *Service) listKeyRecords(k domainKeys, p *sign.Pair) []sign.Record {
-	records, inSlot := p.Records(k.domain), k.FindSlot(p.Slot, time.Now())
-	if shared := p.InSlot(k.domain); s.isShared(k) && shared.RSA.Selector != p.RSA.Selector && inSlot != nil && bytes.Equal(inSlot.RSA.Public, p.RSA.Public) {
+	records := p.Records(k.domain)
+	inSlot := k.FindSlot(p.Slot, time.Now())
+	shared := p.InSlot(k.domain)
+	if s.isShared(k) && shared.RSA.Selector != p.RSA.Selector && inSlot != nil && bytes.Equal(inSlot.RSA.Public, p.RSA.Public) {
 		records = append(records, shared.Records(k.domain)...)
 	}
 	return records
@@ -146,13 +159,17 @@ func (s *Service) addKeys(z *zone.Zone, k domainKeys) {
 	case k.Active != nil:
 		s.addPair(z, k, k.Active, "DKIM: the keys that sign", zone.Required)
 		if k.isStolen(k.Active) {
-			z.Faults = append(z.Faults, zone.Finding{Name: "_domainkey." + k.domain, Type: "TXT",
-				Problem: "a stolen node had the keys that sign; run altmail domain dkim rotate " + k.domain + " --restart and follow its steps"})
+			z.Faults = append(z.Faults, zone.Finding{
+				Name:    "_domainkey." + k.domain,
+				Type:    "TXT",
+				Problem: "a stolen node had the keys that sign; run altmail domain dkim rotate " + k.domain + " --restart and follow its steps",
+			})
 		}
 	default:
 		z.AddNote("! the mail of %s is not signed; run: altmail domain dkim rotate %[1]s", k.domain)
 	}
-	if provider := s.DescribeProvider().Domain; k.NextOwner != "" {
+	provider := s.DescribeProvider().Domain
+	if k.NextOwner != "" {
 		addAliases(z, k.domain, k.NextOwner, zone.Optional)
 	} else if k.Next != nil {
 		s.addPair(z, k, k.Next, nextComment, zone.Optional)
@@ -183,7 +200,8 @@ func (s *Service) writeKeys(ctx context.Context, k domainKeys) error {
 	defer cancel()
 	changed := false
 	err := s.Commit.ChangeDomainKeys(ctx, k.domain, func(old []byte) ([]byte, error) {
-		if changed = !bytes.Equal(old, k.encoded); changed {
+		changed = !bytes.Equal(old, k.encoded)
+		if changed {
 			return old, nil
 		}
 		return k.Encode()
@@ -203,20 +221,24 @@ func (s *Service) RotateDKIM(ctx context.Context, domain string, restart bool) (
 		return nil, err
 	}
 	var out zone.Zone
-	if k.Next == nil && k.NextOwner == "" || restart || k.Next != nil && k.isStolen(k.Next) {
+	if (k.Next == nil && k.NextOwner == "") || restart || (k.Next != nil && k.isStolen(k.Next)) {
 		err = s.beginRotation(ctx, &out, k)
 	} else {
 		err = s.finishRotation(ctx, &out, k)
 	}
-	if err == nil {
-		err = s.writeKeys(ctx, k)
+	if err != nil {
+		return &out, err
 	}
-	return &out, err
+	if err := s.writeKeys(ctx, k); err != nil {
+		return &out, err
+	}
+	return &out, nil
 }
 
 func (s *Service) beginRotation(ctx context.Context, out *zone.Zone, k domainKeys) error {
 	borrower, err := s.findBorrower(k)
-	if k.Next, k.NextOwner = nil, ""; err == nil && borrower == "" { // an owner keeps keys of its own
+	k.Next, k.NextOwner = nil, ""
+	if err == nil && borrower == "" { // an owner keeps keys of its own
 		k.NextOwner, err = s.findOwner(ctx, k.domain)
 	}
 	switch {
@@ -231,12 +253,16 @@ func (s *Service) beginRotation(ctx context.Context, out *zone.Zone, k domainKey
 	case s.NewDKIM == nil:
 		return errors.New("this node creates no DKIM keys")
 	default:
-		if k.Next, err = s.NewDKIM(time.Now()); err != nil {
+		k.Next, err = s.NewDKIM(time.Now())
+		if err != nil {
 			return err
 		}
-		if k.Next.Slot = k.ChooseNextSlot(); s.isShared(k) {
+		k.Next.Slot = k.ChooseNextSlot()
+		if s.isShared(k) {
 			k.Next = k.Next.InSlot(k.domain)
-			k.Retired = slices.DeleteFunc(k.Retired, func(p sign.Pair) bool { return p.RSA.Selector == k.Next.RSA.Selector })
+			k.Retired = slices.DeleteFunc(k.Retired, func(p sign.Pair) bool {
+				return p.RSA.Selector == k.Next.RSA.Selector
+			})
 			out.AddNote("if DNS has records of these names, replace them")
 		}
 		s.addPair(out, k, k.Next, nextComment, zone.Optional)

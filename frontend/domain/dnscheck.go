@@ -56,7 +56,7 @@ func judgeResult(r zone.Result, provider string) (v verdict) {
 		case f.Optional:
 		case f.Transient && (provider != "" || f.Name == r.Domain):
 			v = unsure
-		case provider != "" || f.SPF && r.InUse:
+		case provider != "" || (f.SPF && r.InUse):
 			return wrong
 		}
 	}
@@ -69,10 +69,13 @@ func (s *Service) resolveDoubt(v verdict, domain string) (verdict, error) {
 		return v, nil
 	}
 	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
-	if err == nil && r.Verified != domain {
+	if err != nil {
+		return v, err
+	}
+	if r.Verified != domain {
 		v = wrong
 	}
-	return v, err
+	return v, nil
 }
 
 // applyResult notes the result of one domain's check.
@@ -99,7 +102,8 @@ func (r *checkResults) applyResult(domain, provider string, isWrong bool, findin
 		}
 	}
 	slices.Sort(records)
-	if r.Records = slices.Compact(records); len(r.Records) > maxRecords || r.Verified != domain && slices.Contains(r.Records, "MX "+domain) {
+	r.Records = slices.Compact(records)
+	if len(r.Records) > maxRecords || (r.Verified != domain && slices.Contains(r.Records, "MX "+domain)) {
 		r.Records = nil // one line for a zone that is gone, or not published yet
 	}
 }
@@ -110,7 +114,8 @@ func (s *Service) storeResult(ctx context.Context, domain string, isWrong bool, 
 	provider := s.DescribeProvider().Domain
 	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
 	before := formatJSON(r)
-	if r.applyResult(domain, provider, isWrong, findings); err != nil || formatJSON(r) == before {
+	r.applyResult(domain, provider, isWrong, findings)
+	if err != nil || formatJSON(r) == before {
 		return err
 	}
 	return commit.ChangeRecord(ctx, s.Commit, resultsRecord, func(r *checkResults) error {
@@ -138,10 +143,16 @@ func (s *Service) CheckRecords(ctx context.Context, domain string) (zone.Result,
 	if v.failed != nil {
 		verdict = unsure
 	}
-	if verdict, err = s.resolveDoubt(verdict, z.Domain); err == nil && verdict != unsure {
-		err = s.storeResult(ctx, z.Domain, verdict == wrong, r.Findings)
+	verdict, err = s.resolveDoubt(verdict, z.Domain)
+	if err != nil {
+		return r, err
 	}
-	return r, err
+	if verdict != unsure {
+		if err := s.storeResult(ctx, z.Domain, verdict == wrong, r.Findings); err != nil {
+			return r, err
+		}
+	}
+	return r, nil
 }
 
 // ListWrongDomains returns the domains whose records were wrong at the last check, without
@@ -217,7 +228,7 @@ func (p *schedule) advance(v verdict, now time.Time, interval time.Duration) (st
 	}
 	age := now.Sub(p.since)
 	p.due = now.Add(min(max(age/10, firstRetry), interval))
-	return v == wrong && age > 0 || age >= transientLimit
+	return (v == wrong && age > 0) || age >= transientLimit
 }
 
 // Monitor checks the DNS records of all domains while its node leads the directory.
@@ -237,7 +248,8 @@ func (m *Monitor) Notify() { m.changes.Add(1) }
 // Run works until ctx ends. A slow customer never delays the provider's check.
 func (m *Monitor) Run(ctx context.Context) {
 	var wg sync.WaitGroup
-	provider, customers := &rota{Monitor: m}, &rota{Monitor: m, customers: true}
+	provider := &rota{Monitor: m}
+	customers := &rota{Monitor: m, customers: true}
 	for _, step := range []func(context.Context) error{m.recordMembers, provider.checkNext, customers.checkNext} {
 		wg.Go(func() {
 			for pause := checkTick; ; {
@@ -260,7 +272,7 @@ func (m *Monitor) Run(ctx context.Context) {
 
 func (m *Monitor) recordMembers(ctx context.Context) error {
 	s, changes := m.Service, m.changes.Load()
-	if !m.Leads() || changes == m.seen && time.Since(m.polled) < pollMembers {
+	if !m.Leads() || (changes == m.seen && time.Since(m.polled) < pollMembers) {
 		return nil
 	}
 	m.seen, m.polled = changes, time.Now()
@@ -270,7 +282,8 @@ func (m *Monitor) recordMembers(ctx context.Context) error {
 	}
 	known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
 	before := formatJSON(known)
-	if known.update(members); err != nil || formatJSON(known) == before {
+	known.update(members)
+	if err != nil || formatJSON(known) == before {
 		return err
 	}
 	return commit.ChangeRecord(ctx, s.Commit, nodesRecord, func(k *knownNodes) error {
@@ -297,7 +310,9 @@ type rota struct {
 
 // refresh follows the list of domains, and makes all due if their records have changed.
 func (r *rota) refresh(ctx context.Context) error {
-	s, p, changes := r.Service, r.Service.DescribeProvider(), r.changes.Load()
+	s := r.Service
+	p := r.Service.DescribeProvider()
+	changes := r.changes.Load()
 	settings := formatJSON(p, s.DNS())
 	if changes == r.seen && settings == r.settings && r.domains != nil {
 		return nil // all other inputs are in the directory
@@ -313,12 +328,15 @@ func (r *rota) refresh(ctx context.Context) error {
 	names := []string{p.Domain}
 	if !r.customers && p.Domain != "" {
 		k, err := s.readLocalKeys(p.Domain)
-		var c Certificates
-		if err == nil && s.Certificates != nil {
-			c, err = s.Certificates(ctx)
-		}
 		if err != nil {
 			return err
+		}
+		var c Certificates
+		if s.Certificates != nil {
+			c, err = s.Certificates(ctx)
+			if err != nil {
+				return err
+			}
 		}
 		var keys zone.Zone
 		s.addKeys(&keys, k)
@@ -334,7 +352,8 @@ func (r *rota) refresh(ctx context.Context) error {
 		if slices.Contains(names, name) == r.customers || slices.Contains(s.DNS().Unchecked, name) {
 			continue
 		}
-		if domains[name] = r.domains[name]; domains[name] == nil || changed {
+		domains[name] = r.domains[name]
+		if domains[name] == nil || changed {
 			domains[name] = &schedule{}
 		}
 	}
@@ -361,8 +380,11 @@ func (r *rota) checkNext(ctx context.Context) error {
 	if err := r.refresh(ctx); err != nil || len(r.domains) == 0 {
 		return err
 	}
-	domain := slices.MinFunc(slices.Collect(maps.Keys(r.domains)), func(a, b string) int { return r.domains[a].due.Compare(r.domains[b].due) })
-	plan, interval := r.domains[domain], max(checkEvery, time.Duration(len(r.domains))*timePerDomain)
+	domain := slices.MinFunc(slices.Collect(maps.Keys(r.domains)), func(a, b string) int {
+		return r.domains[a].due.Compare(r.domains[b].due)
+	})
+	plan := r.domains[domain]
+	interval := max(checkEvery, time.Duration(len(r.domains))*timePerDomain)
 	if time.Now().Before(plan.due) {
 		return nil
 	}
@@ -388,10 +410,11 @@ func (r *rota) checkNext(ctx context.Context) error {
 		result = v.client.Check(ctx, &v.Cluster, s.buildZone(v, k))
 		verdict = judgeResult(result, v.Provider)
 	}
-	if verdict, err = s.resolveDoubt(verdict, domain); err != nil {
+	verdict, err = s.resolveDoubt(verdict, domain)
+	if err != nil {
 		return err
 	}
-	if !plan.advance(verdict, time.Now(), interval) || verdict == unsure && v.Provider == "" || ctx.Err() != nil {
+	if !plan.advance(verdict, time.Now(), interval) || (verdict == unsure && v.Provider == "") || ctx.Err() != nil {
 		return nil
 	}
 	return s.storeResult(ctx, domain, verdict != correct, result.Findings)

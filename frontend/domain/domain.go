@@ -93,7 +93,8 @@ func (s *Service) ListDomains(ctx context.Context) (out []Domain, err error) {
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
 		d := Domain{Name: name, Addresses: counts[name]}
 		for local, field := range map[string]*string{"postmaster": &d.Postmaster, "abuse": &d.Abuse, lookup.CatchAll: &d.CatchAll} {
-			if *field, err = s.findReceiver(local, name); err != nil {
+			*field, err = s.findReceiver(local, name)
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -152,7 +153,8 @@ func (s *Service) findReceiver(local, domain string) (string, error) {
 	i, err := s.Lookup.AccountByAddress(local + "@" + domain)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		var t lookup.Target
-		if t, err = s.Lookup.Fallback(local, domain); errors.Is(err, mailstore.ErrNoAddress) {
+		t, err = s.Lookup.Fallback(local, domain)
+		if errors.Is(err, mailstore.ErrNoAddress) {
 			return "", nil
 		} else if err == nil {
 			i, err = s.Lookup.AccountByID(t.Account)

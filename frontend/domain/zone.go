@@ -58,7 +58,8 @@ func (k *knownNodes) update(members []Member) {
 			k.Former = append(k.Former, old)
 		}
 	}
-	k.Members, k.Former = now, k.Former[max(0, len(k.Former)-maxFormer):]
+	k.Members = now
+	k.Former = k.Former[max(0, len(k.Former)-maxFormer):]
 }
 
 func cleanHost(name string) string {
@@ -86,10 +87,12 @@ func resolveNode(ctx context.Context, resolver *dns.Resolver, n zone.Node) (h zo
 		h.Addrs = resolve(h.Name)
 	}
 	for i, o := range []zone.Origin{n.IPv4, n.IPv6} {
-		name, addrs := cleanHost(o.Name), []netip.Addr{o.Address.WithZone("")}
+		name := cleanHost(o.Name)
+		addrs := []netip.Addr{o.Address.WithZone("")}
 		// Receivers see another address than a private one.
 		if !o.Address.IsValid() || o.Address.IsPrivate() || o.Address.IsUnspecified() {
-			if addrs = h.Addrs; name != h.Name {
+			addrs = h.Addrs
+			if name != h.Name {
 				if published := resolve(name); len(published) > 0 {
 					addrs = published
 				}
@@ -125,7 +128,8 @@ func (s *Service) surveyCluster(ctx context.Context, members []Member) (*survey,
 	defer cancel()
 	p, settings := s.DescribeProvider(), s.DNS()
 	v := &survey{Cluster: zone.Cluster{Provider: p.Domain, MailHost: p.MailHost, Relayed: settings.Relayed}}
-	if _, v.PolicyID = p.FormatPolicy(); p.MTASTS == "none" {
+	_, v.PolicyID = p.FormatPolicy()
+	if p.MTASTS == "none" {
 		v.PolicyNeed = zone.Optional
 	}
 	if s.Certificates != nil {
@@ -177,7 +181,10 @@ func (s *Service) buildZone(v *survey, k domainKeys) *zone.Zone {
 	keys := &zone.Zone{}
 	s.addKeys(keys, k)
 	z := v.Build(k.domain, keys.Records)
-	z.Notes, z.Vacant, z.Stolen, z.Faults = keys.Notes, keys.Vacant, keys.Stolen, keys.Faults
+	z.Notes = keys.Notes
+	z.Vacant = keys.Vacant
+	z.Stolen = keys.Stolen
+	z.Faults = keys.Faults
 	return z
 }
 

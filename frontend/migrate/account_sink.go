@@ -52,7 +52,12 @@ func (s *AccountSink) Mailboxes(ctx context.Context) ([]string, error) {
 // List implements Sink.
 func (s *AccountSink) List(ctx context.Context, mailbox string) (out []Stored, validity uint32, err error) {
 	for first := uint32(1); first != 0; {
-		r, err := call(ctx, s.Admin.ListImportMessages, &adminpb.ListImportMessagesRequest{Address: s.Address, Mailbox: mailbox, Source: s.Source, First: first})
+		r, err := call(ctx, s.Admin.ListImportMessages, &adminpb.ListImportMessagesRequest{
+			Address: s.Address,
+			Mailbox: mailbox,
+			Source:  s.Source,
+			First:   first,
+		})
 		if err != nil {
 			return nil, 0, err
 		}
@@ -60,7 +65,13 @@ func (s *AccountSink) List(ctx context.Context, mailbox string) (out []Stored, v
 			validity = r.UidValidity
 		}
 		for _, m := range r.Messages {
-			out = append(out, Stored{UID: m.Uid, Size: m.Size, Origin: mailstore.Origin(m.Origin), Flags: mailstore.Flags(m.Flags), Keywords: m.Keywords})
+			out = append(out, Stored{
+				UID:      m.Uid,
+				Size:     m.Size,
+				Origin:   mailstore.Origin(m.Origin),
+				Flags:    mailstore.Flags(m.Flags),
+				Keywords: m.Keywords,
+			})
 		}
 		first = r.Next
 	}
@@ -71,7 +82,12 @@ func (s *AccountSink) List(ctx context.Context, mailbox string) (out []Stored, v
 func (s *AccountSink) Hash(ctx context.Context, mailbox string, uids []uint32, relaxed bool) (out []Digest, err error) {
 	for len(out) < len(uids) {
 		page := uids[len(out):min(len(out)+callMessages, len(uids))]
-		r, err := call(ctx, s.Admin.HashImportMessages, &adminpb.HashImportMessagesRequest{Address: s.Address, Mailbox: mailbox, Uids: page, Relaxed: relaxed})
+		r, err := call(ctx, s.Admin.HashImportMessages, &adminpb.HashImportMessagesRequest{
+			Address: s.Address,
+			Mailbox: mailbox,
+			Uids:    page,
+			Relaxed: relaxed,
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -86,15 +102,26 @@ func (s *AccountSink) Hash(ctx context.Context, mailbox string, uids []uint32, r
 
 // Begin implements Sink.
 func (s *AccountSink) Begin(ctx context.Context) error {
-	_, err := call(ctx, s.Admin.BeginImport, &adminpb.BeginImportRequest{Address: s.Address, Source: s.Source, AcceptRisk: s.AcceptRisk, Restore: s.Restore})
+	_, err := call(ctx, s.Admin.BeginImport, &adminpb.BeginImportRequest{
+		Address:    s.Address,
+		Source:     s.Source,
+		AcceptRisk: s.AcceptRisk,
+		Restore:    s.Restore,
+	})
 	return err
 }
 
 // Open implements Sink.
 func (s *AccountSink) Open(ctx context.Context, m Mailbox, modSeq uint64) (Place, error) {
 	p, err := call(ctx, s.Admin.OpenImport, &adminpb.OpenImportRequest{
-		Address: s.Address, Mailbox: m.Name, UidValidity: m.UIDValidity, ModSeq: modSeq, SpecialUse: uint32(m.SpecialUse), Back: s.Back,
-		Restore: s.Restore, AcceptRisk: s.AcceptRisk,
+		Address:     s.Address,
+		Mailbox:     m.Name,
+		UidValidity: m.UIDValidity,
+		ModSeq:      modSeq,
+		SpecialUse:  uint32(m.SpecialUse),
+		Back:        s.Back,
+		Restore:     s.Restore,
+		AcceptRisk:  s.AcceptRisk,
 	})
 	if err != nil {
 		return Place{}, markRejected(err, connect.CodeInvalidArgument, connect.CodeResourceExhausted)
@@ -121,7 +148,13 @@ func (s *AccountSink) Append(ctx context.Context, mailbox string, kept bool, msg
 	// CloseAndReceive returns the reason for a failed Send.
 	send := func(r *adminpb.ImportMessagesRequest) bool { return st.Send(r) == nil }
 	ok := send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Target_{
-		Target: &adminpb.ImportMessagesRequest_Target{Address: s.Address, Mailbox: mailbox, KeepUids: kept, Source: s.Source, Restore: s.Restore},
+		Target: &adminpb.ImportMessagesRequest_Target{
+			Address:  s.Address,
+			Mailbox:  mailbox,
+			KeepUids: kept,
+			Source:   s.Source,
+			Restore:  s.Restore,
+		},
 	}})
 	for _, x := range msgs {
 		d := x.Date
@@ -130,7 +163,13 @@ func (s *AccountSink) Append(ctx context.Context, mailbox string, kept bool, msg
 		}
 		_, zone := d.Zone()
 		ok = ok && send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Message_{Message: &adminpb.ImportMessagesRequest_Message{
-			Uid: x.UID, Origin: uint64(x.Origin), Flags: uint32(x.Flags), Keywords: x.Keywords, Date: d.Unix(), Zone: int32(zone / 60), Size: uint32(len(x.Raw)),
+			Uid:      x.UID,
+			Origin:   uint64(x.Origin),
+			Flags:    uint32(x.Flags),
+			Keywords: x.Keywords,
+			Date:     d.Unix(),
+			Zone:     int32(zone / 60),
+			Size:     uint32(len(x.Raw)),
 		}}})
 		for piece := range slices.Chunk(x.Raw, 256<<10) {
 			ok = ok && send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Octets{Octets: piece}})
@@ -153,7 +192,11 @@ func (s *AccountSink) Update(ctx context.Context, mailbox string, validity uint3
 		q := &adminpb.UpdateImportRequest{}
 		for size := 0; len(rest) > 0 && len(q.SetFlags) < callMessages && size < callBytes; rest = rest[1:] {
 			m := rest[0]
-			q.SetFlags = append(q.SetFlags, &adminpb.ImportedMessage{Uid: m.UID, Flags: uint32(m.Flags), Keywords: m.Keywords})
+			q.SetFlags = append(q.SetFlags, &adminpb.ImportedMessage{
+				Uid:      m.UID,
+				Flags:    uint32(m.Flags),
+				Keywords: m.Keywords,
+			})
 			for _, k := range m.Keywords {
 				size += len(k)
 			}
@@ -170,7 +213,10 @@ func (s *AccountSink) Update(ctx context.Context, mailbox string, validity uint3
 		requests = append(requests, &adminpb.UpdateImportRequest{Remove: uids})
 	}
 	for _, q := range requests {
-		q.Address, q.Mailbox, q.Source, q.UidValidity = s.Address, mailbox, s.Source, validity
+		q.Address = s.Address
+		q.Mailbox = mailbox
+		q.Source = s.Source
+		q.UidValidity = validity
 		r, err := call(ctx, s.Admin.UpdateImport, q)
 		if err != nil {
 			return 0, err
@@ -182,7 +228,12 @@ func (s *AccountSink) Update(ctx context.Context, mailbox string, validity uint3
 
 // Finish implements Sink.
 func (s *AccountSink) Finish(ctx context.Context, m Mailbox) error {
-	_, err := call(ctx, s.Admin.FinishImport, &adminpb.FinishImportRequest{Address: s.Address, Mailbox: m.Name, UidNext: m.UIDNext, Back: s.Back})
+	_, err := call(ctx, s.Admin.FinishImport, &adminpb.FinishImportRequest{
+		Address: s.Address,
+		Mailbox: m.Name,
+		UidNext: m.UIDNext,
+		Back:    s.Back,
+	})
 	return err
 }
 
@@ -203,7 +254,10 @@ func (s *AccountSink) ImportUIDLs(ctx context.Context, step string, former map[u
 			ok, q = ok && st.Send(q) == nil, &adminpb.ImportUIDLsRequest{}
 		}
 	}
-	q.Address, q.Source, q.Step, q.Listed = s.Address, s.Source, step, listed
+	q.Address = s.Address
+	q.Source = s.Source
+	q.Step = step
+	q.Listed = listed
 	ok = ok && st.Send(q) == nil
 	r, err := st.CloseAndReceive()
 	if err != nil {
@@ -220,7 +274,10 @@ func (s *AccountSink) Subscribe(ctx context.Context, names []string) error {
 	if s.Back != "" {
 		return nil // restoring one mailbox does not change subscriptions
 	}
-	_, err := call(ctx, s.Admin.ImportSubscriptions, &adminpb.ImportSubscriptionsRequest{Address: s.Address, Names: names})
+	_, err := call(ctx, s.Admin.ImportSubscriptions, &adminpb.ImportSubscriptionsRequest{
+		Address: s.Address,
+		Names:   names,
+	})
 	return err
 }
 

@@ -125,9 +125,13 @@ func (r *run) migrateMailbox(ctx context.Context, m Mailbox) error {
 
 // importUIDLs stores or compares the UIDLs of INBOX.
 func (b *box) importUIDLs(ctx context.Context) error {
-	step, kind, why := "finish", Note, "it is invalid, taken, or from a second source"
+	step := "finish"
+	kind := Note
+	why := "it is invalid, taken, or from a second source"
 	if b.o.Check {
-		step, kind, why = "check", Different, "an import with --pop3 keeps them unless they are invalid, taken, or from a second source"
+		step = "check"
+		kind = Different
+		why = "an import with --pop3 keeps them unless they are invalid, taken, or from a second source"
 	}
 	former, err := b.findFormerUIDLs(ctx)
 	if err != nil {
@@ -137,7 +141,8 @@ func (b *box) importUIDLs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if b.report.UIDLs = len(former) - len(different); len(different) > 0 {
+	b.report.UIDLs = len(former) - len(different)
+	if len(different) > 0 {
 		b.recordFinding(kind, b.m.Name, "UID "+uidList(different)+" here", "%d messages do not have their former UIDL, so POP3 clients will download them again; %s", len(different), why)
 	}
 	if n := len(b.items) - len(former); n > 0 && b.o.POP3 != nil {
@@ -155,7 +160,9 @@ func (b *box) findFormerUIDLs(ctx context.Context) (map[uint32]string, error) {
 		return nil, nil
 	}
 	list, _, err := b.dst.List(ctx, b.m.Name)
-	byOrigin, former, uids := map[mailstore.Origin]uint32{}, map[uint32]string{}, []uint32{}
+	byOrigin := map[mailstore.Origin]uint32{}
+	former := map[uint32]string{}
+	uids := []uint32{}
 	for _, s := range slices.Backward(list) {
 		byOrigin[s.Origin] = s.UID
 	}
@@ -190,7 +197,9 @@ func (b *box) findFormerUIDLs(ctx context.Context) (map[uint32]string, error) {
 // prepareItems turns the listing into items with unique origins and valid keywords.
 func (b *box) prepareItems(entries []Entry) {
 	b.items = make([]item, len(entries))
-	repeats, used, odd := map[string]int{}, make(map[mailstore.Origin]bool, len(entries)), map[string]bool{}
+	repeats := map[string]int{}
+	used := make(map[mailstore.Origin]bool, len(entries))
+	odd := map[string]bool{}
 	for i, e := range entries {
 		it := &b.items[i]
 		it.Entry, it.Keywords = e, nil
@@ -201,7 +210,8 @@ func (b *box) prepareItems(entries []Entry) {
 		for _, k := range e.Keywords {
 			valid, outcome := validKeyword(k), "left out"
 			if !strings.HasPrefix(k, `\`) {
-				it.Keywords, outcome = append(it.Keywords, valid), "stored as "+valid
+				it.Keywords = append(it.Keywords, valid)
+				outcome = "stored as " + valid
 			}
 			if valid != k && !odd[k] {
 				odd[k] = true
@@ -233,7 +243,8 @@ func (b *box) pairWithLocal(ctx context.Context) error {
 	var list []Stored
 	if !b.opened || b.place.UIDNext != 1 {
 		var err error
-		if list, b.place.UIDValidity, err = b.dst.List(ctx, b.m.Name); err != nil {
+		list, b.place.UIDValidity, err = b.dst.List(ctx, b.m.Name)
+		if err != nil {
 			return err
 		}
 	}
@@ -243,7 +254,8 @@ func (b *box) pairWithLocal(ctx context.Context) error {
 		if byOrigin[s.Origin] != nil {
 			s.Origin = 0 // the user copied it within the mailbox
 		}
-		b.copies[i].Stored, byOrigin[s.Origin] = s, &b.copies[i]
+		b.copies[i].Stored = s
+		byOrigin[s.Origin] = &b.copies[i]
 	}
 	pending := false
 	for i := range b.items {
@@ -264,7 +276,7 @@ func (b *box) fetchDigests(ctx context.Context, pending bool) error {
 	var asked []*local
 	for i := range b.copies {
 		c := &b.copies[i]
-		if c.item == nil && pending || c.item != nil && (b.o.Check || b.present != nil && c.item.ID == "") {
+		if (c.item == nil && pending) || (c.item != nil && (b.o.Check || (b.present != nil && c.item.ID == ""))) {
 			uids, asked = append(uids, c.UID), append(asked, c)
 		}
 	}
@@ -274,7 +286,8 @@ func (b *box) fetchDigests(ctx context.Context, pending bool) error {
 	}
 	b.spare = map[Digest][]*local{}
 	for i, c := range asked {
-		if c.digest = digests[i]; c.item == nil {
+		c.digest = digests[i]
+		if c.item == nil {
 			b.spare[c.digest] = append(b.spare[c.digest], c)
 		} else {
 			c.item.digest = c.digest
@@ -289,21 +302,24 @@ func (b *box) skipRepeated(it *item) {
 	if b.m.View == Ordinary || !b.present[it.identity()] {
 		return
 	}
-	if it.elsewhere = true; it.copy != nil {
+	it.elsewhere = true
+	if it.copy != nil {
 		it.copy.item, it.copy = nil, nil
 	}
 }
 
 // identifyItem records an item's content and looks for a copy of it.
 func (b *box) identifyItem(it *item, c Content) {
-	it.size, it.note, it.err = len(c.Raw), c.Note, c.Err
+	it.size = len(c.Raw)
+	it.note = c.Note
+	it.err = c.Err
 	switch {
 	case c.Err != nil:
 	case len(c.Raw) == 0:
 		it.err = errors.New("the message is empty")
 	case len(c.Raw) > MaxMessage:
 		it.err = ErrTooLong
-	case b.o.Check || len(b.spare) > 0 || b.present != nil && it.ID == "":
+	case b.o.Check || len(b.spare) > 0 || (b.present != nil && it.ID == ""):
 		it.digest = sha256.Sum256(c.Raw)
 		b.skipRepeated(it)
 		if same := b.spare[it.digest]; it.isPending() && len(same) > 0 {
@@ -316,13 +332,15 @@ func (b *box) identifyItem(it *item, c Content) {
 
 // reportMissing reports every item that is not known to be in the account.
 func (b *box) reportMissing() {
-	t, skipped := Tally{Name: b.m.Name, OnlyHere: len(b.copies)}, 0
+	t := Tally{Name: b.m.Name, OnlyHere: len(b.copies)}
+	skipped := 0
 	for i := range b.items {
 		it := &b.items[i]
 		if it.elsewhere {
 			continue
 		}
-		if t.Source++; it.copy != nil {
+		t.Source++
+		if it.copy != nil {
 			t.OnlyHere--
 		}
 		switch {
@@ -343,7 +361,8 @@ func (b *box) reportMissing() {
 			skipped++
 			continue
 		}
-		t.Here, t.Bytes = t.Here+1, t.Bytes+int64(it.size)
+		t.Here++
+		t.Bytes += int64(it.size)
 		if id := it.identity(); b.present != nil && id != "" {
 			b.present[id] = true
 		}
@@ -356,7 +375,8 @@ func (b *box) reportMissing() {
 	} else if b.place.UIDValidity == 0 {
 		b.recordFinding(Missing, t.Name, "", "the account has no such mailbox; run the import again")
 	}
-	if b.report.Skipped += skipped; skipped == 0 && !b.partial {
+	b.report.Skipped += skipped
+	if skipped == 0 && !b.partial {
 		b.report.Complete++
 	}
 	b.report.Mailboxes = append(b.report.Mailboxes, t)
@@ -384,7 +404,7 @@ func (b *box) changedFlags() (out []Stored) {
 	for _, c := range b.copies {
 		it := c.item
 		switch {
-		case b.partial || it == nil || it.Flags == c.Flags && sameKeywords(it.Keywords, c.Keywords):
+		case b.partial || it == nil || (it.Flags == c.Flags && sameKeywords(it.Keywords, c.Keywords)):
 		case b.o.Check:
 			b.recordFinding(Different, b.m.Name, it.Name, "the flags differ from UID %d here", c.UID)
 		default:
@@ -408,7 +428,7 @@ func (b *box) clashingUIDs() (uids []uint32) {
 		known[b.items[i].UID] = b.items[i].isPresent()
 	}
 	for _, c := range b.copies {
-		if c.item == nil && known[c.UID] || c.item != nil && c.item.UID != c.UID && c.UID < b.m.UIDNext {
+		if (c.item == nil && known[c.UID]) || (c.item != nil && c.item.UID != c.UID && c.UID < b.m.UIDNext) {
 			uids = append(uids, c.UID)
 		}
 	}
@@ -473,7 +493,7 @@ func (b *box) reportNewUIDs(n int) {
 	}
 	why := "the mailbox here cannot have the source's UIDVALIDITY"
 	switch {
-	case n == 0 || b.m.UIDValidity == 0 && !b.m.Lost:
+	case n == 0 || (b.m.UIDValidity == 0 && !b.m.Lost):
 		return
 	case b.m.Lost:
 		why = "the source has no usable list of UIDs (such as dovecot-uidlist)"

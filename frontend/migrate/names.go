@@ -64,7 +64,9 @@ func validName(name string) string {
 // assignNames returns a valid and unique name for each mailbox. Names that are
 // already valid have priority.
 func assignNames(boxes []Mailbox) []string {
-	names, taken, copies := make([]string, len(boxes)), map[string]bool{}, map[string]int{}
+	names := make([]string, len(boxes))
+	taken := map[string]bool{}
+	copies := map[string]int{}
 	for i, m := range boxes {
 		if validName(m.Name) == m.Name && !taken[m.Name] {
 			names[i], taken[m.Name] = m.Name, true

@@ -51,9 +51,14 @@ const unknownModSeq = 1 << 40
 // even with an error.
 func Run(ctx context.Context, src Source, dst Sink, o Options) (*Report, error) {
 	r := &run{
-		src: src, dst: dst, o: o, include: compilePatterns(o.Include), exclude: compilePatterns(o.Exclude),
-		renamed: map[string]bool{}, unused: map[string]bool{},
-		report: &Report{Mailboxes: []Tally{}, Findings: []Finding{}},
+		src:     src,
+		dst:     dst,
+		o:       o,
+		include: compilePatterns(o.Include),
+		exclude: compilePatterns(o.Exclude),
+		renamed: map[string]bool{},
+		unused:  map[string]bool{},
+		report:  &Report{Mailboxes: []Tally{}, Findings: []Finding{}},
 	}
 	return r.report, r.migrateAll(ctx)
 }
@@ -85,13 +90,19 @@ type removal struct {
 // needsRisk reports whether the removal needs RiskRemove.
 func (x removal) needsRisk() bool {
 	n := len(x.uids)
-	return n > x.staying || n > 5 && 5*n > n+x.staying
+	return n > x.staying || (n > 5 && 5*n > n+x.staying)
 }
 
 func (r *run) reportProgress(mailbox string, done int) {
 	if r.o.Progress != nil {
 		done += r.done
-		r.o.Progress(Progress{Mailbox: mailbox, Done: done, Total: max(r.total, done), Stored: r.report.Stored, Bytes: r.report.Bytes})
+		r.o.Progress(Progress{
+			Mailbox: mailbox,
+			Done:    done,
+			Total:   max(r.total, done),
+			Stored:  r.report.Stored,
+			Bytes:   r.report.Bytes,
+		})
 	}
 }
 
@@ -107,13 +118,20 @@ func (r *run) migrateAll(ctx context.Context) error {
 	}
 	var here []string
 	if err := r.retryStep(ctx, func() (err error) {
-		if here, err = r.dst.Mailboxes(ctx); err != nil || r.o.Check {
+		here, err = r.dst.Mailboxes(ctx)
+		if err != nil || r.o.Check {
 			return err
 		}
-		if err = r.dst.Begin(ctx); err == nil && r.o.KeepUIDLs && hasInbox {
-			_, err = r.dst.ImportUIDLs(ctx, "begin", nil, false)
+		err = r.dst.Begin(ctx)
+		if err != nil {
+			return err
 		}
-		return err
+		if r.o.KeepUIDLs && hasInbox {
+			if _, err := r.dst.ImportUIDLs(ctx, "begin", nil, false); err != nil {
+				return err
+			}
+		}
+		return nil
 	}); err != nil {
 		return err
 	}
@@ -280,7 +298,8 @@ func inOrder(boxes []Mailbox) {
 	slices.SortFunc(boxes, func(a, b Mailbox) int { return strings.Compare(a.Name, b.Name) })
 	for i := range boxes {
 		m := &boxes[i]
-		if key[m.Name] = m.UIDValidity; m.Name == "INBOX" {
+		key[m.Name] = m.UIDValidity
+		if m.Name == "INBOX" {
 			key[m.Name] = 0
 		} else if at := strings.LastIndexByte(m.Name, '/'); at > 0 {
 			key[m.Name] = max(m.UIDValidity, key[m.Name[:at]])

@@ -40,7 +40,7 @@ func (b *box) transferMissing(ctx context.Context) error {
 		switch it := &b.items[i]; {
 		case it.isPending() && b.place.Kept && b.sharesUIDs() && it.UID >= next:
 			keep, next = append(keep, i), it.UID+1
-		case it.isPending() || b.o.Check && it.copy != nil:
+		case it.isPending() || (b.o.Check && it.copy != nil):
 			rest = append(rest, i)
 		}
 	}
@@ -61,7 +61,9 @@ func (b *box) copyBatches(ctx context.Context, want []int, keepUIDs bool, done i
 	if len(want) == 0 {
 		return nil
 	}
-	batches, stop, read := make(chan batch), make(chan struct{}), make(chan error, 1)
+	batches := make(chan batch)
+	stop := make(chan struct{})
+	read := make(chan error, 1)
 	go func() {
 		defer close(batches)
 		read <- b.readBatches(ctx, want, func(x batch) error {
@@ -93,11 +95,20 @@ func (b *box) readBatches(ctx context.Context, want []int, send func(batch) erro
 			return err
 		}
 		it := &b.items[i]
-		if b.identifyItem(it, c); it.isPending() && !b.o.Check {
+		b.identifyItem(it, c)
+		if it.isPending() && !b.o.Check {
 			x.items, x.bytes = append(x.items, it), x.bytes+len(c.Raw)
-			x.msgs = append(x.msgs, &Message{UID: it.UID, Origin: it.origin, Flags: it.Flags, Keywords: it.Keywords, Date: c.Date, Raw: c.Raw})
+			x.msgs = append(x.msgs, &Message{
+				UID:      it.UID,
+				Origin:   it.origin,
+				Flags:    it.Flags,
+				Keywords: it.Keywords,
+				Date:     c.Date,
+				Raw:      c.Raw,
+			})
 		}
-		if x.read++; x.read < batchMessages && x.bytes < batchBytes && !it.alone {
+		x.read++
+		if x.read < batchMessages && x.bytes < batchBytes && !it.alone {
 			return nil
 		}
 		full := x
@@ -119,7 +130,10 @@ func (b *box) storeBatch(ctx context.Context, x batch, keepUIDs bool) error {
 	dropped, err := b.dst.Append(ctx, b.m.Name, b.place.Kept, x.msgs)
 	rejected := errors.Is(err, ErrRejected)
 	for _, it := range x.items {
-		it.sent, it.stored, it.newUID, it.alone = true, err == nil, !keepUIDs, it.alone || rejected
+		it.sent = true
+		it.stored = err == nil
+		it.newUID = !keepUIDs
+		it.alone = it.alone || rejected
 	}
 	if rejected {
 		if len(x.items) == 1 {

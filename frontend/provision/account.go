@@ -67,13 +67,18 @@ func (s *Service) Open(ctx context.Context, address string) (*lookup.Account, er
 
 // OpenSending opens an account and reads its sending state linearizably.
 func (s *Service) OpenSending(ctx context.Context, id mailstore.AccountID) (a *lookup.Account, st lookup.Sending, err error) {
-	if a, err = s.Lookup.Open(ctx, id); err == nil {
-		err = a.Sync(ctx)
+	a, err = s.Lookup.Open(ctx, id)
+	if err != nil {
+		return a, st, err
 	}
-	if err == nil {
-		st, err = a.Sending(time.Now())
+	if err := a.Sync(ctx); err != nil {
+		return a, st, err
 	}
-	return a, st, err
+	st, err = a.Sending(time.Now())
+	if err != nil {
+		return a, st, err
+	}
+	return a, st, nil
 }
 
 // WithAccount runs f on the account of an address.
@@ -164,7 +169,14 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 	ctx, cancel := context.WithTimeout(ctx, addTimeout)
 	defer cancel()
 	policy := s.readPolicy()
-	a := commit.AddAccount{Address: n.Address, Password: n.Password, Verifier: n.Verifier, Invite: n.Invite, QuotaBytes: policy.DefaultQuota, QuotaMessages: n.QuotaMessages}
+	a := commit.AddAccount{
+		Address:       n.Address,
+		Password:      n.Password,
+		Verifier:      n.Verifier,
+		Invite:        n.Invite,
+		QuotaBytes:    policy.DefaultQuota,
+		QuotaMessages: n.QuotaMessages,
+	}
 	n.Terms.Plan = cmp.Or(n.Terms.Plan, policy.DefaultPlan)
 	if err := s.editTerms(TermsChange{Plan: n.Terms.Plan, Customer: n.Terms.Customer, PaidUntil: n.Terms.PaidUntil}, &a.Terms, &a.QuotaBytes); err != nil {
 		return false, nil, err
@@ -174,7 +186,8 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 	}
 	switch {
 	case n.Invite:
-		a.Terms.SignUp, a.Terms.Inviter = signUpInvitation, n.Token
+		a.Terms.SignUp = signUpInvitation
+		a.Terms.Inviter = n.Token
 	case !n.Operator:
 		a.Terms.SignUp = signUpPassword
 	}
@@ -187,12 +200,14 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 		var id mailstore.AccountID
 		id, notes, err = s.createAccount(ctx, a, n.findClaimant())
 		if errors.Is(err, mailstore.ErrExists) {
-			if existed, err = s.isSameAccount(ctx, a, n.Operator); !existed && err == nil {
+			existed, err = s.isSameAccount(ctx, a, n.Operator)
+			if !existed && err == nil {
 				err = cmp.Or(s.explainTaken(a.Address, 0, n.Operator), errUnavailable)
 			}
 			return err
 		}
-		if first = len(others) == 0 && n.Operator; err != nil || !first {
+		first = len(others) == 0 && n.Operator
+		if err != nil || !first {
 			return err
 		}
 		if err := s.Commit.SetPostmaster(ctx, id); err != nil {
@@ -223,7 +238,8 @@ func (n *NewAccount) findClaimant() claimant {
 
 // createAccount creates an account if the claimant may have its address.
 func (s *Service) createAccount(ctx context.Context, a commit.AddAccount, by claimant) (id mailstore.AccountID, notes []string, err error) {
-	if notes, err = s.checkClaim(ctx, claim{by: by, address: a.Address}); err != nil {
+	notes, err = s.checkClaim(ctx, claim{by: by, address: a.Address})
+	if err != nil {
 		return 0, nil, err
 	}
 	a.Distinct = by != operatorClaim
@@ -254,7 +270,7 @@ func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount, oper
 		return false, err
 	}
 	// A token must learn nothing about another customer, and must not get that one's invitation.
-	if terms.Customer != add.Terms.Customer || terms.Customer == "" && !operator {
+	if terms.Customer != add.Terms.Customer || (terms.Customer == "" && !operator) {
 		return false, nil
 	}
 	difference := findDifference(add, i, terms)
@@ -298,9 +314,11 @@ func (s *Service) isSameCredential(ctx context.Context, a *lookup.Account, t loo
 	}
 	switch {
 	case add.Invite:
-		return login.Invited || t.SignUp == signUpInvitation && t.Customer != "", nil
+		return login.Invited || (t.SignUp == signUpInvitation && t.Customer != ""), nil
 	case add.Verifier != "":
-		return slices.ContainsFunc(login.Checkers, func(c passwd.Checker) bool { return c.Encode() == add.Verifier }), nil
+		return slices.ContainsFunc(login.Checkers, func(c passwd.Checker) bool {
+			return c.Encode() == add.Verifier
+		}), nil
 	case operator:
 		return !login.Revoked && login.Check(add.Password), nil
 	}
@@ -370,7 +388,8 @@ func (s *Service) ResumeAccount(ctx context.Context, address string, operator bo
 				return mailstore.NewError(mailstore.ErrNotPermitted, "the operator has suspended %s, so no token can resume it", address)
 			}
 			restartStep(&c.Terms)
-			c.Suspended, c.Terms.SuspendedByToken = false, false
+			c.Suspended = false
+			c.Terms.SuspendedByToken = false
 			return nil
 		})
 		if operator && errors.Is(err, mailstore.ErrDamaged) {
@@ -421,10 +440,12 @@ func (s *Service) LockAccount(ctx context.Context, address string, password []by
 	if err != nil {
 		return "", 0, err
 	}
-	if code, messages, err = s.Commit.LockAccount(ctx, i.ID, password); err == nil {
-		s.disconnect(ctx, i.ID)
+	code, messages, err = s.Commit.LockAccount(ctx, i.ID, password)
+	if err != nil {
+		return code, messages, err
 	}
-	return code, messages, err
+	s.disconnect(ctx, i.ID)
+	return code, messages, nil
 }
 
 // UnlockAccount removes the lock from an account's mail, given its password or recovery

@@ -32,7 +32,8 @@ func (s *Service) AddAddress(ctx context.Context, account, address string, opera
 		return nil, err
 	}
 	if _, _, notOwn := findOwn(i, address); notOwn != nil {
-		if notes, err = s.checkClaim(ctx, claim{chooseClaimant(operator), address, i}); err != nil {
+		notes, err = s.checkClaim(ctx, claim{chooseClaimant(operator), address, i})
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -110,10 +111,10 @@ func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, e
 		return false, err
 	}
 	hold, err := s.Lookup.FindHold(address)
-	if err == nil {
-		err = audit.About(ctx, hold.Account, address)
-	}
 	if err != nil {
+		return false, err
+	}
+	if err := audit.About(ctx, hold.Account, address); err != nil {
 		return false, err
 	}
 	return hold.Account != 0, s.Commit.ReleaseHold(ctx, address)
@@ -196,10 +197,10 @@ func (s *Service) withDomain(ctx context.Context, address string, operator bool,
 	}
 	name := lookup.RecipientDomain(address)
 	keys, err := s.Domains.GenerateFirstKeys(name)
-	if err == nil {
-		err = s.Domains.AddWithKeys(audit.Step(ctx, "domain add", name), name, keys)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := s.Domains.AddWithKeys(audit.Step(ctx, "domain add", name), name, keys); err != nil {
 		return nil, err
 	}
 	created := name + " is a new domain: mail for it is now accepted here"
@@ -229,10 +230,16 @@ func (s *Service) checkForwarding(ctx context.Context, id mailstore.AccountID) e
 		return err
 	}
 	allowed, err := a.ReadAllowance()
-	if err == nil && !allowed.Forwarding {
-		err = mailstore.NewError(mailstore.ErrNotPermitted, "the account's plan or state does not allow forwarding; see altmail account show %s", a.Address())
+	if err != nil {
+		return err
 	}
-	return err
+	if !allowed.Forwarding {
+		err = mailstore.NewError(mailstore.ErrNotPermitted, "the account's plan or state does not allow forwarding; see altmail account show %s", a.Address())
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // openAlias returns the account of an address and what is stored about the address, with all
@@ -298,16 +305,18 @@ func (s *Service) SetForward(ctx context.Context, address string, targets []stri
 		object = address + " to " + strings.Join(targets, " ")
 	}
 	i, err := s.Resolve(ctx, address)
-	if err == nil && len(targets) > 0 {
-		err = s.checkForwarding(ctx, i.ID)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = audit.About(ctx, i.ID, object)
+	if len(targets) > 0 {
+		if err := s.checkForwarding(ctx, i.ID); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		err = s.Commit.SetForward(ctx, address, targets)
+	if err := audit.About(ctx, i.ID, object); err != nil {
+		return err
 	}
-	return err
+	return s.Commit.SetForward(ctx, address, targets)
 }
 
 // ListSenders returns the main addresses of the other accounts that may send as an address.
@@ -344,11 +353,12 @@ func (s *Service) SetSenders(ctx context.Context, address string, accounts []str
 		senders = append(senders, i.ID)
 	}
 	i, err := s.Resolve(ctx, address)
-	if err == nil {
-		err = audit.About(ctx, i.ID, address+" by "+cmp.Or(strings.Join(accounts, " "), "nobody else"))
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = s.Commit.SetSenders(ctx, address, senders)
+	err = audit.About(ctx, i.ID, address+" by "+cmp.Or(strings.Join(accounts, " "), "nobody else"))
+	if err != nil {
+		return err
 	}
-	return err
+	return s.Commit.SetSenders(ctx, address, senders)
 }

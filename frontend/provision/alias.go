@@ -41,11 +41,11 @@ func (s *Service) openOwn(ctx context.Context, id mailstore.AccountID) (*lookup.
 		return nil, lookup.AccountInfo{}, err
 	}
 	i, err := s.Lookup.AccountByID(id)
-	if err == nil && i.Status != lookup.Active {
-		err = errDisabled
-	}
 	if err != nil {
 		return nil, i, err
+	}
+	if i.Status != lookup.Active {
+		return nil, i, errDisabled
 	}
 	a, err := s.Lookup.Open(ctx, id)
 	return a, i, err
@@ -68,7 +68,8 @@ func (s *Service) changeOwn(ctx context.Context, id mailstore.AccountID, edit fu
 // findOwn returns one of an account's addresses as it is stored, and its key in lookup.Aliases.
 func findOwn(i lookup.AccountInfo, address string) (stored, key string, err error) {
 	local, domain, _ := lookup.SplitAddress(address)
-	if _, key, err = lookup.CleanAddress(local, domain); err == nil {
+	_, key, err = lookup.CleanAddress(local, domain)
+	if err == nil {
 		for _, stored := range i.Addresses {
 			if strings.ToLower(stored) == key {
 				return stored, key, nil
@@ -106,7 +107,14 @@ func (s *Service) DescribeAliases(ctx context.Context, i lookup.AccountInfo) ([]
 }
 
 func describeAlias(i lookup.AccountInfo, address string, x lookup.Alias) Alias {
-	return Alias{Address: address, Note: x.Note, Main: address == i.Addresses[0], Off: x.Off, Removable: x.Claimed, Forward: slices.Clone(x.Forward)}
+	return Alias{
+		Address:   address,
+		Note:      x.Note,
+		Main:      address == i.Addresses[0],
+		Off:       x.Off,
+		Removable: x.Claimed,
+		Forward:   slices.Clone(x.Forward),
+	}
 }
 
 // ListAliasDomains returns the domains in which a user may make aliases, that of the main
@@ -171,7 +179,9 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 		if err := s.checkAliasLimits(c, key); err != nil {
 			return err
 		}
-		c.Add, c.Distinct, c.Aliases[key] = key, true, lookup.Alias{Note: note, Claimed: true}
+		c.Add = key
+		c.Distinct = true
+		c.Aliases[key] = lookup.Alias{Note: note, Claimed: true}
 		return nil
 	})
 	if errors.Is(err, mailstore.ErrExists) {
@@ -222,7 +232,8 @@ func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) erro
 // address and reserved names stay on.
 func (s *Service) ChangeAlias(ctx context.Context, id mailstore.AccountID, address, note string, off bool) error {
 	return s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
-		if _, key, err := findOwn(c.Info, address); err == nil && !c.Aliases[key].Claimed && off != c.Aliases[key].Off && s.readPolicy().isReserved(key) {
+		_, key, err := findOwn(c.Info, address)
+		if err == nil && !c.Aliases[key].Claimed && off != c.Aliases[key].Off && s.readPolicy().isReserved(key) {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can switch this address off or on")
 		}
 		return editAlias(c, address, &note, &off)
@@ -301,7 +312,8 @@ func (s *Service) SetOwnForward(ctx context.Context, id mailstore.AccountID, add
 	if err := checkTargets(targets); err != nil {
 		return err
 	}
-	if err = s.Commit.SetOwnForward(ctx, id, stored, targets); errors.Is(err, mailstore.ErrBadName) {
+	err = s.Commit.SetOwnForward(ctx, id, stored, targets)
+	if errors.Is(err, mailstore.ErrBadName) {
 		return mailstore.NewError(err, "mail can be forwarded only to addresses at other providers")
 	}
 	return err

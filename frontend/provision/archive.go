@@ -93,13 +93,20 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 		budget = s.Fair.Join(a.ID())
 		defer budget.Leave()
 	}
-	z, now := zip.NewWriter(&meteredWriter{w, budget.Meter(ctx)}), time.Now()
-	z.RegisterCompressor(zip.Deflate, func(w io.Writer) (io.WriteCloser, error) { deflater.Reset(w); return deflater, nil })
-	x := &exporter{a: a, create: func(name string) (io.Writer, error) {
-		h := &zip.FileHeader{Name: name, Method: zip.Deflate, Modified: now}
-		h.SetMode(0o600)
-		return z.CreateHeader(h)
-	}}
+	z := zip.NewWriter(&meteredWriter{w, budget.Meter(ctx)})
+	now := time.Now()
+	z.RegisterCompressor(zip.Deflate, func(w io.Writer) (io.WriteCloser, error) {
+		deflater.Reset(w)
+		return deflater, nil
+	})
+	x := &exporter{
+		a: a,
+		create: func(name string) (io.Writer, error) {
+			h := &zip.FileHeader{Name: name, Method: zip.Deflate, Modified: now}
+			h.SetMode(0o600)
+			return z.CreateHeader(h)
+		},
+	}
 	for _, m := range boxes {
 		if err := x.writeMbox(ctx, "mail/"+mbox.ArchivePath(m.Name), ListMailbox(m.ID)); err != nil {
 			return err
@@ -146,9 +153,10 @@ func (s *Service) writeData(ctx context.Context, x *exporter) error {
 	}
 	for _, file := range dataFiles {
 		value, err := file.read(s, ctx, x.a)
-		if err == nil {
-			err = x.writeFile(file.name, func(w *bufio.Writer) error { return writeJSON(w, value) })
+		if err != nil {
+			return err
 		}
+		err = x.writeFile(file.name, func(w *bufio.Writer) error { return writeJSON(w, value) })
 		if err != nil {
 			return err
 		}
@@ -186,7 +194,7 @@ func (x *exporter) writeMbox(ctx context.Context, name string, listings ...Listi
 	return x.writeFile(name, func(w *bufio.Writer) error {
 		raw := bufio.NewReaderSize(strings.NewReader(""), 64<<10)
 		for _, list := range listings {
-			if err := ReadMessages(ctx, x.a, list, func(m *mailstore.Message, b *lookup.Body) error {
+			err := ReadMessages(ctx, x.a, list, func(m *mailstore.Message, b *lookup.Body) error {
 				if b == nil {
 					if x.missing == nil {
 						x.missing = map[string]int{}
@@ -195,8 +203,14 @@ func (x *exporter) writeMbox(ctx context.Context, name string, listings ...Listi
 					return nil
 				}
 				raw.Reset(io.NewSectionReader(b, 0, b.Size()))
-				return mbox.WriteMessage(w, &migrate.Message{UID: uint32(m.UID), Flags: m.Flags, Keywords: m.Keywords, Date: m.InternalDate}, raw)
-			}); err != nil {
+				return mbox.WriteMessage(w, &migrate.Message{
+					UID:      uint32(m.UID),
+					Flags:    m.Flags,
+					Keywords: m.Keywords,
+					Date:     m.InternalDate,
+				}, raw)
+			})
+			if err != nil {
 				return err
 			}
 		}
@@ -259,7 +273,8 @@ func readMessage(ctx context.Context, a *lookup.Account, m *mailstore.Message, f
 	c, err := a.ReadContent(m.Content)
 	var b *lookup.Body
 	if err == nil {
-		if b, err = a.OpenBody(ctx, c); errors.Is(err, mailstore.ErrDamaged) {
+		b, err = a.OpenBody(ctx, c)
+		if errors.Is(err, mailstore.ErrDamaged) {
 			return fn(m, nil)
 		}
 	}

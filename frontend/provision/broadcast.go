@@ -55,7 +55,8 @@ type broadcast struct {
 // SendBroadcast stores a mail in the INBOX of accounts, as NotifyUser does, and returns their
 // number. Run completes it if it is interrupted. For a week, the same broadcast is not sent again.
 func (s *Service) SendBroadcast(ctx context.Context, b Broadcast) (accounts int, notes []string, err error) {
-	if b, err = s.checkBroadcast(ctx, b); err != nil {
+	b, err = s.checkBroadcast(ctx, b)
+	if err != nil {
 		return 0, nil, err
 	}
 	now, _ := s.readClock()
@@ -78,7 +79,8 @@ func (s *Service) SendBroadcast(ctx context.Context, b Broadcast) (accounts int,
 	}); err != nil {
 		return 0, nil, err
 	}
-	if accounts, err = s.finishBroadcast(ctx, id); err != nil {
+	accounts, err = s.finishBroadcast(ctx, id)
+	if err != nil {
 		err = fmt.Errorf("the broadcast has begun and will be finished automatically: %w", err)
 	}
 	return accounts, notes, err
@@ -89,13 +91,22 @@ func (s *Service) checkBroadcast(ctx context.Context, b Broadcast) (_ Broadcast,
 		!utf8.ValidString(b.Subject+b.Text) || strings.ContainsRune(b.Subject+b.Text, 0) {
 		return b, mailstore.NewError(mailstore.ErrBadName, "a broadcast needs a subject of at most %d bytes and a text of at most %d KiB, in UTF-8", maxSubject, MaxBroadcast>>10)
 	}
-	if err = s.checkMajority(ctx); err == nil && b.Plan != "" {
-		_, err = s.findPlan(b.Plan)
+	err = s.checkMajority(ctx)
+	if err != nil {
+		return b, err
 	}
-	if err == nil && b.Domain != "" {
+	if b.Plan != "" {
+		if _, err := s.findPlan(b.Plan); err != nil {
+			return b, err
+		}
+	}
+	if b.Domain != "" {
 		b.Domain, err = domain.CleanName(b.Domain)
+		if err != nil {
+			return b, err
+		}
 	}
-	return b, err
+	return b, nil
 }
 
 // selectBatch returns the next recipients of a broadcast, in the order of their ids.
@@ -107,8 +118,8 @@ func (s *Service) selectBatch(ctx context.Context, b Broadcast, after mailstore.
 		}
 		for _, i := range page {
 			after = i.ID
-			if i.Status != lookup.Active && i.Status != lookup.Suspended ||
-				b.Domain != "" && !slices.ContainsFunc(i.Addresses, func(a string) bool { return lookup.RecipientDomain(a) == b.Domain }) {
+			if (i.Status != lookup.Active && i.Status != lookup.Suspended) ||
+				(b.Domain != "" && !slices.ContainsFunc(i.Addresses, func(a string) bool { return lookup.RecipientDomain(a) == b.Domain })) {
 				continue
 			}
 			if b.Plan != "" {
@@ -118,7 +129,8 @@ func (s *Service) selectBatch(ctx context.Context, b Broadcast, after mailstore.
 					continue
 				}
 			}
-			if batch = append(batch, i.ID); len(batch) == broadcastBatch {
+			batch = append(batch, i.ID)
+			if len(batch) == broadcastBatch {
 				return batch, nil
 			}
 		}
@@ -139,7 +151,8 @@ func (s *Service) finishBroadcast(ctx context.Context, id string) (accounts int,
 		ctx, cancel := context.WithTimeout(ctx, addTimeout)
 		err = commit.ChangeRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) (err error) {
 			i := slices.IndexFunc(*all, func(x broadcast) bool { return x.ID == id })
-			if more = i >= 0; !more {
+			more = i >= 0
+			if !more {
 				return nil
 			}
 			b := &(*all)[i]
@@ -183,7 +196,8 @@ func (s *Service) deliverBatch(ctx context.Context, b *broadcast) error {
 		}
 	}
 	b.Updated, _ = s.readClock()
-	if b.Batch, err = s.selectBatch(ctx, b.Broadcast, b.Batch[len(b.Batch)-1]); len(b.Batch) == 0 {
+	b.Batch, err = s.selectBatch(ctx, b.Broadcast, b.Batch[len(b.Batch)-1])
+	if len(b.Batch) == 0 {
 		b.Broadcast = Broadcast{}
 	}
 	return err

@@ -207,7 +207,7 @@ func (s *Service) findLookAlike(c claim, public []string) (string, error) {
 			return "", err
 		}
 		for _, similar := range all {
-			if similar.Account != c.account.ID || similar.Private && c.by == tokenClaim {
+			if similar.Account != c.account.ID || (similar.Private && c.by == tokenClaim) {
 				return s.Lookup.NameAccount(similar.Account), nil
 			}
 		}

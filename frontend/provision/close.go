@@ -59,7 +59,8 @@ func (s *Service) CloseAccount(ctx context.Context, address string, operator boo
 			}
 			s.recordClosure(&c.Terms, byOperator)
 			if operator {
-				c.Terms.Closure.AfterSuspension, c.Terms.Closure.PaidSince = c.Info.Suspended, false
+				c.Terms.Closure.AfterSuspension = c.Info.Suspended
+				c.Terms.Closure.PaidSince = false
 				c.Terms.Closure.InPerson = true
 			}
 			out.Obstacle = now.policy.explainKeeping(c.Terms, c.Info.Suspended)

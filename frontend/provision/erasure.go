@@ -43,7 +43,13 @@ func (s *Service) readConditions() (conditions, error) {
 	if beat.Outages > 0 {
 		incarnation = fmt.Sprintf("%s+%d", incarnation, beat.Outages)
 	}
-	return conditions{policy: s.readPolicy(), time: now, waitStart: s.findWaitStart(), incarnation: incarnation, pause: pause}, nil
+	return conditions{
+		policy:      s.readPolicy(),
+		time:        now,
+		waitStart:   s.findWaitStart(),
+		incarnation: incarnation,
+		pause:       pause,
+	}, nil
 }
 
 // confirmConditions returns the current conditions for a change of an account. The change takes
@@ -192,7 +198,9 @@ func (s *Service) announceClosures(ctx context.Context, now conditions, closed [
 	if err != nil {
 		return err
 	}
-	slices.SortFunc(closed, func(a, b closedAccount) int { return strings.Compare(a.info.Addresses[0], b.info.Addresses[0]) })
+	slices.SortFunc(closed, func(a, b closedAccount) int {
+		return strings.Compare(a.info.Addresses[0], b.info.Addresses[0])
+	})
 	var failures []error
 	for batch := range slices.Chunk(closed, maxReported) {
 		err := s.reportClosures(ctx, now, batch)

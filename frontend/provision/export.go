@@ -116,7 +116,8 @@ func exportAnnotations(a *lookup.Account, box mailstore.MailboxID) (object, erro
 	all, err := a.Metadata(box)
 	out := object{}
 	for _, m := range all {
-		if out[m.Name] = string(m.Value); !utf8.Valid(m.Value) {
+		out[m.Name] = string(m.Value)
+		if !utf8.Valid(m.Value) {
 			out[m.Name] = object{"base64": m.Value}
 		}
 	}
@@ -133,12 +134,17 @@ func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account) (any, 
 		for _, x := range aliases {
 			ids, err := a.Senders(x.Address)
 			senders := []string{}
-			if err == nil {
-				err = s.forEachAccount(ctx, ids, func(sender *lookup.Account) error { senders = append(senders, sender.Address()); return nil })
+			if err != nil {
+				return err
 			}
-			if err == nil {
-				err = add(object{"address": x.Address, "note": x.Note, "off": x.Off, "forwards": append([]string{}, x.Forward...), "senders": senders})
+			err = s.forEachAccount(ctx, ids, func(sender *lookup.Account) error {
+				senders = append(senders, sender.Address())
+				return nil
+			})
+			if err != nil {
+				return err
 			}
+			err = add(object{"address": x.Address, "note": x.Note, "off": x.Off, "forwards": append([]string{}, x.Forward...), "senders": senders})
 			if err != nil {
 				return err
 			}
@@ -258,7 +264,8 @@ func (s *Service) exportAudit(ctx context.Context, a *lookup.Account) (any, erro
 		for after := uint64(0); ; {
 			var page []object
 			if err := s.Audit.List(ctx, after, func(r *audit.Record) bool {
-				if after = r.Seq; r.Account == a.ID() {
+				after = r.Seq
+				if r.Account == a.ID() {
 					page = append(page, object{"time": r.Time.UTC(), "verb": r.Verb, "object": r.Object, "outcome": r.Outcome, "detail": r.Detail})
 				}
 				return len(page) < pageSize

@@ -56,7 +56,9 @@ func (s *Service) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Ter
 		if next == lookup.StepNone {
 			return out
 		}
-		out.NextStep, out.NextStepAt, due = next.String(), at, at
+		out.NextStep = next.String()
+		out.NextStepAt = at
+		due = at
 		if i.Suspended {
 			out.Obstacle = "the account is suspended"
 			return out
@@ -112,7 +114,11 @@ func (s *Service) readPending() (pending []Pending, pause string, err error) {
 			continue
 		}
 		pending = append(pending, Pending{
-			Address: i.Addresses[0], PaidUntil: t.PaidUntil, Step: t.Unpaid.Step.String(), ClosedBy: t.Closure.By, Outlook: s.findOutlook(now, i, t),
+			Address:   i.Addresses[0],
+			PaidUntil: t.PaidUntil,
+			Step:      t.Unpaid.Step.String(),
+			ClosedBy:  t.Closure.By,
+			Outlook:   s.findOutlook(now, i, t),
 		})
 	}
 	slices.SortFunc(pending, func(a, b Pending) int { return strings.Compare(a.Address, b.Address) })

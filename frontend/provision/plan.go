@@ -30,10 +30,15 @@ func newNoPlanError(name string) error {
 func (s *Service) findPlan(name string) (lookup.Plan, error) {
 	plans, err := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 	p, ok := plans[name]
-	if err == nil && !ok {
-		err = newNoPlanError(name)
+	if err != nil {
+		return p, err
 	}
-	return p, err
+	if !ok {
+		if err := newNoPlanError(name); err != nil {
+			return p, err
+		}
+	}
+	return p, nil
 }
 
 // ListPlans returns the plans and the number of accounts that have each.

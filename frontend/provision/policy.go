@@ -33,7 +33,8 @@ func (s *Service) readPolicy() Policy {
 
 // readClock returns the cluster's time and incarnation.
 func (s *Service) readClock() (now time.Time, incarnation string) {
-	if now = time.Now(); s.Clock != nil {
+	now = time.Now()
+	if s.Clock != nil {
 		now, incarnation = s.Clock()
 	}
 	return now.UTC().Truncate(time.Second), incarnation

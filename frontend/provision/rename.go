@@ -37,13 +37,13 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 			i, err = former, nil
 		}
 	}
-	if err == nil {
-		err = audit.About(ctx, i.ID, r.Old+" to "+r.New)
-	}
-	if err == nil {
-		err = s.checkDomain(ctx, r.New, r.Operator)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := audit.About(ctx, i.ID, r.Old+" to "+r.New); err != nil {
+		return nil, err
+	}
+	if err := s.checkDomain(ctx, r.New, r.Operator); err != nil {
 		return nil, err
 	}
 	if changesOnlyCase(i, r) {
@@ -70,7 +70,8 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 			c.Aliases[key] = alias
 			return nil
 		}
-		if notes, err = s.checkClaim(ctx, claim{chooseClaimant(r.Operator), r.New, visible}); err != nil {
+		notes, err = s.checkClaim(ctx, claim{chooseClaimant(r.Operator), r.New, visible})
+		if err != nil {
 			return err
 		}
 		c.Add, c.Distinct = r.New, !r.Operator
@@ -134,7 +135,8 @@ func (s *Service) moveSubscriptions(ctx context.Context, id mailstore.AccountID,
 		}
 		for _, name := range names {
 			if rest, ok := strings.CutPrefix(name+"/", lookup.OtherUsers+"/"+old+"/"); ok && err == nil {
-				if err = s.Commit.Subscribe(ctx, a, strings.TrimSuffix(owner.SharedName(rest), "/"), true); err == nil {
+				err = s.Commit.Subscribe(ctx, a, strings.TrimSuffix(owner.SharedName(rest), "/"), true)
+				if err == nil {
 					err = s.Commit.Subscribe(ctx, a, name, false)
 				}
 			}

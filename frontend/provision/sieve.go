@@ -35,7 +35,8 @@ func CheckScript(ctx context.Context, a *lookup.Account, name string, src []byte
 	warnings, err = listBrokenIncludes(ctx, a, name, s)
 	if err == nil && s.Sends {
 		var allowed lookup.Allowance
-		if allowed, err = a.ReadAllowance(); !allowed.Redirects {
+		allowed, err = a.ReadAllowance()
+		if !allowed.Redirects {
 			warnings = slices.Insert(warnings, 0, "this account's plan does not allow redirect and notify; they do nothing, and the message is kept")
 		}
 	}
@@ -73,7 +74,8 @@ func listBrokenIncludes(ctx context.Context, a *lookup.Account, name string, s *
 // PutScript stores a script if it compiles. An app password gets mailstore.ErrAppPassword for this
 // and any other change that concerns redirect or notify.
 func PutScript(ctx context.Context, w *commit.Writer, a *lookup.Account, name string, src []byte) (warnings []string, err error) {
-	if warnings, err = CheckScript(ctx, a, name, src); err != nil {
+	warnings, err = CheckScript(ctx, a, name, src)
+	if err != nil {
 		return nil, err
 	}
 	return warnings, storeScript(ctx, w, a, name, src)
@@ -92,7 +94,9 @@ func ActivateScript(ctx context.Context, w *commit.Writer, a *lookup.Account, na
 	if err := checkRunnable(ctx, a, name, src); err != nil {
 		return err
 	}
-	return changeScripts(ctx, w, a, scriptChange{name: name, text: src}, func() error { return w.ActivateScript(ctx, a, name) })
+	return changeScripts(ctx, w, a, scriptChange{name: name, text: src}, func() error {
+		return w.ActivateScript(ctx, a, name)
+	})
 }
 
 func checkRunnable(ctx context.Context, a *lookup.Account, name string, src []byte) error {

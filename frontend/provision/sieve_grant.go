@@ -58,7 +58,8 @@ func (w *includeWalk) followIncludes(ctx context.Context, name string, src []byt
 	}
 	byKey := map[string][]string{}
 	for _, s := range w.scripts {
-		if key := lookup.IncludeKey(s.Name); s.Name != name {
+		key := lookup.IncludeKey(s.Name)
+		if s.Name != name {
 			byKey[key] = append(byKey[key], s.Name)
 		}
 	}
@@ -167,7 +168,9 @@ func changeScripts(ctx context.Context, w *commit.Writer, a *lookup.Account, c s
 
 // storeScript stores a script without compiling it first.
 func storeScript(ctx context.Context, w *commit.Writer, a *lookup.Account, name string, src []byte) error {
-	return changeScripts(ctx, w, a, scriptChange{gone: name, name: name, text: src}, func() error { return w.PutScript(ctx, a, name, src) })
+	return changeScripts(ctx, w, a, scriptChange{gone: name, name: name, text: src}, func() error {
+		return w.PutScript(ctx, a, name, src)
+	})
 }
 
 // DeleteScript is commit.Writer.DeleteScript. It also returns mailstore.ErrAppPassword.

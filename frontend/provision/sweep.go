@@ -39,7 +39,8 @@ func (s *Service) Run(ctx context.Context, leads func() bool) {
 			return
 		case <-cluster.Tick(pause):
 		}
-		if pause = sweepTick; !leads() {
+		pause = sweepTick
+		if !leads() {
 			due = time.Time{}
 			continue
 		}
@@ -50,7 +51,8 @@ func (s *Service) Run(ctx context.Context, leads func() bool) {
 		}
 		began := time.Now()
 		var err error
-		if due, err = s.Sweep(ctx); err != nil && ctx.Err() == nil {
+		due, err = s.Sweep(ctx)
+		if err != nil && ctx.Err() == nil {
 			s.Log.Warn("could not bring all accounts up to date with their terms; will try again", "err", err)
 		}
 		last, pause = policy, min(max(sweepTick, sweepShare*time.Since(began)), time.Minute)
@@ -181,7 +183,12 @@ func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t look
 // beginAudit returns a context whose first change of the directory gets a record in the audit log.
 func (s *Service) beginAudit(ctx context.Context, id mailstore.AccountID, verb, detail string) context.Context {
 	if s.Audit != nil {
-		ctx, _ = s.Audit.Begin(ctx, audit.WithChange, audit.Event{Verb: verb, Account: id, Object: id.String(), Detail: detail})
+		ctx, _ = s.Audit.Begin(ctx, audit.WithChange, audit.Event{
+			Verb:    verb,
+			Account: id,
+			Object:  id.String(),
+			Detail:  detail,
+		})
 	}
 	return ctx
 }

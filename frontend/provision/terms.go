@@ -95,7 +95,7 @@ func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint6
 		return nil
 	}
 	for step := lookup.StepNone; step <= lookup.StepClosed; step++ {
-		if ch.Step == step.String() || ch.Step == None && step == lookup.StepNone {
+		if ch.Step == step.String() || (ch.Step == None && step == lookup.StepNone) {
 			s.enterStep(t, step)
 			return nil
 		}
@@ -124,7 +124,8 @@ func (s *Service) enterStep(t *lookup.Terms, step lookup.Step) {
 	if t.Unpaid.Step == step {
 		return
 	}
-	if t.Unpaid = (lookup.Unpaid{}); step != lookup.StepNone {
+	t.Unpaid = (lookup.Unpaid{})
+	if step != lookup.StepNone {
 		t.Unpaid = lookup.Unpaid{Step: step, Notice: rand.Text()}
 	}
 	if step == lookup.StepClosed {
@@ -145,10 +146,17 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 			if c.Terms.Plan != former.Plan {
 				c.Terms.FormerUndelete = s.findFormerUndelete(former, c.Terms, ch.ByToken)
 			}
-			if t = c.Terms; err == nil && ch.Step != "" && t.Unpaid.Step > lookup.StepReminder && s.isPostmaster(id) {
-				err = mailstore.NewError(mailstore.ErrNotPermitted, "this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
+			t = c.Terms
+			if err != nil {
+				return err
 			}
-			return err
+			if ch.Step != "" && t.Unpaid.Step > lookup.StepReminder && s.isPostmaster(id) {
+				err = mailstore.NewError(mailstore.ErrNotPermitted, "this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
+				if err != nil {
+					return err
+				}
+			}
+			return nil
 		}); err != nil {
 			return err
 		}
@@ -210,8 +218,9 @@ func (s *Service) changeAccount(ctx context.Context, id mailstore.AccountID, edi
 	disconnect := false
 	err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		err := edit(c)
-		before, after := c.Info.Step, c.Terms.FindStep()
-		disconnect = err == nil && (c.Main != "" || before != after && max(before, after) >= lookup.StepReadOnly)
+		before := c.Info.Step
+		after := c.Terms.FindStep()
+		disconnect = err == nil && (c.Main != "" || (before != after && max(before, after) >= lookup.StepReadOnly))
 		return err
 	})
 	if disconnect && !errors.Is(err, mailstore.ErrExists) {
@@ -235,7 +244,7 @@ func (s *Service) SetPostmaster(ctx context.Context, id mailstore.AccountID) err
 func (s *Service) isPostmaster(id mailstore.AccountID) bool {
 	t, err := s.Lookup.Postmaster()
 	// In doubt it is, because that answer restricts nobody.
-	return t.Account == id || err != nil && !errors.Is(err, mailstore.ErrNoAddress)
+	return t.Account == id || (err != nil && !errors.Is(err, mailstore.ErrNoAddress))
 }
 
 // Standing describes an account's plan and payment.
@@ -267,9 +276,16 @@ func (s *Service) DescribeStanding(a *lookup.Account) (Standing, error) {
 	t, termsErr := a.ReadTerms()
 	allowed, err := a.ReadAllowance()
 	out := Standing{
-		Plan: t.Plan, Customer: t.Customer, PaidUntil: t.PaidUntil, Step: t.Unpaid.Step.String(), ClosedBy: t.Closure.By,
-		Aliases: s.findAliasLimit(allowed), Forwarding: allowed.Forwarding, Redirects: allowed.Redirects, ReadOnly: allowed.ReadOnly,
-		UndoClose: s.readPolicy().UndoClose,
+		Plan:       t.Plan,
+		Customer:   t.Customer,
+		PaidUntil:  t.PaidUntil,
+		Step:       t.Unpaid.Step.String(),
+		ClosedBy:   t.Closure.By,
+		Aliases:    s.findAliasLimit(allowed),
+		Forwarding: allowed.Forwarding,
+		Redirects:  allowed.Redirects,
+		ReadOnly:   allowed.ReadOnly,
+		UndoClose:  s.readPolicy().UndoClose,
 	}
 	now, conditionsErr := s.readConditions()
 	info, infoErr := s.Lookup.AccountByID(a.ID())

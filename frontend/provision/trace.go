@@ -80,7 +80,8 @@ func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err er
 		return t, mailstore.NewError(mailstore.ErrNotPermitted, "the trace is off (log.trace is 0, or log.addresses is off); switch it on with altmail config set log.trace 7d")
 	}
 	silent := s.Trace.FlushCluster(ctx)
-	if t.Result, err = trace.Search(ctx, s.Lookup, q); err != nil {
+	t.Result, err = trace.Search(ctx, s.Lookup, q)
+	if err != nil {
 		return t, err
 	}
 	addNote := func(applies bool, format string, a ...any) {
@@ -151,11 +152,13 @@ func (s *Service) ListOwnQueue(ctx context.Context, a *lookup.Account, limit int
 			if e.Status[i] != mailstore.Pending {
 				continue
 			}
-			if m.To = append(m.To, to.Address); len(m.To) == 1 {
+			m.To = append(m.To, to.Address)
+			if len(m.To) == 1 {
 				m.Reply = e.Replies[i].Text
 			}
 		}
-		if list = append(list, m); len(list) == limit {
+		list = append(list, m)
+		if len(list) == limit {
 			return enough
 		}
 		return nil

@@ -52,7 +52,9 @@ func (s *Service) ListDeleted(ctx context.Context, a *lookup.Account) (Deleted, 
 		}
 		box := &out.Mailboxes[len(out.Mailboxes)-1]
 		for _, d := range from.Deletions {
-			box.Gone, box.Messages, box.Bytes = box.Gone || d.Whole, box.Messages+d.Messages, box.Bytes+d.Bytes
+			box.Gone = box.Gone || d.Whole
+			box.Messages += d.Messages
+			box.Bytes += d.Bytes
 			box.Last = slices.MaxFunc([]time.Time{box.Last, d.Time.UTC()}, time.Time.Compare)
 		}
 	}

@@ -115,7 +115,7 @@ func restartStep(t *lookup.Terms) {
 func (s *Service) advanceStep(now conditions, id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
 	u := t.Unpaid
 	next, at := s.findNextStep(id, *t, now.waitStart)
-	if t.Closure.By != "" || next == lookup.StepNone || u.Step != lookup.StepNone && u.Announced.IsZero() {
+	if t.Closure.By != "" || next == lookup.StepNone || (u.Step != lookup.StepNone && u.Announced.IsZero()) {
 		return time.Time{}
 	}
 	// A new mail is needed if the last one no longer holds: a restore or an outage may have lost a
@@ -147,7 +147,8 @@ func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) erro
 		if err != nil {
 			return err
 		}
-		u.Announced, u.Incarnation = now.waitStart, now.incarnation
+		u.Announced = now.waitStart
+		u.Incarnation = now.incarnation
 		u.Next, u.NextAt = s.findNextStep(id, c.Terms, u.Announced)
 		undo := s.readPolicy().UndoClose
 		if u.Next == lookup.StepClosed && undo > 0 {
@@ -185,7 +186,8 @@ func (s *Service) composeStep(address string, t lookup.Terms) (subject, text str
 	if effect := stepTexts[t.Unpaid.Step].effect; effect != "" {
 		fmt.Fprintf(&b, "\nFrom now on, %s.\n", effect)
 	}
-	policy, erasure := s.readPolicy(), t.Closure.Erasure
+	policy := s.readPolicy()
+	erasure := t.Closure.Erasure
 	if t.Unpaid.Next != lookup.StepNone || !erasure.IsZero() {
 		b.WriteString("\nWithout a payment:\n")
 	}

@@ -61,7 +61,8 @@ func ReadVacation(a *lookup.Account) (v Vacation, err error) {
 	if !ours || json.Unmarshal(text, &v) != nil || !bytes.Equal(src, v.formatScript()) {
 		return Vacation{Script: active}, nil
 	}
-	if v.On = active == vacationScript; !v.On {
+	v.On = active == vacationScript
+	if !v.On {
 		v.Script = active
 	}
 	return v, nil
@@ -92,7 +93,9 @@ func (v Vacation) formatScript() []byte {
 func (v Vacation) checkFields() error {
 	isText := func(s, controls string, limit int) bool {
 		return utf8.ValidString(s) && utf8.RuneCountInString(s) <= limit &&
-			!strings.ContainsFunc(s, func(r rune) bool { return unicode.IsControl(r) && !strings.ContainsRune(controls, r) })
+			!strings.ContainsFunc(s, func(r rune) bool {
+				return unicode.IsControl(r) && !strings.ContainsRune(controls, r)
+			})
 	}
 	for _, day := range []string{v.First, v.Last} {
 		if _, err := time.Parse(time.DateOnly, day); day != "" && err != nil {
@@ -120,7 +123,8 @@ func SetVacation(ctx context.Context, w *commit.Writer, a *lookup.Account, v Vac
 	if err != nil {
 		return err
 	}
-	if v.Script = old.Script; lookup.IncludeKey(v.Script) == vacationScript {
+	v.Script = old.Script
+	if lookup.IncludeKey(v.Script) == vacationScript {
 		return mailstore.NewError(mailstore.ErrExists, "your own filter has the name %s; rename it in your mail program first", vacationScript)
 	}
 	if _, err := PutScript(ctx, w, a, vacationScript, v.formatScript()); err != nil || v.On == old.On {
@@ -129,7 +133,8 @@ func SetVacation(ctx context.Context, w *commit.Writer, a *lookup.Account, v Vac
 	if v.On {
 		return ActivateScript(ctx, w, a, vacationScript)
 	}
-	if err = w.ActivateScript(ctx, a, v.Script); errors.Is(err, lookup.ErrNoScript) {
+	err = w.ActivateScript(ctx, a, v.Script)
+	if errors.Is(err, lookup.ErrNoScript) {
 		err = w.ActivateScript(ctx, a, "")
 	}
 	return err
@@ -159,7 +164,8 @@ func ReadFilter(a *lookup.Account, name string) (f Filter, names []string, err e
 		}
 	}
 	f.Name = cmp.Or(name, v.Script, append(names[:len(names):len(names)], ownScript)[0])
-	if f.Text, err = GetScript(a, f.Name, 0); errors.Is(err, lookup.ErrNoScript) {
+	f.Text, err = GetScript(a, f.Name, 0)
+	if errors.Is(err, lookup.ErrNoScript) {
 		return Filter{Name: f.Name, On: v.Script == ""}, names, lookup.CheckScriptName(f.Name)
 	}
 	f.On = f.Name == v.Script
@@ -176,10 +182,12 @@ func SetFilter(ctx context.Context, w *commit.Writer, a *lookup.Account, f Filte
 	if lookup.IncludeKey(f.Name) == vacationScript && f.Name != v.Script {
 		return nil, mailstore.NewError(mailstore.ErrBadName, "the name %s is for the vacation reply", vacationScript)
 	}
-	if warnings, err = PutScript(ctx, w, a, f.Name, f.Text); err != nil || f.On == (f.Name == v.Script) {
+	warnings, err = PutScript(ctx, w, a, f.Name, f.Text)
+	if err != nil || f.On == (f.Name == v.Script) {
 		return warnings, err
 	}
-	if v.Script = ""; f.On {
+	v.Script = ""
+	if f.On {
 		v.Script = f.Name
 	}
 	if !v.On {

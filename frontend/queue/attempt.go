@@ -70,7 +70,8 @@ func (a *attempt) run(ctx context.Context) {
 	}
 	// The connection is free, so the next attempt need not wait for this one's commit.
 	r.mu.Lock()
-	if a.releaseSlots(); err == nil && a.skipped == nil && ctx.Err() == nil {
+	a.releaseSlots()
+	if err == nil && a.skipped == nil && ctx.Err() == nil {
 		a.adaptDestination(&outcome)
 	}
 	r.mu.Unlock()
@@ -87,7 +88,8 @@ func (a *attempt) run(ctx context.Context) {
 // borrow a provider's MX name, and then stall or fail in that provider's place.
 func (a *attempt) hasDestinationChanged(ctx context.Context) bool {
 	r := a.r
-	if a.hop = r.findNextHop(ctx, a.domain); a.hop.name == a.dest.name {
+	a.hop = r.findNextHop(ctx, a.domain)
+	if a.hop.name == a.dest.name {
 		return false
 	}
 	r.mu.Lock()
@@ -104,10 +106,12 @@ func (a *attempt) hasDestinationChanged(ctx context.Context) bool {
 // Runner.mu.
 func (a *attempt) releaseSlots() {
 	a.dest.active--
-	if a.dest.running[a.account]--; a.dest.running[a.account] == 0 {
+	a.dest.running[a.account]--
+	if a.dest.running[a.account] == 0 {
 		delete(a.dest.running, a.account)
 	}
-	if a.r.active[a.account]--; a.r.active[a.account] == 0 {
+	a.r.active[a.account]--
+	if a.r.active[a.account] == 0 {
 		delete(a.r.active, a.account)
 	}
 }
@@ -133,7 +137,10 @@ func (a *attempt) keepAlive(ctx context.Context) (stop func()) {
 			}
 		}
 	})
-	return func() { cancel(); renewing.Wait() }
+	return func() {
+		cancel()
+		renewing.Wait()
+	}
 }
 
 // leaseDuration returns how long an attempt without a claim keeps other attempts away.
@@ -162,7 +169,8 @@ func (a *attempt) commitBegin(ctx context.Context) (err error) {
 
 // readEntry reads the attempt's entry. now is the state time in milliseconds.
 func (a *attempt) readEntry(ctx context.Context, now uint64) (err error) {
-	if a.entry, err = a.r.config().Lookup.Entry(ctx, a.key.group, a.key.id); err != nil {
+	a.entry, err = a.r.config().Lookup.Entry(ctx, a.key.group, a.key.id)
+	if err != nil {
 		return err
 	}
 	a.since = time.Now().Add(-time.Duration(now-min(now, a.entry.Since())) * time.Millisecond)
@@ -197,7 +205,10 @@ func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 			r.afterError(a.key, err)
 		}
 		if err != nil || r.isLocalDomain(a.domain) != local {
-			o := a.uniformOutcome(smtpclient.Result{Code: "4.3.0", Reply: "this node's list of local domains was not current"})
+			o := a.uniformOutcome(smtpclient.Result{
+				Code:  "4.3.0",
+				Reply: "this node's list of local domains was not current",
+			})
 			o.Pass = true
 			return o
 		}
@@ -221,7 +232,11 @@ func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 		forged, err = r.wouldVouch(e, body)
 	}
 	if forged {
-		return a.uniformOutcome(smtpclient.Result{Status: smtpclient.Failed, Code: "5.7.1", Reply: "a bounce whose From names this server's domain is not forwarded"})
+		return a.uniformOutcome(smtpclient.Result{
+			Status: smtpclient.Failed,
+			Code:   "5.7.1",
+			Reply:  "a bounce whose From names this server's domain is not forwarded",
+		})
 	}
 	if err != nil {
 		r.afterError(a.key, err)
@@ -230,9 +245,20 @@ func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 		return o
 	}
 	m := &smtpclient.Message{
-		From: e.From, Size: body.Size(), EightBit: e.EightBit, UTF8: e.UTF8, RequireTLS: e.RequireTLS,
-		TLSOptional: e.TLSOptional || a.hop.route.TLSOptional, Ret: e.Ret, EnvID: e.EnvID, Attempt: a.number, FirstTry: a.number == 1, Claim: a.commitClaim,
-		Open: func() (io.ReadCloser, error) { return io.NopCloser(io.NewSectionReader(body, 0, body.Size())), nil },
+		From:        e.From,
+		Size:        body.Size(),
+		EightBit:    e.EightBit,
+		UTF8:        e.UTF8,
+		RequireTLS:  e.RequireTLS,
+		TLSOptional: e.TLSOptional || a.hop.route.TLSOptional,
+		Ret:         e.Ret,
+		EnvID:       e.EnvID,
+		Attempt:     a.number,
+		FirstTry:    a.number == 1,
+		Claim:       a.commitClaim,
+		Open: func() (io.ReadCloser, error) {
+			return io.NopCloser(io.NewSectionReader(body, 0, body.Size())), nil
+		},
 	}
 	for _, i := range a.pending {
 		m.To = append(m.To, smtpclient.Recipient(e.To[i]))
@@ -265,7 +291,7 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 	f := &commit.Finished{Attempt: a.number, Wait: r.retryAfter(age, e.Noticed)}
 	switch {
 	case o.Unknown: // the server may have the message, so an early retry only adds copies
-	case stopping, age < r.config().Lifetime && ((o.Pass || o.Down) && e.Passes < maxPasses || o.Blocklisted && e.Passes < maxBlocklistedPasses):
+	case stopping, age < r.config().Lifetime && (((o.Pass || o.Down) && e.Passes < maxPasses) || (o.Blocklisted && e.Passes < maxBlocklistedPasses)):
 		f.Pass, f.Wait = true, 0
 	case o.Again:
 		f.Wait = 0
@@ -278,7 +304,8 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 		status := mailstore.Pending
 		switch {
 		case result.Status == smtpclient.Delivered:
-			if status = mailstore.Delivered; !o.PassedDSN {
+			status = mailstore.Delivered
+			if !o.PassedDSN {
 				n.addRecipient(i, relayed, result)
 			}
 		case result.Status == smtpclient.Failed, waits && age >= r.config().Lifetime:
@@ -288,7 +315,12 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 			n.addRecipient(i, delayed, result)
 		}
 		reply := mailstore.Reply{Code: result.Code, Remote: result.Remote, Text: result.Reply}
-		f.Results = append(f.Results, commit.RecipientResult{Index: i, Status: status, Reply: reply, Refused: a.isRefusal(result)})
+		f.Results = append(f.Results, commit.RecipientResult{
+			Index:   i,
+			Status:  status,
+			Reply:   reply,
+			Refused: a.isRefusal(result),
+		})
 	}
 	// The trace and the notice parse the message. Their panics must not cost the results.
 	boundary.Contain(boundary.Outbound, func() { a.describeResults(r.results, f, o) })
@@ -323,7 +355,8 @@ func withoutFailures(f *commit.Finished, wait time.Duration) *commit.Finished {
 	out := &commit.Finished{Attempt: f.Attempt, Results: slices.Clone(f.Results), Wait: wait}
 	for i := range out.Results {
 		if out.Results[i].Status == mailstore.Failed {
-			out.Results[i].Status, out.Results[i].Refused = mailstore.Pending, false
+			out.Results[i].Status = mailstore.Pending
+			out.Results[i].Refused = false
 		}
 	}
 	return out
@@ -361,9 +394,11 @@ func (a *attempt) retryFinish(f *commit.Finished, o *smtpclient.Outcome) error {
 func (r *Runner) retryAfter(age time.Duration, noticed bool) time.Duration {
 	retry := r.config().Retry
 	last := retry[len(retry)-1]
-	wait, sum := last+rand.N(last), time.Duration(0)
+	wait := last + rand.N(last)
+	sum := time.Duration(0)
 	for _, w := range retry[:len(retry)-1] {
-		if sum += w; age < sum {
+		sum += w
+		if age < sum {
 			wait = w
 			break
 		}

@@ -70,7 +70,8 @@ func (t *timers) Pop() any {
 }
 
 func (r *Runner) setTimer(it *item, at time.Time) {
-	if it.at = at; it.timer == none {
+	it.at = at
+	if it.timer == none {
 		heap.Push(&r.timers, it)
 	} else {
 		heap.Fix(&r.timers, it.timer)
@@ -130,7 +131,12 @@ type lane struct {
 func (r *Runner) findDestination(name string) *destination {
 	d := r.dests[name]
 	if d == nil {
-		d = &destination{name: name, lanes: map[mailstore.AccountID]*lane{}, running: map[mailstore.AccountID]int{}, window: firstWindow}
+		d = &destination{
+			name:    name,
+			lanes:   map[mailstore.AccountID]*lane{},
+			running: map[mailstore.AccountID]int{},
+			window:  firstWindow,
+		}
 		r.dests[name] = d
 	}
 	return d
@@ -141,7 +147,11 @@ func (d *destination) isPaused(now time.Time) bool { return now.Before(d.until) 
 // explainWait returns the result for an item that has had no attempt here.
 func (d *destination) explainWait() *smtpclient.Result {
 	if d.failures == 0 {
-		return &smtpclient.Result{Code: "4.4.5", Cause: refusal.RateLimit, Reply: "the message waits for the rate or the node that the sending server's postmaster has set"}
+		return &smtpclient.Result{
+			Code:  "4.4.5",
+			Cause: refusal.RateLimit,
+			Reply: "the message waits for the rate or the node that the sending server's postmaster has set",
+		}
 	}
 	return new(d.last)
 }
@@ -152,7 +162,8 @@ func (d *destination) add(it *item, own bool) {
 		l = &lane{account: it.Account}
 		d.lanes[it.Account], l.turn = l, d.ring.PushBack(l)
 	}
-	if it.dest = d; own {
+	it.dest = d
+	if own {
 		it.place = l.own.PushBack(it)
 	} else {
 		it.slot, l.others = len(l.others), append(l.others, it)
@@ -169,7 +180,9 @@ func (d *destination) remove(it *item) {
 		l.others[it.slot].slot = it.slot
 		l.others[last], l.others = nil, l.others[:last]
 	}
-	it.dest, it.place, it.slot = nil, nil, none
+	it.dest = nil
+	it.place = nil
+	it.slot = none
 	if l.own.Len()+len(l.others) == 0 {
 		d.ring.Remove(l.turn)
 		delete(d.lanes, it.Account)
@@ -209,15 +222,17 @@ func (a *attempt) findPause(o *smtpclient.Outcome) (smtpclient.Result, bool) {
 	for _, r := range o.Results {
 		// Any domain can name a provider's hosts as its best ones, so a backup host does not
 		// speak for them.
-		if r.Status != smtpclient.Deferred || best != nil && !slices.Contains(best, r.Remote) {
+		if r.Status != smtpclient.Deferred || (best != nil && !slices.Contains(best, r.Remote)) {
 			continue
 		}
 		// Other accounts get this text, and the reply may quote an address.
 		if o.Blocklisted && r.Cause == refusal.Blocklisted {
-			r.Reply, r.FromRemote = r.Remote+" refuses mail from this server's address", false
+			r.Reply = r.Remote + " refuses mail from this server's address"
+			r.FromRemote = false
 			return r, true
 		} else if o.RateLimited && r.Cause == refusal.RateLimit && !a.mayLimitStranger(&r) {
-			r.Reply, r.FromRemote = r.Remote+" has asked this server to slow down", false
+			r.Reply = r.Remote + " has asked this server to slow down"
+			r.FromRemote = false
 			return r, true
 		}
 	}
@@ -233,14 +248,18 @@ func (a *attempt) mayLimitStranger(r *smtpclient.Result) bool {
 // adaptDestination adapts the attempt's destination to the outcome of its transaction. The
 // caller holds Runner.mu.
 func (a *attempt) adaptDestination(o *smtpclient.Outcome) {
-	r, d, now := a.r, a.dest, time.Now()
+	r := a.r
+	d := a.dest
+	now := time.Now()
 	r.recordBlocklisting(a, o)
 	switch why, pause := a.findPause(o); {
 	case d.failures > 0 && !a.probe, pause && d.isPaused(now): // a concurrent attempt has paused it
 	case pause:
 		// Probe after a sixth of the first retry time, then up to 16 times less often.
 		d.until = now.Add(r.config().Retry[0] / 6 << min(d.failures, 4))
-		d.window, d.successes, d.last = 1, 0, why
+		d.window = 1
+		d.successes = 0
+		d.last = why
 		d.failures++
 		for _, l := range d.lanes {
 			for e := l.own.Front(); e != nil; e = e.Next() {
@@ -251,14 +270,19 @@ func (a *attempt) adaptDestination(o *smtpclient.Outcome) {
 			}
 		}
 	case o.Throttled:
-		d.window, d.successes, d.failures = max(d.window-1, 1), 0, 0
+		d.window = max(d.window-1, 1)
+		d.successes = 0
+		d.failures = 0
 	case d.failures > 0:
-		if d.failures, d.until = 0, (time.Time{}); d.last.Cause != refusal.RateLimit {
+		d.failures, d.until = 0, (time.Time{})
+		if d.last.Cause != refusal.RateLimit {
 			d.window = firstWindow
 		}
 	default:
-		if d.successes++; d.successes >= d.window {
-			d.window, d.successes = min(d.window+1, maxWindow), 0
+		d.successes++
+		if d.successes >= d.window {
+			d.window = min(d.window+1, maxWindow)
+			d.successes = 0
 		}
 	}
 }

@@ -44,7 +44,8 @@ func (a *attempt) sendLocal(ctx context.Context) smtpclient.Outcome {
 		err = a.commitClaim(ctx)
 	}
 	o := a.uniformOutcome(smtpclient.Result{Code: "4.3.0", Reply: "the queued message cannot be read or claimed"})
-	if o.Pass = err != nil; o.Pass {
+	o.Pass = err != nil
+	if o.Pass {
 		a.r.afterError(a.key, err)
 		return o
 	}

@@ -46,12 +46,18 @@ func (n *notice) addRecipient(i int, ev event, r *smtpclient.Result) {
 	if n.entry.Sole && ev == failed {
 		n.failure = "<" + to.Address + ">; status=" + r.Code
 	}
-	if n.entry.From == "" || !slices.Contains(to.Notify, ev.keyword) && (len(to.Notify) > 0 || ev == relayed) {
+	if n.entry.From == "" || (!slices.Contains(to.Notify, ev.keyword) && (len(to.Notify) > 0 || ev == relayed)) {
 		return
 	}
 	n.to = append(n.to, dsn.Recipient{
-		Address: to.Address, Original: to.Original, Action: ev.action, Code: r.Code, Remote: r.Remote, Reply: r.Reply, FromRemote: r.FromRemote,
-		Cause: r.Cause,
+		Address:    to.Address,
+		Original:   to.Original,
+		Action:     ev.action,
+		Code:       r.Code,
+		Remote:     r.Remote,
+		Reply:      r.Reply,
+		FromRemote: r.FromRemote,
+		Cause:      r.Cause,
 	})
 }
 
@@ -65,8 +71,14 @@ func (n *notice) buildMessage(ctx context.Context) (*commit.Message, error) {
 	}
 	e := n.entry
 	report := dsn.Report{
-		Host: n.host, To: e.From, QueueID: e.ID.QueueID(), EnvID: e.EnvID, Recipients: n.to,
-		Arrived: time.UnixMilli(int64(e.Created)), Now: time.Now(), Until: n.until,
+		Host:       n.host,
+		To:         e.From,
+		QueueID:    e.ID.QueueID(),
+		EnvID:      e.EnvID,
+		Recipients: n.to,
+		Arrived:    time.UnixMilli(int64(e.Created)),
+		Now:        time.Now(),
+		Until:      n.until,
 	}
 	if e.Forwarded != "" {
 		report.To, report.Forwarded = e.Forwarded, true
@@ -76,7 +88,8 @@ func (n *notice) buildMessage(ctx context.Context) (*commit.Message, error) {
 	if body, err := e.Open(ctx); err == nil {
 		text, err := body.AppendRange(nil, 0, dsn.MaxOriginal)
 		if errors.Join(err, body.Close()) == nil {
-			report.Original, report.Full = text, e.Ret == "FULL" && int64(len(text)) == e.Size+int64(len(e.Prefix))
+			report.Original = text
+			report.Full = e.Ret == "FULL" && int64(len(text)) == e.Size+int64(len(e.Prefix))
 		}
 	}
 	m, err := ingest.Message(dsn.Compose(report))
@@ -87,13 +100,24 @@ func (n *notice) buildMessage(ctx context.Context) (*commit.Message, error) {
 // the notice. It returns mailstore.ErrConflict while an attempt has a claim, and
 // lookup.ErrNoEntry if the entry is finished.
 func Bounce(ctx context.Context, w *commit.Writer, host string, e *lookup.Entry) (err error) {
-	result := smtpclient.Result{Status: smtpclient.Failed, Code: "5.0.0", Reply: "the operator of the sending server stopped the delivery"}
-	n, f := notice{host: host, entry: e}, &commit.Finished{}
+	result := smtpclient.Result{
+		Status: smtpclient.Failed,
+		Code:   "5.0.0",
+		Reply:  "the operator of the sending server stopped the delivery",
+	}
+	n := notice{host: host, entry: e}
+	f := &commit.Finished{}
 	for _, i := range pendingRecipients(e) {
 		n.addRecipient(i, failed, &result)
-		f.Results = append(f.Results, commit.RecipientResult{Index: i, Status: mailstore.Failed, Reply: mailstore.Reply{Code: result.Code, Text: result.Reply}, Note: result.Reply})
+		f.Results = append(f.Results, commit.RecipientResult{
+			Index:  i,
+			Status: mailstore.Failed,
+			Reply:  mailstore.Reply{Code: result.Code, Text: result.Reply},
+			Note:   result.Reply,
+		})
 	}
-	if f.Notice, err = n.buildMessage(ctx); err != nil {
+	f.Notice, err = n.buildMessage(ctx)
+	if err != nil {
 		return err
 	}
 	_, err = w.Finish(ctx, commit.NewOp(), e, f)
@@ -171,10 +195,22 @@ func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, text [2]
 func (r *Runner) Confirm(ctx context.Context, id mailstore.AccountID, queueID string, e mailstore.Envelope, header []byte) {
 	now := time.Now()
 	report := dsn.Report{
-		Host: r.config().Host, Domain: lookup.RecipientDomain(e.From), To: e.From, QueueID: queueID, EnvID: e.EnvID, Arrived: now, Now: now, Original: header,
+		Host:     r.config().Host,
+		Domain:   lookup.RecipientDomain(e.From),
+		To:       e.From,
+		QueueID:  queueID,
+		EnvID:    e.EnvID,
+		Arrived:  now,
+		Now:      now,
+		Original: header,
 	}
 	for _, to := range e.To {
-		report.Recipients = append(report.Recipients, dsn.Recipient{Address: to.Address, Original: to.Original, Action: dsn.Delivered, Code: "2.0.0"})
+		report.Recipients = append(report.Recipients, dsn.Recipient{
+			Address:  to.Address,
+			Original: to.Original,
+			Action:   dsn.Delivered,
+			Code:     "2.0.0",
+		})
 	}
 	a, err := r.config().Lookup.Open(ctx, id)
 	if err == nil {

@@ -56,7 +56,12 @@ func (c *PolicyCache) Get(domain string) (smtpclient.Policy, bool) {
 	}
 	for _, e := range entries {
 		if e.Domain == domain && e.Expires > time.Now().Unix() {
-			return smtpclient.Policy{ID: e.ID, Mode: e.Mode, MX: slices.Clone(e.MX), Expires: time.Unix(e.Expires, 0)}, true
+			return smtpclient.Policy{
+				ID:      e.ID,
+				Mode:    e.Mode,
+				MX:      slices.Clone(e.MX),
+				Expires: time.Unix(e.Expires, 0),
+			}, true
 		}
 	}
 	return smtpclient.Policy{}, false
@@ -81,7 +86,9 @@ func (c *PolicyCache) Put(ctx context.Context, domain string, p smtpclient.Polic
 		}
 		// A jump of the clock must not remove other domains' policies (H21).
 		now := min(time.Now().Unix(), int64(c.lookup.Time(cluster.Directory)/1000))
-		*entries = slices.DeleteFunc(*entries, func(e cachedPolicy) bool { return e.Domain == domain || e.Expires <= now })
+		*entries = slices.DeleteFunc(*entries, func(e cachedPolicy) bool {
+			return e.Domain == domain || e.Expires <= now
+		})
 		if size <= maxPolicy {
 			*entries = append(*entries, next)
 		}

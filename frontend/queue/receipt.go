@@ -33,7 +33,8 @@ type Receipt struct {
 
 func (r Receipt) encode() []byte {
 	b := make([]byte, slotSize)
-	if b[0] = receiptVersion; r.PassedDSN {
+	b[0] = receiptVersion
+	if r.PassedDSN {
 		b[1] = 1
 	}
 	binary.BigEndian.PutUint32(b[4:], uint32(r.Group))
@@ -47,8 +48,11 @@ func (r Receipt) encode() []byte {
 // decodeReceipt returns false for a slot that is empty or damaged.
 func decodeReceipt(b []byte) (Receipt, bool) {
 	r := Receipt{
-		Group: cluster.GroupID(binary.BigEndian.Uint32(b[4:])), Entry: mailstore.EntryID(b[8:24]),
-		Attempt: binary.BigEndian.Uint32(b[24:]), Delivered: binary.BigEndian.Uint64(b[28:]), PassedDSN: b[1] == 1,
+		Group:     cluster.GroupID(binary.BigEndian.Uint32(b[4:])),
+		Entry:     mailstore.EntryID(b[8:24]),
+		Attempt:   binary.BigEndian.Uint32(b[24:]),
+		Delivered: binary.BigEndian.Uint64(b[28:]),
+		PassedDSN: b[1] == 1,
 	}
 	return r, string(r.encode()) == string(b)
 }
@@ -76,7 +80,8 @@ func OpenReceipts(path string) (_ *ReceiptFile, err error) {
 		return nil, err
 	}
 	b := make([]byte, ReceiptSlots*slotSize)
-	if _, err = f.ReadAt(b, 0); errors.Is(err, io.EOF) {
+	_, err = f.ReadAt(b, 0)
+	if errors.Is(err, io.EOF) {
 		err = allocateFile(f, b)
 	}
 	if err != nil {

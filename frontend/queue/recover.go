@@ -35,7 +35,8 @@ func (a *attempt) writeReceipt(o *smtpclient.Outcome) (finished func(error)) {
 	}
 	sync := time.AfterFunc(receiptSyncDelay, func() { r.logReceiptError(r.config().Receipts.Sync()) })
 	return func(err error) {
-		if sync.Stop(); isFinal(err) { // otherwise the node stops, and syncs the file
+		sync.Stop()
+		if isFinal(err) { // otherwise the node stops, and syncs the file
 			r.logReceiptError(r.config().Receipts.Erase(slot))
 		}
 	}
@@ -55,7 +56,8 @@ func isFinal(err error) bool {
 // replayReceipts commits the deliveries that an earlier process has noted. Until then their
 // entries are busy, so that this node neither abandons nor repeats those attempts.
 func (r *Runner) replayReceipts(ctx context.Context) {
-	found, slots := r.config().Receipts.Found, map[key][]ReceiptSlot{}
+	found := r.config().Receipts.Found
+	slots := map[key][]ReceiptSlot{}
 	for slot, note := range found {
 		k := key{note.Group, note.Entry}
 		slots[k] = append(slots[k], slot)
@@ -90,10 +92,15 @@ func (r *Runner) commitReceipt(ctx context.Context, note Receipt) (err error) {
 	if err := a.readEntry(ctx, r.config().Lookup.Time(note.Group)); err != nil {
 		return err
 	}
-	if a.pending = slices.DeleteFunc(a.pending, func(i int) bool { return note.Delivered&(1<<i) == 0 }); len(a.pending) == 0 {
+	a.pending = slices.DeleteFunc(a.pending, func(i int) bool { return note.Delivered&(1<<i) == 0 })
+	if len(a.pending) == 0 {
 		return nil
 	}
-	o := a.uniformOutcome(smtpclient.Result{Status: smtpclient.Delivered, Code: "2.0.0", Reply: "accepted just before the sending node restarted"})
+	o := a.uniformOutcome(smtpclient.Result{
+		Status: smtpclient.Delivered,
+		Code:   "2.0.0",
+		Reply:  "accepted just before the sending node restarted",
+	})
 	o.Again, o.PassedDSN = true, note.PassedDSN
 	return a.commitOutcome(ctx, &o)
 }
@@ -125,7 +132,7 @@ func (r *Runner) checkOpenAttempt(ctx context.Context, it *item) bool {
 		defer r.mu.Unlock()
 		defer r.wakeUp()
 		// A hold also causes a conflict. The attempt is then abandoned after the release.
-		if err == nil || isFinal(err) && it.Hold == mailstore.NotHeld {
+		if err == nil || (isFinal(err) && it.Hold == mailstore.NotHeld) {
 			it.checked = number
 		} else {
 			wait = r.afterError(it.key, err)

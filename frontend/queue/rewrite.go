@@ -22,7 +22,8 @@ func applyRewrite(m *smtpclient.Message, e *mailstore.Envelope, body io.ReaderAt
 	m.Size += int64(len(r.Fields) + len(r.Renamed)*len(mailstore.RenamedPrefix))
 	m.Open = func() (io.ReadCloser, error) {
 		start := int64(len(e.Prefix))
-		parts, done := []io.Reader{bytes.NewReader(e.Prefix), bytes.NewReader(r.Fields)}, start
+		parts := []io.Reader{bytes.NewReader(e.Prefix), bytes.NewReader(r.Fields)}
+		done := start
 		for _, offset := range r.Renamed {
 			parts = append(parts, io.NewSectionReader(body, done, start+offset-done), strings.NewReader(mailstore.RenamedPrefix))
 			done = start + offset
@@ -48,7 +49,9 @@ func (r *Runner) wouldVouch(e *lookup.Entry, body *lookup.Body) (bool, error) {
 	for _, field := range message.LookupAll(header, "From") {
 		for name := range message.NamedDomains(field) {
 			org := lookup.FindOrganization(lookup.RecipientDomain("x@" + name))
-			isOwn := func(hello string) bool { return hello != "" && lookup.FindOrganization(strings.ToLower(hello)) == org }
+			isOwn := func(hello string) bool {
+				return hello != "" && lookup.FindOrganization(strings.ToLower(hello)) == org
+			}
 			if !isOwn(r.config().Host) && !slices.ContainsFunc(r.config().HelloNames, isOwn) {
 				continue
 			}

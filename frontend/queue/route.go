@@ -23,7 +23,11 @@ type nextHop struct {
 func (r *Runner) findNextHop(ctx context.Context, domain string) (hop *nextHop) {
 	panicked := boundary.Contain(boundary.Outbound, func() { hop = r.lookUpNextHop(ctx, domain) })
 	if panicked {
-		failure := &smtpclient.Result{Status: smtpclient.Deferred, Code: "4.3.0", Reply: "internal error in the lookup of the destination"}
+		failure := &smtpclient.Result{
+			Status: smtpclient.Deferred,
+			Code:   "4.3.0",
+			Reply:  "internal error in the lookup of the destination",
+		}
 		return &nextHop{name: "!" + domain, failure: failure, routes: r.routes.Load()}
 	}
 	return hop
@@ -36,8 +40,10 @@ func (r *Runner) lookUpNextHop(ctx context.Context, domain string) *nextHop {
 	h := &nextHop{name: "!" + domain, routes: r.routes.Load()}
 	routes := *h.routes
 	// A relay for the domain itself must work even if the domain has no DNS.
-	if h.route = FindRoute(routes, domain, nil, false); h.route.Relay == "" || h.route.Destination == AllDestinations {
-		if h.dest, h.failure = r.config().Client.Resolve(ctx, domain); h.failure == nil {
+	h.route = FindRoute(routes, domain, nil, false)
+	if h.route.Relay == "" || h.route.Destination == AllDestinations {
+		h.dest, h.failure = r.config().Client.Resolve(ctx, domain)
+		if h.failure == nil {
 			hosts, secure := h.dest.BestHosts()
 			h.route = FindRoute(routes, domain, hosts, secure)
 		}
@@ -90,7 +96,7 @@ func (r *Runner) requeueItems() {
 
 // mayHoldBack reports whether a route can keep mail waiting on this node for a long time.
 func (r *Runner) mayHoldBack(to *Route) bool {
-	return to.PerDay > 0 || !to.Via.IsZero() && to.Via != r.config().Self
+	return to.PerDay > 0 || (!to.Via.IsZero() && to.Via != r.config().Self)
 }
 
 // routeDelay returns how long a route keeps this node from starting an attempt.

@@ -117,10 +117,19 @@ type Runner struct {
 // New returns a Runner. It does nothing until Run is called.
 func New(cfg Config) *Runner {
 	r := &Runner{
-		recheck: make(chan struct{}, 1), start: time.Now(), wake: make(chan struct{}, 1), lookups: make(chan struct{}, maxLookups),
-		news: map[key]mailstore.Schedule{}, resets: map[cluster.GroupID]bool{}, items: map[key]*item{},
-		ahead: map[cluster.GroupID]int64{}, domains: map[string][]*item{}, dests: map[string]*destination{},
-		active: map[mailstore.AccountID]int{}, paces: map[string]time.Time{}, listed: map[string]Blocklisting{},
+		recheck: make(chan struct{}, 1),
+		start:   time.Now(),
+		wake:    make(chan struct{}, 1),
+		lookups: make(chan struct{}, maxLookups),
+		news:    map[key]mailstore.Schedule{},
+		resets:  map[cluster.GroupID]bool{},
+		items:   map[key]*item{},
+		ahead:   map[cluster.GroupID]int64{},
+		domains: map[string][]*item{},
+		dests:   map[string]*destination{},
+		active:  map[mailstore.AccountID]int{},
+		paces:   map[string]time.Time{},
+		listed:  map[string]Blocklisting{},
 	}
 	r.cfg.Store(&cfg)
 	r.results, r.stopResults = context.WithCancel(context.Background())
@@ -175,7 +184,13 @@ func (r *Runner) wakeUp() {
 
 // Outgoing returns the parameters for queueing an account's message on this node.
 func (r *Runner) Outgoing(a mailstore.AccountID, e mailstore.Envelope) *commit.Outgoing {
-	return &commit.Outgoing{Account: a, Envelope: e, Limits: r.config().Limits, Node: r.config().Self, Pass: !r.health.Load().CanSend}
+	return &commit.Outgoing{
+		Account:  a,
+		Envelope: e,
+		Limits:   r.config().Limits,
+		Node:     r.config().Self,
+		Pass:     !r.health.Load().CanSend,
+	}
 }
 
 // Run sends mail until ctx ends. It then aborts the attempts that have not sent their
@@ -196,7 +211,10 @@ func (r *Runner) Run(ctx context.Context, grace time.Duration) {
 		}
 	}
 	done := make(chan struct{})
-	go func() { r.work.Wait(); close(done) }()
+	go func() {
+		r.work.Wait()
+		close(done)
+	}()
 	timer.Reset(grace)
 	select {
 	case <-done:
@@ -238,7 +256,8 @@ func (r *Runner) watchHealth(ctx context.Context) {
 func (r *Runner) syncItems() {
 	r.newsMu.Lock()
 	news, resets := r.news, r.resets
-	r.news, r.resets = map[key]mailstore.Schedule{}, map[cluster.GroupID]bool{}
+	r.news = map[key]mailstore.Schedule{}
+	r.resets = map[cluster.GroupID]bool{}
 	r.newsMu.Unlock()
 
 	groups := r.config().Groups()
@@ -296,7 +315,10 @@ func (r *Runner) updateSchedule(k key, s mailstore.Schedule) {
 		r.items[k] = it
 	}
 	r.unlinkItem(it)
-	if it.Schedule, it.skipped, it.hop = s, nil, nil; !it.busy {
+	it.Schedule = s
+	it.skipped = nil
+	it.hop = nil
+	if !it.busy {
 		r.scheduleItem(it, 0)
 	}
 }
@@ -385,7 +407,8 @@ func (r *Runner) resolveDestination(ctx context.Context, it *item) {
 		it.domain = e.Domain()
 	}
 	domain := it.domain
-	if r.domains[domain] = append(r.domains[domain], it); len(r.domains[domain]) > 1 {
+	r.domains[domain] = append(r.domains[domain], it)
+	if len(r.domains[domain]) > 1 {
 		return
 	}
 	r.work.Go(func() {
@@ -410,10 +433,12 @@ func (r *Runner) queueAtDestination(it *item, hop *nextHop) {
 	}
 	it.busy = false
 	d := r.findDestination(hop.name)
-	if d.route = hop.route; it.Urgent {
+	d.route = hop.route
+	if it.Urgent {
 		d.until = time.Time{}
 	}
-	if d.add(it, r.goesFirst(it)); d.failures > 0 || r.mayHoldBack(&d.route) {
+	d.add(it, r.goesFirst(it))
+	if d.failures > 0 || r.mayHoldBack(&d.route) {
 		r.setDeadline(it)
 	}
 }
@@ -438,7 +463,9 @@ func (r *Runner) setDeadline(it *item) {
 
 // releaseItem makes a busy item idle.
 func (r *Runner) releaseItem(it *item, wait time.Duration) {
-	it.busy, it.skipped, it.hop = false, nil, nil
+	it.busy = false
+	it.skipped = nil
+	it.hop = nil
 	r.scheduleItem(it, wait)
 }
 
@@ -490,13 +517,25 @@ func (r *Runner) startAttempts(ctx context.Context) time.Duration {
 					continue
 				}
 				r.unlinkItem(it)
-				it.busy, d.used, started = true, now, true
+				it.busy = true
+				d.used = now
+				started = true
 				d.active++
 				d.running[it.Account]++
 				r.active[it.Account]++
 				r.running++
 				r.chargeRate(&d.route, now)
-				a := &attempt{r: r, item: it, key: it.key, account: it.Account, domain: it.domain, dest: d, probe: d.failures > 0, skipped: it.skipped, hop: it.hop}
+				a := &attempt{
+					r:       r,
+					item:    it,
+					key:     it.key,
+					account: it.Account,
+					domain:  it.domain,
+					dest:    d,
+					probe:   d.failures > 0,
+					skipped: it.skipped,
+					hop:     it.hop,
+				}
 				r.work.Go(func() { a.run(ctx) })
 			}
 		}

@@ -50,9 +50,11 @@ func (r *Runner) Stats() Stats {
 		if it.Hold == mailstore.HoldLimit {
 			s.Limits |= it.Limit
 		}
-		if s.Held[it.Hold]++; it.Hold == mailstore.NotHeld {
+		s.Held[it.Hold]++
+		if it.Hold == mailstore.NotHeld {
 			wait := now.Sub(r.toLocalTime(it.group, it.Since()))
-			if s.Oldest = max(s.Oldest, wait); it.Attempts > 0 {
+			s.Oldest = max(s.Oldest, wait)
+			if it.Attempts > 0 {
 				s.Deferred = max(s.Deferred, wait)
 			}
 		}

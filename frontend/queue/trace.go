@@ -33,7 +33,8 @@ func (a *attempt) describeResults(ctx context.Context, f *commit.Finished, o *sm
 			if header == nil {
 				header, err = a.readHeader(ctx)
 			}
-			if text = trace.HideSubject(text, header); err != nil {
+			text = trace.HideSubject(text, header)
+			if err != nil {
 				text = r.Code + " (the reply is not kept here)"
 			}
 		case !r.FromRemote:

@@ -65,7 +65,8 @@ func ParseArgs(args []string) (*Options, error) {
 	o := &Options{}
 	for len(args) > 0 {
 		arg := args[0]
-		if args = args[1:]; arg == "--" {
+		args = args[1:]
+		if arg == "--" {
 			o.To = append(o.To, args...)
 			break
 		}
@@ -76,8 +77,10 @@ func ParseArgs(args []string) (*Options, error) {
 		}
 		for flags != "" {
 			flag, value := flags[0], ""
-			if flags = flags[1:]; strings.IndexByte("ABCFLNORVXbefhopqr", flag) >= 0 {
-				if value, flags = flags, ""; value == "" && flag != 'q' {
+			flags = flags[1:]
+			if strings.IndexByte("ABCFLNORVXbefhopqr", flag) >= 0 {
+				value, flags = flags, ""
+				if value == "" && flag != 'q' {
 					if len(args) == 0 {
 						return nil, refuse(exUsage, "-%c needs a value; see altmail help sendmail", flag)
 					}
@@ -122,7 +125,8 @@ func (o *Options) ReadInput(r io.Reader) ([]byte, error) {
 	for len(text) <= maxInput {
 		n, err := r.Read(chunk)
 		for part := range bytes.Lines(chunk[:n]) {
-			if text = append(text, part...); part[len(part)-1] != '\n' {
+			text = append(text, part...)
+			if part[len(part)-1] != '\n' {
 				break
 			}
 			if last := text[line:]; !o.IgnoreDots && (string(last) == ".\n" || string(last) == ".\r\n") {
@@ -181,7 +185,10 @@ func postMessage(ctx context.Context, socket string, m *submission) error {
 		return refuse(exUnconfirmed, "the node is not running; see systemctl status altmail (%v)", err)
 	}
 	defer conn.Close()
-	transport := http.Transport{ExpectContinueTimeout: sendTime, DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
+	transport := http.Transport{
+		ExpectContinueTimeout: sendTime,
+		DialContext:           func(context.Context, string, string) (net.Conn, error) { return conn, nil },
+	}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		return refuse(exUnconfirmed, "the node did not confirm the message: %v", err)

@@ -44,7 +44,10 @@ func normalizeText(text []byte) []byte {
 func parseList(value []byte) (out []mail.Address) {
 	for _, a := range message.ParseAddresses(value) {
 		if a.Host != nil && len(a.Mailbox) > 0 {
-			out = append(out, mail.Address{Name: string(a.Name), Address: strings.TrimSuffix(string(a.Mailbox)+"@"+string(a.Host), "@")})
+			out = append(out, mail.Address{
+				Name:    string(a.Name),
+				Address: strings.TrimSuffix(string(a.Mailbox)+"@"+string(a.Host), "@"),
+			})
 		}
 	}
 	return out
@@ -91,7 +94,7 @@ func (g origin) formatSender() string {
 func (g origin) isLocalName(address string) bool {
 	at := strings.LastIndexByte(address, '@')
 	domain := strings.ToLower(address[at+1:])
-	return at < 0 || !strings.Contains(domain, ".") || domain == "localhost.localdomain" || domain == g.host && !g.hostIsOurs
+	return at < 0 || !strings.Contains(domain, ".") || domain == "localhost.localdomain" || (domain == g.host && !g.hostIsOurs)
 }
 
 // rewriteHeader makes the local user the only originator of a message (P11). The author
@@ -110,7 +113,8 @@ func (g origin) rewriteHeader(raw []byte, o *Options, now time.Time) ([]byte, er
 	label, _, _ := strings.Cut(g.host, ".")
 	from := mail.Address{Name: g.user + " on " + label, Address: g.formatSender()}
 	// An encoded word or an at sign could show another address in a mail client.
-	if name := cmp.Or(author.Name, o.Name); name != "" && name != g.user && len(name) <= 64 && isPlain(name) && !strings.ContainsAny(name, "@=") {
+	name := cmp.Or(author.Name, o.Name)
+	if name != "" && name != g.user && len(name) <= 64 && isPlain(name) && !strings.ContainsAny(name, "@=") {
 		from.Name = name + " (" + from.Name + ")"
 	}
 	out := fmt.Appendf(nil, "Received: by %s (altmail, from user %s);\r\n\t%s\r\nFrom: %s\r\n", g.host, g.user, now.Format(time.RFC1123Z), &from)
@@ -140,7 +144,8 @@ func (g origin) qualifyField(f message.Field) []byte {
 	changed := false
 	for _, a := range parseList(f.Value) {
 		if g.isLocalName(a.Address) {
-			a, changed = mail.Address{Name: a.Address, Address: g.operator}, true
+			a = mail.Address{Name: a.Address, Address: g.operator}
+			changed = true
 		}
 		if isPlain(a.Address) {
 			list = append(list, a.String())

@@ -166,7 +166,8 @@ func (s *Server) submitMessage(ctx context.Context, cfg Settings, user string, l
 	if !slices.ContainsFunc(to, func(a mailstore.Addressee) bool { return !s.isUnknown(ctx, a.Address) }) {
 		return refuse(exNoUser, "%s does not exist; nothing was sent", to[0].Address)
 	}
-	if raw, err = g.rewriteHeader(raw, o, time.Now()); err != nil {
+	raw, err = g.rewriteHeader(raw, o, time.Now())
+	if err != nil {
 		return refuse(exData, "%v; nothing was sent", err)
 	}
 	if int64(len(raw)) > cfg.MaxMessage {
@@ -206,7 +207,8 @@ func (s *Server) findOrigin(ctx context.Context, cfg Settings, user string) (_ m
 	} else if ours {
 		g.domain = cfg.Domain
 	}
-	if g.operator = cfg.Contact; g.operator == "" || s.isUnknown(ctx, g.operator) {
+	g.operator = cfg.Contact
+	if g.operator == "" || s.isUnknown(ctx, g.operator) {
 		g.operator = "postmaster@" + g.domain
 	}
 	g.hostIsOurs, err = s.Lookup.HasDomain(ctx, g.host)
@@ -222,7 +224,8 @@ func (g origin) resolveRecipients(list []mail.Address) (to []mailstore.Addressee
 		if g.isLocalName(a.Address) {
 			a.Address = g.operator
 		}
-		local, domain := a.Address[:strings.LastIndexByte(a.Address, '@')], lookup.RecipientDomain(a.Address)
+		local := a.Address[:strings.LastIndexByte(a.Address, '@')]
+		domain := lookup.RecipientDomain(a.Address)
 		address := local + "@" + domain
 		if parsed, err := mail.ParseAddress(address); err != nil || parsed.Address != address || len(address) > 254 || !isPlain(address) {
 			return nil, refuse(exData, "%q is not a mail address; nothing was sent", a.Address)
@@ -257,12 +260,18 @@ func (s *Server) queueMessage(ctx context.Context, op cluster.OpID, account mail
 	m.Arrival.Service = "sendmail"
 	facts := sign.Inspect(raw)
 	out := s.Runner.Outgoing(account, mailstore.Envelope{
-		From: g.formatSender(), To: to, Report: true, EightBit: facts.EightBit, UTF8: facts.UTF8, TLSOptional: facts.TLSOptional,
+		From:        g.formatSender(),
+		To:          to,
+		Report:      true,
+		EightBit:    facts.EightBit,
+		UTF8:        facts.UTF8,
+		TLSOptional: facts.TLSOptional,
 	})
 	// Half of the account's queue stays free for the cluster's own mail.
 	out.Limits.Entries -= out.Limits.Entries / 2
 	out.Limits.Bytes -= out.Limits.Bytes / 2
-	if _, _, err = s.Commit.Send(ctx, op, &m, out, nil); errors.Is(err, mailstore.ErrOverQuota) {
+	_, _, err = s.Commit.Send(ctx, op, &m, out, nil)
+	if errors.Is(err, mailstore.ErrOverQuota) {
 		return refuse(exUnavailable, "too much local mail waits in the queue; nothing was sent. See altmail queue list")
 	} else if err != nil {
 		return err

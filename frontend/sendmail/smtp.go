@@ -26,7 +26,8 @@ func (o *Options) ServeSMTP(in io.Reader, out io.Writer, send func(*Options, []b
 		}
 		verb, argument, _ := strings.Cut(strings.TrimSpace(string(line)), " ")
 		reply = "250 OK"
-		switch verb = strings.ToUpper(verb); {
+		verb = strings.ToUpper(verb)
+		switch {
 		case verb == "EHLO":
 			m, reply = nil, "250-localhost\r\n250 8BITMIME"
 		case verb == "HELO", verb == "RSET":
@@ -65,7 +66,8 @@ func (o *Options) ServeSMTP(in io.Reader, out io.Writer, send func(*Options, []b
 func readData(r *bufio.Reader) (text []byte, err error) {
 	for lineStart := true; len(text) <= maxInput; lineStart = err == nil {
 		var part []byte
-		if part, err = r.ReadSlice('\n'); err != nil && !errors.Is(err, bufio.ErrBufferFull) {
+		part, err = r.ReadSlice('\n')
+		if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
 			return nil, err
 		}
 		if lineStart {

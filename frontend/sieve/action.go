@@ -237,7 +237,8 @@ func (r *run) redirect(n *node) {
 	if slices.ContainsFunc(r.out.Redirects, func(old Redirect) bool { return old.To == d.To }) {
 		return
 	}
-	if r.out.Redirects = append(r.out.Redirects, d); len(r.out.Redirects) > MaxRedirects {
+	r.out.Redirects = append(r.out.Redirects, d)
+	if len(r.out.Redirects) > MaxRedirects {
 		r.fail("more than %d redirects", MaxRedirects)
 	}
 	r.checkActionRules()
@@ -258,13 +259,14 @@ func (r *run) testDuplicate(n *node) bool {
 	if a := n.tag("seconds"); a != nil {
 		keep = clampPeriod(a.number, time.Second)
 	}
-	if id == "" && !n.hasTag("uniqueid") || keep == 0 {
+	if (id == "" && !n.hasTag("uniqueid")) || keep == 0 {
 		return false
 	}
 	k := joinKey("duplicate", r.tagValue(n, "handle"), id)
 	i := slices.IndexFunc(r.out.Checks, func(c Check) bool { return c.Key == k })
 	if i < 0 {
-		if i = len(r.out.Checks); i == MaxDuplicates {
+		i = len(r.out.Checks)
+		if i == MaxDuplicates {
 			r.fail("more than %d duplicate tests", MaxDuplicates)
 		}
 		r.out.Checks = append(r.out.Checks, Check{Mark{Key: k}, callHost(r, r.Host.Remembered, k)})
@@ -279,7 +281,9 @@ func (r *run) testDuplicate(n *node) bool {
 var systemFlags = []string{`\Answered`, `\Deleted`, `\Draft`, `\Flagged`, `\Seen`}
 
 func isAtom(s string) bool {
-	return s != "" && !strings.ContainsFunc(s, func(c rune) bool { return c <= ' ' || c >= 0x7f || strings.ContainsRune(`(){%*"\]`, c) })
+	return s != "" && !strings.ContainsFunc(s, func(c rune) bool {
+		return c <= ' ' || c >= 0x7f || strings.ContainsRune(`(){%*"\]`, c)
+	})
 }
 
 func indexFold(list []string, s string) int {
@@ -312,7 +316,8 @@ func (r *run) addFlags(set []string, lists ...string) []string {
 }
 
 func (r *run) changeFlags(n *node) {
-	set, lists := r.flags, r.expandList(&n.args[len(n.args)-1])
+	set := r.flags
+	lists := r.expandList(&n.args[len(n.args)-1])
 	if len(n.args) == 2 {
 		set = r.addFlags(nil, r.getVariable(n.args[0].texts[0].raw))
 	}
@@ -334,7 +339,8 @@ func (r *run) changeFlags(n *node) {
 }
 
 func (r *run) hasFlag(n *node) bool {
-	flags, keys := r.flags, r.expandList(&n.args[len(n.args)-1])
+	flags := r.flags
+	keys := r.expandList(&n.args[len(n.args)-1])
 	if len(n.args) == 2 {
 		flags = nil
 		for _, t := range n.args[0].texts {

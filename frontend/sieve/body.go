@@ -27,7 +27,8 @@ func (r *run) subtreeEnd(part int) int {
 func (r *run) partsInRange(from, to int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for i := from; i < to; i++ {
-			if r.spendBudget(costItem); (i == 0 || !r.index().Parts[i].Made) && !yield(i) {
+			r.spendBudget(costItem)
+			if (i == 0 || !r.index().Parts[i].Made) && !yield(i) {
 				return
 			}
 		}
@@ -50,7 +51,8 @@ func (r *run) testedParts(n *node) iter.Seq[int] {
 func (r *run) forEveryPart(n *node) {
 	outer := r.part
 	for r.part = range r.partsInRange(outer+1, r.subtreeEnd(max(outer, 0))) {
-		if r.executeBlock(n.block); r.jump != jumpNone {
+		r.executeBlock(n.block)
+		if r.jump != jumpNone {
 			break
 		}
 	}
@@ -151,7 +153,8 @@ func (r *run) prologueAndEpilogue(p *message.Part) []string {
 // testBody implements RFC 5173.
 func (r *run) testBody(n *node) bool {
 	x := r.index()
-	if header := r.Raw[:x.HeaderLen]; x.HeaderLen == len(r.Raw) && !bytes.HasSuffix(header, []byte("\n\r\n")) && !bytes.HasSuffix(header, []byte("\n\n")) {
+	header := r.Raw[:x.HeaderLen]
+	if x.HeaderLen == len(r.Raw) && !bytes.HasSuffix(header, []byte("\n\r\n")) && !bytes.HasSuffix(header, []byte("\n\n")) {
 		return false // a message without an empty line has no body
 	}
 	if n.hasTag("raw") {
@@ -167,7 +170,7 @@ func (r *run) testBody(n *node) bool {
 			r.spendBudget(costItem * len(types))
 			if !slices.ContainsFunc(types, func(t string) bool {
 				typ, subtype, slash := strings.Cut(t, "/")
-				return t == "" || slash && p.Is(typ, subtype) || !slash && strings.EqualFold(t, string(p.Type))
+				return t == "" || (slash && p.Is(typ, subtype)) || (!slash && strings.EqualFold(t, string(p.Type)))
 			}) {
 				continue
 			}

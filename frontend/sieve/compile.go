@@ -59,7 +59,11 @@ type compiler struct {
 
 // Compile checks a script and prepares it for Run. Its error is an *Error.
 func Compile(src []byte) (*Script, error) {
-	c := &compiler{Script: &Script{globals: map[string]bool{}, weight: 512 + 2*len(src)}, enabled: map[string]bool{}, locals: map[string]bool{}}
+	c := &compiler{
+		Script:  &Script{globals: map[string]bool{}, weight: 512 + 2*len(src)},
+		enabled: map[string]bool{},
+		locals:  map[string]bool{},
+	}
 	c.yields = bytes.HasPrefix(src, []byte(VacationMark))
 	err := catchAll(func() {
 		if len(src) > MaxSize {
@@ -118,7 +122,8 @@ func (c *compiler) compileBlock(list []*node) {
 
 func (c *compiler) compileNode(n *node, table map[string]*spec, what string) {
 	c.weight += 256 + 128*len(n.args)
-	if n.err = catch(func() { c.checkSignature(n, table, what) }); n.err != nil {
+	n.err = catch(func() { c.checkSignature(n, table, what) })
+	if n.err != nil {
 		if !c.lenient {
 			panic(abort{n.err})
 		}
@@ -138,7 +143,7 @@ func (c *compiler) compileNode(n *node, table map[string]*spec, what string) {
 var kindNames = map[byte]string{kindTag: "a tag", kindNumber: "a number", kindString: "a string", kindList: "a string list"}
 
 func hasArgumentKind(a *argument, kind byte) bool {
-	return a.kind == kind || a.kind == kindString && kind == kindList
+	return a.kind == kind || (a.kind == kindString && kind == kindList)
 }
 
 // checkSignature checks a node against its spec and separates its tags from its arguments.
@@ -200,7 +205,9 @@ func (c *compiler) compileStrings(n *node) {
 				t.raw = decodeCharacters(n.line, t.raw)
 			}
 			if c.enabled["variables"] {
-				t.pieces = splitAtReferences(t.raw, func(name string) (string, bool) { return c.parseReference(n.line, name) })
+				t.pieces = splitAtReferences(t.raw, func(name string) (string, bool) {
+					return c.parseReference(n.line, name)
+				})
 			}
 			c.weight += 128 + 16*len(t.pieces)
 		}
@@ -225,7 +232,8 @@ func (c *compiler) checkTags(n *node) {
 			if len(n.args) == 0 || !hasArgumentKind(&n.args[0], kind) {
 				fail(n.line, ":%s needs %s", a.tag, kindNames[kind])
 			}
-			a.number, a.texts = n.args[0].number, n.args[0].texts
+			a.number = n.args[0].number
+			a.texts = n.args[0].texts
 			n.args = n.args[1:]
 		}
 		n.tags = append(n.tags, a)
@@ -332,7 +340,7 @@ func checkGlobal(c *compiler, n *node) {
 	for _, name := range literalStrings(n, &n.args[0]) {
 		c.checkVariableName(n.line, name)
 		name = lower(name)
-		if !isIdentifier(name) || c.locals[name] && !c.globals[name] {
+		if !isIdentifier(name) || (c.locals[name] && !c.globals[name]) {
 			fail(n.line, "%.80q cannot become global: it has a namespace or is already in use", name)
 		}
 		c.globals[name] = true
@@ -363,7 +371,7 @@ func loopName(n *node) string {
 }
 
 func checkBreak(c *compiler, n *node) {
-	if len(c.loops) == 0 || loopName(n) != "" && !slices.Contains(c.loops, loopName(n)) {
+	if len(c.loops) == 0 || (loopName(n) != "" && !slices.Contains(c.loops, loopName(n))) {
 		fail(n.line, "break must be inside the foreverypart that it ends")
 	}
 }

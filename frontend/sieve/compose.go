@@ -86,7 +86,8 @@ func (r *run) replyAuthor(n *node, otherwise string) (address, value string) {
 		address = choose(otherwise)
 	}
 	address = message.EncodeDomain(address)
-	if name = truncateText(oneLine(name), 200); name == "" {
+	name = truncateText(oneLine(name), 200)
+	if name == "" {
 		return address, "<" + address + ">"
 	}
 	local, domain := splitAddress(address)
@@ -95,7 +96,8 @@ func (r *run) replyAuthor(n *node, otherwise string) (address, value string) {
 
 // addOutgoing adds a message. A missing :fcc mailbox costs only the copy.
 func (r *run) addOutgoing(n *node, m Mail) {
-	if r.spendBudget(costKept * len(m.Raw)); len(m.Raw) > maxReply {
+	r.spendBudget(costKept * len(m.Raw))
+	if len(m.Raw) > maxReply {
 		r.fail("the message of %s is larger than %d bytes", n.name, maxReply)
 	}
 	if n.hasTag("fcc") {
@@ -148,10 +150,12 @@ func (r *run) findOwnAddress(own []string, alias string) (string, bool) {
 				address := joinAddress(local, domain)
 				r.spendBudget(costItem * len(own))
 				listed := indexFold(own, address)
-				if asked++; listed == 0 {
+				asked++
+				if listed == 0 {
 					return r.To, true
 				}
-				if clean, _ := parseAddress(address); clean != "" && asked <= maxOwnChecks && callHost(r, r.Host.Owns, clean) && isSameIdentity(clean) {
+				clean, _ := parseAddress(address)
+				if clean != "" && asked <= maxOwnChecks && callHost(r, r.Host.Owns, clean) && isSameIdentity(clean) {
 					return clean, true
 				}
 				if listed > 0 && isSameIdentity(address) {
@@ -231,7 +235,8 @@ func (r *run) withdrawYieldingReply() {
 // vacation implements RFC 5230 and RFC 6131.
 func (r *run) vacation(n *node) {
 	r.withdrawYieldingReply()
-	if r.vacations++; r.vacations > 1 {
+	r.vacations++
+	if r.vacations > 1 {
 		r.fail("vacation can run only once")
 	}
 	r.replyYields = r.frame.script.yields
@@ -259,7 +264,11 @@ func (r *run) vacation(n *node) {
 	if !ok {
 		return
 	}
-	m := Mail{Vacation: true, To: []string{to}, Once: Mark{joinKey("vacation", strings.ToLower(to), r.vacationHandle(n)), defaultMemory}}
+	m := Mail{
+		Vacation: true,
+		To:       []string{to},
+		Once:     Mark{joinKey("vacation", strings.ToLower(to), r.vacationHandle(n)), defaultMemory},
+	}
 	if alias != "" {
 		m.Once.Key = joinKey(m.Once.Key, alias)
 	}
@@ -282,7 +291,8 @@ func (r *run) vacation(n *node) {
 	var from string
 	m.From, from = r.replyAuthor(n, written)
 	m.Raw = replyHeader(from, "<"+message.EncodeDomain(to)+">", subject, r.threadFields()+"Auto-Submitted: auto-replied\r\nX-Auto-Response-Suppress: All\r\nPrecedence: bulk\r\n", r.Now)
-	if reason := r.expandArgument(&n.args[0]); n.hasTag("mime") {
+	reason := r.expandArgument(&n.args[0])
+	if n.hasTag("mime") {
 		m.Raw = append(m.Raw, r.vacationEntity(reason)...)
 	} else {
 		m.Raw = append(m.Raw, plainText(reason)...)
@@ -307,7 +317,7 @@ func parseMailto(uri string) *mailto {
 	for pair := range strings.SplitSeq("to="+path+"&"+query, "&") {
 		name, raw, ok := strings.Cut(pair, "=")
 		value, err := url.PathUnescape(raw)
-		if err != nil || !ok && pair != "" {
+		if err != nil || (!ok && pair != "") {
 			return nil
 		}
 		switch lower(name) {
@@ -396,7 +406,7 @@ func (r *run) notify(n *node) {
 	for _, to := range method.to {
 		if indexFold(r.notified, to) < 0 && !(r.NoReply && strings.EqualFold(to, sender)) {
 			m.To, r.notified = append(m.To, message.EncodeDomain(to)), append(r.notified, to)
-			m.Computed = m.Computed || r.isComputed(n, to) && !slices.Contains(written, to)
+			m.Computed = m.Computed || (r.isComputed(n, to) && !slices.Contains(written, to))
 		}
 		if len(r.notified) > MaxNotified {
 			r.fail("more than %d recipients of notifications", MaxNotified)
@@ -405,7 +415,8 @@ func (r *run) notify(n *node) {
 	if len(m.To) == 0 {
 		return
 	}
-	subject, text := r.tagValue(n, "message"), method.body
+	subject := r.tagValue(n, "message")
+	text := method.body
 	if subject == "" {
 		subject = method.subject
 	}

@@ -251,7 +251,8 @@ func (r *run) testEnvelope(n *node) bool {
 	var values []string
 	for _, name := range r.expandList(&n.args[0]) {
 		address := r.To
-		if name = lower(name); name == "from" {
+		name = lower(name)
+		if name == "from" {
 			address = r.From
 		} else if name != "to" {
 			continue
@@ -300,12 +301,13 @@ func checkFieldName(line int, name string) {
 // these fields (RFC 5293 section 6).
 func isProtectedField(n *node, name string) bool {
 	name = lower(name)
-	return name == "auto-submitted" || name == "received" || name == "delivered-to" && n.name == "deleteheader"
+	return name == "auto-submitted" || name == "received" || (name == "delivered-to" && n.name == "deleteheader")
 }
 
 func checkEdit(c *compiler, n *node) {
 	for _, name := range constantStrings(&n.args[0]) {
-		if checkFieldName(n.line, name); isProtectedField(n, name) {
+		checkFieldName(n.line, name)
+		if isProtectedField(n, name) {
 			c.warn(n, "%s has no effect on the field %s", n.name, name)
 		}
 	}
@@ -350,15 +352,20 @@ func textField(name, value string) string {
 
 func (r *run) replaceFields(fields []message.Field, growth int) {
 	r.spendBudget(costItem * len(fields))
-	r.top, r.edited, r.rendered = fields, true, nil
-	if r.growth += growth; r.growth > maxGrowth {
+	r.top = fields
+	r.edited = true
+	r.rendered = nil
+	r.growth += growth
+	if r.growth > maxGrowth {
 		r.fail("addheader adds more than %d bytes", maxGrowth)
 	}
 }
 
 func (r *run) addHeader(n *node) {
-	name, value := r.expandArgument(&n.args[0]), r.expandArgument(&n.args[1])
-	if checkFieldName(r.line, name); isProtectedField(n, name) {
+	name := r.expandArgument(&n.args[0])
+	value := r.expandArgument(&n.args[1])
+	checkFieldName(r.line, name)
+	if isProtectedField(n, name) {
 		return
 	}
 	r.spendBudget(1000 + costKept*len(value))
@@ -372,12 +379,17 @@ func (r *run) addHeader(n *node) {
 	if n.hasTag("last") {
 		at = len(fields)
 	}
-	r.replaceFields(slices.Insert(fields, at, message.Field{Name: raw[:len(name)], Value: raw[len(name)+1 : len(raw)-2], Raw: raw}), len(raw))
+	r.replaceFields(slices.Insert(fields, at, message.Field{
+		Name:  raw[:len(name)],
+		Value: raw[len(name)+1 : len(raw)-2],
+		Raw:   raw,
+	}), len(raw))
 }
 
 func (r *run) deleteHeader(n *node) {
 	name := r.expandArgument(&n.args[0])
-	if checkFieldName(r.line, name); isProtectedField(n, name) {
+	checkFieldName(r.line, name)
+	if isProtectedField(n, name) {
 		return
 	}
 	fields, count := r.partFields(0), 0
@@ -387,11 +399,14 @@ func (r *run) deleteHeader(n *node) {
 			count++
 		}
 	}
-	kept, seen, growth := make([]message.Field, 0, len(fields)), -1, 0
+	kept := make([]message.Field, 0, len(fields))
+	seen := -1
+	growth := 0
 	for _, f := range fields {
 		if hasName(&f, name) {
 			r.spendBudget(4 * len(f.Value))
-			if seen++; (!n.hasTag("index") || indexPosition(n, count) == seen) && (len(n.args) == 1 || r.matchValues(n, singleValue(decodeValue(message.Unfold(f.Value))))) {
+			seen++
+			if (!n.hasTag("index") || indexPosition(n, count) == seen) && (len(n.args) == 1 || r.matchValues(n, singleValue(decodeValue(message.Unfold(f.Value))))) {
 				growth -= len(f.Raw)
 				continue
 			}
@@ -408,13 +423,15 @@ func (r *run) editedHeader() []byte {
 	if !r.edited || r.rendered != nil {
 		return r.rendered
 	}
-	if r.versions++; r.versions > MaxVersions {
+	r.versions++
+	if r.versions > MaxVersions {
 		r.fail("the actions need more than %d differently edited headers", MaxVersions)
 	}
 	original := r.Raw[:r.index().HeaderLen]
 	b := make([]byte, 0, len(original)+r.growth+4)
 	for _, f := range r.top {
-		if b = append(b, f.Raw...); !bytes.HasSuffix(b, []byte("\n")) {
+		b = append(b, f.Raw...)
+		if !bytes.HasSuffix(b, []byte("\n")) {
 			b = append(b, "\r\n"...)
 		}
 	}

@@ -106,7 +106,8 @@ func fromPOSIX(line int, s string) string {
 		switch c := s[i]; {
 		case c == '\\' && i+1 < len(s):
 			i++
-			switch c = s[i]; {
+			c = s[i]
+			switch {
 			case c == '<' || c == '>':
 				b.WriteString(`\b`)
 			case '1' <= c && c <= '9':
@@ -154,7 +155,8 @@ func (m *matcher) compile(line int, key string) *expression {
 	}
 	tree, err := syntax.Parse(source, syntax.Perl)
 	if err == nil {
-		if e.size = estimateInstructions(tree); e.size > maxRegexp {
+		e.size = estimateInstructions(tree)
+		if e.size > maxRegexp {
 			fail(line, "the regular expression is too large")
 		}
 		e.Regexp, err = regexp.Compile(source)

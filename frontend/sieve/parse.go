@@ -164,11 +164,11 @@ func (p *parser) failUnexpected(want string) {
 }
 
 func isDigit(c byte) bool  { return '0' <= c && c <= '9' }
-func isLetter(c byte) bool { return 'a' <= c|0x20 && c|0x20 <= 'z' || c == '_' }
+func isLetter(c byte) bool { return ('a' <= c|0x20 && c|0x20 <= 'z') || c == '_' }
 
 // identifierLen returns the length of the identifier at the start of s.
 func identifierLen(s string) (n int) {
-	for n < len(s) && (isLetter(s[n]) || n > 0 && isDigit(s[n])) {
+	for n < len(s) && (isLetter(s[n]) || (n > 0 && isDigit(s[n]))) {
 		n++
 	}
 	return n
@@ -190,7 +190,8 @@ func (p *parser) readIdentifier(want string) string {
 }
 
 func (p *parser) nest() {
-	if p.depth++; p.depth > maxNesting {
+	p.depth++
+	if p.depth > maxNesting {
 		fail(p.line, "blocks and tests are nested more than %d deep", maxNesting)
 	}
 }
@@ -199,7 +200,8 @@ func (p *parser) nest() {
 func (p *parser) readCommands(end byte) (list []*node) {
 	for p.peek() != end {
 		n := p.readCall("a command")
-		if n.hasBlock = p.accept('{'); n.hasBlock {
+		n.hasBlock = p.accept('{')
+		if n.hasBlock {
 			p.nest()
 			n.block = p.readCommands('}')
 			p.take(1)
@@ -221,7 +223,8 @@ func (p *parser) readCall(want string) *node {
 	for a, ok := p.readArgument(); ok; a, ok = p.readArgument() {
 		n.args = append(n.args, a)
 	}
-	if n.testList = p.accept('('); n.testList {
+	n.testList = p.accept('(')
+	if n.testList {
 		for more := true; more; more = p.accept(',') {
 			n.tests = append(n.tests, p.readCall("a test"))
 		}
@@ -265,7 +268,8 @@ func (p *parser) readNumber() uint64 {
 	n, err := strconv.ParseUint(p.take(digitsLen(p.src)), 10, 63)
 	shift := 0
 	if p.src != "" {
-		if shift = 10 * (strings.IndexByte("kmg", p.src[0]|0x20) + 1); shift > 0 {
+		shift = 10 * (strings.IndexByte("kmg", p.src[0]|0x20) + 1)
+		if shift > 0 {
 			p.take(1)
 		}
 	}

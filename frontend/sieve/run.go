@@ -205,7 +205,7 @@ func (s *Script) Run(in *Input) (o *Outcome, err error) {
 	err = catchAll(func() {
 		r.executeBlock(s.commands)
 		nowhere := len(r.out.Stores) == 0 && !r.out.Rejected
-		if !r.cancelled || (in.Declined || r.out.Declined) && nowhere {
+		if !r.cancelled || ((in.Declined || r.out.Declined) && nowhere) {
 			r.addCopy(Store{Mailbox: r.defaultMailbox(), Flags: r.flags})
 		}
 	})
@@ -251,7 +251,8 @@ func union[T any](a, b []T, key func(T) string) []T {
 func (r *run) fail(format string, args ...any) { fail(r.line, format, args...) }
 
 func (r *run) spendBudget(cost int) {
-	if r.out.Cost += cost; r.out.Cost > cmp.Or(r.Budget, MaxCost) {
+	r.out.Cost += cost
+	if r.out.Cost > cmp.Or(r.Budget, MaxCost) {
 		r.out.Cost = cmp.Or(r.Budget, MaxCost)
 		r.fail("the script needs too much processor time")
 	}
@@ -307,7 +308,7 @@ func (r *run) executeBlock(list []*node) {
 // include implements RFC 6609 section 3.2.
 func (r *run) include(n *node) {
 	name := n.args[0].texts[0].raw
-	if n.hasTag("global") || n.hasTag("once") && slices.Contains(r.included, name) {
+	if n.hasTag("global") || (n.hasTag("once") && slices.Contains(r.included, name)) {
 		return
 	}
 	var s *Script
@@ -325,7 +326,8 @@ func (r *run) include(n *node) {
 	outer := r.frame
 	r.frame, r.active, r.included = &frame{script: s}, append(r.active, s), append(r.included, name)
 	r.runIncluded(name, func() { r.executeBlock(s.commands) })
-	r.frame, r.active = outer, r.active[:len(r.active)-1]
+	r.frame = outer
+	r.active = r.active[:len(r.active)-1]
 	if r.jump == jumpReturn {
 		r.jump = jumpNone
 	}

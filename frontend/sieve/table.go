@@ -74,7 +74,9 @@ func init() {
 		"include":      {needs: "include", tags: "personal|global once optional", args: "s", check: checkInclude, run: (*run).include},
 		"return":       {needs: "include", run: func(r *run, _ *node) { r.jump = jumpReturn }},
 		"global":       {needs: "include", args: "l", check: checkGlobal, run: nothing},
-		"error":        {needs: "ihave", args: "s", run: func(r *run, n *node) { r.fail("%.500q", r.expandArgument(&n.args[0])) }},
+		"error": {needs: "ihave", args: "s", run: func(r *run, n *node) {
+			r.fail("%.500q", r.expandArgument(&n.args[0]))
+		}},
 		"foreverypart": {needs: "foreverypart", tags: "name=s", block: true, run: (*run).forEveryPart},
 		"break": {needs: "foreverypart", tags: "name=s", check: checkBreak,
 			run: func(r *run, n *node) { r.jump, r.label = jumpBreak, loopName(n) }},
@@ -84,7 +86,9 @@ func init() {
 		"true":  {test: func(*run, *node) bool { return true }},
 		"false": {test: func(*run, *node) bool { return false }},
 		"not":   {tests: kindString, test: func(r *run, n *node) bool { return !r.evaluateTest(n.tests[0]) }},
-		"anyof": {tests: kindList, test: func(r *run, n *node) bool { return slices.ContainsFunc(n.tests, r.evaluateTest) }},
+		"anyof": {tests: kindList, test: func(r *run, n *node) bool {
+			return slices.ContainsFunc(n.tests, r.evaluateTest)
+		}},
 		"allof": {tests: kindList, test: func(r *run, n *node) bool { return every(n.tests, r.evaluateTest) }},
 		"size":  {tags: "over|under", args: "n", check: checkSize, test: (*run).testSize},
 		"header": {tags: "type/mime|subtype/mime|contenttype/mime|param=l/mime" + matchTags + indexTags + mimeTags,

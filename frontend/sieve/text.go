@@ -86,7 +86,7 @@ func decodeCharacters(line int, s string) string {
 	pieces := splitAtReferences(s, func(inner string) (string, bool) {
 		kind, list, _ := strings.Cut(lower(inner), ":")
 		numbers := strings.Fields(list)
-		if kind != "hex" && kind != "unicode" || len(numbers) == 0 || strings.Trim(list, "0123456789abcdef \t\r\n") != "" {
+		if (kind != "hex" && kind != "unicode") || len(numbers) == 0 || strings.Trim(list, "0123456789abcdef \t\r\n") != "" {
 			return "", false
 		}
 		var b []byte
@@ -118,7 +118,7 @@ func isNumber(s string) bool     { return s != "" && digitsLen(s) == len(s) }
 func (c *compiler) parseReference(line int, name string) (string, bool) {
 	names := strings.Split(name, ".")
 	for i, s := range names {
-		if !isIdentifier(s) && (!isNumber(s) || i == 0 && len(names) > 1) {
+		if !isIdentifier(s) && (!isNumber(s) || (i == 0 && len(names) > 1)) {
 			return "", false
 		}
 	}
@@ -165,7 +165,8 @@ func (r *run) setVariable(name, value string) {
 	if *m == nil {
 		*m = map[string]string{}
 	}
-	if (*m)[key] = strings.Clone(truncateText(value, maxValue)); len(*m) > maxVariables {
+	(*m)[key] = strings.Clone(truncateText(value, maxValue))
+	if len(*m) > maxVariables {
 		r.fail("more than %d variables", maxVariables)
 	}
 }
@@ -230,7 +231,8 @@ func (r *run) applyModifiers(n *node, s string) string {
 	} else if n.hasTag("upper") {
 		s = upper(s)
 	}
-	if first := min(1, len(s)); n.hasTag("lowerfirst") {
+	first := min(1, len(s))
+	if n.hasTag("lowerfirst") {
 		s = lower(s[:first]) + s[first:]
 	} else if n.hasTag("upperfirst") {
 		s = upper(s[:first]) + s[first:]

@@ -28,7 +28,7 @@ func cleanPath(s string, utf8ok bool) (local, domain string, ok bool) {
 		return "", "", false
 	}
 	for _, r := range s {
-		if r < ' ' || r == 0x7f || r >= 0x80 && r < 0xa0 || r >= 0x80 && !utf8ok {
+		if r < ' ' || r == 0x7f || (r >= 0x80 && r < 0xa0) || (r >= 0x80 && !utf8ok) {
 			return "", "", false
 		}
 	}

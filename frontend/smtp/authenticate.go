@@ -26,14 +26,20 @@ func (s *session) checkAuthentication(tx *transaction, raw []byte) *gosmtp.SMTPE
 	if cfg.Policy == nil || cfg.Role != MX || !ok {
 		return nil
 	}
-	e := mailauth.Envelope{Client: client.AddrPort().Addr(), Helo: s.conn.Hostname(), From: tx.from, ReceivedBody: tx.receivedBody}
-	if tx.auth = cfg.Policy.Check(s.srv.ctx, e, raw); tx.auth.BadFrom {
+	e := mailauth.Envelope{
+		Client:       client.AddrPort().Addr(),
+		Helo:         s.conn.Hostname(),
+		From:         tx.from,
+		ReceivedBody: tx.receivedBody,
+	}
+	tx.auth = cfg.Policy.Check(s.srv.ctx, e, raw)
+	if tx.auth.BadFrom {
 		return errAuthor
 	}
 	if !tx.auth.Ran() && !tx.auth.Deferred && cfg.Policy.IsUnconfirmed() {
 		s.checkUnconfirmed(tx, e, raw)
 	}
-	if tx.auth.Deferred || tx.unconfirmed != nil && tx.unconfirmed.Deferred {
+	if tx.auth.Deferred || (tx.unconfirmed != nil && tx.unconfirmed.Deferred) {
 		return errDNSBusy
 	}
 	return nil

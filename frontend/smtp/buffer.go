@@ -31,7 +31,13 @@ type intake struct {
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
 func (s *session) newIntake(tx *transaction, announced int64) *intake {
-	t := &intake{srv: s.srv, tx: tx, limit: tx.cfg.MaxMessage, announced: announced, sender: membudget.Sender{Class: membudget.Any}}
+	t := &intake{
+		srv:       s.srv,
+		tx:        tx,
+		limit:     tx.cfg.MaxMessage,
+		announced: announced,
+		sender:    membudget.Sender{Class: membudget.Any},
+	}
 	switch s.srv.config().Role {
 	case MX:
 		t.sender = membudget.Sender{Class: membudget.Stranger, Network: s.link.origin.network}

@@ -29,7 +29,8 @@ func (l *link) readChunk(p []byte) (int, error) {
 	n := copy(p[:min(int64(len(p)), l.chunk)], l.in[l.a:l.b])
 	l.a += n
 	l.took += int64(n)
-	if l.chunk -= int64(n); l.chunk == 0 {
+	l.chunk -= int64(n)
+	if l.chunk == 0 {
 		l.mode = modeCommand
 	}
 	return n, nil

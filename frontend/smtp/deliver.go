@@ -17,7 +17,14 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 	m.Arrival = s.describeArrival(tx.from)
 	m.Arrival.Author = tx.author
 	if out := s.srv.config().Outbound; out != nil {
-		tx.forward = &forwardedMessage{Raw: m.Raw, Removed: tx.removed, UTF8: tx.utf8, Auth: &tx.auth, Vouched: tx.vouched, Sign: out.Keys.Sign}
+		tx.forward = &forwardedMessage{
+			Raw:     m.Raw,
+			Removed: tx.removed,
+			UTF8:    tx.utf8,
+			Auth:    &tx.auth,
+			Vouched: tx.vouched,
+			Sign:    out.Keys.Sign,
+		}
 		if tx.unconfirmed != nil {
 			tx.forward.Auth = tx.unconfirmed
 		}
@@ -37,7 +44,9 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 			n = len(to)
 			place[key] = n
 			to = append(to, commit.Recipient{
-				Account: r.Account, Group: r.Group, Mailbox: r.Mailbox,
+				Account:   r.Account,
+				Group:     r.Group,
+				Mailbox:   r.Mailbox,
 				Placement: commit.Placement{InternalDate: now},
 			})
 		}

@@ -37,11 +37,13 @@ type quotaReader struct{ *lookup.Reader }
 
 func (d quotaReader) Quota(ctx context.Context, id mailstore.AccountID, current bool) (lookup.Quota, error) {
 	a, err := d.Open(ctx, id)
-	if err == nil && current {
-		err = a.Sync(ctx)
-	}
 	if err != nil {
 		return lookup.Quota{}, err
+	}
+	if current {
+		if err := a.Sync(ctx); err != nil {
+			return lookup.Quota{}, err
+		}
 	}
 	q, err := a.Quota()
 	if errors.Is(err, mailstore.ErrNoAccount) {
@@ -111,7 +113,8 @@ func (r *spaceCache) recordSpace(id mailstore.AccountID, until time.Time) {
 // the local part.
 func (d *storeDirectory) findAddress(ctx context.Context, local, domain string) (lookup.Target, error) {
 	t, err := d.store.Route(ctx, local, domain)
-	if user, _, tagged := strings.Cut(local, "+"); tagged && user != "" && errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, lookup.ErrSwitchedOff) {
+	user, _, tagged := strings.Cut(local, "+")
+	if tagged && user != "" && errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, lookup.ErrSwitchedOff) {
 		t, err = d.store.Route(ctx, user, domain)
 	}
 	return t, err
@@ -122,7 +125,8 @@ func (d *storeDirectory) findAddress(ctx context.Context, local, domain string) 
 // postmaster, or else the default postmaster.
 func (d *storeDirectory) resolvePostmaster(ctx context.Context) (t lookup.Target, err error) {
 	for domain, more := d.host, true; more; _, domain, more = strings.Cut(domain, ".") {
-		if t, err = d.findAddress(ctx, "postmaster", domain); !errors.Is(err, mailstore.ErrNoAddress) {
+		t, err = d.findAddress(ctx, "postmaster", domain)
+		if !errors.Is(err, mailstore.ErrNoAddress) {
 			return t, err
 		}
 	}
@@ -143,7 +147,7 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 		}
 		wasClosed := errors.Is(err, lookup.ErrClosed)
 		t, err = d.store.Fallback(local, domain)
-		if errors.Is(err, lookup.ErrClosed) || wasClosed && errors.Is(err, mailstore.ErrNoAddress) {
+		if errors.Is(err, lookup.ErrClosed) || (wasClosed && errors.Is(err, mailstore.ErrNoAddress)) {
 			return Recipient{}, d.refuseClosed()
 		}
 	}
@@ -192,11 +196,15 @@ func (d *storeDirectory) checkQuota(ctx context.Context, id mailstore.AccountID,
 	}
 	tooBig := func(q lookup.Quota) bool { return q.LimitBytes > 0 && octets > q.LimitBytes }
 	q, err := d.store.Quota(ctx, id, false)
-	if err == nil && tooBig(q) { // this refusal is permanent (H8)
-		q, err = d.store.Quota(ctx, id, true)
-	}
 	if err != nil {
 		return err
+	}
+	if tooBig(q) {
+		// this refusal is permanent (H8)
+		q, err = d.store.Quota(ctx, id, true)
+		if err != nil {
+			return err
+		}
 	}
 	switch {
 	case tooBig(q):

@@ -26,8 +26,13 @@ func (s *session) describeArrival(from string) mailstore.Arrival {
 
 // newEvent returns an event of a transaction. The id and the recipient may be empty.
 func (s *session) newEvent(tx *transaction, id, to string) commit.Traced {
-	e := commit.Traced{TraceEvent: mailstore.TraceEvent{Arrival: s.describeArrival(tx.from), ID: id}, Ring: mailstore.RingRefused, MessageID: tx.messageID}
-	if e.Author = tx.author; to != "" {
+	e := commit.Traced{
+		TraceEvent: mailstore.TraceEvent{Arrival: s.describeArrival(tx.from), ID: id},
+		Ring:       mailstore.RingRefused,
+		MessageID:  tx.messageID,
+	}
+	e.Author = tx.author
+	if to != "" {
 		e.To = []string{to}
 	}
 	return e
@@ -42,7 +47,8 @@ func (s *session) traceRefusal(tx *transaction, id, to string, answer error) {
 	}
 	e, r := s.newEvent(tx, id, to), errLocal
 	errors.As(answer, &r)
-	if e.Outcome, e.Detail = mailstore.TraceRefused, replyText(r); r.Code/100 == 4 {
+	e.Outcome, e.Detail = mailstore.TraceRefused, replyText(r)
+	if r.Code/100 == 4 {
 		e.Outcome = mailstore.TraceDeferred
 	}
 	if tx.verdict != "" {
@@ -50,13 +56,17 @@ func (s *session) traceRefusal(tx *transaction, id, to string, answer error) {
 	}
 	rejection, rejected := answer.(*delivery.Rejection)
 	if rejected { // its reason may quote the message
-		e.Outcome, e.Detail = mailstore.TraceRejected, "550 5.7.1 rejected by the recipient"
+		e.Outcome = mailstore.TraceRejected
+		e.Detail = "550 5.7.1 rejected by the recipient"
 	}
 	if s.user != nil {
 		own := e
 		// The subject 2 of a status code is the recipient's mailbox (RFC 3463 section 3.3).
-		own.Account, own.Outgoing, own.Mirror = s.user.Account, true, rejected || r.EnhancedCode[1] == 2
-		if recorder.Record(own, s.link.origin.network); !own.Mirror {
+		own.Account = s.user.Account
+		own.Outgoing = true
+		own.Mirror = rejected || r.EnhancedCode[1] == 2
+		recorder.Record(own, s.link.origin.network)
+		if !own.Mirror {
 			return
 		}
 	}
@@ -88,7 +98,10 @@ func (s *session) traceSubmitted(tx *transaction, id string, r *commit.Recipient
 	}
 	for _, address := range r.Addresses {
 		e := s.newEvent(tx, id, address)
-		e.Account, e.Ring, e.Outgoing, e.Mirror = r.Sender, mailstore.RingSent, true, true
+		e.Account = r.Sender
+		e.Ring = mailstore.RingSent
+		e.Outgoing = true
+		e.Mirror = true
 		s.srv.config().Trace.Record(e, "")
 	}
 }
@@ -96,7 +109,9 @@ func (s *session) traceSubmitted(tx *transaction, id string, r *commit.Recipient
 // traceNotForwarded records that the queue has refused a forwarded copy.
 func (s *session) traceNotForwarded(tx *transaction, id string, f *commit.Outgoing) {
 	e := s.newEvent(tx, id, f.Forwarded)
-	e.Account, e.Outcome, e.Detail = f.Account, mailstore.TraceNotForwarded, "the queue did not take the copy"
+	e.Account = f.Account
+	e.Outcome = mailstore.TraceNotForwarded
+	e.Detail = "the queue did not take the copy"
 	switch {
 	case errors.Is(f.Err, mailstore.ErrOverQuota):
 		e.Detail = "too much of the account's mail waits in the queue"

@@ -32,7 +32,8 @@ func (s *session) admitDelivery(tx *transaction, r *rcpt) error {
 		patience = clientPatience
 	}
 	var ok bool
-	if r.prepaid, ok = cfg.Fair.AdmitDelivery(s.srv.ctx, r.Account, patience); !ok {
+	r.prepaid, ok = cfg.Fair.AdmitDelivery(s.srv.ctx, r.Account, patience)
+	if !ok {
 		return errBusyRecipient
 	}
 	return nil

@@ -60,7 +60,7 @@ func (m *forwardedMessage) Prepare(ctx context.Context, a *lookup.Account, addre
 		e.Rewrite = &mailstore.Rewrite{Fields: m.Removed}
 	}
 	// Mail that failed DMARC must not pass it by our signature (P11).
-	if d := &m.Auth.DMARC; !d.Enforced || d.Status != mailauth.Pass && !m.Vouched {
+	if d := &m.Auth.DMARC; !d.Enforced || (d.Status != mailauth.Pass && !m.Vouched) {
 		return nil
 	}
 	sender, err := a.ChooseSender(ctx, address)
@@ -71,7 +71,9 @@ func (m *forwardedMessage) Prepare(ctx context.Context, a *lookup.Account, addre
 	r, err := m.rewriteOnce(e.Prefix, local, lookup.RecipientDomain(sender))
 	if r != nil {
 		needed := !isASCII([]byte(local))
-		e.Rewrite, e.UTF8, e.EightBit = r, e.UTF8 || needed, e.EightBit || needed
+		e.Rewrite = r
+		e.UTF8 = e.UTF8 || needed
+		e.EightBit = e.EightBit || needed
 	}
 	return err
 }
@@ -87,21 +89,26 @@ func (m *forwardedMessage) rewriteOnce(prefix []byte, local, domain string) (*ma
 	defer func() { <-repairing }()
 	if m.rewrites == nil {
 		m.rewrites = map[string]*mailstore.Rewrite{}
-		if m.signed = m.Auth.DMARC.DKIMAligned && m.Auth.HasAuthorSignature(smtpclient.RepairLines(prefix, m.Removed, m.Raw)); m.signed {
+		m.signed = m.Auth.DMARC.DKIMAligned && m.Auth.HasAuthorSignature(smtpclient.RepairLines(prefix, m.Removed, m.Raw))
+		if m.signed {
 			return nil, nil
 		}
 	}
 	r, err := m.rewriteAuthor(local, domain)
-	if err == nil {
-		m.rewrites[local+"@"+domain] = r
+	if err != nil {
+		return r, err
 	}
-	return r, err
+	m.rewrites[local+"@"+domain] = r
+	return r, nil
 }
 
 // rewriteAuthor returns the signed change that makes an address the author of the message. It
 // returns nil if the message exceeds a bound.
 func (m *forwardedMessage) rewriteAuthor(local, domain string) (*mailstore.Rewrite, error) {
-	r, parts, at, done := &mailstore.Rewrite{}, [][]byte{nil}, 0, 0
+	r := &mailstore.Rewrite{}
+	parts := [][]byte{nil}
+	at := 0
+	done := 0
 	var author []byte
 	replyTo := false
 	for f := range message.Fields(m.Raw) {
@@ -112,7 +119,8 @@ func (m *forwardedMessage) rewriteAuthor(local, domain string) (*mailstore.Rewri
 		replyTo = replyTo || name == "reply-to"
 		if slices.Contains(authorFields, name) {
 			r.Renamed = append(r.Renamed, int64(at))
-			parts, done = append(parts, m.Raw[done:at], []byte(mailstore.RenamedPrefix)), at
+			parts = append(parts, m.Raw[done:at], []byte(mailstore.RenamedPrefix))
+			done = at
 		}
 		at += len(f.Raw)
 	}
@@ -164,7 +172,7 @@ func describeAuthor(a message.Address, domain string) string {
 // the direction of writing, or delimit an address.
 func cleanDisplayName(text []byte) string {
 	s := strings.Map(func(r rune) rune {
-		if unicode.In(r, unicode.Letter, unicode.Digit, unicode.Mark) && !unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector) ||
+		if (unicode.In(r, unicode.Letter, unicode.Digit, unicode.Mark) && !unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)) ||
 			strings.ContainsRune(".,'&+-_!", r) {
 			return r
 		}

@@ -86,7 +86,8 @@ func (c *identity) findLocal(value []byte) (answer *gosmtp.SMTPError) {
 		if auth := &c.tx.auth; err == nil && auth.Authenticated && auth.From == domain {
 			continue
 		}
-		if c.unproven, answer = c.findParent(name); answer != nil || c.unproven != "" {
+		c.unproven, answer = c.findParent(name)
+		if answer != nil || c.unproven != "" {
 			return answer
 		}
 	}
@@ -109,18 +110,20 @@ func (c *identity) findImpostor(value []byte) *gosmtp.SMTPError {
 	}
 	for name := range names {
 		domain, err := lookup.CleanDomain(name)
-		if auth := &c.tx.auth; c.tx.impostor || err == nil && auth.Authenticated && auth.From == domain {
+		if auth := &c.tx.auth; c.tx.impostor || (err == nil && auth.Authenticated && auth.From == domain) {
 			return nil
 		}
 		if !c.spendCheck(len(name)) {
 			return errIdentities
 		}
 		local, answer := c.findParent(name)
-		if c.tx.impostor = local != ""; answer != nil {
+		c.tx.impostor = local != ""
+		if answer != nil {
 			return answer
 		}
 		if err == nil && !c.tx.impostor {
-			if c.tx.impostor, err = c.wouldAlign(domain); err != nil {
+			c.tx.impostor, err = c.wouldAlign(domain)
+			if err != nil {
 				return routeReply(c.s.srv.config().Role, err)
 			}
 		}
@@ -134,7 +137,8 @@ func (c *identity) findParent(name string) (string, *gosmtp.SMTPError) {
 		if local, answer := c.localDomain(name); local != "" || answer != nil {
 			return local, answer
 		}
-		if _, name, _ = strings.Cut(name, "."); !strings.Contains(name, ".") {
+		_, name, _ = strings.Cut(name, ".")
+		if !strings.Contains(name, ".") {
 			return "", nil
 		}
 	}
@@ -144,7 +148,8 @@ func (c *identity) findParent(name string) (string, *gosmtp.SMTPError) {
 // that is not local. Relaxed alignment covers the parents and siblings of the return path's
 // domain, and for a bounce those of the host name (RFC 9989 section 4.4).
 func (c *identity) wouldAlign(domain string) (bool, error) {
-	cfg, org := c.s.srv.config(), lookup.FindOrganization(domain)
+	cfg := c.s.srv.config()
+	org := lookup.FindOrganization(domain)
 	if cfg.Outbound == nil {
 		return false, nil
 	}
@@ -251,7 +256,7 @@ func (c *identity) forgedResults(value []byte) (bool, *gosmtp.SMTPError) {
 	if !c.spendCheck(len(name)) {
 		return false, errIdentities
 	}
-	if strings.EqualFold(name, cfg.ServiceName) || strings.EqualFold(name, cfg.Hostname) || cfg.MemberHost != nil && cfg.MemberHost(name) {
+	if strings.EqualFold(name, cfg.ServiceName) || strings.EqualFold(name, cfg.Hostname) || (cfg.MemberHost != nil && cfg.MemberHost(name)) {
 		return true, nil
 	}
 	domain, answer := c.localDomain(name)

@@ -20,7 +20,14 @@ func (s *session) judgeJunk(tx *transaction, m *commit.Message, id string) *gosm
 	if cfg.Junk == nil {
 		return nil
 	}
-	in := junk.Message{ID: id, Helo: s.conn.Hostname(), From: tx.from, Auth: &tx.auth, Raw: m.Raw, To: make([]junk.Recipient, len(tx.to))}
+	in := junk.Message{
+		ID:   id,
+		Helo: s.conn.Hostname(),
+		From: tx.from,
+		Auth: &tx.auth,
+		Raw:  m.Raw,
+		To:   make([]junk.Recipient, len(tx.to)),
+	}
 	if s.user != nil {
 		in.User = s.user.Address
 	}
@@ -32,14 +39,18 @@ func (s *session) judgeJunk(tx *transaction, m *commit.Message, id string) *gosm
 		in.To[i] = junk.Recipient{Address: r.address, Account: r.Account, Matched: r.Address, Returned: r.returned}
 	}
 	v, err := cfg.Junk.Judge(s.srv.ctx, &in)
-	if err == nil && v.Action == junk.Junk {
-		err = s.quarantine(tx, id, v.Junk)
-	}
 	if err != nil {
 		cfg.Log.Warn("smtp: could not judge a message", "id", id, "err", err)
 		return errQuorum
 	}
-	if tx.filtered, tx.vouched = v.Fields, v.Forwarder; v.Action < junk.Defer {
+	if v.Action == junk.Junk {
+		if err := s.quarantine(tx, id, v.Junk); err != nil {
+			cfg.Log.Warn("smtp: could not judge a message", "id", id, "err", err)
+			return errQuorum
+		}
+	}
+	tx.filtered, tx.vouched = v.Fields, v.Forwarder
+	if v.Action < junk.Defer {
 		return nil
 	}
 	cfg.MailLog.Line("mail judged", slog.String("id", id), slog.String("action", v.Action.String()), slog.String("junk", string(v.Reason)))
@@ -61,10 +72,12 @@ func (s *session) quarantine(tx *transaction, id string, reasons []junk.Reason) 
 	tx.quarantined = true
 	for i := range tx.to {
 		r := &tx.to[i]
-		if r.junk = reasons[i]; r.junk == "" || r.outside {
+		r.junk = reasons[i]
+		if r.junk == "" || r.outside {
 			continue
 		}
-		if r.Mailbox, err = cfg.Junk.Mailbox(ctx, r.Account); err != nil {
+		r.Mailbox, err = cfg.Junk.Mailbox(ctx, r.Account)
+		if err != nil {
 			return err
 		}
 		if len(r.forwards) > 0 {

@@ -13,7 +13,8 @@ func (t *intake) repairLineEnds(raw []byte) (body []byte, err error) {
 	read := 0
 	for line := range bytes.Lines(raw) {
 		read += len(line)
-		text, start := bytes.TrimRight(line, "\r\n"), len(t.buf)
+		text := bytes.TrimRight(line, "\r\n")
+		start := len(t.buf)
 		t.buf = append(t.buf, text...)
 		for i, c := range text {
 			if c == '\r' {

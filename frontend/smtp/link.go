@@ -100,7 +100,15 @@ type view struct {
 }
 
 func newLink(s *Server, nc net.Conn) *link {
-	l := &link{srv: s, raw: nc, nc: nc, remote: nc.RemoteAddr(), admitted: admission.Find(nc), began: time.Now(), first: true}
+	l := &link{
+		srv:      s,
+		raw:      nc,
+		nc:       nc,
+		remote:   nc.RemoteAddr(),
+		admitted: admission.Find(nc),
+		began:    time.Now(),
+		first:    true,
+	}
 	l.view, l.origin = &view{l: l}, s.config().Rates.clientOrigin(l.remote)
 	return l
 }
@@ -213,7 +221,8 @@ func (l *link) bufferReply(v *view, p []byte) (full bool, err error) {
 
 // queueLine queues one reply line and replaces the engine's hard-coded texts.
 func (l *link) queueLine(v *view, line []byte) {
-	first, last := l.first, len(line) < 4 || line[3] != '-'
+	first := l.first
+	last := len(line) < 4 || line[3] != '-'
 	l.first = last
 	if last {
 		l.code, _ = strconv.Atoi(string(line[:min(3, len(line))]))
@@ -294,17 +303,17 @@ func (l *link) fillBuffer(deadline time.Time) error {
 	l.mu.Unlock()
 	// Message data has its own limits. chargeCommand pays for the commands that come with it.
 	isData := l.accepting.Load() > 0 || l.mode == modeChunk
-	l.unpaid = isData || l.unpaid && l.a < l.b
+	l.unpaid = isData || (l.unpaid && l.a < l.b)
 	l.admitted.SetTransfer(isData)
 	n, err := l.nc.Read(l.in[l.b:])
 	l.b += n
 	if n > 0 {
 		return nil
 	}
-	if err == nil {
-		err = io.ErrNoProgress
+	if err != nil {
+		return err
 	}
-	return err
+	return io.ErrNoProgress
 }
 
 // read serves the engine.
@@ -390,7 +399,8 @@ func (l *link) chargeCommand(line []byte) error {
 		return nil
 	}
 	const minChunk = 512
-	if size, ok := chunkSize(line); ok && size >= minChunk && l.accepting.Load() > 0 && bytes.EqualFold(line[:4], []byte("BDAT")) {
+	size, ok := chunkSize(line)
+	if ok && size >= minChunk && l.accepting.Load() > 0 && bytes.EqualFold(line[:4], []byte("BDAT")) {
 		return nil
 	}
 	return l.admitted.Charge(len(line))
@@ -399,7 +409,9 @@ func (l *link) chargeCommand(line []byte) error {
 // setEngineInput makes line the engine's next input and records the verb being answered.
 func (l *link) setEngineInput(verb string, line []byte) {
 	l.mu.Lock()
-	l.verb, l.code, l.first = verb, 0, true
+	l.verb = verb
+	l.code = 0
+	l.first = true
 	l.mu.Unlock()
 	l.pending = append(append(l.pending[:0], line...), '\r', '\n')
 }
@@ -412,7 +424,8 @@ func (l *link) replyAndClose(code int, text string) error {
 
 // refuseCommand answers a command that the engine does not get to see.
 func (l *link) refuseCommand(code int, text string) (bool, error) {
-	if l.bad++; l.bad > maxBad {
+	l.bad++
+	if l.bad > maxBad {
 		return false, l.replyAndClose(421, "4.7.0 too many errors")
 	}
 	l.reply(code, text)
@@ -476,7 +489,7 @@ func chunkSize(line []byte) (int64, bool) {
 		return 0, false
 	}
 	f := strings.Fields(string(line[5:]))
-	if len(f) < 1 || len(f) > 2 || len(f) == 2 && !strings.EqualFold(f[1], "LAST") {
+	if len(f) < 1 || len(f) > 2 || (len(f) == 2 && !strings.EqualFold(f[1], "LAST")) {
 		return 0, false
 	}
 	n, err := strconv.ParseUint(f[0], 10, 32)
@@ -500,7 +513,7 @@ func (l *link) readLine(response bool) ([]byte, error) {
 				return nil, nil
 			}
 			line = bytes.TrimSuffix(line, []byte{'\r'})
-			if len(line) > maxAuthLine || len(line) > maxLine && !response && !authLine(line) {
+			if len(line) > maxAuthLine || (len(line) > maxLine && !response && !authLine(line)) {
 				return nil, nil
 			}
 			return line, nil
@@ -585,7 +598,10 @@ func (l *link) startTLS(v *view) error {
 	}
 	next := &view{l: l, quiet: true}
 	l.mu.Lock()
-	l.view, l.verb, l.code, l.first = next, "", 0, true
+	l.view = next
+	l.verb = ""
+	l.code = 0
+	l.first = true
 	l.mu.Unlock()
 	l.authFail = 0
 	if !l.srv.passToEngine(next) {

@@ -106,7 +106,7 @@ func (c *identity) isOurs(name string) (bool, *gosmtp.SMTPError) {
 		}
 		org := lookup.FindOrganization(domain)
 		ours := strings.Contains(domain, ".") &&
-			(org == lookup.FindOrganization(strings.ToLower(cfg.Hostname)) || cfg.MemberHost != nil && cfg.MemberHost(domain))
+			(org == lookup.FindOrganization(strings.ToLower(cfg.Hostname)) || (cfg.MemberHost != nil && cfg.MemberHost(domain)))
 		if !ours && cfg.Outbound != nil {
 			ours, err = cfg.Outbound.Lookup.HasOrganization(org)
 		}
@@ -146,7 +146,8 @@ func (c *identity) checkSubmitted(fields []submittedField) *gosmtp.SMTPError {
 		f := &fields[i]
 		if f.name == "to" || f.name == "cc" {
 			if m := soleAddress.FindSubmatch(message.Unfold(f.value)); m != nil && m[3] == nil && !resent { // RFC 6409 section 4.2
-				f.value, f.changed = slices.Concat(m[1], m[2], []byte("@"+lookup.RecipientDomain(c.s.user.Address)), m[4]), true
+				f.value = slices.Concat(m[1], m[2], []byte("@"+lookup.RecipientDomain(c.s.user.Address)), m[4])
+				f.changed = true
 			}
 			continue
 		}
@@ -160,7 +161,7 @@ func (c *identity) checkSubmitted(fields []submittedField) *gosmtp.SMTPError {
 			sender = sender || f.name == "sender"
 			continue
 		}
-		if f.name == "from" && !isOneDomain(f.value) || f.name != "from" && !resent {
+		if (f.name == "from" && !isOneDomain(f.value)) || (f.name != "from" && !resent) {
 			return errHeaderNotOwn
 		}
 		if answer := c.checkOutside(f.value); answer != nil {
@@ -169,7 +170,7 @@ func (c *identity) checkSubmitted(fields []submittedField) *gosmtp.SMTPError {
 		c.tx.outsideAuthor = c.tx.outsideAuthor || f.name == "from"
 	}
 	// With the null sender, SPF would authenticate the name of whichever node sends.
-	if c.tx.outsideAuthor && (authors > 1 || !resent && !sender || c.tx.from == "") {
+	if c.tx.outsideAuthor && (authors > 1 || (!resent && !sender) || c.tx.from == "") {
 		return errHeaderNotOwn
 	}
 	return nil
@@ -228,12 +229,14 @@ func (c *identity) classifyField(f *submittedField, complete, anyRoot bool) *gos
 				return answer
 			}
 			if private {
-				f.value, f.changed = slices.Concat(m[1], []byte(c.s.ownAddress(c.tx)), m[4]), true
+				f.value = slices.Concat(m[1], []byte(c.s.ownAddress(c.tx)), m[4])
+				f.changed = true
 			}
 		}
 	}
 	answer := c.checkOwnedField(f.value)
-	if f.own = answer == nil; answer == errHeaderNotOwn {
+	f.own = answer == nil
+	if answer == errHeaderNotOwn {
 		return nil
 	}
 	return answer
@@ -250,7 +253,8 @@ func isOneDomain(value []byte) bool {
 			continue // start or end of a group
 		}
 		domain, err := lookup.CleanDomain(string(a.Host))
-		if first = cmp.Or(first, domain); err != nil || domain != first {
+		first = cmp.Or(first, domain)
+		if err != nil || domain != first {
 			return false
 		}
 	}
@@ -307,11 +311,13 @@ func (s *session) judgeOutsideAuthor(tx *transaction, raw []byte, id string) *go
 			continue
 		}
 		var err error
-		if r.Mailbox, err = cfg.Authors.JunkMailbox(ctx, r.Account); err != nil {
+		r.Mailbox, err = cfg.Authors.JunkMailbox(ctx, r.Account)
+		if err != nil {
 			cfg.Log.Warn("smtp: could not find a Junk mailbox", "id", id, "err", err)
 			return errQuorum
 		}
-		if r.junk = junk.ByDMARC; len(r.forwards) > 0 {
+		r.junk = junk.ByDMARC
+		if len(r.forwards) > 0 {
 			s.logNotForwarded(id, r.Account, "junk")
 		}
 	}

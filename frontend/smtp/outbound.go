@@ -72,14 +72,16 @@ func (s *session) isRemote(ctx context.Context, tx *transaction, domain string) 
 // routeRecipient resolves a local recipient and the targets that it forwards to.
 func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, local, domain string) (err error) {
 	cfg := s.srv.config()
-	out, size := cfg.Outbound, max(tx.size-sizeTolerance, 0)
+	out := cfg.Outbound
+	size := max(tx.size-sizeTolerance, 0)
 	if out != nil && (tx.from == "" || cfg.Role != Submission) {
 		// A bounce of a forwarded message goes to the account that forwarded it.
 		// The state time keeps a jump of the clock from expiring the address (H21).
 		now := min(cfg.now().UnixMilli(), int64(out.Lookup.Time(cluster.Directory)))
 		a, err := out.Lookup.Returned(ctx, local, domain, time.UnixMilli(now))
 		if err == nil {
-			if r.returned, r.probe = true, tx.from != ""; r.probe {
+			r.returned, r.probe = true, tx.from != ""
+			if r.probe {
 				return nil
 			}
 			local, domain, _ = splitPath(a.Address())
@@ -90,10 +92,12 @@ func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, 
 			return err
 		}
 	}
-	if r.Recipient, err = cfg.Directory.Route(ctx, local, domain, size); err != nil || out == nil {
+	r.Recipient, err = cfg.Directory.Route(ctx, local, domain, size)
+	if err != nil || out == nil {
 		return err
 	}
-	if r.owner, err = out.Lookup.Open(ctx, r.Account); err != nil {
+	r.owner, err = out.Lookup.Open(ctx, r.Account)
+	if err != nil {
 		return err
 	}
 	return r.readForwards(ctx, tx)
@@ -101,16 +105,20 @@ func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, 
 
 // readForwards finds the outside targets of a local recipient, and what their copies need.
 func (r *rcpt) readForwards(ctx context.Context, tx *transaction) (err error) {
-	if r.forwards, err = r.owner.Forwards(r.Address); err != nil || len(r.forwards) == 0 {
+	r.forwards, err = r.owner.Forwards(r.Address)
+	if err != nil || len(r.forwards) == 0 {
 		return err
 	}
-	if r.byOperator, err = r.owner.IsForwardedByOperator(r.Address); err != nil {
+	r.byOperator, err = r.owner.IsForwardedByOperator(r.Address)
+	if err != nil {
 		return err
 	}
-	if r.ownTargets, err = r.owner.CountOwnTargets(); err != nil {
+	r.ownTargets, err = r.owner.CountOwnTargets()
+	if err != nil {
 		return err
 	}
-	if r.loopMark, err = r.owner.LoopMark(r.Address); err != nil {
+	r.loopMark, err = r.owner.LoopMark(r.Address)
+	if err != nil {
 		return err
 	}
 	// The sender's SPF record does not name this cluster, so a copy gets a return path of
@@ -123,13 +131,18 @@ func (r *rcpt) readForwards(ctx context.Context, tx *transaction) (err error) {
 
 // hasRemoteCopy reports whether the message or a copy of it goes to another provider.
 func (tx *transaction) hasRemoteCopy() bool {
-	return slices.ContainsFunc(tx.to, func(r rcpt) bool { return r.outside || len(r.forwards) > 0 && r.junk == "" })
+	return slices.ContainsFunc(tx.to, func(r rcpt) bool { return r.outside || (len(r.forwards) > 0 && r.junk == "") })
 }
 
 // signMessage returns a submitted message in its final form, with its DKIM signatures.
 func (s *session) signMessage(tx *transaction, raw []byte, id string) ([]byte, *gosmtp.SMTPError) {
 	cfg := s.srv.config()
-	raw, facts, err := sign.Prepare(raw, sign.Options{Domain: cfg.Hostname, From: s.ownAddress(tx), Now: cfg.now(), KeepSigned: tx.outsideAuthor})
+	raw, facts, err := sign.Prepare(raw, sign.Options{
+		Domain:     cfg.Hostname,
+		From:       s.ownAddress(tx),
+		Now:        cfg.now(),
+		KeepSigned: tx.outsideAuthor,
+	})
 	switch {
 	case errors.Is(err, sign.ErrLongLine):
 		return nil, errLongLine
@@ -194,7 +207,8 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 			if r.byOperator {
 				exempt = append(exempt, wireAddress(quoteAddress(target)))
 			}
-			if to = append(to, mailstore.Addressee{Address: quoteAddress(target)}); first == nil {
+			to = append(to, mailstore.Addressee{Address: quoteAddress(target)})
+			if first == nil {
 				first = r
 			}
 		}
@@ -225,7 +239,8 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 		return nil
 	}
 	e := tx.queueEnvelope(m, first.returnPath, to)
-	e.Forwarded, e.Prefix = first.address, loopField
+	e.Forwarded = first.address
+	e.Prefix = loopField
 	ctx, cancel := context.WithTimeout(s.srv.ctx, cfg.RouteTimeout)
 	defer cancel()
 	if err := tx.forward.Prepare(ctx, first.owner, first.Address, &e); err != nil {
@@ -233,7 +248,8 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 		cfg.Log.Error("smtp: could not rewrite the author of a forwarded message", "id", id, "err", err)
 	}
 	out := cfg.Outbound.Runner.Outgoing(first.Account, e)
-	out.Exempt, out.Targets = exempt, first.ownTargets
+	out.Exempt = exempt
+	out.Targets = first.ownTargets
 	return out
 }
 
@@ -257,7 +273,9 @@ func (s *session) storeAndQueue(op cluster.OpID, m *commit.Message, tx *transact
 	}
 	e := tx.queueEnvelope(m, tx.from, outside)
 	// REQUIRETLS overrides the header field (RFC 8689 section 4.1).
-	e.Ret, e.EnvID, e.TLSOptional = tx.ret, tx.envID, tx.facts.TLSOptional && !tx.requireTLS
+	e.Ret = tx.ret
+	e.EnvID = tx.envID
+	e.TLSOptional = tx.facts.TLSOptional && !tx.requireTLS
 	out := cfg.Outbound.Runner.Outgoing(s.user.Account, e)
 	out.Spam = slices.ContainsFunc(tx.to, func(r rcpt) bool { return r.outside && r.junk != "" })
 	q, errs, err := cfg.Outbound.Commit.Send(s.srv.ctx, op, m, out, to)

@@ -70,7 +70,8 @@ func (l *limiter) checkRates(o origin, now time.Time) (time.Duration, error) {
 	if !ok {
 		return 0, nil
 	}
-	unknown, allowed := u[usedUnknown].Sub(now), time.Duration(l.Unknown)*unknownDecay
+	unknown := u[usedUnknown].Sub(now)
+	allowed := time.Duration(l.Unknown) * unknownDecay
 	switch {
 	case !o.exempt && max(u[usedRecipients].Sub(now), u[usedBytes].Sub(now)) >= rateWindow:
 		return 0, errRate
@@ -128,7 +129,8 @@ func (l *limiter) evictClient() {
 		if t := slices.MaxFunc(u[:], time.Time.Compare); seen == 0 || t.Before(least) {
 			victim, least = network, t
 		}
-		if seen++; seen == 8 {
+		seen++
+		if seen == 8 {
 			break
 		}
 	}

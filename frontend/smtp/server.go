@@ -277,7 +277,8 @@ func (s *Server) releaseAccount(l *link) {
 	if l.account == 0 {
 		return
 	}
-	if s.accounts[l.account]--; s.accounts[l.account] == 0 {
+	s.accounts[l.account]--
+	if s.accounts[l.account] == 0 {
 		delete(s.accounts, l.account)
 	}
 	l.account = 0
@@ -342,11 +343,21 @@ func (s *Server) Stats() Stats {
 	s.mu.Unlock()
 	c := &s.stats
 	return Stats{
-		Connections: open, Accepted: c.accepted.Load(), FailedHandshakes: c.handshakes.Load(),
-		Logins: c.authOK.Load(), BadLogins: c.authFailed.Load(),
-		Messages: c.messages.Load(), Octets: c.octets.Load(),
-		RefusedRecipients: c.refused.Load(), FailedMessages: c.failed.Load(), PartlyStored: c.partial.Load(),
-		SlowTransfers: c.slow.Load(), RateLimited: c.limited.Load(), DelayedRecipients: c.delayed.Load(),
-		Marked: c.marked.Load(), BigHeaders: c.bigHeaders.Load(), Memory: s.config().Memory.Stats(),
+		Connections:       open,
+		Accepted:          c.accepted.Load(),
+		FailedHandshakes:  c.handshakes.Load(),
+		Logins:            c.authOK.Load(),
+		BadLogins:         c.authFailed.Load(),
+		Messages:          c.messages.Load(),
+		Octets:            c.octets.Load(),
+		RefusedRecipients: c.refused.Load(),
+		FailedMessages:    c.failed.Load(),
+		PartlyStored:      c.partial.Load(),
+		SlowTransfers:     c.slow.Load(),
+		RateLimited:       c.limited.Load(),
+		DelayedRecipients: c.delayed.Load(),
+		Marked:            c.marked.Load(),
+		BigHeaders:        c.bigHeaders.Load(),
+		Memory:            s.config().Memory.Stats(),
 	}
 }

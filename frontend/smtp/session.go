@@ -175,7 +175,8 @@ func (a *authentication) Next(response []byte) ([]byte, bool, error) {
 		r := authReply(err)
 		if r == errBadAuth || r == errDisabled {
 			a.s.srv.stats.authFailed.Add(1)
-			if a.s.link.authFail++; a.s.link.authFail >= maxAuthFail {
+			a.s.link.authFail++
+			if a.s.link.authFail >= maxAuthFail {
 				// The engine's own reply is dropped behind this one.
 				a.s.link.bye(421, "4.7.0 too many failed logins")
 			}
@@ -256,7 +257,14 @@ func (s *session) startTransaction(from string, opts *gosmtp.MailOptions) error 
 	if answer != nil {
 		return answer
 	}
-	tx := &transaction{cfg: cfg, utf8: opts.UTF8, size: opts.Size, ret: string(opts.Return), envID: opts.EnvelopeID, requireTLS: opts.RequireTLS}
+	tx := &transaction{
+		cfg:        cfg,
+		utf8:       opts.UTF8,
+		size:       opts.Size,
+		ret:        string(opts.Return),
+		envID:      opts.EnvelopeID,
+		requireTLS: opts.RequireTLS,
+	}
 	if from != "" {
 		local, domain, ok := cleanPath(from, opts.UTF8)
 		if !ok {
@@ -363,8 +371,10 @@ func (s *session) addRecipient(tx *transaction, to string, opts *gosmtp.RcptOpti
 		r.notify = append(r.notify, string(n))
 	}
 	var err error
-	if r.outside, err = s.isRemote(ctx, tx, domain); err == nil && !r.outside {
-		if err = s.routeRecipient(ctx, tx, &r, local, domain); err == nil && !r.probe && cfg.Reserve != nil {
+	r.outside, err = s.isRemote(ctx, tx, domain)
+	if err == nil && !r.outside {
+		err = s.routeRecipient(ctx, tx, &r, local, domain)
+		if err == nil && !r.probe && cfg.Reserve != nil {
 			err = cfg.Reserve(ctx, r.Group, r.Account)
 		}
 		if err == nil && len(tx.to) > 0 && r.probe != tx.to[0].probe {

@@ -29,17 +29,32 @@ func (s *session) attachFilters(tx *transaction, m *commit.Message, id string, t
 	}
 	leaves := tx.hasRemoteCopy()
 	shared := &delivery.Message{
-		Message: m, ID: id, From: tx.from, Remote: s.link.remote, Now: to[0].InternalDate, Hops: tx.hops,
-		RequireTLS: tx.requireTLS, Unsigned: cfg.Role == Submission && !leaves,
-		Forged: isForgedSender(&tx.auth), Impostor: tx.impostor, PrepareRedirect: tx.forward.Prepare,
+		Message:         m,
+		ID:              id,
+		From:            tx.from,
+		Remote:          s.link.remote,
+		Now:             to[0].InternalDate,
+		Hops:            tx.hops,
+		RequireTLS:      tx.requireTLS,
+		Unsigned:        cfg.Role == Submission && !leaves,
+		Forged:          isForgedSender(&tx.auth),
+		Impostor:        tx.impostor,
+		PrepareRedirect: tx.forward.Prepare,
 	}
 	filters := make([]delivery.Filter, len(to))
 	for n := range to {
 		r := named[n][0]
 		filters[n] = delivery.Filter{
-			Runner: cfg.Sieve, Message: shared, To: r.address, Address: r.Address, Mailbox: r.Mailbox, Prefix: to[n].Prefix,
-			Junk: r.junk != "", Returned: r.returned, Prepaid: r.prepaid,
-			MayReject: cfg.Role == LMTP && to[n].Forward == nil || len(to) == 1 && !leaves,
+			Runner:    cfg.Sieve,
+			Message:   shared,
+			To:        r.address,
+			Address:   r.Address,
+			Mailbox:   r.Mailbox,
+			Prefix:    to[n].Prefix,
+			Junk:      r.junk != "",
+			Returned:  r.returned,
+			Prepaid:   r.prepaid,
+			MayReject: (cfg.Role == LMTP && to[n].Forward == nil) || (len(to) == 1 && !leaves),
 		}
 		if out := to[n].Forward; out != nil {
 			filters[n].Forwards = len(out.To)
@@ -71,7 +86,9 @@ func (s *session) attachFilters(tx *transaction, m *commit.Message, id string, t
 // a valid signature of that domain outweighs it.
 func isForgedSender(r *mailauth.Result) bool {
 	return (r.SPF.Status == mailauth.Fail || r.SPF.Status == mailauth.SoftFail) &&
-		!slices.ContainsFunc(r.DKIM, func(s mailauth.Signature) bool { return s.Status == mailauth.Pass && s.Domain == r.SPF.Domain })
+		!slices.ContainsFunc(r.DKIM, func(s mailauth.Signature) bool {
+			return s.Status == mailauth.Pass && s.Domain == r.SPF.Domain
+		})
 }
 
 // Inject delivers a queued message to a local address as if it had arrived at this server,
@@ -87,7 +104,8 @@ func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) smtpclient
 		// The scripts of a cycle of redirects stop at their own loop marks.
 		tx.hops = len(slices.Concat(message.LookupAll(raw, "Received"), message.LookupAll(raw, "X-Loop")))
 		var m commit.Message
-		if m, err = ingest.Message(raw); err == nil {
+		m, err = ingest.Message(raw)
+		if err == nil {
 			tx.keepFields(&m)
 			err = ses.deliver(op, &m, tx)[0]
 		}
@@ -96,7 +114,10 @@ func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) smtpclient
 	if r == nil {
 		return smtpclient.Result{Status: smtpclient.Delivered, Code: "2.0.0", Reply: "stored as " + queueID(op)}
 	}
-	result := smtpclient.Result{Code: fmt.Sprintf("%d.%d.%d", r.EnhancedCode[0], r.EnhancedCode[1], r.EnhancedCode[2]), Reply: r.Message}
+	result := smtpclient.Result{
+		Code:  fmt.Sprintf("%d.%d.%d", r.EnhancedCode[0], r.EnhancedCode[1], r.EnhancedCode[2]),
+		Reply: r.Message,
+	}
 	if r.Code/100 == 5 {
 		result.Status = smtpclient.Failed
 	}

@@ -33,7 +33,9 @@ func (s *session) divertIfFrozen(tx *transaction) *gosmtp.SMTPError {
 		return routeReply(cfg.Role, err)
 	}
 	for _, r := range others {
-		r.outside, r.forwards, tx.diverted = true, nil, true
+		r.outside = true
+		r.forwards = nil
+		tx.diverted = true
 	}
 	return nil
 }
@@ -68,12 +70,16 @@ func (s *session) isFrozen(ctx context.Context) (bool, error) {
 // recordSpam counts a submitted message that the filter has refused, so that a thief cannot try
 // new texts until one passes.
 func (s *session) recordSpam(tx *transaction, m *commit.Message, id string) {
-	cfg, outside := s.srv.config(), tx.listOutside()
+	cfg := s.srv.config()
+	outside := tx.listOutside()
 	if outside == nil {
 		return
 	}
 	out := cfg.Outbound.Runner.Outgoing(s.user.Account, tx.queueEnvelope(m, tx.from, outside))
-	q, err := cfg.Outbound.Commit.RecordSpam(s.srv.ctx, m, out, mailstore.Reply{Code: "5.7.1", Text: "the spam filter refused the submission"})
+	q, err := cfg.Outbound.Commit.RecordSpam(s.srv.ctx, m, out, mailstore.Reply{
+		Code: "5.7.1",
+		Text: "the spam filter refused the submission",
+	})
 	if err != nil {
 		cfg.Log.Warn("smtp: could not count refused spam against its account", "id", id, "err", err)
 	}

@@ -66,7 +66,8 @@ func (s *session) prepareMessage(tx *transaction, t *intake, id string) (*commit
 	}
 	raw = t.prepend(start, head.Bytes())
 	if s.srv.config().Role == Submission && tx.hasRemoteCopy() {
-		if raw, answer = s.signMessage(tx, raw, id); answer != nil {
+		raw, answer = s.signMessage(tx, raw, id)
+		if answer != nil {
 			return nil, answer
 		}
 	}
@@ -142,7 +143,8 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 		}
 		switch name := strings.ToLower(string(f.Name[:min(len(f.Name), 24)])); name {
 		case "received":
-			if tx.hops++; tx.hops > maxHops {
+			tx.hops++
+			if tx.hops > maxHops {
 				return 0, errLoop
 			}
 		case "return-path":
@@ -156,7 +158,12 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 			}
 		case "from", "sender", "resent-from", "resent-sender", "to", "cc":
 			if s.srv.config().Role == Submission {
-				submitted = append(submitted, submittedField{Range: message.Range{Off: at, Len: n}, name: name, written: string(f.Name), value: f.Value})
+				submitted = append(submitted, submittedField{
+					Range:   message.Range{Off: at, Len: n},
+					name:    name,
+					written: string(f.Name),
+					value:   f.Value,
+				})
 			} else if answer := claims.checkOriginator(name, f.Value); answer != nil {
 				return 0, answer
 			}
@@ -209,7 +216,8 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 		start -= cut[i].Off - from
 		copy(raw[start:], raw[from:cut[i].Off])
 	}
-	if tx.marked = claims.unproven != ""; tx.marked {
+	tx.marked = claims.unproven != ""
+	if tx.marked {
 		s.srv.stats.marked.Add(1)
 	}
 	head.WriteString(s.authResultsField(tx, claims.unproven))
@@ -277,7 +285,8 @@ func traceName(s string) string {
 		}
 		return -1
 	}
-	if s = strings.Map(ok, s[:min(len(s), 255)]); s == "" {
+	s = strings.Map(ok, s[:min(len(s), 255)])
+	if s == "" {
 		return "unknown"
 	}
 	return s

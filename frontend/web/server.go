@@ -97,7 +97,11 @@ func (s *Server) ServeTLS(l net.Listener) error {
 		if err != nil {
 			return nil, err
 		}
-		return &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{*cert}, NextProtos: []string{acmeProtocol}}, nil
+		return &tls.Config{
+			MinVersion:   tls.VersionTLS12,
+			Certificates: []tls.Certificate{*cert},
+			NextProtos:   []string{acmeProtocol},
+		}, nil
 	}
 	return s.serve(tls.NewListener(l, config))
 }

@@ -30,8 +30,11 @@ func (s *Server) describeSettings() settings {
 	}
 	p, ports := s.cfg.Provider(), s.cfg.Ports
 	return settings{
-		provider: html.EscapeString(cmp.Or(p.Domain, s.cfg.Host)), host: html.EscapeString(cmp.Or(p.MailHost, s.cfg.Host)),
-		imap: list(ports.IMAPS, ports.IMAP), pop3: list(ports.POP3S, ports.POP3), smtp: list(ports.Submissions, ports.Submission),
+		provider: html.EscapeString(cmp.Or(p.Domain, s.cfg.Host)),
+		host:     html.EscapeString(cmp.Or(p.MailHost, s.cfg.Host)),
+		imap:     list(ports.IMAPS, ports.IMAP),
+		pop3:     list(ports.POP3S, ports.POP3),
+		smtp:     list(ports.Submissions, ports.Submission),
 	}
 }
 
@@ -77,7 +80,8 @@ func isAddress(text string) bool {
 // serveProfile answers with a configuration profile for Apple's devices. Without an address,
 // the device asks for it. A second profile for the same address replaces the first.
 func (s *Server) serveProfile(w http.ResponseWriter, r *http.Request) {
-	c, address := s.describeSettings(), strings.TrimSpace(r.URL.Query().Get("emailaddress"))
+	c := s.describeSettings()
+	address := strings.TrimSpace(r.URL.Query().Get("emailaddress"))
 	if len(c.imap) == 0 || len(c.smtp) == 0 {
 		http.NotFound(w, r)
 		return

@@ -91,9 +91,10 @@ func (l *Log) Write(ctx context.Context, e Event) error {
 		e.Outcome = Begun
 	}
 	a, err := l.sealEvent(&e)
-	if err == nil {
-		_, err = l.c.Propose(ctx, &pb.Command{Op: &pb.Command_Audit{Audit: a}})
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrNotRecorded, err)
 	}
+	_, err = l.c.Propose(ctx, &pb.Command{Op: &pb.Command_Audit{Audit: a}})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNotRecorded, err)
 	}
@@ -185,10 +186,14 @@ func openRecord(key *keyring.AuditKey, row *directory.AuditRow) (Record, error) 
 		return r, nil
 	}
 	b, err := key.Open(row.Node[:], row.Sealed)
-	if err == nil {
-		r.Event, err = decode(b)
+	if err != nil {
+		return r, err
 	}
-	return r, err
+	r.Event, err = decode(b)
+	if err != nil {
+		return r, err
+	}
+	return r, nil
 }
 
 // errEnough ends a scan.

@@ -39,7 +39,8 @@ var ErrHead = errors.New("invalid head: expected a number, a colon and 64 hexade
 // ParseHead reads what String wrote.
 func ParseHead(s string) (h Head, err error) {
 	n, x, _ := strings.Cut(s, ":")
-	if h.Seq, err = strconv.ParseUint(n, 10, 64); err != nil {
+	h.Seq, err = strconv.ParseUint(n, 10, 64)
+	if err != nil {
 		return Head{}, ErrHead
 	}
 	b, err := hex.DecodeString(x)
@@ -159,8 +160,12 @@ func (l *Log) verifyLocalCopy(ctx context.Context, q question) (c Copy, err erro
 		return c, err
 	}
 	c = Copy{
-		Node: l.c.Self, End: Head{h.Base, h.BaseHash},
-		Records: h.Records, Base: h.Base, Early: h.Early, Days: h.Keep() / uint64((24 * time.Hour).Milliseconds()),
+		Node:    l.c.Self,
+		End:     Head{h.Base, h.BaseHash},
+		Records: h.Records,
+		Base:    h.Base,
+		Early:   h.Early,
+		Days:    h.Keep() / uint64((24 * time.Hour).Milliseconds()),
 	}
 	k := keptHead{head: q.Kept}
 	k.compareRecord(c.End, Dropped)

@@ -242,17 +242,19 @@ func (g *group) scanLive(ctx context.Context) error {
 	b := &g.back
 	index := g.s.opts.Live.Applied(g.id)
 	b.mu.Lock()
-	live, cursor, scan := b.live, b.cursor, b.scan
+	live := b.live
+	cursor := b.cursor
+	scan := b.scan
 	idle := b.scanned || live == nil || index < b.after
 	b.mu.Unlock()
 	if idle {
 		return nil
 	}
 	for ref, err := range live(cursor) {
-		if err == nil {
-			err = ctx.Err()
-		}
 		if err != nil {
+			return fmt.Errorf("comparing with the state: %w", err)
+		}
+		if err := ctx.Err(); err != nil {
 			return fmt.Errorf("comparing with the state: %w", err)
 		}
 		g.mu.Lock()
@@ -324,7 +326,10 @@ func (s *Store) fillLoop(ctx context.Context) {
 				return
 			}
 			wg.Go(func() {
-				defer func() { g.releaseFill(); <-slots }()
+				defer func() {
+					g.releaseFill()
+					<-slots
+				}()
 				g.fetchDue(ctx)
 			})
 		}
@@ -341,7 +346,7 @@ func (g *group) claimFill() bool {
 	b := &g.back
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.busy || len(b.missing) == 0 && (b.scanned || b.live == nil) {
+	if b.busy || (len(b.missing) == 0 && (b.scanned || b.live == nil)) {
 		return false
 	}
 	b.busy = true
@@ -391,7 +396,8 @@ func (g *group) fillShare(ctx context.Context, turn int, index uint64, refs []cl
 			break
 		}
 		var err error
-		if refs, err = g.fetchInto(ctx, g.s.net.backPulls, peer, index, refs); err != nil {
+		refs, err = g.fetchInto(ctx, g.s.net.backPulls, peer, index, refs)
+		if err != nil {
 			sure = false
 			g.s.stats.pullFailed.Add(1)
 			g.s.log.Debug("backfill failed", "group", g.id, "peer", peer, "err", err)

@@ -26,7 +26,8 @@ type holed struct {
 }
 
 func (h *holed) ReadAt(p []byte, off int64) (n int, err error) {
-	if n, err = h.r.ReadAt(p, off); !errors.Is(err, syscall.EIO) {
+	n, err = h.r.ReadAt(p, off)
+	if !errors.Is(err, syscall.EIO) {
 		return n, err
 	}
 	for n = 0; n < len(p); {

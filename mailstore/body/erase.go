@@ -48,7 +48,9 @@ func (g *group) eraseSegments(ctx context.Context, pace *rate.Limiter, done *Rec
 // segmentsToErase returns the segments to erase in place, earliest deadline first, and
 // all that are overdue.
 func (g *group) segmentsToErase() (list []*segment, overdue map[*segment]bool) {
-	now, short, renewed := time.Now(), g.s.space.isShort(), g.s.journal.Renewed()
+	now := time.Now()
+	short := g.s.space.isShort()
+	renewed := g.s.journal.Renewed()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	overdue = make(map[*segment]bool)
@@ -136,7 +138,8 @@ func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limit
 	sparse := sumWholeBlocks(gaps, int64(x.valid))
 	g.mu.Lock()
 	freed = sparse - seg.sparse
-	seg.erased, seg.sparse = erased-(st.Size()-seg.size), sparse
+	seg.erased = erased - (st.Size() - seg.size)
+	seg.sparse = sparse
 	if !late {
 		seg.deadSince = 0
 		if seg.count < len(live) { // more died meanwhile
@@ -159,7 +162,7 @@ func (g *group) splitRecords(seg *segment, entries []indexEntry) (live []indexEn
 		if ok && p == (place{seg.seq, e.off, e.size}) {
 			live = append(live, e)
 			at, hinted := g.dead[e.id]
-			late = late || hinted && at <= seg.sweptAt
+			late = late || (hinted && at <= seg.sweptAt)
 		} else {
 			dead = append(dead, e.off)
 			if g.readers[place{seg.seq, e.off, e.size}] > 0 || seg.isDamaged() {

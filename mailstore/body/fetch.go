@@ -116,7 +116,7 @@ func (g *group) fetchBundle(ctx context.Context, peer cluster.NodeID, index uint
 		case len(f.data) == int(f.size):
 			got = append(got, pushItem{ref.ID, f.data})
 			gotRefs = append(gotRefs, ref)
-		case len(f.data) == 0 || ref.Size != 0 && ref.Size != f.size:
+		case len(f.data) == 0 || (ref.Size != 0 && ref.Size != f.size):
 			missed = append(missed, ref)
 		case ref.Size == 0:
 			// The body exceeds one range. Request it again alone, with its real size.
@@ -188,7 +188,7 @@ func (s *Store) Fetch(ctx context.Context, group cluster.GroupID, ref cluster.Bo
 		if ctx.Err() != nil {
 			return nil, fmt.Errorf("reading from a member: %w", ctx.Err())
 		}
-		if errors.Is(err, cluster.ErrGone) || !errors.Is(cause, cluster.ErrGone) && !errors.Is(err, cluster.ErrNotHere) {
+		if errors.Is(err, cluster.ErrGone) || (!errors.Is(cause, cluster.ErrGone) && !errors.Is(err, cluster.ErrNotHere)) {
 			cause = err
 		}
 	}
@@ -227,7 +227,12 @@ func (g *group) fetchOne(ctx context.Context, peer cluster.NodeID, index uint64,
 				g.s.log.Debug("could not store a body fetched from another node", "group", g.id, "err", err)
 			}
 		})
-		return &Handle{size: int64(len(data)), mem: bytes.NewReader(data), s: g.s, free: func() { sem.Release(weight) }}, nil
+		return &Handle{
+			size: int64(len(data)),
+			mem:  bytes.NewReader(data),
+			s:    g.s,
+			free: func() { sem.Release(weight) },
+		}, nil
 	}
 }
 
@@ -246,7 +251,7 @@ func (g *group) fetchData(ctx context.Context, peer cluster.NodeID, index uint64
 		return nil, 0, cluster.ErrNotHere
 	case len(f.data) == int(f.size):
 		return f.data, f.size, nil
-	case len(f.data) == 0 || ref.Size != 0 && ref.Size != f.size:
+	case len(f.data) == 0 || (ref.Size != 0 && ref.Size != f.size):
 		return nil, 0, cluster.ErrNotHere
 	case ref.Size == 0:
 		return nil, f.size, nil

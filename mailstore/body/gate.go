@@ -133,7 +133,8 @@ func (g *group) releaseWaiters(id cluster.BodyID, ready []*waiter) []*waiter {
 		return ready
 	}
 	for _, w := range g.waiters[id] {
-		if w.left--; w.left == 0 {
+		w.left--
+		if w.left == 0 {
 			ready = append(ready, w)
 		}
 	}
@@ -161,7 +162,8 @@ func (g *group) proveGone(id cluster.BodyID, d uint64) {
 		if w.index > d {
 			return false
 		}
-		if w.left--; w.left == 0 {
+		w.left--
+		if w.left == 0 {
 			ready = append(ready, w)
 		}
 		return true

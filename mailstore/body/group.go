@@ -81,7 +81,9 @@ type request struct {
 
 func newGroup(s *Store, id cluster.GroupID) *group {
 	g := &group{
-		s: s, id: id, dir: s.fs.PathJoin(s.dir, id.String()),
+		s:        s,
+		id:       id,
+		dir:      s.fs.PathJoin(s.dir, id.String()),
 		segs:     make(map[uint32]*segment),
 		nextSeq:  1,
 		inflight: make(map[cluster.BodyID]*request),
@@ -266,10 +268,13 @@ func (g *group) activeSegment() (seg *segment, fresh bool, err error) {
 	g.nextSeq++
 	g.mu.Unlock()
 	seg = &segment{
-		seq: seq, salt: binary.LittleEndian.Uint64(salt[:]),
+		seq:     seq,
+		salt:    binary.LittleEndian.Uint64(salt[:]),
 		created: uint32(time.Now().Unix()),
 		path:    g.s.fs.PathJoin(g.dir, fileName(seq, segSuffix)),
-		size:    segHeaderLen, end: segHeaderLen, fresh: true,
+		size:    segHeaderLen,
+		end:     segHeaderLen,
+		fresh:   true,
 	}
 	f, err := g.s.fs.OpenReadWrite(seg.path, vfs.WriteCategoryUnspecified)
 	if err != nil {

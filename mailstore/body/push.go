@@ -152,7 +152,9 @@ func (sp *Spread) Durable() (durable, pending int) {
 func (sp *Spread) Wait(ctx context.Context, n int) error {
 	for {
 		sp.mu.Lock()
-		durable, pending, changed := sp.durable, sp.pending, sp.changed
+		durable := sp.durable
+		pending := sp.pending
+		changed := sp.changed
 		sp.mu.Unlock()
 		if durable >= n {
 			return nil
@@ -184,7 +186,7 @@ func (l *lane) byteBudget(j *pushJob) (used *int64, most int64) {
 func (l *lane) enqueueJob(j *pushJob) bool {
 	l.mu.Lock()
 	used, most := l.byteBudget(j)
-	if *used > 0 && *used+int64(len(j.data)) > most || time.Now().Before(l.rest) {
+	if (*used > 0 && *used+int64(len(j.data)) > most) || time.Now().Before(l.rest) {
 		l.mu.Unlock()
 		return false
 	}

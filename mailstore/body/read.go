@@ -64,7 +64,8 @@ func (s *Store) Open(group cluster.GroupID, id cluster.BodyID) (*Handle, error) 
 func (g *group) removeReader(p place) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.readers[p]--; g.readers[p] == 0 {
+	g.readers[p]--
+	if g.readers[p] == 0 {
 		delete(g.readers, p)
 	}
 }
@@ -164,7 +165,8 @@ func (g *group) verifyRecord(ctx context.Context, seg *segment, e indexEntry, pa
 	defer g.s.files.release(seg)
 	sum := sha256.New()
 	buf := make([]byte, min(recHeaderLen+int64(e.size), 256<<10))
-	off, left := int64(e.off), recHeaderLen+int64(e.size)
+	off := int64(e.off)
+	left := recHeaderLen + int64(e.size)
 	for first := true; left > 0; first = false {
 		b := buf[:min(left, int64(len(buf)))]
 		if err := waitBytes(ctx, pace, len(b)); err != nil {
@@ -257,7 +259,8 @@ func (s *Store) Pin(group cluster.GroupID, refs []cluster.BodyRef) (release func
 		var absent []cluster.BodyRef
 		g.mu.Lock()
 		for _, r := range refs {
-			if g.pins[r.ID]--; g.pins[r.ID] > 0 {
+			g.pins[r.ID]--
+			if g.pins[r.ID] > 0 {
 				continue
 			}
 			delete(g.pins, r.ID)

@@ -304,7 +304,7 @@ func (g *group) segmentsToRewrite(overdue map[*segment]bool) []*segment {
 	var list, small []*segment
 	for _, seg := range g.segs {
 		switch {
-		case seg.sealed == 0 || seg.indexing || !seg.indexed && seg.count > 0:
+		case seg.sealed == 0 || seg.indexing || (!seg.indexed && seg.count > 0):
 		case seg.count == 0 || seg.isDamaged() || seg.isMostlyDead() || overdue[seg]:
 			list = append(list, seg)
 		case seg.size < g.s.opts.SegmentSize/8:
@@ -405,7 +405,14 @@ func (g *group) moveRecords(ctx context.Context, seg *segment, entries []indexEn
 			g.quarantineBody(cluster.BodyRef{ID: e.id, Size: e.size}, at)
 			continue
 		}
-		r := &request{id: e.id, data: data, crc: crc32.Checksum(data, castagnoli), class: putMove, moved: at, done: make(chan struct{})}
+		r := &request{
+			id:    e.id,
+			data:  data,
+			crc:   crc32.Checksum(data, castagnoli),
+			class: putMove,
+			moved: at,
+			done:  make(chan struct{}),
+		}
 		if _, err := g.enqueueIfMissing(r); err != nil {
 			return errors.Join(err, g.awaitAll(reqs))
 		}
@@ -474,7 +481,8 @@ func (g *group) saveRescued(ctx context.Context, f io.ReaderAt, seg *segment, e 
 		return true, nil
 	}
 	if !wanted {
-		if wanted, err = g.s.opts.Live.Referenced(g.id, e.id); err != nil {
+		wanted, err = g.s.opts.Live.Referenced(g.id, e.id)
+		if err != nil {
 			return false, fmt.Errorf("asking the state: %w", err)
 		} else if !wanted {
 			return true, nil

@@ -45,16 +45,19 @@ func (s *Store) openGroup(id cluster.GroupID) (*group, error) {
 			seg.logged, seg.home = lsn, lsn
 		}
 	}
-	if g.jw, err = s.journal.Stream(g.journalStream(), g.flushSegments); err != nil {
+	g.jw, err = s.journal.Stream(g.journalStream(), g.flushSegments)
+	if err != nil {
 		return nil, fmt.Errorf("joining the journal: %w", err)
 	}
 	go g.writeLoop()
 	err = g.syncScanned(doubtful)
-	if err == nil && len(logged) > 0 {
-		err = g.restoreFromJournal()
-	}
 	if err != nil {
 		return nil, errors.Join(err, g.close())
+	}
+	if len(logged) > 0 {
+		if err := g.restoreFromJournal(); err != nil {
+			return nil, errors.Join(err, g.close())
+		}
 	}
 	return g, nil
 }
@@ -97,7 +100,8 @@ func (g *group) loadSegments() (doubtful []*scanned, err error) {
 		hasIndex := indexed[seq]
 		if hasIndex {
 			delete(indexed, seq)
-			if x, _, err = g.readIndex(seq); err != nil {
+			x, _, err = g.readIndex(seq)
+			if err != nil {
 				g.s.log.Warn("index of a segment unreadable, reading the segment", "group", g.id, "segment", seq, "err", err)
 			}
 		}
@@ -116,7 +120,8 @@ func (g *group) loadSegments() (doubtful []*scanned, err error) {
 			if hasIndex && x == nil && notes[seq].since != 0 {
 				// An erasure may have torn the index. The segment was synced before it got
 				// one, and a copy of a dead body would begin its deadline again.
-				sc.index.entries, sc.last = append(sc.index.entries, sc.last...), nil
+				sc.index.entries = append(sc.index.entries, sc.last...)
+				sc.last = nil
 			}
 			doubtful = append(doubtful, sc)
 			x = sc.index
@@ -153,9 +158,16 @@ func (g *group) setAside(seq uint32, path string) error {
 // two segments counts where it was written last.
 func (g *group) addSegment(x *segIndex, path string, size int64, n segNotes) {
 	seg := &segment{
-		seq: x.seq, salt: x.salt, created: x.created, path: path,
-		size: int64(x.valid), sealed: max(x.sealed, 1), indexed: true,
-		deadSince: n.since, damaged: n.damaged, old: true,
+		seq:       x.seq,
+		salt:      x.salt,
+		created:   x.created,
+		path:      path,
+		size:      int64(x.valid),
+		sealed:    max(x.sealed, 1),
+		indexed:   true,
+		deadSince: n.since,
+		damaged:   n.damaged,
+		old:       true,
 	}
 	if x.erased > 0 && !x.hasStrayBytes(size) {
 		seg.erased = seg.size - segHeaderLen - sumRecords(x.entries)
@@ -245,10 +257,13 @@ func readSegHeader(r io.ReaderAt, gid cluster.GroupID, seq uint32) (segHeader, e
 		return segHeader{}, err
 	}
 	h, err := parseSegHeader(b[:])
-	if err == nil && (h.seq != seq || h.group != gid) {
-		err = fmt.Errorf("%w: segment %d of group %v under this name", errFormat, h.seq, h.group)
+	if err != nil {
+		return h, err
 	}
-	return h, err
+	if h.seq != seq || h.group != gid {
+		return h, fmt.Errorf("%w: segment %d of group %v under this name", errFormat, h.seq, h.group)
+	}
+	return h, nil
 }
 
 func scanSegment(r io.ReaderAt, gid cluster.GroupID, seq uint32) (*scanned, error) {
@@ -275,7 +290,8 @@ func scanSegment(r io.ReaderAt, gid cluster.GroupID, seq uint32) (*scanned, erro
 		rh, err := parseRecHeader(b, h.salt, uint32(off))
 		if err != nil {
 			// Not a record: go to the next byte that may begin one.
-			if b, err = br.Peek(br.Buffered()); err != nil {
+			b, err = br.Peek(br.Buffered())
+			if err != nil {
 				return nil, err
 			}
 			n := 1 + bytes.IndexByte(b[1:], byte(recMagic&0xff))
@@ -402,8 +418,13 @@ func (g *group) writeIndex(seg *segment) error {
 	g.mu.Lock()
 	seg.indexing = true
 	x := segIndex{
-		group: g.id, seq: seg.seq, salt: seg.salt, created: seg.created,
-		sealed: seg.sealed, valid: uint64(seg.size), entries: seg.entries,
+		group:   g.id,
+		seq:     seg.seq,
+		salt:    seg.salt,
+		created: seg.created,
+		sealed:  seg.sealed,
+		valid:   uint64(seg.size),
+		entries: seg.entries,
 	}
 	g.mu.Unlock()
 	b := x.append(make([]byte, 0, indexHeaderLen+len(x.entries)*indexEntryLen+4))

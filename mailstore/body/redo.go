@@ -118,7 +118,8 @@ func (g *group) replayJournal() (logged map[uint32]uint64, err error) {
 		}
 		f := files[r.seq]
 		if f == nil {
-			if f, err = g.openRedo(r.seq); err != nil {
+			f, err = g.openRedo(r.seq)
+			if err != nil {
 				return err
 			}
 			files[r.seq] = f

@@ -36,7 +36,9 @@ func (s *Store) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.fillLoop(ctx) })
 	wg.Go(func() {
-		s.runPeriodically(ctx, func() time.Duration { return min(reclaimEvery, max(s.erasureDelay()/16, time.Second)) }, s.deadlineKick, s.reclaimAll)
+		s.runPeriodically(ctx, func() time.Duration {
+			return min(reclaimEvery, max(s.erasureDelay()/16, time.Second))
+		}, s.deadlineKick, s.reclaimAll)
 	})
 	wg.Go(func() { s.runPeriodically(ctx, func() time.Duration { return reportEvery }, nil, s.askReports) })
 	wg.Wait()

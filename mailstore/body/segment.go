@@ -119,7 +119,8 @@ var errSegmentGone = errors.New("segment was rewritten")
 func (c *fileCache) release(seg *segment) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if seg.refs--; seg.refs > 0 {
+	seg.refs--
+	if seg.refs > 0 {
 		return
 	}
 	if seg.removed || c.closed {

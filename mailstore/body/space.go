@@ -84,7 +84,8 @@ func (sp *space) freeBytes() (free, total uint64, limited bool) {
 }
 
 func (sp *space) thresholds(total uint64) (refuse, reserve uint64) {
-	refuse, reserve = sp.s.opts.RefuseFree, sp.s.opts.ReserveFree
+	refuse = sp.s.opts.RefuseFree
+	reserve = sp.s.opts.ReserveFree
 	if refuse == 0 {
 		refuse = min(total/10, 20<<30)
 	}
@@ -101,7 +102,7 @@ func (sp *space) admitBody(class putClass) error {
 		return nil
 	}
 	refuse, reserve := sp.thresholds(total)
-	if class == putNew && free < refuse || class == putMember && free < reserve {
+	if (class == putNew && free < refuse) || (class == putMember && free < reserve) {
 		sp.s.stats.refusedForSpace.Add(1)
 		return cluster.ErrNoSpace
 	}
@@ -183,7 +184,8 @@ func (s *Store) MeasureGroup(group cluster.GroupID) (bodies, bytes uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, seg := range g.segs {
-		bodies, bytes = bodies+uint64(seg.count), bytes+uint64(seg.live)
+		bodies += uint64(seg.count)
+		bytes += uint64(seg.live)
 	}
 	return bodies, bytes
 }

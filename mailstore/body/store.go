@@ -165,10 +165,15 @@ func Open(fs vfs.FS, dir string, j *journal.Journal, opts Options) (*Store, erro
 		return nil, err
 	}
 	s := &Store{
-		fs: fs, dir: dir, journal: j, opts: opts, log: opts.Logger,
-		groups:   make(map[cluster.GroupID]*group),
-		queued:   semaphore.NewWeighted(opts.MaxQueued),
-		fillKick: make(chan struct{}, 1), deadlineKick: make(chan struct{}, 1),
+		fs:           fs,
+		dir:          dir,
+		journal:      j,
+		opts:         opts,
+		log:          opts.Logger,
+		groups:       make(map[cluster.GroupID]*group),
+		queued:       semaphore.NewWeighted(opts.MaxQueued),
+		fillKick:     make(chan struct{}, 1),
+		deadlineKick: make(chan struct{}, 1),
 	}
 	s.SetDeadlines(opts.EraseAfter, opts.OrphanAfter)
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -360,7 +365,13 @@ func (g *group) storeBodies(ctx context.Context, items []pushItem, class putClas
 	rs := make([]*request, len(items))
 	for i, it := range items {
 		weight += int64(len(it.data)) + recHeaderLen
-		rs[i] = &request{id: it.id, data: it.data, crc: crc32.Checksum(it.data, castagnoli), class: class, done: make(chan struct{})}
+		rs[i] = &request{
+			id:    it.id,
+			data:  it.data,
+			crc:   crc32.Checksum(it.data, castagnoli),
+			class: class,
+			done:  make(chan struct{}),
+		}
 	}
 	weight = min(weight, s.opts.MaxQueued)
 	if err := s.queued.Acquire(ctx, weight); err != nil {

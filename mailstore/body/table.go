@@ -57,7 +57,8 @@ func (s *shard) homeSlot(k *key) int {
 }
 
 func (s *shard) nextSlot(i int) int {
-	if i++; i == len(s.slots) {
+	i++
+	if i == len(s.slots) {
 		return 0
 	}
 	return i

@@ -103,10 +103,13 @@ func parseReport(b []byte) (report, []byte, error) {
 // parseStates decodes the response to a push of n bodies.
 func parseStates(b []byte, n int) (report, []byte, error) {
 	r, b, err := parseReport(b)
-	if err == nil && len(b) != n {
-		err = fmt.Errorf("%w: response for %d bodies instead of %d", errFormat, len(b), n)
+	if err != nil {
+		return r, b, err
 	}
-	return r, b, err
+	if len(b) != n {
+		return r, b, fmt.Errorf("%w: response for %d bodies instead of %d", errFormat, len(b), n)
+	}
+	return r, b, nil
 }
 
 type fetchItem struct {

@@ -53,7 +53,8 @@ func (g *group) enqueueRequests(rs []*request) (queued []*request, err error) {
 	first := !g.writing && len(g.queue) == 0
 	for _, r := range rs {
 		var ok bool
-		if ok, err = g.enqueueLocked(r); err != nil {
+		ok, err = g.enqueueLocked(r)
+		if err != nil {
 			break
 		} else if ok {
 			queued = append(queued, r)
@@ -150,7 +151,8 @@ func (g *group) writeNextBatch(batch []*request, rotate bool) (later func()) {
 		batch[0].sealing, err = g.sealSegment()
 	}
 	if err == nil && !batch[0].rotate {
-		if later, err = g.writeBatch(batch); later != nil {
+		later, err = g.writeBatch(batch)
+		if later != nil {
 			return later
 		}
 	}

@@ -7,7 +7,7 @@ const maxFirstVoters = 16
 
 func checkGroup(c *pb.PutGroup) error {
 	voters := c.GetVoters()
-	if len(voters) > maxFirstVoters || len(voters) == 0 && c.GetExpectNew() {
+	if len(voters) > maxFirstVoters || (len(voters) == 0 && c.GetExpectNew()) {
 		return invalidError("voters")
 	}
 	seen := map[string]bool{}

@@ -57,7 +57,7 @@ func checkEnqueue(c *pb.Enqueue) error {
 	if c.Spam && c.Forward {
 		return invalidError("forwarded spam")
 	}
-	if c.Cause < 0 || c.Cause > pb.Enqueue_COMPUTED || !c.Forward && c.Cause != 0 {
+	if c.Cause < 0 || c.Cause > pb.Enqueue_COMPUTED || (!c.Forward && c.Cause != 0) {
 		return invalidError("cause")
 	}
 	last := ""
@@ -69,8 +69,9 @@ func checkEnqueue(c *pb.Enqueue) error {
 		if e.Exempt && !c.Forward {
 			return invalidError("exempt entry")
 		}
-		if err := firstError(checkLength("entry id", e.Id, 16), checkBetween("envelope", len(e.Envelope), 1, MaxEnvelope),
-			checkBetween("message key", len(e.Key), 1, MaxWrapped), checkIDs("recipients", e.Recipients, MaxEntryRecipients)); err != nil {
+		err := firstError(checkLength("entry id", e.Id, 16), checkBetween("envelope", len(e.Envelope), 1, MaxEnvelope),
+			checkBetween("message key", len(e.Key), 1, MaxWrapped), checkIDs("recipients", e.Recipients, MaxEntryRecipients))
+		if err != nil {
 			return err
 		}
 	}

@@ -22,14 +22,16 @@ func checkTrace(c *pb.Command) (err error) {
 		}
 	}
 	checkOwnEvent := func(e *pb.AddTrace_Event) {
-		if checkEvent(e.GetSealed()); len(e.GetSealed()) == 0 || e.GetRing() >= mailstore.TraceRings {
+		checkEvent(e.GetSealed())
+		if len(e.GetSealed()) == 0 || e.GetRing() >= mailstore.TraceRings {
 			err = invalidError("trace event")
 		}
 	}
 	switch o := c.Op.(type) {
 	case *pb.Command_Deliver:
 		for _, to := range o.Deliver.GetTo() {
-			if checkEvent(to.GetTrace()); to.GetSenderTrace() != nil {
+			checkEvent(to.GetTrace())
+			if to.GetSenderTrace() != nil {
 				checkOwnEvent(to.SenderTrace)
 			}
 			for _, e := range to.GetFiltered().GetEffects() {

@@ -207,7 +207,8 @@ func checkDirectoryCommand(c *pb.Command) error {
 // checkAudit checks a record and its wrapped command, which must be a directory command and
 // takes the outer command's level.
 func checkAudit(a *pb.Audit) error {
-	if err := firstError(checkLength("node id", a.GetNode(), 16), checkBetween("record", len(a.GetSealed()), 1, MaxRecord)); err != nil {
+	err := firstError(checkLength("node id", a.GetNode(), 16), checkBetween("record", len(a.GetSealed()), 1, MaxRecord))
+	if err != nil {
 		return err
 	}
 	c := a.Command
@@ -295,7 +296,8 @@ func checkKeywords(ks []*pb.Keyword) error {
 		return invalidError("too many keywords")
 	}
 	for _, k := range ks {
-		if err := firstError(checkLength("keyword hash", k.GetHash(), 16), atMost("keyword", k.GetSealed(), MaxSealedName)); err != nil {
+		err := firstError(checkLength("keyword hash", k.GetHash(), 16), atMost("keyword", k.GetSealed(), MaxSealedName))
+		if err != nil {
 			return err
 		}
 	}
@@ -329,8 +331,9 @@ func checkContent(c *pb.Content) error {
 	if c == nil {
 		return invalidError("no content")
 	}
-	if err := firstError(checkLength("content id", c.Id, 16), checkLength("body id", c.Body, 32),
-		atMost("wrapped key", c.WrappedKey, MaxWrapped), atMost("summary", c.Summary, MaxSummary)); err != nil {
+	err := firstError(checkLength("content id", c.Id, 16), checkLength("body id", c.Body, 32),
+		atMost("wrapped key", c.WrappedKey, MaxWrapped), atMost("summary", c.Summary, MaxSummary))
+	if err != nil {
 		return err
 	}
 	if c.BodySize == 0 {

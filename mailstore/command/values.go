@@ -13,7 +13,8 @@ func EncodeUIDs(s mailstore.UIDSet) []*commandpb.UIDRange {
 	out := make([]*commandpb.UIDRange, len(s))
 	all := make([]commandpb.UIDRange, len(s))
 	for i, r := range s {
-		all[i].First, all[i].Last = uint32(r.First), uint32(r.Last)
+		all[i].First = uint32(r.First)
+		all[i].Last = uint32(r.Last)
 		out[i] = &all[i]
 	}
 	return out

@@ -72,8 +72,14 @@ func (w *Writer) ChangeAccount(ctx context.Context, id mailstore.AccountID, edit
 			return err
 		}
 		ch := &AccountChange{
-			Account: before.account, Info: before.info, Terms: before.terms, Aliases: lookup.JoinAliasPages(before.pages),
-			QuotaBytes: before.row.QuotaBytes, QuotaMessages: before.row.QuotaMessages, Suspended: before.info.Suspended, writer: w,
+			Account:       before.account,
+			Info:          before.info,
+			Terms:         before.terms,
+			Aliases:       lookup.JoinAliasPages(before.pages),
+			QuotaBytes:    before.row.QuotaBytes,
+			QuotaMessages: before.row.QuotaMessages,
+			Suspended:     before.info.Suspended,
+			writer:        w,
 		}
 		if err := edit(ch); err != nil {
 			return err
@@ -160,8 +166,14 @@ func (c *AccountChange) concernsMailGroup(before *storedAccount) bool {
 // buildAccountChange returns the command for an edit, or nil if the edit has changed nothing.
 func (w *Writer) buildAccountChange(ctx context.Context, before *storedAccount, ch *AccountChange) (*commandpb.ChangeAccount, error) {
 	c := &commandpb.ChangeAccount{
-		Id: uint64(before.account.ID()), Version: &before.row.Version, Step: new(uint32(ch.Terms.FindStep())),
-		QuotaBytes: &ch.QuotaBytes, QuotaMessages: &ch.QuotaMessages, Erase: ch.Erase, Hold: millis(ch.Hold), Settings: ch.settings,
+		Id:            uint64(before.account.ID()),
+		Version:       &before.row.Version,
+		Step:          new(uint32(ch.Terms.FindStep())),
+		QuotaBytes:    &ch.QuotaBytes,
+		QuotaMessages: &ch.QuotaMessages,
+		Erase:         ch.Erase,
+		Hold:          millis(ch.Hold),
+		Settings:      ch.settings,
 	}
 	if ch.Suspended != before.info.Suspended {
 		c.Suspended = &ch.Suspended
@@ -226,7 +238,8 @@ func (w *Writer) sealAddresses(ctx context.Context, ch *AccountChange, c *comman
 			return err
 		}
 		c.Add = &commandpb.Name{Hash: h[:], Sealed: ch.Account.Keys().SealAddress(h, shown).Sealed}
-		if c.Traits, err = w.buildTraits(shown, ch.Distinct); err != nil {
+		c.Traits, err = w.buildTraits(shown, ch.Distinct)
+		if err != nil {
 			return err
 		}
 		c.Traits.Private = ch.Aliases[strings.ToLower(shown)].Claimed
@@ -283,11 +296,15 @@ func (w *Writer) UpdateMailGroup(ctx context.Context, id mailstore.AccountID) er
 // ReleaseHold ends the hold of an address, if it has one.
 func (w *Writer) ReleaseHold(ctx context.Context, address string) error {
 	_, h, err := w.cfg.Lookup.HashAddress(address)
-	if err == nil {
-		c := &commandpb.ReleaseHold{Hash: h[:]}
-		_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ReleaseHold{ReleaseHold: c}})
+	if err != nil {
+		return err
 	}
-	return err
+	c := &commandpb.ReleaseHold{Hash: h[:]}
+	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ReleaseHold{ReleaseHold: c}})
+	if err != nil {
+		return err
+	}
+	return nil
 }
 
 // ChangePlans applies edit to the cluster's plans, as ChangeRecord does. It changes no account.

@@ -44,10 +44,11 @@ func (w *Writer) proposeToDirectory(ctx context.Context, c *commandpb.Command) (
 		return nil, err
 	}
 	res, err := w.propose(ctx, cluster.Directory, NewOp(), c, nil)
-	if err == nil {
-		recorded()
+	if err != nil {
+		return res, err
 	}
-	return res, err
+	recorded()
+	return res, nil
 }
 
 // AddDomain makes the cluster take mail for a domain. Adding one twice is no
@@ -91,7 +92,8 @@ func (w *Writer) RemoveDomain(ctx context.Context, name string) error {
 }
 
 func (w *Writer) domainHash(name string) (clean string, h mailstore.Hash, err error) {
-	if clean, err = lookup.CleanDomain(name); err != nil {
+	clean, err = lookup.CleanDomain(name)
+	if err != nil {
 		return "", h, err
 	}
 	h, err = w.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
@@ -112,14 +114,18 @@ func (w *Writer) addressParts(ctx context.Context, address string) (shown string
 	if err != nil {
 		return "", h, err
 	}
-	if h, err = w.cfg.Lookup.AddressHash(key); err != nil {
+	h, err = w.cfg.Lookup.AddressHash(key)
+	if err != nil {
 		return "", h, err
 	}
 	known, err := w.cfg.Lookup.HasDomain(ctx, domain)
-	if err == nil && !known {
-		err = ErrNoDomain
+	if err != nil {
+		return shown, h, err
 	}
-	return shown, h, err
+	if !known {
+		return shown, h, ErrNoDomain
+	}
+	return shown, h, nil
 }
 
 // buildTraits returns the traits of a new address that is not private.
@@ -161,18 +167,24 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 	}
 	addr := k.SealAddress(h, shown)
 	c := &commandpb.AddAccount{
-		Id: uint64(id), Group: uint32(group), WrappedKeys: wrapped,
-		Address:    &commandpb.Name{Hash: addr.Hash[:], Sealed: addr.Sealed},
-		Credential: cred, QuotaBytes: add.QuotaBytes, QuotaMessages: add.QuotaMessages,
+		Id:            uint64(id),
+		Group:         uint32(group),
+		WrappedKeys:   wrapped,
+		Address:       &commandpb.Name{Hash: addr.Hash[:], Sealed: addr.Sealed},
+		Credential:    cred,
+		QuotaBytes:    add.QuotaBytes,
+		QuotaMessages: add.QuotaMessages,
 	}
-	if c.Traits, err = w.buildTraits(shown, add.Distinct); err != nil {
+	c.Traits, err = w.buildTraits(shown, add.Distinct)
+	if err != nil {
 		return 0, err
 	}
 	if err := audit.About(ctx, id, shown); err != nil {
 		return 0, err
 	}
 	cmd := &commandpb.Command{Op: &commandpb.Command_AddAccount{AddAccount: c}}
-	if c.Record, err = sealChangedRecord(k, lookup.RecordTerms, 0, lookup.Terms{}, add.Terms); err != nil {
+	c.Record, err = sealChangedRecord(k, lookup.RecordTerms, 0, lookup.Terms{}, add.Terms)
+	if err != nil {
 		return 0, err
 	}
 	if add.Invite {
@@ -217,7 +229,9 @@ func (w *Writer) sealCredential(k rowseal.Keys, text string) *commandpb.Credenti
 	var id [16]byte
 	fillRandom(id[:])
 	return &commandpb.Credential{
-		Id: id[:], Verifier: k.SealVerifier(id, text), Created: uint64(max(w.cfg.Now().UnixMilli(), 0)),
+		Id:       id[:],
+		Verifier: k.SealVerifier(id, text),
+		Created:  uint64(max(w.cfg.Now().UnixMilli(), 0)),
 	}
 }
 
@@ -290,9 +304,17 @@ func (w *Writer) UpgradeCredential(ctx context.Context, a mailstore.AccountID, i
 	if i < 0 {
 		return ErrNoSuch
 	}
-	c := &commandpb.SetCredential{Account: uint64(a), Existing: true, Credential: &commandpb.Credential{
-		Id: id[:], Scope: rows[i].Scope, Label: rows[i].Label, Created: rows[i].Created, Verifier: acc.Keys().SealVerifier(id, v.Encode()),
-	}}
+	c := &commandpb.SetCredential{
+		Account:  uint64(a),
+		Existing: true,
+		Credential: &commandpb.Credential{
+			Id:       id[:],
+			Scope:    rows[i].Scope,
+			Label:    rows[i].Label,
+			Created:  rows[i].Created,
+			Verifier: acc.Keys().SealVerifier(id, v.Encode()),
+		},
+	}
 	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_SetCredential{SetCredential: c}})
 	return err
 }

@@ -44,10 +44,11 @@ func (w *Writer) proposeAsUser(ctx context.Context, a *lookup.Account, c *comman
 	}
 	at := w.cfg.Lookup.Now()
 	res, err := w.propose(ctx, a.Group(), NewOp(), withActor(a, c, needs...), nil)
-	if err == nil {
-		w.cfg.Lookup.RecordSync(a.Group(), at)
+	if err != nil {
+		return res, err
 	}
-	return res, err
+	w.cfg.Lookup.RecordSync(a.Group(), at)
+	return res, nil
 }
 
 // checkInReadOnly returns mailstore.ErrReadOnly unless a command is one that a read-only account
@@ -92,10 +93,13 @@ func (w *Writer) mayChange(a *lookup.Account) error {
 		return nil // decided when it is executed
 	}
 	row, ok, err := w.dirAccount(a.User())
-	if err == nil && (!ok || lookup.Status(row.Status) != lookup.Active) {
-		err = fmt.Errorf("%w: the user's own account is not active", mailstore.ErrNotPermitted)
+	if err != nil {
+		return err
 	}
-	return err
+	if !ok || lookup.Status(row.Status) != lookup.Active {
+		return fmt.Errorf("%w: the user's own account is not active", mailstore.ErrNotPermitted)
+	}
+	return nil
 }
 
 // flagRights are the rights to change flags (RFC 4314 section 4).
@@ -152,7 +156,8 @@ func restrictFlags(a *lookup.Account, box mailstore.MailboxID, ch *FlagChange) (
 		return mailstore.AllFlags &^ may, !r.Has(mailstore.RightWrite), r & flagRights, nil
 	}
 	asked := ch.Flags != 0 || len(ch.Keywords) > 0
-	if ch.Flags &= may; !r.Has(mailstore.RightWrite) {
+	ch.Flags &= may
+	if !r.Has(mailstore.RightWrite) {
 		ch.Keywords = nil
 	}
 	if asked && ch.Flags == 0 && len(ch.Keywords) == 0 {
@@ -183,7 +188,12 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	}
 	s := a.Keys().SealIdentifier(who)
 	c := &commandpb.Command{Op: &commandpb.Command_SetAcl{SetAcl: &commandpb.SetACL{
-		Account: uint64(a.ID()), Mailbox: uint32(box), Hash: s.Hash[:], Sealed: s.Sealed, Mode: pbMode, Rights: uint32(rights),
+		Account: uint64(a.ID()),
+		Mailbox: uint32(box),
+		Hash:    s.Hash[:],
+		Sealed:  s.Sealed,
+		Mode:    pbMode,
+		Rights:  uint32(rights),
 	}}}
 	admin := need{box, mailstore.RightAdminister}
 	if mode == Set && rights == 0 && a.User() == a.ID() {
@@ -214,7 +224,8 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	// remove it.
 	share := func() error {
 		_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_PutShare{PutShare: &commandpb.PutShare{
-			Owner: uint64(a.ID()), Grantee: uint64(who),
+			Owner:   uint64(a.ID()),
+			Grantee: uint64(who),
 		}}})
 		return err
 	}
@@ -261,10 +272,11 @@ func (w *Writer) revokeRights(ctx context.Context, a *lookup.Account, who mailst
 // suspended or read-only.
 func (w *Writer) EndSharing(ctx context.Context, a *lookup.Account, who mailstore.AccountID) error {
 	err := w.revokeRights(ctx, a, who)
-	if err == nil {
-		w.settleShares(ctx, a, who)
+	if err != nil {
+		return err
 	}
-	return err
+	w.settleShares(ctx, a, who)
+	return nil
 }
 
 // revokeAll removes a closing account's rights on other accounts' mailboxes.
@@ -312,7 +324,9 @@ func (w *Writer) settleShare(ctx context.Context, a *lookup.Account, who mailsto
 		return err
 	}
 	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveShare{RemoveShare: &commandpb.RemoveShare{
-		Owner: uint64(a.ID()), Grantee: uint64(who), Version: version,
+		Owner:   uint64(a.ID()),
+		Grantee: uint64(who),
+		Version: version,
 	}}})
 	if errors.Is(err, ErrNoSuch) || errors.Is(err, mailstore.ErrConflict) {
 		return nil

@@ -57,7 +57,10 @@ func (w *Writer) Append(ctx context.Context, a *lookup.Account, box mailstore.Ma
 // another mailbox of the account, in the same step: both or neither (RFC 8508).
 // A message that is gone is mailstore.ErrExpunged.
 func (w *Writer) Replace(ctx context.Context, a *lookup.Account, to Destination, msg AppendMessage, from mailstore.MailboxID, uid mailstore.UID) (Appended, error) {
-	done, err := w.appendMessages(ctx, a, to, &commandpb.Append{Replace: uint32(uid), ReplaceMailbox: uint32(from)}, []AppendMessage{msg})
+	done, err := w.appendMessages(ctx, a, to, &commandpb.Append{
+		Replace:        uint32(uid),
+		ReplaceMailbox: uint32(from),
+	}, []AppendMessage{msg})
 	if errors.Is(err, ErrNoSuch) {
 		return done, mailstore.ErrExpunged
 	}
@@ -66,7 +69,8 @@ func (w *Writer) Replace(ctx context.Context, a *lookup.Account, to Destination,
 
 func (w *Writer) appendMessages(ctx context.Context, a *lookup.Account, to Destination, ap *commandpb.Append, msgs []AppendMessage) (Appended, error) {
 	x := w.newAppend(a, to, ap, msgs)
-	if w.commitWrites(ctx, a, []*write{x}); x.err != nil {
+	w.commitWrites(ctx, a, []*write{x})
+	if x.err != nil {
 		return Appended{}, x.err
 	}
 	return decodeAppended(x.result, len(msgs))
@@ -74,9 +78,12 @@ func (w *Writer) appendMessages(ctx context.Context, a *lookup.Account, to Desti
 
 // newAppend returns the write that completes ap with messages.
 func (w *Writer) newAppend(a *lookup.Account, to Destination, ap *commandpb.Append, msgs []AppendMessage) *write {
-	x := &write{messages: len(msgs), build: func(ctx context.Context) (*commandpb.Command, []*sealed, error) {
-		return w.buildAppend(ctx, a, to, ap, msgs)
-	}}
+	x := &write{
+		messages: len(msgs),
+		build: func(ctx context.Context) (*commandpb.Command, []*sealed, error) {
+			return w.buildAppend(ctx, a, to, ap, msgs)
+		},
+	}
 	for i := range msgs {
 		x.octets += int64(len(msgs[i].Raw))
 	}
@@ -96,14 +103,16 @@ func (w *Writer) buildAppend(ctx context.Context, a *lookup.Account, dest Destin
 	}
 	c := &commandpb.Command{Op: &commandpb.Command_Append{Append: ap}}
 	ap.Account = uint64(a.ID())
-	if ap.Mailbox, ap.MailboxName, err = encodeDestination(a, dest); err != nil {
+	ap.Mailbox, ap.MailboxName, err = encodeDestination(a, dest)
+	if err != nil {
 		return nil, nil, err
 	}
 	to := need{mailstore.MailboxID(ap.Mailbox), mailstore.RightInsert}
 	_, shared := a.Actor()
 	var rights mailstore.Rights
 	if shared {
-		if rights, err = a.Rights(to.box); err != nil {
+		rights, err = a.Rights(to.box)
+		if err != nil {
 			return nil, nil, err
 		}
 	}
@@ -132,7 +141,8 @@ func (w *Writer) buildAppend(ctx context.Context, a *lookup.Account, dest Destin
 		bodies = append(bodies, s)
 	}
 	needs := []need{to}
-	if from := mailstore.MailboxID(ap.ReplaceMailbox); ap.Replace != 0 {
+	from := mailstore.MailboxID(ap.ReplaceMailbox)
+	if ap.Replace != 0 {
 		if from == 0 {
 			from = to.box
 		}
@@ -143,7 +153,11 @@ func (w *Writer) buildAppend(ctx context.Context, a *lookup.Account, dest Destin
 
 // decodeAppended converts the result of an Append of n messages.
 func decodeAppended(res *commandpb.Result, n int) (Appended, error) {
-	done := Appended{Mailbox: mailstore.MailboxID(res.Mailbox), UIDValidity: res.UidValidity, ModSeq: mailstore.ModSeq(res.Modseq)}
+	done := Appended{
+		Mailbox:     mailstore.MailboxID(res.Mailbox),
+		UIDValidity: res.UidValidity,
+		ModSeq:      mailstore.ModSeq(res.Modseq),
+	}
 	for _, s := range res.Stored {
 		done.UIDs = append(done.UIDs, mailstore.UID(s.Uid))
 	}

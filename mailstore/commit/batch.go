@@ -88,7 +88,9 @@ func (b *Batch) commitQueue(ctx context.Context) {
 		if r := x.result; r != nil && (len(r.Stored)+len(r.Changed)+len(r.Expunged) > 0 || x.cmd.GetCreateMailbox() != nil) {
 			b.steps++
 		}
-		x.build, x.cmd, x.bodies = nil, nil, nil
+		x.build = nil
+		x.cmd = nil
+		x.bodies = nil
 	}
 	b.queue, b.messages = nil, 0
 }
@@ -97,7 +99,8 @@ func (b *Batch) commitQueue(ctx context.Context) {
 func queueWrite[T any](b *Batch, x *write, decode func(*commandpb.Result) (T, error)) Result[T] {
 	b.queue, b.messages = append(b.queue, x), b.messages+x.messages
 	return func(ctx context.Context) (none T, err error) {
-		if b.commitQueue(ctx); x.err != nil {
+		b.commitQueue(ctx)
+		if x.err != nil {
 			return none, x.err
 		}
 		return decode(x.result)
@@ -115,7 +118,10 @@ func runAlone[T any](b *Batch, run Result[T]) Result[T] {
 
 // newWrite returns the write for a command without bodies.
 func newWrite(messages uint64, c *commandpb.Command, err error) *write {
-	return &write{messages: int(messages), build: func(context.Context) (*commandpb.Command, []*sealed, error) { return c, nil, err }}
+	return &write{
+		messages: int(messages),
+		build:    func(context.Context) (*commandpb.Command, []*sealed, error) { return c, nil, err },
+	}
 }
 
 // Store changes flags. StoreResult.Steps includes the earlier changes of the batch, except for
@@ -166,13 +172,16 @@ func (b *Batch) Expunge(a *lookup.Account, box mailstore.MailboxID, uids mailsto
 
 // Copy copies or moves messages.
 func (b *Batch) Copy(a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, to Destination, move bool) Result[Copied] {
-	if len(uids) == 0 || !b.mayQueue(a, uids.Count()) || !move && b.isReserveInUse() {
+	if len(uids) == 0 || !b.mayQueue(a, uids.Count()) || (!move && b.isReserveInUse()) {
 		return runAlone(b, func(ctx context.Context) (Copied, error) { return b.w.copyTo(ctx, a, box, uids, to, move) })
 	}
-	x := &write{messages: int(uids.Count()), build: func(ctx context.Context) (*commandpb.Command, []*sealed, error) {
-		c, _, err := b.w.buildCopy(ctx, a, box, uids, to, move)
-		return c, nil, err
-	}}
+	x := &write{
+		messages: int(uids.Count()),
+		build: func(ctx context.Context) (*commandpb.Command, []*sealed, error) {
+			c, _, err := b.w.buildCopy(ctx, a, box, uids, to, move)
+			return c, nil, err
+		},
+	}
 	return queueWrite(b, x, func(res *commandpb.Result) (Copied, error) { return decodeCopied(res), nil })
 }
 
@@ -191,13 +200,17 @@ func (b *Batch) Append(a *lookup.Account, to Destination, msgs []AppendMessage) 
 func (b *Batch) Create(a *lookup.Account, name string, use mailstore.SpecialUse) Result[mailstore.MailboxID] {
 	clean, err := lookup.CleanName(name)
 	if err != nil || clean == lookup.Inbox || !b.mayQueue(a, 1) {
-		return runAlone(b, func(ctx context.Context) (mailstore.MailboxID, error) { return b.w.Create(ctx, a, name, use) })
+		return runAlone(b, func(ctx context.Context) (mailstore.MailboxID, error) {
+			return b.w.Create(ctx, a, name, use)
+		})
 	}
 	var parent parentMailbox
 	queueLevel := func(name string, use mailstore.SpecialUse) Result[mailstore.MailboxID] {
 		c := buildCreate(a, name, parent, use)
 		parent.hash = c.GetCreateMailbox().Name.Hash
-		return queueWrite(b, newWrite(1, c, nil), func(res *commandpb.Result) (mailstore.MailboxID, error) { return mailstore.MailboxID(res.Mailbox), nil })
+		return queueWrite(b, newWrite(1, c, nil), func(res *commandpb.Result) (mailstore.MailboxID, error) {
+			return mailstore.MailboxID(res.Mailbox), nil
+		})
 	}
 	// Only apply knows which superiors exist.
 	var superiors []Result[mailstore.MailboxID]
@@ -278,10 +291,12 @@ func paceWrites(ctx context.Context, writes []*write) (n int, done func(), err e
 	}
 	for allowed := 0; ; done() {
 		var piece int
-		if piece, done, err = nextPiece(ctx, want-allowed); err != nil {
+		piece, done, err = nextPiece(ctx, want-allowed)
+		if err != nil {
 			return 0, nil, err
 		}
-		if allowed += piece; allowed >= writes[0].messages {
+		allowed += piece
+		if allowed >= writes[0].messages {
 			for ; n < len(writes) && writes[n].messages <= allowed; n++ {
 				allowed -= writes[n].messages
 			}
@@ -315,12 +330,14 @@ func (w *Writer) commitPiece(ctx context.Context, a *lookup.Account, writes []*w
 	var entry []*write
 	size := 0
 	for _, x := range writes {
-		if x.cmd, x.bodies, x.err = x.build(ctx); x.err != nil {
+		x.cmd, x.bodies, x.err = x.build(ctx)
+		if x.err != nil {
 			continue
 		}
 		if len(writes) > 1 {
 			n := proto.Size(x.cmd) + 16 // with its framing, and the batch's
-			if size += n; size > maxCommand && len(entry) > 0 {
+			size += n
+			if size > maxCommand && len(entry) > 0 {
 				w.proposeWrites(ctx, a, entry)
 				entry, size = nil, n
 			}
@@ -337,7 +354,8 @@ func (w *Writer) proposeWrites(ctx context.Context, a *lookup.Account, writes []
 	c, bodies := writes[0].cmd, writes[0].bodies
 	if len(writes) > 1 {
 		batch := &commandpb.Batch{Commands: make([]*commandpb.Command, len(writes))}
-		c, bodies = &commandpb.Command{Op: &commandpb.Command_Batch{Batch: batch}}, nil
+		c = &commandpb.Command{Op: &commandpb.Command_Batch{Batch: batch}}
+		bodies = nil
 		for i, x := range writes {
 			batch.Commands[i], bodies = &commandpb.Command{Op: x.cmd.Op}, append(bodies, x.bodies...)
 		}
@@ -359,7 +377,8 @@ func (w *Writer) proposeWrites(ctx context.Context, a *lookup.Account, writes []
 	case len(bodies) > 0 && (errors.Is(err, cluster.ErrNoSpace) || errors.Is(err, cluster.ErrDiskFull)):
 		// Nothing took effect, and the changes without bodies can go on (R10).
 		failWrites(writes, err)
-		if writes = slices.DeleteFunc(slices.Clone(writes), func(x *write) bool { return len(x.bodies) > 0 }); len(writes) > 0 {
+		writes = slices.DeleteFunc(slices.Clone(writes), func(x *write) bool { return len(x.bodies) > 0 })
+		if len(writes) > 0 {
 			w.proposeWrites(ctx, a, writes)
 		}
 	case isPermanent(err):
@@ -372,7 +391,8 @@ func (w *Writer) proposeWrites(ctx context.Context, a *lookup.Account, writes []
 		failWrites(writes, fmt.Errorf("%w: %d results for %d commands", command.ErrInvalid, len(res.Results), len(writes)))
 	default:
 		for i, x := range writes {
-			if x.err = codeError(res.Results[i].Code); x.err == nil {
+			x.err = codeError(res.Results[i].Code)
+			if x.err == nil {
 				x.result = res.Results[i]
 			}
 		}

@@ -40,7 +40,8 @@ func (w *Writer) ReplacePassword(ctx context.Context, a *lookup.Account, l *look
 		cred, err = w.makeLockCredential(a, p.Key, p.Password, l.Lock.ByCode)
 	default:
 		var byCode []byte
-		if byCode, err = p.Key.Wrap(uint64(a.ID()), p.Code); err == nil {
+		byCode, err = p.Key.Wrap(uint64(a.ID()), p.Code)
+		if err == nil {
 			cred, err = w.makeLockCredential(a, p.Key, p.Password, byCode)
 		}
 	}
@@ -52,7 +53,13 @@ func (w *Writer) ReplacePassword(ctx context.Context, a *lookup.Account, l *look
 
 // putPassword replaces the account's password, and removes its app passwords unless keepApps is set.
 func (w *Writer) putPassword(ctx context.Context, l *lookup.Login, cred *commandpb.Credential, keepApps bool) error {
-	set := &commandpb.SetCredential{Account: uint64(l.Account), Credential: cred, Only: true, Version: &l.Version, KeepLabeled: keepApps && len(l.Apps) > 0}
+	set := &commandpb.SetCredential{
+		Account:     uint64(l.Account),
+		Credential:  cred,
+		Only:        true,
+		Version:     &l.Version,
+		KeepLabeled: keepApps && len(l.Apps) > 0,
+	}
 	c := &commandpb.Command{Op: &commandpb.Command_SetCredential{SetCredential: set}}
 	_, err := w.proposeToDirectory(ctx, c)
 	return err
@@ -96,7 +103,8 @@ func (w *Writer) AddAppPassword(ctx context.Context, a *lookup.Account, l *looku
 // It raises the account's version by one.
 func (w *Writer) putAppPassword(ctx context.Context, a *lookup.Account, version uint64, p lookup.AppPassword, k *keyring.LockKey) (err error) {
 	if k != nil {
-		if p.Lock, err = k.WrapTo(uint64(a.ID()), p.Public); err != nil {
+		p.Lock, err = k.WrapTo(uint64(a.ID()), p.Public)
+		if err != nil {
 			return err
 		}
 	}
@@ -104,10 +112,16 @@ func (w *Writer) putAppPassword(ctx context.Context, a *lookup.Account, version 
 	if err != nil {
 		return err
 	}
-	c := &commandpb.SetCredential{Account: uint64(a.ID()), Version: &version, Credential: &commandpb.Credential{
-		Id: p.ID[:], Label: a.Keys().SealVerifier(p.ID, p.Name), Verifier: a.Keys().SealVerifier(p.ID, string(text)),
-		Created: uint64(max(p.Created.UnixMilli(), 0)),
-	}}
+	c := &commandpb.SetCredential{
+		Account: uint64(a.ID()),
+		Version: &version,
+		Credential: &commandpb.Credential{
+			Id:       p.ID[:],
+			Label:    a.Keys().SealVerifier(p.ID, p.Name),
+			Verifier: a.Keys().SealVerifier(p.ID, string(text)),
+			Created:  uint64(max(p.Created.UnixMilli(), 0)),
+		},
+	}
 	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_SetCredential{SetCredential: c}})
 	return err
 }

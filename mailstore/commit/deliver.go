@@ -88,11 +88,14 @@ func (w *Writer) queueAndDeliver(ctx context.Context, op cluster.OpID, m *Messag
 	}()
 	var first *part
 	parts, err := w.buildParts(ctx, op, s, to, errs)
-	if err == nil && out != nil {
-		first, err = w.enqueuePart(ctx, op, s, out, 0)
-	}
 	if err != nil {
 		return q, err
+	}
+	if out != nil {
+		first, err = w.enqueuePart(ctx, op, s, out, 0)
+		if err != nil {
+			return q, err
+		}
 	}
 	// A deferral may last for days. In a handoff, the message would wait that long for all recipients
 	// of the part, and neither they nor the sender would know.
@@ -102,7 +105,8 @@ func (w *Writer) queueAndDeliver(ctx context.Context, op cluster.OpID, m *Messag
 	var stored []cluster.GroupID
 	if first != nil {
 		// Apply may refuse it, and the refusal must then cover all recipients.
-		if w.deliverPart(ctx, first, s); first.err != nil {
+		w.deliverPart(ctx, first, s)
+		if first.err != nil {
 			return q, first.err
 		}
 		q = newQueued(first.result)
@@ -172,7 +176,12 @@ func (w *Writer) buildParts(ctx context.Context, op cluster.OpID, s *sealed, to 
 			if p != nil {
 				n = p.number + 1
 			}
-			p = &part{group: group, number: n, op: deriveOpID(op, opDeliver, uint32(group), n), deliver: &commandpb.Deliver{}}
+			p = &part{
+				group:   group,
+				number:  n,
+				op:      deriveOpID(op, opDeliver, uint32(group), n),
+				deliver: &commandpb.Deliver{},
+			}
 			parts = append(parts, p)
 		}
 		p.add(i, item)
@@ -227,7 +236,10 @@ func (w *Writer) prepareRecipient(ctx context.Context, op cluster.OpID, s *seale
 	if err != nil {
 		return it, err
 	}
-	it = item{to: &commandpb.Deliver_To{Account: uint64(r.Account), Mailbox: targetHash(a, r.Mailbox), Message: msg}, group: a.Group()}
+	it = item{
+		to:    &commandpb.Deliver_To{Account: uint64(r.Account), Mailbox: targetHash(a, r.Mailbox), Message: msg},
+		group: a.Group(),
+	}
 	var run *FilterRun
 	if r.Filter != nil {
 		run = &FilterRun{Account: a, Again: again, writer: w, op: op, s: s, r: r}
@@ -293,7 +305,8 @@ func (w *Writer) resolveOutcomes(ctx context.Context, parts []*part, s *sealed, 
 	ctx, cancel := w.detachDeadline(ctx)
 	defer cancel()
 	for _, p := range missing {
-		if p.err = w.storeHandoff(ctx, p, s, stored); p.err != nil {
+		p.err = w.storeHandoff(ctx, p, s, stored)
+		if p.err != nil {
 			p.fail(errs)
 			continue
 		}
@@ -339,8 +352,10 @@ func (w *Writer) storeHandoff(ctx context.Context, p *part, s *sealed, stored []
 		return err
 	}
 	open := &commandpb.OpenHandoff{
-		Id: p.op[:], Body: s.ref.ID[:], BodySize: s.ref.Size,
-		Items: []*commandpb.OpenHandoff_Item{{Group: uint32(p.group), Op: p.op[:], Command: p.command}},
+		Id:       p.op[:],
+		Body:     s.ref.ID[:],
+		BodySize: s.ref.Size,
+		Items:    []*commandpb.OpenHandoff_Item{{Group: uint32(p.group), Op: p.op[:], Command: p.command}},
 	}
 	cmd, err := encodeCommand(&commandpb.Command{Op: &commandpb.Command_OpenHandoff{OpenHandoff: open}})
 	if err != nil {
@@ -363,7 +378,7 @@ func (w *Writer) storeHandoff(ctx context.Context, p *part, s *sealed, stored []
 		try, cancel := context.WithTimeout(ctx, w.timeoutForSize(int64(len(s.data))))
 		res, err := w.proposeWithBodies(try, p.group, p.op, p.command, []*sealed{s})
 		cancel()
-		if err == nil || p.forward != nil && refusedForward(err) {
+		if err == nil || (p.forward != nil && refusedForward(err)) {
 			p.result = res
 			return err
 		}

@@ -104,11 +104,13 @@ func (r *Driver) runRound(ctx context.Context, woken bool) (more bool) {
 			r.logFailure("handoff", id, err)
 		}
 		more = more || again
-		if again, err = r.purgeBatch(ctx, id); err != nil {
+		again, err = r.purgeBatch(ctx, id)
+		if err != nil {
 			r.logFailure("purge", id, err)
 		}
 		more = more || again
-		if again, err = r.expireTrace(ctx, id); err != nil {
+		again, err = r.expireTrace(ctx, id)
+		if err != nil {
 			r.logFailure("trace", id, err)
 		}
 		more = more || again
@@ -125,7 +127,7 @@ func (r *Driver) runRound(ctx context.Context, woken bool) (more bool) {
 	now := r.writer.cfg.Now()
 	audit := !before || now.Sub(r.audited) >= r.AuditEvery
 	index := r.writer.cfg.Directory.LastChange()
-	if audit || woken || index != r.seen && now.Sub(r.scanned) >= scanEvery {
+	if audit || woken || (index != r.seen && now.Sub(r.scanned) >= scanEvery) {
 		r.scanned = now
 		if err := errors.Join(r.finishPlans(ctx, audit), r.resealAfterTheft()); err != nil {
 			r.logFailure("accounts", cluster.Directory, err)
@@ -225,11 +227,14 @@ func (r *Driver) listOpenHandoffs(m *state.Mail, silent map[cluster.GroupID]erro
 	defer func() { err = errors.Join(err, rd.Close()) }()
 	enough := errors.New("enough")
 	err = rd.Handoffs(func(h *state.HandoffRow) error {
-		isDeferred := slices.ContainsFunc(h.Items, func(it state.HandoffItem) bool { return r.writer.isDeferred(it.Command) })
+		isDeferred := slices.ContainsFunc(h.Items, func(it state.HandoffItem) bool {
+			return r.writer.isDeferred(it.Command)
+		})
 		if isDeferred || isUnreachable(h, silent) {
 			return nil
 		}
-		if rows = append(rows, *h); len(rows) == maxHandoffs {
+		rows = append(rows, *h)
+		if len(rows) == maxHandoffs {
 			return enough
 		}
 		return nil
@@ -313,16 +318,19 @@ func (r *Driver) isBodyLost(g cluster.GroupID, id cluster.BodyID) bool {
 // member's, because the bytes sent on must match their id.
 func (w *Writer) readSealedBody(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) ([]byte, error) {
 	data, err := w.readBody(ctx, g, ref)
-	if err == nil && sha256.Sum256(data) != ref.ID || errors.Is(err, mailstore.ErrDamaged) {
+	if (err == nil && sha256.Sum256(data) != ref.ID) || errors.Is(err, mailstore.ErrDamaged) {
 		if err := w.cfg.Bodies.Verify(ctx, g, ref.ID); err != nil && !errors.Is(err, mailstore.ErrDamaged) {
 			return nil, err
 		}
 		data, err = w.readBody(ctx, g, ref)
 	}
-	if err == nil && sha256.Sum256(data) != ref.ID {
-		err = fmt.Errorf("body of a pending delivery: %w", mailstore.ErrDamaged)
+	if err != nil {
+		return data, err
 	}
-	return data, err
+	if sha256.Sum256(data) != ref.ID {
+		return data, fmt.Errorf("body of a pending delivery: %w", mailstore.ErrDamaged)
+	}
+	return data, nil
 }
 
 func (w *Writer) readBody(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) ([]byte, error) {
@@ -353,7 +361,8 @@ func (r *Driver) purgeBatch(ctx context.Context, id cluster.GroupID) (more bool,
 	if mail, ok := rd.(*state.Reader); ok && err == nil && !dying {
 		dying, err = r.isUndeleteDue(id, mail)
 	}
-	if err = errors.Join(err, rd.Close()); err != nil || !dying {
+	err = errors.Join(err, rd.Close())
+	if err != nil || !dying {
 		return false, err
 	}
 	res, err := r.writer.propose(ctx, id, NewOp(), &commandpb.Command{Op: &commandpb.Command_Purge{Purge: &commandpb.Purge{Limit: purgeLimit}}}, nil)

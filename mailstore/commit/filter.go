@@ -115,10 +115,12 @@ func (f *FilterRun) Reserve(n int) error {
 // the plain copy.
 func (f *FilterRun) run(ctx context.Context, it *item, available int) error {
 	version, o, err := f.r.Filter.Run(ctx, f)
-	if it.to.Scripts = &version; err != nil {
+	it.to.Scripts = &version
+	if err != nil {
 		return err
 	}
-	if o = f.addForward(o); o == nil {
+	o = f.addForward(o)
+	if o == nil {
 		return nil
 	}
 	if err := errors.Join(f.keepIfHeld(o), f.keepIfInboxExhausted(o)); err != nil {
@@ -141,7 +143,9 @@ func (f *FilterRun) run(ctx context.Context, it *item, available int) error {
 		return nil
 	}
 	f.redirects = len(o.Copies) == 0 && slices.ContainsFunc(o.Effects, isRedirect)
-	it.to.Filtered, it.size, it.extra = filtered, size, f.bodies
+	it.to.Filtered = filtered
+	it.size = size
+	it.extra = f.bodies
 	return nil
 }
 
@@ -163,7 +167,8 @@ func (f *FilterRun) addForward(o *Outcome) *Outcome {
 	case o == nil:
 		o = &Outcome{Copies: f.plainCopy()}
 	}
-	out.filtered, out.Sole = true, len(o.Copies) == 0
+	out.filtered = true
+	out.Sole = len(o.Copies) == 0
 	o.Effects = append(o.Effects, Effect{Send: out})
 	return o
 }
@@ -196,10 +201,13 @@ func (f *FilterRun) keepIfInboxExhausted(o *Outcome) error {
 		return nil
 	}
 	inbox, err := f.Account.Mailbox(lookup.Inbox)
-	if err == nil && inbox.UIDNext > math.MaxUint32-margin {
+	if err != nil {
+		return err
+	}
+	if inbox.UIDNext > math.MaxUint32-margin {
 		o.Copies = append(o.Copies, f.plainCopy()...)
 	}
-	return err
+	return nil
 }
 
 func (f *FilterRun) encodeOutcome(o *Outcome) (*commandpb.Filtered, error) {
@@ -222,15 +230,21 @@ func (f *FilterRun) encodeOutcome(o *Outcome) (*commandpb.Filtered, error) {
 			effect.Once = f.encodeMark(e.Once)
 		}
 		s, err := f.sealOnce(e.Message)
-		if err == nil && e.Send != nil {
-			e.Send.submitted = f.r.Submitted
-			effect.Send, err = f.writer.sealQueueEntries(f.Account, f.op, s, f.s, e.Send)
-		}
-		if err == nil && e.Copy != nil {
-			effect.Copy, err = f.addCopy(out, e.Copy, nil)
-		}
 		if err != nil {
 			return nil, err
+		}
+		if e.Send != nil {
+			e.Send.submitted = f.r.Submitted
+			effect.Send, err = f.writer.sealQueueEntries(f.Account, f.op, s, f.s, e.Send)
+			if err != nil {
+				return nil, err
+			}
+		}
+		if e.Copy != nil {
+			effect.Copy, err = f.addCopy(out, e.Copy, nil)
+			if err != nil {
+				return nil, err
+			}
 		}
 		out.Effects = append(out.Effects, effect)
 	}
@@ -251,10 +265,11 @@ func (f *FilterRun) sealOnce(m *Message) (*sealed, error) {
 		return f.bodies[i], nil
 	}
 	s, err := f.writer.sealBody(m)
-	if err == nil {
-		f.messages, f.bodies = append(f.messages, m), append(f.bodies, s)
+	if err != nil {
+		return s, err
 	}
-	return s, err
+	f.messages, f.bodies = append(f.messages, m), append(f.bodies, s)
+	return s, nil
 }
 
 func (f *FilterRun) addCopy(out *commandpb.Filtered, c *Copy, prefix []byte) (*commandpb.Filtered_Copy, error) {
@@ -275,8 +290,10 @@ func (f *FilterRun) addCopy(out *commandpb.Filtered, c *Copy, prefix []byte) (*c
 		f.contents, out.Contents = append(f.contents, c.Message), append(out.Contents, p.Content)
 	}
 	copied := &commandpb.Filtered_Copy{
-		Mailbox: targetHash(f.Account, c.Mailbox), Content: uint32(slices.Index(f.contents, c.Message) + 1),
-		Flags: uint32(c.Flags & mailstore.AllFlags), Keywords: words,
+		Mailbox:  targetHash(f.Account, c.Mailbox),
+		Content:  uint32(slices.Index(f.contents, c.Message) + 1),
+		Flags:    uint32(c.Flags & mailstore.AllFlags),
+		Keywords: words,
 	}
 	if !c.Create {
 		return copied, nil
@@ -286,7 +303,11 @@ func (f *FilterRun) addCopy(out *commandpb.Filtered, c *Copy, prefix []byte) (*c
 		return nil, err
 	}
 	for _, n := range append(lookup.Superiors(clean), clean) {
-		copied.Create = append(copied.Create, &commandpb.CreateMailbox{Account: uint64(f.Account.ID()), Name: sealMailboxName(k, n), Subscribe: true})
+		copied.Create = append(copied.Create, &commandpb.CreateMailbox{
+			Account:   uint64(f.Account.ID()),
+			Name:      sealMailboxName(k, n),
+			Subscribe: true,
+		})
 	}
 	copied.Create[len(copied.Create)-1].SpecialUse = uint32(c.Use)
 	return copied, nil
@@ -297,7 +318,8 @@ func (f *FilterRun) addCopy(out *commandpb.Filtered, c *Copy, prefix []byte) (*c
 func (w *Writer) deliverFresh(ctx context.Context, op cluster.OpID, p *part, s *sealed, to []Recipient, errs []error) {
 	w.deliverPart(ctx, p, s)
 	for runs := 2; errors.Is(p.err, errStale) && runs <= maxRuns; runs++ {
-		next, available := &part{group: p.group, number: p.number, op: p.op, deliver: &commandpb.Deliver{}}, maxFiltered
+		next := &part{group: p.group, number: p.number, op: p.op, deliver: &commandpb.Deliver{}}
+		available := maxFiltered
 		refused := map[int]error{}
 		for _, i := range p.to {
 			it, err := w.prepareRecipient(ctx, op, s, &to[i], true, available)
@@ -315,13 +337,15 @@ func (w *Writer) deliverFresh(ctx context.Context, op cluster.OpID, p *part, s *
 		for i, err := range refused {
 			errs[i] = err
 		}
-		if *p = *next; len(p.to) == 0 {
+		*p = *next
+		if len(p.to) == 0 {
 			return
 		}
 		if runs == maxRuns {
 			p.dropConditions()
 		}
-		if p.err = p.encode(); p.err == nil {
+		p.err = p.encode()
+		if p.err == nil {
 			w.deliverPart(ctx, p, s)
 		}
 	}

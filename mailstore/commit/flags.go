@@ -32,7 +32,8 @@ func (w *Writer) forEachPiece(ctx context.Context, uids []mailstore.UID, fn func
 		if err != nil {
 			return err
 		}
-		try, cancel := ctx, context.CancelFunc(func() {})
+		try := ctx
+		cancel := context.CancelFunc(func() {})
 		if !limited {
 			try, cancel = context.WithTimeout(ctx, w.cfg.Timeout)
 		}
@@ -70,10 +71,11 @@ func (w *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.Mai
 	err = w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
 		c.Uids = command.EncodeUIDs(mailstore.UIDSetOf(uids))
 		res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: c}}, need{box, rights})
-		if err == nil {
-			done.addPiece(res)
+		if err != nil {
+			return err
 		}
-		return err
+		done.addPiece(res)
+		return nil
 	})
 	return done, err
 }
@@ -102,8 +104,13 @@ func buildStore(a *lookup.Account, box mailstore.MailboxID, ch FlagChange) (*com
 		return nil, 0, fmt.Errorf("unknown mode %d", ch.Mode)
 	}
 	c := &commandpb.StoreFlags{
-		Account: uint64(a.ID()), Mailbox: uint32(box), Mode: mode, Flags: uint32(ch.Flags & mailstore.AllFlags), Keywords: words,
-		Keep: uint32(keep), KeepKeywords: keepWords,
+		Account:      uint64(a.ID()),
+		Mailbox:      uint32(box),
+		Mode:         mode,
+		Flags:        uint32(ch.Flags & mailstore.AllFlags),
+		Keywords:     words,
+		Keep:         uint32(keep),
+		KeepKeywords: keepWords,
 	}
 	if ch.UnchangedSince != nil {
 		since := uint64(*ch.UnchangedSince)
@@ -212,7 +219,11 @@ func (w *Writer) expungeMarked(ctx context.Context, a *lookup.Account, box mails
 	seq := m.HighestModSeq
 	var gone []mailstore.Range
 	err = w.forEachPiece(ctx, marked, func(ctx context.Context, uids []mailstore.UID) error {
-		c := &commandpb.Expunge{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(mailstore.UIDSetOf(uids))}
+		c := &commandpb.Expunge{
+			Account: uint64(a.ID()),
+			Mailbox: uint32(box),
+			Uids:    command.EncodeUIDs(mailstore.UIDSetOf(uids)),
+		}
 		res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need{box, mailstore.RightExpunge})
 		if err != nil {
 			return err
@@ -241,9 +252,15 @@ func (w *Writer) Remove(ctx context.Context, a *lookup.Account, box mailstore.Ma
 // that one command may change, go all together or not at all.
 func (w *Writer) RemoveAtOnce(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID) error {
 	for uids := range slices.Chunk(uids, state.MaxAffected) {
-		c := &commandpb.Expunge{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(mailstore.UIDSetOf(uids)), Any: true}
+		c := &commandpb.Expunge{
+			Account: uint64(a.ID()),
+			Mailbox: uint32(box),
+			Uids:    command.EncodeUIDs(mailstore.UIDSetOf(uids)),
+			Any:     true,
+		}
 		need := need{box, mailstore.RightDeleted | mailstore.RightExpunge}
-		if _, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need); err != nil {
+		_, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need)
+		if err != nil {
 			return err
 		}
 	}
@@ -296,7 +313,8 @@ func (w *Writer) copyTo(ctx context.Context, a *lookup.Account, box mailstore.Ma
 		done.Mailbox, to = step.Mailbox, Destination{ID: step.Mailbox} // all pieces go to one mailbox
 		done.Source, done.Dest = append(done.Source, step.Source...), append(done.Dest, step.Dest...)
 		done.Expunged = append(done.Expunged, step.Expunged...)
-		done.UIDValidity, done.ModSeq = step.UIDValidity, max(done.ModSeq, step.ModSeq)
+		done.UIDValidity = step.UIDValidity
+		done.ModSeq = max(done.ModSeq, step.ModSeq)
 		return nil
 	})
 	if err != nil && !move {
@@ -329,10 +347,12 @@ func (w *Writer) UndoCopy(ctx context.Context, a *lookup.Account, box mailstore.
 func (w *Writer) buildCopy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, dest Destination, move bool) (_ *commandpb.Command, _ []need, err error) {
 	c := &commandpb.Copy{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(uids), Move: move}
 	cmd := &commandpb.Command{Op: &commandpb.Command_Copy{Copy: c}}
-	if c.Target, c.TargetName, err = encodeDestination(a, dest); err != nil {
+	c.Target, c.TargetName, err = encodeDestination(a, dest)
+	if err != nil {
 		return nil, nil, err
 	}
-	from, to := need{box, mailstore.RightRead}, need{mailstore.MailboxID(c.Target), mailstore.RightInsert}
+	from := need{box, mailstore.RightRead}
+	to := need{mailstore.MailboxID(c.Target), mailstore.RightInsert}
 	if move {
 		from.rights |= mailstore.RightDeleted | mailstore.RightExpunge
 	}
@@ -350,9 +370,12 @@ func (w *Writer) buildCopy(ctx context.Context, a *lookup.Account, box mailstore
 
 func decodeCopied(res *commandpb.Result) Copied {
 	done := Copied{
-		Mailbox: mailstore.MailboxID(res.Mailbox), UIDValidity: res.UidValidity, ModSeq: mailstore.ModSeq(res.Modseq),
-		Source: make([]mailstore.UID, len(res.Stored)), Dest: make([]mailstore.UID, len(res.Stored)),
-		Expunged: command.DecodeUIDs(res.Expunged),
+		Mailbox:     mailstore.MailboxID(res.Mailbox),
+		UIDValidity: res.UidValidity,
+		ModSeq:      mailstore.ModSeq(res.Modseq),
+		Source:      make([]mailstore.UID, len(res.Stored)),
+		Dest:        make([]mailstore.UID, len(res.Stored)),
+		Expunged:    command.DecodeUIDs(res.Expunged),
 	}
 	for i, s := range res.Stored {
 		done.Source[i], done.Dest[i] = mailstore.UID(s.Source), mailstore.UID(s.Uid)

@@ -61,8 +61,12 @@ func (w *Writer) Adopt(ctx context.Context, a *lookup.Account, box mailstore.Mai
 		return 0, fmt.Errorf("%w: UIDVALIDITY, UIDNEXT or HIGHESTMODSEQ of the source", mailstore.ErrLimit)
 	}
 	c := &commandpb.AdoptMailbox{
-		Account: uint64(a.ID()), Mailbox: uint32(box),
-		UidValidity: what.UIDValidity, UidNext: uint32(what.UIDNext), ModSeq: uint64(what.ModSeq), Again: what.Again,
+		Account:     uint64(a.ID()),
+		Mailbox:     uint32(box),
+		UidValidity: what.UIDValidity,
+		UidNext:     uint32(what.UIDNext),
+		ModSeq:      uint64(what.ModSeq),
+		Again:       what.Again,
 	}
 	res, err := w.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_AdoptMailbox{AdoptMailbox: c}}, nil)
 	if err != nil {
@@ -121,7 +125,8 @@ func (w *Writer) importSome(ctx context.Context, a *lookup.Account, box mailstor
 		if err != nil {
 			return 0, err
 		}
-		if size += placedSize(p); i > 0 && size > maxImportBytes {
+		size += placedSize(p)
+		if i > 0 && size > maxImportBytes {
 			break // it is sealed again for the next command
 		}
 		ap.Messages = append(ap.Messages, p)

@@ -42,11 +42,14 @@ func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, passwo
 		return "", 0, fmt.Errorf("%w: wrong password", mailstore.ErrNotPermitted)
 	}
 	k, err := l.LockKey(password)
-	if err == nil && (k == nil || a.Keys().Opened(k)) {
-		k, err = keyring.NewLockKey()
-	}
 	if err != nil {
 		return "", 0, err
+	}
+	if k == nil || a.Keys().Opened(k) {
+		k, err = keyring.NewLockKey()
+		if err != nil {
+			return "", 0, err
+		}
 	}
 	code, secret, err := passwd.NewCode()
 	if err != nil {
@@ -54,7 +57,8 @@ func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, passwo
 	}
 	keys := a.Keys().Account
 	if !a.Locked() {
-		if keys, err = keys.Lock(k); errors.Is(err, keyring.ErrTooLarge) {
+		keys, err = keys.Lock(k)
+		if errors.Is(err, keyring.ErrTooLarge) {
 			return "", 0, fmt.Errorf("%w: the account was locked and unlocked too often; move its mail to a new account and lock that", mailstore.ErrLimit)
 		} else if err != nil {
 			return "", 0, err
@@ -97,14 +101,16 @@ func (w *Writer) UnlockAccount(ctx context.Context, id mailstore.AccountID, secr
 	}
 	keys := a.Keys().Account
 	if a.Locked() {
-		if keys, err = keys.Unlock(k); err != nil {
+		keys, err = keys.Unlock(k)
+		if err != nil {
 			return 0, err
 		}
 	}
 	if err := w.replaceKeys(ctx, a, keys); err != nil {
 		return 0, err
 	}
-	if n, err = w.resealWith(ctx, id, k); err != nil {
+	n, err = w.resealWith(ctx, id, k)
+	if err != nil {
 		return n, err
 	}
 	// The account's keys now open anything that other nodes still seal to the lock.
@@ -174,18 +180,22 @@ func (w *Writer) replaceKeys(ctx context.Context, a *lookup.Account, keys *keyri
 		What: commandpb.Reseal_ACCOUNT, Key: binary.BigEndian.AppendUint64(nil, uint64(a.ID())), Old: a.WrappedKeys(), Sealed: wrapped,
 	}}}
 	res, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_Reseal{Reseal: c}})
-	if err == nil && res.Version == 0 {
-		err = mailstore.ErrConflict
+	if err != nil {
+		return err
 	}
-	return err
+	if res.Version == 0 {
+		return mailstore.ErrConflict
+	}
+	return nil
 }
 
 // resealWith is ResealMail for an account whose keys have just changed.
 func (w *Writer) resealWith(ctx context.Context, id mailstore.AccountID, k *keyring.LockKey) (int, error) {
 	a, err := w.cfg.Lookup.Open(ctx, id)
-	if err == nil {
-		a, err = a.With(k)
+	if err != nil {
+		return 0, err
 	}
+	a, err = a.With(k)
 	if err != nil {
 		return 0, err
 	}
@@ -210,7 +220,12 @@ func (w *Writer) ResealMail(ctx context.Context, a *lookup.Account) (n int, err 
 			if err != nil {
 				return n, err
 			}
-			c.Items = append(c.Items, &commandpb.ResealMail_Item{Content: it.ID[:], OldKey: it.Key, WrappedKey: key, Summary: summary})
+			c.Items = append(c.Items, &commandpb.ResealMail_Item{
+				Content:    it.ID[:],
+				OldKey:     it.Key,
+				WrappedKey: key,
+				Summary:    summary,
+			})
 		}
 		one, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
 		res, err := w.propose(one, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_ResealMail{ResealMail: c}}, nil)
@@ -230,7 +245,7 @@ func (w *Writer) Tidy(a *lookup.Account) {
 	now := w.cfg.Now()
 	w.touchMu.Lock()
 	defer w.touchMu.Unlock()
-	if t, ok := w.tidied[a.ID()]; w.closed || ok && now.Sub(t) < tidyEvery {
+	if t, ok := w.tidied[a.ID()]; w.closed || (ok && now.Sub(t) < tidyEvery) {
 		return
 	}
 	maps.DeleteFunc(w.tidied, func(_ mailstore.AccountID, t time.Time) bool { return now.Sub(t) >= tidyEvery })

@@ -18,7 +18,8 @@ const maxConflicts = 20
 func retryOnConflict(fn func() error) error {
 	var err error
 	for range maxConflicts {
-		if err = fn(); !errors.Is(err, mailstore.ErrConflict) {
+		err = fn()
+		if !errors.Is(err, mailstore.ErrConflict) {
 			return err
 		}
 	}
@@ -67,9 +68,14 @@ type parentMailbox struct {
 // filters may choose it for later mail by its name or special use (H31). Another user always
 // inherits, and could not use the mailbox otherwise.
 func buildCreate(a *lookup.Account, clean string, up parentMailbox, use mailstore.SpecialUse) *commandpb.Command {
-	c := &commandpb.CreateMailbox{Account: uint64(a.ID()), Name: sealMailboxName(a.Keys(), clean), SpecialUse: uint32(use)}
+	c := &commandpb.CreateMailbox{
+		Account:    uint64(a.ID()),
+		Name:       sealMailboxName(a.Keys(), clean),
+		SpecialUse: uint32(use),
+	}
 	if _, shared := a.Actor(); shared || a.CheckMayGrant() == nil {
-		c.Inherit, c.InheritName = uint32(up.id), up.hash
+		c.Inherit = uint32(up.id)
+		c.InheritName = up.hash
 	}
 	return &commandpb.Command{Op: &commandpb.Command_CreateMailbox{CreateMailbox: c}}
 }
@@ -90,7 +96,8 @@ func (w *Writer) createSuperiors(ctx context.Context, a *lookup.Account, clean s
 		made, err := w.createMailbox(ctx, a, up, above, 0)
 		if errors.Is(err, mailstore.ErrMailboxExists) {
 			// It was created concurrently.
-			if err = a.Sync(ctx); err == nil {
+			err = a.Sync(ctx)
+			if err == nil {
 				m, err = a.Mailbox(up)
 			}
 			made = m.ID
@@ -125,18 +132,20 @@ func (w *Writer) Delete(ctx context.Context, a *lookup.Account, name string) err
 		if err != nil {
 			return err
 		}
-		if shared, err = sharedTo(a, m.ID); err != nil {
+		shared, err = sharedTo(a, m.ID)
+		if err != nil {
 			return err
 		}
 		c := &commandpb.DeleteMailbox{Account: uint64(a.ID()), Mailbox: uint32(m.ID), List: &list}
 		_, err = w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_DeleteMailbox{DeleteMailbox: c}}, need{m.ID, mailstore.RightDelete})
 		return err
 	})
-	if err == nil {
-		w.Wake()
-		w.settleShares(ctx, a, shared...)
+	if err != nil {
+		return err
 	}
-	return err
+	w.Wake()
+	w.settleShares(ctx, a, shared...)
+	return nil
 }
 
 // sharedTo returns whom a mailbox is shared with.
@@ -238,7 +247,10 @@ func renameCommand(a *lookup.Account, src, dst string) (*commandpb.RenameMailbox
 		if err != nil {
 			return nil, err
 		}
-		c.Items = append(c.Items, &commandpb.RenameMailboxes_Item{Mailbox: uint32(m.ID), Name: sealMailboxName(a.Keys(), clean)})
+		c.Items = append(c.Items, &commandpb.RenameMailboxes_Item{
+			Mailbox: uint32(m.ID),
+			Name:    sealMailboxName(a.Keys(), clean),
+		})
 	}
 	if !found {
 		return nil, mailstore.ErrNoMailbox

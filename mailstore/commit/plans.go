@@ -66,7 +66,9 @@ func (w *Writer) openInGroup(ctx context.Context, row *directory.AccountRow) err
 	c := &commandpb.OpenAccount{Account: uint64(row.ID), QuotaBytes: row.QuotaBytes, QuotaMessages: row.QuotaMessages}
 	for _, m := range firstMailboxes {
 		c.Mailboxes = append(c.Mailboxes, &commandpb.CreateMailbox{
-			Name: sealMailboxName(a.Keys(), m.name), SpecialUse: uint32(m.use), Subscribe: true,
+			Name:       sealMailboxName(a.Keys(), m.name),
+			SpecialUse: uint32(m.use),
+			Subscribe:  true,
 		})
 	}
 	_, err = w.propose(ctx, row.Group, NewOp(), &commandpb.Command{Op: &commandpb.Command_OpenAccount{OpenAccount: c}}, nil)
@@ -78,7 +80,10 @@ func (w *Writer) openInGroup(ctx context.Context, row *directory.AccountRow) err
 func (w *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) error {
 	frozen := lookup.Status(row.Status) == lookup.Suspended
 	c := &commandpb.UpdateAccount{
-		Account: uint64(row.ID), QuotaBytes: &row.QuotaBytes, QuotaMessages: &row.QuotaMessages, Frozen: &frozen,
+		Account:       uint64(row.ID),
+		QuotaBytes:    &row.QuotaBytes,
+		QuotaMessages: &row.QuotaMessages,
+		Frozen:        &frozen,
 	}
 	update := func() error {
 		_, err := w.propose(ctx, row.Group, NewOp(), &commandpb.Command{Op: &commandpb.Command_UpdateAccount{UpdateAccount: c}}, nil)
@@ -88,7 +93,8 @@ func (w *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) er
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		// Only after a recover, from a node that had less of the mail group than
 		// of the directory.
-		if err = w.openInGroup(ctx, row); err == nil {
+		err = w.openInGroup(ctx, row)
+		if err == nil {
 			err = update()
 		}
 	}
@@ -139,7 +145,8 @@ func (r *Driver) finishPlans(ctx context.Context, all bool) error {
 	var owners map[mailstore.AccountID]bool
 	if all {
 		var err error
-		if owners, err = rd.Owners(); err != nil {
+		owners, err = rd.Owners()
+		if err != nil {
 			return errors.Join(err, rd.Close())
 		}
 	}
@@ -151,7 +158,8 @@ func (r *Driver) finishPlans(ctx context.Context, all bool) error {
 		case all && (s == lookup.Active || s == lookup.Suspended):
 			in, read := copies[row.Group]
 			if !read {
-				if in, err = r.readAccountCopies(row.Group); err != nil {
+				in, err = r.readAccountCopies(row.Group)
+				if err != nil {
 					return err
 				}
 				copies[row.Group] = in
@@ -226,7 +234,8 @@ func (r *Driver) readAccountCopies(g cluster.GroupID) (map[mailstore.AccountID]c
 	if !ok {
 		return nil, nil
 	}
-	rd, out := m.Read(), map[mailstore.AccountID]copied{}
+	rd := m.Read()
+	out := map[mailstore.AccountID]copied{}
 	err := rd.Accounts(func(a *state.AccountRow) error {
 		out[a.ID] = copied{a.QuotaBytes, a.QuotaMessages, a.Frozen, a.Closed}
 		return nil

@@ -120,7 +120,8 @@ func (w *Writer) RecordSpam(ctx context.Context, m *Message, out *Outgoing, repl
 		return q, err
 	}
 	out.Spam, out.untraced = true, true // the trace has the refusal
-	if q, _, err = w.Send(ctx, NewOp(), m, out, nil); err != nil {
+	q, _, err = w.Send(ctx, NewOp(), m, out, nil)
+	if err != nil {
 		return q, err
 	}
 	q.Alert = q.Alert && q.Hold == mailstore.HoldStolen
@@ -198,10 +199,23 @@ func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s, first *
 	l := out.Limits
 	l.Recipients, l.NewRecipients = cmp.Or(allowed.Recipients, l.Recipients), cmp.Or(allowed.NewRecipients, l.NewRecipients)
 	c := &commandpb.Enqueue{
-		Account: uint64(a.ID()), Body: s.ref.ID[:], BodySize: s.ref.Size, Size: uint32(len(s.m.Raw)),
-		Limits: &commandpb.Enqueue_Limits{Recipients: l.Recipients, NewRecipients: l.NewRecipients, Entries: l.Entries, Bytes: l.Bytes},
-		Node:   out.Node[:], Pass: out.Pass, Forward: out.Forwarded != "" || out.Report || out.Automatic, Automatic: out.Automatic,
-		Spam: out.Spam, Cause: out.findCause(), Targets: uint32(out.Targets),
+		Account:  uint64(a.ID()),
+		Body:     s.ref.ID[:],
+		BodySize: s.ref.Size,
+		Size:     uint32(len(s.m.Raw)),
+		Limits: &commandpb.Enqueue_Limits{
+			Recipients:    l.Recipients,
+			NewRecipients: l.NewRecipients,
+			Entries:       l.Entries,
+			Bytes:         l.Bytes,
+		},
+		Node:      out.Node[:],
+		Pass:      out.Pass,
+		Forward:   out.Forwarded != "" || out.Report || out.Automatic,
+		Automatic: out.Automatic,
+		Spam:      out.Spam,
+		Cause:     out.findCause(),
+		Targets:   uint32(out.Targets),
 	}
 	now, envelope := w.stateTime(g), out.Envelope
 	for _, envelope.To = range recipients {
@@ -212,10 +226,12 @@ func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s, first *
 			h := keys.RecipientHash(to.Address)
 			e.Recipients = append(e.Recipients, h[:])
 		}
-		if e.Envelope, err = keys.SealQueued(id, rowseal.PartEnvelope, &envelope); err != nil {
+		e.Envelope, err = keys.SealQueued(id, rowseal.PartEnvelope, &envelope)
+		if err != nil {
 			return nil, err
 		}
-		if e.Key, err = keys.SealQueued(id, rowseal.PartKey, s.key[:]); err != nil {
+		e.Key, err = keys.SealQueued(id, rowseal.PartKey, s.key[:])
+		if err != nil {
 			return nil, err
 		}
 		c.Entries = append(c.Entries, e)
@@ -236,7 +252,8 @@ func (w *Writer) forwardParts(ctx context.Context, op cluster.OpID, s *sealed, t
 		if errors.Is(err, cluster.ErrUnavailable) {
 			return nil, err
 		}
-		if out.Err = err; err == nil {
+		out.Err = err
+		if err == nil {
 			p.forward, p.forwarder = out, i
 			parts = append(parts, p)
 		}
@@ -342,7 +359,12 @@ func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f
 		if err != nil {
 			return q, err
 		}
-		c.Recipients = append(c.Recipients, &commandpb.Finish_Recipient{Index: uint32(r.Index), Status: uint32(r.Status), Reply: reply, Refused: r.Refused})
+		c.Recipients = append(c.Recipients, &commandpb.Finish_Recipient{
+			Index:   uint32(r.Index),
+			Status:  uint32(r.Status),
+			Reply:   reply,
+			Refused: r.Refused,
+		})
 	}
 	var bodies []*sealed
 	if f.Notice != nil {
@@ -351,7 +373,8 @@ func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f
 			return q, err
 		}
 		c.Notice, err = w.accountCopy(keys, s, []byte("Return-Path: <>\r\n"), &Placement{})
-		if s.wipeKey(); err != nil {
+		s.wipeKey()
+		if err != nil {
 			return q, err
 		}
 		bodies = append(bodies, s)
@@ -388,7 +411,8 @@ func (w *Writer) ChangeQueue(ctx context.Context, action QueueAction, f lookup.Q
 			return nil
 		}
 		res, err := w.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_ChangeQueue{ChangeQueue: c}})
-		changed, c.Ids = changed+int(res.GetVersion()), nil
+		changed = changed + int(res.GetVersion())
+		c.Ids = nil
 		return err
 	}
 	f.History = false
@@ -402,10 +426,13 @@ func (w *Writer) ChangeQueue(ctx context.Context, action QueueAction, f lookup.Q
 		matched++
 		return nil
 	})
-	if err == nil {
-		err = flush()
+	if err != nil {
+		return matched, changed, err
 	}
-	return matched, changed, err
+	if err := flush(); err != nil {
+		return matched, changed, err
+	}
+	return matched, changed, nil
 }
 
 // MaxSendDelay bounds an account's sending delay.

@@ -84,7 +84,12 @@ func ChangeAccountRecord[T any](ctx context.Context, w *Writer, id mailstore.Acc
 		if err != nil || !changed {
 			return err
 		}
-		c := &commandpb.PutRecord{Account: uint64(id), Name: name, Version: version, Value: rowseal.SealAccountRecord(a.Keys(), name, plain)}
+		c := &commandpb.PutRecord{
+			Account: uint64(id),
+			Name:    name,
+			Version: version,
+			Value:   rowseal.SealAccountRecord(a.Keys(), name, plain),
+		}
 		return w.proposeGuarded(ctx, &commandpb.Command{Op: &commandpb.Command_PutRecord{PutRecord: c}})
 	})
 }

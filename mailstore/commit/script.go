@@ -27,7 +27,13 @@ func (w *Writer) PutScript(ctx context.Context, a *lookup.Account, name string, 
 	var id mailstore.Hash
 	fillRandom(id[:])
 	n := a.Keys().SealScriptName(name)
-	c := &commandpb.PutScript{Account: uint64(a.ID()), Hash: n.Hash[:], Name: n.Sealed, TextId: id[:], Text: a.Keys().SealScript(id, src)}
+	c := &commandpb.PutScript{
+		Account: uint64(a.ID()),
+		Hash:    n.Hash[:],
+		Name:    n.Sealed,
+		TextId:  id[:],
+		Text:    a.Keys().SealScript(id, src),
+	}
 	return w.proposeScript(ctx, a, &commandpb.Command{Op: &commandpb.Command_PutScript{PutScript: c}})
 }
 
@@ -48,13 +54,21 @@ func (w *Writer) RenameScript(ctx context.Context, a *lookup.Account, from, to s
 		return err
 	}
 	n := a.Keys().SealScriptName(to)
-	return w.changeScript(ctx, a, &commandpb.ChangeScript{Action: commandpb.ChangeScript_RENAME, Hash: scriptHash(a, from), NewHash: n.Hash[:], NewName: n.Sealed})
+	return w.changeScript(ctx, a, &commandpb.ChangeScript{
+		Action:  commandpb.ChangeScript_RENAME,
+		Hash:    scriptHash(a, from),
+		NewHash: n.Hash[:],
+		NewName: n.Sealed,
+	})
 }
 
 // DeleteScript deletes a script with all its versions. Errors are lookup.ErrNoScript and
 // ErrScriptActive.
 func (w *Writer) DeleteScript(ctx context.Context, a *lookup.Account, name string) error {
-	return w.changeScript(ctx, a, &commandpb.ChangeScript{Action: commandpb.ChangeScript_DELETE, Hash: scriptHash(a, name)})
+	return w.changeScript(ctx, a, &commandpb.ChangeScript{
+		Action: commandpb.ChangeScript_DELETE,
+		Hash:   scriptHash(a, name),
+	})
 }
 
 func scriptHash(a *lookup.Account, name string) []byte {

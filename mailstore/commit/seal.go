@@ -63,7 +63,8 @@ func (w *Writer) sealBody(m *Message) (*sealed, error) {
 	s := &sealed{m: m}
 	fillRandom(s.key[:])
 	var err error
-	if s.data, err = seal.Seal(nil, &s.key, m.Raw, m.HeaderLen); err != nil {
+	s.data, err = seal.Seal(nil, &s.key, m.Raw, m.HeaderLen)
+	if err != nil {
 		return nil, err
 	}
 	s.ref = cluster.BodyRef{ID: seal.ID(s.data), Size: uint32(len(s.data))}

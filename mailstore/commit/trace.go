@@ -41,7 +41,8 @@ func (w *Writer) isTraced() bool { return w.TraceFor() > 0 }
 // sealEvent completes and seals an event. The lock of an account hides the header of its mail,
 // so its events have only the envelope.
 func (w *Writer) sealEvent(a *lookup.Account, e mailstore.TraceEvent, messageID string) []byte {
-	if e.Node = w.cfg.NodeName; e.Time == 0 {
+	e.Node = w.cfg.NodeName
+	if e.Time == 0 {
 		e.Time = w.cfg.Now().UnixMilli()
 	}
 	if a.Locked() {
@@ -57,7 +58,11 @@ func (w *Writer) traceDelivery(ctx context.Context, to *commandpb.Deliver_To, a 
 	if !w.isTraced() {
 		return
 	}
-	e := mailstore.TraceEvent{Arrival: m.Arrival, ID: hex.EncodeToString(op[:6]), To: r.Addresses[:min(len(r.Addresses), maxTracedAddresses)]}
+	e := mailstore.TraceEvent{
+		Arrival: m.Arrival,
+		ID:      hex.EncodeToString(op[:6]),
+		To:      r.Addresses[:min(len(r.Addresses), maxTracedAddresses)],
+	}
 	if len(e.To) == 0 {
 		e.To = []string{a.Address()}
 	}
@@ -65,11 +70,18 @@ func (w *Writer) traceDelivery(ctx context.Context, to *commandpb.Deliver_To, a 
 		// The sender learns only that the message was accepted. After an error, the caller records that.
 		if sender, err := w.cfg.Lookup.Open(ctx, r.Sender); err == nil && sender.Group() == a.Group() {
 			own := e
-			own.Outgoing, own.Mirror, r.SenderTraced = true, true, true
-			to.SenderTrace = &commandpb.AddTrace_Event{Account: uint64(r.Sender), Ring: uint32(mailstore.RingSent), Sealed: w.sealEvent(sender, own, m.MessageID)}
+			own.Outgoing = true
+			own.Mirror = true
+			r.SenderTraced = true
+			to.SenderTrace = &commandpb.AddTrace_Event{
+				Account: uint64(r.Sender),
+				Ring:    uint32(mailstore.RingSent),
+				Sealed:  w.sealEvent(sender, own, m.MessageID),
+			}
 		}
 	}
-	if e.Detail = r.Note; r.Junk {
+	e.Detail = r.Note
+	if r.Junk {
 		e.Outcome = mailstore.TraceJunk
 	}
 	if run != nil && run.Note != "" {
@@ -89,10 +101,17 @@ func (w *Writer) traceEntries(a *lookup.Account, c *commandpb.Enqueue, m *Messag
 	if out.untraced || !w.isTraced() {
 		return
 	}
-	e := mailstore.TraceEvent{Arrival: m.Arrival, Outcome: mailstore.TraceQueued, Outgoing: true, Caused: isCaused(&out.Envelope), Detail: out.Note}
+	e := mailstore.TraceEvent{
+		Arrival:  m.Arrival,
+		Outcome:  mailstore.TraceQueued,
+		Outgoing: true,
+		Caused:   isCaused(&out.Envelope),
+		Detail:   out.Note,
+	}
 	switch {
 	case out.Automatic:
-		e.Outcome, e.Arrival = mailstore.TraceReplied, mailstore.Arrival{From: out.From}
+		e.Outcome = mailstore.TraceReplied
+		e.Arrival = mailstore.Arrival{From: out.From}
 	case out.Forwarded != "":
 		e.Outcome, e.Remote, e.Detail = mailstore.TraceForwarded, "", cmp.Or(out.Note, "by a rule of the address")+" for "+out.Forwarded
 	default:
@@ -125,13 +144,22 @@ func (w *Writer) traceResults(c *commandpb.Finish, entry *lookup.Entry, f *Finis
 	for i, r := range f.Results {
 		if r.Note != "" {
 			c.Recipients[i].Trace = w.sealEvent(a, mailstore.TraceEvent{
-				Arrival: mailstore.Arrival{Service: "queue", Remote: r.Reply.Remote, From: entry.From}, ID: entry.ID.QueueID(), Outcome: outcomes[r.Status],
-				Outgoing: true, Caused: isCaused(&entry.Envelope), To: []string{entry.To[r.Index].Address}, Detail: r.Note,
+				Arrival:  mailstore.Arrival{Service: "queue", Remote: r.Reply.Remote, From: entry.From},
+				ID:       entry.ID.QueueID(),
+				Outcome:  outcomes[r.Status],
+				Outgoing: true,
+				Caused:   isCaused(&entry.Envelope),
+				To:       []string{entry.To[r.Index].Address},
+				Detail:   r.Note,
 			}, "")
 		}
 	}
 	if f.Notice != nil {
-		e := mailstore.TraceEvent{ID: entry.ID.QueueID(), To: []string{a.Address()}, Detail: "a notice about the message that was sent"}
+		e := mailstore.TraceEvent{
+			ID:     entry.ID.QueueID(),
+			To:     []string{a.Address()},
+			Detail: "a notice about the message that was sent",
+		}
 		c.NoticeTrace = w.sealEvent(a, e, f.Notice.MessageID)
 	}
 }
@@ -160,7 +188,8 @@ func (w *Writer) AddTrace(ctx context.Context, op cluster.OpID, events []Traced)
 	}
 	byGroup := map[cluster.GroupID][]*commandpb.AddTrace_Event{}
 	for _, e := range events {
-		g, row := slices.Min(groups), &commandpb.AddTrace_Event{Account: uint64(e.Account), Ring: uint32(e.Ring)}
+		g := slices.Min(groups)
+		row := &commandpb.AddTrace_Event{Account: uint64(e.Account), Ring: uint32(e.Ring)}
 		if e.Account == 0 {
 			e.Node = w.cfg.NodeName
 			row.Sealed = rowseal.SealUnowned(key, &e.TraceEvent)
@@ -201,7 +230,8 @@ func (r *Driver) expireTrace(ctx context.Context, g cluster.GroupID) (more bool,
 	rd := m.Read()
 	hour, found, err := rd.OldestTraceHour()
 	// The state time stands still in an idle group, so ask the clock. Apply decides (H21).
-	if err = errors.Join(err, rd.Close()); err != nil || !found || !state.IsTraceExpired(hour, uint64(now.UnixMilli()), uint64(keep)*1000) {
+	err = errors.Join(err, rd.Close())
+	if err != nil || !found || !state.IsTraceExpired(hour, uint64(now.UnixMilli()), uint64(keep)*1000) {
 		return false, err
 	}
 	c := &commandpb.ExpireTrace{Keep: uint32(keep), Limit: expireLimit}

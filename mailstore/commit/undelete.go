@@ -24,7 +24,10 @@ func (w *Writer) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *t
 	}
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	return w.ChangeTerms(ctx, a.ID(), func(t *lookup.Terms) error { t.Undelete = keep; return nil })
+	return w.ChangeTerms(ctx, a.ID(), func(t *lookup.Terms) error {
+		t.Undelete = keep
+		return nil
+	})
 }
 
 // copyUndeleteTime copies an account's undelete time into its mail group (R15). It compares
@@ -32,10 +35,10 @@ func (w *Writer) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *t
 func (w *Writer) copyUndeleteTime(ctx context.Context, id mailstore.AccountID) error {
 	for {
 		row, _, err := w.dirAccount(id)
-		if err == nil {
-			err = w.cfg.Lookup.Sync(ctx, row.Group)
-		}
 		if err != nil {
+			return err
+		}
+		if err := w.cfg.Lookup.Sync(ctx, row.Group); err != nil {
 			return err
 		}
 		want, have, err := w.cfg.Lookup.CompareUndeleteTime(id)
@@ -64,7 +67,8 @@ func (w *Writer) repairUndeleteTimes(ctx context.Context, ids ...mailstore.Accou
 	for _, id := range ids {
 		want, have, err := w.cfg.Lookup.CompareUndeleteTime(id)
 		if err == nil && want != have {
-			if err = w.cfg.Lookup.SyncDirectory(ctx); err == nil {
+			err = w.cfg.Lookup.SyncDirectory(ctx)
+			if err == nil {
 				err = w.copyUndeleteTime(ctx, id)
 			}
 		}
@@ -87,7 +91,8 @@ type groupClock struct {
 // isUndeleteDue reports whether deletions may have expired. The state time of an idle group
 // stands still, so it adds the time since that last moved.
 func (r *Driver) isUndeleteDue(g cluster.GroupID, rd *state.Reader) (bool, error) {
-	now, at := r.writer.cfg.Now(), r.writer.stateTime(g)
+	now := r.writer.cfg.Now()
+	at := r.writer.stateTime(g)
 	if r.clocks == nil {
 		r.clocks = map[cluster.GroupID]groupClock{}
 	}
@@ -108,7 +113,8 @@ type Undeleted struct{ Messages, Mailboxes int }
 // stays recoverable and the result counts the completed pieces.
 func (w *Writer) Undelete(ctx context.Context, a *lookup.Account, since time.Duration, mailbox string) (done Undeleted, err error) {
 	if mailbox != "" {
-		if mailbox, err = lookup.CleanName(mailbox); err != nil {
+		mailbox, err = lookup.CleanName(mailbox)
+		if err != nil {
 			return done, err
 		}
 	}
@@ -135,7 +141,8 @@ func (w *Writer) Undelete(ctx context.Context, a *lookup.Account, since time.Dur
 		for piece := range slices.Chunk(ids, command.MaxDeletions) {
 			c := &commandpb.Undelete{Deletions: piece, Mailbox: uint32(box.ID)}
 			if box.ID == 0 {
-				if c.Create, err = buildRecreate(a, box); err != nil {
+				c.Create, err = buildRecreate(a, box)
+				if err != nil {
 					return done, err
 				}
 			}
@@ -164,10 +171,12 @@ func (w *Writer) proposeUntilDone(ctx context.Context, a *lookup.Account, c *com
 	for {
 		piece, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
 		res, err := w.propose(piece, a.Group(), NewOp(), c, nil)
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return err
 		}
-		if each(res); !res.More {
+		each(res)
+		if !res.More {
 			return nil
 		}
 	}
@@ -182,17 +191,19 @@ func buildRecreate(a *lookup.Account, box *lookup.DeletedFrom) ([]*commandpb.Cre
 		if errors.Is(err, mailstore.ErrNoMailbox) {
 			break
 		}
-		var users []mailstore.AccountID
-		if err == nil {
-			users, err = sharedTo(a, m.ID)
+		if err != nil {
+			return nil, err
 		}
+		var users []mailstore.AccountID
+		users, err = sharedTo(a, m.ID)
 		if err != nil {
 			return nil, err
 		}
 		if len(users) == 0 {
 			break
 		}
-		if name, err = lookup.CleanName(fmt.Sprintf("%s (restored %d)", box.Name, n)); err != nil {
+		name, err = lookup.CleanName(fmt.Sprintf("%s (restored %d)", box.Name, n))
+		if err != nil {
 			name = fmt.Sprintf("Restored %d", n) // the name was too long
 		}
 	}

@@ -125,7 +125,13 @@ func New(cfg Config) *Writer {
 	if cfg.Members == nil {
 		cfg.Members = func(cluster.GroupID) []cluster.NodeID { return nil }
 	}
-	d := &Writer{cfg: cfg, memory: newMemory(cfg.SealedMemory), wake: make(chan struct{}, 1), touches: map[touch]mailstore.UID{}, tidied: map[mailstore.AccountID]time.Time{}}
+	d := &Writer{
+		cfg:     cfg,
+		memory:  newMemory(cfg.SealedMemory),
+		wake:    make(chan struct{}, 1),
+		touches: map[touch]mailstore.UID{},
+		tidied:  map[mailstore.AccountID]time.Time{},
+	}
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	return d
 }
@@ -191,10 +197,17 @@ type Stats struct {
 func (w *Writer) Stats() Stats {
 	s := &w.stats
 	return Stats{
-		Proposals: s.proposals.Load(), Failures: s.failures.Load(), ProposeNanos: s.proposeNanos.Load(),
-		SealedBytes: s.sealedBytes.Load(), LateBodies: s.lateBodies.Load(),
-		Handoffs: s.handoffs.Load(), HandoffsClosed: s.handoffsClosed.Load(), HandoffsLost: s.handoffsLost.Load(),
-		LostTouches: s.lostTouches.Load(), Plans: s.plans.Load(), SealedMemory: w.memory.used.Load(),
+		Proposals:      s.proposals.Load(),
+		Failures:       s.failures.Load(),
+		ProposeNanos:   s.proposeNanos.Load(),
+		SealedBytes:    s.sealedBytes.Load(),
+		LateBodies:     s.lateBodies.Load(),
+		Handoffs:       s.handoffs.Load(),
+		HandoffsClosed: s.handoffsClosed.Load(),
+		HandoffsLost:   s.handoffsLost.Load(),
+		LostTouches:    s.lostTouches.Load(),
+		Plans:          s.plans.Load(),
+		SealedMemory:   w.memory.used.Load(),
 	}
 }
 

@@ -31,7 +31,8 @@ func (r *Receipt) Ask(ctx context.Context, dial Dial) (key [keyring.KeySize]byte
 	}
 	var errs []error
 	for _, addr := range r.Nodes {
-		if key, err = r.requestKey(ctx, dial, addr); err == nil {
+		key, err = r.requestKey(ctx, dial, addr)
+		if err == nil {
 			return key, nil
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", addr, err))

@@ -54,13 +54,13 @@ type Receipt struct {
 func SealFor(to []age.Recipient, key []byte) ([]byte, error) {
 	var out bytes.Buffer
 	w, err := age.Encrypt(&out, to...)
-	if err == nil {
-		_, err = w.Write(key)
-	}
-	if err == nil {
-		err = w.Close()
-	}
 	if err != nil {
+		return nil, err
+	}
+	if _, err := w.Write(key); err != nil {
+		return nil, err
+	}
+	if err := w.Close(); err != nil {
 		return nil, err
 	}
 	return out.Bytes(), nil
@@ -170,10 +170,10 @@ func RemoveReceipt(dir string) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	if err == nil {
-		err = disk.SyncDir(disk.Private, dir)
-	}
 	if err != nil {
+		return err
+	}
+	if err := disk.SyncDir(disk.Private, dir); err != nil {
 		return err
 	}
 	return nil

@@ -49,7 +49,8 @@ func (s *Server) findKey(spki []byte) (h Deposit, name, addr string, err error) 
 	if err != nil {
 		return h, "", "", err
 	}
-	if h, err = byGuest(list, spki); err != nil {
+	h, err = byGuest(list, spki)
+	if err != nil {
 		return h, "", "", err
 	}
 	name, addr, ok := s.c.Member(h.Node)
@@ -72,20 +73,23 @@ func (s *Server) Serve(ctx context.Context, conn net.Conn, spki []byte) {
 	ctx, cancel := context.WithTimeout(ctx, serveTime)
 	defer cancel()
 	h, name, addr, err := s.findKey(spki)
+	if err != nil {
+		s.c.Log.Warn("unlock key not given", "node", name, "err", err)
+		return
+	}
 	var a answer
-	if err == nil {
-		if a.Refused = explainWrongHost(ctx, conn.RemoteAddr(), addr); a.Refused == "" {
-			a.Key = h.Unlock
-		} else {
-			s.c.Log.Warn("unlock key refused", "node", name, "reason", a.Refused)
-		}
+	a.Refused = explainWrongHost(ctx, conn.RemoteAddr(), addr)
+	if a.Refused == "" {
+		a.Key = h.Unlock
+	} else {
+		s.c.Log.Warn("unlock key refused", "node", name, "reason", a.Refused)
 	}
-	if err == nil {
-		err = conn.SetDeadline(time.Now().Add(serveTime))
+	err = conn.SetDeadline(time.Now().Add(serveTime))
+	if err != nil {
+		s.c.Log.Warn("unlock key not given", "node", name, "err", err)
+		return
 	}
-	if err == nil {
-		err = json.NewEncoder(conn).Encode(&a)
-	}
+	err = json.NewEncoder(conn).Encode(&a)
 	if err != nil {
 		s.c.Log.Warn("unlock key not given", "node", name, "err", err)
 		return

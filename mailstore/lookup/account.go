@@ -131,7 +131,8 @@ func (a *Account) Subscriptions() ([]string, error) {
 	}
 	names := make([]string, len(rows))
 	for i := range rows {
-		if names[i], err = a.openName(&rows[i]); err != nil {
+		names[i], err = a.openName(&rows[i])
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -106,10 +106,12 @@ func (v *View) Granted() ([]Granted, error) {
 	}
 	out := make([]Granted, len(ids))
 	for i, id := range ids {
-		if out[i].Mailbox, err = v.Mailbox(id); err != nil {
+		out[i].Mailbox, err = v.Mailbox(id)
+		if err != nil {
 			return nil, err
 		}
-		if out[i].Rights, err = v.Rights(id); err != nil {
+		out[i].Rights, err = v.Rights(id)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -150,7 +152,8 @@ func (v *View) ACL(box mailstore.MailboxID) ([]ACLEntry, error) {
 	}
 	out := make([]ACLEntry, len(rows))
 	for i := range rows {
-		if out[i].Account, err = v.a.keys.OpenIdentifier(rows[i].Hash, rows[i].Sealed); err != nil {
+		out[i].Account, err = v.a.keys.OpenIdentifier(rows[i].Hash, rows[i].Sealed)
+		if err != nil {
 			return nil, err
 		}
 		out[i].Rights = rows[i].Rights

@@ -169,10 +169,15 @@ func (r *Reader) FindGrantee(ctx context.Context, local, domain string) (mailsto
 // HashAddress returns the key of a whole address (see CleanAddress) and its hash.
 func (r *Reader) HashAddress(address string) (key string, h mailstore.Hash, err error) {
 	local, domain, _ := SplitAddress(address)
-	if _, key, err = CleanAddress(local, domain); err == nil {
-		h, err = r.AddressHash(key)
+	_, key, err = CleanAddress(local, domain)
+	if err != nil {
+		return key, h, err
 	}
-	return key, h, err
+	h, err = r.AddressHash(key)
+	if err != nil {
+		return key, h, err
+	}
+	return key, h, nil
 }
 
 // Hold keeps a former address from other accounts.
@@ -220,8 +225,11 @@ func (r *Reader) checkCatchable(owner mailstore.AccountID, local, domain string)
 		return cmp.Or(err, mailstore.ErrNoAddress)
 	}
 	hold, held, err := snap.Hold(h)
-	if err == nil && held && hold.Account != owner && hold.End > r.cfg.Directory.Time() {
-		err = mailstore.ErrNoAddress
+	if err != nil {
+		return err
 	}
-	return err
+	if held && hold.Account != owner && hold.End > r.cfg.Directory.Time() {
+		return mailstore.ErrNoAddress
+	}
+	return nil
 }

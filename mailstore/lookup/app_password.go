@@ -37,7 +37,8 @@ func (a *Account) openAppPassword(c *directory.CredentialRow) (AppPassword, erro
 	p := AppPassword{ID: c.ID, Created: time.UnixMilli(int64(c.Created))}
 	name, nameErr := a.keys.OpenVerifier(c.ID[:], c.Label)
 	text, err := a.keys.OpenVerifier(c.ID[:], c.Verifier)
-	if p.Name, err = name, errors.Join(nameErr, err); err != nil {
+	p.Name, err = name, errors.Join(nameErr, err)
+	if err != nil {
 		return p, err
 	}
 	if err := json.Unmarshal([]byte(text), &p); err != nil {
@@ -58,7 +59,9 @@ func (l *Login) FindAppPassword(typed, scope string) (*AppPassword, *keyring.Loc
 		return nil, nil, err
 	}
 	public := key.Public()
-	i := slices.IndexFunc(l.Apps, func(p AppPassword) bool { return bytes.Equal(p.Public, public) && slices.Contains(p.Scopes, scope) })
+	i := slices.IndexFunc(l.Apps, func(p AppPassword) bool {
+		return bytes.Equal(p.Public, public) && slices.Contains(p.Scopes, scope)
+	})
 	if i < 0 {
 		return nil, nil, nil
 	}

@@ -114,7 +114,8 @@ func (a *Account) OpenBodyHere(ctx context.Context, c *Content) (*Body, error) {
 		return nil, err
 	}
 	b.healed = true
-	if b.handle, err = b.bodies.Open(b.group, b.ref.ID); err != nil {
+	b.handle, err = b.bodies.Open(b.group, b.ref.ID)
+	if err != nil {
 		return nil, mapGoneError(err)
 	}
 	if err := b.unseal(); err != nil {

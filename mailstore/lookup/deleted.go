@@ -114,15 +114,21 @@ func (a *Account) ListDeletions() ([]DeletedFrom, error) {
 			return nil, err
 		}
 		if !exists {
-			box.ID, box.NameRow, box.SpecialUse = 0, d.NameRow, d.SpecialUse
+			box.ID = 0
+			box.NameRow = d.NameRow
+			box.SpecialUse = d.SpecialUse
 		}
-		out[i].ID, out[i].SpecialUse = box.ID, box.SpecialUse
-		if out[i].Name, err = a.openName(&box.NameRow); err != nil {
+		out[i].ID = box.ID
+		out[i].SpecialUse = box.SpecialUse
+		out[i].Name, err = a.openName(&box.NameRow)
+		if err != nil {
 			return nil, err
 		}
 	}
 	slices.Reverse(out) // of two with one name, the later comes first
-	sort.SliceStable(out, func(i, j int) bool { return out[i].Name != out[j].Name && nameLess(out[i].Name, out[j].Name) })
+	sort.SliceStable(out, func(i, j int) bool {
+		return out[i].Name != out[j].Name && nameLess(out[i].Name, out[j].Name)
+	})
 	return out, nil
 }
 

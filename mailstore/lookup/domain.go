@@ -47,7 +47,7 @@ func (r *Reader) Fallback(local, domain string) (Target, error) {
 	if err != nil {
 		t = Target{}
 	}
-	if !errors.Is(err, mailstore.ErrNoAddress) || local != "postmaster" && local != "abuse" {
+	if !errors.Is(err, mailstore.ErrNoAddress) || (local != "postmaster" && local != "abuse") {
 		return t, err
 	}
 	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(domain))
@@ -71,7 +71,7 @@ func (r *Reader) Postmaster() (Target, error) {
 		return Target{}, mailstore.ErrNoAddress
 	}
 	i, err := r.AccountByID(id)
-	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && i.Status >= Closing {
+	if errors.Is(err, mailstore.ErrNoAccount) || (err == nil && i.Status >= Closing) {
 		err = mailstore.ErrNoAddress
 	}
 	if err != nil {

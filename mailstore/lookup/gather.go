@@ -59,8 +59,12 @@ func (v *View) Gather(g *Gathered, ids []mailstore.ContentID) error {
 			r.how = gatherLate
 			return nil
 		}
-		r.body, r.size, r.how = row.Body, row.Size, gatherHere
-		r.off, r.wrapped, r.sealed = uint32(len(g.arena)), uint32(len(row.WrappedKey)), uint32(len(row.Summary))
+		r.body = row.Body
+		r.size = row.Size
+		r.how = gatherHere
+		r.off = uint32(len(g.arena))
+		r.wrapped = uint32(len(row.WrappedKey))
+		r.sealed = uint32(len(row.Summary))
 		g.arena = append(append(g.arena, row.WrappedKey...), row.Summary...)
 		return nil
 	})

@@ -33,7 +33,7 @@ func (r *Reader) HasImportedHashes() (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := r.currentState()
-	if at == s.at && at.index != 0 || len(s.native) > manyAccounts && time.Since(s.ended) < rescanAfter {
+	if (at == s.at && at.index != 0) || (len(s.native) > manyAccounts && time.Since(s.ended) < rescanAfter) {
 		return s.found != 0, nil
 	}
 	if s.native == nil || at.generation != s.at.generation {
@@ -43,7 +43,7 @@ func (r *Reader) HasImportedHashes() (bool, error) {
 	defer r.close(snap)
 	var found mailstore.AccountID
 	check := func(row *directory.AccountRow) error {
-		if version, ok := s.native[row.ID]; ok && version == row.Version || findStatus(row) != Active {
+		if version, ok := s.native[row.ID]; (ok && version == row.Version) || findStatus(row) != Active {
 			return nil
 		}
 		// openAccount would push the accounts in use out of the cache.
@@ -74,7 +74,9 @@ func (r *Reader) HasImportedHashes() (bool, error) {
 	if err != nil && !errors.Is(err, errEnough) {
 		return false, err
 	}
-	s.at, s.ended, s.found = at, time.Now(), found
+	s.at = at
+	s.ended = time.Now()
+	s.found = found
 	return found != 0, nil
 }
 

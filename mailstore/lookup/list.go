@@ -108,8 +108,14 @@ func (r *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, 
 
 func (r *Reader) accountInfo(snap *directory.Reader, row *directory.AccountRow) (AccountInfo, error) {
 	i := AccountInfo{
-		ID: row.ID, Group: row.Group, Status: findStatus(row), Step: Step(row.Step), Created: time.UnixMilli(int64(row.Created)),
-		QuotaBytes: row.QuotaBytes, QuotaMessages: row.QuotaMessages, Suspended: Status(row.Status) == Suspended,
+		ID:            row.ID,
+		Group:         row.Group,
+		Status:        findStatus(row),
+		Step:          Step(row.Step),
+		Created:       time.UnixMilli(int64(row.Created)),
+		QuotaBytes:    row.QuotaBytes,
+		QuotaMessages: row.QuotaMessages,
+		Suspended:     Status(row.Status) == Suspended,
 	}
 	if len(row.WrappedKeys) == 0 {
 		return i, nil // shredded

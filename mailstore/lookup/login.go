@@ -74,7 +74,8 @@ func (r *Reader) Login(ctx context.Context, user string) (*Login, error) {
 func (r *Reader) LoginAt(ctx context.Context, user string, since Instant) (*Login, error) {
 	stale := false
 	if err := r.SyncTo(ctx, cluster.Directory, since); err != nil {
-		if stale = r.cfg.Stale != nil && r.cfg.Stale() && errors.Is(err, cluster.ErrUnavailable); !stale {
+		stale = r.cfg.Stale != nil && r.cfg.Stale() && errors.Is(err, cluster.ErrUnavailable)
+		if !stale {
 			return nil, err
 		}
 	}
@@ -101,10 +102,11 @@ func (r *Reader) LoginAt(ctx context.Context, user string, since Instant) (*Logi
 	if errors.Is(err, mailstore.ErrNoAccount) && stale {
 		return nil, cluster.ErrUnavailable // it may exist by now
 	}
-	if err == nil {
-		r.logins.put(h, at, l)
+	if err != nil {
+		return l, err
 	}
-	return l, err
+	r.logins.put(h, at, l)
+	return l, nil
 }
 
 // LoginAddress returns the address key that a user name stands for, as this node
@@ -136,10 +138,11 @@ func (r *Reader) LoginAddress(user string) (string, error) {
 	defer r.close(snap)
 	local, _, _ := SplitAddress(key)
 	full, err := r.completeAddress(snap, local)
-	if err == nil {
-		r.shortNames.put(h, at, full)
+	if err != nil {
+		return full, err
 	}
-	return full, err
+	r.shortNames.put(h, at, full)
+	return full, nil
 }
 
 // FindLoginOwner returns the account that a user name stands for, whatever its status, or 0.
@@ -257,11 +260,11 @@ func (r *Reader) Credentials(a *Account) (*Login, error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
 	row, ok, err := snap.Account(a.id)
-	if err == nil && !ok {
-		err = mailstore.ErrNoAccount
-	}
 	if err != nil {
 		return nil, err
+	}
+	if !ok {
+		return nil, mailstore.ErrNoAccount
 	}
 	return a.readLogin(snap, row.Version)
 }
@@ -316,7 +319,7 @@ func (c *remembered[T]) get(h mailstore.Hash, at directoryAt) (v T, ok bool) {
 func (c *remembered[T]) put(h mailstore.Hash, at directoryAt, v T) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if at.index == 0 || at.generation < c.at.generation || at.generation == c.at.generation && at.index < c.at.index {
+	if at.index == 0 || at.generation < c.at.generation || (at.generation == c.at.generation && at.index < c.at.index) {
 		return // the index is unreadable or outdated
 	}
 	if c.by == nil || c.at != at || len(c.by) >= maxRemembered {
@@ -336,7 +339,8 @@ func (l *Login) setCredentials(a *Account, creds []directory.CredentialRow) erro
 			l.Apps = append(l.Apps, p)
 			continue
 		}
-		l.Revoked, l.Invited = c.Scope != "", c.Scope == ScopeInvited
+		l.Revoked = c.Scope != ""
+		l.Invited = c.Scope == ScopeInvited
 		text, err := a.keys.OpenVerifier(c.ID[:], c.Verifier)
 		if err != nil {
 			return err

@@ -39,7 +39,7 @@ func CleanEntry(name string) (string, error) {
 	}
 	name = rowseal.FoldCase(name)
 	parts := strings.Split(name, "/")
-	if len(parts) < 3 || parts[0] != "" || parts[1] != "private" && parts[1] != "shared" {
+	if len(parts) < 3 || parts[0] != "" || (parts[1] != "private" && parts[1] != "shared") {
 		return bad("does not begin with /private or /shared")
 	}
 	for _, p := range parts[1:] {
@@ -76,7 +76,8 @@ func (v *View) Metadata(box mailstore.MailboxID) ([]Metadata, error) {
 	for i := range rows {
 		m := &out[i]
 		m.ModSeq = rows[i].ModSeq
-		if m.Name, m.Value, err = v.a.keys.OpenMetadata(rows[i].Hash, rows[i].Sealed); err != nil {
+		m.Name, m.Value, err = v.a.keys.OpenMetadata(rows[i].Hash, rows[i].Sealed)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -60,7 +60,7 @@ func CleanName(name string) (string, error) {
 			if _, n := utf8.DecodeRuneInString(name[i:]); n == 1 {
 				return "", badName("is not UTF-8")
 			}
-		case r < ' ' || r >= 0x7f && r <= 0x9f:
+		case r < ' ' || (r >= 0x7f && r <= 0x9f):
 			return "", badName("has a control character")
 		case r == '\u2028' || r == '\u2029' || r == '\ufeff':
 			// RFC 5198 section 2 keeps them out of network text.
@@ -100,7 +100,8 @@ func Inferior(name, of string) bool {
 // nameLess sorts INBOX and its inferiors first, and inferiors directly after their
 // superior, before other names with the same prefix.
 func nameLess(a, b string) bool {
-	ai, bi := a == Inbox || Inferior(a, Inbox), b == Inbox || Inferior(b, Inbox)
+	ai := a == Inbox || Inferior(a, Inbox)
+	bi := b == Inbox || Inferior(b, Inbox)
 	if ai != bi {
 		return ai
 	}

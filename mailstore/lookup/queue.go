@@ -92,7 +92,8 @@ func (r *Reader) Entry(ctx context.Context, g cluster.GroupID, id mailstore.Entr
 	}
 	snap := m.Read()
 	row, found, err := snap.Entry(id)
-	if r.close(snap); err != nil {
+	r.close(snap)
+	if err != nil {
 		return nil, err
 	}
 	if !found {
@@ -107,8 +108,12 @@ func (r *Reader) openEntry(ctx context.Context, row *state.EntryRow) (*Entry, er
 		return nil, err
 	}
 	e := &Entry{
-		Schedule: row.Schedule, Owner: a, Size: int64(row.Size),
-		Replies: make([]mailstore.Reply, len(row.Recipients)), body: row.Body, key: row.Key,
+		Schedule: row.Schedule,
+		Owner:    a,
+		Size:     int64(row.Size),
+		Replies:  make([]mailstore.Reply, len(row.Recipients)),
+		body:     row.Body,
+		key:      row.Key,
 	}
 	if err := a.keys.OpenQueued(e.ID, rowseal.PartEnvelope, row.Envelope, &e.Envelope); err != nil {
 		return nil, err
@@ -190,7 +195,8 @@ func (r *Reader) readQueue(ctx context.Context, g cluster.GroupID, history bool,
 			}
 			return len(rows) < page, ctx.Err()
 		})
-		if r.close(snap); err != nil {
+		r.close(snap)
+		if err != nil {
 			return err
 		}
 		for _, row := range rows {
@@ -198,11 +204,13 @@ func (r *Reader) readQueue(ctx context.Context, g cluster.GroupID, history bool,
 			if errors.Is(err, mailstore.ErrNoAccount) {
 				continue // the history of a removed account cannot be opened
 			}
-			if err == nil && (f.Domain == "" || f.Domain == e.Domain()) && (f.Match == nil || f.Match(e)) {
-				err = fn(e)
-			}
 			if err != nil {
 				return err
+			}
+			if (f.Domain == "" || f.Domain == e.Domain()) && (f.Match == nil || f.Match(e)) {
+				if err := fn(e); err != nil {
+					return err
+				}
 			}
 		}
 		if len(rows) < page {

@@ -347,11 +347,14 @@ func (r *Reader) Open(ctx context.Context, id mailstore.AccountID) (*Account, er
 	}
 	snap := a.mail.Read()
 	_, found, err := snap.Account(id)
-	if r.close(snap); err == nil && !found {
-		err = a.Sync(ctx)
-	}
+	r.close(snap)
 	if err != nil {
 		return nil, err
+	}
+	if !found {
+		if err := a.Sync(ctx); err != nil {
+			return nil, err
+		}
 	}
 	a.replicated.Store(found)
 	return a, nil
@@ -393,12 +396,13 @@ func (r *Reader) openLocal(id mailstore.AccountID) (*Account, error) {
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		r.Forget(id)
 	}
-	if err == nil {
-		r.mu.Lock()
-		a.checked = max(a.checked, index)
-		r.mu.Unlock()
+	if err != nil {
+		return a, err
 	}
-	return a, err
+	r.mu.Lock()
+	a.checked = max(a.checked, index)
+	r.mu.Unlock()
+	return a, nil
 }
 
 // openAccount returns the account of a directory row, opened.
@@ -440,11 +444,20 @@ func (r *Reader) unwrapKeys(snap *directory.Reader, row *directory.AccountRow) (
 		return nil, rowseal.Damaged("an account's keys", err)
 	}
 	k.Follow(func(e keyring.Epoch) (*keyring.Account, error) { return r.currentKeys(row.ID, e) })
-	a := &Account{keys: rowseal.Keys{Account: k}, opened: &opened{
-		reader: r, id: row.ID, group: row.Group, mail: mail,
-		wrapped: bytes.Clone(row.WrappedKeys), main: row.Main,
-		names: map[mailstore.Hash]string{}, words: map[uint16]keyword{}, sets: map[string][]string{},
-	}}
+	a := &Account{
+		keys: rowseal.Keys{Account: k},
+		opened: &opened{
+			reader:  r,
+			id:      row.ID,
+			group:   row.Group,
+			mail:    mail,
+			wrapped: bytes.Clone(row.WrappedKeys),
+			main:    row.Main,
+			names:   map[mailstore.Hash]string{},
+			words:   map[uint16]keyword{},
+			sets:    map[string][]string{},
+		},
+	}
 	a.inbox = a.keys.NameHash(Inbox)
 	main, ok, err := snap.AddressByHash(row.Main)
 	if err != nil {
@@ -543,10 +556,11 @@ func (r *Reader) LocalDomain(clean string) (bool, error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
 	_, local, err := snap.Domain(h)
-	if err == nil {
-		r.local.put(h, at, local)
+	if err != nil {
+		return local, err
 	}
-	return local, err
+	r.local.put(h, at, local)
+	return local, nil
 }
 
 func (r *Reader) hasDomain(h mailstore.Hash) (bool, error) {

@@ -78,10 +78,12 @@ func (a *Account) ActiveScript() (name string, src []byte, version uint64, err e
 	s = &activeScript{index: v.r.Index(), generation: generation, version: row.Changes}
 	if i := slices.IndexFunc(row.Scripts, func(s state.ScriptRow) bool { return s.Active }); i >= 0 {
 		r := &row.Scripts[i]
-		if s.name, err = a.keys.OpenScriptName(r.Hash, r.Name); err != nil {
+		s.name, err = a.keys.OpenScriptName(r.Hash, r.Name)
+		if err != nil {
 			return "", nil, 0, err
 		}
-		if s.src, err = v.scriptText(r.Current()); err != nil {
+		s.src, err = v.scriptText(r.Current())
+		if err != nil {
 			return "", nil, 0, err
 		}
 	}
@@ -97,7 +99,8 @@ func (a *Account) ActiveScript() (name string, src []byte, version uint64, err e
 func (a *Account) Script(name string) (src []byte, err error) {
 	v := a.Read()
 	defer v.Close()
-	if src, err = v.Script(name, 0); !errors.Is(err, ErrNoScript) {
+	src, err = v.Script(name, 0)
+	if !errors.Is(err, ErrNoScript) {
 		return src, err
 	}
 	all, err := v.Scripts()
@@ -125,7 +128,8 @@ func (v *View) Scripts() ([]Script, error) {
 	for i, r := range row.Scripts {
 		s := &out[i]
 		s.Active = r.Active
-		if s.Name, err = v.a.keys.OpenScriptName(r.Hash, r.Name); err != nil {
+		s.Name, err = v.a.keys.OpenScriptName(r.Hash, r.Name)
+		if err != nil {
 			return nil, err
 		}
 		for _, ver := range r.Versions {
@@ -164,7 +168,8 @@ func (a *Account) AllScripts() ([]mailstore.Script, error) {
 	out := make([]mailstore.Script, len(all))
 	for i, s := range all {
 		out[i] = mailstore.Script{Name: s.Name, Active: s.Active}
-		if out[i].Text, err = v.Script(s.Name, 0); err != nil {
+		out[i].Text, err = v.Script(s.Name, 0)
+		if err != nil {
 			return nil, err
 		}
 	}

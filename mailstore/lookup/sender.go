@@ -96,7 +96,8 @@ func (r *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, ad
 	local, domain, _ := SplitAddress(address)
 	find := func() (Target, error) {
 		t, err := r.Route(ctx, local, domain)
-		if user, _, tagged := strings.Cut(local, "+"); tagged && errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, ErrSwitchedOff) {
+		user, _, tagged := strings.Cut(local, "+")
+		if tagged && errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, ErrSwitchedOff) {
 			t, err = r.Route(ctx, user, domain)
 		}
 		if errors.Is(err, mailstore.ErrNoAddress) || strings.HasPrefix(t.Address, CatchAll+"@") {

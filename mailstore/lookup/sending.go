@@ -36,12 +36,18 @@ func (a *Account) Sending(now time.Time) (Sending, error) {
 	defer a.reader.close(r)
 	row, err := r.Sender(a.id)
 	s := Sending{
-		Delay: time.Duration(row.Delay) * time.Second, Frozen: row.Frozen, Entries: int(row.Entries), Bytes: row.Bytes,
+		Delay:         time.Duration(row.Delay) * time.Second,
+		Frozen:        row.Frozen,
+		Entries:       int(row.Entries),
+		Bytes:         row.Bytes,
 		ForwardingOff: row.ForwardingOff(nil),
 	}
 	if int64(row.Day) >= day(now) {
-		s.Recipients, s.New, s.Refused = int(row.Recipients), int(row.New), int(row.Refused)
-		s.Indirect, s.Exceeded = int(row.Indirect), row.Exceeded|row.RepliesStopped
+		s.Recipients = int(row.Recipients)
+		s.New = int(row.New)
+		s.Refused = int(row.Refused)
+		s.Indirect = int(row.Indirect)
+		s.Exceeded = row.Exceeded | row.RepliesStopped
 	}
 	return s, err
 }
@@ -98,7 +104,8 @@ func (a *Account) LoopMark(address string) (string, error) {
 	alias := ""
 	if address != a.address {
 		var err error
-		if alias, err = a.reader.FindPrivateAlias(address); err != nil {
+		alias, err = a.reader.FindPrivateAlias(address)
+		if err != nil {
 			return "", err
 		}
 	}

@@ -37,7 +37,8 @@ func (v *View) Since(id mailstore.MailboxID, since mailstore.ModSeq) (Since, err
 	if !ok {
 		return c, mailstore.ErrNoMailbox
 	}
-	c.HighestModSeq, c.UIDNext = box.HighestModSeq, box.UIDNext
+	c.HighestModSeq = box.HighestModSeq
+	c.UIDNext = box.UIDNext
 	lost, err := v.jumpedAfter(&box, since)
 	if err != nil {
 		return c, err
@@ -108,7 +109,8 @@ func (v *View) Keywords() ([]string, error) {
 	}
 	out := make([]string, len(rows))
 	for i := range rows {
-		if out[i], err = v.a.keywordText(&rows[i]); err != nil {
+		out[i], err = v.a.keywordText(&rows[i])
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -204,10 +204,11 @@ func readCached[T any](r *Reader, p *atomic.Pointer[cached[T]], read func() (T, 
 		return c.value, nil
 	}
 	value, err := read()
-	if err == nil {
-		p.Store(&cached[T]{at, value})
+	if err != nil {
+		return value, err
 	}
-	return value, err
+	p.Store(&cached[T]{at, value})
+	return value, nil
 }
 
 func (r *Reader) readStep(id mailstore.AccountID) (Step, error) {
@@ -226,13 +227,19 @@ func (a *Account) ReadStep() (Step, error) {
 // acts on it, forbids changes.
 func (a *Account) CheckWritable() error {
 	step, err := a.ReadStep()
-	if err == nil && step < StepReadOnly && a.actor != nil {
+	if err != nil {
+		return err
+	}
+	if step < StepReadOnly && a.actor != nil {
 		step, err = a.reader.readStep(a.actor.id)
+		if err != nil {
+			return err
+		}
 	}
-	if err == nil && step >= StepReadOnly {
-		err = mailstore.ErrReadOnly
+	if step >= StepReadOnly {
+		return mailstore.ErrReadOnly
 	}
-	return err
+	return nil
 }
 
 // CheckDeletable is CheckWritable for setting flags and deleting messages, which the owner of a
@@ -265,17 +272,26 @@ type Allowance struct {
 func (a *Account) ReadAllowance() (Allowance, error) {
 	return readCached(a.reader, &a.allowance, func() (out Allowance, err error) {
 		t, err := a.ReadTerms()
-		var plans Plans
-		if err == nil && t.Plan != "" {
-			plans, err = ReadRecord[Plans](a.reader, RecordPlans)
-		}
 		if err != nil {
 			return out, err
 		}
+		var plans Plans
+		if t.Plan != "" {
+			plans, err = ReadRecord[Plans](a.reader, RecordPlans)
+			if err != nil {
+				return out, err
+			}
+		}
 		var exists bool
-		if out.Plan, exists = plans[t.Plan]; !exists {
+		out.Plan, exists = plans[t.Plan]
+		if !exists {
 			// A plan that was removed while the account got it leaves only what was copied.
-			out.Plan = Plan{Quota: t.Copied.Quota, Undelete: t.Copied.Undelete, Forwarding: t.Plan == "", Redirects: t.Plan == ""}
+			out.Plan = Plan{
+				Quota:      t.Copied.Quota,
+				Undelete:   t.Copied.Undelete,
+				Forwarding: t.Plan == "",
+				Redirects:  t.Plan == "",
+			}
 		}
 		out.HasPlan = t.Plan != ""
 		out.PlanRedirects = out.Redirects
@@ -283,7 +299,8 @@ func (a *Account) ReadAllowance() (Allowance, error) {
 		if t.Undelete != nil {
 			out.Undelete = *t.Undelete
 		}
-		if out.ReadOnly = t.FindStep() >= StepReadOnly; out.ReadOnly {
+		out.ReadOnly = t.FindStep() >= StepReadOnly
+		if out.ReadOnly {
 			out.Forwarding, out.Redirects = false, false
 		}
 		return out, nil

@@ -45,24 +45,27 @@ func (r *Reader) ScanTrace(ctx context.Context, q TraceScan, fn func(*Traced)) (
 	groups := r.cfg.Groups.Mail()
 	var only mailstore.AccountID
 	if q.Account != nil {
-		groups, only = []cluster.GroupID{q.Account.group}, q.Account.id
+		groups = []cluster.GroupID{q.Account.group}
+		only = q.Account.id
 	}
 	now := r.Time(cluster.Directory)
 	mails, first := []*state.Mail{}, ^uint64(0)
 	for _, g := range groups {
 		m, err := r.mailState(g)
-		if err == nil {
-			err = r.Sync(ctx, g)
-		}
 		if err != nil {
+			return oldest, err
+		}
+		if err := r.Sync(ctx, g); err != nil {
 			return oldest, err
 		}
 		snap := m.Read()
 		hour, found, err := snap.OldestTraceHour()
-		if r.close(snap); err != nil {
+		r.close(snap)
+		if err != nil {
 			return oldest, err
 		}
-		if now = max(now, m.Time()); found {
+		now = max(now, m.Time())
+		if found {
 			mails, first = append(mails, m), min(first, hour*state.TraceHour)
 		}
 	}
@@ -73,13 +76,22 @@ func (r *Reader) ScanTrace(ctx context.Context, q TraceScan, fn func(*Traced)) (
 	first = max(first, now-min(now, uint64(q.Keep.Milliseconds())))
 	owners := map[mailstore.AccountID]*Account{0: nil}
 	open := func(row *state.TraceRow) (err error) {
-		if row.Time < first || q.Wants != nil && !q.Wants(row.Account, row.Ring) {
+		if row.Time < first || (q.Wants != nil && !q.Wants(row.Account, row.Ring)) {
 			return nil
 		}
-		e := &Traced{Ring: row.Ring, Number: row.Number, Replaced: row.Replaced(), Hold: row.Hold, Skip: row.Skip, Mailboxes: row.Mailboxes}
+		e := &Traced{
+			Ring:      row.Ring,
+			Number:    row.Number,
+			Replaced:  row.Replaced(),
+			Hold:      row.Hold,
+			Skip:      row.Skip,
+			Mailboxes: row.Mailboxes,
+		}
 		var known bool
-		if e.Owner, known = owners[row.Account]; !known {
-			if e.Owner, err = r.Open(ctx, row.Account); err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+		e.Owner, known = owners[row.Account]
+		if !known {
+			e.Owner, err = r.Open(ctx, row.Account)
+			if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
 				return err
 			}
 			if len(owners) > r.cfg.Accounts {
@@ -105,7 +117,8 @@ func (r *Reader) ScanTrace(ctx context.Context, q TraceScan, fn func(*Traced)) (
 		for _, m := range mails {
 			snap := m.Read()
 			err := snap.Trace(uint64(hour), only, open)
-			if r.close(snap); err != nil {
+			r.close(snap)
+			if err != nil {
 				return oldest, err
 			}
 		}
@@ -125,7 +138,8 @@ func (r *Reader) TracedEntry(ctx context.Context, e *Traced) (*Entry, error) {
 	if err == nil && !found {
 		row, found, err = snap.FinishedEntry(id)
 	}
-	if r.close(snap); err != nil {
+	r.close(snap)
+	if err != nil {
 		return nil, err
 	}
 	if !found {

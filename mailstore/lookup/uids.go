@@ -98,8 +98,11 @@ func (v *View) UIDRuns(id mailstore.MailboxID) (mailstore.UIDSet, error) {
 // uidRuns returns the UIDs of a mailbox as runs, which are not to be changed.
 func (v *View) uidRuns(row *state.MailboxRow) (mailstore.UIDSet, error) {
 	e := &uidEntry{
-		key: uidKey{v.a.id, row.ID}, validity: row.UIDValidity, generation: v.a.reader.generation.Load(),
-		modseq: row.HighestModSeq, next: row.UIDNext,
+		key:        uidKey{v.a.id, row.ID},
+		validity:   row.UIDValidity,
+		generation: v.a.reader.generation.Load(),
+		modseq:     row.HighestModSeq,
+		next:       row.UIDNext,
 	}
 	c := v.a.reader.uids
 	old := c.get(e.key)
@@ -125,7 +128,8 @@ func (v *View) uidRuns(row *state.MailboxRow) (mailstore.UIDSet, error) {
 	if err != nil {
 		return nil, err
 	}
-	if e.runs = runs; old == nil || old.modseq < e.modseq {
+	e.runs = runs
+	if old == nil || old.modseq < e.modseq {
 		c.put(e)
 	}
 	return runs, nil

@@ -69,15 +69,18 @@ func (v *View) Quota() (Quota, error) {
 		return Quota{}, err
 	}
 	return Quota{
-		UsedBytes: row.UsedBytes, LimitBytes: row.QuotaBytes,
-		UsedMessages: row.UsedMessages, LimitMessages: row.QuotaMessages,
+		UsedBytes:     row.UsedBytes,
+		LimitBytes:    row.QuotaBytes,
+		UsedMessages:  row.UsedMessages,
+		LimitMessages: row.QuotaMessages,
 	}, nil
 }
 
 func (v *View) openMailbox(row *state.MailboxRow) (mailstore.Mailbox, error) {
 	m := row.Mailbox
 	var err error
-	if m.Name, err = v.a.openName(&row.NameRow); err != nil {
+	m.Name, err = v.a.openName(&row.NameRow)
+	if err != nil {
 		return m, err
 	}
 	acc, err := v.accountRow()
@@ -104,7 +107,8 @@ func (v *View) Mailboxes() ([]mailstore.Mailbox, uint64, error) {
 	}
 	out := make([]mailstore.Mailbox, len(rows))
 	for i := range rows {
-		if out[i], err = v.openMailbox(&rows[i]); err != nil {
+		out[i], err = v.openMailbox(&rows[i])
+		if err != nil {
 			return nil, 0, err
 		}
 	}
@@ -186,7 +190,10 @@ func (v *View) Messages(id mailstore.MailboxID, ranges mailstore.UIDSet, fn func
 // decodeMessage fills v.msg.
 func (v *View) decodeMessage(row *state.MessageRow) error {
 	m := &v.msg
-	m.UID, m.ModSeq, m.Flags, m.Size = row.UID, row.ModSeq, row.Flags, row.Size
+	m.UID = row.UID
+	m.ModSeq = row.ModSeq
+	m.Flags = row.Flags
+	m.Size = row.Size
 	m.Content, m.Thread = row.Content, row.Thread
 	if v.where == nil || row.Zone != v.zone {
 		v.zone, v.where = row.Zone, v.a.reader.timeZone(row.Zone)
@@ -196,7 +203,8 @@ func (v *View) decodeMessage(row *state.MessageRow) error {
 	m.Keywords = nil
 	if len(row.Keywords) > 0 {
 		var err error
-		if m.Keywords, err = v.a.keywordTexts(v.r, v.key[:0], row.Keywords); err != nil {
+		m.Keywords, err = v.a.keywordTexts(v.r, v.key[:0], row.Keywords)
+		if err != nil {
 			return err
 		}
 	}
@@ -224,7 +232,9 @@ func (v *View) ChangesUpTo(id mailstore.MailboxID, since, upTo mailstore.ModSeq,
 	if !ok {
 		return c, mailstore.ErrNoMailbox
 	}
-	c.HighestModSeq, c.UIDNext, c.RecentFrom = box.HighestModSeq, box.UIDNext, box.RecentFrom
+	c.HighestModSeq = box.HighestModSeq
+	c.UIDNext = box.UIDNext
+	c.RecentFrom = box.RecentFrom
 	if since >= box.HighestModSeq {
 		// The state only advances (P3), so a view older than the session means that the
 		// mailbox was restored.
@@ -241,7 +251,8 @@ func (v *View) ChangesUpTo(id mailstore.MailboxID, since, upTo mailstore.ModSeq,
 	if err != nil {
 		return c, err
 	}
-	if c.Vanished, err = v.r.Vanished(v.a.id, id, since, upTo); err != nil || upTo >= box.HighestModSeq {
+	c.Vanished, err = v.r.Vanished(v.a.id, id, since, upTo)
+	if err != nil || upTo >= box.HighestModSeq {
 		return c, err
 	}
 	known := sort.Search(len(c.Messages), func(i int) bool { return c.Messages[i].UID >= next })
@@ -278,10 +289,14 @@ func (c *Content) ID() mailstore.ContentID { return c.id }
 
 // open fills the content from the fields of its row.
 func (c *Content) open(k rowseal.Keys, id mailstore.ContentID, body cluster.BodyRef, size uint32, wrapped, sealed []byte) error {
-	c.id, c.body, c.Size = id, body, size
+	c.id = id
+	c.body = body
+	c.Size = size
 	c.wrapLen = copy(c.wrapped[:], wrapped)
 	o, err := k.OpenSummary(c.plain[:0], id, sealed)
-	c.plain, c.Prefix, c.Summary = o.Plain, o.Prefix, o.Summary
+	c.plain = o.Plain
+	c.Prefix = o.Prefix
+	c.Summary = o.Summary
 	return err
 }
 

@@ -120,10 +120,11 @@ var errNoSuch = errors.New("no such member record")
 func (r *Store) Read(f func(*directory.Reader) error) error {
 	rd := r.dir.Read()
 	err := f(rd)
-	if cerr := rd.Close(); err == nil {
-		err = cerr
+	cerr := rd.Close()
+	if err != nil {
+		return err
 	}
-	return err
+	return cerr
 }
 
 // Nodes lists the members as this node knows them.
@@ -131,7 +132,14 @@ func (r *Store) Nodes() (out []member.Node, err error) {
 	err = r.Read(func(rd *directory.Reader) error {
 		rows, err := rd.Nodes()
 		for _, n := range rows {
-			out = append(out, member.Node{ID: n.ID, Name: n.Name, Address: n.Address, PublicKey: n.PublicKey, Level: n.Level, Leaving: n.Leaving})
+			out = append(out, member.Node{
+				ID:        n.ID,
+				Name:      n.Name,
+				Address:   n.Address,
+				PublicKey: n.PublicKey,
+				Level:     n.Level,
+				Leaving:   n.Leaving,
+			})
 		}
 		return err
 	})
@@ -143,7 +151,13 @@ func (r *Store) Nodes() (out []member.Node, err error) {
 // cluster.ErrNotMember.
 func (r *Store) PutNode(ctx context.Context, n member.Node, fresh bool) error {
 	err := r.Propose(ctx, &pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
-		Id: n.ID[:], Name: n.Name, Address: n.Address, PublicKey: n.PublicKey, Level: n.Level, Leaving: n.Leaving, ExpectNew: fresh,
+		Id:        n.ID[:],
+		Name:      n.Name,
+		Address:   n.Address,
+		PublicKey: n.PublicKey,
+		Level:     n.Level,
+		Leaving:   n.Leaving,
+		ExpectNew: fresh,
 	}}})
 	if errors.Is(err, errNoSuch) {
 		return cluster.ErrNotMember
@@ -214,7 +228,9 @@ func (r *Store) PutToken(ctx context.Context, id []byte, t member.Token) error {
 		return err
 	}
 	return r.Propose(ctx, &pb.Command{Op: &pb.Command_PutToken{PutToken: &pb.PutToken{
-		Id: key[:], Verifier: t.Verifier, Expires: uint64(t.Expires.UnixMilli()),
+		Id:       key[:],
+		Verifier: t.Verifier,
+		Expires:  uint64(t.Expires.UnixMilli()),
 	}}})
 }
 
@@ -234,7 +250,12 @@ func (r *Store) Token(id []byte) (t member.Token, ok bool, err error) {
 }
 
 func convertToken(row directory.TokenRow) member.Token {
-	return member.Token{ID: row.ID[:TokenID], Verifier: row.Verifier, Expires: time.UnixMilli(int64(row.Expires)), UsedBy: row.PublicKey}
+	return member.Token{
+		ID:       row.ID[:TokenID],
+		Verifier: row.Verifier,
+		Expires:  time.UnixMilli(int64(row.Expires)),
+		UsedBy:   row.PublicKey,
+	}
 }
 
 // Tokens returns all join tokens. Some may have expired.

@@ -77,8 +77,13 @@ type Manager struct {
 // other method.
 func New(cfg Config) *Manager {
 	m := &Manager{
-		Store: cfg.Store, cfg: cfg, cache: newBlockCache(cfg.Now), suspects: make(chan suspect, 64),
-		problem: map[taskKey]int{}, movers: map[cluster.GroupID]*mover{}, sweepers: map[cluster.GroupID]*sweeper{},
+		Store:    cfg.Store,
+		cfg:      cfg,
+		cache:    newBlockCache(cfg.Now),
+		suspects: make(chan suspect, 64),
+		problem:  map[taskKey]int{},
+		movers:   map[cluster.GroupID]*mover{},
+		sweepers: map[cluster.GroupID]*sweeper{},
 	}
 	for i := range m.wake {
 		m.wake[i] = make(chan struct{}, 1)
@@ -124,7 +129,8 @@ func (m *Manager) Run(ctx context.Context) {
 				if more {
 					continue
 				}
-				tick, wake := cluster.Tick(time.Second), m.wake[i]
+				tick := cluster.Tick(time.Second)
+				wake := m.wake[i]
 				if attached {
 					wake = nil
 				} else {
@@ -167,7 +173,8 @@ var ErrNoBucket = errors.New("no bucket is attached")
 
 // findFolder returns the settings as this node knows them, and their folder.
 func (m *Manager) findFolder() (s Settings, f *Folder, err error) {
-	if s, err = m.readSettings(); err != nil {
+	s, err = m.readSettings()
+	if err != nil {
 		return s, nil, err
 	} else if !s.IsAttached() {
 		return s, nil, ErrNoBucket
@@ -175,10 +182,13 @@ func (m *Manager) findFolder() (s Settings, f *Folder, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if o := &m.opened; o.Address != s.Address || o.Keys != s.Keys || o.Prefix != s.Prefix {
-		if f, err = OpenFolder(&s); err != nil {
+		f, err = OpenFolder(&s)
+		if err != nil {
 			return s, nil, err
 		}
-		m.folder, m.opened, m.outage = f, s, outage{}
+		m.folder = f
+		m.opened = s
+		m.outage = outage{}
 		m.isDown.Store(false)
 	}
 	return s, m.folder, nil
@@ -235,7 +245,7 @@ func runLed[W interface{ getWorker() *worker }](m *Manager, s *Settings, workers
 		if err != nil {
 			w.getWorker().resume = m.cfg.Now().Add(m.retryTime())
 		}
-		more = more || again && err == nil
+		more = more || (again && err == nil)
 	}
 	return more
 }
@@ -262,7 +272,8 @@ func (w *worker) recordOutcome(ctx context.Context, s *Settings, task string, er
 	}
 	key := taskKey{w.group, task}
 	w.mu.Lock()
-	if w.problem[key]++; err == nil {
+	w.problem[key]++
+	if err == nil {
 		delete(w.problem, key)
 	}
 	failures := w.problem[key]
@@ -272,11 +283,12 @@ func (w *worker) recordOutcome(ctx context.Context, s *Settings, task string, er
 	}
 	r, readErr := w.readReport(s, w.group)
 	// The first error stays, so that the line of cluster status does not change.
-	if _, known := r.Failures[task]; readErr != nil || known == (err != nil) || err != nil && failures < maxFailures {
+	if _, known := r.Failures[task]; readErr != nil || known == (err != nil) || (err != nil && failures < maxFailures) {
 		return errors.Join(err, readErr)
 	}
 	return errors.Join(err, w.changeReport(ctx, s, w.group, func(r *Report) {
-		if delete(r.Failures, task); err != nil {
+		delete(r.Failures, task)
+		if err != nil {
 			if r.Failures == nil {
 				r.Failures = map[string]string{}
 			}

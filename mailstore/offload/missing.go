@@ -27,7 +27,8 @@ type suspect struct {
 // although the store works: Garage 2.2.0 breaks off the GET of an object whose blocks are lost.
 func (f *Folder) downloadTwice(ctx context.Context, g cluster.GroupID, o Object, size uint32) (data []byte, err error) {
 	for range 2 {
-		if data, err = f.Download(ctx, g, o, size); err == nil {
+		data, err = f.Download(ctx, g, o, size)
+		if err == nil {
 			return data, nil
 		} else if errors.Is(err, errWrongObject) {
 			continue
@@ -104,7 +105,9 @@ func (w *sweeper) reportUnlisted(ctx context.Context, s *Settings, f *Folder, bo
 	if err != nil {
 		return 0, err
 	}
-	bodies = slices.DeleteFunc(bodies, func(b state.Body) bool { return slices.Contains(r.Missing, Object{b.ID, b.Suffix}) })
+	bodies = slices.DeleteFunc(bodies, func(b state.Body) bool {
+		return slices.Contains(r.Missing, Object{b.ID, b.Suffix})
+	})
 	room := min(len(bodies), maxMissing-len(r.Missing))
 	return uint64(len(bodies) - room), w.checkObjects(ctx, s, f, bodies[:room])
 }
@@ -178,7 +181,9 @@ func (m *Manager) ListMissing(ctx context.Context, g cluster.GroupID, after clus
 		if err != nil {
 			return out, err
 		}
-		p.unlisted = append(p.unlisted, slices.DeleteFunc(damaged, func(b state.Body) bool { return slices.Contains(p.unlisted, b) })...)
+		p.unlisted = append(p.unlisted, slices.DeleteFunc(damaged, func(b state.Body) bool {
+			return slices.Contains(p.unlisted, b)
+		})...)
 	}
 	for _, b := range p.unlisted {
 		out.Bodies = append(out.Bodies, b.BodyRef)
@@ -200,10 +205,11 @@ func (m *Manager) ListLost(ctx context.Context, g cluster.GroupID, after cluster
 		if err != nil {
 			return out, err
 		}
-		if b.Lost || b.Suffix != 0 && !s.IsAttached() {
+		if b.Lost || (b.Suffix != 0 && !s.IsAttached()) {
 			out.Bodies = append(out.Bodies, b.BodyRef)
 		}
-		if rows++; rows == maxRows || len(out.Bodies) == batchBodies {
+		rows++
+		if rows == maxRows || len(out.Bodies) == batchBodies {
 			out.Next = b.ID
 			return out, nil
 		}
@@ -228,10 +234,10 @@ func (m *Manager) readMissing(s *Settings, g cluster.GroupID) ([]state.Body, Rep
 // It takes up to command.MaxOffload bodies, and returns cluster.ErrNoSpace without room.
 func (m *Manager) Repair(ctx context.Context, g cluster.GroupID, data [][]byte) (repaired int, err error) {
 	mail, err := m.findMail(g)
-	if err == nil {
-		err = m.lookup.Sync(ctx, g)
-	}
 	if err != nil {
+		return 0, err
+	}
+	if err := m.lookup.Sync(ctx, g); err != nil {
 		return 0, err
 	}
 	var wanted [][]byte
@@ -280,7 +286,8 @@ func (m *Manager) DeclareLost(ctx context.Context, g cluster.GroupID, id cluster
 	if _, err := f.downloadTwice(ctx, g, Object{id, b.Suffix}, b.Size); !errors.Is(err, errWrongObject) {
 		return false, err
 	}
-	if err = m.commit.LoseObject(ctx, g, id, b.Suffix); errors.Is(err, mailstore.ErrConflict) || errors.Is(err, commit.ErrNoSuch) {
+	err = m.commit.LoseObject(ctx, g, id, b.Suffix)
+	if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, commit.ErrNoSuch) {
 		return false, nil
 	} else if err != nil {
 		return false, err

@@ -97,12 +97,14 @@ func (f *Folder) Upload(ctx context.Context, g cluster.GroupID, o Object, data [
 // mayExist it first looks for a good object. No cluster may use the folder yet.
 func (f *Folder) Restore(ctx context.Context, g cluster.GroupID, o Object, data []byte, mayExist bool) (err error) {
 	if mayExist {
-		if _, err = f.Download(ctx, g, o, uint32(len(data))); err == nil {
+		_, err = f.Download(ctx, g, o, uint32(len(data)))
+		if err == nil {
 			return nil
 		}
 	}
 	for range readBacks {
-		if err = f.Upload(ctx, g, o, data); err == nil {
+		err = f.Upload(ctx, g, o, data)
+		if err == nil {
 			_, err = f.Download(ctx, g, o, uint32(len(data)))
 		}
 		if err == nil || ctx.Err() != nil {
@@ -117,7 +119,10 @@ func (f *Folder) putKey(ctx context.Context, key string, data []byte) error {
 	ctx, cancel := limitRequest(ctx, len(data))
 	defer cancel()
 	_, err := f.at.Client.PutObject(ctx, f.at.Bucket, f.at.Prefix+key, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{
-		DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true, ContentType: "application/octet-stream",
+		DisableMultipart:     true,
+		SendContentMd5:       true,
+		DisableContentSha256: true,
+		ContentType:          "application/octet-stream",
 	})
 	return explainError("write to", err)
 }
@@ -143,7 +148,8 @@ func (f *Folder) readRange(ctx context.Context, key string, p []byte, off int64)
 		return err
 	}
 	r, info, _, err := minio.Core{Client: f.at.Client}.GetObject(ctx, f.at.Bucket, f.at.Prefix+key, opts)
-	if e := minio.ToErrorResponse(err); e.Code == minio.NoSuchKey || e.StatusCode == http.StatusRequestedRangeNotSatisfiable {
+	e := minio.ToErrorResponse(err)
+	if e.Code == minio.NoSuchKey || e.StatusCode == http.StatusRequestedRangeNotSatisfiable {
 		return errWrongObject
 	} else if err != nil {
 		return explainError("read from", err)
@@ -175,7 +181,8 @@ func (f *Folder) listNames(ctx context.Context, folder, after string) (names []s
 		if !ok || name <= after {
 			return nil, false, errors.New("the store does not list objects in the order of their names")
 		}
-		if names, after = append(names, name), name; len(names) == pageSize {
+		names, after = append(names, name), name
+		if len(names) == pageSize {
 			return names, true, nil
 		}
 	}
@@ -208,17 +215,19 @@ func explainError(action string, err error) error {
 // longer (O11), and the keys allow every request that offloading makes.
 func (f *Folder) Check(ctx context.Context) error {
 	const folder, key = "probe", "probe/probe"
-	data, part := []byte(rand.Text()), make([]byte, 4)
+	data := []byte(rand.Text())
+	part := make([]byte, 4)
 	if err := f.putKey(ctx, key, data); err != nil {
 		return err
 	}
 	err := f.readRange(ctx, key, part, 3)
-	if errors.Is(err, errWrongObject) || err == nil && !bytes.Equal(part, data[3:7]) {
+	if errors.Is(err, errWrongObject) || (err == nil && !bytes.Equal(part, data[3:7])) {
 		err = errors.New("the store does not return a range of an object that it just accepted; is it full?")
 	}
 	if err == nil {
 		var names []string
-		if names, _, err = f.listNames(ctx, folder, ""); err == nil && len(names) == 0 {
+		names, _, err = f.listNames(ctx, folder, "")
+		if err == nil && len(names) == 0 {
 			err = errors.New("the store does not list an object that it just accepted; use one with consistent listings")
 		}
 	}

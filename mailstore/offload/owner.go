@@ -55,7 +55,9 @@ func (f *Folder) putMark(ctx context.Context, k Mark) error {
 }
 
 func (f *Folder) deleteMarks(ctx context.Context, marks []Mark) error {
-	return cmp.Or(runBatch(len(marks), func(i int) error { return f.deleteKey(ctx, ownerFolder+"/"+marks[i].String()) })...)
+	return cmp.Or(runBatch(len(marks), func(i int) error {
+		return f.deleteKey(ctx, ownerFolder+"/"+marks[i].String())
+	})...)
 }
 
 // hasForeignMark reports whether a listing, which must be older than s, shows another cluster.
@@ -77,13 +79,18 @@ func (s *Settings) findHighest(listed []Mark) uint64 {
 // inspectMarks lists the marks and then reads the settings, so that these know every own mark
 // of the listing.
 func (m *Manager) inspectMarks(ctx context.Context, was *Settings, f *Folder) (s Settings, listed []Mark, err error) {
-	if listed, err = f.listMarks(ctx); err == nil {
-		s, err = m.syncSettings(ctx)
+	listed, err = f.listMarks(ctx)
+	if err != nil {
+		return s, listed, err
 	}
-	if err == nil && s.Generation != was.Generation {
-		err = errChanged
+	s, err = m.syncSettings(ctx)
+	if err != nil {
+		return s, listed, err
 	}
-	return s, listed, err
+	if s.Generation != was.Generation {
+		return s, listed, errChanged
+	}
+	return s, listed, nil
 }
 
 // tenure is the time for which this process has watched the marks of one generation.
@@ -165,11 +172,12 @@ func (m *Manager) watchStore(ctx context.Context, s *Settings, f *Folder) (more 
 func (m *Manager) keepMarks(ctx context.Context, was *Settings, f *Folder, listed []Mark) (err error) {
 	s, now := *was, m.cfg.Now()
 	isStored := func() bool { return len(s.Marks) == 0 || slices.Contains(listed, s.Marks[len(s.Marks)-1]) }
-	isDue := func() bool { return now.Sub(m.marked) >= m.SettleTime() || !s.Foreign && s.hasForeignMark(listed) }
+	isDue := func() bool { return now.Sub(m.marked) >= m.SettleTime() || (!s.Foreign && s.hasForeignMark(listed)) }
 	if isStored() && !isDue() {
 		return nil
 	}
-	if s, listed, err = m.inspectMarks(ctx, was, f); err != nil {
+	s, listed, err = m.inspectMarks(ctx, was, f)
+	if err != nil {
 		return err
 	}
 	foreign := !s.Foreign && s.hasForeignMark(listed)
@@ -185,7 +193,8 @@ func (m *Manager) keepMarks(ctx context.Context, was *Settings, f *Folder, liste
 		mark = Mark{s.findHighest(listed) + 1, newRandom()}
 		s.Foreign, s.Marks = s.Foreign || foreign, append(s.Marks, mark)
 		if len(s.Marks) > keptMarks {
-			s.Floor, s.Marks = s.Marks[0].Number, s.Marks[1:]
+			s.Floor = s.Marks[0].Number
+			s.Marks = s.Marks[1:]
 		}
 	}); err != nil {
 		return err

@@ -50,9 +50,10 @@ func (m *Manager) servePeer(ctx context.Context, _ cluster.NodeID, b []byte) ([]
 		return nil, err
 	}
 	mail, err := m.findMail(req.Group)
-	if err == nil {
-		resp.Garbage, err = findGarbage(mail, req.Objects)
+	if err != nil {
+		return nil, err
 	}
+	resp.Garbage, err = findGarbage(mail, req.Objects)
 	if err != nil {
 		return nil, err
 	}
@@ -63,13 +64,17 @@ func (m *Manager) callPeer(ctx context.Context, to cluster.NodeID, req peerReque
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	b, err := json.Marshal(req)
-	if err == nil {
-		b, err = m.cfg.Peers.Call(ctx, to, cluster.MethodOffload, b)
+	if err != nil {
+		return resp, err
 	}
-	if err == nil {
-		err = json.Unmarshal(b, &resp)
+	b, err = m.cfg.Peers.Call(ctx, to, cluster.MethodOffload, b)
+	if err != nil {
+		return resp, err
 	}
-	return resp, err
+	if err := json.Unmarshal(b, &resp); err != nil {
+		return resp, err
+	}
+	return resp, nil
 }
 
 // findGarbage returns the objects that no body needs now or later (O5). The state must be
@@ -87,7 +92,7 @@ func findGarbage(mail *state.Mail, objects []Object) (garbage []Object, err erro
 		if err != nil {
 			return nil, err
 		}
-		if !found || b.Suffix != o.Suffix && (b.Suffix != 0 || closed) {
+		if !found || (b.Suffix != o.Suffix && (b.Suffix != 0 || closed)) {
 			garbage = append(garbage, o)
 		}
 	}

@@ -42,7 +42,8 @@ const (
 // offloaded body end with ctx and fail with mailstore.ErrBucket. cluster.ErrGone means that
 // the body is dead, never that it is offloaded (O7).
 func (m *Manager) Fetch(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) (h *body.Handle, err error) {
-	if h, err = m.Open(g, ref.ID); !errors.Is(err, cluster.ErrNotHere) {
+	h, err = m.Open(g, ref.ID)
+	if !errors.Is(err, cluster.ErrNotHere) {
 		return h, err
 	}
 	err = m.locateBody(ctx, g, ref.ID, func() (err error) {
@@ -104,13 +105,16 @@ func (m *Manager) Verify(ctx context.Context, g cluster.GroupID, id cluster.Body
 	if m.Has(g, id) {
 		return m.Store.Verify(ctx, g, id)
 	}
-	return m.locateBody(ctx, g, id, func() error { return m.Store.Verify(ctx, g, id) }, func(f *Folder, b state.Body) error {
+	return m.locateBody(ctx, g, id, func() error {
+		return m.Store.Verify(ctx, g, id)
+	}, func(f *Folder, b state.Body) error {
 		m.cache.dropBody(b)
 		data, err := m.downloadNow(ctx, f, g, b)
-		if err == nil {
-			m.cache.addRun(b, 0, data)
+		if err != nil {
+			return err
 		}
-		return err
+		m.cache.addRun(b, 0, data)
+		return nil
 	})
 }
 
@@ -126,7 +130,8 @@ func (m *Manager) Download(ctx context.Context, g cluster.GroupID, id cluster.Bo
 			return errDown
 		}
 		m.stats.reads.Add(1)
-		if data, err = m.downloadOrReport(ctx, &s, f, g, b); err == nil {
+		data, err = m.downloadOrReport(ctx, &s, f, g, b)
+		if err == nil {
 			m.stats.readBytes.Add(uint64(b.Size))
 			return nil
 		}
@@ -190,7 +195,8 @@ func (m *Manager) locateBody(ctx context.Context, g cluster.GroupID, id cluster.
 	case b == was && errors.Is(failed, errWrongObject):
 		return failed
 	}
-	if err = try(b); errors.Is(err, cluster.ErrGone) {
+	err = try(b)
+	if errors.Is(err, cluster.ErrGone) {
 		return cluster.ErrNotHere
 	}
 	return err
@@ -222,7 +228,8 @@ func (m *Manager) sendRead(ctx context.Context, f *Folder, g cluster.GroupID, b 
 	m.stats.readFailures.Add(1)
 	if !errors.Is(err, errWrongObject) {
 		// Do not wrap it: a closed connection is io.EOF, which a reader takes for the end of the message.
-		if err = cmp.Or(limited.Err(), errors.New(err.Error())); m.checkDown(ctx, f) {
+		err = cmp.Or(limited.Err(), errors.New(err.Error()))
+		if m.checkDown(ctx, f) {
 			return errDown
 		}
 	}
@@ -296,13 +303,16 @@ func (r *objectReader) loadRun(off, want int64) ([]byte, error) {
 	}
 	blocks := min(max(r.next, (off-start+want+blockSize-1)/blockSize), maxRun)
 	run := make([]byte, min(blocks*blockSize, int64(r.body.Size)-start))
-	if err := r.m.sendRead(r.ctx, r.folder, r.group, r.body, len(run), func(ctx context.Context) error {
+	err := r.m.sendRead(r.ctx, r.folder, r.group, r.body, len(run), func(ctx context.Context) error {
 		return r.folder.readRange(ctx, objectKey(r.group, Object{r.body.ID, r.body.Suffix}), run, start)
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	r.m.cache.addRun(r.body, first, run)
-	r.run, r.start, r.next = run, start, 4*blocks
+	r.run = run
+	r.start = start
+	r.next = 4 * blocks
 	return run[off-start:], nil
 }
 
@@ -332,7 +342,12 @@ func newBlockCache(now func() time.Time) *blockCache {
 	if err != nil {
 		panic(err) // only for a size below 1
 	}
-	return &blockCache{now: now, downloading: semaphore.NewWeighted(maxDownloading), blocks: blocks, prefetches: map[cluster.BodyID]chan struct{}{}}
+	return &blockCache{
+		now:         now,
+		downloading: semaphore.NewWeighted(maxDownloading),
+		blocks:      blocks,
+		prefetches:  map[cluster.BodyID]chan struct{}{},
+	}
 }
 
 // beginPrefetch returns the function that ends a prefetch, or nil if none should begin.

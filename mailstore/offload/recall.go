@@ -24,7 +24,8 @@ func findOffloaded(mail *state.Mail, after cluster.BodyID) (batch []state.Body, 
 		if b.Suffix != 0 {
 			batch, bytes = append(batch, b), bytes+int(b.Size)
 		}
-		if rows++; rows == maxRows || isBatchFull(len(batch), bytes) {
+		rows++
+		if rows == maxRows || isBatchFull(len(batch), bytes) {
 			return batch, b.ID, false, nil
 		}
 	}
@@ -44,7 +45,8 @@ func (v *mover) recallBatch(ctx context.Context, s *Settings, f *Folder, row sta
 			return err
 		})...)
 		// Bodies that fail do not hold up the others.
-		if data = slices.DeleteFunc(data, func(b []byte) bool { return b == nil }); len(data) > 0 {
+		data = slices.DeleteFunc(data, func(b []byte) bool { return b == nil })
+		if len(data) > 0 {
 			failed = v.recallBodies(ctx, v.group, data)
 		}
 		err = v.recordOutcome(ctx, s, taskRecall, failed)
@@ -102,13 +104,15 @@ func (m *Manager) finishDetach(ctx context.Context, s *Settings, f *Folder) (end
 		row, err := readOffloadRow(mail)
 		report, reportErr := m.readReport(s, g)
 		// A closed group gains no offloaded body, so even an old state proves that it has none.
-		if err = errors.Join(err, reportErr); err != nil || row.Generation != s.Generation || row.Bodies > 0 || !s.KeepObjects && report.Emptied != s.Generation {
+		err = errors.Join(err, reportErr)
+		if err != nil || row.Generation != s.Generation || row.Bodies > 0 || (!s.KeepObjects && report.Emptied != s.Generation) {
 			return false, err
 		}
 	}
 	var marks []Mark
 	if !s.KeepObjects {
-		if marks, err = f.listMarks(ctx); err != nil {
+		marks, err = f.listMarks(ctx)
+		if err != nil {
 			return false, err
 		}
 	}

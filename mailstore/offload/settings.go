@@ -63,8 +63,11 @@ func (c *Change) applyTo(s *Settings) error {
 // has checked the bucket. They follow those of the given generation.
 func NewSettings(ctx context.Context, c Change, generation uint64, now time.Time) (Settings, error) {
 	s := Settings{
-		Generation: generation, Prefix: fmt.Sprintf("%016x", newRandom()), Attached: now.UnixMilli(),
-		After: int64(DefaultAfter / time.Second), MinSize: DefaultMinSize,
+		Generation: generation,
+		Prefix:     fmt.Sprintf("%016x", newRandom()),
+		Attached:   now.UnixMilli(),
+		After:      int64(DefaultAfter / time.Second),
+		MinSize:    DefaultMinSize,
 	}
 	s.raiseGeneration(now)
 	if err := c.applyTo(&s); err != nil {
@@ -129,11 +132,13 @@ func (m *Manager) applyChange(ctx context.Context, was *Settings, c Change, deta
 	}
 	if s.Address != was.Address || s.Keys != was.Keys {
 		f, err := checkBucket(ctx, &s)
-		if err == nil && s.Address != was.Address && !c.AcceptMissing {
-			err = m.checkCopy(ctx, f)
-		}
 		if err != nil {
 			return err
+		}
+		if s.Address != was.Address && !c.AcceptMissing {
+			if err := m.checkCopy(ctx, f); err != nil {
+				return err
+			}
 		}
 	}
 	return m.changeSettings(ctx, was, func(now *Settings) {
@@ -141,8 +146,12 @@ func (m *Manager) applyChange(ctx context.Context, was *Settings, c Change, deta
 			now.raiseGeneration(m.cfg.ClusterTime())
 			now.SweepAfter = m.cfg.ClusterTime().UnixMilli()
 		}
-		now.Address, now.Keys, now.After, now.MinSize = s.Address, s.Keys, s.After, s.MinSize
-		now.Detaching, now.KeepObjects = detaching, detaching && was.KeepObjects
+		now.Address = s.Address
+		now.Keys = s.Keys
+		now.After = s.After
+		now.MinSize = s.MinSize
+		now.Detaching = detaching
+		now.KeepObjects = detaching && was.KeepObjects
 	})
 }
 
@@ -182,7 +191,8 @@ func (m *Manager) Claim(ctx context.Context) error {
 	}
 	return m.changeSettings(ctx, &s, func(s *Settings) {
 		s.raiseGeneration(m.cfg.ClusterTime())
-		s.Floor, s.Recovered = s.findHighest(listed), false
+		s.Floor = s.findHighest(listed)
+		s.Recovered = false
 		s.Marks, s.Foreign, s.SweepAfter = []Mark{{s.Floor + 1, newRandom()}}, false, m.cfg.ClusterTime().UnixMilli()
 	})
 }
@@ -191,7 +201,7 @@ func (m *Manager) Claim(ctx context.Context) error {
 // set, and the bucket is forgotten. It returns cluster.ErrNoSpace if a node lacks the room.
 func (m *Manager) Detach(ctx context.Context, keepObjects bool) error {
 	s, _, err := m.syncFolder(ctx)
-	if err != nil || s.Detaching && s.KeepObjects == keepObjects {
+	if err != nil || (s.Detaching && s.KeepObjects == keepObjects) {
 		return err
 	}
 	if s.Recovered && !keepObjects {

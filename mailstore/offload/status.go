@@ -44,8 +44,14 @@ func (m *Manager) Status(ctx context.Context) (out Status, err error) {
 		return out, err
 	}
 	out = Status{
-		Attached: s.IsAttached(), Detaching: s.Detaching, Foreign: s.Foreign, Address: s.Address, Prefix: s.Prefix,
-		After: time.Duration(s.After) * time.Second, MinSize: s.MinSize, Warnings: append(m.ListWarnings(), m.ListNodeWarnings()...),
+		Attached:  s.IsAttached(),
+		Detaching: s.Detaching,
+		Foreign:   s.Foreign,
+		Address:   s.Address,
+		Prefix:    s.Prefix,
+		After:     time.Duration(s.After) * time.Second,
+		MinSize:   s.MinSize,
+		Warnings:  append(m.ListWarnings(), m.ListNodeWarnings()...),
 	}
 	if s.IsAttached() {
 		out.Age = reduceAge(out.After, m.measureDisks(ctx))
@@ -68,8 +74,11 @@ func (m *Manager) describeGroup(s *Settings, g cluster.GroupID) (out GroupStatus
 	}
 	row, err := readOffloadRow(mail)
 	out = GroupStatus{
-		Group: g, Offloaded: Amount{row.Bodies, row.Bytes}, Backlog: r.Backlog,
-		Missing: r.countMissing(missing, row), missing: missing,
+		Group:     g,
+		Offloaded: Amount{row.Bodies, row.Bytes},
+		Backlog:   r.Backlog,
+		Missing:   r.countMissing(missing, row),
+		missing:   missing,
 	}
 	out.Local.Bodies, out.Local.Bytes = m.MeasureGroup(g)
 	if r.Swept != 0 {
@@ -96,7 +105,8 @@ func CountBodies(records *lookup.Reader, g cluster.GroupID, mail *state.Mail) (o
 	}
 	s, err := lookup.ReadRecord[Settings](records, SettingsRecord)
 	r, reportErr := lookup.ReadRecord[Report](records, reportRecord(g))
-	if err = errors.Join(err, reportErr); err != nil || !s.IsAttached() {
+	err = errors.Join(err, reportErr)
+	if err != nil || !s.IsAttached() {
 		return row.Bodies, row.Bodies, err
 	}
 	r.startFor(&s)
@@ -216,7 +226,8 @@ func (m *Manager) ListWarnings() (out []string) {
 			"altmail bucket status names them; restore them from a backup with: altmail bucket repair --repo REPO", missing))
 	}
 	oldest, deadErr := m.FindOldestDead()
-	if err = errors.Join(err, deadErr); err != nil && !errors.Is(err, cluster.ErrUnavailable) {
+	err = errors.Join(err, deadErr)
+	if err != nil && !errors.Is(err, cluster.ErrUnavailable) {
 		return append(out, "the records of the bucket cannot be read; run: altmail check")
 	}
 	if len(out) == 0 && deadErr == nil && m.cfg.ClusterTime().Sub(oldest) > m.cfg.EraseWithin() {
@@ -259,8 +270,12 @@ type Metrics struct {
 func (m *Manager) ReadMetrics() (Metrics, error) {
 	c := &m.stats
 	out := Metrics{
-		Reads: c.reads.Load(), ReadBytes: c.readBytes.Load(), ReadFailures: c.readFailures.Load(),
-		CacheHits: c.cacheHits.Load(), Uploads: c.uploads.Load(), Deletions: c.deletions.Load(),
+		Reads:        c.reads.Load(),
+		ReadBytes:    c.readBytes.Load(),
+		ReadFailures: c.readFailures.Load(),
+		CacheHits:    c.cacheHits.Load(),
+		Uploads:      c.uploads.Load(),
+		Deletions:    c.deletions.Load(),
 	}
 	s, _, err := m.findFolder()
 	if err != nil {
@@ -280,6 +295,7 @@ func (m *Manager) ReadMetrics() (Metrics, error) {
 
 func (a *Amount) add(b *Amount) {
 	if b != nil {
-		a.Bodies, a.Bytes = a.Bodies+b.Bodies, a.Bytes+b.Bytes
+		a.Bodies += b.Bodies
+		a.Bytes += b.Bytes
 	}
 }

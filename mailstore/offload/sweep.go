@@ -49,12 +49,14 @@ func (m *Manager) sweepGroups(ctx context.Context, s *Settings, f *Folder) bool 
 	more := m.examineSuspect(ctx, s, f)
 	create := func(w worker) *sweeper { return &sweeper{worker: w} }
 	return runLed(m, s, m.sweepers, create, func(w *sweeper) (more bool, err error) {
-		if more, err = w.continueSweep(ctx, s, f); err != nil && !errors.Is(err, errForeign) {
+		more, err = w.continueSweep(ctx, s, f)
+		if err != nil && !errors.Is(err, errForeign) {
 			return false, w.recordOutcome(ctx, s, taskSweep, err)
 		} else if more && err == nil {
 			return true, nil
 		}
-		if err = w.reviewMissing(ctx, s, f); err == nil {
+		err = w.reviewMissing(ctx, s, f)
+		if err == nil {
 			more, err = w.scrubBatch(ctx, s, f)
 		}
 		// A sweep records its success when it ends, but the next one may be days away.
@@ -69,12 +71,13 @@ func (m *Manager) sweepGroups(ctx context.Context, s *Settings, f *Folder) bool 
 func (w *sweeper) isSweepDue(s *Settings) (bool, error) {
 	r, err := w.readReport(s, w.group)
 	row, rowErr := readOffloadRow(w.mail)
-	if err = errors.Join(err, rowErr); err != nil || w.cfg.Now().Sub(w.ended) < w.retryTime() {
+	err = errors.Join(err, rowErr)
+	if err != nil || w.cfg.Now().Sub(w.ended) < w.retryTime() {
 		return false, err
 	}
 	last := time.UnixMilli(max(r.Swept, s.Attached))
 	recalled := s.Detaching && row.Generation == s.Generation && row.Bodies == 0
-	return recalled && !s.KeepObjects && r.Emptied != s.Generation || r.Swept < s.SweepAfter ||
+	return (recalled && !s.KeepObjects && r.Emptied != s.Generation) || r.Swept < s.SweepAfter ||
 		w.cfg.ClusterTime().Sub(last).Abs() >= w.cfg.EraseWithin()/sweepsPerErasure, nil
 }
 
@@ -148,7 +151,8 @@ func (m *Manager) comparePage(ctx context.Context, f *Folder, g cluster.GroupID,
 	start := fmt.Sprintf("%x.", after[:]) // above every name of that body
 	for more := true; more && len(p.objects) == 0; {
 		var names []string
-		if names, more, err = f.listNames(ctx, fmt.Sprint(uint32(g)), start); err != nil {
+		names, more, err = f.listNames(ctx, fmt.Sprint(uint32(g)), start)
+		if err != nil {
 			return p, err
 		}
 		for _, start = range names {
@@ -180,7 +184,8 @@ func (m *Manager) comparePage(ctx context.Context, f *Folder, g cluster.GroupID,
 			break
 		}
 		if b.Suffix != 0 && !listed[Object{b.ID, b.Suffix}] {
-			if p.unlisted = append(p.unlisted, b); len(p.unlisted) == batchBodies {
+			p.unlisted = append(p.unlisted, b)
+			if len(p.unlisted) == batchBodies {
 				p.end, p.isLast = b.ID, false
 				break
 			}
@@ -217,7 +222,10 @@ func (w *sweeper) sweepPage(ctx context.Context, s *Settings, f *Folder) error {
 		// A FETCH that began before the expunge can finish meanwhile (H23).
 		p.garbage, p.deleteAt = append(p.garbage, garbage...), w.cfg.Now().Add(w.SettleTime())
 	}
-	p.after, p.listed, p.objects, p.missing = page.end, page.isLast, p.objects+len(page.objects), p.missing+unreported
+	p.after = page.end
+	p.listed = page.isLast
+	p.objects += len(page.objects)
+	p.missing += unreported
 	return nil
 }
 
@@ -246,7 +254,8 @@ func (w *sweeper) rescueLost(ctx context.Context, f *Folder, objects []Object) e
 		b, _, err := w.mail.Body(o.Body)
 		if err == nil && b.Lost {
 			var data []byte
-			if data, err = f.downloadTwice(ctx, w.group, o, b.Size); err == nil {
+			data, err = f.downloadTwice(ctx, w.group, o, b.Size)
+			if err == nil {
 				err = w.recallBodies(ctx, w.group, [][]byte{data})
 			}
 		}
@@ -273,7 +282,8 @@ func (w *sweeper) scrubBatch(ctx context.Context, s *Settings, f *Folder) (more 
 	if err := w.checkObjects(ctx, s, f, batch); err != nil {
 		return false, err
 	}
-	if w.toScrub -= len(batch); ended && w.scrubbed == (cluster.BodyID{}) {
+	w.toScrub -= len(batch)
+	if ended && w.scrubbed == (cluster.BodyID{}) {
 		w.toScrub = 0 // bodies have died since the count
 	}
 	w.scrubbed = next

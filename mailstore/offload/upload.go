@@ -76,7 +76,8 @@ func (m *Manager) moveBodies(ctx context.Context, s *Settings, f *Folder) bool {
 		case len(v.waiting) > 0 && !m.cfg.Now().Before(v.waiting[0].due):
 			return true, v.recordOutcome(ctx, s, taskUpload, v.offloadBatch(ctx, s, f, row))
 		}
-		if more, err = v.continuePass(ctx, s, f, row); err != nil {
+		more, err = v.continuePass(ctx, s, f, row)
+		if err != nil {
 			err = v.recordOutcome(ctx, s, taskUpload, err) // only a read-back shows success
 		}
 		return more, err
@@ -86,15 +87,23 @@ func (m *Manager) moveBodies(ctx context.Context, s *Settings, f *Folder) bool {
 // copyGeneration opens or closes the group as the settings say, and returns its row.
 func (v *mover) copyGeneration(ctx context.Context, s *Settings) (state.OffloadRow, error) {
 	row, err := readOffloadRow(v.mail)
-	if err == nil && row.Generation < s.Generation {
-		if err = v.commit.SetOffload(ctx, v.group, s.Generation, !s.Detaching); err == nil {
-			row, err = readOffloadRow(v.mail)
+	if err != nil {
+		return row, err
+	}
+	if row.Generation < s.Generation {
+		err = v.commit.SetOffload(ctx, v.group, s.Generation, !s.Detaching)
+		if err != nil {
+			return row, err
+		}
+		row, err = readOffloadRow(v.mail)
+		if err != nil {
+			return row, err
 		}
 	}
-	if err == nil && row.Generation != s.Generation {
-		err = errors.New("the group knows newer settings than the directory; if that lasts, run altmail bucket claim")
+	if row.Generation != s.Generation {
+		return row, errors.New("the group knows newer settings than the directory; if that lasts, run altmail bucket claim")
 	}
-	return row, err
+	return row, nil
 }
 
 // reduceAge halves the age of offloading for each percent that the fullest disk is above
@@ -109,25 +118,37 @@ func reduceAge(age time.Duration, disks []body.Usage) time.Duration {
 
 func (v *mover) beginPass(ctx context.Context, s *Settings) error {
 	age := reduceAge(time.Duration(s.After)*time.Second, v.measureDisks(ctx))
-	p := &pass{before: v.cfg.ClusterTime().Add(-age), minSize: s.MinSize, queued: map[cluster.BodyID]bool{}, counting: true}
+	p := &pass{
+		before:   v.cfg.ClusterTime().Add(-age),
+		minSize:  s.MinSize,
+		queued:   map[cluster.BodyID]bool{},
+		counting: true,
+	}
 	r := v.mail.Read()
 	err := errors.Join(
-		r.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) { p.queued[e.Body.ID] = true; return true, nil }),
-		r.Handoffs(func(h *state.HandoffRow) error { p.queued[h.Body.ID] = true; return nil }),
+		r.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) {
+			p.queued[e.Body.ID] = true
+			return true, nil
+		}),
+		r.Handoffs(func(h *state.HandoffRow) error {
+			p.queued[h.Body.ID] = true
+			return nil
+		}),
 		r.Close())
-	if err == nil {
-		v.pass, v.limits = p, s.listLimits()
+	if err != nil {
+		return err
 	}
-	return err
+	v.pass, v.limits = p, s.listLimits()
+	return nil
 }
 
 // continuePass counts or uploads the next bodies. It begins a pass when one is due.
 func (v *mover) continuePass(ctx context.Context, s *Settings, f *Folder, row state.OffloadRow) (more bool, err error) {
-	if v.limits != s.listLimits() || v.pass == nil && !v.cfg.Now().Before(v.nextPass) {
+	if v.limits != s.listLimits() || (v.pass == nil && !v.cfg.Now().Before(v.nextPass)) {
 		return true, v.beginPass(ctx, s)
 	}
 	p := v.pass
-	if p == nil || !p.counting && len(v.waiting) >= maxWaiting {
+	if p == nil || (!p.counting && len(v.waiting) >= maxWaiting) {
 		return false, nil
 	}
 	if !p.counting {
@@ -138,7 +159,8 @@ func (v *mover) continuePass(ctx context.Context, s *Settings, f *Folder, row st
 	}
 	begun := v.cfg.Now()
 	batch, ended, err := v.findCandidates(p)
-	if p.scanning += v.cfg.Now().Sub(begun); err != nil {
+	p.scanning += v.cfg.Now().Sub(begun)
+	if err != nil {
 		return false, err
 	}
 	if p.counting && ended {
@@ -147,7 +169,8 @@ func (v *mover) continuePass(ctx context.Context, s *Settings, f *Folder, row st
 			return false, err
 		}
 		p.counting, p.after = false, state.ContentKey{}
-		if ended = v.backlog.Bodies == 0; ended {
+		ended = v.backlog.Bodies == 0
+		if ended {
 			err = v.recordOutcome(ctx, s, taskUpload, nil)
 		}
 	} else if len(batch) > 0 {
@@ -167,11 +190,13 @@ func (v *mover) findCandidates(p *pass) (batch []upload, ended bool, err error) 
 	ended = true
 	r := v.mail.Read()
 	err = r.ContentBodiesAfter(p.after, func(key state.ContentKey, ref cluster.BodyRef) (bool, error) {
-		if rows++; rows > maxRows || isBatchFull(len(batch), bytes) {
+		rows++
+		if rows > maxRows || isBatchFull(len(batch), bytes) {
 			ended = false
 			return false, nil
 		}
-		if p.after = key; ref.Size < p.minSize || key.ID.Time().After(p.before) || p.queued[ref.ID] {
+		p.after = key
+		if ref.Size < p.minSize || key.ID.Time().After(p.before) || p.queued[ref.ID] {
 			return true, nil
 		}
 		b, found, err := v.mail.Body(ref.ID)
@@ -198,11 +223,15 @@ func (v *mover) uploadBatch(ctx context.Context, f *Folder, row state.OffloadRow
 		}
 		return f.Upload(ctx, v.group, batch[i].object, data)
 	})
-	due, stored := v.cfg.Now().Add(v.SettleTime()), false
+	due := v.cfg.Now().Add(v.SettleTime())
+	stored := false
 	for i, u := range batch {
 		if errs[i] == nil {
-			u.recalls, u.due, stored = row.Recalls, due, true
-			v.waiting, v.uploaded[u.object.Body] = append(v.waiting, u), true
+			u.recalls = row.Recalls
+			u.due = due
+			stored = true
+			v.waiting = append(v.waiting, u)
+			v.uploaded[u.object.Body] = true
 			v.stats.uploads.Add(1)
 		} else if errors.Is(errs[i], cluster.ErrGone) {
 			errs[i] = nil
@@ -222,7 +251,8 @@ func (v *mover) readLocal(ctx context.Context, id cluster.BodyID) ([]byte, error
 	}
 	data := make([]byte, h.Size())
 	_, err = h.ReadAt(data, 0)
-	if err = errors.Join(err, h.Close()); err != nil || sha256.Sum256(data) != id {
+	err = errors.Join(err, h.Close())
+	if err != nil || sha256.Sum256(data) != id {
 		return nil, cmp.Or(v.Store.Verify(ctx, v.group, id), err, mailstore.ErrDamaged)
 	}
 	return data, nil
@@ -234,7 +264,9 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 	if _, err := v.checkOwner(ctx, s, f); err != nil {
 		return err
 	}
-	n, bytes, now := 0, 0, v.cfg.Now()
+	n := 0
+	bytes := 0
+	now := v.cfg.Now()
 	for ; n < len(v.waiting) && !isBatchFull(n, bytes) && !now.Before(v.waiting[n].due); n++ {
 		bytes += int(v.waiting[n].size)
 	}
@@ -253,7 +285,8 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 	c := &commandpb.Offload{Generation: s.Generation, Recalls: row.Recalls}
 	var abandoned []Object
 	for i, u := range batch {
-		if u.tries++; errs[i] != nil && !errors.Is(errs[i], errWrongObject) && u.tries < readBacks {
+		u.tries++
+		if errs[i] != nil && !errors.Is(errs[i], errWrongObject) && u.tries < readBacks {
 			u.due = v.cfg.Now().Add(v.SettleTime())
 			v.waiting = append(v.waiting, u)
 			continue
@@ -264,7 +297,10 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 			continue
 		}
 		c.Items = append(c.Items, &commandpb.Offload_Item{
-			Account: uint64(u.content.Account), Content: u.content.ID[:], Body: u.object.Body[:], Suffix: u.object.Suffix,
+			Account: uint64(u.content.Account),
+			Content: u.content.ID[:],
+			Body:    u.object.Body[:],
+			Suffix:  u.object.Suffix,
 		})
 		v.backlog.Bodies -= min(1, v.backlog.Bodies)
 		v.backlog.Bytes -= min(uint64(u.size), v.backlog.Bytes)
@@ -287,10 +323,11 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 func (w *worker) deleteObjects(ctx context.Context, f *Folder, objects []Object) error {
 	return cmp.Or(runBatch(len(objects), func(i int) error {
 		err := f.deleteKey(ctx, objectKey(w.group, objects[i]))
-		if err == nil {
-			w.stats.deletions.Add(1)
+		if err != nil {
+			return err
 		}
-		return err
+		w.stats.deletions.Add(1)
+		return nil
 	})...)
 }
 

@@ -224,7 +224,8 @@ func (k *Keeper) beginRotation(ctx context.Context, rows []directory.RootRow, c 
 		if err := k.Ring.AddRoot(keyring.Epoch(c.Epoch), key); err != nil {
 			return 0, err
 		}
-		if mark, err = keyring.RootMark(key); err != nil {
+		mark, err = keyring.RootMark(key)
+		if err != nil {
 			return 0, err
 		}
 	}

@@ -66,7 +66,10 @@ func (k *Keeper) recordInitialRoot(ctx context.Context) error {
 	e := k.Ring.CurrentRoot()
 	mark := marks[e]
 	return k.Members.Propose(ctx, &pb.Command{Op: &pb.Command_BeginRoot{BeginRoot: &pb.BeginRoot{
-		Epoch: uint32(e), Mark: mark[:], Created: uint64(k.Begun.UnixMilli()), Current: true,
+		Epoch:   uint32(e),
+		Mark:    mark[:],
+		Created: uint64(k.Begun.UnixMilli()),
+		Current: true,
 	}}})
 }
 
@@ -91,7 +94,8 @@ func (k *Keeper) activateWhenShared(ctx context.Context, rows []directory.RootRo
 		}
 	}
 	if holders == 0 {
-		if k.alone++; k.alone < aloneTimes {
+		k.alone++
+		if k.alone < aloneTimes {
 			return nil
 		}
 		k.alone = 0
@@ -133,11 +137,12 @@ func (k *Keeper) retireOldKey(ctx context.Context, row *directory.RootRow) error
 	if errors.Is(err, cluster.ErrRefused) {
 		return nil // a node that is behind has just sealed something under it
 	}
-	if err == nil {
-		k.Log.Info("nothing is sealed under the old root key any more", "epoch", epoch)
-		k.Kick()
+	if err != nil {
+		return err
 	}
-	return err
+	k.Log.Info("nothing is sealed under the old root key any more", "epoch", epoch)
+	k.Kick()
+	return nil
 }
 
 // resealDirectory scans the directory once. found counts the values under the key, and done
@@ -160,7 +165,8 @@ func (k *Keeper) resealDirectory(ctx context.Context, epoch uint32, renew bool) 
 	for len(todo) > 0 {
 		n := 1
 		for size := len(todo[0].Value); n < min(len(todo), resealAtOnce); n++ {
-			if size += len(todo[n].Value); size > resealBytes {
+			size += len(todo[n].Value)
+			if size > resealBytes {
 				break
 			}
 		}
@@ -214,11 +220,13 @@ func (k *Keeper) resealValue(s directory.Sealed, renew bool) ([]byte, error) {
 	case pb.Reseal_DOMAIN:
 		kind = keyring.KindDomain
 	case pb.Reseal_TOKEN:
-		kind, object = keyring.KindJoinToken, object[:members.TokenID]
+		kind = keyring.KindJoinToken
+		object = object[:members.TokenID]
 	case pb.Reseal_SETTING:
 		kind = keyring.KindRecord
 		if string(s.Key) == members.SettingCA {
-			kind, object = keyring.KindCAKey, []byte(k.Cluster)
+			kind = keyring.KindCAKey
+			object = []byte(k.Cluster)
 		}
 	}
 	plain, err := k.Ring.OpenRoot(kind, object, s.Value)

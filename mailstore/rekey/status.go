@@ -122,7 +122,10 @@ func (k *Keeper) pollMembers(ctx context.Context) ([]Node, error) {
 			defer func() { done <- struct{}{} }()
 			var n Node
 			err := k.callMember(ctx, m.ID, request{Op: opReport}, &n)
-			n.ID, n.Name, n.Leaving, n.Silent = m.ID, m.Name, m.Leaving, err != nil
+			n.ID = m.ID
+			n.Name = m.Name
+			n.Leaving = m.Leaving
+			n.Silent = err != nil
 			out[i] = n
 		}()
 	}

@@ -46,10 +46,11 @@ func (k Keys) sealJSON(kind keyring.Kind, object []byte, v any) ([]byte, error) 
 
 func (k Keys) openJSON(what string, kind keyring.Kind, object, sealed []byte, v any) error {
 	b, err := k.Account.Open(nil, kind, object, sealed)
-	if err == nil {
-		err = json.Unmarshal(b, v)
-		clear(b)
+	if err != nil {
+		return Damaged(what, err)
 	}
+	err = json.Unmarshal(b, v)
+	clear(b)
 	if err != nil {
 		return Damaged(what, err)
 	}

@@ -81,7 +81,8 @@ func decodeTrace(b []byte) (e mailstore.TraceEvent, err error) {
 		*s = readText()
 	}
 	for at < len(b) && err == nil {
-		if e.To = append(e.To, readText()); len(e.To) > maxTraceTo {
+		e.To = append(e.To, readText())
+		if len(e.To) > maxTraceTo {
 			err = errTraceEvent
 		}
 	}
@@ -122,9 +123,10 @@ func OpenUnowned(k *keyring.AuditKey, sealed []byte) (mailstore.TraceEvent, erro
 }
 
 func decodeOpened(plain []byte, err error) (e mailstore.TraceEvent, _ error) {
-	if err == nil {
-		e, err = decodeTrace(plain)
+	if err != nil {
+		return e, Damaged("an event of the trace", err)
 	}
+	e, err = decodeTrace(plain)
 	if err != nil {
 		return e, Damaged("an event of the trace", err)
 	}

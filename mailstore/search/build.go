@@ -80,7 +80,8 @@ func (b *builder) writeSegment(f vfs.File, keys Keys, text uint32, replaces []ui
 	b.docs = slices.CompactFunc(b.docs, func(x, y collected) bool { return x.id == y.id })
 	w := &writer{f: f}
 	var err error
-	if w.box, err = newBox(&sd.key); err != nil {
+	w.box, err = newBox(&sd.key)
+	if err != nil {
 		return err
 	}
 	ft := foot{text: text, replaces: replaces, docs: make([]document, len(b.docs))}
@@ -97,7 +98,8 @@ func (b *builder) writeSegment(f vfs.File, keys Keys, text uint32, replaces []ui
 	for i := range b.docs {
 		c, d := &b.docs[i], &ft.docs[i]
 		d.id = c.id
-		if d.unknown = c.unknown; d.unknown {
+		d.unknown = c.unknown
+		if d.unknown {
 			continue
 		}
 		if len(block) >= textBlock {

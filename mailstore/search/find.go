@@ -127,8 +127,9 @@ func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 	var text []byte
 	for i := range s.foot.docs {
 		d := &s.foot.docs[i]
-		head, body := !q.body && places.has(2*i), places.has(2*i+1)
-		if d.unknown || !head && !body {
+		head := !q.body && places.has(2*i)
+		body := places.has(2*i + 1)
+		if d.unknown || (!head && !body) {
 			continue
 		}
 		if !q.exact {
@@ -136,7 +137,8 @@ func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 				if err := ctx.Err(); err != nil {
 					return nil, err
 				}
-				if text, err = s.readBlock(r, kindText, int(d.block)); err != nil {
+				text, err = s.readBlock(r, kindText, int(d.block))
+				if err != nil {
 					return nil, err
 				}
 				at = int(d.block)

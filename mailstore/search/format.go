@@ -168,7 +168,8 @@ func (f *foot) decode(b []byte, start, end int64) error {
 			return damagedError("documents are not in order")
 		}
 		step := d.uint(uint64(len(f.texts)))
-		if doc.unknown = step == 0; !doc.unknown {
+		doc.unknown = step == 0
+		if !doc.unknown {
 			if step > 1 {
 				in, off = in+uint32(step-1), 0
 			}
@@ -362,7 +363,8 @@ func parseTrailer(b []byte) (foot int64, plain uint32, err error) {
 	if len(b) != trailerSize || crc32.Checksum(b[:8], castagnoli) != binary.BigEndian.Uint32(b[8:]) {
 		return 0, 0, damagedError("its end")
 	}
-	if plain = binary.BigEndian.Uint32(b[4:]); plain > maxBlock {
+	plain = binary.BigEndian.Uint32(b[4:])
+	if plain > maxBlock {
 		return 0, 0, damagedError("its end")
 	}
 	return int64(binary.BigEndian.Uint32(b)), plain, nil

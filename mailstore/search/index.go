@@ -75,9 +75,16 @@ type Stats struct {
 func (x *Index) Stats() Stats {
 	c := &x.stats
 	return Stats{
-		Searches: c.searches.Load(), Skipped: c.skipped.Load(), Failed: c.failed.Load(),
-		Indexed: c.indexed.Load(), Merged: c.merged.Load(), Rewritten: c.rewritten.Load(), Dropped: c.dropped.Load(),
-		Behind: c.behind.Load(), Segments: c.segments.Load(), Bytes: c.bytes.Load(),
+		Searches:  c.searches.Load(),
+		Skipped:   c.skipped.Load(),
+		Failed:    c.failed.Load(),
+		Indexed:   c.indexed.Load(),
+		Merged:    c.merged.Load(),
+		Rewritten: c.rewritten.Load(),
+		Dropped:   c.dropped.Load(),
+		Behind:    c.behind.Load(),
+		Segments:  c.segments.Load(),
+		Bytes:     c.bytes.Load(),
 	}
 }
 
@@ -96,9 +103,13 @@ func Open(fs vfs.FS, dir string, o Options) (*Index, error) {
 		o.Documents = 1_000_000
 	}
 	x := &Index{
-		fs: fs, dir: dir, opts: o, log: o.Logger,
+		fs:       fs,
+		dir:      dir,
+		opts:     o,
+		log:      o.Logger,
 		running:  semaphore.NewWeighted(int64(runtime.GOMAXPROCS(0))),
-		accounts: map[mailstore.AccountID]*account{}, open: list.New(),
+		accounts: map[mailstore.AccountID]*account{},
+		open:     list.New(),
 	}
 	if err := fs.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("access search index: %w", err)
@@ -389,7 +400,9 @@ func (a *account) loadSegments(keys Keys) (err error) {
 			return err
 		}
 	}
-	a.segs, a.next, a.opened = segs, next, true
+	a.segs = segs
+	a.next = next
+	a.opened = true
 	a.sortSegments()
 	if gaps {
 		a.x.reportGaps(a.id)
@@ -419,11 +432,12 @@ func (a *account) removeFile(path string) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	if err == nil {
-		a.x.stats.segments.Add(-1)
-		a.x.stats.bytes.Add(-info.Size())
+	if err != nil {
+		return err
 	}
-	return err
+	a.x.stats.segments.Add(-1)
+	a.x.stats.bytes.Add(-info.Size())
+	return nil
 }
 
 func (a *account) sortSegments() {

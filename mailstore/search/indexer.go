@@ -119,8 +119,15 @@ func NewIndexer(x *Index, m Mail, o IndexerOptions) *Indexer {
 		o.Retry = time.Minute
 	}
 	in := &Indexer{
-		x: x, mail: m, o: o, created: time.Now(), every: true, wake: make(chan struct{}, 1),
-		dirty: map[mailstore.AccountID]bool{}, known: map[mailstore.AccountID]*progress{}, broken: map[mailstore.AccountID]bool{},
+		x:       x,
+		mail:    m,
+		o:       o,
+		created: time.Now(),
+		every:   true,
+		wake:    make(chan struct{}, 1),
+		dirty:   map[mailstore.AccountID]bool{},
+		known:   map[mailstore.AccountID]*progress{},
+		broken:  map[mailstore.AccountID]bool{},
 	}
 	in.wake <- struct{}{}
 	lost := func(id mailstore.AccountID) { in.markDirty(id, true) }
@@ -195,7 +202,8 @@ func (in *Indexer) Run(ctx context.Context) {
 func (in *Indexer) Round(ctx context.Context) error {
 	in.mu.Lock()
 	dirty, every := in.dirty, in.every
-	in.dirty, in.every = map[mailstore.AccountID]bool{}, false
+	in.dirty = map[mailstore.AccountID]bool{}
+	in.every = false
 	in.mu.Unlock()
 	now := time.Now()
 	in.began = now
@@ -238,7 +246,7 @@ func (in *Indexer) Round(ctx context.Context) error {
 		}
 	}
 	in.mu.Lock()
-	if compared || !in.stale.IsZero() && stale.Before(in.stale) {
+	if compared || (!in.stale.IsZero() && stale.Before(in.stale)) {
 		in.stale = stale
 	}
 	in.mu.Unlock()
@@ -351,7 +359,8 @@ func (in *Indexer) updateAccount(ctx context.Context, id mailstore.AccountID, al
 		return err
 	}
 	p.through, p.waiting = through, waiting
-	if p.retry = (time.Time{}); late != nil {
+	p.retry = (time.Time{})
+	if late != nil {
 		in.x.log.Info("some mail is indexed later", "err", late)
 		p.retry = time.Now().Add(in.o.Retry)
 	}
@@ -399,7 +408,8 @@ func (a *account) findUnindexed(m MailAccount, since mailstore.ModSeq, waiting [
 		}
 		return nil
 	}
-	if through, err = m.Contents(since, look); since > 0 {
+	through, err = m.Contents(since, look)
+	if since > 0 {
 		for _, id := range waiting {
 			err = errors.Join(err, look(id))
 		}

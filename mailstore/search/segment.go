@@ -84,7 +84,8 @@ func openSegment(f vfs.File, num uint64, keys Keys, text uint32) (*segment, erro
 		return nil, damagedError("its end")
 	}
 	s := &segment{num: num, file: f, size: size}
-	if s.box, err = newBox(key); err != nil {
+	s.box, err = newBox(key)
+	if err != nil {
 		return nil, err
 	}
 	sealed := make([]byte, n)

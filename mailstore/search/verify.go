@@ -58,7 +58,8 @@ func (s *segment) verifyWords(ctx context.Context, m MailAccount) error {
 				return err
 			}
 			var err error
-			if block, err = s.readBlock(r, kindText, int(d.block)); err != nil {
+			block, err = s.readBlock(r, kindText, int(d.block))
+			if err != nil {
 				return err
 			}
 			at = int(d.block)
@@ -76,7 +77,8 @@ func (s *segment) verifyWords(ctx context.Context, m MailAccount) error {
 			}
 			continue // it is gone, or not here: there is nothing to compare with
 		}
-		if blockBuffers = want; body != int(d.body) || !bytes.Equal(want, text) {
+		blockBuffers = want
+		if body != int(d.body) || !bytes.Equal(want, text) {
 			return damagedError(fmt.Sprintf("the text of message %s is another", d.id.EmailID()))
 		}
 	}

@@ -22,7 +22,7 @@ const EndOfText = 0xff
 // contain lower-case letters.
 var inWord = func() (t [256]bool) {
 	for c := range t {
-		t[c] = c >= '0' && c <= '9' || c >= 'A' && c <= 'Z' || c >= 'a' && c <= 'z' || c >= 0x80 && c < 0xfe
+		t[c] = (c >= '0' && c <= '9') || (c >= 'A' && c <= 'Z') || (c >= 'a' && c <= 'z') || (c >= 0x80 && c < 0xfe)
 	}
 	return t
 }()
@@ -74,7 +74,9 @@ func newQuery(needle []byte, body bool) *query {
 		start := i
 		for i++; i < len(needle) && inWord[needle[i]]; i++ {
 		}
-		w, begins, ends := needle[start:i], start > 0, i < len(needle)
+		w := needle[start:i]
+		begins := start > 0
+		ends := i < len(needle)
 		q.exact = !begins && !ends && len(w) <= wordWhole
 		var p []byte
 		switch {

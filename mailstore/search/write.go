@@ -49,7 +49,9 @@ func (a *account) commitBuilder(b *builder, keys Keys, out []*segment) error {
 
 // writeSegmentFile writes a segment's file, durably or not at all.
 func (a *account) writeSegmentFile(num uint64, fill func(vfs.File) error) (err error) {
-	fs, tmp, path := a.x.fs, a.path(num, unfinished), a.path(num, segmentSuffix)
+	fs := a.x.fs
+	tmp := a.path(num, unfinished)
+	path := a.path(num, segmentSuffix)
 	f, err := fs.Create(tmp, category)
 	if err != nil {
 		return err
@@ -140,7 +142,8 @@ func (a *account) mergeSegments(ctx context.Context, list []*segment, keys Keys,
 					return err
 				}
 				var err error
-				if text, err = s.readBlock(r, kindText, int(d.block)); err != nil {
+				text, err = s.readBlock(r, kindText, int(d.block))
+				if err != nil {
 					if isDamage(err) {
 						a.dropDamaged(s, err)
 					}

@@ -119,7 +119,8 @@ func (m *Mail) setACL(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	had, by := row.Rights, mailstore.Rights(c.Rights)
+	had := row.Rights
+	by := mailstore.Rights(c.Rights)
 	switch c.Mode {
 	case pb.SetACL_ADD:
 		row.Rights |= by
@@ -152,10 +153,10 @@ func (m *Mail) setACL(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 		total.entries++
 		_, err = t.Put(key, machine.Absent, row.encode(nil))
 	}
-	if err == nil {
-		err = m.putACLSum(t, a.ID, total, totalAt)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := m.putACLSum(t, a.ID, total, totalAt); err != nil {
 		return nil, err
 	}
 	seq := m.nextModSeq(a)
@@ -272,7 +273,10 @@ func (m *Mail) inheritACL(t *machine.Tx, a mailstore.AccountID, box mailstore.Ma
 }
 
 func (m *Mail) countACL(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) (n int, err error) {
-	err = t.Scan(mailboxKey(&m.Keys, nil, tabACL, a, box), func(_, _ []byte) (bool, error) { n++; return true, nil })
+	err = t.Scan(mailboxKey(&m.Keys, nil, tabACL, a, box), func(_, _ []byte) (bool, error) {
+		n++
+		return true, nil
+	})
 	return n, err
 }
 
@@ -352,7 +356,7 @@ func (a *account) checkACLs() error {
 		box := mailstore.MailboxID(u32at(k))
 		each[box]++
 		b := a.boxes[box]
-		c.Want(16, a.row.Closed || b != nil && b.row.ID != 0, "account %s: access list of mailbox %d, which does not exist", id, box)
+		c.Want(16, a.row.Closed || (b != nil && b.row.ID != 0), "account %s: access list of mailbox %d, which does not exist", id, box)
 		return nil
 	})
 	if err != nil {

@@ -37,7 +37,7 @@ func (m *Mail) Body(id cluster.BodyID) (b Body, found bool, err error) {
 func (m *Mail) BodyReferenced(id mailstore.BodyID) (bool, error) {
 	// In this order: a body that dies meanwhile is found in fresh, or was
 	// found in the rows.
-	if b, found, err := m.Body(id); err != nil || found && b.Suffix == 0 {
+	if b, found, err := m.Body(id); err != nil || (found && b.Suffix == 0) {
 		return found, err
 	}
 	m.deadMu.Lock()
@@ -69,7 +69,8 @@ func (m *Mail) AllBodiesAfter(after cluster.BodyID) iter.Seq2[Body, error] {
 			going = yield(b.describeBody(cluster.BodyID(k)), nil)
 			return going, nil
 		})
-		if err = errors.Join(err, r.Close()); err != nil && going {
+		err = errors.Join(err, r.Close())
+		if err != nil && going {
 			yield(Body{}, err)
 		}
 	}
@@ -89,10 +90,10 @@ func (m *Mail) BodiesAfter(after cluster.BodyID) iter.Seq2[cluster.BodyRef, erro
 // LiveBodies calls fn for each local body, in the order of their ids.
 func (m *Mail) LiveBodies(fn func(cluster.BodyRef) error) error {
 	for ref, err := range m.BodiesAfter(cluster.BodyID{}) {
-		if err == nil {
-			err = fn(ref)
-		}
 		if err != nil {
+			return err
+		}
+		if err := fn(ref); err != nil {
 			return err
 		}
 	}
@@ -109,7 +110,8 @@ func (r *Reader) scanAfter(table byte, after []byte, fn func(k, v []byte) (bool,
 	}
 	for more := it.First(); more; more = more && err == nil && it.Next() {
 		var v []byte
-		if v, err = it.ValueAndErr(); err == nil {
+		v, err = it.ValueAndErr()
+		if err == nil {
 			more, err = fn(it.Key()[len(prefix):], v)
 		}
 	}

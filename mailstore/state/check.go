@@ -52,7 +52,8 @@ import (
 // It holds one account's ids, and the ids of all bodies, in memory.
 func (m *Mail) Check(ctx context.Context) ([]machine.Problem, error) {
 	r := m.Read()
-	c, bodies := &checker{m.Checker(ctx, &r.Snapshot)}, make(map[mailstore.BodyID]uint64)
+	c := &checker{m.Checker(ctx, &r.Snapshot)}
+	bodies := make(map[mailstore.BodyID]uint64)
 	return c.Run(
 		func() error { return c.checkAccounts(r, bodies) },
 		func() error { return c.checkQueue(r, bodies) },
@@ -96,8 +97,13 @@ func (c *checker) checkAccounts(r *Reader, bodies map[mailstore.BodyID]uint64) e
 	err := r.Accounts(func(row *AccountRow) error {
 		ids[row.ID] = true
 		a := &account{
-			c: c, r: r, row: *row, boxes: make(map[mailstore.MailboxID]*box), dying: make(map[mailstore.MailboxID]bool),
-			contents: make(map[mailstore.ContentID]*sharing), keywords: make(map[uint16]bool),
+			c:        c,
+			r:        r,
+			row:      *row,
+			boxes:    make(map[mailstore.MailboxID]*box),
+			dying:    make(map[mailstore.MailboxID]bool),
+			contents: make(map[mailstore.ContentID]*sharing),
+			keywords: make(map[uint16]bool),
 		}
 		for _, step := range []func() error{
 			a.checkMailboxes, a.keywordRows, a.checkMessages, a.checkHidden, a.checkIndex, func() error { return a.contentRows(bodies) }, a.checkVanished, a.checkMetadata, a.checkACLs, a.checkImports, a.checkScripts, a.checkTotals,
@@ -152,7 +158,10 @@ func (a *account) checkMailboxes() error {
 		}
 		c.Want(10, found && got.ID == row.ID, "account %s: mailbox %d is not found by its name", id, row.ID)
 	}
-	err = c.Scan(c.AccountKey(nil, tabName, id), func(_, _ []byte) error { names++; return nil })
+	err = c.Scan(c.AccountKey(nil, tabName, id), func(_, _ []byte) error {
+		names++
+		return nil
+	})
 	if !a.row.Closed {
 		c.Want(10, names == len(rows), "account %s: %d names for %d mailboxes", id, names, len(rows))
 		c.Want(10, a.boxes[Inbox] != nil, "account %s has no INBOX", id)
@@ -182,7 +191,10 @@ func (a *account) keywordRows() error {
 		c.Want(11, found, "account %s: keyword %d is not found by its hash", id, k.ID)
 	}
 	n := 0
-	err = c.Scan(c.AccountKey(nil, tabKeywordHash, id), func(_, _ []byte) error { n++; return nil })
+	err = c.Scan(c.AccountKey(nil, tabKeywordHash, id), func(_, _ []byte) error {
+		n++
+		return nil
+	})
 	c.Want(11, n == len(rows), "account %s: %d keyword hashes for %d keywords", id, n, len(rows))
 	c.Want(8, int(a.row.Keywords) == len(rows), "account %s: keyword count %d, has %d", id, a.row.Keywords, len(rows))
 	return err
@@ -235,7 +247,8 @@ func (a *account) countReference(box mailstore.MailboxID, row *MessageRow) {
 
 // countMessage adds a message to what a mailbox's counters should be.
 func (b *box) countMessage(r *MessageRow) {
-	b.top, b.high = max(b.top, r.UID), max(b.high, r.ModSeq)
+	b.top = max(b.top, r.UID)
+	b.high = max(b.high, r.ModSeq)
 	b.modseqs++
 	s := &b.sum
 	s.Exists++
@@ -366,7 +379,9 @@ func (a *account) checkVanished() error {
 
 // checkTotals checks rules 3, 4, 8 and 12.
 func (a *account) checkTotals() error {
-	c, id, row := a.c, a.row.ID, &a.row
+	c := a.c
+	id := a.row.ID
+	row := &a.row
 	var bytes, messages uint64
 	boxes := uint32(0)
 	for boxID, b := range a.boxes {

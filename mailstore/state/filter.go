@@ -29,7 +29,7 @@ func (m *Mail) isFilterStale(t *machine.Tx, to *pb.Deliver_To) (bool, error) {
 	}
 	for _, c := range to.Filtered.GetChecks() {
 		expires, err := m.markExpiry(t, a.ID, c.Key)
-		if err != nil || c.Seen != nil && *c.Seen != (expires > m.EntryTime()) {
+		if err != nil || (c.Seen != nil && *c.Seen != (expires > m.EntryTime())) {
 			return true, err
 		}
 	}
@@ -58,7 +58,10 @@ func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To, 
 }
 
 func (f *filtering) applyOutcome() error {
-	m, t, a, to := f.Mail, f.t, f.a, f.to
+	m := f.Mail
+	t := f.t
+	a := f.a
+	to := f.to
 	for _, c := range to.Filtered.Copies {
 		if err := f.storeCopy(c, true); err != nil {
 			return err
@@ -68,7 +71,8 @@ func (f *filtering) applyOutcome() error {
 		return nil
 	}
 	var err error
-	if f.use, err = m.memoryUse(t, a.ID); err != nil {
+	f.use, err = m.memoryUse(t, a.ID)
+	if err != nil {
 		return err
 	}
 	for _, c := range to.Filtered.Checks {
@@ -92,9 +96,13 @@ func (f *filtering) applyEffect(e *pb.Filtered_Effect) error {
 	if err == nil && !done {
 		err = f.traceSkipped(e)
 	}
-	f.out.LeftOut = f.out.LeftOut || redirect && !done
+	f.out.LeftOut = f.out.LeftOut || (redirect && !done)
 	if err == nil && (f.out.LeftOut || f.held) && redirect && len(f.boxes) == 0 {
-		err = f.storeCopy(&pb.Filtered_Copy{Mailbox: f.to.Mailbox, Flags: f.to.Message.Flags, Keywords: f.to.Message.Keywords}, true)
+		err = f.storeCopy(&pb.Filtered_Copy{
+			Mailbox:  f.to.Mailbox,
+			Flags:    f.to.Message.Flags,
+			Keywords: f.to.Message.Keywords,
+		}, true)
 	}
 	switch {
 	case err != nil || !done:
@@ -113,7 +121,7 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 	if e.Once != nil {
 		// Without room for its key, a reply would be repeated for every message.
 		expires, err := f.markExpiry(f.t, f.a.ID, e.Once.Key)
-		if err != nil || expires > f.EntryTime() || !redirect && f.use.keys >= MaxMemoryKeys {
+		if err != nil || expires > f.EntryTime() || (!redirect && f.use.keys >= MaxMemoryKeys) {
 			return false, err
 		}
 	}
@@ -139,8 +147,8 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 	if err != nil || res.Code != pb.Code_OK {
 		return false, err
 	}
-	f.held = f.held || redirect && mailstore.Hold(res.Hold) != mailstore.NotHeld
-	f.out.LeftOut = f.out.LeftOut || redirect && res.LeftOut
+	f.held = f.held || (redirect && mailstore.Hold(res.Hold) != mailstore.NotHeld)
+	f.out.LeftOut = f.out.LeftOut || (redirect && res.LeftOut)
 	if res.Alert {
 		f.out.AlertHold = res.Hold
 	}
@@ -182,13 +190,19 @@ func (f *filtering) storeCopy(c *pb.Filtered_Copy, incoming bool) error {
 	}
 	t, a := f.t, f.a
 	b, err := f.boxOrInbox(t, a, c.Mailbox)
-	if err != nil || b == nil || incoming && slices.Contains(f.boxes, b.ID) {
+	if err != nil || b == nil || (incoming && slices.Contains(f.boxes, b.ID)) {
 		return err
 	}
 	if incoming {
 		f.boxes = append(f.boxes, b.ID)
 	}
-	p := &pb.Placed{Content: f.to.Message.Content, Flags: c.Flags, Keywords: c.Keywords, InternalDate: f.to.Message.InternalDate, Zone: f.to.Message.Zone}
+	p := &pb.Placed{
+		Content:      f.to.Message.Content,
+		Flags:        c.Flags,
+		Keywords:     c.Keywords,
+		InternalDate: f.to.Message.InternalDate,
+		Zone:         f.to.Message.Zone,
+	}
 	if c.Content > 0 {
 		p.Content = f.to.Filtered.Contents[c.Content-1]
 	}
@@ -204,10 +218,18 @@ func (f *filtering) storeCopy(c *pb.Filtered_Copy, incoming bool) error {
 		return err
 	}
 	row := MessageRow{
-		UID: b.UIDNext, ModSeq: seq, Flags: mailstore.Flags(p.Flags), InternalDate: p.InternalDate, Zone: p.Zone,
-		SaveDate: f.now(), Size: shared.Size, Content: shared.ID, Thread: shared.Thread,
+		UID:          b.UIDNext,
+		ModSeq:       seq,
+		Flags:        mailstore.Flags(p.Flags),
+		InternalDate: p.InternalDate,
+		Zone:         p.Zone,
+		SaveDate:     f.now(),
+		Size:         shared.Size,
+		Content:      shared.ID,
+		Thread:       shared.Thread,
 	}
-	if row.Keywords, err = f.registerKeywords(t, a, p.Keywords); err != nil {
+	row.Keywords, err = f.registerKeywords(t, a, p.Keywords)
+	if err != nil {
 		return err
 	}
 	if _, err := f.refContent(t, a.ID, row.Content, 1); err != nil {

@@ -53,11 +53,13 @@ func (m *Mail) selectMessages(t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRang
 		}
 		for ; it.Valid(); it.Next() {
 			k := it.Key()
-			if at = binary.BigEndian.Uint32(k[len(k)-4:]); at > r.Last {
+			at = binary.BigEndian.Uint32(k[len(k)-4:])
+			if at > r.Last {
 				break
 			}
 			var v []byte
-			if v, err = it.ValueAndErr(); err == nil {
+			v, err = it.ValueAndErr()
+			if err == nil {
 				err = take(k, v)
 			}
 			if err != nil || len(out) > MaxAffected {
@@ -111,7 +113,8 @@ func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 		r := &rs[i]
 		flags, words := applyFlags(c.Mode, r.Flags, r.Keywords, mailstore.Flags(c.Flags), kw)
 		keep := mailstore.Flags(c.Keep)
-		if flags = flags&^keep | r.Flags&keep; c.KeepKeywords {
+		flags = flags&^keep | r.Flags&keep
+		if c.KeepKeywords {
 			words = r.Keywords
 		}
 		if flags == r.Flags && slices.Equal(words, r.Keywords) {
@@ -191,7 +194,9 @@ func (m *Mail) rewriteFlags(t *machine.Tx, a mailstore.AccountID, b *hotMailbox,
 		return err
 	}
 	adjustCounters(b, &r.MessageRow, -1)
-	r.Flags, r.Keywords, r.ModSeq = f, kw, seq
+	r.Flags = f
+	r.Keywords = kw
+	r.ModSeq = seq
 	adjustCounters(b, &r.MessageRow, 1)
 	t.Key, t.Value = messageKey(&m.Keys, t.Key[:0], a, b.ID, r.UID), r.encode(t.Value[:0])
 	if _, err := t.Put(t.Key, r.at, t.Value); err != nil {
@@ -295,7 +300,8 @@ func (m *Mail) mergeVanished(t *machine.Tx, b *hotMailbox) (bool, error) {
 	size := 0
 	for ok := it.First(); ok && n < 2; ok = it.Next() {
 		var v []byte
-		if v, err = it.ValueAndErr(); err != nil {
+		v, err = it.ValueAndErr()
+		if err != nil {
 			break
 		}
 		if err = rows[n].decode(v); err != nil {
@@ -371,7 +377,8 @@ func (m *Mail) copyMessages(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 		src := rs[i].UID
 		next := rs[i].MessageRow
 		next.UID, next.ModSeq, next.SaveDate = to.UIDNext, seq, m.now()
-		if next.Flags &^= mailstore.Flags(c.Drop); c.DropKeywords {
+		next.Flags &^= mailstore.Flags(c.Drop)
+		if c.DropKeywords {
 			next.Keywords = nil
 		}
 		if err := m.insertMessageRow(t, a, to, &next); err != nil {
@@ -383,7 +390,10 @@ func (m *Mail) copyMessages(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 			}
 		}
 		s := &stored[i]
-		s.UidValidity, s.Uid, s.Mailbox, s.Source = to.UIDValidity, uint32(next.UID), uint32(to.ID), uint32(src)
+		s.UidValidity = to.UIDValidity
+		s.Uid = uint32(next.UID)
+		s.Mailbox = uint32(to.ID)
+		s.Source = uint32(src)
 		res.Stored = append(res.Stored, s)
 	}
 	if err := m.recordLessons(t, a.ID, b.SpecialUse, to.SpecialUse, len(rs), func(i int) mailstore.ContentID { return rs[i].Content }); err != nil {

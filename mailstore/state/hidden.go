@@ -43,7 +43,8 @@ type hidden struct {
 func (m *Mail) readUndelete(t *machine.Tx, a *hotAccount) (_ *hotUndelete, err error) {
 	if a.undelete == nil {
 		u := new(hotUndelete)
-		if u.at, _, err = t.Fetch(m.AccountKey(nil, tabUndelete, a.ID), u.decode); err != nil {
+		u.at, _, err = t.Fetch(m.AccountKey(nil, tabUndelete, a.ID), u.decode)
+		if err != nil {
 			return nil, err
 		}
 		a.undelete = u
@@ -55,12 +56,14 @@ func (m *Mail) readUndelete(t *machine.Tx, a *hotAccount) (_ *hotUndelete, err e
 // be nested.
 func (m *Mail) changeHidden(t *machine.Tx, id mailstore.AccountID, change func(*hidden) error) (err error) {
 	h := &hidden{m: m, t: t, deletions: map[mailstore.ModSeq]*hotDeletion{}}
-	if h.a, err = m.accountRow(t, id); err != nil {
+	h.a, err = m.accountRow(t, id)
+	if err != nil {
 		return err
 	} else if h.a == nil {
 		return machine.Corrupt("deleted mail without account")
 	}
-	if h.hotUndelete, err = m.readUndelete(t, h.a); err != nil {
+	h.hotUndelete, err = m.readUndelete(t, h.a)
+	if err != nil {
 		return err
 	}
 	before := h.UndeleteRow
@@ -86,10 +89,14 @@ func (m *Mail) changeHidden(t *machine.Tx, id mailstore.AccountID, change func(*
 	if before.due != h.due && h.due != 0 && err == nil {
 		_, err = t.Put(dueKey(&m.Keys, h.due, id), machine.Absent, nil)
 	}
-	if err == nil {
-		h.at, err = putOrDelete(t, m.AccountKey(nil, tabUndelete, id), h.at, h.encode(nil), h.UndeleteRow != UndeleteRow{})
+	if err != nil {
+		return err
 	}
-	return err
+	h.at, err = putOrDelete(t, m.AccountKey(nil, tabUndelete, id), h.at, h.encode(nil), h.UndeleteRow != UndeleteRow{})
+	if err != nil {
+		return err
+	}
+	return nil
 }
 
 // putOrDelete replaces the row whose hash is old, or removes it unless keep is set.
@@ -105,7 +112,8 @@ func putOrDelete(t *machine.Tx, key []byte, old machine.Sum, value []byte, keep 
 
 // setTime changes the undelete time, also of the present deletions.
 func (h *hidden) setTime(seconds uint32) {
-	if h.Seconds, h.due = seconds, max(h.m.EntryTime(), 1); seconds == 0 {
+	h.Seconds, h.due = seconds, max(h.m.EntryTime(), 1)
+	if seconds == 0 {
 		h.expired = h.a.ModSeq
 	}
 }
@@ -113,9 +121,15 @@ func (h *hidden) setTime(seconds uint32) {
 // addDeletion starts the deletion of the command with the modification sequence seq.
 func (h *hidden) addDeletion(b *hotMailbox, seq mailstore.ModSeq) *hotDeletion {
 	d := &hotDeletion{DeletionRow: DeletionRow{
-		ModSeq: seq, Time: h.m.EntryTime(), Mailbox: b.ID, UIDNext: b.UIDNext, SpecialUse: b.SpecialUse, NameRow: b.NameRow,
+		ModSeq:     seq,
+		Time:       h.m.EntryTime(),
+		Mailbox:    b.ID,
+		UIDNext:    b.UIDNext,
+		SpecialUse: b.SpecialUse,
+		NameRow:    b.NameRow,
 	}}
-	if h.deletions[seq] = d; h.due == 0 {
+	h.deletions[seq] = d
+	if h.due == 0 {
 		h.due = h.findExpiry(&d.DeletionRow)
 	}
 	return d
@@ -210,7 +224,8 @@ func (h *hidden) hideMessage(d *hotDeletion, r *MessageRow) error {
 			h.subtractMessages(d, 1, uint64(r.Size))
 			return h.m.dropContent(h.t, h.a.ID, r.Content)
 		}
-		h.contents, h.contentBytes = h.contents+1, h.contentBytes+uint64(r.Size)
+		h.contents++
+		h.contentBytes += uint64(r.Size)
 	case maxHiddenCopies:
 		// The first copies keep their mailboxes, and the last one has the latest expiry.
 		if err := h.dropMessage(copies.ids[maxHiddenCopies-1]); err != nil {
@@ -244,7 +259,8 @@ func (h *hidden) freeSpace(r *MessageRow) (bool, error) {
 		var newest copiesRow
 		if it.Last() {
 			var v []byte
-			if v, err = it.ValueAndErr(); err == nil {
+			v, err = it.ValueAndErr()
+			if err == nil {
 				err = newest.decode(v)
 			}
 		}
@@ -280,8 +296,10 @@ func (h *hidden) takeMessage(id hiddenID) (r MessageRow, err error) {
 		return r, machine.Corrupt("hidden message without deletion or index")
 	}
 	h.subtractMessages(d, 1, uint64(r.Size))
-	if copies.ids = slices.Delete(copies.ids, i, i+1); len(copies.ids) == 0 {
-		h.contents, h.contentBytes = h.contents-1, h.contentBytes-uint64(r.Size)
+	copies.ids = slices.Delete(copies.ids, i, i+1)
+	if len(copies.ids) == 0 {
+		h.contents--
+		h.contentBytes -= uint64(r.Size)
 	}
 	if _, err := putOrDelete(h.t, copiesKey, copiesAt, copies.encode(nil), len(copies.ids) > 0); err != nil {
 		return r, err

@@ -213,10 +213,12 @@ func (r *Reader) scanDeleted(a mailstore.AccountID, d *DeletionRow, from mailsto
 	var row MessageRow
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var v []byte
-		if v, err = it.ValueAndErr(); err == nil {
+		v, err = it.ValueAndErr()
+		if err == nil {
 			err = row.decode(v)
 		}
-		if k := it.Key(); err == nil {
+		k := it.Key()
+		if err == nil {
 			row.UID = mailstore.UID(u32at(k[len(k)-4:]))
 			err = fn(&row)
 		}
@@ -239,10 +241,12 @@ func (a *account) checkHidden() error {
 	if err != nil {
 		return err
 	}
-	got, deletions := UndeleteRow{Seconds: said.Seconds, expired: said.expired, due: said.due}, map[mailstore.ModSeq]mailstore.MailboxID{}
+	got := UndeleteRow{Seconds: said.Seconds, expired: said.expired, due: said.due}
+	deletions := map[mailstore.ModSeq]mailstore.MailboxID{}
 	if err := a.r.scanDeletions(id, func(d *DeletionRow) error {
 		deletions[d.ModSeq] = d.Mailbox
-		got.Messages, got.Bytes = got.Messages+d.Messages, got.Bytes+d.Bytes
+		got.Messages += d.Messages
+		got.Bytes += d.Bytes
 		if d.Whole {
 			got.mailboxes++
 		}
@@ -276,8 +280,10 @@ func (a *account) checkHidden() error {
 		_, err := c.Get(c.HashKey(nil, tabHiddenCopy, id, row.Content[:]), copies.decode)
 		i := slices.Index(copies.ids, at)
 		c.Want(22, deletions[at.deletion] != 0 && i >= 0, "account %s: hidden message %d/%d has no deletion or no index", id, at.deletion, at.uid)
-		if unindexed++; i == 0 {
-			got.contents, got.contentBytes = got.contents+1, got.contentBytes+uint64(row.Size)
+		unindexed++
+		if i == 0 {
+			got.contents++
+			got.contentBytes += uint64(row.Size)
 		}
 		return err
 	}); err != nil {

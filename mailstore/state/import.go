@@ -128,14 +128,17 @@ func (m *Mail) adoptMailbox(t *machine.Tx, c *pb.AdoptMailbox) (*pb.Result, erro
 			return machine.Code(pb.Code_CONFLICT), nil
 		}
 		first, used, err := m.validityUsed(t, a, c.UidValidity)
-		if err == nil && used {
+		if err != nil {
+			return nil, err
+		}
+		if used {
 			var held bool
 			used, held, err = m.giveUp(t, a, b, c.UidValidity)
 			// Its mailbox is deleted, and comes back from a backup.
 			used = used && (held || !c.Again)
-		}
-		if err != nil {
-			return nil, err
+			if err != nil {
+				return nil, err
+			}
 		}
 		if used {
 			return machine.Code(pb.Code_EXISTS), nil
@@ -224,7 +227,7 @@ func (m *Mail) giveUp(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32) (us
 		if err != nil {
 			return false, false, err
 		}
-		if o.UIDNext != 1 || had && imp.Kept || a.NextValidity > command.MaxImportUID {
+		if o.UIDNext != 1 || (had && imp.Kept) || a.NextValidity > command.MaxImportUID {
 			return true, true, nil
 		}
 		o.UIDValidity = a.NextValidity
@@ -240,19 +243,25 @@ func (m *Mail) giveUp(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32) (us
 func (m *Mail) adopt(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32, first firstValidityRow) error {
 	once := func(key, row []byte) error {
 		found, err := t.Get(key, nil)
-		if err == nil && !found {
-			_, err = t.Put(key, machine.Absent, row)
+		if err != nil {
+			return err
 		}
-		return err
+		if !found {
+			if _, err := t.Put(key, machine.Absent, row); err != nil {
+				return err
+			}
+		}
+		return nil
 	}
 	err := once(validityKey(&m.Keys, nil, a.ID, 0), first.encode(nil))
-	if err == nil {
-		err = once(validityKey(&m.Keys, nil, a.ID, v), nil)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		imp := importedRow{Kept: true}
-		_, err = t.Put(mailboxKey(&m.Keys, nil, tabImport, a.ID, b.ID), machine.Absent, imp.encode(nil))
+	if err := once(validityKey(&m.Keys, nil, a.ID, v), nil); err != nil {
+		return err
 	}
+	imp := importedRow{Kept: true}
+	_, err = t.Put(mailboxKey(&m.Keys, nil, tabImport, a.ID, b.ID), machine.Absent, imp.encode(nil))
 	if err != nil {
 		return err
 	}
@@ -279,9 +288,10 @@ func (m *Mail) mayImport(t *machine.Tx, b *hotMailbox, c *pb.Append) (imported, 
 	if !found {
 		imp.at = machine.Absent
 	}
-	first, last := mailstore.UID(c.SourceUids[0]), mailstore.UID(c.SourceUids[len(c.SourceUids)-1])
+	first := mailstore.UID(c.SourceUids[0])
+	last := mailstore.UID(c.SourceUids[len(c.SourceUids)-1])
 	switch {
-	case !begun || imp.Kept != c.KeepUids || first <= imp.Last || c.KeepUids && first < b.UIDNext:
+	case !begun || imp.Kept != c.KeepUids || first <= imp.Last || (c.KeepUids && first < b.UIDNext):
 		return imp, pb.Code_CONFLICT, nil
 	case c.KeepUids && last > command.MaxImportUID:
 		return imp, pb.Code_LIMIT, nil
@@ -335,7 +345,7 @@ func (a *account) checkImports() error {
 			return err
 		}
 		b := a.boxes[box]
-		c.Want(17, a.row.Closed || b != nil && b.row.ID != 0, "account %s: import of mailbox %d, which does not exist", id, box)
+		c.Want(17, a.row.Closed || (b != nil && b.row.ID != 0), "account %s: import of mailbox %d, which does not exist", id, box)
 		c.Want(17, a.row.Closed || !row.Kept || b == nil || row.Last < b.row.UIDNext, "account %s: mailbox %d is imported beyond its UIDNEXT", id, box)
 		return nil
 	}); err != nil {

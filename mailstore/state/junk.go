@@ -29,7 +29,7 @@ func decodeLesson(number, v []byte) (l mailstore.Lesson, err error) {
 // Junk to another mailbox than Trash.
 func (m *Mail) recordLessons(t *machine.Tx, a mailstore.AccountID, from, to mailstore.SpecialUse, n int, content func(int) mailstore.ContentID) error {
 	junk := to&mailstore.UseJunk != 0
-	if junk == (from&mailstore.UseJunk != 0) || !junk && to&mailstore.UseTrash != 0 {
+	if junk == (from&mailstore.UseJunk != 0) || (!junk && to&mailstore.UseTrash != 0) {
 		return nil
 	}
 	table := m.TableKey(nil, tabLesson)
@@ -40,7 +40,8 @@ func (m *Mail) recordLessons(t *machine.Tx, a mailstore.AccountID, from, to mail
 	var last mailstore.Lesson
 	if it.Last() {
 		var v []byte
-		if v, err = it.ValueAndErr(); err == nil {
+		v, err = it.ValueAndErr()
+		if err == nil {
 			last, err = decodeLesson(it.Key()[len(table):], v)
 		}
 	}
@@ -56,7 +57,8 @@ func (m *Mail) recordLessons(t *machine.Tx, a mailstore.AccountID, from, to mail
 		if number <= maxLessons {
 			continue
 		}
-		key, old := m.NumberKey(nil, tabLesson, number-maxLessons), machine.Absent
+		key := m.NumberKey(nil, tabLesson, number-maxLessons)
+		old := machine.Absent
 		if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return nil }); err != nil {
 			return err
 		}
@@ -73,9 +75,11 @@ func (r *Reader) Lesson(after uint64) (l mailstore.Lesson, found bool, err error
 	if err != nil {
 		return l, false, err
 	}
-	if found = it.First(); found {
+	found = it.First()
+	if found {
 		var v []byte
-		if v, err = it.ValueAndErr(); err == nil {
+		v, err = it.ValueAndErr()
+		if err == nil {
 			l, err = decodeLesson(it.Key()[machine.PrefixLen+1:], v)
 		}
 	}

@@ -21,7 +21,8 @@ func (m *Mail) applyLimits(t *machine.Tx, s *sender, c *pb.Enqueue, rows []Entry
 	canFreeze := false
 	for i := range rows {
 		var err error
-		if above[i], err = m.countEntry(t, s, c, &rows[i]); err != nil {
+		above[i], err = m.countEntry(t, s, c, &rows[i])
+		if err != nil {
 			return nil, err
 		}
 		limit |= rows[i].Limit
@@ -39,7 +40,8 @@ func (m *Mail) applyLimits(t *machine.Tx, s *sender, c *pb.Enqueue, rows []Entry
 			continue
 		}
 		// Strangers choose the number of held copies, and the mailbox has the message.
-		if held++; !s.hasRoom(c, held, heldQuarters) {
+		held++
+		if !s.hasRoom(c, held, heldQuarters) {
 			e.failPending()
 		}
 	}
@@ -82,9 +84,13 @@ func (m *Mail) findHold(t *machine.Tx, s *sender, c *pb.Enqueue, limit mailstore
 		return &pb.Result{}, nil
 	case s.Frozen != mailstore.NotHeld:
 		return &pb.Result{Hold: uint32(s.Frozen)}, nil
-	case canFreeze && maxNew > 0 && (uint64(s.New) > 2*uint64(maxNew) || c.Spam && s.isOftenRefused()):
+	case canFreeze && maxNew > 0 && (uint64(s.New) > 2*uint64(maxNew) || (c.Spam && s.isOftenRefused())):
 		s.Exceeded |= limit
-		return &pb.Result{Hold: uint32(mailstore.HoldStolen), Limit: uint32(limit), Alert: true}, m.freezeSender(t, s, mailstore.HoldStolen)
+		return &pb.Result{
+			Hold:  uint32(mailstore.HoldStolen),
+			Limit: uint32(limit),
+			Alert: true,
+		}, m.freezeSender(t, s, mailstore.HoldStolen)
 	case c.Spam:
 		return &pb.Result{Hold: uint32(mailstore.HoldSpam), Alert: true}, nil
 	case limit != 0:
@@ -134,7 +140,8 @@ func (s *sender) findExceeded(l *pb.Enqueue_Limits, recipients, fresh uint32) (e
 func (m *Mail) countRecipient(s *sender, c *pb.Enqueue, k *knownRow) mailstore.DailyLimit {
 	isNew := k.isUnused()
 	s.Recipients = saturatingAdd(s.Recipients, 1)
-	if k.entries++; k.entries == 1 {
+	k.entries++
+	if k.entries == 1 {
 		s.New = saturatingAdd(s.New, 1)
 	}
 	s.countAddress(k, c.Spam)
@@ -151,7 +158,9 @@ func (m *Mail) countRecipient(s *sender, c *pb.Enqueue, k *knownRow) mailstore.D
 // gained by making many targets known.
 func (s *sender) countTarget(c *pb.Enqueue, k *knownRow) mailstore.DailyLimit {
 	if k.targetDay != s.Day {
-		k.targetDay, k.free, k.late = s.Day, false, false
+		k.targetDay = s.Day
+		k.free = false
+		k.late = false
 	}
 	if c.Limits.GetNewRecipients() > 0 { // otherwise refusals do not freeze the account
 		s.countAddress(k, false)
@@ -171,7 +180,8 @@ func (s *sender) countTarget(c *pb.Enqueue, k *knownRow) mailstore.DailyLimit {
 	if c.Cause != pb.Enqueue_INCOMING {
 		return 0
 	}
-	if k.free = k.free || s.takeFreePlace(c); k.free || isNew {
+	k.free = k.free || s.takeFreePlace(c)
+	if k.free || isNew {
 		return 0
 	}
 	s.Indirect = saturatingAdd(s.Indirect, 1)
@@ -204,7 +214,8 @@ func (m *Mail) countReply(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryR
 			if err != nil {
 				return false, err
 			}
-			if indirect = saturatingAdd(indirect, 1); k.isUnused() || k.late && k.targetDay == s.Day {
+			indirect = saturatingAdd(indirect, 1)
+			if k.isUnused() || (k.late && k.targetDay == s.Day) {
 				fresh = saturatingAdd(fresh, 1)
 			}
 		}

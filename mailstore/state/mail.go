@@ -124,7 +124,11 @@ func (m *Mail) clearCaches() {
 	m.traceHeads = nil
 	m.accounts = make(map[mailstore.AccountID]*hotAccount)
 	m.boxes = make(map[boxKey]*hotMailbox)
-	m.dirtyAcc, m.dirtyBox, m.events, m.dead, m.queued = nil, nil, nil, nil, nil
+	m.dirtyAcc = nil
+	m.dirtyBox = nil
+	m.events = nil
+	m.dead = nil
+	m.queued = nil
 }
 
 // Reset implements machine.Executor.
@@ -161,7 +165,8 @@ func (m *Mail) Flush(t *machine.Tx) error {
 		}
 		b.at, b.dirty = s, false
 	}
-	m.dirtyAcc, m.dirtyBox = m.dirtyAcc[:0], m.dirtyBox[:0]
+	m.dirtyAcc = m.dirtyAcc[:0]
+	m.dirtyBox = m.dirtyBox[:0]
 	return nil
 }
 
@@ -195,8 +200,12 @@ func (m *Mail) Committed() {
 			m.db.Fail(err)
 		}
 	}
-	dead, events, queued := m.dead, m.events, m.queued
-	m.dead, m.events, m.queued = nil, nil, nil
+	dead := m.dead
+	events := m.events
+	queued := m.queued
+	m.dead = nil
+	m.events = nil
+	m.queued = nil
 	if len(queued) > 0 && m.OnQueue != nil {
 		m.OnQueue(m.Group(), queued)
 	}
@@ -401,9 +410,13 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 	case *pb.Command_ResealMail:
 		return m.resealMail(t, o.ResealMail)
 	case *pb.Command_PutScript:
-		return m.editScripts(t, e, c, o.PutScript.Account, func(s *ScriptsRow) (pb.Code, error) { return m.putScript(t, s, o.PutScript) })
+		return m.editScripts(t, e, c, o.PutScript.Account, func(s *ScriptsRow) (pb.Code, error) {
+			return m.putScript(t, s, o.PutScript)
+		})
 	case *pb.Command_ChangeScript:
-		return m.editScripts(t, e, c, o.ChangeScript.Account, func(s *ScriptsRow) (pb.Code, error) { return m.changeScript(t, s, o.ChangeScript) })
+		return m.editScripts(t, e, c, o.ChangeScript.Account, func(s *ScriptsRow) (pb.Code, error) {
+			return m.changeScript(t, s, o.ChangeScript)
+		})
 	case *pb.Command_AddTrace:
 		return m.addTrace(t, o.AddTrace)
 	case *pb.Command_ExpireTrace:
@@ -431,7 +444,8 @@ func (m *Mail) executeBatch(t *machine.Tx, e *cluster.Entry, b *pb.Batch) (*pb.R
 	results := make([]*pb.Result, len(b.Commands))
 	for i, c := range b.Commands {
 		var err error
-		if results[i], err = m.Execute(t, e, c); err != nil {
+		results[i], err = m.Execute(t, e, c)
+		if err != nil {
 			return nil, err
 		}
 	}

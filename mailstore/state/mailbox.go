@@ -48,7 +48,10 @@ func (m *Mail) openAccount(t *machine.Tx, c *pb.OpenAccount) (*pb.Result, error)
 func (m *Mail) addMailbox(t *machine.Tx, a *hotAccount, c *pb.CreateMailbox, seq mailstore.ModSeq) (*hotMailbox, error) {
 	b := &hotMailbox{}
 	b.Account, b.ID = a.ID, mailstore.MailboxID(a.NextMailbox)
-	b.UIDValidity, b.UIDNext, b.RecentFrom, b.HighestModSeq = a.NextValidity, 1, 1, seq
+	b.UIDValidity = a.NextValidity
+	b.UIDNext = 1
+	b.RecentFrom = 1
+	b.HighestModSeq = seq
 	b.SpecialUse = mailstore.SpecialUse(c.SpecialUse)
 	b.Hash, b.Sealed = mailstore.Hash(c.Name.Hash), bytes.Clone(c.Name.Sealed)
 	a.NextMailbox++
@@ -175,7 +178,8 @@ func (m *Mail) createMailbox(t *machine.Tx, c *pb.CreateMailbox) (*pb.Result, er
 	parent := mailstore.MailboxID(c.Inherit)
 	if len(c.InheritName) > 0 {
 		var found bool
-		if parent, found, err = m.mailboxByName(t, a.ID, c.InheritName); err != nil || !found {
+		parent, found, err = m.mailboxByName(t, a.ID, c.InheritName)
+		if err != nil || !found {
 			return machine.Code(pb.Code_NO_MAILBOX), err
 		}
 	}
@@ -257,7 +261,8 @@ func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result
 	boxes := make([]*hotMailbox, len(c.Items))
 	moving := make(map[mailstore.MailboxID]bool, len(c.Items))
 	for i, it := range c.Items {
-		if boxes[i], err = m.mailboxRow(t, a.ID, mailstore.MailboxID(it.Mailbox)); err != nil {
+		boxes[i], err = m.mailboxRow(t, a.ID, mailstore.MailboxID(it.Mailbox))
+		if err != nil {
 			return nil, err
 		}
 		if boxes[i] == nil {
@@ -302,7 +307,10 @@ func (m *Mail) subscribe(t *machine.Tx, c *pb.Subscribe) (*pb.Result, error) {
 	}
 	key := m.HashKey(nil, tabSub, a.ID, c.Name.Hash)
 	var old machine.Sum
-	found, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return nil })
+	found, err := t.Get(key, func(v []byte) error {
+		old = t.Hash(key, v)
+		return nil
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -75,7 +75,9 @@ func (m *Mail) setMetadata(t *machine.Tx, c *pb.SetMetadata) (*pb.Result, error)
 	}
 	// Read each existing entry and compute the new totals.
 	had := make([]machine.Sum, len(c.Entries))
-	after, changes, more := total, false, uint64(0)
+	after := total
+	changes := false
+	more := uint64(0)
 	for i, e := range c.Entries {
 		key := metadataKey(&m.Keys, nil, a.ID, box, e.Hash)
 		found, err := t.Get(key, func(v []byte) error {
@@ -157,7 +159,10 @@ func (m *Mail) putMetadataSum(t *machine.Tx, a mailstore.AccountID, total metada
 }
 
 func (m *Mail) countMetadata(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) (n uint64, err error) {
-	err = t.Scan(mailboxKey(&m.Keys, nil, tabMetadata, a, box), func(_, _ []byte) (bool, error) { n++; return true, nil })
+	err = t.Scan(mailboxKey(&m.Keys, nil, tabMetadata, a, box), func(_, _ []byte) (bool, error) {
+		n++
+		return true, nil
+	})
 	return n, err
 }
 
@@ -223,7 +228,7 @@ func (a *account) checkMetadata() error {
 		box := mailstore.MailboxID(u32at(k))
 		each[box]++
 		b := a.boxes[box]
-		c.Want(15, a.row.Closed || box == 0 || b != nil && b.row.ID != 0, "account %s: metadata of mailbox %d, which does not exist", id, box)
+		c.Want(15, a.row.Closed || box == 0 || (b != nil && b.row.ID != 0), "account %s: metadata of mailbox %d, which does not exist", id, box)
 		c.Want(15, a.row.Closed || row.ModSeq <= a.row.ModSeq, "account %s: metadata above the account's modification sequence", id)
 		return nil
 	})

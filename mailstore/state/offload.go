@@ -65,7 +65,8 @@ func (m *Mail) editBody(t *machine.Tx, o *OffloadRow, id []byte, edit func(*body
 		return false, err
 	}
 	before := row
-	if edit(&row); row == before {
+	edit(&row)
+	if row == before {
 		return true, nil
 	}
 	if before.suffix != 0 {
@@ -84,7 +85,9 @@ func (m *Mail) setOffload(t *machine.Tx, c *pb.SetOffload) (*pb.Result, error) {
 	res := machine.Code(pb.Code_CONFLICT)
 	return res, m.editOffload(t, func(o *OffloadRow) error {
 		if c.Generation > o.Generation {
-			o.Generation, o.Open, res.Code = c.Generation, c.Open, pb.Code_OK
+			o.Generation = c.Generation
+			o.Open = c.Open
+			res.Code = pb.Code_OK
 		}
 		return nil
 	})
@@ -102,15 +105,18 @@ func (m *Mail) offloadBodies(t *machine.Tx, c *pb.Offload) (*pb.Result, error) {
 		var content ContentRow
 		for _, it := range c.Items {
 			found, err := t.Get(m.HashKey(nil, tabContent, mailstore.AccountID(it.Account), it.Content), content.decode)
-			if err == nil && found && content.Body.ID == cluster.BodyID(it.Body) {
+			if err != nil {
+				return err
+			}
+			if found && content.Body.ID == cluster.BodyID(it.Body) {
 				_, err = m.editBody(t, o, it.Body, func(b *bodyRow) {
 					if b.suffix == 0 && !b.lost {
 						b.suffix = it.Suffix
 					}
 				})
-			}
-			if err != nil {
-				return err
+				if err != nil {
+					return err
+				}
 			}
 		}
 		return nil

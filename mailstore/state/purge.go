@@ -49,12 +49,13 @@ func (m *Mail) purgeDeleted(t *machine.Tx, c *pb.Purge) (*pb.Result, error) {
 		return nil, err
 	}
 	n += expired
-	if expired, err = m.expireDeletions(t, left-n); err != nil {
+	expired, err = m.expireDeletions(t, left-n)
+	if err != nil {
 		return nil, err
 	}
 	n += expired
 	left -= n
-	more = more || n > 0 && left == 0
+	more = more || (n > 0 && left == 0)
 	if left == 0 {
 		// Whether one is left must not depend on whether this node has looked at
 		// the oldest since it started.
@@ -108,7 +109,8 @@ func (m *Mail) purgeOne(t *machine.Tx, a mailstore.AccountID, box mailstore.Mail
 	}
 	if err := m.changeHidden(t, a, func(h *hidden) (err error) {
 		if box == 0 {
-			if n, err = h.dropExpired(limit); err != nil {
+			n, err = h.dropExpired(limit)
+			if err != nil {
 				return err
 			}
 		}
@@ -120,11 +122,13 @@ func (m *Mail) purgeOne(t *machine.Tx, a mailstore.AccountID, box mailstore.Mail
 	}
 	if box == 0 {
 		keys, err := m.purgeMemory(t, a, limit-n)
-		if n += keys; err != nil {
+		n += keys
+		if err != nil {
 			return n, false, err
 		}
 		events, err := m.purgeTrace(t, a, limit-n)
-		if n += events; err != nil {
+		n += events
+		if err != nil {
 			return n, false, err
 		}
 	}
@@ -208,7 +212,9 @@ func (m *Mail) openHandoff(t *machine.Tx, c *pb.OpenHandoff) (*pb.Result, error)
 	h := HandoffRow{Time: m.EntryTime(), Body: cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize}}
 	for _, it := range c.Items {
 		h.Items = append(h.Items, HandoffItem{
-			Group: cluster.GroupID(it.Group), Op: cluster.OpID(it.Op), Command: it.Command,
+			Group:   cluster.GroupID(it.Group),
+			Op:      cluster.OpID(it.Op),
+			Command: it.Command,
 		})
 	}
 	if err := m.refBody(t, h.Body.ID, h.Body.Size); err != nil {
@@ -222,7 +228,10 @@ func (m *Mail) closeHandoff(t *machine.Tx, c *pb.CloseHandoff) (*pb.Result, erro
 	key := m.IDKey(nil, tabHandoff, c.Id)
 	var h HandoffRow
 	var old machine.Sum
-	found, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return h.decode(v) })
+	found, err := t.Get(key, func(v []byte) error {
+		old = t.Hash(key, v)
+		return h.decode(v)
+	})
 	if err != nil {
 		return nil, err
 	}

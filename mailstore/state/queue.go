@@ -72,7 +72,7 @@ func (m *Mail) putEntry(t *machine.Tx, e *entry) error {
 func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	_, cd, err := m.activeAccount(t, c.Account)
 	// A suspended account still gets its warnings (H28).
-	if err != nil || cd != pb.Code_OK && (cd != pb.Code_NOT_PERMITTED || c.Cause != pb.Enqueue_WARNING) {
+	if err != nil || (cd != pb.Code_OK && (cd != pb.Code_NOT_PERMITTED || c.Cause != pb.Enqueue_WARNING)) {
 		return machine.Code(cd), err
 	}
 	account := mailstore.AccountID(c.Account)
@@ -92,7 +92,8 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	if len(rows) == 0 {
 		return machine.Code(pb.Code_NOT_PERMITTED), nil
 	}
-	if rows, err = m.keepFitting(t, s, c, rows); err != nil || len(rows) == 0 {
+	rows, err = m.keepFitting(t, s, c, rows)
+	if err != nil || len(rows) == 0 {
 		return machine.Code(pb.Code_OVER_QUOTA), err
 	}
 	res, err := m.applyLimits(t, s, c, rows)
@@ -150,8 +151,13 @@ func (m *Mail) addEntries(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryR
 func (s *sender) buildRows(c *pb.Enqueue) (rows []EntryRow) {
 	for _, e := range c.Entries {
 		row := EntryRow{
-			Schedule: mailstore.Schedule{ID: mailstore.EntryID(e.Id), Account: s.account}, Forward: c.Forward, Cause: c.Cause,
-			Body: cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize}, Size: c.Size, Key: e.Key, Envelope: e.Envelope,
+			Schedule: mailstore.Schedule{ID: mailstore.EntryID(e.Id), Account: s.account},
+			Forward:  c.Forward,
+			Cause:    c.Cause,
+			Body:     cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize},
+			Size:     c.Size,
+			Key:      e.Key,
+			Envelope: e.Envelope,
 		}
 		if e.Exempt {
 			row.Cause = pb.Enqueue_EXEMPT
@@ -175,7 +181,7 @@ func (s *sender) buildRows(c *pb.Enqueue) (rows []EntryRow) {
 func (m *Mail) eachEntry(t *machine.Tx, a mailstore.AccountID, change func(*entry)) error {
 	return t.Scan(m.TableKey(nil, tabQueue), func(k, v []byte) (bool, error) {
 		row, err := decodeEntry(k, v)
-		if err != nil || a != 0 && row.Account != a {
+		if err != nil || (a != 0 && row.Account != a) {
 			return true, err
 		}
 		e := &entry{row, t.Hash(k, v)}
@@ -207,7 +213,8 @@ func (m *Mail) closeSender(t *machine.Tx, a mailstore.AccountID) error {
 	if err := m.eachEntry(t, a, (*entry).failPending); err != nil {
 		return err
 	}
-	if s, err = m.senderRow(t, a); err != nil {
+	s, err = m.senderRow(t, a)
+	if err != nil {
 		return err
 	}
 	return t.Delete(s.key, s.at)
@@ -234,7 +241,8 @@ func (m *Mail) beginAttempt(t *machine.Tx, c *pb.Begin) (*pb.Result, error) {
 	if e.Sending {
 		e.Lost++
 	}
-	if e.Claimed, e.Sending = false, e.Lost < maxLost; !e.Sending {
+	e.Claimed, e.Sending = false, e.Lost < maxLost
+	if !e.Sending {
 		// This is a change, so the code is OK; attempt 0 means that none began.
 		e.Hold = mailstore.HoldCrashed
 	} else {
@@ -253,7 +261,7 @@ func (m *Mail) claimAttempt(t *machine.Tx, c *pb.Claim) (*pb.Result, error) {
 	if err != nil || e == nil {
 		return machine.Code(pb.Code_NO_SUCH), err
 	}
-	if !e.Sending || e.Attempts != c.Attempt || e.Hold != mailstore.NotHeld || c.Renew && e.Claimed {
+	if !e.Sending || e.Attempts != c.Attempt || e.Hold != mailstore.NotHeld || (c.Renew && e.Claimed) {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	e.Claimed, e.Due = !c.Renew, m.EntryTime()+c.Wait
@@ -273,12 +281,14 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 	case c.Attempt > e.Attempts, c.Attempt == 0 && m.mayBeSending(e):
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	current := c.Attempt == 0 || c.Attempt == e.Attempts && e.Sending
+	current := c.Attempt == 0 || (c.Attempt == e.Attempts && e.Sending)
 	var decided []*pb.Finish_Recipient
 	for _, r := range c.Recipients {
-		to, status := &e.Recipients[r.Index], mailstore.SendStatus(r.Status)
+		to := &e.Recipients[r.Index]
+		status := mailstore.SendStatus(r.Status)
 		if to.Status == mailstore.Pending && (current || status == mailstore.Delivered) {
-			if to.Status, to.Reply = status, r.Reply; status != mailstore.Pending {
+			to.Status, to.Reply = status, r.Reply
+			if status != mailstore.Pending {
 				decided = append(decided, r)
 			}
 			if err := m.putTrace(t, &TraceRow{Account: e.Account, Ring: mailstore.RingSent, Sealed: r.Trace}); err != nil {
@@ -297,7 +307,8 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 		return machine.Code(pb.Code_OK), m.putEntry(t, e)
 	}
 	e.Sending, e.Claimed, e.Lost, e.Due, e.Noticed = false, false, 0, m.EntryTime()+c.Wait, e.Noticed || c.Delayed
-	if e.Passes++; !c.Pass {
+	e.Passes++
+	if !c.Pass {
 		e.Passes = 0
 	}
 	if c.Notice != nil {
@@ -309,7 +320,7 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 	if err := m.putEntry(t, e); err != nil {
 		return nil, err
 	}
-	if c.Attempt == 0 || c.Neutral || !e.Forward && !slices.ContainsFunc(decided, (*pb.Finish_Recipient).GetRefused) {
+	if c.Attempt == 0 || c.Neutral || (!e.Forward && !slices.ContainsFunc(decided, (*pb.Finish_Recipient).GetRefused)) {
 		return machine.Code(pb.Code_OK), nil
 	}
 	return m.countResults(t, e, c, decided)
@@ -333,7 +344,10 @@ func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error)
 			if held {
 				e.Released = m.EntryTime()
 			}
-			e.Hold, e.Lost, e.Passes, e.Urgent = mailstore.NotHeld, 0, 0, true
+			e.Hold = mailstore.NotHeld
+			e.Lost = 0
+			e.Passes = 0
+			e.Urgent = true
 			if !e.Sending {
 				e.Due = m.EntryTime()
 			}

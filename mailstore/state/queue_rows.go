@@ -148,7 +148,9 @@ type Target struct {
 // ForwardingOff reports whether too many forwarded messages in a row have failed at the
 // target with the given hash, or at any target if h is nil.
 func (s *SenderRow) ForwardingOff(h *mailstore.Hash) bool {
-	return slices.ContainsFunc(s.Targets, func(t Target) bool { return t.Failures >= maxFailedForwards && (h == nil || t.Hash == *h) })
+	return slices.ContainsFunc(s.Targets, func(t Target) bool {
+		return t.Failures >= maxFailedForwards && (h == nil || t.Hash == *h)
+	})
 }
 
 // counters returns the row's 32-bit numbers in the order in which they are stored.
@@ -243,7 +245,8 @@ func (r *Reader) Queue(history bool, after mailstore.EntryID, fn func(*EntryRow)
 	for more := it.First(); more && err == nil; more = more && it.Next() {
 		var v []byte
 		var e *EntryRow
-		if v, err = it.ValueAndErr(); err == nil {
+		v, err = it.ValueAndErr()
+		if err == nil {
 			e, err = decodeEntry(it.Key(), v)
 		}
 		if err == nil {

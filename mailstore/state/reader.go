@@ -32,7 +32,9 @@ func (r *Reader) Account(a mailstore.AccountID) (AccountRow, bool, error) {
 func (r *Reader) Mailbox(a mailstore.AccountID, id mailstore.MailboxID) (MailboxRow, bool, error) {
 	row := MailboxRow{Account: a}
 	row.ID = id
-	found, err := r.Get(mailboxKey(&r.Keys, nil, tabMailbox, a, id), func(v []byte) error { return row.decode(clone(v)) })
+	found, err := r.Get(mailboxKey(&r.Keys, nil, tabMailbox, a, id), func(v []byte) error {
+		return row.decode(clone(v))
+	})
 	return row, found, err
 }
 
@@ -87,7 +89,10 @@ func (r *Reader) Keywords(a mailstore.AccountID) ([]KeywordRow, error) {
 			return machine.Corrupt("keyword")
 		}
 		v = clone(v)
-		out = append(out, KeywordRow{ID: binary.BigEndian.Uint16(k), NameRow: NameRow{Hash: mailstore.Hash(v[:16]), Sealed: v[16:]}})
+		out = append(out, KeywordRow{
+			ID:      binary.BigEndian.Uint16(k),
+			NameRow: NameRow{Hash: mailstore.Hash(v[:16]), Sealed: v[16:]},
+		})
 		return nil
 	})
 	return out, err
@@ -122,18 +127,19 @@ func (r *Reader) Messages(a mailstore.AccountID, box mailstore.MailboxID, ranges
 			on = true
 		}
 		for ; it.Valid(); it.Next() {
-			if at = mailstore.UID(u32at(it.Key()[len(prefix):])); at > g.Last {
+			at = mailstore.UID(u32at(it.Key()[len(prefix):]))
+			if at > g.Last {
 				break
 			}
 			v, err := it.ValueAndErr()
-			if err == nil {
-				row.UID = at
-				err = row.decode(v)
-			}
-			if err == nil {
-				err = fn(&row)
-			}
 			if err != nil {
+				return machine.CloseIter(it, err)
+			}
+			row.UID = at
+			if err := row.decode(v); err != nil {
+				return machine.CloseIter(it, err)
+			}
+			if err := fn(&row); err != nil {
 				return machine.CloseIter(it, err)
 			}
 		}
@@ -217,7 +223,8 @@ func (r *Reader) Changed(a mailstore.AccountID, box mailstore.MailboxID, since, 
 	}
 	slices.Sort(uids)
 	prefix = mailboxKey(&r.Keys, nil, tabMessage, a, box)
-	if it, err = r.Iter(prefix, machine.Upper(prefix)); err != nil {
+	it, err = r.Iter(prefix, machine.Upper(prefix))
+	if err != nil {
 		return err
 	}
 	var row MessageRow
@@ -234,14 +241,14 @@ func (r *Reader) Changed(a mailstore.AccountID, box mailstore.MailboxID, since, 
 			}
 		}
 		v, err := it.ValueAndErr()
-		if err == nil {
-			row.UID = u
-			err = row.decode(v)
-		}
-		if err == nil {
-			err = fn(&row)
-		}
 		if err != nil {
+			return machine.CloseIter(it, err)
+		}
+		row.UID = u
+		if err := row.decode(v); err != nil {
+			return machine.CloseIter(it, err)
+		}
+		if err := fn(&row); err != nil {
 			return machine.CloseIter(it, err)
 		}
 	}
@@ -262,7 +269,8 @@ func (r *Reader) Vanished(a mailstore.AccountID, box mailstore.MailboxID, since,
 	var row vanishedRow
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var v []byte
-		if v, err = it.ValueAndErr(); err == nil {
+		v, err = it.ValueAndErr()
+		if err == nil {
 			err = row.decode(v)
 		}
 		all = append(all, row.ranges...)
@@ -301,12 +309,13 @@ func (r *Reader) Contents(a mailstore.AccountID, ids []mailstore.ContentID, fn f
 		id := ids[i][:]
 		cmp := -1
 		for k := 0; on && it.Valid(); k++ {
-			if cmp = bytes.Compare(it.Key()[len(prefix):], id); cmp >= 0 || k == maxSteps {
+			cmp = bytes.Compare(it.Key()[len(prefix):], id)
+			if cmp >= 0 || k == maxSteps {
 				break
 			}
 			it.Next()
 		}
-		if !on || it.Valid() && cmp < 0 {
+		if !on || (it.Valid() && cmp < 0) {
 			copy(key[len(prefix):], id)
 			it.SeekGE(key)
 			on = true
@@ -321,14 +330,14 @@ func (r *Reader) Contents(a mailstore.AccountID, ids []mailstore.ContentID, fn f
 			continue
 		}
 		v, err := it.ValueAndErr()
-		if err == nil {
-			row.ID = ids[i]
-			err = row.decode(v)
-		}
-		if err == nil {
-			err = fn(int(i), &row)
-		}
 		if err != nil {
+			return machine.CloseIter(it, err)
+		}
+		row.ID = ids[i]
+		if err := row.decode(v); err != nil {
+			return machine.CloseIter(it, err)
+		}
+		if err := fn(int(i), &row); err != nil {
 			return machine.CloseIter(it, err)
 		}
 	}
@@ -350,11 +359,13 @@ func (r *Reader) ContentsAfter(a mailstore.AccountID, after mailstore.ContentID,
 			return machine.CloseIter(it, machine.Corrupt("content key"))
 		}
 		var v []byte
-		if v, err = it.ValueAndErr(); err != nil {
+		v, err = it.ValueAndErr()
+		if err != nil {
 			break
 		}
 		row.ID = mailstore.ContentID(id)
-		if err = row.decode(v); err == nil {
+		err = row.decode(v)
+		if err == nil {
 			err = fn(&row)
 		}
 	}

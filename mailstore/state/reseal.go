@@ -23,7 +23,8 @@ func (m *Mail) resealMail(t *machine.Tx, c *pb.ResealMail) (*pb.Result, error) {
 	}
 	n := uint64(0)
 	for _, it := range c.Items {
-		row, old := ContentRow{ID: mailstore.ContentID(it.Content)}, machine.Absent
+		row := ContentRow{ID: mailstore.ContentID(it.Content)}
+		old := machine.Absent
 		key := m.HashKey(nil, tabContent, a.ID, it.Content)
 		found, err := t.Get(key, func(v []byte) error {
 			old = t.Hash(key, v)
@@ -35,7 +36,8 @@ func (m *Mail) resealMail(t *machine.Tx, c *pb.ResealMail) (*pb.Result, error) {
 		if !found || !bytes.Equal(row.WrappedKey, it.OldKey) {
 			continue
 		}
-		row.WrappedKey, row.Summary = it.WrappedKey, it.Summary
+		row.WrappedKey = it.WrappedKey
+		row.Summary = it.Summary
 		if _, err := t.Put(key, old, row.encode(nil)); err != nil {
 			return nil, err
 		}

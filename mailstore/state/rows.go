@@ -172,7 +172,8 @@ func (m *MessageRow) decode(v []byte) error {
 	m.ModSeq = mailstore.ModSeq(d.Uint())
 	m.InternalDate = d.Int()
 	zone := d.Int()
-	if m.Zone = int32(zone); int64(m.Zone) != zone {
+	m.Zone = int32(zone)
+	if int64(m.Zone) != zone {
 		d.Fail()
 	}
 	m.SaveDate = d.Int()
@@ -180,7 +181,8 @@ func (m *MessageRow) decode(v []byte) error {
 	m.Content = d.ContentID()
 	m.Thread = m.Content
 	if d.Bool() {
-		if m.Thread = d.ContentID(); m.Thread == m.Content {
+		m.Thread = d.ContentID()
+		if m.Thread == m.Content {
 			d.Fail()
 		}
 	}
@@ -267,7 +269,8 @@ func (c *ContentRow) decode(v []byte) error {
 	}
 	c.Thread = c.ID
 	if bits&4 != 0 {
-		if c.Thread = d.ContentID(); c.Thread == c.ID {
+		c.Thread = d.ContentID()
+		if c.Thread == c.ID {
 			d.Fail()
 		}
 	}

@@ -81,7 +81,12 @@ func (r *ScriptsRow) decode(v []byte) error {
 			return machine.Corrupt("scripts")
 		}
 		for range n {
-			s.Versions = append(s.Versions, ScriptVersion{Number: d.Uint(), Time: d.Uint(), Text: d.Hash(), Size: d.Uint()})
+			s.Versions = append(s.Versions, ScriptVersion{
+				Number: d.Uint(),
+				Time:   d.Uint(),
+				Text:   d.Hash(),
+				Size:   d.Uint(),
+			})
 		}
 		r.Scripts = append(r.Scripts, s)
 	}
@@ -190,7 +195,8 @@ func (m *Mail) dropTexts(t *machine.Tx, a mailstore.AccountID, versions []Script
 func (m *Mail) changeScript(t *machine.Tx, row *ScriptsRow, c *pb.ChangeScript) (pb.Code, error) {
 	i := -1
 	if len(c.Hash) > 0 {
-		if i = row.Find(mailstore.Hash(c.Hash)); i < 0 {
+		i = row.Find(mailstore.Hash(c.Hash))
+		if i < 0 {
 			return pb.Code_NO_SUCH, nil
 		}
 	}
@@ -227,10 +233,15 @@ func (r *Reader) ScriptText(a mailstore.AccountID, id mailstore.Hash) (sealed []
 		sealed = clone(v)
 		return nil
 	})
-	if err == nil && !found {
-		err = machine.Corrupt("a script has no text")
+	if err != nil {
+		return sealed, err
 	}
-	return sealed, err
+	if !found {
+		if err := machine.Corrupt("a script has no text"); err != nil {
+			return sealed, err
+		}
+	}
+	return sealed, nil
 }
 
 // checkScripts checks rule 19.
@@ -248,7 +259,7 @@ func (a *account) checkScripts() error {
 		return err
 	}
 	if a.row.Closed {
-		c.Want(12, a.dying[0] || row.Changes == 0 && len(texts) == 0, "account %s is closed and purged, and has scripts", id)
+		c.Want(12, a.dying[0] || (row.Changes == 0 && len(texts) == 0), "account %s is closed and purged, and has scripts", id)
 		return nil
 	}
 	active := 0

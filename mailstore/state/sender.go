@@ -46,7 +46,10 @@ type sender struct {
 // senderRow returns an account's row with the counters of the current day.
 func (m *Mail) senderRow(t *machine.Tx, a mailstore.AccountID) (*sender, error) {
 	s := &sender{account: a, key: m.AccountKey(nil, tabSender, a)}
-	_, err := t.Get(s.key, func(v []byte) error { s.at = t.Hash(s.key, v); return s.decode(v) })
+	_, err := t.Get(s.key, func(v []byte) error {
+		s.at = t.Hash(s.key, v)
+		return s.decode(v)
+	})
 	if day := uint32(m.EntryTime() / dayMillis); s.Day != day {
 		s.Day = day
 		s.resetCounters()
@@ -71,11 +74,13 @@ func (m *Mail) readKnown(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash)
 // changeKnown changes the row of an account's recipient. A row without entries is removed.
 func (m *Mail) changeKnown(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash, change func(*knownRow)) error {
 	var k knownRow
-	key, old := m.HashKey(nil, tabKnown, a, h[:]), machine.Absent
+	key := m.HashKey(nil, tabKnown, a, h[:])
+	old := machine.Absent
 	if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return k.decode(v) }); err != nil {
 		return err
 	}
-	if change(&k); k.isEmpty() {
+	change(&k)
+	if k.isEmpty() {
 		return t.Delete(key, old)
 	}
 	_, err := t.Put(key, old, k.encode(nil))
@@ -95,7 +100,8 @@ func (s *sender) countAddress(k *knownRow, refused bool) {
 // hasRoom reports whether n more entries of a message fit into the given number of quarters of the
 // account's queue quota.
 func (s *sender) hasRoom(c *pb.Enqueue, n int, quarters uint64) bool {
-	maxEntries, maxBytes := uint64(c.Limits.GetEntries()), c.Limits.GetBytes()
+	maxEntries := uint64(c.Limits.GetEntries())
+	maxBytes := c.Limits.GetBytes()
 	entries := uint64(s.Entries) + uint64(n)
 	if c.Cause == pb.Enqueue_WARNING {
 		// A user who keeps the queue full must not put off the next step.
@@ -113,7 +119,7 @@ func takeQuarters(n, quarters uint64) uint64 { return n/4*quarters + (n%4*quarte
 // keepFitting returns the rows of a message that fit into the account's queue quota. In the reserve,
 // it fails the targets that have a backlog.
 func (m *Mail) keepFitting(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryRow) (fitting []EntryRow, err error) {
-	if s.hasRoom(c, len(rows), forwardQuarters) || !c.Forward && s.hasRoom(c, len(rows), ownQuarters) {
+	if s.hasRoom(c, len(rows), forwardQuarters) || (!c.Forward && s.hasRoom(c, len(rows), ownQuarters)) {
 		return rows, nil
 	}
 	// The copies that wait for one target must not stop the forward to another.
@@ -196,7 +202,8 @@ func (m *Mail) countResults(t *machine.Tx, e *entry, c *pb.Finish, decided []*pb
 		return nil, err
 	}
 	if s.Frozen == mailstore.NotHeld && (!e.Forward || s.Refused > before) && s.isOftenRefused() {
-		res.Alert, res.Hold = true, uint32(mailstore.HoldStolen)
+		res.Alert = true
+		res.Hold = uint32(mailstore.HoldStolen)
 		if err := m.freezeSender(t, s, mailstore.HoldStolen); err != nil {
 			return nil, err
 		}

@@ -48,7 +48,10 @@ func (u *memoryUse) put(t *machine.Tx) (err error) {
 
 func (m *Mail) memoryUse(t *machine.Tx, a mailstore.AccountID) (*memoryUse, error) {
 	u := &memoryUse{account: a, key: m.AccountKey(nil, tabMemoryUse, a)}
-	_, err := t.Get(u.key, func(v []byte) error { u.at = t.Hash(u.key, v); return u.decode(v) })
+	_, err := t.Get(u.key, func(v []byte) error {
+		u.at = t.Hash(u.key, v)
+		return u.decode(v)
+	})
 	if day := m.EntryTime() / dayMillis; u.day != day {
 		u.day, u.sent = day, 0
 	}
@@ -86,7 +89,7 @@ func (m *Mail) writeMark(t *machine.Tx, u *memoryUse, mark *pb.Filtered_Mark, li
 		return nil
 	}
 	old, err := m.markExpiry(t, u.account, mark.Key)
-	if err != nil || old == 0 && u.keys >= limit {
+	if err != nil || (old == 0 && u.keys >= limit) {
 		return err
 	}
 	if old != 0 {
@@ -105,7 +108,8 @@ func (m *Mail) writeMark(t *machine.Tx, u *memoryUse, mark *pb.Filtered_Mark, li
 
 // dropKey removes a key. The caller writes u.
 func (m *Mail) dropKey(t *machine.Tx, u *memoryUse, hash []byte, expires uint64) error {
-	key, age := m.HashKey(nil, tabMemory, u.account, hash), memoryAgeKey(&m.Keys, expires, u.account, hash)
+	key := m.HashKey(nil, tabMemory, u.account, hash)
+	age := memoryAgeKey(&m.Keys, expires, u.account, hash)
 	u.keys--
 	if err := t.Delete(key, t.Hash(key, machine.PutUint(nil, expires))); err != nil {
 		return err
@@ -176,7 +180,8 @@ func (r *Reader) memoryExpired() (bool, error) {
 
 // checkMarks checks rule 21.
 func (c *checker) checkMarks() error {
-	counts, unindexed := map[mailstore.AccountID]uint64{}, 0
+	counts := map[mailstore.AccountID]uint64{}
+	unindexed := 0
 	if err := c.Scan(c.TableKey(nil, tabMemory), func(_, _ []byte) error { unindexed++; return nil }); err != nil {
 		return err
 	}

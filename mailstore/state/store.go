@@ -66,7 +66,9 @@ func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error
 	}
 	seq := m.nextModSeq(a)
 	uid, err := m.addMessage(t, a, b, to.Message, seq)
-	out.Mailbox, out.UidValidity, out.Uid = uint32(b.ID), b.UIDValidity, uint32(uid)
+	out.Mailbox = uint32(b.ID)
+	out.UidValidity = b.UIDValidity
+	out.Uid = uint32(uid)
 	if err != nil {
 		return err
 	}
@@ -142,7 +144,8 @@ func (m *Mail) appendMessages(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 	from := b
 	if c.Replace != 0 {
 		if c.ReplaceMailbox != 0 {
-			if from, err = m.mailboxRow(t, a.ID, mailstore.MailboxID(c.ReplaceMailbox)); err != nil {
+			from, err = m.mailboxRow(t, a.ID, mailstore.MailboxID(c.ReplaceMailbox))
+			if err != nil {
 				return nil, err
 			}
 			if from == nil {
@@ -150,7 +153,8 @@ func (m *Mail) appendMessages(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 			}
 		}
 		// RFC 8508 section 3.5: a message that is gone is not replaced.
-		if old, err = m.selectMessages(t, from, []*pb.UIDRange{{First: c.Replace, Last: c.Replace}}, nil); err != nil {
+		old, err = m.selectMessages(t, from, []*pb.UIDRange{{First: c.Replace, Last: c.Replace}}, nil)
+		if err != nil {
 			return nil, err
 		}
 		if len(old) == 0 {
@@ -163,7 +167,8 @@ func (m *Mail) appendMessages(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 	var imp imported
 	if len(c.SourceUids) > 0 {
 		var cd pb.Code
-		if imp, cd, err = m.mayImport(t, b, c); err != nil || cd != pb.Code_OK {
+		imp, cd, err = m.mayImport(t, b, c)
+		if err != nil || cd != pb.Code_OK {
 			return machine.Code(cd), err
 		}
 	}
@@ -244,8 +249,8 @@ func canAddMessages(b *hotMailbox, n int) bool {
 }
 
 func overQuota(a *hotAccount, addBytes, addMessages, freeBytes, freeMessages uint64) bool {
-	return a.QuotaBytes != 0 && addBytes > freeBytes && a.UsedBytes+addBytes-freeBytes > a.QuotaBytes ||
-		a.QuotaMessages != 0 && addMessages > freeMessages && a.UsedMessages+addMessages-freeMessages > a.QuotaMessages
+	return (a.QuotaBytes != 0 && addBytes > freeBytes && a.UsedBytes+addBytes-freeBytes > a.QuotaBytes) ||
+		(a.QuotaMessages != 0 && addMessages > freeMessages && a.UsedMessages+addMessages-freeMessages > a.QuotaMessages)
 }
 
 // addMessage adds a new message with its content to a mailbox.
@@ -271,9 +276,16 @@ func (m *Mail) addMessage(t *machine.Tx, a *hotAccount, b *hotMailbox, p *pb.Pla
 		return 0, err
 	}
 	row := MessageRow{
-		UID: b.UIDNext, ModSeq: seq, Flags: mailstore.Flags(p.Flags), Keywords: kw,
-		InternalDate: p.InternalDate, Zone: p.Zone, SaveDate: m.now(), Size: c.Size,
-		Content: id, Thread: thread,
+		UID:          b.UIDNext,
+		ModSeq:       seq,
+		Flags:        mailstore.Flags(p.Flags),
+		Keywords:     kw,
+		InternalDate: p.InternalDate,
+		Zone:         p.Zone,
+		SaveDate:     m.now(),
+		Size:         c.Size,
+		Content:      id,
+		Thread:       thread,
 	}
 	return row.UID, m.insertMessageRow(t, a, b, &row)
 }
@@ -316,8 +328,12 @@ func adjustCounters(b *hotMailbox, row *MessageRow, sign int) {
 
 func (m *Mail) putContent(t *machine.Tx, a mailstore.AccountID, c *pb.Content, thread mailstore.ContentID) error {
 	row := ContentRow{
-		ID: mailstore.ContentID(c.Id), Body: cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize},
-		Size: c.Size, Thread: thread, WrappedKey: c.WrappedKey, Summary: c.Summary,
+		ID:         mailstore.ContentID(c.Id),
+		Body:       cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize},
+		Size:       c.Size,
+		Thread:     thread,
+		WrappedKey: c.WrappedKey,
+		Summary:    c.Summary,
 	}
 	row.Own = len(c.Threads) > 0 && len(c.Threads[0]) > 0
 	for _, h := range distinctHashes(c.Threads) {
@@ -399,19 +415,26 @@ func (m *Mail) unrefBody(t *machine.Tx, id mailstore.BodyID) error {
 	t.Key = key
 	var row bodyRow
 	old := machine.Absent
-	found, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return row.decode(v) })
+	found, err := t.Get(key, func(v []byte) error {
+		old = t.Hash(key, v)
+		return row.decode(v)
+	})
 	if err != nil {
 		return err
 	}
 	if !found || row.refs == 0 {
 		return machine.Corrupt("body without references")
 	}
-	if row.refs--; row.refs == 0 {
+	row.refs--
+	if row.refs == 0 {
 		m.dead = append(m.dead, id)
 		if err := t.Delete(key, old); err != nil || row.suffix == 0 {
 			return err
 		}
-		return m.editOffload(t, func(o *OffloadRow) error { o.removeBody(row.size); return nil })
+		return m.editOffload(t, func(o *OffloadRow) error {
+			o.removeBody(row.size)
+			return nil
+		})
 	}
 	t.Value = row.encode(t.Value[:0])
 	_, err = t.Put(key, old, t.Value)
@@ -428,7 +451,10 @@ func (m *Mail) dropContent(t *machine.Tx, a mailstore.AccountID, id mailstore.Co
 	key := m.HashKey(nil, tabContent, a, id[:])
 	c := ContentRow{ID: id}
 	var old machine.Sum
-	found, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return c.decode(v) })
+	found, err := t.Get(key, func(v []byte) error {
+		old = t.Hash(key, v)
+		return c.decode(v)
+	})
 	if err != nil {
 		return err
 	}
@@ -475,14 +501,18 @@ func (m *Mail) dropThread(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash
 	t.Key = m.HashKey(t.Key[:0], tabThread, a, h[:])
 	var row threadRow
 	var old machine.Sum
-	found, err := t.Get(t.Key, func(v []byte) error { old = t.Hash(t.Key, v); return row.decode(v) })
+	found, err := t.Get(t.Key, func(v []byte) error {
+		old = t.Hash(t.Key, v)
+		return row.decode(v)
+	})
 	if err != nil {
 		return err
 	}
 	if !found || row.refs == 0 {
 		return machine.Corrupt("thread without references")
 	}
-	if row.refs--; row.refs == 0 {
+	row.refs--
+	if row.refs == 0 {
 		return t.Delete(t.Key, old)
 	}
 	t.Value = row.encode(t.Value[:0])

@@ -54,7 +54,8 @@ func (r *TraceRow) decode(v []byte) error {
 	for n := d.Uint(); n > 0 && !d.Bad; n-- {
 		r.Mailboxes = append(r.Mailboxes, mailstore.MailboxID(d.Uint32()))
 	}
-	if r.Sealed = d.Take(len(d.Rest)); r.Skip >= mailstore.TraceSkips || len(r.Sealed) == 0 {
+	r.Sealed = d.Take(len(d.Rest))
+	if r.Skip >= mailstore.TraceSkips || len(r.Sealed) == 0 {
 		d.Fail()
 	}
 	return d.Done("trace event")
@@ -93,7 +94,8 @@ func (m *Mail) putTrace(t *machine.Tx, r *TraceRow) error {
 		return nil
 	}
 	r.Time = m.EntryTime()
-	ring, hour := traceRing{r.Account, r.Ring}, r.Time/TraceHour
+	ring := traceRing{r.Account, r.Ring}
+	hour := r.Time / TraceHour
 	prefix := append(traceAccountKey(&m.Keys, t.Key[:0], hour, r.Account), byte(r.Ring))
 	head, cached := m.traceHeads[ring]
 	if head.hour != hour {
@@ -120,11 +122,13 @@ func (m *Mail) putTrace(t *machine.Tx, r *TraceRow) error {
 	if r.Replaced() {
 		t.Key = binary.BigEndian.AppendUint64(prefix, r.Number-traceLimits[r.Ring])
 		at, found, err := t.Fetch(t.Key, nil)
-		if err == nil && found {
-			err = t.Delete(t.Key, at)
-		}
 		if err != nil {
 			return err
+		}
+		if found {
+			if err := t.Delete(t.Key, at); err != nil {
+				return err
+			}
 		}
 	}
 	t.Key, t.Value = binary.BigEndian.AppendUint64(prefix, r.Number), r.encode(t.Value[:0])
@@ -139,17 +143,28 @@ func (m *Mail) traceDelivery(t *machine.Tx, to *pb.Deliver_To, boxes ...mailstor
 			return err
 		}
 	}
-	return m.putTrace(t, &TraceRow{Account: mailstore.AccountID(to.Account), Ring: mailstore.RingReceived, Mailboxes: boxes, Sealed: to.Trace})
+	return m.putTrace(t, &TraceRow{
+		Account:   mailstore.AccountID(to.Account),
+		Ring:      mailstore.RingReceived,
+		Mailboxes: boxes,
+		Sealed:    to.Trace,
+	})
 }
 
 // traceQueued adds the events of a message for the queue. rows holds its new entries, in the same
 // order. An entry that has no row or no pending recipient is traced as skipped.
 func (m *Mail) traceQueued(t *machine.Tx, c *pb.Enqueue, rows []EntryRow) error {
 	for _, e := range c.Entries {
-		event := TraceRow{Account: mailstore.AccountID(c.Account), Ring: mailstore.RingSent, Skip: mailstore.SkipLimit, Sealed: e.Trace}
+		event := TraceRow{
+			Account: mailstore.AccountID(c.Account),
+			Ring:    mailstore.RingSent,
+			Skip:    mailstore.SkipLimit,
+			Sealed:  e.Trace,
+		}
 		if len(rows) > 0 && rows[0].ID == mailstore.EntryID(e.Id) {
 			if rows[0].hasPending() {
-				event.Hold, event.Skip = rows[0].Hold, mailstore.NotSkipped
+				event.Hold = rows[0].Hold
+				event.Skip = mailstore.NotSkipped
 			}
 			rows = rows[1:]
 		}
@@ -212,7 +227,8 @@ func (m *Mail) expireTrace(t *machine.Tx, c *pb.ExpireTrace) (*pb.Result, error)
 		if err != nil || !IsTraceExpired(hour, m.EntryTime(), uint64(c.Keep)*1000) {
 			return false, err
 		}
-		if res.More = res.Version == uint64(c.Limit); res.More {
+		res.More = res.Version == uint64(c.Limit)
+		if res.More {
 			return false, nil
 		}
 		if ring := (traceRing{r.Account, r.Ring}); m.traceHeads[ring].hour == hour {
@@ -235,14 +251,16 @@ func (m *Mail) purgeTrace(t *machine.Tx, a mailstore.AccountID, limit int) (n in
 		var r TraceRow
 		var hour uint64
 		var v []byte
-		switch hour, err = r.decodeKey(it.Key()); {
+		hour, err = r.decodeKey(it.Key())
+		switch {
 		case err != nil:
 		case r.Account < a:
 			more = it.SeekGE(traceAccountKey(&m.Keys, nil, hour, a))
 		case r.Account > a:
 			more = it.SeekGE(traceAccountKey(&m.Keys, nil, hour+1, a))
 		default:
-			if v, err = it.ValueAndErr(); err == nil {
+			v, err = it.ValueAndErr()
+			if err == nil {
 				err = t.Delete(slices.Clone(it.Key()), t.Hash(it.Key(), v))
 			}
 			n, more = n+1, it.Next()
@@ -258,7 +276,8 @@ func (r *Reader) OldestTraceHour() (hour uint64, found bool, err error) {
 	if err != nil {
 		return 0, false, err
 	}
-	if found = it.First(); found {
+	found = it.First()
+	if found {
 		hour, err = new(TraceRow).decodeKey(it.Key())
 	}
 	return hour, found, machine.CloseIter(it, err)

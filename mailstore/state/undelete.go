@@ -56,7 +56,8 @@ func (m *Mail) markDying(t *machine.Tx, a *hotAccount, b *hotMailbox, seq mailst
 			d := h.addDeletion(b, seq)
 			h.addMessages(d, uint64(b.Exists), b.Size)
 			// Beyond the limit, only mailboxes with messages come back.
-			if d.Whole = h.mailboxes < MaxMailboxes; d.Whole {
+			d.Whole = h.mailboxes < MaxMailboxes
+			if d.Whole {
 				h.mailboxes++
 			}
 		}
@@ -82,7 +83,10 @@ func (m *Mail) setUndelete(t *machine.Tx, c *pb.SetUndelete) (*pb.Result, error)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
-	return machine.Code(cd), m.changeHidden(t, a.ID, func(h *hidden) error { h.setTime(c.Seconds); return nil })
+	return machine.Code(cd), m.changeHidden(t, a.ID, func(h *hidden) error {
+		h.setTime(c.Seconds)
+		return nil
+	})
 }
 
 // purgeHidden makes all of an account's deletions expire, and begins to remove them.
@@ -140,7 +144,8 @@ func (m *Mail) undeleteMessages(t *machine.Tx, c *pb.Undelete) (*pb.Result, erro
 			continue
 		}
 		wanted = append(wanted, d.ModSeq)
-		if found, err = t.Get(mailboxKey(&m.Keys, nil, tabDying, a.ID, d.Mailbox), nil); err != nil {
+		found, err = t.Get(mailboxKey(&m.Keys, nil, tabDying, a.ID, d.Mailbox), nil)
+		if err != nil {
 			return nil, err
 		} else if found {
 			dying = d.Mailbox
@@ -183,7 +188,8 @@ func (r *restoring) restoreAll(c *pb.Undelete, wanted []mailstore.ModSeq) error 
 	if err != nil {
 		return err
 	}
-	if r.result.Code, err = r.openDestination(c, last.UIDNext); err != nil || r.to == nil {
+	r.result.Code, err = r.openDestination(c, last.UIDNext)
+	if err != nil || r.to == nil {
 		return err
 	}
 	for _, seq := range wanted {
@@ -213,24 +219,30 @@ func (r *restoring) restoreAll(c *pb.Undelete, wanted []mailstore.ModSeq) error 
 func (r *restoring) openDestination(c *pb.Undelete, next mailstore.UID) (_ pb.Code, err error) {
 	m, t, a := r.m, r.t, r.a
 	if len(c.Create) == 0 {
-		if r.to, err = m.mailboxRow(t, a.ID, mailstore.MailboxID(c.Mailbox)); r.to == nil {
+		r.to, err = m.mailboxRow(t, a.ID, mailstore.MailboxID(c.Mailbox))
+		if r.to == nil {
 			return pb.Code_NO_MAILBOX, err
 		}
 		return pb.Code_OK, nil
 	}
-	if r.to, err = m.boxByHash(t, a.ID, c.Create[len(c.Create)-1].Name.Hash); err != nil || r.to != nil {
+	r.to, err = m.boxByHash(t, a.ID, c.Create[len(c.Create)-1].Name.Hash)
+	if err != nil || r.to != nil {
 		return pb.Code_OK, err
 	}
 	if n := uint32(len(c.Create)); a.Mailboxes+n > MaxMailboxes || max(a.NextMailbox, a.NextValidity) >= 1<<32-1-n {
 		return pb.Code_LIMIT, nil
 	}
 	for _, create := range c.Create {
-		if r.to, err = m.boxByHash(t, a.ID, create.Name.Hash); err == nil && r.to == nil {
-			r.to, err = m.addMailbox(t, a, create, r.takeModSeq())
-			r.result.Created++
-		}
+		r.to, err = m.boxByHash(t, a.ID, create.Name.Hash)
 		if err != nil {
 			return 0, err
+		}
+		if r.to == nil {
+			r.to, err = m.addMailbox(t, a, create, r.takeModSeq())
+			r.result.Created++
+			if err != nil {
+				return 0, err
+			}
 		}
 	}
 	if next < maxUID/2 {

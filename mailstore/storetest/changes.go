@@ -20,7 +20,11 @@ func (s *Stack) RemoveAddress(id mailstore.AccountID, address string) error {
 	if err != nil {
 		return err
 	}
-	out, err := s.groups[cluster.Directory].Propose(s.t.Context(), cluster.Proposal{Op: commit.NewOp(), First: s.dir.Time(), Command: b})
+	out, err := s.groups[cluster.Directory].Propose(s.t.Context(), cluster.Proposal{
+		Op:      commit.NewOp(),
+		First:   s.dir.Time(),
+		Command: b,
+	})
 	if err != nil {
 		return err
 	}

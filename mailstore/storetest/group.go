@@ -102,7 +102,9 @@ func (g *Group) Counts() (proposals, reads uint64) {
 func (g *Group) waitMajority(ctx context.Context) error {
 	for {
 		g.mu.Lock()
-		down, delay, giveUp := g.down, g.delay, g.giveUp
+		down := g.down
+		delay := g.delay
+		giveUp := g.giveUp
 		g.mu.Unlock()
 		if down == nil && delay == 0 {
 			return ctx.Err()
@@ -162,13 +164,19 @@ func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 		}
 	}
 	out, err := g.apply(cluster.Entry{
-		Kind: cluster.KindCommand, First: p.First, Op: p.Op, Command: p.Command, Bodies: p.Bodies,
+		Kind:    cluster.KindCommand,
+		First:   p.First,
+		Op:      p.Op,
+		Command: p.Command,
+		Bodies:  p.Bodies,
 	})
-	if err == nil && after != nil {
-		err = after(p)
-	}
 	if err != nil {
 		return none, err
+	}
+	if after != nil {
+		if err := after(p); err != nil {
+			return none, err
+		}
 	}
 	return out, nil
 }

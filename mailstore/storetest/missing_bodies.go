@@ -49,7 +49,8 @@ func (a *Away) Open(g cluster.GroupID, id cluster.BodyID) (*body.Handle, error) 
 
 // Fetch implements lookup.Bodies.
 func (a *Away) Fetch(_ context.Context, g cluster.GroupID, ref cluster.BodyRef) (*body.Handle, error) {
-	if a.asked.Add(1); a.OnFetch.Load() != nil {
+	a.asked.Add(1)
+	if a.OnFetch.Load() != nil {
 		(*a.OnFetch.Load())()
 	}
 	if a.isLost(ref.ID) {

@@ -16,11 +16,16 @@ const EraseWithin = 7 * 24 * time.Hour
 // OffloadConfig returns the configuration of Stack.Offload.
 func (s *Stack) OffloadConfig() offload.Config {
 	return offload.Config{
-		Store: s.Bodies, Groups: s, Directory: s.dir, Mail: s.MailState,
+		Store:       s.Bodies,
+		Groups:      s,
+		Directory:   s.dir,
+		Mail:        s.MailState,
 		Members:     func(cluster.GroupID) []cluster.NodeID { return nil },
 		VerifyState: func(context.Context, cluster.GroupID) error { return nil },
 		EraseWithin: func() time.Duration { return EraseWithin },
-		Now:         s.Now, ClusterTime: s.Now, Log: slog.New(slog.DiscardHandler),
+		Now:         s.Now,
+		ClusterTime: s.Now,
+		Log:         slog.New(slog.DiscardHandler),
 	}
 }
 
@@ -29,7 +34,12 @@ func (s *Stack) OffloadConfig() offload.Config {
 func (s *Stack) AttachBucket() *offloadtest.Store {
 	s.t.Helper()
 	store := offloadtest.NewStore(s.t)
-	s.must(s.Offload.Attach(s.t.Context(), offload.Change{Address: store.Address, Keys: offloadtest.Keys, After: new(time.Duration), MinSize: new(uint64(1))}))
+	s.must(s.Offload.Attach(s.t.Context(), offload.Change{
+		Address: store.Address,
+		Keys:    offloadtest.Keys,
+		After:   new(time.Duration),
+		MinSize: new(uint64(1)),
+	}))
 	return store
 }
 

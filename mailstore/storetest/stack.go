@@ -96,8 +96,10 @@ func New(t testing.TB) *Stack { return NewWith(t, Options{}) }
 func NewWith(t testing.TB, opts Options) *Stack {
 	t.Helper()
 	s := &Stack{
-		t: t, Feed: change.New(),
-		groups: map[cluster.GroupID]*Group{}, mails: map[cluster.GroupID]*state.Mail{},
+		t:       t,
+		Feed:    change.New(),
+		groups:  map[cluster.GroupID]*Group{},
+		mails:   map[cluster.GroupID]*state.Mail{},
 		domains: map[string]bool{},
 	}
 	if opts.FS == nil {
@@ -116,9 +118,15 @@ func NewWith(t testing.TB, opts Options) *Stack {
 		read = opts.Bodies(read)
 	}
 	cfg := lookup.Config{
-		Groups: s, Ring: s.Ring, Bodies: read, Directory: s.dir, Mail: s.MailState,
-		Timeout: opts.Timeout, Accounts: opts.Accounts, Stale: func() bool { return opts.Stale },
-		MaxAge: cmp.Or(opts.MaxAge, 24*time.Hour),
+		Groups:    s,
+		Ring:      s.Ring,
+		Bodies:    read,
+		Directory: s.dir,
+		Mail:      s.MailState,
+		Timeout:   opts.Timeout,
+		Accounts:  opts.Accounts,
+		Stale:     func() bool { return opts.Stale },
+		MaxAge:    cmp.Or(opts.MaxAge, 24*time.Hour),
 	}
 	if opts.Extract != nil {
 		s.Search = newSearch(s, opts.FS)
@@ -129,9 +137,19 @@ func NewWith(t testing.TB, opts Options) *Stack {
 		s.Search.start(s.Lookup.Indexed(opts.Extract))
 	}
 	s.Commit = commit.New(commit.Config{
-		Groups: s, Bodies: s.Offload, Lookup: s.Lookup, Ring: s.Ring, Directory: s.dir, Mail: s.MailState,
-		Timeout: opts.Timeout, HandoffTimeout: opts.HandoffTimeout, Now: s.Now, AccountLimit: opts.AccountLimit,
-		TraceFor: opts.TraceFor, NodeName: "node", Admit: opts.Admit,
+		Groups:         s,
+		Bodies:         s.Offload,
+		Lookup:         s.Lookup,
+		Ring:           s.Ring,
+		Directory:      s.dir,
+		Mail:           s.MailState,
+		Timeout:        opts.Timeout,
+		HandoffTimeout: opts.HandoffTimeout,
+		Now:            s.Now,
+		AccountLimit:   opts.AccountLimit,
+		TraceFor:       opts.TraceFor,
+		NodeName:       "node",
+		Admit:          opts.Admit,
 	})
 	for _, g := range s.groups {
 		g.admit = opts.Admit
@@ -364,7 +382,10 @@ func (s *Stack) AddAccount(address, password string) mailstore.AccountID {
 	if !known {
 		s.must(s.Commit.AddDomain(context.Background(), domain))
 	}
-	id, err := s.Commit.AddAccount(context.Background(), commit.AddAccount{Address: address, Verifier: s.Verifier(password)})
+	id, err := s.Commit.AddAccount(context.Background(), commit.AddAccount{
+		Address:  address,
+		Verifier: s.Verifier(password),
+	})
 	s.must(err)
 	return id
 }
@@ -373,7 +394,8 @@ func (s *Stack) AddAccount(address, password string) mailstore.AccountID {
 func (s *Stack) AddPrivateAlias(id mailstore.AccountID, address string) {
 	s.t.Helper()
 	s.must(s.Commit.ChangeAccount(s.t.Context(), id, func(c *commit.AccountChange) error {
-		c.Add, c.Aliases[address] = address, lookup.Alias{Claimed: true}
+		c.Add = address
+		c.Aliases[address] = lookup.Alias{Claimed: true}
 		return nil
 	}))
 }
@@ -393,10 +415,15 @@ func (s *Stack) AddLost(address string) mailstore.AccountID {
 		s.t.Fatalf("the account is %v: %v", id, err)
 	}
 	active, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_SetAccountStatus{SetAccountStatus: &commandpb.SetAccountStatus{
-		Id: uint64(id), Status: commandpb.AccountStatus_ACTIVE,
+		Id:     uint64(id),
+		Status: commandpb.AccountStatus_ACTIVE,
 	}}})
 	s.must(err)
-	_, err = s.groups[cluster.Directory].Propose(s.t.Context(), cluster.Proposal{Op: commit.NewOp(), First: s.dir.Time(), Command: active})
+	_, err = s.groups[cluster.Directory].Propose(s.t.Context(), cluster.Proposal{
+		Op:      commit.NewOp(),
+		First:   s.dir.Time(),
+		Command: active,
+	})
 	s.must(err)
 	return id
 }

@@ -11,7 +11,7 @@ func FormatTag(burst, seq int) string { return fmt.Sprintf("b%d.%d", burst, seq)
 // precedes reports whether a is acknowledged and must take effect before b: it ended
 // before b began, or it was sent earlier in the same burst.
 func precedes(a, b *Op) bool {
-	return a.Outcome == Answered && !a.Later && (a.End < b.Start || a.Burst != 0 && a.Burst == b.Burst && a.Seq < b.Seq)
+	return a.Outcome == Answered && !a.Later && (a.End < b.Start || (a.Burst != 0 && a.Burst == b.Burst && a.Seq < b.Seq))
 }
 
 // checkReplies checks that each tagged response of a burst belongs to its command, and that
@@ -24,8 +24,11 @@ func checkReplies(x *index) (out []Violation) {
 		}
 		if problem := describeWrongReply(op); problem != "" {
 			out = append(out, Violation{
-				Rule: "replies", Place: op.From, Msg: op.Msg, At: op.Start,
-				Text: fmt.Sprintf("%s %s (op %d at %s) got %+v: %s", FormatTag(op.Burst, op.Seq), op.Kind, op.ID, op.Node, *op.Reply, problem),
+				Rule:  "replies",
+				Place: op.From,
+				Msg:   op.Msg,
+				At:    op.Start,
+				Text:  fmt.Sprintf("%s %s (op %d at %s) got %+v: %s", FormatTag(op.Burst, op.Seq), op.Kind, op.ID, op.Node, *op.Reply, problem),
 			})
 		}
 	}
@@ -43,7 +46,7 @@ func describeWrongReply(op *Op) string {
 	switch blamed := r.Status == "BAD" || slices.Contains(invalid, r.Code); {
 	case r.Tag != FormatTag(op.Burst, op.Seq):
 		return "the tag of another command"
-	case op.Kind == Invalid && (r.Status == "OK" || blamed && r.Code != op.Want):
+	case op.Kind == Invalid && (r.Status == "OK" || (blamed && r.Code != op.Want)):
 		return "it must fail with " + op.Want
 	case op.Kind != Invalid && blamed:
 		return "the command is valid"
@@ -68,8 +71,12 @@ func checkBurstOrder(x *index) (out []Violation) {
 		for _, b := range list {
 			if before := highest[b.op.Burst]; b.uid <= before.uid {
 				out = append(out, Violation{
-					Rule: "burst order", Place: place, Msg: b.op.Msg, UID: b.uid, At: b.op.Start,
-					Text: fmt.Sprintf("%s (op %d) got UID %d, but was sent after %s (op %d), which got UID %d", b.op.Msg, b.op.ID, b.uid, before.op.Msg, before.op.ID, before.uid),
+					Rule:  "burst order",
+					Place: place,
+					Msg:   b.op.Msg,
+					UID:   b.uid,
+					At:    b.op.Start,
+					Text:  fmt.Sprintf("%s (op %d) got UID %d, but was sent after %s (op %d), which got UID %d", b.op.Msg, b.op.ID, b.uid, before.op.Msg, before.op.ID, before.uid),
 				})
 			} else if b.op.Outcome == Answered {
 				highest[b.op.Burst] = b
@@ -86,8 +93,10 @@ func checkStatus(x *index) (out []Violation) {
 		for _, s := range reads {
 			if problem := x.describeWrongCounts(place, s); problem != "" {
 				out = append(out, Violation{
-					Rule: "status", Place: place, At: s.Start,
-					Text: fmt.Sprintf("op %d at %s got %+v, but %s", s.ID, s.Node, *s.Counts, problem),
+					Rule:  "status",
+					Place: place,
+					At:    s.Start,
+					Text:  fmt.Sprintf("op %d at %s got %+v, but %s", s.ID, s.Node, *s.Counts, problem),
 				})
 			}
 		}
@@ -103,7 +112,8 @@ func (x *index) describeWrongCounts(place Place, s *Op) string {
 		if b.op.Outcome == Refused {
 			continue
 		}
-		before, after := precedes(b.op, s), precedes(s, b.op)
+		before := precedes(b.op, s)
+		after := precedes(s, b.op)
 		switch {
 		case before && b.uid >= c.Next:
 			return fmt.Sprintf("the earlier op %d at %s got UID %d", b.op.ID, b.op.Node, b.uid)

@@ -267,8 +267,13 @@ type birth struct {
 
 func newIndex(h *History) *index {
 	x := &index{
-		h: h, create: map[copyOf]*Op{}, remove: map[copyOf][]*Op{}, stores: map[copyOf][]*Op{},
-		looks: map[Place][]*Op{}, statuses: map[Place][]*Op{}, births: map[Place][]birth{},
+		h:        h,
+		create:   map[copyOf]*Op{},
+		remove:   map[copyOf][]*Op{},
+		stores:   map[copyOf][]*Op{},
+		looks:    map[Place][]*Op{},
+		statuses: map[Place][]*Op{},
+		births:   map[Place][]birth{},
 	}
 	for i := range h.Ops {
 		op := &h.Ops[i]
@@ -338,7 +343,7 @@ func Around(h *History, v Violation) (ops []Op, faults []Fault) {
 			return false
 		}
 		return slices.ContainsFunc(op.View.Rows, func(r Row) bool {
-			return v.Msg != "" && r.Msg == v.Msg || v.UID != 0 && r.UID == v.UID
+			return (v.Msg != "" && r.Msg == v.Msg) || (v.UID != 0 && r.UID == v.UID)
 		})
 	}
 	slim := func(op Op) Op {
@@ -348,7 +353,7 @@ func Around(h *History, v Violation) (ops []Op, faults []Fault) {
 		w := *op.View
 		mine := func(rows []Row) (out []Row) {
 			for _, r := range rows {
-				if v.Msg != "" && r.Msg == v.Msg || v.UID != 0 && r.UID == v.UID {
+				if (v.Msg != "" && r.Msg == v.Msg) || (v.UID != 0 && r.UID == v.UID) {
 					out = append(out, r)
 				}
 			}

@@ -61,7 +61,8 @@ func (h *Outbound) Check() (n OutboundCounts, out []Violation) {
 	report := func(rule, msg string, at time.Duration, format string, a ...any) {
 		out = append(out, Violation{Rule: rule, Msg: msg, At: at, Text: msg + ": " + fmt.Sprintf(format, a...)})
 	}
-	claims, sent := map[[2]string]int{}, map[string][]LogLine{}
+	claims := map[[2]string]int{}
+	sent := map[string][]LogLine{}
 	for _, l := range h.Log {
 		switch l.Event {
 		case "claimed":
@@ -70,7 +71,8 @@ func (h *Outbound) Check() (n OutboundCounts, out []Violation) {
 			sent[l.To] = append(sent[l.To], l)
 		}
 	}
-	copies, sums := map[string][]Dot{}, map[string]string{}
+	copies := map[string][]Dot{}
+	sums := map[string]string{}
 	for _, d := range h.Dots {
 		if sums[d.Msg] == "" {
 			sums[d.Msg] = d.Sum
@@ -84,7 +86,8 @@ func (h *Outbound) Check() (n OutboundCounts, out []Violation) {
 			report("silence", d.Msg, d.At, "%s sent the final dot without a majority", d.Node)
 		}
 		key := [2]string{d.Node, d.QueueID}
-		if claims[key]--; claims[key] < 0 {
+		claims[key]--
+		if claims[key] < 0 {
 			report("claim", d.Msg, d.At, "%s sent the final dot without a line \"claimed\"", d.Node)
 		}
 		for _, to := range d.To {

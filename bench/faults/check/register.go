@@ -54,7 +54,7 @@ var model = porcupine.Model{
 		}
 		if a.read != nil {
 			r := a.read
-			if (r.Flags^s.flags)&^s.unsure != 0 || r.ModSeq != 0 && (r.ModSeq < s.modseq || s.exact && r.ModSeq != s.modseq) {
+			if (r.Flags^s.flags)&^s.unsure != 0 || (r.ModSeq != 0 && (r.ModSeq < s.modseq || (s.exact && r.ModSeq != s.modseq))) {
 				return false, s
 			}
 			s.flags, s.unsure = r.Flags, 0
@@ -79,7 +79,8 @@ var model = porcupine.Model{
 		if (after^s.flags)&^s.unsure != 0 {
 			s.modseq++
 		}
-		if s.unsure &^= op.Flags; op.Mode == Set {
+		s.unsure &^= op.Flags
+		if op.Mode == Set {
 			s.unsure = 0
 		}
 		s.flags, s.exact = after, false
@@ -118,7 +119,8 @@ func checkFlags(x *index) (out []Violation) {
 				lanes[s.Burst] = len(lanes)
 			}
 			write := access{op: s, void: void, lane: lanes[s.Burst], after: acknowledged[s.Burst]}
-			if write.counts = s.Burst != 0 && end == s.End; write.counts {
+			write.counts = s.Burst != 0 && end == s.End
+			if write.counts {
 				acknowledged[s.Burst]++
 			}
 			add(write, s.Start, end)
@@ -150,8 +152,12 @@ func checkFlags(x *index) (out []Violation) {
 		}
 		last := ops[n-1].Input.(access)
 		out = append(out, Violation{
-			Rule: "flags", Place: c.place, Msg: c.msg, UID: op.ToUID, At: last.op.Start,
-			Text: fmt.Sprintf("%s: no order of the STOREs explains that %s", c.msg, last),
+			Rule:  "flags",
+			Place: c.place,
+			Msg:   c.msg,
+			UID:   op.ToUID,
+			At:    last.op.Start,
+			Text:  fmt.Sprintf("%s: no order of the STOREs explains that %s", c.msg, last),
 		})
 	})
 	return out
@@ -182,10 +188,14 @@ func checkModSeqs(x *index) (out []Violation) {
 				if e.row == nil || e.row.ModSeq == 0 || e.look.End >= s.look.Start {
 					continue
 				}
-				if s.row.ModSeq < e.row.ModSeq || s.row.Flags != e.row.Flags && s.row.ModSeq == e.row.ModSeq || s.look.View.Highest < e.row.ModSeq {
+				if s.row.ModSeq < e.row.ModSeq || (s.row.Flags != e.row.Flags && s.row.ModSeq == e.row.ModSeq) || s.look.View.Highest < e.row.ModSeq {
 					out = append(out, Violation{
-						Rule: "modseqs", Place: c.place, Msg: c.msg, UID: s.row.UID, At: s.look.Start,
-						Text: fmt.Sprintf("%s: (%s) at %d of %d in look %d after (%s) at %d in look %d", c.msg, s.row.Flags, s.row.ModSeq, s.look.View.Highest, s.look.ID, e.row.Flags, e.row.ModSeq, e.look.ID),
+						Rule:  "modseqs",
+						Place: c.place,
+						Msg:   c.msg,
+						UID:   s.row.UID,
+						At:    s.look.Start,
+						Text:  fmt.Sprintf("%s: (%s) at %d of %d in look %d after (%s) at %d in look %d", c.msg, s.row.Flags, s.row.ModSeq, s.look.View.Highest, s.look.ID, e.row.Flags, e.row.ModSeq, e.look.ID),
 					})
 				}
 				break

@@ -49,8 +49,12 @@ func checkPresence(x *index) (out []Violation) {
 	x.eachCopy(func(c copyOf, seen []sighting) {
 		bad := func(l *Op, uid uint32, format string, a ...any) {
 			out = append(out, Violation{
-				Rule: "presence", Place: c.place, Msg: c.msg, UID: uid, At: l.Start,
-				Text: fmt.Sprintf("%s: ", c.msg) + fmt.Sprintf(format, a...) + fmt.Sprintf(" (look %d at %s)", l.ID, l.Node),
+				Rule:  "presence",
+				Place: c.place,
+				Msg:   c.msg,
+				UID:   uid,
+				At:    l.Start,
+				Text:  fmt.Sprintf("%s: ", c.msg) + fmt.Sprintf(format, a...) + fmt.Sprintf(" (look %d at %s)", l.ID, l.Node),
 			})
 		}
 		op := x.create[c]
@@ -116,8 +120,12 @@ func checkNoDuplicates(x *index) (out []Violation) {
 			for _, r := range l.View.Rows {
 				if uid, twice := first[r.Msg]; twice {
 					out = append(out, Violation{
-						Rule: "once", Place: place, Msg: r.Msg, UID: r.UID, At: l.Start,
-						Text: fmt.Sprintf("%s is there as UID %d and %d (look %d at %s)", r.Msg, uid, r.UID, l.ID, l.Node),
+						Rule:  "once",
+						Place: place,
+						Msg:   r.Msg,
+						UID:   r.UID,
+						At:    l.Start,
+						Text:  fmt.Sprintf("%s is there as UID %d and %d (look %d at %s)", r.Msg, uid, r.UID, l.ID, l.Node),
 					})
 				}
 				first[r.Msg] = r.UID
@@ -132,8 +140,12 @@ func checkBytes(x *index) (out []Violation) {
 	judge := func(op *Op, r *Row) {
 		if r.Bad != "" {
 			out = append(out, Violation{
-				Rule: "octets", Place: op.From, Msg: r.Msg, UID: r.UID, At: op.Start,
-				Text: fmt.Sprintf("UID %d (%s): %s (op %d at %s)", r.UID, r.Msg, r.Bad, op.ID, op.Node),
+				Rule:  "octets",
+				Place: op.From,
+				Msg:   r.Msg,
+				UID:   r.UID,
+				At:    op.Start,
+				Text:  fmt.Sprintf("UID %d (%s): %s (op %d at %s)", r.UID, r.Msg, r.Bad, op.ID, op.Node),
 			})
 		}
 	}
@@ -169,8 +181,12 @@ func checkUIDs(x *index) (out []Violation) {
 	claim := func(p Place, validity, uid uint32, msg string, op *Op) {
 		bad := func(format string, a ...any) {
 			out = append(out, Violation{
-				Rule: "uids", Place: p, Msg: msg, UID: uid, At: op.Start,
-				Text: fmt.Sprintf(format, a...) + fmt.Sprintf(" (op %d at %s)", op.ID, op.Node),
+				Rule:  "uids",
+				Place: p,
+				Msg:   msg,
+				UID:   uid,
+				At:    op.Start,
+				Text:  fmt.Sprintf(format, a...) + fmt.Sprintf(" (op %d at %s)", op.ID, op.Node),
 			})
 		}
 		if was, ok := places[p]; ok && was != validity {
@@ -208,8 +224,12 @@ func checkUIDs(x *index) (out []Violation) {
 			claim(op.From, op.View.Validity, r.UID, r.Msg, op)
 			if r.UID <= last {
 				out = append(out, Violation{
-					Rule: "uids", Place: op.From, Msg: r.Msg, UID: r.UID, At: op.Start,
-					Text: fmt.Sprintf("UID %d comes after UID %d in the order of sequence numbers (op %d at %s)", r.UID, last, op.ID, op.Node),
+					Rule:  "uids",
+					Place: op.From,
+					Msg:   r.Msg,
+					UID:   r.UID,
+					At:    op.Start,
+					Text:  fmt.Sprintf("UID %d comes after UID %d in the order of sequence numbers (op %d at %s)", r.UID, last, op.ID, op.Node),
 				})
 			}
 			last = r.UID
@@ -249,8 +269,12 @@ func checkOrder(x *index) (out []Violation) {
 			}
 			if b.uid <= highest.min {
 				out = append(out, Violation{
-					Rule: "order", Place: place, Msg: b.op.Msg, UID: b.uid, At: b.op.Start,
-					Text: fmt.Sprintf("%s (op %d) got UID %d after %s", b.op.Msg, b.op.ID, b.uid, highest.why),
+					Rule:  "order",
+					Place: place,
+					Msg:   b.op.Msg,
+					UID:   b.uid,
+					At:    b.op.Start,
+					Text:  fmt.Sprintf("%s (op %d) got UID %d after %s", b.op.Msg, b.op.ID, b.uid, highest.why),
 				})
 			}
 		}
@@ -266,13 +290,16 @@ func checkCounters(x *index) (out []Violation) {
 		var highest uint64
 		for _, l := range looks {
 			for len(byEnd) > 0 && byEnd[0].End < l.Start {
-				next, highest = max(next, byEnd[0].View.Next), max(highest, byEnd[0].View.Highest)
+				next = max(next, byEnd[0].View.Next)
+				highest = max(highest, byEnd[0].View.Highest)
 				byEnd = byEnd[1:]
 			}
 			if l.View.Next < next || l.View.Highest < highest {
 				out = append(out, Violation{
-					Rule: "counters", Place: place, At: l.Start,
-					Text: fmt.Sprintf("UIDNEXT %d and HIGHESTMODSEQ %d after %d and %d were told (look %d at %s)", l.View.Next, l.View.Highest, next, highest, l.ID, l.Node),
+					Rule:  "counters",
+					Place: place,
+					At:    l.Start,
+					Text:  fmt.Sprintf("UIDNEXT %d and HIGHESTMODSEQ %d after %d and %d were told (look %d at %s)", l.View.Next, l.View.Highest, next, highest, l.ID, l.Node),
 				})
 			}
 		}
@@ -290,8 +317,11 @@ func caughtUp(x *index) (out []Violation) {
 			}
 			bad := func(uid uint32, format string, a ...any) {
 				out = append(out, Violation{
-					Rule: "caught up", Place: place, UID: uid, At: l.Start,
-					Text: fmt.Sprintf("UID %d: ", uid) + fmt.Sprintf(format, a...) + fmt.Sprintf(" (look %d of %s at %s)", l.ID, l.Client, l.Node),
+					Rule:  "caught up",
+					Place: place,
+					UID:   uid,
+					At:    l.Start,
+					Text:  fmt.Sprintf("UID %d: ", uid) + fmt.Sprintf(format, a...) + fmt.Sprintf(" (look %d of %s at %s)", l.ID, l.Client, l.Node),
 				})
 			}
 			kept := map[uint32]Row{}
@@ -332,8 +362,11 @@ func checkSilence(x *index) (out []Violation) {
 					place = op.To[0]
 				}
 				out = append(out, Violation{
-					Rule: "silence", Place: place, Msg: op.Msg, At: op.Start,
-					Text: fmt.Sprintf("%s (op %d) was answered at %s, which had no majority: %s", op.Kind, op.ID, op.Node, f.Text),
+					Rule:  "silence",
+					Place: place,
+					Msg:   op.Msg,
+					At:    op.Start,
+					Text:  fmt.Sprintf("%s (op %d) was answered at %s, which had no majority: %s", op.Kind, op.ID, op.Node, f.Text),
 				})
 			}
 		}
@@ -347,7 +380,8 @@ func checkDenials(x *index) (out []Violation) {
 	for i := range x.h.Ops {
 		if op := &x.h.Ops[i]; op.Kind == Denial {
 			out = append(out, Violation{
-				Rule: "denial", At: op.Start,
+				Rule: "denial",
+				At:   op.Start,
 				Text: fmt.Sprintf("%s was refused for good at %s: %s", op.Client, op.Node, op.Note),
 			})
 		}
@@ -374,7 +408,8 @@ func checkMovesAtomic(x *index) (out []Violation) {
 		if op.Kind != Move || op.Outcome != Unknown {
 			continue
 		}
-		src, dst := copyOf{op.From, op.Msg}, copyOf{op.To[0], op.Msg}
+		src := copyOf{op.From, op.Msg}
+		dst := copyOf{op.To[0], op.Msg}
 		if len(x.remove[src]) > 1 || len(x.remove[dst]) > 0 || x.create[src] == nil || x.create[src].Outcome != Answered {
 			continue
 		}
@@ -384,8 +419,12 @@ func checkMovesAtomic(x *index) (out []Violation) {
 		}
 		if x, y := has(a, op.Msg), has(b, op.Msg); x == y {
 			out = append(out, Violation{
-				Rule: "halves", Place: op.From, Msg: op.Msg, UID: op.UID, At: op.Start,
-				Text: fmt.Sprintf("%s: a MOVE without an answer (op %d) left it in the source: %v, in the target: %v", op.Msg, op.ID, x, y),
+				Rule:  "halves",
+				Place: op.From,
+				Msg:   op.Msg,
+				UID:   op.UID,
+				At:    op.Start,
+				Text:  fmt.Sprintf("%s: a MOVE without an answer (op %d) left it in the source: %v, in the target: %v", op.Msg, op.ID, x, y),
 			})
 		}
 	}

@@ -49,7 +49,8 @@ func (d dice) size(start, low, now int64, block int) (int64, bool) {
 	case d.r.IntN(2) == 0:
 		return start, true
 	}
-	first, last := low/int64(block), now/int64(block)
+	first := low / int64(block)
+	last := now / int64(block)
 	return max(low, min(now, (first+d.r.Int64N(last-first+1))*int64(block))), false
 }
 

@@ -57,10 +57,11 @@ func (f *faults) effectOn(op Op, path string, n int) (h harm, hurt bool) {
 	defer f.mu.Unlock()
 	for i := range f.list {
 		x := &f.list[i]
-		if x.ops()&op == 0 || !x.covers(path) || x.Count > 0 && x.fired >= x.Count || x.Lie && op&(Fsync|FsyncDir) == 0 {
+		if x.ops()&op == 0 || !x.covers(path) || (x.Count > 0 && x.fired >= x.Count) || (x.Lie && op&(Fsync|FsyncDir) == 0) {
 			continue
 		}
-		if x.seen++; x.seen <= x.Skip || x.P > 0 && f.rand.Float64() >= x.P {
+		x.seen++
+		if x.seen <= x.Skip || (x.P > 0 && f.rand.Float64() >= x.P) {
 			continue
 		}
 		x.fired++

@@ -69,11 +69,12 @@ func (v *volume) read(o *object, buf []byte, off int64) (int, error) {
 	}
 	// An open handle keeps the descriptor.
 	n, err := readFull(fd, buf, off)
-	if err == nil {
-		v.stat.reads.Add(1)
-		v.stat.readBytes.Add(uint64(n))
+	if err != nil {
+		return n, err
 	}
-	return n, err
+	v.stat.reads.Add(1)
+	v.stat.readBytes.Add(uint64(n))
+	return n, nil
 }
 
 func readFull(fd int, buf []byte, off int64) (int, error) {

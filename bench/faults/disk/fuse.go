@@ -122,7 +122,8 @@ func (s *session) fillEntry(o *object, out *fuse.EntryOut) error {
 		return err
 	}
 	out.NodeId, out.Generation = o.id, 1
-	out.EntryValid, out.AttrValid = cacheFor, cacheFor
+	out.EntryValid = cacheFor
+	out.AttrValid = cacheFor
 	out.FromStat(&st)
 	return nil
 }
@@ -368,10 +369,11 @@ func (s *session) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 			return nil
 		}
 		err := s.v.endSync(o, seq)
-		if err == nil {
-			s.v.stat.fsyncs.Add(1)
+		if err != nil {
+			return err
 		}
-		return err
+		s.v.stat.fsyncs.Add(1)
+		return nil
 	})
 }
 
@@ -458,12 +460,18 @@ func (s *session) StatFs(cancel <-chan struct{}, in *fuse.InHeader, out *fuse.St
 			return err
 		}
 		bs := uint64(st.Bsize)
-		out.Blocks, out.Bfree, out.Bavail = st.Blocks, st.Bfree, st.Bavail
+		out.Blocks = st.Blocks
+		out.Bfree = st.Bfree
+		out.Bavail = st.Bavail
 		out.Files, out.Ffree = st.Files, st.Ffree
-		out.Bsize, out.Frsize, out.NameLen = uint32(bs), uint32(bs), uint32(st.Namelen)
+		out.Bsize = uint32(bs)
+		out.Frsize = uint32(bs)
+		out.NameLen = uint32(st.Namelen)
 		if limit := s.v.capacity.Load(); limit > 0 {
 			free := uint64(max(0, limit-s.v.used.Load())) / bs
-			out.Blocks, out.Bfree, out.Bavail = uint64(limit)/bs, free, free
+			out.Blocks = uint64(limit) / bs
+			out.Bfree = free
+			out.Bavail = free
 		}
 		return nil
 	})

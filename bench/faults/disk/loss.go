@@ -112,7 +112,7 @@ func (v *volume) survivingOps(all []*object, c chance) map[*dirOp]bool {
 		for _, d := range all {
 			lost := false
 			for _, op := range d.pending {
-				if kept[op] && (lost && v.o.Rules != Loose || op.twin != nil && !op.twin.done && !kept[op.twin]) {
+				if kept[op] && ((lost && v.o.Rules != Loose) || (op.twin != nil && !op.twin.done && !kept[op.twin])) {
 					kept[op] = false
 					again = true
 				}
@@ -137,7 +137,8 @@ func (v *volume) undoNames(all []*object, kept map[*dirOp]bool, r *Report) error
 	}
 	var fixes []fix
 	for _, d := range all {
-		now, want := map[string]*object{}, map[string]*object{}
+		now := map[string]*object{}
+		want := map[string]*object{}
 		for _, op := range d.pending {
 			r.DirOps++
 			if !kept[op] {

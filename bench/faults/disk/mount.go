@@ -103,14 +103,24 @@ func (f *FS) Sync() { f.v.sync() }
 func (f *FS) mount(ctx context.Context) error {
 	s := &session{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(),
-		v:             f.v, faults: f.faults,
-		ended: make(chan struct{}), cut: make(chan struct{}), down: make(chan struct{}),
+		v:             f.v,
+		faults:        f.faults,
+		ended:         make(chan struct{}),
+		cut:           make(chan struct{}),
+		down:          make(chan struct{}),
 	}
 	var err error
 	s.server, err = fuse.NewServer(s, f.mnt, &fuse.MountOptions{
-		AllowOther: os.Geteuid() == 0, FsName: f.v.backing, Name: "altmail-disk",
-		MaxWrite: 1 << 20, MaxReadAhead: 128 << 10, MaxBackground: 64,
-		DirectMount: true, DisableReadDirPlus: true, DisableXAttrs: true, DisableSplice: true,
+		AllowOther:         os.Geteuid() == 0,
+		FsName:             f.v.backing,
+		Name:               "altmail-disk",
+		MaxWrite:           1 << 20,
+		MaxReadAhead:       128 << 10,
+		MaxBackground:      64,
+		DirectMount:        true,
+		DisableReadDirPlus: true,
+		DisableXAttrs:      true,
+		DisableSplice:      true,
 	})
 	if err != nil {
 		return fmt.Errorf("mount at %s: %w", f.mnt, err)
@@ -251,7 +261,8 @@ func mountMinor(info, mnt string) string {
 		// id parent major:minor root mountpoint ...
 		var id, parent, major, minor int
 		var root, at string
-		if n, err := fmt.Sscanf(l, "%d %d %d:%d %s %s", &id, &parent, &major, &minor, &root, &at); n == 6 && err == nil && at == mnt {
+		n, err := fmt.Sscanf(l, "%d %d %d:%d %s %s", &id, &parent, &major, &minor, &root, &at)
+		if n == 6 && err == nil && at == mnt {
 			return strconv.Itoa(minor)
 		}
 	}

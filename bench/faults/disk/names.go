@@ -143,10 +143,13 @@ func (v *volume) rmdir(d *object, name string) error {
 // checkEmptyDir returns ENOTEMPTY for a directory with entries.
 func checkEmptyDir(d *object) error {
 	list, err := readEntries(d)
-	if err == nil && len(list) > 0 {
-		err = syscall.ENOTEMPTY
+	if err != nil {
+		return err
 	}
-	return err
+	if len(list) > 0 {
+		return syscall.ENOTEMPTY
+	}
+	return nil
 }
 
 // rename moves an entry, over another if there is one.
@@ -223,10 +226,11 @@ func (v *volume) keepReplaced(d *object, name string, p *object) error {
 	} else {
 		err = unix.Linkat(unix.AT_FDCWD, p.procPath(), v.limboFD, to, unix.AT_SYMLINK_FOLLOW)
 	}
-	if err == nil {
-		p.limbo = to
+	if err != nil {
+		return err
 	}
-	return err
+	p.limbo = to
+	return nil
 }
 
 // entry of a directory.
@@ -251,7 +255,9 @@ func readEntries(d *object) (out []entry, err error) {
 		}
 		for b := buf[:n]; len(b) > 0; {
 			// linux_dirent64: ino 8, off 8, reclen 2, type 1, name.
-			ino, size, kind := native.Uint64(b), int(native.Uint16(b[16:])), uint32(b[18])
+			ino := native.Uint64(b)
+			size := int(native.Uint16(b[16:]))
+			kind := uint32(b[18])
 			name, _, _ := bytes.Cut(b[19:size], []byte{0})
 			b = b[size:]
 			if s := string(name); s != "." && s != ".." {

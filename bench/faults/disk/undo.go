@@ -84,7 +84,8 @@ func (u *undo) failSync(seq uint64) (freed weight) {
 		if rest == nil {
 			rest = &layer{seq: l.seq, size: l.size, low: l.low, old: map[int64][]byte{}}
 		}
-		rest.seq, rest.low = l.seq, min(rest.low, l.low)
+		rest.seq = l.seq
+		rest.low = min(rest.low, l.low)
 		for b, old := range l.old {
 			if _, ok := u.poison[b]; ok {
 				freed = freed.plus(weight{1, int64(len(old))})
@@ -174,7 +175,8 @@ func (u *undo) revert(now int64, block int, ordered bool, c chance, read func(in
 		if how == tear {
 			cur, ok := found[b]
 			if !ok {
-				if cur, err = read(b); err != nil {
+				cur, err = read(b)
+				if err != nil {
 					return err
 				}
 			}
@@ -188,7 +190,8 @@ func (u *undo) revert(now int64, block int, ordered bool, c chance, read func(in
 		back := false
 		if !final {
 			if was := size; l.size != was || l.low != was {
-				if size, back = c.size(l.size, l.low, was, block); size != was {
+				size, back = c.size(l.size, l.low, was, block)
+				if size != was {
 					r.Sizes = 1
 				}
 				final = !back

@@ -91,8 +91,13 @@ func openVolume(backing string, o Options) (*volume, error) {
 		return nil, err
 	}
 	v := &volume{
-		o: o.withDefaults(), backing: backing, limbo: backing + ".limbo",
-		objects: map[uint64]*object{}, inodes: map[uint64]*object{}, dirty: map[*object]bool{}, nextID: rootID,
+		o:       o.withDefaults(),
+		backing: backing,
+		limbo:   backing + ".limbo",
+		objects: map[uint64]*object{},
+		inodes:  map[uint64]*object{},
+		dirty:   map[*object]bool{},
+		nextID:  rootID,
 	}
 	v.capacity.Store(v.o.Capacity)
 	if err := os.RemoveAll(v.limbo); err != nil {
@@ -101,7 +106,8 @@ func openVolume(backing string, o Options) (*volume, error) {
 	if err := os.Mkdir(v.limbo, 0o700); err != nil {
 		return nil, err
 	}
-	if v.limboFD, err = unix.Open(v.limbo, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0); err != nil {
+	v.limboFD, err = unix.Open(v.limbo, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", v.limbo, err)
 	}
 	if err := v.start(); err != nil {
@@ -127,10 +133,11 @@ func (v *volume) start() error {
 			return err
 		}
 		st, err := d.Info()
-		if err == nil {
-			used += st.Size()
+		if err != nil {
+			return err
 		}
-		return err
+		used += st.Size()
+		return nil
 	})
 	if err != nil {
 		return err
@@ -191,7 +198,16 @@ func (v *volume) intern(fd int, parent *object, name string) (*object, error) {
 		o.parent, o.name = parent, name
 		return o, unix.Close(fd)
 	}
-	o := &object{id: v.nextID, ino: st.Ino, mode: st.Mode & unix.S_IFMT, fd: fd, rw: -1, size: st.Size, parent: parent, name: name}
+	o := &object{
+		id:     v.nextID,
+		ino:    st.Ino,
+		mode:   st.Mode & unix.S_IFMT,
+		fd:     fd,
+		rw:     -1,
+		size:   st.Size,
+		parent: parent,
+		name:   name,
+	}
 	v.nextID++
 	v.objects[o.id], v.inodes[o.ino] = o, o
 	return o, nil
@@ -421,10 +437,18 @@ func (c *counters) free(w weight) {
 func (v *volume) stats() Stats {
 	c := &v.stat
 	return Stats{
-		Reads: c.reads.Load(), Writes: c.writes.Load(),
-		ReadBytes: c.readBytes.Load(), WrittenBytes: c.writtenBytes.Load(),
-		Fsyncs: c.fsyncs.Load(), DirFsyncs: c.dirFsyncs.Load(),
-		Faults: c.faults.Load(), Writebacks: c.writebacks.Load(), Losses: c.losses.Load(),
-		UnsyncedBlocks: c.blocks.Load(), UnsyncedOps: c.ops.Load(), UndoBytes: c.undo.Load(), Used: v.used.Load(),
+		Reads:          c.reads.Load(),
+		Writes:         c.writes.Load(),
+		ReadBytes:      c.readBytes.Load(),
+		WrittenBytes:   c.writtenBytes.Load(),
+		Fsyncs:         c.fsyncs.Load(),
+		DirFsyncs:      c.dirFsyncs.Load(),
+		Faults:         c.faults.Load(),
+		Writebacks:     c.writebacks.Load(),
+		Losses:         c.losses.Load(),
+		UnsyncedBlocks: c.blocks.Load(),
+		UnsyncedOps:    c.ops.Load(),
+		UndoBytes:      c.undo.Load(),
+		Used:           v.used.Load(),
 	}
 }

@@ -372,7 +372,8 @@ func (n *Network) deliverQueued(h *Host) {
 		wait := time.Hour
 		var p *packet
 		if len(h.queue) > 0 {
-			if wait = time.Until(h.queue[0].at); wait <= 0 {
+			wait = time.Until(h.queue[0].at)
+			if wait <= 0 {
 				p = heap.Pop(&h.queue).(*packet)
 			}
 		}

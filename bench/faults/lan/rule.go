@@ -73,7 +73,7 @@ type wire struct {
 // arrivalTime decides when a packet of n bytes that is sent now arrives: not at all,
 // once or twice. A zero time means at once.
 func (w *wire) arrivalTime(r *Rule, now time.Time, n int) (at [2]time.Time, times int) {
-	if r.Cut || r.Loss > 0 && w.rng.Float64() < r.Loss {
+	if r.Cut || (r.Loss > 0 && w.rng.Float64() < r.Loss) {
 		return at, 0
 	}
 	due := now

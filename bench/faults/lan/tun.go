@@ -18,11 +18,11 @@ func openTUN(name string) (*os.File, error) {
 		return nil, fmt.Errorf("/dev/net/tun: %w", err)
 	}
 	ifr, err := unix.NewIfreq(name)
-	if err == nil {
-		ifr.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
-		err = unix.IoctlIfreq(fd, unix.TUNSETIFF, ifr)
-	}
 	if err != nil {
+		return nil, joinClose(fd, fmt.Errorf("make TUN device %s: %w", name, err))
+	}
+	ifr.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
+	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, ifr); err != nil {
 		return nil, joinClose(fd, fmt.Errorf("make TUN device %s: %w", name, err))
 	}
 	return os.NewFile(uintptr(fd), "tun "+name), nil
@@ -42,10 +42,10 @@ func controlInterface(dev string, f func(fd int, ifr *unix.Ifreq) error) error {
 		return err
 	}
 	ifr, err := unix.NewIfreq(dev)
-	if err == nil {
-		err = f(fd, ifr)
-	}
 	if err != nil {
+		return joinClose(fd, fmt.Errorf("%s: %w", dev, err))
+	}
+	if err := f(fd, ifr); err != nil {
 		return joinClose(fd, fmt.Errorf("%s: %w", dev, err))
 	}
 	return unix.Close(fd)

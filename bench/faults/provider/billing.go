@@ -21,7 +21,10 @@ type fields map[string]any
 
 func newWebClient() *http.Client {
 	// The nodes' certificates are self-signed, and the connections are on loopback.
-	return &http.Client{Timeout: patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	return &http.Client{
+		Timeout:   patience,
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}},
+	}
 }
 
 // callAPI calls the API as the billing system, until the answer is not a temporary error.
@@ -74,8 +77,12 @@ func describeSignUp(a *account, paidUntil time.Time) fields {
 func (r *run) signUp() error {
 	name := r.makeName("c")
 	a := &account{
-		customer: name, address: name + "@" + domain, password: r.makeName("plum-kettle-orbit-"),
-		paidUntil: r.pickDate(3, 30, 365), keep: pickOne(r, []time.Duration{0, 3 * day, 10 * day, 45 * day}), filesInto: []string{inbox},
+		customer:  name,
+		address:   name + "@" + domain,
+		password:  r.makeName("plum-kettle-orbit-"),
+		paidUntil: r.pickDate(3, 30, 365),
+		keep:      pickOne(r, []time.Duration{0, 3 * day, 10 * day, 45 * day}),
+		filesInto: []string{inbox},
 	}
 	r.accounts = append(r.accounts, a)
 	r.noteEvent(a, fmt.Sprintf("signs up, paid until %s, undelete time %s", a.paidUntil.Format(time.DateOnly), formatDays(a.keep)))

@@ -98,7 +98,7 @@ func (r *run) awaitErasures() error {
 // findDoomed returns an account that is yet to be erased, or nil.
 func (r *run) findDoomed() *account {
 	for _, a := range r.listLiving() {
-		isKept := a.paidSince || a.suspended && !a.closedSuspended
+		isKept := a.paidSince || (a.suspended && !a.closedSuspended)
 		if !isKept && (a.isClosed() || a.paidUntil.Before(r.readClock())) {
 			return a
 		}

@@ -179,7 +179,12 @@ func (a *account) deleteFolder(folder string, o outcome, now time.Time) {
 			continue
 		}
 		if a.keep > 0 {
-			a.mail = append(a.mail, message{name: m.name, folder: folder, deleted: now, unsure: m.unsure || o == unknown})
+			a.mail = append(a.mail, message{
+				name:    m.name,
+				folder:  folder,
+				deleted: now,
+				unsure:  m.unsure || o == unknown,
+			})
 		}
 	}
 	for i := range a.mail {

@@ -30,8 +30,15 @@ func (r *run) startProvider() (err error) {
 		return err
 	}
 	launch := lab.Launch{
-		Bin: r.Bin, Dir: r.Dir, Nodes: 3, Seed: r.rng.Uint64(), MailGroups: 1 + r.rng.IntN(2), Plain: true, POP3AndWeb: true, EraseWithin: eraseWithin,
-		Settings: func(string) string { return "[inbound]\ntrusted = [\"127.0.0.1\"]\nexempt = [\"127.0.0.1\"]\n" },
+		Bin:         r.Bin,
+		Dir:         r.Dir,
+		Nodes:       3,
+		Seed:        r.rng.Uint64(),
+		MailGroups:  1 + r.rng.IntN(2),
+		Plain:       true,
+		POP3AndWeb:  true,
+		EraseWithin: eraseWithin,
+		Settings:    func(string) string { return "[inbound]\ntrusted = [\"127.0.0.1\"]\nexempt = [\"127.0.0.1\"]\n" },
 	}
 	r.cluster, err = launch.Start(r.ctx)
 	if err != nil {

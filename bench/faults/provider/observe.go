@@ -32,7 +32,7 @@ type shownAccount struct {
 }
 
 func (s shownAccount) isErased() bool {
-	return s.Status == "" || s.Status == "closing" || s.Status == "closed" && s.ClosedBy == ""
+	return s.Status == "" || s.Status == "closing" || (s.Status == "closed" && s.ClosedBy == "")
 }
 
 func (r *run) showAccount(a *account) (shownAccount, error) {
@@ -73,7 +73,7 @@ func (r *run) observeAccount(a *account) error {
 	if a.erased {
 		return nil
 	}
-	isHeld := r.paused || a.suspended && !a.closedSuspended
+	isHeld := r.paused || (a.suspended && !a.closedSuspended)
 	if !isHeld && !shown.NextStepAt.IsZero() && shown.NextStepAt.Before(r.readClock().Add(slack)) {
 		return fmt.Errorf("the step %s is due since %s", shown.NextStep, shown.NextStepAt)
 	}

@@ -33,7 +33,8 @@ type backups struct {
 // went between two of them. A restore refuses such a time.
 func (b *backups) recordRotation() {
 	if !b.rotated {
-		b.rotated, b.underFormerKey = true, len(b.pending)
+		b.rotated = true
+		b.underFormerKey = len(b.pending)
 	}
 	b.pending = b.pending[:min(b.underFormerKey, len(b.pending))]
 }

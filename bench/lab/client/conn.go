@@ -48,11 +48,13 @@ func (d Dialer) Dial(ctx context.Context, addr string) (*Conn, error) {
 	c := &Conn{Conn: raw, Timeout: d.Timeout, r: bufio.NewReaderSize(raw, cmp.Or(d.Buffer, 4<<10))}
 	c.stop = context.AfterFunc(ctx, func() { raw.Close() })
 	err = c.renewDeadline("connect")
-	if err == nil && d.TLS != nil && !d.StartTLS {
-		err = c.handshakeTLS(d.TLS)
-	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
+	}
+	if d.TLS != nil && !d.StartTLS {
+		if err := c.handshakeTLS(d.TLS); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
 	}
 	return c, nil
 }

@@ -81,11 +81,14 @@ func DialIMAP(addr, user, password string, timeout time.Duration) (*IMAP, error)
 	if err != nil {
 		return nil, err
 	}
-	if err = c.Login(user, password, false); err == nil && c.caps == "" {
-		_, err = c.Do("CAPABILITY")
-	}
+	err = c.Login(user, password, false)
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
+	}
+	if c.caps == "" {
+		if _, err := c.Do("CAPABILITY"); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
 	}
 	return c, nil
 }
@@ -149,7 +152,9 @@ func (c *IMAP) makeTag() string {
 
 // writeCommand writes a command's first line with a new tag, followed by more.
 func (c *IMAP) writeCommand(step, command string, more ...[]byte) error {
-	c.tag, c.step, c.responses = c.makeTag()+" ", step, nil
+	c.tag = c.makeTag() + " "
+	c.step = step
+	c.responses = nil
 	if err := c.renewDeadline(step); err != nil {
 		return err
 	}
@@ -244,10 +249,13 @@ func (c *IMAP) handleUntagged(b []byte, r *Result) error {
 	}
 	c.responses = append(c.responses, l)
 	u, ok, err := parseUpdate(l)
-	if err == nil && ok && c.OnUpdate != nil {
+	if err != nil {
+		return err
+	}
+	if ok && c.OnUpdate != nil {
 		c.OnUpdate(u)
 	}
-	return err
+	return nil
 }
 
 // StartIdle starts IDLE (RFC 2177).

@@ -45,7 +45,8 @@ func (c *IMAP) DoAll(commands ...string) (Batch, error) {
 	for _, l := range c.responses {
 		items, _ := l.values[len(l.values)-1].([]any)
 		if l.values[0] == "STATUS" && len(items) >= 2 && items[0] == "MESSAGES" {
-			if b.Messages[fmt.Sprintf("%s", l.values[1])], err = strconv.Atoi(fmt.Sprint(items[1])); err != nil {
+			b.Messages[fmt.Sprintf("%s", l.values[1])], err = strconv.Atoi(fmt.Sprint(items[1]))
+			if err != nil {
 				return Batch{}, &ConnError{step, ErrProtocol}
 			}
 		}

@@ -99,10 +99,11 @@ func (c *IMAP) Append(mailbox string, flags []string, parts ...[]byte) (validity
 	}
 	cmd += " {" + strconv.Itoa(size)
 	parts = append(slices.Clip(parts), []byte("\r\n"))
-	if c.Can("LITERAL+") || c.Can("LITERAL-") && size <= 4096 { // RFC 7888 section 5
+	if c.Can("LITERAL+") || (c.Can("LITERAL-") && size <= 4096) { // RFC 7888 section 5
 		err = c.writeCommand("APPEND", cmd+"+}", parts...)
 	} else if err = c.Send(cmd + "}"); err == nil {
-		if _, err = c.readResult(true); err == nil {
+		_, err = c.readResult(true)
+		if err == nil {
 			err = c.writeAll("APPEND", parts...)
 		}
 	}
@@ -156,10 +157,13 @@ func (c *IMAP) Copy(move bool, set, mailbox string) (*Copied, error) {
 			return nil, err
 		}
 		to, err := ParseSet(f[3])
-		if err == nil && len(from) != len(to) {
-			err = errors.New("COPYUID with sets of different sizes")
+		if err != nil {
+			return &Copied{uint32(v), from, to}, err
 		}
-		return &Copied{uint32(v), from, to}, err
+		if len(from) != len(to) {
+			return &Copied{uint32(v), from, to}, errors.New("COPYUID with sets of different sizes")
+		}
+		return &Copied{uint32(v), from, to}, nil
 	}
 	return &Copied{}, nil
 }

@@ -57,17 +57,21 @@ func parseResponse(b []byte) (*response, error) {
 		return &response{[]any{reply.Status}, code}, nil
 	}
 	values, rest, err := parseList(b, '\r')
-	if err == nil && (len(values) == 0 || string(rest) != "\n") {
-		err = errors.New("an empty response, or CR without LF")
+	if err != nil {
+		return &response{values: values}, err
 	}
-	return &response{values: values}, err
+	if len(values) == 0 || string(rest) != "\n" {
+		return &response{values: values}, errors.New("an empty response, or CR without LF")
+	}
+	return &response{values: values}, nil
 }
 
 // parseList parses values up to the byte end and returns what follows it.
 func parseList(b []byte, end byte) (values []any, rest []byte, err error) {
 	values = []any{}
 	for {
-		if b = bytes.TrimLeft(b, " "); len(b) == 0 {
+		b = bytes.TrimLeft(b, " ")
+		if len(b) == 0 {
 			return nil, nil, errors.New("a response ends in a list")
 		}
 		var v any
@@ -100,7 +104,7 @@ func parseAtom(b []byte) (atom string, rest []byte, err error) {
 		case ']':
 			depth--
 		}
-		return c == '\r' || c == '\n' || depth == 0 && (c == ' ' || c == '(' || c == ')')
+		return c == '\r' || c == '\n' || (depth == 0 && (c == ' ' || c == '(' || c == ')'))
 	})
 	if n <= 0 {
 		return "", nil, fmt.Errorf("unexpected %q", b[0])
@@ -234,7 +238,8 @@ func ParseSet(s string) ([]uint32, error) {
 		}
 		hi := lo
 		if isRange {
-			if hi, err = strconv.ParseUint(b, 10, 32); err != nil {
+			hi, err = strconv.ParseUint(b, 10, 32)
+			if err != nil {
 				return nil, fmt.Errorf("set %q: %w", s, err)
 			}
 		}

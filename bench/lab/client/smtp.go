@@ -84,7 +84,7 @@ func (c *SMTP) readReply(step string, class byte) error {
 			return &ConnError{step, err}
 		}
 		b = bytes.TrimRight(b, "\r\n")
-		if len(b) < 3 || !digitsOnly(b[:3]) || len(b) > 3 && b[3] != ' ' && b[3] != '-' {
+		if len(b) < 3 || !digitsOnly(b[:3]) || (len(b) > 3 && b[3] != ' ' && b[3] != '-') {
 			break
 		}
 		if step == "EHLO" && len(b) > 3 {
@@ -165,7 +165,9 @@ func (c *SMTP) Send(m Mail) (sent time.Time, err error) {
 		}
 		b = b[:0]
 	}
-	step, class, p := "DATA", byte('3'), m.Parts
+	step := "DATA"
+	class := byte('3')
+	p := m.Parts
 	if m.BDAT {
 		// Everything goes out at once; RFC 3030 section 2 allows BDAT in a pipeline.
 		step, class, c.out = "BDAT", '2', fmt.Appendf(b, "BDAT %d LAST\r\n", m.Size)
@@ -174,7 +176,8 @@ func (c *SMTP) Send(m Mail) (sent time.Time, err error) {
 		c.out = append(b, "DATA\r\n"...)
 		err = c.writeAll(step, c.out)
 	}
-	if sent = time.Now(); err != nil {
+	sent = time.Now()
+	if err != nil {
 		return sent, err
 	}
 	var refused error // the first negative reply
@@ -193,7 +196,8 @@ func (c *SMTP) Send(m Mail) (sent time.Time, err error) {
 	if err != nil && !Usable(err) {
 		return sent, err
 	}
-	if refused = cmp.Or(refused, err); refused != nil || m.BDAT {
+	refused = cmp.Or(refused, err)
+	if refused != nil || m.BDAT {
 		return sent, c.reset(refused)
 	}
 	if err := c.writeAll(step, p[0], p[1], p[2], []byte(".\r\n")); err != nil {

@@ -55,7 +55,11 @@ func (b *Browser) Open(ctx context.Context, web, path string, fields ...string) 
 
 func (b *Browser) sendRequest(r *http.Request) (string, error) {
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(b.Source)}}
-	transport := &http.Transport{DialContext: dialer.DialContext, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
+	transport := &http.Transport{
+		DialContext:       dialer.DialContext,
+		TLSClientConfig:   &tls.Config{InsecureSkipVerify: true},
+		DisableKeepAlives: true,
+	}
 	answer, err := transport.RoundTrip(r)
 	if err != nil {
 		return "", err

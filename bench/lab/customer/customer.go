@@ -70,7 +70,8 @@ func (v *visit) tryStep(what string, step func() (string, error)) (out string) {
 	if v.err != nil {
 		return ""
 	}
-	if out, v.err = step(); v.err != nil {
+	out, v.err = step()
+	if v.err != nil {
 		v.err = fmt.Errorf("%s: %w", what, v.err)
 	}
 	return out
@@ -79,7 +80,8 @@ func (v *visit) tryStep(what string, step func() (string, error)) (out string) {
 func (v *visit) tryCommand(stdin string, args ...string) (string, error) {
 	var stderr strings.Builder
 	cmd := exec.CommandContext(v.ctx, v.node.Program, append(args, "--config", v.node.Config)...)
-	cmd.Stdin, cmd.Stderr = strings.NewReader(stdin), &stderr
+	cmd.Stdin = strings.NewReader(stdin)
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
 		err = fmt.Errorf("%w: %s", err, &stderr)
@@ -112,11 +114,15 @@ func (v *visit) expectTexts(what, got string, texts ...string) {
 // useIMAP runs f after a login with the app password.
 func (v *visit) useIMAP(what string, f func(*client.IMAP) error) {
 	v.tryStep(what, func() (string, error) {
-		c, err := client.Dialer{Timeout: answerTime, TLS: &tls.Config{InsecureSkipVerify: true}}.IMAP(v.ctx, v.node.IMAPS)
+		c, err := client.Dialer{
+			Timeout: answerTime,
+			TLS:     &tls.Config{InsecureSkipVerify: true},
+		}.IMAP(v.ctx, v.node.IMAPS)
 		if err != nil {
 			return "", err
 		}
-		if err = c.Login(v.Address, v.AppPassword, true); err == nil {
+		err = c.Login(v.Address, v.AppPassword, true)
+		if err == nil {
 			err = f(c)
 		}
 		return "", errors.Join(err, c.Close())
@@ -127,7 +133,10 @@ func (v *visit) useIMAP(what string, f func(*client.IMAP) error) {
 func (v *visit) makeCode() string {
 	return v.tryStep("TOTP", func() (string, error) {
 		v.Step = max(v.Step+1, time.Now().Add(20*time.Second).Unix()/totpStep-1)
-		if err := process.Poll(v.ctx, pollEvery, func() (bool, error) { return v.Step <= time.Now().Unix()/totpStep+1, nil }); err != nil {
+		err := process.Poll(v.ctx, pollEvery, func() (bool, error) {
+			return v.Step <= time.Now().Unix()/totpStep+1, nil
+		})
+		if err != nil {
 			return "", err
 		}
 		return hotp.GenerateCode(v.TOTP, uint64(v.Step))
@@ -147,7 +156,9 @@ func (c *Customer) Create(ctx context.Context, n Node) error {
 	} {
 		*text = "x" + strings.ToLower(rand.Text()[:19])
 	}
-	c.Address, c.Alias, c.Held = c.Address+"@"+c.Domain, c.Alias+"@"+c.Domain, c.Held+"@"+c.Domain
+	c.Address = c.Address + "@" + c.Domain
+	c.Alias = c.Alias + "@" + c.Domain
+	c.Held = c.Held + "@" + c.Domain
 	v := &visit{Customer: c, ctx: ctx, node: n}
 	v.runCommand("plan", "set", c.Plan, "--undelete", "365d", "--aliases", "200")
 	c.Token = v.runCommand("token", "add", c.TokenName, "--scope", "read")
@@ -255,8 +266,11 @@ func findMessage(m *client.IMAP, mailbox, text string) error {
 			n++
 		}
 	}
-	if err == nil && n != 1 {
-		err = fmt.Errorf("%d messages of %s have %q", n, mailbox, text)
+	if err != nil {
+		return err
 	}
-	return err
+	if n != 1 {
+		return fmt.Errorf("%d messages of %s have %q", n, mailbox, text)
+	}
+	return nil
 }

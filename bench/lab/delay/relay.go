@@ -132,7 +132,10 @@ func (l link) connect(ctx context.Context, caller net.Conn, dial func() (net.Con
 		return nil // the target is down, which the caller sees
 	}
 	defer target.Close()
-	defer context.AfterFunc(ctx, func() { caller.Close(); target.Close() })()
+	defer context.AfterFunc(ctx, func() {
+		caller.Close()
+		target.Close()
+	})()
 	back := make(chan error, 1)
 	go func() { back <- l.copyDelayed(caller, target, timers[1], l.accepted.Add(l.rtt*3/2)) }()
 	return errors.Join(l.copyDelayed(target, caller, timers[0], l.accepted), <-back)
@@ -169,7 +172,8 @@ func (l link) copyDelayed(dst, src net.Conn, t timer, open time.Time) (err error
 		if c.read.Before(open) {
 			c.read = open
 		}
-		if err = t.sleepUntil(c.read.Add(l.rtt / 2)); err != nil || !writeChunk(dst, c.data) {
+		err = t.sleepUntil(c.read.Add(l.rtt / 2))
+		if err != nil || !writeChunk(dst, c.data) {
 			broken = true
 			src.Close()
 			dst.Close()

@@ -91,12 +91,16 @@ type Node struct {
 // nothing of it runs.
 func Start(ctx context.Context, o Options) (*Cluster, error) {
 	o.Nodes = cmp.Or(o.Nodes, 3)
-	if o.Nodes != 1 && o.Nodes != 3 || o.DataDirs != nil && len(o.DataDirs) != o.Nodes {
+	if (o.Nodes != 1 && o.Nodes != 3) || (o.DataDirs != nil && len(o.DataDirs) != o.Nodes) {
 		return nil, errors.New("a Garage cluster needs 1 or 3 nodes, and a data directory for all or for none")
 	}
 	ctx, cancel := context.WithTimeout(ctx, startTime)
 	defer cancel()
-	c := &Cluster{KeyFile: filepath.Join(o.Dir, "s3-keys.json"), AccessKey: "GK" + randomHex(12), SecretKey: randomHex(32)}
+	c := &Cluster{
+		KeyFile:   filepath.Join(o.Dir, "s3-keys.json"),
+		AccessKey: "GK" + randomHex(12),
+		SecretKey: randomHex(32),
+	}
 	if err := c.configureNodes(o); err != nil {
 		return nil, err
 	}
@@ -138,10 +142,15 @@ func (c *Cluster) configureNodes(o Options) error {
 	rpcSecret := randomHex(32)
 	for i := range o.Nodes {
 		n := &Node{Endpoint: addrs[2*i], program: program, dir: filepath.Join(o.Dir, fmt.Sprintf("garage%d", i+1))}
-		if n.DataDir = n.path("data"); o.DataDirs != nil {
+		n.DataDir = n.path("data")
+		if o.DataDirs != nil {
 			n.DataDir = o.DataDirs[i]
 		}
-		n.Client, err = minio.New(n.Endpoint, &minio.Options{Creds: credentials.NewStaticV4(c.AccessKey, c.SecretKey, ""), Region: Region, MaxRetries: 1})
+		n.Client, err = minio.New(n.Endpoint, &minio.Options{
+			Creds:      credentials.NewStaticV4(c.AccessKey, c.SecretKey, ""),
+			Region:     Region,
+			MaxRetries: 1,
+		})
 		if err != nil {
 			return err
 		}
@@ -336,7 +345,10 @@ func (n *Node) startAndWait(ctx context.Context) error {
 	if err := n.startProcess(ctx); err != nil {
 		return err
 	}
-	return n.retry(ctx, func() error { _, err := n.Run(ctx, "layout", "show"); return err })
+	return n.retry(ctx, func() error {
+		_, err := n.Run(ctx, "layout", "show")
+		return err
+	})
 }
 
 func (n *Node) startProcess(ctx context.Context) (err error) {

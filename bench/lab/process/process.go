@@ -141,7 +141,8 @@ func endProcesses(ctx context.Context, all []Stat, ask func() error) error {
 	defer cancel()
 	err := ask()
 	if err == nil {
-		if err = Poll(actx, 5*time.Millisecond, gone); err == nil {
+		err = Poll(actx, 5*time.Millisecond, gone)
+		if err == nil {
 			return nil
 		}
 		err = fmt.Errorf("does not end by itself: %w", err)

@@ -62,7 +62,7 @@ func (o *Options) check() error {
 		return fmt.Errorf("%w: a store needs at least as many messages as accounts", load.ErrTarget)
 	case slices.ContainsFunc(o.Parts, func(p string) bool { return !slices.Contains(allParts, p) }):
 		return fmt.Errorf("%w: the parts are %q", load.ErrTarget, allParts)
-	case min(o.Connections, o.Count, o.Rounds) < 1 || o.StoreNodes != 1 && o.StoreNodes != 3:
+	case min(o.Connections, o.Count, o.Rounds) < 1 || (o.StoreNodes != 1 && o.StoreNodes != 3):
 		return fmt.Errorf("%w: connections, count and rounds must be positive, and Garage has 1 or 3 nodes", load.ErrTarget)
 	case o.hasPart(partOffload) && !hasLargeMessage(o.Source, o.Sizes[0]/minAccounts):
 		return fmt.Errorf("%w: the messages are too short to be offloaded; give --size 0, or --parts memory,restart,erase", load.ErrTarget)
@@ -209,7 +209,12 @@ func (s *store) measureRestart(ctx context.Context) error {
 
 // measureAtDistance measures an outage of the store with three nodes that are apart.
 func (s *store) measureAtDistance(ctx context.Context) error {
-	c, err := lab.Launch{Bin: s.o.Altmail, Dir: filepath.Join(s.dir, "altmail"), Nodes: s.point.Nodes, RTT: s.o.RTT}.StartBenchmark(ctx)
+	c, err := lab.Launch{
+		Bin:   s.o.Altmail,
+		Dir:   filepath.Join(s.dir, "altmail"),
+		Nodes: s.point.Nodes,
+		RTT:   s.o.RTT,
+	}.StartBenchmark(ctx)
 	if err != nil {
 		return err
 	}

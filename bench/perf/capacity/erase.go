@@ -73,7 +73,8 @@ func (s *store) expungeScattered() error {
 	}
 	for account, list := range uids {
 		set := client.FormatSet(list)
-		if err := s.runCommands(account, "SELECT INBOX", "UID STORE "+set+` +FLAGS.SILENT (\Deleted)`, "UID EXPUNGE "+set); err != nil {
+		err := s.runCommands(account, "SELECT INBOX", "UID STORE "+set+` +FLAGS.SILENT (\Deleted)`, "UID EXPUNGE "+set)
+		if err != nil {
 			return err
 		}
 	}
@@ -139,13 +140,15 @@ func (w *writeWatcher) scanFiles() (changed bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		growth, modified := info.Size()-f.info.Size(), !info.ModTime().Equal(f.info.ModTime())
+		growth := info.Size() - f.info.Size()
+		modified := !info.ModTime().Equal(f.info.ModTime())
 		w.written += max(growth, 0)
-		f.info, changed = info, changed || modified || growth != 0 || !present[f]
+		f.info = info
+		changed = changed || modified || growth != 0 || !present[f]
 	}
 	w.files = slices.DeleteFunc(w.files, func(f *watchedFile) bool {
 		// A file that was renamed during the walk is not present, but still has a name.
-		if st, ok := f.info.Sys().(*syscall.Stat_t); present[f] || ok && st.Nlink > 0 {
+		if st, ok := f.info.Sys().(*syscall.Stat_t); present[f] || (ok && st.Nlink > 0) {
 			return false
 		}
 		err = errors.Join(err, f.Close())

@@ -71,7 +71,12 @@ func (s *store) measureDiskAndJoin(ctx context.Context, diskFigure, joinFigure s
 // attachBucket starts Garage and lets the cluster offload every body of 4 KiB or more.
 // Garage does not sync: filling it would take hours, and no target depends on its speed.
 func (s *store) attachBucket(ctx context.Context) (err error) {
-	if s.garage, err = garage.Start(ctx, garage.Options{Dir: filepath.Join(s.dir, "garage"), Nodes: s.o.StoreNodes, NoSync: true}); err != nil {
+	s.garage, err = garage.Start(ctx, garage.Options{
+		Dir:    filepath.Join(s.dir, "garage"),
+		Nodes:  s.o.StoreNodes,
+		NoSync: true,
+	})
+	if err != nil {
 		return err
 	}
 	// A cluster without a backup grant refuses a bucket.
@@ -97,7 +102,8 @@ func (s *store) offloadBodies(ctx context.Context) (err error) {
 	began, logged := time.Now(), time.Now()
 	var sum bucketSums
 	if err := waitFor(ctx, "offloading", 2*time.Second, func() (_ bool, err error) {
-		if sum, err = s.readBucketStatus(ctx); err == nil && time.Since(logged) > 30*time.Second {
+		sum, err = s.readBucketStatus(ctx)
+		if err == nil && time.Since(logged) > 30*time.Second {
 			logged = time.Now()
 			s.logStep("%.0f bodies offloaded, %.0f to go", sum["offloaded_bodies"], sum["backlog_bodies"])
 		}

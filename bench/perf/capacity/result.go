@@ -145,7 +145,12 @@ func (r *Result) makePanels() (panels []report.Panel) {
 			}
 		}
 		if row.plotted && len(line.X) > 0 {
-			panels = append(panels, report.Panel{Title: row.title, X: "messages", LogY: row.figure != memory, Lines: []report.Line{line}})
+			panels = append(panels, report.Panel{
+				Title: row.title,
+				X:     "messages",
+				LogY:  row.figure != memory,
+				Lines: []report.Line{line},
+			})
 		}
 	}
 	return panels

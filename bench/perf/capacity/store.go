@@ -71,7 +71,8 @@ func (s *store) fillAccounts(ctx context.Context) error {
 	n := max(minAccounts, s.o.Accounts, (s.point.Messages+accountMessages-1)/accountMessages)
 	s.each = s.point.Messages / n
 	commands, size := makeAppends(s.o.Source, s.each)
-	s.point.Accounts, s.point.MailBytes = n, int64(n)*size
+	s.point.Accounts = n
+	s.point.MailBytes = int64(n) * size
 	s.logStep("filling %d accounts with %.0f MB", n, float64(s.point.MailBytes)/1e6)
 	s.accounts = make([]load.Account, n)
 	work, ctx := errgroup.WithContext(ctx)
@@ -101,7 +102,8 @@ func makeAppends(src corpus.Source, n int) (commands []string, size int64) {
 		size += int64(len(m))
 		b = fmt.Appendf(b, " {%d+}\r\n%s", len(m), m)
 		if (i+1)%batchMessages == 0 || len(b) >= batchBytes || i == n-1 {
-			commands, b = append(commands, "APPEND INBOX"+string(b)), b[:0]
+			commands = append(commands, "APPEND INBOX"+string(b))
+			b = b[:0]
 		}
 	}
 	return commands, size
@@ -109,10 +111,11 @@ func makeAppends(src corpus.Source, n int) (commands []string, size int64) {
 
 func (s *store) logIn(account int) (*client.IMAP, error) {
 	c, err := client.DialIMAP(s.node().IMAP, s.accounts[account].Address, s.accounts[account].Password, commandTime)
-	if err == nil {
-		c.Skim = true
+	if err != nil {
+		return c, err
 	}
-	return c, err
+	c.Skim = true
+	return c, nil
 }
 
 // runCommands runs IMAP commands in one session of an account.
@@ -134,15 +137,25 @@ func (s *store) countActive() int { return len(s.accounts) / activeShare }
 
 // deliver delivers messages to the active accounts through all nodes.
 func (s *store) deliver(ctx context.Context, src corpus.Source, count int) (*load.Result, error) {
-	t := &load.Target{Delivery: load.Delivery{Proto: load.LMTP}, Accounts: s.accounts[:s.countActive()], PIDs: s.cluster.PIDs}
+	t := &load.Target{
+		Delivery: load.Delivery{Proto: load.LMTP},
+		Accounts: s.accounts[:s.countActive()],
+		PIDs:     s.cluster.PIDs,
+	}
 	for _, n := range s.cluster.Nodes {
 		t.Delivery.Addrs = append(t.Delivery.Addrs, n.LMTP)
 	}
-	r, err := load.Deliver(ctx, t, load.DeliverOptions{Options: load.Options{Connections: s.o.Connections, Count: count}, Source: src})
-	if err == nil && r.Failed() > 0 {
-		err = fmt.Errorf("%d of %d deliveries failed: %v", r.Failed(), count, r.Errors)
+	r, err := load.Deliver(ctx, t, load.DeliverOptions{
+		Options: load.Options{Connections: s.o.Connections, Count: count},
+		Source:  src,
+	})
+	if err != nil {
+		return r, err
 	}
-	return r, err
+	if r.Failed() > 0 {
+		return r, fmt.Errorf("%d of %d deliveries failed: %v", r.Failed(), count, r.Errors)
+	}
+	return r, nil
 }
 
 // runCLI runs an altmail command on the first node.
@@ -201,12 +214,15 @@ const (
 
 // readMetric returns the value of one of a node's metrics.
 func readMetric(ctx context.Context, n *lab.Node, name string) (float64, error) {
-	c := http.Client{Timeout: commandTime, Transport: &http.Transport{
-		DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", n.Socket)
+	c := http.Client{
+		Timeout: commandTime,
+		Transport: &http.Transport{
+			DisableKeepAlives: true,
+			DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+				return new(net.Dialer).DialContext(ctx, "unix", n.Socket)
+			},
 		},
-	}}
+	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://altmail/metrics", nil)
 	if err != nil {
 		return 0, err

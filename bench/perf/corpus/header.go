@@ -43,7 +43,8 @@ func isASCII(s string) bool {
 type person struct{ name, address string }
 
 func (v *vocab) person(r *rng) person {
-	first, last := pick(r, v.firsts), pick(r, v.lasts)
+	first := pick(r, v.firsts)
+	last := pick(r, v.lasts)
 	return person{first + " " + last, toASCII(first) + "." + toASCII(last) + "@" + pick(r, v.asciiHosts())}
 }
 

@@ -91,7 +91,8 @@ func (c *Corpus) messageID(i int, v *vocab) string {
 func pickLanguage(r *rng) *vocab {
 	x := r.n(100)
 	for i, t := range tongues {
-		if x -= t.weight; x < 0 {
+		x -= t.weight
+		if x < 0 {
 			return vocabs[i]()
 		}
 	}

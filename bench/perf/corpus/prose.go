@@ -78,7 +78,8 @@ func (p *pen) newline() {
 // writeSentence writes words and a full stop. About one word in four is of the
 // message's topic, as text repeats itself; one in fifty is a number.
 func (p *pen) writeSentence() {
-	words, caps := &p.v.packed[p.form], &p.v.caps[p.form]
+	words := &p.v.packed[p.form]
+	caps := &p.v.caps[p.form]
 	n := 4 + p.r.n(16)
 	for i := range n {
 		x := p.r.next()

@@ -59,8 +59,12 @@ func (c *Corpus) listMessage(i int) []byte {
 		d = body{utf8Plain, "UTF-8", "8bit"}
 	}
 	e := &envelope{
-		id: c.messageID(i, v), date: sentAt(c.seed, i), from: c.author(i, v),
-		to: []person{{listName(list), list}}, subject: subj, list: list,
+		id:      c.messageID(i, v),
+		date:    sentAt(c.seed, i),
+		from:    c.author(i, v),
+		to:      []person{{listName(list), list}},
+		subject: subj,
+		list:    list,
 	}
 	parent := c.parent(i)
 	if parent >= 0 {

@@ -115,7 +115,10 @@ func buildVocabulary(t *tongue) *vocab {
 	for _, c := range t.code {
 		r = rng(mixBits(uint64(r)*31 + uint64(c)))
 	}
-	on, vo, co, en := strings.Fields(t.onsets), strings.Fields(t.vowels), strings.Fields(t.codas), strings.Fields(t.endings)
+	on := strings.Fields(t.onsets)
+	vo := strings.Fields(t.vowels)
+	co := strings.Fields(t.codas)
+	en := strings.Fields(t.endings)
 	part := func(b *strings.Builder, list []string) {
 		if s := pick(&r, list); s != "-" {
 			b.WriteString(s)

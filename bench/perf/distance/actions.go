@@ -181,9 +181,13 @@ func (t trial) timeBatches(ctx context.Context, n batches) (times, error) {
 			s.runCommands("SELECT " + box)
 		}
 		// The UIDs of a new mailbox begin at 1. If not, the checks below fail.
-		s.timeBatch("store", n.appends, func(i int) string { return fmt.Sprintf(`UID STORE %d +FLAGS.SILENT (\Answered)`, i+1) })
+		s.timeBatch("store", n.appends, func(i int) string {
+			return fmt.Sprintf(`UID STORE %d +FLAGS.SILENT (\Answered)`, i+1)
+		})
 		if n.fetches > 0 {
-			b := s.timeBatch("fetch", n.fetches, func(i int) string { return fmt.Sprintf("UID FETCH %d BODY[]", n.moves+i+1) })
+			b := s.timeBatch("fetch", n.fetches, func(i int) string {
+				return fmt.Sprintf("UID FETCH %d BODY[]", n.moves+i+1)
+			})
 			err := compareMessages(b.Fetched, t.mail, n.moves, n.fetches, nil)
 			s.failUnless(err == nil, "FETCH: %w", err)
 		}
@@ -193,7 +197,9 @@ func (t trial) timeBatches(ctx context.Context, n batches) (times, error) {
 			want[t.folderName(i)] = 0
 		}
 		want[t.folderName(0)] = n.moves
-		got := s.timeBatch("status", n.folders, func(i int) string { return "STATUS " + t.folderName(i) + " (MESSAGES UNSEEN)" }).Messages
+		got := s.timeBatch("status", n.folders, func(i int) string {
+			return "STATUS " + t.folderName(i) + " (MESSAGES UNSEEN)"
+		}).Messages
 		s.failUnless(maps.Equal(got, want), "STATUS reports %v, not %v", got, want)
 
 		flags := func(i int) []string {
@@ -261,7 +267,8 @@ func measureDeliveries(ctx context.Context, t *load.Target, name string, connect
 	warm := count / 10
 	for i, n := range []int{warm, count} {
 		o := load.Options{Connections: connections, Count: n}
-		if r, err = load.Deliver(ctx, t, load.DeliverOptions{Options: o, Source: newCorpus(fmt.Sprint(name, i))}); err != nil {
+		r, err = load.Deliver(ctx, t, load.DeliverOptions{Options: o, Source: newCorpus(fmt.Sprint(name, i))})
+		if err != nil {
 			return nil, err
 		}
 		if r.Failed() > 0 {
@@ -269,15 +276,19 @@ func measureDeliveries(ctx context.Context, t *load.Target, name string, connect
 		}
 	}
 	after, err := countInboxes(ctx, t)
-	if err == nil && after-before != warm+count {
-		err = fmt.Errorf("%d of %d messages arrived", after-before, warm+count)
+	if err != nil {
+		return r, err
 	}
-	return r, err
+	if after-before != warm+count {
+		return r, fmt.Errorf("%d of %d messages arrived", after-before, warm+count)
+	}
+	return r, nil
 }
 
 // countInboxes returns the number of messages in the INBOXes of all accounts.
 func countInboxes(ctx context.Context, t *load.Target) (sum int, err error) {
-	counts, errs := make([]int, len(t.Accounts)), make([]error, len(t.Accounts))
+	counts := make([]int, len(t.Accounts))
+	errs := make([]error, len(t.Accounts))
 	slots := make(chan struct{}, 8)
 	var wg sync.WaitGroup
 	for i, a := range t.Accounts {

@@ -55,12 +55,15 @@ func (o *Options) selectParts() ([]*part, error) {
 			return nil, fmt.Errorf("no part is called %q", name)
 		}
 	}
-	return slices.DeleteFunc(parts, func(p *part) bool { return len(o.Parts) > 0 && !slices.Contains(o.Parts, p.name) }), nil
+	return slices.DeleteFunc(parts, func(p *part) bool {
+		return len(o.Parts) > 0 && !slices.Contains(o.Parts, p.name)
+	}), nil
 }
 
 // newPeer returns a server that is not started yet.
 func (o *Options) newPeer(s setup, accounts int) peers.Peer {
-	cfg, name := peers.Config{Altmail: o.Altmail, Accounts: accounts, RTT: s.rtt}, "altmail-3"
+	cfg := peers.Config{Altmail: o.Altmail, Accounts: accounts, RTT: s.rtt}
+	name := "altmail-3"
 	if s.program == dovecot {
 		name = "dovecot-sdbox-zstd"
 	}
@@ -71,8 +74,14 @@ func (o *Options) newPeer(s setup, accounts int) peers.Peer {
 // omits Dovecot and mbsync if they are not installed. Invalid options give
 // load.ErrTarget. After other errors, the result is nil or has the figures so far.
 func Run(ctx context.Context, o Options) (r *Result, err error) {
-	r = &Result{Report: report.Report{Title: "altmail at a distance", Date: time.Now().UTC(), Command: o.Command, Baseline: dovecot}}
-	if r.parts, err = o.selectParts(); err != nil {
+	r = &Result{Report: report.Report{
+		Title:    "altmail at a distance",
+		Date:     time.Now().UTC(),
+		Command:  o.Command,
+		Baseline: dovecot,
+	}}
+	r.parts, err = o.selectParts()
+	if err != nil {
 		return nil, fmt.Errorf("%w: %w", load.ErrTarget, err)
 	}
 	if err := r.describePrograms(ctx, &o); err != nil {
@@ -87,13 +96,16 @@ func Run(ctx context.Context, o Options) (r *Result, err error) {
 		return nil, err
 	}
 	if !o.Quick {
-		if r.Machine, err = peers.DescribeMachine(ctx, dir); err != nil {
+		r.Machine, err = peers.DescribeMachine(ctx, dir)
+		if err != nil {
 			return nil, err
 		}
 	}
 	servers := r.planServers(&o, dir)
 	defer func() {
-		err = errors.Join(err, forEachServer(servers, func(s *server) error { return s.peer.Stop(context.WithoutCancel(ctx)) }))
+		err = errors.Join(err, forEachServer(servers, func(s *server) error {
+			return s.peer.Stop(context.WithoutCancel(ctx))
+		}))
 	}()
 	fmt.Fprintf(o.Log, "starting %d servers\n", len(servers))
 	if err := forEachServer(servers, func(s *server) error { return s.startPeer(ctx) }); err != nil {
@@ -139,7 +151,8 @@ func (r *Result) describePrograms(ctx context.Context, o *Options) error {
 	} else if err != nil {
 		return fmt.Errorf("mbsync: %w", err)
 	}
-	client.Version, o.hasMbsync = strings.TrimSpace(string(version)), err == nil
+	client.Version = strings.TrimSpace(string(version))
+	o.hasMbsync = err == nil
 	r.Peers = append(r.Peers, client)
 	return nil
 }

@@ -60,7 +60,9 @@ func (t trial) timeUpload(ctx context.Context, dir string, folders, perFolder in
 		s.times["mbsync"] = time.Since(began)
 		s.failUnless(err == nil, "mbsync: %w: %.1000s", err, out)
 		for f := range folders {
-			s.checkMailbox(t.folderName(f), f*perFolder, perFolder, func(i int) []string { return []string{`\Seen`}[:i%2] })
+			s.checkMailbox(t.folderName(f), f*perFolder, perFolder, func(i int) []string {
+				return []string{`\Seen`}[:i%2]
+			})
 		}
 	})
 }

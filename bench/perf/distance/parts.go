@@ -82,7 +82,14 @@ func (p *part) addWork(action, title string, m report.Metric) {
 // is absolute.
 func (p *part) addTarget(text, peer, against string, limit float64) {
 	w := p.works[len(p.works)-1]
-	p.targets = append(p.targets, report.Target{Text: text, Peer: peer, Work: w.Name, Metric: w.Metrics[0], Against: against, Limit: limit})
+	p.targets = append(p.targets, report.Target{
+		Text:    text,
+		Peer:    peer,
+		Work:    w.Name,
+		Metric:  w.Metrics[0],
+		Against: against,
+		Limit:   limit,
+	})
 }
 
 // newRuns converts the times that belong to the part's works into multiples of unit.
@@ -117,7 +124,8 @@ func (o *Options) hasDefaultRTT() bool { return slices.Equal(o.RTT, lab.RTT{defa
 
 // addUpload adds the upload by mbsync to a part, and returns the function that times it.
 func (o *Options) addUpload(p *part) func(context.Context, *server, trial) (times, error) {
-	folders, perFolder := o.scaleCount(20), o.scaleCount(25)
+	folders := o.scaleCount(20)
+	perFolder := o.scaleCount(25)
 	p.addWork("mbsync", fmt.Sprintf("mbsync uploads %d messages into %d new folders", folders*perFolder, folders), seconds)
 	return func(ctx context.Context, s *server, t trial) (times, error) {
 		if !o.hasMbsync {
@@ -144,8 +152,10 @@ var speedRatios = [][2]string{{altmail, dovecot}}
 
 func (o *Options) followerPart() *part {
 	p := &part{
-		name: "follower", title: fmt.Sprintf("Seconds at a follower, nodes %s apart, client beside the server", o.RTT),
-		setups: listSetups(o.RTT, dovecot), ratios: speedRatios,
+		name:   "follower",
+		title:  fmt.Sprintf("Seconds at a follower, nodes %s apart, client beside the server", o.RTT),
+		setups: listSetups(o.RTT, dovecot),
+		ratios: speedRatios,
 	}
 	upload := o.addUpload(p)
 	n := o.addPipelined(p, func() {})
@@ -163,8 +173,10 @@ func (o *Options) followerPart() *part {
 
 func (o *Options) clientPart() *part {
 	p := &part{
-		name: "client", title: fmt.Sprintf("Seconds at a follower, nodes %s apart, client %s from the server", o.RTT, lab.RTT{o.ClientRTT}),
-		setups: listSetups(o.RTT, dovecot), ratios: speedRatios,
+		name:   "client",
+		title:  fmt.Sprintf("Seconds at a follower, nodes %s apart, client %s from the server", o.RTT, lab.RTT{o.ClientRTT}),
+		setups: listSetups(o.RTT, dovecot),
+		ratios: speedRatios,
 	}
 	upload := o.addUpload(p)
 	if o.hasDefaultRTT() && o.ClientRTT == defaultRTT {
@@ -185,7 +197,12 @@ func (o *Options) clientPart() *part {
 }
 
 func (o *Options) localPart() *part {
-	p := &part{name: "local", title: "Seconds at a follower, without any delay", setups: listSetups(nil, dovecot), ratios: speedRatios}
+	p := &part{
+		name:   "local",
+		title:  "Seconds at a follower, without any delay",
+		setups: listSetups(nil, dovecot),
+		ratios: speedRatios,
+	}
 	n := o.addPipelined(p, func() { p.addTarget("≤ Dovecot", altmail, dovecot, 1) })
 	p.measure = func(ctx context.Context, s *server, name string) ([]report.Run, error) {
 		took, err := s.newTrial(name, s.findFollower()).timeBatches(ctx, n)
@@ -211,7 +228,11 @@ const repeats = 7
 
 func (o *Options) tripsPart() *part {
 	rtt := lab.RTT{tripsRTT}
-	p := &part{name: "trips", title: fmt.Sprintf("Round trips between nodes at the worst of three nodes, %s apart", rtt), setups: listSetups(rtt)}
+	p := &part{
+		name:   "trips",
+		title:  fmt.Sprintf("Round trips between nodes at the worst of three nodes, %s apart", rtt),
+		setups: listSetups(rtt),
+	}
 	add := func(action, title string, limit float64) {
 		p.addWork(action, title, trips)
 		p.addTarget(fmt.Sprint("≤ ", limit), altmail, "", limit)
@@ -250,7 +271,11 @@ func (o *Options) tripsPart() *part {
 }
 
 func (o *Options) smtpPart() *part {
-	p := &part{name: "smtp", title: "Deliveries per second, spread over the nodes", accounts: o.scaleCount(peers.DefaultAccounts)}
+	p := &part{
+		name:     "smtp",
+		title:    "Deliveries per second, spread over the nodes",
+		accounts: o.scaleCount(peers.DefaultAccounts),
+	}
 	near := fmt.Sprintf("%s at %s", altmail, lab.RTT(nil))
 	far := fmt.Sprintf("%s at %s", altmail, o.RTT)
 	p.setups = []setup{{near, altmail, nil}, {far, altmail, o.RTT}}
@@ -262,7 +287,8 @@ func (o *Options) smtpPart() *part {
 	}
 	p.measure = func(ctx context.Context, s *server, name string) ([]report.Run, error) {
 		t := *s.target
-		t.Delivery, t.DataDirs = load.Delivery{Proto: load.SMTP}, nil
+		t.Delivery = load.Delivery{Proto: load.SMTP}
+		t.DataDirs = nil
 		for _, n := range s.cluster.Nodes {
 			t.Delivery.Addrs = append(t.Delivery.Addrs, n.SMTP)
 		}
@@ -288,8 +314,10 @@ func findFarNode(rtt lab.RTT) (node int, nearest time.Duration) {
 func (o *Options) citiesPart() *part {
 	far, farRTT := findFarNode(o.Cities)
 	p := &part{
-		name: "cities", title: fmt.Sprintf("Leaders, and milliseconds at each node, with the pairs 1-2, 1-3 and 2-3 %s apart", o.Cities),
-		setups: []setup{{altmail, altmail, o.Cities}}, columns: []string{"node1", "node2", "node3"},
+		name:    "cities",
+		title:   fmt.Sprintf("Leaders, and milliseconds at each node, with the pairs 1-2, 1-3 and 2-3 %s apart", o.Cities),
+		setups:  []setup{{altmail, altmail, o.Cities}},
+		columns: []string{"node1", "node2", "node3"},
 	}
 	p.columns[far] += " (far)"
 	p.addWork("directory", "leads the directory", groups)

@@ -70,12 +70,19 @@ func (s *server) findFollower() int {
 	if s.cluster == nil {
 		return 0
 	}
-	return slices.IndexFunc(s.cluster.Nodes, func(n *lab.Node) bool { return n != s.leaders[0] && n != s.leaders[s.group] })
+	return slices.IndexFunc(s.cluster.Nodes, func(n *lab.Node) bool {
+		return n != s.leaders[0] && n != s.leaders[s.group]
+	})
 }
 
 // newTrial returns a trial of the first account at a node.
 func (s *server) newTrial(name string, node int) trial {
-	t := trial{name: fmt.Sprint(name, "n", node), account: s.target.Accounts[0], imaps: s.target.IMAP.Addrs[node], mail: newCorpus(name)}
+	t := trial{
+		name:    fmt.Sprint(name, "n", node),
+		account: s.target.Accounts[0],
+		imaps:   s.target.IMAP.Addrs[node],
+		mail:    newCorpus(name),
+	}
 	t.farIMAPS = t.imaps
 	if s.cluster != nil {
 		t.smtp = s.cluster.Nodes[node].SMTP

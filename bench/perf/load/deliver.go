@@ -90,7 +90,8 @@ type deliverer struct {
 }
 
 func (d *deliverer) open(ctx context.Context) (err error) {
-	if d.c, err = d.t.openSMTP(ctx, d.addr); err == nil && d.o.BDAT && !d.c.Can("CHUNKING") {
+	d.c, err = d.t.openSMTP(ctx, d.addr)
+	if err == nil && d.o.BDAT && !d.c.Can("CHUNKING") {
 		return badTarget("the server does not offer CHUNKING")
 	}
 	return err

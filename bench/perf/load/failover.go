@@ -41,7 +41,13 @@ func Failover(ctx context.Context, t *Target, o FailoverOptions) (*Result, error
 	var broken error
 	for n := range o.Kills {
 		if o.Progress != nil {
-			o.Progress(Progress{Work: "failover", Done: int64(n), Total: int64(o.Kills), Errors: sums.allErrors, Seconds: time.Since(r.Start).Seconds()})
+			o.Progress(Progress{
+				Work:    "failover",
+				Done:    int64(n),
+				Total:   int64(o.Kills),
+				Errors:  sums.allErrors,
+				Seconds: time.Since(r.Start).Seconds(),
+			})
 		}
 		kill, err := k.killAndRecover(ctx, t.Accounts[n%len(t.Accounts)], sums)
 		if err != nil {

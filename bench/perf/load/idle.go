@@ -37,7 +37,8 @@ func Idle(ctx context.Context, t *Target, o IdleOptions) (*Result, error) {
 	for c := range workers {
 		workers[c] = &waiter{
 			session: session{t: t, addr: t.IMAP.Addrs[o.IMAPNode], a: t.Accounts[c]},
-			o:       &o, feed: f,
+			o:       &o,
+			feed:    f,
 		}
 	}
 	return measure(ctx, "idle", t, o.Options, workers)
@@ -55,7 +56,8 @@ type waiter struct {
 }
 
 func (w *waiter) open(ctx context.Context) (err error) {
-	if w.smtp, err = w.t.openSMTP(ctx, w.t.Delivery.Addrs[w.o.DeliverNode]); err != nil {
+	w.smtp, err = w.t.openSMTP(ctx, w.t.Delivery.Addrs[w.o.DeliverNode])
+	if err != nil {
 		return err
 	}
 	if err := w.openMailbox(ctx, w.o.Mailbox); err != nil {
@@ -134,7 +136,10 @@ func (o *IdleMemoryOptions) open(ctx context.Context, t *Target, work string) ([
 	for i := range conns {
 		// Spread each account over all addresses, even if one count divides the other.
 		addr := addressInTurn(t.IMAP.Addrs, i%len(t.Accounts)+i/len(t.Accounts))
-		conns[i] = &waitingOnly{session: session{t: t, addr: addr, a: t.Accounts[i%len(t.Accounts)]}, mailbox: o.Mailbox}
+		conns[i] = &waitingOnly{
+			session: session{t: t, addr: addr, a: t.Accounts[i%len(t.Accounts)]},
+			mailbox: o.Mailbox,
+		}
 	}
 	// First connect once per account and node, so that per-account memory is not
 	// attributed to connections.
@@ -149,7 +154,8 @@ func (o *IdleMemoryOptions) open(ctx context.Context, t *Target, work string) ([
 		if !sleep(ctx, o.Settle) {
 			return nil, nil, ctx.Err()
 		}
-		if m.PSSBefore, m.RSSBefore, err = memoryOf(t.processTree()); err != nil {
+		m.PSSBefore, m.RSSBefore, err = memoryOf(t.processTree())
+		if err != nil {
 			return nil, nil, err
 		}
 	}
@@ -177,7 +183,8 @@ func (m *Memory) measureAfter(ctx context.Context, t *Target, settle time.Durati
 		return ctx.Err()
 	}
 	pids := t.processTree()
-	if m.PSSAfter, m.RSSAfter, err = memoryOf(pids); err != nil {
+	m.PSSAfter, m.RSSAfter, err = memoryOf(pids)
+	if err != nil {
 		return err
 	}
 	m.Processes = len(pids)

@@ -19,7 +19,8 @@ func IdleCPU(ctx context.Context, t *Target, settle, d time.Duration) (all, busi
 			return 0, 0, ctx.Err()
 		case <-time.After(wait):
 		}
-		if marks[i], at[i] = threadTimes(t.processTree()), time.Now(); len(marks[i]) == 0 {
+		marks[i], at[i] = threadTimes(t.processTree()), time.Now()
+		if len(marks[i]) == 0 {
 			return 0, 0, fmt.Errorf("%w: the CPU time of its processes is unknown", ErrTarget)
 		}
 	}

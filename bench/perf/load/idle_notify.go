@@ -52,7 +52,13 @@ func IdleCrowd(ctx context.Context, t *Target, o IdleCrowdOptions) (*Result, err
 			return nil, err
 		}
 		if o.Progress != nil {
-			o.Progress(Progress{Work: r.Work, Done: sums.ops, Total: int64(o.Rounds * len(conns)), Errors: sums.allErrors, Seconds: time.Since(began).Seconds()})
+			o.Progress(Progress{
+				Work:    r.Work,
+				Done:    sums.ops,
+				Total:   int64(o.Rounds * len(conns)),
+				Errors:  sums.allErrors,
+				Seconds: time.Since(began).Seconds(),
+			})
 		}
 	}
 	r.Seconds = time.Since(began).Seconds()
@@ -64,7 +70,8 @@ func IdleCrowd(ctx context.Context, t *Target, o IdleCrowdOptions) (*Result, err
 	r.CPU = cpu.since(t)
 	r.CPU.computeRates(r.Ops, r.Seconds)
 	if r.Memory != nil {
-		if _, r.Memory.RSSNotified, err = memoryOf(t.processTree()); err != nil {
+		_, r.Memory.RSSNotified, err = memoryOf(t.processTree())
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -90,7 +97,8 @@ func (w *crowd) runRound(ctx context.Context, t *Target, round int, sums *tally)
 	ready.Add(len(w.conns))
 	for i, c := range w.conns {
 		heard.Go(func() {
-			if errs[i] = c.c.SetReadDeadline(time.Time{}); errs[i] == nil {
+			errs[i] = c.c.SetReadDeadline(time.Time{})
+			if errs[i] == nil {
 				want := c.c.Exists + 1
 				ready.Done()
 				errs[i] = awaitExists(c.c, want)
@@ -111,10 +119,10 @@ func (w *crowd) runRound(ctx context.Context, t *Target, round int, sums *tally)
 		_ = c.c.SetReadDeadline(deadline)
 	}
 	heard.Wait()
-	if err == nil {
-		err = ctx.Err()
-	}
 	if err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
 		return err
 	}
 	for i := range w.conns {
@@ -141,7 +149,8 @@ func (w *crowd) deliver(t *Target, round int) error {
 					continue
 				}
 				s := w.feed.get(int64(round*len(w.answered) + a))
-				if _, errs[k] = c.Send(s.withEnvelope(defaultFrom, t.Accounts[a].Address, false)); errs[k] != nil {
+				_, errs[k] = c.Send(s.withEnvelope(defaultFrom, t.Accounts[a].Address, false))
+				if errs[k] != nil {
 					return
 				}
 				w.answered[a] = time.Now()

@@ -24,7 +24,11 @@ func Append(ctx context.Context, t *Target, o AppendOptions) (*Result, error) {
 	}
 	workers := make([]worker, o.Connections)
 	for c := range workers {
-		workers[c] = &appender{session{t: t, addr: addressInTurn(t.IMAP.Addrs, c), a: t.Accounts[c%len(t.Accounts)]}, &o, f}
+		workers[c] = &appender{session{
+			t:    t,
+			addr: addressInTurn(t.IMAP.Addrs, c),
+			a:    t.Accounts[c%len(t.Accounts)],
+		}, &o, f}
 	}
 	return measure(ctx, "append", t, o.Options, workers)
 }
@@ -97,7 +101,12 @@ func Store(ctx context.Context, t *Target, o StoreOptions) (*Result, error) {
 		if o.SameAccount {
 			a = 0
 		}
-		workers[c] = &storer{session: session{t: t, addr: addressInTurn(t.IMAP.Addrs, c), a: t.Accounts[a]}, o: &o, msg: c, step: o.Connections}
+		workers[c] = &storer{
+			session: session{t: t, addr: addressInTurn(t.IMAP.Addrs, c), a: t.Accounts[a]},
+			o:       &o,
+			msg:     c,
+			step:    o.Connections,
+		}
 	}
 	return measure(ctx, "store", t, o.Options, workers)
 }

@@ -62,7 +62,8 @@ func newFeed(src corpus.Source, count, size int) (*feed, error) {
 				return nil, errSource
 			}
 			f.msgs = append(f.msgs, m)
-			if used += len(m.raw); used >= size {
+			used += len(m.raw)
+			if used >= size {
 				break
 			}
 		}

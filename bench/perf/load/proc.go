@@ -164,8 +164,15 @@ func (m diskMark) growth(t *Target, raw int64) (*Disk, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &Disk{Raw: raw, Allocated: al - m.allocated, Apparent: ap - m.apparent, Files: files - m.files, Dirs: len(t.DataDirs)}
+	d := &Disk{
+		Raw:       raw,
+		Allocated: al - m.allocated,
+		Apparent:  ap - m.apparent,
+		Files:     files - m.files,
+		Dirs:      len(t.DataDirs),
+	}
 	per := float64(raw) * float64(d.Dirs)
-	d.AllocatedPerRaw, d.ApparentPerRaw = float64(d.Allocated)/per, float64(d.Apparent)/per
+	d.AllocatedPerRaw = float64(d.Allocated) / per
+	d.ApparentPerRaw = float64(d.Apparent) / per
 	return d, nil
 }

@@ -60,7 +60,8 @@ func Relay(ctx context.Context, t *Target, o Options, src corpus.Source, sink *S
 		}
 	}
 	r.extend("relay", mark, t)
-	if r.SignedFields, err = sink.verifySignatures(); err != nil {
+	r.SignedFields, err = sink.verifySignatures()
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", t.Name, err)
 	}
 	return r, nil
@@ -84,7 +85,8 @@ func DeliverFully(ctx context.Context, t *Target, o DeliverOptions, settle func(
 // extend adds the time and the CPU use since mark.
 func (r *Result) extend(work string, mark *cpuMark, t *Target) {
 	r.Work, r.Seconds = work, time.Since(r.Start).Seconds()
-	r.Rate, r.MBps = float64(r.Ops)/r.Seconds, float64(r.Bytes)/1e6/r.Seconds
+	r.Rate = float64(r.Ops) / r.Seconds
+	r.MBps = float64(r.Bytes) / 1e6 / r.Seconds
 	rest := mark.since(t)
 	r.CPU.Server += rest.Server
 	r.CPU.Client += rest.Client
@@ -117,7 +119,8 @@ type submitter struct {
 }
 
 func (s *submitter) open(ctx context.Context) (err error) {
-	if s.c, err = s.t.openSMTP(ctx, s.addr); err != nil || s.as.Password == "" {
+	s.c, err = s.t.openSMTP(ctx, s.addr)
+	if err != nil || s.as.Password == "" {
 		return err
 	}
 	plain := base64.StdEncoding.EncodeToString([]byte("\x00" + s.as.user() + "\x00" + s.as.Password))

@@ -146,8 +146,14 @@ func latencyOf(h *hdrhistogram.Histogram) Latency {
 	}
 	ms := func(q float64) float64 { return float64(h.ValueAtQuantile(q)) / 1000 }
 	l := Latency{
-		Count: h.TotalCount(), Min: float64(h.Min()) / 1000, Mean: h.Mean() / 1000,
-		P50: ms(50), P90: ms(90), P99: ms(99), P999: ms(99.9), Max: float64(h.Max()) / 1000,
+		Count: h.TotalCount(),
+		Min:   float64(h.Min()) / 1000,
+		Mean:  h.Mean() / 1000,
+		P50:   ms(50),
+		P90:   ms(90),
+		P99:   ms(99),
+		P999:  ms(99.9),
+		Max:   float64(h.Max()) / 1000,
 	}
 	if b, err := h.Encode(hdrhistogram.V2CompressedEncodingCookieBase); err == nil {
 		l.Histogram = string(b)

@@ -66,7 +66,7 @@ func (t *tally) add(due, at time.Time, warming bool, d done, err error) {
 	if err == nil {
 		t.allBytes += d.bytes
 	}
-	if t.begin.IsZero() || t.counted && warming {
+	if t.begin.IsZero() || (t.counted && warming) {
 		return
 	}
 	if err != nil {
@@ -185,7 +185,10 @@ func measure(ctx context.Context, work string, t *Target, o Options, workers []w
 		wg.Go(func() { s.serve(runCtx, w, sums, end) })
 	}
 	stopped := make(chan struct{})
-	go func() { wg.Wait(); close(stopped) }()
+	go func() {
+		wg.Wait()
+		close(stopped)
+	}()
 	var aux sync.WaitGroup
 	defer aux.Wait()
 	defer stop()
@@ -228,7 +231,8 @@ func measure(ctx context.Context, work string, t *Target, o Options, workers []w
 	r.Start = sums.begin
 	cpuEnd.computeRates(r.Ops, r.Seconds)
 	r.CPU = cpuEnd
-	if r.Disk, err = disk.growth(t, sums.allBytes); err != nil {
+	r.Disk, err = disk.growth(t, sums.allBytes)
+	if err != nil {
 		return nil, err
 	}
 	if r.Ops == 0 && len(r.Errors) == 0 {
@@ -242,8 +246,14 @@ func (t *tally) result(work string, target *Target, o Options) *Result {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r := &Result{
-		Work: work, Target: target.Name, Connections: o.Connections, OfferedRate: o.Rate,
-		Ops: t.ops, Bytes: t.bytes, Latency: latencyOf(t.latency), Errors: maps.Clone(t.errors),
+		Work:        work,
+		Target:      target.Name,
+		Connections: o.Connections,
+		OfferedRate: o.Rate,
+		Ops:         t.ops,
+		Bytes:       t.bytes,
+		Latency:     latencyOf(t.latency),
+		Errors:      maps.Clone(t.errors),
 	}
 	if len(r.Errors) == 0 {
 		r.Errors = nil
@@ -381,8 +391,12 @@ func reportPeriodically(ctx context.Context, work string, o Options, sums *tally
 		case now := <-tick.C:
 			ops, failed := sums.progress()
 			o.Progress(Progress{
-				Work: work, Warming: now.Before(began), Done: ops, Total: int64(o.Count),
-				Errors: failed, Seconds: now.Sub(began).Seconds(),
+				Work:    work,
+				Warming: now.Before(began),
+				Done:    ops,
+				Total:   int64(o.Count),
+				Errors:  failed,
+				Seconds: now.Sub(began).Seconds(),
 			})
 		}
 	}

@@ -42,8 +42,11 @@ func NewSink() (*Sink, error) {
 		return nil, err
 	}
 	s := &Sink{Addr: l.Addr().String(), l: l, served: make(chan error, 1)}
-	s.server = smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return &sinkSession{Sink: s}, nil }))
-	s.server.Domain, s.server.EnableSMTPUTF8 = "sink.example", true
+	s.server = smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) {
+		return &sinkSession{Sink: s}, nil
+	}))
+	s.server.Domain = "sink.example"
+	s.server.EnableSMTPUTF8 = true
 	go func() { s.served <- s.server.Serve(l) }()
 	return s, nil
 }
@@ -62,7 +65,10 @@ func (s *Sink) Close() error {
 func (s *Sink) expectKeys(keys map[string]string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.keys, s.seen, s.unsigned, s.sample = keys, 0, 0, nil
+	s.keys = keys
+	s.seen = 0
+	s.unsigned = 0
+	s.sample = nil
 }
 
 // recordMessage only looks for the selectors, because the server's clock is running.
@@ -129,8 +135,9 @@ func (*sinkSession) Rcpt(string, *smtp.RcptOptions) error { return nil }
 func (s *sinkSession) Data(r io.Reader) error {
 	s.message.Reset()
 	_, err := io.Copy(&s.message, r)
-	if err == nil {
-		s.recordMessage(s.message.Bytes())
+	if err != nil {
+		return err
 	}
-	return err
+	s.recordMessage(s.message.Bytes())
+	return nil
 }

@@ -69,12 +69,17 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 		flags = []string{"--smarthost", a.cfg.Smarthost}
 		settings = "[outbound]\nrecipients_per_day = 0\nnew_recipients_per_day = 0\nqueue_messages = 1000000\nqueue_size = \"10GiB\"\n"
 	}
-	launch := lab.Launch{Bin: a.cfg.Altmail, Dir: dir, Nodes: a.nodes, Settings: func(node string) string {
-		if node == "node1" && a.cfg.POP3S != "" {
-			return settings + fmt.Sprintf("[pop3s]\nlisten = [%q]\n", a.cfg.POP3S)
-		}
-		return settings
-	}}
+	launch := lab.Launch{
+		Bin:   a.cfg.Altmail,
+		Dir:   dir,
+		Nodes: a.nodes,
+		Settings: func(node string) string {
+			if node == "node1" && a.cfg.POP3S != "" {
+				return settings + fmt.Sprintf("[pop3s]\nlisten = [%q]\n", a.cfg.POP3S)
+			}
+			return settings
+		},
+	}
 	if a.nodes > 1 {
 		launch.RTT = a.cfg.RTT
 	}
@@ -84,14 +89,18 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 	}
 	a.cluster = c
 	t := &load.Target{
-		Name: a.Name(), Accounts: accts, InsecureTLS: true, PIDs: c.PIDs,
-		Delivery: load.Delivery{Proto: load.LMTP},
+		Name:        a.Name(),
+		Accounts:    accts,
+		InsecureTLS: true,
+		PIDs:        c.PIDs,
+		Delivery:    load.Delivery{Proto: load.LMTP},
 	}
 	a.tls = nil
 	for _, n := range c.Nodes {
 		addr := n.LMTP
 		if a.cfg.Smarthost != "" {
-			t.Delivery.Proto, addr = load.SMTP, n.Submission
+			t.Delivery.Proto = load.SMTP
+			addr = n.Submission
 		}
 		t.Delivery.Addrs = append(t.Delivery.Addrs, addr)
 		t.IMAP.Addrs = append(t.IMAP.Addrs, n.IMAP)
@@ -99,7 +108,8 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 		a.tls = append(a.tls, n.IMAPS)
 	}
 	a.data = t.DataDirs
-	if err = a.addAccounts(ctx, accts); err == nil {
+	err = a.addAccounts(ctx, accts)
+	if err == nil {
 		err = waitLogins(ctx, t, func() error { return nil })
 	}
 	if err == nil && a.cfg.Smarthost != "" {

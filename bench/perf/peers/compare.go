@@ -56,7 +56,7 @@ func (o *Options) isSelected(work string) bool {
 		return true
 	}
 	return slices.ContainsFunc(o.Works, func(w string) bool {
-		return w == work || len(work) > len(w) && work[:len(w)] == w && work[len(w)] == '.'
+		return w == work || (len(work) > len(w) && work[:len(w)] == w && work[len(w)] == '.')
 	})
 }
 
@@ -130,7 +130,8 @@ func New(ctx context.Context, dir string, o Options) (*Comparison, error) {
 		return nil, err
 	}
 	var err error
-	if c.kept.Machine, err = DescribeMachine(ctx, o.Scratch); err != nil {
+	c.kept.Machine, err = DescribeMachine(ctx, o.Scratch)
+	if err != nil {
 		return nil, err
 	}
 	all := All(o.Peer)
@@ -218,10 +219,11 @@ func (c *Comparison) resultPath(round int, peer, job string) string {
 func (c *Comparison) remainingJobs(round int, p Peer, st stage) ([]job, error) {
 	var out []job
 	for _, j := range c.jobs {
-		if j.stage != st || j.once && round > 1 || p.DeliveryOnly() && !j.delivery {
+		if j.stage != st || (j.once && round > 1) || (p.DeliveryOnly() && !j.delivery) {
 			continue
 		}
-		if j.works = c.opts.works(round, p.Name(), j); len(j.works) == 0 {
+		j.works = c.opts.works(round, p.Name(), j)
+		if len(j.works) == 0 {
 			continue
 		}
 		runs, err := readRuns(c.resultPath(round, p.Name(), j.name))
@@ -244,7 +246,8 @@ func (c *Comparison) runStage(ctx context.Context, round int, p Peer, st stage, 
 	base := filepath.Join(c.opts.Scratch, p.Name())
 	dir := filepath.Join(base, "f")
 	if st == filled {
-		if dir, err = c.pristineMailbox(ctx, round, p, todo); err != nil || ctx.Err() != nil {
+		dir, err = c.pristineMailbox(ctx, round, p, todo)
+		if err != nil || ctx.Err() != nil {
 			return err
 		}
 		todo = slices.DeleteFunc(todo, func(j job) bool { return j.name != "read" })
@@ -376,7 +379,8 @@ func (s *server) warmUp(ctx context.Context) error {
 // unread copy. It returns "" after a failure that it has recorded.
 func (c *Comparison) pristineMailbox(ctx context.Context, round int, p Peer, todo []job) (string, error) {
 	base := filepath.Join(c.opts.Scratch, p.Name())
-	keepDir, dir := filepath.Join(base, "p"), filepath.Join(base, "m")
+	keepDir := filepath.Join(base, "p")
+	dir := filepath.Join(base, "m")
 	if err := stopLeftovers(ctx, dir); err != nil {
 		return "", err
 	}
@@ -467,8 +471,13 @@ func stopLeftovers(ctx context.Context, dir string) error {
 // Report builds a report from the runs so far.
 func (c *Comparison) Report() (*report.Report, error) {
 	r := &report.Report{
-		Title: "altmail and its peers, side by side", Date: c.kept.Date, Command: c.opts.Command,
-		Machine: c.kept.Machine, Peers: c.kept.Peers, Targets: report.Targets(), Baseline: c.opts.Baseline,
+		Title:    "altmail and its peers, side by side",
+		Date:     c.kept.Date,
+		Command:  c.opts.Command,
+		Machine:  c.kept.Machine,
+		Peers:    c.kept.Peers,
+		Targets:  report.Targets(),
+		Baseline: c.opts.Baseline,
 	}
 	if !c.opts.RTT.IsZero() || c.opts.ClientRTT > 0 {
 		r.Targets = nil // they hold without a delay

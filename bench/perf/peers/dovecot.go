@@ -95,12 +95,13 @@ func (d *dovecot) Start(ctx context.Context, dir string) (*load.Target, error) {
 	}
 	d.proc, d.tls = p, []string{addrs[2]}
 	t := &load.Target{
-		Name:     d.name,
-		Delivery: load.Delivery{Proto: load.LMTP, Addrs: []string{addrs[0]}},
-		IMAP:     load.IMAP{Addrs: []string{addrs[1]}},
-		Accounts: accts,
-		PIDs:     func() []int { return []int{p.Pid} },
-		DataDirs: []string{filepath.Join(dir, "mail")}, InsecureTLS: true,
+		Name:        d.name,
+		Delivery:    load.Delivery{Proto: load.LMTP, Addrs: []string{addrs[0]}},
+		IMAP:        load.IMAP{Addrs: []string{addrs[1]}},
+		Accounts:    accts,
+		PIDs:        func() []int { return []int{p.Pid} },
+		DataDirs:    []string{filepath.Join(dir, "mail")},
+		InsecureTLS: true,
 	}
 	return t, startedOr(ctx, d, waitLogins(ctx, t, p.Ended))
 }
@@ -118,7 +119,8 @@ func startedOr(ctx context.Context, p Peer, err error) error {
 
 // prepare makes the directory, accounts and configuration.
 func (d *dovecot) prepare(ctx context.Context, dir string, addrs []string) ([]load.Account, error) {
-	mail, runDir := filepath.Join(dir, "mail"), filepath.Join(dir, "run")
+	mail := filepath.Join(dir, "mail")
+	runDir := filepath.Join(dir, "run")
 	if err := makeDir(dir); err != nil {
 		return nil, err
 	}
@@ -184,7 +186,8 @@ func (d *dovecot) writeUsers(ctx context.Context, path string, accts []load.Acco
 
 // cryptKeys makes mail_crypt's global key pair.
 func cryptKeys(dir string, who identity) error {
-	private, public := filepath.Join(dir, "ecprivkey.pem"), filepath.Join(dir, "ecpubkey.pem")
+	private := filepath.Join(dir, "ecprivkey.pem")
+	public := filepath.Join(dir, "ecpubkey.pem")
 	if _, err := os.Stat(private); err == nil {
 		return nil
 	}

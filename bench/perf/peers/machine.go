@@ -34,7 +34,8 @@ func DescribeMachine(ctx context.Context, dir string) (report.Machine, error) {
 		m.Kernel = strings.TrimSpace(string(b))
 	}
 	var err error
-	if m.Syncs, err = syncRate(ctx, dir, 1); err != nil {
+	m.Syncs, err = syncRate(ctx, dir, 1)
+	if err != nil {
 		return m, err
 	}
 	m.Syncs16, err = syncRate(ctx, dir, 16)
@@ -66,7 +67,8 @@ func fileSystem(dir string) string {
 	best, kind := -1, "unknown"
 	for line := range strings.Lines(string(b)) {
 		left, right, ok := strings.Cut(line, " - ")
-		f, g := strings.Fields(left), strings.Fields(right)
+		f := strings.Fields(left)
+		g := strings.Fields(right)
 		if !ok || len(f) < 5 || len(g) < 1 {
 			continue
 		}

@@ -34,7 +34,7 @@ func (o *Options) works(round int, peer string, j job) []report.Work {
 func hasTarget(peer, work string) bool {
 	return slices.ContainsFunc(report.Targets(), func(t report.Target) bool {
 		return t.Work == work && (t.Peer == peer || t.Against == peer ||
-			t.Against == report.BestPeer && !strings.HasPrefix(peer, "altmail") && !isTooSlow(peer, work))
+			(t.Against == report.BestPeer && !strings.HasPrefix(peer, "altmail") && !isTooSlow(peer, work)))
 	})
 }
 
@@ -45,7 +45,7 @@ func isTooSlow(peer, work string) bool {
 	if work == "disk.text" {
 		return peer != "altmail-3" && peer != "dovecot-sdbox-zstd"
 	}
-	return work == "idle.cpu" || strings.HasSuffix(peer, "-crypt") && (strings.HasPrefix(work, "read.") || work == "disk.mixed")
+	return work == "idle.cpu" || (strings.HasSuffix(peer, "-crypt") && (strings.HasPrefix(work, "read.") || work == "disk.mixed"))
 }
 
 // patience limits how long one read workload is repeated.
@@ -209,7 +209,8 @@ func (c *Comparison) runRound(ctx context.Context, round int, seen *progressed) 
 			if err != nil {
 				return err
 			}
-			thought, began := c.opts.stageTime(p, st, todo, took), time.Now()
+			thought := c.opts.stageTime(p, st, todo, took)
+			began := time.Now()
 			if err := c.runStage(ctx, round, p, st, todo); err != nil {
 				return err
 			}

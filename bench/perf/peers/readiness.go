@@ -76,10 +76,11 @@ var prober = client.Dialer{Timeout: 10 * time.Second}
 // probeDelivery checks that an SMTP or LMTP server answers.
 func probeDelivery(ctx context.Context, addr string, proto load.Proto) error {
 	c, err := prober.SMTP(ctx, addr, "localhost", proto == load.LMTP)
-	if err == nil {
-		c.Quit()
+	if err != nil {
+		return err
 	}
-	return err
+	c.Quit()
+	return nil
 }
 
 // probeLogin checks that an account can log in and select INBOX.

@@ -177,7 +177,8 @@ func (r *Receiver) write(files map[string]string) error {
 }
 
 func (r *Receiver) start(ctx context.Context, bin string, args ...string) (err error) {
-	if r.proc, err = process.Start(ctx, r.Dir+"/pid", r.Dir+"/start.log", exec.Command(bin, args...)); err != nil {
+	r.proc, err = process.Start(ctx, r.Dir+"/pid", r.Dir+"/start.log", exec.Command(bin, args...))
+	if err != nil {
 		return err
 	}
 	if err := waitFor(ctx, r.proc.Ended, func() error { return probeDelivery(ctx, r.MX, load.SMTP) }); err != nil {

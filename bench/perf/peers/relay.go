@@ -81,7 +81,8 @@ func (p *postfix) startSigners(ctx context.Context, dir string, t *load.Target) 
 	}
 	t.DKIM = map[string]string{}
 	for i, record := range pair.Records(domain)[:p.keys] {
-		key, algorithm := []sign.Key{pair.RSA, pair.Ed25519}[i], []string{"rsa-sha256", "ed25519-sha256"}[i]
+		key := []sign.Key{pair.RSA, pair.Ed25519}[i]
+		algorithm := []string{"rsa-sha256", "ed25519-sha256"}[i]
 		base := filepath.Join(dir, algorithm)
 		addr := "unix:" + base + ".sock"
 		conf := fmt.Sprintf("Background no\nUMask 000\nMode s\nSocket %s\nDomain %s\nSelector %s\nKeyFile %s.key\nRequireSafeKeys no\n"+

@@ -49,7 +49,12 @@ type server struct {
 
 // options returns the driver options for c connections.
 func (s *server) options(c int) load.Options {
-	return load.Options{Connections: c, Duration: s.opts.Duration, Warmup: min(time.Second, s.opts.Duration/2), Progress: s.opts.Progress}
+	return load.Options{
+		Connections: c,
+		Duration:    s.opts.Duration,
+		Warmup:      min(time.Second, s.opts.Duration/2),
+		Progress:    s.opts.Progress,
+	}
 }
 
 // mail returns the corpus of a job: the same forevery peer, another one forevery round
@@ -103,7 +108,8 @@ func connections(c int) string {
 
 func deliverJob(mix corpus.Mix, c int) job {
 	w := report.Work{
-		Name: fmt.Sprintf("deliver.%s.c%d", mix, c), Title: fmt.Sprintf("delivery, %s, %s", mix, connections(c)),
+		Name:    fmt.Sprintf("deliver.%s.c%d", mix, c),
+		Title:   fmt.Sprintf("delivery, %s, %s", mix, connections(c)),
 		Metrics: []report.Metric{report.Rate, report.MBps, report.P50, report.P99, report.P999, report.CPU, report.ClientShare, report.Settled},
 	}
 	return job{name: w.Name, stage: fresh, works: []report.Work{w}, delivery: true, run: func(ctx context.Context, s *server) ([]report.Run, error) {
@@ -130,7 +136,8 @@ func deliverJob(mix corpus.Mix, c int) job {
 
 func appendJob(mix corpus.Mix, c int) job {
 	w := report.Work{
-		Name: fmt.Sprintf("append.%s.c%d", mix, c), Title: fmt.Sprintf("APPEND, %s, %s", mix, connections(c)),
+		Name:    fmt.Sprintf("append.%s.c%d", mix, c),
+		Title:   fmt.Sprintf("APPEND, %s, %s", mix, connections(c)),
 		Metrics: []report.Metric{report.Rate, report.MBps, report.P50, report.P99, report.CPU, report.ClientShare},
 	}
 	return singleJob(w, func(ctx context.Context, s *server) (*load.Result, error) {
@@ -140,7 +147,8 @@ func appendJob(mix corpus.Mix, c int) job {
 
 func storeJob(c int) job {
 	w := report.Work{
-		Name: fmt.Sprintf("store.c%d", c), Title: "STORE of single messages, " + connections(c),
+		Name:    fmt.Sprintf("store.c%d", c),
+		Title:   "STORE of single messages, " + connections(c),
 		Metrics: []report.Metric{report.Rate, report.P50, report.P99, report.CPU, report.ClientShare},
 	}
 	return singleJob(w, func(ctx context.Context, s *server) (*load.Result, error) {
@@ -150,7 +158,8 @@ func storeJob(c int) job {
 
 func loginJob(c int) job {
 	w := report.Work{
-		Name: fmt.Sprintf("login.c%d", c), Title: "logins, TLS, " + connections(c),
+		Name:    fmt.Sprintf("login.c%d", c),
+		Title:   "logins, TLS, " + connections(c),
 		Metrics: []report.Metric{report.Rate, report.P50, report.P99, report.CPU, report.ClientShare},
 	}
 	return singleJob(w, func(ctx context.Context, s *server) (*load.Result, error) {
@@ -160,12 +169,15 @@ func loginJob(c int) job {
 
 func idleJob() job {
 	w := report.Work{
-		Name: "idle.exists", Title: "delivery answered at the first node → EXISTS on an IDLE at the last",
+		Name:    "idle.exists",
+		Title:   "delivery answered at the first node → EXISTS on an IDLE at the last",
 		Metrics: []report.Metric{report.P50, report.P99},
 	}
 	return singleJob(w, func(ctx context.Context, s *server) (*load.Result, error) {
 		return load.Idle(ctx, s.target, load.IdleOptions{
-			Options: s.options(1), Source: s.mail(corpus.Text, w.Name), IMAPNode: len(s.target.IMAP.Addrs) - 1,
+			Options:  s.options(1),
+			Source:   s.mail(corpus.Text, w.Name),
+			IMAPNode: len(s.target.IMAP.Addrs) - 1,
 		})
 	})
 }
@@ -175,17 +187,26 @@ func idleJob() job {
 func (o *Options) restTime() time.Duration { return min(3*o.Duration, 10*time.Second) }
 
 func restJob() job {
-	w := report.Work{Name: "idle.cpu", Title: "CPU without clients", Metrics: []report.Metric{report.IdleCPU, report.IdleBusiest}}
-	return job{name: w.Name, stage: empty, works: []report.Work{w}, run: func(ctx context.Context, s *server) ([]report.Run, error) {
-		began := time.Now()
-		all, busiest, err := load.IdleCPU(ctx, s.target, 2*s.opts.restTime(), s.opts.restTime())
-		if err != nil {
-			return nil, err
-		}
-		return []report.Run{{Work: w.Name, Start: began, Values: map[string]float64{
-			report.IdleCPU.Name: 100 * all / float64(max(len(s.target.DataDirs), 1)), report.IdleBusiest.Name: 100 * busiest,
-		}}}, nil
-	}}
+	w := report.Work{
+		Name:    "idle.cpu",
+		Title:   "CPU without clients",
+		Metrics: []report.Metric{report.IdleCPU, report.IdleBusiest},
+	}
+	return job{
+		name:  w.Name,
+		stage: empty,
+		works: []report.Work{w},
+		run: func(ctx context.Context, s *server) ([]report.Run, error) {
+			began := time.Now()
+			all, busiest, err := load.IdleCPU(ctx, s.target, 2*s.opts.restTime(), s.opts.restTime())
+			if err != nil {
+				return nil, err
+			}
+			return []report.Run{{Work: w.Name, Start: began, Values: map[string]float64{
+				report.IdleCPU.Name: 100 * all / float64(max(len(s.target.DataDirs), 1)), report.IdleBusiest.Name: 100 * busiest,
+			}}}, nil
+		},
+	}
 }
 
 func memoryJob() job {
@@ -201,13 +222,18 @@ func memoryJob() job {
 
 // singleJob makes a job of one workload on a fresh server.
 func singleJob(w report.Work, do func(context.Context, *server) (*load.Result, error)) job {
-	return job{name: w.Name, stage: fresh, works: []report.Work{w}, run: func(ctx context.Context, s *server) ([]report.Run, error) {
-		r, err := do(ctx, s)
-		if err != nil {
-			return nil, err
-		}
-		return []report.Run{toRun(w, r)}, nil
-	}}
+	return job{
+		name:  w.Name,
+		stage: fresh,
+		works: []report.Work{w},
+		run: func(ctx context.Context, s *server) ([]report.Run, error) {
+			r, err := do(ctx, s)
+			if err != nil {
+				return nil, err
+			}
+			return []report.Run{toRun(w, r)}, nil
+		},
+	}
 }
 
 // diskJob delivers to an empty server and counts disk blocks. For mixed mail, fill
@@ -216,7 +242,8 @@ func singleJob(w report.Work, do func(context.Context, *server) (*load.Result, e
 // not dominate.
 func diskJob(mix corpus.Mix, messages int) job {
 	w := report.Work{
-		Name: fmt.Sprintf("disk.%s", mix), Title: fmt.Sprintf("disk, %s, %d messages", mix, messages),
+		Name:    fmt.Sprintf("disk.%s", mix),
+		Title:   fmt.Sprintf("disk, %s, %d messages", mix, messages),
 		Metrics: []report.Metric{report.DiskPerRaw, report.DiskGrowth},
 	}
 	j := job{name: w.Name, stage: empty, works: []report.Work{w}, once: true}
@@ -281,7 +308,8 @@ func readJob(messages int) job {
 	j := job{name: "read", stage: filled}
 	for _, r := range reads {
 		w := report.Work{
-			Name: "read." + r.work, Title: fmt.Sprintf("%s, %d messages", r.title, messages),
+			Name:    "read." + r.work,
+			Title:   fmt.Sprintf("%s, %d messages", r.title, messages),
 			Metrics: []report.Metric{report.First, report.Warm},
 		}
 		if r.work == "body-all" {

@@ -32,7 +32,15 @@ type Line struct {
 // least one panel.
 func WritePanels(w io.Writer, format string, panels []Panel) error {
 	const gap = 4 * vg.Millimeter
-	tiles := draw.Tiles{Cols: min(2, len(panels)), Rows: (len(panels) + 1) / 2, PadX: 2 * gap, PadY: gap, PadTop: gap, PadLeft: gap, PadRight: gap}
+	tiles := draw.Tiles{
+		Cols:     min(2, len(panels)),
+		Rows:     (len(panels) + 1) / 2,
+		PadX:     2 * gap,
+		PadY:     gap,
+		PadTop:   gap,
+		PadLeft:  gap,
+		PadRight: gap,
+	}
 	picture, err := draw.NewFormattedCanvas(plotWidth, vg.Length(tiles.Rows)*plotHeight*0.7, format)
 	if err != nil {
 		return err
@@ -54,7 +62,8 @@ func WritePanels(w io.Writer, format string, panels []Panel) error {
 func (panel Panel) makePlot() (*plot.Plot, error) {
 	p := newPlot(panel.Title, "")
 	p.Legend.Left, p.Legend.XOffs, p.Legend.Padding = true, vg.Points(6), vg.Points(3)
-	p.X.Label.Text, p.X.Scale = panel.X, plot.LogScale{}
+	p.X.Label.Text = panel.X
+	p.X.Scale = plot.LogScale{}
 	var sizes plot.ConstantTicks
 	for i, l := range panel.Lines {
 		var xys plotter.XYs
@@ -70,7 +79,8 @@ func (panel Panel) makePlot() (*plot.Plot, error) {
 			return nil, err
 		}
 		line.LineStyle = draw.LineStyle{Color: colours[i%len(colours)], Width: vg.Points(1.6)}
-		points.Color, points.Shape = line.Color, draw.CircleGlyph{}
+		points.Color = line.Color
+		points.Shape = draw.CircleGlyph{}
 		p.Add(line, points)
 		p.Legend.Add(l.Name, line, points)
 	}
@@ -81,7 +91,8 @@ func (panel Panel) makePlot() (*plot.Plot, error) {
 		p.Y.Min, p.Y.Max = 0, p.Y.Max*1.3 // room for the legend
 		return p, nil
 	}
-	p.Y.Scale, p.Y.Tick.Marker = plot.LogScale{}, plot.LogTicks{Prec: -1}
+	p.Y.Scale = plot.LogScale{}
+	p.Y.Tick.Marker = plot.LogTicks{Prec: -1}
 	p.Y.Min, p.Y.Max = math.Pow(10, math.Floor(math.Log10(p.Y.Min))), math.Pow(10, math.Ceil(math.Log10(3*p.Y.Max)))
 	return p, nil
 }

@@ -241,10 +241,11 @@ func (r *Report) readBars() (*Figure, error) {
 		for _, m := range []Metric{First, Warm} {
 			base := r.medianOf(r.Baseline, w.Name, m)
 			label := strings.TrimPrefix(w.Name, "read.") + " " + strings.TrimSuffix(m.Title, " ms")
-			if g, ok := r.group(label, func(peer string) float64 {
+			g, ok := r.group(label, func(peer string) float64 {
 				// Cap the ratio, so that the linear scale stays readable.
 				return min(base/r.medianOf(peer, w.Name, m), 10)
-			}); ok {
+			})
+			if ok {
 				groups = append(groups, g)
 			}
 		}

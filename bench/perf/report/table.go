@@ -163,7 +163,8 @@ func (r *Report) Summary() Table {
 				if s.N > 0 {
 					some = true
 					cell = formatNumber(s.Median, m.Digits)
-					if x := ratio(r.values(p, w.Name, m.Name), r.values(r.Baseline, w.Name, m.Name)); x.N > 0 && p != r.Baseline {
+					x := ratio(r.values(p, w.Name, m.Name), r.values(r.Baseline, w.Name, m.Name))
+					if x.N > 0 && p != r.Baseline {
 						cell += " (" + formatNumber(x.OfMedians, 2) + "×)"
 					}
 				}

@@ -70,7 +70,7 @@ func (r *Report) judgeTarget(t Target) Verdict {
 		got = v.Ratio.OfMedians
 	}
 	v.State = "missed"
-	if t.Metric.Higher && got >= t.Limit || !t.Metric.Higher && got <= t.Limit {
+	if (t.Metric.Higher && got >= t.Limit) || (!t.Metric.Higher && got <= t.Limit) {
 		v.State = "met"
 	}
 	return v
@@ -87,7 +87,7 @@ func (r *Report) bestPeer(work string, m Metric) string {
 		if s.N == 0 {
 			continue
 		}
-		if name == "" || m.Higher && s.Median > at || !m.Higher && s.Median < at {
+		if name == "" || (m.Higher && s.Median > at) || (!m.Higher && s.Median < at) {
 			name, at = p.Name, s.Median
 		}
 	}
@@ -135,29 +135,114 @@ func Targets() []Target {
 			add(Target{Text: text + ", 1 node", Peer: one, Work: work, Metric: Rate, Against: zstd, Limit: m.lone})
 		}
 	}
-	add(Target{Text: "delivery latency, 1 connection, 3 nodes, text", Peer: three, Work: "deliver.text.c1", Metric: P50, Against: zstd, Limit: 1.5})
-	add(Target{Text: "its tail", Peer: three, Work: "deliver.text.c1", Metric: P99, Against: three, AgainstMetric: P50, Limit: 3})
+	add(Target{
+		Text:    "delivery latency, 1 connection, 3 nodes, text",
+		Peer:    three,
+		Work:    "deliver.text.c1",
+		Metric:  P50,
+		Against: zstd,
+		Limit:   1.5,
+	})
+	add(Target{
+		Text:          "its tail",
+		Peer:          three,
+		Work:          "deliver.text.c1",
+		Metric:        P99,
+		Against:       three,
+		AgainstMetric: P50,
+		Limit:         3,
+	})
 	for _, mix := range []string{"mixed", "text"} {
-		add(Target{Text: "APPEND, " + mix + ", 16 connections, 3 nodes", Peer: three, Work: "append." + mix + ".c16", Metric: Rate, Against: zstd, Limit: 1.5})
+		add(Target{
+			Text:    "APPEND, " + mix + ", 16 connections, 3 nodes",
+			Peer:    three,
+			Work:    "append." + mix + ".c16",
+			Metric:  Rate,
+			Against: zstd,
+			Limit:   1.5,
+		})
 	}
-	add(Target{Text: "single-message STORE, 1 connection, 3 nodes", Peer: three, Work: "store.c1", Metric: Rate, Against: zstd, Limit: 1})
-	add(Target{Text: "single-message STORE, 16 connections, 3 nodes", Peer: three, Work: "store.c16", Metric: Rate, Against: zstd, Limit: 2.5})
+	add(Target{
+		Text:    "single-message STORE, 1 connection, 3 nodes",
+		Peer:    three,
+		Work:    "store.c1",
+		Metric:  Rate,
+		Against: zstd,
+		Limit:   1,
+	})
+	add(Target{
+		Text:    "single-message STORE, 16 connections, 3 nodes",
+		Peer:    three,
+		Work:    "store.c16",
+		Metric:  Rate,
+		Against: zstd,
+		Limit:   2.5,
+	})
 	for _, w := range []struct{ work, text string }{
 		{"read.flags", "FETCH 1:* FLAGS"}, {"read.envelope", "ENVELOPE"}, {"read.bodystructure", "BODYSTRUCTURE"},
 		{"read.headers", "header list"}, {"read.search-subject", "SEARCH SUBJECT"},
 	} {
-		add(Target{Text: "10,000 messages, " + w.text + ", first time", Peer: three, Work: w.work, Metric: First, Against: BestPeer, AgainstMetric: Warm, Limit: 1})
+		add(Target{
+			Text:          "10,000 messages, " + w.text + ", first time",
+			Peer:          three,
+			Work:          w.work,
+			Metric:        First,
+			Against:       BestPeer,
+			AgainstMetric: Warm,
+			Limit:         1,
+		})
 		if w.work != "read.bodystructure" { // a client asks once for a structure, and keeps it
-			add(Target{Text: "10,000 messages, " + w.text + ", again", Peer: three, Work: w.work, Metric: Warm, Against: BestPeer, Limit: 1})
+			add(Target{
+				Text:    "10,000 messages, " + w.text + ", again",
+				Peer:    three,
+				Work:    w.work,
+				Metric:  Warm,
+				Against: BestPeer,
+				Limit:   1,
+			})
 		}
 	}
-	add(Target{Text: "whole-mailbox BODY.PEEK[], first time", Peer: three, Work: "read.body-all", Metric: FirstMBps, Against: zstd, Limit: 1})
-	add(Target{Text: "whole-mailbox BODY.PEEK[], again", Peer: three, Work: "read.body-all", Metric: WarmMBps, Against: zstd, Limit: 1})
-	add(Target{Text: "delivery at node 1 → EXISTS on an IDLE at node 3", Peer: three, Work: "idle.exists", Metric: P50, Limit: 10})
+	add(Target{
+		Text:    "whole-mailbox BODY.PEEK[], first time",
+		Peer:    three,
+		Work:    "read.body-all",
+		Metric:  FirstMBps,
+		Against: zstd,
+		Limit:   1,
+	})
+	add(Target{
+		Text:    "whole-mailbox BODY.PEEK[], again",
+		Peer:    three,
+		Work:    "read.body-all",
+		Metric:  WarmMBps,
+		Against: zstd,
+		Limit:   1,
+	})
+	add(Target{
+		Text:   "delivery at node 1 → EXISTS on an IDLE at node 3",
+		Peer:   three,
+		Work:   "idle.exists",
+		Metric: P50,
+		Limit:  10,
+	})
 	add(Target{Text: "its tail", Peer: three, Work: "idle.exists", Metric: P99, Limit: 50})
-	add(Target{Text: "logins, TLS, 8 connections", Peer: three, Work: "login.c8", Metric: Rate, Against: zstd, Limit: 5})
+	add(Target{
+		Text:    "logins, TLS, 8 connections",
+		Peer:    three,
+		Work:    "login.c8",
+		Metric:  Rate,
+		Against: zstd,
+		Limit:   5,
+	})
 	add(Target{Text: "CPU of an idle node", Peer: three, Work: "idle.cpu", Metric: IdleCPU, Limit: 0.5})
 	add(Target{Text: "memory per idle TLS IMAP connection", Peer: three, Work: "idle.memory", Metric: PSS, Limit: 40})
-	add(Target{Text: "disk per raw byte and node, mixed", Peer: three, Work: "disk.mixed", Metric: DiskPerRaw, Against: zstd, Limit: 0.9})
+	add(Target{
+		Text:    "disk per raw byte and node, mixed",
+		Peer:    three,
+		Work:    "disk.mixed",
+		Metric:  DiskPerRaw,
+		Against: zstd,
+		Limit:   0.9,
+	})
 	return out
 }

@@ -25,7 +25,15 @@ type Accounts struct {
 
 func defaultAccounts() Accounts {
 	const day = Duration(24 * time.Hour)
-	return Accounts{Aliases: 5, Hold: 365 * day, UndoClose: 7 * day, RemindBefore: 7 * day, ReadOnlyAfter: 14 * day, DeferAfter: 30 * day, CloseAfter: 60 * day}
+	return Accounts{
+		Aliases:       5,
+		Hold:          365 * day,
+		UndoClose:     7 * day,
+		RemindBefore:  7 * day,
+		ReadOnlyAfter: 14 * day,
+		DeferAfter:    30 * day,
+		CloseAfter:    60 * day,
+	}
 }
 
 func (a Accounts) check() error {

@@ -266,10 +266,13 @@ func Default() *Config {
 		Outbound:    defaultOutbound(),
 		Log:         Log{Addresses: "pseudonymous", Trace: Duration(7 * 24 * time.Hour)},
 		Limits: Limits{
-			SharingDomains: []string{},
-
-			MessageSize: 50 << 20, Recipients: 1000, ConnectionsPerIP: 800,
-			SessionsPerAccount: 128, MemoryInFlight: 256 << 20, DefaultQuota: 10 << 30,
+			SharingDomains:     []string{},
+			MessageSize:        50 << 20,
+			Recipients:         1000,
+			ConnectionsPerIP:   800,
+			SessionsPerAccount: 128,
+			MemoryInFlight:     256 << 20,
+			DefaultQuota:       10 << 30,
 		},
 		KeepAlive: KeepAlive{StillHere: Duration(12 * time.Minute), TCP: Duration(15 * time.Minute)},
 		Store:     Store{Cache: 64 << 20, LogEntries: 200_000, EraseWithin: Duration(7 * 24 * time.Hour)},
@@ -298,7 +301,8 @@ func Load(path string) (*Config, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if in := &c.Inbound; in.Trusted == nil {
-		in.Trusted, in.TrustedByDefault = defaultInbound().Trusted, true
+		in.Trusted = defaultInbound().Trusted
+		in.TrustedByDefault = true
 	}
 	c.path = path
 	if err := cmp.Or(c.recordFileKeys(b), c.Check(), c.Outbound.checkLogin()); err != nil {
@@ -352,7 +356,7 @@ func (c *Config) Check() error {
 		return err
 	}
 	host, _, _ := net.SplitHostPort(adv)
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
+	if ip := net.ParseIP(host); host == "" || (ip != nil && ip.IsUnspecified()) {
 		return errors.New("cluster.advertise: other nodes can't reach an unspecified address; name this host")
 	}
 	if c.Cluster.MinNodes < 1 {
@@ -380,7 +384,7 @@ func (c *Config) Check() error {
 		return errors.New("limits.recipients: must be at least 100 (RFC 5321 section 4.5.3.1.8)")
 	case l.ConnectionsPerIP < 1 || l.SessionsPerAccount < 1:
 		return errors.New("limits: connections_per_ip and sessions_per_account must be positive")
-	case l.MessagesPerCommand < 0 || l.MessagesPerCommand > 1<<31-1 || l.MessagesPerCommand > 0 && l.MessagesPerCommand < 100:
+	case l.MessagesPerCommand < 0 || l.MessagesPerCommand > 1<<31-1 || (l.MessagesPerCommand > 0 && l.MessagesPerCommand < 100):
 		return errors.New("limits.messages_per_command: must be 0 or at least 100")
 	case l.MemoryInFlight < l.MessageSize:
 		return errors.New("limits.memory_in_flight: must be at least limits.message_size; raise it in the file of each node")
@@ -416,7 +420,8 @@ func (c *Config) Check() error {
 	if time.Duration(c.Log.Trace) > 90*24*time.Hour {
 		return errors.New("log.trace: must be at most 90d")
 	}
-	if k := c.KeepAlive; time.Duration(min(k.StillHere, k.TCP)) < time.Second || time.Duration(max(k.StillHere, k.TCP)) > 2*time.Hour {
+	k := c.KeepAlive
+	if time.Duration(min(k.StillHere, k.TCP)) < time.Second || time.Duration(max(k.StillHere, k.TCP)) > 2*time.Hour {
 		return errors.New("keep_alive: still_here and tcp must be between 1s and 2h")
 	}
 	if c.Store.Cache < 8<<20 {
@@ -470,9 +475,10 @@ func Sample(name, advertise string) ([]byte, error) {
 
 func hostPort(key, a string) error {
 	_, port, err := net.SplitHostPort(a)
-	if err == nil {
-		_, err = strconv.ParseUint(port, 10, 16)
+	if err != nil {
+		return fmt.Errorf("%s: %q is not host:port", key, a)
 	}
+	_, err = strconv.ParseUint(port, 10, 16)
 	if err != nil {
 		return fmt.Errorf("%s: %q is not host:port", key, a)
 	}

@@ -30,9 +30,14 @@ type Inbound struct {
 func defaultInbound() Inbound {
 	// No private network: behind source NAT or a proxy, every client has a private address.
 	return Inbound{
-		RecipientsPerMinute: 1200, BytesPerMinute: 100 << 20, UnknownRecipients: 20,
-		Exempt: []string{"127.0.0.1", "::1"}, Trusted: []string{"127.0.0.1", "::1"},
-		Authenticate: true, DNSTimeout: Duration(8 * time.Second), DMARCReports: true,
+		RecipientsPerMinute: 1200,
+		BytesPerMinute:      100 << 20,
+		UnknownRecipients:   20,
+		Exempt:              []string{"127.0.0.1", "::1"},
+		Trusted:             []string{"127.0.0.1", "::1"},
+		Authenticate:        true,
+		DNSTimeout:          Duration(8 * time.Second),
+		DMARCReports:        true,
 	}
 }
 

@@ -34,8 +34,15 @@ type Junk struct {
 
 func defaultJunk() Junk {
 	return Junk{
-		Milters: []string{}, Blocklists: []string{}, TrustedForwarders: []string{},
-		Timeout: Duration(10 * time.Second), OnFailure: "accept", OnListed: "junk", Outgoing: true, Builtin: true, Bounces: true,
+		Milters:           []string{},
+		Blocklists:        []string{},
+		TrustedForwarders: []string{},
+		Timeout:           Duration(10 * time.Second),
+		OnFailure:         "accept",
+		OnListed:          "junk",
+		Outgoing:          true,
+		Builtin:           true,
+		Bounces:           true,
 	}
 }
 
@@ -62,7 +69,8 @@ func (j Junk) Password() (string, error) {
 		return "", fmt.Errorf("junk.rspamd_password_file: %w", err)
 	}
 	line, _, _ := strings.Cut(string(b), "\n")
-	if line = strings.TrimSpace(line); line == "" {
+	line = strings.TrimSpace(line)
+	if line == "" {
 		return "", fmt.Errorf("junk.rspamd_password_file: the first line of %s is empty", j.RspamdPasswordFile)
 	}
 	return line, nil
@@ -80,7 +88,8 @@ func (j Junk) Forwarders() (networks []netip.Prefix, domains []string, err error
 			rest = append(rest, f)
 		}
 	}
-	if networks, err = parsePrefixes(rest, "to trust all clients, set builtin = false"); err != nil {
+	networks, err = parsePrefixes(rest, "to trust all clients, set builtin = false")
+	if err != nil {
 		return nil, nil, fmt.Errorf("junk.trusted_forwarders: must list addresses, networks or domains in ASCII form: %w", err)
 	}
 	return networks, domains, nil

@@ -56,11 +56,18 @@ type Route struct {
 func defaultOutbound() Outbound {
 	const minute, hour = Duration(time.Minute), Duration(time.Hour)
 	return Outbound{
-		SmarthostTLS: "starttls", Port: 25, PolicyPort: 443, ReplyTimeout: 10 * minute,
-		Retry:       []Duration{6 * minute, 14 * minute, 30 * minute, 70 * minute, 2 * hour},
-		DelayNotice: 4 * hour, Lifetime: 120 * hour,
-		RecipientsPerDay: 1000, NewRecipientsPerDay: 200, QueueMessages: 10000, QueueSize: 1 << 30,
-		TLSReports: true,
+		SmarthostTLS:        "starttls",
+		Port:                25,
+		PolicyPort:          443,
+		ReplyTimeout:        10 * minute,
+		Retry:               []Duration{6 * minute, 14 * minute, 30 * minute, 70 * minute, 2 * hour},
+		DelayNotice:         4 * hour,
+		Lifetime:            120 * hour,
+		RecipientsPerDay:    1000,
+		NewRecipientsPerDay: 200,
+		QueueMessages:       10000,
+		QueueSize:           1 << 30,
+		TLSReports:          true,
 	}
 }
 
@@ -105,7 +112,8 @@ func (r Route) Password() (string, error) {
 		return "", fmt.Errorf("%s: %w", r.settingName("password_file"), err)
 	}
 	line, _, _ := strings.Cut(string(b), "\n")
-	if line = strings.TrimSuffix(line, "\r"); line == "" {
+	line = strings.TrimSuffix(line, "\r")
+	if line == "" {
 		return "", fmt.Errorf("%s: the first line of %s is empty", r.settingName("password_file"), r.PasswordFile)
 	}
 	return line, nil
@@ -130,12 +138,14 @@ func (o Outbound) Roots() (*x509.CertPool, error) {
 // Sources returns the source addresses. An unset one is the zero address.
 func (o Outbound) Sources() (v4, v6 netip.Addr, err error) {
 	if o.SourceIPv4 != "" {
-		if v4, err = netip.ParseAddr(o.SourceIPv4); err != nil || !v4.Is4() {
+		v4, err = netip.ParseAddr(o.SourceIPv4)
+		if err != nil || !v4.Is4() {
 			return v4, v6, fmt.Errorf("outbound.source_ipv4: %q is not an IPv4 address", o.SourceIPv4)
 		}
 	}
 	if o.SourceIPv6 != "" {
-		if v6, err = netip.ParseAddr(o.SourceIPv6); err != nil || v6.Unmap().Is4() {
+		v6, err = netip.ParseAddr(o.SourceIPv6)
+		if err != nil || v6.Unmap().Is4() {
 			return v4, v6, fmt.Errorf("outbound.source_ipv6: %q is not an IPv6 address", o.SourceIPv6)
 		}
 	}
@@ -143,7 +153,9 @@ func (o Outbound) Sources() (v4, v6 netip.Addr, err error) {
 }
 
 func notASCIIName(s string) bool {
-	return len(s) > 253 || strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '@' || r == '*' })
+	return len(s) > 253 || strings.ContainsFunc(s, func(r rune) bool {
+		return r <= ' ' || r >= 0x7f || r == '@' || r == '*'
+	})
 }
 
 func (r Route) check() error {

@@ -41,9 +41,12 @@ var ListSettings = sync.OnceValue(func() (all []Setting) {
 			return
 		}
 		all = append(all, Setting{
-			Key: strings.TrimPrefix(section.Tag.Get("toml")+"."+name, "."), Comment: f.Tag.Get("comment"),
-			Shared: cmp.Or(f.Tag.Get("scope"), section.Tag.Get("scope")) != "node", Secret: f.Tag.Get("secret") != "",
-			sectionComment: section.Tag.Get("comment"), index: index,
+			Key:            strings.TrimPrefix(section.Tag.Get("toml")+"."+name, "."),
+			Comment:        f.Tag.Get("comment"),
+			Shared:         cmp.Or(f.Tag.Get("scope"), section.Tag.Get("scope")) != "node",
+			Secret:         f.Tag.Get("secret") != "",
+			sectionComment: section.Tag.Get("comment"),
+			index:          index,
 		})
 	}
 	for top := range reflect.TypeFor[Config]().Fields() {
@@ -286,7 +289,8 @@ func (c *Config) Merge(cluster map[string]string) (*Config, map[string]error) {
 // Reload reads the file again. The result has the file's overrides of shared settings, but the
 // node's own settings of c; restart lists those of them that the file has changed.
 func (c *Config) Reload() (next *Config, restart []string, err error) {
-	if next, err = Load(c.path); err != nil {
+	next, err = Load(c.path)
+	if err != nil {
 		return nil, nil, err
 	}
 	for _, s := range ListSettings() {

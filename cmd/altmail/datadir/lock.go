@@ -42,10 +42,11 @@ func Acquire(dir string) (*Lock, error) {
 	}
 	// Overwrite before truncating: a full disk may not give the block back.
 	n, err := fmt.Fprintf(f, "%d\n", os.Getpid())
-	if err == nil {
-		err = f.Truncate(int64(n))
-	}
 	if err != nil {
+		f.Close()
+		return nil, err
+	}
+	if err := f.Truncate(int64(n)); err != nil {
 		f.Close()
 		return nil, err
 	}
@@ -61,7 +62,7 @@ func CheckOwner(dir string) error {
 		return &os.PathError{Op: "stat", Path: dir, Err: err}
 	}
 	me := os.Geteuid()
-	if st.Uid == 0 || int(st.Uid) == me || me != 0 && unix.Access(dir, unix.W_OK|unix.X_OK) == nil {
+	if st.Uid == 0 || int(st.Uid) == me || (me != 0 && unix.Access(dir, unix.W_OK|unix.X_OK) == nil) {
 		return nil
 	}
 	owner := strconv.FormatUint(uint64(st.Uid), 10)

@@ -17,12 +17,14 @@ func (d *Cluster) attachBucket() error {
 	credential := filepath.Join(d.Dir, "backup.json")
 	if _, err := os.Stat(credential); errors.Is(err, os.ErrNotExist) {
 		identity, err := age.GenerateX25519Identity()
-		if err == nil {
-			err = os.WriteFile(filepath.Join(d.Dir, "backup.age"), []byte(identity.String()+"\n"), 0o600)
+		if err != nil {
+			return err
 		}
-		if err == nil {
-			err = d.runCommand(nil, "backup", "grant", "demo", "--recipient", identity.Recipient().String(), "--out", credential, at)
+		err = os.WriteFile(filepath.Join(d.Dir, "backup.age"), []byte(identity.String()+"\n"), 0o600)
+		if err != nil {
+			return err
 		}
+		err = d.runCommand(nil, "backup", "grant", "demo", "--recipient", identity.Recipient().String(), "--out", credential, at)
 		if err != nil {
 			return err
 		}

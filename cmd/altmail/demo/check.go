@@ -165,7 +165,8 @@ func fetchMessages(c *imapclient.Client) ([]*imapclient.FetchMessageBuffer, erro
 	all := imap.SeqSet{}
 	all.AddRange(1, 0)
 	return c.Fetch(all, &imap.FetchOptions{
-		UID: true, Flags: true,
+		UID:         true,
+		Flags:       true,
 		BodySection: []*imap.FetchItemBodySection{{Peek: true}},
 	}).Collect()
 }
@@ -215,7 +216,10 @@ func (s *story) changeMailbox(ctx context.Context) error {
 		return err
 	}
 	defer c.Close()
-	err = c.Store(imap.SeqSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagFlagged}}, nil).Close()
+	err = c.Store(imap.SeqSetNum(1), &imap.StoreFlags{
+		Op:    imap.StoreFlagsAdd,
+		Flags: []imap.Flag{imap.FlagFlagged},
+	}, nil).Close()
 	if err != nil {
 		return err
 	}

@@ -351,10 +351,16 @@ func (d *Cluster) setUpAccount() error {
 		return err
 	}
 	if _, err := a.ShowAccount(ctx, &adminpb.ShowAccountRequest{Address: d.Info.Account.Address}); err == nil {
-		_, err := a.SetPassword(ctx, &adminpb.SetPasswordRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password)})
+		_, err := a.SetPassword(ctx, &adminpb.SetPasswordRequest{
+			Address:  d.Info.Account.Address,
+			Password: []byte(d.Info.Account.Password),
+		})
 		return err
 	}
-	_, err = a.AddAccount(ctx, &adminpb.AddAccountRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password)})
+	_, err = a.AddAccount(ctx, &adminpb.AddAccountRequest{
+		Address:  d.Info.Account.Address,
+		Password: []byte(d.Info.Account.Password),
+	})
 	return err
 }
 
@@ -456,7 +462,8 @@ func TailLog(path string) string {
 	var last []string
 	s := bufio.NewScanner(f)
 	for s.Scan() {
-		if last = append(last, s.Text()); len(last) > 20 {
+		last = append(last, s.Text())
+		if len(last) > 20 {
 			last = last[1:]
 		}
 	}

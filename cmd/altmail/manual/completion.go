@@ -25,7 +25,7 @@ func listChoices(n *kong.Node, v *kong.Value) (out []string) {
 
 func takesFile(v *kong.Value) bool {
 	return slices.Contains([]string{"path", "existingfile", "existingdir"}, v.Tag.Type) ||
-		v.Flag != nil && (v.Flag.PlaceHolder == "FILE" || v.Flag.PlaceHolder == "DIR")
+		(v.Flag != nil && (v.Flag.PlaceHolder == "FILE" || v.Flag.PlaceHolder == "DIR"))
 }
 
 func takesValue(f *kong.Flag) bool { return !f.IsBool() && !f.IsCounter() }
@@ -51,7 +51,8 @@ func FormatBash(root *kong.Node) string {
 			words = listChoices(n, n.Positional[0])
 		}
 		for _, f := range listFlags(n) {
-			if flags = append(flags, "--"+f.Name); takesValue(f) {
+			flags = append(flags, "--"+f.Name)
+			if takesValue(f) {
 				fmt.Fprintf(&values, "\t'%s --%s') words=%s files=%t ;;\n", path, f.Name, quoteShell(strings.Join(listChoices(n, f.Value), " ")), takesFile(f.Value))
 			}
 		}

@@ -30,15 +30,34 @@ type rules struct {
 // createRules creates the rules for domains, accounts and logins.
 func (n *Node) createRules() error {
 	n.domains = &domain.Service{
-		Lookup: n.lookup, Commit: n.commit, NewDKIM: n.newDKIMPair, Resolver: n.freshResolver, Log: n.log,
-		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch,
-		Members: n.listPublicMembers, DNS: n.readDNSSettings,
+		Lookup:       n.lookup,
+		Commit:       n.commit,
+		NewDKIM:      n.newDKIMPair,
+		Resolver:     n.freshResolver,
+		Log:          n.log,
+		Provider:     n.describeProvider,
+		Certificates: n.acme.DescribeForDNS,
+		StolenEpoch:  n.findStolenEpoch,
+		Members:      n.listPublicMembers,
+		DNS:          n.readDNSSettings,
 	}
 	n.dnsCheck = &domain.Monitor{Service: n.domains, Leads: n.leadsDirectory}
 	n.provision = &provision.Service{
-		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, Domains: n.domains, Log: n.log, Audit: n.audit, Trace: n.trace,
-		Fair: n.imap.Fair, Relay: n.relayNotice, ListRedirects: n.listNoticeRedirects, Alert: n.alertContact,
-		Policy: n.readAccountPolicy, SyncPolicy: n.settings.Sync, Clock: n.readAccountClock, WallClock: n.clock.now,
+		Lookup:        n.lookup,
+		Commit:        n.commit,
+		Clients:       n.clients,
+		Domains:       n.domains,
+		Log:           n.log,
+		Audit:         n.audit,
+		Trace:         n.trace,
+		Fair:          n.imap.Fair,
+		Relay:         n.relayNotice,
+		ListRedirects: n.listNoticeRedirects,
+		Alert:         n.alertContact,
+		Policy:        n.readAccountPolicy,
+		SyncPolicy:    n.settings.Sync,
+		Clock:         n.readAccountClock,
+		WallClock:     n.clock.now,
 	}
 	n.access = &access.Service{Service: n.provision, Auth: n.auth, Now: n.clusterTime, PageURL: n.findPageURL}
 	n.provision.ExportAccess = n.access.DescribeAccess
@@ -67,11 +86,19 @@ func (n *Node) readAccountPolicy() provision.Policy {
 	c := n.currentConfig()
 	a := c.Accounts
 	return provision.Policy{
-		DefaultPlan: a.DefaultPlan, DefaultQuota: uint64(c.Limits.DefaultQuota), Aliases: a.Aliases, AliasDomains: a.AliasDomains,
-		Reserved: a.Reserved, Hold: time.Duration(a.Hold), UndoClose: time.Duration(a.UndoClose), Contact: c.Provider.Contact,
+		DefaultPlan:  a.DefaultPlan,
+		DefaultQuota: uint64(c.Limits.DefaultQuota),
+		Aliases:      a.Aliases,
+		AliasDomains: a.AliasDomains,
+		Reserved:     a.Reserved,
+		Hold:         time.Duration(a.Hold),
+		UndoClose:    time.Duration(a.UndoClose),
+		Contact:      c.Provider.Contact,
 		Schedule: provision.Schedule{
-			RemindBefore: time.Duration(a.RemindBefore), ReadOnlyAfter: time.Duration(a.ReadOnlyAfter),
-			DeferAfter: time.Duration(a.DeferAfter), CloseAfter: time.Duration(a.CloseAfter),
+			RemindBefore:  time.Duration(a.RemindBefore),
+			ReadOnlyAfter: time.Duration(a.ReadOnlyAfter),
+			DeferAfter:    time.Duration(a.DeferAfter),
+			CloseAfter:    time.Duration(a.CloseAfter),
 		},
 	}
 }
@@ -105,12 +132,19 @@ func (n *Node) relayNotice(ctx context.Context, op cluster.OpID, a *lookup.Accou
 	if err != nil {
 		return err
 	}
-	e := mailstore.Envelope{From: from, Report: true, Forwarded: a.Address(), EightBit: facts.EightBit, UTF8: facts.UTF8}
+	e := mailstore.Envelope{
+		From:      from,
+		Report:    true,
+		Forwarded: a.Address(),
+		EightBit:  facts.EightBit,
+		UTF8:      facts.UTF8,
+	}
 	for _, address := range to {
 		e.To = append(e.To, mailstore.Addressee{Address: address})
 	}
 	out := n.sender.runner.Outgoing(a.ID(), e)
-	out.Cause, out.Note = commit.CauseWarning, "as a warning of the provider"
+	out.Cause = commit.CauseWarning
+	out.Note = "as a warning of the provider"
 	_, _, err = n.commit.Send(ctx, op, &m, out, nil)
 	return err
 }

@@ -37,7 +37,10 @@ func (n *Node) startAlerts(s *admin.Server) {
 		n.log.Warn("could not read the note of an outage; it may be mailed again", "err", err)
 	}
 	m := alert.New(alert.Config{
-		Lookup: n.lookup, Commit: n.commit, Leads: n.leadsDirectory, Log: n.log,
+		Lookup:  n.lookup,
+		Commit:  n.commit,
+		Leads:   n.leadsDirectory,
+		Log:     n.log,
 		Contact: func() string { return n.currentConfig().Provider.Contact },
 		Status: func(ctx context.Context) (alert.Status, error) {
 			r, err := s.ClusterStatus(ctx, nil)
@@ -46,7 +49,10 @@ func (n *Node) startAlerts(s *admin.Server) {
 			}
 			return alert.NewStatus(r), nil
 		},
-		Queue: n.queueAlert, SendDirectly: n.sendAlert, Outage: outage, SaveOutage: n.saveOutage,
+		Queue:        n.queueAlert,
+		SendDirectly: n.sendAlert,
+		Outage:       outage,
+		SaveOutage:   n.saveOutage,
 	})
 	n.sender.runTask(m.Run)
 	n.sender.runTask(n.beginBackupPeriod)
@@ -265,9 +271,12 @@ func (n *Node) sendAlertTo(ctx context.Context, to string, mail *alert.Mail) err
 		return fmt.Errorf("direct delivery failed: %s %s", failure.Code, failure.Reply)
 	}
 	outcome := client.Send(ctx, destination, &smtpclient.Message{
-		To: []smtpclient.Recipient{{Address: to}}, Size: int64(len(raw)), EightBit: sign.Inspect(raw).EightBit, Attempt: 1,
-		Open:  func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(raw)), nil },
-		Claim: func(context.Context) error { return nil },
+		To:       []smtpclient.Recipient{{Address: to}},
+		Size:     int64(len(raw)),
+		EightBit: sign.Inspect(raw).EightBit,
+		Attempt:  1,
+		Open:     func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(raw)), nil },
+		Claim:    func(context.Context) error { return nil },
 	})
 	result := outcome.Results[0]
 	if result.Status != smtpclient.Delivered {

@@ -16,8 +16,14 @@ import (
 // newBackup creates the server that provides backups to grant holders.
 func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Server {
 	return source.New(source.Config{
-		Cluster: id.Cluster, Node: id.Node, Name: id.Name, CACert: id.CA, Ring: n.ring,
-		Groups: n.node.Mail, Group: n.node.Group, Bodies: n.offload,
+		Cluster: id.Cluster,
+		Node:    id.Node,
+		Name:    id.Name,
+		CACert:  id.CA,
+		Ring:    n.ring,
+		Groups:  n.node.Mail,
+		Group:   n.node.Group,
+		Bodies:  n.offload,
 		Machine: func(g cluster.GroupID) (source.Machine, bool) {
 			if g == cluster.Directory {
 				return dir, true
@@ -25,8 +31,13 @@ func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Ser
 			m, ok := n.states.Mail(g)
 			return m, ok
 		},
-		FindBody: n.states.FindBody, Complete: n.bodies.Complete, Entries: n.node.Entries, Directory: dir, Log: n.log, Now: n.clusterTime,
-		Finished: n.notePull,
+		FindBody:  n.states.FindBody,
+		Complete:  n.bodies.Complete,
+		Entries:   n.node.Entries,
+		Directory: dir,
+		Log:       n.log,
+		Now:       n.clusterTime,
+		Finished:  n.notePull,
 		Audit: func(ctx context.Context, name string, begins bool) error {
 			e := audit.Event{Who: audit.Who{Grant: name}, Verb: "backup pull"}
 			if begins {

@@ -49,7 +49,12 @@ func (n *Node) createCertificates() error {
 		return err
 	}
 	n.acme, err = acme.New(acme.Config{
-		Lookup: n.lookup, Commit: n.commit, Ring: n.ring, Log: n.log, Self: n.port.Self().String(), Leads: n.leadsDirectory,
+		Lookup:      n.lookup,
+		Commit:      n.commit,
+		Ring:        n.ring,
+		Log:         n.log,
+		Self:        n.port.Self().String(),
+		Leads:       n.leadsDirectory,
 		Settings:    n.readACMESettings,
 		Describe:    func() acme.Node { return n.describeForACME(addresses) },
 		Members:     n.listAliveMembers,
@@ -63,14 +68,21 @@ func (n *Node) createCertificates() error {
 
 func (n *Node) readACMESettings() acme.Settings {
 	c := n.currentConfig()
-	return acme.Settings{Directory: c.ACME.Directory, Contact: c.Provider.Contact, Domain: c.Provider.Domain, MailHost: c.Provider.Host()}
+	return acme.Settings{
+		Directory: c.ACME.Directory,
+		Contact:   c.Provider.Contact,
+		Domain:    c.Provider.Domain,
+		MailHost:  c.Provider.Host(),
+	}
 }
 
 // describeForACME returns what the leader must know to order a certificate for this node.
 func (n *Node) describeForACME(addresses []netip.Addr) acme.Node {
 	self := acme.Node{
-		Host: strings.ToLower(n.cfg.Host()), Addresses: addresses,
-		HTTP: len(n.cfg.Web.Plain) > 0, ALPN: len(n.cfg.Web.Listen) > 0,
+		Host:      strings.ToLower(n.cfg.Host()),
+		Addresses: addresses,
+		HTTP:      len(n.cfg.Web.Plain) > 0,
+		ALPN:      len(n.cfg.Web.Listen) > 0,
 	}
 	if leaf := n.findCertificateFile(); leaf != nil {
 		digest := sha256.Sum256(leaf.RawSubjectPublicKeyInfo)

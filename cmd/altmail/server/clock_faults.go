@@ -74,7 +74,9 @@ func (c *clock) setError(offset, drift string) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.set, c.offset, c.drift = time.Now(), o, d
+	c.set = time.Now()
+	c.offset = o
+	c.drift = d
 	return nil
 }
 

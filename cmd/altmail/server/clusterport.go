@@ -52,7 +52,9 @@ func (n *Node) createPort() error {
 		return fmt.Errorf("read the cluster's CA: %w", err)
 	}
 	n.port, err = transport.New(transport.Config{
-		Self: id.Node, ClusterID: id.Cluster, Log: n.log,
+		Self:        id.Node,
+		ClusterID:   id.Cluster,
+		Log:         n.log,
 		Certificate: func() (*tls.Certificate, error) { return n.loadNodeCertificate(id.CA) },
 		CAs:         func() []*x509.Certificate { return []*x509.Certificate{ca} },
 		Resolver:    resolver{n},

@@ -12,7 +12,11 @@ import (
 
 func (n *Node) readDNSSettings() domain.DNSSettings {
 	cfg := n.currentConfig()
-	return domain.DNSSettings{Relayed: cfg.Outbound.Smarthost != "", Unchecked: cfg.Provider.UncheckedDomains, Forbidden: n.isForbidden}
+	return domain.DNSSettings{
+		Relayed:   cfg.Outbound.Smarthost != "",
+		Unchecked: cfg.Provider.UncheckedDomains,
+		Forbidden: n.isForbidden,
+	}
 }
 
 // isForbidden reports whether the settings forbid connections to an address.
@@ -28,9 +32,17 @@ func (n *Node) listPublicMembers(ctx context.Context) (out []domain.Member, err 
 	for _, node := range nodes {
 		report, up := reports[node.ID]
 		p := report.Public
-		out = append(out, domain.Member{ID: node.ID.String(), Node: zone.Node{
-			Name: node.Name, Host: p.Host, Addresses: p.Addresses, IPv4: zone.Origin(p.IPv4), IPv6: zone.Origin(p.IPv6), Down: !up,
-		}})
+		out = append(out, domain.Member{
+			ID: node.ID.String(),
+			Node: zone.Node{
+				Name:      node.Name,
+				Host:      p.Host,
+				Addresses: p.Addresses,
+				IPv4:      zone.Origin(p.IPv4),
+				IPv6:      zone.Origin(p.IPv6),
+				Down:      !up,
+			},
+		})
 	}
 	return out, nil
 }

@@ -12,7 +12,9 @@ import (
 // newEscrow creates the server that gives other members their unlock keys.
 func (n *Node) newEscrow() *escrow.Server {
 	return escrow.NewServer(escrow.Config{
-		Deposits: func() ([]escrow.Deposit, error) { return lookup.ReadRecord[[]escrow.Deposit](n.lookup, escrow.Record) },
+		Deposits: func() ([]escrow.Deposit, error) {
+			return lookup.ReadRecord[[]escrow.Deposit](n.lookup, escrow.Record)
+		},
 		Member:   n.unlock.FindMember,
 		Released: func(name string) { n.bg.Go(func() { n.unlock.RecordRelease(n.ctx, name) }) },
 		Log:      n.log,

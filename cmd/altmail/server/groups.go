@@ -23,10 +23,26 @@ func (n *Node) createGroups() error {
 		return fmt.Errorf("read the notes of skipped entries: %w", err)
 	}
 	n.node = node.New(node.Config{
-		Dir: n.cfg.DataDir, Local: n.local, Peers: n.port, Layer: n.port.RaftLayer,
-		Space: n.space, Full: n.bodies.Full, Gate: n.bodies, Keys: n.ring.Logs(), Tuning: groupTuning(n.cfg), Journal: n.journal,
-		Machine: n.openMachine, Forming: n.listFormingGroups, Started: n.onGroupStarted, Fatal: n.die, Alarm: n.damage.HandleAlarm,
-		Drain: n.drain, Cut: n.port.Disconnect, Log: n.log, Wall: n.clock.now, Admit: n.brake.AdmitCommand,
+		Dir:     n.cfg.DataDir,
+		Local:   n.local,
+		Peers:   n.port,
+		Layer:   n.port.RaftLayer,
+		Space:   n.space,
+		Full:    n.bodies.Full,
+		Gate:    n.bodies,
+		Keys:    n.ring.Logs(),
+		Tuning:  groupTuning(n.cfg),
+		Journal: n.journal,
+		Machine: n.openMachine,
+		Forming: n.listFormingGroups,
+		Started: n.onGroupStarted,
+		Fatal:   n.die,
+		Alarm:   n.damage.HandleAlarm,
+		Drain:   n.drain,
+		Cut:     n.port.Disconnect,
+		Log:     n.log,
+		Wall:    n.clock.now,
+		Admit:   n.brake.AdmitCommand,
 	})
 	// Both use the stores, so they are closed before those.
 	n.closers = append(n.closers, n.port.Close, n.node.Close)
@@ -105,9 +121,10 @@ func (n *Node) verifyState(ctx context.Context, g cluster.GroupID) error {
 func groupTuning(cfg *config.Config) group.Tuning {
 	keep := uint64(cfg.Store.LogEntries)
 	return group.Tuning{
-		EraseWithin: time.Duration(cfg.Store.EraseWithin),
-		TrailingMax: keep, SnapshotThreshold: max(keep/10, 32),
-		Upkeep: min(10*time.Second, time.Duration(cfg.Store.EraseWithin)/32),
+		EraseWithin:       time.Duration(cfg.Store.EraseWithin),
+		TrailingMax:       keep,
+		SnapshotThreshold: max(keep/10, 32),
+		Upkeep:            min(10*time.Second, time.Duration(cfg.Store.EraseWithin)/32),
 	}
 }
 

@@ -68,10 +68,22 @@ func (n *Node) newJudge(settings *config.Config) (*junk.Judge, error) {
 		return nil, err
 	}
 	cfg := junk.Config{
-		Lookup: n.lookup, Log: n.log, Host: n.cfg.Host(), Rspamd: c.Rspamd, Milters: c.Milters, Timeout: time.Duration(c.Timeout),
-		DNS: n.sender.resolver, Blocklists: c.Blocklists, OnListed: junk.Junk, Trusted: trusted,
-		Greylist: time.Duration(c.Greylist), Secret: n.indexKey, Peers: n.port, Others: n.listOtherNodes,
-		Builtin: c.Builtin, Bounces: c.Bounces,
+		Lookup:     n.lookup,
+		Log:        n.log,
+		Host:       n.cfg.Host(),
+		Rspamd:     c.Rspamd,
+		Milters:    c.Milters,
+		Timeout:    time.Duration(c.Timeout),
+		DNS:        n.sender.resolver,
+		Blocklists: c.Blocklists,
+		OnListed:   junk.Junk,
+		Trusted:    trusted,
+		Greylist:   time.Duration(c.Greylist),
+		Secret:     n.indexKey,
+		Peers:      n.port,
+		Others:     n.listOtherNodes,
+		Builtin:    c.Builtin,
+		Bounces:    c.Bounces,
 	}
 	cfg.ForwarderNetworks, cfg.ForwarderDomains, err = c.Forwarders()
 	if err != nil {
@@ -129,7 +141,13 @@ func (n *Node) newTrainer(controller, password string) *junk.Trainer {
 		n.log.Warn("could not read the progress of junk training; it starts over", "err", err)
 	}
 	return junk.NewTrainer(junk.TrainerConfig{
-		Lookup: n.lookup, Groups: n.node.Mail, Log: n.log, Controller: controller, Password: password, Progress: progress, Save: file.save,
+		Lookup:     n.lookup,
+		Groups:     n.node.Mail,
+		Log:        n.log,
+		Controller: controller,
+		Password:   password,
+		Progress:   progress,
+		Save:       file.save,
 	})
 }
 

@@ -28,7 +28,13 @@ func (n *Node) createPolicy() error {
 			return err
 		}
 		n.sources.SetTrusted(trusted)
-		next := mailauth.Config{DNS: n.sender.resolver, Timeout: time.Duration(in.DNSTimeout), Trusted: trusted, Unconfirmed: in.TrustedByDefault, Log: n.log}
+		next := mailauth.Config{
+			DNS:         n.sender.resolver,
+			Timeout:     time.Duration(in.DNSTimeout),
+			Trusted:     trusted,
+			Unconfirmed: in.TrustedByDefault,
+			Log:         n.log,
+		}
 		if !in.Authenticate {
 			n.policy.checker.Store(nil)
 		} else if n.policy.checker.Load() == nil || !reflect.DeepEqual(next, last) {

@@ -25,9 +25,24 @@ func (n *Node) createMaintenance() error {
 		return nil
 	})
 	n.upkeep = &upkeep.Runner{
-		Config: n.cfg, Ring: n.ring, Node: n.node, States: n.states, DB: n.db, Journal: n.journal, Bodies: n.bodies, Offload: n.offload,
-		Search: n.search, Indexer: n.indexer, Mail: n.lookup.Indexed(fulltext.Extract), Audit: n.audit, Damage: n.damage, Log: n.log,
-		EraseWithin: n.eraseWithin, Now: n.clock.now, ClusterTime: n.clusterTime, TraceFor: n.traceFor,
+		Config:      n.cfg,
+		Ring:        n.ring,
+		Node:        n.node,
+		States:      n.states,
+		DB:          n.db,
+		Journal:     n.journal,
+		Bodies:      n.bodies,
+		Offload:     n.offload,
+		Search:      n.search,
+		Indexer:     n.indexer,
+		Mail:        n.lookup.Indexed(fulltext.Extract),
+		Audit:       n.audit,
+		Damage:      n.damage,
+		Log:         n.log,
+		EraseWithin: n.eraseWithin,
+		Now:         n.clock.now,
+		ClusterTime: n.clusterTime,
+		TraceFor:    n.traceFor,
 	}
 	return nil
 }

@@ -146,25 +146,58 @@ func (n *Node) createMailAPI() error {
 	dir := n.states.Directory()
 	n.feed = change.New()
 	n.offload = offload.New(offload.Config{
-		Store: n.bodies, Groups: n.node, Directory: dir, Mail: n.states.Mail,
-		Members: n.otherMembers, Peers: n.port, VerifyState: n.verifyState,
-		EraseWithin: n.eraseWithin, Now: time.Now, ClusterTime: n.clusterTime, Log: n.log,
+		Store:       n.bodies,
+		Groups:      n.node,
+		Directory:   dir,
+		Mail:        n.states.Mail,
+		Members:     n.otherMembers,
+		Peers:       n.port,
+		VerifyState: n.verifyState,
+		EraseWithin: n.eraseWithin,
+		Now:         time.Now,
+		ClusterTime: n.clusterTime,
+		Log:         n.log,
 	})
 	n.lookup = lookup.New(lookup.Config{
-		Groups: n.node, Ring: n.ring, Bodies: n.offload, Search: n.search, Directory: dir, Mail: n.states.Mail,
-		Stale: func() bool { return n.currentConfig().StaleReads },
+		Groups:    n.node,
+		Ring:      n.ring,
+		Bodies:    n.offload,
+		Search:    n.search,
+		Directory: dir,
+		Mail:      n.states.Mail,
+		Stale:     func() bool { return n.currentConfig().StaleReads },
 	})
 	n.commit = commit.New(commit.Config{
-		Groups: n.node, Members: n.otherMembers, Bodies: n.offload, Lookup: n.lookup, Ring: n.ring,
-		Directory: dir, Mail: n.states.Mail, Logger: n.log, Now: n.clock.now,
-		SealedMemory: int64(n.cfg.Limits.MemoryInFlight), AccountLimit: n.bodies.AccountLimit,
-		TraceFor: n.traceFor, NodeName: n.cfg.Name, Admit: n.brake.AdmitCommand,
+		Groups:       n.node,
+		Members:      n.otherMembers,
+		Bodies:       n.offload,
+		Lookup:       n.lookup,
+		Ring:         n.ring,
+		Directory:    dir,
+		Mail:         n.states.Mail,
+		Logger:       n.log,
+		Now:          n.clock.now,
+		SealedMemory: int64(n.cfg.Limits.MemoryInFlight),
+		AccountLimit: n.bodies.AccountLimit,
+		TraceFor:     n.traceFor,
+		NodeName:     n.cfg.Name,
+		Admit:        n.brake.AdmitCommand,
 	})
 	n.offload.Connect(n.lookup, n.commit)
 	n.trace = trace.New(trace.Config{
-		Lookup: n.lookup, Commit: n.commit, Log: n.log, Now: n.clock.now, Peers: n.port, Members: n.listOtherNodes,
+		Lookup:  n.lookup,
+		Commit:  n.commit,
+		Log:     n.log,
+		Now:     n.clock.now,
+		Peers:   n.port,
+		Members: n.listOtherNodes,
 	})
-	n.audit = n.commit.NewAudit(audit.Config{Self: n.port.Self(), Ring: n.ring, Peers: n.port, Members: n.listOtherNodes})
+	n.audit = n.commit.NewAudit(audit.Config{
+		Self:    n.port.Self(),
+		Ring:    n.ring,
+		Peers:   n.port,
+		Members: n.listOtherNodes,
+	})
 	return nil
 }
 
@@ -176,13 +209,25 @@ func (n *Node) createMembership() error {
 	}
 	store := n.newMemberStore()
 	n.members = member.New(member.Config{
-		Self: n.port.Self(), Version: Release(), Level: FeatureLevel, Local: n.local, Address: n.cfg.Cluster.AdvertiseAddr(),
-		Store: store, Host: n.node, Peers: n.port, Ring: n.ring, Log: n.log, Now: n.clock.now,
+		Self:     n.port.Self(),
+		Version:  Release(),
+		Level:    FeatureLevel,
+		Local:    n.local,
+		Address:  n.cfg.Cluster.AdvertiseAddr(),
+		Store:    store,
+		Host:     n.node,
+		Peers:    n.port,
+		Ring:     n.ring,
+		Log:      n.log,
+		Now:      n.clock.now,
 		Levels:   members.Levels{Store: store, Mail: n.states.Mail},
-		Degraded: n.localProblems, Warnings: n.localWarnings, Settings: n.settings.Report, Public: public,
-		Removed: func() { n.endRemoved(removedError(n.cfg)) },
-		Cloned:  func() { n.end(exit.With(exit.NotAllowed, member.ErrClone)) },
-		Trust:   n.auditJoin,
+		Degraded: n.localProblems,
+		Warnings: n.localWarnings,
+		Settings: n.settings.Report,
+		Public:   public,
+		Removed:  func() { n.endRemoved(removedError(n.cfg)) },
+		Cloned:   func() { n.end(exit.With(exit.NotAllowed, member.ErrClone)) },
+		Trust:    n.auditJoin,
 	})
 	return nil
 }
@@ -211,10 +256,25 @@ func (n *Node) createKeyServices() error {
 		return fmt.Errorf("read the cluster's CA: %w", err)
 	}
 	store := n.newMemberStore()
-	n.unlock = &unlock.Manager{Config: n.cfg, Ring: n.ring, Local: n.local, Members: store, Commit: n.commit, Audit: n.audit, Log: n.log}
+	n.unlock = &unlock.Manager{
+		Config:  n.cfg,
+		Ring:    n.ring,
+		Local:   n.local,
+		Members: store,
+		Commit:  n.commit,
+		Audit:   n.audit,
+		Log:     n.log,
+	}
 	n.keys = rekey.New(rekey.Config{
-		Self: id.Node, Cluster: id.Cluster, Begun: ca.NotBefore, Ring: n.ring, Members: store, Peers: n.port, Log: n.log,
-		Leads: n.leadsDirectory, Local: n.unlock.Describe,
+		Self:    id.Node,
+		Cluster: id.Cluster,
+		Begun:   ca.NotBefore,
+		Ring:    n.ring,
+		Members: store,
+		Peers:   n.port,
+		Log:     n.log,
+		Leads:   n.leadsDirectory,
+		Local:   n.unlock.Describe,
 	})
 	n.backup = n.newBackup(id, n.states.Directory())
 	n.escrow = n.newEscrow()

@@ -79,9 +79,17 @@ func (n *Node) createSender() error {
 	}
 	s.clientConfig = client
 	s.runnerConfig = queue.Config{
-		Lookup: n.lookup, Commit: n.commit, Groups: n.node.Mail, Self: n.port.Self(), Host: n.cfg.Host(),
-		HelloNames: []string{file.HelloIPv4, file.HelloIPv6}, Log: n.log, MailLog: n.mailLog,
-		Receipts: s.receipts, Routes: s.routes.List, OthersUp: n.listOthersUp,
+		Lookup:     n.lookup,
+		Commit:     n.commit,
+		Groups:     n.node.Mail,
+		Self:       n.port.Self(),
+		Host:       n.cfg.Host(),
+		HelloNames: []string{file.HelloIPv4, file.HelloIPv6},
+		Log:        n.log,
+		MailLog:    n.mailLog,
+		Receipts:   s.receipts,
+		Routes:     s.routes.List,
+		OthersUp:   n.listOthersUp,
 		Local: func(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
 			return n.lmtp.Inject(op, from, to, raw)
 		},
@@ -89,8 +97,13 @@ func (n *Node) createSender() error {
 	s.runner = queue.New(s.runnerConfig)
 	s.keys = sign.NewKeys(n.lookup)
 	s.sieve = delivery.New(delivery.Config{
-		Lookup: n.lookup, Outgoing: s.runner.Outgoing, Sign: s.keys.Sign, Host: n.cfg.Host(), Version: Release(), MailLog: n.mailLog,
-		Fair: n.imap.Fair,
+		Lookup:   n.lookup,
+		Outgoing: s.runner.Outgoing,
+		Sign:     s.keys.Sign,
+		Host:     n.cfg.Host(),
+		Version:  Release(),
+		MailLog:  n.mailLog,
+		Fair:     n.imap.Fair,
 	})
 	s.ctx, s.cancel = context.WithCancel(n.ctx)
 	n.settings.Follow(s.applySettings)
@@ -144,8 +157,10 @@ func addQueueSettings(c queue.Config, o config.Outbound) queue.Config {
 	c.DelayNotice = time.Duration(o.DelayNotice)
 	c.Lifetime = time.Duration(o.Lifetime)
 	c.Limits = commit.SendLimits{
-		Recipients: uint32(o.RecipientsPerDay), NewRecipients: uint32(o.NewRecipientsPerDay),
-		Entries: uint32(o.QueueMessages), Bytes: uint64(o.QueueSize),
+		Recipients:    uint32(o.RecipientsPerDay),
+		NewRecipients: uint32(o.NewRecipientsPerDay),
+		Entries:       uint32(o.QueueMessages),
+		Bytes:         uint64(o.QueueSize),
 	}
 	return c
 }

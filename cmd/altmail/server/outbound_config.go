@@ -16,10 +16,13 @@ import (
 func outboundConfig(cfg *config.Config) (smtpclient.Config, error) {
 	o := cfg.Outbound
 	out := smtpclient.Config{
-		Hostname: cfg.Host(), Resolver: new(dns.Resolver),
-		IPv4: smtpclient.Family{Hello: o.HelloIPv4}, IPv6: smtpclient.Family{Hello: o.HelloIPv6},
+		Hostname:     cfg.Host(),
+		Resolver:     new(dns.Resolver),
+		IPv4:         smtpclient.Family{Hello: o.HelloIPv4},
+		IPv6:         smtpclient.Family{Hello: o.HelloIPv6},
 		LoopbackOnly: o.LoopbackOnly,
-		Port:         o.Port, PolicyPort: o.PolicyPort,
+		Port:         o.Port,
+		PolicyPort:   o.PolicyPort,
 	}
 	var err error
 	// The system's resolver would forward queries to the Internet even if it is on loopback.
@@ -65,9 +68,10 @@ func publicNames(cfg *config.Config) (member.Public, error) {
 		return member.Public{}, err
 	}
 	return member.Public{
-		Host: cfg.Host(), Addresses: addresses,
-		IPv4: member.Origin{Name: cmp.Or(cfg.Outbound.HelloIPv4, cfg.Host()), Address: v4},
-		IPv6: member.Origin{Name: cmp.Or(cfg.Outbound.HelloIPv6, cfg.Host()), Address: v6},
+		Host:      cfg.Host(),
+		Addresses: addresses,
+		IPv4:      member.Origin{Name: cmp.Or(cfg.Outbound.HelloIPv4, cfg.Host()), Address: v4},
+		IPv6:      member.Origin{Name: cmp.Or(cfg.Outbound.HelloIPv6, cfg.Host()), Address: v6},
 	}, nil
 }
 

@@ -65,7 +65,9 @@ func (n *Node) createLogins(mailLog io.Writer) error {
 	n.sasl = &sasl.Options{Auth: n.auth, FakeSecret: fakeSecret}
 	n.throttle = auth.NewSharedThrottle(n.indexKey, n.port, n.listOtherNodes)
 	n.gate = admission.New(admission.Config{
-		Ports: "the mail and web ports", Log: n.log, Limits: n.readConnectionLimits,
+		Ports:  "the mail and web ports",
+		Log:    n.log,
+		Limits: n.readConnectionLimits,
 		Advice: "block it in the firewall, or raise limits.connections_per_ip if these are customers (altmail config set)",
 	})
 	n.mailLog = maillog.New(mailLog, maillog.Addresses(n.currentConfig().Log.Addresses), n.indexKey)
@@ -81,8 +83,17 @@ func (n *Node) createLogins(mailLog io.Writer) error {
 func (n *Node) createIMAP() error {
 	n.mailTLS = n.cert.TLSConfig()
 	fixed := imap.Config{
-		Lookup: n.lookup, Commit: n.commit, Feed: n.feed, Auth: n.auth, Confirm: n.auth.Confirm, FakeSecret: n.sasl.FakeSecret,
-		Certificate: n.cert.FindLeaf, Throttle: n.throttle, MailLog: n.mailLog, TLS: n.mailTLS, Logger: n.log,
+		Lookup:      n.lookup,
+		Commit:      n.commit,
+		Feed:        n.feed,
+		Auth:        n.auth,
+		Confirm:     n.auth.Confirm,
+		FakeSecret:  n.sasl.FakeSecret,
+		Certificate: n.cert.FindLeaf,
+		Throttle:    n.throttle,
+		MailLog:     n.mailLog,
+		TLS:         n.mailTLS,
+		Logger:      n.log,
 	}
 	n.imap = imap.New(addIMAPSettings(fixed, n.currentConfig()))
 	n.imap.Logins.Counts = &n.loginCounts
@@ -90,7 +101,12 @@ func (n *Node) createIMAP() error {
 		n.imap.Reconfigure(addIMAPSettings(fixed, cfg))
 		return nil
 	})
-	n.clients = session.NewCluster(session.ClusterConfig{Self: n.port.Self(), Server: n.imap, Peers: n.port, Members: n.listOtherNodes})
+	n.clients = session.NewCluster(session.ClusterConfig{
+		Self:    n.port.Self(),
+		Server:  n.imap,
+		Peers:   n.port,
+		Members: n.listOtherNodes,
+	})
 	return nil
 }
 
@@ -133,7 +149,13 @@ func (n *Node) addSMTPListeners() error {
 		case smtp.LMTP:
 			n.lmtp = s
 		}
-		row := listener{name: service.name, addrs: service.addrs, serve: s.Serve, shutdown: s.Shutdown, metrics: smtpMetrics(service.name, s)}
+		row := listener{
+			name:     service.name,
+			addrs:    service.addrs,
+			serve:    s.Serve,
+			shutdown: s.Shutdown,
+			metrics:  smtpMetrics(service.name, s),
+		}
 		if !service.implicitTLS {
 			row.refusal = smtp.FormatRefusal
 		}
@@ -145,10 +167,22 @@ func (n *Node) addSMTPListeners() error {
 // newSMTPServer returns a server that follows the settings.
 func (n *Node) newSMTPServer(service smtpService, memory *membudget.Budget, outbound *smtp.Outbound) (*smtp.Server, error) {
 	fixed := smtp.Config{
-		Role: service.role, Implicit: service.implicitTLS, Hostname: n.cfg.Host(), Directory: n.newSMTPDirectory(), Deliverer: n.commit,
-		Log: n.log, TLS: n.mailTLS, Memory: memory, Trace: n.trace,
-		MailLog: n.mailLog, Outbound: outbound, Sieve: n.sender.sieve, Fair: n.imap.Fair,
-		Reserve: n.commit.CheckReserve, LocalDomain: n.lookup.LocalDomain, MemberHost: n.isMemberHost,
+		Role:        service.role,
+		Implicit:    service.implicitTLS,
+		Hostname:    n.cfg.Host(),
+		Directory:   n.newSMTPDirectory(),
+		Deliverer:   n.commit,
+		Log:         n.log,
+		TLS:         n.mailTLS,
+		Memory:      memory,
+		Trace:       n.trace,
+		MailLog:     n.mailLog,
+		Outbound:    outbound,
+		Sieve:       n.sender.sieve,
+		Fair:        n.imap.Fair,
+		Reserve:     n.commit.CheckReserve,
+		LocalDomain: n.lookup.LocalDomain,
+		MemberHost:  n.isMemberHost,
 	}
 	switch service.role {
 	case smtp.Submission:
@@ -179,11 +213,15 @@ func (n *Node) newSMTPDirectory() smtp.Directory {
 
 func (n *Node) addIMAPListeners() {
 	n.listeners = append(n.listeners, listener{
-		name: "imap", addrs: n.cfg.IMAP.Listen,
-		serve:   func(l net.Listener) error { return n.imap.Serve(l, false) },
-		refusal: imap.FormatRefusal, shutdown: n.imap.Shutdown, metrics: imapMetrics(n.imap),
+		name:     "imap",
+		addrs:    n.cfg.IMAP.Listen,
+		serve:    func(l net.Listener) error { return n.imap.Serve(l, false) },
+		refusal:  imap.FormatRefusal,
+		shutdown: n.imap.Shutdown,
+		metrics:  imapMetrics(n.imap),
 	}, listener{
-		name: "imaps", addrs: n.cfg.IMAPS.Listen,
+		name:  "imaps",
+		addrs: n.cfg.IMAPS.Listen,
 		serve: func(l net.Listener) error { return n.imap.Serve(l, true) },
 	})
 }
@@ -192,15 +230,22 @@ func (n *Node) addIMAPListeners() {
 // server, whose Shutdown ends them.
 func (n *Node) addPOP3Listeners() {
 	n.pop3 = pop3.New(pop3.Config{
-		Conns: n.imap.Registry, Logins: n.imap.Logins, Commit: n.commit,
-		TLS: n.mailTLS, AllowPlaintext: n.allowsPlaintext, Logger: n.log,
+		Conns:          n.imap.Registry,
+		Logins:         n.imap.Logins,
+		Commit:         n.commit,
+		TLS:            n.mailTLS,
+		AllowPlaintext: n.allowsPlaintext,
+		Logger:         n.log,
 	})
 	n.listeners = append(n.listeners, listener{
-		name: "pop3", addrs: n.cfg.POP3.Listen,
+		name:    "pop3",
+		addrs:   n.cfg.POP3.Listen,
 		serve:   func(l net.Listener) error { return n.pop3.Serve(l, false) },
-		refusal: n.pop3.FormatRefusal, metrics: sessionMetrics("POP3", &n.pop3.Counters),
+		refusal: n.pop3.FormatRefusal,
+		metrics: sessionMetrics("POP3", &n.pop3.Counters),
 	}, listener{
-		name: "pop3s", addrs: n.cfg.POP3S.Listen,
+		name:  "pop3s",
+		addrs: n.cfg.POP3S.Listen,
 		serve: func(l net.Listener) error { return n.pop3.Serve(l, true) },
 	})
 }
@@ -208,12 +253,19 @@ func (n *Node) addPOP3Listeners() {
 // addManageSieveListener adds a row without a shutdown, like addPOP3Listeners.
 func (n *Node) addManageSieveListener() {
 	s := managesieve.New(managesieve.Config{
-		Conns: n.imap.Registry, Logins: n.imap.Logins, Commit: n.commit,
-		TLS: n.cert.TLSConfig(), AllowPlaintext: n.allowsPlaintext, Logger: n.log,
+		Conns:          n.imap.Registry,
+		Logins:         n.imap.Logins,
+		Commit:         n.commit,
+		TLS:            n.cert.TLSConfig(),
+		AllowPlaintext: n.allowsPlaintext,
+		Logger:         n.log,
 	})
 	n.listeners = append(n.listeners, listener{
-		name: "managesieve", addrs: n.cfg.ManageSieve.Listen, serve: s.Serve,
-		refusal: managesieve.FormatRefusal, metrics: sessionMetrics("ManageSieve", &s.Counters),
+		name:    "managesieve",
+		addrs:   n.cfg.ManageSieve.Listen,
+		serve:   s.Serve,
+		refusal: managesieve.FormatRefusal,
+		metrics: sessionMetrics("ManageSieve", &s.Counters),
 	})
 }
 
@@ -235,7 +287,12 @@ func (n *Node) addSMTPSettings(c smtp.Config, cfg *config.Config) (smtp.Config, 
 		if err != nil {
 			return c, err
 		}
-		c.Rates = smtp.Rates{Recipients: in.RecipientsPerMinute, Bytes: int64(in.BytesPerMinute), Unknown: in.UnknownRecipients, Exempt: exempt}
+		c.Rates = smtp.Rates{
+			Recipients: in.RecipientsPerMinute,
+			Bytes:      int64(in.BytesPerMinute),
+			Unknown:    in.UnknownRecipients,
+			Exempt:     exempt,
+		}
 		c.Policy = checker
 		c.Junk = judge
 		if checker != nil && in.DMARCReports {

@@ -20,11 +20,21 @@ func (n *Node) serveSendmail() {
 		return
 	}
 	server := &sendmail.Server{
-		Lookup: n.lookup, Commit: n.commit, Runner: n.sender.runner, Keys: n.sender.keys, MailLog: n.mailLog, User: admin.CallerName,
+		Lookup:    n.lookup,
+		Commit:    n.commit,
+		Runner:    n.sender.runner,
+		Keys:      n.sender.keys,
+		MailLog:   n.mailLog,
+		User:      admin.CallerName,
 		Directory: n.newSMTPDirectory(),
 		Settings: func() sendmail.Settings {
 			c := n.currentConfig()
-			return sendmail.Settings{Host: c.Host(), Domain: c.Provider.Domain, Contact: c.Provider.Contact, MaxMessage: int64(c.Limits.MessageSize)}
+			return sendmail.Settings{
+				Host:       c.Host(),
+				Domain:     c.Provider.Domain,
+				Contact:    c.Provider.Contact,
+				MaxMessage: int64(c.Limits.MessageSize),
+			}
 		},
 	}
 	n.startPickup(server, sendmail.FindSpool(path))
@@ -34,7 +44,10 @@ func (n *Node) serveSendmail() {
 // startPickup begins to queue the mail that altmail sendmail has kept.
 func (n *Node) startPickup(server *sendmail.Server, spool string) {
 	p := &sendmail.Pickup{
-		Server: server, Spool: spool, Ring: n.ring, Log: n.log,
+		Server:      server,
+		Spool:       spool,
+		Ring:        n.ring,
+		Log:         n.log,
 		EraseWithin: n.eraseWithin,
 	}
 	err := p.Open()

@@ -50,7 +50,17 @@ func Open(ctx context.Context, cfg *config.Config, key keyring.Source, log *slog
 	}
 	warnOfExposedKeys(cfg, log)
 	ctx, end := context.WithCancelCause(ctx)
-	n := &Node{ctx: ctx, end: end, cfg: cfg, settings: settings.New(cfg), log: log, clock: new(clock), data: d, ring: d.Ring, local: d.Local}
+	n := &Node{
+		ctx:      ctx,
+		end:      end,
+		cfg:      cfg,
+		settings: settings.New(cfg),
+		log:      log,
+		clock:    new(clock),
+		data:     d,
+		ring:     d.Ring,
+		local:    d.Local,
+	}
 	if err := n.assemble(mailLog); err != nil {
 		end(err)
 		return nil, errors.Join(err, d.Close())

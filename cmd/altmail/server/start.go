@@ -111,21 +111,33 @@ func (n *Node) newAdminAPI() *admin.Server {
 		listeners = append(listeners, l.Addr)
 	}
 	return admin.New(admin.Config{
-		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Clients: n.clients, Offload: n.offload,
-		Provision: n.provision, Access: n.access, Settings: n.settings, Routes: n.sender.routes, Sieve: n.sender.sieve,
-		Certificates: n.acme, CertificateFile: n.findCertificateFile, Listeners: listeners, Log: n.log,
-		Tokens:    token.Table{Lookup: n.lookup, Commit: n.commit, Now: n.clusterTime},
-		Check:     n.upkeep.Check,
-		KeySource: n.unlock.ChangeSource,
-		Pseudonym: n.mailLog.Pseudonym,
-		Bounce:    n.bounce,
-		Left:      func() { n.endRemoved(errLeft) },
-		MinNodes:  func() int { return n.currentConfig().Cluster.MinNodes },
-
-		Metrics:  n.metricsCollector(),
-		Live:     []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
-		Ready:    n.readinessProbes(),
-		Problems: n.queueProblems,
+		Lookup:          n.lookup,
+		Commit:          n.commit,
+		Members:         n.members,
+		Keys:            n.keys,
+		Audit:           n.audit,
+		Clients:         n.clients,
+		Offload:         n.offload,
+		Provision:       n.provision,
+		Access:          n.access,
+		Settings:        n.settings,
+		Routes:          n.sender.routes,
+		Sieve:           n.sender.sieve,
+		Certificates:    n.acme,
+		CertificateFile: n.findCertificateFile,
+		Listeners:       listeners,
+		Log:             n.log,
+		Tokens:          token.Table{Lookup: n.lookup, Commit: n.commit, Now: n.clusterTime},
+		Check:           n.upkeep.Check,
+		KeySource:       n.unlock.ChangeSource,
+		Pseudonym:       n.mailLog.Pseudonym,
+		Bounce:          n.bounce,
+		Left:            func() { n.endRemoved(errLeft) },
+		MinNodes:        func() int { return n.currentConfig().Cluster.MinNodes },
+		Metrics:         n.metricsCollector(),
+		Live:            []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
+		Ready:           n.readinessProbes(),
+		Problems:        n.queueProblems,
 		Warnings: []func() []string{
 			n.acme.ListWarnings,
 			n.domains.ListDNSWarnings,
@@ -134,7 +146,9 @@ func (n *Node) newAdminAPI() *admin.Server {
 			states.NewGrowthAdvice(n.states, n.clock.now).ListWarnings,
 			n.brake.ListWarnings,
 		},
-		Notes: func(ctx context.Context) []string { return n.listContactNotes(ctx, n.currentConfig().Provider.Contact) },
+		Notes: func(ctx context.Context) []string {
+			return n.listContactNotes(ctx, n.currentConfig().Provider.Contact)
+		},
 	})
 }
 

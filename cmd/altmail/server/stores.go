@@ -73,9 +73,16 @@ func (n *Node) openStores() error {
 func (n *Node) openBodies() error {
 	eraseAfter, orphanAfter := bodyDeadlines(n.cfg)
 	bodies, err := body.Open(disk.System, n.cfg.BodyDir(), n.journal, body.Options{
-		Fatal: n.die, Live: n.states, Peers: n.port, Members: n.otherMembers, Logger: n.log,
-		EraseAfter: eraseAfter, OrphanAfter: orphanAfter,
-		Healed: n.damage.HandleHeal, VerifyState: n.verifyState, DiskUsage: n.measureBodyDisk,
+		Fatal:       n.die,
+		Live:        n.states,
+		Peers:       n.port,
+		Members:     n.otherMembers,
+		Logger:      n.log,
+		EraseAfter:  eraseAfter,
+		OrphanAfter: orphanAfter,
+		Healed:      n.damage.HandleHeal,
+		VerifyState: n.verifyState,
+		DiskUsage:   n.measureBodyDisk,
 	})
 	if err != nil {
 		return err

@@ -25,15 +25,21 @@ const flushTime = 2 * time.Second
 // reportConfig connects a kind of daily report to the node.
 func (n *Node) reportConfig(enabled func(*config.Config) bool) report.Config {
 	return report.Config{
-		Store: domaintable.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}, Log: n.log, Cluster: n.local.Identity().Cluster,
-		Leader: func() bool { return enabled(n.currentConfig()) && n.leadsDirectory() },
-		From:   n.reportFrom, Send: n.sendReport, Now: n.clusterTime,
+		Store:   domaintable.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring},
+		Log:     n.log,
+		Cluster: n.local.Identity().Cluster,
+		Leader:  func() bool { return enabled(n.currentConfig()) && n.leadsDirectory() },
+		From:    n.reportFrom,
+		Send:    n.sendReport,
+		Now:     n.clusterTime,
 	}
 }
 
 func (n *Node) newReporter(client smtpclient.Config) *tlsrpt.Reporter {
 	return tlsrpt.New(tlsrpt.Config{
-		Config: n.reportConfig(func(cfg *config.Config) bool { return cfg.Outbound.TLSReports }), DNS: client.Resolver, Roots: client.Roots,
+		Config:    n.reportConfig(func(cfg *config.Config) bool { return cfg.Outbound.TLSReports }),
+		DNS:       client.Resolver,
+		Roots:     client.Roots,
 		Forbidden: n.isForbidden,
 	})
 }
@@ -89,7 +95,11 @@ func (n *Node) sendReport(ctx context.Context, op cluster.OpID, from, to string,
 	if err != nil {
 		return err
 	}
-	e := mailstore.Envelope{Report: true, TLSOptional: sign.Inspect(raw).TLSOptional, To: []mailstore.Addressee{{Address: to}}}
+	e := mailstore.Envelope{
+		Report:      true,
+		TLSOptional: sign.Inspect(raw).TLSOptional,
+		To:          []mailstore.Addressee{{Address: to}},
+	}
 	_, _, err = n.commit.Send(ctx, op, &m, n.sender.runner.Outgoing(t.Account, e), nil)
 	return err
 }

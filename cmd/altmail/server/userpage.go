@@ -13,7 +13,11 @@ import (
 // createUserPage adds the user's page to the web server.
 func (n *Node) createUserPage() error {
 	page, err := userpage.New(userpage.Config{
-		Access: n.access, Throttle: n.throttle, Counts: &n.loginCounts, MailLog: n.mailLog, Log: n.log,
+		Access:   n.access,
+		Throttle: n.throttle,
+		Counts:   &n.loginCounts,
+		MailLog:  n.mailLog,
+		Log:      n.log,
 		Provider: func() string { return cmp.Or(n.currentConfig().Provider.Domain, "altmail") },
 	})
 	if err != nil {

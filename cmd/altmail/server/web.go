@@ -16,7 +16,11 @@ func (n *Node) addWebListeners() {
 		HasUserPage: func() bool { return n.currentConfig().Provider.UserPage },
 		BehindProxy: n.cfg.Web.BehindProxy,
 		ProxySocket: slices.ContainsFunc(n.cfg.Web.Plain, isSocket),
-		Provider:    n.describeProvider, Host: n.cfg.Host(), TLS: n.cert.TLSConfig(), Challenges: n.acme, Log: n.log,
+		Provider:    n.describeProvider,
+		Host:        n.cfg.Host(),
+		TLS:         n.cert.TLSConfig(),
+		Challenges:  n.acme,
+		Log:         n.log,
 		Ports: web.Ports{
 			IMAPS:       n.choosePublicPort(n.cfg.IMAPS, 993),
 			IMAP:        n.choosePublicPort(n.cfg.IMAP, 143),

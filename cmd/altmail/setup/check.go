@@ -128,7 +128,8 @@ func (c *checker) checkBlocklists(ctx context.Context, a netip.Addr) (found []fi
 	if isPrivate(a) {
 		return nil
 	}
-	listed, usable := make([]bool, len(blocklists)), make([]bool, len(blocklists))
+	listed := make([]bool, len(blocklists))
+	usable := make([]bool, len(blocklists))
 	var wg sync.WaitGroup
 	for i, zone := range blocklists {
 		wg.Go(func() {
@@ -163,7 +164,8 @@ func (c *checker) checkBlocklists(ctx context.Context, a netip.Addr) (found []fi
 
 // checkPort25 connects to a mail server of the contact, which the cluster must reach anyway.
 func (c *checker) checkPort25(ctx context.Context) []finding {
-	o, contact := c.cfg.Outbound, c.cfg.Provider.Contact
+	o := c.cfg.Outbound
+	contact := c.cfg.Provider.Contact
 	_, domain, _ := strings.Cut(strings.ToLower(contact), "@")
 	switch {
 	case o.Smarthost != "":
@@ -189,7 +191,8 @@ func (c *checker) checkPort25(ctx context.Context) []finding {
 		go func() { results <- c.dialSMTP(ctx, a) }()
 	}
 	for range addrs {
-		if err = <-results; err == nil {
+		err = <-results
+		if err == nil {
 			return []finding{newPass("port 25 is open for outgoing mail")}
 		}
 	}
@@ -265,6 +268,10 @@ func (c *checker) fetchURL(ctx context.Context, url string) (*http.Response, err
 		return nil, err
 	}
 	dialer := &net.Dialer{Resolver: c.resolver.System()}
-	transport := &http.Transport{DialContext: dialer.DialContext, TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}
+	transport := &http.Transport{
+		DialContext:       dialer.DialContext,
+		TLSClientConfig:   &tls.Config{RootCAs: roots},
+		DisableKeepAlives: true,
+	}
 	return (&http.Client{Transport: transport}).Do(req)
 }

@@ -103,7 +103,8 @@ func (s *Setup) createNode(isNew bool) error {
 			s.reportStep("wrote %s for %s (%s)", s.Path, c.Hostname, strings.Join(c.Addresses, ", "))
 		}
 		// Only a member can have its key elsewhere, or run.
-		if _, running := datadir.LockOwner(c.DataDir); s.FileOnly || running || c.Key.Source != config.SourceFile && s.hasKeyring() {
+		_, running := datadir.LockOwner(c.DataDir)
+		if s.FileOnly || running || (c.Key.Source != config.SourceFile && s.hasKeyring()) {
 			return nil
 		}
 		switch err := s.Enroll(); {
@@ -194,7 +195,9 @@ func (s *Setup) startInBackground(ctx context.Context) error {
 	}
 	defer log.Close()
 	cmd := exec.Command(program, "serve", "--config", s.Path)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", log, log
+	cmd.Dir = "/"
+	cmd.Stdout = log
+	cmd.Stderr = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: owner}
 	if owner != nil {
 		allowLowPorts(cmd.SysProcAttr)

@@ -33,7 +33,8 @@ const (
 // cleanName returns a DNS name in ASCII form.
 func cleanName(name, example string) (string, error) {
 	clean, err := lookup.CleanDomain(name)
-	if suffix, icann := publicsuffix.PublicSuffix(clean); err != nil || !config.IsDNSName(clean) || icann && suffix == clean {
+	suffix, icann := publicsuffix.PublicSuffix(clean)
+	if err != nil || !config.IsDNSName(clean) || (icann && suffix == clean) {
 		return "", fmt.Errorf("%.80q is not a full DNS name; type one such as %s", name, example)
 	}
 	return clean, nil
@@ -44,10 +45,13 @@ func cleanDomain(name string) (string, error) { return cleanName(name, "example.
 func (s *Setup) cleanHostname(name string) (string, error) {
 	domain := cmp.Or(s.Domain, "example.net")
 	clean, err := cleanName(name, "node1."+domain)
-	if err == nil && s.Domain != "" && slices.Contains([]string{domain, "mta-sts." + domain, "autoconfig." + domain, cmp.Or(s.MailHost, "mail."+domain)}, clean) {
-		err = fmt.Errorf("%s cannot be one node's name, because all nodes share it; type one such as node1.%s", clean, domain)
+	if err != nil {
+		return clean, err
 	}
-	return clean, err
+	if s.Domain != "" && slices.Contains([]string{domain, "mta-sts." + domain, "autoconfig." + domain, cmp.Or(s.MailHost, "mail."+domain)}, clean) {
+		return clean, fmt.Errorf("%s cannot be one node's name, because all nodes share it; type one such as node1.%s", clean, domain)
+	}
+	return clean, nil
 }
 
 func cleanContact(address string) (string, error) {
@@ -72,7 +76,8 @@ func (s *Setup) cleanFlags() (err error) {
 		if *f.value == "" {
 			continue
 		}
-		if *f.value, err = f.clean(*f.value); err != nil {
+		*f.value, err = f.clean(*f.value)
+		if err != nil {
 			return exit.Errorf(exit.Usage, "--%s: %w", f.name, err)
 		}
 	}
@@ -101,11 +106,13 @@ func (s *Setup) askFor(value *string, flag, question, preset string, clean func(
 	for *value == "" {
 		answer := preset
 		if s.Ask != nil {
-			if answer, err = s.Ask(question, preset); err != nil {
+			answer, err = s.Ask(question, preset)
+			if err != nil {
 				return err
 			}
 		}
-		if answer, err = clean(answer); err == nil {
+		answer, err = clean(answer)
+		if err == nil {
 			*value = answer
 		} else if s.Ask != nil {
 			fmt.Fprintln(s.Progress, err)
@@ -159,7 +166,8 @@ func (s *Setup) planNode(ctx context.Context) (isNew bool, err error) {
 	if s.Packaged && os.Geteuid() != 0 {
 		return false, exit.Errorf(exit.NotAllowed, "run altmail setup as root; altmail demo needs no root")
 	}
-	if s.cfg, err = config.Load(s.Path); err == nil {
+	s.cfg, err = config.Load(s.Path)
+	if err == nil {
 		if err := s.compareFile(); err != nil || s.hasKeyring() {
 			return false, err
 		}
@@ -192,7 +200,8 @@ func (s *Setup) planNode(ctx context.Context) (isNew bool, err error) {
 	}
 	first, _, _ := strings.Cut(s.Hostname, ".")
 	c.Name, c.Hostname = cmp.Or(s.Name, first), s.Hostname
-	if c.Addresses = s.Address; len(c.Addresses) == 0 {
+	c.Addresses = s.Address
+	if len(c.Addresses) == 0 {
 		c.Addresses = formatAddrs(choosePublicAddrs(ctx, resolver, s.Hostname, local))
 	}
 	if len(c.Addresses) == 0 {
@@ -224,7 +233,8 @@ func (s *Setup) compareFile() error {
 		{"hostname", s.Hostname, c.Hostname}, {"name", s.Name, c.Name}, {"data_dir", s.DataDir, c.DataDir},
 		{"cluster.advertise", s.Advertise, c.Cluster.AdvertiseAddr()}, {"addresses", strings.Join(s.Address, ","), strings.Join(c.Addresses, ",")},
 	} {
-		if key, given, has := f[0], f[1], f[2]; given != "" && given != has {
+		key, given, has := f[0], f[1], f[2]
+		if given != "" && given != has {
 			return exit.Errorf(exit.Usage, "%s has %s = %q; to change that, edit the file and run systemctl try-restart altmail", s.Path, key, has)
 		}
 	}
@@ -260,7 +270,8 @@ func findLocalAddrs() (local []netip.Addr) {
 			c.Close()
 		}
 	}
-	if local = slices.DeleteFunc(local, func(a netip.Addr) bool { return !a.IsGlobalUnicast() }); len(local) > 0 {
+	local = slices.DeleteFunc(local, func(a netip.Addr) bool { return !a.IsGlobalUnicast() })
+	if len(local) > 0 {
 		return local
 	}
 	for _, a := range listInterfaceAddrs() {
@@ -333,7 +344,7 @@ func (s *Setup) guessHostname(ctx context.Context, resolver *dns.Resolver, local
 		names = append(names, found...)
 	}
 	for _, name := range names {
-		if s.Domain != "" && strings.HasSuffix(name, "."+s.Domain) || s.Domain == "" && strings.HasPrefix(name, short+".") {
+		if (s.Domain != "" && strings.HasSuffix(name, "."+s.Domain)) || (s.Domain == "" && strings.HasPrefix(name, short+".")) {
 			return name
 		}
 	}
@@ -357,7 +368,8 @@ func (s *Setup) checkPorts(isNew bool) error {
 		}
 		return l.Close()
 	}
-	if web := &s.cfg.Web; isNew {
+	web := &s.cfg.Web
+	if isNew {
 		for _, p := range []struct {
 			addr   *string
 			behind string

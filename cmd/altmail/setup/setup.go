@@ -104,10 +104,10 @@ func (s *Setup) Run(ctx context.Context) (*Result, error) {
 	founding := !s.Join && !s.FileOnly && !s.hasKeyring()
 	if founding {
 		planned, err := s.planProvider()
-		if err == nil {
-			err = s.checkHost(ctx, planned)
-		}
 		if err != nil {
+			return nil, err
+		}
+		if err := s.checkHost(ctx, planned); err != nil {
 			return nil, err
 		}
 	} else if s.Join && !s.hasKeyring() {
@@ -135,16 +135,22 @@ func (s *Setup) Run(ctx context.Context) (*Result, error) {
 			"stop the service, empty %s and run this command again", status.Cluster, s.cfg.DataDir)
 	}
 	current, err := s.fetchConfig(ctx)
-	if err == nil && !s.Join {
-		current, err = s.createProvider(ctx, current)
-	}
-	if err == nil && !founding {
-		err = s.checkHost(ctx, current)
-	}
 	if err != nil {
 		return &s.result, err
 	}
-	if s.result.Domain = current.Provider.Domain; s.Join {
+	if !s.Join {
+		current, err = s.createProvider(ctx, current)
+		if err != nil {
+			return &s.result, err
+		}
+	}
+	if !founding {
+		if err := s.checkHost(ctx, current); err != nil {
+			return &s.result, err
+		}
+	}
+	s.result.Domain = current.Provider.Domain
+	if s.Join {
 		if s.Domain != "" && s.Domain != s.result.Domain {
 			s.addWarning("the cluster's domain is %q, not %s; check the hostname %s in %s", s.result.Domain, s.Domain, s.cfg.Host(), s.Path)
 		}
@@ -160,7 +166,8 @@ func (s *Setup) checkCluster(ctx context.Context) (err error) {
 	}
 	for _, addr := range s.Token.Addrs {
 		var c net.Conn
-		if c, err = (&net.Dialer{Timeout: checkTimeout}).DialContext(ctx, "tcp", addr); err == nil {
+		c, err = (&net.Dialer{Timeout: checkTimeout}).DialContext(ctx, "tcp", addr)
+		if err == nil {
 			return c.Close()
 		}
 	}
@@ -187,7 +194,7 @@ func (s *Setup) awaitNode(ctx context.Context) (*adminpb.ClusterStatusResponse, 
 			complete := slices.ContainsFunc(status.Nodes, func(n *adminpb.NodeStatus) bool {
 				return n.Id == status.Self && n.Complete && int(n.VoterIn) == len(g)
 			})
-			if usable && (status.Healthy || complete && len(status.Nodes) > 1 || time.Since(start) > copyWait) {
+			if usable && (status.Healthy || (complete && len(status.Nodes) > 1) || time.Since(start) > copyWait) {
 				if !complete && !status.Healthy {
 					s.reportStep("this node is still copying the mail; altmail cluster status shows the progress")
 				}
@@ -237,7 +244,8 @@ func (s *Setup) createProvider(ctx context.Context, current *config.Config) (*co
 			{"provider.domain", s.Domain, p.Domain}, {"provider.contact", s.Contact, p.Contact}, {"provider.mail_host", s.MailHost, p.Host()},
 			{"acme.directory", *cmp.Or(s.ACMEDirectory, new("")), cmp.Or(current.ACME.Directory, noAuthority)},
 		} {
-			if key, given, has := f[0], f[1], f[2]; given != "" && given != has {
+			key, given, has := f[0], f[1], f[2]
+			if given != "" && given != has {
 				if given == noAuthority {
 					given = ""
 				}
@@ -253,7 +261,8 @@ func (s *Setup) createProvider(ctx context.Context, current *config.Config) (*co
 		return nil, err
 	}
 	if current.Provider.Domain == "" {
-		if current, err = s.setProvider(ctx, len(domains.Domains) > 0); err != nil {
+		current, err = s.setProvider(ctx, len(domains.Domains) > 0)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -303,23 +312,30 @@ func (s *Setup) setProvider(ctx context.Context, hasDomains bool) (*config.Confi
 	}
 	s.reportStep("the cluster serves %s, and tells %s of problems", s.Domain, s.Contact)
 	current, err := s.fetchConfig(ctx)
-	if err == nil && current.Provider.Domain == "" {
-		err = exit.Errorf(exit.Config, "remove the table [provider] from %s, run systemctl reload altmail, and run this command again", s.Path)
+	if err != nil {
+		return current, err
 	}
-	return current, err
+	if current.Provider.Domain == "" {
+		return current, exit.Errorf(exit.Config, "remove the table [provider] from %s, run systemctl reload altmail, and run this command again", s.Path)
+	}
+	return current, nil
 }
 
 func (s *Setup) createPostmaster(ctx context.Context, cfg *config.Config) error {
-	address, made, password := "postmaster@"+cfg.Provider.Domain, "", s.Password
+	address := "postmaster@" + cfg.Provider.Domain
+	made := ""
+	password := s.Password
 	if password == nil {
 		made = strings.ToLower(rand.Text()[:20])
 		password = []byte(made)
 	}
 	_, err := s.admin.AddAccount(ctx, &adminpb.AddAccountRequest{Address: address, Password: password})
-	if err == nil {
-		s.result.Postmaster, s.result.Password = address, made
+	if err != nil {
+		return err
 	}
-	return err
+	s.result.Postmaster = address
+	s.result.Password = made
+	return nil
 }
 
 func (s *Setup) createTokens(ctx context.Context, count int) error {

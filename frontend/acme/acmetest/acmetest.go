@@ -51,7 +51,11 @@ func Start(t *testing.T, resolver string, httpPort, tlsPort int) *Authority {
 	t.Setenv("PEBBLE_VA_NOSLEEP", "1")
 	t.Setenv("PEBBLE_WFE_NONCEREJECT", "0")
 	quiet := log.New(io.Discard, "", 0)
-	a := &Authority{DB: db.NewMemoryStore(), Roots: x509.NewCertPool(), RootFile: filepath.Join(t.TempDir(), "roots.pem")}
+	a := &Authority{
+		DB:       db.NewMemoryStore(),
+		Roots:    x509.NewCertPool(),
+		RootFile: filepath.Join(t.TempDir(), "roots.pem"),
+	}
 	const life = 90 * 24 * 3600
 	issuer := ca.New(quiet, a.DB, "", "ecdsa", 0, 1, map[string]ca.Profile{
 		"classic": {ValidityPeriod: life, PromoteCommonName: true}, "tlsserver": {ValidityPeriod: life},

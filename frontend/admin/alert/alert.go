@@ -114,7 +114,9 @@ func (m *Mailer) Run(ctx context.Context) {
 func (m *Mailer) step(ctx context.Context, now time.Time) error {
 	contact := m.Contact()
 	if contact == "" {
-		m.present, m.absent, m.stuck = nil, nil, time.Time{}
+		m.present = nil
+		m.absent = nil
+		m.stuck = time.Time{}
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
@@ -160,9 +162,11 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 
 // observe notes since when each line has been present or absent.
 func (m *Mailer) observe(now time.Time, status Status, lines map[string]string, known state) {
-	present, absent := map[string]time.Time{}, map[string]time.Time{}
+	present := map[string]time.Time{}
+	absent := map[string]time.Time{}
 	carry := func(to, from map[string]time.Time, key string) {
-		if to[key] = from[key]; to[key].IsZero() {
+		to[key] = from[key]
+		if to[key].IsZero() {
 			to[key] = now
 		}
 	}
@@ -271,7 +275,7 @@ func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string
 	if m.stuck.IsZero() {
 		m.stuck = now
 	}
-	if now.Sub(m.stuck) < grace || !status.isFirst() || m.Outage != nil && m.Outage.Mailed || now.Before(m.retry) {
+	if now.Sub(m.stuck) < grace || !status.isFirst() || (m.Outage != nil && m.Outage.Mailed) || now.Before(m.retry) {
 		return nil
 	}
 	known.setContact(contact)
@@ -279,14 +283,16 @@ func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string
 		return nil
 	}
 	outage := line{Text: outageText, Began: m.stuck.Unix(), Begins: 1}
-	told, lines := map[string]line{outageKey: outage}, status.indexLines()
+	told := map[string]line{outageKey: outage}
+	lines := status.indexLines()
 	for key, text := range lines {
 		if !known.Lines[key].isOpen() {
 			told[key] = line{Text: text, Began: outage.Began, Begins: 1}
 		}
 	}
 	err := m.SendDirectly(ctx, contact, composeMail(now, status.Self, slices.Collect(maps.Values(told)), nil, len(lines)+1))
-	if m.Outage = (&Outage{Lines: told, Mailed: true}); err != nil {
+	m.Outage = (&Outage{Lines: told, Mailed: true})
+	if err != nil {
 		// The contact learns of the outage at least when it ends.
 		m.Outage, m.retry = &Outage{Lines: map[string]line{outageKey: outage}}, now.Add(retryPause)
 	}

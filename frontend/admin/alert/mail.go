@@ -76,7 +76,8 @@ func composeMail(now time.Time, node string, begun, ended []line, remaining int)
 	}
 	first, _, _ := strings.Cut(all[0].Text, "; ")
 	first, _, _ = strings.Cut(first, ", so ")
-	if subject += fmt.Sprintf("%.70s", first); len(all) > 1 {
+	subject += fmt.Sprintf("%.70s", first)
+	if len(all) > 1 {
 		subject += fmt.Sprintf(" (and %d more)", len(all)-1)
 	}
 	return &Mail{ID: strings.ToLower(rand.Text()), Date: now.Unix(), Subject: subject, Body: b.String()}

@@ -30,7 +30,8 @@ type Status struct {
 // NewStatus converts the result of cluster status.
 func NewStatus(r *adminpb.ClusterStatusResponse) Status {
 	s := Status{Lines: slices.Concat(r.Problems, r.Warnings)}
-	working, leaders := map[string]bool{}, uint32(0)
+	working := map[string]bool{}
+	leaders := uint32(0)
 	for _, n := range r.Nodes {
 		if n.Id == r.Self {
 			s.Self = n.Name
@@ -40,13 +41,16 @@ func NewStatus(r *adminpb.ClusterStatusResponse) Status {
 			continue
 		}
 		s.Up, leaders = append(s.Up, n.Name), leaders+n.Leads
-		working[n.Id] = !slices.ContainsFunc(r.Problems, func(p string) bool { return strings.HasPrefix(p, n.Name+": "+DiskFull) })
+		working[n.Id] = !slices.ContainsFunc(r.Problems, func(p string) bool {
+			return strings.HasPrefix(p, n.Name+": "+DiskFull)
+		})
 	}
 	for _, g := range r.Groups {
 		voters, votes := 0, 0
 		for _, p := range g.Replicas {
 			if p.Voter {
-				if voters++; working[p.Node] {
+				voters++
+				if working[p.Node] {
 					votes++
 				}
 			}
@@ -64,7 +68,9 @@ func (s Status) isFirst() bool { return len(s.Up) > 0 && slices.Min(s.Up) == s.S
 func trimWord(word string) string { return strings.Trim(word, ".,:;()") }
 
 func (s Status) namesDownNode(text string) bool {
-	return text != outageText && slices.ContainsFunc(strings.Fields(text), func(word string) bool { return slices.Contains(s.Down, trimWord(word)) })
+	return text != outageText && slices.ContainsFunc(strings.Fields(text), func(word string) bool {
+		return slices.Contains(s.Down, trimWord(word))
+	})
 }
 
 // indexLines returns the lines by key. Of lines with the same key, it keeps the first.
@@ -100,7 +106,8 @@ func makeKey(text string, nodes []string) string {
 	for _, word := range strings.Fields(details.ReplaceAllString(quotation.ReplaceAllString(text, ""), "")) {
 		word = trimWord(word)
 		_, notEndpoint := netip.ParseAddrPort(word)
-		if _, err := netip.ParseAddr(word); err != nil && notEndpoint != nil && !slices.Contains(nodes, word) && number.MatchString(word) {
+		_, err := netip.ParseAddr(word)
+		if err != nil && notEndpoint != nil && !slices.Contains(nodes, word) && number.MatchString(word) {
 			word = "#"
 		} else if len(words) > 0 && words[len(words)-1] == "#" && unit.MatchString(word) {
 			continue

@@ -56,7 +56,8 @@ type view struct {
 func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	s, out := c.newSession(ctx), Result{Domain: z.Domain}
+	s := c.newSession(ctx)
+	out := Result{Domain: z.Domain}
 	var seen [][]string // for each finding, a server for each view that has it
 	views := 1
 	for i := 0; i < views; i++ {
@@ -64,7 +65,9 @@ func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
 		v.checkZone()
 		out.InUse = out.InUse || v.inUse
 		for j, f := range v.findings {
-			k := slices.IndexFunc(out.Findings, func(o Finding) bool { return o.Name == f.Name && o.Type == f.Type && o.Problem == f.Problem })
+			k := slices.IndexFunc(out.Findings, func(o Finding) bool {
+				return o.Name == f.Name && o.Type == f.Type && o.Problem == f.Problem
+			})
 			if k < 0 {
 				k, out.Findings, seen = len(seen), append(out.Findings, f), append(seen, nil)
 			}
@@ -77,7 +80,8 @@ func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
 	for k, servers := range seen {
 		if f := &out.Findings[k]; len(servers) < views {
 			slices.Sort(servers)
-			f.Problem, f.Transient = fmt.Sprintf("the name servers disagree; at %s: %s", strings.Join(slices.Compact(servers), ", "), f.Problem), true
+			f.Problem = fmt.Sprintf("the name servers disagree; at %s: %s", strings.Join(slices.Compact(servers), ", "), f.Problem)
+			f.Transient = true
 		}
 	}
 	// If no server answers, a firewall may keep this node from all but its resolver.
@@ -85,7 +89,12 @@ func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
 		out.Notes = append(out.Notes, fmt.Sprintf("%s: the answers come from the resolver's cache and may be old, because %s", z.Domain, strings.Join(a.lame, " and ")))
 	} else if parentOf(a.apex) != "" {
 		for _, problem := range a.lame {
-			out.Findings = append(out.Findings, Finding{Name: a.apex, Type: "NS", Problem: problem + "; repair it, or remove its NS record here and at the registrar", Transient: true})
+			out.Findings = append(out.Findings, Finding{
+				Name:      a.apex,
+				Type:      "NS",
+				Problem:   problem + "; repair it, or remove its NS record here and at the registrar",
+				Transient: true,
+			})
 		}
 	}
 	for _, gap := range z.Gaps {
@@ -105,7 +114,13 @@ func (v *view) run(name, kind string, need Need, check func()) {
 	check()
 	if err := v.err; err != nil {
 		v.err = nil
-		v.report(Finding{Name: name, Type: kind, Problem: "the lookup failed: " + describeFailure(err), Transient: true, Optional: need != Required})
+		v.report(Finding{
+			Name:      name,
+			Type:      kind,
+			Problem:   "the lookup failed: " + describeFailure(err),
+			Transient: true,
+			Optional:  need != Required,
+		})
 	}
 }
 
@@ -122,7 +137,8 @@ func (v *view) get(name string, kind uint16) (records []wire.RR) {
 	}
 	replies := v.askServers(question{name, kind})
 	r := replies[v.index%len(replies)]
-	if v.server = r.server; r.err != nil {
+	v.server = r.server
+	if r.err != nil {
 		v.err = r.err
 		return nil
 	}
@@ -203,14 +219,25 @@ func (v *view) checkZone() {
 	for _, name := range v.zone.Vacant {
 		v.run(name, "TXT", Optional, func() {
 			if keys := selectTexts(v.get(name, wire.TypeTXT), "v=DKIM1"); len(keys) > 0 {
-				v.report(Finding{Name: name, Type: "TXT", Problem: "this DKIM key is no longer in use", Remove: listLines(keys...), Optional: true})
+				v.report(Finding{
+					Name:     name,
+					Type:     "TXT",
+					Problem:  "this DKIM key is no longer in use",
+					Remove:   listLines(keys...),
+					Optional: true,
+				})
 			}
 		})
 	}
 	for _, name := range v.zone.Stolen {
 		v.run(name, "TXT", Required, func() {
 			if keys := selectTexts(v.get(name, wire.TypeTXT), "v=DKIM1"); len(keys) > 0 {
-				v.report(Finding{Name: name, Type: "TXT", Problem: "a stolen node had this DKIM key", Remove: listLines(keys...)})
+				v.report(Finding{
+					Name:    name,
+					Type:    "TXT",
+					Problem: "a stolen node had this DKIM key",
+					Remove:  listLines(keys...),
+				})
 			}
 		})
 	}
@@ -219,7 +246,10 @@ func (v *view) checkZone() {
 	}
 	if c := v.cluster; v.zone.Domain == c.Provider {
 		if name := "_25._tcp." + c.MailHost; len(c.Keys) == 0 {
-			v.run(name, "TLSA", Optional, func() { v.checkTLSA(name, nil); v.checkServedKeys(name) })
+			v.run(name, "TLSA", Optional, func() {
+				v.checkTLSA(name, nil)
+				v.checkServedKeys(name)
+			})
 		}
 		v.run(c.MailHost, "CAA", Optional, func() { v.checkCAA(c.MailHost, Required) })
 		v.checkFormer(all)
@@ -232,7 +262,13 @@ func (v *view) reportMissing(want Record) {
 	if want.Need == Tolerated {
 		return
 	}
-	f := Finding{Name: want.Name, Type: want.Type, Problem: "the record is missing", Add: []string{want.String()}, Optional: want.Need == Optional}
+	f := Finding{
+		Name:     want.Name,
+		Type:     want.Type,
+		Problem:  "the record is missing",
+		Add:      []string{want.String()},
+		Optional: want.Need == Optional,
+	}
 	server, err := v.server, v.err
 	doubled := want.Name + "." + v.zone.Domain
 	if found := v.get(doubled, wire.StringToType[want.Type]); len(found) > 0 && !v.isWildcard(doubled, found) {
@@ -252,7 +288,12 @@ func (v *view) checkAddresses(q question, want []Record) {
 	c, kind := v.cluster, wire.TypeToString[q.kind]
 	found, alias := v.resolve(q.name, q.kind)
 	if alias != nil && !v.isWildcard(q.name, []wire.RR{alias}) {
-		f := Finding{Name: q.name, Type: "CNAME", Problem: "the name of a mail server must not be a CNAME (RFC 2181 section 10.3)", Remove: listLines(alias)}
+		f := Finding{
+			Name:    q.name,
+			Type:    "CNAME",
+			Problem: "the name of a mail server must not be a CNAME (RFC 2181 section 10.3)",
+			Remove:  listLines(alias),
+		}
 		for _, r := range slices.Concat(v.zone.Records, v.zone.Elsewhere) {
 			if r.Name == q.name && r.Type[0] == 'A' {
 				f.Add = append(f.Add, r.String())
@@ -274,7 +315,12 @@ func (v *view) checkAddresses(q question, want []Record) {
 	}
 	for _, rr := range found {
 		value := formatValue(rr)
-		f := Finding{Name: q.name, Type: kind, Problem: value + " is not an address of this name's node", Remove: listLines(rr)}
+		f := Finding{
+			Name:    q.name,
+			Type:    kind,
+			Problem: value + " is not an address of this name's node",
+			Remove:  listLines(rr),
+		}
 		if i := slices.IndexFunc(want, func(r Record) bool { return r.Value == value }); i >= 0 {
 			switch h, _ := findOwner(c.Hosts, value); {
 			case q.name == c.MailHost && h.Down:
@@ -294,7 +340,12 @@ func (v *view) checkAddresses(q question, want []Record) {
 	}
 	for _, r := range want {
 		if h, _ := findOwner(c.Hosts, r.Value); !slices.Contains(listValues(found), r.Value) && !(h.Down && q.name == c.MailHost) {
-			v.report(Finding{Name: q.name, Type: kind, Problem: "the address " + r.Value + " is missing", Add: []string{r.String()}})
+			v.report(Finding{
+				Name:    q.name,
+				Type:    kind,
+				Problem: "the address " + r.Value + " is missing",
+				Add:     []string{r.String()},
+			})
 		}
 	}
 }
@@ -314,19 +365,29 @@ func splitTarget(value string) (host, port string) {
 // checkTargets checks MX or SRV records. Their priorities are the operator's choice.
 func (v *view) checkTargets(q question, want []Record) {
 	found, _ := v.resolve(q.name, q.kind)
-	missing, wrong := slices.Clone(want), []Finding(nil)
+	missing := slices.Clone(want)
+	wrong := []Finding(nil)
 	for _, rr := range found {
 		host, port := splitTarget(formatValue(rr))
-		matches := func(r Record) bool { h, p := splitTarget(r.Value); return h == host && p == port }
+		matches := func(r Record) bool {
+			h, p := splitTarget(r.Value)
+			return h == host && p == port
+		}
 		if slices.ContainsFunc(want, matches) {
-			missing, v.inUse = slices.DeleteFunc(missing, matches), true
+			missing = slices.DeleteFunc(missing, matches)
+			v.inUse = true
 			if v.cluster.Provider == "" {
 				v.checkExchanger(host)
 			}
 			continue
 		}
 		wanted, wantedPort := splitTarget(want[0].Value)
-		f := Finding{Name: q.name, Type: want[0].Type, Problem: "the target " + host + ". is wrong", Remove: listLines(rr)}
+		f := Finding{
+			Name:    q.name,
+			Type:    want[0].Type,
+			Problem: "the target " + host + ". is wrong",
+			Remove:  listLines(rr),
+		}
 		switch {
 		case host == wanted:
 			f.Problem = "the port is " + port + ", not " + wantedPort
@@ -360,12 +421,23 @@ func (v *view) checkExchanger(host string) {
 			continue
 		}
 		if alias := v.get(host, wire.TypeCNAME); len(alias) > 0 {
-			v.report(Finding{Name: host, Type: "CNAME", Problem: "the name of a mail server must not be a CNAME (RFC 2181 section 10.3)", Remove: listLines(alias...)})
+			v.report(Finding{
+				Name:    host,
+				Type:    "CNAME",
+				Problem: "the name of a mail server must not be a CNAME (RFC 2181 section 10.3)",
+				Remove:  listLines(alias...),
+			})
 			continue
 		}
 		for _, a := range h.Addrs {
-			if r := (Record{Name: host, Type: addressType(a), Value: a.String(), TTL: nodeTTL}); !slices.Contains(listValues(v.get(host, wire.StringToType[r.Type])), r.Value) {
-				v.report(Finding{Name: host, Type: r.Type, Problem: "the address " + r.Value + " is missing", Add: []string{r.String()}})
+			r := (Record{Name: host, Type: addressType(a), Value: a.String(), TTL: nodeTTL})
+			if !slices.Contains(listValues(v.get(host, wire.StringToType[r.Type])), r.Value) {
+				v.report(Finding{
+					Name:    host,
+					Type:    r.Type,
+					Problem: "the address " + r.Value + " is missing",
+					Add:     []string{r.String()},
+				})
 			}
 		}
 	}
@@ -373,7 +445,8 @@ func (v *view) checkExchanger(host string) {
 
 // checkAlias accepts any records that give the same answer as the CNAME would.
 func (v *view) checkAlias(want Record) {
-	isHost, kinds := !strings.Contains(want.Name, "_"), []uint16{wire.TypeTXT}
+	isHost := !strings.Contains(want.Name, "_")
+	kinds := []uint16{wire.TypeTXT}
 	if isHost {
 		kinds = []uint16{wire.TypeA, wire.TypeAAAA}
 	}
@@ -400,7 +473,13 @@ func (v *view) checkAlias(want Record) {
 			return
 		}
 		if got := resolve(want.Name); len(got) == 0 || !slices.Equal(listValues(got), listValues(right)) {
-			f := Finding{Name: want.Name, Type: "CNAME", Problem: "the name does not lead to " + want.Value, Remove: listLines(found...), Add: []string{want.String()}}
+			f := Finding{
+				Name:    want.Name,
+				Type:    "CNAME",
+				Problem: "the name does not lead to " + want.Value,
+				Remove:  listLines(found...),
+				Add:     []string{want.String()},
+			}
 			if strings.HasPrefix(formatValue(found[0]), want.Value) {
 				f.Problem = "the target was entered without the final dot"
 			}
@@ -419,7 +498,13 @@ func (v *view) checkTLSA(name string, want []Record) {
 	var missing []string
 	for _, r := range want {
 		if len(found) == 0 {
-			v.report(Finding{Name: name, Type: "TLSA", Problem: "the record for the key " + r.Value[6:14] + " is missing", Add: []string{r.String()}, Optional: true})
+			v.report(Finding{
+				Name:     name,
+				Type:     "TLSA",
+				Problem:  "the record for the key " + r.Value[6:14] + " is missing",
+				Add:      []string{r.String()},
+				Optional: true,
+			})
 		} else if !slices.Contains(listValues(found), r.Value) {
 			missing = append(missing, r.String())
 		}
@@ -433,10 +518,11 @@ func (v *view) checkTLSA(name string, want []Record) {
 			continue
 		case size[t.MatchingType] != 0 && len(t.Certificate) != 2*size[t.MatchingType]:
 			f.Problem = fmt.Sprintf("a digest has %d bytes, not %d", len(t.Certificate)/2, size[t.MatchingType])
-		case len(want) == 0 || slices.Contains(v.cluster.Keys, strings.ToLower(t.Certificate)) && strings.HasPrefix(formatValue(rr), "3 1 1 "):
+		case len(want) == 0 || (slices.Contains(v.cluster.Keys, strings.ToLower(t.Certificate)) && strings.HasPrefix(formatValue(rr), "3 1 1 ")):
 			continue
 		case slices.Contains(v.cluster.Keys, strings.ToLower(t.Certificate)):
-			f.Problem, f.Optional = "the usage, selector and matching type must be 3 1 1", complete
+			f.Problem = "the usage, selector and matching type must be 3 1 1"
+			f.Optional = complete
 		case t.Usage == 2 && complete: // a trust anchor beside our keys (RFC 7672 section 3.1.2)
 			continue
 		default:
@@ -446,7 +532,12 @@ func (v *view) checkTLSA(name string, want []Record) {
 		missing = nil
 	}
 	if len(missing) > 0 {
-		v.report(Finding{Name: name, Type: "TLSA", Problem: "a key of the nodes is missing, so senders with DANE may refuse them", Add: missing})
+		v.report(Finding{
+			Name:    name,
+			Type:    "TLSA",
+			Problem: "a key of the nodes is missing, so senders with DANE may refuse them",
+			Add:     missing,
+		})
 	}
 }
 
@@ -458,9 +549,14 @@ func (v *view) checkServedKeys(name string) {
 	if len(found) == 0 || slices.ContainsFunc(values, func(s string) bool { return !strings.HasPrefix(s, "3 1 1 ") }) {
 		return
 	}
-	if i := slices.IndexFunc(v.cluster.Served, func(key string) bool { return !slices.Contains(values, "3 1 1 "+key) }); i >= 0 {
-		v.report(Finding{Name: name, Type: "TLSA", Remove: listLines(found...),
-			Problem: "no record matches a node's certificate, so senders with DANE refuse it; remove them, or add 3 1 1 " + v.cluster.Served[i]})
+	i := slices.IndexFunc(v.cluster.Served, func(key string) bool { return !slices.Contains(values, "3 1 1 "+key) })
+	if i >= 0 {
+		v.report(Finding{
+			Name:    name,
+			Type:    "TLSA",
+			Remove:  listLines(found...),
+			Problem: "no record matches a node's certificate, so senders with DANE refuse it; remove them, or add 3 1 1 " + v.cluster.Served[i],
+		})
 	}
 }
 
@@ -494,10 +590,16 @@ func (v *view) checkCAA(name string, need Need) bool {
 			break
 		}
 		owner := plainName(found[0].Header().Name)
-		f := Finding{Name: name, Type: "CAA", Problem: fmt.Sprintf("the CAA records of %s forbid our certificate authority, %s", owner, issuers[0]), Remove: listLines(critical...)}
+		f := Finding{
+			Name:    name,
+			Type:    "CAA",
+			Problem: fmt.Sprintf("the CAA records of %s forbid our certificate authority, %s", owner, issuers[0]),
+			Remove:  listLines(critical...),
+		}
 		// A record at our own name overrides those of a parent, and also serves our aliases.
 		if isAlias := len(v.get(name, wire.TypeCNAME)) > 0; isAlias {
-			if f.Optional = need != Required; owner == at {
+			f.Optional = need != Required
+			if owner == at {
 				owner = v.cluster.MailHost
 			}
 		} else {
@@ -529,11 +631,19 @@ func (v *view) checkFormer(wanted []Record) {
 		}
 		v.run(name, "A", Optional, func() {
 			left := slices.DeleteFunc(slices.Concat(v.get(name, wire.TypeA), v.get(name, wire.TypeAAAA), v.get(name, wire.TypeTXT)), func(rr wire.RR) bool {
-				return !slices.ContainsFunc(strings.Fields(formatValue(rr)), func(s string) bool { return slices.Contains(former[name], s) })
+				return !slices.ContainsFunc(strings.Fields(formatValue(rr)), func(s string) bool {
+					return slices.Contains(former[name], s)
+				})
 			})
 			if len(left) > 0 {
 				left = append(left, v.get(name, wire.TypeCAA)...)
-				v.report(Finding{Name: name, Type: "A", Problem: "no node has this name any more", Remove: listLines(left...), Optional: true})
+				v.report(Finding{
+					Name:     name,
+					Type:     "A",
+					Problem:  "no node has this name any more",
+					Remove:   listLines(left...),
+					Optional: true,
+				})
 			}
 		})
 	}
@@ -550,11 +660,17 @@ func (v *view) checkReverse() {
 			want := Record{Name: plainName(reverse), Type: "PTR", Value: s.Name + ".", TTL: defaultTTL}
 			v.run(want.Name, "PTR", Required, func() {
 				found, _ := v.resolve(want.Name, wire.TypePTR)
-				if slices.Contains(listValues(found), want.Value) || len(found) == 0 && s.Address.IsPrivate() {
+				if slices.Contains(listValues(found), want.Value) || (len(found) == 0 && s.Address.IsPrivate()) {
 					return
 				}
 				problem := fmt.Sprintf("the reverse name of %s is not %s; set it where you rent the address", s.Address, s.Name)
-				v.report(Finding{Name: want.Name, Type: "PTR", Problem: problem, Remove: listLines(found...), Add: []string{want.String()}})
+				v.report(Finding{
+					Name:    want.Name,
+					Type:    "PTR",
+					Problem: problem,
+					Remove:  listLines(found...),
+					Add:     []string{want.String()},
+				})
 			})
 		}
 	}

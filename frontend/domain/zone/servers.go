@@ -88,7 +88,8 @@ func (s *session) exchange(to server, q question, recursive bool) reply {
 	r := reply{server: to.name}
 	for range 2 {
 		client := wire.Client{Timeout: queryTimeout}
-		if r.Msg, _, r.err = client.ExchangeContext(s.ctx, query, to.addr.String()); r.Msg != nil && r.Truncated {
+		r.Msg, _, r.err = client.ExchangeContext(s.ctx, query, to.addr.String())
+		if r.Msg != nil && r.Truncated {
 			client.Net = "tcp"
 			r.Msg, _, r.err = client.ExchangeContext(s.ctx, query, to.addr.String())
 		}
@@ -120,7 +121,8 @@ func (s *session) askResolver(q question) reply {
 	}
 	r.err = errors.New("DNS is switched off")
 	for _, addr := range s.Resolver.Servers() {
-		if r = s.exchange(server{"the resolver", addr}, q, true); r.err == nil {
+		r = s.exchange(server{"the resolver", addr}, q, true)
+		if r.err == nil {
 			break
 		}
 	}
@@ -215,7 +217,8 @@ func (s *session) probeServers(apex string, records, glue []wire.RR) *authority 
 // noteSOA keeps the SOA record with the highest serial number.
 func (a *authority) noteSOA(records []wire.RR) {
 	for _, rr := range records {
-		if soa, ok := rr.(*wire.SOA); ok && plainName(soa.Hdr.Name) == a.apex && (a.soa == nil || soa.Serial > a.soa.Serial) {
+		soa, ok := rr.(*wire.SOA)
+		if ok && plainName(soa.Hdr.Name) == a.apex && (a.soa == nil || soa.Serial > a.soa.Serial) {
 			a.soa = soa
 		}
 	}
@@ -245,13 +248,14 @@ var errPrivate = errors.New("private address")
 // probeServer asks a server for a zone's SOA record. If the resolver has another port than
 // 53, as in a test network, name servers on loopback may have it too.
 func (s *session) probeServer(to *server, apex string) reply {
-	addr, q := to.addr.Addr(), question{apex, wire.TypeSOA}
+	addr := to.addr.Addr()
+	q := question{apex, wire.TypeSOA}
 	r := reply{err: errPrivate}
 	if !s.Forbidden(addr) {
 		r = s.exchange(*to, q, false)
 	}
 	for _, resolver := range s.Resolver.Servers() {
-		if r.err != nil && (addr == resolver.Addr() || addr.IsLoopback() && !s.Forbidden(addr) && resolver.Port() != 53) {
+		if r.err != nil && (addr == resolver.Addr() || (addr.IsLoopback() && !s.Forbidden(addr) && resolver.Port() != 53)) {
 			to.addr = netip.AddrPortFrom(addr, resolver.Port())
 			r = s.exchange(*to, q, false)
 		}
@@ -280,7 +284,8 @@ func (s *session) askServers(q question) []reply {
 			continue
 		}
 		for _, rr := range r.Ns {
-			if child := plainName(rr.Header().Name); rr.Header().Rrtype == wire.TypeNS && isWithin(q.name, child) && len(child) > len(a.apex) {
+			child := plainName(rr.Header().Name)
+			if rr.Header().Rrtype == wire.TypeNS && isWithin(q.name, child) && len(child) > len(a.apex) {
 				s.owners[q.name] = s.probeServers(child, r.Ns, r.Extra)
 				return s.askServers(q)
 			}
@@ -328,7 +333,13 @@ func (c Client) AddHead(ctx context.Context, z *Zone) {
 					continue // BIND would refuse the zone
 				}
 				for _, addr := range addrs {
-					glue = append(glue, Record{Name: name, Type: addressType(addr), Value: addr.String(), Comment: comment, TTL: defaultTTL})
+					glue = append(glue, Record{
+						Name:    name,
+						Type:    addressType(addr),
+						Value:   addr.String(),
+						Comment: comment,
+						TTL:     defaultTTL,
+					})
 				}
 			}
 			names = append(names, name)
@@ -337,7 +348,8 @@ func (c Client) AddHead(ctx context.Context, z *Zone) {
 		z.AddNote("%s is part of the zone %s: add the output of altmail domain dns %[1]s --no-soa to that zone", z.Domain, a.apex)
 	}
 	if len(names) == 0 {
-		names, comment = []string{"ns.invalid"}, "SOA and NS: replace ns.invalid with your name servers; for an existing zone or a DNS hoster, use --no-soa"
+		names = []string{"ns.invalid"}
+		comment = "SOA and NS: replace ns.invalid with your name servers; for an existing zone or a DNS hoster, use --no-soa"
 	}
 	soa := fmt.Sprintf("%s. postmaster.%s. 1 7200 1800 1209600 300", names[0], z.Domain)
 	if a.apex == z.Domain && a.soa != nil {
@@ -347,7 +359,13 @@ func (c Client) AddHead(ctx context.Context, z *Zone) {
 	}
 	z.Head = []Record{{Name: z.Domain, Type: "SOA", Value: soa, Comment: comment, TTL: defaultTTL}}
 	for _, name := range names {
-		z.Head = append(z.Head, Record{Name: z.Domain, Type: "NS", Value: name + ".", Comment: comment, TTL: defaultTTL})
+		z.Head = append(z.Head, Record{
+			Name:    z.Domain,
+			Type:    "NS",
+			Value:   name + ".",
+			Comment: comment,
+			TTL:     defaultTTL,
+		})
 	}
 	z.Head = append(z.Head, glue...)
 }

@@ -28,7 +28,7 @@ func (v *view) checkText(want Record) {
 	version := want.Value[:strings.IndexAny(want.Value, "; ")]
 	found, alias := v.resolve(want.Name, wire.TypeTXT)
 	// Only SPF shares its name with other records.
-	if meant := selectTexts(found, version); version == "v=spf1" || len(meant) > 0 && version != "v=DKIM1" {
+	if meant := selectTexts(found, version); version == "v=spf1" || (len(meant) > 0 && version != "v=DKIM1") {
 		found = meant
 	} else if len(found) > 0 && v.isWildcard(want.Name, v.get(want.Name, wire.TypeTXT)) {
 		found = nil
@@ -51,7 +51,8 @@ func (v *view) checkText(want Record) {
 		f.Problem, want.Value, f.Optional = v.judgeSPF(want, listValues(found))
 	case len(found) > 1:
 		f.Problem = fmt.Sprintf("there are %d %s records, and there must be one", len(found), strings.TrimRight(version[2:], "v1"))
-		if i := slices.IndexFunc(found, func(rr wire.RR) bool { return judgeTags(want.Value, formatValue(rr)) == "" }); i >= 0 {
+		i := slices.IndexFunc(found, func(rr wire.RR) bool { return judgeTags(want.Value, formatValue(rr)) == "" })
+		if i >= 0 {
 			f.Remove = slices.Delete(f.Remove, i, i+1)
 			v.report(f)
 			return
@@ -63,7 +64,9 @@ func (v *view) checkText(want Record) {
 		if version == "v=DMARC1" {
 			want.Value = keepPolicy(want.Value, text)
 		}
-		if f.Add, v.server = []string{want.String()}, server; alias != nil {
+		f.Add = []string{want.String()}
+		v.server = server
+		if alias != nil {
 			f.Remove = listLines(alias)
 		}
 		v.report(f)
@@ -101,7 +104,8 @@ func parseTags(text string) (tags map[string]string, first string, err error) {
 		if _, twice := tags[name]; !ok || twice || name == "" || strings.ContainsAny(name, ` "\`) {
 			return nil, "", fmt.Errorf("the record is malformed at %.30q", strings.TrimSpace(tag))
 		}
-		if tags[name] = strings.Join(strings.Fields(value), ""); first == "" {
+		tags[name] = strings.Join(strings.Fields(value), "")
+		if first == "" {
 			first = name
 		}
 	}
@@ -121,12 +125,14 @@ func judgeTags(wanted, text string) string {
 	}
 	isBad := func(tag string, values ...string) bool {
 		value, has := got[tag]
-		return has && !slices.ContainsFunc(strings.Split(strings.ToLower(value), ":"), func(s string) bool { return slices.Contains(values, s) })
+		return has && !slices.ContainsFunc(strings.Split(strings.ToLower(value), ":"), func(s string) bool {
+			return slices.Contains(values, s)
+		})
 	}
 	hasBadURI := func(tag string, schemes ...string) bool {
 		return got[tag] != "" && slices.ContainsFunc(strings.Split(strings.ToLower(got[tag]), ","), func(uri string) bool {
 			scheme, rest, _ := strings.Cut(uri, ":")
-			return !slices.Contains(schemes, scheme) || scheme == "mailto" && !strings.Contains(rest, "@")
+			return !slices.Contains(schemes, scheme) || (scheme == "mailto" && !strings.Contains(rest, "@"))
 		})
 	}
 	switch version {
@@ -138,7 +144,7 @@ func judgeTags(wanted, text string) string {
 			return "the DKIM key is truncated"
 		case got["p"] != want["p"]:
 			return "this is not our DKIM key"
-		case isBad("k", want["k"]) || got["k"] == "" && want["k"] != "rsa":
+		case isBad("k", want["k"]) || (got["k"] == "" && want["k"] != "rsa"):
 			return "the DKIM key needs k=" + want["k"]
 		case isBad("h", "sha256") || isBad("s", "*", "email"):
 			return "the tag h or s excludes our signatures"
@@ -151,7 +157,7 @@ func judgeTags(wanted, text string) string {
 		switch {
 		case got["p"] == "" || isBad("p", policies...) || isBad("sp", policies...):
 			return "the DMARC policy must be none, quarantine or reject"
-		case isBad("adkim", "r", "s") || isBad("aspf", "r", "s") || got["pct"] != "" && (err != nil || percent > 100):
+		case isBad("adkim", "r", "s") || isBad("aspf", "r", "s") || (got["pct"] != "" && (err != nil || percent > 100)):
 			return "adkim, aspf or pct has an invalid value"
 		case hasBadURI("rua", "mailto") || hasBadURI("ruf", "mailto"):
 			return "an address for reports must have the form mailto:ADDRESS"
@@ -171,7 +177,8 @@ func judgeTags(wanted, text string) string {
 // judgeSPF returns what is wrong with a name's SPF records, and a record that repairs it
 // and keeps the operator's other senders.
 func (v *view) judgeSPF(want Record, texts []string) (problem, repaired string, optional bool) {
-	c, wanted := v.cluster, strings.Fields(want.Value)
+	c := v.cluster
+	wanted := strings.Fields(want.Value)
 	var kept []string
 	last := wanted[len(wanted)-1]
 	for _, text := range texts {
@@ -216,7 +223,9 @@ func (v *view) judgeSPF(want Record, texts []string) (problem, repaired string, 
 	}
 	kept = slices.DeleteFunc(kept, func(term string) bool { return slices.Contains(missing, term) })
 	if len(texts) > 1 {
-		missing = slices.DeleteFunc(slices.Clone(wanted[1:len(wanted)-1]), func(term string) bool { return slices.Contains(kept, term) })
+		missing = slices.DeleteFunc(slices.Clone(wanted[1:len(wanted)-1]), func(term string) bool {
+			return slices.Contains(kept, term)
+		})
 	}
 	repaired = strings.Join(slices.Concat([]string{"v=spf1"}, missing, kept, []string{last}), " ")
 	switch {
@@ -247,7 +256,8 @@ func parseTerm(text string) (t term, err error) {
 	bad := fmt.Errorf("SPF has the invalid term %.40q", text)
 	t = term{qualifier: '+', bits4: 32, bits6: 128}
 	if i := strings.IndexAny(text, "=:/"); i > 0 && text[i] == '=' && text[0] >= 'a' && text[0] <= 'z' {
-		if t.domain = text[i+1:]; text[:i] == "redirect" {
+		t.domain = text[i+1:]
+		if text[:i] == "redirect" {
 			t.name = "redirect"
 		}
 		return t, nil
@@ -263,7 +273,8 @@ func parseTerm(text string) (t term, err error) {
 		if !has4 {
 			bits4 = map[string]string{"ip4": "32", "ip6": "128"}[t.name]
 		}
-		if t.network, err = netip.ParsePrefix(t.domain + "/" + bits4); err != nil || has6 || t.network.Addr().Is4() != (t.name == "ip4") {
+		t.network, err = netip.ParsePrefix(t.domain + "/" + bits4)
+		if err != nil || has6 || t.network.Addr().Is4() != (t.name == "ip4") {
 			return t, bad
 		}
 		if t.network.Bits() == 0 && t.qualifier == '+' {
@@ -344,7 +355,8 @@ func (e *evaluation) evaluate(name, text string) (byte, error) {
 		if t.network.IsValid() {
 			continue
 		}
-		if e.lookups++; e.lookups > 10 {
+		e.lookups++
+		if e.lookups > 10 {
 			return 0, errLookups
 		}
 		domain := plainName(t.domain)
@@ -383,11 +395,13 @@ func (e *evaluation) include(domain string) (byte, error) {
 }
 
 func (e *evaluation) matchHosts(t term, domain string) bool {
-	hosts, bits, kind := []string{domain}, t.bits4, wire.StringToType[addressType(e.addr)]
+	hosts := []string{domain}
+	bits := t.bits4
+	kind := wire.StringToType[addressType(e.addr)]
 	if t.name == "mx" {
 		hosts = listValues(e.fetch(domain, wire.TypeMX))
 	}
-	if len(hosts) == 0 || t.name == "a" && len(e.fetch(domain, kind)) == 0 {
+	if len(hosts) == 0 || (t.name == "a" && len(e.fetch(domain, kind)) == 0) {
 		e.voids++
 	}
 	if e.addr.Is6() {

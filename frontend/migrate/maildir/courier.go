@@ -23,7 +23,8 @@ func (s *Source) courierKeywords() (map[string][]string, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	out, newest := map[string][]string{}, map[string]uint64{}
+	out := map[string][]string{}
+	newest := map[string]uint64{}
 	if err := s.tree.Parse(dir+"/:list", func(r io.Reader) error { return parseCourierList(r, out) }); err != nil {
 		return out, err
 	}

@@ -39,7 +39,8 @@ func WriteScripts(dir string, all []mailstore.Script) error {
 	if err := os.Mkdir(filepath.Join(dir, scriptFolder), 0o700); err != nil {
 		return err
 	}
-	names, used := map[string]string{}, map[string]bool{}
+	names := map[string]string{}
+	used := map[string]bool{}
 	for i, s := range all {
 		file := s.Name + scriptSuffix
 		// Some file systems ignore case. Replaced names begin with "%".
@@ -49,11 +50,13 @@ func WriteScripts(dir string, all []mailstore.Script) error {
 		}
 		used[strings.ToLower(file)] = true
 		err := os.WriteFile(filepath.Join(dir, scriptFolder, file), s.Text, 0o600)
-		if err == nil && s.Active {
-			err = os.Symlink(filepath.Join(scriptFolder, file), filepath.Join(dir, activeLink))
-		}
 		if err != nil {
 			return err
+		}
+		if s.Active {
+			if err := os.Symlink(filepath.Join(scriptFolder, file), filepath.Join(dir, activeLink)); err != nil {
+				return err
+			}
 		}
 	}
 	if len(names) == 0 {
@@ -78,7 +81,10 @@ func ReadScripts(dir string) (all []mailstore.Script, left []migrate.Finding, er
 		return nil, nil, fmt.Errorf("%s is not a directory", dir)
 	}
 	leave := func(path string, err error) {
-		left = append(left, migrate.Finding{Kind: migrate.Missing, Reason: fmt.Sprintf("Sieve script %s: %v", path, err)})
+		left = append(left, migrate.Finding{
+			Kind:   migrate.Missing,
+			Reason: fmt.Sprintf("Sieve script %s: %v", path, err),
+		})
 	}
 	add := func(path, name string, active bool) {
 		text, err := readScript(t, path)

@@ -53,11 +53,13 @@ func Open(ctx context.Context, dir string) (*Source, error) {
 	if t.File == "" {
 		err = s.discoverFolders(ctx)
 	}
-	if err == nil && len(s.boxes) == len(s.failed) {
-		err = fmt.Errorf("%s: %w", dir, ErrNoMaildir)
-	}
 	if err != nil {
 		return nil, errors.Join(err, t.Close())
+	}
+	if len(s.boxes) == len(s.failed) {
+		if err := fmt.Errorf("%s: %w", dir, ErrNoMaildir); err != nil {
+			return nil, errors.Join(err, t.Close())
+		}
 	}
 	return s, nil
 }
@@ -87,7 +89,7 @@ func (s *Source) discoverFolders(ctx context.Context) error {
 		if err != nil {
 			s.failed[dir] = err
 		} else if !slices.ContainsFunc(files, func(f fs.FileInfo) bool {
-			return f.Name() == "dovecot-uidlist" || slices.Contains(subs, f.Name()) && !f.Mode().IsRegular()
+			return f.Name() == "dovecot-uidlist" || (slices.Contains(subs, f.Name()) && !f.Mode().IsRegular())
 		}) {
 			return
 		}
@@ -130,7 +132,8 @@ func (s *Source) Mailboxes(ctx context.Context) ([]migrate.Mailbox, error) {
 	for i := range out {
 		m := &out[i]
 		if l, err := s.uidList(m.Path); err == nil { // List reports the error
-			m.UIDValidity, m.UIDNext = l.UIDValidity, l.NextUID
+			m.UIDValidity = l.UIDValidity
+			m.UIDNext = l.NextUID
 		}
 		m.Messages = s.tree.Count(m.Path+"/cur") + s.tree.Count(m.Path+"/new")
 	}
@@ -164,10 +167,11 @@ func (s *Source) Subscriptions(context.Context) (names []string, err error) {
 // Dovecot's version 1.
 func (s *Source) uidList(dir string) (l *UIDList, err error) {
 	for _, name := range []string{"dovecot-uidlist", "courierimapuiddb"} {
-		if err = s.tree.Parse(filepath.Join(dir, name), func(r io.Reader) (err error) {
+		err = s.tree.Parse(filepath.Join(dir, name), func(r io.Reader) (err error) {
 			l, err = ParseUIDList(r)
 			return err
-		}); err != nil {
+		})
+		if err != nil {
 			break
 		}
 		if l != nil {
@@ -210,7 +214,14 @@ func (s *Source) List(_ context.Context, m *migrate.Mailbox) ([]migrate.Entry, e
 	}
 	out := make([]migrate.Entry, len(s.files))
 	for i, f := range s.files {
-		e := migrate.Entry{Key: f.key, Name: f.path, UID: f.uid, UIDL: l.UIDLs[f.uid], Flags: f.name.Flags, Keywords: courier[f.name.Base]}
+		e := migrate.Entry{
+			Key:      f.key,
+			Name:     f.path,
+			UID:      f.uid,
+			UIDL:     l.UIDLs[f.uid],
+			Flags:    f.name.Flags,
+			Keywords: courier[f.name.Base],
+		}
 		for _, k := range f.name.Keywords {
 			if letters[k] != "" {
 				e.Keywords = append(e.Keywords, letters[k])
@@ -236,11 +247,12 @@ func (s *Source) scanFolder(expected map[string]uint32) (out map[string]file, fa
 			for _, st := range files {
 				n := ParseName(st.Name())
 				_, listed := expected[n.Base]
-				if strings.HasPrefix(n.Base, ".") || st.IsDir() && !listed && n.Base == st.Name() {
+				if strings.HasPrefix(n.Base, ".") || (st.IsDir() && !listed && n.Base == st.Name()) {
 					continue
 				}
 				key := fmt.Sprint(n.Base, "/", st.Size(), st.ModTime().Unix())
-				if out[key] = (file{path: dir + "/" + st.Name(), key: key, name: n}); listed {
+				out[key] = (file{path: dir + "/" + st.Name(), key: key, name: n})
+				if listed {
 					seen[n.Base] = true
 				}
 			}
@@ -323,7 +335,8 @@ func (s *Source) readMessage(f *file) (c migrate.Content) {
 		if errors.Is(err, fs.ErrNotExist) && !renamed {
 			// A flag change renames the file. One scan finds all renamed files.
 			var now map[string]file
-			if now, err = s.scanFolder(map[string]uint32{f.name.Base: f.uid}); err == nil {
+			now, err = s.scanFolder(map[string]uint32{f.name.Base: f.uid})
+			if err == nil {
 				for i := range s.files {
 					s.files[i].path = now[s.files[i].key].path
 				}

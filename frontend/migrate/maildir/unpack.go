@@ -37,7 +37,8 @@ func decompress(raw []byte, limit int) (text []byte, packed bool, err error) {
 		r = bzip2.NewReader(r)
 	case has("\x28\xb5\x2f\xfd"):
 		var z *zstd.Decoder
-		if z, err = zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(migrate.MaxMessage+1)); err == nil {
+		z, err = zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(migrate.MaxMessage+1))
+		if err == nil {
 			defer z.Close()
 		}
 		r = z
@@ -67,7 +68,8 @@ func unpackLZ4(b []byte, limit int) (out []byte, err error) {
 			return nil, errPacked
 		}
 		end := 4 + int(binary.BigEndian.Uint32(b))
-		if out, err = appendLZ4Block(out, b[4:end], limit); err != nil {
+		out, err = appendLZ4Block(out, b[4:end], limit)
+		if err != nil {
 			return nil, err
 		}
 		b = b[end:]
@@ -100,7 +102,8 @@ func appendLZ4Block(out, b []byte, limit int) ([]byte, error) {
 		}
 		out = append(out, b[:n]...)
 		from := len(out) - int(binary.LittleEndian.Uint16(b[n:]))
-		if b = b[n+2:]; from < start || from == len(out) {
+		b = b[n+2:]
+		if from < start || from == len(out) {
 			break
 		}
 		end := len(out) + length(token&15) + 4

@@ -126,7 +126,8 @@ func (w *Writer) finish() error {
 	}
 	w.box = nil
 	head := fmt.Sprintf("3 V%d N%d\n", b.m.UIDValidity, max(b.m.UIDNext, 1))
-	if err := os.WriteFile(filepath.Join(b.dir, "dovecot-uidlist"), append([]byte(head), b.list.Bytes()...), 0o600); err != nil {
+	err := os.WriteFile(filepath.Join(b.dir, "dovecot-uidlist"), append([]byte(head), b.list.Bytes()...), 0o600)
+	if err != nil {
 		return err
 	}
 	if len(b.words) == 0 {

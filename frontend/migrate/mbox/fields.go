@@ -43,7 +43,8 @@ func takeState(raw []byte) (st state, rest []byte) {
 func fieldEnd(b []byte, at int) int {
 	for {
 		_, rest := cutLine(b[at:])
-		if at = len(b) - len(rest); len(rest) == 0 || rest[0] != ' ' && rest[0] != '\t' {
+		at = len(b) - len(rest)
+		if len(rest) == 0 || (rest[0] != ' ' && rest[0] != '\t') {
 			return at
 		}
 	}
@@ -107,7 +108,8 @@ func (st *state) takeField(name, value []byte) bool {
 func splitKeywords(s string) []string {
 	b, encoded := []byte(s), false
 	for i, c := range b {
-		if encoded = c == '&' || encoded && c != '-' && c != ' '; c == ',' && !encoded {
+		encoded = c == '&' || (encoded && c != '-' && c != ' ')
+		if c == ',' && !encoded {
 			b[i] = ' '
 		}
 	}
@@ -136,7 +138,8 @@ func (st *state) takeLabels(list string) {
 	}
 	unread := false
 	for label := range strings.Lines(strings.Join(parts, "")) {
-		switch label = strings.TrimSpace(label); label {
+		label = strings.TrimSpace(label)
+		switch label {
 		case "", "Opened":
 		case "Unread":
 			unread = true

@@ -62,7 +62,8 @@ func scanMessages(f io.ReaderAt, size int64) (spans []span, err error) {
 		if len(spans) == migrate.MaxEntries {
 			return spans, migrate.ErrTooMany
 		}
-		if x := s.readMessage(); s.err == nil {
+		x := s.readMessage()
+		if s.err == nil {
 			spans = append(spans, x)
 		}
 	}
@@ -78,7 +79,8 @@ func (s *scanner) peek() (b []byte) {
 }
 
 func (s *scanner) skip(n int64) {
-	if s.at += n; s.err == nil {
+	s.at += n
+	if s.err == nil {
 		_, s.err = s.r.Discard(int(n))
 	}
 }
@@ -86,7 +88,8 @@ func (s *scanner) skip(n int64) {
 func (s *scanner) skipLine() {
 	for s.err == nil {
 		part, err := s.r.ReadSlice('\n')
-		if s.at += int64(len(part)); err == nil || s.at == s.size {
+		s.at += int64(len(part))
+		if err == nil || s.at == s.size {
 			return
 		}
 		if !errors.Is(err, bufio.ErrBufferFull) {
@@ -117,7 +120,9 @@ func (s *scanner) readMessage() span {
 	x := span{date: fromDate(line), mozilla: mozillaLine.Match(line)}
 	s.skipLine()
 	x.start = s.at
-	header, length, blank := true, int64(-1), 0
+	header := true
+	length := int64(-1)
+	blank := 0
 	for {
 		next := s.peek()
 		if len(next) == 0 || s.startsMessage(next, blank > 0) {
@@ -132,7 +137,8 @@ func (s *scanner) readMessage() span {
 			}
 		}
 		blank = newlineLength(next)
-		if s.skipLine(); !header || blank == 0 {
+		s.skipLine()
+		if !header || blank == 0 {
 			continue
 		}
 		header = false
@@ -157,13 +163,13 @@ func (s *scanner) endsAfter(length int64) (gap int64, ok bool) {
 		return 0, false
 	}
 	n := newlineLength(b[1:])
-	return int64(n), len(b) == 1+n || b[n] == '\n' && s.startsMessage(b[1+n:], true)
+	return int64(n), len(b) == 1+n || (b[n] == '\n' && s.startsMessage(b[1+n:], true))
 }
 
 // startsMessage reports whether b starts a message. Not all programs quote "From " in
 // bodies, and procmail does not always write an empty line before it.
 func (s *scanner) startsMessage(b []byte, afterBlank bool) bool {
-	if !bytes.HasPrefix(b, fromLine) || !s.patches && patchLine.Match(b) {
+	if !bytes.HasPrefix(b, fromLine) || (!s.patches && patchLine.Match(b)) {
 		return false
 	}
 	line, rest := cutLine(b)
@@ -171,7 +177,7 @@ func (s *scanner) startsMessage(b []byte, afterBlank bool) bool {
 	if !fromDate(line).IsZero() {
 		return afterBlank || field
 	}
-	return afterBlank && field && (len(bytes.Fields(line)) <= 2 || clock.Match(line) && year.Match(line))
+	return afterBlank && field && (len(bytes.Fields(line)) <= 2 || (clock.Match(line) && year.Match(line)))
 }
 
 var (
@@ -196,7 +202,8 @@ func fromDate(line []byte) time.Time {
 	if at < 4 {
 		return time.Time{}
 	}
-	stamp, offset := strings.Join(words[at-3:at+1], " "), 0
+	stamp := strings.Join(words[at-3:at+1], " ")
+	offset := 0
 	if strings.Count(words[at], ":") == 1 {
 		stamp += ":00"
 	}

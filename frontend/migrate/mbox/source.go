@@ -69,7 +69,8 @@ func (s *Source) visitDir(dir string, files []fs.FileInfo, err error) {
 		if s.failed[m.Path] != nil {
 			return // a link is seen both as a file and as a directory
 		}
-		if s.boxes = append(s.boxes, m); err != nil {
+		s.boxes = append(s.boxes, m)
+		if err != nil {
 			s.failed[m.Path] = err
 		}
 	}
@@ -78,7 +79,7 @@ func (s *Source) visitDir(dir string, files []fs.FileInfo, err error) {
 	}
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name())
-		if _, err := s.tree.Stat(path); f.IsDir() || f.Mode()&fs.ModeSymlink != 0 && err == nil {
+		if _, err := s.tree.Stat(path); f.IsDir() || (f.Mode()&fs.ModeSymlink != 0 && err == nil) {
 			continue // a link within the tree is an alias
 		}
 		m := migrate.Mailbox{Name: mailboxName(path), Path: path}
@@ -98,7 +99,8 @@ func (s *Source) probeFile(m *migrate.Mailbox) error {
 	}
 	defer f.Close()
 	spans, err := scanMessages(f, info.Size())
-	if m.Messages = len(spans); len(spans) == 0 {
+	m.Messages = len(spans)
+	if len(spans) == 0 {
 		return err
 	}
 	if st, _, err := loadMessage(f, spans[0], new([]byte)); err == nil { // List and Read report errors
@@ -162,7 +164,8 @@ func loadMessage(f io.ReaderAt, x span, buf *[]byte) (st state, text []byte, err
 	if n, err := f.ReadAt(*buf, x.start); n < size {
 		return st, nil, fmt.Errorf("could not read the file: %w", err)
 	}
-	if st, text = takeState(*buf); !x.counted {
+	st, text = takeState(*buf)
+	if !x.counted {
 		text = unquoteFromLines(text)
 	}
 	return st, text, nil
@@ -184,16 +187,21 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 	}
 	defer f.Close()
 	spans, err := scanMessages(f, info.Size())
-	s.path, s.spans, s.keys = m.Path, nil, nil
+	s.path = m.Path
+	s.spans = nil
+	s.keys = nil
 	var buf []byte
-	uid, expunged, doubtful := uint32(0), 0, 0
+	uid := uint32(0)
+	expunged := 0
+	doubtful := 0
 	for i, x := range spans {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
 		st, text, err := loadMessage(f, x, &buf)
 		if i == 0 {
-			m.UIDValidity, m.UIDNext = st.validity, st.lastUID+1
+			m.UIDValidity = st.validity
+			m.UIDNext = st.lastUID + 1
 		}
 		if st.expunged && !x.mozilla { // the field may have come with the message
 			st.expunged = false
@@ -202,7 +210,7 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		if st.expunged {
 			expunged++
 		}
-		if st.expunged || st.folderData && i == 0 {
+		if st.expunged || (st.folderData && i == 0) {
 			continue
 		}
 		// A sender can write X-UID too, so it only counts where it fits.
@@ -211,7 +219,12 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		} else {
 			uid = max(uid+1, m.UIDNext)
 		}
-		e := migrate.Entry{Name: fmt.Sprintf("message %d at byte %d", i+1, x.start), UID: uid, Flags: st.flags, Keywords: st.keywords}
+		e := migrate.Entry{
+			Name:     fmt.Sprintf("message %d at byte %d", i+1, x.start),
+			UID:      uid,
+			Flags:    st.flags,
+			Keywords: st.keywords,
+		}
 		if err == nil { // otherwise Read reports the error
 			e.Key = messageKey(x, text)
 		}
@@ -246,11 +259,13 @@ func (s *Source) Read(_ context.Context, want []int, fn func(int, migrate.Conten
 
 func (s *Source) readMessage(f io.ReaderAt, i int) migrate.Content {
 	_, text, err := loadMessage(f, s.spans[i], new([]byte))
-	if err == nil && messageKey(s.spans[i], text) != s.keys[i] {
-		err = errors.New("the file changed during the import; run it again")
-	}
 	if err != nil {
 		return migrate.Content{Err: err}
+	}
+	if messageKey(s.spans[i], text) != s.keys[i] {
+		if err := errors.New("the file changed during the import; run it again"); err != nil {
+			return migrate.Content{Err: err}
+		}
 	}
 	c := migrate.Content{Raw: migrate.Wire(text), Date: s.spans[i].date}
 	if c.Date.IsZero() {

@@ -48,7 +48,7 @@ func filePath(name string) string { return escapePath(name, url.PathEscape) }
 func EscapeName(name string) string {
 	var out []byte
 	for i, c := range []byte(name) {
-		if c < ' ' || strings.IndexByte(`%/\:*?"<>|`, c) >= 0 || i == len(name)-1 && (c == '.' || c == ' ') {
+		if c < ' ' || strings.IndexByte(`%/\:*?"<>|`, c) >= 0 || (i == len(name)-1 && (c == '.' || c == ' ')) {
 			out = fmt.Appendf(out, "%%%02X", c)
 		} else {
 			out = append(out, c)
@@ -67,7 +67,8 @@ func ArchivePath(name string) string {
 func escapePath(name string, escape func(string) string) string {
 	levels := strings.Split(name, "/")
 	for i, l := range levels {
-		if l = escape(l); strings.HasPrefix(l, ".") {
+		l = escape(l)
+		if strings.HasPrefix(l, ".") {
 			l = "%2E" + l[1:] // it could be "..", or would be hidden
 		}
 		if ext := filepath.Ext(l); ext == suffix || ext == ".sbd" || ext == ".mozmsgs" {

@@ -135,10 +135,13 @@ func (x *listed) recordItems(v value) {
 		x.ID = fmt.Sprint(id.number(64))
 	}
 	if list, ok := v.get("FLAGS"); ok {
-		x.hasFlags, x.Flags, x.Keywords = true, 0, nil
+		x.hasFlags = true
+		x.Flags = 0
+		x.Keywords = nil
 		for _, f := range list.list {
 			flag, known := flags[strings.ToLower(f.String())]
-			if x.Flags |= flag; !known {
+			x.Flags |= flag
+			if !known {
 				x.Keywords = append(x.Keywords, f.String())
 			}
 		}
@@ -163,7 +166,8 @@ func (s *Source) Read(ctx context.Context, want []int, fn func(int, migrate.Cont
 	for len(want) > 0 {
 		n := 1
 		for size := int64(s.msgs[want[0]].size); n < min(len(want), fetchMessages); n++ {
-			if size += int64(s.msgs[want[n]].size); size > fetchBytes {
+			size += int64(s.msgs[want[n]].size)
+			if size > fetchBytes {
 				break
 			}
 		}
@@ -210,7 +214,8 @@ func (r *reader) requestBatch(ctx context.Context, batch []int) error {
 	var set []byte
 	asked := make(map[uint32]int, len(batch))
 	for _, i := range batch {
-		set, asked[r.msgs[i].UID] = fmt.Appendf(set, ",%d", r.msgs[i].UID), i
+		set = fmt.Appendf(set, ",%d", r.msgs[i].UID)
+		asked[r.msgs[i].UID] = i
 	}
 	return r.fetch(ctx, string(set[1:]), "INTERNALDATE BODY.PEEK[]", func(uid uint32, v value) error {
 		i, ok := asked[uid]
@@ -246,7 +251,8 @@ func (r *reader) deliver(i int, c migrate.Content) error {
 			break
 		}
 		delete(r.waiting, i)
-		r.queue, r.bytes = r.queue[1:], r.bytes-len(c.Raw)
+		r.queue = r.queue[1:]
+		r.bytes -= len(c.Raw)
 		r.failed = r.fn(i, c)
 	}
 	return r.failed

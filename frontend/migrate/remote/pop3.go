@@ -26,10 +26,15 @@ func ListPOP3(ctx context.Context, cfg Config) ([]migrate.ListedUIDL, error) {
 	}
 	_, err := openSession(ctx, &cfg, func(s *session) (err error) {
 		defer s.close() // without QUIT, the server deletes nothing
-		if err = s.startPOP3(&cfg); err == nil {
-			list, err = s.listPOP3(list)
+		err = s.startPOP3(&cfg)
+		if err != nil {
+			return err
 		}
-		return err
+		list, err = s.listPOP3(list)
+		if err != nil {
+			return err
+		}
+		return nil
 	})
 	return list, err
 }
@@ -53,19 +58,27 @@ func (s *session) askPOP3(format string, args ...any) (io.Reader, error) {
 
 func (s *session) startPOP3(cfg *Config) error {
 	_, err := s.askPOP3("")
-	if err == nil && cfg.TLS == StartTLS {
+	if err != nil {
+		return err
+	}
+	if cfg.TLS == StartTLS {
 		_, err = s.askPOP3("STLS\r\n")
 		s.switchConn(tls.Client(s.conn, cfg.Certificates))
-	}
-	if err == nil {
-		_, err = s.askPOP3("USER %s\r\n", cfg.User)
-	}
-	if err == nil {
-		if _, err = s.askPOP3("PASS %s\r\n", cfg.Password); isRefusal(err) {
-			return LoginError{err}
+		if err != nil {
+			return err
 		}
 	}
-	return err
+	if _, err := s.askPOP3("USER %s\r\n", cfg.User); err != nil {
+		return err
+	}
+	_, err = s.askPOP3("PASS %s\r\n", cfg.Password)
+	if isRefusal(err) {
+		return LoginError{err}
+	}
+	if err != nil {
+		return err
+	}
+	return nil
 }
 
 func (s *session) listPOP3(list []migrate.ListedUIDL) ([]migrate.ListedUIDL, error) {
@@ -76,7 +89,8 @@ func (s *session) listPOP3(list []migrate.ListedUIDL) ([]migrate.ListedUIDL, err
 			window = 200
 		}
 	}
-	if text, err = s.askPOP3("UIDL\r\n"); err != nil {
+	text, err = s.askPOP3("UIDL\r\n")
+	if err != nil {
 		return nil, err
 	}
 	var commands []string
@@ -96,7 +110,8 @@ func (s *session) listPOP3(list []migrate.ListedUIDL) ([]migrate.ListedUIDL, err
 		if i%window == 0 {
 			ahead = strings.Join(commands[i:min(i+window, len(list))], "")
 		}
-		if text, err = s.askPOP3("%s", ahead); err == nil {
+		text, err = s.askPOP3("%s", ahead)
+		if err == nil {
 			list[i].Digest, err = message.HashRelaxed(text)
 		}
 		if err != nil && !isRefusal(err) { // if refused, it was deleted meanwhile and matches no message

@@ -173,7 +173,9 @@ func (s *Source) discoverMailboxes(ctx context.Context) (boxes []migrate.Mailbox
 		if err := s.runCommand(ctx, func(r response) error {
 			if r.data.at(0).is("NAMESPACE") {
 				personal := r.data.at(1).at(0)
-				if prefix, separator := personal.at(0).String(), personal.at(1).String(); prefix != "" {
+				prefix := personal.at(0).String()
+				separator := personal.at(1).String()
+				if prefix != "" {
 					s.prefix = strings.TrimSuffix(prefix, separator) + separator
 				}
 			}
@@ -211,8 +213,9 @@ func (s *Source) list(ctx context.Context, command, options string) (boxes []mig
 		if !r.data.at(0).is(command) {
 			return nil
 		}
-		separator, path := r.data.at(2).String(), r.data.at(3).String()
-		if len(r.data.list) < 4 || len(r.data.list) > 4 && (!r.data.at(3).isString || r.data.at(4).list == nil) {
+		separator := r.data.at(2).String()
+		path := r.data.at(3).String()
+		if len(r.data.list) < 4 || (len(r.data.list) > 4 && (!r.data.at(3).isString || r.data.at(4).list == nil)) {
 			path = r.line // opening it fails, which puts it in the report
 			if parts := listLine.FindStringSubmatch(r.line); parts != nil {
 				separator, path = parts[1], parts[2]+parts[3]
@@ -236,7 +239,8 @@ func (s *Source) list(ctx context.Context, command, options string) (boxes []mig
 		if _, ok := imapwire.DecodeUTF7(path); !ok {
 			m.Notes = append(m.Notes, fmt.Sprintf("the server's name %q is not valid modified UTF-7", path))
 		}
-		if boxes = append(boxes, m); len(boxes) > migrate.MaxMailboxes {
+		boxes = append(boxes, m)
+		if len(boxes) > migrate.MaxMailboxes {
 			return migrate.ErrTooMany
 		}
 		return nil
@@ -252,7 +256,8 @@ func (s *Source) decodeName(path, separator string) string {
 		levels = strings.Split(levels[0], separator)
 	}
 	for i, l := range levels {
-		if levels[i] = utf7Run.ReplaceAllStringFunc(l, decodeRun); len(separator) == 1 {
+		levels[i] = utf7Run.ReplaceAllStringFunc(l, decodeRun)
+		if len(separator) == 1 {
 			levels[i] = strings.ReplaceAll(levels[i], "/", "_")
 		}
 	}
@@ -282,7 +287,7 @@ func decodeRun(run string) string {
 // is subscribed.
 func (s *Source) Subscriptions(ctx context.Context) (names []string, err error) {
 	boxes, err := s.list(ctx, "LSUB", "")
-	if isRefusal(err) || err == nil && len(boxes) == 0 {
+	if isRefusal(err) || (err == nil && len(boxes) == 0) {
 		return s.names, nil
 	}
 	for _, m := range boxes {

@@ -81,7 +81,8 @@ type response struct {
 // readResponse accepts any syntax. Only line ends and literals frame a response, so an
 // invalid flag or name cannot affect the next one.
 func readResponse(r *bufio.Reader) (out response, err error) {
-	textLeft, literalLeft := maxText, int64(migrate.MaxMessage)
+	textLeft := maxText
+	literalLeft := int64(migrate.MaxMessage)
 	line, err := readLine(r, &textLeft)
 	if err != nil {
 		return out, err
@@ -90,7 +91,8 @@ func readResponse(r *bufio.Reader) (out response, err error) {
 	out.tag, out.line = string(tag), string(line)
 	p := parser{stack: make([]value, 1, 4)}
 	word, text, _ := strings.Cut(out.line, " ")
-	switch word = strings.ToUpper(word); word {
+	word = strings.ToUpper(word)
+	switch word {
 	case "OK", "NO", "BAD", "BYE", "PREAUTH":
 		if code, _, _ := strings.Cut(text, "]"); strings.HasPrefix(code, "[") {
 			p.parseWords([]byte(code[1:]))
@@ -99,19 +101,23 @@ func readResponse(r *bufio.Reader) (out response, err error) {
 	}
 	for {
 		before, size := cutLiteral(line)
-		if p.parseWords(before); size < 0 {
+		p.parseWords(before)
+		if size < 0 {
 			break
 		}
 		v := value{isString: true, tooLong: size > literalLeft}
 		if v.tooLong {
 			_, err = io.CopyN(io.Discard, r, size)
 		} else {
-			v.text, literalLeft = make([]byte, size), literalLeft-size
+			v.text = make([]byte, size)
+			literalLeft -= size
 			_, err = io.ReadFull(r, v.text)
 		}
-		if p.add(v); err == nil {
-			line, err = readLine(r, &textLeft)
+		p.add(v)
+		if err != nil {
+			return out, err
 		}
+		line, err = readLine(r, &textLeft)
 		if err != nil {
 			return out, err
 		}
@@ -126,10 +132,12 @@ func readResponse(r *bufio.Reader) (out response, err error) {
 func readLine(r *bufio.Reader, left *int) (line []byte, err error) {
 	for {
 		part, err := r.ReadSlice('\n')
-		if *left -= len(part); *left < 0 {
+		*left -= len(part)
+		if *left < 0 {
 			return nil, errLine
 		}
-		if line = append(line, part...); !errors.Is(err, bufio.ErrBufferFull) {
+		line = append(line, part...)
+		if !errors.Is(err, bufio.ErrBufferFull) {
 			return bytes.TrimRight(line, "\r\n"), err
 		}
 	}
@@ -174,7 +182,8 @@ func (p *parser) parseWords(b []byte) {
 			p.closeList()
 		case '"':
 			v := value{isString: true}
-			if v.text, n = decodeQuoted(b); n == 0 { // a stray quote in an atom
+			v.text, n = decodeQuoted(b)
+			if n == 0 { // a stray quote in an atom
 				n = atomLength(b)
 				v = value{text: b[:n]}
 			}
@@ -209,10 +218,10 @@ func decodeQuoted(b []byte) (text []byte, length int) {
 func atomLength(b []byte) int {
 	open := false
 	for i, c := range b {
-		if c == ' ' || c == ')' && !open || c == '(' && (value{text: b[:i]}).isListName() {
+		if c == ' ' || (c == ')' && !open) || (c == '(' && (value{text: b[:i]}).isListName()) {
 			return i
 		}
-		open = c == '(' || open && c != ')'
+		open = c == '(' || (open && c != ')')
 	}
 	return len(b)
 }

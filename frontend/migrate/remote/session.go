@@ -64,14 +64,19 @@ func connect(ctx context.Context, cfg *Config) (*session, error) {
 
 // openSession connects and calls start, which ctx can interrupt.
 func openSession(ctx context.Context, cfg *Config, start func(*session) error) (*session, error) {
-	conn, err := (&net.Dialer{Timeout: 30 * time.Second, KeepAlive: 30 * time.Second}).DialContext(ctx, "tcp", cfg.Address)
+	conn, err := (&net.Dialer{
+		Timeout:   30 * time.Second,
+		KeepAlive: 30 * time.Second,
+	}).DialContext(ctx, "tcp", cfg.Address)
 	if err == nil {
 		s := &session{conn: idleConn{conn}}
 		defer context.AfterFunc(ctx, func() { conn.Close() })()
-		if s.switchConn(s.conn); cfg.TLS != None && cfg.TLS != StartTLS {
+		s.switchConn(s.conn)
+		if cfg.TLS != None && cfg.TLS != StartTLS {
 			s.switchConn(tls.Client(s.conn, cfg.Certificates))
 		}
-		if err = start(s); err == nil {
+		err = start(s)
+		if err == nil {
 			return s, nil
 		}
 		s.close()
@@ -95,7 +100,8 @@ func (s *session) start(ctx context.Context, cfg *Config) error {
 	if err != nil {
 		return err
 	}
-	if s.greeting = greeting.line; greeting.status != "OK" {
+	s.greeting = greeting.line
+	if greeting.status != "OK" {
 		return refusal{greeting.line}
 	}
 	if cfg.TLS == StartTLS {
@@ -162,7 +168,8 @@ func (s *session) sendLines(ctx context.Context, fn func(response) error, lines 
 	_, err := io.WriteString(s.w, tag+" "+lines[0]+"\r\n")
 	for err == nil && ctx.Err() == nil {
 		var r response
-		switch r, err = readResponse(s.r); {
+		r, err = readResponse(s.r)
+		switch {
 		case err != nil:
 		case r.tag == tag && r.status == "OK":
 			return nil
@@ -180,7 +187,8 @@ func (s *session) sendLines(ctx context.Context, fn func(response) error, lines 
 			}
 		}
 	}
-	if s.close(); ctx.Err() != nil {
+	s.close()
+	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	return fmt.Errorf("%w%s: %w", errDropped, bye, err)

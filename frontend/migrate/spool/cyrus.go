@@ -90,7 +90,8 @@ func parseIndex(b []byte, keywords []string) (*index, error) {
 		}
 		f := file{date: time.Unix(int64(at(r, recordDate)), 0), size: int(at(r, recordSize))}
 		f.UID = at(r, recordUID)
-		if x.known[f.UID] = true; at(r, recordFlags)&expunged != 0 {
+		x.known[f.UID] = true
+		if at(r, recordFlags)&expunged != 0 {
 			continue
 		}
 		for bit, flag := range cyrusFlags {
@@ -117,7 +118,9 @@ func (s *Source) applyCyrusIndex(m *migrate.Mailbox) {
 		m.Notes = append(m.Notes, fmt.Sprintf("flags and UIDs are not imported, and expunged mail may return; an import over IMAP avoids this (%v)", err))
 		return
 	}
-	m.UIDValidity, m.UIDNext, m.Cyrus = x.validity, x.lastUID+1, true
+	m.UIDValidity = x.validity
+	m.UIDNext = x.lastUID + 1
+	m.Cyrus = true
 	s.files = slices.DeleteFunc(s.files, func(f file) bool { return x.known[f.UID] })
 	for _, f := range x.live {
 		f.Name = filepath.Join(m.Path, fmt.Sprint(f.UID, "."))

@@ -39,10 +39,12 @@ func parseSequences(text string, files []file) error {
 		name, list, _ := strings.Cut(line, ":")
 		for span := range strings.FieldsSeq(list) {
 			from, to, _ := strings.Cut(span, "-")
-			first, last := messageNumber(from), max(messageNumber(from), messageNumber(to))
+			first := messageNumber(from)
+			last := max(messageNumber(from), messageNumber(to))
 			i := sort.Search(len(files), func(i int) bool { return files[i].UID >= first })
 			for ; i < len(files) && files[i].UID <= last; i++ {
-				switch f := &files[i]; name {
+				f := &files[i]
+				switch name {
 				case "cur", "pseq", "":
 				case "unseen":
 					f.Flags &^= mailstore.FlagSeen

@@ -57,17 +57,20 @@ func Open(ctx context.Context, dir string) (*Source, error) {
 	if t.File == "" {
 		err = t.Walk(ctx, func(string) bool { return true }, s.visitDir)
 	}
-	if err == nil && len(s.boxes) == len(s.failed) {
-		err = fmt.Errorf("%s: %w", dir, ErrNoSpool)
-	}
 	if err != nil {
 		return nil, errors.Join(err, t.Close())
+	}
+	if len(s.boxes) == len(s.failed) {
+		if err := fmt.Errorf("%s: %w", dir, ErrNoSpool); err != nil {
+			return nil, errors.Join(err, t.Close())
+		}
 	}
 	return s, nil
 }
 
 func (s *Source) visitDir(dir string, files []fs.FileInfo, err error) {
-	m, folder := migrate.Mailbox{Name: dir, Path: dir}, err != nil
+	m := migrate.Mailbox{Name: dir, Path: dir}
+	folder := err != nil
 	if err != nil {
 		s.failed[dir] = err
 	}
@@ -77,7 +80,7 @@ func (s *Source) visitDir(dir string, files []fs.FileInfo, err error) {
 		if message {
 			m.Messages++
 		}
-		if name == "cyrus.header" || name == "cyrus.index" || message && strings.HasSuffix(name, ".") {
+		if name == "cyrus.header" || name == "cyrus.index" || (message && strings.HasSuffix(name, ".")) {
 			s.cyrus[dir] = true
 		}
 		folder = folder || message || s.cyrus[dir] || name == ".mh_sequences"

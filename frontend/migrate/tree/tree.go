@@ -42,7 +42,8 @@ func Open(path string) (*Tree, error) {
 	if !st.IsDir() {
 		dir, t.File = filepath.Split(dir)
 	}
-	if t.root, err = os.OpenRoot(dir); err != nil {
+	t.root, err = os.OpenRoot(dir)
+	if err != nil {
 		return nil, err
 	}
 	if now, err := t.root.Lstat(cmp.Or(t.File, ".")); err != nil || !os.SameFile(st, now) {
@@ -61,10 +62,12 @@ func resolveSymlinks(path string) (string, fs.FileInfo, error) {
 	for followed := 0; len(rest) > 0; {
 		next := filepath.Join(done, rest[0])
 		var err error
-		if st, err = os.Lstat(next); err != nil {
+		st, err = os.Lstat(next)
+		if err != nil {
 			return "", nil, err
 		}
-		if rest = rest[1:]; st.Mode()&fs.ModeSymlink == 0 {
+		rest = rest[1:]
+		if st.Mode()&fs.ModeSymlink == 0 {
 			done = next
 			continue
 		}
@@ -72,7 +75,8 @@ func resolveSymlinks(path string) (string, fs.FileInfo, error) {
 		if err != nil {
 			return "", nil, err
 		}
-		if followed++; followed > maxDepth {
+		followed++
+		if followed > maxDepth {
 			return "", nil, fmt.Errorf("%s: %w", path, syscall.ELOOP)
 		}
 		if filepath.IsAbs(target) {
@@ -149,11 +153,11 @@ func (t *Tree) Parse(path string, fn func(io.Reader) error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err == nil {
-		defer f.Close()
-		err = fn(f)
-	}
 	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	defer f.Close()
+	if err := fn(f); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	return nil
@@ -168,7 +172,8 @@ func (t *Tree) Count(dir string) (n int) {
 	defer f.Close()
 	for {
 		names, err := f.Readdirnames(4096)
-		if n += len(names); err != nil {
+		n += len(names)
+		if err != nil {
 			return n
 		}
 	}
@@ -183,7 +188,8 @@ func (t *Tree) ReadDir(dir string) (out []fs.FileInfo, err error) {
 	defer f.Close()
 	for len(out) <= migrate.MaxEntries {
 		page, err := f.Readdir(4096)
-		if out = append(out, page...); errors.Is(err, io.EOF) {
+		out = append(out, page...)
+		if errors.Is(err, io.EOF) {
 			slices.SortFunc(out, func(a, b fs.FileInfo) int { return cmp.Compare(a.Name(), b.Name()) })
 			return out, nil
 		} else if err != nil {

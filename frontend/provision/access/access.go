@@ -101,7 +101,8 @@ func (s *Service) readUser(ctx context.Context, id mailstore.AccountID) (*User, 
 
 func (s *Service) loadUser(a *lookup.Account) (u *User, err error) {
 	u = &User{Account: a}
-	if u.Login, err = s.Lookup.Credentials(u.Account); err != nil {
+	u.Login, err = s.Lookup.Credentials(u.Account)
+	if err != nil {
 		return nil, err
 	}
 	if len(u.Login.Credentials) == 0 {
@@ -131,10 +132,13 @@ func (s *Service) checkStatus(ctx context.Context, u *User) error {
 		return mailstore.ErrNoAccount
 	}
 	l, err := s.Lookup.Login(ctx, i.Addresses[0])
-	if err == nil && l.Account != i.ID {
-		err = mailstore.ErrNoAccount
+	if err != nil {
+		return err
 	}
-	return err
+	if l.Account != i.ID {
+		return mailstore.ErrNoAccount
+	}
+	return nil
 }
 
 // changeRecord edits the record of a user whose password is still the one that u has.

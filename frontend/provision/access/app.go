@@ -35,14 +35,19 @@ func (s *Service) WithUser(ctx context.Context, address, app string, secret []by
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	u, err := s.findUser(ctx, address)
-	if err == nil && app != "" {
-		err = audit.About(ctx, u.Account.ID(), address+" "+app)
-	}
-	if err == nil && len(secret) > 0 {
-		u.key, err = u.Login.LockKey(secret)
-	}
 	if err != nil {
 		return err
+	}
+	if app != "" {
+		if err := audit.About(ctx, u.Account.ID(), address+" "+app); err != nil {
+			return err
+		}
+	}
+	if len(secret) > 0 {
+		u.key, err = u.Login.LockKey(secret)
+		if err != nil {
+			return err
+		}
 	}
 	return f(ctx, u)
 }
@@ -51,11 +56,13 @@ func (s *Service) WithUser(ctx context.Context, address, app string, secret []by
 // all. Errors are mailstore.ErrBadName, ErrExists, ErrLimit and ErrLocked.
 func (s *Service) AddApp(ctx context.Context, u *User, name string, scopes []string) (password string, app App, err error) {
 	name = strings.TrimSpace(name)
-	if n := utf8.RuneCountInString(name); n == 0 || n > maxAppName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }) {
+	n := utf8.RuneCountInString(name)
+	if n == 0 || n > maxAppName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return "", app, mailstore.NewError(mailstore.ErrBadName, "the name of an app password has 1 to %d printable characters", maxAppName)
 	}
 	known := auth.ListScopes()
-	if scopes = slices.Compact(slices.Sorted(slices.Values(scopes))); len(scopes) == 0 {
+	scopes = slices.Compact(slices.Sorted(slices.Values(scopes)))
+	if len(scopes) == 0 {
 		scopes = known
 	}
 	for _, scope := range scopes {

@@ -120,7 +120,11 @@ func (s *Service) listAddressGrants(a *lookup.Account) (grants []commit.Grant, e
 				return nil, err
 			}
 			if len(sender.Addresses) > 0 { // an erased account has none
-				grants = append(grants, commit.Grant{Kind: commit.GrantSender, Object: address, To: sender.Addresses[0]})
+				grants = append(grants, commit.Grant{
+					Kind:   commit.GrantSender,
+					Object: address,
+					To:     sender.Addresses[0],
+				})
 			}
 		}
 	}

@@ -87,7 +87,10 @@ func (s *Service) NewRecorder() (*Recorder, error) {
 
 // RecordLogin notes a successful login. It does not block.
 func (r *Recorder) RecordLogin(protocol string, remote net.Addr, id sasl.Identity) {
-	e := loginEvent{loginKey{account: id.Account, Client: Client{Protocol: protocol, App: id.App}}, r.s.Now().UTC().Truncate(time.Second)}
+	e := loginEvent{loginKey{
+		account: id.Account,
+		Client:  Client{Protocol: protocol, App: id.App},
+	}, r.s.Now().UTC().Truncate(time.Second)}
 	if tcp, ok := remote.(*net.TCPAddr); ok {
 		e.Remote = tcp.IP.String()
 	}
@@ -134,10 +137,11 @@ func (r *Recorder) writeLogin(ctx context.Context, e loginEvent) error {
 	}
 	return commit.ChangeAccountRecord(ctx, r.s.Commit, e.account, historyName, func(h *History) error {
 		l, err := r.s.Lookup.Credentials(a)
-		if err == nil {
-			h.addLogin(e, l)
+		if err != nil {
+			return err
 		}
-		return err
+		h.addLogin(e, l)
+		return nil
 	})
 }
 
@@ -154,7 +158,8 @@ func (h *History) addLogin(e loginEvent, l *lookup.Login) {
 	h.Recent = h.Recent[:min(len(h.Recent), maxRecent)]
 	apps := map[string]time.Time{}
 	for _, p := range l.Apps {
-		if id := formatAppID(p.ID); p.ID == e.credential {
+		id := formatAppID(p.ID)
+		if p.ID == e.credential {
 			apps[id] = e.time
 		} else if last, ok := h.Apps[id]; ok {
 			apps[id] = last

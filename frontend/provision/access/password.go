@@ -68,7 +68,7 @@ func (s *Service) CreateInvitation(ctx context.Context, address, tokenID string)
 		return s.issueLink(ctx, u, invitationTime, issuer{})
 	}
 	terms, err := u.Account.ReadTerms()
-	if err != nil || terms.Inviter != tokenID || u.record.Link != "" && u.record.Issuer.Token != tokenID {
+	if err != nil || terms.Inviter != tokenID || (u.record.Link != "" && u.record.Issuer.Token != tokenID) {
 		return Link{}, err
 	}
 	return s.issueLink(ctx, u, invitationTime, issuer{Token: tokenID, Invites: true})
@@ -87,10 +87,12 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration, b
 	err = s.changeRecord(ctx, u, func(r *record) error {
 		added = nil
 		if r.Link == "" || r.Issuer != by || r.Theft != theft || r.Expires.Sub(s.Now()) < valid/2 {
-			added, r.Issuer = []commit.Grant{{Kind: commit.GrantLink}}, by
+			added = []commit.Grant{{Kind: commit.GrantLink}}
+			r.Issuer = by
 			r.Link, r.Theft, r.Expires = newToken(u.Account.ID()), theft, s.Now().Add(valid).UTC().Truncate(time.Second)
 		}
-		link.URL, link.Expires = page+"link/"+r.Link, r.Expires
+		link.URL = page + "link/" + r.Link
+		link.Expires = r.Expires
 		return nil
 	})
 	if !u.Login.Revoked { // otherwise the link is the user's only way in
@@ -127,7 +129,8 @@ func (s *Service) OpenLink(ctx context.Context, token string) (*User, error) {
 	if err := s.checkLink(ctx, u); err != nil {
 		return nil, err
 	}
-	if err = s.checkStatus(ctx, u); errors.Is(err, mailstore.ErrNoAccount) {
+	err = s.checkStatus(ctx, u)
+	if errors.Is(err, mailstore.ErrNoAccount) {
 		err = ErrNoLink
 	}
 	return u, err
@@ -159,7 +162,7 @@ func (s *Service) checkIssuer(ctx context.Context, u *User) error {
 	if err != nil {
 		return err
 	}
-	if !valid || by.Invites && terms.Inviter != by.Token {
+	if !valid || (by.Invites && terms.Inviter != by.Token) {
 		return ErrNoLink
 	}
 	err = s.CheckCustomer(ctx, u.Login.Address)
@@ -172,7 +175,9 @@ func (s *Service) checkIssuer(ctx context.Context, u *User) error {
 // CancelLink voids the user's link, if there is one.
 func (s *Service) CancelLink(ctx context.Context, u *User) error {
 	return s.changeRecord(ctx, u, func(r *record) error {
-		r.Link, r.Expires, r.Issuer = "", time.Time{}, issuer{}
+		r.Link = ""
+		r.Expires = time.Time{}
+		r.Issuer = issuer{}
 		return nil
 	})
 }
@@ -181,7 +186,8 @@ func (s *Service) CancelLink(ctx context.Context, u *User) error {
 // TOTP. A locked account needs its recovery code or former password as secret; a wrong one is
 // sasl.ErrCredentials.
 func (s *Service) UseLink(ctx context.Context, u *User, secret, password, remote string) (r Renewal, err error) {
-	if u.key, err = u.Login.LockKey([]byte(secret)); errors.Is(err, mailstore.ErrNotPermitted) {
+	u.key, err = u.Login.LockKey([]byte(secret))
+	if errors.Is(err, mailstore.ErrNotPermitted) {
 		return r, sasl.ErrCredentials
 	} else if err != nil {
 		return r, err
@@ -242,17 +248,24 @@ func (s *Service) replacePassword(ctx context.Context, u *User, password, remote
 	}
 	var credential [16]byte
 	err = s.retryOnConflict(ctx, u, func(l *lookup.Login) (err error) {
-		credential, err = s.Commit.ReplacePassword(ctx, u.Account, l, commit.NewPassword{Password: []byte(password), Key: u.key, Code: secret, KeepApps: keepApps})
+		credential, err = s.Commit.ReplacePassword(ctx, u.Account, l, commit.NewPassword{
+			Password: []byte(password),
+			Key:      u.key,
+			Code:     secret,
+			KeepApps: keepApps,
+		})
 		return err
 	})
 	// An unknown outcome may be a success.
-	if s.Disconnect(ctx, u.Account.ID()); err != nil {
+	s.Disconnect(ctx, u.Account.ID())
+	if err != nil {
 		return r, err
 	}
 	next := &User{Account: u.Account, Login: &lookup.Login{Credentials: [][16]byte{credential}}, key: u.key}
 	r.User = sasl.Identity{Account: u.Account.ID(), Address: u.Login.Address}
 	r.Cookie, err = s.beginSession(ctx, next, remote, func(r *record) {
-		if r.Code = hashSecret(secret); !keepTOTP {
+		r.Code = hashSecret(secret)
+		if !keepTOTP {
 			r.TOTP = factor{}
 		}
 	})
@@ -266,7 +279,8 @@ func (s *Service) replacePassword(ctx context.Context, u *User, password, remote
 
 // LockAccount is that of provision, but the code also works on the user's page.
 func (s *Service) LockAccount(ctx context.Context, address string, password []byte) (code string, messages int, err error) {
-	if code, messages, err = s.Service.LockAccount(ctx, address, password); err != nil {
+	code, messages, err = s.Service.LockAccount(ctx, address, password)
+	if err != nil {
 		return code, messages, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -275,8 +289,12 @@ func (s *Service) LockAccount(ctx context.Context, address string, password []by
 	u, err := s.findUser(ctx, address)
 	if err == nil && u.Login.Lock != nil {
 		// It fails if the credential has been replaced again.
-		if _, err = keyring.OpenLockKey(uint64(u.Account.ID()), secret, u.Login.Lock.ByCode); err == nil {
-			err = s.changeRecord(ctx, u, func(r *record) error { r.Code = hashSecret(secret); return nil })
+		_, err = keyring.OpenLockKey(uint64(u.Account.ID()), secret, u.Login.Lock.ByCode)
+		if err == nil {
+			err = s.changeRecord(ctx, u, func(r *record) error {
+				r.Code = hashSecret(secret)
+				return nil
+			})
 		}
 	}
 	if err != nil { // the user must get the code anyway
@@ -343,13 +361,15 @@ func (s *Service) revokeAccess(ctx context.Context, address string) (*User, erro
 		if err != nil {
 			return nil, err
 		}
-		if err = s.Commit.RevokePassword(ctx, u.Account, u.Login); errors.Is(err, mailstore.ErrConflict) {
+		err = s.Commit.RevokePassword(ctx, u.Account, u.Login)
+		if errors.Is(err, mailstore.ErrConflict) {
 			continue
 		}
-		if s.Disconnect(ctx, u.Account.ID()); err == nil {
-			err = u.Account.Sync(ctx)
-		}
+		s.Disconnect(ctx, u.Account.ID())
 		if err != nil {
+			return nil, err
+		}
+		if err := u.Account.Sync(ctx); err != nil {
 			return nil, err
 		}
 		return s.readUser(ctx, u.Account.ID())
@@ -383,13 +403,15 @@ func (s *Service) stopForwards(ctx context.Context, a *lookup.Account) (notes []
 			name = "a private alias"
 		}
 		targets, err := a.Forwards(address)
-		if err == nil && len(targets) > 0 {
-			if err = s.Commit.SetForward(audit.Step(ctx, "address forward", address+" off"), address, nil); err == nil {
-				notes = append(notes, fmt.Sprintf("%s no longer forwards to %s", name, strings.Join(targets, ", ")))
-			}
-		}
 		if err != nil {
 			return notes, err
+		}
+		if len(targets) > 0 {
+			err = s.Commit.SetForward(audit.Step(ctx, "address forward", address+" off"), address, nil)
+			if err != nil {
+				return notes, err
+			}
+			notes = append(notes, fmt.Sprintf("%s no longer forwards to %s", name, strings.Join(targets, ", ")))
 		}
 	}
 	return notes, nil

@@ -134,7 +134,9 @@ func listShares(ctx context.Context, r *lookup.Reader, owner *lookup.Account) ([
 			}
 			shares = append(shares, Grant{
 				Grant:   commit.Grant{Kind: commit.GrantShare, Object: box.Name, To: user.Address()},
-				Mailbox: box.ID, Grantee: entry.Account, Rights: lookup.FormatRights(entry.Rights),
+				Mailbox: box.ID,
+				Grantee: entry.Account,
+				Rights:  lookup.FormatRights(entry.Rights),
 			})
 		}
 	}

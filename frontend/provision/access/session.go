@@ -46,7 +46,8 @@ type Admit func(mailstore.AccountID) error
 // returns the session's cookie. A wrong name, password or code is sasl.ErrCredentials. The
 // caller throttles the attempts. App passwords are not valid here.
 func (s *Service) LogIn(ctx context.Context, name, password, code, remote string, admit Admit) (cookie string, id sasl.Identity, err error) {
-	if id, err = s.Auth.Plain(ctx, name, password); err != nil {
+	id, err = s.Auth.Plain(ctx, name, password)
+	if err != nil {
 		return "", id, err
 	}
 	u, err := s.readUser(ctx, id.Account)
@@ -56,7 +57,8 @@ func (s *Service) LogIn(ctx context.Context, name, password, code, remote string
 	if !slices.Equal(id.Credentials, u.Login.Credentials) {
 		return "", id, sasl.ErrCredentials
 	}
-	if u.key = id.Key; u.HasTOTP() {
+	u.key = id.Key
+	if u.HasTOTP() {
 		if err := s.checkCode(ctx, u, code, remote); err != nil {
 			return "", id, err
 		}
@@ -73,7 +75,8 @@ func (s *Service) beginSession(ctx context.Context, u *User, remote string, edit
 	cookie = newToken(u.Account.ID())
 	session := Session{Hash: hashSecret([]byte(cookie)), Began: s.Now().UTC().Truncate(time.Second), Remote: remote}
 	if u.key != nil {
-		if session.Lock, err = u.key.Wrap(uint64(u.Account.ID()), []byte(cookie)); err != nil {
+		session.Lock, err = u.key.Wrap(uint64(u.Account.ID()), []byte(cookie))
+		if err != nil {
 			return "", err
 		}
 	}
@@ -105,7 +108,8 @@ func (s *Service) ResumeSession(ctx context.Context, cookie string) (*User, erro
 		return nil, err
 	}
 	if lock := u.record.Sessions[i].Lock; lock != nil {
-		if u.key, err = keyring.OpenLockKey(uint64(u.Account.ID()), []byte(cookie), lock); err != nil {
+		u.key, err = keyring.OpenLockKey(uint64(u.Account.ID()), []byte(cookie), lock)
+		if err != nil {
 			return nil, err
 		}
 		u.Account, err = u.Account.With(u.key)
@@ -126,7 +130,9 @@ func (u *User) keepCurrent(all []Session) []Session {
 // EndSession ends the user's session with the given ID, or the current one for "".
 func (s *Service) EndSession(ctx context.Context, u *User, id string) error {
 	return s.changeRecord(ctx, u, func(r *record) error {
-		r.Sessions = slices.DeleteFunc(r.Sessions, func(x Session) bool { return x.ID() == id || id == "" && u.IsCurrent(x) })
+		r.Sessions = slices.DeleteFunc(r.Sessions, func(x Session) bool {
+			return x.ID() == id || (id == "" && u.IsCurrent(x))
+		})
 		return nil
 	})
 }
@@ -144,10 +150,13 @@ func (s *Service) EndOtherSessions(ctx context.Context, u *User) error {
 // throttles the attempts.
 func (s *Service) ConfirmPassword(ctx context.Context, u *User, password string) error {
 	id, err := s.Auth.Plain(ctx, u.Login.Address, password)
-	if err == nil && id.Account != u.Account.ID() {
-		err = sasl.ErrCredentials
+	if err != nil {
+		return err
 	}
-	return err
+	if id.Account != u.Account.ID() {
+		return sasl.ErrCredentials
+	}
+	return nil
 }
 
 // retryOnConflict runs change with the account's latest credentials until nothing else has
@@ -158,9 +167,11 @@ func (s *Service) retryOnConflict(ctx context.Context, u *User, change func(*loo
 		if !errors.Is(err, mailstore.ErrConflict) || ctx.Err() != nil {
 			return err
 		}
-		if err = s.Lookup.SyncDirectory(ctx); err == nil {
-			l, err = s.Lookup.Credentials(u.Account)
+		err = s.Lookup.SyncDirectory(ctx)
+		if err != nil {
+			return err
 		}
+		l, err = s.Lookup.Credentials(u.Account)
 		if err != nil {
 			return err
 		}

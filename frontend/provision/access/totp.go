@@ -74,7 +74,8 @@ func (s *Service) checkCode(ctx context.Context, u *User, code, remote string) e
 		}
 		*tries++
 		wasLast = *tries == maxTries
-		if right = f.Secret != "" && f.acceptCode(code, now); right {
+		right = f.Secret != "" && f.acceptCode(code, now)
+		if right {
 			f.Usual = remote
 		}
 		return nil
@@ -111,7 +112,11 @@ func (u *User) ProposeTOTP(secret string) (*otp.Key, error) {
 		raw = nil
 	}
 	address := u.Login.Address
-	return totp.Generate(totp.GenerateOpts{Issuer: cmp.Or(address[strings.LastIndex(address, "@")+1:], "altmail"), AccountName: address, Secret: raw})
+	return totp.Generate(totp.GenerateOpts{
+		Issuer:      cmp.Or(address[strings.LastIndex(address, "@")+1:], "altmail"),
+		AccountName: address,
+		Secret:      raw,
+	})
 }
 
 // EnableTOTP makes the page ask for a code, if the code shows that the user's app has the
@@ -135,5 +140,8 @@ func (s *Service) EnableTOTP(ctx context.Context, u *User, secret, code string) 
 
 // DisableTOTP makes the page ask for the password alone.
 func (s *Service) DisableTOTP(ctx context.Context, u *User) error {
-	return s.changeRecord(ctx, u, func(r *record) error { r.TOTP = factor{}; return nil })
+	return s.changeRecord(ctx, u, func(r *record) error {
+		r.TOTP = factor{}
+		return nil
+	})
 }

@@ -79,8 +79,14 @@ func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.D
 	}
 	secret = prefix + strings.ToLower(rand.Text())
 	hash := sha256.Sum256([]byte(secret))
-	token = Token{Name: name, Hash: hash[:], Scopes: slices.Compact(slices.Sorted(slices.Values(scopes))), Created: t.Now().UTC().Truncate(time.Second)}
-	if token.Domains, err = t.cleanDomains(ctx, domains, scopes); err != nil {
+	token = Token{
+		Name:    name,
+		Hash:    hash[:],
+		Scopes:  slices.Compact(slices.Sorted(slices.Values(scopes))),
+		Created: t.Now().UTC().Truncate(time.Second),
+	}
+	token.Domains, err = t.cleanDomains(ctx, domains, scopes)
+	if err != nil {
 		return "", Token{}, err
 	}
 	if ttl > 0 {
@@ -100,7 +106,7 @@ func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.D
 
 // cleanDomains returns the canonical names of a new token's domains, which the cluster must have.
 func (t Table) cleanDomains(ctx context.Context, names, scopes []string) (domains []string, err error) {
-	if len(names) > maxDomains || len(names) > 0 && !slices.Contains(scopes, Accounts) {
+	if len(names) > maxDomains || (len(names) > 0 && !slices.Contains(scopes, Accounts)) {
 		return nil, mailstore.NewError(mailstore.ErrBadName, "only a token with the scope %s has domains, and at most %d", Accounts, maxDomains)
 	}
 	for _, name := range names {

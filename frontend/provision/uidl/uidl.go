@@ -73,18 +73,23 @@ func (t *Table) EstimateMemory() int64 { return int64(t.Pages) * pageSize * 128 
 func (t *Table) Load(a *lookup.Account) error {
 	inbox, err := a.Mailbox(lookup.Inbox)
 	// A restore may take the directory from a later time than the mailbox.
-	intact := t.Tagged <= 1 || t.Validity == inbox.UIDValidity && t.Tagged <= inbox.UIDNext
+	intact := t.Tagged <= 1 || (t.Validity == inbox.UIDValidity && t.Tagged <= inbox.UIDNext)
 	for n := 0; n < t.Pages && err == nil; n++ {
 		var p page
 		p, _, err = lookup.ReadAccountRecord[page](a, pageName(n))
 		intact = intact && p.Write == t.Write
 		maps.Copy(t.stored, p.UIDLs)
 	}
-	if t.Validity = inbox.UIDValidity; !intact {
-		t.Tagged, t.Cyrus, t.Listed, t.stored = t.Own, false, false, nil
+	t.Validity = inbox.UIDValidity
+	if !intact {
+		t.Tagged = t.Own
+		t.Cyrus = false
+		t.Listed = false
+		t.stored = nil
 	}
 	now, nowErr := Read(a)
-	if err = cmp.Or(err, nowErr); err == nil && (!intact || t.Importing != 0 || now.version != t.version) {
+	err = cmp.Or(err, nowErr)
+	if err == nil && (!intact || t.Importing != 0 || now.version != t.version) {
 		return mailstore.ErrImporting
 	}
 	return err
@@ -104,7 +109,8 @@ func (t *Table) Find(uid mailstore.UID) string {
 // another message before the first import.
 func (t *Table) mayGive(uid mailstore.UID, uidl string) bool {
 	n, err := strconv.ParseUint(uidl[:min(len(uidl), 8)], 16, 32)
-	if other := mailstore.UID(n); err == nil && other != uid && other < t.Own && uidl == other.FormatUIDL(t.Validity, false) {
+	other := mailstore.UID(n)
+	if err == nil && other != uid && other < t.Own && uidl == other.FormatUIDL(t.Validity, false) {
 		return false
 	}
 	return uidl != "" && len(uidl) <= MaxLength && !strings.ContainsFunc(uidl, func(r rune) bool { return r <= ' ' || r > '~' })
@@ -117,7 +123,8 @@ func BeginImport(ctx context.Context, w *commit.Writer, a *lookup.Account) error
 		return err
 	}
 	return commit.ChangeAccountRecord(ctx, w, a.ID(), recordName, func(h *header) error {
-		if h.Importing = cmp.Or(h.Importing, time.Now().Unix()); h.Tag == "" {
+		h.Importing = cmp.Or(h.Importing, time.Now().Unix())
+		if h.Tag == "" {
 			h.Tag, h.Own, h.Tagged = "."+rand.Text()[:6], inbox.UIDNext, inbox.UIDNext
 		}
 		return nil
@@ -165,7 +172,8 @@ func FinishImport(ctx context.Context, w *commit.Writer, a *lookup.Account, f Fo
 	defer v.Close()
 	inbox, inboxErr := v.MailboxByName(lookup.Inbox)
 	uids, err := v.UIDs(inbox.ID)
-	if v.Close(); cmp.Or(inboxErr, err) != nil {
+	v.Close()
+	if cmp.Or(inboxErr, err) != nil {
 		return nil, cmp.Or(inboxErr, err)
 	}
 	t, refused := old.mergeFormer(uids, inbox.UIDNext, f)
@@ -173,7 +181,8 @@ func FinishImport(ctx context.Context, w *commit.Writer, a *lookup.Account, f Fo
 	t.Importing, t.Pages, t.Write = 0, len(pages), rand.Text()
 	for n := range max(t.Pages, old.Pages) {
 		if err := commit.ChangeAccountRecord(ctx, w, a.ID(), pageName(n), func(p *page) error {
-			if *p = (page{}); n < t.Pages {
+			*p = (page{})
+			if n < t.Pages {
 				*p = page{t.Write, map[mailstore.UID][]byte{}}
 				for _, uid := range pages[n] {
 					p.UIDLs[uid] = t.stored[uid]
@@ -184,22 +193,29 @@ func FinishImport(ctx context.Context, w *commit.Writer, a *lookup.Account, f Fo
 			return nil, err
 		}
 	}
-	return refused, commit.ChangeAccountRecord(ctx, w, a.ID(), recordName, func(h *header) error { *h = t.header; return nil })
+	return refused, commit.ChangeAccountRecord(ctx, w, a.ID(), recordName, func(h *header) error {
+		*h = t.header
+		return nil
+	})
 }
 
 // mergeFormer returns the table in which the messages of INBOX have their former UIDLs, or
 // else their present ones.
 func (t *Table) mergeFormer(uids []mailstore.UID, next mailstore.UID, f Former) (merged *Table, refused []uint32) {
 	merged = &Table{header: t.header, stored: map[mailstore.UID][]byte{}}
-	if merged.Tagged = next; len(f.UIDLs) > 0 && cmp.Or(t.Source, f.Source) == f.Source {
-		merged.Source, merged.Listed = f.Source, t.Listed || f.Listed
+	merged.Tagged = next
+	if len(f.UIDLs) > 0 && cmp.Or(t.Source, f.Source) == f.Source {
+		merged.Source = f.Source
+		merged.Listed = t.Listed || f.Listed
 	}
-	uidls, claims := make([]string, len(uids)), map[string]int{}
+	uidls := make([]string, len(uids))
+	claims := map[string]int{}
 	for i, uid := range uids {
 		if t.Listed && !f.Listed && uid < t.Tagged {
 			delete(f.UIDLs, uid)
 		}
-		if uidls[i] = f.UIDLs[uid]; !t.mayGive(uid, uidls[i]) || f.Source != merged.Source {
+		uidls[i] = f.UIDLs[uid]
+		if !t.mayGive(uid, uidls[i]) || f.Source != merged.Source {
 			uidls[i] = t.Find(uid)
 		}
 		claims[uidls[i]]++

@@ -207,7 +207,7 @@ func typedAddress(kind, address string) string {
 func mimePart(mediaType string, content []byte) []byte {
 	var b bytes.Buffer
 	writeField(&b, "Content-Type", mediaType)
-	if !wellFormed(content) || mediaType == "text/rfc822-headers" && !isASCII(content) {
+	if !wellFormed(content) || (mediaType == "text/rfc822-headers" && !isASCII(content)) {
 		b.WriteString("Content-Transfer-Encoding: quoted-printable\r\n\r\n")
 		w := quotedprintable.NewWriter(&b)
 		w.Write(content) // A bytes.Buffer returns no errors.

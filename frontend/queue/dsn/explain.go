@@ -130,7 +130,8 @@ func (r *Report) explain(subject string) []byte {
 	if decoded, err := new(mime.WordDecoder).DecodeHeader(subject); err == nil {
 		subject = decoded
 	}
-	if subject = sanitizeLine(subject); subject != "" {
+	subject = sanitizeLine(subject)
+	if subject != "" {
 		wrapText(&b, "Subject:  ", "          ", subject)
 	}
 	wrapText(&b, "Accepted: ", "", r.Arrived.Format(dateForUsers))

@@ -80,7 +80,7 @@ func Classify(stage Stage, reply string) Cause {
 
 // findRow returns the index of the first row that matches, or -1.
 func findRow(stage Stage, reply string) int {
-	if len(reply) < 3 || reply[0] != '4' && reply[0] != '5' {
+	if len(reply) < 3 || (reply[0] != '4' && reply[0] != '5') {
 		return -1
 	}
 	text := normalizeReply(reply)
@@ -112,7 +112,8 @@ func normalizeReply(reply string) string {
 		}
 	}
 	for _, word := range words {
-		if word = strings.TrimPrefix(word, code+"-"); !slices.Contains(repeated, word) {
+		word = strings.TrimPrefix(word, code+"-")
+		if !slices.Contains(repeated, word) {
 			out = append(out, word)
 		}
 	}

@@ -106,7 +106,12 @@ func New[R Row](cfg Config, kind Kind[R]) *Reporter[R] {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	return &Reporter[R]{cfg: cfg, kind: kind, table: domaintable.New[sums[R]](cfg.Store, kind.Name), counts: map[Subject][]R{}}
+	return &Reporter[R]{
+		cfg:    cfg,
+		kind:   kind,
+		table:  domaintable.New[sums[R]](cfg.Store, kind.Name),
+		counts: map[Subject][]R{},
+	}
 }
 
 func dayOf(t time.Time) int64 { return t.Unix() / 86400 }
@@ -162,7 +167,9 @@ func (r *Reporter[R]) Flush(ctx context.Context) error { return r.mergeCounts(ct
 func (r *Reporter[R]) mergeCounts(ctx context.Context, filter bool) error {
 	r.mu.Lock()
 	counts, lost := r.counts, r.lost
-	r.counts, r.rows, r.lost = map[Subject][]R{}, 0, 0
+	r.counts = map[Subject][]R{}
+	r.rows = 0
+	r.lost = 0
 	r.mu.Unlock()
 
 	var (
@@ -180,12 +187,13 @@ func (r *Reporter[R]) mergeCounts(ctx context.Context, filter bool) error {
 				return nil
 			}
 			i, err := r.table.Of(of.Domain)
-			if err == nil {
-				mu.Lock()
-				defer mu.Unlock()
-				shards[i] = append(shards[i], Tally[R]{of, rows})
+			if err != nil {
+				return err
 			}
-			return err
+			mu.Lock()
+			defer mu.Unlock()
+			shards[i] = append(shards[i], Tally[R]{of, rows})
+			return nil
 		})
 	}
 	err := lookups.Wait()

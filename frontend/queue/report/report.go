@@ -60,7 +60,8 @@ func (r *Reporter[R]) reportShard(ctx context.Context, i int) error {
 			uploads, err = r.mailReport(ctx, from, t)
 			return err
 		})
-		if first = cmp.Or(first, err); err == nil {
+		first = cmp.Or(first, err)
+		if err == nil {
 			done[t.Subject] = uploads
 		}
 	}
@@ -99,9 +100,10 @@ func (r *Reporter[R]) mailReport(ctx context.Context, from string, t Tally[R]) (
 		sum := sha256.Sum256(fmt.Appendf(nil, "altmail %s 1 %s %d %s %s", r.kind.Name, r.cfg.Cluster, t.Day, t.Domain, to.Opaque))
 		op := cluster.OpID(sum[:16])
 		letter, err := req.Compose(from, t)
-		if err == nil {
-			err = r.cfg.Send(ctx, op, from, to.Opaque, r.buildMessage(letter, t.Subject, op, from, to.Opaque))
+		if err != nil {
+			return nil, err
 		}
+		err = r.cfg.Send(ctx, op, from, to.Opaque, r.buildMessage(letter, t.Subject, op, from, to.Opaque))
 		if err != nil {
 			return nil, err
 		}

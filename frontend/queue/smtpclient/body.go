@@ -23,7 +23,8 @@ func RepairLines(parts ...[]byte) []byte {
 	for _, p := range parts {
 		size += len(p)
 	}
-	e, out := encoder{keepDots: true}, make([]byte, 0, size+size/256+2)
+	e := encoder{keepDots: true}
+	out := make([]byte, 0, size+size/256+2)
 	for _, p := range parts {
 		out = e.append(out, p)
 	}
@@ -53,7 +54,9 @@ func (e *encoder) append(out, in []byte) []byte {
 func (e *encoder) appendText(out, text []byte) []byte {
 	for len(text) > 0 {
 		n := min(len(text), maxLine+1-len(e.line))
-		if e.line, text = append(e.line, text[:n]...), text[n:]; len(e.line) <= maxLine {
+		e.line = append(e.line, text[:n]...)
+		text = text[n:]
+		if len(e.line) <= maxLine {
 			break
 		}
 		at := findFold(e.line)
@@ -73,7 +76,8 @@ func (e *encoder) appendText(out, text []byte) []byte {
 func findFold(line []byte) int {
 	const space = " \t"
 	// If possible, both lines get some text: a blank line ends the header for some programs.
-	start, end := len(line)-len(bytes.TrimLeft(line, space)), len(bytes.TrimRight(line, space))
+	start := len(line) - len(bytes.TrimLeft(line, space))
+	end := len(bytes.TrimRight(line, space))
 	if i := bytes.LastIndexAny(line[:end], space); i > start {
 		return i
 	}

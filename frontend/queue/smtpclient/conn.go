@@ -92,8 +92,14 @@ func describeSetback(host, stage string, rep reply, err error) *setback {
 	if stage == "AUTH" && r.Cause == refusal.Blocklisted && rep.code == 535 { // a wrong password
 		r.Cause = refusal.Other
 	}
-	limited, listed := r.Cause == refusal.RateLimit, r.Cause == refusal.Blocklisted
-	return &setback{Result: r, answered: limited, local: rep.code >= 500 || listed, busy: rep.code == 421 && !limited && !listed}
+	limited := r.Cause == refusal.RateLimit
+	listed := r.Cause == refusal.Blocklisted
+	return &setback{
+		Result:   r,
+		answered: limited,
+		local:    rep.code >= 500 || listed,
+		busy:     rep.code == 421 && !limited && !listed,
+	}
 }
 
 // handshake is a way to set up TLS, from best to worst.
@@ -114,7 +120,7 @@ func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
 		}
 	}()
 	how := modern
-	if t.relay != nil && t.relay.TLS == "none" || t.demand.clear {
+	if (t.relay != nil && t.relay.TLS == "none") || t.demand.clear {
 		how = cleartext
 	}
 	for {
@@ -132,7 +138,7 @@ func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
 			report.Failure, report.SendingIP, report.ReceivingIP = flaw, cn.local.String(), cn.remote.String()
 		}
 		if fail == nil {
-			cn.degraded = cn.degraded || how == cleartext && t.relay == nil
+			cn.degraded = cn.degraded || (how == cleartext && t.relay == nil)
 			return cn, nil
 		}
 		c.pool.quit(cn)
@@ -149,10 +155,12 @@ func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
 
 // dialTCP makes the TCP connection.
 func (c *Client) dialTCP(ctx context.Context, t target) (*conn, *setback) {
-	addrs, port := []netip.Addr{t.addr}, uint16(c.cfg.Port)
+	addrs := []netip.Addr{t.addr}
+	port := uint16(c.cfg.Port)
 	if t.relay != nil {
 		var err error
-		if addrs, err = c.cfg.Resolver.System().LookupNetIP(ctx, "ip", t.host); err != nil {
+		addrs, err = c.cfg.Resolver.System().LookupNetIP(ctx, "ip", t.host)
+		if err != nil {
 			return nil, &setback{Result: localResult("4.4.3", "%v", err)}
 		}
 		port = t.relay.port
@@ -160,12 +168,23 @@ func (c *Client) dialTCP(ctx context.Context, t target) (*conn, *setback) {
 	tcp, err := c.dial(ctx, port, addrs...)
 	if err != nil {
 		local := errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES)
-		return nil, &setback{Result: localResult("4.4.1", "cannot connect to %s: %v", t.host, err), local: local, noConnection: true, reset: errors.Is(err, syscall.ECONNREFUSED)}
+		return nil, &setback{
+			Result:       localResult("4.4.1", "cannot connect to %s: %v", t.host, err),
+			local:        local,
+			noConnection: true,
+			reset:        errors.Is(err, syscall.ECONNREFUSED),
+		}
 	}
 	ip := func(a net.Addr) netip.Addr { return a.(*net.TCPAddr).AddrPort().Addr().Unmap() }
 	return &conn{
-		tcp: tcp, stream: tcp, in: bufio.NewReaderSize(tcp, maxReplyLine), local: ip(tcp.LocalAddr()), remote: ip(tcp.RemoteAddr()),
-		key: t.poolKey(), security: "none", opened: time.Now(),
+		tcp:      tcp,
+		stream:   tcp,
+		in:       bufio.NewReaderSize(tcp, maxReplyLine),
+		local:    ip(tcp.LocalAddr()),
+		remote:   ip(tcp.RemoteAddr()),
+		key:      t.poolKey(),
+		security: "none",
+		opened:   time.Now(),
 	}, nil
 }
 
@@ -174,18 +193,21 @@ func (c *Client) dialTCP(ctx context.Context, t target) (*conn, *setback) {
 func (c *Client) greetServer(cn *conn, t target, how handshake) (flaw string, fail *setback) {
 	implicit := t.relay != nil && t.relay.TLS == "implicit"
 	if implicit {
-		if flaw, fail = c.handshakeTLS(cn, t, how); fail != nil {
+		flaw, fail = c.handshakeTLS(cn, t, how)
+		if fail != nil {
 			return "", fail
 		}
 	}
 	if rep, err := cn.readReply(c.limit.command); err != nil || !rep.ok() {
 		return "", describeSetback(t.host, "the greeting", rep, err)
 	}
-	if fail = c.sendHello(cn, t); fail != nil {
+	fail = c.sendHello(cn, t)
+	if fail != nil {
 		return "", fail
 	}
 	if !implicit && how != cleartext {
-		if flaw, fail = c.startTLS(cn, t, how); fail != nil {
+		flaw, fail = c.startTLS(cn, t, how)
+		if fail != nil {
 			return "", fail
 		}
 	}
@@ -233,12 +255,15 @@ func (c *Client) startTLS(cn *conn, t target, how handshake) (flaw string, fail 
 	case !rep.ok():
 		return "", t.insecureSetback("starttls-not-supported", "it refused STARTTLS: "+rep.String())
 	}
-	if flaw, fail = c.handshakeTLS(cn, t, how); fail != nil {
+	flaw, fail = c.handshakeTLS(cn, t, how)
+	if fail != nil {
 		return "", fail
 	}
 	// In TLS 1.3, the server's refusal of the handshake arrives with the first read.
-	if fail = c.sendHello(cn, t); fail != nil && !fail.FromRemote {
-		fail.tls, fail.retry = "validation-failure", true
+	fail = c.sendHello(cn, t)
+	if fail != nil && !fail.FromRemote {
+		fail.tls = "validation-failure"
+		fail.retry = true
 	}
 	return flaw, fail
 }
@@ -270,14 +295,16 @@ func (c *Client) handshakeTLS(cn *conn, t target, how handshake) (flaw string, f
 	if err != nil {
 		cn.abort()
 		fail = t.insecureSetback("validation-failure", "the TLS handshake failed: "+err.Error())
-		fail.Result, fail.retry = fail.asDeferred(), true
+		fail.Result = fail.asDeferred()
+		fail.retry = true
 		return "", fail
 	}
 	// Reset drops any clear text that an attacker has put behind the reply to STARTTLS.
 	cn.stream = stream
 	cn.in.Reset(stream)
 	cn.security = "opportunistic"
-	switch flaw, err = d.verifyCertificates(stream.ConnectionState().PeerCertificates, t.host, c.cfg.Roots); {
+	flaw, err = d.verifyCertificates(stream.ConnectionState().PeerCertificates, t.host, c.cfg.Roots)
+	switch {
 	case d.level == "": // the result is only reported
 	case err != nil:
 		return "", t.insecureSetback(flaw, err.Error())

@@ -73,18 +73,21 @@ func (c *Client) Resolve(ctx context.Context, domain string) (*Destination, *Res
 		}
 		hosts = []dns.MX{{Host: name}}
 	}
-	if hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return h.Host == "" }); len(hosts) == 0 {
+	hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return h.Host == "" })
+	if len(hosts) == 0 {
 		return none("5.1.10", "the domain %s accepts no mail (null MX)", name)
 	}
 	for i := range hosts {
 		hosts[i].Host = unwrapAddress(hosts[i].Host)
 	}
-	if hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return !hostName(h.Host) && !isAddress(h.Host) }); len(hosts) == 0 {
+	hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return !hostName(h.Host) && !isAddress(h.Host) })
+	if len(hosts) == 0 {
 		return none("5.4.4", "no MX record of %s has a valid host name", name)
 	}
 	if i := slices.IndexFunc(hosts, func(h dns.MX) bool { return c.ownName(h.Host) }); i >= 0 {
 		own := hosts[i].Preference
-		if hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return h.Preference >= own }); len(hosts) == 0 {
+		hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return h.Preference >= own })
+		if len(hosts) == 0 {
 			return none("5.4.6", "mail for %s loops back to this server", name)
 		}
 	}
@@ -237,7 +240,8 @@ func (c *Client) dial(ctx context.Context, port uint16, addrs ...netip.Addr) (*n
 			dialer.LocalAddr = &net.TCPAddr{IP: s.AsSlice(), Zone: s.Zone()}
 		}
 		var conn net.Conn
-		if conn, err = dialer.DialContext(ctx, "tcp", netip.AddrPortFrom(addr, port).String()); err == nil {
+		conn, err = dialer.DialContext(ctx, "tcp", netip.AddrPortFrom(addr, port).String())
+		if err == nil {
 			return conn.(*net.TCPConn), nil
 		}
 	}

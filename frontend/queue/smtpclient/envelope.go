@@ -22,7 +22,8 @@ func wireAddress(address string) (string, bool) {
 	local, domain := address[:at], address[at+1:]
 	if !isASCII(domain) {
 		var err error
-		if domain, err = asciiDomain(domain); err != nil {
+		domain, err = asciiDomain(domain)
+		if err != nil {
 			return "", false
 		}
 	}
@@ -52,7 +53,8 @@ func encodeXtext(s string) string {
 // encodeORCPT encodes an original recipient. The form for other than ASCII is
 // utf-8-addr-xtext (RFC 6533 section 3), which needs no SMTPUTF8.
 func encodeORCPT(original string) string {
-	if kind, address, ok := strings.Cut(original, ";"); ok && (strings.EqualFold(kind, "rfc822") || strings.EqualFold(kind, "utf-8")) {
+	kind, address, ok := strings.Cut(original, ";")
+	if ok && (strings.EqualFold(kind, "rfc822") || strings.EqualFold(kind, "utf-8")) {
 		original = address
 	}
 	if isASCII(original) {
@@ -95,7 +97,8 @@ func (a *attempt) mailCommand(e extensions) string {
 }
 
 func (a *attempt) rcptCommand(e extensions, i int) string {
-	command, r := "RCPT TO:<"+a.to[i]+">", a.message.To[i]
+	command := "RCPT TO:<" + a.to[i] + ">"
+	r := a.message.To[i]
 	if !e.dsn {
 		return command
 	}

@@ -66,7 +66,9 @@ func (s *signs) recordUnreachable(key string, reset bool) {
 func (c *Client) checkPort(ctx context.Context) Health {
 	s, h := &c.signs, Health{CanSend: true}
 	s.mu.Lock()
-	doubt, reset, witnesses := len(s.failed) == doubtAfter, s.reset, slices.Clone(s.witnesses)
+	doubt := len(s.failed) == doubtAfter
+	reset := s.reset
+	witnesses := slices.Clone(s.witnesses)
 	s.mu.Unlock()
 	if !doubt {
 		return h

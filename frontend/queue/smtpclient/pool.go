@@ -57,7 +57,8 @@ func (p *pool) remove(c *conn) bool {
 	if i < 0 {
 		return false
 	}
-	if p.idle[c.key] = slices.Delete(list, i, i+1); len(list) == 1 {
+	p.idle[c.key] = slices.Delete(list, i, i+1)
+	if len(list) == 1 {
 		delete(p.idle, c.key)
 	}
 	p.count--
@@ -67,7 +68,7 @@ func (p *pool) remove(c *conn) bool {
 
 // put takes a connection that is between two transactions. It keeps or ends it.
 func (p *pool) put(c *conn) {
-	worn := time.Since(c.opened) > maxAge || c.ext.maxMessages > 0 && c.messages >= c.ext.maxMessages
+	worn := time.Since(c.opened) > maxAge || (c.ext.maxMessages > 0 && c.messages >= c.ext.maxMessages)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if worn || p.closed || p.count >= maxIdle || c.in.Buffered() > 0 {
@@ -112,7 +113,9 @@ func (p *pool) close() {
 			p.quitLocked(c)
 		}
 	}
-	p.idle, p.count, p.closed = nil, 0, true
+	p.idle = nil
+	p.count = 0
+	p.closed = true
 	p.mu.Unlock()
 	p.leaving.Wait()
 }

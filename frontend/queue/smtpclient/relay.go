@@ -51,7 +51,8 @@ func (c *Client) UseRelay(domain string, to Relay) (*Destination, *Result) {
 	r, known := c.routed.get(to) // idle connections are found by this pointer
 	if !known {
 		var err error
-		if r, err = to.parse(); err != nil {
+		r, err = to.parse()
+		if err != nil {
 			return nil, new(localResult("4.3.5", "%v", err))
 		}
 		c.routed.put(to, r, time.Hour)

@@ -33,18 +33,20 @@ func readReply(r *bufio.Reader) (reply, error) {
 	var text string
 	for size, cut := 0, false; size <= maxReplyBytes; {
 		line, err := r.ReadSlice('\n')
-		if size += len(line); !cut {
+		size += len(line)
+		if !cut {
 			text = string(bytes.TrimRight(line, "\r\n"))
 		}
-		if cut = errors.Is(err, bufio.ErrBufferFull); cut {
+		cut = errors.Is(err, bufio.ErrBufferFull)
+		if cut {
 			continue
 		}
 		if err != nil {
 			return reply{}, err
 		}
 		code, err := strconv.Atoi(text[:min(3, len(text))])
-		if err != nil || code < 200 || code > 599 || len(text) > 3 && isDigits(text[3:4], 1) {
-			rep.noise = rep.noise || rep.code == 0 && strings.TrimSpace(text) != ""
+		if err != nil || code < 200 || code > 599 || (len(text) > 3 && isDigits(text[3:4], 1)) {
+			rep.noise = rep.noise || (rep.code == 0 && strings.TrimSpace(text) != "")
 			continue
 		}
 		if code != rep.code { // postscreen begins a greeting and ends with a refusal

@@ -59,7 +59,8 @@ type attempt struct {
 // for the reply, because a lost reply causes a duplicate.
 func (c *Client) Send(ctx context.Context, d *Destination, m *Message) Outcome {
 	a := &attempt{client: c, destination: d, message: m}
-	if a.encodeAddresses(); len(a.pending) == 0 {
+	a.encodeAddresses()
+	if len(a.pending) == 0 {
 		return a.Outcome
 	}
 	a.deadline = time.Now().Add(c.limit.attempt)
@@ -70,9 +71,11 @@ func (c *Client) Send(ctx context.Context, d *Destination, m *Message) Outcome {
 		if limited.Err() != nil { // the lookup of the policy may be incomplete
 			break
 		}
-		start, throttled, slowed := time.Now(), a.Throttled, a.RateLimited
+		start := time.Now()
+		throttled := a.Throttled
+		slowed := a.RateLimited
 		// Hosts usually share a rate limit, so only a retry asks one more.
-		over := a.tryTarget(limited, t) || a.RateLimited && (slowed || m.Attempt <= 1)
+		over := a.tryTarget(limited, t) || (a.RateLimited && (slowed || m.Attempt <= 1))
 		// Any domain can name a provider's host first and its own second. The second must not
 		// slow down the provider's destination.
 		if t.relay == nil && !slices.Contains(strings.Split(d.Key, ","), t.host) {
@@ -81,7 +84,8 @@ func (c *Client) Send(ctx context.Context, d *Destination, m *Message) Outcome {
 		if time.Since(start) > c.limit.attempt/2 && len(a.pending) > 0 {
 			c.silent.put(t.addr, struct{}{}, slowTime)
 		}
-		if tried++; over || len(a.pending) == 0 || tried == maxAddresses || a.refusals == maxRefusals || limited.Err() != nil {
+		tried++
+		if over || len(a.pending) == 0 || tried == maxAddresses || a.refusals == maxRefusals || limited.Err() != nil {
 			break
 		}
 	}
@@ -103,7 +107,9 @@ func (c *Client) Send(ctx context.Context, d *Destination, m *Message) Outcome {
 	}
 	a.offerResult(a.pending, a.why)
 	if a.isBlocklisted() {
-		a.Pass, a.Blocklisted = true, !slices.ContainsFunc(a.Results, func(r Result) bool { return r.Status == Delivered })
+		a.Pass, a.Blocklisted = true, !slices.ContainsFunc(a.Results, func(r Result) bool {
+			return r.Status == Delivered
+		})
 	}
 	a.Again = a.Again && slices.ContainsFunc(a.Results, func(r Result) bool { return r.Status != Deferred })
 	return a.Outcome
@@ -116,14 +122,16 @@ func (a *attempt) isBlocklisted() bool {
 // encodeAddresses encodes the addresses and fails those that cannot be sent.
 func (a *attempt) encodeAddresses() {
 	m := a.message
-	a.Results, a.to = make([]Result, len(m.To)), make([]string, len(m.To))
+	a.Results = make([]Result, len(m.To))
+	a.to = make([]string, len(m.To))
 	fromOK := m.From == ""
 	if !fromOK {
 		a.from, fromOK = wireAddress(m.From)
 	}
 	for i, r := range m.To {
 		var ok bool
-		switch a.to[i], ok = wireAddress(r.Address); {
+		a.to[i], ok = wireAddress(r.Address)
+		switch {
 		case !fromOK:
 			a.Results[i] = localResult("5.1.7", "the sender's address is not valid")
 		case !ok:
@@ -180,7 +188,7 @@ func (a *attempt) failRecipients(recipients []int, r Result) {
 		earlier := a.Results[i]
 		known := earlier.Cause == refusal.Greylisting || earlier.Cause == refusal.FullMailbox || earlier.Cause == refusal.RecipientRate
 		waiting := earlier.FromRemote || rankResult(a.why) > 1 || a.postponed
-		if known && earlier.Remote != r.Remote || a.doubted != "" && a.doubted != r.Remote || waiting && (r.Cause == refusal.RelayDenied || !r.FromRemote) {
+		if (known && earlier.Remote != r.Remote) || (a.doubted != "" && a.doubted != r.Remote) || (waiting && (r.Cause == refusal.RelayDenied || !r.FromRemote)) {
 			a.offerResult([]int{i}, r.asDeferred())
 		} else {
 			final = append(final, i)
@@ -191,11 +199,14 @@ func (a *attempt) failRecipients(recipients []int, r Result) {
 
 // recordSetback records why a host did not take the message.
 func (a *attempt) recordSetback(s *setback) {
-	if rank, old := rankResult(s.Result), rankResult(a.why); rank > old || rank == old && !s.local && !a.remote {
+	rank := rankResult(s.Result)
+	old := rankResult(a.why)
+	if rank > old || (rank == old && !s.local && !a.remote) {
 		a.why = s.Result
 	}
 	a.RateLimited = a.RateLimited || s.Cause == refusal.RateLimit
-	a.answered, a.Throttled = a.answered || s.answered, a.Throttled || s.busy
+	a.answered = a.answered || s.answered
+	a.Throttled = a.Throttled || s.busy
 	a.local, a.remote = a.local || s.local, a.remote || !s.local
 }
 
@@ -228,12 +239,14 @@ func (a *attempt) targets(ctx context.Context) iter.Seq[target] {
 				if lost.atDot {
 					a.doubted = t.host
 				}
-				if avoided := silent || lost.atDot || refused && t.addr.Is6() == refused6; avoided || repeated || share == 0 {
+				avoided := silent || lost.atDot || (refused && t.addr.Is6() == refused6)
+				if avoided || repeated || share == 0 {
 					a.postponed = a.postponed || avoided
 					later = append(later, t)
 					continue
 				}
-				if share--; !yield(t) {
+				share--
+				if !yield(t) {
 					return
 				}
 				if a.loop { // worse hosts would send the mail back (RFC 5321 section 5.1)
@@ -337,12 +350,18 @@ func (a *attempt) checkSource(ctx context.Context, addr netip.Addr) *setback {
 	}
 	if source == addr && !c.cfg.AllowPrivate {
 		a.loop = true
-		return &setback{Result: localResult("5.4.6", "mail for %s loops back to this server", a.destination.Domain), answered: true}
+		return &setback{
+			Result:   localResult("5.4.6", "mail for %s loops back to this server", a.destination.Domain),
+			answered: true,
+		}
 	}
 	if addr.Is6() && isPublicAddr(source) {
 		if names, err := c.reverseNames(ctx, source); len(names) == 0 {
 			err = cmp.Or(err, errors.New("no PTR record resolves back to it"))
-			return &setback{Result: localResult("4.7.25", "this server does not send from %s: %v", source, err), local: true}
+			return &setback{
+				Result: localResult("4.7.25", "this server does not send from %s: %v", source, err),
+				local:  true,
+			}
 		}
 	}
 	return nil

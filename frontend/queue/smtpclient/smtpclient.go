@@ -163,9 +163,15 @@ type timeouts struct {
 func newTimeouts(dot time.Duration) timeouts {
 	floor := min(dot, 5*time.Second)
 	return timeouts{
-		connect: max(dot/20, floor), command: max(dot/2, floor), data: max(dot/5, floor),
-		block: max(dot*3/10, floor), dot: dot, claim: dot / 10,
-		attempt: dot * 23 / 4, tarpit: dot / 2, reserve: dot * 3 / 2,
+		connect: max(dot/20, floor),
+		command: max(dot/2, floor),
+		data:    max(dot/5, floor),
+		block:   max(dot*3/10, floor),
+		dot:     dot,
+		claim:   dot / 10,
+		attempt: dot * 23 / 4,
+		tarpit:  dot / 2,
+		reserve: dot * 3 / 2,
 	}
 }
 
@@ -185,7 +191,8 @@ func New(cfg Config) (*Client, error) {
 	c := &Client{cfg: cfg, relays: map[string]*relay{}, limit: newTimeouts(cmp.Or(cfg.ReplyTimeout, 10*time.Minute))}
 	for domain, r := range cfg.Relays {
 		var err error
-		if c.relays[domain], err = r.parse(); err != nil {
+		c.relays[domain], err = r.parse()
+		if err != nil {
 			return nil, err
 		}
 	}

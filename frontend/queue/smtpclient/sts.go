@@ -58,7 +58,7 @@ func (p Policy) matches(host string) bool {
 	_, parent, _ := strings.Cut(host, ".")
 	return slices.ContainsFunc(p.MX, func(pattern string) bool {
 		suffix, wildcard := strings.CutPrefix(pattern, "*.")
-		return pattern == host || wildcard && suffix == parent
+		return pattern == host || (wildcard && suffix == parent)
 	})
 }
 
@@ -77,9 +77,10 @@ func (c *Client) cachedPolicy(domain, id string) (Policy, knownPolicy) {
 	if !now.Before(p.Expires) {
 		p = Policy{}
 	}
-	current := p.Mode != "" && (known.unshared || p.ID == id && p.Expires.Sub(now) > refreshBefore)
+	current := p.Mode != "" && (known.unshared || (p.ID == id && p.Expires.Sub(now) > refreshBefore))
 	if !current && c.cfg.Policies != nil {
-		if shared, ok := c.cfg.Policies.Get(domain); ok && now.Before(shared.Expires) && (p.ID != id || shared.Expires.After(p.Expires)) {
+		shared, ok := c.cfg.Policies.Get(domain)
+		if ok && now.Before(shared.Expires) && (p.ID != id || shared.Expires.After(p.Expires)) {
 			p = shared
 		}
 	}
@@ -122,7 +123,9 @@ func (c *Client) refreshPolicy(domain, id string) (Policy, error) {
 	defer cancel()
 	old, known := c.cachedPolicy(domain, id)
 	p, resultType, err := c.fetchPolicy(ctx, domain)
-	known.triedID, known.triedAt, known.err = id, time.Now(), err
+	known.triedID = id
+	known.triedAt = time.Now()
+	known.err = err
 	if err == nil {
 		p.ID = id
 		known.policy, known.unshared = p, false
@@ -158,7 +161,8 @@ func (c *Client) fetchPolicy(ctx context.Context, domain string) (Policy, string
 				share, cancel := context.WithTimeout(ctx, fetchTimeout/4)
 				conn, failure := c.dial(share, uint16(c.cfg.PolicyPort), addr)
 				cancel()
-				if err = failure; err == nil {
+				err = failure
+				if err == nil {
 					return conn, nil
 				}
 			}

@@ -66,14 +66,17 @@ func (t target) insecureSetback(resultType, why string) *setback {
 // demandFor decides the security for an MX host: DANE, else MTA-STS, else opportunistic TLS
 // (RFC 8461 section 2). signed says whether DNSSEC validated the host's addresses.
 func (a *attempt) demandFor(ctx context.Context, host string, signed bool) (*demand, *setback) {
-	c, domain, required := a.client, a.destination.Domain, a.message.RequireTLS
+	c := a.client
+	domain := a.destination.Domain
+	required := a.message.RequireTLS
 	d := &demand{}
 	if a.message.TLSOptional && !required { // not reported, or TLS reports would cause new ones
 		return d, nil
 	}
 	d.report = TLSSession{Domain: domain, PolicyType: "no-policy-found", MXHost: host}
 	refuse := func(resultType string, r Result) (*demand, *setback) {
-		if d.report.Failure = resultType; ctx.Err() == nil {
+		d.report.Failure = resultType
+		if ctx.Err() == nil {
 			c.recordTLSSession(d.report)
 		}
 		return nil, &setback{Result: r, answered: true}
@@ -93,7 +96,9 @@ func (a *attempt) demandFor(ctx context.Context, host string, signed bool) (*dem
 		}
 		slices.Sort(d.report.PolicyStrings)
 		if len(d.tlsa) > 0 {
-			d.level, d.serverName, d.names = "dane", base, []string{base, host, domain}
+			d.level = "dane"
+			d.serverName = base
+			d.names = []string{base, host, domain}
 			d.id = base + " " + strings.Join(d.report.PolicyStrings, " ")
 			if slices.ContainsFunc(d.tlsa, func(r dns.TLSA) bool { return r.Usage == trustAnchor }) {
 				d.id += " " + domain
@@ -133,7 +138,10 @@ func (a *attempt) demandFor(ctx context.Context, host string, signed bool) (*dem
 			}
 			return nil, &setback{Result: r, answered: true}
 		}
-		d.encrypt, d.webPKI, d.final, d.level = true, true, true, "verified"
+		d.encrypt = true
+		d.webPKI = true
+		d.final = true
+		d.level = "verified"
 	}
 	if d.encrypt {
 		d.id = cmp.Or(d.level, "encrypt")
@@ -152,7 +160,7 @@ func (c *Client) lookupTLSA(ctx context.Context, host string, signed bool) ([]dn
 	if signed && alias != "" {
 		bases = append(bases, alias)
 	}
-	if signed || alias != "" && aliasSigned {
+	if signed || (alias != "" && aliasSigned) {
 		bases = append(bases, host)
 	}
 	for _, base := range bases {
@@ -174,7 +182,7 @@ const (
 )
 
 func isUsableTLSA(r dns.TLSA) bool {
-	sized := r.Matching == 0 && len(r.Data) > 0 || r.Matching == 1 && len(r.Data) == sha256.Size || r.Matching == 2 && len(r.Data) == sha512.Size
+	sized := (r.Matching == 0 && len(r.Data) > 0) || (r.Matching == 1 && len(r.Data) == sha256.Size) || (r.Matching == 2 && len(r.Data) == sha512.Size)
 	return (r.Usage == trustAnchor || r.Usage == endEntity) && r.Selector <= 1 && sized
 }
 
@@ -245,7 +253,9 @@ func findAnchors(r dns.TLSA, chain []*x509.Certificate) (anchors []*x509.Certifi
 		}
 		if !cert.BasicConstraintsValid && cert.KeyUsage&x509.KeyUsageCertSign != 0 { // as in OpenSSL
 			cert = new(*cert)
-			cert.BasicConstraintsValid, cert.IsCA, cert.MaxPathLen = true, true, -1
+			cert.BasicConstraintsValid = true
+			cert.IsCA = true
+			cert.MaxPathLen = -1
 		}
 		anchors = append(anchors, cert)
 	}
@@ -274,8 +284,12 @@ func findAnchors(r dns.TLSA, chain []*x509.Certificate) (anchors []*x509.Certifi
 	// A bare key has no name and no dates. It may be the issuer of any certificate that it signed.
 	for _, cert := range chain[:min(len(chain), maxChain)] {
 		anchors = append(anchors, &x509.Certificate{
-			Raw: slices.Concat(cert.RawIssuer, r.Data), RawSubject: cert.RawIssuer, RawSubjectPublicKeyInfo: r.Data,
-			PublicKey: key, PublicKeyAlgorithm: algorithm, NotAfter: cert.NotAfter,
+			Raw:                     slices.Concat(cert.RawIssuer, r.Data),
+			RawSubject:              cert.RawIssuer,
+			RawSubjectPublicKeyInfo: r.Data,
+			PublicKey:               key,
+			PublicKeyAlgorithm:      algorithm,
+			NotAfter:                cert.NotAfter,
 		})
 	}
 	return anchors

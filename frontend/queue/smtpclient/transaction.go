@@ -57,7 +57,8 @@ type transaction struct {
 // runTransaction runs a transaction and then pools or ends the connection.
 func (a *attempt) runTransaction(ctx context.Context, cn *conn, t target) step {
 	if r, lacking := a.checkExtensions(cn.ext, t.host); lacking {
-		if r.Remote = t.host; cn.degraded && r.Cause != refusal.Size {
+		r.Remote = t.host
+		if cn.degraded && r.Cause != refusal.Size {
 			r = r.asDeferred()
 		}
 		a.recordSetback(&setback{Result: r, answered: true})
@@ -68,7 +69,9 @@ func (a *attempt) runTransaction(ctx context.Context, cn *conn, t target) step {
 	x.detach = context.AfterFunc(ctx, cn.abort)
 	cn.messages++
 	cn.ext.pipelining = cn.ext.pipelining && !a.serial
-	a.Security, a.PassedDSN, a.Again = cn.security, cn.ext.dsn, false
+	a.Security = cn.security
+	a.PassedDSN = cn.ext.dsn
+	a.Again = false
 	next := x.run(ctx)
 	x.detach()
 	if next != reconnect {
@@ -109,7 +112,8 @@ func (a *attempt) checkExtensions(e extensions, host string) (Result, bool) {
 // nextReply returns the reply to the next command. It first writes that command, if necessary,
 // and with PIPELINING those that follow.
 func (x *transaction) nextReply(timeout time.Duration) (reply, error) {
-	if x.received++; x.received > x.sent {
+	x.received++
+	if x.received > x.sent {
 		group := make([]byte, 0, 256)
 		for _, command := range x.commands[x.sent:] {
 			if len(group) > 0 && (!x.conn.ext.pipelining || len(group)+len(command)+2 > groupBytes) {
@@ -147,7 +151,8 @@ func (x *transaction) run(ctx context.Context) step {
 	for _, i := range x.pending {
 		switch {
 		case !ext.utf8 && !isASCII(x.to[i]):
-			if r := x.localResult("5.6.7", "%s does not support SMTPUTF8, which the address needs", x.host); x.conn.degraded {
+			r := x.localResult("5.6.7", "%s does not support SMTPUTF8, which the address needs", x.host)
+			if x.conn.degraded {
 				x.offerResult([]int{i}, r.asDeferred())
 			} else {
 				x.failRecipients([]int{i}, r)
@@ -183,7 +188,8 @@ func (x *transaction) run(ctx context.Context) step {
 		}
 		return nextHost
 	}
-	if rep, err = x.nextReply(limit.data); err != nil || rep.code/100 != 3 {
+	rep, err = x.nextReply(limit.data)
+	if err != nil || rep.code/100 != 3 {
 		return x.handleEarlyEnd(refusal.Data, rep, err)
 	}
 	return x.sendData(ctx)
@@ -199,7 +205,9 @@ func (x *transaction) sendRecipients(offered []int) (reply, error) {
 	x.active = slices.Clone(offered)
 	accepted := 0
 	for n, i := range offered {
-		if spent, left := time.Since(start), time.Until(x.deadline)-limit.reserve; n > 0 && spent >= limit.tarpit {
+		spent := time.Since(start)
+		left := time.Until(x.deadline) - limit.reserve
+		if n > 0 && spent >= limit.tarpit {
 			if x.sent == x.received && left < 0 {
 				x.offerResult(offered[n:], x.localResult("4.4.2", "%s answers too slowly for all recipients", x.host))
 				x.commands, x.active = append(x.commands[:x.sent], "DATA"), x.active[:accepted]
@@ -221,7 +229,7 @@ func (x *transaction) sendRecipients(offered []int) (reply, error) {
 		x.active = slices.Delete(x.active, accepted, accepted+1)
 		r := rep.result(x.host, refusal.Rcpt)
 		// RFC 5321 section 4.5.3.1.10
-		if accepted > 0 && (r.Cause == refusal.TooManyRecipients || r.Cause == refusal.Other && (rep.code == 452 || rep.code == 552)) {
+		if accepted > 0 && (r.Cause == refusal.TooManyRecipients || (r.Cause == refusal.Other && (rep.code == 452 || rep.code == 552))) {
 			x.Again, r = true, r.asDeferred()
 		}
 		x.recordRefusal([]int{i}, rep.code, r)
@@ -245,7 +253,8 @@ func (x *transaction) handleEarlyEnd(stage refusal.Stage, rep reply, err error) 
 		err = fmt.Errorf("unexpected reply %s", rep)
 	}
 	if err != nil {
-		x.broken, x.serial = true, x.serial || err == errPipelining
+		x.broken = true
+		x.serial = x.serial || err == errPipelining
 		if (x.reused || err == errPipelining) && len(x.pending) > 0 {
 			return reconnect
 		}
@@ -260,7 +269,7 @@ func (x *transaction) handleEarlyEnd(stage refusal.Stage, rep reply, err error) 
 // recordRefusal gives recipients the result of a refusal, and records what it says about this
 // node. After a temporary refusal they stay pending.
 func (x *transaction) recordRefusal(recipients []int, code int, r Result) {
-	x.refused = x.refused || r.Cause != refusal.Other && r.Cause != refusal.Busy
+	x.refused = x.refused || (r.Cause != refusal.Other && r.Cause != refusal.Busy)
 	switch {
 	case r.Cause == refusal.Blocklisted:
 		x.client.refused.put(x.destination.Key, x.conn.remote.Is6(), refusedTime)
@@ -276,7 +285,7 @@ func (x *transaction) recordRefusal(recipients []int, code int, r Result) {
 		return
 	case r.Cause == refusal.RateLimit:
 		x.RateLimited = true
-		x.Pass = x.Pass || r.Status == Deferred && strings.Contains(r.Reply, x.conn.local.String())
+		x.Pass = x.Pass || (r.Status == Deferred && strings.Contains(r.Reply, x.conn.local.String()))
 	default:
 		x.Throttled = x.Throttled || code == 421 || r.Cause == refusal.Busy
 	}
@@ -362,12 +371,14 @@ func (x *transaction) sendData(ctx context.Context) step {
 		var n int
 		n, err = body.Read(b.in[:])
 		left -= int64(n)
-		if b.out = enc.append(b.out, b.in[:n]); len(b.out) >= chunkBytes || large && len(b.out) > 0 {
+		b.out = enc.append(b.out, b.in[:n])
+		if len(b.out) >= chunkBytes || (large && len(b.out) > 0) {
 			writeErr = x.conn.write(b.out, time.Now().Add(limit.block))
 			b.out = b.out[:0]
 		}
 	}
-	if closeErr := body.Close(); err == io.EOF {
+	closeErr := body.Close()
+	if err == io.EOF {
 		err = closeErr
 	}
 	release := sync.OnceFunc(func() { bufferPool.Put(b) })
@@ -398,19 +409,23 @@ func (x *transaction) sendData(ctx context.Context) step {
 	}
 	switch {
 	case err != nil: // no other host may get the message now (P10)
-		x.broken, x.lost, x.Unknown, x.Again = true, true, true, false
+		x.broken = true
+		x.lost = true
+		x.Unknown = true
+		x.Again = false
 		x.setResults(x.active, x.localResult("4.4.2", "%s did not confirm the message, which may have arrived: %v", x.host, err))
 		return done
 	case rep.ok():
 		// The caller records the delivery first. The next attempt offers the rest to other hosts.
 		x.complete = true
 		x.setResults(x.active, rep.result(x.host, refusal.Data))
-		x.Again = (x.Again || len(x.pending) > 0 && len(x.destination.hosts) > 1) && !x.slow && !x.RateLimited
+		x.Again = (x.Again || (len(x.pending) > 0 && len(x.destination.hosts) > 1)) && !x.slow && !x.RateLimited
 		return done
 	}
 	x.refused = true
 	x.recordRefusal(x.active, rep.code, rep.result(x.host, refusal.Data))
-	if x.Again = x.Again && x.Results[x.active[0]].Status == Failed; x.Again {
+	x.Again = x.Again && x.Results[x.active[0]].Status == Failed
+	if x.Again {
 		return done
 	}
 	return nextHost

@@ -27,7 +27,8 @@ const (
 // the delivered message. The new message gets one of the given number of equal shares of the
 // remaining copies. LoopField returns nil if too few remain; the first hop always succeeds.
 func LoopField(header []byte, mark string, shares int) []byte {
-	left, hops := maxCopies-1, message.LookupAll(header, "X-Loop")
+	left := maxCopies - 1
+	hops := message.LookupAll(header, "X-Loop")
 	for newer, field := range hops {
 		allowed := maxCopies - 1
 		if _, text, found := bytes.Cut(field, []byte(copiesParameter)); found {
@@ -82,7 +83,8 @@ func (m *Message) fingerprint() string {
 		if !loop && !strings.EqualFold(string(f.Name), "DKIM-Signature") {
 			break
 		}
-		skipped, redirected = skipped+len(f.Raw), redirected || loop
+		skipped += len(f.Raw)
+		redirected = redirected || loop
 	}
 	if !redirected {
 		return "" // the account's loop mark stops a second redirect

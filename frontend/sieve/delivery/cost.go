@@ -32,22 +32,26 @@ var errOverdrawn = fmt.Errorf("%w: the account's Sieve script has used more than
 func (f *Filter) chargeRun(d *decision, applied bool) {
 	cost, changes := d.out.Cost+d.loadCost(), 0
 	count := func(s *sieve.Store) {
-		if changes++; s.Create {
+		changes++
+		if s.Create {
 			changes += changesPerMailbox * (1 + strings.Count(s.Mailbox, lookup.Separator))
 		}
 	}
 	var prepaid time.Duration
-	if o := d.out; applied {
+	o := d.out
+	if applied {
 		prepaid, f.Prepaid = f.Prepaid, 0
 		edited := map[string]bool{}
 		for i := range o.Stores {
-			if count(&o.Stores[i]); o.Stores[i].Header != nil {
+			count(&o.Stores[i])
+			if o.Stores[i].Header != nil {
 				edited[string(o.Stores[i].Header)] = true
 			}
 		}
 		changes += len(o.Checks) + changesPerRecipient*len(o.Redirects)
 		for _, m := range o.Mails {
-			if changes += changesPerRecipient * len(m.To); m.Copy != nil {
+			changes += changesPerRecipient * len(m.To)
+			if m.Copy != nil {
 				count(m.Copy)
 			}
 		}
@@ -81,7 +85,8 @@ func (b *budgets) charge(a mailstore.AccountID, now time.Time, cost int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if hour := now.Unix() / 3600; hour > b.hour {
-		b.hour, b.spent = hour, map[mailstore.AccountID]int64{}
+		b.hour = hour
+		b.spent = map[mailstore.AccountID]int64{}
 	}
 	b.spent[a] += int64(cost)
 }

@@ -120,12 +120,15 @@ func rejectionText(script, reason string) *Rejection {
 	if reason == "" {
 		reason = "the recipient does not accept this message"
 	}
-	return &Rejection{Script: script, Reason: strings.Map(func(c rune) rune {
-		if c < ' ' || c > '~' {
-			return '?'
-		}
-		return c
-	}, reason)}
+	return &Rejection{
+		Script: script,
+		Reason: strings.Map(func(c rune) rune {
+			if c < ' ' || c > '~' {
+				return '?'
+			}
+			return c
+		}, reason),
+	}
 }
 
 // decision is the result of a script. out is nil if no script is active.
@@ -141,7 +144,8 @@ type decision struct {
 // after the node has caught up (H8). applied is set if the actions will be carried out.
 func (f *Filter) runActiveScript(ctx context.Context, a *lookup.Account, current, applied bool) (d decision, err error) {
 	var src []byte
-	if d.name, src, d.version, err = a.ActiveScript(); err != nil || src == nil {
+	d.name, src, d.version, err = a.ActiveScript()
+	if err != nil || src == nil {
 		f.Runner.cfg.Fair.ChargeDelivery(a.ID(), f.Prepaid, 0, 0) // the usual cost falls
 		return d, err
 	}
@@ -164,7 +168,9 @@ func (f *Filter) runActiveScript(ctx context.Context, a *lookup.Account, current
 
 // executeScript runs a script on d.host and sets d.out and d.fault.
 func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
-	a, m, cfg := d.account, f.Message, &f.Runner.cfg
+	a := d.account
+	m := f.Message
+	cfg := &f.Runner.cfg
 	d.loader = scriptcache.NewLoader(d.ctx, a.ID())
 	defer d.loader.Close()
 	d.out = &sieve.Outcome{}
@@ -211,10 +217,13 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 				return err
 			}
 		}
-		in.To, in.Budget = f.Others[i], max(1, budget-d.out.Cost)
+		in.To = f.Others[i]
+		in.Budget = max(1, budget-d.out.Cost)
 		err = script.RunAlso(in, d.out)
 	}
-	d.out.Mails = slices.DeleteFunc(d.out.Mails, func(m sieve.Mail) bool { return allowed.ReadOnly || !allowed.Redirects && !m.Vacation })
+	d.out.Mails = slices.DeleteFunc(d.out.Mails, func(m sieve.Mail) bool {
+		return allowed.ReadOnly || (!allowed.Redirects && !m.Vacation)
+	})
 	f.limitCopies(d.out, cmp.Or(in.Default, lookup.Inbox))
 	if fault, ok := errors.AsType[*sieve.Error](err); ok {
 		d.fault, err = fault, nil
@@ -230,7 +239,13 @@ func (r *Runner) ListNoticeRedirects(ctx context.Context, a *lookup.Account, not
 	if err != nil || src == nil {
 		return nil, err
 	}
-	f := &Filter{Runner: r, Message: &Message{Message: notice, Now: now}, To: a.Address(), Address: a.Address(), isNotice: true}
+	f := &Filter{
+		Runner:   r,
+		Message:  &Message{Message: notice, Now: now},
+		To:       a.Address(),
+		Address:  a.Address(),
+		isNotice: true,
+	}
 	d := decision{host: &host{ctx: ctx, runner: r, account: a, now: now}}
 	err = f.executeScript(&d, src, sieve.CheapCost)
 	if err != nil {
@@ -291,11 +306,12 @@ func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commi
 	if d.fault != nil {
 		o, err = f.keepAfterFailure(&d)
 	}
-	if err == nil {
-		f.logOutcome(&d)
-		describeOutcome(run, &d, o)
+	if err != nil {
+		return d.version, o, err
 	}
-	return d.version, o, err
+	f.logOutcome(&d)
+	describeOutcome(run, &d, o)
+	return d.version, o, nil
 }
 
 // logOutcome explains where a message went if it was not simply stored. The text of an error may
@@ -374,7 +390,8 @@ var flagBits = map[string]mailstore.Flags{
 func copyOf(s *sieve.Store, m *commit.Message) commit.Copy {
 	c := commit.Copy{Mailbox: s.Mailbox, Create: s.Create, Use: uses[strings.ToLower(s.Use)], Message: m}
 	for _, flag := range s.Flags {
-		if c.Flags |= flagBits[flag]; flagBits[flag] == 0 && lookup.CheckKeyword(flag) == nil {
+		c.Flags |= flagBits[flag]
+		if flagBits[flag] == 0 && lookup.CheckKeyword(flag) == nil {
 			c.Keywords = append(c.Keywords, flag)
 		}
 	}
@@ -430,7 +447,8 @@ func (f *Filter) convertOutcome(ctx context.Context, run *commit.FilterRun, out 
 		if e.Send == nil {
 			continue
 		}
-		if e.Send.Note = "vacation reply"; !out.Mails[i].Vacation { // its recipients may redirect it
+		e.Send.Note = "vacation reply"
+		if !out.Mails[i].Vacation { // its recipients may redirect it
 			e.Send.Note, e.Send.Prefix = "notification", f.loopField(out, "notification")
 		}
 		o.Effects = append(o.Effects, e)
@@ -441,7 +459,11 @@ func (f *Filter) convertOutcome(ctx context.Context, run *commit.FilterRun, out 
 // buildEnvelope returns an envelope for the recipients that have a valid domain, which it
 // writes in ASCII.
 func buildEnvelope(from string, facts sign.Facts, to ...string) mailstore.Envelope {
-	e := mailstore.Envelope{From: from, EightBit: facts.EightBit, UTF8: facts.UTF8 || strings.ContainsFunc(from, func(c rune) bool { return c > unicode.MaxASCII })}
+	e := mailstore.Envelope{
+		From:     from,
+		EightBit: facts.EightBit,
+		UTF8:     facts.UTF8 || strings.ContainsFunc(from, func(c rune) bool { return c > unicode.MaxASCII }),
+	}
 	for _, address := range to {
 		if domain := lookup.RecipientDomain(address); domain != "" {
 			e.To = append(e.To, mailstore.Addressee{Address: address[:strings.LastIndexByte(address, '@')+1] + domain})
@@ -455,12 +477,14 @@ func buildEnvelope(from string, facts sign.Facts, to ...string) mailstore.Envelo
 func (f *Filter) redirectEnvelope(ctx context.Context, a *lookup.Account, to string, loopField []byte) (e mailstore.Envelope, err error) {
 	m, from := f.Message, ""
 	if m.From != "" {
-		if from, err = a.ReturnPath(ctx, f.Address, m.Now); err != nil {
+		from, err = a.ReturnPath(ctx, f.Address, m.Now)
+		if err != nil {
 			return e, err
 		}
 	}
 	facts := sign.Inspect(m.Raw)
-	if e = buildEnvelope(from, facts, to); e.To == nil {
+	e = buildEnvelope(from, facts, to)
+	if e.To == nil {
 		e.To = []mailstore.Addressee{{Address: to}} // package commit refuses it and keeps the message
 	}
 	var signatures []byte
@@ -468,10 +492,15 @@ func (f *Filter) redirectEnvelope(ctx context.Context, a *lookup.Account, to str
 		signatures, err = f.Runner.cfg.Sign(facts.Domain, m.Raw)
 	}
 	e.Forwarded, e.RequireTLS, e.Prefix = f.To, m.RequireTLS, append(loopField, signatures...)
-	if err == nil && m.PrepareRedirect != nil {
-		err = m.PrepareRedirect(ctx, a, f.Address, &e)
+	if err != nil {
+		return e, err
 	}
-	return e, err
+	if m.PrepareRedirect != nil {
+		if err := m.PrepareRedirect(ctx, a, f.Address, &e); err != nil {
+			return e, err
+		}
+	}
+	return e, nil
 }
 
 // signAutomatic signs a reply or notification. Send is nil if it has no valid recipient.
@@ -487,7 +516,8 @@ func (f *Filter) signAutomatic(a *lookup.Account, mail *sieve.Mail) (commit.Effe
 		return effect, err
 	}
 	m, err := ingest.Message(slices.Concat(signatures, mail.Raw))
-	e.Automatic, e.RequireTLS = true, f.Message.RequireTLS
+	e.Automatic = true
+	e.RequireTLS = f.Message.RequireTLS
 	effect.Message, effect.Send = &m, f.Runner.cfg.Outgoing(a.ID(), e)
 	if mail.Vacation {
 		effect.Send.Cause = commit.CauseReply

@@ -43,7 +43,8 @@ func (r *Runner) Explain(ctx context.Context, a *lookup.Account, src []byte, fro
 		actions = append(actions, Action{Kind: "store", Target: s.Mailbox, Flags: s.Flags, Notes: notes})
 	}
 	send := func(kind string, once sieve.Mark, to ...string) (sent bool, err error) {
-		x, repeated := Action{Kind: kind, Target: strings.Join(to, ", ")}, false
+		x := Action{Kind: kind, Target: strings.Join(to, ", ")}
+		repeated := false
 		if once.Key != "" {
 			repeated, err = d.Remembered(once.Key)
 		}

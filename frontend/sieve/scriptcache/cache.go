@@ -59,7 +59,12 @@ type entry struct {
 }
 
 func newCache(limit, slots int) *cache {
-	return &cache{limit: limit, slots: make(chan struct{}, slots), entries: map[digest]*entry{}, turns: map[mailstore.AccountID]chan struct{}{}}
+	return &cache{
+		limit:   limit,
+		slots:   make(chan struct{}, slots),
+		entries: map[digest]*entry{},
+		turns:   map[mailstore.AccountID]chan struct{}{},
+	}
 }
 
 // newEntry compiles a script, and keeps its tree if that takes at most room bytes.
@@ -87,7 +92,7 @@ func (c *cache) acquireEntry(key digest, limit int) *entry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.entries[key]
-	if e == nil || e.script == nil && e.Err == nil && e.weight <= limit {
+	if e == nil || (e.script == nil && e.Err == nil && e.weight <= limit) {
 		return nil
 	}
 	e.users++
@@ -155,7 +160,8 @@ func (l *Loader) Load(src []byte) (*sieve.Script, error) {
 		return nil, &sieve.Error{Line: 1, Text: "the scripts together need too much memory"}
 	}
 	// Regular expressions make even a short script large.
-	if l.weight += e.weight; l.turn && l.weight > smallWeight {
+	l.weight += e.weight
+	if l.turn && l.weight > smallWeight {
 		err = l.Reserve()
 	}
 	return e.script, err

@@ -71,7 +71,10 @@ func (g *greylist) mergeSightings(seen []sighting) (ripe bool) {
 	defer g.mu.Unlock()
 	now := time.Since(g.start)
 	if age := now - g.turned; age >= generation {
-		if g.old, g.young, g.turned = g.young, map[uint64]time.Duration{}, now; age >= 2*generation {
+		g.old = g.young
+		g.young = map[uint64]time.Duration{}
+		g.turned = now
+		if age >= 2*generation {
 			g.old = nil
 		}
 	}

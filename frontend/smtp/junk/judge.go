@@ -198,7 +198,8 @@ func (j *Judge) Inherit(old *Judge) {
 	j.mu.Lock()
 	j.counts = outcomes
 	j.mu.Unlock()
-	if g, from := j.grey, old.grey; g != nil && from != nil {
+	g, from := j.grey, old.grey
+	if g != nil && from != nil {
 		from.mu.Lock()
 		defer from.mu.Unlock()
 		g.mu.Lock()
@@ -235,7 +236,8 @@ func (j *Judge) Judge(ctx context.Context, m *Message) (Verdict, error) {
 func judgeSubmitted(m *Message, f finding) Verdict {
 	v := Verdict{Outcome: f.Outcome, Text: f.text}
 	if f.unwanted != nil && v.Action < Defer {
-		v.Outcome, v.Text = Outcome{Refuse, ByMilter}, "the mail filter refuses a recipient"
+		v.Outcome = Outcome{Refuse, ByMilter}
+		v.Text = "the mail filter refuses a recipient"
 	}
 	if v.Action == Junk {
 		v.Junk = slices.Repeat([]Reason{v.Reason}, len(m.To))
@@ -248,7 +250,9 @@ func (j *Judge) isForwarder(m *Message) bool {
 	listed := func(status mailauth.Status, domain string) bool {
 		return status == mailauth.Pass && slices.Contains(j.cfg.ForwarderDomains, domain)
 	}
-	return slices.ContainsFunc(j.cfg.ForwarderNetworks, func(p netip.Prefix) bool { return p.Contains(m.Client.Addr()) }) ||
+	return slices.ContainsFunc(j.cfg.ForwarderNetworks, func(p netip.Prefix) bool {
+		return p.Contains(m.Client.Addr())
+	}) ||
 		listed(m.Auth.SPF.Status, m.Auth.SPF.Domain) ||
 		slices.ContainsFunc(m.Auth.DKIM, func(s mailauth.Signature) bool { return listed(s.Status, s.Domain) })
 }
@@ -276,7 +280,10 @@ func (j *Judge) runFilters(ctx context.Context, m *Message, stranger bool) (all 
 			if err == nil {
 				found[i] = f
 			} else if i < len(j.filters) && (j.cfg.OnFailure == Defer || ctx.Err() != nil) {
-				found[i] = finding{Outcome: Outcome{Defer, ByFailure}, text: "the mail filter is not available, try again later"}
+				found[i] = finding{
+					Outcome: Outcome{Defer, ByFailure},
+					text:    "the mail filter is not available, try again later",
+				}
 			}
 		})
 	}
@@ -303,7 +310,7 @@ func (j *Judge) addRecipientChecks(ctx context.Context, m *Message, v *Verdict, 
 	forged := j.cfg.Builtin && !v.Forwarder && auth.IsDisowned()
 	doubtful := j.cfg.Builtin && unproven && unnamed && auth.SPF.Status == mailauth.Fail
 	suspicious := j.grey != nil && stranger && (f.suspicious || f.Action == Junk || listed != "" || forged ||
-		unproven && (unnamed || auth.SPF.Status == mailauth.Fail || auth.SPF.Status == mailauth.SoftFail))
+		(unproven && (unnamed || auth.SPF.Status == mailauth.Fail || auth.SPF.Status == mailauth.SoftFail)))
 	var bounce *report
 	if j.cfg.Bounces && m.From == "" {
 		bounce = parseReport(m.Raw)
@@ -325,7 +332,8 @@ func (j *Judge) addRecipientChecks(ctx context.Context, m *Message, v *Verdict, 
 		// to fail, and never outweighs a blocklist.
 		known := false
 		if from != "" && auth.DMARC.Status != mailauth.Fail {
-			if known, err = a.WroteTo(from); err != nil {
+			known, err = a.WroteTo(from)
+			if err != nil {
 				return err
 			}
 		}
@@ -338,7 +346,7 @@ func (j *Judge) addRecipientChecks(ctx context.Context, m *Message, v *Verdict, 
 		}
 		if listed != "" && !(known && auth.Authenticated) {
 			o.raise(Outcome{Junk, ByBlocklist})
-			if j.cfg.OnListed == Refuse || forged && auth.DMARC.Disposition == mailauth.Reject {
+			if j.cfg.OnListed == Refuse || (forged && auth.DMARC.Disposition == mailauth.Reject) {
 				refusals++
 			}
 		}
@@ -365,9 +373,11 @@ func (j *Judge) addRecipientChecks(ctx context.Context, m *Message, v *Verdict, 
 	}
 	switch {
 	case refusals == len(m.To): // SMTP has one reply for all recipients
-		v.Outcome, v.Text = Outcome{Refuse, ByBlocklist}, "your address is listed at "+listed
+		v.Outcome = Outcome{Refuse, ByBlocklist}
+		v.Text = "your address is listed at " + listed
 	case waiting != nil && !j.grey.hasWaited(ctx, m.Client.Addr(), m.From, waiting):
-		v.Outcome, v.Text = Outcome{Defer, ByGreylist}, "greylisted, try again later"
+		v.Outcome = Outcome{Defer, ByGreylist}
+		v.Text = "greylisted, try again later"
 	}
 	return nil
 }
@@ -410,7 +420,8 @@ func (j *Judge) recordCheck(w *watched, err error) {
 	case err == nil && w.failing:
 		j.cfg.Log.Info("junk: a check works again", "check", w.name)
 	}
-	if w.failing = err != nil; w.failing {
+	w.failing = err != nil
+	if w.failing {
 		w.failures++
 	}
 }

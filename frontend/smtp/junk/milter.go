@@ -72,10 +72,11 @@ func (mi milterAt) probe(ctx context.Context) error {
 func (mi milterAt) scan(ctx context.Context, m *Message) (f finding, err error) {
 	err = mi.withSession(ctx, m, func(s *milter.ClientSession) error {
 		act, err := replayTransaction(s, m, &f)
-		if err == nil {
-			f.applyFinalAction(act)
+		if err != nil {
+			return err
 		}
-		return err
+		f.applyFinalAction(act)
+		return nil
 	})
 	return f, err
 }
@@ -83,7 +84,8 @@ func (mi milterAt) scan(ctx context.Context, m *Message) (f finding, err error) 
 // replayTransaction shows the finished transaction to a milter and returns its last action.
 func replayTransaction(s *milter.ClientSession, m *Message, f *finding) (act *milter.Action, err error) {
 	over := func() bool { return err != nil || act.Type != milter.ActionContinue }
-	client, family := m.Client.Addr(), milter.FamilyUnknown
+	client := m.Client.Addr()
+	family := milter.FamilyUnknown
 	if client.Is4() {
 		family = milter.FamilyInet
 	} else if client.Is6() {
@@ -93,24 +95,29 @@ func replayTransaction(s *milter.ClientSession, m *Message, f *finding) (act *mi
 	if name == "" {
 		name = "[" + client.String() + "]"
 	}
-	if act, err = s.Conn(name, family, m.Client.Port(), client.String()); over() {
+	act, err = s.Conn(name, family, m.Client.Port(), client.String())
+	if over() {
 		return act, err
 	}
-	if act, err = s.Helo(sanitizeText(m.Helo)); over() {
+	act, err = s.Helo(sanitizeText(m.Helo))
+	if over() {
 		return act, err
 	}
-	if act, err = s.Mail(m.From, ""); over() {
+	act, err = s.Mail(m.From, "")
+	if over() {
 		return act, err
 	}
 	for i, to := range m.To {
 		// It is too late to refuse one recipient, so that one gets the message as junk.
-		if act, err = s.Rcpt(to.Address, ""); err == nil && act.SMTPCode/100 == 5 && len(f.unwanted)+1 < len(m.To) {
+		act, err = s.Rcpt(to.Address, "")
+		if err == nil && act.SMTPCode/100 == 5 && len(f.unwanted)+1 < len(m.To) {
 			f.unwanted = append(f.unwanted, i)
 		} else if over() {
 			return act, err
 		}
 	}
-	if act, err = s.DataStart(); over() {
+	act, err = s.DataStart()
+	if over() {
 		return act, err
 	}
 	body := m.Raw
@@ -126,11 +133,13 @@ func replayTransaction(s *milter.ClientSession, m *Message, f *finding) (act *mi
 		}
 		// libmilter closes the connection on a larger packet, which would bypass the filter.
 		value = value[:min(len(value), 60<<10)]
-		if act, err = s.HeaderField(string(field.Name[:min(len(field.Name), 998)]), value, nil); over() {
+		act, err = s.HeaderField(string(field.Name[:min(len(field.Name), 998)]), value, nil)
+		if over() {
 			return act, err
 		}
 	}
-	if act, err = s.HeaderEnd(); over() {
+	act, err = s.HeaderEnd()
+	if over() {
 		return act, err
 	}
 	body = bytes.TrimPrefix(body, []byte("\r\n"))

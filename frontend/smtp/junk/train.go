@@ -84,7 +84,8 @@ func (t *Trainer) Run(ctx context.Context) {
 		case <-time.After(pause):
 		}
 		err := t.teachLessons(ctx)
-		if pause = min(2*pause, maxPause); err == nil {
+		pause = min(2*pause, maxPause)
+		if err == nil {
 			pause = trainEvery
 		}
 		t.mu.Lock()
@@ -99,7 +100,8 @@ func (t *Trainer) Run(ctx context.Context) {
 // teachLessons teaches all new lessons and returns the first error.
 func (t *Trainer) teachLessons(ctx context.Context) (first error) {
 	for _, g := range t.cfg.Groups() {
-		if err := t.teachGroup(ctx, g); first == nil {
+		err := t.teachGroup(ctx, g)
+		if first == nil {
 			first = err
 		}
 	}
@@ -150,7 +152,7 @@ func (t *Trainer) teachGroup(ctx context.Context, g cluster.GroupID) error {
 // isOutage reports whether an error cannot be the fault of one message.
 func isOutage(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
-	return ok && op.Op == "dial" || errors.Is(err, cluster.ErrUnavailable) ||
+	return (ok && op.Op == "dial") || errors.Is(err, cluster.ErrUnavailable) ||
 		errors.Is(err, statusError(http.StatusUnauthorized)) || errors.Is(err, statusError(http.StatusForbidden))
 }
 

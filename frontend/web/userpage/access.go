@@ -52,7 +52,9 @@ func rewordRefusal(err, with error) error {
 }
 
 func logIn(q *request) error {
-	name, password, code := q.readName(), q.r.PostFormValue("password"), q.readField("code")
+	name := q.readName()
+	password := q.r.PostFormValue("password")
+	code := q.readField("code")
 	var cookie string
 	var id sasl.Identity
 	// The throttle counts a repeated guess once, so the code is part of the guess. Without the
@@ -61,7 +63,8 @@ func logIn(q *request) error {
 		cookie, id, err = q.Access.LogIn(ctx, name, password, code, q.remote.IP.String(), q.admitRequest)
 		return err
 	})
-	if q.recordLogin(name, id, err); err != nil {
+	q.recordLogin(name, id, err)
+	if err != nil {
 		return rewordRefusal(err, errLogin)
 	}
 	q.setCookie(cookie)
@@ -80,12 +83,13 @@ func logOut(q *request) error {
 
 // showRenewal moves the browser to its new session and shows the recovery code.
 func (q *request) showRenewal(r access.Renewal, err error) error {
-	if err == nil {
-		q.setCookie(r.Cookie)
-		q.Secret = &secret{"Your recovery code", r.RecoveryCode,
-			"Write it down and keep it safe. If you forget your password or lose your phone, it lets you choose a new password. It is not shown again."}
+	if err != nil {
+		return err
 	}
-	return err
+	q.setCookie(r.Cookie)
+	q.Secret = &secret{"Your recovery code", r.RecoveryCode,
+		"Write it down and keep it safe. If you forget your password or lose your phone, it lets you choose a new password. It is not shown again."}
+	return nil
 }
 
 // recoverAccount runs use, which tests a guess and sets the new password of the form.
@@ -116,10 +120,10 @@ func loadLink(q *request) (any, error) { return q.Access.OpenLink(q.ctx, q.r.Pat
 
 func useLink(q *request) error {
 	u, err := q.Access.OpenLink(q.ctx, q.r.PathValue("token"))
-	if err == nil {
-		err = q.admitRequest(u.Account.ID())
-	}
 	if err != nil {
+		return err
+	}
+	if err := q.admitRequest(u.Account.ID()); err != nil {
 		return err
 	}
 	former := q.r.PostFormValue("secret")
@@ -154,11 +158,12 @@ func addApp(q *request) error {
 		return mailstore.NewError(errInput, "choose what the app may do")
 	}
 	password, app, err := q.Access.AddApp(q.ctx, q.User, q.readField("name"), scopes)
-	if err == nil {
-		q.Secret = &secret{"The password for " + app.Name, password,
-			"Enter it in the app, with your address as the user name and “normal password” (PLAIN or LOGIN) as the method. It is not shown again."}
+	if err != nil {
+		return err
 	}
-	return err
+	q.Secret = &secret{"The password for " + app.Name, password,
+		"Enter it in the app, with your address as the user name and “normal password” (PLAIN or LOGIN) as the method. It is not shown again."}
+	return nil
 }
 
 func removeApp(q *request) error {

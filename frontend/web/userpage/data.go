@@ -65,10 +65,13 @@ func closeAccount(q *request) error {
 		return mailstore.NewError(errInput, "type your address exactly to close the account")
 	}
 	erasure, err := q.Access.CloseOwnAccount(q.ctx, q.User.Account.ID())
-	if err == nil {
-		q.setCookie("")
-		q.User, q.Data, q.answered = nil, erasure, true
-		q.writePage(http.StatusOK, "closed")
+	if err != nil {
+		return err
 	}
-	return err
+	q.setCookie("")
+	q.User = nil
+	q.Data = erasure
+	q.answered = true
+	q.writePage(http.StatusOK, "closed")
+	return nil
 }

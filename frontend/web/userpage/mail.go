@@ -50,10 +50,12 @@ type aliasList struct {
 func loadAliases(q *request) (_ any, err error) {
 	var d aliasList
 	id := q.User.Account.ID()
-	if d.Standing, err = q.Access.ReadStanding(q.ctx, id); err != nil {
+	d.Standing, err = q.Access.ReadStanding(q.ctx, id)
+	if err != nil {
 		return nil, err
 	}
-	if d.Domains, err = q.Access.ListAliasDomains(q.ctx, id); err != nil {
+	d.Domains, err = q.Access.ListAliasDomains(q.ctx, id)
+	if err != nil {
 		return nil, err
 	}
 	d.List, err = q.Access.ListAliases(q.ctx, id)
@@ -76,10 +78,11 @@ func addAlias(q *request) error {
 func changeAlias(q *request) error {
 	if q.r.PostForm.Has("remove") {
 		err := q.Access.ReleaseAlias(q.ctx, q.User.Account.ID(), q.readField("alias"))
-		if err == nil {
-			q.Notice = "The alias is removed."
+		if err != nil {
+			return err
 		}
-		return err
+		q.Notice = "The alias is removed."
+		return nil
 	}
 	return q.Access.ChangeAlias(q.ctx, q.User.Account.ID(), q.readField("alias"), q.readField("text"), q.r.PostForm.Has("off"))
 }
@@ -109,7 +112,11 @@ func loadVacation(q *request) (any, error) {
 
 func saveVacation(q *request) error {
 	return provision.SetVacation(q.ctx, q.Access.Commit, q.User.Account, provision.Vacation{
-		On: q.r.PostForm.Has("on"), Subject: q.readField("subject"), Text: q.readField("text"), First: q.readField("first"), Last: q.readField("last"),
+		On:      q.r.PostForm.Has("on"),
+		Subject: q.readField("subject"),
+		Text:    q.readField("text"),
+		First:   q.readField("first"),
+		Last:    q.readField("last"),
 	})
 }
 
@@ -134,22 +141,26 @@ func saveFilter(q *request) error {
 	if err != nil {
 		return err
 	}
-	if f.On = q.r.PostForm.Has("on"); q.r.PostForm.Has("script") {
+	f.On = q.r.PostForm.Has("on")
+	if q.r.PostForm.Has("script") {
 		f.Text = []byte(q.r.PostFormValue("script"))
 	}
 	if file, header, err := q.r.FormFile("file"); err == nil && header.Size > 0 {
 		defer file.Close()
-		if f.Text, err = io.ReadAll(file); err != nil {
+		f.Text, err = io.ReadAll(file)
+		if err != nil {
 			return err
 		}
 	}
 	warnings, err := provision.SetFilter(q.ctx, q.Access.Commit, q.User.Account, f)
-	if err == nil {
-		if q.Notice = "The filter is saved."; len(warnings) > 0 {
-			q.Notice += " Warning: " + clipText(strings.Join(warnings, "; ")) + "."
-		}
+	if err != nil {
+		return err
 	}
-	return err
+	q.Notice = "The filter is saved."
+	if len(warnings) > 0 {
+		q.Notice += " Warning: " + clipText(strings.Join(warnings, "; ")) + "."
+	}
+	return nil
 }
 
 func sendFilter(q *request) (any, error) {
@@ -185,10 +196,11 @@ func undeleteMail(q *request) error {
 		return errForm
 	}
 	n, err := q.Access.UndeleteOwn(q.ctx, q.User.Account, since, q.r.PostFormValue("mailbox"))
-	if err == nil {
-		q.Notice = fmt.Sprintf("Messages brought back: %d. Folders brought back: %d.", n.Messages, n.Mailboxes)
+	if err != nil {
+		return err
 	}
-	return err
+	q.Notice = fmt.Sprintf("Messages brought back: %d. Folders brought back: %d.", n.Messages, n.Mailboxes)
+	return nil
 }
 
 func purgeDeleted(q *request) error { return q.Access.PurgeDeleted(q.ctx, q.User.Account) }

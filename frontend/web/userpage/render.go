@@ -83,7 +83,8 @@ func (q *request) CutList(list any) any {
 	from, _ := strconv.Atoi(query.Get("from"))
 	from = min(max(from, 0), all.Len())
 	end := min(from+q.rows, all.Len())
-	if q.Next = ""; end < all.Len() {
+	q.Next = ""
+	if end < all.Len() {
 		next := url.Values{"from": {strconv.Itoa(end)}}
 		if search := query.Get("search"); search != "" {
 			next.Set("search", clipText(search))

@@ -73,9 +73,13 @@ func New(cfg Config) (http.Handler, error) {
 	s := &server{Config: cfg, limiters: limiters}
 	mux := http.NewServeMux()
 	for _, p := range pages {
-		mux.HandleFunc("GET "+formatPattern(p.path), func(w http.ResponseWriter, r *http.Request) { s.serveRequest(w, r, p, nil) })
+		mux.HandleFunc("GET "+formatPattern(p.path), func(w http.ResponseWriter, r *http.Request) {
+			s.serveRequest(w, r, p, nil)
+		})
 		for _, a := range p.actions {
-			mux.HandleFunc("POST "+formatPattern(a.path), func(w http.ResponseWriter, r *http.Request) { s.serveRequest(w, r, p, &a) })
+			mux.HandleFunc("POST "+formatPattern(a.path), func(w http.ResponseWriter, r *http.Request) {
+				s.serveRequest(w, r, p, &a)
+			})
 			if a.path != p.path { // for a reload, or a bookmark
 				mux.Handle("GET "+Path+a.path, http.RedirectHandler(p.URL(), http.StatusSeeOther))
 			}
@@ -223,8 +227,16 @@ func (s *server) chargeRequests(id mailstore.AccountID, n int) error {
 // setCookie gives the browser a session, or takes it away. The cookie names no port, and the
 // nodes share a host name, so it is valid at all of them.
 func (q *request) setCookie(value string) {
-	c := &http.Cookie{Name: cookieName, Value: value, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteLaxMode}
-	if q.cookie = value; value == "" {
+	c := &http.Cookie{
+		Name:     cookieName,
+		Value:    value,
+		Path:     "/",
+		Secure:   true,
+		HttpOnly: true,
+		SameSite: http.SameSiteLaxMode,
+	}
+	q.cookie = value
+	if value == "" {
 		c.MaxAge = -1
 	}
 	http.SetCookie(q.w, c)
@@ -285,8 +297,11 @@ var errPassword = errors.New("your password is wrong")
 
 // confirmPassword guards the actions that would let the thief of a session keep or destroy the account.
 func (q *request) confirmPassword() error {
-	name, password := q.User.Login.Address, q.r.PostFormValue("password")
-	err := q.throttleGuess(name, password, func(ctx context.Context) error { return q.Access.ConfirmPassword(ctx, q.User, password) })
+	name := q.User.Login.Address
+	password := q.r.PostFormValue("password")
+	err := q.throttleGuess(name, password, func(ctx context.Context) error {
+		return q.Access.ConfirmPassword(ctx, q.User, password)
+	})
 	if err != nil {
 		q.recordLogin(name, sasl.Identity{}, err)
 	}

@@ -88,14 +88,17 @@ func Locate(address string, keys Keys, attempts int) (l Location, err error) {
 		return l, ErrURL
 	}
 	l.Name = u.Scheme + "://" + u.Host + u.Path
-	if l.Bucket, l.Prefix, _ = strings.Cut(strings.Trim(u.Path, "/"), "/"); l.Bucket == "" {
+	l.Bucket, l.Prefix, _ = strings.Cut(strings.Trim(u.Path, "/"), "/")
+	if l.Bucket == "" {
 		return l, ErrURL
 	}
 	if l.Prefix != "" {
 		l.Prefix += "/"
 	}
 	l.Client, err = minio.New(u.Host, &minio.Options{
-		Creds: credentials.NewStaticV4(keys.Access, keys.Secret, ""), Secure: u.Scheme == "s3", Region: u.Query().Get("region"),
+		Creds:      credentials.NewStaticV4(keys.Access, keys.Secret, ""),
+		Secure:     u.Scheme == "s3",
+		Region:     u.Query().Get("region"),
 		MaxRetries: attempts,
 	})
 	if err != nil {
@@ -157,7 +160,8 @@ func (b *Bucket) Read(ctx context.Context, name string, off, n int64) ([]byte, e
 		if !errors.Is(err, io.ErrUnexpectedEOF) {
 			return nil, err
 		}
-		if ends = append(ends, len(out)); len(ends) < attempts {
+		ends = append(ends, len(out))
+		if len(ends) < attempts {
 			continue
 		}
 		if slices.Min(ends) == slices.Max(ends) {
@@ -237,7 +241,8 @@ func (b *Bucket) Write(ctx context.Context, name string, parts ...[]byte) error 
 	// because the client retries only those when the server is busy.
 	data := slices.Concat(parts...)
 	_, err := b.c.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{
-		DisableMultipart: true, ContentType: "application/octet-stream",
+		DisableMultipart: true,
+		ContentType:      "application/octet-stream",
 	})
 	if err != nil {
 		return fmt.Errorf("write %s: %w", name, err)

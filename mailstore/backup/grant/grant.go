@@ -56,7 +56,7 @@ type Grant struct {
 func (g *Grant) Check() error {
 	ok := len(g.Name) >= 1 && len(g.Name) <= 63
 	for _, r := range g.Name {
-		ok = ok && (r == '-' || r == '.' || r >= '0' && r <= '9' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z')
+		ok = ok && (r == '-' || r == '.' || (r >= '0' && r <= '9') || (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z'))
 	}
 	if !ok {
 		return ErrName

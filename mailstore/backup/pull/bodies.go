@@ -28,10 +28,10 @@ func (s *session) fetchBodies(ctx context.Context) error {
 	}
 	for i, g := range s.groups {
 		list, _, err := p.w.ReadLists(ctx, s.parts[i].Lists)
-		if err == nil {
-			err = p.w.SelectBodies(ctx, list)
-		}
 		if err != nil {
+			return err
+		}
+		if err := p.w.SelectBodies(ctx, list); err != nil {
 			return err
 		}
 		missing := slices.DeleteFunc(list, func(b repo.Body) bool { return p.w.Has(repo.KindBody, b.ID) })
@@ -40,7 +40,8 @@ func (s *session) fetchBodies(ctx context.Context) error {
 			pr.Of++
 		}
 		p.o.OnProgress(pr)
-		gone, unavailable := map[repo.ID]bool{}, map[repo.ID]bool{}
+		gone := map[repo.ID]bool{}
+		unavailable := map[repo.ID]bool{}
 		for len(missing) > 0 {
 			var left []repo.Body // nobody had them this time
 			if err := p.retryOnNodes(ctx, func(n *node) error {
@@ -120,8 +121,11 @@ func (s *session) requestBodies(ctx context.Context, n *node, g uint32, todo []r
 		return nil
 	})
 	out.todo = todo[got:]
-	if err == nil && got != count {
-		err = wire.ErrStream
+	if err != nil {
+		return out, err
 	}
-	return out, err
+	if got != count {
+		return out, wire.ErrStream
+	}
+	return out, nil
 }

@@ -48,8 +48,10 @@ func newNode(addr string, dial Dial, moved func(Conn)) *node {
 			moved(c)
 			return &patient{c}, nil
 		},
-		MaxConnsPerHost: 2, DisableCompression: true, ResponseHeaderTimeout: stall,
-		IdleConnTimeout: 30 * time.Second,
+		MaxConnsPerHost:       2,
+		DisableCompression:    true,
+		ResponseHeaderTimeout: stall,
+		IdleConnTimeout:       30 * time.Second,
 	}
 	return &node{addr: addr, conn: t, hc: &http.Client{Transport: t}}
 }

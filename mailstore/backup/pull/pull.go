@@ -112,7 +112,8 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if p.w, err = repo.NewWriter(ctx, o.Storage, name, repo.ByGroup); err != nil {
+	p.w, err = repo.NewWriter(ctx, o.Storage, name, repo.ByGroup)
+	if err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -126,7 +127,8 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 		o.Log.Warn("the repository is damaged; pulling the lost data again", "file", name, "err", err)
 	}
 	if o.Logs {
-		if p.since, err = p.newestSnapshot(ctx, name); err != nil {
+		p.since, err = p.newestSnapshot(ctx, name)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -298,7 +300,7 @@ func (p *puller) storeObject(ctx context.Context, k repo.Kind, id repo.ID, b []b
 	}
 	// Objects that arrive on every attempt do not count as progress. Neither does
 	// metadata, because each attempt changes the audit log in it.
-	p.gained = p.gained || !had && k == repo.KindBody
+	p.gained = p.gained || (!had && k == repo.KindBody)
 	return nil
 }
 
@@ -439,14 +441,15 @@ func (s *session) fetchLogs(ctx context.Context, n *node, id string) error {
 				return errNoLog
 			}
 			num, err := s.storeSealed(ctx, k, b)
-			if err == nil && num != next {
-				err = wire.ErrStream
+			if err != nil {
+				return err
 			}
-			if err == nil {
-				next++
-				logs[i] = append(logs[i], b[4:36]...)
+			if num != next {
+				return wire.ErrStream
 			}
-			return err
+			next++
+			logs[i] = append(logs[i], b[4:36]...)
+			return nil
 		})
 		if errors.Is(err, errNoLog) {
 			s.p.o.Log.Warn(errNoLog.Error())
@@ -480,8 +483,14 @@ func (s *session) fetchBodyList(ctx context.Context, n *node, q url.Values, part
 
 func (s *session) buildSnapshot() *repo.Snapshot {
 	out := &repo.Snapshot{
-		CoreBytes: s.fin.Core, Signature: s.fin.Signature, NodeCert: s.fin.NodeCert, CACert: s.fin.CACert,
-		Parts: s.parts, Moved: s.p.res.Moved, New: s.p.res.New, Unavailable: s.unavailable,
+		CoreBytes:   s.fin.Core,
+		Signature:   s.fin.Signature,
+		NodeCert:    s.fin.NodeCert,
+		CACert:      s.fin.CACert,
+		Parts:       s.parts,
+		Moved:       s.p.res.Moved,
+		New:         s.p.res.New,
+		Unavailable: s.unavailable,
 	}
 	if s.since != nil {
 		out.Since, s.p.res.Since = &s.since.ID, s.since.Time()

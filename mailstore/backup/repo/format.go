@@ -50,10 +50,11 @@ func (i ID) MarshalText() ([]byte, error) { return []byte(i.String()), nil }
 // UnmarshalText reads them.
 func (i *ID) UnmarshalText(b []byte) error {
 	id, err := parseID(string(b))
-	if err == nil {
-		*i = id
+	if err != nil {
+		return err
 	}
-	return err
+	*i = id
+	return nil
 }
 
 func parseID(s string) (id ID, err error) {
@@ -250,17 +251,19 @@ func scanIndex(name ID, next func() ([]byte, error), fn func(packIndex)) error {
 		return cmp.Or(err, invalid)
 	}
 	for rest = rest[len(indexMagic):]; ; {
-		if err := fill(36); err != nil || len(rest) == 0 && ID(sum.Sum(nil)) == name {
+		if err := fill(36); err != nil || (len(rest) == 0 && ID(sum.Sum(nil)) == name) {
 			return err
 		}
 		if len(rest) < 36 {
 			return invalid
 		}
-		p, n := packIndex{pack: ID(rest[:32])}, binary.BigEndian.Uint32(rest[32:])
+		p := packIndex{pack: ID(rest[:32])}
+		n := binary.BigEndian.Uint32(rest[32:])
 		err := fill(36 + int(min(n, maxEntries))*(entryLen+len(ID{})))
-		if err == nil {
-			p.entries, rest, err = parseEntries(rest[36:], n)
+		if err != nil {
+			return err
 		}
+		p.entries, rest, err = parseEntries(rest[36:], n)
 		if err != nil {
 			return err
 		}

@@ -27,11 +27,13 @@ func (k Keep) Choose(all []*Snapshot, now time.Time) (stay, leave []*Snapshot) {
 		now = all[len(all)-1].Time()
 	}
 	keep := map[ID]bool{}
-	days, weeks := map[string]bool{}, map[string]bool{}
+	days := map[string]bool{}
+	weeks := map[string]bool{}
 	for i, s := range slices.Backward(all) {
 		t := s.Time()
 		year, week := t.ISOWeek()
-		d, w := t.Format(time.DateOnly), fmt.Sprintf("%d-%d", year, week)
+		d := t.Format(time.DateOnly)
+		w := fmt.Sprintf("%d-%d", year, week)
 		if i == len(all)-1 || now.Sub(t) <= k.Within {
 			keep[s.ID] = true
 		}
@@ -105,7 +107,8 @@ func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, reportProgress fu
 		// resume from them.
 		return p, nil
 	}
-	if b, err = json.Marshal(todo); err != nil {
+	b, err = json.Marshal(todo)
+	if err != nil {
 		return p, err
 	}
 	if err := writeChecked(ctx, w.st, planName, false, b); err != nil {

@@ -21,7 +21,8 @@ func writeChecked(ctx context.Context, st Storage, name string, existed bool, pa
 	b, err := st.Read(ctx, name, 0, -1)
 	same := true
 	for _, p := range parts {
-		if b, same = bytes.CutPrefix(b, p); !same {
+		b, same = bytes.CutPrefix(b, p)
+		if !same {
 			break
 		}
 	}
@@ -78,8 +79,11 @@ func (w *Writer) checkPack(ctx context.Context, id ID, all bool) error {
 		return w.readPack(ctx, id, w.sizes[id])
 	}
 	end, err := w.st.Read(ctx, packFolder+"/"+id.String(), w.sizes[id]-tailLen, tailLen)
-	if err == nil {
-		_, err = tailSize(end)
+	if err != nil {
+		return err
 	}
-	return err
+	if _, err := tailSize(end); err != nil {
+		return err
+	}
+	return nil
 }

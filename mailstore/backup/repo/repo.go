@@ -107,7 +107,7 @@ func (r *Repo) loadIndex(ctx context.Context) error {
 	failed := map[string]error{}
 	for tries := 1; ; tries++ {
 		before := len(failed)
-		if whole, err := r.readIndexFiles(ctx, failed); err != nil || len(failed) == before && (whole || tries >= 5) {
+		if whole, err := r.readIndexFiles(ctx, failed); err != nil || (len(failed) == before && (whole || tries >= 5)) {
 			return err
 		}
 	}
@@ -120,8 +120,12 @@ func (r *Repo) loadIndex(ctx context.Context) error {
 // is added to failed, and the caller must repeat the call, which then skips it.
 func (r *Repo) readIndexFiles(ctx context.Context, failed map[string]error) (whole bool, err error) {
 	whole = true
-	r.packs, r.sizes, r.objects = nil, map[ID]int64{}, map[object]loc{}
-	r.indexes, r.loose, r.Bad = nil, nil, map[string]error{}
+	r.packs = nil
+	r.sizes = map[ID]int64{}
+	r.objects = map[object]loc{}
+	r.indexes = nil
+	r.loose = nil
+	r.Bad = map[string]error{}
 	if r.selected != nil {
 		for i := range r.selected.bodies {
 			r.selected.bodies[i].off = 0
@@ -151,9 +155,11 @@ func (r *Repo) readIndexFiles(ctx context.Context, failed map[string]error) (who
 	for _, f := range indexes {
 		name, used := indexFolder+"/"+f.Name, false
 		id, err := parseID(f.Name)
-		if err = cmp.Or(err, failed[name]); err == nil {
+		err = cmp.Or(err, failed[name])
+		if err == nil {
 			err = r.readIndex(ctx, id, f.Size, func(p packIndex) {
-				if used = true; !known[p.pack] {
+				used = true
+				if !known[p.pack] {
 					known[p.pack] = true
 					r.addIndexedPack(p)
 				}
@@ -243,7 +249,8 @@ func (r *Repo) addIndexedPack(p packIndex) {
 }
 
 func (r *Repo) readTail(ctx context.Context, id ID) ([]entry, error) {
-	name, size := packFolder+"/"+id.String(), r.sizes[id]
+	name := packFolder + "/" + id.String()
+	size := r.sizes[id]
 	if size < int64(len(packMagic))+tailLen {
 		return nil, fmt.Errorf("%w: too short", ErrDamaged)
 	}
@@ -261,7 +268,8 @@ func (r *Repo) readTail(ctx context.Context, id ID) ([]entry, error) {
 		return nil, fmt.Errorf("%w: invalid pack trailer", ErrDamaged)
 	}
 	if l > n {
-		if b, err = r.st.Read(ctx, name, size-l, l); err != nil {
+		b, err = r.st.Read(ctx, name, size-l, l)
+		if err != nil {
 			return nil, err
 		}
 	} else {
@@ -368,7 +376,8 @@ func (r *Repo) ReadLists(ctx context.Context, lists []byte) ([]Body, ID, error) 
 		n, _ := r.Size(KindList, id)
 		size += n
 	}
-	all, sum := make([]Body, 0, size/bodyLen), sha256.New()
+	all := make([]Body, 0, size/bodyLen)
+	sum := sha256.New()
 	for _, id := range IDs(lists) {
 		b, err := r.Get(ctx, KindList, id)
 		if err != nil {

@@ -48,7 +48,8 @@ func (s *selection) rangeOf(id ID) uint64 {
 func (s *selection) findBody(id ID) *selectedBody {
 	n := s.rangeOf(id)
 	near := s.bodies[s.starts[n]:s.starts[n+1]]
-	if i, ok := slices.BinarySearchFunc(near, id, func(b selectedBody, id ID) int { return bytes.Compare(b.id[:], id[:]) }); ok {
+	i, ok := slices.BinarySearchFunc(near, id, func(b selectedBody, id ID) int { return bytes.Compare(b.id[:], id[:]) })
+	if ok {
 		return &near[i]
 	}
 	return nil
@@ -71,7 +72,9 @@ func (r *Repo) setLocation(k object, l loc) {
 	if r.selected == nil || k.kind != KindBody {
 		r.objects[k] = l
 	} else if b := r.selected.findBody(k.id); b != nil {
-		b.pack, b.off, b.size = l.pack, l.off, l.size
+		b.pack = l.pack
+		b.off = l.off
+		b.size = l.size
 	}
 }
 

@@ -145,7 +145,7 @@ func decodeSnapshot(b []byte) (*Snapshot, error) {
 		switch {
 		case len(p.Chunks) != 32*g.Chunks || sha256.Sum256(p.Chunks) != g.ChunksSum:
 			return bad("chunks")
-		case len(p.Lists)%32 != 0 || len(p.Gone)%32 != 0 || len(p.Log)%32 != 0 || len(p.Log) > 0 && s.Since == nil:
+		case len(p.Lists)%32 != 0 || len(p.Gone)%32 != 0 || len(p.Log)%32 != 0 || (len(p.Log) > 0 && s.Since == nil):
 			return bad("lists")
 		}
 	}
@@ -243,8 +243,10 @@ func (r *Repo) Snapshots(ctx context.Context) (out []*Snapshot, bad map[string]e
 		b, err := r.st.Read(ctx, name, 0, -1)
 		if err == nil {
 			var s *Snapshot
-			if s, err = decodeSnapshot(b); err == nil {
-				if s.Name = name; name != snapshotName(s) {
+			s, err = decodeSnapshot(b)
+			if err == nil {
+				s.Name = name
+				if name != snapshotName(s) {
 					err = fmt.Errorf("%w: the content does not match the file name", ErrDamaged)
 				} else {
 					out = append(out, s)
@@ -286,7 +288,8 @@ func (r *Repo) At(ctx context.Context, t time.Time) (s, next *Snapshot, err erro
 	if err != nil {
 		return nil, nil, err
 	}
-	if s = lastSnapshotUntil(all, t); s == nil {
+	s = lastSnapshotUntil(all, t)
+	if s == nil {
 		return nil, nil, fmt.Errorf("%w: no snapshot is that old", ErrMissing)
 	}
 	next = nextSnapshot(all, s)

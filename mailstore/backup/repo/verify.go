@@ -107,7 +107,7 @@ func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]
 	missing := map[*Snapshot]int{}
 	count := func(s *Snapshot) func(Kind, ID, bool) {
 		return func(k Kind, id ID, here bool) {
-			if l, _ := r.locateObject(object{k, id}); !here || lost[r.packs[l.pack]] && !r.readIntactObject(ctx, k, id) {
+			if l, _ := r.locateObject(object{k, id}); !here || (lost[r.packs[l.pack]] && !r.readIntactObject(ctx, k, id)) {
 				missing[s]++
 			}
 		}
@@ -132,7 +132,8 @@ func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]
 					continue
 				}
 				bodies, err := r.Bodies(ctx, s, i)
-				if r.forEachInPart(p, bodies, count(s)); err != nil {
+				r.forEachInPart(p, bodies, count(s))
+				if err != nil {
 					missing[s] = max(missing[s], 1)
 				}
 			}

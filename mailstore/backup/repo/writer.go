@@ -147,7 +147,7 @@ func (w *Writer) Flush(ctx context.Context) error {
 // there are many, or when readers must prefer new copies to those in unreadable packs.
 func (w *Writer) updateIndex(ctx context.Context) error {
 	many := len(w.indexes) >= maxIndexes
-	if many && len(w.Bad) > 0 || len(w.unreadable) > 0 && len(w.loose) > 0 {
+	if (many && len(w.Bad) > 0) || (len(w.unreadable) > 0 && len(w.loose) > 0) {
 		return w.rewriteIndex(ctx)
 	}
 	if many {
@@ -179,9 +179,10 @@ func (w *Writer) mergeSmallIndexes(ctx context.Context) error {
 	var old []ID
 	for _, f := range files {
 		id, err := parseID(f.Name)
-		if err == nil {
-			err = w.readIndex(ctx, id, f.Size, func(p packIndex) { ps = append(ps, p) })
+		if err != nil {
+			return err
 		}
+		err = w.readIndex(ctx, id, f.Size, func(p packIndex) { ps = append(ps, p) })
 		if err != nil {
 			return err
 		}
@@ -306,10 +307,10 @@ func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 	count(KindSealed, read.Core.Head, w.Has(KindSealed, read.Core.Head))
 	for i := range slices.Backward(read.Parts) { // the last group is still selected
 		bodies, err := w.Bodies(ctx, read, i)
-		if err == nil {
-			err = w.SelectBodies(ctx, bodies)
-		}
 		if err != nil {
+			return err
+		}
+		if err := w.SelectBodies(ctx, bodies); err != nil {
 			return err
 		}
 		w.forEachInPart(read.Parts[i], bodies, count)

@@ -97,9 +97,17 @@ func AdoptDirectory(ring *keyring.Ring, d *directory.Machine, f Founding, closed
 	}
 	cmds = append(cmds,
 		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingCA, Value: f.SealedCA}}},
-		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingSuccession, Value: f.Succession}}},
+		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{
+			Name:  members.SettingSuccession,
+			Value: f.Succession,
+		}}},
 		&pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
-			Id: n.ID[:], Name: n.Name, Address: n.Address, PublicKey: n.PublicKey, Level: n.Level, ExpectNew: true,
+			Id:        n.ID[:],
+			Name:      n.Name,
+			Address:   n.Address,
+			PublicKey: n.PublicKey,
+			Level:     n.Level,
+			ExpectNew: true,
 		}}},
 	)
 	for _, g := range unfinished { // their former voters are gone
@@ -112,7 +120,8 @@ func AdoptDirectory(ring *keyring.Ring, d *directory.Machine, f Founding, closed
 	cmds = append(cmds, records...)
 	for _, a := range closing { // the running node completes the closing
 		cmds = append(cmds, &pb.Command{Op: &pb.Command_SetAccountStatus{SetAccountStatus: &pb.SetAccountStatus{
-			Id: uint64(a), Status: pb.AccountStatus_CLOSING,
+			Id:     uint64(a),
+			Status: pb.AccountStatus_CLOSING,
 		}}})
 	}
 	cmds = append(cmds, jumpCommand(f.Of, now))
@@ -171,7 +180,8 @@ func listUnfinishedGroups(r *directory.Reader, held []cluster.GroupID) ([]cluste
 
 func jumpCommand(of, now time.Time) *pb.Command {
 	return &pb.Command{Op: &pb.Command_Jump{Jump: &pb.Jump{
-		Uids: JumpUIDs(of, now), Modseqs: min(jumpModSeqs+moreModSeqs*secondsBetween(of, now), maxModSeqs),
+		Uids:    JumpUIDs(of, now),
+		Modseqs: min(jumpModSeqs+moreModSeqs*secondsBetween(of, now), maxModSeqs),
 	}}}
 }
 
@@ -201,7 +211,11 @@ func applyCommands(m cluster.Machine, cmds []*pb.Command, now time.Time) error {
 			}
 			index++
 			entries = append(entries, cluster.Entry{
-				Index: index, Term: term, Kind: cluster.KindCommand, Time: uint64(max(now.UnixMilli(), 0)), Command: b,
+				Index:   index,
+				Term:    term,
+				Kind:    cluster.KindCommand,
+				Time:    uint64(max(now.UnixMilli(), 0)),
+				Command: b,
 			})
 		}
 		results, err := m.Apply(entries)

@@ -24,7 +24,8 @@ type Bucket struct {
 // ReadBucket reads the bucket's record and the sums of the mail groups.
 func ReadBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail) (b Bucket, err error) {
 	records := lookup.New(lookup.Config{Ring: ring, Directory: d})
-	if b.Settings, err = lookup.ReadRecord[offload.Settings](records, offload.SettingsRecord); err != nil {
+	b.Settings, err = lookup.ReadRecord[offload.Settings](records, offload.SettingsRecord)
+	if err != nil {
 		return b, err
 	}
 	for _, m := range mails {
@@ -70,8 +71,10 @@ func ReplaceBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail
 			}
 		}
 	default:
-		if s = *next; former.IsAttached() {
-			s.After, s.MinSize = former.After, former.MinSize
+		s = *next
+		if former.IsAttached() {
+			s.After = former.After
+			s.MinSize = former.MinSize
 		}
 		// The cluster's time, which may stay behind the clock for long (H21).
 		s.Attached, s.SweepAfter = int64(d.Time()), int64(d.Time())

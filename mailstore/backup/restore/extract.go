@@ -97,7 +97,8 @@ func (x *Extract) Seal(to io.Writer) (key string, written, lost int, err error) 
 		_, err := w.Write(m.Raw)
 		return err
 	}, func(uid mailstore.UID) {
-		if lost++; werr == nil {
+		lost++
+		if werr == nil {
 			werr = enc.Encode(extractEntry{UID: uid, Lost: true})
 		}
 	})

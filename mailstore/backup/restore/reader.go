@@ -48,7 +48,8 @@ func NewReader(ctx context.Context, src *Source, dir string, reportProgress func
 	r := &Reader{src: src, mails: map[cluster.GroupID]*state.Mail{}, reportProgress: reportProgress}
 	var key memoryKey
 	rand.Read(key[:]) // never fails (crypto/rand)
-	if r.ring, err = keyring.Create(filepath.Join(dir, "keyring"), key); err != nil {
+	r.ring, err = keyring.Create(filepath.Join(dir, "keyring"), key)
+	if err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -59,10 +60,12 @@ func NewReader(ctx context.Context, src *Source, dir string, reportProgress func
 	if err := TakeKeys(r.ring, &src.Head); err != nil {
 		return nil, err
 	}
-	if r.db, err = machine.Open(cryptfs.New(vfs.Default, r.ring.Files()), filepath.Join(dir, "state"), machine.Options{}); err != nil {
+	r.db, err = machine.Open(cryptfs.New(vfs.Default, r.ring.Files()), filepath.Join(dir, "state"), machine.Options{})
+	if err != nil {
 		return nil, err
 	}
-	if r.dir, err = directory.Open(r.db); err != nil {
+	r.dir, err = directory.Open(r.db)
+	if err != nil {
 		return nil, err
 	}
 	i, err := src.groupIndex(cluster.Directory)
@@ -73,8 +76,14 @@ func NewReader(ctx context.Context, src *Source, dir string, reportProgress func
 		return nil, err
 	}
 	r.store = lookup.New(lookup.Config{
-		Groups: still{}, Ring: r.ring, Bodies: snapBodies{src}, Directory: r.dir,
-		Mail: func(g cluster.GroupID) (*state.Mail, bool) { m, ok := r.mails[g]; return m, ok },
+		Groups:    still{},
+		Ring:      r.ring,
+		Bodies:    snapBodies{src},
+		Directory: r.dir,
+		Mail: func(g cluster.GroupID) (*state.Mail, bool) {
+			m, ok := r.mails[g]
+			return m, ok
+		},
 	})
 	return r, nil
 }

@@ -75,7 +75,8 @@ func (s *Source) replayLog(ctx context.Context, i int, m cluster.Machine) error 
 			}
 			n := 0
 			for n < len(entries) && entries[n].Time <= uint64(l.to.UnixMilli()) {
-				if index++; entries[n].Index != index {
+				index++
+				if entries[n].Index != index {
 					return fmt.Errorf("%w: found log entry %d, expected %d", wire.ErrSealed, entries[n].Index, index)
 				}
 				n++

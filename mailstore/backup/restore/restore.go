@@ -67,10 +67,13 @@ func openSnapshotKeys(ctx context.Context, r *repo.Repo, s *repo.Snapshot, ids [
 	if errors.As(err, &no) {
 		return nil, ErrIdentity
 	}
-	if err == nil && o.Head.Cluster != s.Core.Cluster {
-		err = fmt.Errorf("%w: the keys belong to cluster %s, the snapshot to %s", wire.ErrSealed, o.Head.Cluster, s.Core.Cluster)
+	if err != nil {
+		return o, err
 	}
-	return o, err
+	if o.Head.Cluster != s.Core.Cluster {
+		return o, fmt.Errorf("%w: the keys belong to cluster %s, the snapshot to %s", wire.ErrSealed, o.Head.Cluster, s.Core.Cluster)
+	}
+	return o, nil
 }
 
 // Snapshots returns the snapshots that the source reads.
@@ -94,13 +97,13 @@ func (s *Source) Install(ctx context.Context, i int, m cluster.Machine, reportPr
 		return err
 	}
 	err = s.fillStage(ctx, i, st, reportProgress)
-	if err == nil {
-		err = st.Verify(cluster.Digest(g.Digest))
-	}
-	if err == nil {
-		err = st.Install()
-	}
 	if err != nil {
+		return errors.Join(fmt.Errorf("group %d: %w", g.Group, err), st.Abort())
+	}
+	if err := st.Verify(cluster.Digest(g.Digest)); err != nil {
+		return errors.Join(fmt.Errorf("group %d: %w", g.Group, err), st.Abort())
+	}
+	if err := st.Install(); err != nil {
 		return errors.Join(fmt.Errorf("group %d: %w", g.Group, err), st.Abort())
 	}
 	if s.later != nil {
@@ -181,10 +184,10 @@ func (s *Source) selectBodies(ctx context.Context, i int, in cluster.Machine) (l
 		}
 		list, err = s.Repo.Bodies(ctx, s.Snap, i)
 	}
-	if err == nil {
-		err = s.Repo.SelectBodies(ctx, list)
-	}
 	if err != nil {
+		return nil, nil, fmt.Errorf("group %d: %w", s.Snap.Core.Groups[i].Group, err)
+	}
+	if err := s.Repo.SelectBodies(ctx, list); err != nil {
 		return nil, nil, fmt.Errorf("group %d: %w", s.Snap.Core.Groups[i].Group, err)
 	}
 	return list, gone, nil

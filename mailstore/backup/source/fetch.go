@@ -54,7 +54,8 @@ func (s *Server) serveFetch(w http.ResponseWriter, r *http.Request, g *grant.Gra
 		}
 		batch = append(batch, b)
 		if b.Suffix != 0 {
-			downloads, bytes = downloads+1, bytes+int(b.Size)
+			downloads++
+			bytes += int(b.Size)
 		}
 		if downloads == 0 || downloads == batchDownloads || bytes >= batchBytes || len(want) == 32 {
 			if err := s.sendBatch(w, r, g, batch); err != nil {
@@ -145,7 +146,10 @@ func (s *Server) sendBody(w http.ResponseWriter, r *http.Request, wanted *wanted
 	case err != nil:
 		return err
 	}
-	s.updateStats(func(t *Stats) { t.Bodies++; t.BodyBytes += uint64(len(b)) })
+	s.updateStats(func(t *Stats) {
+		t.Bodies++
+		t.BodyBytes += uint64(len(b))
+	})
 	return wire.Write(w, wire.KindBody, id[:], b)
 }
 

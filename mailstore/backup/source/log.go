@@ -48,7 +48,8 @@ func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, g *grant.Grant
 			return err
 		}
 		err := s.c.Entries(r.Context(), p.id, after+1, to, func(e *cluster.Entry) error {
-			if piece = wire.AppendEntry(piece, e); len(piece) >= logPiece {
+			piece = wire.AppendEntry(piece, e)
+			if len(piece) >= logPiece {
 				return send()
 			}
 			return nil

@@ -185,9 +185,12 @@ func (s *Server) Serve(ctx context.Context, conn net.Conn, spki []byte) {
 	var once sync.Once
 	end := func() { once.Do(func() { close(ended) }) }
 	h := &http.Server{
-		Handler: boundary.WrapHandler(s.routes()), ReadHeaderTimeout: 10 * time.Second, ReadTimeout: sessionIdle, IdleTimeout: sessionIdle,
-		BaseContext: func(net.Listener) context.Context { return context.WithValue(ctx, keyType{}, spki) },
-		ErrorLog:    slog.NewLogLogger(s.c.Log.Handler(), slog.LevelDebug),
+		Handler:           boundary.WrapHandler(s.routes()),
+		ReadHeaderTimeout: 10 * time.Second,
+		ReadTimeout:       sessionIdle,
+		IdleTimeout:       sessionIdle,
+		BaseContext:       func(net.Listener) context.Context { return context.WithValue(ctx, keyType{}, spki) },
+		ErrorLog:          slog.NewLogLogger(s.c.Log.Handler(), slog.LevelDebug),
 		ConnState: func(_ net.Conn, st http.ConnState) {
 			if st == http.StateClosed {
 				end()

@@ -88,7 +88,8 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Gr
 		return errors.New("the keyring has no index key")
 	}
 	x := &session{grant: *g, begun: s.c.Now(), now: s.c.Now}
-	if x.sealer, err = wire.NewSealer(index, g.Recipients, to); err != nil {
+	x.sealer, err = wire.NewSealer(index, g.Recipients, to)
+	if err != nil {
 		return err
 	}
 	var raw [16]byte
@@ -251,13 +252,15 @@ func isChunkBoundary(key []byte, size int) bool {
 func (p *pinned) walkChunks(after []byte, fn func(from []byte, rows int, records []byte) (bool, error)) error {
 	var records []byte
 	rows := 0
-	from, last := bytes.Clone(after), bytes.Clone(after)
+	from := bytes.Clone(after)
+	last := bytes.Clone(after)
 	more := true
 	err := p.view.Rows(after, func(key, row []byte) (bool, error) {
 		size := len(key) + len(row) + 4
-		if rows > 0 && (len(records)+size > maxChunk || len(records) >= minChunk && isChunkBoundary(key, size)) {
+		if rows > 0 && (len(records)+size > maxChunk || (len(records) >= minChunk && isChunkBoundary(key, size))) {
 			var err error
-			if more, err = fn(from, rows, records); err != nil || !more {
+			more, err = fn(from, rows, records)
+			if err != nil || !more {
 				return false, err
 			}
 			from = append(from[:0:0], last...)
@@ -268,10 +271,15 @@ func (p *pinned) walkChunks(after []byte, fn func(from []byte, rows int, records
 		last = append(last[:0], key...)
 		return true, nil
 	})
-	if err == nil && more && rows > 0 {
-		_, err = fn(from, rows, records)
+	if err != nil {
+		return err
 	}
-	return err
+	if more && rows > 0 {
+		if _, err := fn(from, rows, records); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // serveChunkIDs lists the ids of a group's chunks, in order.
@@ -294,7 +302,10 @@ func (s *Server) serveChunkIDs(w http.ResponseWriter, r *http.Request, g *grant.
 		})
 		if err == nil {
 			x.mu.Lock()
-			p.chunks, p.numChunks, p.sum, p.chunked = list, len(list), sum, true
+			p.chunks = list
+			p.numChunks = len(list)
+			p.sum = sum
+			p.chunked = true
 			x.mu.Unlock()
 		}
 		return endStream(w, err)
@@ -383,7 +394,8 @@ func (s *Server) serveBodyList(w http.ResponseWriter, r *http.Request, g *grant.
 			err = state.BodiesIn(p.view, func(ref cluster.BodyRef) error {
 				n++
 				size += int64(ref.Size)
-				if piece = append(piece, repo.Body{ID: repo.ID(ref.ID), Size: ref.Size}); len(piece) == listPiece {
+				piece = append(piece, repo.Body{ID: repo.ID(ref.ID), Size: ref.Size})
+				if len(piece) == listPiece {
 					return send()
 				}
 				return nil
@@ -394,7 +406,8 @@ func (s *Server) serveBodyList(w http.ResponseWriter, r *http.Request, g *grant.
 		}
 		if err == nil {
 			x.mu.Lock()
-			if p.chunks = nil; !p.listed {
+			p.chunks = nil
+			if !p.listed {
 				x.advanced = x.now()
 			}
 			p.bodies, p.bodyBytes, p.bodySum, p.listed = n, size, repo.ID(sum.Sum(nil)), true
@@ -415,7 +428,10 @@ func (s *Server) serveKeys(w http.ResponseWriter, r *http.Request, g *grant.Gran
 		return errors.New("the keyring has no index key")
 	}
 	h := wire.Head{
-		Cluster: s.c.Cluster, Roots: map[uint32][]byte{}, Current: uint32(x.current), Index: index[:],
+		Cluster:    s.c.Cluster,
+		Roots:      map[uint32][]byte{},
+		Current:    uint32(x.current),
+		Index:      index[:],
 		Recipients: x.grant.Recipients,
 	}
 	for e, k := range x.roots {
@@ -437,7 +453,13 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 	if err != nil {
 		return err
 	}
-	core := repo.Core{Version: repo.Version, Cluster: s.c.Cluster, Node: s.c.Node.String(), Name: s.c.Name, Time: x.pinned.UnixMilli()}
+	core := repo.Core{
+		Version: repo.Version,
+		Cluster: s.c.Cluster,
+		Node:    s.c.Node.String(),
+		Name:    s.c.Name,
+		Time:    x.pinned.UnixMilli(),
+	}
 	x.mu.Lock()
 	core.Head = x.head
 	complete := x.head != [32]byte{}
@@ -451,9 +473,16 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 		index, term := p.view.Index()
 		d := p.view.Digest()
 		core.Groups = append(core.Groups, repo.Group{
-			Group: uint32(p.id), Index: index, Term: term, Digest: d[:], Level: p.level,
-			Chunks: p.numChunks, ChunksSum: repo.ID(p.sum.Sum(nil)),
-			Bodies: p.bodies, BodyBytes: p.bodyBytes, BodiesSum: p.bodySum,
+			Group:     uint32(p.id),
+			Index:     index,
+			Term:      term,
+			Digest:    d[:],
+			Level:     p.level,
+			Chunks:    p.numChunks,
+			ChunksSum: repo.ID(p.sum.Sum(nil)),
+			Bodies:    p.bodies,
+			BodyBytes: p.bodyBytes,
+			BodiesSum: p.bodySum,
 		})
 		complete = complete && p.chunked && p.listed
 	}
@@ -478,7 +507,13 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 		s.recordPull(r.Context(), g)
 	}
 	s.c.Log.Info("backup has its metadata", "grant", g.Name, "took", s.c.Now().Sub(x.begun))
-	return writeJSON(w, wire.Finished{Core: b, Signature: repo.Sign(key, b), NodeCert: cert, CACert: s.c.CACert, Confirm: confirms})
+	return writeJSON(w, wire.Finished{
+		Core:      b,
+		Signature: repo.Sign(key, b),
+		NodeCert:  cert,
+		CACert:    s.c.CACert,
+		Confirm:   confirms,
+	})
 }
 
 // confirmPull is called when the puller has stored its snapshot with all bodies.

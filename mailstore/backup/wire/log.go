@@ -30,8 +30,12 @@ func Entries(b []byte) (out []cluster.Entry, err error) {
 			return nil, fmt.Errorf("%w: an entry of %d bytes", ErrSealed, len(b))
 		}
 		e := cluster.Entry{
-			Index: binary.BigEndian.Uint64(b), Term: binary.BigEndian.Uint64(b[8:]), Kind: cluster.EntryKind(b[16]),
-			Time: binary.BigEndian.Uint64(b[17:]), First: binary.BigEndian.Uint64(b[25:]), Op: cluster.OpID(b[33:49]),
+			Index: binary.BigEndian.Uint64(b),
+			Term:  binary.BigEndian.Uint64(b[8:]),
+			Kind:  cluster.EntryKind(b[16]),
+			Time:  binary.BigEndian.Uint64(b[17:]),
+			First: binary.BigEndian.Uint64(b[25:]),
+			Op:    cluster.OpID(b[33:49]),
 		}
 		n := binary.BigEndian.Uint32(b[49:])
 		b = b[entryHead:]

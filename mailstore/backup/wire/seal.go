@@ -117,13 +117,13 @@ var (
 func (s *Sealer) seal(p []byte) (id [32]byte, sealed []byte, err error) {
 	var out bytes.Buffer
 	w, err := age.Encrypt(&out, s.to...)
-	if err == nil {
-		_, err = w.Write(encoder.EncodeAll(p, nil))
-	}
-	if err == nil {
-		err = w.Close()
-	}
 	if err != nil {
+		return id, nil, fmt.Errorf("seal backup object: %w", err)
+	}
+	if _, err := w.Write(encoder.EncodeAll(p, nil)); err != nil {
+		return id, nil, fmt.Errorf("seal backup object: %w", err)
+	}
+	if err := w.Close(); err != nil {
 		return id, nil, fmt.Errorf("seal backup object: %w", err)
 	}
 	return s.objectID(p), out.Bytes(), nil

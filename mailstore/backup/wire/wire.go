@@ -87,11 +87,13 @@ func (r *Reader) Next() (Kind, []byte, error) {
 	}
 	// Allocate only for bytes that arrive, in case the length is false.
 	b, err := io.ReadAll(io.LimitReader(r.r, int64(n)))
-	if err == nil && len(b) < int(n) {
-		err = io.ErrUnexpectedEOF
-	}
 	if err != nil {
 		return 0, nil, fmt.Errorf("%w: %w", ErrStream, noEOF(err))
+	}
+	if len(b) < int(n) {
+		if err := io.ErrUnexpectedEOF; err != nil {
+			return 0, nil, fmt.Errorf("%w: %w", ErrStream, noEOF(err))
+		}
 	}
 	if k == KindError {
 		return k, nil, &RemoteError{string(b)}

@@ -13,7 +13,9 @@ import (
 // fetchAccount reads an account for an update. at is absent if there is none.
 func (m *Machine) fetchAccount(t *machine.Tx, id uint64) (row AccountRow, at machine.Sum, found bool, err error) {
 	row.ID = mailstore.AccountID(id)
-	at, found, err = t.Fetch(m.NumberKey(nil, tabDirAccount, id), func(v []byte) error { return row.decode(bytes.Clone(v)) })
+	at, found, err = t.Fetch(m.NumberKey(nil, tabDirAccount, id), func(v []byte) error {
+		return row.decode(bytes.Clone(v))
+	})
 	return row, at, found, err
 }
 
@@ -55,7 +57,8 @@ func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error
 	row.Group = cluster.GroupID(c.Group)
 	row.Status = pb.AccountStatus_OPENING
 	row.WrappedKeys = c.WrappedKeys
-	row.QuotaBytes, row.QuotaMessages = c.QuotaBytes, c.QuotaMessages
+	row.QuotaBytes = c.QuotaBytes
+	row.QuotaMessages = c.QuotaMessages
 	row.Created = m.EntryTime()
 	row.Main = mailstore.Hash(c.Address.Hash)
 	row.Credentials, row.Addresses = 1, 1
@@ -238,6 +241,10 @@ func (m *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, e
 	if err := m.dropShares(t, row.ID); err != nil {
 		return nil, err
 	}
-	row.WrappedKeys, row.Credentials, row.Addresses, row.Main, row.Step = nil, 0, 0, mailstore.Hash{}, 0
+	row.WrappedKeys = nil
+	row.Credentials = 0
+	row.Addresses = 0
+	row.Main = mailstore.Hash{}
+	row.Step = 0
 	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }

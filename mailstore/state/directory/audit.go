@@ -125,7 +125,8 @@ func (m *Machine) executeAudited(t *machine.Tx, e *cluster.Entry, c *pb.Audit) (
 	res := machine.Code(pb.Code_OK)
 	if c.Command != nil {
 		var err error
-		if res, err = m.dispatchCommand(t, e, c.Command); err != nil || res.Code != pb.Code_OK {
+		res, err = m.dispatchCommand(t, e, c.Command)
+		if err != nil || res.Code != pb.Code_OK {
 			return res, err
 		}
 	}
@@ -170,7 +171,8 @@ func (m *Machine) dropAudit(t *machine.Tx, h *AuditHead, limit int) (more bool, 
 	}
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var v []byte
-		if v, err = it.ValueAndErr(); err != nil {
+		v, err = it.ValueAndErr()
+		if err != nil {
 			break
 		}
 		row := AuditRow{Seq: binary.BigEndian.Uint64(it.Key()[machine.PrefixLen+1:])}
@@ -181,7 +183,8 @@ func (m *Machine) dropAudit(t *machine.Tx, h *AuditHead, limit int) (more bool, 
 		if !drop {
 			break
 		}
-		if limit--; limit < 0 {
+		limit--
+		if limit < 0 {
 			more = true
 			break
 		}
@@ -214,7 +217,8 @@ func (m *Machine) purgeOld(t *machine.Tx, limit int) (*pb.Result, error) {
 		return nil, err
 	}
 	holds, err := m.purgeHolds(t, limit)
-	if more = more || holds; err != nil {
+	more = more || holds
+	if err != nil {
 		return nil, err
 	}
 	h, at, err := m.auditHead(t)
@@ -237,7 +241,8 @@ func (r *Reader) AuditHead() (h AuditHead, err error) {
 
 // NeedsPurge reports whether holds or records of the audit log are left for Purge.
 func (r *Reader) NeedsPurge() (old bool, err error) {
-	if old, err = r.hasEndedHold(); err != nil || old {
+	old, err = r.hasEndedHold()
+	if err != nil || old {
 		return old, err
 	}
 	h, err := r.AuditHead()
@@ -281,7 +286,8 @@ func (r *Reader) Audit(after uint64, fn func(*AuditRow, error) error) error {
 	}
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var v []byte
-		if v, err = it.ValueAndErr(); err != nil {
+		v, err = it.ValueAndErr()
+		if err != nil {
 			break
 		}
 		k := it.Key()[machine.PrefixLen+1:]
@@ -320,7 +326,10 @@ func (r *Reader) VerifyAudit(fn func(*AuditRow) error) (faults []AuditFault, err
 			faults = append(faults, AuditFault{seq, fmt.Sprintf(format, args...)})
 		}
 	}
-	last, hash, known, n := h.Base, h.BaseHash, true, uint64(0)
+	last := h.Base
+	hash := h.BaseHash
+	known := true
+	n := uint64(0)
 	err = r.Audit(0, func(row *AuditRow, bad error) error {
 		n++
 		if bad != nil {
@@ -342,7 +351,9 @@ func (r *Reader) VerifyAudit(fn func(*AuditRow) error) (faults []AuditFault, err
 		if known && row.Follow(hash) != row.Hash {
 			fault(row.Seq, "does not follow from record %d: one of the two was changed", last)
 		}
-		last, hash, known = row.Seq, row.Hash, true
+		last = row.Seq
+		hash = row.Hash
+		known = true
 		return fn(row)
 	})
 	if err != nil {

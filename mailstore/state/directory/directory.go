@@ -94,11 +94,14 @@ func (m *Machine) Reset() {
 // Execute implements machine.Executor.
 func (m *Machine) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
 	res, err := m.dispatchCommand(t, e, c)
+	if err != nil {
+		return res, err
+	}
 	// Logins write records, and nobody waits for one.
-	if err == nil && res.Code == pb.Code_OK && c.GetPutRecord() == nil {
+	if res.Code == pb.Code_OK && c.GetPutRecord() == nil {
 		m.changed = true
 	}
-	return res, err
+	return res, nil
 }
 
 func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
@@ -199,11 +202,14 @@ func (m *Machine) putNode(t *machine.Tx, c *pb.PutNode) (*pb.Result, error) {
 	}
 	nameKey := m.IDKey(nil, tabNodeName, []byte(c.Name))
 	var holder []byte
-	_, taken, err := t.Fetch(nameKey, func(v []byte) error { holder = bytes.Clone(v); return nil })
+	_, taken, err := t.Fetch(nameKey, func(v []byte) error {
+		holder = bytes.Clone(v)
+		return nil
+	})
 	if err != nil {
 		return nil, err
 	}
-	if taken && !bytes.Equal(holder, c.Id) || c.ExpectNew && found {
+	if (taken && !bytes.Equal(holder, c.Id)) || (c.ExpectNew && found) {
 		return machine.Code(pb.Code_EXISTS), nil
 	}
 	if !c.ExpectNew && !found { // an update must not bring back an evicted node

@@ -17,7 +17,7 @@ func (m *Machine) groupKey(g uint32) []byte {
 func (m *Machine) putGroup(t *machine.Tx, c *pb.PutGroup) (*pb.Result, error) {
 	key := m.groupKey(c.Group)
 	old, found, err := t.Fetch(key, nil)
-	if err != nil || found && c.ExpectNew {
+	if err != nil || (found && c.ExpectNew) {
 		return machine.Code(pb.Code_EXISTS), err
 	}
 	// A voter that has gone meanwhile could leave the group without a majority.

@@ -75,13 +75,15 @@ func (m *Machine) dropHold(t *machine.Tx, hash []byte) error {
 func (m *Machine) purgeHolds(t *machine.Tx, limit int) (more bool, err error) {
 	prefix := m.TableKey(nil, tabHoldEnd)
 	err = t.Scan(prefix, func(k, _ []byte) (bool, error) {
-		if k = k[len(prefix):]; len(k) != 8+16 {
+		k = k[len(prefix):]
+		if len(k) != 8+16 {
 			return false, machine.Corrupt("hold key")
 		}
 		if binary.BigEndian.Uint64(k) > m.EntryTime() {
 			return false, nil
 		}
-		if limit--; limit < 0 {
+		limit--
+		if limit < 0 {
 			more = true
 			return false, nil
 		}
@@ -98,7 +100,10 @@ func (r *Reader) Hold(h mailstore.Hash) (row HoldRow, found bool, err error) {
 
 // CountHolds returns the number of an account's former addresses that are held.
 func (r *Reader) CountHolds(a mailstore.AccountID) (n int, err error) {
-	err = r.Scan(r.AccountKey(nil, tabAccHold, a), func(_, _ []byte) error { n++; return nil })
+	err = r.Scan(r.AccountKey(nil, tabAccHold, a), func(_, _ []byte) error {
+		n++
+		return nil
+	})
 	return n, err
 }
 

@@ -80,7 +80,10 @@ func (r *Reader) Domains() ([]Domain, error) {
 // Domain reports whether mail is taken for the domain with this hash.
 func (r *Reader) Domain(h mailstore.Hash) (Domain, bool, error) {
 	row := Domain{Hash: h}
-	found, err := r.Get(r.IDKey(nil, tabDomain, h[:]), func(v []byte) error { row.Sealed = bytes.Clone(v); return nil })
+	found, err := r.Get(r.IDKey(nil, tabDomain, h[:]), func(v []byte) error {
+		row.Sealed = bytes.Clone(v)
+		return nil
+	})
 	return row, found, err
 }
 
@@ -148,7 +151,9 @@ func (r *Reader) Credentials(a mailstore.AccountID) ([]CredentialRow, error) {
 // Setting returns a named setting.
 func (r *Reader) Setting(name string) (SettingRow, bool, error) {
 	row := SettingRow{Name: name}
-	found, err := r.Get(r.IDKey(nil, tabSetting, []byte(name)), func(v []byte) error { return row.decode(bytes.Clone(v)) })
+	found, err := r.Get(r.IDKey(nil, tabSetting, []byte(name)), func(v []byte) error {
+		return row.decode(bytes.Clone(v))
+	})
 	return row, found, err
 }
 
@@ -216,7 +221,10 @@ func (c *checker) checkNodes(r *Reader) error {
 		c.Want(3, found, "node %s is not found by its name", n.ID)
 	}
 	names := 0
-	err = c.Scan(c.TableKey(nil, tabNodeName), func(_, _ []byte) error { names++; return nil })
+	err = c.Scan(c.TableKey(nil, tabNodeName), func(_, _ []byte) error {
+		names++
+		return nil
+	})
 	c.Want(3, names == len(nodes), "%d node names for %d nodes", names, len(nodes))
 	return err
 }
@@ -239,7 +247,7 @@ func (c *checker) directoryAccounts(r *Reader) error {
 		credentials += len(cs)
 		c.Want(4, int(a.Addresses) == len(as), "account %s: %d addresses, has %d", a.ID, a.Addresses, len(as))
 		c.Want(5, int(a.Credentials) == len(cs), "account %s: %d credentials, has %d", a.ID, a.Credentials, len(cs))
-		c.Want(4, len(a.WrappedKeys) > 0 || a.Status >= pb.AccountStatus_CLOSING && len(as) == 0, "account %s has no keys", a.ID)
+		c.Want(4, len(a.WrappedKeys) > 0 || (a.Status >= pb.AccountStatus_CLOSING && len(as) == 0), "account %s has no keys", a.ID)
 		return c.Context.Err()
 	}); err != nil {
 		return err

@@ -32,16 +32,22 @@ func (m *Machine) writeRecord(t *machine.Tx, a mailstore.AccountID, c *pb.PutRec
 	key := append(m.AccountKey(nil, tabRecord, a), c.Name...)
 	var row SettingRow
 	at, _, err := t.Fetch(key, row.decode)
-	if err == nil {
-		_, err = t.Put(key, at, (&SettingRow{Version: row.Version + 1, Value: c.Value}).encode(nil))
+	if err != nil {
+		return err
 	}
-	return err
+	_, err = t.Put(key, at, (&SettingRow{Version: row.Version + 1, Value: c.Value}).encode(nil))
+	if err != nil {
+		return err
+	}
+	return nil
 }
 
 // Record returns a named record of an account. One that was never written has version 0.
 func (r *Reader) Record(a mailstore.AccountID, name string) (SettingRow, error) {
 	row := SettingRow{Name: name}
-	_, err := r.Get(append(r.AccountKey(nil, tabRecord, a), name...), func(v []byte) error { return row.decode(bytes.Clone(v)) })
+	_, err := r.Get(append(r.AccountKey(nil, tabRecord, a), name...), func(v []byte) error {
+		return row.decode(bytes.Clone(v))
+	})
 	return row, err
 }
 

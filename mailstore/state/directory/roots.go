@@ -131,11 +131,12 @@ func (m *Machine) beginRoot(t *machine.Tx, c *pb.BeginRoot) (*pb.Result, error) 
 		}
 		return machine.Code(pb.Code_EXISTS), nil
 	}
-	if c.Current != (len(rows) == 0) || len(rows) > 0 && c.Epoch < rows[len(rows)-1].Epoch {
+	if c.Current != (len(rows) == 0) || (len(rows) > 0 && c.Epoch < rows[len(rows)-1].Epoch) {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	if c.Current {
-		next.State, next.Since = RootCurrent, next.Created
+		next.State = RootCurrent
+		next.Since = next.Created
 	}
 	for i := range rows {
 		if rows[i].State != RootSpreading {
@@ -286,7 +287,10 @@ type domainRow struct{ name []byte }
 
 func (r *domainRow) encode(b []byte) []byte { return append(b, r.name...) }
 
-func (r *domainRow) decode(v []byte) error { r.name = v; return nil }
+func (r *domainRow) decode(v []byte) error {
+	r.name = v
+	return nil
+}
 
 func (r *domainRow) sealedField() *[]byte { return &r.name }
 
@@ -320,10 +324,16 @@ func scanSealed(k machine.Keys, scan func(prefix []byte, fn func(k, v []byte) (b
 		if err := scan(k.TableKey(nil, s.table), func(key, v []byte) (bool, error) {
 			id := key[machine.PrefixLen+1:]
 			err := row.decode(v)
-			if err == nil && len(*row.sealedField()) > 0 {
-				more, err = fn(Sealed{s.what, id, *row.sealedField()})
+			if err != nil {
+				return more, err
 			}
-			return more, err
+			if len(*row.sealedField()) > 0 {
+				more, err = fn(Sealed{s.what, id, *row.sealedField()})
+				if err != nil {
+					return more, err
+				}
+			}
+			return more, nil
 		}); err != nil || !more {
 			return err
 		}
@@ -351,10 +361,15 @@ func (r *Reader) Sealed(fn func(Sealed) (bool, error)) error {
 		stop := errors.New("enough")
 		err := r.Scan(prefix, func(k, v []byte) error {
 			more, err := each(append(prefix[:len(prefix):len(prefix)], k...), v)
-			if err == nil && !more {
-				err = stop
+			if err != nil {
+				return err
 			}
-			return err
+			if !more {
+				if err := stop; err != nil {
+					return err
+				}
+			}
+			return nil
 		})
 		if err == stop {
 			err = nil

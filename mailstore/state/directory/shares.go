@@ -40,7 +40,8 @@ func (m *Machine) putShare(t *machine.Tx, e *cluster.Entry, c *pb.PutShare) (*pb
 			return machine.Code(cd), err
 		}
 	}
-	owner, grantee := mailstore.AccountID(c.Owner), mailstore.AccountID(c.Grantee)
+	owner := mailstore.AccountID(c.Owner)
+	grantee := mailstore.AccountID(c.Grantee)
 	key := pairKey(&m.Keys, nil, tabShare, grantee, owner)
 	at, found, err := t.Fetch(key, nil)
 	if err != nil {
@@ -58,7 +59,8 @@ func (m *Machine) putShare(t *machine.Tx, e *cluster.Entry, c *pb.PutShare) (*pb
 }
 
 func (m *Machine) removeShare(t *machine.Tx, c *pb.RemoveShare) (*pb.Result, error) {
-	owner, grantee := mailstore.AccountID(c.Owner), mailstore.AccountID(c.Grantee)
+	owner := mailstore.AccountID(c.Owner)
+	grantee := mailstore.AccountID(c.Grantee)
 	var row ShareRow
 	_, found, err := t.Fetch(pairKey(&m.Keys, nil, tabShare, grantee, owner), row.decode)
 	switch {
@@ -180,7 +182,8 @@ func (c *checker) checkShares(r *Reader) error {
 		if err := row.decode(v); err != nil {
 			c.Add(1, "share: %v", err)
 		}
-		grantee, owner := mailstore.AccountID(binary.BigEndian.Uint64(k)), mailstore.AccountID(binary.BigEndian.Uint64(k[8:]))
+		grantee := mailstore.AccountID(binary.BigEndian.Uint64(k))
+		owner := mailstore.AccountID(binary.BigEndian.Uint64(k[8:]))
 		found, err := c.Get(pairKey(&c.Keys, nil, tabShared, owner, grantee), nil)
 		if err != nil {
 			return err
@@ -199,7 +202,10 @@ func (c *checker) checkShares(r *Reader) error {
 		return fmt.Errorf("shares: %w", err)
 	}
 	m := 0
-	err = c.Scan(c.TableKey(nil, tabShared), func(_, _ []byte) error { m++; return nil })
+	err = c.Scan(c.TableKey(nil, tabShared), func(_, _ []byte) error {
+		m++
+		return nil
+	})
 	c.Want(6, n == m, "%d shares, %d of owners", n, m)
 	return err
 }

@@ -96,7 +96,7 @@ func (m *Machine) isAvailable(t *machine.Tx, a mailstore.AccountID, hash []byte,
 			return false, err
 		}
 		held, err := m.isHeldFrom(t, a, k[len(prefix):])
-		foreign = held || taken && owner != a
+		foreign = held || (taken && owner != a)
 		return !foreign, err
 	})
 	return !foreign, err
@@ -144,7 +144,10 @@ func (c *checker) checkTraits(r *Reader) error {
 		return err
 	}
 	indexed := 0
-	err = c.Scan(c.TableKey(nil, tabSkeleton), func(_, _ []byte) error { indexed++; return nil })
+	err = c.Scan(c.TableKey(nil, tabSkeleton), func(_, _ []byte) error {
+		indexed++
+		return nil
+	})
 	c.Want(4, indexed == rows, "table %#x has %d rows for %d addresses", tabSkeleton, indexed, rows)
 	return err
 }

@@ -153,11 +153,13 @@ func (s *seen) isSurelyAbsent(key []byte) bool {
 // fillInBackground adds the database's keys in the background. Concurrent writes go through add
 // first, so no key is missed.
 func (s *seen) fillInBackground(f *filter) {
-	from, to := s.keys.TableKey(nil, seenFirst), s.keys.TableKey(nil, seenLast+1)
+	from := s.keys.TableKey(nil, seenFirst)
+	to := s.keys.TableKey(nil, seenLast+1)
 	s.fills.Go(func() {
 		for from != nil {
 			var err error
-			if from, err = s.fillPiece(f, from, to); err != nil {
+			from, err = s.fillPiece(f, from, to)
+			if err != nil {
 				s.missed(err)
 				return
 			}
@@ -178,7 +180,8 @@ func (s *seen) fillPiece(f *filter, from, to []byte) ([]byte, error) {
 	n := 0
 	var next []byte
 	for ok := it.First(); ok; ok = it.Next() {
-		if n++; n > seenPiece || n%1024 == 0 && s.stop.Load() {
+		n++
+		if n > seenPiece || (n%1024 == 0 && s.stop.Load()) {
 			next = append(next, it.Key()...)
 			break
 		}

@@ -52,7 +52,8 @@ func (c *Checker) checkTotalHash() (s Sum, err error) {
 	n := 0
 	key := append([]byte{}, c.prefix[:]...)
 	err = c.Scan(c.prefix[:], func(k, v []byte) error {
-		if n++; n%1024 == 0 {
+		n++
+		if n%1024 == 0 {
 			if err := c.Context.Err(); err != nil {
 				return err
 			}
@@ -131,7 +132,8 @@ func (m *Machine) Recompute(ctx context.Context, rest func()) (got, running clus
 	if err == nil {
 		s, err = c.checkTotalHash()
 	}
-	if cerr := c.Close(); err == nil {
+	cerr := c.Close()
+	if err == nil {
 		err = cerr
 	}
 	return s.digest(), at.sum.digest(), at.index, err

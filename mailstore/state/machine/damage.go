@@ -65,14 +65,16 @@ func guardFiles(fs vfs.FS, dir string) (vfs.FS, error) {
 	// A record of a removed log is harmless if a newer log exists.
 	for _, name := range names {
 		of, ok := lengths.LengthRecord(name)
-		notOlder := func(n string) bool { return isLog(n) && (len(n) > len(of) || len(n) == len(of) && n >= of) }
+		notOlder := func(n string) bool { return isLog(n) && (len(n) > len(of) || (len(n) == len(of) && n >= of)) }
 		if ok && isLog(of) && !slices.ContainsFunc(names, notOlder) {
 			return nil, fmt.Errorf("%w: the file %s is missing", errDamaged, of)
 		}
 	}
 	// Pebble accepts a truncated log or manifest as the result of a crash. The
 	// manifest has the lengths of the tables.
-	fs, err = lengths.WithLengths(dir, func(name string) bool { return isLog(name) || strings.HasPrefix(name, "MANIFEST-") })
+	fs, err = lengths.WithLengths(dir, func(name string) bool {
+		return isLog(name) || strings.HasPrefix(name, "MANIFEST-")
+	})
 	if err != nil {
 		return nil, fmt.Errorf("remove old length records: %w", err)
 	}

@@ -70,8 +70,13 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
 	db := &DB{
-		fs: fs, dir: dir, stage: fs.PathJoin(dir, "stage"), opts: opts, log: opts.Logger,
-		machines: make(map[cluster.GroupID]*Machine), verifying: opts.VerifyUpTo > 0,
+		fs:        fs,
+		dir:       dir,
+		stage:     fs.PathJoin(dir, "stage"),
+		opts:      opts,
+		log:       opts.Logger,
+		machines:  make(map[cluster.GroupID]*Machine),
+		verifying: opts.VerifyUpTo > 0,
 	}
 	if err := fs.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("make %s: %w", fs.PathBase(dir), err)
@@ -197,11 +202,14 @@ func (db *DB) rewriteTables(ctx context.Context, old map[string]bool) error {
 		if len(tables) == 0 {
 			return nil
 		}
-		slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return bytes.Compare(a.Smallest.UserKey, b.Smallest.UserKey) })
+		slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int {
+			return bytes.Compare(a.Smallest.UserKey, b.Smallest.UserKey)
+		})
 		var end []byte
 		var size uint64
 		for _, t := range tables {
-			if size += t.Size; end != nil && size > rewriteBytes {
+			size += t.Size
+			if end != nil && size > rewriteBytes {
 				break
 			}
 			if marked[t.FileNum] {
@@ -231,7 +239,8 @@ func (db *DB) renewOptions() error {
 			continue
 		}
 		// Pebble removes a leftover of this name.
-		path, temp := db.fs.PathJoin(db.dir, name), db.fs.PathJoin(db.dir, "temporary.000000.dbtmp")
+		path := db.fs.PathJoin(db.dir, name)
+		temp := db.fs.PathJoin(db.dir, "temporary.000000.dbtmp")
 		if err := vfs.Copy(db.fs, path, temp); errors.Is(err, fs.ErrNotExist) {
 			continue // the file of the previous start, which Pebble deletes in the background
 		} else if err != nil {

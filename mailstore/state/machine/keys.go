@@ -55,7 +55,8 @@ func (k *Keys) HashKey(b []byte, t byte, a mailstore.AccountID, h []byte) []byte
 func Upper(p []byte) []byte {
 	out := append([]byte(nil), p...)
 	for i := len(out) - 1; i >= 0; i-- {
-		if out[i]++; out[i] != 0 {
+		out[i]++
+		if out[i] != 0 {
 			return out[:i+1]
 		}
 	}

@@ -71,7 +71,10 @@ type Machine struct {
 
 // Init opens the machine of group g, whose executor keeps rows in the given tables.
 func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) error {
-	m.Keys, m.db, m.group, m.exec = newKeys(g), db, g, exec
+	m.Keys = newKeys(g)
+	m.db = db
+	m.group = g
+	m.exec = exec
 	for _, t := range append([]byte{tabApplied, tabClock, tabOp, tabOpAge}, tables...) {
 		m.tables[t] = true
 	}
@@ -107,15 +110,21 @@ func (m *Machine) loadCachedRows() error {
 		return fmt.Errorf("%w: the group is at level %d, this build has %d", command.ErrLevel, clock.level, command.Level)
 	}
 	m.t.seen.close()
-	s, err := trackKeys(m.db.p, m.Keys, func(err error) { m.db.log.Warn("state: keys not known", "group", uint32(m.group), "err", err) })
+	s, err := trackKeys(m.db.p, m.Keys, func(err error) {
+		m.db.log.Warn("state: keys not known", "group", uint32(m.group), "err", err)
+	})
 	if err != nil {
 		return fmt.Errorf("size of tables: %w", err)
 	}
 	m.t.seen = s
-	m.clock, m.clockSum, m.head = clock, clockSum, 0
+	m.clock = clock
+	m.clockSum = clockSum
+	m.head = 0
 	m.t.sum = at.sum
 	m.mu.Lock()
-	m.at, m.time, m.level = at, clock.time, clock.level
+	m.at = at
+	m.time = clock.time
+	m.level = clock.level
 	m.mu.Unlock()
 	return nil
 }
@@ -229,8 +238,13 @@ type counters struct {
 func (m *Machine) Stats() Stats {
 	s := &m.stats
 	return Stats{
-		Batches: s.batches.Load(), Entries: s.entries.Load(), Skipped: s.skipped.Load(), Commands: s.commands.Load(),
-		Refused: s.refused.Load(), Repeated: s.repeated.Load(), Expired: s.expired.Load(),
+		Batches:  s.batches.Load(),
+		Entries:  s.entries.Load(),
+		Skipped:  s.skipped.Load(),
+		Commands: s.commands.Load(),
+		Refused:  s.refused.Load(),
+		Repeated: s.repeated.Load(),
+		Expired:  s.expired.Load(),
 	}
 }
 
@@ -245,12 +259,15 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 	}
 	t := &m.t
 	t.seen.growFilter()
-	t.batch, t.before, t.Sync = m.db.p.NewIndexedBatch(), before, false
+	t.batch = m.db.p.NewIndexedBatch()
+	t.before = before
+	t.Sync = false
 	results, err := m.executeEntries(t, &at, entries)
 	if err == nil && at.index > before {
 		at.sum = t.sum
 		t.Key, t.Value = m.TableKey(t.Key[:0], tabApplied), at.encode(t.Value[:0])
-		if err = t.batch.Set(t.Key, t.Value, nil); err == nil {
+		err = t.batch.Set(t.Key, t.Value, nil)
+		if err == nil {
 			m.exec.Committing(at.index)
 			how := pebble.NoSync
 			if t.Sync {
@@ -259,7 +276,8 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 			err = m.db.p.Apply(t.batch, how)
 		}
 	}
-	if cerr := t.batch.Close(); err == nil {
+	cerr := t.batch.Close()
+	if err == nil {
 		err = cerr
 	}
 	t.batch = nil
@@ -272,7 +290,9 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 		return nil, err
 	}
 	m.mu.Lock()
-	m.at, m.time, m.level = at, m.clock.time, m.clock.level
+	m.at = at
+	m.time = m.clock.time
+	m.level = m.clock.level
 	m.mu.Unlock()
 	if at.index > before {
 		m.stats.batches.Add(1)
@@ -454,7 +474,8 @@ func (m *Machine) Forget(t *Tx, limit int) (more bool, err error) {
 			c.firstOp++
 			continue
 		}
-		if m.head = row.time; row.time+opWindow > c.time {
+		m.head = row.time
+		if row.time+opWindow > c.time {
 			return false, nil
 		}
 		if err := t.Delete(key, s); err != nil {
@@ -484,7 +505,10 @@ func (m *Machine) FindHead(t *Tx) error {
 func (m *Machine) forgetOp(t *Tx, op cluster.OpID) error {
 	key := m.IDKey(nil, tabOp, op[:])
 	var s Sum
-	found, err := t.Get(key, func(v []byte) error { s = t.Hash(key, v); return nil })
+	found, err := t.Get(key, func(v []byte) error {
+		s = t.Hash(key, v)
+		return nil
+	})
 	if err != nil {
 		return err
 	}

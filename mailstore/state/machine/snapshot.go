@@ -62,7 +62,8 @@ func (s *Snapshot) Scan(prefix []byte, fn func(rest, v []byte) error) error {
 	}
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var v []byte
-		if v, err = it.ValueAndErr(); err == nil {
+		v, err = it.ValueAndErr()
+		if err == nil {
 			err = fn(it.Key()[len(prefix):], v)
 		}
 	}

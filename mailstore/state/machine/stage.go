@@ -72,7 +72,8 @@ func (m *Machine) Stage(index, term uint64) (cluster.Stage, error) {
 		return nil, fmt.Errorf("make stage: %w", err)
 	}
 	var err error
-	if s.dec, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxBlock)); err != nil {
+	s.dec, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxBlock))
+	if err != nil {
 		return nil, fmt.Errorf("stage state: %w", err)
 	}
 	m.mu.Lock()
@@ -221,13 +222,15 @@ func (s *stage) sumRows(r *sstable.Reader) error {
 		}
 		s.sum.add(h.Hash(kv.K.UserKey, v))
 	}
-	if ierr := it.Error(); err == nil {
+	ierr := it.Error()
+	if err == nil {
 		err = ierr
 	}
-	if cerr := it.Close(); err == nil {
-		err = cerr
-	}
+	cerr := it.Close()
 	if err != nil {
+		return fmt.Errorf("read staged table: %w", err)
+	}
+	if err := cerr; err != nil {
 		return fmt.Errorf("read staged table: %w", err)
 	}
 	return nil

@@ -90,11 +90,13 @@ func (t *Tx) Scan(prefix []byte, fn func(k, v []byte) (bool, error)) error {
 	}
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var v []byte
-		if v, err = it.ValueAndErr(); err != nil {
+		v, err = it.ValueAndErr()
+		if err != nil {
 			break
 		}
 		more, ferr := fn(it.Key(), v)
-		if err = ferr; !more {
+		err = ferr
+		if !more {
 			break
 		}
 	}

@@ -32,10 +32,10 @@ func noteDoubt(fs vfs.FS, dir string) (bool, error) {
 		return false, nil
 	}
 	f, err := fs.Create(fs.PathJoin(dir, doubtFile), vfs.WriteCategoryUnspecified)
-	if err == nil {
-		err = errors.Join(f.Close(), disk.SyncDir(fs, dir))
-	}
 	if err != nil {
+		return false, fmt.Errorf("mark the database as unverified: %w", err)
+	}
+	if err := errors.Join(f.Close(), disk.SyncDir(fs, dir)); err != nil {
 		return false, fmt.Errorf("mark the database as unverified: %w", err)
 	}
 	return true, nil
@@ -61,7 +61,9 @@ func filesComplete(fs vfs.FS, dir string, names []string) bool {
 			}
 		}
 		for _, name := range names {
-			newer := func(n string) bool { return isLog(n) && (len(n) > len(name) || len(n) == len(name) && n > name) }
+			newer := func(n string) bool {
+				return isLog(n) && (len(n) > len(name) || (len(n) == len(name) && n > name))
+			}
 			if isLog(name) && !recorded[name] && slices.ContainsFunc(names, newer) {
 				return false
 			}
@@ -135,7 +137,10 @@ func (db *DB) Verified() bool { return db.isVerified.Load() }
 // Verify compares the rows of every group with the group's recorded digest. If rest is
 // not nil, it reads one group at a time and calls rest periodically.
 func (db *DB) Verify(ctx context.Context, rest func()) error {
-	it, err := db.p.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceReplicated}, UpperBound: []byte{spaceReplicated + 1}})
+	it, err := db.p.NewIter(&pebble.IterOptions{
+		LowerBound: []byte{spaceReplicated},
+		UpperBound: []byte{spaceReplicated + 1},
+	})
 	if err != nil {
 		return fmt.Errorf("scan state: %w", err)
 	}
@@ -156,10 +161,13 @@ func (db *DB) Verify(ctx context.Context, rest func()) error {
 		work.Go(func() error {
 			m := &Machine{Keys: newKeys(g), db: db}
 			got, want, index, err := m.Recompute(ctx, rest)
-			if err == nil && got != want {
-				err = fmt.Errorf("%w: the rows of group %s do not match the digest recorded at index %d", errDamaged, g, index)
+			if err != nil {
+				return err
 			}
-			return err
+			if got != want {
+				return fmt.Errorf("%w: the rows of group %s do not match the digest recorded at index %d", errDamaged, g, index)
+			}
+			return nil
 		})
 	}
 	if err := work.Wait(); err != nil {

@@ -45,9 +45,11 @@ type view struct {
 func (m *Machine) View() (cluster.View, error) {
 	v := &view{Snapshot: m.Snapshot()}
 	var err error
-	if v.at, err = v.readApplied(); err == nil {
-		v.enc, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))
+	v.at, err = v.readApplied()
+	if err != nil {
+		return nil, errors.Join(err, v.Close())
 	}
+	v.enc, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))
 	if err != nil {
 		return nil, errors.Join(err, v.Close())
 	}
@@ -127,7 +129,8 @@ func openBlock(dec *zstd.Decoder, b []byte) ([]byte, error) {
 	raw := body[blockHead:]
 	if b[1] == blockZstd {
 		var err error
-		if raw, err = dec.DecodeAll(raw, make([]byte, 0, min(int(n), 8<<20))); err != nil {
+		raw, err = dec.DecodeAll(raw, make([]byte, 0, min(int(n), 8<<20)))
+		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrBadBlock, err)
 		}
 	}

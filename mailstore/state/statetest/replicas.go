@@ -35,10 +35,18 @@ func Replicas[P any, M interface {
 	var done, batch []cluster.Entry
 	var answers []cluster.Result
 	for i := range 200 {
-		if now += uint64(rng.IntN(2000)); rng.IntN(40) == 0 {
+		now += uint64(rng.IntN(2000))
+		if rng.IntN(40) == 0 {
 			now += 100 * 24 * 3600 * 1000 // 100 days
 		}
-		e := cluster.Entry{Term: 1, Kind: cluster.KindCommand, Time: now, First: now, Op: OpID(uint64(i)), Command: Encode(t, next(rng))}
+		e := cluster.Entry{
+			Term:    1,
+			Kind:    cluster.KindCommand,
+			Time:    now,
+			First:   now,
+			Op:      OpID(uint64(i)),
+			Command: Encode(t, next(rng)),
+		}
 		if len(done) > 0 && rng.IntN(15) == 0 {
 			e = done[rng.IntN(len(done))]
 		}

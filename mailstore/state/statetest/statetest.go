@@ -57,7 +57,9 @@ func Name(s string) *pb.Name { return &pb.Name{Hash: Hash(s), Sealed: []byte("se
 // Equal reports values that print differently.
 func Equal[T any](t *testing.T, what string, got, want T) {
 	t.Helper()
-	if g, w := fmt.Sprintf("%v", got), fmt.Sprintf("%v", want); g != w {
+	g := fmt.Sprintf("%v", got)
+	w := fmt.Sprintf("%v", want)
+	if g != w {
 		t.Errorf("%s: got %s, want %s", what, g, w)
 	}
 }

@@ -70,8 +70,13 @@ func (r *Recovery) Look() (groups []GroupReport, err error) {
 			return nil, err
 		}
 		one := GroupReport{
-			Group: uint32(g), Applied: h.Applied, Index: h.Index, Term: h.Term, Missing: len(lost),
-			Heard: h.Heard.UTC(), Changed: h.Changed.UTC(),
+			Group:   uint32(g),
+			Applied: h.Applied,
+			Index:   h.Index,
+			Term:    h.Term,
+			Missing: len(lost),
+			Heard:   h.Heard.UTC(),
+			Changed: h.Changed.UTC(),
 		}
 		if h.Damaged != nil {
 			one.Damaged = h.Damaged.Error()

@@ -151,7 +151,8 @@ func (r *restorer) prepareForBodies() (*offload.Folder, error) {
 	if err != nil {
 		return nil, err
 	}
-	r.sum.FormerAddress, r.sum.FormerPrefix = former.Address, former.Prefix
+	r.sum.FormerAddress = former.Address
+	r.sum.FormerPrefix = former.Prefix
 	needed := uint64(r.sumBodyBytes())
 	for _, g := range r.groups {
 		_, stored := r.bodies.MeasureGroup(g) // by an interrupted run
@@ -292,8 +293,16 @@ func adoptGroups(ring *keyring.Ring, s *states.Set, missing map[cluster.GroupID]
 	}
 	return sum, restore.AdoptDirectory(ring, s.Directory(), restore.Founding{
 		Node: restore.Node{
-			ID: next.Self.ID, Name: next.Self.Name, Address: next.Self.Address, PublicKey: next.Self.PublicKey, Level: next.Self.Level,
+			ID:        next.Self.ID,
+			Name:      next.Self.Name,
+			Address:   next.Self.Address,
+			PublicKey: next.Self.PublicKey,
+			Level:     next.Self.Level,
 		},
-		SealedCA: next.SealedCA, Succession: succession, LoginsClosed: loginsClosed, Of: of, Groups: held,
+		SealedCA:     next.SealedCA,
+		Succession:   succession,
+		LoginsClosed: loginsClosed,
+		Of:           of,
+		Groups:       held,
 	}, closed, now)
 }

@@ -36,7 +36,9 @@ func (s *Skip) SkipEntry() (group.NamedEntry, error) {
 		}
 		return skipped.Note(s.Config.DataDir, s.Entry.String(), kinds)
 	}
-	return s.withGroup(func(o group.Options) (group.NamedEntry, error) { return group.SkipEntry(o, s.Entry, noteKinds) })
+	return s.withGroup(func(o group.Options) (group.NamedEntry, error) {
+		return group.SkipEntry(o, s.Entry, noteKinds)
+	})
 }
 
 func (s *Skip) withGroup(fn func(group.Options) (group.NamedEntry, error)) (group.NamedEntry, error) {

@@ -68,7 +68,9 @@ func (o *stores) openStates(cfg *config.Config, ring *keyring.Ring, groups []clu
 	}
 	o.opened = append(o.opened, db.Close)
 	nothing := states.Hooks{
-		Events: func([]mailstore.Event) {}, Dead: func(cluster.GroupID, uint64, []cluster.BodyID) {}, Directory: func() {},
+		Events:    func([]mailstore.Event) {},
+		Dead:      func(cluster.GroupID, uint64, []cluster.BodyID) {},
+		Directory: func() {},
 	}
 	for _, g := range groups {
 		m, err := o.states.Open(db, g, nothing)
@@ -93,7 +95,11 @@ func (o *stores) openBodies(cfg *config.Config) error {
 	}
 	o.opened = append(o.opened, o.journal.Close)
 	noMembers := func(cluster.GroupID) []cluster.NodeID { return nil }
-	o.bodies, err = body.Open(vfs.Default, cfg.BodyDir(), o.journal, body.Options{Fatal: o.noteFailure, Live: o.states, Members: noMembers})
+	o.bodies, err = body.Open(vfs.Default, cfg.BodyDir(), o.journal, body.Options{
+		Fatal:   o.noteFailure,
+		Live:    o.states,
+		Members: noMembers,
+	})
 	if err != nil {
 		return err
 	}
@@ -114,8 +120,14 @@ func (o *stores) close() (err error) {
 // describeGroup returns the options with which package group opens a stopped replica.
 func (o *stores) describeGroup(cfg *config.Config, ring *keyring.Ring, id member.Identity, g cluster.GroupID) group.Options {
 	return group.Options{
-		Group: g, Node: id.Node, Incarnation: id.Incarnations[g], Dir: node.GroupDir(cfg.DataDir, g),
-		Machine: o.machines[g], Gate: o.bodies, Keys: ring.Logs(), Journal: o.journal,
+		Group:       g,
+		Node:        id.Node,
+		Incarnation: id.Incarnations[g],
+		Dir:         node.GroupDir(cfg.DataDir, g),
+		Machine:     o.machines[g],
+		Gate:        o.bodies,
+		Keys:        ring.Logs(),
+		Journal:     o.journal,
 	}
 }
 
@@ -134,8 +146,14 @@ func (o *stores) listMail() (all []*state.Mail) {
 func (o *stores) bootstrapGroups(cfg *config.Config, ring *keyring.Ring, next *member.Refounded) error {
 	for id, m := range o.machines {
 		err := group.Found(group.Options{
-			Group: id, Node: next.Self.ID, Incarnation: next.ID.Incarnations[id], Dir: node.GroupDir(cfg.DataDir, id),
-			Machine: m, Gate: o.bodies, Keys: ring.Logs(), Journal: o.journal,
+			Group:       id,
+			Node:        next.Self.ID,
+			Incarnation: next.ID.Incarnations[id],
+			Dir:         node.GroupDir(cfg.DataDir, id),
+			Machine:     m,
+			Gate:        o.bodies,
+			Keys:        ring.Logs(),
+			Journal:     o.journal,
 		})
 		if err != nil {
 			return err

@@ -30,7 +30,12 @@ const (
 func Describe(cfg *config.Config) *adminpb.ListSettingsResponse {
 	out := &adminpb.ListSettingsResponse{}
 	for _, s := range config.ListSettings() {
-		out.Settings = append(out.Settings, &adminpb.Setting{Key: s.Key, Value: cfg.Get(s), Origin: cfg.Origin(s), Shared: s.Shared})
+		out.Settings = append(out.Settings, &adminpb.Setting{
+			Key:    s.Key,
+			Value:  cfg.Get(s),
+			Origin: cfg.Origin(s),
+			Shared: s.Shared,
+		})
 	}
 	return out
 }
@@ -87,7 +92,11 @@ type request struct {
 }
 
 func parseRequest(set map[string]string, unset []string) (*request, error) {
-	q := &request{keys: slices.Concat(slices.Sorted(maps.Keys(set)), unset), values: map[string]string{}, parsed: config.Default()}
+	q := &request{
+		keys:   slices.Concat(slices.Sorted(maps.Keys(set)), unset),
+		values: map[string]string{},
+		parsed: config.Default(),
+	}
 	for _, key := range q.keys {
 		s, err := findShared(key)
 		if err != nil {
@@ -195,7 +204,8 @@ func (m *Manager) checkValues(old, next, changed map[string]string) error {
 // keepFormerHost adds a replaced mail host to provider.former_hosts in values, because senders
 // refuse an MX that the MTA-STS policy does not name.
 func keepFormerHost(former, merged *config.Config, values map[string]string) error {
-	was, is := former.Provider.Host(), merged.Provider.Host()
+	was := former.Provider.Host()
+	is := merged.Provider.Host()
 	if was == "" || is == was {
 		return nil
 	}

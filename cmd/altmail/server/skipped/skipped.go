@@ -117,7 +117,12 @@ func (b *Brake) Publish(ctx context.Context, pauseErasure func(context.Context) 
 	steps := []func(context.Context) error{pauseErasure}
 	for entry, kinds := range b.notes {
 		log.Warn("the operator has skipped a log entry; commands of its kind are deferred", "entry", entry, "kinds", kinds)
-		event := audit.Event{Verb: "cluster skip", Object: "entry " + entry, Detail: strings.Join(kinds, " "), Outcome: audit.Done}
+		event := audit.Event{
+			Verb:    "cluster skip",
+			Object:  "entry " + entry,
+			Detail:  strings.Join(kinds, " "),
+			Outcome: audit.Done,
+		}
 		steps = append(steps, func(ctx context.Context) error { return records.Write(ctx, event) })
 	}
 	steps = append(steps, b.extendSetting, b.removeNotes)

@@ -76,7 +76,9 @@ func (a *GrowthAdvice) countGroups() error {
 			break
 		}
 	}
-	a.groups, a.counted, a.full = groups, now, full
+	a.groups = groups
+	a.counted = now
+	a.full = full
 	return nil
 }
 

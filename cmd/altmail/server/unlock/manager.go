@@ -188,7 +188,14 @@ func (m *Manager) moveToPeers(ctx context.Context, recipients []string) (*adminp
 		return nil, err
 	}
 	ca := pki.Fingerprint(id.CA)
-	receipt := &escrow.Receipt{Node: id.Node, Cluster: id.Cluster, CA: hex.EncodeToString(ca[:]), Nodes: addrs, Key: pkcs8, Sealed: sealed}
+	receipt := &escrow.Receipt{
+		Node:    id.Node,
+		Cluster: id.Cluster,
+		CA:      hex.EncodeToString(ca[:]),
+		Nodes:   addrs,
+		Key:     pkcs8,
+		Sealed:  sealed,
+	}
 	if err := receipt.Write(m.Config.DataDir); err != nil {
 		return nil, err
 	}

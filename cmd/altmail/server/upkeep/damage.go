@@ -106,7 +106,12 @@ func (d *Damage) takeFindings() map[finding]struct{} {
 func (f finding) record(ctx context.Context, write func(context.Context, audit.Event) error) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	return write(ctx, audit.Event{Verb: "node damage", Object: "group " + f.group.String(), Detail: string(f.kind), Outcome: audit.Done})
+	return write(ctx, audit.Event{
+		Verb:    "node damage",
+		Object:  "group " + f.group.String(),
+		Detail:  string(f.kind),
+		Outcome: audit.Done,
+	})
 }
 
 // HandleHeal counts a damaged body or, with done, its repair.

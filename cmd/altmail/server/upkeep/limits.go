@@ -55,7 +55,8 @@ func (h *heldWarning) holdWarning(u usage, isLate bool) (isOn bool) {
 func (l *limits) timeTask(fact string, do func() error) error {
 	l.mu.Lock()
 	if l.begun == nil {
-		l.begun, l.took = map[string]time.Time{}, map[string]time.Duration{}
+		l.begun = map[string]time.Time{}
+		l.took = map[string]time.Duration{}
 	}
 	l.begun[fact] = time.Now()
 	l.mu.Unlock()
@@ -125,9 +126,15 @@ func (r *Runner) watchLimits(ctx context.Context) {
 	for Sleep(ctx, time.Minute) {
 		st := r.Bodies.Stats()
 		u := usage{
-			within: r.EraseWithin(), uptime: time.Since(started), bodies: st.OldestDead, search: time.Since(started),
-			files: r.limits.measureTask(filesFact), scrub: r.limits.measureTask(scrubFact),
-			table: uint64(st.Bodies) * bytesPerBody, cache: uint64(r.Config.Store.Cache), ram: measureMemory(),
+			within: r.EraseWithin(),
+			uptime: time.Since(started),
+			bodies: st.OldestDead,
+			search: time.Since(started),
+			files:  r.limits.measureTask(filesFact),
+			scrub:  r.limits.measureTask(scrubFact),
+			table:  uint64(st.Bodies) * bytesPerBody,
+			cache:  uint64(r.Config.Store.Cache),
+			ram:    measureMemory(),
 		}
 		if at, ok := r.Indexer.Compared(); ok {
 			u.search = time.Since(at)

@@ -78,7 +78,7 @@ func addRow(rows []row, one row, grow bool) ([]row, bool) {
 		}
 		size += rows[i].maxJSONSize()
 	}
-	if !grow || size > reportBytes || one.passed() && size > passBytes {
+	if !grow || size > reportBytes || (one.passed() && size > passBytes) {
 		return rows, false
 	}
 	return append(rows, one), true
@@ -94,7 +94,9 @@ func New(cfg report.Config, resolver *dns.Resolver) *Reporter {
 		for _, address := range to {
 			req.To = append(req.To, &url.URL{Scheme: "mailto", Opaque: address})
 		}
-		req.Compose = func(from string, t report.Tally[row]) (report.Letter, error) { return buildLetter(record, from, t) }
+		req.Compose = func(from string, t report.Tally[row]) (report.Letter, error) {
+			return buildLetter(record, from, t)
+		}
 		return req, err
 	}
 	return &Reporter{report.New(cfg, report.Kind[row]{Name: "dmarcrpt", Add: addRow, Request: request})}
@@ -104,9 +106,15 @@ func New(cfg report.Config, resolver *dns.Resolver) *Reporter {
 func (r *Reporter) Observe(result *mailauth.Result, applied mailauth.Action) {
 	d := &result.DMARC
 	s := source{
-		IP: result.Client.String(), From: result.From, Requested: d.Disposition, Applied: applied,
-		SPFAligned: d.SPFAligned, DKIMAligned: d.DKIMAligned, NullSender: result.SPF.Helo, Unsure: d.Status == mailauth.TempError,
-		SPF: check{Domain: result.SPF.Domain, Status: result.SPF.Status},
+		IP:          result.Client.String(),
+		From:        result.From,
+		Requested:   d.Disposition,
+		Applied:     applied,
+		SPFAligned:  d.SPFAligned,
+		DKIMAligned: d.DKIMAligned,
+		NullSender:  result.SPF.Helo,
+		Unsure:      d.Status == mailauth.TempError,
+		SPF:         check{Domain: result.SPF.Domain, Status: result.SPF.Status},
 	}
 	// Valid signatures come first, and then those of the author.
 	rank := func(k mailauth.Signature) (n int) {

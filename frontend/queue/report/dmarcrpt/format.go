@@ -73,9 +73,14 @@ func either(condition bool, yes, no string) string {
 
 func (r *row) record(testing bool) record {
 	out := record{
-		IP: r.IP, Count: r.Count, Disposition: r.Applied, HeaderFrom: r.From, EnvelopeFrom: either(r.NullSender, "", r.SPF.Domain),
-		DKIMAligned: either(r.DKIMAligned, "pass", "fail"), SPFAligned: either(r.SPFAligned, "pass", "fail"),
-		SPF: spfResult{r.SPF.Domain, "mfrom", r.SPF.Status},
+		IP:           r.IP,
+		Count:        r.Count,
+		Disposition:  r.Applied,
+		HeaderFrom:   r.From,
+		EnvelopeFrom: either(r.NullSender, "", r.SPF.Domain),
+		DKIMAligned:  either(r.DKIMAligned, "pass", "fail"),
+		SPFAligned:   either(r.SPFAligned, "pass", "fail"),
+		SPF:          spfResult{r.SPF.Domain, "mfrom", r.SPF.Status},
 	}
 	switch {
 	case r.passed():
@@ -98,10 +103,19 @@ func (r *row) record(testing bool) record {
 func buildLetter(p *mailauth.Record, from string, t report.Tally[row]) (report.Letter, error) {
 	sender := report.Submitter(from)
 	start, end := t.Period()
-	f := feedback{Version: "1.0", Policy: published{
-		Domain: t.Domain, Policy: p.Policy, Subdomains: p.Subdomains, Missing: p.Missing, Discovery: "treewalk",
-		DKIM: either(p.StrictDKIM, "s", "r"), SPF: either(p.StrictSPF, "s", "r"), Testing: either(p.Testing, "y", "n"),
-	}}
+	f := feedback{
+		Version: "1.0",
+		Policy: published{
+			Domain:     t.Domain,
+			Policy:     p.Policy,
+			Subdomains: p.Subdomains,
+			Missing:    p.Missing,
+			Discovery:  "treewalk",
+			DKIM:       either(p.StrictDKIM, "s", "r"),
+			SPF:        either(p.StrictSPF, "s", "r"),
+			Testing:    either(p.Testing, "y", "n"),
+		},
+	}
 	m := &f.Metadata
 	m.Organization, m.Email, m.ID, m.Begin, m.End = sender, from, t.ID(from), start.Unix(), end.Unix()
 	for _, r := range t.Rows {
@@ -114,7 +128,10 @@ func buildLetter(p *mailauth.Record, from string, t report.Tally[row]) (report.L
 	encoder.Indent("", " ")
 	err = errors.Join(err, encoder.Encode(f), z.Close())
 	return report.Letter{
-		Multipart: "multipart/mixed", Text: "This is an aggregate DMARC report (RFC 9990) from " + sender + ".",
-		Type: "application/gzip", Extension: "xml.gz", Body: b.Bytes(),
+		Multipart: "multipart/mixed",
+		Text:      "This is an aggregate DMARC report (RFC 9990) from " + sender + ".",
+		Type:      "application/gzip",
+		Extension: "xml.gz",
+		Body:      b.Bytes(),
 	}, err
 }

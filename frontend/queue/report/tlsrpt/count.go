@@ -64,7 +64,12 @@ type Reporter struct {
 // New returns a Reporter. The caller runs Run, and calls Flush at shutdown.
 func New(cfg Config) *Reporter {
 	r := &Reporter{cfg: cfg}
-	r.Reporter = report.New(cfg.Config, report.Kind[row]{Name: "tlsrpt", Add: addRow, Request: r.lookUpDestinations, Upload: r.uploadReport})
+	r.Reporter = report.New(cfg.Config, report.Kind[row]{
+		Name:    "tlsrpt",
+		Add:     addRow,
+		Request: r.lookUpDestinations,
+		Upload:  r.uploadReport,
+	})
 	return r
 }
 
@@ -75,7 +80,9 @@ func (r *Reporter) Observe(s smtpclient.TLSSession) {
 		one.Policy = one.Policy[:max(0, strings.LastIndexByte(one.Policy[:maxPolicy], '\n'))]
 	}
 	if s.Failure != "" {
-		one.MX, one.SendingIP, one.ReceivingIP = s.MXHost, s.SendingIP, s.ReceivingIP
+		one.MX = s.MXHost
+		one.SendingIP = s.SendingIP
+		one.ReceivingIP = s.ReceivingIP
 	}
 	r.Count(s.Domain, one)
 }
@@ -85,7 +92,9 @@ func (r *Reporter) Observe(s smtpclient.TLSSession) {
 func addRow(rows []row, one row, grow bool) ([]row, bool) {
 	same := func(r row) bool { return r.session == one.session }
 	if len(rows) >= detailRows && !slices.ContainsFunc(rows, same) {
-		one.MX, one.SendingIP, one.ReceivingIP = "", "", ""
+		one.MX = ""
+		one.SendingIP = ""
+		one.ReceivingIP = ""
 	}
 	if i := slices.IndexFunc(rows, same); i >= 0 {
 		rows[i].Count += one.Count

@@ -110,7 +110,8 @@ func encodeGzipJSON(from string, t tally) ([]byte, error) {
 		res := results[key]
 		if res == nil {
 			res = new(result)
-			res.Policy.Type, res.Policy.Domain = one.Type, t.Domain
+			res.Policy.Type = one.Type
+			res.Policy.Domain = t.Domain
 			for line := range strings.Lines(one.Policy) {
 				res.Policy.Strings = append(res.Policy.Strings, strings.TrimSpace(line))
 				if mx, ok := strings.CutPrefix(line, "mx:"); ok {
@@ -140,6 +141,8 @@ func buildLetter(from string, t tally) (report.Letter, error) {
 		Fields:    []string{"TLS-Report-Domain: " + t.Domain, "TLS-Report-Submitter: " + sender, "TLS-Required: No"},
 		Multipart: "multipart/report; report-type=tlsrpt",
 		Text:      "This is an aggregate TLS report (RFC 8460) from " + sender + ".",
-		Type:      mediaType, Extension: "json.gz", Body: body,
+		Type:      mediaType,
+		Extension: "json.gz",
+		Body:      body,
 	}, err
 }

@@ -43,7 +43,9 @@ func (r *Reporter) uploadReport(ctx context.Context, to *url.URL, from string, t
 	req.Header.Set("Content-Type", mediaType)
 	transport := &http.Transport{
 		// The transport would let the dial and the handshake outlive the request.
-		DialContext:         func(_ context.Context, _, address string) (net.Conn, error) { return r.dialChecked(ctx, address) },
+		DialContext: func(_ context.Context, _, address string) (net.Conn, error) {
+			return r.dialChecked(ctx, address)
+		},
 		TLSHandshakeTimeout: 30 * time.Second,
 		TLSClientConfig:     &tls.Config{RootCAs: r.cfg.Roots},
 		DisableKeepAlives:   true, MaxResponseHeaderBytes: 16 << 10,
@@ -74,7 +76,8 @@ func (r *Reporter) dialChecked(ctx context.Context, address string) (net.Conn, e
 	for _, addr := range addrs {
 		if !r.cfg.Forbidden(addr) {
 			var conn net.Conn
-			if conn, err = dialer.DialContext(ctx, "tcp", net.JoinHostPort(addr.String(), port)); err == nil {
+			conn, err = dialer.DialContext(ctx, "tcp", net.JoinHostPort(addr.String(), port))
+			if err == nil {
 				return conn, nil
 			}
 		}
