@@ -60,8 +60,8 @@ func (c *AccountChange) DependOn(names ...string) (err error) {
 	return nil
 }
 
-// ChangeAccount applies edit to an account, and again after a conflict, so edit must commit nothing
-// itself. It commits the result in one step, unless nothing has changed. It returns any error of
+// ChangeAccount applies edit to an account, and again after a conflict, as ChangeRecord does.
+// It commits the result in one step, unless nothing has changed. It returns any error of
 // edit, mailstore.ErrExists if the new address is taken or held, mailstore.ErrNoAccount once
 // erasure has begun, ErrNoDomain and mailstore.ErrLimit. If it is interrupted, the driver brings
 // the mail group up to date.

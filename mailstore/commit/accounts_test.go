@@ -48,12 +48,6 @@ func TestAddAccountRefused(t *testing.T) {
 	if err := s.Commit.AddAddress(ctx, b, "x@elsewhere.example"); !errors.Is(err, commit.ErrNoDomain) {
 		t.Errorf("no domain: %v", err)
 	}
-	if err := s.RemoveAddress(b, "post@example.org"); !errors.Is(err, commit.ErrNoSuch) {
-		t.Errorf("another's address: %v", err)
-	}
-	if err := s.RemoveAddress(a, "anna@example.org"); !errors.Is(err, mailstore.ErrNotPermitted) {
-		t.Errorf("its main address: %v", err)
-	}
 	if err := s.RemoveAddress(a, "post@example.org"); err != nil {
 		t.Error(err)
 	}

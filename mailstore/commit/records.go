@@ -15,9 +15,10 @@ import (
 )
 
 // ChangeRecord applies edit to the cluster's record of the given name (see lookup.ReadRecord), and
-// again after a conflict, so edit must commit nothing itself. It returns any error of edit, and
-// mailstore.ErrLimit if the JSON exceeds command.MaxClusterRecord. It commits nothing if the JSON
-// stays the same, and stores no bytes for the zero T. The name is not secret.
+// again after a conflict. So edit must not change the directory, and all else that it does must be
+// safe to repeat. ChangeRecord returns any error of edit, and mailstore.ErrLimit if the JSON exceeds
+// command.MaxClusterRecord. It commits nothing if the JSON stays the same, and stores no bytes for
+// the zero T. The name is not secret.
 //
 // A new name needs no further code: every record is resealed, backed up and restored.
 func ChangeRecord[T any](ctx context.Context, w *Writer, name string, edit func(*T) error) error {
