@@ -33,6 +33,14 @@ func (e extent) compareNewest(base uint64, serial uint32) int {
 	return cmp.Or(cmp.Compare(e.newest, base), cmp.Compare(e.serial, serial))
 }
 
+// isLaterThan reports whether e was written after other.
+func (e extent) isLaterThan(other extent) bool {
+	if order := e.compareNewest(other.newest, other.serial); order != 0 {
+		return order > 0
+	}
+	return e.oldest > other.oldest
+}
+
 func (e extent) encode() []byte {
 	b := binary.LittleEndian.AppendUint64([]byte(extentMagic), e.oldest)
 	b = binary.LittleEndian.AppendUint64(b, e.newest)
@@ -69,16 +77,14 @@ func (j *Journal) openExtent() (err error) {
 			return err
 		}
 		e, ok := parseExtent(b[:n])
-		if ok && (!found || cmp.Or(e.compareNewest(j.extent.newest, j.extent.serial), cmp.Compare(e.oldest, j.extent.oldest)) > 0) {
+		if ok && (!found || e.isLaterThan(j.extent)) {
 			j.extent = e
 			j.slot = slot
 			found = true
 		}
 	}
-	for _, s := range j.segs {
-		if s.tracked && !found {
-			return fmt.Errorf("%w: the file %s is missing or unreadable", ErrDamaged, extentName)
-		}
+	if !found && len(j.segs) > 0 {
+		return fmt.Errorf("%w: the file %s is missing or unreadable", ErrDamaged, extentName)
 	}
 	if err := j.checkExtent(); err != nil {
 		return err
@@ -103,7 +109,8 @@ func (j *Journal) checkExtent() error {
 	if order > 0 {
 		return fmt.Errorf("%w: the newest file, %s, is missing or empty", ErrDamaged, segName(e.serial))
 	}
-	// If there is a newer file, a release without extents may have removed old ones.
+	// If there is a newer file, e may be the older of the two copies, and files may have been
+	// removed since it was written.
 	if order == 0 && j.segs[0].base > e.oldest {
 		return fmt.Errorf("%w: the file with the records from %d is missing or empty", ErrDamaged, e.oldest)
 	}

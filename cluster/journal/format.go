@@ -34,7 +34,6 @@ const (
 	segMagic   = "altmjnl1"
 	segVersion = 1
 	segHeader  = 64
-	offTracked = 12 // of the header byte that is 1 if the journal has an extent file
 	recHeader  = 32
 	align      = 8
 )
@@ -49,7 +48,6 @@ func putSegHeader(b []byte, id ID, base uint64) {
 	clear(b[:segHeader])
 	copy(b, segMagic)
 	binary.LittleEndian.PutUint32(b[8:], segVersion)
-	b[offTracked] = 1
 	binary.LittleEndian.PutUint64(b[16:], base)
 	copy(b[24:40], id[:])
 	binary.LittleEndian.PutUint32(b[segHeader-4:], crc32.Checksum(b[:segHeader-4], castagnoli))

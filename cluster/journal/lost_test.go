@@ -2,10 +2,8 @@ package journal
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -102,36 +100,6 @@ func TestLostExtent(t *testing.T) {
 	must(t, errors.Join(fs.Remove("journal/"+extentName), fs.Remove(paths[len(paths)-1])))
 	wantDamage(t, fs)
 	wantDamage(t, fs)
-}
-
-// TestEarlierRelease: a release without extents has created the journal, or has
-// replaced all its files since the extent was written. Neither is damage.
-func TestEarlierRelease(t *testing.T) {
-	for _, created := range []bool{true, false} {
-		fs, paths := buildJournal(t, false)
-		var stale []byte
-		rewriteFile(t, fs, "journal/"+extentName, func(b []byte) []byte { stale = b; return b })
-		j := open(t, fs, Options{})
-		must(t, j.Settle())
-		must(t, j.Renew())
-		paths[0] = "journal/" + j.segs[0].name
-		must(t, j.Close())
-		rewriteFile(t, fs, paths[0], func(b []byte) []byte {
-			b[offTracked] = 0
-			binary.LittleEndian.PutUint32(b[segHeader-4:], crc32.Checksum(b[:segHeader-4], castagnoli))
-			copy(b[lostSize-segHeader:], b[:segHeader])
-			return b
-		})
-		rewriteFile(t, fs, "journal/"+extentName, func([]byte) []byte { return stale })
-		if created {
-			must(t, fs.Remove("journal/"+extentName))
-		}
-		again := open(t, fs, Options{})
-		if again.ID() != j.ID() || again.LSN() != j.LSN() {
-			t.Errorf("created %v: the journal did not continue", created)
-		}
-		must(t, again.Close())
-	}
 }
 
 func FuzzExtent(f *testing.F) {

@@ -159,7 +159,6 @@ func (s *segment) readHeaders() (id ID, ok bool, err error) {
 			id, ok = who, true
 			s.base = max(s.base, base)
 			s.trailer = off > 0
-			s.tracked = s.tracked || h[offTracked] == 1
 		}
 	}
 	return id, ok, nil

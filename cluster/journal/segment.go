@@ -23,7 +23,6 @@ type segment struct {
 	// as Open found the file
 	size    int64
 	trailer bool // the second header is valid
-	tracked bool // a header says that the journal has an extent file
 }
 
 func segName(serial uint32) string { return fmt.Sprintf("%08x.journal", serial) }

@@ -105,8 +105,8 @@ func (c *secureConn) Write(p []byte) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	if err := rerr; err != nil {
-		return n, err
+	if rerr != nil {
+		return n, rerr
 	}
 	return n, nil
 }

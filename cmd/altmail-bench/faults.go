@@ -81,8 +81,8 @@ func (c *benchFaultsCmd) Run(e *env) error {
 	if err != nil {
 		return fmt.Errorf("seed %d, in %s: %w", c.Seed, dir, err)
 	}
-	if err := perr; err != nil {
-		return fmt.Errorf("seed %d, in %s: %w", c.Seed, dir, err)
+	if perr != nil {
+		return fmt.Errorf("seed %d, in %s: %w", c.Seed, dir, perr)
 	}
 	if !res.Held() {
 		return exit.Errorf(exit.Failed, "a promise was broken: seed %d, everything is kept in %s", c.Seed, res.Dir)

@@ -81,10 +81,8 @@ func (f *file) Write(p []byte) (int, error) {
 			return done, err
 		}
 		if n != len(part) {
-			if err := io.ErrShortWrite; err != nil {
-				f.failed = err
-				return done, err
-			}
+			f.failed = io.ErrShortWrite
+			return done, io.ErrShortWrite
 		}
 	}
 	return done, nil

@@ -73,10 +73,6 @@ func (s *Service) readLocalKeys(domain string) (k domainKeys, err error) {
 			return k, err
 		}
 	}
-	if k.Next != nil {
-		// an older version chose no slot
-		k.Next.Slot = k.ChooseNextSlot()
-	}
 	return k, nil
 }
 

@@ -144,8 +144,8 @@ func (s *clientSession) writeOutput(p []byte) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	if err := rerr; err != nil {
-		return n, err
+	if rerr != nil {
+		return n, rerr
 	}
 	return n, nil
 }

@@ -34,9 +34,7 @@ func (s *Service) findPlan(name string) (lookup.Plan, error) {
 		return p, err
 	}
 	if !ok {
-		if err := newNoPlanError(name); err != nil {
-			return p, err
-		}
+		return p, newNoPlanError(name)
 	}
 	return p, nil
 }

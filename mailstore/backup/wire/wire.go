@@ -91,9 +91,7 @@ func (r *Reader) Next() (Kind, []byte, error) {
 		return 0, nil, fmt.Errorf("%w: %w", ErrStream, noEOF(err))
 	}
 	if len(b) < int(n) {
-		if err := io.ErrUnexpectedEOF; err != nil {
-			return 0, nil, fmt.Errorf("%w: %w", ErrStream, noEOF(err))
-		}
+		return 0, nil, fmt.Errorf("%w: %w", ErrStream, noEOF(io.ErrUnexpectedEOF))
 	}
 	if k == KindError {
 		return k, nil, &RemoteError{string(b)}
