@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -55,6 +56,24 @@ func TestRestoreBesideImport(t *testing.T) {
 	err = restoreMessages(t, s, "anna@example.se", "Restored", m)
 	if err == nil || !strings.Contains(err.Error(), RiskDuplicates) {
 		t.Errorf("a repeated restore: %v", err)
+	}
+}
+
+// The calls of one restore leave one audit record, under the name of its command.
+func TestRestoreIsAuditedOnce(t *testing.T) {
+	s, ctx := storetest.New(t), t.Context()
+	s.Account("anna@example.se", "password one")
+	m := &migrate.Message{Raw: []byte("Subject: a\r\n\r\n")}
+	if err := restoreMessages(t, s, "anna@example.se", "Restored", m); err != nil {
+		t.Fatal(err)
+	}
+	list, err := socket(t, s).ListAudit(ctx, &adminpb.ListAuditRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	text := list.String()
+	if strings.Count(text, "backup restore") != 1 || strings.Contains(text, "account import") {
+		t.Errorf("the audit log has %s", text)
 	}
 }
 
