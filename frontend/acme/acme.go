@@ -28,9 +28,9 @@ import (
 
 // Settings are the cluster's settings that matter to certificates.
 type Settings struct {
-	Directory string // URL of the authority's directory; empty: no orders
+	Directory string // URL of the authority's directory, or empty to order nothing
 	Contact   string // a mail address, or empty
-	Domain    string // the provider's; empty: there are no shared names
+	Domain    string // the provider's, or empty if there are no shared names
 	MailHost  string
 }
 
@@ -106,6 +106,34 @@ func (m *Manager) Notify() {
 // tickEvery is how often Run looks for work when the directory does not change.
 const tickEvery = time.Second
 
+// runRound publishes this node's description and starts the work that is due. l is the state of
+// this node's leadership, or nil. runRound returns that state for the next round, also with an error.
+func (m *Manager) runRound(ctx context.Context, l *leader) (*leader, error) {
+	s := m.cfg.Settings()
+	st, err := m.readState()
+	active := err == nil && (s.Directory != "" || st.Key != nil)
+	// A file is published early, so that no TLSA record is offered in ignorance of it.
+	hasFile := s.Domain != "" && m.cfg.Describe().FileKey != nil
+	if active || hasFile {
+		err = m.publishNode(ctx)
+	}
+	leads := active && m.cfg.Leads()
+	if l != nil && (!leads || l.isObsolete(s, st)) {
+		l.stop()
+		return nil, err
+	}
+	if err != nil || !leads {
+		return l, err
+	}
+	if l == nil {
+		l, err = m.startLeader(ctx, s)
+		if err != nil {
+			return l, err
+		}
+	}
+	return l, l.startDueWork()
+}
+
 // Run publishes this node's description and, while the node leads the directory, orders
 // certificates. It returns when ctx has ended.
 func (m *Manager) Run(ctx context.Context) {
@@ -114,29 +142,14 @@ func (m *Manager) Run(ctx context.Context) {
 	pace := rate.NewLimiter(10, 1)
 	var l *leader
 	defer func() { l.stop() }()
-	for last := ""; ; {
-		s := m.cfg.Settings()
-		st, err := m.readState()
-		active := err == nil && (s.Directory != "" || st.Key != nil)
-		// A file is published early, so that no TLSA record is offered in ignorance of it.
-		if active || (s.Domain != "" && m.cfg.Describe().FileKey != nil) {
-			err = m.publishNode(ctx)
-		}
-		if leads := active && m.cfg.Leads(); l != nil && (!leads || l.isObsolete(s, st)) {
-			l.stop()
-			l = nil
-		} else if leads && err == nil {
-			if l == nil {
-				l, err = m.startLeader(ctx, s)
-			}
-			if err == nil {
-				err = l.startDueWork()
-			}
-		}
+	lastLogged := ""
+	for {
+		var err error
+		l, err = m.runRound(ctx, l)
 		if err == nil {
-			last = ""
-		} else if !isPassing(ctx, err) && err.Error() != last {
-			last = err.Error()
+			lastLogged = ""
+		} else if !isPassing(ctx, err) && err.Error() != lastLogged {
+			lastLogged = err.Error()
 			m.cfg.Log.Error("could not manage the certificates", "err", err)
 		}
 		select {

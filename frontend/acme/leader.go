@@ -294,10 +294,12 @@ func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, 
 	var due []*entry
 	for name, e := range l.names {
 		r := &e.record
-		if e.customer && r.Obstacle == "" && (r.isEndangered(l.settings.Directory, now) || (r.Current.Chain == nil && r.Failure.Count >= warnAfter)) {
+		neverSucceeds := r.Current.Chain == nil && r.Failure.Count >= warnAfter
+		if e.customer && r.Obstacle == "" && (neverSucceeds || r.isEndangered(l.settings.Directory, now)) {
 			failing++
 		}
-		switch needed := e.own || e.customer; {
+		needed := e.own || e.customer
+		switch {
 		case e.busy || now.Before(e.lookAt):
 		case !needed && r.Current.Chain == nil && r.Obstacle == "" && r.Failure.Count == 0:
 			delete(l.names, name)
@@ -320,6 +322,30 @@ func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, 
 			}
 		}
 	}
+	l.startRenewals(due, v)
+	for name := range orders {
+		if !l.willResume(name, now) {
+			abandoned = append(abandoned, name)
+		}
+	}
+	return failing, abandoned
+}
+
+// willResume reports whether a job works, or will work, on the open order of a name. mu is held.
+func (l *leader) willResume(name string, now time.Time) bool {
+	e := l.names[name]
+	if e == nil {
+		return false
+	}
+	if e.busy {
+		return true
+	}
+	needed := e.own || e.customer
+	return needed && e.record.isDue(l.settings.Directory, l.key.digest, now)
+}
+
+// startRenewals starts as many of the due lookups and orders as the limits allow. mu is held.
+func (l *leader) startRenewals(due []*entry, v survey) {
 	// Lookups take turns. Among orders, those of names that keep failing go last.
 	rank := func(e *entry) int {
 		if e.published {
@@ -340,12 +366,7 @@ func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, 
 			l.startJob(e, &l.orders, maxOrders, func() error { return l.renewName(e, r, v, own, true) })
 		}
 	}
-	for name := range orders {
-		if e := l.names[name]; e == nil || (!e.busy && !((e.own || e.customer) && e.record.isDue(l.settings.Directory, l.key.digest, now))) {
-			abandoned = append(abandoned, name)
-		}
-	}
-	return failing, abandoned
+
 }
 
 // startJob runs a job for a name, unless it is a customer's and the lane is full. The caller holds l.mu.
@@ -396,7 +417,8 @@ func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) er
 	l.mu.Unlock()
 	// A customer's name that was never published gets no record, and a passing DNS failure
 	// does not end a warning about one.
-	keep := own || (obstacle != lookupFails && (r.Current.Chain != nil || r.Failure.Count > 0))
+	wasPublished := r.Current.Chain != nil || r.Failure.Count > 0
+	keep := own || (wasPublished && obstacle != lookupFails)
 	if obstacle != r.Obstacle && keep {
 		if err := l.changeName(e, func(r *nameRecord) { r.Obstacle = obstacle }); err != nil {
 			return err
@@ -414,13 +436,14 @@ func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) er
 	if isProblem(failed, wire.ProblemTypeAccountDoesNotExist, wire.ProblemTypeUnauthorized) {
 		l.account.Store(nil)
 	}
-	if err := l.changeName(e, func(r *nameRecord) {
+	err := l.changeName(e, func(r *nameRecord) {
 		if failed != nil {
 			r.noteFailure(l.settings.Directory, failed, retryAfter, time.Now())
 		} else {
 			r.noteSuccess(cert, renewAt, a.open.Challenge)
 		}
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	l.mu.Lock()
@@ -445,7 +468,10 @@ func (r *nameRecord) noteSuccess(cert issued, renewAt time.Time, challenge strin
 	}
 	r.Former = slices.DeleteFunc(r.Former, func(c issued) bool { return c.Expires.Before(cert.Obtained) })
 	r.Former = r.Former[max(0, len(r.Former)-maxFormer):]
-	r.Current, r.RenewAt, r.Challenge, r.Failure = cert, renewAt, cmp.Or(challenge, r.Challenge), failure{}
+	r.Current = cert
+	r.RenewAt = renewAt
+	r.Challenge = cmp.Or(challenge, r.Challenge)
+	r.Failure = failure{}
 }
 
 // proofPauses follow the first failed validations, and retryEvery the later ones. No hour has
@@ -505,7 +531,11 @@ func (v survey) listChallenges(name string, shared bool, preferred string) (type
 	}
 	types = slices.Sorted(maps.Keys(offers))
 	// A failure leads to the other type. At first, the one that more nodes answer is better.
-	if len(types) == 2 && (preferred == types[1] || (preferred == "" && offers[types[1]] > offers[types[0]])) {
+	if len(types) < 2 {
+		return types, ""
+	}
+	secondIsCommoner := offers[types[1]] > offers[types[0]]
+	if preferred == types[1] || (preferred == "" && secondIsCommoner) {
 		slices.Reverse(types)
 	}
 	return types, ""

@@ -261,7 +261,7 @@ func (a *attempt) proveName(ctx context.Context, url string) error {
 			return err
 		}
 		if challenge.Status == wire.StatusPending {
-			// A refusal can mean that the former leader has begun it; the poll will tell.
+			// A refusal can mean that the former leader has begun it; the poll shows that.
 			if _, err := a.client.InitiateChallenge(ctx, a.acct, challenge); err != nil && !isProblem(err, wire.ProblemTypeMalformed) {
 				return err
 			}

@@ -108,7 +108,8 @@ func (m *Manager) listServedKeys(s Settings, st state) (out [][sha256.Size]byte,
 		others = append(others, n)
 	}
 	for _, n := range others {
-		if n.FileKey != nil && !slices.ContainsFunc(out, func(k [sha256.Size]byte) bool { return bytes.Equal(k[:], n.FileKey) }) {
+		isFileKey := func(k [sha256.Size]byte) bool { return bytes.Equal(k[:], n.FileKey) }
+		if n.FileKey != nil && !slices.ContainsFunc(out, isFileKey) {
 			return nil, nil
 		}
 	}
@@ -269,15 +270,18 @@ func (m *Manager) Renew(ctx context.Context, name string) (names []string, err e
 		}
 	}
 	for _, row := range all {
-		if row.Name == name || (name == "" && row.Due && len(names) < maxRequests) {
+		isDue := name == "" && row.Due && len(names) < maxRequests
+		if row.Name == name || isDue {
 			names = append(names, row.Name)
 		}
 	}
 	if name != "" && names == nil {
 		for _, candidate := range append(listWebNames(name), name) {
-			if customer, err := m.isCustomerName(s, candidate); err != nil {
+			customer, err := m.isCustomerName(s, candidate)
+			if err != nil {
 				return nil, err
-			} else if customer {
+			}
+			if customer {
 				names = append(names, candidate)
 			}
 		}

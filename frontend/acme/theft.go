@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -51,21 +52,25 @@ func (l *leader) abandonKeys(ctx context.Context) error {
 	})
 }
 
+// deactivateAccount deactivates the account that a key has at an authority (RFC 8555 section 7.3.6).
+func (l *leader) deactivateAccount(directory string, key crypto.Signer) error {
+	client := l.newClient(directory)
+	a, err := client.GetAccount(l.ctx, wire.Account{PrivateKey: key})
+	if err != nil {
+		return err
+	}
+	_, err = client.UpdateAccount(l.ctx, wire.Account{PrivateKey: key, Location: a.Location, Status: wire.StatusDeactivated})
+	return err
+}
+
+// closeAccount deactivates a stolen account, and then forgets its key.
 func (l *leader) closeAccount(directory string, der []byte) error {
 	key, err := parseKey(der)
 	if err != nil {
 		return err
 	}
 	if directory != "" {
-		client := l.newClient(directory)
-		a, err := client.GetAccount(l.ctx, wire.Account{PrivateKey: key.signer})
-		if err == nil {
-			_, err = client.UpdateAccount(l.ctx, wire.Account{
-				PrivateKey: key.signer,
-				Location:   a.Location,
-				Status:     wire.StatusDeactivated,
-			})
-		}
+		err := l.deactivateAccount(directory, key.signer)
 		if err != nil && !isProblem(err, wire.ProblemTypeAccountDoesNotExist, wire.ProblemTypeUnauthorized) {
 			return fmt.Errorf("deactivate the account: %w", err)
 		}
@@ -93,7 +98,10 @@ func (l *leader) switchKey(st state) error {
 		case !ready:
 			s.SwitchAt = time.Time{}
 		case wait == 0 || (!s.SwitchAt.IsZero() && now.After(s.SwitchAt)):
-			s.StolenKeys, s.Key, s.NextKey, s.SwitchAt = append(s.StolenKeys, s.Key), s.NextKey, nil, now
+			s.StolenKeys = append(s.StolenKeys, s.Key)
+			s.Key = s.NextKey
+			s.NextKey = nil
+			s.SwitchAt = now
 		case s.SwitchAt.IsZero():
 			s.SwitchAt = now.Add(min(wait, replaceWithin))
 		}
@@ -149,8 +157,11 @@ func (l *leader) revokeStolen(st state) error {
 	l.mu.Lock()
 	for _, e := range l.names {
 		r := e.record
-		inUse := (e.own || (e.customer && r.Obstacle == "")) && l.settings.Directory != ""
-		waiting = waiting || (inUse && now.Before(r.Current.Expires) && !bytes.Equal(r.Current.Key, l.key.digest))
+		inUse := e.own || (e.customer && r.Obstacle == "")
+		hasOldKey := now.Before(r.Current.Expires) && !bytes.Equal(r.Current.Key, l.key.digest)
+		if inUse && hasOldKey && l.settings.Directory != "" {
+			waiting = true
+		}
 		old = append(append(old, r.Former...), r.Current)
 	}
 	l.mu.Unlock()

@@ -73,8 +73,10 @@ func (s *Server) serveAutoconfig(w http.ResponseWriter, _ *http.Request) {
 // isAddress reports whether text looks like a mail address and can stand in XML.
 func isAddress(text string) bool {
 	local, domain, _ := strings.Cut(text, "@")
-	return local != "" && domain != "" && len(text) <= 254 && utf8.ValidString(text) &&
-		!strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsGraphic(r) || unicode.IsSpace(r) })
+	if local == "" || domain == "" || len(text) > 254 || !utf8.ValidString(text) {
+		return false
+	}
+	return !strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsGraphic(r) || unicode.IsSpace(r) })
 }
 
 // serveProfile answers with a configuration profile for Apple's devices. Without an address,

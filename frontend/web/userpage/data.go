@@ -47,12 +47,17 @@ func (w *archiveWriter) Write(b []byte) (int, error) {
 	return q.w.Write(b)
 }
 
-func sendArchive(q *request) error {
+func writeArchive(q *request) error {
 	out := bufio.NewWriterSize(&archiveWriter{q, time.Now()}, chunkSize)
-	err := q.Access.WriteArchive(q.r.Context(), q.User.Account, out)
-	if err == nil {
-		err = out.Flush()
+	if err := q.Access.WriteArchive(q.r.Context(), q.User.Account, out); err != nil {
+		return err
 	}
+	return out.Flush()
+}
+
+// sendArchive answers with all of the account's data.
+func sendArchive(q *request) error {
+	err := writeArchive(q)
 	if err != nil && q.answered {
 		q.Log.Info("the download of an account's data was cut off", "account", q.User.Account.ID(), "err", err)
 		panic(http.ErrAbortHandler) // the browser must not take the part for the whole

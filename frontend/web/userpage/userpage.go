@@ -7,7 +7,6 @@
 package userpage
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -166,7 +165,8 @@ func (q *request) extendDeadline(d time.Duration) {
 // cannot outlast a revocation. A large form needs a session before it is read, too.
 func (q *request) readRequest(a *action) error {
 	limit := int64(maxForm)
-	if a != nil && a.large && (q.r.ContentLength < 0 || q.r.ContentLength > maxForm) {
+	mayBeLarge := q.r.ContentLength < 0 || q.r.ContentLength > maxForm
+	if a != nil && a.large && mayBeLarge {
 		if err := q.resumeSession(largeFormCost); err != nil {
 			return err
 		}
@@ -242,21 +242,32 @@ func (q *request) setCookie(value string) {
 	http.SetCookie(q.w, c)
 }
 
-func (q *request) runAction(a *action) {
-	var err error
-	if a.confirm {
-		err = q.confirmPassword()
+// applyAction makes an action's change.
+func (q *request) applyAction(a *action) error {
+	actionErr := a.run(q)
+	if a.routes {
+		if err := q.Access.UndoIfReclaimed(q.ctx, q.User); err != nil {
+			return err
+		}
 	}
-	if err == nil && a.routes {
+	return actionErr
+}
+
+// runAction checks the password if the action needs it, applies the action and answers the request.
+func (q *request) runAction(a *action) {
+	if a.confirm {
+		if err := q.confirmPassword(); err != nil {
+			q.renderPage(err)
+			return
+		}
+	}
+	if a.routes {
 		// A client that hangs up must not leave a change with an unknown outcome.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(q.ctx), requestTime)
 		defer cancel()
 		q.ctx = ctx
-		err = a.run(q)
-		err = cmp.Or(q.Access.UndoIfReclaimed(ctx, q.User), err)
-	} else if err == nil {
-		err = a.run(q)
 	}
+	err := q.applyAction(a)
 	switch {
 	case q.answered:
 	case err != nil:
