@@ -17,7 +17,7 @@ import (
 
 // AccountChange is an account's current state, which the caller of ChangeAccount edits.
 type AccountChange struct {
-	// Account and Info are for reading.
+	// Account and Info must not be changed.
 	Account *lookup.Account
 	Info    lookup.AccountInfo
 
@@ -85,10 +85,14 @@ func (w *Writer) ChangeAccount(ctx context.Context, id mailstore.AccountID, edit
 			return err
 		}
 		c, err := w.buildAccountChange(ctx, before, ch)
-		if err != nil || c == nil {
+		if err != nil {
 			return err
 		}
-		if err := w.proposeGuarded(ctx, &commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}}); err != nil {
+		if c == nil {
+			return nil
+		}
+		cmd := &commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}}
+		if err := w.proposeGuarded(ctx, cmd); err != nil {
 			return err
 		}
 		if !ch.concernsMailGroup(before) {
@@ -120,7 +124,7 @@ type storedAccount struct {
 // readAccount reads all that an AccountChange starts from.
 func (w *Writer) readAccount(ctx context.Context, id mailstore.AccountID) (*storedAccount, error) {
 	// The row's version is read first, so a change of anything that is read later is a conflict.
-	row, found, err := w.dirAccount(id)
+	row, found, err := w.readAccountRow(id)
 	if err != nil {
 		return nil, err
 	}
@@ -164,7 +168,9 @@ func (c *AccountChange) concernsMailGroup(before *storedAccount) bool {
 }
 
 // buildAccountChange returns the command for an edit, or nil if the edit has changed nothing.
-func (w *Writer) buildAccountChange(ctx context.Context, before *storedAccount, ch *AccountChange) (*commandpb.ChangeAccount, error) {
+func (w *Writer) buildAccountChange(
+	ctx context.Context, before *storedAccount, ch *AccountChange,
+) (*commandpb.ChangeAccount, error) {
 	c := &commandpb.ChangeAccount{
 		Id:            uint64(before.account.ID()),
 		Version:       &before.row.Version,
@@ -181,7 +187,8 @@ func (w *Writer) buildAccountChange(ctx context.Context, before *storedAccount, 
 	if err := w.sealAddresses(ctx, ch, c); err != nil {
 		return nil, err
 	}
-	terms, err := sealChangedRecord(before.account.Keys(), lookup.RecordTerms, before.termsVersion, before.terms, ch.Terms)
+	keys := before.account.Keys()
+	terms, err := sealChangedRecord(keys, lookup.RecordTerms, before.termsVersion, before.terms, ch.Terms)
 	if err != nil {
 		return nil, err
 	}
@@ -233,7 +240,7 @@ func sealChangedAliases(before *storedAccount, aliases lookup.Aliases) ([]*comma
 // sealAddresses puts the addresses of a change into its command.
 func (w *Writer) sealAddresses(ctx context.Context, ch *AccountChange, c *commandpb.ChangeAccount) error {
 	if ch.Add != "" {
-		shown, h, err := w.addressParts(ctx, ch.Add)
+		shown, h, err := w.checkAddress(ctx, ch.Add)
 		if err != nil {
 			return err
 		}
@@ -263,13 +270,18 @@ func (w *Writer) sealAddresses(ctx context.Context, ch *AccountChange, c *comman
 }
 
 // sealChangedRecord returns the command that replaces an account's record, or nil if it stays the same.
-func sealChangedRecord[T any](k rowseal.Keys, name string, version uint64, before, after T) (*commandpb.PutRecord, error) {
+func sealChangedRecord[T any](
+	k rowseal.Keys, name string, version uint64, before, after T,
+) (*commandpb.PutRecord, error) {
 	plain, changed, err := editRecord(before, func(value *T) error {
 		*value = after
 		return nil
 	})
-	if err != nil || !changed {
+	if err != nil {
 		return nil, err
+	}
+	if !changed {
+		return nil, nil
 	}
 	return &commandpb.PutRecord{Name: name, Version: version, Value: rowseal.SealAccountRecord(k, name, plain)}, nil
 }
@@ -301,10 +313,7 @@ func (w *Writer) ReleaseHold(ctx context.Context, address string) error {
 	}
 	c := &commandpb.ReleaseHold{Hash: h[:]}
 	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ReleaseHold{ReleaseHold: c}})
-	if err != nil {
-		return err
-	}
-	return nil
+	return err
 }
 
 // ChangePlans applies edit to the cluster's plans, as ChangeRecord does. It changes no account.

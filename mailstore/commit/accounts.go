@@ -45,7 +45,7 @@ func (w *Writer) proposeToDirectory(ctx context.Context, c *commandpb.Command) (
 	}
 	res, err := w.propose(ctx, cluster.Directory, NewOp(), c, nil)
 	if err != nil {
-		return res, err
+		return res, err // a refusal has a result too
 	}
 	recorded()
 	return res, nil
@@ -54,7 +54,7 @@ func (w *Writer) proposeToDirectory(ctx context.Context, c *commandpb.Command) (
 // AddDomain makes the cluster take mail for a domain. Adding one twice is no
 // error.
 func (w *Writer) AddDomain(ctx context.Context, name string) error {
-	clean, h, err := w.domainHash(name)
+	clean, h, err := w.hashDomain(name)
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (w *Writer) SetPostmaster(ctx context.Context, a mailstore.AccountID) error
 // RemoveDomain removes a domain and its DKIM keys. Addresses in it keep receiving mail, so
 // the caller removes them first.
 func (w *Writer) RemoveDomain(ctx context.Context, name string) error {
-	_, h, err := w.domainHash(name)
+	_, h, err := w.hashDomain(name)
 	if err != nil {
 		return ErrNoDomain
 	}
@@ -91,21 +91,22 @@ func (w *Writer) RemoveDomain(ctx context.Context, name string) error {
 	return err
 }
 
-func (w *Writer) domainHash(name string) (clean string, h mailstore.Hash, err error) {
-	clean, err = lookup.CleanDomain(name)
+// hashDomain returns the clean form of a domain's name, and its hash in the directory.
+func (w *Writer) hashDomain(name string) (string, mailstore.Hash, error) {
+	clean, err := lookup.CleanDomain(name)
 	if err != nil {
-		return "", h, err
+		return "", mailstore.Hash{}, err
 	}
-	h, err = w.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
+	h, err := w.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
 	if err != nil {
-		return "", h, err
+		return "", mailstore.Hash{}, err
 	}
 	return clean, h, nil
 }
 
-// addressParts returns the parts of an address for the directory, once its domain
-// is known to be ours.
-func (w *Writer) addressParts(ctx context.Context, address string) (shown string, h mailstore.Hash, err error) {
+// checkAddress checks that an address is valid and in one of the cluster's domains. It returns the
+// form that users see, and the address's hash in the directory.
+func (w *Writer) checkAddress(ctx context.Context, address string) (shown string, h mailstore.Hash, err error) {
 	local, domain, ok := lookup.SplitAddress(address)
 	if !ok {
 		return "", h, fmt.Errorf("%w: not an address", mailstore.ErrNoAddress)
@@ -120,10 +121,10 @@ func (w *Writer) addressParts(ctx context.Context, address string) (shown string
 	}
 	known, err := w.cfg.Lookup.HasDomain(ctx, domain)
 	if err != nil {
-		return shown, h, err
+		return "", h, err
 	}
 	if !known {
-		return shown, h, ErrNoDomain
+		return "", h, ErrNoDomain
 	}
 	return shown, h, nil
 }
@@ -131,7 +132,10 @@ func (w *Writer) addressParts(ctx context.Context, address string) (shown string
 // buildTraits returns the traits of a new address that is not private.
 func (w *Writer) buildTraits(address string, distinct bool) (*commandpb.AddressTraits, error) {
 	skeleton, err := w.cfg.Lookup.HashSkeleton(address)
-	return &commandpb.AddressTraits{Skeleton: skeleton[:], Distinct: distinct}, err
+	if err != nil {
+		return nil, err
+	}
+	return &commandpb.AddressTraits{Skeleton: skeleton[:], Distinct: distinct}, nil
 }
 
 // AddAccount makes an account with its first mailboxes in the mail group that
@@ -140,56 +144,28 @@ func (w *Writer) buildTraits(address string, distinct bool) (*commandpb.AddressT
 // finishes it. Its errors are mailstore.ErrExists (the address is taken),
 // ErrNoDomain, mailstore.ErrNoAddress (not an address), and cluster's.
 func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.AccountID, error) {
-	shown, h, err := w.addressParts(ctx, add.Address)
+	shown, h, err := w.checkAddress(ctx, add.Address)
 	if err != nil {
 		return 0, err
 	}
-	group, err := w.emptiestGroup()
+	group, err := w.findEmptiestGroup()
 	if err != nil {
 		return 0, err
 	}
 	id := newAccountID()
-	keys, err := keyring.NewAccount(uint64(id))
-	if err != nil {
-		return 0, err
-	}
-	wrapped, err := w.cfg.Ring.WrapAccount(keys)
-	if err != nil {
-		return 0, err
-	}
-	k := rowseal.Keys{Account: keys}
-	if add.Invite {
-		add.Password = []byte(rand.Text())
-	}
-	cred, err := w.makeCredential(k, add.Password, add.Verifier)
-	if err != nil {
-		return 0, err
-	}
-	addr := k.SealAddress(h, shown)
-	c := &commandpb.AddAccount{
-		Id:            uint64(id),
-		Group:         uint32(group),
-		WrappedKeys:   wrapped,
-		Address:       &commandpb.Name{Hash: addr.Hash[:], Sealed: addr.Sealed},
-		Credential:    cred,
-		QuotaBytes:    add.QuotaBytes,
-		QuotaMessages: add.QuotaMessages,
-	}
-	c.Traits, err = w.buildTraits(shown, add.Distinct)
+	c, k, err := w.buildAddAccount(id, group, shown, h, add)
 	if err != nil {
 		return 0, err
 	}
 	if err := audit.About(ctx, id, shown); err != nil {
 		return 0, err
 	}
-	cmd := &commandpb.Command{Op: &commandpb.Command_AddAccount{AddAccount: c}}
 	c.Record, err = sealChangedRecord(k, lookup.RecordTerms, 0, lookup.Terms{}, add.Terms)
 	if err != nil {
 		return 0, err
 	}
-	if add.Invite {
-		cred.Scope = lookup.ScopeInvited
-	}
+
+	cmd := &commandpb.Command{Op: &commandpb.Command_AddAccount{AddAccount: c}}
 	if _, err := w.proposeToDirectory(ctx, cmd); err != nil {
 		return 0, err
 	}
@@ -199,6 +175,50 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 		return id, fmt.Errorf("the account is created but not ready yet (it will be finished automatically): %w", err)
 	}
 	return id, nil
+}
+
+// buildAddAccount makes the keys of a new account. It returns them, and the command that adds the
+// account with its first address and its password.
+func (w *Writer) buildAddAccount(
+	id mailstore.AccountID, group cluster.GroupID, address string, h mailstore.Hash, add AddAccount,
+) (*commandpb.AddAccount, rowseal.Keys, error) {
+	keys, err := keyring.NewAccount(uint64(id))
+	if err != nil {
+		return nil, rowseal.Keys{}, fmt.Errorf("make the account's keys: %w", err)
+	}
+	wrapped, err := w.cfg.Ring.WrapAccount(keys)
+	if err != nil {
+		return nil, rowseal.Keys{}, fmt.Errorf("seal the account's keys: %w", err)
+	}
+	k := rowseal.Keys{Account: keys}
+
+	if add.Invite {
+		add.Password = []byte(rand.Text())
+	}
+	cred, err := w.makeCredential(k, add.Password, add.Verifier)
+	if err != nil {
+		return nil, rowseal.Keys{}, err
+	}
+	if add.Invite {
+		cred.Scope = lookup.ScopeInvited
+	}
+
+	name := k.SealAddress(h, address)
+	traits, err := w.buildTraits(address, add.Distinct)
+	if err != nil {
+		return nil, rowseal.Keys{}, err
+	}
+	c := &commandpb.AddAccount{
+		Id:            uint64(id),
+		Group:         uint32(group),
+		WrappedKeys:   wrapped,
+		Address:       &commandpb.Name{Hash: name.Hash[:], Sealed: name.Sealed},
+		Traits:        traits,
+		Credential:    cred,
+		QuotaBytes:    add.QuotaBytes,
+		QuotaMessages: add.QuotaMessages,
+	}
+	return c, k, nil
 }
 
 func newAccountID() mailstore.AccountID {
@@ -211,18 +231,20 @@ func newAccountID() mailstore.AccountID {
 	}
 }
 
-// makeCredential makes the record by which a user logs in.
+// makeCredential makes the record by which a user logs in. It uses the encoded verifier if there is
+// one, and otherwise the password.
 func (w *Writer) makeCredential(k rowseal.Keys, password []byte, encoded string) (*commandpb.Credential, error) {
-	if encoded == "" {
-		v, err := passwd.NewVerifier(password)
-		if err != nil {
+	if encoded != "" {
+		if _, err := passwd.ParseChecker(encoded); err != nil {
 			return nil, err
 		}
-		encoded = v.Encode()
-	} else if _, err := passwd.ParseChecker(encoded); err != nil {
+		return w.sealCredential(k, encoded), nil
+	}
+	v, err := passwd.NewVerifier(password)
+	if err != nil {
 		return nil, err
 	}
-	return w.sealCredential(k, encoded), nil
+	return w.sealCredential(k, v.Encode()), nil
 }
 
 func (w *Writer) sealCredential(k rowseal.Keys, text string) *commandpb.Credential {
@@ -235,9 +257,9 @@ func (w *Writer) sealCredential(k rowseal.Keys, text string) *commandpb.Credenti
 	}
 }
 
-// emptiestGroup returns the mail group with the fewest accounts. The counts are refreshed
+// findEmptiestGroup returns the mail group with the fewest accounts. The counts are refreshed
 // once a minute, which is enough to fill groups evenly.
-func (w *Writer) emptiestGroup() (cluster.GroupID, error) {
+func (w *Writer) findEmptiestGroup() (cluster.GroupID, error) {
 	groups := w.cfg.Groups.Mail()
 	if len(groups) == 0 {
 		return 0, fmt.Errorf("%w: no mail group", cluster.ErrUnavailable)
@@ -271,8 +293,8 @@ func (w *Writer) countAccount(g cluster.GroupID) {
 	w.counts[g]++
 }
 
-// SetPassword replaces every credential of an account by one password. Where the
-// mail is locked with the former one it is mailstore.ErrLocked: see ChangePassword.
+// SetPassword replaces every credential of an account by one password. It returns
+// mailstore.ErrLocked if the mail is locked with the former password; use ChangePassword then.
 func (w *Writer) SetPassword(ctx context.Context, a mailstore.AccountID, password []byte) error {
 	return w.setCredential(ctx, a, password, "")
 }
@@ -334,8 +356,7 @@ func (w *Writer) setCredential(ctx context.Context, a mailstore.AccountID, passw
 	return w.putPassword(ctx, l, cred, false)
 }
 
-// AddAddress gives an account a further address. mailstore.ErrExists: it is
-// taken.
+// AddAddress gives an account a further address. It returns mailstore.ErrExists if the address is taken.
 func (w *Writer) AddAddress(ctx context.Context, a mailstore.AccountID, address string) error {
 	return w.addAddress(ctx, a, address, false)
 }
@@ -346,7 +367,7 @@ func (w *Writer) AddDistinctAddress(ctx context.Context, a mailstore.AccountID, 
 }
 
 func (w *Writer) addAddress(ctx context.Context, a mailstore.AccountID, address string, distinct bool) error {
-	shown, _, err := w.addressParts(ctx, address)
+	shown, _, err := w.checkAddress(ctx, address)
 	if err != nil {
 		return err
 	}
@@ -362,7 +383,7 @@ func (w *Writer) addAddress(ctx context.Context, a mailstore.AccountID, address 
 	})
 }
 
-// SetQuota changes what an account may use; 0 is no limit. The directory has
+// SetQuota changes what an account may use; 0 means no limit. The directory has
 // it first; its mail group follows, by the driver if this is interrupted.
 func (w *Writer) SetQuota(ctx context.Context, a mailstore.AccountID, bytes, messages uint64) error {
 	err := w.ChangeAccount(ctx, a, func(c *AccountChange) error {
@@ -379,7 +400,8 @@ func (w *Writer) SetQuota(ctx context.Context, a mailstore.AccountID, bytes, mes
 // SuspendAccount ends logins and changes; mail is still taken.
 // Its queued mail is held, and stays so after ResumeAccount.
 func (w *Writer) SuspendAccount(ctx context.Context, a mailstore.AccountID) error {
-	err := w.changeStatus(ctx, a, commandpb.AccountStatus_SUSPENDED, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_SUSPENDED)
+	err := w.changeStatus(ctx, a, commandpb.AccountStatus_SUSPENDED,
+		commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_SUSPENDED)
 	if err != nil {
 		return err
 	}
@@ -388,7 +410,8 @@ func (w *Writer) SuspendAccount(ctx context.Context, a mailstore.AccountID) erro
 
 // ResumeAccount takes a suspension back.
 func (w *Writer) ResumeAccount(ctx context.Context, a mailstore.AccountID) error {
-	err := w.changeStatus(ctx, a, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_SUSPENDED)
+	err := w.changeStatus(ctx, a, commandpb.AccountStatus_ACTIVE,
+		commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_SUSPENDED)
 	if err != nil {
 		return err
 	}
@@ -411,15 +434,18 @@ func (w *Writer) CloseAccount(ctx context.Context, a mailstore.AccountID) error 
 	return nil
 }
 
-// changeStatus moves an account from one of some states to another; one that is
-// closed is gone.
-func (w *Writer) changeStatus(ctx context.Context, a mailstore.AccountID, to commandpb.AccountStatus, from ...commandpb.AccountStatus) error {
+// changeStatus gives an account the status to, if it has one of the statuses in from. Otherwise it
+// returns mailstore.ErrConflict, or mailstore.ErrNoAccount if the account is closed.
+func (w *Writer) changeStatus(
+	ctx context.Context, a mailstore.AccountID, to commandpb.AccountStatus, from ...commandpb.AccountStatus,
+) error {
 	c := &commandpb.SetAccountStatus{Id: uint64(a), Status: to, From: from}
-	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_SetAccountStatus{SetAccountStatus: c}})
+	cmd := &commandpb.Command{Op: &commandpb.Command_SetAccountStatus{SetAccountStatus: c}}
+	_, err := w.proposeToDirectory(ctx, cmd)
 	if !errors.Is(err, mailstore.ErrConflict) {
 		return err
 	}
-	row, ok, rerr := w.dirAccount(a)
+	row, ok, rerr := w.readAccountRow(a)
 	if rerr != nil {
 		return errors.Join(err, rerr)
 	}

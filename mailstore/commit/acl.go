@@ -34,8 +34,10 @@ func withActor(a *lookup.Account, c *commandpb.Command, needs ...need) *commandp
 }
 
 // proposeAsUser proposes a command on behalf of the account's acting user.
-func (w *Writer) proposeAsUser(ctx context.Context, a *lookup.Account, c *commandpb.Command, needs ...need) (*commandpb.Result, error) {
-	err := w.mayChange(a)
+func (w *Writer) proposeAsUser(
+	ctx context.Context, a *lookup.Account, c *commandpb.Command, needs ...need,
+) (*commandpb.Result, error) {
+	err := w.checkMayChange(a)
 	if errors.Is(err, mailstore.ErrReadOnly) {
 		err = checkInReadOnly(a, c)
 	}
@@ -83,16 +85,16 @@ func checkInReadOnly(a *lookup.Account, c *commandpb.Command) error {
 	return mailstore.ErrReadOnly
 }
 
-// mayChange stops a suspended user from changing another account, whose mail group
+// checkMayChange stops a suspended user from changing another account, whose mail group
 // does not know of the suspension. It also refuses changes by and of a read-only account.
-func (w *Writer) mayChange(a *lookup.Account) error {
+func (w *Writer) checkMayChange(a *lookup.Account) error {
 	if err := a.CheckWritable(); err != nil {
 		return err
 	}
 	if a.User() == a.ID() {
 		return nil // decided when it is executed
 	}
-	row, ok, err := w.dirAccount(a.User())
+	row, ok, err := w.readAccountRow(a.User())
 	if err != nil {
 		return err
 	}
@@ -105,8 +107,8 @@ func (w *Writer) mayChange(a *lookup.Account) error {
 // flagRights are the rights to change flags (RFC 4314 section 4).
 const flagRights = mailstore.RightSeen | mailstore.RightWrite | mailstore.RightDeleted
 
-// othersFlags are the system flags that RightWrite is about.
-const othersFlags = mailstore.AllFlags &^ (mailstore.FlagSeen | mailstore.FlagDeleted)
+// writeFlags are the system flags that RightWrite allows to change.
+const writeFlags = mailstore.AllFlags &^ (mailstore.FlagSeen | mailstore.FlagDeleted)
 
 // changeableFlags returns the system flags that rights allow to change; keywords are
 // with RightWrite.
@@ -118,7 +120,7 @@ func changeableFlags(r mailstore.Rights) (f mailstore.Flags) {
 		f |= mailstore.FlagDeleted
 	}
 	if r.Has(mailstore.RightWrite) {
-		f |= othersFlags
+		f |= writeFlags
 	}
 	return f
 }
@@ -131,55 +133,74 @@ func rightsFor(f mailstore.Flags, words bool) (r mailstore.Rights) {
 	if f&mailstore.FlagDeleted != 0 {
 		r |= mailstore.RightDeleted
 	}
-	if f&othersFlags != 0 || words {
+	if f&writeFlags != 0 || words {
 		r |= mailstore.RightWrite
 	}
 	return r
 }
 
+// flagRestriction says how a user's rights limit a flag change.
+type flagRestriction struct {
+	keep         mailstore.Flags  // the flags that must stay as they are
+	keepKeywords bool             // whether the keywords must stay as they are
+	needs        mailstore.Rights // the rights that the change takes
+}
+
 // restrictFlags restricts a flag change to the flags that the user may change, and refuses it
-// only if none remain (RFC 4314 section 4). It returns the flags to preserve, whether
-// to preserve keywords, and the required rights.
-func restrictFlags(a *lookup.Account, box mailstore.MailboxID, ch *FlagChange) (keep mailstore.Flags, words bool, needs mailstore.Rights, err error) {
+// only if none remain (RFC 4314 section 4).
+func restrictFlags(a *lookup.Account, box mailstore.MailboxID, ch *FlagChange) (flagRestriction, error) {
 	if _, shared := a.Actor(); !shared {
-		return 0, false, 0, nil
+		return flagRestriction{}, nil
 	}
-	r, err := a.Rights(box)
+	rights, err := a.Rights(box)
 	if err != nil {
-		return 0, false, 0, err
+		return flagRestriction{}, err
 	}
-	may := changeableFlags(r)
+	changeable := changeableFlags(rights)
 	if ch.Mode == Set {
-		if r&flagRights == 0 {
-			return 0, false, 0, mailstore.ErrNotPermitted
+		if rights&flagRights == 0 {
+			return flagRestriction{}, mailstore.ErrNotPermitted
 		}
-		return mailstore.AllFlags &^ may, !r.Has(mailstore.RightWrite), r & flagRights, nil
+		return flagRestriction{
+			keep:         mailstore.AllFlags &^ changeable,
+			keepKeywords: !rights.Has(mailstore.RightWrite),
+			needs:        rights & flagRights,
+		}, nil
 	}
+
 	asked := ch.Flags != 0 || len(ch.Keywords) > 0
-	ch.Flags &= may
-	if !r.Has(mailstore.RightWrite) {
+	ch.Flags &= changeable
+	if !rights.Has(mailstore.RightWrite) {
 		ch.Keywords = nil
 	}
 	if asked && ch.Flags == 0 && len(ch.Keywords) == 0 {
-		return 0, false, 0, mailstore.ErrNotPermitted
+		return flagRestriction{}, mailstore.ErrNotPermitted
 	}
-	needs = rightsFor(ch.Flags, len(ch.Keywords) > 0)
+	needs := rightsFor(ch.Flags, len(ch.Keywords) > 0)
 	if needs == 0 {
 		needs = mailstore.RightRead // nothing is to be changed
 	}
-	return 0, false, needs, nil
+	return flagRestriction{needs: needs}, nil
+}
+
+var aclModes = map[Mode]commandpb.SetACL_Mode{
+	Set:    commandpb.SetACL_SET,
+	Add:    commandpb.SetACL_ADD,
+	Remove: commandpb.SetACL_REMOVE,
 }
 
 // SetACL changes another account's rights on a mailbox (RFC 4314 section 3.1). It
 // returns mailstore.ErrNoAccount for an unknown grantee, and ErrNotPermitted if the
 // grantee is the owner or the account is locked. Other errors are ErrAppPassword,
 // ErrNoMailbox, ErrLimit and those of cluster.
-func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, who mailstore.AccountID, mode Mode, rights mailstore.Rights) error {
+func (w *Writer) SetACL(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, who mailstore.AccountID, mode Mode,
+	rights mailstore.Rights,
+) error {
 	if who == a.ID() {
 		return fmt.Errorf("%w: the owner keeps all rights", mailstore.ErrNotPermitted)
 	}
-	modes := map[Mode]commandpb.SetACL_Mode{Set: commandpb.SetACL_SET, Add: commandpb.SetACL_ADD, Remove: commandpb.SetACL_REMOVE}
-	pbMode, ok := modes[mode]
+	pbMode, ok := aclModes[mode]
 	if !ok {
 		return fmt.Errorf("unknown mode %d", mode)
 	}
@@ -195,23 +216,30 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 		Mode:    pbMode,
 		Rights:  uint32(rights),
 	}}}
-	admin := need{box, mailstore.RightAdminister}
-	if mode == Set && rights == 0 && a.User() == a.ID() {
+
+	var err error
+	switch {
+	case mode == Set && rights == 0 && a.User() == a.ID():
 		// The owner and the operator can end a share whatever restricts the account.
-		_, err := w.propose(ctx, a.Group(), NewOp(), c, nil)
-		if err != nil {
-			return err
-		}
-		w.settleShares(ctx, a, who)
-		return nil
+		_, err = w.propose(ctx, a.Group(), NewOp(), c, nil)
+	case mode == Remove || rights == 0:
+		_, err = w.proposeAsUser(ctx, a, c, need{box, mailstore.RightAdminister})
+	default:
+		return w.grantRights(ctx, a, c, box, who, rights)
 	}
-	if mode == Remove || rights == 0 {
-		if _, err := w.proposeAsUser(ctx, a, c, admin); err != nil {
-			return err
-		}
-		w.settleShares(ctx, a, who)
-		return nil
+	if err != nil {
+		return err
 	}
+	w.settleShares(ctx, a, who)
+	return nil
+}
+
+// grantRights proposes c, which gives rights on a mailbox to another account, and records the share
+// in the directory.
+func (w *Writer) grantRights(
+	ctx context.Context, a *lookup.Account, c *commandpb.Command, box mailstore.MailboxID,
+	who mailstore.AccountID, rights mailstore.Rights,
+) error {
 	if err := a.CheckMayGrant(); err != nil {
 		return err
 	}
@@ -219,20 +247,12 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	if err != nil {
 		return err
 	}
+
 	// Write the directory's record first, so that the grantee can always find the grant.
-	// Renew it afterwards, so that a concurrent cleanup that saw no grant does not
-	// remove it.
-	share := func() error {
-		_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_PutShare{PutShare: &commandpb.PutShare{
-			Owner:   uint64(a.ID()),
-			Grantee: uint64(who),
-		}}})
+	if err := w.putShare(ctx, a.ID(), who); err != nil {
 		return err
 	}
-	if err := share(); err != nil {
-		return err
-	}
-	_, err = w.proposeAsUser(ctx, a, c, admin)
+	_, err = w.proposeAsUser(ctx, a, c, need{box, mailstore.RightAdminister})
 	defer w.ReportGrants(ctx, a.ID(), err, added...)
 	if err != nil {
 		if !errors.Is(err, cluster.ErrUnavailable) {
@@ -240,24 +260,41 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 		}
 		return err
 	}
-	err = share()
+
+	// Renew the record, so that a concurrent cleanup that saw no grant does not remove it.
+	err = w.putShare(ctx, a.ID(), who)
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		// The other account is being closed.
-		if rerr := w.revokeRights(ctx, a, who); rerr != nil {
-			return rerr
+		if revokeErr := w.revokeRights(ctx, a, who); revokeErr != nil {
+			return revokeErr
 		}
 	}
 	return err
 }
 
+// putShare records in the directory that owner shares mailboxes with grantee.
+func (w *Writer) putShare(ctx context.Context, owner, grantee mailstore.AccountID) error {
+	c := &commandpb.PutShare{Owner: uint64(owner), Grantee: uint64(grantee)}
+	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_PutShare{PutShare: c}})
+	return err
+}
+
 // describeNewShare returns the Grant of a change, or none if the grantee has these rights already.
-func (w *Writer) describeNewShare(a *lookup.Account, box mailstore.MailboxID, who mailstore.AccountID, rights mailstore.Rights) ([]Grant, error) {
+func (w *Writer) describeNewShare(
+	a *lookup.Account, box mailstore.MailboxID, who mailstore.AccountID, rights mailstore.Rights,
+) ([]Grant, error) {
 	had, err := a.As(who).Rights(box)
-	if err != nil || had.Has(rights) {
+	if err != nil {
 		return nil, err
 	}
+	if had.Has(rights) {
+		return nil, nil
+	}
 	mailbox, err := a.MailboxByID(box)
-	return []Grant{{GrantShare, mailbox.Name, w.cfg.Lookup.NameAccount(who)}}, err
+	if err != nil {
+		return nil, err
+	}
+	return []Grant{{GrantShare, mailbox.Name, w.cfg.Lookup.NameAccount(who)}}, nil
 }
 
 // revokeRights takes every right on every mailbox of an account from another.
@@ -287,9 +324,13 @@ func (w *Writer) revokeAll(ctx context.Context, who mailstore.AccountID) error {
 	}
 	for _, id := range owners {
 		a, err := w.cfg.Lookup.Open(ctx, id)
-		if err == nil {
-			err = w.revokeRights(ctx, a, who)
+		if errors.Is(err, mailstore.ErrNoAccount) {
+			continue
 		}
+		if err != nil {
+			return err
+		}
+		err = w.revokeRights(ctx, a, who)
 		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
 			return err
 		}
@@ -308,26 +349,31 @@ func (w *Writer) settleShares(ctx context.Context, a *lookup.Account, whom ...ma
 	}
 }
 
+// settleShare removes the directory's record of a share with who, unless who still has rights.
 func (w *Writer) settleShare(ctx context.Context, a *lookup.Account, who mailstore.AccountID) error {
 	// Read the record before the grants: a later grant changes its version.
 	if err := w.cfg.Lookup.SyncDirectory(ctx); err != nil {
 		return err
 	}
 	version, ok, err := w.cfg.Lookup.Share(a.ID(), who)
-	if err != nil || !ok {
+	if err != nil {
 		return err
+	}
+	if !ok {
+		return nil
 	}
 	if err := a.Sync(ctx); err != nil {
 		return err
 	}
-	if granted, err := a.Grants(a.Keys().IdentifierHash(who)); err != nil || granted {
+	granted, err := a.Grants(a.Keys().IdentifierHash(who))
+	if err != nil {
 		return err
 	}
-	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveShare{RemoveShare: &commandpb.RemoveShare{
-		Owner:   uint64(a.ID()),
-		Grantee: uint64(who),
-		Version: version,
-	}}})
+	if granted {
+		return nil
+	}
+	c := &commandpb.RemoveShare{Owner: uint64(a.ID()), Grantee: uint64(who), Version: version}
+	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveShare{RemoveShare: c}})
 	if errors.Is(err, ErrNoSuch) || errors.Is(err, mailstore.ErrConflict) {
 		return nil
 	}

@@ -49,25 +49,30 @@ func resolveDestination(ctx context.Context, a *lookup.Account, to Destination) 
 
 // Append adds messages to one mailbox, all of them or none. With replace, the
 // message of that UID is expunged in the same step (RFC 8508).
-func (w *Writer) Append(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []AppendMessage, replace mailstore.UID) (Appended, error) {
+func (w *Writer) Append(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []AppendMessage, replace mailstore.UID,
+) (Appended, error) {
 	return w.appendMessages(ctx, a, Destination{ID: box}, &commandpb.Append{Replace: uint32(replace)}, msgs)
 }
 
 // Replace adds a message to a mailbox and expunges another one, of the same or
 // another mailbox of the account, in the same step: both or neither (RFC 8508).
-// A message that is gone is mailstore.ErrExpunged.
-func (w *Writer) Replace(ctx context.Context, a *lookup.Account, to Destination, msg AppendMessage, from mailstore.MailboxID, uid mailstore.UID) (Appended, error) {
-	done, err := w.appendMessages(ctx, a, to, &commandpb.Append{
-		Replace:        uint32(uid),
-		ReplaceMailbox: uint32(from),
-	}, []AppendMessage{msg})
+// It returns mailstore.ErrExpunged if the other message is gone.
+func (w *Writer) Replace(
+	ctx context.Context, a *lookup.Account, to Destination, msg AppendMessage, from mailstore.MailboxID,
+	uid mailstore.UID,
+) (Appended, error) {
+	ap := &commandpb.Append{Replace: uint32(uid), ReplaceMailbox: uint32(from)}
+	done, err := w.appendMessages(ctx, a, to, ap, []AppendMessage{msg})
 	if errors.Is(err, ErrNoSuch) {
-		return done, mailstore.ErrExpunged
+		return Appended{}, mailstore.ErrExpunged
 	}
 	return done, err
 }
 
-func (w *Writer) appendMessages(ctx context.Context, a *lookup.Account, to Destination, ap *commandpb.Append, msgs []AppendMessage) (Appended, error) {
+func (w *Writer) appendMessages(
+	ctx context.Context, a *lookup.Account, to Destination, ap *commandpb.Append, msgs []AppendMessage,
+) (Appended, error) {
 	x := w.newAppend(a, to, ap, msgs)
 	w.commitWrites(ctx, a, []*write{x})
 	if x.err != nil {
@@ -91,17 +96,19 @@ func (w *Writer) newAppend(a *lookup.Account, to Destination, ap *commandpb.Appe
 }
 
 // buildAppend seals messages and returns the command that stores them.
-func (w *Writer) buildAppend(ctx context.Context, a *lookup.Account, dest Destination, ap *commandpb.Append, msgs []AppendMessage) (_ *commandpb.Command, bodies []*sealed, err error) {
+func (w *Writer) buildAppend(
+	ctx context.Context, a *lookup.Account, dest Destination, ap *commandpb.Append, msgs []AppendMessage,
+) (_ *commandpb.Command, bodies []*sealed, err error) {
 	if len(msgs) == 0 || len(msgs) > MaxAppend {
 		return nil, nil, fmt.Errorf("%w: %d messages in one append", mailstore.ErrLimit, len(msgs))
 	}
-	if err := w.mayChange(a); err != nil {
+	if err := w.checkMayChange(a); err != nil {
 		return nil, nil, err
 	}
 	if err := w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
 		return nil, nil, err
 	}
-	c := &commandpb.Command{Op: &commandpb.Command_Append{Append: ap}}
+
 	ap.Account = uint64(a.ID())
 	ap.Mailbox, ap.MailboxName, err = encodeDestination(a, dest)
 	if err != nil {
@@ -120,11 +127,8 @@ func (w *Writer) buildAppend(ctx context.Context, a *lookup.Account, dest Destin
 		m := &msgs[i]
 		p := m.Placement
 		if shared {
-			// RFC 4314 section 4: flags that the user may not set are lost.
-			if ok, err := mayName(a, p.Keywords); err != nil {
+			if err := restrictPlacement(a, &p, rights); err != nil {
 				return nil, nil, err
-			} else if p.Flags &= changeableFlags(rights); !ok || !rights.Has(mailstore.RightWrite) {
-				p.Keywords = nil
 			}
 			to.rights |= rightsFor(p.Flags, len(p.Keywords) > 0)
 		}
@@ -132,7 +136,7 @@ func (w *Writer) buildAppend(ctx context.Context, a *lookup.Account, dest Destin
 		if err != nil {
 			return nil, nil, err
 		}
-		placed, err := w.accountCopy(a.Keys(), s, nil, &p)
+		placed, err := w.placeMessage(a.Keys(), s, nil, &p)
 		s.wipeKey()
 		if err != nil {
 			return nil, nil, err
@@ -140,6 +144,7 @@ func (w *Writer) buildAppend(ctx context.Context, a *lookup.Account, dest Destin
 		ap.Messages = append(ap.Messages, placed)
 		bodies = append(bodies, s)
 	}
+
 	needs := []need{to}
 	from := mailstore.MailboxID(ap.ReplaceMailbox)
 	if ap.Replace != 0 {
@@ -148,7 +153,22 @@ func (w *Writer) buildAppend(ctx context.Context, a *lookup.Account, dest Destin
 		}
 		needs = append(needs, need{from, mailstore.RightDeleted | mailstore.RightExpunge})
 	}
+	c := &commandpb.Command{Op: &commandpb.Command_Append{Append: ap}}
 	return withActor(a, c, needs...), bodies, nil
+}
+
+// restrictPlacement drops the flags and keywords that a user with these rights may not set (RFC 4314
+// section 4).
+func restrictPlacement(a *lookup.Account, p *Placement, rights mailstore.Rights) error {
+	mayCreate, err := mayCreateKeywords(a, p.Keywords)
+	if err != nil {
+		return err
+	}
+	p.Flags &= changeableFlags(rights)
+	if !mayCreate || !rights.Has(mailstore.RightWrite) {
+		p.Keywords = nil
+	}
+	return nil
 }
 
 // decodeAppended converts the result of an Append of n messages.

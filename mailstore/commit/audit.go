@@ -2,7 +2,7 @@ package commit
 
 import "altmail.se/altmail/mailstore/audit"
 
-// NewAudit returns an audit log that writes through d.
+// NewAudit returns an audit log that writes through w.
 func (w *Writer) NewAudit(c audit.Config) *audit.Log {
 	c.Propose = w.proposeToDirectory
 	c.Sync = w.cfg.Lookup.SyncDirectory

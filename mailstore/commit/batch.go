@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -20,6 +21,8 @@ const (
 	maxBatch = 256
 	// maxBatched is the most UIDs of a change that shares its log entry with others.
 	maxBatched = 100
+	// batchFraming bounds the bytes that a batch adds to each of its commands.
+	batchFraming = 16
 )
 
 // Batch commits consecutive changes of one account together, as one log entry if they fit.
@@ -35,9 +38,9 @@ type Batch struct {
 	w        *Writer
 	account  *lookup.Account
 	queue    []*write
-	messages int // of the queue
-	alone    bool
-	steps    int // modification sequences that the committed changes have used
+	messages int  // how many the queued changes may change
+	alone    bool // a change waits to run after the queue
+	steps    int  // modification sequences that the committed changes have used
 }
 
 // Result waits for a change of a Batch and returns its outcome. The first call commits the
@@ -52,7 +55,7 @@ type write struct {
 
 	cmd    *commandpb.Command
 	bodies []*sealed
-	result *commandpb.Result // nil if err is set
+	result *commandpb.Result // valid only if err is nil
 	err    error
 	steps  int // Batch.steps before it
 }
@@ -85,7 +88,7 @@ func (b *Batch) commitQueue(ctx context.Context) {
 	b.w.commitWrites(ctx, b.account, b.queue)
 	for _, x := range b.queue {
 		x.steps = b.steps
-		if r := x.result; r != nil && (len(r.Stored)+len(r.Changed)+len(r.Expunged) > 0 || x.cmd.GetCreateMailbox() != nil) {
+		if x.hasUsedModSeq() {
 			b.steps++
 		}
 		x.build = nil
@@ -95,9 +98,20 @@ func (b *Batch) commitQueue(ctx context.Context) {
 	b.queue, b.messages = nil, 0
 }
 
-// queueWrite queues a change. decode converts its result.
+// hasUsedModSeq reports whether a committed change has used a modification sequence.
+func (x *write) hasUsedModSeq() bool {
+	r := x.result
+	if r == nil {
+		return false
+	}
+	changedMessages := len(r.Stored) > 0 || len(r.Changed) > 0 || len(r.Expunged) > 0
+	return changedMessages || x.cmd.GetCreateMailbox() != nil
+}
+
+// queueWrite queues a change. If the change succeeds, decode converts its result.
 func queueWrite[T any](b *Batch, x *write, decode func(*commandpb.Result) (T, error)) Result[T] {
-	b.queue, b.messages = append(b.queue, x), b.messages+x.messages
+	b.queue = append(b.queue, x)
+	b.messages += x.messages
 	return func(ctx context.Context) (none T, err error) {
 		b.commitQueue(ctx)
 		if x.err != nil {
@@ -116,7 +130,8 @@ func runAlone[T any](b *Batch, run Result[T]) Result[T] {
 	}
 }
 
-// newWrite returns the write for a command without bodies.
+// newWrite returns the write for a command without bodies. If err is set, the command could not be
+// built, and the write fails with err when its turn comes.
 func newWrite(messages uint64, c *commandpb.Command, err error) *write {
 	return &write{
 		messages: int(messages),
@@ -125,8 +140,10 @@ func newWrite(messages uint64, c *commandpb.Command, err error) *write {
 }
 
 // Store changes flags. StoreResult.Steps includes the earlier changes of the batch, except for
-// subscriptions, whose results do not tell whether they changed anything.
-func (b *Batch) Store(a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, ch FlagChange) Result[StoreResult] {
+// subscriptions, whose results do not show whether they changed anything.
+func (b *Batch) Store(
+	a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, ch FlagChange,
+) Result[StoreResult] {
 	if !b.mayQueue(a, uids.Count()) {
 		return runAlone(b, func(ctx context.Context) (StoreResult, error) {
 			done, err := b.w.Store(ctx, a, box, uids, ch)
@@ -137,10 +154,11 @@ func (b *Batch) Store(a *lookup.Account, box mailstore.MailboxID, uids mailstore
 		})
 	}
 	c, _, err := buildStore(a, box, ch)
-	if err == nil {
-		c.Uids = command.EncodeUIDs(uids)
+	if err != nil {
+		return queueWrite[StoreResult](b, newWrite(uids.Count(), nil, err), nil)
 	}
-	x := newWrite(uids.Count(), &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: c}}, err)
+	c.Uids = command.EncodeUIDs(uids)
+	x := newWrite(uids.Count(), &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: c}}, nil)
 	return queueWrite(b, x, func(res *commandpb.Result) (StoreResult, error) {
 		done := StoreResult{Steps: x.steps}
 		done.addPiece(res)
@@ -171,9 +189,14 @@ func (b *Batch) Expunge(a *lookup.Account, box mailstore.MailboxID, uids mailsto
 }
 
 // Copy copies or moves messages.
-func (b *Batch) Copy(a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, to Destination, move bool) Result[Copied] {
-	if len(uids) == 0 || !b.mayQueue(a, uids.Count()) || (!move && b.isReserveInUse()) {
-		return runAlone(b, func(ctx context.Context) (Copied, error) { return b.w.copyTo(ctx, a, box, uids, to, move) })
+func (b *Batch) Copy(
+	a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, to Destination, move bool,
+) Result[Copied] {
+	canQueue := len(uids) > 0 && b.mayQueue(a, uids.Count())
+	if !canQueue || (!move && b.isReserveInUse()) {
+		return runAlone(b, func(ctx context.Context) (Copied, error) {
+			return b.w.copyTo(ctx, a, box, uids, to, move)
+		})
 	}
 	x := &write{
 		messages: int(uids.Count()),
@@ -220,15 +243,16 @@ func (b *Batch) Create(a *lookup.Account, name string, use mailstore.SpecialUse)
 	created := queueLevel(clean, use)
 	return func(ctx context.Context) (mailstore.MailboxID, error) {
 		id, err := created(ctx)
-		if errors.Is(err, mailstore.ErrNoMailbox) {
-			for _, superior := range superiors {
-				if _, err := superior(ctx); err != nil && !errors.Is(err, mailstore.ErrMailboxExists) {
-					return 0, fmt.Errorf("creating a parent mailbox: %w", err)
-				}
-			}
-			err = mailstore.ErrConflict // it was deleted between two entries of the batch
+		if !errors.Is(err, mailstore.ErrNoMailbox) {
+			return id, err
 		}
-		return id, err
+		// The parent is missing. Find out why.
+		for _, superior := range superiors {
+			if _, err := superior(ctx); err != nil && !errors.Is(err, mailstore.ErrMailboxExists) {
+				return 0, fmt.Errorf("creating a parent mailbox: %w", err)
+			}
+		}
+		return 0, mailstore.ErrConflict // it was deleted between two entries of the batch
 	}
 }
 
@@ -237,27 +261,32 @@ func (b *Batch) Subscribe(name string, on bool) func(context.Context) error {
 	var result Result[struct{}]
 	if b.mayQueue(b.account, 1) {
 		c, err := buildSubscribe(b.account, name, on)
-		result = queueWrite(b, newWrite(1, c, err), func(*commandpb.Result) (none struct{}, err error) { return none, nil })
+		result = queueWrite(b, newWrite(1, c, err), func(*commandpb.Result) (struct{}, error) {
+			return struct{}{}, nil
+		})
 	} else {
-		result = runAlone(b, func(ctx context.Context) (none struct{}, err error) {
-			return none, b.w.Subscribe(ctx, b.account, name, on)
+		result = runAlone(b, func(ctx context.Context) (struct{}, error) {
+			return struct{}{}, b.w.Subscribe(ctx, b.account, name, on)
 		})
 	}
 	return func(ctx context.Context) error {
-		if _, err := result(ctx); on || !errors.Is(err, ErrNoSuch) {
-			return err
+		_, err := result(ctx)
+		if !on && errors.Is(err, ErrNoSuch) {
+			return nil
 		}
-		return nil
+		return err
 	}
 }
 
 // TouchRecent makes the messages that a mailbox has after the queued changes no longer
 // \Recent. It saves Writer.TouchRecent its log entry, and does nothing unless it can share one.
 func (b *Batch) TouchRecent(box mailstore.MailboxID) {
-	if len(b.queue) > 0 && !b.alone {
-		c := &commandpb.TouchRecent{Account: uint64(b.account.ID()), Mailbox: uint32(box), Uid: 1<<32 - 1}
-		b.queue = append(b.queue, newWrite(0, &commandpb.Command{Op: &commandpb.Command_TouchRecent{TouchRecent: c}}, nil))
+	if len(b.queue) == 0 || b.alone {
+		return
 	}
+	c := &commandpb.TouchRecent{Account: uint64(b.account.ID()), Mailbox: uint32(box), Uid: math.MaxUint32}
+	cmd := &commandpb.Command{Op: &commandpb.Command_TouchRecent{TouchRecent: c}}
+	b.queue = append(b.queue, newWrite(0, cmd, nil))
 }
 
 // commitWrites commits changes in order, in the pieces that the pacer allows, and leaves each
@@ -289,20 +318,30 @@ func paceWrites(ctx context.Context, writes []*write) (n int, done func(), err e
 	for _, x := range writes {
 		want += x.messages
 	}
-	for allowed := 0; ; done() {
-		var piece int
-		piece, done, err = nextPiece(ctx, want-allowed)
+	allowed := 0
+	for {
+		piece, done, err := nextPiece(ctx, want-allowed)
 		if err != nil {
 			return 0, nil, err
 		}
 		allowed += piece
 		if allowed >= writes[0].messages {
-			for ; n < len(writes) && writes[n].messages <= allowed; n++ {
-				allowed -= writes[n].messages
-			}
-			return n, done, nil
+			return countFittingWrites(writes, allowed), done, nil
+		}
+		done()
+	}
+}
+
+// countFittingWrites returns how many of the first writes change at most limit messages together.
+func countFittingWrites(writes []*write, limit int) int {
+	total := 0
+	for i, x := range writes {
+		total += x.messages
+		if total > limit {
+			return i
 		}
 	}
+	return len(writes)
 }
 
 func failWrites(writes []*write, err error) {
@@ -335,7 +374,7 @@ func (w *Writer) commitPiece(ctx context.Context, a *lookup.Account, writes []*w
 			continue
 		}
 		if len(writes) > 1 {
-			n := proto.Size(x.cmd) + 16 // with its framing, and the batch's
+			n := proto.Size(x.cmd) + batchFraming
 			size += n
 			if size > maxCommand && len(entry) > 0 {
 				w.proposeWrites(ctx, a, entry)
@@ -349,26 +388,42 @@ func (w *Writer) commitPiece(ctx context.Context, a *lookup.Account, writes []*w
 	}
 }
 
-// proposeWrites proposes built changes as one entry.
-func (w *Writer) proposeWrites(ctx context.Context, a *lookup.Account, writes []*write) {
-	c, bodies := writes[0].cmd, writes[0].bodies
-	if len(writes) > 1 {
-		batch := &commandpb.Batch{Commands: make([]*commandpb.Command, len(writes))}
-		c = &commandpb.Command{Op: &commandpb.Command_Batch{Batch: batch}}
-		bodies = nil
-		for i, x := range writes {
-			batch.Commands[i], bodies = &commandpb.Command{Op: x.cmd.Op}, append(bodies, x.bodies...)
-		}
+// joinWrites returns the one command that makes all the built changes, and its bodies.
+func joinWrites(writes []*write) (*commandpb.Command, []*sealed) {
+	if len(writes) == 1 {
+		return writes[0].cmd, writes[0].bodies
 	}
-	at := w.cfg.Lookup.Now()
-	var res *commandpb.Result
+	batch := &commandpb.Batch{Commands: make([]*commandpb.Command, len(writes))}
+	var bodies []*sealed
+	for i, x := range writes {
+		batch.Commands[i] = &commandpb.Command{Op: x.cmd.Op}
+		bodies = append(bodies, x.bodies...)
+	}
+	return &commandpb.Command{Op: &commandpb.Command_Batch{Batch: batch}}, bodies
+}
+
+// proposeEntry proposes a command with its bodies to an account's group. If that succeeds, this
+// node's state of the group is current.
+func (w *Writer) proposeEntry(
+	ctx context.Context, a *lookup.Account, c *commandpb.Command, bodies []*sealed,
+) (*commandpb.Result, error) {
+	start := w.cfg.Lookup.Now()
 	cmd, err := encodeCommand(c)
-	if err == nil {
-		res, err = w.proposeWithBodies(ctx, a.Group(), NewOp(), cmd, bodies)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		w.cfg.Lookup.RecordSync(a.Group(), at)
+	res, err := w.proposeWithBodies(ctx, a.Group(), NewOp(), cmd, bodies)
+	if err != nil {
+		return res, err // a refusal has a result too
 	}
+	w.cfg.Lookup.RecordSync(a.Group(), start)
+	return res, nil
+}
+
+// proposeWrites proposes built changes as one entry, and leaves each one's outcome in it.
+func (w *Writer) proposeWrites(ctx context.Context, a *lookup.Account, writes []*write) {
+	c, bodies := joinWrites(writes)
+	res, err := w.proposeEntry(ctx, a, c, bodies)
 	switch {
 	case len(writes) == 1:
 		writes[0].result, writes[0].err = res, err
@@ -388,13 +443,15 @@ func (w *Writer) proposeWrites(ctx context.Context, a *lookup.Account, writes []
 	case err != nil:
 		failWrites(writes, err)
 	case len(res.Results) != len(writes):
-		failWrites(writes, fmt.Errorf("%w: %d results for %d commands", command.ErrInvalid, len(res.Results), len(writes)))
+		failWrites(writes, fmt.Errorf("%w: %d results for %d commands",
+			command.ErrInvalid, len(res.Results), len(writes)))
 	default:
 		for i, x := range writes {
 			x.err = codeError(res.Results[i].Code)
-			if x.err == nil {
-				x.result = res.Results[i]
+			if x.err != nil {
+				continue
 			}
+			x.result = res.Results[i]
 		}
 	}
 }

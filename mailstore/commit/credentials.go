@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"strings"
 
 	"altmail.se/altmail/crypto/keyring"
@@ -29,26 +30,32 @@ type NewPassword struct {
 }
 
 // ReplacePassword gives an account a new password, and returns the id of its credential.
-func (w *Writer) ReplacePassword(ctx context.Context, a *lookup.Account, l *lookup.Login, p NewPassword) (id [16]byte, err error) {
-	var cred *commandpb.Credential
-	switch {
-	case p.Key == nil && l.Lock != nil:
-		return id, mailstore.ErrLocked
-	case p.Key == nil:
-		cred, err = w.makeCredential(a.Keys(), p.Password, "")
-	case p.Code == nil:
-		cred, err = w.makeLockCredential(a, p.Key, p.Password, l.Lock.ByCode)
-	default:
-		var byCode []byte
-		byCode, err = p.Key.Wrap(uint64(a.ID()), p.Code)
-		if err == nil {
-			cred, err = w.makeLockCredential(a, p.Key, p.Password, byCode)
-		}
-	}
+func (w *Writer) ReplacePassword(
+	ctx context.Context, a *lookup.Account, l *lookup.Login, p NewPassword,
+) (id [16]byte, err error) {
+	cred, err := w.makeNewCredential(a, l, p)
 	if err != nil {
 		return id, err
 	}
 	return [16]byte(cred.Id), w.putPassword(ctx, l, cred, p.KeepApps)
+}
+
+// makeNewCredential returns the credential of a new password.
+func (w *Writer) makeNewCredential(a *lookup.Account, l *lookup.Login, p NewPassword) (*commandpb.Credential, error) {
+	if p.Key == nil {
+		if l.Lock != nil {
+			return nil, mailstore.ErrLocked
+		}
+		return w.makeCredential(a.Keys(), p.Password, "")
+	}
+	if p.Code == nil {
+		return w.makeLockCredential(a, p.Key, p.Password, l.Lock.ByCode)
+	}
+	byCode, err := p.Key.Wrap(uint64(a.ID()), p.Code)
+	if err != nil {
+		return nil, fmt.Errorf("seal the lock's key with the recovery code: %w", err)
+	}
+	return w.makeLockCredential(a, p.Key, p.Password, byCode)
 }
 
 // putPassword replaces the account's password, and removes its app passwords unless keepApps is set.
@@ -71,8 +78,11 @@ func (w *Writer) RevokePassword(ctx context.Context, a *lookup.Account, l *looku
 	var cred *commandpb.Credential
 	if l.Lock != nil {
 		cred = w.sealCredential(a.Keys(), lookup.Credential(l.Checkers[0].Encode(), l.Lock))
-	} else if cred, err = w.makeCredential(a.Keys(), []byte(rand.Text()), ""); err != nil {
-		return err
+	} else {
+		cred, err = w.makeCredential(a.Keys(), []byte(rand.Text()), "")
+		if err != nil {
+			return err
+		}
 	}
 	cred.Scope = lookup.ScopeNone
 	return w.putPassword(ctx, l, cred, false)
@@ -80,7 +90,9 @@ func (w *Writer) RevokePassword(ctx context.Context, a *lookup.Account, l *looku
 
 // AddAppPassword creates an app password and returns it. A locked account needs its key, or
 // the error is mailstore.ErrLocked.
-func (w *Writer) AddAppPassword(ctx context.Context, a *lookup.Account, l *lookup.Login, k *keyring.LockKey, name string, scopes []string) (string, error) {
+func (w *Writer) AddAppPassword(
+	ctx context.Context, a *lookup.Account, l *lookup.Login, k *keyring.LockKey, name string, scopes []string,
+) (string, error) {
 	if l.Lock != nil && k == nil {
 		return "", mailstore.ErrLocked
 	}
@@ -101,7 +113,9 @@ func (w *Writer) AddAppPassword(ctx context.Context, a *lookup.Account, l *looku
 
 // putAppPassword stores an app password that opens the lock with the key k, if that is not nil.
 // It raises the account's version by one.
-func (w *Writer) putAppPassword(ctx context.Context, a *lookup.Account, version uint64, p lookup.AppPassword, k *keyring.LockKey) (err error) {
+func (w *Writer) putAppPassword(
+	ctx context.Context, a *lookup.Account, version uint64, p lookup.AppPassword, k *keyring.LockKey,
+) (err error) {
 	if k != nil {
 		p.Lock, err = k.WrapTo(uint64(a.ID()), p.Public)
 		if err != nil {
@@ -129,7 +143,8 @@ func (w *Writer) putAppPassword(ctx context.Context, a *lookup.Account, version 
 // RemoveAppPassword removes an app password, if it is still there.
 func (w *Writer) RemoveAppPassword(ctx context.Context, a mailstore.AccountID, p *lookup.AppPassword) error {
 	c := &commandpb.RemoveCredential{Account: uint64(a), Id: p.ID[:]}
-	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveCredential{RemoveCredential: c}})
+	cmd := &commandpb.Command{Op: &commandpb.Command_RemoveCredential{RemoveCredential: c}}
+	_, err := w.proposeToDirectory(ctx, cmd)
 	if errors.Is(err, ErrNoSuch) {
 		return nil
 	}

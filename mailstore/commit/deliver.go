@@ -24,12 +24,15 @@ const (
 	// maxPartBytes bounds the Deliver command of one part, so that a message
 	// with many recipients in one group stays far below the entry limit.
 	maxPartBytes = 256 << 10
+	// The pause between two attempts to store a handoff doubles from firstHandoffWait to maxHandoffWait.
+	firstHandoffWait = 20 * time.Millisecond
+	maxHandoffWait   = time.Second
 )
 
 // part is the portion of a delivery that one command stores.
 type part struct {
 	group   cluster.GroupID
-	number  uint32 // of the parts of this group
+	number  uint32 // its position among the parts for this group
 	op      cluster.OpID
 	deliver *commandpb.Deliver
 	size    int
@@ -69,63 +72,77 @@ func (w *Writer) Deliver(ctx context.Context, op cluster.OpID, m *Message, to []
 
 // queueAndDeliver queues a message if out is not nil, and then delivers it. If it returns an
 // error, no recipient got the message. Otherwise errs holds their results.
-func (w *Writer) queueAndDeliver(ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient, errs []error) (q Queued, err error) {
+func (w *Writer) queueAndDeliver(
+	ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient, errs []error,
+) (Queued, error) {
 	caller := ctx
 	ctx, cancel := w.deadlineFor(ctx, int64(len(m.Raw)))
 	defer cancel()
 	release, err := w.memory.reserveBytes(ctx, int64(len(m.Raw)))
 	if err != nil {
-		return q, mapDeadlineError(err)
+		return Queued{}, mapDeadlineError(err)
 	}
 	defer release()
+
 	s, err := w.sealBody(m)
 	if err != nil {
-		return q, err
+		return Queued{}, err
 	}
 	defer func() {
 		s.wipeKey()
 		w.memory.releaseBytes(s.extra.Load())
 	}()
-	var first *part
+
 	parts, err := w.buildParts(ctx, op, s, to, errs)
 	if err != nil {
-		return q, err
+		return Queued{}, err
 	}
+	var enqueue *part
 	if out != nil {
-		first, err = w.enqueuePart(ctx, op, s, out, 0)
+		enqueue, err = w.buildEnqueuePart(ctx, op, s, out, 0)
 		if err != nil {
-			return q, err
+			return Queued{}, err
 		}
 	}
 	// A deferral may last for days. In a handoff, the message would wait that long for all recipients
 	// of the part, and neither they nor the sender would know.
 	if slices.ContainsFunc(parts, func(p *part) bool { return w.isDeferred(p.command) }) {
-		return q, ErrDeferred
+		return Queued{}, ErrDeferred
 	}
+
+	var queued Queued
 	var stored []cluster.GroupID
-	if first != nil {
-		// Apply may refuse it, and the refusal must then cover all recipients.
-		w.deliverPart(ctx, first, s)
-		if first.err != nil {
-			return q, first.err
+	if enqueue != nil {
+		// This part goes first. Apply may refuse it, and the refusal must then cover all recipients.
+		w.deliverPart(ctx, enqueue, s)
+		if enqueue.err != nil {
+			return Queued{}, enqueue.err
 		}
-		q = newQueued(first.result)
-		stored = append(stored, first.group)
+		queued = newQueued(enqueue.result)
+		stored = append(stored, enqueue.group)
 	}
-	if len(parts) == 1 {
-		w.deliverFresh(ctx, op, parts[0], s, to, errs)
-	} else {
-		var wg boundary.Group
-		for _, p := range parts {
-			wg.Go(func() { w.deliverFresh(ctx, op, p, s, to, errs) })
-		}
-		wg.Wait()
-	}
+
+	w.deliverParts(ctx, op, parts, s, to, errs)
 	w.resolveOutcomes(caller, parts, s, stored, errs)
 	for _, p := range parts {
 		p.recordAlerts(to)
 	}
-	return q, nil
+	return queued, nil
+}
+
+// deliverParts stores all parts at the same time, and leaves each one's outcome in it.
+func (w *Writer) deliverParts(
+	ctx context.Context, op cluster.OpID, parts []*part, s *sealed, to []Recipient, errs []error,
+) {
+	if len(parts) == 1 {
+		w.deliverFresh(ctx, op, parts[0], s, to, errs)
+		return
+	}
+	var wg boundary.Group
+	for _, p := range parts {
+		wg.Go(func() { w.deliverFresh(ctx, op, p, s, to, errs) })
+	}
+	wg.Wait()
 }
 
 // recordAlerts sets Recipient.Queued and LeftOut. A part that was handed off has no result, and so
@@ -155,10 +172,12 @@ func failAll(errs []error, err error) []error {
 }
 
 // buildParts seals the message for each recipient and groups the recipients. A refused
-// recipient gets an error in errs and no part. If parts returns an error, nothing may
+// recipient gets an error in errs and no part. If buildParts returns an error, nothing may
 // be stored: a recipient that is temporarily unavailable here cannot be handed off, so
 // the sender must retry for all (H1).
-func (w *Writer) buildParts(ctx context.Context, op cluster.OpID, s *sealed, to []Recipient, errs []error) ([]*part, error) {
+func (w *Writer) buildParts(
+	ctx context.Context, op cluster.OpID, s *sealed, to []Recipient, errs []error,
+) ([]*part, error) {
 	var parts []*part
 	for i := range to {
 		item, err := w.prepareRecipient(ctx, op, s, &to[i], false, maxFiltered)
@@ -170,8 +189,8 @@ func (w *Writer) buildParts(ctx context.Context, op cluster.OpID, s *sealed, to 
 			continue
 		}
 		group := item.group
-		p := lastOf(parts, group)
-		if p == nil || p.size+placedSize(item.to.Message)+tracedSize(item.to)+item.size > maxPartBytes || len(p.extra)+len(item.extra) > maxExtra {
+		p := findLastPart(parts, group)
+		if p == nil || !p.hasRoomFor(item) {
 			n := uint32(0)
 			if p != nil {
 				n = p.number + 1
@@ -192,12 +211,15 @@ func (w *Writer) buildParts(ctx context.Context, op cluster.OpID, s *sealed, to 
 			return nil, err
 		}
 	}
-	forwards, err := w.forwardParts(ctx, op, s, to, errs)
-	return append(parts, forwards...), err
+	forwards, err := w.buildForwardParts(ctx, op, s, to, errs)
+	if err != nil {
+		return nil, err
+	}
+	return append(parts, forwards...), nil
 }
 
-// lastOf returns the part of a group that is still being filled.
-func lastOf(parts []*part, g cluster.GroupID) *part {
+// findLastPart returns the part of a group that is still being filled.
+func findLastPart(parts []*part, g cluster.GroupID) *part {
 	for i := len(parts) - 1; i >= 0; i-- {
 		if parts[i].group == g {
 			return parts[i]
@@ -214,9 +236,22 @@ type item struct {
 	extra []*sealed
 }
 
+// countBytes returns about how many bytes the item takes in a command.
+func (it item) countBytes() int {
+	return placedSize(it.to.Message) + tracedSize(it.to) + it.size
+}
+
+// hasRoomFor reports whether the part's command can take another item.
+func (p *part) hasRoomFor(it item) bool {
+	return p.size+it.countBytes() <= maxPartBytes && len(p.extra)+len(it.extra) <= maxExtra
+}
+
+// add adds the item of the recipient with index i.
 func (p *part) add(i int, it item) {
-	p.size += placedSize(it.to.Message) + tracedSize(it.to) + it.size
-	p.deliver.To, p.to, p.extra = append(p.deliver.To, it.to), append(p.to, i), append(p.extra, it.extra...)
+	p.size += it.countBytes()
+	p.deliver.To = append(p.deliver.To, it.to)
+	p.to = append(p.to, i)
+	p.extra = append(p.extra, it.extra...)
 }
 
 func (p *part) encode() (err error) {
@@ -226,39 +261,45 @@ func (p *part) encode() (err error) {
 }
 
 // prepareRecipient seals the message for a recipient and runs its filter, whose outcome may take
-// room bytes of the command.
-func (w *Writer) prepareRecipient(ctx context.Context, op cluster.OpID, s *sealed, r *Recipient, again bool, available int) (it item, err error) {
+// the available bytes of the command. again becomes FilterRun.Again.
+func (w *Writer) prepareRecipient(
+	ctx context.Context, op cluster.OpID, s *sealed, r *Recipient, again bool, available int,
+) (it item, err error) {
 	a, err := w.cfg.Lookup.Open(ctx, r.Account)
 	if err != nil {
-		return it, err
+		return item{}, err
 	}
-	msg, err := w.accountCopy(a.Keys(), s, r.Prefix, &r.Placement)
+	msg, err := w.placeMessage(a.Keys(), s, r.Prefix, &r.Placement)
 	if err != nil {
-		return it, err
+		return item{}, err
 	}
 	it = item{
-		to:    &commandpb.Deliver_To{Account: uint64(r.Account), Mailbox: targetHash(a, r.Mailbox), Message: msg},
+		to:    &commandpb.Deliver_To{Account: uint64(r.Account), Mailbox: hashTarget(a, r.Mailbox), Message: msg},
 		group: a.Group(),
 	}
 	var run *FilterRun
 	if r.Filter != nil {
 		run = &FilterRun{Account: a, Again: again, writer: w, op: op, s: s, r: r}
-		if err = run.run(ctx, &it, available); err != nil {
-			return it, err
+		if err := run.run(ctx, &it, available); err != nil {
+			return item{}, err
 		}
 	}
 	w.traceDelivery(ctx, it.to, a, op, s.m, r, run)
-	return it, err
+	return it, nil
 }
 
-// targetHash treats an invalid name like a missing mailbox: the message goes to INBOX.
-func targetHash(a *lookup.Account, mailbox string) []byte {
+// hashTarget returns the hash of a mailbox's name. It treats an invalid name like a missing mailbox,
+// so the message goes to INBOX.
+func hashTarget(a *lookup.Account, mailbox string) []byte {
 	target := a.InboxHash()
-	if mailbox != "" {
-		if clean, err := lookup.CleanName(mailbox); err == nil {
-			target = a.Keys().NameHash(clean)
-		}
+	if mailbox == "" {
+		return target[:]
 	}
+	clean, err := lookup.CleanName(mailbox)
+	if err != nil {
+		return target[:]
+	}
+	target = a.Keys().NameHash(clean)
 	return target[:]
 }
 
@@ -275,11 +316,13 @@ func isPermanent(err error) bool {
 
 // resolveOutcomes turns the parts' outcomes into per-recipient errors. If any part was stored,
 // it hands off the missing ones. stored lists groups that have the message already.
-func (w *Writer) resolveOutcomes(ctx context.Context, parts []*part, s *sealed, stored []cluster.GroupID, errs []error) {
+func (w *Writer) resolveOutcomes(
+	ctx context.Context, parts []*part, s *sealed, stored []cluster.GroupID, errs []error,
+) {
 	var missing []*part
 	for _, p := range parts {
 		switch {
-		case p.forward != nil && refusedForward(p.err):
+		case p.forward != nil && isForwardRefused(p.err):
 			p.forward.Err = p.err
 		case p.err == nil:
 			if p.recordResults(errs) && !slices.Contains(stored, p.group) {
@@ -321,19 +364,23 @@ func (w *Writer) resolveOutcomes(ctx context.Context, parts []*part, s *sealed, 
 func (p *part) recordResults(errs []error) (stored bool) {
 	for n, i := range p.to {
 		if n >= len(p.result.Stored) {
-			errs[i] = fmt.Errorf("%w: %d results for %d recipients", command.ErrInvalid, len(p.result.Stored), len(p.to))
+			errs[i] = fmt.Errorf("%w: %d results for %d recipients",
+				command.ErrInvalid, len(p.result.Stored), len(p.to))
 			continue
 		}
-		if c := p.result.Stored[n].Code; c != commandpb.Code_EXISTS {
-			errs[i] = codeError(c)
-		}
-		// EXISTS: its content is there already, from an execution whose
+		// EXISTS is no error. The content is there already, from an execution whose
 		// operation id has been forgotten.
-		stored = stored || errs[i] == nil
+		if code := p.result.Stored[n].Code; code != commandpb.Code_EXISTS {
+			errs[i] = codeError(code)
+		}
+		if errs[i] == nil {
+			stored = true
+		}
 	}
 	return stored
 }
 
+// fail gives the part's error to all its recipients.
 func (p *part) fail(errs []error) {
 	if p.forward != nil {
 		p.forward.Err = p.err
@@ -362,10 +409,12 @@ func (w *Writer) storeHandoff(ctx context.Context, p *part, s *sealed, stored []
 		return err
 	}
 	last := p.err
-	for wait := 20 * time.Millisecond; ; wait = min(2*wait, time.Second) {
+	wait := firstHandoffWait
+	for {
 		for _, g := range stored {
 			try, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
-			_, err := w.proposeBytes(try, g, deriveOpID(p.op, opHandoff, uint32(g), p.number), cmd, []cluster.BodyRef{s.ref})
+			op := deriveOpID(p.op, opHandoff, uint32(g), p.number)
+			_, err := w.proposeBytes(try, g, op, cmd, []cluster.BodyRef{s.ref})
 			cancel()
 			if err == nil || errors.Is(err, mailstore.ErrExists) { // it is kept there already
 				p.result = nil
@@ -378,7 +427,8 @@ func (w *Writer) storeHandoff(ctx context.Context, p *part, s *sealed, stored []
 		try, cancel := context.WithTimeout(ctx, w.timeoutForSize(int64(len(s.data))))
 		res, err := w.proposeWithBodies(try, p.group, p.op, p.command, []*sealed{s})
 		cancel()
-		if err == nil || (p.forward != nil && refusedForward(err)) {
+		refused := p.forward != nil && isForwardRefused(err)
+		if err == nil || refused {
 			p.result = res
 			return err
 		}
@@ -386,24 +436,30 @@ func (w *Writer) storeHandoff(ctx context.Context, p *part, s *sealed, stored []
 		case <-ctx.Done():
 			return fmt.Errorf("stored for some recipients, not for these: %w", mapDeadlineError(last))
 		case <-time.After(wait):
+			wait = min(2*wait, maxHandoffWait)
 		}
 	}
 }
 
 // proposeWithBodies stores bodies in a group and proposes the command that
 // names them.
-func (w *Writer) proposeWithBodies(ctx context.Context, g cluster.GroupID, op cluster.OpID, cmd []byte, bodies []*sealed) (*commandpb.Result, error) {
+func (w *Writer) proposeWithBodies(
+	ctx context.Context, g cluster.GroupID, op cluster.OpID, cmd []byte, bodies []*sealed,
+) (*commandpb.Result, error) {
 	if len(bodies) == 0 {
 		return w.proposeBytes(ctx, g, op, cmd, nil)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	refs := make([]cluster.BodyRef, 0, len(bodies))
-	large, size := false, 0
+	large := false
+	size := 0
 	for _, s := range bodies {
 		refs = append(refs, s.ref)
 		size += len(s.data)
-		large = large || len(s.data) > smallBody || size > smallBodies
+		if len(s.data) > smallBody || size > smallBodies {
+			large = true
+		}
 	}
 	spread := w.distributeBodies(ctx, g, bodies)
 	if large {
@@ -419,12 +475,12 @@ func (w *Writer) proposeWithBodies(ctx context.Context, g cluster.GroupID, op cl
 		// The command cannot be acknowledged without its body. Report the disk error,
 		// which is more useful than a timeout.
 		cancel()
-		if put := spread.waitLocal(); put != nil && !errors.Is(put, context.Canceled) {
-			err = fmt.Errorf("%w: %w", err, put)
+		if putErr := spread.waitLocal(); putErr != nil && !errors.Is(putErr, context.Canceled) {
+			err = fmt.Errorf("%w: %w", err, putErr)
 		}
 		return nil, err
 	}
-	// Committed: a majority has the bodies, whatever became of the write here.
+	// The command is committed, so a majority has the bodies, whatever became of the write here.
 	if err := spread.waitLocal(); err != nil {
 		w.stats.lateBodies.Add(1)
 	}

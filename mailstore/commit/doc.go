@@ -7,4 +7,8 @@
 // is decided by the state when the command is applied, never here. A caller
 // without a deadline gets one of five seconds; cluster.ErrUnavailable then
 // means that nothing is known: the change may have happened or not.
+//
+// Start with writer.go, which has the Writer, and propose.go, through which every
+// command passes. deliver.go follows a message to its recipients. driver.go finishes
+// work that was interrupted.
 package commit

@@ -24,13 +24,13 @@ import (
 // the state.
 type Driver struct {
 	writer *Writer
-	// Every is the interval at which the state is polled for work; 2 s.
+	// Every is the interval at which the state is polled for work. Default: 2 s.
 	Every time.Duration
 	// AuditEvery is the time between two comparisons of every account in the
-	// directory with its mail group; 10 min.
+	// directory with its mail group. Default: 10 min.
 	AuditEvery time.Duration
 	// PurgePause is the time between two Purge commands, so that a big purge
-	// leaves the group to its users; 20 ms.
+	// leaves the group to its users. Default: 20 ms.
 	PurgePause time.Duration
 
 	led     map[cluster.GroupID]bool // what this node led at the last look
@@ -46,10 +46,10 @@ type Driver struct {
 
 const (
 	purgeLimit = 200 // records of one Purge; the whole group waits while it is applied
-	// maxHandoffs limits the handoffs per group and round, and atOnce the concurrent
-	// ones.
+	// maxHandoffs limits the handoffs per group and round.
 	maxHandoffs = 200
-	atOnce      = 8
+	// maxParallelHandoffs limits the handoffs that are delivered at the same time.
+	maxParallelHandoffs = 8
 	// scanEvery is the interval between scans of the accounts for unfinished plans,
 	// unless the driver is woken.
 	scanEvery = 15 * time.Second
@@ -70,7 +70,8 @@ func (w *Writer) Wake() {
 
 // Run works until ctx ends.
 func (r *Driver) Run(ctx context.Context) {
-	for woken := false; ; {
+	woken := false
+	for {
 		var ready <-chan time.Time
 		if r.runRound(ctx, woken) {
 			ready = time.After(r.PurgePause)
@@ -91,57 +92,62 @@ func (r *Driver) Run(ctx context.Context) {
 // more remains. It must not run concurrently with itself or Run.
 func (r *Driver) Step(ctx context.Context) (more bool) { return r.runRound(ctx, true) }
 
+// runRound is Step. Unless woken is set, it looks through the accounts only when that is due.
 func (r *Driver) runRound(ctx context.Context, woken bool) (more bool) {
 	if r.led == nil {
 		r.led = map[cluster.GroupID]bool{}
 	}
+	run := func(what string, id cluster.GroupID, work func(context.Context, cluster.GroupID) (bool, error)) {
+		again, err := work(ctx, id)
+		if err != nil {
+			r.logFailure(what, id, err)
+		}
+		if again {
+			more = true
+		}
+	}
+
 	for _, id := range r.writer.cfg.Groups.Mail() {
-		if !r.isLeader(id) {
-			continue
+		if r.isLeader(id) {
+			run("handoff", id, r.retryHandoffs)
+			run("purge", id, r.purgeBatch)
+			run("trace", id, r.expireTrace)
 		}
-		again, err := r.retryHandoffs(ctx, id)
-		if err != nil {
-			r.logFailure("handoff", id, err)
-		}
-		more = more || again
-		again, err = r.purgeBatch(ctx, id)
-		if err != nil {
-			r.logFailure("purge", id, err)
-		}
-		more = more || again
-		again, err = r.expireTrace(ctx, id)
-		if err != nil {
-			r.logFailure("trace", id, err)
-		}
-		more = more || again
 	}
-	before := r.led[cluster.Directory]
-	if !r.isLeader(cluster.Directory) {
-		return more && ctx.Err() == nil
-	}
-	again, err := r.purgeBatch(ctx, cluster.Directory)
-	if err != nil {
-		r.logFailure("purge", cluster.Directory, err)
-	}
-	more = more || again
-	now := r.writer.cfg.Now()
-	audit := !before || now.Sub(r.audited) >= r.AuditEvery
-	index := r.writer.cfg.Directory.LastChange()
-	if audit || woken || (index != r.seen && now.Sub(r.scanned) >= scanEvery) {
-		r.scanned = now
-		if err := errors.Join(r.finishPlans(ctx, audit), r.resealAfterTheft()); err != nil {
-			r.logFailure("accounts", cluster.Directory, err)
-			r.seen = 0
-		} else {
-			r.seen = index
-			if audit {
-				r.audited = now
-			}
-		}
+	wasLeader := r.led[cluster.Directory]
+	if r.isLeader(cluster.Directory) {
+		run("purge", cluster.Directory, r.purgeBatch)
+		r.scanAccounts(ctx, wasLeader, woken)
 	}
 	return more && ctx.Err() == nil
 }
 
+// scanAccounts finishes interrupted changes of accounts, if a scan is due. A new leader of the
+// directory compares every account with its mail group, and does so again every AuditEvery.
+func (r *Driver) scanAccounts(ctx context.Context, wasLeader, woken bool) {
+	now := r.writer.cfg.Now()
+	index := r.writer.cfg.Directory.LastChange()
+	auditDue := !wasLeader || now.Sub(r.audited) >= r.AuditEvery
+	scanDue := index != r.seen && now.Sub(r.scanned) >= scanEvery
+	if !auditDue && !scanDue && !woken {
+		return
+	}
+
+	r.scanned = now
+	plansErr := r.finishPlans(ctx, auditDue)
+	resealErr := r.resealAfterTheft()
+	if err := errors.Join(plansErr, resealErr); err != nil {
+		r.logFailure("accounts", cluster.Directory, err)
+		r.seen = 0
+		return
+	}
+	r.seen = index
+	if auditDue {
+		r.audited = now
+	}
+}
+
+// isLeader reports whether this node leads a group, and remembers the answer in r.led.
 func (r *Driver) isLeader(id cluster.GroupID) bool {
 	g, ok := r.writer.cfg.Groups.Group(id)
 	leads := ok && g.IsLeader()
@@ -163,7 +169,7 @@ func (r *Driver) retryHandoffs(ctx context.Context, id cluster.GroupID) (more bo
 		return false, nil
 	}
 	silent := map[cluster.GroupID]error{}
-	for again := true; again; {
+	for {
 		before := len(silent)
 		rows, err := r.listOpenHandoffs(m, silent)
 		if err != nil {
@@ -173,9 +179,13 @@ func (r *Driver) retryHandoffs(ctx context.Context, id cluster.GroupID) (more bo
 		if err != nil {
 			return false, err
 		}
-		more = len(rows) == maxHandoffs && done > 0
-		// Later handoffs may be for a group that responds.
-		again = len(rows) == maxHandoffs && done == 0 && len(silent) > before && ctx.Err() == nil
+		listWasFull := len(rows) == maxHandoffs
+		more = listWasFull && done > 0
+		// If these handoffs were all for silent groups, later ones may be for a group that responds.
+		allSilent := done == 0 && len(silent) > before
+		if !listWasFull || !allSilent || ctx.Err() != nil {
+			break
+		}
 	}
 	var failed []error
 	for _, err := range silent {
@@ -185,10 +195,12 @@ func (r *Driver) retryHandoffs(ctx context.Context, id cluster.GroupID) (more bo
 }
 
 // deliverHandoffs completes the given handoffs and adds unresponsive groups to silent.
-func (r *Driver) deliverHandoffs(ctx context.Context, id cluster.GroupID, rows []state.HandoffRow, silent map[cluster.GroupID]error) (done int, err error) {
+func (r *Driver) deliverHandoffs(
+	ctx context.Context, id cluster.GroupID, rows []state.HandoffRow, silent map[cluster.GroupID]error,
+) (done int, err error) {
 	var mu sync.Mutex
 	var work errgroup.Group
-	work.SetLimit(atOnce)
+	work.SetLimit(maxParallelHandoffs)
 	for i := range rows {
 		h := &rows[i]
 		work.Go(func() error {
@@ -222,7 +234,9 @@ func isUnreachable(h *state.HandoffRow, silent map[cluster.GroupID]error) bool {
 
 // listOpenHandoffs reads the first handoffs that are neither for silent groups nor deferred, so that
 // no snapshot is held while they are worked on.
-func (r *Driver) listOpenHandoffs(m *state.Mail, silent map[cluster.GroupID]error) (rows []state.HandoffRow, err error) {
+func (r *Driver) listOpenHandoffs(
+	m *state.Mail, silent map[cluster.GroupID]error,
+) (rows []state.HandoffRow, err error) {
 	rd := m.Read()
 	defer func() { err = errors.Join(err, rd.Close()) }()
 	enough := errors.New("enough")
@@ -247,21 +261,25 @@ func (r *Driver) listOpenHandoffs(m *state.Mail, silent map[cluster.GroupID]erro
 
 // deliverHandoff completes one handoff, or returns the group that failed and its
 // error. If the body is unavailable, that is the group that keeps the handoff.
-func (r *Driver) deliverHandoff(ctx context.Context, kept cluster.GroupID, h *state.HandoffRow) (cluster.GroupID, error) {
+func (r *Driver) deliverHandoff(
+	ctx context.Context, kept cluster.GroupID, h *state.HandoffRow,
+) (cluster.GroupID, error) {
 	for i := range h.Items {
 		it := &h.Items[i]
 		failed, err := r.deliverItem(ctx, kept, h.Body, it)
-		if err != nil && !isPermanent(err) && !refusedForward(err) && !errors.Is(err, errBodyLost) {
-			return failed, fmt.Errorf("pending delivery to group %v: %w", it.Group, err)
-		}
-		if err != nil {
+		switch {
+		case isPermanent(err), isForwardRefused(err), errors.Is(err, errBodyLost):
 			// It can never be executed, so keeping it helps nobody.
 			r.writer.stats.handoffsLost.Add(1)
-			r.writer.cfg.Logger.Warn("pending delivery was refused by its mail group", "from", kept, "to", it.Group, "err", err)
+			r.writer.cfg.Logger.Warn("pending delivery was refused by its mail group",
+				"from", kept, "to", it.Group, "err", err)
+		case err != nil:
+			return failed, fmt.Errorf("pending delivery to group %v: %w", it.Group, err)
 		}
 	}
 	c := &commandpb.Command{Op: &commandpb.Command_CloseHandoff{CloseHandoff: &commandpb.CloseHandoff{Id: h.ID[:]}}}
-	if _, err := r.writer.propose(ctx, kept, deriveOpID(h.ID, opClose, uint32(kept), 0), c, nil); err != nil && !errors.Is(err, ErrNoSuch) {
+	_, err := r.writer.propose(ctx, kept, deriveOpID(h.ID, opClose, uint32(kept), 0), c, nil)
+	if err != nil && !errors.Is(err, ErrNoSuch) {
 		return kept, err
 	}
 	r.writer.stats.handoffsClosed.Add(1)
@@ -270,7 +288,9 @@ func (r *Driver) deliverHandoff(ctx context.Context, kept cluster.GroupID, h *st
 
 // deliverItem brings one kept Deliver or Enqueue, with its body, to its group, or returns the
 // group that failed.
-func (r *Driver) deliverItem(ctx context.Context, kept cluster.GroupID, ref cluster.BodyRef, it *state.HandoffItem) (cluster.GroupID, error) {
+func (r *Driver) deliverItem(
+	ctx context.Context, kept cluster.GroupID, ref cluster.BodyRef, it *state.HandoffItem,
+) (cluster.GroupID, error) {
 	ctx, cancel := r.writer.deadlineFor(ctx, int64(ref.Size))
 	defer cancel()
 	release, err := r.writer.memory.reserveBytes(ctx, int64(ref.Size))
@@ -296,7 +316,8 @@ func (r *Driver) deliverItem(ctx context.Context, kept cluster.GroupID, ref clus
 		// The message was acknowledged, and the account has been closed since (H14).
 		if s.Code != commandpb.Code_OK && s.Code != commandpb.Code_EXISTS {
 			r.writer.stats.handoffsLost.Add(1)
-			r.writer.cfg.Logger.Warn("pending delivery dropped: the account no longer accepts mail", "group", it.Group, "code", s.Code)
+			r.writer.cfg.Logger.Warn("pending delivery dropped: the account no longer accepts mail",
+				"group", it.Group, "code", s.Code)
 		}
 	}
 	return it.Group, nil
@@ -318,21 +339,17 @@ func (r *Driver) isBodyLost(g cluster.GroupID, id cluster.BodyID) bool {
 // member's, because the bytes sent on must match their id.
 func (w *Writer) readSealedBody(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) ([]byte, error) {
 	data, err := w.readBody(ctx, g, ref)
-	if (err == nil && sha256.Sum256(data) != ref.ID) || errors.Is(err, mailstore.ErrDamaged) {
-		if err := w.cfg.Bodies.Verify(ctx, g, ref.ID); err != nil && !errors.Is(err, mailstore.ErrDamaged) {
-			return nil, err
-		}
-		data, err = w.readBody(ctx, g, ref)
-	}
-	if err != nil {
+	if !errors.Is(err, mailstore.ErrDamaged) {
 		return data, err
 	}
-	if sha256.Sum256(data) != ref.ID {
-		return data, fmt.Errorf("body of a pending delivery: %w", mailstore.ErrDamaged)
+	// Verify sets a damaged copy aside, so that the next read fetches another.
+	if err := w.cfg.Bodies.Verify(ctx, g, ref.ID); err != nil && !errors.Is(err, mailstore.ErrDamaged) {
+		return nil, err
 	}
-	return data, nil
+	return w.readBody(ctx, g, ref)
 }
 
+// readBody reads a sealed body and checks it against its id.
 func (w *Writer) readBody(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) ([]byte, error) {
 	h, err := w.cfg.Bodies.Fetch(ctx, g, ref)
 	if err != nil {
@@ -340,34 +357,52 @@ func (w *Writer) readBody(ctx context.Context, g cluster.GroupID, ref cluster.Bo
 	}
 	data := make([]byte, h.Size())
 	_, err = h.ReadAt(data, 0)
-	return data, errors.Join(err, h.Close())
+	if err := errors.Join(err, h.Close()); err != nil {
+		return nil, err
+	}
+	if sha256.Sum256(data) != ref.ID {
+		return nil, fmt.Errorf("body of a pending delivery: %w", mailstore.ErrDamaged)
+	}
+	return data, nil
 }
 
 // purgeBatch removes one batch of deleted rows or old directory records, and reports
 // whether more remain.
 func (r *Driver) purgeBatch(ctx context.Context, id cluster.GroupID) (more bool, err error) {
-	var rd interface {
-		NeedsPurge() (bool, error)
-		Close() error
-	}
-	if id == cluster.Directory {
-		rd = r.writer.cfg.Directory.Read()
-	} else if m, ok := r.writer.cfg.Mail(id); ok {
-		rd = m.Read()
-	} else {
-		return false, nil
-	}
-	dying, err := rd.NeedsPurge()
-	if mail, ok := rd.(*state.Reader); ok && err == nil && !dying {
-		dying, err = r.isUndeleteDue(id, mail)
-	}
-	err = errors.Join(err, rd.Close())
-	if err != nil || !dying {
+	needed, err := r.needsPurge(id)
+	if err != nil {
 		return false, err
 	}
-	res, err := r.writer.propose(ctx, id, NewOp(), &commandpb.Command{Op: &commandpb.Command_Purge{Purge: &commandpb.Purge{Limit: purgeLimit}}}, nil)
+	if !needed {
+		return false, nil
+	}
+	c := &commandpb.Command{Op: &commandpb.Command_Purge{Purge: &commandpb.Purge{Limit: purgeLimit}}}
+	res, err := r.writer.propose(ctx, id, NewOp(), c, nil)
 	if err != nil {
 		return false, err
 	}
 	return res.More, nil
+}
+
+// needsPurge reports whether a Purge may find something to remove in a group.
+func (r *Driver) needsPurge(id cluster.GroupID) (needed bool, err error) {
+	if id == cluster.Directory {
+		rd := r.writer.cfg.Directory.Read()
+		defer func() { err = errors.Join(err, rd.Close()) }()
+		return rd.NeedsPurge()
+	}
+	m, ok := r.writer.cfg.Mail(id)
+	if !ok {
+		return false, nil
+	}
+	rd := m.Read()
+	defer func() { err = errors.Join(err, rd.Close()) }()
+	needed, err = rd.NeedsPurge()
+	if err != nil {
+		return false, err
+	}
+	if needed {
+		return true, nil
+	}
+	return r.isUndeleteDue(id, rd)
 }

@@ -1,6 +1,7 @@
 package commit
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -47,7 +48,7 @@ type Outcome struct {
 // Mark is a key in the account's memory; see lookup.Account.Remembered.
 type Mark struct {
 	Key string
-	For time.Duration // how long to remember it; 0: do not write it
+	For time.Duration // how long to remember it; 0 means that it is not written
 }
 
 // Check is a condition of an Outcome.
@@ -64,7 +65,7 @@ type Copy struct {
 	Use      mailstore.SpecialUse
 	Flags    mailstore.Flags
 	Keywords []string
-	Message  *Message // nil: the delivered message
+	Message  *Message // nil means the delivered message
 }
 
 // Effect is a redirect, a reply or a notice. Apply skips it if Once has a key that is
@@ -73,7 +74,7 @@ type Copy struct {
 type Effect struct {
 	Once    Mark
 	Send    *Outgoing // may be nil; Forwarded or Automatic is set
-	Message *Message  // to send; nil: the delivered message
+	Message *Message  // what to send; nil means the delivered message
 	Copy    *Copy     // may be nil
 }
 
@@ -83,7 +84,7 @@ type FilterRun struct {
 	// Again is set after apply has refused an outcome. The node's state and its time are
 	// then current.
 	Again bool
-	// Note is set by the Filter. It tells the trace what decided, and quotes nothing of the message.
+	// Note is set by the Filter. It explains the decision in the trace, and quotes nothing of the message.
 	Note string
 
 	redirects bool // the outcome keeps no copy and sends the message on
@@ -100,7 +101,8 @@ type FilterRun struct {
 // delivery ends. It returns mailstore.ErrTooBig if the delivery needs too much, and
 // cluster.ErrUnavailable if the node is short of memory at present.
 func (f *FilterRun) Reserve(n int) error {
-	size, m := 2*int64(n), f.writer.memory
+	size := 2 * int64(n)
+	m := f.writer.memory
 	if f.s.extra.Load()+size > m.max/2 {
 		return mailstore.ErrTooBig
 	}
@@ -111,7 +113,7 @@ func (f *FilterRun) Reserve(n int) error {
 	return nil
 }
 
-// run calls the filter and adds its outcome to it. An outcome that cannot be stored leaves
+// run calls the filter and adds its outcome to the item. An outcome that cannot be stored leaves
 // the plain copy.
 func (f *FilterRun) run(ctx context.Context, it *item, available int) error {
 	version, o, err := f.r.Filter.Run(ctx, f)
@@ -130,16 +132,13 @@ func (f *FilterRun) run(ctx context.Context, it *item, available int) error {
 	for _, s := range f.bodies {
 		s.wipeKey()
 	}
-	size := proto.Size(filtered)
-	if err == nil && size > available {
-		err = cluster.ErrTooLarge
-	}
 	if err != nil {
-		f.writer.cfg.Logger.Warn("could not apply a Sieve script's actions; the message is kept", "account", f.Account.ID(), "err", err)
-		f.Note = "the script's actions could not be applied"
-		if out := f.r.Forward; out != nil && out.filtered {
-			out.Err = err
-		}
+		f.reportUnapplied(err)
+		return nil
+	}
+	size := proto.Size(filtered)
+	if size > available {
+		f.reportUnapplied(cluster.ErrTooLarge)
 		return nil
 	}
 	f.redirects = len(o.Copies) == 0 && slices.ContainsFunc(o.Effects, isRedirect)
@@ -147,6 +146,16 @@ func (f *FilterRun) run(ctx context.Context, it *item, available int) error {
 	it.size = size
 	it.extra = f.bodies
 	return nil
+}
+
+// reportUnapplied logs and traces why the recipient gets the plain copy in place of the outcome.
+func (f *FilterRun) reportUnapplied(err error) {
+	f.writer.cfg.Logger.Warn("could not apply a Sieve script's actions; the message is kept",
+		"account", f.Account.ID(), "err", err)
+	f.Note = "the script's actions could not be applied"
+	if out := f.r.Forward; out != nil && out.filtered {
+		out.Err = err
+	}
 }
 
 func (f *FilterRun) plainCopy() []Copy { return []Copy{{Mailbox: f.r.Mailbox}} }
@@ -157,14 +166,20 @@ func isRedirect(e Effect) bool { return e.Send != nil && !e.Send.Automatic }
 // nil, keeps no copy. Apply then keeps the message if the queue leaves out a target.
 func (f *FilterRun) addForward(o *Outcome) *Outcome {
 	out := f.r.Forward
-	discards := o != nil && len(o.Copies) == 0
-	switch {
-	case out == nil, !out.filtered && !discards:
+	if out == nil {
 		return o
-	case !out.filtered && f.Again:
-		o.Copies = f.plainCopy() // the forward has its own command already, which may fail
-		return o
-	case o == nil:
+	}
+	if !out.filtered {
+		discards := o != nil && len(o.Copies) == 0
+		if !discards {
+			return o
+		}
+		if f.Again {
+			o.Copies = f.plainCopy() // the forward has its own command already, which may fail
+			return o
+		}
+	}
+	if o == nil {
 		o = &Outcome{Copies: f.plainCopy()}
 	}
 	out.filtered = true
@@ -180,8 +195,11 @@ func (f *FilterRun) keepIfHeld(o *Outcome) error {
 		return nil
 	}
 	s, err := f.Account.Sending(f.writer.cfg.Now())
-	if err != nil || s.Frozen == mailstore.NotHeld {
+	if err != nil {
 		return err
+	}
+	if s.Frozen == mailstore.NotHeld {
+		return nil
 	}
 	o.Copies = f.plainCopy()
 	for _, e := range o.Effects {
@@ -256,7 +274,8 @@ func (f *FilterRun) encodeMark(m Mark) *commandpb.Filtered_Mark {
 	return &commandpb.Filtered_Mark{Key: h[:], Seconds: uint32(min(m.For/time.Second, command.MaxRemember))}
 }
 
-// sealOnce seals each message once.
+// sealOnce returns the sealed body of a message, and seals it at the first call. A nil message
+// stands for the delivered one.
 func (f *FilterRun) sealOnce(m *Message) (*sealed, error) {
 	if m == nil {
 		return f.s, nil
@@ -266,12 +285,14 @@ func (f *FilterRun) sealOnce(m *Message) (*sealed, error) {
 	}
 	s, err := f.writer.sealBody(m)
 	if err != nil {
-		return s, err
+		return nil, err
 	}
-	f.messages, f.bodies = append(f.messages, m), append(f.bodies, s)
+	f.messages = append(f.messages, m)
+	f.bodies = append(f.bodies, s)
 	return s, nil
 }
 
+// addCopy encodes a copy. If the copy has a message of its own, addCopy adds that to out.Contents.
 func (f *FilterRun) addCopy(out *commandpb.Filtered, c *Copy, prefix []byte) (*commandpb.Filtered_Copy, error) {
 	k := f.Account.Keys()
 	words, err := sealKeywords(k, c.Keywords)
@@ -283,15 +304,16 @@ func (f *FilterRun) addCopy(out *commandpb.Filtered, c *Copy, prefix []byte) (*c
 		if err != nil {
 			return nil, err
 		}
-		p, err := f.writer.accountCopy(k, s, prefix, &Placement{})
+		p, err := f.writer.placeMessage(k, s, prefix, &Placement{})
 		if err != nil {
 			return nil, err
 		}
-		f.contents, out.Contents = append(f.contents, c.Message), append(out.Contents, p.Content)
+		f.contents = append(f.contents, c.Message)
+		out.Contents = append(out.Contents, p.Content)
 	}
 	copied := &commandpb.Filtered_Copy{
-		Mailbox:  targetHash(f.Account, c.Mailbox),
-		Content:  uint32(slices.Index(f.contents, c.Message) + 1),
+		Mailbox:  hashTarget(f.Account, c.Mailbox),
+		Content:  uint32(slices.Index(f.contents, c.Message) + 1), // 0 is the delivered message
 		Flags:    uint32(c.Flags & mailstore.AllFlags),
 		Keywords: words,
 	}
@@ -345,9 +367,10 @@ func (w *Writer) deliverFresh(ctx context.Context, op cluster.OpID, p *part, s *
 			p.dropConditions()
 		}
 		p.err = p.encode()
-		if p.err == nil {
-			w.deliverPart(ctx, p, s)
+		if p.err != nil {
+			return
 		}
+		w.deliverPart(ctx, p, s)
 	}
 }
 
@@ -370,15 +393,17 @@ func (p *part) prepareHandoff(s *sealed) error {
 	p.dropConditions()
 	p.extra = nil
 	for _, to := range p.deliver.To {
-		if f := to.Filtered; f != nil {
-			f.Contents = nil
-			for _, c := range f.Copies {
-				c.Content = 0
-			}
-			f.Effects = slices.DeleteFunc(f.Effects, func(e *commandpb.Filtered_Effect) bool {
-				return e.Copy != nil || string(e.Send.GetBody()) != string(s.ref.ID[:])
-			})
+		f := to.Filtered
+		if f == nil {
+			continue
 		}
+		f.Contents = nil
+		for _, c := range f.Copies {
+			c.Content = 0
+		}
+		f.Effects = slices.DeleteFunc(f.Effects, func(e *commandpb.Filtered_Effect) bool {
+			return e.Copy != nil || !bytes.Equal(e.Send.GetBody(), s.ref.ID[:])
+		})
 	}
 	return p.encode()
 }

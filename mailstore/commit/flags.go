@@ -25,22 +25,19 @@ const (
 
 // forEachPiece calls fn for at most maxPiece uids at a time. Each call has its own timeout,
 // because changing a million messages takes more than five seconds.
-func (w *Writer) forEachPiece(ctx context.Context, uids []mailstore.UID, fn func(ctx context.Context, uids []mailstore.UID) error) error {
-	_, limited := ctx.Deadline()
+func (w *Writer) forEachPiece(
+	ctx context.Context, uids []mailstore.UID, fn func(ctx context.Context, uids []mailstore.UID) error,
+) error {
 	for len(uids) > 0 {
 		n, done, err := nextPiece(ctx, min(len(uids), maxPiece))
 		if err != nil {
 			return err
 		}
-		try := ctx
-		cancel := context.CancelFunc(func() {})
-		if !limited {
-			try, cancel = context.WithTimeout(ctx, w.cfg.Timeout)
-		}
-		func() {
+		err = func() error {
 			defer done()
+			ctx, cancel := w.withDefaultTimeout(ctx)
 			defer cancel()
-			err = fn(try, uids[:n])
+			return fn(ctx, uids[:n])
 		}()
 		if err != nil {
 			return err
@@ -54,7 +51,9 @@ func (w *Writer) forEachPiece(ctx context.Context, uids []mailstore.UID, fn func
 // 1000. Each piece is atomic and completes before the next begins. Small UID sets are
 // proposed without an existence check. After an error, the result covers the completed
 // pieces.
-func (w *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, ch FlagChange) (StoreResult, error) {
+func (w *Writer) Store(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, ch FlagChange,
+) (StoreResult, error) {
 	var done StoreResult
 	c, rights, err := buildStore(a, box, ch)
 	if err != nil {
@@ -65,12 +64,16 @@ func (w *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.Mai
 		// Which of them exist is decided at Apply (H16); to look here first
 		// would cost as much as the change.
 		exist = few.UIDs()
-	} else if _, exist, err = w.existingUIDs(a, box, uids); err != nil {
-		return done, err
+	} else {
+		exist, err = w.listExistingUIDs(a, box, uids)
+		if err != nil {
+			return done, err
+		}
 	}
 	err = w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
 		c.Uids = command.EncodeUIDs(mailstore.UIDSetOf(uids))
-		res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: c}}, need{box, rights})
+		cmd := &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: c}}
+		res, err := w.proposeAsUser(ctx, a, cmd, need{box, rights})
 		if err != nil {
 			return err
 		}
@@ -85,14 +88,18 @@ var storeModes = map[Mode]commandpb.StoreFlags_Mode{
 }
 
 // buildStore returns the command for a flag change, without UIDs, and the rights that it needs.
-func buildStore(a *lookup.Account, box mailstore.MailboxID, ch FlagChange) (*commandpb.StoreFlags, mailstore.Rights, error) {
-	keep, keepWords, rights, err := restrictFlags(a, box, &ch)
+func buildStore(
+	a *lookup.Account, box mailstore.MailboxID, ch FlagChange,
+) (*commandpb.StoreFlags, mailstore.Rights, error) {
+	restriction, err := restrictFlags(a, box, &ch)
 	if err != nil {
 		return nil, 0, err
 	}
-	if ok, err := mayName(a, ch.Keywords); err != nil {
+	mayCreate, err := mayCreateKeywords(a, ch.Keywords)
+	if err != nil {
 		return nil, 0, err
-	} else if !ok && ch.Mode != Remove {
+	}
+	if !mayCreate && ch.Mode != Remove {
 		return nil, 0, fmt.Errorf("%w: too many keywords", mailstore.ErrLimit)
 	}
 	words, err := sealKeywords(a.Keys(), ch.Keywords)
@@ -109,14 +116,14 @@ func buildStore(a *lookup.Account, box mailstore.MailboxID, ch FlagChange) (*com
 		Mode:         mode,
 		Flags:        uint32(ch.Flags & mailstore.AllFlags),
 		Keywords:     words,
-		Keep:         uint32(keep),
-		KeepKeywords: keepWords,
+		Keep:         uint32(restriction.keep),
+		KeepKeywords: restriction.keepKeywords,
 	}
 	if ch.UnchangedSince != nil {
 		since := uint64(*ch.UnchangedSince)
 		c.UnchangedSince = &since
 	}
-	return c, rights, nil
+	return c, restriction.needs, nil
 }
 
 // addPiece adds the result of one command.
@@ -133,10 +140,10 @@ func (r *StoreResult) addPiece(res *commandpb.Result) {
 	r.ModSeq = max(r.ModSeq, mailstore.ModSeq(res.Modseq))
 }
 
-// mayName reports whether the user may create those of the keywords that are new.
+// mayCreateKeywords reports whether the user may create those of the keywords that are new.
 // Keywords are never removed, so other users must leave half of the account's limit to
 // the owner.
-func mayName(a *lookup.Account, words []string) (bool, error) {
+func mayCreateKeywords(a *lookup.Account, words []string) (bool, error) {
 	if _, shared := a.Actor(); !shared || len(words) == 0 {
 		return true, nil
 	}
@@ -155,33 +162,40 @@ func mayName(a *lookup.Account, words []string) (bool, error) {
 	return fresh == 0 || len(known)+fresh <= state.MaxKeywordsPerAccount/2, nil
 }
 
-// existingUIDs returns the mailbox and the UIDs of the ranges that exist here.
-func (w *Writer) existingUIDs(a *lookup.Account, box mailstore.MailboxID, ranges []mailstore.Range) (mailstore.Mailbox, []mailstore.UID, error) {
+// listExistingUIDs returns those UIDs of the ranges that exist on this node.
+func (w *Writer) listExistingUIDs(
+	a *lookup.Account, box mailstore.MailboxID, ranges []mailstore.Range,
+) ([]mailstore.UID, error) {
 	v := a.Read()
 	defer v.Close()
 	m, err := v.Mailbox(box)
 	if err != nil {
-		return m, nil, err
+		return nil, err
 	}
 	set := mailstore.MergeRanges(ranges)
 	if n := set.Count(); n <= maxFew && n < uint64(m.Exists) {
-		// A few messages by their UIDs: no need to list the mailbox.
+		// Looking up a few messages is cheaper than listing the mailbox.
 		var uids []mailstore.UID
 		err := v.Messages(box, set, func(msg *mailstore.Message) error {
 			uids = append(uids, msg.UID)
 			return nil
 		})
-		return m, uids, err
+		return uids, err
 	}
 	uids, err := v.UIDs(box)
-	return m, set.Filter(uids), err
+	if err != nil {
+		return nil, err
+	}
+	return set.Filter(uids), nil
 }
 
 // Expunge removes the messages in the ranges that have \Deleted set at apply time (RFC
 // 9051 section 6.4.3, RFC 4315 section 2.1). The ranges cover the messages that the
 // session has seen; others stay. It returns the removed UIDs and their modification
 // sequence, also for the part completed before an error.
-func (w *Writer) Expunge(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range) ([]mailstore.Range, mailstore.ModSeq, error) {
+func (w *Writer) Expunge(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range,
+) ([]mailstore.Range, mailstore.ModSeq, error) {
 	// \Deleted may have been set through another node. A commit catches up as a read index
 	// does, so the first pass usually leaves the second nothing to wait for or to do.
 	at := w.cfg.Lookup.Now()
@@ -198,12 +212,17 @@ func (w *Writer) Expunge(ctx context.Context, a *lookup.Account, box mailstore.M
 
 // expungeMarked is Expunge for the messages that have \Deleted on this node. Filtering here
 // saves one command per thousand undeleted messages.
-func (w *Writer) expungeMarked(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range) ([]mailstore.Range, mailstore.ModSeq, error) {
+func (w *Writer) expungeMarked(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range,
+) ([]mailstore.Range, mailstore.ModSeq, error) {
 	v := a.Read()
 	defer v.Close()
 	m, err := v.Mailbox(box)
-	if err != nil || m.Deleted == 0 {
+	if err != nil {
 		return nil, m.HighestModSeq, err
+	}
+	if m.Deleted == 0 {
+		return nil, m.HighestModSeq, nil
 	}
 	var marked []mailstore.UID
 	err = v.Messages(box, mailstore.MergeRanges(uids), func(msg *mailstore.Message) error {
@@ -224,7 +243,8 @@ func (w *Writer) expungeMarked(ctx context.Context, a *lookup.Account, box mails
 			Mailbox: uint32(box),
 			Uids:    command.EncodeUIDs(mailstore.UIDSetOf(uids)),
 		}
-		res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need{box, mailstore.RightExpunge})
+		cmd := &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}
+		res, err := w.proposeAsUser(ctx, a, cmd, need{box, mailstore.RightExpunge})
 		if err != nil {
 			return err
 		}
@@ -239,7 +259,7 @@ func (w *Writer) expungeMarked(ctx context.Context, a *lookup.Account, box mails
 // they have \Deleted set: the second half of a move to another account. It takes
 // the rights of a move (RFC 6851 section 3.3).
 func (w *Writer) Remove(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range) error {
-	_, exist, err := w.existingUIDs(a, box, uids)
+	exist, err := w.listExistingUIDs(a, box, uids)
 	if err != nil {
 		return err
 	}
@@ -250,7 +270,9 @@ func (w *Writer) Remove(ctx context.Context, a *lookup.Account, box mailstore.Ma
 
 // RemoveAtOnce is Remove for ascending UIDs, without pacing. Up to 10,000 messages, the most
 // that one command may change, go all together or not at all.
-func (w *Writer) RemoveAtOnce(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID) error {
+func (w *Writer) RemoveAtOnce(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID,
+) error {
 	for uids := range slices.Chunk(uids, state.MaxAffected) {
 		c := &commandpb.Expunge{
 			Account: uint64(a.ID()),
@@ -271,28 +293,23 @@ func (w *Writer) RemoveAtOnce(ctx context.Context, a *lookup.Account, box mailst
 // the account; with move, each leaves its mailbox in the same step. It works in
 // pieces. After an error, a move returns what it has moved (RFC 6851 section
 // 3.3), and a copy removes the copies it has made (RFC 9051 section 6.4.7).
-func (w *Writer) Copy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, target mailstore.MailboxID, move bool) (Copied, error) {
+func (w *Writer) Copy(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range,
+	target mailstore.MailboxID, move bool,
+) (Copied, error) {
 	return w.copyTo(ctx, a, box, uids, Destination{ID: target}, move)
 }
 
-func (w *Writer) copyTo(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, to Destination, move bool) (Copied, error) {
-	_, exist, err := w.existingUIDs(a, box, uids)
+func (w *Writer) copyTo(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, to Destination,
+	move bool,
+) (Copied, error) {
+	exist, err := w.listExistingUIDs(a, box, uids)
 	if err != nil {
 		return Copied{}, err
 	}
 	if len(exist) == 0 {
-		// There is nothing to copy, but a missing target must be reported (RFC 9051
-		// section 6.4.7), from a current state (H8).
-		if err := a.Sync(ctx); err != nil {
-			return Copied{}, err
-		}
-		var m mailstore.Mailbox
-		if to.Name != "" {
-			m, err = a.Mailbox(to.Name)
-		} else {
-			m, err = a.MailboxByID(to.ID)
-		}
-		return Copied{Mailbox: m.ID, UIDValidity: m.UIDValidity, ModSeq: m.HighestModSeq}, err
+		return copyNothing(ctx, a, to)
 	}
 	if !move {
 		if err := w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
@@ -310,8 +327,10 @@ func (w *Writer) copyTo(ctx context.Context, a *lookup.Account, box mailstore.Ma
 			return err
 		}
 		step := decodeCopied(res)
-		done.Mailbox, to = step.Mailbox, Destination{ID: step.Mailbox} // all pieces go to one mailbox
-		done.Source, done.Dest = append(done.Source, step.Source...), append(done.Dest, step.Dest...)
+		to = Destination{ID: step.Mailbox} // all pieces go to one mailbox
+		done.Mailbox = step.Mailbox
+		done.Source = append(done.Source, step.Source...)
+		done.Dest = append(done.Dest, step.Dest...)
 		done.Expunged = append(done.Expunged, step.Expunged...)
 		done.UIDValidity = step.UIDValidity
 		done.ModSeq = max(done.ModSeq, step.ModSeq)
@@ -323,28 +342,60 @@ func (w *Writer) copyTo(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	return done, err
 }
 
+// copyNothing returns the result of a copy without messages. A missing target must still be reported
+// (RFC 9051 section 6.4.7), from a current state (H8).
+func copyNothing(ctx context.Context, a *lookup.Account, to Destination) (Copied, error) {
+	err := a.Sync(ctx)
+	if err != nil {
+		return Copied{}, err
+	}
+	var m mailstore.Mailbox
+	if to.Name != "" {
+		m, err = a.Mailbox(to.Name)
+	} else {
+		m, err = a.MailboxByID(to.ID)
+	}
+	if err != nil {
+		return Copied{}, err
+	}
+	return Copied{Mailbox: m.ID, UIDValidity: m.UIDValidity, ModSeq: m.HighestModSeq}, nil
+}
+
 // UndoCopy removes the messages that a copy stored before it failed with cause.
 // It returns cause, or cluster.ErrUnavailable if some may remain. It acts with the
 // owner's rights, because a user who may insert may lack the right to expunge,
 // and it continues after ctx has ended.
-func (w *Writer) UndoCopy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID, cause error) error {
+func (w *Writer) UndoCopy(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID, cause error,
+) error {
 	if len(uids) == 0 {
 		return cause
 	}
-	ctx = context.WithoutCancel(ctx)
-	owner, err := w.cfg.Lookup.Open(ctx, a.ID())
-	if err == nil {
-		err = w.Remove(ctx, owner, box, mailstore.UIDSetOf(uids))
-	}
+	err := w.removeAsOwner(context.WithoutCancel(ctx), a.ID(), box, uids)
 	if err == nil || errors.Is(err, mailstore.ErrNoMailbox) {
 		return cause
 	}
-	w.cfg.Logger.Warn("could not undo a failed COPY; the user may see duplicates", "account", a.ID(), "messages", len(uids), "err", err)
+	w.cfg.Logger.Warn("could not undo a failed COPY; the user may see duplicates",
+		"account", a.ID(), "messages", len(uids), "err", err)
 	return fmt.Errorf("%w: copy failed (%v) and could not be undone (%v)", cluster.ErrUnavailable, cause, err)
 }
 
+// removeAsOwner is Remove with the rights of the account's owner.
+func (w *Writer) removeAsOwner(
+	ctx context.Context, id mailstore.AccountID, box mailstore.MailboxID, uids []mailstore.UID,
+) error {
+	owner, err := w.cfg.Lookup.Open(ctx, id)
+	if err != nil {
+		return err
+	}
+	return w.Remove(ctx, owner, box, mailstore.UIDSetOf(uids))
+}
+
 // buildCopy returns the command for one piece of a copy, and the rights that it needs.
-func (w *Writer) buildCopy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, dest Destination, move bool) (_ *commandpb.Command, _ []need, err error) {
+func (w *Writer) buildCopy(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, dest Destination,
+	move bool,
+) (_ *commandpb.Command, _ []need, err error) {
 	c := &commandpb.Copy{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(uids), Move: move}
 	cmd := &commandpb.Command{Op: &commandpb.Command_Copy{Copy: c}}
 	c.Target, c.TargetName, err = encodeDestination(a, dest)
@@ -363,7 +414,8 @@ func (w *Writer) buildCopy(ctx context.Context, a *lookup.Account, box mailstore
 			return nil, nil, err
 		}
 		to.rights |= r & flagRights
-		c.Drop, c.DropKeywords = uint32(mailstore.AllFlags&^changeableFlags(r)), !r.Has(mailstore.RightWrite)
+		c.Drop = uint32(mailstore.AllFlags &^ changeableFlags(r))
+		c.DropKeywords = !r.Has(mailstore.RightWrite)
 	}
 	return cmd, []need{from, to}, nil
 }
@@ -378,7 +430,8 @@ func decodeCopied(res *commandpb.Result) Copied {
 		Expunged:    command.DecodeUIDs(res.Expunged),
 	}
 	for i, s := range res.Stored {
-		done.Source[i], done.Dest[i] = mailstore.UID(s.Source), mailstore.UID(s.Uid)
+		done.Source[i] = mailstore.UID(s.Source)
+		done.Dest[i] = mailstore.UID(s.Uid)
 	}
 	return done
 }
@@ -387,6 +440,7 @@ func decodeCopied(res *commandpb.Result) Copied {
 // hints: when there are more, the newest are left out.
 const maxTouches = 1024
 
+// touch names a mailbox whose mark waits to be proposed.
 type touch struct {
 	group   cluster.GroupID
 	account mailstore.AccountID
@@ -412,6 +466,7 @@ func (w *Writer) TouchRecent(a *lookup.Account, box mailstore.MailboxID, uid mai
 	}
 }
 
+// sendTouches proposes the waiting marks until none is left or the Writer is closed.
 func (w *Writer) sendTouches() {
 	for {
 		w.touchMu.Lock()
@@ -425,7 +480,8 @@ func (w *Writer) sendTouches() {
 		w.touchMu.Unlock()
 		for t, uid := range batch {
 			c := &commandpb.TouchRecent{Account: uint64(t.account), Mailbox: uint32(t.mailbox), Uid: uint32(uid)}
-			_, err := w.propose(w.ctx, t.group, NewOp(), &commandpb.Command{Op: &commandpb.Command_TouchRecent{TouchRecent: c}}, nil)
+			cmd := &commandpb.Command{Op: &commandpb.Command_TouchRecent{TouchRecent: c}}
+			_, err := w.propose(w.ctx, t.group, NewOp(), cmd, nil)
 			if err != nil {
 				w.stats.lostTouches.Add(1)
 				w.cfg.Logger.Debug("a mark of recent messages was not stored", "group", t.group, "error", err)

@@ -48,7 +48,8 @@ const (
 func (w *Writer) BeginImport(ctx context.Context, a *lookup.Account, source string, mix bool) error {
 	h := a.Keys().Hash(keyring.KindSource, []byte(source))
 	c := &commandpb.BeginImport{Account: uint64(a.ID()), Source: h[:], Mix: mix}
-	_, err := w.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_BeginImport{BeginImport: c}}, nil)
+	cmd := &commandpb.Command{Op: &commandpb.Command_BeginImport{BeginImport: c}}
+	_, err := w.propose(ctx, a.Group(), NewOp(), cmd, nil)
 	return err
 }
 
@@ -57,7 +58,8 @@ func (w *Writer) BeginImport(ctx context.Context, a *lookup.Account, source stri
 // mailstore.ErrConflict), and only one that no mailbox of the account has or had (else
 // mailstore.ErrExists). Repeating the call during one import succeeds.
 func (w *Writer) Adopt(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, what Adoption) (uint32, error) {
-	if what.UIDValidity > command.MaxImportUID || what.UIDNext > command.MaxImportUID || what.ModSeq > command.MaxImportModSeq {
+	uidsTooLarge := what.UIDValidity > command.MaxImportUID || what.UIDNext > command.MaxImportUID
+	if uidsTooLarge || what.ModSeq > command.MaxImportModSeq {
 		return 0, fmt.Errorf("%w: UIDVALIDITY, UIDNEXT or HIGHESTMODSEQ of the source", mailstore.ErrLimit)
 	}
 	c := &commandpb.AdoptMailbox{
@@ -68,7 +70,8 @@ func (w *Writer) Adopt(ctx context.Context, a *lookup.Account, box mailstore.Mai
 		ModSeq:      uint64(what.ModSeq),
 		Again:       what.Again,
 	}
-	res, err := w.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_AdoptMailbox{AdoptMailbox: c}}, nil)
+	cmd := &commandpb.Command{Op: &commandpb.Command_AdoptMailbox{AdoptMailbox: c}}
+	res, err := w.propose(ctx, a.Group(), NewOp(), cmd, nil)
 	if err != nil {
 		return 0, err
 	}
@@ -80,7 +83,9 @@ func (w *Writer) Adopt(ctx context.Context, a *lookup.Account, box mailstore.Mai
 // It returns how many leading messages were stored. A message that is already stored,
 // or whose UID is taken, causes mailstore.ErrConflict; Account.Imported returns where
 // to resume.
-func (w *Writer) Import(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []ImportMessage, keep bool) (stored int, err error) {
+func (w *Writer) Import(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []ImportMessage, keep bool,
+) (stored int, err error) {
 	octets := int64(0)
 	for i := range msgs {
 		octets += int64(len(msgs[i].Raw))
@@ -106,7 +111,9 @@ func (w *Writer) Import(ctx context.Context, a *lookup.Account, box mailstore.Ma
 }
 
 // importSome stores as many of the messages as go into one command.
-func (w *Writer) importSome(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []ImportMessage, keep bool) (int, error) {
+func (w *Writer) importSome(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []ImportMessage, keep bool,
+) (int, error) {
 	ap := &commandpb.Append{Account: uint64(a.ID()), Mailbox: uint32(box), KeepUids: keep}
 	var bodies []*sealed
 	size := 0
@@ -116,11 +123,11 @@ func (w *Writer) importSome(ctx context.Context, a *lookup.Account, box mailstor
 		if err != nil {
 			return 0, err
 		}
-		id := w.contentID()
+		id := w.newContentID()
 		if m.Origin != 0 {
 			id = a.WithOrigin(id, m.From, box, m.Origin)
 		}
-		p, err := w.placedAs(id, a.Keys(), s, nil, &m.Placement)
+		p, err := w.placeMessageAs(id, a.Keys(), s, nil, &m.Placement)
 		s.wipeKey()
 		if err != nil {
 			return 0, err
@@ -140,5 +147,8 @@ func (w *Writer) importSome(ctx context.Context, a *lookup.Account, box mailstor
 		return 0, err
 	}
 	_, err = w.proposeWithBodies(ctx, a.Group(), NewOp(), cmd, bodies)
-	return len(bodies), err
+	if err != nil {
+		return 0, err
+	}
+	return len(bodies), nil
 }

@@ -30,7 +30,9 @@ var errRevoked = fmt.Errorf("%w: the user must first choose a new password", mai
 // messages and returns their number. The returned recovery code also opens the mail
 // and is stored nowhere. A repeated call completes an interrupted one and returns a
 // new code. App passwords open the lock too. A wrong password is mailstore.ErrNotPermitted.
-func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, password []byte) (code string, n int, err error) {
+func (w *Writer) LockAccount(
+	ctx context.Context, id mailstore.AccountID, password []byte,
+) (code string, n int, err error) {
 	a, l, err := w.readCredentials(ctx, id)
 	if err != nil {
 		return "", 0, err
@@ -41,29 +43,19 @@ func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, passwo
 	if !l.Check(password) {
 		return "", 0, fmt.Errorf("%w: wrong password", mailstore.ErrNotPermitted)
 	}
-	k, err := l.LockKey(password)
+	k, err := chooseLockKey(a, l, password)
 	if err != nil {
 		return "", 0, err
-	}
-	if k == nil || a.Keys().Opened(k) {
-		k, err = keyring.NewLockKey()
-		if err != nil {
-			return "", 0, err
-		}
 	}
 	code, secret, err := passwd.NewCode()
 	if err != nil {
 		return "", 0, err
 	}
-	keys := a.Keys().Account
-	if !a.Locked() {
-		keys, err = keys.Lock(k)
-		if errors.Is(err, keyring.ErrTooLarge) {
-			return "", 0, fmt.Errorf("%w: the account was locked and unlocked too often; move its mail to a new account and lock that", mailstore.ErrLimit)
-		} else if err != nil {
-			return "", 0, err
-		}
+	keys, err := lockKeys(a, k)
+	if err != nil {
+		return "", 0, err
 	}
+
 	// Store the key before sealing any message to it.
 	next := *l
 	for _, p := range l.Apps {
@@ -72,7 +64,8 @@ func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, passwo
 		}
 		next.Version++
 	}
-	if _, err := w.ReplacePassword(ctx, a, &next, NewPassword{Password: password, Key: k, Code: secret, KeepApps: true}); err != nil {
+	change := NewPassword{Password: password, Key: k, Code: secret, KeepApps: true}
+	if _, err := w.ReplacePassword(ctx, a, &next, change); err != nil {
 		return "", 0, err
 	}
 	if err := w.replaceKeys(ctx, a, keys); err != nil {
@@ -80,6 +73,32 @@ func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, passwo
 	}
 	n, err = w.resealWith(ctx, id, k)
 	return code, n, err
+}
+
+// chooseLockKey returns the key that the password opens, so that an interrupted LockAccount goes on
+// with it. It makes a new key if there is none, or if that key's lock has been removed.
+func chooseLockKey(a *lookup.Account, l *lookup.Login, password []byte) (*keyring.LockKey, error) {
+	k, err := l.LockKey(password)
+	if err != nil {
+		return nil, err
+	}
+	if k == nil || a.Keys().Opened(k) {
+		return keyring.NewLockKey()
+	}
+	return k, nil
+}
+
+// lockKeys returns an account's keys locked with k, or as they are if they are locked already.
+func lockKeys(a *lookup.Account, k *keyring.LockKey) (*keyring.Account, error) {
+	if a.Locked() {
+		return a.Keys().Account, nil
+	}
+	keys, err := a.Keys().Account.Lock(k)
+	if errors.Is(err, keyring.ErrTooLarge) {
+		return nil, fmt.Errorf("%w: the account was locked and unlocked too often; move its mail to a new account and lock that",
+			mailstore.ErrLimit)
+	}
+	return keys, err
 }
 
 // UnlockAccount removes the lock from an account's mail, given its password or
@@ -154,7 +173,9 @@ func (w *Writer) readCredentials(ctx context.Context, id mailstore.AccountID) (*
 }
 
 // makeLockCredential returns the credential of a password that opens an account's lock.
-func (w *Writer) makeLockCredential(a *lookup.Account, k *keyring.LockKey, password, byCode []byte) (*commandpb.Credential, error) {
+func (w *Writer) makeLockCredential(
+	a *lookup.Account, k *keyring.LockKey, password, byCode []byte,
+) (*commandpb.Credential, error) {
 	v, err := passwd.NewLockVerifier(password)
 	if err != nil {
 		return nil, err
@@ -165,7 +186,8 @@ func (w *Writer) makeLockCredential(a *lookup.Account, k *keyring.LockKey, passw
 	if err != nil {
 		return nil, err
 	}
-	return w.sealCredential(a.Keys(), lookup.Credential(v.Encode(), &lookup.Lock{ByPassword: byPassword, ByCode: byCode})), nil
+	lock := &lookup.Lock{ByPassword: byPassword, ByCode: byCode}
+	return w.sealCredential(a.Keys(), lookup.Credential(v.Encode(), lock)), nil
 }
 
 // replaceKeys replaces the keys that an account was opened with, or returns
@@ -177,7 +199,10 @@ func (w *Writer) replaceKeys(ctx context.Context, a *lookup.Account, keys *keyri
 		return err
 	}
 	c := &commandpb.Reseal{Items: []*commandpb.Reseal_Item{{
-		What: commandpb.Reseal_ACCOUNT, Key: binary.BigEndian.AppendUint64(nil, uint64(a.ID())), Old: a.WrappedKeys(), Sealed: wrapped,
+		What:   commandpb.Reseal_ACCOUNT,
+		Key:    binary.BigEndian.AppendUint64(nil, uint64(a.ID())),
+		Old:    a.WrappedKeys(),
+		Sealed: wrapped,
 	}}}
 	res, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_Reseal{Reseal: c}})
 	if err != nil {
@@ -206,12 +231,16 @@ func (w *Writer) resealWith(ctx context.Context, id mailstore.AccountID, k *keyr
 // returns their number. It returns mailstore.ErrLocked if a cannot read them. It may
 // take long; each command has its own timeout.
 func (w *Writer) ResealMail(ctx context.Context, a *lookup.Account) (n int, err error) {
-	for after := (mailstore.ContentID{}); ; {
+	var after mailstore.ContentID
+	for {
 		v := a.Read()
 		items, err := v.Stale(after, resealAtOnce, resealOctets)
 		v.Close()
-		if err != nil || len(items) == 0 {
+		if err != nil {
 			return n, err
+		}
+		if len(items) == 0 {
+			return n, nil
 		}
 		c := &commandpb.ResealMail{Account: uint64(a.ID())}
 		for i := range items {
@@ -228,7 +257,8 @@ func (w *Writer) ResealMail(ctx context.Context, a *lookup.Account) (n int, err 
 			})
 		}
 		one, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
-		res, err := w.propose(one, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_ResealMail{ResealMail: c}}, nil)
+		cmd := &commandpb.Command{Op: &commandpb.Command_ResealMail{ResealMail: c}}
+		res, err := w.propose(one, a.Group(), NewOp(), cmd, nil)
 		cancel()
 		if err != nil {
 			return n, err
@@ -245,14 +275,17 @@ func (w *Writer) Tidy(a *lookup.Account) {
 	now := w.cfg.Now()
 	w.touchMu.Lock()
 	defer w.touchMu.Unlock()
-	if t, ok := w.tidied[a.ID()]; w.closed || (ok && now.Sub(t) < tidyEvery) {
+	last, ok := w.tidied[a.ID()]
+	isRecent := ok && now.Sub(last) < tidyEvery
+	if w.closed || isRecent {
 		return
 	}
 	maps.DeleteFunc(w.tidied, func(_ mailstore.AccountID, t time.Time) bool { return now.Sub(t) >= tidyEvery })
 	w.tidied[a.ID()] = now
 	w.background.Go(func() {
 		if _, err := w.ResealMail(w.ctx, a); err != nil && !errors.Is(err, context.Canceled) {
-			w.cfg.Logger.Info("could not re-encrypt the mail of a locked account; will retry at its next login", "account", a.ID(), "err", err)
+			w.cfg.Logger.Info("could not re-encrypt the mail of a locked account; will retry at its next login",
+				"account", a.ID(), "err", err)
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
@@ -14,8 +15,8 @@ import (
 // because somebody else changed the list meanwhile.
 const maxConflicts = 20
 
-// retryOnConflict repeats fn while it conflicts with concurrent changes of the mailbox list.
-func retryOnConflict(fn func() error) error {
+// retryListChange repeats fn while it conflicts with concurrent changes of the mailbox list.
+func retryListChange(fn func() error) error {
 	var err error
 	for range maxConflicts {
 		err = fn()
@@ -28,7 +29,9 @@ func retryOnConflict(fn func() error) error {
 
 // Create makes a mailbox, and the superiors it lacks (RFC 9051 section 6.3.4).
 // Its errors are mailstore.ErrMailboxExists, ErrBadName, ErrLimit and cluster's.
-func (w *Writer) Create(ctx context.Context, a *lookup.Account, name string, use mailstore.SpecialUse) (mailstore.MailboxID, error) {
+func (w *Writer) Create(
+	ctx context.Context, a *lookup.Account, name string, use mailstore.SpecialUse,
+) (mailstore.MailboxID, error) {
 	clean, err := lookup.CleanName(name)
 	if err != nil {
 		return 0, err
@@ -46,11 +49,14 @@ func (w *Writer) Create(ctx context.Context, a *lookup.Account, name string, use
 }
 
 // createMailbox makes a mailbox below its parent up, which is 0 at the top level.
-func (w *Writer) createMailbox(ctx context.Context, a *lookup.Account, clean string, up mailstore.MailboxID, use mailstore.SpecialUse) (mailstore.MailboxID, error) {
+func (w *Writer) createMailbox(
+	ctx context.Context, a *lookup.Account, clean string, up mailstore.MailboxID, use mailstore.SpecialUse,
+) (mailstore.MailboxID, error) {
 	if _, shared := a.Actor(); shared && up == 0 {
 		return 0, mailstore.ErrNotPermitted
 	}
-	res, err := w.proposeAsUser(ctx, a, buildCreate(a, clean, parentMailbox{id: up}, use), need{up, mailstore.RightCreate})
+	cmd := buildCreate(a, clean, parentMailbox{id: up}, use)
+	res, err := w.proposeAsUser(ctx, a, cmd, need{up, mailstore.RightCreate})
 	if err != nil {
 		return 0, err
 	}
@@ -83,31 +89,39 @@ func buildCreate(a *lookup.Account, clean string, up parentMailbox, use mailstor
 // createSuperiors makes the mailboxes above a clean name that are not there, and
 // returns the one right above it, 0 if there is none. Each takes a commit with a time
 // limit of its own, because distant nodes need a second for one.
-func (w *Writer) createSuperiors(ctx context.Context, a *lookup.Account, clean string) (above mailstore.MailboxID, err error) {
-	for _, up := range lookup.Superiors(clean) {
-		m, err := a.Mailbox(up)
-		if err == nil {
-			above = m.ID
-			continue
-		}
-		if !errors.Is(err, mailstore.ErrNoMailbox) {
-			return 0, err
-		}
-		made, err := w.createMailbox(ctx, a, up, above, 0)
-		if errors.Is(err, mailstore.ErrMailboxExists) {
-			// It was created concurrently.
-			err = a.Sync(ctx)
-			if err == nil {
-				m, err = a.Mailbox(up)
+func (w *Writer) createSuperiors(
+	ctx context.Context, a *lookup.Account, clean string,
+) (above mailstore.MailboxID, err error) {
+	for _, name := range lookup.Superiors(clean) {
+		m, err := a.Mailbox(name)
+		switch {
+		case errors.Is(err, mailstore.ErrNoMailbox):
+			above, err = w.createSuperior(ctx, a, name, above)
+			if err != nil {
+				return 0, fmt.Errorf("creating a parent mailbox: %w", err)
 			}
-			made = m.ID
+		case err != nil:
+			return 0, err
+		default:
+			above = m.ID
 		}
-		if err != nil {
-			return 0, fmt.Errorf("creating a parent mailbox: %w", err)
-		}
-		above = made
 	}
 	return above, nil
+}
+
+// createSuperior makes a mailbox below up and returns its id, also if somebody else was faster.
+func (w *Writer) createSuperior(
+	ctx context.Context, a *lookup.Account, clean string, up mailstore.MailboxID,
+) (mailstore.MailboxID, error) {
+	id, err := w.createMailbox(ctx, a, clean, up, 0)
+	if !errors.Is(err, mailstore.ErrMailboxExists) {
+		return id, err
+	}
+	if err := a.Sync(ctx); err != nil {
+		return 0, err
+	}
+	m, err := a.Mailbox(clean)
+	return m.ID, err
 }
 
 // Delete removes a mailbox and its messages; inferiors stay, and INBOX cannot be
@@ -124,20 +138,21 @@ func (w *Writer) Delete(ctx context.Context, a *lookup.Account, name string) err
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
 	var shared []mailstore.AccountID
-	err = retryOnConflict(func() error {
+	err = retryListChange(func() error {
 		if err := a.Sync(ctx); err != nil {
 			return err
 		}
-		m, list, err := byName(a, clean)
+		m, list, err := readMailboxAndList(a, clean)
 		if err != nil {
 			return err
 		}
-		shared, err = sharedTo(a, m.ID)
+		shared, err = listGrantees(a, m.ID)
 		if err != nil {
 			return err
 		}
 		c := &commandpb.DeleteMailbox{Account: uint64(a.ID()), Mailbox: uint32(m.ID), List: &list}
-		_, err = w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_DeleteMailbox{DeleteMailbox: c}}, need{m.ID, mailstore.RightDelete})
+		cmd := &commandpb.Command{Op: &commandpb.Command_DeleteMailbox{DeleteMailbox: c}}
+		_, err = w.proposeAsUser(ctx, a, cmd, need{m.ID, mailstore.RightDelete})
 		return err
 	})
 	if err != nil {
@@ -148,18 +163,21 @@ func (w *Writer) Delete(ctx context.Context, a *lookup.Account, name string) err
 	return nil
 }
 
-// sharedTo returns whom a mailbox is shared with.
-func sharedTo(a *lookup.Account, box mailstore.MailboxID) ([]mailstore.AccountID, error) {
+// listGrantees returns whom a mailbox is shared with.
+func listGrantees(a *lookup.Account, box mailstore.MailboxID) ([]mailstore.AccountID, error) {
 	acl, err := a.ACL(box)
+	if err != nil {
+		return nil, err
+	}
 	out := make([]mailstore.AccountID, len(acl))
 	for i := range acl {
 		out[i] = acl[i].Account
 	}
-	return out, err
+	return out, nil
 }
 
-// byName returns a mailbox and the list counter of the same view.
-func byName(a *lookup.Account, clean string) (mailstore.Mailbox, uint64, error) {
+// readMailboxAndList returns a mailbox and the list counter of the same view.
+func readMailboxAndList(a *lookup.Account, clean string) (mailstore.Mailbox, uint64, error) {
 	v := a.Read()
 	defer v.Close()
 	m, err := v.MailboxByName(clean)
@@ -195,38 +213,54 @@ func (w *Writer) Rename(ctx context.Context, a *lookup.Account, from, to string)
 		}
 		return w.renameInbox(ctx, a, dst)
 	}
-	return retryOnConflict(func() error {
-		if err := a.Sync(ctx); err != nil {
-			return err
-		}
-		// Check first, so that a failing rename creates no superiors.
-		if _, err := a.Mailbox(dst); err == nil {
-			return mailstore.ErrMailboxExists
-		} else if !errors.Is(err, mailstore.ErrNoMailbox) {
-			return err
-		}
-		if _, err := renameCommand(a, src, dst); err != nil {
-			return err
-		}
-		up, err := w.createSuperiors(ctx, a, dst)
-		if err != nil {
-			return err
-		}
-		c, err := renameCommand(a, src, dst)
-		if err != nil {
-			return err
-		}
-		cmd := &commandpb.Command{Op: &commandpb.Command_RenameMailboxes{RenameMailboxes: c}}
-		if _, shared := a.Actor(); shared && up == 0 {
-			return mailstore.ErrNotPermitted
-		}
-		_, err = w.proposeAsUser(ctx, a, cmd, need{mailstore.MailboxID(c.Items[0].Mailbox), mailstore.RightDelete}, need{up, mailstore.RightCreate})
-		return err
-	})
+	return retryListChange(func() error { return w.renameTree(ctx, a, src, dst) })
 }
 
-// renameCommand makes the command that renames a mailbox and its inferiors.
-func renameCommand(a *lookup.Account, src, dst string) (*commandpb.RenameMailboxes, error) {
+// renameTree makes one attempt to rename a mailbox and its inferiors.
+func (w *Writer) renameTree(ctx context.Context, a *lookup.Account, src, dst string) error {
+	if err := a.Sync(ctx); err != nil {
+		return err
+	}
+	// Check first, so that a failing rename creates no superiors.
+	if err := checkNameIsFree(a, dst); err != nil {
+		return err
+	}
+	if _, err := buildRename(a, src, dst); err != nil {
+		return err
+	}
+
+	up, err := w.createSuperiors(ctx, a, dst)
+	if err != nil {
+		return err
+	}
+	// New superiors have changed the list counter, so build the command again.
+	c, err := buildRename(a, src, dst)
+	if err != nil {
+		return err
+	}
+	if _, shared := a.Actor(); shared && up == 0 {
+		return mailstore.ErrNotPermitted
+	}
+	cmd := &commandpb.Command{Op: &commandpb.Command_RenameMailboxes{RenameMailboxes: c}}
+	renamed := mailstore.MailboxID(c.Items[0].Mailbox)
+	_, err = w.proposeAsUser(ctx, a, cmd, need{renamed, mailstore.RightDelete}, need{up, mailstore.RightCreate})
+	return err
+}
+
+// checkNameIsFree returns mailstore.ErrMailboxExists if a mailbox has the name.
+func checkNameIsFree(a *lookup.Account, name string) error {
+	_, err := a.Mailbox(name)
+	if errors.Is(err, mailstore.ErrNoMailbox) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return mailstore.ErrMailboxExists
+}
+
+// buildRename makes the command that renames a mailbox and its inferiors.
+func buildRename(a *lookup.Account, src, dst string) (*commandpb.RenameMailboxes, error) {
 	boxes, list, err := a.Mailboxes()
 	if err != nil {
 		return nil, err
@@ -238,7 +272,9 @@ func renameCommand(a *lookup.Account, src, dst string) (*commandpb.RenameMailbox
 		if m.Name != src && !lookup.Inferior(m.Name, src) {
 			continue
 		}
-		found = found || m.Name == src
+		if m.Name == src {
+			found = true
+		}
 		if err := checkMayRename(a, m.ID); err != nil {
 			return nil, err
 		}
@@ -266,8 +302,11 @@ func checkMayRename(a *lookup.Account, box mailstore.MailboxID) error {
 		return nil
 	}
 	acl, err := a.ACL(box)
-	if err != nil || len(acl) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(acl) == 0 {
+		return nil
 	}
 	return refusal
 }
@@ -285,9 +324,7 @@ func (w *Writer) renameInbox(ctx context.Context, a *lookup.Account, dst string)
 		return err
 	}
 	// Check first, so that a failing rename creates no superiors.
-	if _, err := a.Mailbox(dst); err == nil {
-		return mailstore.ErrMailboxExists
-	} else if !errors.Is(err, mailstore.ErrNoMailbox) {
+	if err := checkNameIsFree(a, dst); err != nil {
 		return err
 	}
 	up, err := w.createSuperiors(ctx, a, dst)
@@ -301,7 +338,7 @@ func (w *Writer) renameInbox(ctx context.Context, a *lookup.Account, dst string)
 	if err := w.copyMetadata(ctx, a, inbox.ID, target); err != nil {
 		return err
 	}
-	_, err = w.Copy(ctx, a, inbox.ID, []mailstore.Range{{First: 1, Last: 1<<32 - 1}}, target, true)
+	_, err = w.Copy(ctx, a, inbox.ID, []mailstore.Range{{First: 1, Last: math.MaxUint32}}, target, true)
 	return err
 }
 

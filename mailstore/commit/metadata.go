@@ -3,6 +3,7 @@ package commit
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
@@ -21,7 +22,9 @@ type MetadataChange struct {
 // 0) and returns the modification sequence. A non-owner may change only a mailbox's
 // shared annotations. Errors are mailstore.ErrBadName, ErrTooBig (one value), ErrLimit
 // (count), ErrOverQuota (total size), ErrNoMailbox and those of cluster.
-func (w *Writer) SetMetadata(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, changes []MetadataChange) (mailstore.ModSeq, error) {
+func (w *Writer) SetMetadata(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, changes []MetadataChange,
+) (mailstore.ModSeq, error) {
 	if len(changes) == 0 || len(changes) > command.MaxMetadataEntries {
 		return 0, fmt.Errorf("%w: %d annotations at once", mailstore.ErrLimit, len(changes))
 	}
@@ -56,7 +59,8 @@ func (w *Writer) SetMetadata(ctx context.Context, a *lookup.Account, box mailsto
 		at[s.Hash] = len(c.Entries)
 		c.Entries = append(c.Entries, e)
 	}
-	res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_SetMetadata{SetMetadata: c}}, need{box, mailstore.RightWrite})
+	cmd := &commandpb.Command{Op: &commandpb.Command_SetMetadata{SetMetadata: c}}
+	res, err := w.proposeAsUser(ctx, a, cmd, need{box, mailstore.RightWrite})
 	if err != nil {
 		return 0, err
 	}
@@ -73,14 +77,13 @@ func (w *Writer) copyMetadata(ctx context.Context, a *lookup.Account, from, to m
 	if err != nil {
 		return err
 	}
-	var changes []MetadataChange
-	for i := range all {
-		changes = append(changes, MetadataChange{Name: all[i].Name, Value: all[i].Value})
-		if len(changes) == metadataAtOnce || i == len(all)-1 {
-			if _, err := w.SetMetadata(ctx, a, to, changes); err != nil {
-				return fmt.Errorf("copying annotations: %w", err)
-			}
-			changes = changes[:0]
+	for piece := range slices.Chunk(all, metadataAtOnce) {
+		var changes []MetadataChange
+		for _, entry := range piece {
+			changes = append(changes, MetadataChange{Name: entry.Name, Value: entry.Value})
+		}
+		if _, err := w.SetMetadata(ctx, a, to, changes); err != nil {
+			return fmt.Errorf("copying annotations: %w", err)
 		}
 	}
 	return nil

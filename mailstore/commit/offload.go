@@ -26,7 +26,8 @@ func (w *Writer) Offload(ctx context.Context, g cluster.GroupID, c *commandpb.Of
 // Recall stores up to command.MaxOffload sealed bodies on a majority and makes them local,
 // if they are offloaded or lost. It ignores a body that the group does not refer to.
 func (w *Writer) Recall(ctx context.Context, g cluster.GroupID, data [][]byte) error {
-	c, size := &commandpb.Recall{}, 0
+	c := &commandpb.Recall{}
+	size := 0
 	bodies := make([]*sealed, len(data))
 	for i, b := range data {
 		bodies[i] = &sealed{ref: cluster.BodyRef{ID: sha256.Sum256(b), Size: uint32(len(b))}, data: b}

@@ -17,7 +17,7 @@ import (
 // records. Any node may repeat any step, and a late repeat undoes nothing: a closed
 // account stays closed.
 func (w *Writer) finishPlan(ctx context.Context, id mailstore.AccountID) error {
-	row, ok, err := w.dirAccount(id)
+	row, ok, err := w.readAccountRow(id)
 	if err != nil {
 		return err
 	}
@@ -38,7 +38,8 @@ func (w *Writer) finishPlan(ctx context.Context, id mailstore.AccountID) error {
 	return nil
 }
 
-func (w *Writer) dirAccount(id mailstore.AccountID) (row directory.AccountRow, ok bool, err error) {
+// readAccountRow returns an account's row in this node's directory, and reports whether there is one.
+func (w *Writer) readAccountRow(id mailstore.AccountID) (row directory.AccountRow, ok bool, err error) {
 	r := w.cfg.Directory.Read()
 	defer func() { err = errors.Join(err, r.Close()) }()
 	return r.Account(id)
@@ -58,6 +59,7 @@ func (w *Writer) finishOpening(ctx context.Context, row *directory.AccountRow) e
 	return err
 }
 
+// openInGroup creates an account, with its first mailboxes, in its mail group.
 func (w *Writer) openInGroup(ctx context.Context, row *directory.AccountRow) error {
 	a, err := w.cfg.Lookup.Open(ctx, row.ID)
 	if err != nil {
@@ -71,13 +73,14 @@ func (w *Writer) openInGroup(ctx context.Context, row *directory.AccountRow) err
 			Subscribe:  true,
 		})
 	}
-	_, err = w.propose(ctx, row.Group, NewOp(), &commandpb.Command{Op: &commandpb.Command_OpenAccount{OpenAccount: c}}, nil)
+	cmd := &commandpb.Command{Op: &commandpb.Command_OpenAccount{OpenAccount: c}}
+	_, err = w.propose(ctx, row.Group, NewOp(), cmd, nil)
 	return err
 }
 
-// finishUpdate copies quota and suspension into the mail group, which decides
+// updateInGroup copies quota and suspension into the mail group, which decides
 // by its own rows alone (R15).
-func (w *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) error {
+func (w *Writer) updateInGroup(ctx context.Context, row *directory.AccountRow) error {
 	frozen := lookup.Status(row.Status) == lookup.Suspended
 	c := &commandpb.UpdateAccount{
 		Account:       uint64(row.ID),
@@ -85,20 +88,23 @@ func (w *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) er
 		QuotaMessages: &row.QuotaMessages,
 		Frozen:        &frozen,
 	}
-	update := func() error {
-		_, err := w.propose(ctx, row.Group, NewOp(), &commandpb.Command{Op: &commandpb.Command_UpdateAccount{UpdateAccount: c}}, nil)
+	cmd := &commandpb.Command{Op: &commandpb.Command_UpdateAccount{UpdateAccount: c}}
+	_, err := w.propose(ctx, row.Group, NewOp(), cmd, nil)
+	if !errors.Is(err, mailstore.ErrNoAccount) {
 		return err
 	}
-	err := update()
-	if errors.Is(err, mailstore.ErrNoAccount) {
-		// Only after a recover, from a node that had less of the mail group than
-		// of the directory.
-		err = w.openInGroup(ctx, row)
-		if err == nil {
-			err = update()
-		}
+	// The account is missing only after a recovery from a node that had less of the mail group
+	// than of the directory.
+	if err := w.openInGroup(ctx, row); err != nil {
+		return err
 	}
-	if err != nil {
+	_, err = w.propose(ctx, row.Group, NewOp(), cmd, nil)
+	return err
+}
+
+// finishUpdate brings the mail group up to date with the row of an account that is open.
+func (w *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) error {
+	if err := w.updateInGroup(ctx, row); err != nil {
 		return err
 	}
 	// Concurrent changes, possibly from different nodes, may reach the mail group out of
@@ -106,11 +112,12 @@ func (w *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) er
 	if err := w.cfg.Lookup.SyncDirectory(ctx); err != nil {
 		return err
 	}
-	now, ok, err := w.dirAccount(row.ID)
+	now, ok, err := w.readAccountRow(row.ID)
 	if err != nil {
 		return err
 	}
-	if ok && (now.Status != row.Status || now.QuotaBytes != row.QuotaBytes || now.QuotaMessages != row.QuotaMessages) {
+	changed := now.Status != row.Status || now.QuotaBytes != row.QuotaBytes || now.QuotaMessages != row.QuotaMessages
+	if ok && changed {
 		return w.finishPlan(ctx, row.ID)
 	}
 	return nil
@@ -140,61 +147,92 @@ func (w *Writer) finishClosing(ctx context.Context, row *directory.AccountRow) e
 // finishPlans brings interrupted account commands to an end. With all, it compares
 // every account with its mail group.
 func (r *Driver) finishPlans(ctx context.Context, all bool) error {
-	rd := r.writer.cfg.Directory.Read()
-	var todo, sharing, open []mailstore.AccountID
-	var owners map[mailstore.AccountID]bool
-	if all {
-		var err error
-		owners, err = rd.Owners()
-		if err != nil {
-			return errors.Join(err, rd.Close())
-		}
-	}
-	copies := map[cluster.GroupID]map[mailstore.AccountID]copied{}
-	err := rd.Accounts(func(row *directory.AccountRow) (err error) {
-		switch s := lookup.Status(row.Status); {
-		case s == lookup.Opening || s == lookup.Closing:
-			todo = append(todo, row.ID)
-		case all && (s == lookup.Active || s == lookup.Suspended):
-			in, read := copies[row.Group]
-			if !read {
-				in, err = r.readAccountCopies(row.Group)
-				if err != nil {
-					return err
-				}
-				copies[row.Group] = in
-			}
-			c, known := in[row.ID]
-			if in != nil && !c.closed && (!known || c != copied{row.QuotaBytes, row.QuotaMessages, s == lookup.Suspended, false}) {
-				todo = append(todo, row.ID)
-			}
-			if known && !c.closed {
-				open = append(open, row.ID)
-			}
-			if owners[row.ID] {
-				sharing = append(sharing, row.ID)
-			}
-		}
-		return ctx.Err()
-	})
-	if err = errors.Join(err, rd.Close()); err != nil {
+	work, err := r.findAccountWork(ctx, all)
+	if err != nil {
 		return err
 	}
 	var failed []error
-	for _, id := range todo {
+	for _, id := range work.unfinished {
 		if err := r.writer.finishPlan(ctx, id); err != nil {
 			failed = append(failed, fmt.Errorf("account %v: %w", id, err))
 			continue
 		}
 		r.writer.stats.plans.Add(1)
 	}
-	failed = append(failed, r.writer.repairUndeleteTimes(ctx, open...))
-	for _, id := range sharing {
+	failed = append(failed, r.writer.repairUndeleteTimes(ctx, work.open...))
+	for _, id := range work.sharing {
 		if err := r.pruneShares(ctx, id); err != nil {
 			failed = append(failed, fmt.Errorf("shares of account %v: %w", id, err))
 		}
 	}
 	return errors.Join(failed...)
+}
+
+// accountWork lists the accounts that the driver must look at.
+type accountWork struct {
+	unfinished []mailstore.AccountID // their mail group is behind the directory
+	open       []mailstore.AccountID // their undelete time is to be compared
+	sharing    []mailstore.AccountID // their records of shares may be obsolete
+}
+
+// findAccountWork finds the accounts that are being opened or closed. With all, it also compares
+// every other account with its mail group.
+func (r *Driver) findAccountWork(ctx context.Context, all bool) (work accountWork, err error) {
+	rd := r.writer.cfg.Directory.Read()
+	defer func() { err = errors.Join(err, rd.Close()) }()
+	var owners map[mailstore.AccountID]bool
+	if all {
+		owners, err = rd.Owners()
+		if err != nil {
+			return accountWork{}, fmt.Errorf("list the accounts that share mailboxes: %w", err)
+		}
+	}
+
+	copiesByGroup := map[cluster.GroupID]map[mailstore.AccountID]copied{}
+	err = rd.Accounts(func(row *directory.AccountRow) (err error) {
+		status := lookup.Status(row.Status)
+		if status == lookup.Opening || status == lookup.Closing {
+			work.unfinished = append(work.unfinished, row.ID)
+		}
+		inUse := status == lookup.Active || status == lookup.Suspended
+		if !all || !inUse {
+			return ctx.Err()
+		}
+		copies, ok := copiesByGroup[row.Group]
+		if !ok {
+			copies, err = r.readAccountCopies(row.Group)
+			if err != nil {
+				return fmt.Errorf("read the accounts of group %v: %w", row.Group, err)
+			}
+			copiesByGroup[row.Group] = copies
+		}
+		work.compareAccount(row, copies)
+		if owners[row.ID] {
+			work.sharing = append(work.sharing, row.ID)
+		}
+		return ctx.Err()
+	})
+	return work, err
+}
+
+// compareAccount adds the work that follows from comparing an account's row with the copies in its
+// mail group. These are nil if this node does not have the group.
+func (work *accountWork) compareAccount(row *directory.AccountRow, copies map[mailstore.AccountID]copied) {
+	have, known := copies[row.ID]
+	if copies == nil || have.closed {
+		return
+	}
+	want := copied{
+		quotaBytes:    row.QuotaBytes,
+		quotaMessages: row.QuotaMessages,
+		frozen:        lookup.Status(row.Status) == lookup.Suspended,
+	}
+	if !known || have != want {
+		work.unfinished = append(work.unfinished, row.ID)
+	}
+	if known {
+		work.open = append(work.open, row.ID)
+	}
 }
 
 // pruneShares removes an account's obsolete share records.
@@ -208,10 +246,11 @@ func (r *Driver) pruneShares(ctx context.Context, id mailstore.AccountID) error 
 		return err
 	}
 	for _, who := range whom {
-		if granted, err := a.Grants(a.Keys().IdentifierHash(who)); err != nil || granted {
-			if err != nil {
-				return err
-			}
+		granted, err := a.Grants(a.Keys().IdentifierHash(who))
+		if err != nil {
+			return err
+		}
+		if granted {
 			continue
 		}
 		if err := r.writer.settleShare(ctx, a, who); err != nil {

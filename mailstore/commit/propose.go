@@ -38,8 +38,8 @@ func deriveOpID(op cluster.OpID, what byte, a, b uint32) cluster.OpID {
 	return cluster.OpID(sum[:16])
 }
 
-// What derived operation ids are for. Frozen: a handoff that outlives an
-// upgrade derives them again.
+// These are the purposes of derived operation ids. They are frozen, because a stored handoff
+// derives its ids again.
 const (
 	opDeliver byte = 1  // a Deliver to one group; numbers: group, part
 	opHandoff byte = 2  // OpenHandoff; numbers: group it is kept in, part
@@ -102,9 +102,11 @@ func encodeCommand(c *commandpb.Command) ([]byte, error) {
 	return b, nil
 }
 
-// propose offers one command to a group and returns its result when its code
-// is OK, else the code's error. Errors of the group are cluster's.
-func (w *Writer) propose(ctx context.Context, g cluster.GroupID, op cluster.OpID, c *commandpb.Command, bodies []cluster.BodyRef) (*commandpb.Result, error) {
+// propose offers one command to a group and returns its result. If apply refuses the command, it
+// returns the result together with the error for its code. Other errors are those of package cluster.
+func (w *Writer) propose(
+	ctx context.Context, g cluster.GroupID, op cluster.OpID, c *commandpb.Command, bodies []cluster.BodyRef,
+) (*commandpb.Result, error) {
 	b, err := encodeCommand(c)
 	if err != nil {
 		return nil, err
@@ -114,9 +116,9 @@ func (w *Writer) propose(ctx context.Context, g cluster.GroupID, op cluster.OpID
 	return w.proposeBytes(ctx, g, op, b, bodies)
 }
 
-// needLevel returns ErrUnsupported if a group is below a feature level. A command
+// checkLevel returns ErrUnsupported if a group is below a feature level. A command
 // of that level must not reach the log, because older members would stop at it.
-func (w *Writer) needLevel(ctx context.Context, gid cluster.GroupID, level uint32) error {
+func (w *Writer) checkLevel(ctx context.Context, gid cluster.GroupID, level uint32) error {
 	if level <= 1 || level <= w.featureLevel(gid) {
 		return nil
 	}
@@ -145,15 +147,18 @@ func (w *Writer) featureLevel(g cluster.GroupID) uint32 {
 }
 
 // proposeBytes is propose for an encoded command. Every proposal of a Writer passes here.
-func (w *Writer) proposeBytes(ctx context.Context, gid cluster.GroupID, op cluster.OpID, cmd []byte, bodies []cluster.BodyRef) (*commandpb.Result, error) {
-	if err := w.needLevel(ctx, gid, command.ReadLevel(cmd)); err != nil {
+func (w *Writer) proposeBytes(
+	ctx context.Context, gid cluster.GroupID, op cluster.OpID, cmd []byte, bodies []cluster.BodyRef,
+) (*commandpb.Result, error) {
+	if err := w.checkLevel(ctx, gid, command.ReadLevel(cmd)); err != nil {
 		return nil, err
 	}
 	g, ok := w.cfg.Groups.Group(gid)
 	if !ok {
 		return nil, fmt.Errorf("%w: group %v is not on this node", cluster.ErrUnavailable, gid)
 	}
-	for fresh := false; ; fresh = true {
+	caughtUp := false
+	for {
 		start := w.cfg.Now()
 		out, err := g.Propose(ctx, cluster.Proposal{Op: op, First: w.stateTime(gid), Command: cmd, Bodies: bodies})
 		w.stats.proposals.Add(1)
@@ -166,13 +171,14 @@ func (w *Writer) proposeBytes(ctx context.Context, gid cluster.GroupID, op clust
 		if err != nil {
 			return nil, err
 		}
-		if res.Code == commandpb.Code_EXPIRED && !fresh {
+		if res.Code == commandpb.Code_EXPIRED && !caughtUp {
 			// This node's state time was so far behind that the new operation counted as
 			// expired. It was not executed, or its first result would have been returned.
 			// Catch up and retry.
 			if err := g.ReadIndex(ctx); err != nil {
 				return nil, mapDeadlineError(err)
 			}
+			caughtUp = true
 			continue
 		}
 		return res, codeError(res.Code)
@@ -182,13 +188,14 @@ func (w *Writer) proposeBytes(ctx context.Context, gid cluster.GroupID, op clust
 // mapDeadlineError maps the caller's expired deadline to cluster.ErrUnavailable, because the
 // outcome is unknown.
 func mapDeadlineError(err error) error {
-	if (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) && !errors.Is(err, cluster.ErrUnavailable) {
+	ended := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
+	if ended && !errors.Is(err, cluster.ErrUnavailable) {
 		return fmt.Errorf("%w: %w", cluster.ErrUnavailable, err)
 	}
 	return err
 }
 
-// codeError returns what a result's code means here.
+// codeError returns the error for a result's code, or nil for OK.
 func codeError(c commandpb.Code) error {
 	switch c {
 	case commandpb.Code_NO_SUCH:
@@ -210,8 +217,8 @@ const (
 	maxZone = 24*60 - 1    // minutes
 )
 
-// contentID returns a fresh content id: time for locality, then random bytes.
-func (w *Writer) contentID() (id mailstore.ContentID) {
+// newContentID returns a fresh content id: time for locality, then random bytes.
+func (w *Writer) newContentID() (id mailstore.ContentID) {
 	ms := uint64(max(w.cfg.Now().UnixMilli(), 0))
 	var t [8]byte
 	binary.BigEndian.PutUint64(t[:], ms)
@@ -220,12 +227,14 @@ func (w *Writer) contentID() (id mailstore.ContentID) {
 	return id
 }
 
-// internalDate returns a date as commands carry it, now for a zero one.
+// internalDate returns a date as commands carry it. The zero time stands for now.
 func (w *Writer) internalDate(t time.Time) (seconds int64, zone int32) {
 	if t.IsZero() {
 		t = w.cfg.Now().UTC()
 	}
 	_, off := t.Zone()
 	// Clamp years and zones to the range of date-time (RFC 9051 section 9).
-	return min(max(t.Unix(), minDate), maxDate), int32(min(max(off/60, -maxZone), maxZone))
+	seconds = min(max(t.Unix(), minDate), maxDate)
+	zone = int32(min(max(off/60, -maxZone), maxZone))
+	return seconds, zone
 }

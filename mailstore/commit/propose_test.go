@@ -69,9 +69,9 @@ func TestInternalDate(t *testing.T) {
 func TestContentIDsAscend(t *testing.T) {
 	ms := int64(1790000000000)
 	d := &Writer{cfg: Config{Now: func() time.Time { ms++; return time.UnixMilli(ms) }}}
-	last := d.contentID()
+	last := d.newContentID()
 	for range 100 {
-		id := d.contentID()
+		id := d.newContentID()
 		if string(id[:6]) <= string(last[:6]) {
 			t.Fatalf("%x after %x", id, last)
 		}

@@ -27,7 +27,7 @@ type SendLimits struct {
 	Bytes   uint64
 }
 
-// Outgoing is a message's way to the outside.
+// Outgoing describes how a message is sent to other servers.
 type Outgoing struct {
 	Account mailstore.AccountID
 	// Envelope may name recipients of several domains.
@@ -44,7 +44,7 @@ type Outgoing struct {
 	Exempt []string
 	// Targets is lookup.Account.CountOwnTargets for the forward of an address, and otherwise 0.
 	Targets int
-	// Note tells the trace why the message is sent. It quotes nothing of the message.
+	// Note explains in the trace why the message is sent. It quotes nothing of the message.
 	Note string
 	// Err is set by Deliver and Send if a Recipient.Forward was not queued.
 	Err error
@@ -101,7 +101,9 @@ func newQueued(res *commandpb.Result) Queued {
 // cluster.ErrUnavailable leaves it open whether the message was queued. Other errors
 // are mailstore.ErrOverQuota, ErrNotPermitted (suspended), ErrBadName (a recipient's
 // domain) and cluster.ErrNoSpace. The same op queues a message once.
-func (w *Writer) Send(ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient) (Queued, []error, error) {
+func (w *Writer) Send(
+	ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient,
+) (Queued, []error, error) {
 	errs := make([]error, len(to))
 	q, err := w.queueAndDeliver(ctx, op, m, out, to, errs)
 	if err != nil {
@@ -114,12 +116,15 @@ func (w *Writer) Send(ctx context.Context, op cluster.OpID, m *Message, out *Out
 // RecordSpam counts a message that was refused as spam against its account, and leaves it in the
 // queue's history with the given reply. If it fails halfway, the message stays held. Alert is
 // set if it froze the account. The errors are those of Send.
-func (w *Writer) RecordSpam(ctx context.Context, m *Message, out *Outgoing, reply mailstore.Reply) (q Queued, err error) {
+func (w *Writer) RecordSpam(
+	ctx context.Context, m *Message, out *Outgoing, reply mailstore.Reply,
+) (q Queued, err error) {
 	a, err := w.cfg.Lookup.Open(ctx, out.Account)
 	if err != nil {
 		return q, err
 	}
-	out.Spam, out.untraced = true, true // the trace has the refusal
+	out.Spam = true
+	out.untraced = true // the trace has the refusal
 	q, _, err = w.Send(ctx, NewOp(), m, out, nil)
 	if err != nil {
 		return q, err
@@ -141,9 +146,11 @@ func (w *Writer) RecordSpam(ctx context.Context, m *Message, out *Outgoing, repl
 	return q, nil
 }
 
-// enqueuePart builds the Enqueue command of a submission (n is 0), or of the nth
+// buildEnqueuePart builds the Enqueue command of a submission (n is 0), or of the nth
 // recipient's forwarded copy.
-func (w *Writer) enqueuePart(ctx context.Context, op cluster.OpID, s *sealed, out *Outgoing, n uint32) (*part, error) {
+func (w *Writer) buildEnqueuePart(
+	ctx context.Context, op cluster.OpID, s *sealed, out *Outgoing, n uint32,
+) (*part, error) {
 	a, err := w.cfg.Lookup.Open(ctx, out.Account)
 	if err != nil {
 		return nil, err
@@ -186,8 +193,10 @@ func (out *Outgoing) splitRecipients() (entries [][]mailstore.Addressee, err err
 }
 
 // sealQueueEntries seals the entries of a message. first is the message of the whole operation.
-func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s, first *sealed, out *Outgoing) (_ *commandpb.Enqueue, err error) {
-	g, keys := a.Group(), a.Keys()
+func (w *Writer) sealQueueEntries(
+	a *lookup.Account, op cluster.OpID, s, first *sealed, out *Outgoing,
+) (_ *commandpb.Enqueue, err error) {
+	keys := a.Keys()
 	recipients, err := out.splitRecipients()
 	if err != nil {
 		return nil, err
@@ -196,18 +205,17 @@ func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s, first *
 	if err != nil {
 		return nil, err
 	}
-	l := out.Limits
-	l.Recipients, l.NewRecipients = cmp.Or(allowed.Recipients, l.Recipients), cmp.Or(allowed.NewRecipients, l.NewRecipients)
+
 	c := &commandpb.Enqueue{
 		Account:  uint64(a.ID()),
 		Body:     s.ref.ID[:],
 		BodySize: s.ref.Size,
 		Size:     uint32(len(s.m.Raw)),
 		Limits: &commandpb.Enqueue_Limits{
-			Recipients:    l.Recipients,
-			NewRecipients: l.NewRecipients,
-			Entries:       l.Entries,
-			Bytes:         l.Bytes,
+			Recipients:    cmp.Or(allowed.Recipients, out.Limits.Recipients),
+			NewRecipients: cmp.Or(allowed.NewRecipients, out.Limits.NewRecipients),
+			Entries:       out.Limits.Entries,
+			Bytes:         out.Limits.Bytes,
 		},
 		Node:      out.Node[:],
 		Pass:      out.Pass,
@@ -217,8 +225,11 @@ func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s, first *
 		Cause:     out.findCause(),
 		Targets:   uint32(out.Targets),
 	}
-	now, envelope := w.stateTime(g), out.Envelope
-	for _, envelope.To = range recipients {
+
+	now := w.stateTime(a.Group())
+	envelope := out.Envelope
+	for _, addressees := range recipients {
+		envelope.To = addressees
 		id := mailstore.NewEntryID(now, op, uint16(first.entries.Add(1)))
 		e := &commandpb.Enqueue_Entry{Id: id[:], Exempt: slices.Contains(out.Exempt, envelope.To[0].Address)}
 		out.entries = append(out.entries, id)
@@ -240,41 +251,49 @@ func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s, first *
 	return c, nil
 }
 
-// forwardParts builds the parts that forward the recipients' copies.
-func (w *Writer) forwardParts(ctx context.Context, op cluster.OpID, s *sealed, to []Recipient, errs []error) (parts []*part, err error) {
+// buildForwardParts builds the parts that forward the recipients' copies.
+func (w *Writer) buildForwardParts(
+	ctx context.Context, op cluster.OpID, s *sealed, to []Recipient, errs []error,
+) (parts []*part, err error) {
 	for i := range to {
 		out := to[i].Forward
 		if out == nil || out.filtered || errs[i] != nil {
 			continue
 		}
 		out.submitted = to[i].Submitted
-		p, err := w.enqueuePart(ctx, op, s, out, uint32(i+1))
+		p, err := w.buildEnqueuePart(ctx, op, s, out, uint32(i+1))
 		if errors.Is(err, cluster.ErrUnavailable) {
 			return nil, err
 		}
 		out.Err = err
-		if err == nil {
-			p.forward, p.forwarder = out, i
-			parts = append(parts, p)
+		if err != nil {
+			continue
 		}
+		p.forward = out
+		p.forwarder = i
+		parts = append(parts, p)
 	}
 	return parts, nil
 }
 
-// refusedForward reports whether apply refused an Enqueue, so that a retry cannot
+// isForwardRefused reports whether apply refused an Enqueue, so that a retry cannot
 // help.
-func refusedForward(err error) bool {
-	return errors.Is(err, mailstore.ErrOverQuota) || errors.Is(err, mailstore.ErrNotPermitted) || errors.Is(err, mailstore.ErrNoAccount)
+func isForwardRefused(err error) bool {
+	return errors.Is(err, mailstore.ErrOverQuota) ||
+		errors.Is(err, mailstore.ErrNotPermitted) ||
+		errors.Is(err, mailstore.ErrNoAccount)
 }
 
 // proposeQueue proposes a command of the queue. An entry that is gone is
 // lookup.ErrNoEntry.
-func (w *Writer) proposeQueue(ctx context.Context, g cluster.GroupID, op cluster.OpID, c *commandpb.Command) (*commandpb.Result, error) {
+func (w *Writer) proposeQueue(
+	ctx context.Context, g cluster.GroupID, op cluster.OpID, c *commandpb.Command,
+) (*commandpb.Result, error) {
 	res, err := w.propose(ctx, g, op, c, nil)
-	return res, noEntry(err)
+	return res, mapNoEntry(err)
 }
 
-func noEntry(err error) error {
+func mapNoEntry(err error) error {
 	if errors.Is(err, ErrNoSuch) {
 		return lookup.ErrNoEntry
 	}
@@ -287,18 +306,25 @@ func millis(d time.Duration) uint64 { return uint64(max(d.Milliseconds(), 0)) }
 // the entry, another one may begin after wait. It returns mailstore.ErrConflict if the
 // entry is held or not due, and lookup.ErrNoEntry. now is the state time in
 // milliseconds at which the command was applied, or 0.
-func (w *Writer) Begin(ctx context.Context, g cluster.GroupID, id mailstore.EntryID, node cluster.NodeID, wait time.Duration) (attempt uint32, now uint64, err error) {
+func (w *Writer) Begin(
+	ctx context.Context, g cluster.GroupID, id mailstore.EntryID, node cluster.NodeID, wait time.Duration,
+) (attempt uint32, now uint64, err error) {
 	c := &commandpb.Begin{Id: id[:], Node: node[:], Wait: millis(wait)}
 	res, err := w.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_Begin{Begin: c}})
-	if err == nil && res.Attempt == 0 {
-		err = mailstore.ErrConflict
+	if err != nil {
+		return res.GetAttempt(), res.GetTime(), err // a refusal has the time too
 	}
-	return res.GetAttempt(), res.GetTime(), err
+	if res.Attempt == 0 {
+		return 0, res.Time, mailstore.ErrConflict
+	}
+	return res.Attempt, res.Time, nil
 }
 
 // Claim asks for permission to send the final dot. After a nil error, no other attempt
 // begins for wait, unless this one finishes. After any error the dot must not be sent.
-func (w *Writer) Claim(ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32, wait time.Duration) error {
+func (w *Writer) Claim(
+	ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32, wait time.Duration,
+) error {
 	c := &commandpb.Claim{Id: id[:], Attempt: attempt, Wait: millis(wait)}
 	_, err := w.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_Claim{Claim: c}})
 	return err
@@ -306,7 +332,9 @@ func (w *Writer) Claim(ctx context.Context, g cluster.GroupID, id mailstore.Entr
 
 // Renew keeps other attempts away from a slow one for another wait. It returns
 // mailstore.ErrConflict if Claim would, or if the attempt has its claim.
-func (w *Writer) Renew(ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32, wait time.Duration) error {
+func (w *Writer) Renew(
+	ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32, wait time.Duration,
+) error {
 	c := &commandpb.Claim{Id: id[:], Attempt: attempt, Wait: millis(wait), Renew: true}
 	_, err := w.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_Claim{Claim: c}})
 	return err
@@ -349,7 +377,7 @@ type RecipientResult struct {
 // recipient was delivered, or if the operator meets a claim. Alert is set if the
 // results froze the account (see Hold) or ended forwarding to a target.
 func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f *Finished) (q Queued, err error) {
-	g, keys := e.Owner.Group(), e.Owner.Keys()
+	keys := e.Owner.Keys()
 	c := &commandpb.Finish{Id: e.ID[:], Attempt: f.Attempt, Wait: millis(f.Wait), Pass: f.Pass, Delayed: f.Delayed}
 	counts := func(r RecipientResult) bool { return r.Refused || r.Status == mailstore.Delivered }
 	c.Neutral = e.Report || !slices.ContainsFunc(f.Results, counts)
@@ -372,7 +400,7 @@ func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f
 		if err != nil {
 			return q, err
 		}
-		c.Notice, err = w.accountCopy(keys, s, []byte("Return-Path: <>\r\n"), &Placement{})
+		c.Notice, err = w.placeMessage(keys, s, []byte("Return-Path: <>\r\n"), &Placement{})
 		s.wipeKey()
 		if err != nil {
 			return q, err
@@ -386,8 +414,8 @@ func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f
 	}
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	res, err := w.proposeWithBodies(ctx, g, op, cmd, bodies)
-	return newQueued(res), noEntry(err)
+	res, err := w.proposeWithBodies(ctx, e.Owner.Group(), op, cmd, bodies)
+	return newQueued(res), mapNoEntry(err)
 }
 
 // QueueAction is an operator's change to queue entries.
@@ -403,15 +431,18 @@ const (
 
 // ChangeQueue applies an action to the unfinished entries that match a filter. It
 // returns how many matched and how many changed, also after an error.
-func (w *Writer) ChangeQueue(ctx context.Context, action QueueAction, f lookup.QueueFilter) (matched, changed int, err error) {
+func (w *Writer) ChangeQueue(
+	ctx context.Context, action QueueAction, f lookup.QueueFilter,
+) (matched, changed int, err error) {
 	c := &commandpb.ChangeQueue{Action: commandpb.ChangeQueue_Action(action)}
 	var g cluster.GroupID
 	flush := func() error {
 		if len(c.Ids) == 0 {
 			return nil
 		}
-		res, err := w.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_ChangeQueue{ChangeQueue: c}})
-		changed = changed + int(res.GetVersion())
+		cmd := &commandpb.Command{Op: &commandpb.Command_ChangeQueue{ChangeQueue: c}}
+		res, err := w.proposeQueue(ctx, g, NewOp(), cmd)
+		changed += int(res.GetVersion())
 		c.Ids = nil
 		return err
 	}
@@ -422,7 +453,8 @@ func (w *Writer) ChangeQueue(ctx context.Context, action QueueAction, f lookup.Q
 				return err
 			}
 		}
-		g, c.Ids = e.Owner.Group(), append(c.Ids, e.ID[:])
+		g = e.Owner.Group()
+		c.Ids = append(c.Ids, e.ID[:])
 		matched++
 		return nil
 	})
@@ -458,7 +490,8 @@ func (w *Writer) setSending(ctx context.Context, id mailstore.AccountID, c *comm
 		return err
 	}
 	c.Account = uint64(id)
-	_, err = w.proposeQueue(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_SetSending{SetSending: c}})
+	cmd := &commandpb.Command{Op: &commandpb.Command_SetSending{SetSending: c}}
+	_, err = w.proposeQueue(ctx, a.Group(), NewOp(), cmd)
 	return err
 }
 
@@ -487,9 +520,11 @@ func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, addr
 		if err != nil {
 			return err
 		}
-		if served, err := w.cfg.Lookup.HasDomain(ctx, domain); err != nil {
+		served, err := w.cfg.Lookup.HasDomain(ctx, domain)
+		if err != nil {
 			return err
-		} else if served {
+		}
+		if served {
 			return fmt.Errorf("%w: %s is served here; forwarding is for other providers", mailstore.ErrBadName, domain)
 		}
 		clean[i] = shown
@@ -524,7 +559,9 @@ func (w *Writer) SetSenders(ctx context.Context, address string, senders []mails
 }
 
 // changeAlias changes the Alias of an address, which belongs to id unless that is 0, and returns its account.
-func (w *Writer) changeAlias(ctx context.Context, id mailstore.AccountID, address string, change func(*lookup.Alias)) (mailstore.AccountID, error) {
+func (w *Writer) changeAlias(
+	ctx context.Context, id mailstore.AccountID, address string, change func(*lookup.Alias),
+) (mailstore.AccountID, error) {
 	local, domain, _ := lookup.SplitAddress(address)
 	t, err := w.cfg.Lookup.Route(ctx, local, domain)
 	if err != nil && !errors.Is(err, lookup.ErrSwitchedOff) && !errors.Is(err, lookup.ErrClosed) {

@@ -33,8 +33,11 @@ func ChangeRecord[T any](ctx context.Context, w *Writer, name string, edit func(
 			return err
 		}
 		plain, changed, err := editRecord(value, edit)
-		if err != nil || !changed {
+		if err != nil {
 			return err
+		}
+		if !changed {
+			return nil
 		}
 		return w.putRecord(ctx, name, plain, &row.Version)
 	})
@@ -71,7 +74,9 @@ func (w *Writer) putRecord(ctx context.Context, name string, plain []byte, expec
 // lookup.ReadAccountRecord), which holds at most command.MaxAccountRecord bytes and is erased with
 // the account. It also works for a suspended account. It empties no cache of package lookup, so
 // terms and aliases need ChangeAccount.
-func ChangeAccountRecord[T any](ctx context.Context, w *Writer, id mailstore.AccountID, name string, edit func(*T) error) error {
+func ChangeAccountRecord[T any](
+	ctx context.Context, w *Writer, id mailstore.AccountID, name string, edit func(*T) error,
+) error {
 	return w.retryOnConflict(ctx, func(ctx context.Context) error {
 		a, err := w.cfg.Lookup.Open(ctx, id)
 		if err != nil {
@@ -82,8 +87,11 @@ func ChangeAccountRecord[T any](ctx context.Context, w *Writer, id mailstore.Acc
 			return err
 		}
 		plain, changed, err := editRecord(value, edit)
-		if err != nil || !changed {
+		if err != nil {
 			return err
+		}
+		if !changed {
+			return nil
 		}
 		c := &commandpb.PutRecord{
 			Account: uint64(id),
@@ -150,8 +158,11 @@ func encodeRecord[T any](value T) ([]byte, error) {
 		return nil, err
 	}
 	plain, err := json.Marshal(&value)
-	if err != nil || bytes.Equal(plain, zero) {
+	if err != nil {
 		return nil, err
+	}
+	if bytes.Equal(plain, zero) {
+		return nil, nil
 	}
 	return plain, nil
 }

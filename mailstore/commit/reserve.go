@@ -43,16 +43,27 @@ func (w *Writer) CheckReserve(ctx context.Context, g cluster.GroupID, id mailsto
 		return err
 	}
 	queued, err := a.Sending(w.cfg.Now())
-	if err != nil || q.UsedBytes+hidden.Bytes+queued.Bytes <= limit {
+	if err != nil {
 		return err
 	}
-	r, now := &w.reserve, time.Now().Unix()
-	r.refused.Add(1)
-	r.last.Store(now)
-	if was := r.logged.Load(); now-was >= 60 && r.logged.CompareAndSwap(was, now) {
-		w.cfg.Logger.Warn("disk space is low, large accounts get no new mail: add space or delete mail (see altmail account list, and altmail account undelete --purge)", "larger_than", limit)
+	if q.UsedBytes+hidden.Bytes+queued.Bytes <= limit {
+		return nil
 	}
+	w.recordRefusal(limit)
 	return fmt.Errorf("%w: the rest is reserved for smaller accounts", cluster.ErrNoSpace)
+}
+
+// recordRefusal counts a refusal of CheckReserve, and logs a warning at most once a minute.
+func (w *Writer) recordRefusal(limit uint64) {
+	const secondsBetweenWarnings = 60
+	now := time.Now().Unix()
+	w.reserve.refused.Add(1)
+	w.reserve.last.Store(now)
+	logged := w.reserve.logged.Load()
+	if now-logged >= secondsBetweenWarnings && w.reserve.logged.CompareAndSwap(logged, now) {
+		w.cfg.Logger.Warn("disk space is low, large accounts get no new mail: add space or delete mail (see altmail account list, and altmail account undelete --purge)",
+			"larger_than", limit)
+	}
 }
 
 // ReserveRefusals returns how often CheckReserve refused, and whether it did so in

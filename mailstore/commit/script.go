@@ -42,7 +42,7 @@ func (w *Writer) PutScript(ctx context.Context, a *lookup.Account, name string, 
 func (w *Writer) ActivateScript(ctx context.Context, a *lookup.Account, name string) error {
 	c := &commandpb.ChangeScript{Action: commandpb.ChangeScript_ACTIVATE}
 	if name != "" {
-		c.Hash = scriptHash(a, name)
+		c.Hash = hashScriptName(a, name)
 	}
 	return w.changeScript(ctx, a, c)
 }
@@ -56,7 +56,7 @@ func (w *Writer) RenameScript(ctx context.Context, a *lookup.Account, from, to s
 	n := a.Keys().SealScriptName(to)
 	return w.changeScript(ctx, a, &commandpb.ChangeScript{
 		Action:  commandpb.ChangeScript_RENAME,
-		Hash:    scriptHash(a, from),
+		Hash:    hashScriptName(a, from),
 		NewHash: n.Hash[:],
 		NewName: n.Sealed,
 	})
@@ -67,11 +67,11 @@ func (w *Writer) RenameScript(ctx context.Context, a *lookup.Account, from, to s
 func (w *Writer) DeleteScript(ctx context.Context, a *lookup.Account, name string) error {
 	return w.changeScript(ctx, a, &commandpb.ChangeScript{
 		Action: commandpb.ChangeScript_DELETE,
-		Hash:   scriptHash(a, name),
+		Hash:   hashScriptName(a, name),
 	})
 }
 
-func scriptHash(a *lookup.Account, name string) []byte {
+func hashScriptName(a *lookup.Account, name string) []byte {
 	h := a.Keys().ScriptHash(name)
 	return h[:]
 }
@@ -86,8 +86,9 @@ func (w *Writer) proposeScript(ctx context.Context, a *lookup.Account, c *comman
 		return mailstore.ErrNotPermitted
 	}
 	// A script that a thief has left can always be turned off.
-	off := c.GetChangeScript().GetAction() == commandpb.ChangeScript_ACTIVATE && c.GetChangeScript().GetHash() == nil
-	if err := a.CheckWritable(); err != nil && !off {
+	change := c.GetChangeScript()
+	turnsOff := change.GetAction() == commandpb.ChangeScript_ACTIVATE && change.GetHash() == nil
+	if err := a.CheckWritable(); err != nil && !turnsOff {
 		return err
 	}
 	_, err := w.propose(ctx, a.Group(), NewOp(), c, nil)

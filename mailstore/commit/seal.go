@@ -3,6 +3,7 @@ package commit
 import (
 	"crypto/rand"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"altmail.se/altmail/cluster"
@@ -31,7 +32,7 @@ func fillRandom(b []byte) {
 	}
 }
 
-// sealed is a message on its way: its body, sealed once for all.
+// sealed is a message that is being stored. Its body is sealed once for all recipients.
 type sealed struct {
 	m    *Message
 	key  [32]byte
@@ -75,13 +76,15 @@ func (w *Writer) sealBody(m *Message) (*sealed, error) {
 // wipeKey drops the message key: it is only in the wrapped keys from then on.
 func (s *sealed) wipeKey() { clear(s.key[:]) }
 
-// accountCopy is the form in which one account keeps the message.
-func (w *Writer) accountCopy(k rowseal.Keys, s *sealed, prefix []byte, p *Placement) (*commandpb.Placed, error) {
-	return w.placedAs(w.contentID(), k, s, prefix, p)
+// placeMessage returns the form in which one account keeps the message.
+func (w *Writer) placeMessage(k rowseal.Keys, s *sealed, prefix []byte, p *Placement) (*commandpb.Placed, error) {
+	return w.placeMessageAs(w.newContentID(), k, s, prefix, p)
 }
 
-// placedAs is placed with a given content id.
-func (w *Writer) placedAs(id mailstore.ContentID, k rowseal.Keys, s *sealed, prefix []byte, p *Placement) (*commandpb.Placed, error) {
+// placeMessageAs is placeMessage with a given content id.
+func (w *Writer) placeMessageAs(
+	id mailstore.ContentID, k rowseal.Keys, s *sealed, prefix []byte, p *Placement,
+) (*commandpb.Placed, error) {
 	if len(prefix) > rowseal.MaxPrefix {
 		return nil, fmt.Errorf("%w: prefix of %d bytes", mailstore.ErrTooBig, len(prefix))
 	}
@@ -107,7 +110,7 @@ func (w *Writer) placedAs(id mailstore.ContentID, k rowseal.Keys, s *sealed, pre
 	return pb, nil
 }
 
-// placedSize is what a message takes in a command, or a little more.
+// placedSize returns how many bytes a message takes in a command, or a little more.
 func placedSize(p *commandpb.Placed) int {
 	n := 256 + len(p.Content.Summary) + len(p.Content.WrappedKey) + 18*len(p.Content.Threads)
 	for _, k := range p.Keywords {
@@ -121,24 +124,28 @@ func placedSize(p *commandpb.Placed) int {
 func hashThreadIDs(k rowseal.Keys, m *Message) [][]byte {
 	refs := m.References
 	n := min(len(refs), maxReferences)
-	buf := make([]byte, 0, 16*(1+n))
+	const hashSize = len(mailstore.Hash{})
+	buf := make([]byte, 0, hashSize*(1+n)) // one allocation for all hashes
 	out := make([][]byte, 0, 1+n)
 	add := func(id string) {
 		h := k.ThreadHash(id)
 		buf = append(buf, h[:]...)
-		out = append(out, buf[len(buf)-16:len(buf):len(buf)])
+		out = append(out, slices.Clip(buf[len(buf)-hashSize:]))
 	}
 	if m.MessageID == "" {
 		out = append(out, nil)
 	} else {
 		add(m.MessageID)
 	}
+	// Of too many references, leave out those in the middle.
+	skipped := len(refs) - n
 	for i := range n {
+		ref := refs[i]
 		if i >= maxReferences/2 {
-			i += len(refs) - n
+			ref = refs[i+skipped]
 		}
-		if refs[i] != "" {
-			add(refs[i])
+		if ref != "" {
+			add(ref)
 		}
 	}
 	if len(out) == 1 && out[0] == nil {

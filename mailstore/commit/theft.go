@@ -37,29 +37,44 @@ func (r *Driver) resealAfterTheft() error {
 		return nil
 	}
 	upTo, err := lookup.ReadRecord[uint64](r.writer.cfg.Lookup, recordResealed)
-	if err != nil || upTo >= newest {
+	if err != nil {
 		return err
+	}
+	if upTo >= newest {
+		return nil
 	}
 	if !r.resealing.CompareAndSwap(false, true) {
 		return nil
 	}
-	if !r.writer.spawn(func() {
+	started := r.writer.spawn(func() {
 		defer r.resealing.Store(false)
-		n, err := r.resealAll(r.writer.ctx)
-		if err == nil {
-			err = SetRecord(r.writer.ctx, r.writer, recordResealed, newest)
-		}
-		if err != nil {
-			if r.writer.ctx.Err() == nil {
-				r.writer.cfg.Logger.Warn("re-encrypting mail after a node theft failed; will retry", "messages", n, "err", err)
-			}
-			return
-		}
-		r.writer.cfg.Logger.Info("re-encrypted mail with keys that the stolen node does not have", "messages", n)
-	}) {
+		r.resealUpTo(r.writer.ctx, newest)
+	})
+	if !started {
 		r.resealing.Store(false)
 	}
 	return nil
+}
+
+// resealUpTo reseals all mail, records that this was done for the thefts up to an epoch, and logs
+// the outcome.
+func (r *Driver) resealUpTo(ctx context.Context, epoch uint64) {
+	log := r.writer.cfg.Logger
+	n, err := r.resealAll(ctx)
+	logFailure := func(err error) {
+		if ctx.Err() == nil {
+			log.Warn("re-encrypting mail after a node theft failed; will retry", "messages", n, "err", err)
+		}
+	}
+	if err != nil {
+		logFailure(err)
+		return
+	}
+	if err := SetRecord(ctx, r.writer, recordResealed, epoch); err != nil {
+		logFailure(err)
+		return
+	}
+	log.Info("re-encrypted mail with keys that the stolen node does not have", "messages", n)
 }
 
 // resealAll calls ResealMail for every unlocked account. A locked account opens only
@@ -77,15 +92,23 @@ func (r *Driver) resealAll(ctx context.Context) (n int, err error) {
 		return 0, err
 	}
 	for _, id := range ids {
-		a, err := r.writer.cfg.Lookup.Open(ctx, id)
-		if err == nil && !a.Locked() {
-			var some int
-			some, err = r.writer.ResealMail(ctx, a)
-			n += some
-		}
+		resealed, err := r.resealAccount(ctx, id)
+		n += resealed
 		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
 			return n, err
 		}
 	}
 	return n, nil
+}
+
+// resealAccount calls ResealMail for an account, unless it is locked.
+func (r *Driver) resealAccount(ctx context.Context, id mailstore.AccountID) (int, error) {
+	a, err := r.writer.cfg.Lookup.Open(ctx, id)
+	if err != nil {
+		return 0, err
+	}
+	if a.Locked() {
+		return 0, nil
+	}
+	return r.writer.ResealMail(ctx, a)
 }

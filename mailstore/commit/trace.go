@@ -54,7 +54,10 @@ func (w *Writer) sealEvent(a *lookup.Account, e mailstore.TraceEvent, messageID 
 }
 
 // traceDelivery adds the events to the part of a recipient. run is nil if no filter ran.
-func (w *Writer) traceDelivery(ctx context.Context, to *commandpb.Deliver_To, a *lookup.Account, op cluster.OpID, m *Message, r *Recipient, run *FilterRun) {
+func (w *Writer) traceDelivery(
+	ctx context.Context, to *commandpb.Deliver_To, a *lookup.Account, op cluster.OpID, m *Message, r *Recipient,
+	run *FilterRun,
+) {
 	if !w.isTraced() {
 		return
 	}
@@ -67,18 +70,7 @@ func (w *Writer) traceDelivery(ctx context.Context, to *commandpb.Deliver_To, a 
 		e.To = []string{a.Address()}
 	}
 	if r.Sender != 0 {
-		// The sender learns only that the message was accepted. After an error, the caller records that.
-		if sender, err := w.cfg.Lookup.Open(ctx, r.Sender); err == nil && sender.Group() == a.Group() {
-			own := e
-			own.Outgoing = true
-			own.Mirror = true
-			r.SenderTraced = true
-			to.SenderTrace = &commandpb.AddTrace_Event{
-				Account: uint64(r.Sender),
-				Ring:    uint32(mailstore.RingSent),
-				Sealed:  w.sealEvent(sender, own, m.MessageID),
-			}
-		}
+		w.traceForSender(ctx, to, a.Group(), r, e, m.MessageID)
 	}
 	e.Detail = r.Note
 	if r.Junk {
@@ -93,11 +85,34 @@ func (w *Writer) traceDelivery(ctx context.Context, to *commandpb.Deliver_To, a 
 	to.Trace = w.sealEvent(a, e, m.MessageID)
 }
 
+// traceForSender adds the sender's event to a delivery, if the sender's account is in the same group.
+// The sender learns only that the message was accepted. Where r.SenderTraced stays unset, the caller
+// of Deliver records that.
+func (w *Writer) traceForSender(
+	ctx context.Context, to *commandpb.Deliver_To, g cluster.GroupID, r *Recipient, e mailstore.TraceEvent,
+	messageID string,
+) {
+	sender, err := w.cfg.Lookup.Open(ctx, r.Sender)
+	if err != nil || sender.Group() != g {
+		return
+	}
+	e.Outgoing = true
+	e.Mirror = true
+	r.SenderTraced = true
+	to.SenderTrace = &commandpb.AddTrace_Event{
+		Account: uint64(r.Sender),
+		Ring:    uint32(mailstore.RingSent),
+		Sealed:  w.sealEvent(sender, e, messageID),
+	}
+}
+
 func tracedSize(to *commandpb.Deliver_To) int { return len(to.Trace) + len(to.SenderTrace.GetSealed()) }
 
 // traceEntries adds the events to the entries of a message. m is the submitted or the incoming
 // message, and to has the recipients of each entry.
-func (w *Writer) traceEntries(a *lookup.Account, c *commandpb.Enqueue, m *Message, out *Outgoing, to [][]mailstore.Addressee) {
+func (w *Writer) traceEntries(
+	a *lookup.Account, c *commandpb.Enqueue, m *Message, out *Outgoing, to [][]mailstore.Addressee,
+) {
 	if out.untraced || !w.isTraced() {
 		return
 	}
@@ -113,12 +128,16 @@ func (w *Writer) traceEntries(a *lookup.Account, c *commandpb.Enqueue, m *Messag
 		e.Outcome = mailstore.TraceReplied
 		e.Arrival = mailstore.Arrival{From: out.From}
 	case out.Forwarded != "":
-		e.Outcome, e.Remote, e.Detail = mailstore.TraceForwarded, "", cmp.Or(out.Note, "by a rule of the address")+" for "+out.Forwarded
+		e.Outcome = mailstore.TraceForwarded
+		e.Remote = ""
+		e.Detail = cmp.Or(out.Note, "by a rule of the address") + " for " + out.Forwarded
 	default:
 		e.From = out.From
 	}
 	for i, entry := range c.Entries {
-		e.ID, e.Entry, e.To = mailstore.EntryID(entry.Id).QueueID(), string(entry.Id), nil
+		e.ID = mailstore.EntryID(entry.Id).QueueID()
+		e.Entry = string(entry.Id)
+		e.To = nil
 		for _, r := range to[i] {
 			e.To = append(e.To, r.Address)
 		}
@@ -140,7 +159,11 @@ func (w *Writer) traceResults(c *commandpb.Finish, entry *lookup.Entry, f *Finis
 	if !w.isTraced() {
 		return
 	}
-	outcomes := [...]mailstore.TraceOutcome{mailstore.Pending: mailstore.TraceDeferred, mailstore.Delivered: mailstore.TraceDelivered, mailstore.Failed: mailstore.TraceBounced}
+	outcomes := [...]mailstore.TraceOutcome{
+		mailstore.Pending:   mailstore.TraceDeferred,
+		mailstore.Delivered: mailstore.TraceDelivered,
+		mailstore.Failed:    mailstore.TraceBounced,
+	}
 	for i, r := range f.Results {
 		if r.Note != "" {
 			c.Recipients[i].Trace = w.sealEvent(a, mailstore.TraceEvent{
@@ -167,7 +190,7 @@ func (w *Writer) traceResults(c *commandpb.Finish, entry *lookup.Entry, f *Finis
 // Traced is an event that no other command carries, such as a refusal.
 type Traced struct {
 	mailstore.TraceEvent
-	Account   mailstore.AccountID // 0: none
+	Account   mailstore.AccountID // 0 if the event concerns no account
 	Ring      mailstore.TraceRing
 	MessageID string // without angle brackets; only its hash is stored
 }
@@ -193,27 +216,44 @@ func (w *Writer) AddTrace(ctx context.Context, op cluster.OpID, events []Traced)
 		if e.Account == 0 {
 			e.Node = w.cfg.NodeName
 			row.Sealed = rowseal.SealUnowned(key, &e.TraceEvent)
-		} else if a, err := w.cfg.Lookup.Open(ctx, e.Account); err == nil {
-			g, row.Sealed = a.Group(), w.sealEvent(a, e.TraceEvent, e.MessageID)
-		} else if !errors.Is(err, mailstore.ErrNoAccount) {
-			return err
+		} else {
+			a, err := w.cfg.Lookup.Open(ctx, e.Account)
+			if errors.Is(err, mailstore.ErrNoAccount) {
+				continue
+			}
+			if err != nil {
+				return err
+			}
+			g = a.Group()
+			row.Sealed = w.sealEvent(a, e.TraceEvent, e.MessageID)
 		}
 		if row.Sealed != nil && w.isTraced() {
 			byGroup[g] = append(byGroup[g], row)
 		}
 	}
 	for g, rows := range byGroup {
-		for part := uint32(0); len(rows) > 0; part++ {
-			n := 0
-			for size := 0; n < min(len(rows), command.MaxTraceEvents) && size < maxPartBytes; n++ {
-				size += len(rows[n].Sealed)
-			}
-			c := &commandpb.Command{Op: &commandpb.Command_AddTrace{AddTrace: &commandpb.AddTrace{Events: rows[:n]}}}
-			if _, err := w.propose(ctx, g, deriveOpID(op, opTrace, uint32(g), part), c, nil); err != nil {
-				return err
-			}
-			rows = rows[n:]
+		if err := w.proposeEvents(ctx, g, op, rows); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+// proposeEvents stores sealed events in a group, with as many commands as they need.
+func (w *Writer) proposeEvents(
+	ctx context.Context, g cluster.GroupID, op cluster.OpID, rows []*commandpb.AddTrace_Event,
+) error {
+	for part := uint32(0); len(rows) > 0; part++ {
+		n, size := 0, 0
+		for n < len(rows) && n < command.MaxTraceEvents && size < maxPartBytes {
+			size += len(rows[n].Sealed)
+			n++
+		}
+		c := &commandpb.Command{Op: &commandpb.Command_AddTrace{AddTrace: &commandpb.AddTrace{Events: rows[:n]}}}
+		if _, err := w.propose(ctx, g, deriveOpID(op, opTrace, uint32(g), part), c, nil); err != nil {
+			return err
+		}
+		rows = rows[n:]
 	}
 	return nil
 }
@@ -226,18 +266,24 @@ func (r *Driver) expireTrace(ctx context.Context, g cluster.GroupID) (more bool,
 	if !ok || w.cfg.TraceFor == nil || now.Sub(r.expiredNothing).Abs() < time.Minute {
 		return false, nil
 	}
-	keep := (w.cfg.TraceFor() + time.Second - 1) / time.Second
+	keepSeconds := uint64((w.cfg.TraceFor() + time.Second - 1) / time.Second) // rounded up
 	rd := m.Read()
 	hour, found, err := rd.OldestTraceHour()
+	if err := errors.Join(err, rd.Close()); err != nil {
+		return false, fmt.Errorf("find the oldest event: %w", err)
+	}
 	// The state time stands still in an idle group, so ask the clock. Apply decides (H21).
-	err = errors.Join(err, rd.Close())
-	if err != nil || !found || !state.IsTraceExpired(hour, uint64(now.UnixMilli()), uint64(keep)*1000) {
+	if !found || !state.IsTraceExpired(hour, uint64(now.UnixMilli()), keepSeconds*1000) {
+		return false, nil
+	}
+
+	c := &commandpb.ExpireTrace{Keep: uint32(keepSeconds), Limit: expireLimit}
+	res, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_ExpireTrace{ExpireTrace: c}}, nil)
+	if err != nil {
 		return false, err
 	}
-	c := &commandpb.ExpireTrace{Keep: uint32(keep), Limit: expireLimit}
-	res, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_ExpireTrace{ExpireTrace: c}}, nil)
-	if err == nil && res.Version == 0 {
+	if res.Version == 0 {
 		r.expiredNothing = now
 	}
-	return res.GetMore(), err
+	return res.More, nil
 }

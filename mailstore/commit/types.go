@@ -16,7 +16,7 @@ type Message struct {
 	HeaderLen int    // offset of the body in Raw
 	Summary   []byte // message.Index encoding of Raw, sealed for each account
 
-	// For threads; they are hashed for each account. MessageID and
+	// These fields are for threading, and are hashed for each account. MessageID and
 	// References are without angle brackets, Subject is the base subject of
 	// RFC 5256 section 2.1.
 	MessageID  string
@@ -61,7 +61,7 @@ type Recipient struct {
 	// Forward.Err reports that. The account then has the message.
 	LeftOut bool
 
-	// For the trace: the envelope recipients, whether the message was judged as junk, and a
+	// The trace records the envelope recipients, whether the message was judged as junk, and a
 	// remark that quotes nothing of the message.
 	Addresses []string
 	Junk      bool
@@ -132,7 +132,7 @@ type AddAccount struct {
 	// Verifier is a stored password record in the text of crypto/passwd, in
 	// place of Password (import).
 	Verifier                  string
-	QuotaBytes, QuotaMessages uint64 // 0: none
+	QuotaBytes, QuotaMessages uint64 // 0 means no limit
 	// Invite, in place of a password, makes one that logs in nowhere.
 	Invite bool
 	// Distinct refuses an address that looks like one of another account, as mailstore.ErrExists.

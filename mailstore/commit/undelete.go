@@ -20,7 +20,8 @@ import (
 // deleted.
 func (w *Writer) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *time.Duration) error {
 	if keep != nil && (*keep < 0 || *keep > lookup.MaxUndeleteTime) {
-		return fmt.Errorf("%w: the undelete time is at most %d days", mailstore.ErrLimit, lookup.MaxUndeleteTime/(24*time.Hour))
+		return fmt.Errorf("%w: the undelete time is at most %d days",
+			mailstore.ErrLimit, lookup.MaxUndeleteTime/(24*time.Hour))
 	}
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
@@ -34,7 +35,7 @@ func (w *Writer) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *t
 // again afterwards, because concurrent changes may arrive there out of order.
 func (w *Writer) copyUndeleteTime(ctx context.Context, id mailstore.AccountID) error {
 	for {
-		row, _, err := w.dirAccount(id)
+		row, _, err := w.readAccountRow(id)
 		if err != nil {
 			return err
 		}
@@ -44,14 +45,19 @@ func (w *Writer) copyUndeleteTime(ctx context.Context, id mailstore.AccountID) e
 		want, have, err := w.cfg.Lookup.CompareUndeleteTime(id)
 		if errors.Is(err, mailstore.ErrDamaged) {
 			// This must not prevent a suspension.
-			w.cfg.Logger.Warn("could not read an account's undelete time; the former one stays", "account", id, "err", err)
+			w.cfg.Logger.Warn("could not read an account's undelete time; the former one stays",
+				"account", id, "err", err)
 			return nil
 		}
-		if err != nil || want == have {
+		if err != nil {
 			return err
 		}
+		if want == have {
+			return nil
+		}
 		c := &commandpb.SetUndelete{Account: uint64(id), Seconds: uint32(want / time.Second)}
-		if _, err := w.propose(ctx, row.Group, NewOp(), &commandpb.Command{Op: &commandpb.Command_SetUndelete{SetUndelete: c}}, nil); err != nil {
+		cmd := &commandpb.Command{Op: &commandpb.Command_SetUndelete{SetUndelete: c}}
+		if _, err := w.propose(ctx, row.Group, NewOp(), cmd, nil); err != nil {
 			return err
 		}
 		w.Wake() // deletions may have expired
@@ -65,13 +71,7 @@ func (w *Writer) copyUndeleteTime(ctx context.Context, id mailstore.AccountID) e
 func (w *Writer) repairUndeleteTimes(ctx context.Context, ids ...mailstore.AccountID) error {
 	var failed []error
 	for _, id := range ids {
-		want, have, err := w.cfg.Lookup.CompareUndeleteTime(id)
-		if err == nil && want != have {
-			err = w.cfg.Lookup.SyncDirectory(ctx)
-			if err == nil {
-				err = w.copyUndeleteTime(ctx, id)
-			}
-		}
+		err := w.repairUndeleteTime(ctx, id)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -80,6 +80,20 @@ func (w *Writer) repairUndeleteTimes(ctx context.Context, ids ...mailstore.Accou
 		}
 	}
 	return errors.Join(failed...)
+}
+
+func (w *Writer) repairUndeleteTime(ctx context.Context, id mailstore.AccountID) error {
+	want, have, err := w.cfg.Lookup.CompareUndeleteTime(id)
+	if err != nil {
+		return err
+	}
+	if want == have {
+		return nil
+	}
+	if err := w.cfg.Lookup.SyncDirectory(ctx); err != nil {
+		return err
+	}
+	return w.copyUndeleteTime(ctx, id)
 }
 
 // groupClock is a group's state time in ms, and when the driver first saw it.
@@ -100,18 +114,26 @@ func (r *Driver) isUndeleteDue(g cluster.GroupID, rd *state.Reader) (bool, error
 		r.clocks[g] = groupClock{at, now}
 	}
 	due, err := rd.UndeleteDue()
-	return due != 0 && due <= at+uint64(max(now.Sub(r.clocks[g].seen).Milliseconds(), 0)), err
+	if err != nil {
+		return false, err
+	}
+	idle := now.Sub(r.clocks[g].seen)
+	return due != 0 && due <= at+millis(idle), nil
 }
 
 // Undeleted counts the messages that Undelete brought back and the mailboxes that it created.
 type Undeleted struct{ Messages, Mailboxes int }
 
-// Undelete brings back the mail deleted in the last since (0: at any time) from a mailbox and
-// its inferiors ("": from all). Messages get new UIDs (P3) and lose \Deleted. Superseded drafts
+// Undelete brings back the mail deleted in the last since from a mailbox and its inferiors. A since
+// of 0 means at any time, and an empty mailbox means all mailboxes.
+//
+// Messages get new UIDs (P3) and lose \Deleted. Superseded drafts
 // come back only if their mailbox is named. It works in pieces (H16), also in a suspended
 // account, and restores nothing twice. After an error, such as mailstore.ErrOverQuota, the rest
 // stays recoverable and the result counts the completed pieces.
-func (w *Writer) Undelete(ctx context.Context, a *lookup.Account, since time.Duration, mailbox string) (done Undeleted, err error) {
+func (w *Writer) Undelete(
+	ctx context.Context, a *lookup.Account, since time.Duration, mailbox string,
+) (done Undeleted, err error) {
 	if mailbox != "" {
 		mailbox, err = lookup.CleanName(mailbox)
 		if err != nil {
@@ -129,12 +151,14 @@ func (w *Writer) Undelete(ctx context.Context, a *lookup.Account, since time.Dur
 	}
 	for i := range all {
 		box := &all[i]
-		if mailbox != "" && box.Name != mailbox && (mailbox == lookup.Inbox || !lookup.Inferior(box.Name, mailbox)) {
+		if !isSelected(box.Name, mailbox) {
 			continue
 		}
 		var ids []uint64
 		for _, d := range box.Deletions {
-			if (since <= 0 || !d.Time.Before(from)) && (!d.Replaced || box.Name == mailbox) {
+			isRecent := since <= 0 || !d.Time.Before(from)
+			isWanted := !d.Replaced || box.Name == mailbox
+			if isRecent && isWanted {
 				ids = append(ids, uint64(d.ID))
 			}
 		}
@@ -154,17 +178,30 @@ func (w *Writer) Undelete(ctx context.Context, a *lookup.Account, since time.Dur
 	return done, nil
 }
 
+// isSelected reports whether an Undelete of the mailbox selected covers the mailbox name. INBOX does
+// not cover its inferiors.
+func isSelected(name, selected string) bool {
+	if selected == "" || name == selected {
+		return true
+	}
+	return selected != lookup.Inbox && lookup.Inferior(name, selected)
+}
+
 // undeleteInto repeats an Undelete until its deletions are empty.
 func (w *Writer) undeleteInto(ctx context.Context, a *lookup.Account, c *commandpb.Undelete, done *Undeleted) error {
-	c.Account, c.Limit = uint64(a.ID()), purgeLimit
-	return w.proposeUntilDone(ctx, a, &commandpb.Command{Op: &commandpb.Command_Undelete{Undelete: c}}, func(res *commandpb.Result) {
+	c.Account = uint64(a.ID())
+	c.Limit = purgeLimit
+	cmd := &commandpb.Command{Op: &commandpb.Command_Undelete{Undelete: c}}
+	return w.proposeUntilDone(ctx, a, cmd, func(res *commandpb.Result) {
 		done.Messages += int(res.Restored)
 		done.Mailboxes += int(res.Created)
 	})
 }
 
 // proposeUntilDone repeats an owner's command while its result has More.
-func (w *Writer) proposeUntilDone(ctx context.Context, a *lookup.Account, c *commandpb.Command, each func(*commandpb.Result)) error {
+func (w *Writer) proposeUntilDone(
+	ctx context.Context, a *lookup.Account, c *commandpb.Command, each func(*commandpb.Result),
+) error {
 	if _, shared := a.Actor(); shared {
 		return mailstore.ErrNotPermitted
 	}
@@ -182,30 +219,37 @@ func (w *Writer) proposeUntilDone(ctx context.Context, a *lookup.Account, c *com
 	}
 }
 
-// buildRecreate returns the mailboxes that lead to the destination of a deleted mailbox's mail.
-// A new mailbox of the same name takes it, unless other users could then read it.
-func buildRecreate(a *lookup.Account, box *lookup.DeletedFrom) ([]*commandpb.CreateMailbox, error) {
-	name := box.Name
+// chooseRestoredName returns the name of the mailbox that gets a deleted mailbox's mail. That is the
+// former name, unless a new mailbox has it and other users could then read the mail.
+func chooseRestoredName(a *lookup.Account, former string) (string, error) {
+	name := former
 	for n := 1; ; n++ {
 		m, err := a.Mailbox(name)
 		if errors.Is(err, mailstore.ErrNoMailbox) {
-			break
+			return name, nil
 		}
 		if err != nil {
-			return nil, err
+			return "", err
 		}
-		var users []mailstore.AccountID
-		users, err = sharedTo(a, m.ID)
+		users, err := listGrantees(a, m.ID)
 		if err != nil {
-			return nil, err
+			return "", err
 		}
 		if len(users) == 0 {
-			break
+			return name, nil
 		}
-		name, err = lookup.CleanName(fmt.Sprintf("%s (restored %d)", box.Name, n))
+		name, err = lookup.CleanName(fmt.Sprintf("%s (restored %d)", former, n))
 		if err != nil {
 			name = fmt.Sprintf("Restored %d", n) // the name was too long
 		}
+	}
+}
+
+// buildRecreate returns the mailboxes that lead to the destination of a deleted mailbox's mail.
+func buildRecreate(a *lookup.Account, box *lookup.DeletedFrom) ([]*commandpb.CreateMailbox, error) {
+	name, err := chooseRestoredName(a, box.Name)
+	if err != nil {
+		return nil, err
 	}
 	use := box.SpecialUse
 	if use != 0 {
@@ -230,5 +274,6 @@ func buildRecreate(a *lookup.Account, box *lookup.DeletedFrom) ([]*commandpb.Cre
 // interrupted call leaves.
 func (w *Writer) PurgeDeleted(ctx context.Context, a *lookup.Account) error {
 	c := &commandpb.PurgeDeleted{Account: uint64(a.ID()), Limit: purgeLimit}
-	return w.proposeUntilDone(ctx, a, &commandpb.Command{Op: &commandpb.Command_PurgeDeleted{PurgeDeleted: c}}, func(*commandpb.Result) {})
+	cmd := &commandpb.Command{Op: &commandpb.Command_PurgeDeleted{PurgeDeleted: c}}
+	return w.proposeUntilDone(ctx, a, cmd, func(*commandpb.Result) {})
 }

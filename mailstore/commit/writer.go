@@ -23,7 +23,7 @@ type Groups interface {
 	Mail() []cluster.GroupID
 }
 
-// Bodies stores sealed bodies: *body.Store.
+// Bodies stores sealed bodies. *body.Store implements it.
 type Bodies interface {
 	Put(ctx context.Context, g cluster.GroupID, id cluster.BodyID, data []byte) error
 	Distribute(ctx context.Context, g cluster.GroupID, id cluster.BodyID, data []byte, peers []cluster.NodeID) *body.Spread
@@ -51,25 +51,25 @@ type Config struct {
 	Directory *directory.Machine
 	Mail      func(cluster.GroupID) (*state.Mail, bool)
 	Logger    *slog.Logger
-	// Timeout is how long a caller without a deadline waits; 5 s. Messages have a
+	// Timeout is how long a caller without a deadline waits. Default: 5 s. Messages have a
 	// second more for each MiB, where there is a majority.
 	Timeout time.Duration
 	// HandoffTimeout is how long a partly stored delivery keeps trying to store or hand
-	// off the rest; 2 min.
+	// off the rest. Default: 2 min.
 	HandoffTimeout time.Duration
 	// SealedMemory limits the bytes of sealed messages in flight. Further callers wait,
-	// within their deadline. A message above the limit is processed alone. 256 MiB.
+	// within their deadline. A message above the limit is processed alone. Default: 256 MiB.
 	SealedMemory int64
 	// AccountLimit returns the size above which accounts of a group get no new mail
 	// because disk space is low, or 0 (body.Store.AccountLimit). It may be nil.
 	AccountLimit func(cluster.GroupID) uint64
 	// Admit returns ErrDeferred for an encoded command that the groups refuse (R26). It may be nil.
 	Admit func(command []byte) error
-	// TraceFor returns how long the trace keeps events; 0 or nil: it is off. NodeName is the
-	// name of this node in them.
+	// TraceFor returns how long the trace keeps events. If it is nil or returns 0, the trace is off.
 	TraceFor func() time.Duration
+	// NodeName is the name of this node in the trace.
 	NodeName string
-	// Now is the clock; time.Now.
+	// Now is the clock. Default: time.Now.
 	Now func() time.Time
 }
 
@@ -105,7 +105,7 @@ type Writer struct {
 	countedAt time.Time
 }
 
-// New returns a Writer. Close it.
+// New returns a Writer, which the caller must close.
 func New(cfg Config) *Writer {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -125,15 +125,15 @@ func New(cfg Config) *Writer {
 	if cfg.Members == nil {
 		cfg.Members = func(cluster.GroupID) []cluster.NodeID { return nil }
 	}
-	d := &Writer{
+	w := &Writer{
 		cfg:     cfg,
 		memory:  newMemory(cfg.SealedMemory),
 		wake:    make(chan struct{}, 1),
 		touches: map[touch]mailstore.UID{},
 		tidied:  map[mailstore.AccountID]time.Time{},
 	}
-	d.ctx, d.cancel = context.WithCancel(context.Background())
-	return d
+	w.ctx, w.cancel = context.WithCancel(context.Background())
+	return w
 }
 
 // Close stops the background work and waits for it.
@@ -145,15 +145,16 @@ func (w *Writer) Close() {
 	w.background.Wait()
 }
 
-// spawn runs f in the background, where its context is w.ctx and Close waits for it;
-// false: the Writer is closed.
+// spawn runs f in the background, and Close waits for it. f must return when w.ctx ends. spawn
+// reports whether it started f, which it does not once the Writer is closed.
 func (w *Writer) spawn(f func()) bool {
 	w.touchMu.Lock()
 	defer w.touchMu.Unlock()
-	if !w.closed {
-		w.background.Go(f)
+	if w.closed {
+		return false
 	}
-	return !w.closed
+	w.background.Go(f)
+	return true
 }
 
 // stateTime returns the machine time of a group's state on this node.
@@ -211,13 +212,13 @@ func (w *Writer) Stats() Stats {
 	}
 }
 
-// spread is bodies on their way to this node's disk and the other members.
+// spread tracks bodies that are being written to this node's disk and pushed to the other members.
 type spread struct {
 	puts    chan error // outcomes of the writes here
 	pending int        // not yet taken from puts
 	failed  error      // the first that failed
 	pushes  []*body.Spread
-	others  int
+	others  int // the number of other members
 }
 
 // distributeBodies writes bodies here and pushes them to the group's other members, all
