@@ -18,7 +18,7 @@ import (
 // uses it. It is safe for concurrent use and holds no snapshot.
 type Account struct {
 	*opened
-	actor *actor       // nil: its own user
+	actor *actor       // nil for its own user
 	keys  rowseal.Keys // with the key of a lock where its user is logged in
 	byApp bool         // the acting user has logged in with an app password
 }
@@ -122,7 +122,7 @@ func (a *Account) MailboxByID(id mailstore.MailboxID) (mailstore.Mailbox, error)
 func (a *Account) Subscriptions() ([]string, error) {
 	v := a.Read()
 	defer v.Close()
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return nil, err
 	}
 	rows, err := v.r.Subscriptions(a.id)
@@ -172,9 +172,9 @@ func (a *Account) openName(row *state.NameRow) (string, error) {
 	return s, nil
 }
 
-// keywordTexts returns the texts of keyword ids. The slice is shared: it is not
-// to be changed.
-func (a *Account) keywordTexts(r *state.Reader, key []byte, ids []uint16) ([]string, error) {
+// openKeywords returns the texts of keyword ids. The slice is shared: it is not
+// to be changed. key is an empty buffer in which the cache's key is built.
+func (a *Account) openKeywords(r *state.Reader, key []byte, ids []uint16) ([]string, error) {
 	for _, id := range ids {
 		key = append(key, byte(id>>8), byte(id))
 	}
@@ -236,26 +236,15 @@ func (a *Account) loadKeywords(r *state.Reader) error {
 		return err
 	}
 	for i := range rows {
-		row := &rows[i]
-		a.mu.RLock()
-		w, ok := a.words[row.ID]
-		a.mu.RUnlock()
-		if ok && w.hash == row.Hash {
-			continue
-		}
-		text, err := a.keys.OpenKeyword(row.Hash, row.Sealed)
-		if err != nil {
+		if _, err := a.openKeyword(&rows[i]); err != nil {
 			return err
 		}
-		a.mu.Lock()
-		a.words[row.ID] = keyword{row.Hash, text}
-		a.mu.Unlock()
 	}
 	return nil
 }
 
-// subscribedNames returns the set of subscribed names at the reader's list counter.
-func (a *Account) subscribedNames(r *state.Reader, list uint64) (map[mailstore.Hash]struct{}, error) {
+// readSubscribedNames returns the set of subscribed names at the reader's list counter.
+func (a *Account) readSubscribedNames(r *state.Reader, list uint64) (map[mailstore.Hash]struct{}, error) {
 	now := a.reader.generation.Load()
 	a.mu.RLock()
 	s := a.subs

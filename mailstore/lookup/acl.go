@@ -66,8 +66,12 @@ func (v *View) Rights(box mailstore.MailboxID) (mailstore.Rights, error) {
 	if v.a.actor == nil {
 		return mailstore.AllRights, nil
 	}
-	if step, err := v.a.ReadStep(); err != nil || step == StepClosed {
+	step, err := v.a.ReadStep()
+	if err != nil {
 		return 0, err
+	}
+	if step == StepClosed {
+		return 0, nil
 	}
 	return v.r.Rights(v.a.id, box, v.a.actor.hash)
 }
@@ -88,14 +92,22 @@ type Granted struct {
 // Granted returns the mailboxes on which a user who is not the account's own
 // has any right, sorted by name.
 func (v *View) Granted() ([]Granted, error) {
-	if _, err := v.accountRow(); err != nil || v.a.actor == nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return nil, err
 	}
-	if step, err := v.a.ReadStep(); err != nil || step == StepClosed {
+	if v.a.actor == nil {
+		return nil, nil
+	}
+	step, err := v.a.ReadStep()
+	if err != nil {
 		return nil, err
 	}
+	if step == StepClosed {
+		return nil, nil
+	}
+
 	var ids []mailstore.MailboxID
-	err := v.r.Granted(v.a.id, func(box mailstore.MailboxID, h mailstore.Hash) error {
+	err = v.r.Granted(v.a.id, func(box mailstore.MailboxID, h mailstore.Hash) error {
 		if h == v.a.actor.hash {
 			ids = append(ids, box)
 		}
@@ -176,7 +188,9 @@ func (a *Account) Grants(h mailstore.Hash) (bool, error) {
 	defer v.Close()
 	found := false
 	err := v.r.Granted(a.id, func(_ mailstore.MailboxID, got mailstore.Hash) error {
-		found = found || got == h
+		if got == h {
+			found = true
+		}
 		return nil
 	})
 	return found, err
@@ -205,7 +219,9 @@ func (r *Reader) SharesOf(id mailstore.AccountID) ([]mailstore.AccountID, error)
 	return out, err
 }
 
-func (r *Reader) readShares(id mailstore.AccountID, read func(*directory.Reader, mailstore.AccountID) ([]directory.ShareRow, error)) ([]directory.ShareRow, error) {
+func (r *Reader) readShares(
+	id mailstore.AccountID, read func(*directory.Reader, mailstore.AccountID) ([]directory.ShareRow, error),
+) ([]directory.ShareRow, error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
 	return read(snap, id)

@@ -32,7 +32,7 @@ func SplitAddress(address string) (local, domain string, ok bool) {
 // lower case, with the domain in ASCII form (RFC 5890). Accepting only one spelling
 // would lose mail. An invalid address is mailstore.ErrNoAddress.
 func CleanAddress(local, domain string) (shown, key string, err error) {
-	if !plainASCII(local) {
+	if !isPlainASCII(local) {
 		if !utf8.ValidString(local) {
 			return "", "", badAddress("the local part is not UTF-8")
 		}
@@ -57,8 +57,8 @@ func badAddress(format string, args ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{mailstore.ErrNoAddress}, args...)...)
 }
 
-// plainASCII reports whether s has only graphic ASCII characters.
-func plainASCII(s string) bool {
+// isPlainASCII reports whether s has only graphic ASCII characters.
+func isPlainASCII(s string) bool {
 	for i := range len(s) {
 		if s[i] <= ' ' || s[i] >= 0x7f {
 			return false
@@ -67,11 +67,20 @@ func plainASCII(s string) bool {
 	return true
 }
 
+// maxLabel bounds one label of a domain, in bytes (RFC 1035 section 2.3.4).
+const maxLabel = 63
+
+func isInvalidInLabel(r rune) bool {
+	isLetter := 'a' <= r && r <= 'z'
+	isDigit := '0' <= r && r <= '9'
+	return !isLetter && !isDigit && r != '-' && r != '_'
+}
+
 // CleanDomain returns the one form of a domain: lower case, ASCII, without a
 // final dot. Its error is mailstore.ErrNoAddress.
 func CleanDomain(domain string) (string, error) {
 	domain = strings.TrimSuffix(domain, ".")
-	if !plainASCII(domain) {
+	if !isPlainASCII(domain) {
 		ascii, err := idna.Lookup.ToASCII(domain)
 		if err != nil {
 			return "", badAddress("the domain is not a valid international name")
@@ -82,19 +91,13 @@ func CleanDomain(domain string) (string, error) {
 	if domain == "" || len(domain) > maxDomain {
 		return "", badAddress("the domain must have 1 to %d bytes", maxDomain)
 	}
-	start := 0
-	for i := 0; i <= len(domain); i++ {
-		if i < len(domain) && domain[i] != '.' {
-			if c := domain[i]; (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' && c != '_' {
-				return "", badAddress("the domain has an invalid character")
-			}
-			continue
+	for label := range strings.SplitSeq(domain, ".") {
+		if strings.ContainsFunc(label, isInvalidInLabel) {
+			return "", badAddress("the domain has an invalid character")
 		}
-		// RFC 1035 section 2.3.4.
-		if i == start || i-start > 63 {
+		if label == "" || len(label) > maxLabel {
 			return "", badAddress("the domain has an empty or too long label")
 		}
-		start = i + 1
 	}
 	return domain, nil
 }

@@ -1,7 +1,6 @@
 package lookup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -98,8 +97,11 @@ func (a *Account) ReadAliases() (Aliases, error) {
 // ReadAlias is ReadAliases for one address, in the form of AccountInfo.
 func (a *Account) ReadAlias(address string) (Alias, error) {
 	all, err := a.ReadAliases()
-	if err != nil || len(all) == 0 {
+	if err != nil {
 		return Alias{}, err
+	}
+	if len(all) == 0 {
+		return Alias{}, nil
 	}
 	return all[strings.ToLower(address)], nil
 }
@@ -171,13 +173,10 @@ func (r *Reader) HashAddress(address string) (key string, h mailstore.Hash, err 
 	local, domain, _ := SplitAddress(address)
 	_, key, err = CleanAddress(local, domain)
 	if err != nil {
-		return key, h, err
+		return "", mailstore.Hash{}, err
 	}
 	h, err = r.AddressHash(key)
-	if err != nil {
-		return key, h, err
-	}
-	return key, h, nil
+	return key, h, err
 }
 
 // Hold keeps a former address from other accounts.
@@ -195,8 +194,11 @@ func (r *Reader) FindHold(address string) (Hold, error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
 	row, found, err := snap.Hold(h)
-	if err != nil || !found || row.End <= r.cfg.Directory.Time() {
+	if err != nil {
 		return Hold{}, err
+	}
+	if !found || row.End <= r.cfg.Directory.Time() {
+		return Hold{}, nil
 	}
 	return Hold{row.Account, time.UnixMilli(int64(row.End)).UTC()}, nil
 }
@@ -221,8 +223,12 @@ func (r *Reader) checkCatchable(owner mailstore.AccountID, local, domain string)
 	}
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	if _, taken, err := snap.AddressByHash(h); err != nil || taken {
-		return cmp.Or(err, mailstore.ErrNoAddress)
+	_, taken, err := snap.AddressByHash(h)
+	if err != nil {
+		return err
+	}
+	if taken {
+		return mailstore.ErrNoAddress
 	}
 	hold, held, err := snap.Hold(h)
 	if err != nil {

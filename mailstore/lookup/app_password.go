@@ -3,7 +3,6 @@ package lookup
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -34,15 +33,17 @@ type AppPassword struct {
 }
 
 func (a *Account) openAppPassword(c *directory.CredentialRow) (AppPassword, error) {
-	p := AppPassword{ID: c.ID, Created: time.UnixMilli(int64(c.Created))}
-	name, nameErr := a.keys.OpenVerifier(c.ID[:], c.Label)
-	text, err := a.keys.OpenVerifier(c.ID[:], c.Verifier)
-	p.Name, err = name, errors.Join(nameErr, err)
+	name, err := a.keys.OpenVerifier(c.ID[:], c.Label)
 	if err != nil {
-		return p, err
+		return AppPassword{}, err
 	}
+	text, err := a.keys.OpenVerifier(c.ID[:], c.Verifier)
+	if err != nil {
+		return AppPassword{}, err
+	}
+	p := AppPassword{ID: c.ID, Created: time.UnixMilli(int64(c.Created)), Name: name}
 	if err := json.Unmarshal([]byte(text), &p); err != nil {
-		return p, rowseal.Damaged("an app password", err)
+		return AppPassword{}, rowseal.Damaged("an app password", err)
 	}
 	return p, nil
 }
@@ -94,7 +95,10 @@ func (r *Reader) HasCredential(account mailstore.AccountID, id [16]byte) (bool, 
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
 	rows, err := snap.Credentials(account)
-	return slices.ContainsFunc(rows, func(row directory.CredentialRow) bool { return row.ID == id }), err
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(rows, func(row directory.CredentialRow) bool { return row.ID == id }), nil
 }
 
 // FindAppName returns the index in Apps of a name in any case, or -1.
@@ -104,5 +108,8 @@ func (l *Login) FindAppName(name string) int {
 
 // HasCredential reports whether an id is that of the password or of an app password.
 func (l *Login) HasCredential(id [16]byte) bool {
-	return slices.Contains(l.Credentials, id) || slices.ContainsFunc(l.Apps, func(p AppPassword) bool { return p.ID == id })
+	if slices.Contains(l.Credentials, id) {
+		return true
+	}
+	return slices.ContainsFunc(l.Apps, func(p AppPassword) bool { return p.ID == id })
 }

@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/mailstore/rowseal"
 )
 
-// Bodies reads sealed bodies: *offload.Manager, or *body.Store if none can be offloaded.
+// Bodies reads sealed bodies. It is *offload.Manager, or *body.Store if none can be offloaded.
 type Bodies interface {
 	// Open returns a body of this node, or cluster.ErrNotHere.
 	Open(g cluster.GroupID, id cluster.BodyID) (*body.Handle, error)
@@ -46,10 +46,17 @@ func (a *Account) Prefetch(ctx context.Context, n int, next func(int) mailstore.
 	if sums, err := v.r.Offload(); err != nil || sums.Bodies == 0 {
 		return
 	}
-	for i, begun := 0, 0; i < min(n, prefetchMessages) && begun < prefetchBodies; i++ {
-		// The caller meets any error when it opens that content.
-		if row, found, err := v.r.Content(a.id, next(i)); err == nil && found && bodies.Prefetch(ctx, a.group, row.Body.ID, whole) {
+	begun := 0
+	for i := range min(n, prefetchMessages) {
+		row, found, err := v.r.Content(a.id, next(i))
+		if err != nil || !found {
+			continue // the caller meets any error when it opens that content
+		}
+		if bodies.Prefetch(ctx, a.group, row.Body.ID, whole) {
 			begun++
+		}
+		if begun == prefetchBodies {
+			return
 		}
 	}
 }
@@ -66,7 +73,7 @@ type Body struct {
 	prefix []byte
 	handle *body.Handle
 	r      *seal.Reader
-	healed bool
+	healed bool // no further copy is to be fetched
 }
 
 // OpenBody returns a reader of a message's bytes, which are fetched from another node
@@ -89,11 +96,11 @@ func (a *Account) openBody(b *Body) (_ *Body, err error) {
 	}
 	if errors.Is(err, cluster.ErrNotHere) {
 		// Retry only if the body is not recorded as lost.
-		lost, lerr := a.mail.BodyLost(b.ref.ID)
+		lost, lostErr := a.mail.BodyLost(b.ref.ID)
 		if lost {
 			return nil, mailstore.ErrLost
 		}
-		err = errors.Join(err, lerr)
+		err = errors.Join(err, lostErr)
 	}
 	if err != nil {
 		return nil, mapGoneError(err)
@@ -126,9 +133,11 @@ func (a *Account) OpenBodyHere(ctx context.Context, c *Content) (*Body, error) {
 
 // OpenBodyToIndex is OpenBodyHere, except that it reads an offloaded body from the bucket.
 func (a *Account) OpenBodyToIndex(ctx context.Context, c *Content) (*Body, error) {
-	if b, _, err := a.mail.Body(c.body.ID); err != nil {
+	row, _, err := a.mail.Body(c.body.ID)
+	if err != nil {
 		return nil, err
-	} else if b.Suffix != 0 {
+	}
+	if row.Suffix != 0 { // it is offloaded
 		return a.OpenBody(ctx, c)
 	}
 	return a.OpenBodyHere(ctx, c)
@@ -185,9 +194,10 @@ func (b *Body) readFromPeer(cause error) error {
 		return errors.Join(cause, err, h.Close())
 	}
 	b.handle = h
-	if err := b.unseal(); err != nil && h.IsOffloaded() {
-		return mapBucketError(err)
-	} else if err != nil {
+	if err := b.unseal(); err != nil {
+		if h.IsOffloaded() {
+			return mapBucketError(err)
+		}
 		return errors.Join(cause, err)
 	}
 	return nil
@@ -253,6 +263,12 @@ func (b *Body) ReadAt(p []byte, off int64) (int, error) {
 	}
 }
 
+// slicePrefix returns up to n bytes of the prefix from off, which must lie within it.
+func (b *Body) slicePrefix(off, n int64) []byte {
+	rest := b.prefix[off:]
+	return rest[:min(n, int64(len(rest)))]
+}
+
 // WriteRange writes n bytes from off to w, fewer where the message ends, with no more
 // than one chunk in memory at a time. Errors of w come back unwrapped.
 func (b *Body) WriteRange(w io.Writer, off, n int64) error {
@@ -260,7 +276,7 @@ func (b *Body) WriteRange(w io.Writer, off, n int64) error {
 		return fmt.Errorf("invalid range %d+%d", off, n)
 	}
 	if off < int64(len(b.prefix)) {
-		part := b.prefix[off:min(int64(len(b.prefix)), off+min(n, int64(len(b.prefix))))]
+		part := b.slicePrefix(off, n)
 		if _, err := w.Write(part); err != nil {
 			return err
 		}
@@ -295,7 +311,7 @@ func (b *Body) AppendRange(dst []byte, off, n int64) ([]byte, error) {
 	}
 	base := len(dst)
 	if off < int64(len(b.prefix)) {
-		part := b.prefix[off:min(int64(len(b.prefix)), off+min(n, int64(len(b.prefix))))]
+		part := b.slicePrefix(off, n)
 		dst = append(dst, part...)
 		off += int64(len(part))
 		n -= int64(len(part))

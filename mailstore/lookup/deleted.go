@@ -16,7 +16,7 @@ const MaxUndeleteTime = command.MaxUndeleteSeconds * time.Second
 // Undelete is the undelete time that an account's mail group applies, and what it keeps
 // hidden. The sums include expired mail until it is purged.
 type Undelete struct {
-	Keep            time.Duration // 0: off
+	Keep            time.Duration // 0 means that undelete is off
 	Messages, Bytes uint64
 }
 
@@ -52,14 +52,25 @@ func (r *Reader) CompareUndeleteTime(id mailstore.AccountID) (want, have time.Du
 		return 0, 0, err
 	}
 	have = time.Duration(copied.Seconds) * time.Second
-	if terms, err := snap.Record(id, RecordTerms); err != nil || len(terms.Value) == 0 {
-		return 0, have, err
+
+	terms, err := snap.Record(id, RecordTerms)
+	if err != nil {
+		return 0, 0, err
+	}
+	if len(terms.Value) == 0 {
+		return 0, have, nil
 	}
 	a, err := r.unwrapKeys(snap, &row)
-	if err == nil {
-		want, err = a.FindUndeleteTime()
+	if err != nil {
+		return 0, 0, err
 	}
-	return (min(max(want, 0), MaxUndeleteTime) + time.Second - 1).Truncate(time.Second), have, err
+	want, err = a.FindUndeleteTime()
+	if err != nil {
+		return 0, 0, err
+	}
+	want = min(max(want, 0), MaxUndeleteTime)
+	want = (want + time.Second - 1).Truncate(time.Second) // round up
+	return want, have, nil
 }
 
 // Deletion is what one command deleted, and is still recoverable.
@@ -90,22 +101,32 @@ func (a *Account) ListDeletions() ([]DeletedFrom, error) {
 	}
 	v := a.Read()
 	defer v.Close()
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return nil, err
 	}
 	var out []DeletedFrom
-	var last []*state.DeletionRow
+	var last []*state.DeletionRow // the newest deletion of each element of out
 	index := map[mailstore.MailboxID]int{}
-	if err := v.r.Deletions(a.id, func(d *state.DeletionRow) error {
+	err := v.r.Deletions(a.id, func(d *state.DeletionRow) error {
 		i, ok := index[d.Mailbox]
 		if !ok {
-			i, index[d.Mailbox] = len(out), len(out)
-			out, last = append(out, DeletedFrom{}), append(last, nil)
+			i = len(out)
+			index[d.Mailbox] = i
+			out = append(out, DeletedFrom{})
+			last = append(last, nil)
 		}
 		last[i] = d
-		out[i].Deletions = append(out[i].Deletions, Deletion{d.ModSeq, time.UnixMilli(int64(d.Time)), int(d.Messages), d.Bytes, d.Whole, d.Replaced})
+		out[i].Deletions = append(out[i].Deletions, Deletion{
+			ID:       d.ModSeq,
+			Time:     time.UnixMilli(int64(d.Time)),
+			Messages: int(d.Messages),
+			Bytes:    d.Bytes,
+			Whole:    d.Whole,
+			Replaced: d.Replaced,
+		})
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	for i, d := range last {
@@ -138,7 +159,7 @@ func (v *View) DeletedMessages(id mailstore.ModSeq, from mailstore.UID, fn func(
 	if v.a.actor != nil {
 		return mailstore.ErrNotPermitted
 	}
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return err
 	}
 	return v.r.DeletedMessages(v.a.id, id, from, func(row *state.MessageRow) error {

@@ -1,7 +1,6 @@
 package lookup
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -33,31 +32,50 @@ func (r *Reader) Fallback(local, domain string) (Target, error) {
 	if err != nil {
 		return Target{}, err
 	}
-	whole := local
-	local, _, _ = strings.Cut(strings.ToLower(local), "+")
-	if local == "abuse" {
-		if t, err := r.resolveRoute("postmaster@" + domain); !errors.Is(err, mailstore.ErrNoAddress) {
+	user := CutSubaddress(strings.ToLower(local))
+	if user == "abuse" {
+		t, err := r.resolveRoute("postmaster@" + domain)
+		if !errors.Is(err, mailstore.ErrNoAddress) {
 			return t, err
 		}
 	}
-	t, err := r.resolveRoute(CatchAll + "@" + domain)
-	if err == nil {
-		err = cmp.Or(r.checkCatchable(t.Account, whole, domain), r.checkCatchable(t.Account, local, domain))
-	}
-	if err != nil {
-		t = Target{}
-	}
-	if !errors.Is(err, mailstore.ErrNoAddress) || (local != "postmaster" && local != "abuse") {
+
+	t, err := r.resolveCatchAll(domain, local, user)
+	if !errors.Is(err, mailstore.ErrNoAddress) {
 		return t, err
 	}
+	if user != "postmaster" && user != "abuse" {
+		return Target{}, err
+	}
+
 	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(domain))
 	if err != nil {
 		return Target{}, err
 	}
-	if ours, err := r.hasDomain(h); err != nil || !ours {
-		return Target{}, cmp.Or(err, mailstore.ErrNoAddress)
+	ours, err := r.hasDomain(h)
+	if err != nil {
+		return Target{}, err
+	}
+	if !ours {
+		return Target{}, mailstore.ErrNoAddress
 	}
 	return r.Postmaster()
+}
+
+// resolveCatchAll returns a domain's catch-all if it may get the mail for a local part. user is
+// that local part without its subaddress.
+func (r *Reader) resolveCatchAll(domain, local, user string) (Target, error) {
+	t, err := r.resolveRoute(CatchAll + "@" + domain)
+	if err != nil {
+		return Target{}, err
+	}
+	if err := r.checkCatchable(t.Account, local, domain); err != nil {
+		return Target{}, err
+	}
+	if err := r.checkCatchable(t.Account, user, domain); err != nil {
+		return Target{}, err
+	}
+	return t, nil
 }
 
 // Postmaster returns the default postmaster as this node knows it, or
@@ -71,11 +89,14 @@ func (r *Reader) Postmaster() (Target, error) {
 		return Target{}, mailstore.ErrNoAddress
 	}
 	i, err := r.AccountByID(id)
-	if errors.Is(err, mailstore.ErrNoAccount) || (err == nil && i.Status >= Closing) {
-		err = mailstore.ErrNoAddress
+	if errors.Is(err, mailstore.ErrNoAccount) {
+		return Target{}, mailstore.ErrNoAddress
 	}
 	if err != nil {
 		return Target{}, err
+	}
+	if i.Status >= Closing {
+		return Target{}, mailstore.ErrNoAddress
 	}
 	return Target{Account: i.ID, Group: i.Group, Status: i.Status, Step: i.Step, Address: i.Addresses[0]}, nil
 }
@@ -85,7 +106,7 @@ func (r *Reader) Postmaster() (Target, error) {
 func (r *Reader) Domains() (map[string]int, error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	names, err := r.domainNames(snap)
+	names, err := r.readDomainNames(snap)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +115,7 @@ func (r *Reader) Domains() (map[string]int, error) {
 		counts[name] = 0
 	}
 	err = snap.Accounts(func(row *directory.AccountRow) error {
-		i, err := r.accountInfo(snap, row)
+		i, err := r.readAccountInfo(snap, row)
 		for _, address := range i.Addresses {
 			_, domain, _ := SplitAddress(address)
 			counts[domain]++
@@ -122,7 +143,7 @@ func (r *Reader) HasOrganization(org string) (bool, error) {
 	}
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	names, err := r.domainNames(snap)
+	names, err := r.readDomainNames(snap)
 	if err != nil {
 		return false, err
 	}
@@ -158,11 +179,11 @@ func (r *Reader) DomainKeys(domain string) ([]byte, error) {
 func (r *Reader) DomainNames() ([]string, error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	return r.domainNames(snap)
+	return r.readDomainNames(snap)
 }
 
-// domainNames returns the names of all domains, sorted.
-func (r *Reader) domainNames(snap *directory.Reader) ([]string, error) {
+// readDomainNames returns the names of all domains, sorted.
+func (r *Reader) readDomainNames(snap *directory.Reader) ([]string, error) {
 	rows, err := snap.Domains()
 	if err != nil {
 		return nil, err

@@ -43,13 +43,14 @@ const maxGathered = 2 << 20
 // Gather reads the contents with these ids, in any order, into g, whose memory
 // it uses again.
 func (v *View) Gather(g *Gathered, ids []mailstore.ContentID) error {
-	g.a, g.arena = v.a, g.arena[:0]
+	g.a = v.a
+	g.arena = g.arena[:0]
 	if cap(g.rows) < len(ids) {
 		g.rows = make([]gathered, len(ids))
 	}
 	g.rows = g.rows[:len(ids)]
 	clear(g.rows)
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return err
 	}
 	return v.r.Contents(v.a.id, ids, func(i int, row *state.ContentRow) error {
@@ -65,7 +66,8 @@ func (v *View) Gather(g *Gathered, ids []mailstore.ContentID) error {
 		r.off = uint32(len(g.arena))
 		r.wrapped = uint32(len(row.WrappedKey))
 		r.sealed = uint32(len(row.Summary))
-		g.arena = append(append(g.arena, row.WrappedKey...), row.Summary...)
+		g.arena = append(g.arena, row.WrappedKey...)
+		g.arena = append(g.arena, row.Summary...)
 		return nil
 	})
 }

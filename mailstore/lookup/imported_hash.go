@@ -33,51 +33,91 @@ func (r *Reader) HasImportedHashes() (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := r.currentState()
-	if (at == s.at && at.index != 0) || (len(s.native) > manyAccounts && time.Since(s.ended) < rescanAfter) {
+	unchanged := at == s.at && at.index != 0
+	tooSoon := len(s.native) > manyAccounts && time.Since(s.ended) < rescanAfter
+	if unchanged || tooSoon {
 		return s.found != 0, nil
 	}
 	if s.native == nil || at.generation != s.at.generation {
 		s.native = map[mailstore.AccountID]uint64{}
 	}
-	snap := r.cfg.Directory.Read()
-	defer r.close(snap)
-	var found mailstore.AccountID
-	check := func(row *directory.AccountRow) error {
-		if version, ok := s.native[row.ID]; (ok && version == row.Version) || findStatus(row) != Active {
-			return nil
-		}
-		// openAccount would push the accounts in use out of the cache.
-		a, err := r.unwrapKeys(snap, row)
-		imported := false
-		if err == nil {
-			imported, err = a.hasImportedHash(snap)
-		}
-		switch {
-		case imported:
-			found = row.ID
-			return errEnough
-		case err == nil:
-			s.native[row.ID] = row.Version
-		case errors.Is(err, mailstore.ErrDamaged):
-			return nil // no mechanism works for this account
-		}
-		return err
-	}
-	// The account that was found last usually spares the scan.
-	row, ok, err := snap.Account(s.found)
-	if ok && err == nil {
-		err = check(&row)
-	}
-	if err == nil {
-		err = snap.Accounts(check)
-	}
-	if err != nil && !errors.Is(err, errEnough) {
+	found, err := r.findImportedHash()
+	if err != nil {
 		return false, err
 	}
 	s.at = at
 	s.ended = time.Now()
 	s.found = found
 	return found != 0, nil
+}
+
+// findImportedHash returns an active account that has an imported hash, or 0. r.hashes.mu is held.
+func (r *Reader) findImportedHash() (mailstore.AccountID, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+
+	// The account that was found last usually spares the scan.
+	last, ok, err := snap.Account(r.hashes.found)
+	if err != nil {
+		return 0, err
+	}
+	if ok {
+		imported, err := r.checkImportedHash(snap, &last)
+		if err != nil {
+			return 0, err
+		}
+		if imported {
+			return last.ID, nil
+		}
+	}
+
+	var found mailstore.AccountID
+	err = snap.Accounts(func(row *directory.AccountRow) error {
+		imported, err := r.checkImportedHash(snap, row)
+		if err != nil {
+			return err
+		}
+		if imported {
+			found = row.ID
+			return errEnough
+		}
+		return nil
+	})
+	if err != nil && !errors.Is(err, errEnough) {
+		return 0, err
+	}
+	return found, nil
+}
+
+// checkImportedHash reports whether an account is active and has an imported hash. It remembers the
+// accounts that have none. r.hashes.mu is held.
+func (r *Reader) checkImportedHash(snap *directory.Reader, row *directory.AccountRow) (bool, error) {
+	version, ok := r.hashes.native[row.ID]
+	knownNative := ok && version == row.Version
+	if knownNative || findStatus(row) != Active {
+		return false, nil
+	}
+	// openAccount would push the accounts in use out of the cache.
+	a, err := r.unwrapKeys(snap, row)
+	if err != nil {
+		return false, ignoreDamage(err)
+	}
+	imported, err := a.hasImportedHash(snap)
+	if err != nil {
+		return false, ignoreDamage(err)
+	}
+	if !imported {
+		r.hashes.native[row.ID] = row.Version
+	}
+	return imported, nil
+}
+
+// ignoreDamage returns nil for the error of a damaged account, for which no mechanism works anyway.
+func ignoreDamage(err error) error {
+	if errors.Is(err, mailstore.ErrDamaged) {
+		return nil
+	}
+	return err
 }
 
 // HasImportedHash reports whether the account has a password hash that cannot answer SCRAM.
@@ -89,5 +129,8 @@ func (a *Account) HasImportedHash() (bool, error) {
 
 func (a *Account) hasImportedHash(snap *directory.Reader) (bool, error) {
 	l, err := a.readLogin(snap, 0)
-	return err == nil && len(l.Checkers) > len(l.Verifiers), err
+	if err != nil {
+		return false, err
+	}
+	return len(l.Checkers) > len(l.Verifiers), nil
 }

@@ -18,7 +18,7 @@ type AccountInfo struct {
 	Suspended                 bool // also if Status is Reopenable
 	Created                   time.Time
 	Addresses                 []string // the main one first; none when closed
-	QuotaBytes, QuotaMessages uint64   // 0: none
+	QuotaBytes, QuotaMessages uint64   // 0 means no limit
 	Locked                    bool     // its mail opens with its password alone
 }
 
@@ -53,7 +53,7 @@ func (r *Reader) AccountByAddress(address string) (AccountInfo, error) {
 	if !ok {
 		return AccountInfo{}, mailstore.ErrNoAccount
 	}
-	return r.accountInfo(snap, &row)
+	return r.readAccountInfo(snap, &row)
 }
 
 // AccountByID returns an account, whatever its status, as this node knows it.
@@ -67,7 +67,7 @@ func (r *Reader) AccountByID(id mailstore.AccountID) (AccountInfo, error) {
 	if !ok {
 		return AccountInfo{}, mailstore.ErrNoAccount
 	}
-	return r.accountInfo(snap, &row)
+	return r.readAccountInfo(snap, &row)
 }
 
 // NameAccount returns an account's main address for a message to a person. Its id stands in if it
@@ -96,7 +96,7 @@ func (r *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, 
 		if len(out) == limit {
 			return errEnough
 		}
-		i, err := r.accountInfo(snap, row)
+		i, err := r.readAccountInfo(snap, row)
 		out = append(out, i)
 		return err
 	})
@@ -106,7 +106,7 @@ func (r *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, 
 	return out, err
 }
 
-func (r *Reader) accountInfo(snap *directory.Reader, row *directory.AccountRow) (AccountInfo, error) {
+func (r *Reader) readAccountInfo(snap *directory.Reader, row *directory.AccountRow) (AccountInfo, error) {
 	i := AccountInfo{
 		ID:            row.ID,
 		Group:         row.Group,

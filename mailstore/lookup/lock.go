@@ -55,14 +55,19 @@ func parseCredential(account mailstore.AccountID, text string) (passwd.Checker, 
 	if !ok {
 		return nil, nil, fmt.Errorf("%w: lock", passwd.ErrFormat)
 	}
-	var errs [2]error
-	l.ByPassword, errs[0] = base64.StdEncoding.Strict().DecodeString(byPassword)
-	l.ByCode, errs[1] = base64.StdEncoding.Strict().DecodeString(byCode)
-	return check, l, errors.Join(errs[:]...)
+	l.ByPassword, err = base64.StdEncoding.Strict().DecodeString(byPassword)
+	if err != nil {
+		return nil, nil, fmt.Errorf("decode the lock for the password: %w", err)
+	}
+	l.ByCode, err = base64.StdEncoding.Strict().DecodeString(byCode)
+	if err != nil {
+		return nil, nil, fmt.Errorf("decode the lock for the recovery code: %w", err)
+	}
+	return check, l, nil
 }
 
 // LockKey returns the key of the account's lock for a password of the account or
-// its recovery code; nil where there is no lock. A secret that is neither is
+// its recovery code, or nil if there is no lock. A secret that is neither is
 // mailstore.ErrNotPermitted. It may take a second.
 func (l *Login) LockKey(secret []byte) (*keyring.LockKey, error) {
 	if l.Lock == nil {
@@ -110,7 +115,7 @@ type SealedContent struct {
 // their ids, starting behind after. It stops at limit messages, or once a command
 // that reseals them (old key, new key, summary) would have about size bytes.
 func (v *View) Stale(after mailstore.ContentID, limit, size int) (out []SealedContent, err error) {
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return nil, err
 	}
 	k := v.a.keys

@@ -139,7 +139,7 @@ func (r *Reader) LoginAddress(user string) (string, error) {
 	local, _, _ := SplitAddress(key)
 	full, err := r.completeAddress(snap, local)
 	if err != nil {
-		return full, err
+		return "", err
 	}
 	r.shortNames.put(h, at, full)
 	return full, nil
@@ -168,15 +168,18 @@ func (r *Reader) FindLoginOwner(user string) (mailstore.AccountID, error) {
 // name, because the account's salt and its count of failures would show whose it is (H30).
 func findLoginAddress(snap *directory.Reader, h mailstore.Hash) (directory.AddressRow, bool, error) {
 	traits, _, err := snap.Traits(h)
-	if err != nil || traits.Private {
+	if err != nil {
 		return directory.AddressRow{}, false, err
+	}
+	if traits.Private {
+		return directory.AddressRow{}, false, nil
 	}
 	return snap.AddressByHash(h)
 }
 
 // completeAddress adds a domain to a local part, as LoginAddress describes.
 func (r *Reader) completeAddress(snap *directory.Reader, local string) (key string, err error) {
-	domains, err := r.domainNames(snap)
+	domains, err := r.readDomainNames(snap)
 	if err != nil {
 		return "", err
 	}
@@ -188,9 +191,11 @@ func (r *Reader) completeAddress(snap *directory.Reader, local string) (key stri
 		if err != nil {
 			return "", err
 		}
-		switch row, ok, err := findLoginAddress(snap, h); {
-		case err != nil:
+		row, ok, err := findLoginAddress(snap, h)
+		if err != nil {
 			return "", err
+		}
+		switch {
 		case ok && owner != 0 && owner != row.Account:
 			return "", mailstore.ErrNoAccount
 		case ok:
@@ -289,6 +294,13 @@ func (l *Login) Check(password []byte) bool {
 // directoryAt identifies one state of the directory.
 type directoryAt struct{ index, generation uint64 }
 
+func (at directoryAt) isBefore(other directoryAt) bool {
+	if at.generation != other.generation {
+		return at.generation < other.generation
+	}
+	return at.index < other.index
+}
+
 // currentState returns the state that readers see; what they read afterwards is at least as new.
 // It ignores commit.ChangeAccountRecord, because every login may call that.
 func (r *Reader) currentState() directoryAt {
@@ -303,7 +315,7 @@ type remembered[T any] struct {
 	by map[mailstore.Hash]T
 }
 
-// maxRemembered bounds it, at about a KiB each.
+// maxRemembered bounds the values of one cache, which take about a KiB each.
 const maxRemembered = 4096
 
 func (c *remembered[T]) get(h mailstore.Hash, at directoryAt) (v T, ok bool) {
@@ -319,15 +331,17 @@ func (c *remembered[T]) get(h mailstore.Hash, at directoryAt) (v T, ok bool) {
 func (c *remembered[T]) put(h mailstore.Hash, at directoryAt, v T) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if at.index == 0 || at.generation < c.at.generation || (at.generation == c.at.generation && at.index < c.at.index) {
+	if at.index == 0 || at.isBefore(c.at) {
 		return // the index is unreadable or outdated
 	}
 	if c.by == nil || c.at != at || len(c.by) >= maxRemembered {
-		c.at, c.by = at, map[mailstore.Hash]T{}
+		c.at = at
+		c.by = map[mailstore.Hash]T{}
 	}
 	c.by[h] = v
 }
 
+// setCredentials opens an account's credential rows and adds them to l.
 func (l *Login) setCredentials(a *Account, creds []directory.CredentialRow) error {
 	for i := range creds {
 		c := &creds[i]
@@ -352,7 +366,8 @@ func (l *Login) setCredentials(a *Account, creds []directory.CredentialRow) erro
 		if lock != nil {
 			l.Lock = lock
 		}
-		l.Checkers, l.Credentials = append(l.Checkers, check), append(l.Credentials, c.ID)
+		l.Checkers = append(l.Checkers, check)
+		l.Credentials = append(l.Credentials, c.ID)
 		if v, ok := check.(*passwd.Verifier); ok {
 			l.Verifiers = append(l.Verifiers, v)
 		}

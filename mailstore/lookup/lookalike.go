@@ -102,8 +102,11 @@ func (r *Reader) findHolder(snap *directory.Reader, h mailstore.Hash) (mailstore
 		return row.Account, err
 	}
 	hold, _, err := snap.Hold(h)
-	if err != nil || hold.End <= r.cfg.Directory.Time() {
+	if err != nil {
 		return 0, err
+	}
+	if hold.End <= r.cfg.Directory.Time() {
+		return 0, nil
 	}
 	return hold.Account, nil
 }

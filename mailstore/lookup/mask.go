@@ -26,7 +26,8 @@ func CleanMask(caps []string) ([]string, error) {
 			return nil, fmt.Errorf("%w: no capability has this name", mailstore.ErrBadName)
 		}
 		if name, on := strings.CutPrefix(c, "+"); on && !isOffByDefault(name) {
-			return nil, fmt.Errorf("%w: no capability that can be turned on has this name: UIDONLY, MESSAGELIMIT=N", mailstore.ErrBadName)
+			return nil, fmt.Errorf("%w: no capability that can be turned on has this name: UIDONLY, MESSAGELIMIT=N",
+				mailstore.ErrBadName)
 		}
 		if !seen[c] {
 			seen[c] = true

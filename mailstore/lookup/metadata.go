@@ -38,10 +38,10 @@ func CleanEntry(name string) (string, error) {
 		}
 	}
 	name = rowseal.FoldCase(name)
-	parts := strings.Split(name, "/")
-	if len(parts) < 3 || parts[0] != "" || (parts[1] != "private" && parts[1] != "shared") {
+	if !strings.HasPrefix(name, "/private/") && !strings.HasPrefix(name, "/shared/") {
 		return bad("does not begin with /private or /shared")
 	}
+	parts := strings.Split(name, "/")
 	for _, p := range parts[1:] {
 		if p == "" {
 			return bad("has an empty component")
@@ -62,7 +62,7 @@ func PrivateEntry(name string) bool { return strings.HasPrefix(name, "/private/"
 // mailstore.ErrNoMailbox.
 func (v *View) Metadata(box mailstore.MailboxID) ([]Metadata, error) {
 	if box == 0 {
-		if _, err := v.accountRow(); err != nil {
+		if _, err := v.readAccountRow(); err != nil {
 			return nil, err
 		}
 	} else if err := v.checkMailboxExists(box); err != nil {

@@ -38,9 +38,9 @@ func CleanName(name string) (string, error) {
 	if len(name) > MaxName {
 		return "", badName("is longer than %d octets", MaxName)
 	}
-	levels := 1
-	for from := 0; ; levels++ {
-		level, _, more := strings.Cut(name[from:], Separator)
+	levels := 0
+	for level := range strings.SplitSeq(name, Separator) {
+		levels++
 		switch {
 		case level == "":
 			return "", badName("has an empty level")
@@ -49,10 +49,6 @@ func CleanName(name string) (string, error) {
 		case levels > MaxNameLevels:
 			return "", badName("has more than %d levels", MaxNameLevels)
 		}
-		if !more {
-			break
-		}
-		from += len(level) + len(Separator)
 	}
 	for i, r := range name {
 		switch {
@@ -69,8 +65,9 @@ func CleanName(name string) (string, error) {
 	}
 	// "INBOX" is case-insensitive (RFC 9051 section 5.1). Treat it so as the first level
 	// of a longer name too, so that its inferiors are found.
-	if len(name) >= len(Inbox) && name[:len(Inbox)] != Inbox && strings.EqualFold(name[:len(Inbox)], Inbox) &&
-		(len(name) == len(Inbox) || name[len(Inbox)] == Separator[0]) {
+	first, _, _ := strings.Cut(name, Separator)
+	// The lengths are compared because EqualFold also folds letters beyond ASCII.
+	if first != Inbox && len(first) == len(Inbox) && strings.EqualFold(first, Inbox) {
 		name = Inbox + name[len(Inbox):]
 	}
 	return name, nil

@@ -10,7 +10,9 @@ import (
 
 // WithOrigin returns id with its random part replaced by a record that the message
 // was imported from source into box. docs/formats/mailstore.md has the layout.
-func (a *Account) WithOrigin(id mailstore.ContentID, source string, box mailstore.MailboxID, o mailstore.Origin) mailstore.ContentID {
+func (a *Account) WithOrigin(
+	id mailstore.ContentID, source string, box mailstore.MailboxID, o mailstore.Origin,
+) mailstore.ContentID {
 	return originCodec{a.sourceHash, source, box}.encode(id, o)
 }
 
@@ -21,6 +23,8 @@ func (a *Account) Origin(id mailstore.ContentID, source string, box mailstore.Ma
 
 func (a *Account) sourceHash(b []byte) mailstore.Hash { return a.keys.Hash(keyring.KindSource, b) }
 
+// originCodec hides an origin in a content id. Bytes 0 to 5 of the id keep their time, bytes 6 to 9
+// get a keyed tag of the origin, and bytes 10 to 15 get the origin, masked with a hash of the tag.
 type originCodec struct {
 	hash   func([]byte) mailstore.Hash
 	source string
@@ -28,9 +32,13 @@ type originCodec struct {
 }
 
 func (c originCodec) sum(step byte, id mailstore.ContentID, x []byte) mailstore.Hash {
-	b := append(make([]byte, 0, 17+len(c.source)), step)
-	b = binary.BigEndian.AppendUint32(append(b, id[:6]...), uint32(c.box))
-	return c.hash(append(append(b, x...), c.source...))
+	b := make([]byte, 0, 17+len(c.source))
+	b = append(b, step)
+	b = append(b, id[:6]...)
+	b = binary.BigEndian.AppendUint32(b, uint32(c.box))
+	b = append(b, x...)
+	b = append(b, c.source...)
+	return c.hash(b)
 }
 
 func (c originCodec) encode(id mailstore.ContentID, o mailstore.Origin) mailstore.ContentID {

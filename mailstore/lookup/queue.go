@@ -159,6 +159,28 @@ type QueueFilter struct {
 	Match   func(*Entry) bool // a further condition
 }
 
+// matchesRow checks those conditions of the filter for which an entry need not be opened.
+func (f *QueueFilter) matchesRow(e *state.EntryRow) bool {
+	if f.Account != 0 && e.Account != f.Account {
+		return false
+	}
+	if !f.Before.IsZero() && int64(e.Created) >= f.Before.UnixMilli() {
+		return false
+	}
+	if f.Hold != mailstore.NotHeld && e.Hold != f.Hold {
+		return false
+	}
+	return f.ID == "" || f.ID == e.ID.QueueID() || f.ID == e.ID.String()
+}
+
+// matchesEntry checks the conditions that matchesRow leaves out.
+func (f *QueueFilter) matchesEntry(e *Entry) bool {
+	if f.Domain != "" && f.Domain != e.Domain() {
+		return false
+	}
+	return f.Match == nil || f.Match(e)
+}
+
 // Queue takes a read index on each mail group and calls fn for its matching entries,
 // oldest first and the history last. It stops at fn's first error and returns it. No
 // snapshot is open while fn runs, so fn may change the queue.
@@ -179,18 +201,20 @@ func (r *Reader) Queue(ctx context.Context, f QueueFilter, fn func(*Entry) error
 	return nil
 }
 
-func (r *Reader) readQueue(ctx context.Context, g cluster.GroupID, history bool, f QueueFilter, fn func(*Entry) error) error {
+func (r *Reader) readQueue(
+	ctx context.Context, g cluster.GroupID, history bool, f QueueFilter, fn func(*Entry) error,
+) error {
 	const page = 256
 	m, err := r.mailState(g)
 	if err != nil {
 		return err
 	}
-	for after := (mailstore.EntryID{}); ; {
+	var after mailstore.EntryID
+	for {
 		var rows []*state.EntryRow
 		snap := m.Read()
 		err := snap.Queue(history, after, func(e *state.EntryRow) (bool, error) {
-			if (f.Account == 0 || e.Account == f.Account) && (f.Before.IsZero() || int64(e.Created) < f.Before.UnixMilli()) &&
-				(f.Hold == mailstore.NotHeld || e.Hold == f.Hold) && (f.ID == "" || f.ID == e.ID.QueueID() || f.ID == e.ID.String()) {
+			if f.matchesRow(e) {
 				rows = append(rows, e)
 			}
 			return len(rows) < page, ctx.Err()
@@ -207,7 +231,7 @@ func (r *Reader) readQueue(ctx context.Context, g cluster.GroupID, history bool,
 			if err != nil {
 				return err
 			}
-			if (f.Domain == "" || f.Domain == e.Domain()) && (f.Match == nil || f.Match(e)) {
+			if f.matchesEntry(e) {
 				if err := fn(e); err != nil {
 					return err
 				}

@@ -40,19 +40,18 @@ type Config struct {
 	Groups Groups
 	Ring   Ring
 	Bodies Bodies
-	// Search finds texts without opening bodies; nil: it is not there, and
-	// bodies are opened.
+	// Search finds texts without opening bodies. If it is nil, every search opens the bodies.
 	Search Searcher
 	// Directory and Mail are the states on this node.
 	Directory *directory.Machine
 	Mail      func(cluster.GroupID) (*state.Mail, bool)
-	// Accounts is how many accounts are kept open that no session uses;
-	// 10,000 (about 2 KB each).
+	// Accounts is how many accounts are kept open that no session uses.
+	// Default: 10,000 (about 2 KB each).
 	Accounts int
-	// Timeout is how long a caller without a deadline waits for a read index;
-	// 5 s.
+	// Timeout is how long a caller without a deadline waits for a read index.
+	// Default: 5 s.
 	Timeout time.Duration
-	// MaxAge is how long Refresh trusts a replica after a read index; 5 s.
+	// MaxAge is how long Refresh trusts a replica after a read index. Default: 5 s.
 	MaxAge time.Duration
 	// Stale, if set, reports whether users may log in from this node's state when no majority
 	// answers (the stale_reads setting). It affects nothing else: sessions decide from the error of
@@ -124,7 +123,14 @@ func (r *Reader) Stats() Stats {
 	r.mu.Lock()
 	n := r.open.Len()
 	r.mu.Unlock()
-	return Stats{r.stats.syncs.Load(), r.stats.failedSyncs.Load(), r.stats.hits.Load(), r.stats.misses.Load(), n, r.stats.failedCloses.Load()}
+	return Stats{
+		Syncs:        r.stats.syncs.Load(),
+		FailedSyncs:  r.stats.failedSyncs.Load(),
+		Hits:         r.stats.hits.Load(),
+		Misses:       r.stats.misses.Load(),
+		Open:         n,
+		FailedCloses: r.stats.failedCloses.Load(),
+	}
 }
 
 // close releases a reader. There is nothing a caller could do about a failure,
@@ -148,18 +154,18 @@ func (r *Reader) Sync(ctx context.Context, id cluster.GroupID) error {
 		ctx = limited
 	}
 	r.stats.syncs.Add(1)
-	begun, at := time.Now(), r.Now()
-	err := g.ReadIndex(ctx)
-	if err == nil {
-		r.syncs.Store(id, begun)
-		r.RecordSync(id, at)
-		return nil
+	begun := time.Now()
+	at := r.Now()
+	if err := g.ReadIndex(ctx); err != nil {
+		r.stats.failedSyncs.Add(1)
+		if !errors.Is(err, cluster.ErrUnavailable) && ctx.Err() != nil {
+			return fmt.Errorf("%w: %w", cluster.ErrUnavailable, err)
+		}
+		return err
 	}
-	r.stats.failedSyncs.Add(1)
-	if !errors.Is(err, cluster.ErrUnavailable) && ctx.Err() != nil {
-		err = fmt.Errorf("%w: %w", cluster.ErrUnavailable, err)
-	}
-	return err
+	r.syncs.Store(id, begun)
+	r.RecordSync(id, at)
+	return nil
 }
 
 // Instant orders events on this node. It is a counter, and depends on no clock.
@@ -191,8 +197,10 @@ func (r *Reader) RecordSync(id cluster.GroupID, at Instant) {
 	if !ok {
 		v, _ = r.synced.LoadOrStore(id, new(atomic.Uint64))
 	}
-	for latest := v.(*atomic.Uint64); ; {
-		if was := latest.Load(); was >= uint64(at) || latest.CompareAndSwap(was, uint64(at)) {
+	latest := v.(*atomic.Uint64)
+	for {
+		was := latest.Load()
+		if was >= uint64(at) || latest.CompareAndSwap(was, uint64(at)) {
 			return
 		}
 	}
@@ -227,11 +235,13 @@ func (r *Reader) Route(ctx context.Context, local, domain string) (Target, error
 		return Target{}, err
 	}
 	if r.isFresh(cluster.Directory) {
-		if t, err := r.resolveRoute(key); !errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, errOpening) && t.Step < StepReadOnly {
+		t, err := r.resolveRoute(key)
+		mayRefuse := errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, errOpening) || t.Step >= StepReadOnly
+		if !mayRefuse {
 			return t, err
 		}
 	}
-	// This node's directory may be stale.
+	// This node's directory may be stale, and mail must not be refused because of that.
 	if err := r.SyncDirectory(ctx); err != nil {
 		return Target{}, err
 	}
@@ -270,6 +280,7 @@ func (r *Reader) resolveWithFallbacks(local, domain string) (Target, error) {
 	return r.Fallback(local, domain)
 }
 
+// resolveRoute is Route for the key of an address, from this node's state as it is.
 func (r *Reader) resolveRoute(key string) (Target, error) {
 	h, err := r.AddressHash(key)
 	if err != nil {
@@ -323,17 +334,13 @@ func (r *Reader) resolveRoute(key string) (Target, error) {
 	return t, nil
 }
 
-// errOpening: its mail group does not know the account yet, but will soon.
+// errOpening means that an account's mail group does not know it yet, but will soon.
 var errOpening = fmt.Errorf("%w: the account is being made", cluster.ErrUnavailable)
 
 // AddressHash returns the hash by which the directory matches the key of an
 // address, as CleanAddress gives it.
 func (r *Reader) AddressHash(key string) (mailstore.Hash, error) {
-	h, err := r.cfg.Ring.DirectoryHash(keyring.KindAddress, []byte(key))
-	if err != nil {
-		return h, err
-	}
-	return h, nil
+	return r.cfg.Ring.DirectoryHash(keyring.KindAddress, []byte(key))
 }
 
 // Open returns an account with its keys open, from the cache if the directory still
@@ -381,6 +388,7 @@ func (r *Reader) openKeys(ctx context.Context, id mailstore.AccountID) (*Account
 	return r.openLocal(id)
 }
 
+// openLocal opens an account from this node's directory as it is.
 func (r *Reader) openLocal(id mailstore.AccountID) (*Account, error) {
 	index := r.cfg.Directory.LastChange() // read first, so that it is not newer than the row
 	snap := r.cfg.Directory.Read()
@@ -411,7 +419,8 @@ func (r *Reader) openAccount(snap *directory.Reader, row *directory.AccountRow) 
 		return nil, mailstore.ErrNoAccount // shredded
 	}
 	r.mu.Lock()
-	if a, ok := r.open.Get(row.ID); ok && bytes.Equal(a.wrapped, row.WrappedKeys) && a.group == row.Group && a.main == row.Main {
+	a, ok := r.open.Get(row.ID)
+	if ok && bytes.Equal(a.wrapped, row.WrappedKeys) && a.group == row.Group && a.main == row.Main {
 		r.mu.Unlock()
 		r.stats.hits.Add(1)
 		return a, nil
@@ -425,7 +434,8 @@ func (r *Reader) openAccount(snap *directory.Reader, row *directory.AccountRow) 
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if first, ok := r.open.Get(row.ID); ok && bytes.Equal(first.wrapped, a.wrapped) && first.main == a.main {
+	first, ok := r.open.Get(row.ID)
+	if ok && bytes.Equal(first.wrapped, a.wrapped) && first.main == a.main {
 		// Another goroutine opened it meanwhile; sessions had better share.
 		return first, nil
 	}
@@ -443,7 +453,7 @@ func (r *Reader) unwrapKeys(snap *directory.Reader, row *directory.AccountRow) (
 	if err != nil {
 		return nil, rowseal.Damaged("an account's keys", err)
 	}
-	k.Follow(func(e keyring.Epoch) (*keyring.Account, error) { return r.currentKeys(row.ID, e) })
+	k.Follow(func(e keyring.Epoch) (*keyring.Account, error) { return r.readCurrentKeys(row.ID, e) })
 	a := &Account{
 		keys: rowseal.Keys{Account: k},
 		opened: &opened{
@@ -470,9 +480,9 @@ func (r *Reader) unwrapKeys(snap *directory.Reader, row *directory.AccountRow) (
 	return a, err
 }
 
-// currentKeys returns an account's keys as they are now, for a session that meets
+// readCurrentKeys returns an account's keys as they are now, for a session that meets
 // an epoch it does not know. A mail group may be ahead of the directory here.
-func (r *Reader) currentKeys(id mailstore.AccountID, e keyring.Epoch) (*keyring.Account, error) {
+func (r *Reader) readCurrentKeys(id mailstore.AccountID, e keyring.Epoch) (*keyring.Account, error) {
 	read := func() (*keyring.Account, error) {
 		snap := r.cfg.Directory.Read()
 		defer r.close(snap)
@@ -533,8 +543,12 @@ func (r *Reader) HasDomain(ctx context.Context, domain string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if ok, err := r.hasDomain(h); ok || err != nil {
-		return ok, err
+	known, err := r.hasDomain(h)
+	if err != nil {
+		return false, err
+	}
+	if known {
+		return true, nil
 	}
 	if err := r.SyncDirectory(ctx); err != nil {
 		return false, err
@@ -557,7 +571,7 @@ func (r *Reader) LocalDomain(clean string) (bool, error) {
 	defer r.close(snap)
 	_, local, err := snap.Domain(h)
 	if err != nil {
-		return local, err
+		return false, err
 	}
 	r.local.put(h, at, local)
 	return local, nil

@@ -54,7 +54,7 @@ func ScanRecords[T any](r *Reader, prefix string, fn func(T)) error {
 func (r *Reader) ListDomainNames() ([]string, error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	return r.domainNames(snap)
+	return r.readDomainNames(snap)
 }
 
 // ReadAccountRecord returns an account's record of the given name as this node knows it,

@@ -71,18 +71,19 @@ func (a *Account) ActiveScript() (name string, src []byte, version uint64, err e
 	}
 	v := a.Read()
 	defer v.Close()
-	row, err := v.scriptsRow()
+	row, err := v.readScriptsRow()
 	if err != nil {
 		return "", nil, 0, err
 	}
 	s = &activeScript{index: v.r.Index(), generation: generation, version: row.Changes}
-	if i := slices.IndexFunc(row.Scripts, func(s state.ScriptRow) bool { return s.Active }); i >= 0 {
+	i := slices.IndexFunc(row.Scripts, func(s state.ScriptRow) bool { return s.Active })
+	if i >= 0 {
 		r := &row.Scripts[i]
 		s.name, err = a.keys.OpenScriptName(r.Hash, r.Name)
 		if err != nil {
 			return "", nil, 0, err
 		}
-		s.src, err = v.scriptText(r.Current())
+		s.src, err = v.readScriptText(r.Current())
 		if err != nil {
 			return "", nil, 0, err
 		}
@@ -120,7 +121,7 @@ func IncludeKey(name string) string { return strings.TrimSuffix(strings.ToLower(
 
 // Scripts lists the account's scripts by name.
 func (v *View) Scripts() ([]Script, error) {
-	row, err := v.scriptsRow()
+	row, err := v.readScriptsRow()
 	if err != nil {
 		return nil, err
 	}
@@ -140,17 +141,17 @@ func (v *View) Scripts() ([]Script, error) {
 	return out, nil
 }
 
-// Script returns one version (0: the current one) of the script with exactly this name,
-// or ErrNoScript.
+// Script returns one version of the script with exactly this name,
+// or ErrNoScript. The number 0 stands for the current version.
 func (v *View) Script(name string, number uint64) ([]byte, error) {
-	row, err := v.scriptsRow()
+	row, err := v.readScriptsRow()
 	if err != nil {
 		return nil, err
 	}
 	if i := row.Find(v.a.keys.ScriptHash(name)); i >= 0 {
 		for _, ver := range slices.Backward(row.Scripts[i].Versions) {
 			if number == 0 || number == ver.Number {
-				return v.scriptText(ver)
+				return v.readScriptText(ver)
 			}
 		}
 	}
@@ -176,17 +177,17 @@ func (a *Account) AllScripts() ([]mailstore.Script, error) {
 	return out, nil
 }
 
-func (v *View) scriptsRow() (state.ScriptsRow, error) {
+func (v *View) readScriptsRow() (state.ScriptsRow, error) {
 	if v.a.actor != nil {
 		return state.ScriptsRow{}, mailstore.ErrNotPermitted
 	}
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return state.ScriptsRow{}, err
 	}
 	return v.r.Scripts(v.a.id)
 }
 
-func (v *View) scriptText(ver state.ScriptVersion) ([]byte, error) {
+func (v *View) readScriptText(ver state.ScriptVersion) ([]byte, error) {
 	sealed, err := v.r.ScriptText(v.a.id, ver.Text)
 	if err != nil {
 		return nil, err

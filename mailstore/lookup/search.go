@@ -3,6 +3,7 @@ package lookup
 import (
 	"context"
 	"fmt"
+	"math"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
@@ -10,7 +11,7 @@ import (
 	"altmail.se/altmail/mailstore/state"
 )
 
-// Searcher is this node's full-text index: *search.Index.
+// Searcher is this node's full-text index. *search.Index implements it.
 type Searcher interface {
 	Search(ctx context.Context, id mailstore.AccountID, keys search.Keys, needle []byte, body bool, messages int) (*search.Found, error)
 }
@@ -67,10 +68,12 @@ type indexedAccount struct {
 func (x *indexedAccount) Keys() search.Keys { return x.a.keys }
 
 // Contents implements search.MailAccount.
-func (x *indexedAccount) Contents(since mailstore.ModSeq, fn func(mailstore.ContentID) error) (mailstore.ModSeq, error) {
+func (x *indexedAccount) Contents(
+	since mailstore.ModSeq, fn func(mailstore.ContentID) error,
+) (mailstore.ModSeq, error) {
 	v := x.a.Read()
 	defer v.Close()
-	row, err := v.accountRow()
+	row, err := v.readAccountRow()
 	if err != nil {
 		return 0, err
 	}
@@ -80,9 +83,10 @@ func (x *indexedAccount) Contents(since mailstore.ModSeq, fn func(mailstore.Cont
 	}
 	each := func(m *state.MessageRow) error { return fn(m.Content) }
 	for i := range boxes {
-		switch box := &boxes[i]; {
+		box := &boxes[i]
+		switch {
 		case since == 0:
-			err = v.r.Messages(x.a.id, box.ID, []mailstore.Range{{First: 1, Last: 1<<32 - 1}}, each)
+			err = v.r.Messages(x.a.id, box.ID, []mailstore.Range{{First: 1, Last: math.MaxUint32}}, each)
 		case box.HighestModSeq > since:
 			err = v.r.Changed(x.a.id, box.ID, since, state.Latest, each)
 		}

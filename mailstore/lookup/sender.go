@@ -27,34 +27,53 @@ var plainLocal = regexp.MustCompile(`^\w[\w'&#=+-]*(?:\.[\w'&#=+-]+)*$`)
 // or the zero Target. The addresses in which the cluster itself speaks are excepted.
 func (r *Reader) findCatchAll(id mailstore.AccountID, address string) (Target, error) {
 	local, domain, _ := SplitAddress(address)
-	user, _, _ := strings.Cut(strings.ToLower(local), "+")
-	if len(local) > maxLocal || !plainLocal.MatchString(local) || user == "mailer-daemon" || strings.HasPrefix(user, "fwd=") {
+	if len(local) > maxLocal || !plainLocal.MatchString(local) {
+		return Target{}, nil
+	}
+	user := CutSubaddress(strings.ToLower(local))
+	if user == "mailer-daemon" || strings.HasPrefix(user, "fwd=") {
 		return Target{}, nil
 	}
 	t, err := r.Fallback(local, domain)
-	caught := err == nil && t.Account == id && strings.HasPrefix(t.Address, CatchAll+"@")
-	if caught && (user == "postmaster" || user == "abuse") {
-		var postmaster Target
-		postmaster, err = r.Postmaster()
-		caught = postmaster.Account == id
+	if err != nil {
+		return Target{}, ignoreNoAddress(err)
 	}
-	if caught {
-		return t, nil
+	if t.Account != id || !strings.HasPrefix(t.Address, CatchAll+"@") {
+		return Target{}, nil
 	}
+	if user == "postmaster" || user == "abuse" {
+		postmaster, err := r.Postmaster()
+		if err != nil {
+			return Target{}, ignoreNoAddress(err)
+		}
+		if postmaster.Account != id {
+			return Target{}, nil
+		}
+	}
+	return t, nil
+}
+
+func ignoreNoAddress(err error) error {
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		err = nil
+		return nil
 	}
-	return Target{}, err
+	return err
 }
 
 // checkSender is MaySendAs. Addresses that a catch-all receives count only with caught.
 func (r *Reader) checkSender(ctx context.Context, id mailstore.AccountID, address string, caught bool) (bool, error) {
 	t, err := r.findOwner(ctx, id, address)
-	if err == nil && t.Account == 0 && caught {
-		t, err = r.findCatchAll(id, address)
-	}
-	if err != nil || t.Account == 0 {
+	if err != nil {
 		return false, err
+	}
+	if t.Account == 0 && caught {
+		t, err = r.findCatchAll(id, address)
+		if err != nil {
+			return false, err
+		}
+	}
+	if t.Account == 0 {
+		return false, nil
 	}
 	if t.Account != id {
 		owner, err := r.Open(ctx, t.Account)
@@ -62,8 +81,11 @@ func (r *Reader) checkSender(ctx context.Context, id mailstore.AccountID, addres
 			return false, err
 		}
 		senders, err := owner.Senders(t.Address)
-		if err != nil || !slices.Contains(senders, id) {
+		if err != nil {
 			return false, err
+		}
+		if !slices.Contains(senders, id) {
+			return false, nil
 		}
 		sender, err := r.AccountByID(id)
 		if err != nil {
@@ -87,7 +109,10 @@ func (r *Reader) checkSender(ctx context.Context, id mailstore.AccountID, addres
 // it returns false.
 func (r *Reader) Owns(ctx context.Context, id mailstore.AccountID, address string) (bool, error) {
 	t, err := r.findOwner(ctx, id, address)
-	return err == nil && t.Account == id, err
+	if err != nil {
+		return false, err
+	}
+	return t.Account == id, nil
 }
 
 // findOwner returns the owner of an address or subaddress (RFC 5233), or the zero Target.
@@ -120,7 +145,8 @@ func (r *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, ad
 // address. It is for automatic mail, so it declines a caught address, which a stranger chooses.
 // It never replaces one of the account's private aliases (H30).
 func (a *Account) ChooseSender(ctx context.Context, address string) (string, error) {
-	switch allowed, err := a.reader.checkSender(ctx, a.id, address, false); {
+	allowed, err := a.reader.checkSender(ctx, a.id, address, false)
+	switch {
 	case allowed:
 		return address, nil
 	case err != nil && !errors.Is(err, mailstore.ErrSuspended) && !errors.Is(err, mailstore.ErrReadOnly):
@@ -128,12 +154,18 @@ func (a *Account) ChooseSender(ctx context.Context, address string) (string, err
 	}
 	// The main address must not stand in for a private alias whose account cannot send just now.
 	alias, err := a.reader.FindPrivateAlias(address)
-	if err != nil || alias == "" {
+	if err != nil {
 		return a.Address(), err
 	}
+	if alias == "" {
+		return a.Address(), nil
+	}
 	own, err := a.reader.Owns(ctx, a.id, address)
-	if err != nil || !own {
+	if err != nil {
 		return a.Address(), err
+	}
+	if !own {
+		return a.Address(), nil
 	}
 	return address, nil
 }

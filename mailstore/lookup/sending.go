@@ -35,6 +35,9 @@ func (a *Account) Sending(now time.Time) (Sending, error) {
 	r := a.mail.Read()
 	defer a.reader.close(r)
 	row, err := r.Sender(a.id)
+	if err != nil {
+		return Sending{}, err
+	}
 	s := Sending{
 		Delay:         time.Duration(row.Delay) * time.Second,
 		Frozen:        row.Frozen,
@@ -49,7 +52,7 @@ func (a *Account) Sending(now time.Time) (Sending, error) {
 		s.Indirect = int(row.Indirect)
 		s.Exceeded = row.Exceeded | row.RepliesStopped
 	}
-	return s, err
+	return s, nil
 }
 
 // StoppedTargets returns those of the addresses to which the account no longer forwards, because
@@ -58,24 +61,33 @@ func (a *Account) StoppedTargets(targets []string) ([]string, error) {
 	r := a.mail.Read()
 	defer a.reader.close(r)
 	row, err := r.Sender(a.id)
-	return slices.DeleteFunc(slices.Clone(targets), func(address string) bool {
+	if err != nil {
+		return nil, err
+	}
+	isForwarding := func(address string) bool {
 		local, _, _ := SplitAddress(address)
-		return !row.ForwardingOff(new(a.keys.RecipientHash(local + "@" + RecipientDomain(address))))
-	}), err
+		h := a.keys.RecipientHash(local + "@" + RecipientDomain(address))
+		return !row.ForwardingOff(&h)
+	}
+	return slices.DeleteFunc(slices.Clone(targets), isForwarding), nil
 }
 
+// day returns the number of a day in UTC, counted from the Unix epoch.
 func day(t time.Time) int64 { return t.Unix() / (24 * 60 * 60) }
 
 // CountOwnTargets returns the number of forwarding targets that the user has set for all addresses of
 // the account, from this node's state. A target of several addresses counts for each.
 func (a *Account) CountOwnTargets() (n int, err error) {
 	all, err := a.ReadAliases()
+	if err != nil {
+		return 0, err
+	}
 	for _, r := range all {
 		if !r.ByOperator {
 			n += len(r.Forward)
 		}
 	}
-	return n, err
+	return n, nil
 }
 
 // Forwards returns the outside addresses that get a copy of the mail for one of the
@@ -130,7 +142,10 @@ func (a *Account) ReturnPath(ctx context.Context, address string, now time.Time)
 	domain := RecipientDomain(sender)
 	nonce := a.keys.ForwardMark(fmt.Sprintf("nonce %x %s", day(now), strings.ToLower(address)))
 	local, err := a.formatReturnPath(fmt.Sprintf("%x.%x", day(now), nonce[:5]), domain)
-	return local + "@" + domain, err
+	if err != nil {
+		return "", err
+	}
+	return local + "@" + domain, nil
 }
 
 // formatReturnPath returns the local part of a return path. stamp is "DAY.NONCE".
@@ -138,7 +153,10 @@ func (a *Account) formatReturnPath(stamp, domain string) (string, error) {
 	sum := a.keys.ForwardMark("return " + stamp + " " + domain)
 	mac := fmt.Sprintf("%x", sum[:10])
 	mask, err := a.reader.deriveMask(mac)
-	return fmt.Sprintf("fwd=%016x.%s.%s", uint64(a.id)^mask, stamp, mac), err
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("fwd=%016x.%s.%s", uint64(a.id)^mask, stamp, mac), nil
 }
 
 // deriveMask returns the bits that hide the account in a return path.
@@ -148,36 +166,60 @@ func (r *Reader) deriveMask(mac string) (uint64, error) {
 	return binary.BigEndian.Uint64(h[:]), err
 }
 
+// returnPath holds the fields of a local part that ReturnPath has made.
+type returnPath struct {
+	maskedAccount uint64
+	day           int64
+	stamp         string // "DAY.NONCE"
+	mac           string
+}
+
+// parseReturnPath splits a local part in lower case. It does not check the MAC.
+func parseReturnPath(local string) (returnPath, bool) {
+	rest, ok := strings.CutPrefix(local, "fwd=")
+	fields := strings.Split(rest, ".")
+	if !ok || len(fields) != 4 {
+		return returnPath{}, false
+	}
+	masked, err := strconv.ParseUint(fields[0], 16, 64)
+	if err != nil {
+		return returnPath{}, false
+	}
+	sent, err := strconv.ParseInt(fields[1], 16, 32)
+	if err != nil {
+		return returnPath{}, false
+	}
+	return returnPath{maskedAccount: masked, day: sent, stamp: fields[1] + "." + fields[2], mac: fields[3]}, true
+}
+
 // Returned returns the account whose ReturnPath, in the last 14 days, was this address, if
 // the account still has an address in the domain. Otherwise it returns
 // mailstore.ErrNoAddress. The node catches up before it looks for the account (H8).
 func (r *Reader) Returned(ctx context.Context, local, domain string, now time.Time) (*Account, error) {
 	local = strings.ToLower(local)
-	rest, ok := strings.CutPrefix(local, "fwd=")
-	f := strings.Split(rest, ".")
-	if !ok || len(f) != 4 {
+	path, ok := parseReturnPath(local)
+	if !ok || path.day+returnDays < day(now) {
 		return nil, mailstore.ErrNoAddress
 	}
-	masked, maskedErr := strconv.ParseUint(f[0], 16, 64)
-	sent, sentErr := strconv.ParseInt(f[1], 16, 32)
-	domain, domainErr := CleanDomain(domain)
-	if maskedErr != nil || sentErr != nil || domainErr != nil || sent+returnDays < day(now) {
+	domain, err := CleanDomain(domain)
+	if err != nil {
 		return nil, mailstore.ErrNoAddress
 	}
 	if err := r.SyncDirectory(ctx); err != nil {
 		return nil, err
 	}
-	mask, err := r.deriveMask(f[3])
+	mask, err := r.deriveMask(path.mac)
 	if err != nil {
 		return nil, err
 	}
-	a, err := r.openLocal(mailstore.AccountID(masked ^ mask))
+	a, err := r.openLocal(mailstore.AccountID(path.maskedAccount ^ mask))
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		return nil, mailstore.ErrNoAddress
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
-	want, err := a.formatReturnPath(f[1]+"."+f[2], domain)
+	want, err := a.formatReturnPath(path.stamp, domain)
 	if err != nil {
 		return nil, err
 	}
@@ -188,7 +230,8 @@ func (r *Reader) Returned(ctx context.Context, local, domain string, now time.Ti
 	if err != nil {
 		return nil, err
 	}
-	if !slices.ContainsFunc(info.Addresses, func(address string) bool { return RecipientDomain(address) == domain }) {
+	isInDomain := func(address string) bool { return RecipientDomain(address) == domain }
+	if !slices.ContainsFunc(info.Addresses, isInDomain) {
 		return nil, mailstore.ErrNoAddress
 	}
 	return a, nil

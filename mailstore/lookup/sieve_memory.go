@@ -8,5 +8,9 @@ func (a *Account) Remembered(key string, now time.Time) (bool, error) {
 	r := a.mail.Read()
 	defer a.reader.close(r)
 	expires, err := r.Expiry(a.id, a.keys.MemoryHash(key))
-	return expires > max(a.mail.Time(), uint64(max(now.UnixMilli(), 0))), err
+	if err != nil {
+		return false, err
+	}
+	clock := uint64(max(now.UnixMilli(), 0))
+	return expires > max(a.mail.Time(), clock), nil
 }

@@ -27,7 +27,7 @@ type Since struct {
 // mailstore.ErrNoMailbox. All ranges are sorted, merged and disjoint.
 func (v *View) Since(id mailstore.MailboxID, since mailstore.ModSeq) (Since, error) {
 	var c Since
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return c, err
 	}
 	box, ok, err := v.r.Mailbox(v.a.id, id)
@@ -49,16 +49,7 @@ func (v *View) Since(id mailstore.MailboxID, since mailstore.ModSeq) (Since, err
 		if err != nil {
 			return c, err
 		}
-		next := mailstore.UID(1)
-		for _, u := range uids {
-			if u > next {
-				c.Vanished = append(c.Vanished, mailstore.Range{First: next, Last: u - 1})
-			}
-			next = u + 1
-		}
-		if next < c.UIDNext && next != 0 {
-			c.Vanished = append(c.Vanished, mailstore.Range{First: next, Last: c.UIDNext - 1})
-		}
+		c.Vanished = listGaps(uids, c.UIDNext)
 		c.Changed = mailstore.UIDSetOf(uids)
 		return c, nil
 	}
@@ -79,6 +70,21 @@ func (v *View) Since(id mailstore.MailboxID, since mailstore.ModSeq) (Since, err
 	return c, err
 }
 
+// listGaps returns the UIDs below end that are missing from an ascending list.
+func listGaps(uids []mailstore.UID, end mailstore.UID) (gaps mailstore.UIDSet) {
+	next := mailstore.UID(1)
+	for _, u := range uids {
+		if u > next {
+			gaps = append(gaps, mailstore.Range{First: next, Last: u - 1})
+		}
+		next = u + 1 // 0 after the greatest UID
+	}
+	if next != 0 && next < end {
+		gaps = append(gaps, mailstore.Range{First: next, Last: end - 1})
+	}
+	return gaps
+}
+
 // jumped is a distance between modification sequences that only a jump makes: that of
 // a restore or a recover is 1<<32 (R23).
 const jumped = 1 << 31
@@ -91,7 +97,9 @@ func (v *View) jumpedAfter(box *state.MailboxRow, since mailstore.ModSeq) (bool,
 	}
 	lost := true
 	err := v.r.Changed(v.a.id, box.ID, since, state.Latest, func(row *state.MessageRow) error {
-		lost = lost && row.ModSeq-since >= jumped
+		if row.ModSeq-since < jumped {
+			lost = false
+		}
 		return nil
 	})
 	return lost, err
@@ -100,7 +108,7 @@ func (v *View) jumpedAfter(box *state.MailboxRow, since mailstore.ModSeq) (bool,
 // Keywords returns the keywords that messages of the account have or had, as
 // they were first spelled, oldest first.
 func (v *View) Keywords() ([]string, error) {
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return nil, err
 	}
 	rows, err := v.r.Keywords(v.a.id)
@@ -109,7 +117,7 @@ func (v *View) Keywords() ([]string, error) {
 	}
 	out := make([]string, len(rows))
 	for i := range rows {
-		out[i], err = v.a.keywordText(&rows[i])
+		out[i], err = v.a.openKeyword(&rows[i])
 		if err != nil {
 			return nil, err
 		}
@@ -117,8 +125,8 @@ func (v *View) Keywords() ([]string, error) {
 	return out, nil
 }
 
-// keywordText returns the text of a keyword, from the cache if the hash still matches.
-func (a *Account) keywordText(row *state.KeywordRow) (string, error) {
+// openKeyword returns the text of a keyword, from the cache if the hash still matches.
+func (a *Account) openKeyword(row *state.KeywordRow) (string, error) {
 	a.mu.RLock()
 	w, ok := a.words[row.ID]
 	a.mu.RUnlock()

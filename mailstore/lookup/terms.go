@@ -49,6 +49,7 @@ func (s Step) String() string {
 	return [...]string{"", "reminder", "read-only", "deferred", "closed"}[min(s, StepClosed)]
 }
 
+// findStatus returns an account's status, taking into account a close that can be undone.
 func findStatus(row *directory.AccountRow) Status {
 	if s := Status(row.Status); s >= Closing || Step(row.Step) != StepClosed {
 		return s
@@ -166,10 +167,13 @@ func (r *Reader) ListTerms() (map[mailstore.AccountID]Terms, error) {
 	defer r.close(snap)
 	all := map[mailstore.AccountID]Terms{}
 	var damaged error
-	if err := snap.Accounts(func(row *directory.AccountRow) error {
+	err := snap.Accounts(func(row *directory.AccountRow) error {
 		record, err := snap.Record(row.ID, RecordTerms)
-		if err != nil || len(record.Value) == 0 || Status(row.Status) >= Closing {
+		if err != nil {
 			return err
+		}
+		if len(record.Value) == 0 || Status(row.Status) >= Closing {
+			return nil
 		}
 		t, err := r.openTerms(row, record.Value)
 		if err != nil {
@@ -178,7 +182,8 @@ func (r *Reader) ListTerms() (map[mailstore.AccountID]Terms, error) {
 			all[row.ID] = t
 		}
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	return all, damaged
@@ -198,6 +203,7 @@ type cached[T any] struct {
 	value T
 }
 
+// readCached returns the value in p, and calls read for a new one if the directory has changed.
 func readCached[T any](r *Reader, p *atomic.Pointer[cached[T]], read func() (T, error)) (T, error) {
 	at := r.currentState()
 	if c := p.Load(); c != nil && c.at == at {
@@ -270,41 +276,39 @@ type Allowance struct {
 
 // ReadAllowance returns the account's allowance as this node knows it.
 func (a *Account) ReadAllowance() (Allowance, error) {
-	return readCached(a.reader, &a.allowance, func() (out Allowance, err error) {
-		t, err := a.ReadTerms()
+	return readCached(a.reader, &a.allowance, a.computeAllowance)
+}
+
+func (a *Account) computeAllowance() (Allowance, error) {
+	t, err := a.ReadTerms()
+	if err != nil {
+		return Allowance{}, err
+	}
+	hasPlan := t.Plan != ""
+	var plans Plans
+	if hasPlan {
+		plans, err = ReadRecord[Plans](a.reader, RecordPlans)
 		if err != nil {
-			return out, err
+			return Allowance{}, err
 		}
-		var plans Plans
-		if t.Plan != "" {
-			plans, err = ReadRecord[Plans](a.reader, RecordPlans)
-			if err != nil {
-				return out, err
-			}
-		}
-		var exists bool
-		out.Plan, exists = plans[t.Plan]
-		if !exists {
-			// A plan that was removed while the account got it leaves only what was copied.
-			out.Plan = Plan{
-				Quota:      t.Copied.Quota,
-				Undelete:   t.Copied.Undelete,
-				Forwarding: t.Plan == "",
-				Redirects:  t.Plan == "",
-			}
-		}
-		out.HasPlan = t.Plan != ""
-		out.PlanRedirects = out.Redirects
-		out.Undelete = max(out.Undelete, t.FormerUndelete.Keep)
-		if t.Undelete != nil {
-			out.Undelete = *t.Undelete
-		}
-		out.ReadOnly = t.FindStep() >= StepReadOnly
-		if out.ReadOnly {
-			out.Forwarding, out.Redirects = false, false
-		}
-		return out, nil
-	})
+	}
+	plan, exists := plans[t.Plan]
+	if !exists {
+		// A plan that was removed while the account got it leaves only what was copied.
+		plan = Plan{Quota: t.Copied.Quota, Undelete: t.Copied.Undelete, Forwarding: !hasPlan, Redirects: !hasPlan}
+	}
+
+	out := Allowance{Plan: plan, HasPlan: hasPlan, PlanRedirects: plan.Redirects}
+	out.Undelete = max(plan.Undelete, t.FormerUndelete.Keep)
+	if t.Undelete != nil {
+		out.Undelete = *t.Undelete
+	}
+	if t.FindStep() >= StepReadOnly {
+		out.ReadOnly = true
+		out.Forwarding = false
+		out.Redirects = false
+	}
+	return out, nil
 }
 
 // FindUndeleteTime returns how long the account's deleted mail stays recoverable; 0 is off.

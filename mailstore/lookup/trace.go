@@ -3,10 +3,12 @@ package lookup
 import (
 	"context"
 	"errors"
+	"math"
 	"strings"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state"
@@ -15,7 +17,7 @@ import (
 // Traced is an event of the trace, opened.
 type Traced struct {
 	mailstore.TraceEvent
-	Owner *Account // nil: none
+	Owner *Account // nil if the event concerns no account
 	Ring  mailstore.TraceRing
 	// Number orders the events of one account, ring and hour.
 	Number uint64
@@ -29,7 +31,7 @@ type Traced struct {
 
 // TraceScan selects the events for ScanTrace.
 type TraceScan struct {
-	Account *Account      // nil: all
+	Account *Account      // nil means all accounts
 	Keep    time.Duration // older events have expired, even if they are still stored
 	Since   time.Time     // earlier events may be left out
 	// Wants, if not nil, selects events before they are opened.
@@ -48,82 +50,131 @@ func (r *Reader) ScanTrace(ctx context.Context, q TraceScan, fn func(*Traced)) (
 		groups = []cluster.GroupID{q.Account.group}
 		only = q.Account.id
 	}
-	now := r.Time(cluster.Directory)
-	mails, first := []*state.Mail{}, ^uint64(0)
+	span, err := r.findTraceSpan(ctx, groups)
+	if err != nil {
+		return time.Time{}, err
+	}
+	key, err := r.cfg.Ring.AuditKey()
+	if err != nil {
+		return time.Time{}, err
+	}
+	if len(span.mails) == 0 {
+		return time.Time{}, nil
+	}
+	first := span.first
+	if keep := uint64(q.Keep.Milliseconds()); keep < span.now {
+		first = max(first, span.now-keep)
+	}
+
+	opener := traceOpener{reader: r, key: key, owners: map[mailstore.AccountID]*Account{}}
+	visit := func(row *state.TraceRow) error {
+		if row.Time < first {
+			return nil
+		}
+		if q.Wants != nil && !q.Wants(row.Account, row.Ring) {
+			return nil
+		}
+		e, err := opener.openEvent(ctx, row)
+		if err != nil || e == nil {
+			return err
+		}
+		fn(e)
+		return ctx.Err()
+	}
+	oldestHour := max(int64(first), q.Since.UnixMilli()) / state.TraceHour
+	for hour := int64(span.now / state.TraceHour); hour >= oldestHour; hour-- {
+		if q.Enough != nil && q.Enough() {
+			break
+		}
+		for _, m := range span.mails {
+			snap := m.Read()
+			err := snap.Trace(uint64(hour), only, visit)
+			r.close(snap)
+			if err != nil {
+				return time.Time{}, err
+			}
+		}
+	}
+	return time.UnixMilli(int64(first)), nil
+}
+
+// traceSpan says where and for which time the trace has events. Times are in milliseconds.
+type traceSpan struct {
+	mails []*state.Mail // the groups that have events
+	first uint64        // the start of the oldest hour with an event
+	now   uint64        // the latest state time
+}
+
+// findTraceSpan takes a read index on each group, and returns the span of their events.
+func (r *Reader) findTraceSpan(ctx context.Context, groups []cluster.GroupID) (traceSpan, error) {
+	span := traceSpan{first: math.MaxUint64, now: r.Time(cluster.Directory)}
 	for _, g := range groups {
 		m, err := r.mailState(g)
 		if err != nil {
-			return oldest, err
+			return traceSpan{}, err
 		}
 		if err := r.Sync(ctx, g); err != nil {
-			return oldest, err
+			return traceSpan{}, err
 		}
 		snap := m.Read()
 		hour, found, err := snap.OldestTraceHour()
 		r.close(snap)
 		if err != nil {
-			return oldest, err
+			return traceSpan{}, err
 		}
-		now = max(now, m.Time())
+		span.now = max(span.now, m.Time())
 		if found {
-			mails, first = append(mails, m), min(first, hour*state.TraceHour)
+			span.mails = append(span.mails, m)
+			span.first = min(span.first, hour*state.TraceHour)
 		}
 	}
-	key, err := r.cfg.Ring.AuditKey()
-	if err != nil || len(mails) == 0 {
-		return oldest, err
+	return span, nil
+}
+
+// traceOpener opens the events of one scan.
+type traceOpener struct {
+	reader *Reader
+	key    *keyring.AuditKey                // opens the events that concern no account
+	owners map[mailstore.AccountID]*Account // nil for an account that is closed
+}
+
+// openEvent opens an event. It returns nil if the account is closed, and Purge has not come to its
+// events yet.
+func (o *traceOpener) openEvent(ctx context.Context, row *state.TraceRow) (_ *Traced, err error) {
+	e := &Traced{
+		Ring:      row.Ring,
+		Number:    row.Number,
+		Replaced:  row.Replaced(),
+		Hold:      row.Hold,
+		Skip:      row.Skip,
+		Mailboxes: row.Mailboxes,
 	}
-	first = max(first, now-min(now, uint64(q.Keep.Milliseconds())))
-	owners := map[mailstore.AccountID]*Account{0: nil}
-	open := func(row *state.TraceRow) (err error) {
-		if row.Time < first || (q.Wants != nil && !q.Wants(row.Account, row.Ring)) {
-			return nil
-		}
-		e := &Traced{
-			Ring:      row.Ring,
-			Number:    row.Number,
-			Replaced:  row.Replaced(),
-			Hold:      row.Hold,
-			Skip:      row.Skip,
-			Mailboxes: row.Mailboxes,
-		}
-		var known bool
-		e.Owner, known = owners[row.Account]
-		if !known {
-			e.Owner, err = r.Open(ctx, row.Account)
-			if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
-				return err
-			}
-			if len(owners) > r.cfg.Accounts {
-				owners = map[mailstore.AccountID]*Account{0: nil}
-			}
-			owners[row.Account] = e.Owner
-		}
-		switch {
-		case row.Account == 0:
-			e.TraceEvent, err = rowseal.OpenUnowned(key, row.Sealed)
-		case e.Owner == nil: // it is closed, and Purge has not come to its events yet
-			return nil
-		default:
-			e.TraceEvent, err = e.Owner.keys.OpenTrace(row.Sealed)
-		}
-		if err == nil {
-			fn(e)
-		}
-		return errors.Join(err, ctx.Err())
+	if row.Account == 0 {
+		e.TraceEvent, err = rowseal.OpenUnowned(o.key, row.Sealed)
+		return e, err
 	}
-	last := max(int64(first), q.Since.UnixMilli()) / state.TraceHour
-	for hour := int64(now / state.TraceHour); hour >= last && (q.Enough == nil || !q.Enough()); hour-- {
-		for _, m := range mails {
-			snap := m.Read()
-			err := snap.Trace(uint64(hour), only, open)
-			r.close(snap)
-			if err != nil {
-				return oldest, err
-			}
-		}
+	e.Owner, err = o.openOwner(ctx, row.Account)
+	if err != nil || e.Owner == nil {
+		return nil, err
 	}
-	return time.UnixMilli(int64(first)), nil
+	e.TraceEvent, err = e.Owner.keys.OpenTrace(row.Sealed)
+	return e, err
+}
+
+// openOwner returns an account, or nil if it is closed.
+func (o *traceOpener) openOwner(ctx context.Context, id mailstore.AccountID) (*Account, error) {
+	if a, ok := o.owners[id]; ok {
+		return a, nil
+	}
+	a, err := o.reader.Open(ctx, id)
+	if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+		return nil, err
+	}
+	if len(o.owners) >= o.reader.cfg.Accounts {
+		clear(o.owners)
+	}
+	o.owners[id] = a
+	return a, nil
 }
 
 // TracedEntry returns the entry that an event has queued, also from the queue's history, or
@@ -134,10 +185,7 @@ func (r *Reader) TracedEntry(ctx context.Context, e *Traced) (*Entry, error) {
 		return nil, ErrNoEntry
 	}
 	snap := e.Owner.mail.Read()
-	row, found, err := snap.Entry(id)
-	if err == nil && !found {
-		row, found, err = snap.FinishedEntry(id)
-	}
+	row, found, err := findEntryOrFinished(snap, id)
 	r.close(snap)
 	if err != nil {
 		return nil, err
@@ -148,18 +196,31 @@ func (r *Reader) TracedEntry(ctx context.Context, e *Traced) (*Entry, error) {
 	return r.openEntry(ctx, &row)
 }
 
+// findEntryOrFinished looks for an entry in the queue, and then in its history.
+func findEntryOrFinished(snap *state.Reader, id mailstore.EntryID) (state.EntryRow, bool, error) {
+	row, found, err := snap.Entry(id)
+	if err != nil || found {
+		return row, found, err
+	}
+	return snap.FinishedEntry(id)
+}
+
 // FindRecipient returns the account that gets the mail for an address, as this node knows it:
 // also for a subaddress, a catch-all or an alias that is off. It asks no other node. If there is
 // none, the error is mailstore.ErrNoAddress.
 func (r *Reader) FindRecipient(address string) (Target, error) {
 	local, domain, _ := SplitAddress(address)
 	for _, name := range []string{local, CutSubaddress(local)} {
-		if _, key, err := CleanAddress(name, domain); err == nil {
-			if t, err := r.resolveRoute(key); errors.Is(err, ErrSwitchedOff) || errors.Is(err, ErrClosed) {
-				return t, nil
-			} else if !errors.Is(err, mailstore.ErrNoAddress) {
-				return t, err
-			}
+		_, key, err := CleanAddress(name, domain)
+		if err != nil {
+			continue
+		}
+		t, err := r.resolveRoute(key)
+		if errors.Is(err, ErrSwitchedOff) || errors.Is(err, ErrClosed) {
+			return t, nil
+		}
+		if !errors.Is(err, mailstore.ErrNoAddress) {
+			return t, err
 		}
 	}
 	return r.Fallback(local, domain)

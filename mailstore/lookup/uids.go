@@ -36,8 +36,8 @@ type uidEntry struct {
 
 // Bounds in bytes of the cache and of what one mailbox may have of it.
 const (
-	maxUIDCache  = 8 << 20
-	maxUIDsCache = maxUIDCache / 8
+	maxUIDCache = 8 << 20
+	maxUIDEntry = maxUIDCache / 8
 )
 
 func (e *uidEntry) size() int { return 160 + 8*len(e.runs) }
@@ -59,11 +59,12 @@ func (c *uidCache) put(e *uidEntry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.by.Remove(e.key)
-	if e.size() > maxUIDsCache {
+	if e.size() > maxUIDEntry {
 		return
 	}
 	c.by.Add(e.key, e)
-	for c.size += e.size(); c.size > maxUIDCache; {
+	c.size += e.size()
+	for c.size > maxUIDCache {
 		c.by.RemoveOldest()
 	}
 }
@@ -81,7 +82,7 @@ func (v *View) UIDs(id mailstore.MailboxID) ([]mailstore.UID, error) {
 // mailstore.ErrNoMailbox. They are not to be changed. In most mailboxes they
 // are few, however many messages there are.
 func (v *View) UIDRuns(id mailstore.MailboxID) (mailstore.UIDSet, error) {
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return nil, err
 	}
 	row, ok, err := v.r.Mailbox(v.a.id, id)
@@ -92,11 +93,11 @@ func (v *View) UIDRuns(id mailstore.MailboxID) (mailstore.UIDSet, error) {
 		return nil, mailstore.ErrNoMailbox
 	}
 	v.box = id
-	return v.uidRuns(&row)
+	return v.readUIDRuns(&row)
 }
 
-// uidRuns returns the UIDs of a mailbox as runs, which are not to be changed.
-func (v *View) uidRuns(row *state.MailboxRow) (mailstore.UIDSet, error) {
+// readUIDRuns returns the UIDs of a mailbox as runs, which are not to be changed.
+func (v *View) readUIDRuns(row *state.MailboxRow) (mailstore.UIDSet, error) {
 	e := &uidEntry{
 		key:        uidKey{v.a.id, row.ID},
 		validity:   row.UIDValidity,

@@ -17,13 +17,13 @@ type View struct {
 	a *Account
 	r *state.Reader
 
-	row   state.AccountRow
-	rowed bool
-	box   mailstore.MailboxID // known to exist
-	msg   mailstore.Message
-	key   [32]byte // room for a set of keyword ids
-	zone  int32
-	where *time.Location
+	row    state.AccountRow
+	hasRow bool
+	box    mailstore.MailboxID // known to exist
+	msg    mailstore.Message
+	key    [32]byte // room for a set of keyword ids
+	zone   int32
+	where  *time.Location // the location of zone, which most messages share
 }
 
 // Close ends the view. Closing twice is allowed.
@@ -37,9 +37,9 @@ func (v *View) Close() {
 // Index returns the index of the group's log that the view stands for.
 func (v *View) Index() uint64 { return v.r.Index() }
 
-// accountRow returns the account's row, or mailstore.ErrNoAccount.
-func (v *View) accountRow() (*state.AccountRow, error) {
-	if v.rowed {
+// readAccountRow returns the account's row, or mailstore.ErrNoAccount.
+func (v *View) readAccountRow() (*state.AccountRow, error) {
+	if v.hasRow {
 		return &v.row, nil
 	}
 	row, ok, err := v.r.Account(v.a.id)
@@ -49,13 +49,14 @@ func (v *View) accountRow() (*state.AccountRow, error) {
 	if !ok || row.Closed {
 		return nil, mailstore.ErrNoAccount
 	}
-	v.row, v.rowed = row, true
+	v.row = row
+	v.hasRow = true
 	return &v.row, nil
 }
 
 // HighestModSeq returns the account's modification sequence.
 func (v *View) HighestModSeq() (mailstore.ModSeq, error) {
-	row, err := v.accountRow()
+	row, err := v.readAccountRow()
 	if err != nil {
 		return 0, err
 	}
@@ -64,7 +65,7 @@ func (v *View) HighestModSeq() (mailstore.ModSeq, error) {
 
 // Quota is Account.Quota for this view.
 func (v *View) Quota() (Quota, error) {
-	row, err := v.accountRow()
+	row, err := v.readAccountRow()
 	if err != nil {
 		return Quota{}, err
 	}
@@ -83,11 +84,11 @@ func (v *View) openMailbox(row *state.MailboxRow) (mailstore.Mailbox, error) {
 	if err != nil {
 		return m, err
 	}
-	acc, err := v.accountRow()
+	acc, err := v.readAccountRow()
 	if err != nil {
 		return m, err
 	}
-	subs, err := v.a.subscribedNames(v.r, acc.List)
+	subs, err := v.a.readSubscribedNames(v.r, acc.List)
 	if err != nil {
 		return m, err
 	}
@@ -97,7 +98,7 @@ func (v *View) openMailbox(row *state.MailboxRow) (mailstore.Mailbox, error) {
 
 // Mailboxes is Account.Mailboxes for this view.
 func (v *View) Mailboxes() ([]mailstore.Mailbox, uint64, error) {
-	acc, err := v.accountRow()
+	acc, err := v.readAccountRow()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -118,7 +119,7 @@ func (v *View) Mailboxes() ([]mailstore.Mailbox, uint64, error) {
 
 // Mailbox returns a mailbox, or mailstore.ErrNoMailbox.
 func (v *View) Mailbox(id mailstore.MailboxID) (mailstore.Mailbox, error) {
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return mailstore.Mailbox{}, err
 	}
 	row, ok, err := v.r.Mailbox(v.a.id, id)
@@ -138,7 +139,7 @@ func (v *View) MailboxByName(name string) (mailstore.Mailbox, error) {
 	if err != nil {
 		return mailstore.Mailbox{}, mailstore.ErrNoMailbox
 	}
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return mailstore.Mailbox{}, err
 	}
 	row, ok, err := v.r.MailboxByName(v.a.id, v.a.keys.NameHash(clean))
@@ -157,7 +158,7 @@ func (v *View) checkMailboxExists(id mailstore.MailboxID) error {
 	if v.box == id && id != 0 {
 		return nil
 	}
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return err
 	}
 	_, ok, err := v.r.Mailbox(v.a.id, id)
@@ -194,16 +195,18 @@ func (v *View) decodeMessage(row *state.MessageRow) error {
 	m.ModSeq = row.ModSeq
 	m.Flags = row.Flags
 	m.Size = row.Size
-	m.Content, m.Thread = row.Content, row.Thread
+	m.Content = row.Content
+	m.Thread = row.Thread
 	if v.where == nil || row.Zone != v.zone {
-		v.zone, v.where = row.Zone, v.a.reader.timeZone(row.Zone)
+		v.zone = row.Zone
+		v.where = v.a.reader.timeZone(row.Zone)
 	}
 	m.InternalDate = time.Unix(row.InternalDate, 0).In(v.where)
 	m.SaveDate = time.Unix(row.SaveDate, 0).UTC()
 	m.Keywords = nil
 	if len(row.Keywords) > 0 {
 		var err error
-		m.Keywords, err = v.a.keywordTexts(v.r, v.key[:0], row.Keywords)
+		m.Keywords, err = v.a.openKeywords(v.r, v.key[:0], row.Keywords)
 		if err != nil {
 			return err
 		}
@@ -222,7 +225,7 @@ func (v *View) Changes(id mailstore.MailboxID, since mailstore.ModSeq) (Changes,
 // messages. next is the UIDNEXT that the session knows.
 func (v *View) ChangesUpTo(id mailstore.MailboxID, since, upTo mailstore.ModSeq, next mailstore.UID) (Changes, error) {
 	var c Changes
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return c, err
 	}
 	box, ok, err := v.r.Mailbox(v.a.id, id)
@@ -255,14 +258,18 @@ func (v *View) ChangesUpTo(id mailstore.MailboxID, since, upTo mailstore.ModSeq,
 	if err != nil || upTo >= box.HighestModSeq {
 		return c, err
 	}
+
+	// Changes after upTo were left out. The messages from the index known on are new to the session.
 	known := sort.Search(len(c.Messages), func(i int) bool { return c.Messages[i].UID >= next })
-	c.HighestModSeq, c.UIDNext = upTo, next
+	c.HighestModSeq = upTo
+	c.UIDNext = next
 	if known < len(c.Messages) {
 		c.UIDNext = c.Messages[len(c.Messages)-1].UID + 1
 	}
 	if len(c.Messages)-known == int(c.UIDNext-next) {
 		return c, nil
 	}
+	// There is a gap among the new messages, so read them all as they are now.
 	c.Messages = c.Messages[:known]
 	err = v.Messages(id, mailstore.UIDSet{{First: next, Last: c.UIDNext - 1}}, func(m *mailstore.Message) error {
 		c.Messages = append(c.Messages, *m)
@@ -288,7 +295,9 @@ type Content struct {
 func (c *Content) ID() mailstore.ContentID { return c.id }
 
 // open fills the content from the fields of its row.
-func (c *Content) open(k rowseal.Keys, id mailstore.ContentID, body cluster.BodyRef, size uint32, wrapped, sealed []byte) error {
+func (c *Content) open(
+	k rowseal.Keys, id mailstore.ContentID, body cluster.BodyRef, size uint32, wrapped, sealed []byte,
+) error {
 	c.id = id
 	c.body = body
 	c.Size = size
@@ -302,7 +311,7 @@ func (c *Content) open(k rowseal.Keys, id mailstore.ContentID, body cluster.Body
 
 // Content returns one content, or mailstore.ErrExpunged. It may be kept.
 func (v *View) Content(id mailstore.ContentID) (*Content, error) {
-	if _, err := v.accountRow(); err != nil {
+	if _, err := v.readAccountRow(); err != nil {
 		return nil, err
 	}
 	row, ok, err := v.r.Content(v.a.id, id)
@@ -319,7 +328,7 @@ func (v *View) Content(id mailstore.ContentID) (*Content, error) {
 // List returns the account's mailbox-list counter: it grows with every change
 // of names, mailboxes or subscriptions.
 func (v *View) List() (uint64, error) {
-	row, err := v.accountRow()
+	row, err := v.readAccountRow()
 	if err != nil {
 		return 0, err
 	}
