@@ -16,10 +16,10 @@ import (
 type When int
 
 const (
-	// WithChange: in the same entry as the first change of the directory that
+	// WithChange records it in the same entry as the first change of the directory that
 	// the action makes, so that neither is there without the other.
 	WithChange When = iota
-	// Before: before the action has any effect, as soon as its object is known.
+	// Before records it before it has any effect, as soon as its object is known.
 	Before
 	// Once is Before, but an action of many calls has one record an hour.
 	Once
@@ -120,9 +120,11 @@ func (a *Action) Record(ctx context.Context) error {
 	if a.when == Once {
 		write = a.log.Once
 	}
-	err := write(ctx, a.event)
-	a.done = err == nil
-	return err
+	if err := write(ctx, a.event); err != nil {
+		return err
+	}
+	a.done = true
+	return nil
 }
 
 // Carry wraps a directory command with the record of ctx's action, unless that is
@@ -130,7 +132,8 @@ func (a *Action) Record(ctx context.Context) error {
 // leaves no record.
 func Carry(ctx context.Context, c *pb.Command) (with *pb.Command, recorded func(), err error) {
 	a := actionFromContext(ctx)
-	if _, is := c.Op.(*pb.Command_Audit); a == nil || is {
+	_, isRecord := c.Op.(*pb.Command_Audit)
+	if a == nil || isRecord {
 		return c, func() {}, nil
 	}
 	a.mu.Lock()
@@ -145,12 +148,13 @@ func Carry(ctx context.Context, c *pb.Command) (with *pb.Command, recorded func(
 		return nil, nil, fmt.Errorf("%w: %w", ErrNotRecorded, err)
 	}
 	rec.Command = &pb.Command{As: c.As, Op: c.Op} // only the outer command has a level
-	return &pb.Command{Op: &pb.Command_Audit{Audit: rec}}, func() {
+	recorded = func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		a.done = true
 		a.log.copyToNodeLog(&e)
-	}, nil
+	}
+	return &pb.Command{Op: &pb.Command_Audit{Audit: rec}}, recorded, nil
 }
 
 // endTimeout bounds the record of a failure, for which the caller waits.

@@ -17,11 +17,11 @@ type Outcome string
 
 // The outcomes.
 const (
-	// Done: the record was committed with the change, or after the action ended.
+	// Done means that the record was committed with the change, or after the action ended.
 	Done Outcome = "done"
-	// Begun: the record preceded the action. If no record follows, the action succeeded.
+	// Begun means that the record preceded the action. If no record follows, the action succeeded.
 	Begun Outcome = "begun"
-	// Failed: it was refused, or ended by an error. Where the outcome of a
+	// Failed means that the action was refused, or ended by an error. Where the outcome of a
 	// change is not known, Detail says unavailable.
 	Failed Outcome = "failed"
 )
@@ -88,7 +88,7 @@ const (
 	pad = 64
 )
 
-// encode returns the bytes that are sealed: docs/formats/mailstore.md.
+// encode returns the bytes that are sealed. docs/formats/mailstore.md describes them.
 func (e *Event) encode() ([]byte, error) {
 	c := *e
 	for _, s := range []*string{&c.User, &c.Login, &c.Grant, &c.Token, &c.Verb, &c.Object, &c.Detail} {
@@ -100,7 +100,10 @@ func (e *Event) encode() ([]byte, error) {
 	if err := enc.Encode(&c); err != nil {
 		return nil, err
 	}
-	return append(b.Bytes(), strings.Repeat(" ", (pad-b.Len()%pad)%pad)...), nil
+	for b.Len()%pad != 0 {
+		b.WriteByte(' ')
+	}
+	return b.Bytes(), nil
 }
 
 // errEvent means that the decrypted bytes are not an event.
@@ -110,7 +113,7 @@ func decode(b []byte) (e Event, err error) {
 	if err := json.Unmarshal(b, &e); err != nil || e.Verb == "" {
 		return Event{}, errEvent // the parser's error could quote it
 	}
-	// Sanitize for the terminal, because a later build may write other text.
+	// Sanitize for the terminal, whatever the node that wrote the record has put in.
 	for _, s := range []*string{&e.User, &e.Login, &e.Grant, &e.Token, &e.Verb, &e.Object, &e.Detail, (*string)(&e.Outcome)} {
 		*s = sanitizeText(*s)
 	}

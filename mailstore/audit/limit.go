@@ -35,43 +35,55 @@ func (l *Log) Limited(ctx context.Context, e Event) error {
 	if e.Outcome == Failed {
 		key.Object = "" // a refused caller can claim any name
 	}
-	return l.inTurn(ctx, func(ctx context.Context) error {
-		now := l.c.Now()
-		l.mu.Lock()
-		a := l.limits[key]
-		l.mu.Unlock()
-		// The second case is a clock that was set back.
-		if ahead := a.full.Sub(now); ahead < 0 || ahead > limitBurst*onceFor {
-			a.full = now
-		}
-		if a.full.Sub(now) > (limitBurst-1)*onceFor {
-			a.repeats, a.last = a.repeats+1, now
-			l.repeats.Add(1)
-			if a.repeats == floodAt {
-				l.c.Log.Warn(floodWarning(key))
-			}
-		} else {
-			if a.repeats > 0 {
-				e.Detail = strings.TrimSpace(fmt.Sprintf("%s (%d more since the previous record)", e.Detail, a.repeats))
-			}
-			if err := l.Write(ctx, e); err != nil {
-				return err
-			}
-			a = allowance{full: a.full.Add(onceFor)}
-		}
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		if len(l.limits) >= maxSeen {
-			clear(l.limits)
-		}
-		l.limits[key] = a
-		return nil
-	})
+	return l.runInTurn(ctx, func(ctx context.Context) error { return l.writeOrCount(ctx, key, e) })
 }
 
-// inTurn runs one write at a time, and to its end. Otherwise parallel or
+// writeOrCount writes an event if the allowance of its key permits, and otherwise counts it.
+func (l *Log) writeOrCount(ctx context.Context, key, e Event) error {
+	now := l.c.Now()
+	l.mu.Lock()
+	a := l.limits[key]
+	l.mu.Unlock()
+
+	ahead := a.full.Sub(now)
+	clockWasSetBack := ahead > limitBurst*onceFor
+	if ahead < 0 || clockWasSetBack {
+		a.full = now
+	}
+	if a.full.Sub(now) > (limitBurst-1)*onceFor {
+		// The burst is used up.
+		a.repeats++
+		a.last = now
+		l.repeats.Add(1)
+		if a.repeats == floodAt {
+			l.c.Log.Warn(floodWarning(key))
+		}
+		l.storeAllowance(key, a)
+		return nil
+	}
+
+	if a.repeats > 0 {
+		e.Detail = strings.TrimSpace(fmt.Sprintf("%s (%d more since the previous record)", e.Detail, a.repeats))
+	}
+	if err := l.Write(ctx, e); err != nil {
+		return err
+	}
+	l.storeAllowance(key, allowance{full: a.full.Add(onceFor)})
+	return nil
+}
+
+func (l *Log) storeAllowance(key Event, a allowance) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.limits) >= maxSeen {
+		clear(l.limits)
+	}
+	l.limits[key] = a
+}
+
+// runInTurn runs one write at a time, and to its end. Otherwise parallel or
 // cancelled calls would commit records that no limit has counted.
-func (l *Log) inTurn(ctx context.Context, write func(context.Context) error) error {
+func (l *Log) runInTurn(ctx context.Context, write func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	if err := l.turn.Acquire(ctx, 1); err != nil {
@@ -114,5 +126,6 @@ func floodWarning(e Event) string {
 	if e.Grant != "" {
 		next = "run altmail backup revoke " + e.Grant
 	}
-	return fmt.Sprintf("%s was requested %d times or more within an hour; a credential may be stolen: %s", e.Verb, floodAt, next)
+	return fmt.Sprintf("%s was requested %d times or more within an hour; a credential may be stolen: %s",
+		e.Verb, floodAt, next)
 }

@@ -34,7 +34,7 @@ type Config struct {
 	Self cluster.NodeID
 	Ring Ring
 	// Peers reaches the other nodes, and Members lists them, so that every copy
-	// of the log can be verified; nil: there are none.
+	// of the log can be verified. Peers is nil if there are no other nodes.
 	Peers   cluster.Peers
 	Members func() []cluster.NodeID
 
@@ -44,14 +44,14 @@ type Config struct {
 	// Sync returns once the directory here has every acknowledged change.
 	Sync func(context.Context) error
 	Log  *slog.Logger
-	// Now is the clock; time.Now.
+	// Now is the clock. Default: time.Now.
 	Now func() time.Time
 }
 
 // Log is the cluster's audit log. It is safe for concurrent use.
 type Log struct {
 	c       Config
-	turn    *semaphore.Weighted // see inTurn
+	turn    *semaphore.Weighted // see runInTurn
 	repeats atomic.Uint64
 
 	mu     sync.Mutex
@@ -136,7 +136,7 @@ func (l *Log) Once(ctx context.Context, e Event) error {
 	if l.isRecent(&e) {
 		return nil
 	}
-	return l.inTurn(ctx, func(ctx context.Context) error {
+	return l.runInTurn(ctx, func(ctx context.Context) error {
 		if l.isRecent(&e) {
 			return nil
 		}
@@ -190,10 +190,7 @@ func openRecord(key *keyring.AuditKey, row *directory.AuditRow) (Record, error) 
 		return r, err
 	}
 	r.Event, err = decode(b)
-	if err != nil {
-		return r, err
-	}
-	return r, nil
+	return r, err
 }
 
 // errEnough ends a scan.
@@ -230,11 +227,12 @@ func (l *Log) List(ctx context.Context, after uint64, fn func(*Record) bool) err
 	return errors.Join(err, r.Close())
 }
 
-// Keep sets for how many days records are kept: 30 to 36,500, or it is
-// mailstore.ErrLimit.
+// Keep sets for how many days records are kept. It returns mailstore.ErrLimit unless days is
+// between 30 and 36,500.
 func (l *Log) Keep(ctx context.Context, days uint32) error {
 	if days < command.MinAuditDays || days > command.MaxAuditDays {
-		return fmt.Errorf("%w: records can be kept for %d to %d days", mailstore.ErrLimit, command.MinAuditDays, command.MaxAuditDays)
+		return fmt.Errorf("%w: records can be kept for %d to %d days",
+			mailstore.ErrLimit, command.MinAuditDays, command.MaxAuditDays)
 	}
 	_, err := l.c.Propose(ctx, &pb.Command{Op: &pb.Command_KeepAudit{KeepAudit: &pb.KeepAudit{Days: days}}})
 	return err

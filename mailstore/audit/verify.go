@@ -27,13 +27,13 @@ func (h Head) String() string { return fmt.Sprintf("%d:%x", h.Seq, h.Hash[:]) }
 // MarshalText writes the text form.
 func (h Head) MarshalText() ([]byte, error) { return []byte(h.String()), nil }
 
-// UnmarshalText reads it.
+// UnmarshalText reads the text form.
 func (h *Head) UnmarshalText(b []byte) (err error) {
 	*h, err = ParseHead(string(b))
 	return err
 }
 
-// ErrHead: a text is no head of an audit log.
+// ErrHead means that a text is no head of an audit log.
 var ErrHead = errors.New("invalid head: expected a number, a colon and 64 hexadecimal digits, as printed by altmail audit verify")
 
 // ParseHead reads what String wrote.
@@ -114,18 +114,27 @@ func (l *Log) Verify(ctx context.Context, kept *Head) ([]Copy, error) {
 	var wg sync.WaitGroup
 	for i, id := range members {
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, askTimeout)
-			defer cancel()
 			c := &out[i+1]
-			b, err := l.c.Peers.Call(ctx, id, cluster.MethodAudit, q)
-			if err == nil {
-				err = json.Unmarshal(b, c)
-			}
-			c.Node, c.Err = id, err
+			c.Err = l.askMember(ctx, id, q, c)
+			c.Node = id
 		})
 	}
 	wg.Wait()
 	return out, nil
+}
+
+// askMember sends an encoded question to another node, and decodes its answer into c.
+func (l *Log) askMember(ctx context.Context, id cluster.NodeID, question []byte, c *Copy) error {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	answer, err := l.c.Peers.Call(ctx, id, cluster.MethodAudit, question)
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(answer, c); err != nil {
+		return fmt.Errorf("malformed audit reply: %w", err)
+	}
+	return nil
 }
 
 // serveCall answers another node's question.
@@ -205,8 +214,10 @@ type keptHead struct {
 // is not before the head decides the result, which is beyond if its number is greater
 // than the head's.
 func (k *keptHead) compareRecord(at Head, beyond Standing) {
+	if k.head == nil || k.found != "" || at.Seq < k.head.Seq {
+		return
+	}
 	switch {
-	case k.head == nil || k.found != "" || at.Seq < k.head.Seq:
 	case at == *k.head:
 		k.found = Intact
 	case at.Seq == k.head.Seq:
