@@ -20,7 +20,7 @@ const (
 	maxAnswer = 4 << 10
 )
 
-// Dial connects to a member as a guest: transport.DialGuest.
+// Dial connects to a member as a guest. transport.DialGuest is one.
 type Dial func(ctx context.Context, addr, proto string, fingerprint [32]byte, cert *tls.Certificate) (net.Conn, error)
 
 // Ask asks the members of a receipt, one after the other, for the node's unlock

@@ -43,8 +43,8 @@ func Of(list []Deposit, id cluster.NodeID) (Deposit, bool) {
 	return list[i], true
 }
 
-// byGuest finds the entry with a guest's public key.
-func byGuest(list []Deposit, spki []byte) (Deposit, error) {
+// findByGuest finds the entry with a guest's public key.
+func findByGuest(list []Deposit, spki []byte) (Deposit, error) {
 	for _, h := range list {
 		if bytes.Equal(h.Guest, spki) {
 			return h, nil

@@ -101,7 +101,7 @@ func ReadReceipt(dir string) (*Receipt, error) {
 	return parseReceipt(b)
 }
 
-// parseReceipt never quotes what it reads.
+// parseReceipt decodes and checks a receipt. Its errors never quote what it reads.
 func parseReceipt(b []byte) (*Receipt, error) {
 	r := &Receipt{}
 	if len(b) > maxReceipt || json.Unmarshal(b, r) != nil {
@@ -158,10 +158,7 @@ func (r *Receipt) Write(dir string) error {
 		return err
 	}
 	path := filepath.Join(dir, ReceiptFile)
-	if err := disk.ReplaceFile(disk.Private, path, path+".new", append(b, '\n')); err != nil {
-		return err
-	}
-	return nil
+	return disk.ReplaceFile(disk.Private, path, path+".new", append(b, '\n'))
 }
 
 // RemoveReceipt removes the receipt of a node that has its key back.
@@ -173,10 +170,7 @@ func RemoveReceipt(dir string) error {
 	if err != nil {
 		return err
 	}
-	if err := disk.SyncDir(disk.Private, dir); err != nil {
-		return err
-	}
-	return nil
+	return disk.SyncDir(disk.Private, dir)
 }
 
 // Refresh keeps the addresses of the other members current: the receipt must find

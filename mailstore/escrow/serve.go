@@ -49,7 +49,7 @@ func (s *Server) findKey(spki []byte) (h Deposit, name, addr string, err error) 
 	if err != nil {
 		return h, "", "", err
 	}
-	h, err = byGuest(list, spki)
+	h, err = findByGuest(list, spki)
 	if err != nil {
 		return h, "", "", err
 	}
@@ -100,7 +100,7 @@ func (s *Server) Serve(ctx context.Context, conn net.Conn, spki []byte) {
 	}
 }
 
-// explainWrongHost says why a connection is not from the host of an address, or nothing.
+// explainWrongHost says why a connection is not from the host of an address. It returns "" if it is.
 func explainWrongHost(ctx context.Context, from net.Addr, addr string) string {
 	p, err := netip.ParseAddrPort(from.String())
 	if err != nil {
