@@ -1,3 +1,3 @@
-// Package members is the list of nodes as membership reads and changes it: the
-// directory's state on this node and commands to its group.
+// Package members stores the cluster's list of nodes, its join tokens and its CA for package member.
+// It reads them from this node's directory, and changes them by commands to the directory's group.
 package members

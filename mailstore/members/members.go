@@ -64,9 +64,8 @@ func (r *Store) Sync(ctx context.Context) error {
 	return g.ReadIndex(ctx)
 }
 
-// Propose commits a command to the directory, with the record of the action that
-// ctx belongs to, and maps its result; one whose condition did not hold is
-// cluster.ErrRefused.
+// Propose commits a command to the directory, with the record of the action that ctx belongs to.
+// It returns cluster.ErrRefused if the command's condition did not hold.
 func (r *Store) Propose(ctx context.Context, c *pb.Command) error {
 	return r.propose(ctx, cluster.Directory, r.dir.Time(), c)
 }
@@ -120,11 +119,11 @@ var errNoSuch = errors.New("no such member record")
 func (r *Store) Read(f func(*directory.Reader) error) error {
 	rd := r.dir.Read()
 	err := f(rd)
-	cerr := rd.Close()
+	closeErr := rd.Close()
 	if err != nil {
 		return err
 	}
-	return cerr
+	return closeErr
 }
 
 // Nodes lists the members as this node knows them.
@@ -146,9 +145,8 @@ func (r *Store) Nodes() (out []member.Node, err error) {
 	return out, err
 }
 
-// PutNode adds a member, or, unless it is fresh, changes the facts of one: a name
-// or id that exists is member.ErrNameTaken, a member that was removed meanwhile
-// cluster.ErrNotMember.
+// PutNode adds a member if fresh is set, and otherwise changes one. It returns member.ErrNameTaken
+// if the name or id exists, and cluster.ErrNotMember if the member was removed meanwhile.
 func (r *Store) PutNode(ctx context.Context, n member.Node, fresh bool) error {
 	err := r.Propose(ctx, &pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
 		Id:        n.ID[:],
@@ -167,7 +165,8 @@ func (r *Store) PutNode(ctx context.Context, n member.Node, fresh bool) error {
 
 // RemoveNode takes a member off the list; one that is not on it is no error.
 func (r *Store) RemoveNode(ctx context.Context, id cluster.NodeID, stolen bool) error {
-	err := r.Propose(ctx, &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: id[:], Stolen: stolen}}})
+	cmd := &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: id[:], Stolen: stolen}}}
+	err := r.Propose(ctx, cmd)
 	if errors.Is(err, errNoSuch) {
 		return nil
 	}
@@ -289,7 +288,8 @@ func (r *Store) UseToken(ctx context.Context, id, publicKey []byte) error {
 	if err != nil {
 		return member.ErrNoToken
 	}
-	err = r.Propose(ctx, &pb.Command{Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: key[:], PublicKey: publicKey}}})
+	cmd := &pb.Command{Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: key[:], PublicKey: publicKey}}}
+	err = r.Propose(ctx, cmd)
 	if err != nil && !errors.Is(err, cluster.ErrUnavailable) && !errors.Is(err, cluster.ErrStopped) {
 		return fmt.Errorf("%w: %w", member.ErrNoToken, err)
 	}
@@ -305,7 +305,7 @@ func tokenKey(id []byte) (key [16]byte, err error) {
 	return key, nil
 }
 
-// CA returns the cluster's sealed CA, nil when there is none yet.
+// CA returns the cluster's sealed CA, or nil if there is none yet.
 func (r *Store) CA() (sealed []byte, err error) {
 	err = r.Read(func(rd *directory.Reader) error {
 		row, ok, err := rd.Setting(SettingCA)
@@ -319,5 +319,6 @@ func (r *Store) CA() (sealed []byte, err error) {
 
 // PutCA stores the cluster's sealed CA.
 func (r *Store) PutCA(ctx context.Context, sealed []byte) error {
-	return r.Propose(ctx, &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: SettingCA, Value: sealed}}})
+	cmd := &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: SettingCA, Value: sealed}}}
+	return r.Propose(ctx, cmd)
 }
