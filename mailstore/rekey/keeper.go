@@ -109,35 +109,18 @@ func (k *Keeper) syncKeyring(ctx context.Context, rows []directory.RootRow) erro
 	}
 	var errs []error
 	for _, row := range rows {
-		e := keyring.Epoch(row.Epoch)
-		mark, held := marks[e]
 		if row.State == directory.RootDestroyed {
 			continue
 		}
-		if held && mark != row.Mark {
-			// This node made the key for a rotation that another node began first. Nothing
-			// was sealed under it.
-			if err := k.Ring.DropRoot(e); err != nil {
-				errs = append(errs, fmt.Errorf("root key %d differs from the cluster's: %w", e, err))
-				continue
-			}
-			held = false
-		}
-		if !held {
-			if err := k.fetchRootKey(ctx, &row); err != nil {
-				errs = append(errs, err)
-				continue
-			}
-		}
-		if row.State == directory.RootCurrent && k.Ring.CurrentRoot() != e {
-			if err := k.Ring.UseRoot(e); err != nil {
-				errs = append(errs, err)
-			}
+		mark, held := marks[keyring.Epoch(row.Epoch)]
+		if err := k.syncRootKey(ctx, &row, mark, held); err != nil {
+			errs = append(errs, err)
 		}
 	}
 	for _, row := range rows {
 		e := keyring.Epoch(row.Epoch)
-		if _, held := marks[e]; held && row.State == directory.RootDestroyed && e != k.Ring.CurrentRoot() {
+		_, held := marks[e]
+		if held && row.State == directory.RootDestroyed && e != k.Ring.CurrentRoot() {
 			if err := k.Ring.DropRoot(e); err != nil {
 				errs = append(errs, err)
 				continue
@@ -146,6 +129,29 @@ func (k *Keeper) syncKeyring(ctx context.Context, rows []directory.RootRow) erro
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// syncRootKey makes sure that this node has the key of a row, and uses it if it is the current one.
+// If held is set, the node has a key of that epoch already, with the given mark.
+func (k *Keeper) syncRootKey(ctx context.Context, row *directory.RootRow, mark [16]byte, held bool) error {
+	e := keyring.Epoch(row.Epoch)
+	if held && mark != row.Mark {
+		// This node made the key for a rotation that another node began first. Nothing
+		// was sealed under it.
+		if err := k.Ring.DropRoot(e); err != nil {
+			return fmt.Errorf("root key %d differs from the cluster's: %w", e, err)
+		}
+		held = false
+	}
+	if !held {
+		if err := k.fetchRootKey(ctx, row); err != nil {
+			return err
+		}
+	}
+	if row.State == directory.RootCurrent && k.Ring.CurrentRoot() != e {
+		return k.Ring.UseRoot(e)
+	}
+	return nil
 }
 
 // fetchRootKey asks the other members for a root key.
@@ -207,7 +213,7 @@ func (k *Keeper) Rotate(ctx context.Context) (uint32, error) {
 }
 
 // beginRotation makes a key, keeps it, and proposes it as the cluster's next. When
-// another node is faster, follow puts that one's in its place.
+// another node is faster, syncKeyring puts that node's key in its place.
 func (k *Keeper) beginRotation(ctx context.Context, rows []directory.RootRow, c *pb.BeginRoot) (uint32, error) {
 	c.Epoch = rows[len(rows)-1].Epoch + 1
 	marks, err := k.Ring.RootMarks()

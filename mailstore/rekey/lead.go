@@ -56,8 +56,12 @@ func (k *Keeper) advanceRotation(ctx context.Context, rows []directory.RootRow) 
 
 // recordInitialRoot stores the cluster's initial root key mark in the directory.
 func (k *Keeper) recordInitialRoot(ctx context.Context) error {
-	if ca, err := k.Members.CA(); err != nil || ca == nil {
-		return err // it has not begun yet
+	ca, err := k.Members.CA()
+	if err != nil {
+		return err
+	}
+	if ca == nil {
+		return nil // the cluster has not begun yet
 	}
 	marks, err := k.Ring.RootMarks()
 	if err != nil {
@@ -107,7 +111,8 @@ func (k *Keeper) activateWhenShared(ctx context.Context, rows []directory.RootRo
 	if missing > 0 {
 		return nil
 	}
-	if err := k.Members.Propose(ctx, &pb.Command{Op: &pb.Command_UseRoot{UseRoot: &pb.UseRoot{Epoch: row.Epoch}}}); err != nil {
+	cmd := &pb.Command{Op: &pb.Command_UseRoot{UseRoot: &pb.UseRoot{Epoch: row.Epoch}}}
+	if err := k.Members.Propose(ctx, cmd); err != nil {
 		return err
 	}
 	k.Log.Info("root key in use", "epoch", row.Epoch)
@@ -148,28 +153,14 @@ func (k *Keeper) retireOldKey(ctx context.Context, row *directory.RootRow) error
 // resealDirectory scans the directory once. found counts the values under the key, and done
 // those it resealed.
 func (k *Keeper) resealDirectory(ctx context.Context, epoch uint32, renew bool) (found, done int, err error) {
-	var todo []directory.Sealed
-	if err := k.Members.Read(func(r *directory.Reader) error {
-		return r.Sealed(func(s directory.Sealed) (bool, error) {
-			if s.Epoch() == epoch {
-				s.Key, s.Value = bytes.Clone(s.Key), bytes.Clone(s.Value)
-				todo = append(todo, s)
-			}
-			return len(todo) < resealInHand, ctx.Err()
-		})
-	}); err != nil {
+	todo, err := k.listSealedValues(ctx, epoch)
+	if err != nil {
 		return 0, 0, err
 	}
 	found = len(todo)
 	var bad error
 	for len(todo) > 0 {
-		n := 1
-		for size := len(todo[0].Value); n < min(len(todo), resealAtOnce); n++ {
-			size += len(todo[n].Value)
-			if size > resealBytes {
-				break
-			}
-		}
+		n := countFittingValues(todo)
 		var items []*pb.Reseal_Item
 		for _, s := range todo[:n] {
 			sealed, err := k.resealValue(s, renew)
@@ -183,7 +174,8 @@ func (k *Keeper) resealDirectory(ctx context.Context, epoch uint32, renew bool) 
 		if len(items) == 0 {
 			continue
 		}
-		if err := k.Members.Propose(ctx, &pb.Command{Op: &pb.Command_Reseal{Reseal: &pb.Reseal{Items: items}}}); err != nil {
+		cmd := &pb.Command{Op: &pb.Command_Reseal{Reseal: &pb.Reseal{Items: items}}}
+		if err := k.Members.Propose(ctx, cmd); err != nil {
 			return found, done, err
 		}
 		done += len(items)
@@ -194,23 +186,53 @@ func (k *Keeper) resealDirectory(ctx context.Context, epoch uint32, renew bool) 
 	return found, done, nil
 }
 
+// listSealedValues returns up to resealInHand of the directory's values that are sealed under a root key.
+func (k *Keeper) listSealedValues(ctx context.Context, epoch uint32) (values []directory.Sealed, err error) {
+	collect := func(s directory.Sealed) (bool, error) {
+		if s.Epoch() == epoch {
+			s.Key = bytes.Clone(s.Key)
+			s.Value = bytes.Clone(s.Value)
+			values = append(values, s)
+		}
+		return len(values) < resealInHand, ctx.Err()
+	}
+	err = k.Members.Read(func(r *directory.Reader) error { return r.Sealed(collect) })
+	return values, err
+}
+
+// countFittingValues returns how many of the first values go into one command. The first always does.
+func countFittingValues(values []directory.Sealed) int {
+	size := 0
+	for n, s := range values {
+		size += len(s.Value)
+		if n == resealAtOnce || (n > 0 && size > resealBytes) {
+			return n
+		}
+	}
+	return len(values)
+}
+
+// renewAccountKeys gives an account a new key for new mail, and seals its keys under the current root key.
+func (k *Keeper) renewAccountKeys(s directory.Sealed) ([]byte, error) {
+	a, err := k.Ring.UnwrapAccount(binary.BigEndian.Uint64(s.Key), s.Value)
+	if err != nil {
+		return nil, err
+	}
+	next, err := a.Rotate()
+	if errors.Is(err, keyring.ErrTooLarge) {
+		return k.Ring.WrapAccount(a) // the account has the maximum number of keys
+	}
+	if err != nil {
+		return nil, err
+	}
+	return k.Ring.WrapAccount(next)
+}
+
 // resealValue seals a value under the current root key. With renew an account gets a
 // new key for new mail as well.
 func (k *Keeper) resealValue(s directory.Sealed, renew bool) ([]byte, error) {
 	if renew && s.What == pb.Reseal_ACCOUNT {
-		id := binary.BigEndian.Uint64(s.Key)
-		a, err := k.Ring.UnwrapAccount(id, s.Value)
-		if err != nil {
-			return nil, err
-		}
-		next, err := a.Rotate()
-		if errors.Is(err, keyring.ErrTooLarge) {
-			next, err = a, nil // the account has the maximum number of keys
-		}
-		if err != nil {
-			return nil, err
-		}
-		return k.Ring.WrapAccount(next)
+		return k.renewAccountKeys(s)
 	}
 	var kind keyring.Kind
 	object := s.Key

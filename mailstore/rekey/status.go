@@ -20,9 +20,9 @@ type Local struct {
 	// Beside is set if the unlock key is on the same device as the data, where it gives
 	// no protection against disk theft.
 	Beside bool `json:"beside"`
-	// Changed is when the older of its log key and its file key was made; 0: not
-	// known yet.
-	Changed int64 `json:"changed"` // s
+	// Changed is when the older of its log key and its file key was made, in Unix seconds. It is 0
+	// if that is not known yet.
+	Changed int64 `json:"changed"`
 }
 
 // Node is a member with its keys.
@@ -72,41 +72,52 @@ func (k *Keeper) Status(ctx context.Context) (*Status, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := &Status{Nodes: nodes}
-	err = k.Members.Read(func(r *directory.Reader) error {
-		rows, err := r.Roots()
-		if err != nil {
-			return err
-		}
-		at := map[uint32]int{}
-		for _, row := range rows {
-			if row.State == directory.RootDestroyed {
-				continue
-			}
-			at[row.Epoch] = len(out.Roots)
-			root := Root{Epoch: row.Epoch, State: stateNames[row.State], Created: time.UnixMilli(int64(row.Created))}
-			if row.Since != 0 {
-				root.Since = time.UnixMilli(int64(row.Since))
-			}
-			for _, n := range nodes {
-				if row.State == directory.RootSpreading && !n.Leaving && !n.HasKey(row.Epoch, row.Mark) {
-					root.Waits = append(root.Waits, n.Name)
-				}
-			}
-			out.Roots = append(out.Roots, root)
-		}
-		return r.Sealed(func(s directory.Sealed) (bool, error) {
-			if i, ok := at[s.Epoch()]; !ok {
-				return true, ctx.Err()
-			} else if s.What == pb.Reseal_ACCOUNT {
-				out.Roots[i].Accounts++
-			} else {
-				out.Roots[i].Others++
-			}
-			return true, ctx.Err()
-		})
+	status := &Status{Nodes: nodes}
+	err = k.Members.Read(func(r *directory.Reader) (err error) {
+		status.Roots, err = describeRoots(ctx, r, nodes)
+		return err
 	})
-	return out, err
+	return status, err
+}
+
+// describeRoots returns the root keys that are not destroyed, and counts the values under each.
+func describeRoots(ctx context.Context, r *directory.Reader, nodes []Node) ([]Root, error) {
+	rows, err := r.Roots()
+	if err != nil {
+		return nil, err
+	}
+	var roots []Root
+	indexByEpoch := map[uint32]int{}
+	for _, row := range rows {
+		if row.State == directory.RootDestroyed {
+			continue
+		}
+		root := Root{Epoch: row.Epoch, State: stateNames[row.State], Created: time.UnixMilli(int64(row.Created))}
+		if row.Since != 0 {
+			root.Since = time.UnixMilli(int64(row.Since))
+		}
+		for _, n := range nodes {
+			if row.State == directory.RootSpreading && !n.Leaving && !n.HasKey(row.Epoch, row.Mark) {
+				root.Waits = append(root.Waits, n.Name)
+			}
+		}
+		indexByEpoch[row.Epoch] = len(roots)
+		roots = append(roots, root)
+	}
+
+	err = r.Sealed(func(s directory.Sealed) (bool, error) {
+		i, ok := indexByEpoch[s.Epoch()]
+		if !ok {
+			return true, ctx.Err()
+		}
+		if s.What == pb.Reseal_ACCOUNT {
+			roots[i].Accounts++
+		} else {
+			roots[i].Others++
+		}
+		return true, ctx.Err()
+	})
+	return roots, err
 }
 
 // pollMembers asks every member at once what it holds.
@@ -135,7 +146,7 @@ func (k *Keeper) pollMembers(ctx context.Context) ([]Node, error) {
 	return out, nil
 }
 
-// The calls between members are few and small, so they are JSON.
+// request is a call to another member. These are few and small, so they are JSON.
 type request struct {
 	Op    string `json:"op"`
 	Epoch uint32 `json:"epoch,omitempty"`
@@ -209,15 +220,18 @@ func (k *Keeper) localReport() (*Node, error) {
 
 // sendRootKey hands a root key to a member. This node may not have heard yet that the
 // member was evicted, so it asks a majority first (H6).
-func (k *Keeper) sendRootKey(ctx context.Context, to cluster.NodeID, epoch uint32) (key [keyring.KeySize]byte, err error) {
+func (k *Keeper) sendRootKey(
+	ctx context.Context, to cluster.NodeID, epoch uint32,
+) (key [keyring.KeySize]byte, err error) {
 	if err := k.Members.Sync(ctx); err != nil {
 		return key, err
 	}
 	member := false
-	if err := k.Members.Read(func(r *directory.Reader) error {
+	err = k.Members.Read(func(r *directory.Reader) (err error) {
 		_, member, err = r.Node(to)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return key, err
 	}
 	if !member {
