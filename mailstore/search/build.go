@@ -18,6 +18,8 @@ const (
 	segmentText = 16 << 20
 	// segmentDocs bounds the documents of a segment.
 	segmentDocs = 1 << 16
+	// writeAtOnce is how many bytes are collected before they are written to the file.
+	writeAtOnce = 256 << 10
 	// MaxText is how much text a document has at most. One with more is always
 	// read.
 	MaxText = 4 << 20
@@ -52,9 +54,9 @@ func (b *builder) addUnknown(id mailstore.ContentID) {
 // grow makes room for a message's text. append alone would make a large buffer
 // longer by a quarter at a time, and copy each byte of it four times.
 func (b *builder) grow() {
-	const blockBuffers = 64 << 10
-	if cap(b.text)-len(b.text) < blockBuffers {
-		b.text = slices.Grow(b.text, max(len(b.text), 4*blockBuffers))
+	const minFree = 64 << 10
+	if cap(b.text)-len(b.text) < minFree {
+		b.text = slices.Grow(b.text, max(len(b.text), 4*minFree))
 	}
 }
 
@@ -87,6 +89,7 @@ func (b *builder) writeSegment(f vfs.File, keys Keys, text uint32, replaces []ui
 	ft := foot{text: text, replaces: replaces, docs: make([]document, len(b.docs))}
 	w.out = appendHead(nil, &sd.id, &sd.key, keys)
 	w.at = int64(len(w.out))
+
 	words := newVocabulary()
 	block := make([]byte, 0, textBlock+textBlock/4)
 	flush := func() error {
@@ -108,14 +111,18 @@ func (b *builder) writeSegment(f vfs.File, keys Keys, text uint32, replaces []ui
 			}
 		}
 		t := b.text[c.off : c.off+c.n]
-		d.block, d.off, d.n, d.body = uint32(len(ft.texts)), uint32(len(block)), uint32(c.n), uint32(c.body)
+		d.block = uint32(len(ft.texts))
+		d.off = uint32(len(block))
+		d.n = uint32(c.n)
+		d.body = uint32(c.body)
 		block = append(block, t...)
-		words.addText(uint32(2*i), t[:c.body])
-		words.addText(uint32(2*i+1), t[c.body:])
+		words.addText(uint32(headPlace(i)), t[:c.body])
+		words.addText(uint32(bodyPlace(i)), t[c.body:])
 	}
 	if err := flush(); err != nil {
 		return err
 	}
+
 	if err := words.write(w, &ft); err != nil {
 		return err
 	}
@@ -144,20 +151,20 @@ func (v *vocabulary) write(w *writer, ft *foot) error {
 
 // writer writes a segment's file front to back.
 type writer struct {
-	f            vfs.File
-	box          box
-	at           int64 // offset of the next write
-	out          []byte
-	blockBuffers []byte
+	f       vfs.File
+	box     box
+	at      int64 // offset of the next write
+	out     []byte
+	scratch []byte // for compressing a block
 }
 
 // writeBlock seals a block and writes it.
 func (w *writer) writeBlock(kind byte, n int, plain []byte) (block, error) {
 	was := len(w.out)
-	w.out, w.blockBuffers = w.box.seal(w.out, w.blockBuffers, kind, n, plain)
+	w.out, w.scratch = w.box.seal(w.out, w.scratch, kind, n, plain)
 	k := block{off: w.at, n: uint32(len(w.out) - was), plain: uint32(len(plain))}
 	w.at += int64(k.n)
-	if len(w.out) < 256<<10 {
+	if len(w.out) < writeAtOnce {
 		return k, nil
 	}
 	return k, w.flush()

@@ -3,6 +3,7 @@ package search
 import (
 	"bytes"
 	"context"
+	"math"
 	"slices"
 	"sync"
 
@@ -27,6 +28,7 @@ type found struct {
 
 // Verdict reports whether a message has the text, and whether the index knows.
 func (f *Found) Verdict(id mailstore.ContentID) (hit, known bool) {
+	// Find the first segment that begins after id, and go back through those that may reach it.
 	i, _ := slices.BinarySearchFunc(f.segs, id, func(s found, id mailstore.ContentID) int {
 		if bytes.Compare(s.docs[0].id[:], id[:]) <= 0 {
 			return -1
@@ -49,47 +51,32 @@ func (f *Found) Verdict(id mailstore.ContentID) (hit, known bool) {
 // bodies. messages is the number being searched. All are reported as unknown if they
 // are so few that reading is cheaper, and on an account's first search, which starts
 // its indexing. The only error is the context's.
-func (x *Index) Search(ctx context.Context, id mailstore.AccountID, keys Keys, needle []byte, body bool, messages int) (*Found, error) {
+func (x *Index) Search(
+	ctx context.Context, id mailstore.AccountID, keys Keys, needle []byte, body bool, messages int,
+) (*Found, error) {
 	a, err := x.acquireAccount(id, keys, false)
+	if err != nil {
+		x.reportUnreadable(err)
+		return &Found{}, nil
+	}
 	if a == nil {
-		if err == nil && messages >= worthwhile {
-			err = x.Want(id)
-		}
-		if err != nil {
-			x.stats.failed.Add(1)
-			x.log.Warn("the search index cannot be read", "err", err)
+		if messages >= worthwhile {
+			if err := x.Want(id); err != nil {
+				x.reportUnreadable(err)
+			}
 		}
 		return &Found{}, nil
 	}
 	defer x.releaseAccount(a)
 	segs := a.acquireSegments()
 	defer a.releaseAll(segs)
-	docs := 0
-	for _, s := range segs {
-		docs += len(s.foot.docs)
-	}
+	docs := countDocuments(segs)
 	if docs == 0 || docs > messages*worthwhile {
 		x.stats.skipped.Add(1)
 		return &Found{}, nil
 	}
-	q := newQuery(needle, body)
-	hits := make([]bitset, len(segs))
-	errs := make([]error, len(segs))
-	var wg sync.WaitGroup
-	for i, s := range segs {
-		if err := x.running.Acquire(ctx, 1); err != nil {
-			errs[i] = err
-			break
-		}
-		wg.Go(func() {
-			defer x.running.Release(1)
-			errs[i] = boundary.Run(boundary.Search, func() (err error) {
-				hits[i], err = s.search(ctx, q)
-				return err
-			})
-		})
-	}
-	wg.Wait()
+
+	hits, errs := x.searchSegments(ctx, segs, newQuery(needle, body))
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -114,6 +101,33 @@ func (x *Index) Search(ctx context.Context, id mailstore.AccountID, keys Keys, n
 	return f, nil
 }
 
+func (x *Index) reportUnreadable(err error) {
+	x.stats.failed.Add(1)
+	x.log.Warn("the search index cannot be read", "err", err)
+}
+
+// searchSegments searches segments in parallel, and returns the hits or the error of each.
+func (x *Index) searchSegments(ctx context.Context, segs []*segment, q *query) ([]bitset, []error) {
+	hits := make([]bitset, len(segs))
+	errs := make([]error, len(segs))
+	var wg sync.WaitGroup
+	for i, s := range segs {
+		if err := x.running.Acquire(ctx, 1); err != nil {
+			errs[i] = err
+			break
+		}
+		wg.Go(func() {
+			defer x.running.Release(1)
+			errs[i] = boundary.Run(boundary.Search, func() (err error) {
+				hits[i], err = s.search(ctx, q)
+				return err
+			})
+		})
+	}
+	wg.Wait()
+	return hits, errs
+}
+
 // search returns the documents that have the needle.
 func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 	r := blockBufferPool.Get().(*blockBuffers)
@@ -127,8 +141,8 @@ func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 	var text []byte
 	for i := range s.foot.docs {
 		d := &s.foot.docs[i]
-		head := !q.body && places.has(2*i)
-		body := places.has(2*i + 1)
+		head := !q.body && places.has(headPlace(i))
+		body := places.has(bodyPlace(i))
 		if d.unknown || (!head && !body) {
 			continue
 		}
@@ -144,7 +158,11 @@ func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 				at = int(d.block)
 			}
 			t := text[d.off : d.off+d.n]
-			if !(head && bytes.Contains(t[:d.body], q.needle)) && !(body && bytes.Contains(t[d.body:], q.needle)) {
+			matches := head && bytes.Contains(t[:d.body], q.needle)
+			if !matches && body {
+				matches = bytes.Contains(t[d.body:], q.needle)
+			}
+			if !matches {
 				continue
 			}
 		}
@@ -160,7 +178,7 @@ func (s *segment) findCandidates(ctx context.Context, q *query, r *blockBuffers)
 	if len(q.patterns) == 0 {
 		all := newBits(n)
 		for i := range all {
-			all[i] = 1<<64 - 1
+			all[i] = math.MaxUint64
 		}
 		return all, nil
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"math"
 	"sync"
 	"syscall"
 
@@ -85,7 +86,7 @@ func (d *dec) take(n uint64) []byte {
 // document is one message in a segment.
 type document struct {
 	id      mailstore.ContentID
-	block   uint32 // of text; the following are of the block before in order
+	block   uint32 // the block that has its text
 	off     uint32 // in the block
 	n       uint32 // bytes of text
 	body    uint32 // where in the text that of the body begins
@@ -131,7 +132,7 @@ func (f *foot) encode(b []byte) []byte {
 			b = appendUint(b, 0)
 			continue
 		}
-		// How many blocks further, and that it has text.
+		// Write how many blocks further its text is, plus one, because 0 means that it has none.
 		b = appendUint(b, uint64(d.block-at)+1)
 		at = d.block
 		b = appendUint(b, uint64(d.n))
@@ -144,9 +145,9 @@ func (f *foot) encode(b []byte) []byte {
 // where the last one has to end.
 func (f *foot) decode(b []byte, start, end int64) error {
 	d := dec{b: b}
-	f.text = uint32(d.uint(1<<32 - 1))
+	f.text = uint32(d.uint(math.MaxUint32))
 	for n := d.uint(uint64(len(d.b))); n > 0 && !d.bad; n-- {
-		f.replaces = append(f.replaces, d.uint(1<<64-1))
+		f.replaces = append(f.replaces, d.uint(math.MaxUint64))
 	}
 	at := start
 	for _, list := range []*[]block{&f.texts, &f.words} {
@@ -171,10 +172,12 @@ func (f *foot) decode(b []byte, start, end int64) error {
 		doc.unknown = step == 0
 		if !doc.unknown {
 			if step > 1 {
-				in, off = in+uint32(step-1), 0
+				in += uint32(step - 1)
+				off = 0
 			}
 			doc.block, doc.off = in, off
-			doc.n, doc.body = uint32(d.uint(maxBlock)), uint32(d.uint(maxBlock))
+			doc.n = uint32(d.uint(maxBlock))
+			doc.body = uint32(d.uint(maxBlock))
 			off += doc.n
 			if int(in) >= len(f.texts) || off > f.texts[in].plain || doc.body > doc.n {
 				return damagedError("a document is not in its block")
@@ -216,8 +219,8 @@ func appendWords(dst []byte, v *vocabulary, order []uint32) (out []byte, taken i
 			dst = appendUint(dst, uint64(t.first)<<1|1)
 			continue
 		}
-		var blockBuffers [binary.MaxVarintLen64]byte
-		first := appendUint(blockBuffers[:0], uint64(t.first))
+		var scratch [binary.MaxVarintLen64]byte
+		first := appendUint(scratch[:0], uint64(t.first))
 		dst = appendUint(dst, uint64(len(first)+len(t.rest))<<1)
 		dst = append(append(dst, first...), t.rest...)
 	}
@@ -246,20 +249,17 @@ func (r *placesReader) markPlaces(word uint32, to bitset) error {
 		head := r.d.uint(1<<40 - 1)
 		at := r.next
 		r.next++
-		if head&1 != 0 {
-			if at == word && !to.set(head>>1) {
+		isSingle := head&1 != 0
+		var list []byte
+		if !isSingle {
+			list = r.d.take(head >> 1)
+		}
+		if at == word {
+			if isSingle && !to.set(head>>1) {
 				r.d.bad = true
 			}
-		} else {
-			list := dec{b: r.d.take(head >> 1)}
-			if at == word {
-				for place := uint64(0); len(list.b) > 0; {
-					place += list.uint(1<<32 - 1)
-					if list.bad || !to.set(place) {
-						r.d.bad = true
-						break
-					}
-				}
+			if !markPlaceList(list, to) {
+				r.d.bad = true
 			}
 		}
 		if r.d.bad {
@@ -271,11 +271,25 @@ func (r *placesReader) markPlaces(word uint32, to bitset) error {
 	}
 }
 
+// markPlaceList sets the bits of a list of places, and reports whether the list is valid.
+func markPlaceList(b []byte, to bitset) bool {
+	list := dec{b: b}
+	place := uint64(0)
+	for len(list.b) > 0 {
+		place += list.uint(math.MaxUint32)
+		if list.bad || !to.set(place) {
+			return false
+		}
+	}
+	return true
+}
+
 // bitset is a set of small numbers.
 type bitset []uint64
 
 func newBits(n int) bitset { return make(bitset, (n+63)/64) }
 
+// set adds n to the set, and reports whether the set has room for it.
 func (b bitset) set(n uint64) bool {
 	if n/64 >= uint64(len(b)) {
 		return false
@@ -317,7 +331,8 @@ var (
 	})
 	decoder = sync.OnceValue(func() *zstd.Decoder {
 		// Output is limited to the capacity of the destination.
-		d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderMaxMemory(maxBlock), zstd.WithDecodeAllCapLimit(true))
+		d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderMaxMemory(maxBlock),
+			zstd.WithDecodeAllCapLimit(true))
 		if err != nil {
 			panic(fmt.Sprintf("search: zstd decoder options: %v", err))
 		}
@@ -326,13 +341,13 @@ var (
 )
 
 // seal appends a block, compressed and sealed.
-func (x box) seal(dst, blockBuffers []byte, kind byte, n int, plain []byte) (out, packed []byte) {
-	packed = encoder().EncodeAll(plain, blockBuffers[:0])
+func (x box) seal(dst, scratch []byte, kind byte, n int, plain []byte) (out, packed []byte) {
+	packed = encoder().EncodeAll(plain, scratch[:0])
 	iv := nonce(kind, uint64(n))
 	return x.aead.Seal(dst, iv[:], packed, nil), packed
 }
 
-// open appends the plain bytes of a sealed block to dst, in whose place it is opened.
+// open returns the plain bytes of a sealed block. It reuses the memory of dst, and overwrites sealed.
 func (x box) open(dst []byte, kind byte, n int, sealed []byte, plain uint32) ([]byte, error) {
 	iv := nonce(kind, uint64(n))
 	packed, err := x.aead.Open(sealed[:0], iv[:], sealed, nil)

@@ -25,10 +25,10 @@ type Options struct {
 	// Text is the version of the text extraction. Segments of another version are
 	// rebuilt.
 	Text uint32
-	// Logger; slog.Default.
+	// Logger gets the warnings. Default: slog.Default.
 	Logger *slog.Logger
-	// Documents limits the total documents of accounts kept open, except those in use;
-	// 1,000,000 (about 40 bytes each).
+	// Documents limits the total documents of accounts kept open, except those in use.
+	// Default: 1,000,000 (about 40 bytes each).
 	Documents int
 }
 
@@ -130,13 +130,22 @@ func Open(fs vfs.FS, dir string, o Options) (*Index, error) {
 			return nil, fmt.Errorf("access search index: %w", err)
 		}
 		for _, f := range files {
-			if info, err := fs.Stat(fs.PathJoin(a.dir, f)); err == nil && strings.HasSuffix(f, segmentSuffix) {
-				x.stats.segments.Add(1)
-				x.stats.bytes.Add(info.Size())
+			if strings.HasSuffix(f, segmentSuffix) {
+				x.countFile(fs.PathJoin(a.dir, f))
 			}
 		}
 	}
 	return x, nil
+}
+
+// countFile adds a segment's file to the statistics, unless its size cannot be read.
+func (x *Index) countFile(path string) {
+	info, err := x.fs.Stat(path)
+	if err != nil {
+		return
+	}
+	x.stats.segments.Add(1)
+	x.stats.bytes.Add(info.Size())
 }
 
 // Close closes the files. Running searches finish first.
@@ -326,10 +335,25 @@ func (a *account) openSegments(keys Keys) (docs int, err error) {
 			return 0, fmt.Errorf("access search index: %w", err)
 		}
 	}
-	for _, s := range a.segs {
+	return countDocuments(a.segs), nil
+}
+
+func countDocuments(segs []*segment) int {
+	docs := 0
+	for _, s := range segs {
 		docs += len(s.foot.docs)
 	}
-	return docs, nil
+	return docs
+}
+
+// parseSegmentName returns the number of the segment that a file holds, and whether it holds one.
+func parseSegmentName(name string) (num uint64, ok bool) {
+	base, ok := strings.CutSuffix(name, segmentSuffix)
+	if !ok {
+		return 0, false
+	}
+	num, err := strconv.ParseUint(base, 16, 64)
+	return num, err == nil
 }
 
 // loadSegments opens the segments in the folder and removes invalid files.
@@ -355,13 +379,13 @@ func (a *account) loadSegments(keys Keys) (err error) {
 			}
 		}
 	}()
-	next, gaps := uint64(1), false
-	replaced := map[uint64]bool{}
+
+	next := uint64(1)
+	gaps := false
 	for _, name := range names {
 		path := fs.PathJoin(a.dir, name)
-		base, ok := strings.CutSuffix(name, segmentSuffix)
-		num, perr := strconv.ParseUint(base, 16, 64)
-		if !ok || perr != nil {
+		num, ok := parseSegmentName(name)
+		if !ok {
 			if alone && strings.HasSuffix(name, unfinished) {
 				if err := fs.Remove(path); err != nil {
 					return err
@@ -384,21 +408,11 @@ func (a *account) loadSegments(keys Keys) (err error) {
 			return err
 		}
 		segs = append(segs, s)
-		for _, n := range s.foot.replaces {
-			replaced[n] = true
-		}
 	}
-	// A crash came before these were removed.
-	for i := 0; i < len(segs); {
-		s := segs[i]
-		if !replaced[s.num] {
-			i++
-			continue
-		}
-		segs = slices.Delete(segs, i, i+1)
-		if err := errors.Join(s.file.Close(), a.removeFile(a.path(s.num, segmentSuffix))); err != nil {
-			return err
-		}
+
+	segs, err = a.removeReplaced(segs)
+	if err != nil {
+		return err
 	}
 	a.segs = segs
 	a.next = next
@@ -408,6 +422,28 @@ func (a *account) loadSegments(keys Keys) (err error) {
 		a.x.reportGaps(a.id)
 	}
 	return nil
+}
+
+// removeReplaced closes and removes the segments that others have replaced, which a crash leaves
+// behind. It returns those that are still open, also after an error.
+func (a *account) removeReplaced(segs []*segment) ([]*segment, error) {
+	replaced := map[uint64]bool{}
+	for _, s := range segs {
+		for _, num := range s.foot.replaces {
+			replaced[num] = true
+		}
+	}
+	var open []*segment
+	for i, s := range segs {
+		if !replaced[s.num] {
+			open = append(open, s)
+			continue
+		}
+		if err := errors.Join(s.file.Close(), a.removeFile(a.path(s.num, segmentSuffix))); err != nil {
+			return append(open, segs[i+1:]...), err
+		}
+	}
+	return open, nil
 }
 
 func (a *account) openFile(path string, num uint64, keys Keys) (*segment, error) {
@@ -426,9 +462,13 @@ func (a *account) openFile(path string, num uint64, keys Keys) (*segment, error)
 // removeFile removes a segment's file.
 func (a *account) removeFile(path string) error {
 	info, err := a.x.fs.Stat(path)
-	if err == nil {
-		err = a.x.fs.Remove(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
 	}
+	if err != nil {
+		return err
+	}
+	err = a.x.fs.Remove(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
@@ -469,20 +509,17 @@ func (a *account) releaseAll(segs []*segment) {
 // those taken out are removed, unless keep is set.
 func (a *account) replaceSegments(out, in []*segment, keep bool) error {
 	a.mu.Lock()
-	list := slices.DeleteFunc(slices.Clone(a.segs), func(s *segment) bool { return slices.Contains(out, s) })
-	gone := len(a.segs) - len(list)
-	taken := make([]*segment, 0, gone)
+	var kept, taken []*segment
 	for _, s := range a.segs {
 		if slices.Contains(out, s) {
 			taken = append(taken, s)
+		} else {
+			kept = append(kept, s)
 		}
 	}
-	a.segs = append(list, in...)
+	a.segs = append(kept, in...)
 	a.sortSegments()
-	docs := 0
-	for _, s := range a.segs {
-		docs += len(s.foot.docs)
-	}
+	docs := countDocuments(a.segs)
 	a.mu.Unlock()
 	a.x.mu.Lock()
 	if a.place != nil {
@@ -523,15 +560,15 @@ func (a *account) closeSegments() error {
 	return errors.Join(errs...)
 }
 
-// removeFiles removes everything. change is held.
+// removeFiles closes the segments and removes the account's folder. a.change is held.
 func (a *account) removeFiles() error {
 	err := a.closeSegments()
 	fs := a.x.fs
-	names, lerr := fs.List(a.dir)
-	if errors.Is(lerr, os.ErrNotExist) {
+	names, listErr := fs.List(a.dir)
+	if errors.Is(listErr, os.ErrNotExist) {
 		return err
 	}
-	err = errors.Join(err, lerr)
+	err = errors.Join(err, listErr)
 	for _, name := range names {
 		path := fs.PathJoin(a.dir, name)
 		if strings.HasSuffix(name, segmentSuffix) {
@@ -554,8 +591,7 @@ func (a *account) listSegmentFiles() ([]uint64, error) {
 	}
 	var nums []uint64
 	for _, name := range names {
-		base, ok := strings.CutSuffix(name, segmentSuffix)
-		if num, err := strconv.ParseUint(base, 16, 64); ok && err == nil {
+		if num, ok := parseSegmentName(name); ok {
 			nums = append(nums, num)
 		}
 	}

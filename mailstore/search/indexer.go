@@ -15,7 +15,7 @@ import (
 
 // Mail supplies the messages to index; see lookup.Reader.
 type Mail interface {
-	// Account opens an account; mailstore.ErrNoAccount if it is no more.
+	// Account opens an account. It returns mailstore.ErrNoAccount if the account is gone.
 	Account(ctx context.Context, id mailstore.AccountID) (MailAccount, error)
 }
 
@@ -40,24 +40,27 @@ type Prefetcher interface {
 // erasure, get a turn. Reading from a bucket can take hours.
 const maxTurn = 30 * time.Second
 
+// prefetchEvery is the number of messages between two calls of Prefetch.
+const prefetchEvery = 4
+
 // ErrTooLong is returned for a message with more text than the limit.
 var ErrTooLong = errors.New("more text than the index takes")
 
 // IndexerOptions configures an Indexer. Zero values are defaults.
 type IndexerOptions struct {
-	// Batch is how many of an account's messages accumulate before they are indexed; 64.
+	// Batch is how many of an account's messages accumulate before they are indexed. Default: 64.
 	// Until then searches read them, which is cheaper than a segment for each.
 	Batch int
-	// Pause is how long changes are collected; 2 s.
+	// Pause is how long changes are collected. Default: 2 s.
 	Pause time.Duration
 	// Sweep is the interval between checks for deleted messages. Set it here or by SetSweep.
 	Sweep time.Duration
 	// Busy is the share of a core that is used while mail comes in, Idle that
-	// while none does or a sweep is overdue; 0.05 and 0.5.
+	// while none does or a sweep is overdue. Defaults: 0.05 and 0.5.
 	Busy, Idle float64
-	// MinFree is how much of the disk is left free; 512 MiB.
+	// MinFree is how much of the disk is left free. Default: 512 MiB.
 	MinFree uint64
-	// Retry is the delay after a failure; 1 minute.
+	// Retry is the delay after a failure. Default: 1 minute.
 	Retry time.Duration
 }
 
@@ -70,7 +73,7 @@ type Indexer struct {
 	created time.Time
 
 	mu    sync.Mutex
-	dirty map[mailstore.AccountID]bool // true: all of it is compared
+	dirty map[mailstore.AccountID]bool // true if all of the account is to be compared
 	every bool                         // all accounts are dirty
 	heard time.Time                    // when something changed
 	wake  chan struct{}
@@ -78,7 +81,7 @@ type Indexer struct {
 	// zero before all accounts were compared once.
 	stale time.Time
 
-	// Of Run's goroutine.
+	// Only Run's goroutine uses these fields.
 	known  map[mailstore.AccountID]*progress
 	broken map[mailstore.AccountID]bool // see updateUnlessBroken
 	build  builder
@@ -177,11 +180,13 @@ func (in *Indexer) SetSweep(d time.Duration) {
 // Run indexes until the context ends.
 func (in *Indexer) Run(ctx context.Context) {
 	for ctx.Err() == nil {
+		// Look for due sweeps several times in their interval, even if nothing changes.
+		poll := max(time.Duration(in.sweep.Load())/16, time.Second)
 		select {
 		case <-ctx.Done():
 			return
 		case <-in.wake:
-		case <-time.After(min(max(time.Duration(in.sweep.Load())/16, time.Second), in.o.Retry)):
+		case <-time.After(min(poll, in.o.Retry)):
 		}
 		wait := in.o.Pause
 		if err := in.Round(ctx); err != nil && ctx.Err() == nil {
@@ -200,45 +205,68 @@ func (in *Indexer) Run(ctx context.Context) {
 // Round brings the accounts up to date that changed, and sweeps those whose
 // time has come. It is for tests, and for Run.
 func (in *Indexer) Round(ctx context.Context) error {
+	due, now := in.takeDueAccounts()
+	in.began = now
+	var errs []error
+	compared := true // all due accounts were compared
+	for id, all := range due {
+		err := in.updateUnlessBroken(ctx, id, all)
+		if err == nil {
+			continue
+		}
+		errs = append(errs, err)
+		in.retryAccounts(map[mailstore.AccountID]bool{id: all})
+		if ctx.Err() != nil {
+			in.retryAccounts(due)
+			compared = false
+			break
+		}
+		// On a full disk, deletions are still processed.
+		if !errors.Is(err, errFull) {
+			compared = false
+		}
+	}
+	in.recordProgress(now, compared)
+	in.build = builder{} // nothing of it is kept
+	return errors.Join(errs...)
+}
+
+// takeDueAccounts returns the accounts for one round, in the form of in.dirty, and the time at
+// which the round begins.
+func (in *Indexer) takeDueAccounts() (due map[mailstore.AccountID]bool, now time.Time) {
 	in.mu.Lock()
-	dirty, every := in.dirty, in.every
+	due = in.dirty
+	every := in.every
 	in.dirty = map[mailstore.AccountID]bool{}
 	in.every = false
 	in.mu.Unlock()
-	now := time.Now()
-	in.began = now
+
+	now = time.Now()
+	add := func(id mailstore.AccountID) {
+		if _, ok := due[id]; !ok {
+			due[id] = false
+		}
+	}
 	if every {
 		for _, id := range in.x.Accounts() {
-			if _, ok := dirty[id]; !ok {
-				dirty[id] = false
-			}
+			add(id)
 		}
 	}
 	for id, p := range in.known {
 		if p.changed && now.Sub(p.swept) >= time.Duration(in.sweep.Load()) {
-			dirty[id] = true
+			due[id] = true
 		} else if !p.retry.IsZero() && !now.Before(p.retry) {
-			if _, ok := dirty[id]; !ok {
-				dirty[id] = false
-			}
+			add(id)
 		}
 	}
-	var errs []error
-	compared := true // all due accounts were compared
-	for id, all := range dirty {
-		if err := in.updateUnlessBroken(ctx, id, all); err != nil {
-			errs = append(errs, err)
-			in.retryAccounts(map[mailstore.AccountID]bool{id: all}, false)
-			if ctx.Err() != nil {
-				in.retryAccounts(dirty, false)
-				compared = false
-				break
-			}
-			// On a full disk, only deletions are processed.
-			compared = compared && errors.Is(err, errFull)
-		}
-	}
-	behind, stale := 0, now
+	return due, now
+}
+
+// recordProgress updates in.stale and the statistics after a round. Unless the round has compared
+// all due accounts, in.stale can only move back.
+func (in *Indexer) recordProgress(began time.Time, compared bool) {
+	behind := 0
+	stale := began
 	for _, p := range in.known {
 		behind += p.behind
 		if p.changed && p.swept.Before(stale) {
@@ -251,8 +279,6 @@ func (in *Indexer) Round(ctx context.Context) error {
 	}
 	in.mu.Unlock()
 	in.x.stats.behind.Store(int64(behind))
-	in.build = builder{} // nothing of it is kept
-	return errors.Join(errs...)
 }
 
 // Compared returns the earliest time since which the index may hold documents of
@@ -265,12 +291,11 @@ func (in *Indexer) Compared() (time.Time, bool) {
 }
 
 // retryAccounts has accounts tried again.
-func (in *Indexer) retryAccounts(ids map[mailstore.AccountID]bool, every bool) {
+func (in *Indexer) retryAccounts(ids map[mailstore.AccountID]bool) {
 	in.mu.Lock()
 	for id, all := range ids {
 		in.dirty[id] = in.dirty[id] || all
 	}
-	in.every = in.every || every
 	in.mu.Unlock()
 	in.wakeUp()
 }
@@ -281,10 +306,13 @@ var errFull = errors.New("the disk is nearly full")
 // checkDiskSpace fails when the disk is nearly full.
 func (in *Indexer) checkDiskSpace() error {
 	u, err := in.x.fs.GetDiskUsage(in.x.dir)
-	if err == nil && u.AvailBytes < in.o.MinFree {
+	if err != nil {
+		return nil // usage is unknown; writes will fail if the disk is full
+	}
+	if u.AvailBytes < in.o.MinFree {
 		return fmt.Errorf("%w: %d bytes are free", errFull, u.AvailBytes)
 	}
-	return nil // usage is unknown; writes will fail if the disk is full
+	return nil
 }
 
 // updateUnlessBroken is updateAccount within a boundary. After a panic the account has no index
@@ -319,7 +347,8 @@ func (in *Indexer) updateAccount(ctx context.Context, id mailstore.AccountID, al
 	p := in.known[id]
 	if p == nil {
 		p = &progress{}
-		in.known[id], all = p, true
+		in.known[id] = p
+		all = true
 	}
 	p.changed = true
 	a, err := in.x.acquireAccount(id, m.Keys(), true)
@@ -329,6 +358,12 @@ func (in *Indexer) updateAccount(ctx context.Context, id mailstore.AccountID, al
 	defer in.x.releaseAccount(a)
 	a.change.Lock()
 	defer a.change.Unlock()
+	return in.updateSegments(ctx, a, m, p, all)
+}
+
+// updateSegments indexes an account's new messages and, with all, erases its deleted ones. a.change
+// is held.
+func (in *Indexer) updateSegments(ctx context.Context, a *account, m MailAccount, p *progress, all bool) error {
 	since := p.through
 	if all {
 		since = 0
@@ -346,6 +381,7 @@ func (in *Indexer) updateAccount(ctx context.Context, id mailstore.AccountID, al
 	if all {
 		p.swept, p.changed = begun, false
 	}
+
 	p.behind = len(todo)
 	if len(todo) < in.o.Batch {
 		p.through, p.waiting = through, todo
@@ -359,31 +395,42 @@ func (in *Indexer) updateAccount(ctx context.Context, id mailstore.AccountID, al
 		return err
 	}
 	p.through, p.waiting = through, waiting
-	p.retry = (time.Time{})
+	p.retry = time.Time{}
 	if late != nil {
 		in.x.log.Info("some mail is indexed later", "err", late)
 		p.retry = time.Now().Add(in.o.Retry)
 	}
-	for list := a.segmentsToMerge(); list != nil; list = a.segmentsToMerge() {
+	return in.mergeSmallSegments(ctx, a, m.Keys())
+}
+
+// mergeSmallSegments merges an account's segments for as long as there are enough of one size.
+func (in *Indexer) mergeSmallSegments(ctx context.Context, a *account, keys Keys) error {
+	dropNone := func(*segment, int) bool { return false }
+	for {
+		list := a.segmentsToMerge()
+		if list == nil {
+			return nil
+		}
 		if err := in.checkDiskSpace(); err != nil {
 			return err
 		}
-		if err := a.mergeSegments(ctx, list, m.Keys(), &in.build, func(*segment, int) bool { return false }, in.limitCPU); err != nil {
+		if err := a.mergeSegments(ctx, list, keys, &in.build, dropNone, in.limitCPU); err != nil {
 			return err
 		}
 		in.x.stats.merged.Add(1)
 	}
-	return nil
 }
 
-// dead are the documents of segments that no message has any more.
+// dead lists the segments that hold documents of deleted messages, each with its live documents.
 type dead map[*segment]bitset
 
 func (d dead) any() bool { return len(d) > 0 }
 
 // findUnindexed finds unindexed contents among the waiting messages and those changed after
 // since. If since is 0, it also finds documents that have no message.
-func (a *account) findUnindexed(m MailAccount, since mailstore.ModSeq, waiting []mailstore.ContentID) (todo []mailstore.ContentID, gone dead, through mailstore.ModSeq, err error) {
+func (a *account) findUnindexed(
+	m MailAccount, since mailstore.ModSeq, waiting []mailstore.ContentID,
+) (todo []mailstore.ContentID, gone dead, through mailstore.ModSeq, err error) {
 	a.mu.Lock()
 	segs := a.segs // nobody else changes it but to drop a segment
 	a.mu.Unlock()
@@ -392,31 +439,35 @@ func (a *account) findUnindexed(m MailAccount, since mailstore.ModSeq, waiting [
 		live[i] = newBits(len(s.foot.docs))
 	}
 	seen := map[mailstore.ContentID]struct{}{}
-	guess := 0
-	look := func(id mailstore.ContentID) error {
+	guess := 0 // the segment of the previous message, which often has the next one too
+	look := func(id mailstore.ContentID) {
 		for k := range segs {
 			i := (guess + k) % len(segs)
 			if n, ok := segs[i].findDocument(id); ok {
 				live[i].set(uint64(n))
 				guess = i
-				return nil
+				return
 			}
 		}
 		if _, ok := seen[id]; !ok {
 			seen[id] = struct{}{}
 			todo = append(todo, id)
 		}
-		return nil
 	}
-	through, err = m.Contents(since, look)
+	through, err = m.Contents(since, func(id mailstore.ContentID) error {
+		look(id)
+		return nil
+	})
+	if err != nil {
+		return nil, nil, 0, err
+	}
 	if since > 0 {
 		for _, id := range waiting {
-			err = errors.Join(err, look(id))
+			look(id)
 		}
+		return todo, nil, through, nil
 	}
-	if err != nil || since > 0 {
-		return todo, nil, through, err
-	}
+
 	gone = dead{}
 	for i, s := range segs {
 		for n := range s.foot.docs {
@@ -452,7 +503,9 @@ func (in *Indexer) eraseDeleted(ctx context.Context, a *account, keys Keys, gone
 
 // indexMessages writes segments of messages. late is why some could not be read; they
 // are tried again.
-func (in *Indexer) indexMessages(ctx context.Context, a *account, m MailAccount, p *progress, todo []mailstore.ContentID) (waiting []mailstore.ContentID, late, err error) {
+func (in *Indexer) indexMessages(
+	ctx context.Context, a *account, m MailAccount, p *progress, todo []mailstore.ContentID,
+) (waiting []mailstore.ContentID, late, err error) {
 	if err := in.checkDiskSpace(); err != nil {
 		return nil, nil, err
 	}
@@ -478,11 +531,11 @@ func (in *Indexer) indexMessages(ctx context.Context, a *account, m MailAccount,
 	begun := time.Now()
 	for i, id := range todo {
 		if time.Since(begun) > maxTurn && len(todo)-i >= in.o.Batch {
-			in.retryAccounts(map[mailstore.AccountID]bool{a.id: false}, false)
+			in.retryAccounts(map[mailstore.AccountID]bool{a.id: false})
 			waiting = append(waiting, todo[i:]...)
 			break
 		}
-		if ahead != nil && i%4 == 0 {
+		if ahead != nil && i%prefetchEvery == 0 {
 			ahead.Prefetch(ctx, todo[i:])
 		}
 		if err := in.limitCPU(ctx); err != nil {
@@ -508,7 +561,8 @@ func (in *Indexer) indexMessages(ctx context.Context, a *account, m MailAccount,
 		case ctx.Err() != nil:
 			return nil, nil, err
 		default:
-			waiting, late = append(waiting, id), err
+			waiting = append(waiting, id)
+			late = err
 		}
 		if b.isFull() {
 			if err := flush(); err != nil {

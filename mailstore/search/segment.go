@@ -15,7 +15,7 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// Keys are those of an account: *keyring.Account.
+// Keys are the keys of an account. *keyring.Account implements them.
 type Keys interface {
 	Seal(dst []byte, kind keyring.Kind, object, plaintext []byte) []byte
 	Open(dst []byte, kind keyring.Kind, object, sealed []byte) ([]byte, error)
@@ -79,8 +79,11 @@ func openSegment(f vfs.File, num uint64, keys Keys, text uint32) (*segment, erro
 		return nil, err
 	}
 	n, plain, err := parseTrailer(trailer)
+	if err != nil {
+		return nil, err
+	}
 	end := size - trailerSize - n
-	if err != nil || end < int64(start) {
+	if end < int64(start) {
 		return nil, damagedError("its end")
 	}
 	s := &segment{num: num, file: f, size: size}

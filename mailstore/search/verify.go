@@ -12,11 +12,16 @@ import (
 // Verify opens an account's index. With read, every block must decrypt and the words
 // must match the texts. With m, the texts must also match the messages. Faulty
 // segments are passed to problem and dropped, so that a running node rebuilds them.
-func (x *Index) Verify(ctx context.Context, id mailstore.AccountID, keys Keys, read bool, m MailAccount, problem func(what string)) error {
+func (x *Index) Verify(
+	ctx context.Context, id mailstore.AccountID, keys Keys, read bool, m MailAccount, problem func(what string),
+) error {
 	before := x.stats.dropped.Load()
 	a, err := x.acquireAccount(id, keys, false)
-	if a == nil {
+	if err != nil {
 		return err
+	}
+	if a == nil {
+		return nil // the account has no index
 	}
 	defer x.releaseAccount(a)
 	if n := x.stats.dropped.Load() - before; n > 0 {
@@ -47,7 +52,7 @@ func (s *segment) verifyWords(ctx context.Context, m MailAccount) error {
 	r := blockBufferPool.Get().(*blockBuffers)
 	defer r.put()
 	at := -1
-	var block, blockBuffers []byte
+	var block, scratch []byte
 	for i := range s.foot.docs {
 		d := &s.foot.docs[i]
 		if d.unknown {
@@ -65,23 +70,28 @@ func (s *segment) verifyWords(ctx context.Context, m MailAccount) error {
 			at = int(d.block)
 		}
 		text := block[d.off : d.off+d.n]
-		words.addText(uint32(2*i), text[:d.body])
-		words.addText(uint32(2*i+1), text[d.body:])
+		words.addText(uint32(headPlace(i)), text[:d.body])
+		words.addText(uint32(bodyPlace(i)), text[d.body:])
 		if m == nil {
 			continue
 		}
-		want, body, err := m.Text(ctx, d.id, blockBuffers[:0], MaxText)
+		want, body, err := m.Text(ctx, d.id, scratch[:0], MaxText)
 		if err != nil {
 			if ctx.Err() != nil {
 				return err
 			}
 			continue // it is gone, or not here: there is nothing to compare with
 		}
-		blockBuffers = want
+		scratch = want
 		if body != int(d.body) || !bytes.Equal(want, text) {
 			return damagedError(fmt.Sprintf("the text of message %s is another", d.id.EmailID()))
 		}
 	}
+	return s.compareWords(r, words)
+}
+
+// compareWords checks that the segment's blocks of words hold exactly the given vocabulary.
+func (s *segment) compareWords(r *blockBuffers, words *vocabulary) error {
 	order := words.sortedTerms()
 	var plain []byte
 	for k := range s.foot.words {

@@ -22,7 +22,10 @@ const EndOfText = 0xff
 // contain lower-case letters.
 var inWord = func() (t [256]bool) {
 	for c := range t {
-		t[c] = (c >= '0' && c <= '9') || (c >= 'A' && c <= 'Z') || (c >= 'a' && c <= 'z') || (c >= 0x80 && c < 0xfe)
+		isDigit := '0' <= c && c <= '9'
+		isLetter := ('A' <= c && c <= 'Z') || ('a' <= c && c <= 'z')
+		isBeyondASCII := 0x80 <= c && c < 0xfe
+		t[c] = isDigit || isLetter || isBeyondASCII
 	}
 	return t
 }()
@@ -35,15 +38,13 @@ func eachWord(text []byte, fn func(w []byte)) {
 			continue
 		}
 		start := i
-		for i++; i < len(text) && inWord[text[i]]; i++ {
+		for i < len(text) && inWord[text[i]] {
+			i++
 		}
 		w := text[start:i]
 		for len(w) > wordMax {
 			fn(w[:wordMax])
 			w = w[wordStep:]
-			if len(w) <= wordMax {
-				break
-			}
 		}
 		fn(w)
 	}
@@ -72,7 +73,8 @@ func newQuery(needle []byte, body bool) *query {
 			continue
 		}
 		start := i
-		for i++; i < len(needle) && inWord[needle[i]]; i++ {
+		for i < len(needle) && inWord[needle[i]] {
+			i++
 		}
 		w := needle[start:i]
 		begins := start > 0
@@ -116,17 +118,22 @@ func (q *query) add(p []byte) {
 // number of a document, and one more in its body.
 type vocabulary struct {
 	seed  maphash.Seed
-	slots []uint32 // index in terms plus one; 0: free
+	slots []uint32 // index in terms plus one, or 0 if the slot is free
 	terms []term
 	arena []byte
 }
 
+// headPlace and bodyPlace return the two places of the document with a number.
+func headPlace(doc int) int { return 2 * doc }
+func bodyPlace(doc int) int { return 2*doc + 1 }
+
+// term is a word, which lies in the vocabulary's arena, with its places.
 type term struct {
 	off   uint32
 	n     uint8
 	first uint32 // place
 	last  uint32
-	rest  []byte // of further places, the differences as uv
+	rest  []byte // the differences between further places, as varints
 }
 
 func newVocabulary() *vocabulary {

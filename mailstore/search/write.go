@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"math/bits"
-	"slices"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -17,7 +16,7 @@ import (
 const category = vfs.WriteCategoryUnspecified
 
 // commitBuilder turns a builder into a segment that replaces out. change is held. The new
-// segment is durable before the old ones are removed; if a crash leaves both, load
+// segment is durable before the old ones are removed; if a crash leaves both, loadSegments
 // removes the old ones.
 func (a *account) commitBuilder(b *builder, keys Keys, out []*segment) error {
 	if len(b.docs) == 0 {
@@ -56,29 +55,31 @@ func (a *account) writeSegmentFile(num uint64, fill func(vfs.File) error) (err e
 	if err != nil {
 		return err
 	}
-	err = fill(f)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	if err := fillAndClose(f, fill); err != nil {
 		return errors.Join(err, fs.Remove(tmp))
 	}
-	was, serr := fs.Stat(path)
+	was, statErr := fs.Stat(path)
 	if err := fs.Rename(tmp, path); err != nil {
 		return errors.Join(err, fs.Remove(tmp))
 	}
-	if serr == nil {
+	if statErr == nil { // a file was replaced
 		a.x.stats.segments.Add(-1)
 		a.x.stats.bytes.Add(-was.Size())
 	}
-	if info, err := fs.Stat(path); err == nil {
-		a.x.stats.segments.Add(1)
-		a.x.stats.bytes.Add(info.Size())
-	}
+	a.x.countFile(path)
 	if err := disk.SyncDir(fs, a.dir); err != nil {
 		return err
 	}
 	return disk.SyncDir(fs, a.x.dir)
+}
+
+// fillAndClose writes a file with fill, and syncs it. It closes the file in any case.
+func fillAndClose(f vfs.File, fill func(vfs.File) error) (err error) {
+	defer func() { err = errors.Join(err, f.Close()) }()
+	if err := fill(f); err != nil {
+		return err
+	}
+	return f.Sync()
 }
 
 // fan is how many segments of about one size are merged.
@@ -91,7 +92,8 @@ func sizeTier(text int64) int {
 	return bits.Len64(uint64(text/smallest)) / 3
 }
 
-// segmentsToMerge returns segments to merge.
+// segmentsToMerge returns segments of about one size that are due for a merge, or nil. The largest
+// tier is never merged.
 func (a *account) segmentsToMerge() []*segment {
 	var tiers [3][]*segment
 	a.mu.Lock()
@@ -119,9 +121,11 @@ func (a *account) segmentsToMerge() []*segment {
 // is to end.
 type pacer func(ctx context.Context) error
 
-// mergeSegments makes one segment of some, without the documents that drop says. change
+// mergeSegments makes one segment of some, without the documents for which drop returns true. a.change
 // is held.
-func (a *account) mergeSegments(ctx context.Context, list []*segment, keys Keys, b *builder, drop func(s *segment, doc int) bool, pace pacer) error {
+func (a *account) mergeSegments(
+	ctx context.Context, list []*segment, keys Keys, b *builder, drop func(s *segment, doc int) bool, pace pacer,
+) error {
 	b.reset()
 	r := blockBufferPool.Get().(*blockBuffers)
 	defer r.put()
@@ -192,21 +196,18 @@ func (a *account) rewriteStale(ctx context.Context, stale func(path string) (boo
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		path := a.path(num, segmentSuffix)
-		old, err := stale(path)
-		if err == nil && !old {
-			continue
-		}
-		if err == nil {
-			err = a.copySegment(num)
-		}
+		copied, err := a.copyIfStale(num, stale)
 		if isDamage(err) {
 			if err := a.dropFile(num, err); err != nil {
 				return err
 			}
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
+		}
+		if !copied {
+			continue
 		}
 		a.x.stats.rewritten.Add(1)
 		if err := a.reopenSegment(num); err != nil {
@@ -214,6 +215,18 @@ func (a *account) rewriteStale(ctx context.Context, stale func(path string) (boo
 		}
 	}
 	return nil
+}
+
+// copyIfStale calls copySegment if stale returns true for the segment's file, and reports whether it did.
+func (a *account) copyIfStale(num uint64, stale func(path string) (bool, error)) (bool, error) {
+	isStale, err := stale(a.path(num, segmentSuffix))
+	if err != nil {
+		return false, err
+	}
+	if !isStale {
+		return false, nil
+	}
+	return true, a.copySegment(num)
 }
 
 // copySegment writes a segment's file again, as it is.
@@ -229,16 +242,21 @@ func (a *account) copySegment(num uint64) error {
 	return errors.Join(err, from.Close())
 }
 
+// findOpenSegment returns the segment with a number, or nil if it is not open.
+func (a *account) findOpenSegment(num uint64) *segment {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, s := range a.segs {
+		if s.num == num {
+			return s
+		}
+	}
+	return nil
+}
+
 // dropFile is dropDamaged for a segment that may not be open.
 func (a *account) dropFile(num uint64, cause error) error {
-	a.mu.Lock()
-	i := slices.IndexFunc(a.segs, func(s *segment) bool { return s.num == num })
-	var s *segment
-	if i >= 0 {
-		s = a.segs[i]
-	}
-	a.mu.Unlock()
-	if s != nil {
+	if s := a.findOpenSegment(num); s != nil {
 		a.dropDamaged(s, cause)
 		return nil
 	}
@@ -250,13 +268,7 @@ func (a *account) dropFile(num uint64, cause error) error {
 
 // reopenSegment lets a segment that is open go on with its new file.
 func (a *account) reopenSegment(num uint64) error {
-	a.mu.Lock()
-	i := slices.IndexFunc(a.segs, func(s *segment) bool { return s.num == num })
-	var was *segment
-	if i >= 0 {
-		was = a.segs[i]
-	}
-	a.mu.Unlock()
+	was := a.findOpenSegment(num)
 	if was == nil {
 		return nil
 	}
