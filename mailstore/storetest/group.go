@@ -26,7 +26,7 @@ type Group struct {
 
 	mu        sync.Mutex
 	down      chan struct{} // closed when the group is back; nil while it is up
-	giveUp    time.Duration // 0: callers wait for a majority until their context ends
+	giveUp    time.Duration // if 0, callers wait for a majority until their context ends
 	delay     time.Duration
 	hook      func(p cluster.Proposal) error
 	after     func(p cluster.Proposal) error
@@ -185,7 +185,9 @@ func (g *Group) apply(e cluster.Entry) (cluster.Outcome, error) {
 	g.applyMu.Lock()
 	defer g.applyMu.Unlock()
 	g.index++
-	e.Index, e.Term, e.Time = g.index, 1, uint64(g.now().UnixMilli())
+	e.Index = g.index
+	e.Term = 1
+	e.Time = uint64(g.now().UnixMilli())
 	if g.keeps {
 		g.kept = append(g.kept, e)
 	}

@@ -41,21 +41,30 @@ func (x *Search) Off(off bool) {
 	x.mu.Unlock()
 }
 
-// Search implements lookup.Searcher.
-func (x *Search) Search(ctx context.Context, id mailstore.AccountID, keys search.Keys, needle []byte, body bool, _ int) (*search.Found, error) {
+// catchUp indexes all mail of an account, unless the index is off. It reports whether it is on.
+func (x *Search) catchUp(ctx context.Context, id mailstore.AccountID) (on bool, err error) {
 	x.mu.Lock()
+	defer x.mu.Unlock()
 	if x.off {
-		x.mu.Unlock()
-		return &search.Found{}, nil
+		return false, nil
 	}
-	err := x.Index.Want(id)
-	if err == nil {
-		x.indexer.ChangedAll()
-		err = x.indexer.Round(ctx)
+	if err := x.Index.Want(id); err != nil {
+		return false, err
 	}
-	x.mu.Unlock()
+	x.indexer.ChangedAll()
+	return true, x.indexer.Round(ctx)
+}
+
+// Search implements lookup.Searcher.
+func (x *Search) Search(
+	ctx context.Context, id mailstore.AccountID, keys search.Keys, needle []byte, body bool, _ int,
+) (*search.Found, error) {
+	on, err := x.catchUp(ctx, id)
 	if err != nil {
 		return nil, err
+	}
+	if !on {
+		return &search.Found{}, nil
 	}
 	return x.Index.Search(ctx, id, keys, needle, body, 1<<30)
 }

@@ -61,7 +61,7 @@ type Stack struct {
 
 // Options change what a stack is made of.
 type Options struct {
-	// Timeout is the timeout of the read and write APIs; 5 s.
+	// Timeout is the timeout of the read and write APIs. Default: 5 s.
 	Timeout time.Duration
 	// GiveUp limits the wait for a missing majority; by default, until the caller's
 	// context ends. It does not limit operations while a majority exists.
@@ -78,14 +78,14 @@ type Options struct {
 	Bodies func(lookup.Bodies) lookup.Bodies
 	// Accounts is lookup.Config's.
 	Accounts int
-	// MaxAge is lookup.Config's; a day, so that tests do not depend on their speed.
+	// MaxAge is lookup.Config's. Default: a day, so that tests do not depend on their speed.
 	MaxAge time.Duration
 	// Stale is lookup.Config's.
 	Stale bool
 	// Extract makes the stack keep a full-text index, which is brought up to
 	// date before each search.
 	Extract lookup.Extract
-	// FS is the file system under state and bodies; one in memory.
+	// FS is the file system under state and bodies. Default: one in memory.
 	FS vfs.FS
 }
 
@@ -314,7 +314,8 @@ func (s *Stack) Mail() []cluster.GroupID {
 // Jump has the counters of all mail groups jump, as they do after a restore.
 func (s *Stack) Jump(uids uint32, modseqs uint64) {
 	s.t.Helper()
-	jump, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_Jump{Jump: &commandpb.Jump{Uids: uids, Modseqs: modseqs}}})
+	cmd := &commandpb.Command{Op: &commandpb.Command_Jump{Jump: &commandpb.Jump{Uids: uids, Modseqs: modseqs}}}
+	jump, err := command.Encode(cmd)
 	s.must(err)
 	for _, g := range s.Mail() {
 		_, err := s.groups[g].Propose(s.t.Context(), cluster.Proposal{Op: commit.NewOp(), Command: jump})
@@ -325,7 +326,8 @@ func (s *Stack) Jump(uids uint32, modseqs uint64) {
 // RecordLost has a group record that a body is on no node any more.
 func (s *Stack) RecordLost(g cluster.GroupID, id cluster.BodyID) {
 	s.t.Helper()
-	lost, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_BodyLost{BodyLost: &commandpb.BodyLost{Body: id[:]}}})
+	cmd := &commandpb.Command{Op: &commandpb.Command_BodyLost{BodyLost: &commandpb.BodyLost{Body: id[:]}}}
+	lost, err := command.Encode(cmd)
 	s.must(err)
 	_, err = s.groups[g].Propose(s.t.Context(), cluster.Proposal{Op: commit.NewOp(), Command: lost})
 	s.must(err)
@@ -414,10 +416,11 @@ func (s *Stack) AddLost(address string) mailstore.AccountID {
 	if id == 0 || err == nil {
 		s.t.Fatalf("the account is %v: %v", id, err)
 	}
-	active, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_SetAccountStatus{SetAccountStatus: &commandpb.SetAccountStatus{
+	status := &commandpb.SetAccountStatus{
 		Id:     uint64(id),
 		Status: commandpb.AccountStatus_ACTIVE,
-	}}})
+	}
+	active, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_SetAccountStatus{SetAccountStatus: status}})
 	s.must(err)
 	_, err = s.groups[cluster.Directory].Propose(s.t.Context(), cluster.Proposal{
 		Op:      commit.NewOp(),
