@@ -32,6 +32,9 @@ func (s *Stack) RemoveAddress(id mailstore.AccountID, address string) error {
 	if err != nil {
 		return err
 	}
+	if res.Code == commandpb.Code_NO_SUCH {
+		return commit.ErrNoSuch // command.Err takes this code for an expunged message
+	}
 	return command.Err(res.Code)
 }
 
