@@ -132,124 +132,6 @@ func checkOperation(c *pb.Command) error {
 	}
 }
 
-func checkDirectoryCommand(c *pb.Command) error {
-	switch o := c.Op.(type) {
-	case *pb.Command_PutNode:
-		n := o.PutNode
-		return firstError(checkLength("node id", n.GetId(), 16), checkBetween("node name", len(n.GetName()), 1, 255),
-			checkBetween("node address", len(n.GetAddress()), 1, 255), atMost("public key", n.GetPublicKey(), MaxVerifier))
-	case *pb.Command_RemoveNode:
-		return checkLength("node id", o.RemoveNode.GetId(), 16)
-	case *pb.Command_PutToken:
-		return firstError(checkLength("token id", o.PutToken.GetId(), 16), atMost("verifier", o.PutToken.GetVerifier(), MaxVerifier))
-	case *pb.Command_RemoveToken:
-		return checkLength("token id", o.RemoveToken.GetId(), 16)
-	case *pb.Command_UseToken:
-		return firstError(checkLength("token id", o.UseToken.GetId(), 16),
-			checkBetween("public key", len(o.UseToken.GetPublicKey()), 1, MaxVerifier))
-	case *pb.Command_PutDomain:
-		return checkName(o.PutDomain.GetDomain())
-	case *pb.Command_RemoveDomain:
-		return checkLength("domain hash", o.RemoveDomain.GetHash(), 16)
-	case *pb.Command_AddAccount:
-		a := o.AddAccount
-		if a.GetId() == 0 || a.GetGroup() == 0 {
-			return invalidError("account id or group")
-		}
-		if a.Record != nil {
-			if err := checkRecord(a.Record); err != nil {
-				return err
-			}
-		}
-		return firstError(checkBetween("wrapped keys", len(a.GetWrappedKeys()), 1, MaxBlob), checkName(a.GetAddress()), checkTraits(a.GetTraits()), checkCredential(a.GetCredential()))
-	case *pb.Command_SetAccountStatus:
-		s := o.SetAccountStatus
-		if s.GetStatus() < pb.AccountStatus_OPENING || s.GetStatus() > pb.AccountStatus_CLOSED || len(s.GetFrom()) > 8 {
-			return invalidError("account status")
-		}
-		return nil
-	case *pb.Command_ShredAccount:
-		return nil
-	case *pb.Command_SetCredential:
-		return checkCredential(o.SetCredential.GetCredential())
-	case *pb.Command_RemoveCredential:
-		return checkLength("credential id", o.RemoveCredential.GetId(), 16)
-	case *pb.Command_ChangeAccount:
-		return checkAccountChange(o.ChangeAccount)
-	case *pb.Command_ReleaseHold:
-		return checkRelease(o.ReleaseHold)
-	case *pb.Command_PutGroup:
-		return checkGroup(o.PutGroup)
-	case *pb.Command_PutShare:
-		return checkShare(o.PutShare.GetOwner(), o.PutShare.GetGrantee())
-	case *pb.Command_RemoveShare:
-		return checkShare(o.RemoveShare.GetOwner(), o.RemoveShare.GetGrantee())
-	case *pb.Command_PutSetting:
-		return firstError(checkBetween("setting name", len(o.PutSetting.GetName()), 1, MaxText), atMost("setting", o.PutSetting.GetValue(), MaxBlob))
-	case *pb.Command_PutRecord:
-		return checkRecord(o.PutRecord)
-	case *pb.Command_Audit:
-		return checkAudit(o.Audit)
-	case *pb.Command_KeepAudit:
-		return checkBetween("days", int(o.KeepAudit.GetDays()), MinAuditDays, MaxAuditDays)
-	case *pb.Command_BeginRoot:
-		return firstError(rootEpoch(o.BeginRoot.GetEpoch()), checkLength("mark", o.BeginRoot.GetMark(), 16))
-	case *pb.Command_UseRoot:
-		return rootEpoch(o.UseRoot.GetEpoch())
-	case *pb.Command_DropRoot:
-		return rootEpoch(o.DropRoot.GetEpoch())
-	case *pb.Command_Reseal:
-		return checkReseal(o.Reseal.GetItems())
-	}
-	return invalidError("no operation")
-}
-
-// checkAudit checks a record and its wrapped command, which must be a directory command and
-// takes the outer command's level.
-func checkAudit(a *pb.Audit) error {
-	err := firstError(checkLength("node id", a.GetNode(), 16), checkBetween("record", len(a.GetSealed()), 1, MaxRecord))
-	if err != nil {
-		return err
-	}
-	c := a.Command
-	if c == nil {
-		return nil
-	}
-	if _, again := c.Op.(*pb.Command_Audit); again || c.Level != 0 || c.As != nil {
-		return invalidError("audited command")
-	}
-	return checkDirectoryCommand(&pb.Command{Op: c.Op})
-}
-
-func rootEpoch(e uint32) error { return checkBetween("root epoch", int(e), 1, 1<<31-1) }
-
-func checkReseal(items []*pb.Reseal_Item) error {
-	if err := checkBetween("values to reseal", len(items), 1, MaxReseal); err != nil {
-		return err
-	}
-	for _, it := range items {
-		if err := firstError(checkBetween("what to reseal", int(it.GetWhat()), int(pb.Reseal_ACCOUNT), int(pb.Reseal_SETTING)),
-			checkBetween("key to reseal", len(it.GetKey()), 1, MaxText),
-			checkBetween("value to reseal", len(it.GetOld()), 1, MaxBlob), checkBetween("resealed value", len(it.GetSealed()), 1, MaxBlob)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func resealMail(r *pb.ResealMail) error {
-	if err := checkBetween("messages to reseal", len(r.GetItems()), 1, MaxReseal); err != nil {
-		return err
-	}
-	for _, it := range r.Items {
-		if err := firstError(checkLength("content id", it.GetContent(), 16), checkBetween("key to replace", len(it.GetOldKey()), 1, MaxWrapped),
-			checkBetween("wrapped key", len(it.GetWrappedKey()), 1, MaxWrapped), checkBetween("summary", len(it.GetSummary()), 1, MaxSummary)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 func firstError(errs ...error) error {
 	for _, err := range errs {
 		if err != nil {
@@ -282,85 +164,6 @@ func checkBetween(what string, n, low, high int) error {
 
 func checkName(n *pb.Name) error {
 	return firstError(checkLength("name hash", n.GetHash(), 16), atMost("name", n.GetSealed(), MaxSealedName))
-}
-
-func checkTraits(t *pb.AddressTraits) error {
-	if t == nil {
-		return nil
-	}
-	return checkLength("skeleton", t.Skeleton, 16)
-}
-
-func checkKeywords(ks []*pb.Keyword) error {
-	if len(ks) > MaxKeywords {
-		return invalidError("too many keywords")
-	}
-	for _, k := range ks {
-		err := firstError(checkLength("keyword hash", k.GetHash(), 16), atMost("keyword", k.GetSealed(), MaxSealedName))
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func checkFlags(f uint32) error {
-	if f&^uint32(mailstore.AllFlags) != 0 {
-		return invalidError("flags")
-	}
-	return nil
-}
-
-// checkRanges must be non-empty, ascending and apart from each other, so that the
-// machine walks the mailbox once.
-func checkRanges(rs []*pb.UIDRange) error {
-	if len(rs) == 0 || len(rs) > MaxRanges {
-		return invalidError("number of ranges")
-	}
-	last := uint64(0)
-	for _, r := range rs {
-		if uint64(r.GetFirst()) <= last || r.GetLast() < r.GetFirst() {
-			return invalidError("ranges not sorted and merged")
-		}
-		last = uint64(r.GetLast())
-	}
-	return nil
-}
-
-func checkContent(c *pb.Content) error {
-	if c == nil {
-		return invalidError("no content")
-	}
-	err := firstError(checkLength("content id", c.Id, 16), checkLength("body id", c.Body, 32),
-		atMost("wrapped key", c.WrappedKey, MaxWrapped), atMost("summary", c.Summary, MaxSummary))
-	if err != nil {
-		return err
-	}
-	if c.BodySize == 0 {
-		return invalidError("body size")
-	}
-	if len(c.Subject) != 0 && len(c.Subject) != 16 {
-		return invalidError("subject hash")
-	}
-	if len(c.Threads) > MaxThreads {
-		return invalidError("too many thread hashes")
-	}
-	for i, t := range c.Threads {
-		if len(t) != 16 && (i != 0 || len(t) != 0) {
-			return invalidError("thread hash")
-		}
-	}
-	return nil
-}
-
-func checkPlaced(p *pb.Placed) error {
-	if p == nil {
-		return invalidError("no message")
-	}
-	if p.InternalDate < minDate || p.InternalDate > maxDate || p.Zone < -1439 || p.Zone > 1439 {
-		return invalidError("internal date")
-	}
-	return firstError(checkContent(p.Content), checkFlags(p.Flags), checkKeywords(p.Keywords))
 }
 
 func openAccount(a *pb.OpenAccount) error {
@@ -398,49 +201,6 @@ func checkNewMailbox(m *pb.CreateMailbox) error {
 	return checkName(m.GetName())
 }
 
-func checkDeliver(d *pb.Deliver) error {
-	if err := checkBetween("recipients", len(d.GetTo()), 1, MaxRecipients); err != nil {
-		return err
-	}
-	for _, t := range d.To {
-		if len(t.GetMailbox()) != 0 && len(t.GetMailbox()) != 16 {
-			return invalidError("mailbox hash")
-		}
-		if err := checkPlaced(t.GetMessage()); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func appendTo(a *pb.Append) error {
-	if err := checkBetween("messages", len(a.GetMessages()), 1, MaxAppend); err != nil {
-		return err
-	}
-	for _, m := range a.Messages {
-		if err := checkPlaced(m); err != nil {
-			return err
-		}
-	}
-	if len(a.SourceUids) == 0 {
-		if a.KeepUids {
-			return invalidError("no UIDs to keep")
-		}
-		return nil
-	}
-	if len(a.SourceUids) != len(a.Messages) || a.Replace != 0 {
-		return invalidError("source UIDs")
-	}
-	last := uint32(0)
-	for _, u := range a.SourceUids {
-		if u <= last {
-			return invalidError("source UIDs not ascending")
-		}
-		last = u
-	}
-	return atMostUID(last)
-}
-
 func adoptMailbox(m *pb.AdoptMailbox) error {
 	if m.GetUidValidity() > MaxImportUID || m.GetModSeq() > MaxImportModSeq {
 		return invalidError("counter too high")
@@ -453,13 +213,6 @@ func atMostUID(u uint32) error {
 		return invalidError("UID too high")
 	}
 	return nil
-}
-
-func storeFlags(s *pb.StoreFlags) error {
-	if m := s.GetMode(); m < pb.StoreFlags_SET || m > pb.StoreFlags_REMOVE {
-		return invalidError("mode")
-	}
-	return firstError(checkRanges(s.GetUids()), checkFlags(s.GetFlags()), checkFlags(s.GetKeep()), checkKeywords(s.GetKeywords()))
 }
 
 func checkRename(r *pb.RenameMailboxes) error {
@@ -514,13 +267,6 @@ func checkRights(r uint32) error {
 	return nil
 }
 
-func checkShare(owner, grantee uint64) error {
-	if owner == 0 || grantee == 0 || owner == grantee {
-		return invalidError("share")
-	}
-	return nil
-}
-
 // checkActor validates the Actor. Only commands on the mailboxes of one account may have
 // one.
 func checkActor(c *pb.Command) error {
@@ -548,25 +294,4 @@ func checkActor(c *pb.Command) error {
 		}
 	}
 	return nil
-}
-
-func openHandoff(h *pb.OpenHandoff) error {
-	if err := firstError(checkLength("handoff id", h.GetId(), 16), checkLength("body id", h.GetBody(), 32),
-		checkBetween("items", len(h.GetItems()), 1, MaxHandoff)); err != nil {
-		return err
-	}
-	if h.BodySize == 0 {
-		return invalidError("body size")
-	}
-	for _, it := range h.Items {
-		if err := firstError(checkLength("operation id", it.GetOp(), 16), checkBetween("command", len(it.GetCommand()), 1, 64<<20)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func checkCredential(c *pb.Credential) error {
-	return firstError(checkLength("credential id", c.GetId(), 16), checkBetween("scope", len(c.GetScope()), 0, 255),
-		atMost("label", c.GetLabel(), MaxSealedName), checkBetween("verifier", len(c.GetVerifier()), 1, MaxVerifier))
 }

@@ -451,3 +451,15 @@ func (m *Mail) executeBatch(t *machine.Tx, e *cluster.Entry, b *pb.Batch) (*pb.R
 	}
 	return &pb.Result{Results: results}, nil
 }
+
+// unclosedAccount is activeAccount for commands that also work in a frozen account.
+func (m *Mail) unclosedAccount(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
+	a, err := m.accountRow(t, mailstore.AccountID(id))
+	switch {
+	case err != nil || a == nil:
+		return nil, pb.Code_NO_ACCOUNT, err
+	case a.Closed:
+		return nil, pb.Code_GONE, nil
+	}
+	return a, pb.Code_OK, nil
+}

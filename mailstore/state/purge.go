@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -198,103 +197,6 @@ func (m *Mail) purgeRows(t *machine.Tx, prefix []byte, limit int) (int, error) {
 		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
 	})
 	return n, err
-}
-
-func (m *Mail) openHandoff(t *machine.Tx, c *pb.OpenHandoff) (*pb.Result, error) {
-	key := m.IDKey(nil, tabHandoff, c.Id)
-	found, err := t.Get(key, nil)
-	if err != nil {
-		return nil, err
-	}
-	if found {
-		return machine.Code(pb.Code_EXISTS), nil
-	}
-	h := HandoffRow{Time: m.EntryTime(), Body: cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize}}
-	for _, it := range c.Items {
-		h.Items = append(h.Items, HandoffItem{
-			Group:   cluster.GroupID(it.Group),
-			Op:      cluster.OpID(it.Op),
-			Command: it.Command,
-		})
-	}
-	if err := m.refBody(t, h.Body.ID, h.Body.Size); err != nil {
-		return nil, err
-	}
-	_, err = t.Put(key, machine.Absent, h.encode(nil))
-	return machine.Code(pb.Code_OK), err
-}
-
-func (m *Mail) closeHandoff(t *machine.Tx, c *pb.CloseHandoff) (*pb.Result, error) {
-	key := m.IDKey(nil, tabHandoff, c.Id)
-	var h HandoffRow
-	var old machine.Sum
-	found, err := t.Get(key, func(v []byte) error {
-		old = t.Hash(key, v)
-		return h.decode(v)
-	})
-	if err != nil {
-		return nil, err
-	}
-	if !found {
-		return machine.Code(pb.Code_NO_SUCH), nil
-	}
-	if err := t.Delete(key, old); err != nil {
-		return nil, err
-	}
-	return machine.Code(pb.Code_OK), m.unrefBody(t, h.Body.ID)
-}
-
-// jumpCounters raises every counter that clients remember, in one step (R23, H18): it
-// is the first command after a loss, and its cost does not matter.
-func (m *Mail) jumpCounters(t *machine.Tx, c *pb.Jump) (*pb.Result, error) {
-	if err := m.Flush(t); err != nil {
-		return nil, err
-	}
-	var accounts []mailstore.AccountID
-	err := t.Scan(m.TableKey(nil, tabAccount), func(k, _ []byte) (bool, error) {
-		if len(k) != machine.PrefixLen+1+8 {
-			return false, machine.Corrupt("account key")
-		}
-		accounts = append(accounts, mailstore.AccountID(binary.BigEndian.Uint64(k[machine.PrefixLen+1:])))
-		return true, nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	for _, id := range accounts {
-		if err := m.jumpAccount(t, id, c); err != nil {
-			return nil, err
-		}
-	}
-	// The lost history may have delivered these entries already.
-	return machine.Code(pb.Code_OK), m.holdAll(t, 0, mailstore.HoldRestored)
-}
-
-func (m *Mail) jumpAccount(t *machine.Tx, id mailstore.AccountID, c *pb.Jump) error {
-	a, err := m.accountRow(t, id)
-	if err != nil || a == nil || a.Closed {
-		return err
-	}
-	a.ModSeq += mailstore.ModSeq(c.Modseqs)
-	a.NextMailbox = saturatingAdd(a.NextMailbox, c.Uids)
-	a.NextValidity = saturatingAdd(a.NextValidity, c.Uids/validityShare)
-	a.List += c.Modseqs
-	seq := m.nextModSeq(a)
-	boxes, err := m.listMailboxIDs(t, id)
-	if err != nil {
-		return err
-	}
-	for _, mb := range boxes {
-		b, err := m.mailboxRow(t, id, mb)
-		if err != nil {
-			return err
-		}
-		b.UIDNext = mailstore.UID(saturatingAdd(uint32(b.UIDNext), c.Uids))
-		b.HighestModSeq = seq
-		m.touchBox(b)
-		m.recordEvent(id, mb, seq)
-	}
-	return nil
 }
 
 // listMailboxIDs returns the ids of an account's mailboxes. The caller has flushed the cached rows.

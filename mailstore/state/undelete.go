@@ -66,18 +66,6 @@ func (m *Mail) markDying(t *machine.Tx, a *hotAccount, b *hotMailbox, seq mailst
 	})
 }
 
-// unclosedAccount is activeAccount for commands that also work in a frozen account.
-func (m *Mail) unclosedAccount(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
-	a, err := m.accountRow(t, mailstore.AccountID(id))
-	switch {
-	case err != nil || a == nil:
-		return nil, pb.Code_NO_ACCOUNT, err
-	case a.Closed:
-		return nil, pb.Code_GONE, nil
-	}
-	return a, pb.Code_OK, nil
-}
-
 func (m *Mail) setUndelete(t *machine.Tx, c *pb.SetUndelete) (*pb.Result, error) {
 	a, cd, err := m.unclosedAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {

@@ -2,6 +2,7 @@ package directory
 
 import (
 	"bytes"
+	"errors"
 	"slices"
 
 	"altmail.se/altmail/cluster"
@@ -247,4 +248,119 @@ func (m *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, e
 	row.Main = mailstore.Hash{}
 	row.Step = 0
 	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
+}
+
+// changeAccount leaves the account's version alone if only records change.
+func (m *Machine) changeAccount(t *machine.Tx, c *pb.ChangeAccount) (*pb.Result, error) {
+	row, at, cd, err := m.openAccount(t, c.Id)
+	if err == nil && cd == pb.Code_OK {
+		cd, err = m.checkAccountChange(t, &row, c)
+	}
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	for _, r := range c.Records {
+		if err := m.writeRecord(t, row.ID, r); err != nil {
+			return nil, err
+		}
+	}
+	before := row.encode(nil)
+	if c.Step != nil {
+		row.Step = *c.Step
+	}
+	if c.QuotaBytes != nil {
+		row.QuotaBytes = *c.QuotaBytes
+	}
+	if c.QuotaMessages != nil {
+		row.QuotaMessages = *c.QuotaMessages
+	}
+	if err := m.changeAddresses(t, &row, c); err != nil {
+		return nil, err
+	}
+	if c.Suspended != nil && row.Status != pb.AccountStatus_OPENING {
+		row.Status = pb.AccountStatus_ACTIVE
+		if *c.Suspended {
+			row.Status = pb.AccountStatus_SUSPENDED
+		}
+	}
+	if c.Erase {
+		row.Status = pb.AccountStatus_CLOSING
+	}
+	if c.Add == nil && bytes.Equal(before, row.encode(nil)) {
+		return machine.Code(pb.Code_OK), nil
+	}
+	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
+}
+
+// checkAccountChange decides every condition of a change, before anything is written.
+func (m *Machine) checkAccountChange(t *machine.Tx, row *AccountRow, c *pb.ChangeAccount) (pb.Code, error) {
+	if c.Version != nil && *c.Version != row.Version {
+		return pb.Code_CONFLICT, nil
+	}
+	for _, r := range c.Records {
+		if current, err := m.isRecordCurrent(t, row.ID, r); err != nil || !current {
+			return pb.Code_CONFLICT, err
+		}
+	}
+	for _, s := range c.Settings {
+		var setting SettingRow
+		_, err := t.Get(m.IDKey(nil, tabSetting, []byte(s.Name)), setting.decode)
+		if err != nil || setting.Version != s.Version {
+			return pb.Code_CONFLICT, err
+		}
+	}
+	if c.Add != nil {
+		if free, err := m.isAvailable(t, row.ID, c.Add.Hash, c.Traits); err != nil || !free {
+			return pb.Code_EXISTS, err
+		}
+		if row.Addresses >= MaxAddresses && len(c.Remove) == 0 {
+			return pb.Code_LIMIT, nil
+		}
+	}
+	for _, hash := range [][]byte{c.Main, c.Remove} {
+		if len(hash) == 0 || bytes.Equal(hash, c.Add.GetHash()) {
+			continue
+		}
+		if owner, taken, err := m.addressOwner(t, hash); err != nil || !taken || owner != row.ID {
+			return pb.Code_NO_SUCH, err
+		}
+	}
+	main := row.Main[:]
+	if len(c.Main) > 0 {
+		main = c.Main
+	}
+	if bytes.Equal(c.Remove, main) {
+		return pb.Code_NOT_PERMITTED, nil
+	}
+	return pb.Code_OK, nil
+}
+
+func (m *Machine) changeAddresses(t *machine.Tx, row *AccountRow, c *pb.ChangeAccount) error {
+	if c.Add != nil {
+		if err := m.bindAddress(t, row.ID, c.Add, c.Traits); err != nil {
+			return err
+		}
+		row.Addresses++
+	}
+	if len(c.Main) > 0 {
+		row.Main = mailstore.Hash(c.Main)
+		if err := m.makePublic(t, c.Main); err != nil {
+			return err
+		}
+	}
+	if len(c.Remove) > 0 {
+		// The hold comes first, so the address keeps its traits.
+		if err := errors.Join(m.putHold(t, row.ID, c.Remove, c.Hold), m.unbindAddress(t, row.ID, c.Remove)); err != nil {
+			return err
+		}
+		row.Addresses--
+	}
+	if !c.Erase {
+		return nil
+	}
+	// The holds begin now, so there is no gap when ShredAccount frees the addresses.
+	prefix := m.AccountKey(nil, tabAccAddress, row.ID)
+	return t.Scan(prefix, func(k, _ []byte) (bool, error) {
+		return true, m.putHold(t, row.ID, k[len(prefix):], c.Hold)
+	})
 }

@@ -1,0 +1,204 @@
+package state
+
+import (
+	"slices"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+func (m *Mail) putContent(t *machine.Tx, a mailstore.AccountID, c *pb.Content, thread mailstore.ContentID) error {
+	row := ContentRow{
+		ID:         mailstore.ContentID(c.Id),
+		Body:       cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize},
+		Size:       c.Size,
+		Thread:     thread,
+		WrappedKey: c.WrappedKey,
+		Summary:    c.Summary,
+	}
+	row.Own = len(c.Threads) > 0 && len(c.Threads[0]) > 0
+	for _, h := range distinctHashes(c.Threads) {
+		row.Threads = append(row.Threads, mailstore.Hash(h))
+	}
+	if len(c.Subject) > 0 {
+		row.HasSubject, row.Subject = true, mailstore.Hash(c.Subject)
+	}
+	t.Key, t.Value = m.HashKey(t.Key[:0], tabContent, a, c.Id), row.encode(t.Value[:0])
+	_, err := t.Put(t.Key, machine.Absent, t.Value)
+	return err
+}
+
+// distinctHashes drops the empty first hash and repetitions, keeping the order.
+func distinctHashes(hs [][]byte) [][]byte {
+	out := make([][]byte, 0, len(hs))
+	for _, h := range hs {
+		if len(h) > 0 && !slices.ContainsFunc(out, func(o []byte) bool { return string(o) == string(h) }) {
+			out = append(out, h)
+		}
+	}
+	return out
+}
+
+// findThread finds the thread of a new message, like the REFERENCES algorithm of
+// RFC 5256 without the subject: the thread of the first of its hashes that is
+// known (its own id first: an answer may have come before it), or a new one
+// named after itself. All its hashes then lead to that thread, unless they
+// lead elsewhere already.
+func (m *Mail) findThread(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID, hashes [][]byte) (mailstore.ContentID, error) {
+	hashes = distinctHashes(hashes)
+	rows := make([]threadRow, len(hashes))
+	sums := make([]machine.Sum, len(hashes))
+	thread, known := id, false
+	for i, h := range hashes {
+		t.Key = m.HashKey(t.Key[:0], tabThread, a, h)
+		found, err := t.Get(t.Key, func(v []byte) error {
+			sums[i] = t.Hash(t.Key, v)
+			return rows[i].decode(v)
+		})
+		if err != nil {
+			return thread, err
+		}
+		if found && !known {
+			thread, known = rows[i].thread, true
+		}
+	}
+	for i, h := range hashes {
+		if rows[i].refs == 0 {
+			rows[i].thread = thread
+		}
+		rows[i].refs++
+		t.Key, t.Value = m.HashKey(t.Key[:0], tabThread, a, h), rows[i].encode(t.Value[:0])
+		if _, err := t.Put(t.Key, sums[i], t.Value); err != nil {
+			return thread, err
+		}
+	}
+	return thread, nil
+}
+
+func (m *Mail) refBody(t *machine.Tx, id mailstore.BodyID, size uint32) error {
+	key := m.IDKey(t.Key[:0], tabBody, id[:])
+	t.Key = key
+	row, old := bodyRow{size: size}, machine.Absent
+	if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return row.decode(v) }); err != nil {
+		return err
+	}
+	row.refs++
+	if row.suffix != 0 {
+		m.dead = append(m.dead, id) // the entry brought a copy that no node needs
+	}
+	t.Value = row.encode(t.Value[:0])
+	_, err := t.Put(key, old, t.Value)
+	return err
+}
+
+func (m *Mail) unrefBody(t *machine.Tx, id mailstore.BodyID) error {
+	key := m.IDKey(t.Key[:0], tabBody, id[:])
+	t.Key = key
+	var row bodyRow
+	old := machine.Absent
+	found, err := t.Get(key, func(v []byte) error {
+		old = t.Hash(key, v)
+		return row.decode(v)
+	})
+	if err != nil {
+		return err
+	}
+	if !found || row.refs == 0 {
+		return machine.Corrupt("body without references")
+	}
+	row.refs--
+	if row.refs == 0 {
+		m.dead = append(m.dead, id)
+		if err := t.Delete(key, old); err != nil || row.suffix == 0 {
+			return err
+		}
+		return m.editOffload(t, func(o *OffloadRow) error {
+			o.removeBody(row.size)
+			return nil
+		})
+	}
+	t.Value = row.encode(t.Value[:0])
+	_, err = t.Put(key, old, t.Value)
+	return err
+}
+
+// dropContent removes one reference to a content. After the last one it removes the
+// content and its dependent rows.
+func (m *Mail) dropContent(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID) error {
+	more, err := m.refContent(t, a, id, -1)
+	if err != nil || more {
+		return err
+	}
+	key := m.HashKey(nil, tabContent, a, id[:])
+	c := ContentRow{ID: id}
+	var old machine.Sum
+	found, err := t.Get(key, func(v []byte) error {
+		old = t.Hash(key, v)
+		return c.decode(v)
+	})
+	if err != nil {
+		return err
+	}
+	if !found {
+		return machine.Corrupt("message without content")
+	}
+	if err := t.Delete(key, old); err != nil {
+		return err
+	}
+	for _, h := range c.Threads {
+		if err := m.dropThread(t, a, h); err != nil {
+			return err
+		}
+	}
+	return m.unrefBody(t, c.Body.ID)
+}
+
+// refContent changes the number of messages that share a content, which has a
+// row only while it is over one, and reports whether any is left.
+func (m *Mail) refContent(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID, by int) (left bool, err error) {
+	t.Key = m.HashKey(t.Key[:0], tabContentRefs, a, id[:])
+	n, old := uint64(1), machine.Absent
+	if _, err := t.Get(t.Key, func(v []byte) error {
+		old = t.Hash(t.Key, v)
+		d := machine.Decoder{Rest: v}
+		n = d.Uint()
+		return d.Done("content references")
+	}); err != nil {
+		return false, err
+	}
+	n += uint64(by)
+	if n <= 1 {
+		if old != machine.Absent {
+			err = t.Delete(t.Key, old)
+		}
+		return n == 1, err
+	}
+	t.Value = machine.PutUint(t.Value[:0], n)
+	_, err = t.Put(t.Key, old, t.Value)
+	return true, err
+}
+
+func (m *Mail) dropThread(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash) error {
+	t.Key = m.HashKey(t.Key[:0], tabThread, a, h[:])
+	var row threadRow
+	var old machine.Sum
+	found, err := t.Get(t.Key, func(v []byte) error {
+		old = t.Hash(t.Key, v)
+		return row.decode(v)
+	})
+	if err != nil {
+		return err
+	}
+	if !found || row.refs == 0 {
+		return machine.Corrupt("thread without references")
+	}
+	row.refs--
+	if row.refs == 0 {
+		return t.Delete(t.Key, old)
+	}
+	t.Value = row.encode(t.Value[:0])
+	_, err = t.Put(t.Key, old, t.Value)
+	return err
+}

@@ -1,0 +1,99 @@
+package machine
+
+import (
+	"altmail.se/altmail/cluster"
+)
+
+// isExpired reports whether an operation first tried at machine time first may
+// have been executed and forgotten since. Whatever was executed after the
+// newest forgotten operation is still remembered, so an unknown operation that
+// began later was never executed. Half the window is the further margin of R13.
+func (m *Machine) isExpired(first uint64) bool {
+	if m.clock.forgotten > 0 && first <= m.clock.forgotten {
+		return true
+	}
+	return first > 0 && first+opWindow/2 < m.clock.time
+}
+
+func (m *Machine) recordOperation(t *Tx, e *cluster.Entry, result []byte) error {
+	t.Key, t.Value = m.IDKey(t.Key[:0], tabOp, e.Op[:]), (&opRow{e.Index, result}).encode(t.Value[:0])
+	if _, err := t.Put(t.Key, Absent, t.Value); err != nil {
+		return err
+	}
+	if m.clock.firstOp == 0 {
+		m.clock.firstOp = m.clock.commands
+	}
+	t.Key = m.NumberKey(t.Key[:0], tabOpAge, m.clock.commands)
+	t.Value = (&opAgeRow{e.Op, m.clock.time}).encode(t.Value[:0])
+	_, err := t.Put(t.Key, Absent, t.Value)
+	return err
+}
+
+// Forget drops up to limit operations that are old both by time and by count,
+// and reports whether there are more such.
+func (m *Machine) Forget(t *Tx, limit int) (more bool, err error) {
+	c := &m.clock
+	for n := 0; c.firstOp != 0 && c.firstOp+opCommands <= c.commands; n++ {
+		if m.head != 0 && m.head+opWindow > c.time {
+			return false, nil
+		}
+		if n == limit {
+			return true, nil
+		}
+		key := m.NumberKey(nil, tabOpAge, c.firstOp)
+		var row opAgeRow
+		var s Sum
+		found, err := t.Get(key, func(v []byte) error {
+			s = t.Hash(key, v)
+			return row.decode(v)
+		})
+		if err != nil {
+			return false, err
+		}
+		if !found { // a command without an operation id
+			c.firstOp++
+			continue
+		}
+		m.head = row.time
+		if row.time+opWindow > c.time {
+			return false, nil
+		}
+		if err := t.Delete(key, s); err != nil {
+			return false, err
+		}
+		if err := m.forgetOp(t, row.op); err != nil {
+			return false, err
+		}
+		c.forgotten = max(c.forgotten, row.time)
+		c.firstOp++
+		m.head = 0
+	}
+	return false, nil
+}
+
+// FindHead looks at the oldest remembered operation if that is not known.
+func (m *Machine) FindHead(t *Tx) error {
+	if m.head != 0 || m.clock.firstOp == 0 {
+		return nil
+	}
+	var row opAgeRow
+	_, err := t.Get(m.NumberKey(nil, tabOpAge, m.clock.firstOp), row.decode)
+	m.head = row.time
+	return err
+}
+
+func (m *Machine) forgetOp(t *Tx, op cluster.OpID) error {
+	key := m.IDKey(nil, tabOp, op[:])
+	var s Sum
+	found, err := t.Get(key, func(v []byte) error {
+		s = t.Hash(key, v)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if !found {
+		return Corrupt("operation age without operation")
+	}
+	return t.Delete(key, s)
+}
