@@ -46,7 +46,9 @@ func (e *ClosedError) Error() string {
 	if e.Erasure.IsZero() {
 		return "Account is closed; your provider can reopen it"
 	}
-	return "Account is closed, and its mail will be erased after " + e.Erasure.UTC().Format("2006-01-02 15:04 UTC") + "; until then your provider can reopen it"
+	erasure := e.Erasure.UTC().Format("2006-01-02 15:04 UTC")
+	return "Account is closed, and its mail will be erased after " + erasure +
+		"; until then your provider can reopen it"
 }
 
 func (e *ClosedError) Unwrap() error { return ErrSuspended }

@@ -15,7 +15,7 @@ type AccountID uint64
 
 func (a AccountID) String() string { return strconv.FormatUint(uint64(a), 16) }
 
-// MailboxID identifies a mailbox within its account; a counter that never
+// MailboxID identifies a mailbox within its account. It is a counter that never
 // repeats, so a mailbox deleted and made again has another id (RFC 8474).
 type MailboxID uint32
 
@@ -153,7 +153,7 @@ type Message struct {
 type Event struct {
 	Group   cluster.GroupID
 	Account AccountID
-	Mailbox MailboxID // 0: the account's list of mailboxes, or the account
+	Mailbox MailboxID // 0 means the account or its list of mailboxes
 	ModSeq  ModSeq
 	// Reset is set when the group's entire state was replaced. Every reader of the group
 	// must compare it with the last state it saw.

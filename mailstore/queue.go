@@ -47,7 +47,17 @@ const (
 )
 
 func (h Hold) String() string {
-	return [Holds]string{"", "operator", "daily limit", "suspected theft", "restored", "attempts without a result", "suspected spam", "suspended account"}[h]
+	names := [Holds]string{
+		NotHeld:       "",
+		HoldOperator:  "operator",
+		HoldLimit:     "daily limit",
+		HoldStolen:    "suspected theft",
+		HoldRestored:  "restored",
+		HoldCrashed:   "attempts without a result",
+		HoldSpam:      "suspected spam",
+		HoldSuspended: "suspended account",
+	}
+	return names[h]
 }
 
 // DailyLimit is a set of an account's daily sending limits. The values are stored.
@@ -63,7 +73,12 @@ const (
 
 // String returns the names of the settings.
 func (l DailyLimit) String() string {
-	return [AllLimits + 1]string{"", "recipients_per_day", "new_recipients_per_day", "recipients_per_day and new_recipients_per_day"}[l]
+	names := [AllLimits + 1]string{
+		LimitRecipients:    "recipients_per_day",
+		LimitNewRecipients: "new_recipients_per_day",
+		AllLimits:          "recipients_per_day and new_recipients_per_day",
+	}
+	return names[l]
 }
 
 // SendStatus is the state of one recipient of an entry. The values are stored.

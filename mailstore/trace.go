@@ -37,7 +37,8 @@ const (
 
 func (o TraceOutcome) String() string {
 	return [TraceOutcomes]string{
-		"delivered", "junk", "discarded", "redirected", "rejected", "refused", "deferred", "queued", "forwarded", "replied", "bounced", "not forwarded", "dropped",
+		"delivered", "junk", "discarded", "redirected", "rejected", "refused", "deferred",
+		"queued", "forwarded", "replied", "bounced", "not forwarded", "dropped",
 	}[o]
 }
 

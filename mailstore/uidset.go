@@ -45,7 +45,10 @@ func MergeRanges(ranges []Range) UIDSet {
 
 func isMerged(ranges []Range) bool {
 	for i, r := range ranges {
-		if r.First == 0 || r.First > r.Last || (i > 0 && r.First-1 <= ranges[i-1].Last) {
+		if r.First == 0 || r.First > r.Last {
+			return false
+		}
+		if i > 0 && r.First-1 <= ranges[i-1].Last {
 			return false
 		}
 	}
@@ -116,7 +119,8 @@ func (s UIDSet) After(u UID) UIDSet {
 // Intersect returns the UIDs that are in both sets.
 func (s UIDSet) Intersect(t UIDSet) (out UIDSet) {
 	for len(s) > 0 && len(t) > 0 {
-		if r := (Range{max(s[0].First, t[0].First), min(s[0].Last, t[0].Last)}); r.First <= r.Last {
+		r := Range{max(s[0].First, t[0].First), min(s[0].Last, t[0].Last)}
+		if r.First <= r.Last {
 			out = append(out, r)
 		}
 		if s[0].Last < t[0].Last {

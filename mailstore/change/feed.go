@@ -42,7 +42,7 @@ func New() *Feed {
 	return f
 }
 
-// account ids are random, so their low bits spread well.
+// shardOf returns the shard of an account. Account ids are random, so their low bits spread well.
 func (f *Feed) shardOf(a mailstore.AccountID) *shard { return &f.shards[uint64(a)%shards] }
 
 // Publish delivers events in order and never waits for a reader. An event with Reset
@@ -151,8 +151,12 @@ func (s *Subscription) merge(ev *mailstore.Event) {
 		s.pending = append(s.pending, *ev)
 		return
 	}
-	// Too many events: replace them with one reset per group. There are far fewer groups
-	// than maxPending.
+	s.collapsePending(ev)
+}
+
+// collapsePending replaces the pending events and ev with one reset per group. There are far
+// fewer groups than maxPending.
+func (s *Subscription) collapsePending(ev *mailstore.Event) {
 	groups := make(map[cluster.GroupID]struct{})
 	for i := range s.pending {
 		groups[s.pending[i].Group] = struct{}{}

@@ -13,7 +13,10 @@ const (
 )
 
 func checkRecord(c *pb.PutRecord) error {
-	return firstError(checkBetween("record name", len(c.GetName()), 1, maxRecordName), atMost("record", c.GetValue(), MaxAccountRecord))
+	if err := checkBetween("record name", len(c.GetName()), 1, maxRecordName); err != nil {
+		return err
+	}
+	return checkMaxLength("record", c.GetValue(), MaxAccountRecord)
 }
 
 // The bounds of a ChangeAccount.
@@ -29,7 +32,9 @@ func checkAccountChange(c *pb.ChangeAccount) error {
 		return invalidError("step, hold or number of records")
 	case len(c.Settings) > maxChangeRecords:
 		return invalidError("number of settings")
-	case c.Add != nil && checkName(c.Add) != nil, checkTraits(c.Traits) != nil, len(c.Main) != 0 && len(c.Main) != 16, len(c.Remove) != 0 && len(c.Remove) != 16:
+	case c.Add != nil && checkName(c.Add) != nil:
+		return invalidError("address")
+	case checkTraits(c.Traits) != nil, !isHashOrEmpty(c.Main), !isHashOrEmpty(c.Remove):
 		return invalidError("address")
 	}
 	for _, r := range c.Records {
@@ -41,5 +46,5 @@ func checkAccountChange(c *pb.ChangeAccount) error {
 }
 
 func checkRelease(c *pb.ReleaseHold) error {
-	return checkLength("address hash", c.GetHash(), 16)
+	return checkLength("address hash", c.GetHash(), idLen)
 }

@@ -36,5 +36,5 @@ func checkDestination(c *pb.Command, id uint32, name []byte) error {
 	if c.As != nil || id != 0 {
 		return invalidError("destination by name")
 	}
-	return checkLength("name hash", name, 16)
+	return checkLength("name hash", name, idLen)
 }

@@ -6,23 +6,44 @@ import pb "altmail.se/altmail/mailstore/command/commandpb"
 const MaxOffload = 1_000
 
 // checkBodyCommand checks the commands that change where a body is.
-func checkBodyCommand(c *pb.Command) (err error) {
+func checkBodyCommand(c *pb.Command) error {
 	switch o := c.Op.(type) {
 	case *pb.Command_BodyLost:
-		err = checkLength("body id", o.BodyLost.GetBody(), 32)
+		return checkLength("body id", o.BodyLost.GetBody(), bodyIDLen)
 	case *pb.Command_Offload:
-		err = checkBetween("bodies", len(o.Offload.GetItems()), 1, MaxOffload)
-		for _, it := range o.Offload.GetItems() {
-			if it.GetSuffix() == 0 {
-				return invalidError("suffix")
-			}
-			err = firstError(err, checkLength("content id", it.GetContent(), 16), checkLength("body id", it.GetBody(), 32))
-		}
+		return checkOffload(o.Offload.GetItems())
 	case *pb.Command_Recall:
-		err = checkBetween("bodies", len(o.Recall.GetBodies()), 1, MaxOffload)
-		for _, id := range o.Recall.GetBodies() {
-			err = firstError(err, checkLength("body id", id, 32))
+		return checkRecall(o.Recall.GetBodies())
+	}
+	return nil
+}
+
+func checkOffload(items []*pb.Offload_Item) error {
+	if err := checkBetween("bodies", len(items), 1, MaxOffload); err != nil {
+		return err
+	}
+	for _, it := range items {
+		if it.GetSuffix() == 0 {
+			return invalidError("suffix")
+		}
+		if err := checkLength("content id", it.GetContent(), idLen); err != nil {
+			return err
+		}
+		if err := checkLength("body id", it.GetBody(), bodyIDLen); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
+}
+
+func checkRecall(bodies [][]byte) error {
+	if err := checkBetween("bodies", len(bodies), 1, MaxOffload); err != nil {
+		return err
+	}
+	for _, id := range bodies {
+		if err := checkLength("body id", id, bodyIDLen); err != nil {
+			return err
+		}
+	}
+	return nil
 }

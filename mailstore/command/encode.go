@@ -10,15 +10,15 @@ import (
 )
 
 var (
-	// ErrMalformed: the bytes are no command, in this version or any other.
+	// ErrMalformed means that the bytes are no command at any feature level.
 	ErrMalformed = errors.New("malformed command")
-	// ErrLevel: the command is of a later version. The machine must stop.
+	// ErrLevel means that the command needs a higher feature level. The machine must stop.
 	ErrLevel = errors.New("the cluster uses a newer feature level; upgrade altmail on this node")
-	// ErrInvalid: the command breaks a bound of Validate.
+	// ErrInvalid means that the command breaks a bound of Validate.
 	ErrInvalid = errors.New("invalid command")
 )
 
-// Deterministic so that a retry built from the same values has the same bytes.
+// marshal is deterministic, so that a retry built from the same values has the same bytes.
 // No message has a map, so fields are written in the order of their numbers;
 // the golden bytes in testdata pin that.
 var marshal = proto.MarshalOptions{Deterministic: true}

@@ -23,51 +23,84 @@ func checkFilters(d *pb.Deliver) error {
 }
 
 func checkFiltered(account uint64, f *pb.Filtered) error {
-	err := checkBetween("actions", max(len(f.Checks), len(f.Contents), len(f.Copies), len(f.Effects)), 0, MaxFiltered)
+	longest := max(len(f.Checks), len(f.Contents), len(f.Copies), len(f.Effects))
+	if err := checkBetween("actions", longest, 0, MaxFiltered); err != nil {
+		return err
+	}
 	for _, m := range f.Checks {
-		err = firstError(err, checkMark(m))
+		if err := checkMark(m); err != nil {
+			return err
+		}
 	}
 	for _, c := range f.Contents {
-		err = firstError(err, checkContent(c))
+		if err := checkContent(c); err != nil {
+			return err
+		}
 	}
 	for _, c := range f.Copies {
-		err = firstError(err, filteredCopy(account, c, len(f.Contents)))
+		if err := checkFilteredCopy(account, c, len(f.Contents)); err != nil {
+			return err
+		}
 	}
 	for _, e := range f.Effects {
-		if e.GetOnce() != nil {
-			err = firstError(err, checkMark(e.Once))
-		}
-		if e.GetCopy() != nil {
-			err = firstError(err, filteredCopy(account, e.Copy, len(f.Contents)))
-		}
-		if s := e.GetSend(); s != nil {
-			if s.Account != account || !s.Forward {
-				return invalidError("sender of an effect")
-			}
-			err = firstError(err, checkEnqueue(s))
+		if err := checkEffect(account, e, len(f.Contents)); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
+}
+
+func checkEffect(account uint64, e *pb.Filtered_Effect, contents int) error {
+	if e.GetOnce() != nil {
+		if err := checkMark(e.Once); err != nil {
+			return err
+		}
+	}
+	if e.GetCopy() != nil {
+		if err := checkFilteredCopy(account, e.Copy, contents); err != nil {
+			return err
+		}
+	}
+	send := e.GetSend()
+	if send == nil {
+		return nil
+	}
+	if send.Account != account || !send.Forward {
+		return invalidError("sender of an effect")
+	}
+	return checkEnqueue(send)
 }
 
 func checkMark(m *pb.Filtered_Mark) error {
 	if m.GetSeconds() > MaxRemember {
 		return invalidError("seconds")
 	}
-	return checkLength("key", m.GetKey(), 16)
+	return checkLength("key", m.GetKey(), idLen)
 }
 
-func filteredCopy(account uint64, c *pb.Filtered_Copy, contents int) error {
+func checkFilteredCopy(account uint64, c *pb.Filtered_Copy, contents int) error {
 	if c.GetContent() > uint32(contents) {
 		return invalidError("content index")
 	}
-	err := firstError(checkLength("mailbox hash", c.GetMailbox(), 16), checkFlags(c.GetFlags()), checkKeywords(c.GetKeywords()),
-		checkBetween("new mailboxes", len(c.GetCreate()), 0, maxCreate))
+	if err := checkLength("mailbox hash", c.GetMailbox(), idLen); err != nil {
+		return err
+	}
+	if err := checkFlags(c.GetFlags()); err != nil {
+		return err
+	}
+	if err := checkKeywords(c.GetKeywords()); err != nil {
+		return err
+	}
+	if err := checkBetween("new mailboxes", len(c.GetCreate()), 0, maxCreate); err != nil {
+		return err
+	}
 	for _, m := range c.GetCreate() {
 		if m.GetAccount() != account {
 			return invalidError("account of a new mailbox")
 		}
-		err = firstError(err, createMailbox(m))
+		if err := checkNestedMailbox(m); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }

@@ -7,12 +7,13 @@ const maxFirstVoters = 16
 
 func checkGroup(c *pb.PutGroup) error {
 	voters := c.GetVoters()
-	if len(voters) > maxFirstVoters || (len(voters) == 0 && c.GetExpectNew()) {
+	isNewWithoutVoters := len(voters) == 0 && c.GetExpectNew()
+	if isNewWithoutVoters || len(voters) > maxFirstVoters {
 		return invalidError("voters")
 	}
 	seen := map[string]bool{}
 	for _, id := range voters {
-		if len(id) != 16 || seen[string(id)] {
+		if len(id) != idLen || seen[string(id)] {
 			return invalidError("voters")
 		}
 		seen[string(id)] = true

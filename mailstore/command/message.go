@@ -10,8 +10,10 @@ func checkKeywords(ks []*pb.Keyword) error {
 		return invalidError("too many keywords")
 	}
 	for _, k := range ks {
-		err := firstError(checkLength("keyword hash", k.GetHash(), 16), atMost("keyword", k.GetSealed(), MaxSealedName))
-		if err != nil {
+		if err := checkLength("keyword hash", k.GetHash(), idLen); err != nil {
+			return err
+		}
+		if err := checkMaxLength("keyword", k.GetSealed(), MaxSealedName); err != nil {
 			return err
 		}
 	}
@@ -25,7 +27,7 @@ func checkFlags(f uint32) error {
 	return nil
 }
 
-// checkRanges must be non-empty, ascending and apart from each other, so that the
+// checkRanges checks that there are ranges, and that they ascend and do not overlap, so that the
 // machine walks the mailbox once.
 func checkRanges(rs []*pb.UIDRange) error {
 	if len(rs) == 0 || len(rs) > MaxRanges {
@@ -45,22 +47,32 @@ func checkContent(c *pb.Content) error {
 	if c == nil {
 		return invalidError("no content")
 	}
-	err := firstError(checkLength("content id", c.Id, 16), checkLength("body id", c.Body, 32),
-		atMost("wrapped key", c.WrappedKey, MaxWrapped), atMost("summary", c.Summary, MaxSummary))
-	if err != nil {
+	if err := checkLength("content id", c.Id, idLen); err != nil {
+		return err
+	}
+	if err := checkLength("body id", c.Body, bodyIDLen); err != nil {
+		return err
+	}
+	if err := checkMaxLength("wrapped key", c.WrappedKey, MaxWrapped); err != nil {
+		return err
+	}
+	if err := checkMaxLength("summary", c.Summary, MaxSummary); err != nil {
 		return err
 	}
 	if c.BodySize == 0 {
 		return invalidError("body size")
 	}
-	if len(c.Subject) != 0 && len(c.Subject) != 16 {
+	if !isHashOrEmpty(c.Subject) {
 		return invalidError("subject hash")
 	}
 	if len(c.Threads) > MaxThreads {
 		return invalidError("too many thread hashes")
 	}
 	for i, t := range c.Threads {
-		if len(t) != 16 && (i != 0 || len(t) != 0) {
+		if i == 0 && len(t) == 0 {
+			continue // the message has no Message-ID of its own
+		}
+		if len(t) != idLen {
 			return invalidError("thread hash")
 		}
 	}
@@ -71,10 +83,16 @@ func checkPlaced(p *pb.Placed) error {
 	if p == nil {
 		return invalidError("no message")
 	}
-	if p.InternalDate < minDate || p.InternalDate > maxDate || p.Zone < -1439 || p.Zone > 1439 {
+	if p.InternalDate < minDate || p.InternalDate > maxDate || p.Zone < -maxZone || p.Zone > maxZone {
 		return invalidError("internal date")
 	}
-	return firstError(checkContent(p.Content), checkFlags(p.Flags), checkKeywords(p.Keywords))
+	if err := checkContent(p.Content); err != nil {
+		return err
+	}
+	if err := checkFlags(p.Flags); err != nil {
+		return err
+	}
+	return checkKeywords(p.Keywords)
 }
 
 func checkDeliver(d *pb.Deliver) error {
@@ -82,7 +100,7 @@ func checkDeliver(d *pb.Deliver) error {
 		return err
 	}
 	for _, t := range d.To {
-		if len(t.GetMailbox()) != 0 && len(t.GetMailbox()) != 16 {
+		if !isHashOrEmpty(t.GetMailbox()) {
 			return invalidError("mailbox hash")
 		}
 		if err := checkPlaced(t.GetMessage()); err != nil {
@@ -92,7 +110,7 @@ func checkDeliver(d *pb.Deliver) error {
 	return nil
 }
 
-func appendTo(a *pb.Append) error {
+func checkAppend(a *pb.Append) error {
 	if err := checkBetween("messages", len(a.GetMessages()), 1, MaxAppend); err != nil {
 		return err
 	}
@@ -117,41 +135,77 @@ func appendTo(a *pb.Append) error {
 		}
 		last = u
 	}
-	return atMostUID(last)
+	return checkImportUID(last)
 }
 
-func storeFlags(s *pb.StoreFlags) error {
+func checkStoreFlags(s *pb.StoreFlags) error {
 	if m := s.GetMode(); m < pb.StoreFlags_SET || m > pb.StoreFlags_REMOVE {
 		return invalidError("mode")
 	}
-	return firstError(checkRanges(s.GetUids()), checkFlags(s.GetFlags()), checkFlags(s.GetKeep()), checkKeywords(s.GetKeywords()))
+	if err := checkRanges(s.GetUids()); err != nil {
+		return err
+	}
+	if err := checkFlags(s.GetFlags()); err != nil {
+		return err
+	}
+	if err := checkFlags(s.GetKeep()); err != nil {
+		return err
+	}
+	return checkKeywords(s.GetKeywords())
 }
 
-func resealMail(r *pb.ResealMail) error {
+func checkResealMail(r *pb.ResealMail) error {
 	if err := checkBetween("messages to reseal", len(r.GetItems()), 1, MaxReseal); err != nil {
 		return err
 	}
 	for _, it := range r.Items {
-		if err := firstError(checkLength("content id", it.GetContent(), 16), checkBetween("key to replace", len(it.GetOldKey()), 1, MaxWrapped),
-			checkBetween("wrapped key", len(it.GetWrappedKey()), 1, MaxWrapped), checkBetween("summary", len(it.GetSummary()), 1, MaxSummary)); err != nil {
+		if err := checkLength("content id", it.GetContent(), idLen); err != nil {
+			return err
+		}
+		if err := checkBetween("key to replace", len(it.GetOldKey()), 1, MaxWrapped); err != nil {
+			return err
+		}
+		if err := checkBetween("wrapped key", len(it.GetWrappedKey()), 1, MaxWrapped); err != nil {
+			return err
+		}
+		if err := checkBetween("summary", len(it.GetSummary()), 1, MaxSummary); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func openHandoff(h *pb.OpenHandoff) error {
-	if err := firstError(checkLength("handoff id", h.GetId(), 16), checkLength("body id", h.GetBody(), 32),
-		checkBetween("items", len(h.GetItems()), 1, MaxHandoff)); err != nil {
+func checkOpenHandoff(h *pb.OpenHandoff) error {
+	if err := checkLength("handoff id", h.GetId(), idLen); err != nil {
+		return err
+	}
+	if err := checkLength("body id", h.GetBody(), bodyIDLen); err != nil {
+		return err
+	}
+	if err := checkBetween("items", len(h.GetItems()), 1, MaxHandoff); err != nil {
 		return err
 	}
 	if h.BodySize == 0 {
 		return invalidError("body size")
 	}
 	for _, it := range h.Items {
-		if err := firstError(checkLength("operation id", it.GetOp(), 16), checkBetween("command", len(it.GetCommand()), 1, 64<<20)); err != nil {
+		if err := checkLength("operation id", it.GetOp(), idLen); err != nil {
+			return err
+		}
+		if err := checkBetween("command", len(it.GetCommand()), 1, 64<<20); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// checkCopy checks the operation o of the command c.
+func checkCopy(c *pb.Command, o *pb.Copy) error {
+	if err := checkRanges(o.GetUids()); err != nil {
+		return err
+	}
+	if err := checkFlags(o.GetDrop()); err != nil {
+		return err
+	}
+	return checkDestination(c, o.GetTarget(), o.GetTargetName())
 }

@@ -21,14 +21,20 @@ func checkQueueCommand(c *pb.Command) error {
 	case *pb.Command_Enqueue:
 		return checkEnqueue(o.Enqueue)
 	case *pb.Command_Begin:
-		return firstError(checkAttempt(o.Begin.GetId(), o.Begin.GetWait()), checkLength("node id", o.Begin.GetNode(), 16))
+		if err := checkAttempt(o.Begin.GetId(), o.Begin.GetWait()); err != nil {
+			return err
+		}
+		return checkLength("node id", o.Begin.GetNode(), idLen)
 	case *pb.Command_Claim:
 		return checkAttempt(o.Claim.GetId(), o.Claim.GetWait())
 	case *pb.Command_Finish:
 		return checkFinish(o.Finish)
 	case *pb.Command_ChangeQueue:
 		action := int(o.ChangeQueue.GetAction())
-		return firstError(checkBetween("action", action, int(pb.ChangeQueue_HOLD), int(pb.ChangeQueue_DROP)), checkIDs("entries", o.ChangeQueue.GetIds(), MaxEntries))
+		if err := checkBetween("action", action, int(pb.ChangeQueue_HOLD), int(pb.ChangeQueue_DROP)); err != nil {
+			return err
+		}
+		return checkIDs("entries", o.ChangeQueue.GetIds(), MaxEntries)
 	}
 	return checkBetween("delay", int(c.GetSetSending().GetDelay()), 0, MaxSendDelay)
 }
@@ -37,13 +43,13 @@ func checkAttempt(id []byte, wait uint64) error {
 	if wait > maxWait {
 		return invalidError("wait")
 	}
-	return checkLength("entry id", id, 16)
+	return checkLength("entry id", id, idLen)
 }
 
 // checkIDs checks a list of 1 to limit ids or hashes of 16 bytes.
 func checkIDs(what string, list [][]byte, limit int) error {
 	for _, id := range list {
-		if len(id) != 16 {
+		if len(id) != idLen {
 			return invalidError(what)
 		}
 	}
@@ -57,7 +63,10 @@ func checkEnqueue(c *pb.Enqueue) error {
 	if c.Spam && c.Forward {
 		return invalidError("forwarded spam")
 	}
-	if c.Cause < 0 || c.Cause > pb.Enqueue_COMPUTED || (!c.Forward && c.Cause != 0) {
+	if c.Cause < 0 || c.Cause > pb.Enqueue_COMPUTED {
+		return invalidError("cause")
+	}
+	if !c.Forward && c.Cause != 0 {
 		return invalidError("cause")
 	}
 	last := ""
@@ -69,21 +78,40 @@ func checkEnqueue(c *pb.Enqueue) error {
 		if e.Exempt && !c.Forward {
 			return invalidError("exempt entry")
 		}
-		err := firstError(checkLength("entry id", e.Id, 16), checkBetween("envelope", len(e.Envelope), 1, MaxEnvelope),
-			checkBetween("message key", len(e.Key), 1, MaxWrapped), checkIDs("recipients", e.Recipients, MaxEntryRecipients))
-		if err != nil {
+		if err := checkLength("entry id", e.Id, idLen); err != nil {
+			return err
+		}
+		if err := checkBetween("envelope", len(e.Envelope), 1, MaxEnvelope); err != nil {
+			return err
+		}
+		if err := checkBetween("message key", len(e.Key), 1, MaxWrapped); err != nil {
+			return err
+		}
+		if err := checkIDs("recipients", e.Recipients, MaxEntryRecipients); err != nil {
 			return err
 		}
 	}
-	return firstError(checkBetween("entries", len(c.Entries), 1, MaxEntries), checkLength("body id", c.Body, 32), checkLength("node id", c.Node, 16))
+	if err := checkBetween("entries", len(c.Entries), 1, MaxEntries); err != nil {
+		return err
+	}
+	if err := checkLength("body id", c.Body, bodyIDLen); err != nil {
+		return err
+	}
+	return checkLength("node id", c.Node, idLen)
 }
 
 func checkFinish(c *pb.Finish) error {
-	if err := firstError(checkAttempt(c.GetId(), c.GetWait()), checkBetween("recipients", len(c.GetRecipients()), 0, MaxEntryRecipients)); err != nil {
+	if err := checkAttempt(c.GetId(), c.GetWait()); err != nil {
+		return err
+	}
+	if err := checkBetween("recipients", len(c.GetRecipients()), 0, MaxEntryRecipients); err != nil {
 		return err
 	}
 	for _, r := range c.Recipients {
-		if err := firstError(checkBetween("status", int(r.GetStatus()), 0, int(mailstore.Failed)), atMost("reply", r.GetReply(), MaxReply)); err != nil {
+		if err := checkBetween("status", int(r.GetStatus()), 0, int(mailstore.Failed)); err != nil {
+			return err
+		}
+		if err := checkMaxLength("reply", r.GetReply(), MaxReply); err != nil {
 			return err
 		}
 	}

@@ -10,7 +10,13 @@ const (
 
 func checkScriptCommand(c *pb.Command) error {
 	if p := c.GetPutScript(); p != nil {
-		return firstError(scriptName(p.Hash, p.Name), checkLength("text id", p.TextId, 16), checkBetween("script", len(p.Text), 1, maxScriptText))
+		if err := checkScriptName(p.Hash, p.Name); err != nil {
+			return err
+		}
+		if err := checkLength("text id", p.TextId, idLen); err != nil {
+			return err
+		}
+		return checkBetween("script", len(p.Text), 1, maxScriptText)
 	}
 	o := c.GetChangeScript()
 	switch o.GetAction() {
@@ -19,16 +25,19 @@ func checkScriptCommand(c *pb.Command) error {
 			return nil
 		}
 	case pb.ChangeScript_RENAME:
-		if err := scriptName(o.NewHash, o.NewName); err != nil {
+		if err := checkScriptName(o.NewHash, o.NewName); err != nil {
 			return err
 		}
 	case pb.ChangeScript_DELETE:
 	default:
 		return invalidError("action")
 	}
-	return checkLength("script hash", o.Hash, 16)
+	return checkLength("script hash", o.Hash, idLen)
 }
 
-func scriptName(hash, sealed []byte) error {
-	return firstError(checkLength("script hash", hash, 16), checkBetween("script name", len(sealed), 1, maxScriptName))
+func checkScriptName(hash, sealed []byte) error {
+	if err := checkLength("script hash", hash, idLen); err != nil {
+		return err
+	}
+	return checkBetween("script name", len(sealed), 1, maxScriptName)
 }

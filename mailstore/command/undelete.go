@@ -17,16 +17,23 @@ func checkUndeleteCommand(c *pb.Command) error {
 		return checkBetween("purge limit", int(o.PurgeDeleted.GetLimit()), 1, MaxPurge)
 	}
 	u := c.GetUndelete()
-	if len(u.GetDeletions()) > 0 && (u.GetMailbox() == 0) == (len(u.GetCreate()) == 0) {
+	byID := u.GetMailbox() != 0
+	byName := len(u.GetCreate()) > 0
+	if len(u.GetDeletions()) > 0 && byID == byName {
 		return invalidError("destination")
 	}
 	for _, m := range u.GetCreate() {
-		if err := createMailbox(m); err != nil {
+		if err := checkNestedMailbox(m); err != nil {
 			return err
 		}
 	}
-	return firstError(checkBetween("deletions", len(u.GetDeletions()), 0, MaxDeletions),
-		checkBetween("mailboxes", len(u.GetCreate()), 0, maxNameLevels), checkBetween("undelete limit", int(u.GetLimit()), 1, MaxPurge))
+	if err := checkBetween("deletions", len(u.GetDeletions()), 0, MaxDeletions); err != nil {
+		return err
+	}
+	if err := checkBetween("mailboxes", len(u.GetCreate()), 0, maxNameLevels); err != nil {
+		return err
+	}
+	return checkBetween("undelete limit", int(u.GetLimit()), 1, MaxPurge)
 }
 
 // MaxDropContents bounds the contents of one DropContents.
@@ -34,7 +41,7 @@ const MaxDropContents = 10_000
 
 func checkDropContents(c *pb.DropContents) error {
 	for _, id := range c.GetContents() {
-		err := checkLength("content id", id, 16)
+		err := checkLength("content id", id, idLen)
 		if err != nil {
 			return err
 		}

@@ -47,6 +47,10 @@ const (
 const (
 	minDate = -62135596800 // 0001-01-01
 	maxDate = 253402300799 // 9999-12-31, the end of what date-time can say
+	maxZone = 24*60 - 1    // minutes east or west
+
+	idLen     = 16 // bytes of a keyed hash, and of every id but a body's
+	bodyIDLen = 32
 )
 
 func invalidError(what string) error { return fmt.Errorf("%w: %s", ErrInvalid, what) }
@@ -63,29 +67,41 @@ func Validate(c *pb.Command) error {
 	if err := checkActor(c); err != nil {
 		return err
 	}
-	return firstError(checkOperation(c), checkTrace(c))
+	if err := checkOperation(c); err != nil {
+		return err
+	}
+	return checkTrace(c)
 }
 
 func checkOperation(c *pb.Command) error {
 	switch o := c.Op.(type) {
 	case *pb.Command_OpenAccount:
-		return openAccount(o.OpenAccount)
+		return checkOpenAccount(o.OpenAccount)
 	case *pb.Command_UpdateAccount, *pb.Command_CloseAccount, *pb.Command_TouchRecent:
 		return nil
 	case *pb.Command_Deliver:
-		return firstError(checkDeliver(o.Deliver), checkFilters(o.Deliver))
+		if err := checkDeliver(o.Deliver); err != nil {
+			return err
+		}
+		return checkFilters(o.Deliver)
 	case *pb.Command_Append:
-		return firstError(appendTo(o.Append), checkDestination(c, o.Append.GetMailbox(), o.Append.GetMailboxName()))
+		if err := checkAppend(o.Append); err != nil {
+			return err
+		}
+		return checkDestination(c, o.Append.GetMailbox(), o.Append.GetMailboxName())
 	case *pb.Command_StoreFlags:
-		return storeFlags(o.StoreFlags)
+		return checkStoreFlags(o.StoreFlags)
 	case *pb.Command_Expunge:
 		return checkRanges(o.Expunge.GetUids())
 	case *pb.Command_Copy:
-		return firstError(checkRanges(o.Copy.GetUids()), checkFlags(o.Copy.GetDrop()), checkDestination(c, o.Copy.GetTarget(), o.Copy.GetTargetName()))
+		return checkCopy(c, o.Copy)
 	case *pb.Command_Batch:
 		return checkBatch(o.Batch)
 	case *pb.Command_CreateMailbox:
-		return firstError(checkNewMailbox(o.CreateMailbox), checkDestination(c, o.CreateMailbox.GetInherit(), o.CreateMailbox.GetInheritName()))
+		if err := checkNewMailbox(o.CreateMailbox); err != nil {
+			return err
+		}
+		return checkDestination(c, o.CreateMailbox.GetInherit(), o.CreateMailbox.GetInheritName())
 	case *pb.Command_DeleteMailbox:
 		return nil
 	case *pb.Command_RenameMailboxes:
@@ -95,9 +111,9 @@ func checkOperation(c *pb.Command) error {
 	case *pb.Command_Purge:
 		return checkBetween("purge limit", int(o.Purge.GetLimit()), 1, MaxPurge)
 	case *pb.Command_OpenHandoff:
-		return openHandoff(o.OpenHandoff)
+		return checkOpenHandoff(o.OpenHandoff)
 	case *pb.Command_CloseHandoff:
-		return checkLength("handoff id", o.CloseHandoff.GetId(), 16)
+		return checkLength("handoff id", o.CloseHandoff.GetId(), idLen)
 	case *pb.Command_BodyLost, *pb.Command_SetOffload, *pb.Command_Offload, *pb.Command_Recall:
 		return checkBodyCommand(c)
 	case *pb.Command_Jump:
@@ -106,16 +122,17 @@ func checkOperation(c *pb.Command) error {
 		}
 		return nil
 	case *pb.Command_SetMetadata:
-		return setMetadata(o.SetMetadata)
+		return checkSetMetadata(o.SetMetadata)
 	case *pb.Command_SetAcl:
-		return setACL(o.SetAcl)
+		return checkSetACL(o.SetAcl)
 	case *pb.Command_BeginImport:
-		return checkLength("source", o.BeginImport.GetSource(), 16)
+		return checkLength("source", o.BeginImport.GetSource(), idLen)
 	case *pb.Command_AdoptMailbox:
-		return adoptMailbox(o.AdoptMailbox)
+		return checkAdoptMailbox(o.AdoptMailbox)
 	case *pb.Command_ResealMail:
-		return resealMail(o.ResealMail)
-	case *pb.Command_Enqueue, *pb.Command_Begin, *pb.Command_Claim, *pb.Command_Finish, *pb.Command_ChangeQueue, *pb.Command_SetSending:
+		return checkResealMail(o.ResealMail)
+	case *pb.Command_Enqueue, *pb.Command_Begin, *pb.Command_Claim, *pb.Command_Finish,
+		*pb.Command_ChangeQueue, *pb.Command_SetSending:
 		return checkQueueCommand(c)
 	case *pb.Command_AddTrace, *pb.Command_ExpireTrace:
 		return nil // see checkTrace
@@ -132,14 +149,8 @@ func checkOperation(c *pb.Command) error {
 	}
 }
 
-func firstError(errs ...error) error {
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
+// isHashOrEmpty reports whether b is a valid value of an optional hash.
+func isHashOrEmpty(b []byte) bool { return len(b) == 0 || len(b) == idLen }
 
 func checkLength(what string, b []byte, n int) error {
 	if len(b) != n {
@@ -148,7 +159,7 @@ func checkLength(what string, b []byte, n int) error {
 	return nil
 }
 
-func atMost(what string, b []byte, n int) error {
+func checkMaxLength(what string, b []byte, n int) error {
 	if len(b) > n {
 		return invalidError(what + " too long")
 	}
@@ -163,10 +174,13 @@ func checkBetween(what string, n, low, high int) error {
 }
 
 func checkName(n *pb.Name) error {
-	return firstError(checkLength("name hash", n.GetHash(), 16), atMost("name", n.GetSealed(), MaxSealedName))
+	if err := checkLength("name hash", n.GetHash(), idLen); err != nil {
+		return err
+	}
+	return checkMaxLength("name", n.GetSealed(), MaxSealedName)
 }
 
-func openAccount(a *pb.OpenAccount) error {
+func checkOpenAccount(a *pb.OpenAccount) error {
 	if a.GetAccount() == 0 {
 		return invalidError("account id")
 	}
@@ -175,7 +189,7 @@ func openAccount(a *pb.OpenAccount) error {
 	}
 	seen := make(map[string]bool, len(a.Mailboxes))
 	for _, m := range a.Mailboxes {
-		if err := createMailbox(m); err != nil {
+		if err := checkNestedMailbox(m); err != nil {
 			return err
 		}
 		if seen[string(m.Name.Hash)] {
@@ -186,8 +200,8 @@ func openAccount(a *pb.OpenAccount) error {
 	return nil
 }
 
-// createMailbox checks a CreateMailbox within another operation.
-func createMailbox(m *pb.CreateMailbox) error {
+// checkNestedMailbox checks a CreateMailbox within another operation.
+func checkNestedMailbox(m *pb.CreateMailbox) error {
 	if len(m.GetInheritName()) > 0 {
 		return invalidError("parent by name")
 	}
@@ -201,14 +215,14 @@ func checkNewMailbox(m *pb.CreateMailbox) error {
 	return checkName(m.GetName())
 }
 
-func adoptMailbox(m *pb.AdoptMailbox) error {
+func checkAdoptMailbox(m *pb.AdoptMailbox) error {
 	if m.GetUidValidity() > MaxImportUID || m.GetModSeq() > MaxImportModSeq {
 		return invalidError("counter too high")
 	}
-	return atMostUID(m.GetUidNext())
+	return checkImportUID(m.GetUidNext())
 }
 
-func atMostUID(u uint32) error {
+func checkImportUID(u uint32) error {
 	if u > MaxImportUID {
 		return invalidError("UID too high")
 	}
@@ -233,13 +247,16 @@ func checkRename(r *pb.RenameMailboxes) error {
 	return nil
 }
 
-func setMetadata(s *pb.SetMetadata) error {
+func checkSetMetadata(s *pb.SetMetadata) error {
 	if err := checkBetween("entries", len(s.GetEntries()), 1, MaxMetadataEntries); err != nil {
 		return err
 	}
 	seen := make(map[string]bool, len(s.Entries))
 	for _, e := range s.Entries {
-		if err := firstError(checkLength("entry hash", e.GetHash(), 16), atMost("entry", e.GetSealed(), MaxMetadata)); err != nil {
+		if err := checkLength("entry hash", e.GetHash(), idLen); err != nil {
+			return err
+		}
+		if err := checkMaxLength("entry", e.GetSealed(), MaxMetadata); err != nil {
 			return err
 		}
 		if seen[string(e.Hash)] {
@@ -250,14 +267,21 @@ func setMetadata(s *pb.SetMetadata) error {
 	return nil
 }
 
-func setACL(s *pb.SetACL) error {
-	if m := s.GetMode(); m < pb.SetACL_SET || m > pb.SetACL_REMOVE {
+func checkSetACL(s *pb.SetACL) error {
+	if s.GetMode() < pb.SetACL_SET || s.GetMode() > pb.SetACL_REMOVE {
 		return invalidError("mode")
 	}
-	if s.GetMailbox() == 0 && (s.GetMode() != pb.SetACL_SET || s.GetRights() != 0) {
+	revokesAll := s.GetMode() == pb.SetACL_SET && s.GetRights() == 0
+	if s.GetMailbox() == 0 && !revokesAll {
 		return invalidError("rights on every mailbox")
 	}
-	return firstError(checkLength("identifier hash", s.GetHash(), 16), atMost("identifier", s.GetSealed(), MaxIdentifier), checkRights(s.GetRights()))
+	if err := checkLength("identifier hash", s.GetHash(), idLen); err != nil {
+		return err
+	}
+	if err := checkMaxLength("identifier", s.GetSealed(), MaxIdentifier); err != nil {
+		return err
+	}
+	return checkRights(s.GetRights())
 }
 
 func checkRights(r uint32) error {
@@ -282,7 +306,10 @@ func checkActor(c *pb.Command) error {
 	if len(c.GetAppend().GetSourceUids()) > 0 {
 		return invalidError("an import by an actor")
 	}
-	if err := firstError(checkLength("actor", c.As.GetHash(), 16), checkBetween("needs", len(c.As.GetNeeds()), 1, MaxNeeds)); err != nil {
+	if err := checkLength("actor", c.As.GetHash(), idLen); err != nil {
+		return err
+	}
+	if err := checkBetween("needs", len(c.As.GetNeeds()), 1, MaxNeeds); err != nil {
 		return err
 	}
 	for _, n := range c.As.Needs {

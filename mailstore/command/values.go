@@ -32,7 +32,7 @@ func DecodeUIDs(in []*commandpb.UIDRange) mailstore.UIDSet {
 	return mailstore.MergeRanges(out)
 }
 
-// Err maps a code to the store's errors; OK to nil.
+// Err returns the store's error for a result code, or nil for OK.
 func Err(c commandpb.Code) error {
 	switch c {
 	case commandpb.Code_OK:

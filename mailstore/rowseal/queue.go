@@ -2,6 +2,7 @@ package rowseal
 
 import (
 	"encoding/json"
+	"fmt"
 
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
@@ -38,7 +39,7 @@ func (k Keys) ForwardMark(text string) mailstore.Hash {
 func (k Keys) sealJSON(kind keyring.Kind, object []byte, v any) ([]byte, error) {
 	b, err := json.Marshal(v)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("encode the value to seal: %w", err)
 	}
 	defer clear(b)
 	return k.Seal(nil, kind, object, b), nil

@@ -35,7 +35,9 @@ func encodeTrace(b []byte, e *mailstore.TraceEvent) []byte {
 			flags |= 1 << i
 		}
 	}
-	b = binary.AppendUvarint(binary.AppendUvarint(append(b, traceVersion, byte(e.Outcome), flags), uint64(e.Time)), e.Count)
+	b = append(b, traceVersion, byte(e.Outcome), flags)
+	b = binary.AppendUvarint(b, uint64(e.Time))
+	b = binary.AppendUvarint(b, e.Count)
 	add := func(s string) {
 		s = s[:min(len(s), MaxTraceText)]
 		b = append(binary.AppendUvarint(b, uint64(len(s))), s...)
@@ -49,44 +51,61 @@ func encodeTrace(b []byte, e *mailstore.TraceEvent) []byte {
 	return b
 }
 
-func decodeTrace(b []byte) (e mailstore.TraceEvent, err error) {
-	if len(b) < 3 || b[0] != traceVersion || b[1] >= mailstore.TraceOutcomes {
-		return e, errTraceEvent
+func decodeTrace(b []byte) (mailstore.TraceEvent, error) {
+	const headLen = 3 // version, outcome and flags
+	if len(b) < headLen || b[0] != traceVersion || b[1] >= mailstore.TraceOutcomes {
+		return mailstore.TraceEvent{}, errTraceEvent
 	}
-	e.Outcome = mailstore.TraceOutcome(b[1])
+	e := mailstore.TraceEvent{Outcome: mailstore.TraceOutcome(b[1])}
 	for i, set := range traceFlags(&e) {
 		*set = b[2]&(1<<i) != 0
 	}
-	all, at := string(b), 3
-	readNumber := func() uint64 {
-		v, n := binary.Uvarint(b[at:])
-		if n <= 0 {
-			err = errTraceEvent
-			return 0
-		}
-		at += n
-		return v
-	}
-	readText := func() string {
-		n := readNumber()
-		if n > uint64(min(len(b)-at, MaxTraceText)) {
-			err = errTraceEvent
-			return ""
-		}
-		at += int(n)
-		return all[at-int(n) : at]
-	}
-	e.Time, e.Count = int64(readNumber()), readNumber()
+
+	d := traceDecoder{data: b, text: string(b), at: headLen}
+	e.Time = int64(d.readNumber())
+	e.Count = d.readNumber()
 	for _, s := range traceTexts(&e) {
-		*s = readText()
+		*s = d.readText()
 	}
-	for at < len(b) && err == nil {
-		e.To = append(e.To, readText())
-		if len(e.To) > maxTraceTo {
-			err = errTraceEvent
+	for d.at < len(b) && !d.bad {
+		if len(e.To) == maxTraceTo {
+			return mailstore.TraceEvent{}, errTraceEvent
 		}
+		e.To = append(e.To, d.readText())
 	}
-	return e, err
+	if d.bad {
+		return mailstore.TraceEvent{}, errTraceEvent
+	}
+	return e, nil
+}
+
+// traceDecoder reads the fields of an event. The first failure sticks.
+type traceDecoder struct {
+	data []byte
+	text string // a copy of data, which all texts of the event share
+	at   int    // the offset of the next field
+	bad  bool
+}
+
+func (d *traceDecoder) readNumber() uint64 {
+	v, n := binary.Uvarint(d.data[d.at:])
+	if n <= 0 {
+		d.bad = true
+		return 0
+	}
+	d.at += n
+	return v
+}
+
+func (d *traceDecoder) readText() string {
+	n := d.readNumber()
+	if n > MaxTraceText || n > uint64(len(d.data)-d.at) {
+		d.bad = true
+		return ""
+	}
+	start := d.at
+	d.at += int(n)
+	return d.text[start:d.at]
 }
 
 // SealTrace seals an event of the account's trace. An account's lock does not cover it.
@@ -122,13 +141,14 @@ func OpenUnowned(k *keyring.AuditKey, sealed []byte) (mailstore.TraceEvent, erro
 	return decodeOpened(k.Open([]byte(traceObject), sealed))
 }
 
-func decodeOpened(plain []byte, err error) (e mailstore.TraceEvent, _ error) {
-	if err != nil {
-		return e, Damaged("an event of the trace", err)
+// decodeOpened decodes an event, given the results of opening it.
+func decodeOpened(plain []byte, openErr error) (mailstore.TraceEvent, error) {
+	if openErr != nil {
+		return mailstore.TraceEvent{}, Damaged("an event of the trace", openErr)
 	}
-	e, err = decodeTrace(plain)
+	e, err := decodeTrace(plain)
 	if err != nil {
-		return e, Damaged("an event of the trace", err)
+		return mailstore.TraceEvent{}, Damaged("an event of the trace", err)
 	}
 	return e, nil
 }

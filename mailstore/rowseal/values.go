@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 
 	"altmail.se/altmail/crypto/keyring"
@@ -146,17 +147,19 @@ type Opened struct {
 	Prefix, Summary []byte
 }
 
-// OpenSummary appends the plaintext to dst.
+// OpenSummary is the inverse of SealSummary. It appends the plaintext to dst.
 func (k Keys) OpenSummary(dst []byte, id mailstore.ContentID, sealed []byte) (Opened, error) {
 	buf := scratch.Get().(*[]byte)
 	b, err := k.Account.Open((*buf)[:0], keyring.KindSummary, id[:], sealed)
-	o := Opened{Plain: dst}
-	if err == nil {
-		o, err = decodeSummary(dst, b)
+	defer func() {
+		clear(b)
+		*buf = b[:0]
+		scratch.Put(buf)
+	}()
+	if err != nil {
+		return Opened{Plain: dst}, Damaged("a summary", err)
 	}
-	clear(b)
-	*buf = b[:0]
-	scratch.Put(buf)
+	o, err := decodeSummary(dst, b)
 	if err != nil {
 		return Opened{Plain: dst}, Damaged("a summary", err)
 	}
@@ -189,16 +192,16 @@ func Damaged(what string, err error) error {
 // FoldCase lowers the ASCII letters of s. Keywords, annotation names and domains
 // are hashed in this form.
 func FoldCase(s string) string {
-	for i := range len(s) {
-		if c := s[i]; c >= 'A' && c <= 'Z' {
-			b := []byte(s)
-			for ; i < len(b); i++ {
-				if c := b[i]; c >= 'A' && c <= 'Z' {
-					b[i] = c + 'a' - 'A'
-				}
-			}
-			return string(b)
+	if !strings.ContainsFunc(s, isUpperASCII) {
+		return s
+	}
+	b := []byte(s)
+	for i, c := range b {
+		if isUpperASCII(rune(c)) {
+			b[i] = c + 'a' - 'A'
 		}
 	}
-	return s
+	return string(b)
 }
+
+func isUpperASCII(c rune) bool { return c >= 'A' && c <= 'Z' }

@@ -24,7 +24,9 @@ type ACLRow struct {
 }
 
 func (r *ACLRow) encode(b []byte) []byte {
-	return append(machine.PutUint(append(b, machine.RowVersion), uint64(r.Rights)), r.Sealed...)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, uint64(r.Rights))
+	return append(b, r.Sealed...)
 }
 
 // decode reads all but the hash; Sealed aliases v.
@@ -44,7 +46,8 @@ func (r *ACLRow) decode(v []byte) error {
 type aclSum struct{ entries uint64 }
 
 func (r *aclSum) encode(b []byte) []byte {
-	return machine.PutUint(append(b, machine.RowVersion), r.entries)
+	b = append(b, machine.RowVersion)
+	return machine.PutUint(b, r.entries)
 }
 
 func (r *aclSum) decode(v []byte) error {
@@ -62,17 +65,20 @@ func aclKey(k *machine.Keys, b []byte, a mailstore.AccountID, m mailstore.Mailbo
 func (m *Mail) isPermitted(t *machine.Tx, account uint64, as *pb.Actor) (bool, error) {
 	for _, n := range as.Needs {
 		var row ACLRow
-		_, err := t.Get(aclKey(&m.Keys, nil, mailstore.AccountID(account), mailstore.MailboxID(n.Mailbox), as.Hash), row.decode)
-		if err != nil || !row.Rights.Has(mailstore.Rights(n.Rights)) {
+		key := aclKey(&m.Keys, nil, mailstore.AccountID(account), mailstore.MailboxID(n.Mailbox), as.Hash)
+		if _, err := t.Get(key, row.decode); err != nil {
 			return false, err
+		}
+		if !row.Rights.Has(mailstore.Rights(n.Rights)) {
+			return false, nil
 		}
 	}
 	return true, nil
 }
 
-// actedOn returns the account a command with an actor is about; command.Validate
+// findActedAccount returns the account a command with an actor is about; command.Validate
 // has the list.
-func actedOn(c *pb.Command) uint64 {
+func findActedAccount(c *pb.Command) uint64 {
 	switch o := c.Op.(type) {
 	case *pb.Command_Append:
 		return o.Append.Account
@@ -101,17 +107,23 @@ func (m *Mail) setACL(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 	if c.Mailbox == 0 {
 		return m.revokeRights(t, c)
 	}
-	openAccount := m.activeAccount
+	openAccount := m.loadActiveAccount
 	if c.Mode == pb.SetACL_SET && c.Rights == 0 { // a share of a suspended account can be ended
-		openAccount = m.unclosedAccount
+		openAccount = m.loadUnclosedAccount
 	}
-	a, cd, err := openAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, code, err := openAccount(t, c.Account)
+	if err != nil {
+		return nil, err
 	}
-	b, err := m.mailboxRow(t, a.ID, mailstore.MailboxID(c.Mailbox))
-	if err != nil || b == nil {
-		return machine.Code(pb.Code_NO_MAILBOX), err
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	b, err := m.loadMailbox(t, a.ID, mailstore.MailboxID(c.Mailbox))
+	if err != nil {
+		return nil, err
+	}
+	if b == nil {
+		return machine.Code(pb.Code_NO_MAILBOX), nil
 	}
 	key := aclKey(&m.Keys, nil, a.ID, b.ID, c.Hash)
 	row := ACLRow{Sealed: c.Sealed}
@@ -132,32 +144,12 @@ func (m *Mail) setACL(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 	if row.Rights == had {
 		return &pb.Result{Modseq: uint64(a.ModSeq)}, nil
 	}
-	total, totalAt, err := m.aclSum(t, a.ID)
+	code, err = m.writeACLEntry(t, b, key, at, found, &row)
 	if err != nil {
 		return nil, err
 	}
-	switch {
-	case row.Rights == 0:
-		total.entries--
-		err = t.Delete(key, at)
-	case found:
-		_, err = t.Put(key, at, row.encode(nil))
-	default:
-		n, cerr := m.countACL(t, a.ID, b.ID)
-		if cerr != nil {
-			return nil, cerr
-		}
-		if n >= MaxACLPerBox || total.entries >= MaxACL {
-			return machine.Code(pb.Code_LIMIT), nil
-		}
-		total.entries++
-		_, err = t.Put(key, machine.Absent, row.encode(nil))
-	}
-	if err != nil {
-		return nil, err
-	}
-	if err := m.putACLSum(t, a.ID, total, totalAt); err != nil {
-		return nil, err
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	seq := m.nextModSeq(a)
 	m.recordEvent(a.ID, b.ID, seq)
@@ -165,28 +157,58 @@ func (m *Mail) setACL(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
+// writeACLEntry adds, replaces or removes an entry of a mailbox's access list, and keeps the
+// account's count. at and found describe the row that is stored under key.
+func (m *Mail) writeACLEntry(
+	t *machine.Tx, b *hotMailbox, key []byte, at machine.Sum, found bool, row *ACLRow,
+) (pb.Code, error) {
+	total, totalAt, err := m.readACLSum(t, b.Account)
+	if err != nil {
+		return 0, err
+	}
+	switch {
+	case row.Rights == 0:
+		total.entries--
+	case !found:
+		n, err := countRows(t, mailboxKey(&m.Keys, nil, tabACL, b.Account, b.ID))
+		if err != nil {
+			return 0, err
+		}
+		if n >= MaxACLPerBox || total.entries >= MaxACL {
+			return pb.Code_LIMIT, nil
+		}
+		total.entries++
+	}
+	if _, err := putOrDelete(t, key, at, row.encode(nil), row.Rights != 0); err != nil {
+		return 0, err
+	}
+	return pb.Code_OK, m.putACLSum(t, b.Account, total, totalAt)
+}
+
 // revokeRights removes all rights of one identifier. It also works in a frozen account,
 // because it is part of closing another account.
 func (m *Mail) revokeRights(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
-	a, err := m.accountRow(t, mailstore.AccountID(c.Account))
-	switch {
-	case err != nil:
+	a, code, err := m.loadUnclosedAccount(t, c.Account)
+	if err != nil {
 		return nil, err
-	case a == nil:
-		return machine.Code(pb.Code_NO_ACCOUNT), nil
-	case a.Closed:
-		return machine.Code(pb.Code_GONE), nil
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	var boxes []mailstore.MailboxID
-	total, totalAt, err := m.dropACLs(t, a.ID, m.AccountKey(nil, tabACL, a.ID), func(box mailstore.MailboxID, h []byte) bool {
+	hasIdentifier := func(box mailstore.MailboxID, h []byte) bool {
 		if !bytes.Equal(h, c.Hash) {
 			return false
 		}
 		boxes = append(boxes, box)
 		return true
-	})
-	if err != nil || len(boxes) == 0 {
-		return &pb.Result{Modseq: uint64(a.ModSeq)}, err
+	}
+	total, totalAt, err := m.dropACLEntries(t, a.ID, m.AccountKey(nil, tabACL, a.ID), hasIdentifier)
+	if err != nil {
+		return nil, err
+	}
+	if len(boxes) == 0 {
+		return &pb.Result{Modseq: uint64(a.ModSeq)}, nil
 	}
 	if err := m.putACLSum(t, a.ID, total, totalAt); err != nil {
 		return nil, err
@@ -199,10 +221,12 @@ func (m *Mail) revokeRights(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
-// dropACLs removes the entries under prefix for which the callback returns true, and
+// dropACLEntries removes the entries under prefix for which the callback returns true, and
 // returns the account's new entry count.
-func (m *Mail) dropACLs(t *machine.Tx, a mailstore.AccountID, prefix []byte, which func(mailstore.MailboxID, []byte) bool) (total aclSum, at machine.Sum, err error) {
-	total, at, err = m.aclSum(t, a)
+func (m *Mail) dropACLEntries(
+	t *machine.Tx, a mailstore.AccountID, prefix []byte, which func(mailstore.MailboxID, []byte) bool,
+) (total aclSum, at machine.Sum, err error) {
+	total, at, err = m.readACLSum(t, a)
 	if err != nil || at == machine.Absent {
 		return total, at, err
 	}
@@ -227,16 +251,19 @@ func (m *Mail) dropACLs(t *machine.Tx, a mailstore.AccountID, prefix []byte, whi
 // dropACL removes a deleted mailbox's access list (RFC 4314 section 4) immediately,
 // because it is short.
 func (m *Mail) dropACL(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) error {
-	total, at, err := m.dropACLs(t, a, mailboxKey(&m.Keys, nil, tabACL, a, box), func(mailstore.MailboxID, []byte) bool { return true })
+	all := func(mailstore.MailboxID, []byte) bool { return true }
+	total, at, err := m.dropACLEntries(t, a, mailboxKey(&m.Keys, nil, tabACL, a, box), all)
 	if err != nil || at == machine.Absent {
 		return err
 	}
 	return m.putACLSum(t, a, total, at)
 }
 
-// inheritedACL returns the access list that a new mailbox begins with; ok is false
+// readInheritedACL returns the access list that a new mailbox begins with; ok is false
 // when the account has no room for it.
-func (m *Mail) inheritedACL(t *machine.Tx, a mailstore.AccountID, from mailstore.MailboxID) (rows []ACLRow, ok bool, err error) {
+func (m *Mail) readInheritedACL(
+	t *machine.Tx, a mailstore.AccountID, from mailstore.MailboxID,
+) (rows []ACLRow, ok bool, err error) {
 	if from == 0 {
 		return nil, true, nil
 	}
@@ -247,11 +274,17 @@ func (m *Mail) inheritedACL(t *machine.Tx, a mailstore.AccountID, from mailstore
 		rows = append(rows, row)
 		return true, err
 	})
-	if err != nil || len(rows) == 0 {
-		return nil, true, err
+	if err != nil {
+		return nil, false, err
 	}
-	total, _, err := m.aclSum(t, a)
-	return rows, total.entries+uint64(len(rows)) <= MaxACL, err
+	if len(rows) == 0 {
+		return nil, true, nil
+	}
+	total, _, err := m.readACLSum(t, a)
+	if err != nil {
+		return nil, false, err
+	}
+	return rows, total.entries+uint64(len(rows)) <= MaxACL, nil
 }
 
 // inheritACL writes the access list of a new mailbox.
@@ -260,11 +293,12 @@ func (m *Mail) inheritACL(t *machine.Tx, a mailstore.AccountID, box mailstore.Ma
 		return nil
 	}
 	for i := range rows {
-		if _, err := t.Put(aclKey(&m.Keys, nil, a, box, rows[i].Hash[:]), machine.Absent, rows[i].encode(nil)); err != nil {
+		key := aclKey(&m.Keys, nil, a, box, rows[i].Hash[:])
+		if _, err := t.Put(key, machine.Absent, rows[i].encode(nil)); err != nil {
 			return err
 		}
 	}
-	total, at, err := m.aclSum(t, a)
+	total, at, err := m.readACLSum(t, a)
 	if err != nil {
 		return err
 	}
@@ -272,33 +306,19 @@ func (m *Mail) inheritACL(t *machine.Tx, a mailstore.AccountID, box mailstore.Ma
 	return m.putACLSum(t, a, total, at)
 }
 
-func (m *Mail) countACL(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) (n int, err error) {
-	err = t.Scan(mailboxKey(&m.Keys, nil, tabACL, a, box), func(_, _ []byte) (bool, error) {
-		n++
-		return true, nil
-	})
-	return n, err
-}
-
-func (m *Mail) aclSum(t *machine.Tx, a mailstore.AccountID) (total aclSum, at machine.Sum, err error) {
+func (m *Mail) readACLSum(t *machine.Tx, a mailstore.AccountID) (total aclSum, at machine.Sum, err error) {
 	at, _, err = t.Fetch(m.AccountKey(nil, tabACL, a), total.decode)
 	return total, at, err
 }
 
+// putACLSum writes the number of an account's entries, or removes the row if there are none.
 func (m *Mail) putACLSum(t *machine.Tx, a mailstore.AccountID, total aclSum, at machine.Sum) error {
-	key := m.AccountKey(nil, tabACL, a)
-	if total.entries == 0 {
-		if at == machine.Absent {
-			return nil
-		}
-		return t.Delete(key, at)
-	}
-	_, err := t.Put(key, at, total.encode(nil))
+	_, err := putOrDelete(t, m.AccountKey(nil, tabACL, a), at, total.encode(nil), total.entries > 0)
 	return err
 }
 
-// Rights returns what an identifier may do with a mailbox, none where the
-// access list does not have it.
+// Rights returns what an identifier may do with a mailbox. One that is not in the access list has
+// no rights.
 func (r *Reader) Rights(a mailstore.AccountID, box mailstore.MailboxID, h mailstore.Hash) (mailstore.Rights, error) {
 	var row ACLRow
 	_, err := r.Get(aclKey(&r.Keys, nil, a, box, h[:]), row.decode)
@@ -355,8 +375,8 @@ func (a *account) checkACLs() error {
 		got.entries++
 		box := mailstore.MailboxID(u32at(k))
 		each[box]++
-		b := a.boxes[box]
-		c.Want(16, a.row.Closed || (b != nil && b.row.ID != 0), "account %s: access list of mailbox %d, which does not exist", id, box)
+		c.Want(16, a.row.Closed || a.hasMailbox(box),
+			"account %s: access list of mailbox %d, which does not exist", id, box)
 		return nil
 	})
 	if err != nil {
@@ -366,7 +386,8 @@ func (a *account) checkACLs() error {
 		c.Want(12, a.dying[0] || got.entries == 0, "account %s is closed and purged, and has access lists", id)
 		return nil
 	}
-	c.Want(16, got == said && got.entries <= MaxACL, "account %s: %d access list entries, the sum says %d", id, got.entries, said.entries)
+	c.Want(16, got == said && got.entries <= MaxACL,
+		"account %s: %d access list entries, the sum says %d", id, got.entries, said.entries)
 	for box, n := range each {
 		c.Want(16, n <= MaxACLPerBox, "account %s: mailbox %d has %d identifiers", id, box, n)
 	}

@@ -29,7 +29,7 @@ func as(user string, c *pb.Command, box mailstore.MailboxID, r mailstore.Rights)
 }
 
 func (t *twin) permitted(c *pb.Command) bool {
-	a := t.accounts[actedOn(c)]
+	a := t.accounts[findActedAccount(c)]
 	for _, n := range c.As.Needs {
 		if a == nil || a.acl[n.Mailbox][string(c.As.Hash)]&n.Rights != n.Rights {
 			return false

@@ -13,7 +13,7 @@ import (
 // Body describes a body that a group refers to. It is local, offloaded or lost (O7).
 type Body struct {
 	cluster.BodyRef
-	Suffix uint64 // of its object in the bucket; 0: it is not offloaded
+	Suffix uint64 // of its object in the bucket, or 0 if it is not offloaded
 	Lost   bool   // no member has it, and none will
 }
 
@@ -37,8 +37,12 @@ func (m *Mail) Body(id cluster.BodyID) (b Body, found bool, err error) {
 func (m *Mail) BodyReferenced(id mailstore.BodyID) (bool, error) {
 	// In this order: a body that dies meanwhile is found in fresh, or was
 	// found in the rows.
-	if b, found, err := m.Body(id); err != nil || (found && b.Suffix == 0) {
+	b, found, err := m.Body(id)
+	if err != nil {
 		return found, err
+	}
+	if found && b.Suffix == 0 {
+		return true, nil
 	}
 	m.deadMu.Lock()
 	defer m.deadMu.Unlock()
@@ -80,7 +84,11 @@ func (m *Mail) AllBodiesAfter(after cluster.BodyID) iter.Seq2[Body, error] {
 func (m *Mail) BodiesAfter(after cluster.BodyID) iter.Seq2[cluster.BodyRef, error] {
 	return func(yield func(cluster.BodyRef, error) bool) {
 		for b, err := range m.AllBodiesAfter(after) {
-			if (err != nil || b.IsLocal()) && !yield(b.BodyRef, err) {
+			if err != nil {
+				yield(cluster.BodyRef{}, err)
+				return
+			}
+			if b.IsLocal() && !yield(b.BodyRef, nil) {
 				return
 			}
 		}
@@ -108,14 +116,7 @@ func (r *Reader) scanAfter(table byte, after []byte, fn func(k, v []byte) (bool,
 	if err != nil {
 		return err
 	}
-	for more := it.First(); more; more = more && err == nil && it.Next() {
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err == nil {
-			more, err = fn(it.Key()[len(prefix):], v)
-		}
-	}
-	return machine.CloseIter(it, err)
+	return machine.ScanIter(it, func(k, v []byte) (bool, error) { return fn(k[len(prefix):], v) })
 }
 
 // ContentKey names a content row.
@@ -128,7 +129,9 @@ type ContentKey struct {
 // and then by age, until fn returns false.
 func (r *Reader) ContentBodiesAfter(after ContentKey, fn func(ContentKey, cluster.BodyRef) (bool, error)) error {
 	var row ContentRow
-	return r.scanAfter(tabContent, append(binary.BigEndian.AppendUint64(nil, uint64(after.Account)), after.ID[:]...), func(k, v []byte) (bool, error) {
+	key := binary.BigEndian.AppendUint64(nil, uint64(after.Account))
+	key = append(key, after.ID[:]...)
+	return r.scanAfter(tabContent, key, func(k, v []byte) (bool, error) {
 		if len(k) != 8+len(after.ID) {
 			return false, machine.Corrupt("content key")
 		}
@@ -150,8 +153,11 @@ func BodiesIn(v machine.RowView, fn func(cluster.BodyRef) error) error {
 			return false, machine.Corrupt("body key")
 		}
 		var b bodyRow
-		if err := b.decode(row); err != nil || b.lost {
-			return true, err
+		if err := b.decode(row); err != nil {
+			return false, err
+		}
+		if b.lost {
+			return true, nil
 		}
 		return true, fn(cluster.BodyRef{ID: cluster.BodyID(key[1:]), Size: b.size})
 	})

@@ -74,24 +74,34 @@ type account struct {
 	r        *Reader
 	row      AccountRow
 	boxes    map[mailstore.MailboxID]*box
-	dying    map[mailstore.MailboxID]bool // 0: the account
+	dying    map[mailstore.MailboxID]bool // mailbox 0 stands for the account
 	contents map[mailstore.ContentID]*sharing
 	keywords map[uint16]bool
 }
 
-type box struct {
-	row, sum MailboxRow
-	top      mailstore.UID
-	high     mailstore.ModSeq
-	modseqs  int
+// hasMailbox reports whether a mailbox has a row. A deleted one may still have messages.
+func (a *account) hasMailbox(id mailstore.MailboxID) bool {
+	b := a.boxes[id]
+	return b != nil && b.row.ID != 0
 }
 
+// box holds a mailbox's row and the totals of its messages.
+type box struct {
+	row     MailboxRow       // zero for a deleted mailbox
+	sum     MailboxRow       // the counters that its messages give
+	top     mailstore.UID    // the highest of its messages
+	high    mailstore.ModSeq // the highest of its messages
+	modseqs int              // the rows that it should have in tabModSeq
+}
+
+// sharing describes the messages that share a content.
 type sharing struct {
 	messages uint64
 	thread   mailstore.ContentID
 	size     uint32
 }
 
+// checkAccounts checks the rows of every account, and adds their references to bodies.
 func (c *checker) checkAccounts(r *Reader, bodies map[mailstore.BodyID]uint64) error {
 	ids := make(map[mailstore.AccountID]bool)
 	err := r.Accounts(func(row *AccountRow) error {
@@ -105,9 +115,21 @@ func (c *checker) checkAccounts(r *Reader, bodies map[mailstore.BodyID]uint64) e
 			contents: make(map[mailstore.ContentID]*sharing),
 			keywords: make(map[uint16]bool),
 		}
-		for _, step := range []func() error{
-			a.checkMailboxes, a.keywordRows, a.checkMessages, a.checkHidden, a.checkIndex, func() error { return a.contentRows(bodies) }, a.checkVanished, a.checkMetadata, a.checkACLs, a.checkImports, a.checkScripts, a.checkTotals,
-		} {
+		steps := []func() error{
+			a.checkMailboxes,
+			a.checkKeywords,
+			a.checkMessages,
+			a.checkHidden,
+			a.checkIndex,
+			func() error { return a.checkContents(bodies) },
+			a.checkVanished,
+			a.checkMetadata,
+			a.checkACLs,
+			a.checkImports,
+			a.checkScripts,
+			a.checkTotals,
+		}
+		for _, step := range steps {
 			if err := step(); err != nil {
 				return err
 			}
@@ -117,35 +139,45 @@ func (c *checker) checkAccounts(r *Reader, bodies map[mailstore.BodyID]uint64) e
 	if err != nil {
 		return err
 	}
-	// Rows of accounts that have no row of their own.
-	for _, tab := range []byte{
-		tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMessage, tabContent, tabContentRefs,
-		tabModSeq, tabVanished, tabThread, tabDying, tabMetadata, tabACL, tabImport, tabValidity, tabMemory, tabMemoryUse, tabScripts, tabScriptText,
-		tabUndelete, tabDeletion, tabHidden, tabHiddenCopy,
-	} {
-		if err := c.Scan(c.TableKey(nil, tab), func(k, _ []byte) error {
-			c.Want(12, len(k) >= 8 && ids[mailstore.AccountID(binary.BigEndian.Uint64(k))], "a row of no account in table %#x", tab)
+	return c.checkOwners(ids)
+}
+
+// accountTables are the tables whose keys begin with an account that must have a row.
+var accountTables = []byte{
+	tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMessage, tabContent, tabContentRefs,
+	tabModSeq, tabVanished, tabThread, tabDying, tabMetadata, tabACL, tabImport, tabValidity,
+	tabMemory, tabMemoryUse, tabScripts, tabScriptText, tabUndelete, tabDeletion, tabHidden, tabHiddenCopy,
+}
+
+// checkOwners checks that every row of accountTables belongs to one of the given accounts.
+func (c *checker) checkOwners(ids map[mailstore.AccountID]bool) error {
+	for _, tab := range accountTables {
+		err := c.Scan(c.TableKey(nil, tab), func(k, _ []byte) error {
+			owned := len(k) >= 8 && ids[mailstore.AccountID(binary.BigEndian.Uint64(k))]
+			c.Want(12, owned, "a row of no account in table %#x", tab)
 			return nil
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// checkMailboxes collects the account's mailboxes and checks rule 10.
 func (a *account) checkMailboxes() error {
 	c, id := a.c, a.row.ID
-	if err := c.Scan(c.AccountKey(nil, tabDying, id), func(k, _ []byte) error {
+	err := c.Scan(c.AccountKey(nil, tabDying, id), func(k, _ []byte) error {
 		a.dying[mailstore.MailboxID(u32at(k))] = true
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	rows, err := a.r.Mailboxes(id)
 	if err != nil {
 		return err
 	}
-	names := 0
 	for _, row := range rows {
 		b := &box{row: row}
 		a.boxes[row.ID] = b
@@ -158,22 +190,26 @@ func (a *account) checkMailboxes() error {
 		}
 		c.Want(10, found && got.ID == row.ID, "account %s: mailbox %d is not found by its name", id, row.ID)
 	}
-	err = c.Scan(c.AccountKey(nil, tabName, id), func(_, _ []byte) error {
-		names++
-		return nil
-	})
+	names, err := c.Count(c.AccountKey(nil, tabName, id))
+	if err != nil {
+		return err
+	}
 	if !a.row.Closed {
 		c.Want(10, names == len(rows), "account %s: %d names for %d mailboxes", id, names, len(rows))
 		c.Want(10, a.boxes[Inbox] != nil, "account %s has no INBOX", id)
 	}
-	return err
+	return nil
 }
 
-func (a *account) keywordRows() error {
+// checkKeywords collects the account's keywords and checks rule 11.
+func (a *account) checkKeywords() error {
 	c, id := a.c, a.row.ID
 	rows, err := a.r.Keywords(id)
-	if err != nil || a.row.Closed {
+	if err != nil {
 		return err
+	}
+	if a.row.Closed {
+		return nil
 	}
 	for i, k := range rows {
 		a.keywords[k.ID] = true
@@ -190,16 +226,16 @@ func (a *account) keywordRows() error {
 		}
 		c.Want(11, found, "account %s: keyword %d is not found by its hash", id, k.ID)
 	}
-	n := 0
-	err = c.Scan(c.AccountKey(nil, tabKeywordHash, id), func(_, _ []byte) error {
-		n++
-		return nil
-	})
+	n, err := c.Count(c.AccountKey(nil, tabKeywordHash, id))
+	if err != nil {
+		return err
+	}
 	c.Want(11, n == len(rows), "account %s: %d keyword hashes for %d keywords", id, n, len(rows))
 	c.Want(8, int(a.row.Keywords) == len(rows), "account %s: keyword count %d, has %d", id, a.row.Keywords, len(rows))
-	return err
+	return nil
 }
 
+// checkMessages counts the account's messages for their mailboxes and contents.
 func (a *account) checkMessages() error {
 	c, id := a.c, a.row.ID
 	var row MessageRow
@@ -221,7 +257,8 @@ func (a *account) checkMessages() error {
 		c.Want(5, ok, "account %s: message %d/%d is not in the modification sequence index", id, boxID, row.UID)
 		b := a.boxes[boxID]
 		if b == nil {
-			c.Want(12, a.dying[boxID] || a.dying[0], "account %s: message in mailbox %d, which does not exist", id, boxID)
+			c.Want(12, a.dying[boxID] || a.dying[0],
+				"account %s: message in mailbox %d, which does not exist", id, boxID)
 			a.boxes[boxID] = &box{}
 			b = a.boxes[boxID]
 		}
@@ -241,7 +278,8 @@ func (a *account) countReference(box mailstore.MailboxID, row *MessageRow) {
 	s.messages++
 	c.Want(6, s.thread == row.Thread && s.size == row.Size, "account %s: copies of one content differ", id)
 	for _, kw := range row.Keywords {
-		c.Want(11, a.row.Closed || a.keywords[kw], "account %s: message %d/%d has an unregistered keyword", id, box, row.UID)
+		c.Want(11, a.row.Closed || a.keywords[kw],
+			"account %s: message %d/%d has an unregistered keyword", id, box, row.UID)
 	}
 }
 
@@ -274,14 +312,19 @@ func (a *account) checkIndex() error {
 		seen[mailstore.MailboxID(u32at(k))]++
 		return nil
 	})
+	if err != nil {
+		return err
+	}
 	for box, n := range seen {
 		b := a.boxes[box]
-		c.Want(5, b != nil && b.modseqs == n, "account %s: mailbox %d has %d modification sequence rows too many or few", id, box, n)
+		c.Want(5, b != nil && b.modseqs == n,
+			"account %s: mailbox %d has %d modification sequence rows too many or few", id, box, n)
 	}
-	return err
+	return nil
 }
 
-func (a *account) contentRows(bodies map[mailstore.BodyID]uint64) error {
+// checkContents checks rules 6 and 9, and adds the contents' references to bodies.
+func (a *account) checkContents(bodies map[mailstore.BodyID]uint64) error {
 	c, id := a.c, a.row.ID
 	threads := make(map[mailstore.Hash]uint64)
 	n := 0
@@ -301,14 +344,11 @@ func (a *account) contentRows(bodies map[mailstore.BodyID]uint64) error {
 			threads[h]++
 		}
 		refs := uint64(1)
-		if _, err := c.Get(c.HashKey(nil, tabContentRefs, id, row.ID[:]), func(v []byte) error {
-			d := machine.Decoder{Rest: v}
-			refs = d.Uint()
-			c.Want(6, refs > 1, "account %s: a row for %d references to a content", id, refs)
-			return d.Done("content references")
-		}); err != nil {
+		found, err := c.Get(c.HashKey(nil, tabContentRefs, id, row.ID[:]), decodeContentRefs(&refs))
+		if err != nil {
 			return err
 		}
+		c.Want(6, !found || refs > 1, "account %s: a row for %d references to a content", id, refs)
 		s := a.contents[row.ID]
 		if s == nil {
 			c.Add(6, "account %s: a content without a message", id)
@@ -322,19 +362,18 @@ func (a *account) contentRows(bodies map[mailstore.BodyID]uint64) error {
 		return err
 	}
 	c.Want(6, n == len(a.contents), "account %s: messages name %d contents, there are %d", id, len(a.contents), n)
-	refRows := 0
-	if err := c.Scan(c.AccountKey(nil, tabContentRefs, id), func(k, _ []byte) error {
-		refRows++
+	err = c.Scan(c.AccountKey(nil, tabContentRefs, id), func(k, _ []byte) error {
 		s := a.contents[mailstore.ContentID(k)]
 		c.Want(6, s != nil, "account %s: references to no content", id)
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	return a.threadRows(threads)
+	return a.checkThreads(threads)
 }
 
-func (a *account) threadRows(want map[mailstore.Hash]uint64) error {
+func (a *account) checkThreads(want map[mailstore.Hash]uint64) error {
 	c, id := a.c, a.row.ID
 	n := 0
 	err := c.Scan(c.AccountKey(nil, tabThread, id), func(k, v []byte) error {
@@ -344,13 +383,19 @@ func (a *account) threadRows(want map[mailstore.Hash]uint64) error {
 			c.Add(1, "account %s: thread: %v", id, err)
 			return nil
 		}
-		c.Want(9, want[mailstore.Hash(k)] == t.refs, "account %s: a thread hash has %d references, contents carry it %d times", id, t.refs, want[mailstore.Hash(k)])
+		c.Want(9, want[mailstore.Hash(k)] == t.refs,
+			"account %s: a thread hash has %d references, contents carry it %d times", id, t.refs,
+			want[mailstore.Hash(k)])
 		return nil
 	})
+	if err != nil {
+		return err
+	}
 	c.Want(9, n == len(want), "account %s: %d thread rows for %d hashes", id, n, len(want))
-	return err
+	return nil
 }
 
+// checkVanished checks rule 13.
 func (a *account) checkVanished() error {
 	c, id := a.c, a.row.ID
 	return c.Scan(c.AccountKey(nil, tabVanished, id), func(k, v []byte) error {
@@ -365,11 +410,14 @@ func (a *account) checkVanished() error {
 		boxID := mailstore.MailboxID(u32at(k))
 		b := a.boxes[boxID]
 		if b == nil || b.row.ID == 0 {
-			c.Want(12, a.dying[boxID] || a.dying[0], "account %s: vanished UIDs of mailbox %d, which does not exist", id, boxID)
+			c.Want(12, a.dying[boxID] || a.dying[0],
+				"account %s: vanished UIDs of mailbox %d, which does not exist", id, boxID)
 			return nil
 		}
-		c.Want(13, len(row.ranges) > 0 && row.ranges[len(row.ranges)-1].Last < b.row.UIDNext, "account %s: mailbox %d: a UID vanished that never was", id, boxID)
-		c.Want(13, mailstore.ModSeq(binary.BigEndian.Uint64(k[4:])) <= b.row.HighestModSeq, "account %s: mailbox %d: vanished above HIGHESTMODSEQ", id, boxID)
+		wasAssigned := len(row.ranges) > 0 && row.ranges[len(row.ranges)-1].Last < b.row.UIDNext
+		c.Want(13, wasAssigned, "account %s: mailbox %d: a UID vanished that never was", id, boxID)
+		seq := mailstore.ModSeq(binary.BigEndian.Uint64(k[4:]))
+		c.Want(13, seq <= b.row.HighestModSeq, "account %s: mailbox %d: vanished above HIGHESTMODSEQ", id, boxID)
 		return a.r.Messages(id, boxID, row.ranges, func(m *MessageRow) error {
 			c.Add(13, "account %s: mailbox %d: UID %d vanished and is there", id, boxID, m.UID)
 			return nil
@@ -379,58 +427,83 @@ func (a *account) checkVanished() error {
 
 // checkTotals checks rules 3, 4, 8 and 12.
 func (a *account) checkTotals() error {
-	c := a.c
-	id := a.row.ID
+	if a.row.Closed {
+		return a.checkPurged()
+	}
+	c, id := a.c, a.row.ID
 	row := &a.row
 	var bytes, messages uint64
-	boxes := uint32(0)
+	var boxes uint32
 	for boxID, b := range a.boxes {
-		if b.row.ID == 0 { // dying: counted nowhere
+		if b.row.ID == 0 { // a deleted mailbox counts nowhere
 			continue
 		}
 		boxes++
 		bytes += b.sum.Size
 		messages += uint64(b.sum.Exists)
-		if row.Closed {
-			continue
-		}
-		m, s := &b.row, &b.sum
-		c.Want(3, m.Exists == s.Exists && m.Unseen == s.Unseen && m.Deleted == s.Deleted && m.Size == s.Size && m.DeletedSize == s.DeletedSize,
-			"account %s: mailbox %d: counts %d/%d/%d, %d/%d bytes; messages give %d/%d/%d, %d/%d", id, boxID,
-			m.Exists, m.Unseen, m.Deleted, m.Size, m.DeletedSize, s.Exists, s.Unseen, s.Deleted, s.Size, s.DeletedSize)
-		c.Want(4, b.top < m.UIDNext, "account %s: mailbox %d: UIDNEXT %d, message %d", id, boxID, m.UIDNext, b.top)
-		c.Want(4, b.high <= m.HighestModSeq && m.HighestModSeq <= row.ModSeq && m.HighestModSeq > 0,
-			"account %s: mailbox %d: HIGHESTMODSEQ %d, messages up to %d, account %d", id, boxID, m.HighestModSeq, b.high, row.ModSeq)
-		c.Want(4, boxID < mailstore.MailboxID(row.NextMailbox) && m.UIDValidity < row.NextValidity, "account %s: mailbox %d: id or UIDVALIDITY not below the counter", id, boxID)
+		a.checkCounters(boxID, b)
 	}
-	if row.Closed {
-		if !a.dying[0] {
-			for _, tab := range []byte{tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMessage, tabContent, tabVanished, tabThread, tabScripts, tabScriptText} {
-				if tab == tabMessage || tab == tabContent || tab == tabVanished || tab == tabThread {
-					// The remaining rows of a deleted mailbox are purged with that mailbox.
-					if len(a.dying) > 0 {
-						continue
-					}
-				}
-				if err := c.Scan(c.AccountKey(nil, tab, id), func(_, _ []byte) error {
-					c.Add(12, "account %s is closed and purged, and has rows in table %#x", id, tab)
-					return nil
-				}); err != nil {
-					return err
-				}
-			}
-		}
-		return nil
-	}
-	c.Want(8, row.UsedBytes == bytes && row.UsedMessages == messages, "account %s: uses %d bytes and %d messages, has %d and %d", id, row.UsedBytes, row.UsedMessages, bytes, messages)
+	c.Want(8, row.UsedBytes == bytes && row.UsedMessages == messages,
+		"account %s: uses %d bytes and %d messages, has %d and %d", id, row.UsedBytes, row.UsedMessages, bytes,
+		messages)
 	c.Want(8, row.Mailboxes == boxes, "account %s: %d mailboxes, has %d", id, row.Mailboxes, boxes)
+
 	subs, err := a.r.Subscriptions(id)
-	c.Want(8, int(row.Subscriptions) == len(subs), "account %s: %d subscriptions, has %d", id, row.Subscriptions, len(subs))
-	return err
+	if err != nil {
+		return err
+	}
+	c.Want(8, int(row.Subscriptions) == len(subs),
+		"account %s: %d subscriptions, has %d", id, row.Subscriptions, len(subs))
+	return nil
 }
 
+// checkCounters checks rules 3 and 4 for one mailbox.
+func (a *account) checkCounters(boxID mailstore.MailboxID, b *box) {
+	c, id := a.c, a.row.ID
+	m, s := &b.row, &b.sum
+	sameCounts := m.Exists == s.Exists && m.Unseen == s.Unseen && m.Deleted == s.Deleted
+	sameSizes := m.Size == s.Size && m.DeletedSize == s.DeletedSize
+	c.Want(3, sameCounts && sameSizes,
+		"account %s: mailbox %d: counts %d/%d/%d, %d/%d bytes; messages give %d/%d/%d, %d/%d", id, boxID,
+		m.Exists, m.Unseen, m.Deleted, m.Size, m.DeletedSize, s.Exists, s.Unseen, s.Deleted, s.Size, s.DeletedSize)
+	c.Want(4, b.top < m.UIDNext, "account %s: mailbox %d: UIDNEXT %d, message %d", id, boxID, m.UIDNext, b.top)
+	c.Want(4, b.high <= m.HighestModSeq && m.HighestModSeq <= a.row.ModSeq && m.HighestModSeq > 0,
+		"account %s: mailbox %d: HIGHESTMODSEQ %d, messages up to %d, account %d",
+		id, boxID, m.HighestModSeq, b.high, a.row.ModSeq)
+	c.Want(4, boxID < mailstore.MailboxID(a.row.NextMailbox) && m.UIDValidity < a.row.NextValidity,
+		"account %s: mailbox %d: id or UIDVALIDITY not below the counter", id, boxID)
+}
+
+// checkPurged checks that a closed account has no rows once Purge has finished with it.
+func (a *account) checkPurged() error {
+	if a.dying[0] {
+		return nil
+	}
+	c, id := a.c, a.row.ID
+	empty := []byte{tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash}
+	if len(a.dying) == 0 { // the remaining rows of a deleted mailbox are purged with that mailbox
+		empty = append(empty, tabMessage, tabContent, tabVanished, tabThread)
+	}
+	empty = append(empty, tabScripts, tabScriptText)
+	for _, tab := range empty {
+		err := c.Scan(c.AccountKey(nil, tab, id), func(_, _ []byte) error {
+			c.Add(12, "account %s is closed and purged, and has rows in table %#x", id, tab)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkBodies checks rules 7 and 24. want holds the references of contents and queue entries.
 func (c *checker) checkBodies(r *Reader, want map[mailstore.BodyID]uint64) error {
-	if err := r.Handoffs(func(h *HandoffRow) error { want[h.Body.ID]++; return nil }); err != nil {
+	err := r.Handoffs(func(h *HandoffRow) error {
+		want[h.Body.ID]++
+		return nil
+	})
+	if err != nil {
 		return err
 	}
 	offload, err := r.Offload()
@@ -452,7 +525,11 @@ func (c *checker) checkBodies(r *Reader, want map[mailstore.BodyID]uint64) error
 		c.Want(7, got == b.refs && got > 0, "body %x: %d references, named %d times", k[:4], b.refs, got)
 		return nil
 	})
-	c.Want(24, offload.Bodies == 0 && offload.Bytes == 0, "the sums of offloaded bodies are off by %d and %d bytes", int64(offload.Bodies), int64(offload.Bytes))
+	if err != nil {
+		return err
+	}
+	c.Want(24, offload.Bodies == 0 && offload.Bytes == 0,
+		"the sums of offloaded bodies are off by %d and %d bytes", int64(offload.Bodies), int64(offload.Bytes))
 	c.Want(7, n == len(want), "%d body rows for %d bodies", n, len(want))
-	return err
+	return nil
 }

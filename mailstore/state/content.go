@@ -9,6 +9,7 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
+// putContent writes the row of a new content.
 func (m *Mail) putContent(t *machine.Tx, a mailstore.AccountID, c *pb.Content, thread mailstore.ContentID) error {
 	row := ContentRow{
 		ID:         mailstore.ContentID(c.Id),
@@ -23,9 +24,11 @@ func (m *Mail) putContent(t *machine.Tx, a mailstore.AccountID, c *pb.Content, t
 		row.Threads = append(row.Threads, mailstore.Hash(h))
 	}
 	if len(c.Subject) > 0 {
-		row.HasSubject, row.Subject = true, mailstore.Hash(c.Subject)
+		row.HasSubject = true
+		row.Subject = mailstore.Hash(c.Subject)
 	}
-	t.Key, t.Value = m.HashKey(t.Key[:0], tabContent, a, c.Id), row.encode(t.Value[:0])
+	t.Key = m.HashKey(t.Key[:0], tabContent, a, c.Id)
+	t.Value = row.encode(t.Value[:0])
 	_, err := t.Put(t.Key, machine.Absent, t.Value)
 	return err
 }
@@ -34,34 +37,35 @@ func (m *Mail) putContent(t *machine.Tx, a mailstore.AccountID, c *pb.Content, t
 func distinctHashes(hs [][]byte) [][]byte {
 	out := make([][]byte, 0, len(hs))
 	for _, h := range hs {
-		if len(h) > 0 && !slices.ContainsFunc(out, func(o []byte) bool { return string(o) == string(h) }) {
+		isSame := func(o []byte) bool { return string(o) == string(h) }
+		if len(h) > 0 && !slices.ContainsFunc(out, isSame) {
 			out = append(out, h)
 		}
 	}
 	return out
 }
 
-// findThread finds the thread of a new message, like the REFERENCES algorithm of
-// RFC 5256 without the subject: the thread of the first of its hashes that is
-// known (its own id first: an answer may have come before it), or a new one
-// named after itself. All its hashes then lead to that thread, unless they
-// lead elsewhere already.
-func (m *Mail) findThread(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID, hashes [][]byte) (mailstore.ContentID, error) {
+// findThread returns the thread of a new message, like the REFERENCES algorithm of RFC 5256
+// without the subject. That is the thread of the first of its hashes that is known, or else a new
+// thread named after the message. Its own id comes first, because an answer may have arrived
+// before it. All its hashes then lead to that thread, unless they already lead to another.
+func (m *Mail) findThread(
+	t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID, hashes [][]byte,
+) (mailstore.ContentID, error) {
 	hashes = distinctHashes(hashes)
 	rows := make([]threadRow, len(hashes))
 	sums := make([]machine.Sum, len(hashes))
 	thread, known := id, false
 	for i, h := range hashes {
 		t.Key = m.HashKey(t.Key[:0], tabThread, a, h)
-		found, err := t.Get(t.Key, func(v []byte) error {
-			sums[i] = t.Hash(t.Key, v)
-			return rows[i].decode(v)
-		})
+		at, found, err := t.Fetch(t.Key, rows[i].decode)
 		if err != nil {
-			return thread, err
+			return mailstore.ContentID{}, err
 		}
+		sums[i] = at
 		if found && !known {
-			thread, known = rows[i].thread, true
+			thread = rows[i].thread
+			known = true
 		}
 	}
 	for i, h := range hashes {
@@ -69,19 +73,22 @@ func (m *Mail) findThread(t *machine.Tx, a mailstore.AccountID, id mailstore.Con
 			rows[i].thread = thread
 		}
 		rows[i].refs++
-		t.Key, t.Value = m.HashKey(t.Key[:0], tabThread, a, h), rows[i].encode(t.Value[:0])
+		t.Key = m.HashKey(t.Key[:0], tabThread, a, h)
+		t.Value = rows[i].encode(t.Value[:0])
 		if _, err := t.Put(t.Key, sums[i], t.Value); err != nil {
-			return thread, err
+			return mailstore.ContentID{}, err
 		}
 	}
 	return thread, nil
 }
 
+// refBody adds a reference to a body.
 func (m *Mail) refBody(t *machine.Tx, id mailstore.BodyID, size uint32) error {
 	key := m.IDKey(t.Key[:0], tabBody, id[:])
 	t.Key = key
-	row, old := bodyRow{size: size}, machine.Absent
-	if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return row.decode(v) }); err != nil {
+	row := bodyRow{size: size}
+	old, _, err := t.Fetch(key, row.decode)
+	if err != nil {
 		return err
 	}
 	row.refs++
@@ -89,19 +96,16 @@ func (m *Mail) refBody(t *machine.Tx, id mailstore.BodyID, size uint32) error {
 		m.dead = append(m.dead, id) // the entry brought a copy that no node needs
 	}
 	t.Value = row.encode(t.Value[:0])
-	_, err := t.Put(key, old, t.Value)
+	_, err = t.Put(key, old, t.Value)
 	return err
 }
 
+// unrefBody removes a reference to a body. After the last one it removes the body's row.
 func (m *Mail) unrefBody(t *machine.Tx, id mailstore.BodyID) error {
 	key := m.IDKey(t.Key[:0], tabBody, id[:])
 	t.Key = key
 	var row bodyRow
-	old := machine.Absent
-	found, err := t.Get(key, func(v []byte) error {
-		old = t.Hash(key, v)
-		return row.decode(v)
-	})
+	old, found, err := t.Fetch(key, row.decode)
 	if err != nil {
 		return err
 	}
@@ -111,8 +115,11 @@ func (m *Mail) unrefBody(t *machine.Tx, id mailstore.BodyID) error {
 	row.refs--
 	if row.refs == 0 {
 		m.dead = append(m.dead, id)
-		if err := t.Delete(key, old); err != nil || row.suffix == 0 {
+		if err := t.Delete(key, old); err != nil {
 			return err
+		}
+		if row.suffix == 0 {
+			return nil
 		}
 		return m.editOffload(t, func(o *OffloadRow) error {
 			o.removeBody(row.size)
@@ -133,11 +140,7 @@ func (m *Mail) dropContent(t *machine.Tx, a mailstore.AccountID, id mailstore.Co
 	}
 	key := m.HashKey(nil, tabContent, a, id[:])
 	c := ContentRow{ID: id}
-	var old machine.Sum
-	found, err := t.Get(key, func(v []byte) error {
-		old = t.Hash(key, v)
-		return c.decode(v)
-	})
+	old, found, err := t.Fetch(key, c.decode)
 	if err != nil {
 		return err
 	}
@@ -159,13 +162,9 @@ func (m *Mail) dropContent(t *machine.Tx, a mailstore.AccountID, id mailstore.Co
 // row only while it is over one, and reports whether any is left.
 func (m *Mail) refContent(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID, by int) (left bool, err error) {
 	t.Key = m.HashKey(t.Key[:0], tabContentRefs, a, id[:])
-	n, old := uint64(1), machine.Absent
-	if _, err := t.Get(t.Key, func(v []byte) error {
-		old = t.Hash(t.Key, v)
-		d := machine.Decoder{Rest: v}
-		n = d.Uint()
-		return d.Done("content references")
-	}); err != nil {
+	n := uint64(1)
+	old, _, err := t.Fetch(t.Key, decodeContentRefs(&n))
+	if err != nil {
 		return false, err
 	}
 	n += uint64(by)
@@ -180,14 +179,11 @@ func (m *Mail) refContent(t *machine.Tx, a mailstore.AccountID, id mailstore.Con
 	return true, err
 }
 
+// dropThread removes a reference to a thread hash.
 func (m *Mail) dropThread(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash) error {
 	t.Key = m.HashKey(t.Key[:0], tabThread, a, h[:])
 	var row threadRow
-	var old machine.Sum
-	found, err := t.Get(t.Key, func(v []byte) error {
-		old = t.Hash(t.Key, v)
-		return row.decode(v)
-	})
+	old, found, err := t.Fetch(t.Key, row.decode)
 	if err != nil {
 		return err
 	}

@@ -10,9 +10,12 @@ import (
 // Expunge it hides nothing, because a restore uses it for messages whose bodies no longer exist.
 // Messages of deleted mailboxes that Purge has not reached yet stay.
 func (m *Mail) dropContents(t *machine.Tx, c *pb.DropContents) (*pb.Result, error) {
-	a, code, err := m.unclosedAccount(t, c.Account)
-	if err != nil || code != pb.Code_OK {
-		return machine.Code(code), err
+	a, code, err := m.loadUnclosedAccount(t, c.Account)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	err = m.Flush(t)
 	if err != nil {
@@ -45,8 +48,10 @@ func (m *Mail) dropContents(t *machine.Tx, c *pb.DropContents) (*pb.Result, erro
 }
 
 // dropVisible removes the messages of one mailbox that have one of the contents.
-func (m *Mail) dropVisible(t *machine.Tx, a *hotAccount, box mailstore.MailboxID, contents map[mailstore.ContentID]bool) error {
-	b, err := m.mailboxRow(t, a.ID, box)
+func (m *Mail) dropVisible(
+	t *machine.Tx, a *hotAccount, box mailstore.MailboxID, contents map[mailstore.ContentID]bool,
+) error {
+	b, err := m.loadMailbox(t, a.ID, box)
 	if err != nil {
 		return err
 	}

@@ -13,12 +13,15 @@ func (m *Mail) isFilterStale(t *machine.Tx, to *pb.Deliver_To) (bool, error) {
 	if to.Scripts == nil && to.Filtered == nil {
 		return false, nil
 	}
-	a, err := m.accountRow(t, mailstore.AccountID(to.Account))
-	if err != nil || a == nil || a.Closed {
+	a, err := m.loadAccount(t, mailstore.AccountID(to.Account))
+	if err != nil {
 		return false, err
 	}
+	if a == nil || a.Closed {
+		return false, nil
+	}
 	if a.scripts == nil {
-		row, _, err := m.scriptsRow(t, a.ID)
+		row, _, err := m.readScripts(t, a.ID)
 		if err != nil {
 			return false, err
 		}
@@ -28,9 +31,13 @@ func (m *Mail) isFilterStale(t *machine.Tx, to *pb.Deliver_To) (bool, error) {
 		return true, nil
 	}
 	for _, c := range to.Filtered.GetChecks() {
-		expires, err := m.markExpiry(t, a.ID, c.Key)
-		if err != nil || (c.Seen != nil && *c.Seen != (expires > m.EntryTime())) {
-			return true, err
+		expires, err := m.readMarkExpiry(t, a.ID, c.Key)
+		if err != nil {
+			return false, err
+		}
+		seen := expires > m.EntryTime()
+		if c.Seen != nil && *c.Seen != seen {
+			return true, nil
 		}
 	}
 	return false, nil
@@ -49,6 +56,7 @@ type filtering struct {
 	held  bool // the queue holds a redirect
 }
 
+// deliverFiltered delivers a message as the recipient's script has decided.
 func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To, out *pb.Stored) error {
 	f := &filtering{Mail: m, t: t, a: a, to: to, out: out}
 	if err := f.applyOutcome(); err != nil {
@@ -57,6 +65,7 @@ func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To, 
 	return m.traceDelivery(t, to, f.boxes...)
 }
 
+// applyOutcome stores the script's copies, remembers its keys and applies its effects.
 func (f *filtering) applyOutcome() error {
 	m := f.Mail
 	t := f.t
@@ -71,7 +80,7 @@ func (f *filtering) applyOutcome() error {
 		return nil
 	}
 	var err error
-	f.use, err = m.memoryUse(t, a.ID)
+	f.use, err = m.readMemoryUse(t, a.ID)
 	if err != nil {
 		return err
 	}
@@ -93,21 +102,26 @@ func (f *filtering) applyOutcome() error {
 func (f *filtering) applyEffect(e *pb.Filtered_Effect) error {
 	redirect := e.Send != nil && !e.Send.Automatic
 	done, err := f.enqueueEffect(e, redirect)
-	if err == nil && !done {
-		err = f.traceSkipped(e)
-	}
-	f.out.LeftOut = f.out.LeftOut || (redirect && !done)
-	if err == nil && (f.out.LeftOut || f.held) && redirect && len(f.boxes) == 0 {
-		err = f.storeCopy(&pb.Filtered_Copy{
-			Mailbox:  f.to.Mailbox,
-			Flags:    f.to.Message.Flags,
-			Keywords: f.to.Message.Keywords,
-		}, true)
-	}
-	switch {
-	case err != nil || !done:
+	if err != nil {
 		return err
-	case e.Copy != nil:
+	}
+	if !done {
+		if err := f.traceSkipped(e); err != nil {
+			return err
+		}
+	}
+	if redirect {
+		if !done {
+			f.out.LeftOut = true
+		}
+		if err := f.keepIfUndelivered(); err != nil {
+			return err
+		}
+	}
+	if !done {
+		return nil
+	}
+	if e.Copy != nil {
 		if err := f.storeCopy(e.Copy, false); err != nil {
 			return err
 		}
@@ -115,14 +129,33 @@ func (f *filtering) applyEffect(e *pb.Filtered_Effect) error {
 	return f.writeMark(f.t, f.use, e.Once, MaxMemoryKeys)
 }
 
+// keepIfUndelivered stores the message if no mailbox has it and a redirect was left out or is held.
+func (f *filtering) keepIfUndelivered() error {
+	atRisk := f.out.LeftOut || f.held
+	if !atRisk || len(f.boxes) > 0 {
+		return nil
+	}
+	return f.storeCopy(&pb.Filtered_Copy{
+		Mailbox:  f.to.Mailbox,
+		Flags:    f.to.Message.Flags,
+		Keywords: f.to.Message.Keywords,
+	}, true)
+}
+
 // enqueueEffect queues an effect's message, if it has one. It returns false if the effect must be
 // skipped, because its key is remembered or a limit is reached.
 func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, error) {
 	if e.Once != nil {
-		// Without room for its key, a reply would be repeated for every message.
-		expires, err := f.markExpiry(f.t, f.a.ID, e.Once.Key)
-		if err != nil || expires > f.EntryTime() || (!redirect && f.use.keys >= MaxMemoryKeys) {
+		expires, err := f.readMarkExpiry(f.t, f.a.ID, e.Once.Key)
+		if err != nil {
 			return false, err
+		}
+		if expires > f.EntryTime() {
+			return false, nil
+		}
+		// Without room for its key, a reply would be repeated for every message.
+		if !redirect && f.use.keys >= MaxMemoryKeys {
+			return false, nil
 		}
 	}
 	if e.Send == nil {
@@ -132,9 +165,10 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 	// also for an account without sending limits.
 	var target *pb.Filtered_Mark
 	counted := true
-	if to := e.Send.Entries; redirect && len(to) > 0 && len(to[0].Recipients) > 0 {
+	to := e.Send.Entries
+	if redirect && len(to) > 0 && len(to[0].Recipients) > 0 {
 		target = &pb.Filtered_Mark{Key: to[0].Recipients[0], Seconds: targetMemory}
-		expires, err := f.markExpiry(f.t, f.a.ID, target.Key)
+		expires, err := f.readMarkExpiry(f.t, f.a.ID, target.Key)
 		if err != nil {
 			return false, err
 		}
@@ -144,11 +178,18 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 		return false, nil
 	}
 	res, err := f.enqueue(f.t, e.Send)
-	if err != nil || res.Code != pb.Code_OK {
+	if err != nil {
 		return false, err
 	}
-	f.held = f.held || (redirect && mailstore.Hold(res.Hold) != mailstore.NotHeld)
-	f.out.LeftOut = f.out.LeftOut || (redirect && res.LeftOut)
+	if res.Code != pb.Code_OK {
+		return false, nil
+	}
+	if redirect && mailstore.Hold(res.Hold) != mailstore.NotHeld {
+		f.held = true
+	}
+	if redirect && res.LeftOut {
+		f.out.LeftOut = true
+	}
 	if res.Alert {
 		f.out.AlertHold = res.Hold
 	}
@@ -163,7 +204,7 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 func (f *filtering) createMailboxes(list []*pb.CreateMailbox) error {
 	var above mailstore.MailboxID
 	for _, c := range list {
-		id, found, err := f.mailboxByName(f.t, f.a.ID, c.Name.Hash)
+		id, found, err := f.findMailboxID(f.t, f.a.ID, c.Name.Hash)
 		if err != nil {
 			return err
 		}
@@ -172,8 +213,11 @@ func (f *filtering) createMailboxes(list []*pb.CreateMailbox) error {
 				c.Inherit = uint32(above)
 			}
 			res, err := f.createMailbox(f.t, c)
-			if err != nil || res.Code != pb.Code_OK {
+			if err != nil {
 				return err
+			}
+			if res.Code != pb.Code_OK {
+				return nil
 			}
 			id = mailstore.MailboxID(res.Mailbox)
 		}
@@ -189,11 +233,14 @@ func (f *filtering) storeCopy(c *pb.Filtered_Copy, incoming bool) error {
 		return err
 	}
 	t, a := f.t, f.a
-	b, err := f.boxOrInbox(t, a, c.Mailbox)
-	if err != nil || b == nil || (incoming && slices.Contains(f.boxes, b.ID)) {
+	b, err := f.findBoxOrInbox(t, a, c.Mailbox)
+	if err != nil || b == nil {
 		return err
 	}
 	if incoming {
+		if slices.Contains(f.boxes, b.ID) {
+			return nil
+		}
 		f.boxes = append(f.boxes, b.ID)
 	}
 	p := &pb.Placed{

@@ -17,9 +17,11 @@ type row struct {
 	at machine.Sum
 }
 
-// selectMessages returns the messages of a mailbox within ranges that keep accepts (nil:
-// all), at most one over MaxAffected.
-func (m *Mail) selectMessages(t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*MessageRow) bool) ([]row, error) {
+// selectMessages returns the messages of a mailbox within ranges that keep accepts. A nil keep
+// accepts all. It stops at MaxAffected+1 messages, so that the caller can detect too many.
+func (m *Mail) selectMessages(
+	t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*MessageRow) bool,
+) ([]row, error) {
 	var out []row
 	take := func(k, v []byte) error {
 		r := row{at: t.Hash(k, v)}
@@ -43,7 +45,7 @@ func (m *Mail) selectMessages(t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRang
 	if err != nil {
 		return nil, err
 	}
-	at := uint32(0) // where the iterator stands; 0: nowhere
+	at := uint32(0) // the UID at which the iterator stands, or 0 before the first seek
 	for _, r := range ranges {
 		if r.First >= uint32(b.UIDNext) {
 			break
@@ -57,13 +59,15 @@ func (m *Mail) selectMessages(t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRang
 			if at > r.Last {
 				break
 			}
-			var v []byte
-			v, err = it.ValueAndErr()
-			if err == nil {
-				err = take(k, v)
+			v, err := it.ValueAndErr()
+			if err != nil {
+				return nil, machine.CloseIter(it, err)
 			}
-			if err != nil || len(out) > MaxAffected {
-				return out, machine.CloseIter(it, err)
+			if err := take(k, v); err != nil {
+				return nil, machine.CloseIter(it, err)
+			}
+			if len(out) > MaxAffected {
+				return out, machine.CloseIter(it, nil)
 			}
 		}
 		if !it.Valid() {
@@ -76,9 +80,12 @@ func (m *Mail) selectMessages(t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRang
 // storeFlags changes flags where they differ. A STORE that changes nothing
 // gives no new MODSEQ.
 func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
-	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, b, code, err := m.openBox(t, c.Account, c.Mailbox)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	rs, err := m.selectMessages(t, b, c.Uids, nil)
 	if err != nil {
@@ -89,31 +96,24 @@ func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 	}
 	res := &pb.Result{Modseq: uint64(a.ModSeq), Mailbox: uint32(b.ID), UidValidity: b.UIDValidity}
 	if c.UnchangedSince != nil {
-		// RFC 7162 section 3.1.3: such messages are left alone and listed.
-		rs = slices.DeleteFunc(rs, func(r row) bool {
-			old := uint64(r.ModSeq) > *c.UnchangedSince
-			if old {
-				res.Modified = append(res.Modified, uint32(r.UID))
-			}
-			return old
-		})
+		rs, res.Modified = splitModified(rs, *c.UnchangedSince)
 	}
 	if len(rs) == 0 {
 		return res, nil
 	}
-	kw, cd, err := m.storeKeywords(t, a, c)
+	kw, code, err := m.storeKeywords(t, a, c)
 	if err != nil {
 		return nil, err
 	}
-	if cd != pb.Code_OK {
-		return machine.Code(cd), nil
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	seq := mailstore.ModSeq(0)
 	for i := range rs {
 		r := &rs[i]
 		flags, words := applyFlags(c.Mode, r.Flags, r.Keywords, mailstore.Flags(c.Flags), kw)
 		keep := mailstore.Flags(c.Keep)
-		flags = flags&^keep | r.Flags&keep
+		flags = (flags &^ keep) | (r.Flags & keep)
 		if c.KeepKeywords {
 			words = r.Keywords
 		}
@@ -137,6 +137,19 @@ func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 	return res, nil
 }
 
+// splitModified separates the messages that have changed after a modification sequence. A STORE
+// leaves them alone and lists them (RFC 7162 section 3.1.3). It reuses the array of rs.
+func splitModified(rs []row, since uint64) (unchanged []row, modified []uint32) {
+	unchanged = slices.DeleteFunc(rs, func(r row) bool {
+		if uint64(r.ModSeq) <= since {
+			return false
+		}
+		modified = append(modified, uint32(r.UID))
+		return true
+	})
+	return unchanged, modified
+}
+
 // storeKeywords resolves the keywords of a STORE. Removing one that nobody
 // ever set needs no registration.
 func (m *Mail) storeKeywords(t *machine.Tx, a *hotAccount, c *pb.StoreFlags) ([]uint16, pb.Code, error) {
@@ -146,7 +159,7 @@ func (m *Mail) storeKeywords(t *machine.Tx, a *hotAccount, c *pb.StoreFlags) ([]
 	if c.Mode == pb.StoreFlags_REMOVE {
 		m.kw = m.kw[:0]
 		for _, k := range c.Keywords {
-			id, found, err := m.keywordID(t, a.ID, k.Hash)
+			id, found, err := m.findKeyword(t, a.ID, k.Hash)
 			if err != nil {
 				return nil, 0, err
 			}
@@ -157,16 +170,18 @@ func (m *Mail) storeKeywords(t *machine.Tx, a *hotAccount, c *pb.StoreFlags) ([]
 		slices.Sort(m.kw)
 		return m.kw, pb.Code_OK, nil
 	}
-	cd, err := m.mayRegister(t, a, func(yield func([]*pb.Keyword) bool) { yield(c.Keywords) })
-	if err != nil || cd != pb.Code_OK {
-		return nil, cd, err
+	code, err := m.checkKeywordLimit(t, a, func(yield func([]*pb.Keyword) bool) { yield(c.Keywords) })
+	if err != nil || code != pb.Code_OK {
+		return nil, code, err
 	}
 	kw, err := m.registerKeywords(t, a, c.Keywords)
 	return kw, pb.Code_OK, err
 }
 
 // applyFlags returns the flags and keywords a message has after a STORE.
-func applyFlags(mode pb.StoreFlags_Mode, f mailstore.Flags, kw []uint16, by mailstore.Flags, byKw []uint16) (mailstore.Flags, []uint16) {
+func applyFlags(
+	mode pb.StoreFlags_Mode, f mailstore.Flags, kw []uint16, by mailstore.Flags, byKw []uint16,
+) (mailstore.Flags, []uint16) {
 	switch mode {
 	case pb.StoreFlags_ADD:
 		if len(byKw) == 0 {
@@ -189,7 +204,10 @@ func applyFlags(mode pb.StoreFlags_Mode, f mailstore.Flags, kw []uint16, by mail
 }
 
 // rewriteFlags rewrites a message row with new flags and modification sequence.
-func (m *Mail) rewriteFlags(t *machine.Tx, a mailstore.AccountID, b *hotMailbox, r *row, seq mailstore.ModSeq, f mailstore.Flags, kw []uint16) error {
+func (m *Mail) rewriteFlags(
+	t *machine.Tx, a mailstore.AccountID, b *hotMailbox, r *row, seq mailstore.ModSeq, f mailstore.Flags,
+	kw []uint16,
+) error {
 	if err := m.dropModSeq(t, a, b.ID, r); err != nil {
 		return err
 	}
@@ -198,7 +216,8 @@ func (m *Mail) rewriteFlags(t *machine.Tx, a mailstore.AccountID, b *hotMailbox,
 	r.Keywords = kw
 	r.ModSeq = seq
 	adjustCounters(b, &r.MessageRow, 1)
-	t.Key, t.Value = messageKey(&m.Keys, t.Key[:0], a, b.ID, r.UID), r.encode(t.Value[:0])
+	t.Key = messageKey(&m.Keys, t.Key[:0], a, b.ID, r.UID)
+	t.Value = r.encode(t.Value[:0])
 	if _, err := t.Put(t.Key, r.at, t.Value); err != nil {
 		return err
 	}
@@ -215,9 +234,12 @@ func (m *Mail) dropModSeq(t *machine.Tx, a mailstore.AccountID, b mailstore.Mail
 // expungeMessages removes messages. Whether \Deleted is set is decided here, where the
 // order of changes is known, never by the proposer (H16).
 func (m *Mail) expungeMessages(t *machine.Tx, c *pb.Expunge) (*pb.Result, error) {
-	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, b, code, err := m.openBox(t, c.Account, c.Mailbox)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	res := &pb.Result{Modseq: uint64(a.ModSeq), Mailbox: uint32(b.ID), UidValidity: b.UIDValidity}
 	if !c.Any && b.Deleted == 0 {
@@ -236,7 +258,8 @@ func (m *Mail) expungeMessages(t *machine.Tx, c *pb.Expunge) (*pb.Result, error)
 		return res, nil
 	}
 	seq := m.nextModSeq(a)
-	res.Modseq, res.Expunged = uint64(seq), command.EncodeUIDs(rangesOf(rs))
+	res.Modseq = uint64(seq)
+	res.Expunged = command.EncodeUIDs(rangesOf(rs))
 	return res, m.deleteMessages(t, a, b, rs, seq, false)
 }
 
@@ -271,7 +294,8 @@ func (m *Mail) recordExpunge(t *machine.Tx, b *hotMailbox, rs []row, seq mailsto
 // logVanished is recordExpunge for UIDs that need not have had a message here.
 func (m *Mail) logVanished(t *machine.Tx, b *hotMailbox, uids []mailstore.Range, seq mailstore.ModSeq) error {
 	v := vanishedRow{time: m.now(), ranges: uids}
-	t.Key, t.Value = mailboxModSeqKey(&m.Keys, t.Key[:0], tabVanished, b.Account, b.ID, seq), v.encode(t.Value[:0])
+	t.Key = mailboxModSeqKey(&m.Keys, t.Key[:0], tabVanished, b.Account, b.ID, seq)
+	t.Value = v.encode(t.Value[:0])
 	if _, err := t.Put(t.Key, machine.Absent, t.Value); err != nil {
 		return err
 	}
@@ -298,21 +322,17 @@ func (m *Mail) mergeVanished(t *machine.Tx, b *hotMailbox) (bool, error) {
 		return false, err
 	}
 	size := 0
-	for ok := it.First(); ok && n < 2; ok = it.Next() {
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err != nil {
-			break
-		}
-		if err = rows[n].decode(v); err != nil {
-			break
+	err = machine.ScanIter(it, func(k, v []byte) (bool, error) {
+		if err := rows[n].decode(v); err != nil {
+			return false, err
 		}
 		size += len(v)
-		keys[n] = slices.Clone(it.Key())
-		sums[n] = t.Hash(keys[n], v)
+		keys[n] = slices.Clone(k)
+		sums[n] = t.Hash(k, v)
 		n++
-	}
-	if err := machine.CloseIter(it, err); err != nil {
+		return n < len(rows), nil
+	})
+	if err != nil {
 		return false, err
 	}
 	if n < 2 || rows[1].time+vanishedAge > m.now() {
@@ -339,9 +359,12 @@ func (m *Mail) mergeVanished(t *machine.Tx, b *hotMailbox) (bool, error) {
 // copyMessages atomically adds messages to another mailbox. With move it removes them from the
 // source in the same step (RFC 6851 section 3.3).
 func (m *Mail) copyMessages(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
-	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, b, code, err := m.openBox(t, c.Account, c.Mailbox)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	to, err := m.findDestination(t, a.ID, c.Target, c.TargetName)
 	if err != nil {
@@ -361,22 +384,19 @@ func (m *Mail) copyMessages(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 	if len(rs) == 0 {
 		return res, nil
 	}
-	if !c.Move {
-		var size uint64
-		for i := range rs {
-			size += uint64(rs[i].Size)
-		}
-		if overQuota(a, size, uint64(len(rs)), 0, 0) {
-			return machine.Code(pb.Code_OVER_QUOTA), nil
-		}
+	if !c.Move && exceedsQuota(a, sumSizes(rs), uint64(len(rs)), 0, 0) {
+		return machine.Code(pb.Code_OVER_QUOTA), nil
 	}
+
 	seq := m.nextModSeq(a)
 	res.Modseq = uint64(seq)
 	stored := make([]pb.Stored, len(rs))
 	for i := range rs {
 		src := rs[i].UID
 		next := rs[i].MessageRow
-		next.UID, next.ModSeq, next.SaveDate = to.UIDNext, seq, m.now()
+		next.UID = to.UIDNext
+		next.ModSeq = seq
+		next.SaveDate = m.now()
 		next.Flags &^= mailstore.Flags(c.Drop)
 		if c.DropKeywords {
 			next.Keywords = nil
@@ -396,7 +416,7 @@ func (m *Mail) copyMessages(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 		s.Source = uint32(src)
 		res.Stored = append(res.Stored, s)
 	}
-	if err := m.recordLessons(t, a.ID, b.SpecialUse, to.SpecialUse, len(rs), func(i int) mailstore.ContentID { return rs[i].Content }); err != nil {
+	if err := m.recordLessons(t, a.ID, b.SpecialUse, to.SpecialUse, rs); err != nil {
 		return nil, err
 	}
 	if c.Move {

@@ -7,6 +7,7 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
+// openHandoff keeps commands for other groups, and a reference to their body, until closeHandoff.
 func (m *Mail) openHandoff(t *machine.Tx, c *pb.OpenHandoff) (*pb.Result, error) {
 	key := m.IDKey(nil, tabHandoff, c.Id)
 	found, err := t.Get(key, nil)
@@ -31,14 +32,11 @@ func (m *Mail) openHandoff(t *machine.Tx, c *pb.OpenHandoff) (*pb.Result, error)
 	return machine.Code(pb.Code_OK), err
 }
 
+// closeHandoff removes a handoff and releases its body.
 func (m *Mail) closeHandoff(t *machine.Tx, c *pb.CloseHandoff) (*pb.Result, error) {
 	key := m.IDKey(nil, tabHandoff, c.Id)
 	var h HandoffRow
-	var old machine.Sum
-	found, err := t.Get(key, func(v []byte) error {
-		old = t.Hash(key, v)
-		return h.decode(v)
-	})
+	old, found, err := t.Fetch(key, h.decode)
 	if err != nil {
 		return nil, err
 	}

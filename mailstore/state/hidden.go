@@ -18,12 +18,13 @@ const (
 	maxHiddenCopies = 8
 )
 
-// hotUndelete and hotDeletion are decoded rows with their hashes.
+// hotUndelete is a decoded row with its hash.
 type hotUndelete struct {
 	UndeleteRow
 	at machine.Sum
 }
 
+// hotDeletion is a decoded row with its hash.
 type hotDeletion struct {
 	DeletionRow
 	at machine.Sum
@@ -40,79 +41,103 @@ type hidden struct {
 }
 
 // readUndelete returns an account's row of tabUndelete, which stays cached with the account.
-func (m *Mail) readUndelete(t *machine.Tx, a *hotAccount) (_ *hotUndelete, err error) {
-	if a.undelete == nil {
-		u := new(hotUndelete)
-		u.at, _, err = t.Fetch(m.AccountKey(nil, tabUndelete, a.ID), u.decode)
-		if err != nil {
-			return nil, err
-		}
-		a.undelete = u
+func (m *Mail) readUndelete(t *machine.Tx, a *hotAccount) (*hotUndelete, error) {
+	if a.undelete != nil {
+		return a.undelete, nil
 	}
-	return a.undelete, nil
+	u := new(hotUndelete)
+	at, _, err := t.Fetch(m.AccountKey(nil, tabUndelete, a.ID), u.decode)
+	if err != nil {
+		return nil, err
+	}
+	u.at = at
+	a.undelete = u
+	return u, nil
 }
 
 // changeHidden runs change on an existing account and then writes the sums. Calls must not
 // be nested.
-func (m *Mail) changeHidden(t *machine.Tx, id mailstore.AccountID, change func(*hidden) error) (err error) {
-	h := &hidden{m: m, t: t, deletions: map[mailstore.ModSeq]*hotDeletion{}}
-	h.a, err = m.accountRow(t, id)
+func (m *Mail) changeHidden(t *machine.Tx, id mailstore.AccountID, change func(*hidden) error) error {
+	a, err := m.loadAccount(t, id)
 	if err != nil {
 		return err
-	} else if h.a == nil {
+	}
+	if a == nil {
 		return machine.Corrupt("deleted mail without account")
 	}
-	h.hotUndelete, err = m.readUndelete(t, h.a)
+	u, err := m.readUndelete(t, a)
 	if err != nil {
 		return err
 	}
+
+	h := &hidden{hotUndelete: u, m: m, t: t, a: a, deletions: map[mailstore.ModSeq]*hotDeletion{}}
 	before := h.UndeleteRow
 	if err := change(h); err != nil {
 		return err
 	}
+	if err := h.writeDeletions(); err != nil {
+		return err
+	}
+	return h.writeSums(before)
+}
+
+// writeDeletions writes the deletions that were read or made, and removes the empty ones.
+func (h *hidden) writeDeletions() error {
 	// The rows are distinct and the digest is a sum, so the order does not matter.
 	for seq, d := range h.deletions {
-		if _, err := putOrDelete(t, deletionKey(&m.Keys, tabDeletion, id, seq), d.at, d.encode(nil), d.Whole || d.Messages > 0); err != nil {
+		key := deletionKey(&h.m.Keys, tabDeletion, h.a.ID, seq)
+		keep := d.Whole || d.Messages > 0
+		if _, err := putOrDelete(h.t, key, d.at, d.encode(nil), keep); err != nil {
 			return err
 		}
-	}
-	if h.Messages == 0 && h.mailboxes == 0 {
-		h.expired, h.due = 0, 0
-	}
-	if h.UndeleteRow == before {
-		return nil
-	}
-	if before.due != h.due && before.due != 0 {
-		key := dueKey(&m.Keys, before.due, id)
-		err = t.Delete(key, t.Hash(key, nil))
-	}
-	if before.due != h.due && h.due != 0 && err == nil {
-		_, err = t.Put(dueKey(&m.Keys, h.due, id), machine.Absent, nil)
-	}
-	if err != nil {
-		return err
-	}
-	h.at, err = putOrDelete(t, m.AccountKey(nil, tabUndelete, id), h.at, h.encode(nil), h.UndeleteRow != UndeleteRow{})
-	if err != nil {
-		return err
 	}
 	return nil
 }
 
-// putOrDelete replaces the row whose hash is old, or removes it unless keep is set.
-func putOrDelete(t *machine.Tx, key []byte, old machine.Sum, value []byte, keep bool) (machine.Sum, error) {
-	switch {
-	case keep:
-		return t.Put(key, old, value)
-	case old != machine.Absent:
-		return machine.Absent, t.Delete(key, old)
+// writeSums writes the account's row of tabUndelete, if it differs from before.
+func (h *hidden) writeSums(before UndeleteRow) error {
+	if h.Messages == 0 && h.mailboxes == 0 {
+		h.expired = 0
+		h.due = 0
 	}
-	return machine.Absent, nil
+	if h.UndeleteRow == before {
+		return nil
+	}
+	if err := h.moveDue(before.due); err != nil {
+		return err
+	}
+	keep := h.UndeleteRow != UndeleteRow{}
+	at, err := putOrDelete(h.t, h.m.AccountKey(nil, tabUndelete, h.a.ID), h.at, h.encode(nil), keep)
+	if err != nil {
+		return err
+	}
+	h.at = at
+	return nil
+}
+
+// moveDue moves the account's row in tabUndeleteDue from the time old to h.due. The time 0 has
+// no row.
+func (h *hidden) moveDue(old uint64) error {
+	if old == h.due {
+		return nil
+	}
+	if old != 0 {
+		key := dueKey(&h.m.Keys, old, h.a.ID)
+		if err := h.t.Delete(key, h.t.Hash(key, nil)); err != nil {
+			return err
+		}
+	}
+	if h.due == 0 {
+		return nil
+	}
+	_, err := h.t.Put(dueKey(&h.m.Keys, h.due, h.a.ID), machine.Absent, nil)
+	return err
 }
 
 // setTime changes the undelete time, also of the present deletions.
 func (h *hidden) setTime(seconds uint32) {
-	h.Seconds, h.due = seconds, max(h.m.EntryTime(), 1)
+	h.Seconds = seconds
+	h.due = max(h.m.EntryTime(), 1)
 	if seconds == 0 {
 		h.expired = h.a.ModSeq
 	}
@@ -137,15 +162,19 @@ func (h *hidden) addDeletion(b *hotMailbox, seq mailstore.ModSeq) *hotDeletion {
 
 // readDeletion returns a deletion, or nil.
 func (h *hidden) readDeletion(seq mailstore.ModSeq) (*hotDeletion, error) {
-	if d := h.deletions[seq]; d != nil || seq == 0 {
+	if d := h.deletions[seq]; d != nil {
 		return d, nil
+	}
+	if seq == 0 {
+		return nil, nil
 	}
 	d := &hotDeletion{DeletionRow: DeletionRow{ModSeq: seq}}
 	at, found, err := h.t.Fetch(deletionKey(&h.m.Keys, tabDeletion, h.a.ID, seq), d.decode)
 	if err != nil || !found {
 		return nil, err
 	}
-	d.at, h.deletions[seq] = at, d
+	d.at = at
+	h.deletions[seq] = d
 	return d, nil
 }
 
@@ -159,12 +188,21 @@ func (h *hidden) checkExpired(d *hotDeletion) bool {
 	return true
 }
 
-// addMessages counts messages for a deletion, and subtractMessages undoes that.
+// addMessages counts n messages of size bytes in all for a deletion.
 func (h *hidden) addMessages(d *hotDeletion, n, size uint64) {
-	d.Messages, d.Bytes, h.Messages, h.Bytes = d.Messages+n, d.Bytes+size, h.Messages+n, h.Bytes+size
+	d.Messages += n
+	d.Bytes += size
+	h.Messages += n
+	h.Bytes += size
 }
 
-func (h *hidden) subtractMessages(d *hotDeletion, n, size uint64) { h.addMessages(d, -n, -size) }
+// subtractMessages is the inverse of addMessages.
+func (h *hidden) subtractMessages(d *hotDeletion, n, size uint64) {
+	d.Messages -= n
+	d.Bytes -= size
+	h.Messages -= n
+	h.Bytes -= size
+}
 
 // forgetMailbox lets a deletion end with its last message.
 func (h *hidden) forgetMailbox(d *hotDeletion) {
@@ -174,6 +212,7 @@ func (h *hidden) forgetMailbox(d *hotDeletion) {
 	}
 }
 
+// readCopies returns the row that lists the hidden messages of a content, with its key and hash.
 func (h *hidden) readCopies(id mailstore.ContentID) (row copiesRow, key []byte, at machine.Sum, err error) {
 	key = h.m.HashKey(nil, tabHiddenCopy, h.a.ID, id[:])
 	at, _, err = h.t.Fetch(key, row.decode)
@@ -184,16 +223,15 @@ func (h *hidden) readCopies(id mailstore.ContentID) (row copiesRow, key []byte, 
 // is being expunged.
 func (h *hidden) hasVisibleCopy(id mailstore.ContentID) (bool, error) {
 	var refs uint64
-	found, err := h.t.Get(h.m.HashKey(nil, tabContentRefs, h.a.ID, id[:]), func(v []byte) error {
-		d := machine.Decoder{Rest: v}
-		refs = d.Uint()
-		return d.Done("content references")
-	})
+	found, err := h.t.Get(h.m.HashKey(nil, tabContentRefs, h.a.ID, id[:]), decodeContentRefs(&refs))
 	if err != nil || !found {
 		return false, err
 	}
 	copies, _, _, err := h.readCopies(id)
-	return refs > uint64(len(copies.ids))+1, err
+	if err != nil {
+		return false, err
+	}
+	return refs > uint64(len(copies.ids))+1, nil
 }
 
 // takeOver hides a message of a deleted mailbox, or drops it if its deletion is not
@@ -218,9 +256,11 @@ func (h *hidden) hideMessage(d *hotDeletion, r *MessageRow) error {
 	}
 	switch len(copies.ids) {
 	case 0:
-		if fits, err := h.freeSpace(r); err != nil {
+		fits, err := h.freeSpace(r)
+		if err != nil {
 			return err
-		} else if !fits {
+		}
+		if !fits {
 			h.subtractMessages(d, 1, uint64(r.Size))
 			return h.m.dropContent(h.t, h.a.ID, r.Content)
 		}
@@ -247,25 +287,15 @@ func (h *hidden) hideMessage(d *hotDeletion, r *MessageRow) error {
 // After maxEvictions the limit may be passed, but only by mail that the account already has.
 func (h *hidden) freeSpace(r *MessageRow) (bool, error) {
 	for range maxEvictions {
-		if (h.a.QuotaBytes == 0 || (h.contentBytes+uint64(r.Size))/hiddenQuotas < h.a.QuotaBytes) &&
-			(h.a.QuotaMessages == 0 || h.contents/hiddenQuotas < h.a.QuotaMessages) {
+		if h.hasRoom(r.Size) {
 			break
 		}
-		// A content id begins with the time of arrival.
-		it, err := h.t.Iter(h.m.HashKey(nil, tabHiddenCopy, h.a.ID, r.Content[:]), machine.Upper(h.m.AccountKey(nil, tabHiddenCopy, h.a.ID)))
+		newest, err := h.findNewest(r.Content)
 		if err != nil {
 			return false, err
 		}
-		var newest copiesRow
-		if it.Last() {
-			var v []byte
-			v, err = it.ValueAndErr()
-			if err == nil {
-				err = newest.decode(v)
-			}
-		}
-		if err := machine.CloseIter(it, err); err != nil || len(newest.ids) == 0 {
-			return false, err
+		if len(newest.ids) == 0 {
+			return false, nil
 		}
 		for _, id := range newest.ids {
 			if err := h.dropMessage(id); err != nil {
@@ -274,6 +304,27 @@ func (h *hidden) freeSpace(r *MessageRow) (bool, error) {
 		}
 	}
 	return true, nil
+}
+
+// hasRoom reports whether a further content of the given size is within the limits of hidden mail.
+func (h *hidden) hasRoom(size uint32) bool {
+	bytesFit := h.a.QuotaBytes == 0 || (h.contentBytes+uint64(size))/hiddenQuotas < h.a.QuotaBytes
+	countFits := h.a.QuotaMessages == 0 || h.contents/hiddenQuotas < h.a.QuotaMessages
+	return bytesFit && countFits
+}
+
+// findNewest returns the hidden copies of the content that arrived last. It returns none if that
+// content arrived before the given one.
+func (h *hidden) findNewest(from mailstore.ContentID) (copiesRow, error) {
+	// A content id begins with the time of arrival.
+	lower := h.m.HashKey(nil, tabHiddenCopy, h.a.ID, from[:])
+	it, err := h.t.Iter(lower, machine.Upper(h.m.AccountKey(nil, tabHiddenCopy, h.a.ID)))
+	if err != nil {
+		return copiesRow{}, err
+	}
+	var newest copiesRow
+	err = machine.ReadLast(it, func(_, v []byte) error { return newest.decode(v) })
+	return newest, err
 }
 
 // takeMessage removes a hidden message. The caller gets its reference to its content.
@@ -307,6 +358,7 @@ func (h *hidden) takeMessage(id hiddenID) (r MessageRow, err error) {
 	return r, h.t.Delete(key, at)
 }
 
+// dropMessage removes a hidden message for good.
 func (h *hidden) dropMessage(id hiddenID) error {
 	r, err := h.takeMessage(id)
 	if err != nil {
@@ -341,13 +393,14 @@ func (h *hidden) dropExpired(limit int) (n int, err error) {
 			h.due = h.findExpiry(&d.DeletionRow)
 			return false, nil
 		}
-		if err := h.scanMessages(d, func(id hiddenID, _ uint32) (bool, error) {
+		err = h.scanMessages(d, func(id hiddenID, _ uint32) (bool, error) {
 			if n == limit {
 				return false, nil
 			}
 			n++
 			return true, h.dropMessage(id)
-		}); err != nil || n == limit {
+		})
+		if err != nil || n == limit {
 			return false, err
 		}
 		// Messages that are still in the deleted mailbox are purged with it.

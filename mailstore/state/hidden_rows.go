@@ -11,29 +11,38 @@ import (
 // UndeleteRow holds an account's undelete time and the sums of its deletions. It exists
 // only while a field is not zero.
 type UndeleteRow struct {
-	Seconds         uint32 // the undelete time; 0: off
+	Seconds         uint32 // the undelete time; 0 turns undelete off
 	Messages, Bytes uint64 // the sums over its deletions
 
 	// contents and contentBytes count each hidden content once.
 	contents, contentBytes uint64
 	mailboxes              uint64           // deletions that have Whole
 	expired                mailstore.ModSeq // deletions up to this one are expired for good
-	due                    uint64           // its time in tabUndeleteDue, ms; 0: none
+	due                    uint64           // its time in tabUndeleteDue in ms, or 0 if it has no row there
 }
 
 func (r *UndeleteRow) encode(b []byte) []byte {
 	b = append(b, machine.RowVersion)
-	for _, n := range []uint64{uint64(r.Seconds), r.Messages, r.Bytes, r.contents, r.contentBytes, r.mailboxes, uint64(r.expired), r.due} {
-		b = machine.PutUint(b, n)
-	}
-	return b
+	b = machine.PutUint(b, uint64(r.Seconds))
+	b = machine.PutUint(b, r.Messages)
+	b = machine.PutUint(b, r.Bytes)
+	b = machine.PutUint(b, r.contents)
+	b = machine.PutUint(b, r.contentBytes)
+	b = machine.PutUint(b, r.mailboxes)
+	b = machine.PutUint(b, uint64(r.expired))
+	return machine.PutUint(b, r.due)
 }
 
 func (r *UndeleteRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	r.Seconds, r.Messages, r.Bytes = d.Uint32(), d.Uint(), d.Uint()
-	r.contents, r.contentBytes, r.mailboxes = d.Uint(), d.Uint(), d.Uint()
-	r.expired, r.due = mailstore.ModSeq(d.Uint()), d.Uint()
+	r.Seconds = d.Uint32()
+	r.Messages = d.Uint()
+	r.Bytes = d.Uint()
+	r.contents = d.Uint()
+	r.contentBytes = d.Uint()
+	r.mailboxes = d.Uint()
+	r.expired = mailstore.ModSeq(d.Uint())
+	r.due = d.Uint()
 	return d.Done("undelete")
 }
 
@@ -66,16 +75,26 @@ func (r *DeletionRow) encode(b []byte) []byte {
 	for _, n := range []uint64{r.Time, uint64(r.Mailbox), r.Messages, r.Bytes, uint64(r.UIDNext)} {
 		b = machine.PutUint(b, n)
 	}
-	b = append(machine.PutBool(machine.PutBool(b, r.Whole), r.Replaced), byte(r.SpecialUse))
-	return machine.PutBytes(append(b, r.Hash[:]...), r.Sealed)
+	b = machine.PutBool(b, r.Whole)
+	b = machine.PutBool(b, r.Replaced)
+	b = append(b, byte(r.SpecialUse))
+	b = append(b, r.Hash[:]...)
+	return machine.PutBytes(b, r.Sealed)
 }
 
 // decode reads all but the modification sequence, which is in the key.
 func (r *DeletionRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	r.Time, r.Mailbox, r.Messages, r.Bytes = d.Uint(), mailstore.MailboxID(d.Uint32()), d.Uint(), d.Uint()
-	r.UIDNext, r.Whole, r.Replaced = mailstore.UID(d.Uint32()), d.Bool(), d.Bool()
-	r.SpecialUse, r.Hash, r.Sealed = mailstore.SpecialUse(d.Byte()), d.Hash(), slices.Clone(d.Bytes())
+	r.Time = d.Uint()
+	r.Mailbox = mailstore.MailboxID(d.Uint32())
+	r.Messages = d.Uint()
+	r.Bytes = d.Uint()
+	r.UIDNext = mailstore.UID(d.Uint32())
+	r.Whole = d.Bool()
+	r.Replaced = d.Bool()
+	r.SpecialUse = mailstore.SpecialUse(d.Byte())
+	r.Hash = d.Hash()
+	r.Sealed = slices.Clone(d.Bytes())
 	return d.Done("deletion")
 }
 
@@ -91,14 +110,16 @@ type copiesRow struct{ ids []hiddenID }
 func (r *copiesRow) encode(b []byte) []byte {
 	b = append(b, machine.RowVersion)
 	for _, id := range r.ids {
-		b = machine.PutUint(machine.PutUint(b, uint64(id.deletion)), uint64(id.uid))
+		b = machine.PutUint(b, uint64(id.deletion))
+		b = machine.PutUint(b, uint64(id.uid))
 	}
 	return b
 }
 
 func (r *copiesRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	for r.ids = nil; len(r.ids) == 0 || len(d.Rest) > 0; {
+	r.ids = nil
+	for len(r.ids) == 0 || len(d.Rest) > 0 { // a row has at least one id
 		r.ids = append(r.ids, hiddenID{mailstore.ModSeq(d.Uint()), mailstore.UID(d.Uint32())})
 	}
 	return d.Done("hidden copies")
@@ -188,7 +209,9 @@ func (r *Reader) scanDeletions(a mailstore.AccountID, fn func(*DeletionRow) erro
 
 // DeletedMessages calls fn for the messages of a deletion from a former UID on, ascending.
 // An expired deletion has none. The row is reused between calls.
-func (r *Reader) DeletedMessages(a mailstore.AccountID, seq mailstore.ModSeq, from mailstore.UID, fn func(*MessageRow) error) error {
+func (r *Reader) DeletedMessages(
+	a mailstore.AccountID, seq mailstore.ModSeq, from mailstore.UID, fn func(*MessageRow) error,
+) error {
 	now, err := r.Time()
 	if err != nil {
 		return err
@@ -198,38 +221,44 @@ func (r *Reader) DeletedMessages(a mailstore.AccountID, seq mailstore.ModSeq, fr
 		return err
 	}
 	d := DeletionRow{ModSeq: seq}
-	if found, err := r.Get(deletionKey(&r.Keys, tabDeletion, a, seq), d.decode); err != nil || !found || u.findExpiry(&d) <= now {
+	found, err := r.Get(deletionKey(&r.Keys, tabDeletion, a, seq), d.decode)
+	if err != nil {
 		return err
+	}
+	if !found || u.findExpiry(&d) <= now {
+		return nil
 	}
 	return r.scanDeleted(a, &d, from, fn)
 }
 
-func (r *Reader) scanDeleted(a mailstore.AccountID, d *DeletionRow, from mailstore.UID, fn func(*MessageRow) error) error {
+// scanDeleted calls fn for the messages of a deletion from a former UID on: first for those that
+// are hidden, then for those that are still in the deleted mailbox.
+func (r *Reader) scanDeleted(
+	a mailstore.AccountID, d *DeletionRow, from mailstore.UID, fn func(*MessageRow) error,
+) error {
 	prefix := deletionKey(&r.Keys, tabHidden, a, d.ModSeq)
 	it, err := r.Iter(hiddenKey(&r.Keys, a, hiddenID{d.ModSeq, from}), machine.Upper(prefix))
 	if err != nil {
 		return err
 	}
 	var row MessageRow
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err == nil {
-			err = row.decode(v)
+	err = machine.ScanIter(it, func(k, v []byte) (bool, error) {
+		if err := row.decode(v); err != nil {
+			return false, err
 		}
-		k := it.Key()
-		if err == nil {
-			row.UID = mailstore.UID(u32at(k[len(k)-4:]))
-			err = fn(&row)
-		}
-	}
-	if err := machine.CloseIter(it, err); err != nil {
+		row.UID = mailstore.UID(u32at(k[len(k)-4:]))
+		return true, fn(&row)
+	})
+	if err != nil {
 		return err
 	}
 	// Purge moves a deleted mailbox's messages in the order of their UIDs.
 	var into mailstore.ModSeq
-	if _, err := r.Get(mailboxKey(&r.Keys, nil, tabDying, a, d.Mailbox), decodeDying(&into)); err != nil || into != d.ModSeq {
+	if _, err := r.Get(mailboxKey(&r.Keys, nil, tabDying, a, d.Mailbox), decodeDying(&into)); err != nil {
 		return err
+	}
+	if into != d.ModSeq {
+		return nil
 	}
 	return r.Messages(a, d.Mailbox, []mailstore.Range{{First: from, Last: maxUID}}, fn)
 }
@@ -241,67 +270,116 @@ func (a *account) checkHidden() error {
 	if err != nil {
 		return err
 	}
+
 	got := UndeleteRow{Seconds: said.Seconds, expired: said.expired, due: said.due}
-	deletions := map[mailstore.ModSeq]mailstore.MailboxID{}
-	if err := a.r.scanDeletions(id, func(d *DeletionRow) error {
-		deletions[d.ModSeq] = d.Mailbox
+	mailboxes := map[mailstore.ModSeq]mailstore.MailboxID{}
+	err = a.r.scanDeletions(id, func(d *DeletionRow) error {
+		mailboxes[d.ModSeq] = d.Mailbox
 		got.Messages += d.Messages
 		got.Bytes += d.Bytes
 		if d.Whole {
 			got.mailboxes++
 		}
-		c.Want(22, d.Whole || d.Messages > 0, "account %s: deletion %d is empty", id, d.ModSeq)
-		if d.ModSeq <= said.expired {
-			c.Want(22, said.due != 0, "account %s: deletion %d is never purged", id, d.ModSeq)
-			return nil // Purge no longer counts what it drops from a deleted mailbox
-		}
-		now, err := a.r.Time()
-		if err != nil {
-			return err
-		}
-		c.Want(22, said.due != 0 && said.due <= max(now, said.findExpiry(d)), "account %s: deletion %d is purged too late", id, d.ModSeq)
-		var n, size uint64
-		err = a.r.scanDeleted(id, d, 1, func(m *MessageRow) error { n, size = n+1, size+uint64(m.Size); return nil })
-		c.Want(22, n == d.Messages && size == d.Bytes, "account %s: deletion %d counts %d messages and has %d", id, d.ModSeq, d.Messages, n)
-		return err
-	}); err != nil {
+		return a.checkDeletion(&said, d)
+	})
+	if err != nil {
 		return err
 	}
-	unindexed := 0
-	if err := c.Scan(c.AccountKey(nil, tabHidden, id), func(k, v []byte) error {
+	messages, err := a.checkHiddenMessages(mailboxes, &got)
+	if err != nil {
+		return err
+	}
+	indexed, err := a.countHiddenCopies()
+	if err != nil {
+		return err
+	}
+	c.Want(22, messages == indexed && got == said,
+		"account %s: hidden mail adds up to %+v, the sums say %+v", id, got, said)
+	c.Want(12, !a.row.Closed || a.dying[0] || said == UndeleteRow{},
+		"account %s is closed and purged, and has hidden mail", id)
+
+	found, err := c.Get(dueKey(&c.Keys, said.due, id), nil)
+	if err != nil {
+		return err
+	}
+	c.Want(22, found == (said.due != 0), "account %s: its deletions have no expiry index", id)
+	return nil
+}
+
+// checkDeletion checks that a deletion has the messages that it counts, and is purged in time.
+func (a *account) checkDeletion(u *UndeleteRow, d *DeletionRow) error {
+	c, id := a.c, a.row.ID
+	c.Want(22, d.Whole || d.Messages > 0, "account %s: deletion %d is empty", id, d.ModSeq)
+	if d.ModSeq <= u.expired {
+		c.Want(22, u.due != 0, "account %s: deletion %d is never purged", id, d.ModSeq)
+		return nil // Purge no longer counts what it drops from a deleted mailbox
+	}
+	now, err := a.r.Time()
+	if err != nil {
+		return err
+	}
+	c.Want(22, u.due != 0 && u.due <= max(now, u.findExpiry(d)),
+		"account %s: deletion %d is purged too late", id, d.ModSeq)
+
+	var n, size uint64
+	err = a.r.scanDeleted(id, d, 1, func(m *MessageRow) error {
+		n++
+		size += uint64(m.Size)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	c.Want(22, n == d.Messages && size == d.Bytes,
+		"account %s: deletion %d counts %d messages and has %d", id, d.ModSeq, d.Messages, n)
+	return nil
+}
+
+// checkHiddenMessages checks that each hidden message has a deletion and is in the index by
+// content. It adds their contents to sums, and returns their number. mailboxes holds the mailbox
+// of each deletion.
+func (a *account) checkHiddenMessages(
+	mailboxes map[mailstore.ModSeq]mailstore.MailboxID, sums *UndeleteRow,
+) (int, error) {
+	c, id := a.c, a.row.ID
+	n := 0
+	err := c.Scan(c.AccountKey(nil, tabHidden, id), func(k, v []byte) error {
 		var row MessageRow
 		if len(k) != 8+4 || row.decode(v) != nil {
 			return machine.Corrupt("hidden message")
 		}
 		at := hiddenID{mailstore.ModSeq(binary.BigEndian.Uint64(k)), mailstore.UID(u32at(k[8:]))}
 		row.UID = at.uid
-		a.countReference(deletions[at.deletion], &row)
+		a.countReference(mailboxes[at.deletion], &row)
 		var copies copiesRow
-		_, err := c.Get(c.HashKey(nil, tabHiddenCopy, id, row.Content[:]), copies.decode)
-		i := slices.Index(copies.ids, at)
-		c.Want(22, deletions[at.deletion] != 0 && i >= 0, "account %s: hidden message %d/%d has no deletion or no index", id, at.deletion, at.uid)
-		unindexed++
-		if i == 0 {
-			got.contents++
-			got.contentBytes += uint64(row.Size)
+		if _, err := c.Get(c.HashKey(nil, tabHiddenCopy, id, row.Content[:]), copies.decode); err != nil {
+			return err
 		}
-		return err
-	}); err != nil {
-		return err
-	}
-	if err := c.Scan(c.AccountKey(nil, tabHiddenCopy, id), func(_, v []byte) error {
+		i := slices.Index(copies.ids, at)
+		c.Want(22, mailboxes[at.deletion] != 0 && i >= 0,
+			"account %s: hidden message %d/%d has no deletion or no index", id, at.deletion, at.uid)
+		n++
+		if i == 0 {
+			sums.contents++
+			sums.contentBytes += uint64(row.Size)
+		}
+		return nil
+	})
+	return n, err
+}
+
+// countHiddenCopies returns the number of hidden messages that the index by content lists.
+func (a *account) countHiddenCopies() (int, error) {
+	n := 0
+	err := a.c.Scan(a.c.AccountKey(nil, tabHiddenCopy, a.row.ID), func(_, v []byte) error {
 		var copies copiesRow
-		err := copies.decode(v)
-		unindexed -= len(copies.ids)
-		return err
-	}); err != nil {
-		return err
-	}
-	c.Want(22, unindexed == 0 && got == said, "account %s: hidden mail adds up to %+v, the sums say %+v", id, got, said)
-	c.Want(12, !a.row.Closed || a.dying[0] || said == UndeleteRow{}, "account %s is closed and purged, and has hidden mail", id)
-	found, err := c.Get(dueKey(&c.Keys, said.due, id), nil)
-	c.Want(22, found == (said.due != 0), "account %s: its deletions have no expiry index", id)
-	return err
+		if err := copies.decode(v); err != nil {
+			return err
+		}
+		n += len(copies.ids)
+		return nil
+	})
+	return n, err
 }
 
 // checkDue checks that the expiry index of rule 22 has no further rows.
@@ -313,7 +391,10 @@ func (c *checker) checkDue() error {
 		}
 		var u UndeleteRow
 		_, err = c.Get(c.AccountKey(nil, tabUndelete, a), u.decode)
+		if err != nil {
+			return err
+		}
 		c.Want(22, u.due == due, "account %s: its deletions are due at %d, the index says %d", a, u.due, due)
-		return err
+		return nil
 	})
 }

@@ -14,7 +14,8 @@ import (
 type importRow struct{ source mailstore.Hash }
 
 func (r *importRow) encode(b []byte) []byte {
-	return append(append(b, machine.RowVersion), r.source[:]...)
+	b = append(b, machine.RowVersion)
+	return append(b, r.source[:]...)
 }
 
 func (r *importRow) decode(v []byte) error {
@@ -25,12 +26,14 @@ func (r *importRow) decode(v []byte) error {
 
 // importedRow says how far a mailbox is imported.
 type importedRow struct {
-	Last mailstore.UID // of the source; 0: nothing yet
+	Last mailstore.UID // of the source, or 0 if nothing is imported yet
 	Kept bool          // messages have the UIDs they had there
 }
 
 func (r *importedRow) encode(b []byte) []byte {
-	return machine.PutBool(machine.PutUint(append(b, machine.RowVersion), uint64(r.Last)), r.Kept)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, uint64(r.Last))
+	return machine.PutBool(b, r.Kept)
 }
 
 func (r *importedRow) decode(v []byte) error {
@@ -45,7 +48,8 @@ func (r *importedRow) decode(v []byte) error {
 type firstValidityRow struct{ first uint32 }
 
 func (r *firstValidityRow) encode(b []byte) []byte {
-	return machine.PutUint(append(b, machine.RowVersion), uint64(r.first))
+	b = append(b, machine.RowVersion)
+	return machine.PutUint(b, uint64(r.first))
 }
 
 func (r *firstValidityRow) decode(v []byte) error {
@@ -72,9 +76,12 @@ func (m *Mail) readImport(t *machine.Tx, b *hotMailbox) (imp imported, found boo
 // beginImport allows an import into an account without mail, or one that resumes from
 // the same source. A different source resets the progress of every mailbox.
 func (m *Mail) beginImport(t *machine.Tx, c *pb.BeginImport) (*pb.Result, error) {
-	a, cd, err := m.activeAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, code, err := m.loadActiveAccount(t, c.Account)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	var row importRow
 	key := mailboxKey(&m.Keys, nil, tabImport, a.ID, 0)
@@ -106,9 +113,12 @@ func (m *Mail) beginImport(t *machine.Tx, c *pb.BeginImport) (*pb.Result, error)
 // mailbox of the account ever had. So no later rename can make a client confuse two
 // messages.
 func (m *Mail) adoptMailbox(t *machine.Tx, c *pb.AdoptMailbox) (*pb.Result, error) {
-	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, b, code, err := m.openBox(t, c.Account, c.Mailbox)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	found, err := t.Get(mailboxKey(&m.Keys, nil, tabImport, a.ID, 0), nil)
 	if err != nil {
@@ -121,32 +131,22 @@ func (m *Mail) adoptMailbox(t *machine.Tx, c *pb.AdoptMailbox) (*pb.Result, erro
 	if err != nil {
 		return nil, err
 	}
-	adopt := c.UidValidity != 0 && !(had && imp.Kept && b.UIDValidity == c.UidValidity)
+	isAdopted := had && imp.Kept && b.UIDValidity == c.UidValidity
+	adopt := c.UidValidity != 0 && !isAdopted
 	if adopt {
 		// Only UIDNEXT shows whether the mailbox had messages that were expunged.
 		if b.UIDNext != 1 || had {
 			return machine.Code(pb.Code_CONFLICT), nil
 		}
-		first, used, err := m.validityUsed(t, a, c.UidValidity)
+		code, err := m.claimValidity(t, a, b, c)
 		if err != nil {
 			return nil, err
 		}
-		if used {
-			var held bool
-			used, held, err = m.giveUp(t, a, b, c.UidValidity)
-			// Its mailbox is deleted, and comes back from a backup.
-			used = used && (held || !c.Again)
-			if err != nil {
-				return nil, err
-			}
-		}
-		if used {
-			return machine.Code(pb.Code_EXISTS), nil
-		}
-		if err := m.adopt(t, a, b, c.UidValidity, first); err != nil {
-			return nil, err
+		if code != pb.Code_OK {
+			return machine.Code(code), nil
 		}
 	}
+
 	res := &pb.Result{Mailbox: uint32(b.ID), UidValidity: b.UIDValidity}
 	next := mailstore.UID(c.UidNext)
 	if !adopt && next <= b.UIDNext && mailstore.ModSeq(c.ModSeq) <= a.ModSeq {
@@ -173,15 +173,36 @@ func (m *Mail) adoptMailbox(t *machine.Tx, c *pb.AdoptMailbox) (*pb.Result, erro
 	return res, m.logVanished(t, b, gone, seq)
 }
 
-// validityUsed reports whether a mailbox of the account has or had a UIDVALIDITY, and
+// claimValidity gives a mailbox the UIDVALIDITY that the command names. It answers EXISTS if that
+// value is used and cannot be freed.
+func (m *Mail) claimValidity(t *machine.Tx, a *hotAccount, b *hotMailbox, c *pb.AdoptMailbox) (pb.Code, error) {
+	first, used, err := m.isValidityUsed(t, a, c.UidValidity)
+	if err != nil {
+		return 0, err
+	}
+	if used {
+		staysUsed, held, err := m.freeValidity(t, a, b, c.UidValidity)
+		if err != nil {
+			return 0, err
+		}
+		// A deleted mailbox that comes back from a backup may have its old value again.
+		comesBack := c.Again && !held
+		if staysUsed && !comesBack {
+			return pb.Code_EXISTS, nil
+		}
+	}
+	return pb.Code_OK, m.adoptValidity(t, a, b, c.UidValidity, first)
+}
+
+// isValidityUsed reports whether a mailbox of the account has or had a UIDVALIDITY, and
 // where the account's own count began.
-func (m *Mail) validityUsed(t *machine.Tx, a *hotAccount, v uint32) (first firstValidityRow, used bool, err error) {
+func (m *Mail) isValidityUsed(t *machine.Tx, a *hotAccount, v uint32) (first firstValidityRow, used bool, err error) {
 	_, found, err := t.Fetch(validityKey(&m.Keys, nil, a.ID, 0), first.decode)
 	if err != nil {
 		return first, false, err
 	}
 	if !found {
-		in, err := m.mailboxRow(t, a.ID, Inbox)
+		in, err := m.loadMailbox(t, a.ID, Inbox)
 		if err != nil {
 			return first, false, err
 		}
@@ -197,10 +218,10 @@ func (m *Mail) validityUsed(t *machine.Tx, a *hotAccount, v uint32) (first first
 	return first, used, err
 }
 
-// giveUp frees a UIDVALIDITY held by a mailbox that never assigned a UID. That mailbox
+// freeValidity frees a UIDVALIDITY held by a mailbox that never assigned a UID. That mailbox
 // gets the next value, so a new account's own mailboxes do not block adopted ones.
-// giveUp reports whether the value stays used and whether a mailbox holds it.
-func (m *Mail) giveUp(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32) (used, held bool, err error) {
+// freeValidity reports whether the value stays used and whether a mailbox holds it.
+func (m *Mail) freeValidity(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32) (used, held bool, err error) {
 	if b.UIDValidity == v {
 		return false, true, nil
 	}
@@ -208,15 +229,12 @@ func (m *Mail) giveUp(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32) (us
 	if err := m.Flush(t); err != nil {
 		return false, false, err
 	}
-	var ids []mailstore.MailboxID
-	if err := t.Scan(m.AccountKey(nil, tabMailbox, a.ID), func(k, _ []byte) (bool, error) {
-		ids = append(ids, mailstore.MailboxID(binary.BigEndian.Uint32(k[len(k)-4:])))
-		return true, nil
-	}); err != nil {
+	ids, err := m.listMailboxIDs(t, a.ID)
+	if err != nil {
 		return false, false, err
 	}
 	for _, id := range ids {
-		o, err := m.mailboxRow(t, a.ID, id)
+		o, err := m.loadMailbox(t, a.ID, id)
 		if err != nil {
 			return false, false, err
 		}
@@ -227,7 +245,8 @@ func (m *Mail) giveUp(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32) (us
 		if err != nil {
 			return false, false, err
 		}
-		if o.UIDNext != 1 || (had && imp.Kept) || a.NextValidity > command.MaxImportUID {
+		isAdopted := had && imp.Kept
+		if o.UIDNext != 1 || isAdopted || a.NextValidity > command.MaxImportUID {
 			return true, true, nil
 		}
 		o.UIDValidity = a.NextValidity
@@ -240,28 +259,16 @@ func (m *Mail) giveUp(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32) (us
 	return true, false, nil
 }
 
-func (m *Mail) adopt(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32, first firstValidityRow) error {
-	once := func(key, row []byte) error {
-		found, err := t.Get(key, nil)
-		if err != nil {
-			return err
-		}
-		if !found {
-			if _, err := t.Put(key, machine.Absent, row); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	err := once(validityKey(&m.Keys, nil, a.ID, 0), first.encode(nil))
-	if err != nil {
+// adoptValidity gives a mailbox the UIDVALIDITY v, and records that v is used.
+func (m *Mail) adoptValidity(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32, first firstValidityRow) error {
+	if err := putIfAbsent(t, validityKey(&m.Keys, nil, a.ID, 0), first.encode(nil)); err != nil {
 		return err
 	}
-	if err := once(validityKey(&m.Keys, nil, a.ID, v), nil); err != nil {
+	if err := putIfAbsent(t, validityKey(&m.Keys, nil, a.ID, v), nil); err != nil {
 		return err
 	}
 	imp := importedRow{Kept: true}
-	_, err = t.Put(mailboxKey(&m.Keys, nil, tabImport, a.ID, b.ID), machine.Absent, imp.encode(nil))
+	_, err := t.Put(mailboxKey(&m.Keys, nil, tabImport, a.ID, b.ID), machine.Absent, imp.encode(nil))
 	if err != nil {
 		return err
 	}
@@ -274,24 +281,23 @@ func (m *Mail) adopt(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32, firs
 	return nil
 }
 
-// mayImport refuses an importing Append if its messages are already stored or their
+// checkImport refuses an importing Append if its messages are already stored or their
 // UIDs have been assigned to other messages.
-func (m *Mail) mayImport(t *machine.Tx, b *hotMailbox, c *pb.Append) (imported, pb.Code, error) {
+func (m *Mail) checkImport(t *machine.Tx, b *hotMailbox, c *pb.Append) (imported, pb.Code, error) {
 	begun, err := t.Get(mailboxKey(&m.Keys, nil, tabImport, b.Account, 0), nil)
 	if err != nil {
 		return imported{}, 0, err
 	}
-	imp, found, err := m.readImport(t, b)
+	imp, _, err := m.readImport(t, b)
 	if err != nil {
 		return imp, 0, err
-	}
-	if !found {
-		imp.at = machine.Absent
 	}
 	first := mailstore.UID(c.SourceUids[0])
 	last := mailstore.UID(c.SourceUids[len(c.SourceUids)-1])
 	switch {
-	case !begun || imp.Kept != c.KeepUids || first <= imp.Last || (c.KeepUids && first < b.UIDNext):
+	case !begun || imp.Kept != c.KeepUids || first <= imp.Last:
+		return imp, pb.Code_CONFLICT, nil
+	case c.KeepUids && first < b.UIDNext:
 		return imp, pb.Code_CONFLICT, nil
 	case c.KeepUids && last > command.MaxImportUID:
 		return imp, pb.Code_LIMIT, nil
@@ -320,7 +326,9 @@ func (m *Mail) dropImport(t *machine.Tx, a mailstore.AccountID, box mailstore.Ma
 // Imported returns up to which UID of its source a mailbox has been imported,
 // and whether its messages have the UIDs they had there; ok is false for one
 // that is not imported.
-func (r *Reader) Imported(a mailstore.AccountID, box mailstore.MailboxID) (last mailstore.UID, kept, ok bool, err error) {
+func (r *Reader) Imported(
+	a mailstore.AccountID, box mailstore.MailboxID,
+) (last mailstore.UID, kept, ok bool, err error) {
 	var row importedRow
 	ok, err = r.Get(mailboxKey(&r.Keys, nil, tabImport, a, box), row.decode)
 	return row.Last, row.Kept, ok, err
@@ -330,7 +338,7 @@ func (r *Reader) Imported(a mailstore.AccountID, box mailstore.MailboxID) (last 
 func (a *account) checkImports() error {
 	c, id := a.c, a.row.ID
 	rows := 0
-	if err := c.Scan(c.AccountKey(nil, tabImport, id), func(k, v []byte) error {
+	err := c.Scan(c.AccountKey(nil, tabImport, id), func(k, v []byte) error {
 		if len(k) != 4 {
 			return machine.Corrupt("import key")
 		}
@@ -345,15 +353,17 @@ func (a *account) checkImports() error {
 			return err
 		}
 		b := a.boxes[box]
-		c.Want(17, a.row.Closed || (b != nil && b.row.ID != 0), "account %s: import of mailbox %d, which does not exist", id, box)
-		c.Want(17, a.row.Closed || !row.Kept || b == nil || row.Last < b.row.UIDNext, "account %s: mailbox %d is imported beyond its UIDNEXT", id, box)
+		c.Want(17, a.row.Closed || a.hasMailbox(box), "account %s: import of mailbox %d, which does not exist", id, box)
+		c.Want(17, a.row.Closed || !row.Kept || b == nil || row.Last < b.row.UIDNext,
+			"account %s: mailbox %d is imported beyond its UIDNEXT", id, box)
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return fmt.Errorf("account %s: %w", id, err)
 	}
 	adopted := map[uint32]bool{}
 	var first firstValidityRow
-	if err := c.Scan(c.AccountKey(nil, tabValidity, id), func(k, v []byte) error {
+	err = c.Scan(c.AccountKey(nil, tabValidity, id), func(k, v []byte) error {
 		if len(k) != 4 {
 			return machine.Corrupt("UIDVALIDITY key")
 		}
@@ -364,14 +374,16 @@ func (a *account) checkImports() error {
 			return nil
 		}
 		return first.decode(v)
-	}); err != nil {
+	})
+	if err != nil {
 		return fmt.Errorf("account %s: %w", id, err)
 	}
 	if a.row.Closed {
 		c.Want(12, a.dying[0] || rows == 0, "account %s is closed and purged, and has rows of an import", id)
 		return nil
 	}
-	c.Want(17, (first.first != 0) == (len(adopted) > 0), "account %s: the first UIDVALIDITY is recorded without another, or not with it", id)
+	c.Want(17, (first.first != 0) == (len(adopted) > 0),
+		"account %s: the first UIDVALIDITY is recorded without another, or not with it", id)
 	given := map[uint32]mailstore.MailboxID{}
 	for box, b := range a.boxes {
 		v := b.row.UIDValidity
@@ -379,7 +391,8 @@ func (a *account) checkImports() error {
 			continue
 		}
 		c.Want(17, given[v] == 0, "account %s: mailboxes %d and %d have one UIDVALIDITY", id, box, given[v])
-		c.Want(17, len(adopted) == 0 || adopted[v] || v >= first.first, "account %s: mailbox %d has a UIDVALIDITY from nowhere", id, box)
+		c.Want(17, len(adopted) == 0 || adopted[v] || v >= first.first,
+			"account %s: mailbox %d has a UIDVALIDITY from nowhere", id, box)
 		given[v] = box
 	}
 	return nil

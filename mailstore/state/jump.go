@@ -35,9 +35,12 @@ func (m *Mail) jumpCounters(t *machine.Tx, c *pb.Jump) (*pb.Result, error) {
 }
 
 func (m *Mail) jumpAccount(t *machine.Tx, id mailstore.AccountID, c *pb.Jump) error {
-	a, err := m.accountRow(t, id)
-	if err != nil || a == nil || a.Closed {
+	a, err := m.loadAccount(t, id)
+	if err != nil {
 		return err
+	}
+	if a == nil || a.Closed {
+		return nil
 	}
 	a.ModSeq += mailstore.ModSeq(c.Modseqs)
 	a.NextMailbox = saturatingAdd(a.NextMailbox, c.Uids)
@@ -49,7 +52,7 @@ func (m *Mail) jumpAccount(t *machine.Tx, id mailstore.AccountID, c *pb.Jump) er
 		return err
 	}
 	for _, mb := range boxes {
-		b, err := m.mailboxRow(t, id, mb)
+		b, err := m.loadMailbox(t, id, mb)
 		if err != nil {
 			return err
 		}

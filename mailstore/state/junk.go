@@ -11,7 +11,10 @@ import (
 const maxLessons = 1 << 16
 
 func encodeLesson(b []byte, l mailstore.Lesson) []byte {
-	return machine.PutBool(append(machine.PutUint(append(b, machine.RowVersion), uint64(l.Account)), l.Content[:]...), l.Junk)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, uint64(l.Account))
+	b = append(b, l.Content[:]...)
+	return machine.PutBool(b, l.Junk)
 }
 
 // decodeLesson decodes a row. number is the key without its table.
@@ -21,36 +24,41 @@ func decodeLesson(number, v []byte) (l mailstore.Lesson, err error) {
 	}
 	d := machine.Decode(v)
 	l.Number = binary.BigEndian.Uint64(number)
-	l.Account, l.Content, l.Junk = mailstore.AccountID(d.Uint()), mailstore.ContentID(d.Hash()), d.Bool()
+	l.Account = mailstore.AccountID(d.Uint())
+	l.Content = mailstore.ContentID(d.Hash())
+	l.Junk = d.Bool()
 	return l, d.Done("lesson")
 }
 
 // recordLessons records a lesson for each message that is copied or moved into Junk, or out of
 // Junk to another mailbox than Trash.
-func (m *Mail) recordLessons(t *machine.Tx, a mailstore.AccountID, from, to mailstore.SpecialUse, n int, content func(int) mailstore.ContentID) error {
+func (m *Mail) recordLessons(t *machine.Tx, a mailstore.AccountID, from, to mailstore.SpecialUse, rs []row) error {
 	junk := to&mailstore.UseJunk != 0
-	if junk == (from&mailstore.UseJunk != 0) || (!junk && to&mailstore.UseTrash != 0) {
+	wasJunk := from&mailstore.UseJunk != 0
+	if junk == wasJunk {
 		return nil
 	}
+	if wasJunk && to&mailstore.UseTrash != 0 {
+		return nil
+	}
+
 	table := m.TableKey(nil, tabLesson)
 	it, err := t.Iter(table, machine.Upper(table))
 	if err != nil {
 		return err
 	}
 	var last mailstore.Lesson
-	if it.Last() {
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err == nil {
-			last, err = decodeLesson(it.Key()[len(table):], v)
-		}
-	}
-	if err := machine.CloseIter(it, err); err != nil {
+	err = machine.ReadLast(it, func(k, v []byte) (err error) {
+		last, err = decodeLesson(k[len(table):], v)
+		return err
+	})
+	if err != nil {
 		return err
 	}
-	for i := range n {
+
+	for i := range rs {
 		number := last.Number + 1 + uint64(i)
-		t.Value = encodeLesson(t.Value[:0], mailstore.Lesson{Account: a, Content: content(i), Junk: junk})
+		t.Value = encodeLesson(t.Value[:0], mailstore.Lesson{Account: a, Content: rs[i].Content, Junk: junk})
 		if _, err := t.Put(m.NumberKey(nil, tabLesson, number), machine.Absent, t.Value); err != nil {
 			return err
 		}
@@ -58,8 +66,8 @@ func (m *Mail) recordLessons(t *machine.Tx, a mailstore.AccountID, from, to mail
 			continue
 		}
 		key := m.NumberKey(nil, tabLesson, number-maxLessons)
-		old := machine.Absent
-		if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return nil }); err != nil {
+		old, _, err := t.Fetch(key, nil)
+		if err != nil {
 			return err
 		}
 		if err := t.Delete(key, old); err != nil {
@@ -75,15 +83,12 @@ func (r *Reader) Lesson(after uint64) (l mailstore.Lesson, found bool, err error
 	if err != nil {
 		return l, false, err
 	}
-	found = it.First()
-	if found {
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err == nil {
-			l, err = decodeLesson(it.Key()[machine.PrefixLen+1:], v)
-		}
-	}
-	return l, found, machine.CloseIter(it, err)
+	err = machine.ScanIter(it, func(k, v []byte) (more bool, err error) {
+		found = true
+		l, err = decodeLesson(k[machine.PrefixLen+1:], v)
+		return false, err
+	})
+	return l, found, err
 }
 
 // Known reports whether an entry of the queue or its history names a recipient of the account's own mail.
@@ -98,10 +103,17 @@ func (c *checker) checkLessons() error {
 	var last, n uint64
 	err := c.Scan(c.TableKey(nil, tabLesson), func(k, v []byte) error {
 		l, err := decodeLesson(k, v)
+		if err != nil {
+			return err
+		}
 		c.Want(20, n == 0 || l.Number == last+1, "lesson %d follows lesson %d", l.Number, last)
-		last, n = l.Number, n+1
-		return err
+		last = l.Number
+		n++
+		return nil
 	})
+	if err != nil {
+		return err
+	}
 	c.Want(20, n == min(last, maxLessons), "%d lessons are kept of %d", n, last)
-	return err
+	return nil
 }

@@ -73,10 +73,14 @@ func messageKey(k *machine.Keys, b []byte, a mailstore.AccountID, m mailstore.Ma
 	return binary.BigEndian.AppendUint32(mailboxKey(k, b, tabMessage, a, m), uint32(u))
 }
 
-func mailboxModSeqKey(k *machine.Keys, b []byte, t byte, a mailstore.AccountID, m mailstore.MailboxID, s mailstore.ModSeq) []byte {
+func mailboxModSeqKey(
+	k *machine.Keys, b []byte, t byte, a mailstore.AccountID, m mailstore.MailboxID, s mailstore.ModSeq,
+) []byte {
 	return binary.BigEndian.AppendUint64(mailboxKey(k, b, t, a, m), uint64(s))
 }
 
-func modSeqKey(k *machine.Keys, b []byte, a mailstore.AccountID, m mailstore.MailboxID, s mailstore.ModSeq, u mailstore.UID) []byte {
+func modSeqKey(
+	k *machine.Keys, b []byte, a mailstore.AccountID, m mailstore.MailboxID, s mailstore.ModSeq, u mailstore.UID,
+) []byte {
 	return binary.BigEndian.AppendUint32(mailboxModSeqKey(k, b, tabModSeq, a, m, s), uint32(u))
 }

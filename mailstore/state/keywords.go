@@ -1,6 +1,7 @@
 package state
 
 import (
+	"iter"
 	"slices"
 
 	"altmail.se/altmail/mailstore"
@@ -8,8 +9,8 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-// keywordID finds a keyword in the account's registry.
-func (m *Mail) keywordID(t *machine.Tx, a mailstore.AccountID, hash []byte) (id uint16, found bool, err error) {
+// findKeyword finds a keyword in the account's registry.
+func (m *Mail) findKeyword(t *machine.Tx, a mailstore.AccountID, hash []byte) (id uint16, found bool, err error) {
 	t.Key = m.HashKey(t.Key[:0], tabKeywordHash, a, hash)
 	found, err = t.Get(t.Key, func(v []byte) error {
 		d := machine.Decoder{Rest: v}
@@ -19,13 +20,13 @@ func (m *Mail) keywordID(t *machine.Tx, a mailstore.AccountID, hash []byte) (id 
 	return id, found, err
 }
 
-// mayRegister answers LIMIT when registering the keywords would overflow the
+// checkKeywordLimit answers LIMIT when registering the keywords would overflow the
 // account's registry.
-func (m *Mail) mayRegister(t *machine.Tx, a *hotAccount, lists func(func([]*pb.Keyword) bool)) (pb.Code, error) {
+func (m *Mail) checkKeywordLimit(t *machine.Tx, a *hotAccount, lists iter.Seq[[]*pb.Keyword]) (pb.Code, error) {
 	var fresh map[string]bool
 	for ks := range lists {
 		for _, k := range ks {
-			_, found, err := m.keywordID(t, a.ID, k.Hash)
+			_, found, err := m.findKeyword(t, a.ID, k.Hash)
 			if err != nil {
 				return 0, err
 			}
@@ -49,7 +50,7 @@ func (m *Mail) mayRegister(t *machine.Tx, a *hotAccount, lists func(func([]*pb.K
 func (m *Mail) registerKeywords(t *machine.Tx, a *hotAccount, ks []*pb.Keyword) ([]uint16, error) {
 	m.kw = m.kw[:0]
 	for _, k := range ks {
-		id, found, err := m.keywordID(t, a.ID, k.Hash)
+		id, found, err := m.findKeyword(t, a.ID, k.Hash)
 		if err != nil {
 			return nil, err
 		}
@@ -65,7 +66,7 @@ func (m *Mail) registerKeywords(t *machine.Tx, a *hotAccount, ks []*pb.Keyword) 
 				return nil, err
 			}
 			t.Key = keywordKey(&m.Keys, t.Key[:0], a.ID, id)
-			if _, err := t.Put(t.Key, machine.Absent, append(append([]byte{}, k.Hash...), k.Sealed...)); err != nil {
+			if _, err := t.Put(t.Key, machine.Absent, slices.Concat(k.Hash, k.Sealed)); err != nil {
 				return nil, err
 			}
 		}

@@ -12,8 +12,12 @@ import (
 // queued. The caller writes s.
 func (m *Mail) applyLimits(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryRow) (*pb.Result, error) {
 	if c.Cause == pb.Enqueue_REPLY || c.Cause == pb.Enqueue_COMPUTED {
-		if allowed, err := m.countReply(t, s, c, rows); err != nil || !allowed {
-			return machine.Code(pb.Code_LIMIT), err
+		allowed, err := m.countReply(t, s, c, rows)
+		if err != nil {
+			return nil, err
+		}
+		if !allowed {
+			return machine.Code(pb.Code_LIMIT), nil
 		}
 	}
 	var limit mailstore.DailyLimit
@@ -56,7 +60,7 @@ func (m *Mail) countEntry(t *machine.Tx, s *sender, c *pb.Enqueue, e *EntryRow) 
 	}
 	for i, to := range e.Recipients {
 		var limit mailstore.DailyLimit
-		if err := m.changeKnown(t, s.account, to.Hash, func(k *knownRow) {
+		err := m.changeKnown(t, s.account, to.Hash, func(k *knownRow) {
 			if !e.Forward {
 				limit = m.countRecipient(s, c, k)
 				return
@@ -65,7 +69,8 @@ func (m *Mail) countEntry(t *machine.Tx, s *sender, c *pb.Enqueue, e *EntryRow) 
 				limit = s.countTarget(c, k)
 			}
 			k.forwards++
-		}); err != nil {
+		})
+		if err != nil {
 			return nil, err
 		}
 		if limit != 0 {
@@ -78,13 +83,15 @@ func (m *Mail) countEntry(t *machine.Tx, s *sender, c *pb.Enqueue, e *EntryRow) 
 
 // findHold returns the result for a message whose recipients are counted and exceed the given limits.
 // It freezes the account if they are a sign of theft.
-func (m *Mail) findHold(t *machine.Tx, s *sender, c *pb.Enqueue, limit mailstore.DailyLimit, canFreeze bool) (*pb.Result, error) {
-	switch maxNew := c.Limits.GetNewRecipients(); {
+func (m *Mail) findHold(
+	t *machine.Tx, s *sender, c *pb.Enqueue, limit mailstore.DailyLimit, canFreeze bool,
+) (*pb.Result, error) {
+	switch {
 	case c.Cause == pb.Enqueue_WARNING:
 		return &pb.Result{}, nil
 	case s.Frozen != mailstore.NotHeld:
 		return &pb.Result{Hold: uint32(s.Frozen)}, nil
-	case canFreeze && maxNew > 0 && (uint64(s.New) > 2*uint64(maxNew) || (c.Spam && s.isOftenRefused())):
+	case canFreeze && s.looksStolen(c):
 		s.Exceeded |= limit
 		return &pb.Result{
 			Hold:  uint32(mailstore.HoldStolen),
@@ -101,12 +108,27 @@ func (m *Mail) findHold(t *machine.Tx, s *sender, c *pb.Enqueue, limit mailstore
 	return &pb.Result{}, nil
 }
 
+// looksStolen reports whether the day's counts are a sign of theft. Those of an account without a
+// limit on new recipients never are.
+func (s *sender) looksStolen(c *pb.Enqueue) bool {
+	maxNew := uint64(c.Limits.GetNewRecipients())
+	if maxNew == 0 {
+		return false
+	}
+	if uint64(s.New) > 2*maxNew {
+		return true
+	}
+	return c.Spam && s.isOftenRefused()
+}
+
 // setHold applies the result for a message to one of its entries. A daily limit holds forwarded mail
 // only for the targets that are above it. An entry has one hold, so if it also has other targets, it
 // leaves without the former.
 func (e *EntryRow) setHold(res *pb.Result, above []int) {
-	if hold := mailstore.Hold(res.Hold); !e.Forward || hold != mailstore.HoldLimit {
-		e.Hold, e.Limit = hold, mailstore.DailyLimit(res.Limit)
+	hold := mailstore.Hold(res.Hold)
+	if !e.Forward || hold != mailstore.HoldLimit {
+		e.Hold = hold
+		e.Limit = mailstore.DailyLimit(res.Limit)
 		return
 	}
 	pending := 0
@@ -147,7 +169,8 @@ func (m *Mail) countRecipient(s *sender, c *pb.Enqueue, k *knownRow) mailstore.D
 	s.countAddress(k, c.Spam)
 	exceeded := s.findExceeded(c.Limits, 0, 0)
 	if isNew && exceeded != 0 { // held mail must not open the way for a forward
-		k.targetDay, k.late = s.Day, true
+		k.targetDay = s.Day
+		k.late = true
 	}
 	return exceeded
 }
@@ -173,14 +196,17 @@ func (s *sender) countTarget(c *pb.Enqueue, k *knownRow) mailstore.DailyLimit {
 	if isDirect {
 		s.Recipients = saturatingAdd(s.Recipients, 1)
 	}
-	if exceeded := s.findExceeded(c.Limits, 0, 0); exceeded != 0 && (isDirect || k.late) {
+	exceeded := s.findExceeded(c.Limits, 0, 0)
+	if exceeded != 0 && (isDirect || k.late) {
 		k.late = k.late || isNew
 		return exceeded
 	}
 	if c.Cause != pb.Enqueue_INCOMING {
 		return 0
 	}
-	k.free = k.free || s.takeFreePlace(c)
+	if !k.free {
+		k.free = s.takeFreePlace(c)
+	}
 	if k.free || isNew {
 		return 0
 	}
@@ -196,7 +222,8 @@ func (s *sender) takeFreePlace(c *pb.Enqueue) bool {
 	if c.Targets == 0 {
 		taken = &s.FreeScriptTargets
 	}
-	if *taken >= min(max(c.Targets, minFreeTargets), maxFreeTargets) {
+	places := min(max(c.Targets, minFreeTargets), maxFreeTargets)
+	if *taken >= places {
 		return false
 	}
 	*taken++
@@ -215,7 +242,8 @@ func (m *Mail) countReply(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryR
 				return false, err
 			}
 			indirect = saturatingAdd(indirect, 1)
-			if k.isUnused() || (k.late && k.targetDay == s.Day) {
+			isLateToday := k.late && k.targetDay == s.Day
+			if k.isUnused() || isLateToday {
 				fresh = saturatingAdd(fresh, 1)
 			}
 		}
@@ -228,6 +256,7 @@ func (m *Mail) countReply(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryR
 		s.RepliesStopped |= exceeded
 		return false, nil
 	}
-	s.Indirect, s.NewReplies = indirect, fresh
+	s.Indirect = indirect
+	s.NewReplies = fresh
 	return true, nil
 }

@@ -87,9 +87,8 @@ type boxKey struct {
 	m mailstore.MailboxID
 }
 
-// hotAccount and hotMailbox are rows kept decoded between commands. at is the
-// hash of the row as it is in the batch or database, absent if it is in
-// neither.
+// hotAccount is an account's row, kept decoded between commands. at is the hash of the row as it
+// is in the batch or the database, or Absent if it is in neither.
 type hotAccount struct {
 	AccountRow
 	at      machine.Sum
@@ -99,11 +98,12 @@ type hotAccount struct {
 	undelete *hotUndelete // once a deletion has read it
 }
 
+// hotMailbox is the same as hotAccount for a mailbox.
 type hotMailbox struct {
 	MailboxRow
 	at    machine.Sum
 	dirty bool
-	gone  bool
+	gone  bool // it is deleted, so Flush must not write it
 }
 
 // Open opens the machine of a mail group.
@@ -151,7 +151,8 @@ func (m *Mail) Flush(t *machine.Tx) error {
 		if err != nil {
 			return err
 		}
-		a.at, a.dirty = s, false
+		a.at = s
+		a.dirty = false
 	}
 	for _, b := range m.dirtyBox {
 		if b.gone {
@@ -163,7 +164,8 @@ func (m *Mail) Flush(t *machine.Tx) error {
 		if err != nil {
 			return err
 		}
-		b.at, b.dirty = s, false
+		b.at = s
+		b.dirty = false
 	}
 	m.dirtyAcc = m.dirtyAcc[:0]
 	m.dirtyBox = m.dirtyBox[:0]
@@ -229,8 +231,8 @@ func (m *Mail) Sync() (index, term uint64, err error) {
 	return index, term, nil
 }
 
-// recordEvent notes that a mailbox (0: the list or the account) changed. A run of
-// changes to the same one is one event.
+// recordEvent notes that a mailbox changed. Mailbox 0 stands for the account or its list of
+// mailboxes. A run of changes to the same mailbox is one event.
 func (m *Mail) recordEvent(a mailstore.AccountID, box mailstore.MailboxID, seq mailstore.ModSeq) {
 	if n := len(m.events); n > 0 {
 		if last := &m.events[n-1]; last.Account == a && last.Mailbox == box {
@@ -241,31 +243,29 @@ func (m *Mail) recordEvent(a mailstore.AccountID, box mailstore.MailboxID, seq m
 	m.events = append(m.events, mailstore.Event{Group: m.Group(), Account: a, Mailbox: box, ModSeq: seq})
 }
 
-// now is the machine time in seconds.
+// now returns the state time of the entry in seconds.
 func (m *Mail) now() int64 { return int64(m.EntryTime() / 1000) }
 
-// accountRow returns an account's row, or nil. A caller that changes it must call touch.
-func (m *Mail) accountRow(t *machine.Tx, id mailstore.AccountID) (*hotAccount, error) {
+// loadAccount returns an account's row, or nil if there is none. A caller that changes it must call
+// markDirty.
+func (m *Mail) loadAccount(t *machine.Tx, id mailstore.AccountID) (*hotAccount, error) {
 	if a := m.accounts[id]; a != nil {
 		return a, nil
 	}
 	a := &hotAccount{AccountRow: AccountRow{ID: id}}
-	key := m.AccountKey(nil, tabAccount, id)
-	found, err := t.Get(key, func(v []byte) error {
-		a.at = t.Hash(key, v)
-		return a.decode(v)
-	})
+	at, found, err := t.Fetch(m.AccountKey(nil, tabAccount, id), a.decode)
 	if err != nil || !found {
 		return nil, err
 	}
+	a.at = at
 	m.accounts[id] = a
 	return a, nil
 }
 
-// activeAccount is accountRow for commands that need an account which is neither closed nor
+// loadActiveAccount is loadAccount for commands that need an account which is neither closed nor
 // frozen.
-func (m *Mail) activeAccount(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
-	a, err := m.accountRow(t, mailstore.AccountID(id))
+func (m *Mail) loadActiveAccount(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
+	a, err := m.loadAccount(t, mailstore.AccountID(id))
 	switch {
 	case err != nil:
 		return nil, 0, err
@@ -279,13 +279,13 @@ func (m *Mail) activeAccount(t *machine.Tx, id uint64) (*hotAccount, pb.Code, er
 	return a, pb.Code_OK, nil
 }
 
-// openBox is open together with a mailbox of the account.
+// openBox is like loadActiveAccount, and also returns a mailbox of the account.
 func (m *Mail) openBox(t *machine.Tx, id uint64, box uint32) (*hotAccount, *hotMailbox, pb.Code, error) {
-	a, c, err := m.activeAccount(t, id)
+	a, c, err := m.loadActiveAccount(t, id)
 	if err != nil || c != pb.Code_OK {
 		return nil, nil, c, err
 	}
-	b, err := m.mailboxRow(t, a.ID, mailstore.MailboxID(box))
+	b, err := m.loadMailbox(t, a.ID, mailstore.MailboxID(box))
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -295,16 +295,17 @@ func (m *Mail) openBox(t *machine.Tx, id uint64, box uint32) (*hotAccount, *hotM
 	return a, b, pb.Code_OK, nil
 }
 
-func (m *Mail) mailboxRow(t *machine.Tx, a mailstore.AccountID, id mailstore.MailboxID) (*hotMailbox, error) {
+// loadMailbox returns a mailbox's row, or nil if there is none. A caller that changes it must call
+// touchBox.
+func (m *Mail) loadMailbox(t *machine.Tx, a mailstore.AccountID, id mailstore.MailboxID) (*hotMailbox, error) {
 	k := boxKey{a, id}
 	if b := m.boxes[k]; b != nil {
 		return b, nil
 	}
 	b := &hotMailbox{}
-	b.Account, b.ID = a, id
-	key := mailboxKey(&m.Keys, nil, tabMailbox, a, id)
-	found, err := t.Get(key, func(v []byte) error {
-		b.at = t.Hash(key, v)
+	b.Account = a
+	b.ID = id
+	at, found, err := t.Fetch(mailboxKey(&m.Keys, nil, tabMailbox, a, id), func(v []byte) error {
 		err := b.decode(v)
 		b.Sealed = slices.Clone(b.Sealed)
 		return err
@@ -312,11 +313,12 @@ func (m *Mail) mailboxRow(t *machine.Tx, a mailstore.AccountID, id mailstore.Mai
 	if err != nil || !found {
 		return nil, err
 	}
+	b.at = at
 	m.boxes[k] = b
 	return b, nil
 }
 
-// markDirty marks rows as changed; they are written once per Apply.
+// markDirty marks an account's row as changed. Flush writes it once per Apply.
 func (m *Mail) markDirty(a *hotAccount) {
 	if !a.dirty {
 		a.dirty = true
@@ -324,6 +326,7 @@ func (m *Mail) markDirty(a *hotAccount) {
 	}
 }
 
+// touchBox marks a mailbox's row as changed. Flush writes it once per Apply.
 func (m *Mail) touchBox(b *hotMailbox) {
 	if !b.dirty {
 		b.dirty = true
@@ -342,8 +345,12 @@ func (m *Mail) nextModSeq(a *hotAccount) mailstore.ModSeq {
 // Execute implements machine.Executor.
 func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
 	if c.As != nil {
-		if ok, err := m.isPermitted(t, actedOn(c), c.As); err != nil || !ok {
-			return machine.Code(pb.Code_NOT_PERMITTED), err
+		ok, err := m.isPermitted(t, findActedAccount(c), c.As)
+		if err != nil {
+			return nil, err
+		}
+		if !ok {
+			return machine.Code(pb.Code_NOT_PERMITTED), nil
 		}
 	}
 	switch o := c.Op.(type) {
@@ -390,7 +397,7 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 	case *pb.Command_CloseHandoff:
 		return m.closeHandoff(t, o.CloseHandoff)
 	case *pb.Command_BodyLost:
-		return m.bodyLost(t, o.BodyLost)
+		return m.markBodyLost(t, o.BodyLost)
 	case *pb.Command_SetOffload:
 		return m.setOffload(t, o.SetOffload)
 	case *pb.Command_Offload:
@@ -452,12 +459,14 @@ func (m *Mail) executeBatch(t *machine.Tx, e *cluster.Entry, b *pb.Batch) (*pb.R
 	return &pb.Result{Results: results}, nil
 }
 
-// unclosedAccount is activeAccount for commands that also work in a frozen account.
-func (m *Mail) unclosedAccount(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
-	a, err := m.accountRow(t, mailstore.AccountID(id))
+// loadUnclosedAccount is loadActiveAccount for commands that also work in a frozen account.
+func (m *Mail) loadUnclosedAccount(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
+	a, err := m.loadAccount(t, mailstore.AccountID(id))
 	switch {
-	case err != nil || a == nil:
-		return nil, pb.Code_NO_ACCOUNT, err
+	case err != nil:
+		return nil, 0, err
+	case a == nil:
+		return nil, pb.Code_NO_ACCOUNT, nil
 	case a.Closed:
 		return nil, pb.Code_GONE, nil
 	}

@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"math"
 	"slices"
 
 	"altmail.se/altmail/mailstore"
@@ -13,7 +14,7 @@ import (
 // nothing; a closed account stays closed, for ids are never reused.
 func (m *Mail) openAccount(t *machine.Tx, c *pb.OpenAccount) (*pb.Result, error) {
 	id := mailstore.AccountID(c.Account)
-	a, err := m.accountRow(t, id)
+	a, err := m.loadAccount(t, id)
 	if err != nil {
 		return nil, err
 	}
@@ -21,9 +22,12 @@ func (m *Mail) openAccount(t *machine.Tx, c *pb.OpenAccount) (*pb.Result, error)
 		if a.Closed {
 			return machine.Code(pb.Code_GONE), nil
 		}
-		in, err := m.mailboxRow(t, id, Inbox)
-		if err != nil || in == nil {
-			return machine.Code(pb.Code_NO_MAILBOX), err
+		in, err := m.loadMailbox(t, id, Inbox)
+		if err != nil {
+			return nil, err
+		}
+		if in == nil {
+			return machine.Code(pb.Code_NO_MAILBOX), nil
 		}
 		return &pb.Result{Modseq: uint64(a.ModSeq), Mailbox: uint32(Inbox), UidValidity: in.UIDValidity}, nil
 	}
@@ -45,15 +49,20 @@ func (m *Mail) openAccount(t *machine.Tx, c *pb.OpenAccount) (*pb.Result, error)
 	return &pb.Result{Modseq: uint64(seq), Mailbox: uint32(Inbox), UidValidity: in.UIDValidity}, nil
 }
 
-func (m *Mail) addMailbox(t *machine.Tx, a *hotAccount, c *pb.CreateMailbox, seq mailstore.ModSeq) (*hotMailbox, error) {
+// addMailbox creates a mailbox. The caller has checked its name and the limits.
+func (m *Mail) addMailbox(
+	t *machine.Tx, a *hotAccount, c *pb.CreateMailbox, seq mailstore.ModSeq,
+) (*hotMailbox, error) {
 	b := &hotMailbox{}
-	b.Account, b.ID = a.ID, mailstore.MailboxID(a.NextMailbox)
+	b.Account = a.ID
+	b.ID = mailstore.MailboxID(a.NextMailbox)
 	b.UIDValidity = a.NextValidity
 	b.UIDNext = 1
 	b.RecentFrom = 1
 	b.HighestModSeq = seq
 	b.SpecialUse = mailstore.SpecialUse(c.SpecialUse)
-	b.Hash, b.Sealed = mailstore.Hash(c.Name.Hash), bytes.Clone(c.Name.Sealed)
+	b.Hash = mailstore.Hash(c.Name.Hash)
+	b.Sealed = bytes.Clone(c.Name.Sealed)
 	a.NextMailbox++
 	a.NextValidity++
 	a.Mailboxes++
@@ -70,18 +79,20 @@ func (m *Mail) addMailbox(t *machine.Tx, a *hotAccount, c *pb.CreateMailbox, seq
 	return b, m.putSub(t, a, c.Name)
 }
 
+// putName adds a mailbox to the name index.
 func (m *Mail) putName(t *machine.Tx, b *hotMailbox) error {
 	t.Key = m.HashKey(t.Key[:0], tabName, b.Account, b.Hash[:])
 	_, err := t.Put(t.Key, machine.Absent, machine.PutUint(nil, uint64(b.ID)))
 	return err
 }
 
+// dropName removes a mailbox from the name index.
 func (m *Mail) dropName(t *machine.Tx, b *hotMailbox) error {
 	t.Key = m.HashKey(t.Key[:0], tabName, b.Account, b.Hash[:])
 	return t.Delete(t.Key, t.Hash(t.Key, machine.PutUint(nil, uint64(b.ID))))
 }
 
-// putSub writes a subscription unless it is there; there is room for it.
+// putSub adds a subscription, unless it exists or the account has too many.
 func (m *Mail) putSub(t *machine.Tx, a *hotAccount, n *pb.Name) error {
 	key := m.HashKey(nil, tabSub, a.ID, n.Hash)
 	found, err := t.Get(key, nil)
@@ -97,15 +108,14 @@ func (m *Mail) putSub(t *machine.Tx, a *hotAccount, n *pb.Name) error {
 	return err
 }
 
+// updateAccount changes an account's quota, and freezes or thaws it.
 func (m *Mail) updateAccount(t *machine.Tx, c *pb.UpdateAccount) (*pb.Result, error) {
-	a, err := m.accountRow(t, mailstore.AccountID(c.Account))
-	switch {
-	case err != nil:
+	a, code, err := m.loadUnclosedAccount(t, c.Account)
+	if err != nil {
 		return nil, err
-	case a == nil:
-		return machine.Code(pb.Code_NO_ACCOUNT), nil
-	case a.Closed:
-		return machine.Code(pb.Code_GONE), nil
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	if c.QuotaBytes != nil {
 		a.QuotaBytes = *c.QuotaBytes
@@ -130,7 +140,7 @@ func (m *Mail) updateAccount(t *machine.Tx, c *pb.UpdateAccount) (*pb.Result, er
 // because its OpenAccount may be in flight.
 func (m *Mail) closeAccount(t *machine.Tx, c *pb.CloseAccount) (*pb.Result, error) {
 	id := mailstore.AccountID(c.Account)
-	a, err := m.accountRow(t, id)
+	a, err := m.loadAccount(t, id)
 	if err != nil {
 		return nil, err
 	}
@@ -147,43 +157,55 @@ func (m *Mail) closeAccount(t *machine.Tx, c *pb.CloseAccount) (*pb.Result, erro
 	if _, err := t.Put(t.Key, machine.Absent, nil); err != nil {
 		return nil, err
 	}
-	if err := m.changeHidden(t, id, func(h *hidden) error { h.setTime(0); return nil }); err != nil {
+	err = m.changeHidden(t, id, func(h *hidden) error {
+		h.setTime(0)
+		return nil
+	})
+	if err != nil {
 		return nil, err
 	}
 	m.recordEvent(id, 0, seq)
 	return &pb.Result{Modseq: uint64(seq)}, m.closeSender(t, id)
 }
 
-// listChanged reports whether the mailbox list is not what the proposer saw.
-func listChanged(a *hotAccount, list *uint64) bool { return list != nil && *list != a.List }
+// hasListChanged reports whether the mailbox list is not what the proposer saw.
+func hasListChanged(a *hotAccount, list *uint64) bool { return list != nil && *list != a.List }
 
+// createMailbox creates a mailbox, which inherits the access list of the parent that the command
+// names.
 func (m *Mail) createMailbox(t *machine.Tx, c *pb.CreateMailbox) (*pb.Result, error) {
-	a, cd, err := m.activeAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, code, err := m.loadActiveAccount(t, c.Account)
+	if err != nil {
+		return nil, err
 	}
-	if listChanged(a, c.List) {
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	if hasListChanged(a, c.List) {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	_, taken, err := m.mailboxByName(t, a.ID, c.Name.Hash)
+	_, taken, err := m.findMailboxID(t, a.ID, c.Name.Hash)
 	if err != nil {
 		return nil, err
 	}
 	if taken {
 		return machine.Code(pb.Code_MAILBOX_EXISTS), nil
 	}
-	if a.Mailboxes >= MaxMailboxes || a.NextMailbox == 1<<32-1 || a.NextValidity == 1<<32-1 {
+	if a.Mailboxes >= MaxMailboxes || a.NextMailbox == math.MaxUint32 || a.NextValidity == math.MaxUint32 {
 		return machine.Code(pb.Code_LIMIT), nil
 	}
 	parent := mailstore.MailboxID(c.Inherit)
 	if len(c.InheritName) > 0 {
 		var found bool
-		parent, found, err = m.mailboxByName(t, a.ID, c.InheritName)
-		if err != nil || !found {
-			return machine.Code(pb.Code_NO_MAILBOX), err
+		parent, found, err = m.findMailboxID(t, a.ID, c.InheritName)
+		if err != nil {
+			return nil, err
+		}
+		if !found {
+			return machine.Code(pb.Code_NO_MAILBOX), nil
 		}
 	}
-	rows, room, err := m.inheritedACL(t, a.ID, parent)
+	rows, room, err := m.readInheritedACL(t, a.ID, parent)
 	if err != nil {
 		return nil, err
 	}
@@ -205,11 +227,14 @@ func (m *Mail) createMailbox(t *machine.Tx, c *pb.CreateMailbox) (*pb.Result, er
 // deleteMailbox hides a mailbox immediately. Its inferiors are separate mailboxes and
 // stay; the write API decides whether that is allowed.
 func (m *Mail) deleteMailbox(t *machine.Tx, c *pb.DeleteMailbox) (*pb.Result, error) {
-	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, b, code, err := m.openBox(t, c.Account, c.Mailbox)
+	if err != nil {
+		return nil, err
 	}
-	if listChanged(a, c.List) {
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	if hasListChanged(a, c.List) {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	if b.ID == Inbox { // RFC 9051 section 6.3.5
@@ -251,17 +276,20 @@ func (m *Mail) deleteMailbox(t *machine.Tx, c *pb.DeleteMailbox) (*pb.Result, er
 // renameMailboxes gives several mailboxes new names at once; they may swap
 // names. UIDVALIDITY and MODSEQ stay (H23).
 func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result, error) {
-	a, cd, err := m.activeAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, code, err := m.loadActiveAccount(t, c.Account)
+	if err != nil {
+		return nil, err
 	}
-	if listChanged(a, c.List) {
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	if hasListChanged(a, c.List) {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	boxes := make([]*hotMailbox, len(c.Items))
 	moving := make(map[mailstore.MailboxID]bool, len(c.Items))
 	for i, it := range c.Items {
-		boxes[i], err = m.mailboxRow(t, a.ID, mailstore.MailboxID(it.Mailbox))
+		boxes[i], err = m.loadMailbox(t, a.ID, mailstore.MailboxID(it.Mailbox))
 		if err != nil {
 			return nil, err
 		}
@@ -274,7 +302,7 @@ func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result
 		moving[boxes[i].ID] = true
 	}
 	for _, it := range c.Items {
-		holder, taken, err := m.mailboxByName(t, a.ID, it.Name.Hash)
+		holder, taken, err := m.findMailboxID(t, a.ID, it.Name.Hash)
 		if err != nil {
 			return nil, err
 		}
@@ -288,7 +316,8 @@ func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result
 		}
 	}
 	for i, b := range boxes {
-		b.Hash, b.Sealed = mailstore.Hash(c.Items[i].Name.Hash), slices.Clone(c.Items[i].Name.Sealed)
+		b.Hash = mailstore.Hash(c.Items[i].Name.Hash)
+		b.Sealed = slices.Clone(c.Items[i].Name.Sealed)
 		m.touchBox(b)
 		if err := m.putName(t, b); err != nil {
 			return nil, err
@@ -300,23 +329,23 @@ func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
+// subscribe adds or removes a subscription.
 func (m *Mail) subscribe(t *machine.Tx, c *pb.Subscribe) (*pb.Result, error) {
-	a, cd, err := m.activeAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, code, err := m.loadActiveAccount(t, c.Account)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	key := m.HashKey(nil, tabSub, a.ID, c.Name.Hash)
-	var old machine.Sum
-	found, err := t.Get(key, func(v []byte) error {
-		old = t.Hash(key, v)
-		return nil
-	})
+	old, found, err := t.Fetch(key, nil)
 	if err != nil {
 		return nil, err
 	}
 	res := &pb.Result{Modseq: uint64(a.ModSeq)}
 	switch {
-	case found == !c.Remove:
+	case found == !c.Remove: // it is already as the command wants it
 		return res, nil
 	case c.Remove:
 		if err := t.Delete(key, old); err != nil {
@@ -339,9 +368,12 @@ func (m *Mail) subscribe(t *machine.Tx, c *pb.Subscribe) (*pb.Result, error) {
 
 // touchRecent raises the low-water mark of \Recent. It emits no event.
 func (m *Mail) touchRecent(t *machine.Tx, c *pb.TouchRecent) (*pb.Result, error) {
-	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, b, code, err := m.openBox(t, c.Account, c.Mailbox)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	if to := min(mailstore.UID(c.Uid), b.UIDNext); to > b.RecentFrom {
 		b.RecentFrom = to

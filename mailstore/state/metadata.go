@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"slices"
 
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -23,7 +24,9 @@ type MetadataRow struct {
 }
 
 func (r *MetadataRow) encode(b []byte) []byte {
-	return append(machine.PutUint(append(b, machine.RowVersion), uint64(r.ModSeq)), r.Sealed...)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, uint64(r.ModSeq))
+	return append(b, r.Sealed...)
 }
 
 // decode reads all but the hash; Sealed aliases v.
@@ -44,7 +47,9 @@ type metadataSum struct {
 }
 
 func (r *metadataSum) encode(b []byte) []byte {
-	return machine.PutUint(machine.PutUint(append(b, machine.RowVersion), r.entries), r.bytes)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, r.entries)
+	return machine.PutUint(b, r.bytes)
 }
 
 func (r *metadataSum) decode(v []byte) error {
@@ -61,53 +66,41 @@ func metadataKey(k *machine.Keys, b []byte, a mailstore.AccountID, m mailstore.M
 // setMetadata changes annotations of a mailbox or, with mailbox 0, of the
 // account.
 func (m *Mail) setMetadata(t *machine.Tx, c *pb.SetMetadata) (*pb.Result, error) {
-	a, cd, err := m.activeAccount(t, c.Account)
-	if err == nil && cd == pb.Code_OK && c.Mailbox != 0 {
-		a, _, cd, err = m.openBox(t, c.Account, c.Mailbox)
-	}
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
-	}
-	box := mailstore.MailboxID(c.Mailbox)
-	total, totalAt, err := m.metadataSum(t, a.ID)
+	a, code, err := m.loadActiveAccount(t, c.Account)
 	if err != nil {
 		return nil, err
 	}
-	// Read each existing entry and compute the new totals.
-	had := make([]machine.Sum, len(c.Entries))
-	after := total
-	changes := false
-	more := uint64(0)
-	for i, e := range c.Entries {
-		key := metadataKey(&m.Keys, nil, a.ID, box, e.Hash)
-		found, err := t.Get(key, func(v []byte) error {
-			had[i] = t.Hash(key, v)
-			var old MetadataRow
-			err := old.decode(v)
-			after.entries--
-			after.bytes -= uint64(len(old.Sealed))
-			return err
-		})
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	box := mailstore.MailboxID(c.Mailbox)
+	if box != 0 {
+		b, err := m.loadMailbox(t, a.ID, box)
 		if err != nil {
 			return nil, err
 		}
-		changes = changes || found || len(e.Sealed) > 0
-		if len(e.Sealed) > 0 {
-			after.entries++
-			after.bytes += uint64(len(e.Sealed))
-			if !found {
-				more++
-			}
+		if b == nil {
+			return machine.Code(pb.Code_NO_MAILBOX), nil
 		}
 	}
-	if !changes {
+	total, totalAt, err := m.readMetadataSum(t, a.ID)
+	if err != nil {
+		return nil, err
+	}
+	plan, err := m.planMetadata(t, c, total)
+	if err != nil {
+		return nil, err
+	}
+	if !plan.changes {
 		return &pb.Result{Modseq: uint64(a.ModSeq)}, nil
 	}
+
+	after := plan.total
 	if after.bytes > total.bytes && after.bytes > MaxMetadataBytes {
 		return machine.Code(pb.Code_OVER_QUOTA), nil
 	}
-	if more > 0 && after.entries > total.entries {
-		n, err := m.countMetadata(t, a.ID, box)
+	if plan.adds && after.entries > total.entries {
+		n, err := countRows(t, mailboxKey(&m.Keys, nil, tabMetadata, a.ID, box))
 		if err != nil {
 			return nil, err
 		}
@@ -115,17 +108,13 @@ func (m *Mail) setMetadata(t *machine.Tx, c *pb.SetMetadata) (*pb.Result, error)
 			return machine.Code(pb.Code_LIMIT), nil
 		}
 	}
+
 	seq := m.nextModSeq(a)
 	for i, e := range c.Entries {
 		t.Key = metadataKey(&m.Keys, t.Key[:0], a.ID, box, e.Hash)
-		switch {
-		case len(e.Sealed) > 0:
-			t.Value = (&MetadataRow{ModSeq: seq, Sealed: e.Sealed}).encode(t.Value[:0])
-			_, err = t.Put(t.Key, had[i], t.Value)
-		case had[i] != machine.Absent:
-			err = t.Delete(t.Key, had[i])
-		}
-		if err != nil {
+		row := MetadataRow{ModSeq: seq, Sealed: e.Sealed}
+		t.Value = row.encode(t.Value[:0])
+		if _, err := putOrDelete(t, t.Key, plan.old[i], t.Value, len(e.Sealed) > 0); err != nil {
 			return nil, err
 		}
 	}
@@ -136,40 +125,56 @@ func (m *Mail) setMetadata(t *machine.Tx, c *pb.SetMetadata) (*pb.Result, error)
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
-func (m *Mail) metadataSum(t *machine.Tx, a mailstore.AccountID) (total metadataSum, at machine.Sum, err error) {
-	key := m.AccountKey(nil, tabMetadata, a)
-	_, err = t.Get(key, func(v []byte) error {
-		at = t.Hash(key, v)
-		return total.decode(v)
-	})
+// metadataPlan describes what a SetMetadata would change.
+type metadataPlan struct {
+	old     []machine.Sum // the hash of the stored row for each entry of the command
+	total   metadataSum   // the account's totals afterwards
+	changes bool          // a row is written or removed
+	adds    bool          // a row is new
+}
+
+// planMetadata reads the entries that a command names. total holds the account's present totals.
+func (m *Mail) planMetadata(t *machine.Tx, c *pb.SetMetadata, total metadataSum) (metadataPlan, error) {
+	plan := metadataPlan{old: make([]machine.Sum, len(c.Entries)), total: total}
+	for i, e := range c.Entries {
+		key := metadataKey(&m.Keys, nil, mailstore.AccountID(c.Account), mailstore.MailboxID(c.Mailbox), e.Hash)
+		var old MetadataRow
+		at, found, err := t.Fetch(key, old.decode)
+		if err != nil {
+			return metadataPlan{}, err
+		}
+		plan.old[i] = at
+		if found {
+			plan.changes = true
+			plan.total.entries--
+			plan.total.bytes -= uint64(len(old.Sealed))
+		}
+		if len(e.Sealed) > 0 {
+			plan.changes = true
+			plan.adds = plan.adds || !found
+			plan.total.entries++
+			plan.total.bytes += uint64(len(e.Sealed))
+		}
+	}
+	return plan, nil
+}
+
+func (m *Mail) readMetadataSum(t *machine.Tx, a mailstore.AccountID) (total metadataSum, at machine.Sum, err error) {
+	at, _, err = t.Fetch(m.AccountKey(nil, tabMetadata, a), total.decode)
 	return total, at, err
 }
 
+// putMetadataSum writes an account's totals, or removes the row if it has no annotations.
 func (m *Mail) putMetadataSum(t *machine.Tx, a mailstore.AccountID, total metadataSum, at machine.Sum) error {
 	t.Key = m.AccountKey(t.Key[:0], tabMetadata, a)
-	if total == (metadataSum{}) {
-		if at == machine.Absent {
-			return nil
-		}
-		return t.Delete(t.Key, at)
-	}
 	t.Value = total.encode(t.Value[:0])
-	_, err := t.Put(t.Key, at, t.Value)
+	_, err := putOrDelete(t, t.Key, at, t.Value, total != metadataSum{})
 	return err
 }
 
-func (m *Mail) countMetadata(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) (n uint64, err error) {
-	err = t.Scan(mailboxKey(&m.Keys, nil, tabMetadata, a, box), func(_, _ []byte) (bool, error) {
-		n++
-		return true, nil
-	})
-	return n, err
-}
-
-// dropMetadata removes the annotations of a mailbox that is deleted: they are
-// few.
+// dropMetadata removes a deleted mailbox's annotations immediately, because they are few.
 func (m *Mail) dropMetadata(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) error {
-	total, totalAt, err := m.metadataSum(t, a)
+	total, totalAt, err := m.readMetadataSum(t, a)
 	if err != nil || totalAt == machine.Absent {
 		return err
 	}
@@ -180,7 +185,7 @@ func (m *Mail) dropMetadata(t *machine.Tx, a mailstore.AccountID, box mailstore.
 		}
 		total.entries--
 		total.bytes -= uint64(len(row.Sealed))
-		return true, t.Delete(append([]byte(nil), k...), t.Hash(k, v))
+		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
 	})
 	if err != nil {
 		return err
@@ -227,9 +232,10 @@ func (a *account) checkMetadata() error {
 		got.bytes += uint64(len(row.Sealed))
 		box := mailstore.MailboxID(u32at(k))
 		each[box]++
-		b := a.boxes[box]
-		c.Want(15, a.row.Closed || box == 0 || (b != nil && b.row.ID != 0), "account %s: metadata of mailbox %d, which does not exist", id, box)
-		c.Want(15, a.row.Closed || row.ModSeq <= a.row.ModSeq, "account %s: metadata above the account's modification sequence", id)
+		c.Want(15, a.row.Closed || box == 0 || a.hasMailbox(box),
+			"account %s: metadata of mailbox %d, which does not exist", id, box)
+		c.Want(15, a.row.Closed || row.ModSeq <= a.row.ModSeq,
+			"account %s: metadata above the account's modification sequence", id)
 		return nil
 	})
 	if err != nil {
@@ -239,7 +245,9 @@ func (a *account) checkMetadata() error {
 		c.Want(12, a.dying[0] || got.entries == 0, "account %s is closed and purged, and has metadata", id)
 		return nil
 	}
-	c.Want(15, got == said, "account %s: %d annotations of %d bytes, the sum says %d of %d", id, got.entries, got.bytes, said.entries, said.bytes)
+	c.Want(15, got == said,
+		"account %s: %d annotations of %d bytes, the sum says %d of %d", id, got.entries, got.bytes, said.entries,
+		said.bytes)
 	for box, n := range each {
 		c.Want(15, n <= MaxMetadataPerBox, "account %s: mailbox %d has %d annotations", id, box, n)
 	}

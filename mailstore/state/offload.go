@@ -18,8 +18,12 @@ type OffloadRow struct {
 }
 
 func (o *OffloadRow) encode(b []byte) []byte {
-	b = machine.PutBool(machine.PutUint(append(b, machine.RowVersion), o.Generation), o.Open)
-	return machine.PutUint(machine.PutUint(machine.PutUint(b, o.Recalls), o.Bodies), o.Bytes)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, o.Generation)
+	b = machine.PutBool(b, o.Open)
+	b = machine.PutUint(b, o.Recalls)
+	b = machine.PutUint(b, o.Bodies)
+	return machine.PutUint(b, o.Bytes)
 }
 
 func (o *OffloadRow) decode(v []byte) error {
@@ -48,8 +52,11 @@ func (m *Mail) editOffload(t *machine.Tx, edit func(*OffloadRow) error) error {
 		return err
 	}
 	before := row
-	if err := edit(&row); err != nil || row == before {
+	if err := edit(&row); err != nil {
 		return err
+	}
+	if row == before {
+		return nil
 	}
 	_, err = t.Put(key, old, row.encode(nil))
 	return err
@@ -81,6 +88,7 @@ func (m *Mail) editBody(t *machine.Tx, o *OffloadRow, id []byte, edit func(*body
 	return true, err
 }
 
+// setOffload opens or closes the group for Offload, if the command has a newer generation.
 func (m *Mail) setOffload(t *machine.Tx, c *pb.SetOffload) (*pb.Result, error) {
 	res := machine.Code(pb.Code_CONFLICT)
 	return res, m.editOffload(t, func(o *OffloadRow) error {
@@ -102,32 +110,43 @@ func (m *Mail) offloadBodies(t *machine.Tx, c *pb.Offload) (*pb.Result, error) {
 			res.Code = pb.Code_CONFLICT
 			return nil
 		}
-		var content ContentRow
 		for _, it := range c.Items {
-			found, err := t.Get(m.HashKey(nil, tabContent, mailstore.AccountID(it.Account), it.Content), content.decode)
-			if err != nil {
+			if err := m.offloadBody(t, o, it); err != nil {
 				return err
-			}
-			if found && content.Body.ID == cluster.BodyID(it.Body) {
-				_, err = m.editBody(t, o, it.Body, func(b *bodyRow) {
-					if b.suffix == 0 && !b.lost {
-						b.suffix = it.Suffix
-					}
-				})
-				if err != nil {
-					return err
-				}
 			}
 		}
 		return nil
 	})
 }
 
+// offloadBody gives a local body its suffix, if the item's content still refers to it.
+func (m *Mail) offloadBody(t *machine.Tx, o *OffloadRow, it *pb.Offload_Item) error {
+	var content ContentRow
+	found, err := t.Get(m.HashKey(nil, tabContent, mailstore.AccountID(it.Account), it.Content), content.decode)
+	if err != nil {
+		return err
+	}
+	if !found || content.Body.ID != cluster.BodyID(it.Body) {
+		return nil
+	}
+	_, err = m.editBody(t, o, it.Body, func(b *bodyRow) {
+		if b.suffix == 0 && !b.lost {
+			b.suffix = it.Suffix
+		}
+	})
+	return err
+}
+
+// recallBodies makes offloaded or lost bodies local again.
 func (m *Mail) recallBodies(t *machine.Tx, c *pb.Recall) (*pb.Result, error) {
 	return machine.Code(pb.Code_OK), m.editOffload(t, func(o *OffloadRow) error {
 		o.Recalls++
+		makeLocal := func(b *bodyRow) {
+			b.suffix = 0
+			b.lost = false
+		}
 		for _, id := range c.Bodies {
-			if _, err := m.editBody(t, o, id, func(b *bodyRow) { b.suffix, b.lost = 0, false }); err != nil {
+			if _, err := m.editBody(t, o, id, makeLocal); err != nil {
 				return err
 			}
 		}
@@ -135,21 +154,25 @@ func (m *Mail) recallBodies(t *machine.Tx, c *pb.Recall) (*pb.Result, error) {
 	})
 }
 
-// bodyLost records that no member has a body, so that nodes stop waiting for it (R9).
+// markBodyLost records that no member has a body, so that nodes stop waiting for it (R9).
 // Its messages stay.
-func (m *Mail) bodyLost(t *machine.Tx, c *pb.BodyLost) (*pb.Result, error) {
+func (m *Mail) markBodyLost(t *machine.Tx, c *pb.BodyLost) (*pb.Result, error) {
 	res := machine.Code(pb.Code_OK)
 	return res, m.editOffload(t, func(o *OffloadRow) error {
 		found, err := m.editBody(t, o, c.Body, func(b *bodyRow) {
 			if c.Suffix != 0 && c.Suffix != b.suffix {
 				res.Code = pb.Code_CONFLICT
 			} else {
-				b.suffix, b.lost = 0, true
+				b.suffix = 0
+				b.lost = true
 			}
 		})
+		if err != nil {
+			return err
+		}
 		if !found {
 			res.Code = pb.Code_NO_SUCH
 		}
-		return err
+		return nil
 	})
 }

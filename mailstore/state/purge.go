@@ -2,6 +2,8 @@ package state
 
 import (
 	"encoding/binary"
+	"maps"
+	"math"
 	"slices"
 
 	"altmail.se/altmail/mailstore"
@@ -12,134 +14,119 @@ import (
 // purgeDeleted removes the rows of deleted mailboxes and closed accounts, expired deletions,
 // queue history and operations, up to a number of records, oldest ids first.
 func (m *Mail) purgeDeleted(t *machine.Tx, c *pb.Purge) (*pb.Result, error) {
-	left := int(c.Limit)
-	more := false
-	for left > 0 {
-		a, box, found, err := m.firstDying(t)
-		if err != nil {
-			return nil, err
-		}
-		if !found {
-			break
-		}
-		n, done, err := m.purgeOne(t, a, box, left)
-		if err != nil {
-			return nil, err
-		}
-		left -= n
-		if !done {
-			more = true
-			break
-		}
-	}
-	if left == 0 && !more {
-		_, _, found, err := m.firstDying(t)
-		if err != nil {
-			return nil, err
-		}
-		more = found
-	}
-	n, err := m.purgeSent(t, left)
+	left, more, err := m.purgeAllDying(t, int(c.Limit))
 	if err != nil {
 		return nil, err
 	}
-	expired, err := m.expireMemory(t, left-n)
+	expired, err := m.purgeExpired(t, left)
 	if err != nil {
 		return nil, err
 	}
-	n += expired
-	expired, err = m.expireDeletions(t, left-n)
-	if err != nil {
-		return nil, err
+	left -= expired
+	if expired > 0 && left == 0 {
+		more = true
 	}
-	n += expired
-	left -= n
-	more = more || (n > 0 && left == 0)
+
 	if left == 0 {
-		// Whether one is left must not depend on whether this node has looked at
+		// Whether an operation is left must not depend on whether this node has looked at
 		// the oldest since it started.
 		if err := m.FindHead(t); err != nil {
 			return nil, err
 		}
 	}
-	ops, err := m.Forget(t, left)
-	return &pb.Result{More: more || ops}, err
+	moreOperations, err := m.Forget(t, left)
+	if err != nil {
+		return nil, err
+	}
+	return &pb.Result{More: more || moreOperations}, nil
 }
 
-func (m *Mail) firstDying(t *machine.Tx) (a mailstore.AccountID, box mailstore.MailboxID, found bool, err error) {
+// purgeAllDying removes up to limit records of deleted mailboxes and closed accounts. It returns
+// the rest of the limit, and whether there are more such records.
+func (m *Mail) purgeAllDying(t *machine.Tx, limit int) (left int, more bool, err error) {
+	left = limit
+	for left > 0 {
+		a, box, found, err := m.findFirstDying(t)
+		if err != nil {
+			return 0, false, err
+		}
+		if !found {
+			return left, false, nil
+		}
+		n, done, err := m.purgeDying(t, a, box, left)
+		if err != nil {
+			return 0, false, err
+		}
+		left -= n
+		if !done {
+			return left, true, nil
+		}
+	}
+	_, _, more, err = m.findFirstDying(t)
+	return left, more, err
+}
+
+// purgeExpired removes up to limit expired records: of the queue's history, of what scripts
+// remember, and of deletions. It returns their number.
+func (m *Mail) purgeExpired(t *machine.Tx, limit int) (int, error) {
+	entries, err := m.purgeSent(t, limit)
+	if err != nil {
+		return 0, err
+	}
+	keys, err := m.expireMemory(t, limit-entries)
+	if err != nil {
+		return 0, err
+	}
+	deletions, err := m.expireDeletions(t, limit-entries-keys)
+	if err != nil {
+		return 0, err
+	}
+	return entries + keys + deletions, nil
+}
+
+// findFirstDying returns the first deleted mailbox or closed account that waits for Purge.
+func (m *Mail) findFirstDying(t *machine.Tx) (a mailstore.AccountID, box mailstore.MailboxID, found bool, err error) {
 	p := m.TableKey(nil, tabDying)
 	err = t.Scan(p, func(k, _ []byte) (bool, error) {
 		k = k[len(p):]
 		if len(k) != 12 {
 			return false, machine.Corrupt("dying queue")
 		}
-		a, box, found = mailstore.AccountID(binary.BigEndian.Uint64(k)), mailstore.MailboxID(binary.BigEndian.Uint32(k[8:])), true
+		a = mailstore.AccountID(binary.BigEndian.Uint64(k))
+		box = mailstore.MailboxID(binary.BigEndian.Uint32(k[8:]))
+		found = true
 		return false, nil
 	})
 	return a, box, found, err
 }
 
-// purgeOne removes up to limit records of a dying mailbox or account, and its
-// place in the queue when nothing is left.
-func (m *Mail) purgeOne(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID, limit int) (n int, done bool, err error) {
+// closedTables are the tables of a closed account whose rows Purge removes without reading them.
+var closedTables = []byte{
+	tabVanished, tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMetadata, tabACL,
+	tabImport, tabValidity, tabMemoryUse, tabScripts, tabScriptText,
+}
+
+// purgeDying removes up to limit records of a deleted mailbox or, with mailbox 0, of a closed
+// account. When nothing is left, it removes the row in tabDying and reports that it is done.
+func (m *Mail) purgeDying(
+	t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID, limit int,
+) (n int, done bool, err error) {
 	key := mailboxKey(&m.Keys, nil, tabDying, a, box)
 	var deletion mailstore.ModSeq
 	at, found, err := t.Fetch(key, decodeDying(&deletion))
-	if err != nil || !found {
-		return 0, true, err
+	if err != nil {
+		return 0, false, err
 	}
-	messages := mailboxKey(&m.Keys, nil, tabMessage, a, box)
-	plain := [][]byte{mailboxKey(&m.Keys, nil, tabVanished, a, box)}
-	if box == 0 {
-		// Flush the cached rows, so that they can be removed like the others.
-		if err := m.Flush(t); err != nil {
-			return 0, false, err
-		}
-		for k := range m.boxes {
-			if k.a == a {
-				delete(m.boxes, k)
-			}
-		}
-		messages = m.AccountKey(nil, tabMessage, a)
-		plain = nil
-		for _, tab := range []byte{tabVanished, tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMetadata, tabACL, tabImport, tabValidity, tabMemoryUse, tabScripts, tabScriptText} {
-			plain = append(plain, m.AccountKey(nil, tab, a))
-		}
-	}
-	if err := m.changeHidden(t, a, func(h *hidden) (err error) {
-		if box == 0 {
-			n, err = h.dropExpired(limit)
-			if err != nil {
-				return err
-			}
-		}
-		k, err := m.purgeMessages(t, a, messages, limit-n, func(r *MessageRow) error { return h.takeOver(deletion, r) })
-		n += k
-		return err
-	}); err != nil {
-		return n, false, err
+	if !found {
+		return 0, true, nil
 	}
 	if box == 0 {
-		keys, err := m.purgeMemory(t, a, limit-n)
-		n += keys
-		if err != nil {
-			return n, false, err
-		}
-		events, err := m.purgeTrace(t, a, limit-n)
-		n += events
-		if err != nil {
-			return n, false, err
-		}
+		n, err = m.purgeAccount(t, a, deletion, limit)
+	} else {
+		n, err = m.purgeMailbox(t, a, box, deletion, limit)
 	}
-	for _, p := range plain {
-		if n >= limit {
-			return n, false, nil
-		}
-		k, err := m.purgeRows(t, p, limit-n)
-		if err != nil {
-			return n, false, err
-		}
-		n += k
+	if err != nil {
+		return 0, false, err
 	}
 	if n >= limit {
 		return n, false, nil
@@ -147,9 +134,84 @@ func (m *Mail) purgeOne(t *machine.Tx, a mailstore.AccountID, box mailstore.Mail
 	return n + 1, true, t.Delete(key, at)
 }
 
+// purgeMailbox removes up to limit records of a deleted mailbox, and returns their number. Its
+// messages go to the given deletion, if that is recoverable.
+func (m *Mail) purgeMailbox(
+	t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID, deletion mailstore.ModSeq, limit int,
+) (int, error) {
+	n := 0
+	err := m.changeHidden(t, a, func(h *hidden) (err error) {
+		n, err = h.takeOverAll(mailboxKey(&m.Keys, nil, tabMessage, a, box), deletion, limit)
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	if n >= limit {
+		return n, nil
+	}
+	vanished, err := m.purgeRows(t, mailboxKey(&m.Keys, nil, tabVanished, a, box), limit-n)
+	if err != nil {
+		return 0, err
+	}
+	return n + vanished, nil
+}
+
+// purgeAccount removes up to limit records of a closed account, and returns their number.
+func (m *Mail) purgeAccount(t *machine.Tx, a mailstore.AccountID, deletion mailstore.ModSeq, limit int) (int, error) {
+	// Flush the cached rows, so that they can be removed like the others.
+	if err := m.Flush(t); err != nil {
+		return 0, err
+	}
+	maps.DeleteFunc(m.boxes, func(k boxKey, _ *hotMailbox) bool { return k.a == a })
+
+	n := 0
+	err := m.changeHidden(t, a, func(h *hidden) error {
+		expired, err := h.dropExpired(limit)
+		if err != nil {
+			return err
+		}
+		messages, err := h.takeOverAll(m.AccountKey(nil, tabMessage, a), deletion, limit-expired)
+		n = expired + messages
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	keys, err := m.purgeMemory(t, a, limit-n)
+	if err != nil {
+		return 0, err
+	}
+	n += keys
+	events, err := m.purgeTrace(t, a, limit-n)
+	if err != nil {
+		return 0, err
+	}
+	n += events
+
+	for _, tab := range closedTables {
+		if n >= limit {
+			break
+		}
+		rows, err := m.purgeRows(t, m.AccountKey(nil, tab, a), limit-n)
+		if err != nil {
+			return 0, err
+		}
+		n += rows
+	}
+	return n, nil
+}
+
+// takeOverAll removes up to limit message rows under prefix, and passes each to takeOver.
+func (h *hidden) takeOverAll(prefix []byte, deletion mailstore.ModSeq, limit int) (int, error) {
+	return h.m.purgeMessages(h.t, h.a.ID, prefix, limit, func(r *MessageRow) error { return h.takeOver(deletion, r) })
+}
+
 // purgeMessages removes up to limit message rows. release gets each one's reference to its
 // content.
-func (m *Mail) purgeMessages(t *machine.Tx, a mailstore.AccountID, prefix []byte, limit int, release func(*MessageRow) error) (int, error) {
+func (m *Mail) purgeMessages(
+	t *machine.Tx, a mailstore.AccountID, prefix []byte, limit int, release func(*MessageRow) error,
+) (int, error) {
 	type victim struct {
 		key []byte
 		box mailstore.MailboxID
@@ -187,6 +249,7 @@ func (m *Mail) purgeMessages(t *machine.Tx, a mailstore.AccountID, prefix []byte
 	return len(vs), nil
 }
 
+// purgeRows removes up to limit rows under prefix, and returns their number.
 func (m *Mail) purgeRows(t *machine.Tx, prefix []byte, limit int) (int, error) {
 	n := 0
 	err := t.Scan(prefix, func(k, v []byte) (bool, error) {
@@ -211,4 +274,4 @@ func (m *Mail) listMailboxIDs(t *machine.Tx, id mailstore.AccountID) ([]mailstor
 
 // saturatingAdd adds without wrapping around: a counter at its end refuses further
 // use, it never begins again.
-func saturatingAdd(n, by uint32) uint32 { return uint32(min(uint64(n)+uint64(by), 1<<32-1)) }
+func saturatingAdd(n, by uint32) uint32 { return uint32(min(uint64(n)+uint64(by), math.MaxUint32)) }

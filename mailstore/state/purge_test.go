@@ -127,7 +127,7 @@ func TestVanishedMerges(t *testing.T) {
 		full.ranges = append(full.ranges, mailstore.Range{First: 100_000 + i*1000, Last: 100_000 + i*1000})
 	}
 	r.inApply(func(tx *machine.Tx) {
-		b, err := r.m.mailboxRow(tx, alice, Inbox)
+		b, err := r.m.loadMailbox(tx, alice, Inbox)
 		statetest.NoError(t, err)
 		key := mailboxModSeqKey(&r.m.Keys, nil, tabVanished, alice, Inbox, 1)
 		at, err := tx.Put(key, machine.Absent, full.encode(nil))

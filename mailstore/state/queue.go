@@ -26,8 +26,8 @@ type entry struct {
 	at machine.Sum
 }
 
-// queueEntry returns an entry of the queue, or nil.
-func (m *Mail) queueEntry(t *machine.Tx, id []byte) (e *entry, err error) {
+// readEntry returns an entry of the queue, or nil.
+func (m *Mail) readEntry(t *machine.Tx, id []byte) (e *entry, err error) {
 	key := m.IDKey(nil, tabQueue, id)
 	_, err = t.Get(key, func(v []byte) (err error) {
 		e = &entry{at: t.Hash(key, v)}
@@ -45,23 +45,10 @@ func (m *Mail) putEntry(t *machine.Tx, e *entry) error {
 	}
 	key := m.IDKey(nil, tabQueue, e.ID[:])
 	if !e.hasPending() {
-		s, err := m.senderRow(t, e.Account)
-		if err != nil {
+		if err := m.retireEntry(t, key, e); err != nil {
 			return err
 		}
-		s.Entries--
-		s.Bytes -= uint64(e.Size)
-		if err := s.put(t); err != nil {
-			return err
-		}
-		if err := m.unrefBody(t, e.Body.ID); err != nil {
-			return err
-		}
-		if err := t.Delete(key, e.at); err != nil {
-			return err
-		}
-		e.Done, e.Sending, e.Claimed, e.Hold, e.Due = true, false, false, mailstore.NotHeld, m.EntryTime()
-		key, e.at = m.IDKey(key[:0], tabSent, e.ID[:]), machine.Absent
+		key = m.IDKey(key[:0], tabSent, e.ID[:])
 	}
 	m.queued = append(m.queued, e.Schedule)
 	t.Value = e.encode(t.Value[:0])
@@ -69,22 +56,54 @@ func (m *Mail) putEntry(t *machine.Tx, e *entry) error {
 	return err
 }
 
+// retireEntry removes a finished entry, which is stored under key, from the queue and from its
+// sender's sums. The caller writes it to the history.
+func (m *Mail) retireEntry(t *machine.Tx, key []byte, e *entry) error {
+	s, err := m.readSender(t, e.Account)
+	if err != nil {
+		return err
+	}
+	s.Entries--
+	s.Bytes -= uint64(e.Size)
+	if err := s.put(t); err != nil {
+		return err
+	}
+	if err := m.unrefBody(t, e.Body.ID); err != nil {
+		return err
+	}
+	if err := t.Delete(key, e.at); err != nil {
+		return err
+	}
+	e.at = machine.Absent
+	e.Done = true
+	e.Sending = false
+	e.Claimed = false
+	e.Hold = mailstore.NotHeld
+	e.Due = m.EntryTime()
+	return nil
+}
+
+// enqueue adds the entries of one message to the queue, as far as the account's limits allow.
 func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
-	_, cd, err := m.activeAccount(t, c.Account)
+	_, code, err := m.loadActiveAccount(t, c.Account)
+	if err != nil {
+		return nil, err
+	}
 	// A suspended account still gets its warnings (H28).
-	if err != nil || (cd != pb.Code_OK && (cd != pb.Code_NOT_PERMITTED || c.Cause != pb.Enqueue_WARNING)) {
-		return machine.Code(cd), err
+	warnsSuspended := code == pb.Code_NOT_PERMITTED && c.Cause == pb.Enqueue_WARNING
+	if code != pb.Code_OK && !warnsSuspended {
+		return machine.Code(code), nil
 	}
-	account := mailstore.AccountID(c.Account)
-	for _, e := range c.Entries {
-		for _, tab := range []byte{tabQueue, tabSent} {
-			// A handoff may repeat the command after its operation id has expired.
-			if found, err := t.Get(m.IDKey(nil, tab, e.Id), nil); err != nil || found {
-				return machine.Code(pb.Code_OK), err
-			}
-		}
+	// A handoff may repeat the command after its operation id has expired.
+	repeated, err := m.wasEnqueued(t, c)
+	if err != nil {
+		return nil, err
 	}
-	s, err := m.senderRow(t, account)
+	if repeated {
+		return machine.Code(pb.Code_OK), nil
+	}
+
+	s, err := m.readSender(t, mailstore.AccountID(c.Account))
 	if err != nil {
 		return nil, err
 	}
@@ -93,8 +112,11 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 		return machine.Code(pb.Code_NOT_PERMITTED), nil
 	}
 	rows, err = m.keepFitting(t, s, c, rows)
-	if err != nil || len(rows) == 0 {
-		return machine.Code(pb.Code_OVER_QUOTA), err
+	if err != nil {
+		return nil, err
+	}
+	if len(rows) == 0 {
+		return machine.Code(pb.Code_OVER_QUOTA), nil
 	}
 	res, err := m.applyLimits(t, s, c, rows)
 	if err != nil {
@@ -107,11 +129,32 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	return res, m.addEntries(t, s, c, rows)
 }
 
+// wasEnqueued reports whether an entry of a message is in the queue or its history.
+func (m *Mail) wasEnqueued(t *machine.Tx, c *pb.Enqueue) (bool, error) {
+	for _, e := range c.Entries {
+		for _, tab := range []byte{tabQueue, tabSent} {
+			found, err := t.Get(m.IDKey(nil, tab, e.Id), nil)
+			if err != nil || found {
+				return found, err
+			}
+		}
+	}
+	return false, nil
+}
+
 // isAnyLeftOut reports whether a recipient of a message is not pending in its new entries.
 func isAnyLeftOut(c *pb.Enqueue, rows []EntryRow) bool {
-	return len(rows) < len(c.Entries) || slices.ContainsFunc(rows, func(e EntryRow) bool {
-		return slices.ContainsFunc(e.Recipients, func(to EntryRecipient) bool { return to.Status != mailstore.Pending })
-	})
+	if len(rows) < len(c.Entries) {
+		return true
+	}
+	for i := range rows {
+		for _, to := range rows[i].Recipients {
+			if to.Status != mailstore.Pending {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // addEntries writes s and the new entries of a message. One without a pending recipient goes
@@ -124,7 +167,9 @@ func (m *Mail) addEntries(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryR
 	}
 	for i := range rows {
 		e := &rows[i]
-		e.Created, e.Due, e.Node = m.EntryTime(), m.EntryTime(), cluster.NodeID(c.Node)
+		e.Created = m.EntryTime()
+		e.Due = m.EntryTime()
+		e.Node = cluster.NodeID(c.Node)
 		if c.Pass {
 			e.Passes = 1
 		}
@@ -149,6 +194,7 @@ func (m *Mail) addEntries(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryR
 // buildRows returns the entries of a message. A target to which forwarding has stopped is
 // failed from the start, and an entry without another recipient is left out.
 func (s *sender) buildRows(c *pb.Enqueue) (rows []EntryRow) {
+	canBeStopped := c.Forward && !c.Automatic && c.Cause != pb.Enqueue_WARNING
 	for _, e := range c.Entries {
 		row := EntryRow{
 			Schedule: mailstore.Schedule{ID: mailstore.EntryID(e.Id), Account: s.account},
@@ -164,7 +210,7 @@ func (s *sender) buildRows(c *pb.Enqueue) (rows []EntryRow) {
 		}
 		for _, h := range e.Recipients {
 			to := EntryRecipient{Hash: mailstore.Hash(h)}
-			if c.Forward && !c.Automatic && c.Cause != pb.Enqueue_WARNING && s.ForwardingOff(&to.Hash) {
+			if canBeStopped && s.ForwardingOff(&to.Hash) {
 				to.Status = mailstore.Failed
 			}
 			row.Recipients = append(row.Recipients, to)
@@ -176,13 +222,16 @@ func (s *sender) buildRows(c *pb.Enqueue) (rows []EntryRow) {
 	return rows
 }
 
-// eachEntry calls change for the entries of an account, or of all accounts if a is 0,
+// changeEntries calls change for the entries of an account, or of all accounts if a is 0,
 // and writes them.
-func (m *Mail) eachEntry(t *machine.Tx, a mailstore.AccountID, change func(*entry)) error {
+func (m *Mail) changeEntries(t *machine.Tx, a mailstore.AccountID, change func(*entry)) error {
 	return t.Scan(m.TableKey(nil, tabQueue), func(k, v []byte) (bool, error) {
 		row, err := decodeEntry(k, v)
-		if err != nil || (a != 0 && row.Account != a) {
-			return true, err
+		if err != nil {
+			return false, err
+		}
+		if a != 0 && row.Account != a {
+			return true, nil
 		}
 		e := &entry{row, t.Hash(k, v)}
 		change(e)
@@ -193,27 +242,30 @@ func (m *Mail) eachEntry(t *machine.Tx, a mailstore.AccountID, change func(*entr
 // holdAll holds the entries of an account, or of all accounts if a is 0. The account's state holds
 // no warning of the provider (H28).
 func (m *Mail) holdAll(t *machine.Tx, a mailstore.AccountID, why mailstore.Hold) error {
-	return m.eachEntry(t, a, func(e *entry) {
-		if e.Hold == mailstore.NotHeld && (e.Cause != pb.Enqueue_WARNING || why == mailstore.HoldRestored) {
+	return m.changeEntries(t, a, func(e *entry) {
+		isExempt := e.Cause == pb.Enqueue_WARNING && why != mailstore.HoldRestored
+		if e.Hold == mailstore.NotHeld && !isExempt {
 			e.Hold = why
 		}
 		if why == mailstore.HoldRestored && e.Sending {
 			// No node of the former cluster can finish its attempt.
-			e.Sending, e.Claimed, e.Due = false, false, m.EntryTime()
+			e.Sending = false
+			e.Claimed = false
+			e.Due = m.EntryTime()
 		}
 	})
 }
 
 // closeSender drops the entries of a closed account, whose keys are about to go.
 func (m *Mail) closeSender(t *machine.Tx, a mailstore.AccountID) error {
-	s, err := m.senderRow(t, a)
+	s, err := m.readSender(t, a)
 	if err != nil || s.at == machine.Absent {
 		return err
 	}
-	if err := m.eachEntry(t, a, (*entry).failPending); err != nil {
+	if err := m.changeEntries(t, a, (*entry).failPending); err != nil {
 		return err
 	}
-	s, err = m.senderRow(t, a)
+	s, err = m.readSender(t, a)
 	if err != nil {
 		return err
 	}
@@ -224,15 +276,21 @@ func (m *Mail) closeSender(t *machine.Tx, a mailstore.AccountID) error {
 func (e *EntryRow) failPending() {
 	for i := range e.Recipients {
 		if r := &e.Recipients[i]; r.Status == mailstore.Pending {
-			r.Status, r.Reply = mailstore.Failed, nil
+			r.Status = mailstore.Failed
+			r.Reply = nil
 		}
 	}
 }
 
+// beginAttempt starts an attempt to send an entry that is due. After maxLost attempts without a
+// result, it holds the entry instead.
 func (m *Mail) beginAttempt(t *machine.Tx, c *pb.Begin) (*pb.Result, error) {
-	e, err := m.queueEntry(t, c.Id)
-	if err != nil || e == nil {
-		return machine.Code(pb.Code_NO_SUCH), err
+	e, err := m.readEntry(t, c.Id)
+	if err != nil {
+		return nil, err
+	}
+	if e == nil {
+		return machine.Code(pb.Code_NO_SUCH), nil
 	}
 	res := &pb.Result{Code: pb.Code_CONFLICT, Time: m.EntryTime()}
 	if e.Hold != mailstore.NotHeld || e.Due > m.EntryTime() {
@@ -241,13 +299,16 @@ func (m *Mail) beginAttempt(t *machine.Tx, c *pb.Begin) (*pb.Result, error) {
 	if e.Sending {
 		e.Lost++
 	}
-	e.Claimed, e.Sending = false, e.Lost < maxLost
+	e.Claimed = false
+	e.Sending = e.Lost < maxLost
 	if !e.Sending {
 		// This is a change, so the code is OK; attempt 0 means that none began.
 		e.Hold = mailstore.HoldCrashed
 	} else {
 		e.Attempts++
-		e.Node, e.Due, e.Urgent = cluster.NodeID(c.Node), m.EntryTime()+c.Wait, false
+		e.Node = cluster.NodeID(c.Node)
+		e.Due = m.EntryTime() + c.Wait
+		e.Urgent = false
 		res.Attempt = e.Attempts
 	}
 	res.Code = pb.Code_OK
@@ -257,79 +318,132 @@ func (m *Mail) beginAttempt(t *machine.Tx, c *pb.Begin) (*pb.Result, error) {
 // claimAttempt is the only guard against a second delivery (P10). Begin refuses an entry
 // that is not due, so no other attempt starts while the claim lasts.
 func (m *Mail) claimAttempt(t *machine.Tx, c *pb.Claim) (*pb.Result, error) {
-	e, err := m.queueEntry(t, c.Id)
-	if err != nil || e == nil {
-		return machine.Code(pb.Code_NO_SUCH), err
+	e, err := m.readEntry(t, c.Id)
+	if err != nil {
+		return nil, err
 	}
-	if !e.Sending || e.Attempts != c.Attempt || e.Hold != mailstore.NotHeld || (c.Renew && e.Claimed) {
+	if e == nil {
+		return machine.Code(pb.Code_NO_SUCH), nil
+	}
+	if !e.Sending || e.Attempts != c.Attempt || e.Hold != mailstore.NotHeld {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	e.Claimed, e.Due = !c.Renew, m.EntryTime()+c.Wait
+	if c.Renew && e.Claimed {
+		return machine.Code(pb.Code_CONFLICT), nil
+	}
+	e.Claimed = !c.Renew
+	e.Due = m.EntryTime() + c.Wait
 	return machine.Code(pb.Code_OK), m.putEntry(t, e)
 }
 
 // mayBeSending reports whether the final dot may be on its way.
 func (m *Mail) mayBeSending(e *entry) bool { return e.Claimed && e.Due > m.EntryTime() }
 
+// finishAttempt records the results of an attempt, and schedules the next one. Attempt 0 stands for
+// the operator, who is refused during a claim.
 func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
-	e, err := m.queueEntry(t, c.Id)
-	switch {
-	case err != nil || e == nil:
-		return machine.Code(pb.Code_NO_SUCH), err
-	case slices.ContainsFunc(c.Recipients, func(r *pb.Finish_Recipient) bool { return int(r.Index) >= len(e.Recipients) }):
-		return machine.Code(pb.Code_INVALID), nil
-	case c.Attempt > e.Attempts, c.Attempt == 0 && m.mayBeSending(e):
+	e, err := m.readEntry(t, c.Id)
+	if err != nil {
+		return nil, err
+	}
+	if e == nil {
+		return machine.Code(pb.Code_NO_SUCH), nil
+	}
+	for _, r := range c.Recipients {
+		if int(r.Index) >= len(e.Recipients) {
+			return machine.Code(pb.Code_INVALID), nil
+		}
+	}
+	if c.Attempt > e.Attempts {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
+	if c.Attempt == 0 && m.mayBeSending(e) {
+		return machine.Code(pb.Code_CONFLICT), nil
+	}
+
 	current := c.Attempt == 0 || (c.Attempt == e.Attempts && e.Sending)
-	var decided []*pb.Finish_Recipient
-	for _, r := range c.Recipients {
-		to := &e.Recipients[r.Index]
-		status := mailstore.SendStatus(r.Status)
-		if to.Status == mailstore.Pending && (current || status == mailstore.Delivered) {
-			to.Status, to.Reply = status, r.Reply
-			if status != mailstore.Pending {
-				decided = append(decided, r)
-			}
-			if err := m.putTrace(t, &TraceRow{Account: e.Account, Ring: mailstore.RingSent, Sealed: r.Trace}); err != nil {
-				return nil, err
-			}
-		}
+	decided, err := m.recordReplies(t, e, c, current)
+	if err != nil {
+		return nil, err
 	}
 	if !current {
-		if len(decided) == 0 {
-			return machine.Code(pb.Code_CONFLICT), nil
-		}
-		if e.Sending && !e.Claimed {
-			// The newer attempt still names the delivered recipients, so end it.
-			e.Sending, e.Lost, e.Due = false, 0, m.EntryTime()
-		}
-		return machine.Code(pb.Code_OK), m.putEntry(t, e)
+		return m.finishOldAttempt(t, e, decided)
 	}
-	e.Sending, e.Claimed, e.Lost, e.Due, e.Noticed = false, false, 0, m.EntryTime()+c.Wait, e.Noticed || c.Delayed
-	e.Passes++
-	if !c.Pass {
+
+	e.Sending = false
+	e.Claimed = false
+	e.Lost = 0
+	e.Due = m.EntryTime() + c.Wait
+	e.Noticed = e.Noticed || c.Delayed
+	if c.Pass {
+		e.Passes++
+	} else {
 		e.Passes = 0
 	}
 	if c.Notice != nil {
+		notice := &pb.Deliver_To{Account: uint64(e.Account), Message: c.Notice, Trace: c.NoticeTrace}
 		var stored pb.Stored
-		if err := m.deliverTo(t, &pb.Deliver_To{Account: uint64(e.Account), Message: c.Notice, Trace: c.NoticeTrace}, &stored); err != nil {
+		if err := m.deliverTo(t, notice, &stored); err != nil {
 			return nil, err
 		}
 	}
 	if err := m.putEntry(t, e); err != nil {
 		return nil, err
 	}
-	if c.Attempt == 0 || c.Neutral || (!e.Forward && !slices.ContainsFunc(decided, (*pb.Finish_Recipient).GetRefused)) {
+
+	if c.Attempt == 0 || c.Neutral {
+		return machine.Code(pb.Code_OK), nil
+	}
+	anyRefused := slices.ContainsFunc(decided, (*pb.Finish_Recipient).GetRefused)
+	if !e.Forward && !anyRefused {
 		return machine.Code(pb.Code_OK), nil
 	}
 	return m.countResults(t, e, c, decided)
 }
 
+// recordReplies sets the results of pending recipients, and returns those that are no longer
+// pending. Of an attempt that is not the current one, only deliveries count.
+func (m *Mail) recordReplies(t *machine.Tx, e *entry, c *pb.Finish, current bool) ([]*pb.Finish_Recipient, error) {
+	var decided []*pb.Finish_Recipient
+	for _, r := range c.Recipients {
+		to := &e.Recipients[r.Index]
+		status := mailstore.SendStatus(r.Status)
+		counts := current || status == mailstore.Delivered
+		if to.Status != mailstore.Pending || !counts {
+			continue
+		}
+		to.Status = status
+		to.Reply = r.Reply
+		if status != mailstore.Pending {
+			decided = append(decided, r)
+		}
+		if err := m.putTrace(t, &TraceRow{Account: e.Account, Ring: mailstore.RingSent, Sealed: r.Trace}); err != nil {
+			return nil, err
+		}
+	}
+	return decided, nil
+}
+
+// finishOldAttempt writes an entry after the late result of an attempt that is no longer current.
+func (m *Mail) finishOldAttempt(t *machine.Tx, e *entry, delivered []*pb.Finish_Recipient) (*pb.Result, error) {
+	if len(delivered) == 0 {
+		return machine.Code(pb.Code_CONFLICT), nil
+	}
+	if e.Sending && !e.Claimed {
+		// The newer attempt still names the delivered recipients, so end it.
+		e.Sending = false
+		e.Lost = 0
+		e.Due = m.EntryTime()
+	}
+	return machine.Code(pb.Code_OK), m.putEntry(t, e)
+}
+
+// changeQueue holds, releases, tries or drops entries for the operator. The result's Version
+// counts the entries that changed.
 func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error) {
 	res := &pb.Result{}
 	for _, id := range c.Ids {
-		e, err := m.queueEntry(t, id)
+		e, err := m.readEntry(t, id)
 		if err != nil {
 			return nil, err
 		}
@@ -364,12 +478,17 @@ func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error)
 	return res, nil
 }
 
+// setSending changes an account's sending delay, freezes or thaws its sending, or resumes its
+// forwarding.
 func (m *Mail) setSending(t *machine.Tx, c *pb.SetSending) (*pb.Result, error) {
-	a, err := m.accountRow(t, mailstore.AccountID(c.Account))
-	if err != nil || a == nil || a.Closed {
-		return machine.Code(pb.Code_NO_ACCOUNT), err
+	a, err := m.loadAccount(t, mailstore.AccountID(c.Account))
+	if err != nil {
+		return nil, err
 	}
-	s, err := m.senderRow(t, a.ID)
+	if a == nil || a.Closed {
+		return machine.Code(pb.Code_NO_ACCOUNT), nil
+	}
+	s, err := m.readSender(t, a.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -394,23 +513,34 @@ func (m *Mail) setSending(t *machine.Tx, c *pb.SetSending) (*pb.Result, error) {
 func (m *Mail) purgeSent(t *machine.Tx, limit int) (n int, err error) {
 	err = t.Scan(m.TableKey(nil, tabSent), func(k, v []byte) (bool, error) {
 		e, err := decodeEntry(k, v)
-		if err != nil || n == limit || e.Created+historyAge > m.EntryTime() {
+		if err != nil {
 			return false, err
 		}
-		n++
-		forget := func(k *knownRow) { k.entries-- }
-		if e.hasTargets() {
-			forget = func(k *knownRow) { k.forwards-- }
+		if n == limit || e.Created+historyAge > m.EntryTime() {
+			return false, nil
 		}
-		for _, to := range e.Recipients {
-			if e.Forward && !e.hasTargets() {
-				break
-			}
-			if err := m.changeKnown(t, e.Account, to.Hash, forget); err != nil {
-				return false, err
-			}
+		n++
+		if err := m.forgetRecipients(t, e); err != nil {
+			return false, err
 		}
 		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
 	})
 	return n, err
+}
+
+// forgetRecipients takes an expired entry out of the counts of its recipients.
+func (m *Mail) forgetRecipients(t *machine.Tx, e *EntryRow) error {
+	if e.Forward && !e.hasTargets() {
+		return nil
+	}
+	forget := func(k *knownRow) { k.entries-- }
+	if e.hasTargets() {
+		forget = func(k *knownRow) { k.forwards-- }
+	}
+	for _, to := range e.Recipients {
+		if err := m.changeKnown(t, e.Account, to.Hash, forget); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -51,20 +51,31 @@ func (e *EntryRow) isLasting() bool {
 }
 
 func (e *EntryRow) encode(b []byte) []byte {
-	b = machine.PutUint(append(b, machine.RowVersion), e.Released)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, e.Released)
 	b = append(b, byte(e.Limit), byte(e.Cause))
-	b = machine.PutUint(machine.PutUint(machine.PutUint(b, uint64(e.Account)), e.Created), e.Due)
-	b = append(machine.PutUint(append(b, e.Node[:]...), uint64(e.Passes)), byte(e.Hold))
+	b = machine.PutUint(b, uint64(e.Account))
+	b = machine.PutUint(b, e.Created)
+	b = machine.PutUint(b, e.Due)
+	b = append(b, e.Node[:]...)
+	b = machine.PutUint(b, uint64(e.Passes))
+	b = append(b, byte(e.Hold))
 	for _, flag := range [...]bool{e.Urgent, e.Noticed, e.Done, e.Forward, e.Sending, e.Claimed} {
 		b = machine.PutBool(b, flag)
 	}
-	b = machine.PutUint(machine.PutUint(b, uint64(e.Attempts)), uint64(e.Lost))
+	b = machine.PutUint(b, uint64(e.Attempts))
+	b = machine.PutUint(b, uint64(e.Lost))
 	if !e.Done {
-		b = machine.PutBytes(machine.PutUint(append(b, e.Body.ID[:]...), uint64(e.Body.Size)), e.Key)
+		b = append(b, e.Body.ID[:]...)
+		b = machine.PutUint(b, uint64(e.Body.Size))
+		b = machine.PutBytes(b, e.Key)
 	}
-	b = machine.PutBytes(machine.PutUint(b, uint64(e.Size)), e.Envelope)
+	b = machine.PutUint(b, uint64(e.Size))
+	b = machine.PutBytes(b, e.Envelope)
 	for _, r := range e.Recipients {
-		b = machine.PutBytes(append(append(b, r.Hash[:]...), byte(r.Status)), r.Reply)
+		b = append(b, r.Hash[:]...)
+		b = append(b, byte(r.Status))
+		b = machine.PutBytes(b, r.Reply)
 	}
 	return b
 }
@@ -72,21 +83,30 @@ func (e *EntryRow) encode(b []byte) []byte {
 // decode fills all fields but ID. The sealed values alias v.
 func (e *EntryRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	e.Released, e.Limit, e.Cause = d.Uint(), decodeLimit(&d), pb.Enqueue_Cause(d.Byte())
+	e.Released = d.Uint()
+	e.Limit = decodeLimit(&d)
+	e.Cause = pb.Enqueue_Cause(d.Byte())
 	if e.Cause > pb.Enqueue_COMPUTED {
 		d.Fail()
 	}
-	e.Account, e.Created, e.Due = mailstore.AccountID(d.Uint()), d.Uint(), d.Uint()
-	e.Node, e.Passes, e.Hold = cluster.NodeID(d.Hash()), d.Uint32(), decodeHold(&d)
+	e.Account = mailstore.AccountID(d.Uint())
+	e.Created = d.Uint()
+	e.Due = d.Uint()
+	e.Node = cluster.NodeID(d.Hash())
+	e.Passes = d.Uint32()
+	e.Hold = decodeHold(&d)
 	for _, flag := range [...]*bool{&e.Urgent, &e.Noticed, &e.Done, &e.Forward, &e.Sending, &e.Claimed} {
 		*flag = d.Bool()
 	}
-	e.Attempts, e.Lost = d.Uint32(), d.Uint32()
+	e.Attempts = d.Uint32()
+	e.Lost = d.Uint32()
 	if !e.Done {
 		copy(e.Body.ID[:], d.Take(len(e.Body.ID)))
-		e.Body.Size, e.Key = d.Uint32(), d.Bytes()
+		e.Body.Size = d.Uint32()
+		e.Key = d.Bytes()
 	}
-	e.Size, e.Envelope = d.Uint32(), d.Bytes()
+	e.Size = d.Uint32()
+	e.Envelope = d.Bytes()
 	for len(d.Rest) > 0 {
 		r := EntryRecipient{Hash: d.Hash(), Status: mailstore.SendStatus(d.Byte()), Reply: d.Bytes()}
 		if r.Status > mailstore.Failed {
@@ -169,14 +189,17 @@ func (s *SenderRow) encode(b []byte) []byte {
 		b = machine.PutUint(b, uint64(*n))
 	}
 	for _, t := range s.Targets {
-		b = machine.PutUint(append(b, t.Hash[:]...), uint64(t.Failures))
+		b = append(b, t.Hash[:]...)
+		b = machine.PutUint(b, uint64(t.Failures))
 	}
 	return b
 }
 
 func (s *SenderRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	s.Frozen, s.Exceeded, s.RepliesStopped = decodeHold(&d), decodeLimit(&d), decodeLimit(&d)
+	s.Frozen = decodeHold(&d)
+	s.Exceeded = decodeLimit(&d)
+	s.RepliesStopped = decodeLimit(&d)
 	s.Bytes = d.Uint()
 	for _, n := range s.counters() {
 		*n = d.Uint32()
@@ -218,9 +241,14 @@ func (k *knownRow) encode(b []byte) []byte {
 
 func (k *knownRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	k.entries, k.day, k.refused = d.Uint(), d.Uint32(), d.Bool()
-	k.forwards, k.waiting, k.targetDay = d.Uint(), d.Uint(), d.Uint32()
-	k.free, k.late = d.Bool(), d.Bool()
+	k.entries = d.Uint()
+	k.day = d.Uint32()
+	k.refused = d.Bool()
+	k.forwards = d.Uint()
+	k.waiting = d.Uint()
+	k.targetDay = d.Uint32()
+	k.free = d.Bool()
+	k.late = d.Bool()
 	return d.Done("known recipient")
 }
 
@@ -242,18 +270,13 @@ func (r *Reader) Queue(history bool, after mailstore.EntryID, fn func(*EntryRow)
 	if err != nil {
 		return err
 	}
-	for more := it.First(); more && err == nil; more = more && it.Next() {
-		var v []byte
-		var e *EntryRow
-		v, err = it.ValueAndErr()
-		if err == nil {
-			e, err = decodeEntry(it.Key(), v)
+	return machine.ScanIter(it, func(k, v []byte) (bool, error) {
+		e, err := decodeEntry(k, v)
+		if err != nil {
+			return false, err
 		}
-		if err == nil {
-			more, err = fn(e)
-		}
-	}
-	return machine.CloseIter(it, err)
+		return fn(e)
+	})
 }
 
 // decodeEntry returns a copy of the row with the given complete key.
@@ -272,13 +295,16 @@ func (r *Reader) Sender(a mailstore.AccountID) (s SenderRow, err error) {
 	return s, err
 }
 
-// historyExpired reports whether the oldest finished entry is due for Purge.
-func (r *Reader) historyExpired() (old bool, err error) {
+// hasExpiredHistory reports whether the oldest finished entry is due for Purge.
+func (r *Reader) hasExpiredHistory() (old bool, err error) {
 	err = r.Queue(true, mailstore.EntryID{}, func(e *EntryRow) (bool, error) {
 		now, err := r.Time()
+		if err != nil {
+			return false, err
+		}
 		// The slack lets one Purge remove many entries.
 		old = e.Created+historyAge+purgeSlack <= now
-		return false, err
+		return false, nil
 	})
 	return old, err
 }
@@ -288,23 +314,10 @@ func (c *checker) checkQueue(r *Reader, bodies map[mailstore.BodyID]uint64) erro
 	senders := map[mailstore.AccountID]SenderRow{}
 	known := map[string]knownRow{}
 	for _, history := range []bool{false, true} {
-		if err := r.Queue(history, mailstore.EntryID{}, func(e *EntryRow) (bool, error) {
-			c.Want(18, e.Done == history && e.hasPending() != history && (len(e.Key) == 0) == history, "entry %s is in the wrong table", e.ID)
-			for _, to := range e.Recipients {
-				key := string(c.HashKey(nil, tabKnown, e.Account, to.Hash[:])[machine.PrefixLen+1:])
-				k := known[key]
-				if e.hasTargets() {
-					k.forwards++
-				} else if !e.Forward {
-					k.entries++
-				}
-				if e.isLasting() && to.Status == mailstore.Pending {
-					k.waiting++
-				}
-				if !k.isEmpty() {
-					known[key] = k
-				}
-			}
+		err := r.Queue(history, mailstore.EntryID{}, func(e *EntryRow) (bool, error) {
+			isInPlace := e.Done == history && e.hasPending() != history && (len(e.Key) == 0) == history
+			c.Want(18, isInPlace, "entry %s is in the wrong table", e.ID)
+			c.countKnown(e, known)
 			if !history {
 				bodies[e.Body.ID]++
 				s := senders[e.Account]
@@ -313,11 +326,36 @@ func (c *checker) checkQueue(r *Reader, bodies map[mailstore.BodyID]uint64) erro
 				senders[e.Account] = s
 			}
 			return true, c.Context.Err()
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
-	if err := c.Scan(c.TableKey(nil, tabSender), func(k, v []byte) error {
+	return c.checkSenders(senders, known)
+}
+
+// countKnown adds an entry's recipients to known, which is indexed by their keys in tabKnown.
+func (c *checker) countKnown(e *EntryRow, known map[string]knownRow) {
+	for _, to := range e.Recipients {
+		key := string(c.HashKey(nil, tabKnown, e.Account, to.Hash[:])[machine.PrefixLen+1:])
+		k := known[key]
+		if e.hasTargets() {
+			k.forwards++
+		} else if !e.Forward {
+			k.entries++
+		}
+		if e.isLasting() && to.Status == mailstore.Pending {
+			k.waiting++
+		}
+		if !k.isEmpty() {
+			known[key] = k
+		}
+	}
+}
+
+// checkSenders compares the stored counters with those that the entries give. It empties the maps.
+func (c *checker) checkSenders(senders map[mailstore.AccountID]SenderRow, known map[string]knownRow) error {
+	err := c.Scan(c.TableKey(nil, tabSender), func(k, v []byte) error {
 		var s SenderRow
 		if len(k) != 8 || s.decode(v) != nil {
 			return machine.Corrupt("sender")
@@ -325,19 +363,27 @@ func (c *checker) checkQueue(r *Reader, bodies map[mailstore.BodyID]uint64) erro
 		id := mailstore.AccountID(binary.BigEndian.Uint64(k))
 		want := senders[id]
 		delete(senders, id)
-		c.Want(18, s.Entries == want.Entries && s.Bytes == want.Bytes, "account %s counts %d queue entries and has %d", id, s.Entries, want.Entries)
+		c.Want(18, s.Entries == want.Entries && s.Bytes == want.Bytes,
+			"account %s counts %d queue entries and has %d", id, s.Entries, want.Entries)
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	err := c.Scan(c.TableKey(nil, tabKnown), func(k, v []byte) error {
+	err = c.Scan(c.TableKey(nil, tabKnown), func(k, v []byte) error {
 		var row knownRow
-		err := row.decode(v)
+		if err := row.decode(v); err != nil {
+			return err
+		}
 		want := known[string(k)]
-		c.Want(18, row.entries == want.entries && row.forwards == want.forwards && row.waiting == want.waiting, "a known recipient has the wrong count")
+		c.Want(18, row.entries == want.entries && row.forwards == want.forwards && row.waiting == want.waiting,
+			"a known recipient has the wrong count")
 		delete(known, string(k))
-		return err
+		return nil
 	})
+	if err != nil {
+		return err
+	}
 	c.Want(18, len(senders)+len(known) == 0, "%d senders and %d known recipients have no row", len(senders), len(known))
-	return err
+	return nil
 }

@@ -233,7 +233,7 @@ func (g *gen) placed() *pb.Placed {
 // command draws one, which another than the owner may give.
 func (g *gen) command() *pb.Command {
 	c := g.owners()
-	if actedOn(c) == 0 || len(c.GetAppend().GetSourceUids()) > 0 || g.int("another", 0, 3) != 0 {
+	if findActedAccount(c) == 0 || len(c.GetAppend().GetSourceUids()) > 0 || g.int("another", 0, 3) != 0 {
 		return c
 	}
 	c.As = &pb.Actor{Hash: statetest.Hash(rapid.SampledFrom(genUsers).Draw(g.T, "actor"))}

@@ -10,8 +10,8 @@ import (
 )
 
 // Reader is a consistent, short-lived view of a mail group. It pins tables on
-// the disk: close it after one client command (R17). Safe for one goroutine at
-// a time.
+// the disk: close it after one client command (R17). Only one goroutine may use it
+// at a time.
 type Reader struct{ machine.Snapshot }
 
 // Read opens a reader of the currently applied state.
@@ -100,7 +100,9 @@ func (r *Reader) Keywords(a mailstore.AccountID) ([]KeywordRow, error) {
 
 // Messages calls fn for the messages of a mailbox within ranges, which ascend
 // and do not overlap, by ascending UID. The row is reused between calls.
-func (r *Reader) Messages(a mailstore.AccountID, box mailstore.MailboxID, ranges []mailstore.Range, fn func(*MessageRow) error) error {
+func (r *Reader) Messages(
+	a mailstore.AccountID, box mailstore.MailboxID, ranges []mailstore.Range, fn func(*MessageRow) error,
+) error {
 	var row MessageRow
 	if len(ranges) == 1 && ranges[0].First == ranges[0].Last {
 		// One row is cheaper without an iterator.
@@ -119,12 +121,11 @@ func (r *Reader) Messages(a mailstore.AccountID, box mailstore.MailboxID, ranges
 		return err
 	}
 	key := messageKey(&r.Keys, nil, a, box, 0)
-	at, on := mailstore.UID(0), false
-	for _, g := range ranges {
-		if !on || at < g.First {
+	var at mailstore.UID // the UID at which the iterator stands
+	for i, g := range ranges {
+		if i == 0 || at < g.First {
 			binary.BigEndian.PutUint32(key[len(prefix):], uint32(g.First))
 			it.SeekGE(key)
-			on = true
 		}
 		for ; it.Valid(); it.Next() {
 			at = mailstore.UID(u32at(it.Key()[len(prefix):]))
@@ -188,7 +189,8 @@ func (r *Reader) UIDRuns(a mailstore.AccountID, box mailstore.MailboxID, exists 
 	if !it.First() {
 		return nil, machine.CloseIter(it, nil)
 	}
-	if first := at(); uint64(last)-uint64(first)+1 == uint64(exists) {
+	first := at()
+	if uint64(last)-uint64(first)+1 == uint64(exists) {
 		// The count equals the size of the range, so there are no gaps.
 		return []mailstore.Range{{First: first, Last: last}}, machine.CloseIter(it, nil)
 	}
@@ -205,40 +207,32 @@ const Latest mailstore.ModSeq = 1<<64 - 2
 // Changed calls fn for the messages whose modification sequence is greater than since and
 // at most upTo, by ascending UID. It finds them by the modification sequence index, not in
 // the mailbox. The row is reused.
-func (r *Reader) Changed(a mailstore.AccountID, box mailstore.MailboxID, since, upTo mailstore.ModSeq, fn func(*MessageRow) error) error {
-	if since >= upTo {
-		return nil
-	}
-	prefix := mailboxKey(&r.Keys, nil, tabModSeq, a, box)
-	it, err := r.Iter(mailboxModSeqKey(&r.Keys, nil, tabModSeq, a, box, since+1), mailboxModSeqKey(&r.Keys, nil, tabModSeq, a, box, upTo+1))
-	if err != nil {
+func (r *Reader) Changed(
+	a mailstore.AccountID, box mailstore.MailboxID, since, upTo mailstore.ModSeq, fn func(*MessageRow) error,
+) error {
+	uids, err := r.listChangedUIDs(a, box, since, upTo)
+	if err != nil || len(uids) == 0 {
 		return err
 	}
-	var uids []mailstore.UID
-	for ok := it.First(); ok; ok = it.Next() {
-		uids = append(uids, mailstore.UID(u32at(it.Key()[len(prefix)+8:])))
-	}
-	if err := machine.CloseIter(it, nil); err != nil || len(uids) == 0 {
-		return err
-	}
-	slices.Sort(uids)
-	prefix = mailboxKey(&r.Keys, nil, tabMessage, a, box)
-	it, err = r.Iter(prefix, machine.Upper(prefix))
+	prefix := mailboxKey(&r.Keys, nil, tabMessage, a, box)
+	it, err := r.Iter(prefix, machine.Upper(prefix))
 	if err != nil {
 		return err
 	}
 	var row MessageRow
 	key := messageKey(&r.Keys, nil, a, box, 0)
 	for i, u := range uids {
+		binary.BigEndian.PutUint32(key[len(prefix):], uint32(u))
 		// The next row is most often the one.
-		if i == 0 || !it.Next() || mailstore.UID(u32at(it.Key()[len(prefix):])) != u {
-			binary.BigEndian.PutUint32(key[len(prefix):], uint32(u))
-			if !it.SeekGE(key) || mailstore.UID(u32at(it.Key()[len(prefix):])) != u {
-				if err := machine.CloseIter(it, nil); err != nil {
-					return err
-				}
-				return machine.Corrupt("modification sequence without message")
+		found := i > 0 && it.Next() && bytes.Equal(it.Key(), key)
+		if !found {
+			found = it.SeekGE(key) && bytes.Equal(it.Key(), key)
+		}
+		if !found {
+			if err := machine.CloseIter(it, nil); err != nil {
+				return err
 			}
+			return machine.Corrupt("modification sequence without message")
 		}
 		v, err := it.ValueAndErr()
 		if err != nil {
@@ -255,40 +249,67 @@ func (r *Reader) Changed(a mailstore.AccountID, box mailstore.MailboxID, since, 
 	return machine.CloseIter(it, nil)
 }
 
-// Vanished returns the UIDs that were expunged with a modification sequence
-// greater than since and at most upTo, merged. It may also name some expunged long before.
-func (r *Reader) Vanished(a mailstore.AccountID, box mailstore.MailboxID, since, upTo mailstore.ModSeq) ([]mailstore.Range, error) {
+// listChangedUIDs returns the ascending UIDs of the messages whose modification sequence is greater
+// than since and at most upTo.
+func (r *Reader) listChangedUIDs(
+	a mailstore.AccountID, box mailstore.MailboxID, since, upTo mailstore.ModSeq,
+) ([]mailstore.UID, error) {
 	if since >= upTo {
 		return nil, nil
 	}
-	it, err := r.Iter(mailboxModSeqKey(&r.Keys, nil, tabVanished, a, box, since+1), mailboxModSeqKey(&r.Keys, nil, tabVanished, a, box, upTo+1))
+	lower := mailboxModSeqKey(&r.Keys, nil, tabModSeq, a, box, since+1)
+	upper := mailboxModSeqKey(&r.Keys, nil, tabModSeq, a, box, upTo+1)
+	it, err := r.Iter(lower, upper)
+	if err != nil {
+		return nil, err
+	}
+	var uids []mailstore.UID
+	for ok := it.First(); ok; ok = it.Next() {
+		// The UID follows the modification sequence.
+		uids = append(uids, mailstore.UID(u32at(it.Key()[len(lower):])))
+	}
+	if err := machine.CloseIter(it, nil); err != nil {
+		return nil, err
+	}
+	slices.Sort(uids)
+	return uids, nil
+}
+
+// Vanished returns the UIDs that were expunged with a modification sequence
+// greater than since and at most upTo, merged. It may also name some expunged long before.
+func (r *Reader) Vanished(
+	a mailstore.AccountID, box mailstore.MailboxID, since, upTo mailstore.ModSeq,
+) ([]mailstore.Range, error) {
+	if since >= upTo {
+		return nil, nil
+	}
+	lower := mailboxModSeqKey(&r.Keys, nil, tabVanished, a, box, since+1)
+	upper := mailboxModSeqKey(&r.Keys, nil, tabVanished, a, box, upTo+1)
+	it, err := r.Iter(lower, upper)
 	if err != nil {
 		return nil, err
 	}
 	var all []mailstore.Range
 	var row vanishedRow
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err == nil {
-			err = row.decode(v)
+	err = machine.ScanIter(it, func(_, v []byte) (bool, error) {
+		if err := row.decode(v); err != nil {
+			return false, err
 		}
 		all = append(all, row.ranges...)
-	}
-	if err := machine.CloseIter(it, err); err != nil {
+		return true, nil
+	})
+	if err != nil {
 		return nil, err
 	}
 	return mailstore.MergeRanges(all), nil
 }
 
-// maxSteps is how many rows to step over before seeking. A step costs about a tenth of
-// a seek.
-const maxSteps = 8
-
 // Contents calls fn with each requested content and its position in ids. It visits
 // them in id order, so one pass reads all. Missing contents are skipped. The row and
 // its slices are valid only during the call.
-func (r *Reader) Contents(a mailstore.AccountID, ids []mailstore.ContentID, fn func(i int, row *ContentRow) error) error {
+func (r *Reader) Contents(
+	a mailstore.AccountID, ids []mailstore.ContentID, fn func(i int, row *ContentRow) error,
+) error {
 	order := make([]int32, len(ids))
 	for i := range order {
 		order[i] = int32(i)
@@ -304,29 +325,18 @@ func (r *Reader) Contents(a mailstore.AccountID, ids []mailstore.ContentID, fn f
 	}
 	var row ContentRow
 	key := r.HashKey(nil, tabContent, a, make([]byte, 16))
-	on := false // on a row, or past the last one
-	for _, i := range order {
+	for n, i := range order {
 		id := ids[i][:]
-		cmp := -1
-		for k := 0; on && it.Valid(); k++ {
-			cmp = bytes.Compare(it.Key()[len(prefix):], id)
-			if cmp >= 0 || k == maxSteps {
-				break
-			}
-			it.Next()
-		}
-		if !on || (it.Valid() && cmp < 0) {
-			copy(key[len(prefix):], id)
+		copy(key[len(prefix):], id)
+		if n == 0 {
 			it.SeekGE(key)
-			on = true
-			if it.Valid() {
-				cmp = bytes.Compare(it.Key()[len(prefix):], id)
-			}
+		} else {
+			machine.AdvanceTo(it, key)
 		}
 		if !it.Valid() {
 			break // CloseIter distinguishes an error from the end
 		}
-		if cmp != 0 {
+		if !bytes.Equal(it.Key(), key) {
 			continue
 		}
 		v, err := it.ValueAndErr()
@@ -353,23 +363,17 @@ func (r *Reader) ContentsAfter(a mailstore.AccountID, after mailstore.ContentID,
 		return err
 	}
 	var row ContentRow
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		id := it.Key()[len(prefix):]
+	return machine.ScanIter(it, func(k, v []byte) (bool, error) {
+		id := k[len(prefix):]
 		if len(id) != len(row.ID) {
-			return machine.CloseIter(it, machine.Corrupt("content key"))
-		}
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err != nil {
-			break
+			return false, machine.Corrupt("content key")
 		}
 		row.ID = mailstore.ContentID(id)
-		err = row.decode(v)
-		if err == nil {
-			err = fn(&row)
+		if err := row.decode(v); err != nil {
+			return false, err
 		}
-	}
-	return machine.CloseIter(it, err)
+		return true, fn(&row)
+	})
 }
 
 // Content returns one content.
@@ -432,13 +436,15 @@ func (r *Reader) NeedsPurge() (bool, error) {
 		return false, err
 	}
 	found := it.First()
-	if err := machine.CloseIter(it, nil); err != nil || found {
+	err = machine.CloseIter(it, nil)
+	if err != nil || found {
 		return found, err
 	}
-	if old, err := r.memoryExpired(); err != nil || old {
+	old, err := r.hasExpiredMemory()
+	if err != nil || old {
 		return old, err
 	}
-	return r.historyExpired()
+	return r.hasExpiredHistory()
 }
 
 // Accounts calls fn for each account of the group, closed ones included.

@@ -12,24 +12,18 @@ import (
 // resealMail replaces sealed keys and summaries. The messages do not change, so it
 // assigns no MODSEQ and also works in a frozen account.
 func (m *Mail) resealMail(t *machine.Tx, c *pb.ResealMail) (*pb.Result, error) {
-	a, err := m.accountRow(t, mailstore.AccountID(c.Account))
-	switch {
-	case err != nil:
+	a, code, err := m.loadUnclosedAccount(t, c.Account)
+	if err != nil {
 		return nil, err
-	case a == nil:
-		return machine.Code(pb.Code_NO_ACCOUNT), nil
-	case a.Closed:
-		return machine.Code(pb.Code_GONE), nil
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	n := uint64(0)
 	for _, it := range c.Items {
 		row := ContentRow{ID: mailstore.ContentID(it.Content)}
-		old := machine.Absent
 		key := m.HashKey(nil, tabContent, a.ID, it.Content)
-		found, err := t.Get(key, func(v []byte) error {
-			old = t.Hash(key, v)
-			return row.decode(slices.Clone(v))
-		})
+		old, found, err := t.Fetch(key, func(v []byte) error { return row.decode(slices.Clone(v)) })
 		if err != nil {
 			return nil, err
 		}

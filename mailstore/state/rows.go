@@ -22,8 +22,8 @@ type KeywordRow struct {
 // AccountRow is an account as its mail group knows it.
 type AccountRow struct {
 	ID            mailstore.AccountID
-	QuotaBytes    uint64 // 0: none
-	QuotaMessages uint64 // 0: none
+	QuotaBytes    uint64 // 0 means no limit
+	QuotaMessages uint64 // 0 means no limit
 	UsedBytes     uint64 // sum of RFC822.SIZE over the messages of all mailboxes
 	UsedMessages  uint64
 	NextMailbox   uint32 // next MailboxID
@@ -151,8 +151,10 @@ func (m *MessageRow) encode(b []byte) []byte {
 	if m.Thread == m.Content {
 		b = append(b, 0)
 	} else {
-		b = append(append(b, 1), m.Thread[:]...)
+		b = append(b, 1)
+		b = append(b, m.Thread[:]...)
 	}
+	// Each keyword is stored as the number of ids that it skips.
 	last := uint16(0)
 	for i, k := range m.Keywords {
 		if i == 0 {
@@ -217,16 +219,25 @@ type ContentRow struct {
 	Summary    []byte
 }
 
+// The flags of a stored ContentRow. Frozen.
+const (
+	contentHasOwnID   = 1
+	contentHasSubject = 2
+	contentHasThread  = 4 // its thread is not named after itself
+
+	contentFlags = contentHasOwnID | contentHasSubject | contentHasThread
+)
+
 func (c *ContentRow) encode(b []byte) []byte {
 	var bits byte
 	if c.Own {
-		bits |= 1
+		bits |= contentHasOwnID
 	}
 	if c.HasSubject {
-		bits |= 2
+		bits |= contentHasSubject
 	}
 	if c.Thread != c.ID {
-		bits |= 4
+		bits |= contentHasThread
 	}
 	b = append(b, machine.RowVersion, bits)
 	b = append(b, c.Body.ID[:]...)
@@ -250,10 +261,11 @@ func (c *ContentRow) encode(b []byte) []byte {
 func (c *ContentRow) decode(v []byte) error {
 	d := machine.Decode(v)
 	bits := d.Byte()
-	if bits > 7 {
+	if bits > contentFlags {
 		d.Fail()
 	}
-	c.Own, c.HasSubject = bits&1 != 0, bits&2 != 0
+	c.Own = bits&contentHasOwnID != 0
+	c.HasSubject = bits&contentHasSubject != 0
 	copy(c.Body.ID[:], d.Take(len(c.Body.ID)))
 	c.Body.Size = d.Uint32()
 	c.Size = d.Uint32()
@@ -268,7 +280,7 @@ func (c *ContentRow) decode(v []byte) error {
 		c.Subject = d.Hash()
 	}
 	c.Thread = c.ID
-	if bits&4 != 0 {
+	if bits&contentHasThread != 0 {
 		c.Thread = d.ContentID()
 		if c.Thread == c.ID {
 			d.Fail()
@@ -281,6 +293,15 @@ func (c *ContentRow) decode(v []byte) error {
 	return nil
 }
 
+// decodeContentRefs returns a decoder for a row of tabContentRefs.
+func decodeContentRefs(into *uint64) func([]byte) error {
+	return func(v []byte) error {
+		d := machine.Decoder{Rest: v}
+		*into = d.Uint()
+		return d.Done("content references")
+	}
+}
+
 // threadRow counts the contents that carry a thread hash and names the thread
 // it belongs to.
 type threadRow struct {
@@ -289,7 +310,9 @@ type threadRow struct {
 }
 
 func (t *threadRow) encode(b []byte) []byte {
-	return append(machine.PutUint(append(b, machine.RowVersion), t.refs), t.thread[:]...)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, t.refs)
+	return append(b, t.thread[:]...)
 }
 
 func (t *threadRow) decode(v []byte) error {
@@ -304,12 +327,14 @@ type bodyRow struct {
 	refs   uint64
 	size   uint32
 	lost   bool   // no member has it any more
-	suffix uint64 // of its object in the bucket; 0: it is not offloaded
+	suffix uint64 // of its object in the bucket, or 0 if it is not offloaded
 }
 
 func (r *bodyRow) encode(b []byte) []byte {
-	b = machine.PutUint(append(b, machine.RowVersion), r.refs)
-	b = machine.PutBool(machine.PutUint(b, uint64(r.size)), r.lost)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, r.refs)
+	b = machine.PutUint(b, uint64(r.size))
+	b = machine.PutBool(b, r.lost)
 	return machine.PutUint(b, r.suffix)
 }
 
@@ -332,7 +357,8 @@ type vanishedRow struct {
 }
 
 func (r *vanishedRow) encode(b []byte) []byte {
-	b = machine.PutInt(append(b, machine.RowVersion), r.time)
+	b = append(b, machine.RowVersion)
+	b = machine.PutInt(b, r.time)
 	next := mailstore.UID(0)
 	for _, g := range r.ranges {
 		b = machine.PutUint(b, uint64(g.First-next))
@@ -352,7 +378,7 @@ func (r *vanishedRow) decode(v []byte) error {
 		span := d.Uint()
 		first := next + lead
 		last := first + span
-		if lead == 0 || lead > 1<<32 || span > 1<<32 || last > 1<<32-1 {
+		if lead == 0 || lead > 1<<32 || span > 1<<32 || last > maxUID {
 			d.Fail()
 			break
 		}
@@ -379,7 +405,8 @@ type HandoffRow struct {
 }
 
 func (h *HandoffRow) encode(b []byte) []byte {
-	b = machine.PutUint(append(b, machine.RowVersion), h.Time)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, h.Time)
 	b = append(b, h.Body.ID[:]...)
 	b = machine.PutUint(b, uint64(h.Body.Size))
 	b = machine.PutUint(b, uint64(len(h.Items)))
@@ -407,4 +434,35 @@ func (h *HandoffRow) decode(v []byte) error {
 		h.Items = append(h.Items, it)
 	}
 	return d.Done("handoff")
+}
+
+// putIfAbsent writes a row unless there is one.
+func putIfAbsent(t *machine.Tx, key, value []byte) error {
+	found, err := t.Get(key, nil)
+	if err != nil || found {
+		return err
+	}
+	_, err = t.Put(key, machine.Absent, value)
+	return err
+}
+
+// countRows returns the number of rows under prefix.
+func countRows(t *machine.Tx, prefix []byte) (uint64, error) {
+	var n uint64
+	err := t.Scan(prefix, func(_, _ []byte) (bool, error) {
+		n++
+		return true, nil
+	})
+	return n, err
+}
+
+// putOrDelete replaces the row whose hash is old, or removes it unless keep is set.
+func putOrDelete(t *machine.Tx, key []byte, old machine.Sum, value []byte, keep bool) (machine.Sum, error) {
+	switch {
+	case keep:
+		return t.Put(key, old, value)
+	case old != machine.Absent:
+		return machine.Absent, t.Delete(key, old)
+	}
+	return machine.Absent, nil
 }

@@ -48,8 +48,8 @@ func (r *ScriptsRow) Find(h mailstore.Hash) int {
 	return slices.IndexFunc(r.Scripts, func(s ScriptRow) bool { return s.Hash == h })
 }
 
-// sizes returns the bytes of the current versions and of all versions.
-func (r *ScriptsRow) sizes() (current, all uint64) {
+// sumSizes returns the bytes of the current versions and of all versions.
+func (r *ScriptsRow) sumSizes() (current, all uint64) {
 	for _, s := range r.Scripts {
 		current += s.Current().Size
 		for _, v := range s.Versions {
@@ -60,12 +60,18 @@ func (r *ScriptsRow) sizes() (current, all uint64) {
 }
 
 func (r *ScriptsRow) encode(b []byte) []byte {
-	b = machine.PutUint(append(b, machine.RowVersion), r.Changes)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, r.Changes)
 	for _, s := range r.Scripts {
-		b = machine.PutBool(machine.PutBytes(append(b, s.Hash[:]...), s.Name), s.Active)
+		b = append(b, s.Hash[:]...)
+		b = machine.PutBytes(b, s.Name)
+		b = machine.PutBool(b, s.Active)
 		b = machine.PutUint(b, uint64(len(s.Versions)))
 		for _, v := range s.Versions {
-			b = machine.PutUint(append(machine.PutUint(machine.PutUint(b, v.Number), v.Time), v.Text[:]...), v.Size)
+			b = machine.PutUint(b, v.Number)
+			b = machine.PutUint(b, v.Time)
+			b = append(b, v.Text[:]...)
+			b = machine.PutUint(b, v.Size)
 		}
 	}
 	return b
@@ -93,35 +99,41 @@ func (r *ScriptsRow) decode(v []byte) error {
 	return d.Done("scripts")
 }
 
-// scriptsRow returns an account's row and its hash. A missing row is an empty one.
-func (m *Mail) scriptsRow(t *machine.Tx, a mailstore.AccountID) (row ScriptsRow, at machine.Sum, err error) {
-	key := m.AccountKey(nil, tabScripts, a)
-	_, err = t.Get(key, func(v []byte) error {
-		at = t.Hash(key, v)
-		return row.decode(v)
-	})
+// readScripts returns an account's row and its hash. A missing row is an empty one.
+func (m *Mail) readScripts(t *machine.Tx, a mailstore.AccountID) (row ScriptsRow, at machine.Sum, err error) {
+	at, _, err = t.Fetch(m.AccountKey(nil, tabScripts, a), row.decode)
 	return row, at, err
 }
 
 // editScripts lets edit change an account's row, and stores the row if edit succeeds.
 // An edit that refuses must not have written anything. A suspended account's
 // script can be turned off.
-func (m *Mail) editScripts(t *machine.Tx, e *cluster.Entry, c *pb.Command, account uint64, edit func(*ScriptsRow) (pb.Code, error)) (*pb.Result, error) {
-	a, cd, err := m.activeAccount(t, account)
-	off := c.GetChangeScript().GetAction() == pb.ChangeScript_ACTIVATE && len(c.GetChangeScript().GetHash()) == 0
-	if cd == pb.Code_NOT_PERMITTED && off {
-		cd = pb.Code_OK
-		a, err = m.accountRow(t, mailstore.AccountID(account))
+func (m *Mail) editScripts(
+	t *machine.Tx, e *cluster.Entry, c *pb.Command, account uint64, edit func(*ScriptsRow) (pb.Code, error),
+) (*pb.Result, error) {
+	change := c.GetChangeScript()
+	turnsOff := change.GetAction() == pb.ChangeScript_ACTIVATE && len(change.GetHash()) == 0
+	openAccount := m.loadActiveAccount
+	if turnsOff {
+		openAccount = m.loadUnclosedAccount
 	}
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
-	}
-	row, at, err := m.scriptsRow(t, a.ID)
+	a, code, err := openAccount(t, account)
 	if err != nil {
 		return nil, err
 	}
-	if cd, err := edit(&row); err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	row, at, err := m.readScripts(t, a.ID)
+	if err != nil {
+		return nil, err
+	}
+	code, err = edit(&row)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	row.Changes++
 	a.scripts = nil
@@ -135,11 +147,16 @@ func (m *Mail) editScripts(t *machine.Tx, e *cluster.Entry, c *pb.Command, accou
 // scripts that were read at this index or later are current, until an install.
 func (m *Mail) ScriptsChangedAt() uint64 { return m.scriptsAt.Load() }
 
+// putScript adds a version to a script, which may be new. The caller writes row.
 func (m *Mail) putScript(t *machine.Tx, row *ScriptsRow, c *pb.PutScript) (pb.Code, error) {
 	a := mailstore.AccountID(c.Account)
 	key := m.HashKey(nil, tabScriptText, a, c.TextId)
-	if found, err := t.Get(key, nil); err != nil || found {
-		return pb.Code_EXISTS, err
+	found, err := t.Get(key, nil)
+	if err != nil {
+		return 0, err
+	}
+	if found {
+		return pb.Code_EXISTS, nil
 	}
 	v := ScriptVersion{Number: 1, Time: m.EntryTime(), Text: mailstore.Hash(c.TextId), Size: uint64(len(c.Text))}
 	i := row.Find(mailstore.Hash(c.Hash))
@@ -154,29 +171,41 @@ func (m *Mail) putScript(t *machine.Tx, row *ScriptsRow, c *pb.PutScript) (pb.Co
 	}
 	s := &row.Scripts[i]
 	s.Versions = append(s.Versions, v)
-	if current, _ := row.sizes(); current > MaxScriptBytes {
+	if current, _ := row.sumSizes(); current > MaxScriptBytes {
 		return pb.Code_OVER_QUOTA, nil
 	}
-	for {
-		if len(s.Versions) <= MaxScriptVersions {
-			if _, all := row.sizes(); all <= MaxScriptBytes {
-				break
-			}
-			s = row.oldestVersion()
-		}
-		if err := m.dropTexts(t, a, s.Versions[:1]); err != nil {
-			return 0, err
-		}
-		s.Versions = s.Versions[1:]
+	if err := m.dropOldVersions(t, a, row, s); err != nil {
+		return 0, err
 	}
-	_, err := t.Put(key, machine.Absent, c.Text)
+	_, err = t.Put(key, machine.Absent, c.Text)
 	return pb.Code_OK, err
 }
 
-// oldestVersion returns the script with the oldest version that is not current, or nil.
-func (r *ScriptsRow) oldestVersion() (oldest *ScriptRow) {
+// dropOldVersions removes old versions after s got a new one: first those of s above
+// MaxScriptVersions, then the oldest of any script until all fit into MaxScriptBytes.
+func (m *Mail) dropOldVersions(t *machine.Tx, a mailstore.AccountID, row *ScriptsRow, s *ScriptRow) error {
+	for {
+		if len(s.Versions) <= MaxScriptVersions {
+			if _, all := row.sumSizes(); all <= MaxScriptBytes {
+				return nil
+			}
+			s = row.findOldestVersion()
+		}
+		if err := m.dropTexts(t, a, s.Versions[:1]); err != nil {
+			return err
+		}
+		s.Versions = s.Versions[1:]
+	}
+}
+
+// findOldestVersion returns the script with the oldest version that is not current, or nil.
+func (r *ScriptsRow) findOldestVersion() (oldest *ScriptRow) {
 	for i := range r.Scripts {
-		if s := &r.Scripts[i]; len(s.Versions) > 1 && (oldest == nil || s.Versions[0].Time < oldest.Versions[0].Time) {
+		s := &r.Scripts[i]
+		if len(s.Versions) <= 1 {
+			continue
+		}
+		if oldest == nil || s.Versions[0].Time < oldest.Versions[0].Time {
 			oldest = s
 		}
 	}
@@ -192,6 +221,8 @@ func (m *Mail) dropTexts(t *machine.Tx, a mailstore.AccountID, versions []Script
 	return nil
 }
 
+// changeScript activates, renames or deletes a script. Activating no script turns them all off.
+// The caller writes row.
 func (m *Mail) changeScript(t *machine.Tx, row *ScriptsRow, c *pb.ChangeScript) (pb.Code, error) {
 	i := -1
 	if len(c.Hash) > 0 {
@@ -209,7 +240,8 @@ func (m *Mail) changeScript(t *machine.Tx, row *ScriptsRow, c *pb.ChangeScript) 
 		if row.Find(mailstore.Hash(c.NewHash)) >= 0 {
 			return pb.Code_EXISTS, nil
 		}
-		row.Scripts[i].Hash, row.Scripts[i].Name = mailstore.Hash(c.NewHash), c.NewName
+		row.Scripts[i].Hash = mailstore.Hash(c.NewHash)
+		row.Scripts[i].Name = c.NewName
 	case pb.ChangeScript_DELETE:
 		s := row.Scripts[i]
 		if s.Active {
@@ -234,12 +266,10 @@ func (r *Reader) ScriptText(a mailstore.AccountID, id mailstore.Hash) (sealed []
 		return nil
 	})
 	if err != nil {
-		return sealed, err
+		return nil, err
 	}
 	if !found {
-		if err := machine.Corrupt("a script has no text"); err != nil {
-			return sealed, err
-		}
+		return nil, machine.Corrupt("a script has no text")
 	}
 	return sealed, nil
 }
@@ -252,14 +282,16 @@ func (a *account) checkScripts() error {
 		return fmt.Errorf("account %s: %w", id, err)
 	}
 	texts := make(map[string]uint64)
-	if err := c.Scan(c.AccountKey(nil, tabScriptText, id), func(k, v []byte) error {
+	err = c.Scan(c.AccountKey(nil, tabScriptText, id), func(k, v []byte) error {
 		texts[string(k)] = uint64(len(v))
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	if a.row.Closed {
-		c.Want(12, a.dying[0] || (row.Changes == 0 && len(texts) == 0), "account %s is closed and purged, and has scripts", id)
+		isEmpty := row.Changes == 0 && len(texts) == 0
+		c.Want(12, a.dying[0] || isEmpty, "account %s is closed and purged, and has scripts", id)
 		return nil
 	}
 	active := 0
@@ -269,11 +301,12 @@ func (a *account) checkScripts() error {
 		}
 		c.Want(19, row.Find(s.Hash) == i, "account %s: two scripts have one name", id)
 		for _, v := range s.Versions {
-			c.Want(19, texts[string(v.Text[:])] == v.Size, "account %s: the text of a script is missing or has another size", id)
+			c.Want(19, texts[string(v.Text[:])] == v.Size,
+				"account %s: the text of a script is missing or has another size", id)
 			delete(texts, string(v.Text[:]))
 		}
 	}
-	_, all := row.sizes()
+	_, all := row.sumSizes()
 	c.Want(19, len(texts) == 0, "account %s: %d texts belong to no script", id, len(texts))
 	c.Want(19, active <= 1 && len(row.Scripts) <= MaxScripts && all <= MaxScriptBytes,
 		"account %s: %d scripts of %d bytes, %d of them active", id, len(row.Scripts), all, active)

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"slices"
 
 	"altmail.se/altmail/mailstore"
@@ -43,18 +42,19 @@ type sender struct {
 	at      machine.Sum
 }
 
-// senderRow returns an account's row with the counters of the current day.
-func (m *Mail) senderRow(t *machine.Tx, a mailstore.AccountID) (*sender, error) {
+// readSender returns an account's row with the counters of the current day.
+func (m *Mail) readSender(t *machine.Tx, a mailstore.AccountID) (*sender, error) {
 	s := &sender{account: a, key: m.AccountKey(nil, tabSender, a)}
-	_, err := t.Get(s.key, func(v []byte) error {
-		s.at = t.Hash(s.key, v)
-		return s.decode(v)
-	})
+	at, _, err := t.Fetch(s.key, s.decode)
+	if err != nil {
+		return nil, err
+	}
+	s.at = at
 	if day := uint32(m.EntryTime() / dayMillis); s.Day != day {
 		s.Day = day
 		s.resetCounters()
 	}
-	return s, err
+	return s, nil
 }
 
 func (s *sender) resetCounters() { s.DayCounts = DayCounts{} }
@@ -75,25 +75,28 @@ func (m *Mail) readKnown(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash)
 func (m *Mail) changeKnown(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash, change func(*knownRow)) error {
 	var k knownRow
 	key := m.HashKey(nil, tabKnown, a, h[:])
-	old := machine.Absent
-	if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return k.decode(v) }); err != nil {
+	old, _, err := t.Fetch(key, k.decode)
+	if err != nil {
 		return err
 	}
 	change(&k)
 	if k.isEmpty() {
 		return t.Delete(key, old)
 	}
-	_, err := t.Put(key, old, k.encode(nil))
+	_, err = t.Put(key, old, k.encode(nil))
 	return err
 }
 
 // countAddress counts an address, and its refusal, once a day.
 func (s *sender) countAddress(k *knownRow, refused bool) {
 	if k.day != s.Day {
-		k.day, k.refused, s.Distinct = s.Day, false, saturatingAdd(s.Distinct, 1)
+		k.day = s.Day
+		k.refused = false
+		s.Distinct = saturatingAdd(s.Distinct, 1)
 	}
 	if refused && !k.refused {
-		k.refused, s.Refused = true, saturatingAdd(s.Refused, 1)
+		k.refused = true
+		s.Refused = saturatingAdd(s.Refused, 1)
 	}
 }
 
@@ -107,23 +110,36 @@ func (s *sender) hasRoom(c *pb.Enqueue, n int, quarters uint64) bool {
 		// A user who keeps the queue full must not put off the next step.
 		return maxEntries == 0 || entries <= maxEntries+warningReserve
 	}
-	maxEntries, maxBytes = takeQuarters(maxEntries, quarters), takeQuarters(maxBytes, quarters)
+	maxEntries = takeQuarters(maxEntries, quarters)
+	maxBytes = takeQuarters(maxBytes, quarters)
 	// The entries share one body, so a message is charged in full but refused only if
 	// its first entry does not fit.
-	return (maxEntries == 0 || entries <= maxEntries) && (maxBytes == 0 || s.Bytes+uint64(c.Size) <= maxBytes)
+	entriesFit := maxEntries == 0 || entries <= maxEntries
+	bytesFit := maxBytes == 0 || s.Bytes+uint64(c.Size) <= maxBytes
+	return entriesFit && bytesFit
 }
 
-// takeQuarters returns a number of quarters of n, rounded up.
-func takeQuarters(n, quarters uint64) uint64 { return n/4*quarters + (n%4*quarters+3)/4 }
+// takeQuarters returns a number of quarters of n, rounded up. It divides first, so that it cannot
+// overflow.
+func takeQuarters(n, quarters uint64) uint64 {
+	whole, rest := n/4, n%4
+	return whole*quarters + (rest*quarters+3)/4
+}
 
 // keepFitting returns the rows of a message that fit into the account's queue quota. In the reserve,
 // it fails the targets that have a backlog.
 func (m *Mail) keepFitting(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryRow) (fitting []EntryRow, err error) {
-	if s.hasRoom(c, len(rows), forwardQuarters) || (!c.Forward && s.hasRoom(c, len(rows), ownQuarters)) {
+	if s.hasRoom(c, len(rows), forwardQuarters) {
+		return rows, nil
+	}
+	if !c.Forward && s.hasRoom(c, len(rows), ownQuarters) {
 		return rows, nil
 	}
 	// The copies that wait for one target must not stop the forward to another.
-	backlog := min(maxBacklog, takeQuarters(uint64(c.Limits.GetEntries()), 1))
+	backlog := uint64(maxBacklog)
+	if maxEntries := c.Limits.GetEntries(); maxEntries > 0 {
+		backlog = min(backlog, takeQuarters(uint64(maxEntries), 1))
+	}
 	for _, row := range rows {
 		if !row.isLasting() || !s.hasRoom(c, len(fitting)+1, reserveQuarters) {
 			continue
@@ -133,7 +149,7 @@ func (m *Mail) keepFitting(t *machine.Tx, s *sender, c *pb.Enqueue, rows []Entry
 			if err != nil {
 				return nil, err
 			}
-			if k.waiting >= cmp.Or(backlog, maxBacklog) {
+			if k.waiting >= backlog {
 				row.Recipients[i].Status = mailstore.Failed
 			}
 		}
@@ -149,7 +165,7 @@ func (m *Mail) countWaiting(t *machine.Tx, e *EntryRow) error {
 	if !e.isLasting() {
 		return nil
 	}
-	old, err := m.queueEntry(t, e.ID[:])
+	old, err := m.readEntry(t, e.ID[:])
 	if err != nil {
 		return err
 	}
@@ -182,15 +198,18 @@ func (m *Mail) freezeSender(t *machine.Tx, s *sender, why mailstore.Hold) error 
 // countResults counts the recipients that an attempt has decided.
 // Too many refusals freeze the account or end forwarding.
 func (m *Mail) countResults(t *machine.Tx, e *entry, c *pb.Finish, decided []*pb.Finish_Recipient) (*pb.Result, error) {
-	s, err := m.senderRow(t, e.Account)
+	s, err := m.readSender(t, e.Account)
 	if err != nil {
 		return nil, err
 	}
 	res := &pb.Result{}
 	if e.Forward {
 		for _, r := range decided {
-			if isDelivered(r) || !c.NullSender { // a target may refuse only that sender
-				res.Alert = s.countForward(e.Recipients[r.Index].Hash, r) || res.Alert
+			if c.NullSender && !isDelivered(r) { // a target may refuse only that sender
+				continue
+			}
+			if s.countForward(e.Recipients[r.Index].Hash, r) {
+				res.Alert = true
 			}
 		}
 	}
@@ -201,7 +220,8 @@ func (m *Mail) countResults(t *machine.Tx, e *entry, c *pb.Finish, decided []*pb
 	if err := m.countRefusals(t, s, e, decided); err != nil {
 		return nil, err
 	}
-	if s.Frozen == mailstore.NotHeld && (!e.Forward || s.Refused > before) && s.isOftenRefused() {
+	mayFreeze := !e.Forward || s.Refused > before
+	if s.Frozen == mailstore.NotHeld && mayFreeze && s.isOftenRefused() {
 		res.Alert = true
 		res.Hold = uint32(mailstore.HoldStolen)
 		if err := m.freezeSender(t, s, mailstore.HoldStolen); err != nil {
@@ -249,6 +269,9 @@ func (s *sender) countForward(h mailstore.Hash, r *pb.Finish_Recipient) bool {
 		return false
 	}
 	target.Failures = saturatingAdd(target.Failures, 1)
-	s.Targets = append(s.Targets[max(0, len(s.Targets)+1-maxTargets):], target)
+	s.Targets = append(s.Targets, target)
+	if excess := len(s.Targets) - maxTargets; excess > 0 {
+		s.Targets = s.Targets[excess:]
+	}
 	return target.Failures == maxFailedForwards
 }

@@ -32,12 +32,17 @@ type memoryUse struct {
 }
 
 func (u *memoryUse) encode(b []byte) []byte {
-	return machine.PutUint(machine.PutUint(machine.PutUint(append(b, machine.RowVersion), u.keys), u.day), u.sent)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, u.keys)
+	b = machine.PutUint(b, u.day)
+	return machine.PutUint(b, u.sent)
 }
 
 func (u *memoryUse) decode(v []byte) error {
 	d := machine.Decode(v)
-	u.keys, u.day, u.sent = d.Uint(), d.Uint(), d.Uint()
+	u.keys = d.Uint()
+	u.day = d.Uint()
+	u.sent = d.Uint()
 	return d.Done("memory use")
 }
 
@@ -46,16 +51,19 @@ func (u *memoryUse) put(t *machine.Tx) (err error) {
 	return err
 }
 
-func (m *Mail) memoryUse(t *machine.Tx, a mailstore.AccountID) (*memoryUse, error) {
+// readMemoryUse returns an account's row with the counter of the current day.
+func (m *Mail) readMemoryUse(t *machine.Tx, a mailstore.AccountID) (*memoryUse, error) {
 	u := &memoryUse{account: a, key: m.AccountKey(nil, tabMemoryUse, a)}
-	_, err := t.Get(u.key, func(v []byte) error {
-		u.at = t.Hash(u.key, v)
-		return u.decode(v)
-	})
-	if day := m.EntryTime() / dayMillis; u.day != day {
-		u.day, u.sent = day, 0
+	at, _, err := t.Fetch(u.key, u.decode)
+	if err != nil {
+		return nil, err
 	}
-	return u, err
+	u.at = at
+	if day := m.EntryTime() / dayMillis; u.day != day {
+		u.day = day
+		u.sent = 0
+	}
+	return u, nil
 }
 
 func decodeExpiry(into *uint64) func([]byte) error {
@@ -70,8 +78,8 @@ func memoryAgeKey(k *machine.Keys, expires uint64, a mailstore.AccountID, hash [
 	return append(binary.BigEndian.AppendUint64(k.NumberKey(nil, tabMemoryAge, expires), uint64(a)), hash...)
 }
 
-// markExpiry returns the state time at which a key expires, or 0 for an unknown key.
-func (m *Mail) markExpiry(t *machine.Tx, a mailstore.AccountID, hash []byte) (expires uint64, err error) {
+// readMarkExpiry returns the state time at which a key expires, or 0 for an unknown key.
+func (m *Mail) readMarkExpiry(t *machine.Tx, a mailstore.AccountID, hash []byte) (expires uint64, err error) {
 	_, err = t.Get(m.HashKey(nil, tabMemory, a, hash), decodeExpiry(&expires))
 	return expires, err
 }
@@ -88,9 +96,12 @@ func (m *Mail) writeMark(t *machine.Tx, u *memoryUse, mark *pb.Filtered_Mark, li
 	if mark.GetSeconds() == 0 {
 		return nil
 	}
-	old, err := m.markExpiry(t, u.account, mark.Key)
-	if err != nil || (old == 0 && u.keys >= limit) {
+	old, err := m.readMarkExpiry(t, u.account, mark.Key)
+	if err != nil {
 		return err
+	}
+	if old == 0 && u.keys >= limit {
+		return nil
 	}
 	if old != 0 {
 		if err := m.dropKey(t, u, mark.Key, old); err != nil {
@@ -99,7 +110,8 @@ func (m *Mail) writeMark(t *machine.Tx, u *memoryUse, mark *pb.Filtered_Mark, li
 	}
 	u.keys++
 	expires := m.EntryTime() + 1000*uint64(mark.Seconds)
-	if _, err := t.Put(m.HashKey(nil, tabMemory, u.account, mark.Key), machine.Absent, machine.PutUint(nil, expires)); err != nil {
+	key := m.HashKey(nil, tabMemory, u.account, mark.Key)
+	if _, err := t.Put(key, machine.Absent, machine.PutUint(nil, expires)); err != nil {
 		return err
 	}
 	_, err = t.Put(memoryAgeKey(&m.Keys, expires, u.account, mark.Key), machine.Absent, nil)
@@ -118,7 +130,7 @@ func (m *Mail) dropKey(t *machine.Tx, u *memoryUse, hash []byte, expires uint64)
 }
 
 func (m *Mail) purgeKey(t *machine.Tx, a mailstore.AccountID, hash []byte, expires uint64) error {
-	u, err := m.memoryUse(t, a)
+	u, err := m.readMemoryUse(t, a)
 	if err != nil {
 		return err
 	}
@@ -141,8 +153,11 @@ func (m *Mail) expireMemory(t *machine.Tx, limit int) (n int, err error) {
 	p := m.TableKey(nil, tabMemoryAge)
 	err = t.Scan(p, func(k, _ []byte) (bool, error) {
 		expires, a, hash, err := splitAge(k[len(p):])
-		if err != nil || n >= limit || expires > m.EntryTime() {
+		if err != nil {
 			return false, err
+		}
+		if n >= limit || expires > m.EntryTime() {
+			return false, nil
 		}
 		n++
 		return true, m.purgeKey(t, a, hash, expires)
@@ -155,7 +170,8 @@ func (m *Mail) purgeMemory(t *machine.Tx, a mailstore.AccountID, limit int) (n i
 	p := m.AccountKey(nil, tabMemory, a)
 	err = t.Scan(p, func(k, v []byte) (bool, error) {
 		var expires uint64
-		if err := decodeExpiry(&expires)(v); err != nil || n >= limit {
+		err := decodeExpiry(&expires)(v)
+		if err != nil || n >= limit {
 			return false, err
 		}
 		n++
@@ -164,8 +180,8 @@ func (m *Mail) purgeMemory(t *machine.Tx, a mailstore.AccountID, limit int) (n i
 	return n, err
 }
 
-// memoryExpired reports whether Purge has keys to remove.
-func (r *Reader) memoryExpired() (bool, error) {
+// hasExpiredMemory reports whether Purge has keys to remove.
+func (r *Reader) hasExpiredMemory() (bool, error) {
 	now, err := r.Time()
 	if err != nil || now <= purgeSlack {
 		return false, err
@@ -181,34 +197,42 @@ func (r *Reader) memoryExpired() (bool, error) {
 // checkMarks checks rule 21.
 func (c *checker) checkMarks() error {
 	counts := map[mailstore.AccountID]uint64{}
-	unindexed := 0
-	if err := c.Scan(c.TableKey(nil, tabMemory), func(_, _ []byte) error { unindexed++; return nil }); err != nil {
+	unindexed, err := c.Count(c.TableKey(nil, tabMemory))
+	if err != nil {
 		return err
 	}
-	if err := c.Scan(c.TableKey(nil, tabMemoryAge), func(k, _ []byte) error {
+	err = c.Scan(c.TableKey(nil, tabMemoryAge), func(k, _ []byte) error {
 		want, a, hash, err := splitAge(k)
 		if err != nil {
 			return err
 		}
 		var expires uint64
-		_, err = c.Get(c.HashKey(nil, tabMemory, a, hash), decodeExpiry(&expires))
+		if _, err := c.Get(c.HashKey(nil, tabMemory, a, hash), decodeExpiry(&expires)); err != nil {
+			return err
+		}
 		c.Want(21, expires == want, "account %s: a key expires at %d, its index says %d", a, expires, want)
 		counts[a]++
 		unindexed--
-		return err
-	}); err != nil {
+		return nil
+	})
+	if err != nil {
 		return err
 	}
-	err := c.Scan(c.TableKey(nil, tabMemoryUse), func(k, v []byte) error {
+	err = c.Scan(c.TableKey(nil, tabMemoryUse), func(k, v []byte) error {
 		var u memoryUse
 		if len(k) != 8 || u.decode(v) != nil {
 			return machine.Corrupt("memory use")
 		}
 		a := mailstore.AccountID(binary.BigEndian.Uint64(k))
-		c.Want(21, u.keys == counts[a] && u.keys <= MaxMemoryKeys, "account %s has %d keys and counts %d", a, counts[a], u.keys)
+		c.Want(21, u.keys == counts[a] && u.keys <= MaxMemoryKeys,
+			"account %s has %d keys and counts %d", a, counts[a], u.keys)
 		delete(counts, a)
 		return nil
 	})
-	c.Want(21, unindexed == 0 && len(counts) == 0, "%d keys have no index, and %d accounts no count", unindexed, len(counts))
-	return err
+	if err != nil {
+		return err
+	}
+	c.Want(21, unindexed == 0 && len(counts) == 0,
+		"%d keys have no index, and %d accounts no count", unindexed, len(counts))
+	return nil
 }

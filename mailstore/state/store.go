@@ -13,8 +13,12 @@ const maxUID = 1<<32 - 1
 // each (H14). It does not check quotas.
 func (m *Mail) deliver(t *machine.Tx, c *pb.Deliver) (*pb.Result, error) {
 	for _, to := range c.To {
-		if stale, err := m.isFilterStale(t, to); err != nil || stale {
-			return machine.Code(pb.Code_STALE), err
+		stale, err := m.isFilterStale(t, to)
+		if err != nil {
+			return nil, err
+		}
+		if stale {
+			return machine.Code(pb.Code_STALE), nil
 		}
 	}
 	stored := make([]pb.Stored, len(c.To))
@@ -28,8 +32,9 @@ func (m *Mail) deliver(t *machine.Tx, c *pb.Deliver) (*pb.Result, error) {
 	return res, nil
 }
 
+// deliverTo stores a message for one recipient, and writes the result to out.
 func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error {
-	a, err := m.accountRow(t, mailstore.AccountID(to.Account))
+	a, err := m.loadAccount(t, mailstore.AccountID(to.Account))
 	if err != nil {
 		return err
 	}
@@ -41,7 +46,7 @@ func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error
 		out.Code = pb.Code_GONE
 		return nil
 	}
-	b, err := m.boxOrInbox(t, a, to.Mailbox)
+	b, err := m.findBoxOrInbox(t, a, to.Mailbox)
 	if err != nil {
 		return err
 	}
@@ -49,7 +54,7 @@ func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error
 		out.Code = pb.Code_LIMIT
 		return nil
 	}
-	known, err := m.contentKnown(t, a, to.Message.Content.Id)
+	known, err := m.isContentKnown(t, a, to.Message.Content.Id)
 	if err != nil {
 		return err
 	}
@@ -63,53 +68,62 @@ func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error
 	}
 	seq := m.nextModSeq(a)
 	uid, err := m.addMessage(t, a, b, to.Message, seq)
-	out.Mailbox = uint32(b.ID)
-	out.UidValidity = b.UIDValidity
-	out.Uid = uint32(uid)
 	if err != nil {
 		return err
 	}
+	out.Mailbox = uint32(b.ID)
+	out.UidValidity = b.UIDValidity
+	out.Uid = uint32(uid)
 	return m.traceDelivery(t, to, b.ID)
 }
 
-// boxOrInbox returns the mailbox that takes a delivery, or nil if not even INBOX has room.
-func (m *Mail) boxOrInbox(t *machine.Tx, a *hotAccount, hash []byte) (*hotMailbox, error) {
-	b, err := m.boxByHash(t, a.ID, hash)
-	if err == nil && (b == nil || b.UIDNext == maxUID) {
-		b, err = m.mailboxRow(t, a.ID, Inbox)
-	}
-	if err != nil || b == nil || b.UIDNext == maxUID || b.Exists == maxUID {
+// findBoxOrInbox returns the mailbox that takes a delivery, or nil if not even INBOX has room.
+func (m *Mail) findBoxOrInbox(t *machine.Tx, a *hotAccount, hash []byte) (*hotMailbox, error) {
+	b, err := m.findBoxByHash(t, a.ID, hash)
+	if err != nil {
 		return nil, err
+	}
+	if b == nil || b.UIDNext == maxUID {
+		b, err = m.loadMailbox(t, a.ID, Inbox)
+		if err != nil {
+			return nil, err
+		}
+	}
+	if b == nil || b.UIDNext == maxUID || b.Exists == maxUID {
+		return nil, nil
 	}
 	return b, nil
 }
 
-// boxByHash finds a mailbox by the hash of its name; nil when there is none.
-func (m *Mail) boxByHash(t *machine.Tx, a mailstore.AccountID, hash []byte) (*hotMailbox, error) {
+// findBoxByHash returns the mailbox whose name has the given hash, or nil if there is none.
+func (m *Mail) findBoxByHash(t *machine.Tx, a mailstore.AccountID, hash []byte) (*hotMailbox, error) {
 	if len(hash) == 0 {
 		return nil, nil
 	}
-	if in := m.boxes[boxKey{a, Inbox}]; in != nil && string(in.Hash[:]) == string(hash) {
-		return in, nil
+	inbox := m.boxes[boxKey{a, Inbox}]
+	if inbox != nil && string(inbox.Hash[:]) == string(hash) {
+		return inbox, nil
 	}
-	id, found, err := m.mailboxByName(t, a, hash)
+	id, found, err := m.findMailboxID(t, a, hash)
 	if err != nil || !found {
 		return nil, err
 	}
-	return m.mailboxRow(t, a, id)
+	return m.loadMailbox(t, a, id)
 }
 
 // findDestination returns the mailbox with a name hash or, without one, an id. It returns
 // nil if there is none.
 func (m *Mail) findDestination(t *machine.Tx, a mailstore.AccountID, id uint32, name []byte) (*hotMailbox, error) {
 	if len(name) > 0 {
-		return m.boxByHash(t, a, name)
+		return m.findBoxByHash(t, a, name)
 	}
-	return m.mailboxRow(t, a, mailstore.MailboxID(id))
+	return m.loadMailbox(t, a, mailstore.MailboxID(id))
 }
 
-// mailboxByName looks a mailbox up in the name index.
-func (m *Mail) mailboxByName(t *machine.Tx, a mailstore.AccountID, hash []byte) (id mailstore.MailboxID, found bool, err error) {
+// findMailboxID looks a mailbox up in the name index.
+func (m *Mail) findMailboxID(
+	t *machine.Tx, a mailstore.AccountID, hash []byte,
+) (id mailstore.MailboxID, found bool, err error) {
 	t.Key = m.HashKey(t.Key[:0], tabName, a, hash)
 	found, err = t.Get(t.Key, func(v []byte) error {
 		d := machine.Decoder{Rest: v}
@@ -119,7 +133,8 @@ func (m *Mail) mailboxByName(t *machine.Tx, a mailstore.AccountID, hash []byte) 
 	return id, found, err
 }
 
-func (m *Mail) contentKnown(t *machine.Tx, a *hotAccount, id []byte) (bool, error) {
+// isContentKnown reports whether the account has a content with the given id.
+func (m *Mail) isContentKnown(t *machine.Tx, a *hotAccount, id []byte) (bool, error) {
 	if string(id) > string(a.Newest[:]) {
 		return false, nil
 	}
@@ -129,49 +144,99 @@ func (m *Mail) contentKnown(t *machine.Tx, a *hotAccount, id []byte) (bool, erro
 
 // appendMessages adds messages to a mailbox, all or none.
 func (m *Mail) appendMessages(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
-	a, cd, err := m.activeAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, code, err := m.loadActiveAccount(t, c.Account)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	b, err := m.findDestination(t, a.ID, c.Mailbox, c.MailboxName)
-	if err != nil || b == nil {
-		return machine.Code(pb.Code_NO_MAILBOX), err
+	if err != nil {
+		return nil, err
 	}
-	var old []row
-	from := b
-	if c.Replace != 0 {
-		if c.ReplaceMailbox != 0 {
-			from, err = m.mailboxRow(t, a.ID, mailstore.MailboxID(c.ReplaceMailbox))
-			if err != nil {
-				return nil, err
-			}
-			if from == nil {
-				return machine.Code(pb.Code_NO_MAILBOX), nil
-			}
-		}
-		// RFC 8508 section 3.5: a message that is gone is not replaced.
-		old, err = m.selectMessages(t, from, []*pb.UIDRange{{First: c.Replace, Last: c.Replace}}, nil)
-		if err != nil {
-			return nil, err
-		}
-		if len(old) == 0 {
-			return machine.Code(pb.Code_NO_SUCH), nil
-		}
+	if b == nil {
+		return machine.Code(pb.Code_NO_MAILBOX), nil
 	}
-	if cd, err := m.mayAppend(t, a, b, c.Messages, old); err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	from, old, code, err := m.findReplaced(t, b, c)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	code, err = m.checkAppend(t, a, b, c.Messages, old)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	var imp imported
 	if len(c.SourceUids) > 0 {
-		var cd pb.Code
-		imp, cd, err = m.mayImport(t, b, c)
-		if err != nil || cd != pb.Code_OK {
-			return machine.Code(cd), err
+		imp, code, err = m.checkImport(t, b, c)
+		if err != nil {
+			return nil, err
+		}
+		if code != pb.Code_OK {
+			return machine.Code(code), nil
 		}
 	}
+
 	seq := m.nextModSeq(a)
 	res := &pb.Result{Modseq: uint64(seq), Mailbox: uint32(b.ID), UidValidity: b.UIDValidity}
-	// UIDs expunged at the source, which a client of the source may not know about yet.
+	res.Stored, err = m.addAppended(t, a, b, c, seq)
+	if err != nil {
+		return nil, err
+	}
+	if len(c.SourceUids) > 0 {
+		if err := m.putImported(t, b, imp, c.SourceUids[len(c.SourceUids)-1]); err != nil {
+			return nil, err
+		}
+	}
+	if len(old) > 0 {
+		isDraft := old[0].Flags&mailstore.FlagDraft != 0
+		if err := m.deleteMessages(t, a, from, old, seq, isDraft); err != nil {
+			return nil, err
+		}
+		res.Expunged = command.EncodeUIDs(rangesOf(old))
+	}
+	return res, nil
+}
+
+// findReplaced returns the message that an Append to b replaces, if any, and its mailbox.
+func (m *Mail) findReplaced(
+	t *machine.Tx, b *hotMailbox, c *pb.Append,
+) (from *hotMailbox, old []row, code pb.Code, err error) {
+	if c.Replace == 0 {
+		return nil, nil, pb.Code_OK, nil
+	}
+	from = b
+	if c.ReplaceMailbox != 0 {
+		from, err = m.loadMailbox(t, b.Account, mailstore.MailboxID(c.ReplaceMailbox))
+		if err != nil {
+			return nil, nil, 0, err
+		}
+		if from == nil {
+			return nil, nil, pb.Code_NO_MAILBOX, nil
+		}
+	}
+	old, err = m.selectMessages(t, from, []*pb.UIDRange{{First: c.Replace, Last: c.Replace}}, nil)
+	if err != nil {
+		return nil, nil, 0, err
+	}
+	if len(old) == 0 { // RFC 8508 section 3.5: a message that is gone is not replaced.
+		return nil, nil, pb.Code_NO_SUCH, nil
+	}
+	return from, old, pb.Code_OK, nil
+}
+
+// addAppended adds the messages of an Append that has passed all checks.
+func (m *Mail) addAppended(
+	t *machine.Tx, a *hotAccount, b *hotMailbox, c *pb.Append, seq mailstore.ModSeq,
+) ([]*pb.Stored, error) {
+	var stored []*pb.Stored
+	// gone holds the UIDs expunged at the source, which a client of the source may not know about yet.
 	var gone []mailstore.Range
 	for i, p := range c.Messages {
 		if c.KeepUids {
@@ -185,35 +250,24 @@ func (m *Mail) appendMessages(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 		if err != nil {
 			return nil, err
 		}
-		res.Stored = append(res.Stored, &pb.Stored{UidValidity: b.UIDValidity, Uid: uint32(uid), Mailbox: uint32(b.ID)})
+		stored = append(stored, &pb.Stored{UidValidity: b.UIDValidity, Uid: uint32(uid), Mailbox: uint32(b.ID)})
 	}
 	if len(gone) > 0 {
 		if err := m.logVanished(t, b, gone, seq); err != nil {
 			return nil, err
 		}
 	}
-	if len(c.SourceUids) > 0 {
-		if err := m.putImported(t, b, imp, c.SourceUids[len(c.SourceUids)-1]); err != nil {
-			return nil, err
-		}
-	}
-	if len(old) > 0 {
-		if err := m.deleteMessages(t, a, from, old, seq, old[0].Flags&mailstore.FlagDraft != 0); err != nil {
-			return nil, err
-		}
-		res.Expunged = command.EncodeUIDs(rangesOf(old))
-	}
-	return res, nil
+	return stored, nil
 }
 
-// mayAppend decides everything that can refuse an Append before it changes a
+// checkAppend decides everything that can refuse an Append before it changes a
 // row.
-func (m *Mail) mayAppend(t *machine.Tx, a *hotAccount, b *hotMailbox, ps []*pb.Placed, old []row) (pb.Code, error) {
+func (m *Mail) checkAppend(t *machine.Tx, a *hotAccount, b *hotMailbox, ps []*pb.Placed, old []row) (pb.Code, error) {
 	var size uint64
 	seen := make(map[string]bool, len(ps))
 	for _, p := range ps {
 		size += uint64(p.Content.Size)
-		known, err := m.contentKnown(t, a, p.Content.Id)
+		known, err := m.isContentKnown(t, a, p.Content.Id)
 		if err != nil {
 			return 0, err
 		}
@@ -225,14 +279,10 @@ func (m *Mail) mayAppend(t *machine.Tx, a *hotAccount, b *hotMailbox, ps []*pb.P
 	if !canAddMessages(b, len(ps)) {
 		return pb.Code_LIMIT, nil
 	}
-	var freed uint64
-	for i := range old {
-		freed += uint64(old[i].Size)
-	}
-	if overQuota(a, size, uint64(len(ps)), freed, uint64(len(old))) {
+	if exceedsQuota(a, size, uint64(len(ps)), sumSizes(old), uint64(len(old))) {
 		return pb.Code_OVER_QUOTA, nil
 	}
-	return m.mayRegister(t, a, func(yield func([]*pb.Keyword) bool) {
+	return m.checkKeywordLimit(t, a, func(yield func([]*pb.Keyword) bool) {
 		for _, p := range ps {
 			if !yield(p.Keywords) {
 				return
@@ -241,17 +291,27 @@ func (m *Mail) mayAppend(t *machine.Tx, a *hotAccount, b *hotMailbox, ps []*pb.P
 	})
 }
 
+// canAddMessages reports whether a mailbox has UIDs left for n more messages.
 func canAddMessages(b *hotMailbox, n int) bool {
 	return uint64(b.UIDNext)+uint64(n) <= maxUID && uint64(b.Exists)+uint64(n) <= maxUID
 }
 
-func overQuota(a *hotAccount, addBytes, addMessages, freeBytes, freeMessages uint64) bool {
-	return (a.QuotaBytes != 0 && addBytes > freeBytes && a.UsedBytes+addBytes-freeBytes > a.QuotaBytes) ||
-		(a.QuotaMessages != 0 && addMessages > freeMessages && a.UsedMessages+addMessages-freeMessages > a.QuotaMessages)
+// exceedsQuota reports whether adding and freeing the given amounts takes an account above its quota.
+func exceedsQuota(a *hotAccount, addBytes, addMessages, freeBytes, freeMessages uint64) bool {
+	return growsAbove(a.QuotaBytes, a.UsedBytes, addBytes, freeBytes) ||
+		growsAbove(a.QuotaMessages, a.UsedMessages, addMessages, freeMessages)
+}
+
+// growsAbove reports whether a change raises the use and leaves it above a quota. A quota of 0
+// means no limit.
+func growsAbove(quota, used, added, freed uint64) bool {
+	return quota != 0 && added > freed && used+added-freed > quota
 }
 
 // addMessage adds a new message with its content to a mailbox.
-func (m *Mail) addMessage(t *machine.Tx, a *hotAccount, b *hotMailbox, p *pb.Placed, seq mailstore.ModSeq) (mailstore.UID, error) {
+func (m *Mail) addMessage(
+	t *machine.Tx, a *hotAccount, b *hotMailbox, p *pb.Placed, seq mailstore.ModSeq,
+) (mailstore.UID, error) {
 	c := p.Content
 	id := mailstore.ContentID(c.Id)
 	thread, err := m.findThread(t, a.ID, id, c.Threads)
@@ -296,7 +356,8 @@ func (m *Mail) insertMessageRow(t *machine.Tx, a *hotAccount, b *hotMailbox, row
 	a.UsedBytes += uint64(row.Size)
 	a.UsedMessages++
 	m.markDirty(a)
-	t.Key, t.Value = messageKey(&m.Keys, t.Key[:0], a.ID, b.ID, row.UID), row.encode(t.Value[:0])
+	t.Key = messageKey(&m.Keys, t.Key[:0], a.ID, b.ID, row.UID)
+	t.Value = row.encode(t.Value[:0])
 	if _, err := t.Put(t.Key, machine.Absent, t.Value); err != nil {
 		return err
 	}
@@ -308,7 +369,8 @@ func (m *Mail) insertMessageRow(t *machine.Tx, a *hotAccount, b *hotMailbox, row
 	return nil
 }
 
-// adjustCounters adds a message to (sign 1) or takes it from (-1) a mailbox's counters.
+// adjustCounters adds a message to a mailbox's counters if sign is 1, and subtracts it if sign is
+// -1.
 func adjustCounters(b *hotMailbox, row *MessageRow, sign int) {
 	n := uint32(sign)
 	size := uint64(int64(sign) * int64(row.Size))
@@ -329,4 +391,13 @@ func rangesOf(rows []row) (s mailstore.UIDSet) {
 		s = s.Add(rows[i].UID)
 	}
 	return s
+}
+
+// sumSizes returns the bytes of the messages.
+func sumSizes(rows []row) uint64 {
+	var size uint64
+	for i := range rows {
+		size += uint64(rows[i].Size)
+	}
+	return size
 }

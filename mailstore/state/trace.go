@@ -15,7 +15,11 @@ const TraceHour = 60 * 60 * 1000
 
 // traceLimits holds the number of events that an account keeps in each ring per hour. A further
 // one replaces the oldest. Changing a limit needs a new feature level.
-var traceLimits = [mailstore.TraceRings]uint64{mailstore.RingReceived: 5_000, mailstore.RingSent: 5_000, mailstore.RingRefused: 20_000}
+var traceLimits = [mailstore.TraceRings]uint64{
+	mailstore.RingReceived: 5_000,
+	mailstore.RingSent:     5_000,
+	mailstore.RingRefused:  20_000,
+}
 
 const (
 	traceKeyLen = machine.PrefixLen + 1 + 4 + 8 + 1 + 8
@@ -25,7 +29,7 @@ const (
 
 // TraceRow is an event of the trace, with what only apply knows.
 type TraceRow struct {
-	Account mailstore.AccountID // 0: none
+	Account mailstore.AccountID // 0 if the event belongs to no account
 	Ring    mailstore.TraceRing
 	Number  uint64 // within the hour, account and ring, from 0
 
@@ -40,7 +44,10 @@ type TraceRow struct {
 func (r *TraceRow) Replaced() bool { return r.Number >= traceLimits[r.Ring] }
 
 func (r *TraceRow) encode(b []byte) []byte {
-	b = machine.PutUint(append(machine.PutUint(append(b, machine.RowVersion), r.Time), byte(r.Hold), byte(r.Skip)), uint64(len(r.Mailboxes)))
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, r.Time)
+	b = append(b, byte(r.Hold), byte(r.Skip))
+	b = machine.PutUint(b, uint64(len(r.Mailboxes)))
 	for _, id := range r.Mailboxes {
 		b = machine.PutUint(b, uint64(id))
 	}
@@ -50,7 +57,9 @@ func (r *TraceRow) encode(b []byte) []byte {
 // decode fills the fields that are not in the key. Sealed aliases v.
 func (r *TraceRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	r.Time, r.Hold, r.Skip = d.Uint(), decodeHold(&d), mailstore.TraceSkip(d.Byte())
+	r.Time = d.Uint()
+	r.Hold = decodeHold(&d)
+	r.Skip = mailstore.TraceSkip(d.Byte())
 	for n := d.Uint(); n > 0 && !d.Bad; n-- {
 		r.Mailboxes = append(r.Mailboxes, mailstore.MailboxID(d.Uint32()))
 	}
@@ -67,7 +76,9 @@ func (r *TraceRow) decodeKey(k []byte) (hour uint64, err error) {
 		return 0, machine.Corrupt("trace key")
 	}
 	k = k[machine.PrefixLen+1:]
-	r.Account, r.Ring, r.Number = mailstore.AccountID(binary.BigEndian.Uint64(k[4:])), mailstore.TraceRing(k[12]), binary.BigEndian.Uint64(k[13:])
+	r.Account = mailstore.AccountID(binary.BigEndian.Uint64(k[4:]))
+	r.Ring = mailstore.TraceRing(k[12])
+	r.Number = binary.BigEndian.Uint64(k[13:])
 	return uint64(binary.BigEndian.Uint32(k)), nil
 }
 
@@ -102,17 +113,11 @@ func (m *Mail) putTrace(t *machine.Tx, r *TraceRow) error {
 		head = traceHead{hour: hour}
 	}
 	if !cached {
-		it, err := t.Iter(prefix, machine.Upper(prefix))
+		next, err := findNextTraceNumber(t, prefix)
 		if err != nil {
 			return err
 		}
-		if it.Last() {
-			_, err = r.decodeKey(it.Key())
-			head.next = r.Number + 1
-		}
-		if err := machine.CloseIter(it, err); err != nil {
-			return err
-		}
+		head.next = next
 		if m.traceHeads == nil || len(m.traceHeads) >= maxTraceHeads {
 			m.traceHeads = map[traceRing]traceHead{}
 		}
@@ -131,9 +136,26 @@ func (m *Mail) putTrace(t *machine.Tx, r *TraceRow) error {
 			}
 		}
 	}
-	t.Key, t.Value = binary.BigEndian.AppendUint64(prefix, r.Number), r.encode(t.Value[:0])
+	t.Key = binary.BigEndian.AppendUint64(prefix, r.Number)
+	t.Value = r.encode(t.Value[:0])
 	_, err := t.Put(t.Key, machine.Absent, t.Value)
 	return err
+}
+
+// findNextTraceNumber returns the number for the next row of the ring whose keys begin with prefix.
+func findNextTraceNumber(t *machine.Tx, prefix []byte) (uint64, error) {
+	it, err := t.Iter(prefix, machine.Upper(prefix))
+	if err != nil {
+		return 0, err
+	}
+	if !it.Last() {
+		return 0, machine.CloseIter(it, nil)
+	}
+	var last TraceRow
+	if _, err := last.decodeKey(it.Key()); err != nil {
+		return 0, machine.CloseIter(it, err)
+	}
+	return last.Number + 1, machine.CloseIter(it, nil)
 }
 
 // traceDelivery adds the event of a recipient.
@@ -179,14 +201,17 @@ func (m *Mail) traceQueued(t *machine.Tx, c *pb.Enqueue, rows []EntryRow) error 
 func (f *filtering) traceSkipped(e *pb.Filtered_Effect) error {
 	skip := mailstore.SkipLimit
 	if e.Once != nil {
-		if expires, err := f.markExpiry(f.t, f.a.ID, e.Once.Key); err != nil {
+		expires, err := f.readMarkExpiry(f.t, f.a.ID, e.Once.Key)
+		if err != nil {
 			return err
-		} else if expires > f.EntryTime() {
+		}
+		if expires > f.EntryTime() {
 			skip = mailstore.SkipRepeated
 		}
 	}
 	for _, entry := range e.Send.GetEntries() {
-		if err := f.putTrace(f.t, &TraceRow{Account: f.a.ID, Ring: mailstore.RingSent, Skip: skip, Sealed: entry.Trace}); err != nil {
+		event := TraceRow{Account: f.a.ID, Ring: mailstore.RingSent, Skip: skip, Sealed: entry.Trace}
+		if err := f.putTrace(f.t, &event); err != nil {
 			return err
 		}
 	}
@@ -206,8 +231,12 @@ func (m *Mail) addTrace(t *machine.Tx, c *pb.AddTrace) (*pb.Result, error) {
 func (m *Mail) addEvent(t *machine.Tx, e *pb.AddTrace_Event) error {
 	id := mailstore.AccountID(e.Account)
 	if id != 0 {
-		if a, err := m.accountRow(t, id); err != nil || a == nil || a.Closed {
+		a, err := m.loadAccount(t, id)
+		if err != nil {
 			return err
+		}
+		if a == nil || a.Closed {
+			return nil
 		}
 	}
 	return m.putTrace(t, &TraceRow{Account: id, Ring: mailstore.TraceRing(e.Ring), Sealed: e.Sealed})
@@ -219,19 +248,24 @@ func IsTraceExpired(hour, now, keep uint64) bool {
 	return keep == 0 || (hour+1)*TraceHour+keep <= now
 }
 
+// expireTrace removes up to c.Limit expired events. The result's Version counts them.
 func (m *Mail) expireTrace(t *machine.Tx, c *pb.ExpireTrace) (*pb.Result, error) {
 	res := &pb.Result{}
 	err := t.Scan(m.TableKey(nil, tabTrace), func(k, v []byte) (bool, error) {
 		var r TraceRow
 		hour, err := r.decodeKey(k)
-		if err != nil || !IsTraceExpired(hour, m.EntryTime(), uint64(c.Keep)*1000) {
+		if err != nil {
 			return false, err
+		}
+		if !IsTraceExpired(hour, m.EntryTime(), uint64(c.Keep)*1000) {
+			return false, nil
 		}
 		res.More = res.Version == uint64(c.Limit)
 		if res.More {
 			return false, nil
 		}
-		if ring := (traceRing{r.Account, r.Ring}); m.traceHeads[ring].hour == hour {
+		ring := traceRing{r.Account, r.Ring}
+		if m.traceHeads[ring].hour == hour {
 			delete(m.traceHeads, ring)
 		}
 		res.Version++
@@ -247,26 +281,32 @@ func (m *Mail) purgeTrace(t *machine.Tx, a mailstore.AccountID, limit int) (n in
 	if err != nil {
 		return 0, err
 	}
-	for more := it.First(); more && err == nil && n < limit; {
+	it.First()
+	for it.Valid() && n < limit {
 		var r TraceRow
-		var hour uint64
-		var v []byte
-		hour, err = r.decodeKey(it.Key())
-		switch {
-		case err != nil:
-		case r.Account < a:
-			more = it.SeekGE(traceAccountKey(&m.Keys, nil, hour, a))
-		case r.Account > a:
-			more = it.SeekGE(traceAccountKey(&m.Keys, nil, hour+1, a))
-		default:
-			v, err = it.ValueAndErr()
-			if err == nil {
-				err = t.Delete(slices.Clone(it.Key()), t.Hash(it.Key(), v))
-			}
-			n, more = n+1, it.Next()
+		hour, err := r.decodeKey(it.Key())
+		if err != nil {
+			return 0, machine.CloseIter(it, err)
 		}
+		if r.Account < a {
+			it.SeekGE(traceAccountKey(&m.Keys, nil, hour, a))
+			continue
+		}
+		if r.Account > a {
+			it.SeekGE(traceAccountKey(&m.Keys, nil, hour+1, a))
+			continue
+		}
+		v, err := it.ValueAndErr()
+		if err != nil {
+			return 0, machine.CloseIter(it, err)
+		}
+		if err := t.Delete(slices.Clone(it.Key()), t.Hash(it.Key(), v)); err != nil {
+			return 0, machine.CloseIter(it, err)
+		}
+		n++
+		it.Next()
 	}
-	return n, machine.CloseIter(it, err)
+	return n, machine.CloseIter(it, nil)
 }
 
 // OldestTraceHour returns the first hour since the Unix epoch that has events.
@@ -314,11 +354,15 @@ func (r *Reader) FinishedEntry(id mailstore.EntryID) (e EntryRow, found bool, er
 func (c *checker) checkTrace(r *Reader) error {
 	const rule = 23
 	owners := map[mailstore.AccountID]bool{0: true}
-	if err := r.Accounts(func(a *AccountRow) error {
+	err := r.Accounts(func(a *AccountRow) error {
 		dying, err := c.Get(mailboxKey(&c.Keys, nil, tabDying, a.ID, 0), nil)
+		if err != nil {
+			return err
+		}
 		owners[a.ID] = !a.Closed || dying
-		return err
-	}); err != nil {
+		return nil
+	})
+	if err != nil {
 		return err
 	}
 	table := c.TableKey(nil, tabTrace)
@@ -331,10 +375,12 @@ func (c *checker) checkTrace(r *Reader) error {
 			return err
 		}
 		if now := string(k[:len(k)-8]); now != ring {
-			ring, n = now, 0
+			ring = now
+			n = 0
 		}
 		n++
-		c.Want(rule, row.decode(v) == nil && row.Time/TraceHour == hour, "an event of the trace is malformed or in the wrong hour")
+		c.Want(rule, row.decode(v) == nil && row.Time/TraceHour == hour,
+			"an event of the trace is malformed or in the wrong hour")
 		c.Want(rule, owners[row.Account], "account %s is gone and has an event in the trace", row.Account)
 		c.Want(rule, n <= traceLimits[row.Ring], "account %s has too many events in the trace", row.Account)
 		return nil

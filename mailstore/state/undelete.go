@@ -1,6 +1,8 @@
 package state
 
 import (
+	"math"
+
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -8,7 +10,9 @@ import (
 
 // deleteMessages expunges messages. With an undelete time it hides those that the account has in
 // no other mailbox, because COPY and EXPUNGE together are a move.
-func (m *Mail) deleteMessages(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []row, seq mailstore.ModSeq, replaced bool) error {
+func (m *Mail) deleteMessages(
+	t *machine.Tx, a *hotAccount, b *hotMailbox, rs []row, seq mailstore.ModSeq, replaced bool,
+) error {
 	if err := m.removeMessages(t, a, b, rs, seq); err != nil {
 		return err
 	}
@@ -28,22 +32,25 @@ func (m *Mail) deleteMessages(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []
 		d := h.addDeletion(b, seq)
 		d.Replaced = replaced
 		for i := range rs {
-			r := &rs[i].MessageRow
-			visible, err := h.hasVisibleCopy(r.Content)
-			switch {
-			case err != nil:
-			case visible:
-				err = m.dropContent(t, a.ID, r.Content)
-			default:
-				h.addMessages(d, 1, uint64(r.Size))
-				err = h.hideMessage(d, r)
-			}
-			if err != nil {
+			if err := h.hideIfLastCopy(d, &rs[i].MessageRow); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+}
+
+// hideIfLastCopy hides an expunged message, or drops it if a mailbox has another copy.
+func (h *hidden) hideIfLastCopy(d *hotDeletion, r *MessageRow) error {
+	visible, err := h.hasVisibleCopy(r.Content)
+	if err != nil {
+		return err
+	}
+	if visible {
+		return h.m.dropContent(h.t, h.a.ID, r.Content)
+	}
+	h.addMessages(d, 1, uint64(r.Size))
+	return h.hideMessage(d, r)
 }
 
 // markDying leaves the messages of a deleted mailbox to Purge, which hides them all if the
@@ -66,12 +73,16 @@ func (m *Mail) markDying(t *machine.Tx, a *hotAccount, b *hotMailbox, seq mailst
 	})
 }
 
+// setUndelete changes an account's undelete time.
 func (m *Mail) setUndelete(t *machine.Tx, c *pb.SetUndelete) (*pb.Result, error) {
-	a, cd, err := m.unclosedAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, code, err := m.loadUnclosedAccount(t, c.Account)
+	if err != nil {
+		return nil, err
 	}
-	return machine.Code(cd), m.changeHidden(t, a.ID, func(h *hidden) error {
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	return machine.Code(code), m.changeHidden(t, a.ID, func(h *hidden) error {
 		h.setTime(c.Seconds)
 		return nil
 	})
@@ -79,13 +90,17 @@ func (m *Mail) setUndelete(t *machine.Tx, c *pb.SetUndelete) (*pb.Result, error)
 
 // purgeHidden makes all of an account's deletions expire, and begins to remove them.
 func (m *Mail) purgeHidden(t *machine.Tx, c *pb.PurgeDeleted) (*pb.Result, error) {
-	a, cd, err := m.unclosedAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, code, err := m.loadUnclosedAccount(t, c.Account)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	res := new(pb.Result)
 	return res, m.changeHidden(t, a.ID, func(h *hidden) error {
-		h.expired, h.due = a.ModSeq, max(m.EntryTime(), 1)
+		h.expired = a.ModSeq
+		h.due = max(m.EntryTime(), 1)
 		n, err := h.dropExpired(int(c.Limit))
 		res.More = n == int(c.Limit)
 		return err
@@ -97,8 +112,11 @@ func (m *Mail) expireDeletions(t *machine.Tx, limit int) (n int, err error) {
 	p := m.TableKey(nil, tabUndeleteDue)
 	err = t.Scan(p, func(k, _ []byte) (bool, error) {
 		due, a, err := splitDue(k[len(p):])
-		if err != nil || n >= limit || due > m.EntryTime() {
+		if err != nil {
 			return false, err
+		}
+		if n >= limit || due > m.EntryTime() {
+			return false, nil
 		}
 		return true, m.changeHidden(t, a, func(h *hidden) error {
 			dropped, err := h.dropExpired(limit - n)
@@ -112,9 +130,12 @@ func (m *Mail) expireDeletions(t *machine.Tx, limit int) (n int, err error) {
 // undeleteMessages brings hidden messages back, as far as the quota allows. It refuses only if
 // it can change nothing.
 func (m *Mail) undeleteMessages(t *machine.Tx, c *pb.Undelete) (*pb.Result, error) {
-	a, cd, err := m.unclosedAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	a, code, err := m.loadUnclosedAccount(t, c.Account)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	var wanted []mailstore.ModSeq
 	var dying mailstore.MailboxID
@@ -135,13 +156,14 @@ func (m *Mail) undeleteMessages(t *machine.Tx, c *pb.Undelete) (*pb.Result, erro
 		found, err = t.Get(mailboxKey(&m.Keys, nil, tabDying, a.ID, d.Mailbox), nil)
 		if err != nil {
 			return nil, err
-		} else if found {
+		}
+		if found {
 			dying = d.Mailbox
 		}
 	}
 	if dying != 0 {
 		// Its messages are not all hidden yet.
-		_, _, err := m.purgeOne(t, a.ID, dying, int(c.Limit))
+		_, _, err := m.purgeDying(t, a.ID, dying, int(c.Limit))
 		return &pb.Result{More: true}, err
 	}
 	res := new(pb.Result)
@@ -171,14 +193,18 @@ func (r *restoring) takeModSeq() mailstore.ModSeq {
 	return r.seq
 }
 
+// restoreAll restores the messages of the wanted deletions, until a limit is reached.
 func (r *restoring) restoreAll(c *pb.Undelete, wanted []mailstore.ModSeq) error {
 	last, err := r.readDeletion(wanted[len(wanted)-1])
 	if err != nil {
 		return err
 	}
 	r.result.Code, err = r.openDestination(c, last.UIDNext)
-	if err != nil || r.to == nil {
+	if err != nil {
 		return err
+	}
+	if r.to == nil {
+		return nil
 	}
 	for _, seq := range wanted {
 		d, err := r.readDeletion(seq)
@@ -207,34 +233,42 @@ func (r *restoring) restoreAll(c *pb.Undelete, wanted []mailstore.ModSeq) error 
 func (r *restoring) openDestination(c *pb.Undelete, next mailstore.UID) (_ pb.Code, err error) {
 	m, t, a := r.m, r.t, r.a
 	if len(c.Create) == 0 {
-		r.to, err = m.mailboxRow(t, a.ID, mailstore.MailboxID(c.Mailbox))
+		r.to, err = m.loadMailbox(t, a.ID, mailstore.MailboxID(c.Mailbox))
+		if err != nil {
+			return 0, err
+		}
 		if r.to == nil {
-			return pb.Code_NO_MAILBOX, err
+			return pb.Code_NO_MAILBOX, nil
 		}
 		return pb.Code_OK, nil
 	}
-	r.to, err = m.boxByHash(t, a.ID, c.Create[len(c.Create)-1].Name.Hash)
-	if err != nil || r.to != nil {
-		return pb.Code_OK, err
+	r.to, err = m.findBoxByHash(t, a.ID, c.Create[len(c.Create)-1].Name.Hash)
+	if err != nil {
+		return 0, err
 	}
-	if n := uint32(len(c.Create)); a.Mailboxes+n > MaxMailboxes || max(a.NextMailbox, a.NextValidity) >= 1<<32-1-n {
+	if r.to != nil {
+		return pb.Code_OK, nil
+	}
+	n := uint32(len(c.Create))
+	if a.Mailboxes+n > MaxMailboxes || max(a.NextMailbox, a.NextValidity) >= math.MaxUint32-n {
 		return pb.Code_LIMIT, nil
 	}
 	for _, create := range c.Create {
-		r.to, err = m.boxByHash(t, a.ID, create.Name.Hash)
+		r.to, err = m.findBoxByHash(t, a.ID, create.Name.Hash)
 		if err != nil {
 			return 0, err
 		}
 		if r.to == nil {
 			r.to, err = m.addMailbox(t, a, create, r.takeModSeq())
-			r.result.Created++
 			if err != nil {
 				return 0, err
 			}
+			r.result.Created++
 		}
 	}
 	if next < maxUID/2 {
-		r.to.UIDNext, r.to.RecentFrom = next, next
+		r.to.UIDNext = next
+		r.to.RecentFrom = next
 	}
 	m.recordEvent(a.ID, 0, r.seq)
 	return pb.Code_OK, nil
@@ -243,7 +277,7 @@ func (r *restoring) openDestination(c *pb.Undelete, next mailstore.UID) (_ pb.Co
 // restoreMessage moves one hidden message to the destination, or sets More.
 func (r *restoring) restoreMessage(id hiddenID, size uint32) (bool, error) {
 	switch {
-	case overQuota(r.a, uint64(size), 1, 0, 0):
+	case exceedsQuota(r.a, uint64(size), 1, 0, 0):
 		r.result.Code = pb.Code_OVER_QUOTA
 	case !canAddMessages(r.to, 1):
 		r.result.Code = pb.Code_LIMIT
@@ -253,7 +287,9 @@ func (r *restoring) restoreMessage(id hiddenID, size uint32) (bool, error) {
 			return false, err
 		}
 		r.result.Restored++
-		row.UID, row.ModSeq, row.SaveDate = r.to.UIDNext, r.takeModSeq(), r.m.now()
+		row.UID = r.to.UIDNext
+		row.ModSeq = r.takeModSeq()
+		row.SaveDate = r.m.now()
 		row.Flags &^= mailstore.FlagDeleted
 		return true, r.m.insertMessageRow(r.t, r.a, r.to, &row)
 	}

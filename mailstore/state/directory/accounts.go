@@ -2,7 +2,6 @@ package directory
 
 import (
 	"bytes"
-	"errors"
 	"slices"
 
 	"altmail.se/altmail/cluster"
@@ -20,7 +19,7 @@ func (m *Machine) fetchAccount(t *machine.Tx, id uint64) (row AccountRow, at mac
 	return row, at, found, err
 }
 
-// putAccount writes an account back; caches compare the version.
+// putAccount writes an account and raises its version, which caches compare.
 func (m *Machine) putAccount(t *machine.Tx, row *AccountRow, at machine.Sum) error {
 	row.Version++
 	_, err := t.Put(m.AccountKey(nil, tabDirAccount, row.ID), at, row.encode(nil))
@@ -30,25 +29,34 @@ func (m *Machine) putAccount(t *machine.Tx, row *AccountRow, at machine.Sum) err
 // addAccount makes an account in status OPENING. Repeating the same one is no
 // error, so that the plan over both groups can be taken up again (H14).
 func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error) {
-	if forming, err := m.isForming(t, c.Group); err != nil || forming {
-		return machine.Code(pb.Code_CONFLICT), err
+	forming, err := m.isForming(t, c.Group)
+	if err != nil {
+		return nil, err
+	}
+	if forming {
+		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	row, _, found, err := m.fetchAccount(t, c.Id)
 	if err != nil {
 		return nil, err
 	}
-	owner, taken, err := m.addressOwner(t, c.Address.Hash)
+	owner, taken, err := m.findAddressOwner(t, c.Address.Hash)
 	if err != nil {
 		return nil, err
 	}
 	if found {
-		if taken && owner == row.ID && row.Group == cluster.GroupID(c.Group) && row.Status != pb.AccountStatus_CLOSED {
+		isSame := taken && owner == row.ID && row.Group == cluster.GroupID(c.Group)
+		if isSame && row.Status != pb.AccountStatus_CLOSED {
 			return machine.Code(pb.Code_OK), nil
 		}
 		return machine.Code(pb.Code_EXISTS), nil
 	}
-	if free, err := m.isAvailable(t, row.ID, c.Address.Hash, c.Traits); err != nil || !free {
-		return machine.Code(pb.Code_EXISTS), err
+	free, err := m.isAvailable(t, row.ID, c.Address.Hash, c.Traits)
+	if err != nil {
+		return nil, err
+	}
+	if !free {
+		return machine.Code(pb.Code_EXISTS), nil
 	}
 	if c.Record != nil {
 		if err := m.writeRecord(t, row.ID, c.Record); err != nil {
@@ -62,23 +70,26 @@ func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error
 	row.QuotaMessages = c.QuotaMessages
 	row.Created = m.EntryTime()
 	row.Main = mailstore.Hash(c.Address.Hash)
-	row.Credentials, row.Addresses = 1, 1
+	row.Credentials = 1
+	row.Addresses = 1
 	if err := m.bindAddress(t, row.ID, c.Address, c.Traits); err != nil {
 		return nil, err
 	}
-	if _, err := t.Put(m.HashKey(nil, tabCredential, row.ID, c.Credential.Id), machine.Absent, credentialOf(c.Credential).encode(nil)); err != nil {
+	key := m.HashKey(nil, tabCredential, row.ID, c.Credential.Id)
+	if _, err := t.Put(key, machine.Absent, credentialOf(c.Credential).encode(nil)); err != nil {
 		return nil, err
 	}
 	return machine.Code(pb.Code_OK), m.putAccount(t, &row, machine.Absent)
 }
 
-// addressOwner returns the account an address belongs to.
-func (m *Machine) addressOwner(t *machine.Tx, hash []byte) (a mailstore.AccountID, taken bool, err error) {
+// findAddressOwner returns the account an address belongs to.
+func (m *Machine) findAddressOwner(t *machine.Tx, hash []byte) (a mailstore.AccountID, taken bool, err error) {
 	var row AddressRow
 	_, taken, err = t.Fetch(m.IDKey(nil, tabAddress, hash), row.decode)
 	return row.Account, taken, err
 }
 
+// bindAddress gives an address to an account, and ends its hold.
 func (m *Machine) bindAddress(t *machine.Tx, a mailstore.AccountID, n *pb.Name, traits *pb.AddressTraits) error {
 	if err := m.dropHold(t, n.Hash); err != nil {
 		return err
@@ -86,13 +97,15 @@ func (m *Machine) bindAddress(t *machine.Tx, a mailstore.AccountID, n *pb.Name, 
 	if err := m.putTraits(t, n.Hash, traits); err != nil {
 		return err
 	}
-	if _, err := t.Put(m.IDKey(nil, tabAddress, n.Hash), machine.Absent, (&AddressRow{Account: a, Sealed: n.Sealed}).encode(nil)); err != nil {
+	row := AddressRow{Account: a, Sealed: n.Sealed}
+	if _, err := t.Put(m.IDKey(nil, tabAddress, n.Hash), machine.Absent, row.encode(nil)); err != nil {
 		return err
 	}
 	_, err := t.Put(m.HashKey(nil, tabAccAddress, a, n.Hash), machine.Absent, nil)
 	return err
 }
 
+// unbindAddress takes an address from the account that has it.
 func (m *Machine) unbindAddress(t *machine.Tx, a mailstore.AccountID, hash []byte) error {
 	key := m.IDKey(nil, tabAddress, hash)
 	at, found, err := t.Fetch(key, nil)
@@ -147,9 +160,12 @@ func (m *Machine) setStatus(t *machine.Tx, c *pb.SetAccountStatus) (*pb.Result, 
 }
 
 func (m *Machine) setCredential(t *machine.Tx, c *pb.SetCredential) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	row, at, code, err := m.openAccount(t, c.Account)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	if c.Version != nil && *c.Version != row.Version {
 		return machine.Code(pb.Code_CONFLICT), nil
@@ -169,7 +185,8 @@ func (m *Machine) setCredential(t *machine.Tx, c *pb.SetCredential) (*pb.Result,
 		if err := m.dropCredentials(t, &row, key, c.KeepLabeled); err != nil {
 			return nil, err
 		}
-		old, found = machine.Absent, false
+		old = machine.Absent
+		found = false
 	}
 	if !found {
 		row.Credentials++
@@ -186,8 +203,11 @@ func (m *Machine) dropCredentials(t *machine.Tx, row *AccountRow, replaced []byt
 	return t.Scan(m.AccountKey(nil, tabCredential, row.ID), func(k, v []byte) (bool, error) {
 		var c CredentialRow
 		if keepLabeled && !bytes.Equal(k, replaced) {
-			if err := c.decode(v); err != nil || len(c.Label) > 0 {
-				return true, err
+			if err := c.decode(v); err != nil {
+				return false, err
+			}
+			if len(c.Label) > 0 {
+				return true, nil
 			}
 		}
 		row.Credentials--
@@ -196,9 +216,12 @@ func (m *Machine) dropCredentials(t *machine.Tx, row *AccountRow, replaced []byt
 }
 
 func (m *Machine) removeCredential(t *machine.Tx, c *pb.RemoveCredential) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	row, at, code, err := m.openAccount(t, c.Account)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	res, err := m.deleteRow(t, m.HashKey(nil, tabCredential, row.ID, c.Id))
 	if err != nil || res.Code != pb.Code_OK {
@@ -222,10 +245,11 @@ func (m *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, e
 	}
 	p := m.AccountKey(nil, tabAccAddress, row.ID)
 	var hashes [][]byte
-	if err := t.Scan(p, func(k, _ []byte) (bool, error) {
+	err = t.Scan(p, func(k, _ []byte) (bool, error) {
 		hashes = append(hashes, bytes.Clone(k[len(p):]))
 		return true, nil
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	for _, h := range hashes {
@@ -250,14 +274,22 @@ func (m *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, e
 	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
-// changeAccount leaves the account's version alone if only records change.
+// changeAccount changes an account's records, step, quota, addresses and status, all or none. It
+// leaves the account's version alone if only records change.
 func (m *Machine) changeAccount(t *machine.Tx, c *pb.ChangeAccount) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Id)
-	if err == nil && cd == pb.Code_OK {
-		cd, err = m.checkAccountChange(t, &row, c)
+	row, at, code, err := m.openAccount(t, c.Id)
+	if err != nil {
+		return nil, err
 	}
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	code, err = m.checkAccountChange(t, &row, c)
+	if err != nil {
+		return nil, err
+	}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 	for _, r := range c.Records {
 		if err := m.writeRecord(t, row.ID, r); err != nil {
@@ -298,20 +330,31 @@ func (m *Machine) checkAccountChange(t *machine.Tx, row *AccountRow, c *pb.Chang
 		return pb.Code_CONFLICT, nil
 	}
 	for _, r := range c.Records {
-		if current, err := m.isRecordCurrent(t, row.ID, r); err != nil || !current {
-			return pb.Code_CONFLICT, err
+		current, err := m.isRecordCurrent(t, row.ID, r)
+		if err != nil {
+			return 0, err
+		}
+		if !current {
+			return pb.Code_CONFLICT, nil
 		}
 	}
 	for _, s := range c.Settings {
 		var setting SettingRow
 		_, err := t.Get(m.IDKey(nil, tabSetting, []byte(s.Name)), setting.decode)
-		if err != nil || setting.Version != s.Version {
-			return pb.Code_CONFLICT, err
+		if err != nil {
+			return 0, err
+		}
+		if setting.Version != s.Version {
+			return pb.Code_CONFLICT, nil
 		}
 	}
 	if c.Add != nil {
-		if free, err := m.isAvailable(t, row.ID, c.Add.Hash, c.Traits); err != nil || !free {
-			return pb.Code_EXISTS, err
+		free, err := m.isAvailable(t, row.ID, c.Add.Hash, c.Traits)
+		if err != nil {
+			return 0, err
+		}
+		if !free {
+			return pb.Code_EXISTS, nil
 		}
 		if row.Addresses >= MaxAddresses && len(c.Remove) == 0 {
 			return pb.Code_LIMIT, nil
@@ -321,8 +364,12 @@ func (m *Machine) checkAccountChange(t *machine.Tx, row *AccountRow, c *pb.Chang
 		if len(hash) == 0 || bytes.Equal(hash, c.Add.GetHash()) {
 			continue
 		}
-		if owner, taken, err := m.addressOwner(t, hash); err != nil || !taken || owner != row.ID {
-			return pb.Code_NO_SUCH, err
+		owner, taken, err := m.findAddressOwner(t, hash)
+		if err != nil {
+			return 0, err
+		}
+		if !taken || owner != row.ID {
+			return pb.Code_NO_SUCH, nil
 		}
 	}
 	main := row.Main[:]
@@ -350,7 +397,10 @@ func (m *Machine) changeAddresses(t *machine.Tx, row *AccountRow, c *pb.ChangeAc
 	}
 	if len(c.Remove) > 0 {
 		// The hold comes first, so the address keeps its traits.
-		if err := errors.Join(m.putHold(t, row.ID, c.Remove, c.Hold), m.unbindAddress(t, row.ID, c.Remove)); err != nil {
+		if err := m.putHold(t, row.ID, c.Remove, c.Hold); err != nil {
+			return err
+		}
+		if err := m.unbindAddress(t, row.ID, c.Remove); err != nil {
 			return err
 		}
 		row.Addresses--

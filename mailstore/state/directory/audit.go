@@ -40,7 +40,8 @@ type AuditRow struct {
 }
 
 func (r *AuditRow) encode(b []byte) []byte {
-	b = machine.PutUint(append(b, machine.RowVersion), r.Time)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, r.Time)
 	b = append(b, r.Node[:]...)
 	b = append(b, r.Hash[:]...)
 	return append(b, r.Sealed...)
@@ -75,7 +76,7 @@ func (r *AuditRow) Follow(before AuditHash) (h AuditHash) {
 
 // AuditHead holds the start and end of the retained audit log.
 type AuditHead struct {
-	Seq  uint64 // of the newest record; 0: there never was one
+	Seq  uint64 // of the newest record, or 0 if there never was one
 	Hash AuditHash
 	// Base is the newest record that was dropped, and BaseHash its hash: the
 	// checkpoint that the oldest one kept follows from.
@@ -83,13 +84,18 @@ type AuditHead struct {
 	BaseHash AuditHash
 	Records  uint64 // kept
 	Early    uint64 // dropped before their time, for lack of room
-	Days     uint32 // how long records are kept; 0: DefaultAuditDays
+	Days     uint32 // how long records are kept; 0 means DefaultAuditDays
 }
 
 func (h *AuditHead) encode(b []byte) []byte {
-	b = append(machine.PutUint(append(b, machine.RowVersion), h.Seq), h.Hash[:]...)
-	b = append(machine.PutUint(b, h.Base), h.BaseHash[:]...)
-	return machine.PutUint(machine.PutUint(machine.PutUint(b, h.Records), h.Early), uint64(h.Days))
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, h.Seq)
+	b = append(b, h.Hash[:]...)
+	b = machine.PutUint(b, h.Base)
+	b = append(b, h.BaseHash[:]...)
+	b = machine.PutUint(b, h.Records)
+	b = machine.PutUint(b, h.Early)
+	return machine.PutUint(b, uint64(h.Days))
 }
 
 func (h *AuditHead) decode(v []byte) error {
@@ -104,7 +110,7 @@ func (h *AuditHead) decode(v []byte) error {
 	return d.Done("end of the audit log")
 }
 
-// Keep is for how long records are kept, in ms.
+// Keep returns how long records are kept, in ms.
 func (h *AuditHead) Keep() uint64 {
 	if h.Days == 0 {
 		return DefaultAuditDays * auditDay
@@ -116,7 +122,8 @@ func (h *AuditHead) Keep() uint64 {
 // whether that is early. The newest record is never dropped.
 func (h *AuditHead) mustDropOldest(r *AuditRow, now uint64) (drop, early bool) {
 	old := r.Time+h.Keep() < now
-	return r.Seq != h.Seq && (old || h.Records > MaxAuditRecords), !old
+	tooMany := h.Records > MaxAuditRecords
+	return r.Seq != h.Seq && (old || tooMany), !old
 }
 
 // executeAudited executes the wrapped command and adds the record if the command changed
@@ -131,15 +138,18 @@ func (m *Machine) executeAudited(t *machine.Tx, e *cluster.Entry, c *pb.Audit) (
 		}
 	}
 	seq, err := m.addAuditRecord(t, 0, cluster.NodeID(c.Node), c.Sealed)
+	if err != nil {
+		return nil, err
+	}
 	if c.Command == nil {
 		res.Version = seq
 	}
-	return res, err
+	return res, nil
 }
 
 // addAuditRecord adds a record after skipping some numbers, and drops old ones.
 func (m *Machine) addAuditRecord(t *machine.Tx, skip uint64, node cluster.NodeID, sealed []byte) (uint64, error) {
-	h, at, err := m.auditHead(t)
+	h, at, err := m.readAuditHead(t)
 	if err != nil {
 		return 0, err
 	}
@@ -148,7 +158,8 @@ func (m *Machine) addAuditRecord(t *machine.Tx, skip uint64, node cluster.NodeID
 	if _, err := t.Put(m.NumberKey(nil, tabAudit, row.Seq), machine.Absent, row.encode(nil)); err != nil {
 		return 0, err
 	}
-	h.Seq, h.Hash = row.Seq, row.Hash
+	h.Seq = row.Seq
+	h.Hash = row.Hash
 	h.Records++
 	if _, err := m.dropAudit(t, &h, auditExpire); err != nil {
 		return 0, err
@@ -157,7 +168,7 @@ func (m *Machine) addAuditRecord(t *machine.Tx, skip uint64, node cluster.NodeID
 	return row.Seq, err
 }
 
-func (m *Machine) auditHead(t *machine.Tx) (h AuditHead, at machine.Sum, err error) {
+func (m *Machine) readAuditHead(t *machine.Tx) (h AuditHead, at machine.Sum, err error) {
 	at, _, err = t.Fetch(m.TableKey(nil, tabAuditHead), h.decode)
 	return h, at, err
 }
@@ -169,39 +180,35 @@ func (m *Machine) dropAudit(t *machine.Tx, h *AuditHead, limit int) (more bool, 
 	if err != nil {
 		return false, err
 	}
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err != nil {
-			break
-		}
-		row := AuditRow{Seq: binary.BigEndian.Uint64(it.Key()[machine.PrefixLen+1:])}
-		if err = row.decode(v); err != nil {
-			break
+	err = machine.ScanIter(it, func(k, v []byte) (bool, error) {
+		row := AuditRow{Seq: binary.BigEndian.Uint64(k[machine.PrefixLen+1:])}
+		if err := row.decode(v); err != nil {
+			return false, err
 		}
 		drop, early := h.mustDropOldest(&row, m.EntryTime())
 		if !drop {
-			break
+			return false, nil
 		}
 		limit--
 		if limit < 0 {
 			more = true
-			break
+			return false, nil
 		}
 		if early {
 			h.Early++
 		}
-		h.Base, h.BaseHash = row.Seq, row.Hash
+		h.Base = row.Seq
+		h.BaseHash = row.Hash
 		h.Records--
-		err = t.Delete(bytes.Clone(it.Key()), t.Hash(it.Key(), v))
-	}
-	return more, machine.CloseIter(it, err)
+		return true, t.Delete(bytes.Clone(k), t.Hash(k, v))
+	})
+	return more, err
 }
 
 // keepAudit sets the retention. Records that are now too old are dropped as new ones
 // arrive, and by Purge.
 func (m *Machine) keepAudit(t *machine.Tx, c *pb.KeepAudit) (*pb.Result, error) {
-	h, at, err := m.auditHead(t)
+	h, at, err := m.readAuditHead(t)
 	if err != nil {
 		return nil, err
 	}
@@ -217,13 +224,16 @@ func (m *Machine) purgeOld(t *machine.Tx, limit int) (*pb.Result, error) {
 		return nil, err
 	}
 	holds, err := m.purgeHolds(t, limit)
-	more = more || holds
 	if err != nil {
 		return nil, err
 	}
-	h, at, err := m.auditHead(t)
-	if err != nil || h.Records == 0 {
-		return &pb.Result{More: more}, err
+	more = more || holds
+	h, at, err := m.readAuditHead(t)
+	if err != nil {
+		return nil, err
+	}
+	if h.Records == 0 {
+		return &pb.Result{More: more}, nil
 	}
 	again, err := m.dropAudit(t, &h, limit)
 	if err != nil {
@@ -253,17 +263,16 @@ func (r *Reader) NeedsPurge() (old bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	oldest := errors.New("the oldest")
 	err = r.Audit(h.Base, func(row *AuditRow, bad error) error {
 		if bad == nil {
 			old, _ = h.mustDropOldest(row, now)
 		}
-		return oldest
+		return errStopScan
 	})
-	if errors.Is(err, oldest) {
-		err = nil
+	if errors.Is(err, errStopScan) {
+		return old, nil
 	}
-	return old, err
+	return false, err
 }
 
 // AuditHeadIn returns where the audit log ended in a view of the directory.
@@ -284,25 +293,17 @@ func (r *Reader) Audit(after uint64, fn func(*AuditRow, error) error) error {
 	if err != nil {
 		return err
 	}
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err != nil {
-			break
-		}
-		k := it.Key()[machine.PrefixLen+1:]
+	return machine.ScanIter(it, func(key, v []byte) (bool, error) {
+		k := key[machine.PrefixLen+1:]
 		if len(k) != 8 {
-			err = machine.Corrupt("audit key")
-			break
+			return false, machine.Corrupt("audit key")
 		}
 		row := AuditRow{Seq: binary.BigEndian.Uint64(k)}
 		if bad := row.decode(bytes.Clone(v)); bad != nil {
-			err = fn(&AuditRow{Seq: row.Seq}, bad)
-		} else {
-			err = fn(&row, nil)
+			return true, fn(&AuditRow{Seq: row.Seq}, bad)
 		}
-	}
-	return machine.CloseIter(it, err)
+		return true, fn(&row, nil)
+	})
 }
 
 // AuditFault is a place where the audit log was altered or damaged.
@@ -334,10 +335,12 @@ func (r *Reader) VerifyAudit(fn func(*AuditRow) error) (faults []AuditFault, err
 		n++
 		if bad != nil {
 			fault(row.Seq, "can not be read")
-			last, known = row.Seq, false
+			last = row.Seq
+			known = false
 			return nil
 		}
-		switch mark := len(row.Sealed) == 0; {
+		mark := len(row.Sealed) == 0
+		switch {
 		case row.Seq <= h.Base:
 			fault(row.Seq, "is there although it was dropped")
 			return nil

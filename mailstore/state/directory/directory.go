@@ -67,7 +67,8 @@ func (m *Machine) Committing(index uint64) {
 // It equals the applied index if no earlier one is known, as after an install.
 func (m *Machine) LastChange() uint64 {
 	applied, _ := m.Applied()
-	if q := m.quiet.Load(); q != nil && q.first <= applied && applied <= q.last {
+	q := m.quiet.Load()
+	if q != nil && q.first <= applied && applied <= q.last {
 		return q.first
 	}
 	return applied
@@ -105,8 +106,12 @@ func (m *Machine) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.R
 }
 
 func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
-	if lost, err := m.sealedForNobody(t, c); err != nil || lost {
-		return machine.Code(pb.Code_CONFLICT), err
+	lost, err := m.isSealedForNobody(t, c)
+	if err != nil {
+		return nil, err
+	}
+	if lost {
+		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	switch o := c.Op.(type) {
 	case *pb.Command_PutNode:
@@ -209,7 +214,10 @@ func (m *Machine) putNode(t *machine.Tx, c *pb.PutNode) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if (taken && !bytes.Equal(holder, c.Id)) || (c.ExpectNew && found) {
+	if taken && !bytes.Equal(holder, c.Id) {
+		return machine.Code(pb.Code_EXISTS), nil
+	}
+	if c.ExpectNew && found {
 		return machine.Code(pb.Code_EXISTS), nil
 	}
 	if !c.ExpectNew && !found { // an update must not bring back an evicted node
@@ -254,7 +262,7 @@ func (m *Machine) removeNode(t *machine.Tx, c *pb.RemoveNode) (*pb.Result, error
 		if err := m.dropRows(t, m.TableKey(nil, tabToken)); err != nil {
 			return nil, err
 		}
-		if err := m.rootsStolen(t); err != nil {
+		if err := m.markRootsStolen(t); err != nil {
 			return nil, err
 		}
 	} else if err := m.dropTokensOf(t, n.PublicKey); err != nil {
@@ -295,12 +303,7 @@ func (m *Machine) putToken(t *machine.Tx, c *pb.PutToken) (*pb.Result, error) {
 }
 
 func (m *Machine) removeToken(t *machine.Tx, c *pb.RemoveToken) (*pb.Result, error) {
-	key := m.IDKey(nil, tabToken, c.Id)
-	at, found, err := t.Fetch(key, nil)
-	if err != nil || !found {
-		return machine.Code(pb.Code_NO_SUCH), err
-	}
-	return machine.Code(pb.Code_OK), t.Delete(key, at)
+	return m.deleteRow(t, m.IDKey(nil, tabToken, c.Id))
 }
 
 // dropStaleTokens removes expired tokens, which bounds the table.

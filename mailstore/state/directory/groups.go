@@ -17,15 +17,21 @@ func (m *Machine) groupKey(g uint32) []byte {
 func (m *Machine) putGroup(t *machine.Tx, c *pb.PutGroup) (*pb.Result, error) {
 	key := m.groupKey(c.Group)
 	old, found, err := t.Fetch(key, nil)
-	if err != nil || (found && c.ExpectNew) {
-		return machine.Code(pb.Code_EXISTS), err
+	if err != nil {
+		return nil, err
+	}
+	if found && c.ExpectNew {
+		return machine.Code(pb.Code_EXISTS), nil
 	}
 	// A voter that has gone meanwhile could leave the group without a majority.
 	for _, id := range c.Voters {
 		var n NodeRow
 		_, member, err := t.Fetch(m.IDKey(nil, tabNode, id), func(v []byte) error { return n.decode(bytes.Clone(v)) })
-		if err != nil || !member || n.Leaving {
-			return machine.Code(pb.Code_CONFLICT), err
+		if err != nil {
+			return nil, err
+		}
+		if !member || n.Leaving {
+			return machine.Code(pb.Code_CONFLICT), nil
 		}
 	}
 	_, err = t.Put(key, old, slices.Concat(c.Voters...))

@@ -15,12 +15,15 @@ type HoldRow struct {
 }
 
 func (r *HoldRow) encode(b []byte) []byte {
-	return machine.PutUint(machine.PutUint(append(b, machine.RowVersion), uint64(r.Account)), r.End)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, uint64(r.Account))
+	return machine.PutUint(b, r.End)
 }
 
 func (r *HoldRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	r.Account, r.End = mailstore.AccountID(d.Uint()), d.Uint()
+	r.Account = mailstore.AccountID(d.Uint())
+	r.End = d.Uint()
 	return d.Done("hold")
 }
 
@@ -37,7 +40,8 @@ func (m *Machine) isHeldFrom(t *machine.Tx, a mailstore.AccountID, hash []byte) 
 
 // putHold holds an address for some milliseconds, or not at all for 0.
 func (m *Machine) putHold(t *machine.Tx, a mailstore.AccountID, hash []byte, ms uint64) error {
-	if err := m.dropHold(t, hash); err != nil || ms == 0 {
+	err := m.dropHold(t, hash)
+	if err != nil || ms == 0 {
 		return err
 	}
 	row := HoldRow{Account: a, End: m.EntryTime() + ms}
@@ -46,7 +50,7 @@ func (m *Machine) putHold(t *machine.Tx, a mailstore.AccountID, hash []byte, ms 
 			return err
 		}
 	}
-	_, err := t.Put(m.IDKey(nil, tabHold, hash), machine.Absent, row.encode(nil))
+	_, err = t.Put(m.IDKey(nil, tabHold, hash), machine.Absent, row.encode(nil))
 	return err
 }
 
@@ -97,12 +101,8 @@ func (r *Reader) Hold(h mailstore.Hash) (row HoldRow, found bool, err error) {
 }
 
 // CountHolds returns the number of an account's former addresses that are held.
-func (r *Reader) CountHolds(a mailstore.AccountID) (n int, err error) {
-	err = r.Scan(r.AccountKey(nil, tabAccHold, a), func(_, _ []byte) error {
-		n++
-		return nil
-	})
-	return n, err
+func (r *Reader) CountHolds(a mailstore.AccountID) (int, error) {
+	return r.Count(r.AccountKey(nil, tabAccHold, a))
 }
 
 func (r *Reader) hasEndedHold() (ended bool, err error) {
@@ -110,39 +110,39 @@ func (r *Reader) hasEndedHold() (ended bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	first := errors.New("the first")
 	err = r.Scan(r.TableKey(nil, tabHoldEnd), func(k, _ []byte) error {
 		ended = len(k) == 8+16 && binary.BigEndian.Uint64(k) <= now
-		return first
+		return errStopScan
 	})
-	if errors.Is(err, first) {
-		err = nil
+	if errors.Is(err, errStopScan) {
+		return ended, nil
 	}
-	return ended, err
+	return false, err
 }
 
 func (c *checker) checkHolds(r *Reader) error {
 	holds := 0
-	if err := c.Scan(c.TableKey(nil, tabHold), func(k, v []byte) error {
+	err := c.Scan(c.TableKey(nil, tabHold), func(k, v []byte) error {
 		var row HoldRow
 		if err := row.decode(v); err != nil {
 			return err
 		}
 		holds++
 		for _, key := range row.listIndexKeys(&r.Keys, k) {
-			found, err := c.Get(key, func([]byte) error { return nil })
+			found, err := c.Get(key, nil)
 			if err != nil {
 				return err
 			}
 			c.Want(4, found, "account %s: a hold is missing from an index", row.Account)
 		}
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	for _, table := range []byte{tabHoldEnd, tabAccHold} {
-		n := 0
-		if err := c.Scan(c.TableKey(nil, table), func(_, _ []byte) error { n++; return nil }); err != nil {
+		n, err := c.Count(c.TableKey(nil, table))
+		if err != nil {
 			return err
 		}
 		c.Want(4, n == holds, "table %#x has %d rows for %d holds", table, n, holds)

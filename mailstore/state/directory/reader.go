@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
@@ -11,8 +12,11 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-// Reader is a consistent, short-lived view of the directory. Close it
-// soon. Safe for one goroutine at a time. What it returns is the caller's.
+// errStopScan is what a callback returns to end a scan early. It never leaves this package.
+var errStopScan = errors.New("stop the scan")
+
+// Reader is a consistent, short-lived view of the directory. Close it soon. Only one goroutine
+// may use it at a time. The caller may keep what it returns.
 type Reader struct{ machine.Snapshot }
 
 // Read opens a reader of the currently applied state.
@@ -124,11 +128,14 @@ func (r *Reader) Addresses(a mailstore.AccountID) ([]AddressRow, error) {
 			return machine.Corrupt("address key")
 		}
 		row, found, err := r.AddressByHash(mailstore.Hash(k))
-		if err == nil && !found {
-			err = machine.Corrupt("address of an account")
+		if err != nil {
+			return err
+		}
+		if !found {
+			return machine.Corrupt("address of an account")
 		}
 		out = append(out, row)
-		return err
+		return nil
 	})
 	return out, err
 }
@@ -192,7 +199,7 @@ func (m *Machine) Check(ctx context.Context) ([]machine.Problem, error) {
 	c := &checker{m.Checker(ctx, &r.Snapshot)}
 	return c.Run(
 		func() error { return c.checkNodes(r) },
-		func() error { return c.directoryAccounts(r) },
+		func() error { return c.checkAccounts(r) },
 		func() error { return c.checkRecords(r) },
 		func() error { return c.checkHolds(r) },
 		func() error { return c.checkTraits(r) },
@@ -220,18 +227,17 @@ func (c *checker) checkNodes(r *Reader) error {
 		}
 		c.Want(3, found, "node %s is not found by its name", n.ID)
 	}
-	names := 0
-	err = c.Scan(c.TableKey(nil, tabNodeName), func(_, _ []byte) error {
-		names++
-		return nil
-	})
+	names, err := c.Count(c.TableKey(nil, tabNodeName))
+	if err != nil {
+		return err
+	}
 	c.Want(3, names == len(nodes), "%d node names for %d nodes", names, len(nodes))
-	return err
+	return nil
 }
 
-func (c *checker) directoryAccounts(r *Reader) error {
+func (c *checker) checkAccounts(r *Reader) error {
 	addresses, credentials := 0, 0
-	if err := r.Accounts(func(a *AccountRow) error {
+	err := r.Accounts(func(a *AccountRow) error {
 		as, err := r.Addresses(a.ID)
 		if err != nil {
 			return err
@@ -247,17 +253,24 @@ func (c *checker) directoryAccounts(r *Reader) error {
 		credentials += len(cs)
 		c.Want(4, int(a.Addresses) == len(as), "account %s: %d addresses, has %d", a.ID, a.Addresses, len(as))
 		c.Want(5, int(a.Credentials) == len(cs), "account %s: %d credentials, has %d", a.ID, a.Credentials, len(cs))
-		c.Want(4, len(a.WrappedKeys) > 0 || (a.Status >= pb.AccountStatus_CLOSING && len(as) == 0), "account %s has no keys", a.ID)
+		mayBeShredded := a.Status >= pb.AccountStatus_CLOSING && len(as) == 0
+		c.Want(4, len(a.WrappedKeys) > 0 || mayBeShredded, "account %s has no keys", a.ID)
 		return c.Context.Err()
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	for _, tab := range []struct {
+	counts := []struct {
 		table      byte
 		rule, want int
-	}{{tabAddress, 4, addresses}, {tabAccAddress, 4, addresses}, {tabCredential, 5, credentials}} {
-		n := 0
-		if err := c.Scan(c.TableKey(nil, tab.table), func(_, _ []byte) error { n++; return nil }); err != nil {
+	}{
+		{tabAddress, 4, addresses},
+		{tabAccAddress, 4, addresses},
+		{tabCredential, 5, credentials},
+	}
+	for _, tab := range counts {
+		n, err := c.Count(c.TableKey(nil, tab.table))
+		if err != nil {
 			return err
 		}
 		c.Want(tab.rule, n == tab.want, "table %#x has %d rows, accounts have %d", tab.table, n, tab.want)

@@ -9,15 +9,23 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-// putRecord leaves the account's version alone, so a record ends no cached login. An empty
-// record keeps its row, because its version must not repeat.
+// putRecord writes a record if it still has the version that the proposer read. It leaves the
+// account's version alone, so a record ends no cached login. An empty record
+// keeps its row, because its version must not repeat.
 func (m *Machine) putRecord(t *machine.Tx, c *pb.PutRecord) (*pb.Result, error) {
-	account, _, cd, err := m.openAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
+	account, _, code, err := m.openAccount(t, c.Account)
+	if err != nil {
+		return nil, err
 	}
-	if current, err := m.isRecordCurrent(t, account.ID, c); err != nil || !current {
-		return machine.Code(pb.Code_CONFLICT), err
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	current, err := m.isRecordCurrent(t, account.ID, c)
+	if err != nil {
+		return nil, err
+	}
+	if !current {
+		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	return machine.Code(pb.Code_OK), m.writeRecord(t, account.ID, c)
 }
@@ -35,11 +43,10 @@ func (m *Machine) writeRecord(t *machine.Tx, a mailstore.AccountID, c *pb.PutRec
 	if err != nil {
 		return err
 	}
-	_, err = t.Put(key, at, (&SettingRow{Version: row.Version + 1, Value: c.Value}).encode(nil))
-	if err != nil {
-		return err
-	}
-	return nil
+	row.Version++
+	row.Value = c.Value
+	_, err = t.Put(key, at, row.encode(nil))
+	return err
 }
 
 // Record returns a named record of an account. One that was never written has version 0.

@@ -3,7 +3,6 @@ package directory
 import (
 	"bytes"
 	"encoding/binary"
-	"errors"
 	"slices"
 
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -35,9 +34,12 @@ type RootRow struct {
 }
 
 func (r *RootRow) encode(b []byte) []byte {
-	b = machine.PutUint(append(b, machine.RowVersion), uint64(r.State))
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, uint64(r.State))
 	b = append(b, r.Mark[:]...)
-	return machine.PutBool(machine.PutUint(machine.PutUint(b, r.Created), r.Since), r.Stolen)
+	b = machine.PutUint(b, r.Created)
+	b = machine.PutUint(b, r.Since)
+	return machine.PutBool(b, r.Stolen)
 }
 
 func (r *RootRow) decode(v []byte) error {
@@ -67,14 +69,15 @@ func rootKey(k *machine.Keys, epoch uint32) []byte {
 	return binary.BigEndian.AppendUint32(k.TableKey(nil, tabRoot), epoch)
 }
 
-// sealedForNobody reports whether a command carries a value sealed under a destroyed
+// isSealedForNobody reports whether a command carries a value sealed under a destroyed
 // root key. Its proposer was behind, and the value could never be opened.
-func (m *Machine) sealedForNobody(t *machine.Tx, c *pb.Command) (bool, error) {
+func (m *Machine) isSealedForNobody(t *machine.Tx, c *pb.Command) (bool, error) {
 	var sealed []byte
 	switch o := c.Op.(type) {
 	case *pb.Command_Reseal:
 		for _, it := range o.Reseal.Items {
-			if lost, err := m.usesDestroyedRoot(t, it.Sealed); err != nil || lost {
+			lost, err := m.usesDestroyedRoot(t, it.Sealed)
+			if err != nil || lost {
 				return lost, err
 			}
 		}
@@ -105,8 +108,12 @@ func (m *Machine) usesDestroyedRoot(t *machine.Tx, sealed []byte) (bool, error) 
 func (m *Machine) readRoots(t *machine.Tx) (rows []RootRow, at []machine.Sum, err error) {
 	err = t.Scan(m.TableKey(nil, tabRoot), func(k, v []byte) (bool, error) {
 		row := RootRow{Epoch: binary.BigEndian.Uint32(k[machine.PrefixLen+1:])}
-		rows, at = append(rows, row), append(at, t.Hash(k, v))
-		return true, rows[len(rows)-1].decode(v)
+		if err := row.decode(v); err != nil {
+			return false, err
+		}
+		rows = append(rows, row)
+		at = append(at, t.Hash(k, v))
+		return true, nil
 	})
 	return rows, at, err
 }
@@ -116,6 +123,7 @@ func (m *Machine) putRoot(t *machine.Tx, row *RootRow, old machine.Sum) error {
 	return err
 }
 
+// beginRoot records a new root key, which the members then fetch. Repeating it is no error.
 func (m *Machine) beginRoot(t *machine.Tx, c *pb.BeginRoot) (*pb.Result, error) {
 	rows, at, err := m.readRoots(t)
 	if err != nil {
@@ -131,7 +139,11 @@ func (m *Machine) beginRoot(t *machine.Tx, c *pb.BeginRoot) (*pb.Result, error) 
 		}
 		return machine.Code(pb.Code_EXISTS), nil
 	}
-	if c.Current != (len(rows) == 0) || (len(rows) > 0 && c.Epoch < rows[len(rows)-1].Epoch) {
+	isFirst := len(rows) == 0
+	if c.Current != isFirst { // the first key, and no other, is current from the start
+		return machine.Code(pb.Code_CONFLICT), nil
+	}
+	if !isFirst && c.Epoch < rows[len(rows)-1].Epoch {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	if c.Current {
@@ -154,19 +166,25 @@ func (m *Machine) beginRoot(t *machine.Tx, c *pb.BeginRoot) (*pb.Result, error) 
 	return machine.Code(pb.Code_OK), m.putRoot(t, &next, machine.Absent)
 }
 
-// rootsStolen marks every root key as stolen.
-func (m *Machine) rootsStolen(t *machine.Tx) error {
+// markRootsStolen marks every root key as stolen.
+func (m *Machine) markRootsStolen(t *machine.Tx) error {
 	rows, at, err := m.readRoots(t)
+	if err != nil {
+		return err
+	}
 	for i := range rows {
-		if err != nil || rows[i].State == RootDestroyed || rows[i].Stolen {
+		if rows[i].State == RootDestroyed || rows[i].Stolen {
 			continue
 		}
 		rows[i].Stolen = true
-		err = m.putRoot(t, &rows[i], at[i])
+		if err := m.putRoot(t, &rows[i], at[i]); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
+// useRoot makes a root key current, and retires the one that was.
 func (m *Machine) useRoot(t *machine.Tx, c *pb.UseRoot) (*pb.Result, error) {
 	rows, at, err := m.readRoots(t)
 	if err != nil {
@@ -184,7 +202,8 @@ func (m *Machine) useRoot(t *machine.Tx, c *pb.UseRoot) (*pb.Result, error) {
 	for j := range rows {
 		switch {
 		case j == i:
-			rows[j].State, rows[j].Since = RootCurrent, m.EntryTime()
+			rows[j].State = RootCurrent
+			rows[j].Since = m.EntryTime()
 		case rows[j].State == RootCurrent:
 			rows[j].State = RootRetiring
 		default:
@@ -197,8 +216,8 @@ func (m *Machine) useRoot(t *machine.Tx, c *pb.UseRoot) (*pb.Result, error) {
 	return machine.Code(pb.Code_OK), nil
 }
 
-// dropRoot checks every sealed value itself, because the proposer's view may be stale
-// and destroying a key too early loses mail.
+// dropRoot marks a retired root key as destroyed. It checks every sealed value itself, because the
+// proposer's view may be stale and destroying a key too early loses mail.
 func (m *Machine) dropRoot(t *machine.Tx, c *pb.DropRoot) (*pb.Result, error) {
 	row := RootRow{Epoch: c.Epoch}
 	at, found, err := t.Fetch(rootKey(&m.Keys, c.Epoch), row.decode)
@@ -213,10 +232,11 @@ func (m *Machine) dropRoot(t *machine.Tx, c *pb.DropRoot) (*pb.Result, error) {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	used := false
-	if err := scanSealed(m.Keys, t.Scan, func(s Sealed) (bool, error) {
+	err = scanSealed(m.Keys, t.Scan, func(s Sealed) (bool, error) {
 		used = sealedEpoch(s.Value) == c.Epoch
 		return !used, nil
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	if used {
@@ -238,16 +258,11 @@ func (m *Machine) resealValues(t *machine.Tx, c *pb.Reseal) (*pb.Result, error) 
 		if row == nil {
 			return machine.Code(pb.Code_INVALID), nil
 		}
-		same := false
-		at, found, err := t.Fetch(key, func(v []byte) error {
-			err := row.decode(bytes.Clone(v))
-			same = err == nil && bytes.Equal(*row.sealedField(), it.Old)
-			return err
-		})
+		at, found, err := t.Fetch(key, func(v []byte) error { return row.decode(bytes.Clone(v)) })
 		if err != nil {
 			return nil, err
 		}
-		if !found || !same {
+		if !found || !bytes.Equal(*row.sealedField(), it.Old) {
 			continue
 		}
 		*row.sealedField() = it.Sealed
@@ -282,7 +297,7 @@ func (r *TokenRow) sealedField() *[]byte { return &r.Verifier }
 
 func (r *SettingRow) sealedField() *[]byte { return &r.Value }
 
-// domainRow is a domain's, which is nothing but its sealed name.
+// domainRow is the row of a domain, which holds only its sealed name.
 type domainRow struct{ name []byte }
 
 func (r *domainRow) encode(b []byte) []byte { return append(b, r.name...) }
@@ -315,26 +330,28 @@ func sealedRow(k machine.Keys, what pb.Reseal_What, id []byte) (sealer, []byte) 
 	return nil, nil
 }
 
+// scanFunc has the signature of machine.Tx.Scan.
+type scanFunc func(prefix []byte, fn func(k, v []byte) (bool, error)) error
+
 // scanSealed calls fn for each value under a root key until it returns false.
-// Key and value are only good during the call.
-func scanSealed(k machine.Keys, scan func(prefix []byte, fn func(k, v []byte) (bool, error)) error, fn func(Sealed) (bool, error)) error {
+// Key and value are valid only during the call.
+func scanSealed(k machine.Keys, scan scanFunc, fn func(Sealed) (bool, error)) error {
 	more := true
 	for _, s := range sealedTables {
 		row := s.row()
-		if err := scan(k.TableKey(nil, s.table), func(key, v []byte) (bool, error) {
-			id := key[machine.PrefixLen+1:]
+		err := scan(k.TableKey(nil, s.table), func(key, v []byte) (bool, error) {
 			err := row.decode(v)
 			if err != nil {
-				return more, err
+				return false, err
 			}
-			if len(*row.sealedField()) > 0 {
-				more, err = fn(Sealed{s.what, id, *row.sealedField()})
-				if err != nil {
-					return more, err
-				}
+			value := *row.sealedField()
+			if len(value) == 0 {
+				return true, nil
 			}
-			return more, nil
-		}); err != nil || !more {
+			more, err = fn(Sealed{s.what, key[machine.PrefixLen+1:], value})
+			return more, err
+		})
+		if err != nil || !more {
 			return err
 		}
 	}
@@ -357,25 +374,16 @@ func (r *Reader) Roots() ([]RootRow, error) {
 // Sealed calls fn for each value under a root key until it returns false. Key
 // and value are only good during the call.
 func (r *Reader) Sealed(fn func(Sealed) (bool, error)) error {
-	return scanSealed(r.Keys, func(prefix []byte, each func(k, v []byte) (bool, error)) error {
-		stop := errors.New("enough")
-		err := r.Scan(prefix, func(k, v []byte) error {
-			more, err := each(append(prefix[:len(prefix):len(prefix)], k...), v)
-			if err != nil {
-				return err
-			}
-			if !more {
-				if err := stop; err != nil {
-					return err
-				}
-			}
-			return nil
-		})
-		if err == stop {
-			err = nil
-		}
+	return scanSealed(r.Keys, r.scanWholeKeys, fn)
+}
+
+// scanWholeKeys is the scanFunc of a reader.
+func (r *Reader) scanWholeKeys(prefix []byte, fn func(k, v []byte) (bool, error)) error {
+	it, err := r.Iter(prefix, machine.Upper(prefix))
+	if err != nil {
 		return err
-	}, fn)
+	}
+	return machine.ScanIter(it, func(k, v []byte) (bool, error) { return fn(bytes.Clone(k), v) })
 }
 
 func (c *checker) checkRoots(r *Reader) error {
@@ -392,7 +400,8 @@ func (c *checker) checkRoots(r *Reader) error {
 	c.Want(7, len(rows) == 0 || count[RootCurrent] == 1, "%d current root keys", count[RootCurrent])
 	c.Want(7, count[RootSpreading] <= 1, "%d root keys are handed out", count[RootSpreading])
 	return r.Sealed(func(s Sealed) (bool, error) {
-		c.Want(7, !destroyed[s.Epoch()], "a value (%s) is sealed under root key %d, which is destroyed", s.What, s.Epoch())
+		c.Want(7, !destroyed[s.Epoch()],
+			"a value (%s) is sealed under root key %d, which is destroyed", s.What, s.Epoch())
 		return true, c.Context.Err()
 	})
 }

@@ -57,7 +57,8 @@ type NodeRow struct {
 }
 
 func (n *NodeRow) encode(b []byte) []byte {
-	b = machine.PutBytes(append(b, machine.RowVersion), []byte(n.Name))
+	b = append(b, machine.RowVersion)
+	b = machine.PutBytes(b, []byte(n.Name))
 	b = machine.PutBytes(b, []byte(n.Address))
 	b = machine.PutBytes(b, n.PublicKey)
 	b = machine.PutUint(b, uint64(n.Level))
@@ -79,12 +80,14 @@ type TokenRow struct {
 	ID        [16]byte
 	Verifier  []byte // sealed
 	Expires   uint64 // ms
-	PublicKey []byte // the key it is bound to; empty: not used yet
+	PublicKey []byte // the key it is bound to, or empty if it is not used yet
 }
 
 func (r *TokenRow) encode(b []byte) []byte {
-	b = machine.PutBytes(append(b, machine.RowVersion), r.Verifier)
-	return machine.PutBytes(machine.PutUint(b, r.Expires), r.PublicKey)
+	b = append(b, machine.RowVersion)
+	b = machine.PutBytes(b, r.Verifier)
+	b = machine.PutUint(b, r.Expires)
+	return machine.PutBytes(b, r.PublicKey)
 }
 
 func (r *TokenRow) decode(v []byte) error {
@@ -103,7 +106,9 @@ type SettingRow struct {
 }
 
 func (r *SettingRow) encode(b []byte) []byte {
-	return append(machine.PutUint(append(b, machine.RowVersion), r.Version), r.Value...)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, r.Version)
+	return append(b, r.Value...)
 }
 
 func (r *SettingRow) decode(v []byte) error {
@@ -129,11 +134,12 @@ type AccountRow struct {
 	Version       uint64         // raised by every change of the account, its credentials or addresses
 	Credentials   uint32
 	Addresses     uint32
-	Step          uint32 // see lookup.Step; stored only if it is not 0
+	Step          uint32 // see lookup.Step
 }
 
 func (r *AccountRow) encode(b []byte) []byte {
-	b = machine.PutUint(append(b, machine.RowVersion), uint64(r.Group))
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, uint64(r.Group))
 	b = machine.PutUint(b, uint64(r.Status))
 	b = machine.PutBytes(b, r.WrappedKeys)
 	b = machine.PutUint(b, r.QuotaBytes)
@@ -177,7 +183,9 @@ type AddressRow struct {
 }
 
 func (r *AddressRow) encode(b []byte) []byte {
-	return append(machine.PutUint(append(b, machine.RowVersion), uint64(r.Account)), r.Sealed...)
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, uint64(r.Account))
+	return append(b, r.Sealed...)
 }
 
 func (r *AddressRow) decode(v []byte) error {
@@ -193,7 +201,7 @@ func (r *AddressRow) decode(v []byte) error {
 // CredentialRow is one way to log in to an account.
 type CredentialRow struct {
 	ID       [16]byte
-	Scope    string // "": everything
+	Scope    string // "" allows everything
 	Label    []byte // sealed
 	Verifier []byte // sealed
 	Created  uint64 // ms
@@ -204,7 +212,8 @@ func credentialOf(c *pb.Credential) *CredentialRow {
 }
 
 func (r *CredentialRow) encode(b []byte) []byte {
-	b = machine.PutBytes(append(b, machine.RowVersion), []byte(r.Scope))
+	b = append(b, machine.RowVersion)
+	b = machine.PutBytes(b, []byte(r.Scope))
 	b = machine.PutBytes(b, r.Label)
 	b = machine.PutBytes(b, r.Verifier)
 	return machine.PutUint(b, r.Created)

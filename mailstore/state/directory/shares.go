@@ -20,7 +20,8 @@ type ShareRow struct {
 }
 
 func (r *ShareRow) encode(b []byte) []byte {
-	return machine.PutUint(append(b, machine.RowVersion), r.Version)
+	b = append(b, machine.RowVersion)
+	return machine.PutUint(b, r.Version)
 }
 
 func (r *ShareRow) decode(v []byte) error {
@@ -33,11 +34,16 @@ func pairKey(k *machine.Keys, b []byte, t byte, x, y mailstore.AccountID) []byte
 	return binary.BigEndian.AppendUint64(k.AccountKey(b, t, x), uint64(y))
 }
 
-// putShare refuses accounts that are closing: their shares are taken away.
+// putShare records a share. It refuses accounts that are closing, because their shares are being
+// removed.
 func (m *Machine) putShare(t *machine.Tx, e *cluster.Entry, c *pb.PutShare) (*pb.Result, error) {
 	for _, id := range []uint64{c.Owner, c.Grantee} {
-		if _, _, cd, err := m.openAccount(t, id); err != nil || cd != pb.Code_OK {
-			return machine.Code(cd), err
+		_, _, code, err := m.openAccount(t, id)
+		if err != nil {
+			return nil, err
+		}
+		if code != pb.Code_OK {
+			return machine.Code(code), nil
 		}
 	}
 	owner := mailstore.AccountID(c.Owner)
@@ -95,17 +101,19 @@ func (m *Machine) dropShare(t *machine.Tx, owner, grantee mailstore.AccountID) e
 func (m *Machine) dropShares(t *machine.Tx, id mailstore.AccountID) error {
 	var rows []ShareRow
 	p := m.AccountKey(nil, tabShare, id)
-	if err := t.Scan(p, func(k, _ []byte) (bool, error) {
+	err := t.Scan(p, func(k, _ []byte) (bool, error) {
 		rows = append(rows, ShareRow{Owner: mailstore.AccountID(binary.BigEndian.Uint64(k[len(p):])), Grantee: id})
 		return true, nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	p = m.AccountKey(nil, tabShared, id)
-	if err := t.Scan(p, func(k, _ []byte) (bool, error) {
+	err = t.Scan(p, func(k, _ []byte) (bool, error) {
 		rows = append(rows, ShareRow{Owner: id, Grantee: mailstore.AccountID(binary.BigEndian.Uint64(k[len(p):]))})
 		return true, nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	for i := range rows {
@@ -154,11 +162,14 @@ func (r *Reader) SharesOf(owner mailstore.AccountID) ([]ShareRow, error) {
 			return machine.Corrupt("share key")
 		}
 		row, found, err := r.Share(owner, mailstore.AccountID(binary.BigEndian.Uint64(k)))
-		if err == nil && !found {
-			err = machine.Corrupt("share")
+		if err != nil {
+			return err
+		}
+		if !found {
+			return machine.Corrupt("share")
 		}
 		out = append(out, row)
-		return err
+		return nil
 	})
 	return out, err
 }
@@ -201,11 +212,10 @@ func (c *checker) checkShares(r *Reader) error {
 	if err != nil {
 		return fmt.Errorf("shares: %w", err)
 	}
-	m := 0
-	err = c.Scan(c.TableKey(nil, tabShared), func(_, _ []byte) error {
-		m++
-		return nil
-	})
+	m, err := c.Count(c.TableKey(nil, tabShared))
+	if err != nil {
+		return err
+	}
 	c.Want(6, n == m, "%d shares, %d of owners", n, m)
-	return err
+	return nil
 }

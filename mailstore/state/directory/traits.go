@@ -1,8 +1,6 @@
 package directory
 
 import (
-	"errors"
-
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -15,7 +13,9 @@ type TraitsRow struct {
 }
 
 func (r *TraitsRow) encode(b []byte) []byte {
-	return machine.PutBool(append(append(b, machine.RowVersion), r.Skeleton[:]...), r.Private)
+	b = append(b, machine.RowVersion)
+	b = append(b, r.Skeleton[:]...)
+	return machine.PutBool(b, r.Private)
 }
 
 func (r *TraitsRow) decode(v []byte) error {
@@ -58,7 +58,8 @@ func (m *Machine) makePublic(t *machine.Tx, hash []byte) error {
 // dropUnusedTraits removes the traits of an address that has neither an account nor a hold.
 func (m *Machine) dropUnusedTraits(t *machine.Tx, hash []byte) error {
 	for _, table := range []byte{tabAddress, tabHold} {
-		if _, used, err := t.Fetch(m.IDKey(nil, table, hash), nil); err != nil || used {
+		_, used, err := t.Fetch(m.IDKey(nil, table, hash), nil)
+		if err != nil || used {
 			return err
 		}
 	}
@@ -78,11 +79,15 @@ func (m *Machine) dropUnusedTraits(t *machine.Tx, hash []byte) error {
 // isAvailable reports whether an account may get an address. Nobody may have the address and no
 // hold may keep it from the account. If its traits say so, that also holds for other accounts'
 // addresses that look like it.
-func (m *Machine) isAvailable(t *machine.Tx, a mailstore.AccountID, hash []byte, traits *pb.AddressTraits) (bool, error) {
-	if _, taken, err := m.addressOwner(t, hash); err != nil || taken {
+func (m *Machine) isAvailable(
+	t *machine.Tx, a mailstore.AccountID, hash []byte, traits *pb.AddressTraits,
+) (bool, error) {
+	_, taken, err := m.findAddressOwner(t, hash)
+	if err != nil || taken {
 		return false, err
 	}
-	if held, err := m.isHeldFrom(t, a, hash); err != nil || held {
+	held, err := m.isHeldFrom(t, a, hash)
+	if err != nil || held {
 		return false, err
 	}
 	if !traits.GetDistinct() {
@@ -90,14 +95,17 @@ func (m *Machine) isAvailable(t *machine.Tx, a mailstore.AccountID, hash []byte,
 	}
 	foreign := false
 	prefix := m.IDKey(nil, tabSkeleton, traits.Skeleton)
-	err := t.Scan(prefix, func(k, _ []byte) (bool, error) {
-		owner, taken, err := m.addressOwner(t, k[len(prefix):])
+	err = t.Scan(prefix, func(k, _ []byte) (bool, error) {
+		owner, taken, err := m.findAddressOwner(t, k[len(prefix):])
 		if err != nil {
 			return false, err
 		}
 		held, err := m.isHeldFrom(t, a, k[len(prefix):])
+		if err != nil {
+			return false, err
+		}
 		foreign = held || (taken && owner != a)
-		return !foreign, err
+		return !foreign, nil
 	})
 	return !foreign, err
 }
@@ -122,7 +130,6 @@ func (r *Reader) ListLookAlikes(skeleton mailstore.Hash) (hashes []mailstore.Has
 }
 
 func (c *checker) checkTraits(r *Reader) error {
-	exists := func(key []byte) (bool, error) { return c.Get(key, func([]byte) error { return nil }) }
 	rows := 0
 	err := c.Scan(c.TableKey(nil, tabTraits), func(k, v []byte) error {
 		var row TraitsRow
@@ -130,10 +137,16 @@ func (c *checker) checkTraits(r *Reader) error {
 			return err
 		}
 		rows++
-		indexed, indexErr := exists(row.buildIndexKey(&r.Keys, k))
-		bound, boundErr := exists(c.IDKey(nil, tabAddress, k))
-		held, heldErr := exists(c.IDKey(nil, tabHold, k))
-		if err := errors.Join(indexErr, boundErr, heldErr); err != nil {
+		indexed, err := c.Get(row.buildIndexKey(&r.Keys, k), nil)
+		if err != nil {
+			return err
+		}
+		bound, err := c.Get(c.IDKey(nil, tabAddress, k), nil)
+		if err != nil {
+			return err
+		}
+		held, err := c.Get(c.IDKey(nil, tabHold, k), nil)
+		if err != nil {
 			return err
 		}
 		c.Want(4, indexed, "an address is missing from the index of skeletons")
@@ -143,11 +156,10 @@ func (c *checker) checkTraits(r *Reader) error {
 	if err != nil {
 		return err
 	}
-	indexed := 0
-	err = c.Scan(c.TableKey(nil, tabSkeleton), func(_, _ []byte) error {
-		indexed++
-		return nil
-	})
+	indexed, err := c.Count(c.TableKey(nil, tabSkeleton))
+	if err != nil {
+		return err
+	}
 	c.Want(4, indexed == rows, "table %#x has %d rows for %d addresses", tabSkeleton, indexed, rows)
-	return err
+	return nil
 }

@@ -55,10 +55,14 @@ func newFilter(capacity int64) *filter {
 	return &filter{lines: make([][8]uint64, capacity*seenBits/512), capacity: capacity}
 }
 
-// bitPositions returns the line of a key and its four bits there.
+// bitPositions returns the line of a key, and four positions in that line. Each position takes
+// 9 bits: 3 select a word, and 6 a bit of that word.
 func (f *filter) bitPositions(key []byte) (line *[8]uint64, bits uint64) {
+	const goldenRatio = 0x9e3779b97f4a7c15 // multiplying by it mixes the bits
 	h := xxhash.Sum64(key[PrefixLen:])
-	return &f.lines[(h>>32)*uint64(len(f.lines))>>32], h * 0x9e3779b97f4a7c15 >> 28
+	// This scales the upper half of the hash to the number of lines, without a division.
+	index := ((h >> 32) * uint64(len(f.lines))) >> 32
+	return &f.lines[index], (h * goldenRatio) >> (64 - 4*9)
 }
 
 func (f *filter) add(key []byte) {
@@ -66,7 +70,10 @@ func (f *filter) add(key []byte) {
 	fresh := false
 	for range 4 {
 		bit := uint64(1) << (bits & 63)
-		fresh = atomic.OrUint64(&line[bits>>6&7], bit)&bit == 0 || fresh
+		old := atomic.OrUint64(&line[bits>>6&7], bit)
+		if old&bit == 0 {
+			fresh = true
+		}
 		bits >>= 9
 	}
 	if fresh {
@@ -77,7 +84,8 @@ func (f *filter) add(key []byte) {
 func (f *filter) has(key []byte) bool {
 	line, bits := f.bitPositions(key)
 	for range 4 {
-		if atomic.LoadUint64(&line[bits>>6&7])&(1<<(bits&63)) == 0 {
+		bit := uint64(1) << (bits & 63)
+		if atomic.LoadUint64(&line[bits>>6&7])&bit == 0 {
 			return false
 		}
 		bits >>= 9
@@ -130,19 +138,25 @@ func (s *seen) add(key []byte) {
 // growFilter starts a larger filter when the current one is full. It is called before an
 // Apply writes, because fill sees only committed rows.
 func (s *seen) growFilter() {
-	switch {
-	case s.cur == nil:
-	case s.next != nil:
-		if s.next.ready.Load() {
-			s.cur, s.next = s.next, nil
-		}
-	case s.cur.n.Load() <= s.cur.capacity || !s.cur.ready.Load():
-	case s.cur.capacity >= seenMost:
-		s.cur = nil
-	default:
-		s.next = newFilter(min(s.cur.capacity*4, seenMost))
-		s.fillInBackground(s.next)
+	if s.cur == nil {
+		return
 	}
+	if s.next != nil {
+		if s.next.ready.Load() {
+			s.cur = s.next
+			s.next = nil
+		}
+		return
+	}
+	if s.cur.n.Load() <= s.cur.capacity || !s.cur.ready.Load() {
+		return
+	}
+	if s.cur.capacity >= seenMost {
+		s.cur = nil
+		return
+	}
+	s.next = newFilter(min(s.cur.capacity*4, seenMost))
+	s.fillInBackground(s.next)
 }
 
 // isSurelyAbsent reports that a row is surely not there.
@@ -171,7 +185,8 @@ func (s *seen) fillInBackground(f *filter) {
 	})
 }
 
-// fillPiece adds the keys from one on and returns where to go on, nil at the end.
+// fillPiece adds a limited number of the keys between from and to. It returns the key at which to
+// continue, or nil at the end.
 func (s *seen) fillPiece(f *filter, from, to []byte) ([]byte, error) {
 	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: to})
 	if err != nil {

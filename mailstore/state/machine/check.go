@@ -8,6 +8,7 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
+// String returns the rule and the description.
 func (p Problem) String() string { return fmt.Sprintf("rule %d: %s", p.Rule, p.What) }
 
 // Add records a violation of a rule.
@@ -42,8 +43,11 @@ func (c *Checker) checkRows() error {
 		return err
 	}
 	s, err := c.checkTotalHash()
+	if err != nil {
+		return err
+	}
 	c.Want(2, s == at.sum, "the rows give digest %s, the running one is %s", s.digest(), at.sum.digest())
-	return err
+	return nil
 }
 
 // checkTotalHash adds up the hashes of all rows and checks that their tables are known.
@@ -73,28 +77,36 @@ func (c *Checker) checkTotalHash() (s Sum, err error) {
 	return s, err
 }
 
+// checkOperations checks rule 14.
 func (c *Checker) checkOperations() error {
 	ops := 0
-	if err := c.Scan(c.TableKey(nil, tabOp), func(_, v []byte) error {
+	err := c.Scan(c.TableKey(nil, tabOp), func(_, v []byte) error {
 		ops++
 		var o opRow
 		return o.decode(v)
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	ages := 0
-	err := c.Scan(c.TableKey(nil, tabOpAge), func(_, v []byte) error {
+	err = c.Scan(c.TableKey(nil, tabOpAge), func(_, v []byte) error {
 		ages++
 		var o opAgeRow
 		if err := o.decode(v); err != nil {
 			return err
 		}
 		found, err := c.Get(c.IDKey(nil, tabOp, o.op[:]), nil)
+		if err != nil {
+			return err
+		}
 		c.Want(14, found, "the age of an operation that is not remembered")
-		return err
+		return nil
 	})
+	if err != nil {
+		return err
+	}
 	c.Want(14, ops == ages, "%d operations remembered, %d ages", ops, ages)
-	return err
+	return nil
 }
 
 // Problem is one thing Check found. It names ids and counts, never content.
@@ -128,13 +140,12 @@ func (m *Machine) Recompute(ctx context.Context, rest func()) (got, running clus
 	c := m.Checker(ctx, new(m.Snapshot()))
 	c.rest = rest
 	at, err := c.readApplied()
-	var s Sum
-	if err == nil {
-		s, err = c.checkTotalHash()
+	if err != nil {
+		return cluster.Digest{}, cluster.Digest{}, 0, errors.Join(err, c.Close())
 	}
-	cerr := c.Close()
-	if err == nil {
-		err = cerr
+	sum, err := c.checkTotalHash()
+	if err != nil {
+		return cluster.Digest{}, cluster.Digest{}, 0, errors.Join(err, c.Close())
 	}
-	return s.digest(), at.sum.digest(), at.index, err
+	return sum.digest(), at.sum.digest(), at.index, c.Close()
 }

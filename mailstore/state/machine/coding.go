@@ -34,7 +34,10 @@ func Decode(b []byte) Decoder {
 }
 
 // Fail marks the row as invalid.
-func (d *Decoder) Fail() { d.Bad, d.Rest = true, nil }
+func (d *Decoder) Fail() {
+	d.Bad = true
+	d.Rest = nil
+}
 
 // Byte reads one byte.
 func (d *Decoder) Byte() byte {

@@ -25,8 +25,9 @@ func IsDamage(err error) bool {
 // openError classifies an error of pebble.Open. Pebble has no error values for
 // a truncated table or options file; TestDamagedFiles depends on these texts.
 func openError(err error) error {
-	if IsDamage(err) || errors.Is(err, iofs.ErrNotExist) ||
-		strings.Contains(err.Error(), "object size mismatch") || strings.Contains(err.Error(), "name from file") {
+	text := err.Error()
+	truncated := strings.Contains(text, "object size mismatch") || strings.Contains(text, "name from file")
+	if truncated || IsDamage(err) || errors.Is(err, iofs.ErrNotExist) {
 		return fmt.Errorf("%w: %w", errDamaged, err)
 	}
 	return fmt.Errorf("open state database: %w", err)
@@ -39,6 +40,17 @@ type lengthFS interface {
 }
 
 func isLog(name string) bool { return strings.HasSuffix(name, ".log") }
+
+// isNewerLog reports whether name is a log with a higher number than the log other.
+func isNewerLog(name, other string) bool {
+	if !isLog(name) {
+		return false
+	}
+	if len(name) != len(other) {
+		return len(name) > len(other)
+	}
+	return name > other
+}
 
 // guardFiles looks for missing files that Pebble would not miss, and returns the
 // file system that Pebble should use.
@@ -65,8 +77,11 @@ func guardFiles(fs vfs.FS, dir string) (vfs.FS, error) {
 	// A record of a removed log is harmless if a newer log exists.
 	for _, name := range names {
 		of, ok := lengths.LengthRecord(name)
-		notOlder := func(n string) bool { return isLog(n) && (len(n) > len(of) || (len(n) == len(of) && n >= of)) }
-		if ok && isLog(of) && !slices.ContainsFunc(names, notOlder) {
+		if !ok || !isLog(of) {
+			continue
+		}
+		notOlder := func(n string) bool { return n == of || isNewerLog(n, of) }
+		if !slices.ContainsFunc(names, notOlder) {
 			return nil, fmt.Errorf("%w: the file %s is missing", errDamaged, of)
 		}
 	}
@@ -87,7 +102,7 @@ func guardFiles(fs vfs.FS, dir string) (vfs.FS, error) {
 // look as if a file were missing.
 type orderedMarkers struct{ vfs.FS }
 
-func (fs orderedMarkers) barrier(name string) error {
+func (fs orderedMarkers) syncBeforeMarker(name string) error {
 	if !strings.HasPrefix(fs.PathBase(name), "marker.") {
 		return nil
 	}
@@ -96,7 +111,7 @@ func (fs orderedMarkers) barrier(name string) error {
 
 // Create implements vfs.FS.
 func (fs orderedMarkers) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	if err := fs.barrier(name); err != nil {
+	if err := fs.syncBeforeMarker(name); err != nil {
 		return nil, err
 	}
 	return fs.FS.Create(name, category)
@@ -104,7 +119,7 @@ func (fs orderedMarkers) Create(name string, category vfs.DiskWriteCategory) (vf
 
 // Remove implements vfs.FS.
 func (fs orderedMarkers) Remove(name string) error {
-	if err := fs.barrier(name); err != nil {
+	if err := fs.syncBeforeMarker(name); err != nil {
 		return err
 	}
 	return fs.FS.Remove(name)

@@ -26,8 +26,8 @@ const pebbleFormat = pebble.FormatTableFormatV6
 
 // Options configure a DB. The zero value works.
 type Options struct {
-	CacheBytes    int64 // block cache; 0: 64 MiB
-	MemTableBytes int   // one memtable; 0: 16 MiB
+	CacheBytes    int64 // The size of the block cache. Default: 64 MiB.
+	MemTableBytes int   // The size of one memtable. Default: 16 MiB.
 	Logger        *slog.Logger
 	// VerifyUpTo, if positive, makes Open call Verify unless the tables have more bytes
 	// and no file is in doubt. Open then returns any damage that it finds (see IsDamage)
@@ -94,11 +94,25 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 	}
 	cache := pebble.NewCache(opts.CacheBytes)
 	defer cache.Unref()
+	db.p, err = pebble.Open(dir, db.buildPebbleOptions(guarded, cache))
+	if err != nil {
+		return nil, openError(err)
+	}
+	if opts.VerifyUpTo > 0 {
+		if err := db.finishVerify(db.verifyAtOpen(doubt)); err != nil {
+			return nil, errors.Join(err, db.Close())
+		}
+	}
+	return db, nil
+}
+
+// buildPebbleOptions returns the configuration of Pebble.
+func (db *DB) buildPebbleOptions(fs vfs.FS, cache *pebble.Cache) *pebble.Options {
 	po := &pebble.Options{
-		FS:                    guarded,
+		FS:                    fs,
 		Cache:                 cache,
 		FormatMajorVersion:    pebbleFormat,
-		MemTableSize:          uint64(opts.MemTableBytes),
+		MemTableSize:          uint64(db.opts.MemTableBytes),
 		L0CompactionThreshold: 4,
 		// Applies come in bursts; extra memtables absorb writes during a flush.
 		MemTableStopWritesThreshold: 4,
@@ -132,17 +146,7 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 		po.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 		po.Levels[i].BlockSize = tableBlock
 	}
-	p, err := pebble.Open(dir, po)
-	if err != nil {
-		return nil, openError(err)
-	}
-	db.p = p
-	if opts.VerifyUpTo > 0 {
-		if err := db.finishVerify(db.verifyAtOpen(doubt)); err != nil {
-			return nil, errors.Join(err, db.Close())
-		}
-	}
-	return db, nil
+	return po
 }
 
 // tableBlock is the unit of reading and compression. With Pebble's default of 4 KiB,
@@ -241,9 +245,11 @@ func (db *DB) renewOptions() error {
 		// Pebble removes a leftover of this name.
 		path := db.fs.PathJoin(db.dir, name)
 		temp := db.fs.PathJoin(db.dir, "temporary.000000.dbtmp")
-		if err := vfs.Copy(db.fs, path, temp); errors.Is(err, fs.ErrNotExist) {
+		err := vfs.Copy(db.fs, path, temp)
+		if errors.Is(err, fs.ErrNotExist) {
 			continue // the file of the previous start, which Pebble deletes in the background
-		} else if err != nil {
+		}
+		if err != nil {
 			return fmt.Errorf("renew options: %w", err)
 		}
 		if err := db.fs.Rename(temp, path); err != nil {

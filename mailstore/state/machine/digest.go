@@ -19,9 +19,15 @@ const (
 // on the set of rows alone and not on the way it came about.
 type Sum struct{ a, b uint64 }
 
-func (s *Sum) add(o Sum) { s.a, s.b = s.a+o.a, s.b+o.b }
+func (s *Sum) add(o Sum) {
+	s.a += o.a
+	s.b += o.b
+}
 
-func (s *Sum) remove(o Sum) { s.a, s.b = s.a-o.a, s.b-o.b }
+func (s *Sum) remove(o Sum) {
+	s.a -= o.a
+	s.b -= o.b
+}
 
 func (s Sum) digest() (d cluster.Digest) {
 	binary.BigEndian.PutUint64(d[:], s.a)

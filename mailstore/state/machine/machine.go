@@ -51,7 +51,7 @@ type Machine struct {
 	t        Tx
 	clock    clockRow
 	clockSum Sum
-	head     uint64 // time of the oldest remembered operation; 0: not known
+	head     uint64 // time of the oldest remembered operation, or 0 if it is not known
 
 	// excising keeps snapshots from opening and closing while an install replaces the rows. Pebble
 	// 2.1.7 panics if an excise meets one that is half closed; see also its issue 5390.
@@ -78,7 +78,8 @@ func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) 
 	for _, t := range append([]byte{tabApplied, tabClock, tabOp, tabOpAge}, tables...) {
 		m.tables[t] = true
 	}
-	m.t.Keys, m.t.recent = m.Keys, &m.recent
+	m.t.Keys = m.Keys
+	m.t.recent = &m.recent
 	if err := db.registerMachine(m); err != nil {
 		return err
 	}
@@ -98,16 +99,19 @@ func (m *Machine) loadCachedRows() error {
 	if _, err := Get(m.db.p, m.TableKey(nil, tabApplied), at.decode); err != nil {
 		return err
 	}
-	clock, clockSum := clockRow{level: 1}, Absent
+	clock := clockRow{level: 1}
+	clockSum := Absent
 	key := m.TableKey(nil, tabClock)
-	if _, err := Get(m.db.p, key, func(v []byte) error {
+	_, err := Get(m.db.p, key, func(v []byte) error {
 		clockSum = m.t.Hash(key, v)
 		return clock.decode(v)
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	if clock.level > command.Level {
-		return fmt.Errorf("%w: the group is at level %d, this build has %d", command.ErrLevel, clock.level, command.Level)
+		return fmt.Errorf("%w: the group is at level %d, this build has %d",
+			command.ErrLevel, clock.level, command.Level)
 	}
 	m.t.seen.close()
 	s, err := trackKeys(m.db.p, m.Keys, func(err error) {
@@ -141,10 +145,14 @@ func Get(r pebble.Reader, key []byte, fn func(v []byte) error) (bool, error) {
 	if fn != nil {
 		err = fn(v)
 	}
-	if cerr := closer.Close(); err == nil && cerr != nil {
-		err = fmt.Errorf("read state: %w", cerr)
+	closeErr := closer.Close()
+	if err != nil {
+		return true, err
 	}
-	return true, err
+	if closeErr != nil {
+		return true, fmt.Errorf("read state: %w", closeErr)
+	}
+	return true, nil
 }
 
 // Group returns the machine's group.
@@ -251,44 +259,20 @@ func (m *Machine) Stats() Stats {
 // Apply implements cluster.Machine.
 func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 	m.mu.Lock()
-	at, stopped := m.at, m.stopped
-	before := at.index
+	at := m.at
+	stopped := m.stopped
 	m.mu.Unlock()
 	if stopped != nil {
 		return nil, stopped
 	}
-	t := &m.t
-	t.seen.growFilter()
-	t.batch = m.db.p.NewIndexedBatch()
-	t.before = before
-	t.Sync = false
-	results, err := m.executeEntries(t, &at, entries)
-	if err == nil && at.index > before {
-		at.sum = t.sum
-		t.Key, t.Value = m.TableKey(t.Key[:0], tabApplied), at.encode(t.Value[:0])
-		err = t.batch.Set(t.Key, t.Value, nil)
-		if err == nil {
-			m.exec.Committing(at.index)
-			how := pebble.NoSync
-			if t.Sync {
-				how = pebble.Sync
-			}
-			err = m.db.p.Apply(t.batch, how)
-		}
-	}
-	cerr := t.batch.Close()
-	if err == nil {
-		err = cerr
-	}
-	t.batch = nil
+
+	before := at.index
+	results, err := m.applyBatch(&at, entries)
 	if err != nil {
 		// The caches may reflect part of the failed batch and must not be used again.
-		err = fmt.Errorf("group %s stopped after index %d: %w", m.group, m.appliedIndex(), err)
-		m.mu.Lock()
-		m.stopped = err
-		m.mu.Unlock()
-		return nil, err
+		return nil, m.halt(fmt.Errorf("group %s stopped after index %d: %w", m.group, m.appliedIndex(), err))
 	}
+
 	m.mu.Lock()
 	m.at = at
 	m.time = m.clock.time
@@ -298,6 +282,54 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 		m.stats.batches.Add(1)
 	}
 	m.exec.Committed()
+	return results, nil
+}
+
+// applyBatch executes entries in a new batch, commits the batch and advances at.
+func (m *Machine) applyBatch(at *appliedRow, entries []cluster.Entry) ([]cluster.Result, error) {
+	t := &m.t
+	t.seen.growFilter()
+	t.batch = m.db.p.NewIndexedBatch()
+	t.before = at.index
+	t.Sync = false
+
+	results, err := m.executeAndCommit(t, at, entries)
+	closeErr := t.batch.Close()
+	t.batch = nil
+	if err != nil {
+		return nil, err
+	}
+	if closeErr != nil {
+		return nil, fmt.Errorf("close the batch: %w", closeErr)
+	}
+	return results, nil
+}
+
+// executeAndCommit executes entries. If any of them was new, it makes the batch visible,
+// together with the new applied index.
+func (m *Machine) executeAndCommit(t *Tx, at *appliedRow, entries []cluster.Entry) ([]cluster.Result, error) {
+	results, err := m.executeEntries(t, at, entries)
+	if err != nil {
+		return nil, err
+	}
+	if at.index <= t.before {
+		return results, nil
+	}
+
+	at.sum = t.sum
+	t.Key = m.TableKey(t.Key[:0], tabApplied)
+	t.Value = at.encode(t.Value[:0])
+	if err := t.batch.Set(t.Key, t.Value, nil); err != nil {
+		return nil, fmt.Errorf("write the applied index: %w", err)
+	}
+	m.exec.Committing(at.index)
+	how := pebble.NoSync
+	if t.Sync {
+		how = pebble.Sync
+	}
+	if err := m.db.p.Apply(t.batch, how); err != nil {
+		return nil, fmt.Errorf("commit the batch: %w", err)
+	}
 	return results, nil
 }
 
@@ -317,7 +349,8 @@ func (m *Machine) executeEntries(t *Tx, at *appliedRow, entries []cluster.Entry)
 			continue
 		}
 		m.clock.time = max(m.clock.time, e.Time)
-		at.index, at.term = e.Index, e.Term
+		at.index = e.Index
+		at.term = e.Term
 		m.stats.entries.Add(1)
 		switch e.Kind {
 		case cluster.KindCommand:
@@ -345,13 +378,15 @@ func (m *Machine) flushRows(t *Tx) error {
 	if err := m.exec.Flush(t); err != nil {
 		return err
 	}
-	t.Key, t.Value = m.TableKey(t.Key[:0], tabClock), m.clock.encode(t.Value[:0])
+	t.Key = m.TableKey(t.Key[:0], tabClock)
+	t.Value = m.clock.encode(t.Value[:0])
 	s, err := t.Put(t.Key, m.clockSum, t.Value)
 	m.clockSum = s
 	return err
 }
 
-// executeOnce executes one command once, and answers a repeated one as before.
+// executeOnce executes a command and returns its encoded result. If the operation id is
+// remembered, it only returns the earlier result.
 func (m *Machine) executeOnce(t *Tx, e *cluster.Entry) ([]byte, error) {
 	named := e.Op != cluster.OpID{}
 	if named {
@@ -362,9 +397,12 @@ func (m *Machine) executeOnce(t *Tx, e *cluster.Entry) ([]byte, error) {
 			old = append([]byte{}, o.result...)
 			return err
 		})
-		if err != nil || found {
+		if err != nil {
+			return nil, err
+		}
+		if found {
 			m.stats.repeated.Add(1)
-			return old, err
+			return old, nil
 		}
 		if m.isExpired(e.First) {
 			m.stats.expired.Add(1)
@@ -397,6 +435,7 @@ func (m *Machine) executeOnce(t *Tx, e *cluster.Entry) ([]byte, error) {
 	return v, nil
 }
 
+// decodeAndExecute checks a command and its level, and passes it to the executor.
 func (m *Machine) decodeAndExecute(t *Tx, e *cluster.Entry) (*pb.Result, error) {
 	c, err := command.Decode(e.Command)
 	switch {

@@ -15,8 +15,10 @@ func (m *Machine) isExpired(first uint64) bool {
 	return first > 0 && first+opWindow/2 < m.clock.time
 }
 
+// recordOperation remembers the result of an operation, and its age.
 func (m *Machine) recordOperation(t *Tx, e *cluster.Entry, result []byte) error {
-	t.Key, t.Value = m.IDKey(t.Key[:0], tabOp, e.Op[:]), (&opRow{e.Index, result}).encode(t.Value[:0])
+	t.Key = m.IDKey(t.Key[:0], tabOp, e.Op[:])
+	t.Value = (&opRow{e.Index, result}).encode(t.Value[:0])
 	if _, err := t.Put(t.Key, Absent, t.Value); err != nil {
 		return err
 	}
@@ -42,11 +44,7 @@ func (m *Machine) Forget(t *Tx, limit int) (more bool, err error) {
 		}
 		key := m.NumberKey(nil, tabOpAge, c.firstOp)
 		var row opAgeRow
-		var s Sum
-		found, err := t.Get(key, func(v []byte) error {
-			s = t.Hash(key, v)
-			return row.decode(v)
-		})
+		s, found, err := t.Fetch(key, row.decode)
 		if err != nil {
 			return false, err
 		}
@@ -71,7 +69,7 @@ func (m *Machine) Forget(t *Tx, limit int) (more bool, err error) {
 	return false, nil
 }
 
-// FindHead looks at the oldest remembered operation if that is not known.
+// FindHead reads the time of the oldest remembered operation, unless it is cached.
 func (m *Machine) FindHead(t *Tx) error {
 	if m.head != 0 || m.clock.firstOp == 0 {
 		return nil
@@ -84,11 +82,7 @@ func (m *Machine) FindHead(t *Tx) error {
 
 func (m *Machine) forgetOp(t *Tx, op cluster.OpID) error {
 	key := m.IDKey(nil, tabOp, op[:])
-	var s Sum
-	found, err := t.Get(key, func(v []byte) error {
-		s = t.Hash(key, v)
-		return nil
-	})
+	s, found, err := t.Fetch(key, nil)
 	if err != nil {
 		return err
 	}

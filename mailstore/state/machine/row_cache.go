@@ -62,12 +62,15 @@ func (c *recent) delete(key []byte) {
 
 // get is Get for a reader that sees at least the entries up to index.
 func (c *recent) get(from pebble.Reader, index uint64, key []byte, fn func(v []byte) error) (bool, error) {
-	if s := c.slot(key); s != nil && fn != nil {
-		if r := s.Load(); r != nil && r.after < index && bytes.Equal(r.key, key) {
-			return true, fn(r.value)
-		}
+	slot := c.slot(key)
+	if slot == nil || fn == nil {
+		return Get(from, key, fn)
 	}
-	return Get(from, key, fn)
+	row := slot.Load()
+	if row == nil || row.after >= index || !bytes.Equal(row.key, key) {
+		return Get(from, key, fn)
+	}
+	return true, fn(row.value)
 }
 
 func (c *recent) clear() {

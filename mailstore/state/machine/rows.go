@@ -7,7 +7,8 @@ import (
 )
 
 func (c *clockRow) encode(b []byte) []byte {
-	b = PutUint(append(b, RowVersion), c.time)
+	b = append(b, RowVersion)
+	b = PutUint(b, c.time)
 	b = PutUint(b, c.commands)
 	b = PutUint(b, c.forgotten)
 	b = PutUint(b, c.firstOp)
@@ -25,7 +26,9 @@ func (c *clockRow) decode(v []byte) error {
 }
 
 func (o *opRow) encode(b []byte) []byte {
-	return append(PutUint(append(b, RowVersion), o.index), o.result...)
+	b = append(b, RowVersion)
+	b = PutUint(b, o.index)
+	return append(b, o.result...)
 }
 
 func (o *opRow) decode(v []byte) error {
@@ -39,7 +42,9 @@ func (o *opRow) decode(v []byte) error {
 }
 
 func (o *opAgeRow) encode(b []byte) []byte {
-	return PutUint(append(append(b, RowVersion), o.op[:]...), o.time)
+	b = append(b, RowVersion)
+	b = append(b, o.op[:]...)
+	return PutUint(b, o.time)
 }
 
 func (o *opAgeRow) decode(v []byte) error {

@@ -21,31 +21,18 @@ var _ RowView = (*view)(nil)
 
 // Rows implements RowView.
 func (v *view) Rows(after []byte, fn func(key, row []byte) (bool, error)) error {
-	lower := v.TableKey(nil, tabApplied+1)
-	if after != nil {
-		lower = append(append(append([]byte{}, v.prefix[:]...), after...), 0)
-	}
-	it, err := v.Iter(lower, Upper(v.prefix[:]))
+	it, err := v.iterateAfter(after)
 	if err != nil {
 		return err
 	}
-	for ok := it.First(); ok; ok = it.Next() {
-		val, err := it.ValueAndErr()
-		if err != nil {
-			return CloseIter(it, err)
-		}
-		more, err := fn(it.Key()[PrefixLen:], val)
-		if err != nil || !more {
-			return CloseIter(it, err)
-		}
-	}
-	return CloseIter(it, nil)
+	return ScanIter(it, func(key, row []byte) (bool, error) { return fn(key[PrefixLen:], row) })
 }
 
 // AppendRecord adds a record to those of a block.
 func AppendRecord(b, key, row []byte) []byte { return PutBytes(PutBytes(b, key), row) }
 
-// Block makes a block, for a Stage to take, of records in order (AppendRecord).
+// Block returns a block that a Stage can take. The records come from AppendRecord, in the order of
+// their keys.
 func Block(records []byte) []byte {
 	b := make([]byte, blockHead, blockHead+len(records)+blockTail)
 	b[0] = blockVersion

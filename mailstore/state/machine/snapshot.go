@@ -7,8 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Index returns the applied index the reader shows, 0 when that cannot be
-// read.
+// Index returns the applied index that the snapshot shows, or 0 if it cannot be read.
 func (s *Snapshot) Index() uint64 {
 	at, err := s.readApplied()
 	if err != nil {
@@ -30,7 +29,7 @@ func (s *Snapshot) Time() (uint64, error) {
 	return c.time, err
 }
 
-// Close releases the reader.
+// Close releases the snapshot.
 func (s *Snapshot) Close() error {
 	s.excising.RLock()
 	defer s.excising.RUnlock()
@@ -60,14 +59,16 @@ func (s *Snapshot) Scan(prefix []byte, fn func(rest, v []byte) error) error {
 	if err != nil {
 		return err
 	}
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err == nil {
-			err = fn(it.Key()[len(prefix):], v)
+	for ok := it.First(); ok; ok = it.Next() {
+		v, err := it.ValueAndErr()
+		if err != nil {
+			return CloseIter(it, err)
+		}
+		if err := fn(it.Key()[len(prefix):], v); err != nil {
+			return CloseIter(it, err)
 		}
 	}
-	return CloseIter(it, err)
+	return CloseIter(it, nil)
 }
 
 // Snapshot is a consistent view of one group. It is an eventually-file-only
@@ -89,4 +90,14 @@ func (m *Machine) Snapshot() Snapshot {
 	defer m.excising.RUnlock()
 	efos := m.db.p.NewEventuallyFileOnlySnapshot([]pebble.KeyRange{{Start: m.prefix[:], End: Upper(m.prefix[:])}})
 	return Snapshot{m.Keys, efos, &m.recent, least, &m.excising}
+}
+
+// Count returns the number of rows whose keys begin with prefix.
+func (s *Snapshot) Count(prefix []byte) (int, error) {
+	n := 0
+	err := s.Scan(prefix, func(_, _ []byte) error {
+		n++
+		return nil
+	})
+	return n, err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -20,7 +21,7 @@ import (
 // stageFile is the size in bytes at which a new staged table begins.
 const stageFile = 32 << 20
 
-// ErrStage: a stage was used out of order, or is closed.
+// ErrStage means that a stage was used out of order, or is closed.
 var ErrStage = errors.New("invalid staged state")
 
 // stage receives a state as finished tables beside the database, which one
@@ -104,13 +105,14 @@ func (s *stage) Write(block []byte) error {
 		return err
 	}
 	last := s.last
-	if err := forEachRecord(raw, func(k, _ []byte) error {
+	err = forEachRecord(raw, func(k, _ []byte) error {
 		if len(k) == 0 || k[0] == tabApplied || !s.m.tables[k[0]] || bytes.Compare(k, last) <= 0 {
 			return fmt.Errorf("%w: key out of order or unknown", ErrBadBlock)
 		}
 		last = k
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	return forEachRecord(raw, s.add)
@@ -125,7 +127,7 @@ func (s *stage) add(k, v []byte) error {
 			return err
 		}
 	}
-	key := append(append(make([]byte, 0, PrefixLen+len(k)), s.prefix[:]...), k...)
+	key := slices.Concat(s.prefix[:], k)
 	if err := s.w.Set(key, v); err != nil {
 		return fmt.Errorf("stage row: %w", err)
 	}
@@ -201,39 +203,33 @@ func (s *stage) sumTable(name string) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("open staged table: %w", err), rd.Close())
 	}
-	err = s.sumRows(r)
-	if cerr := r.Close(); err == nil && cerr != nil {
-		err = fmt.Errorf("close staged table: %w", cerr)
+	if err := s.sumRows(r); err != nil {
+		return errors.Join(fmt.Errorf("read staged table: %w", err), r.Close())
 	}
-	return err
+	if err := r.Close(); err != nil {
+		return fmt.Errorf("close staged table: %w", err)
+	}
+	return nil
 }
 
+// sumRows adds the hashes of a table's rows to s.sum.
 func (s *stage) sumRows(r *sstable.Reader) error {
 	it, err := r.NewIter(sstable.NoTransforms, nil, nil, sstable.AssertNoBlobHandles)
 	if err != nil {
-		return fmt.Errorf("read staged table: %w", err)
+		return err
 	}
 	var h hasher
 	for kv := it.First(); kv != nil; kv = it.Next() {
-		v, _, verr := kv.Value(nil)
-		if verr != nil {
-			err = verr
-			break
+		v, _, err := kv.Value(nil)
+		if err != nil {
+			return errors.Join(err, it.Close())
 		}
 		s.sum.add(h.Hash(kv.K.UserKey, v))
 	}
-	ierr := it.Error()
-	if err == nil {
-		err = ierr
+	if err := it.Error(); err != nil {
+		return errors.Join(err, it.Close())
 	}
-	cerr := it.Close()
-	if err != nil {
-		return fmt.Errorf("read staged table: %w", err)
-	}
-	if err := cerr; err != nil {
-		return fmt.Errorf("read staged table: %w", err)
-	}
-	return nil
+	return it.Close()
 }
 
 // Install implements cluster.Stage. Afterwards the machine is durably at the staged
@@ -247,7 +243,7 @@ func (s *stage) Install() error {
 	if at := s.m.appliedIndex(); s.index < at {
 		return fmt.Errorf("%w: index %d would lower the applied index %d", ErrStage, s.index, at)
 	}
-	applied, err := s.appliedTable()
+	applied, err := s.writeAppliedTable()
 	if err != nil {
 		return err
 	}
@@ -279,8 +275,8 @@ func (s *stage) replaceRows(tables []string) error {
 	return err
 }
 
-// appliedTable writes the applied row, which sorts first but is known only now.
-func (s *stage) appliedTable() (string, error) {
+// writeAppliedTable writes the applied row, which sorts first but is known only now.
+func (s *stage) writeAppliedTable() (string, error) {
 	at := appliedRow{s.index, s.term, s.sum}
 	if err := s.openTable(); err != nil {
 		return "", err

@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"bytes"
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -36,8 +37,8 @@ func (t *Tx) Get(key []byte, fn func(v []byte) error) (bool, error) {
 	return t.recent.get(t.batch, t.before+1, key, fn)
 }
 
-// Put writes a row over the one whose hash is old, or absent. It returns the
-// hash of the new row.
+// Put writes a row. old is the hash of the row that it replaces, or Absent. Put returns the hash
+// of the new row.
 func (t *Tx) Put(key []byte, old Sum, value []byte) (Sum, error) {
 	s := t.Hash(key, value)
 	t.sum.remove(old)
@@ -70,15 +71,49 @@ func (t *Tx) Iter(lower, upper []byte) (*pebble.Iterator, error) {
 	return it, nil
 }
 
-// CloseIter closes an iterator and returns any error of the iteration.
+// CloseIter closes an iterator. It returns err if that is not nil, and otherwise any error of
+// the iteration.
 func CloseIter(it *pebble.Iterator, err error) error {
-	if ierr := it.Error(); err == nil && ierr != nil {
-		err = fmt.Errorf("scan state: %w", ierr)
+	iterErr := it.Error()
+	closeErr := it.Close()
+	switch {
+	case err != nil:
+		return err
+	case iterErr != nil:
+		return fmt.Errorf("scan state: %w", iterErr)
+	case closeErr != nil:
+		return fmt.Errorf("scan state: %w", closeErr)
 	}
-	if cerr := it.Close(); err == nil && cerr != nil {
-		err = fmt.Errorf("scan state: %w", cerr)
+	return nil
+}
+
+// ScanIter calls fn for each row of an iterator until fn returns false or fails, and then closes
+// the iterator. Key and value are valid during the call.
+func ScanIter(it *pebble.Iterator, fn func(k, v []byte) (bool, error)) error {
+	for ok := it.First(); ok; ok = it.Next() {
+		v, err := it.ValueAndErr()
+		if err != nil {
+			return CloseIter(it, err)
+		}
+		more, err := fn(it.Key(), v)
+		if err != nil || !more {
+			return CloseIter(it, err)
+		}
 	}
-	return err
+	return CloseIter(it, nil)
+}
+
+// ReadLast calls fn for the last row of an iterator, if there is one, and then closes the
+// iterator. Key and value are valid during the call.
+func ReadLast(it *pebble.Iterator, fn func(k, v []byte) error) error {
+	if !it.Last() {
+		return CloseIter(it, nil)
+	}
+	v, err := it.ValueAndErr()
+	if err != nil {
+		return CloseIter(it, err)
+	}
+	return CloseIter(it, fn(it.Key(), v))
 }
 
 // Scan calls fn for each row whose key begins with prefix until fn answers
@@ -88,22 +123,11 @@ func (t *Tx) Scan(prefix []byte, fn func(k, v []byte) (bool, error)) error {
 	if err != nil {
 		return err
 	}
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		var v []byte
-		v, err = it.ValueAndErr()
-		if err != nil {
-			break
-		}
-		more, ferr := fn(it.Key(), v)
-		err = ferr
-		if !more {
-			break
-		}
-	}
-	return CloseIter(it, err)
+	return ScanIter(it, fn)
 }
 
-// Fetch reads a row and its hash, for an update.
+// Fetch is Get for a row that the caller may change. It also returns the row's hash, which Put and
+// Delete need, or Absent if there is no row. fn may be nil.
 func (t *Tx) Fetch(key []byte, fn func(v []byte) error) (at Sum, found bool, err error) {
 	found, err = t.Get(key, func(v []byte) error {
 		at = t.Hash(key, v)
@@ -113,4 +137,22 @@ func (t *Tx) Fetch(key []byte, fn func(v []byte) error) (at Sum, found bool, err
 		return fn(v)
 	})
 	return at, found, err
+}
+
+// maxSteps is how many rows to step over before seeking. A step costs about a tenth of
+// a seek.
+const maxSteps = 8
+
+// AdvanceTo moves an iterator that stands on a row to the first row at or above key. It tries a few
+// steps before it seeks.
+func AdvanceTo(it *pebble.Iterator, key []byte) {
+	for steps := 0; bytes.Compare(it.Key(), key) < 0; steps++ {
+		if steps == maxSteps {
+			it.SeekGE(key)
+			return
+		}
+		if !it.Next() {
+			return
+		}
+	}
 }

@@ -47,34 +47,48 @@ func noteDoubt(fs vfs.FS, dir string) (bool, error) {
 // record. An error counts as false, and Pebble's Open then reports it.
 func filesComplete(fs vfs.FS, dir string, names []string) bool {
 	desc, err := pebble.Peek(dir, fs)
-	if err != nil || !desc.Exists {
-		return err == nil
+	if err != nil {
+		return false
 	}
-	if lengths, ok := fs.(lengthFS); ok {
-		recorded := map[string]bool{}
-		for _, name := range names {
-			if of, ok := lengths.LengthRecord(name); ok && isLog(of) {
-				if !slices.Contains(names, of) {
-					return false
-				}
-				recorded[of] = true
-			}
-		}
-		for _, name := range names {
-			newer := func(n string) bool {
-				return isLog(n) && (len(n) > len(name) || (len(n) == len(name) && n > name))
-			}
-			if isLog(name) && !recorded[name] && slices.ContainsFunc(names, newer) {
-				return false
-			}
-		}
+	if !desc.Exists {
+		return true
+	}
+	if lengths, ok := fs.(lengthFS); ok && !areLogsRecorded(lengths, names) {
+		return false
 	}
 	f, err := fs.Open(desc.ManifestFilename)
 	if err != nil {
 		return false
 	}
 	oldest, err := oldestLog(f)
-	return errors.Join(err, f.Close()) == nil && slices.Contains(names, fmt.Sprintf("%06d.log", oldest))
+	closeErr := f.Close()
+	if err != nil || closeErr != nil {
+		return false
+	}
+	return slices.Contains(names, fmt.Sprintf("%06d.log", oldest))
+}
+
+// areLogsRecorded reports whether every log with a length record exists, and every log but the
+// newest has such a record.
+func areLogsRecorded(lengths lengthFS, names []string) bool {
+	recorded := map[string]bool{}
+	for _, name := range names {
+		of, ok := lengths.LengthRecord(name)
+		if !ok || !isLog(of) {
+			continue
+		}
+		if !slices.Contains(names, of) {
+			return false
+		}
+		recorded[of] = true
+	}
+	for _, name := range names {
+		newer := func(n string) bool { return isNewerLog(n, name) }
+		if isLog(name) && !recorded[name] && slices.ContainsFunc(names, newer) {
+			return false
+		}
+	}
+	return true
 }
 
 // oldestLog returns the number of the oldest log that a manifest has not flushed.
@@ -82,11 +96,13 @@ func filesComplete(fs vfs.FS, dir string, names []string) bool {
 // after its tag: the comparer's name and that number.
 func oldestLog(manifest io.Reader) (oldest uint64, err error) {
 	const tagComparer, tagLog = 1, 2
-	for records := record.NewReader(manifest, 0); ; {
+	records := record.NewReader(manifest, 0)
+	for {
 		r, err := records.Next()
 		if err == io.EOF {
 			return oldest, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return 0, err
 		}
 		b, err := io.ReadAll(r)
@@ -122,8 +138,11 @@ func (db *DB) verifyAtOpen(doubt bool) error {
 		}
 		return nil
 	}
-	if err := db.Verify(context.Background(), nil); err != nil || !doubt {
+	if err := db.Verify(context.Background(), nil); err != nil {
 		return err
+	}
+	if !doubt {
+		return nil
 	}
 	if err := db.fs.Remove(db.fs.PathJoin(db.dir, doubtFile)); err != nil {
 		return fmt.Errorf("mark the database as verified: %w", err)
@@ -137,20 +156,8 @@ func (db *DB) Verified() bool { return db.isVerified.Load() }
 // Verify compares the rows of every group with the group's recorded digest. If rest is
 // not nil, it reads one group at a time and calls rest periodically.
 func (db *DB) Verify(ctx context.Context, rest func()) error {
-	it, err := db.p.NewIter(&pebble.IterOptions{
-		LowerBound: []byte{spaceReplicated},
-		UpperBound: []byte{spaceReplicated + 1},
-	})
+	groups, err := db.listGroups()
 	if err != nil {
-		return fmt.Errorf("scan state: %w", err)
-	}
-	var groups []cluster.GroupID
-	for ok := it.First(); ok && len(it.Key()) >= PrefixLen; {
-		g := cluster.GroupID(binary.BigEndian.Uint32(it.Key()[1:]))
-		groups = append(groups, g)
-		ok = it.SeekGE(Upper(groupPrefix(g)))
-	}
-	if err := CloseIter(it, nil); err != nil {
 		return err
 	}
 	var work errgroup.Group
@@ -165,7 +172,8 @@ func (db *DB) Verify(ctx context.Context, rest func()) error {
 				return err
 			}
 			if got != want {
-				return fmt.Errorf("%w: the rows of group %s do not match the digest recorded at index %d", errDamaged, g, index)
+				return fmt.Errorf("%w: the rows of group %s do not match the digest recorded at index %d",
+					errDamaged, g, index)
 			}
 			return nil
 		})
@@ -175,4 +183,22 @@ func (db *DB) Verify(ctx context.Context, rest func()) error {
 	}
 	db.isVerified.Store(true)
 	return nil
+}
+
+// listGroups returns the groups that have rows in the database.
+func (db *DB) listGroups() ([]cluster.GroupID, error) {
+	it, err := db.p.NewIter(&pebble.IterOptions{
+		LowerBound: []byte{spaceReplicated},
+		UpperBound: []byte{spaceReplicated + 1},
+	})
+	if err != nil {
+		return nil, fmt.Errorf("scan state: %w", err)
+	}
+	var groups []cluster.GroupID
+	for ok := it.First(); ok && len(it.Key()) >= PrefixLen; {
+		g := cluster.GroupID(binary.BigEndian.Uint32(it.Key()[1:]))
+		groups = append(groups, g)
+		ok = it.SeekGE(Upper(groupPrefix(g)))
+	}
+	return groups, CloseIter(it, nil)
 }

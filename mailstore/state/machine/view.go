@@ -1,19 +1,22 @@
 package machine
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 	"sync"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/klauspost/compress/zstd"
 
 	"altmail.se/altmail/cluster"
 )
 
-// A block of a view: version, flags, length of the records (u32), the records, CRC-32C
-// of all that. docs/formats/mailstore.md describes it.
+// A block of a view consists of a version, flags, the length of the records (u32), the records,
+// and a CRC-32C of all that. docs/formats/mailstore.md describes it.
 const (
 	blockVersion = 1
 	blockZstd    = 1 // flag: the records are one zstd frame
@@ -28,7 +31,7 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// ErrBadBlock: a block of a view was damaged or does not follow the last one.
+// ErrBadBlock means that a block of a view was damaged or does not follow the last one.
 var ErrBadBlock = errors.New("damaged block of a state transfer")
 
 // view pins a group's rows for streaming.
@@ -51,7 +54,7 @@ func (m *Machine) View() (cluster.View, error) {
 	}
 	v.enc, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))
 	if err != nil {
-		return nil, errors.Join(err, v.Close())
+		return nil, errors.Join(fmt.Errorf("make the compressor of a view: %w", err), v.Close())
 	}
 	return v, nil
 }
@@ -68,12 +71,7 @@ func (v *view) Read(after []byte, limit int) (block, next []byte, done bool, err
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	limit = min(max(limit, minBlock), maxBlock/2)
-	// The applied row, in the first table, is not part of a view.
-	lower := v.TableKey(nil, tabApplied+1)
-	if after != nil {
-		lower = append(append(append([]byte{}, v.prefix[:]...), after...), 0)
-	}
-	it, err := v.Iter(lower, Upper(v.prefix[:]))
+	it, err := v.iterateAfter(after)
 	if err != nil {
 		return nil, nil, false, err
 	}
@@ -85,22 +83,34 @@ func (v *view) Read(after []byte, limit int) (block, next []byte, done bool, err
 			done = false
 			break
 		}
-		val, verr := it.ValueAndErr()
-		if verr != nil {
-			return nil, nil, false, CloseIter(it, verr)
+		val, err := it.ValueAndErr()
+		if err != nil {
+			return nil, nil, false, CloseIter(it, err)
 		}
 		key := it.Key()[PrefixLen:]
-		raw = PutBytes(PutBytes(raw, key), val)
-		next = append(next[:0:0], key...)
+		raw = AppendRecord(raw, key, val)
+		next = bytes.Clone(key)
 	}
 	if err := CloseIter(it, nil); err != nil {
 		return nil, nil, false, err
 	}
 	v.raw = raw
-	return v.seal(raw), next, done, nil
+	return v.packBlock(raw), next, done, nil
 }
 
-func (v *view) seal(raw []byte) []byte {
+// iterateAfter opens an iterator over the rows whose keys, without the group prefix, are above
+// after. A nil after selects all rows of the view.
+func (v *view) iterateAfter(after []byte) (*pebble.Iterator, error) {
+	// The applied row, in the first table, is not part of a view.
+	lower := v.TableKey(nil, tabApplied+1)
+	if after != nil {
+		lower = slices.Concat(v.prefix[:], after, []byte{0})
+	}
+	return v.Iter(lower, Upper(v.prefix[:]))
+}
+
+// packBlock makes a block of records. It compresses them if that makes them shorter.
+func (v *view) packBlock(raw []byte) []byte {
 	b := make([]byte, blockHead, blockHead+len(raw)+blockTail)
 	b[0] = blockVersion
 	binary.BigEndian.PutUint32(b[2:], uint32(len(raw)))

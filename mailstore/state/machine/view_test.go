@@ -19,9 +19,9 @@ func FuzzBlock(f *testing.F) {
 		f.Fatal(err)
 	}
 	v := &view{enc: enc}
-	f.Add(v.seal(PutBytes(PutBytes(nil, []byte{tabToy, 1}), []byte("value"))))
-	f.Add(v.seal(slices.Repeat(PutBytes(PutBytes(nil, []byte{tabToy, 1}), []byte("value")), 50)))
-	f.Add(v.seal(nil))
+	f.Add(v.packBlock(PutBytes(PutBytes(nil, []byte{tabToy, 1}), []byte("value"))))
+	f.Add(v.packBlock(slices.Repeat(PutBytes(PutBytes(nil, []byte{tabToy, 1}), []byte("value")), 50)))
+	f.Add(v.packBlock(nil))
 	dec, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(1<<20))
 	if err != nil {
 		f.Fatal(err)

@@ -53,8 +53,11 @@ func Replicas[P any, M interface {
 		e.Index = uint64(i + 1)
 		res, err := ms[0].Apply([]cluster.Entry{e})
 		must(err)
-		done, batch, answers = append(done, e), append(batch, e), append(answers, res...)
-		if ps, err := ms[0].Check(context.Background()); err != nil || len(ps) > 0 {
+		done = append(done, e)
+		batch = append(batch, e)
+		answers = append(answers, res...)
+		ps, err := ms[0].Check(context.Background())
+		if err != nil || len(ps) > 0 {
 			t.Fatalf("seed %d: after entry %d: %v, %v", seed, e.Index, ps, err)
 		}
 		if rng.IntN(20) > 0 && i < 199 {
@@ -68,10 +71,12 @@ func Replicas[P any, M interface {
 			}
 		}
 		one, _ := ms[0].Digest()
-		if two, _ := ms[1].Digest(); one != two {
+		two, _ := ms[1].Digest()
+		if one != two {
 			t.Fatalf("seed %d: digests differ after entry %d", seed, e.Index)
 		}
-		batch, answers = nil, nil
+		batch = nil
+		answers = nil
 		must(ms[1].Close())
 		ms[1], err = open(1)
 		must(err)

@@ -20,8 +20,11 @@ var update = flag.Bool("update", false, "rewrite the golden bytes")
 type Sample[R any] struct{ Row, Empty R }
 
 // GoldenRows compares each sample with testdata/NAME.hex. Row bytes are on disk, in
-// digests and in snapshots between versions.
-func GoldenRows[R any](t *testing.T, samples map[string]Sample[R], encode func(R, []byte) []byte, decode func(R, []byte) error, corrupt error) {
+// digests and in snapshots.
+func GoldenRows[R any](
+	t *testing.T, samples map[string]Sample[R], encode func(R, []byte) []byte, decode func(R, []byte) error,
+	corrupt error,
+) {
 	for name, s := range samples {
 		b := encode(s.Row, nil)
 		path := filepath.Join("testdata", name+".hex")
@@ -31,7 +34,8 @@ func GoldenRows[R any](t *testing.T, samples map[string]Sample[R], encode func(R
 		want, err := os.ReadFile(path)
 		NoError(t, err)
 		Equal(t, name, hex.EncodeToString(b), strings.TrimSpace(string(want)))
-		if err := decode(s.Empty, b); err != nil || !reflect.DeepEqual(s.Empty, s.Row) {
+		err = decode(s.Empty, b)
+		if err != nil || !reflect.DeepEqual(s.Empty, s.Row) {
 			t.Errorf("%s came back as %+v, %v", name, s.Empty, err)
 		}
 		// A row of another version or a truncated row is rejected. Truncation of trailing
@@ -46,7 +50,9 @@ func GoldenRows[R any](t *testing.T, samples map[string]Sample[R], encode func(R
 
 // FuzzRows checks that every row that a decoder accepts is encoded to the same bytes.
 // Otherwise two machines could hold one state in different bytes.
-func FuzzRows[R any](f *testing.F, samples func() map[string]Sample[R], encode func(R, []byte) []byte, decode func(R, []byte) error) {
+func FuzzRows[R any](
+	f *testing.F, samples func() map[string]Sample[R], encode func(R, []byte) []byte, decode func(R, []byte) error,
+) {
 	names := slices.Sorted(maps.Keys(samples()))
 	for i, n := range names {
 		f.Add(uint8(i), encode(samples()[n].Row, nil))
