@@ -103,7 +103,7 @@ func (s *Service) findBorrower(k domainKeys) (string, error) {
 	if !k.Shared {
 		return "", nil
 	}
-	names, err := s.Lookup.DomainNames()
+	names, err := s.Lookup.ListDomainNames()
 	for _, name := range names {
 		if other, err := s.readLocalKeys(name); err != nil || other.Owner == k.domain || other.NextOwner == k.domain {
 			return name, err

@@ -343,7 +343,7 @@ func (r *rota) refresh(ctx context.Context) error {
 		inputs = append(inputs, keys, c)
 	}
 	changed := formatJSON(inputs) != r.inputs
-	all, err := s.Lookup.DomainNames()
+	all, err := s.Lookup.ListDomainNames()
 	if err != nil {
 		return err
 	}

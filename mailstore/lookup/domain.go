@@ -175,13 +175,6 @@ func (r *Reader) DomainKeys(domain string) ([]byte, error) {
 	return ReadRecord[json.RawMessage](r, name)
 }
 
-// DomainNames returns the names of all domains, sorted. Unlike Domains, it reads no account.
-func (r *Reader) DomainNames() ([]string, error) {
-	snap := r.cfg.Directory.Read()
-	defer r.close(snap)
-	return r.readDomainNames(snap)
-}
-
 // readDomainNames returns the names of all domains, sorted.
 func (r *Reader) readDomainNames(snap *directory.Reader) ([]string, error) {
 	rows, err := snap.Domains()

@@ -225,7 +225,7 @@ func keepFormerHost(former, merged *config.Config, values map[string]string) err
 // checkProviderDomain refuses a domain that the cluster does not have. A cluster without domains
 // may name it first, so that the domain begins with the shared DKIM selectors.
 func (m *Manager) checkProviderDomain(domain string) error {
-	all, err := m.Lookup.DomainNames()
+	all, err := m.Lookup.ListDomainNames()
 	if err != nil {
 		return err
 	}
