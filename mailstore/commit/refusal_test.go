@@ -141,3 +141,16 @@ func TestForwardingEndsAfterRefusals(t *testing.T) {
 		t.Errorf("forwards to %q", got)
 	}
 }
+
+// A user whose redirect has stopped corrects the script. Redirects have no other switch.
+func TestChangedScriptResumesRedirects(t *testing.T) {
+	const gone = "gone@example.net"
+	q := newDayTest(t)
+	for range 10 {
+		q.is(q.forward(gone), nil)
+		q.decideAll(mailstore.Failed, gone)
+	}
+	q.is(q.forward(gone), mailstore.ErrNotPermitted)
+	q.is(q.s.Commit.PutScript(ctx, q.a, "main", []byte("keep;")), nil)
+	q.is(q.forward(gone), nil)
+}

@@ -135,11 +135,28 @@ func (m *Mail) editScripts(
 	if code != pb.Code_OK {
 		return machine.Code(code), nil
 	}
+	if err := m.resumeRedirects(t, a.ID); err != nil {
+		return nil, err
+	}
 	row.Changes++
 	a.scripts = nil
 	m.scriptsAt.Store(e.Index)
 	_, err = t.Put(m.AccountKey(nil, tabScripts, a.ID), at, row.encode(nil))
 	return &pb.Result{Version: row.Changes}, err
+}
+
+// resumeRedirects forgets the refusals that have stopped an account's mail to some targets.
+// Changing a script is a user's only way to resume a redirect.
+func (m *Mail) resumeRedirects(t *machine.Tx, a mailstore.AccountID) error {
+	s, err := m.readSender(t, a)
+	if err != nil {
+		return err
+	}
+	if len(s.Targets) == 0 {
+		return nil
+	}
+	s.Targets = nil
+	return s.put(t)
 }
 
 // ScriptsChangedAt returns the index of the last entry that changed a script of this
