@@ -23,7 +23,7 @@ import (
 func (s *Service) Find(ctx context.Context, address string) (lookup.AccountInfo, error) {
 	i, err := s.Resolve(ctx, address)
 	if err != nil {
-		return i, err
+		return lookup.AccountInfo{}, err
 	}
 	return i, audit.About(ctx, i.ID, address)
 }
@@ -36,10 +36,10 @@ func (s *Service) checkMajority(ctx context.Context) error {
 	return s.Lookup.SyncDirectory(ctx)
 }
 
-// Resolve returns the account of an address linearizably, regardless of status. Every call that names
-// an account by an address passes it. For a token it knows no private alias; see ForToken.
+// Resolve returns the account of an address linearizably, regardless of status. Every call that
+// names an account by an address goes through it. For a token it knows no private alias; see ForToken.
 func (s *Service) Resolve(ctx context.Context, address string) (lookup.AccountInfo, error) {
-	if _, _, ok := strings.Cut(address, "@"); !ok {
+	if !strings.Contains(address, "@") {
 		return lookup.AccountInfo{}, mailstore.NewError(mailstore.ErrNoAddress, "name the account by a whole address, like anna@example.org")
 	}
 	if err := s.checkMajority(ctx); err != nil {
@@ -47,7 +47,7 @@ func (s *Service) Resolve(ctx context.Context, address string) (lookup.AccountIn
 	}
 	i, err := s.findAccount(ctx, address)
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		err = mailstore.NewError(err, "no account has the address %s", address)
+		return lookup.AccountInfo{}, mailstore.NewError(err, "no account has the address %s", address)
 	}
 	return i, err
 }
@@ -66,19 +66,16 @@ func (s *Service) Open(ctx context.Context, address string) (*lookup.Account, er
 }
 
 // OpenSending opens an account and reads its sending state linearizably.
-func (s *Service) OpenSending(ctx context.Context, id mailstore.AccountID) (a *lookup.Account, st lookup.Sending, err error) {
-	a, err = s.Lookup.Open(ctx, id)
+func (s *Service) OpenSending(ctx context.Context, id mailstore.AccountID) (*lookup.Account, lookup.Sending, error) {
+	a, err := s.Lookup.Open(ctx, id)
 	if err != nil {
-		return a, st, err
+		return nil, lookup.Sending{}, err
 	}
 	if err := a.Sync(ctx); err != nil {
-		return a, st, err
+		return a, lookup.Sending{}, err
 	}
-	st, err = a.Sending(time.Now())
-	if err != nil {
-		return a, st, err
-	}
-	return a, st, nil
+	sending, err := a.Sending(time.Now())
+	return a, sending, err
 }
 
 // WithAccount runs f on the account of an address.
@@ -106,7 +103,8 @@ func (s *Service) changeAndDisconnect(ctx context.Context, address string, f fun
 
 // disconnect ends the connections of an account, on all nodes.
 func (s *Service) disconnect(ctx context.Context, a mailstore.AccountID) {
-	if _, silent, err := s.Clients.Kick(ctx, cluster.NodeID{}, session.Filter{Account: a}); err != nil || len(silent) > 0 {
+	_, silent, err := s.Clients.Kick(ctx, cluster.NodeID{}, session.Filter{Account: a})
+	if err != nil || len(silent) > 0 {
 		s.Log.Warn("could not close all connections of a changed account; use altmail session kick", "account", a, "silent", len(silent), "err", err)
 	}
 }
@@ -133,14 +131,15 @@ type NewAccount struct {
 
 var errTwoPasswords = mailstore.NewError(mailstore.ErrBadName, "give either a password or a hashed one")
 
-// The values of lookup.Terms.SignUp. Frozen.
+// These are the values of lookup.Terms.SignUp. They are frozen.
 const (
 	signUpInvitation = "invitation"
 	signUpPassword   = "password"
 )
 
 func (n *NewAccount) checkPassword() error {
-	switch given := len(n.Password) > 0 || n.Verifier != ""; {
+	given := len(n.Password) > 0 || n.Verifier != ""
+	switch {
 	case given == n.Invite:
 		return mailstore.NewError(mailstore.ErrBadName, "a new account needs either a password or an invitation")
 	case len(n.Password) > 0 && n.Verifier != "":
@@ -168,8 +167,29 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 	}
 	ctx, cancel := context.WithTimeout(ctx, addTimeout)
 	defer cancel()
+	add, err := s.prepareAccount(n)
+	if err != nil {
+		return false, nil, err
+	}
+
+	var result addition
+	domainNotes, err := s.withDomain(ctx, add.Address, n.Operator, func() (err error) {
+		result, err = s.addOrRepeat(ctx, n, add)
+		return err
+	})
+	if err != nil {
+		return false, nil, err
+	}
+	if result.existed {
+		return true, []string{add.Address + " exists already; nothing was changed"}, nil
+	}
+	return false, slices.Concat(domainNotes, result.notes, s.listDateNotes(add.Terms)), nil
+}
+
+// prepareAccount returns the command that creates an account, with the policy's defaults filled in.
+func (s *Service) prepareAccount(n NewAccount) (commit.AddAccount, error) {
 	policy := s.readPolicy()
-	a := commit.AddAccount{
+	add := commit.AddAccount{
 		Address:       n.Address,
 		Password:      n.Password,
 		Verifier:      n.Verifier,
@@ -177,58 +197,70 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 		QuotaBytes:    policy.DefaultQuota,
 		QuotaMessages: n.QuotaMessages,
 	}
-	n.Terms.Plan = cmp.Or(n.Terms.Plan, policy.DefaultPlan)
-	if err := s.editTerms(TermsChange{Plan: n.Terms.Plan, Customer: n.Terms.Customer, PaidUntil: n.Terms.PaidUntil}, &a.Terms, &a.QuotaBytes); err != nil {
-		return false, nil, err
+	terms := TermsChange{
+		Plan:      cmp.Or(n.Terms.Plan, policy.DefaultPlan),
+		Customer:  n.Terms.Customer,
+		PaidUntil: n.Terms.PaidUntil,
+	}
+	if err := s.editTerms(terms, &add.Terms, &add.QuotaBytes); err != nil {
+		return commit.AddAccount{}, err
 	}
 	if n.QuotaBytes != nil {
-		a.QuotaBytes = *n.QuotaBytes
+		add.QuotaBytes = *n.QuotaBytes
 	}
 	switch {
 	case n.Invite:
-		a.Terms.SignUp = signUpInvitation
-		a.Terms.Inviter = n.Token
+		add.Terms.SignUp = signUpInvitation
+		add.Terms.Inviter = n.Token
 	case !n.Operator:
-		a.Terms.SignUp = signUpPassword
+		add.Terms.SignUp = signUpPassword
 	}
-	first := false
-	created, err := s.withDomain(ctx, a.Address, n.Operator, func() error {
-		others, err := s.Lookup.Accounts(0, 1)
-		if err != nil {
-			return err
-		}
-		var id mailstore.AccountID
-		id, notes, err = s.createAccount(ctx, a, n.findClaimant())
-		if errors.Is(err, mailstore.ErrExists) {
-			existed, err = s.isSameAccount(ctx, a, n.Operator)
-			if !existed && err == nil {
-				err = cmp.Or(s.explainTaken(a.Address, 0, n.Operator), errUnavailable)
-			}
-			return err
-		}
-		first = len(others) == 0 && n.Operator
-		if err != nil || !first {
-			return err
-		}
-		if err := s.Commit.SetPostmaster(ctx, id); err != nil {
-			return fmt.Errorf("%w; the account is created, now run: altmail domain postmaster %s", err, a.Address)
-		}
-		return nil
-	})
-	switch {
-	case err != nil:
-		return false, nil, err
-	case existed:
-		return true, []string{a.Address + " exists already; nothing was changed"}, nil
-	case first:
-		created = append(created, a.Address+" is the first account, so it receives postmaster and abuse mail for all domains; to change that: altmail domain postmaster ADDRESS")
-		if strings.HasPrefix(a.Address, "postmaster@") {
-			notes = nil
-		}
-	}
-	return false, slices.Concat(created, notes, s.listDateNotes(a.Terms)), nil
+	return add, nil
 }
 
+// addition is the result of addOrRepeat.
+type addition struct {
+	existed bool
+	notes   []string
+}
+
+// addOrRepeat creates an account in an existing domain, or finds that an earlier call has done so.
+// The operator's first account becomes the default postmaster.
+func (s *Service) addOrRepeat(ctx context.Context, n NewAccount, add commit.AddAccount) (addition, error) {
+	others, err := s.Lookup.Accounts(0, 1)
+	if err != nil {
+		return addition{}, err
+	}
+	id, notes, err := s.createAccount(ctx, add, n.findClaimant())
+	if errors.Is(err, mailstore.ErrExists) {
+		same, err := s.isSameAccount(ctx, add, n.Operator)
+		if err != nil {
+			return addition{}, err
+		}
+		if !same {
+			return addition{}, s.refuseTaken(add.Address, 0, n.Operator)
+		}
+		return addition{existed: true}, nil
+	}
+	if err != nil {
+		return addition{}, err
+	}
+	if len(others) > 0 || !n.Operator {
+		return addition{notes: notes}, nil
+	}
+
+	if err := s.Commit.SetPostmaster(ctx, id); err != nil {
+		return addition{}, fmt.Errorf("%w; the account is created, now run: altmail domain postmaster %s", err, add.Address)
+	}
+	if strings.HasPrefix(add.Address, "postmaster@") {
+		notes = nil // the reserved name is just right for this account
+	}
+	first := add.Address + " is the first account, so it receives postmaster and abuse mail for all domains; " +
+		"to change that: altmail domain postmaster ADDRESS"
+	return addition{notes: append([]string{first}, notes...)}, nil
+}
+
+// findClaimant returns who asks for the account's address.
 func (n *NewAccount) findClaimant() claimant {
 	if n.Operator && n.Imported {
 		return importClaim
@@ -254,11 +286,13 @@ func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount, oper
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return false, nil
 	}
-	if err != nil || i.Status >= lookup.Closing || !isMain(i, add.Address) {
+	if err != nil {
 		return false, err
 	}
-	err = audit.About(ctx, i.ID, add.Address)
-	if err != nil {
+	if i.Status >= lookup.Closing || !isMain(i, add.Address) {
+		return false, nil
+	}
+	if err := audit.About(ctx, i.ID, add.Address); err != nil {
 		return false, err
 	}
 	a, err := s.Lookup.Open(ctx, i.ID)
@@ -322,20 +356,28 @@ func (s *Service) isSameCredential(ctx context.Context, a *lookup.Account, t loo
 	case operator:
 		return !login.Revoked && login.Check(add.Password), nil
 	}
-	// A token must not guess passwords. It may compare only one that a token gave, and never again
-	// after a mismatch. The right is taken before the comparison, so parallel calls gain nothing.
+	return s.comparePasswordOnce(ctx, a.ID(), login, add.Password)
+}
+
+// comparePasswordOnce reports to a token whether an account has a password. A token must not guess
+// passwords. It may compare only one that a token gave, and never again after a mismatch. The right
+// is taken before the comparison, so parallel calls gain nothing.
+func (s *Service) comparePasswordOnce(ctx context.Context, id mailstore.AccountID, login *lookup.Login, password []byte) (bool, error) {
 	allowed := false
-	err = s.Commit.ChangeAccount(ctx, a.ID(), func(c *commit.AccountChange) error {
+	err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		allowed = c.Terms.SignUp == signUpPassword
 		if allowed {
 			c.Terms.SignUp = ""
 		}
 		return nil
 	})
-	if err != nil || !allowed || login.Revoked || !login.Check(add.Password) {
+	if err != nil {
 		return false, err
 	}
-	return true, s.Commit.ChangeAccount(ctx, a.ID(), func(c *commit.AccountChange) error {
+	if !allowed || login.Revoked || !login.Check(password) {
+		return false, nil
+	}
+	return true, s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		c.Terms.SignUp = signUpPassword
 		return nil
 	})
@@ -345,14 +387,16 @@ func (s *Service) isSameCredential(ctx context.Context, a *lookup.Account, t loo
 // account needs its former password or recovery code. Connected clients must log in again.
 func (s *Service) SetPassword(ctx context.Context, address string, former, password []byte, verifier string) error {
 	return s.changeAndDisconnect(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
-		switch weak := passwd.CheckStrength(password, address); {
-		case verifier != "" && len(password)+len(former) > 0:
-			return errTwoPasswords
-		case verifier != "":
+		if verifier != "" {
+			if len(password) > 0 || len(former) > 0 {
+				return errTwoPasswords
+			}
 			return s.Commit.SetVerifier(ctx, a, verifier)
-		case weak != nil:
-			return weak
-		case len(former) > 0:
+		}
+		if err := passwd.CheckStrength(password, address); err != nil {
+			return err
+		}
+		if len(former) > 0 {
 			return s.Commit.ChangePassword(ctx, a, former, password)
 		}
 		return s.Commit.SetPassword(ctx, a, password)
@@ -364,7 +408,9 @@ func (s *Service) SetPassword(ctx context.Context, address string, former, passw
 func (s *Service) SuspendAccount(ctx context.Context, address string, operator bool) error {
 	return s.changeAndDisconnect(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		err := s.changeSuspension(ctx, id, func(c *commit.AccountChange) error {
-			c.Terms.SuspendedByToken = !operator && (c.Terms.SuspendedByToken || !c.Suspended)
+			// A token cannot make the operator's suspension its own.
+			wasByOperator := c.Suspended && !c.Terms.SuspendedByToken
+			c.Terms.SuspendedByToken = !operator && !wasByOperator
 			c.Terms.Closure.AfterSuspension = false
 			c.Suspended = true
 			return nil

@@ -31,8 +31,8 @@ func (s *Service) AddAddress(ctx context.Context, account, address string, opera
 	if err := s.checkDomain(ctx, address, operator); err != nil {
 		return nil, err
 	}
-	if _, _, notOwn := findOwn(i, address); notOwn != nil {
-		notes, err = s.checkClaim(ctx, claim{chooseClaimant(operator), address, i})
+	if !isOwn(i, address) {
+		notes, err = s.checkClaim(ctx, claim{by: chooseClaimant(operator), address: address, account: i})
 		if err != nil {
 			return nil, err
 		}
@@ -43,7 +43,7 @@ func (s *Service) AddAddress(ctx context.Context, account, address string, opera
 	}
 	err = add(ctx, i.ID, address)
 	if errors.Is(err, mailstore.ErrExists) {
-		err = cmp.Or(s.explainTaken(address, i.ID, operator), errUnavailable)
+		return nil, s.refuseTaken(address, i.ID, operator)
 	}
 	if err != nil {
 		return nil, err
@@ -59,19 +59,22 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 			stored, _, err := findOwn(c.Info, address)
 			if err != nil {
 				return mailstore.ErrNoAddress
-			} else if stored == c.Info.Addresses[0] {
+			}
+			if stored == c.Info.Addresses[0] {
 				return mailstore.NewError(mailstore.ErrNotPermitted, "%s is the account's main address and can't be removed; see altmail account rename", address)
 			}
 			s.removeAlias(c, stored)
 			return nil
 		})
 	})
-	if errors.Is(err, mailstore.ErrNoAddress) {
-		if former, ferr := s.findFormerOwner(ctx, address); ferr == nil {
-			return audit.About(ctx, former.ID, address)
-		}
+	if !errors.Is(err, mailstore.ErrNoAddress) {
+		return err
 	}
-	return err
+	former, holdErr := s.findFormerOwner(ctx, address)
+	if holdErr != nil {
+		return err // the address is not held either
+	}
+	return audit.About(ctx, former.ID, address)
 }
 
 // SetAlias sets those of an address's note and off switch that are not nil, and returns the result.
@@ -102,7 +105,8 @@ func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, e
 	if err := checkAddress(address); err != nil {
 		return false, err
 	}
-	switch i, err := s.Resolve(ctx, address); {
+	i, err := s.Resolve(ctx, address)
+	switch {
 	case err == nil && i.Status == lookup.Reopenable:
 		return false, mailstore.NewError(mailstore.ErrNotPermitted, "%[1]s belongs to a closed account that is not erased yet; first run: altmail account close --now %[1]s", address)
 	case err == nil:
@@ -135,17 +139,27 @@ func checkAddress(address string) error {
 	return nil
 }
 
+// refuseTaken returns the error for an address that the directory has refused as taken.
+func (s *Service) refuseTaken(address string, id mailstore.AccountID, operator bool) error {
+	if err := s.explainTaken(address, id, operator); err != nil {
+		return err
+	}
+	return errUnavailable
+}
+
 // explainTaken returns mailstore.ErrExists, with the reason for the operator, if another account
 // than id has an address or its hold.
 func (s *Service) explainTaken(address string, id mailstore.AccountID, operator bool) error {
 	owner, err := s.Lookup.AccountByAddress(address)
-	if errors.Is(err, mailstore.ErrNoAddress) {
-		err = nil
+	if err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
+		return err
 	}
-	hold, holdErr := s.Lookup.FindHold(address)
-	switch other := cmp.Or(owner.ID, hold.Account); {
-	case err != nil || holdErr != nil:
-		return errors.Join(err, holdErr)
+	hold, err := s.Lookup.FindHold(address)
+	if err != nil {
+		return err
+	}
+	other := cmp.Or(owner.ID, hold.Account)
+	switch {
 	case other == 0 || other == id:
 		return nil
 	case !operator:
@@ -163,8 +177,12 @@ func (s *Service) explainTaken(address string, id mailstore.AccountID, operator 
 // similar one.
 func (s *Service) checkDomain(ctx context.Context, address string, operator bool) error {
 	domain := lookup.RecipientDomain(address)
-	if known, err := s.Lookup.HasDomain(ctx, domain); err != nil || known {
+	known, err := s.Lookup.HasDomain(ctx, domain)
+	if err != nil {
 		return err
+	}
+	if known {
+		return nil
 	}
 	if !operator {
 		return mailstore.NewError(mailstore.ErrBadName, unavailable)
@@ -173,10 +191,12 @@ func (s *Service) checkDomain(ctx context.Context, address string, operator bool
 	if err != nil {
 		return err
 	}
-	similar, best := "", len(domain)/2
+	similar := ""
+	fewestEdits := len(domain) / 2
 	for _, name := range names {
-		if n := spelling.CountEdits(domain, name); n < best {
-			similar, best = " (did you mean "+name+"?)", n
+		if n := spelling.CountEdits(domain, name); n < fewestEdits {
+			similar = " (did you mean " + name + "?)"
+			fewestEdits = n
 		}
 	}
 	return mailstore.NewError(mailstore.ErrBadName, "%[1]s is not a domain of this cluster%[2]s; to add it, run: altmail domain add %[1]s", domain, similar)
@@ -210,6 +230,7 @@ func (s *Service) withDomain(ctx context.Context, address string, operator bool,
 	return []string{created, s.Domains.DescribePostmaster(name), domain.DescribeRecords(name)}, nil
 }
 
+// checkTargets checks the form of the addresses to which mail is to be forwarded.
 func checkTargets(targets []string) error {
 	for _, target := range targets {
 		local, domain, ok := lookup.SplitAddress(target)
@@ -234,10 +255,7 @@ func (s *Service) checkForwarding(ctx context.Context, id mailstore.AccountID) e
 		return err
 	}
 	if !allowed.Forwarding {
-		err = mailstore.NewError(mailstore.ErrNotPermitted, "the account's plan or state does not allow forwarding; see altmail account show %s", a.Address())
-		if err != nil {
-			return err
-		}
+		return mailstore.NewError(mailstore.ErrNotPermitted, "the account's plan or state does not allow forwarding; see altmail account show %s", a.Address())
 	}
 	return nil
 }

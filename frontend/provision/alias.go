@@ -19,7 +19,7 @@ const (
 	spareHolds = 20
 )
 
-// The errors of a user's own calls. They reveal nothing about other accounts.
+// These are the errors of a user's own calls. They reveal nothing about other accounts.
 var (
 	errUnavailable = mailstore.NewError(mailstore.ErrExists, unavailable)
 	errNotOwn      = mailstore.NewError(mailstore.ErrNoAddress, "this is not one of your addresses")
@@ -29,10 +29,13 @@ var (
 
 // Alias is an address of an account.
 type Alias struct {
-	Address, Note string
+	Address string
+	Note    string
+	Main    bool
+	Off     bool
 	// Removable is set for an alias that the user made.
-	Main, Off, Removable bool
-	Forward              []string
+	Removable bool
+	Forward   []string
 }
 
 // openOwn opens an account for its user, with the directory up to date.
@@ -42,10 +45,10 @@ func (s *Service) openOwn(ctx context.Context, id mailstore.AccountID) (*lookup.
 	}
 	i, err := s.Lookup.AccountByID(id)
 	if err != nil {
-		return nil, i, err
+		return nil, lookup.AccountInfo{}, err
 	}
 	if i.Status != lookup.Active {
-		return nil, i, errDisabled
+		return nil, lookup.AccountInfo{}, errDisabled
 	}
 	a, err := s.Lookup.Open(ctx, id)
 	return a, i, err
@@ -58,7 +61,8 @@ func (s *Service) changeOwn(ctx context.Context, id mailstore.AccountID, edit fu
 	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		if c.Info.Status != lookup.Active {
 			return errDisabled
-		} else if c.Info.Step >= lookup.StepReadOnly {
+		}
+		if c.Info.Step >= lookup.StepReadOnly {
 			return errReadOnly
 		}
 		return edit(c)
@@ -69,14 +73,21 @@ func (s *Service) changeOwn(ctx context.Context, id mailstore.AccountID, edit fu
 func findOwn(i lookup.AccountInfo, address string) (stored, key string, err error) {
 	local, domain, _ := lookup.SplitAddress(address)
 	_, key, err = lookup.CleanAddress(local, domain)
-	if err == nil {
-		for _, stored := range i.Addresses {
-			if strings.ToLower(stored) == key {
-				return stored, key, nil
-			}
+	if err != nil {
+		return "", "", errNotOwn
+	}
+	for _, stored := range i.Addresses {
+		if strings.ToLower(stored) == key {
+			return stored, key, nil
 		}
 	}
 	return "", "", errNotOwn
+}
+
+// isOwn reports whether an address is one of an account's.
+func isOwn(i lookup.AccountInfo, address string) bool {
+	_, _, err := findOwn(i, address)
+	return err == nil
 }
 
 // ListAliases returns an account's addresses: the main one, then the others by name.
@@ -102,7 +113,9 @@ func (s *Service) DescribeAliases(ctx context.Context, i lookup.AccountInfo) ([]
 	for n, address := range i.Addresses {
 		out[n] = describeAlias(i, address, all[strings.ToLower(address)])
 	}
-	slices.SortFunc(out[min(1, len(out)):], func(x, y Alias) int { return strings.Compare(x.Address, y.Address) })
+	if len(out) > 1 {
+		slices.SortFunc(out[1:], func(x, y Alias) int { return strings.Compare(x.Address, y.Address) })
+	}
 	return out, nil
 }
 
@@ -144,8 +157,13 @@ func (s *Service) listAliasDomains(i lookup.AccountInfo) (out []string, err erro
 	return out, nil
 }
 
+// isOneLine reports whether a text is UTF-8 without control characters.
+func isOneLine(text string) bool {
+	return utf8.ValidString(text) && !strings.ContainsFunc(text, unicode.IsControl)
+}
+
 func checkNote(note string) error {
-	if len(note) > maxNote || !utf8.ValidString(note) || strings.ContainsFunc(note, unicode.IsControl) {
+	if len(note) > maxNote || !isOneLine(note) {
 		return mailstore.NewError(mailstore.ErrBadName, "a note is one line of at most %d bytes", maxNote)
 	}
 	return nil
@@ -170,10 +188,10 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 		return err
 	}
 	err = s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
-		if _, _, err := findOwn(c.Info, key); err == nil {
+		if isOwn(c.Info, key) {
 			return checkRepeatedClaim(c.Aliases[key], note)
 		}
-		if _, err := s.checkClaim(ctx, claim{userClaim, address, c.Info}); err != nil {
+		if _, err := s.checkClaim(ctx, claim{by: userClaim, address: address, account: c.Info}); err != nil {
 			return err
 		}
 		if err := s.checkAliasLimits(c, key); err != nil {
@@ -207,13 +225,21 @@ func checkRepeatedClaim(a lookup.Alias, note string) error {
 
 // checkAliasLimits returns mailstore.ErrLimit if a user may not make one more alias.
 func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) error {
-	allowed, allowedErr := c.Account.ReadAllowance()
-	holds, holdsErr := s.Lookup.CountHolds(c.Info.ID)
-	hold, holdErr := s.Lookup.FindHold(address)
-	if err := errors.Join(allowedErr, holdsErr, holdErr); err != nil {
+	allowed, err := c.Account.ReadAllowance()
+	if err != nil {
 		return err
 	}
-	claimed, limit := 0, s.findAliasLimit(allowed)
+	holds, err := s.Lookup.CountHolds(c.Info.ID)
+	if err != nil {
+		return err
+	}
+	hold, err := s.Lookup.FindHold(address)
+	if err != nil {
+		return err
+	}
+
+	limit := s.findAliasLimit(allowed)
+	claimed := 0
 	for _, x := range c.Aliases {
 		if x.Claimed {
 			claimed++
@@ -233,7 +259,11 @@ func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) erro
 func (s *Service) ChangeAlias(ctx context.Context, id mailstore.AccountID, address, note string, off bool) error {
 	return s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
 		_, key, err := findOwn(c.Info, address)
-		if err == nil && !c.Aliases[key].Claimed && off != c.Aliases[key].Off && s.readPolicy().isReserved(key) {
+		if err != nil {
+			return err
+		}
+		alias := c.Aliases[key]
+		if !alias.Claimed && off != alias.Off && s.readPolicy().isReserved(key) {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can switch this address off or on")
 		}
 		return editAlias(c, address, &note, &off)
@@ -266,8 +296,9 @@ func (s *Service) ReleaseAlias(ctx context.Context, id mailstore.AccountID, addr
 	return s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
 		stored, key, err := findOwn(c.Info, address)
 		if err != nil {
-			if hold, holdErr := s.Lookup.FindHold(address); holdErr == nil && hold.Account == id {
-				return nil
+			hold, holdErr := s.Lookup.FindHold(address)
+			if holdErr == nil && hold.Account == id {
+				return nil // an earlier call has removed it
 			}
 			return err
 		}
@@ -298,10 +329,12 @@ func (s *Service) SetOwnForward(ctx context.Context, id mailstore.AccountID, add
 	if err != nil {
 		return err
 	}
-	switch allowed, err := a.ReadAllowance(); {
-	case err != nil:
+	allowed, err := a.ReadAllowance()
+	if err != nil {
 		return err
-	case len(targets) == 0:
+	}
+	switch {
+	case len(targets) == 0: // ending a forward is always allowed
 	case allowed.ReadOnly:
 		return errReadOnly
 	case !allowed.Forwarding:

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"strings"
 	"sync"
 	"time"
@@ -21,6 +22,12 @@ import (
 // maxArchives bounds the archives that a node writes at a time. Each takes about 2 MB. It is far
 // above the number of cores, because slow clients hold a place and Service.Fair divides the time.
 const maxArchives = 128
+
+const (
+	// maxScriptFile bounds the escaped name of a script, so that its file can be unpacked.
+	maxScriptFile = 240
+	archiveBuffer = 64 << 10
+)
 
 // archives holds the accounts whose archives are being written.
 type archives struct {
@@ -73,7 +80,10 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 		return err
 	}
 	defer end()
-	if err := errors.Join(s.checkMajority(ctx), syncAccount(ctx, a)); err != nil {
+	if err := s.checkMajority(ctx); err != nil {
+		return err
+	}
+	if err := syncAccount(ctx, a); err != nil {
 		return err
 	}
 	scripts, err := a.AllScripts()
@@ -84,6 +94,7 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 	if err != nil {
 		return err
 	}
+	// One compressor serves all files, to save memory.
 	deflater, err := flate.NewWriter(nil, flate.BestSpeed)
 	if err != nil {
 		return err
@@ -113,8 +124,7 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 		}
 	}
 	for _, script := range scripts {
-		name := migrate.Shorten(script.Name, func(s string) bool { return len(mbox.EscapeName(s)) < 240 })
-		if err := x.writeFile("sieve/"+mbox.EscapeName(name)+".sieve", func(w *bufio.Writer) error { _, err := w.Write(script.Text); return err }); err != nil {
+		if err := x.writeScript(script.Name, script.Text); err != nil {
 			return err
 		}
 	}
@@ -144,12 +154,14 @@ func (s *Service) writeData(ctx context.Context, x *exporter) error {
 				return v.DeletedMessages(d.ID, first, fn)
 			})
 		}
-		if i+1 == len(all) || all[i+1].Name != from.Name {
-			if err := x.writeMbox(ctx, "deleted/"+mbox.ArchivePath(from.Name), listings...); err != nil {
-				return err
-			}
-			listings = nil
+		// Mailboxes that had the same name share one file.
+		if i+1 < len(all) && all[i+1].Name == from.Name {
+			continue
 		}
+		if err := x.writeMbox(ctx, "deleted/"+mbox.ArchivePath(from.Name), listings...); err != nil {
+			return err
+		}
+		listings = nil
 	}
 	for _, file := range dataFiles {
 		value, err := file.read(s, ctx, x.a)
@@ -181,7 +193,7 @@ func (x *exporter) writeFile(name string, write func(*bufio.Writer) error) error
 		return err
 	}
 	if x.buffer == nil {
-		x.buffer = bufio.NewWriterSize(nil, 64<<10)
+		x.buffer = bufio.NewWriterSize(nil, archiveBuffer)
 	}
 	x.buffer.Reset(w)
 	if err := write(x.buffer); err != nil {
@@ -190,32 +202,45 @@ func (x *exporter) writeFile(name string, write func(*bufio.Writer) error) error
 	return x.buffer.Flush()
 }
 
+func (x *exporter) writeScript(name string, text []byte) error {
+	short := migrate.Shorten(name, func(s string) bool { return len(mbox.EscapeName(s)) < maxScriptFile })
+	return x.writeFile("sieve/"+mbox.EscapeName(short)+".sieve", func(w *bufio.Writer) error {
+		_, err := w.Write(text)
+		return err
+	})
+}
+
+// writeMbox writes the listed messages to one file, and counts those whose body is missing.
 func (x *exporter) writeMbox(ctx context.Context, name string, listings ...Listing) error {
 	return x.writeFile(name, func(w *bufio.Writer) error {
-		raw := bufio.NewReaderSize(strings.NewReader(""), 64<<10)
+		raw := bufio.NewReaderSize(strings.NewReader(""), archiveBuffer)
+		writeMessage := func(m *mailstore.Message, b *lookup.Body) error {
+			if b == nil {
+				x.countMissing(name)
+				return nil
+			}
+			raw.Reset(io.NewSectionReader(b, 0, b.Size()))
+			return mbox.WriteMessage(w, &migrate.Message{
+				UID:      uint32(m.UID),
+				Flags:    m.Flags,
+				Keywords: m.Keywords,
+				Date:     m.InternalDate,
+			}, raw)
+		}
 		for _, list := range listings {
-			err := ReadMessages(ctx, x.a, list, func(m *mailstore.Message, b *lookup.Body) error {
-				if b == nil {
-					if x.missing == nil {
-						x.missing = map[string]int{}
-					}
-					x.missing[name]++
-					return nil
-				}
-				raw.Reset(io.NewSectionReader(b, 0, b.Size()))
-				return mbox.WriteMessage(w, &migrate.Message{
-					UID:      uint32(m.UID),
-					Flags:    m.Flags,
-					Keywords: m.Keywords,
-					Date:     m.InternalDate,
-				}, raw)
-			})
-			if err != nil {
+			if err := ReadMessages(ctx, x.a, list, writeMessage); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+}
+
+func (x *exporter) countMissing(file string) {
+	if x.missing == nil {
+		x.missing = map[string]int{}
+	}
+	x.missing[file]++
 }
 
 // A Listing calls fn for messages of a view from a UID on, ascending.
@@ -224,7 +249,7 @@ type Listing func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Messag
 // ListMailbox returns the Listing of a mailbox.
 func ListMailbox(id mailstore.MailboxID) Listing {
 	return func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Message) error) error {
-		return v.Messages(id, mailstore.UIDSet{{First: first, Last: 1<<32 - 1}}, fn)
+		return v.Messages(id, mailstore.UIDSet{{First: first, Last: math.MaxUint32}}, fn)
 	}
 }
 
@@ -235,7 +260,8 @@ var errPageFull = errors.New("a page is full")
 // It holds no view while fn runs, so it omits messages that are expunged meanwhile.
 func ReadMessages(ctx context.Context, a *lookup.Account, list Listing, fn func(*mailstore.Message, *lookup.Body) error) error {
 	const pageSize = 500
-	for first := mailstore.UID(1); ; {
+	first := mailstore.UID(1)
+	for {
 		var page []mailstore.Message
 		err := listFrom(a, list, first, func(m *mailstore.Message) error {
 			if len(page) == pageSize {
@@ -271,14 +297,16 @@ func readMessage(ctx context.Context, a *lookup.Account, m *mailstore.Message, f
 		return err
 	}
 	c, err := a.ReadContent(m.Content)
-	var b *lookup.Body
-	if err == nil {
-		b, err = a.OpenBody(ctx, c)
-		if errors.Is(err, mailstore.ErrDamaged) {
-			return fn(m, nil)
-		}
+	if errors.Is(err, mailstore.ErrExpunged) {
+		return nil
 	}
+	if err != nil {
+		return err
+	}
+	b, err := a.OpenBody(ctx, c)
 	switch {
+	case errors.Is(err, mailstore.ErrDamaged):
+		return fn(m, nil)
 	case errors.Is(err, mailstore.ErrExpunged):
 		return nil
 	case err != nil:

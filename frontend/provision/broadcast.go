@@ -61,75 +61,97 @@ func (s *Service) SendBroadcast(ctx context.Context, b Broadcast) (accounts int,
 	}
 	now, _ := s.readClock()
 	id := fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", []string{b.Subject, b.Text, b.Plan, b.Domain})))
-	if err := commit.ChangeRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) error {
-		*all = slices.DeleteFunc(*all, func(x broadcast) bool { return len(x.Batch) == 0 && now.Sub(x.Began) > broadcastMemory })
-		if i := slices.IndexFunc(*all, func(x broadcast) bool { return x.ID == id }); i >= 0 {
-			notes = []string{"this broadcast began at " + formatTime((*all)[i].Began) + "; no account gets it twice"}
+	err = commit.ChangeRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) error {
+		*all = slices.DeleteFunc(*all, func(x broadcast) bool {
+			return !x.isRunning() && now.Sub(x.Began) > broadcastMemory
+		})
+		if earlier := findBroadcast(*all, id); earlier != nil {
+			notes = []string{"this broadcast began at " + formatTime(earlier.Began) + "; no account gets it twice"}
 			return nil
 		}
-		if len(*all) >= maxBroadcasts || slices.ContainsFunc(*all, func(x broadcast) bool { return len(x.Batch) > 0 }) {
+		if len(*all) >= maxBroadcasts || slices.ContainsFunc(*all, broadcast.isRunning) {
 			return mailstore.NewError(mailstore.ErrLimit, "another broadcast is being sent, or there were %d in the last week; try again later", maxBroadcasts)
 		}
 		batch, err := s.selectBatch(ctx, b, 0)
-		if err == nil && len(batch) == 0 {
-			err = mailstore.NewError(mailstore.ErrNoAccount, "no account matches; see altmail account list")
+		if err != nil {
+			return err
+		}
+		if len(batch) == 0 {
+			return mailstore.NewError(mailstore.ErrNoAccount, "no account matches; see altmail account list")
 		}
 		*all = append(*all, broadcast{Broadcast: b, ID: id, Began: now, Updated: now, Batch: batch})
-		return err
-	}); err != nil {
+		return nil
+	})
+	if err != nil {
 		return 0, nil, err
 	}
+
 	accounts, err = s.finishBroadcast(ctx, id)
 	if err != nil {
-		err = fmt.Errorf("the broadcast has begun and will be finished automatically: %w", err)
+		return accounts, notes, fmt.Errorf("the broadcast has begun and will be finished automatically: %w", err)
 	}
-	return accounts, notes, err
+	return accounts, notes, nil
 }
 
-func (s *Service) checkBroadcast(ctx context.Context, b Broadcast) (_ Broadcast, err error) {
-	if strings.TrimSpace(b.Subject) == "" || len(b.Subject) > maxSubject || strings.TrimSpace(b.Text) == "" || len(b.Text) > MaxBroadcast ||
-		!utf8.ValidString(b.Subject+b.Text) || strings.ContainsRune(b.Subject+b.Text, 0) {
-		return b, mailstore.NewError(mailstore.ErrBadName, "a broadcast needs a subject of at most %d bytes and a text of at most %d KiB, in UTF-8", maxSubject, MaxBroadcast>>10)
+// isRunning reports whether some accounts are yet to get the broadcast.
+func (b broadcast) isRunning() bool { return len(b.Batch) > 0 }
+
+// findBroadcast returns the element of all that has an id, or nil.
+func findBroadcast(all []broadcast, id string) *broadcast {
+	for i := range all {
+		if all[i].ID == id {
+			return &all[i]
+		}
 	}
-	err = s.checkMajority(ctx)
-	if err != nil {
-		return b, err
+	return nil
+}
+
+// checkBroadcast checks a new broadcast, and returns it with the canonical name of its domain.
+func (s *Service) checkBroadcast(ctx context.Context, b Broadcast) (Broadcast, error) {
+	hasSubject := strings.TrimSpace(b.Subject) != "" && len(b.Subject) <= maxSubject
+	hasText := strings.TrimSpace(b.Text) != "" && len(b.Text) <= MaxBroadcast
+	isUTF8 := utf8.ValidString(b.Subject+b.Text) && !strings.ContainsRune(b.Subject+b.Text, 0)
+	if !hasSubject || !hasText || !isUTF8 {
+		return Broadcast{}, mailstore.NewError(mailstore.ErrBadName, "a broadcast needs a subject of at most %d bytes and a text of at most %d KiB, in UTF-8", maxSubject, MaxBroadcast>>10)
+	}
+	if err := s.checkMajority(ctx); err != nil {
+		return Broadcast{}, err
 	}
 	if b.Plan != "" {
 		if _, err := s.findPlan(b.Plan); err != nil {
-			return b, err
+			return Broadcast{}, err
 		}
 	}
 	if b.Domain != "" {
-		b.Domain, err = domain.CleanName(b.Domain)
+		clean, err := domain.CleanName(b.Domain)
 		if err != nil {
-			return b, err
+			return Broadcast{}, err
 		}
+		b.Domain = clean
 	}
 	return b, nil
 }
 
 // selectBatch returns the next recipients of a broadcast, in the order of their ids.
-func (s *Service) selectBatch(ctx context.Context, b Broadcast, after mailstore.AccountID) (batch []mailstore.AccountID, err error) {
+func (s *Service) selectBatch(ctx context.Context, b Broadcast, after mailstore.AccountID) ([]mailstore.AccountID, error) {
+	var batch []mailstore.AccountID
 	for {
 		page, err := s.Lookup.Accounts(after, broadcastBatch)
-		if err != nil || len(page) == 0 {
-			return batch, err
+		if err != nil {
+			return nil, err
+		}
+		if len(page) == 0 {
+			return batch, nil
 		}
 		for _, i := range page {
 			after = i.ID
-			if (i.Status != lookup.Active && i.Status != lookup.Suspended) ||
-				(b.Domain != "" && !slices.ContainsFunc(i.Addresses, func(a string) bool { return lookup.RecipientDomain(a) == b.Domain })) {
-				continue
+			selected, err := s.isSelected(ctx, b, i)
+			if err != nil {
+				return nil, err
 			}
-			if b.Plan != "" {
-				if t, err := s.readTerms(ctx, i.ID); err != nil {
-					return nil, err
-				} else if t.Plan != b.Plan {
-					continue
-				}
+			if selected {
+				batch = append(batch, i.ID)
 			}
-			batch = append(batch, i.ID)
 			if len(batch) == broadcastBatch {
 				return batch, nil
 			}
@@ -137,6 +159,24 @@ func (s *Service) selectBatch(ctx context.Context, b Broadcast, after mailstore.
 	}
 }
 
+// isSelected reports whether a broadcast is meant for an account.
+func (s *Service) isSelected(ctx context.Context, b Broadcast, i lookup.AccountInfo) (bool, error) {
+	if i.Status != lookup.Active && i.Status != lookup.Suspended {
+		return false, nil
+	}
+	inDomain := func(address string) bool { return lookup.RecipientDomain(address) == b.Domain }
+	if b.Domain != "" && !slices.ContainsFunc(i.Addresses, inDomain) {
+		return false, nil
+	}
+	if b.Plan == "" {
+		return true, nil
+	}
+	terms, err := s.readTerms(ctx, i.ID)
+	if err != nil {
+		return false, err
+	}
+	return terms.Plan == b.Plan, nil
+}
 func (s *Service) readTerms(ctx context.Context, id mailstore.AccountID) (lookup.Terms, error) {
 	a, err := s.Lookup.Open(ctx, id)
 	if err != nil {
@@ -147,24 +187,33 @@ func (s *Service) readTerms(ctx context.Context, id mailstore.AccountID) (lookup
 
 // finishBroadcast delivers the remaining batches of a broadcast, and returns its number of accounts.
 func (s *Service) finishBroadcast(ctx context.Context, id string) (accounts int, err error) {
-	for more := true; more && err == nil; {
+	more := true
+	deliverNext := func(ctx context.Context, all []broadcast) error {
+		b := findBroadcast(all, id)
+		if b == nil {
+			more = false
+			return nil
+		}
+		if b.isRunning() {
+			if err := s.deliverBatch(ctx, b); err != nil {
+				return err
+			}
+		}
+		accounts = b.Count
+		more = b.isRunning()
+		return nil
+	}
+	for more {
 		ctx, cancel := context.WithTimeout(ctx, addTimeout)
-		err = commit.ChangeRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) (err error) {
-			i := slices.IndexFunc(*all, func(x broadcast) bool { return x.ID == id })
-			more = i >= 0
-			if !more {
-				return nil
-			}
-			b := &(*all)[i]
-			if len(b.Batch) > 0 {
-				err = s.deliverBatch(ctx, b)
-			}
-			accounts, more = b.Count, len(b.Batch) > 0
-			return err
+		err := commit.ChangeRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) error {
+			return deliverNext(ctx, *all)
 		})
 		cancel()
+		if err != nil {
+			return accounts, err
+		}
 	}
-	return accounts, err
+	return accounts, nil
 }
 
 // deliverBatch delivers a broadcast's batch and selects the next.
@@ -173,7 +222,10 @@ func (s *Service) deliverBatch(ctx context.Context, b *broadcast) error {
 	if err != nil {
 		return err
 	}
-	fallback := append(domains, "invalid")[0]
+	fallback := "invalid"
+	if len(domains) > 0 {
+		fallback = domains[0]
+	}
 	if t, err := s.Lookup.Postmaster(); err == nil {
 		fallback = lookup.RecipientDomain(t.Address)
 	}
@@ -185,7 +237,8 @@ func (s *Service) deliverBatch(ctx context.Context, b *broadcast) error {
 	for n, id := range b.Batch {
 		to[n] = commit.Recipient{Account: id, Prefix: []byte(noticePrefix)}
 	}
-	for n, err := range s.Commit.Deliver(ctx, deriveOp(fmt.Sprint(b.ID, b.Began.Unix(), b.Batch[0])), &m, to) {
+	op := deriveOp(fmt.Sprint(b.ID, b.Began.Unix(), b.Batch[0]))
+	for n, err := range s.Commit.Deliver(ctx, op, &m, to) {
 		switch {
 		case err == nil:
 			b.Count++
@@ -197,8 +250,11 @@ func (s *Service) deliverBatch(ctx context.Context, b *broadcast) error {
 	}
 	b.Updated, _ = s.readClock()
 	b.Batch, err = s.selectBatch(ctx, b.Broadcast, b.Batch[len(b.Batch)-1])
-	if len(b.Batch) == 0 {
+	if err != nil {
+		return err
+	}
+	if !b.isRunning() {
 		b.Broadcast = Broadcast{}
 	}
-	return err
+	return nil
 }

@@ -22,6 +22,9 @@ const (
 	operatorClaim // the operator, who overrides the rule
 )
 
+// isOperator reports whether the claimant is the operator, with or without a list.
+func (c claimant) isOperator() bool { return c == importClaim || c == operatorClaim }
+
 func chooseClaimant(operator bool) claimant {
 	if operator {
 		return operatorClaim
@@ -76,14 +79,18 @@ func (s *Service) checkClaim(ctx context.Context, c claim) (notes []string, err 
 	if hidden { // the answer must be the same for its owner as for others
 		return nil, errUnavailable
 	}
-	if err := s.explainTaken(c.address, c.account.ID, c.by >= importClaim); err != nil {
+	if err := s.explainTaken(c.address, c.account.ID, c.by.isOperator()); err != nil {
 		return nil, err
 	}
 	objections, err := s.listObjections(ctx, c)
-	if err != nil || len(objections) == 0 {
+	if err != nil {
 		return nil, err
 	}
-	switch first := objections[0]; {
+	if len(objections) == 0 {
+		return nil, nil
+	}
+	first := objections[0]
+	switch {
 	case c.by == operatorClaim:
 		for _, o := range objections {
 			audit.AddDetail(ctx, "override="+o.name)
@@ -101,7 +108,7 @@ func (s *Service) checkClaim(ctx context.Context, c claim) (notes []string, err 
 	case c.by == tokenClaim:
 		s.Log.Info("refused an address to an API token", "rule", first.name)
 	}
-	return nil, mailstore.NewError(objections[0].kind, unavailable)
+	return nil, mailstore.NewError(first.kind, unavailable)
 }
 
 // listObjections returns all that speaks against a claim.
@@ -111,27 +118,37 @@ func (s *Service) listObjections(ctx context.Context, c claim) ([]*objection, er
 	if err != nil {
 		return nil, err
 	}
-	caught, caughtErr := s.isCaughtByOther(domain, c.account.ID)
-	similar, similarErr := s.findLookAlike(c, public)
-	login, loginErr := s.isOthersLogin(c)
-	if err := errors.Join(caughtErr, similarErr, loginErr); err != nil {
+	caught, err := s.isCaughtByOther(domain, c.account.ID)
+	if err != nil {
 		return nil, err
 	}
+	similar, err := s.findLookAlike(c, public)
+	if err != nil {
+		return nil, err
+	}
+	othersLogin, err := s.isOthersLogin(c)
+	if err != nil {
+		return nil, err
+	}
+
 	var out []*objection
-	for _, check := range []struct {
-		applies bool
-		*objection
-	}{
-		{isUnusual(c), unusualName},
-		{s.readPolicy().isReserved(c.address), reservedName},
-		{c.by < importClaim && !slices.Contains(s.listOpenDomains(ctx, c, public), domain), closedDomain},
-		{caught, caughtDomain},
-		{similar != "", objectToLookAlike(similar)},
-		{login, takenLogin},
-	} {
-		if check.applies {
-			out = append(out, check.objection)
-		}
+	if isUnusual(c) {
+		out = append(out, unusualName)
+	}
+	if s.readPolicy().isReserved(c.address) {
+		out = append(out, reservedName)
+	}
+	if !c.by.isOperator() && !slices.Contains(s.listOpenDomains(ctx, c, public), domain) {
+		out = append(out, closedDomain)
+	}
+	if caught {
+		out = append(out, caughtDomain)
+	}
+	if similar != "" {
+		out = append(out, objectToLookAlike(similar))
+	}
+	if othersLogin {
+		out = append(out, takenLogin)
 	}
 	return out, nil
 }
@@ -140,7 +157,7 @@ func (s *Service) listObjections(ctx context.Context, c claim) ([]*objection, er
 // names need only a skeleton in ASCII, without which their look-alikes cannot be found.
 func isUnusual(c claim) bool {
 	local, _, _ := lookup.SplitAddress(c.address)
-	if c.by < importClaim {
+	if !c.by.isOperator() {
 		return !plainName.MatchString(local)
 	}
 	return strings.ContainsFunc(lookup.FoldName(local), func(r rune) bool { return r > unicode.MaxASCII })
@@ -189,7 +206,10 @@ func (s *Service) isCaughtByOther(domain string, id mailstore.AccountID) (bool, 
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return false, nil
 	}
-	return catcher.ID != id, err
+	if err != nil {
+		return false, err
+	}
+	return catcher.ID != id, nil
 }
 
 // findLookAlike names another account that has an address for which a reader may take this one, or
@@ -220,5 +240,8 @@ func (s *Service) findLookAlike(c claim, public []string) (string, error) {
 func (s *Service) isOthersLogin(c claim) (bool, error) {
 	local, _, _ := lookup.SplitAddress(c.address)
 	owner, err := s.Lookup.FindLoginOwner(local)
-	return owner != 0 && owner != c.account.ID, err
+	if err != nil {
+		return false, err
+	}
+	return owner != 0 && owner != c.account.ID, nil
 }

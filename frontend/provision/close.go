@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// The values of lookup.Closure.By. Frozen.
+// These are the values of lookup.Closure.By. They are frozen.
 const (
 	byOperator   = "operator"
 	byUser       = "user"
@@ -89,6 +89,7 @@ func (s *Service) endAccount(ctx context.Context, address string, out *Closed, e
 		if err != nil {
 			return err
 		}
+		// A failure costs only the note.
 		postmaster, err := s.Lookup.Postmaster()
 		if err == nil && postmaster.Account == id {
 			out.Notes = []string{"this account was the default postmaster; choose another with: altmail domain postmaster ADDRESS"}
@@ -119,20 +120,24 @@ func (s *Service) RefuseIfClosed(ctx context.Context, address string) error {
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return nil
 	}
-	if err != nil || i.Status != lookup.Reopenable {
+	if err != nil {
 		return err
+	}
+	if i.Status != lookup.Reopenable {
+		return nil
 	}
 	return mailstore.NewError(mailstore.ErrNotPermitted, "%[1]s is closed and waits for its erasure, so nothing was changed; first run: altmail account reopen %[1]s", address)
 }
 
 // CloseOwnAccount closes an account for its user, also a read-only one, and returns when its
-// erasure begins, or zero if Policy.UndoClose keeps it. Only the operator can undo it. Queued mail is still sent.
+// erasure begins, or zero if Policy.UndoClose keeps it. Only the operator can undo it.
+// Queued mail is still sent.
 func (s *Service) CloseOwnAccount(ctx context.Context, id mailstore.AccountID) (erasure time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	err = s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
 		switch {
-		case c.Terms.Closure.By == byUser:
+		case c.Terms.Closure.By == byUser: // a repeated call
 		case c.Info.Status != lookup.Active:
 			return errDisabled
 		case s.isPostmaster(id):
@@ -180,7 +185,8 @@ func (s *Service) refuseIfOwnMailQueued(ctx context.Context, id mailstore.Accoun
 		return refusal
 	}
 	return s.Lookup.Queue(ctx, lookup.QueueFilter{Account: id}, func(e *lookup.Entry) error {
-		if e.Report && e.Forwarded != "" {
+		isWarning := e.Report && e.Forwarded != ""
+		if isWarning {
 			return nil
 		}
 		return refusal

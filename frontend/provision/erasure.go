@@ -186,7 +186,8 @@ func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccou
 		if err != nil {
 			return err
 		}
-		c.Erase, c.Hold = now.mayErase(c.Terms, c.Info.Suspended), now.policy.Hold
+		c.Erase = now.mayErase(c.Terms, c.Info.Suspended)
+		c.Hold = now.policy.Hold
 		return nil
 	})
 }
@@ -238,13 +239,16 @@ func (s *Service) reportClosures(ctx context.Context, now conditions, closed []c
 		}
 		reason := now.policy.explainKeeping(t, a.info.Suspended)
 		if reason == "" {
-			fmt.Fprintf(&text, ": erasure at %s\n", formatTime(now.policy.findErasure(t, a.info.Suspended, now.waitStart)))
+			erasure := now.policy.findErasure(t, a.info.Suspended, now.waitStart)
+			fmt.Fprintf(&text, ": erasure at %s\n", formatTime(erasure))
 		} else {
 			fmt.Fprintf(&text, ": kept, because %s\n", reason)
 		}
 		id.WriteString(now.policy.identifyAnnouncement(t, a.info.Suspended))
 	}
-	text.WriteString("\nTo stop all erasures: altmail erasure pause\nTo keep one account: altmail account reopen ADDRESS\nTo see all that is pending: altmail erasure list\n")
+	text.WriteString("\nTo stop all erasures: altmail erasure pause\n" +
+		"To keep one account: altmail account reopen ADDRESS\n" +
+		"To see all that is pending: altmail erasure list\n")
 	subject := fmt.Sprintf("Closed accounts and their erasure (accounts: %d)", len(closed))
 	return s.notifyOperator(ctx, "operator "+id.String(), subject, text.String())
 }
@@ -262,7 +266,8 @@ func (s *Service) announceClosure(ctx context.Context, now conditions, reported 
 		op := deriveOp(c.Info.ID.String() + now.policy.identifyAnnouncement(c.Terms, reported.info.Suspended))
 		closure.Notice = rand.Text()
 		isFirst := closure.Announced.IsZero()
-		closure.Announced, closure.Incarnation = s.findWaitStart(), now.incarnation
+		closure.Announced = s.findWaitStart()
+		closure.Incarnation = now.incarnation
 		closure.Erasure = now.policy.findErasure(c.Terms, reported.info.Suspended, closure.Announced)
 		if isFirst || closure.Promised.IsZero() {
 			closure.Promised = findLatest(closure.Promised, closure.Erasure)

@@ -52,45 +52,88 @@ func writeJSON(w io.Writer, value any) error {
 		return err
 	}
 	comma := ""
-	if err := list(func(element any) error {
+	err := list(func(element any) error {
 		if _, err := io.WriteString(w, comma); err != nil {
 			return err
 		}
 		comma = ","
 		return enc.Encode(element)
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	_, err := io.WriteString(w, "]\n")
+	_, err = io.WriteString(w, "]\n")
 	return err
 }
 
 func (s *Service) exportFacts(_ context.Context, a *lookup.Account) (any, error) {
-	info, infoErr := s.Lookup.AccountByID(a.ID())
-	quota, quotaErr := a.Quota()
-	undelete, undeleteErr := a.ReadUndelete()
-	sending, sendingErr := a.Sending(time.Now())
-	mask, maskErr := s.Lookup.Mask(a)
-	subscriptions, subscriptionsErr := a.Subscriptions()
-	annotations, annotationsErr := exportAnnotations(a, 0)
+	info, err := s.Lookup.AccountByID(a.ID())
+	if err != nil {
+		return nil, err
+	}
+	quota, err := a.Quota()
+	if err != nil {
+		return nil, err
+	}
+	undelete, err := a.ReadUndelete()
+	if err != nil {
+		return nil, err
+	}
+	sending, err := a.Sending(time.Now())
+	if err != nil {
+		return nil, err
+	}
+	mask, err := s.Lookup.Mask(a)
+	if err != nil {
+		return nil, err
+	}
+	subscriptions, err := a.Subscriptions()
+	if err != nil {
+		return nil, err
+	}
+	annotations, err := exportAnnotations(a, 0)
+	if err != nil {
+		return nil, err
+	}
 	return object{
-		"id": a.ID().String(), "address": a.Address(), "status": info.Status.String(), "locked": info.Locked,
-		"used_bytes": quota.UsedBytes, "quota_bytes": quota.LimitBytes, "used_messages": quota.UsedMessages, "quota_messages": quota.LimitMessages,
-		"undelete_seconds": undelete.Keep / time.Second, "masked_capabilities": mask, "subscriptions": subscriptions, "annotations": annotations,
-		"sending": object{"delay_seconds": sending.Delay / time.Second, "frozen": sending.Frozen.String(), "recipients_today": sending.Recipients},
-	}, errors.Join(infoErr, quotaErr, undeleteErr, sendingErr, maskErr, subscriptionsErr, annotationsErr)
+		"id":                  a.ID().String(),
+		"address":             a.Address(),
+		"status":              info.Status.String(),
+		"locked":              info.Locked,
+		"used_bytes":          quota.UsedBytes,
+		"quota_bytes":         quota.LimitBytes,
+		"used_messages":       quota.UsedMessages,
+		"quota_messages":      quota.LimitMessages,
+		"undelete_seconds":    undelete.Keep / time.Second,
+		"masked_capabilities": mask,
+		"subscriptions":       subscriptions,
+		"annotations":         annotations,
+		"sending": object{
+			"delay_seconds":    sending.Delay / time.Second,
+			"frozen":           sending.Frozen.String(),
+			"recipients_today": sending.Recipients,
+		},
+	}, nil
 }
 
 func (s *Service) exportTerms(_ context.Context, a *lookup.Account) (any, error) {
 	st, err := s.DescribeStanding(a)
+	if err != nil {
+		return nil, err
+	}
 	out := object{
-		"plan": st.Plan, "customer": st.Customer, "step": st.Step, "closed_by": st.ClosedBy, "aliases": st.Aliases,
-		"forwarding": st.Forwarding, "redirects": st.Redirects,
+		"plan":       st.Plan,
+		"customer":   st.Customer,
+		"step":       st.Step,
+		"closed_by":  st.ClosedBy,
+		"aliases":    st.Aliases,
+		"forwarding": st.Forwarding,
+		"redirects":  st.Redirects,
 	}
 	if !st.PaidUntil.IsZero() {
 		out["paid_until"] = st.PaidUntil.Format(time.DateOnly)
 	}
-	return out, err
+	return out, nil
 }
 
 func (s *Service) exportTrace(ctx context.Context, a *lookup.Account) (any, error) {
@@ -98,9 +141,12 @@ func (s *Service) exportTrace(ctx context.Context, a *lookup.Account) (any, erro
 	if keep == 0 {
 		return []TraceEvent{}, nil
 	}
+	if err := s.Trace.Flush(ctx, false); err != nil {
+		return nil, err
+	}
 	return jsonList(func(add func(any) error) error {
 		return trace.ScanAccount(ctx, s.Lookup, a, keep, func(e TraceEvent) error { return add(e) })
-	}), s.Trace.Flush(ctx, false)
+	}), nil
 }
 
 func (s *Service) exportAccess(_ context.Context, a *lookup.Account) (any, error) {
@@ -114,6 +160,9 @@ func (s *Service) exportAccess(_ context.Context, a *lookup.Account) (any, error
 // in base64.
 func exportAnnotations(a *lookup.Account, box mailstore.MailboxID) (object, error) {
 	all, err := a.Metadata(box)
+	if err != nil {
+		return nil, err
+	}
 	out := object{}
 	for _, m := range all {
 		out[m.Name] = string(m.Value)
@@ -121,7 +170,7 @@ func exportAnnotations(a *lookup.Account, box mailstore.MailboxID) (object, erro
 			out[m.Name] = object{"base64": m.Value}
 		}
 	}
-	return out, err
+	return out, nil
 }
 
 func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account) (any, error) {
@@ -130,13 +179,16 @@ func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account) (any, 
 		return nil, err
 	}
 	aliases, err := s.DescribeAliases(ctx, info)
+	if err != nil {
+		return nil, err
+	}
 	return jsonList(func(add func(any) error) error {
 		for _, x := range aliases {
 			ids, err := a.Senders(x.Address)
-			senders := []string{}
 			if err != nil {
 				return err
 			}
+			senders := []string{}
 			err = s.forEachAccount(ctx, ids, func(sender *lookup.Account) error {
 				senders = append(senders, sender.Address())
 				return nil
@@ -144,74 +196,116 @@ func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account) (any, 
 			if err != nil {
 				return err
 			}
-			err = add(object{"address": x.Address, "note": x.Note, "off": x.Off, "forwards": append([]string{}, x.Forward...), "senders": senders})
+			err = add(object{
+				"address":  x.Address,
+				"note":     x.Note,
+				"off":      x.Off,
+				"forwards": append([]string{}, x.Forward...),
+				"senders":  senders,
+			})
 			if err != nil {
 				return err
 			}
 		}
 		return nil
-	}), err
+	}), nil
 }
 
 // forEachAccount calls fn for those of the accounts that are not closed.
 func (s *Service) forEachAccount(ctx context.Context, ids []mailstore.AccountID, fn func(*lookup.Account) error) error {
 	for _, id := range ids {
 		a, err := s.Lookup.Open(ctx, id)
-		if err == nil {
-			err = fn(a)
+		if errors.Is(err, mailstore.ErrNoAccount) {
+			continue
 		}
-		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+		if err != nil {
+			return err
+		}
+		if err := fn(a); err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
 			return err
 		}
 	}
 	return nil
 }
 
+// specialUses names the bits of mailstore.Mailbox.SpecialUse, the lowest first.
+var specialUses = []string{`\All`, `\Archive`, `\Drafts`, `\Flagged`, `\Junk`, `\Sent`, `\Trash`}
+
 func (s *Service) exportMailboxes(_ context.Context, a *lookup.Account) (any, error) {
 	boxes, _, err := a.Mailboxes()
+	if err != nil {
+		return nil, err
+	}
 	return jsonList(func(add func(any) error) error {
 		for _, m := range boxes {
 			uses := []string{}
-			for i, name := range []string{`\All`, `\Archive`, `\Drafts`, `\Flagged`, `\Junk`, `\Sent`, `\Trash`} {
+			for i, name := range specialUses {
 				if m.SpecialUse&(1<<i) != 0 {
 					uses = append(uses, name)
 				}
 			}
 			annotations, err := exportAnnotations(a, m.ID)
-			if err == nil {
-				err = add(object{
-					"name": m.Name, "messages": m.Exists, "bytes": m.Size, "uid_validity": m.UIDValidity,
-					"subscribed": m.Subscribed, "special_use": uses, "annotations": annotations,
-				})
+			if errors.Is(err, mailstore.ErrNoMailbox) {
+				continue
 			}
-			if err != nil && !errors.Is(err, mailstore.ErrNoMailbox) {
+			if err != nil {
+				return err
+			}
+			err = add(object{
+				"name":         m.Name,
+				"messages":     m.Exists,
+				"bytes":        m.Size,
+				"uid_validity": m.UIDValidity,
+				"subscribed":   m.Subscribed,
+				"special_use":  uses,
+				"annotations":  annotations,
+			})
+			if err != nil {
 				return err
 			}
 		}
 		return nil
-	}), err
+	}), nil
 }
 
 // exportShares lists the mailboxes that the account shares, and those of others that its user
 // may see.
 func (s *Service) exportShares(ctx context.Context, a *lookup.Account) (any, error) {
-	users, usersErr := s.Lookup.SharesOf(a.ID())
-	owners, ownersErr := s.Lookup.SharedWith(a.ID())
+	users, err := s.Lookup.SharesOf(a.ID())
+	if err != nil {
+		return nil, err
+	}
+	owners, err := s.Lookup.SharedWith(a.ID())
+	if err != nil {
+		return nil, err
+	}
 	return jsonList(func(add func(any) error) error {
 		list := func(owner, user *lookup.Account) error {
 			boxes, err := owner.As(user.ID()).Granted()
+			if err != nil {
+				return err
+			}
 			for _, m := range boxes {
-				if err == nil && (owner == a || m.Rights.Has(mailstore.RightLookup)) {
-					err = add(object{"owner": owner.Address(), "mailbox": m.Name, "user": user.Address(), "rights": lookup.FormatRights(m.Rights)})
+				if owner != a && !m.Rights.Has(mailstore.RightLookup) {
+					continue
+				}
+				err := add(object{
+					"owner":   owner.Address(),
+					"mailbox": m.Name,
+					"user":    user.Address(),
+					"rights":  lookup.FormatRights(m.Rights),
+				})
+				if err != nil {
+					return err
 				}
 			}
-			return err
+			return nil
 		}
 		if err := s.forEachAccount(ctx, users, func(user *lookup.Account) error { return list(a, user) }); err != nil {
 			return err
 		}
 		return s.forEachAccount(ctx, owners, func(owner *lookup.Account) error { return list(owner, a) })
-	}), errors.Join(usersErr, ownersErr)
+	}), nil
 }
 
 // exportScripts lists every stored version of the Sieve scripts.
@@ -219,6 +313,9 @@ func (s *Service) exportScripts(_ context.Context, a *lookup.Account) (any, erro
 	v := a.Read()
 	defer v.Close()
 	scripts, err := v.Scripts()
+	if err != nil {
+		return nil, err
+	}
 	out := []object{}
 	for _, script := range scripts {
 		for i, version := range script.Versions {
@@ -227,12 +324,15 @@ func (s *Service) exportScripts(_ context.Context, a *lookup.Account) (any, erro
 				return nil, err
 			}
 			out = append(out, object{
-				"name": script.Name, "version": version.Number, "time": version.Time.UTC(),
-				"active": script.Active && i == len(script.Versions)-1, "text": string(text),
+				"name":    script.Name,
+				"version": version.Number,
+				"time":    version.Time.UTC(),
+				"active":  script.Active && i == len(script.Versions)-1,
+				"text":    string(text),
 			})
 		}
 	}
-	return out, err
+	return out, nil
 }
 
 func (s *Service) exportDeleted(ctx context.Context, a *lookup.Account) (any, error) {
@@ -249,8 +349,15 @@ func (s *Service) exportOutgoing(ctx context.Context, a *lookup.Account) (any, e
 				recipients = append(recipients, object{"address": to.Address, "status": e.Status[i].String(), "reply": e.Replies[i]})
 			}
 			return add(object{
-				"id": e.ID.String(), "created": time.UnixMilli(int64(e.Created)).UTC(), "from": e.From, "forwarded": e.Forwarded,
-				"size": e.Size, "done": e.Done, "held": e.Hold.String(), "tries": e.Attempts, "recipients": recipients,
+				"id":         e.ID.String(),
+				"created":    time.UnixMilli(int64(e.Created)).UTC(),
+				"from":       e.From,
+				"forwarded":  e.Forwarded,
+				"size":       e.Size,
+				"done":       e.Done,
+				"held":       e.Hold.String(),
+				"tries":      e.Attempts,
+				"recipients": recipients,
 			})
 		})
 	}), nil
@@ -261,15 +368,23 @@ func (s *Service) exportOutgoing(ctx context.Context, a *lookup.Account) (any, e
 func (s *Service) exportAudit(ctx context.Context, a *lookup.Account) (any, error) {
 	const pageSize = 1000
 	return jsonList(func(add func(any) error) error {
-		for after := uint64(0); ; {
+		var after uint64
+		for {
 			var page []object
-			if err := s.Audit.List(ctx, after, func(r *audit.Record) bool {
+			err := s.Audit.List(ctx, after, func(r *audit.Record) bool {
 				after = r.Seq
 				if r.Account == a.ID() {
-					page = append(page, object{"time": r.Time.UTC(), "verb": r.Verb, "object": r.Object, "outcome": r.Outcome, "detail": r.Detail})
+					page = append(page, object{
+						"time":    r.Time.UTC(),
+						"verb":    r.Verb,
+						"object":  r.Object,
+						"outcome": r.Outcome,
+						"detail":  r.Detail,
+					})
 				}
 				return len(page) < pageSize
-			}); err != nil {
+			})
+			if err != nil {
 				return err
 			}
 			for _, record := range page {

@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
+// deriveOp returns the operation id of a notice, which is the same at every node and attempt.
 func deriveOp(id string) cluster.OpID {
 	sum := sha256.Sum256([]byte("notice " + id))
 	return cluster.OpID(sum[:16])
@@ -30,7 +31,8 @@ const noticePrefix = "Return-Path: <>\r\n"
 func (s *Service) composeNotice(fallback, to, subject, text string) (commit.Message, error) {
 	now := s.findWaitStart()
 	from := "Postmaster <postmaster@" + cmp.Or(s.Domains.DescribeProvider().Domain, fallback) + ">"
-	return ingest.Message(sieve.Compose(from, to, strings.Join(strings.Fields(subject), " "), "Auto-Submitted: auto-generated\r\n", text, now))
+	oneLine := strings.Join(strings.Fields(subject), " ")
+	return ingest.Message(sieve.Compose(from, to, oneLine, "Auto-Submitted: auto-generated\r\n", text, now))
 }
 
 // NotifyUser puts a mail from the postmaster into an account's INBOX, whatever its quota, step
@@ -133,9 +135,12 @@ func (s *Service) deliverNotice(ctx context.Context, op cluster.OpID, a *lookup.
 			return err
 		}
 	}
-	err = s.Commit.Deliver(ctx, op, &m, []commit.Recipient{{Account: a.ID(), Prefix: []byte(noticePrefix)}})[0]
-	if err != nil || len(targets) == 0 || s.Relay == nil {
+	inbox := []commit.Recipient{{Account: a.ID(), Prefix: []byte(noticePrefix)}}
+	if err := s.Commit.Deliver(ctx, op, &m, inbox)[0]; err != nil {
 		return err
+	}
+	if len(targets) == 0 || s.Relay == nil {
+		return nil
 	}
 	err = s.queueNotice(op, func(op cluster.OpID) error { return s.Relay(ctx, op, a, m.Raw, targets) })
 	if err != nil {

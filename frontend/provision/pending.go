@@ -50,7 +50,8 @@ func (s *Service) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Ter
 		if out.Obstacle != "" {
 			return out
 		}
-		out.NextStep, out.NextStepAt = "erasure", now.planErasure(t, i.Suspended)
+		out.NextStep = "erasure"
+		out.NextStepAt = now.planErasure(t, i.Suspended)
 	} else {
 		next, at := s.findNextStep(i.ID, t, now.waitStart)
 		if next == lookup.StepNone {
@@ -181,17 +182,18 @@ func (s *Service) describeErasures(ctx context.Context) (notes, warnings []strin
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second) // the status must not wait for a majority
 	defer cancel()
+	var postmasterErr error
 	if len(pending) > 0 {
-		err = s.checkPostmaster(ctx)
+		postmasterErr = s.checkPostmaster(ctx)
 	}
-	cannotNotify := errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrNotPermitted)
+	cannotNotify := errors.Is(postmasterErr, mailstore.ErrNoAddress) || errors.Is(postmasterErr, mailstore.ErrNotPermitted)
 	switch {
 	case pause != "" && due > 0:
 		warnings = append(warnings, fmt.Sprintf("%s, and holds back steps that are due (accounts: %d); review them and go on with: altmail erasure resume", DescribePause(pause), due))
 	case pause != "":
 		notes = append(notes, DescribePause(pause)+"; to end that: altmail erasure resume")
 	case cannotNotify:
-		warnings = append(warnings, "erasures and steps of non-payment cannot be announced, because "+err.Error())
+		warnings = append(warnings, "erasures and steps of non-payment cannot be announced, because "+postmasterErr.Error())
 	case stuck > 0:
 		warnings = append(warnings, fmt.Sprintf("the erasure of closed accounts is overdue (accounts: %d); see altmail erasure list, altmail queue list and journalctl -u altmail", stuck))
 	}

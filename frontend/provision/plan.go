@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// The bounds of plans.
+// These limits apply to plans.
 const (
 	maxPlans = 200
 	// MaxAliases is the most aliases that users can be allowed to make.
@@ -29,12 +29,12 @@ func newNoPlanError(name string) error {
 // findPlan returns a plan as this node knows it.
 func (s *Service) findPlan(name string) (lookup.Plan, error) {
 	plans, err := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
-	p, ok := plans[name]
 	if err != nil {
-		return p, err
+		return lookup.Plan{}, err
 	}
+	p, ok := plans[name]
 	if !ok {
-		return p, newNoPlanError(name)
+		return lookup.Plan{}, newNoPlanError(name)
 	}
 	return p, nil
 }
@@ -62,7 +62,7 @@ func (s *Service) SetPlan(ctx context.Context, name string, edit func(*lookup.Pl
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	policy := s.readPolicy()
-	if err := s.Commit.ChangePlans(ctx, func(plans lookup.Plans) error {
+	err = s.Commit.ChangePlans(ctx, func(plans lookup.Plans) error {
 		p, ok := plans[name]
 		if !ok {
 			p = lookup.Plan{Quota: policy.DefaultQuota, Aliases: policy.Aliases, Forwarding: true, Redirects: true}
@@ -73,26 +73,42 @@ func (s *Service) SetPlan(ctx context.Context, name string, edit func(*lookup.Pl
 			return mailstore.NewError(mailstore.ErrTooBig, "there are at most %d plans, each with at most %d aliases and an undelete time of at most 365d", maxPlans, MaxAliases)
 		}
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
+	if err := s.applyPlanToAll(ctx, name); err != nil {
+		note := fmt.Sprintf("the plan is changed; the cluster updates its remaining accounts in the background (%v)", err)
+		return []string{note}, nil
+	}
+	return nil, nil
+}
+
+// applyPlanToAll calls applyPlan for all accounts that have a plan.
+func (s *Service) applyPlanToAll(ctx context.Context, name string) error {
 	all, err := s.Lookup.ListTerms()
+	if err != nil {
+		return err
+	}
 	for id, t := range all {
-		if t.Plan == name && err == nil {
-			err = s.applyPlan(ctx, id, t)
+		if t.Plan != name {
+			continue
+		}
+		if err := s.applyPlan(ctx, id, t); err != nil {
+			return err
 		}
 	}
-	if err != nil {
-		notes = []string{fmt.Sprintf("the plan is changed; the cluster updates its remaining accounts in the background (%v)", err)}
-	}
-	return notes, nil
+	return nil
 }
 
 // applyPlan copies the changed values of an account's plan to the account.
 func (s *Service) applyPlan(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
 	p, err := s.findPlan(t.Plan)
-	if err != nil || t.Copied == listCopied(p) {
+	if err != nil {
 		return err
+	}
+	if t.Copied == listCopied(p) {
+		return nil
 	}
 	// The mail group comes first, because nothing would repeat this step later.
 	if p.Undelete != t.Copied.Undelete {
@@ -105,14 +121,18 @@ func (s *Service) applyPlan(ctx context.Context, id mailstore.AccountID, t looku
 			return nil
 		}
 		p, err := s.findPlan(t.Plan)
+		if err != nil {
+			return err
+		}
 		if c.QuotaBytes == c.Terms.Copied.Quota { // otherwise the operator has set the account's own
 			c.QuotaBytes = p.Quota
 		}
 		c.Terms.Copied = listCopied(p)
-		return err
+		return nil
 	})
 }
 
+// listCopied returns those values of a plan that each of its accounts keeps a copy of.
 func listCopied(p lookup.Plan) lookup.Copied {
 	return lookup.Copied{Quota: p.Quota, Undelete: p.Undelete}
 }
@@ -125,6 +145,7 @@ func (s *Service) RemovePlan(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return s.Commit.ChangePlans(ctx, func(plans lookup.Plans) error {
+		// The counts are partial if some terms are damaged, but may still show that the plan is in use.
 		_, counts, err := s.ListPlans(ctx)
 		if _, ok := plans[name]; ok && counts[name] > 0 {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "the plan %[1]s is in use (accounts: %[2]d); see altmail account list --plan %[1]s, and move them with altmail account set", name, counts[name])

@@ -7,15 +7,24 @@ import (
 // Policy holds the cluster's settings for accounts. The zero Policy has no steps of
 // non-payment, no automatic erasure, no holds, and no aliases for users without a plan.
 type Policy struct {
-	DefaultPlan  string // of new accounts
-	DefaultQuota uint64 // of new accounts without a plan, and of new plans
-	Aliases      int    // that a user without a plan may make
+	// DefaultPlan is the plan of new accounts.
+	DefaultPlan string
+	// DefaultQuota is the quota of new accounts without a plan, and of new plans.
+	DefaultQuota uint64
+	// Aliases is the number of aliases that a user without a plan may make.
+	Aliases int
+	// AliasDomains lists the domains in which all users may make aliases.
 	AliasDomains []string
-	Reserved     []string // local parts, beside the built-in ones
-	Hold         time.Duration
-	UndoClose    time.Duration // between the announcement of a close and the erasure; 0: never
-	Schedule     Schedule
-	Contact      string // the operator's address, or empty
+	// Reserved lists the local parts that are reserved beside the built-in ones.
+	Reserved []string
+	// Hold is how long a removed address is kept from other accounts.
+	Hold time.Duration
+	// UndoClose is the time between the announcement of a close and the erasure. With 0, no
+	// account is erased automatically.
+	UndoClose time.Duration
+	Schedule  Schedule
+	// Contact is the operator's address, or empty.
+	Contact string
 }
 
 // Schedule holds the times of the steps of non-payment, counted from the end of the last paid

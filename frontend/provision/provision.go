@@ -2,9 +2,11 @@
 // scripts. The admin API and ManageSieve both call it; it depends on no protocol.
 //
 // The methods of [Service] read linearizably. Their errors match those of mailstore and
-// cluster, and both errors and notes are sentences for the operator, or for the user
-// if the method takes an account's id. The functions for scripts read this node's state, so their caller takes a read index first; their
-// warnings are sentences for the script's author.
+// cluster. Errors and notes are sentences for the operator, or for the user if the method takes
+// an account's id.
+//
+// The functions for scripts read this node's state, so their caller takes a read index first.
+// Their warnings are sentences for the script's author.
 package provision
 
 import (
@@ -25,7 +27,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// Timeouts for one call. A new account in a new domain takes about ten commits and read
+// These timeouts bound one call. A new account in a new domain takes about ten commits and read
 // indexes; locking an account handles each of its messages.
 const (
 	callTimeout = 10 * time.Second
@@ -64,7 +66,7 @@ type Service struct {
 	// ExportAccess, if set, returns the account's app passwords and logins, for its export.
 	ExportAccess func(*lookup.Account) (any, error)
 
-	changed     atomic.Bool // the directory, since the last sweep
+	changed     atomic.Bool // whether the directory has changed since the last sweep
 	heartbeat   atomic.Pointer[knownHeartbeat]
 	replacedOps sync.Map // see queueNotice; emptied when a sweep has left nothing to repeat
 	archives    archives

@@ -31,12 +31,7 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	i, err := s.Resolve(ctx, r.Old)
-	if errors.Is(err, mailstore.ErrNoAddress) { // an earlier call may have removed it
-		if former, ferr := s.findFormerOwner(ctx, r.Old); ferr == nil && isMain(former, r.New) {
-			i, err = former, nil
-		}
-	}
+	i, err := s.findRenamed(ctx, r)
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +44,7 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 	if changesOnlyCase(i, r) {
 		return nil, mailstore.NewError(mailstore.ErrBadName, "%s is the main address already; a rename cannot change only its case", i.Addresses[0])
 	}
-	var old string
+	var old string // stays empty if an earlier call has renamed the account
 	err = s.changeAccount(ctx, i.ID, func(c *commit.AccountChange) error {
 		old = ""
 		visible, err := s.HidePrivate(ctx, c.Info)
@@ -59,32 +54,9 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 		if isMain(visible, r.New) {
 			return checkRepeatedRename(visible, r)
 		}
-		old, c.Main = c.Info.Addresses[0], r.New
-		if r.RemoveOld {
-			s.removeAlias(c, old)
-		}
-		if _, key, err := findOwn(visible, r.New); err == nil {
-			alias := c.Aliases[key]
-			alias.Off = false
-			alias.Claimed = false
-			c.Aliases[key] = alias
-			return nil
-		}
-		notes, err = s.checkClaim(ctx, claim{chooseClaimant(r.Operator), r.New, visible})
-		if err != nil {
-			return err
-		}
-		c.Add, c.Distinct = r.New, !r.Operator
-		key, _, err := s.Lookup.HashAddress(r.New)
-		if err != nil {
-			return err
-		}
-		former := c.Aliases[strings.ToLower(old)]
-		c.Aliases[key] = lookup.Alias{Forward: former.Forward, ByOperator: former.ByOperator, Senders: former.Senders}
-		if len(former.Forward) > 0 || len(former.Senders) > 0 {
-			audit.AddDetail(ctx, "forwarding-copied")
-		}
-		return nil
+		old = c.Info.Addresses[0]
+		notes, err = s.changeMain(ctx, c, visible, r)
+		return err
 	})
 	if err != nil {
 		return nil, err
@@ -102,12 +74,56 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 	return append(notes, old+" stays as an alias, which also logs in; to end that: altmail address remove "+old), nil
 }
 
+// findRenamed returns the account that r is about. An earlier call may have removed r.Old already.
+func (s *Service) findRenamed(ctx context.Context, r Rename) (lookup.AccountInfo, error) {
+	i, err := s.Resolve(ctx, r.Old)
+	if !errors.Is(err, mailstore.ErrNoAddress) {
+		return i, err
+	}
+	former, holdErr := s.findFormerOwner(ctx, r.Old)
+	if holdErr != nil || !isMain(former, r.New) {
+		return lookup.AccountInfo{}, err
+	}
+	return former, nil
+}
+
+// changeMain makes r.New the main address in a change. visible is the account as the caller may see it.
+func (s *Service) changeMain(ctx context.Context, c *commit.AccountChange, visible lookup.AccountInfo, r Rename) (notes []string, err error) {
+	old := c.Info.Addresses[0]
+	c.Main = r.New
+	if r.RemoveOld {
+		s.removeAlias(c, old)
+	}
+	if _, key, err := findOwn(visible, r.New); err == nil { // an alias becomes the main address
+		alias := c.Aliases[key]
+		alias.Off = false
+		alias.Claimed = false
+		c.Aliases[key] = alias
+		return nil, nil
+	}
+
+	notes, err = s.checkClaim(ctx, claim{by: chooseClaimant(r.Operator), address: r.New, account: visible})
+	if err != nil {
+		return nil, err
+	}
+	c.Add = r.New
+	c.Distinct = !r.Operator
+	key, _, err := s.Lookup.HashAddress(r.New)
+	if err != nil {
+		return nil, err
+	}
+	former := c.Aliases[strings.ToLower(old)]
+	c.Aliases[key] = lookup.Alias{Forward: former.Forward, ByOperator: former.ByOperator, Senders: former.Senders}
+	if len(former.Forward) > 0 || len(former.Senders) > 0 {
+		audit.AddDetail(ctx, "forwarding-copied")
+	}
+	return notes, nil
+}
+
 // checkRepeatedRename returns an error if an account has its new main address already, but r asks
 // for more than the earlier call has done (H26).
 func checkRepeatedRename(i lookup.AccountInfo, r Rename) error {
-	_, _, err := findOwn(i, r.Old)
-	hasOld := err == nil
-	if hasOld && r.RemoveOld {
+	if isOwn(i, r.Old) && r.RemoveOld {
 		return mailstore.NewError(mailstore.ErrExists, "%s is the main address already, so nothing was removed; to remove an alias, use altmail address remove (RemoveAddress)", r.New)
 	}
 	return nil
@@ -117,39 +133,58 @@ func checkRepeatedRename(i lookup.AccountInfo, r Rename) error {
 // whose names contain its main address.
 func (s *Service) moveSubscriptions(ctx context.Context, id mailstore.AccountID, old string) error {
 	owner, err := s.Lookup.Open(ctx, id)
-	if err != nil || strings.EqualFold(old, owner.Address()) {
+	if err != nil {
 		return err
+	}
+	if strings.EqualFold(old, owner.Address()) {
+		return nil
 	}
 	grantees, err := s.Lookup.SharesOf(id)
 	if err != nil {
 		return err
 	}
 	for _, grantee := range grantees {
-		var names []string
-		a, err := s.Lookup.Open(ctx, grantee)
-		if err == nil {
-			err = a.Sync(ctx)
-		}
-		if err == nil {
-			names, err = a.Subscriptions()
-		}
-		for _, name := range names {
-			if rest, ok := strings.CutPrefix(name+"/", lookup.OtherUsers+"/"+old+"/"); ok && err == nil {
-				err = s.Commit.Subscribe(ctx, a, strings.TrimSuffix(owner.SharedName(rest), "/"), true)
-				if err == nil {
-					err = s.Commit.Subscribe(ctx, a, name, false)
-				}
-			}
-		}
+		err := s.resubscribe(ctx, grantee, owner, old)
 		if errors.Is(err, cluster.ErrUnavailable) {
 			return fmt.Errorf("the account is renamed; repeat the command so that others see its shared mailboxes again: %w", err)
-		} else if err != nil { // such as a suspended user, who can subscribe later
+		}
+		if err != nil { // such as a suspended user, who can subscribe later
 			s.Log.Warn("could not move a subscription to a renamed account", "account", grantee, "err", err)
 		}
 	}
 	return nil
 }
 
+// resubscribe moves one user's subscriptions from the old names of an owner's mailboxes to the new.
+func (s *Service) resubscribe(ctx context.Context, user mailstore.AccountID, owner *lookup.Account, old string) error {
+	a, err := s.Lookup.Open(ctx, user)
+	if err != nil {
+		return err
+	}
+	if err := a.Sync(ctx); err != nil {
+		return err
+	}
+	names, err := a.Subscriptions()
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		rest, ok := strings.CutPrefix(name+"/", lookup.OtherUsers+"/"+old+"/")
+		if !ok {
+			continue
+		}
+		newName := strings.TrimSuffix(owner.SharedName(rest), "/")
+		if err := s.Commit.Subscribe(ctx, a, newName, true); err != nil {
+			return err
+		}
+		if err := s.Commit.Subscribe(ctx, a, name, false); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isMain reports whether an address is an account's main address.
 func isMain(i lookup.AccountInfo, address string) bool {
 	stored, _, err := findOwn(i, address)
 	return err == nil && stored == i.Addresses[0]

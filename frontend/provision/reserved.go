@@ -22,9 +22,12 @@ var reservedNames = strings.Fields(
 
 func (p Policy) isReserved(address string) bool {
 	local, _, _ := lookup.SplitAddress(address)
+	if strings.HasPrefix(strings.ToLower(local), "fwd=") { // the return path of forwarded mail
+		return true
+	}
 	name := lookup.FoldName(local)
 	isAlike := func(reserved string) bool { return lookup.FoldName(reserved) == name }
-	return slices.ContainsFunc(reservedNames, isAlike) || slices.ContainsFunc(p.Reserved, isAlike) || strings.HasPrefix(strings.ToLower(local), "fwd=")
+	return slices.ContainsFunc(reservedNames, isAlike) || slices.ContainsFunc(p.Reserved, isAlike)
 }
 
 // plainName matches the local parts that are no subaddress, pattern or return path, and have
@@ -38,11 +41,15 @@ func (s *Service) CheckCustomer(ctx context.Context, address string) error {
 	i, err := s.Resolve(ctx, address)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	speaksForProvider := func(a string) bool {
-		return lookup.RecipientDomain(a) == s.Domains.DescribeProvider().Domain && (s.readPolicy().isReserved(a) || strings.HasPrefix(a, lookup.CatchAll+"@"))
+		if lookup.RecipientDomain(a) != s.Domains.DescribeProvider().Domain {
+			return false
+		}
+		return s.readPolicy().isReserved(a) || strings.HasPrefix(a, lookup.CatchAll+"@")
 	}
 	if s.isPostmaster(i.ID) || slices.ContainsFunc(i.Addresses, speaksForProvider) {
 		return mailstore.NewError(mailstore.ErrNotPermitted, "only the operator can change the account of %s", address)

@@ -29,19 +29,25 @@ func CheckScript(ctx context.Context, a *lookup.Account, name string, src []byte
 	s, err := scriptcache.Inspect(ctx, a.ID(), src)
 	if err != nil {
 		return nil, err
-	} else if s.Err != nil {
+	}
+	if s.Err != nil {
 		return nil, scriptError{s.Err}
 	}
 	warnings, err = listBrokenIncludes(ctx, a, name, s)
-	if err == nil && s.Sends {
-		var allowed lookup.Allowance
-		allowed, err = a.ReadAllowance()
+	if err != nil {
+		return nil, err
+	}
+	if s.Sends {
+		allowed, err := a.ReadAllowance()
+		if err != nil {
+			return nil, err
+		}
 		if !allowed.Redirects {
 			warnings = slices.Insert(warnings, 0, "this account's plan does not allow redirect and notify; they do nothing, and the message is kept")
 		}
 	}
 	warnings = append(warnings, s.Warnings...)
-	return warnings[:min(len(warnings), maxWarnings)], err
+	return warnings[:min(len(warnings), maxWarnings)], nil
 }
 
 // listBrokenIncludes describes the scripts that s includes, directly or not, and that are
@@ -49,24 +55,33 @@ func CheckScript(ctx context.Context, a *lookup.Account, name string, src []byte
 func listBrokenIncludes(ctx context.Context, a *lookup.Account, name string, s *scriptcache.Info) (broken []string, err error) {
 	// One script answers to many spellings of its name; each is compiled once.
 	seen := map[string]bool{lookup.IncludeKey(name): true}
-	for todo := slices.Clone(s.Includes); len(todo) > 0 && len(broken) < maxWarnings; todo = todo[1:] {
-		key := lookup.IncludeKey(todo[0])
+	todo := slices.Clone(s.Includes)
+	for len(todo) > 0 && len(broken) < maxWarnings {
+		included := todo[0]
+		todo = todo[1:]
+		key := lookup.IncludeKey(included)
 		if seen[key] {
 			continue
 		}
 		seen[key] = true
-		src, err := a.Script(todo[0])
+
+		src, err := a.Script(included)
 		if errors.Is(err, lookup.ErrNoScript) {
-			broken = append(broken, fmt.Sprintf("the included script %q does not exist", todo[0]))
-		} else if err != nil {
-			return nil, err
-		} else if next, err := scriptcache.Inspect(ctx, a.ID(), src); err != nil {
-			return nil, err
-		} else if next.Err != nil {
-			broken = append(broken, fmt.Sprintf("the included script %q is not valid: %v", todo[0], next.Err))
-		} else {
-			todo = append(todo, next.Includes...)
+			broken = append(broken, fmt.Sprintf("the included script %q does not exist", included))
+			continue
 		}
+		if err != nil {
+			return nil, err
+		}
+		info, err := scriptcache.Inspect(ctx, a.ID(), src)
+		if err != nil {
+			return nil, err
+		}
+		if info.Err != nil {
+			broken = append(broken, fmt.Sprintf("the included script %q is not valid: %v", included, info.Err))
+			continue
+		}
+		todo = append(todo, info.Includes...)
 	}
 	return broken, nil
 }
@@ -103,27 +118,34 @@ func checkRunnable(ctx context.Context, a *lookup.Account, name string, src []by
 	s, err := scriptcache.Inspect(ctx, a.ID(), src)
 	if err != nil {
 		return err
-	} else if s.Err != nil {
+	}
+	if s.Err != nil {
 		return scriptError{s.Err}
 	}
 	broken, err := listBrokenIncludes(ctx, a, name, s)
+	if err != nil {
+		return err
+	}
 	if len(broken) > 0 {
 		return scriptError{errors.New(strings.Join(broken, "; "))}
 	}
-	return err
+	return nil
 }
 
 // CheckActiveScript returns an error that matches ErrInvalidScript if the active script cannot run,
 // for example because a script that it includes was deleted.
 func CheckActiveScript(ctx context.Context, a *lookup.Account) error {
 	name, src, _, err := a.ActiveScript()
-	if err != nil || src == nil {
+	if err != nil {
 		return err
+	}
+	if src == nil {
+		return nil
 	}
 	return checkRunnable(ctx, a, name, src)
 }
 
-// GetScript returns a version (0: the current one) of a script, or lookup.ErrNoScript.
+// GetScript returns a version of a script, or lookup.ErrNoScript. Version 0 is the current one.
 func GetScript(a *lookup.Account, name string, version uint64) ([]byte, error) {
 	v := a.Read()
 	defer v.Close()
@@ -144,8 +166,12 @@ func PutDraft(ctx context.Context, w *commit.Writer, a *lookup.Account, name str
 	if !errors.Is(err, ErrInvalidScript) {
 		return warnings, err
 	}
-	if active, _, _, aerr := a.ActiveScript(); aerr != nil || active == name {
-		return nil, errors.Join(err, aerr)
+	active, _, _, readErr := a.ActiveScript()
+	if readErr != nil {
+		return nil, errors.Join(err, readErr)
+	}
+	if active == name {
+		return nil, err
 	}
 	return []string{"it is stored, but it is not valid: " + err.Error()}, storeScript(ctx, w, a, name, src)
 }

@@ -23,8 +23,11 @@ type includeWalk struct {
 // beginWalk returns a walk over all scripts but the one named skip.
 func beginWalk(a *lookup.Account, skip string) (*includeWalk, error) {
 	scripts, err := ListScripts(a)
+	if err != nil {
+		return nil, err
+	}
 	scripts = slices.DeleteFunc(scripts, func(s lookup.Script) bool { return s.Name == skip })
-	return &includeWalk{account: a, scripts: scripts, keys: map[string]bool{}}, err
+	return &includeWalk{account: a, scripts: scripts, keys: map[string]bool{}}, nil
 }
 
 // reachName adds the scripts that answer to a name to the walk.
@@ -84,8 +87,11 @@ func walkActive(ctx context.Context, a *lookup.Account, skip string) (*includeWa
 		return nil, err
 	}
 	name, src, _, err := a.ActiveScript()
-	if err != nil || src == nil || name == skip {
+	if err != nil {
 		return w, err
+	}
+	if src == nil || name == skip {
+		return w, nil
 	}
 	return w, w.followIncludes(ctx, name, src)
 }
@@ -134,7 +140,8 @@ func checkScriptChange(ctx context.Context, a *lookup.Account, c scriptChange) e
 	if err != nil {
 		return err
 	}
-	if len(running.grants) > 0 && (running.keys[lookup.IncludeKey(c.gone)] || running.keys[lookup.IncludeKey(c.name)]) {
+	isIncluded := running.keys[lookup.IncludeKey(c.gone)] || running.keys[lookup.IncludeKey(c.name)]
+	if len(running.grants) > 0 && isIncluded {
 		return refusal
 	}
 	return nil
@@ -162,7 +169,8 @@ func changeScripts(ctx context.Context, w *commit.Writer, a *lookup.Account, c s
 		w.ReportGrants(ctx, a.ID(), outcome, commit.Grant{Kind: commit.GrantScript})
 		return outcome
 	}
-	w.ReportGrants(ctx, a.ID(), outcome, slices.DeleteFunc(after, func(g commit.Grant) bool { return known[g.To] })...)
+	added := slices.DeleteFunc(after, func(g commit.Grant) bool { return known[g.To] })
+	w.ReportGrants(ctx, a.ID(), outcome, added...)
 	return outcome
 }
 

@@ -22,7 +22,7 @@ const (
 	sweepShare = 10
 )
 
-// NoteChange tells Run that the directory has changed. It does not block.
+// NoteChange reports to Run that the directory has changed. It does not block.
 func (s *Service) NoteChange() { s.changed.Store(true) }
 
 // Run calls Sweep, while this node leads the directory, after each change and whenever something
@@ -33,7 +33,8 @@ func (s *Service) Run(ctx context.Context, leads func() bool) {
 	beating.Go(func() { s.keepHeartbeat(ctx, leads) })
 	var due time.Time
 	var last Policy
-	for pause := sweepTick; ; {
+	pause := sweepTick
+	for {
 		select {
 		case <-ctx.Done():
 			return
@@ -46,7 +47,9 @@ func (s *Service) Run(ctx context.Context, leads func() bool) {
 		}
 		now, _ := s.readClock()
 		policy := s.readPolicy()
-		if !s.changed.Swap(false) && now.Before(due) && policy.Schedule == last.Schedule && policy.UndoClose == last.UndoClose {
+		directoryChanged := s.changed.Swap(false)
+		policyChanged := policy.Schedule != last.Schedule || policy.UndoClose != last.UndoClose
+		if !directoryChanged && !policyChanged && now.Before(due) {
 			continue
 		}
 		began := time.Now()
@@ -55,7 +58,8 @@ func (s *Service) Run(ctx context.Context, leads func() bool) {
 		if err != nil && ctx.Err() == nil {
 			s.Log.Warn("could not bring all accounts up to date with their terms; will try again", "err", err)
 		}
-		last, pause = policy, min(max(sweepTick, sweepShare*time.Since(began)), time.Minute)
+		last = policy
+		pause = min(max(sweepTick, sweepShare*time.Since(began)), time.Minute)
 	}
 }
 
@@ -103,22 +107,28 @@ func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
 	if len(w.unannounced) > 0 {
 		w.recordResult(now.time, s.announceClosures(ctx, now, w.unannounced))
 	}
+	w.continueBroadcasts(ctx, broadcasts)
+	if w.err != nil {
+		return w.due, w.err
+	}
+	s.replacedOps.Clear()
+	return w.due, nil
+}
+
+// continueBroadcasts finishes the broadcasts that their senders have abandoned.
+func (w *sweep) continueBroadcasts(ctx context.Context, broadcasts []broadcast) {
 	for _, b := range broadcasts {
-		if len(b.Batch) == 0 {
+		if !b.isRunning() {
 			continue
 		}
 		abandoned := b.Updated.Add(abandonedAfter)
-		if now.time.Before(abandoned) {
+		if w.now.time.Before(abandoned) {
 			w.recordResult(abandoned, nil)
 			continue
 		}
-		_, err := s.finishBroadcast(ctx, b.ID)
+		_, err := w.finishBroadcast(ctx, b.ID)
 		w.recordResult(time.Time{}, err)
 	}
-	if w.err == nil {
-		s.replacedOps.Clear()
-	}
-	return w.due, w.err
 }
 
 // isInterruption reports whether the work for other accounts would fail too.
@@ -169,8 +179,11 @@ func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t look
 		return w.sweepUnpaid(ctx, w.now, id, t)
 	}
 	info, err := w.Lookup.AccountByID(id)
-	if err != nil || info.Status != lookup.Reopenable {
+	if err != nil {
 		return time.Time{}, err
+	}
+	if info.Status != lookup.Reopenable {
+		return time.Time{}, nil
 	}
 	closed := closedAccount{info: info, terms: t}
 	if w.now.needsAnnouncement(t, info.Suspended) {

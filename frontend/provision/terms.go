@@ -4,10 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -44,11 +41,15 @@ func (s *Service) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) erro
 	if !day.Before(t.PaidUntil) {
 		return s.applyTermsChange(ch, t, quota)
 	}
+	// The change is a late copy of an earlier one, so it must alter nothing.
 	ch.PaidUntil = ""
 	before := *t
 	err = s.applyTermsChange(ch, t, quota)
-	if err != nil || *t == before {
+	if err != nil {
 		return err
+	}
+	if *t == before {
+		return nil
 	}
 	return mailstore.NewError(mailstore.ErrExists, "the account is paid until %s, so this call is out of date, but it has another plan, customer or step; nothing was changed. To set those, leave out paid_until and only_later",
 		before.PaidUntil.Format(time.DateOnly))
@@ -69,20 +70,24 @@ func parsePaidUntil(text string) (time.Time, error) {
 // applyTermsChange is editTerms without OnlyLater.
 func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint64) error {
 	if ch.Plan == None {
-		t.Plan, t.Copied = "", lookup.Copied{}
+		t.Plan = ""
+		t.Copied = lookup.Copied{}
 	} else if ch.Plan != "" && ch.Plan != t.Plan {
 		p, err := s.findPlan(ch.Plan)
 		if err != nil {
 			return err
 		}
-		t.Plan, t.Copied, *quota = ch.Plan, listCopied(p), p.Quota
+		t.Plan = ch.Plan
+		t.Copied = listCopied(p)
+		*quota = p.Quota
 	}
-	if c := ch.Customer; len(c) > maxCustomer || !utf8.ValidString(c) || strings.ContainsFunc(c, unicode.IsControl) {
+	if len(ch.Customer) > maxCustomer || !isOneLine(ch.Customer) {
 		return mailstore.NewError(mailstore.ErrBadName, "a customer reference is one line of at most %d bytes", maxCustomer)
-	} else if c == None {
+	}
+	if ch.Customer == None {
 		t.Customer = ""
-	} else if c != "" {
-		t.Customer = c
+	} else if ch.Customer != "" {
+		t.Customer = ch.Customer
 	}
 	if ch.PaidUntil != "" {
 		day, err := parsePaidUntil(ch.PaidUntil)
@@ -124,7 +129,7 @@ func (s *Service) enterStep(t *lookup.Terms, step lookup.Step) {
 	if t.Unpaid.Step == step {
 		return
 	}
-	t.Unpaid = (lookup.Unpaid{})
+	t.Unpaid = lookup.Unpaid{}
 	if step != lookup.StepNone {
 		t.Unpaid = lookup.Unpaid{Step: step, Notice: rand.Text()}
 	}
@@ -139,25 +144,8 @@ func (s *Service) enterStep(t *lookup.Terms, step lookup.Step) {
 // ends all steps of non-payment.
 func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) (notes []string, err error) {
 	err = s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
-		var t lookup.Terms
-		if err := s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
-			former := c.Terms
-			err := s.editTerms(ch, &c.Terms, &c.QuotaBytes)
-			if c.Terms.Plan != former.Plan {
-				c.Terms.FormerUndelete = s.findFormerUndelete(former, c.Terms, ch.ByToken)
-			}
-			t = c.Terms
-			if err != nil {
-				return err
-			}
-			if ch.Step != "" && t.Unpaid.Step > lookup.StepReminder && s.isPostmaster(id) {
-				err = mailstore.NewError(mailstore.ErrNotPermitted, "this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
-				if err != nil {
-					return err
-				}
-			}
-			return nil
-		}); err != nil {
+		t, err := s.commitTerms(ctx, id, ch)
+		if err != nil {
 			return err
 		}
 		if ch.PaidUntil != "" {
@@ -177,6 +165,25 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 		return s.announceStep(ctx, id)
 	})
 	return notes, err
+}
+
+// commitTerms commits a change of an account's terms, and returns the new terms.
+func (s *Service) commitTerms(ctx context.Context, id mailstore.AccountID, ch TermsChange) (t lookup.Terms, err error) {
+	err = s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
+		former := c.Terms
+		if err := s.editTerms(ch, &c.Terms, &c.QuotaBytes); err != nil {
+			return err
+		}
+		if c.Terms.Plan != former.Plan {
+			c.Terms.FormerUndelete = s.findFormerUndelete(former, c.Terms, ch.ByToken)
+		}
+		t = c.Terms
+		if ch.Step != "" && t.Unpaid.Step > lookup.StepReminder && s.isPostmaster(id) {
+			return mailstore.NewError(mailstore.ErrNotPermitted, "this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
+		}
+		return nil
+	})
+	return t, err
 }
 
 // findFormerUndelete returns the undelete time that outlasts a change of the plan, if any.
@@ -205,8 +212,10 @@ func (s *Service) endFormerUndelete(ctx context.Context, now conditions, id mail
 	})
 }
 
+// listDateNotes warns the operator of a last paid day that is in the past.
 func (s *Service) listDateNotes(t lookup.Terms) []string {
-	if now, _ := s.readClock(); !t.PaidUntil.IsZero() && findPaidEnd(t).Before(now) {
+	now, _ := s.readClock()
+	if !t.PaidUntil.IsZero() && findPaidEnd(t).Before(now) {
 		return []string{"! " + t.PaidUntil.Format(time.DateOnly) + " is in the past; the steps of non-payment begin with a reminder, and each gets its full time"}
 	}
 	return nil
@@ -217,11 +226,16 @@ func (s *Service) listDateNotes(t lookup.Terms) []string {
 func (s *Service) changeAccount(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
 	disconnect := false
 	err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		err := edit(c)
+		disconnect = false
+		if err := edit(c); err != nil {
+			return err
+		}
 		before := c.Info.Step
 		after := c.Terms.FindStep()
-		disconnect = err == nil && (c.Main != "" || (before != after && max(before, after) >= lookup.StepReadOnly))
-		return err
+		isRestricted := before >= lookup.StepReadOnly || after >= lookup.StepReadOnly
+		isRenamed := c.Main != ""
+		disconnect = isRenamed || (before != after && isRestricted)
+		return nil
 	})
 	if disconnect && !errors.Is(err, mailstore.ErrExists) {
 		s.disconnect(context.WithoutCancel(ctx), id)
@@ -257,7 +271,8 @@ type Standing struct {
 	Aliases int // how many the user may make
 	// Forwarding and Redirects are set if plan and step allow them.
 	Forwarding, Redirects, ReadOnly bool
-	UndoClose                       time.Duration // the time between a close and erasure; 0: never
+	// UndoClose is as in Policy.
+	UndoClose time.Duration
 	// ClosedBy is operator, user or non-payment while a close can be undone.
 	ClosedBy string
 }
@@ -271,7 +286,8 @@ func (s *Service) ReadStanding(ctx context.Context, id mailstore.AccountID) (Sta
 	return s.DescribeStanding(a)
 }
 
-// DescribeStanding is ReadStanding from this node's state, whatever the account's status.
+// DescribeStanding is ReadStanding from this node's state, whatever the account's status. With an
+// error it also returns what it could read.
 func (s *Service) DescribeStanding(a *lookup.Account) (Standing, error) {
 	t, termsErr := a.ReadTerms()
 	allowed, err := a.ReadAllowance()

@@ -1,6 +1,7 @@
 package provision
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,27 +44,23 @@ func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err er
 		return t, err
 	}
 	q := trace.Query{To: f.To, From: f.From, ID: f.ID, Since: f.Since, Limit: maxTraced}
-	var about mailstore.AccountID
+	var about mailstore.AccountID // the recipient's account, or else the sender's
 	var words []string
-	for _, side := range []struct {
-		name, address string
-		account       *mailstore.AccountID
-	}{{"from", f.From, &q.Sender}, {"to", f.To, &q.Recipient}} {
-		if side.address == "" {
-			continue
+	if f.From != "" {
+		words = append(words, "from="+f.From)
+		about, q.Sender, err = s.findTraced(f.From)
+		if err != nil {
+			return Trace{}, err
 		}
-		words = append(words, side.name+"="+side.address)
-		address := strings.Trim(side.address, "<> ")
-		if target, err := s.Lookup.FindRecipient(address); err == nil {
-			about = target.Account
-		} else if !errors.Is(err, mailstore.ErrNoAddress) {
-			return t, err
+	}
+	if f.To != "" {
+		words = append(words, "to="+f.To)
+		receiver, whole, err := s.findTraced(f.To)
+		if err != nil {
+			return Trace{}, err
 		}
-		if i, err := s.Lookup.AccountByAddress(address); err == nil && len(i.Addresses) > 0 && isSameAddress(i.Addresses[0], address) {
-			*side.account = i.ID
-		} else if err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
-			return t, err
-		}
+		about = cmp.Or(receiver, about)
+		q.Recipient = whole
 	}
 	if f.ID != "" {
 		words = append(words, "id="+f.ID)
@@ -96,6 +93,29 @@ func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err er
 	return t, nil
 }
 
+// findTraced returns the account that receives mail for an address, and the account whose main
+// address it is. Either is 0 if there is none.
+func (s *Service) findTraced(address string) (receiver, whole mailstore.AccountID, err error) {
+	address = strings.Trim(address, "<> ")
+	target, err := s.Lookup.FindRecipient(address)
+	if err == nil {
+		receiver = target.Account
+	} else if !errors.Is(err, mailstore.ErrNoAddress) {
+		return 0, 0, err
+	}
+	i, err := s.Lookup.AccountByAddress(address)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return receiver, 0, nil
+	}
+	if err != nil {
+		return 0, 0, err
+	}
+	if len(i.Addresses) > 0 && isSameAddress(i.Addresses[0], address) {
+		whole = i.ID
+	}
+	return receiver, whole, nil
+}
+
 func isSameAddress(a, b string) bool {
 	clean := func(address string) string {
 		local, _, _ := lookup.SplitAddress(address)
@@ -113,13 +133,13 @@ func (s *Service) TraceAccount(ctx context.Context, a *lookup.Account, search st
 	if q.Keep == 0 {
 		return nil, nil
 	}
-	var found trace.Result
-	err := s.Trace.Flush(ctx, false)
-	if err == nil {
-		found, err = trace.Search(ctx, s.Lookup, q)
+	const unreadable = "the history of the account's mail cannot be read now; try again later"
+	if err := s.Trace.Flush(ctx, false); err != nil {
+		return nil, mailstore.NewError(err, unreadable)
 	}
+	found, err := trace.Search(ctx, s.Lookup, q)
 	if err != nil {
-		return nil, mailstore.NewError(err, "the history of the account's mail cannot be read now; try again later")
+		return nil, mailstore.NewError(err, unreadable)
 	}
 	slices.Reverse(found.Events)
 	return found.Events, nil
@@ -137,7 +157,6 @@ type QueuedMail struct {
 
 // ListOwnQueue returns up to limit of an account's unfinished entries, or all if it is 0, oldest first.
 func (s *Service) ListOwnQueue(ctx context.Context, a *lookup.Account, limit int) (list []QueuedMail, err error) {
-	enough := errors.New("enough")
 	err = s.Lookup.Queue(ctx, lookup.QueueFilter{Account: a.ID()}, func(e *lookup.Entry) error {
 		m := QueuedMail{ID: e.ID.QueueID(), Queued: time.UnixMilli(int64(e.Created)).UTC()}
 		switch {
@@ -146,7 +165,8 @@ func (s *Service) ListOwnQueue(ctx context.Context, a *lookup.Account, limit int
 		case e.Sending:
 			m.State = "sending"
 		default:
-			m.State, m.Next = "waiting", time.UnixMilli(int64(e.Due)).UTC()
+			m.State = "waiting"
+			m.Next = time.UnixMilli(int64(e.Due)).UTC()
 		}
 		for i, to := range e.To {
 			if e.Status[i] != mailstore.Pending {
@@ -159,11 +179,11 @@ func (s *Service) ListOwnQueue(ctx context.Context, a *lookup.Account, limit int
 		}
 		list = append(list, m)
 		if len(list) == limit {
-			return enough
+			return errPageFull
 		}
 		return nil
 	})
-	if err != nil && !errors.Is(err, enough) {
+	if err != nil && !errors.Is(err, errPageFull) {
 		return nil, mailstore.NewError(err, "Your outgoing mail cannot be listed just now. Try again later.")
 	}
 	return list, nil

@@ -3,7 +3,6 @@ package provision
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"altmail.se/altmail/mailstore"
@@ -45,6 +44,9 @@ func (s *Service) ListDeleted(ctx context.Context, a *lookup.Account) (Deleted, 
 		return Deleted{}, err
 	}
 	all, err := a.ListDeletions()
+	if err != nil {
+		return Deleted{}, err
+	}
 	out := Deleted{Keep: state.Keep}
 	for i, from := range all {
 		if i == 0 || all[i-1].Name != from.Name {
@@ -55,15 +57,15 @@ func (s *Service) ListDeleted(ctx context.Context, a *lookup.Account) (Deleted, 
 			box.Gone = box.Gone || d.Whole
 			box.Messages += d.Messages
 			box.Bytes += d.Bytes
-			box.Last = slices.MaxFunc([]time.Time{box.Last, d.Time.UTC()}, time.Time.Compare)
+			box.Last = findLatest(box.Last, d.Time.UTC())
 		}
 	}
-	return out, err
+	return out, nil
 }
 
-// Undelete brings back the mail deleted in the last since (0: at any time) from a mailbox and
-// its inferiors ("": from all); see commit.Writer.Undelete. With an error it also returns what
-// came back before it, and a later call continues.
+// Undelete brings back the mail that was deleted in the last since, or at any time for 0. It takes
+// a mailbox and its inferiors, or all mailboxes for ""; see commit.Writer.Undelete. With an error it
+// also returns what came back before it, and a later call continues.
 func (s *Service) Undelete(ctx context.Context, a *lookup.Account, since time.Duration, mailbox string) (Undeleted, error) {
 	done, err := s.Commit.Undelete(ctx, a, since, mailbox)
 	switch {
@@ -79,9 +81,11 @@ func (s *Service) Undelete(ctx context.Context, a *lookup.Account, since time.Du
 
 // UndeleteOwn is Undelete for the account's user, who may not use it while the account is read-only.
 func (s *Service) UndeleteOwn(ctx context.Context, a *lookup.Account, since time.Duration, mailbox string) (Undeleted, error) {
-	if _, i, err := s.openOwn(ctx, a.ID()); err != nil {
+	_, i, err := s.openOwn(ctx, a.ID())
+	if err != nil {
 		return Undeleted{}, err
-	} else if i.Step >= lookup.StepReadOnly {
+	}
+	if i.Step >= lookup.StepReadOnly {
 		return Undeleted{}, errReadOnly
 	}
 	return s.Undelete(ctx, a, since, mailbox)

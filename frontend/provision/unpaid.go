@@ -16,6 +16,7 @@ import (
 // minNotice is the least time between a step and the next.
 const minNotice = time.Second
 
+// findPaidEnd returns the end of the last paid day.
 func findPaidEnd(t lookup.Terms) time.Time { return t.PaidUntil.AddDate(0, 0, 1) }
 
 func findLatest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
@@ -23,7 +24,11 @@ func findLatest(times ...time.Time) time.Time { return slices.MaxFunc(times, tim
 // findOffset returns the time of a step after the end of the paid time. A step that is off, but
 // was entered by hand or before, has that of the step before it.
 func (c Schedule) findOffset(step lookup.Step) (offset time.Duration, on bool) {
-	after := [...]time.Duration{lookup.StepReadOnly: c.ReadOnlyAfter, lookup.StepDeferred: c.DeferAfter, lookup.StepClosed: c.CloseAfter}
+	after := [...]time.Duration{
+		lookup.StepReadOnly: c.ReadOnlyAfter,
+		lookup.StepDeferred: c.DeferAfter,
+		lookup.StepClosed:   c.CloseAfter,
+	}
 	switch {
 	case step <= lookup.StepReminder:
 		return -c.RemindBefore, c != Schedule{}
@@ -39,11 +44,16 @@ func (c Schedule) findOffset(step lookup.Step) (offset time.Duration, on bool) {
 func (c Schedule) findNext(step lookup.Step, paidEnd, announced time.Time) (lookup.Step, time.Time) {
 	from, _ := c.findOffset(step)
 	for next := step + 1; next <= lookup.StepClosed; next++ {
-		if offset, on := c.findOffset(next); on && step == lookup.StepNone {
-			return next, paidEnd.Add(offset)
-		} else if on {
-			return next, findLatest(paidEnd.Add(offset), announced.Add(max(offset-from, minNotice)))
+		offset, on := c.findOffset(next)
+		if !on {
+			continue
 		}
+		scheduled := paidEnd.Add(offset)
+		if step == lookup.StepNone {
+			return next, scheduled
+		}
+		interval := max(offset-from, minNotice)
+		return next, findLatest(scheduled, announced.Add(interval))
 	}
 	return lookup.StepNone, time.Time{}
 }
@@ -81,8 +91,11 @@ func (s *Service) sweepUnpaid(ctx context.Context, now conditions, id mailstore.
 		return due, nil
 	}
 	info, err := s.Lookup.AccountByID(id)
-	if err != nil || info.Suspended {
+	if err != nil {
 		return time.Time{}, err
+	}
+	if info.Suspended {
+		return time.Time{}, nil
 	}
 	stepCtx := ctx
 	if t.Unpaid.Step != before.Step {
@@ -90,10 +103,12 @@ func (s *Service) sweepUnpaid(ctx context.Context, now conditions, id mailstore.
 	}
 	err = s.changeAccount(stepCtx, id, func(c *commit.AccountChange) error {
 		now, err := s.confirmConditions(ctx, c)
-		if err != nil || now.pause != "" || c.Info.Suspended {
+		if err != nil {
 			return err
 		}
-		s.advanceStep(now, id, &c.Terms)
+		if now.pause == "" && !c.Info.Suspended {
+			s.advanceStep(now, id, &c.Terms)
+		}
 		return nil
 	})
 	if err != nil {
@@ -115,14 +130,17 @@ func restartStep(t *lookup.Terms) {
 func (s *Service) advanceStep(now conditions, id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
 	u := t.Unpaid
 	next, at := s.findNextStep(id, *t, now.waitStart)
-	if t.Closure.By != "" || next == lookup.StepNone || (u.Step != lookup.StepNone && u.Announced.IsZero()) {
+	hasStep := u.Step != lookup.StepNone
+	awaitsMail := hasStep && u.Announced.IsZero()
+	if t.Closure.By != "" || next == lookup.StepNone || awaitsMail {
 		return time.Time{}
 	}
 	// A new mail is needed if the last one no longer holds: a restore or an outage may have lost a
 	// payment, or the settings now have another step or an earlier time.
 	_, fresh := s.readPolicy().Schedule.findNext(u.Step, findPaidEnd(*t), findLatest(now.waitStart, u.Announced))
+	isOutdated := u.Incarnation != now.incarnation || u.Next != next || fresh.Before(u.NextAt)
 	switch {
-	case u.Step != lookup.StepNone && (u.Incarnation != now.incarnation || u.Next != next || fresh.Before(u.NextAt)):
+	case hasStep && isOutdated:
 		restartStep(t)
 	case now.time.Before(at):
 		return at
@@ -191,11 +209,13 @@ func (s *Service) composeStep(address string, t lookup.Terms) (subject, text str
 	if t.Unpaid.Next != lookup.StepNone || !erasure.IsZero() {
 		b.WriteString("\nWithout a payment:\n")
 	}
-	for step, at := t.Unpaid.Next, t.Unpaid.NextAt; step != lookup.StepNone; step, at = policy.Schedule.findNext(step, findPaidEnd(t), at) {
+	step, at := t.Unpaid.Next, t.Unpaid.NextAt
+	for step != lookup.StepNone {
 		fmt.Fprintf(&b, "\n- From %s, %s.\n", formatTime(at), stepTexts[step].effect)
 		if step == lookup.StepClosed && policy.UndoClose > 0 {
 			erasure = at.Add(policy.UndoClose)
 		}
+		step, at = policy.Schedule.findNext(step, findPaidEnd(t), at)
 	}
 	if !erasure.IsZero() {
 		fmt.Fprintf(&b, "\n- On %s, your account and all its mail are erased for good.\n", formatTime(erasure))

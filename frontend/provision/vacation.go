@@ -27,7 +27,7 @@ const (
 	ownScript = "main"
 )
 
-// The limits of a vacation reply, in characters.
+// MaxVacationSubject and MaxVacationText bound a vacation reply, in characters.
 const (
 	MaxVacationSubject = 200
 	MaxVacationText    = 2000
@@ -73,16 +73,20 @@ var sieveEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\r\n", "\r\n", "\n
 func (v Vacation) formatScript() []byte {
 	quote := func(s string) string { return `"` + sieveEscapes.Replace(s) + `"` }
 	fields, _ := json.Marshal(v) // strings cannot fail
-	tests, subject := "true", ""
-	for _, limit := range [][2]string{{"ge", v.First}, {"le", v.Last}} {
-		if limit[1] != "" {
-			tests += fmt.Sprintf(`, currentdate :zone "+0000" :value "%s" "date" %s`, limit[0], quote(limit[1]))
-		}
+	const dateTest = `, currentdate :zone "+0000" :value "%s" "date" %s`
+	tests := "true"
+	if v.First != "" {
+		tests += fmt.Sprintf(dateTest, "ge", quote(v.First))
 	}
+	if v.Last != "" {
+		tests += fmt.Sprintf(dateTest, "le", quote(v.Last))
+	}
+	subject := ""
 	if v.Subject != "" {
 		subject = ":subject " + quote(v.Subject) + " "
 	}
-	src := fmt.Appendf(nil, "%s%s\r\n# The account's web page wrote this script.\r\nrequire [\"date\", \"include\", \"relational\", \"vacation\"];\r\n"+
+	src := fmt.Appendf(nil, "%s%s\r\n# The account's web page wrote this script.\r\n"+
+		"require [\"date\", \"include\", \"relational\", \"vacation\"];\r\n"+
 		"if allof(%s) {\r\n  vacation %s%s;\r\n}\r\n", vacationMark, fields, tests, subject, quote(v.Text))
 	if v.Script != "" {
 		src = fmt.Appendf(src, "include :personal :optional %s;\r\n", quote(v.Script))
@@ -90,13 +94,18 @@ func (v Vacation) formatScript() []byte {
 	return src
 }
 
-func (v Vacation) checkFields() error {
-	isText := func(s, controls string, limit int) bool {
-		return utf8.ValidString(s) && utf8.RuneCountInString(s) <= limit &&
-			!strings.ContainsFunc(s, func(r rune) bool {
-				return unicode.IsControl(r) && !strings.ContainsRune(controls, r)
-			})
+// isText reports whether s is UTF-8 of at most limit characters, with no control characters but
+// the allowed ones.
+func isText(s, allowed string, limit int) bool {
+	if !utf8.ValidString(s) || utf8.RuneCountInString(s) > limit {
+		return false
 	}
+	return !strings.ContainsFunc(s, func(r rune) bool {
+		return unicode.IsControl(r) && !strings.ContainsRune(allowed, r)
+	})
+}
+
+func (v Vacation) checkFields() error {
 	for _, day := range []string{v.First, v.Last} {
 		if _, err := time.Parse(time.DateOnly, day); day != "" && err != nil {
 			return mailstore.NewError(mailstore.ErrBadName, "write a day as YYYY-MM-DD")
@@ -127,8 +136,11 @@ func SetVacation(ctx context.Context, w *commit.Writer, a *lookup.Account, v Vac
 	if lookup.IncludeKey(v.Script) == vacationScript {
 		return mailstore.NewError(mailstore.ErrExists, "your own filter has the name %s; rename it in your mail program first", vacationScript)
 	}
-	if _, err := PutScript(ctx, w, a, vacationScript, v.formatScript()); err != nil || v.On == old.On {
+	if _, err := PutScript(ctx, w, a, vacationScript, v.formatScript()); err != nil {
 		return err
+	}
+	if v.On == old.On {
+		return nil
 	}
 	if v.On {
 		return ActivateScript(ctx, w, a, vacationScript)
@@ -163,7 +175,11 @@ func ReadFilter(a *lookup.Account, name string) (f Filter, names []string, err e
 			names = append(names, s.Name)
 		}
 	}
-	f.Name = cmp.Or(name, v.Script, append(names[:len(names):len(names)], ownScript)[0])
+	fallback := ownScript
+	if len(names) > 0 {
+		fallback = names[0]
+	}
+	f.Name = cmp.Or(name, v.Script, fallback)
 	f.Text, err = GetScript(a, f.Name, 0)
 	if errors.Is(err, lookup.ErrNoScript) {
 		return Filter{Name: f.Name, On: v.Script == ""}, names, lookup.CheckScriptName(f.Name)
@@ -183,8 +199,12 @@ func SetFilter(ctx context.Context, w *commit.Writer, a *lookup.Account, f Filte
 		return nil, mailstore.NewError(mailstore.ErrBadName, "the name %s is for the vacation reply", vacationScript)
 	}
 	warnings, err = PutScript(ctx, w, a, f.Name, f.Text)
-	if err != nil || f.On == (f.Name == v.Script) {
+	if err != nil {
 		return warnings, err
+	}
+	wasOn := f.Name == v.Script
+	if f.On == wasOn {
+		return warnings, nil
 	}
 	v.Script = ""
 	if f.On {

@@ -109,8 +109,11 @@ func (s *Service) loadUser(a *lookup.Account) (u *User, err error) {
 		return nil, mailstore.ErrNoAccount
 	}
 	u.record, _, err = lookup.ReadAccountRecord[record](u.Account, recordName)
+	if err != nil {
+		return nil, err
+	}
 	u.record.bindRecord(u.Login.Credentials[0])
-	return u, err
+	return u, nil
 }
 
 // findUser is readUser for the operator, who names the account by an address.
@@ -163,7 +166,8 @@ func newToken(id mailstore.AccountID) string {
 
 // openToken reads the account that a token names, or returns invalid. The caller checks the secret.
 func (s *Service) openToken(ctx context.Context, token string, invalid error) (*User, error) {
-	id, err := strconv.ParseUint(token[:min(16, len(token))], 16, 64)
+	const idDigits = 16
+	id, err := strconv.ParseUint(token[:min(idDigits, len(token))], 16, 64)
 	if err != nil {
 		return nil, invalid
 	}
@@ -172,7 +176,7 @@ func (s *Service) openToken(ctx context.Context, token string, invalid error) (*
 	}
 	u, err := s.readUser(ctx, mailstore.AccountID(id))
 	if errors.Is(err, mailstore.ErrNoAccount) {
-		err = invalid
+		return nil, invalid
 	}
 	return u, err
 }
@@ -182,4 +186,5 @@ func hashSecret(secret []byte) []byte {
 	return h[:]
 }
 
+// isSame compares two secrets in constant time. An empty one matches nothing.
 func isSame(a, b []byte) bool { return len(a) > 0 && subtle.ConstantTimeCompare(a, b) == 1 }

@@ -57,7 +57,8 @@ func (s *Service) WithUser(ctx context.Context, address, app string, secret []by
 func (s *Service) AddApp(ctx context.Context, u *User, name string, scopes []string) (password string, app App, err error) {
 	name = strings.TrimSpace(name)
 	n := utf8.RuneCountInString(name)
-	if n == 0 || n > maxAppName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }) {
+	isPrintable := utf8.ValidString(name) && !strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) })
+	if n == 0 || n > maxAppName || !isPrintable {
 		return "", app, mailstore.NewError(mailstore.ErrBadName, "the name of an app password has 1 to %d printable characters", maxAppName)
 	}
 	known := auth.ListScopes()
@@ -106,7 +107,7 @@ func (s *Service) ListApps(a *lookup.Account) ([]App, error) {
 	h, err := ReadHistory(a)
 	apps := []App{}
 	for _, p := range l.Apps {
-		apps = append(apps, App{p.Name, p.Scopes, p.Created.UTC(), h.Apps[formatAppID(p.ID)]})
+		apps = append(apps, App{Name: p.Name, Scopes: p.Scopes, Created: p.Created.UTC(), LastUse: h.Apps[formatAppID(p.ID)]})
 	}
 	slices.SortFunc(apps, func(a, b App) int { return strings.Compare(a.Name, b.Name) })
 	return apps, err

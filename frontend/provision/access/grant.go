@@ -70,7 +70,8 @@ func describeGrant(g commit.Grant) string {
 // knows it. Forwards and redirects that the plan keeps idle are included.
 func (s *Service) ListGrants(ctx context.Context, u *User) ([]Grant, error) {
 	var plain []commit.Grant
-	switch err := s.checkLink(ctx, u); {
+	err := s.checkLink(ctx, u)
+	switch {
 	case err == nil:
 		plain = append(plain, commit.Grant{Kind: commit.GrantLink})
 	case !errors.Is(err, ErrNoLink):
@@ -188,8 +189,11 @@ func (s *Service) mailGrants(ctx context.Context, id mailstore.AccountID, added 
 		return nil
 	}
 	held, err := s.holdNotice(ctx, a, added)
-	if err != nil || held {
+	if err != nil {
 		return err
+	}
+	if held {
+		return nil
 	}
 	return s.sendNotice(ctx, id, added)
 }
@@ -205,8 +209,12 @@ func (s *Service) holdNotice(ctx context.Context, a *lookup.Account, added []com
 		return false, err
 	}
 	boxes, _, err := a.Mailboxes()
-	if err != nil || slices.ContainsFunc(boxes, func(m mailstore.Mailbox) bool { return m.UIDNext > 1 }) {
+	if err != nil {
 		return false, err
+	}
+	hasHadMail := slices.ContainsFunc(boxes, func(m mailstore.Mailbox) bool { return m.UIDNext > 1 })
+	if hasHadMail {
+		return false, nil
 	}
 	err = commit.ChangeAccountRecord(ctx, s.Commit, a.ID(), heldName, func(waiting *[]commit.Grant) error {
 		held = len(*waiting)+len(added) <= maxNamed
@@ -240,15 +248,21 @@ func (s *Service) mailHeldGrants(ctx context.Context, id mailstore.AccountID) er
 	}
 	// Nearly every call ends after this local read. What a lagging node misses goes with a later mail.
 	taken, _, err := lookup.ReadAccountRecord[[]commit.Grant](a, heldName)
-	if err != nil || len(taken) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(taken) == 0 {
+		return nil
 	}
 	err = commit.ChangeAccountRecord(ctx, s.Commit, id, heldName, func(waiting *[]commit.Grant) error {
 		taken, *waiting = *waiting, nil
 		return nil
 	})
-	if err != nil || len(taken) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(taken) == 0 {
+		return nil
 	}
 	return s.sendNotice(ctx, id, taken)
 }
@@ -256,8 +270,11 @@ func (s *Service) mailHeldGrants(ctx context.Context, id mailstore.AccountID) er
 // sendNotice mails the user about grants, within the daily limit.
 func (s *Service) sendNotice(ctx context.Context, id mailstore.AccountID, added []commit.Grant) error {
 	number, err := s.countNotice(ctx, id)
-	if err != nil || number > maxNotices {
+	if err != nil {
 		return err
+	}
+	if number > maxNotices {
+		return nil
 	}
 	if number == maxNotices {
 		s.Log.Info("an account has reached the daily limit of mails about new access", "account", id, "limit", maxNotices)

@@ -3,7 +3,6 @@ package access
 import (
 	"context"
 	"encoding/hex"
-	"errors"
 	"net"
 	"slices"
 	"time"
@@ -80,17 +79,23 @@ type Recorder struct {
 
 // NewRecorder returns a Recorder that waits for Run.
 func (s *Service) NewRecorder() (*Recorder, error) {
-	seen, err1 := lru.New[loginKey, time.Time](maxRemembered)
-	limits, err2 := lru.New[mailstore.AccountID, *rate.Limiter](maxRemembered)
-	return &Recorder{s, make(chan loginEvent, maxWaiting), seen, limits}, errors.Join(err1, err2)
+	seen, err := lru.New[loginKey, time.Time](maxRemembered)
+	if err != nil {
+		return nil, err
+	}
+	limits, err := lru.New[mailstore.AccountID, *rate.Limiter](maxRemembered)
+	if err != nil {
+		return nil, err
+	}
+	return &Recorder{s: s, waiting: make(chan loginEvent, maxWaiting), seen: seen, limits: limits}, nil
 }
 
 // RecordLogin notes a successful login. It does not block.
 func (r *Recorder) RecordLogin(protocol string, remote net.Addr, id sasl.Identity) {
-	e := loginEvent{loginKey{
-		account: id.Account,
-		Client:  Client{Protocol: protocol, App: id.App},
-	}, r.s.Now().UTC().Truncate(time.Second)}
+	e := loginEvent{
+		loginKey: loginKey{account: id.Account, Client: Client{Protocol: protocol, App: id.App}},
+		time:     r.s.Now().UTC().Truncate(time.Second),
+	}
 	if tcp, ok := remote.(*net.TCPAddr); ok {
 		e.Remote = tcp.IP.String()
 	}
@@ -178,9 +183,15 @@ func (s *Service) DescribeAccess(a *lookup.Account) (any, error) {
 	for _, x := range s.dropExpired(u.record.Sessions) {
 		sessions = append(sessions, Login{Client{Protocol: "web", Remote: x.Remote}, x.Began})
 	}
-	history, historyErr := ReadHistory(a)
+	history, err := ReadHistory(a)
+	if err != nil {
+		return nil, err
+	}
 	apps, err := s.ListApps(a)
+	if err != nil {
+		return nil, err
+	}
 	return map[string]any{
 		"app_passwords": apps, "sessions": sessions, "recent": append([]Login{}, history.Recent...), "totp": u.HasTOTP(), "recovery_code": u.HasRecoveryCode(),
-	}, errors.Join(historyErr, err)
+	}, nil
 }

@@ -18,7 +18,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// How long a link is valid. A new customer may not read the invitation at once.
+// These constants say how long a link is valid. A new customer may not read the invitation at once.
 const (
 	invitationTime = 7 * 24 * time.Hour
 	resetTime      = 24 * time.Hour
@@ -61,15 +61,22 @@ func (s *Service) CreateInvitation(ctx context.Context, address, tokenID string)
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	u, err := s.findUser(ctx, address)
-	if err != nil || !u.Login.Invited {
+	if err != nil {
 		return Link{}, err
+	}
+	if !u.Login.Invited {
+		return Link{}, nil
 	}
 	if tokenID == "" {
 		return s.issueLink(ctx, u, invitationTime, issuer{})
 	}
 	terms, err := u.Account.ReadTerms()
-	if err != nil || terms.Inviter != tokenID || (u.record.Link != "" && u.record.Issuer.Token != tokenID) {
+	if err != nil {
 		return Link{}, err
+	}
+	isReplaced := u.record.Link != "" && u.record.Issuer.Token != tokenID
+	if terms.Inviter != tokenID || isReplaced {
+		return Link{}, nil
 	}
 	return s.issueLink(ctx, u, invitationTime, issuer{Token: tokenID, Invites: true})
 }
@@ -89,7 +96,9 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration, b
 		if r.Link == "" || r.Issuer != by || r.Theft != theft || r.Expires.Sub(s.Now()) < valid/2 {
 			added = []commit.Grant{{Kind: commit.GrantLink}}
 			r.Issuer = by
-			r.Link, r.Theft, r.Expires = newToken(u.Account.ID()), theft, s.Now().Add(valid).UTC().Truncate(time.Second)
+			r.Link = newToken(u.Account.ID())
+			r.Theft = theft
+			r.Expires = s.Now().Add(valid).UTC().Truncate(time.Second)
 		}
 		link.URL = page + "link/" + r.Link
 		link.Expires = r.Expires
@@ -189,19 +198,22 @@ func (s *Service) UseLink(ctx context.Context, u *User, secret, password, remote
 	u.key, err = u.Login.LockKey([]byte(secret))
 	if errors.Is(err, mailstore.ErrNotPermitted) {
 		return r, sasl.ErrCredentials
-	} else if err != nil {
+	}
+	if err != nil {
 		return r, err
 	}
-	return s.renewPassword(ctx, u, password, remote, false, false)
+	return s.renewPassword(ctx, u, password, remote, kept{})
 }
 
 // UseRecoveryCode is UseLink for a user who has the recovery code. A wrong name or code is
 // sasl.ErrCredentials. The caller throttles the attempts.
 func (s *Service) UseRecoveryCode(ctx context.Context, name, code, password, remote string, admit Admit) (Renewal, error) {
+	// Why an account cannot log in is revealed only to somebody who has its code.
 	l, status := s.Lookup.Login(ctx, name)
 	if errors.Is(status, mailstore.ErrNoAccount) {
 		return Renewal{}, sasl.ErrCredentials
-	} else if l == nil {
+	}
+	if l == nil {
 		return Renewal{}, status
 	}
 	u, err := s.readUser(ctx, l.Account)
@@ -224,24 +236,27 @@ func (s *Service) UseRecoveryCode(ctx context.Context, name, code, password, rem
 // ChangePassword sets the password of a user who is logged in, and ends all other logins. The
 // caller has confirmed the former password.
 func (s *Service) ChangePassword(ctx context.Context, u *User, password, remote string, keepApps bool) (Renewal, error) {
-	return s.renewPassword(ctx, u, password, remote, keepApps, true)
+	return s.renewPassword(ctx, u, password, remote, kept{apps: keepApps, totp: true})
 }
 
 // RenewRecoveryCode replaces the recovery code of a user whose password the caller has confirmed.
 // The code of a locked account is part of its credential, so that is replaced too.
 func (s *Service) RenewRecoveryCode(ctx context.Context, u *User, password, remote string) (Renewal, error) {
-	return s.replacePassword(ctx, u, password, remote, true, true)
+	return s.replacePassword(ctx, u, password, remote, kept{apps: true, totp: true})
 }
 
-func (s *Service) renewPassword(ctx context.Context, u *User, password, remote string, keepApps, keepTOTP bool) (Renewal, error) {
+// kept says what outlasts a change of the password.
+type kept struct{ apps, totp bool }
+
+func (s *Service) renewPassword(ctx context.Context, u *User, password, remote string, keep kept) (Renewal, error) {
 	if err := passwd.CheckStrength([]byte(password), u.Login.Address); err != nil {
 		return Renewal{}, err
 	}
-	return s.replacePassword(ctx, u, password, remote, keepApps, keepTOTP)
+	return s.replacePassword(ctx, u, password, remote, keep)
 }
 
 // replacePassword also makes a new recovery code, because a thief may have made the last one.
-func (s *Service) replacePassword(ctx context.Context, u *User, password, remote string, keepApps, keepTOTP bool) (r Renewal, err error) {
+func (s *Service) replacePassword(ctx context.Context, u *User, password, remote string, keep kept) (r Renewal, err error) {
 	code, secret, err := passwd.NewCode()
 	if err != nil {
 		return r, err
@@ -252,7 +267,7 @@ func (s *Service) replacePassword(ctx context.Context, u *User, password, remote
 			Password: []byte(password),
 			Key:      u.key,
 			Code:     secret,
-			KeepApps: keepApps,
+			KeepApps: keep.apps,
 		})
 		return err
 	})
@@ -265,7 +280,7 @@ func (s *Service) replacePassword(ctx context.Context, u *User, password, remote
 	r.User = sasl.Identity{Account: u.Account.ID(), Address: u.Login.Address}
 	r.Cookie, err = s.beginSession(ctx, next, remote, func(r *record) {
 		r.Code = hashSecret(secret)
-		if !keepTOTP {
+		if !keep.totp {
 			r.TOTP = factor{}
 		}
 	})
@@ -283,24 +298,32 @@ func (s *Service) LockAccount(ctx context.Context, address string, password []by
 	if err != nil {
 		return code, messages, err
 	}
+	if err := s.storeLockCode(ctx, address, code); err != nil { // the user must get the code anyway
+		s.Log.Warn("a recovery code works only with a link from altmail account reset", "err", err)
+	}
+	return code, messages, nil
+}
+
+// storeLockCode makes the code of a newly locked account its recovery code on the user's page.
+func (s *Service) storeLockCode(ctx context.Context, address, code string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	secret, _ := passwd.ParseCode(code)
 	u, err := s.findUser(ctx, address)
-	if err == nil && u.Login.Lock != nil {
-		// It fails if the credential has been replaced again.
-		_, err = keyring.OpenLockKey(uint64(u.Account.ID()), secret, u.Login.Lock.ByCode)
-		if err == nil {
-			err = s.changeRecord(ctx, u, func(r *record) error {
-				r.Code = hashSecret(secret)
-				return nil
-			})
-		}
+	if err != nil {
+		return err
 	}
-	if err != nil { // the user must get the code anyway
-		s.Log.Warn("a recovery code works only with a link from altmail account reset", "err", err)
+	if u.Login.Lock == nil {
+		return nil
 	}
-	return code, messages, nil
+	// This fails if the credential has been replaced again.
+	if _, err := keyring.OpenLockKey(uint64(u.Account.ID()), secret, u.Login.Lock.ByCode); err != nil {
+		return err
+	}
+	return s.changeRecord(ctx, u, func(r *record) error {
+		r.Code = hashSecret(secret)
+		return nil
+	})
 }
 
 // ReclaimAccount takes an account away from a thief. It revokes every credential and login, and
@@ -322,9 +345,14 @@ func (s *Service) ReclaimAccount(ctx context.Context, address, tokenID string) (
 			notes = append(notes, "two-step login is off")
 		}
 	}
-	for _, step := range []func(context.Context, *lookup.Account) ([]string, error){s.holdQueue, s.stopForwards, s.stopScript, s.stopShares} {
+	// Each step is worth taking even if another fails.
+	steps := []func(context.Context, *lookup.Account) ([]string, error){
+		s.holdQueue, s.stopForwards, s.stopScript, s.stopShares,
+	}
+	for _, step := range steps {
 		found, err := step(ctx, u.Account)
-		notes, failures = append(notes, found...), append(failures, err)
+		notes = append(notes, found...)
+		failures = append(failures, err)
 	}
 	if err := errors.Join(failures...); err != nil {
 		return link, nil, fmt.Errorf("the thief is logged out, but may still receive mail; repeat this: %w\nDone so far: %s", err, strings.Join(notes, "; "))
@@ -344,17 +372,23 @@ func (s *Service) UndoIfReclaimed(ctx context.Context, u *User) error {
 	if err := s.Lookup.SyncDirectory(ctx); err != nil {
 		return err
 	}
-	if l, err := s.Lookup.Credentials(u.Account); err != nil || !l.Revoked {
+	login, err := s.Lookup.Credentials(u.Account)
+	if err != nil {
 		return err
 	}
-	err := u.Account.Sync(ctx)
+	if !login.Revoked {
+		return nil
+	}
+	// Each step is worth taking even if another fails.
+	syncErr := u.Account.Sync(ctx)
 	_, forwardErr := s.stopForwards(ctx, u.Account)
 	_, scriptErr := s.stopScript(ctx, u.Account)
 	_, shareErr := s.stopShares(ctx, u.Account)
-	return errors.Join(err, forwardErr, scriptErr, shareErr, ErrNoSession)
+	return errors.Join(syncErr, forwardErr, scriptErr, shareErr, ErrNoSession)
 }
 
-// revokeAccess does not give up if the thief changes the password meanwhile.
+// revokeAccess revokes an account's password and ends its connections. It does not give up if the
+// thief changes the password meanwhile.
 func (s *Service) revokeAccess(ctx context.Context, address string) (*User, error) {
 	for {
 		u, err := s.findUser(ctx, address)
@@ -382,7 +416,7 @@ func (s *Service) holdQueue(ctx context.Context, a *lookup.Account) (notes []str
 		notes = append(notes, fmt.Sprintf("queued mail is held (entries: %d); see altmail queue list --account %s, then use queue delete or queue release", n, a.Address()))
 	}
 	st, serr := a.Sending(s.Now())
-	if st.Frozen != 0 {
+	if st.Frozen != mailstore.NotHeld {
 		notes = append(notes, fmt.Sprintf("sending is frozen until you run altmail account sending %s --resume", a.Address()))
 	}
 	return notes, errors.Join(err, serr)
@@ -419,8 +453,11 @@ func (s *Service) stopForwards(ctx context.Context, a *lookup.Account) (notes []
 
 func (s *Service) stopScript(ctx context.Context, a *lookup.Account) (notes []string, err error) {
 	name, _, _, err := a.ActiveScript()
-	if err != nil || name == "" {
+	if err != nil {
 		return nil, err
+	}
+	if name == "" {
+		return nil, nil
 	}
 	if err := s.Commit.ActivateScript(ctx, a, ""); err != nil {
 		return nil, err

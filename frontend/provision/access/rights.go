@@ -51,7 +51,10 @@ func ListRights(ctx context.Context, r *lookup.Reader, after mailstore.AccountID
 			return nil, 0, ctx.Err()
 		}
 		if err != nil {
-			own = []Right{{fmt.Sprintf("the rights in %s cannot be read (%v)", i.Addresses[0], err), formatCommand("account reset --stolen", i.Addresses[0])}}
+			own = []Right{{
+				Description: fmt.Sprintf("the rights in %s cannot be read (%v)", i.Addresses[0], err),
+				Command:     formatCommand("account reset --stolen", i.Addresses[0]),
+			}}
 		}
 		rights = append(rights, own...)
 	}
@@ -75,7 +78,10 @@ func listAccountRights(ctx context.Context, r *lookup.Reader, i lookup.AccountIn
 		return nil, err
 	}
 	for _, app := range login.Apps {
-		rights = append(rights, Right{fmt.Sprintf("the app password %q of %s", app.Name, a.Address()), formatCommand("account app-password remove", a.Address(), app.Name)})
+		rights = append(rights, Right{
+			Description: fmt.Sprintf("the app password %q of %s", app.Name, a.Address()),
+			Command:     formatCommand("account app-password remove", a.Address(), app.Name),
+		})
 	}
 	for _, address := range i.Addresses {
 		targets, err := a.Forwards(address)
@@ -83,14 +89,20 @@ func listAccountRights(ctx context.Context, r *lookup.Reader, i lookup.AccountIn
 			return nil, err
 		}
 		if len(targets) > 0 {
-			rights = append(rights, Right{fmt.Sprintf("the forwarding of %s to %q", address, strings.Join(targets, ", ")), formatCommand("address forward --off", address)})
+			rights = append(rights, Right{
+				Description: fmt.Sprintf("the forwarding of %s to %q", address, strings.Join(targets, ", ")),
+				Command:     formatCommand("address forward --off", address),
+			})
 		}
 		senders, err := a.Senders(address)
 		if err != nil {
 			return nil, err
 		}
 		if len(senders) > 0 {
-			rights = append(rights, Right{"the right of other accounts to send as " + address, formatCommand("address senders --off", address)})
+			rights = append(rights, Right{
+				Description: "the right of other accounts to send as " + address,
+				Command:     formatCommand("address senders --off", address),
+			})
 		}
 	}
 	return rights, nil
@@ -98,6 +110,9 @@ func listAccountRights(ctx context.Context, r *lookup.Reader, i lookup.AccountIn
 
 func listShareRights(ctx context.Context, r *lookup.Reader, owner *lookup.Account) ([]Right, error) {
 	shares, err := listShares(ctx, r, owner)
+	if err != nil {
+		return nil, err
+	}
 	var rights []Right
 	for _, share := range shares {
 		rights = append(rights, Right{
@@ -105,14 +120,17 @@ func listShareRights(ctx context.Context, r *lookup.Reader, owner *lookup.Accoun
 			formatCommand("account share --rights none", owner.Address(), share.Object, share.To),
 		})
 	}
-	return rights, err
+	return rights, nil
 }
 
 // listShares reads the access lists, because the shares of a closed account return with it.
 func listShares(ctx context.Context, r *lookup.Reader, owner *lookup.Account) ([]Grant, error) {
 	users, err := r.SharesOf(owner.ID())
-	if err != nil || len(users) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(users) == 0 {
+		return nil, nil
 	}
 	boxes, _, err := owner.Mailboxes()
 	if err != nil {

@@ -95,7 +95,8 @@ func (s *Service) ResumeSession(ctx context.Context, cookie string) (*User, erro
 	if err != nil {
 		return nil, err
 	}
-	u.session, u.record.Sessions = hashSecret([]byte(cookie)), s.dropExpired(u.record.Sessions)
+	u.session = hashSecret([]byte(cookie))
+	u.record.Sessions = s.dropExpired(u.record.Sessions)
 	i := slices.IndexFunc(u.record.Sessions, u.IsCurrent)
 	if i < 0 {
 		return nil, ErrNoSession
@@ -113,8 +114,11 @@ func (s *Service) ResumeSession(ctx context.Context, cookie string) (*User, erro
 			return nil, err
 		}
 		u.Account, err = u.Account.With(u.key)
+		if err != nil {
+			return nil, err
+		}
 	}
-	return u, err
+	return u, nil
 }
 
 // ListSessions returns the user's logins to the page, oldest first.
@@ -162,7 +166,8 @@ func (s *Service) ConfirmPassword(ctx context.Context, u *User, password string)
 // retryOnConflict runs change with the account's latest credentials until nothing else has
 // changed the account in between. A new password in between is mailstore.ErrConflict.
 func (s *Service) retryOnConflict(ctx context.Context, u *User, change func(*lookup.Login) error) error {
-	for l := u.Login; ; {
+	l := u.Login
+	for {
 		err := change(l)
 		if !errors.Is(err, mailstore.ErrConflict) || ctx.Err() != nil {
 			return err

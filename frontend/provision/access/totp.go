@@ -61,9 +61,12 @@ func (s *Service) checkCode(ctx context.Context, u *User, code, remote string) e
 	}
 	var right, wasLast bool
 	err := s.changeRecord(ctx, u, func(r *record) error {
-		f, now := &r.TOTP, s.Now()
+		f := &r.TOTP
+		now := s.Now()
 		if now.Sub(f.Since) >= triesTime {
-			f.Tries, f.UsualTries, f.Since = 0, 0, now.UTC()
+			f.Tries = 0
+			f.UsualTries = 0
+			f.Since = now.UTC()
 		}
 		tries := &f.Tries
 		if remote == f.Usual {
@@ -80,8 +83,11 @@ func (s *Service) checkCode(ctx context.Context, u *User, code, remote string) e
 		}
 		return nil
 	})
-	if err != nil || right {
+	if err != nil {
 		return err
+	}
+	if right {
+		return nil
 	}
 	if wasLast {
 		s.reportWrongCodes(ctx, u, remote)
@@ -123,7 +129,8 @@ func (u *User) ProposeTOTP(secret string) (*otp.Key, error) {
 // secret. It ends the user's other sessions.
 func (s *Service) EnableTOTP(ctx context.Context, u *User, secret, code string) error {
 	f := factor{Secret: secret}
-	if raw, err := base32Bare.DecodeString(secret); err != nil || len(raw) != secretSize || !f.acceptCode(code, s.Now()) {
+	raw, err := base32Bare.DecodeString(secret)
+	if err != nil || len(raw) != secretSize || !f.acceptCode(code, s.Now()) {
 		return mailstore.NewError(mailstore.ErrNotPermitted, "the code is wrong; check the key and the clock of your device")
 	}
 	if i := slices.IndexFunc(u.record.Sessions, u.IsCurrent); i >= 0 {
@@ -133,7 +140,8 @@ func (s *Service) EnableTOTP(ctx context.Context, u *User, secret, code string) 
 		if r.TOTP.Secret != "" && r.TOTP.Secret != secret {
 			return mailstore.NewError(mailstore.ErrExists, "two-step login is already on")
 		}
-		r.TOTP, r.Sessions = f, u.keepCurrent(r.Sessions)
+		r.TOTP = f
+		r.Sessions = u.keepCurrent(r.Sessions)
 		return nil
 	})
 }

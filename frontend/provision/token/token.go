@@ -20,7 +20,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// The scopes of a token. Frozen.
+// These are the scopes of a token. They are frozen.
 const (
 	Read     = "read"     // list and show accounts, plans and domains
 	Accounts = "accounts" // add, change and close accounts; it opens no existing mailbox
@@ -51,7 +51,7 @@ type Token struct {
 	// Domains are those in which it gives out addresses. Without any, it uses the provider's.
 	Domains []string  `json:"domains,omitempty"`
 	Created time.Time `json:"created"`
-	Expires time.Time `json:"expires,omitzero"` // zero: never
+	Expires time.Time `json:"expires,omitzero"` // zero if it never expires
 }
 
 // ID names the token in the records of what it has made. Unlike its name, it is never used again.
@@ -74,7 +74,8 @@ func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.D
 	if !validName.MatchString(name) {
 		return "", token, mailstore.NewError(mailstore.ErrBadName, "a token's name has 1 to 64 letters, digits, dots, hyphens and underscores")
 	}
-	if len(scopes) == 0 || slices.ContainsFunc(scopes, func(s string) bool { return !slices.Contains(Scopes, s) }) {
+	isUnknown := func(scope string) bool { return !slices.Contains(Scopes, scope) }
+	if len(scopes) == 0 || slices.ContainsFunc(scopes, isUnknown) {
 		return "", token, mailstore.NewError(mailstore.ErrBadName, "a token has one or more of the scopes %s", strings.Join(Scopes, ", "))
 	}
 	secret = prefix + strings.ToLower(rand.Text())
@@ -148,7 +149,10 @@ func (t Table) List(ctx context.Context) ([]Token, error) {
 // IsValid reports whether the token with an ID is neither revoked nor expired.
 func (t Table) IsValid(ctx context.Context, id string) (bool, error) {
 	all, err := t.List(ctx)
-	return slices.ContainsFunc(all, func(token Token) bool { return token.ID() == id && token.isValid(t.Now()) }), err
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(all, func(token Token) bool { return token.ID() == id && token.isValid(t.Now()) }), nil
 }
 
 // Find returns the token of a secret, or ErrUnknown. While logins are closed it returns

@@ -62,7 +62,7 @@ type Table struct {
 // Read returns the account's table as this node knows it. Find needs a call of Load.
 func Read(a *lookup.Account) (*Table, error) {
 	h, version, err := lookup.ReadAccountRecord[header](a, recordName)
-	return &Table{h, version, map[mailstore.UID][]byte{}}, err
+	return &Table{header: h, version: version, stored: map[mailstore.UID][]byte{}}, err
 }
 
 // EstimateMemory returns about how many bytes Load takes.
@@ -72,12 +72,19 @@ func (t *Table) EstimateMemory() int64 { return int64(t.Pages) * pageSize * 128 
 // or has begun since Read. Then INBOX may be incomplete, and the UIDLs may still change.
 func (t *Table) Load(a *lookup.Account) error {
 	inbox, err := a.Mailbox(lookup.Inbox)
+	if err != nil {
+		return err
+	}
 	// A restore may take the directory from a later time than the mailbox.
 	intact := t.Tagged <= 1 || (t.Validity == inbox.UIDValidity && t.Tagged <= inbox.UIDNext)
-	for n := 0; n < t.Pages && err == nil; n++ {
-		var p page
-		p, _, err = lookup.ReadAccountRecord[page](a, pageName(n))
-		intact = intact && p.Write == t.Write
+	for n := range t.Pages {
+		p, _, err := lookup.ReadAccountRecord[page](a, pageName(n))
+		if err != nil {
+			return err
+		}
+		if p.Write != t.Write {
+			intact = false
+		}
 		maps.Copy(t.stored, p.UIDLs)
 	}
 	t.Validity = inbox.UIDValidity
@@ -87,19 +94,22 @@ func (t *Table) Load(a *lookup.Account) error {
 		t.Listed = false
 		t.stored = nil
 	}
-	now, nowErr := Read(a)
-	err = cmp.Or(err, nowErr)
-	if err == nil && (!intact || t.Importing != 0 || now.version != t.version) {
+	now, err := Read(a)
+	if err != nil {
+		return err
+	}
+	if !intact || t.Importing != 0 || now.version != t.version {
 		return mailstore.ErrImporting
 	}
-	return err
+	return nil
 }
 
 // Find returns the UIDL of a message in INBOX.
 func (t *Table) Find(uid mailstore.UID) string {
 	if uidl, ok := t.stored[uid]; ok {
 		return string(uidl)
-	} else if uid >= t.Tagged {
+	}
+	if uid >= t.Tagged {
 		return uid.FormatUIDL(t.Validity, false) + t.Tag
 	}
 	return uid.FormatUIDL(t.Validity, t.Cyrus)
@@ -108,12 +118,18 @@ func (t *Table) Find(uid mailstore.UID) string {
 // mayGive reports whether a former UIDL is valid, and is not one that this cluster gave to
 // another message before the first import.
 func (t *Table) mayGive(uid mailstore.UID, uidl string) bool {
-	n, err := strconv.ParseUint(uidl[:min(len(uidl), 8)], 16, 32)
-	other := mailstore.UID(n)
-	if err == nil && other != uid && other < t.Own && uidl == other.FormatUIDL(t.Validity, false) {
+	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' }
+	if uidl == "" || len(uidl) > MaxLength || strings.ContainsFunc(uidl, isInvalid) {
 		return false
 	}
-	return uidl != "" && len(uidl) <= MaxLength && !strings.ContainsFunc(uidl, func(r rune) bool { return r <= ' ' || r > '~' })
+	const uidDigits = 8
+	n, err := strconv.ParseUint(uidl[:min(len(uidl), uidDigits)], 16, 32)
+	if err != nil {
+		return true // it does not have this cluster's format
+	}
+	other := mailstore.UID(n)
+	wasGiven := other < t.Own && uidl == other.FormatUIDL(t.Validity, false)
+	return other == uid || !wasGiven
 }
 
 // BeginImport makes Load fail until FinishImport, so that no client sees a part of INBOX.
@@ -125,7 +141,9 @@ func BeginImport(ctx context.Context, w *commit.Writer, a *lookup.Account) error
 	return commit.ChangeAccountRecord(ctx, w, a.ID(), recordName, func(h *header) error {
 		h.Importing = cmp.Or(h.Importing, time.Now().Unix())
 		if h.Tag == "" {
-			h.Tag, h.Own, h.Tagged = "."+rand.Text()[:6], inbox.UIDNext, inbox.UIDNext
+			h.Tag = "." + rand.Text()[:6]
+			h.Own = inbox.UIDNext
+			h.Tagged = inbox.UIDNext
 		}
 		return nil
 	})
@@ -143,15 +161,18 @@ type Former struct {
 // former UIDL. The errors are those of Load.
 func CompareFormer(a *lookup.Account, former map[mailstore.UID]string) (different []uint32, err error) {
 	t, err := Read(a)
-	if err == nil {
-		err = t.Load(a)
+	if err != nil {
+		return nil, err
+	}
+	if err := t.Load(a); err != nil {
+		return nil, err
 	}
 	for _, uid := range slices.Sorted(maps.Keys(former)) {
 		if t.Find(uid) != former[uid] {
 			different = append(different, uint32(uid))
 		}
 	}
-	return different, err
+	return different, nil
 }
 
 // FinishImport gives messages their former UIDLs and ends what BeginImport began. It returns
@@ -162,34 +183,35 @@ func FinishImport(ctx context.Context, w *commit.Writer, a *lookup.Account, f Fo
 		return nil, err
 	}
 	old, err := Read(a)
-	if err == nil {
-		err = old.Load(a)
-	}
-	if err != nil && !errors.Is(err, mailstore.ErrImporting) {
+	if err != nil {
 		return nil, err
 	}
-	v := a.Read()
-	defer v.Close()
-	inbox, inboxErr := v.MailboxByName(lookup.Inbox)
-	uids, err := v.UIDs(inbox.ID)
-	v.Close()
-	if cmp.Or(inboxErr, err) != nil {
-		return nil, cmp.Or(inboxErr, err)
+	if err := old.Load(a); err != nil && !errors.Is(err, mailstore.ErrImporting) {
+		return nil, err
 	}
-	t, refused := old.mergeFormer(uids, inbox.UIDNext, f)
+	uids, next, err := listInbox(a)
+	if err != nil {
+		return nil, err
+	}
+	t, refused := old.mergeFormer(uids, next, f)
+
 	pages := slices.Collect(slices.Chunk(slices.Sorted(maps.Keys(t.stored)), pageSize))
-	t.Importing, t.Pages, t.Write = 0, len(pages), rand.Text()
+	t.Importing = 0
+	t.Pages = len(pages)
+	t.Write = rand.Text()
 	for n := range max(t.Pages, old.Pages) {
-		if err := commit.ChangeAccountRecord(ctx, w, a.ID(), pageName(n), func(p *page) error {
-			*p = (page{})
-			if n < t.Pages {
-				*p = page{t.Write, map[mailstore.UID][]byte{}}
-				for _, uid := range pages[n] {
-					p.UIDLs[uid] = t.stored[uid]
-				}
+		var content page // stays empty for a page that is no longer needed
+		if n < t.Pages {
+			content = page{Write: t.Write, UIDLs: map[mailstore.UID][]byte{}}
+			for _, uid := range pages[n] {
+				content.UIDLs[uid] = t.stored[uid]
 			}
+		}
+		err := commit.ChangeAccountRecord(ctx, w, a.ID(), pageName(n), func(p *page) error {
+			*p = content
 			return nil
-		}); err != nil {
+		})
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -199,12 +221,28 @@ func FinishImport(ctx context.Context, w *commit.Writer, a *lookup.Account, f Fo
 	})
 }
 
+// listInbox returns the UIDs in INBOX, and its UIDNEXT.
+func listInbox(a *lookup.Account) (uids []mailstore.UID, next mailstore.UID, err error) {
+	v := a.Read()
+	defer v.Close()
+	inbox, err := v.MailboxByName(lookup.Inbox)
+	if err != nil {
+		return nil, 0, err
+	}
+	uids, err = v.UIDs(inbox.ID)
+	if err != nil {
+		return nil, 0, err
+	}
+	return uids, inbox.UIDNext, nil
+}
+
 // mergeFormer returns the table in which the messages of INBOX have their former UIDLs, or
 // else their present ones.
 func (t *Table) mergeFormer(uids []mailstore.UID, next mailstore.UID, f Former) (merged *Table, refused []uint32) {
 	merged = &Table{header: t.header, stored: map[mailstore.UID][]byte{}}
 	merged.Tagged = next
-	if len(f.UIDLs) > 0 && cmp.Or(t.Source, f.Source) == f.Source {
+	isFirstSource := t.Source == "" || t.Source == f.Source
+	if len(f.UIDLs) > 0 && isFirstSource {
 		merged.Source = f.Source
 		merged.Listed = t.Listed || f.Listed
 	}
