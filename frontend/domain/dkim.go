@@ -20,8 +20,12 @@ func (s *Service) GenerateFirstKeys(domain string) (*sign.Pair, error) {
 	if s.NewDKIM == nil {
 		return nil, nil
 	}
-	if old, err := s.Lookup.DomainKeys(domain); err != nil || len(old) > 0 {
+	old, err := s.Lookup.DomainKeys(domain)
+	if err != nil {
 		return nil, err
+	}
+	if len(old) > 0 {
+		return nil, nil
 	}
 	return s.NewDKIM(time.Now())
 }
@@ -41,17 +45,19 @@ func (k domainKeys) isStolen(p *sign.Pair) bool { return k.stolen > 0 && p.Epoch
 func (s *Service) readKeys(ctx context.Context, name string) (k domainKeys, err error) {
 	k.domain, err = CleanName(name)
 	if err != nil {
-		return k, err
+		return domainKeys{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := s.Lookup.SyncDirectory(ctx); err != nil {
-		return k, err
+		return domainKeys{}, err
 	}
-	if known, err := s.Lookup.LocalDomain(k.domain); err != nil {
-		return k, err
-	} else if !known {
-		return k, unknownDomain(k.domain)
+	known, err := s.Lookup.LocalDomain(k.domain)
+	if err != nil {
+		return domainKeys{}, err
+	}
+	if !known {
+		return domainKeys{}, unknownDomain(k.domain)
 	}
 	return s.readLocalKeys(k.domain)
 }
@@ -61,16 +67,16 @@ func (s *Service) readLocalKeys(domain string) (k domainKeys, err error) {
 	k.domain = domain
 	k.encoded, err = s.Lookup.DomainKeys(domain)
 	if err != nil {
-		return k, err
+		return domainKeys{}, err
 	}
 	k.KeySet, err = sign.ParseKeySet(k.encoded)
 	if err != nil {
-		return k, err
+		return domainKeys{}, err
 	}
 	if s.StolenEpoch != nil {
 		k.stolen, err = s.StolenEpoch()
 		if err != nil {
-			return k, err
+			return domainKeys{}, err
 		}
 	}
 	return k, nil
@@ -92,10 +98,13 @@ func (s *Service) findOwner(ctx context.Context, domain string) (string, error) 
 		set.Shared = true
 		return set.Encode()
 	})
-	if !usable {
-		owner = ""
+	if err != nil {
+		return "", err
 	}
-	return owner, err
+	if !usable {
+		return "", nil
+	}
+	return owner, nil
 }
 
 // findBorrower returns a domain that signs with the keys of k, or is about to, or "".
@@ -104,14 +113,22 @@ func (s *Service) findBorrower(k domainKeys) (string, error) {
 		return "", nil
 	}
 	names, err := s.Lookup.ListDomainNames()
+	if err != nil {
+		return "", err
+	}
 	for _, name := range names {
-		if other, err := s.readLocalKeys(name); err != nil || other.Owner == k.domain || other.NextOwner == k.domain {
-			return name, err
+		other, err := s.readLocalKeys(name)
+		if err != nil {
+			return "", err
+		}
+		if other.Owner == k.domain || other.NextOwner == k.domain {
+			return name, nil
 		}
 	}
-	return "", err
+	return "", nil
 }
 
+// isShared reports whether other domains sign with the keys of k, or may do so.
 func (s *Service) isShared(k domainKeys) bool {
 	return k.Shared || k.domain == s.DescribeProvider().Domain
 }
@@ -122,7 +139,8 @@ func (s *Service) listKeyRecords(k domainKeys, p *sign.Pair) []sign.Record {
 	records := p.Records(k.domain)
 	inSlot := k.FindSlot(p.Slot, time.Now())
 	shared := p.InSlot(k.domain)
-	if s.isShared(k) && shared.RSA.Selector != p.RSA.Selector && inSlot != nil && bytes.Equal(inSlot.RSA.Public, p.RSA.Public) {
+	holdsSlot := inSlot != nil && bytes.Equal(inSlot.RSA.Public, p.RSA.Public)
+	if s.isShared(k) && shared.RSA.Selector != p.RSA.Selector && holdsSlot {
 		records = append(records, shared.Records(k.domain)...)
 	}
 	return records
@@ -172,6 +190,11 @@ func (s *Service) addKeys(z *zone.Zone, k domainKeys) {
 	} else if provider != "" && provider != k.domain && provider != k.Owner {
 		z.AddNote("to sign with the keys of %s, so that new keys need no change in this zone, run: altmail domain dkim rotate %s", provider, k.domain)
 	}
+	s.addFormerKeys(z, k)
+}
+
+// addFormerKeys adds the records of replaced keys, and the names that must or should have no key.
+func (s *Service) addFormerKeys(z *zone.Zone, k domainKeys) {
 	for _, p := range k.Published(time.Now()) {
 		if k.isStolen(&p) {
 			for _, r := range s.listKeyRecords(k, &p) {
@@ -202,10 +225,13 @@ func (s *Service) writeKeys(ctx context.Context, k domainKeys) error {
 		}
 		return k.Encode()
 	})
-	if err == nil && changed {
+	if err != nil {
+		return err
+	}
+	if changed {
 		return mailstore.NewError(mailstore.ErrConflict, "another command changed the keys; see altmail domain dns %s", k.domain)
 	}
-	return err
+	return nil
 }
 
 // RotateDKIM takes the next step of a key rotation: it creates keys, or activates the
@@ -217,29 +243,36 @@ func (s *Service) RotateDKIM(ctx context.Context, domain string, restart bool) (
 		return nil, err
 	}
 	var out zone.Zone
-	if (k.Next == nil && k.NextOwner == "") || restart || (k.Next != nil && k.isStolen(k.Next)) {
+	isWaiting := k.Next != nil || k.NextOwner != ""
+	isNextStolen := k.Next != nil && k.isStolen(k.Next)
+	if !isWaiting || restart || isNextStolen {
 		err = s.beginRotation(ctx, &out, k)
 	} else {
 		err = s.finishRotation(ctx, &out, k)
 	}
 	if err != nil {
-		return &out, err
+		return nil, err
 	}
 	if err := s.writeKeys(ctx, k); err != nil {
-		return &out, err
+		return nil, err
 	}
 	return &out, nil
 }
 
 func (s *Service) beginRotation(ctx context.Context, out *zone.Zone, k domainKeys) error {
 	borrower, err := s.findBorrower(k)
-	k.Next, k.NextOwner = nil, ""
-	if err == nil && borrower == "" { // an owner keeps keys of its own
+	if err != nil {
+		return err
+	}
+	k.Next = nil
+	k.NextOwner = ""
+	if borrower == "" { // an owner keeps keys of its own
 		k.NextOwner, err = s.findOwner(ctx, k.domain)
+		if err != nil {
+			return err
+		}
 	}
 	switch {
-	case err != nil:
-		return err
 	case k.NextOwner != "" && k.NextOwner == k.Owner:
 		k.NextOwner = ""
 		out.AddNote("%s signs with the keys of %s; to replace them for all domains, run: altmail domain dkim rotate %[2]s", k.domain, k.Owner)
@@ -267,16 +300,25 @@ func (s *Service) beginRotation(ctx context.Context, out *zone.Zone, k domainKey
 	return nil
 }
 
-func (s *Service) finishRotation(ctx context.Context, out *zone.Zone, k domainKeys) error {
-	var records []sign.Record
+// listNextRecords returns the records that DNS must show before the waiting keys sign.
+func (s *Service) listNextRecords(k domainKeys) ([]sign.Record, error) {
 	if k.NextOwner == "" {
-		records = s.listKeyRecords(k, k.Next)
-	} else if owner, err := s.readLocalKeys(k.NextOwner); err != nil {
+		return s.listKeyRecords(k, k.Next), nil
+	}
+	owner, err := s.readLocalKeys(k.NextOwner)
+	if err != nil {
+		return nil, err
+	}
+	if owner.Active == nil {
+		return nil, mailstore.NewError(mailstore.ErrConflict, "%s has no keys; run: altmail domain dkim rotate %s --restart", k.NextOwner, k.domain)
+	}
+	return owner.Active.InSlot(owner.domain).Records(k.domain), nil
+}
+
+func (s *Service) finishRotation(ctx context.Context, out *zone.Zone, k domainKeys) error {
+	records, err := s.listNextRecords(k)
+	if err != nil {
 		return err
-	} else if owner.Active == nil {
-		return mailstore.NewError(mailstore.ErrConflict, "%s has no keys; run: altmail domain dkim rotate %s --restart", k.NextOwner, k.domain)
-	} else {
-		records = owner.Active.InSlot(owner.domain).Records(k.domain)
 	}
 	if err := s.checkPublished(ctx, records); err != nil {
 		return mailstore.NewError(mailstore.ErrConflict, "%v; the new keys do not sign yet. Publish the records of altmail domain dns %s, then try again", err, k.domain)
@@ -296,7 +338,8 @@ func (s *Service) checkPublished(ctx context.Context, records []sign.Record) err
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	for _, r := range records {
-		switch txt, _, err := resolver.TXT(ctx, r.Name); {
+		txt, _, err := resolver.TXT(ctx, r.Name)
+		switch {
 		case err != nil && !errors.Is(err, dns.ErrNoDomain):
 			return fmt.Errorf("could not look up %s: %w", r.Name, err)
 		case len(txt) == 0:

@@ -80,7 +80,8 @@ func (s *Service) resolveDoubt(v verdict, domain string) (verdict, error) {
 
 // applyResult notes the result of one domain's check.
 func (r *checkResults) applyResult(domain, provider string, isWrong bool, findings []zone.Finding) {
-	switch i, found := slices.BinarySearch(r.Wrong, domain); {
+	i, found := slices.BinarySearch(r.Wrong, domain)
+	switch {
 	case found && !isWrong:
 		r.Wrong = slices.Delete(r.Wrong, i, i+1)
 	case !found && isWrong && (len(r.Wrong) < maxWrong || domain == provider):
@@ -90,7 +91,8 @@ func (r *checkResults) applyResult(domain, provider string, isWrong bool, findin
 		return
 	}
 	if !isWrong {
-		r.Verified, r.Records = domain, nil
+		r.Verified = domain
+		r.Records = nil
 		return
 	}
 	var records []string
@@ -113,10 +115,13 @@ func (s *Service) storeResult(ctx context.Context, domain string, isWrong bool, 
 	defer cancel()
 	provider := s.DescribeProvider().Domain
 	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
+	if err != nil {
+		return err
+	}
 	before := formatJSON(r)
 	r.applyResult(domain, provider, isWrong, findings)
-	if err != nil || formatJSON(r) == before {
-		return err
+	if formatJSON(r) == before {
+		return nil
 	}
 	return commit.ChangeRecord(ctx, s.Commit, resultsRecord, func(r *checkResults) error {
 		r.applyResult(domain, provider, isWrong, findings)
@@ -159,24 +164,33 @@ func (s *Service) CheckRecords(ctx context.Context, domain string) (zone.Result,
 // those that the operator has silenced. It reads this node's state.
 func (s *Service) ListWrongDomains() (domains []string, err error) {
 	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
+	if err != nil {
+		return nil, err
+	}
 	unchecked := s.DNS().Unchecked
 	for _, domain := range r.Wrong {
-		if known, err := s.Lookup.LocalDomain(domain); err != nil {
+		known, err := s.Lookup.LocalDomain(domain)
+		if err != nil {
 			return nil, err
-		} else if known && !slices.Contains(unchecked, domain) {
+		}
+		if known && !slices.Contains(unchecked, domain) {
 			domains = append(domains, domain)
 		}
 	}
-	return domains, err
+	return domains, nil
 }
 
 // ListDNSWarnings returns the lines of cluster status about DNS: one for each of the
 // provider's records, and one for all other domains.
 func (s *Service) ListDNSWarnings() (lines []string) {
+	const unreadable = "the result of the DNS check cannot be read; run: altmail check"
 	domains, err := s.ListWrongDomains()
-	r, failed := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
-	if err != nil || failed != nil {
-		return []string{"the result of the DNS check cannot be read; run: altmail check"}
+	if err != nil {
+		return []string{unreadable}
+	}
+	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
+	if err != nil {
+		return []string{unreadable}
 	}
 	provider := s.DescribeProvider().Domain
 	if i := slices.Index(domains, provider); i >= 0 {
@@ -200,7 +214,7 @@ func (s *Service) ListDNSWarnings() (lines []string) {
 	return lines
 }
 
-// The pace of the regular check.
+// These constants set the pace of the regular check.
 const (
 	checkTick      = time.Second     // at most one customer in each
 	pollMembers    = 6 * time.Second // unless the directory changes
@@ -250,41 +264,51 @@ func (m *Monitor) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	provider := &rota{Monitor: m}
 	customers := &rota{Monitor: m, customers: true}
-	for _, step := range []func(context.Context) error{m.recordMembers, provider.checkNext, customers.checkNext} {
-		wg.Go(func() {
-			for pause := checkTick; ; {
-				select {
-				case <-ctx.Done():
-					return
-				case <-cluster.Tick(pause):
-				}
-				pause = checkTick
-				err := boundary.Run(boundary.DNSCheck, func() error { return step(ctx) })
-				if err != nil && ctx.Err() == nil {
-					m.Service.Log.Info("could not check DNS; will try again", "err", err)
-					pause = 10 * checkTick
-				}
-			}
-		})
-	}
+	wg.Go(func() { m.repeatStep(ctx, m.recordMembers) })
+	wg.Go(func() { m.repeatStep(ctx, provider.checkNext) })
+	wg.Go(func() { m.repeatStep(ctx, customers.checkNext) })
 	wg.Wait()
 }
 
+// repeatStep calls step at each tick, and less often after a failure, until ctx ends.
+func (m *Monitor) repeatStep(ctx context.Context, step func(context.Context) error) {
+	pause := checkTick
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-cluster.Tick(pause):
+		}
+		pause = checkTick
+		err := boundary.Run(boundary.DNSCheck, func() error { return step(ctx) })
+		if err != nil && ctx.Err() == nil {
+			m.Service.Log.Info("could not check DNS; will try again", "err", err)
+			pause = 10 * checkTick
+		}
+	}
+}
+
+// recordMembers keeps the record of the nodes' names and addresses up to date.
 func (m *Monitor) recordMembers(ctx context.Context) error {
-	s, changes := m.Service, m.changes.Load()
+	s := m.Service
+	changes := m.changes.Load()
 	if !m.Leads() || (changes == m.seen && time.Since(m.polled) < pollMembers) {
 		return nil
 	}
-	m.seen, m.polled = changes, time.Now()
+	m.seen = changes
+	m.polled = time.Now()
 	members, err := s.Members(ctx)
 	if err != nil {
 		return err
 	}
 	known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
+	if err != nil {
+		return err
+	}
 	before := formatJSON(known)
 	known.update(members)
-	if err != nil || formatJSON(known) == before {
-		return err
+	if formatJSON(known) == before {
+		return nil
 	}
 	return commit.ChangeRecord(ctx, s.Commit, nodesRecord, func(k *knownNodes) error {
 		k.update(members)
@@ -317,57 +341,80 @@ func (r *rota) refresh(ctx context.Context) error {
 	if changes == r.seen && settings == r.settings && r.domains != nil {
 		return nil // all other inputs are in the directory
 	}
-	inputs := []any{settings}
-	if !r.customers || p.Domain == "" {
-		known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
-		if err != nil {
-			return err
-		}
-		inputs = append(inputs, known)
+	inputs, err := r.formatInputs(ctx, p.Domain, settings)
+	if err != nil {
+		return err
 	}
-	names := []string{p.Domain}
-	if !r.customers && p.Domain != "" {
-		k, err := s.readLocalKeys(p.Domain)
-		if err != nil {
-			return err
-		}
-		var c Certificates
-		if s.Certificates != nil {
-			c, err = s.Certificates(ctx)
-			if err != nil {
-				return err
-			}
-		}
-		var keys zone.Zone
-		s.addKeys(&keys, k)
-		inputs = append(inputs, keys, c)
-	}
-	changed := formatJSON(inputs) != r.inputs
 	all, err := s.Lookup.ListDomainNames()
 	if err != nil {
 		return err
 	}
 	domains := map[string]*schedule{}
 	for _, name := range all {
-		if slices.Contains(names, name) == r.customers || slices.Contains(s.DNS().Unchecked, name) {
+		isCustomer := name != p.Domain
+		if isCustomer != r.customers || slices.Contains(s.DNS().Unchecked, name) {
 			continue
 		}
 		domains[name] = r.domains[name]
-		if domains[name] == nil || changed {
+		if domains[name] == nil || inputs != r.inputs {
 			domains[name] = &schedule{}
 		}
 	}
-	r.domains, r.seen, r.settings, r.inputs = domains, changes, settings, formatJSON(inputs)
+	r.domains = domains
+	r.seen = changes
+	r.settings = settings
+	r.inputs = inputs
 	if !r.customers {
 		return nil
 	}
-	results, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
+	return r.dropStaleResults(ctx, p.Domain)
+}
+
+// formatInputs returns a text that changes whenever the records of the rota's domains do.
+func (r *rota) formatInputs(ctx context.Context, provider, settings string) (string, error) {
+	s := r.Service
+	inputs := []any{settings}
+	if !r.customers || provider == "" {
+		known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
+		if err != nil {
+			return "", err
+		}
+		inputs = append(inputs, known)
+	}
+	if !r.customers && provider != "" {
+		k, err := s.readLocalKeys(provider)
+		if err != nil {
+			return "", err
+		}
+		var c Certificates
+		if s.Certificates != nil {
+			c, err = s.Certificates(ctx)
+			if err != nil {
+				return "", err
+			}
+		}
+		var keys zone.Zone
+		s.addKeys(&keys, k)
+		inputs = append(inputs, keys, c)
+	}
+	return formatJSON(inputs), nil
+}
+
+// dropStaleResults forgets the faults of customers' domains that are no longer checked.
+func (r *rota) dropStaleResults(ctx context.Context, provider string) error {
+	results, err := lookup.ReadRecord[checkResults](r.Service.Lookup, resultsRecord)
+	if err != nil {
+		return err
+	}
 	for _, name := range results.Wrong {
-		if domains[name] == nil && name != p.Domain && err == nil {
-			err = s.storeResult(ctx, name, false, nil)
+		if r.domains[name] != nil || name == provider {
+			continue
+		}
+		if err := r.Service.storeResult(ctx, name, false, nil); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // checkNext checks the domain that has been due for longest, if there is one.
@@ -377,8 +424,11 @@ func (r *rota) checkNext(ctx context.Context) error {
 		r.domains = nil
 		return nil
 	}
-	if err := r.refresh(ctx); err != nil || len(r.domains) == 0 {
+	if err := r.refresh(ctx); err != nil {
 		return err
+	}
+	if len(r.domains) == 0 {
+		return nil
 	}
 	domain := slices.MinFunc(slices.Collect(maps.Keys(r.domains)), func(a, b string) int {
 		return r.domains[a].due.Compare(r.domains[b].due)
@@ -401,9 +451,10 @@ func (r *rota) checkNext(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	verdict, result := correct, zone.Result{}
+	verdict := correct
+	var result zone.Result
 	switch {
-	case len(v.client.Resolver.Servers()) == 0:
+	case len(v.client.Resolver.Servers()) == 0: // DNS is switched off
 	case v.failed != nil && (v.Provider == "" || !r.customers):
 		verdict = unsure
 	case v.Provider != "" || slices.ContainsFunc(v.Hosts, func(h zone.Host) bool { return len(h.Senders) > 0 }):
@@ -414,7 +465,9 @@ func (r *rota) checkNext(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if !plan.advance(verdict, time.Now(), interval) || (verdict == unsure && v.Provider == "") || ctx.Err() != nil {
+	isConfirmed := plan.advance(verdict, time.Now(), interval)
+	isHarmless := verdict == unsure && v.Provider == ""
+	if !isConfirmed || isHarmless || ctx.Err() != nil {
 		return nil
 	}
 	return s.storeResult(ctx, domain, verdict != correct, result.Findings)

@@ -47,28 +47,36 @@ func (s *Service) AddDomain(ctx context.Context, name string) (notes []string, e
 // AddWithKeys adds a domain and gives it keys, if it has none. A repeated call completes an
 // interrupted one.
 func (s *Service) AddWithKeys(ctx context.Context, domain string, keys *sign.Pair) error {
-	if err := s.Commit.AddDomain(ctx, domain); err != nil || keys == nil {
+	if err := s.Commit.AddDomain(ctx, domain); err != nil {
 		return err
 	}
+	if keys == nil {
+		return nil
+	}
+	if err := s.storeFirstKeys(ctx, domain, keys); err != nil {
+		return fmt.Errorf("%w; the domain may lack DKIM keys, so run: altmail domain add %s", err, domain)
+	}
+	return nil
+}
+
+// storeFirstKeys lets a domain without keys sign with the provider's, or else with the given ones.
+func (s *Service) storeFirstKeys(ctx context.Context, domain string, keys *sign.Pair) error {
 	owner, err := s.findOwner(ctx, domain)
+	if err != nil {
+		return err
+	}
 	set := sign.KeySet{Active: keys}
 	if owner != "" {
 		set = sign.KeySet{Owner: owner}
 	} else if domain == s.DescribeProvider().Domain {
 		set.Active = keys.InSlot(domain)
 	}
-	if err == nil {
-		err = s.Commit.ChangeDomainKeys(ctx, domain, func(old []byte) ([]byte, error) {
-			if len(old) > 0 {
-				return old, nil
-			}
-			return set.Encode()
-		})
-	}
-	if err != nil {
-		return fmt.Errorf("%w; the domain may lack DKIM keys, so run: altmail domain add %s", err, domain)
-	}
-	return nil
+	return s.Commit.ChangeDomainKeys(ctx, domain, func(old []byte) ([]byte, error) {
+		if len(old) > 0 {
+			return old, nil
+		}
+		return set.Encode()
+	})
 }
 
 // DescribeRecords returns a note on how to see the DNS records of a domain.
@@ -80,7 +88,8 @@ func DescribeRecords(domain string) string {
 type Domain struct {
 	Name      string
 	Addresses int
-	// The main addresses of the accounts that receive such mail; "" if it is refused.
+	// Postmaster, Abuse and CatchAll are the main addresses of the accounts that receive such mail.
+	// They are empty if it is refused.
 	Postmaster, Abuse, CatchAll string
 }
 
@@ -92,7 +101,8 @@ func (s *Service) ListDomains(ctx context.Context) (out []Domain, err error) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
 		d := Domain{Name: name, Addresses: counts[name]}
-		for local, field := range map[string]*string{"postmaster": &d.Postmaster, "abuse": &d.Abuse, lookup.CatchAll: &d.CatchAll} {
+		receivers := map[string]*string{"postmaster": &d.Postmaster, "abuse": &d.Abuse, lookup.CatchAll: &d.CatchAll}
+		for local, field := range receivers {
 			*field, err = s.findReceiver(local, name)
 			if err != nil {
 				return nil, err
@@ -110,9 +120,11 @@ func (s *Service) RemoveDomain(ctx context.Context, name string) (notes []string
 		return nil, err
 	}
 	counts, err := s.countAddresses(ctx)
-	switch n, ok := counts[domain]; {
-	case err != nil:
+	if err != nil {
 		return nil, err
+	}
+	n, ok := counts[domain]
+	switch {
 	case !ok:
 		return nil, unknownDomain(domain)
 	case n > 0:
@@ -124,9 +136,11 @@ func (s *Service) RemoveDomain(ctx context.Context, name string) (notes []string
 	if err != nil {
 		return nil, err
 	}
-	if borrower, err := s.findBorrower(k); err != nil {
+	borrower, err := s.findBorrower(k)
+	if err != nil {
 		return nil, err
-	} else if borrower != "" {
+	}
+	if borrower != "" {
 		return nil, mailstore.NewError(mailstore.ErrNotPermitted, "%s signs with the keys of %s; first run: altmail domain dkim rotate %[1]s", borrower, domain)
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -156,19 +170,25 @@ func (s *Service) findReceiver(local, domain string) (string, error) {
 		t, err = s.Lookup.Fallback(local, domain)
 		if errors.Is(err, mailstore.ErrNoAddress) {
 			return "", nil
-		} else if err == nil {
-			i, err = s.Lookup.AccountByID(t.Account)
 		}
+		if err != nil {
+			return "", err
+		}
+		i, err = s.Lookup.AccountByID(t.Account)
 	}
-	if err != nil || len(i.Addresses) == 0 {
+	if err != nil {
 		return "", err
+	}
+	if len(i.Addresses) == 0 {
+		return "", nil
 	}
 	return i.Addresses[0], nil
 }
 
 // DescribePostmaster says where a domain's postmaster mail goes.
 func (s *Service) DescribePostmaster(domain string) string {
-	switch to, err := s.findReceiver("postmaster", domain); {
+	to, err := s.findReceiver("postmaster", domain)
+	switch {
 	case err != nil:
 		return fmt.Sprintf("could not look up postmaster@%s: %v", domain, err)
 	case to == "":

@@ -22,7 +22,8 @@ type Provider struct {
 // FormatPolicy returns the MTA-STS policy of all domains (RFC 8461 section 3.2), and the
 // id for its TXT record, which changes whenever the policy does.
 func (p Provider) FormatPolicy() (policy, id string) {
-	policy = fmt.Sprintf("version: STSv1\r\nmode: %s\r\nmx: %s\r\nmax_age: 604800\r\n", p.MTASTS, strings.Join(append([]string{p.MailHost}, p.FormerHosts...), "\r\nmx: "))
+	hosts := strings.Join(append([]string{p.MailHost}, p.FormerHosts...), "\r\nmx: ")
+	policy = fmt.Sprintf("version: STSv1\r\nmode: %s\r\nmx: %s\r\nmax_age: 604800\r\n", p.MTASTS, hosts)
 	return policy, fmt.Sprintf("%.8x", sha256.Sum256([]byte(policy)))
 }
 

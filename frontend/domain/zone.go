@@ -62,11 +62,13 @@ func (k *knownNodes) update(members []Member) {
 	k.Former = k.Former[max(0, len(k.Former)-maxFormer):]
 }
 
+// cleanHost returns the canonical form of a full DNS name, or "" for any other name.
 func cleanHost(name string) string {
-	if host, err := lookup.CleanDomain(name); err == nil && strings.Contains(host, ".") {
-		return host
+	host, err := lookup.CleanDomain(name)
+	if err != nil || !strings.Contains(host, ".") {
+		return ""
 	}
-	return ""
+	return host
 }
 
 // resolveNode completes a node's addresses from DNS, where its configuration has none.
@@ -87,6 +89,7 @@ func resolveNode(ctx context.Context, resolver *dns.Resolver, n zone.Node) (h zo
 		h.Addrs = resolve(h.Name)
 	}
 	for i, o := range []zone.Origin{n.IPv4, n.IPv6} {
+		isIPv4 := i == 0
 		name := cleanHost(o.Name)
 		addrs := []netip.Addr{o.Address.WithZone("")}
 		// Receivers see another address than a private one.
@@ -99,7 +102,7 @@ func resolveNode(ctx context.Context, resolver *dns.Resolver, n zone.Node) (h zo
 			}
 		}
 		for _, a := range addrs {
-			if a.Is4() == (i == 0) {
+			if a.Is4() == isIPv4 {
 				h.Senders = append(h.Senders, zone.Origin{Name: name, Address: a})
 			}
 		}
@@ -126,7 +129,8 @@ func (s *Service) DescribeProvider() Provider {
 func (s *Service) surveyCluster(ctx context.Context, members []Member) (*survey, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	p, settings := s.DescribeProvider(), s.DNS()
+	p := s.DescribeProvider()
+	settings := s.DNS()
 	v := &survey{Cluster: zone.Cluster{Provider: p.Domain, MailHost: p.MailHost, Relayed: settings.Relayed}}
 	_, v.PolicyID = p.FormatPolicy()
 	if p.MTASTS == "none" {
@@ -151,7 +155,8 @@ func (s *Service) surveyCluster(ctx context.Context, members []Member) (*survey,
 	}
 	resolver, err := s.Resolver()
 	if err != nil {
-		resolver, v.failed = &dns.Resolver{}, fmt.Errorf("DNS is not available: %w", err)
+		resolver = &dns.Resolver{}
+		v.failed = fmt.Errorf("DNS is not available: %w", err)
 	}
 	v.client = zone.Client{Resolver: resolver, Forbidden: settings.Forbidden}
 	known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
@@ -159,7 +164,8 @@ func (s *Service) surveyCluster(ctx context.Context, members []Member) (*survey,
 		return nil, err
 	}
 	known.update(members)
-	for _, m := range slices.SortedFunc(slices.Values(members), func(a, b Member) int { return strings.Compare(a.Name, b.Name) }) {
+	byName := func(a, b Member) int { return strings.Compare(a.Name, b.Name) }
+	for _, m := range slices.SortedFunc(slices.Values(members), byName) {
 		n, ok := known.Members[m.ID]
 		if !ok {
 			v.silent = append(v.silent, m.Name)
@@ -167,7 +173,8 @@ func (s *Service) surveyCluster(ctx context.Context, members []Member) (*survey,
 		}
 		n.Down = m.Down
 		h, err := resolveNode(ctx, resolver, n)
-		v.Hosts, v.failed = append(v.Hosts, h), errors.Join(v.failed, err)
+		v.Hosts = append(v.Hosts, h)
+		v.failed = errors.Join(v.failed, err)
 	}
 	for _, n := range known.Former {
 		// Its name may be another host's by now, so only its configuration counts.
@@ -220,9 +227,11 @@ func (s *Service) ListRecords(ctx context.Context, domain string) (z *zone.Zone,
 	}
 	if v.Provider != "" {
 		v.client.AddHead(ctx, z)
-		if known, err := s.Lookup.LocalDomain(v.Provider); err != nil {
+		known, err := s.Lookup.LocalDomain(v.Provider)
+		if err != nil {
 			return nil, nil, err
-		} else if !known {
+		}
+		if !known {
 			z.AddNote("! these records refer to %s, which is not a domain of this cluster; run: altmail domain add %[1]s", v.Provider)
 		}
 	}

@@ -1,7 +1,6 @@
 package zone
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -14,6 +13,9 @@ import (
 )
 
 const checkTimeout = 40 * time.Second
+
+// maxNameLength bounds a DNS name without its final dot (RFC 1035 section 2.3.4).
+const maxNameLength = 253
 
 // maxSharedTTL is the longest TTL of the mail host that causes no finding, in seconds. Some
 // hosters allow no less.
@@ -37,6 +39,11 @@ type Result struct {
 	Notes    []string
 	// InUse is set if the domain's MX or SPF record names a node.
 	InUse bool
+}
+
+// isSame reports whether two findings describe the same fault.
+func (f Finding) isSame(other Finding) bool {
+	return f.Name == other.Name && f.Type == other.Type && f.Problem == other.Problem
 }
 
 // view checks a zone against one server of each authority.
@@ -65,11 +72,11 @@ func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
 		v.checkZone()
 		out.InUse = out.InUse || v.inUse
 		for j, f := range v.findings {
-			k := slices.IndexFunc(out.Findings, func(o Finding) bool {
-				return o.Name == f.Name && o.Type == f.Type && o.Problem == f.Problem
-			})
+			k := slices.IndexFunc(out.Findings, f.isSame)
 			if k < 0 {
-				k, out.Findings, seen = len(seen), append(out.Findings, f), append(seen, nil)
+				k = len(out.Findings)
+				out.Findings = append(out.Findings, f)
+				seen = append(seen, nil)
 			}
 			seen[k] = append(seen[k], v.servers[j])
 		}
@@ -78,14 +85,16 @@ func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
 		}
 	}
 	for k, servers := range seen {
-		if f := &out.Findings[k]; len(servers) < views {
+		if len(servers) < views {
+			f := &out.Findings[k]
 			slices.Sort(servers)
 			f.Problem = fmt.Sprintf("the name servers disagree; at %s: %s", strings.Join(slices.Compact(servers), ", "), f.Problem)
 			f.Transient = true
 		}
 	}
 	// If no server answers, a firewall may keep this node from all but its resolver.
-	if a := s.findAuthority(z.Domain); len(a.servers) == 0 && len(a.lame) > 0 {
+	a := s.findAuthority(z.Domain)
+	if len(a.servers) == 0 && len(a.lame) > 0 {
 		out.Notes = append(out.Notes, fmt.Sprintf("%s: the answers come from the resolver's cache and may be old, because %s", z.Domain, strings.Join(a.lame, " and ")))
 	} else if parentOf(a.apex) != "" {
 		for _, problem := range a.lame {
@@ -103,10 +112,13 @@ func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
 	return out
 }
 
+// report adds a new finding, unless it rests on a failed lookup.
 func (v *view) report(f Finding) {
-	if v.err == nil && !slices.ContainsFunc(v.findings, func(o Finding) bool { return o.Name == f.Name && o.Type == f.Type && o.Problem == f.Problem }) {
-		v.findings, v.servers = append(v.findings, f), append(v.servers, v.server)
+	if v.err != nil || slices.ContainsFunc(v.findings, f.isSame) {
+		return
 	}
+	v.findings = append(v.findings, f)
+	v.servers = append(v.servers, v.server)
 }
 
 // run reports a failed lookup in place of what check would conclude from it.
@@ -132,7 +144,7 @@ func describeFailure(err error) string {
 
 // get returns the records of a type at a name itself.
 func (v *view) get(name string, kind uint16) (records []wire.RR) {
-	if _, ok := wire.IsDomainName(name); !ok || len(name) > 253 {
+	if _, ok := wire.IsDomainName(name); !ok || len(name) > maxNameLength {
 		return nil
 	}
 	replies := v.askServers(question{name, kind})
@@ -153,7 +165,10 @@ func (v *view) resolve(name string, kind uint16) (records []wire.RR, alias wire.
 		if i < 0 {
 			return records, alias
 		}
-		name, alias = plainName(formatValue(records[i])), cmp.Or(alias, records[i])
+		if alias == nil {
+			alias = records[i]
+		}
+		name = plainName(formatValue(records[i]))
 	}
 	return nil, alias
 }
@@ -173,10 +188,10 @@ func listLines(records ...wire.RR) (lines []string) {
 	return lines
 }
 
-func (v *view) checkZone() {
-	sets := map[question][]Record{}
-	var order []question
-	all := slices.Concat(v.zone.Records, v.zone.Elsewhere)
+// groupRecords returns the questions that check some records, in their order, and the records that
+// should answer each.
+func groupRecords(all []Record) (order []question, sets map[question][]Record) {
+	sets = map[question][]Record{}
 	for _, r := range all {
 		kinds := []uint16{wire.StringToType[r.Type]}
 		if r.Type == "A" || r.Type == "AAAA" { // the other family may have stale records
@@ -192,69 +207,81 @@ func (v *view) checkZone() {
 			}
 		}
 	}
+	return order, sets
+}
+
+func (v *view) checkZone() {
+	all := slices.Concat(v.zone.Records, v.zone.Elsewhere)
+	order, sets := groupRecords(all)
 	for _, q := range order {
-		want, need := sets[q], Required
+		want := sets[q]
+		need := Required
 		if len(want) > 0 {
 			need = want[0].Need
 		}
-		v.run(q.name, wire.TypeToString[q.kind], need, func() {
-			switch q.kind {
-			case wire.TypeA, wire.TypeAAAA:
-				v.checkAddresses(q, want)
-			case wire.TypeMX, wire.TypeSRV:
-				v.checkTargets(q, want)
-			case wire.TypeCNAME:
-				v.checkAlias(want[0])
-			case wire.TypeTXT:
-				v.checkText(want[0])
-			case wire.TypeTLSA:
-				v.checkTLSA(q.name, want)
-			case wire.TypeCAA:
-				if v.checkCAA(q.name, Required) && len(v.get(q.name, q.kind)) == 0 {
-					v.reportMissing(want[0])
-				}
-			}
-		})
+		v.run(q.name, wire.TypeToString[q.kind], need, func() { v.checkSet(q, want) })
 	}
 	for _, name := range v.zone.Vacant {
-		v.run(name, "TXT", Optional, func() {
-			if keys := selectTexts(v.get(name, wire.TypeTXT), "v=DKIM1"); len(keys) > 0 {
-				v.report(Finding{
-					Name:     name,
-					Type:     "TXT",
-					Problem:  "this DKIM key is no longer in use",
-					Remove:   listLines(keys...),
-					Optional: true,
-				})
-			}
-		})
+		v.checkNoKey(name, Optional, "this DKIM key is no longer in use")
 	}
 	for _, name := range v.zone.Stolen {
-		v.run(name, "TXT", Required, func() {
-			if keys := selectTexts(v.get(name, wire.TypeTXT), "v=DKIM1"); len(keys) > 0 {
-				v.report(Finding{
-					Name:    name,
-					Type:    "TXT",
-					Problem: "a stolen node had this DKIM key",
-					Remove:  listLines(keys...),
-				})
-			}
-		})
+		v.checkNoKey(name, Required, "a stolen node had this DKIM key")
 	}
 	for _, f := range v.zone.Faults {
 		v.report(f)
 	}
-	if c := v.cluster; v.zone.Domain == c.Provider {
-		if name := "_25._tcp." + c.MailHost; len(c.Keys) == 0 {
-			v.run(name, "TLSA", Optional, func() {
-				v.checkTLSA(name, nil)
-				v.checkServedKeys(name)
-			})
-		}
-		v.run(c.MailHost, "CAA", Optional, func() { v.checkCAA(c.MailHost, Required) })
-		v.checkFormer(all)
-		v.checkReverse()
+
+	c := v.cluster
+	if v.zone.Domain != c.Provider {
+		return
 	}
+	if len(c.Keys) == 0 {
+		name := "_25._tcp." + c.MailHost
+		v.run(name, "TLSA", Optional, func() {
+			v.checkTLSA(name, nil)
+			v.checkServedKeys(name)
+		})
+	}
+	v.run(c.MailHost, "CAA", Optional, func() { v.checkCAA(c.MailHost, Required) })
+	v.checkFormer(all)
+	v.checkReverse()
+}
+
+// checkSet checks the records of one name and type.
+func (v *view) checkSet(q question, want []Record) {
+	switch q.kind {
+	case wire.TypeA, wire.TypeAAAA:
+		v.checkAddresses(q, want)
+	case wire.TypeMX, wire.TypeSRV:
+		v.checkTargets(q, want)
+	case wire.TypeCNAME:
+		v.checkAlias(want[0])
+	case wire.TypeTXT:
+		v.checkText(want[0])
+	case wire.TypeTLSA:
+		v.checkTLSA(q.name, want)
+	case wire.TypeCAA:
+		if v.checkCAA(q.name, Required) && len(v.get(q.name, q.kind)) == 0 {
+			v.reportMissing(want[0])
+		}
+	}
+}
+
+// checkNoKey reports a problem if a name has a DKIM key.
+func (v *view) checkNoKey(name string, need Need, problem string) {
+	v.run(name, "TXT", need, func() {
+		keys := selectTexts(v.get(name, wire.TypeTXT), "v=DKIM1")
+		if len(keys) == 0 {
+			return
+		}
+		v.report(Finding{
+			Name:     name,
+			Type:     "TXT",
+			Problem:  problem,
+			Remove:   listLines(keys...),
+			Optional: need == Optional,
+		})
+	})
 }
 
 // reportMissing reports a record that is absent, or published under a doubled name.
@@ -269,10 +296,11 @@ func (v *view) reportMissing(want Record) {
 		Add:      []string{want.String()},
 		Optional: want.Need == Optional,
 	}
-	server, err := v.server, v.err
+	server, err := v.server, v.err // the next lookups must not change these
 	doubled := want.Name + "." + v.zone.Domain
 	if found := v.get(doubled, wire.StringToType[want.Type]); len(found) > 0 && !v.isWildcard(doubled, found) {
-		f.Problem, f.Remove = "the record is missing, because its name was entered without the final dot", listLines(found...)
+		f.Problem = "the record is missing, because its name was entered without the final dot"
+		f.Remove = listLines(found...)
 	}
 	v.server, v.err = server, err
 	f.SPF = want.Name == v.zone.Domain && want.Type == "TXT"
@@ -281,11 +309,24 @@ func (v *view) reportMissing(want Record) {
 
 // isWildcard reports whether records come from a wildcard, and so were not meant for name.
 func (v *view) isWildcard(name string, records []wire.RR) bool {
-	return name != v.zone.Domain && len(records) > 0 && slices.Equal(listValues(records), listValues(v.get("no-such-name."+parentOf(name), records[0].Header().Rrtype)))
+	if name == v.zone.Domain || len(records) == 0 {
+		return false
+	}
+	wildcard := v.get("no-such-name."+parentOf(name), records[0].Header().Rrtype)
+	return slices.Equal(listValues(records), listValues(wildcard))
+}
+
+// findHost returns the host that has an address.
+func findHost(hosts []Host, address string) (Host, bool) {
+	for _, h := range hosts {
+		if slices.ContainsFunc(h.Addrs, func(a netip.Addr) bool { return a.String() == address }) {
+			return h, true
+		}
+	}
+	return Host{}, false
 }
 
 func (v *view) checkAddresses(q question, want []Record) {
-	c, kind := v.cluster, wire.TypeToString[q.kind]
 	found, alias := v.resolve(q.name, q.kind)
 	if alias != nil && !v.isWildcard(q.name, []wire.RR{alias}) {
 		f := Finding{
@@ -295,59 +336,62 @@ func (v *view) checkAddresses(q question, want []Record) {
 			Remove:  listLines(alias),
 		}
 		for _, r := range slices.Concat(v.zone.Records, v.zone.Elsewhere) {
-			if r.Name == q.name && r.Type[0] == 'A' {
+			if r.Name == q.name && r.isAddress() {
 				f.Add = append(f.Add, r.String())
 			}
 		}
 		v.report(f)
 		return
-	} else if alias != nil {
+	}
+	if alias != nil {
 		found = nil
 	}
-	findOwner := func(hosts []Host, value string) (Host, bool) {
-		i := slices.IndexFunc(hosts, func(h Host) bool {
-			return slices.ContainsFunc(h.Addrs, func(a netip.Addr) bool { return a.String() == value })
-		})
-		if i < 0 {
-			return Host{}, false
-		}
-		return hosts[i], true
-	}
 	for _, rr := range found {
-		value := formatValue(rr)
-		f := Finding{
-			Name:    q.name,
-			Type:    kind,
-			Problem: value + " is not an address of this name's node",
-			Remove:  listLines(rr),
-		}
-		if i := slices.IndexFunc(want, func(r Record) bool { return r.Value == value }); i >= 0 {
-			switch h, _ := findOwner(c.Hosts, value); {
-			case q.name == c.MailHost && h.Down:
-				f.Problem = h.Node + " does not answer, so clients wait for " + value + "; put the record back when the node returns"
-			case q.name == c.MailHost && rr.Header().Ttl > maxSharedTTL:
-				f.Problem, f.Add = "the TTL of "+value+" exceeds an hour, so clients would try a dead node for that long", []string{want[i].String()}
-			default:
-				continue
-			}
-			f.Optional = true
-		} else if h, ok := findOwner(c.Former, value); ok {
-			f.Problem = value + " is a former address of " + h.Node
-		} else if q.name == c.MailHost {
-			f.Problem = value + " is not the address of a node"
-		}
-		v.report(f)
+		v.checkPublishedAddress(q, rr, want)
 	}
 	for _, r := range want {
-		if h, _ := findOwner(c.Hosts, r.Value); !slices.Contains(listValues(found), r.Value) && !(h.Down && q.name == c.MailHost) {
-			v.report(Finding{
-				Name:    q.name,
-				Type:    kind,
-				Problem: "the address " + r.Value + " is missing",
-				Add:     []string{r.String()},
-			})
+		h, _ := findHost(v.cluster.Hosts, r.Value)
+		mayBeOut := h.Down && q.name == v.cluster.MailHost
+		if mayBeOut || slices.Contains(listValues(found), r.Value) {
+			continue
 		}
+		v.report(Finding{
+			Name:    q.name,
+			Type:    wire.TypeToString[q.kind],
+			Problem: "the address " + r.Value + " is missing",
+			Add:     []string{r.String()},
+		})
 	}
+}
+
+// checkPublishedAddress reports an address record that should be removed or changed.
+func (v *view) checkPublishedAddress(q question, rr wire.RR, want []Record) {
+	c := v.cluster
+	value := formatValue(rr)
+	f := Finding{Name: q.name, Type: wire.TypeToString[q.kind], Remove: listLines(rr)}
+	i := slices.IndexFunc(want, func(r Record) bool { return r.Value == value })
+	isWanted := i >= 0
+	isMailHost := q.name == c.MailHost
+	host, _ := findHost(c.Hosts, value)
+	former, isFormer := findHost(c.Former, value)
+	switch {
+	case isWanted && isMailHost && host.Down:
+		f.Problem = host.Node + " does not answer, so clients wait for " + value + "; put the record back when the node returns"
+		f.Optional = true
+	case isWanted && isMailHost && rr.Header().Ttl > maxSharedTTL:
+		f.Problem = "the TTL of " + value + " exceeds an hour, so clients would try a dead node for that long"
+		f.Add = []string{want[i].String()}
+		f.Optional = true
+	case isWanted:
+		return
+	case isFormer:
+		f.Problem = value + " is a former address of " + former.Node
+	case isMailHost:
+		f.Problem = value + " is not the address of a node"
+	default:
+		f.Problem = value + " is not an address of this name's node"
+	}
+	v.report(f)
 }
 
 // splitTarget returns the host of an MX or SRV value, and the port of the latter.
@@ -366,7 +410,7 @@ func splitTarget(value string) (host, port string) {
 func (v *view) checkTargets(q question, want []Record) {
 	found, _ := v.resolve(q.name, q.kind)
 	missing := slices.Clone(want)
-	wrong := []Finding(nil)
+	var wrong []Finding
 	for _, rr := range found {
 		host, port := splitTarget(formatValue(rr))
 		matches := func(r Record) bool {
@@ -430,7 +474,7 @@ func (v *view) checkExchanger(host string) {
 			continue
 		}
 		for _, a := range h.Addrs {
-			r := (Record{Name: host, Type: addressType(a), Value: a.String(), TTL: nodeTTL})
+			r := Record{Name: host, Type: addressType(a), Value: a.String(), TTL: nodeTTL}
 			if !slices.Contains(listValues(v.get(host, wire.StringToType[r.Type])), r.Value) {
 				v.report(Finding{
 					Name:    host,
@@ -483,7 +527,8 @@ func (v *view) checkAlias(want Record) {
 			if strings.HasPrefix(formatValue(found[0]), want.Value) {
 				f.Problem = "the target was entered without the final dot"
 			}
-			v.server, v.err = server, nil // a wrong target need not resolve
+			v.server = server
+			v.err = nil // a wrong target need not resolve
 			v.report(f)
 			return
 		}
@@ -493,6 +538,15 @@ func (v *view) checkAlias(want Record) {
 	}
 }
 
+// digestSizes has the bytes of a digest by its matching type (RFC 6698 section 2.1.3).
+var digestSizes = map[uint8]int{1: 32, 2: 64}
+
+// These are certificate usages of TLSA records (RFC 7218 section 2.1).
+const (
+	usageTrustAnchor = 2
+	usageEndEntity   = 3
+)
+
 func (v *view) checkTLSA(name string, want []Record) {
 	found, _ := v.resolve(name, wire.TypeTLSA)
 	var missing []string
@@ -501,7 +555,7 @@ func (v *view) checkTLSA(name string, want []Record) {
 			v.report(Finding{
 				Name:     name,
 				Type:     "TLSA",
-				Problem:  "the record for the key " + r.Value[6:14] + " is missing",
+				Problem:  "the record for the key " + strings.TrimPrefix(r.Value, "3 1 1 ")[:8] + " is missing",
 				Add:      []string{r.String()},
 				Optional: true,
 			})
@@ -512,21 +566,27 @@ func (v *view) checkTLSA(name string, want []Record) {
 	complete := len(missing) == 0
 	for _, rr := range found {
 		t, ok := rr.(*wire.TLSA)
+		if !ok {
+			continue
+		}
 		f := Finding{Name: name, Type: "TLSA", Remove: listLines(rr), Add: missing}
-		switch size := map[uint8]int{1: 32, 2: 64}; {
-		case !ok:
+		size := digestSizes[t.MatchingType]
+		isOurKey := slices.Contains(v.cluster.Keys, strings.ToLower(t.Certificate))
+		switch {
+		case size != 0 && len(t.Certificate) != 2*size:
+			f.Problem = fmt.Sprintf("a digest has %d bytes, not %d", len(t.Certificate)/2, size)
+		case len(want) == 0:
 			continue
-		case size[t.MatchingType] != 0 && len(t.Certificate) != 2*size[t.MatchingType]:
-			f.Problem = fmt.Sprintf("a digest has %d bytes, not %d", len(t.Certificate)/2, size[t.MatchingType])
-		case len(want) == 0 || (slices.Contains(v.cluster.Keys, strings.ToLower(t.Certificate)) && strings.HasPrefix(formatValue(rr), "3 1 1 ")):
+		case isOurKey && strings.HasPrefix(formatValue(rr), "3 1 1 "):
 			continue
-		case slices.Contains(v.cluster.Keys, strings.ToLower(t.Certificate)):
+		case isOurKey:
 			f.Problem = "the usage, selector and matching type must be 3 1 1"
 			f.Optional = complete
-		case t.Usage == 2 && complete: // a trust anchor beside our keys (RFC 7672 section 3.1.2)
+		case t.Usage == usageTrustAnchor && complete: // a trust anchor beside our keys (RFC 7672 section 3.1.2)
 			continue
 		default:
-			f.Problem, f.Optional = fmt.Sprintf("%.8s is not the digest of a key that the nodes serve", t.Certificate), complete && t.Usage != 3 // it may be a stolen key
+			f.Problem = fmt.Sprintf("%.8s is not the digest of a key that the nodes serve", t.Certificate)
+			f.Optional = complete && t.Usage != usageEndEntity // it may be a stolen key
 		}
 		v.report(f)
 		missing = nil
@@ -560,6 +620,42 @@ func (v *view) checkServedKeys(name string) {
 	}
 }
 
+// judgeCAA reports whether a set of CAA records names one of the issuers, and whether it restricts
+// the issuers at all. It also returns the critical records that an authority may not understand.
+func judgeCAA(records []wire.RR, issuers []string) (allowed, restricted bool, critical []wire.RR) {
+	const criticalFlag = 128
+	for _, rr := range records {
+		caa, ok := rr.(*wire.CAA)
+		if !ok {
+			continue
+		}
+		switch strings.ToLower(caa.Tag) {
+		case "issue":
+			restricted = true
+			if slices.Contains(issuers, findIssuer(caa)) {
+				allowed = true
+			}
+		case "issuewild", "iodef", "issuemail", "issuevmc":
+		default:
+			if caa.Flag&criticalFlag != 0 {
+				critical = append(critical, rr)
+			}
+		}
+	}
+	return allowed, restricted, critical
+}
+
+// findIssuer returns the authority that a CAA record names, or "" if it allows no method of
+// validation that the nodes can use (RFC 8657 section 4). They cannot answer a challenge in DNS.
+func findIssuer(caa *wire.CAA) string {
+	issuer, parameters, _ := strings.Cut(strings.ToLower(caa.Value), ";")
+	_, methods, hasMethods := strings.Cut(parameters, "validationmethods")
+	if hasMethods && !strings.Contains(methods, "http-01") && !strings.Contains(methods, "tls-alpn-01") {
+		return ""
+	}
+	return strings.TrimSpace(issuer)
+}
+
 // checkCAA reports whether our authority may issue for a name (RFC 8659 section 3).
 func (v *view) checkCAA(name string, need Need) bool {
 	issuers := v.cluster.Issuers
@@ -568,25 +664,8 @@ func (v *view) checkCAA(name string, need Need) bool {
 		if len(found) == 0 {
 			continue
 		}
-		var others, critical []wire.RR
-		allowed := false
-		for _, rr := range found {
-			caa, ok := rr.(*wire.CAA)
-			if !ok {
-				continue
-			}
-			issuer, parameters, _ := strings.Cut(strings.ToLower(caa.Value), ";")
-			// RFC 8657 section 4. The nodes cannot answer a challenge in DNS.
-			if _, methods, ok := strings.Cut(parameters, "validationmethods"); ok && !strings.Contains(methods, "http-01") && !strings.Contains(methods, "tls-alpn-01") {
-				issuer = ""
-			}
-			if tag := strings.ToLower(caa.Tag); tag == "issue" {
-				allowed, others = allowed || slices.Contains(issuers, strings.TrimSpace(issuer)), append(others, rr)
-			} else if caa.Flag&128 != 0 && !slices.Contains([]string{"issuewild", "iodef", "issuemail", "issuevmc"}, tag) {
-				critical = append(critical, rr)
-			}
-		}
-		if len(critical) == 0 && (allowed || len(others) == 0) {
+		allowed, restricted, critical := judgeCAA(found, issuers)
+		if len(critical) == 0 && (allowed || !restricted) {
 			break
 		}
 		owner := plainName(found[0].Header().Name)
@@ -597,7 +676,8 @@ func (v *view) checkCAA(name string, need Need) bool {
 			Remove:  listLines(critical...),
 		}
 		// A record at our own name overrides those of a parent, and also serves our aliases.
-		if isAlias := len(v.get(name, wire.TypeCNAME)) > 0; isAlias {
+		isAlias := len(v.get(name, wire.TypeCNAME)) > 0
+		if isAlias {
 			f.Optional = need != Required
 			if owner == at {
 				owner = v.cluster.MailHost
@@ -629,24 +709,32 @@ func (v *view) checkFormer(wanted []Record) {
 		if name == "" || slices.ContainsFunc(wanted, func(r Record) bool { return r.Name == name }) {
 			continue
 		}
-		v.run(name, "A", Optional, func() {
-			left := slices.DeleteFunc(slices.Concat(v.get(name, wire.TypeA), v.get(name, wire.TypeAAAA), v.get(name, wire.TypeTXT)), func(rr wire.RR) bool {
-				return !slices.ContainsFunc(strings.Fields(formatValue(rr)), func(s string) bool {
-					return slices.Contains(former[name], s)
-				})
-			})
-			if len(left) > 0 {
-				left = append(left, v.get(name, wire.TypeCAA)...)
-				v.report(Finding{
-					Name:     name,
-					Type:     "A",
-					Problem:  "no node has this name any more",
-					Remove:   listLines(left...),
-					Optional: true,
-				})
-			}
-		})
+		v.run(name, "A", Optional, func() { v.checkFormerName(name, former[name]) })
 	}
+}
+
+// checkFormerName reports the records of a name that still have one of a former node's values.
+func (v *view) checkFormerName(name string, values []string) {
+	isFormer := func(field string) bool { return slices.Contains(values, field) }
+	var left []wire.RR
+	for _, kind := range []uint16{wire.TypeA, wire.TypeAAAA, wire.TypeTXT} {
+		for _, rr := range v.get(name, kind) {
+			if slices.ContainsFunc(strings.Fields(formatValue(rr)), isFormer) {
+				left = append(left, rr)
+			}
+		}
+	}
+	if len(left) == 0 {
+		return
+	}
+	left = append(left, v.get(name, wire.TypeCAA)...)
+	v.report(Finding{
+		Name:     name,
+		Type:     "A",
+		Problem:  "no node has this name any more",
+		Remove:   listLines(left...),
+		Optional: true,
+	})
 }
 
 // checkReverse checks that each sending address has the PTR record of its EHLO name.

@@ -32,14 +32,17 @@ func (p Published) Addrs(name string) (addrs []netip.Addr, err error) {
 		}
 	}
 	if len(addrs) > 0 {
-		err = nil
+		return addrs, nil
 	}
-	return addrs, err
+	return nil, err
 }
 
 // TLSA returns the TLSA records of a full name, and how long others may cache them.
 func (p Published) TLSA(name string) (out []dns.TLSA, ttl time.Duration, err error) {
 	records, err := p.findRecords(plainName(name), wire.TypeTLSA)
+	if err != nil {
+		return nil, 0, err
+	}
 	for _, rr := range records {
 		if t, ok := rr.(*wire.TLSA); ok {
 			data, err := hex.DecodeString(t.Certificate)
@@ -50,7 +53,7 @@ func (p Published) TLSA(name string) (out []dns.TLSA, ttl time.Duration, err err
 			ttl = max(ttl, time.Duration(t.Hdr.Ttl)*time.Second)
 		}
 	}
-	return out, ttl, err
+	return out, ttl, nil
 }
 
 // findRecords follows aliases, and returns the answer with the fewest records, because a
@@ -64,8 +67,12 @@ func (p Published) findRecords(name string, kind uint16) ([]wire.RR, error) {
 		for _, r := range p.s.askServers(question{name, kind}) {
 			if r.err != nil {
 				err = r.err
-			} else if records := r.selectRecords(name, kind); !answered || len(records) < len(least) {
-				least, answered = records, true
+				continue
+			}
+			records := r.selectRecords(name, kind)
+			if !answered || len(records) < len(least) {
+				least = records
+				answered = true
 			}
 		}
 		if !answered {
@@ -81,17 +88,21 @@ func (p Published) findRecords(name string, kind uint16) ([]wire.RR, error) {
 
 // findRegisteredZone makes the questions about a name begin at the servers of its registered
 // domain. Unlike findAuthority, it suits frequent lookups: it asks no top-level domain, and the
-// resolver does not learn that the name is missing, which it would tell its other clients for an hour.
+// resolver does not learn that the name is missing, which it would repeat to its other clients for an hour.
 func (p Published) findRegisteredZone(name string) {
 	if p.s.owners[name] != nil {
 		return
 	}
 	p.s.owners[name] = &authority{}
-	if apex, err := publicsuffix.EffectiveTLDPlusOne(name); err == nil {
-		if r := p.s.askResolver(question{apex, wire.TypeNS}); r.err == nil {
-			p.s.owners[name] = p.s.probeServers(apex, r.Answer, r.Extra)
-		}
+	apex, err := publicsuffix.EffectiveTLDPlusOne(name)
+	if err != nil {
+		return
 	}
+	r := p.s.askResolver(question{apex, wire.TypeNS})
+	if r.err != nil {
+		return
+	}
+	p.s.owners[name] = p.s.probeServers(apex, r.Answer, r.Extra)
 }
 
 // selectRecords returns the records of a type at a name itself, or its alias.

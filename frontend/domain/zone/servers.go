@@ -15,7 +15,13 @@ import (
 	"altmail.se/altmail/frontend/dns"
 )
 
-// Bounds on the work that a stranger's zone can cause.
+const (
+	dnsPort = 53
+	// udpSize is the largest reply that is safe from fragmentation.
+	udpSize = 1232
+)
+
+// These limits bound the work that a stranger's zone can cause.
 const (
 	maxNameServers = 13
 	maxServerAddrs = 2 // of one name server, in each family
@@ -71,7 +77,14 @@ type session struct {
 }
 
 func (c Client) newSession(ctx context.Context) *session {
-	return &session{c, ctx, map[string]*authority{}, map[string]*authority{}, map[question][]reply{}, map[question]reply{}}
+	return &session{
+		Client:  c,
+		ctx:     ctx,
+		zones:   map[string]*authority{},
+		owners:  map[string]*authority{},
+		replies: map[question][]reply{},
+		cached:  map[question]reply{},
+	}
 }
 
 func plainName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
@@ -83,7 +96,7 @@ func parentOf(name string) string {
 
 // exchange asks one server, and repeats a question that gets no reply.
 func (s *session) exchange(to server, q question, recursive bool) reply {
-	query := new(wire.Msg).SetQuestion(q.name+".", q.kind).SetEdns0(1232, false)
+	query := new(wire.Msg).SetQuestion(q.name+".", q.kind).SetEdns0(udpSize, false)
 	query.RecursionDesired = recursive
 	r := reply{server: to.name}
 	for range 2 {
@@ -139,7 +152,8 @@ func (s *session) findAuthority(name string) *authority {
 	if parentOf(name) != "" {
 		parent = s.findAuthority(parentOf(name))
 		r := s.askResolver(question{name, wire.TypeSOA})
-		if r.err != nil || !slices.ContainsFunc(r.Answer, func(rr wire.RR) bool { return isRecord(rr, name, wire.TypeSOA) }) {
+		isOwnSOA := func(rr wire.RR) bool { return isRecord(rr, name, wire.TypeSOA) }
+		if r.err != nil || !slices.ContainsFunc(r.Answer, isOwnSOA) {
 			s.owners[name] = parent
 			return parent
 		}
@@ -181,7 +195,7 @@ func (s *session) probeServers(apex string, records, glue []wire.RR) *authority 
 	for _, name := range names {
 		a.addrs[name] = s.findAddrs(name, glue)
 		for _, addr := range a.addrs[name] {
-			candidates = append(candidates, server{name, netip.AddrPortFrom(addr, 53)})
+			candidates = append(candidates, server{name, netip.AddrPortFrom(addr, dnsPort)})
 		}
 	}
 	replies := make([]reply, len(candidates))
@@ -191,34 +205,47 @@ func (s *session) probeServers(apex string, records, glue []wire.RR) *authority 
 	}
 	wg.Wait()
 	for _, name := range names {
-		why := "has no address"
-		for i, c := range candidates {
-			switch r := replies[i]; {
-			case c.name != name:
-			case r.err == nil && r.Authoritative && r.Rcode == wire.RcodeSuccess:
-				why, a.servers = "", append(a.servers, c)
-				a.noteSOA(r.Answer)
-			case why == "": // one address suffices, because this node may lack IPv6
-			case errors.Is(r.err, errPrivate):
-				why = "has a private address"
-			case r.Msg == nil:
-				why = "does not answer"
-			default:
-				why = "is lame: it does not serve the zone"
-			}
-		}
-		if why != "" {
-			a.lame = append(a.lame, "the name server "+name+" "+why)
-		}
+		a.judgeServer(name, candidates, replies)
 	}
 	return a
+}
+
+// judgeServer notes those addresses of a name server that serve the zone, or else why none does.
+// Each candidate has its reply at the same index.
+func (a *authority) judgeServer(name string, candidates []server, replies []reply) {
+	works := false
+	why := "has no address"
+	for i, c := range candidates {
+		if c.name != name {
+			continue
+		}
+		r := replies[i]
+		switch {
+		case r.err == nil && r.Authoritative && r.Rcode == wire.RcodeSuccess:
+			works = true // one address suffices, because this node may lack IPv6
+			a.servers = append(a.servers, c)
+			a.noteSOA(r.Answer)
+		case errors.Is(r.err, errPrivate):
+			why = "has a private address"
+		case r.Msg == nil:
+			why = "does not answer"
+		default:
+			why = "is lame: it does not serve the zone"
+		}
+	}
+	if !works {
+		a.lame = append(a.lame, "the name server "+name+" "+why)
+	}
 }
 
 // noteSOA keeps the SOA record with the highest serial number.
 func (a *authority) noteSOA(records []wire.RR) {
 	for _, rr := range records {
 		soa, ok := rr.(*wire.SOA)
-		if ok && plainName(soa.Hdr.Name) == a.apex && (a.soa == nil || soa.Serial > a.soa.Serial) {
+		if !ok || plainName(soa.Hdr.Name) != a.apex {
+			continue
+		}
+		if a.soa == nil || soa.Serial > a.soa.Serial {
 			a.soa = soa
 		}
 	}
@@ -235,7 +262,10 @@ func (s *session) findAddrs(name string, glue []wire.RR) (addrs []netip.Addr) {
 		}
 		limit := len(addrs) + maxServerAddrs
 		for _, rr := range found {
-			if a, err := netip.ParseAddr(formatValue(rr)); err == nil && rr.Header().Rrtype == kind && len(addrs) < limit {
+			if rr.Header().Rrtype != kind || len(addrs) >= limit {
+				continue
+			}
+			if a, err := netip.ParseAddr(formatValue(rr)); err == nil {
 				addrs = append(addrs, a.Unmap())
 			}
 		}
@@ -255,7 +285,11 @@ func (s *session) probeServer(to *server, apex string) reply {
 		r = s.exchange(*to, q, false)
 	}
 	for _, resolver := range s.Resolver.Servers() {
-		if r.err != nil && (addr == resolver.Addr() || (addr.IsLoopback() && !s.Forbidden(addr) && resolver.Port() != 53)) {
+		if r.err == nil {
+			break
+		}
+		isTestNetwork := addr.IsLoopback() && !s.Forbidden(addr) && resolver.Port() != dnsPort
+		if addr == resolver.Addr() || isTestNetwork {
 			to.addr = netip.AddrPortFrom(addr, resolver.Port())
 			r = s.exchange(*to, q, false)
 		}
@@ -327,7 +361,8 @@ func (c Client) AddHead(ctx context.Context, z *Zone) {
 			a.noteSOA(replies[0].Answer)
 		}
 		for _, name := range a.names {
-			if isWithin(name, z.Domain) && !slices.ContainsFunc(z.Records, func(r Record) bool { return r.Name == name && r.Type[0] == 'A' }) {
+			hasAddress := slices.ContainsFunc(z.Records, func(r Record) bool { return r.Name == name && r.isAddress() })
+			if isWithin(name, z.Domain) && !hasAddress {
 				addrs := a.addrs[name]
 				if len(addrs) == 0 {
 					continue // BIND would refuse the zone

@@ -1,7 +1,6 @@
 package zone
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -28,7 +27,8 @@ func (v *view) checkText(want Record) {
 	version := want.Value[:strings.IndexAny(want.Value, "; ")]
 	found, alias := v.resolve(want.Name, wire.TypeTXT)
 	// Only SPF shares its name with other records.
-	if meant := selectTexts(found, version); version == "v=spf1" || (len(meant) > 0 && version != "v=DKIM1") {
+	meant := selectTexts(found, version)
+	if version == "v=spf1" || (len(meant) > 0 && version != "v=DKIM1") {
 		found = meant
 	} else if len(found) > 0 && v.isWildcard(want.Name, v.get(want.Name, wire.TypeTXT)) {
 		found = nil
@@ -44,7 +44,8 @@ func (v *view) checkText(want Record) {
 		return
 	}
 	f := Finding{Name: want.Name, Type: "TXT", Remove: listLines(found...), Optional: want.Need == Tolerated}
-	text, server := formatValue(found[0]), v.server
+	text := formatValue(found[0])
+	server := v.server
 	switch {
 	case version == "v=spf1":
 		f.SPF = want.Name == v.zone.Domain
@@ -79,17 +80,17 @@ var policyTag = regexp.MustCompile(`\b(s?p *= *(none|quarantine|reject)|(adkim|a
 // the owner's policy.
 func keepPolicy(record, faulty string) string {
 	tags, _, _ := parseTags(record)
-	text := ""
 	for _, tag := range policyTag.FindAllString(strings.ToLower(faulty), -1) {
 		name, value, _ := strings.Cut(strings.ReplaceAll(tag, " ", ""), "=")
 		tags[name] = value
 	}
+	var kept []string
 	for _, name := range []string{"v", "p", "sp", "adkim", "aspf", "pct", "rua"} {
 		if tags[name] != "" {
-			text += "; " + name + "=" + tags[name]
+			kept = append(kept, name+"="+tags[name])
 		}
 	}
-	return text[2:]
+	return strings.Join(kept, "; ")
 }
 
 // parseTags parses a list of tags (RFC 6376 section 3.2). It drops white space in values.
@@ -120,56 +121,85 @@ func judgeTags(wanted, text string) string {
 		return err.Error()
 	}
 	version := want["v"]
-	if _, has := got["v"]; (has || version != "DKIM1") && (first != "v" || got["v"] != version) {
+	_, hasVersion := got["v"]
+	mayOmitVersion := version == "DKIM1" && !hasVersion
+	if !mayOmitVersion && (first != "v" || got["v"] != version) {
 		return "the record must begin with v=" + version
-	}
-	isBad := func(tag string, values ...string) bool {
-		value, has := got[tag]
-		return has && !slices.ContainsFunc(strings.Split(strings.ToLower(value), ":"), func(s string) bool {
-			return slices.Contains(values, s)
-		})
-	}
-	hasBadURI := func(tag string, schemes ...string) bool {
-		return got[tag] != "" && slices.ContainsFunc(strings.Split(strings.ToLower(got[tag]), ","), func(uri string) bool {
-			scheme, rest, _ := strings.Cut(uri, ":")
-			return !slices.Contains(schemes, scheme) || (scheme == "mailto" && !strings.Contains(rest, "@"))
-		})
 	}
 	switch version {
 	case "DKIM1":
-		switch {
-		case got["p"] == "":
-			return "the DKIM key is empty, which revokes it"
-		case got["p"] != want["p"] && strings.HasPrefix(want["p"], got["p"]):
-			return "the DKIM key is truncated"
-		case got["p"] != want["p"]:
-			return "this is not our DKIM key"
-		case isBad("k", want["k"]) || (got["k"] == "" && want["k"] != "rsa"):
-			return "the DKIM key needs k=" + want["k"]
-		case isBad("h", "sha256") || isBad("s", "*", "email"):
-			return "the tag h or s excludes our signatures"
-		case slices.Contains(strings.Split(got["t"], ":"), "y"):
-			return "with t=y, receivers treat our mail as unsigned (RFC 6376 section 3.6.1)"
-		}
+		return judgeDKIM(want, got)
 	case "DMARC1":
-		policies := []string{"none", "quarantine", "reject"}
-		percent, err := strconv.ParseUint(got["pct"], 10, 8)
-		switch {
-		case got["p"] == "" || isBad("p", policies...) || isBad("sp", policies...):
-			return "the DMARC policy must be none, quarantine or reject"
-		case isBad("adkim", "r", "s") || isBad("aspf", "r", "s") || (got["pct"] != "" && (err != nil || percent > 100)):
-			return "adkim, aspf or pct has an invalid value"
-		case hasBadURI("rua", "mailto") || hasBadURI("ruf", "mailto"):
-			return "an address for reports must have the form mailto:ADDRESS"
-		}
+		return judgeDMARC(got)
 	case "STSv1":
 		if got["id"] != want["id"] {
 			return "the id is not that of the current MTA-STS policy, so senders keep an old one"
 		}
 	case "TLSRPTv1":
-		if got["rua"] == "" || hasBadURI("rua", "mailto", "https") {
+		if got["rua"] == "" || hasBadURI(got["rua"], "mailto", "https") {
 			return "an address for reports must have the form rua=mailto:ADDRESS"
 		}
+	}
+	return ""
+}
+
+// hasBadValue reports whether a tag is present, but lists none of the given values.
+func hasBadValue(tags map[string]string, tag string, values ...string) bool {
+	list, present := tags[tag]
+	if !present {
+		return false
+	}
+	for value := range strings.SplitSeq(strings.ToLower(list), ":") {
+		if slices.Contains(values, value) {
+			return false
+		}
+	}
+	return true
+}
+
+// hasBadURI reports whether a list has a URI of another scheme, or a mailto URI without an address.
+func hasBadURI(list string, schemes ...string) bool {
+	if list == "" {
+		return false
+	}
+	for uri := range strings.SplitSeq(strings.ToLower(list), ",") {
+		scheme, rest, _ := strings.Cut(uri, ":")
+		if !slices.Contains(schemes, scheme) || (scheme == "mailto" && !strings.Contains(rest, "@")) {
+			return true
+		}
+	}
+	return false
+}
+
+func judgeDKIM(want, got map[string]string) string {
+	switch {
+	case got["p"] == "":
+		return "the DKIM key is empty, which revokes it"
+	case got["p"] != want["p"] && strings.HasPrefix(want["p"], got["p"]):
+		return "the DKIM key is truncated"
+	case got["p"] != want["p"]:
+		return "this is not our DKIM key"
+	case hasBadValue(got, "k", want["k"]) || (got["k"] == "" && want["k"] != "rsa"):
+		return "the DKIM key needs k=" + want["k"]
+	case hasBadValue(got, "h", "sha256") || hasBadValue(got, "s", "*", "email"):
+		return "the tag h or s excludes our signatures"
+	case slices.Contains(strings.Split(got["t"], ":"), "y"):
+		return "with t=y, receivers treat our mail as unsigned (RFC 6376 section 3.6.1)"
+	}
+	return ""
+}
+
+func judgeDMARC(got map[string]string) string {
+	policies := []string{"none", "quarantine", "reject"}
+	percent, err := strconv.ParseUint(got["pct"], 10, 8)
+	hasBadPercent := got["pct"] != "" && (err != nil || percent > 100)
+	switch {
+	case got["p"] == "" || hasBadValue(got, "p", policies...) || hasBadValue(got, "sp", policies...):
+		return "the DMARC policy must be none, quarantine or reject"
+	case hasBadValue(got, "adkim", "r", "s") || hasBadValue(got, "aspf", "r", "s") || hasBadPercent:
+		return "adkim, aspf or pct has an invalid value"
+	case hasBadURI(got["rua"], "mailto") || hasBadURI(got["ruf"], "mailto"):
+		return "an address for reports must have the form mailto:ADDRESS"
 	}
 	return ""
 }
@@ -177,71 +207,105 @@ func judgeTags(wanted, text string) string {
 // judgeSPF returns what is wrong with a name's SPF records, and a record that repairs it
 // and keeps the operator's other senders.
 func (v *view) judgeSPF(want Record, texts []string) (problem, repaired string, optional bool) {
-	c := v.cluster
 	wanted := strings.Fields(want.Value)
-	var kept []string
-	last := wanted[len(wanted)-1]
+	ours := wanted[1 : len(wanted)-1] // without the version and "all"
+	kept, last, stale := v.cluster.selectTerms(wanted, texts)
+
+	// No mechanism but "all" matches the zero address, so every lookup is counted.
+	forStrangers, fault := v.evaluateSPF(want.Name, texts[0], netip.Addr{})
+	missing, absent, senderFault := v.findMissingTerms(want.Name, texts[0], ours, kept)
+	if fault == nil {
+		fault = senderFault
+	}
+
+	kept = slices.DeleteFunc(kept, func(term string) bool { return slices.Contains(missing, term) })
+	if len(texts) > 1 {
+		missing = slices.DeleteFunc(slices.Clone(ours), func(term string) bool { return slices.Contains(kept, term) })
+	}
+	repaired = strings.Join(slices.Concat([]string{"v=spf1"}, missing, kept, []string{last}), " ")
+	switch {
+	case len(texts) > 1:
+		return fmt.Sprintf("there are %d SPF records, and there must be one", len(texts)), repaired, false
+	case fault != nil:
+		if _, err := v.evaluateSPF(want.Name, repaired, netip.Addr{}); err != nil {
+			repaired = want.Value
+		}
+		return fault.Error(), repaired, false
+	case forStrangers == '+':
+		return "SPF lets everybody send (+all)", repaired, false
+	case len(missing) > 0:
+		return "SPF does not allow our address " + strings.Join(absent, ", "), repaired, v.cluster.Relayed
+	case stale.IsValid():
+		// In a domain's own record, the address may now be that of another sender.
+		return stale.String() + " is no longer the address of a node", repaired, want.Name == v.zone.Domain
+	}
+	return "", repaired, false
+}
+
+// selectTerms returns the terms of published SPF records that a repair keeps, and the "all" term
+// that ends it. If the records name an address that no node has any more, stale is that address.
+func (c *Cluster) selectTerms(wanted, texts []string) (kept []string, last string, stale netip.Addr) {
+	isStale := func(a netip.Addr) bool {
+		return slices.Contains(listSenders(c.Former), a) && !slices.Contains(listSenders(c.Hosts), a)
+	}
+	last = wanted[len(wanted)-1]
 	for _, text := range texts {
 		for _, term := range strings.Fields(strings.ToLower(text)) {
-			switch t, err := parseTerm(term); {
-			case term == "v=spf1" || err != nil || slices.Contains(kept, term):
+			t, err := parseTerm(term)
+			if err != nil || term == "v=spf1" || slices.Contains(kept, term) {
+				continue
+			}
+			switch {
 			case t.name == "all":
 				if t.qualifier != '+' {
 					last = term
 				}
 			case t.name == "redirect":
 				kept = append(kept, "include:"+t.domain)
-			case t.network.IsSingleIP() && slices.Contains(listSenders(c.Former), t.network.Addr()) && !slices.Contains(listSenders(c.Hosts), t.network.Addr()):
-				// In a domain's own record, the address may now be that of another sender.
-				problem, optional = t.network.Addr().String()+" is no longer the address of a node", want.Name == v.zone.Domain
+			case t.network.IsSingleIP() && isStale(t.network.Addr()):
+				stale = t.network.Addr()
 			case t.qualifier == '+' || !slices.Contains(wanted, term[1:]):
 				kept = append(kept, term)
 			}
 		}
 	}
-	evaluate := func(a netip.Addr, text string) (byte, error) {
-		return (&evaluation{view: v, addr: a, top: want.Name}).evaluate(want.Name, text)
-	}
-	// No mechanism but "all" matches the zero address, so every lookup is counted.
-	result, err := evaluate(netip.Addr{}, texts[0])
-	var missing, absent []string
-	for _, term := range wanted[1 : len(wanted)-1] {
-		addrs := listSenders(c.Hosts)
+	return kept, last, stale
+}
+
+// findMissingTerms returns those of our terms whose addresses a name's SPF record does not allow,
+// and those addresses. fault is the first error that a receiver would meet for one of them.
+func (v *view) findMissingTerms(name, text string, ours, kept []string) (missing, absent []string, fault error) {
+	for _, term := range ours {
+		addrs := listSenders(v.cluster.Hosts)
 		if t, err := parseTerm(term); err == nil && t.network.IsValid() {
 			addrs = []netip.Addr{t.network.Addr()}
 		}
 		if len(addrs) == 0 && !slices.Contains(kept, term) { // the lookup of the nodes' names has failed
-			missing, absent = append(missing, term), append(absent, "("+term+")")
+			missing = append(missing, term)
+			absent = append(absent, "("+term+")")
 		}
 		for _, a := range addrs {
-			if result, failed := evaluate(a, texts[0]); result == '+' {
-				v.inUse = v.inUse || want.Name == v.zone.Domain
-			} else if absent, err = append(absent, a.String()), cmp.Or(err, failed); !slices.Contains(missing, term) {
+			result, err := v.evaluateSPF(name, text, a)
+			if result == '+' {
+				v.inUse = v.inUse || name == v.zone.Domain
+				continue
+			}
+			if fault == nil {
+				fault = err
+			}
+			absent = append(absent, a.String())
+			if !slices.Contains(missing, term) {
 				missing = append(missing, term)
 			}
 		}
 	}
-	kept = slices.DeleteFunc(kept, func(term string) bool { return slices.Contains(missing, term) })
-	if len(texts) > 1 {
-		missing = slices.DeleteFunc(slices.Clone(wanted[1:len(wanted)-1]), func(term string) bool {
-			return slices.Contains(kept, term)
-		})
-	}
-	repaired = strings.Join(slices.Concat([]string{"v=spf1"}, missing, kept, []string{last}), " ")
-	switch {
-	case len(texts) > 1:
-		return fmt.Sprintf("there are %d SPF records, and there must be one", len(texts)), repaired, false
-	case err != nil:
-		if _, again := evaluate(netip.Addr{}, repaired); again != nil {
-			repaired = want.Value
-		}
-		return err.Error(), repaired, false
-	case result == '+':
-		return "SPF lets everybody send (+all)", repaired, false
-	case len(missing) > 0:
-		return "SPF does not allow our address " + strings.Join(absent, ", "), repaired, c.Relayed
-	}
-	return problem, repaired, optional
+	return missing, absent, fault
+}
+
+// evaluateSPF returns the qualifier that a name's SPF record gives to an address.
+func (v *view) evaluateSPF(name, text string, addr netip.Addr) (byte, error) {
+	e := &evaluation{view: v, addr: addr, top: name}
+	return e.evaluate(name, text)
 }
 
 // term is a mechanism or modifier of SPF (RFC 7208 section 12).
@@ -255,7 +319,9 @@ type term struct {
 func parseTerm(text string) (t term, err error) {
 	bad := fmt.Errorf("SPF has the invalid term %.40q", text)
 	t = term{qualifier: '+', bits4: 32, bits6: 128}
-	if i := strings.IndexAny(text, "=:/"); i > 0 && text[i] == '=' && text[0] >= 'a' && text[0] <= 'z' {
+	i := strings.IndexAny(text, "=:/")
+	isModifier := i > 0 && text[i] == '=' && text[0] >= 'a' && text[0] <= 'z'
+	if isModifier {
 		t.domain = text[i+1:]
 		if text[:i] == "redirect" {
 			t.name = "redirect"
@@ -283,12 +349,15 @@ func parseTerm(text string) (t term, err error) {
 	case "a", "mx":
 		if has4 {
 			t.bits4, err = strconv.Atoi(bits4)
+			if err != nil || t.bits4 > 32 {
+				return t, bad
+			}
 		}
-		if has6 && err == nil {
+		if has6 {
 			t.bits6, err = strconv.Atoi(bits6)
-		}
-		if err != nil || t.bits4 > 32 || t.bits6 > 128 {
-			return t, bad
+			if err != nil || t.bits6 > 128 {
+				return t, bad
+			}
 		}
 	case "include", "exists":
 		if !strings.ContainsAny(t.domain, ".%") {
@@ -312,7 +381,14 @@ type evaluation struct {
 	voids   int // lookups without an answer
 }
 
-// The limits of RFC 7208 section 4.6.4.
+// These are the limits of RFC 7208 section 4.6.4.
+const (
+	maxLookups    = 10
+	maxVoids      = 2
+	maxExchangers = 10
+)
+
+// These errors mean that a record exceeds one of those limits.
 var (
 	errLookups = errors.New("SPF needs more than 10 DNS lookups, so receivers ignore it; remove other senders or list their addresses")
 	errVoids   = errors.New("SPF refers to more than 2 names without an address before it allows ours, so receivers ignore it")
@@ -339,7 +415,8 @@ func (e *evaluation) evaluate(name, text string) (byte, error) {
 	}
 	var terms, redirect []term
 	for _, field := range fields[1:] {
-		switch t, err := parseTerm(field); {
+		t, err := parseTerm(field)
+		switch {
 		case err != nil:
 			return 0, err
 		case t.name == "redirect":
@@ -356,24 +433,29 @@ func (e *evaluation) evaluate(name, text string) (byte, error) {
 			continue
 		}
 		e.lookups++
-		if e.lookups > 10 {
+		if e.lookups > maxLookups {
 			return 0, errLookups
 		}
 		domain := plainName(t.domain)
 		if domain == "" {
 			domain = name
 		}
+		namesHosts := t.name == "a" || t.name == "mx"
 		switch {
-		case strings.Contains(domain, "%"):
-		case t.name == "include" || t.name == "redirect":
-			if result, err := e.include(domain); err != nil || t.name == "redirect" {
+		case strings.Contains(domain, "%"): // a macro matches nothing
+		case t.name == "redirect":
+			return e.include(domain)
+		case t.name == "include":
+			result, err := e.include(domain)
+			if err != nil {
 				return result, err
-			} else if result == '+' {
+			}
+			if result == '+' {
 				return t.qualifier, nil
 			}
-		case (t.name == "a" || t.name == "mx") && e.addr.IsValid() && e.matchHosts(t, domain):
+		case namesHosts && e.addr.IsValid() && e.matchHosts(t, domain):
 			return t.qualifier, nil
-		case e.voids > 2:
+		case e.voids > maxVoids:
 			return 0, errVoids
 		}
 	}
@@ -407,7 +489,7 @@ func (e *evaluation) matchHosts(t term, domain string) bool {
 	if e.addr.Is6() {
 		bits = t.bits6
 	}
-	for _, value := range hosts[:min(len(hosts), 10)] {
+	for _, value := range hosts[:min(len(hosts), maxExchangers)] {
 		host, _ := splitTarget(value)
 		for _, text := range listValues(e.fetch(host, kind)) {
 			if a, err := netip.ParseAddr(text); err == nil && netip.PrefixFrom(a, bits).Contains(e.addr) {

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// TTLs in seconds.
+// These are the TTLs of records, in seconds.
 const (
 	sharedTTL  = 60  // the mail host, which a dead node must leave quickly
 	nodeTTL    = 300 // records that change with a node, a key or a setting
@@ -20,7 +20,7 @@ const (
 // Need says how much the absence of a record matters.
 type Need uint8
 
-// The values of Need.
+// These are the values of Need.
 const (
 	Required  Need = iota
 	Optional       // the check names it, but cluster status does not warn
@@ -48,6 +48,8 @@ func (r Record) String() string {
 	}
 	return line
 }
+
+func (r Record) isAddress() bool { return r.Type == "A" || r.Type == "AAAA" }
 
 // NewKeyRecord returns the TXT record of a DKIM key, or a CNAME to one.
 func NewKeyRecord(name, kind, value, comment string, need Need) Record {
@@ -134,7 +136,8 @@ func (z *Zone) add(c *Cluster, r Record) {
 	default:
 		list = &z.Elsewhere
 	}
-	if !slices.ContainsFunc(*list, func(o Record) bool { return o.Name == r.Name && o.Type == r.Type && o.Value == r.Value }) {
+	isSame := func(o Record) bool { return o.Name == r.Name && o.Type == r.Type && o.Value == r.Value }
+	if !slices.ContainsFunc(*list, isSame) {
 		*list = append(*list, r)
 	}
 }
@@ -198,9 +201,16 @@ func (c *Cluster) Build(domain string, keys []Record) *Zone {
 	if c.Provider != "" {
 		c.addServices(z)
 	}
+	if c.Provider == "" || domain == c.Provider { // a customer's records do not name nodes
+		c.addGaps(z)
+	}
+	return z
+}
+
+// addGaps notes the nodes that a zone's records lack.
+func (c *Cluster) addGaps(z *Zone) {
 	for _, h := range c.Hosts {
 		switch {
-		case c.Provider != "" && domain != c.Provider:
 		case h.Name == "" && c.Provider == "":
 			z.Gaps = append(z.Gaps, h.Node+" has no MX record: set its hostname to a full DNS name")
 		case h.Name == "":
@@ -208,11 +218,10 @@ func (c *Cluster) Build(domain string, keys []Record) *Zone {
 		case len(h.Addrs) == 0 && c.Provider != "":
 			z.Gaps = append(z.Gaps, fmt.Sprintf("%s is missing from %s: set addresses in its configuration file", h.Node, c.MailHost))
 		}
-		if len(h.Senders) == 0 && (c.Provider == "" || domain == c.Provider) {
+		if len(h.Senders) == 0 {
 			z.Gaps = append(z.Gaps, h.Node+" is missing from SPF: set addresses in its configuration file, or publish those of its hostname")
 		}
 	}
-	return z
 }
 
 func addressType(a netip.Addr) string {
@@ -226,7 +235,8 @@ func addressType(a netip.Addr) string {
 func (c *Cluster) addAddresses(z *Zone) {
 	for _, h := range c.Hosts {
 		for _, a := range h.Addrs {
-			z.add(c, Record{c.MailHost, addressType(a), a.String(), "the mail host: all nodes; take a dead one out", sharedTTL, Required})
+			const comment = "the mail host: all nodes; take a dead one out"
+			z.add(c, Record{c.MailHost, addressType(a), a.String(), comment, sharedTTL, Required})
 		}
 	}
 	for _, h := range c.Hosts {
@@ -236,7 +246,8 @@ func (c *Cluster) addAddresses(z *Zone) {
 		}
 		for _, o := range names {
 			if o.Name != "" && o.Name != c.MailHost {
-				z.add(c, Record{o.Name, addressType(o.Address), o.Address.String(), "the nodes; each address also needs a PTR record with this name, from its hosting provider", nodeTTL, Required})
+				const comment = "the nodes; each address also needs a PTR record with this name, from its hosting provider"
+				z.add(c, Record{o.Name, addressType(o.Address), o.Address.String(), comment, nodeTTL, Required})
 			}
 		}
 	}
@@ -244,7 +255,8 @@ func (c *Cluster) addAddresses(z *Zone) {
 
 // addServices adds the records for TLS and for mail clients.
 func (c *Cluster) addServices(z *Zone) {
-	domain, host := z.Domain, c.MailHost+"."
+	domain := z.Domain
+	host := c.MailHost + "."
 	add := func(name, kind, value string, ttl uint32, need Need, comment string) {
 		if kind != "CNAME" || !slices.ContainsFunc(z.Records, func(r Record) bool { return r.Name == name }) {
 			z.add(c, Record{name, kind, value, comment, ttl, need})
