@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -18,6 +17,9 @@ import (
 
 // callTimeout bounds a call that changes accounts.
 const callTimeout = 10 * time.Second
+
+// maxPage bounds the accounts or audit records in one answer.
+const maxPage = 1000
 
 // describeAccount adds what the account's mail group knows.
 func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*adminpb.Account, error) {
@@ -66,7 +68,8 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 	if login, err := s.c.Lookup.Credentials(acct); err == nil {
 		a.NeedsPassword = login.Revoked
 	}
-	if history, err := access.ReadHistory(acct); len(history.Recent) > 0 {
+	history, err := access.ReadHistory(acct)
+	if len(history.Recent) > 0 {
 		a.LastLogin = formatMoment(history.Recent[0].Time)
 	} else if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
 		return nil, err
@@ -104,12 +107,17 @@ func (s *Server) AddAccount(ctx context.Context, r *adminpb.AddAccountRequest) (
 	if err != nil {
 		return nil, err
 	}
+	resp.Notes = notes
+	resp.Existed = existed
 	// A token must not get a new way to mail that has arrived for an invited user.
-	resp.Notes, resp.Existed = notes, existed
-	if n.Invite && (n.Operator || !existed || resp.UsedMessages == 0) {
+	mayGetLink := n.Operator || !existed || resp.UsedMessages == 0
+	if n.Invite && mayGetLink {
 		link, err := s.c.Access.CreateInvitation(ctx, r.Address, n.Token)
-		resp.Link, resp.LinkExpires = link.URL, formatMoment(link.Expires)
-		return resp, err
+		if err != nil {
+			return nil, err
+		}
+		resp.Link = link.URL
+		resp.LinkExpires = formatMoment(link.Expires)
 	}
 	return resp, nil
 }
@@ -135,8 +143,8 @@ func (s *Server) ListAccounts(ctx context.Context, r *adminpb.ListAccountsReques
 		after = mailstore.AccountID(n)
 	}
 	limit := int(r.Limit)
-	if limit <= 0 || limit > 1000 {
-		limit = 1000
+	if limit <= 0 || limit > maxPage {
+		limit = maxPage
 	}
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
 		return nil, err
@@ -155,7 +163,9 @@ func (s *Server) ListAccounts(ctx context.Context, r *adminpb.ListAccountsReques
 		if err != nil {
 			return nil, err
 		}
-		if cmp.Or(r.Customer, a.Customer) == a.Customer && cmp.Or(r.Plan, a.Plan) == a.Plan {
+		matchesCustomer := r.Customer == "" || r.Customer == a.Customer
+		matchesPlan := r.Plan == "" || r.Plan == a.Plan
+		if matchesCustomer && matchesPlan {
 			out.Accounts = append(out.Accounts, a)
 		}
 	}
@@ -177,7 +187,7 @@ func (s *Server) SetPassword(ctx context.Context, r *adminpb.SetPasswordRequest)
 	return &adminpb.SetPasswordResponse{}, s.c.Provision.SetPassword(ctx, r.Address, r.Former, r.Password, r.Verifier)
 }
 
-// SetQuota sets the limits that are given; 0 is none.
+// SetQuota sets the limits that are given. 0 means no limit.
 func (s *Server) SetQuota(ctx context.Context, r *adminpb.SetQuotaRequest) (*adminpb.Account, error) {
 	err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, a mailstore.AccountID) error {
 		if r.QuotaBytes == nil && r.QuotaMessages == nil {

@@ -20,6 +20,9 @@ import (
 // their ids.
 func (s *Server) nodeNames() (func(cluster.NodeID) string, error) {
 	nodes, err := s.c.Members.Store.Nodes()
+	if err != nil {
+		return nil, err
+	}
 	names := map[cluster.NodeID]string{}
 	for _, n := range nodes {
 		names[n.ID] = n.Name
@@ -29,7 +32,7 @@ func (s *Server) nodeNames() (func(cluster.NodeID) string, error) {
 			return n
 		}
 		return id.String()
-	}, err
+	}, nil
 }
 
 // ListAudit shows records of the audit log, a page at a time.
@@ -40,26 +43,29 @@ func (s *Server) ListAudit(ctx context.Context, r *adminpb.ListAuditRequest) (*a
 	if err != nil {
 		return nil, err
 	}
-	q := r
 	concerns := func(*audit.Record) bool { return true }
-	if q.Account != "" {
-		concerns, err = s.matchAccount(ctx, q.Account)
+	if r.Account != "" {
+		concerns, err = s.matchAccount(ctx, r.Account)
 		if err != nil {
 			return nil, err
 		}
 	}
-	limit := int(q.Limit)
-	if limit <= 0 || limit > 1000 {
-		limit = 1000
+	limit := int(r.Limit)
+	if limit <= 0 || limit > maxPage {
+		limit = maxPage
 	}
 	wanted := func(x *audit.Record) bool {
-		return (q.Since == 0 || !x.Time.Before(time.Unix(q.Since, 0))) && (q.Until == 0 || x.Time.Before(time.Unix(q.Until, 0))) &&
-			concerns(x) &&
-			(q.Node == "" || name(x.Node) == q.Node || strings.HasPrefix(x.Node.String(), q.Node)) &&
-			(q.Verb == "" || x.Verb == q.Verb || strings.HasPrefix(x.Verb, q.Verb+" "))
+		isEarly := r.Since != 0 && x.Time.Before(time.Unix(r.Since, 0))
+		isLate := r.Until != 0 && !x.Time.Before(time.Unix(r.Until, 0))
+		if isEarly || isLate || !concerns(x) {
+			return false
+		}
+		matchesNode := r.Node == "" || name(x.Node) == r.Node || strings.HasPrefix(x.Node.String(), r.Node)
+		matchesVerb := r.Verb == "" || x.Verb == r.Verb || strings.HasPrefix(x.Verb, r.Verb+" ")
+		return matchesNode && matchesVerb
 	}
 	out := &adminpb.ListAuditResponse{}
-	err = s.c.Audit.List(ctx, q.After, func(x *audit.Record) bool {
+	err = s.c.Audit.List(ctx, r.After, func(x *audit.Record) bool {
 		if !wanted(x) {
 			return true
 		}
@@ -95,24 +101,33 @@ func (s *Server) ListAudit(ctx context.Context, r *adminpb.ListAuditRequest) (*a
 	return out, nil
 }
 
-// matchAccount returns a test for the records of one account, given its id or an address. An address
-// stands for its present owner, or else for the last one in the log.
-func (s *Server) matchAccount(ctx context.Context, name string) (func(*audit.Record) bool, error) {
-	var id mailstore.AccountID
+// findAuditedAccount returns the account of an id or an address, or 0. An address stands for its
+// present owner, or else for the last one in the log.
+func (s *Server) findAuditedAccount(ctx context.Context, name string) (mailstore.AccountID, error) {
 	if n, err := strconv.ParseUint(name, 16, 64); err == nil {
-		id = mailstore.AccountID(n)
-	} else if i, err := s.c.Provision.Resolve(ctx, name); err == nil {
-		id = i.ID
-	} else if !errors.Is(err, mailstore.ErrNoAddress) {
-		return nil, err
-	} else if hold, err := s.c.Lookup.FindHold(name); err == nil && hold.Account != 0 {
-		id = hold.Account
-	} else if err := s.c.Audit.List(ctx, 0, func(x *audit.Record) bool {
+		return mailstore.AccountID(n), nil
+	}
+	i, err := s.c.Provision.Resolve(ctx, name)
+	if !errors.Is(err, mailstore.ErrNoAddress) {
+		return i.ID, err
+	}
+	if hold, err := s.c.Lookup.FindHold(name); err == nil && hold.Account != 0 {
+		return hold.Account, nil
+	}
+	var last mailstore.AccountID
+	err = s.c.Audit.List(ctx, 0, func(x *audit.Record) bool {
 		if x.Account != 0 && strings.EqualFold(x.Object, name) {
-			id = x.Account
+			last = x.Account
 		}
 		return true
-	}); err != nil {
+	})
+	return last, err
+}
+
+// matchAccount returns a test for the records of one account, given its id or an address.
+func (s *Server) matchAccount(ctx context.Context, name string) (func(*audit.Record) bool, error) {
+	id, err := s.findAuditedAccount(ctx, name)
+	if err != nil {
 		return nil, err
 	}
 	i, err := s.c.Lookup.AccountByID(id)
@@ -165,7 +180,8 @@ func (s *Server) VerifyAudit(ctx context.Context, r *adminpb.VerifyAuditRequest)
 		c := &copies[i]
 		p := &adminpb.VerifyAuditResponse_Copy{Node: name(c.Node), Reachable: c.Err == nil}
 		if p.Reachable {
-			p.Head, p.Problems = c.End.String(), c.Bad
+			p.Head = c.End.String()
+			p.Problems = c.Bad
 			if c.End != own.End {
 				p.Problems = append(p.Problems, "it ends with another record than "+name(own.Node)+"'s")
 			}

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"path"
@@ -18,15 +19,17 @@ import (
 
 // rule says how a call is audited, and who may make it.
 type rule struct {
-	verb string     // as on the command line; empty: it is not audited
+	// verb names the call as on the command line. If it is empty, the call is not audited.
+	verb string
 	when audit.When // when its record is written
 	// object is the request field that names the call's target. Account calls have none,
 	// because find and the write API record the account.
 	object string
-	now    bool   // recorded before the handler runs, not by findAudited
+	now    bool   // recorded before the handler runs, not once the account is known
 	why    string // why it is not audited
 
-	scope             string // the scope that a token needs; empty: only the operator may call
+	// scope is the scope that a token needs. If it is empty, only the operator may make the call.
+	scope             string
 	allowedWhenClosed bool
 }
 
@@ -215,7 +218,8 @@ func (a auditor) beginAction(ctx context.Context, procedure string, msg proto.Me
 	}
 	e := audit.Event{Who: callerIdentity(ctx), Verb: r.verb}
 	if msg != nil {
-		e.Object, e.Detail = requestField(msg, r.object), acceptedRisks(msg)
+		e.Object = requestField(msg, r.object)
+		e.Detail = acceptedRisks(msg)
 	}
 	ctx, act := a.log.Begin(ctx, r.when, e)
 	if r.now {
@@ -236,7 +240,12 @@ func endAction(ctx context.Context, act *audit.Action, err error) {
 	}
 }
 
-// requestField is the value of a field of a request.
+// findNamedAccount returns the address by which a request names an account, or "".
+func findNamedAccount(msg proto.Message) string {
+	return cmp.Or(requestField(msg, "account"), requestField(msg, "address"))
+}
+
+// requestField returns the value of a field of a request.
 func requestField(msg proto.Message, field string) string {
 	m := msg.ProtoReflect()
 	if f := m.Descriptor().Fields().ByName(protoreflect.Name(field)); f != nil {
@@ -251,7 +260,11 @@ func acceptedRisks(msg proto.Message) string {
 	msg.ProtoReflect().Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case f.Kind() == protoreflect.BoolKind && !f.IsList():
-			out = append(out, string(f.Name())+map[bool]string{false: "=false"}[v.Bool()])
+			option := string(f.Name())
+			if !v.Bool() {
+				option += "=false"
+			}
+			out = append(out, option)
 		case slices.Contains([]protoreflect.Name{"plan", "paid_until", "step"}, f.Name()):
 			out = append(out, fmt.Sprintf("%s=%.40s", f.Name(), v.String()))
 		case f.Name() == "accept_risk" && f.IsList():

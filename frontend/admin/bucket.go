@@ -49,7 +49,10 @@ func (s *Server) changeBucket(ctx context.Context, r *adminpb.BucketRequest, cha
 		MinSize: r.MinSize,
 	}
 	if r.AfterSeconds != nil {
-		c.After = new(time.Duration(min(max(*r.AfterSeconds, -1), math.MaxInt64/int64(time.Second))) * time.Second)
+		// The conversion must not overflow, and a negative time must stay negative.
+		const maxSeconds = math.MaxInt64 / int64(time.Second)
+		seconds := min(max(*r.AfterSeconds, -1), maxSeconds)
+		c.After = new(time.Duration(seconds) * time.Second)
 	}
 	for _, risk := range r.AcceptRisk {
 		c.AcceptMissing = true
@@ -145,7 +148,8 @@ func (s *Server) ShowBucket(ctx context.Context, r *adminpb.ShowBucketRequest) (
 			Stored:  m.ID.Time().Unix(),
 			Object:  m.Object,
 		}
-		if a, err := s.c.Lookup.Open(ctx, m.Account); err == nil {
+		a, err := s.c.Lookup.Open(ctx, m.Account)
+		if err == nil {
 			one.Account = a.Address()
 		} else if !errors.Is(err, mailstore.ErrNoAccount) {
 			return nil, err

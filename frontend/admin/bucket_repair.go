@@ -62,15 +62,18 @@ func (s *Server) RepairBodies(ctx context.Context, stream *connect.ClientStream[
 		defer cancel()
 		n, err := s.c.Offload.Repair(ctx, group, batch)
 		out.Repaired += uint64(n)
-		batch, bytes = nil, 0
+		batch = nil
+		bytes = 0
 		return mapBucketError(err)
 	}
 	for stream.Receive() {
 		m := stream.Msg()
-		if (group != 0 && group != cluster.GroupID(m.Group)) || len(next)+len(m.Data) > maxMessage {
+		isOtherGroup := group != 0 && group != cluster.GroupID(m.Group)
+		if isOtherGroup || len(next)+len(m.Data) > maxMessage {
 			return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a body is too large, or of another group"))
 		}
-		group, next = cluster.GroupID(m.Group), append(next, m.Data...)
+		group = cluster.GroupID(m.Group)
+		next = append(next, m.Data...)
 		if m.Last {
 			batch = append(batch, next)
 			bytes += len(next)
@@ -106,7 +109,8 @@ func (s *Server) DeclareBodiesLost(ctx context.Context, r *adminpb.DeclareBodies
 		cancel()
 		if err != nil {
 			return nil, mapBucketError(err)
-		} else if lost {
+		}
+		if lost {
 			out.Lost++
 			s.c.Log.Warn("the operator declared a body lost", "group", r.Group, "body", cluster.BodyID(id))
 		}

@@ -18,20 +18,28 @@ func credentials(c *net.UnixConn) (uid, login uint32, err error) {
 		return 0, 0, err
 	}
 	var cred *unix.Ucred
-	var serr error
-	if err := raw.Control(func(fd uintptr) {
-		cred, serr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
-	}); err != nil {
+	var credErr error
+	err = raw.Control(func(fd uintptr) {
+		cred, credErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+	})
+	if err != nil {
 		return 0, 0, err
 	}
-	if serr != nil {
-		return 0, 0, serr
+	if credErr != nil {
+		return 0, 0, credErr
 	}
-	login = noLogin
-	if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/loginuid", cred.Pid)); err == nil {
-		if n, err := strconv.ParseUint(string(bytes.TrimSpace(b)), 10, 32); err == nil {
-			login = uint32(n)
-		}
+	return cred.Uid, readLoginUID(cred.Pid), nil
+}
+
+// readLoginUID returns the login uid of a process, or noLogin if the system does not show one.
+func readLoginUID(pid int32) uint32 {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/loginuid", pid))
+	if err != nil {
+		return noLogin
 	}
-	return cred.Uid, login, nil
+	uid, err := strconv.ParseUint(string(bytes.TrimSpace(text)), 10, 32)
+	if err != nil {
+		return noLogin
+	}
+	return uint32(uid)
 }

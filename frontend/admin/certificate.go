@@ -41,7 +41,8 @@ func (s *Server) ListCertificates(context.Context, *adminpb.ListCertificatesRequ
 func describeCertificate(name, state string, leaf *x509.Certificate) *adminpb.Certificate {
 	out := &adminpb.Certificate{Name: name, State: state}
 	if leaf != nil {
-		out.Issuer, out.Serial = cmp.Or(leaf.Issuer.CommonName, leaf.Issuer.String()), leaf.SerialNumber.Text(16)
+		out.Issuer = cmp.Or(leaf.Issuer.CommonName, leaf.Issuer.String())
+		out.Serial = leaf.SerialNumber.Text(16)
 		out.Expires = leaf.NotAfter.UTC().Format(time.RFC3339)
 	}
 	return out

@@ -54,98 +54,150 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequ
 		}
 		reports[m.Self] = m.Report()
 	}
-	names := map[cluster.NodeID]string{}
-	byNode := map[cluster.NodeID]*adminpb.NodeStatus{}
+	view := clusterView{nodes: nodes, groups: want, reports: reports}
 	for _, n := range nodes {
-		rep, up := reports[n.ID]
-		ns := &adminpb.NodeStatus{
-			Id:        n.ID.String(),
-			Name:      n.Name,
-			Address:   n.Address,
-			Reachable: up,
-			Leaving:   n.Leaving,
-			Complete:  up,
-			Version:   rep.Version,
-			Level:     rep.Level,
-		}
-		// A replica that no leader has reached yet (term 0) is empty but reports Complete.
-		held := 0
-		for _, g := range rep.Groups {
-			if len(want) == 0 || g.Group == cluster.Directory || slices.Contains(want, g.Group) {
-				held++
-				ns.Complete = ns.Complete && g.Complete && g.Term > 0
-			}
+		ns := view.addNode(out, n)
+		for _, g := range reports[n.ID].Groups {
 			if g.Leads && forming[g.Group] == nil {
 				ns.Leads++
 			}
-			if g.Alarm != "" {
-				out.Problems = append(out.Problems, fmt.Sprintf("%s, group %s: %s", n.Name, g.Group, g.Alarm))
-			}
 		}
-		ns.Complete = ns.Complete && held > len(want)
-		for _, what := range rep.Degraded {
-			out.Problems = append(out.Problems, fmt.Sprintf("%s: %s", n.Name, what))
-		}
-		for _, what := range rep.Warnings {
-			out.Warnings = append(out.Warnings, fmt.Sprintf("%s: %s", n.Name, what))
-		}
-		if !up {
-			out.Problems = append(out.Problems, alert.DescribeSilence(n.Name)+"; run there: systemctl status altmail. To take it out of DNS: altmail domain dns --check. If it is lost: altmail cluster evict "+n.Name)
-		} else if !ns.Complete {
-			out.Problems = append(out.Problems, fmt.Sprintf("node %s does not hold all mail yet"+waitAdvice, n.Name))
-		}
-		names[n.ID] = n.Name
-		byNode[n.ID] = ns
-		out.Nodes = append(out.Nodes, ns)
 	}
 	sort.Slice(out.Nodes, func(i, j int) bool { return out.Nodes[i].Name < out.Nodes[j].Name })
-	hasReplica := map[string]bool{}
 	for _, r := range m.Host.ReadyReplicas() {
 		g, err := groupStatus(r, reports)
 		if err != nil {
 			return nil, err
 		}
-		if g.Leader == "" {
-			out.Problems = append(out.Problems, fmt.Sprintf("group %d has no leader; start the other nodes (systemctl start altmail)", g.Group))
-		}
 		g.Level = m.Levels.Level(r.ID())
-		if want := member.CommonLevel(nodes, reports); g.Level < want {
-			out.Problems = append(out.Problems, fmt.Sprintf("group %d has not reached feature level %d yet"+waitAdvice, g.Group, want))
-		}
-		in := map[string]bool{}
-		for _, p := range g.Replicas {
-			in[p.Node], hasReplica[p.Node] = true, true
-			node, err := cluster.ParseNodeID(p.Node)
-			if err != nil {
-				return nil, err
-			}
-			if ns := byNode[node]; ns != nil && p.Voter {
-				ns.VoterIn++
-			}
-			if what := replicaProblem(p); what != "" {
-				out.Problems = append(out.Problems, fmt.Sprintf("group %d: node %s %s"+waitAdvice, g.Group, names[node], what))
-			}
-		}
-		for _, n := range out.Nodes {
-			if !in[n.Id] && !n.Leaving && n.Reachable {
-				out.Problems = append(out.Problems, fmt.Sprintf("group %d: node %s holds no replica yet"+waitAdvice, g.Group, n.Name))
-			}
-		}
-		out.Groups = append(out.Groups, g)
+		view.addGroup(out, g)
 	}
 	sort.Slice(out.Groups, func(i, j int) bool { return out.Groups[i].Group < out.Groups[j].Group })
 	if id.Seed != nil || len(out.Groups) < len(want)+1 || len(want) == 0 {
 		out.Problems = append(out.Problems, "not all groups run here yet"+waitAdvice)
 	}
-	for _, n := range out.Nodes {
-		if !n.Reachable && !n.Leaving && !hasReplica[n.Id] && len(want) > 0 {
-			out.Problems = append(out.Problems, fmt.Sprintf("%s has joined but holds no data: start it, and check that it can be reached at %s (systemctl status altmail)", n.Name, n.Address))
+	if len(want) > 0 {
+		out.Problems = append(out.Problems, describeEmptyNodes(out)...)
+	}
+	s.completeStatus(ctx, out, reports)
+	return out, nil
+}
+
+// clusterView is what this node knows about the cluster.
+type clusterView struct {
+	nodes   []member.Node
+	groups  []cluster.GroupID // the mail groups that each node should hold
+	reports map[cluster.NodeID]member.NodeReport
+}
+
+// addNode adds a node to the status, with its problems and warnings.
+func (v clusterView) addNode(out *adminpb.ClusterStatusResponse, n member.Node) *adminpb.NodeStatus {
+	report, up := v.reports[n.ID]
+	ns := &adminpb.NodeStatus{
+		Id:        n.ID.String(),
+		Name:      n.Name,
+		Address:   n.Address,
+		Reachable: up,
+		Leaving:   n.Leaving,
+		Complete:  up && v.holdsAllMail(report),
+		Version:   report.Version,
+		Level:     report.Level,
+	}
+	out.Nodes = append(out.Nodes, ns)
+	for _, g := range report.Groups {
+		if g.Alarm != "" {
+			out.Problems = append(out.Problems, fmt.Sprintf("%s, group %s: %s", n.Name, g.Group, g.Alarm))
 		}
 	}
+	for _, what := range report.Degraded {
+		out.Problems = append(out.Problems, fmt.Sprintf("%s: %s", n.Name, what))
+	}
+	for _, what := range report.Warnings {
+		out.Warnings = append(out.Warnings, fmt.Sprintf("%s: %s", n.Name, what))
+	}
+	if !up {
+		advice := "; run there: systemctl status altmail. To take it out of DNS: altmail domain dns --check. " +
+			"If it is lost: altmail cluster evict " + n.Name
+		out.Problems = append(out.Problems, alert.DescribeSilence(n.Name)+advice)
+	} else if !ns.Complete {
+		out.Problems = append(out.Problems, fmt.Sprintf("node %s does not hold all mail yet"+waitAdvice, n.Name))
+	}
+	return ns
+}
+
+// holdsAllMail reports whether a node has complete replicas of the directory and all mail groups.
+func (v clusterView) holdsAllMail(report member.NodeReport) bool {
+	held := 0
+	for _, g := range report.Groups {
+		isWanted := len(v.groups) == 0 || g.Group == cluster.Directory || slices.Contains(v.groups, g.Group)
+		if !isWanted {
+			continue
+		}
+		// A replica that no leader has reached yet (term 0) is empty but reports Complete.
+		if !g.Complete || g.Term == 0 {
+			return false
+		}
+		held++
+	}
+	return held > len(v.groups)
+}
+
+// addGroup adds a group to the status, with its problems. The status has all nodes already.
+func (v clusterView) addGroup(out *adminpb.ClusterStatusResponse, g *adminpb.GroupStatus) {
+	out.Groups = append(out.Groups, g)
+	addProblem := func(format string, args ...any) {
+		out.Problems = append(out.Problems, fmt.Sprintf(format, args...))
+	}
+	if g.Leader == "" {
+		addProblem("group %d has no leader; start the other nodes (systemctl start altmail)", g.Group)
+	}
+	if want := member.CommonLevel(v.nodes, v.reports); g.Level < want {
+		addProblem("group %d has not reached feature level %d yet"+waitAdvice, g.Group, want)
+	}
+	byID := map[string]*adminpb.NodeStatus{}
+	for _, n := range out.Nodes {
+		byID[n.Id] = n
+	}
+	for _, p := range g.Replicas {
+		node := byID[p.Node] // nil if it is no longer a member
+		if node != nil && p.Voter {
+			node.VoterIn++
+		}
+		if what := replicaProblem(p); what != "" {
+			addProblem("group %d: node %s %s"+waitAdvice, g.Group, node.GetName(), what)
+		}
+	}
+	for _, n := range out.Nodes {
+		if n.Reachable && !n.Leaving && !hasReplica(g, n) {
+			addProblem("group %d: node %s holds no replica yet"+waitAdvice, g.Group, n.Name)
+		}
+	}
+}
+
+func hasReplica(g *adminpb.GroupStatus, n *adminpb.NodeStatus) bool {
+	return slices.ContainsFunc(g.Replicas, func(p *adminpb.ReplicaStatus) bool { return p.Node == n.Id })
+}
+
+// describeEmptyNodes returns a problem for each node that does not answer and is in no group.
+func describeEmptyNodes(status *adminpb.ClusterStatusResponse) (problems []string) {
+	for _, n := range status.Nodes {
+		hasData := slices.ContainsFunc(status.Groups, func(g *adminpb.GroupStatus) bool { return hasReplica(g, n) })
+		if !n.Reachable && !n.Leaving && !hasData {
+			problems = append(problems, fmt.Sprintf("%s has joined but holds no data: start it, and check that it can be reached at %s (systemctl status altmail)", n.Name, n.Address))
+		}
+	}
+	return problems
+}
+
+// completeStatus adds what concerns no single node or group, and decides whether the cluster is healthy.
+func (s *Server) completeStatus(ctx context.Context, out *adminpb.ClusterStatusResponse, reports map[cluster.NodeID]member.NodeReport) {
 	out.Problems = slices.Concat(out.Problems, member.OneWayProblems(reports), member.ClockProblems(reports))
 	if s.c.Problems != nil {
 		out.Problems = append(out.Problems, s.c.Problems()...)
 	}
+	out.Healthy = len(out.Problems) == 0
+
+	out.Listeners = s.c.Listeners
 	for _, t := range member.ListRoundTrips(reports) {
 		out.RoundTrips = append(out.RoundTrips, &adminpb.RoundTrip{
 			From:         t.From.String(),
@@ -153,18 +205,18 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequ
 			Milliseconds: float64(t.Duration.Microseconds()) / 1000,
 		})
 	}
-	out.Warnings, out.Listeners = slices.Concat(redundancyWarnings(out.Nodes, s.c.MinNodes()), s.c.Settings.Compare(reports), out.Warnings), s.c.Listeners
+
+	redundancy := redundancyWarnings(out.Nodes, s.c.MinNodes())
+	out.Warnings = slices.Concat(redundancy, s.c.Settings.Compare(reports), out.Warnings)
 	for _, list := range s.c.Warnings {
 		out.Warnings = append(out.Warnings, list()...)
 	}
 	notes, warnings := s.c.Provision.SummarizeErasures(ctx)
+	out.Warnings = append(out.Warnings, warnings...)
 	out.Notes = notes
 	if s.c.Notes != nil {
 		out.Notes = slices.Concat(notes, s.c.Notes(ctx))
 	}
-	out.Warnings = append(out.Warnings, warnings...)
-	out.Healthy = len(out.Problems) == 0
-	return out, nil
 }
 
 // waitAdvice ends the problems that normally pass.
@@ -223,7 +275,7 @@ func groupStatus(r member.Replica, reports map[cluster.NodeID]member.NodeReport)
 
 // CreateToken makes a one-time join token.
 func (s *Server) CreateToken(ctx context.Context, r *adminpb.CreateTokenRequest) (*adminpb.CreateTokenResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	tok, expires, err := s.c.Members.NewToken(ctx, time.Duration(r.TtlSeconds)*time.Second)
 	if err != nil {

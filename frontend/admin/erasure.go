@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -65,8 +64,11 @@ func (s *Server) refuseDuringPause(ctx context.Context, msg proto.Message) error
 		return apiError(err)
 	}
 	pause, err := s.c.Lookup.ReadErasurePause()
-	if err != nil || pause == "" {
+	if err != nil {
 		return apiError(err)
+	}
+	if pause == "" {
+		return nil
 	}
 	return connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s, so no token can restrict, close or erase an account; repeat the call later", provision.DescribePause(pause)))
 }
@@ -92,7 +94,7 @@ func (s *Server) refuseClosedAccounts() connect.UnaryInterceptorFunc {
 			if rule.verb == "" || rule.allowedWhenClosed || isRevocation(msg) {
 				return next(ctx, req)
 			}
-			err := s.c.Provision.RefuseIfClosed(ctx, cmp.Or(requestField(msg, "account"), requestField(msg, "address")))
+			err := s.c.Provision.RefuseIfClosed(ctx, findNamedAccount(msg))
 			if err != nil {
 				return nil, apiError(err)
 			}

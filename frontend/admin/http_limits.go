@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/cluster/boundary"
 )
 
-// Bounds on the HTTP listeners (P9). Every local user can reach the monitoring port.
+// These limits apply to the HTTP listeners (P9). Every local user can reach the monitoring port.
 const (
 	maxConns    = 128 // per listener
 	maxHeader   = 16 << 10
@@ -56,7 +56,8 @@ func (l *connLimit) track(c net.Conn, state http.ConnState) {
 	defer l.mu.Unlock()
 	same := func(other net.Conn) bool { return other == c }
 	before := len(l.waiting) + len(l.active)
-	l.waiting, l.active = slices.DeleteFunc(l.waiting, same), slices.DeleteFunc(l.active, same)
+	l.waiting = slices.DeleteFunc(l.waiting, same)
+	l.active = slices.DeleteFunc(l.active, same)
 	known := len(l.waiting)+len(l.active) < before
 	switch {
 	case state == http.StateNew, state == http.StateIdle && known:
@@ -92,7 +93,9 @@ func limitProfiles(h http.Handler) http.Handler {
 	slots := make(chan struct{}, maxProfiles)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if text := r.URL.Query().Get("seconds"); text != "" {
-			if n, err := strconv.ParseFloat(text, 64); err != nil || !(n >= 0 && n <= maxProfileSeconds) {
+			n, err := strconv.ParseFloat(text, 64)
+			inRange := n >= 0 && n <= maxProfileSeconds // false for NaN
+			if err != nil || !inRange {
 				http.Error(w, fmt.Sprintf("seconds must be between 0 and %d", maxProfileSeconds), http.StatusBadRequest)
 				return
 			}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"time"
 
@@ -35,6 +36,8 @@ const (
 	importTimeout = 60 * time.Second
 	// maxImportKeywords is the number of keywords kept per message.
 	maxImportKeywords = 100
+	// maxSourceName bounds the name of an import's source, in bytes.
+	maxSourceName = 4096
 )
 
 // BeginImport makes an account ready for mail from a source.
@@ -49,8 +52,8 @@ func (s *Server) BeginImport(ctx context.Context, r *adminpb.BeginImportRequest)
 	if err != nil {
 		return nil, err
 	}
-	if r.Source == "" || len(r.Source) > 4096 {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("an import has a source with a name of at most 4096 bytes"))
+	if r.Source == "" || len(r.Source) > maxSourceName {
+		return nil, invalidError("an import has a source with a name of at most %d bytes", maxSourceName)
 	}
 	mix := slices.Contains(r.AcceptRisk, RiskMix)
 	err = s.c.Commit.BeginImport(ctx, a, r.Source, mix)
@@ -75,34 +78,40 @@ func (s *Server) OpenImport(ctx context.Context, r *adminpb.OpenImportRequest) (
 	if err := checkNameFree(a, r.Back); err != nil {
 		return nil, err
 	}
-	box, err := a.Mailbox(r.Mailbox)
-	if errors.Is(err, mailstore.ErrNoMailbox) {
-		err = s.createForImport(ctx, a, r.Mailbox, mailstore.SpecialUse(r.SpecialUse))
-		if err == nil || errors.Is(err, mailstore.ErrMailboxExists) {
-			err = a.Sync(ctx)
-			if err == nil {
-				box, err = a.Mailbox(r.Mailbox)
-			}
-		}
-	}
+	box, err := s.findOrCreateMailbox(ctx, a, r.Mailbox, mailstore.SpecialUse(r.SpecialUse))
 	if err != nil {
 		return nil, err
 	}
 	what := commit.Adoption{UIDValidity: r.UidValidity, ModSeq: mailstore.ModSeq(r.ModSeq), Again: r.Back != ""}
 	_, err = s.c.Commit.Adopt(ctx, a, box.ID, what)
-	if what.Again && (errors.Is(err, mailstore.ErrConflict) || errors.Is(err, mailstore.ErrExists)) {
+	isRefused := errors.Is(err, mailstore.ErrConflict) || errors.Is(err, mailstore.ErrExists)
+	if what.Again && isRefused {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("another mailbox has its UIDVALIDITY now: it can only come back with new UIDs"))
 	}
-	if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, mailstore.ErrExists) || errors.Is(err, mailstore.ErrLimit) {
-		err = nil // it keeps its own; the answer says so
-	}
-	if err != nil {
+	// Otherwise a mailbox that cannot take the source's UIDs keeps its own, and the answer says so.
+	if err != nil && !isRefused && !errors.Is(err, mailstore.ErrLimit) {
 		return nil, err
 	}
 	if err := a.Sync(ctx); err != nil {
 		return nil, err
 	}
 	return importPosition(a, box.ID)
+}
+
+// findOrCreateMailbox returns the mailbox of a name, and creates it if there is none.
+func (s *Server) findOrCreateMailbox(ctx context.Context, a *lookup.Account, name string, use mailstore.SpecialUse) (mailstore.Mailbox, error) {
+	box, err := a.Mailbox(name)
+	if !errors.Is(err, mailstore.ErrNoMailbox) {
+		return box, err
+	}
+	err = s.createForImport(ctx, a, name, use)
+	if err != nil && !errors.Is(err, mailstore.ErrMailboxExists) {
+		return mailstore.Mailbox{}, err
+	}
+	if err := a.Sync(ctx); err != nil {
+		return mailstore.Mailbox{}, err
+	}
+	return a.Mailbox(name)
 }
 
 // createForImport creates a mailbox. If a mailbox that was never used has the same
@@ -114,13 +123,18 @@ func (s *Server) createForImport(ctx context.Context, a *lookup.Account, name st
 			return err
 		}
 		for _, b := range boxes {
-			if b.SpecialUse != use || b.UIDNext != 1 || lookup.Inferior(name, b.Name) ||
-				slices.ContainsFunc(boxes, func(o mailstore.Mailbox) bool { return lookup.Inferior(o.Name, b.Name) }) {
+			if b.SpecialUse != use || b.UIDNext != 1 {
 				continue
 			}
-			if _, kept, err := a.Imported(b.ID); err != nil {
+			isInferior := func(other mailstore.Mailbox) bool { return lookup.Inferior(other.Name, b.Name) }
+			if lookup.Inferior(name, b.Name) || slices.ContainsFunc(boxes, isInferior) {
+				continue
+			}
+			_, kept, err := a.Imported(b.ID)
+			if err != nil {
 				return err
-			} else if !kept {
+			}
+			if !kept {
 				return s.c.Commit.Rename(ctx, a, b.Name, name)
 			}
 		}
@@ -240,20 +254,8 @@ func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (targ
 				return nil, nil, 0, malformedError("a message has a UID unless it is restored")
 			}
 			missing = int(m.Size)
-			x := commit.ImportMessage{
-				Source: mailstore.UID(m.Uid),
-				From:   target.Source,
-				Origin: mailstore.Origin(m.Origin),
-			}
-			x.Flags = mailstore.Flags(m.Flags) & mailstore.AllFlags
-			for _, k := range m.Keywords {
-				if lookup.CheckKeyword(k) != nil || len(x.Keywords) >= maxImportKeywords {
-					dropped++
-					continue
-				}
-				x.Keywords = append(x.Keywords, k)
-			}
-			x.InternalDate = messageDate(m.Date, m.Zone)
+			x, droppedKeywords := convertImported(m, target.Source)
+			dropped += droppedKeywords
 			msgs = append(msgs, x)
 		case *adminpb.ImportMessagesRequest_Octets:
 			if missing == 0 || len(p.Octets) > missing {
@@ -263,13 +265,7 @@ func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (targ
 			x.Raw = append(x.Raw, p.Octets...)
 			missing -= len(p.Octets)
 			if missing == 0 {
-				err := ingest.CheckHeader(x.Raw)
-				if err != nil && !target.Restore { // what was stored once can be stored again
-					// With this code the importer leaves out and names the message.
-					return nil, nil, 0, connect.NewError(connect.CodeOutOfRange, err)
-				}
-				x.Message, err = ingest.Message(x.Raw)
-				if err != nil {
+				if err := indexImported(x, target.Restore); err != nil {
 					return nil, nil, 0, err
 				}
 			}
@@ -286,9 +282,40 @@ func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (targ
 	return target, msgs, dropped, nil
 }
 
-// messageDate is the time of a message in its zone.
+// convertImported returns a message without its octets, and the number of keywords that it loses.
+func convertImported(m *adminpb.ImportMessagesRequest_Message, source string) (x commit.ImportMessage, dropped uint32) {
+	x = commit.ImportMessage{
+		Source: mailstore.UID(m.Uid),
+		From:   source,
+		Origin: mailstore.Origin(m.Origin),
+	}
+	x.Flags = mailstore.Flags(m.Flags) & mailstore.AllFlags
+	for _, k := range m.Keywords {
+		if lookup.CheckKeyword(k) != nil || len(x.Keywords) >= maxImportKeywords {
+			dropped++
+			continue
+		}
+		x.Keywords = append(x.Keywords, k)
+	}
+	x.InternalDate = messageDate(m.Date, m.Zone)
+	return x, dropped
+}
+
+// indexImported checks and indexes a message whose octets have all arrived.
+func indexImported(x *commit.ImportMessage, isRestore bool) error {
+	err := ingest.CheckHeader(x.Raw)
+	if err != nil && !isRestore { // what was stored once can be stored again
+		// With this code the importer leaves out and names the message.
+		return connect.NewError(connect.CodeOutOfRange, err)
+	}
+	x.Message, err = ingest.Message(x.Raw)
+	return err
+}
+
+// messageDate returns the time of a message in its zone, which is given in minutes.
 func messageDate(seconds int64, zone int32) time.Time {
-	if zone < -1439 || zone > 1439 {
+	const minutesPerDay = 24 * 60
+	if zone <= -minutesPerDay || zone >= minutesPerDay {
 		zone = 0
 	}
 	return time.Unix(seconds, 0).In(time.FixedZone("", int(zone)*60))
@@ -306,16 +333,19 @@ func (s *Server) FinishImport(ctx context.Context, r *adminpb.FinishImportReques
 	if errors.Is(err, mailstore.ErrNoMailbox) && r.Back != "" {
 		// The answer to this call was lost.
 		box, err = a.Mailbox(r.Back)
-		if err == nil {
-			return importPosition(a, box.ID)
+		if err != nil {
+			return nil, err
 		}
+		return importPosition(a, box.ID)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if _, kept, err := a.Imported(box.ID); err != nil {
+	_, kept, err := a.Imported(box.ID)
+	if err != nil {
 		return nil, err
-	} else if kept {
+	}
+	if kept {
 		if _, err := s.c.Commit.Adopt(ctx, a, box.ID, commit.Adoption{UIDNext: mailstore.UID(r.UidNext)}); err != nil {
 			return nil, err
 		}
@@ -397,7 +427,7 @@ func hasOther(a *lookup.Account) (bool, error) {
 	return false, nil
 }
 
-// octets is the size of the pieces in which bodies travel.
+// octetsAtATime is the size of the pieces in which bodies travel.
 const octetsAtATime = 256 << 10
 
 // ExportAccount streams an account: mailboxes, messages, scripts, further files, subscriptions.
@@ -422,32 +452,43 @@ func (s *Server) ExportAccount(ctx context.Context, r *adminpb.ExportAccountRequ
 	if err := exportScripts(a, st); err != nil {
 		return err
 	}
-	if err := s.c.Provision.WriteData(ctx, a, func(name string) (io.Writer, error) {
+	err = s.c.Provision.WriteData(ctx, a, func(name string) (io.Writer, error) {
 		return fileSender{st}, st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_File{File: name}})
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	names, err := a.Subscriptions()
 	if err != nil {
 		return err
 	}
-	return st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Subscriptions_{Subscriptions: &adminpb.ExportAccountResponse_Subscriptions{Names: names}}})
+	part := &adminpb.ExportAccountResponse_Subscriptions_{
+		Subscriptions: &adminpb.ExportAccountResponse_Subscriptions{Names: names},
+	}
+	return st.Send(&adminpb.ExportAccountResponse{Part: part})
 }
 
 // exportMailbox sends a mailbox. It holds no view while sending, so it omits messages
 // that are expunged meanwhile.
 func (s *Server) exportMailbox(ctx context.Context, a *lookup.Account, m *mailstore.Mailbox, st *connect.ServerStream[adminpb.ExportAccountResponse]) error {
-	if err := st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Mailbox_{Mailbox: &adminpb.ExportAccountResponse_Mailbox{
-		Name: m.Name, UidValidity: m.UIDValidity, UidNext: uint32(m.UIDNext), SpecialUse: uint32(m.SpecialUse), Messages: m.Exists,
-	}}}); err != nil {
+	part := &adminpb.ExportAccountResponse_Mailbox_{Mailbox: &adminpb.ExportAccountResponse_Mailbox{
+		Name:        m.Name,
+		UidValidity: m.UIDValidity,
+		UidNext:     uint32(m.UIDNext),
+		SpecialUse:  uint32(m.SpecialUse),
+		Messages:    m.Exists,
+	}}
+	if err := st.Send(&adminpb.ExportAccountResponse{Part: part}); err != nil {
 		return err
 	}
 	uidls, err := uidl.Read(a)
-	if err == nil && m.Name == lookup.Inbox {
-		err = uidls.Load(a)
-	}
-	if err != nil && !errors.Is(err, mailstore.ErrImporting) {
+	if err != nil {
 		return err
+	}
+	if m.Name == lookup.Inbox {
+		if err := uidls.Load(a); err != nil && !errors.Is(err, mailstore.ErrImporting) {
+			return err
+		}
 	}
 	return provision.ReadMessages(ctx, a, provision.ListMailbox(m.ID), func(msg *mailstore.Message, b *lookup.Body) error {
 		if m.Name != lookup.Inbox {
@@ -463,7 +504,7 @@ var errPage = errors.New("a page is full")
 func (s *Server) exportPage(a *lookup.Account, box mailstore.MailboxID, from mailstore.UID, limit int) (out []mailstore.Message, err error) {
 	v := a.Read()
 	defer v.Close()
-	err = v.Messages(box, []mailstore.Range{{First: from, Last: 1<<32 - 1}}, func(m *mailstore.Message) error {
+	err = v.Messages(box, []mailstore.Range{{First: from, Last: math.MaxUint32}}, func(m *mailstore.Message) error {
 		out = append(out, *m)
 		if len(out) == limit {
 			return errPage
@@ -496,9 +537,16 @@ func exportMessage(m *mailstore.Message, uidl string, b *lookup.Body, st *connec
 		return st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Lost{Lost: uint32(m.UID)}})
 	}
 	_, zone := m.InternalDate.Zone()
-	if err := st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Message_{Message: &adminpb.ExportAccountResponse_Message{
-		Uid: uint32(m.UID), Flags: uint32(m.Flags), Keywords: m.Keywords, Date: m.InternalDate.Unix(), Zone: int32(zone / 60), Size: uint32(b.Size()), Uidl: uidl,
-	}}}); err != nil {
+	part := &adminpb.ExportAccountResponse_Message_{Message: &adminpb.ExportAccountResponse_Message{
+		Uid:      uint32(m.UID),
+		Flags:    uint32(m.Flags),
+		Keywords: m.Keywords,
+		Date:     m.InternalDate.Unix(),
+		Zone:     int32(zone / 60),
+		Size:     uint32(b.Size()),
+		Uidl:     uidl,
+	}}
+	if err := st.Send(&adminpb.ExportAccountResponse{Part: part}); err != nil {
 		return err
 	}
 	var buf []byte

@@ -100,7 +100,9 @@ func (s *Server) HashImportMessages(ctx context.Context, r *adminpb.HashImportMe
 	total := int64(0)
 	for _, uid := range r.Uids {
 		sum, size, err := hashMessage(ctx, a, box.ID, uid, r.Relaxed)
-		if err != nil && !errors.Is(err, mailstore.ErrLocked) && !errors.Is(err, mailstore.ErrDamaged) && !errors.Is(err, mailstore.ErrExpunged) {
+		isUnreadable := errors.Is(err, mailstore.ErrLocked) || errors.Is(err, mailstore.ErrDamaged) ||
+			errors.Is(err, mailstore.ErrExpunged)
+		if err != nil && !isUnreadable {
 			return nil, err
 		}
 		out.Sha256 = append(out.Sha256, sum)
@@ -121,8 +123,11 @@ func hashMessage(ctx context.Context, a *lookup.Account, box mailstore.MailboxID
 		return err
 	})
 	v.Close()
-	if err != nil || c == nil {
+	if err != nil {
 		return nil, 0, err
+	}
+	if c == nil {
+		return nil, 0, nil
 	}
 	b, err := a.OpenBody(ctx, c)
 	if err != nil {
@@ -152,35 +157,34 @@ func uidRanges(uids ...uint32) (out []mailstore.Range) {
 func (s *Server) UpdateImport(ctx context.Context, r *adminpb.UpdateImportRequest) (*adminpb.UpdateImportResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	q := r
-	if len(q.SetFlags)+len(q.Renumber)+len(q.Remove) > importPage {
+	if len(r.SetFlags)+len(r.Renumber)+len(r.Remove) > importPage {
 		return nil, malformedError("too many messages in one update")
 	}
-	a, box, err := s.openMailbox(ctx, q.Address, q.Mailbox)
+	a, box, err := s.openMailbox(ctx, r.Address, r.Mailbox)
 	if err != nil {
 		return nil, err
 	}
-	if box.UIDValidity != q.UidValidity {
+	if box.UIDValidity != r.UidValidity {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("the mailbox was replaced during the import; run the command again"))
 	}
-	dropped, err := s.setImportedFlags(ctx, a, box.ID, q.SetFlags)
+	dropped, err := s.setImportedFlags(ctx, a, box.ID, r.SetFlags)
 	if err != nil {
 		return nil, err
 	}
-	if mailstore.UID(q.UidNext) > box.UIDNext {
-		_, err = s.c.Commit.Adopt(ctx, a, box.ID, commit.Adoption{UIDNext: mailstore.UID(q.UidNext)})
+	if mailstore.UID(r.UidNext) > box.UIDNext {
+		_, err = s.c.Commit.Adopt(ctx, a, box.ID, commit.Adoption{UIDNext: mailstore.UID(r.UidNext)})
 		if err != nil {
 			return nil, err
 		}
 	}
-	if len(q.Renumber) > 0 {
+	if len(r.Renumber) > 0 {
 		// A move is atomic: the message exists at every moment.
-		if _, err := s.c.Commit.Copy(ctx, a, box.ID, uidRanges(q.Renumber...), box.ID, true); err != nil {
+		if _, err := s.c.Commit.Copy(ctx, a, box.ID, uidRanges(r.Renumber...), box.ID, true); err != nil {
 			return nil, err
 		}
 	}
-	if len(q.Remove) > 0 {
-		if err := s.removeImported(ctx, a, box.ID, q.Source, q.Remove); err != nil {
+	if len(r.Remove) > 0 {
+		if err := s.removeImported(ctx, a, box.ID, r.Source, r.Remove); err != nil {
 			return nil, err
 		}
 	}
@@ -206,10 +210,11 @@ func (s *Server) setImportedFlags(ctx context.Context, a *lookup.Account, box ma
 		if errors.Is(err, mailstore.ErrLimit) {
 			var known keywordSet
 			known, err = knownKeywords(a)
-			if err == nil {
-				dropped += known.filter(&c.Keywords)
-				_, err = s.c.Commit.Store(ctx, a, box, set, c)
+			if err != nil {
+				return 0, err
 			}
+			dropped += known.filter(&c.Keywords)
+			_, err = s.c.Commit.Store(ctx, a, box, set, c)
 		}
 		if err != nil {
 			return 0, err
@@ -229,15 +234,21 @@ func (s *Server) removeImported(ctx context.Context, a *lookup.Account, box mail
 		}
 		// One random id in 2^32 looks imported. Only delivered mail has a prefix.
 		c, err := v.Content(m.Content)
-		if errors.Is(err, mailstore.ErrLocked) || (err == nil && len(c.Prefix) == 0) {
-			imported = append(imported, uint32(m.UID))
-			return nil
+		isLocked := errors.Is(err, mailstore.ErrLocked)
+		if err != nil && !isLocked {
+			return err
 		}
-		return err
+		if isLocked || len(c.Prefix) == 0 {
+			imported = append(imported, uint32(m.UID))
+		}
+		return nil
 	})
 	v.Close()
-	if err != nil || len(imported) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(imported) == 0 {
+		return nil
 	}
 	return s.c.Commit.Remove(ctx, a, box, uidRanges(imported...))
 }
@@ -247,7 +258,8 @@ func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[admin
 	q := &adminpb.ImportUIDLsRequest{}
 	former := map[mailstore.UID]string{}
 	out := &adminpb.ImportUIDLsResponse{}
-	for size := 0; st.Receive(); {
+	size := 0
+	for st.Receive() {
 		q = st.Msg()
 		size += proto.Size(q)
 		if size > maxBatch {
@@ -263,11 +275,13 @@ func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[admin
 		return nil, malformedError("a UIDL has no UID")
 	}
 	a, err := s.c.Provision.Open(ctx, q.Address)
-	switch {
-	case err != nil:
-	case q.Step == "begin":
+	if err != nil {
+		return nil, err
+	}
+	switch q.Step {
+	case "begin":
 		err = uidl.BeginImport(ctx, s.c.Commit, a)
-	case q.Step == "finish":
+	case "finish":
 		out.Different, err = uidl.FinishImport(ctx, s.c.Commit, a, uidl.Former{
 			Source: q.Source,
 			Listed: q.Listed,
@@ -286,11 +300,14 @@ func knownKeywords(a *lookup.Account) (keywordSet, error) {
 	v := a.Read()
 	defer v.Close()
 	words, err := v.Keywords()
+	if err != nil {
+		return nil, err
+	}
 	set := keywordSet{}
 	for _, w := range words {
 		set[strings.ToLower(w)] = true
 	}
-	return set, err
+	return set, nil
 }
 
 // filter removes the words that are not in the set and returns their number.

@@ -45,7 +45,7 @@ func (s *Server) KeyStatus(ctx context.Context, _ *adminpb.KeyStatusRequest) (*a
 	return out, nil
 }
 
-// unixSeconds is a time in seconds, 0 for none.
+// unixSeconds returns a time in Unix seconds, or 0 for the zero time.
 func unixSeconds(t time.Time) int64 {
 	if t.IsZero() {
 		return 0

@@ -32,8 +32,12 @@ var queueID = regexp.MustCompile(`^[0-9a-f]{12}(-[0-9]{1,5})?$`)
 
 // holdReasons names the reasons for a hold, in filters and in listings.
 var holdReasons = [mailstore.Holds]string{
-	mailstore.HoldOperator: "operator", mailstore.HoldLimit: "limit", mailstore.HoldStolen: "theft",
-	mailstore.HoldRestored: "restored", mailstore.HoldCrashed: "crashed", mailstore.HoldSpam: "spam", mailstore.HoldSuspended: "suspended",
+	mailstore.HoldOperator: "operator",
+	mailstore.HoldLimit:    "limit",
+	mailstore.HoldStolen:   "theft",
+	mailstore.HoldRestored: "restored",
+	mailstore.HoldCrashed:  "crashed",
+	mailstore.HoldSpam:     "spam", mailstore.HoldSuspended: "suspended",
 }
 
 func invalidError(format string, args ...any) error {
@@ -49,7 +53,8 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 		if err != nil {
 			return f, "", err
 		}
-		f.Account, words = i.ID, append(words, q.Account)
+		f.Account = i.ID
+		words = append(words, q.Account)
 	}
 	if q.GetId() != "" {
 		f.ID = strings.ToLower(q.Id)
@@ -67,14 +72,16 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 	}
 	if q.GetOlderThanSeconds() > 0 {
 		age := time.Duration(min(q.OlderThanSeconds, 1<<32)) * time.Second
-		f.Before, words = time.Now().Add(-age), append(words, "older-than="+age.String())
+		f.Before = time.Now().Add(-age)
+		words = append(words, "older-than="+age.String())
 	}
 	if q.GetReason() != "" {
 		i := slices.Index(holdReasons[:], q.Reason)
 		if i < 0 {
 			return f, "", invalidError("%q is not a reason for a hold; use one of: %s", q.Reason, strings.Join(holdReasons[1:], ", "))
 		}
-		f.Hold, words = mailstore.Hold(i), append(words, "reason="+q.Reason)
+		f.Hold = mailstore.Hold(i)
+		words = append(words, "reason="+q.Reason)
 	}
 	return f, strings.Join(words, " "), nil
 }
@@ -86,10 +93,11 @@ func (s *Server) ListQueue(ctx context.Context, r *adminpb.ListQueueRequest) (*a
 		return nil, err
 	}
 	f.History = r.Done
-	out, size := &adminpb.ListQueueResponse{}, 0
+	out := &adminpb.ListQueueResponse{}
+	size := 0
 	accounts := map[mailstore.AccountID]string{}
 	listed := map[mailstore.EntryID]*adminpb.QueueEntry{}
-	if err := s.c.Lookup.Queue(ctx, f, func(e *lookup.Entry) error {
+	err = s.c.Lookup.Queue(ctx, f, func(e *lookup.Entry) error {
 		// An entry that finishes during the listing appears again in the history.
 		if listed[e.ID] == nil && (len(listed) == maxListedEntries || size > maxListedBytes) {
 			out.Omitted++
@@ -100,16 +108,21 @@ func (s *Server) ListQueue(ctx context.Context, r *adminpb.ListQueueRequest) (*a
 			if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
 				return err
 			}
-			accounts[e.Account] = append(i.Addresses, e.Account.String())[0]
+			accounts[e.Account] = e.Account.String() // an erased account has no address
+			if len(i.Addresses) > 0 {
+				accounts[e.Account] = i.Addresses[0]
+			}
 		}
 		listed[e.ID] = queueEntry(e, accounts[e.Account])
 		size += proto.Size(listed[e.ID])
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	// An id begins with the time of its creation.
-	for _, id := range slices.SortedFunc(maps.Keys(listed), func(a, b mailstore.EntryID) int { return bytes.Compare(a[:], b[:]) }) {
+	byAge := func(a, b mailstore.EntryID) int { return bytes.Compare(a[:], b[:]) }
+	for _, id := range slices.SortedFunc(maps.Keys(listed), byAge) {
 		out.Entries = append(out.Entries, listed[id])
 	}
 	return out, nil
@@ -132,7 +145,8 @@ func queueEntry(e *lookup.Entry, account string) *adminpb.QueueEntry {
 	}
 	switch {
 	case e.Done:
-		out.State, out.Result = "done", describeResult(e)
+		out.State = "done"
+		out.Result = describeResult(e)
 	case e.Hold != mailstore.NotHeld:
 		out.State = "held"
 	case e.Sending:
@@ -261,11 +275,15 @@ func (s *Server) returnOnlyCopy(ctx context.Context, e *lookup.Entry) error {
 
 // dropEntry ends an entry without a notice. It returns mailstore.ErrConflict if nothing changed.
 func (s *Server) dropEntry(ctx context.Context, e *lookup.Entry) error {
-	_, dropped, err := s.c.Commit.ChangeQueue(ctx, commit.QueueDrop, lookup.QueueFilter{ID: e.ID.String(), Account: e.Account})
-	if err == nil && dropped == 0 {
+	f := lookup.QueueFilter{ID: e.ID.String(), Account: e.Account}
+	_, dropped, err := s.c.Commit.ChangeQueue(ctx, commit.QueueDrop, f)
+	if err != nil {
+		return err
+	}
+	if dropped == 0 {
 		return mailstore.ErrConflict
 	}
-	return err
+	return nil
 }
 
 // BounceQueue ends entries and notifies their senders.
@@ -280,12 +298,14 @@ func changeEach(ctx context.Context, r *lookup.Reader, f lookup.QueueFilter, cha
 	err = r.Queue(ctx, f, func(e *lookup.Entry) error {
 		matched++
 		err := change(ctx, e)
-		if err == nil {
-			changed++
-		} else if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, lookup.ErrNoEntry) {
+		if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, lookup.ErrNoEntry) {
 			return nil // a node is delivering the entry, or has finished it
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		changed++
+		return nil
 	})
 	return matched, changed, err
 }

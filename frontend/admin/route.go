@@ -55,29 +55,28 @@ func (s *Server) describeRoute(r queue.Route) *adminpb.Route {
 
 // SetRoute adds or replaces the route of a destination.
 func (s *Server) SetRoute(ctx context.Context, req *adminpb.SetRouteRequest) (*adminpb.Route, error) {
-	m := req
-	destination, err := queue.CleanDestination(m.Destination)
+	destination, err := queue.CleanDestination(req.Destination)
 	if err != nil {
 		return nil, err
 	}
 	r := queue.Route{
 		Destination: destination,
-		Relay:       m.Relay,
-		RelayTLS:    m.RelayTls,
-		User:        m.User,
-		Password:    m.Password,
-		PerDay:      m.PerDay,
-		TLSOptional: m.TlsOptional,
+		Relay:       req.Relay,
+		RelayTLS:    req.RelayTls,
+		User:        req.User,
+		Password:    req.Password,
+		PerDay:      req.PerDay,
+		TLSOptional: req.TlsOptional,
 	}
-	if m.Via != "" {
-		n, err := s.c.Members.Lookup(m.Via)
+	if req.Via != "" {
+		n, err := s.c.Members.Lookup(req.Via)
 		if err != nil {
 			return nil, err
 		}
 		r.Via = n.ID
 	}
-	if m.Seconds > 0 {
-		r.Expires = time.Now().Unix() + int64(m.Seconds)
+	if req.Seconds > 0 {
+		r.Expires = time.Now().Unix() + int64(req.Seconds)
 	} else if r.TLSOptional {
 		r.Expires = time.Now().Add(exceptionLife).Unix()
 	}
@@ -99,9 +98,10 @@ func (s *Server) SetRoute(ctx context.Context, req *adminpb.SetRouteRequest) (*a
 // RemoveRoute removes the route of a destination.
 func (s *Server) RemoveRoute(ctx context.Context, req *adminpb.RemoveRouteRequest) (*adminpb.RemoveRouteResponse, error) {
 	destination, err := queue.CleanDestination(req.Destination)
-	if err == nil {
-		err = s.c.Routes.Remove(ctx, destination)
+	if err != nil {
+		return nil, err
 	}
+	err = s.c.Routes.Remove(ctx, destination)
 	if errors.Is(err, queue.ErrNoRoute) {
 		return nil, connect.NewError(connect.CodeNotFound, err)
 	}

@@ -13,10 +13,11 @@ import (
 // ShowSending shows how an account sends mail to the outside.
 func (s *Server) ShowSending(ctx context.Context, r *adminpb.ShowSendingRequest) (*adminpb.Sending, error) {
 	var st lookup.Sending
-	if err := s.c.Provision.WithAccount(ctx, r.Account, func(ctx context.Context, id mailstore.AccountID) (err error) {
+	err := s.c.Provision.WithAccount(ctx, r.Account, func(ctx context.Context, id mailstore.AccountID) (err error) {
 		_, st, err = s.c.Provision.OpenSending(ctx, id)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	return &adminpb.Sending{
@@ -45,7 +46,8 @@ func (s *Server) SetSending(ctx context.Context, r *adminpb.SetSendingRequest) (
 	var frozen *bool
 	if r.Freeze && r.Resume {
 		return nil, invalidError("freeze and resume exclude each other")
-	} else if r.Freeze || r.Resume {
+	}
+	if r.Freeze || r.Resume {
 		frozen = &r.Freeze
 	}
 	err := s.c.Provision.WithAccount(ctx, r.Account, func(ctx context.Context, id mailstore.AccountID) error {

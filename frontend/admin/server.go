@@ -166,7 +166,8 @@ func probeHandler(ps []Probe) http.HandlerFunc {
 		for _, p := range ps {
 			state := "ok"
 			if err := p.Ask(ctx); err != nil {
-				state, bad = err.Error(), true
+				state = err.Error()
+				bad = true
 			}
 			lines = append(lines, p.Name+": "+state)
 		}
@@ -238,15 +239,17 @@ func apiError(err error) error {
 		code = connect.CodeNotFound
 	case errors.Is(err, mailstore.ErrExists), errors.Is(err, member.ErrNameTaken):
 		code = connect.CodeAlreadyExists
-	case errors.Is(err, mailstore.ErrBadName), errors.Is(err, mailstore.ErrTooBig), errors.Is(err, passwd.ErrFormat), errors.Is(err, acme.ErrUnknownName),
-		errors.Is(err, passwd.ErrWeak), errors.Is(err, passwd.ErrPassword):
+	case errors.Is(err, mailstore.ErrBadName), errors.Is(err, mailstore.ErrTooBig), errors.Is(err, acme.ErrUnknownName),
+		errors.Is(err, passwd.ErrFormat), errors.Is(err, passwd.ErrWeak), errors.Is(err, passwd.ErrPassword):
 		code = connect.CodeInvalidArgument
 	case errors.Is(err, provision.ErrObjection):
 		code = connect.CodePermissionDenied
 	case errors.Is(err, mailstore.ErrReadOnly):
-		code, err = connect.CodeFailedPrecondition, fmt.Errorf("%w; end that first, with altmail account set --paid-until or altmail account reopen", err)
+		code = connect.CodeFailedPrecondition
+		err = fmt.Errorf("%w; end that first, with altmail account set --paid-until or altmail account reopen", err)
 	case errors.Is(err, mailstore.ErrImporting):
-		code, err = connect.CodeFailedPrecondition, fmt.Errorf("%w; run it again, or end it with --abandon", err)
+		code = connect.CodeFailedPrecondition
+		err = fmt.Errorf("%w; run it again, or end it with --abandon", err)
 	case errors.Is(err, cluster.ErrQuorum), errors.Is(err, mailstore.ErrNotPermitted), errors.Is(err, cluster.ErrRefused),
 		errors.Is(err, mailstore.ErrSuspended), errors.Is(err, mailstore.ErrLocked), errors.Is(err, member.ErrRemoved),
 		errors.Is(err, commit.ErrUnsupported):
@@ -256,7 +259,8 @@ func apiError(err error) error {
 	case errors.Is(err, mailstore.ErrConflict):
 		code = connect.CodeAborted
 	case errors.Is(err, mailstore.ErrBucket):
-		code, err = connect.CodeAborted, fmt.Errorf("%w; see altmail bucket status, then try again", err)
+		code = connect.CodeAborted
+		err = fmt.Errorf("%w; see altmail bucket status, then try again", err)
 	}
 	return connect.NewError(code, err)
 }

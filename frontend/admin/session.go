@@ -109,8 +109,9 @@ func (s *Server) nodeByName(text string) (cluster.NodeID, error) {
 	if err != nil {
 		return cluster.NodeID{}, err
 	}
+	const minIDPrefix = 8
 	for _, n := range nodes {
-		if n.Name == text || (len(text) >= 8 && strings.HasPrefix(n.ID.String(), text)) {
+		if n.Name == text || (len(text) >= minIDPrefix && strings.HasPrefix(n.ID.String(), text)) {
 			return n.ID, nil
 		}
 	}

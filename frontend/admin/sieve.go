@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -42,6 +41,9 @@ func (s *Server) ListScripts(ctx context.Context, r *adminpb.ScriptRequest) (*ad
 		v := a.Read()
 		defer v.Close()
 		all, err := v.Scripts()
+		if err != nil {
+			return nil, err
+		}
 		out := &adminpb.ListScriptsResponse{}
 		for _, x := range all {
 			e := &adminpb.ListScriptsResponse_Entry{Name: x.Name, Active: x.Active}
@@ -58,7 +60,7 @@ func (s *Server) ListScripts(ctx context.Context, r *adminpb.ScriptRequest) (*ad
 			}
 			out.Scripts = append(out.Scripts, e)
 		}
-		return out, err
+		return out, nil
 	})
 }
 
@@ -74,7 +76,8 @@ func (s *Server) GetScript(ctx context.Context, r *adminpb.ScriptRequest) (*admi
 		i := slices.IndexFunc(all, func(x lookup.Script) bool { return x.Name == r.Name || (r.Name == "" && x.Active) })
 		if i < 0 && r.Name == "" {
 			return nil, errNoneActive
-		} else if i < 0 {
+		}
+		if i < 0 {
 			return nil, lookup.ErrNoScript
 		}
 		text, err := v.Script(all[i].Name, r.Version)
@@ -114,7 +117,9 @@ func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[ad
 	var first *adminpb.TestScriptRequest
 	var raw []byte
 	for stream.Receive() {
-		first = cmp.Or(first, stream.Msg())
+		if first == nil {
+			first = stream.Msg()
+		}
 		raw = append(raw, stream.Msg().Octets...)
 		if len(raw) > maxMessage {
 			return nil, mailstore.ErrTooBig
@@ -127,8 +132,11 @@ func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[ad
 		src := first.Script
 		if src == nil {
 			_, src, _, err = a.ActiveScript()
-			if err != nil || src == nil {
-				return nil, cmp.Or[error](err, errNoneActive)
+			if err != nil {
+				return nil, err
+			}
+			if src == nil {
+				return nil, errNoneActive
 			}
 		}
 		actions, fault, err := s.c.Sieve.Explain(ctx, a, src, first.From, first.To, raw)
@@ -150,11 +158,14 @@ func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[ad
 
 func exportScripts(a *lookup.Account, st *connect.ServerStream[adminpb.ExportAccountResponse]) error {
 	all, err := a.AllScripts()
+	if err != nil {
+		return err
+	}
 	for _, x := range all {
 		script := &adminpb.Script{Name: x.Name, Active: x.Active, Text: x.Text}
 		if err := st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Script{Script: script}}); err != nil {
 			return err
 		}
 	}
-	return err
+	return nil
 }

@@ -62,13 +62,12 @@ func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []string {
 
 // serveStatus answers GET /status for monitoring, which cannot open the socket.
 func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
-	var b []byte
 	st, err := s.ClusterStatus(r.Context(), nil)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	b, err = protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(st)
+	b, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(st)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return

@@ -25,12 +25,18 @@ func (s *Server) addStanding(out *adminpb.Account, a *lookup.Account) error {
 	st, err := s.c.Provision.DescribeStanding(a)
 	if errors.Is(err, mailstore.ErrDamaged) {
 		out.Notes = []string{"! " + err.Error()}
-		err = nil
+	} else if err != nil {
+		return err
 	}
-	out.Plan, out.Customer, out.PaidUntil = st.Plan, st.Customer, formatOptionalTime(st.PaidUntil, time.DateOnly)
-	out.Step, out.NextStep, out.NextStepAt, out.ClosedBy = st.Step, st.NextStep, formatOptionalTime(st.NextStepAt, time.RFC3339), st.ClosedBy
+	out.Plan = st.Plan
+	out.Customer = st.Customer
+	out.PaidUntil = formatOptionalTime(st.PaidUntil, time.DateOnly)
+	out.Step = st.Step
+	out.NextStep = st.NextStep
+	out.NextStepAt = formatMoment(st.NextStepAt)
+	out.ClosedBy = st.ClosedBy
 	out.Obstacle = st.Obstacle
-	return err
+	return nil
 }
 
 // describeChanged returns an account with the notes of a change, or the change's error.
@@ -42,7 +48,7 @@ func (s *Server) describeChanged(ctx context.Context, address string, notes []st
 	defer cancel()
 	resp, err := s.accountResponse(ctx, address)
 	if err != nil {
-		return resp, err
+		return nil, err
 	}
 	resp.Notes = append(resp.Notes, notes...)
 	return resp, nil
@@ -50,16 +56,15 @@ func (s *Server) describeChanged(ctx context.Context, address string, notes []st
 
 // SetTerms changes an account's plan, paid-until date, customer reference or step.
 func (s *Server) SetTerms(ctx context.Context, r *adminpb.SetTermsRequest) (*adminpb.Account, error) {
-	m := r
-	notes, err := s.c.Provision.SetTerms(ctx, m.Address, provision.TermsChange{
-		Plan:      m.Plan,
-		Customer:  m.Customer,
-		PaidUntil: m.PaidUntil,
-		Step:      m.Step,
-		OnlyLater: m.OnlyLater,
+	notes, err := s.c.Provision.SetTerms(ctx, r.Address, provision.TermsChange{
+		Plan:      r.Plan,
+		Customer:  r.Customer,
+		PaidUntil: r.PaidUntil,
+		Step:      r.Step,
+		OnlyLater: r.OnlyLater,
 		ByToken:   !isOperator(ctx),
 	})
-	return s.describeChanged(ctx, m.Address, notes, err)
+	return s.describeChanged(ctx, r.Address, notes, err)
 }
 
 // ReopenAccount undoes a close.
@@ -111,25 +116,24 @@ func copyIfSet[T any](to, from *T) {
 
 // SetPlan creates or changes a plan.
 func (s *Server) SetPlan(ctx context.Context, r *adminpb.SetPlanRequest) (*adminpb.Plan, error) {
-	m := r
-	notes, err := s.c.Provision.SetPlan(ctx, m.Name, func(p *lookup.Plan) {
-		copyIfSet(&p.Quota, m.QuotaBytes)
-		copyIfSet(&p.Recipients, m.Recipients)
-		copyIfSet(&p.NewRecipients, m.NewRecipients)
-		copyIfSet(&p.Forwarding, m.Forwarding)
-		copyIfSet(&p.Redirects, m.Redirects)
-		if m.Aliases != nil {
-			p.Aliases = int(min(*m.Aliases, provision.MaxAliases+1))
+	notes, err := s.c.Provision.SetPlan(ctx, r.Name, func(p *lookup.Plan) {
+		copyIfSet(&p.Quota, r.QuotaBytes)
+		copyIfSet(&p.Recipients, r.Recipients)
+		copyIfSet(&p.NewRecipients, r.NewRecipients)
+		copyIfSet(&p.Forwarding, r.Forwarding)
+		copyIfSet(&p.Redirects, r.Redirects)
+		if r.Aliases != nil {
+			p.Aliases = int(min(*r.Aliases, provision.MaxAliases+1))
 		}
-		if m.UndeleteSeconds != nil {
-			p.Undelete = time.Duration(*m.UndeleteSeconds) * time.Second
+		if r.UndeleteSeconds != nil {
+			p.Undelete = time.Duration(*r.UndeleteSeconds) * time.Second
 		}
 	})
 	if err != nil {
 		return nil, err
 	}
 	plans, counts, err := s.c.Provision.ListPlans(ctx)
-	out := describePlan(m.Name, plans[m.Name], counts[m.Name])
+	out := describePlan(r.Name, plans[r.Name], counts[r.Name])
 	out.Notes = notes
 	return out, err
 }

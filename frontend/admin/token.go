@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,19 +69,25 @@ func (s *Server) Remote() http.Handler {
 		}
 		w.Header().Set("Cache-Control", "no-store")
 		t, err := s.admitCall(ctx, r, &limiters)
-		if err == nil {
-			admission.FromContext(ctx).RecordLogin()
-			ctx = context.WithValue(context.WithValue(ctx, tokenKey{}, t), peerKey{}, audit.Who{Token: t.Name})
-			api.ServeHTTP(w, r.WithContext(provision.ForToken(ctx, t.Domains)))
+		if err != nil {
+			s.refuseCall(w, r, err)
 			return
 		}
-		if connect.CodeOf(err) == connect.CodeUnauthenticated {
-			w.Header().Set("WWW-Authenticate", "Bearer")
-		}
-		if err := connect.NewErrorWriter().Write(w, r, err); err != nil {
-			s.c.Log.Debug("could not answer an API client", "err", err)
-		}
+		admission.FromContext(ctx).RecordLogin()
+		ctx = context.WithValue(ctx, tokenKey{}, t)
+		ctx = context.WithValue(ctx, peerKey{}, audit.Who{Token: t.Name})
+		api.ServeHTTP(w, r.WithContext(provision.ForToken(ctx, t.Domains)))
 	})
+}
+
+// refuseCall answers a call that was not admitted.
+func (s *Server) refuseCall(w http.ResponseWriter, r *http.Request, reason error) {
+	if connect.CodeOf(reason) == connect.CodeUnauthenticated {
+		w.Header().Set("WWW-Authenticate", "Bearer")
+	}
+	if err := connect.NewErrorWriter().Write(w, r, reason); err != nil {
+		s.c.Log.Debug("could not answer an API client", "err", err)
+	}
 }
 
 // strictJSON is connect's codec of that name, but refuses unknown fields. A misspelled
@@ -150,7 +155,7 @@ func (s *Server) limitRequests() connect.UnaryInterceptorFunc {
 				return nil, err
 			}
 			if rules[req.Spec().Procedure].scope != token.Read {
-				if err := s.c.Provision.CheckCustomer(ctx, cmp.Or(requestField(msg, "account"), requestField(msg, "address"))); err != nil {
+				if err := s.c.Provision.CheckCustomer(ctx, findNamedAccount(msg)); err != nil {
 					return nil, apiError(err)
 				}
 			}

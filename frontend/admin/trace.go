@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"math"
 	"strings"
 	"time"
 
@@ -19,7 +20,7 @@ func (s *Server) TraceMail(ctx context.Context, r *adminpb.TraceMailRequest) (*a
 	out := &adminpb.TraceMailResponse{
 		KeepSeconds: uint32(t.Keep / time.Second),
 		Notes:       t.Notes,
-		Dropped:     uint32(min(t.Dropped, 1<<32-1)),
+		Dropped:     uint32(min(t.Dropped, math.MaxUint32)),
 		More:        t.More,
 	}
 	if !t.Oldest.IsZero() {

@@ -70,7 +70,7 @@ type Outage struct {
 type Config struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
-	// Contact returns the address to tell, or "".
+	// Contact returns the address to mail, or "".
 	Contact func() string
 	Status  func(context.Context) (Status, error)
 	Leads   func() bool
@@ -131,7 +131,8 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 	}
 	lines := status.indexLines()
 	if status.Stuck {
-		m.present, m.absent = nil, nil
+		m.present = nil
+		m.absent = nil
 		return m.reportOutage(ctx, now, contact, status, known)
 	}
 	m.stuck = time.Time{}
@@ -200,6 +201,26 @@ func (s *state) open(key, text string, began time.Time) bool {
 	return true
 }
 
+// listDue returns the keys of the lines whose beginning or end is to be mailed at a time.
+func (m *Mailer) listDue(s *state, at time.Time) (begun, ended []string) {
+	for key, since := range m.present {
+		if !s.Lines[key].isOpen() && at.Sub(since) >= grace {
+			begun = append(begun, key)
+		}
+	}
+	for key, since := range m.absent {
+		l := s.Lines[key]
+		wait := grace
+		if l.Begins >= flapAt {
+			wait = flapGrace
+		}
+		if l.isOpen() && at.Sub(since) >= wait {
+			ended = append(ended, key)
+		}
+	}
+	return begun, ended
+}
+
 // advance puts the changes that are due into s and its outbox, and reports whether there are any.
 func (m *Mailer) advance(s *state, now time.Time, contact string, status Status, lines map[string]string) bool {
 	s.setContact(contact)
@@ -207,24 +228,12 @@ func (m *Mailer) advance(s *state, now time.Time, contact string, status Status,
 	maps.DeleteFunc(s.Lines, func(_ string, l line) bool {
 		return !l.isOpen() && (now.Sub(time.Unix(l.Ended, 0)) > forgetAfter || len(s.Lines) >= maxLines)
 	})
-	listDue := func(at time.Time) (begun, ended []string) {
-		for key, since := range m.present {
-			if !s.Lines[key].isOpen() && at.Sub(since) >= grace {
-				begun = append(begun, key)
-			}
-		}
-		for key, since := range m.absent {
-			if l := s.Lines[key]; l.isOpen() && at.Sub(since) >= grace && (l.Begins < flapAt || at.Sub(since) >= flapGrace) {
-				ended = append(ended, key)
-			}
-		}
-		return begun, ended
-	}
-	if begun, ended := listDue(now); len(begun)+len(ended) == 0 || len(s.Mailed) >= maxMailsPerHour {
+	begun, ended := m.listDue(s, now)
+	if len(begun)+len(ended) == 0 || len(s.Mailed) >= maxMailsPerHour {
 		return false
 	}
 	var news, over []line
-	begun, ended := listDue(now.Add(together))
+	begun, ended = m.listDue(s, now.Add(together))
 	for _, key := range begun {
 		if s.open(key, lines[key], m.present[key]) {
 			news = append(news, s.Lines[key])
@@ -233,28 +242,28 @@ func (m *Mailer) advance(s *state, now time.Time, contact string, status Status,
 	for _, key := range ended {
 		l := s.Lines[key]
 		l.Ended = m.absent[key].Unix()
-		s.Lines[key], over = l, append(over, l)
+		s.Lines[key] = l
+		over = append(over, l)
 	}
 	if len(news)+len(over) == 0 {
 		return false
 	}
-	s.Outbox, s.Mailed = composeMail(now, status.Self, news, over, len(lines)), append(s.Mailed, now.Unix())
+	s.Outbox = composeMail(now, status.Self, news, over, len(lines))
+	s.Mailed = append(s.Mailed, now.Unix())
 	return true
 }
 
 // flush queues the mail in the outbox, or sends it directly if the queue refuses it, as
 // it does when the disks are nearly full.
 func (m *Mailer) flush(ctx context.Context, now time.Time, contact string, mail *Mail) error {
-	err := m.Queue(ctx, contact, mail)
-	if err != nil && !errors.Is(err, cluster.ErrUnavailable) && ctx.Err() == nil {
-		if direct := m.SendDirectly(ctx, contact, mail); direct == nil {
-			err = nil
-		} else {
-			err, m.retry = errors.Join(err, direct), now.Add(retryPause)
+	if err := m.Queue(ctx, contact, mail); err != nil {
+		if errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil {
+			return err // the mail may be queued
 		}
-	}
-	if err != nil {
-		return err
+		if directErr := m.SendDirectly(ctx, contact, mail); directErr != nil {
+			m.retry = now.Add(retryPause)
+			return errors.Join(err, directErr)
+		}
 	}
 	return commit.ChangeRecord(ctx, m.Commit, recordName, func(s *state) error {
 		if s.Outbox != nil && s.Outbox.ID == mail.ID {
@@ -267,7 +276,8 @@ func (m *Mailer) flush(ctx context.Context, now time.Time, contact string, mail 
 const (
 	outageKey  = "outage"
 	outageText = `the cluster has lost its majority, so it accepts no mail: start the other nodes, or free space on their disks. ` +
-		`If they work, only the node that sent this mail is cut off. If they are gone, see "The majority is lost for good" in docs/failures.md (altmail cluster recover)`
+		`If they work, only the node that sent this mail is cut off. ` +
+		`If they are gone, see "The majority is lost for good" in docs/failures.md (altmail cluster recover)`
 )
 
 // reportOutage sends one mail directly, if this is the first of the nodes that answer.
@@ -275,7 +285,9 @@ func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string
 	if m.stuck.IsZero() {
 		m.stuck = now
 	}
-	if now.Sub(m.stuck) < grace || !status.isFirst() || (m.Outage != nil && m.Outage.Mailed) || now.Before(m.retry) {
+	isDue := now.Sub(m.stuck) >= grace && !now.Before(m.retry)
+	isMailed := m.Outage != nil && m.Outage.Mailed
+	if !isDue || isMailed || !status.isFirst() {
 		return nil
 	}
 	known.setContact(contact)
@@ -290,11 +302,13 @@ func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string
 			told[key] = line{Text: text, Began: outage.Began, Begins: 1}
 		}
 	}
-	err := m.SendDirectly(ctx, contact, composeMail(now, status.Self, slices.Collect(maps.Values(told)), nil, len(lines)+1))
-	m.Outage = (&Outage{Lines: told, Mailed: true})
+	mail := composeMail(now, status.Self, slices.Collect(maps.Values(told)), nil, len(lines)+1)
+	err := m.SendDirectly(ctx, contact, mail)
+	m.Outage = &Outage{Lines: told, Mailed: true}
 	if err != nil {
 		// The contact learns of the outage at least when it ends.
-		m.Outage, m.retry = &Outage{Lines: map[string]line{outageKey: outage}}, now.Add(retryPause)
+		m.Outage = &Outage{Lines: map[string]line{outageKey: outage}}
+		m.retry = now.Add(retryPause)
 	}
 	return errors.Join(err, m.SaveOutage(m.Outage))
 }
@@ -321,6 +335,7 @@ func (m *Mailer) recordOutage(ctx context.Context, contact string, status Status
 	if err != nil {
 		return err
 	}
-	m.Outage, m.retry = nil, time.Time{}
+	m.Outage = nil
+	m.retry = time.Time{}
 	return m.SaveOutage(nil)
 }

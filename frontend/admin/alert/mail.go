@@ -34,9 +34,19 @@ func (m *Mail) Format(domain, to string) []byte {
 	if strings.ContainsFunc(m.Body, func(r rune) bool { return r > '~' }) {
 		encoding = "8bit"
 	}
-	text := fmt.Sprintf("From: altmail <postmaster@%s>\nTo: <%s>\nSubject: %s\nDate: %s\nMessage-ID: <%s@%[1]s>\nAuto-Submitted: auto-generated\n"+
-		"MIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: %[6]s\n\n%[7]s",
-		domain, to, mime.BEncoding.Encode("utf-8", "["+domain+"] "+m.Subject), time.Unix(m.Date, 0).UTC().Format(time.RFC1123Z), m.ID, encoding, m.Body)
+	text := strings.Join([]string{
+		"From: altmail <postmaster@" + domain + ">",
+		"To: <" + to + ">",
+		"Subject: " + mime.BEncoding.Encode("utf-8", "["+domain+"] "+m.Subject),
+		"Date: " + time.Unix(m.Date, 0).UTC().Format(time.RFC1123Z),
+		"Message-ID: <" + m.ID + "@" + domain + ">",
+		"Auto-Submitted: auto-generated",
+		"MIME-Version: 1.0",
+		"Content-Type: text/plain; charset=utf-8",
+		"Content-Transfer-Encoding: " + encoding,
+		"",
+		m.Body,
+	}, "\n")
 	return []byte(strings.ReplaceAll(text, "\n", "\r\n"))
 }
 

@@ -40,7 +40,8 @@ func NewStatus(r *adminpb.ClusterStatusResponse) Status {
 			s.Down = append(s.Down, n.Name)
 			continue
 		}
-		s.Up, leaders = append(s.Up, n.Name), leaders+n.Leads
+		s.Up = append(s.Up, n.Name)
+		leaders += n.Leads
 		working[n.Id] = !slices.ContainsFunc(r.Problems, func(p string) bool {
 			return strings.HasPrefix(p, n.Name+": "+DiskFull)
 		})
@@ -77,22 +78,35 @@ func (s Status) namesDownNode(text string) bool {
 func (s Status) indexLines() map[string]string {
 	lines := map[string]string{}
 	for _, text := range s.Lines {
-		if key := makeKey(text, slices.Concat(s.Up, s.Down)); lines[key] == "" && len(lines) < maxLines {
-			// A line may quote another server.
-			lines[key] = strings.Map(func(r rune) rune {
-				if unicode.IsControl(r) {
-					return ' '
-				}
-				return r
-			}, strings.ToValidUTF8(text[:min(len(text), maxLineBytes)], ""))
+		key := makeKey(text, slices.Concat(s.Up, s.Down))
+		if lines[key] == "" && len(lines) < maxLines {
+			lines[key] = cleanLine(text)
 		}
 	}
 	return lines
 }
 
+// cleanLine makes a line fit for a mail. It may quote another server.
+func cleanLine(text string) string {
+	text = strings.ToValidUTF8(text[:min(len(text), maxLineBytes)], "")
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text)
+}
+
+// isIPAddress reports whether a word is an IP address, with or without a port.
+func isIPAddress(word string) bool {
+	_, addrErr := netip.ParseAddr(word)
+	_, addrPortErr := netip.ParseAddrPort(word)
+	return addrErr == nil || addrPortErr == nil
+}
+
 var (
 	quotation = regexp.MustCompile(`"(\\.|[^"\\])*"`)
-	// Examples, the local port in a network error, and the advice.
+	// details matches examples, the local port in a network error, and the advice.
 	details = regexp.MustCompile(`\(such as [^)]*\)| and \d+ more|\S+->|(?s:; .*)`)
 	number  = regexp.MustCompile(`^([+-]?(\d+([.,:]\d+)*(\pL{0,3}|%))+|\d{4}-\d\d-\d\d\S*)$`)
 	unit    = regexp.MustCompile(`^([kKMGT]i?B|B|(byte|second|minute|hour|day|week|node|domain|name)s?)$`)
@@ -103,11 +117,11 @@ var (
 // with a port, are no numbers.
 func makeKey(text string, nodes []string) string {
 	var words []string
-	for _, word := range strings.Fields(details.ReplaceAllString(quotation.ReplaceAllString(text, ""), "")) {
+	text = quotation.ReplaceAllString(text, "")
+	text = details.ReplaceAllString(text, "")
+	for _, word := range strings.Fields(text) {
 		word = trimWord(word)
-		_, notEndpoint := netip.ParseAddrPort(word)
-		_, err := netip.ParseAddr(word)
-		if err != nil && notEndpoint != nil && !slices.Contains(nodes, word) && number.MatchString(word) {
+		if !isIPAddress(word) && !slices.Contains(nodes, word) && number.MatchString(word) {
 			word = "#"
 		} else if len(words) > 0 && words[len(words)-1] == "#" && unit.MatchString(word) {
 			continue
