@@ -52,7 +52,9 @@ func (s *Server) AddAppPassword(ctx context.Context, r *adminpb.AppPasswordReque
 }
 
 // ListAppPasswords lists an account's app passwords, without the passwords.
-func (s *Server) ListAppPasswords(ctx context.Context, r *adminpb.ShowAccountRequest) (*adminpb.ListAppPasswordsResponse, error) {
+func (s *Server) ListAppPasswords(
+	ctx context.Context, r *adminpb.ShowAccountRequest,
+) (*adminpb.ListAppPasswordsResponse, error) {
 	out := &adminpb.ListAppPasswordsResponse{}
 	return out, s.c.Access.WithUser(ctx, r.Address, "", nil, func(_ context.Context, u *access.User) error {
 		apps, err := s.c.Access.ListApps(u.Account)
@@ -64,7 +66,9 @@ func (s *Server) ListAppPasswords(ctx context.Context, r *adminpb.ShowAccountReq
 }
 
 // RemoveAppPassword removes an app password, and ends the account's connections.
-func (s *Server) RemoveAppPassword(ctx context.Context, r *adminpb.AppPasswordRequest) (*adminpb.RemoveAppPasswordResponse, error) {
+func (s *Server) RemoveAppPassword(
+	ctx context.Context, r *adminpb.AppPasswordRequest,
+) (*adminpb.RemoveAppPasswordResponse, error) {
 	out := &adminpb.RemoveAppPasswordResponse{}
 	return out, s.c.Access.WithUser(ctx, r.Address, r.Name, nil, func(ctx context.Context, u *access.User) (err error) {
 		out.Removed, err = s.c.Access.RemoveApp(ctx, u, r.Name)

@@ -191,7 +191,8 @@ func (s *Server) SetPassword(ctx context.Context, r *adminpb.SetPasswordRequest)
 func (s *Server) SetQuota(ctx context.Context, r *adminpb.SetQuotaRequest) (*adminpb.Account, error) {
 	err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, a mailstore.AccountID) error {
 		if r.QuotaBytes == nil && r.QuotaMessages == nil {
-			return connect.NewError(connect.CodeInvalidArgument, errors.New("give quota_bytes, quota_messages or both; 0 is no limit"))
+			return connect.NewError(connect.CodeInvalidArgument, errors.New(
+				"give quota_bytes, quota_messages or both; 0 is no limit"))
 		}
 		i, err := s.c.Lookup.AccountByID(a)
 		if err != nil {
@@ -258,7 +259,9 @@ func (s *Server) LockAccount(ctx context.Context, r *adminpb.LockAccountRequest)
 }
 
 // UnlockAccount removes the lock from an account's mail.
-func (s *Server) UnlockAccount(ctx context.Context, r *adminpb.UnlockAccountRequest) (*adminpb.UnlockAccountResponse, error) {
+func (s *Server) UnlockAccount(
+	ctx context.Context, r *adminpb.UnlockAccountRequest,
+) (*adminpb.UnlockAccountResponse, error) {
 	n, err := s.c.Provision.UnlockAccount(ctx, r.Address, r.Secret)
 	return &adminpb.UnlockAccountResponse{Messages: uint64(n)}, err
 }

@@ -19,7 +19,9 @@ func (s *Server) AddAddress(ctx context.Context, r *adminpb.AddAddressRequest) (
 }
 
 // ListAddresses lists an account's addresses, the main one first.
-func (s *Server) ListAddresses(ctx context.Context, r *adminpb.ListAddressesRequest) (*adminpb.ListAddressesResponse, error) {
+func (s *Server) ListAddresses(
+	ctx context.Context, r *adminpb.ListAddressesRequest,
+) (*adminpb.ListAddressesResponse, error) {
 	i, err := s.c.Provision.Find(ctx, r.Account)
 	if err != nil {
 		return nil, err
@@ -49,7 +51,9 @@ func (s *Server) ReleaseHold(ctx context.Context, r *adminpb.ReleaseHoldRequest)
 }
 
 // RemoveAddress takes an address away from its account.
-func (s *Server) RemoveAddress(ctx context.Context, r *adminpb.RemoveAddressRequest) (*adminpb.RemoveAddressResponse, error) {
+func (s *Server) RemoveAddress(
+	ctx context.Context, r *adminpb.RemoveAddressRequest,
+) (*adminpb.RemoveAddressResponse, error) {
 	return &adminpb.RemoveAddressResponse{}, s.c.Provision.RemoveAddress(ctx, r.Address)
 }
 

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -186,7 +187,8 @@ func (s *Server) VerifyAudit(ctx context.Context, r *adminpb.VerifyAuditRequest)
 				p.Problems = append(p.Problems, "it ends with another record than "+name(own.Node)+"'s")
 			}
 			if c.Kept != own.Kept {
-				p.Problems = append(p.Problems, "the head that was kept "+string(c.Kept)+" here, on "+name(own.Node)+" it "+string(own.Kept))
+				problem := fmt.Sprintf("the head that was kept %s here, on %s it %s", string(c.Kept), name(own.Node), string(own.Kept))
+				p.Problems = append(p.Problems, problem)
 			}
 		}
 		out.Intact = out.Intact && len(p.Problems) == 0

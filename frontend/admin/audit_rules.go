@@ -208,7 +208,9 @@ var rules = map[string]rule{
 // auditor records each call in the audit log according to its rule.
 type auditor struct{ log *audit.Log }
 
-func (a auditor) beginAction(ctx context.Context, procedure string, msg proto.Message) (context.Context, *audit.Action, error) {
+func (a auditor) beginAction(
+	ctx context.Context, procedure string, msg proto.Message,
+) (context.Context, *audit.Action, error) {
 	r, ok := rules[procedure]
 	if !ok {
 		r = auditBefore(path.Base(procedure), "")

@@ -72,7 +72,9 @@ func grantError(err error) error {
 }
 
 // ListBackupGrants lists the grants, oldest first.
-func (s *Server) ListBackupGrants(ctx context.Context, _ *adminpb.ListBackupGrantsRequest) (*adminpb.ListBackupGrantsResponse, error) {
+func (s *Server) ListBackupGrants(
+	ctx context.Context, _ *adminpb.ListBackupGrantsRequest,
+) (*adminpb.ListBackupGrantsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {

@@ -32,7 +32,9 @@ func (s *Server) AttachBucket(ctx context.Context, r *adminpb.BucketRequest) (*a
 	}
 	if len(grants.Grants) == 0 {
 		return nil, connect.NewError(connect.CodeFailedPrecondition,
-			errors.New("the nodes keep no copy of offloaded mail, so the cluster needs a backup first: altmail backup grant (see docs/backup.md)"))
+			errors.New(
+				"the nodes keep no copy of offloaded mail, so the cluster needs a backup first: "+
+					"altmail backup grant (see docs/backup.md)"))
 	}
 	return s.changeBucket(ctx, r, s.c.Offload.Attach)
 }
@@ -42,7 +44,9 @@ func (s *Server) SetBucket(ctx context.Context, r *adminpb.BucketRequest) (*admi
 	return s.changeBucket(ctx, r, s.c.Offload.Set)
 }
 
-func (s *Server) changeBucket(ctx context.Context, r *adminpb.BucketRequest, change func(context.Context, offload.Change) error) (*adminpb.Bucket, error) {
+func (s *Server) changeBucket(
+	ctx context.Context, r *adminpb.BucketRequest, change func(context.Context, offload.Change) error,
+) (*adminpb.Bucket, error) {
 	c := offload.Change{
 		Address: r.Address,
 		Keys:    bucket.Keys{Access: r.AccessKey, Secret: r.SecretKey},
@@ -57,7 +61,8 @@ func (s *Server) changeBucket(ctx context.Context, r *adminpb.BucketRequest, cha
 	for _, risk := range r.AcceptRisk {
 		c.AcceptMissing = true
 		if risk != "missing-objects" {
-			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("unknown risk %q; the only one is missing-objects", risk))
+			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf(
+				"unknown risk %q; the only one is missing-objects", risk))
 		}
 	}
 	return s.answerBucket(ctx, func(ctx context.Context) error { return change(ctx, c) })

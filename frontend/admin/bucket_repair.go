@@ -20,7 +20,9 @@ const (
 var errBodyID = errors.New("the id of a body has 32 bytes")
 
 // ListMissingBodies returns a page of the bodies whose objects are missing, or of the lost ones.
-func (s *Server) ListMissingBodies(ctx context.Context, r *adminpb.ListMissingBodiesRequest) (*adminpb.ListMissingBodiesResponse, error) {
+func (s *Server) ListMissingBodies(
+	ctx context.Context, r *adminpb.ListMissingBodiesRequest,
+) (*adminpb.ListMissingBodiesResponse, error) {
 	var after cluster.BodyID
 	copy(after[:], r.After)
 	if len(r.After) != 0 && len(r.After) != len(after) {
@@ -48,7 +50,9 @@ func (s *Server) ListMissingBodies(ctx context.Context, r *adminpb.ListMissingBo
 
 // RepairBodies stores sealed bodies in place of missing objects and lost bodies. A body is
 // identified by its hash, so other bytes change nothing.
-func (s *Server) RepairBodies(ctx context.Context, stream *connect.ClientStream[adminpb.RepairBodiesRequest]) (*adminpb.RepairBodiesResponse, error) {
+func (s *Server) RepairBodies(
+	ctx context.Context, stream *connect.ClientStream[adminpb.RepairBodiesRequest],
+) (*adminpb.RepairBodiesResponse, error) {
 	out := &adminpb.RepairBodiesResponse{}
 	var batch [][]byte
 	var next []byte
@@ -70,7 +74,8 @@ func (s *Server) RepairBodies(ctx context.Context, stream *connect.ClientStream[
 		m := stream.Msg()
 		isOtherGroup := group != 0 && group != cluster.GroupID(m.Group)
 		if isOtherGroup || len(next)+len(m.Data) > maxMessage {
-			return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a body is too large, or of another group"))
+			return nil, connect.NewError(connect.CodeInvalidArgument, errors.New(
+				"a body is too large, or of another group"))
 		}
 		group = cluster.GroupID(m.Group)
 		next = append(next, m.Data...)
@@ -95,9 +100,12 @@ func (s *Server) RepairBodies(ctx context.Context, stream *connect.ClientStream[
 }
 
 // DeclareBodiesLost gives up offloaded bodies that the store still does not supply (O8).
-func (s *Server) DeclareBodiesLost(ctx context.Context, r *adminpb.DeclareBodiesLostRequest) (*adminpb.DeclareBodiesLostResponse, error) {
+func (s *Server) DeclareBodiesLost(
+	ctx context.Context, r *adminpb.DeclareBodiesLostRequest,
+) (*adminpb.DeclareBodiesLostResponse, error) {
 	if !slices.Contains(r.AcceptRisk, "lose-messages") {
-		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("this loses messages, and needs --accept-risk=lose-messages"))
+		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New(
+			"this loses messages, and needs --accept-risk=lose-messages"))
 	}
 	out := &adminpb.DeclareBodiesLostResponse{}
 	for _, id := range r.Ids {

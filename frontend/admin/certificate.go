@@ -10,7 +10,9 @@ import (
 )
 
 // ListCertificates lists the cluster's automatic certificates, after this node's file if it has one.
-func (s *Server) ListCertificates(context.Context, *adminpb.ListCertificatesRequest) (*adminpb.ListCertificatesResponse, error) {
+func (s *Server) ListCertificates(
+	context.Context, *adminpb.ListCertificatesRequest,
+) (*adminpb.ListCertificatesResponse, error) {
 	all, err := s.c.Certificates.List()
 	if err != nil {
 		return nil, err
@@ -49,7 +51,9 @@ func describeCertificate(name, state string, leaf *x509.Certificate) *adminpb.Ce
 }
 
 // RenewCertificates asks for orders now. It does not wait for them.
-func (s *Server) RenewCertificates(ctx context.Context, req *adminpb.RenewCertificatesRequest) (*adminpb.RenewCertificatesResponse, error) {
+func (s *Server) RenewCertificates(
+	ctx context.Context, req *adminpb.RenewCertificatesRequest,
+) (*adminpb.RenewCertificatesResponse, error) {
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
 		return nil, err
 	}

@@ -24,7 +24,9 @@ const changeTimeout = 60 * time.Second
 
 // ClusterStatus combines this node's state with the replies of the others. It needs no
 // leader.
-func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequest) (*adminpb.ClusterStatusResponse, error) {
+func (s *Server) ClusterStatus(
+	ctx context.Context, _ *adminpb.ClusterStatusRequest,
+) (*adminpb.ClusterStatusResponse, error) {
 	m := s.c.Members
 	id := m.Local.Identity()
 	out := &adminpb.ClusterStatusResponse{Cluster: id.Cluster, Self: m.Self.String()}
@@ -34,7 +36,9 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequ
 	}
 	if len(nodes) == 0 {
 		nodes = id.Peers
-		out.Problems = append(out.Problems, "this node has received no data yet; if that lasts, check that the others can reach its cluster.advertise (altmail config check)")
+		out.Problems = append(out.Problems,
+			"this node has received no data yet; "+
+				"if that lasts, check that the others can reach its cluster.advertise (altmail config check)")
 	}
 	want, err := m.Store.Groups()
 	if err != nil {
@@ -45,7 +49,9 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *adminpb.ClusterStatusRequ
 		return nil, err
 	}
 	for _, g := range slices.Sorted(maps.Keys(forming)) {
-		out.Warnings = append(out.Warnings, fmt.Sprintf("group %s is being added and takes no accounts yet; if that lasts, finish it: altmail cluster add-group %[1]s", g))
+		out.Warnings = append(out.Warnings, fmt.Sprintf(
+			"group %s is being added and takes no accounts yet; "+
+				"if that lasts, finish it: altmail cluster add-group %[1]s", g))
 	}
 	reports := m.Reports(ctx)
 	if _, ok := reports[m.Self]; !ok {
@@ -183,14 +189,18 @@ func describeEmptyNodes(status *adminpb.ClusterStatusResponse) (problems []strin
 	for _, n := range status.Nodes {
 		hasData := slices.ContainsFunc(status.Groups, func(g *adminpb.GroupStatus) bool { return hasReplica(g, n) })
 		if !n.Reachable && !n.Leaving && !hasData {
-			problems = append(problems, fmt.Sprintf("%s has joined but holds no data: start it, and check that it can be reached at %s (systemctl status altmail)", n.Name, n.Address))
+			problems = append(problems, fmt.Sprintf(
+				"%s has joined but holds no data: "+
+					"start it, and check that it can be reached at %s (systemctl status altmail)", n.Name, n.Address))
 		}
 	}
 	return problems
 }
 
 // completeStatus adds what concerns no single node or group, and decides whether the cluster is healthy.
-func (s *Server) completeStatus(ctx context.Context, out *adminpb.ClusterStatusResponse, reports map[cluster.NodeID]member.NodeReport) {
+func (s *Server) completeStatus(
+	ctx context.Context, out *adminpb.ClusterStatusResponse, reports map[cluster.NodeID]member.NodeReport,
+) {
 	out.Problems = slices.Concat(out.Problems, member.OneWayProblems(reports), member.ClockProblems(reports))
 	if s.c.Problems != nil {
 		out.Problems = append(out.Problems, s.c.Problems()...)
@@ -339,7 +349,9 @@ func (s *Server) Transfer(ctx context.Context, r *adminpb.TransferRequest) (*adm
 }
 
 // AddGroup adds a mail group. It waits for the other nodes as long as the caller does.
-func (s *Server) AddGroup(ctx context.Context, r *adminpb.AddGroupRequest, out *connect.ServerStream[adminpb.AddGroupResponse]) error {
+func (s *Server) AddGroup(
+	ctx context.Context, r *adminpb.AddGroupRequest, out *connect.ServerStream[adminpb.AddGroupResponse],
+) error {
 	g, err := s.c.Members.AddGroup(ctx, cluster.GroupID(r.Group), func(g cluster.GroupID, waitsFor string) error {
 		return out.Send(&adminpb.AddGroupResponse{Group: uint32(g), WaitsFor: waitsFor})
 	})
@@ -364,7 +376,9 @@ func (s *Server) ConfirmTime(ctx context.Context, _ *adminpb.ConfirmTimeRequest)
 }
 
 // CompareReplicas compares the digests of all replicas at one index per group.
-func (s *Server) CompareReplicas(ctx context.Context, _ *adminpb.CompareReplicasRequest) (*adminpb.CompareReplicasResponse, error) {
+func (s *Server) CompareReplicas(
+	ctx context.Context, _ *adminpb.CompareReplicasRequest,
+) (*adminpb.CompareReplicasResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	all, err := s.c.Members.Digests(ctx)

@@ -37,7 +37,8 @@ func (s *Server) RemoveDomain(ctx context.Context, r *adminpb.DomainRequest) (*a
 
 // SetPostmaster chooses the default postmaster.
 func (s *Server) SetPostmaster(ctx context.Context, r *adminpb.SetPostmasterRequest) (*adminpb.Notes, error) {
-	note := r.Account + " now receives the postmaster and abuse mail of every domain without its own postmaster or catch-all"
+	note := r.Account +
+		" now receives the postmaster and abuse mail of every domain without its own postmaster or catch-all"
 	return &adminpb.Notes{Notes: []string{note}}, s.c.Provision.WithAccount(ctx, r.Account, s.c.Provision.SetPostmaster)
 }
 
@@ -79,7 +80,9 @@ func replyZone(z *zone.Zone, silent []string, err error) (*adminpb.DomainRecords
 }
 
 // CheckDomainRecords compares a domain's records with its authoritative servers.
-func (s *Server) CheckDomainRecords(ctx context.Context, r *adminpb.DomainRequest) (*adminpb.CheckDomainRecordsResponse, error) {
+func (s *Server) CheckDomainRecords(
+	ctx context.Context, r *adminpb.DomainRequest,
+) (*adminpb.CheckDomainRecordsResponse, error) {
 	result, err := s.c.Provision.Domains.CheckRecords(ctx, r.Domain)
 	out := &adminpb.CheckDomainRecordsResponse{Domain: result.Domain, Notes: result.Notes}
 	for _, f := range result.Findings {

@@ -70,7 +70,9 @@ func (s *Server) refuseDuringPause(ctx context.Context, msg proto.Message) error
 	if pause == "" {
 		return nil
 	}
-	return connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s, so no token can restrict, close or erase an account; repeat the call later", provision.DescribePause(pause)))
+	return connect.NewError(connect.CodeUnavailable, fmt.Errorf(
+		"%s, so no token can restrict, close or erase an account; repeat the call later",
+		provision.DescribePause(pause)))
 }
 
 // isRevocation reports whether a request only takes access away, in a call that can also give it.

@@ -59,7 +59,9 @@ func (s *Server) BeginImport(ctx context.Context, r *adminpb.BeginImportRequest)
 	err = s.c.Commit.BeginImport(ctx, a, r.Source, mix)
 	if errors.Is(err, mailstore.ErrExists) {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf(
-			"the account has mail that did not come from this source, which may be only a notice about a new forward or share; nothing was changed (--accept-risk=%s to add to it, with new UIDs where mailboxes are not new)", RiskMix))
+			"the account has mail that did not come from this source, "+
+				"which may be only a notice about a new forward or share; "+
+				"nothing was changed (--accept-risk=%s to add to it, with new UIDs where mailboxes are not new)", RiskMix))
 	}
 	return &adminpb.BeginImportResponse{}, err
 }
@@ -86,7 +88,8 @@ func (s *Server) OpenImport(ctx context.Context, r *adminpb.OpenImportRequest) (
 	_, err = s.c.Commit.Adopt(ctx, a, box.ID, what)
 	isRefused := errors.Is(err, mailstore.ErrConflict) || errors.Is(err, mailstore.ErrExists)
 	if what.Again && isRefused {
-		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("another mailbox has its UIDVALIDITY now: it can only come back with new UIDs"))
+		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New(
+			"another mailbox has its UIDVALIDITY now: it can only come back with new UIDs"))
 	}
 	// Otherwise a mailbox that cannot take the source's UIDs keeps its own, and the answer says so.
 	if err != nil && !isRefused && !errors.Is(err, mailstore.ErrLimit) {
@@ -99,7 +102,9 @@ func (s *Server) OpenImport(ctx context.Context, r *adminpb.OpenImportRequest) (
 }
 
 // findOrCreateMailbox returns the mailbox of a name, and creates it if there is none.
-func (s *Server) findOrCreateMailbox(ctx context.Context, a *lookup.Account, name string, use mailstore.SpecialUse) (mailstore.Mailbox, error) {
+func (s *Server) findOrCreateMailbox(
+	ctx context.Context, a *lookup.Account, name string, use mailstore.SpecialUse,
+) (mailstore.Mailbox, error) {
 	box, err := a.Mailbox(name)
 	if !errors.Is(err, mailstore.ErrNoMailbox) {
 		return box, err
@@ -150,7 +155,8 @@ func checkNameFree(a *lookup.Account, name string) error {
 	}
 	_, err := a.Mailbox(name)
 	if err == nil {
-		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf("there is a mailbox %q: only one that was deleted can come back", name))
+		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf(
+			"there is a mailbox %q: only one that was deleted can come back", name))
 	}
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		return nil
@@ -176,7 +182,9 @@ func importPosition(a *lookup.Account, box mailstore.MailboxID) (*adminpb.Import
 }
 
 // ImportMessages stores a batch.
-func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[adminpb.ImportMessagesRequest]) (*adminpb.ImportMessagesResponse, error) {
+func (s *Server) ImportMessages(
+	ctx context.Context, st *connect.ClientStream[adminpb.ImportMessagesRequest],
+) (*adminpb.ImportMessagesResponse, error) {
 	select {
 	case s.imports <- struct{}{}:
 		defer func() { <-s.imports }()
@@ -232,7 +240,9 @@ func malformedError(what string) error {
 }
 
 // receiveBatch reads a batch and indexes its messages.
-func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (target *adminpb.ImportMessagesRequest_Target, msgs []commit.ImportMessage, dropped uint32, err error) {
+func receiveBatch(
+	st *connect.ClientStream[adminpb.ImportMessagesRequest],
+) (target *adminpb.ImportMessagesRequest_Target, msgs []commit.ImportMessage, dropped uint32, err error) {
 	total, missing := 0, 0
 	for st.Receive() {
 		switch p := st.Msg().Part.(type) {
@@ -366,7 +376,9 @@ func (s *Server) FinishImport(ctx context.Context, r *adminpb.FinishImportReques
 
 // ImportSubscriptions replaces an account's subscriptions, because the defaults may
 // name mailboxes that the user never had. An account with other mail keeps its own.
-func (s *Server) ImportSubscriptions(ctx context.Context, r *adminpb.ImportSubscriptionsRequest) (*adminpb.ImportSubscriptionsResponse, error) {
+func (s *Server) ImportSubscriptions(
+	ctx context.Context, r *adminpb.ImportSubscriptionsRequest,
+) (*adminpb.ImportSubscriptionsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, r.Address)
@@ -431,7 +443,9 @@ func hasOther(a *lookup.Account) (bool, error) {
 const octetsAtATime = 256 << 10
 
 // ExportAccount streams an account: mailboxes, messages, scripts, further files, subscriptions.
-func (s *Server) ExportAccount(ctx context.Context, r *adminpb.ExportAccountRequest, st *connect.ServerStream[adminpb.ExportAccountResponse]) error {
+func (s *Server) ExportAccount(
+	ctx context.Context, r *adminpb.ExportAccountRequest, st *connect.ServerStream[adminpb.ExportAccountResponse],
+) error {
 	a, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
 		return err
@@ -470,7 +484,9 @@ func (s *Server) ExportAccount(ctx context.Context, r *adminpb.ExportAccountRequ
 
 // exportMailbox sends a mailbox. It holds no view while sending, so it omits messages
 // that are expunged meanwhile.
-func (s *Server) exportMailbox(ctx context.Context, a *lookup.Account, m *mailstore.Mailbox, st *connect.ServerStream[adminpb.ExportAccountResponse]) error {
+func (s *Server) exportMailbox(
+	ctx context.Context, a *lookup.Account, m *mailstore.Mailbox, st *connect.ServerStream[adminpb.ExportAccountResponse],
+) error {
 	part := &adminpb.ExportAccountResponse_Mailbox_{Mailbox: &adminpb.ExportAccountResponse_Mailbox{
 		Name:        m.Name,
 		UidValidity: m.UIDValidity,
@@ -501,7 +517,9 @@ func (s *Server) exportMailbox(ctx context.Context, a *lookup.Account, m *mailst
 // errPage ends a scan that has enough.
 var errPage = errors.New("a page is full")
 
-func (s *Server) exportPage(a *lookup.Account, box mailstore.MailboxID, from mailstore.UID, limit int) (out []mailstore.Message, err error) {
+func (s *Server) exportPage(
+	a *lookup.Account, box mailstore.MailboxID, from mailstore.UID, limit int,
+) (out []mailstore.Message, err error) {
 	v := a.Read()
 	defer v.Close()
 	err = v.Messages(box, []mailstore.Range{{First: from, Last: math.MaxUint32}}, func(m *mailstore.Message) error {
@@ -524,7 +542,8 @@ type fileSender struct {
 
 func (f fileSender) Write(p []byte) (n int, err error) {
 	for piece := range slices.Chunk(p, octetsAtATime) {
-		if err := f.st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_FileBytes{FileBytes: piece}}); err != nil {
+		part := &adminpb.ExportAccountResponse_FileBytes{FileBytes: piece}
+		if err := f.st.Send(&adminpb.ExportAccountResponse{Part: part}); err != nil {
 			return n, err
 		}
 		n += len(piece)
@@ -532,7 +551,9 @@ func (f fileSender) Write(p []byte) (n int, err error) {
 	return n, nil
 }
 
-func exportMessage(m *mailstore.Message, uidl string, b *lookup.Body, st *connect.ServerStream[adminpb.ExportAccountResponse]) (err error) {
+func exportMessage(
+	m *mailstore.Message, uidl string, b *lookup.Body, st *connect.ServerStream[adminpb.ExportAccountResponse],
+) (err error) {
 	if b == nil {
 		return st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Lost{Lost: uint32(m.UID)}})
 	}

@@ -28,7 +28,9 @@ const (
 )
 
 // ListImportMailboxes returns the names of the mailboxes that hold mail.
-func (s *Server) ListImportMailboxes(ctx context.Context, r *adminpb.ListImportMailboxesRequest) (*adminpb.ListImportMailboxesResponse, error) {
+func (s *Server) ListImportMailboxes(
+	ctx context.Context, r *adminpb.ListImportMailboxesRequest,
+) (*adminpb.ListImportMailboxesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, r.Address)
@@ -58,7 +60,9 @@ func (s *Server) openMailbox(ctx context.Context, address, name string) (*lookup
 }
 
 // ListImportMessages returns a page of messages with their origins. It reads no bodies.
-func (s *Server) ListImportMessages(ctx context.Context, r *adminpb.ListImportMessagesRequest) (*adminpb.ListImportMessagesResponse, error) {
+func (s *Server) ListImportMessages(
+	ctx context.Context, r *adminpb.ListImportMessagesRequest,
+) (*adminpb.ListImportMessagesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a, box, err := s.openMailbox(ctx, r.Address, r.Mailbox)
@@ -89,7 +93,9 @@ func (s *Server) ListImportMessages(ctx context.Context, r *adminpb.ListImportMe
 }
 
 // HashImportMessages returns the SHA-256 of whole messages.
-func (s *Server) HashImportMessages(ctx context.Context, r *adminpb.HashImportMessagesRequest) (*adminpb.HashImportMessagesResponse, error) {
+func (s *Server) HashImportMessages(
+	ctx context.Context, r *adminpb.HashImportMessagesRequest,
+) (*adminpb.HashImportMessagesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
 	a, box, err := s.openMailbox(ctx, r.Address, r.Mailbox)
@@ -114,7 +120,9 @@ func (s *Server) HashImportMessages(ctx context.Context, r *adminpb.HashImportMe
 	return out, nil
 }
 
-func hashMessage(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uid uint32, relaxed bool) (sum []byte, size int64, err error) {
+func hashMessage(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uid uint32, relaxed bool,
+) (sum []byte, size int64, err error) {
 	var c *lookup.Content
 	v := a.Read()
 	defer v.Close()
@@ -165,7 +173,8 @@ func (s *Server) UpdateImport(ctx context.Context, r *adminpb.UpdateImportReques
 		return nil, err
 	}
 	if box.UIDValidity != r.UidValidity {
-		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("the mailbox was replaced during the import; run the command again"))
+		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New(
+			"the mailbox was replaced during the import; run the command again"))
 	}
 	dropped, err := s.setImportedFlags(ctx, a, box.ID, r.SetFlags)
 	if err != nil {
@@ -192,7 +201,9 @@ func (s *Server) UpdateImport(ctx context.Context, r *adminpb.UpdateImportReques
 }
 
 // setImportedFlags proposes one change for each distinct set of flags.
-func (s *Server) setImportedFlags(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []*adminpb.ImportedMessage) (dropped uint32, err error) {
+func (s *Server) setImportedFlags(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []*adminpb.ImportedMessage,
+) (dropped uint32, err error) {
 	changes := map[string]commit.FlagChange{}
 	uids := map[string][]uint32{}
 	for _, m := range msgs {
@@ -224,7 +235,9 @@ func (s *Server) setImportedFlags(ctx context.Context, a *lookup.Account, box ma
 }
 
 // removeImported removes those of the messages that were imported from source.
-func (s *Server) removeImported(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, source string, uids []uint32) error {
+func (s *Server) removeImported(
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, source string, uids []uint32,
+) error {
 	var imported []uint32
 	v := a.Read()
 	defer v.Close()
@@ -254,7 +267,9 @@ func (s *Server) removeImported(ctx context.Context, a *lookup.Account, box mail
 }
 
 // ImportUIDLs compares or stores the UIDLs that the messages of INBOX had on another server.
-func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*adminpb.ImportUIDLsResponse, error) {
+func (s *Server) ImportUIDLs(
+	ctx context.Context, st *connect.ClientStream[adminpb.ImportUIDLsRequest],
+) (*adminpb.ImportUIDLsResponse, error) {
 	q := &adminpb.ImportUIDLsRequest{}
 	former := map[mailstore.UID]string{}
 	out := &adminpb.ImportUIDLsResponse{}

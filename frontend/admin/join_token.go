@@ -10,7 +10,9 @@ import (
 )
 
 // ListJoinTokens lists the join tokens that have not expired, without their secrets.
-func (s *Server) ListJoinTokens(ctx context.Context, _ *adminpb.ListJoinTokensRequest) (*adminpb.ListJoinTokensResponse, error) {
+func (s *Server) ListJoinTokens(
+	ctx context.Context, _ *adminpb.ListJoinTokensRequest,
+) (*adminpb.ListJoinTokensResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	tokens, err := s.c.Members.ListTokens(ctx)
@@ -36,7 +38,9 @@ func (s *Server) ListJoinTokens(ctx context.Context, _ *adminpb.ListJoinTokensRe
 }
 
 // RevokeJoinToken ends a join token at all nodes.
-func (s *Server) RevokeJoinToken(ctx context.Context, r *adminpb.RevokeJoinTokenRequest) (*adminpb.RevokeJoinTokenResponse, error) {
+func (s *Server) RevokeJoinToken(
+	ctx context.Context, r *adminpb.RevokeJoinTokenRequest,
+) (*adminpb.RevokeJoinTokenResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	id, err := hex.DecodeString(r.Id)

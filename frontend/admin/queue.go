@@ -32,12 +32,13 @@ var queueID = regexp.MustCompile(`^[0-9a-f]{12}(-[0-9]{1,5})?$`)
 
 // holdReasons names the reasons for a hold, in filters and in listings.
 var holdReasons = [mailstore.Holds]string{
-	mailstore.HoldOperator: "operator",
-	mailstore.HoldLimit:    "limit",
-	mailstore.HoldStolen:   "theft",
-	mailstore.HoldRestored: "restored",
-	mailstore.HoldCrashed:  "crashed",
-	mailstore.HoldSpam:     "spam", mailstore.HoldSuspended: "suspended",
+	mailstore.HoldOperator:  "operator",
+	mailstore.HoldLimit:     "limit",
+	mailstore.HoldStolen:    "theft",
+	mailstore.HoldRestored:  "restored",
+	mailstore.HoldCrashed:   "crashed",
+	mailstore.HoldSpam:      "spam",
+	mailstore.HoldSuspended: "suspended",
 }
 
 func invalidError(format string, args ...any) error {
@@ -78,7 +79,8 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 	if q.GetReason() != "" {
 		i := slices.Index(holdReasons[:], q.Reason)
 		if i < 0 {
-			return f, "", invalidError("%q is not a reason for a hold; use one of: %s", q.Reason, strings.Join(holdReasons[1:], ", "))
+			return f, "", invalidError(
+				"%q is not a reason for a hold; use one of: %s", q.Reason, strings.Join(holdReasons[1:], ", "))
 		}
 		f.Hold = mailstore.Hold(i)
 		words = append(words, "reason="+q.Reason)
@@ -190,7 +192,9 @@ func describeResult(e *lookup.Entry) string {
 type queueChange func(context.Context, lookup.QueueFilter) (matched, changed int, err error)
 
 // changeQueue records a change in the audit log and then makes it.
-func (s *Server) changeQueue(ctx context.Context, r *adminpb.ChangeQueueRequest, change queueChange) (*adminpb.ChangeQueueResponse, error) {
+func (s *Server) changeQueue(
+	ctx context.Context, r *adminpb.ChangeQueueRequest, change queueChange,
+) (*adminpb.ChangeQueueResponse, error) {
 	f, text, err := s.queueFilter(ctx, r.Filter)
 	if err != nil {
 		return nil, err
@@ -209,7 +213,8 @@ func (s *Server) changeQueue(ctx context.Context, r *adminpb.ChangeQueueRequest,
 		return nil, fmt.Errorf("%w; entries changed before that: %d", err, changed)
 	}
 	if matched == 0 && f.ID != "" {
-		return nil, connect.NewError(connect.CodeNotFound, fmt.Errorf("no queued entry matches %s; for finished mail, see altmail queue show %s", text, f.ID))
+		return nil, connect.NewError(connect.CodeNotFound, fmt.Errorf(
+			"no queued entry matches %s; for finished mail, see altmail queue show %s", text, f.ID))
 	}
 	return &adminpb.ChangeQueueResponse{Matched: uint32(matched), Changed: uint32(changed)}, nil
 }
@@ -294,7 +299,9 @@ func (s *Server) BounceQueue(ctx context.Context, r *adminpb.ChangeQueueRequest)
 }
 
 // changeEach calls change for each entry that matches a filter, and counts the entries.
-func changeEach(ctx context.Context, r *lookup.Reader, f lookup.QueueFilter, change func(context.Context, *lookup.Entry) error) (matched, changed int, err error) {
+func changeEach(
+	ctx context.Context, r *lookup.Reader, f lookup.QueueFilter, change func(context.Context, *lookup.Entry) error,
+) (matched, changed int, err error) {
 	err = r.Queue(ctx, f, func(e *lookup.Entry) error {
 		matched++
 		err := change(ctx, e)

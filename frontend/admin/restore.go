@@ -19,7 +19,9 @@ const RiskDuplicates = "duplicate-messages"
 const maxMessage = 128 << 20
 
 // errHasMessages means that the target mailbox of a restore is not empty.
-var errHasMessages = fmt.Errorf("%w: the mailbox holds messages already; name another folder, or accept duplicates (--into, --accept-risk=%s)", mailstore.ErrNotPermitted, RiskDuplicates)
+var errHasMessages = fmt.Errorf(
+	"%w: the mailbox holds messages already; name another folder, or accept duplicates (--into, --accept-risk=%s)",
+	mailstore.ErrNotPermitted, RiskDuplicates)
 
 // openForRestore opens the account of an import call that stores mail from a backup.
 func (s *Server) openForRestore(ctx context.Context, address string) (*lookup.Account, error) {

@@ -194,7 +194,8 @@ func (s *Server) logCalls() connect.UnaryInterceptorFunc {
 			if err != nil {
 				l = slog.LevelInfo
 			}
-			s.c.Log.Log(ctx, l, "admin call", "procedure", req.Spec().Procedure, "took", time.Since(start), "code", connect.CodeOf(err).String())
+			s.c.Log.Log(ctx, l, "admin call",
+				"procedure", req.Spec().Procedure, "took", time.Since(start), "code", connect.CodeOf(err).String())
 			return resp, s.explainOutage(ctx, req.Spec().Procedure, err)
 		}
 	}

@@ -83,7 +83,8 @@ func (s *Server) KickSessions(ctx context.Context, r *adminpb.KickSessionsReques
 		}
 		f.Account = i.ID
 	case r.Id == 0 || r.Node == "":
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("specify an account, or a node and a connection ID"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New(
+			"specify an account, or a node and a connection ID"))
 	}
 	if r.Node != "" {
 		var err error

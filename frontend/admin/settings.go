@@ -27,6 +27,8 @@ func (s *Server) SetSettings(ctx context.Context, r *adminpb.SetSettingsRequest)
 }
 
 // UnsetSettings gives settings of the cluster their defaults.
-func (s *Server) UnsetSettings(ctx context.Context, r *adminpb.UnsetSettingsRequest) (*adminpb.ChangeSettingsResponse, error) {
+func (s *Server) UnsetSettings(
+	ctx context.Context, r *adminpb.UnsetSettingsRequest,
+) (*adminpb.ChangeSettingsResponse, error) {
 	return s.c.Settings.Change(ctx, nil, r.Keys)
 }

@@ -21,7 +21,8 @@ func (s *Server) ShareMailbox(ctx context.Context, r *adminpb.ShareMailboxReques
 	defer cancel()
 	rights, ok := lookup.ParseRights(r.Rights)
 	if !ok {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("rights must be read, write, none, or letters from lrswipkxtea"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New(
+			"rights must be read, write, none, or letters from lrswipkxtea"))
 	}
 	owner, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
@@ -29,7 +30,8 @@ func (s *Server) ShareMailbox(ctx context.Context, r *adminpb.ShareMailboxReques
 	}
 	box, err := owner.Mailbox(r.Mailbox)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("%s has no mailbox %q: create it in a mail client first", r.Address, r.Mailbox))
+		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf(
+			"%s has no mailbox %q: create it in a mail client first", r.Address, r.Mailbox))
 	}
 	if err != nil {
 		return nil, err

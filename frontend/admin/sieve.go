@@ -15,7 +15,9 @@ import (
 )
 
 // onScripts runs a call on an account's scripts, after a read index.
-func onScripts[T any](ctx context.Context, s *Server, address string, call func(context.Context, *lookup.Account) (*T, error)) (*T, error) {
+func onScripts[T any](
+	ctx context.Context, s *Server, address string, call func(context.Context, *lookup.Account) (*T, error),
+) (*T, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, address)
@@ -30,7 +32,8 @@ func onScripts[T any](ctx context.Context, s *Server, address string, call func(
 		errors.Is(err, errNoneActive), errors.Is(err, errNoVersion):
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	case errors.Is(err, mailstore.ErrLimit), errors.Is(err, mailstore.ErrOverQuota):
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the account has too many scripts, or they are too large together"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New(
+			"the account has too many scripts, or they are too large together"))
 	}
 	return nil, err
 }
@@ -113,7 +116,9 @@ func (s *Server) ActivateScript(ctx context.Context, r *adminpb.ScriptRequest) (
 }
 
 // TestScript reports what a script would do with a message, and changes nothing.
-func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[adminpb.TestScriptRequest]) (*adminpb.TestScriptResponse, error) {
+func (s *Server) TestScript(
+	ctx context.Context, stream *connect.ClientStream[adminpb.TestScriptRequest],
+) (*adminpb.TestScriptResponse, error) {
 	var first *adminpb.TestScriptRequest
 	var raw []byte
 	for stream.Receive() {
@@ -163,7 +168,8 @@ func exportScripts(a *lookup.Account, st *connect.ServerStream[adminpb.ExportAcc
 	}
 	for _, x := range all {
 		script := &adminpb.Script{Name: x.Name, Active: x.Active, Text: x.Text}
-		if err := st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Script{Script: script}}); err != nil {
+		part := &adminpb.ExportAccountResponse_Script{Script: script}
+		if err := st.Send(&adminpb.ExportAccountResponse{Part: part}); err != nil {
 			return err
 		}
 	}

@@ -55,7 +55,9 @@ func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []string {
 		}
 	}
 	if len(nodes) > 1 && len(copies) == 1 {
-		out = append(out, fmt.Sprintf("%s has the only complete copy of all mail that can be reached; start the other nodes, and take a backup: altmail backup pull", copies[0]))
+		out = append(out, fmt.Sprintf(
+			"%s has the only complete copy of all mail that can be reached; "+
+				"start the other nodes, and take a backup: altmail backup pull", copies[0]))
 	}
 	return out
 }

@@ -114,7 +114,8 @@ func (l *tokenLimiters) allowCall(name string, cost int) bool {
 func (s *Server) admitCall(ctx context.Context, r *http.Request, limiters *tokenLimiters) (token.Token, error) {
 	scheme, secret, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	if !strings.EqualFold(scheme, "Bearer") {
-		return token.Token{}, connect.NewError(connect.CodeUnauthenticated, errors.New("send the header Authorization: Bearer TOKEN; see altmail token add"))
+		return token.Token{}, connect.NewError(connect.CodeUnauthenticated, errors.New(
+			"send the header Authorization: Bearer TOKEN; see altmail token add"))
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -136,7 +137,8 @@ func (s *Server) admitCall(ctx context.Context, r *http.Request, limiters *token
 	case !slices.Contains(t.Scopes, need):
 		return t, denyCall("this call needs a token with the scope %s", need)
 	case !limiters.allowCall(t.Name, cost):
-		return t, connect.NewError(connect.CodeResourceExhausted, errors.New("too many calls with this token; repeat the call in a minute"))
+		return t, connect.NewError(connect.CodeResourceExhausted, errors.New(
+			"too many calls with this token; repeat the call in a minute"))
 	}
 	return t, nil
 }
@@ -183,7 +185,9 @@ func (s *Server) AddAPIToken(ctx context.Context, r *adminpb.APITokenRequest) (*
 }
 
 // ListAPITokens lists the tokens, without their secrets.
-func (s *Server) ListAPITokens(ctx context.Context, _ *adminpb.ListAPITokensRequest) (*adminpb.ListAPITokensResponse, error) {
+func (s *Server) ListAPITokens(
+	ctx context.Context, _ *adminpb.ListAPITokensRequest,
+) (*adminpb.ListAPITokensResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	all, err := s.c.Tokens.List(ctx)

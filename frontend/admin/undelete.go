@@ -12,7 +12,9 @@ import (
 )
 
 // changeDeleted opens an account, runs change on it, and returns the mail that is recoverable then.
-func (s *Server) changeDeleted(ctx context.Context, address string, change func(*lookup.Account, *adminpb.Deleted) error) (*adminpb.Deleted, error) {
+func (s *Server) changeDeleted(
+	ctx context.Context, address string, change func(*lookup.Account, *adminpb.Deleted) error,
+) (*adminpb.Deleted, error) {
 	opening, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	out := &adminpb.Deleted{}

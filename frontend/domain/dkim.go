@@ -188,7 +188,9 @@ func (s *Service) addKeys(z *zone.Zone, k domainKeys) {
 	} else if k.Next != nil {
 		s.addPair(z, k, k.Next, nextComment, zone.Optional)
 	} else if provider != "" && provider != k.domain && provider != k.Owner {
-		z.AddNote("to sign with the keys of %s, so that new keys need no change in this zone, run: altmail domain dkim rotate %s", provider, k.domain)
+		z.AddNote(
+			"to sign with the keys of %s, so that new keys need no change in this zone, run: "+
+				"altmail domain dkim rotate %s", provider, k.domain)
 	}
 	s.addFormerKeys(z, k)
 }
@@ -229,7 +231,8 @@ func (s *Service) writeKeys(ctx context.Context, k domainKeys) error {
 		return err
 	}
 	if changed {
-		return mailstore.NewError(mailstore.ErrConflict, "another command changed the keys; see altmail domain dns %s", k.domain)
+		return mailstore.NewError(mailstore.ErrConflict,
+			"another command changed the keys; see altmail domain dns %s", k.domain)
 	}
 	return nil
 }
@@ -275,7 +278,9 @@ func (s *Service) beginRotation(ctx context.Context, out *zone.Zone, k domainKey
 	switch {
 	case k.NextOwner != "" && k.NextOwner == k.Owner:
 		k.NextOwner = ""
-		out.AddNote("%s signs with the keys of %s; to replace them for all domains, run: altmail domain dkim rotate %[2]s", k.domain, k.Owner)
+		out.AddNote(
+			"%s signs with the keys of %s; to replace them for all domains, run: altmail domain dkim rotate %[2]s",
+			k.domain, k.Owner)
 		return nil
 	case k.NextOwner != "":
 		addAliases(out, k.domain, k.NextOwner, zone.Optional)
@@ -310,7 +315,8 @@ func (s *Service) listNextRecords(k domainKeys) ([]sign.Record, error) {
 		return nil, err
 	}
 	if owner.Active == nil {
-		return nil, mailstore.NewError(mailstore.ErrConflict, "%s has no keys; run: altmail domain dkim rotate %s --restart", k.NextOwner, k.domain)
+		return nil, mailstore.NewError(mailstore.ErrConflict,
+			"%s has no keys; run: altmail domain dkim rotate %s --restart", k.NextOwner, k.domain)
 	}
 	return owner.Active.InSlot(owner.domain).Records(k.domain), nil
 }
@@ -321,7 +327,9 @@ func (s *Service) finishRotation(ctx context.Context, out *zone.Zone, k domainKe
 		return err
 	}
 	if err := s.checkPublished(ctx, records); err != nil {
-		return mailstore.NewError(mailstore.ErrConflict, "%v; the new keys do not sign yet. Publish the records of altmail domain dns %s, then try again", err, k.domain)
+		return mailstore.NewError(mailstore.ErrConflict,
+			"%v; the new keys do not sign yet. Publish the records of altmail domain dns %s, then try again",
+			err, k.domain)
 	}
 	k.Activate(time.Now())
 	s.addKeys(out, k)

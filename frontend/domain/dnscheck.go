@@ -137,12 +137,14 @@ func (s *Service) CheckRecords(ctx context.Context, domain string) (zone.Result,
 		return zone.Result{}, err
 	}
 	if len(v.client.Resolver.Servers()) == 0 {
-		return zone.Result{}, errors.Join(v.failed, mailstore.NewError(mailstore.ErrNotPermitted, "this node cannot ask DNS; set outbound.resolver"))
+		return zone.Result{}, errors.Join(v.failed, mailstore.NewError(mailstore.ErrNotPermitted,
+			"this node cannot ask DNS; set outbound.resolver"))
 	}
 	r := v.client.Check(ctx, &v.Cluster, z)
 	r.Notes = append(r.Notes, z.Notes...)
 	for _, name := range v.silent {
-		r.Notes = append(r.Notes, fmt.Sprintf("! %s has never reported its addresses, so the check omits it; start it", name))
+		r.Notes = append(r.Notes, fmt.Sprintf(
+			"! %s has never reported its addresses, so the check omits it; start it", name))
 	}
 	verdict := judgeResult(r, v.Provider)
 	if v.failed != nil {
@@ -199,7 +201,9 @@ func (s *Service) ListDNSWarnings() (lines []string) {
 		}
 		for _, record := range r.Records {
 			kind, name, _ := strings.Cut(record, " ")
-			lines = append(lines, fmt.Sprintf("the %s records of %s are missing or wrong; this prints the lines to change: altmail domain dns --check %s", kind, name, provider))
+			lines = append(lines, fmt.Sprintf(
+				"the %s records of %s are missing or wrong; "+
+					"this prints the lines to change: altmail domain dns --check %s", kind, name, provider))
 		}
 		domains = slices.Delete(domains, i, i+1)
 	}
@@ -208,7 +212,9 @@ func (s *Service) ListDNSWarnings() (lines []string) {
 		what = "domains whose SPF record in DNS does not fit the nodes"
 	}
 	if len(domains) > 0 {
-		lines = append(lines, fmt.Sprintf("%s: %d (such as %s); this prints the lines to change: altmail domain dns --check. To silence a domain, list it in provider.unchecked_domains",
+		lines = append(lines, fmt.Sprintf(
+			"%s: %d (such as %s); this prints the lines to change: altmail domain dns --check. "+
+				"To silence a domain, list it in provider.unchecked_domains",
 			what, len(domains), strings.Join(domains[:min(len(domains), 3)], ", ")))
 	}
 	return lines

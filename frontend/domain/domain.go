@@ -128,9 +128,12 @@ func (s *Service) RemoveDomain(ctx context.Context, name string) (notes []string
 	case !ok:
 		return nil, unknownDomain(domain)
 	case n > 0:
-		return nil, mailstore.NewError(mailstore.ErrNotPermitted, "%s still has addresses (%d): remove them, or erase their accounts with altmail account close --now; see altmail account list", domain, n)
+		return nil, mailstore.NewError(mailstore.ErrNotPermitted,
+			"%s still has addresses (%d): remove them, or erase their accounts with altmail account close --now; "+
+				"see altmail account list", domain, n)
 	case domain == s.DescribeProvider().Domain && len(counts) > 1:
-		return nil, mailstore.NewError(mailstore.ErrNotPermitted, "the DNS records of all other domains refer to %s; change provider.domain first", domain)
+		return nil, mailstore.NewError(mailstore.ErrNotPermitted,
+			"the DNS records of all other domains refer to %s; change provider.domain first", domain)
 	}
 	k, err := s.readLocalKeys(domain)
 	if err != nil {
@@ -141,7 +144,8 @@ func (s *Service) RemoveDomain(ctx context.Context, name string) (notes []string
 		return nil, err
 	}
 	if borrower != "" {
-		return nil, mailstore.NewError(mailstore.ErrNotPermitted, "%s signs with the keys of %s; first run: altmail domain dkim rotate %[1]s", borrower, domain)
+		return nil, mailstore.NewError(mailstore.ErrNotPermitted,
+			"%s signs with the keys of %s; first run: altmail domain dkim rotate %[1]s", borrower, domain)
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -192,7 +196,8 @@ func (s *Service) DescribePostmaster(domain string) string {
 	case err != nil:
 		return fmt.Sprintf("could not look up postmaster@%s: %v", domain, err)
 	case to == "":
-		return fmt.Sprintf("no account receives postmaster@%s yet; choose one with: altmail domain postmaster ADDRESS", domain)
+		return fmt.Sprintf(
+			"no account receives postmaster@%s yet; choose one with: altmail domain postmaster ADDRESS", domain)
 	default:
 		return fmt.Sprintf("mail for postmaster@%s goes to %s; see altmail domain list", domain, to)
 	}

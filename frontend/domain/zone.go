@@ -232,12 +232,16 @@ func (s *Service) ListRecords(ctx context.Context, domain string) (z *zone.Zone,
 			return nil, nil, err
 		}
 		if !known {
-			z.AddNote("! these records refer to %s, which is not a domain of this cluster; run: altmail domain add %[1]s", v.Provider)
+			z.AddNote(
+				"! these records refer to %s, which is not a domain of this cluster; run: altmail domain add %[1]s",
+				v.Provider)
 		}
 	}
 	for _, h := range v.Hosts {
 		if h.Down && z.Domain == v.Provider {
-			z.AddNote("! %s does not answer; to see which records to take out meanwhile, run: altmail domain dns --check %s", h.Node, z.Domain)
+			z.AddNote(
+				"! %s does not answer; to see which records to take out meanwhile, run: altmail domain dns --check %s",
+				h.Node, z.Domain)
 		}
 	}
 	if len(z.Elsewhere) > 0 {

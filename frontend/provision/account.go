@@ -40,7 +40,8 @@ func (s *Service) checkMajority(ctx context.Context) error {
 // names an account by an address goes through it. For a token it knows no private alias; see ForToken.
 func (s *Service) Resolve(ctx context.Context, address string) (lookup.AccountInfo, error) {
 	if !strings.Contains(address, "@") {
-		return lookup.AccountInfo{}, mailstore.NewError(mailstore.ErrNoAddress, "name the account by a whole address, like anna@example.org")
+		return lookup.AccountInfo{}, mailstore.NewError(mailstore.ErrNoAddress,
+			"name the account by a whole address, like anna@example.org")
 	}
 	if err := s.checkMajority(ctx); err != nil {
 		return lookup.AccountInfo{}, err
@@ -79,7 +80,9 @@ func (s *Service) OpenSending(ctx context.Context, id mailstore.AccountID) (*loo
 }
 
 // WithAccount runs f on the account of an address.
-func (s *Service) WithAccount(ctx context.Context, address string, f func(context.Context, mailstore.AccountID) error) error {
+func (s *Service) WithAccount(
+	ctx context.Context, address string, f func(context.Context, mailstore.AccountID) error,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	i, err := s.Find(ctx, address)
@@ -91,7 +94,9 @@ func (s *Service) WithAccount(ctx context.Context, address string, f func(contex
 
 // changeAndDisconnect is like WithAccount but also closes the account's connections, even
 // if the outcome of the change is unknown.
-func (s *Service) changeAndDisconnect(ctx context.Context, address string, f func(context.Context, mailstore.AccountID) error) error {
+func (s *Service) changeAndDisconnect(
+	ctx context.Context, address string, f func(context.Context, mailstore.AccountID) error,
+) error {
 	return s.WithAccount(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
 		err := f(ctx, a)
 		if err == nil || errors.Is(err, cluster.ErrUnavailable) {
@@ -105,7 +110,9 @@ func (s *Service) changeAndDisconnect(ctx context.Context, address string, f fun
 func (s *Service) disconnect(ctx context.Context, a mailstore.AccountID) {
 	_, silent, err := s.Clients.Kick(ctx, cluster.NodeID{}, session.Filter{Account: a})
 	if err != nil || len(silent) > 0 {
-		s.Log.Warn("could not close all connections of a changed account; use altmail session kick", "account", a, "silent", len(silent), "err", err)
+		s.Log.Warn(
+			"could not close all connections of a changed account; use altmail session kick",
+			"account", a, "silent", len(silent), "err", err)
 	}
 }
 
@@ -269,7 +276,9 @@ func (n *NewAccount) findClaimant() claimant {
 }
 
 // createAccount creates an account if the claimant may have its address.
-func (s *Service) createAccount(ctx context.Context, a commit.AddAccount, by claimant) (id mailstore.AccountID, notes []string, err error) {
+func (s *Service) createAccount(
+	ctx context.Context, a commit.AddAccount, by claimant,
+) (id mailstore.AccountID, notes []string, err error) {
 	notes, err = s.checkClaim(ctx, claim{by: by, address: a.Address})
 	if err != nil {
 		return 0, nil, err
@@ -309,7 +318,9 @@ func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount, oper
 	}
 	difference := findDifference(add, i, terms)
 	if difference != "" {
-		return false, mailstore.NewError(mailstore.ErrExists, "%s exists already with another %s, so nothing was changed; to change it, use altmail account set or quota (SetTerms or SetQuota)", add.Address, difference)
+		return false, mailstore.NewError(mailstore.ErrExists,
+			"%s exists already with another %s, so nothing was changed; "+
+				"to change it, use altmail account set or quota (SetTerms or SetQuota)", add.Address, difference)
 	}
 	same, err := s.isSameCredential(ctx, a, terms, add, operator)
 	if err != nil {
@@ -319,7 +330,9 @@ func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount, oper
 		return false, nil
 	}
 	if !same {
-		return false, mailstore.NewError(mailstore.ErrExists, "%s exists already, but not with this password or invitation, so nothing was changed; for a new password, use altmail account reset (ResetAccount)", add.Address)
+		return false, mailstore.NewError(mailstore.ErrExists,
+			"%s exists already, but not with this password or invitation, so nothing was changed; "+
+				"for a new password, use altmail account reset (ResetAccount)", add.Address)
 	}
 	if i.Status == lookup.Opening {
 		return true, s.Commit.UpdateMailGroup(ctx, i.ID)
@@ -341,7 +354,9 @@ func findDifference(add commit.AddAccount, i lookup.AccountInfo, t lookup.Terms)
 }
 
 // isSameCredential reports whether an account has the password or the invitation of add.
-func (s *Service) isSameCredential(ctx context.Context, a *lookup.Account, t lookup.Terms, add commit.AddAccount, operator bool) (bool, error) {
+func (s *Service) isSameCredential(
+	ctx context.Context, a *lookup.Account, t lookup.Terms, add commit.AddAccount, operator bool,
+) (bool, error) {
 	login, err := s.Lookup.Credentials(a)
 	if err != nil {
 		return false, err
@@ -362,7 +377,9 @@ func (s *Service) isSameCredential(ctx context.Context, a *lookup.Account, t loo
 // comparePasswordOnce reports to a token whether an account has a password. A token must not guess
 // passwords. It may compare only one that a token gave, and never again after a mismatch. The right
 // is taken before the comparison, so parallel calls gain nothing.
-func (s *Service) comparePasswordOnce(ctx context.Context, id mailstore.AccountID, login *lookup.Login, password []byte) (bool, error) {
+func (s *Service) comparePasswordOnce(
+	ctx context.Context, id mailstore.AccountID, login *lookup.Login, password []byte,
+) (bool, error) {
 	allowed := false
 	err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		allowed = c.Terms.SignUp == signUpPassword
@@ -431,7 +448,8 @@ func (s *Service) ResumeAccount(ctx context.Context, address string, operator bo
 				return nil
 			}
 			if !operator && !c.Terms.SuspendedByToken {
-				return mailstore.NewError(mailstore.ErrNotPermitted, "the operator has suspended %s, so no token can resume it", address)
+				return mailstore.NewError(mailstore.ErrNotPermitted,
+					"the operator has suspended %s, so no token can resume it", address)
 			}
 			restartStep(&c.Terms)
 			c.Suspended = false
@@ -447,7 +465,9 @@ func (s *Service) ResumeAccount(ctx context.Context, address string, operator bo
 
 // changeSuspension commits a suspension or its end in one step with the terms that say whose it is,
 // so that a token's call cannot undo an overlapping one of the operator (H31).
-func (s *Service) changeSuspension(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
+func (s *Service) changeSuspension(
+	ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error,
+) error {
 	if err := s.Commit.ChangeAccount(ctx, id, edit); err != nil {
 		return err
 	}
@@ -466,7 +486,9 @@ func (s *Service) OpenForImport(ctx context.Context, address string) (*lookup.Ac
 
 // changeTermsIfReadable edits an account's terms, unless its records are damaged. Such an account
 // takes no automatic step.
-func (s *Service) changeTermsIfReadable(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange)) error {
+func (s *Service) changeTermsIfReadable(
+	ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange),
+) error {
 	err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		edit(c)
 		return nil

@@ -61,7 +61,8 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 				return mailstore.ErrNoAddress
 			}
 			if stored == c.Info.Addresses[0] {
-				return mailstore.NewError(mailstore.ErrNotPermitted, "%s is the account's main address and can't be removed; see altmail account rename", address)
+				return mailstore.NewError(mailstore.ErrNotPermitted,
+					"%s is the account's main address and can't be removed; see altmail account rename", address)
 			}
 			s.removeAlias(c, stored)
 			return nil
@@ -108,7 +109,9 @@ func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, e
 	i, err := s.Resolve(ctx, address)
 	switch {
 	case err == nil && i.Status == lookup.Reopenable:
-		return false, mailstore.NewError(mailstore.ErrNotPermitted, "%[1]s belongs to a closed account that is not erased yet; first run: altmail account close --now %[1]s", address)
+		return false, mailstore.NewError(mailstore.ErrNotPermitted,
+			"%[1]s belongs to a closed account that is not erased yet; first run: altmail account close --now %[1]s",
+			address)
 	case err == nil:
 		return false, mailstore.NewError(mailstore.ErrNotPermitted, "%s is not held, but in use by %s", address, i.Addresses[0])
 	case !errors.Is(err, mailstore.ErrNoAddress):
@@ -165,10 +168,14 @@ func (s *Service) explainTaken(address string, id mailstore.AccountID, operator 
 	case !operator:
 		return errUnavailable
 	case owner.ID == 0:
-		return mailstore.NewError(mailstore.ErrExists, "%[1]s is held until %[2]s, because a new owner would get the former one's mail; to give it out anyway, first run: altmail address release %[1]s",
+		return mailstore.NewError(mailstore.ErrExists,
+			"%[1]s is held until %[2]s, because a new owner would get the former one's mail; "+
+				"to give it out anyway, first run: altmail address release %[1]s",
 			address, formatTime(hold.End))
 	case owner.Status == lookup.Reopenable:
-		return mailstore.NewError(mailstore.ErrExists, "%[1]s belongs to a closed account, and is held after its erasure; to undo the close: altmail account reopen %[1]s", address)
+		return mailstore.NewError(mailstore.ErrExists,
+			"%[1]s belongs to a closed account, and is held after its erasure; "+
+				"to undo the close: altmail account reopen %[1]s", address)
 	}
 	return mailstore.NewError(mailstore.ErrExists, "%s belongs to the account %s already", address, owner.Addresses[0])
 }
@@ -199,12 +206,15 @@ func (s *Service) checkDomain(ctx context.Context, address string, operator bool
 			fewestEdits = n
 		}
 	}
-	return mailstore.NewError(mailstore.ErrBadName, "%[1]s is not a domain of this cluster%[2]s; to add it, run: altmail domain add %[1]s", domain, similar)
+	return mailstore.NewError(mailstore.ErrBadName,
+		"%[1]s is not a domain of this cluster%[2]s; to add it, run: altmail domain add %[1]s", domain, similar)
 }
 
 // withDomain runs add, which creates a valid address, if the address's domain exists. The
 // operator's first address also creates its domain, which is reported in the notes or the error.
-func (s *Service) withDomain(ctx context.Context, address string, operator bool, add func() error) (notes []string, err error) {
+func (s *Service) withDomain(
+	ctx context.Context, address string, operator bool, add func() error,
+) (notes []string, err error) {
 	names, err := s.Lookup.ListDomainNames()
 	if err != nil {
 		return nil, err
@@ -255,7 +265,8 @@ func (s *Service) checkForwarding(ctx context.Context, id mailstore.AccountID) e
 		return err
 	}
 	if !allowed.Forwarding {
-		return mailstore.NewError(mailstore.ErrNotPermitted, "the account's plan or state does not allow forwarding; see altmail account show %s", a.Address())
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"the account's plan or state does not allow forwarding; see altmail account show %s", a.Address())
 	}
 	return nil
 }

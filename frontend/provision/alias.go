@@ -215,10 +215,12 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 // would make (H26).
 func checkRepeatedClaim(a lookup.Alias, note string) error {
 	if a.Off {
-		return mailstore.NewError(mailstore.ErrNotPermitted, "you have this address already, but it is switched off; switch it on in the list")
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"you have this address already, but it is switched off; switch it on in the list")
 	}
 	if a.Note != note {
-		return mailstore.NewError(mailstore.ErrNotPermitted, "you have this address already, with another note; change the note in the list")
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"you have this address already, with another note; change the note in the list")
 	}
 	return nil
 }
@@ -249,7 +251,8 @@ func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) erro
 	case claimed >= limit:
 		return mailstore.NewError(mailstore.ErrLimit, "your plan allows no more aliases (the limit is %d)", limit)
 	case holds >= limit+spareHolds && hold.Account != c.Info.ID:
-		return mailstore.NewError(mailstore.ErrLimit, "you have removed too many aliases lately; you can still take one of those back")
+		return mailstore.NewError(mailstore.ErrLimit,
+			"you have removed too many aliases lately; you can still take one of those back")
 	}
 	return nil
 }

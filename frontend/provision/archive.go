@@ -40,7 +40,8 @@ func (l *archives) beginArchive(id mailstore.AccountID) (end func(), err error) 
 	defer l.mu.Unlock()
 	switch {
 	case l.running[id]:
-		return nil, mailstore.NewError(mailstore.ErrLimit, "a download of this account is already running; wait for it or cancel it")
+		return nil, mailstore.NewError(mailstore.ErrLimit,
+			"a download of this account is already running; wait for it or cancel it")
 	case len(l.running) >= maxArchives:
 		return nil, mailstore.NewError(mailstore.ErrLimit, "the server is busy; try again in a few minutes")
 	case l.running == nil:
@@ -258,7 +259,9 @@ var errPageFull = errors.New("a page is full")
 
 // ReadMessages calls fn for each listed message with its body, which is nil if no node has it.
 // It holds no view while fn runs, so it omits messages that are expunged meanwhile.
-func ReadMessages(ctx context.Context, a *lookup.Account, list Listing, fn func(*mailstore.Message, *lookup.Body) error) error {
+func ReadMessages(
+	ctx context.Context, a *lookup.Account, list Listing, fn func(*mailstore.Message, *lookup.Body) error,
+) error {
 	const pageSize = 500
 	first := mailstore.UID(1)
 	for {
@@ -292,7 +295,9 @@ func listFrom(a *lookup.Account, list Listing, first mailstore.UID, fn func(*mai
 	return list(v, first, fn)
 }
 
-func readMessage(ctx context.Context, a *lookup.Account, m *mailstore.Message, fn func(*mailstore.Message, *lookup.Body) error) (err error) {
+func readMessage(
+	ctx context.Context, a *lookup.Account, m *mailstore.Message, fn func(*mailstore.Message, *lookup.Body) error,
+) (err error) {
 	if err := ctx.Err(); err != nil {
 		return err
 	}

@@ -70,7 +70,8 @@ func (s *Service) SendBroadcast(ctx context.Context, b Broadcast) (accounts int,
 			return nil
 		}
 		if len(*all) >= maxBroadcasts || slices.ContainsFunc(*all, broadcast.isRunning) {
-			return mailstore.NewError(mailstore.ErrLimit, "another broadcast is being sent, or there were %d in the last week; try again later", maxBroadcasts)
+			return mailstore.NewError(mailstore.ErrLimit,
+				"another broadcast is being sent, or there were %d in the last week; try again later", maxBroadcasts)
 		}
 		batch, err := s.selectBatch(ctx, b, 0)
 		if err != nil {
@@ -112,7 +113,9 @@ func (s *Service) checkBroadcast(ctx context.Context, b Broadcast) (Broadcast, e
 	hasText := strings.TrimSpace(b.Text) != "" && len(b.Text) <= MaxBroadcast
 	isUTF8 := utf8.ValidString(b.Subject+b.Text) && !strings.ContainsRune(b.Subject+b.Text, 0)
 	if !hasSubject || !hasText || !isUTF8 {
-		return Broadcast{}, mailstore.NewError(mailstore.ErrBadName, "a broadcast needs a subject of at most %d bytes and a text of at most %d KiB, in UTF-8", maxSubject, MaxBroadcast>>10)
+		return Broadcast{}, mailstore.NewError(mailstore.ErrBadName,
+			"a broadcast needs a subject of at most %d bytes and a text of at most %d KiB, in UTF-8",
+			maxSubject, MaxBroadcast>>10)
 	}
 	if err := s.checkMajority(ctx); err != nil {
 		return Broadcast{}, err
@@ -177,6 +180,7 @@ func (s *Service) isSelected(ctx context.Context, b Broadcast, i lookup.AccountI
 	}
 	return terms.Plan == b.Plan, nil
 }
+
 func (s *Service) readTerms(ctx context.Context, id mailstore.AccountID) (lookup.Terms, error) {
 	a, err := s.Lookup.Open(ctx, id)
 	if err != nil {

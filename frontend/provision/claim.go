@@ -51,13 +51,16 @@ var (
 	reservedName = &objection{"reserved-name", mailstore.ErrNotPermitted,
 		"is a reserved name: others, such as certificate authorities, may take its owner for the owner of the domain"}
 	closedDomain = &objection{"closed-domain", mailstore.ErrNotPermitted, "is in a domain that is not open to the claimant"}
-	caughtDomain = &objection{"catch-all", mailstore.ErrNotPermitted, "takes mail from the account that has the domain's catch-all"}
-	takenLogin   = &objection{"login", mailstore.ErrExists, "keeps another account from logging in with that name without a domain"}
+	caughtDomain = &objection{"catch-all", mailstore.ErrNotPermitted,
+		"takes mail from the account that has the domain's catch-all"}
+	takenLogin = &objection{"login", mailstore.ErrExists,
+		"keeps another account from logging in with that name without a domain"}
 )
 
 // objectToLookAlike names the other account, so that the operator can judge the likeness.
 func objectToLookAlike(account string) *objection {
-	return &objection{"look-alike", mailstore.ErrExists, "looks like an address of another account (" + account + "), or is a subaddress of one"}
+	return &objection{"look-alike", mailstore.ErrExists,
+		"looks like an address of another account (" + account + "), or is a subaddress of one"}
 }
 
 // ErrObjection means that the rule keeps an imported address out, unless the operator overrides it.
@@ -104,7 +107,9 @@ func (s *Service) checkClaim(ctx context.Context, c claim) (notes []string, err 
 		}
 		return nil, mailstore.NewError(ErrObjection, "%s %s", c.address, strings.Join(reasons, "; it also "))
 	case first == unusualName:
-		return nil, mailstore.NewError(first.kind, "the part before the @ may have only the letters a to z and digits, with single dots, hyphens or underscores between them")
+		return nil, mailstore.NewError(first.kind,
+			"the part before the @ may have only the letters a to z and digits, with single dots, "+
+				"hyphens or underscores between them")
 	case c.by == tokenClaim:
 		s.Log.Info("refused an address to an API token", "rule", first.name)
 	}

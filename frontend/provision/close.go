@@ -83,7 +83,9 @@ func (s *Service) EraseAccount(ctx context.Context, address string) (Closed, err
 // endAccount runs end, which closes or erases an account, unless the account has queued mail. It
 // then ends the account's connections. While the address of an erased account is held, it succeeds
 // without a change.
-func (s *Service) endAccount(ctx context.Context, address string, out *Closed, end func(context.Context, mailstore.AccountID) error) error {
+func (s *Service) endAccount(
+	ctx context.Context, address string, out *Closed, end func(context.Context, mailstore.AccountID) error,
+) error {
 	err := s.changeAndDisconnect(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		err := s.refuseIfOwnMailQueued(ctx, id, address)
 		if err != nil {
@@ -92,7 +94,8 @@ func (s *Service) endAccount(ctx context.Context, address string, out *Closed, e
 		// A failure costs only the note.
 		postmaster, err := s.Lookup.Postmaster()
 		if err == nil && postmaster.Account == id {
-			out.Notes = []string{"this account was the default postmaster; choose another with: altmail domain postmaster ADDRESS"}
+			out.Notes = []string{"this account was the default postmaster; " +
+				"choose another with: altmail domain postmaster ADDRESS"}
 		}
 		return end(ctx, id)
 	})
@@ -126,7 +129,9 @@ func (s *Service) RefuseIfClosed(ctx context.Context, address string) error {
 	if i.Status != lookup.Reopenable {
 		return nil
 	}
-	return mailstore.NewError(mailstore.ErrNotPermitted, "%[1]s is closed and waits for its erasure, so nothing was changed; first run: altmail account reopen %[1]s", address)
+	return mailstore.NewError(mailstore.ErrNotPermitted,
+		"%[1]s is closed and waits for its erasure, so nothing was changed; first run: altmail account reopen %[1]s",
+		address)
 }
 
 // CloseOwnAccount closes an account for its user, also a read-only one, and returns when its
@@ -161,7 +166,8 @@ func (s *Service) ReopenAccount(ctx context.Context, address string, operator bo
 				return nil
 			}
 			if t.Closure.InPerson && !operator {
-				return mailstore.NewError(mailstore.ErrNotPermitted, "the operator has closed %s, so no token can reopen it", address)
+				return mailstore.NewError(mailstore.ErrNotPermitted,
+					"the operator has closed %s, so no token can reopen it", address)
 			}
 			t.Closure = lookup.Closure{}
 			if t.Unpaid.Step == lookup.StepClosed {
@@ -202,7 +208,8 @@ func (s *Service) refuseIfQueued(ctx context.Context, id mailstore.AccountID, ad
 		return errors.Join(err, ctx.Err())
 	case st.Entries > 0:
 		return mailstore.NewError(mailstore.ErrNotPermitted,
-			"%[1]s has queued mail (entries: %[2]d); wait until it is sent, or discard it with: altmail queue delete --account %[1]s", address, st.Entries)
+			"%[1]s has queued mail (entries: %[2]d); "+
+				"wait until it is sent, or discard it with: altmail queue delete --account %[1]s", address, st.Entries)
 	}
 	return nil
 }

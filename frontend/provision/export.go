@@ -346,7 +346,11 @@ func (s *Service) exportOutgoing(ctx context.Context, a *lookup.Account) (any, e
 		return s.Lookup.Queue(ctx, lookup.QueueFilter{Account: a.ID(), History: true}, func(e *lookup.Entry) error {
 			var recipients []object
 			for i, to := range e.To {
-				recipients = append(recipients, object{"address": to.Address, "status": e.Status[i].String(), "reply": e.Replies[i]})
+				recipients = append(recipients, object{
+					"address": to.Address,
+					"status":  e.Status[i].String(),
+					"reply":   e.Replies[i],
+				})
 			}
 			return add(object{
 				"id":         e.ID.String(),

@@ -59,7 +59,8 @@ func (s *Service) checkPostmaster(ctx context.Context) error {
 		return err
 	}
 	if postmaster.Status == lookup.Suspended {
-		return mailstore.NewError(mailstore.ErrNotPermitted, "the default postmaster is suspended; run: altmail account resume %s", postmaster.Address)
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"the default postmaster is suspended; run: altmail account resume %s", postmaster.Address)
 	}
 	a, err := s.Lookup.Open(ctx, postmaster.Account)
 	if err != nil {
@@ -70,7 +71,8 @@ func (s *Service) checkPostmaster(ctx context.Context) error {
 		return err
 	}
 	if sending.Frozen != mailstore.NotHeld {
-		return mailstore.NewError(mailstore.ErrNotPermitted, "the default postmaster cannot send; run: altmail account sending %s --resume", postmaster.Address)
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"the default postmaster cannot send; run: altmail account sending %s --resume", postmaster.Address)
 	}
 	return nil
 }
@@ -123,7 +125,9 @@ func (s *Service) listNoticeTargets(ctx context.Context, a *lookup.Account, noti
 
 // deliverNotice stores a notice, once for each op. With forward, it also goes where the account
 // passes on its mail, because the user may never look into the INBOX.
-func (s *Service) deliverNotice(ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string, forward bool) error {
+func (s *Service) deliverNotice(
+	ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string, forward bool,
+) error {
 	m, err := s.composeNotice(lookup.RecipientDomain(a.Address()), "<"+a.Address()+">", subject, text)
 	if err != nil {
 		return err

@@ -171,7 +171,9 @@ func (s *Service) describeErasures(ctx context.Context) (notes, warnings []strin
 		}
 	}
 	if len(erasures) > 0 {
-		notes = append(notes, fmt.Sprintf("closed accounts that wait for their erasure: %d, the first at %s; see altmail erasure list. To stop that: altmail erasure pause",
+		notes = append(notes, fmt.Sprintf(
+			"closed accounts that wait for their erasure: %d, the first at %s; "+
+				"see altmail erasure list. To stop that: altmail erasure pause",
 			len(erasures), formatTime(slices.MinFunc(erasures, time.Time.Compare))))
 	}
 	if kept > 0 {
@@ -189,13 +191,17 @@ func (s *Service) describeErasures(ctx context.Context) (notes, warnings []strin
 	cannotNotify := errors.Is(postmasterErr, mailstore.ErrNoAddress) || errors.Is(postmasterErr, mailstore.ErrNotPermitted)
 	switch {
 	case pause != "" && due > 0:
-		warnings = append(warnings, fmt.Sprintf("%s, and holds back steps that are due (accounts: %d); review them and go on with: altmail erasure resume", DescribePause(pause), due))
+		warnings = append(warnings, fmt.Sprintf(
+			"%s, and holds back steps that are due (accounts: %d); review them and go on with: altmail erasure resume",
+			DescribePause(pause), due))
 	case pause != "":
 		notes = append(notes, DescribePause(pause)+"; to end that: altmail erasure resume")
 	case cannotNotify:
 		warnings = append(warnings, "erasures and steps of non-payment cannot be announced, because "+postmasterErr.Error())
 	case stuck > 0:
-		warnings = append(warnings, fmt.Sprintf("the erasure of closed accounts is overdue (accounts: %d); see altmail erasure list, altmail queue list and journalctl -u altmail", stuck))
+		warnings = append(warnings, fmt.Sprintf(
+			"the erasure of closed accounts is overdue (accounts: %d); "+
+				"see altmail erasure list, altmail queue list and journalctl -u altmail", stuck))
 	}
 	return notes, warnings
 }

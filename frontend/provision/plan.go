@@ -23,7 +23,8 @@ const (
 var planName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,39}$`)
 
 func newNoPlanError(name string) error {
-	return mailstore.NewError(mailstore.ErrBadName, "there is no plan %.50q; see altmail plan list, or create it with altmail plan set", name)
+	return mailstore.NewError(mailstore.ErrBadName,
+		"there is no plan %.50q; see altmail plan list, or create it with altmail plan set", name)
 }
 
 // findPlan returns a plan as this node knows it.
@@ -57,7 +58,8 @@ func (s *Service) ListPlans(ctx context.Context) (lookup.Plans, map[string]int, 
 // SetPlan then updates the plan's accounts; Run completes that if it takes too long or fails.
 func (s *Service) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan)) (notes []string, err error) {
 	if !planName.MatchString(name) || name == None {
-		return nil, mailstore.NewError(mailstore.ErrBadName, "a plan's name has at most 40 letters, digits, dots, hyphens and underscores, and is not %q", None)
+		return nil, mailstore.NewError(mailstore.ErrBadName,
+			"a plan's name has at most 40 letters, digits, dots, hyphens and underscores, and is not %q", None)
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -70,7 +72,9 @@ func (s *Service) SetPlan(ctx context.Context, name string, edit func(*lookup.Pl
 		edit(&p)
 		plans[name] = p
 		if len(plans) > maxPlans || p.Aliases > MaxAliases || p.Undelete < 0 || p.Undelete > maxUndelete {
-			return mailstore.NewError(mailstore.ErrTooBig, "there are at most %d plans, each with at most %d aliases and an undelete time of at most 365d", maxPlans, MaxAliases)
+			return mailstore.NewError(mailstore.ErrTooBig,
+				"there are at most %d plans, each with at most %d aliases and an undelete time of at most 365d",
+				maxPlans, MaxAliases)
 		}
 		return nil
 	})
@@ -84,7 +88,7 @@ func (s *Service) SetPlan(ctx context.Context, name string, edit func(*lookup.Pl
 	return nil, nil
 }
 
-// applyPlanToAll calls applyPlan for all accounts that have a plan.
+// applyPlanToAll calls applyPlan for all accounts that have the named plan.
 func (s *Service) applyPlanToAll(ctx context.Context, name string) error {
 	all, err := s.Lookup.ListTerms()
 	if err != nil {
@@ -140,7 +144,8 @@ func listCopied(p lookup.Plan) lookup.Copied {
 // RemovePlan removes a plan that nothing uses. Removing it twice is no error.
 func (s *Service) RemovePlan(ctx context.Context, name string) error {
 	if name == s.readPolicy().DefaultPlan {
-		return mailstore.NewError(mailstore.ErrNotPermitted, "new accounts get the plan %s; first run: altmail config unset accounts.default_plan", name)
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"new accounts get the plan %s; first run: altmail config unset accounts.default_plan", name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -148,7 +153,9 @@ func (s *Service) RemovePlan(ctx context.Context, name string) error {
 		// The counts are partial if some terms are damaged, but may still show that the plan is in use.
 		_, counts, err := s.ListPlans(ctx)
 		if _, ok := plans[name]; ok && counts[name] > 0 {
-			return mailstore.NewError(mailstore.ErrNotPermitted, "the plan %[1]s is in use (accounts: %[2]d); see altmail account list --plan %[1]s, and move them with altmail account set", name, counts[name])
+			return mailstore.NewError(mailstore.ErrNotPermitted,
+				"the plan %[1]s is in use (accounts: %[2]d); "+
+					"see altmail account list --plan %[1]s, and move them with altmail account set", name, counts[name])
 		}
 		delete(plans, name)
 		return err

@@ -42,7 +42,8 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 		return nil, err
 	}
 	if changesOnlyCase(i, r) {
-		return nil, mailstore.NewError(mailstore.ErrBadName, "%s is the main address already; a rename cannot change only its case", i.Addresses[0])
+		return nil, mailstore.NewError(mailstore.ErrBadName,
+			"%s is the main address already; a rename cannot change only its case", i.Addresses[0])
 	}
 	var old string // stays empty if an earlier call has renamed the account
 	err = s.changeAccount(ctx, i.ID, func(c *commit.AccountChange) error {
@@ -88,7 +89,9 @@ func (s *Service) findRenamed(ctx context.Context, r Rename) (lookup.AccountInfo
 }
 
 // changeMain makes r.New the main address in a change. visible is the account as the caller may see it.
-func (s *Service) changeMain(ctx context.Context, c *commit.AccountChange, visible lookup.AccountInfo, r Rename) (notes []string, err error) {
+func (s *Service) changeMain(
+	ctx context.Context, c *commit.AccountChange, visible lookup.AccountInfo, r Rename,
+) (notes []string, err error) {
 	old := c.Info.Addresses[0]
 	c.Main = r.New
 	if r.RemoveOld {
@@ -124,7 +127,9 @@ func (s *Service) changeMain(ctx context.Context, c *commit.AccountChange, visib
 // for more than the earlier call has done (H26).
 func checkRepeatedRename(i lookup.AccountInfo, r Rename) error {
 	if isOwn(i, r.Old) && r.RemoveOld {
-		return mailstore.NewError(mailstore.ErrExists, "%s is the main address already, so nothing was removed; to remove an alias, use altmail address remove (RemoveAddress)", r.New)
+		return mailstore.NewError(mailstore.ErrExists,
+			"%s is the main address already, so nothing was removed; "+
+				"to remove an alias, use altmail address remove (RemoveAddress)", r.New)
 	}
 	return nil
 }
@@ -146,7 +151,8 @@ func (s *Service) moveSubscriptions(ctx context.Context, id mailstore.AccountID,
 	for _, grantee := range grantees {
 		err := s.resubscribe(ctx, grantee, owner, old)
 		if errors.Is(err, cluster.ErrUnavailable) {
-			return fmt.Errorf("the account is renamed; repeat the command so that others see its shared mailboxes again: %w", err)
+			return fmt.Errorf(
+				"the account is renamed; repeat the command so that others see its shared mailboxes again: %w", err)
 		}
 		if err != nil { // such as a suspended user, who can subscribe later
 			s.Log.Warn("could not move a subscription to a renamed account", "account", grantee, "err", err)

@@ -43,7 +43,8 @@ func CheckScript(ctx context.Context, a *lookup.Account, name string, src []byte
 			return nil, err
 		}
 		if !allowed.Redirects {
-			warnings = slices.Insert(warnings, 0, "this account's plan does not allow redirect and notify; they do nothing, and the message is kept")
+			warnings = slices.Insert(warnings, 0,
+				"this account's plan does not allow redirect and notify; they do nothing, and the message is kept")
 		}
 	}
 	warnings = append(warnings, s.Warnings...)
@@ -52,7 +53,9 @@ func CheckScript(ctx context.Context, a *lookup.Account, name string, src []byte
 
 // listBrokenIncludes describes the scripts that s includes, directly or not, and that are
 // missing or not valid.
-func listBrokenIncludes(ctx context.Context, a *lookup.Account, name string, s *scriptcache.Info) (broken []string, err error) {
+func listBrokenIncludes(
+	ctx context.Context, a *lookup.Account, name string, s *scriptcache.Info,
+) (broken []string, err error) {
 	// One script answers to many spellings of its name; each is compiled once.
 	seen := map[string]bool{lookup.IncludeKey(name): true}
 	todo := slices.Clone(s.Includes)
@@ -88,7 +91,9 @@ func listBrokenIncludes(ctx context.Context, a *lookup.Account, name string, s *
 
 // PutScript stores a script if it compiles. An app password gets mailstore.ErrAppPassword for this
 // and any other change that concerns redirect or notify.
-func PutScript(ctx context.Context, w *commit.Writer, a *lookup.Account, name string, src []byte) (warnings []string, err error) {
+func PutScript(
+	ctx context.Context, w *commit.Writer, a *lookup.Account, name string, src []byte,
+) (warnings []string, err error) {
 	warnings, err = CheckScript(ctx, a, name, src)
 	if err != nil {
 		return nil, err
@@ -161,7 +166,9 @@ func ListScripts(a *lookup.Account) ([]lookup.Script, error) {
 
 // PutDraft is PutScript, but also stores a script that is not valid, with a warning, unless
 // it would replace the active one.
-func PutDraft(ctx context.Context, w *commit.Writer, a *lookup.Account, name string, src []byte) (warnings []string, err error) {
+func PutDraft(
+	ctx context.Context, w *commit.Writer, a *lookup.Account, name string, src []byte,
+) (warnings []string, err error) {
 	warnings, err = PutScript(ctx, w, a, name, src)
 	if !errors.Is(err, ErrInvalidScript) {
 		return warnings, err

@@ -88,7 +88,7 @@ func walkActive(ctx context.Context, a *lookup.Account, skip string) (*includeWa
 	}
 	name, src, _, err := a.ActiveScript()
 	if err != nil {
-		return w, err
+		return nil, err
 	}
 	if src == nil || name == skip {
 		return w, nil

@@ -51,7 +51,9 @@ func (s *Service) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) erro
 	if *t == before {
 		return nil
 	}
-	return mailstore.NewError(mailstore.ErrExists, "the account is paid until %s, so this call is out of date, but it has another plan, customer or step; nothing was changed. To set those, leave out paid_until and only_later",
+	return mailstore.NewError(mailstore.ErrExists,
+		"the account is paid until %s, so this call is out of date, but it has another plan, customer or step; "+
+			"nothing was changed. To set those, leave out paid_until and only_later",
 		before.PaidUntil.Format(time.DateOnly))
 }
 
@@ -62,7 +64,8 @@ func parsePaidUntil(text string) (time.Time, error) {
 	}
 	day, err := time.Parse(time.DateOnly, text)
 	if err != nil || day.Year() < 2000 || day.Year() > 2200 {
-		return time.Time{}, mailstore.NewError(mailstore.ErrBadName, "%.40q is not a date of these centuries, such as 2027-01-31, or %s", text, None)
+		return time.Time{}, mailstore.NewError(mailstore.ErrBadName,
+			"%.40q is not a date of these centuries, such as 2027-01-31, or %s", text, None)
 	}
 	return day, nil
 }
@@ -105,7 +108,8 @@ func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint6
 			return nil
 		}
 	}
-	return mailstore.NewError(mailstore.ErrBadName, "%.40q is not one of %s, reminder, read-only, deferred, closed", ch.Step, None)
+	return mailstore.NewError(mailstore.ErrBadName,
+		"%.40q is not one of %s, reminder, read-only, deferred, closed", ch.Step, None)
 }
 
 // recordPayment sets the last paid day. Another day ends all steps of non-payment. A close by the
@@ -152,7 +156,8 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 			notes = s.listDateNotes(t)
 		}
 		if by := t.Closure.By; by != "" && by != byNonPayment {
-			notes = append(notes, "! the account was closed by the "+by+" and stays so; to undo that: altmail account reopen "+address+" (ReopenAccount)")
+			notes = append(notes, "! the account was closed by the "+by+
+				" and stays so; to undo that: altmail account reopen "+address+" (ReopenAccount)")
 		}
 		if t.Plan != "" && ch.Plan != "" { // it may have been removed or changed meanwhile
 			if err := s.applyPlan(ctx, id, t); err != nil {
@@ -179,7 +184,8 @@ func (s *Service) commitTerms(ctx context.Context, id mailstore.AccountID, ch Te
 		}
 		t = c.Terms
 		if ch.Step != "" && t.Unpaid.Step > lookup.StepReminder && s.isPostmaster(id) {
-			return mailstore.NewError(mailstore.ErrNotPermitted, "this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
+			return mailstore.NewError(mailstore.ErrNotPermitted,
+				"this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
 		}
 		return nil
 	})
@@ -197,7 +203,9 @@ func (s *Service) findFormerUndelete(before, after lookup.Terms, byToken bool) l
 
 // endFormerUndelete lets the undelete time of an account's plan apply once that is due and erasure
 // is not paused. It returns when to look again, or zero.
-func (s *Service) endFormerUndelete(ctx context.Context, now conditions, id mailstore.AccountID, former lookup.FormerUndelete) (due time.Time, err error) {
+func (s *Service) endFormerUndelete(
+	ctx context.Context, now conditions, id mailstore.AccountID, former lookup.FormerUndelete,
+) (due time.Time, err error) {
 	if former.Keep == 0 || now.pause != "" {
 		return time.Time{}, nil
 	}
@@ -216,7 +224,8 @@ func (s *Service) endFormerUndelete(ctx context.Context, now conditions, id mail
 func (s *Service) listDateNotes(t lookup.Terms) []string {
 	now, _ := s.readClock()
 	if !t.PaidUntil.IsZero() && findPaidEnd(t).Before(now) {
-		return []string{"! " + t.PaidUntil.Format(time.DateOnly) + " is in the past; the steps of non-payment begin with a reminder, and each gets its full time"}
+		return []string{"! " + t.PaidUntil.Format(time.DateOnly) +
+			" is in the past; the steps of non-payment begin with a reminder, and each gets its full time"}
 	}
 	return nil
 }
@@ -250,7 +259,8 @@ func (s *Service) SetPostmaster(ctx context.Context, id mailstore.AccountID) err
 		return err
 	}
 	if i.Step > lookup.StepReminder {
-		return mailstore.NewError(mailstore.ErrNotPermitted, "the account is %v, and so cannot be the postmaster; see altmail account show", i.Step)
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"the account is %v, and so cannot be the postmaster; see altmail account show", i.Step)
 	}
 	return s.Commit.SetPostmaster(ctx, id)
 }

@@ -74,7 +74,9 @@ func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err er
 	q.Keep = s.Commit.TraceFor()
 	t.Keep = q.Keep
 	if q.Keep == 0 {
-		return t, mailstore.NewError(mailstore.ErrNotPermitted, "the trace is off (log.trace is 0, or log.addresses is off); switch it on with altmail config set log.trace 7d")
+		return t, mailstore.NewError(mailstore.ErrNotPermitted,
+			"the trace is off (log.trace is 0, or log.addresses is off); "+
+				"switch it on with altmail config set log.trace 7d")
 	}
 	silent := s.Trace.FlushCluster(ctx)
 	t.Result, err = trace.Search(ctx, s.Lookup, q)
@@ -87,8 +89,10 @@ func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err er
 		}
 	}
 	addNote(t.More, "only the newest %d events are shown; ask for fewer with --to, --from or --since", maxTraced)
-	addNote(t.Dropped > 0, "events dropped during floods of refused mail: %d; the mail log of each node has them", t.Dropped)
-	addNote(t.Replaced > 0, "hours in which an account had too many events, so that its oldest were dropped: %d", t.Replaced)
+	addNote(t.Dropped > 0,
+		"events dropped during floods of refused mail: %d; the mail log of each node has them", t.Dropped)
+	addNote(t.Replaced > 0,
+		"hours in which an account had too many events, so that its oldest were dropped: %d", t.Replaced)
 	addNote(silent > 0, "nodes that did not answer: %d; their last refusals may be missing", silent)
 	return t, nil
 }

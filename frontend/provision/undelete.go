@@ -70,17 +70,22 @@ func (s *Service) Undelete(ctx context.Context, a *lookup.Account, since time.Du
 	done, err := s.Commit.Undelete(ctx, a, since, mailbox)
 	switch {
 	case errors.Is(err, mailstore.ErrOverQuota):
-		err = mailstore.NewError(err, "the account is full (messages restored: %d); the rest can be restored once there is space", done.Messages)
+		err = mailstore.NewError(err,
+			"the account is full (messages restored: %d); the rest can be restored once there is space", done.Messages)
 	case errors.Is(err, mailstore.ErrLimit):
-		err = mailstore.NewError(err, "the account has too many folders, or a folder is full (messages restored: %d)", done.Messages)
+		err = mailstore.NewError(err,
+			"the account has too many folders, or a folder is full (messages restored: %d)", done.Messages)
 	case errors.Is(err, mailstore.ErrNoMailbox):
-		err = mailstore.NewError(mailstore.ErrConflict, "a folder was deleted meanwhile (messages restored: %d); try again", done.Messages)
+		err = mailstore.NewError(mailstore.ErrConflict,
+			"a folder was deleted meanwhile (messages restored: %d); try again", done.Messages)
 	}
 	return Undeleted(done), err
 }
 
 // UndeleteOwn is Undelete for the account's user, who may not use it while the account is read-only.
-func (s *Service) UndeleteOwn(ctx context.Context, a *lookup.Account, since time.Duration, mailbox string) (Undeleted, error) {
+func (s *Service) UndeleteOwn(
+	ctx context.Context, a *lookup.Account, since time.Duration, mailbox string,
+) (Undeleted, error) {
 	_, i, err := s.openOwn(ctx, a.ID())
 	if err != nil {
 		return Undeleted{}, err
@@ -103,7 +108,8 @@ func (s *Service) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *
 	defer cancel()
 	err := s.Commit.SetUndeleteTime(ctx, a, keep)
 	if errors.Is(err, mailstore.ErrLimit) {
-		err = mailstore.NewError(mailstore.ErrTooBig, "the undelete time is at most %d days", lookup.MaxUndeleteTime/(24*time.Hour))
+		err = mailstore.NewError(mailstore.ErrTooBig,
+			"the undelete time is at most %d days", lookup.MaxUndeleteTime/(24*time.Hour))
 	}
 	return err
 }

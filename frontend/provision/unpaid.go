@@ -81,7 +81,9 @@ func (s *Service) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.
 // sweepUnpaid takes and announces an account's next step of non-payment, if that is due. A pause
 // of erasure stops that, and so does a suspension, whose user could not read the mail (H25). It
 // returns when to look again, or zero.
-func (s *Service) sweepUnpaid(ctx context.Context, now conditions, id mailstore.AccountID, t lookup.Terms) (due time.Time, err error) {
+func (s *Service) sweepUnpaid(
+	ctx context.Context, now conditions, id mailstore.AccountID, t lookup.Terms,
+) (due time.Time, err error) {
 	before := t.Unpaid
 	if before.Step != lookup.StepNone && before.Announced.IsZero() {
 		return now.time, s.announceStep(ctx, id)
@@ -185,9 +187,11 @@ func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) erro
 // stepTexts holds each step's subject, and what it means.
 var stepTexts = [...]struct{ subject, effect string }{
 	lookup.StepReminder: {"Your mail account needs payment", ""},
-	lookup.StepReadOnly: {"Your mail account is read-only", "you can receive, read and delete mail, but not send, forward, upload or file any"},
-	lookup.StepDeferred: {"Your mail account receives no mail", "you can only read and delete your mail; new mail waits with its senders, who give up after some days"},
-	lookup.StepClosed:   {"Your mail account is closed", "you cannot log in, and mail to you is refused"},
+	lookup.StepReadOnly: {"Your mail account is read-only",
+		"you can receive, read and delete mail, but not send, forward, upload or file any"},
+	lookup.StepDeferred: {"Your mail account receives no mail",
+		"you can only read and delete your mail; new mail waits with its senders, who give up after some days"},
+	lookup.StepClosed: {"Your mail account is closed", "you cannot log in, and mail to you is refused"},
 }
 
 // composeStep returns the mail for terms whose step is being announced.

@@ -113,7 +113,8 @@ func (v Vacation) checkFields() error {
 	}
 	switch {
 	case !isText(v.Subject, "", MaxVacationSubject):
-		return mailstore.NewError(mailstore.ErrBadName, "the subject is one line of at most %d characters", MaxVacationSubject)
+		return mailstore.NewError(mailstore.ErrBadName,
+			"the subject is one line of at most %d characters", MaxVacationSubject)
 	case !isText(v.Text, "\n\t", MaxVacationText), v.On && strings.TrimSpace(v.Text) == "":
 		return mailstore.NewError(mailstore.ErrBadName, "the reply needs a text of at most %d characters", MaxVacationText)
 	case v.Last != "" && v.Last < v.First:
@@ -134,7 +135,8 @@ func SetVacation(ctx context.Context, w *commit.Writer, a *lookup.Account, v Vac
 	}
 	v.Script = old.Script
 	if lookup.IncludeKey(v.Script) == vacationScript {
-		return mailstore.NewError(mailstore.ErrExists, "your own filter has the name %s; rename it in your mail program first", vacationScript)
+		return mailstore.NewError(mailstore.ErrExists,
+			"your own filter has the name %s; rename it in your mail program first", vacationScript)
 	}
 	if _, err := PutScript(ctx, w, a, vacationScript, v.formatScript()); err != nil {
 		return err

@@ -72,14 +72,17 @@ func composeMail(now time.Time, node string, begun, ended []line, remaining int)
 	for _, l := range begun {
 		fmt.Fprintf(&b, "PROBLEM since %s:\n%s\n", formatTime(l.Began), l.Text)
 		if l.Begins >= flapAt {
-			fmt.Fprintf(&b, "This comes and goes. The next mail about it follows when it has been gone for %.0f hours.\n", flapGrace.Hours())
+			fmt.Fprintf(&b,
+				"This comes and goes. The next mail about it follows when it has been gone for %.0f hours.\n",
+				flapGrace.Hours())
 		}
 		b.WriteString("\n")
 	}
 	for _, l := range ended {
 		fmt.Fprintf(&b, "RESOLVED at %s (began %s):\n%s\n\n", formatTime(l.Ended), formatTime(l.Began), l.Text)
 	}
-	fmt.Fprintf(&b, "Open problems and warnings, as %s sees them: %d. To list them, run: altmail cluster status\n", node, remaining)
+	fmt.Fprintf(&b,
+		"Open problems and warnings, as %s sees them: %d. To list them, run: altmail cluster status\n", node, remaining)
 	all, subject := begun, "Problem: "
 	if len(begun) == 0 {
 		all, subject = ended, "Resolved: "

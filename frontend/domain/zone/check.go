@@ -88,14 +88,17 @@ func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
 		if len(servers) < views {
 			f := &out.Findings[k]
 			slices.Sort(servers)
-			f.Problem = fmt.Sprintf("the name servers disagree; at %s: %s", strings.Join(slices.Compact(servers), ", "), f.Problem)
+			f.Problem = fmt.Sprintf(
+				"the name servers disagree; at %s: %s", strings.Join(slices.Compact(servers), ", "), f.Problem)
 			f.Transient = true
 		}
 	}
 	// If no server answers, a firewall may keep this node from all but its resolver.
 	a := s.findAuthority(z.Domain)
 	if len(a.servers) == 0 && len(a.lame) > 0 {
-		out.Notes = append(out.Notes, fmt.Sprintf("%s: the answers come from the resolver's cache and may be old, because %s", z.Domain, strings.Join(a.lame, " and ")))
+		out.Notes = append(out.Notes, fmt.Sprintf(
+			"%s: the answers come from the resolver's cache and may be old, because %s",
+			z.Domain, strings.Join(a.lame, " and ")))
 	} else if parentOf(a.apex) != "" {
 		for _, problem := range a.lame {
 			out.Findings = append(out.Findings, Finding{
@@ -376,7 +379,8 @@ func (v *view) checkPublishedAddress(q question, rr wire.RR, want []Record) {
 	former, isFormer := findHost(c.Former, value)
 	switch {
 	case isWanted && isMailHost && host.Down:
-		f.Problem = host.Node + " does not answer, so clients wait for " + value + "; put the record back when the node returns"
+		f.Problem = host.Node + " does not answer, so clients wait for " + value +
+			"; put the record back when the node returns"
 		f.Optional = true
 	case isWanted && isMailHost && rr.Header().Ttl > maxSharedTTL:
 		f.Problem = "the TTL of " + value + " exceeds an hour, so clients would try a dead node for that long"
@@ -612,10 +616,11 @@ func (v *view) checkServedKeys(name string) {
 	i := slices.IndexFunc(v.cluster.Served, func(key string) bool { return !slices.Contains(values, "3 1 1 "+key) })
 	if i >= 0 {
 		v.report(Finding{
-			Name:    name,
-			Type:    "TLSA",
-			Remove:  listLines(found...),
-			Problem: "no record matches a node's certificate, so senders with DANE refuse it; remove them, or add 3 1 1 " + v.cluster.Served[i],
+			Name:   name,
+			Type:   "TLSA",
+			Remove: listLines(found...),
+			Problem: "no record matches a node's certificate, so senders with DANE refuse it; " +
+				"remove them, or add 3 1 1 " + v.cluster.Served[i],
 		})
 	}
 }
@@ -751,7 +756,8 @@ func (v *view) checkReverse() {
 				if slices.Contains(listValues(found), want.Value) || (len(found) == 0 && s.Address.IsPrivate()) {
 					return
 				}
-				problem := fmt.Sprintf("the reverse name of %s is not %s; set it where you rent the address", s.Address, s.Name)
+				problem := fmt.Sprintf(
+					"the reverse name of %s is not %s; set it where you rent the address", s.Address, s.Name)
 				v.report(Finding{
 					Name:    want.Name,
 					Type:    "PTR",

@@ -380,11 +380,14 @@ func (c Client) AddHead(ctx context.Context, z *Zone) {
 			names = append(names, name)
 		}
 	} else if parentOf(a.apex) != "" {
-		z.AddNote("%s is part of the zone %s: add the output of altmail domain dns %[1]s --no-soa to that zone", z.Domain, a.apex)
+		z.AddNote(
+			"%s is part of the zone %s: add the output of altmail domain dns %[1]s --no-soa to that zone",
+			z.Domain, a.apex)
 	}
 	if len(names) == 0 {
 		names = []string{"ns.invalid"}
-		comment = "SOA and NS: replace ns.invalid with your name servers; for an existing zone or a DNS hoster, use --no-soa"
+		comment = "SOA and NS: replace ns.invalid with your name servers; " +
+			"for an existing zone or a DNS hoster, use --no-soa"
 	}
 	soa := fmt.Sprintf("%s. postmaster.%s. 1 7200 1800 1209600 300", names[0], z.Domain)
 	if a.apex == z.Domain && a.soa != nil {

@@ -51,7 +51,8 @@ func (v *view) checkText(want Record) {
 		f.SPF = want.Name == v.zone.Domain
 		f.Problem, want.Value, f.Optional = v.judgeSPF(want, listValues(found))
 	case len(found) > 1:
-		f.Problem = fmt.Sprintf("there are %d %s records, and there must be one", len(found), strings.TrimRight(version[2:], "v1"))
+		f.Problem = fmt.Sprintf(
+			"there are %d %s records, and there must be one", len(found), strings.TrimRight(version[2:], "v1"))
 		i := slices.IndexFunc(found, func(rr wire.RR) bool { return judgeTags(want.Value, formatValue(rr)) == "" })
 		if i >= 0 {
 			f.Remove = slices.Delete(f.Remove, i, i+1)
@@ -390,8 +391,10 @@ const (
 
 // These errors mean that a record exceeds one of those limits.
 var (
-	errLookups = errors.New("SPF needs more than 10 DNS lookups, so receivers ignore it; remove other senders or list their addresses")
-	errVoids   = errors.New("SPF refers to more than 2 names without an address before it allows ours, so receivers ignore it")
+	errLookups = errors.New(
+		"SPF needs more than 10 DNS lookups, so receivers ignore it; remove other senders or list their addresses")
+	errVoids = errors.New(
+		"SPF refers to more than 2 names without an address before it allows ours, so receivers ignore it")
 )
 
 func (e *evaluation) fetch(name string, kind uint16) []wire.RR {

@@ -169,14 +169,17 @@ func (c *Cluster) Build(domain string, keys []Record) *Zone {
 		}
 		slices.SortFunc(z.Records, func(a, b Record) int { return strings.Compare(a.Value, b.Value) })
 		if len(listSenders(c.Hosts)) > 0 {
-			add(domain, "TXT", senders, defaultTTL, Required, "SPF: the addresses of all nodes; add any smarthost or other sender")
+			add(domain, "TXT", senders, defaultTTL, Required,
+				"SPF: the addresses of all nodes; add any smarthost or other sender")
 		}
 	} else {
 		c.addAddresses(z)
 		add(domain, "MX", "10 "+c.MailHost+".", defaultTTL, Required, "every node receives mail under this name")
-		add(domain, "TXT", "v=spf1 include:"+c.spfName()+" ~all", defaultTTL, Required, "SPF: add any other sender of this domain")
+		add(domain, "TXT", "v=spf1 include:"+c.spfName()+" ~all", defaultTTL, Required,
+			"SPF: add any other sender of this domain")
 		if domain == c.Provider {
-			add(c.spfName(), "TXT", senders, nodeTTL, Required, "SPF for all domains: the addresses of all nodes; add any smarthost")
+			add(c.spfName(), "TXT", senders, nodeTTL, Required,
+				"SPF for all domains: the addresses of all nodes; add any smarthost")
 		}
 	}
 	byName := map[string][]netip.Addr{}
@@ -196,7 +199,8 @@ func (c *Cluster) Build(domain string, keys []Record) *Zone {
 	}
 	z.Records = append(z.Records, keys...)
 	reportsTo := "rua=mailto:postmaster@" + domain
-	add("_dmarc."+domain, "TXT", "v=DMARC1; p=none; "+reportsTo, defaultTTL, Required, "DMARC: change to p=quarantine when the reports show that all your mail passes")
+	add("_dmarc."+domain, "TXT", "v=DMARC1; p=none; "+reportsTo, defaultTTL, Required,
+		"DMARC: change to p=quarantine when the reports show that all your mail passes")
 	add("_smtp._tls."+domain, "TXT", "v=TLSRPTv1; "+reportsTo, defaultTTL, Optional, "reports of TLS failures (RFC 8460)")
 	if c.Provider != "" {
 		c.addServices(z)
@@ -216,10 +220,12 @@ func (c *Cluster) addGaps(z *Zone) {
 		case h.Name == "":
 			z.Gaps = append(z.Gaps, h.Node+" has no name in DNS: set its hostname to a full DNS name")
 		case len(h.Addrs) == 0 && c.Provider != "":
-			z.Gaps = append(z.Gaps, fmt.Sprintf("%s is missing from %s: set addresses in its configuration file", h.Node, c.MailHost))
+			z.Gaps = append(z.Gaps, fmt.Sprintf(
+				"%s is missing from %s: set addresses in its configuration file", h.Node, c.MailHost))
 		}
 		if len(h.Senders) == 0 {
-			z.Gaps = append(z.Gaps, h.Node+" is missing from SPF: set addresses in its configuration file, or publish those of its hostname")
+			z.Gaps = append(z.Gaps, h.Node+
+				" is missing from SPF: set addresses in its configuration file, or publish those of its hostname")
 		}
 	}
 }
@@ -278,7 +284,8 @@ func (c *Cluster) addServices(z *Zone) {
 	add("_submissions._tcp."+domain, "SRV", "0 1 465 "+host, defaultTTL, Optional, clients)
 	add("_submission._tcp."+domain, "SRV", "10 1 587 "+host, defaultTTL, Optional, clients)
 	for _, key := range c.Keys {
-		add("_25._tcp."+c.MailHost, "TLSA", "3 1 1 "+key, nodeTTL, Optional, "DANE: takes effect if the zone has DNSSEC (RFC 7672)")
+		add("_25._tcp."+c.MailHost, "TLSA", "3 1 1 "+key, nodeTTL, Optional,
+			"DANE: takes effect if the zone has DNSSEC (RFC 7672)")
 	}
 	names := []string{c.MailHost}
 	for _, h := range c.Hosts {
@@ -287,7 +294,8 @@ func (c *Cluster) addServices(z *Zone) {
 	for _, name := range names {
 		// A CAA record also binds all names below its own, such as the domain's web server.
 		if name != "" && len(c.Issuers) > 0 && !isWithin(domain, name) && !isWithin(c.Provider, name) {
-			add(name, "CAA", formatCAA(c.Issuers[0]), defaultTTL, Optional, "only our certificate authority may issue for these names (RFC 8659)")
+			add(name, "CAA", formatCAA(c.Issuers[0]), defaultTTL, Optional,
+				"only our certificate authority may issue for these names (RFC 8659)")
 		}
 	}
 }

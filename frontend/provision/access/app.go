@@ -31,7 +31,9 @@ type App struct {
 
 // WithUser runs f for the operator on the account of an address. The audit record names the
 // app, if there is one. The password or recovery code of a locked account, if given, opens its lock.
-func (s *Service) WithUser(ctx context.Context, address, app string, secret []byte, f func(context.Context, *User) error) error {
+func (s *Service) WithUser(
+	ctx context.Context, address, app string, secret []byte, f func(context.Context, *User) error,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	u, err := s.findUser(ctx, address)
@@ -59,7 +61,8 @@ func (s *Service) AddApp(ctx context.Context, u *User, name string, scopes []str
 	n := utf8.RuneCountInString(name)
 	isPrintable := utf8.ValidString(name) && !strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) })
 	if n == 0 || n > maxAppName || !isPrintable {
-		return "", app, mailstore.NewError(mailstore.ErrBadName, "the name of an app password has 1 to %d printable characters", maxAppName)
+		return "", app, mailstore.NewError(mailstore.ErrBadName,
+			"the name of an app password has 1 to %d printable characters", maxAppName)
 	}
 	known := auth.ListScopes()
 	scopes = slices.Compact(slices.Sorted(slices.Values(scopes)))
@@ -68,13 +71,15 @@ func (s *Service) AddApp(ctx context.Context, u *User, name string, scopes []str
 	}
 	for _, scope := range scopes {
 		if !slices.Contains(known, scope) {
-			return "", app, mailstore.NewError(mailstore.ErrBadName, "%.20q is not one of the scopes %s", scope, strings.Join(known, ", "))
+			return "", app, mailstore.NewError(mailstore.ErrBadName,
+				"%.20q is not one of the scopes %s", scope, strings.Join(known, ", "))
 		}
 	}
 	err = s.retryOnConflict(ctx, u, func(l *lookup.Login) (err error) {
 		switch {
 		case l.FindAppName(name) >= 0:
-			return mailstore.NewError(mailstore.ErrExists, "there is already an app password named %q; remove it, or choose another name", name)
+			return mailstore.NewError(mailstore.ErrExists,
+				"there is already an app password named %q; remove it, or choose another name", name)
 		case len(l.Apps) >= maxApps:
 			return mailstore.NewError(mailstore.ErrLimit, "an account has at most %d app passwords", maxApps)
 		}

@@ -310,12 +310,16 @@ func (s *Service) formatNotice(added []commit.Grant, isLast bool) string {
 	if len(added) > maxNamed {
 		fmt.Fprintf(&text, "- There are %d more.\n", len(added)-maxNamed)
 	}
-	text.WriteString("\nIf you asked for it, there is nothing to do. Otherwise end it, change your password, and write to your provider.\n")
+	text.WriteString(
+		"\nIf you asked for it, there is nothing to do. " +
+			"Otherwise end it, change your password, and write to your provider.\n")
 	if page, err := s.PageURL(); err == nil { // the page may be off
 		text.WriteString("\nAll access to your account is listed at " + page + "access\n")
 	}
 	if isLast {
-		text.WriteString("\nThere were many such changes. You get no mail about further ones for up to a day, so check the list again tomorrow.\n")
+		text.WriteString(
+			"\nThere were many such changes. " +
+				"You get no mail about further ones for up to a day, so check the list again tomorrow.\n")
 	}
 	return text.String()
 }

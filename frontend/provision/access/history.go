@@ -192,6 +192,10 @@ func (s *Service) DescribeAccess(a *lookup.Account) (any, error) {
 		return nil, err
 	}
 	return map[string]any{
-		"app_passwords": apps, "sessions": sessions, "recent": append([]Login{}, history.Recent...), "totp": u.HasTOTP(), "recovery_code": u.HasRecoveryCode(),
+		"app_passwords": apps,
+		"sessions":      sessions,
+		"recent":        append([]Login{}, history.Recent...),
+		"totp":          u.HasTOTP(),
+		"recovery_code": u.HasRecoveryCode(),
 	}, nil
 }

@@ -108,10 +108,12 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration, b
 		s.Commit.ReportGrants(ctx, u.Account.ID(), err, added...)
 	}
 	if s.checkStatus(ctx, u) != nil {
-		link.Notes = append(link.Notes, "! the link works only once the account can log in; see altmail account show and altmail cluster status")
+		link.Notes = append(link.Notes,
+			"! the link works only once the account can log in; see altmail account show and altmail cluster status")
 	}
 	if u.Login.Lock != nil {
-		link.Notes = append(link.Notes, "! the mail is locked, so the user also needs the recovery code or the former password")
+		link.Notes = append(link.Notes,
+			"! the mail is locked, so the user also needs the recovery code or the former password")
 	}
 	return link, err
 }
@@ -286,7 +288,8 @@ func (s *Service) replacePassword(ctx context.Context, u *User, password, remote
 	})
 	if err != nil {
 		s.Log.Warn("could not store a recovery code", "account", u.Account.ID(), "err", err)
-		return Renewal{}, mailstore.NewError(mailstore.ErrConflict, "the new password is set, but the rest failed; log in and make a new recovery code")
+		return Renewal{}, mailstore.NewError(mailstore.ErrConflict,
+			"the new password is set, but the rest failed; log in and make a new recovery code")
 	}
 	r.RecoveryCode = code
 	return r, nil
@@ -355,10 +358,13 @@ func (s *Service) ReclaimAccount(ctx context.Context, address, tokenID string) (
 		failures = append(failures, err)
 	}
 	if err := errors.Join(failures...); err != nil {
-		return link, nil, fmt.Errorf("the thief is logged out, but may still receive mail; repeat this: %w\nDone so far: %s", err, strings.Join(notes, "; "))
+		return link, nil, fmt.Errorf(
+			"the thief is logged out, but may still receive mail; repeat this: %w\nDone so far: %s",
+			err, strings.Join(notes, "; "))
 	}
 	if _, err := s.PageURL(); err != nil {
-		return link, append(notes, fmt.Sprintf("set a new password with altmail account passwd, since there is no link: %v", err)), nil
+		return link, append(notes, fmt.Sprintf(
+			"set a new password with altmail account passwd, since there is no link: %v", err)), nil
 	}
 	link, err = s.issueLink(ctx, u, resetTime, issuer{Token: tokenID})
 	return link, notes, err
@@ -413,11 +419,14 @@ func (s *Service) revokeAccess(ctx context.Context, address string) (*User, erro
 func (s *Service) holdQueue(ctx context.Context, a *lookup.Account) (notes []string, err error) {
 	n, _, err := s.Commit.ChangeQueue(ctx, commit.QueueHold, lookup.QueueFilter{Account: a.ID()})
 	if n > 0 {
-		notes = append(notes, fmt.Sprintf("queued mail is held (entries: %d); see altmail queue list --account %s, then use queue delete or queue release", n, a.Address()))
+		notes = append(notes, fmt.Sprintf(
+			"queued mail is held (entries: %d); "+
+				"see altmail queue list --account %s, then use queue delete or queue release", n, a.Address()))
 	}
 	st, serr := a.Sending(s.Now())
 	if st.Frozen != mailstore.NotHeld {
-		notes = append(notes, fmt.Sprintf("sending is frozen until you run altmail account sending %s --resume", a.Address()))
+		notes = append(notes, fmt.Sprintf(
+			"sending is frozen until you run altmail account sending %s --resume", a.Address()))
 	}
 	return notes, errors.Join(err, serr)
 }

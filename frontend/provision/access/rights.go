@@ -28,7 +28,9 @@ type Right struct {
 // ListRights returns the app passwords, shares, forwards and further senders of a page of the
 // accounts after a given one. The first page, after 0, begins with the API tokens. next is the
 // value for the following page, or 0. An account that cannot be read gets a line that says so.
-func ListRights(ctx context.Context, r *lookup.Reader, after mailstore.AccountID) (rights []Right, next mailstore.AccountID, err error) {
+func ListRights(
+	ctx context.Context, r *lookup.Reader, after mailstore.AccountID,
+) (rights []Right, next mailstore.AccountID, err error) {
 	if after == 0 {
 		tokens, err := token.Table{Lookup: r}.List(ctx)
 		if err != nil {

@@ -45,7 +45,9 @@ type Admit func(mailstore.AccountID) error
 // LogIn checks a password, and the code if the account has TOTP, and begins a session. It
 // returns the session's cookie. A wrong name, password or code is sasl.ErrCredentials. The
 // caller throttles the attempts. App passwords are not valid here.
-func (s *Service) LogIn(ctx context.Context, name, password, code, remote string, admit Admit) (cookie string, id sasl.Identity, err error) {
+func (s *Service) LogIn(
+	ctx context.Context, name, password, code, remote string, admit Admit,
+) (cookie string, id sasl.Identity, err error) {
 	id, err = s.Auth.Plain(ctx, name, password)
 	if err != nil {
 		return "", id, err

@@ -98,10 +98,13 @@ func (s *Service) checkCode(ctx context.Context, u *User, code, remote string) e
 // reportWrongCodes warns a user that somebody else may have the password.
 func (s *Service) reportWrongCodes(ctx context.Context, u *User, remote string) {
 	id := u.Account.ID()
-	s.Log.Warn("an account has reached its limit of wrong TOTP codes; somebody may have its password", "account", id, "limit", maxTries)
+	s.Log.Warn(
+		"an account has reached its limit of wrong TOTP codes; somebody may have its password",
+		"account", id, "limit", maxTries)
 	text := fmt.Sprintf("Somebody gave your password and %d wrong codes on your account page, last from %s.\n\n"+
 		"If that was not you, change your password now, because it also opens your mail. For up to an hour, the page\n"+
-		"takes codes only from the address that you last logged in from. Your recovery code works from anywhere.\n", maxTries, remote)
+		"takes codes only from the address that you last logged in from. Your recovery code works from anywhere.\n",
+		maxTries, remote)
 	// The sender of the codes must not be able to prevent the mail by hanging up.
 	if err := s.NotifyUser(context.WithoutCancel(ctx), id, "Wrong codes for your account", text); err != nil {
 		s.Log.Warn("could not mail a user about wrong TOTP codes", "account", id, "err", err)
@@ -131,7 +134,8 @@ func (s *Service) EnableTOTP(ctx context.Context, u *User, secret, code string) 
 	f := factor{Secret: secret}
 	raw, err := base32Bare.DecodeString(secret)
 	if err != nil || len(raw) != secretSize || !f.acceptCode(code, s.Now()) {
-		return mailstore.NewError(mailstore.ErrNotPermitted, "the code is wrong; check the key and the clock of your device")
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"the code is wrong; check the key and the clock of your device")
 	}
 	if i := slices.IndexFunc(u.record.Sessions, u.IsCurrent); i >= 0 {
 		f.Usual = u.record.Sessions[i].Remote

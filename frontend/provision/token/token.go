@@ -70,13 +70,17 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
 // Add creates a token that expires after ttl, or never for 0, and returns its secret. See Token
 // for domains. Errors are mailstore.ErrBadName, ErrExists and ErrLimit.
-func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.Duration, domains ...string) (secret string, token Token, err error) {
+func (t Table) Add(
+	ctx context.Context, name string, scopes []string, ttl time.Duration, domains ...string,
+) (secret string, token Token, err error) {
 	if !validName.MatchString(name) {
-		return "", token, mailstore.NewError(mailstore.ErrBadName, "a token's name has 1 to 64 letters, digits, dots, hyphens and underscores")
+		return "", token, mailstore.NewError(mailstore.ErrBadName,
+			"a token's name has 1 to 64 letters, digits, dots, hyphens and underscores")
 	}
 	isUnknown := func(scope string) bool { return !slices.Contains(Scopes, scope) }
 	if len(scopes) == 0 || slices.ContainsFunc(scopes, isUnknown) {
-		return "", token, mailstore.NewError(mailstore.ErrBadName, "a token has one or more of the scopes %s", strings.Join(Scopes, ", "))
+		return "", token, mailstore.NewError(mailstore.ErrBadName,
+			"a token has one or more of the scopes %s", strings.Join(Scopes, ", "))
 	}
 	secret = prefix + strings.ToLower(rand.Text())
 	hash := sha256.Sum256([]byte(secret))
@@ -96,9 +100,11 @@ func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.D
 	return secret, token, commit.ChangeRecord(ctx, t.Commit, recordName, func(all *[]Token) error {
 		switch {
 		case slices.ContainsFunc(*all, func(t Token) bool { return t.Name == name }):
-			return mailstore.NewError(mailstore.ErrExists, "there is already a token named %[1]s; choose another name, or run altmail token revoke %[1]s", name)
+			return mailstore.NewError(mailstore.ErrExists,
+				"there is already a token named %[1]s; choose another name, or run altmail token revoke %[1]s", name)
 		case len(*all) >= maxTokens:
-			return mailstore.NewError(mailstore.ErrLimit, "a cluster has at most %d tokens; see altmail token revoke", maxTokens)
+			return mailstore.NewError(mailstore.ErrLimit,
+				"a cluster has at most %d tokens; see altmail token revoke", maxTokens)
 		}
 		*all = append(*all, token)
 		return nil
@@ -108,7 +114,8 @@ func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.D
 // cleanDomains returns the canonical names of a new token's domains, which the cluster must have.
 func (t Table) cleanDomains(ctx context.Context, names, scopes []string) (domains []string, err error) {
 	if len(names) > maxDomains || (len(names) > 0 && !slices.Contains(scopes, Accounts)) {
-		return nil, mailstore.NewError(mailstore.ErrBadName, "only a token with the scope %s has domains, and at most %d", Accounts, maxDomains)
+		return nil, mailstore.NewError(mailstore.ErrBadName,
+			"only a token with the scope %s has domains, and at most %d", Accounts, maxDomains)
 	}
 	for _, name := range names {
 		clean, err := domain.CleanName(name)
@@ -120,7 +127,8 @@ func (t Table) cleanDomains(ctx context.Context, names, scopes []string) (domain
 			return nil, err
 		}
 		if !known {
-			return nil, mailstore.NewError(mailstore.ErrBadName, "%s is not a domain of this cluster; see altmail domain list", clean)
+			return nil, mailstore.NewError(mailstore.ErrBadName,
+				"%s is not a domain of this cluster; see altmail domain list", clean)
 		}
 		domains = append(domains, clean)
 	}
