@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"math"
 	"slices"
 	"time"
 
@@ -14,8 +12,6 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message/ingest"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/uidl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -437,148 +433,4 @@ func hasOther(a *lookup.Account) (bool, error) {
 		}
 	}
 	return false, nil
-}
-
-// octetsAtATime is the size of the pieces in which bodies travel.
-const octetsAtATime = 256 << 10
-
-// ExportAccount streams an account: mailboxes, messages, scripts, further files, subscriptions.
-func (s *Server) ExportAccount(
-	ctx context.Context, r *adminpb.ExportAccountRequest, st *connect.ServerStream[adminpb.ExportAccountResponse],
-) error {
-	a, err := s.c.Provision.Open(ctx, r.Address)
-	if err != nil {
-		return err
-	}
-	if a.Locked() {
-		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf(
-			"the mail of %[1]s is locked with its password: altmail account unlock %[1]s comes first", r.Address))
-	}
-	boxes, _, err := a.Mailboxes()
-	if err != nil {
-		return err
-	}
-	for i := range boxes {
-		if err := s.exportMailbox(ctx, a, &boxes[i], st); err != nil {
-			return err
-		}
-	}
-	if err := exportScripts(a, st); err != nil {
-		return err
-	}
-	err = s.c.Provision.WriteData(ctx, a, func(name string) (io.Writer, error) {
-		return fileSender{st}, st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_File{File: name}})
-	})
-	if err != nil {
-		return err
-	}
-	names, err := a.Subscriptions()
-	if err != nil {
-		return err
-	}
-	part := &adminpb.ExportAccountResponse_Subscriptions_{
-		Subscriptions: &adminpb.ExportAccountResponse_Subscriptions{Names: names},
-	}
-	return st.Send(&adminpb.ExportAccountResponse{Part: part})
-}
-
-// exportMailbox sends a mailbox. It holds no view while sending, so it omits messages
-// that are expunged meanwhile.
-func (s *Server) exportMailbox(
-	ctx context.Context, a *lookup.Account, m *mailstore.Mailbox, st *connect.ServerStream[adminpb.ExportAccountResponse],
-) error {
-	part := &adminpb.ExportAccountResponse_Mailbox_{Mailbox: &adminpb.ExportAccountResponse_Mailbox{
-		Name:        m.Name,
-		UidValidity: m.UIDValidity,
-		UidNext:     uint32(m.UIDNext),
-		SpecialUse:  uint32(m.SpecialUse),
-		Messages:    m.Exists,
-	}}
-	if err := st.Send(&adminpb.ExportAccountResponse{Part: part}); err != nil {
-		return err
-	}
-	uidls, err := uidl.Read(a)
-	if err != nil {
-		return err
-	}
-	if m.Name == lookup.Inbox {
-		if err := uidls.Load(a); err != nil && !errors.Is(err, mailstore.ErrImporting) {
-			return err
-		}
-	}
-	return provision.ReadMessages(ctx, a, provision.ListMailbox(m.ID), func(msg *mailstore.Message, b *lookup.Body) error {
-		if m.Name != lookup.Inbox {
-			return exportMessage(msg, "", b, st)
-		}
-		return exportMessage(msg, uidls.Find(msg.UID), b, st)
-	})
-}
-
-// errPage ends a scan that has enough.
-var errPage = errors.New("a page is full")
-
-func (s *Server) exportPage(
-	a *lookup.Account, box mailstore.MailboxID, from mailstore.UID, limit int,
-) (out []mailstore.Message, err error) {
-	v := a.Read()
-	defer v.Close()
-	err = v.Messages(box, []mailstore.Range{{First: from, Last: math.MaxUint32}}, func(m *mailstore.Message) error {
-		out = append(out, *m)
-		if len(out) == limit {
-			return errPage
-		}
-		return nil
-	})
-	if errors.Is(err, errPage) {
-		err = nil
-	}
-	return out, err
-}
-
-// fileSender sends the bytes of a file of an export.
-type fileSender struct {
-	st *connect.ServerStream[adminpb.ExportAccountResponse]
-}
-
-func (f fileSender) Write(p []byte) (n int, err error) {
-	for piece := range slices.Chunk(p, octetsAtATime) {
-		part := &adminpb.ExportAccountResponse_FileBytes{FileBytes: piece}
-		if err := f.st.Send(&adminpb.ExportAccountResponse{Part: part}); err != nil {
-			return n, err
-		}
-		n += len(piece)
-	}
-	return n, nil
-}
-
-func exportMessage(
-	m *mailstore.Message, uidl string, b *lookup.Body, st *connect.ServerStream[adminpb.ExportAccountResponse],
-) (err error) {
-	if b == nil {
-		return st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Lost{Lost: uint32(m.UID)}})
-	}
-	_, zone := m.InternalDate.Zone()
-	part := &adminpb.ExportAccountResponse_Message_{Message: &adminpb.ExportAccountResponse_Message{
-		Uid:      uint32(m.UID),
-		Flags:    uint32(m.Flags),
-		Keywords: m.Keywords,
-		Date:     m.InternalDate.Unix(),
-		Zone:     int32(zone / 60),
-		Size:     uint32(b.Size()),
-		Uidl:     uidl,
-	}}
-	if err := st.Send(&adminpb.ExportAccountResponse{Part: part}); err != nil {
-		return err
-	}
-	var buf []byte
-	for off := int64(0); off < b.Size(); off += octetsAtATime {
-		buf, err = b.AppendRange(buf[:0], off, min(octetsAtATime, b.Size()-off))
-		if err != nil {
-			return err
-		}
-		if err := st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Octets{Octets: buf}}); err != nil {
-			return err
-		}
-	}
-	return nil
 }

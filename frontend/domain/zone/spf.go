@@ -1,0 +1,310 @@
+package zone
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	wire "github.com/miekg/dns"
+)
+
+// judgeSPF returns what is wrong with a name's SPF records, and a record that repairs it
+// and keeps the operator's other senders.
+func (v *view) judgeSPF(want Record, texts []string) (problem, repaired string, optional bool) {
+	wanted := strings.Fields(want.Value)
+	ours := wanted[1 : len(wanted)-1] // without the version and "all"
+	kept, last, stale := v.cluster.selectTerms(wanted, texts)
+
+	// No mechanism but "all" matches the zero address, so every lookup is counted.
+	forStrangers, fault := v.evaluateSPF(want.Name, texts[0], netip.Addr{})
+	missing, absent, senderFault := v.findMissingTerms(want.Name, texts[0], ours, kept)
+	if fault == nil {
+		fault = senderFault
+	}
+
+	kept = slices.DeleteFunc(kept, func(term string) bool { return slices.Contains(missing, term) })
+	if len(texts) > 1 {
+		missing = slices.DeleteFunc(slices.Clone(ours), func(term string) bool { return slices.Contains(kept, term) })
+	}
+	repaired = strings.Join(slices.Concat([]string{"v=spf1"}, missing, kept, []string{last}), " ")
+	switch {
+	case len(texts) > 1:
+		return fmt.Sprintf("there are %d SPF records, and there must be one", len(texts)), repaired, false
+	case fault != nil:
+		if _, err := v.evaluateSPF(want.Name, repaired, netip.Addr{}); err != nil {
+			repaired = want.Value
+		}
+		return fault.Error(), repaired, false
+	case forStrangers == '+':
+		return "SPF lets everybody send (+all)", repaired, false
+	case len(missing) > 0:
+		return "SPF does not allow our address " + strings.Join(absent, ", "), repaired, v.cluster.Relayed
+	case stale.IsValid():
+		// In a domain's own record, the address may now be that of another sender.
+		return stale.String() + " is no longer the address of a node", repaired, want.Name == v.zone.Domain
+	}
+	return "", repaired, false
+}
+
+// selectTerms returns the terms of published SPF records that a repair keeps, and the "all" term
+// that ends it. If the records name an address that no node has any more, stale is that address.
+func (c *Cluster) selectTerms(wanted, texts []string) (kept []string, last string, stale netip.Addr) {
+	isStale := func(a netip.Addr) bool {
+		return slices.Contains(listSenders(c.Former), a) && !slices.Contains(listSenders(c.Hosts), a)
+	}
+	last = wanted[len(wanted)-1]
+	for _, text := range texts {
+		for _, term := range strings.Fields(strings.ToLower(text)) {
+			t, err := parseTerm(term)
+			if err != nil || term == "v=spf1" || slices.Contains(kept, term) {
+				continue
+			}
+			switch {
+			case t.name == "all":
+				if t.qualifier != '+' {
+					last = term
+				}
+			case t.name == "redirect":
+				kept = append(kept, "include:"+t.domain)
+			case t.network.IsSingleIP() && isStale(t.network.Addr()):
+				stale = t.network.Addr()
+			case t.qualifier == '+' || !slices.Contains(wanted, term[1:]):
+				kept = append(kept, term)
+			}
+		}
+	}
+	return kept, last, stale
+}
+
+// findMissingTerms returns those of our terms whose addresses a name's SPF record does not allow,
+// and those addresses. fault is the first error that a receiver would meet for one of them.
+func (v *view) findMissingTerms(name, text string, ours, kept []string) (missing, absent []string, fault error) {
+	for _, term := range ours {
+		addrs := listSenders(v.cluster.Hosts)
+		if t, err := parseTerm(term); err == nil && t.network.IsValid() {
+			addrs = []netip.Addr{t.network.Addr()}
+		}
+		if len(addrs) == 0 && !slices.Contains(kept, term) { // the lookup of the nodes' names has failed
+			missing = append(missing, term)
+			absent = append(absent, "("+term+")")
+		}
+		for _, a := range addrs {
+			result, err := v.evaluateSPF(name, text, a)
+			if result == '+' {
+				v.inUse = v.inUse || name == v.zone.Domain
+				continue
+			}
+			if fault == nil {
+				fault = err
+			}
+			absent = append(absent, a.String())
+			if !slices.Contains(missing, term) {
+				missing = append(missing, term)
+			}
+		}
+	}
+	return missing, absent, fault
+}
+
+// evaluateSPF returns the qualifier that a name's SPF record gives to an address.
+func (v *view) evaluateSPF(name, text string, addr netip.Addr) (byte, error) {
+	e := &evaluation{view: v, addr: addr, top: name}
+	return e.evaluate(name, text)
+}
+
+// term is a mechanism or modifier of SPF (RFC 7208 section 12).
+type term struct {
+	qualifier    byte
+	name, domain string
+	network      netip.Prefix
+	bits4, bits6 int
+}
+
+func parseTerm(text string) (t term, err error) {
+	bad := fmt.Errorf("SPF has the invalid term %.40q", text)
+	t = term{qualifier: '+', bits4: 32, bits6: 128}
+	i := strings.IndexAny(text, "=:/")
+	isModifier := i > 0 && text[i] == '=' && text[0] >= 'a' && text[0] <= 'z'
+	if isModifier {
+		t.domain = text[i+1:]
+		if text[:i] == "redirect" {
+			t.name = "redirect"
+		}
+		return t, nil
+	}
+	if text != "" && strings.IndexByte("+-~?", text[0]) >= 0 {
+		t.qualifier, text = text[0], text[1:]
+	}
+	text, bits6, has6 := strings.Cut(text, "//")
+	text, bits4, has4 := strings.Cut(text, "/")
+	t.name, t.domain, _ = strings.Cut(text, ":")
+	switch t.name {
+	case "ip4", "ip6":
+		if !has4 {
+			bits4 = map[string]string{"ip4": "32", "ip6": "128"}[t.name]
+		}
+		t.network, err = netip.ParsePrefix(t.domain + "/" + bits4)
+		if err != nil || has6 || t.network.Addr().Is4() != (t.name == "ip4") {
+			return t, bad
+		}
+		if t.network.Bits() == 0 && t.qualifier == '+' {
+			t.name = "all"
+		}
+	case "a", "mx":
+		if has4 {
+			t.bits4, err = strconv.Atoi(bits4)
+			if err != nil || t.bits4 > 32 {
+				return t, bad
+			}
+		}
+		if has6 {
+			t.bits6, err = strconv.Atoi(bits6)
+			if err != nil || t.bits6 > 128 {
+				return t, bad
+			}
+		}
+	case "include", "exists":
+		if !strings.ContainsAny(t.domain, ".%") {
+			return t, bad
+		}
+	case "all", "ptr":
+	default:
+		return t, bad
+	}
+	return t, nil
+}
+
+// evaluation is check_host (RFC 7208 section 4) for one address. Unlike a receiver, it asks
+// the zone's own servers, and trusts the provider's record, which has its own check. Terms
+// with macros, exists and ptr count as lookups and match nothing.
+type evaluation struct {
+	*view
+	top     string // the name whose record is checked
+	addr    netip.Addr
+	lookups int
+	voids   int // lookups without an answer
+}
+
+// These are the limits of RFC 7208 section 4.6.4.
+const (
+	maxLookups    = 10
+	maxVoids      = 2
+	maxExchangers = 10
+)
+
+// These errors mean that a record exceeds one of those limits.
+var (
+	errLookups = errors.New(
+		"SPF needs more than 10 DNS lookups, so receivers ignore it; remove other senders or list their addresses")
+	errVoids = errors.New(
+		"SPF refers to more than 2 names without an address before it allows ours, so receivers ignore it")
+)
+
+func (e *evaluation) fetch(name string, kind uint16) []wire.RR {
+	if _, ok := wire.IsDomainName(name); !ok || isWithin(name, e.zone.Domain) {
+		records, _ := e.resolve(name, kind)
+		return records
+	}
+	r := e.askResolver(question{name, kind})
+	if r.err != nil {
+		e.err = r.err
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(r.Answer), func(rr wire.RR) bool { return rr.Header().Rrtype != kind })
+}
+
+// evaluate returns the qualifier of the first term that matches.
+func (e *evaluation) evaluate(name, text string) (byte, error) {
+	fields := strings.Fields(strings.ToLower(text))
+	if !strings.HasPrefix(strings.ToLower(text)+" ", "v=spf1 ") {
+		return 0, errors.New("the SPF record of " + name + " must begin with v=spf1 and a space")
+	}
+	var terms, redirect []term
+	for _, field := range fields[1:] {
+		t, err := parseTerm(field)
+		switch {
+		case err != nil:
+			return 0, err
+		case t.name == "redirect":
+			redirect = []term{t}
+		case t.name != "":
+			terms = append(terms, t)
+		}
+	}
+	for _, t := range append(terms, redirect...) {
+		if t.name == "all" || t.network.Contains(e.addr) {
+			return t.qualifier, nil
+		}
+		if t.network.IsValid() {
+			continue
+		}
+		e.lookups++
+		if e.lookups > maxLookups {
+			return 0, errLookups
+		}
+		domain := plainName(t.domain)
+		if domain == "" {
+			domain = name
+		}
+		namesHosts := t.name == "a" || t.name == "mx"
+		switch {
+		case strings.Contains(domain, "%"): // a macro matches nothing
+		case t.name == "redirect":
+			return e.include(domain)
+		case t.name == "include":
+			result, err := e.include(domain)
+			if err != nil {
+				return result, err
+			}
+			if result == '+' {
+				return t.qualifier, nil
+			}
+		case namesHosts && e.addr.IsValid() && e.matchHosts(t, domain):
+			return t.qualifier, nil
+		case e.voids > maxVoids:
+			return 0, errVoids
+		}
+	}
+	return '?', nil
+}
+
+func (e *evaluation) include(domain string) (byte, error) {
+	if c := e.cluster; c.Provider != "" && domain == c.spfName() && e.top != domain {
+		if e.addr.IsValid() {
+			return '+', nil
+		}
+		return '~', nil
+	}
+	found := selectTexts(e.fetch(domain, wire.TypeTXT), "v=spf1")
+	if len(found) != 1 {
+		return 0, fmt.Errorf("SPF refers to %s, which has %d SPF records", domain, len(found))
+	}
+	return e.evaluate(domain, formatValue(found[0]))
+}
+
+func (e *evaluation) matchHosts(t term, domain string) bool {
+	hosts := []string{domain}
+	bits := t.bits4
+	kind := wire.StringToType[addressType(e.addr)]
+	if t.name == "mx" {
+		hosts = listValues(e.fetch(domain, wire.TypeMX))
+	}
+	if len(hosts) == 0 || (t.name == "a" && len(e.fetch(domain, kind)) == 0) {
+		e.voids++
+	}
+	if e.addr.Is6() {
+		bits = t.bits6
+	}
+	for _, value := range hosts[:min(len(hosts), maxExchangers)] {
+		host, _ := splitTarget(value)
+		for _, text := range listValues(e.fetch(host, kind)) {
+			if a, err := netip.ParseAddr(text); err == nil && netip.PrefixFrom(a, bits).Contains(e.addr) {
+				return true
+			}
+		}
+	}
+	return false
+}
