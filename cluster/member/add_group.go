@@ -20,7 +20,7 @@ const MaxMailGroups = 256
 //
 // Only this call makes a group ready, so after an error the next call continues with the same
 // group. It returns cluster.ErrRefused if g is not the next number, if there are MaxMailGroups,
-// while a clock is wrong, or during an upgrade to a level that allows it.
+// or while a clock is wrong.
 func (m *Manager) AddGroup(ctx context.Context, g cluster.GroupID, report func(g cluster.GroupID, waitsFor string) error) (cluster.GroupID, error) {
 	g, ready, err := m.beginGroup(ctx, g)
 	if err != nil || ready {
