@@ -192,7 +192,7 @@ func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) erro
 	if err != nil {
 		return err
 	}
-	t, err := n.lookup.Postmaster()
+	postmaster, err := n.lookup.Postmaster()
 	if err != nil {
 		return err
 	}
@@ -200,6 +200,7 @@ func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) erro
 	if err != nil {
 		return err
 	}
+
 	raw, err := n.signAlert(lookup.RecipientDomain(from), c.address, mail)
 	if err != nil {
 		return err
@@ -208,6 +209,7 @@ func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) erro
 	if err != nil {
 		return err
 	}
+
 	restricted, err := n.isRestricted(ctx, c, len(raw))
 	if err != nil {
 		return err
@@ -218,19 +220,25 @@ func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) erro
 		queued = c.outside
 		stored = []commit.Recipient{{Account: c.account, Prefix: []byte("Return-Path: <>\r\n")}}
 	}
-	var out *commit.Outgoing
-	if len(queued) > 0 {
-		e := mailstore.Envelope{From: from, Report: true, EightBit: sign.Inspect(raw).EightBit}
-		for _, address := range queued {
-			e.To = append(e.To, mailstore.Addressee{Address: address})
-		}
-		out = n.sender.runner.Outgoing(t.Account, e)
-	}
+	out := n.buildAlertOutgoing(postmaster.Account, from, queued, raw)
 	_, failures, err := n.commit.Send(ctx, mail.Op(), &m, out, stored)
 	if err != nil {
 		return err
 	}
 	return errors.Join(failures...)
+}
+
+// buildAlertOutgoing returns the part of an alert that goes through the queue of the account sender,
+// or nil if there are no recipients for it.
+func (n *Node) buildAlertOutgoing(sender mailstore.AccountID, from string, to []string, raw []byte) *commit.Outgoing {
+	if len(to) == 0 {
+		return nil
+	}
+	e := mailstore.Envelope{From: from, Report: true, EightBit: sign.Inspect(raw).EightBit}
+	for _, address := range to {
+		e.To = append(e.To, mailstore.Addressee{Address: address})
+	}
+	return n.sender.runner.Outgoing(sender, e)
 }
 
 // sendAlert sends a mail without the queue. It succeeds if one of the contact's outside addresses

@@ -115,8 +115,8 @@ func (n *Node) createSender() error {
 func (s *sender) applySettings(cfg *config.Config) error {
 	o := cfg.Outbound
 	relays, passwordErr := listRelays(o)
-	sameClient := s.client.Load() != nil && maps.Equal(relays, s.clientConfig.Relays) &&
-		o.AllowPrivate == s.applied.AllowPrivate && o.ReplyTimeout == s.applied.ReplyTimeout
+	sameOptions := o.AllowPrivate == s.applied.AllowPrivate && o.ReplyTimeout == s.applied.ReplyTimeout
+	sameClient := s.client.Load() != nil && maps.Equal(relays, s.clientConfig.Relays) && sameOptions
 	if sameClient && reflect.DeepEqual(o, s.applied) {
 		return passwordErr
 	}

@@ -35,7 +35,7 @@ type Manager struct {
 	Audit   *audit.Log
 	Log     *slog.Logger
 
-	// source is where the unlock key comes from since it was changed; nil: as in Config.
+	// source is where the unlock key comes from since it was changed. It is nil while Config applies.
 	source atomic.Pointer[string]
 }
 

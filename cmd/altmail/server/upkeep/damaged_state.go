@@ -49,8 +49,11 @@ func OpenState(fs vfs.FS, cfg *config.Config, ring *keyring.Ring, id member.Iden
 	isSuspect := err == nil
 	if !isSuspect {
 		db, err := openVerified(files, cfg, o)
-		if err == nil || !machine.IsDamage(err) {
-			return db, err
+		if err == nil {
+			return db, nil
+		}
+		if !machine.IsDamage(err) {
+			return nil, err
 		}
 		o.Logger.Error("the state is damaged", "err", err)
 	}

@@ -111,51 +111,65 @@ const (
 func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, error) {
 	now := r.Now()
 	within := r.EraseWithin()
-	var out []*adminpb.DeadPart
-	add := func(part string, since time.Time) {
-		p := &adminpb.DeadPart{Part: part, LimitSeconds: int64(within / time.Second)}
-		if !since.IsZero() {
-			p.OldestSeconds = max(int64(now.Sub(since)/time.Second), 0)
-		}
-		out = append(out, p)
-	}
 	rows, err := r.findRowsSince(look)
 	if err != nil {
 		return nil, err
 	}
-	add(partRows, rows)
 	bodies, err := r.Bodies.OldestDead(ctx, look)
 	if err != nil {
 		return nil, err
 	}
-	add(partBodies, bodies)
 	// The entry is missing until the node has run for one period.
 	journal, _ := factTime(r.Ring, journalFact)
-	add(partJournal, journal)
 	// Data in freed pages and markers stays readable while its key exists.
-	add(partLogs, oldestKey(keysSince(r.Ring, logKeysFact), r.Ring.LogKeyEpochs()))
-	files := keysSince(r.Ring, fileKeysFact)
-	state, _ := factTime(r.Ring, filesFact)
-	search := r.searchSince()
-	if look {
-		state, err = inspectFiles(r.Config.StateDir(), files, state)
-		if err != nil {
-			return nil, err
-		}
-		search, err = inspectFiles(r.Config.SearchDir(), files, search)
-		if err != nil {
-			return nil, err
-		}
+	logs := oldestKey(keysSince(r.Ring, logKeysFact), r.Ring.LogKeyEpochs())
+	fileKeys := keysSince(r.Ring, fileKeysFact)
+	state, search, err := r.findFilesSince(fileKeys, look)
+	if err != nil {
+		return nil, err
 	}
-	add(partState, state)
-	add(partSearch, search)
-	add(partFileKeys, oldestKey(files, r.Ring.FileKeyEpochs()))
+	freedBlocks := oldestKey(fileKeys, r.Ring.FileKeyEpochs())
 	bucket, err := r.findBucketSince(ctx, look)
 	if err != nil {
 		return nil, err
 	}
-	add(partBucket, bucket)
-	return out, nil
+
+	describe := func(part string, since time.Time) *adminpb.DeadPart {
+		p := &adminpb.DeadPart{Part: part, LimitSeconds: int64(within / time.Second)}
+		if !since.IsZero() {
+			p.OldestSeconds = max(int64(now.Sub(since)/time.Second), 0)
+		}
+		return p
+	}
+	return []*adminpb.DeadPart{
+		describe(partRows, rows),
+		describe(partBodies, bodies),
+		describe(partJournal, journal),
+		describe(partLogs, logs),
+		describe(partState, state),
+		describe(partSearch, search),
+		describe(partFileKeys, freedBlocks),
+		describe(partBucket, bucket),
+	}, nil
+}
+
+// findFilesSince returns the earliest deletion time of data that may remain in the files of the
+// state and in those of the search index. With look, it checks the key of every file.
+func (r *Runner) findFilesSince(keys map[keyring.Epoch]time.Time, look bool) (state, search time.Time, err error) {
+	state, _ = factTime(r.Ring, filesFact)
+	search = r.searchSince()
+	if !look {
+		return state, search, nil
+	}
+	state, err = inspectFiles(r.Config.StateDir(), keys, state)
+	if err != nil {
+		return time.Time{}, time.Time{}, err
+	}
+	search, err = inspectFiles(r.Config.SearchDir(), keys, search)
+	if err != nil {
+		return time.Time{}, time.Time{}, err
+	}
+	return state, search, nil
 }
 
 // findBucketSince returns when the last complete sweep began. It returns zero if there is no

@@ -85,39 +85,51 @@ func (l *limits) measureTask(fact string) time.Duration {
 // updateWarnings warns of each limit of which three quarters are used. The lines have no
 // changing figures, because every new line is mailed.
 func (l *limits) updateWarnings(u usage) {
-	isSlow := func(took, limit time.Duration) bool {
-		return min(took, u.uptime) > minSlow && took > limit/4*3
-	}
 	const remedy = "; use a faster disk, or raise store.erase_within (altmail config set)"
 	var out []string
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	// Reclaim begins at half of erase_within and plans for another quarter.
-	bodiesLate := isSlow(u.bodies-u.within/2, u.within/2)
+	bodiesLate := u.isSlow(u.bodies-u.within/2, u.within/2)
 	if l.bodies.holdWarning(u, bodiesLate) {
 		out = append(out, "it may not erase deleted messages in time (altmail check --erased). If its log has no reclaim error, its disk is too slow"+remedy)
 	}
+
 	// A rewrite must end before the next is due. The search index has two such periods.
-	filesLate := isSlow(u.files, u.within/fileParts)
-	searchLate := isSlow(u.search, 2*u.within/fileParts)
+	filesLate := u.isSlow(u.files, u.within/fileParts)
+	searchLate := u.isSlow(u.search, 2*u.within/fileParts)
 	if l.search.holdWarning(u, searchLate) || filesLate {
 		out = append(out, "it may not erase deleted mail from its state and search index in time (altmail check --erased)"+remedy)
 	}
-	if isSlow(u.scrub, body.ScrubEvery) {
+
+	if u.isSlow(u.scrub, body.ScrubEvery) {
 		out = append(out, "it needs most of a week, or more, for the weekly check of its disk; use a faster disk, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)")
 	}
-	// Twice the table leaves room for the Bloom filters and the garbage collector. The
-	// warning ends only well below its threshold.
-	need := 2*u.table + u.cache
-	threshold := u.ram / 4 * 3
-	if l.lowRAM {
-		threshold = u.ram / 3 * 2
-	}
-	l.lowRAM = u.ram > 0 && need > threshold
+
+	l.lowRAM = u.lacksMemory(l.lowRAM)
 	if l.lowRAM {
 		out = append(out, fmt.Sprintf("its table of messages and store.cache need most of its %d MiB of memory; add memory, lower store.cache in its file, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)", u.ram>>20))
 	}
 	l.warnings = out
+}
+
+// isSlow reports whether a task has used more than three quarters of its limit. It is false while
+// the task's time or the node's uptime is at most minSlow.
+func (u usage) isSlow(took, limit time.Duration) bool {
+	return took > minSlow && u.uptime > minSlow && took > limit/4*3
+}
+
+// lacksMemory reports whether the node needs more than three quarters of its memory. If it has
+// warned already, the threshold is two thirds, so that the warning does not come and go.
+func (u usage) lacksMemory(hasWarned bool) bool {
+	// Twice the table leaves room for the Bloom filters and the garbage collector.
+	need := 2*u.table + u.cache
+	threshold := u.ram / 4 * 3
+	if hasWarned {
+		threshold = u.ram / 3 * 2
+	}
+	return u.ram > 0 && need > threshold
 }
 
 // watchLimits updates the warnings once a minute.
