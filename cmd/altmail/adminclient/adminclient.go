@@ -19,7 +19,8 @@ import (
 
 // Dial returns the admin API behind a socket. Its errors carry an exit code.
 func Dial(path string) (adminpbconnect.AdminClient, error) {
-	switch err := unix.Access(path, unix.W_OK); {
+	err := unix.Access(path, unix.W_OK)
+	switch {
 	case errors.Is(err, os.ErrNotExist):
 		return nil, exit.Errorf(exit.Unavailable, "the node is not running (no %s)", path)
 	case errors.Is(err, os.ErrPermission):

@@ -40,7 +40,8 @@ func (a Accounts) check() error {
 	if a.Aliases < 0 || a.Aliases > 900 {
 		return errors.New("accounts.aliases: must be between 0 and 900")
 	}
-	if time.Duration(max(a.Hold, a.UndoClose, a.RemindBefore, a.ReadOnlyAfter, a.DeferAfter, a.CloseAfter)) > 36500*24*time.Hour {
+	longest := max(a.Hold, a.UndoClose, a.RemindBefore, a.ReadOnlyAfter, a.DeferAfter, a.CloseAfter)
+	if time.Duration(longest) > 36500*24*time.Hour {
 		return errors.New("accounts: no time may exceed 36500d")
 	}
 	if a.Hold <= 0 {

@@ -23,9 +23,16 @@ func (c *Config) ListMissingNames(leaf *x509.Certificate) []string {
 	}
 	host := strings.ToLower(c.Host())
 	domain, err := publicsuffix.EffectiveTLDPlusOne(host)
-	if err != nil || !IsDNSName(host) || leaf.VerifyHostname(c.Provider.Host()) == nil ||
-		slices.ContainsFunc(leaf.DNSNames, func(name string) bool { return strings.HasSuffix("."+strings.ToLower(name), "."+domain) }) {
+	if err != nil || !IsDNSName(host) {
+		return nil // the host has no public name
+	}
+	if leaf.VerifyHostname(c.Provider.Host()) == nil {
 		return nil
+	}
+	for _, name := range leaf.DNSNames {
+		if strings.HasSuffix("."+strings.ToLower(name), "."+domain) {
+			return nil
+		}
 	}
 	return []string{host}
 }

@@ -4,9 +4,9 @@ package config
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"os"
@@ -185,21 +185,38 @@ type Size int64
 var sizeUnits = []struct {
 	name  string
 	bytes Size
-}{{"TiB", 1 << 40}, {"TB", 1e12}, {"GiB", 1 << 30}, {"GB", 1e9}, {"MiB", 1 << 20}, {"MB", 1e6}, {"KiB", 1 << 10}, {"kB", 1e3}, {"B", 1}}
+}{
+	{"TiB", 1 << 40}, {"TB", 1e12},
+	{"GiB", 1 << 30}, {"GB", 1e9},
+	{"MiB", 1 << 20}, {"MB", 1e6},
+	{"KiB", 1 << 10}, {"kB", 1e3},
+	{"B", 1},
+}
 
-// UnmarshalText reads a size. The unit's case does not matter, and its B is optional.
-func (s *Size) UnmarshalText(b []byte) error {
-	t := strings.TrimSpace(string(b))
-	unit := strings.TrimLeft(t, "+0123456789")
-	n, err := strconv.ParseInt(strings.TrimSuffix(t, unit), 10, 64)
-	unit = strings.TrimSpace(unit)
+// maxSize is the largest Size that can be written.
+const maxSize = 1 << 62
+
+// findSizeUnit returns the bytes in a unit. The unit's case does not matter, and its B is optional.
+func findSizeUnit(name string) (bytes Size, ok bool) {
 	for _, u := range sizeUnits {
-		if err == nil && Size(n) <= 1<<62/u.bytes && (strings.EqualFold(unit, u.name) || strings.EqualFold(unit+"B", u.name)) {
-			*s = Size(n) * u.bytes
-			return nil
+		if strings.EqualFold(name, u.name) || strings.EqualFold(name+"B", u.name) {
+			return u.bytes, true
 		}
 	}
-	return fmt.Errorf("%q is not a size: write a whole number and a unit, such as 500MB or 2GiB", t)
+	return 0, false
+}
+
+// UnmarshalText reads a size: a whole number and an optional unit.
+func (s *Size) UnmarshalText(b []byte) error {
+	t := strings.TrimSpace(string(b))
+	suffix := strings.TrimLeft(t, "+0123456789")
+	unit, isUnit := findSizeUnit(strings.TrimSpace(suffix))
+	n, err := strconv.ParseInt(strings.TrimSuffix(t, suffix), 10, 64)
+	if err != nil || !isUnit || Size(n) > maxSize/unit {
+		return fmt.Errorf("%q is not a size: write a whole number and a unit, such as 500MB or 2GiB", t)
+	}
+	*s = Size(n) * unit
+	return nil
 }
 
 // MarshalText writes a size in the largest unit that divides it.
@@ -223,6 +240,7 @@ func (d *Duration) UnmarshalText(b []byte) error {
 	t := string(b)
 	if days, ok := strings.CutSuffix(t, "d"); ok {
 		var n int64
+		// The NUL makes Sscanf refuse text after the number.
 		if _, err := fmt.Sscanf(days+"\x00", "%d\x00", &n); err != nil || n < 0 || n > 36500 {
 			return fmt.Errorf("%q is not a duration (10s, 3h, 7d)", t)
 		}
@@ -244,6 +262,11 @@ func (d Duration) MarshalText() ([]byte, error) {
 		return fmt.Appendf(nil, "%dd", v/(24*time.Hour)), nil
 	}
 	return []byte(v.String()), nil
+}
+
+// isBetween reports whether d is in the range from low to high, inclusive.
+func (d Duration) isBetween(low, high time.Duration) bool {
+	return low <= time.Duration(d) && time.Duration(d) <= high
 }
 
 // Default returns the default configuration.
@@ -305,7 +328,13 @@ func Load(path string) (*Config, error) {
 		in.TrustedByDefault = true
 	}
 	c.path = path
-	if err := cmp.Or(c.recordFileKeys(b), c.Check(), c.Outbound.checkLogin()); err != nil {
+	if err := c.recordFileKeys(b); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	if err := c.Check(); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	if err := c.Outbound.checkLogin(); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if err := c.CheckDataFormat(); err != nil {
@@ -320,6 +349,37 @@ const maxMessage = 60 << 20
 
 // Check returns an error for the first invalid setting.
 func (c *Config) Check() error {
+	checks := []func() error{
+		c.checkNode,
+		c.Key.check,
+		c.checkListeners,
+		c.Cluster.check,
+		c.TLS.check,
+		c.Proxy.check,
+		c.Admin.check,
+		c.Limits.check,
+		c.checkOverrides,
+		c.Limits.checkSharingDomains,
+		c.checkAddresses,
+		c.Provider.check,
+		c.ACME.check,
+		c.Accounts.check,
+		c.Inbound.check,
+		c.Junk.check,
+		c.Outbound.check,
+		c.Log.check,
+		c.KeepAlive.check,
+		c.Store.check,
+	}
+	for _, check := range checks {
+		if err := check(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *Config) checkNode() error {
 	if c.Name == "" || len(c.Name) > 63 || strings.ContainsAny(c.Name, " \t\r\n/") {
 		return errors.New("name: a node needs a short name without spaces")
 	}
@@ -329,114 +389,154 @@ func (c *Config) Check() error {
 	if !filepath.IsAbs(c.DataDir) {
 		return errors.New("data_dir: must be an absolute path")
 	}
-	switch c.Key.Source {
+	return nil
+}
+
+func (k Key) check() error {
+	switch k.Source {
 	case "file":
-		if !filepath.IsAbs(c.Key.File) {
+		if !filepath.IsAbs(k.File) {
 			return errors.New("key.file: must be an absolute path")
 		}
 	case "passphrase", "peers":
 	case "credential":
-		if c.Key.Credential == "" {
+		if k.Credential == "" {
 			return errors.New("key.credential: needs a name")
 		}
 	default:
-		return fmt.Errorf("key.source: %q is not one of file, passphrase, credential, peers", c.Key.Source)
+		return fmt.Errorf("key.source: %q is not one of file, passphrase, credential, peers", k.Source)
 	}
+	return nil
+}
+
+func (c *Config) checkListeners() error {
 	for _, l := range c.Listeners() {
-		if p, ok := strings.CutPrefix(l.Addr, "unix:"); ok && (l.Key == "lmtp.listen" || l.Key == "web.plain") {
+		p, isSocket := strings.CutPrefix(l.Addr, "unix:")
+		allowsSocket := l.Key == "lmtp.listen" || l.Key == "web.plain"
+		if isSocket && allowsSocket {
 			if !filepath.IsAbs(p) {
 				return fmt.Errorf("%s: %q: the socket's path must be absolute", l.Key, l.Addr)
 			}
-		} else if err := hostPort(l.Key, l.Addr); err != nil {
+		} else if err := checkHostPort(l.Key, l.Addr); err != nil {
 			return err
 		}
 	}
-	adv := c.Cluster.AdvertiseAddr()
-	if err := hostPort("cluster.advertise", adv); err != nil {
+	return nil
+}
+
+func (c Cluster) check() error {
+	adv := c.AdvertiseAddr()
+	if err := checkHostPort("cluster.advertise", adv); err != nil {
 		return err
 	}
 	host, _, _ := net.SplitHostPort(adv)
-	if ip := net.ParseIP(host); host == "" || (ip != nil && ip.IsUnspecified()) {
+	if host == "" || net.ParseIP(host).IsUnspecified() {
 		return errors.New("cluster.advertise: other nodes can't reach an unspecified address; name this host")
 	}
-	if c.Cluster.MinNodes < 1 {
+	if c.MinNodes < 1 {
 		return errors.New("cluster.min_nodes: must be at least 1")
 	}
-	if (c.TLS.CertFile == "") != (c.TLS.KeyFile == "") {
+	return nil
+}
+
+func (t TLS) check() error {
+	if (t.CertFile == "") != (t.KeyFile == "") {
 		return errors.New("tls: cert_file and key_file go together")
 	}
-	if _, err := c.Proxy.Prefixes(); err != nil {
+	return nil
+}
+
+func (p Proxy) check() error {
+	if _, err := p.Prefixes(); err != nil {
 		return fmt.Errorf("proxy.from: %w", err)
 	}
-	if a := c.Admin.HTTP; a != "" {
-		host, _, err := net.SplitHostPort(a)
-		if err != nil {
-			return fmt.Errorf("admin.http: %w", err)
-		}
-		if ip := net.ParseIP(host); host != "localhost" && (ip == nil || !ip.IsLoopback()) {
-			return errors.New("admin.http: loopback only; put a proxy in front of it for anything else")
-		}
+	return nil
+}
+
+func (a Admin) check() error {
+	if a.HTTP == "" {
+		return nil
 	}
-	switch l := c.Limits; {
+	host, _, err := net.SplitHostPort(a.HTTP)
+	if err != nil {
+		return fmt.Errorf("admin.http: %w", err)
+	}
+	if host != "localhost" && !net.ParseIP(host).IsLoopback() {
+		return errors.New("admin.http: loopback only; put a proxy in front of it for anything else")
+	}
+	return nil
+}
+
+func (l Limits) check() error {
+	switch {
 	case l.MessageSize < 64<<10 || l.MessageSize > maxMessage:
 		return errors.New("limits.message_size: must be between 64KiB and 60MiB")
 	case l.Recipients < 100:
 		return errors.New("limits.recipients: must be at least 100 (RFC 5321 section 4.5.3.1.8)")
 	case l.ConnectionsPerIP < 1 || l.SessionsPerAccount < 1:
 		return errors.New("limits: connections_per_ip and sessions_per_account must be positive")
-	case l.MessagesPerCommand < 0 || l.MessagesPerCommand > 1<<31-1 || (l.MessagesPerCommand > 0 && l.MessagesPerCommand < 100):
+	case l.MessagesPerCommand != 0 && (l.MessagesPerCommand < 100 || l.MessagesPerCommand > math.MaxInt32):
 		return errors.New("limits.messages_per_command: must be 0 or at least 100")
 	case l.MemoryInFlight < l.MessageSize:
 		return errors.New("limits.memory_in_flight: must be at least limits.message_size; raise it in the file of each node")
 	}
+	return nil
+}
+
+func (c *Config) checkOverrides() error {
 	for _, key := range c.IntendedOverrides {
 		if _, err := FindSetting(key); err != nil {
 			return fmt.Errorf("intended_overrides: %w", err)
 		}
 	}
-	for _, domain := range c.Limits.SharingDomains {
-		if domain == "" || notASCIIName(domain) {
+	return nil
+}
+
+func (l Limits) checkSharingDomains() error {
+	for _, domain := range l.SharingDomains {
+		if domain == "" || !isASCIIName(domain) {
 			return fmt.Errorf("limits.sharing_domains: %q is not a domain in ASCII form", domain)
 		}
 	}
-	if _, err := c.PublicAddrs(); err != nil {
-		return err
-	}
-	if err := cmp.Or(c.Provider.check(), c.ACME.check()); err != nil {
-		return err
-	}
-	if err := cmp.Or(c.Accounts.check(), c.Inbound.check()); err != nil {
-		return err
-	}
-	if err := c.Junk.check(); err != nil {
-		return err
-	}
-	if err := c.Outbound.check(); err != nil {
-		return err
-	}
-	if a := c.Log.Addresses; a != "pseudonymous" && a != "plain" && a != "off" {
+	return nil
+}
+
+func (c *Config) checkAddresses() error {
+	_, err := c.PublicAddrs()
+	return err
+}
+
+func (l Log) check() error {
+	if a := l.Addresses; a != "pseudonymous" && a != "plain" && a != "off" {
 		return fmt.Errorf("log.addresses: %q is not valid; use pseudonymous, plain or off", a)
 	}
-	if time.Duration(c.Log.Trace) > 90*24*time.Hour {
+	if time.Duration(l.Trace) > 90*24*time.Hour {
 		return errors.New("log.trace: must be at most 90d")
 	}
-	k := c.KeepAlive
-	if time.Duration(min(k.StillHere, k.TCP)) < time.Second || time.Duration(max(k.StillHere, k.TCP)) > 2*time.Hour {
+	return nil
+}
+
+func (k KeepAlive) check() error {
+	if !k.StillHere.isBetween(time.Second, 2*time.Hour) || !k.TCP.isBetween(time.Second, 2*time.Hour) {
 		return errors.New("keep_alive: still_here and tcp must be between 1s and 2h")
 	}
-	if c.Store.Cache < 8<<20 {
+	return nil
+}
+
+func (s Store) check() error {
+	if s.Cache < 8<<20 {
 		return errors.New("store.cache: must be at least 8MiB")
 	}
-	if c.Store.LogEntries < 64 || c.Store.LogEntries > 10_000_000 {
+	if s.LogEntries < 64 || s.LogEntries > 10_000_000 {
 		return errors.New("store.log_entries: must be between 64 and 10000000")
 	}
-	if time.Duration(c.Store.EraseWithin) < time.Minute {
+	if time.Duration(s.EraseWithin) < time.Minute {
 		return errors.New("store.erase_within: must be at least 1m")
 	}
 	return nil
 }
 
-// AdvertiseAddr is the address other nodes reach this one by.
+// AdvertiseAddr returns the address other nodes reach this one by.
 func (c Cluster) AdvertiseAddr() string {
 	if c.Advertise != "" {
 		return c.Advertise
@@ -444,7 +544,7 @@ func (c Cluster) AdvertiseAddr() string {
 	return c.Listen
 }
 
-// Host is the name for greetings.
+// Host returns the name for greetings.
 func (c *Config) Host() string {
 	if c.Hostname != "" {
 		return c.Hostname
@@ -460,7 +560,7 @@ func Sample(name, advertise string) ([]byte, error) {
 	c := Default()
 	c.Name = name
 	c.DataDir = "/var/lib/altmail"
-	// Not a default, because an upgrade must not open a port that may be in use.
+	// ManageSieve is off unless the file names a port.
 	c.ManageSieve.Listen = []string{":4190"}
 	c.Cluster.Advertise = advertise
 	if err := c.Check(); err != nil {
@@ -473,7 +573,7 @@ func Sample(name, advertise string) ([]byte, error) {
 	return c.Encode(), nil
 }
 
-func hostPort(key, a string) error {
+func checkHostPort(key, a string) error {
 	_, port, err := net.SplitHostPort(a)
 	if err != nil {
 		return fmt.Errorf("%s: %q is not host:port", key, a)

@@ -23,6 +23,7 @@ func explainDecodeError(text string, err *toml.DecodeError) string {
 		name = strings.Join(err.Key(), ".")
 	}
 	malformed := toml.Unmarshal([]byte("k = "+value), new(map[string]any)) != nil
+	wantsText := malformed || strings.HasSuffix(reason, "of type string")
 	switch {
 	case value == "":
 		return reason
@@ -32,7 +33,7 @@ func explainDecodeError(text string, err *toml.DecodeError) string {
 		return name + " is a whole number, without quotes"
 	case strings.HasSuffix(reason, "of type bool"):
 		return name + " is true or false, without quotes"
-	case (malformed || strings.HasSuffix(reason, "of type string")) && !strings.ContainsAny(value, `"'[{`):
+	case wantsText && !strings.ContainsAny(value, `"'[{`):
 		return fmt.Sprintf("a text needs quotes: %s = %q", key, value)
 	}
 	return reason

@@ -67,7 +67,7 @@ func (in Inbound) check() error {
 	if _, err := in.TrustedPrefixes(); err != nil {
 		return fmt.Errorf("inbound.trusted: %w", err)
 	}
-	if d := time.Duration(in.DNSTimeout); d < 100*time.Millisecond || d > time.Minute {
+	if !in.DNSTimeout.isBetween(100*time.Millisecond, time.Minute) {
 		return errors.New("inbound.dns_timeout: must be between 100ms and 1m")
 	}
 	if !serviceName.MatchString(in.AuthservID) {

@@ -82,7 +82,9 @@ var zoneName = regexp.MustCompile(`^([A-Za-z0-9_-]{1,63}\.)+[A-Za-z0-9-]{1,63}$`
 func (j Junk) Forwarders() (networks []netip.Prefix, domains []string, err error) {
 	var rest []string
 	for _, f := range j.TrustedForwarders {
-		if last := f[strings.LastIndexByte(f, '.')+1:]; zoneName.MatchString(f) && strings.Trim(last, "0123456789") != "" {
+		lastLabel := f[strings.LastIndexByte(f, '.')+1:]
+		isNumeric := strings.Trim(lastLabel, "0123456789") == "" // as in an IPv4 address
+		if zoneName.MatchString(f) && !isNumeric {
 			domains = append(domains, strings.ToLower(f))
 		} else {
 			rest = append(rest, f)
@@ -104,9 +106,12 @@ func (j Junk) check() error {
 		return err
 	}
 	for _, p := range j.Peers() {
-		if path, ok := strings.CutPrefix(p[1], "unix:"); ok && !filepath.IsAbs(path) {
-			return fmt.Errorf("%s: %q must name an absolute path", p[0], p[1])
-		} else if err := hostPort(p[0], p[1]); !ok && err != nil {
+		key, address := p[0], p[1]
+		if path, ok := strings.CutPrefix(address, "unix:"); ok {
+			if !filepath.IsAbs(path) {
+				return fmt.Errorf("%s: %q must name an absolute path", key, address)
+			}
+		} else if err := checkHostPort(key, address); err != nil {
 			return fmt.Errorf("%w or unix:path", err)
 		}
 	}
@@ -123,13 +128,13 @@ func (j Junk) check() error {
 		return errors.New("junk.blocklists: must list at most 16 different zones")
 	case j.RspamdPasswordFile != "" && !filepath.IsAbs(j.RspamdPasswordFile):
 		return errors.New("junk.rspamd_password_file: must be an absolute path")
-	case time.Duration(j.Timeout) < 100*time.Millisecond || time.Duration(j.Timeout) > 5*time.Minute:
+	case !j.Timeout.isBetween(100*time.Millisecond, 5*time.Minute):
 		return errors.New("junk.timeout: must be between 100ms and 5m")
 	case j.OnFailure != "accept" && j.OnFailure != "defer":
 		return fmt.Errorf("junk.on_failure: %q is not one of accept, defer", j.OnFailure)
 	case j.OnListed != "junk" && j.OnListed != "refuse":
 		return fmt.Errorf("junk.on_listed: %q is not one of junk, refuse", j.OnListed)
-	case j.Greylist < 0 || time.Duration(j.Greylist) > time.Hour:
+	case !j.Greylist.isBetween(0, time.Hour):
 		return errors.New("junk.greylist: must be between 0 and 1h")
 	}
 	return nil

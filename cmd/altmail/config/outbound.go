@@ -140,26 +140,26 @@ func (o Outbound) Sources() (v4, v6 netip.Addr, err error) {
 	if o.SourceIPv4 != "" {
 		v4, err = netip.ParseAddr(o.SourceIPv4)
 		if err != nil || !v4.Is4() {
-			return v4, v6, fmt.Errorf("outbound.source_ipv4: %q is not an IPv4 address", o.SourceIPv4)
+			return netip.Addr{}, netip.Addr{}, fmt.Errorf("outbound.source_ipv4: %q is not an IPv4 address", o.SourceIPv4)
 		}
 	}
 	if o.SourceIPv6 != "" {
 		v6, err = netip.ParseAddr(o.SourceIPv6)
 		if err != nil || v6.Unmap().Is4() {
-			return v4, v6, fmt.Errorf("outbound.source_ipv6: %q is not an IPv6 address", o.SourceIPv6)
+			return netip.Addr{}, netip.Addr{}, fmt.Errorf("outbound.source_ipv6: %q is not an IPv6 address", o.SourceIPv6)
 		}
 	}
 	return v4, v6, nil
 }
 
-func notASCIIName(s string) bool {
-	return len(s) > 253 || strings.ContainsFunc(s, func(r rune) bool {
-		return r <= ' ' || r >= 0x7f || r == '@' || r == '*'
-	})
+// isASCIIName reports whether s could be a DNS name in ASCII form. It accepts the empty string.
+func isASCIIName(s string) bool {
+	isForbidden := func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '@' || r == '*' }
+	return len(s) <= 253 && !strings.ContainsFunc(s, isForbidden)
 }
 
 func (r Route) check() error {
-	if hostPort("", r.Host) != nil || strings.HasSuffix(r.Host, ":0") {
+	if checkHostPort("", r.Host) != nil || strings.HasSuffix(r.Host, ":0") {
 		return fmt.Errorf("%s: %q is not host:port, such as smtp.example.net:587", r.settingName("host"), r.Host)
 	}
 	switch {
@@ -182,7 +182,7 @@ func (o Outbound) check() error {
 	seen := map[string]bool{}
 	for _, r := range o.Routes {
 		domain := strings.ToLower(r.Domain)
-		if domain == "" || notASCIIName(domain) || strings.Trim(domain, ".") != domain {
+		if domain == "" || !isASCIIName(domain) || strings.Trim(domain, ".") != domain {
 			return fmt.Errorf("outbound.route.domain: %q is not a domain in ASCII form", r.Domain)
 		}
 		if seen[domain] {
@@ -208,7 +208,7 @@ func (o Outbound) check() error {
 		}
 	}
 	for _, wait := range o.Retry {
-		if time.Duration(wait) < 10*time.Millisecond || time.Duration(wait) > 24*time.Hour {
+		if !wait.isBetween(10*time.Millisecond, 24*time.Hour) {
 			return errors.New("outbound.retry: each wait must be between 10ms and 1d")
 		}
 	}
@@ -221,15 +221,15 @@ func (o Outbound) check() error {
 		return errors.New("outbound.smarthost_password_file: must be an absolute path")
 	case o.CAFile != "" && !filepath.IsAbs(o.CAFile):
 		return errors.New("outbound.ca_file: must be an absolute path")
-	case notASCIIName(o.HelloIPv4) || notASCIIName(o.HelloIPv6):
+	case !isASCIIName(o.HelloIPv4) || !isASCIIName(o.HelloIPv6):
 		return errors.New("outbound: hello_ipv4 and hello_ipv6 must be DNS names in ASCII form")
 	case min(o.Port, o.PolicyPort) < 1 || max(o.Port, o.PolicyPort) > 65535:
 		return errors.New("outbound: port and policy_port must be between 1 and 65535")
-	case time.Duration(o.ReplyTimeout) < time.Second || time.Duration(o.ReplyTimeout) > time.Hour:
+	case !o.ReplyTimeout.isBetween(time.Second, time.Hour):
 		return errors.New("outbound.reply_timeout: must be between 1s and 1h")
 	case len(o.Retry) == 0 || len(o.Retry) > 32:
 		return errors.New("outbound.retry: must list between 1 and 32 waits")
-	case time.Duration(o.Lifetime) < time.Second || time.Duration(o.Lifetime) > 30*24*time.Hour:
+	case !o.Lifetime.isBetween(time.Second, 30*24*time.Hour):
 		return errors.New("outbound.lifetime: must be between 1s and 30d")
 	case min(o.RecipientsPerDay, o.NewRecipientsPerDay) < 0 || max(o.RecipientsPerDay, o.NewRecipientsPerDay) > 1e9:
 		return errors.New("outbound: recipients_per_day and new_recipients_per_day must be between 0 and 1000000000")

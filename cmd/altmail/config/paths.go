@@ -5,7 +5,7 @@ import "path/filepath"
 // KeyringPath returns the path of the node's keyring.
 func (c *Config) KeyringPath() string { return filepath.Join(c.DataDir, "keyring") }
 
-// AdminSocket is the path of the admin socket.
+// AdminSocket returns the path of the admin socket.
 func (c *Config) AdminSocket() string {
 	if c.Admin.Socket != "" {
 		return c.Admin.Socket

@@ -86,8 +86,11 @@ func (p Provider) check() error {
 }
 
 func (a ACME) check() error {
+	if a.Directory == "" {
+		return nil
+	}
 	u, err := url.Parse(a.Directory)
-	if a.Directory != "" && (err != nil || u.Scheme != "https" || u.Host == "" || u.User != nil) {
+	if err != nil || u.Scheme != "https" || u.Host == "" || u.User != nil {
 		return errors.New("acme.directory: must be an https URL without a password, such as " + LetsEncrypt)
 	}
 	return nil

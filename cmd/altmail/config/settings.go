@@ -64,19 +64,12 @@ var ListSettings = sync.OnceValue(func() (all []Setting) {
 // FindSetting returns the setting of a key. The error suggests similar keys.
 func FindSetting(key string) (Setting, error) {
 	var similar []string
-	best := max(len(key)/4, 2) + 1
+	best := max(len(key)/4, 2) + 1 // a key that is farther away is not suggested
 	for _, s := range ListSettings() {
 		if s.Key == key {
 			return s, nil
 		}
-		section, name := s.splitKey()
-		d := spelling.CountEdits(key, s.Key)
-		if edits := spelling.CountEdits(key[strings.IndexByte(key, '.')+1:], name); edits <= len(name)/3 {
-			d = min(d, edits+1)
-		}
-		if key == section {
-			d = 0
-		}
+		d := s.measureDistance(key)
 		if d < best {
 			best, similar = d, nil
 		}
@@ -88,6 +81,21 @@ func FindSetting(key string) (Setting, error) {
 		return Setting{}, fmt.Errorf("there is no setting %.80q; did you mean %s?", key, strings.Join(similar, " or "))
 	}
 	return Setting{}, fmt.Errorf("there is no setting %.80q; altmail config show lists them", key)
+}
+
+// measureDistance returns how far a mistyped key is from the setting's key, in edits. The name of
+// its section matches fully, and a wrong or missing section counts as one edit.
+func (s Setting) measureDistance(key string) int {
+	section, name := s.splitKey()
+	if key == section {
+		return 0
+	}
+	distance := spelling.CountEdits(key, s.Key)
+	typedName := key[strings.IndexByte(key, '.')+1:]
+	if edits := spelling.CountEdits(typedName, name); edits <= len(name)/3 {
+		return min(distance, edits+1)
+	}
+	return distance
 }
 
 func (s Setting) splitKey() (section, name string) {
@@ -104,7 +112,8 @@ func (c *Config) findField(s Setting) reflect.Value {
 // Get returns a setting's value as TOML.
 func (c *Config) Get(s Setting) string {
 	var b strings.Builder
-	if err := toml.NewEncoder(&b).SetTablesInline(true).Encode(map[string]any{"v": c.findField(s).Interface()}); err != nil {
+	doc := map[string]any{"v": c.findField(s).Interface()}
+	if err := toml.NewEncoder(&b).SetTablesInline(true).Encode(doc); err != nil {
 		panic(err) // the types of Config are fixed
 	}
 	return strings.TrimSpace(strings.TrimPrefix(b.String(), "v = "))
@@ -122,22 +131,9 @@ func (c *Config) Set(s Setting, text string) error {
 	}
 	field := c.findField(s)
 	isList := field.Kind() == reflect.Slice
-	words := []string{text}
-	if isList {
-		words = strings.FieldsFunc(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
-	}
-	var doc struct{ V any }
-	if text != "" && strings.Contains(`"'[`, text[:1]) && toml.Unmarshal([]byte("V = "+text), &doc) == nil {
-		elements, ok := doc.V.([]any)
-		if ok && !isList {
-			return fmt.Errorf("%s takes one value, not a list", s.Key)
-		} else if !ok {
-			elements = []any{doc.V}
-		}
-		words = nil
-		for _, e := range elements {
-			words = append(words, fmt.Sprint(e))
-		}
+	words, err := s.splitValue(text, isList)
+	if err != nil {
+		return err
 	}
 	value := reflect.New(field.Type()).Elem()
 	if isList {
@@ -159,6 +155,32 @@ func (c *Config) Set(s Setting, text string) error {
 	return nil
 }
 
+// splitValue returns the elements of a value without their quotes. A value that is no list has one.
+func (s Setting) splitValue(text string, isList bool) ([]string, error) {
+	var doc struct{ V any }
+	looksLikeTOML := text != "" && strings.Contains(`"'[`, text[:1])
+	if !looksLikeTOML || toml.Unmarshal([]byte("V = "+text), &doc) != nil {
+		if !isList {
+			return []string{text}, nil
+		}
+		return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }), nil
+	}
+	elements, gotList := doc.V.([]any)
+	if !gotList {
+		return []string{fmt.Sprint(doc.V)}, nil
+	}
+	if !isList {
+		return nil, fmt.Errorf("%s takes one value, not a list", s.Key)
+	}
+	var words []string
+	for _, e := range elements {
+		words = append(words, fmt.Sprint(e))
+	}
+	return words, nil
+}
+
+func isUnprintable(r rune) bool { return !unicode.IsPrint(r) || r == unicode.ReplacementChar }
+
 func parseValue(into reflect.Value, text string) error {
 	if u, ok := into.Addr().Interface().(encoding.TextUnmarshaler); ok {
 		return u.UnmarshalText([]byte(text))
@@ -170,7 +192,7 @@ func parseValue(into reflect.Value, text string) error {
 		}
 		into.SetBool(text == "true")
 	case reflect.String:
-		if strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) || r == unicode.ReplacementChar }) {
+		if strings.ContainsFunc(text, isUnprintable) {
 			return errors.New("the value contains a control character or is not UTF-8")
 		}
 		into.SetString(text)
@@ -205,7 +227,7 @@ func FormatPlain(value string) string {
 	return strings.Join(words, ",")
 }
 
-// The origins of a value.
+// These are the origins of a value.
 const (
 	FromDefault = "default"
 	FromCluster = "cluster"
@@ -251,39 +273,49 @@ func (c *Config) RemoveOverride(s Setting) {
 // Merge returns c with the cluster's settings, except those that its file overrides. It also
 // leaves out those that do not fit this node, and returns the reasons by key.
 func (c *Config) Merge(cluster map[string]string) (*Config, map[string]error) {
-	merged, refused := c, map[string]error{}
-	add := func(keys ...string) error {
-		next := *merged
-		next.origins = map[string]string{}
-		maps.Copy(next.origins, merged.origins)
-		for _, key := range keys {
-			s, err := FindSetting(key)
-			if err != nil || !s.Shared {
-				return errors.New("this version does not know it; upgrade the node")
-			}
-			if c.Origin(s) == FromFile {
-				continue
-			}
-			if err := next.Set(s, cluster[key]); err != nil {
-				return err
-			}
-			next.origins[key] = FromCluster
-		}
-		if err := next.Check(); err != nil {
-			return err
-		}
-		merged = &next
-		return nil
-	}
+	refused := map[string]error{}
 	// In this order, a setting follows those that it needs.
-	if keys := slices.Sorted(maps.Keys(cluster)); add(keys...) != nil {
-		for _, key := range keys {
-			if err := add(key); err != nil {
-				refused[key] = err
-			}
+	keys := slices.Sorted(maps.Keys(cluster))
+	if merged, err := c.mergeKeys(cluster, keys...); err == nil {
+		return merged, refused
+	}
+
+	// Some setting does not fit, so take them one by one.
+	merged := c
+	for _, key := range keys {
+		next, err := merged.mergeKeys(cluster, key)
+		if err != nil {
+			refused[key] = err
+			continue
 		}
+		merged = next
 	}
 	return merged, refused
+}
+
+// mergeKeys returns a checked copy of c with the cluster's values for keys, except those that its
+// file overrides.
+func (c *Config) mergeKeys(cluster map[string]string, keys ...string) (*Config, error) {
+	next := *c
+	next.origins = map[string]string{}
+	maps.Copy(next.origins, c.origins)
+	for _, key := range keys {
+		s, err := FindSetting(key)
+		if err != nil || !s.Shared {
+			return nil, errors.New("this version does not know it; upgrade the node")
+		}
+		if c.Origin(s) == FromFile {
+			continue
+		}
+		if err := next.Set(s, cluster[key]); err != nil {
+			return nil, err
+		}
+		next.origins[key] = FromCluster
+	}
+	if err := next.Check(); err != nil {
+		return nil, err
+	}
+	return &next, nil
 }
 
 // Reload reads the file again. The result has the file's overrides of shared settings, but the
@@ -343,14 +375,16 @@ const fileHeading = `# A setting that is commented out belongs to the whole clus
 // comes from a file or differs from its default.
 func (c *Config) Encode() []byte {
 	defaults := Default()
-	return append([]byte(fileHeading), FormatFile(true, func(s Setting, name string) string {
+	formatLine := func(s Setting, name string) string {
 		value := c.Get(s)
-		switch unchanged := value == defaults.Get(s); {
+		unchanged := value == defaults.Get(s)
+		switch {
 		case s.Key == "outbound.route" && unchanged: // it would conflict with [[outbound.route]]
 			return ""
 		case s.Shared && unchanged && c.Origin(s) != FromFile:
 			name = "# " + name
 		}
 		return name + " = " + value
-	})...)
+	}
+	return append([]byte(fileHeading), FormatFile(true, formatLine)...)
 }

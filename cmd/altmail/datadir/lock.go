@@ -62,7 +62,10 @@ func CheckOwner(dir string) error {
 		return &os.PathError{Op: "stat", Path: dir, Err: err}
 	}
 	me := os.Geteuid()
-	if st.Uid == 0 || int(st.Uid) == me || (me != 0 && unix.Access(dir, unix.W_OK|unix.X_OK) == nil) {
+	if st.Uid == 0 || int(st.Uid) == me {
+		return nil
+	}
+	if me != 0 && unix.Access(dir, unix.W_OK|unix.X_OK) == nil {
 		return nil
 	}
 	owner := strconv.FormatUint(uint64(st.Uid), 10)
@@ -97,5 +100,8 @@ func LockOwner(dir string) (pid int, ok bool) {
 		return 0, false
 	}
 	pid, err = strconv.Atoi(strings.TrimSpace(string(b[:n])))
-	return pid, err == nil && pid > 1
+	if err != nil || pid <= 1 {
+		return 0, false
+	}
+	return pid, true
 }

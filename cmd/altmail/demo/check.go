@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"syscall"
 	"time"
 
@@ -195,10 +196,7 @@ func compareMessages(ms []*imapclient.FetchMessageBuffer, want []string, flagged
 			return fmt.Errorf("message %d differs from what was sent", i+1)
 		}
 		if flagged != nil {
-			has := false
-			for _, f := range m.Flags {
-				has = has || f == imap.FlagFlagged
-			}
+			has := slices.Contains(m.Flags, imap.FlagFlagged)
 			if has != flagged[i] {
 				return fmt.Errorf("message %d: \\Flagged is %v", i+1, has)
 			}

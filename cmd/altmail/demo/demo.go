@@ -212,36 +212,44 @@ func (d *Cluster) createConfig(n *Node) (*config.Config, error) {
 
 // AddNode adds a node to the cluster, unless it is a member already, and starts it.
 func (d *Cluster) AddNode(i int, n *Node) error {
-	first := false
-	if _, err := os.Stat(filepath.Join(n.DataDir, "keyring")); errors.Is(err, os.ErrNotExist) {
-		if i == 0 {
-			if err := d.runCommand(nil, "cluster", "init", "--config", n.Config); err != nil {
-				return err
-			}
-			first = true
-		} else {
-			ctx, cancel := context.WithTimeout(d.Context, 30*time.Second)
-			defer cancel()
-			a, err := adminclient.Dial(d.Info.Nodes[0].Socket)
-			if err != nil {
-				return err
-			}
-			tok, err := a.CreateToken(ctx, &adminpb.CreateTokenRequest{})
-			if err != nil {
-				return err
-			}
-			if err := d.runCommand(strings.NewReader(tok.Token), "cluster", "join", "--token-file", "-", "--config", n.Config); err != nil {
-				return err
-			}
-		}
+	_, err := os.Stat(filepath.Join(n.DataDir, "keyring"))
+	isNew := errors.Is(err, os.ErrNotExist)
+	if !isNew {
+		return d.Serve(n)
+	}
+	if i == 0 {
+		return d.startFirstNode(n)
+	}
+	if err := d.joinNode(n); err != nil {
+		return err
+	}
+	return d.Serve(n)
+}
+
+// startFirstNode creates the cluster, starts its node and waits until that can admit others.
+func (d *Cluster) startFirstNode(n *Node) error {
+	if err := d.runCommand(nil, "cluster", "init", "--config", n.Config); err != nil {
+		return err
 	}
 	if err := d.Serve(n); err != nil {
 		return err
 	}
-	if first {
-		return d.WaitHealthy(1, 30*time.Second)
+	return d.WaitHealthy(1, 30*time.Second)
+}
+
+// joinNode makes a node a member, with a token from the first node.
+func (d *Cluster) joinNode(n *Node) error {
+	ctx, cancel := context.WithTimeout(d.Context, 30*time.Second)
+	defer cancel()
+	a, err := adminclient.Dial(d.Info.Nodes[0].Socket)
+	if err != nil {
+		return err
 	}
-	return nil
+	tok, err := a.CreateToken(ctx, &adminpb.CreateTokenRequest{})
+	if err != nil {
+		return err
+	}
+	return d.runCommand(strings.NewReader(tok.Token), "cluster", "join", "--token-file", "-", "--config", n.Config)
 }
 
 // runCommand runs this binary to its end.
@@ -369,28 +377,9 @@ func (d *Cluster) setUpAccount() error {
 func (d *Cluster) Stop() {
 	var wg sync.WaitGroup
 	for _, n := range d.Info.Nodes {
-		pid, ok := datadir.LockOwner(n.DataDir)
-		if !ok {
-			continue
+		if pid, ok := datadir.LockOwner(n.DataDir); ok {
+			wg.Go(func() { d.stopProcess(n, pid) })
 		}
-		wg.Go(func() {
-			if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
-				return
-			}
-			deadline := time.Now().Add(20 * time.Second)
-			for {
-				if p, ok := datadir.LockOwner(n.DataDir); !ok || p != pid {
-					break
-				}
-				if time.Now().After(deadline) {
-					if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-						fmt.Fprintf(d.Stderr, "%s: %v\n", n.Name, err)
-					}
-					break
-				}
-				time.Sleep(20 * time.Millisecond)
-			}
-		})
 	}
 	wg.Wait()
 	d.mu.Lock()
@@ -401,6 +390,26 @@ func (d *Cluster) Stop() {
 			fmt.Fprintf(d.Stderr, "%v\n", err)
 		}
 		<-p.done
+	}
+}
+
+// stopProcess ends the process that holds a node's lock. It kills one that takes more than 20 s.
+func (d *Cluster) stopProcess(n *Node, pid int) {
+	if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
+		return
+	}
+	deadline := time.Now().Add(20 * time.Second)
+	for {
+		if owner, ok := datadir.LockOwner(n.DataDir); !ok || owner != pid {
+			return
+		}
+		if time.Now().After(deadline) {
+			break
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
+		fmt.Fprintf(d.Stderr, "%s: %v\n", n.Name, err)
 	}
 }
 

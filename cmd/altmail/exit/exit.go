@@ -10,7 +10,7 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// Exit codes: sysexits where one fits, because MTAs and cron read them.
+// The exit codes are those of sysexits where one fits, because MTAs and cron read them.
 const (
 	Done        = 0
 	Failed      = 1

@@ -63,10 +63,12 @@ func listSettings(v reflect.Value, prefix string, repeated bool) []setting {
 		s := setting{key: prefix + name, comment: f.Tag.Get("comment"), repeated: repeated}
 		switch {
 		case f.Type.Kind() == reflect.Struct:
-			tables = append(append(tables, s), listSettings(v.Field(i), s.key+".", repeated)...)
+			tables = append(tables, s)
+			tables = append(tables, listSettings(v.Field(i), s.key+".", repeated)...)
 		case f.Type.Kind() == reflect.Slice && f.Type.Elem().Kind() == reflect.Struct:
 			s.repeated = true
-			tables = append(append(tables, s), listSettings(reflect.Zero(f.Type.Elem()), s.key+".", true)...)
+			tables = append(tables, s)
+			tables = append(tables, listSettings(reflect.Zero(f.Type.Elem()), s.key+".", true)...)
 		default:
 			s.value = v.Field(i)
 			keys = append(keys, s)
@@ -79,6 +81,16 @@ func listDefaults() []setting { return listSettings(reflect.ValueOf(*config.Defa
 
 // page is a man page in the language of man(7).
 type page struct{ strings.Builder }
+
+// roffNames replaces the escapes of ASCII characters by their names in roff.
+var roffNames = strings.NewReplacer(
+	`\[u005C]`, `\e`,
+	`\[u0022]`, `\(dq`,
+	`\[u0027]`, `\(aq`,
+	`\[u0060]`, `\(ga`,
+	`\[u005E]`, `\(ha`,
+	`\[u007E]`, `\(ti`,
+)
 
 // escapeRoff returns text as one line that roff prints as it is.
 func escapeRoff(text string) string {
@@ -94,7 +106,7 @@ func escapeRoff(text string) string {
 			b.WriteRune(r)
 		}
 	}
-	return strings.NewReplacer(`\[u005C]`, `\e`, `\[u0022]`, `\(dq`, `\[u0027]`, `\(aq`, `\[u0060]`, `\(ga`, `\[u005E]`, `\(ha`, `\[u007E]`, `\(ti`).Replace(b.String())
+	return roffNames.Replace(b.String())
 }
 
 func (p *page) addHeading(macro, title string) {
@@ -162,8 +174,11 @@ func (p *page) addOverview(root *kong.Node) {
 		p.addItem("altmail-"+n.Name+"(1)", n.Help)
 	}
 	p.addHeading("SH", "EXIT STATUS")
-	for _, line := range []string{"0 done", "1 failed", "3 partly done, or the status has problems", "64 usage", "65 bad data",
-		"67 no such account", "69 no quorum, or unreachable", "75 try again", "77 not allowed", "78 bad configuration"} {
+	codes := []string{
+		"0 done", "1 failed", "3 partly done, or the status has problems", "64 usage", "65 bad data",
+		"67 no such account", "69 no quorum, or unreachable", "75 try again", "77 not allowed", "78 bad configuration",
+	}
+	for _, line := range codes {
 		code, meaning, _ := strings.Cut(line, " ")
 		p.addItem(code, meaning)
 	}
@@ -190,7 +205,8 @@ func (p *page) addSettings() error {
 			p.addText(s.comment)
 			continue
 		}
-		line, err := toml.Marshal(map[string]any{s.key[strings.LastIndexByte(s.key, '.')+1:]: s.value.Interface()})
+		name := s.key[strings.LastIndexByte(s.key, '.')+1:]
+		line, err := toml.Marshal(map[string]any{name: s.value.Interface()})
 		if err != nil {
 			return fmt.Errorf("%s: %w", s.key, err)
 		}

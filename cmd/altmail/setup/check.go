@@ -64,7 +64,8 @@ func (s *Setup) checkHost(ctx context.Context, cfg *config.Config) error {
 	if err != nil {
 		return err
 	}
-	for _, f := range (&checker{cfg, resolver, time.Now}).runChecks(ctx) {
+	c := &checker{cfg: cfg, resolver: resolver, now: time.Now}
+	for _, f := range c.runChecks(ctx) {
 		switch {
 		case f.fatal && !s.hasKeyring():
 			return exit.Errorf(exit.Usage, "--acme-directory: %s", f.text)
@@ -98,7 +99,8 @@ func (c *checker) runChecks(ctx context.Context) []finding {
 
 func (c *checker) checkResolver(ctx context.Context) []finding {
 	const advice = "run apt install unbound, set outbound.resolver = '" + localResolver + "' in the node's file and restart the node"
-	switch validates, err := c.resolver.Validates(ctx); {
+	validates, err := c.resolver.Validates(ctx)
+	switch {
 	case err != nil:
 		return []finding{newWarning("the DNS resolver does not work (%v); %s", err, advice)}
 	case !validates:
@@ -113,7 +115,8 @@ func (c *checker) checkAddress(ctx context.Context, a netip.Addr) finding {
 	if isPrivate(a) {
 		return newWarning("%s is a private address, which the Internet cannot reach; put the public one into addresses in the node's file and restart the node", a)
 	}
-	switch names, _, err := c.resolver.PTR(ctx, a.String()); {
+	names, _, err := c.resolver.PTR(ctx, a.String())
+	switch {
 	case slices.Contains(names, host):
 		return newPass("the PTR record of %s is %s", a, host)
 	case err != nil && !errors.Is(err, dns.ErrNoDomain):
@@ -134,11 +137,13 @@ func (c *checker) checkBlocklists(ctx context.Context, a netip.Addr) (found []fi
 	for i, zone := range blocklists {
 		wg.Go(func() {
 			// Every list has this address (RFC 5782 section 5). Many refuse public resolvers.
-			if works, _ := junk.IsListed(ctx, c.resolver, zone, netip.AddrFrom4([4]byte{127, 0, 0, 2})); works {
-				var err error
-				listed[i], err = junk.IsListed(ctx, c.resolver, zone, a)
-				usable[i] = err == nil
+			testAddress := netip.AddrFrom4([4]byte{127, 0, 0, 2})
+			if works, _ := junk.IsListed(ctx, c.resolver, zone, testAddress); !works {
+				return
 			}
+			isListed, err := junk.IsListed(ctx, c.resolver, zone, a)
+			listed[i] = isListed
+			usable[i] = err == nil
 		})
 	}
 	wg.Wait()
@@ -174,15 +179,7 @@ func (c *checker) checkPort25(ctx context.Context) []finding {
 		return []finding{newWarning("without a contact at another provider, nobody hears that the cluster is down, and port 25 was not checked; " +
 			"run altmail config set provider.contact ADDRESS")}
 	}
-	hosts, _, err := c.resolver.MX(ctx, domain)
-	if err == nil && len(hosts) == 0 {
-		hosts = []dns.MX{{Host: domain}}
-	}
-	var addrs []netip.Addr
-	for _, mx := range hosts[:min(len(hosts), 3)] {
-		found, _, _ := c.resolver.Addrs(ctx, mx.Host) // one host is enough
-		addrs = append(addrs, found[:min(len(found), 2)]...)
-	}
+	addrs := c.findMailServers(ctx, domain)
 	if len(addrs) == 0 {
 		return []finding{newWarning("DNS shows no mail server for %s, so port 25 was not checked; if the address is wrong, run altmail config set provider.contact ADDRESS", contact)}
 	}
@@ -190,6 +187,7 @@ func (c *checker) checkPort25(ctx context.Context) []finding {
 	for _, a := range addrs {
 		go func() { results <- c.dialSMTP(ctx, a) }()
 	}
+	var err error
 	for range addrs {
 		err = <-results
 		if err == nil {
@@ -198,6 +196,20 @@ func (c *checker) checkPort25(ctx context.Context) []finding {
 	}
 	return []finding{newWarning("cannot reach a mail server of %s (%v); ask your hosting provider to open outgoing port 25, "+
 		"or run altmail config set outbound.smarthost HOST:PORT", domain, err)}
+}
+
+// findMailServers returns up to two addresses for each of a domain's first three mail servers.
+func (c *checker) findMailServers(ctx context.Context, domain string) []netip.Addr {
+	hosts, _, err := c.resolver.MX(ctx, domain)
+	if err == nil && len(hosts) == 0 {
+		hosts = []dns.MX{{Host: domain}} // without an MX record, the domain itself takes the mail
+	}
+	var addrs []netip.Addr
+	for _, mx := range hosts[:min(len(hosts), 3)] {
+		found, _, _ := c.resolver.Addrs(ctx, mx.Host) // one host is enough
+		addrs = append(addrs, found[:min(len(found), 2)]...)
+	}
+	return addrs
 }
 
 // dialSMTP returns nil if a server sends any SMTP greeting.
@@ -210,7 +222,8 @@ func (c *checker) dialSMTP(ctx context.Context, a netip.Addr) error {
 		return err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	defer stop()
 	// The first bytes suffice: some servers delay the end of their greeting on purpose.
 	var code [3]byte
 	if _, err := io.ReadFull(conn, code[:]); err != nil {
@@ -234,14 +247,7 @@ func (c *checker) checkAuthority(ctx context.Context) []finding {
 		return []finding{checkClockSync(), newWarning("cannot reach the certificate authority (%v); the cluster keeps trying", err)}
 	}
 	defer resp.Body.Close()
-	clock := checkClockSync()
-	if date, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
-		if skew := c.now().Sub(date).Round(time.Second); skew.Abs() > maxSkew {
-			clock = newWarning("the clock differs by %s from the certificate authority's; run apt install chrony", skew.Abs())
-		} else {
-			clock = newPass("the clock agrees with the certificate authority's")
-		}
-	}
+	clock := c.compareClock(resp)
 	var directory struct {
 		NewOrder string
 		Meta     struct{ TermsOfService string }
@@ -251,11 +257,26 @@ func (c *checker) checkAuthority(ctx context.Context) []finding {
 	case resp.StatusCode >= 500 || resp.StatusCode == http.StatusTooManyRequests:
 		return []finding{clock, newWarning("the certificate authority answers %s; the cluster keeps trying", resp.Status)}
 	case err != nil || directory.NewOrder == "":
-		return []finding{clock, {warning: true, fatal: true, text: fmt.Sprintf("%s is not an ACME directory; type one such as %s", url, config.LetsEncrypt)}}
+		wrong := newWarning("%s is not an ACME directory; type one such as %s", url, config.LetsEncrypt)
+		wrong.fatal = true
+		return []finding{clock, wrong}
 	case directory.Meta.TermsOfService != "":
 		return []finding{clock, newPass("certificates come from %s, under the terms at %.200q", resp.Request.URL.Host, directory.Meta.TermsOfService)}
 	}
 	return []finding{clock, newPass("certificates come from %s", resp.Request.URL.Host)}
+}
+
+// compareClock compares the clock with the date of the authority's response, if that has one.
+func (c *checker) compareClock(resp *http.Response) finding {
+	date, err := http.ParseTime(resp.Header.Get("Date"))
+	if err != nil {
+		return checkClockSync()
+	}
+	skew := c.now().Sub(date).Round(time.Second).Abs()
+	if skew > maxSkew {
+		return newWarning("the clock differs by %s from the certificate authority's; run apt install chrony", skew)
+	}
+	return newPass("the clock agrees with the certificate authority's")
 }
 
 func (c *checker) fetchURL(ctx context.Context, url string) (*http.Response, error) {

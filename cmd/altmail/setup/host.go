@@ -47,7 +47,10 @@ func (s *Setup) findOwner() (*syscall.Credential, error) {
 		return nil, err
 	}
 	gid, err := strconv.ParseUint(u.Gid, 10, 32)
-	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, err
+	if err != nil {
+		return nil, err
+	}
+	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
 }
 
 // runAs calls f with the rights of a user, so that the node can open the files that f creates.
@@ -72,8 +75,12 @@ func prepareDir(dir string, mode os.FileMode, owner *syscall.Credential) error {
 		return err
 	}
 	entries, err := os.ReadDir(dir)
-	if err != nil || owner == nil || slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != "lost+found" }) {
+	if err != nil {
 		return err
+	}
+	isUsed := slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != "lost+found" })
+	if owner == nil || isUsed {
+		return nil
 	}
 	return os.Chown(dir, int(owner.Uid), int(owner.Gid))
 }
@@ -92,7 +99,10 @@ func (s *Setup) createNode(isNew bool) error {
 			absent = append(absent, path)
 		}
 	}
-	if err := errors.Join(prepareDir(filepath.Dir(s.Path), 0o750, owner), prepareDir(c.DataDir, 0o700, owner)); err != nil {
+	// The operator learns of both directories at once.
+	configErr := prepareDir(filepath.Dir(s.Path), 0o750, owner)
+	dataErr := prepareDir(c.DataDir, 0o700, owner)
+	if err := errors.Join(configErr, dataErr); err != nil {
 		return exit.Errorf(exit.NotAllowed, "%w; run this as root, or choose other places with --config and --data-dir", err)
 	}
 	return runAs(owner, func() error {
@@ -104,30 +114,39 @@ func (s *Setup) createNode(isNew bool) error {
 		}
 		// Only a member can have its key elsewhere, or run.
 		_, running := datadir.LockOwner(c.DataDir)
-		if s.FileOnly || running || (c.Key.Source != config.SourceFile && s.hasKeyring()) {
+		keyIsElsewhere := c.Key.Source != config.SourceFile && s.hasKeyring()
+		if s.FileOnly || running || keyIsElsewhere {
 			return nil
 		}
-		switch err := s.Enroll(); {
-		case err == nil && s.Join:
-			s.reportStep("%s has joined the cluster", c.Name)
-		case err == nil:
-			s.reportStep("%s is the first node of a new cluster", c.Name)
-		case errors.Is(err, ErrMember):
-		case exit.Code(err) != exit.Unavailable:
-			for _, path := range absent {
-				if failed := os.Remove(path); failed != nil && !errors.Is(failed, os.ErrNotExist) {
-					err = errors.Join(err, failed)
-				}
-			}
-			if errors.Is(err, member.ErrNameTaken) {
-				return fmt.Errorf("%w; otherwise add --hostname or --name", err)
-			}
-			return err
-		default: // the cluster may have bound the token to this node's key
-			return fmt.Errorf("%w; run this command again", err)
-		}
-		return nil
+		return s.enrollNode(absent)
 	})
+}
+
+// enrollNode makes the node a member. If that fails for good, it removes the files that this run made.
+func (s *Setup) enrollNode(newFiles []string) error {
+	err := s.Enroll()
+	switch {
+	case errors.Is(err, ErrMember):
+		return nil
+	case exit.Code(err) == exit.Unavailable: // the cluster may have bound the token to this node's key
+		return fmt.Errorf("%w; run this command again", err)
+	case err != nil:
+		for _, path := range newFiles {
+			if failed := os.Remove(path); failed != nil && !errors.Is(failed, os.ErrNotExist) {
+				err = errors.Join(err, failed)
+			}
+		}
+		if errors.Is(err, member.ErrNameTaken) {
+			return fmt.Errorf("%w; otherwise add --hostname or --name", err)
+		}
+		return err
+	}
+	if s.Join {
+		s.reportStep("%s has joined the cluster", s.cfg.Name)
+	} else {
+		s.reportStep("%s is the first node of a new cluster", s.cfg.Name)
+	}
+	return nil
 }
 
 // runsSystemd reports whether the host was booted with systemd; see sd_booted(3).
@@ -143,11 +162,17 @@ var hiddenDirs = regexp.MustCompile(`^/(home|root|run/user|tmp|var/tmp)(/|$)`)
 // for that exists.
 func (s *Setup) allowDataDir(ctx context.Context) error {
 	const path = "/etc/systemd/system/altmail.service.d/data-dir.conf"
-	if _, err := os.Stat(path); err == nil || !s.Packaged || s.cfg.DataDir == defaultDataDir {
+	if !s.Packaged || s.cfg.DataDir == defaultDataDir {
+		return nil
+	}
+	if _, err := os.Stat(path); err == nil {
 		return nil
 	}
 	text := fmt.Sprintf("[Unit]\nRequiresMountsFor=%q\n\n[Service]\nReadWritePaths=%[1]q\n", strings.ReplaceAll(s.cfg.DataDir, "%", "%%"))
-	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 		return err
 	}
 	s.reportStep("wrote %s", path)
@@ -159,8 +184,9 @@ func (s *Setup) allowDataDir(ctx context.Context) error {
 
 // startService enables and starts the unit. Without systemd, it starts the node in the background.
 func (s *Setup) startService(ctx context.Context) error {
-	_, noProgram := exec.LookPath("systemctl")
-	if s.Packaged && noProgram == nil {
+	_, err := exec.LookPath("systemctl")
+	hasSystemctl := err == nil
+	if s.Packaged && hasSystemctl {
 		out, err := exec.CommandContext(ctx, "systemctl", "enable", "--now", "altmail").CombinedOutput()
 		if err == nil {
 			s.reportStep("the service runs, and starts at boot")
@@ -187,13 +213,15 @@ func (s *Setup) startInBackground(ctx context.Context) error {
 	}
 	var log *os.File
 	path := strings.TrimSuffix(s.Path, ".toml") + ".log"
-	if err := runAs(owner, func() (err error) {
+	err = runAs(owner, func() (err error) {
 		log, err = os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	defer log.Close()
+
 	cmd := exec.Command(program, "serve", "--config", s.Path)
 	cmd.Dir = "/"
 	cmd.Stdout = log
@@ -205,6 +233,7 @@ func (s *Setup) startInBackground(ctx context.Context) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	for {

@@ -34,7 +34,8 @@ const (
 func cleanName(name, example string) (string, error) {
 	clean, err := lookup.CleanDomain(name)
 	suffix, icann := publicsuffix.PublicSuffix(clean)
-	if err != nil || !config.IsDNSName(clean) || (icann && suffix == clean) {
+	isPublicSuffix := icann && suffix == clean
+	if err != nil || !config.IsDNSName(clean) || isPublicSuffix {
 		return "", fmt.Errorf("%.80q is not a full DNS name; type one such as %s", name, example)
 	}
 	return clean, nil
@@ -46,33 +47,37 @@ func (s *Setup) cleanHostname(name string) (string, error) {
 	domain := cmp.Or(s.Domain, "example.net")
 	clean, err := cleanName(name, "node1."+domain)
 	if err != nil {
-		return clean, err
+		return "", err
 	}
-	if s.Domain != "" && slices.Contains([]string{domain, "mta-sts." + domain, "autoconfig." + domain, cmp.Or(s.MailHost, "mail."+domain)}, clean) {
-		return clean, fmt.Errorf("%s cannot be one node's name, because all nodes share it; type one such as node1.%s", clean, domain)
+	shared := []string{domain, "mta-sts." + domain, "autoconfig." + domain, cmp.Or(s.MailHost, "mail."+domain)}
+	if s.Domain != "" && slices.Contains(shared, clean) {
+		return "", fmt.Errorf("%s cannot be one node's name, because all nodes share it; type one such as node1.%s", clean, domain)
 	}
 	return clean, nil
 }
 
 func cleanContact(address string) (string, error) {
 	local, domain, _ := strings.Cut(address, "@")
-	if domain, err := lookup.CleanDomain(domain); err == nil && config.IsAddress(local+"@"+domain) {
-		return local + "@" + domain, nil
+	domain, err := lookup.CleanDomain(domain)
+	if err != nil || !config.IsAddress(local+"@"+domain) {
+		return "", fmt.Errorf("%.80q is not a mail address; type one such as you@example.org", address)
 	}
-	return "", fmt.Errorf("%.80q is not a mail address; type one such as you@example.org", address)
+	return local + "@" + domain, nil
 }
 
 // cleanFlags checks the flags that were given, and brings them into one form.
 func (s *Setup) cleanFlags() (err error) {
-	for _, f := range []struct {
+	flags := []struct {
 		name  string
 		value *string
 		clean func(string) (string, error)
 	}{
-		{"domain", &s.Domain, cleanDomain}, {"contact", &s.Contact, cleanContact},
+		{"domain", &s.Domain, cleanDomain},
+		{"contact", &s.Contact, cleanContact},
 		{"mail-host", &s.MailHost, func(name string) (string, error) { return cleanName(name, "mail.example.net") }},
 		{"hostname", &s.Hostname, s.cleanHostname},
-	} {
+	}
+	for _, f := range flags {
 		if *f.value == "" {
 			continue
 		}
@@ -102,27 +107,37 @@ func formatAddrs(addrs []netip.Addr) (out []string) {
 }
 
 // askFor fills in a missing flag: from the operator, or without a terminal from preset.
-func (s *Setup) askFor(value *string, flag, question, preset string, clean func(string) (string, error)) (err error) {
-	for *value == "" {
-		answer := preset
-		if s.Ask != nil {
-			answer, err = s.Ask(question, preset)
-			if err != nil {
-				return err
-			}
+func (s *Setup) askFor(value *string, flag, question, preset string, clean func(string) (string, error)) error {
+	if *value != "" {
+		return nil
+	}
+	if s.Ask == nil {
+		answer, err := clean(preset)
+		if err != nil {
+			return s.explainMissingFlag(flag)
+		}
+		*value = answer
+		return nil
+	}
+	for {
+		answer, err := s.Ask(question, preset)
+		if err != nil {
+			return err
 		}
 		answer, err = clean(answer)
 		if err == nil {
 			*value = answer
-		} else if s.Ask != nil {
-			fmt.Fprintln(s.Progress, err)
-		} else if s.Join {
-			return exit.Errorf(exit.Usage, "--%s is missing, as in: altmail setup --join --hostname node2.%s", flag, cmp.Or(s.Domain, "example.net"))
-		} else {
-			return exit.Errorf(exit.Usage, "--%s is missing, as in: altmail setup --domain example.net --hostname node1.example.net --contact you@example.org", flag)
+			return nil
 		}
+		fmt.Fprintln(s.Progress, err)
 	}
-	return nil
+}
+
+func (s *Setup) explainMissingFlag(flag string) error {
+	if s.Join {
+		return exit.Errorf(exit.Usage, "--%s is missing, as in: altmail setup --join --hostname node2.%s", flag, cmp.Or(s.Domain, "example.net"))
+	}
+	return exit.Errorf(exit.Usage, "--%s is missing, as in: altmail setup --domain example.net --hostname node1.example.net --contact you@example.org", flag)
 }
 
 func (s *Setup) askForDomain() error {
@@ -141,7 +156,11 @@ func (s *Setup) planProvider() (*config.Config, error) {
 		return nil, exit.Errorf(exit.Config, "hostname in %s: %w", s.Path, err)
 	}
 	planned, refused := s.cfg.Merge(s.listProviderSettings())
-	return planned, exit.With(exit.Usage, errors.Join(slices.Collect(maps.Values(refused))...))
+	if len(refused) > 0 {
+		reasons := slices.Collect(maps.Values(refused))
+		return nil, exit.With(exit.Usage, errors.Join(reasons...))
+	}
+	return planned, nil
 }
 
 func (s *Setup) listProviderSettings() map[string]string {
@@ -150,7 +169,8 @@ func (s *Setup) listProviderSettings() map[string]string {
 		values["provider.mail_host"] = s.MailHost
 	}
 	// A cluster that was made by hand may have certificate files, or no port for challenges.
-	if u := s.ACMEDirectory; u == nil && s.cfg.TLS.CertFile == "" && len(s.cfg.Web.Listen)+len(s.cfg.Web.Plain) > 0 {
+	canUseACME := s.cfg.TLS.CertFile == "" && len(s.cfg.Web.Listen)+len(s.cfg.Web.Plain) > 0
+	if u := s.ACMEDirectory; u == nil && canUseACME {
 		values["acme.directory"] = config.LetsEncrypt
 	} else if u != nil && *u != noAuthority {
 		values["acme.directory"] = *u
@@ -167,75 +187,110 @@ func (s *Setup) planNode(ctx context.Context) (isNew bool, err error) {
 		return false, exit.Errorf(exit.NotAllowed, "run altmail setup as root; altmail demo needs no root")
 	}
 	s.cfg, err = config.Load(s.Path)
-	if err == nil {
-		if err := s.compareFile(); err != nil || s.hasKeyring() {
-			return false, err
-		}
-		return false, s.checkPorts(false)
-	} else if !errors.Is(err, os.ErrNotExist) {
+	if errors.Is(err, os.ErrNotExist) {
+		return true, s.planNewFile(ctx)
+	}
+	if err != nil {
 		return false, exit.With(exit.Config, err)
 	}
+	if err := s.compareFile(); err != nil {
+		return false, err
+	}
+	if s.hasKeyring() { // the node itself may have the ports
+		return false, nil
+	}
+	return false, s.checkPorts(false)
+}
+
+// planNewFile sets s.cfg to the configuration of a new node. It asks for what the flags leave open.
+func (s *Setup) planNewFile(ctx context.Context) error {
 	if !s.Join && !s.FileOnly {
 		if err := s.askForDomain(); err != nil {
-			return false, err
+			return err
 		}
 		if err := s.cleanFlags(); err != nil { // the host name must fit the domain
-			return false, err
+			return err
 		}
 	}
+
 	c := config.Default()
-	s.cfg, c.Inbound.TrustedByDefault = c, true
-	c.DataDir, c.Key.File = cmp.Or(s.DataDir, defaultDataDir), filepath.Join(filepath.Dir(s.Path), "unlock.key")
+	s.cfg = c
+	c.Inbound.TrustedByDefault = true
+	c.DataDir = cmp.Or(s.DataDir, defaultDataDir)
+	c.Key.File = filepath.Join(filepath.Dir(s.Path), "unlock.key")
 	if s.Packaged && runsSystemd() && hiddenDirs.MatchString(c.DataDir) {
-		return false, exit.Errorf(exit.Usage, "--data-dir: systemd hides %s from the service; type one such as /srv/altmail", c.DataDir)
+		return exit.Errorf(exit.Usage, "--data-dir: systemd hides %s from the service; type one such as /srv/altmail", c.DataDir)
 	}
-	c.ManageSieve.Listen, c.Web = []string{":4190"}, config.Web{Listen: []string{":443"}, Plain: []string{":80"}}
+	c.ManageSieve.Listen = []string{":4190"}
+	c.Web = config.Web{Listen: []string{":443"}, Plain: []string{":80"}}
+
 	resolver, err := s.chooseResolver(ctx)
 	if err != nil {
-		return false, err
+		return err
 	}
 	local := findLocalAddrs()
-	if err := s.askFor(&s.Hostname, "hostname", "The full name of this host", s.guessHostname(ctx, resolver, local), s.cleanHostname); err != nil {
-		return false, err
+	guess := s.guessHostname(ctx, resolver, local)
+	if err := s.askFor(&s.Hostname, "hostname", "The full name of this host", guess, s.cleanHostname); err != nil {
+		return err
 	}
 	first, _, _ := strings.Cut(s.Hostname, ".")
-	c.Name, c.Hostname = cmp.Or(s.Name, first), s.Hostname
+	c.Name = cmp.Or(s.Name, first)
+	c.Hostname = s.Hostname
+	if err := s.planAddresses(ctx, resolver, local); err != nil {
+		return err
+	}
+
+	if err := c.Check(); err != nil {
+		return exit.With(exit.Usage, err)
+	}
+	if err := c.CheckDataFormat(); err != nil {
+		return exit.With(exit.Config, err)
+	}
+	if s.hasKeyring() {
+		return exit.Errorf(exit.Config, "%s holds a node, but %s is missing; put the file back, or choose another --data-dir", c.DataDir, s.Path)
+	}
+	return s.checkPorts(true)
+}
+
+// planAddresses chooses the node's public addresses, those it sends from, and that of its cluster port.
+func (s *Setup) planAddresses(ctx context.Context, resolver *dns.Resolver, local []netip.Addr) error {
+	c := s.cfg
 	c.Addresses = s.Address
 	if len(c.Addresses) == 0 {
 		c.Addresses = formatAddrs(choosePublicAddrs(ctx, resolver, s.Hostname, local))
 	}
 	if len(c.Addresses) == 0 {
-		return false, exit.Errorf(exit.Usage, "this host has no network address; add --address with its public IP address")
+		return exit.Errorf(exit.Usage, "this host has no network address; add --address with its public IP address")
 	}
 	s.chooseSources()
-	c.Cluster.Advertise = cmp.Or(s.Advertise, net.JoinHostPort(c.Addresses[0], "7190"))
+	usual := net.JoinHostPort(c.Addresses[0], "7190")
+	c.Cluster.Advertise = cmp.Or(s.Advertise, usual)
 	_, port, err := net.SplitHostPort(c.Cluster.Advertise)
 	if err != nil {
-		return false, exit.Errorf(exit.Usage, "--advertise: type a host and a port, such as %s", net.JoinHostPort(c.Addresses[0], "7190"))
+		return exit.Errorf(exit.Usage, "--advertise: type a host and a port, such as %s", usual)
 	}
 	c.Cluster.Listen = ":" + port
-	if err := c.Check(); err != nil {
-		return false, exit.With(exit.Usage, err)
-	}
-	if err := c.CheckDataFormat(); err != nil {
-		return false, exit.With(exit.Config, err)
-	}
-	if s.hasKeyring() {
-		return false, exit.Errorf(exit.Config, "%s holds a node, but %s is missing; put the file back, or choose another --data-dir", c.DataDir, s.Path)
-	}
-	return true, s.checkPorts(true)
+	return nil
 }
+
+// flagValue is the value that a flag gives to a setting, beside the value that it has.
+type flagValue struct{ key, given, current string }
+
+func (f flagValue) conflicts() bool { return f.given != "" && f.given != f.current }
 
 // compareFile returns an error if a flag contradicts the node's file, which setup never changes.
 func (s *Setup) compareFile() error {
 	c := s.cfg
-	for _, f := range [][3]string{
-		{"hostname", s.Hostname, c.Hostname}, {"name", s.Name, c.Name}, {"data_dir", s.DataDir, c.DataDir},
-		{"cluster.advertise", s.Advertise, c.Cluster.AdvertiseAddr()}, {"addresses", strings.Join(s.Address, ","), strings.Join(c.Addresses, ",")},
-	} {
-		key, given, has := f[0], f[1], f[2]
-		if given != "" && given != has {
-			return exit.Errorf(exit.Usage, "%s has %s = %q; to change that, edit the file and run systemctl try-restart altmail", s.Path, key, has)
+	flags := []flagValue{
+		{"hostname", s.Hostname, c.Hostname},
+		{"name", s.Name, c.Name},
+		{"data_dir", s.DataDir, c.DataDir},
+		{"cluster.advertise", s.Advertise, c.Cluster.AdvertiseAddr()},
+		{"addresses", strings.Join(s.Address, ","), strings.Join(c.Addresses, ",")},
+	}
+	for _, f := range flags {
+		if f.conflicts() {
+			return exit.Errorf(exit.Usage, "%s has %s = %q; to change that, edit the file and run systemctl try-restart altmail", s.Path, f.key, f.current)
 		}
 	}
 	return nil
@@ -321,9 +376,12 @@ func choosePublicAddrs(ctx context.Context, resolver *dns.Resolver, hostname str
 func (s *Setup) chooseSources() {
 	o := &s.cfg.Outbound
 	for _, a := range listInterfaceAddrs() {
-		if given := slices.Contains(s.Address, a.String()); given && a.Is4() {
+		if !slices.Contains(s.Address, a.String()) {
+			continue
+		}
+		if a.Is4() {
 			o.SourceIPv4 = cmp.Or(o.SourceIPv4, a.String())
-		} else if given {
+		} else {
 			o.SourceIPv6 = cmp.Or(o.SourceIPv6, a.String())
 		}
 	}
@@ -343,14 +401,19 @@ func (s *Setup) guessHostname(ctx context.Context, resolver *dns.Resolver, local
 		found, _, _ := resolver.PTR(ctx, a) // checkAddress reports a missing one
 		names = append(names, found...)
 	}
-	for _, name := range names {
-		if (s.Domain != "" && strings.HasSuffix(name, "."+s.Domain)) || (s.Domain == "" && strings.HasPrefix(name, short+".")) {
-			return name
-		}
+
+	namesThisHost := func(name string) bool { return strings.HasPrefix(name, short+".") }
+	fits := namesThisHost
+	if s.Domain != "" {
+		fits = func(name string) bool { return strings.HasSuffix(name, "."+s.Domain) }
+	}
+	if i := slices.IndexFunc(names, fits); i >= 0 {
+		return names[i]
 	}
 	// The PTR record knows better than a mistyped domain.
-	if i := slices.IndexFunc(names[1:], func(name string) bool { return strings.HasPrefix(name, short+".") }); i >= 0 {
-		return names[1+i]
+	fromPTR := names[1:]
+	if i := slices.IndexFunc(fromPTR, namesThisHost); i >= 0 {
+		return fromPTR[i]
 	}
 	if s.Domain == "" || short == "localhost" {
 		return ""
@@ -361,24 +424,10 @@ func (s *Setup) guessHostname(ctx context.Context, resolver *dns.Resolver, local
 // checkPorts returns an error if another program has one of the node's ports. In a new file, it
 // moves the web listener behind a web server that has its ports.
 func (s *Setup) checkPorts(isNew bool) error {
-	tryListen := func(addr string) error {
-		l, err := net.Listen("tcp", addr)
-		if err != nil {
-			return err
-		}
-		return l.Close()
-	}
-	web := &s.cfg.Web
 	if isNew {
-		for _, p := range []struct {
-			addr   *string
-			behind string
-		}{{&web.Listen[0], "127.0.0.1:8443"}, {&web.Plain[0], "127.0.0.1:8080"}} {
-			if errors.Is(tryListen(*p.addr), syscall.EADDRINUSE) {
-				s.addWarning("another web server has port %s, so altmail listens at %s; make it pass requests on, as docs/certificates.md shows", (*p.addr)[1:], p.behind)
-				*p.addr = p.behind
-			}
-		}
+		web := &s.cfg.Web
+		web.Listen[0] = s.chooseWebAddress(web.Listen[0], "127.0.0.1:8443")
+		web.Plain[0] = s.chooseWebAddress(web.Plain[0], "127.0.0.1:8080")
 	}
 	for _, l := range s.cfg.Listeners() {
 		if s.FileOnly || strings.HasPrefix(l.Addr, "unix:") {
@@ -393,4 +442,21 @@ func (s *Setup) checkPorts(isNew bool) error {
 		}
 	}
 	return nil
+}
+
+// chooseWebAddress returns addr, or behind if another program listens at addr.
+func (s *Setup) chooseWebAddress(addr, behind string) string {
+	if !errors.Is(tryListen(addr), syscall.EADDRINUSE) {
+		return addr
+	}
+	s.addWarning("another web server has port %s, so altmail listens at %s; make it pass requests on, as docs/certificates.md shows", addr[1:], behind)
+	return behind
+}
+
+func tryListen(addr string) error {
+	l, err := net.Listen("tcp", addr)
+	if err != nil {
+		return err
+	}
+	return l.Close()
 }

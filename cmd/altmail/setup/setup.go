@@ -115,14 +115,17 @@ func (s *Setup) Run(ctx context.Context) (*Result, error) {
 			return nil, err
 		}
 	}
+
 	if err := s.createNode(isNew); err != nil {
 		return &s.result, err
 	}
 	if err := s.allowDataDir(ctx); err != nil {
 		return nil, fmt.Errorf("let the service write to %s: %w", s.cfg.DataDir, err)
-	} else if s.FileOnly {
+	}
+	if s.FileOnly {
 		return &s.result, nil
 	}
+
 	if err := s.startService(ctx); err != nil {
 		return nil, err
 	}
@@ -130,23 +133,39 @@ func (s *Setup) Run(ctx context.Context) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.Token != nil && !slices.ContainsFunc(status.Nodes, func(n *adminpb.NodeStatus) bool { return slices.Contains(s.Token.Addrs, n.Address) }) {
+	if s.Token != nil && !isClusterOfToken(status, s.Token) {
 		return nil, exit.Errorf(exit.NotAllowed, "this host is a node of another cluster (%s), and the token was not used. If that cluster holds no mail, "+
 			"stop the service, empty %s and run this command again", status.Cluster, s.cfg.DataDir)
 	}
+	return &s.result, s.configureCluster(ctx, founding, len(status.Nodes))
+}
+
+// isClusterOfToken reports whether the token names one of the cluster's nodes.
+func isClusterOfToken(status *adminpb.ClusterStatusResponse, token *pki.Token) bool {
+	for _, n := range status.Nodes {
+		if slices.Contains(token.Addrs, n.Address) {
+			return true
+		}
+	}
+	return false
+}
+
+// configureCluster does the steps that need the running node: it sets up the provider, checks the
+// host unless that was done before founding the cluster, and creates tokens for the missing nodes.
+func (s *Setup) configureCluster(ctx context.Context, founding bool, nodes int) error {
 	current, err := s.fetchConfig(ctx)
 	if err != nil {
-		return &s.result, err
+		return err
 	}
 	if !s.Join {
 		current, err = s.createProvider(ctx, current)
 		if err != nil {
-			return &s.result, err
+			return err
 		}
 	}
 	if !founding {
 		if err := s.checkHost(ctx, current); err != nil {
-			return &s.result, err
+			return err
 		}
 	}
 	s.result.Domain = current.Provider.Domain
@@ -154,9 +173,9 @@ func (s *Setup) Run(ctx context.Context) (*Result, error) {
 		if s.Domain != "" && s.Domain != s.result.Domain {
 			s.addWarning("the cluster's domain is %q, not %s; check the hostname %s in %s", s.result.Domain, s.Domain, s.cfg.Host(), s.Path)
 		}
-		return &s.result, nil
+		return nil
 	}
-	return &s.result, s.createTokens(ctx, min(current.Cluster.MinNodes, maxTokens)-len(status.Nodes))
+	return s.createTokens(ctx, min(current.Cluster.MinNodes, maxTokens)-nodes)
 }
 
 // checkCluster returns an error unless a node of the token accepts a connection.
@@ -186,25 +205,19 @@ const (
 
 // awaitNode waits until the node can take commands, and for a short time until it is complete.
 func (s *Setup) awaitNode(ctx context.Context) (*adminpb.ClusterStatusResponse, error) {
-	for start, told := time.Now(), false; ; {
-		status, err := adminclient.FetchStatus(ctx, s.cfg.AdminSocket())
+	start := time.Now()
+	warned := false
+	for {
+		status, err := s.fetchReadyStatus(ctx, start)
 		if err == nil {
-			g := status.Groups
-			usable := len(g) > 1 && g[0].Leader != ""
-			complete := slices.ContainsFunc(status.Nodes, func(n *adminpb.NodeStatus) bool {
-				return n.Id == status.Self && n.Complete && int(n.VoterIn) == len(g)
-			})
-			if usable && (status.Healthy || (complete && len(status.Nodes) > 1) || time.Since(start) > copyWait) {
-				if !complete && !status.Healthy {
-					s.reportStep("this node is still copying the mail; altmail cluster status shows the progress")
-				}
-				s.admin, err = adminclient.Dial(s.cfg.AdminSocket())
-				return status, err
+			if !isNodeComplete(status) && !status.Healthy {
+				s.reportStep("this node is still copying the mail; altmail cluster status shows the progress")
 			}
-			err = errors.New("it has not heard from a majority")
+			s.admin, err = adminclient.Dial(s.cfg.AdminSocket())
+			return status, err
 		}
-		if !told && time.Since(start) > copyWait {
-			told = true
+		if !warned && time.Since(start) > copyWait {
+			warned = true
 			fmt.Fprintf(s.Progress, "waiting  for the other nodes, which must reach %s\n", s.cfg.Cluster.AdvertiseAddr())
 		}
 		if time.Since(start) > startWait {
@@ -218,6 +231,28 @@ func (s *Setup) awaitNode(ctx context.Context) (*adminpb.ClusterStatusResponse, 
 		case <-time.After(pollEvery):
 		}
 	}
+}
+
+// fetchReadyStatus returns the cluster's status, or an error if the wait that began at start must go on.
+func (s *Setup) fetchReadyStatus(ctx context.Context, start time.Time) (*adminpb.ClusterStatusResponse, error) {
+	status, err := adminclient.FetchStatus(ctx, s.cfg.AdminSocket())
+	if err != nil {
+		return nil, err
+	}
+	takesCommands := len(status.Groups) > 1 && status.Groups[0].Leader != ""
+	hasJoined := isNodeComplete(status) && len(status.Nodes) > 1
+	waitIsOver := status.Healthy || hasJoined || time.Since(start) > copyWait
+	if !takesCommands || !waitIsOver {
+		return nil, errors.New("it has not heard from a majority")
+	}
+	return status, nil
+}
+
+// isNodeComplete reports whether this node has all data and votes in every group.
+func isNodeComplete(status *adminpb.ClusterStatusResponse) bool {
+	return slices.ContainsFunc(status.Nodes, func(n *adminpb.NodeStatus) bool {
+		return n.Id == status.Self && n.Complete && int(n.VoterIn) == len(status.Groups)
+	})
 }
 
 // fetchConfig returns the node's file, merged with the cluster's settings.
@@ -239,19 +274,9 @@ func (s *Setup) fetchConfig(ctx context.Context) (*config.Config, error) {
 // createProvider creates the domain, the postmaster and the provider's settings, unless the cluster
 // has them. It returns the configuration in effect.
 func (s *Setup) createProvider(ctx context.Context, current *config.Config) (*config.Config, error) {
-	if p := current.Provider; p.Domain != "" {
-		for _, f := range [][3]string{
-			{"provider.domain", s.Domain, p.Domain}, {"provider.contact", s.Contact, p.Contact}, {"provider.mail_host", s.MailHost, p.Host()},
-			{"acme.directory", *cmp.Or(s.ACMEDirectory, new("")), cmp.Or(current.ACME.Directory, noAuthority)},
-		} {
-			key, given, has := f[0], f[1], f[2]
-			if given != "" && given != has {
-				if given == noAuthority {
-					given = ""
-				}
-				return nil, exit.Errorf(exit.Usage, "this cluster is set up with %s = %q; to change that, run: altmail config set %[1]s '%[3]s'",
-					key, has, given)
-			}
+	if current.Provider.Domain != "" {
+		if err := s.compareProvider(current); err != nil {
+			return nil, err
 		}
 	} else if _, err := s.planProvider(); err != nil {
 		return nil, err
@@ -274,6 +299,31 @@ func (s *Setup) createProvider(ctx context.Context, current *config.Config) (*co
 		return current, s.createPostmaster(ctx, current)
 	}
 	return current, s.checkPassword(ctx, current) // the first account is the postmaster
+}
+
+// compareProvider returns an error if a flag contradicts the cluster's settings.
+func (s *Setup) compareProvider(current *config.Config) error {
+	directory := ""
+	if s.ACMEDirectory != nil {
+		directory = *s.ACMEDirectory
+	}
+	p := current.Provider
+	flags := []flagValue{
+		{"provider.domain", s.Domain, p.Domain},
+		{"provider.contact", s.Contact, p.Contact},
+		{"provider.mail_host", s.MailHost, p.Host()},
+		{"acme.directory", directory, cmp.Or(current.ACME.Directory, noAuthority)},
+	}
+	for _, f := range flags {
+		if !f.conflicts() {
+			continue
+		}
+		if f.given == noAuthority {
+			f.given = ""
+		}
+		return exit.Errorf(exit.Usage, "this cluster is set up with %s = %q; to change that, run: altmail config set %[1]s '%[3]s'", f.key, f.current, f.given)
+	}
+	return nil
 }
 
 // checkPassword returns an error if a password was given, but an earlier run has created the
@@ -313,10 +363,10 @@ func (s *Setup) setProvider(ctx context.Context, hasDomains bool) (*config.Confi
 	s.reportStep("the cluster serves %s, and tells %s of problems", s.Domain, s.Contact)
 	current, err := s.fetchConfig(ctx)
 	if err != nil {
-		return current, err
+		return nil, err
 	}
 	if current.Provider.Domain == "" {
-		return current, exit.Errorf(exit.Config, "remove the table [provider] from %s, run systemctl reload altmail, and run this command again", s.Path)
+		return nil, exit.Errorf(exit.Config, "remove the table [provider] from %s, run systemctl reload altmail, and run this command again", s.Path)
 	}
 	return current, nil
 }
