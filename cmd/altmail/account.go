@@ -108,6 +108,7 @@ func (c *accountListCmd) Run(e *env, a adminClient) error {
 	if c.JSON {
 		return printJSON(e.stdout, all)
 	}
+
 	var rows [][]string
 	imported := 0
 	head := []string{"ADDRESSES", "STATUS", "GROUP", "MESSAGES", "SIZE", "QUOTA", "ID"}
@@ -127,27 +128,24 @@ func (c *accountListCmd) Run(e *env, a adminClient) error {
 		if a.DeletedBytes > 0 {
 			size += " + " + humanize.IBytes(a.DeletedBytes) + " deleted"
 		}
-		rows = append(rows, []string{
+		row := []string{
 			cmp.Or(strings.Join(a.Addresses, ","), "-"), a.Status, fmt.Sprint(a.Group),
-			fmt.Sprint(a.UsedMessages), size, sizeLimit(a.QuotaBytes), accountID(a.Id),
-		})
-		if hasTerms {
-			last := &rows[len(rows)-1]
-			*last = append(*last, cmp.Or(a.Plan, "-"), cmp.Or(a.PaidUntil, "-"), cmp.Or(a.Customer, "-"))
+			fmt.Sprint(a.UsedMessages), size, formatSizeLimit(a.QuotaBytes), formatAccountID(a.Id),
 		}
+		if hasTerms {
+			row = append(row, cmp.Or(a.Plan, "-"), cmp.Or(a.PaidUntil, "-"), cmp.Or(a.Customer, "-"))
+		}
+		rows = append(rows, row)
 	}
 	slices.SortFunc(rows, slices.Compare)
-	err = printTable(e.stdout, head, rows)
-	if err != nil {
+	if err := printTable(e.stdout, head, rows); err != nil {
 		return err
 	}
-	if imported > 0 {
-		_, err = fmt.Fprintf(e.stdout, "\nImported password hashes: %d. SCRAM is not offered while an active account has one; a login or altmail account passwd replaces it.\n", imported)
-		if err != nil {
-			return err
-		}
+	if imported == 0 {
+		return nil
 	}
-	return nil
+	_, err = fmt.Fprintf(e.stdout, "\nImported password hashes: %d. SCRAM is not offered while an active account has one; a login or altmail account passwd replaces it.\n", imported)
+	return err
 }
 
 type accountShowCmd struct {
@@ -183,27 +181,42 @@ func (c *accountPasswdCmd) Run(e *env) error {
 	}
 	var former []byte
 	var apps *adminpb.ListAppPasswordsResponse
-	// SetPassword reports any problem with the address.
-	if shown, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address}); err == nil {
-		if shown.Locked {
-			former, err = readSecret(e, c.FormerFile, "Former password or recovery code: ")
-			if err != nil || len(former) == 0 {
-				return lockedOut(c.Address)
-			}
-		} else if c.FormerFile != "" {
-			return exit.Errorf(exit.Usage, "the mail of %s is not locked, so the former password would not be checked; omit --former-file", c.Address)
+	shown, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address})
+	if err == nil { // SetPassword reports any problem with the address
+		former, err = c.readFormer(e, shown.Locked)
+		if err != nil {
+			return err
 		}
 		apps, err = a.ListAppPasswords(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address})
 		if err != nil {
 			return err
 		}
 	}
+
 	_, err = a.SetPassword(e.ctx, &adminpb.SetPasswordRequest{Address: c.Address, Password: pw, Former: former})
+	if err != nil {
+		return err
+	}
 	removed := len(apps.GetAppPasswords())
-	if err == nil && removed > 0 {
+	if removed > 0 {
 		fmt.Fprintf(e.stderr, "removed %s; the user's devices need new ones\n", formatCount(removed, "app password", "app passwords"))
 	}
-	return c.printResult(e, object{"address": c.Address, "removed_app_passwords": removed}, err)
+	return c.printResult(e, object{"address": c.Address, "removed_app_passwords": removed}, nil)
+}
+
+// readFormer reads the former password or the recovery code, which only a locked account needs.
+func (c *accountPasswdCmd) readFormer(e *env, locked bool) ([]byte, error) {
+	if !locked {
+		if c.FormerFile != "" {
+			return nil, exit.Errorf(exit.Usage, "the mail of %s is not locked, so the former password would not be checked; omit --former-file", c.Address)
+		}
+		return nil, nil
+	}
+	former, err := readSecret(e, c.FormerFile, "Former password or recovery code: ")
+	if err != nil || len(former) == 0 {
+		return nil, explainLockedMail(c.Address)
+	}
+	return former, nil
 }
 
 type accountQuotaCmd struct {
@@ -223,11 +236,16 @@ func (c *accountQuotaCmd) Run(e *env, a adminClient) error {
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
-	if r.QuotaBytes > 0 && r.QuotaBytes < 1e6 {
+	warnOfTinyQuota(e, r.QuotaBytes)
+	_, err = fmt.Fprintf(e.stdout, "quota of %s: size %s, messages %s\n", c.Address, formatSizeLimit(r.QuotaBytes), formatLimit(r.QuotaMessages))
+	return err
+}
+
+// warnOfTinyQuota warns of a quota that was probably meant to have a unit.
+func warnOfTinyQuota(e *env, bytes uint64) {
+	if bytes > 0 && bytes < 1e6 {
 		fmt.Fprintln(e.stderr, "! this quota refuses almost all mail; a size without a unit is in bytes")
 	}
-	_, err = fmt.Fprintf(e.stdout, "quota of %s: size %s, messages %s\n", c.Address, sizeLimit(r.QuotaBytes), formatLimit(r.QuotaMessages))
-	return err
 }
 
 type accountMaskCmd struct {
@@ -268,10 +286,13 @@ func (c *accountResumeCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 	r, err := a.ShowSending(e.ctx, &adminpb.ShowSendingRequest{Account: c.Address})
-	if err == nil && r.QueuedEntries > 0 {
+	if err != nil {
+		return err
+	}
+	if r.QueuedEntries > 0 {
 		fmt.Fprintf(e.stderr, staysHeld, c.Address)
 	}
-	return c.printResult(e, resumed, err)
+	return c.printResult(e, resumed, nil)
 }
 
 func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
@@ -284,7 +305,7 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 		{"group", fmt.Sprint(a.Group)},
 		{"mailboxes", fmt.Sprint(a.Mailboxes)},
 		{"messages", fmt.Sprintf("%d of %s", a.UsedMessages, formatLimit(a.QuotaMessages))},
-		{"size", humanize.IBytes(a.UsedBytes) + " of " + sizeLimit(a.QuotaBytes)},
+		{"size", humanize.IBytes(a.UsedBytes) + " of " + formatSizeLimit(a.QuotaBytes)},
 		{"bytes", fmt.Sprintf("%d of %s", a.UsedBytes, formatLimit(a.QuotaBytes))},
 	}
 	rows = append(rows, listTerms(a)...)
@@ -311,10 +332,10 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 	if len(on) > 0 {
 		rows = append(rows, []string{"turned on for IMAP", strings.Join(on, " ")})
 	}
-	return printTable(e.stdout, []string{"id", accountID(a.Id)}, rows)
+	return printTable(e.stdout, []string{"id", formatAccountID(a.Id)}, rows)
 }
 
-func sizeLimit(n uint64) string {
+func formatSizeLimit(n uint64) string {
 	if n == 0 {
 		return "unlimited"
 	}
@@ -337,22 +358,22 @@ func listAccounts(ctx context.Context, a adminClient) (*adminpb.ListAccountsResp
 
 func listMatchingAccounts(ctx context.Context, a adminClient, customer, plan string) (*adminpb.ListAccountsResponse, error) {
 	all := &adminpb.ListAccountsResponse{}
-	for after := ""; ; {
+	after := ""
+	for {
 		r, err := a.ListAccounts(ctx, &adminpb.ListAccountsRequest{After: after, Customer: customer, Plan: plan})
 		if err != nil {
 			return nil, err
 		}
 		all.Accounts = append(all.Accounts, r.Accounts...)
 		if r.Next == "" {
-			break
+			return all, nil
 		}
 		after = r.Next
 	}
-	return all, nil
 }
 
-// accountID pads an id to the 16 digits that the mail log shows.
-func accountID(id string) string { return fmt.Sprintf("%016s", id) }
+// formatAccountID pads an id to the 16 digits that the mail log shows.
+func formatAccountID(id string) string { return fmt.Sprintf("%016s", id) }
 
 // countQuotaBytes returns the value of --quota, or nil if it was not given.
 func countQuotaBytes(given *config.Size) *uint64 {

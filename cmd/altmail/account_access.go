@@ -25,10 +25,11 @@ func (c *accountResetCmd) Run(e *env, a adminClient) error {
 	if c.JSON {
 		return printJSON(e.stdout, r)
 	}
-	if r.Link != "" {
-		fmt.Fprintf(e.stderr, "Give this link to the user alone. It works once, until %s.\n", r.Expires)
-		_, err = fmt.Fprintln(e.stdout, r.Link)
+	if r.Link == "" {
+		return nil
 	}
+	fmt.Fprintf(e.stderr, "Give this link to the user alone. It works once, until %s.\n", r.Expires)
+	_, err = fmt.Fprintln(e.stdout, r.Link)
 	return err
 }
 
@@ -106,11 +107,6 @@ func (c *appPasswordRemoveCmd) Run(e *env, a adminClient) error {
 	if err != nil {
 		return err
 	}
-	if !r.Removed {
-		fmt.Fprintf(e.stderr, "! %s has no app password named %q; see altmail account app-password list\n", c.Address, c.Name)
-	}
-	if c.JSON {
-		return printJSON(e.stdout, r)
-	}
-	return nil
+	warning := fmt.Sprintf("%s has no app password named %q; see altmail account app-password list", c.Address, c.Name)
+	return c.printRemoval(e, r, r.Removed, warning)
 }

@@ -49,14 +49,14 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 	if err != nil {
 		return err
 	}
+
 	x := &export{e: e, bar: newProgress(e, "exported")}
 	err = x.writeAccount(c, a.ExportAccount, tmp)
 	x.bar.bar.end()
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(tmp))
 	}
-	err = syncTree(tmp) // the user may close the account next
-	if err != nil {
+	if err := syncTree(tmp); err != nil { // the user may close the account next
 		return errors.Join(err, os.RemoveAll(tmp))
 	}
 	if err := os.Rename(tmp, c.To); err != nil {
@@ -65,6 +65,7 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 	if err := disk.SyncDir(disk.Private, filepath.Dir(c.To)); err != nil {
 		return err
 	}
+
 	fmt.Fprintf(c.textOutput(e), "%d messages, %d bytes, %d mailboxes\n", x.messages, x.bytes, x.mailboxes)
 	if x.lost > 0 {
 		err = exit.Errorf(exit.Partly, "%d messages or keywords could not be written; see above", x.lost)
@@ -75,6 +76,7 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 // exportCall is the method of the admin API.
 type exportCall func(context.Context, *adminpb.ExportAccountRequest) (*connect.ServerStreamForClient[adminpb.ExportAccountResponse], error)
 
+// export is one run of the command.
 type export struct {
 	e        *env
 	bar      *progress
@@ -82,10 +84,10 @@ type export struct {
 	manifest manifest
 	box      migrate.Mailbox
 	msg      *migrate.Message
-	missing  int
+	missing  int // bytes of msg that have not arrived yet
 	scripts  []mailstore.Script
 	dir      string
-	file     *os.File // the further file that is being written
+	file     *os.File // the file being written, if it is neither mail nor a script
 
 	messages, mailboxes, lost, total int
 	bytes                            int64
@@ -109,33 +111,39 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 		return errors.Join(err, x.manifest.close())
 	}
 	x.dir = dir
-	complete := false
-	for st.Receive() {
-		complete, err = x.takePart(st.Msg())
-		if err != nil {
-			break
-		}
-	}
-	if err == nil {
-		err = st.Err()
-		if err == nil && !complete {
-			err = errors.New("the node ended the export early; run the command again")
-		}
-	}
-	if err == nil {
-		err = maildir.WriteScripts(dir, x.scripts)
-	}
+	err = x.takeStream(st)
 	return errors.Join(err, st.Close(), x.closeFile(), x.manifest.close())
 }
 
-func (x *export) closeFile() (err error) {
-	if x.file != nil {
-		err, x.file = x.file.Close(), nil
+// takeStream writes all parts of the stream, and then the scripts.
+func (x *export) takeStream(st *connect.ServerStreamForClient[adminpb.ExportAccountResponse]) error {
+	complete := false
+	for st.Receive() {
+		var err error
+		complete, err = x.takePart(st.Msg())
+		if err != nil {
+			return err
+		}
 	}
+	if err := st.Err(); err != nil {
+		return err
+	}
+	if !complete {
+		return errors.New("the node ended the export early; run the command again")
+	}
+	return maildir.WriteScripts(x.dir, x.scripts)
+}
+
+func (x *export) closeFile() error {
+	if x.file == nil {
+		return nil
+	}
+	err := x.file.Close()
+	x.file = nil
 	return err
 }
 
-// createFile ends the present further file and starts the next.
+// createFile closes the current file and creates the next one.
 func (x *export) createFile(name string) (err error) {
 	if !filepath.IsLocal(name) {
 		return errors.New("the export is garbled")
@@ -145,63 +153,25 @@ func (x *export) createFile(name string) (err error) {
 		x.bar.printNote("no node has the bodies of some deleted messages; missing.json counts them")
 	}
 	path := filepath.Join(x.dir, name)
-	err = errors.Join(x.closeFile(), os.MkdirAll(filepath.Dir(path), 0o700))
-	if err != nil {
+	if err := x.closeFile(); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
 	x.file, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	return nil
+	return err
 }
 
 // takePart takes one part of the stream; complete is true for the last.
 func (x *export) takePart(r *adminpb.ExportAccountResponse) (complete bool, err error) {
 	switch p := r.Part.(type) {
 	case *adminpb.ExportAccountResponse_Mailbox_:
-		m := p.Mailbox
-		x.box = migrate.Mailbox{
-			Name:        m.Name,
-			UIDValidity: m.UidValidity,
-			UIDNext:     m.UidNext,
-			SpecialUse:  mailstore.SpecialUse(m.SpecialUse),
-			Messages:    int(m.Messages),
-		}
-		x.mailboxes++
-		x.total += int(m.Messages)
-		if err := x.out.Mailbox(x.box); err != nil {
-			return false, err
-		}
-		line := manifestLine{Type: "mailbox", Mailbox: m.Name, UIDValidity: m.UidValidity, UIDNext: m.UidNext}
-		if short := x.out.Fit(m.Name); short != m.Name {
-			line.WrittenAs = short
-			x.bar.printNote("%s: the name is too long for a file and is shortened to %s", m.Name, short)
-		}
-		return false, x.manifest.writeLine(line)
+		return false, x.beginMailbox(p.Mailbox)
 	case *adminpb.ExportAccountResponse_Message_:
-		m := p.Message
-		x.msg = &migrate.Message{
-			UID:      m.Uid,
-			UIDL:     m.Uidl,
-			Flags:    mailstore.Flags(m.Flags),
-			Keywords: m.Keywords,
-			Date:     time.Unix(m.Date, 0).In(time.FixedZone("", int(m.Zone)*60)),
-			Raw:      make([]byte, 0, m.Size),
-		}
-		x.missing = int(m.Size)
-		if x.missing == 0 {
-			return false, x.writeMessage()
-		}
+		return false, x.beginMessage(p.Message)
 	case *adminpb.ExportAccountResponse_Octets:
-		if x.msg == nil || len(p.Octets) > x.missing {
-			return false, errors.New("the export is garbled")
-		}
-		x.msg.Raw = append(x.msg.Raw, p.Octets...)
-		x.missing -= len(p.Octets)
-		if x.missing == 0 {
-			return false, x.writeMessage()
-		}
+		return false, x.addBytes(p.Octets)
 	case *adminpb.ExportAccountResponse_Script:
 		x.scripts = append(x.scripts, mailstore.Script{
 			Name:   p.Script.Name,
@@ -225,6 +195,56 @@ func (x *export) takePart(r *adminpb.ExportAccountResponse) (complete bool, err 
 		return true, x.out.Close(p.Subscriptions.Names)
 	}
 	return false, nil
+}
+
+func (x *export) beginMailbox(m *adminpb.ExportAccountResponse_Mailbox) error {
+	x.box = migrate.Mailbox{
+		Name:        m.Name,
+		UIDValidity: m.UidValidity,
+		UIDNext:     m.UidNext,
+		SpecialUse:  mailstore.SpecialUse(m.SpecialUse),
+		Messages:    int(m.Messages),
+	}
+	x.mailboxes++
+	x.total += int(m.Messages)
+	if err := x.out.Mailbox(x.box); err != nil {
+		return err
+	}
+	line := manifestLine{Type: "mailbox", Mailbox: m.Name, UIDValidity: m.UidValidity, UIDNext: m.UidNext}
+	if short := x.out.Fit(m.Name); short != m.Name {
+		line.WrittenAs = short
+		x.bar.printNote("%s: the name is too long for a file and is shortened to %s", m.Name, short)
+	}
+	return x.manifest.writeLine(line)
+}
+
+func (x *export) beginMessage(m *adminpb.ExportAccountResponse_Message) error {
+	x.msg = &migrate.Message{
+		UID:      m.Uid,
+		UIDL:     m.Uidl,
+		Flags:    mailstore.Flags(m.Flags),
+		Keywords: m.Keywords,
+		Date:     time.Unix(m.Date, 0).In(time.FixedZone("", int(m.Zone)*60)),
+		Raw:      make([]byte, 0, m.Size),
+	}
+	x.missing = int(m.Size)
+	if x.missing == 0 {
+		return x.writeMessage()
+	}
+	return nil
+}
+
+// addBytes extends the current message, and writes it once it is complete.
+func (x *export) addBytes(b []byte) error {
+	if x.msg == nil || len(b) > x.missing {
+		return errors.New("the export is garbled")
+	}
+	x.msg.Raw = append(x.msg.Raw, b...)
+	x.missing -= len(b)
+	if x.missing == 0 {
+		return x.writeMessage()
+	}
+	return nil
 }
 
 // writeMessage writes a message that is complete.
@@ -253,7 +273,7 @@ func (x *export) writeMessage() error {
 		Type:    "message",
 		Mailbox: x.box.Name,
 		UID:     m.UID,
-		Flags:   flagNames(m),
+		Flags:   listFlagNames(m),
 		Date:    m.Date.UTC().Format(time.RFC3339),
 		Size:    len(m.Raw),
 		SHA256:  hex.EncodeToString(sum[:]),
@@ -282,7 +302,7 @@ var systemFlags = []struct {
 	{mailstore.FlagDeleted, `\Deleted`}, {mailstore.FlagDraft, `\Draft`},
 }
 
-func flagNames(m *migrate.Message) []string {
+func listFlagNames(m *migrate.Message) []string {
 	var out []string
 	for _, f := range systemFlags {
 		if m.Flags&f.flag != 0 {
@@ -292,6 +312,7 @@ func flagNames(m *migrate.Message) []string {
 	return append(out, m.Keywords...)
 }
 
+// manifest writes a new file with one JSON value on each line.
 type manifest struct {
 	f *os.File
 	w *bufio.Writer

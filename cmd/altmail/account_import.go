@@ -68,15 +68,16 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 	if c.Abandon {
-		_, err := (&migrate.AccountSink{Admin: a, Address: c.Address}).ImportUIDLs(e.ctx, "finish", nil, false)
-		if err != nil {
+		sink := &migrate.AccountSink{Admin: a, Address: c.Address}
+		if _, err := sink.ImportUIDLs(e.ctx, "finish", nil, false); err != nil {
 			return err
 		}
 		return c.printReport(e.stdout, &migrate.Report{})
 	}
 	if c.Sieve != "" && cmp.Or(c.IMAP, c.Maildir, c.Mbox, c.MH, c.Cyrus) == "" {
-		return c.onlyScripts(e, a)
+		return c.importOnlyScripts(e, a)
 	}
+
 	login, err := c.readLogin(e)
 	if err != nil {
 		return err
@@ -94,6 +95,23 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 	if err != nil {
 		return err
 	}
+
+	report, err := c.importAccount(e, a, src, listed)
+	closeErr := src.Close()
+	if err != nil {
+		report.Findings = append(report.Findings, migrate.Finding{
+			Kind:   migrate.Missing,
+			Reason: "the run did not finish: " + err.Error(),
+		})
+	} else if closeErr != nil {
+		fmt.Fprintln(e.stderr, "altmail: closing the source:", closeErr)
+	}
+	err = errors.Join(err, c.printReport(e.stdout, report), c.writeManifest(report))
+	return explainImportResult(report, err)
+}
+
+// importAccount imports the mail and then the scripts. It returns a report even with an error.
+func (c *accountImportCmd) importAccount(e *env, a adminClient, src migrate.Source, listed []migrate.ListedUIDL) (*migrate.Report, error) {
 	bar := newProgress(e, "imported")
 	o := migrate.Options{
 		Progress:   bar.show,
@@ -108,35 +126,29 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 		POP3:       listed,
 	}
 	if c.Check {
-		bar.verb, o.Found = "compared", nil
+		bar.verb = "compared"
+		o.Found = nil
 	}
-	report, err := migrate.Run(e.ctx, src, &migrate.AccountSink{
-		Admin:      a,
-		Address:    c.Address,
-		Source:     src.ID(),
-		AcceptRisk: c.AcceptRisk,
-	}, o)
+	sink := &migrate.AccountSink{Admin: a, Address: c.Address, Source: src.ID(), AcceptRisk: c.AcceptRisk}
+	report, err := migrate.Run(e.ctx, src, sink, o)
 	bar.bar.end()
-	if err == nil {
-		err = c.importScripts(e, a, report)
-	}
-	if cerr := src.Close(); cerr != nil && err == nil {
-		fmt.Fprintln(e.stderr, "altmail: closing the source:", cerr)
-	}
 	if err != nil {
-		report.Findings = append(report.Findings, migrate.Finding{
-			Kind:   migrate.Missing,
-			Reason: "the run did not finish: " + err.Error(),
-		})
+		return report, err
 	}
-	err = errors.Join(err, c.printReport(e.stdout, report), c.writeManifest(report))
+	return report, c.importScripts(e, a, report)
+}
+
+// explainImportResult returns the error, with its exit code, that an import ends with.
+func explainImportResult(report *migrate.Report, err error) error {
 	switch {
 	case errors.Is(err, context.Canceled):
 		return exit.Errorf(exit.TryAgain, "interrupted; run the same command again to continue")
 	case errors.Is(err, migrate.ErrUnreachable):
 		return exit.Errorf(exit.TryAgain, "%w; run the same command again to continue", err)
-	case err != nil || report.Clean():
+	case err != nil:
 		return err
+	case report.Clean():
+		return nil
 	case report.Count(migrate.NewUIDs)+report.Count(migrate.Note) == len(report.Findings):
 		return exit.Errorf(exit.Partly, "nothing is missing, but some messages have new UIDs; see above")
 	}
@@ -195,14 +207,16 @@ func (c *accountImportCmd) writeManifest(r *migrate.Report) error {
 	}
 	var m manifest
 	tmp := c.Manifest + "." + rand.Text()
-	err := m.create(tmp)
-	if err != nil {
+	if err := m.create(tmp); err != nil {
 		return err
 	}
 	for _, f := range r.Findings {
-		err = cmp.Or(err, m.writeLine(f))
+		if err := m.writeLine(f); err != nil {
+			_ = m.close() // it repeats the error of the write
+			return errors.Join(err, os.Remove(tmp))
+		}
 	}
-	if err = cmp.Or(err, m.close()); err != nil {
+	if err := m.close(); err != nil {
 		return errors.Join(err, os.Remove(tmp))
 	}
 	return os.Rename(tmp, c.Manifest)
@@ -247,11 +261,12 @@ func (c *accountImportCmd) openMaildir(ctx context.Context) (migrate.Source, err
 // readLogin returns what IMAP and POP3 need for the old server, except its address.
 func (c *accountImportCmd) readLogin(e *env) (cfg remote.Config, err error) {
 	if c.IMAP == "" && c.POP3 == "" {
-		return cfg, nil
+		return remote.Config{}, nil
 	}
 	isRemote := func(address string) bool { return address != "" && !isLoopback(address) }
-	if c.TLS == string(remote.None) && (isRemote(c.IMAP) || isRemote(c.POP3)) && !slices.Contains(c.AcceptRisk, riskClear) {
-		return cfg, exit.Errorf(exit.NotAllowed, "the password would go over the network in the clear (--accept-risk=%s to do it anyway)", riskClear)
+	leavesHost := isRemote(c.IMAP) || isRemote(c.POP3)
+	if c.TLS == string(remote.None) && leavesHost && !slices.Contains(c.AcceptRisk, riskClear) {
+		return remote.Config{}, exit.Errorf(exit.NotAllowed, "the password would go over the network in the clear (--accept-risk=%s to do it anyway)", riskClear)
 	}
 	cfg = remote.Config{User: c.User, OAuth2: c.OAuth2, TLS: remote.TLS(c.TLS)}
 	if cfg.User == "" {
@@ -260,11 +275,11 @@ func (c *accountImportCmd) readLogin(e *env) (cfg remote.Config, err error) {
 	if c.CAFile != "" {
 		pem, err := os.ReadFile(c.CAFile)
 		if err != nil {
-			return cfg, exit.With(exit.Data, err)
+			return remote.Config{}, exit.With(exit.Data, err)
 		}
 		pool := x509.NewCertPool()
 		if !pool.AppendCertsFromPEM(pem) {
-			return cfg, exit.Errorf(exit.Data, "%s holds no certificate", c.CAFile)
+			return remote.Config{}, exit.Errorf(exit.Data, "%s holds no certificate", c.CAFile)
 		}
 		cfg.Certificates = &tls.Config{RootCAs: pool}
 	}
@@ -272,13 +287,12 @@ func (c *accountImportCmd) readLogin(e *env) (cfg remote.Config, err error) {
 	return cfg, err
 }
 
+// explainDialError gives an error of the old server its exit code. It returns nil for nil.
 func explainDialError(err error) error {
 	if login, ok := errors.AsType[remote.LoginError](err); ok {
 		return exit.With(exit.NotAllowed, login)
-	} else if err != nil {
-		return exit.With(exit.Unavailable, err)
 	}
-	return nil
+	return exit.With(exit.Unavailable, err)
 }
 
 func isLoopback(address string) bool {
@@ -302,11 +316,8 @@ func openSecret(path string) (*os.File, error) {
 		return nil, err
 	}
 	if st.Mode().Perm()&0o077 != 0 {
-		err = exit.Errorf(exit.NotAllowed, "%s holds passwords and others may read it: chmod 600 it", path)
-		if err != nil {
-			f.Close()
-			return nil, err
-		}
+		f.Close()
+		return nil, exit.Errorf(exit.NotAllowed, "%s holds passwords and others may read it: chmod 600 it", path)
 	}
 	return f, nil
 }
@@ -324,8 +335,9 @@ func newProgress(e *env, verb string) *progress {
 }
 
 func (p *progress) show(r migrate.Progress) {
-	p.bar.showCount(p.verb, r.Done, r.Total, fmt.Sprintf("messages, %s, %.0f a second, %s", humanize.IBytes(uint64(r.Bytes)),
-		float64(r.Stored)/max(0.001, time.Since(p.start).Seconds()), r.Mailbox))
+	perSecond := float64(r.Stored) / max(0.001, time.Since(p.start).Seconds())
+	details := fmt.Sprintf("messages, %s, %.0f a second, %s", humanize.IBytes(uint64(r.Bytes)), perSecond, r.Mailbox)
+	p.bar.showCount(p.verb, r.Done, r.Total, details)
 }
 
 // printNote prints a line of its own.

@@ -67,8 +67,8 @@ func (c *accountUnlockCmd) Run(e *env) error {
 	return c.printResult(e, r, nil)
 }
 
-// lockedOut returns the error for a password reset that would leave the mail unreadable.
-func lockedOut(address string) error {
+// explainLockedMail returns the error for a password reset that would leave the mail unreadable.
+func explainLockedMail(address string) error {
 	return exit.Errorf(exit.NotAllowed, `the mail of %[1]s is locked: a new password needs the former one or the recovery code (--former-file).
 Without either, the mail cannot be recovered. To start over with an empty account:
   altmail account close --now %[1]s

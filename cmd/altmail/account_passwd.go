@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -17,7 +16,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// Risks of importing passwords.
+// These are the risks of importing passwords.
 const (
 	riskPlain     = "plain-passwords" // the file holds plaintext passwords
 	riskReplace   = "replace-passwords"
@@ -42,6 +41,16 @@ type passwdLine struct {
 	clear   []byte
 }
 
+// userOutcome is what the import did with one user.
+type userOutcome int
+
+const (
+	userKept userOutcome = iota
+	userMade
+	userReplaced
+	userRefused
+)
+
 // Run reads the whole file before it changes anything.
 func (c *accountImportPasswdCmd) Run(e *env) error {
 	users, bad, err := c.readFile(e)
@@ -55,16 +64,16 @@ func (c *accountImportPasswdCmd) Run(e *env) error {
 	made, replaced, kept := 0, 0, 0
 	for i := range users {
 		u := &users[i]
-		did, err := c.importUser(e, a, u)
+		outcome, err := c.importUser(e, a, u)
 		if err != nil {
 			return fmt.Errorf("%s: %w", u.address, err)
 		}
-		switch did {
-		case "made":
+		switch outcome {
+		case userMade:
 			made++
-		case "replaced":
+		case userReplaced:
 			replaced++
-		case "refused":
+		case userRefused:
 			bad++
 		default:
 			kept++
@@ -108,7 +117,7 @@ func (c *accountImportPasswdCmd) readFile(e *env) (users []passwdLine, bad int, 
 	return users, bad, nil
 }
 
-// parseLine reads one line, nil for one without a user.
+// parseLine reads one line. It returns nil for a line without a user.
 func (c *accountImportPasswdCmd) parseLine(n int, text string) (*passwdLine, error) {
 	text = strings.TrimRight(text, "\r")
 	if text == "" || strings.HasPrefix(text, "#") {
@@ -150,7 +159,7 @@ func (c *accountImportPasswdCmd) parseLine(n int, text string) (*passwdLine, err
 }
 
 // importUser makes one account, or replaces its password.
-func (c *accountImportPasswdCmd) importUser(e *env, a adminClient, u *passwdLine) (did string, err error) {
+func (c *accountImportPasswdCmd) importUser(e *env, a adminClient, u *passwdLine) (userOutcome, error) {
 	verifier := ""
 	if u.check != nil {
 		verifier = u.check.Encode()
@@ -164,28 +173,35 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminClient, u *passwdLine
 	})
 	if refusal, ok := errors.AsType[*connect.Error](err); ok && refusal.Code() == connect.CodePermissionDenied {
 		fmt.Fprintf(e.stderr, "%s:%d: %s (--accept-risk=%s to import it)\n", c.File, u.number, refusal.Message(), riskAddresses)
-		return "refused", nil
+		return userRefused, nil
 	}
 	if err == nil && !r.Existed {
 		printNotes(e, r.Notes)
-		return "made", nil
+		return userMade, nil
 	}
 	if err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
-		return "", err
+		return 0, err
 	}
-	// The address may be held, and not in use.
+
+	// The address is taken. It may belong to an account, or only be held.
 	if _, showErr := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: u.address}); showErr != nil {
-		return "", cmp.Or(err, showErr)
+		if err != nil {
+			return 0, err
+		}
+		return 0, showErr
 	}
 	if !slices.Contains(c.AcceptRisk, riskReplace) {
-		return "kept", nil
+		return userKept, nil
 	}
 	_, err = a.SetPassword(e.ctx, &adminpb.SetPasswordRequest{
 		Address:  u.address,
 		Password: u.clear,
 		Verifier: verifier,
 	})
-	return "replaced", err
+	if err != nil {
+		return 0, err
+	}
+	return userReplaced, nil
 }
 
 // readHash reads a hashed password.

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -26,7 +25,7 @@ type accountSendingCmd struct {
 func (c *accountSendingCmd) Run(e *env, a adminClient) error {
 	set := &adminpb.SetSendingRequest{Account: c.Address, Freeze: c.Freeze, Resume: c.Resume}
 	if c.Delay != nil {
-		set.DelaySeconds = new(uint32(min(math.Ceil(time.Duration(*c.Delay).Seconds()), math.MaxUint32)))
+		set.DelaySeconds = new(c.Delay.roundSeconds())
 	}
 	var r *adminpb.Sending
 	var err error

@@ -36,10 +36,16 @@ func listTerms(a *adminpb.Account) (rows [][]string) {
 	if a.NextStep != "" {
 		next = a.NextStep + " at " + a.NextStepAt
 	}
-	for _, row := range [][]string{
-		{"plan", a.Plan}, {"customer", a.Customer}, {"paid until", a.PaidUntil}, {"step", a.Step}, {"closed by", a.ClosedBy}, {"next step", next},
+	all := [][]string{
+		{"plan", a.Plan},
+		{"customer", a.Customer},
+		{"paid until", a.PaidUntil},
+		{"step", a.Step},
+		{"closed by", a.ClosedBy},
+		{"next step", next},
 		{"waits because", a.Obstacle},
-	} {
+	}
+	for _, row := range all {
 		if row[1] != "" {
 			rows = append(rows, row)
 		}
@@ -114,8 +120,7 @@ func (c *accountCloseCmd) Run(e *env, a adminClient) error {
 			return err
 		}
 		fmt.Fprintf(e.stderr, "All mail of %s will be %s. Type the address to confirm: ", c.Address, fate)
-		var typed string
-		if _, err := fmt.Fscanln(e.stdin, &typed); err != nil || typed != c.Address {
+		if !readConfirmation(e, c.Address) {
 			return exit.Errorf(exit.NotAllowed, "not confirmed, nothing was done")
 		}
 	}

@@ -42,6 +42,7 @@ func (c *accountUndeleteCmd) Run(e *env) error {
 			return exit.Errorf(exit.Usage, "--since needs a time above 0, such as 1h")
 		}
 	}
+
 	a, err := c.dial()
 	if err != nil {
 		return err
@@ -61,15 +62,21 @@ func (c *accountUndeleteCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
+
 	if r.KeepSeconds == 0 && c.Keep == "" && !c.Purge {
 		fmt.Fprintf(e.stderr, "! undelete is off for this account, so only altmail backup restore can bring its mail back; to turn it on: altmail account undelete %s --keep 3d\n", c.Address)
 	}
 	if c.JSON {
 		return printJSON(e.stdout, r)
 	}
+	return printDeleted(e, r, restoring)
+}
+
+// printDeleted prints what was restored, or else the undelete time, and what is still recoverable.
+func printDeleted(e *env, r *adminpb.Deleted, restoring bool) error {
 	head := "undelete time: " + formatUndeleteTime(r.KeepSeconds)
 	if restoring {
-		head = "restored " + messageCount(int(r.RestoredMessages)) + " and " + formatCount(r.RestoredMailboxes, "mailbox", "mailboxes")
+		head = "restored " + formatMessageCount(int(r.RestoredMessages)) + " and " + formatCount(r.RestoredMailboxes, "mailbox", "mailboxes")
 	}
 	if len(r.Mailboxes) == 0 {
 		_, err := fmt.Fprintf(e.stdout, "%s\nno deleted mail is left to recover\n", head)

@@ -183,8 +183,10 @@ func (c *addressSendersCmd) Run(e *env, a adminClient) error {
 		call = a.SetSenders
 	}
 	r, err := call(e.ctx, &adminpb.Senders{Address: c.Address, Accounts: c.Accounts})
+	if err != nil {
+		return err
+	}
 	switch {
-	case err != nil:
 	case c.JSON:
 		err = printJSON(e.stdout, r)
 	case len(r.Accounts) == 0:

@@ -47,7 +47,7 @@ func (m *moment) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// unix is 0 for a time that was not given.
+// unix returns the time in seconds, or 0 if it was not given.
 func (m moment) unix() int64 {
 	if m.IsZero() {
 		return 0
@@ -97,7 +97,7 @@ func (c *auditListCmd) Run(e *env, a adminClient) error {
 		if text, ok := failureTexts[r.Detail]; ok && r.Outcome == "failed" {
 			r.Detail = text
 		}
-		if _, err := hex.DecodeString(r.Node); err == nil && len(r.Node) == 32 {
+		if isNodeID(r.Node) {
 			r.Node = r.Node[:8] // the id of a former member; --node accepts this prefix
 		}
 		rows = append(rows, []string{
@@ -106,6 +106,12 @@ func (c *auditListCmd) Run(e *env, a adminClient) error {
 		})
 	}
 	return printTable(e.stdout, []string{"NUMBER", "TIME", "NODE", "WHO", "VERB", "OBJECT", "OUTCOME", "DETAIL"}, rows)
+}
+
+// isNodeID reports whether s is the id of a node and not its name.
+func isNodeID(s string) bool {
+	_, err := hex.DecodeString(s)
+	return err == nil && len(s) == 32
 }
 
 type auditVerifyCmd struct {
@@ -143,10 +149,11 @@ func (c *auditVerifyCmd) Run(e *env, a adminClient) error {
 	} else {
 		err = printVerified(e, r)
 	}
+	if err != nil {
+		return err
+	}
 	st := standings[r.Standing]
 	switch {
-	case err != nil:
-		return err
 	case !r.Intact:
 		return exit.Errorf(exit.Failed, "the audit log was changed or is damaged")
 	case st.code != exit.Done:

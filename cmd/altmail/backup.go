@@ -54,7 +54,7 @@ type backupGrantCmd struct {
 }
 
 func (c *backupGrantCmd) Run(e *env) (err error) {
-	to, err := ageRecipients(c.Recipient, c.RecipientsFile)
+	to, err := readRecipients(c.Recipient, c.RecipientsFile)
 	if err != nil {
 		return err
 	}
@@ -82,14 +82,16 @@ func (c *backupGrantCmd) Run(e *env) (err error) {
 	if err != nil {
 		return err
 	}
-	b, err := (&grant.Credential{
+
+	credential := &grant.Credential{
 		Version: 1,
 		Name:    c.Name,
 		Cluster: r.Cluster,
 		CA:      r.Ca,
 		Nodes:   r.Nodes,
 		Key:     key,
-	}).Encode()
+	}
+	b, err := credential.Encode()
 	if err != nil {
 		return err
 	}
@@ -103,14 +105,15 @@ func (c *backupGrantCmd) Run(e *env) (err error) {
 	if err := f.Close(); err != nil {
 		return err
 	}
+
 	fmt.Fprintf(c.textOutput(e), "%s may pull backups; its credential is in %s\nCA %s\n", c.Name, c.Out, r.Ca)
 	fmt.Fprintf(e.stderr, "Move that file to the backup host and run there: altmail backup pull --credential %s --repo DIR\n"+
 		"The age identity of a recipient decrypts all mail, password hashes and keys. Do not keep it on a node.\n", filepath.Base(c.Out))
 	return c.printResult(e, object{"name": c.Name, "credential_file": c.Out, "cluster": r.Cluster, "ca": r.Ca}, nil)
 }
 
-// ageRecipients adds the recipients in a file, one a line, to those of flags.
-func ageRecipients(to []string, file string) ([]string, error) {
+// readRecipients adds the recipients in a file, one a line, to those of flags.
+func readRecipients(to []string, file string) ([]string, error) {
 	if file != "" {
 		b, err := os.ReadFile(file)
 		if err != nil {
@@ -202,11 +205,11 @@ func (f repoFlag) open(ctx context.Context) (*repo.Repo, error) {
 		return nil, err
 	}
 	r, err := repo.Open(ctx, st, repo.ByGroup)
-	return r, repoError(err)
+	return r, explainRepoError(err)
 }
 
-// repoError gives an error of a repository its exit code.
-func repoError(err error) error {
+// explainRepoError gives an error of a repository its exit code.
+func explainRepoError(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -257,6 +260,7 @@ func (c *backupPullCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
+
 	log := slog.New(slog.DiscardHandler)
 	if !c.Quiet {
 		log = slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
@@ -283,9 +287,15 @@ func (c *backupPullCmd) Run(e *env) error {
 	res, err := pull.Pull(e.ctx, o)
 	bar.end()
 	if err != nil {
-		return repoError(err)
+		return explainRepoError(err)
 	}
+	return c.printPulled(e, res)
+}
+
+// printPulled prints the result of a pull. It returns an error if the snapshot lacks bodies.
+func (c *backupPullCmd) printPulled(e *env, res *pull.Result) error {
 	s := res.Snapshot
+	var err error
 	if res.Unavailable > 0 {
 		err = exit.Errorf(exit.Partly, "the snapshot lacks %s that the cluster's bucket did not supply; see altmail bucket status, then pull again",
 			formatCount(res.Unavailable, "body", "bodies"))
@@ -315,6 +325,20 @@ type backupListCmd struct {
 	jsonFlag
 }
 
+// snapshotLine describes a snapshot in the output of backup list.
+type snapshotLine struct {
+	ID      repo.ID `json:"id"`
+	Time    string  `json:"time"`
+	Cluster string  `json:"cluster"`
+	Node    string  `json:"node"`
+	Bodies  int64   `json:"bodies"`
+	Bytes   int64   `json:"bytes"`
+	New     int64   `json:"new"`
+	Moved   int64   `json:"moved"`
+	Audit   string  `json:"audit,omitempty"`      // head of the audit log
+	Logs    string  `json:"logs_since,omitempty"` // any second from this time on can be restored
+}
+
 func (c *backupListCmd) Run(e *env) error {
 	r, err := c.open(e.ctx)
 	if err != nil {
@@ -322,26 +346,15 @@ func (c *backupListCmd) Run(e *env) error {
 	}
 	all, bad, err := r.Snapshots(e.ctx)
 	if err != nil {
-		return repoError(err)
+		return explainRepoError(err)
 	}
-	type line struct {
-		ID      repo.ID `json:"id"`
-		Time    string  `json:"time"`
-		Cluster string  `json:"cluster"`
-		Node    string  `json:"node"`
-		Bodies  int64   `json:"bodies"`
-		Bytes   int64   `json:"bytes"`
-		New     int64   `json:"new"`
-		Moved   int64   `json:"moved"`
-		Audit   string  `json:"audit,omitempty"`      // head of the audit log
-		Logs    string  `json:"logs_since,omitempty"` // any second from this time on can be restored
-	}
-	var lines []line
+
+	var lines []snapshotLine
 	var rows [][]string
 	times := map[repo.ID]string{}
 	for _, s := range all {
 		times[s.ID] = s.Time().Format(time.RFC3339)
-		l := line{
+		l := snapshotLine{
 			ID:      s.ID,
 			Time:    s.Time().Format(time.RFC3339),
 			Cluster: s.Core.Cluster,
@@ -358,7 +371,8 @@ func (c *backupListCmd) Run(e *env) error {
 			l.Logs = times[*s.Since] // empty if that snapshot was pruned
 		}
 		lines = append(lines, l)
-		rows = append(rows, []string{s.Short(), l.Time, cmp.Or(s.Core.Name, l.Node[:min(12, len(l.Node))]), fmt.Sprint(l.Bodies), humanize.IBytes(uint64(l.Bytes)), humanize.IBytes(uint64(l.New)), l.Logs})
+		from := cmp.Or(s.Core.Name, fmt.Sprintf("%.12s", l.Node))
+		rows = append(rows, []string{s.Short(), l.Time, from, fmt.Sprint(l.Bodies), humanize.IBytes(uint64(l.Bytes)), humanize.IBytes(uint64(l.New)), l.Logs})
 	}
 	if c.JSON {
 		err = writeJSON(e.stdout, map[string]any{"snapshots": lines, "unreadable": len(bad)})
@@ -368,10 +382,13 @@ func (c *backupListCmd) Run(e *env) error {
 	for name, err := range bad {
 		fmt.Fprintf(e.stderr, "! %s: %v\n", name, err)
 	}
-	if err == nil && len(bad) > 0 {
+	if err != nil {
+		return err
+	}
+	if len(bad) > 0 {
 		return exit.Errorf(exit.Partly, "%d snapshots are unreadable; run altmail backup verify", len(bad))
 	}
-	return err
+	return nil
 }
 
 type backupVerifyCmd struct {
@@ -395,37 +412,35 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 	if c.Repair {
 		w, err = repo.NewWriter(e.ctx, st, "")
 		if err != nil {
-			return repoError(err)
+			return explainRepoError(err)
 		}
 		defer func() { err = errors.Join(err, w.Close()) }()
 		r = w.Repo
-	} else if r, err = repo.Open(e.ctx, st, repo.ByGroup); err != nil {
-		return repoError(err)
+	} else {
+		r, err = repo.Open(e.ctx, st, repo.ByGroup)
+		if err != nil {
+			return explainRepoError(err)
+		}
 	}
+
 	bar := newBar(e.stderr, c.Quiet)
 	v, err := r.Verify(e.ctx, c.ReadData, func(done, all int64) { bar.showBytes("verify", done, all) })
 	bar.end()
 	if err != nil {
-		return repoError(err)
+		return explainRepoError(err)
 	}
 	if c.JSON {
 		err = writeJSON(e.stdout, v)
 	} else {
-		for _, p := range v.Problems {
-			fmt.Fprintf(e.stdout, "! %s: %s\n", p.File, p.What)
-		}
-		for name, n := range v.Hurt {
-			fmt.Fprintf(e.stdout, "! %s cannot be fully restored: %d objects are lost\n", name, n)
-		}
-		fmt.Fprintf(e.stdout, "%s, %s, %s read: %d files damaged or missing\n",
-			formatCount(v.Snapshots, "snapshot", "snapshots"), formatCount(v.Packs, "pack", "packs"), humanize.IBytes(uint64(v.Bytes)), len(v.Problems))
+		printDamage(e, v)
 	}
 	if err != nil {
 		return err
 	}
+
 	if c.Repair && len(v.Problems) > 0 {
 		if err := w.Forget(e.ctx, v); err != nil {
-			return repoError(err)
+			return explainRepoError(err)
 		}
 		fmt.Fprintln(e.stderr, "removed the damaged data; run altmail backup pull to fetch what the cluster still has")
 	}
@@ -433,6 +448,18 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 		return exit.Errorf(exit.Partly, "the repository is damaged")
 	}
 	return nil
+}
+
+// printDamage prints the result of verifying a repository.
+func printDamage(e *env, v *repo.Verified) {
+	for _, p := range v.Problems {
+		fmt.Fprintf(e.stdout, "! %s: %s\n", p.File, p.What)
+	}
+	for name, n := range v.Hurt {
+		fmt.Fprintf(e.stdout, "! %s cannot be fully restored: %d objects are lost\n", name, n)
+	}
+	fmt.Fprintf(e.stdout, "%s, %s, %s read: %d files damaged or missing\n",
+		formatCount(v.Snapshots, "snapshot", "snapshots"), formatCount(v.Packs, "pack", "packs"), humanize.IBytes(uint64(v.Bytes)), len(v.Problems))
 }
 
 type backupPruneCmd struct {
@@ -478,18 +505,19 @@ func (c *backupPruneCmd) Run(e *env) (err error) {
 	}
 	w, err := repo.NewWriter(e.ctx, st, "")
 	if err != nil {
-		return repoError(err)
+		return explainRepoError(err)
 	}
 	defer func() { err = errors.Join(err, w.Close()) }()
 	all, _, err := w.Snapshots(e.ctx)
 	if err != nil {
-		return repoError(err)
+		return explainRepoError(err)
 	}
 	keep := repo.Keep{Daily: c.KeepDaily, Weekly: c.KeepWeekly, Within: time.Duration(c.KeepWithin)}
 	stay, leave := keep.Choose(all, time.Now())
+
 	read, err := w.BeingRead(e.ctx, time.Now())
 	if err != nil {
-		return repoError(err)
+		return explainRepoError(err)
 	}
 	leave = slices.DeleteFunc(leave, func(s *repo.Snapshot) bool {
 		if read[s.Name] {
@@ -498,6 +526,7 @@ func (c *backupPruneCmd) Run(e *env) (err error) {
 		}
 		return read[s.Name]
 	})
+
 	what := "removing"
 	if c.DryRun {
 		what = "would remove"
@@ -512,17 +541,22 @@ func (c *backupPruneCmd) Run(e *env) (err error) {
 		fmt.Fprintf(e.stdout, "would keep %d snapshots and remove %d\n", len(stay), len(leave))
 		return nil
 	}
+	return c.removeSnapshots(e, w, leave, len(stay))
+}
+
+// removeSnapshots prunes the repository and prints the result.
+func (c *backupPruneCmd) removeSnapshots(e *env, w *repo.Writer, leave []*repo.Snapshot, kept int) error {
 	bar := newBar(e.stderr, c.Quiet)
 	p, err := w.Prune(e.ctx, leave, func(done, of int) { bar.showCount("prune", done, of, "packs") })
 	bar.end()
 	if err != nil {
-		return repoError(err)
+		return explainRepoError(err)
 	}
 	if c.JSON {
 		return writeJSON(e.stdout, p)
 	}
 	fmt.Fprintf(e.stdout, "%s kept, %d removed; %s removed, %s freed\n",
-		formatCount(len(stay), "snapshot", "snapshots"), p.Snapshots, formatCount(p.Packs, "pack", "packs"), humanize.IBytes(uint64(p.Bytes)))
+		formatCount(kept, "snapshot", "snapshots"), p.Snapshots, formatCount(p.Packs, "pack", "packs"), humanize.IBytes(uint64(p.Bytes)))
 	if p.Rewritten > 0 {
 		fmt.Fprintf(e.stdout, "%d packs were replaced; the next prune removes them\n", p.Rewritten)
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // restoreTarget has the flags that backup restore and backup load share.
@@ -38,7 +40,7 @@ func (c *restoreTarget) storeMail(e *env, x *restore.Extract) error {
 		return c.restoreDeletedMailbox(e, x, address)
 	}
 	result, err := c.restoreMessages(e, x, address)
-	if err != nil && exit.Code(err) != exit.Partly {
+	if !isDoneOrPartly(err) {
 		return err
 	}
 	return c.printResult(e, result, errors.Join(err, c.restoreScripts(e, x, address)))
@@ -78,13 +80,29 @@ func (c *backupRestoreCmd) restoreAccount(e *env, src *restore.Source) (err erro
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	bar := newBar(e.stderr, c.Quiet)
-	r, acc, err := c.snapshotAccount(e, src, dir, bar)
+	r, acc, err := c.openSnapshotAccount(e, src, dir, bar)
 	bar.end()
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
-	uids := mailstore.Range{First: 1, Last: 1<<32 - 1}
+
+	x, err := c.buildExtract(e, src, r, acc)
+	if err != nil {
+		return err
+	}
+	if c.Out != "" {
+		return c.writeExtract(e, x, c.Out)
+	}
+	return c.storeMail(e, x)
+}
+
+// buildExtract selects what the flags ask for: the whole account, a mailbox or one message.
+func (c *backupRestoreCmd) buildExtract(e *env, src *restore.Source, r *restore.Reader, acc *lookup.Account) (*restore.Extract, error) {
+	first, last := mailstore.UID(1), mailstore.UID(math.MaxUint32)
+	if c.UID != 0 {
+		first, last = mailstore.UID(c.UID), mailstore.UID(c.UID)
+	}
 	x := &restore.Extract{
 		Account:   c.Account,
 		AccountID: acc.ID().String(),
@@ -92,42 +110,56 @@ func (c *backupRestoreCmd) restoreAccount(e *env, src *restore.Source) (err erro
 		Time:      src.Time(),
 	}
 	x.Messages = func(after mailstore.UID, fn func(*restore.Message) error, lost func(mailstore.UID)) error {
-		return r.Messages(e.ctx, acc, c.Mailbox, mailstore.Range{
-			First: max(uids.First, after+1),
-			Last:  uids.Last,
-		}, fn, lost)
+		uids := mailstore.Range{First: max(first, after+1), Last: last}
+		return r.Messages(e.ctx, acc, c.Mailbox, uids, fn, lost)
 	}
-	if c.Mailbox != "" {
-		b, err := acc.Mailbox(c.Mailbox)
-		if errors.Is(err, mailstore.ErrNoMailbox) {
-			return exit.Errorf(exit.Data, "the account has no mailbox %q in this snapshot; try another --snapshot", c.Mailbox)
-		} else if err != nil {
-			return repoError(err)
+
+	if c.Mailbox == "" {
+		scripts, err := acc.AllScripts()
+		if err != nil {
+			return nil, explainRepoError(err)
 		}
-		x.Mailbox = &restore.ExtractMailbox{
-			Name:          b.Name,
-			UIDValidity:   b.UIDValidity,
-			UIDNext:       b.UIDNext,
-			HighestModSeq: b.HighestModSeq,
-			Exists:        b.Exists,
-		}
-	} else if x.Scripts, err = acc.AllScripts(); err != nil {
-		return repoError(err)
+		x.Scripts = scripts
+		return x, nil
+	}
+	b, err := acc.Mailbox(c.Mailbox)
+	if errors.Is(err, mailstore.ErrNoMailbox) {
+		return nil, exit.Errorf(exit.Data, "the account has no mailbox %q in this snapshot; try another --snapshot", c.Mailbox)
+	}
+	if err != nil {
+		return nil, explainRepoError(err)
 	}
 	if c.UID != 0 {
-		x.Mailbox, uids = nil, mailstore.Range{First: mailstore.UID(c.UID), Last: mailstore.UID(c.UID)}
-		found := false
-		if err := x.Messages(0, func(*restore.Message) error { found = true; return nil }, func(mailstore.UID) { found = true }); err != nil {
-			return repoError(err)
+		if err := c.checkMessageExists(x); err != nil {
+			return nil, err
 		}
-		if !found {
-			return exit.Errorf(exit.Data, "the mailbox has no message with UID %d in this snapshot; try another --snapshot", c.UID)
-		}
+		return x, nil
 	}
-	if c.Out != "" {
-		return c.writeExtract(e, x, c.Out)
+	x.Mailbox = &restore.ExtractMailbox{
+		Name:          b.Name,
+		UIDValidity:   b.UIDValidity,
+		UIDNext:       b.UIDNext,
+		HighestModSeq: b.HighestModSeq,
+		Exists:        b.Exists,
 	}
-	return c.storeMail(e, x)
+	return x, nil
+}
+
+// checkMessageExists returns an error unless x has the message of --uid, even if its body is lost.
+func (c *backupRestoreCmd) checkMessageExists(x *restore.Extract) error {
+	found := false
+	onMessage := func(*restore.Message) error {
+		found = true
+		return nil
+	}
+	onLost := func(mailstore.UID) { found = true }
+	if err := x.Messages(0, onMessage, onLost); err != nil {
+		return explainRepoError(err)
+	}
+	if !found {
+		return exit.Errorf(exit.Data, "the mailbox has no message with UID %d in this snapshot; try another --snapshot", c.UID)
+	}
+	return nil
 }
 
 // writeExtract seals x into a new file and prints the file's key.
@@ -142,8 +174,8 @@ func (c *backupRestoreCmd) writeExtract(e *env, x *restore.Extract, path string)
 	}
 	fmt.Fprintln(c.textOutput(e), key)
 	fmt.Fprintf(e.stderr, "Wrote %s to %s. The printed key opens only this file.\nCopy the file to a node and run there: altmail backup load %s\n",
-		messageCount(written), path, filepath.Base(path))
-	return c.printResult(e, object{"file": path, "key": key, "as_of": x.Time.Format(time.RFC3339), "messages": written, "lost": lost}, lostMessages(lost))
+		formatMessageCount(written), path, filepath.Base(path))
+	return c.printResult(e, object{"file": path, "key": key, "as_of": x.Time.Format(time.RFC3339), "messages": written, "lost": lost}, explainLostMessages(lost))
 }
 
 type backupLoadCmd struct {
@@ -165,19 +197,21 @@ func (c *backupLoadCmd) Run(e *env) error {
 	x, err := restore.OpenExtract(f, strings.TrimSpace(string(key)))
 	if errors.Is(err, restore.ErrExtractKey) {
 		return exit.With(exit.NotAllowed, err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return exit.With(exit.Data, err)
 	}
 	return c.storeMail(e, x)
 }
 
-func messageCount(n int) string { return formatCount(n, "message", "messages") }
+func formatMessageCount(n int) string { return formatCount(n, "message", "messages") }
 
-func lostMessages(n int) error {
+// explainLostMessages returns the error for n messages that could not be restored, or nil if n is 0.
+func explainLostMessages(n int) error {
 	if n == 0 {
 		return nil
 	}
-	return exit.Errorf(exit.Partly, "could not restore %s: deleted during the pull, or damaged in the repository; try another snapshot", messageCount(n))
+	return exit.Errorf(exit.Partly, "could not restore %s: deleted during the pull, or damaged in the repository; try another snapshot", formatMessageCount(n))
 }
 
 // describeRestore returns the result of putting mail of x into a folder.

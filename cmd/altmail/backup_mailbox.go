@@ -33,8 +33,11 @@ func (l *lostBox) Mailboxes(context.Context) ([]migrate.Mailbox, error) {
 	// earlier restore.
 	next := uint64(l.box.UIDNext) + uint64(restore.JumpUIDs(l.x.Time, time.Now()))
 	return []migrate.Mailbox{{
-		Name: l.box.Name + " (coming back)", UIDValidity: l.box.UIDValidity, UIDNext: uint32(min(next, command.MaxImportUID)),
-		HighestModSeq: uint64(l.box.HighestModSeq), Messages: int(l.box.Exists),
+		Name:          l.box.Name + " (coming back)",
+		UIDValidity:   l.box.UIDValidity,
+		UIDNext:       uint32(min(next, command.MaxImportUID)),
+		HighestModSeq: uint64(l.box.HighestModSeq),
+		Messages:      int(l.box.Exists),
 	}}, nil
 }
 
@@ -55,10 +58,12 @@ func (l *lostBox) List(ctx context.Context, _ *migrate.Mailbox) (out []migrate.E
 			Keywords: slices.Clone(m.Keywords),
 		})
 	}
-	if err := l.x.Messages(0, func(m *restore.Message) error {
+	onMessage := func(m *restore.Message) error {
 		add(m.Message)
 		return ctx.Err()
-	}, func(lost mailstore.UID) { add(&mailstore.Message{UID: lost}) }); err != nil {
+	}
+	onLost := func(uid mailstore.UID) { add(&mailstore.Message{UID: uid}) }
+	if err := l.x.Messages(0, onMessage, onLost); err != nil {
 		return nil, err
 	}
 	return out, nil
@@ -109,6 +114,6 @@ func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract, addres
 			fmt.Fprintln(e.stderr, f)
 		}
 	}
-	fmt.Fprintf(c.textOutput(e), "%s is back as of %s: %s, with their UIDs\n", box.Name, x.Time.Format("2006-01-02 15:04:05"), messageCount(report.Stored))
-	return c.printResult(e, describeRestore(x, address, box.Name, report.Stored, report.Skipped), lostMessages(report.Skipped))
+	fmt.Fprintf(c.textOutput(e), "%s is back as of %s: %s, with their UIDs\n", box.Name, x.Time.Format("2006-01-02 15:04:05"), formatMessageCount(report.Stored))
+	return c.printResult(e, describeRestore(x, address, box.Name, report.Stored, report.Skipped), explainLostMessages(report.Skipped))
 }

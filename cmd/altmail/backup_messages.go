@@ -16,29 +16,34 @@ import (
 // octetsStep is how much of a message one step of the stream carries.
 const octetsStep = 512 << 10
 
-// snapshotAccount opens the account in a snapshot; dir is an empty directory.
-func (c *backupRestoreCmd) snapshotAccount(e *env, src *restore.Source, dir string, bar *bar) (*restore.Reader, *lookup.Account, error) {
+// openSnapshotAccount opens the account in a snapshot; dir is an empty directory.
+func (c *backupRestoreCmd) openSnapshotAccount(e *env, src *restore.Source, dir string, bar *bar) (*restore.Reader, *lookup.Account, error) {
 	r, err := restore.NewReader(e.ctx, src, dir, func(done, all int) {
 		bar.showCount("reading", done, all, "pieces of metadata")
 	})
 	if err != nil {
-		return nil, nil, repoError(err)
+		return nil, nil, explainRepoError(err)
 	}
+	acc, err := c.openAccount(e, r)
+	if err != nil {
+		return nil, nil, errors.Join(err, r.Close())
+	}
+	return r, acc, nil
+}
+
+// openAccount finds the account of --account, and unlocks its mail if necessary.
+func (c *backupRestoreCmd) openAccount(e *env, r *restore.Reader) (*lookup.Account, error) {
 	acc, err := r.Account(e.ctx, c.Account)
-	switch {
-	case errors.Is(err, mailstore.ErrNoAddress), errors.Is(err, mailstore.ErrNoAccount):
-		err = exit.Errorf(exit.NoAccount, "no account has the address %s in this snapshot; try another --snapshot", c.Account)
-	case err != nil:
-		err = repoError(err)
-	case acc.Locked():
-		acc, err = c.unlockAccount(e, r, acc)
-		if err == nil {
-			return r, acc, nil
-		}
-	default:
-		return r, acc, nil
+	if errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrNoAccount) {
+		return nil, exit.Errorf(exit.NoAccount, "no account has the address %s in this snapshot; try another --snapshot", c.Account)
 	}
-	return nil, nil, errors.Join(err, r.Close())
+	if err != nil {
+		return nil, explainRepoError(err)
+	}
+	if acc.Locked() {
+		return c.unlockAccount(e, r, acc)
+	}
+	return acc, nil
 }
 
 // unlockAccount opens the mail of an account that was locked with its password.
@@ -49,7 +54,7 @@ func (c *backupRestoreCmd) unlockAccount(e *env, r *restore.Reader, acc *lookup.
 	}
 	acc, err = r.Unlock(acc, secret)
 	if errors.Is(err, mailstore.ErrNotPermitted) {
-		err = exit.With(exit.NotAllowed, err)
+		return nil, exit.With(exit.NotAllowed, err)
 	}
 	return acc, err
 }
@@ -95,6 +100,6 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (
 	if restorer.DroppedKeywords > 0 {
 		fmt.Fprintf(e.stderr, "! %d keywords were left out, because a message or the account has too many\n", restorer.DroppedKeywords)
 	}
-	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into %s of %s\n", messageCount(restorer.Stored), x.Time.Format(time.DateTime), into, to)
-	return describeRestore(x, to, into, restorer.Stored, lost), lostMessages(lost)
+	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into %s of %s\n", formatMessageCount(restorer.Stored), x.Time.Format(time.DateTime), into, to)
+	return describeRestore(x, to, into, restorer.Stored, lost), explainLostMessages(lost)
 }

@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/cmd/altmail/server/offline"
+	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/offload"
@@ -40,31 +41,40 @@ type backupRestoreCmd struct {
 	BucketKeys   string `help:"File with the keys of that bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path"`
 }
 
-func (c *backupRestoreCmd) Run(e *env) (err error) {
-	switch {
-	case c.Account == "" && (c.Mailbox != "" || c.To != "" || c.Into != ""), c.Mailbox == "" && c.UID != 0:
+func (c *backupRestoreCmd) checkUsage() error {
+	wholeCluster := c.Account == ""
+	hasTarget := c.To != "" || c.Into != ""
+	lacksAccount := wholeCluster && (c.Mailbox != "" || hasTarget)
+	lacksMailbox := c.Mailbox == "" && c.UID != 0
+	if lacksAccount || lacksMailbox {
 		return exit.Errorf(exit.Usage, "--mailbox, --to and --into need --account; --uid needs --mailbox")
 	}
 	if c.Back && (c.Mailbox == "" || c.UID != 0 || c.Into != "") {
 		return exit.Errorf(exit.Usage, "--back needs --account and --mailbox, and cannot be used with --uid or --into")
 	}
-	if c.Out != "" && (c.Account == "" || c.Back || c.To != "" || c.Into != "") {
+	if c.Out != "" && (wholeCluster || c.Back || hasTarget) {
 		return exit.Errorf(exit.Usage, "--out needs --account; give --to, --into and --back to altmail backup load instead")
 	}
-	if (c.Bucket == "") != (c.BucketKeys == "") || (c.Bucket != "" && c.Account != "") {
+	hasBucket, hasKeys := c.Bucket != "", c.BucketKeys != ""
+	if hasBucket != hasKeys || (hasBucket && !wholeCluster) {
 		return exit.Errorf(exit.Usage, "--bucket and --bucket-keys need each other, and cannot be used with --account")
 	}
+	return nil
+}
+
+func (c *backupRestoreCmd) Run(e *env) (err error) {
 	src, err := c.openSnapshot(e)
 	if err != nil {
 		return err
 	}
-	done, rerr := src.Repo.Reading(e.ctx, time.Now(), src.Snapshots()...)
-	if rerr != nil { // the repository may be a read-only copy
-		fmt.Fprintf(e.stderr, "! could not mark the snapshot as in use; do not prune until the restore has finished: %v\n", rerr)
+	unmark, markErr := src.Repo.Reading(e.ctx, time.Now(), src.Snapshots()...)
+	if markErr != nil { // the repository may be a read-only copy
+		fmt.Fprintf(e.stderr, "! could not mark the snapshot as in use; do not prune until the restore has finished: %v\n", markErr)
 	} else {
 		defer func() {
-			if err == nil || c.Account != "" || exit.Code(err) == exit.Partly { // otherwise rerunning the command resumes
-				err = errors.Join(err, done())
+			// An unfinished restore of a cluster keeps the mark, because the same command resumes it.
+			if isDoneOrPartly(err) || c.Account != "" {
+				err = errors.Join(err, unmark())
 			}
 		}()
 	}
@@ -100,18 +110,15 @@ func (c *backupRestoreCmd) openSnapshot(e *env) (*restore.Source, error) {
 		return nil, err
 	}
 	src, err := restore.Open(e.ctx, r, snap, ids, ca)
-	if err == nil && next != nil {
-		err = src.Until(e.ctx, next, at)
-	}
-	switch {
-	case errors.Is(err, restore.ErrIdentity), errors.Is(err, restore.ErrForeign):
-		return nil, exit.With(exit.NotAllowed, err)
-	case err != nil:
-		return nil, repoError(err)
+	if err != nil {
+		return nil, explainSnapshotError(err)
 	}
 	groups := src.Groups()
 	if next != nil {
-		groups = slices.Concat(groups, next.Core.Groups)
+		if err := src.Until(e.ctx, next, at); err != nil {
+			return nil, explainSnapshotError(err)
+		}
+		groups = slices.Concat(src.Groups(), next.Core.Groups)
 	}
 	for _, g := range groups {
 		if g.Level > server.FeatureLevel {
@@ -121,12 +128,20 @@ func (c *backupRestoreCmd) openSnapshot(e *env) (*restore.Source, error) {
 	return src, nil
 }
 
-// findSnapshot returns the snapshot that is asked for; with --at the newest before that time,
-// and the next one, whose logs lead to it.
+// explainSnapshotError gives an error of opening a snapshot its exit code.
+func explainSnapshotError(err error) error {
+	if errors.Is(err, restore.ErrIdentity) || errors.Is(err, restore.ErrForeign) {
+		return exit.With(exit.NotAllowed, err)
+	}
+	return explainRepoError(err)
+}
+
+// findSnapshot returns the snapshot that is asked for. With --at, that is the newest one before
+// that time, and next is the following one, whose logs lead to that time.
 func (c *backupRestoreCmd) findSnapshot(ctx context.Context, r *repo.Repo) (snap, next *repo.Snapshot, at time.Time, err error) {
 	if c.At == "" {
 		snap, err = r.Find(ctx, c.Snapshot)
-		return snap, nil, at, repoError(err)
+		return snap, nil, at, explainRepoError(err)
 	}
 	if c.Snapshot != "latest" {
 		return nil, nil, at, exit.Errorf(exit.Usage, "use either --at or --snapshot")
@@ -136,7 +151,7 @@ func (c *backupRestoreCmd) findSnapshot(ctx context.Context, r *repo.Repo) (snap
 		return nil, nil, at, exit.Errorf(exit.Usage, "--at: %q is not a time such as 2026-12-18T14:02:59", c.At)
 	}
 	snap, next, err = r.At(ctx, at)
-	return snap, next, at, repoError(err)
+	return snap, next, at, explainRepoError(err)
 }
 
 // restorePlan is stored in a data directory during a restore. It lets the same command
@@ -166,17 +181,12 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 		return err
 	}
 	defer lock.Close()
-	plan := restorePlan{Repo: src.Repo.ID(), Snapshot: src.Snap.ID.String()}
-	if c.At != "" {
-		plan.At = src.Time().UnixMilli()
-	}
+
 	bucket, err := c.checkBucket(e)
 	if err != nil {
 		return err
-	} else if bucket != nil {
-		plan.Bucket = bucket.Address
-		plan.Prefix = bucket.Prefix
 	}
+	plan := c.buildPlan(src, bucket)
 	if err := beginRestore(e, cfg, &plan); err != nil {
 		return err
 	}
@@ -184,27 +194,18 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	if isResumed {
 		bucket.Prefix = plan.Prefix
 	}
+
 	// This refuses the directory of an existing node before anything is cleared.
 	cfg, ring, err := newKeyring(e, c.Config, true)
 	if err != nil {
 		return err
 	}
 	defer ring.Close()
-	if err := restore.TakeKeys(ring, &src.Head); err != nil {
-		return err
-	}
-	groups := []cluster.GroupID{}
-	for _, g := range src.Groups() {
-		groups = append(groups, cluster.GroupID(g.Group))
-	}
-	all, _, err := src.Repo.Snapshots(e.ctx)
-	if err != nil {
-		return repoError(err)
-	}
-	next, err := member.Refound(ring, repo.Incarnation(src.Head.Cluster, all), cfg.Name, cfg.Cluster.AdvertiseAddr(), groups, server.FeatureLevel)
+	next, err := refoundCluster(e, cfg, ring, src)
 	if err != nil {
 		return err
 	}
+
 	bar := newBar(e.stderr, c.Quiet)
 	done, err := offline.Restore(e.ctx, cfg, ring, src, next, offline.RestoreOptions{
 		LoginsClosed: loginsClosedReason(c.Open, "restore"),
@@ -218,7 +219,7 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	})
 	bar.end()
 	if err != nil {
-		return repoError(err)
+		return explainRepoError(err)
 	}
 	if err := next.Keep(ring); err != nil {
 		return err
@@ -226,8 +227,50 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	if err := datadir.Remove(filepath.Join(cfg.DataDir, planFile)); err != nil {
 		return err
 	}
+
+	c.printRestored(e, cfg, src, next.Cluster, bucket, done)
+	return c.printResult(e, object{
+		"cluster": next.Cluster, "as_of": src.Time().Format(time.RFC3339), "accounts": done.Accounts, "messages": done.Messages - done.Expunged,
+		"expunged_meanwhile": done.Expunged, "closed_accounts": done.Closed, "lost": done.Lost, "logins_open": c.Open,
+		"offloaded_bodies": done.InBucket.Bodies, "prefix": plan.Prefix, "former_prefix": done.FormerPrefix, "access": done.Rights.List,
+		"unreadable_accounts": done.Unreadable,
+	}, describeLosses(done))
+}
+
+// buildPlan returns the plan of a new restore. bucket is nil without --bucket.
+func (c *backupRestoreCmd) buildPlan(src *restore.Source, bucket *offload.Settings) restorePlan {
+	plan := restorePlan{Repo: src.Repo.ID(), Snapshot: src.Snap.ID.String()}
+	if c.At != "" {
+		plan.At = src.Time().UnixMilli()
+	}
+	if bucket != nil {
+		plan.Bucket = bucket.Address
+		plan.Prefix = bucket.Prefix
+	}
+	return plan
+}
+
+// refoundCluster puts the snapshot's keys into ring, and returns the identity of the restored cluster.
+func refoundCluster(e *env, cfg *config.Config, ring *keyring.Ring, src *restore.Source) (*member.Refounded, error) {
+	if err := restore.TakeKeys(ring, &src.Head); err != nil {
+		return nil, err
+	}
+	groups := []cluster.GroupID{}
+	for _, g := range src.Groups() {
+		groups = append(groups, cluster.GroupID(g.Group))
+	}
+	all, _, err := src.Repo.Snapshots(e.ctx)
+	if err != nil {
+		return nil, explainRepoError(err)
+	}
+	former := repo.Incarnation(src.Head.Cluster, all)
+	return member.Refound(ring, former, cfg.Name, cfg.Cluster.AdvertiseAddr(), groups, server.FeatureLevel)
+}
+
+// printRestored prints what was restored, and what the operator must do next.
+func (c *backupRestoreCmd) printRestored(e *env, cfg *config.Config, src *restore.Source, clusterID string, bucket *offload.Settings, done offline.Restored) {
 	fmt.Fprintf(c.textOutput(e), "restored cluster %s as of %s: %s, %s\n",
-		next.Cluster, src.Time().Format(time.RFC3339), formatCount(done.Accounts, "account", "accounts"), formatCount(done.Messages-done.Expunged, "message", "messages"))
+		clusterID, src.Time().Format(time.RFC3339), formatCount(done.Accounts, "account", "accounts"), formatCount(done.Messages-done.Expunged, "message", "messages"))
 	if done.Expunged > 0 {
 		fmt.Fprintf(c.textOutput(e), "! %s deleted before a pull could copy them, so no backup has them\n", formatCount(done.Expunged, "message was", "messages were"))
 	}
@@ -246,18 +289,18 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 		fmt.Fprintf(e.stderr, "This cluster never uses the former folder %s of %s. Delete it once no former node can run again.\n", done.FormerPrefix, done.FormerAddress)
 	}
 	reportNextSteps(e, c.Open, done.Rights)
+}
+
+// describeLosses returns an error if a restore could not bring back all mail.
+func describeLosses(done offline.Restored) error {
+	var err error
 	if done.Lost > 0 {
 		err = exit.Errorf(exit.Partly, "%d bodies are lost: the repository is damaged", done.Lost)
 	}
 	if len(done.Unreadable) > 0 {
 		err = errors.Join(err, exit.Errorf(exit.Partly, "%s; take that mail from another snapshot with altmail backup restore --account", done.Unreadable.Describe()))
 	}
-	return c.printResult(e, object{
-		"cluster": next.Cluster, "as_of": src.Time().Format(time.RFC3339), "accounts": done.Accounts, "messages": done.Messages - done.Expunged,
-		"expunged_meanwhile": done.Expunged, "closed_accounts": done.Closed, "lost": done.Lost, "logins_open": c.Open,
-		"offloaded_bodies": done.InBucket.Bodies, "prefix": plan.Prefix, "former_prefix": done.FormerPrefix, "access": done.Rights.List,
-		"unreadable_accounts": done.Unreadable,
-	}, err)
+	return err
 }
 
 // checkBucket returns the settings of a new folder in the bucket of --bucket, or nil without one.
@@ -273,7 +316,10 @@ func (c *backupRestoreCmd) checkBucket(e *env) (*offload.Settings, error) {
 	if errors.Is(err, offload.ErrInvalid) {
 		return nil, exit.With(exit.Usage, err)
 	}
-	return &s, err
+	if err != nil {
+		return nil, err
+	}
+	return &s, nil
 }
 
 // beginRestore saves the restore plan. It refuses a directory that holds other data. If an
@@ -281,25 +327,44 @@ func (c *backupRestoreCmd) checkBucket(e *env) (*offload.Settings, error) {
 func beginRestore(e *env, cfg *config.Config, p *restorePlan) error {
 	path := filepath.Join(cfg.DataDir, planFile)
 	b, err := os.ReadFile(path)
-	var old restorePlan
-	switch {
-	case errors.Is(err, os.ErrNotExist):
-		for _, name := range []string{"keyring", "state", "groups", "bodies", "journal"} {
-			if _, err := os.Stat(filepath.Join(cfg.DataDir, name)); err == nil {
-				return exit.Errorf(exit.NotAllowed, "%s is not empty (%s); restore into an empty data directory", cfg.DataDir, name)
-			}
+	if errors.Is(err, os.ErrNotExist) {
+		if err := checkDataDirEmpty(cfg.DataDir); err != nil {
+			return err
 		}
-	case err != nil:
+		return savePlan(path, p)
+	}
+	if err != nil {
 		return err
-	case json.Unmarshal(b, &old) != nil || old.Repo != p.Repo || old.Snapshot != p.Snapshot || old.At != p.At:
+	}
+
+	var old restorePlan
+	err = json.Unmarshal(b, &old)
+	isSame := old.Repo == p.Repo && old.Snapshot == p.Snapshot && old.At == p.At
+	if err != nil || !isSame {
 		return exit.Errorf(exit.NotAllowed, "a restore of another snapshot (%.12s) is unfinished in %s; finish it, or empty the directory", old.Snapshot, cfg.DataDir)
-	case old.Bucket == p.Bucket:
+	}
+	if old.Bucket == p.Bucket {
 		p.Prefix = old.Prefix
 		return nil
-	case old.Bucket != "":
+	}
+	if old.Bucket != "" {
 		fmt.Fprintf(e.stderr, "! the interrupted restore may have left objects in the folder %s of %s; delete it\n", old.Prefix, old.Bucket)
 	}
-	b, err = json.Marshal(p)
+	return savePlan(path, p)
+}
+
+// checkDataDirEmpty returns an error if dir holds a keyring or a store.
+func checkDataDirEmpty(dir string) error {
+	for _, name := range []string{"keyring", "state", "groups", "bodies", "journal"} {
+		if _, err := os.Stat(filepath.Join(dir, name)); err == nil {
+			return exit.Errorf(exit.NotAllowed, "%s is not empty (%s); restore into an empty data directory", dir, name)
+		}
+	}
+	return nil
+}
+
+func savePlan(path string, p *restorePlan) error {
+	b, err := json.Marshal(p)
 	if err != nil {
 		return err
 	}

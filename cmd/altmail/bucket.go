@@ -29,15 +29,15 @@ type bucketCmd struct {
 // readS3Keys reads the file that --s3-keys names.
 func readS3Keys(file string) (keys bucket.Keys, err error) {
 	if file == "" {
-		return keys, exit.Errorf(exit.Usage, "a bucket needs --s3-keys")
+		return bucket.Keys{}, exit.Errorf(exit.Usage, "a bucket needs --s3-keys")
 	}
 	b, err := os.ReadFile(file)
 	if err != nil {
-		return keys, exit.With(exit.Usage, err)
+		return bucket.Keys{}, exit.With(exit.Usage, err)
 	}
 	keys, err = bucket.ParseKeys(b)
 	if err != nil {
-		return keys, exit.With(exit.Data, fmt.Errorf("%s: %w", file, err))
+		return bucket.Keys{}, exit.With(exit.Data, fmt.Errorf("%s: %w", file, err))
 	}
 	return keys, nil
 }
@@ -94,12 +94,15 @@ func (f *bucketFlags) finishChange(e *env, a adminClient, b *adminpb.Bucket) (er
 		sum := sumGroups(b)
 		done := int64(sum.OffloadedBytes - min(first, sum.OffloadedBytes))
 		progress.showBytes("offloaded", done, done+int64(sum.BacklogBytes))
-		return (sum.BacklogCounted && sum.BacklogBodies == 0) || b.Detaching || !b.Attached
+		isComplete := sum.BacklogCounted && sum.BacklogBodies == 0
+		return isComplete || b.Detaching || !b.Attached
 	})
-	if err == nil {
-		fmt.Fprintf(f.textOutput(e), "%s in the bucket\n", formatBodies(sumGroups(b).OffloadedBodies, sumGroups(b).OffloadedBytes))
+	if err != nil {
+		return f.printResult(e, b, err)
 	}
-	return f.printResult(e, b, err)
+	sum := sumGroups(b)
+	fmt.Fprintf(f.textOutput(e), "%s in the bucket\n", formatBodies(sum.OffloadedBodies, sum.OffloadedBytes))
+	return f.printResult(e, b, nil)
 }
 
 // followBucket polls the bucket's state until isDone. It ends with exit.Partly when warnings
@@ -107,19 +110,24 @@ func (f *bucketFlags) finishChange(e *env, a adminClient, b *adminpb.Bucket) (er
 func followBucket(e *env, a adminClient, isDone func(*adminpb.Bucket, *bar) bool) (*adminpb.Bucket, error) {
 	progress := newBar(e.stderr, false)
 	defer progress.end()
-	moved, offloaded := time.Now(), uint64(0)
+	lastProgress := time.Now()
+	var offloaded uint64
 	for {
 		b, err := a.ShowBucket(e.ctx, &adminpb.ShowBucketRequest{})
-		if err != nil && (exit.Code(err) != exit.Unavailable || time.Since(moved) > time.Minute) {
-			return nil, fmt.Errorf("%w; the nodes go on by themselves, see altmail bucket status", err)
-		}
-		if err == nil {
-			if isDone(b, progress) {
-				return b, nil
+		switch {
+		case err != nil:
+			// The node may be unavailable for a minute, as during a restart.
+			if exit.Code(err) != exit.Unavailable || time.Since(lastProgress) > time.Minute {
+				return nil, fmt.Errorf("%w; the nodes go on by themselves, see altmail bucket status", err)
 			}
-			if now := sumGroups(b).OffloadedBodies; now != offloaded || len(b.Warnings) == 0 {
-				moved, offloaded = time.Now(), now
-			} else if time.Since(moved) > min(time.Minute, 2*time.Duration(b.SettleSeconds)*time.Second) {
+		case isDone(b, progress):
+			return b, nil
+		case sumGroups(b).OffloadedBodies != offloaded || len(b.Warnings) == 0:
+			lastProgress = time.Now()
+			offloaded = sumGroups(b).OffloadedBodies
+		default:
+			patience := min(time.Minute, 2*time.Duration(b.SettleSeconds)*time.Second)
+			if time.Since(lastProgress) > patience {
 				return b, exit.Errorf(exit.Partly, "the nodes keep trying, but %s", strings.Join(b.Warnings, "\n"))
 			}
 		}
@@ -255,10 +263,14 @@ func printBucket(w io.Writer, b *adminpb.Bucket) error {
 			backlog, swept, strconv.FormatUint(g.Missing, 10),
 		})
 	}
-	err := printTable(w, []string{"GROUP", "ON THIS NODE", "IN THE BUCKET", "BACKLOG", "LAST SWEEP", "MISSING"}, rows)
-	if err != nil || len(b.MissingMessages) == 0 {
+	head := []string{"GROUP", "ON THIS NODE", "IN THE BUCKET", "BACKLOG", "LAST SWEEP", "MISSING"}
+	if err := printTable(w, head, rows); err != nil {
 		return err
 	}
+	if len(b.MissingMessages) == 0 {
+		return nil
+	}
+
 	rows = nil
 	for _, m := range b.MissingMessages {
 		rows = append(rows, []string{m.Account, time.Unix(m.Stored, 0).Format(time.DateTime), m.EmailId, m.Object})
@@ -301,18 +313,21 @@ func (c *bucketDetachCmd) Run(e *env, a adminClient) error {
 	}
 	b, err = followBucket(e, a, func(b *adminpb.Bucket, progress *bar) bool {
 		left := sumGroups(b)
-		progress.showBytes("brought back", int64(all.OffloadedBytes-min(left.OffloadedBytes, all.OffloadedBytes)), int64(all.OffloadedBytes))
+		done := all.OffloadedBytes - min(left.OffloadedBytes, all.OffloadedBytes)
+		progress.showBytes("brought back", int64(done), int64(all.OffloadedBytes))
 		return !b.Detaching || (left.OffloadedBodies == 0 && !c.KeepObjects)
 	})
+	if err != nil {
+		return c.printResult(e, b, err)
+	}
 	switch {
-	case err != nil:
 	case !b.Attached:
 		fmt.Fprintln(c.textOutput(e), "all mail is on the nodes, and the bucket is detached")
 	case b.Detaching:
 		fmt.Fprintf(c.textOutput(e), "all mail is on the nodes. Deleting the objects begins in %s; keep the bucket and its keys until altmail bucket status says that no bucket is attached\n",
 			formatSeconds(2*b.SettleSeconds))
 	default:
-		err = exit.Errorf(exit.Failed, "somebody cancelled the detach")
+		return exit.Errorf(exit.Failed, "somebody cancelled the detach")
 	}
-	return c.printResult(e, b, err)
+	return c.printResult(e, b, nil)
 }

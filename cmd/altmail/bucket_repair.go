@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -48,18 +47,10 @@ func (c *bucketRepairCmd) Run(e *env, a adminClient) (err error) {
 	if err != nil {
 		return err
 	}
-	b, err := r.admin.ShowBucket(e.ctx, &adminpb.ShowBucketRequest{})
-	for _, g := range b.GetGroups() {
-		if err == nil {
-			err = r.repairGroup(g.Group, true)
-		}
-		if err == nil && b.Attached {
-			err = r.repairGroup(g.Group, false)
-		}
-	}
+	err = r.repairGroups()
 	r.progress.end()
 	if err != nil {
-		return fmt.Errorf("%w; %d bodies were repaired, and the same command continues", repoError(err), r.repaired)
+		return fmt.Errorf("%w; %d bodies were repaired, and the same command continues", explainRepoError(err), r.repaired)
 	}
 	fmt.Fprintf(c.textOutput(e), "%s restored from the backup\n", formatCount(r.repaired, "body", "bodies"))
 	if r.stillLost > 0 {
@@ -75,10 +66,31 @@ func (c *bucketRepairCmd) Run(e *env, a adminClient) (err error) {
 	return c.printResult(e, object{"repaired": r.repaired, "not_in_backup": r.lacking, "declared_lost": r.declared, "lost_earlier": r.stillLost}, err)
 }
 
+// repairGroups repairs the lost bodies of each group, and with a bucket also its missing objects.
+func (r *bucketRepair) repairGroups() error {
+	b, err := r.admin.ShowBucket(r.e.ctx, &adminpb.ShowBucketRequest{})
+	if err != nil {
+		return err
+	}
+	for _, g := range b.Groups {
+		if err := r.repairGroup(g.Group, true); err != nil {
+			return err
+		}
+		if !b.Attached {
+			continue
+		}
+		if err := r.repairGroup(g.Group, false); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // repairGroup repairs a group's lost bodies, or its missing objects.
 func (r *bucketRepair) repairGroup(group uint32, lost bool) error {
 	var round []repo.Body
-	for request := (&adminpb.ListMissingBodiesRequest{Group: group, Lost: lost}); ; {
+	request := &adminpb.ListMissingBodiesRequest{Group: group, Lost: lost}
+	for {
 		page, err := r.admin.ListMissingBodies(r.e.ctx, request)
 		if err != nil {
 			return err
@@ -90,16 +102,17 @@ func (r *bucketRepair) repairGroup(group uint32, lost bool) error {
 			round = append(round, repo.Body{ID: repo.ID(id)})
 		}
 		r.progress.show(fmt.Sprintf("group %d: %d missing bodies found", group, len(round)), 0, 0)
-		if len(round) >= repairRound || (len(round) > 0 && len(page.Next) == 0) {
+		isLastPage := len(page.Next) == 0
+		if len(round) >= repairRound || (isLastPage && len(round) > 0) {
 			if err := r.repairBodies(group, round, lost); err != nil {
 				return err
 			}
 			round = nil
 		}
-		request.After = page.Next
-		if len(page.Next) == 0 {
+		if isLastPage {
 			return nil
 		}
+		request.After = page.Next
 	}
 }
 
@@ -115,15 +128,18 @@ func (r *bucketRepair) repairBodies(group uint32, list []repo.Body, lost bool) e
 	if err != nil {
 		return err
 	}
-	lacking, err := r.sendBodies(group, list, stream.Send)
+	lacking, sendErr := r.sendBodies(group, list, stream.Send)
 	// The reason for a refusal is in the node's response, not in the stream error.
-	resp, refused := stream.CloseAndReceive()
-	if refused == nil {
-		r.repaired += resp.Repaired
-	}
-	if err = cmp.Or(refused, err); err != nil {
+	resp, err := stream.CloseAndReceive()
+	if err != nil {
 		return err
-	} else if lost {
+	}
+	r.repaired += resp.Repaired
+	if sendErr != nil {
+		return sendErr
+	}
+
+	if lost {
 		r.stillLost += len(lacking)
 		return nil
 	}
@@ -155,13 +171,15 @@ func (r *bucketRepair) sendBodies(group uint32, list []repo.Body, send func(*adm
 			lacking = append(lacking, b.ID[:])
 			continue
 		}
-		for err == nil && len(data) > 0 {
-			n := min(len(data), octetsStep)
-			err = send(&adminpb.RepairBodiesRequest{Group: group, Data: data[:n], Last: n == len(data)})
-			data = data[n:]
-		}
 		if err != nil {
 			return nil, err
+		}
+		for len(data) > 0 {
+			n := min(len(data), octetsStep)
+			if err := send(&adminpb.RepairBodiesRequest{Group: group, Data: data[:n], Last: n == len(data)}); err != nil {
+				return nil, err
+			}
+			data = data[n:]
 		}
 	}
 	return lacking, nil

@@ -27,47 +27,14 @@ func (c *checkCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	var r *adminpb.CheckResponse
-	if isListening(cfg.AdminSocket()) {
-		a, err := adminclient.Dial(cfg.AdminSocket())
-		if err != nil {
-			return err
-		}
-		r, err = a.Check(e.ctx, &adminpb.CheckRequest{Bodies: c.Bodies, Erased: c.Erased, Repair: c.Repair})
-		if err != nil {
-			return err
-		}
-	} else if c.Erased || c.Repair {
-		return exit.Errorf(exit.Unavailable, "the node is not running; start it to use --erased or --repair")
-	} else if r, err = checkOffline(e, cfg, c.Bodies); err != nil {
-		return err
-	}
-	switch {
-	case c.JSON:
-		err = printJSON(e.stdout, r)
-	case c.Erased:
-		for _, p := range r.Problems {
-			fmt.Fprintln(e.stdout, p)
-		}
-		err = printErased(e, r.Dead)
-	default:
-		for _, p := range r.Repaired {
-			fmt.Fprintln(e.stdout, p)
-		}
-		for _, p := range r.Problems {
-			fmt.Fprintln(e.stdout, p)
-		}
-		if r.OffloadedBodies > 0 {
-			fmt.Fprintf(e.stdout, "%s in the bucket, not read by this check; %d reported missing\n", formatCount(r.OffloadedBodies, "body", "bodies"), r.MissingObjects)
-		}
-		_, err = fmt.Fprintf(e.stdout, "%s, %s, %s, %s: %d problems\n",
-			formatCount(r.Accounts, "account", "accounts"), formatCount(r.Mailboxes, "mailbox", "mailboxes"),
-			formatCount(r.Messages, "message", "messages"), formatCount(r.Bodies, "body", "bodies"), len(r.Problems))
-	}
+	r, err := c.runCheck(e, cfg)
 	if err != nil {
 		return err
 	}
-	if l := overdueParts(r.Dead); len(l) > 0 {
+	if err := c.printReport(e, r); err != nil {
+		return err
+	}
+	if l := listOverdueParts(r.Dead); len(l) > 0 {
 		return exit.Errorf(exit.Failed, "deleted data has been kept for too long: %s", strings.Join(l, ", "))
 	}
 	if len(r.Problems) > 0 {
@@ -79,8 +46,48 @@ func (c *checkCmd) Run(e *env) error {
 	return nil
 }
 
-// overdueParts returns the parts in which deleted data is overdue for erasure.
-func overdueParts(parts []*adminpb.DeadPart) (out []string) {
+// runCheck asks the running node to check itself, or else checks the stores directly.
+func (c *checkCmd) runCheck(e *env, cfg *config.Config) (*adminpb.CheckResponse, error) {
+	if !isListening(cfg.AdminSocket()) {
+		if c.Erased || c.Repair {
+			return nil, exit.Errorf(exit.Unavailable, "the node is not running; start it to use --erased or --repair")
+		}
+		return checkOffline(e, cfg, c.Bodies)
+	}
+	a, err := adminclient.Dial(cfg.AdminSocket())
+	if err != nil {
+		return nil, err
+	}
+	return a.Check(e.ctx, &adminpb.CheckRequest{Bodies: c.Bodies, Erased: c.Erased, Repair: c.Repair})
+}
+
+func (c *checkCmd) printReport(e *env, r *adminpb.CheckResponse) error {
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	if c.Erased {
+		for _, p := range r.Problems {
+			fmt.Fprintln(e.stdout, p)
+		}
+		return printErased(e, r.Dead)
+	}
+	for _, p := range r.Repaired {
+		fmt.Fprintln(e.stdout, p)
+	}
+	for _, p := range r.Problems {
+		fmt.Fprintln(e.stdout, p)
+	}
+	if r.OffloadedBodies > 0 {
+		fmt.Fprintf(e.stdout, "%s in the bucket, not read by this check; %d reported missing\n", formatCount(r.OffloadedBodies, "body", "bodies"), r.MissingObjects)
+	}
+	_, err := fmt.Fprintf(e.stdout, "%s, %s, %s, %s: %d problems\n",
+		formatCount(r.Accounts, "account", "accounts"), formatCount(r.Mailboxes, "mailbox", "mailboxes"),
+		formatCount(r.Messages, "message", "messages"), formatCount(r.Bodies, "body", "bodies"), len(r.Problems))
+	return err
+}
+
+// listOverdueParts returns the parts in which deleted data is overdue for erasure.
+func listOverdueParts(parts []*adminpb.DeadPart) (out []string) {
 	for _, p := range parts {
 		if p.OldestSeconds > p.LimitSeconds {
 			out = append(out, p.Part)

@@ -141,29 +141,23 @@ func newKeyring(e *env, path string, restoring bool) (*config.Config, *keyring.R
 	if err := datadir.CheckOwner(cfg.DataDir); err != nil {
 		return nil, nil, err
 	}
+
+	// A directory with stores is refused. If it has a keyring too, it may be that of a member, which is
+	// the better explanation.
 	var occupied error
 	if !restoring {
 		occupied = server.CheckNoStores(cfg, exit.NotAllowed)
 	}
-	_, none := os.Stat(cfg.KeyringPath())
-	if none != nil && occupied != nil {
+	_, statErr := os.Stat(cfg.KeyringPath())
+	if statErr != nil && occupied != nil {
 		return nil, nil, occupied
 	}
 	if cfg.Key.Source == config.SourceFile {
-		// Create a key only for a new keyring. Replacing the missing key of an existing
-		// one would hide the real problem.
-		if errors.Is(none, os.ErrNotExist) {
-			err := keyring.CreateFileKey(cfg.Key.File)
-			if err == nil {
-				fmt.Fprintf(e.stderr, "made the unlock key %s\n", cfg.Key.File)
-			} else if !errors.Is(err, os.ErrExist) && !errors.Is(err, keyring.ErrExists) {
-				return nil, nil, err
-			}
-		}
-		if same, err := keyring.SameDevice(cfg.Key.File, cfg.DataDir); err == nil && same {
-			fmt.Fprintln(e.stderr, "warning: the unlock key is on the same device as the data, so a stolen disk can be read. Move key.file, or use altmail key source peers")
+		if err := prepareKeyFile(e, cfg, errors.Is(statErr, os.ErrNotExist)); err != nil {
+			return nil, nil, err
 		}
 	}
+
 	ring, err := keyring.Create(cfg.KeyringPath(), keySource(e, cfg))
 	if errors.Is(err, keyring.ErrExists) {
 		ring, err = keyring.Open(cfg.KeyringPath(), keySource(e, cfg))
@@ -171,21 +165,46 @@ func newKeyring(e *env, path string, restoring bool) (*config.Config, *keyring.R
 	if err != nil {
 		return nil, nil, err
 	}
-	if _, is, err := member.LoadLocal(ring); err != nil || is {
+	if err := checkNotMember(cfg, ring); err != nil {
 		ring.Close()
-		if err != nil {
-			return nil, nil, err
-		}
-		if err := exit.Errorf(exit.NotAllowed, "%s %w", cfg.DataDir, setup.ErrMember); err != nil {
-			return nil, nil, err
-		}
-		return nil, nil, nil
+		return nil, nil, err
 	}
 	if occupied != nil {
 		ring.Close()
 		return nil, nil, occupied
 	}
 	return cfg, ring, nil
+}
+
+// prepareKeyFile creates a missing unlock key, and warns if the key is on the device of the data. It
+// creates a key only for a new keyring: replacing that of an existing one would hide the real problem.
+func prepareKeyFile(e *env, cfg *config.Config, isNewKeyring bool) error {
+	if isNewKeyring {
+		err := keyring.CreateFileKey(cfg.Key.File)
+		switch {
+		case errors.Is(err, os.ErrExist), errors.Is(err, keyring.ErrExists): // the node uses that key
+		case err != nil:
+			return err
+		default:
+			fmt.Fprintf(e.stderr, "made the unlock key %s\n", cfg.Key.File)
+		}
+	}
+	if same, err := keyring.SameDevice(cfg.Key.File, cfg.DataDir); err == nil && same {
+		fmt.Fprintln(e.stderr, "warning: "+keyOnDataDisk)
+	}
+	return nil
+}
+
+// checkNotMember returns setup.ErrMember if the keyring is that of a member.
+func checkNotMember(cfg *config.Config, ring *keyring.Ring) error {
+	_, isMember, err := member.LoadLocal(ring)
+	if err != nil {
+		return err
+	}
+	if isMember {
+		return exit.Errorf(exit.NotAllowed, "%s %w", cfg.DataDir, setup.ErrMember)
+	}
+	return nil
 }
 
 func keySource(e *env, cfg *config.Config) keyring.Source {
@@ -276,18 +295,53 @@ func (c *clusterStatusCmd) Run(e *env) error {
 	} else {
 		err = printStatus(e, r)
 	}
-	if err == nil && (!r.Healthy || len(r.Warnings) > 0) {
+	if err != nil {
+		return err
+	}
+	if !r.Healthy || len(r.Warnings) > 0 {
 		return exit.Errorf(exit.Partly, "the cluster is degraded")
 	}
-	return err
+	return nil
 }
 
 func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 	fmt.Fprintf(e.stdout, "cluster %s\n\n", r.Cluster)
 	names := map[string]string{}
-	var rows [][]string
 	for _, n := range r.Nodes {
 		names[n.Id] = n.Name
+	}
+	if err := printNodes(e, r); err != nil {
+		return err
+	}
+	if len(r.Groups) > 0 {
+		fmt.Fprintf(e.stdout, "\nFeature level in use: %d\n", r.Groups[0].Level)
+	}
+	fmt.Fprintln(e.stdout)
+	if err := printReplicas(e, r, names); err != nil {
+		return err
+	}
+	if len(r.RoundTrips) > 0 {
+		var rows [][]string
+		for _, t := range r.RoundTrips {
+			rows = append(rows, []string{names[t.From], names[t.To], fmt.Sprintf("%.1f ms", t.Milliseconds)})
+		}
+		fmt.Fprintln(e.stdout)
+		if err := printTable(e.stdout, []string{"BETWEEN", "AND", "ROUND TRIP"}, rows); err != nil {
+			return err
+		}
+	}
+	for _, note := range r.Notes {
+		fmt.Fprintln(e.stdout, note)
+	}
+	for _, p := range append(r.Problems, r.Warnings...) {
+		fmt.Fprintln(e.stdout, "! "+p)
+	}
+	return nil
+}
+
+func printNodes(e *env, r *adminpb.ClusterStatusResponse) error {
+	var rows [][]string
+	for _, n := range r.Nodes {
 		state := "up"
 		version := n.Version
 		level := fmt.Sprint(n.Level)
@@ -305,14 +359,12 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 		}
 		rows = append(rows, []string{n.Name + self, fmt.Sprintf("%.12s", n.Id), n.Address, state, fmt.Sprint(n.VoterIn), fmt.Sprint(n.Leads), version, level})
 	}
-	if err := printTable(e.stdout, []string{"NODE", "ID", "ADDRESS", "STATE", "VOTES IN", "LEADS", "VERSION", "LEVEL"}, rows); err != nil {
-		return err
-	}
-	if len(r.Groups) > 0 {
-		fmt.Fprintf(e.stdout, "\nFeature level in use: %d\n", r.Groups[0].Level)
-	}
-	fmt.Fprintln(e.stdout)
-	rows = nil
+	return printTable(e.stdout, []string{"NODE", "ID", "ADDRESS", "STATE", "VOTES IN", "LEADS", "VERSION", "LEVEL"}, rows)
+}
+
+// printReplicas prints a row for each replica of each group. names has the nodes' names by id.
+func printReplicas(e *env, r *adminpb.ClusterStatusResponse, names map[string]string) error {
+	var rows [][]string
 	for _, g := range r.Groups {
 		what := "mail"
 		if g.Group == 0 {
@@ -338,26 +390,7 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 			rows = append(rows, []string{fmt.Sprint(g.Group), what, leader, fmt.Sprint(g.Term), names[p.Node], role, applied, lag})
 		}
 	}
-	if err := printTable(e.stdout, []string{"GROUP", "HOLDS", "LEADER", "TERM", "REPLICA", "ROLE", "APPLIED", "LAG"}, rows); err != nil {
-		return err
-	}
-	if len(r.RoundTrips) > 0 {
-		rows = nil
-		for _, t := range r.RoundTrips {
-			rows = append(rows, []string{names[t.From], names[t.To], fmt.Sprintf("%.1f ms", t.Milliseconds)})
-		}
-		fmt.Fprintln(e.stdout)
-		if err := printTable(e.stdout, []string{"BETWEEN", "AND", "ROUND TRIP"}, rows); err != nil {
-			return err
-		}
-	}
-	for _, note := range r.Notes {
-		fmt.Fprintln(e.stdout, note)
-	}
-	for _, p := range append(r.Problems, r.Warnings...) {
-		fmt.Fprintln(e.stdout, "! "+p)
-	}
-	return nil
+	return printTable(e.stdout, []string{"GROUP", "HOLDS", "LEADER", "TERM", "REPLICA", "ROLE", "APPLIED", "LAG"}, rows)
 }
 
 type clusterLeaveCmd struct {
@@ -411,7 +444,8 @@ func (c *clusterEvictCmd) Run(e *env, a adminClient) error {
 	if c.Stolen {
 		fmt.Fprintf(c.adviceOutput(e), stolenText, r.Node)
 		err = c.awaitRoot(e, a, newest+1, c.Wait)
-		result["epoch"], result["rotated"] = newest+1, err == nil
+		result["epoch"] = newest + 1
+		result["rotated"] = err == nil
 	}
 	return c.printResult(e, result, err)
 }
@@ -510,8 +544,11 @@ func (c *clusterCompareCmd) Run(e *env, a adminClient) error {
 		}
 		err = printTable(e.stdout, []string{"GROUP", "INDEX", "AGREE", "DIFFER", "SILENT", "VOTERS ARE"}, rows)
 	}
-	if err == nil && !r.Equal {
+	if err != nil {
+		return err
+	}
+	if !r.Equal {
 		return exit.Errorf(exit.Partly, "the replicas differ, or a node did not answer; see altmail cluster status and altmail check --repair")
 	}
-	return err
+	return nil
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -36,7 +35,10 @@ func (c *clusterAddGroupCmd) Run(e *env, a adminClient) error {
 		begun = r.Group
 		fmt.Fprintf(e.stderr, "group %d: waiting for %s\n", r.Group, r.WaitsFor)
 	}
-	err = cmp.Or(stream.Err(), io.ErrUnexpectedEOF)
+	err = stream.Err()
+	if err == nil { // the stream ended before the group was ready
+		err = io.ErrUnexpectedEOF
+	}
 	if begun == 0 {
 		return err
 	}

@@ -57,10 +57,14 @@ const (
 	riskOlderCopy = "older-copy"
 )
 
-func (c *clusterRecoverCmd) Run(e *env) error {
+func (c *clusterRecoverCmd) checkUsage() error {
 	if c.Look && c.JSON && len(c.Compare) > 0 {
 		return exit.Errorf(exit.Usage, "--look --json describes only this node; omit --compare or --json")
 	}
+	return nil
+}
+
+func (c *clusterRecoverCmd) Run(e *env) error {
 	cfg, err := loadConfig(c.Config)
 	if err != nil {
 		return err
@@ -70,17 +74,16 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 		return err
 	}
 	defer d.Close()
-	ring := d.Ring
 	r := &offline.Recovery{
 		Config:       cfg,
-		Ring:         ring,
+		Ring:         d.Ring,
 		Was:          d.Local.Identity(),
 		LoginsClosed: loginsClosedReason(c.Open, "recover"),
 	}
 	if r.Was.Removed {
 		return exit.Errorf(exit.NotAllowed, "this node left its cluster, or was evicted: its data is out of date; recover from another node")
 	}
-	r.Plan, err = member.LoadPlan(ring)
+	r.Plan, err = member.LoadPlan(d.Ring)
 	if err != nil {
 		return err
 	}
@@ -91,9 +94,39 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 		fmt.Fprintf(e.stderr, "continuing the unfinished recover\n")
 		return c.carryOut(e, r)
 	}
-	held, err := r.Look()
+
+	mine, err := describeSurvivor(r)
 	if err != nil {
 		return err
+	}
+	all, err := c.readSurvivors(mine)
+	if err != nil {
+		return err
+	}
+	if c.JSON && c.Look {
+		return writeJSON(e.stdout, mine)
+	}
+	if err := printSurvivors(c.adviceOutput(e), all); err != nil {
+		return err
+	}
+	if c.Look {
+		return nil
+	}
+
+	if err := c.confirmRecovery(e, r.Was, mine, all); err != nil {
+		return err
+	}
+	if err := c.savePlan(r); err != nil {
+		return err
+	}
+	return c.carryOut(e, r)
+}
+
+// describeSurvivor returns the report about this node.
+func describeSurvivor(r *offline.Recovery) (survivorReport, error) {
+	held, err := r.Look()
+	if err != nil {
+		return survivorReport{}, err
 	}
 	mine := survivorReport{
 		Cluster: r.Was.Cluster,
@@ -108,32 +141,21 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 		}
 	}
 	slices.SortFunc(mine.Others, func(a, b otherNode) int { return cmp.Compare(a.Name, b.Name) })
-	all, err := c.readSurvivors(mine)
-	if err != nil {
-		return err
-	}
-	if c.JSON && c.Look {
-		return writeJSON(e.stdout, mine)
-	}
-	if err := printSurvivors(c.adviceOutput(e), all); err != nil || c.Look {
-		return err
-	}
-	if err := c.confirmRecovery(e, r.Was, mine, all); err != nil {
-		return err
-	}
+	return mine, nil
+}
+
+// savePlan chooses the identity of the recovered cluster, and stores it in r and in the keyring.
+func (c *clusterRecoverCmd) savePlan(r *offline.Recovery) (err error) {
 	former := r.Was.Cluster
 	if pki.Later(r.Was.Superseded, former) {
 		former = r.Was.Superseded
 	}
-	r.Plan, err = member.Refound(ring, former, cfg.Name, cfg.Cluster.AdvertiseAddr(), r.Was.Groups, server.FeatureLevel)
+	r.Plan, err = member.Refound(r.Ring, former, r.Config.Name, r.Config.Cluster.AdvertiseAddr(), r.Was.Groups, server.FeatureLevel)
 	if err != nil {
 		return err
 	}
 	r.Plan.OpensLogins = c.Open
-	if err := r.Plan.SavePlan(ring); err != nil {
-		return err
-	}
-	return c.carryOut(e, r)
+	return r.Plan.SavePlan(r.Ring)
 }
 
 // checkResumption returns an error unless the flags fit the unfinished plan. The interrupted run
@@ -180,10 +202,10 @@ func compareReplicas(a, b offline.GroupReport) int {
 	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index), cmp.Compare(b.Missing, a.Missing))
 }
 
-// bestSurvivor returns the survivor to recover from: the one with the newest replica of the
-// most groups. The first wins a tie.
-func bestSurvivor(all []survivorReport) (at int, first []int) {
-	first = make([]int, len(all))
+// chooseSurvivor returns the survivor to recover from: the one with the newest replica of the
+// most groups. The first wins a tie. wins counts these groups for each survivor.
+func chooseSurvivor(all []survivorReport) (at int, wins []int) {
+	wins = make([]int, len(all))
 	for _, g := range all[0].Groups {
 		var most *offline.GroupReport
 		have := make([]*offline.GroupReport, len(all))
@@ -199,16 +221,16 @@ func bestSurvivor(all []survivorReport) (at int, first []int) {
 		}
 		for i, h := range have {
 			if h != nil && compareReplicas(*h, *most) == 0 {
-				first[i]++
+				wins[i]++
 			}
 		}
 	}
-	for i := range first {
-		if first[i] > first[at] {
+	for i := range wins {
+		if wins[i] > wins[at] {
 			at = i
 		}
 	}
-	return at, first
+	return at, wins
 }
 
 func printSurvivors(w io.Writer, all []survivorReport) error {
@@ -242,8 +264,8 @@ func printSurvivors(w io.Writer, all []survivorReport) error {
 		return err
 	}
 	if len(all) > 1 {
-		at, first := bestSurvivor(all)
-		fmt.Fprintf(w, "\nRecover from %s: it holds the most of %d of %d groups.\n", all[at].Name, first[at], len(all[0].Groups))
+		at, wins := chooseSurvivor(all)
+		fmt.Fprintf(w, "\nRecover from %s: it holds the most of %d of %d groups.\n", all[at].Name, wins[at], len(all[0].Groups))
 	}
 	return nil
 }
@@ -258,9 +280,20 @@ func (c *clusterRecoverCmd) confirmRecovery(e *env, was member.Identity, mine su
 	if err := checkNoOtherMember(e.ctx, was); err != nil {
 		return err
 	}
-	if at, first := bestSurvivor(all); first[at] > first[0] && !slices.Contains(c.AcceptRisk, riskOlderCopy) {
+	at, wins := chooseSurvivor(all)
+	if wins[at] > wins[0] && !slices.Contains(c.AcceptRisk, riskOlderCopy) {
 		return exit.Errorf(exit.NotAllowed, "%s holds more: recover from it (or here, with --accept-risk=%s)", all[at].Name, riskOlderCopy)
 	}
+	printPossibleLoss(e, mine)
+	printExcludedNodes(e, mine, all)
+	if slices.Contains(c.AcceptRisk, riskLoseMail) {
+		return nil
+	}
+	return askForNodeNames(e, mine)
+}
+
+// printPossibleLoss prints which changes a recovery from this node may lose.
+func printPossibleLoss(e *env, mine survivorReport) {
 	oldest := mine.Groups[0].Heard
 	for _, g := range mine.Groups {
 		if g.Heard.Before(oldest) {
@@ -277,23 +310,34 @@ func (c *clusterRecoverCmd) confirmRecovery(e *env, was member.Identity, mine su
 		}
 	}
 	fmt.Fprintln(e.stderr, ".")
-	names := []string{was.Name}
-	if len(mine.Others) > 0 {
-		names = nil
-		fmt.Fprintln(e.stderr, "These nodes will be excluded permanently:")
-		for _, o := range mine.Others {
-			names = append(names, o.Name)
-			compared := ""
-			if !slices.ContainsFunc(all[1:], func(h survivorReport) bool { return h.Name == o.Name }) {
-				compared = "   not compared: if its disk survives, run `altmail cluster recover --look --json` there first"
-			}
-			fmt.Fprintf(e.stderr, "  %s (%s)%s\n", o.Name, o.Address, compared)
-		}
-		fmt.Fprintln(e.stderr, "Fence them now: power off, or cut their network, until their disks are wiped. Two of them that start\n"+
-			"together where they can't reach this node would continue as the old cluster, and accept mail that nobody will see.")
+}
+
+// printExcludedNodes lists the other nodes, and marks those that are missing from the comparison.
+func printExcludedNodes(e *env, mine survivorReport, all []survivorReport) {
+	if len(mine.Others) == 0 {
+		return
 	}
-	if slices.Contains(c.AcceptRisk, riskLoseMail) {
-		return nil
+	fmt.Fprintln(e.stderr, "These nodes will be excluded permanently:")
+	for _, o := range mine.Others {
+		compared := ""
+		if !slices.ContainsFunc(all[1:], func(h survivorReport) bool { return h.Name == o.Name }) {
+			compared = "   not compared: if its disk survives, run `altmail cluster recover --look --json` there first"
+		}
+		fmt.Fprintf(e.stderr, "  %s (%s)%s\n", o.Name, o.Address, compared)
+	}
+	fmt.Fprintln(e.stderr, "Fence them now: power off, or cut their network, until their disks are wiped. Two of them that start\n"+
+		"together where they can't reach this node would continue as the old cluster, and accept mail that nobody will see.")
+}
+
+// askForNodeNames returns an error unless the operator types the names of the other nodes, or this
+// node's name if there is no other.
+func askForNodeNames(e *env, mine survivorReport) error {
+	var names []string
+	for _, o := range mine.Others {
+		names = append(names, o.Name)
+	}
+	if len(names) == 0 {
+		names = []string{mine.Name}
 	}
 	want := strings.Join(names, " ")
 	fmt.Fprintf(e.stderr, "To continue, type the names of the excluded nodes (%s): ", want)
@@ -345,6 +389,7 @@ func checkNoOtherMember(ctx context.Context, was member.Identity) error {
 	return nil
 }
 
+// carryOut runs the saved plan and prints the result.
 func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	sum, err := r.Run()
 	if err != nil {
@@ -363,6 +408,7 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 		fmt.Fprintln(e.stderr, "Mail in the bucket can be read, but nothing is offloaded or erased there, because the former cluster may still use it.\n"+
 			"Once no former node can run again: altmail bucket claim")
 	}
+
 	if r.Stranded > 0 {
 		err = exit.Errorf(exit.Partly, "%d bodies are in a bucket that this node does not know; restore them with: altmail bucket repair --repo REPO", r.Stranded)
 	}

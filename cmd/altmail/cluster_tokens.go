@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"fmt"
 	"strings"
 
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -51,11 +50,5 @@ func (c *clusterRevokeTokenCmd) Run(e *env, a adminClient) error {
 	if err != nil {
 		return err
 	}
-	if !r.Revoked {
-		fmt.Fprintf(e.stderr, "! there is no token with the id %s; see altmail cluster list-tokens\n", c.ID)
-	}
-	if c.JSON {
-		return printJSON(e.stdout, r)
-	}
-	return nil
+	return c.printRemoval(e, r, r.Revoked, "there is no token with the id "+c.ID+"; see altmail cluster list-tokens")
 }

@@ -39,7 +39,10 @@ func quoteValues(args []string) []string {
 	}
 	args = slices.Clone(args)
 	for i := 3; i < len(args); i++ {
-		if v := args[i]; len(v) > 1 && v[0] == '-' && v[1] != '-' && v != "-h" && !strings.HasPrefix(args[i-1], "-") {
+		v := args[i]
+		looksLikeShortFlag := len(v) > 1 && v[0] == '-' && v[1] != '-'
+		followsFlag := strings.HasPrefix(args[i-1], "-")
+		if looksLikeShortFlag && v != "-h" && !followsFlag {
 			args[i] = strconv.Quote(v)
 		}
 	}
@@ -52,17 +55,18 @@ func (c *configSetCmd) Run(e *env) error {
 	}
 	values := map[string]string{}
 	for pair := range slices.Chunk(c.Pairs, 2) {
-		if _, twice := values[pair[0]]; twice {
-			return exit.Errorf(exit.Usage, "%s is given twice; a list is a,b", pair[0])
+		key, value := pair[0], pair[1]
+		if _, twice := values[key]; twice {
+			return exit.Errorf(exit.Usage, "%s is given twice; a list is a,b", key)
 		}
-		if pair[1] == "-" {
+		if value == "-" {
 			b, err := io.ReadAll(io.LimitReader(e.stdin, 64<<10))
 			if err != nil {
-				return err
+				return fmt.Errorf("read the value of %s: %w", key, err)
 			}
-			pair[1] = string(b)
+			value = string(b)
 		}
-		values[pair[0]] = pair[1]
+		values[key] = value
 	}
 	a, err := c.dial()
 	if err != nil {
@@ -107,10 +111,13 @@ func printChange(e *env, asJSON bool, r *adminpb.ChangeSettingsResponse, args []
 	if slices.ContainsFunc(args, func(key string) bool { return slices.Contains(keysInDNS, key) }) {
 		fmt.Fprintln(e.stderr, "note: DNS records may have to change too; altmail domain dns --check prints the lines")
 	}
-	if err == nil && len(r.Obstacles) > 0 {
+	if err != nil {
+		return err
+	}
+	if len(r.Obstacles) > 0 {
 		return exit.Errorf(exit.Partly, "the settings are not in effect everywhere:\n  %s", strings.Join(r.Obstacles, "\n  "))
 	}
-	return err
+	return nil
 }
 
 // fetchSettings returns the settings in effect by key, and in their order. If the node does not
@@ -142,7 +149,9 @@ func (f configFlag) fetchSettings(e *env) (map[string]*adminpb.Setting, *adminpb
 		}
 		inFile := cfg.Origin(s) == config.FromFile
 		wasInFile := v.Origin == config.FromFile
-		if (s.Shared && inFile != wasInFile) || ((inFile || wasInFile) && cfg.Get(s) != v.Value) {
+		overrideChanged := s.Shared && inFile != wasInFile
+		valueChanged := (inFile || wasInFile) && cfg.Get(s) != v.Value
+		if overrideChanged || valueChanged {
 			verb := "restart"
 			if s.Shared || s.Key == "intended_overrides" {
 				verb = "reload"
@@ -160,10 +169,10 @@ func (f configFlag) fetchSetting(e *env, key string) (*adminpb.Setting, error) {
 	}
 	all, _, err := f.fetchSettings(e)
 	if err != nil {
-		return all[key], err
+		return nil, err
 	}
 	if all[key] == nil {
-		return all[key], fmt.Errorf("the running node does not know %s; restart it", key)
+		return nil, fmt.Errorf("the running node does not know %s; restart it", key)
 	}
 	return all[key], nil
 }

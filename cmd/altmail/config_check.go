@@ -69,26 +69,39 @@ func (c *configCheckCmd) Run(e *env) error {
 	return err
 }
 
-// becomeServiceUser gives up root for the rest of the process, so that the kernel
-// decides what the node can read. It returns the name of the resulting user.
-func (c *configCheckCmd) becomeServiceUser(cfg *config.Config) (string, error) {
-	me := strconv.Itoa(os.Geteuid())
+// findServiceUser returns the user that runs the node. me is the id of the calling user.
+func (c *configCheckCmd) findServiceUser(cfg *config.Config, me string) (*user.User, error) {
+	if c.User != "" {
+		u, err := user.Lookup(c.User)
+		if err != nil {
+			return nil, exit.Errorf(exit.Usage, "--user: %w", err)
+		}
+		return u, nil
+	}
 	u := &user.User{Uid: me, Username: me}
 	var st unix.Stat_t
 	if me == "0" && unix.Stat(cfg.DataDir, &st) == nil {
 		u = &user.User{Uid: fmt.Sprint(st.Uid), Gid: fmt.Sprint(st.Gid), Username: fmt.Sprint(st.Uid)}
 	}
-	if known, err := user.LookupId(u.Uid); err == nil {
-		u = known
-	}
-	if c.User != "" {
-		var err error
-		u, err = user.Lookup(c.User)
-		if err != nil {
-			return "", exit.Errorf(exit.Usage, "--user: %w", err)
+	if u.Uid == "0" && c.Config == defaultConfig {
+		// systemd creates the data directory for this user.
+		if unit, err := user.Lookup("altmail"); err == nil {
+			return unit, nil
 		}
-	} else if unit, err := user.Lookup("altmail"); err == nil && u.Uid == "0" && c.Config == defaultConfig {
-		u = unit // systemd creates the data directory for this user
+	}
+	if known, err := user.LookupId(u.Uid); err == nil {
+		return known, nil
+	}
+	return u, nil
+}
+
+// becomeServiceUser gives up root for the rest of the process, so that the kernel
+// decides what the node can read. It returns the name of the resulting user.
+func (c *configCheckCmd) becomeServiceUser(cfg *config.Config) (string, error) {
+	me := strconv.Itoa(os.Geteuid())
+	u, err := c.findServiceUser(cfg, me)
+	if err != nil {
+		return "", err
 	}
 	if u.Uid == me {
 		return u.Username, nil
@@ -105,7 +118,8 @@ func (c *configCheckCmd) becomeServiceUser(cfg *config.Config) (string, error) {
 		}
 		ids = append(ids, id)
 	}
-	if err := errors.Join(syscall.Setgroups(ids[1:]), syscall.Setgid(ids[1]), syscall.Setuid(ids[0])); err != nil {
+	uid, gids := ids[0], ids[1:]
+	if err := errors.Join(syscall.Setgroups(gids), syscall.Setgid(gids[0]), syscall.Setuid(uid)); err != nil {
 		return "", exit.Errorf(exit.NotAllowed, "cannot check as the user %s; run this as root or as that user: %w", u.Username, err)
 	}
 	return u.Username, nil
@@ -137,13 +151,12 @@ func (p *preflight) note(format string, a ...any) {
 func (p *preflight) mergeClusterSettings() {
 	ctx, cancel := context.WithTimeout(p.e.ctx, 3*time.Second)
 	defer cancel()
-	var live *adminpb.ListSettingsResponse
 	a, err := adminclient.Dial(p.cfg.AdminSocket())
 	if err != nil {
 		p.note("the cluster's settings were not checked: %s", formatError(err))
 		return
 	}
-	live, err = a.ListSettings(ctx, &adminpb.ListSettingsRequest{})
+	live, err := a.ListSettings(ctx, &adminpb.ListSettingsRequest{})
 	if err != nil {
 		p.note("the cluster's settings were not checked: %s", formatError(err))
 		return
@@ -207,10 +220,11 @@ func (p *preflight) checkName() {
 	ctx, cancel := context.WithTimeout(p.e.ctx, 10*time.Second)
 	defer cancel()
 	host, _, err := net.SplitHostPort(p.cfg.Cluster.AdvertiseAddr())
-	if err == nil {
-		_, err = net.DefaultResolver.LookupHost(ctx, host)
-	}
 	if err != nil {
+		p.fail("cluster.advertise: %v", err)
+		return
+	}
+	if _, err := net.DefaultResolver.LookupHost(ctx, host); err != nil {
 		p.fail("cluster.advertise: %s does not resolve; add it to DNS or use an IP address (%v)", host, err)
 	}
 }
@@ -218,18 +232,8 @@ func (p *preflight) checkName() {
 func (p *preflight) checkFiles(configFile string) {
 	cfg := p.cfg
 	p.checkReadable("--config", configFile)
-	if t := cfg.TLS; t.CertFile != "" {
-		cert := p.checkReadable("tls.cert_file", t.CertFile)
-		key := p.checkReadable("tls.key_file", t.KeyFile)
-		if cert && key {
-			if c, err := t.Load(); err != nil {
-				p.fail("%v", err)
-			} else if time.Now().After(c.Leaf.NotAfter) {
-				p.fail("tls.cert_file: the certificate expired on %s; renew it", c.Leaf.NotAfter.Format(time.DateOnly))
-			} else {
-				p.warnings = append(p.warnings, cfg.ListCertificateFlaws(c.Leaf, time.Now())...)
-			}
-		}
+	if cfg.TLS.CertFile != "" {
+		p.checkCertificate()
 	}
 	p.checkOutbound()
 	p.checkJunk()
@@ -244,6 +248,25 @@ func (p *preflight) checkFiles(configFile string) {
 	}
 }
 
+func (p *preflight) checkCertificate() {
+	t := p.cfg.TLS
+	hasCert := p.checkReadable("tls.cert_file", t.CertFile)
+	hasKey := p.checkReadable("tls.key_file", t.KeyFile)
+	if !hasCert || !hasKey {
+		return
+	}
+	c, err := t.Load()
+	if err != nil {
+		p.fail("%v", err)
+		return
+	}
+	if time.Now().After(c.Leaf.NotAfter) {
+		p.fail("tls.cert_file: the certificate expired on %s; renew it", c.Leaf.NotAfter.Format(time.DateOnly))
+		return
+	}
+	p.warnings = append(p.warnings, p.cfg.ListCertificateFlaws(c.Leaf, time.Now())...)
+}
+
 func (p *preflight) checkOutbound() {
 	o := p.cfg.Outbound
 	if _, err := o.Roots(); err != nil {
@@ -254,16 +277,21 @@ func (p *preflight) checkOutbound() {
 			p.fail("%v", err)
 		}
 	}
-	for _, s := range [][2]string{{"source_ipv4", o.SourceIPv4}, {"source_ipv6", o.SourceIPv6}} {
-		if s[1] == "" {
-			continue
-		}
-		if l, err := net.ListenPacket("udp", net.JoinHostPort(s[1], "0")); err != nil {
-			p.fail("outbound.%s: %v; use an address of this host", s[0], err)
-		} else {
-			l.Close()
-		}
+	p.checkSourceAddress("outbound.source_ipv4", o.SourceIPv4)
+	p.checkSourceAddress("outbound.source_ipv6", o.SourceIPv6)
+}
+
+// checkSourceAddress checks that this host has the address, if one is set.
+func (p *preflight) checkSourceAddress(key, address string) {
+	if address == "" {
+		return
 	}
+	l, err := net.ListenPacket("udp", net.JoinHostPort(address, "0"))
+	if err != nil {
+		p.fail("%s: %v; use an address of this host", key, err)
+		return
+	}
+	l.Close()
 }
 
 // checkJunk only notes a filter that is not running: it may start after the node.
@@ -272,16 +300,17 @@ func (p *preflight) checkJunk() {
 		p.fail("%v", err)
 	}
 	for _, peer := range p.cfg.Junk.Peers() {
+		key, address := peer[0], peer[1]
 		ctx, cancel := context.WithTimeout(p.e.ctx, 3*time.Second)
-		conn, err := junk.Dial(ctx, peer[1])
+		conn, err := junk.Dial(ctx, address)
 		cancel()
 		switch {
 		case err == nil:
 			conn.Close()
 		case errors.Is(err, os.ErrPermission):
-			p.fail("%s: the user %s may not connect to %s", peer[0], p.user, peer[1])
+			p.fail("%s: the user %s may not connect to %s", key, p.user, address)
 		default:
-			p.note("%s: %s does not answer now: %v", peer[0], peer[1], err)
+			p.note("%s: %s does not answer now: %v", key, address, err)
 		}
 	}
 }
@@ -328,10 +357,10 @@ func (p *preflight) checkData() bool {
 		if err == nil {
 			err = unix.Access(path, unix.R_OK|unix.W_OK)
 		}
-		if err == nil || errors.Is(err, os.ErrNotExist) { // a running node removes files
-			return nil
+		if err != nil && !errors.Is(err, os.ErrNotExist) { // a running node removes files
+			return fmt.Errorf("%s: %w", path, err)
 		}
-		return fmt.Errorf("%s: %w", path, err)
+		return nil
 	})
 	if err != nil {
 		p.fail("data_dir: %v; run chown -R %s: %s", err, p.user, p.cfg.DataDir)
@@ -350,24 +379,31 @@ func (p *preflight) checkKey() {
 		p.note("%s has no keyring; a new node needs altmail cluster init or cluster join before it starts", cfg.DataDir)
 	}
 	key := keyring.FileSource{Path: cfg.Key.File}
-	var err error
-	switch {
-	case cfg.Key.Source != config.SourceFile:
+	if cfg.Key.Source != config.SourceFile {
 		p.note("the unlock key was not checked: it comes from %s at the start", cfg.KeyPlace())
-	case !isNode && errors.Is(unix.Access(key.Path, unix.F_OK), os.ErrNotExist):
-		p.checkWritable("key.file", filepath.Dir(key.Path)) // init and join create it
-	case !p.checkReadable("key.file", key.Path):
-	case !isNode:
-		_, err = key.UnlockKey(keyring.Params{})
-	default:
-		err = keyring.Verify(cfg.KeyringPath(), key)
-		if err == nil && !p.running {
-			if err := server.CheckStart(cfg, key); err != nil {
-				p.fail("data_dir: %v", err)
-			}
-		}
+		return
 	}
-	if err != nil {
+	if !isNode && errors.Is(unix.Access(key.Path, unix.F_OK), os.ErrNotExist) {
+		p.checkWritable("key.file", filepath.Dir(key.Path)) // init and join create it
+		return
+	}
+	if !p.checkReadable("key.file", key.Path) {
+		return
+	}
+	if !isNode {
+		if _, err := key.UnlockKey(keyring.Params{}); err != nil {
+			p.fail("key.file: %v", err)
+		}
+		return
+	}
+	if err := keyring.Verify(cfg.KeyringPath(), key); err != nil {
 		p.fail("key.file: %v", err)
+		return
+	}
+	if p.running {
+		return
+	}
+	if err := server.CheckStart(cfg, key); err != nil {
+		p.fail("data_dir: %v", err)
 	}
 }

@@ -23,21 +23,29 @@ type demoCmd struct {
 	S3Keys    string `help:"File with the keys of the bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path" name:"s3-keys"`
 }
 
-func (c *demoCmd) Run(e *env) error {
+func (c *demoCmd) checkUsage() error {
 	if c.Nodes < 1 || c.Nodes > 9 {
 		return exit.Errorf(exit.Usage, "--nodes must be between 1 and 9")
 	}
 	if c.Check && c.Nodes < 3 {
 		return exit.Errorf(exit.Usage, "--check needs at least three nodes")
 	}
-	if host, port, err := net.SplitHostPort(c.Smarthost); c.Smarthost != "" && (err != nil || host == "" || port == "") {
-		return exit.Errorf(exit.Usage, "--smarthost must be HOST:PORT")
-	}
-	if c.Bucket != "" || c.S3Keys != "" {
-		if _, err := (&bucketFlags{S3Keys: c.S3Keys}).buildRequest(cmp.Or(c.Bucket, "-"), true); err != nil {
-			return err
+	if c.Smarthost != "" {
+		host, port, err := net.SplitHostPort(c.Smarthost)
+		if err != nil || host == "" || port == "" {
+			return exit.Errorf(exit.Usage, "--smarthost must be HOST:PORT")
 		}
 	}
+	if c.Bucket == "" && c.S3Keys == "" {
+		return nil
+	}
+	// A missing --bucket is refused as an invalid address.
+	flags := &bucketFlags{S3Keys: c.S3Keys}
+	_, err := flags.buildRequest(cmp.Or(c.Bucket, "-"), true)
+	return err
+}
+
+func (c *demoCmd) Run(e *env) error {
 	exe, err := os.Executable()
 	if err != nil {
 		return err

@@ -48,10 +48,13 @@ func (c *domainDNSCmd) Run(e *env, a adminClient) error {
 	if len(r.SilentNodes) > 0 {
 		r.Gaps = append(r.Gaps, "no answer from "+strings.Join(r.SilentNodes, ", "))
 	}
-	if err == nil && len(r.Gaps) > 0 {
+	if err != nil {
+		return err
+	}
+	if len(r.Gaps) > 0 {
 		return exit.Errorf(exit.Partly, "the MX and SPF records are incomplete: %s", strings.Join(r.Gaps, "; "))
 	}
-	return err
+	return nil
 }
 
 func (c *domainDNSCmd) checkRecords(e *env, a adminClient) error {
@@ -75,6 +78,7 @@ func (c *domainDNSCmd) checkRecords(e *env, a adminClient) error {
 	if err := calls.Wait(); err != nil {
 		return err
 	}
+
 	var b strings.Builder
 	findings := 0
 	for _, d := range all.Domains {
@@ -88,10 +92,13 @@ func (c *domainDNSCmd) checkRecords(e *env, a adminClient) error {
 	} else {
 		_, err = io.WriteString(e.stdout, b.String())
 	}
-	if err == nil && findings > 0 {
+	if err != nil {
+		return err
+	}
+	if findings > 0 {
 		return exit.Errorf(exit.Partly, "findings in DNS: %d", findings)
 	}
-	return err
+	return nil
 }
 
 // formatFindings returns the result of a check, with the lines to change.

@@ -70,9 +70,7 @@ func (c *erasureResumeCmd) Run(e *env, a adminClient) error {
 	}
 	if !c.Yes && len(r.Accounts) > 0 {
 		fmt.Fprint(e.stderr, "These steps go on. One whose time has passed is taken at once, and an erasure cannot be undone.\nType resume to confirm: ")
-		var typed string
-		_, err := fmt.Fscanln(e.stdin, &typed)
-		if err != nil || typed != "resume" {
+		if !readConfirmation(e, "resume") {
 			return exit.Errorf(exit.NotAllowed, "not confirmed, erasure stays paused")
 		}
 	}

@@ -34,11 +34,16 @@ func tuneCollector() {
 // adjustCollector sets the headroom, and runs again after the next collection.
 func adjustCollector() {
 	s := []metrics.Sample{
-		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}, {Name: "/gc/scan/globals:bytes"}, {Name: "/gc/scan/heap:bytes"},
+		{Name: "/gc/heap/live:bytes"},
+		{Name: "/gc/scan/heap:bytes"},
+		{Name: "/gc/scan/stack:bytes"},
+		{Name: "/gc/scan/globals:bytes"},
 	}
 	metrics.Read(s)
-	roots := s[1].Value.Uint64() + s[2].Value.Uint64()
-	debug.SetGCPercent(computePercent(s[0].Value.Uint64()+roots, s[3].Value.Uint64()+roots))
+	live := s[0].Value.Uint64()
+	scanned := s[1].Value.Uint64()
+	roots := s[2].Value.Uint64() + s[3].Value.Uint64()
+	debug.SetGCPercent(computePercent(live+roots, scanned+roots))
 	// The object has a pointer, so the runtime does not batch it with others that stay alive.
 	runtime.AddCleanup(new(*byte), func(struct{}) { adjustCollector() }, struct{}{})
 }
@@ -46,5 +51,6 @@ func adjustCollector() {
 // computePercent returns GOGC for so many live bytes, of which the collector scans some.
 func computePercent(live, scanned uint64) int {
 	headroom := max(minHeadroom, 2*scanned)
-	return int(min(max(100*headroom/max(live, 1), minPercent), maxPercent))
+	percent := 100 * headroom / max(live, 1)
+	return int(min(max(percent, minPercent), maxPercent))
 }

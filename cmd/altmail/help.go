@@ -41,17 +41,9 @@ func printHelp(o kong.HelpOptions, ctx *kong.Context) error {
 			if n.Hidden || !slices.Contains(g.commands, n.Name) {
 				continue
 			}
-			line := fmt.Sprintf("%-11s %-8s", title, n.Name)
-			indent := strings.Repeat(" ", len(line))
-			for word := range strings.FieldsSeq(verbsOrHelp(n)) {
-				if len(line)+len(word) >= 80 {
-					b.WriteString(line + "\n")
-					line = indent
-				}
-				line += " " + word
-			}
-			b.WriteString(line + "\n")
-			title, printed[n] = "", true
+			writeWrapped(&b, fmt.Sprintf("%-11s %-8s", title, n.Name), summarizeCommand(n))
+			title = ""
+			printed[n] = true
 		}
 	}
 	var others []string
@@ -68,7 +60,22 @@ func printHelp(o kong.HelpOptions, ctx *kong.Context) error {
 	return err
 }
 
-func verbsOrHelp(n *kong.Node) string {
+// writeWrapped writes a label and a text in lines of 80 columns, indented by the label's width.
+func writeWrapped(b *strings.Builder, label, text string) {
+	line := label
+	indent := strings.Repeat(" ", len(label))
+	for word := range strings.FieldsSeq(text) {
+		if len(line)+len(word) >= 80 {
+			b.WriteString(line + "\n")
+			line = indent
+		}
+		line += " " + word
+	}
+	b.WriteString(line + "\n")
+}
+
+// summarizeCommand returns the verbs of a command, or its help text if it has none.
+func summarizeCommand(n *kong.Node) string {
 	var verbs []string
 	for _, v := range n.Children {
 		if !v.Hidden {
@@ -91,8 +98,8 @@ var synonyms = map[string]string{
 	"mailq": "queue list", "queue flush": "queue try", "queue remove": "queue delete",
 }
 
-// usageError explains a command line that could not be parsed.
-func usageError(args []string, err error) string {
+// explainUsageError explains a command line that could not be parsed.
+func explainUsageError(args []string, err error) string {
 	if args[0] == "bench" {
 		return "the benchmarks are a separate program: use altmail-bench"
 	}

@@ -1,7 +1,7 @@
 package main
 
 import (
-	"cmp"
+	"fmt"
 	"io"
 
 	"google.golang.org/protobuf/proto"
@@ -35,11 +35,31 @@ func (f jsonFlag) adviceOutput(e *env) io.Writer {
 
 // printResult returns err. With --json it prints v, if the verb was done fully or partly.
 func (f jsonFlag) printResult(e *env, v any, err error) error {
-	if !f.JSON || (err != nil && exit.Code(err) != exit.Partly) {
+	if !f.JSON || !isDoneOrPartly(err) {
 		return err
 	}
-	if m, ok := v.(proto.Message); ok {
-		return cmp.Or(printJSON(e.stdout, m), err)
+	if printErr := printValue(e.stdout, v); printErr != nil {
+		return printErr
 	}
-	return cmp.Or(writeJSON(e.stdout, v), err)
+	return err
 }
+
+// printRemoval prints the result of a verb that removes a token or a password. If there was nothing
+// to remove, it prints the warning, and the verb still succeeds.
+func (f jsonFlag) printRemoval(e *env, r proto.Message, removed bool, warning string) error {
+	if !removed {
+		fmt.Fprintln(e.stderr, "! "+warning)
+	}
+	return f.printResult(e, r, nil)
+}
+
+// printValue writes a response of the admin API, or any other value, as JSON.
+func printValue(w io.Writer, v any) error {
+	if m, ok := v.(proto.Message); ok {
+		return printJSON(w, m)
+	}
+	return writeJSON(w, v)
+}
+
+// isDoneOrPartly reports whether a verb that ends with err has a result.
+func isDoneOrPartly(err error) bool { return err == nil || exit.Code(err) == exit.Partly }

@@ -35,12 +35,17 @@ func (c *keyStatusCmd) Run(e *env, a adminClient) error {
 	return printKeys(e, r)
 }
 
+// keyOnDataDisk is the warning for an unlock key that a thief would get together with the data.
+const keyOnDataDisk = "the unlock key is on the same device as the data, so a stolen disk can be read. " +
+	"Move key.file, or use altmail key source peers"
+
 func printKeys(e *env, r *adminpb.KeyStatusResponse) error {
-	var rows, problems [][]string
+	var rows [][]string
+	var problems []string
 	for _, k := range r.Roots {
 		rows = append(rows, []string{fmt.Sprint(k.Epoch), k.State, formatTime(k.Created), formatTime(k.Since), fmt.Sprint(k.Accounts), fmt.Sprint(k.Others)})
 		if len(k.Waits) > 0 {
-			problems = append(problems, []string{fmt.Sprintf("root key %d is waiting for %s; start or evict nodes that are down", k.Epoch, strings.Join(k.Waits, ", "))})
+			problems = append(problems, fmt.Sprintf("root key %d is waiting for %s; start or evict nodes that are down", k.Epoch, strings.Join(k.Waits, ", ")))
 		}
 	}
 	if err := printTable(e.stdout, []string{"ROOT KEY", "STATE", "MADE", "CURRENT SINCE", "ACCOUNTS", "OTHERS"}, rows); err != nil {
@@ -61,13 +66,13 @@ func printKeys(e *env, r *adminpb.KeyStatusResponse) error {
 	}
 	if len(exposed) > 0 {
 		slices.Sort(exposed)
-		problems = append(problems, []string{strings.Join(exposed, ", ") + ": the unlock key is on the same device as the data, so a stolen disk can be read. Move key.file, or use altmail key source peers"})
+		problems = append(problems, strings.Join(exposed, ", ")+": "+keyOnDataDisk)
 	}
 	if err := printTable(e.stdout, []string{"NODE", "SOURCE", "UNLOCK KEY", "ROOT", "LOG KEYS", "FILE KEYS", "CHANGED"}, rows); err != nil {
 		return err
 	}
 	for _, p := range problems {
-		fmt.Fprintln(e.stdout, "! "+p[0])
+		fmt.Fprintln(e.stdout, "! "+p)
 	}
 	return nil
 }
@@ -114,20 +119,21 @@ func (f jsonFlag) awaitRoot(e *env, a adminClient, epoch uint32, wait time.Durat
 	defer cancel()
 	t := time.NewTicker(500 * time.Millisecond)
 	defer t.Stop()
-	for said := ""; ; {
+	printed := ""
+	for {
 		r, err := a.KeyStatus(ctx, &adminpb.KeyStatusRequest{})
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
 		if err == nil {
-			now, done := keyProgress(r, epoch)
+			now, done := describeRotation(r, epoch)
 			if done {
 				fmt.Fprintf(f.textOutput(e), "everything is sealed under root key %d; the former one is destroyed\n", epoch)
 				return nil
 			}
-			if now != said {
+			if now != printed {
 				fmt.Fprintln(e.stderr, now)
-				said = now
+				printed = now
 			}
 		}
 		select {
@@ -138,10 +144,11 @@ func (f jsonFlag) awaitRoot(e *env, a adminClient, epoch uint32, wait time.Durat
 	}
 }
 
-// keyProgress describes the work left until all data is under the root key of epoch or
+// describeRotation describes the work left until all data is under the root key of epoch or
 // a later one.
-func keyProgress(r *adminpb.KeyStatusResponse, epoch uint32) (text string, done bool) {
-	left, current := uint32(0), false
+func describeRotation(r *adminpb.KeyStatusResponse, epoch uint32) (text string, done bool) {
+	var left uint32
+	current := false
 	for _, k := range r.Roots {
 		switch {
 		case k.Epoch < epoch:
@@ -152,5 +159,6 @@ func keyProgress(r *adminpb.KeyStatusResponse, epoch uint32) (text string, done 
 			current = true
 		}
 	}
-	return fmt.Sprintf("%d values left to reseal", left), current && r.Roots[0].Epoch >= epoch
+	done = current && r.Roots[0].Epoch >= epoch
+	return fmt.Sprintf("%d values left to reseal", left), done
 }

@@ -37,7 +37,7 @@ func (c *keySourceCmd) Run(e *env) error {
 			return exit.Errorf(exit.Usage, "name an age recipient: if all nodes are down at once, only its identity can unlock the cluster (age-keygen creates one)")
 		}
 		var err error
-		to, err = ageRecipients(c.Recipient, c.RecipientsFile)
+		to, err = readRecipients(c.Recipient, c.RecipientsFile)
 		if err != nil {
 			return err
 		}
@@ -174,5 +174,6 @@ func bringKey(ctx context.Context, socket string, key []byte) error {
 		return exit.Errorf(exit.NotAllowed, "the node is already running and needs no key")
 	}
 	b, err := io.ReadAll(io.LimitReader(resp.Body, 1024))
-	return exit.Errorf(exit.NotAllowed, "the node refused this key: %s", errors.Join(errors.New(strings.TrimSpace(string(b))), err))
+	reason := errors.New(strings.TrimSpace(string(b)))
+	return exit.Errorf(exit.NotAllowed, "the node refused this key: %s", errors.Join(reason, err))
 }

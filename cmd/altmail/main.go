@@ -91,7 +91,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	cmd, err := parseArgs(p, args)
 	if err != nil {
-		fmt.Fprintln(stderr, "altmail:", usageError(args, err))
+		fmt.Fprintln(stderr, "altmail:", explainUsageError(args, err))
 		return exit.Usage
 	}
 	out := &result{w: stdout}

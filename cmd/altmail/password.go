@@ -24,7 +24,7 @@ func readPassword(e *env, file string) ([]byte, error) {
 			defer f.Close()
 			r = f
 		}
-		line, err := firstLine(r)
+		line, err := readFirstLine(r)
 		if err != nil {
 			return nil, err
 		}
@@ -47,26 +47,24 @@ func readPassword(e *env, file string) ([]byte, error) {
 // readSecret reads an existing password or code, for this or another server. It asks
 // once, accepts any length, and refuses a file that others can read.
 func readSecret(e *env, file, prompt string) ([]byte, error) {
-	var line []byte
-	var err error
-	switch file {
-	case "":
+	if file == "" {
 		return askSecret(e, prompt)
-	case "-":
-		line, err = firstLine(e.stdin)
-	default:
-		f, ferr := openSecret(file)
-		if ferr != nil {
-			return nil, ferr
+	}
+	r := e.stdin
+	if file != "-" {
+		f, err := openSecret(file)
+		if err != nil {
+			return nil, err
 		}
 		defer f.Close()
-		line, err = firstLine(f)
+		r = f
 	}
+	line, err := readFirstLine(r)
 	if err != nil {
-		return line, err
+		return nil, err
 	}
 	if len(line) == 0 {
-		return line, exit.Errorf(exit.Data, "the password is empty")
+		return nil, exit.Errorf(exit.Data, "the password is empty")
 	}
 	return line, nil
 }
@@ -83,8 +81,8 @@ func askSecret(e *env, prompt string) ([]byte, error) {
 	return line, err
 }
 
-// firstLine reads the first line of a small file.
-func firstLine(r io.Reader) ([]byte, error) {
+// readFirstLine reads the first line of a small file.
+func readFirstLine(r io.Reader) ([]byte, error) {
 	b, err := io.ReadAll(io.LimitReader(r, 4096))
 	if err != nil {
 		return nil, err
@@ -110,4 +108,13 @@ func readPassphrase(e *env) ([]byte, error) {
 		return b, err
 	}
 	return readPassword(e, "-")
+}
+
+// readConfirmation reads a line from standard input and reports whether it is the expected word.
+func readConfirmation(e *env, expected string) bool {
+	var typed string
+	if _, err := fmt.Fscanln(e.stdin, &typed); err != nil {
+		return false
+	}
+	return typed == expected
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"strconv"
 	"time"
 
@@ -55,16 +54,14 @@ func (c *planSetCmd) Run(e *env, a adminClient) error {
 		set.QuotaBytes = new(uint64(*c.Quota))
 	}
 	if c.Undelete != nil {
-		set.UndeleteSeconds = new(uint32(min(math.Ceil(time.Duration(*c.Undelete).Seconds()), math.MaxUint32)))
+		set.UndeleteSeconds = new(c.Undelete.roundSeconds())
 	}
 	r, err := a.SetPlan(e.ctx, set)
 	printNotes(e, r.GetNotes())
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
-	if r.QuotaBytes > 0 && r.QuotaBytes < 1e6 {
-		fmt.Fprintln(e.stderr, "! this quota refuses almost all mail; a size without a unit is in bytes")
-	}
+	warnOfTinyQuota(e, r.QuotaBytes)
 	return printPlans(e, r)
 }
 
@@ -94,11 +91,12 @@ func printPlans(e *env, plans ...*adminpb.Plan) error {
 		undelete, err := config.Duration(time.Duration(p.UndeleteSeconds) * time.Second).MarshalText()
 		if err != nil {
 			return err
-		} else if p.UndeleteSeconds == 0 {
+		}
+		if p.UndeleteSeconds == 0 {
 			undelete = []byte("off")
 		}
 		rows = append(rows, []string{
-			p.Name, sizeLimit(p.QuotaBytes), fmt.Sprint(p.Aliases), formatDaily(p.Recipients), formatDaily(p.NewRecipients),
+			p.Name, formatSizeLimit(p.QuotaBytes), fmt.Sprint(p.Aliases), formatDaily(p.Recipients), formatDaily(p.NewRecipients),
 			string(undelete), yes[p.Forwarding], yes[p.Redirects], fmt.Sprint(p.Accounts),
 		})
 	}

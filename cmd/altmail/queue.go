@@ -51,7 +51,7 @@ func (c *queueFlags) filter() *adminpb.QueueFilter {
 
 // hasFilter reports whether an argument or a flag selects a part of the queue.
 func (c *queueFlags) hasFilter() bool {
-	return c.ID+c.Account+c.Domain+c.Reason != "" || c.OlderThan != 0
+	return c.ID != "" || c.Account != "" || c.Domain != "" || c.Reason != "" || c.OlderThan != 0
 }
 
 // Validate is called by the parser.
@@ -62,8 +62,8 @@ func (c *queueFlags) Validate() error {
 	return nil
 }
 
-// needSelection keeps a forgotten argument from selecting the whole queue.
-func (c *queueFlags) needSelection() error {
+// checkSelection keeps a forgotten argument from selecting the whole queue.
+func (c *queueFlags) checkSelection() error {
 	if !c.hasFilter() && !c.All {
 		return exit.Errorf(exit.Usage, "give a queue id, --account, --domain, --older-than, --reason or --all")
 	}
@@ -105,19 +105,20 @@ func printQueue(e *env, entries []*adminpb.QueueEntry) error {
 			return slices.Index([]string{"pending", "failed", "delivered"}, r.Status)
 		}
 		first := slices.MinFunc(q.Recipients, func(a, b *adminpb.QueueEntry_Recipient) int { return rank(a) - rank(b) })
-		to, next := escapeControls(first.Address), "-"
+		to := escapeControls(first.Address)
 		if more := len(q.Recipients) - 1; more > 0 {
 			to += fmt.Sprintf(" +%d", more)
 		}
+		next := "-"
 		if q.State == "waiting" {
 			next = q.Due
 		}
-		rows = append(rows, []string{q.Id, q.Created, escapeControls(q.Account), to, queueState(q), fmt.Sprint(q.Tries), next, cmp.Or(escapeControls(first.Reply), "-")})
+		rows = append(rows, []string{q.Id, q.Created, escapeControls(q.Account), to, formatQueueState(q), fmt.Sprint(q.Tries), next, cmp.Or(escapeControls(first.Reply), "-")})
 	}
 	return printTable(e.stdout, []string{"ID", "ACCEPTED", "ACCOUNT", "TO", "STATE", "TRIES", "NEXT", "LAST REPLY"}, rows)
 }
 
-func queueState(q *adminpb.QueueEntry) string {
+func formatQueueState(q *adminpb.QueueEntry) string {
 	if q.HoldReason != "" {
 		return q.State + " (" + q.HoldReason + ")"
 	}
@@ -139,7 +140,7 @@ func escapeControls(s string) string {
 
 type queueShowCmd struct{ queueFlags }
 
-func (c *queueShowCmd) checkUsage() error { return c.needSelection() }
+func (c *queueShowCmd) checkUsage() error { return c.checkSelection() }
 
 func (c *queueShowCmd) Run(e *env, a adminClient) error {
 	n, err := c.listEntries(e, a, true, printEntries)
@@ -179,7 +180,7 @@ func printEntries(e *env, entries []*adminpb.QueueEntry) error {
 		add("forwarded by", q.Forwarded)
 		add("size", humanize.IBytes(uint64(q.Size)))
 		add("accepted", q.Created)
-		add("state", queueState(q))
+		add("state", formatQueueState(q))
 		add("held because", holdTexts[q.HoldReason])
 		add("tries", fmt.Sprint(q.Tries))
 		switch q.State {
@@ -203,7 +204,7 @@ func printEntries(e *env, entries []*adminpb.QueueEntry) error {
 // queueChangeFlags are the flags of the verbs that change entries.
 type queueChangeFlags struct{ queueFlags }
 
-func (c *queueChangeFlags) checkUsage() error { return c.needSelection() }
+func (c *queueChangeFlags) checkUsage() error { return c.checkSelection() }
 
 type queueCall func(context.Context, *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error)
 
@@ -219,8 +220,11 @@ func (c *queueChangeFlags) changeEntries(e *env, call queueCall, done, skipped s
 	} else {
 		_, err = fmt.Fprintln(e.stdout, formatCount(r.Changed, "entry", "entries"), done)
 	}
-	if err != nil || r.Changed == r.Matched {
+	if err != nil {
 		return err
+	}
+	if r.Changed == r.Matched {
+		return nil
 	}
 	note := formatCount(r.Matched-r.Changed, "entry", "entries") + " skipped: " + skipped
 	if strict {

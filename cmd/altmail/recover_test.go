@@ -264,7 +264,7 @@ func TestBestSurvivor(t *testing.T) {
 			node("b", offline.GroupReport{Index: 7, Term: 2}, offline.GroupReport{Index: 8, Term: 2}, offline.GroupReport{Index: 2, Term: 1}),
 		}, "b", []int{1, 2}},
 	} {
-		if i, first := bestSurvivor(c.all); c.all[i].Name != c.want || !slices.Equal(first, c.first) {
+		if i, first := chooseSurvivor(c.all); c.all[i].Name != c.want || !slices.Equal(first, c.first) {
 			t.Errorf("%+v: %s, %v", c.all, c.all[i].Name, first)
 		}
 	}

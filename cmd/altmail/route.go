@@ -6,7 +6,6 @@ import (
 	"math"
 	"strconv"
 	"strings"
-	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -30,14 +29,18 @@ var rateUnits = []struct {
 // UnmarshalText reads a rate such as 100/h.
 func (r *rate) UnmarshalText(b []byte) error {
 	number, unit, _ := strings.Cut(string(b), "/")
+	invalid := fmt.Errorf("%q is not a rate such as 2/s, 30/m, 100/h or 500/d", b)
 	n, err := strconv.ParseUint(number, 10, 32)
+	if err != nil || n == 0 {
+		return invalid
+	}
 	for _, u := range rateUnits {
-		if err == nil && unit == u.name && n > 0 && n*u.perDay <= math.MaxUint32 {
+		if unit == u.name && n*u.perDay <= math.MaxUint32 {
 			*r = rate(n * u.perDay)
 			return nil
 		}
 	}
-	return fmt.Errorf("%q is not a rate such as 2/s, 30/m, 100/h or 500/d", b)
+	return invalid
 }
 
 func (r rate) String() string {
@@ -102,9 +105,9 @@ func (c *routeSetCmd) Run(e *env, a adminClient) error {
 		User:        c.User,
 		PerDay:      uint32(c.Rate),
 		TlsOptional: c.TLSOptional,
-		Seconds:     uint32(min(math.Ceil(time.Duration(c.For).Seconds()), math.MaxUint32)),
+		Seconds:     c.For.roundSeconds(),
 	}
-	if c.User+c.PasswordFile != "" {
+	if c.User != "" || c.PasswordFile != "" {
 		password, err := readSecret(e, c.PasswordFile, "Password at the relay: ")
 		if err != nil {
 			return err

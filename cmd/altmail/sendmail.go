@@ -34,8 +34,11 @@ func (c *sendmailCmd) Run(e *env) error {
 
 func (c *sendmailCmd) sendInput(e *env) error {
 	o, err := sendmail.ParseArgs(c.Args)
-	if err != nil || o.NoMessage {
+	if err != nil {
 		return err
+	}
+	if o.NoMessage {
+		return nil
 	}
 	send := func(o *sendmail.Options, text []byte) error {
 		socket := cmp.Or(os.Getenv(sendmail.SocketVariable), sendmail.DefaultSocket)
@@ -45,16 +48,20 @@ func (c *sendmailCmd) sendInput(e *env) error {
 		}
 		return err
 	}
-	done := make(chan error, 1)
-	go func() { // a signal does not end a read of standard input
+	readAndSend := func() error {
 		if o.SMTP {
-			done <- o.ServeSMTP(e.stdin, e.stdout, send)
-		} else if text, err := o.ReadInput(e.stdin); err != nil {
-			done <- err
-		} else {
-			done <- send(o, text)
+			return o.ServeSMTP(e.stdin, e.stdout, send)
 		}
-	}()
+		text, err := o.ReadInput(e.stdin)
+		if err != nil {
+			return err
+		}
+		return send(o, text)
+	}
+
+	// A signal does not end a read of standard input, so that happens in a goroutine.
+	done := make(chan error, 1)
+	go func() { done <- readAndSend() }()
 	select {
 	case <-e.ctx.Done():
 		return errors.New("interrupted; the message is not confirmed")

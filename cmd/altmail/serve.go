@@ -33,9 +33,9 @@ func (c *serveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	err = n.Start()
-	if err == nil {
-		err = n.Wait()
+	if err := n.Start(); err != nil {
+		return errors.Join(err, n.Stop())
 	}
+	err = n.Wait()
 	return errors.Join(err, n.Stop())
 }

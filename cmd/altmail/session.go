@@ -78,7 +78,9 @@ type sessionKickCmd struct {
 }
 
 func (c *sessionKickCmd) checkUsage() error {
-	if (c.Address == "") == (c.ID == 0) || (c.Node == "") != (c.ID == 0) {
+	byAccount := c.Address != "" && c.Node == "" && c.ID == 0
+	byID := c.Address == "" && c.Node != "" && c.ID != 0
+	if !byAccount && !byID {
 		return exit.Errorf(exit.Usage, "give either an address, or --node and --id")
 	}
 	return nil

@@ -3,11 +3,9 @@ package main
 import (
 	"bufio"
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"strings"
 
 	"golang.org/x/term"
@@ -53,22 +51,34 @@ func (c *setupCmd) Run(e *env) (err error) {
 	} else if c.TokenFile != "" {
 		return exit.Errorf(exit.Usage, "--token-file is for a further host: add --join")
 	}
+
 	result, err := s.Run(e.ctx)
 	if result == nil {
 		return err
 	}
-	// After a failure, the result may still have the only copy of the postmaster's password.
-	out := setupResult{Result: result}
-	if result.Domain != "" && err == nil {
-		err = c.fetchRecords(e, &out)
+	out := &setupResult{Result: result}
+	if err != nil {
+		// After a failure, the result may still have the only copy of the postmaster's password.
+		return c.printOutcome(e, out, err)
 	}
-	if c.JSON {
-		enc := json.NewEncoder(e.stdout)
-		enc.SetIndent("", "  ")
-		return cmp.Or(err, enc.Encode(out))
+	if result.Domain != "" {
+		err = c.fetchRecords(e, out)
 	}
-	out.printText(e.stdout)
-	return err
+	return c.printOutcome(e, out, err)
+}
+
+// printOutcome prints the result of a setup that ended with err. It returns err, or else the error
+// of printing.
+func (c *setupCmd) printOutcome(e *env, out *setupResult, err error) error {
+	if !c.JSON {
+		out.printText(e.stdout)
+		return err
+	}
+	printErr := writeJSON(e.stdout, out)
+	if err != nil {
+		return err
+	}
+	return printErr
 }
 
 // setupResult is the output of setup.
@@ -103,13 +113,17 @@ func (c *setupCmd) fetchRecords(e *env, out *setupResult) error {
 	if out.Postmaster != "" { // nothing can be published yet
 		return nil
 	}
-	// If DNS cannot be asked, the whole zone is the answer.
-	if check, err := a.CheckDomainRecords(e.ctx, request); err == nil &&
-		!slices.ContainsFunc(check.Findings, func(f *adminpb.CheckDomainRecordsResponse_Finding) bool {
-			return f.Name == out.Domain && f.Type != "TXT"
-		}) {
-		out.Changes, out.correct = formatFindings(check), len(check.Findings) == 0
+	check, err := a.CheckDomainRecords(e.ctx, request)
+	if err != nil {
+		return nil // if DNS cannot be asked, the whole zone is the answer
 	}
+	for _, f := range check.Findings {
+		if f.Name == out.Domain && f.Type != "TXT" {
+			return nil // DNS does not send the mail to the cluster yet
+		}
+	}
+	out.Changes = formatFindings(check)
+	out.correct = len(check.Findings) == 0
 	return nil
 }
 
@@ -144,8 +158,11 @@ func (c *setupCmd) readToken(e *env, ask func(question, preset string) (string, 
 	} else {
 		text, err = readToken(e, cmp.Or(c.TokenFile, "-"))
 	}
-	if err != nil || strings.TrimSpace(text) == "" {
+	if err != nil {
 		return nil, err
+	}
+	if strings.TrimSpace(text) == "" {
+		return nil, nil
 	}
 	tok, err := pki.ParseToken(text)
 	if err != nil {

@@ -153,11 +153,17 @@ func (c *sieveTestCmd) Run(e *env, a adminClient) error {
 	if len(raw) == 0 || len(raw) > migrate.MaxMessage {
 		return exit.Errorf(exit.Data, "standard input must be a message of 1 to %d bytes", migrate.MaxMessage)
 	}
-	raw = bytes.ReplaceAll(bytes.ReplaceAll(raw, []byte("\r\n"), []byte("\n")), []byte("\n"), []byte("\r\n"))
+	// End every line with CRLF.
+	raw = bytes.ReplaceAll(raw, []byte("\r\n"), []byte("\n"))
+	raw = bytes.ReplaceAll(raw, []byte("\n"), []byte("\r\n"))
+
 	q := &adminpb.TestScriptRequest{
 		Address: c.Address,
-		From:    *cmp.Or(c.From, new(senderOf(raw))),
+		From:    guessSender(raw),
 		To:      cmp.Or(c.To, c.Address),
+	}
+	if c.From != nil {
+		q.From = *c.From
 	}
 	if c.File != "" {
 		f, err := os.Open(c.File)
@@ -170,19 +176,9 @@ func (c *sieveTestCmd) Run(e *env, a adminClient) error {
 			return err
 		}
 	}
-	stream, err := a.TestScript(e.ctx)
+
+	r, err := testScript(e, a, q, raw)
 	if err != nil {
-		return err
-	}
-	err = stream.Send(q)
-	for piece := range slices.Chunk(raw, octetsStep) {
-		if err == nil {
-			err = stream.Send(&adminpb.TestScriptRequest{Octets: piece})
-		}
-	}
-	// The reason for a refusal is in the node's response, not in the stream error.
-	r, rerr := stream.CloseAndReceive()
-	if err = cmp.Or(rerr, err); err != nil {
 		return err
 	}
 	if c.JSON {
@@ -195,6 +191,36 @@ func (c *sieveTestCmd) Run(e *env, a adminClient) error {
 	}
 	if r.Error != "" {
 		return exit.Errorf(exit.Data, "the script fails, so the message would be kept: %s", r.Error)
+	}
+	return nil
+}
+
+// testScript sends the request and then the message to the node, and returns its response.
+func testScript(e *env, a adminClient, q *adminpb.TestScriptRequest, raw []byte) (*adminpb.TestScriptResponse, error) {
+	stream, err := a.TestScript(e.ctx)
+	if err != nil {
+		return nil, err
+	}
+	sendErr := sendTestMessage(stream.Send, q, raw)
+	// The reason for a refusal is in the node's response, not in the stream error.
+	r, err := stream.CloseAndReceive()
+	if err != nil {
+		return nil, err
+	}
+	if sendErr != nil {
+		return nil, sendErr
+	}
+	return r, nil
+}
+
+func sendTestMessage(send func(*adminpb.TestScriptRequest) error, q *adminpb.TestScriptRequest, raw []byte) error {
+	if err := send(q); err != nil {
+		return err
+	}
+	for piece := range slices.Chunk(raw, octetsStep) {
+		if err := send(&adminpb.TestScriptRequest{Octets: piece}); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -218,8 +244,8 @@ func printActions(w io.Writer, actions []*adminpb.TestScriptResponse_Action) err
 	return err
 }
 
-// senderOf guesses the envelope sender of a stored message.
-func senderOf(raw []byte) string {
+// guessSender guesses the envelope sender of a stored message.
+func guessSender(raw []byte) string {
 	header := raw[:mail.Parse(raw).HeaderLen]
 	field := mail.Lookup(header, "Return-Path")
 	if field == nil {

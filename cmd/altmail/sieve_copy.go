@@ -26,11 +26,13 @@ type scriptCopy struct {
 	admin   adminClient
 	address string
 	suffix  string // for the name of a script that the account has with another text
-	// follow replaces such a script instead. check changes nothing. inactive activates nothing, and
-	// gives each stored script the suffix, so that no other script includes it.
-	follow, check, inactive bool
+	follow  bool   // replace such a script instead
+	check   bool   // change nothing
+	// inactive activates nothing, and gives each stored script the suffix, so that no other script
+	// includes it.
+	inactive bool
 
-	here     map[string]bool
+	here     map[string]bool // the names of the account's scripts before the run
 	findings []migrate.Finding
 }
 
@@ -77,12 +79,15 @@ func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 			activeThere, usable = s.Name, same
 		}
 	}
+
 	// Activation comes last, because it checks the included scripts.
+	ownerHasChosen := activeHere != "" || c.here[activeThere]
+	mayActivate := !c.inactive && (c.follow || !ownerHasChosen)
 	switch {
 	case activeThere == "" || activeThere == activeHere:
 	case c.check:
 		c.recordFinding(migrate.Different, activeThere, "it is active only at the source")
-	case !usable || c.inactive || (!c.follow && (activeHere != "" || c.here[activeThere])):
+	case !usable || !mayActivate:
 		c.recordFinding(migrate.Note, activeThere, "it was active, but it is not activated here; see altmail sieve activate")
 	default:
 		if _, err := c.admin.ActivateScript(ctx, &adminpb.ScriptRequest{Address: c.address, Name: activeThere}); err != nil {
@@ -99,14 +104,20 @@ func (c *scriptCopy) hasScript(ctx context.Context, name string, text []byte) (b
 		return false, nil
 	}
 	r, err := c.admin.GetScript(ctx, &adminpb.ScriptRequest{Address: c.address, Name: name})
-	return err == nil && bytes.Equal(r.Text, text), err
+	if err != nil {
+		return false, err
+	}
+	return bytes.Equal(r.Text, text), nil
 }
 
 // storeScript reports whether the account afterwards has the script under its own name.
 func (c *scriptCopy) storeScript(ctx context.Context, s mailstore.Script) (same bool, err error) {
 	same, err = c.hasScript(ctx, s.Name, s.Text)
-	if same || err != nil {
-		return same, err
+	if err != nil {
+		return false, err
+	}
+	if same {
+		return true, nil
 	}
 	name := s.Name
 	switch {
@@ -118,8 +129,12 @@ func (c *scriptCopy) storeScript(ctx context.Context, s mailstore.Script) (same 
 		return false, nil
 	case c.inactive, c.here[name] && !c.follow:
 		name += c.suffix
-		if done, err := c.hasScript(ctx, name, s.Text); done || err != nil {
+		stored, err := c.hasScript(ctx, name, s.Text)
+		if err != nil {
 			return false, err
+		}
+		if stored {
+			return false, nil
 		}
 	}
 	r, err := c.admin.PutScript(ctx, &adminpb.PutScriptRequest{
@@ -145,8 +160,8 @@ func (c *scriptCopy) storeScript(ctx context.Context, s mailstore.Script) (same 
 	return name == s.Name, nil
 }
 
-// scriptDirs returns the directories that may hold the source's scripts.
-func (c *accountImportCmd) scriptDirs() (dirs []string) {
+// listScriptDirs returns the directories that may hold the source's scripts.
+func (c *accountImportCmd) listScriptDirs() (dirs []string) {
 	if c.Sieve != "" {
 		return []string{c.Sieve}
 	}
@@ -159,8 +174,10 @@ func (c *accountImportCmd) scriptDirs() (dirs []string) {
 	// These names are used in a home directory and in an export. The directory above any
 	// other one may belong to other users.
 	mail := cmp.Or(c.Maildir, c.Mbox)
-	st, err := os.Stat(mail)
-	if err == nil && st.IsDir() && (filepath.Base(mail) == "Maildir" || filepath.Base(mail) == "mbox") {
+	if name := filepath.Base(mail); name != "Maildir" && name != "mbox" {
+		return dirs
+	}
+	if st, err := os.Stat(mail); err == nil && st.IsDir() {
 		dirs = append(dirs, filepath.Dir(mail))
 	}
 	return dirs
@@ -170,11 +187,12 @@ func (c *accountImportCmd) scriptDirs() (dirs []string) {
 func (c *accountImportCmd) importScripts(e *env, a adminClient, report *migrate.Report) (err error) {
 	to := &scriptCopy{admin: a, address: c.Address, suffix: " (imported)", follow: c.Follow, check: c.Check}
 	var all []mailstore.Script
-	for _, dir := range c.scriptDirs() {
+	for _, dir := range c.listScriptDirs() {
 		all, to.findings, err = maildir.ReadScripts(dir)
 		if err != nil && c.Sieve != "" {
 			return exit.With(exit.Data, err)
-		} else if err != nil {
+		}
+		if err != nil {
 			to.findings = []migrate.Finding{{Kind: migrate.Note, Reason: "could not look for Sieve scripts: " + err.Error()}}
 		}
 		if len(all)+len(to.findings) > 0 {
@@ -194,8 +212,8 @@ func (c *accountImportCmd) importScripts(e *env, a adminClient, report *migrate.
 	return err
 }
 
-// onlyScripts is an import without mail.
-func (c *accountImportCmd) onlyScripts(e *env, a adminClient) error {
+// importOnlyScripts is an import without mail.
+func (c *accountImportCmd) importOnlyScripts(e *env, a adminClient) error {
 	report := &migrate.Report{}
 	err := errors.Join(c.importScripts(e, a, report), c.writeManifest(report))
 	if c.JSON {

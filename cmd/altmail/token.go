@@ -76,11 +76,5 @@ func (c *tokenRevokeCmd) Run(e *env, a adminClient) error {
 	if err != nil {
 		return err
 	}
-	if !r.Revoked {
-		fmt.Fprintf(e.stderr, "! there is no token named %q; see altmail token list\n", c.Name)
-	}
-	if c.JSON {
-		return printJSON(e.stdout, r)
-	}
-	return nil
+	return c.printRemoval(e, r, r.Revoked, fmt.Sprintf("there is no token named %q; see altmail token list", c.Name))
 }

@@ -20,7 +20,7 @@ type traceCmd struct {
 }
 
 func (c *traceCmd) checkUsage() error {
-	if c.To+c.From+c.ID == "" && c.Since.IsZero() {
+	if c.To == "" && c.From == "" && c.ID == "" && c.Since.IsZero() {
 		return exit.Errorf(exit.Usage, "give --to, --from, --id or --since")
 	}
 	return nil
@@ -37,24 +37,27 @@ func (c *traceCmd) Run(e *env, a adminClient) error {
 		err = printTrace(e, r.Events)
 	}
 	if len(r.Events) == 0 {
-		reach := "has no events yet"
-		if r.Oldest != "" {
-			reach = "reaches back to " + r.Oldest
-		}
-		keep := (time.Duration(r.KeepSeconds) * time.Second).String()
-		days := r.KeepSeconds / (24 * 60 * 60)
-		if r.KeepSeconds%(24*60*60) == 0 {
-			keep = formatCount(days, "day", "days")
-		}
-		fmt.Fprintf(e.stderr, "no event matches; the trace %s and keeps events for %s (log.trace)\n", reach, keep)
-		if c.To != "" {
-			fmt.Fprintln(e.stderr, "mail that was refused before its recipient was named, as for its size, is found with --from alone")
-		}
+		c.explainNoEvents(e, r)
 	}
-	for _, note := range r.Notes {
-		fmt.Fprintln(e.stderr, note)
-	}
+	printNotes(e, r.Notes)
 	return err
+}
+
+// explainNoEvents prints why a message may be missing from the trace.
+func (c *traceCmd) explainNoEvents(e *env, r *adminpb.TraceMailResponse) {
+	const day = 24 * 60 * 60
+	reach := "has no events yet"
+	if r.Oldest != "" {
+		reach = "reaches back to " + r.Oldest
+	}
+	keep := (time.Duration(r.KeepSeconds) * time.Second).String()
+	if r.KeepSeconds%day == 0 {
+		keep = formatCount(r.KeepSeconds/day, "day", "days")
+	}
+	fmt.Fprintf(e.stderr, "no event matches; the trace %s and keeps events for %s (log.trace)\n", reach, keep)
+	if c.To != "" {
+		fmt.Fprintln(e.stderr, "mail that was refused before its recipient was named, as for its size, is found with --from alone")
+	}
 }
 
 func printTrace(e *env, events []*adminpb.TraceEvent) error {
