@@ -144,7 +144,8 @@ func (c *accountListCmd) Run(e *env, a adminClient) error {
 	if imported == 0 {
 		return nil
 	}
-	_, err = fmt.Fprintf(e.stdout, "\nImported password hashes: %d. SCRAM is not offered while an active account has one; a login or altmail account passwd replaces it.\n", imported)
+	_, err = fmt.Fprintf(e.stdout, "\nImported password hashes: %d. "+
+		"SCRAM is not offered while an active account has one; a login or altmail account passwd replaces it.\n", imported)
 	return err
 }
 
@@ -199,7 +200,8 @@ func (c *accountPasswdCmd) Run(e *env) error {
 	}
 	removed := len(apps.GetAppPasswords())
 	if removed > 0 {
-		fmt.Fprintf(e.stderr, "removed %s; the user's devices need new ones\n", formatCount(removed, "app password", "app passwords"))
+		fmt.Fprintf(e.stderr, "removed %s; the user's devices need new ones\n",
+			formatCount(removed, "app password", "app passwords"))
 	}
 	return c.printResult(e, object{"address": c.Address, "removed_app_passwords": removed}, nil)
 }
@@ -208,7 +210,8 @@ func (c *accountPasswdCmd) Run(e *env) error {
 func (c *accountPasswdCmd) readFormer(e *env, locked bool) ([]byte, error) {
 	if !locked {
 		if c.FormerFile != "" {
-			return nil, exit.Errorf(exit.Usage, "the mail of %s is not locked, so the former password would not be checked; omit --former-file", c.Address)
+			return nil, exit.Errorf(exit.Usage,
+				"the mail of %s is not locked, so the former password would not be checked; omit --former-file", c.Address)
 		}
 		return nil, nil
 	}
@@ -237,7 +240,8 @@ func (c *accountQuotaCmd) Run(e *env, a adminClient) error {
 		return c.printResult(e, r, err)
 	}
 	warnOfTinyQuota(e, r.QuotaBytes)
-	_, err = fmt.Fprintf(e.stdout, "quota of %s: size %s, messages %s\n", c.Address, formatSizeLimit(r.QuotaBytes), formatLimit(r.QuotaMessages))
+	_, err = fmt.Fprintf(e.stdout, "quota of %s: size %s, messages %s\n",
+		c.Address, formatSizeLimit(r.QuotaBytes), formatLimit(r.QuotaMessages))
 	return err
 }
 
@@ -317,7 +321,8 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 	}
 	if a.UndeleteSeconds > 0 {
 		rows = append(rows, []string{"undelete", fmt.Sprintf("%s; %s hidden, %s",
-			formatUndeleteTime(a.UndeleteSeconds), formatCount(a.DeletedMessages, "message", "messages"), humanize.IBytes(a.DeletedBytes))})
+			formatUndeleteTime(a.UndeleteSeconds), formatCount(a.DeletedMessages, "message", "messages"),
+			humanize.IBytes(a.DeletedBytes))})
 	}
 	if a.Locked {
 		rows = append(rows, []string{"mail", "locked with the password"})
@@ -356,7 +361,9 @@ func listAccounts(ctx context.Context, a adminClient) (*adminpb.ListAccountsResp
 	return listMatchingAccounts(ctx, a, "", "")
 }
 
-func listMatchingAccounts(ctx context.Context, a adminClient, customer, plan string) (*adminpb.ListAccountsResponse, error) {
+func listMatchingAccounts(
+	ctx context.Context, a adminClient, customer, plan string,
+) (*adminpb.ListAccountsResponse, error) {
 	all := &adminpb.ListAccountsResponse{}
 	after := ""
 	for {

@@ -58,7 +58,8 @@ func (c *appPasswordAddCmd) Run(e *env, a adminClient) error {
 	if shown.Locked {
 		q.Secret, err = readSecret(e, c.PasswordFile, "Password or recovery code: ")
 		if err != nil {
-			return exit.Errorf(exit.NotAllowed, "the mail of %s is locked, so the user must add the app password on the account's page, or give the password or recovery code (%v)", c.Address, err)
+			return exit.Errorf(exit.NotAllowed, "the mail of %s is locked, so the user must add the app password on "+
+				"the account's page, or give the password or recovery code (%v)", c.Address, err)
 		}
 	} else if c.PasswordFile != "" {
 		return exit.Errorf(exit.Usage, "--password-file is only for a locked account; an app password cannot be chosen")

@@ -70,11 +70,20 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 	if x.lost > 0 {
 		err = exit.Errorf(exit.Partly, "%d messages or keywords could not be written; see above", x.lost)
 	}
-	return c.printResult(e, object{"directory": c.To, "messages": x.messages, "bytes": x.bytes, "mailboxes": x.mailboxes, "lost": x.lost}, err)
+	return c.printResult(e, object{
+		"directory": c.To,
+		"messages":  x.messages,
+		"bytes":     x.bytes,
+		"mailboxes": x.mailboxes,
+		"lost":      x.lost,
+	}, err)
 }
 
+// exportStream carries the parts of an export from the node.
+type exportStream = connect.ServerStreamForClient[adminpb.ExportAccountResponse]
+
 // exportCall is the method of the admin API.
-type exportCall func(context.Context, *adminpb.ExportAccountRequest) (*connect.ServerStreamForClient[adminpb.ExportAccountResponse], error)
+type exportCall func(context.Context, *adminpb.ExportAccountRequest) (*exportStream, error)
 
 // export is one run of the command.
 type export struct {
@@ -116,7 +125,7 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 }
 
 // takeStream writes all parts of the stream, and then the scripts.
-func (x *export) takeStream(st *connect.ServerStreamForClient[adminpb.ExportAccountResponse]) error {
+func (x *export) takeStream(st *exportStream) error {
 	complete := false
 	for st.Receive() {
 		var err error
@@ -257,7 +266,8 @@ func (x *export) writeMessage() error {
 	}
 	if len(lost) > 0 {
 		x.lost++
-		x.bar.printNote("%s: a Maildir folder holds at most 26 keywords, so message %d lacks %q; the manifest lists them", x.box.Name, m.UID, lost)
+		x.bar.printNote("%s: a Maildir folder holds at most 26 keywords, so message %d lacks %q; "+
+			"the manifest lists them", x.box.Name, m.UID, lost)
 	}
 	x.messages++
 	x.bytes += int64(len(m.Raw))

@@ -111,7 +111,9 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 }
 
 // importAccount imports the mail and then the scripts. It returns a report even with an error.
-func (c *accountImportCmd) importAccount(e *env, a adminClient, src migrate.Source, listed []migrate.ListedUIDL) (*migrate.Report, error) {
+func (c *accountImportCmd) importAccount(
+	e *env, a adminClient, src migrate.Source, listed []migrate.ListedUIDL,
+) (*migrate.Report, error) {
 	bar := newProgress(e, "imported")
 	o := migrate.Options{
 		Progress:   bar.show,
@@ -167,7 +169,8 @@ func (c *accountImportCmd) printReport(out io.Writer, r *migrate.Report) error {
 		fmt.Fprintf(w, "%d messages have the UIDL that the POP3 server lists.\n", r.UIDLs)
 	}
 	if !c.Check {
-		fmt.Fprintf(w, "%d messages, %d bytes stored in this run; %d mailboxes complete; %d messages left out\n", r.Stored, r.Bytes, r.Complete, r.Skipped)
+		fmt.Fprintf(w, "%d messages, %d bytes stored in this run; %d mailboxes complete; %d messages left out\n",
+			r.Stored, r.Bytes, r.Complete, r.Skipped)
 		if c.Follow {
 			fmt.Fprintf(w, "%d messages of earlier runs changed, %d removed\n", r.Changed, r.Removed)
 		}
@@ -266,7 +269,8 @@ func (c *accountImportCmd) readLogin(e *env) (cfg remote.Config, err error) {
 	isRemote := func(address string) bool { return address != "" && !isLoopback(address) }
 	leavesHost := isRemote(c.IMAP) || isRemote(c.POP3)
 	if c.TLS == string(remote.None) && leavesHost && !slices.Contains(c.AcceptRisk, riskClear) {
-		return remote.Config{}, exit.Errorf(exit.NotAllowed, "the password would go over the network in the clear (--accept-risk=%s to do it anyway)", riskClear)
+		return remote.Config{}, exit.Errorf(exit.NotAllowed,
+			"the password would go over the network in the clear (--accept-risk=%s to do it anyway)", riskClear)
 	}
 	cfg = remote.Config{User: c.User, OAuth2: c.OAuth2, TLS: remote.TLS(c.TLS)}
 	if cfg.User == "" {

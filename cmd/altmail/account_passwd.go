@@ -79,12 +79,14 @@ func (c *accountImportPasswdCmd) Run(e *env) error {
 			kept++
 		}
 	}
-	fmt.Fprintf(c.textOutput(e), "%d accounts made, %d passwords replaced, %d accounts left as they are\n", made, replaced, kept)
+	fmt.Fprintf(c.textOutput(e), "%d accounts made, %d passwords replaced, %d accounts left as they are\n",
+		made, replaced, kept)
 	switch {
 	case bad > 0:
 		err = exit.Errorf(exit.Partly, "%d lines could not be imported; see above", bad)
 	case kept > 0:
-		err = exit.Errorf(exit.Partly, "%d accounts already exist and keep their passwords (--accept-risk=%s to replace them)", kept, riskReplace)
+		err = exit.Errorf(exit.Partly,
+			"%d accounts already exist and keep their passwords (--accept-risk=%s to replace them)", kept, riskReplace)
 	}
 	return c.printResult(e, object{"created": made, "replaced": replaced, "kept": kept, "invalid_lines": bad}, err)
 }
@@ -100,7 +102,8 @@ func (c *accountImportPasswdCmd) readFile(e *env) (users []passwdLine, bad int, 
 	for n := 1; sc.Scan(); n++ {
 		u, err := c.parseLine(n, sc.Text())
 		if errors.Is(err, passwd.ErrCleartext) {
-			return nil, 0, exit.Errorf(exit.NotAllowed, "%s:%d: %w (--accept-risk=%s to hash and import it)", c.File, n, err, riskPlain)
+			return nil, 0, exit.Errorf(exit.NotAllowed, "%s:%d: %w (--accept-risk=%s to hash and import it)",
+				c.File, n, err, riskPlain)
 		}
 		if err != nil {
 			fmt.Fprintf(e.stderr, "%s:%d: %v\n", c.File, n, err)
@@ -172,7 +175,8 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminClient, u *passwdLine
 		Imported:   !slices.Contains(c.AcceptRisk, riskAddresses),
 	})
 	if refusal, ok := errors.AsType[*connect.Error](err); ok && refusal.Code() == connect.CodePermissionDenied {
-		fmt.Fprintf(e.stderr, "%s:%d: %s (--accept-risk=%s to import it)\n", c.File, u.number, refusal.Message(), riskAddresses)
+		fmt.Fprintf(e.stderr, "%s:%d: %s (--accept-risk=%s to import it)\n",
+			c.File, u.number, refusal.Message(), riskAddresses)
 		return userRefused, nil
 	}
 	if err == nil && !r.Existed {

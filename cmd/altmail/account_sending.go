@@ -50,7 +50,9 @@ func (c *accountSendingCmd) Run(e *env, a adminClient) error {
 	rows := [][]string{
 		{"delay", (time.Duration(r.DelaySeconds) * time.Second).String()},
 		{"queued", formatCount(r.QueuedEntries, "entry", "entries") + ", " + humanize.IBytes(r.QueuedBytes)},
-		{"recipients today", fmt.Sprintf("%d (%d new, %d nonexistent or refusing spam)", r.Recipients, r.NewRecipients, r.UnknownRecipients)},
+		{"recipients today",
+			fmt.Sprintf("%d (%d new, %d nonexistent or refusing spam)",
+				r.Recipients, r.NewRecipients, r.UnknownRecipients)},
 	}
 	if r.IndirectRecipients > 0 {
 		rows = append(rows, []string{"replies and copies today", fmt.Sprint(r.IndirectRecipients)})

@@ -37,7 +37,8 @@ func (c *accountShareCmd) Run(e *env, a adminClient) error {
 	rights, ok := namedRights[c.Rights]
 	if !ok {
 		if !rightLetters.MatchString(c.Rights) {
-			return exit.Errorf(exit.Data, "--rights must be read, write, none, or letters in the order lrswipkxtea, beginning with l")
+			return exit.Errorf(exit.Data,
+				"--rights must be read, write, none, or letters in the order lrswipkxtea, beginning with l")
 		}
 		rights = c.Rights
 	}

@@ -72,7 +72,8 @@ type accountSetCmd struct {
 
 func (c *accountSetCmd) checkUsage() error {
 	if c.termsFlags == (termsFlags{}) && c.Step == "" {
-		return exit.Errorf(exit.Usage, "give at least one of --plan, --paid-until, --customer and --step; the value none removes one")
+		return exit.Errorf(exit.Usage,
+			"give at least one of --plan, --paid-until, --customer and --step; the value none removes one")
 	}
 	return nil
 }
@@ -130,11 +131,17 @@ func (c *accountCloseCmd) Run(e *env, a adminClient) error {
 	case err != nil || c.JSON:
 		return c.printResult(e, r, err)
 	case r.Obstacle != "":
-		_, err = fmt.Fprintf(e.stdout, "%[1]s is closed, and kept because %[2]s. To erase it: altmail account close --now %[1]s\n", c.Address, r.Obstacle)
+		_, err = fmt.Fprintf(e.stdout,
+			"%[1]s is closed, and kept because %[2]s. To erase it: altmail account close --now %[1]s\n",
+			c.Address, r.Obstacle)
 	case r.Erased:
-		_, err = fmt.Fprintf(e.stdout, "%s is erased; its data leaves the disks within store.erase_within, and backups when they are pruned\n", c.Address)
+		_, err = fmt.Fprintf(e.stdout,
+			"%s is erased; its data leaves the disks within store.erase_within, and backups when they are pruned\n",
+			c.Address)
 	default:
-		_, err = fmt.Fprintf(e.stdout, "%[1]s is closed; erasure begins at %[2]s. To undo it until then: altmail account reopen %[1]s\n", c.Address, r.Erasure)
+		_, err = fmt.Fprintf(e.stdout,
+			"%[1]s is closed; erasure begins at %[2]s. To undo it until then: altmail account reopen %[1]s\n",
+			c.Address, r.Erasure)
 	}
 	return err
 }

@@ -64,7 +64,9 @@ func (c *accountUndeleteCmd) Run(e *env) error {
 	}
 
 	if r.KeepSeconds == 0 && c.Keep == "" && !c.Purge {
-		fmt.Fprintf(e.stderr, "! undelete is off for this account, so only altmail backup restore can bring its mail back; to turn it on: altmail account undelete %s --keep 3d\n", c.Address)
+		fmt.Fprintf(e.stderr, "! undelete is off for this account, "+
+			"so only altmail backup restore can bring its mail back; "+
+			"to turn it on: altmail account undelete %s --keep 3d\n", c.Address)
 	}
 	if c.JSON {
 		return printJSON(e.stdout, r)
@@ -76,7 +78,8 @@ func (c *accountUndeleteCmd) Run(e *env) error {
 func printDeleted(e *env, r *adminpb.Deleted, restoring bool) error {
 	head := "undelete time: " + formatUndeleteTime(r.KeepSeconds)
 	if restoring {
-		head = "restored " + formatMessageCount(int(r.RestoredMessages)) + " and " + formatCount(r.RestoredMailboxes, "mailbox", "mailboxes")
+		messages := formatMessageCount(int(r.RestoredMessages))
+		head = "restored " + messages + " and " + formatCount(r.RestoredMailboxes, "mailbox", "mailboxes")
 	}
 	if len(r.Mailboxes) == 0 {
 		_, err := fmt.Fprintf(e.stdout, "%s\nno deleted mail is left to recover\n", head)

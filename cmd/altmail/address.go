@@ -112,7 +112,8 @@ func (c *addressReleaseCmd) Run(e *env, a adminClient) error {
 	case err != nil || c.JSON:
 		return c.printResult(e, r, err)
 	case r.WasHeld:
-		_, err = fmt.Fprintf(e.stdout, "%s is free; its next owner gets any mail that is meant for the former one\n", c.Address)
+		_, err = fmt.Fprintf(e.stdout, "%s is free; its next owner gets any mail that is meant for the former one\n",
+			c.Address)
 	default:
 		_, err = fmt.Fprintf(e.stdout, "%s is not held\n", c.Address)
 	}
@@ -157,7 +158,8 @@ func (c *addressForwardCmd) Run(e *env, a adminClient) error {
 	case len(r.Targets) == 0:
 		_, err = fmt.Fprintf(e.stdout, "%s is not forwarded\n", c.Address)
 	default:
-		_, err = fmt.Fprintf(e.stdout, "%s is forwarded to %s; the account keeps a copy\n", c.Address, strings.Join(r.Targets, ", "))
+		_, err = fmt.Fprintf(e.stdout, "%s is forwarded to %s; the account keeps a copy\n",
+			c.Address, strings.Join(r.Targets, ", "))
 	}
 	return err
 }

@@ -107,8 +107,10 @@ func (c *backupGrantCmd) Run(e *env) (err error) {
 	}
 
 	fmt.Fprintf(c.textOutput(e), "%s may pull backups; its credential is in %s\nCA %s\n", c.Name, c.Out, r.Ca)
-	fmt.Fprintf(e.stderr, "Move that file to the backup host and run there: altmail backup pull --credential %s --repo DIR\n"+
-		"The age identity of a recipient decrypts all mail, password hashes and keys. Do not keep it on a node.\n", filepath.Base(c.Out))
+	fmt.Fprintf(e.stderr,
+		"Move that file to the backup host and run there: altmail backup pull --credential %s --repo DIR\n"+
+			"The age identity of a recipient decrypts all mail, password hashes and keys. Do not keep it on a node.\n",
+		filepath.Base(c.Out))
 	return c.printResult(e, object{"name": c.Name, "credential_file": c.Out, "cluster": r.Cluster, "ca": r.Ca}, nil)
 }
 
@@ -165,7 +167,9 @@ func (c *backupGrantsCmd) Run(e *env, a adminClient) error {
 		if g.LastPull != 0 {
 			last = time.Unix(g.LastPull, 0).UTC().Format(time.RFC3339)
 		}
-		rows = append(rows, []string{g.Name, time.Unix(g.Created, 0).UTC().Format(time.RFC3339), strings.Join(g.Recipients, ","), last})
+		rows = append(rows, []string{
+			g.Name, time.Unix(g.Created, 0).UTC().Format(time.RFC3339), strings.Join(g.Recipients, ","), last,
+		})
 	}
 	return printTable(e.stdout, []string{"NAME", "GRANTED", "RECIPIENTS", "LAST PULL"}, rows)
 }
@@ -189,7 +193,8 @@ func (f repoFlag) openStorage(context.Context) (repo.Storage, error) {
 		return st, nil
 	}
 	if f.S3Keys != "" {
-		return nil, exit.Errorf(exit.Usage, "--s3-keys is for a bucket, but %s names a directory; write s3://HOST/BUCKET/FOLDER", f.Repo)
+		return nil, exit.Errorf(exit.Usage,
+			"--s3-keys is for a bucket, but %s names a directory; write s3://HOST/BUCKET/FOLDER", f.Repo)
 	}
 	path, err := filepath.Abs(f.Repo)
 	if err != nil {
@@ -297,14 +302,22 @@ func (c *backupPullCmd) printPulled(e *env, res *pull.Result) error {
 	s := res.Snapshot
 	var err error
 	if res.Unavailable > 0 {
-		err = exit.Errorf(exit.Partly, "the snapshot lacks %s that the cluster's bucket did not supply; see altmail bucket status, then pull again",
+		err = exit.Errorf(exit.Partly, "the snapshot lacks %s that the cluster's bucket did not supply; "+
+			"see altmail bucket status, then pull again",
 			formatCount(res.Unavailable, "body", "bodies"))
 	}
 	if c.JSON {
 		out := map[string]any{
-			"snapshot": s.ID, "time": s.Time().Format(time.RFC3339), "node": s.Core.Node, "moved": res.Moved,
-			"metadata": res.Sealed, "lists": res.Lists, "new": res.New, "bodies": res.Bodies, "expunged_meanwhile": res.Gone,
-			"unavailable": res.Unavailable,
+			"snapshot":           s.ID,
+			"time":               s.Time().Format(time.RFC3339),
+			"node":               s.Core.Node,
+			"moved":              res.Moved,
+			"metadata":           res.Sealed,
+			"lists":              res.Lists,
+			"new":                res.New,
+			"bodies":             res.Bodies,
+			"expunged_meanwhile": res.Gone,
+			"unavailable":        res.Unavailable,
 		}
 		if !res.Since.IsZero() {
 			out["logs_since"] = res.Since.Format(time.RFC3339)
@@ -316,7 +329,8 @@ func (c *backupPullCmd) printPulled(e *env, res *pull.Result) error {
 		messages += g.Bodies
 	}
 	fmt.Fprintf(e.stdout, "snapshot %s of %s: %s, %d of them new; %s moved (%s metadata)\n",
-		s.Short(), s.Time().Format(time.RFC3339), formatCount(messages, "body", "bodies"), res.Bodies, humanize.IBytes(uint64(res.Moved)), humanize.IBytes(uint64(res.Sealed+res.Lists)))
+		s.Short(), s.Time().Format(time.RFC3339), formatCount(messages, "body", "bodies"), res.Bodies,
+		humanize.IBytes(uint64(res.Moved)), humanize.IBytes(uint64(res.Sealed+res.Lists)))
 	return err
 }
 
@@ -372,7 +386,10 @@ func (c *backupListCmd) Run(e *env) error {
 		}
 		lines = append(lines, l)
 		from := cmp.Or(s.Core.Name, fmt.Sprintf("%.12s", l.Node))
-		rows = append(rows, []string{s.Short(), l.Time, from, fmt.Sprint(l.Bodies), humanize.IBytes(uint64(l.Bytes)), humanize.IBytes(uint64(l.New)), l.Logs})
+		rows = append(rows, []string{
+			s.Short(), l.Time, from, fmt.Sprint(l.Bodies),
+			humanize.IBytes(uint64(l.Bytes)), humanize.IBytes(uint64(l.New)), l.Logs,
+		})
 	}
 	if c.JSON {
 		err = writeJSON(e.stdout, map[string]any{"snapshots": lines, "unreadable": len(bad)})
@@ -459,7 +476,8 @@ func printDamage(e *env, v *repo.Verified) {
 		fmt.Fprintf(e.stdout, "! %s cannot be fully restored: %d objects are lost\n", name, n)
 	}
 	fmt.Fprintf(e.stdout, "%s, %s, %s read: %d files damaged or missing\n",
-		formatCount(v.Snapshots, "snapshot", "snapshots"), formatCount(v.Packs, "pack", "packs"), humanize.IBytes(uint64(v.Bytes)), len(v.Problems))
+		formatCount(v.Snapshots, "snapshot", "snapshots"), formatCount(v.Packs, "pack", "packs"),
+		humanize.IBytes(uint64(v.Bytes)), len(v.Problems))
 }
 
 type backupPruneCmd struct {
@@ -521,7 +539,8 @@ func (c *backupPruneCmd) Run(e *env) (err error) {
 	}
 	leave = slices.DeleteFunc(leave, func(s *repo.Snapshot) bool {
 		if read[s.Name] {
-			fmt.Fprintf(e.stderr, "keeping snapshot %s of %s because it is being restored\n", s.Short(), s.Time().Format(time.RFC3339))
+			fmt.Fprintf(e.stderr, "keeping snapshot %s of %s because it is being restored\n",
+				s.Short(), s.Time().Format(time.RFC3339))
 			stay = append(stay, s)
 		}
 		return read[s.Name]
@@ -556,7 +575,8 @@ func (c *backupPruneCmd) removeSnapshots(e *env, w *repo.Writer, leave []*repo.S
 		return writeJSON(e.stdout, p)
 	}
 	fmt.Fprintf(e.stdout, "%s kept, %d removed; %s removed, %s freed\n",
-		formatCount(kept, "snapshot", "snapshots"), p.Snapshots, formatCount(p.Packs, "pack", "packs"), humanize.IBytes(uint64(p.Bytes)))
+		formatCount(kept, "snapshot", "snapshots"), p.Snapshots, formatCount(p.Packs, "pack", "packs"),
+		humanize.IBytes(uint64(p.Bytes)))
 	if p.Rewritten > 0 {
 		fmt.Fprintf(e.stdout, "%d packs were replaced; the next prune removes them\n", p.Rewritten)
 	}

@@ -30,7 +30,8 @@ type restoreTarget struct {
 // storeMail puts mail from a backup into the running cluster.
 func (c *restoreTarget) storeMail(e *env, x *restore.Extract) error {
 	if c.Back && (x.Mailbox == nil || c.Into != "") {
-		return exit.Errorf(exit.Usage, "--back needs a file written with --mailbox and without --uid, and cannot be used with --into")
+		return exit.Errorf(exit.Usage,
+			"--back needs a file written with --mailbox and without --uid, and cannot be used with --into")
 	}
 	address, err := c.chooseAccount(e, x)
 	if err != nil {
@@ -61,8 +62,10 @@ func (c *restoreTarget) chooseAccount(e *env, x *restore.Extract) (string, error
 		return "", err
 	}
 	if owner.Id != x.AccountID {
-		return "", exit.Errorf(exit.NotAllowed, "%s now belongs to the account %s, but this mail is that of the account %s; nothing was restored. "+
-			"Name the account that should get it with --to; altmail account list --json shows the ids", x.Account, owner.Id, x.AccountID)
+		return "", exit.Errorf(exit.NotAllowed,
+			"%s now belongs to the account %s, but this mail is that of the account %s; nothing was restored. "+
+				"Name the account that should get it with --to; altmail account list --json shows the ids",
+			x.Account, owner.Id, x.AccountID)
 	}
 	return x.Account, nil
 }
@@ -98,7 +101,9 @@ func (c *backupRestoreCmd) restoreAccount(e *env, src *restore.Source) (err erro
 }
 
 // buildExtract selects what the flags ask for: the whole account, a mailbox or one message.
-func (c *backupRestoreCmd) buildExtract(e *env, src *restore.Source, r *restore.Reader, acc *lookup.Account) (*restore.Extract, error) {
+func (c *backupRestoreCmd) buildExtract(
+	e *env, src *restore.Source, r *restore.Reader, acc *lookup.Account,
+) (*restore.Extract, error) {
 	first, last := mailstore.UID(1), mailstore.UID(math.MaxUint32)
 	if c.UID != 0 {
 		first, last = mailstore.UID(c.UID), mailstore.UID(c.UID)
@@ -124,7 +129,8 @@ func (c *backupRestoreCmd) buildExtract(e *env, src *restore.Source, r *restore.
 	}
 	b, err := acc.Mailbox(c.Mailbox)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return nil, exit.Errorf(exit.Data, "the account has no mailbox %q in this snapshot; try another --snapshot", c.Mailbox)
+		return nil, exit.Errorf(exit.Data, "the account has no mailbox %q in this snapshot; try another --snapshot",
+			c.Mailbox)
 	}
 	if err != nil {
 		return nil, explainRepoError(err)
@@ -157,7 +163,8 @@ func (c *backupRestoreCmd) checkMessageExists(x *restore.Extract) error {
 		return explainRepoError(err)
 	}
 	if !found {
-		return exit.Errorf(exit.Data, "the mailbox has no message with UID %d in this snapshot; try another --snapshot", c.UID)
+		return exit.Errorf(exit.Data, "the mailbox has no message with UID %d in this snapshot; try another --snapshot",
+			c.UID)
 	}
 	return nil
 }
@@ -173,9 +180,16 @@ func (c *backupRestoreCmd) writeExtract(e *env, x *restore.Extract, path string)
 		return errors.Join(err, os.Remove(path))
 	}
 	fmt.Fprintln(c.textOutput(e), key)
-	fmt.Fprintf(e.stderr, "Wrote %s to %s. The printed key opens only this file.\nCopy the file to a node and run there: altmail backup load %s\n",
+	fmt.Fprintf(e.stderr, "Wrote %s to %s. The printed key opens only this file.\n"+
+		"Copy the file to a node and run there: altmail backup load %s\n",
 		formatMessageCount(written), path, filepath.Base(path))
-	return c.printResult(e, object{"file": path, "key": key, "as_of": x.Time.Format(time.RFC3339), "messages": written, "lost": lost}, explainLostMessages(lost))
+	return c.printResult(e, object{
+		"file":     path,
+		"key":      key,
+		"as_of":    x.Time.Format(time.RFC3339),
+		"messages": written,
+		"lost":     lost,
+	}, explainLostMessages(lost))
 }
 
 type backupLoadCmd struct {
@@ -211,10 +225,18 @@ func explainLostMessages(n int) error {
 	if n == 0 {
 		return nil
 	}
-	return exit.Errorf(exit.Partly, "could not restore %s: deleted during the pull, or damaged in the repository; try another snapshot", formatMessageCount(n))
+	return exit.Errorf(exit.Partly,
+		"could not restore %s: deleted during the pull, or damaged in the repository; try another snapshot",
+		formatMessageCount(n))
 }
 
 // describeRestore returns the result of putting mail of x into a folder.
 func describeRestore(x *restore.Extract, address, folder string, messages, lost int) object {
-	return object{"account": address, "folder": folder, "as_of": x.Time.Format(time.RFC3339), "messages": messages, "lost": lost}
+	return object{
+		"account":  address,
+		"folder":   folder,
+		"as_of":    x.Time.Format(time.RFC3339),
+		"messages": messages,
+		"lost":     lost,
+	}
 }

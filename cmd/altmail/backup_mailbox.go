@@ -114,6 +114,8 @@ func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract, addres
 			fmt.Fprintln(e.stderr, f)
 		}
 	}
-	fmt.Fprintf(c.textOutput(e), "%s is back as of %s: %s, with their UIDs\n", box.Name, x.Time.Format("2006-01-02 15:04:05"), formatMessageCount(report.Stored))
-	return c.printResult(e, describeRestore(x, address, box.Name, report.Stored, report.Skipped), explainLostMessages(report.Skipped))
+	fmt.Fprintf(c.textOutput(e), "%s is back as of %s: %s, with their UIDs\n",
+		box.Name, x.Time.Format(time.DateTime), formatMessageCount(report.Stored))
+	return c.printResult(e, describeRestore(x, address, box.Name, report.Stored, report.Skipped),
+		explainLostMessages(report.Skipped))
 }

@@ -17,7 +17,9 @@ import (
 const octetsStep = 512 << 10
 
 // openSnapshotAccount opens the account in a snapshot; dir is an empty directory.
-func (c *backupRestoreCmd) openSnapshotAccount(e *env, src *restore.Source, dir string, bar *bar) (*restore.Reader, *lookup.Account, error) {
+func (c *backupRestoreCmd) openSnapshotAccount(
+	e *env, src *restore.Source, dir string, bar *bar,
+) (*restore.Reader, *lookup.Account, error) {
 	r, err := restore.NewReader(e.ctx, src, dir, func(done, all int) {
 		bar.showCount("reading", done, all, "pieces of metadata")
 	})
@@ -35,7 +37,8 @@ func (c *backupRestoreCmd) openSnapshotAccount(e *env, src *restore.Source, dir 
 func (c *backupRestoreCmd) openAccount(e *env, r *restore.Reader) (*lookup.Account, error) {
 	acc, err := r.Account(e.ctx, c.Account)
 	if errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrNoAccount) {
-		return nil, exit.Errorf(exit.NoAccount, "no account has the address %s in this snapshot; try another --snapshot", c.Account)
+		return nil, exit.Errorf(exit.NoAccount,
+			"no account has the address %s in this snapshot; try another --snapshot", c.Account)
 	}
 	if err != nil {
 		return nil, explainRepoError(err)
@@ -48,9 +51,11 @@ func (c *backupRestoreCmd) openAccount(e *env, r *restore.Reader) (*lookup.Accou
 
 // unlockAccount opens the mail of an account that was locked with its password.
 func (c *backupRestoreCmd) unlockAccount(e *env, r *restore.Reader, acc *lookup.Account) (*lookup.Account, error) {
-	secret, err := readSecret(e, c.PasswordFile, "The mail of "+c.Account+" was locked. Password at the time of the backup, or recovery code: ")
+	prompt := "The mail of " + c.Account + " was locked. Password at the time of the backup, or recovery code: "
+	secret, err := readSecret(e, c.PasswordFile, prompt)
 	if err != nil {
-		return nil, exit.Errorf(exit.NotAllowed, "the mail of %s was locked; give its password with --password-file: %w", c.Account, err)
+		return nil, exit.Errorf(exit.NotAllowed,
+			"the mail of %s was locked; give its password with --password-file: %w", c.Account, err)
 	}
 	acc, err = r.Unlock(acc, secret)
 	if errors.Is(err, mailstore.ErrNotPermitted) {
@@ -98,8 +103,10 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (
 	}
 	bar.end()
 	if restorer.DroppedKeywords > 0 {
-		fmt.Fprintf(e.stderr, "! %d keywords were left out, because a message or the account has too many\n", restorer.DroppedKeywords)
+		fmt.Fprintf(e.stderr, "! %d keywords were left out, because a message or the account has too many\n",
+			restorer.DroppedKeywords)
 	}
-	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into %s of %s\n", formatMessageCount(restorer.Stored), x.Time.Format(time.DateTime), into, to)
+	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into %s of %s\n",
+		formatMessageCount(restorer.Stored), x.Time.Format(time.DateTime), into, to)
 	return describeRestore(x, to, into, restorer.Stored, lost), explainLostMessages(lost)
 }

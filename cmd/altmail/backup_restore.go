@@ -69,7 +69,8 @@ func (c *backupRestoreCmd) Run(e *env) (err error) {
 	}
 	unmark, markErr := src.Repo.Reading(e.ctx, time.Now(), src.Snapshots()...)
 	if markErr != nil { // the repository may be a read-only copy
-		fmt.Fprintf(e.stderr, "! could not mark the snapshot as in use; do not prune until the restore has finished: %v\n", markErr)
+		fmt.Fprintf(e.stderr,
+			"! could not mark the snapshot as in use; do not prune until the restore has finished: %v\n", markErr)
 	} else {
 		defer func() {
 			// An unfinished restore of a cluster keeps the mark, because the same command resumes it.
@@ -138,7 +139,9 @@ func explainSnapshotError(err error) error {
 
 // findSnapshot returns the snapshot that is asked for. With --at, that is the newest one before
 // that time, and next is the following one, whose logs lead to that time.
-func (c *backupRestoreCmd) findSnapshot(ctx context.Context, r *repo.Repo) (snap, next *repo.Snapshot, at time.Time, err error) {
+func (c *backupRestoreCmd) findSnapshot(
+	ctx context.Context, r *repo.Repo,
+) (snap, next *repo.Snapshot, at time.Time, err error) {
 	if c.At == "" {
 		snap, err = r.Find(ctx, c.Snapshot)
 		return snap, nil, at, explainRepoError(err)
@@ -230,9 +233,18 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 
 	c.printRestored(e, cfg, src, next.Cluster, bucket, done)
 	return c.printResult(e, object{
-		"cluster": next.Cluster, "as_of": src.Time().Format(time.RFC3339), "accounts": done.Accounts, "messages": done.Messages - done.Expunged,
-		"expunged_meanwhile": done.Expunged, "closed_accounts": done.Closed, "lost": done.Lost, "logins_open": c.Open,
-		"offloaded_bodies": done.InBucket.Bodies, "prefix": plan.Prefix, "former_prefix": done.FormerPrefix, "access": done.Rights.List,
+		"cluster":             next.Cluster,
+		"as_of":               src.Time().Format(time.RFC3339),
+		"accounts":            done.Accounts,
+		"messages":            done.Messages - done.Expunged,
+		"expunged_meanwhile":  done.Expunged,
+		"closed_accounts":     done.Closed,
+		"lost":                done.Lost,
+		"logins_open":         c.Open,
+		"offloaded_bodies":    done.InBucket.Bodies,
+		"prefix":              plan.Prefix,
+		"former_prefix":       done.FormerPrefix,
+		"access":              done.Rights.List,
 		"unreadable_accounts": done.Unreadable,
 	}, describeLosses(done))
 }
@@ -268,25 +280,34 @@ func refoundCluster(e *env, cfg *config.Config, ring *keyring.Ring, src *restore
 }
 
 // printRestored prints what was restored, and what the operator must do next.
-func (c *backupRestoreCmd) printRestored(e *env, cfg *config.Config, src *restore.Source, clusterID string, bucket *offload.Settings, done offline.Restored) {
+func (c *backupRestoreCmd) printRestored(
+	e *env, cfg *config.Config, src *restore.Source, clusterID string, bucket *offload.Settings, done offline.Restored,
+) {
 	fmt.Fprintf(c.textOutput(e), "restored cluster %s as of %s: %s, %s\n",
-		clusterID, src.Time().Format(time.RFC3339), formatCount(done.Accounts, "account", "accounts"), formatCount(done.Messages-done.Expunged, "message", "messages"))
+		clusterID, src.Time().Format(time.RFC3339), formatCount(done.Accounts, "account", "accounts"),
+		formatCount(done.Messages-done.Expunged, "message", "messages"))
 	if done.Expunged > 0 {
-		fmt.Fprintf(c.textOutput(e), "! %s deleted before a pull could copy them, so no backup has them\n", formatCount(done.Expunged, "message was", "messages were"))
+		fmt.Fprintf(c.textOutput(e), "! %s deleted before a pull could copy them, so no backup has them\n",
+			formatCount(done.Expunged, "message was", "messages were"))
 	}
 	if done.Closed > 0 {
-		fmt.Fprintf(c.textOutput(e), "%d accounts were made or closed while that backup was pulled, and are closed\n", done.Closed)
+		fmt.Fprintf(c.textOutput(e), "%d accounts were made or closed while that backup was pulled, and are closed\n",
+			done.Closed)
 	}
 	fmt.Fprintf(e.stderr, "Later mail and changes are lost. Existing UIDs are kept; new UIDs start much higher.\n"+
 		"Keep a copy of %s. Now start it: %s\n"+
 		"Then add the other nodes, with empty data directories: altmail cluster token, altmail cluster join.\n"+
 		"Backups need a new grant.\n", cfg.KeyPlace(), c.startCommand())
 	if bucket != nil {
-		fmt.Fprintf(c.textOutput(e), "%s in the bucket %s, folder %s\n", formatBodies(done.InBucket.Bodies, done.InBucket.Bytes), bucket.Address, bucket.Prefix)
-		fmt.Fprintln(e.stderr, "Keep this backup, and pull into the same repository: the nodes hold no copy of those bodies.")
+		fmt.Fprintf(c.textOutput(e), "%s in the bucket %s, folder %s\n",
+			formatBodies(done.InBucket.Bodies, done.InBucket.Bytes), bucket.Address, bucket.Prefix)
+		fmt.Fprintln(e.stderr,
+			"Keep this backup, and pull into the same repository: the nodes hold no copy of those bodies.")
 	}
 	if done.FormerPrefix != "" {
-		fmt.Fprintf(e.stderr, "This cluster never uses the former folder %s of %s. Delete it once no former node can run again.\n", done.FormerPrefix, done.FormerAddress)
+		fmt.Fprintf(e.stderr,
+			"This cluster never uses the former folder %s of %s. Delete it once no former node can run again.\n",
+			done.FormerPrefix, done.FormerAddress)
 	}
 	reportNextSteps(e, c.Open, done.Rights)
 }
@@ -298,7 +319,8 @@ func describeLosses(done offline.Restored) error {
 		err = exit.Errorf(exit.Partly, "%d bodies are lost: the repository is damaged", done.Lost)
 	}
 	if len(done.Unreadable) > 0 {
-		err = errors.Join(err, exit.Errorf(exit.Partly, "%s; take that mail from another snapshot with altmail backup restore --account", done.Unreadable.Describe()))
+		err = errors.Join(err, exit.Errorf(exit.Partly,
+			"%s; take that mail from another snapshot with altmail backup restore --account", done.Unreadable.Describe()))
 	}
 	return err
 }
@@ -341,14 +363,17 @@ func beginRestore(e *env, cfg *config.Config, p *restorePlan) error {
 	err = json.Unmarshal(b, &old)
 	isSame := old.Repo == p.Repo && old.Snapshot == p.Snapshot && old.At == p.At
 	if err != nil || !isSame {
-		return exit.Errorf(exit.NotAllowed, "a restore of another snapshot (%.12s) is unfinished in %s; finish it, or empty the directory", old.Snapshot, cfg.DataDir)
+		return exit.Errorf(exit.NotAllowed,
+			"a restore of another snapshot (%.12s) is unfinished in %s; finish it, or empty the directory",
+			old.Snapshot, cfg.DataDir)
 	}
 	if old.Bucket == p.Bucket {
 		p.Prefix = old.Prefix
 		return nil
 	}
 	if old.Bucket != "" {
-		fmt.Fprintf(e.stderr, "! the interrupted restore may have left objects in the folder %s of %s; delete it\n", old.Prefix, old.Bucket)
+		fmt.Fprintf(e.stderr, "! the interrupted restore may have left objects in the folder %s of %s; delete it\n",
+			old.Prefix, old.Bucket)
 	}
 	return savePlan(path, p)
 }

@@ -88,7 +88,8 @@ func (f *bucketFlags) finishChange(e *env, a adminClient, b *adminpb.Bucket) (er
 		fmt.Fprintln(e.stderr, "The nodes work in the background; altmail bucket status shows the progress.")
 		return f.printResult(e, b, nil)
 	}
-	fmt.Fprintf(e.stderr, "Each body is read back %s after its upload, and only then freed.\n", formatSeconds(b.SettleSeconds))
+	fmt.Fprintf(e.stderr, "Each body is read back %s after its upload, and only then freed.\n",
+		formatSeconds(b.SettleSeconds))
 	first := sumGroups(b).OffloadedBytes
 	b, err = followBucket(e, a, func(b *adminpb.Bucket, progress *bar) bool {
 		sum := sumGroups(b)
@@ -259,7 +260,8 @@ func printBucket(w io.Writer, b *adminpb.Bucket) error {
 			swept = humanize.Time(time.Unix(g.LastSweep, 0))
 		}
 		rows = append(rows, []string{
-			fmt.Sprint(g.Group), formatBodies(g.LocalBodies, g.LocalBytes), formatBodies(g.OffloadedBodies, g.OffloadedBytes),
+			fmt.Sprint(g.Group), formatBodies(g.LocalBodies, g.LocalBytes),
+			formatBodies(g.OffloadedBodies, g.OffloadedBytes),
 			backlog, swept, strconv.FormatUint(g.Missing, 10),
 		})
 	}
@@ -289,7 +291,8 @@ func (c *bucketClaimCmd) Run(e *env, a adminClient) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(c.textOutput(e), "this cluster owns the folder %s again. It deletes objects once no other cluster has shown itself for %s\n",
+	fmt.Fprintf(c.textOutput(e),
+		"this cluster owns the folder %s again. It deletes objects once no other cluster has shown itself for %s\n",
 		b.Prefix, formatSeconds(2*b.SettleSeconds))
 	return c.printResult(e, b, nil)
 }
@@ -307,7 +310,8 @@ func (c *bucketDetachCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 	all := sumGroups(b)
-	fmt.Fprintf(e.stderr, "Bringing %s back. That goes on by itself, whatever happens to this command.\n", formatBodies(all.OffloadedBodies, all.OffloadedBytes))
+	fmt.Fprintf(e.stderr, "Bringing %s back. That goes on by itself, whatever happens to this command.\n",
+		formatBodies(all.OffloadedBodies, all.OffloadedBytes))
 	if c.NoWait {
 		return c.printResult(e, b, nil)
 	}
@@ -324,7 +328,8 @@ func (c *bucketDetachCmd) Run(e *env, a adminClient) error {
 	case !b.Attached:
 		fmt.Fprintln(c.textOutput(e), "all mail is on the nodes, and the bucket is detached")
 	case b.Detaching:
-		fmt.Fprintf(c.textOutput(e), "all mail is on the nodes. Deleting the objects begins in %s; keep the bucket and its keys until altmail bucket status says that no bucket is attached\n",
+		fmt.Fprintf(c.textOutput(e), "all mail is on the nodes. Deleting the objects begins in %s; "+
+			"keep the bucket and its keys until altmail bucket status says that no bucket is attached\n",
 			formatSeconds(2*b.SettleSeconds))
 	default:
 		return exit.Errorf(exit.Failed, "somebody cancelled the detach")

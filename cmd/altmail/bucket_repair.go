@@ -54,16 +54,24 @@ func (c *bucketRepairCmd) Run(e *env, a adminClient) (err error) {
 	}
 	fmt.Fprintf(c.textOutput(e), "%s restored from the backup\n", formatCount(r.repaired, "body", "bodies"))
 	if r.stillLost > 0 {
-		fmt.Fprintf(c.textOutput(e), "%s lost earlier, and not in this backup\n", formatCount(r.stillLost, "body", "bodies"))
+		fmt.Fprintf(c.textOutput(e), "%s lost earlier, and not in this backup\n",
+			formatCount(r.stillLost, "body", "bodies"))
 	}
 	switch {
 	case r.declared > 0:
-		err = exit.Errorf(exit.Partly, "%s declared lost; the messages are shown without content", formatCount(r.declared, "body", "bodies"))
+		err = exit.Errorf(exit.Partly, "%s declared lost; the messages are shown without content",
+			formatCount(r.declared, "body", "bodies"))
 	case r.lacking > 0 && len(c.AcceptRisk) == 0:
-		err = exit.Errorf(exit.Partly, "the backup lacks %s too; altmail bucket status names the messages. Try another repository, or give them up with --accept-risk=lose-messages",
+		err = exit.Errorf(exit.Partly, "the backup lacks %s too; altmail bucket status names the messages. "+
+			"Try another repository, or give them up with --accept-risk=lose-messages",
 			formatCount(r.lacking, "body", "bodies"))
 	}
-	return c.printResult(e, object{"repaired": r.repaired, "not_in_backup": r.lacking, "declared_lost": r.declared, "lost_earlier": r.stillLost}, err)
+	return c.printResult(e, object{
+		"repaired":      r.repaired,
+		"not_in_backup": r.lacking,
+		"declared_lost": r.declared,
+		"lost_earlier":  r.stillLost,
+	}, err)
 }
 
 // repairGroups repairs the lost bodies of each group, and with a bucket also its missing objects.
@@ -162,7 +170,9 @@ func (r *bucketRepair) repairBodies(group uint32, list []repo.Body, lost bool) e
 }
 
 // sendBodies returns the ids of the bodies that the backup lacks.
-func (r *bucketRepair) sendBodies(group uint32, list []repo.Body, send func(*adminpb.RepairBodiesRequest) error) (lacking [][]byte, err error) {
+func (r *bucketRepair) sendBodies(
+	group uint32, list []repo.Body, send func(*adminpb.RepairBodiesRequest) error,
+) (lacking [][]byte, err error) {
 	for _, b := range list {
 		r.examined++
 		r.progress.showCount("repairing", r.examined, r.found, "bodies")

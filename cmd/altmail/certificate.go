@@ -26,7 +26,8 @@ func (c *certificateListCmd) Run(e *env, a adminClient) error {
 		return printJSON(e.stdout, r)
 	}
 	if len(r.Certificates) == 0 {
-		fmt.Fprintln(e.stderr, "this node has only its self-signed certificate; set tls.cert_file, or run altmail config set acme.directory URL")
+		fmt.Fprintln(e.stderr, "this node has only its self-signed certificate; "+
+			"set tls.cert_file, or run altmail config set acme.directory URL")
 		return nil
 	}
 	var rows [][]string
@@ -62,7 +63,8 @@ func (c *certificateRenewCmd) Run(e *env, a adminClient) error {
 		fmt.Fprintln(e.stdout, "ordering", name)
 	}
 	if len(r.Names) == 0 {
-		fmt.Fprintln(e.stderr, "no certificate is missing or due; to replace one anyway, run altmail certificate renew NAME")
+		fmt.Fprintln(e.stderr,
+			"no certificate is missing or due; to replace one anyway, run altmail certificate renew NAME")
 	} else {
 		fmt.Fprintln(e.stderr, "altmail certificate list shows the result")
 	}

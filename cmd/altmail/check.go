@@ -41,7 +41,8 @@ func (c *checkCmd) Run(e *env) error {
 		return exit.Errorf(exit.Failed, "the stores are not consistent; run altmail check --repair on the running node")
 	}
 	if r.MissingObjects > 0 {
-		return exit.Errorf(exit.Partly, "objects in the bucket are missing; restore them with: altmail bucket repair --repo REPO")
+		return exit.Errorf(exit.Partly,
+			"objects in the bucket are missing; restore them with: altmail bucket repair --repo REPO")
 	}
 	return nil
 }
@@ -78,7 +79,8 @@ func (c *checkCmd) printReport(e *env, r *adminpb.CheckResponse) error {
 		fmt.Fprintln(e.stdout, p)
 	}
 	if r.OffloadedBodies > 0 {
-		fmt.Fprintf(e.stdout, "%s in the bucket, not read by this check; %d reported missing\n", formatCount(r.OffloadedBodies, "body", "bodies"), r.MissingObjects)
+		fmt.Fprintf(e.stdout, "%s in the bucket, not read by this check; %d reported missing\n",
+			formatCount(r.OffloadedBodies, "body", "bodies"), r.MissingObjects)
 	}
 	_, err := fmt.Fprintf(e.stdout, "%s, %s, %s, %s: %d problems\n",
 		formatCount(r.Accounts, "account", "accounts"), formatCount(r.Mailboxes, "mailbox", "mailboxes"),

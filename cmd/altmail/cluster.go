@@ -66,7 +66,9 @@ func (c *clusterInitCmd) Run(e *env) error {
 		return err
 	}
 	fmt.Fprintf(c.textOutput(e), "cluster %s begun by node %s (%s)\n", id.Cluster, cfg.Name, id.Node)
-	fmt.Fprintf(e.stderr, "Keep a copy of %s in a safe place: without it this node's data cannot be read.\nNow start it: %s\n", cfg.KeyPlace(), c.startCommand())
+	fmt.Fprintf(e.stderr,
+		"Keep a copy of %s in a safe place: without it this node's data cannot be read.\nNow start it: %s\n",
+		cfg.KeyPlace(), c.startCommand())
 	return c.printResult(e, object{"cluster": id.Cluster, "node": id.Node, "name": cfg.Name}, nil)
 }
 
@@ -98,7 +100,8 @@ func (c *clusterJoinCmd) Run(e *env) error {
 		return err
 	}
 	fmt.Fprintf(c.textOutput(e), "node %s (%s) is a member of cluster %s\n", cfg.Name, id.Node, id.Cluster)
-	fmt.Fprintf(e.stderr, "Now start it: %s\nIt then copies all data; altmail cluster status shows the progress.\n", c.startCommand())
+	fmt.Fprintf(e.stderr, "Now start it: %s\nIt then copies all data; altmail cluster status shows the progress.\n",
+		c.startCommand())
 	return c.printResult(e, object{"cluster": id.Cluster, "node": id.Node, "name": cfg.Name}, nil)
 }
 
@@ -115,9 +118,11 @@ func joinCluster(e *env, path string, tok *pki.Token) (*config.Config, member.Id
 	id, err := member.Join(e.ctx, ring, tok, cfg.Name, cfg.Cluster.AdvertiseAddr(), server.FeatureLevel)
 	switch {
 	case errors.Is(err, member.ErrNoToken):
-		err = exit.Errorf(exit.NotAllowed, "the token was used already or has expired, or was revoked. Create another on a running node: altmail cluster token")
+		err = exit.Errorf(exit.NotAllowed, "the token was used already or has expired, or was revoked. "+
+			"Create another on a running node: altmail cluster token")
 	case errors.Is(err, member.ErrNameTaken): // the command can be repeated with another name
-		err = exit.Errorf(exit.Config, "%w; if that node is lost, altmail cluster evict %s on another node frees the name", err, cfg.Name)
+		err = exit.Errorf(exit.Config,
+			"%w; if that node is lost, altmail cluster evict %s on another node frees the name", err, cfg.Name)
 	default:
 		err = exit.With(exit.Unavailable, err)
 	}
@@ -133,7 +138,8 @@ func newKeyring(e *env, path string, restoring bool) (*config.Config, *keyring.R
 		return nil, nil, err
 	}
 	if cfg.Key.Source == config.SourcePeers {
-		return nil, nil, exit.Errorf(exit.Config, "a new node begins with a key of its own: key.source = \"file\" first, and altmail key source peers when it runs")
+		return nil, nil, exit.Errorf(exit.Config, "a new node begins with a key of its own: "+
+			"key.source = \"file\" first, and altmail key source peers when it runs")
 	}
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return nil, nil, err
@@ -247,7 +253,9 @@ func (c *clusterTokenCmd) Run(e *env, a adminClient) error {
 		return printJSON(e.stdout, r)
 	}
 	fmt.Fprintln(e.stdout, r.Token)
-	fmt.Fprintf(e.stderr, "Good for one node until %s. On the new host, altmail setup --join asks for it. Its id is %s.\n", time.Unix(r.Expires, 0).Format(time.RFC3339), r.Id)
+	fmt.Fprintf(e.stderr,
+		"Good for one node until %s. On the new host, altmail setup --join asks for it. Its id is %s.\n",
+		time.Unix(r.Expires, 0).Format(time.RFC3339), r.Id)
 	return nil
 }
 
@@ -357,7 +365,10 @@ func printNodes(e *env, r *adminpb.ClusterStatusResponse) error {
 		if n.Id == r.Self {
 			self = "*"
 		}
-		rows = append(rows, []string{n.Name + self, fmt.Sprintf("%.12s", n.Id), n.Address, state, fmt.Sprint(n.VoterIn), fmt.Sprint(n.Leads), version, level})
+		rows = append(rows, []string{
+			n.Name + self, fmt.Sprintf("%.12s", n.Id), n.Address, state,
+			fmt.Sprint(n.VoterIn), fmt.Sprint(n.Leads), version, level,
+		})
 	}
 	return printTable(e.stdout, []string{"NODE", "ID", "ADDRESS", "STATE", "VOTES IN", "LEADS", "VERSION", "LEVEL"}, rows)
 }
@@ -387,7 +398,9 @@ func printReplicas(e *env, r *adminpb.ClusterStatusResponse, names map[string]st
 			if !p.Reachable {
 				applied, lag = "-", "?"
 			}
-			rows = append(rows, []string{fmt.Sprint(g.Group), what, leader, fmt.Sprint(g.Term), names[p.Node], role, applied, lag})
+			rows = append(rows, []string{
+				fmt.Sprint(g.Group), what, leader, fmt.Sprint(g.Term), names[p.Node], role, applied, lag,
+			})
 		}
 	}
 	return printTable(e.stdout, []string{"GROUP", "HOLDS", "LEADER", "TERM", "REPLICA", "ROLE", "APPLIED", "LAG"}, rows)
@@ -540,7 +553,10 @@ func (c *clusterCompareCmd) Run(e *env, a adminClient) error {
 			if !g.Equal {
 				verdict = "NOT EQUAL"
 			}
-			rows = append(rows, []string{fmt.Sprint(g.Group), fmt.Sprint(g.Index), fmt.Sprint(g.Agree), fmt.Sprint(g.Differ), fmt.Sprint(g.Unknown), verdict})
+			rows = append(rows, []string{
+				fmt.Sprint(g.Group), fmt.Sprint(g.Index), fmt.Sprint(g.Agree),
+				fmt.Sprint(g.Differ), fmt.Sprint(g.Unknown), verdict,
+			})
 		}
 		err = printTable(e.stdout, []string{"GROUP", "INDEX", "AGREE", "DIFFER", "SILENT", "VOTERS ARE"}, rows)
 	}
@@ -548,7 +564,8 @@ func (c *clusterCompareCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 	if !r.Equal {
-		return exit.Errorf(exit.Partly, "the replicas differ, or a node did not answer; see altmail cluster status and altmail check --repair")
+		return exit.Errorf(exit.Partly,
+			"the replicas differ, or a node did not answer; see altmail cluster status and altmail check --repair")
 	}
 	return nil
 }

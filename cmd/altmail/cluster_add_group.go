@@ -43,5 +43,6 @@ func (c *clusterAddGroupCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 	return c.printResult(e, object{"group": begun, "ready": false},
-		exit.Errorf(exit.Partly, "group %d is not finished (%v); run on any node: altmail cluster add-group %[1]d", begun, err))
+		exit.Errorf(exit.Partly, "group %d is not finished (%v); run on any node: altmail cluster add-group %[1]d",
+			begun, err))
 }

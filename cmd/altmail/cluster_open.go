@@ -90,30 +90,39 @@ const maxRightsShown = 20
 
 // reportRights warns that a restore or recovery may have undone revocations (H27).
 func reportRights(e *env, rights offline.Rights) {
-	fmt.Fprintln(e.stderr, "Passwords, tokens and shares that were changed or revoked in the lost time are valid again. End those once more:")
-	printRights(e.stderr, []access.Right{{Description: "the password, web logins, links and Sieve redirects of any account", Command: "altmail account reset --stolen ADDRESS"}})
+	fmt.Fprintln(e.stderr, "Passwords, tokens and shares that were changed or revoked in the lost time are valid "+
+		"again. End those once more:")
+	printRights(e.stderr, []access.Right{{
+		Description: "the password, web logins, links and Sieve redirects of any account",
+		Command:     "altmail account reset --stolen ADDRESS",
+	}})
 	shown := min(len(rights.List), maxRightsShown)
 	printRights(e.stderr, rights.List[:shown])
 	if shown < len(rights.List) {
 		fmt.Fprintf(e.stderr, "  and %d more; to list all: altmail cluster open --list-access\n", len(rights.List)-shown)
 	}
 	if rights.Err != nil {
-		fmt.Fprintf(e.stderr, "! this list is incomplete (%s); try: altmail cluster open --list-access\n", formatError(rights.Err))
+		fmt.Fprintf(e.stderr, "! this list is incomplete (%s); try: altmail cluster open --list-access\n",
+			formatError(rights.Err))
 	}
-	fmt.Fprintln(e.stderr, "Also repeat each suspension, close and erasure of that time. If a node was stolen then, run altmail key rotate.")
+	fmt.Fprintln(e.stderr, "Also repeat each suspension, close and erasure of that time. "+
+		"If a node was stolen then, run altmail key rotate.")
 }
 
-const erasurePaused = "Erasure is paused, because payments and reopenings of the lost time are missing. Record those, then run\n" +
+const erasurePaused = "Erasure is paused, because payments and reopenings of the lost time are missing. " +
+	"Record those, then run\n" +
 	"altmail erasure resume. It shows which accounts will be restricted, closed or erased, and asks you to agree.\n"
 
 // reportNextSteps prints what the operator must decide after a restore or recovery.
 func reportNextSteps(e *env, open bool, rights offline.Rights) {
-	fmt.Fprintln(e.stderr, "Queued mail to the outside is held, because it may have been delivered already. Review it with altmail queue list,\n"+
+	fmt.Fprintln(e.stderr, "Queued mail to the outside is held, because it may have been delivered already. "+
+		"Review it with altmail queue list,\n"+
 		"then run altmail queue release --reason restored. New mail is sent as usual.")
 	reportRights(e, rights)
 	fmt.Fprint(e.stderr, erasurePaused)
 	if !open {
-		fmt.Fprintln(e.stderr, "Logins and API tokens are closed, because mail clients delete their copies of mail that the server has lost. Notify the\n"+
+		fmt.Fprintln(e.stderr, "Logins and API tokens are closed, "+
+			"because mail clients delete their copies of mail that the server has lost. Notify the\n"+
 			"users, then run altmail cluster open. Incoming mail is accepted meanwhile.")
 	}
 }

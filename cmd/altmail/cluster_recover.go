@@ -34,8 +34,10 @@ type clusterRecoverCmd struct {
 
 // Help is shown below the flags.
 func (c *clusterRecoverCmd) Help() string {
-	return "For a cluster that lost the majority of its nodes for good, and only then: a majority that can be started again loses nothing. " +
-		"Run it on the data directory of a node that does not run. Every other node is shut out for good; they join again with empty disks."
+	return "For a cluster that lost the majority of its nodes for good, and only then: " +
+		"a majority that can be started again loses nothing. " +
+		"Run it on the data directory of a node that does not run. Every other node is shut out for good; " +
+		"they join again with empty disks."
 }
 
 // survivorReport describes the replicas of a surviving node.
@@ -81,7 +83,8 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 		LoginsClosed: loginsClosedReason(c.Open, "recover"),
 	}
 	if r.Was.Removed {
-		return exit.Errorf(exit.NotAllowed, "this node left its cluster, or was evicted: its data is out of date; recover from another node")
+		return exit.Errorf(exit.NotAllowed,
+			"this node left its cluster, or was evicted: its data is out of date; recover from another node")
 	}
 	r.Plan, err = member.LoadPlan(d.Ring)
 	if err != nil {
@@ -150,7 +153,8 @@ func (c *clusterRecoverCmd) savePlan(r *offline.Recovery) (err error) {
 	if pki.Later(r.Was.Superseded, former) {
 		former = r.Was.Superseded
 	}
-	r.Plan, err = member.Refound(r.Ring, former, r.Config.Name, r.Config.Cluster.AdvertiseAddr(), r.Was.Groups, server.FeatureLevel)
+	r.Plan, err = member.Refound(r.Ring, former, r.Config.Name, r.Config.Cluster.AdvertiseAddr(), r.Was.Groups,
+		server.FeatureLevel)
 	if err != nil {
 		return err
 	}
@@ -163,11 +167,13 @@ func (c *clusterRecoverCmd) savePlan(r *offline.Recovery) (err error) {
 func (c *clusterRecoverCmd) checkResumption(plan *member.Refounded) error {
 	switch {
 	case c.Look:
-		return exit.Errorf(exit.NotAllowed, "a recover is unfinished here: run the same command without --look to finish it")
+		return exit.Errorf(exit.NotAllowed,
+			"a recover is unfinished here: run the same command without --look to finish it")
 	case plan.OpensLogins && !c.Open:
 		return exit.Errorf(exit.NotAllowed, "the unfinished recover was begun with --open; add --open to finish it")
 	case !plan.OpensLogins && c.Open:
-		return exit.Errorf(exit.NotAllowed, "the unfinished recover was begun without --open; finish it without, and then run altmail cluster open")
+		return exit.Errorf(exit.NotAllowed,
+			"the unfinished recover was begun without --open; finish it without, and then run altmail cluster open")
 	}
 	return nil
 }
@@ -187,7 +193,8 @@ func (c *clusterRecoverCmd) readSurvivors(mine survivorReport) ([]survivorReport
 		}
 		switch {
 		case h.Cluster != mine.Cluster:
-			return nil, exit.Errorf(exit.Data, "%s is from cluster %s, but this node belongs to %s", path, h.Cluster, mine.Cluster)
+			return nil, exit.Errorf(exit.Data, "%s is from cluster %s, but this node belongs to %s",
+				path, h.Cluster, mine.Cluster)
 		case slices.ContainsFunc(all, func(o survivorReport) bool { return o.Node == h.Node }):
 			return nil, exit.Errorf(exit.Data, "%s describes %s, which is already in the comparison", path, h.Name)
 		}
@@ -255,17 +262,23 @@ func printSurvivors(w io.Writer, all []survivorReport) error {
 				complete = "LOG DAMAGED"
 			}
 			rows = append(rows, []string{
-				n.Name, fmt.Sprint(g.Group), what, fmt.Sprint(g.Applied), fmt.Sprint(g.Index), fmt.Sprint(g.Term), when(g.Heard), when(g.Changed), complete,
+				n.Name, fmt.Sprint(g.Group), what, fmt.Sprint(g.Applied), fmt.Sprint(g.Index), fmt.Sprint(g.Term),
+				when(g.Heard), when(g.Changed), complete,
 			})
 		}
 	}
-	err := printTable(w, []string{"NODE", "GROUP", "HOLDS", "APPLIED", "LAST ENTRY", "OF TERM", "LAST CONTACT (UTC)", "NEWEST CHANGE (UTC)", "COMPLETE"}, rows)
+	head := []string{
+		"NODE", "GROUP", "HOLDS", "APPLIED", "LAST ENTRY", "OF TERM",
+		"LAST CONTACT (UTC)", "NEWEST CHANGE (UTC)", "COMPLETE",
+	}
+	err := printTable(w, head, rows)
 	if err != nil {
 		return err
 	}
 	if len(all) > 1 {
 		at, wins := chooseSurvivor(all)
-		fmt.Fprintf(w, "\nRecover from %s: it holds the most of %d of %d groups.\n", all[at].Name, wins[at], len(all[0].Groups))
+		fmt.Fprintf(w, "\nRecover from %s: it holds the most of %d of %d groups.\n",
+			all[at].Name, wins[at], len(all[0].Groups))
 	}
 	return nil
 }
@@ -274,7 +287,8 @@ func printSurvivors(w io.Writer, all []survivorReport) error {
 func (c *clusterRecoverCmd) confirmRecovery(e *env, was member.Identity, mine survivorReport, all []survivorReport) error {
 	for _, g := range mine.Groups {
 		if g.Index == 0 {
-			return exit.Errorf(exit.NotAllowed, "this node holds nothing of group %d: recover from another survivor, or from a backup", g.Group)
+			return exit.Errorf(exit.NotAllowed,
+				"this node holds nothing of group %d: recover from another survivor, or from a backup", g.Group)
 		}
 	}
 	if err := checkNoOtherMember(e.ctx, was); err != nil {
@@ -282,7 +296,8 @@ func (c *clusterRecoverCmd) confirmRecovery(e *env, was member.Identity, mine su
 	}
 	at, wins := chooseSurvivor(all)
 	if wins[at] > wins[0] && !slices.Contains(c.AcceptRisk, riskOlderCopy) {
-		return exit.Errorf(exit.NotAllowed, "%s holds more: recover from it (or here, with --accept-risk=%s)", all[at].Name, riskOlderCopy)
+		return exit.Errorf(exit.NotAllowed, "%s holds more: recover from it (or here, with --accept-risk=%s)",
+			all[at].Name, riskOlderCopy)
 	}
 	printPossibleLoss(e, mine)
 	printExcludedNodes(e, mine, all)
@@ -300,7 +315,9 @@ func printPossibleLoss(e *env, mine survivorReport) {
 			oldest = g.Heard
 		}
 	}
-	fmt.Fprintf(e.stderr, "\nWhat may be lost: every change that was answered after %s UTC and did not come to this node", oldest.Format("2006-01-02 15:04:05"))
+	fmt.Fprintf(e.stderr,
+		"\nWhat may be lost: every change that was answered after %s UTC and did not come to this node",
+		oldest.Format("2006-01-02 15:04:05"))
 	for _, g := range mine.Groups {
 		if g.Missing > 0 {
 			fmt.Fprintf(e.stderr, "; %d bodies of group %d", g.Missing, g.Group)
@@ -325,8 +342,10 @@ func printExcludedNodes(e *env, mine survivorReport, all []survivorReport) {
 		}
 		fmt.Fprintf(e.stderr, "  %s (%s)%s\n", o.Name, o.Address, compared)
 	}
-	fmt.Fprintln(e.stderr, "Fence them now: power off, or cut their network, until their disks are wiped. Two of them that start\n"+
-		"together where they can't reach this node would continue as the old cluster, and accept mail that nobody will see.")
+	fmt.Fprintln(e.stderr,
+		"Fence them now: power off, or cut their network, until their disks are wiped. Two of them that start\n"+
+			"together where they can't reach this node would continue as the old cluster, "+
+			"and accept mail that nobody will see.")
 }
 
 // askForNodeNames returns an error unless the operator types the names of the other nodes, or this
@@ -381,9 +400,11 @@ func checkNoOtherMember(ctx context.Context, was member.Identity) error {
 		n := was.Peers[i]
 		switch {
 		case id == was.Cluster:
-			return exit.Errorf(exit.NotAllowed, "%s runs (%s): if it and this node are a majority, start this node and nothing is lost; if not, stop it and compare what both hold", n.Name, n.Address)
+			return exit.Errorf(exit.NotAllowed, "%s runs (%s): if it and this node are a majority, "+
+				"start this node and nothing is lost; if not, stop it and compare what both hold", n.Name, n.Address)
 		case id != "":
-			return exit.Errorf(exit.NotAllowed, "%s (%s) now belongs to cluster %s, which replaced this node's cluster: wipe this data directory and join that one", n.Name, n.Address, id)
+			return exit.Errorf(exit.NotAllowed, "%s (%s) now belongs to cluster %s, "+
+				"which replaced this node's cluster: wipe this data directory and join that one", n.Name, n.Address, id)
 		}
 	}
 	return nil
@@ -397,7 +418,8 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	}
 	fmt.Fprintf(c.textOutput(e), "cluster %s continues from node %s", r.Plan.Cluster, r.Plan.Self.Name)
 	if sum.Accounts > 0 { // a resumed run does not repeat this
-		fmt.Fprintf(c.textOutput(e), ": %s, %s", formatCount(sum.Accounts, "account", "accounts"), formatCount(sum.Messages, "message", "messages"))
+		fmt.Fprintf(c.textOutput(e), ": %s, %s",
+			formatCount(sum.Accounts, "account", "accounts"), formatCount(sum.Messages, "message", "messages"))
 	}
 	fmt.Fprintln(c.textOutput(e))
 	fmt.Fprintf(e.stderr, "Now start it: %s\n"+
@@ -405,21 +427,33 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 		"Backups need a new grant.\n", c.startCommand())
 	reportNextSteps(e, c.Open, r.Rights)
 	if r.NeedsClaim {
-		fmt.Fprintln(e.stderr, "Mail in the bucket can be read, but nothing is offloaded or erased there, because the former cluster may still use it.\n"+
+		fmt.Fprintln(e.stderr, "Mail in the bucket can be read, but nothing is offloaded or erased there, "+
+			"because the former cluster may still use it.\n"+
 			"Once no former node can run again: altmail bucket claim")
 	}
 
 	if r.Stranded > 0 {
-		err = exit.Errorf(exit.Partly, "%d bodies are in a bucket that this node does not know; restore them with: altmail bucket repair --repo REPO", r.Stranded)
+		err = exit.Errorf(exit.Partly, "%d bodies are in a bucket that this node does not know; "+
+			"restore them with: altmail bucket repair --repo REPO", r.Stranded)
 	}
 	if sum.Lost > 0 {
-		err = errors.Join(err, exit.Errorf(exit.Partly, "%d bodies are lost; their messages are shown without content", sum.Lost))
+		err = errors.Join(err,
+			exit.Errorf(exit.Partly, "%d bodies are lost; their messages are shown without content", sum.Lost))
 	}
 	if len(r.Unreadable) > 0 {
-		err = errors.Join(err, exit.Errorf(exit.Partly, "%s; before you start this node, consider a survivor that holds more of group 0, or a backup", r.Unreadable.Describe()))
+		err = errors.Join(err, exit.Errorf(exit.Partly,
+			"%s; before you start this node, consider a survivor that holds more of group 0, or a backup",
+			r.Unreadable.Describe()))
 	}
 	return c.printResult(e, object{
-		"cluster": r.Plan.Cluster, "name": r.Plan.Self.Name, "accounts": sum.Accounts, "messages": sum.Messages, "lost": sum.Lost, "logins_open": c.Open,
-		"needs_claim": r.NeedsClaim, "access": r.Rights.List, "unreadable_accounts": r.Unreadable,
+		"cluster":             r.Plan.Cluster,
+		"name":                r.Plan.Self.Name,
+		"accounts":            sum.Accounts,
+		"messages":            sum.Messages,
+		"lost":                sum.Lost,
+		"logins_open":         c.Open,
+		"needs_claim":         r.NeedsClaim,
+		"access":              r.Rights.List,
+		"unreadable_accounts": r.Unreadable,
 	}, err)
 }

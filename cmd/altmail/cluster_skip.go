@@ -28,7 +28,8 @@ type clusterSkipCmd struct {
 
 // Help is shown below the flags.
 func (c *clusterSkipCmd) Help() string {
-	return "For a log entry that stops every node because of a bug. Stop all nodes. Run the command with --check on each, and then with --confirmed on each. " +
+	return "For a log entry that stops every node because of a bug. Stop all nodes. " +
+		"Run the command with --check on each, and then with --confirmed on each. " +
 		"The change in that entry is given up, and changes of its kind are deferred until you allow them again."
 }
 
@@ -55,7 +56,8 @@ func (c *clusterSkipCmd) Run(e *env) error {
 		err = c.skipEntry(e, s)
 	}
 	if errors.Is(err, group.ErrApplied) {
-		return exit.Errorf(exit.NotAllowed, "%w, so no node may skip it: start this node, and see \"An entry stops every node\" in docs/failures.md", err)
+		return exit.Errorf(exit.NotAllowed,
+			"%w, so no node may skip it: start this node, and see \"An entry stops every node\" in docs/failures.md", err)
 	}
 	return err
 }
@@ -66,7 +68,8 @@ func (c *clusterSkipCmd) checkEntry(e *env, s *offline.Skip) error {
 		return err
 	}
 	if errors.Is(found.Failure, command.ErrLevel) {
-		return exit.Errorf(exit.NotAllowed, "the entry needs a newer version; upgrade this node instead of skipping it: %w", found.Failure)
+		return exit.Errorf(exit.NotAllowed,
+			"the entry needs a newer version; upgrade this node instead of skipping it: %w", found.Failure)
 	}
 	self := s.Identity
 	kinds := []string{}
@@ -83,7 +86,12 @@ func (c *clusterSkipCmd) checkEntry(e *env, s *offline.Skip) error {
 	}
 	confirmation := formatConfirmation(s.Entry, self.Name, self.Node)
 	fmt.Fprintf(c.textOutput(e), "%s %s\nconfirmation: %s\n", self.Name, finding, confirmation)
-	return c.printResult(e, object{"entry": c.Entry, "fails": found.Failure != nil, "kinds": kinds, "confirmation": confirmation}, nil)
+	return c.printResult(e, object{
+		"entry":        c.Entry,
+		"fails":        found.Failure != nil,
+		"kinds":        kinds,
+		"confirmation": confirmation,
+	}, nil)
 }
 
 // formatConfirmation returns the word by which a node states that it has not applied an entry. It
@@ -105,11 +113,13 @@ func (c *clusterSkipCmd) checkConfirmations(entry group.EntryName, members []mem
 	}
 	for _, given := range c.Confirmed {
 		if !slices.Contains(valid, given) {
-			return exit.Errorf(exit.Data, "%q is not a member's confirmation for entry %s; nothing was changed", given, entry)
+			return exit.Errorf(exit.Data, "%q is not a member's confirmation for entry %s; nothing was changed",
+				given, entry)
 		}
 	}
 	if len(absent) > 0 && !slices.Contains(c.AcceptRisk, riskAbsentNode) {
-		return exit.Errorf(exit.NotAllowed, "%s may have applied the entry: run altmail cluster skip --check %s there, or add --accept-risk=%s if that is impossible",
+		return exit.Errorf(exit.NotAllowed, "%s may have applied the entry: "+
+			"run altmail cluster skip --check %s there, or add --accept-risk=%s if that is impossible",
 			strings.Join(absent, " or "), entry, riskAbsentNode)
 	}
 	return nil
@@ -127,9 +137,11 @@ func (c *clusterSkipCmd) skipEntry(e *env, s *offline.Skip) error {
 	if found.Skipped {
 		fmt.Fprintf(c.textOutput(e), "%s has skipped entry %s\n", s.Identity.Name, s.Entry)
 	} else {
-		fmt.Fprintf(c.textOutput(e), "%s does not hold entry %s, and will receive it as skipped\n", s.Identity.Name, s.Entry)
+		fmt.Fprintf(c.textOutput(e), "%s does not hold entry %s, and will receive it as skipped\n",
+			s.Identity.Name, s.Entry)
 	}
 	fmt.Fprintf(e.stderr, "When you have run this command on every node, start them: %s\n", c.startCommand())
-	fmt.Fprintln(e.stderr, "Erasure is then paused, because payments may have been refused. Once they are recorded: altmail erasure resume")
+	fmt.Fprintln(e.stderr, "Erasure is then paused, because payments may have been refused. "+
+		"Once they are recorded: altmail erasure resume")
 	return c.printResult(e, object{"entry": c.Entry, "skipped": found.Skipped}, nil)
 }

@@ -51,7 +51,8 @@ func quoteValues(args []string) []string {
 
 func (c *configSetCmd) Run(e *env) error {
 	if len(c.Pairs)%2 != 0 {
-		return exit.Errorf(exit.Usage, "each key needs one value, as in: altmail config set limits.message_size 20MiB; a list is a,b and an empty value is ''")
+		return exit.Errorf(exit.Usage, "each key needs one value, as in: "+
+			"altmail config set limits.message_size 20MiB; a list is a,b and an empty value is ''")
 	}
 	values := map[string]string{}
 	for pair := range slices.Chunk(c.Pairs, 2) {
@@ -94,7 +95,9 @@ func (c *configUnsetCmd) Run(e *env, a adminClient) error {
 }
 
 // keysInDNS are the settings that a zone depends on.
-var keysInDNS = []string{"provider.domain", "provider.mail_host", "provider.mta_sts", "provider.former_hosts", "acme.directory"}
+var keysInDNS = []string{
+	"provider.domain", "provider.mail_host", "provider.mta_sts", "provider.former_hosts", "acme.directory",
+}
 
 func printChange(e *env, asJSON bool, r *adminpb.ChangeSettingsResponse, args []string) (err error) {
 	if asJSON {
@@ -115,7 +118,8 @@ func printChange(e *env, asJSON bool, r *adminpb.ChangeSettingsResponse, args []
 		return err
 	}
 	if len(r.Obstacles) > 0 {
-		return exit.Errorf(exit.Partly, "the settings are not in effect everywhere:\n  %s", strings.Join(r.Obstacles, "\n  "))
+		return exit.Errorf(exit.Partly, "the settings are not in effect everywhere:\n  %s",
+			strings.Join(r.Obstacles, "\n  "))
 	}
 	return nil
 }
@@ -156,7 +160,8 @@ func (f configFlag) fetchSettings(e *env) (map[string]*adminpb.Setting, *adminpb
 			if s.Shared || s.Key == "intended_overrides" {
 				verb = "reload"
 			}
-			fmt.Fprintf(e.stderr, "note: %s has changed in the file; that takes effect after systemctl %s altmail\n", s.Key, verb)
+			fmt.Fprintf(e.stderr, "note: %s has changed in the file; that takes effect after systemctl %s altmail\n",
+				s.Key, verb)
 		}
 	}
 	return byKey, list, nil

@@ -60,7 +60,8 @@ func (c *configCheckCmd) Run(e *env) error {
 	}
 	switch {
 	case len(p.problems) > 0:
-		return exit.Errorf(exit.Config, "%s: the node would not start or not work:\n  %s", c.Config, strings.Join(slices.Concat(p.problems, p.warnings), "\n  "))
+		return exit.Errorf(exit.Config, "%s: the node would not start or not work:\n  %s",
+			c.Config, strings.Join(slices.Concat(p.problems, p.warnings), "\n  "))
 	case len(p.warnings) > 0:
 		return exit.Errorf(exit.Partly, "%s: the node would start, but:\n  %s", c.Config, strings.Join(p.warnings, "\n  "))
 	case !c.JSON:
@@ -120,7 +121,8 @@ func (c *configCheckCmd) becomeServiceUser(cfg *config.Config) (string, error) {
 	}
 	uid, gids := ids[0], ids[1:]
 	if err := errors.Join(syscall.Setgroups(gids), syscall.Setgid(gids[0]), syscall.Setuid(uid)); err != nil {
-		return "", exit.Errorf(exit.NotAllowed, "cannot check as the user %s; run this as root or as that user: %w", u.Username, err)
+		return "", exit.Errorf(exit.NotAllowed, "cannot check as the user %s; run this as root or as that user: %w",
+			u.Username, err)
 	}
 	return u.Username, nil
 }
@@ -170,7 +172,8 @@ func (p *preflight) mergeClusterSettings() {
 	var refused map[string]error
 	p.cfg, refused = p.cfg.Merge(values)
 	for _, key := range slices.Sorted(maps.Keys(refused)) {
-		p.addWarning("it would ignore the cluster's %s (%v); correct the file, or run altmail config unset %[1]s", key, refused[key])
+		p.addWarning("it would ignore the cluster's %s (%v); correct the file, or run altmail config unset %[1]s",
+			key, refused[key])
 	}
 }
 

@@ -70,7 +70,9 @@ func (c *domainListCmd) Run(e *env, a adminClient) error {
 	}
 	var rows [][]string
 	for _, d := range r.Domains {
-		rows = append(rows, []string{d.Name, fmt.Sprint(d.Addresses), cmp.Or(d.Postmaster, "-"), cmp.Or(d.Abuse, "-"), cmp.Or(d.CatchAll, "-")})
+		rows = append(rows, []string{
+			d.Name, fmt.Sprint(d.Addresses), cmp.Or(d.Postmaster, "-"), cmp.Or(d.Abuse, "-"), cmp.Or(d.CatchAll, "-"),
+		})
 	}
 	return printTable(e.stdout, []string{"DOMAIN", "ADDRESSES", "POSTMASTER", "ABUSE", "CATCH-ALL"}, rows)
 }
@@ -84,7 +86,9 @@ func warnPostmaster(e *env, r *adminpb.ListDomainsResponse) {
 		}
 	}
 	if len(without) > 0 {
-		fmt.Fprintf(e.stderr, "! no account receives postmaster mail for %s; choose one with: altmail domain postmaster ADDRESS\n", strings.Join(without, ", "))
+		fmt.Fprintf(e.stderr,
+			"! no account receives postmaster mail for %s; choose one with: altmail domain postmaster ADDRESS\n",
+			strings.Join(without, ", "))
 	}
 }
 

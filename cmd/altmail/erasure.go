@@ -43,8 +43,10 @@ func (c *erasurePauseCmd) Run(e *env, a adminClient) error {
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
-	fmt.Fprintln(e.stdout, "erasure is paused: no account is restricted, closed or erased by itself, and mail for closed accounts is deferred")
-	fmt.Fprintf(e.stderr, "Closed or unpaid accounts: %d; see altmail erasure list. They keep their restrictions until you record a payment\n"+
+	fmt.Fprintln(e.stdout, "erasure is paused: no account is restricted, closed or erased by itself, "+
+		"and mail for closed accounts is deferred")
+	fmt.Fprintf(e.stderr, "Closed or unpaid accounts: %d; see altmail erasure list. "+
+		"They keep their restrictions until you record a payment\n"+
 		"or reopen them. Then run: altmail erasure resume\n", len(r.Accounts))
 	return nil
 }
@@ -69,7 +71,8 @@ func (c *erasureResumeCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 	if !c.Yes && len(r.Accounts) > 0 {
-		fmt.Fprint(e.stderr, "These steps go on. One whose time has passed is taken at once, and an erasure cannot be undone.\nType resume to confirm: ")
+		fmt.Fprint(e.stderr, "These steps go on. One whose time has passed is taken at once, "+
+			"and an erasure cannot be undone.\nType resume to confirm: ")
 		if !readConfirmation(e, "resume") {
 			return exit.Errorf(exit.NotAllowed, "not confirmed, erasure stays paused")
 		}
@@ -93,7 +96,10 @@ func printErasures(w io.Writer, r *adminpb.Erasures) error {
 		if a.ClosedBy != "" {
 			state = "closed by " + a.ClosedBy
 		}
-		rows = append(rows, []string{a.Address, cmp.Or(a.PaidUntil, "-"), state, cmp.Or(a.NextStep, "-"), cmp.Or(a.NextStepAt, "-"), cmp.Or(a.Obstacle, "-")})
+		rows = append(rows, []string{
+			a.Address, cmp.Or(a.PaidUntil, "-"), state, cmp.Or(a.NextStep, "-"),
+			cmp.Or(a.NextStepAt, "-"), cmp.Or(a.Obstacle, "-"),
+		})
 	}
 	return printTable(w, []string{"ADDRESS", "PAID-UNTIL", "STATE", "NEXT", "AT", "WAITS BECAUSE"}, rows)
 }

@@ -14,7 +14,9 @@ var helpGroups = []struct {
 	title    string
 	commands []string
 }{
-	{"Daily work", []string{"account", "address", "erasure", "plan", "domain", "queue", "route", "sieve", "session", "audit"}},
+	{"Daily work", []string{
+		"account", "address", "erasure", "plan", "domain", "queue", "route", "sieve", "session", "audit",
+	}},
 	{"Cluster", []string{"cluster", "config"}},
 	{"Keys", []string{"key", "certificate", "token"}},
 	{"Storage", []string{"backup", "bucket"}},
@@ -90,7 +92,9 @@ func summarizeCommand(n *kong.Node) string {
 
 // synonyms maps commands that people know from other programs to ours.
 var synonyms = map[string]string{
-	"status": "cluster status", "init": "cluster init", "join": "cluster join",
+	"status":         "cluster status",
+	"init":           "cluster init",
+	"join":           "cluster join",
 	"account invite": "account add --invite", "passwd": "account passwd", "restore": "backup restore",
 	"user": "account", "user add": "account add", "user list": "account list", "user delete": "account close",
 	"account delete": "account close", "account remove": "account close", "account create": "account add",

@@ -43,12 +43,18 @@ func printKeys(e *env, r *adminpb.KeyStatusResponse) error {
 	var rows [][]string
 	var problems []string
 	for _, k := range r.Roots {
-		rows = append(rows, []string{fmt.Sprint(k.Epoch), k.State, formatTime(k.Created), formatTime(k.Since), fmt.Sprint(k.Accounts), fmt.Sprint(k.Others)})
+		rows = append(rows, []string{
+			fmt.Sprint(k.Epoch), k.State, formatTime(k.Created), formatTime(k.Since),
+			fmt.Sprint(k.Accounts), fmt.Sprint(k.Others),
+		})
 		if len(k.Waits) > 0 {
-			problems = append(problems, fmt.Sprintf("root key %d is waiting for %s; start or evict nodes that are down", k.Epoch, strings.Join(k.Waits, ", ")))
+			problems = append(problems,
+				fmt.Sprintf("root key %d is waiting for %s; start or evict nodes that are down",
+					k.Epoch, strings.Join(k.Waits, ", ")))
 		}
 	}
-	if err := printTable(e.stdout, []string{"ROOT KEY", "STATE", "MADE", "CURRENT SINCE", "ACCOUNTS", "OTHERS"}, rows); err != nil {
+	head := []string{"ROOT KEY", "STATE", "MADE", "CURRENT SINCE", "ACCOUNTS", "OTHERS"}
+	if err := printTable(e.stdout, head, rows); err != nil {
 		return err
 	}
 	fmt.Fprintln(e.stdout)
@@ -59,7 +65,10 @@ func printKeys(e *env, r *adminpb.KeyStatusResponse) error {
 			rows = append(rows, []string{n.Name, "?", "?", "?", "?", "?", "?"})
 			continue
 		}
-		rows = append(rows, []string{n.Name, n.Source, n.Place, fmt.Sprint(n.Root), formatEpochs(n.LogKeys), formatEpochs(n.FileKeys), formatTime(n.Changed)})
+		rows = append(rows, []string{
+			n.Name, n.Source, n.Place, fmt.Sprint(n.Root), formatEpochs(n.LogKeys),
+			formatEpochs(n.FileKeys), formatTime(n.Changed),
+		})
 		if n.OnDataDisk {
 			exposed = append(exposed, n.Name)
 		}
@@ -68,7 +77,8 @@ func printKeys(e *env, r *adminpb.KeyStatusResponse) error {
 		slices.Sort(exposed)
 		problems = append(problems, strings.Join(exposed, ", ")+": "+keyOnDataDisk)
 	}
-	if err := printTable(e.stdout, []string{"NODE", "SOURCE", "UNLOCK KEY", "ROOT", "LOG KEYS", "FILE KEYS", "CHANGED"}, rows); err != nil {
+	head = []string{"NODE", "SOURCE", "UNLOCK KEY", "ROOT", "LOG KEYS", "FILE KEYS", "CHANGED"}
+	if err := printTable(e.stdout, head, rows); err != nil {
 		return err
 	}
 	for _, p := range problems {

@@ -34,7 +34,8 @@ func (c *keySourceCmd) Run(e *env) error {
 	var to []string
 	if c.Source == config.SourcePeers {
 		if len(c.Recipient) == 0 && c.RecipientsFile == "" {
-			return exit.Errorf(exit.Usage, "name an age recipient: if all nodes are down at once, only its identity can unlock the cluster (age-keygen creates one)")
+			return exit.Errorf(exit.Usage, "name an age recipient: if all nodes are down at once, "+
+				"only its identity can unlock the cluster (age-keygen creates one)")
 		}
 		var err error
 		to, err = readRecipients(c.Recipient, c.RecipientsFile)
@@ -61,7 +62,8 @@ func (c *keySourceCmd) Run(e *env) error {
 	fmt.Fprintln(c.textOutput(e), "the other members keep this node's unlock key")
 	fmt.Fprintln(e.stderr, "Before the next start: key.source = \"peers\"")
 	if r.Former != "" {
-		fmt.Fprintf(e.stderr, "The key in %s is no longer used. Destroy it: it still opens old copies of the keyring.\n", r.Former)
+		fmt.Fprintf(e.stderr,
+			"The key in %s is no longer used. Destroy it: it still opens old copies of the keyring.\n", r.Former)
 	}
 	return c.printResult(e, result, nil)
 }

@@ -73,7 +73,8 @@ func readSecret(e *env, file, prompt string) ([]byte, error) {
 func askSecret(e *env, prompt string) ([]byte, error) {
 	f, ok := e.stdin.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) {
-		return nil, exit.Errorf(exit.Usage, "no terminal to ask for the password on: use --password-file (- is standard input)")
+		return nil, exit.Errorf(exit.Usage,
+			"no terminal to ask for the password on: use --password-file (- is standard input)")
 	}
 	fmt.Fprint(e.stderr, prompt)
 	line, err := term.ReadPassword(int(f.Fd()))

@@ -96,11 +96,15 @@ func printPlans(e *env, plans ...*adminpb.Plan) error {
 			undelete = []byte("off")
 		}
 		rows = append(rows, []string{
-			p.Name, formatSizeLimit(p.QuotaBytes), fmt.Sprint(p.Aliases), formatDaily(p.Recipients), formatDaily(p.NewRecipients),
+			p.Name, formatSizeLimit(p.QuotaBytes), fmt.Sprint(p.Aliases), formatDaily(p.Recipients),
+			formatDaily(p.NewRecipients),
 			string(undelete), yes[p.Forwarding], yes[p.Redirects], fmt.Sprint(p.Accounts),
 		})
 	}
-	return printTable(e.stdout, []string{"PLAN", "QUOTA", "ALIASES", "RECIPIENTS", "NEW-RECIPIENTS", "UNDELETE", "FORWARDING", "REDIRECTS", "ACCOUNTS"}, rows)
+	head := []string{
+		"PLAN", "QUOTA", "ALIASES", "RECIPIENTS", "NEW-RECIPIENTS", "UNDELETE", "FORWARDING", "REDIRECTS", "ACCOUNTS",
+	}
+	return printTable(e.stdout, head, rows)
 }
 
 type planRemoveCmd struct {

@@ -71,7 +71,9 @@ func (c *queueFlags) checkSelection() error {
 }
 
 // listEntries fetches the selected entries and prints them as JSON or with show.
-func (c *queueFlags) listEntries(e *env, a adminClient, done bool, show func(*env, []*adminpb.QueueEntry) error) (int, error) {
+func (c *queueFlags) listEntries(
+	e *env, a adminClient, done bool, show func(*env, []*adminpb.QueueEntry) error,
+) (int, error) {
 	r, err := a.ListQueue(e.ctx, &adminpb.ListQueueRequest{Filter: c.filter(), Done: done})
 	if err != nil {
 		return 0, err
@@ -113,7 +115,10 @@ func printQueue(e *env, entries []*adminpb.QueueEntry) error {
 		if q.State == "waiting" {
 			next = q.Due
 		}
-		rows = append(rows, []string{q.Id, q.Created, escapeControls(q.Account), to, formatQueueState(q), fmt.Sprint(q.Tries), next, cmp.Or(escapeControls(first.Reply), "-")})
+		rows = append(rows, []string{
+			q.Id, q.Created, escapeControls(q.Account), to, formatQueueState(q),
+			fmt.Sprint(q.Tries), next, cmp.Or(escapeControls(first.Reply), "-"),
+		})
 	}
 	return printTable(e.stdout, []string{"ID", "ACCEPTED", "ACCOUNT", "TO", "STATE", "TRIES", "NEXT", "LAST REPLY"}, rows)
 }

@@ -77,7 +77,10 @@ func printRoutes(e *env, routes ...*adminpb.Route) error {
 		} else if r.TlsOptional {
 			security = "optional"
 		}
-		rows = append(rows, []string{r.Destination, cmp.Or(r.Via, "-"), cmp.Or(r.Relay, "-"), cmp.Or(r.User, "-"), rate(r.PerDay).String(), security, cmp.Or(r.Expires, "-")})
+		rows = append(rows, []string{
+			r.Destination, cmp.Or(r.Via, "-"), cmp.Or(r.Relay, "-"), cmp.Or(r.User, "-"),
+			rate(r.PerDay).String(), security, cmp.Or(r.Expires, "-"),
+		})
 	}
 	return printTable(e.stdout, []string{"DESTINATION", "VIA", "RELAY", "USER", "RATE", "TLS", "UNTIL"}, rows)
 }

@@ -44,7 +44,8 @@ func (c *sendmailCmd) sendInput(e *env) error {
 		socket := cmp.Or(os.Getenv(sendmail.SocketVariable), sendmail.DefaultSocket)
 		kept, err := sendmail.Send(e.ctx, socket, o, text)
 		if kept {
-			fmt.Fprintf(e.stderr, "note: the node cannot take mail now; the message waits in %s\n", sendmail.FindSpool(socket))
+			fmt.Fprintf(e.stderr, "note: the node cannot take mail now; the message waits in %s\n",
+				sendmail.FindSpool(socket))
 		}
 		return err
 	}

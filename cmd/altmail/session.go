@@ -50,7 +50,9 @@ func printSessions(e *env, r *adminpb.ListSessionsResponse) error {
 		if !s.Tls {
 			state += ", no TLS"
 		}
-		rows = append(rows, []string{s.Node, fmt.Sprint(s.Id), who, s.Remote, time.Unix(s.Since, 0).Format(time.DateTime), state})
+		rows = append(rows, []string{
+			s.Node, fmt.Sprint(s.Id), who, s.Remote, time.Unix(s.Since, 0).Format(time.DateTime), state,
+		})
 	}
 	if err := printTable(e.stdout, []string{"NODE", "ID", "ACCOUNT", "FROM", "SINCE", "STATE"}, rows); err != nil {
 		return err
@@ -66,7 +68,8 @@ func reportSilentNodes(silent []string) error {
 	if len(silent) == 0 {
 		return nil
 	}
-	return exit.Errorf(exit.Partly, "no answer from %s, so the result is incomplete; see altmail cluster status", strings.Join(silent, ", "))
+	return exit.Errorf(exit.Partly, "no answer from %s, so the result is incomplete; see altmail cluster status",
+		strings.Join(silent, ", "))
 }
 
 type sessionKickCmd struct {

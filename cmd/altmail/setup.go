@@ -166,7 +166,8 @@ func (c *setupCmd) readToken(e *env, ask func(question, preset string) (string, 
 	}
 	tok, err := pki.ParseToken(text)
 	if err != nil {
-		return nil, exit.Errorf(exit.Data, "%w; copy the whole token, or print a new one on a running node: altmail cluster token", err)
+		return nil, exit.Errorf(exit.Data,
+			"%w; copy the whole token, or print a new one on a running node: altmail cluster token", err)
 	}
 	return tok, nil
 }

@@ -59,7 +59,11 @@ func (c *sieveListCmd) Run(e *env, a adminClient) error {
 				state = "active"
 			}
 			if state != "old" || c.Versions {
-				rows = append(rows, []string{s.Name, state, strconv.FormatUint(v.Version, 10), time.Unix(v.Time, 0).UTC().Format(time.RFC3339), humanize.IBytes(uint64(v.Size))})
+				rows = append(rows, []string{
+					s.Name, state, strconv.FormatUint(v.Version, 10),
+					time.Unix(v.Time, 0).UTC().Format(time.RFC3339),
+					humanize.IBytes(uint64(v.Size)),
+				})
 			}
 		}
 	}
@@ -107,7 +111,11 @@ func (c *sievePutCmd) Run(e *env, a adminClient) error {
 	if c.Activate {
 		_, err = a.ActivateScript(e.ctx, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
 	}
-	return c.printResult(e, object{"name": c.Name, "activated": c.Activate, "warnings": append([]string{}, r.Notes...)}, err)
+	return c.printResult(e, object{
+		"name":      c.Name,
+		"activated": c.Activate,
+		"warnings":  append([]string{}, r.Notes...),
+	}, err)
 }
 
 func readScript(r io.Reader) ([]byte, error) {

@@ -88,9 +88,11 @@ func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 	case c.check:
 		c.recordFinding(migrate.Different, activeThere, "it is active only at the source")
 	case !usable || !mayActivate:
-		c.recordFinding(migrate.Note, activeThere, "it was active, but it is not activated here; see altmail sieve activate")
+		c.recordFinding(migrate.Note, activeThere,
+			"it was active, but it is not activated here; see altmail sieve activate")
 	default:
-		if _, err := c.admin.ActivateScript(ctx, &adminpb.ScriptRequest{Address: c.address, Name: activeThere}); err != nil {
+		request := &adminpb.ScriptRequest{Address: c.address, Name: activeThere}
+		if _, err := c.admin.ActivateScript(ctx, request); err != nil {
 			return c.recordRefusal(migrate.Different, activeThere, "it cannot be activated", err)
 		}
 		c.recordFinding(migrate.Note, activeThere, "it is now active")
@@ -193,7 +195,8 @@ func (c *accountImportCmd) importScripts(e *env, a adminClient, report *migrate.
 			return exit.With(exit.Data, err)
 		}
 		if err != nil {
-			to.findings = []migrate.Finding{{Kind: migrate.Note, Reason: "could not look for Sieve scripts: " + err.Error()}}
+			to.findings = []migrate.Finding{{Kind: migrate.Note,
+				Reason: "could not look for Sieve scripts: " + err.Error()}}
 		}
 		if len(all)+len(to.findings) > 0 {
 			break

@@ -60,7 +60,10 @@ func (c *tokenListCmd) Run(e *env, a adminClient) error {
 	}
 	var rows [][]string
 	for _, t := range r.Tokens {
-		rows = append(rows, []string{t.Name, strings.Join(t.Scopes, ","), t.Created, cmp.Or(t.Expires, "never"), cmp.Or(strings.Join(t.Domains, ","), "-")})
+		rows = append(rows, []string{
+			t.Name, strings.Join(t.Scopes, ","), t.Created,
+			cmp.Or(t.Expires, "never"), cmp.Or(strings.Join(t.Domains, ","), "-"),
+		})
 	}
 	return printTable(e.stdout, []string{"NAME", "SCOPE", "CREATED", "EXPIRES", "DOMAINS"}, rows)
 }

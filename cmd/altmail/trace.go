@@ -56,7 +56,8 @@ func (c *traceCmd) explainNoEvents(e *env, r *adminpb.TraceMailResponse) {
 	}
 	fmt.Fprintf(e.stderr, "no event matches; the trace %s and keeps events for %s (log.trace)\n", reach, keep)
 	if c.To != "" {
-		fmt.Fprintln(e.stderr, "mail that was refused before its recipient was named, as for its size, is found with --from alone")
+		fmt.Fprintln(e.stderr,
+			"mail that was refused before its recipient was named, as for its size, is found with --from alone")
 	}
 }
 

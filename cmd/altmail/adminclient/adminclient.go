@@ -24,7 +24,8 @@ func Dial(path string) (adminpbconnect.AdminClient, error) {
 	case errors.Is(err, os.ErrNotExist):
 		return nil, exit.Errorf(exit.Unavailable, "the node is not running (no %s)", path)
 	case errors.Is(err, os.ErrPermission):
-		return nil, exit.Errorf(exit.NotAllowed, "only root and the node's user may open %s; for monitoring, use altmail cluster status --http", path)
+		return nil, exit.Errorf(exit.NotAllowed,
+			"only root and the node's user may open %s; for monitoring, use altmail cluster status --http", path)
 	case err != nil:
 		return nil, exit.Errorf(exit.Unavailable, "%s: %w", path, err)
 	}

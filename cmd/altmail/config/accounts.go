@@ -49,7 +49,8 @@ func (a Accounts) check() error {
 	}
 	for _, domain := range a.AliasDomains {
 		if !IsDNSName(domain) {
-			return fmt.Errorf("accounts.alias_domains: %q is not a domain in lower-case ASCII form, such as example.org", domain)
+			return fmt.Errorf("accounts.alias_domains: %q is not a domain in lower-case ASCII form, "+
+				"such as example.org", domain)
 		}
 	}
 	for _, name := range a.Reserved {
@@ -60,7 +61,8 @@ func (a Accounts) check() error {
 	var last Duration
 	for _, after := range []Duration{a.ReadOnlyAfter, a.DeferAfter, a.CloseAfter} {
 		if after > 0 && after <= last {
-			return errors.New("accounts: read_only_after, defer_after and close_after must rise in this order; 0s leaves a step out")
+			return errors.New("accounts: read_only_after, defer_after and close_after must rise in this order; " +
+				"0s leaves a step out")
 		}
 		last = max(last, after)
 	}

@@ -44,7 +44,8 @@ func (c *Config) ListCertificateFlaws(leaf *x509.Certificate, now time.Time) (ou
 		out = append(out, "tls.cert_file is not valid for "+strings.Join(missing, ", ")+"; get a certificate that is")
 	}
 	if leaf.Subject.CommonName == "" {
-		out = append(out, "tls.cert_file has no common name, so fetchmail, offlineimap and alpine refuse it; get a certificate with one")
+		out = append(out, "tls.cert_file has no common name, so fetchmail, offlineimap and alpine refuse it; "+
+			"get a certificate with one")
 	}
 	if c.Provider.Domain != "" && !c.Outbound.LoopbackOnly && isSelfSigned(leaf) {
 		out = append(out, "tls.cert_file is self-signed, so mail clients refuse it; get a certificate from an authority")
@@ -70,7 +71,8 @@ func (c *Config) CheckReplacement(old, next *x509.Certificate, now time.Time) er
 	case !isValid(old):
 		return nil
 	case !isValid(next):
-		return fmt.Errorf("the new one is valid only from %s to %s", next.NotBefore.Format(time.DateOnly), next.NotAfter.Format(time.DateOnly))
+		return fmt.Errorf("the new one is valid only from %s to %s",
+			next.NotBefore.Format(time.DateOnly), next.NotAfter.Format(time.DateOnly))
 	case len(lost) > 0:
 		return fmt.Errorf("the new one is not valid for %s", strings.Join(lost, ", "))
 	case isSelfSigned(next) && !isSelfSigned(old) && len(lacked) == 0:

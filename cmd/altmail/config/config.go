@@ -478,7 +478,8 @@ func (l Limits) check() error {
 	case l.MessagesPerCommand != 0 && (l.MessagesPerCommand < 100 || l.MessagesPerCommand > math.MaxInt32):
 		return errors.New("limits.messages_per_command: must be 0 or at least 100")
 	case l.MemoryInFlight < l.MessageSize:
-		return errors.New("limits.memory_in_flight: must be at least limits.message_size; raise it in the file of each node")
+		return errors.New("limits.memory_in_flight: must be at least limits.message_size; " +
+			"raise it in the file of each node")
 	}
 	return nil
 }

@@ -92,7 +92,8 @@ func (j Junk) Forwarders() (networks []netip.Prefix, domains []string, err error
 	}
 	networks, err = parsePrefixes(rest, "to trust all clients, set builtin = false")
 	if err != nil {
-		return nil, nil, fmt.Errorf("junk.trusted_forwarders: must list addresses, networks or domains in ASCII form: %w", err)
+		return nil, nil, fmt.Errorf("junk.trusted_forwarders: must list addresses, "+
+			"networks or domains in ASCII form: %w", err)
 	}
 	return networks, domains, nil
 }

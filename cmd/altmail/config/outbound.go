@@ -88,7 +88,8 @@ func (r Route) settingName(name string) string {
 	return strings.TrimSuffix("outbound.smarthost_"+name, "_host")
 }
 
-var errNoPassword = errors.New("outbound.smarthost_user needs outbound.smarthost_password_file in the file of each node; add it and restart the node")
+var errNoPassword = errors.New("outbound.smarthost_user needs outbound.smarthost_password_file in the file of each " +
+	"node; add it and restart the node")
 
 // checkLogin is the part of the check that holds only for a file. If the cluster's user has no
 // password on a node, that node must fail to log in, not send without a login.

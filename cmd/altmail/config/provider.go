@@ -66,7 +66,8 @@ func (p Provider) check() error {
 	case p.Domain != "" && !IsDNSName(p.Domain):
 		return fmt.Errorf("provider.domain: %q is not a domain in lower-case ASCII form, such as example.net", p.Domain)
 	case p.MailHost != "" && !IsDNSName(p.MailHost):
-		return fmt.Errorf("provider.mail_host: %q is not a host name in lower-case ASCII form, such as mail.example.net", p.MailHost)
+		return fmt.Errorf("provider.mail_host: %q is not a host name in lower-case ASCII form, "+
+			"such as mail.example.net", p.MailHost)
 	case p.Contact != "" && !IsAddress(p.Contact):
 		return fmt.Errorf("provider.contact: %q is not a mail address, such as you@example.org", p.Contact)
 	case p.MTASTS != "enforce" && p.MTASTS != "testing" && p.MTASTS != "none":
@@ -74,12 +75,14 @@ func (p Provider) check() error {
 	}
 	for _, domain := range p.UncheckedDomains {
 		if !IsDNSName(domain) {
-			return fmt.Errorf("provider.unchecked_domains: %q is not a domain in lower-case ASCII form, such as example.org", domain)
+			return fmt.Errorf("provider.unchecked_domains: %q is not a domain in lower-case ASCII form, "+
+				"such as example.org", domain)
 		}
 	}
 	for _, host := range p.FormerHosts {
 		if !IsDNSName(host) {
-			return fmt.Errorf("provider.former_hosts: %q is not a host name in lower-case ASCII form, such as mail.example.net", host)
+			return fmt.Errorf("provider.former_hosts: %q is not a host name in lower-case ASCII form, "+
+				"such as mail.example.net", host)
 		}
 	}
 	return nil

@@ -72,7 +72,8 @@ func CheckOwner(dir string) error {
 	if u, err := user.LookupId(owner); err == nil {
 		owner = u.Username
 	}
-	return exit.Errorf(exit.NotAllowed, "%s belongs to the user %s: give this command as that user (runuser -u %s -- altmail ...)", dir, owner, owner)
+	return exit.Errorf(exit.NotAllowed,
+		"%s belongs to the user %s: give this command as that user (runuser -u %s -- altmail ...)", dir, owner, owner)
 }
 
 // Close gives the lock back. The file stays: removing it would let two

@@ -24,7 +24,8 @@ func (d *Cluster) attachBucket() error {
 		if err != nil {
 			return err
 		}
-		err = d.runCommand(nil, "backup", "grant", "demo", "--recipient", identity.Recipient().String(), "--out", credential, at)
+		err = d.runCommand(nil, "backup", "grant", "demo", "--recipient",
+			identity.Recipient().String(), "--out", credential, at)
 		if err != nil {
 			return err
 		}
@@ -36,6 +37,9 @@ func (d *Cluster) attachBucket() error {
 }
 
 func (d *Cluster) explainBucket(w io.Writer, at *Node) {
-	fmt.Fprintf(w, "\nEach message moves to the bucket within about 15 seconds; a real cluster waits 30 days. Watch it:\n  %s bucket status --config %s\n", d.Exe, at.Config)
-	fmt.Fprintf(w, "Read it again, also with the store stopped. To empty the bucket, run this half a minute before you end the demo:\n  %s bucket detach --config %s\n", d.Exe, at.Config)
+	fmt.Fprintf(w, "\nEach message moves to the bucket within about 15 seconds; a real cluster waits 30 days. "+
+		"Watch it:\n  %s bucket status --config %s\n", d.Exe, at.Config)
+	fmt.Fprintf(w, "Read it again, also with the store stopped. "+
+		"To empty the bucket, run this half a minute before you end the demo:\n  %s bucket detach --config %s\n",
+		d.Exe, at.Config)
 }

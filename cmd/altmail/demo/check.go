@@ -62,8 +62,10 @@ func (d *Cluster) Check(w io.Writer) error {
 }
 
 const (
-	storyOne = "From: you@example.org\r\nTo: demo@altmail.example\r\nSubject: first\r\nMessage-ID: <first@example.org>\r\nDate: Mon, 23 Nov 2026 20:00:00 +0100\r\n\r\nSurvives a kill. Överlever.\r\n"
-	storyTwo = "From: you@example.org\r\nSubject: second\r\nMessage-ID: <second@example.org>\r\nDate: Mon, 23 Nov 2026 20:00:01 +0100\r\n\r\nAppended while a node was missing.\r\n"
+	storyOne = "From: you@example.org\r\nTo: demo@altmail.example\r\nSubject: first\r\n" +
+		"Message-ID: <first@example.org>\r\nDate: Mon, 23 Nov 2026 20:00:00 +0100\r\n\r\nSurvives a kill. Överlever.\r\n"
+	storyTwo = "From: you@example.org\r\nSubject: second\r\nMessage-ID: <second@example.org>\r\n" +
+		"Date: Mon, 23 Nov 2026 20:00:01 +0100\r\n\r\nAppended while a node was missing.\r\n"
 )
 
 func (s *story) chooseNodes(ctx context.Context) error {
@@ -111,7 +113,8 @@ func (s *story) deliver(context.Context) error {
 		return err
 	}
 	defer c.Close()
-	if err := c.SendMail("you@example.org", []string{s.d.Info.Account.Address}, bytes.NewReader([]byte(storyOne))); err != nil {
+	to := []string{s.d.Info.Account.Address}
+	if err := c.SendMail("you@example.org", to, bytes.NewReader([]byte(storyOne))); err != nil {
 		return err
 	}
 	return c.Quit()

@@ -119,10 +119,15 @@ func (d *Cluster) Start(nodes int) error {
 // listSettings returns the settings of the cluster that the demo sets.
 func (d *Cluster) listSettings() map[string]string {
 	return map[string]string{
-		"provider.domain": "altmail.example", "provider.backup_within": "0s", "inbound.trusted": "127.0.0.1,::1",
-		"outbound.smarthost": d.Smarthost, "outbound.smarthost_tls": "none",
-		"outbound.recipients_per_day": "0", "outbound.new_recipients_per_day": "0",
-		"outbound.queue_messages": "1000000", "outbound.queue_size": "10GiB",
+		"provider.domain":                 "altmail.example",
+		"provider.backup_within":          "0s",
+		"inbound.trusted":                 "127.0.0.1,::1",
+		"outbound.smarthost":              d.Smarthost,
+		"outbound.smarthost_tls":          "none",
+		"outbound.recipients_per_day":     "0",
+		"outbound.new_recipients_per_day": "0",
+		"outbound.queue_messages":         "1000000",
+		"outbound.queue_size":             "10GiB",
 	}
 }
 
@@ -433,7 +438,9 @@ func (d *Cluster) Explain(w io.Writer) {
 	read := func(uid int) {
 		fmt.Fprintf(w, "  curl -sSk 'imaps://%s/INBOX;UID=%d' -u %s:%s\n", last.IMAPS, uid, a.Address, a.Password)
 	}
-	fmt.Fprintf(w, "\nIn a mail client, use IMAP %s and SMTP %s, both with SSL/TLS.\nThe user name is the whole address. Accept the self-signed certificate.\nPOP3 with SSL/TLS is at %s.\nThe user's page is at https://%s/account/\n", last.IMAPS, last.Submissions, last.POP3S, last.Web)
+	fmt.Fprintf(w, "\nIn a mail client, use IMAP %s and SMTP %s, both with SSL/TLS.\n"+
+		"The user name is the whole address. Accept the self-signed certificate.\nPOP3 with SSL/TLS is at %s.\n"+
+		"The user's page is at https://%s/account/\n", last.IMAPS, last.Submissions, last.POP3S, last.Web)
 	fmt.Fprintf(w, "\nIn another terminal, deliver a message to %s:\n", first.Name)
 	send(first, "one", "It works.")
 	if len(n) < 3 { // the cluster would not survive a kill

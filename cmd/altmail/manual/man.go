@@ -168,7 +168,8 @@ func (p *page) addOverview(root *kong.Node) {
 	p.addText("altmail COMMAND [VERB] [FLAGS]\n\naltmail help COMMAND [VERB]\n\naltmail --version")
 	p.addHeading("SH", "DESCRIPTION")
 	p.addText("altmail is a mail server whose nodes hold every mailbox together, encrypted and replicated. " +
-		"Most commands call the node on this host, and need root or the user altmail. Results go to standard output, and all else to standard error.")
+		"Most commands call the node on this host, and need root or the user altmail. " +
+		"Results go to standard output, and all else to standard error.")
 	p.addHeading("SH", "COMMANDS")
 	for _, n := range listChildren(root) {
 		p.addItem("altmail-"+n.Name+"(1)", n.Help)
@@ -191,7 +192,8 @@ func (p *page) addOverview(root *kong.Node) {
 func (p *page) addSettings() error {
 	p.addHeading("SH", "DESCRIPTION")
 	p.addText("/etc/altmail/altmail.toml configures a node. It is a TOML file, and unknown keys are errors. " +
-		"Run altmail config check after a change, and restart the node. The keys marked (cluster) are changed for all nodes by altmail config set; " +
+		"Run altmail config check after a change, and restart the node. " +
+		"The keys marked (cluster) are changed for all nodes by altmail config set; " +
 		"in this file they override that. Sizes are written like '50MiB', and durations like '90s' or '7d'.")
 	p.addHeading("SH", "SETTINGS")
 	p.addText("Each key is shown with its default.")

@@ -104,7 +104,8 @@ func (c *checker) checkResolver(ctx context.Context) []finding {
 	case err != nil:
 		return []finding{newWarning("the DNS resolver does not work (%v); %s", err, advice)}
 	case !validates:
-		return []finding{newWarning("no resolver on loopback validates DNSSEC, so outgoing mail does not use DANE; %s", advice)}
+		return []finding{newWarning("no resolver on loopback validates DNSSEC, so outgoing mail does not use DANE; %s",
+			advice)}
 	}
 	return []finding{newPass("the resolver validates DNSSEC")}
 }
@@ -113,7 +114,8 @@ func (c *checker) checkResolver(ctx context.Context) []finding {
 func (c *checker) checkAddress(ctx context.Context, a netip.Addr) finding {
 	host := c.cfg.Host()
 	if isPrivate(a) {
-		return newWarning("%s is a private address, which the Internet cannot reach; put the public one into addresses in the node's file and restart the node", a)
+		return newWarning("%s is a private address, which the Internet cannot reach; "+
+			"put the public one into addresses in the node's file and restart the node", a)
 	}
 	names, _, err := c.resolver.PTR(ctx, a.String())
 	switch {
@@ -124,7 +126,8 @@ func (c *checker) checkAddress(ctx context.Context, a netip.Addr) finding {
 	case len(names) > 0:
 		return newWarning("the PTR record of %s is %s; ask the address's provider to set it to %s", a, names[0], host)
 	}
-	return newWarning("%s has no PTR record, so many servers refuse its mail; ask the address's provider to set it to %s", a, host)
+	return newWarning("%s has no PTR record, so many servers refuse its mail; "+
+		"ask the address's provider to set it to %s", a, host)
 }
 
 func (c *checker) checkBlocklists(ctx context.Context, a netip.Addr) (found []finding) {
@@ -151,7 +154,8 @@ func (c *checker) checkBlocklists(ctx context.Context, a netip.Addr) (found []fi
 	for i, zone := range blocklists {
 		switch {
 		case listed[i]:
-			found = append(found, newWarning("%s is on the blocklist %s; ask that list to remove it, or the address's provider for another address", a, zone))
+			found = append(found, newWarning("%s is on the blocklist %s; "+
+				"ask that list to remove it, or the address's provider for another address", a, zone))
 		case usable[i]:
 			clean = append(clean, zone)
 		default:
@@ -162,7 +166,9 @@ func (c *checker) checkBlocklists(ctx context.Context, a netip.Addr) (found []fi
 		found = append(found, newPass("%s is not listed at %s", a, strings.Join(clean, ", ")))
 	}
 	if len(silent) == len(blocklists) {
-		found = append(found, newWarning("no blocklist answers this resolver; look %s up at their web sites: %s", a, strings.Join(silent, ", ")))
+		found = append(found,
+			newWarning("no blocklist answers this resolver; look %s up at their web sites: %s",
+				a, strings.Join(silent, ", ")))
 	}
 	return found
 }
@@ -176,12 +182,14 @@ func (c *checker) checkPort25(ctx context.Context) []finding {
 	case o.Smarthost != "":
 		return []finding{newPass("outgoing mail takes the smarthost %s", o.Smarthost)}
 	case domain == "" || domain == c.cfg.Provider.Domain:
-		return []finding{newWarning("without a contact at another provider, nobody hears that the cluster is down, and port 25 was not checked; " +
+		return []finding{newWarning("without a contact at another provider, nobody hears that the cluster is down, " +
+			"and port 25 was not checked; " +
 			"run altmail config set provider.contact ADDRESS")}
 	}
 	addrs := c.findMailServers(ctx, domain)
 	if len(addrs) == 0 {
-		return []finding{newWarning("DNS shows no mail server for %s, so port 25 was not checked; if the address is wrong, run altmail config set provider.contact ADDRESS", contact)}
+		return []finding{newWarning("DNS shows no mail server for %s, so port 25 was not checked; "+
+			"if the address is wrong, run altmail config set provider.contact ADDRESS", contact)}
 	}
 	results := make(chan error, len(addrs))
 	for _, a := range addrs {
@@ -194,7 +202,8 @@ func (c *checker) checkPort25(ctx context.Context) []finding {
 			return []finding{newPass("port 25 is open for outgoing mail")}
 		}
 	}
-	return []finding{newWarning("cannot reach a mail server of %s (%v); ask your hosting provider to open outgoing port 25, "+
+	return []finding{newWarning("cannot reach a mail server of %s (%v); "+
+		"ask your hosting provider to open outgoing port 25, "+
 		"or run altmail config set outbound.smarthost HOST:PORT", domain, err)}
 }
 
@@ -244,7 +253,9 @@ func (c *checker) checkAuthority(ctx context.Context) []finding {
 	}
 	resp, err := c.fetchURL(ctx, url)
 	if err != nil {
-		return []finding{checkClockSync(), newWarning("cannot reach the certificate authority (%v); the cluster keeps trying", err)}
+		return []finding{
+			checkClockSync(), newWarning("cannot reach the certificate authority (%v); the cluster keeps trying", err),
+		}
 	}
 	defer resp.Body.Close()
 	clock := c.compareClock(resp)
@@ -261,7 +272,11 @@ func (c *checker) checkAuthority(ctx context.Context) []finding {
 		wrong.fatal = true
 		return []finding{clock, wrong}
 	case directory.Meta.TermsOfService != "":
-		return []finding{clock, newPass("certificates come from %s, under the terms at %.200q", resp.Request.URL.Host, directory.Meta.TermsOfService)}
+		return []finding{
+			clock,
+			newPass("certificates come from %s, under the terms at %.200q",
+				resp.Request.URL.Host, directory.Meta.TermsOfService),
+		}
 	}
 	return []finding{clock, newPass("certificates come from %s", resp.Request.URL.Host)}
 }

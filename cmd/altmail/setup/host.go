@@ -40,7 +40,8 @@ func (s *Setup) findOwner() (*syscall.Credential, error) {
 	}
 	u, err := user.Lookup(serviceUser)
 	if err != nil {
-		return nil, exit.Errorf(exit.Config, "there is no user %s; install the package, or run: useradd --system --user-group --shell /usr/sbin/nologin %[1]s", serviceUser)
+		return nil, exit.Errorf(exit.Config, "there is no user %s; install the package, or run: "+
+			"useradd --system --user-group --shell /usr/sbin/nologin %[1]s", serviceUser)
 	}
 	uid, err := strconv.ParseUint(u.Uid, 10, 32)
 	if err != nil {
@@ -103,7 +104,8 @@ func (s *Setup) createNode(isNew bool) error {
 	configErr := prepareDir(filepath.Dir(s.Path), 0o750, owner)
 	dataErr := prepareDir(c.DataDir, 0o700, owner)
 	if err := errors.Join(configErr, dataErr); err != nil {
-		return exit.Errorf(exit.NotAllowed, "%w; run this as root, or choose other places with --config and --data-dir", err)
+		return exit.Errorf(exit.NotAllowed, "%w; run this as root, or choose other places with --config and --data-dir",
+			err)
 	}
 	return runAs(owner, func() error {
 		if isNew {
@@ -168,7 +170,8 @@ func (s *Setup) allowDataDir(ctx context.Context) error {
 	if _, err := os.Stat(path); err == nil {
 		return nil
 	}
-	text := fmt.Sprintf("[Unit]\nRequiresMountsFor=%q\n\n[Service]\nReadWritePaths=%[1]q\n", strings.ReplaceAll(s.cfg.DataDir, "%", "%%"))
+	text := fmt.Sprintf("[Unit]\nRequiresMountsFor=%q\n\n[Service]\nReadWritePaths=%[1]q\n",
+		strings.ReplaceAll(s.cfg.DataDir, "%", "%%"))
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
@@ -193,7 +196,8 @@ func (s *Setup) startService(ctx context.Context) error {
 			return nil
 		}
 		if runsSystemd() {
-			return fmt.Errorf("systemctl enable --now altmail: %w: %s; altmail config check and journalctl -u altmail tell why", err, strings.TrimSpace(string(out)))
+			return fmt.Errorf("systemctl enable --now altmail: %w: %s; "+
+				"altmail config check and journalctl -u altmail tell why", err, strings.TrimSpace(string(out)))
 		}
 	}
 	if _, running := datadir.LockOwner(s.cfg.DataDir); running {
@@ -245,7 +249,8 @@ func (s *Setup) startInBackground(ctx context.Context) error {
 		case <-time.After(pollEvery):
 		}
 		if _, err := adminclient.FetchStatus(ctx, s.cfg.AdminSocket()); err == nil {
-			s.addWarning("systemd does not run this node, so it is process %d and logs to %s; make the host run this at boot: altmail serve --config %s",
+			s.addWarning("systemd does not run this node, so it is process %d and logs to %s; "+
+				"make the host run this at boot: altmail serve --config %s",
 				cmd.Process.Pid, path, s.Path)
 			return nil
 		}

@@ -51,7 +51,8 @@ func (s *Setup) cleanHostname(name string) (string, error) {
 	}
 	shared := []string{domain, "mta-sts." + domain, "autoconfig." + domain, cmp.Or(s.MailHost, "mail."+domain)}
 	if s.Domain != "" && slices.Contains(shared, clean) {
-		return "", fmt.Errorf("%s cannot be one node's name, because all nodes share it; type one such as node1.%s", clean, domain)
+		return "", fmt.Errorf("%s cannot be one node's name, because all nodes share it; type one such as node1.%s",
+			clean, domain)
 	}
 	return clean, nil
 }
@@ -91,7 +92,8 @@ func (s *Setup) cleanFlags() (err error) {
 	}
 	addrs, err := (&config.Config{Addresses: s.Address}).PublicAddrs()
 	if err != nil {
-		return exit.Errorf(exit.Usage, "--address%s; type one such as 192.0.2.1", strings.TrimPrefix(err.Error(), "addresses"))
+		return exit.Errorf(exit.Usage, "--address%s; type one such as 192.0.2.1",
+			strings.TrimPrefix(err.Error(), "addresses"))
 	}
 	s.Address = formatAddrs(addrs)
 	return nil
@@ -135,9 +137,11 @@ func (s *Setup) askFor(value *string, flag, question, preset string, clean func(
 
 func (s *Setup) explainMissingFlag(flag string) error {
 	if s.Join {
-		return exit.Errorf(exit.Usage, "--%s is missing, as in: altmail setup --join --hostname node2.%s", flag, cmp.Or(s.Domain, "example.net"))
+		return exit.Errorf(exit.Usage, "--%s is missing, as in: altmail setup --join --hostname node2.%s",
+			flag, cmp.Or(s.Domain, "example.net"))
 	}
-	return exit.Errorf(exit.Usage, "--%s is missing, as in: altmail setup --domain example.net --hostname node1.example.net --contact you@example.org", flag)
+	return exit.Errorf(exit.Usage, "--%s is missing, as in: altmail setup --domain example.net --hostname "+
+		"node1.example.net --contact you@example.org", flag)
 }
 
 func (s *Setup) askForDomain() error {
@@ -149,7 +153,8 @@ func (s *Setup) planProvider() (*config.Config, error) {
 	if err := s.askForDomain(); err != nil {
 		return nil, err
 	}
-	if err := s.askFor(&s.Contact, "contact", "An address at another provider, to be told of problems", "", cleanContact); err != nil {
+	const question = "An address at another provider, to be told of problems"
+	if err := s.askFor(&s.Contact, "contact", question, "", cleanContact); err != nil {
 		return nil, err
 	}
 	if _, err := s.cleanHostname(s.cfg.Host()); err != nil {
@@ -219,7 +224,8 @@ func (s *Setup) planNewFile(ctx context.Context) error {
 	c.DataDir = cmp.Or(s.DataDir, defaultDataDir)
 	c.Key.File = filepath.Join(filepath.Dir(s.Path), "unlock.key")
 	if s.Packaged && runsSystemd() && hiddenDirs.MatchString(c.DataDir) {
-		return exit.Errorf(exit.Usage, "--data-dir: systemd hides %s from the service; type one such as /srv/altmail", c.DataDir)
+		return exit.Errorf(exit.Usage, "--data-dir: systemd hides %s from the service; type one such as /srv/altmail",
+			c.DataDir)
 	}
 	c.ManageSieve.Listen = []string{":4190"}
 	c.Web = config.Web{Listen: []string{":443"}, Plain: []string{":80"}}
@@ -247,7 +253,8 @@ func (s *Setup) planNewFile(ctx context.Context) error {
 		return exit.With(exit.Config, err)
 	}
 	if s.hasKeyring() {
-		return exit.Errorf(exit.Config, "%s holds a node, but %s is missing; put the file back, or choose another --data-dir", c.DataDir, s.Path)
+		return exit.Errorf(exit.Config,
+			"%s holds a node, but %s is missing; put the file back, or choose another --data-dir", c.DataDir, s.Path)
 	}
 	return s.checkPorts(true)
 }
@@ -290,7 +297,9 @@ func (s *Setup) compareFile() error {
 	}
 	for _, f := range flags {
 		if f.conflicts() {
-			return exit.Errorf(exit.Usage, "%s has %s = %q; to change that, edit the file and run systemctl try-restart altmail", s.Path, f.key, f.current)
+			return exit.Errorf(exit.Usage,
+				"%s has %s = %q; to change that, edit the file and run systemctl try-restart altmail",
+				s.Path, f.key, f.current)
 		}
 	}
 	return nil
@@ -438,7 +447,8 @@ func (s *Setup) checkPorts(isNew bool) error {
 			if isNew {
 				advice = "run altmail setup --file-only, change that in " + s.Path + " and run this command again"
 			}
-			return exit.Errorf(exit.Config, "%s: %w. Stop the program that has the port (ss -lntp names it), or %s", l.Key, err, advice)
+			return exit.Errorf(exit.Config, "%s: %w. Stop the program that has the port (ss -lntp names it), or %s",
+				l.Key, err, advice)
 		}
 	}
 	return nil
@@ -449,7 +459,8 @@ func (s *Setup) chooseWebAddress(addr, behind string) string {
 	if !errors.Is(tryListen(addr), syscall.EADDRINUSE) {
 		return addr
 	}
-	s.addWarning("another web server has port %s, so altmail listens at %s; make it pass requests on, as docs/certificates.md shows", addr[1:], behind)
+	s.addWarning("another web server has port %s, so altmail listens at %s; "+
+		"make it pass requests on, as docs/certificates.md shows", addr[1:], behind)
 	return behind
 }
 

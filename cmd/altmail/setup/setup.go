@@ -134,8 +134,9 @@ func (s *Setup) Run(ctx context.Context) (*Result, error) {
 		return nil, err
 	}
 	if s.Token != nil && !isClusterOfToken(status, s.Token) {
-		return nil, exit.Errorf(exit.NotAllowed, "this host is a node of another cluster (%s), and the token was not used. If that cluster holds no mail, "+
-			"stop the service, empty %s and run this command again", status.Cluster, s.cfg.DataDir)
+		return nil, exit.Errorf(exit.NotAllowed,
+			"this host is a node of another cluster (%s), and the token was not used. If that cluster holds no mail, "+
+				"stop the service, empty %s and run this command again", status.Cluster, s.cfg.DataDir)
 	}
 	return &s.result, s.configureCluster(ctx, founding, len(status.Nodes))
 }
@@ -171,7 +172,8 @@ func (s *Setup) configureCluster(ctx context.Context, founding bool, nodes int) 
 	s.result.Domain = current.Provider.Domain
 	if s.Join {
 		if s.Domain != "" && s.Domain != s.result.Domain {
-			s.addWarning("the cluster's domain is %q, not %s; check the hostname %s in %s", s.result.Domain, s.Domain, s.cfg.Host(), s.Path)
+			s.addWarning("the cluster's domain is %q, not %s; check the hostname %s in %s",
+				s.result.Domain, s.Domain, s.cfg.Host(), s.Path)
 		}
 		return nil
 	}
@@ -181,7 +183,8 @@ func (s *Setup) configureCluster(ctx context.Context, founding bool, nodes int) 
 // checkCluster returns an error unless a node of the token accepts a connection.
 func (s *Setup) checkCluster(ctx context.Context) (err error) {
 	if s.Token == nil {
-		return exit.Errorf(exit.Usage, "a new node needs a token on standard input; on a running node, altmail cluster token prints one")
+		return exit.Errorf(exit.Usage,
+			"a new node needs a token on standard input; on a running node, altmail cluster token prints one")
 	}
 	for _, addr := range s.Token.Addrs {
 		var c net.Conn
@@ -190,7 +193,8 @@ func (s *Setup) checkCluster(ctx context.Context) (err error) {
 			return c.Close()
 		}
 	}
-	return exit.Errorf(exit.Unavailable, "no node answers at %s (%w); check that it runs and that the firewalls let the nodes reach that port, then run this command again",
+	return exit.Errorf(exit.Unavailable, "no node answers at %s (%w); "+
+		"check that it runs and that the firewalls let the nodes reach that port, then run this command again",
 		strings.Join(s.Token.Addrs, " or "), err)
 }
 
@@ -221,8 +225,9 @@ func (s *Setup) awaitNode(ctx context.Context) (*adminpb.ClusterStatusResponse, 
 			fmt.Fprintf(s.Progress, "waiting  for the other nodes, which must reach %s\n", s.cfg.Cluster.AdvertiseAddr())
 		}
 		if time.Since(start) > startWait {
-			return nil, exit.Errorf(exit.Unavailable, "the node is not ready: %w. Check that the other nodes run and that the firewall lets them reach %s, "+
-				"then run this command again. altmail cluster status has details",
+			return nil, exit.Errorf(exit.Unavailable,
+				"the node is not ready: %w. Check that the other nodes run and that the firewall lets them reach %s, "+
+					"then run this command again. altmail cluster status has details",
 				err, s.cfg.Cluster.AdvertiseAddr())
 		}
 		select {
@@ -321,7 +326,9 @@ func (s *Setup) compareProvider(current *config.Config) error {
 		if f.given == noAuthority {
 			f.given = ""
 		}
-		return exit.Errorf(exit.Usage, "this cluster is set up with %s = %q; to change that, run: altmail config set %[1]s '%[3]s'", f.key, f.current, f.given)
+		return exit.Errorf(exit.Usage,
+			"this cluster is set up with %s = %q; to change that, run: altmail config set %[1]s '%[3]s'",
+			f.key, f.current, f.given)
 	}
 	return nil
 }
@@ -336,7 +343,9 @@ func (s *Setup) checkPassword(ctx context.Context, cfg *config.Config) error {
 	err := s.createPostmaster(ctx, cfg)
 	s.result.Postmaster = ""
 	if connect.CodeOf(err) == connect.CodeAlreadyExists {
-		return exit.Errorf(exit.Usage, "the postmaster exists already; omit --password-file, and to change the password, run: altmail account passwd postmaster@%s", cfg.Provider.Domain)
+		return exit.Errorf(exit.Usage, "the postmaster exists already; "+
+			"omit --password-file, and to change the password, run: altmail account passwd postmaster@%s",
+			cfg.Provider.Domain)
 	}
 	return err
 }
@@ -357,7 +366,8 @@ func (s *Setup) setProvider(ctx context.Context, hasDomains bool) (*config.Confi
 		s.addWarning("%s", obstacle)
 	}
 	if web := s.cfg.Web; len(web.Listen)+len(web.Plain) == 0 {
-		s.addWarning("without a web listener there is no MTA-STS policy and no automatic certificate; under [web] in each node's file, set listen = [':443'] and plain = [':80'], "+
+		s.addWarning("without a web listener there is no MTA-STS policy and no automatic certificate; "+
+			"under [web] in each node's file, set listen = [':443'] and plain = [':80'], "+
 			"restart, and run altmail config set acme.directory %s", config.LetsEncrypt)
 	}
 	s.reportStep("the cluster serves %s, and tells %s of problems", s.Domain, s.Contact)
@@ -366,7 +376,8 @@ func (s *Setup) setProvider(ctx context.Context, hasDomains bool) (*config.Confi
 		return nil, err
 	}
 	if current.Provider.Domain == "" {
-		return nil, exit.Errorf(exit.Config, "remove the table [provider] from %s, run systemctl reload altmail, and run this command again", s.Path)
+		return nil, exit.Errorf(exit.Config,
+			"remove the table [provider] from %s, run systemctl reload altmail, and run this command again", s.Path)
 	}
 	return current, nil
 }

@@ -93,23 +93,28 @@ func (l *limits) updateWarnings(u usage) {
 	// Reclaim begins at half of erase_within and plans for another quarter.
 	bodiesLate := u.isSlow(u.bodies-u.within/2, u.within/2)
 	if l.bodies.holdWarning(u, bodiesLate) {
-		out = append(out, "it may not erase deleted messages in time (altmail check --erased). If its log has no reclaim error, its disk is too slow"+remedy)
+		out = append(out, "it may not erase deleted messages in time (altmail check --erased). "+
+			"If its log has no reclaim error, its disk is too slow"+remedy)
 	}
 
 	// A rewrite must end before the next is due. The search index has two such periods.
 	filesLate := u.isSlow(u.files, u.within/fileParts)
 	searchLate := u.isSlow(u.search, 2*u.within/fileParts)
 	if l.search.holdWarning(u, searchLate) || filesLate {
-		out = append(out, "it may not erase deleted mail from its state and search index in time (altmail check --erased)"+remedy)
+		out = append(out,
+			"it may not erase deleted mail from its state and search index in time (altmail check --erased)"+remedy)
 	}
 
 	if u.isSlow(u.scrub, body.ScrubEvery) {
-		out = append(out, "it needs most of a week, or more, for the weekly check of its disk; use a faster disk, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)")
+		out = append(out, "it needs most of a week, or more, for the weekly check of its disk; "+
+			"use a faster disk, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)")
 	}
 
 	l.lowRAM = u.lacksMemory(l.lowRAM)
 	if l.lowRAM {
-		out = append(out, fmt.Sprintf("its table of messages and store.cache need most of its %d MiB of memory; add memory, lower store.cache in its file, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)", u.ram>>20))
+		out = append(out, fmt.Sprintf("its table of messages and store.cache need most of its %d MiB of memory; "+
+			"add memory, lower store.cache in its file, or move old mail to a bucket (altmail bucket attach, "+
+			"docs/capacity.md)", u.ram>>20))
 	}
 	l.warnings = out
 }
