@@ -114,12 +114,15 @@ func (c *backupRestoreCmd) openSnapshot(e *env) (*restore.Source, error) {
 	if err != nil {
 		return nil, explainSnapshotError(err)
 	}
-	groups := src.Groups()
 	if next != nil {
 		if err := src.Until(e.ctx, next, at); err != nil {
 			return nil, explainSnapshotError(err)
 		}
-		groups = slices.Concat(src.Groups(), next.Core.Groups)
+	}
+
+	groups := src.Groups()
+	if next != nil {
+		groups = slices.Concat(groups, next.Core.Groups)
 	}
 	for _, g := range groups {
 		if g.Level > server.FeatureLevel {

@@ -129,26 +129,28 @@ func (f jsonFlag) awaitRoot(e *env, a adminClient, epoch uint32, wait time.Durat
 	defer cancel()
 	t := time.NewTicker(500 * time.Millisecond)
 	defer t.Stop()
+	unfinished := exit.Errorf(exit.Partly, "the rotation continues; see altmail key status")
 	printed := ""
 	for {
 		r, err := a.KeyStatus(ctx, &adminpb.KeyStatusRequest{})
-		if err != nil && ctx.Err() == nil {
+		if err != nil && ctx.Err() != nil {
+			return unfinished
+		}
+		if err != nil {
 			return err
 		}
-		if err == nil {
-			now, done := describeRotation(r, epoch)
-			if done {
-				fmt.Fprintf(f.textOutput(e), "everything is sealed under root key %d; the former one is destroyed\n", epoch)
-				return nil
-			}
-			if now != printed {
-				fmt.Fprintln(e.stderr, now)
-				printed = now
-			}
+		now, done := describeRotation(r, epoch)
+		if done {
+			fmt.Fprintf(f.textOutput(e), "everything is sealed under root key %d; the former one is destroyed\n", epoch)
+			return nil
+		}
+		if now != printed {
+			fmt.Fprintln(e.stderr, now)
+			printed = now
 		}
 		select {
 		case <-ctx.Done():
-			return exit.Errorf(exit.Partly, "the rotation continues; see altmail key status")
+			return unfinished
 		case <-t.C:
 		}
 	}

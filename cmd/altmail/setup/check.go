@@ -98,7 +98,8 @@ func (c *checker) runChecks(ctx context.Context) []finding {
 }
 
 func (c *checker) checkResolver(ctx context.Context) []finding {
-	const advice = "run apt install unbound, set outbound.resolver = '" + localResolver + "' in the node's file and restart the node"
+	const advice = "run apt install unbound, set outbound.resolver = '" + localResolver +
+		"' in the node's file and restart the node"
 	validates, err := c.resolver.Validates(ctx)
 	switch {
 	case err != nil:
