@@ -54,33 +54,43 @@ func (a *attempt) run(ctx context.Context) {
 	if a.skipped == nil && a.hop == nil && a.hasDestinationChanged(ctx) {
 		return
 	}
-	var outcome smtpclient.Outcome
-	var finished func(error)
-	err := a.commitBegin(ctx)
-	if err == nil {
-		// After a panic nobody knows what was sent. The attempt stays open, as after a crash,
-		// and the entry is held if that repeats.
-		err = boundary.Run(boundary.Outbound, func() error {
-			stop := a.keepAlive(ctx)
-			defer stop()
-			outcome = a.send(ctx)
-			finished = a.writeReceipt(&outcome)
-			return nil
-		})
-	}
+	outcome, finished, err := a.beginAndSend(ctx)
+
 	// The connection is free, so the next attempt need not wait for this one's commit.
 	r.mu.Lock()
 	a.releaseSlots()
-	if err == nil && a.skipped == nil && ctx.Err() == nil {
+	wasTried := err == nil && a.skipped == nil
+	if wasTried && ctx.Err() == nil {
 		a.adaptDestination(&outcome)
 	}
 	r.mu.Unlock()
 	r.wakeUp()
-	if err == nil {
-		err = boundary.Run(boundary.Outbound, func() error { return a.commitOutcome(ctx, &outcome) })
-		finished(err)
+	if err != nil {
+		r.endWork(a.item, 1, err)
+		return
 	}
+
+	err = boundary.Run(boundary.Outbound, func() error { return a.commitOutcome(ctx, &outcome) })
+	finished(err)
 	r.endWork(a.item, 1, err)
+}
+
+// beginAndSend commits the start of the attempt, sends the message and writes the receipt.
+// The caller passes the result of Finish to finished.
+func (a *attempt) beginAndSend(ctx context.Context) (outcome smtpclient.Outcome, finished func(error), err error) {
+	if err := a.commitBegin(ctx); err != nil {
+		return smtpclient.Outcome{}, nil, err
+	}
+	// After a panic nobody knows what was sent. The attempt stays open, as after a crash,
+	// and the entry is held if that repeats.
+	err = boundary.Run(boundary.Outbound, func() error {
+		stop := a.keepAlive(ctx)
+		defer stop()
+		outcome = a.send(ctx)
+		finished = a.writeReceipt(&outcome)
+		return nil
+	})
+	return outcome, finished, err
 }
 
 // hasDestinationChanged repeats the lookup, because the item may have waited for days. If the answer names
@@ -132,7 +142,8 @@ func (a *attempt) keepAlive(ctx context.Context) (stop func()) {
 			err := r.config().Commit.Renew(ctx, a.key.group, a.key.id, a.number, lease)
 			if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, lookup.ErrNoEntry) {
 				return
-			} else if err != nil {
+			}
+			if err != nil {
 				r.afterError(a.key, err)
 			}
 		}
@@ -153,7 +164,10 @@ func (a *attempt) commitBegin(ctx context.Context) (err error) {
 	// A short deadline would abandon a Begin that commits later, which counts as a crash.
 	limited, cancel := context.WithTimeout(r.results, max(lease, 10*time.Second))
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(time.Second, cancel) })()
+	// A node that stops gives Begin one more second.
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(time.Second, cancel) })
+	defer stop()
+
 	var now uint64
 	a.number, now, err = r.config().Commit.Begin(limited, g, a.key.id, r.config().Self, lease)
 	r.mu.Lock()
@@ -173,7 +187,11 @@ func (a *attempt) readEntry(ctx context.Context, now uint64) (err error) {
 	if err != nil {
 		return err
 	}
-	a.since = time.Now().Add(-time.Duration(now-min(now, a.entry.Since())) * time.Millisecond)
+	var age time.Duration
+	if since := a.entry.Since(); since < now {
+		age = time.Duration(now-since) * time.Millisecond
+	}
+	a.since = time.Now().Add(-age)
 	a.pending = pendingRecipients(a.entry)
 	return nil
 }
@@ -192,26 +210,21 @@ func (a *attempt) uniformOutcome(result smtpclient.Result) smtpclient.Outcome {
 	return smtpclient.Outcome{Results: slices.Repeat([]smtpclient.Result{result}, len(a.pending))}
 }
 
+// passOn returns an outcome that leaves the entry to another node, because of trouble on this one.
+func (a *attempt) passOn(reason string) smtpclient.Outcome {
+	o := a.uniformOutcome(smtpclient.Result{Code: "4.3.0", Reply: reason})
+	o.Pass = true
+	return o
+}
+
+// send takes the entry to its next hop, unless the outcome is known already.
 func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
-	r, e := a.r, a.entry
 	if a.skipped != nil {
 		return a.uniformOutcome(*a.skipped)
 	}
-	// The lookup ran before Begin had a majority, so the directory may have been far behind.
 	local := a.hop.name == localKey
-	if r.config().Local != nil {
-		err := r.config().Lookup.Refresh(ctx, cluster.Directory)
-		if err != nil {
-			r.afterError(a.key, err)
-		}
-		if err != nil || r.isLocalDomain(a.domain) != local {
-			o := a.uniformOutcome(smtpclient.Result{
-				Code:  "4.3.0",
-				Reply: "this node's list of local domains was not current",
-			})
-			o.Pass = true
-			return o
-		}
+	if !a.confirmLocality(ctx, local) {
+		return a.passOn("this node's list of local domains was not current")
 	}
 	if local {
 		return a.sendLocal(ctx)
@@ -221,15 +234,42 @@ func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 		o.Down = failure.Status == smtpclient.Deferred
 		return o
 	}
-	body, err := e.Open(ctx)
-	forged := false
-	if err == nil {
-		defer func() {
-			if err := body.Close(); err != nil {
-				r.afterError(a.key, err)
-			}
-		}()
-		forged, err = r.wouldVouch(e, body)
+	return a.sendRemote(ctx)
+}
+
+// confirmLocality reports whether a current directory agrees that the domain is local, or that it
+// is not. The lookup ran before Begin had a majority, so the directory may have been far behind.
+func (a *attempt) confirmLocality(ctx context.Context, local bool) bool {
+	r := a.r
+	if r.config().Local == nil {
+		return true
+	}
+	if err := r.config().Lookup.Refresh(ctx, cluster.Directory); err != nil {
+		r.afterError(a.key, err)
+		return false
+	}
+	return r.isLocalDomain(a.domain) == local
+}
+
+// sendRemote sends the entry to a server outside the cluster.
+func (a *attempt) sendRemote(ctx context.Context) smtpclient.Outcome {
+	const unreadable = "the queued message cannot be read"
+	r := a.r
+	body, err := a.entry.Open(ctx)
+	if err != nil {
+		r.afterError(a.key, err)
+		return a.passOn(unreadable)
+	}
+	defer func() {
+		if err := body.Close(); err != nil {
+			r.afterError(a.key, err)
+		}
+	}()
+
+	forged, err := r.wouldVouch(a.entry, body)
+	if err != nil {
+		r.afterError(a.key, err)
+		return a.passOn(unreadable)
 	}
 	if forged {
 		return a.uniformOutcome(smtpclient.Result{
@@ -238,12 +278,12 @@ func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 			Reply:  "a bounce whose From names this server's domain is not forwarded",
 		})
 	}
-	if err != nil {
-		r.afterError(a.key, err)
-		o := a.uniformOutcome(smtpclient.Result{Code: "4.3.0", Reply: "the queued message cannot be read"})
-		o.Pass = true
-		return o
-	}
+	return a.cfg.Client.Send(ctx, a.hop.dest, a.newClientMessage(body))
+}
+
+// newClientMessage returns the entry with its pending recipients as the SMTP client takes it.
+func (a *attempt) newClientMessage(body *lookup.Body) *smtpclient.Message {
+	e := a.entry
 	m := &smtpclient.Message{
 		From:        e.From,
 		Size:        body.Size(),
@@ -264,7 +304,7 @@ func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 		m.To = append(m.To, smtpclient.Recipient(e.To[i]))
 	}
 	applyRewrite(m, &e.Envelope, body)
-	return a.cfg.Client.Send(ctx, a.hop.dest, m)
+	return m
 }
 
 func (a *attempt) commitClaim(ctx context.Context) error {
@@ -280,7 +320,11 @@ func (a *attempt) commitClaim(ctx context.Context) error {
 }
 
 func (a *attempt) logID() []slog.Attr {
-	return []slog.Attr{slog.String("id", a.key.id.QueueID()), slog.String("entry", a.key.id.String()), slog.Int("attempt", int(a.number))}
+	return []slog.Attr{
+		slog.String("id", a.key.id.QueueID()),
+		slog.String("entry", a.key.id.String()),
+		slog.Int("attempt", int(a.number)),
+	}
 }
 
 // commitOutcome commits the outcome together with the sender's notice.
@@ -291,13 +335,14 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 	f := &commit.Finished{Attempt: a.number, Wait: r.retryAfter(age, e.Noticed)}
 	switch {
 	case o.Unknown: // the server may have the message, so an early retry only adds copies
-	case stopping, age < r.config().Lifetime && (((o.Pass || o.Down) && e.Passes < maxPasses) || (o.Blocklisted && e.Passes < maxBlocklistedPasses)):
+	case stopping, age < r.config().Lifetime && a.mayPass(o):
 		f.Pass, f.Wait = true, 0
 	case o.Again:
 		f.Wait = 0
 	}
 	waits := f.Wait > 0
 	f.Delayed = waits && !e.Noticed && r.config().DelayNotice > 0 && age >= r.config().DelayNotice
+
 	n := notice{host: r.config().Host, entry: e, until: a.since.Add(r.config().Lifetime)}
 	for k, i := range a.pending {
 		result := &o.Results[k]
@@ -322,6 +367,7 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 			Refused: a.isRefusal(result),
 		})
 	}
+
 	// The trace and the notice parse the message. Their panics must not cost the results.
 	boundary.Contain(boundary.Outbound, func() { a.describeResults(r.results, f, o) })
 	err := boundary.Run(boundary.Outbound, func() (err error) {
@@ -334,6 +380,14 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 		f = withoutFailures(f, r.config().Retry[0])
 	}
 	return a.retryFinish(f, o)
+}
+
+// mayPass reports whether an outcome calls for another node, and the entry has passes left.
+func (a *attempt) mayPass(o *smtpclient.Outcome) bool {
+	if o.Blocklisted && a.entry.Passes < maxBlocklistedPasses {
+		return true
+	}
+	return (o.Pass || o.Down) && a.entry.Passes < maxPasses
 }
 
 // isRefusal reports whether a result counts against the account that wrote the message, or
@@ -380,7 +434,8 @@ func (a *attempt) retryFinish(f *commit.Finished, o *smtpclient.Outcome) error {
 		case f.Notice != nil && !errors.Is(err, cluster.ErrUnavailable):
 			// The notice needs disk space; the results alone do not.
 			r.afterError(a.key, err)
-			f, op = withoutFailures(f, r.config().Retry[0]), commit.NewOp()
+			f = withoutFailures(f, r.config().Retry[0])
+			op = commit.NewOp()
 		}
 		select {
 		case <-r.results.Done():
@@ -412,6 +467,13 @@ func (r *Runner) retryAfter(age time.Duration, noticed bool) time.Duration {
 	return wait
 }
 
+// logEvents names the line of the mail log for each status of a recipient.
+var logEvents = [...]string{
+	mailstore.Pending:   "mail deferred",
+	mailstore.Delivered: "mail sent",
+	mailstore.Failed:    "mail bounced",
+}
+
 // logRecipients writes one line for each recipient. It omits the text of a reply, which often
 // repeats the address.
 func (a *attempt) logRecipients(f *commit.Finished, o *smtpclient.Outcome) {
@@ -421,13 +483,16 @@ func (a *attempt) logRecipients(f *commit.Finished, o *smtpclient.Outcome) {
 		if result.Status == mailstore.Delivered {
 			r.stats.deliveryMillis.Add(uint64(time.Since(a.since).Milliseconds()))
 		}
-		attrs := append(a.logID(), r.config().MailLog.Address("to", a.entry.To[result.Index].Address), slog.String("status", result.Reply.Code))
+		log := r.config().MailLog
+		to := a.entry.To[result.Index].Address
+		attrs := append(a.logID(), log.Address("to", to), slog.String("status", result.Reply.Code))
 		if o.Security != "" {
 			attrs = append(attrs, slog.String("tls", o.Security))
 		}
 		if o.Unknown {
 			attrs = append(attrs, slog.String("warning", "no reply to the final dot; the retry may be a duplicate"))
 		}
-		r.config().MailLog.Line([...]string{"mail deferred", "mail sent", "mail bounced"}[result.Status], append(attrs, r.config().MailLog.Host("relay", result.Reply.Remote))...)
+		attrs = append(attrs, log.Host("relay", result.Reply.Remote))
+		log.Line(logEvents[result.Status], attrs...)
 	}
 }

@@ -59,13 +59,16 @@ func (t timers) Swap(i, j int) {
 
 func (t *timers) Push(x any) {
 	it := x.(*item)
-	it.timer, *t = len(*t), append(*t, it)
+	it.timer = len(*t)
+	*t = append(*t, it)
 }
 
 func (t *timers) Pop() any {
 	last := len(*t) - 1
 	it := (*t)[last]
-	(*t)[last], *t, it.timer = nil, (*t)[:last], none
+	(*t)[last] = nil
+	*t = (*t)[:last]
+	it.timer = none
 	return it
 }
 
@@ -160,13 +163,15 @@ func (d *destination) add(it *item, own bool) {
 	l := d.lanes[it.Account]
 	if l == nil {
 		l = &lane{account: it.Account}
-		d.lanes[it.Account], l.turn = l, d.ring.PushBack(l)
+		l.turn = d.ring.PushBack(l)
+		d.lanes[it.Account] = l
 	}
 	it.dest = d
 	if own {
 		it.place = l.own.PushBack(it)
 	} else {
-		it.slot, l.others = len(l.others), append(l.others, it)
+		it.slot = len(l.others)
+		l.others = append(l.others, it)
 	}
 }
 
@@ -178,7 +183,8 @@ func (d *destination) remove(it *item) {
 		last := len(l.others) - 1
 		l.others[it.slot] = l.others[last]
 		l.others[it.slot].slot = it.slot
-		l.others[last], l.others = nil, l.others[:last]
+		l.others[last] = nil
+		l.others = l.others[:last]
 	}
 	it.dest = nil
 	it.place = nil
@@ -194,10 +200,16 @@ func (d *destination) remove(it *item) {
 // window. It skips the accounts that have maxPerAccount active transactions in all.
 func (d *destination) nextItem(active map[mailstore.AccountID]int) *item {
 	var best *lane
-	for e := d.ring.Front(); e != nil && (best == nil || d.running[best.account] > 0); e = e.Next() {
+	for e := d.ring.Front(); e != nil; e = e.Next() {
 		l := e.Value.(*lane)
-		if active[l.account] < maxPerAccount && (best == nil || d.running[l.account] < d.running[best.account]) {
+		if active[l.account] >= maxPerAccount {
+			continue
+		}
+		if best == nil || d.running[l.account] < d.running[best.account] {
 			best = l
+		}
+		if d.running[best.account] == 0 {
+			break // no account can have fewer
 		}
 	}
 	if best == nil {
@@ -230,7 +242,8 @@ func (a *attempt) findPause(o *smtpclient.Outcome) (smtpclient.Result, bool) {
 			r.Reply = r.Remote + " refuses mail from this server's address"
 			r.FromRemote = false
 			return r, true
-		} else if o.RateLimited && r.Cause == refusal.RateLimit && !a.mayLimitStranger(&r) {
+		}
+		if o.RateLimited && r.Cause == refusal.RateLimit && !a.mayLimitStranger(&r) {
 			r.Reply = r.Remote + " has asked this server to slow down"
 			r.FromRemote = false
 			return r, true
@@ -242,7 +255,8 @@ func (a *attempt) findPause(o *smtpclient.Outcome) (smtpclient.Result, bool) {
 // mayLimitStranger reports whether a rate limit may concern only content that a stranger has
 // chosen. Gmail also limits by DKIM domain, URL and Message-ID, and names the address otherwise.
 func (a *attempt) mayLimitStranger(r *smtpclient.Result) bool {
-	return (a.entry.Forwarded != "" || a.entry.Automatic) && r.Stage == refusal.Data && !strings.Contains(r.Reply, "your IP")
+	byStranger := a.entry.Forwarded != "" || a.entry.Automatic
+	return byStranger && r.Stage == refusal.Data && !strings.Contains(r.Reply, "your IP")
 }
 
 // adaptDestination adapts the attempt's destination to the outcome of its transaction. The
@@ -252,29 +266,18 @@ func (a *attempt) adaptDestination(o *smtpclient.Outcome) {
 	d := a.dest
 	now := time.Now()
 	r.recordBlocklisting(a, o)
-	switch why, pause := a.findPause(o); {
+	why, pause := a.findPause(o)
+	switch {
 	case d.failures > 0 && !a.probe, pause && d.isPaused(now): // a concurrent attempt has paused it
 	case pause:
-		// Probe after a sixth of the first retry time, then up to 16 times less often.
-		d.until = now.Add(r.config().Retry[0] / 6 << min(d.failures, 4))
-		d.window = 1
-		d.successes = 0
-		d.last = why
-		d.failures++
-		for _, l := range d.lanes {
-			for e := l.own.Front(); e != nil; e = e.Next() {
-				r.setDeadline(e.Value.(*item))
-			}
-			for _, it := range l.others {
-				r.setDeadline(it)
-			}
-		}
+		r.pauseDestination(d, why, now)
 	case o.Throttled:
 		d.window = max(d.window-1, 1)
 		d.successes = 0
 		d.failures = 0
 	case d.failures > 0:
-		d.failures, d.until = 0, (time.Time{})
+		d.failures = 0
+		d.until = time.Time{}
 		if d.last.Cause != refusal.RateLimit {
 			d.window = firstWindow
 		}
@@ -283,6 +286,27 @@ func (a *attempt) adaptDestination(o *smtpclient.Outcome) {
 		if d.successes >= d.window {
 			d.window = min(d.window+1, maxWindow)
 			d.successes = 0
+		}
+	}
+}
+
+// pauseDestination stops the attempts at a destination until its next probe. The caller holds
+// Runner.mu.
+func (r *Runner) pauseDestination(d *destination, why smtpclient.Result, now time.Time) {
+	// The first probe comes after a sixth of the first retry time. Each failure doubles the pause.
+	const maxDoublings = 4
+	firstPause := r.config().Retry[0] / 6
+	d.until = now.Add(firstPause << min(d.failures, maxDoublings))
+	d.window = 1
+	d.successes = 0
+	d.last = why
+	d.failures++
+	for _, l := range d.lanes {
+		for e := l.own.Front(); e != nil; e = e.Next() {
+			r.setDeadline(e.Value.(*item))
+		}
+		for _, it := range l.others {
+			r.setDeadline(it)
 		}
 	}
 }

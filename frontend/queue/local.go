@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message/ingest"
@@ -38,17 +39,18 @@ func appendMessage(ctx context.Context, e *lookup.Entry, b []byte) ([]byte, erro
 // sendLocal delivers an entry within the cluster. The operation ids derive from the entry,
 // so an attempt that repeats a lost one stores nothing twice.
 func (a *attempt) sendLocal(ctx context.Context) smtpclient.Outcome {
+	const failure = "the queued message cannot be read or claimed"
 	e := a.entry
 	raw, err := appendMessage(ctx, e, nil)
-	if err == nil {
-		err = a.commitClaim(ctx)
-	}
-	o := a.uniformOutcome(smtpclient.Result{Code: "4.3.0", Reply: "the queued message cannot be read or claimed"})
-	o.Pass = err != nil
-	if o.Pass {
+	if err != nil {
 		a.r.afterError(a.key, err)
-		return o
+		return a.passOn(failure)
 	}
+	if err := a.commitClaim(ctx); err != nil {
+		a.r.afterError(a.key, err)
+		return a.passOn(failure)
+	}
+	o := smtpclient.Outcome{Results: make([]smtpclient.Result, len(a.pending))}
 	for k, i := range a.pending {
 		op := sha256.Sum256(append(e.ID[:], byte(i)))
 		o.Results[k] = a.r.config().Local(cluster.OpID(op[:16]), e.From, e.To[i].Address, raw)
@@ -64,5 +66,8 @@ func (n *notice) returnRedirected(ctx context.Context) (*commit.Message, error) 
 		return nil, err
 	}
 	m, err := ingest.Message(raw)
-	return &m, err
+	if err != nil {
+		return nil, fmt.Errorf("index the returned message: %w", err)
+	}
+	return &m, nil
 }

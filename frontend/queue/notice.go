@@ -29,6 +29,15 @@ var (
 	relayed = event{dsn.Relayed, "SUCCESS"}
 )
 
+// isRequested reports whether a recipient's NOTIFY parameter asks for the event. Without that
+// parameter, the sender hears of failures and delays.
+func (ev event) isRequested(notify []string) bool {
+	if len(notify) == 0 {
+		return ev != relayed
+	}
+	return slices.Contains(notify, ev.keyword)
+}
+
 // notice collects the recipients that an entry's account must hear about. The notice goes
 // straight into that account's INBOX, never to another server (P11).
 type notice struct {
@@ -46,7 +55,7 @@ func (n *notice) addRecipient(i int, ev event, r *smtpclient.Result) {
 	if n.entry.Sole && ev == failed {
 		n.failure = "<" + to.Address + ">; status=" + r.Code
 	}
-	if n.entry.From == "" || (!slices.Contains(to.Notify, ev.keyword) && (len(to.Notify) > 0 || ev == relayed)) {
+	if n.entry.From == "" || !ev.isRequested(to.Notify) {
 		return
 	}
 	n.to = append(n.to, dsn.Recipient{
@@ -81,19 +90,33 @@ func (n *notice) buildMessage(ctx context.Context) (*commit.Message, error) {
 		Until:      n.until,
 	}
 	if e.Forwarded != "" {
-		report.To, report.Forwarded = e.Forwarded, true
+		report.To = e.Forwarded
+		report.Forwarded = true
 	}
 	report.Domain = lookup.RecipientDomain(report.To)
 	// A message that cannot be read is reported without its text.
-	if body, err := e.Open(ctx); err == nil {
-		text, err := body.AppendRange(nil, 0, dsn.MaxOriginal)
-		if errors.Join(err, body.Close()) == nil {
-			report.Original = text
-			report.Full = e.Ret == "FULL" && int64(len(text)) == e.Size+int64(len(e.Prefix))
-		}
+	if text, err := readStart(ctx, e, dsn.MaxOriginal); err == nil {
+		report.Original = text
+		report.Full = e.Ret == "FULL" && int64(len(text)) == e.Size+int64(len(e.Prefix))
 	}
 	m, err := ingest.Message(dsn.Compose(report))
-	return &m, err
+	if err != nil {
+		return nil, fmt.Errorf("index the notice: %w", err)
+	}
+	return &m, nil
+}
+
+// readStart returns the first size bytes of an entry's message, or all of a shorter one.
+func readStart(ctx context.Context, e *lookup.Entry, size int64) ([]byte, error) {
+	body, err := e.Open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	raw, readErr := body.AppendRange(nil, 0, size)
+	if err := errors.Join(readErr, body.Close()); err != nil {
+		return nil, err
+	}
+	return raw, nil
 }
 
 // Bounce returns an entry to its sender on the operator's order. host names this node in
@@ -124,9 +147,12 @@ func Bounce(ctx context.Context, w *commit.Writer, host string, e *lookup.Entry)
 	return err
 }
 
-// alerts holds the subject and text of an alert by its hold. An alert without a hold is
+// alert is a mail that informs a user of a hold.
+type alert struct{ subject, text string }
+
+// alerts holds the alert for each hold. An alert without a hold is
 // about forwarding.
-var alerts = map[mailstore.Hold][2]string{
+var alerts = map[mailstore.Hold]alert{
 	mailstore.NotHeld: {"Forwarding of your mail has stopped", `An address that your mail is forwarded to does not exist or is disabled, so
 nothing more is sent there. Your mail still arrives in this mailbox.
 
@@ -156,10 +182,11 @@ func (r *Runner) Alert(ctx context.Context, id mailstore.AccountID, q commit.Que
 		return
 	}
 	if q.Hold == mailstore.NotHeld {
-		r.config().Log.Warn("an account's forwarding to a target is switched off after repeated refusals; altmail address forward resumes it", "account", id)
+		r.config().Log.Warn("an account's forwarding to a target is switched off after repeated refusals; "+
+			"altmail address forward resumes it", "account", id)
 	} else {
-		r.config().Log.Warn("an account's outgoing mail is held; see altmail queue list", "account", id, "reason", q.Hold.String(),
-			"limit", r.nameExceeded(ctx, id))
+		r.config().Log.Warn("an account's outgoing mail is held; see altmail queue list",
+			"account", id, "reason", q.Hold.String(), "limit", r.nameExceeded(ctx, id))
 	}
 	if err := r.alertUser(ctx, id, alerts[q.Hold]); err != nil {
 		r.config().Log.Error("could not notify a user of held mail", "account", id, "err", err)
@@ -179,13 +206,23 @@ func (r *Runner) nameExceeded(ctx context.Context, id mailstore.AccountID) strin
 	return sending.Exceeded.String()
 }
 
-func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, text [2]string) error {
+const alertFormat = `Date: %s
+From: Mail Delivery System <postmaster@%s>
+To: <%s>
+Subject: %s
+Message-ID: <%s@%s>
+Auto-Submitted: auto-generated
+
+%s
+`
+
+func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, what alert) error {
 	a, err := r.config().Lookup.Open(ctx, id)
 	if err != nil {
 		return err
 	}
-	raw := fmt.Sprintf("Date: %s\nFrom: Mail Delivery System <postmaster@%s>\nTo: <%s>\nSubject: %s\nMessage-ID: <%s@%s>\nAuto-Submitted: auto-generated\n\n%s\n",
-		time.Now().Format(time.RFC1123Z), lookup.RecipientDomain(a.Address()), a.Address(), text[0], rand.Text(), r.config().Host, text[1])
+	raw := fmt.Sprintf(alertFormat, time.Now().Format(time.RFC1123Z), lookup.RecipientDomain(a.Address()),
+		a.Address(), what.subject, rand.Text(), r.config().Host, what.text)
 	return r.deliverNotice(ctx, id, []byte(strings.ReplaceAll(raw, "\n", "\r\n")))
 }
 
@@ -212,16 +249,21 @@ func (r *Runner) Confirm(ctx context.Context, id mailstore.AccountID, queueID st
 			Code:     "2.0.0",
 		})
 	}
-	a, err := r.config().Lookup.Open(ctx, id)
-	if err == nil {
-		err = r.config().Commit.CheckReserve(ctx, a.Group(), id)
-	}
-	if err == nil {
-		err = r.deliverNotice(ctx, id, dsn.Compose(report))
-	}
-	if err != nil {
+	if err := r.storeConfirmation(ctx, id, report); err != nil {
 		r.config().Log.Warn("could not store a delivery confirmation", "id", queueID, "err", err)
 	}
+}
+
+// storeConfirmation delivers a report to an account, unless disk space is low.
+func (r *Runner) storeConfirmation(ctx context.Context, id mailstore.AccountID, report dsn.Report) error {
+	a, err := r.config().Lookup.Open(ctx, id)
+	if err != nil {
+		return err
+	}
+	if err := r.config().Commit.CheckReserve(ctx, a.Group(), id); err != nil {
+		return err
+	}
+	return r.deliverNotice(ctx, id, dsn.Compose(report))
 }
 
 // deliverNotice puts a notice into an account's INBOX.
@@ -230,5 +272,6 @@ func (r *Runner) deliverNotice(ctx context.Context, id mailstore.AccountID, raw 
 	if err != nil {
 		return err
 	}
-	return r.config().Commit.Deliver(ctx, commit.NewOp(), &m, []commit.Recipient{{Account: id, Prefix: []byte("Return-Path: <>\r\n"), Note: "a notice from this server"}})[0]
+	to := commit.Recipient{Account: id, Prefix: []byte("Return-Path: <>\r\n"), Note: "a notice from this server"}
+	return r.config().Commit.Deliver(ctx, commit.NewOp(), &m, []commit.Recipient{to})[0]
 }

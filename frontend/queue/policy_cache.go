@@ -46,13 +46,10 @@ func NewPolicyCache(store domaintable.Store, log *slog.Logger) *PolicyCache {
 
 // Get returns the domain's policy from this node's state, unless it has expired.
 func (c *PolicyCache) Get(domain string) (smtpclient.Policy, bool) {
-	var entries []cachedPolicy
-	i, err := c.table.Of(domain)
-	if err == nil {
-		entries, err = c.table.Read(i)
-	}
+	entries, err := c.readShard(domain)
 	if err != nil {
 		c.log.Error("could not read the MTA-STS cache", "err", err)
+		return smtpclient.Policy{}, false
 	}
 	for _, e := range entries {
 		if e.Domain == domain && e.Expires > time.Now().Unix() {
@@ -65,6 +62,15 @@ func (c *PolicyCache) Get(domain string) (smtpclient.Policy, bool) {
 		}
 	}
 	return smtpclient.Policy{}, false
+}
+
+// readShard returns the policies in the shard of a domain.
+func (c *PolicyCache) readShard(domain string) ([]cachedPolicy, error) {
+	i, err := c.table.Of(domain)
+	if err != nil {
+		return nil, err
+	}
+	return c.table.Read(i)
 }
 
 // Put stores the domain's policy for all nodes. It writes nothing if the policy is
@@ -80,7 +86,7 @@ func (c *PolicyCache) Put(ctx context.Context, domain string, p smtpclient.Polic
 		size += len(mx) + len(`"",`)
 	}
 	next := cachedPolicy{domain, p.ID, p.Mode, p.MX, p.Expires.Unix()}
-	err = c.table.Change(ctx, i, func(entries *[]cachedPolicy) {
+	store := func(entries *[]cachedPolicy) {
 		if slices.ContainsFunc(*entries, next.isRedundant) {
 			return
 		}
@@ -92,16 +98,24 @@ func (c *PolicyCache) Put(ctx context.Context, domain string, p smtpclient.Polic
 		if size <= maxPolicy {
 			*entries = append(*entries, next)
 		}
-	}, func(entries *[]cachedPolicy) { *entries = (*entries)[1:] })
-	if err == nil && size > maxPolicy {
+	}
+	evictOldest := func(entries *[]cachedPolicy) { *entries = (*entries)[1:] }
+	if err := c.table.Change(ctx, i, store, evictOldest); err != nil {
+		return err
+	}
+	if size > maxPolicy {
 		return errors.New("the MTA-STS policy is too large for the cluster's cache")
 	}
-	return err
+	return nil
 }
 
 // isRedundant reports whether e adds too little to old to be worth a log entry.
 func (e cachedPolicy) isRedundant(old cachedPolicy) bool {
+	if e.Domain != old.Domain || e.ID != old.ID || e.Mode != old.Mode || !slices.Equal(e.MX, old.MX) {
+		return false
+	}
+	const hour = 3600
 	gain := e.Expires - old.Expires
-	return e.Domain == old.Domain && e.ID == old.ID && e.Mode == old.Mode && slices.Equal(e.MX, old.MX) &&
-		gain >= 0 && gain < min(3600, old.Expires-time.Now().Unix())
+	remaining := old.Expires - time.Now().Unix()
+	return gain >= 0 && gain < min(hour, remaining)
 }

@@ -74,7 +74,7 @@ type ReceiptFile struct {
 }
 
 // OpenReceipts opens or creates the file.
-func OpenReceipts(path string) (_ *ReceiptFile, err error) {
+func OpenReceipts(path string) (*ReceiptFile, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
@@ -118,8 +118,9 @@ func (f *ReceiptFile) Write(r Receipt) (ReceiptSlot, error) {
 		_, err := f.f.WriteAt(r.encode(), int64(s)*slotSize)
 		if err != nil {
 			f.free <- s
+			return 0, err
 		}
-		return s, err
+		return s, nil
 	default:
 		return 0, errors.New("all slots for receipts are in use")
 	}

@@ -70,12 +70,8 @@ func (r *Runner) replayReceipts(ctx context.Context) {
 		r.running += len(list)
 		r.work.Go(func() {
 			for _, slot := range list {
-				for err := r.commitReceipt(ctx, found[slot]); !isFinal(err); err = r.commitReceipt(ctx, found[slot]) {
-					select {
-					case <-ctx.Done():
-						return
-					case <-time.After(r.afterError(k, err)):
-					}
+				if !r.retryReceipt(ctx, found[slot]) {
+					return
 				}
 				r.logReceiptError(r.config().Receipts.Erase(slot))
 			}
@@ -84,7 +80,23 @@ func (r *Runner) replayReceipts(ctx context.Context) {
 	}
 }
 
-func (r *Runner) commitReceipt(ctx context.Context, note Receipt) (err error) {
+// retryReceipt repeats commitReceipt until the group answers. It returns false if ctx ends first.
+func (r *Runner) retryReceipt(ctx context.Context, note Receipt) bool {
+	for {
+		err := r.commitReceipt(ctx, note)
+		if isFinal(err) {
+			return true
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(r.afterError(key{note.Group, note.Entry}, err)):
+		}
+	}
+}
+
+// commitReceipt records the delivery to those recipients of a receipt that are still pending.
+func (r *Runner) commitReceipt(ctx context.Context, note Receipt) error {
 	a := &attempt{r: r, key: key{note.Group, note.Entry}, number: note.Attempt}
 	if err := r.config().Lookup.Sync(ctx, note.Group); err != nil {
 		return err
@@ -101,7 +113,8 @@ func (r *Runner) commitReceipt(ctx context.Context, note Receipt) (err error) {
 		Code:   "2.0.0",
 		Reply:  "accepted just before the sending node restarted",
 	})
-	o.Again, o.PassedDSN = true, note.PassedDSN
+	o.Again = true
+	o.PassedDSN = note.PassedDSN
 	return a.commitOutcome(ctx, &o)
 }
 
@@ -115,24 +128,28 @@ func (r *Runner) isOrphan(it *item) bool {
 // whether there is one that needs it. This node's own attempt is abandoned. Another node with a
 // claim may have a receipt, so it gets a turn after the group is known to have a majority.
 func (r *Runner) checkOpenAttempt(ctx context.Context, it *item) bool {
-	own, number := r.isOrphan(it), it.Attempts
-	if !own && (!it.Claimed || it.checked == number) {
+	own := r.isOrphan(it)
+	number := it.Attempts
+	hasNewClaim := it.Claimed && it.checked != number
+	if !own && !hasNewClaim {
 		return false
 	}
 	it.busy = true
 	r.work.Go(func() {
 		var err error
-		wait := r.config().ReplyTimeout / 6000
+		wait := r.newsDelay()
 		if own {
 			err = r.config().Commit.Abandon(ctx, it.group, it.id, number)
 		} else {
-			err, wait = r.config().Lookup.Sync(ctx, it.group), r.turnLength()
+			err = r.config().Lookup.Sync(ctx, it.group)
+			wait = r.turnLength()
 		}
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		defer r.wakeUp()
 		// A hold also causes a conflict. The attempt is then abandoned after the release.
-		if err == nil || (isFinal(err) && it.Hold == mailstore.NotHeld) {
+		mayBeHeld := err != nil && it.Hold != mailstore.NotHeld
+		if isFinal(err) && !mayBeHeld {
 			it.checked = number
 		} else {
 			wait = r.afterError(it.key, err)

@@ -15,7 +15,8 @@ import (
 // applyRewrite makes m send a forwarded message with the envelope's Rewrite, if it has one.
 // body holds the envelope's prefix and the stored message, m.Size bytes together.
 func applyRewrite(m *smtpclient.Message, e *mailstore.Envelope, body io.ReaderAt) {
-	r, size := e.Rewrite, m.Size
+	r := e.Rewrite
+	size := m.Size
 	if r == nil {
 		return
 	}
@@ -25,10 +26,12 @@ func applyRewrite(m *smtpclient.Message, e *mailstore.Envelope, body io.ReaderAt
 		parts := []io.Reader{bytes.NewReader(e.Prefix), bytes.NewReader(r.Fields)}
 		done := start
 		for _, offset := range r.Renamed {
-			parts = append(parts, io.NewSectionReader(body, done, start+offset-done), strings.NewReader(mailstore.RenamedPrefix))
+			before := io.NewSectionReader(body, done, start+offset-done)
+			parts = append(parts, before, strings.NewReader(mailstore.RenamedPrefix))
 			done = start + offset
 		}
-		return io.NopCloser(io.MultiReader(append(parts, io.NewSectionReader(body, done, size-done))...)), nil
+		parts = append(parts, io.NewSectionReader(body, done, size-done))
+		return io.NopCloser(io.MultiReader(parts...)), nil
 	}
 }
 
@@ -55,8 +58,12 @@ func (r *Runner) wouldVouch(e *lookup.Entry, body *lookup.Body) (bool, error) {
 			if !isOwn(r.config().Host) && !slices.ContainsFunc(r.config().HelloNames, isOwn) {
 				continue
 			}
-			if local, err := r.config().Lookup.HasOrganization(org); err != nil || !local {
-				return err == nil, err
+			local, err := r.config().Lookup.HasOrganization(org)
+			if err != nil {
+				return false, err
+			}
+			if !local {
+				return true, nil
 			}
 		}
 	}

@@ -70,16 +70,23 @@ func (r *Runner) RoutesChanged() {
 // items look for their destinations again.
 func (r *Runner) syncRoutes() {
 	if r.routesStale.Swap(false) || time.Since(r.routesRead) >= syncEvery {
-		r.routesRead = time.Now()
-		if routes, err := r.config().Routes(); err != nil {
-			r.config().Log.Error("could not read the routes for outgoing mail", "err", err)
-		} else if r.reconfigured.Swap(false) || !slices.Equal(routes, *r.routes.Load()) {
-			r.routes.Store(&routes)
-			r.requeueItems()
-		}
+		r.readRoutes()
 	}
 	if len(*r.routes.Load()) > 0 {
 		r.up = r.config().OthersUp()
+	}
+}
+
+func (r *Runner) readRoutes() {
+	r.routesRead = time.Now()
+	routes, err := r.config().Routes()
+	if err != nil {
+		r.config().Log.Error("could not read the routes for outgoing mail", "err", err)
+		return
+	}
+	if r.reconfigured.Swap(false) || !slices.Equal(routes, *r.routes.Load()) {
+		r.routes.Store(&routes)
+		r.requeueItems()
 	}
 }
 

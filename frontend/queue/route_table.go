@@ -33,12 +33,12 @@ type Route struct {
 	RelayTLS string `json:"relay_tls,omitempty"` // as smtpclient.Relay.TLS
 	User     string `json:"user,omitempty"`
 	Password string `json:"password,omitempty"`
-	// PerDay bounds the rate of transactions of all nodes together; 0: no bound. They are
-	// spread evenly.
+	// PerDay bounds the rate of transactions of all nodes together. They are spread evenly.
+	// 0 means no bound.
 	PerDay uint32 `json:"per_day,omitempty"`
 	// TLSOptional ignores DANE and MTA-STS, except for mail with REQUIRETLS.
 	TLSOptional bool  `json:"tls_optional,omitempty"`
-	Expires     int64 `json:"expires,omitempty"` // Unix seconds; 0: never
+	Expires     int64 `json:"expires,omitempty"` // Unix seconds; 0 means never
 }
 
 // ClientRelay returns the route's relay for the SMTP client.
@@ -61,13 +61,17 @@ func CleanDestination(s string) (string, error) {
 	}
 	name := strings.TrimPrefix(s, "*.")
 	clean, err := lookup.CleanDomain(name)
-	return s[:len(s)-len(name)] + clean, err
+	if err != nil {
+		return "", err
+	}
+	wildcard := strings.TrimSuffix(s, name)
+	return wildcard + clean, nil
 }
 
 // Check returns the reason why a route makes no sense, or nil.
 func (r *Route) Check() error {
 	switch {
-	case r.Relay == "" && r.RelayTLS+r.User != "":
+	case r.Relay == "" && (r.RelayTLS != "" || r.User != ""):
 		return errors.New("the settings of a relay need its host")
 	case (r.User == "") != (r.Password == ""):
 		return errors.New("a login at the relay needs a user name and a password")
@@ -87,7 +91,8 @@ func (r *Route) Check() error {
 func (r *Route) matchLength(name string) int {
 	if suffix, wild := strings.CutPrefix(r.Destination, "*"); wild && strings.HasSuffix(name, suffix) {
 		return 1 + len(suffix)
-	} else if name == r.Destination {
+	}
+	if name == r.Destination {
 		return 2 + len(name)
 	}
 	return 0
@@ -132,7 +137,10 @@ func NewRouteTable(store domaintable.Store) *RouteTable {
 // List returns the routes that have not expired, by destination, from this node's state.
 func (t *RouteTable) List() ([]Route, error) {
 	all, err := t.shards.Read(0)
-	return slices.DeleteFunc(slices.Clone(all), hasExpired), err
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(slices.Clone(all), hasExpired), nil
 }
 
 func hasExpired(r Route) bool { return r.Expires != 0 && r.Expires <= time.Now().Unix() }
@@ -141,7 +149,8 @@ func hasExpired(r Route) bool { return r.Expires != 0 && r.Expires <= time.Now()
 // the table is full, which takes some hundred routes.
 func (t *RouteTable) Set(ctx context.Context, r Route) error {
 	return t.changeRoutes(ctx, func(all []Route) ([]Route, error) {
-		return append(slices.DeleteFunc(all, func(old Route) bool { return old.Destination == r.Destination }), r), nil
+		others := slices.DeleteFunc(all, func(old Route) bool { return old.Destination == r.Destination })
+		return append(others, r), nil
 	})
 }
 
@@ -159,12 +168,15 @@ func (t *RouteTable) Remove(ctx context.Context, destination string) error {
 func (t *RouteTable) changeRoutes(ctx context.Context, change func([]Route) ([]Route, error)) error {
 	var before []Route
 	var refused error
-	err := t.shards.Change(ctx, 0, func(all *[]Route) {
+	edit := func(all *[]Route) {
 		before = slices.Clone(*all)
 		*all, refused = change(slices.DeleteFunc(*all, hasExpired))
 		slices.SortFunc(*all, func(a, b Route) int { return strings.Compare(a.Destination, b.Destination) })
-	}, func(all *[]Route) {
-		*all, refused = before, fmt.Errorf("%w: there are too many routes; remove some", mailstore.ErrLimit)
-	})
+	}
+	undo := func(all *[]Route) {
+		*all = before
+		refused = fmt.Errorf("%w: there are too many routes; remove some", mailstore.ErrLimit)
+	}
+	err := t.shards.Change(ctx, 0, edit, undo)
 	return errors.Join(err, refused)
 }

@@ -50,8 +50,8 @@ type Config struct {
 	ReplyTimeout time.Duration
 	// Retry lists the waits between attempts. The last one repeats, with jitter.
 	Retry []time.Duration
-	// DelayNotice and Lifetime are the ages at which the sender gets a notice (0: never)
-	// and a bounce.
+	// DelayNotice and Lifetime are the ages at which the sender gets a notice and a bounce.
+	// A DelayNotice of 0 means no notice.
 	DelayNotice, Lifetime time.Duration
 	Limits                commit.SendLimits
 
@@ -219,14 +219,16 @@ func (r *Runner) Run(ctx context.Context, grace time.Duration) {
 	select {
 	case <-done:
 	case <-timer.C:
-		r.config().Log.Warn("stopping before all attempts are recorded; a message may be sent twice if its reply is outstanding, or if this node stays down")
+		r.config().Log.Warn("stopping before all attempts are recorded; " +
+			"a message may be sent twice if its reply is outstanding, or if this node stays down")
 	}
 	r.stopResults()
 }
 
 // watchHealth checks whether this node can send, and logs each new warning.
 func (r *Runner) watchHealth(ctx context.Context) {
-	for fit := time.Now(); ; {
+	lastFit := time.Now()
+	for {
 		h := r.config().Client.Check(ctx)
 		if ctx.Err() != nil {
 			return
@@ -239,9 +241,9 @@ func (r *Runner) watchHealth(ctx context.Context) {
 		}
 		wait := checkEvery
 		if h.CanSend {
-			fit = time.Now()
+			lastFit = time.Now()
 		} else { // a new node's records may be published at any moment
-			wait = min(max(time.Since(fit)/10, 3*time.Second), checkEvery/10)
+			wait = min(max(time.Since(lastFit)/10, 3*time.Second), checkEvery/10)
 		}
 		select {
 		case <-ctx.Done():
@@ -290,7 +292,8 @@ func (r *Runner) loadGroup(g cluster.GroupID) {
 		}
 	}
 	r.ahead[g] = max(0, int64(r.config().Lookup.Time(g))-r.readClock())
-	if err := r.config().Lookup.Schedules(g, func(s mailstore.Schedule) { r.updateSchedule(key{g, s.ID}, s) }); err != nil {
+	update := func(s mailstore.Schedule) { r.updateSchedule(key{g, s.ID}, s) }
+	if err := r.config().Lookup.Schedules(g, update); err != nil {
 		delete(r.ahead, g)
 		if !errors.Is(err, cluster.ErrUnavailable) {
 			r.config().Log.Error("could not read the outbound queue", "group", g, "err", err)
@@ -304,7 +307,8 @@ func (r *Runner) readClock() int64 { return r.start.UnixMilli() + time.Since(r.s
 
 // toLocalTime converts a group's state time to this node's monotonic clock.
 func (r *Runner) toLocalTime(g cluster.GroupID, ms uint64) time.Time {
-	return r.start.Add(time.Duration(int64(ms)-r.ahead[g]-r.start.UnixMilli()) * time.Millisecond)
+	sinceStart := int64(ms) - r.ahead[g] - r.start.UnixMilli()
+	return r.start.Add(time.Duration(sinceStart) * time.Millisecond)
 }
 
 // updateSchedule records an entry's new schedule.
@@ -372,23 +376,35 @@ func (r *Runner) runRound(ctx context.Context) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	// The limit lets attempts start and news arrive while a large queue is being read.
-	for n := 0; n < 256 && len(r.timers) > 0 && !r.timers[0].at.After(time.Now()); n++ {
-		it := heap.Pop(&r.timers).(*item)
-		if d := it.dest; d == nil {
-			if !r.checkOpenAttempt(ctx, it) {
-				r.resolveDestination(ctx, it)
-			}
-		} else if d.isPaused(time.Now()) || r.mayHoldBack(&d.route) {
-			r.unlinkItem(it)
-			it.skipped = d.explainWait()
-			r.findDestination(skippedKey).add(it, r.goesFirst(it))
+	const maxTimers = 256
+	for range maxTimers {
+		if len(r.timers) == 0 || r.timers[0].at.After(time.Now()) {
+			break
 		}
+		r.handleTimer(ctx, heap.Pop(&r.timers).(*item))
 	}
 	next := r.startAttempts(ctx)
 	if len(r.timers) > 0 {
 		next = min(next, time.Until(r.timers[0].at))
 	}
 	return next
+}
+
+// handleTimer deals with an item whose timer has expired. Without a destination, the item is due
+// for an attempt. At a destination, its delay notice or its expiry is due.
+func (r *Runner) handleTimer(ctx context.Context, it *item) {
+	d := it.dest
+	if d == nil {
+		if !r.checkOpenAttempt(ctx, it) {
+			r.resolveDestination(ctx, it)
+		}
+		return
+	}
+	if d.isPaused(time.Now()) || r.mayHoldBack(&d.route) {
+		r.unlinkItem(it)
+		it.skipped = d.explainWait()
+		r.findDestination(skippedKey).add(it, r.goesFirst(it))
+	}
 }
 
 // resolveDestination finds an item's destination in the background. Items of one domain share the
@@ -427,7 +443,8 @@ func (r *Runner) resolveDestination(ctx context.Context, it *item) {
 
 // queueAtDestination makes a busy item wait at the destination that its lookup has found.
 func (r *Runner) queueAtDestination(it *item, hop *nextHop) {
-	if it.Done || it.Hold != mailstore.NotHeld || r.toLocalTime(it.group, it.Due).After(time.Now()) || hop.routes != r.routes.Load() {
+	isDue := !it.Done && it.Hold == mailstore.NotHeld && !r.toLocalTime(it.group, it.Due).After(time.Now())
+	if !isDue || hop.routes != r.routes.Load() {
 		r.releaseItem(it, 0) // it or the routes changed during the lookup
 		return
 	}
@@ -469,10 +486,12 @@ func (r *Runner) releaseItem(it *item, wait time.Duration) {
 	r.scheduleItem(it, wait)
 }
 
+// newsDelay returns the wait that lets the news of an attempt arrive before its item is planned again.
+func (r *Runner) newsDelay() time.Duration { return r.config().ReplyTimeout / 6000 }
+
 // endWork makes an item idle after n attempts on it, whose last one ended with err.
 func (r *Runner) endWork(it *item, n int, err error) {
-	// The wait lets the news of the attempt arrive before the item is planned again.
-	wait := r.config().ReplyTimeout / 6000
+	wait := r.newsDelay()
 	if err != nil {
 		wait = r.afterError(it.key, err)
 	}
@@ -483,10 +502,15 @@ func (r *Runner) endWork(it *item, n int, err error) {
 	r.wakeUp()
 }
 
+// expectedErrors occur in normal operation, so they are not logged.
+var expectedErrors = []error{
+	lookup.ErrNoEntry, mailstore.ErrConflict, cluster.ErrUnavailable, cluster.ErrStopped, context.Canceled,
+}
+
 // afterError logs an unexpected error about an entry and returns the wait until this
 // node looks at the entry again.
 func (r *Runner) afterError(k key, err error) time.Duration {
-	for _, expected := range []error{lookup.ErrNoEntry, mailstore.ErrConflict, cluster.ErrUnavailable, cluster.ErrStopped, context.Canceled} {
+	for _, expected := range expectedErrors {
 		if errors.Is(err, expected) {
 			return r.config().ReplyTimeout / 600
 		}
@@ -498,7 +522,8 @@ func (r *Runner) afterError(k key, err error) time.Duration {
 // startAttempts starts attempts, one destination after the other, and returns the time until
 // the next waiting destination may be tried.
 func (r *Runner) startAttempts(ctx context.Context) time.Duration {
-	now, next := time.Now(), syncEvery
+	now := time.Now()
+	next := syncEvery
 	for started := true; started; {
 		started = false
 		for name, d := range r.dests {
@@ -516,29 +541,34 @@ func (r *Runner) startAttempts(ctx context.Context) time.Duration {
 				if it == nil {
 					continue
 				}
-				r.unlinkItem(it)
-				it.busy = true
-				d.used = now
+				r.startAttempt(ctx, d, it, now)
 				started = true
-				d.active++
-				d.running[it.Account]++
-				r.active[it.Account]++
-				r.running++
-				r.chargeRate(&d.route, now)
-				a := &attempt{
-					r:       r,
-					item:    it,
-					key:     it.key,
-					account: it.Account,
-					domain:  it.domain,
-					dest:    d,
-					probe:   d.failures > 0,
-					skipped: it.skipped,
-					hop:     it.hop,
-				}
-				r.work.Go(func() { a.run(ctx) })
 			}
 		}
 	}
 	return next
+}
+
+// startAttempt takes an item from its destination and runs an attempt in the background.
+func (r *Runner) startAttempt(ctx context.Context, d *destination, it *item, now time.Time) {
+	r.unlinkItem(it)
+	it.busy = true
+	d.used = now
+	d.active++
+	d.running[it.Account]++
+	r.active[it.Account]++
+	r.running++
+	r.chargeRate(&d.route, now)
+	a := &attempt{
+		r:       r,
+		item:    it,
+		key:     it.key,
+		account: it.Account,
+		domain:  it.domain,
+		dest:    d,
+		probe:   d.failures > 0,
+		skipped: it.skipped,
+		hop:     it.hop,
+	}
+	r.work.Go(func() { a.run(ctx) })
 }

@@ -107,10 +107,16 @@ func (r *Runner) recordBlocklisting(a *attempt, o *smtpclient.Outcome) {
 			return
 		}
 		if !known {
-			r.config().Log.Warn("outbound mail: a server refuses this node's address as blocklisted; altmail cluster status says what helps",
+			r.config().Log.Warn("outbound mail: a server refuses this node's address as blocklisted; "+
+				"altmail cluster status says what helps",
 				r.config().MailLog.Host("relay", result.Remote), "status", result.Code, "id", a.key.id.QueueID())
 		}
-		r.listed[a.dest.name] = Blocklisting{result.Remote, a.domain, mailAddress.ReplaceAllString(result.Reply, "..."), time.Now()}
+		r.listed[a.dest.name] = Blocklisting{
+			Host:   result.Remote,
+			Domain: a.domain,
+			Reply:  mailAddress.ReplaceAllString(result.Reply, "..."),
+			At:     time.Now(),
+		}
 		return
 	}
 }

@@ -3,7 +3,6 @@ package queue
 import (
 	"cmp"
 	"context"
-	"errors"
 	"strings"
 
 	"altmail.se/altmail/frontend/queue/refusal"
@@ -31,7 +30,7 @@ func (a *attempt) describeResults(ctx context.Context, f *commit.Finished, o *sm
 		case r.Remote != "" && (r.Status == smtpclient.Delivered || r.Stage == refusal.Data):
 			var err error
 			if header == nil {
-				header, err = a.readHeader(ctx)
+				header, err = readStart(ctx, a.entry, trace.MaxHeader)
 			}
 			text = trace.HideSubject(text, header)
 			if err != nil {
@@ -45,17 +44,4 @@ func (a *attempt) describeResults(ctx context.Context, f *commit.Finished, o *sm
 		}
 		result.Note = text
 	}
-}
-
-// readHeader returns the beginning of the entry's message.
-func (a *attempt) readHeader(ctx context.Context) ([]byte, error) {
-	body, err := a.entry.Open(ctx)
-	if err != nil {
-		return nil, err
-	}
-	raw, err := body.AppendRange(nil, 0, trace.MaxHeader)
-	if err = errors.Join(err, body.Close()); err != nil {
-		return nil, err
-	}
-	return raw, nil
 }

@@ -49,7 +49,10 @@ func New[T any](store Store, name string) *Table[T] { return &Table[T]{store: st
 // Of returns the shard of a domain.
 func (t *Table[T]) Of(domain string) (int, error) {
 	h, err := t.store.Ring.DirectoryHash(keyring.KindRecord, []byte(domain))
-	return int(h[0]) % Count, err
+	if err != nil {
+		return 0, fmt.Errorf("hash the domain: %w", err)
+	}
+	return int(h[0]) % Count, nil
 }
 
 func (t *Table[T]) nameRecord(i int) string {
@@ -82,8 +85,11 @@ func (t *Table[T]) Change(ctx context.Context, i int, edit, evict func(*T)) erro
 		edit(value)
 		for {
 			plain, err := json.Marshal(value)
-			if err != nil || len(plain) <= MaxBytes {
-				return err
+			if err != nil {
+				return fmt.Errorf("encode the shard: %w", err)
+			}
+			if len(plain) <= MaxBytes {
+				return nil
 			}
 			evict(value)
 		}

@@ -95,20 +95,12 @@ func Compose(r Report) []byte {
 		mimePart("text/plain; charset=utf-8", r.explain(fields.Get("Subject"))),
 		mimePart("message/"+reportType, status),
 	}
-	utf8Header := !isASCII(header) && utf8.Valid(header)
-	switch whole := r.Full && len(r.Original) <= MaxOriginal && wellFormed(r.Original); {
-	case len(header) == 0:
-	case whole && isASCII(header):
-		parts = append(parts, mimePart("message/rfc822", r.Original))
-	case whole && utf8Header:
-		parts = append(parts, mimePart("message/global", r.Original))
-	case utf8Header:
-		parts = append(parts, mimePart("message/global-headers", header))
-	default:
-		parts = append(parts, mimePart("text/rfc822-headers", header))
+	if len(header) > 0 {
+		parts = append(parts, r.returnOriginal(header))
 	}
 	content := bytes.Join(parts, nil)
-	sum := sha256.Sum256(append(r.Now.UTC().AppendFormat([]byte(r.To), time.RFC3339Nano), content...))
+	recipientAndTime := r.Now.UTC().AppendFormat([]byte(r.To), time.RFC3339Nano)
+	sum := sha256.Sum256(append(recipientAndTime, content...))
 	boundary := fmt.Sprintf("=_%x", sum[:20])
 
 	var b bytes.Buffer
@@ -132,6 +124,21 @@ func Compose(r Report) []byte {
 	}
 	fmt.Fprintf(&b, "\r\n--%s--\r\n", boundary)
 	return b.Bytes()
+}
+
+// returnOriginal returns the part with the original message, or with only its header.
+func (r *Report) returnOriginal(header []byte) []byte {
+	utf8Header := !isASCII(header) && utf8.Valid(header)
+	whole := r.Full && len(r.Original) <= MaxOriginal && wellFormed(r.Original)
+	switch {
+	case whole && isASCII(header):
+		return mimePart("message/rfc822", r.Original)
+	case whole && utf8Header:
+		return mimePart("message/global", r.Original)
+	case utf8Header:
+		return mimePart("message/global-headers", header)
+	}
+	return mimePart("text/rfc822-headers", header)
 }
 
 var (

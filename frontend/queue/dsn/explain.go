@@ -103,15 +103,18 @@ func (r *Report) explain(subject string) []byte {
 	if !r.Until.IsZero() {
 		until = " until " + r.Until.Format(dateForUsers)
 	}
-	for _, section := range []struct {
+	sections := []struct {
 		action Action
 		text   string
 	}{
 		{Failed, " could not be delivered to the following recipients. There will be no further attempts."},
-		{Delayed, " has not reached the following recipients yet. You do not need to send it again: attempts continue" + until + "."},
-		{Relayed, " was passed on to the mail server of the following recipients. That server will not confirm the delivery."},
+		{Delayed, " has not reached the following recipients yet. " +
+			"You do not need to send it again: attempts continue" + until + "."},
+		{Relayed, " was passed on to the mail server of the following recipients. " +
+			"That server will not confirm the delivery."},
 		{Delivered, " was stored in the mailboxes of the following recipients."},
-	} {
+	}
+	for _, section := range sections {
 		if !r.hasAction(section.action) {
 			continue
 		}

@@ -108,7 +108,8 @@ func normalizeReply(reply string) string {
 	out := []string{code}
 	if len(words) > 0 {
 		if m := enhancedCode.FindStringSubmatch(words[0]); m != nil {
-			repeated, out = append(repeated, words[0]), append(out, m[1])
+			repeated = append(repeated, words[0])
+			out = append(out, m[1])
 		}
 	}
 	for _, word := range words {

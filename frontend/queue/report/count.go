@@ -38,7 +38,7 @@ type Config struct {
 	// Send queues a message with a DKIM signature. It must queue it only
 	// once if op is repeated within a day.
 	Send func(ctx context.Context, op cluster.OpID, from, to string, message []byte) error
-	// Now is the clock; nil selects time.Now.
+	// Now is the clock. Default: time.Now.
 	Now func() time.Time
 }
 
@@ -141,10 +141,11 @@ func (r *Reporter[R]) Run(ctx context.Context) {
 	offset := time.Minute + rand.N(10*time.Minute) // keeps the nodes' writes apart
 	for {
 		now := r.cfg.Now()
+		next := now.Add(-offset).Truncate(time.Hour).Add(time.Hour + offset)
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(now.Add(-offset).Truncate(time.Hour).Add(time.Hour + offset).Sub(now)):
+		case <-time.After(next.Sub(now)):
 		}
 		if err := r.Step(ctx); err != nil && ctx.Err() == nil {
 			r.cfg.Log.Warn("could not store or send all reports", "kind", r.kind.Name, "err", err)
@@ -172,11 +173,31 @@ func (r *Reporter[R]) mergeCounts(ctx context.Context, filter bool) error {
 	r.lost = 0
 	r.mu.Unlock()
 
-	var (
-		mu      sync.Mutex
-		shards  [domaintable.Count][]Tally[R]
-		lookups errgroup.Group
-	)
+	shards, err := r.sortIntoShards(ctx, counts, filter)
+	for i, tallies := range shards {
+		if len(tallies) == 0 {
+			continue
+		}
+		if err != nil { // after a failure, the rest waits for the next merge
+			r.restoreCounts(tallies)
+			continue
+		}
+		var excluded int64
+		excluded, err = r.mergeShard(ctx, i, tallies)
+		lost += excluded
+	}
+	if lost > 0 {
+		r.cfg.Log.Warn("reports omit events that were late or exceeded the limits", "kind", r.kind.Name, "events", lost)
+	}
+	return err
+}
+
+// sortIntoShards returns the tallies for each shard, also with an error. With filter, it omits the
+// domains that ask for no reports.
+func (r *Reporter[R]) sortIntoShards(ctx context.Context, counts map[Subject][]R, filter bool) ([][]Tally[R], error) {
+	var mu sync.Mutex
+	shards := make([][]Tally[R], domaintable.Count)
+	var lookups errgroup.Group
 	lookups.SetLimit(parallel)
 	// Slow name servers must leave time for the writes.
 	dnsCtx, cancel := context.WithTimeout(ctx, 5*time.Minute)
@@ -197,31 +218,32 @@ func (r *Reporter[R]) mergeCounts(ctx context.Context, filter bool) error {
 		})
 	}
 	err := lookups.Wait()
-	for i, tallies := range shards {
-		if len(tallies) == 0 {
-			continue
-		}
-		proposed := false
-		if err == nil {
-			var excluded int64
-			err = r.table.Change(ctx, i, func(s *sums[R]) {
-				proposed = true
-				r.expireCounts(s)
-				excluded = s.add(tallies, r.kind.Add)
-			}, func(s *sums[R]) { excluded += s.evictNewest() })
-			lost += excluded
-		}
-		// A failed proposal may still commit. Losing its counts is better than doubling them.
-		if !proposed {
-			for _, t := range tallies {
-				r.addCounts(t.Subject, t.Rows...)
-			}
-		}
+	return shards, err
+}
+
+// mergeShard adds tallies to a shard. It returns the number of events that it had to exclude, also
+// with an error.
+func (r *Reporter[R]) mergeShard(ctx context.Context, i int, tallies []Tally[R]) (excluded int64, err error) {
+	proposed := false
+	merge := func(s *sums[R]) {
+		proposed = true
+		r.expireCounts(s)
+		excluded = s.add(tallies, r.kind.Add)
 	}
-	if lost > 0 {
-		r.cfg.Log.Warn("reports omit events that were late or exceeded the limits", "kind", r.kind.Name, "events", lost)
+	evict := func(s *sums[R]) { excluded += s.evictNewest() }
+	err = r.table.Change(ctx, i, merge, evict)
+	// A failed proposal may still commit. Losing its counts is better than doubling them.
+	if !proposed {
+		r.restoreCounts(tallies)
 	}
-	return err
+	return excluded, err
+}
+
+// restoreCounts puts tallies back into this node's memory.
+func (r *Reporter[R]) restoreCounts(tallies []Tally[R]) {
+	for _, t := range tallies {
+		r.addCounts(t.Subject, t.Rows...)
+	}
 }
 
 // expireCounts removes the counts that must never be reported: those of a former incarnation,
@@ -240,7 +262,8 @@ func (s *sums[R]) add(tallies []Tally[R], add func([]R, R, bool) ([]R, bool)) (e
 	for _, t := range tallies {
 		i := slices.IndexFunc(s.Tallies, func(old Tally[R]) bool { return old.Subject == t.Subject })
 		if i < 0 && t.Day > s.Closed {
-			i, s.Tallies = len(s.Tallies), append(s.Tallies, Tally[R]{Subject: t.Subject})
+			i = len(s.Tallies)
+			s.Tallies = append(s.Tallies, Tally[R]{Subject: t.Subject})
 		}
 		for _, one := range t.Rows {
 			ok := false
@@ -255,7 +278,7 @@ func (s *sums[R]) add(tallies []Tally[R], add func([]R, R, bool) ([]R, bool)) (e
 	return excluded
 }
 
-// evictNewest removes the newest Tally[R] and returns the number of its events.
+// evictNewest removes the newest tally and returns the number of its events.
 func (s *sums[R]) evictNewest() (events int64) {
 	last := len(s.Tallies) - 1
 	for _, one := range s.Tallies[last].Rows {

@@ -1,7 +1,6 @@
 package report
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
@@ -22,71 +21,131 @@ import (
 // chances to merge its counts by then.
 const reportHour = 2
 
-// sendReports sends yesterday's reports if this node is the leader.
+// sendReports sends yesterday's reports if this node is the leader. A shard that fails holds up
+// no other. The first error is returned.
 func (r *Reporter[R]) sendReports(ctx context.Context) error {
 	var first error
-	for i := 0; i < domaintable.Count && r.cfg.Leader() && ctx.Err() == nil; i++ {
-		first = cmp.Or(first, r.reportShard(ctx, i))
+	for i := range domaintable.Count {
+		if !r.cfg.Leader() || ctx.Err() != nil {
+			break
+		}
+		if err := r.reportShard(ctx, i); err != nil && first == nil {
+			first = err
+		}
 	}
 	return first
 }
 
+// reportShard sends the reports of one shard that are due, and removes their tallies.
 func (r *Reporter[R]) reportShard(ctx context.Context, i int) error {
-	day := dayOf(r.cfg.Now().Add(-reportHour*time.Hour)) - 1
-	isDue := func(t Tally[R]) bool { return t.Day <= day }
-	s, err := r.table.Read(i)
-	if err != nil || !slices.ContainsFunc(s.Tallies, isDue) {
+	due, err := r.closeDay(ctx, i)
+	if err != nil {
 		return err
 	}
-	// Closing the day first fixes the content of its reports for every later leader.
-	var due []Tally[R]
-	evict := func(s *sums[R]) { s.evictNewest() }
-	if err := r.table.Change(ctx, i, func(s *sums[R]) {
-		r.expireCounts(s)
-		s.Closed = max(s.Closed, day)
-		due = slices.DeleteFunc(slices.Clone(s.Tallies), func(t Tally[R]) bool { return !isDue(t) })
-	}, evict); err != nil || len(due) == 0 {
-		return err
+	if len(due) == 0 {
+		return nil
 	}
 	from, err := r.cfg.From()
 	if err != nil {
 		return err
 	}
+
+	// A report that cannot be mailed keeps its tally, and holds up no other.
+	mailed, mailErr := r.mailReports(ctx, from, due)
+	// An upload has no operation id, so only the node that removes a tally uploads it.
+	removed, err := r.removeTallies(ctx, i, mailed)
+	if err != nil {
+		return err
+	}
+	uploadErr := r.uploadReports(ctx, from, removed, mailed)
+	if mailErr != nil {
+		return mailErr
+	}
+	return uploadErr
+}
+
+// closeDay returns the tallies of a shard that are due. It first closes their day, which fixes
+// the content of the reports for every later leader.
+func (r *Reporter[R]) closeDay(ctx context.Context, i int) ([]Tally[R], error) {
+	day := dayOf(r.cfg.Now().Add(-reportHour*time.Hour)) - 1
+	isDue := func(t Tally[R]) bool { return t.Day <= day }
+	shard, err := r.table.Read(i)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(shard.Tallies, isDue) {
+		return nil, nil
+	}
+	var due []Tally[R]
+	err = r.changeShard(ctx, i, func(s *sums[R]) {
+		r.expireCounts(s)
+		s.Closed = max(s.Closed, day)
+		due = slices.DeleteFunc(slices.Clone(s.Tallies), func(t Tally[R]) bool { return !isDue(t) })
+	})
+	if err != nil {
+		return nil, err
+	}
+	return due, nil
+}
+
+// changeShard edits a shard, and drops its newest tallies if it becomes too large.
+func (r *Reporter[R]) changeShard(ctx context.Context, i int, edit func(*sums[R])) error {
+	return r.table.Change(ctx, i, edit, func(s *sums[R]) { s.evictNewest() })
+}
+
+// mailedReports maps each report that was mailed to its destinations that await an upload.
+type mailedReports map[Subject][]*url.URL
+
+// mailReports mails all reports that it can. It returns those, and the first error.
+func (r *Reporter[R]) mailReports(ctx context.Context, from string, due []Tally[R]) (mailedReports, error) {
 	var first error
-	done := map[Subject][]*url.URL{} // with the destinations that await an upload
+	mailed := mailedReports{}
 	for _, t := range due {
-		var uploads []*url.URL
-		err := boundary.Run(boundary.Reports, func() (err error) {
-			uploads, err = r.mailReport(ctx, from, t)
-			return err
+		err := boundary.Run(boundary.Reports, func() error {
+			uploads, err := r.mailReport(ctx, from, t)
+			if err != nil {
+				return err
+			}
+			mailed[t.Subject] = uploads
+			return nil
 		})
-		first = cmp.Or(first, err)
-		if err == nil {
-			done[t.Subject] = uploads
+		if err != nil && first == nil {
+			first = err
 		}
 	}
-	// An upload has no operation id, so only the node that removes a tally uploads it.
-	if err := r.table.Change(ctx, i, func(s *sums[R]) {
-		due = nil
+	return mailed, first
+}
+
+// removeTallies removes the tallies of mailed reports from a shard, and returns those that it found.
+func (r *Reporter[R]) removeTallies(ctx context.Context, i int, mailed mailedReports) ([]Tally[R], error) {
+	var removed []Tally[R]
+	err := r.changeShard(ctx, i, func(s *sums[R]) {
+		removed = nil
 		s.Tallies = slices.DeleteFunc(s.Tallies, func(t Tally[R]) bool {
-			_, ok := done[t.Subject]
+			_, ok := mailed[t.Subject]
 			if ok {
-				due = append(due, t)
+				removed = append(removed, t)
 			}
 			return ok
 		})
-	}, evict); err != nil {
-		return err
+	})
+	if err != nil {
+		return nil, err
 	}
+	return removed, nil
+}
+
+// uploadReports sends reports to their destinations that are no mail addresses.
+func (r *Reporter[R]) uploadReports(ctx context.Context, from string, tallies []Tally[R], mailed mailedReports) error {
 	var uploads errgroup.Group
 	uploads.SetLimit(parallel)
-	for _, t := range due {
-		for _, to := range done[t.Subject] {
+	for _, t := range tallies {
+		for _, to := range mailed[t.Subject] {
 			upload := func() error { return r.kind.Upload(ctx, to, from, t) }
 			uploads.Go(func() error { return boundary.Run(boundary.Reports, upload) })
 		}
 	}
-	return cmp.Or(first, uploads.Wait())
+	return uploads.Wait()
 }
 
 // mailReport queues a report for the domain's mailto destinations and returns the others.
@@ -97,7 +156,8 @@ func (r *Reporter[R]) mailReport(ctx context.Context, from string, t Tally[R]) (
 			uploads = append(uploads, to)
 			continue
 		}
-		sum := sha256.Sum256(fmt.Appendf(nil, "altmail %s 1 %s %d %s %s", r.kind.Name, r.cfg.Cluster, t.Day, t.Domain, to.Opaque))
+		name := fmt.Appendf(nil, "altmail %s 1 %s %d %s %s", r.kind.Name, r.cfg.Cluster, t.Day, t.Domain, to.Opaque)
+		sum := sha256.Sum256(name)
 		op := cluster.OpID(sum[:16])
 		letter, err := req.Compose(from, t)
 		if err != nil {
@@ -165,7 +225,8 @@ func (r *Reporter[R]) buildMessage(l Letter, s Subject, op cluster.OpID, from, t
 		fmt.Sprintf(` filename="%s!%s!%d!%d.%s"`, sender, s.Domain, start.Unix(), end.Unix(), l.Extension),
 		"",
 	})
-	for chunk := range slices.Chunk(l.Body, 57) {
+	const bytesPerLine = 57 // they take 76 characters in base64
+	for chunk := range slices.Chunk(l.Body, bytesPerLine) {
 		lines = append(lines, base64.StdEncoding.EncodeToString(chunk))
 	}
 	return []byte(strings.Join(append(lines, "--=_report--", ""), "\r\n"))

@@ -43,7 +43,9 @@ func (e *encoder) append(out, in []byte) []byte {
 			out = e.appendText(out, text)
 		}
 		if complete {
-			out, e.line, e.cr = e.appendLine(out, e.line), e.line[:0], false
+			out = e.appendLine(out, e.line)
+			e.line = e.line[:0]
+			e.cr = false
 		}
 		in = rest
 	}

@@ -135,7 +135,9 @@ func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
 			flaw = fail.tls
 		}
 		if how != cleartext && (fail == nil || fail.tls != "") {
-			report.Failure, report.SendingIP, report.ReceivingIP = flaw, cn.local.String(), cn.remote.String()
+			report.Failure = flaw
+			report.SendingIP = cn.local.String()
+			report.ReceivingIP = cn.remote.String()
 		}
 		if fail == nil {
 			cn.degraded = cn.degraded || (how == cleartext && t.relay == nil)
@@ -167,10 +169,9 @@ func (c *Client) dialTCP(ctx context.Context, t target) (*conn, *setback) {
 	}
 	tcp, err := c.dial(ctx, port, addrs...)
 	if err != nil {
-		local := errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES)
 		return nil, &setback{
 			Result:       localResult("4.4.1", "cannot connect to %s: %v", t.host, err),
-			local:        local,
+			local:        isLocalDialError(err),
 			noConnection: true,
 			reset:        errors.Is(err, syscall.ECONNREFUSED),
 		}
@@ -186,6 +187,14 @@ func (c *Client) dialTCP(ctx context.Context, t target) (*conn, *setback) {
 		security: "none",
 		opened:   time.Now(),
 	}, nil
+}
+
+// isLocalDialError reports whether this node's routes, addresses or firewall prevented a connection.
+func isLocalDialError(err error) bool {
+	return errors.Is(err, syscall.ENETUNREACH) ||
+		errors.Is(err, syscall.EADDRNOTAVAIL) ||
+		errors.Is(err, syscall.EPERM) ||
+		errors.Is(err, syscall.EACCES)
 }
 
 // greetServer leads a new connection to the point where MAIL can follow. flaw is the result
@@ -220,26 +229,37 @@ func (c *Client) greetServer(cn *conn, t target, how handshake) (flaw string, fa
 	return flaw, nil
 }
 
+// sendHello sends EHLO, or HELO if the server refuses that (RFC 5321 section 3.2).
 func (c *Client) sendHello(cn *conn, t target) *setback {
 	name := c.addressFamily(cn.remote).Hello
 	rep, err := cn.sendCommand("EHLO "+name, c.limit.command)
 	cn.ext = parseExtensions(rep)
+	if err != nil {
+		return describeSetback(t.host, "EHLO", rep, err)
+	}
+	if rep.ok() {
+		return nil
+	}
 	// A server with soft bounces turns its 502 into 402. HELO rules out STARTTLS, so the
 	// first attempt prefers another host.
 	soft := t.retry && rep.code/100 == 4 && rep.code != 421 && !t.demand.encrypt
-	if err == nil && (rep.code >= 500 || soft) { // RFC 5321 section 3.2
-		cn.ext, cn.degraded = extensions{}, soft
-		switch old, err := cn.sendCommand("HELO "+name, c.limit.command); {
-		case err == nil && old.ok():
-			return nil
-		case err == nil && (rep.code == 500 || rep.code == 502): // the server does not know EHLO
-			rep = old
-		}
+	if rep.code < 500 && !soft {
+		return describeSetback(t.host, "EHLO", rep, nil)
 	}
-	if err != nil || !rep.ok() {
-		return describeSetback(t.host, "EHLO", rep, err)
+
+	cn.ext = extensions{}
+	cn.degraded = soft
+	heloReply, err := cn.sendCommand("HELO "+name, c.limit.command)
+	if err != nil { // the refusal of EHLO says more than this error
+		return describeSetback(t.host, "EHLO", rep, nil)
 	}
-	return nil
+	if heloReply.ok() {
+		return nil
+	}
+	if rep.code == 500 || rep.code == 502 { // the server does not know EHLO
+		rep = heloReply
+	}
+	return describeSetback(t.host, "EHLO", rep, nil)
 }
 
 func (c *Client) startTLS(cn *conn, t target, how handshake) (flaw string, fail *setback) {
@@ -271,27 +291,7 @@ func (c *Client) startTLS(cn *conn, t target, how handshake) (flaw string, fail 
 // handshakeTLS performs the TLS handshake and checks the certificate.
 func (c *Client) handshakeTLS(cn *conn, t target, how handshake) (flaw string, fail *setback) {
 	d := t.demand
-	// The demand checks the certificate below, before any command is sent.
-	cfg := &tls.Config{ServerName: cmp.Or(d.serverName, t.host), InsecureSkipVerify: true}
-	if how == compatible {
-		// Some middleboxes drop the large hello of post-quantum key exchange, and some
-		// servers have only RSA key exchange.
-		cfg.CurvePreferences = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
-		unverified := d.level == "" // an attacker on the path needs no weak cipher
-		for _, s := range append(tls.CipherSuites(), tls.InsecureCipherSuites()...) {
-			if unverified || !s.Insecure || strings.Contains(s.Name, "_AES_") {
-				cfg.CipherSuites = append(cfg.CipherSuites, s.ID)
-			}
-		}
-		if unverified {
-			cfg.MinVersion = tls.VersionTLS10
-		}
-	}
-	stream := tls.Client(cn.tcp, cfg)
-	err := cn.tcp.SetDeadline(time.Now().Add(c.limit.connect))
-	if err == nil {
-		err = stream.Handshake()
-	}
+	stream, err := cn.upgradeToTLS(newTLSConfig(t, how), c.limit.connect)
 	if err != nil {
 		cn.abort()
 		fail = t.insecureSetback("validation-failure", "the TLS handshake failed: "+err.Error())
@@ -312,6 +312,40 @@ func (c *Client) handshakeTLS(cn *conn, t target, how handshake) (flaw string, f
 		cn.security = d.level
 	}
 	return flaw, nil
+}
+
+// newTLSConfig returns the settings for one kind of handshake with a target.
+func newTLSConfig(t target, how handshake) *tls.Config {
+	d := t.demand
+	// handshakeTLS checks the certificate, before any command is sent.
+	cfg := &tls.Config{ServerName: cmp.Or(d.serverName, t.host), InsecureSkipVerify: true}
+	if how == compatible {
+		// Some middleboxes drop the large hello of post-quantum key exchange, and some
+		// servers have only RSA key exchange.
+		cfg.CurvePreferences = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
+		unverified := d.level == "" // an attacker on the path needs no weak cipher
+		for _, s := range append(tls.CipherSuites(), tls.InsecureCipherSuites()...) {
+			if unverified || !s.Insecure || strings.Contains(s.Name, "_AES_") {
+				cfg.CipherSuites = append(cfg.CipherSuites, s.ID)
+			}
+		}
+		if unverified {
+			cfg.MinVersion = tls.VersionTLS10
+		}
+	}
+	return cfg
+}
+
+// upgradeToTLS runs the client's side of a handshake on the TCP connection.
+func (c *conn) upgradeToTLS(cfg *tls.Config, timeout time.Duration) (*tls.Conn, error) {
+	if err := c.tcp.SetDeadline(time.Now().Add(timeout)); err != nil {
+		return nil, err
+	}
+	stream := tls.Client(c.tcp, cfg)
+	if err := stream.Handshake(); err != nil {
+		return nil, err
+	}
+	return stream, nil
 }
 
 // login authenticates with PLAIN (RFC 4616) or LOGIN.

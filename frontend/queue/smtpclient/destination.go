@@ -44,53 +44,23 @@ func (d *Destination) BestHosts() (names []string, secure bool) {
 // Resolve finds the destination of a domain (RFC 5321 section 5.1). If there is none, it
 // returns the result for all recipients.
 func (c *Client) Resolve(ctx context.Context, domain string) (*Destination, *Result) {
-	none := func(code, format string, a ...any) (*Destination, *Result) {
-		return nil, new(localResult(code, format, a...))
-	}
 	name, err := asciiDomain(domain)
+	// A relay also takes the mail for a domain that is not valid.
 	if r := cmp.Or(c.relays[name], c.relays[""]); r != nil {
 		return r.newDestination(name), nil
 	}
 	if err != nil || !hostName(name) {
-		return none("5.1.2", "%q is not a valid mail domain", domain)
+		return nil, new(localResult("5.1.2", "%q is not a valid mail domain", domain))
 	}
-	hosts, secure, err := c.cfg.Resolver.MX(ctx, name)
-	missing := errors.Is(err, dns.ErrNoDomain)
-	if err != nil && !missing {
-		return none("4.4.3", "%v", err)
+	hosts, secure, failure := c.lookUpMX(ctx, name)
+	if failure != nil {
+		return nil, failure
 	}
-	if len(hosts) == 0 {
-		// Some name servers answer NXDOMAIN for any type that a name lacks.
-		addrs, _, err := c.cfg.Resolver.Addrs(ctx, name)
-		switch {
-		case len(addrs) > 0:
-		case err != nil && !errors.Is(err, dns.ErrNoDomain):
-			return none("4.4.3", "%v", err)
-		case missing:
-			return none("5.1.2", "the domain %s does not exist", name)
-		default:
-			return none("5.1.2", "the domain %s has no mail server", name)
-		}
-		hosts = []dns.MX{{Host: name}}
+	hosts, failure = c.keepUsableHosts(name, hosts)
+	if failure != nil {
+		return nil, failure
 	}
-	hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return h.Host == "" })
-	if len(hosts) == 0 {
-		return none("5.1.10", "the domain %s accepts no mail (null MX)", name)
-	}
-	for i := range hosts {
-		hosts[i].Host = unwrapAddress(hosts[i].Host)
-	}
-	hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return !hostName(h.Host) && !isAddress(h.Host) })
-	if len(hosts) == 0 {
-		return none("5.4.4", "no MX record of %s has a valid host name", name)
-	}
-	if i := slices.IndexFunc(hosts, func(h dns.MX) bool { return c.ownName(h.Host) }); i >= 0 {
-		own := hosts[i].Preference
-		hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return h.Preference >= own })
-		if len(hosts) == 0 {
-			return none("5.4.6", "mail for %s loops back to this server", name)
-		}
-	}
+
 	d := &Destination{Key: hosts[0].Host, Domain: name, hosts: hosts[:min(len(hosts), maxRecords)], secure: secure}
 	for _, h := range d.hosts[1:min(len(hosts), maxHosts)] {
 		if h.Preference == hosts[0].Preference {
@@ -98,6 +68,54 @@ func (c *Client) Resolve(ctx context.Context, domain string) (*Destination, *Res
 		}
 	}
 	return d, nil
+}
+
+// lookUpMX returns a domain's MX records, and whether DNSSEC has validated them. A domain with an
+// address and no MX record is its own mail server.
+func (c *Client) lookUpMX(ctx context.Context, name string) (hosts []dns.MX, secure bool, failure *Result) {
+	hosts, secure, err := c.cfg.Resolver.MX(ctx, name)
+	missing := errors.Is(err, dns.ErrNoDomain)
+	if err != nil && !missing {
+		return nil, false, new(localResult("4.4.3", "%v", err))
+	}
+	if len(hosts) > 0 {
+		return hosts, secure, nil
+	}
+	// Some name servers answer NXDOMAIN for any type that a name lacks.
+	addrs, _, err := c.cfg.Resolver.Addrs(ctx, name)
+	switch {
+	case len(addrs) > 0:
+		return []dns.MX{{Host: name}}, secure, nil
+	case err != nil && !errors.Is(err, dns.ErrNoDomain):
+		return nil, false, new(localResult("4.4.3", "%v", err))
+	case missing:
+		return nil, false, new(localResult("5.1.2", "the domain %s does not exist", name))
+	}
+	return nil, false, new(localResult("5.1.2", "the domain %s has no mail server", name))
+}
+
+// keepUsableHosts drops the null MX, invalid names, and the hosts that are no better than this
+// server. If none is left, it returns the reason.
+func (c *Client) keepUsableHosts(name string, hosts []dns.MX) ([]dns.MX, *Result) {
+	hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return h.Host == "" })
+	if len(hosts) == 0 {
+		return nil, new(localResult("5.1.10", "the domain %s accepts no mail (null MX)", name))
+	}
+	for i := range hosts {
+		hosts[i].Host = unwrapAddress(hosts[i].Host)
+	}
+	hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return !hostName(h.Host) && !isAddress(h.Host) })
+	if len(hosts) == 0 {
+		return nil, new(localResult("5.4.4", "no MX record of %s has a valid host name", name))
+	}
+	if i := slices.IndexFunc(hosts, func(h dns.MX) bool { return c.ownName(h.Host) }); i >= 0 {
+		own := hosts[i].Preference
+		hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return h.Preference >= own })
+		if len(hosts) == 0 {
+			return nil, new(localResult("5.4.6", "mail for %s loops back to this server", name))
+		}
+	}
+	return hosts, nil
 }
 
 // unwrapAddress returns the usual form of an IP address that an MX record has in place of a
@@ -124,7 +142,9 @@ func (c *Client) lookUpHost(ctx context.Context, host string) ([]netip.Addr, boo
 }
 
 func (c *Client) ownName(host string) bool {
-	return strings.EqualFold(host, c.cfg.Hostname) || strings.EqualFold(host, c.cfg.IPv4.Hello) || strings.EqualFold(host, c.cfg.IPv6.Hello)
+	return strings.EqualFold(host, c.cfg.Hostname) ||
+		strings.EqualFold(host, c.cfg.IPv4.Hello) ||
+		strings.EqualFold(host, c.cfg.IPv6.Hello)
 }
 
 // orderHosts returns the hosts for an attempt: by preference, and those of equal preference in
@@ -137,17 +157,25 @@ func (d *Destination) orderHosts(attempt uint32) []dns.MX {
 	shuffle(hosts)
 	slices.SortStableFunc(hosts, func(a, b dns.MX) int { return cmp.Compare(a.Preference, b.Preference) })
 	rest := hosts[1:]
-	stride := 1
-	if len(rest) >= maxAddresses { // a prime that does not divide the count reaches every host
-		for _, stride = range []int{5, 3, 7} {
-			if len(rest)%stride != 0 {
-				break
-			}
-		}
-	}
-	n := int((max(attempt, 1)-1)%uint32(len(rest))) * stride % len(rest)
+	retries := max(attempt, 1) - 1
+	steps := int(retries % uint32(len(rest)))
+	n := steps * chooseStride(len(rest)) % len(rest)
 	hosts = slices.Concat(hosts[:1], rest[n:], rest[:n])
 	return hosts[:min(len(hosts), maxHosts)]
+}
+
+// chooseStride returns by how many places each retry rotates count hosts. A prime that does not
+// divide the count reaches every host.
+func chooseStride(count int) int {
+	switch {
+	case count < maxAddresses:
+		return 1
+	case count%5 != 0:
+		return 5
+	case count%3 != 0:
+		return 3
+	}
+	return 7
 }
 
 func shuffle[T any](s []T) {
@@ -158,7 +186,8 @@ func shuffle[T any](s []T) {
 func interleaveFamilies(addrs []netip.Addr) {
 	shuffle(addrs)
 	for i := 1; i < len(addrs); i++ {
-		if j := slices.IndexFunc(addrs[i:], func(a netip.Addr) bool { return a.Is4() != addrs[i-1].Is4() }); j > 0 {
+		isOtherFamily := func(a netip.Addr) bool { return a.Is4() != addrs[i-1].Is4() }
+		if j := slices.IndexFunc(addrs[i:], isOtherFamily); j > 0 {
 			addrs[i], addrs[i+j] = addrs[i+j], addrs[i]
 		}
 	}
@@ -179,13 +208,16 @@ func asciiDomain(domain string) (string, error) {
 // occur in real MX names.
 func hostName(s string) bool {
 	for label := range strings.SplitSeq(s, ".") {
-		if label == "" || len(label) > 63 || strings.ContainsFunc(label, func(r rune) bool {
-			return (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '-' && r != '_'
-		}) {
+		if label == "" || len(label) > 63 || strings.ContainsFunc(label, isInvalidInLabel) {
 			return false
 		}
 	}
 	return len(s) <= 253
+}
+
+func isInvalidInLabel(r rune) bool {
+	isAlphanumeric := (r >= 'a' && r <= 'z') || (r >= '0' && r <= '9')
+	return !isAlphanumeric && r != '-' && r != '_'
 }
 
 // internal lists the networks beyond netip's private ones that can lead to internal hosts.
@@ -201,8 +233,10 @@ func isPublicAddr(addr netip.Addr) bool {
 	if nat64.Contains(addr) {
 		addr = netip.AddrFrom4([4]byte(addr.AsSlice()[12:]))
 	}
-	return addr.IsGlobalUnicast() && !addr.IsPrivate() &&
-		!slices.ContainsFunc(internal, func(p netip.Prefix) bool { return p.Contains(addr) })
+	if !addr.IsGlobalUnicast() || addr.IsPrivate() {
+		return false
+	}
+	return !slices.ContainsFunc(internal, func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
 // Forbidden reports whether an address from a stranger's DNS zone must not be dialed.

@@ -105,7 +105,8 @@ func (a *attempt) rcptCommand(e extensions, i int) string {
 	separator := " NOTIFY="
 	for _, event := range [...]string{"NEVER", "SUCCESS", "FAILURE", "DELAY"} {
 		if slices.ContainsFunc(r.Notify, func(s string) bool { return strings.EqualFold(s, event) }) {
-			command, separator = command+separator+event, ","
+			command += separator + event
+			separator = ","
 			if event == "NEVER" {
 				break
 			}

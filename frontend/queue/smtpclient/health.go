@@ -14,7 +14,7 @@ import (
 
 // Health describes this node as a sender.
 type Health struct {
-	CanSend  bool // false: other nodes should send, if they can
+	CanSend  bool // if it is false, other nodes should send where they can
 	Warnings []string
 }
 
@@ -47,7 +47,8 @@ func (s *signs) recordConnected(key string, addr netip.Addr) {
 	defer s.mu.Unlock()
 	s.failed, s.reset = nil, false
 	site := netip.PrefixFrom(addr, min(addr.BitLen(), 48))
-	if len(s.witnesses) < maxWitnesses && !slices.ContainsFunc(s.witnesses, func(w witness) bool { return w.key == key || site.Contains(w.addr) }) {
+	isSameSite := func(w witness) bool { return w.key == key || site.Contains(w.addr) }
+	if len(s.witnesses) < maxWitnesses && !slices.ContainsFunc(s.witnesses, isSameSite) {
 		s.witnesses = append(s.witnesses, witness{key, addr})
 	}
 }
@@ -64,7 +65,8 @@ func (s *signs) recordUnreachable(key string, reset bool) {
 
 // checkPort settles any doubt about the outgoing port by connecting to the witnesses.
 func (c *Client) checkPort(ctx context.Context) Health {
-	s, h := &c.signs, Health{CanSend: true}
+	s := &c.signs
+	h := Health{CanSend: true}
 	s.mu.Lock()
 	doubt := len(s.failed) == doubtAfter
 	reset := s.reset
@@ -78,11 +80,13 @@ func (c *Client) checkPort(ctx context.Context) Health {
 	var probes sync.WaitGroup
 	for _, w := range witnesses {
 		probes.Go(func() {
-			if conn, err := c.dial(ctx, uint16(c.cfg.Port), w.addr); err == nil {
-				conn.Close()
-				s.recordConnected(w.key, w.addr)
-				cancel()
+			conn, err := c.dial(ctx, uint16(c.cfg.Port), w.addr)
+			if err != nil {
+				return
 			}
+			conn.Close()
+			s.recordConnected(w.key, w.addr)
+			cancel()
 		})
 	}
 	probes.Wait()
@@ -90,9 +94,11 @@ func (c *Client) checkPort(ctx context.Context) Health {
 	case ctx.Err() != nil: // a witness answered, or the node stops
 	case len(witnesses) >= minWitnesses:
 		h.CanSend = false
-		h.warn("no destination accepts a connection, not even %d that did before; outgoing port %d may be blocked", len(witnesses), c.cfg.Port)
+		h.warn("no destination accepts a connection, not even %d that did before; outgoing port %d may be blocked",
+			len(witnesses), c.cfg.Port)
 	case !reset:
-		h.warn("the last %d destinations did not answer; if they work, check that this node may connect to port %d", doubtAfter, c.cfg.Port)
+		h.warn("the last %d destinations did not answer; if they work, check that this node may connect to port %d",
+			doubtAfter, c.cfg.Port)
 	}
 	return h
 }
@@ -133,14 +139,17 @@ func (c *Client) checkFamily(ctx context.Context, h *Health, outside netip.Addr)
 		return source.Is4()
 	}
 	hello := strings.ToLower(c.addressFamily(outside).Hello)
-	switch names, err := c.reverseNames(ctx, source); {
+	names, err := c.reverseNames(ctx, source)
+	switch {
 	case len(names) == 0 && err != nil:
 		h.warn("cannot check the reverse DNS of %s: %v", source, err)
 	case len(names) == 0:
-		h.warn("%s has no PTR record that resolves back to it; ask the address's provider to set it to %s, and publish that name", source, hello)
+		h.warn("%s has no PTR record that resolves back to it; "+
+			"ask the address's provider to set it to %s, and publish that name", source, hello)
 		return false
 	case !slices.Contains(names, hello):
-		h.warn("the PTR record of %s is %s, but EHLO says %s; set outbound.hello_ipv4 or hello_ipv6", source, names[0], hello)
+		h.warn("the PTR record of %s is %s, but EHLO says %s; set outbound.hello_ipv4 or hello_ipv6",
+			source, names[0], hello)
 	}
 	return true
 }

@@ -29,17 +29,32 @@ func (r Relay) Check() error {
 }
 
 func (r Relay) parse() (*relay, error) {
-	name, port, err := net.SplitHostPort(r.Host)
-	n, portErr := strconv.ParseUint(port, 10, 16)
+	name, port, ok := splitRelayHost(r.Host)
 	switch {
-	case err != nil || portErr != nil || name == "" || strings.ContainsFunc(name, func(c rune) bool { return c <= ' ' }):
+	case !ok:
 		return nil, fmt.Errorf("relay %q: not of the form host:port", r.Host)
 	case !slices.Contains([]string{"", "starttls", "implicit", "none"}, r.TLS):
 		return nil, fmt.Errorf("relay %s: %q is not one of starttls, implicit, none", r.Host, r.TLS)
 	case r.User != "" && r.TLS == "none":
 		return nil, fmt.Errorf("relay %s: a login requires TLS", r.Host)
 	}
-	return &relay{r, name, uint16(n)}, nil
+	return &relay{r, name, port}, nil
+}
+
+// splitRelayHost splits host:port, or returns false for text of another form.
+func splitRelayHost(hostPort string) (name string, port uint16, ok bool) {
+	name, portText, err := net.SplitHostPort(hostPort)
+	if err != nil {
+		return "", 0, false
+	}
+	if name == "" || strings.ContainsFunc(name, func(c rune) bool { return c <= ' ' }) {
+		return "", 0, false
+	}
+	n, err := strconv.ParseUint(portText, 10, 16)
+	if err != nil {
+		return "", 0, false
+	}
+	return name, uint16(n), true
 }
 
 func (r *relay) newDestination(domain string) *Destination {

@@ -31,7 +31,9 @@ type reply struct {
 func readReply(r *bufio.Reader) (reply, error) {
 	var rep reply
 	var text string
-	for size, cut := 0, false; size <= maxReplyBytes; {
+	size := 0
+	cut := false // the line is too long, and text holds its start
+	for size <= maxReplyBytes {
 		line, err := r.ReadSlice('\n')
 		size += len(line)
 		if !cut {
@@ -44,13 +46,14 @@ func readReply(r *bufio.Reader) (reply, error) {
 		if err != nil {
 			return reply{}, err
 		}
-		code, err := strconv.Atoi(text[:min(3, len(text))])
-		if err != nil || code < 200 || code > 599 || (len(text) > 3 && isDigits(text[3:4], 1)) {
+		code, ok := parseReplyCode(text)
+		if !ok {
 			rep.noise = rep.noise || (rep.code == 0 && strings.TrimSpace(text) != "")
 			continue
 		}
 		if code != rep.code { // postscreen begins a greeting and ends with a refusal
-			rep.code, rep.lines = code, nil
+			rep.code = code
+			rep.lines = nil
 		}
 		if len(rep.lines) < maxReplyLines {
 			rep.lines = append(rep.lines, text)
@@ -60,6 +63,21 @@ func readReply(r *bufio.Reader) (reply, error) {
 		}
 	}
 	return reply{}, errors.New("a reply is too long")
+}
+
+// parseReplyCode returns the three-digit code that begins a line, or false if there is none.
+func parseReplyCode(line string) (int, bool) {
+	if len(line) < 3 {
+		return 0, false
+	}
+	if len(line) > 3 && isDigits(line[3:4], 1) {
+		return 0, false
+	}
+	code, err := strconv.Atoi(line[:3])
+	if err != nil || code < 200 || code > 599 {
+		return 0, false
+	}
+	return code, true
 }
 
 func (r reply) ok() bool        { return r.code/100 == 2 }
@@ -125,7 +143,7 @@ func oneLine(s string) string {
 type extensions struct {
 	pipelining, eightBit, utf8, dsn, startTLS, requireTLS, size, authPlain, authLogin bool
 
-	maxSize, maxRecipients, maxMessages int64 // 0: no limit
+	maxSize, maxRecipients, maxMessages int64 // 0 means no limit
 }
 
 func parseExtensions(r reply) extensions {
@@ -156,7 +174,8 @@ func parseExtensions(r reply) extensions {
 		case "REQUIRETLS":
 			e.requireTLS = true
 		case "SIZE":
-			e.size, e.maxSize = true, number(rest)
+			e.size = true
+			e.maxSize = number(rest)
 		case "AUTH":
 			for mechanism := range strings.FieldsSeq(rest) {
 				e.authPlain = e.authPlain || mechanism == "PLAIN"
@@ -164,7 +183,8 @@ func parseExtensions(r reply) extensions {
 			}
 		case "LIMITS": // RFC 9422. A transaction has one domain, so RCPTDOMAINMAX always holds.
 			for limit := range strings.FieldsSeq(rest) {
-				switch name, value, _ := strings.Cut(limit, "="); name {
+				name, value, _ := strings.Cut(limit, "=")
+				switch name {
 				case "RCPTMAX":
 					e.maxRecipients = number(value)
 				case "MAILMAX":

@@ -1,7 +1,6 @@
 package smtpclient
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -66,53 +65,72 @@ func (c *Client) Send(ctx context.Context, d *Destination, m *Message) Outcome {
 	a.deadline = time.Now().Add(c.limit.attempt)
 	limited, cancel := context.WithDeadline(ctx, a.deadline)
 	defer cancel()
-	tried := 0
-	for t := range a.targets(limited) {
-		if limited.Err() != nil { // the lookup of the policy may be incomplete
-			break
-		}
-		start := time.Now()
-		throttled := a.Throttled
-		slowed := a.RateLimited
-		// Hosts usually share a rate limit, so only a retry asks one more.
-		over := a.tryTarget(limited, t) || (a.RateLimited && (slowed || m.Attempt <= 1))
-		// Any domain can name a provider's host first and its own second. The second must not
-		// slow down the provider's destination.
-		if t.relay == nil && !slices.Contains(strings.Split(d.Key, ","), t.host) {
-			a.RateLimited, a.Throttled = slowed, throttled
-		}
-		if time.Since(start) > c.limit.attempt/2 && len(a.pending) > 0 {
-			c.silent.put(t.addr, struct{}{}, slowTime)
-		}
-		tried++
-		if over || len(a.pending) == 0 || tried == maxAddresses || a.refusals == maxRefusals || limited.Err() != nil {
-			break
-		}
-	}
+	a.tryTargets(limited)
 	if a.claim != nil {
 		a.claim.cancel()
 		<-a.claim.done
 	}
+	if len(a.pending) > 0 {
+		a.explainPending(ctx, limited)
+	}
+	if a.isBlocklisted() {
+		a.Pass = true
+		a.Blocklisted = !slices.ContainsFunc(a.Results, func(r Result) bool { return r.Status == Delivered })
+	}
+	a.Again = a.Again && slices.ContainsFunc(a.Results, func(r Result) bool { return r.Status != Deferred })
+	return a.Outcome
+}
+
+// tryTargets offers the message to one address after the other, until the attempt is over.
+func (a *attempt) tryTargets(ctx context.Context) {
+	c := a.client
+	tried := 0
+	for t := range a.targets(ctx) {
+		if ctx.Err() != nil { // the lookup of the policy may be incomplete
+			return
+		}
+		start := time.Now()
+		wasThrottled := a.Throttled
+		wasRateLimited := a.RateLimited
+		over := a.tryTarget(ctx, t)
+		// Hosts usually share a rate limit, so only a retry asks one more.
+		if a.RateLimited && (wasRateLimited || a.message.Attempt <= 1) {
+			over = true
+		}
+		// Any domain can name a provider's host first and its own second. The second must not
+		// slow down the provider's destination.
+		if t.relay == nil && !slices.Contains(strings.Split(a.destination.Key, ","), t.host) {
+			a.RateLimited = wasRateLimited
+			a.Throttled = wasThrottled
+		}
+		if time.Since(start) > c.limit.attempt/2 && len(a.pending) > 0 {
+			c.silent.put(t.addr, struct{}{}, slowTime)
+		}
+
+		tried++
+		exhausted := tried == maxAddresses || a.refusals == maxRefusals || ctx.Err() != nil
+		if over || len(a.pending) == 0 || exhausted {
+			return
+		}
+	}
+}
+
+// explainPending gives a reason to the recipients that no host has decided on. ctx is the
+// caller's context, and limited also has the time limit of the attempt.
+func (a *attempt) explainPending(ctx, limited context.Context) {
+	c := a.client
 	switch {
-	case len(a.pending) == 0:
 	case ctx.Err() != nil:
 		a.why = localResult("4.3.2", "the attempt was interrupted: %v", context.Cause(ctx))
 	case limited.Err() != nil:
 		a.why = localResult("4.4.2", "the attempt reached its time limit of %v", c.limit.attempt)
 	case a.last.host == "" && a.why.Status != Failed:
 		// A 421 for one connection too many does not mean that the host is down.
-		_, working := c.reached.get(d.Key)
+		_, working := c.reached.get(a.destination.Key)
 		a.Down = !a.answered && !(a.Throttled && working)
 		a.Pass = a.local && (!a.remote || a.why.FromRemote)
 	}
 	a.offerResult(a.pending, a.why)
-	if a.isBlocklisted() {
-		a.Pass, a.Blocklisted = true, !slices.ContainsFunc(a.Results, func(r Result) bool {
-			return r.Status == Delivered
-		})
-	}
-	a.Again = a.Again && slices.ContainsFunc(a.Results, func(r Result) bool { return r.Status != Deferred })
-	return a.Outcome
 }
 
 func (a *attempt) isBlocklisted() bool {
@@ -185,16 +203,30 @@ func rankResult(r Result) int {
 func (a *attempt) failRecipients(recipients []int, r Result) {
 	var final []int
 	for _, i := range recipients {
-		earlier := a.Results[i]
-		known := earlier.Cause == refusal.Greylisting || earlier.Cause == refusal.FullMailbox || earlier.Cause == refusal.RecipientRate
-		waiting := earlier.FromRemote || rankResult(a.why) > 1 || a.postponed
-		if (known && earlier.Remote != r.Remote) || (a.doubted != "" && a.doubted != r.Remote) || (waiting && (r.Cause == refusal.RelayDenied || !r.FromRemote)) {
+		if a.mayBetterHostAccept(a.Results[i], r) {
 			a.offerResult([]int{i}, r.asDeferred())
 		} else {
 			final = append(final, i)
 		}
 	}
 	a.setResults(final, r)
+}
+
+// mayBetterHostAccept reports whether another host may still take a recipient despite the permanent
+// refusal r. earlier is the recipient's provisional result.
+func (a *attempt) mayBetterHostAccept(earlier, r Result) bool {
+	switch earlier.Cause {
+	case refusal.Greylisting, refusal.FullMailbox, refusal.RecipientRate:
+		if earlier.Remote != r.Remote { // another host knows the recipient
+			return true
+		}
+	}
+	if a.doubted != "" && a.doubted != r.Remote {
+		return true
+	}
+	otherHostWaits := earlier.FromRemote || rankResult(a.why) > 1 || a.postponed
+	concernsOnlyHost := r.Cause == refusal.RelayDenied || !r.FromRemote
+	return otherHostWaits && concernsOnlyHost
 }
 
 // recordSetback records why a host did not take the message.
@@ -207,7 +239,11 @@ func (a *attempt) recordSetback(s *setback) {
 	a.RateLimited = a.RateLimited || s.Cause == refusal.RateLimit
 	a.answered = a.answered || s.answered
 	a.Throttled = a.Throttled || s.busy
-	a.local, a.remote = a.local || s.local, a.remote || !s.local
+	if s.local {
+		a.local = true
+	} else {
+		a.remote = true
+	}
 }
 
 // targets yields the addresses to try, best first. It looks up a host only when its turn
@@ -215,14 +251,9 @@ func (a *attempt) recordSetback(s *setback) {
 func (a *attempt) targets(ctx context.Context) iter.Seq[target] {
 	c, d := a.client, a.destination
 	return func(yield func(target) bool) {
-		if r := d.relay; r != nil {
-			switch {
-			case r.TLS != "none":
-				yield(target{host: r.name, relay: r, demand: &demand{encrypt: true, webPKI: true, level: "verified"}})
-			case a.message.RequireTLS:
-				a.recordSetback(&setback{Result: localResult("5.7.10", "REQUIRETLS failed: the relay %s is used without TLS", r.name)})
-			default:
-				yield(target{host: r.name, relay: r, demand: &demand{}})
+		if d.relay != nil {
+			if t, ok := a.relayTarget(d.relay); ok {
+				yield(t)
 			}
 			return
 		}
@@ -263,22 +294,47 @@ func (a *attempt) targets(ctx context.Context) iter.Seq[target] {
 	}
 }
 
+// relayTarget returns the target for a relay. If the message may not go there, it records the
+// reason and returns false.
+func (a *attempt) relayTarget(r *relay) (target, bool) {
+	if r.TLS != "none" {
+		return target{host: r.name, relay: r, demand: &demand{encrypt: true, webPKI: true, level: "verified"}}, true
+	}
+	if a.message.RequireTLS {
+		failure := localResult("5.7.10", "REQUIRETLS failed: the relay %s is used without TLS", r.name)
+		a.recordSetback(&setback{Result: failure})
+		return target{}, false
+	}
+	return target{host: r.name, relay: r, demand: &demand{}}, true
+}
+
+// lookUpPermitted returns the addresses of a host that may be dialed, and whether DNSSEC has
+// validated them.
+func (c *Client) lookUpPermitted(ctx context.Context, host string) (addrs []netip.Addr, signed bool, fail *setback) {
+	addrs, signed, err := c.lookUpHost(ctx, host)
+	if err != nil && !errors.Is(err, dns.ErrNoDomain) {
+		return nil, false, &setback{Result: localResult("4.4.3", "%v", err)}
+	}
+	if len(addrs) == 0 {
+		return nil, false, &setback{Result: localResult("4.4.4", "the mail server %s has no address", host)}
+	}
+	addrs = slices.DeleteFunc(addrs, c.Forbidden)
+	if len(addrs) == 0 {
+		failure := localResult("4.4.4", "this server may not connect to the addresses of %s", host)
+		return nil, false, &setback{Result: failure}
+	}
+	return addrs, signed, nil
+}
+
 // hostTargets returns a host's permitted addresses, first one with an idle connection.
 func (a *attempt) hostTargets(ctx context.Context, host string) []target {
 	c := a.client
-	addrs, signed, err := c.lookUpHost(ctx, host)
-	var fail *setback
-	if err != nil && !errors.Is(err, dns.ErrNoDomain) {
-		fail = &setback{Result: localResult("4.4.3", "%v", err)}
-	} else if len(addrs) == 0 {
-		fail = &setback{Result: localResult("4.4.4", "the mail server %s has no address", host)}
-	} else if addrs = slices.DeleteFunc(addrs, c.Forbidden); len(addrs) == 0 {
-		fail = &setback{Result: localResult("4.4.4", "this server may not connect to the addresses of %s", host)}
+	addrs, signed, fail := c.lookUpPermitted(ctx, host)
+	if fail != nil {
+		a.recordSetback(fail)
+		return nil
 	}
-	var demand *demand
-	if fail == nil {
-		demand, fail = a.demandFor(ctx, host, signed)
-	}
+	demand, fail := a.demandFor(ctx, host, signed)
 	if fail != nil {
 		a.recordSetback(fail)
 		return nil
@@ -355,14 +411,16 @@ func (a *attempt) checkSource(ctx context.Context, addr netip.Addr) *setback {
 			answered: true,
 		}
 	}
-	if addr.Is6() && isPublicAddr(source) {
-		if names, err := c.reverseNames(ctx, source); len(names) == 0 {
-			err = cmp.Or(err, errors.New("no PTR record resolves back to it"))
-			return &setback{
-				Result: localResult("4.7.25", "this server does not send from %s: %v", source, err),
-				local:  true,
-			}
-		}
+	if !addr.Is6() || !isPublicAddr(source) {
+		return nil
 	}
-	return nil
+	names, err := c.reverseNames(ctx, source)
+	if len(names) > 0 {
+		return nil
+	}
+	reason := "no PTR record resolves back to it"
+	if err != nil {
+		reason = err.Error()
+	}
+	return &setback{Result: localResult("4.7.25", "this server does not send from %s: %s", source, reason), local: true}
 }

@@ -103,15 +103,15 @@ type TLSSession struct {
 
 // Family holds the settings for IPv4 or IPv6.
 type Family struct {
-	Source netip.Addr // zero: the system chooses
-	Hello  string     // empty: Config.Hostname
+	Source netip.Addr // if it is zero, the system chooses
+	Hello  string     // default: Config.Hostname
 }
 
 // Config configures a Client. Hostname and Resolver are required.
 type Config struct {
 	Hostname   string
 	Resolver   *dns.Resolver
-	Roots      *x509.CertPool // nil: the system's
+	Roots      *x509.CertPool // default: the system's
 	IPv4, IPv6 Family
 
 	// Relays maps a recipient domain in lower-case ASCII to its relay. The relay of the
@@ -186,7 +186,8 @@ func New(cfg Config) (*Client, error) {
 			return nil, fmt.Errorf("%q is not a valid name for EHLO", f.Hello)
 		}
 	}
-	cfg.Port, cfg.PolicyPort = cmp.Or(cfg.Port, 25), cmp.Or(cfg.PolicyPort, 443)
+	cfg.Port = cmp.Or(cfg.Port, 25)
+	cfg.PolicyPort = cmp.Or(cfg.PolicyPort, 443)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	c := &Client{cfg: cfg, relays: map[string]*relay{}, limit: newTimeouts(cmp.Or(cfg.ReplyTimeout, 10*time.Minute))}
 	for domain, r := range cfg.Relays {
@@ -236,6 +237,7 @@ func localResult(code, format string, a ...any) Result {
 
 // asDeferred returns the result as a temporary failure.
 func (r Result) asDeferred() Result {
-	r.Status, r.Code = Deferred, "4"+r.Code[1:]
+	r.Status = Deferred
+	r.Code = "4" + r.Code[1:]
 	return r
 }

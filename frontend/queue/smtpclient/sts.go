@@ -9,6 +9,7 @@ import (
 	"mime"
 	"net"
 	"net/http"
+	"net/netip"
 	"regexp"
 	"slices"
 	"strconv"
@@ -73,16 +74,22 @@ func (p Policy) lines() []string {
 // cachedPolicy returns the unexpired policy of a domain, or the zero Policy.
 func (c *Client) cachedPolicy(domain, id string) (Policy, knownPolicy) {
 	known, _ := c.policies.get(domain)
-	p, now := known.policy, time.Now()
+	p := known.policy
+	now := time.Now()
 	if !now.Before(p.Expires) {
 		p = Policy{}
 	}
-	current := p.Mode != "" && (known.unshared || (p.ID == id && p.Expires.Sub(now) > refreshBefore))
-	if !current && c.cfg.Policies != nil {
-		shared, ok := c.cfg.Policies.Get(domain)
-		if ok && now.Before(shared.Expires) && (p.ID != id || shared.Expires.After(p.Expires)) {
-			p = shared
-		}
+	isFresh := p.ID == id && p.Expires.Sub(now) > refreshBefore
+	isCurrent := p.Mode != "" && (known.unshared || isFresh)
+	if isCurrent || c.cfg.Policies == nil {
+		return p, known
+	}
+	shared, ok := c.cfg.Policies.Get(domain)
+	if !ok || !now.Before(shared.Expires) {
+		return p, known
+	}
+	if p.ID != id || shared.Expires.After(p.Expires) {
+		return shared, known
 	}
 	return p, known
 }
@@ -126,20 +133,46 @@ func (c *Client) refreshPolicy(domain, id string) (Policy, error) {
 	known.triedID = id
 	known.triedAt = time.Now()
 	known.err = err
-	if err == nil {
-		p.ID = id
-		known.policy, known.unshared = p, false
-		if c.cfg.Policies != nil {
-			if err := c.cfg.Policies.Put(ctx, domain, p); err != nil {
-				known.unshared = true
-				c.cfg.Log.Warn("could not share an MTA-STS policy with the other nodes", "err", err)
-			}
+	if err != nil {
+		if old.Mode != "none" && c.ctx.Err() == nil { // RFC 8461 section 6
+			c.recordTLSSession(TLSSession{Domain: domain, PolicyType: "sts", Failure: resultType})
 		}
-	} else if old.Mode != "none" && c.ctx.Err() == nil { // RFC 8461 section 6
-		c.recordTLSSession(TLSSession{Domain: domain, PolicyType: "sts", Failure: resultType})
+		c.rememberPolicy(domain, known)
+		return Policy{}, err
 	}
+
+	p.ID = id
+	known.policy = p
+	known.unshared = false
+	if c.cfg.Policies != nil {
+		if err := c.cfg.Policies.Put(ctx, domain, p); err != nil {
+			known.unshared = true
+			c.cfg.Log.Warn("could not share an MTA-STS policy with the other nodes", "err", err)
+		}
+	}
+	c.rememberPolicy(domain, known)
+	return p, nil
+}
+
+func (c *Client) rememberPolicy(domain string, known knownPolicy) {
 	c.policies.put(domain, known, max(time.Until(known.policy.Expires), refreshPause))
-	return p, err
+}
+
+// dialPolicyHost connects to the first address that answers. Each address gets a share of the
+// time, so a dead family does not hide the policy.
+func (c *Client) dialPolicyHost(ctx context.Context, addrs []netip.Addr) (net.Conn, error) {
+	lastErr := errors.New("the policy host has no permitted address")
+	interleaveFamilies(addrs)
+	for _, addr := range addrs[:min(len(addrs), maxAddresses)] {
+		share, cancel := context.WithTimeout(ctx, fetchTimeout/4)
+		conn, err := c.dial(share, uint16(c.cfg.PolicyPort), addr)
+		cancel()
+		if err == nil {
+			return conn, nil
+		}
+		lastErr = err
+	}
+	return nil, lastErr
 }
 
 // fetchPolicy gets a policy by HTTPS. With an error it returns the result type for TLS reports.
@@ -154,19 +187,7 @@ func (c *Client) fetchPolicy(ctx context.Context, domain string) (Policy, string
 	// A bare Transport follows no redirect, and this one uses no proxy.
 	transport := &http.Transport{
 		DialContext: func(context.Context, string, string) (net.Conn, error) {
-			// Each address gets a share of the time, so a dead family does not hide the policy.
-			err := errors.New("the policy host has no permitted address")
-			interleaveFamilies(addrs)
-			for _, addr := range addrs[:min(len(addrs), maxAddresses)] {
-				share, cancel := context.WithTimeout(ctx, fetchTimeout/4)
-				conn, failure := c.dial(share, uint16(c.cfg.PolicyPort), addr)
-				cancel()
-				err = failure
-				if err == nil {
-					return conn, nil
-				}
-			}
-			return nil, err
+			return c.dialPolicyHost(ctx, addrs)
 		},
 		TLSClientConfig:        &tls.Config{RootCAs: c.cfg.Roots},
 		TLSHandshakeTimeout:    fetchTimeout,
@@ -197,7 +218,10 @@ func (c *Client) fetchPolicy(ctx context.Context, domain string) (Policy, string
 		return Policy{}, "sts-policy-invalid", errors.New("the policy is not text/plain")
 	}
 	p, err := parsePolicy(string(text), time.Now())
-	return p, "sts-policy-invalid", err
+	if err != nil {
+		return Policy{}, "sts-policy-invalid", err
+	}
+	return p, "", nil
 }
 
 var idField = regexp.MustCompile(`;[ \t]*id=([0-9A-Za-z]{1,32})[ \t]*(;|$)`)
@@ -223,13 +247,15 @@ func parsePolicy(text string, now time.Time) (Policy, error) {
 		return Policy{}, errors.New("the policy is too large")
 	}
 	var p Policy
-	fields, patternText := map[string]string{}, 0
+	fields := map[string]string{}
+	patternText := 0
 	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(line, ":")
 		value = strings.TrimSpace(value)
 		if key == "mx" {
 			// A malformed pattern matches no host; it does not void the other patterns.
-			if pattern := strings.ToLower(strings.TrimSuffix(value, ".")); hostName(strings.TrimPrefix(pattern, "*.")) {
+			pattern := strings.ToLower(strings.TrimSuffix(value, "."))
+			if hostName(strings.TrimPrefix(pattern, "*.")) {
 				p.MX = append(p.MX, strings.Clone(pattern))
 				patternText += len(line)
 			}

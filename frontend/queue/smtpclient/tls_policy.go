@@ -56,7 +56,8 @@ func (t target) insecureSetback(resultType, why string) *setback {
 	case t.demand.level == "mta-sts":
 		rule = "MTA-STS"
 	case t.demand.final:
-		code, rule = "5.7.10", "REQUIRETLS"
+		code = "5.7.10"
+		rule = "REQUIRETLS"
 	}
 	r := localResult(code, "%s failed for %s: %s", rule, t.host, why)
 	r.Remote = t.host
@@ -66,87 +67,127 @@ func (t target) insecureSetback(resultType, why string) *setback {
 // demandFor decides the security for an MX host: DANE, else MTA-STS, else opportunistic TLS
 // (RFC 8461 section 2). signed says whether DNSSEC validated the host's addresses.
 func (a *attempt) demandFor(ctx context.Context, host string, signed bool) (*demand, *setback) {
-	c := a.client
-	domain := a.destination.Domain
-	required := a.message.RequireTLS
 	d := &demand{}
-	if a.message.TLSOptional && !required { // not reported, or TLS reports would cause new ones
+	if a.message.TLSOptional && !a.message.RequireTLS { // not reported, or TLS reports would cause new ones
 		return d, nil
 	}
-	d.report = TLSSession{Domain: domain, PolicyType: "no-policy-found", MXHost: host}
-	refuse := func(resultType string, r Result) (*demand, *setback) {
-		d.report.Failure = resultType
-		if ctx.Err() == nil {
-			c.recordTLSSession(d.report)
-		}
-		return nil, &setback{Result: r, answered: true}
-	}
+	d.report = TLSSession{Domain: a.destination.Domain, PolicyType: "no-policy-found", MXHost: host}
 	if a.destination.secure && !isAddress(host) {
-		records, base, err := c.lookupTLSA(ctx, host, signed)
-		if err != nil { // an attacker can cause this error, so it must not disable DANE
-			d.report.PolicyType = "tlsa"
-			return refuse("dnssec-invalid", localResult("4.7.5", "DANE failed for %s: %v", host, err))
+		if fail := a.applyDANE(ctx, d, host, signed); fail != nil {
+			return nil, fail
 		}
-		for _, r := range records {
-			d.encrypt, d.report.PolicyType = true, "tlsa" // even if none is usable (RFC 7672 section 2.2)
-			d.report.PolicyStrings = append(d.report.PolicyStrings, fmt.Sprintf("%d %d %d %X", r.Usage, r.Selector, r.Matching, r.Data))
-			if isUsableTLSA(r) {
-				d.tlsa = append(d.tlsa, r)
-			}
-		}
-		slices.Sort(d.report.PolicyStrings)
-		if len(d.tlsa) > 0 {
-			d.level = "dane"
-			d.serverName = base
-			d.names = []string{base, host, domain}
-			d.id = base + " " + strings.Join(d.report.PolicyStrings, " ")
-			if slices.ContainsFunc(d.tlsa, func(r dns.TLSA) bool { return r.Usage == trustAnchor }) {
-				d.id += " " + domain
-				// RFC 7672 section 3.2.2. The MX lookup has validated the chain of aliases.
-				// Without an answer, the other names can still match.
-				if alias, _, err := c.cfg.Resolver.Alias(ctx, domain); err == nil && alias != "" {
-					d.names = append(d.names, alias)
-				}
-			}
+		if d.level == "dane" {
 			return d, nil
 		}
 	}
-	if !a.askedPolicy {
-		a.policy, a.policyErr = c.lookUpPolicy(ctx, domain)
-		a.askedPolicy = true
+	if fail := a.applySTS(ctx, d, host); fail != nil {
+		return nil, fail
 	}
-	listed := a.policy.matches(host)
-	if mode := a.policy.Mode; mode == "enforce" || mode == "testing" {
-		d.report.PolicyType, d.report.PolicyStrings = "sts", a.policy.lines()
-		d.webPKI = listed
-		switch {
-		case mode == "enforce" && !listed:
-			return refuse("validation-failure", localResult("4.7.5", "the MTA-STS policy of %s does not list %s", domain, host))
-		case mode == "enforce":
-			d.encrypt, d.level = true, "mta-sts"
-		case !listed:
-			d.report.Failure = "validation-failure"
-			c.recordTLSSession(d.report)
-			d.report = TLSSession{}
+	if a.message.RequireTLS && d.level == "" {
+		if fail := a.applyRequireTLS(d, host); fail != nil {
+			return nil, fail
 		}
-	}
-	if required && d.level == "" { // RFC 8689 section 4.2.1
-		if !a.destination.secure && !d.webPKI && host != domain {
-			r := localResult("5.7.10", "REQUIRETLS failed: neither DNSSEC nor MTA-STS confirms that %s serves %s", host, domain)
-			if a.policyErr != nil {
-				r = r.asDeferred()
-			}
-			return nil, &setback{Result: r, answered: true}
-		}
-		d.encrypt = true
-		d.webPKI = true
-		d.final = true
-		d.level = "verified"
 	}
 	if d.encrypt {
 		d.id = cmp.Or(d.level, "encrypt")
 	}
 	return d, nil
+}
+
+// applyDANE adds a host's TLSA records to a demand. If some are usable, the level becomes "dane".
+func (a *attempt) applyDANE(ctx context.Context, d *demand, host string, signed bool) *setback {
+	c := a.client
+	domain := a.destination.Domain
+	records, base, err := c.lookupTLSA(ctx, host, signed)
+	if err != nil { // an attacker can cause this error, so it must not disable DANE
+		d.report.PolicyType = "tlsa"
+		return a.refuseHost(ctx, d, "dnssec-invalid", localResult("4.7.5", "DANE failed for %s: %v", host, err))
+	}
+	for _, r := range records {
+		d.encrypt = true // even if no record is usable (RFC 7672 section 2.2)
+		d.report.PolicyType = "tlsa"
+		text := fmt.Sprintf("%d %d %d %X", r.Usage, r.Selector, r.Matching, r.Data)
+		d.report.PolicyStrings = append(d.report.PolicyStrings, text)
+		if isUsableTLSA(r) {
+			d.tlsa = append(d.tlsa, r)
+		}
+	}
+	slices.Sort(d.report.PolicyStrings)
+	if len(d.tlsa) == 0 {
+		return nil
+	}
+
+	d.level = "dane"
+	d.serverName = base
+	d.names = []string{base, host, domain}
+	d.id = base + " " + strings.Join(d.report.PolicyStrings, " ")
+	if slices.ContainsFunc(d.tlsa, func(r dns.TLSA) bool { return r.Usage == trustAnchor }) {
+		d.id += " " + domain
+		// The MX lookup has validated the chain of aliases (RFC 7672 section 3.2.2).
+		// Without an answer, the other names can still match.
+		if alias, _, err := c.cfg.Resolver.Alias(ctx, domain); err == nil && alias != "" {
+			d.names = append(d.names, alias)
+		}
+	}
+	return nil
+}
+
+// applySTS adds the domain's MTA-STS policy to a demand.
+func (a *attempt) applySTS(ctx context.Context, d *demand, host string) *setback {
+	domain := a.destination.Domain
+	if !a.askedPolicy {
+		a.policy, a.policyErr = a.client.lookUpPolicy(ctx, domain)
+		a.askedPolicy = true
+	}
+	mode := a.policy.Mode
+	if mode != "enforce" && mode != "testing" {
+		return nil
+	}
+	listed := a.policy.matches(host)
+	d.report.PolicyType = "sts"
+	d.report.PolicyStrings = a.policy.lines()
+	d.webPKI = listed
+	switch {
+	case mode == "enforce" && !listed:
+		r := localResult("4.7.5", "the MTA-STS policy of %s does not list %s", domain, host)
+		return a.refuseHost(ctx, d, "validation-failure", r)
+	case mode == "enforce":
+		d.encrypt = true
+		d.level = "mta-sts"
+	case !listed:
+		d.report.Failure = "validation-failure"
+		a.client.recordTLSSession(d.report)
+		d.report = TLSSession{}
+	}
+	return nil
+}
+
+// applyRequireTLS makes a demand ask for a verified certificate. The host's name must be
+// authenticated too (RFC 8689 section 4.2.1).
+func (a *attempt) applyRequireTLS(d *demand, host string) *setback {
+	domain := a.destination.Domain
+	if !a.destination.secure && !d.webPKI && host != domain {
+		r := localResult("5.7.10", "REQUIRETLS failed: neither DNSSEC nor MTA-STS confirms that %s serves %s",
+			host, domain)
+		if a.policyErr != nil {
+			r = r.asDeferred()
+		}
+		return &setback{Result: r, answered: true}
+	}
+	d.encrypt = true
+	d.webPKI = true
+	d.final = true
+	d.level = "verified"
+	return nil
+}
+
+// refuseHost records for TLS reports that a policy rules out a host, and returns the setback.
+func (a *attempt) refuseHost(ctx context.Context, d *demand, resultType string, r Result) *setback {
+	d.report.Failure = resultType
+	if ctx.Err() == nil {
+		a.client.recordTLSSession(d.report)
+	}
+	return &setback{Result: r, answered: true}
 }
 
 // lookupTLSA returns a host's validated TLSA records and their base domain (RFC 7672 section
@@ -181,20 +222,43 @@ const (
 	endEntity   = 3
 )
 
+// The selectors and matching types of TLSA records (RFC 6698 section 2.1).
+const (
+	selectCertificate = 0
+	selectKey         = 1
+
+	matchFull   = 0
+	matchSHA256 = 1
+	matchSHA512 = 2
+)
+
 func isUsableTLSA(r dns.TLSA) bool {
-	sized := (r.Matching == 0 && len(r.Data) > 0) || (r.Matching == 1 && len(r.Data) == sha256.Size) || (r.Matching == 2 && len(r.Data) == sha512.Size)
-	return (r.Usage == trustAnchor || r.Usage == endEntity) && r.Selector <= 1 && sized
+	if r.Usage != trustAnchor && r.Usage != endEntity {
+		return false
+	}
+	if r.Selector != selectCertificate && r.Selector != selectKey {
+		return false
+	}
+	switch r.Matching {
+	case matchFull:
+		return len(r.Data) > 0
+	case matchSHA256:
+		return len(r.Data) == sha256.Size
+	case matchSHA512:
+		return len(r.Data) == sha512.Size
+	}
+	return false
 }
 
 func matchesTLSA(r dns.TLSA, cert *x509.Certificate) bool {
 	data := cert.Raw
-	if r.Selector == 1 {
+	if r.Selector == selectKey {
 		data = cert.RawSubjectPublicKeyInfo
 	}
 	switch r.Matching {
-	case 1:
+	case matchSHA256:
 		return sha256.Sum256(data) == [sha256.Size]byte(r.Data)
-	case 2:
+	case matchSHA512:
 		return sha512.Sum512(data) == [sha512.Size]byte(r.Data)
 	}
 	return bytes.Equal(data, r.Data)
@@ -218,7 +282,8 @@ func (d *demand) verifyCertificates(chain []*x509.Certificate, host string, root
 		if len(anchors) == 0 {
 			return "validation-failure", errors.New("the certificate matches no TLSA record")
 		}
-		roots, names = certPool(anchors), d.names
+		roots = certPool(anchors)
+		names = d.names
 	} else if !d.webPKI {
 		return "", nil
 	}
@@ -259,10 +324,10 @@ func findAnchors(r dns.TLSA, chain []*x509.Certificate) (anchors []*x509.Certifi
 		}
 		anchors = append(anchors, cert)
 	}
-	if r.Matching != 0 || len(anchors) > 0 {
+	if r.Matching != matchFull || len(anchors) > 0 {
 		return anchors
 	}
-	if r.Selector == 0 {
+	if r.Selector == selectCertificate {
 		if cert, err := x509.ParseCertificate(r.Data); err == nil {
 			anchors = append(anchors, cert)
 		}

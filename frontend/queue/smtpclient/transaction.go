@@ -96,7 +96,8 @@ func (a *attempt) runTransaction(ctx context.Context, cn *conn, t target) step {
 
 // checkExtensions returns the failure for a server that cannot take this message.
 func (a *attempt) checkExtensions(e extensions, host string) (Result, bool) {
-	switch m := a.message; {
+	m := a.message
+	switch {
 	case m.RequireTLS && !e.requireTLS:
 		return localResult("5.7.30", "%s does not support REQUIRETLS", host), true
 	case !e.utf8 && (m.UTF8 || !isASCII(a.from)):
@@ -144,9 +145,11 @@ func (x *transaction) lastWords(err error) (reply, error) {
 	return reply{}, err
 }
 
-func (x *transaction) run(ctx context.Context) step {
-	limit, ext := x.client.limit, x.conn.ext
-	offered := make([]int, 0, len(x.pending))
+// prepareCommands builds MAIL, the RCPT commands and DATA. It returns the recipients that have a
+// command, and gives the others a result.
+func (x *transaction) prepareCommands() (offered []int) {
+	ext := x.conn.ext
+	offered = make([]int, 0, len(x.pending))
 	x.commands = append(make([]string, 0, len(x.pending)+2), x.mailCommand(ext))
 	for _, i := range x.pending {
 		switch {
@@ -159,13 +162,22 @@ func (x *transaction) run(ctx context.Context) step {
 			}
 		case ext.maxRecipients > 0 && int64(len(offered)) == ext.maxRecipients:
 			x.Again = true
-			x.offerResult([]int{i}, x.localResult("4.5.3", "%s accepts %d recipients in a transaction", x.host, ext.maxRecipients))
+			r := x.localResult("4.5.3", "%s accepts %d recipients in a transaction", x.host, ext.maxRecipients)
+			x.offerResult([]int{i}, r)
 		default:
 			offered = append(offered, i)
 			x.commands = append(x.commands, x.rcptCommand(ext, i))
 		}
 	}
-	x.commands, x.active = append(x.commands, "DATA"), x.pending
+	x.commands = append(x.commands, "DATA")
+	return offered
+}
+
+// run holds the dialogue from MAIL to the reply to the final dot.
+func (x *transaction) run(ctx context.Context) step {
+	limit := x.client.limit
+	offered := x.prepareCommands()
+	x.active = x.pending
 
 	rep, err := x.nextReply(limit.command)
 	if x.reused && (err != nil || !rep.ok()) { // servers limit idle time and messages per connection
@@ -180,11 +192,9 @@ func (x *transaction) run(ctx context.Context) step {
 	}
 	if len(x.active) == 0 {
 		if x.sent > x.received { // DATA was pipelined
-			rep, err := x.nextReply(limit.data)
-			if err == nil && rep.code/100 == 3 { // RFC 2920 section 3.1
-				_, err = x.conn.sendCommand(".", limit.data)
+			if err := x.cancelData(); err != nil {
+				x.broken = true
 			}
-			x.broken = x.broken || err != nil
 		}
 		return nextHost
 	}
@@ -195,13 +205,29 @@ func (x *transaction) run(ctx context.Context) step {
 	return x.sendData(ctx)
 }
 
+// cancelData reads the reply to a DATA that was pipelined in vain. A server that agrees to it
+// gets an empty message (RFC 2920 section 3.1).
+func (x *transaction) cancelData() error {
+	timeout := x.client.limit.data
+	rep, err := x.nextReply(timeout)
+	if err != nil {
+		return err
+	}
+	if rep.code/100 != 3 {
+		return nil
+	}
+	_, err = x.conn.sendCommand(".", timeout)
+	return err
+}
+
 // sendRecipients reads the replies to RCPT and leaves the accepted recipients in active. It
 // returns any reply that ends the transaction.
 //
 // A tarpit gets only the recipients for which the attempt has time, so each attempt makes
 // progress. Pipelined commands cannot be taken back, which costs a new connection.
 func (x *transaction) sendRecipients(offered []int) (reply, error) {
-	limit, start := x.client.limit, time.Now()
+	limit := x.client.limit
+	start := time.Now()
 	x.active = slices.Clone(offered)
 	accepted := 0
 	for n, i := range offered {
@@ -210,11 +236,14 @@ func (x *transaction) sendRecipients(offered []int) (reply, error) {
 		if n > 0 && spent >= limit.tarpit {
 			if x.sent == x.received && left < 0 {
 				x.offerResult(offered[n:], x.localResult("4.4.2", "%s answers too slowly for all recipients", x.host))
-				x.commands, x.active = append(x.commands[:x.sent], "DATA"), x.active[:accepted]
+				x.commands = append(x.commands[:x.sent], "DATA")
+				x.active = x.active[:accepted]
 				x.slow = true
 				break
 			}
-			if x.sent > x.received && x.conn.in.Buffered() == 0 && spent/time.Duration(n)*time.Duration(len(offered)-n) > left {
+			perRecipient := spent / time.Duration(n)
+			needed := perRecipient * time.Duration(len(offered)-n)
+			if x.sent > x.received && x.conn.in.Buffered() == 0 && needed > left {
 				return reply{}, errPipelining
 			}
 		}
@@ -228,13 +257,22 @@ func (x *transaction) sendRecipients(offered []int) (reply, error) {
 		}
 		x.active = slices.Delete(x.active, accepted, accepted+1)
 		r := rep.result(x.host, refusal.Rcpt)
-		// RFC 5321 section 4.5.3.1.10
-		if accepted > 0 && (r.Cause == refusal.TooManyRecipients || (r.Cause == refusal.Other && (rep.code == 452 || rep.code == 552))) {
-			x.Again, r = true, r.asDeferred()
+		if accepted > 0 && isRecipientLimit(rep.code, r.Cause) {
+			x.Again = true
+			r = r.asDeferred()
 		}
 		x.recordRefusal([]int{i}, rep.code, r)
 	}
 	return reply{}, nil
+}
+
+// isRecipientLimit reports whether a refusal of RCPT says that the transaction is full (RFC 5321
+// section 4.5.3.1.10).
+func isRecipientLimit(code int, cause refusal.Cause) bool {
+	if cause == refusal.Other {
+		return code == 452 || code == 552
+	}
+	return cause == refusal.TooManyRecipients
 }
 
 // localResult returns a result of our own that names the host.
@@ -249,20 +287,28 @@ var commandNames = map[refusal.Stage]string{refusal.Mail: "MAIL", refusal.Rcpt: 
 // handleEarlyEnd handles an error or a refusal that ends the transaction before the final dot.
 func (x *transaction) handleEarlyEnd(stage refusal.Stage, rep reply, err error) step {
 	x.Again = false
-	if err == nil && !rep.isRefusal() {
-		err = fmt.Errorf("unexpected reply %s", rep)
-	}
 	if err != nil {
-		x.broken = true
-		x.serial = x.serial || err == errPipelining
-		if (x.reused || err == errPipelining) && len(x.pending) > 0 {
-			return reconnect
-		}
-		x.lost = true
-		x.recordSetback(&setback{Result: x.localResult("4.4.2", "connection to %s failed during %s: %v", x.host, commandNames[stage], err)})
-		return nextHost
+		return x.handleBrokenConnection(stage, err)
+	}
+	if !rep.isRefusal() {
+		return x.handleBrokenConnection(stage, fmt.Errorf("unexpected reply %s", rep))
 	}
 	x.recordRefusal(x.active, rep.code, rep.result(x.host, stage))
+	return nextHost
+}
+
+// handleBrokenConnection decides whether the host gets a new connection after an error.
+func (x *transaction) handleBrokenConnection(stage refusal.Stage, err error) step {
+	x.broken = true
+	if err == errPipelining {
+		x.serial = true
+	}
+	if (x.reused || err == errPipelining) && len(x.pending) > 0 {
+		return reconnect
+	}
+	x.lost = true
+	r := x.localResult("4.4.2", "connection to %s failed during %s: %v", x.host, commandNames[stage], err)
+	x.recordSetback(&setback{Result: r})
 	return nextHost
 }
 
@@ -270,13 +316,14 @@ func (x *transaction) handleEarlyEnd(stage refusal.Stage, rep reply, err error) 
 // node. After a temporary refusal they stay pending.
 func (x *transaction) recordRefusal(recipients []int, code int, r Result) {
 	x.refused = x.refused || (r.Cause != refusal.Other && r.Cause != refusal.Busy)
+	demandsTLS := code == 530 || r.Cause == refusal.Encryption || r.Code == "5.7.10"
 	switch {
 	case r.Cause == refusal.Blocklisted:
 		x.client.refused.put(x.destination.Key, x.conn.remote.Is6(), refusedTime)
 		r = r.asDeferred()
 	case code == 530 && x.destination.relay != nil: // the operator must configure a login
 		r = r.asDeferred()
-	case x.conn.degraded && (code == 530 || r.Cause == refusal.Encryption || r.Code == "5.7.10"): // the next handshake may work
+	case x.conn.degraded && demandsTLS: // the next handshake may work
 		r = r.asDeferred()
 	case x.message.FirstTry && r.Cause == refusal.Policy && strings.HasPrefix(r.Code, "5.7."):
 		x.client.refused.put(x.destination.Key, x.conn.remote.Is6(), refusedTime)
@@ -330,10 +377,14 @@ func (a *attempt) startClaim(ctx context.Context) {
 // monotonic one stops while the machine sleeps and the wall clock can be set back.
 func (c *claim) wait() error {
 	<-c.done
-	if now := time.Now(); c.err == nil && (now.After(c.deadline) || now.Round(0).After(c.deadline.Round(0))) {
+	if c.err != nil {
+		return c.err
+	}
+	now := time.Now()
+	if now.After(c.deadline) || now.Round(0).After(c.deadline.Round(0)) {
 		return errors.New("the claim has expired")
 	}
-	return c.err
+	return nil
 }
 
 type buffers struct {
@@ -346,84 +397,126 @@ var bufferPool = sync.Pool{New: func() any { return new(buffers) }}
 // sendData sends the body and, with a claim, the final dot. The end of a small body waits
 // for the dot and shares its write. The end of a large one could delay the dot.
 func (x *transaction) sendData(ctx context.Context) step {
-	limit := x.client.limit
-	giveUp := func(format string, err error) step {
-		x.broken, x.Again = true, false
-		x.why = localResult("4.3.0", format, err)
-		return done
-	}
 	body, err := x.message.Open()
 	if err != nil {
-		return giveUp("cannot read the message: %v", err)
+		return x.giveUp("cannot read the message: %v", err)
 	}
 	b := bufferPool.Get().(*buffers)
-	var enc encoder
-	var writeErr error
-	large := x.message.Size > claimAhead
-	if x.message.Size > sendBuffer {
-		writeErr = x.conn.tcp.SetWriteBuffer(sendBuffer)
-	}
-	b.out = b.out[:0]
-	for left := x.message.Size; err == nil && writeErr == nil; {
-		if left <= claimAhead {
-			x.startClaim(ctx)
-		}
-		var n int
-		n, err = body.Read(b.in[:])
-		left -= int64(n)
-		b.out = enc.append(b.out, b.in[:n])
-		if len(b.out) >= chunkBytes || (large && len(b.out) > 0) {
-			writeErr = x.conn.write(b.out, time.Now().Add(limit.block))
-			b.out = b.out[:0]
-		}
-	}
-	closeErr := body.Close()
-	if err == io.EOF {
-		err = closeErr
-	}
 	release := sync.OnceFunc(func() { bufferPool.Put(b) })
 	defer release()
-	if err != nil {
-		return giveUp("cannot read the message: %v", err)
+	var enc encoder
+	readErr, writeErr := x.writeBody(ctx, body, &enc, b)
+	closeErr := body.Close()
+	if readErr == io.EOF {
+		readErr = closeErr
+	}
+	if readErr != nil {
+		return x.giveUp("cannot read the message: %v", readErr)
 	}
 	if writeErr != nil {
 		rep, err := x.lastWords(writeErr)
 		return x.handleEarlyEnd(refusal.Data, rep, err)
 	}
+
 	b.out = enc.finish(b.out)
 	x.startClaim(ctx)
 	if err := x.claim.wait(); err != nil {
-		return giveUp("the delivery was not claimed: %v", err)
+		return x.giveUp("the delivery was not claimed: %v", err)
 	}
 	if !x.detach() {
-		return giveUp("the attempt was interrupted: %v", context.Cause(ctx))
+		return x.giveUp("the attempt was interrupted: %v", context.Cause(ctx))
 	}
 
-	var rep reply
 	err = x.conn.write(b.out, x.claim.deadline)
 	release()
+	rep, err := x.readDotReply(err)
 	if err != nil {
-		rep, err = x.lastWords(err)
-	} else if rep, err = x.conn.readReply(limit.dot); rep.code/100 == 3 {
-		err = fmt.Errorf("unexpected reply %s", rep)
+		return x.handleUnansweredDot(err)
 	}
-	switch {
-	case err != nil: // no other host may get the message now (P10)
-		x.broken = true
-		x.lost = true
-		x.Unknown = true
-		x.Again = false
-		x.setResults(x.active, x.localResult("4.4.2", "%s did not confirm the message, which may have arrived: %v", x.host, err))
-		return done
-	case rep.ok():
+	return x.handleDotReply(rep)
+}
+
+// giveUp ends the attempt before the final dot, for a reason on this side.
+func (x *transaction) giveUp(format string, err error) step {
+	x.broken = true
+	x.Again = false
+	x.why = localResult("4.3.0", format, err)
+	return done
+}
+
+// writeBody encodes and writes the body until a read or a write fails. At the end of the body,
+// readErr is io.EOF, and b.out holds what is not yet written.
+func (x *transaction) writeBody(ctx context.Context, body io.Reader, enc *encoder, b *buffers) (readErr, writeErr error) {
+	b.out = b.out[:0]
+	if x.message.Size > sendBuffer {
+		if err := x.conn.tcp.SetWriteBuffer(sendBuffer); err != nil {
+			return nil, err
+		}
+	}
+	large := x.message.Size > claimAhead
+	left := x.message.Size
+	for {
+		if left <= claimAhead {
+			x.startClaim(ctx)
+		}
+		var n int
+		n, readErr = body.Read(b.in[:])
+		left -= int64(n)
+		b.out = enc.append(b.out, b.in[:n])
+		if len(b.out) >= chunkBytes || (large && len(b.out) > 0) {
+			writeErr = x.conn.write(b.out, time.Now().Add(x.client.limit.block))
+			b.out = b.out[:0]
+		}
+		if readErr != nil || writeErr != nil {
+			return readErr, writeErr
+		}
+	}
+}
+
+// readDotReply returns the reply to the final dot. writeErr is the result of writing the dot.
+func (x *transaction) readDotReply(writeErr error) (reply, error) {
+	if writeErr != nil {
+		return x.lastWords(writeErr)
+	}
+	rep, err := x.conn.readReply(x.client.limit.dot)
+	if err != nil {
+		return reply{}, err
+	}
+	if rep.code/100 == 3 {
+		return reply{}, fmt.Errorf("unexpected reply %s", rep)
+	}
+	return rep, nil
+}
+
+// handleUnansweredDot ends the attempt. The host may have the message, so no other may get it
+// now (P10).
+func (x *transaction) handleUnansweredDot(err error) step {
+	x.broken = true
+	x.lost = true
+	x.Unknown = true
+	x.Again = false
+	r := x.localResult("4.4.2", "%s did not confirm the message, which may have arrived: %v", x.host, err)
+	x.setResults(x.active, r)
+	return done
+}
+
+// handleDotReply gives the active recipients the server's decision.
+func (x *transaction) handleDotReply(rep reply) step {
+	result := rep.result(x.host, refusal.Data)
+	if rep.ok() {
 		// The caller records the delivery first. The next attempt offers the rest to other hosts.
 		x.complete = true
-		x.setResults(x.active, rep.result(x.host, refusal.Data))
-		x.Again = (x.Again || (len(x.pending) > 0 && len(x.destination.hosts) > 1)) && !x.slow && !x.RateLimited
+		x.setResults(x.active, result)
+		if len(x.pending) > 0 && len(x.destination.hosts) > 1 {
+			x.Again = true
+		}
+		if x.slow || x.RateLimited {
+			x.Again = false
+		}
 		return done
 	}
 	x.refused = true
-	x.recordRefusal(x.active, rep.code, rep.result(x.host, refusal.Data))
+	x.recordRefusal(x.active, rep.code, result)
 	x.Again = x.Again && x.Results[x.active[0]].Status == Failed
 	if x.Again {
 		return done

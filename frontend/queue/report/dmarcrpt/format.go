@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"encoding/xml"
-	"errors"
+	"fmt"
 	"io"
 
 	"altmail.se/altmail/frontend/mailauth"
@@ -116,22 +116,41 @@ func buildLetter(p *mailauth.Record, from string, t report.Tally[row]) (report.L
 			Testing:    either(p.Testing, "y", "n"),
 		},
 	}
-	m := &f.Metadata
-	m.Organization, m.Email, m.ID, m.Begin, m.End = sender, from, t.ID(from), start.Unix(), end.Unix()
+	f.Metadata.Organization = sender
+	f.Metadata.Email = from
+	f.Metadata.ID = t.ID(from)
+	f.Metadata.Begin = start.Unix()
+	f.Metadata.End = end.Unix()
 	for _, r := range t.Rows {
 		f.Records = append(f.Records, r.record(p.Testing))
 	}
-	var b bytes.Buffer
-	z := gzip.NewWriter(&b)
-	_, err := io.WriteString(z, xml.Header)
-	encoder := xml.NewEncoder(z)
-	encoder.Indent("", " ")
-	err = errors.Join(err, encoder.Encode(f), z.Close())
+	body, err := encodeGzipXML(f)
+	if err != nil {
+		return report.Letter{}, fmt.Errorf("encode the DMARC report: %w", err)
+	}
 	return report.Letter{
 		Multipart: "multipart/mixed",
 		Text:      "This is an aggregate DMARC report (RFC 9990) from " + sender + ".",
 		Type:      "application/gzip",
 		Extension: "xml.gz",
-		Body:      b.Bytes(),
-	}, err
+		Body:      body,
+	}, nil
+}
+
+// encodeGzipXML returns the report as XML in gzip format.
+func encodeGzipXML(f feedback) ([]byte, error) {
+	var b bytes.Buffer
+	z := gzip.NewWriter(&b)
+	if _, err := io.WriteString(z, xml.Header); err != nil {
+		return nil, err
+	}
+	encoder := xml.NewEncoder(z)
+	encoder.Indent("", " ")
+	if err := encoder.Encode(f); err != nil {
+		return nil, err
+	}
+	if err := z.Close(); err != nil {
+		return nil, err
+	}
+	return b.Bytes(), nil
 }

@@ -29,7 +29,7 @@ type Resolver interface {
 type Config struct {
 	report.Config
 	DNS Resolver
-	// Roots verifies https destinations; nil selects the system's roots.
+	// Roots verifies https destinations. Default: the system's roots.
 	Roots *x509.CertPool
 	// Forbidden reports whether an https destination's address must not be dialed.
 	Forbidden func(netip.Addr) bool
@@ -77,7 +77,9 @@ func New(cfg Config) *Reporter {
 func (r *Reporter) Observe(s smtpclient.TLSSession) {
 	one := row{session{Type: s.PolicyType, Policy: strings.Join(s.PolicyStrings, "\n"), Failure: s.Failure}, 1}
 	if len(one.Policy) > maxPolicy {
-		one.Policy = one.Policy[:max(0, strings.LastIndexByte(one.Policy[:maxPolicy], '\n'))]
+		// Only whole lines are kept.
+		lastEnd := strings.LastIndexByte(one.Policy[:maxPolicy], '\n')
+		one.Policy = one.Policy[:max(0, lastEnd)]
 	}
 	if s.Failure != "" {
 		one.MX = s.MXHost

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"encoding/json"
-	"errors"
+	"fmt"
 	"net/url"
 	"regexp"
 	"slices"
@@ -44,7 +44,10 @@ func parseRecords(txt []string) (to []*url.URL) {
 		}
 		for uri := range strings.SplitSeq(list, ",") {
 			u := parseDestination(strings.TrimSpace(uri))
-			if u != nil && len(to) < maxDestinations && !slices.ContainsFunc(to, func(v *url.URL) bool { return *u == *v }) {
+			if u == nil || len(to) == maxDestinations {
+				continue
+			}
+			if !slices.ContainsFunc(to, func(v *url.URL) bool { return *u == *v }) {
 				to = append(to, u)
 			}
 		}
@@ -60,10 +63,14 @@ func parseDestination(uri string) *url.URL {
 	if u.Scheme == "https" && u.User == nil && hostName.MatchString(u.Hostname()) {
 		return u
 	}
-	if address, err := url.PathUnescape(u.Opaque); u.Scheme == "mailto" && err == nil && mailbox.MatchString(address) {
-		return &url.URL{Scheme: "mailto", Opaque: address}
+	if u.Scheme != "mailto" {
+		return nil
 	}
-	return nil
+	address, err := url.PathUnescape(u.Opaque)
+	if err != nil || !mailbox.MatchString(address) {
+		return nil
+	}
+	return &url.URL{Scheme: "mailto", Opaque: address}
 }
 
 // The report of RFC 8460 section 4.4.
@@ -118,7 +125,8 @@ func encodeGzipJSON(from string, t tally) ([]byte, error) {
 					res.Policy.MX = append(res.Policy.MX, strings.TrimSpace(mx))
 				}
 			}
-			results[key], rep.Policies = res, append(rep.Policies, res)
+			results[key] = res
+			rep.Policies = append(rep.Policies, res)
 		}
 		if one.Failure == "" {
 			res.Summary.Successes += one.Count
@@ -129,13 +137,21 @@ func encodeGzipJSON(from string, t tally) ([]byte, error) {
 	}
 	var b bytes.Buffer
 	z := gzip.NewWriter(&b)
-	err := errors.Join(json.NewEncoder(z).Encode(rep), z.Close())
-	return b.Bytes(), err
+	if err := json.NewEncoder(z).Encode(rep); err != nil {
+		return nil, fmt.Errorf("encode the TLS report: %w", err)
+	}
+	if err := z.Close(); err != nil {
+		return nil, fmt.Errorf("compress the TLS report: %w", err)
+	}
+	return b.Bytes(), nil
 }
 
 // buildLetter returns the report as mail (RFC 8460 section 5.3).
 func buildLetter(from string, t tally) (report.Letter, error) {
 	body, err := encodeGzipJSON(from, t)
+	if err != nil {
+		return report.Letter{}, err
+	}
 	sender := report.Submitter(from)
 	return report.Letter{
 		Fields:    []string{"TLS-Report-Domain: " + t.Domain, "TLS-Report-Submitter: " + sender, "TLS-Required: No"},
@@ -144,5 +160,5 @@ func buildLetter(from string, t tally) (report.Letter, error) {
 		Type:      mediaType,
 		Extension: "json.gz",
 		Body:      body,
-	}, err
+	}, nil
 }

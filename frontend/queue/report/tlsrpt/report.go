@@ -46,9 +46,10 @@ func (r *Reporter) uploadReport(ctx context.Context, to *url.URL, from string, t
 		DialContext: func(_ context.Context, _, address string) (net.Conn, error) {
 			return r.dialChecked(ctx, address)
 		},
-		TLSHandshakeTimeout: 30 * time.Second,
-		TLSClientConfig:     &tls.Config{RootCAs: r.cfg.Roots},
-		DisableKeepAlives:   true, MaxResponseHeaderBytes: 16 << 10,
+		TLSHandshakeTimeout:    30 * time.Second,
+		TLSClientConfig:        &tls.Config{RootCAs: r.cfg.Roots},
+		DisableKeepAlives:      true,
+		MaxResponseHeaderBytes: 16 << 10,
 	}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
