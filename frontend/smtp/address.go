@@ -2,6 +2,7 @@ package smtp
 
 import (
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"altmail.se/altmail/frontend/message"
@@ -28,7 +29,7 @@ func cleanPath(s string, utf8ok bool) (local, domain string, ok bool) {
 		return "", "", false
 	}
 	for _, r := range s {
-		if r < ' ' || r == 0x7f || (r >= 0x80 && r < 0xa0) || (r >= 0x80 && !utf8ok) {
+		if unicode.IsControl(r) || (r > unicode.MaxASCII && !utf8ok) {
 			return "", "", false
 		}
 	}

@@ -87,7 +87,8 @@ func (t *intake) recycle() {
 
 // Write adds bytes. Its error is the reply to the message.
 func (t *intake) Write(p []byte) (int, error) {
-	if need := int64(max(slack, len(t.buf)) + len(p)); t.err == nil && need > t.reserved {
+	need := int64(max(slack, len(t.buf)) + len(p))
+	if t.err == nil && need > t.reserved {
 		t.err = t.grow(need - slack)
 	}
 	if t.err != nil {
@@ -115,7 +116,9 @@ func (t *intake) message() []byte { return t.buf[slack:] }
 func (t *intake) prepend(start int, head []byte) []byte {
 	at := slack + start - len(head)
 	if at < 0 {
-		return append(append(make([]byte, 0, len(head)+len(t.buf)), head...), t.buf[slack+start:]...)
+		out := make([]byte, 0, len(head)+len(t.buf))
+		out = append(out, head...)
+		return append(out, t.buf[slack+start:]...)
 	}
 	copy(t.buf[at:], head)
 	return t.buf[at:]

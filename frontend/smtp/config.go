@@ -27,7 +27,7 @@ import (
 // Role is the kind of service that a server provides.
 type Role uint8
 
-// The roles.
+// These are the roles of a server.
 const (
 	// MX takes mail for local recipients from anybody, without AUTH.
 	MX Role = iota
@@ -54,7 +54,7 @@ type Recipient struct {
 // Directory resolves addresses. Its methods are safe for concurrent use and return
 // within the context's deadline.
 type Directory interface {
-	// Route resolves a recipient for a message of size bytes (0: unknown). It returns
+	// Route resolves a recipient for a message of size bytes, or 0 if unknown. It returns
 	// mailstore.ErrNoAddress only after a linearizable read (H8), ErrNotLocal,
 	// mailstore.ErrOverQuota, mailstore.ErrTooBig, or cluster.ErrUnavailable.
 	Route(ctx context.Context, local, domain string, size int64) (Recipient, error)
@@ -95,15 +95,15 @@ type Config struct {
 
 	// Outbound enables mail to other providers. If nil, such recipients are refused.
 	Outbound *Outbound
-	// Sieve runs the recipients' scripts; nil for none. It needs Outbound.
+	// Sieve runs the recipients' scripts. It may be nil. It needs Outbound.
 	Sieve *delivery.Runner
 	// Fair delays the accounts whose scripts or submissions use more than their share of
-	// the node; nil for none.
+	// the node. It may be nil.
 	Fair *fairshare.Scheduler
 
-	// MailLog gets one line per message and per login; nil for none.
+	// MailLog gets one line per message and per login. It may be nil.
 	MailLog *maillog.Log
-	// Trace gets the refusals; nil for none.
+	// Trace gets the refusals. It may be nil.
 	Trace *trace.Recorder
 
 	// TLS enables STARTTLS, or TLS from the first byte with Implicit.
@@ -115,9 +115,9 @@ type Config struct {
 	// StillValid reports whether an earlier login is still valid; a password change ends it.
 	// If nil, logins stay valid.
 	StillValid func(ctx context.Context, id sasl.Identity) (bool, error)
-	// Throttle slows down guessing; nil for none.
+	// Throttle slows down guessing. It may be nil.
 	Throttle Throttle
-	// Logins counts the results of AUTH; nil for none.
+	// Logins counts the results of AUTH. It may be nil.
 	Logins *auth.LoginCounts
 	// InsecureAuth allows AUTH without TLS, for tests and loopback.
 	InsecureAuth bool
@@ -131,7 +131,7 @@ type Config struct {
 	// Memory bounds the bytes of messages being taken in. It may be shared by servers.
 	// Default: a budget of 256 MiB.
 	Memory *membudget.Budget
-	// Rates limits each client; default: no limits.
+	// Rates limits each client. Default: no limits.
 	Rates Rates
 	// Reserve may refuse a recipient when disk space is low
 	// (commit.Writer.CheckReserve). It may be nil.
@@ -149,27 +149,27 @@ type Config struct {
 	// MemberHost reports whether a host name is that of another node. It may be nil.
 	MemberHost func(name string) bool
 	// LocalDomain reports whether a domain is served here, without asking another
-	// node (lookup.Reader.LocalDomain). Nil: none is.
+	// node (lookup.Reader.LocalDomain). If it is nil, none is.
 	LocalDomain func(domain string) (bool, error)
 
-	// MaxConnsPerAccount bounds the connections after AUTH; default 256. Package admission
+	// MaxConnsPerAccount bounds the connections after AUTH. Default: 256. Package admission
 	// bounds the others.
 	MaxConnsPerAccount int
 
-	// RouteTimeout bounds each question to the Directory: default 5 s.
+	// RouteTimeout bounds each question to the Directory. Default: 5 s.
 	RouteTimeout time.Duration
 	// CommandTimeout is how long a client may take for its next command
-	// (RFC 5321 section 4.5.3.2.7), default 5 min.
+	// (RFC 5321 section 4.5.3.2.7). Default: 5 min.
 	CommandTimeout time.Duration
-	// DataTimeout is how long a client may send nothing within a message,
-	// default 3 min.
+	// DataTimeout is how long a client may send nothing within a message.
+	// Default: 3 min.
 	DataTimeout time.Duration
 	// MinRate is the rate a client must keep up within a message, in bytes per
 	// second. It may fall behind by DataTimeout. Default: membudget.MinRate.
 	MinRate int64
-	// HandshakeTimeout bounds a TLS handshake, default 30 s.
+	// HandshakeTimeout bounds a TLS handshake. Default: 30 s.
 	HandshakeTimeout time.Duration
-	// WriteTimeout bounds the writing of a batch of replies, default 1 min.
+	// WriteTimeout bounds the writing of a batch of replies. Default: 1 min.
 	WriteTimeout time.Duration
 
 	// now is the clock of trace headers, for tests.
@@ -181,15 +181,15 @@ type Config struct {
 func (c Config) withDefaults() (Config, error) {
 	switch {
 	case c.Hostname == "" || c.Directory == nil || c.Deliverer == nil:
-		return c, fmt.Errorf("hostname, directory and deliverer are required")
+		return Config{}, errors.New("hostname, directory and deliverer are required")
 	case c.Role > LMTP:
-		return c, fmt.Errorf("unknown role %d", c.Role)
+		return Config{}, fmt.Errorf("unknown role %d", c.Role)
 	case c.Role == Submission && (c.Auth == nil || c.Auth.Auth == nil):
-		return c, fmt.Errorf("submission without an authenticator")
+		return Config{}, errors.New("submission without an authenticator")
 	case c.Role == Submission && c.TLS == nil && !c.InsecureAuth:
-		return c, fmt.Errorf("submission without TLS")
+		return Config{}, errors.New("submission without TLS")
 	case c.Implicit && c.TLS == nil:
-		return c, fmt.Errorf("implicit TLS without a TLS configuration")
+		return Config{}, errors.New("implicit TLS without a TLS configuration")
 	}
 	setDefault(&c.PostmasterDomain, c.Hostname)
 	setDefault(&c.ServiceName, c.Hostname)
@@ -220,6 +220,9 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	return c, nil
 }
+
+// isMemberHost reports whether a host name is that of another node.
+func (c *Config) isMemberHost(name string) bool { return c.MemberHost != nil && c.MemberHost(name) }
 
 func setDefault[T comparable](v *T, d T) {
 	var zero T

@@ -69,7 +69,8 @@ func (l *link) fillData() error {
 // running between its chunks.
 func (l *link) startData() {
 	if !l.receiving.Swap(true) {
-		l.pace, l.took = membudget.Pace{}, 0
+		l.pace = membudget.Pace{}
+		l.took = 0
 	}
 	if len(l.in) < dataBuffer {
 		l.swapBuffer(readBuffers.Get().(*[dataBuffer]byte)[:])
@@ -82,7 +83,8 @@ var readBuffers = sync.Pool{New: func() any { return new([dataBuffer]byte) }}
 func (l *link) swapBuffer(in []byte) {
 	old := l.in
 	l.b = copy(in, old[l.a:l.b])
-	l.a, l.in = 0, in
+	l.a = 0
+	l.in = in
 	if len(old) == dataBuffer {
 		readBuffers.Put((*[dataBuffer]byte)(old))
 	}
@@ -103,31 +105,31 @@ func (l *link) readData(w io.Writer) error {
 		l.a += n
 		l.took += int64(n)
 	}
-	bol := true // at the beginning of a line
+	atLineStart := true
 	for {
 		have := l.in[l.a:l.b]
 		switch {
-		case !bol:
+		case !atLineStart: // take all up to the next line that begins with a dot
 			if i := bytes.Index(have, lineDot); i >= 0 {
 				emit(i + 2)
-				bol = true
+				atLineStart = true
 				continue
 			}
 			keep := 0
 			if n := len(have); n > 0 && have[n-1] == '\r' {
 				keep = 1
 			} else if bytes.HasSuffix(have, lineDot[:2]) {
-				bol = true
+				atLineStart = true
 			}
 			emit(len(have) - keep)
-		case len(have) > 0 && have[0] != '.':
-			bol = false
+		case len(have) > 0 && have[0] != '.': // an ordinary line
+			atLineStart = false
 			continue
-		case len(have) > 1 && have[1] != '\r', len(have) > 2 && have[2] != '\n':
+		case len(have) > 1 && have[1] != '\r', len(have) > 2 && have[2] != '\n': // a stuffed dot
 			l.a++
-			bol = false
+			atLineStart = false
 			continue
-		case len(have) > 2:
+		case len(have) > 2: // the final dot
 			l.a += 3
 			l.mode = modeCommand
 			l.pending = append(l.pending[:0], ".\r\n"...) // the end, for the engine

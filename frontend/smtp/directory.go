@@ -123,20 +123,26 @@ func (d *storeDirectory) findAddress(ctx context.Context, local, domain string) 
 // resolvePostmaster resolves <postmaster>, which every server must accept (RFC 5321 section
 // 4.5.1). Hosts seldom have addresses, so it uses the nearest parent domain that has a
 // postmaster, or else the default postmaster.
-func (d *storeDirectory) resolvePostmaster(ctx context.Context) (t lookup.Target, err error) {
-	for domain, more := d.host, true; more; _, domain, more = strings.Cut(domain, ".") {
-		t, err = d.findAddress(ctx, "postmaster", domain)
+func (d *storeDirectory) resolvePostmaster(ctx context.Context) (lookup.Target, error) {
+	domain := d.host
+	for {
+		t, err := d.findAddress(ctx, "postmaster", domain)
 		if !errors.Is(err, mailstore.ErrNoAddress) {
 			return t, err
 		}
+		_, parent, ok := strings.Cut(domain, ".")
+		if !ok {
+			return d.store.Postmaster()
+		}
+		domain = parent
 	}
-	return d.store.Postmaster()
 }
 
 // Route finds the account and checks its quota.
 func (d *storeDirectory) Route(ctx context.Context, local, domain string, size int64) (Recipient, error) {
 	t, err := d.findAddress(ctx, local, domain)
-	if errors.Is(err, mailstore.ErrNoAddress) && strings.EqualFold(local, "postmaster") && strings.EqualFold(domain, d.host) {
+	isHostPostmaster := strings.EqualFold(local, "postmaster") && strings.EqualFold(domain, d.host)
+	if isHostPostmaster && errors.Is(err, mailstore.ErrNoAddress) {
 		t, err = d.resolvePostmaster(ctx)
 	}
 	if errors.Is(err, mailstore.ErrNoAddress) {
@@ -151,10 +157,8 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 			return Recipient{}, d.refuseClosed()
 		}
 	}
-	if errors.Is(err, mailstore.ErrNoAddress) && d.served != nil {
-		if ok, serr := d.served(ctx, domain); serr == nil && !ok {
-			return Recipient{}, ErrNotLocal
-		}
+	if errors.Is(err, mailstore.ErrNoAddress) && d.isForeign(ctx, domain) {
+		return Recipient{}, ErrNotLocal
 	}
 	if err != nil {
 		return Recipient{}, err
@@ -172,6 +176,15 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 		return Recipient{}, err
 	}
 	return Recipient{Account: t.Account, Group: t.Group, Address: t.Address}, nil
+}
+
+// isForeign reports whether a domain is certainly not served here.
+func (d *storeDirectory) isForeign(ctx context.Context, domain string) bool {
+	if d.served == nil {
+		return false
+	}
+	served, err := d.served(ctx, domain)
+	return err == nil && !served
 }
 
 // refuseClosed returns the error for mail to a closed account. While erasure is paused, the close
@@ -200,7 +213,7 @@ func (d *storeDirectory) checkQuota(ctx context.Context, id mailstore.AccountID,
 		return err
 	}
 	if tooBig(q) {
-		// this refusal is permanent (H8)
+		// This refusal is permanent, so it needs the current quota (H8).
 		q, err = d.store.Quota(ctx, id, true)
 		if err != nil {
 			return err
@@ -209,14 +222,30 @@ func (d *storeDirectory) checkQuota(ctx context.Context, id mailstore.AccountID,
 	switch {
 	case tooBig(q):
 		return mailstore.ErrTooBig
-	case q.LimitBytes > 0 && (q.UsedBytes >= q.LimitBytes || octets > q.LimitBytes-q.UsedBytes),
-		q.LimitMessages > 0 && q.UsedMessages >= q.LimitMessages:
+	case isOverQuota(q, octets):
 		return mailstore.ErrOverQuota
-	case (q.LimitBytes == 0 || q.LimitBytes-q.UsedBytes >= ampleBytes) &&
-		(q.LimitMessages == 0 || q.LimitMessages-q.UsedMessages >= ampleMessages):
+	case hasAmpleSpace(q):
 		d.space.recordSpace(id, now.Add(ampleFor))
 	}
 	return nil
+}
+
+// isOverQuota reports whether an account has no room for one more message of a size.
+func isOverQuota(q lookup.Quota, octets uint64) bool {
+	if q.LimitMessages > 0 && q.UsedMessages >= q.LimitMessages {
+		return true
+	}
+	if q.LimitBytes == 0 {
+		return false
+	}
+	return q.UsedBytes >= q.LimitBytes || octets > q.LimitBytes-q.UsedBytes
+}
+
+// hasAmpleSpace reports whether an account that is within its quota is also far from it.
+func hasAmpleSpace(q lookup.Quota) bool {
+	hasBytes := q.LimitBytes == 0 || q.LimitBytes-q.UsedBytes >= ampleBytes
+	hasMessages := q.LimitMessages == 0 || q.LimitMessages-q.UsedMessages >= ampleMessages
+	return hasBytes && hasMessages
 }
 
 // Owns is lookup.Reader.MaySendAs.

@@ -45,9 +45,11 @@ func (s *session) traceRefusal(tx *transaction, id, to string, answer error) {
 	if !recorder.IsOn() {
 		return
 	}
-	e, r := s.newEvent(tx, id, to), errLocal
+	e := s.newEvent(tx, id, to)
+	r := errLocal
 	errors.As(answer, &r)
-	e.Outcome, e.Detail = mailstore.TraceRefused, replyText(r)
+	e.Outcome = mailstore.TraceRefused
+	e.Detail = replyText(r)
 	if r.Code/100 == 4 {
 		e.Outcome = mailstore.TraceDeferred
 	}
@@ -61,9 +63,9 @@ func (s *session) traceRefusal(tx *transaction, id, to string, answer error) {
 	}
 	if s.user != nil {
 		own := e
-		// The subject 2 of a status code is the recipient's mailbox (RFC 3463 section 3.3).
 		own.Account = s.user.Account
 		own.Outgoing = true
+		// The subject 2 of a status code is the recipient's mailbox (RFC 3463 section 3.3).
 		own.Mirror = rejected || r.EnhancedCode[1] == 2
 		recorder.Record(own, s.link.origin.network)
 		if !own.Mirror {
@@ -79,13 +81,14 @@ func (s *session) traceRefusal(tx *transaction, id, to string, answer error) {
 // keepFields keeps the header fields that the trace needs.
 func (tx *transaction) keepFields(m *commit.Message) {
 	if tx.cfg.Trace.IsOn() {
-		tx.author, tx.messageID = trace.FindAuthor(m.Raw, tx.from), m.MessageID
+		tx.author = trace.FindAuthor(m.Raw, tx.from)
+		tx.messageID = m.MessageID
 	}
 }
 
 // keepFields is transaction.keepFields for a message that is refused before it is indexed.
 func (t *intake) keepFields() {
-	if len(t.buf) > slack && t.tx.author+t.tx.messageID == "" {
+	if len(t.buf) > slack && t.tx.author == "" && t.tx.messageID == "" {
 		t.tx.keepFields(&commit.Message{Raw: t.message(), MessageID: trace.FindMessageID(t.message())})
 	}
 }

@@ -69,13 +69,16 @@ func (m *forwardedMessage) Prepare(ctx context.Context, a *lookup.Account, addre
 	}
 	local, _, _ := lookup.SplitAddress(sender)
 	r, err := m.rewriteOnce(e.Prefix, local, lookup.RecipientDomain(sender))
+	if err != nil {
+		return err
+	}
 	if r != nil {
 		needed := !isASCII([]byte(local))
 		e.Rewrite = r
 		e.UTF8 = e.UTF8 || needed
 		e.EightBit = e.EightBit || needed
 	}
-	return err
+	return nil
 }
 
 // rewriteOnce returns the result of rewriteAuthor, or nil if the author's signature stays valid.
@@ -96,7 +99,7 @@ func (m *forwardedMessage) rewriteOnce(prefix []byte, local, domain string) (*ma
 	}
 	r, err := m.rewriteAuthor(local, domain)
 	if err != nil {
-		return r, err
+		return nil, err
 	}
 	m.rewrites[local+"@"+domain] = r
 	return r, nil
@@ -172,14 +175,20 @@ func describeAuthor(a message.Address, domain string) string {
 // the direction of writing, or delimit an address.
 func cleanDisplayName(text []byte) string {
 	s := strings.Map(func(r rune) rune {
-		if (unicode.In(r, unicode.Letter, unicode.Digit, unicode.Mark) && !unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)) ||
-			strings.ContainsRune(".,'&+-_!", r) {
+		if isSafeInDisplayName(r) {
 			return r
 		}
 		return ' '
 	}, strings.ReplaceAll(string(text), "@", " at "))
 	name := []rune(strings.Join(strings.Fields(s), " "))
 	return strings.TrimSpace(string(name[:min(len(name), maxDisplayName)]))
+}
+
+func isSafeInDisplayName(r rune) bool {
+	if unicode.In(r, unicode.Letter, unicode.Digit, unicode.Mark) {
+		return !unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
+	}
+	return strings.ContainsRune(".,'&+-_!", r)
 }
 
 // hasUTF8LocalPart reports whether an address in a header has a local part that is not ASCII.
@@ -189,10 +198,13 @@ func hasUTF8LocalPart(raw []byte) bool {
 		if isASCII(f.Raw) {
 			continue
 		}
-		switch name, value := splitField(f); strings.TrimPrefix(name, "resent-") {
+		name, value := splitField(f)
+		switch strings.TrimPrefix(name, "resent-") {
 		case "from", "sender", "reply-to", "to", "cc":
-			if slices.ContainsFunc(message.FirstAddresses(value), func(a message.Address) bool { return a.Host != nil && !isASCII(a.Mailbox) }) {
-				return true
+			for _, a := range message.FirstAddresses(value) {
+				if a.Host != nil && !isASCII(a.Mailbox) {
+					return true
+				}
 			}
 		}
 	}

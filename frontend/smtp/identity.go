@@ -45,15 +45,20 @@ func (c *identity) localDomain(name string) (string, *gosmtp.SMTPError) {
 	if err != nil || cfg.LocalDomain == nil {
 		return "", nil // a malformed domain is not local
 	}
-	if ok, err := cfg.LocalDomain(domain); err != nil || !ok {
+	isLocal, err := cfg.LocalDomain(domain)
+	if err != nil {
 		return "", routeReply(cfg.Role, err)
+	}
+	if !isLocal {
+		return "", nil
 	}
 	return domain, nil
 }
 
 // checkOriginator checks a From, Sender, Resent-From or Resent-Sender field from another server.
 func (c *identity) checkOriginator(name string, value []byte) *gosmtp.SMTPError {
-	switch role := c.s.srv.config().Role; {
+	role := c.s.srv.config().Role
+	switch {
 	case role == MX && name == "from":
 		if answer := c.findLocal(value); answer != nil {
 			return answer
@@ -83,7 +88,7 @@ func (c *identity) findLocal(value []byte) (answer *gosmtp.SMTPError) {
 			return errIdentities
 		}
 		domain, err := lookup.CleanDomain(name)
-		if auth := &c.tx.auth; err == nil && auth.Authenticated && auth.From == domain {
+		if err == nil && c.isProven(domain) {
 			continue
 		}
 		c.unproven, answer = c.findParent(name)
@@ -92,6 +97,11 @@ func (c *identity) findLocal(value []byte) (answer *gosmtp.SMTPError) {
 		}
 	}
 	return nil
+}
+
+// isProven reports whether SPF or DKIM has authenticated a domain as that of the author.
+func (c *identity) isProven(domain string) bool {
+	return c.tx.auth.Authenticated && c.tx.auth.From == domain
 }
 
 // findImpostor sets tx.impostor if a forwarded copy could pass DMARC by this cluster's SPF record
@@ -110,7 +120,8 @@ func (c *identity) findImpostor(value []byte) *gosmtp.SMTPError {
 	}
 	for name := range names {
 		domain, err := lookup.CleanDomain(name)
-		if auth := &c.tx.auth; c.tx.impostor || (err == nil && auth.Authenticated && auth.From == domain) {
+		isDomain := err == nil
+		if c.tx.impostor || (isDomain && c.isProven(domain)) {
 			return nil
 		}
 		if !c.spendCheck(len(name)) {
@@ -121,7 +132,7 @@ func (c *identity) findImpostor(value []byte) *gosmtp.SMTPError {
 		if answer != nil {
 			return answer
 		}
-		if err == nil && !c.tx.impostor {
+		if isDomain && !c.tx.impostor {
 			c.tx.impostor, err = c.wouldAlign(domain)
 			if err != nil {
 				return routeReply(c.s.srv.config().Role, err)
@@ -131,9 +142,16 @@ func (c *identity) findImpostor(value []byte) *gosmtp.SMTPError {
 	return nil
 }
 
+// trimLongName returns the end of a name that is longer than any domain.
+func trimLongName(name string) string {
+	const maxName = 1024
+	return name[max(0, len(name)-maxName):]
+}
+
 // findParent returns the nearest local domain that a name equals or lies below, or "".
 func (c *identity) findParent(name string) (string, *gosmtp.SMTPError) {
-	for name = name[max(0, len(name)-1024):]; ; {
+	name = trimLongName(name)
+	for {
 		if local, answer := c.localDomain(name); local != "" || answer != nil {
 			return local, answer
 		}
@@ -189,10 +207,13 @@ func (c *identity) checkOwnership(local, domain string) *gosmtp.SMTPError {
 	ctx, cancel := context.WithTimeout(c.s.srv.ctx, cfg.RouteTimeout)
 	defer cancel()
 	own, err := cfg.Directory.Owns(ctx, c.s.user.Account, local+"@"+domain)
-	if err == nil && !own {
+	if err != nil {
+		return routeReply(cfg.Role, err)
+	}
+	if !own {
 		return errHeaderNotOwn
 	}
-	return routeReply(cfg.Role, err)
+	return nil
 }
 
 // addressList matches one or more addresses, in which each quoted string and each
@@ -219,7 +240,8 @@ func isUnambiguous(v []byte) bool {
 	}
 	// Scripts repeat the address as a display name, without quotes.
 	name, rest, _ := bytes.Cut(outline, []byte("<"))
-	if address, _, ok := bytes.Cut(rest, []byte(">")); ok && bytes.Equal(bytes.TrimSpace(name), address) && !bytes.ContainsRune(name, '"') {
+	address, _, closed := bytes.Cut(rest, []byte(">"))
+	if closed && bytes.Equal(bytes.TrimSpace(name), address) && !bytes.ContainsRune(name, '"') {
 		outline = outline[len(name):]
 	}
 	return addressList.Match(outline)
@@ -256,7 +278,7 @@ func (c *identity) forgedResults(value []byte) (bool, *gosmtp.SMTPError) {
 	if !c.spendCheck(len(name)) {
 		return false, errIdentities
 	}
-	if strings.EqualFold(name, cfg.ServiceName) || strings.EqualFold(name, cfg.Hostname) || (cfg.MemberHost != nil && cfg.MemberHost(name)) {
+	if strings.EqualFold(name, cfg.ServiceName) || strings.EqualFold(name, cfg.Hostname) || cfg.isMemberHost(name) {
 		return true, nil
 	}
 	domain, answer := c.localDomain(name)

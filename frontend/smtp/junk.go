@@ -49,11 +49,13 @@ func (s *session) judgeJunk(tx *transaction, m *commit.Message, id string) *gosm
 			return errQuorum
 		}
 	}
-	tx.filtered, tx.vouched = v.Fields, v.Forwarder
+	tx.filtered = v.Fields
+	tx.vouched = v.Forwarder
 	if v.Action < junk.Defer {
 		return nil
 	}
-	cfg.MailLog.Line("mail judged", slog.String("id", id), slog.String("action", v.Action.String()), slog.String("junk", string(v.Reason)))
+	cfg.MailLog.Line("mail judged", slog.String("id", id),
+		slog.String("action", v.Action.String()), slog.String("junk", string(v.Reason)))
 	answer := newReply(451, 4, 7, 1, v.Text)
 	if v.Action != junk.Defer {
 		s.recordSpam(tx, m, id)

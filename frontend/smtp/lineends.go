@@ -7,7 +7,8 @@ import "bytes"
 // arrived. Its error is the reply.
 func (t *intake) repairLineEnds(raw []byte) (body []byte, err error) {
 	crlf := []byte("\r\n")
-	if err := t.grow(int64(len(raw) + bytes.Count(raw, crlf[1:]) - bytes.Count(raw, crlf))); err != nil {
+	bareLFs := bytes.Count(raw, []byte("\n")) - bytes.Count(raw, crlf)
+	if err := t.grow(int64(len(raw) + bareLFs)); err != nil {
 		return nil, err
 	}
 	read := 0

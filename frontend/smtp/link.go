@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -108,7 +109,8 @@ func newLink(s *Server, nc net.Conn) *link {
 		began:    time.Now(),
 		first:    true,
 	}
-	l.view, l.origin = &view{l: l}, s.config().Rates.clientOrigin(l.remote)
+	l.view = &view{l: l}
+	l.origin = s.config().Rates.clientOrigin(l.remote)
 	return l
 }
 
@@ -187,10 +189,7 @@ func (l *link) fillBuffer(deadline time.Time) error {
 		return os.ErrDeadlineExceeded
 	}
 	l.mu.Unlock()
-	// Message data has its own limits. chargeCommand pays for the commands that come with it.
-	isData := l.accepting.Load() > 0 || l.mode == modeChunk
-	l.unpaid = isData || (l.unpaid && l.a < l.b)
-	l.admitted.SetTransfer(isData)
+	l.prepareCharge()
 	n, err := l.nc.Read(l.in[l.b:])
 	l.b += n
 	if n > 0 {
@@ -205,7 +204,8 @@ func (l *link) fillBuffer(deadline time.Time) error {
 // read serves the engine.
 func (l *link) read(v *view, p []byte) (int, error) {
 	l.mu.Lock()
-	mine, dead := l.view == v, l.closed || l.muted
+	mine := l.view == v
+	dead := l.closed || l.muted
 	l.mu.Unlock()
 	if mine && dead && l.mode == modeChunk {
 		// The engine would treat EOF as the end of the chunk.
@@ -330,18 +330,12 @@ func (l *link) dispatchCommand(v *view, line []byte) (bool, error) {
 			return false, l.replyAndClose(501, "5.5.4 BDAT needs a size")
 		}
 		if n > 0 {
-			l.mode, l.chunk = modeChunk, n
+			l.mode = modeChunk
+			l.chunk = n
 			l.startData()
 		}
 	case "RCPT":
-		// RFC 5321 section 4.5.1 wants it accepted without a domain.
-		const bare = "<postmaster>"
-		if i := bytes.IndexByte(line, '<'); i >= 0 && len(line) >= i+len(bare) &&
-			strings.EqualFold(string(line[i:i+len(bare)]), bare) {
-			whole := append(append([]byte{}, line[:i]...), bare[:len(bare)-1]+"@"...)
-			whole = append(whole, l.srv.config().PostmasterDomain...)
-			line = append(whole, line[i+len(bare)-1:]...)
-		}
+		line = completePostmaster(line, l.srv.config().PostmasterDomain)
 	case "HELO", "EHLO", "LHLO":
 		l.plain = verb == "HELO"
 	case "DATA":
@@ -355,13 +349,26 @@ func (l *link) dispatchCommand(v *view, line []byte) (bool, error) {
 	return true, nil
 }
 
+// completePostmaster adds a domain to RCPT TO:<postmaster>, which a server must accept (RFC 5321
+// section 4.5.1). It returns any other line unchanged.
+func completePostmaster(line []byte, domain string) []byte {
+	const bare = "<postmaster>"
+	start := bytes.IndexByte(line, '<')
+	end := start + len(bare)
+	if start < 0 || end > len(line) || !strings.EqualFold(string(line[start:end]), bare) {
+		return line
+	}
+	return slices.Concat(line[:start], []byte("<postmaster@"+domain+">"), line[end:])
+}
+
 // chunkSize reads a BDAT command just as the engine does.
 func chunkSize(line []byte) (int64, bool) {
 	if len(line) < 6 || line[4] != ' ' {
 		return 0, false
 	}
 	f := strings.Fields(string(line[5:]))
-	if len(f) < 1 || len(f) > 2 || (len(f) == 2 && !strings.EqualFold(f[1], "LAST")) {
+	isLast := len(f) == 2 && strings.EqualFold(f[1], "LAST")
+	if len(f) != 1 && !isLast {
 		return 0, false
 	}
 	n, err := strconv.ParseUint(f[0], 10, 32)
@@ -385,16 +392,13 @@ func (l *link) readLine(response bool) ([]byte, error) {
 				return nil, nil
 			}
 			line = bytes.TrimSuffix(line, []byte{'\r'})
-			if len(line) > maxAuthLine || (len(line) > maxLine && !response && !authLine(line)) {
+			if len(line) > chooseLineLimit(line, response) {
 				return nil, nil
 			}
 			return line, nil
 		}
 		scanned = l.b - l.a
-		limit := maxLine + 2
-		if response || authLine(l.in[l.a:l.b]) {
-			limit = maxAuthLine + 2
-		}
+		limit := chooseLineLimit(l.in[l.a:l.b], response) + len("\r\n")
 		if skipped > 0 || scanned > limit {
 			skipped += scanned
 			l.a, l.b, scanned = 0, 0, 0
@@ -406,6 +410,15 @@ func (l *link) readLine(response bool) ([]byte, error) {
 			return nil, err
 		}
 	}
+}
+
+// chooseLineLimit returns the greatest length of a line, without its end. response is set for a
+// line within an AUTH exchange.
+func chooseLineLimit(line []byte, response bool) int {
+	if response || authLine(line) {
+		return maxAuthLine
+	}
+	return maxLine
 }
 
 func authLine(line []byte) bool {

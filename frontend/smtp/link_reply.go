@@ -13,7 +13,9 @@ func (l *link) reply(code int, text string) {
 	l.mu.Lock()
 	if !l.muted {
 		l.out = strconv.AppendInt(l.out, int64(code), 10)
-		l.out = append(append(append(l.out, ' '), text...), '\r', '\n')
+		l.out = append(l.out, ' ')
+		l.out = append(l.out, text...)
+		l.out = append(l.out, "\r\n"...)
 	}
 	l.mu.Unlock()
 }
@@ -86,18 +88,32 @@ func (l *link) queueLine(v *view, line []byte) {
 		// RFC 4954 section 4.
 		line = []byte("501 5.5.2 not base64\r\n")
 	case l.verb == "EHLO" || l.verb == "LHLO":
-		if keyword := bytes.TrimRight(line[min(4, len(line)):], "\r\n"); string(keyword) == "SIZE" {
-			line = append(append(append([]byte{}, line[:4]...), "SIZE "...), strconv.FormatInt(l.srv.config().MaxMessage, 10)...)
-			line = append(line, '\r', '\n')
-		} else if bytes.HasPrefix(keyword, []byte("LIMITS ")) {
-			line = fmt.Appendf(nil, "%sLIMITS RCPTMAX=%d\r\n", line[:4], l.srv.config().MaxRecipients)
-		}
+		line = l.replaceLimit(line)
 	}
 	l.out = append(l.out, line...)
-	if first && !last && l.verb == "EHLO" && l.srv.config().TLS != nil && l.tls == nil {
+	if first && !last && l.verb == "EHLO" {
+		l.announceTLS()
+	}
+}
+
+// replaceLimit puts the configured limit into the SIZE or LIMITS line of the engine's reply to EHLO.
+func (l *link) replaceLimit(line []byte) []byte {
+	keyword := bytes.TrimRight(line[min(4, len(line)):], "\r\n")
+	switch {
+	case string(keyword) == "SIZE":
+		return fmt.Appendf(nil, "%sSIZE %d\r\n", line[:4], l.srv.config().MaxMessage)
+	case bytes.HasPrefix(keyword, []byte("LIMITS ")):
+		return fmt.Appendf(nil, "%sLIMITS RCPTMAX=%d\r\n", line[:4], l.srv.config().MaxRecipients)
+	}
+	return line
+}
+
+// announceTLS queues the extensions that depend on TLS, of which the engine knows nothing.
+func (l *link) announceTLS() {
+	if l.tls == nil && l.srv.config().TLS != nil {
 		l.out = append(l.out, "250-STARTTLS\r\n"...)
 	}
-	if first && !last && l.verb == "EHLO" && l.srv.engine.EnableREQUIRETLS && l.tls != nil {
+	if l.tls != nil && l.srv.engine.EnableREQUIRETLS {
 		l.out = append(l.out, "250-REQUIRETLS\r\n"...)
 	}
 }
@@ -112,11 +128,12 @@ func (l *link) flush() {
 	if len(out) == 0 || closed {
 		return
 	}
-	err := nc.SetWriteDeadline(time.Now().Add(l.srv.config().WriteTimeout))
-	if err == nil {
-		_, err = nc.Write(out)
+	// After an error the client is gone, and the next read fails too.
+	if err := nc.SetWriteDeadline(time.Now().Add(l.srv.config().WriteTimeout)); err != nil {
+		l.mute()
+		return
 	}
-	if err != nil {
-		l.mute() // the client is gone; the next read fails too
+	if _, err := nc.Write(out); err != nil {
+		l.mute()
 	}
 }

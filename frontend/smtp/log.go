@@ -49,19 +49,24 @@ func (s *session) logDelivery(tx *transaction, id string, size int, stored bool,
 			marked = slog.String("marked", "unauthenticated-local-from")
 		}
 		log.Line("mail accepted", maillog.Remote(s.link.remote), slog.String("service", s.srv.config().Role.String()),
-			slog.String("id", id), s.logUser(), log.Address("from", tx.from), slog.Int("size", size), tx.auth.Attr(), marked)
+			slog.String("id", id), s.logUser(), log.Address("from", tx.from),
+			slog.Int("size", size), tx.auth.Attr(), marked)
 	}
 	for i, err := range errs {
-		if r := &tx.to[i]; err == nil && r.outside {
-			log.Line("mail queued", slog.String("id", id), log.Address("to", r.address))
-		} else if err == nil {
-			log.Line("mail delivered", slog.String("id", id), log.Address("to", r.address), log.Account(r.Account), r.junkAttr())
-		} else if _, ok := err.(*delivery.Rejection); ok {
+		r := &tx.to[i]
+		_, rejected := err.(*delivery.Rejection)
+		switch {
+		case rejected:
 			s.logRefused(id, tx.from, r.address, errRejected)
 			s.traceRefusal(tx, id, r.address, err)
-		} else {
+		case err != nil:
 			s.logRefused(id, tx.from, r.address, deliverReply(err))
 			s.traceRefusal(tx, id, r.address, deliverReply(err))
+		case r.outside:
+			log.Line("mail queued", slog.String("id", id), log.Address("to", r.address))
+		default:
+			log.Line("mail delivered", slog.String("id", id), log.Address("to", r.address),
+				log.Account(r.Account), r.junkAttr())
 		}
 	}
 }

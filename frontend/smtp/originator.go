@@ -78,17 +78,27 @@ func (c *identity) isPrivateHost(domain string) (bool, *gosmtp.SMTPError) {
 		return false, nil
 	}
 	ours, answer := c.isOurs(domain)
-	return !ours && answer == nil, answer
+	if answer != nil {
+		return false, answer
+	}
+	return !ours, nil
 }
 
 // isSystemAddress extends isPrivateHost to root at any name but a local domain, because cron also
 // runs on machines with a public name.
 func (c *identity) isSystemAddress(root bool, domain string) (bool, *gosmtp.SMTPError) {
-	if private, answer := c.isPrivateHost(domain); private || answer != nil || !root {
-		return private, answer
+	private, answer := c.isPrivateHost(domain)
+	if answer != nil {
+		return false, answer
+	}
+	if private || !root {
+		return private, nil
 	}
 	local, answer := c.localDomain(domain)
-	return local == "" && answer == nil, answer
+	if answer != nil {
+		return false, answer
+	}
+	return local == "", nil
 }
 
 // isOurs reports whether this cluster's SPF records or DKIM keys could authenticate a name: a
@@ -99,20 +109,33 @@ func (c *identity) isOurs(name string) (bool, *gosmtp.SMTPError) {
 		return local != "", answer
 	}
 	// A reader sees the domain even if a label in front of it is invalid.
-	for name = name[max(0, len(name)-1024):]; name != ""; _, name, _ = strings.Cut(name, ".") {
-		domain, err := lookup.CleanDomain(name)
-		if err != nil {
-			continue
-		}
-		org := lookup.FindOrganization(domain)
-		ours := strings.Contains(domain, ".") &&
-			(org == lookup.FindOrganization(strings.ToLower(cfg.Hostname)) || (cfg.MemberHost != nil && cfg.MemberHost(domain)))
-		if !ours && cfg.Outbound != nil {
-			ours, err = cfg.Outbound.Lookup.HasOrganization(org)
-		}
-		return ours, routeReply(cfg.Role, err)
+	domain, ok := findValidSuffix(name)
+	if !ok {
+		return false, nil
 	}
-	return false, nil
+	org := lookup.FindOrganization(domain)
+	if strings.Contains(domain, ".") {
+		if org == lookup.FindOrganization(strings.ToLower(cfg.Hostname)) || cfg.isMemberHost(domain) {
+			return true, nil
+		}
+	}
+	if cfg.Outbound == nil {
+		return false, nil
+	}
+	ours, err := cfg.Outbound.Lookup.HasOrganization(org)
+	return ours, routeReply(cfg.Role, err)
+}
+
+// findValidSuffix returns the longest valid domain at the end of a name, in canonical form.
+func findValidSuffix(name string) (string, bool) {
+	name = trimLongName(name)
+	for name != "" {
+		if domain, err := lookup.CleanDomain(name); err == nil {
+			return domain, true
+		}
+		_, name, _ = strings.Cut(name, ".")
+	}
+	return "", false
 }
 
 // submittedField is an address field of a submitted message.
@@ -130,48 +153,93 @@ type submittedField struct {
 // is the Sender, and outside addresses in a message that the user resends (RFC 5322 sections
 // 3.6.2 and 3.6.6). It completes the addresses that programs such as cron write.
 func (c *identity) checkSubmitted(fields []submittedField) *gosmtp.SMTPError {
-	// The newest resent block comes first.
-	resent := false
-	for _, name := range []string{"resent-sender", "resent-from"} {
-		if i := slices.IndexFunc(fields, func(f submittedField) bool { return f.name == name }); i >= 0 {
-			if answer := c.classifyField(&fields[i], !resent, false); answer != nil {
-				return answer
-			}
-			resent = resent || fields[i].own
-		}
+	resent, answer := c.isResentByUser(fields)
+	if answer != nil {
+		return answer
 	}
-	authors, sender := 0, false
 	passedOn := resent || slices.ContainsFunc(fields, func(f submittedField) bool { return f.name == "sender" })
+
+	authors := 0
+	userIsSender := false
 	for i := range fields {
 		f := &fields[i]
 		if f.name == "to" || f.name == "cc" {
-			if m := soleAddress.FindSubmatch(message.Unfold(f.value)); m != nil && m[3] == nil && !resent { // RFC 6409 section 4.2
-				f.value = slices.Concat(m[1], m[2], []byte("@"+lookup.RecipientDomain(c.s.user.Address)), m[4])
-				f.changed = true
+			if !resent {
+				c.completeRecipientField(f)
 			}
 			continue
 		}
-		if answer := c.classifyField(f, !resent || f.name == "from", !passedOn); answer != nil {
+		isAuthor := f.name == "from"
+		if answer := c.classifyField(f, !resent || isAuthor, !passedOn); answer != nil {
 			return answer
 		}
-		if f.name == "from" {
+		if isAuthor {
 			authors++
 		}
 		if f.own {
-			sender = sender || f.name == "sender"
+			userIsSender = userIsSender || f.name == "sender"
 			continue
 		}
-		if (f.name == "from" && !isOneDomain(f.value)) || (f.name != "from" && !resent) {
-			return errHeaderNotOwn
-		}
-		if answer := c.checkOutside(f.value); answer != nil {
+		if answer := c.checkForeignField(f, resent); answer != nil {
 			return answer
 		}
-		c.tx.outsideAuthor = c.tx.outsideAuthor || f.name == "from"
 	}
+
+	if !c.tx.outsideAuthor {
+		return nil
+	}
+	userIsNamed := resent || userIsSender
 	// With the null sender, SPF would authenticate the name of whichever node sends.
-	if c.tx.outsideAuthor && (authors > 1 || (!resent && !sender) || c.tx.from == "") {
+	if authors > 1 || !userIsNamed || c.tx.from == "" {
 		return errHeaderNotOwn
+	}
+	return nil
+}
+
+// isResentByUser reports whether the newest resent block, which comes first, names the user.
+func (c *identity) isResentByUser(fields []submittedField) (bool, *gosmtp.SMTPError) {
+	resent := false
+	for _, name := range []string{"resent-sender", "resent-from"} {
+		i := slices.IndexFunc(fields, func(f submittedField) bool { return f.name == name })
+		if i < 0 {
+			continue
+		}
+		if answer := c.classifyField(&fields[i], !resent, false); answer != nil {
+			return false, answer
+		}
+		resent = resent || fields[i].own
+	}
+	return resent, nil
+}
+
+// completeRecipientField gives a sole address without a domain that of the user (RFC 6409
+// section 4.2).
+func (c *identity) completeRecipientField(f *submittedField) {
+	m := soleAddress.FindSubmatch(message.Unfold(f.value))
+	if m == nil {
+		return
+	}
+	before, local, domain, after := m[1], m[2], m[3], m[4]
+	if domain == nil {
+		f.value = slices.Concat(before, local, []byte("@"+lookup.RecipientDomain(c.s.user.Address)), after)
+		f.changed = true
+	}
+}
+
+// checkForeignField checks an originator field that is not the user's, and notes an outside author.
+func (c *identity) checkForeignField(f *submittedField, resent bool) *gosmtp.SMTPError {
+	isAuthor := f.name == "from"
+	if isAuthor && !isOneDomain(f.value) {
+		return errHeaderNotOwn
+	}
+	if !isAuthor && !resent {
+		return errHeaderNotOwn
+	}
+	if answer := c.checkOutside(f.value); answer != nil {
+		return answer
+	}
+	if isAuthor {
+		c.tx.outsideAuthor = true
 	}
 	return nil
 }
@@ -185,8 +253,11 @@ func (s *session) useAliasAsSender(tx *transaction, fields []submittedField) *go
 		return nil
 	}
 	alias, err := findOriginatorAlias(cfg.Outbound.Lookup, fields)
-	if err != nil || alias == "" {
+	if err != nil {
 		return routeReply(cfg.Role, err)
+	}
+	if alias == "" {
+		return nil
 	}
 	given, err := cfg.Outbound.Lookup.FindPrivateAlias(tx.from)
 	if err != nil {
@@ -224,12 +295,13 @@ func (c *identity) classifyField(f *submittedField, complete, anyRoot bool) *gos
 	}
 	if complete && len(f.value) <= maxParsed {
 		if m := soleAddress.FindSubmatch(message.Unfold(f.value)); m != nil {
-			private, answer := c.isSystemAddress(anyRoot && string(m[2]) == "root", string(m[3]))
+			before, local, domain, after := m[1], m[2], m[3], m[4]
+			private, answer := c.isSystemAddress(anyRoot && string(local) == "root", string(domain))
 			if answer != nil {
 				return answer
 			}
 			if private {
-				f.value = slices.Concat(m[1], []byte(c.s.ownAddress(c.tx)), m[4])
+				f.value = slices.Concat(before, []byte(c.s.ownAddress(c.tx)), after)
 				f.changed = true
 			}
 		}
@@ -267,13 +339,13 @@ func (c *identity) checkOutside(value []byte) *gosmtp.SMTPError {
 	if c.s.srv.config().Outbound == nil {
 		return errHeaderNotOwn // related domains are unknown
 	}
-	names := slices.Collect(func(yield func(string) bool) {
-		for name := range message.NamedDomains(value) {
-			if !c.spendCheck(len(name)) || !yield(name) {
-				return
-			}
+	var names []string
+	for name := range message.NamedDomains(value) {
+		if !c.spendCheck(len(name)) {
+			break
 		}
-	})
+		names = append(names, name)
+	}
 	// IDNA maps some characters away that end a name for NamedDomains.
 	for _, a := range message.ParseAddresses(value) {
 		if !c.spendCheck(len(a.Host)) {
@@ -285,8 +357,12 @@ func (c *identity) checkOutside(value []byte) *gosmtp.SMTPError {
 		return errIdentities
 	}
 	for _, name := range names {
-		if ours, answer := c.isOurs(name); ours || answer != nil {
-			return cmp.Or(answer, errHeaderNotOwn)
+		ours, answer := c.isOurs(name)
+		if answer != nil {
+			return answer
+		}
+		if ours {
+			return errHeaderNotOwn
 		}
 	}
 	return nil
@@ -297,7 +373,10 @@ func (c *identity) checkOutside(value []byte) *gosmtp.SMTPError {
 func (s *session) judgeOutsideAuthor(tx *transaction, raw []byte, id string) *gosmtp.SMTPError {
 	cfg := tx.cfg
 	local := tx.diverted || slices.ContainsFunc(tx.to, func(r rcpt) bool { return !r.outside })
-	if !tx.outsideAuthor || cfg.Authors == nil || !local || !cfg.Authors.Disowns(s.srv.ctx, admission.FindIP(s.link.remote), raw) {
+	if !tx.outsideAuthor || cfg.Authors == nil || !local {
+		return nil
+	}
+	if !cfg.Authors.Disowns(s.srv.ctx, admission.FindIP(s.link.remote), raw) {
 		return nil
 	}
 	if tx.diverted { // the queue cannot deliver to Junk

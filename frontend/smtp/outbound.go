@@ -58,15 +58,24 @@ func (s *session) isRemote(ctx context.Context, tx *transaction, domain string) 
 		return false, errDomain
 	}
 	local, err := cfg.Outbound.Lookup.LocalDomain(clean)
-	if err == nil && !local && !tx.synced {
+	if err != nil {
+		return false, err
+	}
+	if !local && !tx.synced {
 		// The domain may have been added through another node a moment ago (H8).
 		local, err = cfg.Outbound.Lookup.HasDomain(ctx, clean)
-		tx.synced = err == nil
+		if err != nil {
+			return false, err
+		}
+		tx.synced = true
 	}
-	if err == nil && !local && !strings.Contains(clean, ".") {
+	if local {
+		return false, nil
+	}
+	if !strings.Contains(clean, ".") {
 		return false, errDomain
 	}
-	return !local, err
+	return true, nil
 }
 
 // routeRecipient resolves a local recipient and the targets that it forwards to.
@@ -80,7 +89,8 @@ func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, 
 		now := min(cfg.now().UnixMilli(), int64(out.Lookup.Time(cluster.Directory)))
 		a, err := out.Lookup.Returned(ctx, local, domain, time.UnixMilli(now))
 		if err == nil {
-			r.returned, r.probe = true, tx.from != ""
+			r.returned = true
+			r.probe = tx.from != ""
 			if r.probe {
 				return nil
 			}
@@ -93,8 +103,11 @@ func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, 
 		}
 	}
 	r.Recipient, err = cfg.Directory.Route(ctx, local, domain, size)
-	if err != nil || out == nil {
+	if err != nil {
 		return err
+	}
+	if out == nil {
+		return nil
 	}
 	r.owner, err = out.Lookup.Open(ctx, r.Account)
 	if err != nil {
@@ -106,8 +119,11 @@ func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, 
 // readForwards finds the outside targets of a local recipient, and what their copies need.
 func (r *rcpt) readForwards(ctx context.Context, tx *transaction) (err error) {
 	r.forwards, err = r.owner.Forwards(r.Address)
-	if err != nil || len(r.forwards) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(r.forwards) == 0 {
+		return nil
 	}
 	r.byOperator, err = r.owner.IsForwardedByOperator(r.Address)
 	if err != nil {
@@ -217,27 +233,13 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 		return nil
 	}
 	cfg := s.srv.config()
-	if allowed, err := first.owner.ReadAllowance(); err != nil || !allowed.Forwarding {
-		if err != nil {
-			cfg.Log.Error("smtp: could not read the plan of an account", "id", id, "err", err)
-		}
-		first.notForwarded = "not allowed by the account's plan or state"
-		s.logNotForwarded(id, first.Account, first.notForwarded)
+	loopField, reason := s.checkForwarding(tx, m, id, first, len(to))
+	if reason != "" {
+		first.notForwarded = reason
+		s.logNotForwarded(id, first.Account, reason)
 		return nil
 	}
-	mark := first.loopMark
-	// The account's script gets one share of the remaining copies.
-	loopField := delivery.LoopField(m.Raw[:m.HeaderLen], mark, len(to)+1)
-	if loopField == nil || tx.hops > maxForwardHops || bytes.Contains(m.Raw[:m.HeaderLen], []byte(mark)) {
-		first.notForwarded = "mail loop"
-		s.logNotForwarded(id, first.Account, first.notForwarded)
-		return nil
-	}
-	if tx.impostor { // our SPF record would vouch for the copy (P11)
-		first.notForwarded = "unauthenticated From"
-		s.logNotForwarded(id, first.Account, first.notForwarded)
-		return nil
-	}
+
 	e := tx.queueEnvelope(m, first.returnPath, to)
 	e.Forwarded = first.address
 	e.Prefix = loopField
@@ -251,6 +253,30 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 	out.Exempt = exempt
 	out.Targets = first.ownTargets
 	return out
+}
+
+// checkForwarding returns the loop field for a recipient's copy to a number of targets, or else
+// the reason why the message is not forwarded.
+func (s *session) checkForwarding(tx *transaction, m *commit.Message, id string, r *rcpt, targets int) (loopField []byte, reason string) {
+	const notAllowed = "not allowed by the account's plan or state"
+	allowed, err := r.owner.ReadAllowance()
+	if err != nil {
+		s.srv.config().Log.Error("smtp: could not read the plan of an account", "id", id, "err", err)
+		return nil, notAllowed
+	}
+	if !allowed.Forwarding {
+		return nil, notAllowed
+	}
+	header := m.Raw[:m.HeaderLen]
+	// The account's script gets one share of the remaining copies.
+	loopField = delivery.LoopField(header, r.loopMark, targets+1)
+	if loopField == nil || tx.hops > maxForwardHops || bytes.Contains(header, []byte(r.loopMark)) {
+		return nil, "mail loop"
+	}
+	if tx.impostor { // our SPF record would vouch for the copy (P11)
+		return nil, "unauthenticated From"
+	}
+	return loopField, ""
 }
 
 func quoteAddress(address string) string {
@@ -272,9 +298,9 @@ func (s *session) storeAndQueue(op cluster.OpID, m *commit.Message, tx *transact
 		return cfg.Deliverer.Deliver(s.srv.ctx, op, m, to), nil
 	}
 	e := tx.queueEnvelope(m, tx.from, outside)
-	// REQUIRETLS overrides the header field (RFC 8689 section 4.1).
 	e.Ret = tx.ret
 	e.EnvID = tx.envID
+	// REQUIRETLS overrides the header field (RFC 8689 section 4.1).
 	e.TLSOptional = tx.facts.TLSOptional && !tx.requireTLS
 	out := cfg.Outbound.Runner.Outgoing(s.user.Account, e)
 	out.Spam = slices.ContainsFunc(tx.to, func(r rcpt) bool { return r.outside && r.junk != "" })

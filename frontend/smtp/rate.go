@@ -100,7 +100,11 @@ func (l *limiter) countUnknown(o origin, now time.Time) {
 // countMessage counts a received message and reports whether it is within the limit. The
 // check at RCPT is not enough: many connections can pass it before any sends data.
 func (l *limiter) countMessage(o origin, now time.Time, size int64) bool {
-	return l.Bytes == 0 || o.exempt || l.addToBucket(o, usedBytes, now, time.Duration(size)*time.Minute/time.Duration(l.Bytes), rateWindow)
+	if l.Bytes == 0 || o.exempt {
+		return true
+	}
+	cost := time.Duration(size) * time.Minute / time.Duration(l.Bytes)
+	return l.addToBucket(o, usedBytes, now, cost, rateWindow)
 }
 
 // addToBucket puts cost into a bucket, or returns false if the bucket is at its capacity.

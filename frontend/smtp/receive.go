@@ -88,13 +88,15 @@ func (s *session) combinedReply(tx *transaction, id string, errs []error) error 
 	if later == 0 && stored > 0 {
 		if never > 0 {
 			s.srv.stats.partial.Add(1)
-			s.srv.config().Log.Warn("smtp: message stored for some recipients only", "id", id, "stored", stored, "gone", never)
+			s.srv.config().Log.Warn("smtp: message stored for some recipients only",
+				"id", id, "stored", stored, "gone", never)
 		}
 		return tx.acceptedReply(id)
 	}
 	if stored > 0 {
 		s.srv.stats.partial.Add(1)
-		s.srv.config().Log.Error("smtp: message stored for some recipients, others must be tried again", "id", id, "stored", stored, "failed", later)
+		s.srv.config().Log.Error("smtp: message stored for some recipients, others must be tried again",
+			"id", id, "stored", stored, "failed", later)
 	}
 	return worst
 }
@@ -113,42 +115,62 @@ func (s *session) receiveAndDeliver(r io.Reader) (tx *transaction, id string, er
 	defer func(tx *transaction) { s.recordForDMARC(tx, errs, err) }(tx)
 	op := commit.NewOp()
 	id = queueID(op)
-	err = s.receiveMessage(t, r)
-	if err == nil && tx.to[0].probe {
-		err = errOnlyBounce
+	if err := s.receiveMessage(t, r); err != nil {
+		return nil, "", nil, s.refuseMessage(t, id, err)
 	}
+	if tx.to[0].probe {
+		return nil, "", nil, s.refuseMessage(t, id, errOnlyBounce)
+	}
+
 	// BDAT counts bytes, so no line end in it can smuggle a command. All checks see the repaired form.
-	if _, chunks := r.(*io.PipeReader); chunks && err == nil && s.srv.config().Role != LMTP && !onlyCRLF(t.message()) {
+	_, chunked := r.(*io.PipeReader)
+	if chunked && s.srv.config().Role != LMTP && !onlyCRLF(t.message()) {
 		received := t.message()
 		t = s.newIntake(tx, 0)
 		defer t.drop()
 		tx.receivedBody, err = t.repairLineEnds(received)
+		if err != nil {
+			return nil, "", nil, s.refuseMessage(t, id, err)
+		}
 	}
-	if err == nil {
-		var m *commit.Message
-		answer := s.divertIfFrozen(tx)
-		if answer == nil {
-			m, answer = s.prepareMessage(tx, t, id)
-		}
-		if answer == nil {
-			tx.keepFields(m)
-			answer = s.judgeJunk(tx, m, id)
-		}
-		if answer == nil {
-			defer s.chargeSender(tx, m)()
-			return tx, id, s.deliver(op, m, tx), nil
-		}
-		err = answer
+
+	m, answer := s.checkMessage(tx, t, id)
+	if answer != nil {
+		return nil, "", nil, s.refuseMessage(t, id, answer)
 	}
+	done := s.chargeSender(tx, m)
+	defer done()
+	return tx, id, s.deliver(op, m, tx), nil
+}
+
+// checkMessage returns a received message as it will be stored, or the reply that refuses it.
+func (s *session) checkMessage(tx *transaction, t *intake, id string) (*commit.Message, *gosmtp.SMTPError) {
+	if answer := s.divertIfFrozen(tx); answer != nil {
+		return nil, answer
+	}
+	m, answer := s.prepareMessage(tx, t, id)
+	if answer != nil {
+		return nil, answer
+	}
+	tx.keepFields(m)
+	if answer := s.judgeJunk(tx, m, id); answer != nil {
+		return nil, answer
+	}
+	return m, nil
+}
+
+// refuseMessage records the refusal of a message for all recipients and returns the reply.
+func (s *session) refuseMessage(t *intake, id string, answer error) error {
+	tx := t.tx
 	t.keepFields()
 	if s.link.slow.Load() {
-		err = errSlow
+		answer = errSlow
 	}
 	for i := range tx.to {
-		s.logRefused(id, tx.from, tx.to[i].address, err)
-		s.traceRefusal(tx, id, tx.to[i].address, err)
+		s.logRefused(id, tx.from, tx.to[i].address, answer)
+		s.traceRefusal(tx, id, tx.to[i].address, answer)
 	}
-	return nil, "", nil, err
+	return answer
 }
 
 // receiveMessage reads a message into t. Its error is the reply.

@@ -66,9 +66,12 @@ var (
 // routeReply returns the reply to MAIL or RCPT. A refusal that may rest on stale state
 // is never permanent (H8).
 func routeReply(role Role, err error) *gosmtp.SMTPError {
-	switch answer, ready := err.(*gosmtp.SMTPError); {
-	case err == nil, ready:
+	if answer, ok := err.(*gosmtp.SMTPError); ok {
 		return answer
+	}
+	switch {
+	case err == nil:
+		return nil
 	case errors.Is(err, cluster.ErrNoSpace), errors.Is(err, cluster.ErrDiskFull):
 		return errDisk
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrStopped), errors.Is(err, mailstore.ErrLoginsClosed):
@@ -99,9 +102,12 @@ func deliverReply(err error) *gosmtp.SMTPError {
 	if r, ok := err.(*delivery.Rejection); ok {
 		return newReply(550, 5, 7, 1, r.Reason)
 	}
-	switch answer, ready := err.(*gosmtp.SMTPError); {
-	case err == nil, ready:
+	if answer, ok := err.(*gosmtp.SMTPError); ok {
 		return answer
+	}
+	switch {
+	case err == nil:
+		return nil
 	case errors.Is(err, cluster.ErrNoSpace), errors.Is(err, cluster.ErrDiskFull):
 		return errDisk
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrStopped), errors.Is(err, cluster.ErrRefused):

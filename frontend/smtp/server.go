@@ -327,13 +327,17 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		<-s.empty
 	}
 	s.cancel()
-	if cerr := s.engine.Close(); cerr != nil && !errors.Is(cerr, gosmtp.ErrServerClosed) && err == nil {
-		err = cerr
-	}
+	closeErr := s.engine.Close()
 	// The engine closes only a listener that it has begun to serve.
 	s.views.Close() //nolint:errcheck // it cannot fail
 	s.wg.Wait()
-	return err
+	if err != nil {
+		return err
+	}
+	if errors.Is(closeErr, gosmtp.ErrServerClosed) {
+		return nil
+	}
+	return closeErr
 }
 
 // Stats returns the counts.

@@ -208,7 +208,8 @@ func (a *authentication) stepExchange(response []byte) (challenge []byte, done b
 		// The pause ends with the server and with the connection.
 		ctx, cancel := context.WithCancel(srv.ctx)
 		defer cancel()
-		defer context.AfterFunc(a.s.link.admitted.Context(), cancel)()
+		stop := context.AfterFunc(a.s.link.admitted.Context(), cancel)
+		defer stop()
 		err = srv.config().Throttle.Try(ctx, remote, claim, check)
 	} else {
 		_, err = check(auth.Known)
@@ -331,11 +332,15 @@ func (s *session) Rcpt(to string, opts *gosmtp.RcptOptions) error {
 		s.traceRefusal(tx, "", to, err)
 		return err
 	}
-	err := s.addRecipient(tx, to, opts)
-	if err == nil {
-		s.srv.config().limiter.countRecipient(s.link.origin, time.Now())
-		return nil
+	if err := s.addRecipient(tx, to, opts); err != nil {
+		return s.refuseRecipient(tx, to, err)
 	}
+	s.srv.config().limiter.countRecipient(s.link.origin, time.Now())
+	return nil
+}
+
+// refuseRecipient records the refusal of a recipient and returns the reply.
+func (s *session) refuseRecipient(tx *transaction, to string, err error) error {
 	s.logRefused("", tx.from, to, err)
 	s.traceRefusal(tx, "", to, err)
 	switch err {
@@ -368,21 +373,7 @@ func (s *session) addRecipient(tx *transaction, to string, opts *gosmtp.RcptOpti
 	for _, n := range opts.Notify {
 		r.notify = append(r.notify, string(n))
 	}
-	var err error
-	r.outside, err = s.isRemote(ctx, tx, domain)
-	if err == nil && !r.outside {
-		err = s.routeRecipient(ctx, tx, &r, local, domain)
-		if err == nil && !r.probe && cfg.Reserve != nil {
-			err = cfg.Reserve(ctx, r.Group, r.Account)
-		}
-		if err == nil && len(tx.to) > 0 && r.probe != tx.to[0].probe {
-			err = errProbeApart // one reply to the message could not serve both
-		}
-		if err == nil && !r.probe {
-			err = s.admitDelivery(tx, &r)
-		}
-	}
-	if err != nil {
+	if err := s.resolveRecipient(ctx, tx, &r, local, domain); err != nil {
 		s.srv.stats.refused.Add(1)
 		answer := routeReply(cfg.Role, err)
 		if errors.Is(err, context.DeadlineExceeded) {
@@ -395,4 +386,31 @@ func (s *session) addRecipient(tx *transaction, to string, opts *gosmtp.RcptOpti
 	}
 	tx.to = append(tx.to, r)
 	return nil
+}
+
+// resolveRecipient finds out where a recipient's mail goes, and whether it can be taken now.
+func (s *session) resolveRecipient(ctx context.Context, tx *transaction, r *rcpt, local, domain string) error {
+	outside, err := s.isRemote(ctx, tx, domain)
+	if err != nil {
+		return err
+	}
+	if outside {
+		r.outside = true
+		return nil
+	}
+	if err := s.routeRecipient(ctx, tx, r, local, domain); err != nil {
+		return err
+	}
+	if !r.probe && tx.cfg.Reserve != nil {
+		if err := tx.cfg.Reserve(ctx, r.Group, r.Account); err != nil {
+			return err
+		}
+	}
+	if len(tx.to) > 0 && r.probe != tx.to[0].probe {
+		return errProbeApart // one reply to the message could not serve both
+	}
+	if r.probe {
+		return nil
+	}
+	return s.admitDelivery(tx, r)
 }

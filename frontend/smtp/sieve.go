@@ -21,7 +21,7 @@ import (
 var errRejected = newReply(550, 5, 7, 1, "rejected by the recipient's Sieve script")
 
 // attachFilters gives each recipient its Sieve filter. SMTP has one reply for all recipients, so
-// one of several can reject a message only if all do. filter then returns their errors.
+// one of several can reject a message only if all do. attachFilters then returns their errors.
 func (s *session) attachFilters(tx *transaction, m *commit.Message, id string, to []commit.Recipient, named [][]*rcpt) []error {
 	cfg := s.srv.config()
 	if cfg.Sieve == nil || len(to) == 0 {
@@ -44,6 +44,8 @@ func (s *session) attachFilters(tx *transaction, m *commit.Message, id string, t
 	filters := make([]delivery.Filter, len(to))
 	for n := range to {
 		r := named[n][0]
+		isAlone := len(to) == 1 && !leaves
+		hasOwnReply := cfg.Role == LMTP && to[n].Forward == nil
 		filters[n] = delivery.Filter{
 			Runner:    cfg.Sieve,
 			Message:   shared,
@@ -54,7 +56,7 @@ func (s *session) attachFilters(tx *transaction, m *commit.Message, id string, t
 			Junk:      r.junk != "",
 			Returned:  r.returned,
 			Prepaid:   r.prepaid,
-			MayReject: (cfg.Role == LMTP && to[n].Forward == nil) || (len(to) == 1 && !leaves),
+			MayReject: isAlone || hasOwnReply,
 		}
 		if out := to[n].Forward; out != nil {
 			filters[n].Forwards = len(out.To)
@@ -85,10 +87,12 @@ func (s *session) attachFilters(tx *transaction, m *commit.Message, id string, t
 // isForgedSender reports whether SPF disowns the envelope sender. Forwarded mail fails SPF too, so
 // a valid signature of that domain outweighs it.
 func isForgedSender(r *mailauth.Result) bool {
-	return (r.SPF.Status == mailauth.Fail || r.SPF.Status == mailauth.SoftFail) &&
-		!slices.ContainsFunc(r.DKIM, func(s mailauth.Signature) bool {
-			return s.Status == mailauth.Pass && s.Domain == r.SPF.Domain
-		})
+	if r.SPF.Status != mailauth.Fail && r.SPF.Status != mailauth.SoftFail {
+		return false
+	}
+	return !slices.ContainsFunc(r.DKIM, func(s mailauth.Signature) bool {
+		return s.Status == mailauth.Pass && s.Domain == r.SPF.Domain
+	})
 }
 
 // Inject delivers a queued message to a local address as if it had arrived at this server,
@@ -96,21 +100,7 @@ func isForgedSender(r *mailauth.Result) bool {
 func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
 	ses := &session{srv: s, link: &link{srv: s}}
 	tx := &transaction{cfg: s.config(), from: from, utf8: true, size: int64(len(raw))}
-	err := ses.addRecipient(tx, to, &gosmtp.RcptOptions{})
-	if err != nil {
-		tx.keepFields(&commit.Message{Raw: raw, MessageID: trace.FindMessageID(raw)})
-		ses.traceRefusal(tx, "", to, err)
-	} else {
-		// The scripts of a cycle of redirects stop at their own loop marks.
-		tx.hops = len(slices.Concat(message.LookupAll(raw, "Received"), message.LookupAll(raw, "X-Loop")))
-		var m commit.Message
-		m, err = ingest.Message(raw)
-		if err == nil {
-			tx.keepFields(&m)
-			err = ses.deliver(op, &m, tx)[0]
-		}
-	}
-	r := deliverReply(err)
+	r := deliverReply(ses.deliverQueued(op, tx, to, raw))
 	if r == nil {
 		return smtpclient.Result{Status: smtpclient.Delivered, Code: "2.0.0", Reply: "stored as " + queueID(op)}
 	}
@@ -122,4 +112,21 @@ func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) smtpclient
 		result.Status = smtpclient.Failed
 	}
 	return result
+}
+
+// deliverQueued routes and stores the message of Inject.
+func (s *session) deliverQueued(op cluster.OpID, tx *transaction, to string, raw []byte) error {
+	if err := s.addRecipient(tx, to, &gosmtp.RcptOptions{}); err != nil {
+		tx.keepFields(&commit.Message{Raw: raw, MessageID: trace.FindMessageID(raw)})
+		s.traceRefusal(tx, "", to, err)
+		return err
+	}
+	// The scripts of a cycle of redirects stop at their own loop marks.
+	tx.hops = len(message.LookupAll(raw, "Received")) + len(message.LookupAll(raw, "X-Loop"))
+	m, err := ingest.Message(raw)
+	if err != nil {
+		return err
+	}
+	tx.keepFields(&m)
+	return s.deliver(op, &m, tx)[0]
 }

@@ -29,8 +29,12 @@ func (s *session) divertIfFrozen(tx *transaction) *gosmtp.SMTPError {
 	}
 	ctx, cancel := context.WithTimeout(s.srv.ctx, cfg.RouteTimeout)
 	defer cancel()
-	if frozen, err := s.isFrozen(ctx); err != nil || !frozen {
+	frozen, err := s.isFrozen(ctx)
+	if err != nil {
 		return routeReply(cfg.Role, err)
+	}
+	if !frozen {
+		return nil
 	}
 	for _, r := range others {
 		r.outside = true
@@ -64,7 +68,11 @@ func (s *session) isFrozen(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	sending, err := a.Sending(s.srv.config().now())
-	return sending.Frozen != mailstore.NotHeld || info.Status == lookup.Suspended || info.Step >= lookup.StepReadOnly, err
+	if err != nil {
+		return false, err
+	}
+	mayNotSend := info.Status == lookup.Suspended || info.Step >= lookup.StepReadOnly
+	return mayNotSend || sending.Frozen != mailstore.NotHeld, nil
 }
 
 // recordSpam counts a submitted message that the filter has refused, so that a thief cannot try

@@ -110,8 +110,8 @@ func lacksHeader(raw []byte) bool {
 // new fields to head, and returns where the message now begins.
 func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.Buffer) (int, *gosmtp.SMTPError) {
 	raw := t.message()
-	text := lacksHeader(raw)
-	if text {
+	onlyText := lacksHeader(raw)
+	if onlyText {
 		raw = nil // it has no fields
 	}
 	if ingest.CheckHeader(raw) != nil {
@@ -121,125 +121,163 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 	if answer := s.checkAuthentication(tx, raw); answer != nil {
 		return 0, answer
 	}
-	claims := identity{s: s, tx: tx}
-	var cut []message.Range
-	var submitted []submittedField
-	var date, msgID bool
-	at := 0
-	for f := range message.Fields(raw) {
-		n := len(f.Raw)
-		if f.Raw[0] == '\r' { // by LMTP; a forwarded copy would have it in the previous field
-			tx.impostor = true
-		}
-		if len(f.Name) == 0 {
-			// A client that unfolds first accepts a field folded before its colon.
-			if name, value, ok := bytes.Cut(f.Raw, []byte(":")); ok {
-				f.Name, f.Value = bytes.TrimRight(name, " \t\r\n"), bytes.TrimRight(value, "\r\n")
-			}
-			// Some DMARC checkers trim other white space too, and would find an unchecked author.
-			if name := bytes.TrimSpace(f.Name); len(name) < len(f.Name) && bytes.EqualFold(name, []byte("from")) {
-				tx.impostor = true
-			}
-		}
-		switch name := strings.ToLower(string(f.Name[:min(len(f.Name), 24)])); name {
-		case "received":
-			tx.hops++
-			if tx.hops > maxHops {
-				return 0, errLoop
-			}
-		case "return-path":
-			// RFC 5321 section 4.4: only the last hop writes one.
-			cut = append(cut, message.Range{Off: at, Len: n})
-			tx.keepIfSigned(name, f.Raw)
-		case "bcc", "resent-bcc":
-			// RFC 5322 section 3.6.3.
-			if s.srv.config().Role == Submission {
-				cut = append(cut, message.Range{Off: at, Len: n})
-			}
-		case "from", "sender", "resent-from", "resent-sender", "to", "cc":
-			if s.srv.config().Role == Submission {
-				submitted = append(submitted, submittedField{
-					Range:   message.Range{Off: at, Len: n},
-					name:    name,
-					written: string(f.Name),
-					value:   f.Value,
-				})
-			} else if answer := claims.checkOriginator(name, f.Value); answer != nil {
-				return 0, answer
-			}
-		case "authentication-results":
-			if forged, answer := claims.forgedResults(f.Value); answer != nil {
-				return 0, answer
-			} else if forged {
-				cut = append(cut, message.Range{Off: at, Len: n})
-			}
-		case "x-spam", "x-spam-reason", "x-spam-score":
-			// Scripts take these for this cluster's verdict.
-			if tx.auth.Ran() {
-				cut = append(cut, message.Range{Off: at, Len: n})
-				tx.keepIfSigned(name, f.Raw)
-			}
-		case "date":
-			date = true
-		case "message-id":
-			msgID = true
-		}
-		at += n
-	}
-	if answer := claims.checkSubmitted(submitted); answer != nil {
+
+	scan := headerScan{identity: identity{s: s, tx: tx}}
+	if answer := scan.readFields(raw); answer != nil {
 		return 0, answer
 	}
-	if answer := s.useAliasAsSender(tx, submitted); answer != nil {
+	if answer := scan.checkSubmitted(scan.submitted); answer != nil {
+		return 0, answer
+	}
+	if answer := s.useAliasAsSender(tx, scan.submitted); answer != nil {
 		return 0, answer
 	}
 	if answer := s.judgeOutsideAuthor(tx, raw, id); answer != nil {
 		return 0, answer
 	}
-	var completed []byte
+
 	indented := len(raw) > 0 && (raw[0] == ' ' || raw[0] == '\t')
-	for _, f := range submitted {
-		if f.changed {
-			cut, completed = append(cut, f.Range), fmt.Appendf(completed, "%s: %s\r\n", f.written, f.value)
-		}
-	}
-	slices.SortFunc(cut, func(a, b message.Range) int { return a.Off - b.Off })
-	// Move the earlier fields over the removed ones, so the body need not move.
-	start := 0
-	for i := len(cut) - 1; i >= 0; i-- {
-		if i == len(cut)-1 {
-			start = cut[i].End()
-		}
-		from := 0
-		if i > 0 {
-			from = cut[i-1].End()
-		}
-		start -= cut[i].Off - from
-		copy(raw[start:], raw[from:cut[i].Off])
-	}
-	tx.marked = claims.unproven != ""
+	completed := scan.takeChangedFields()
+	start := removeFields(raw, scan.cut)
+
+	tx.marked = scan.unproven != ""
 	if tx.marked {
 		s.srv.stats.marked.Add(1)
 	}
-	head.WriteString(s.authResultsField(tx, claims.unproven))
+	head.WriteString(s.authResultsField(tx, scan.unproven))
 	s.receivedField(head, tx, id)
-	if s.srv.config().Role == Submission {
-		// RFC 6409 section 8.
+	if s.srv.config().Role == Submission { // RFC 6409 section 8
 		head.Write(completed)
 		if completed != nil && indented {
 			// The first line would otherwise continue a checked field (P11).
 			head.WriteString("X-Malformed-Line:\r\n")
 		}
-		if !date {
+		if !scan.hasDate {
 			fmt.Fprintf(head, "Date: %s\r\n", s.srv.config().now().Format(time.RFC1123Z))
 		}
-		if !msgID {
+		if !scan.hasMessageID {
 			fmt.Fprintf(head, "Message-ID: <%s@%s>\r\n", strings.ToLower(rand.Text()), s.srv.config().Hostname)
 		}
 	}
-	if text {
+	if onlyText {
 		head.WriteString("\r\n")
 	}
 	return start, nil
+}
+
+// headerScan holds what editHeader has found in the fields of a header.
+type headerScan struct {
+	identity
+	cut       []message.Range // the fields to remove
+	submitted []submittedField
+
+	hasDate, hasMessageID bool
+}
+
+// readFields examines each field of a header.
+func (h *headerScan) readFields(raw []byte) *gosmtp.SMTPError {
+	at := 0
+	for f := range message.Fields(raw) {
+		if f.Raw[0] == '\r' { // by LMTP; a forwarded copy would have it in the previous field
+			h.tx.impostor = true
+		}
+		if len(f.Name) == 0 {
+			// A client that unfolds first accepts a field folded before its colon.
+			if name, value, ok := bytes.Cut(f.Raw, []byte(":")); ok {
+				f.Name = bytes.TrimRight(name, " \t\r\n")
+				f.Value = bytes.TrimRight(value, "\r\n")
+			}
+			// Some DMARC checkers trim other white space too, and would find an unchecked author.
+			trimmed := bytes.TrimSpace(f.Name)
+			if len(trimmed) < len(f.Name) && bytes.EqualFold(trimmed, []byte("from")) {
+				h.tx.impostor = true
+			}
+		}
+		if answer := h.readField(f, message.Range{Off: at, Len: len(f.Raw)}); answer != nil {
+			return answer
+		}
+		at += len(f.Raw)
+	}
+	return nil
+}
+
+// readField examines the field at a place in the header.
+func (h *headerScan) readField(f message.Field, place message.Range) *gosmtp.SMTPError {
+	const maxName = 24 // longer than every name below
+	tx := h.tx
+	name := strings.ToLower(string(f.Name[:min(len(f.Name), maxName)]))
+	switch name {
+	case "received":
+		tx.hops++
+		if tx.hops > maxHops {
+			return errLoop
+		}
+	case "return-path":
+		// Only the last hop writes one (RFC 5321 section 4.4).
+		h.cut = append(h.cut, place)
+		tx.keepIfSigned(name, f.Raw)
+	case "bcc", "resent-bcc":
+		if h.s.srv.config().Role == Submission { // RFC 5322 section 3.6.3
+			h.cut = append(h.cut, place)
+		}
+	case "from", "sender", "resent-from", "resent-sender", "to", "cc":
+		if h.s.srv.config().Role != Submission {
+			return h.checkOriginator(name, f.Value)
+		}
+		field := submittedField{Range: place, name: name, written: string(f.Name), value: f.Value}
+		h.submitted = append(h.submitted, field)
+	case "authentication-results":
+		forged, answer := h.forgedResults(f.Value)
+		if answer != nil {
+			return answer
+		}
+		if forged {
+			h.cut = append(h.cut, place)
+		}
+	case "x-spam", "x-spam-reason", "x-spam-score":
+		// Scripts take these for this cluster's verdict.
+		if tx.auth.Ran() {
+			h.cut = append(h.cut, place)
+			tx.keepIfSigned(name, f.Raw)
+		}
+	case "date":
+		h.hasDate = true
+	case "message-id":
+		h.hasMessageID = true
+	}
+	return nil
+}
+
+// takeChangedFields returns the new text of the submitted fields that were completed, and marks
+// their old text for removal.
+func (h *headerScan) takeChangedFields() (completed []byte) {
+	for _, f := range h.submitted {
+		if f.changed {
+			h.cut = append(h.cut, f.Range)
+			completed = fmt.Appendf(completed, "%s: %s\r\n", f.written, f.value)
+		}
+	}
+	return completed
+}
+
+// removeFields moves the earlier fields over the removed ones, so that the body need not move.
+// It returns where the message now begins.
+func removeFields(raw []byte, cut []message.Range) int {
+	if len(cut) == 0 {
+		return 0
+	}
+	slices.SortFunc(cut, func(a, b message.Range) int { return a.Off - b.Off })
+	start := cut[len(cut)-1].End()
+	for i, removed := range slices.Backward(cut) {
+		from := 0
+		if i > 0 {
+			from = cut[i-1].End()
+		}
+		kept := raw[from:removed.Off]
+		start -= len(kept)
+		copy(raw[start:], kept)
+	}
+	return start
 }
 
 // receivedField writes the trace field of RFC 5321 section 4.4. It names the recipient only
@@ -264,7 +302,8 @@ func (s *session) receivedField(b *bytes.Buffer, tx *transaction, id string) {
 	}
 	b.WriteString("Received: ")
 	if s.srv.config().Role != Submission { // a user's address and host name are private
-		fmt.Fprintf(b, "from %s (%s)\r\n\t", traceName(message.EncodeDomain(s.conn.Hostname())), traceAddr(s.link.remote))
+		helo := traceName(message.EncodeDomain(s.conn.Hostname()))
+		fmt.Fprintf(b, "from %s (%s)\r\n\t", helo, traceAddr(s.link.remote))
 	}
 	fmt.Fprintf(b, "by %s with %s id %s", s.srv.config().Hostname, with, id)
 	// The field is in ASCII, so that it never makes a message need SMTPUTF8.

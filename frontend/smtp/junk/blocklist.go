@@ -37,8 +37,12 @@ func (b blocklist) name() string {
 }
 
 func (b blocklist) scan(ctx context.Context, m *Message) (finding, error) {
-	if listed, err := b.isListed(ctx, m.Client.Addr()); !listed {
+	listed, err := b.isListed(ctx, m.Client.Addr())
+	if err != nil {
 		return finding{}, err
+	}
+	if !listed {
+		return finding{}, nil
 	}
 	return finding{text: b.name()}, nil
 }
@@ -59,8 +63,11 @@ func (b blocklist) isListed(ctx context.Context, client netip.Addr) (bool, error
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	codes, err := b.query(ctx, client)
-	if err != nil || len(codes) == 0 {
+	if err != nil {
 		return false, err
+	}
+	if len(codes) == 0 {
+		return false, nil
 	}
 	for _, code := range codes {
 		if !listCodes.Contains(code) || errorCodes.Contains(code) || code == blockedCode {

@@ -28,7 +28,7 @@ const (
 type report struct {
 	recipients []string
 	messageIDs []string
-	sentBy     map[mailstore.AccountID]bool // results of matches
+	sentBy     map[mailstore.AccountID]bool // results of matchesSentMail
 }
 
 var (
@@ -49,7 +49,8 @@ func parseReport(raw []byte) *report {
 	if !ok || !x.Parts[top].Is("multipart", "report") {
 		return nil
 	}
-	if kind, _ := x.Parts[top].Param("report-type"); !strings.HasSuffix(strings.ToLower(string(kind)), "delivery-status") {
+	kind, _ := x.Parts[top].Param("report-type")
+	if !strings.HasSuffix(strings.ToLower(string(kind)), "delivery-status") {
 		return nil
 	}
 	var texts, originals [][]byte
@@ -61,7 +62,8 @@ func parseReport(raw []byte) *report {
 			for c := p.Child; c >= 0; c = x.Parts[c].Next {
 				collect(&x.Parts[c])
 			}
-		case p.Kind == message.Message, p.Is("message", "global"), bytes.HasSuffix(bytes.ToLower(p.Subtype), []byte("-headers")):
+		case p.Kind == message.Message, p.Is("message", "global"),
+			bytes.HasSuffix(bytes.ToLower(p.Subtype), []byte("-headers")):
 			originals = append(originals, readPart(raw, p))
 		default:
 			texts = append(texts, readPart(raw, p))
@@ -147,20 +149,28 @@ func (r *report) concernsAddress(ctx context.Context, store *lookup.Reader, owne
 		return false, err
 	}
 	for _, id := range append([]mailstore.AccountID{owner.ID()}, others...) {
-		if _, asked := r.sentBy[id]; !asked {
-			a, err := store.Open(ctx, id)
-			if err == nil {
-				r.sentBy[id], err = r.matchesSentMail(ctx, a)
-			}
-			if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
-				return false, err
-			}
+		sent, err := r.isSentBy(ctx, store, id)
+		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+			return false, err
 		}
-		if r.sentBy[id] {
+		if sent {
 			return true, nil
 		}
 	}
 	return false, nil
+}
+
+// isSentBy is matchesSentMail, but asks only once for each account.
+func (r *report) isSentBy(ctx context.Context, store *lookup.Reader, id mailstore.AccountID) (bool, error) {
+	if sent, asked := r.sentBy[id]; asked {
+		return sent, nil
+	}
+	a, err := store.Open(ctx, id)
+	if err != nil {
+		return false, err
+	}
+	r.sentBy[id], err = r.matchesSentMail(ctx, a)
+	return r.sentBy[id], err
 }
 
 // matchesSentMail reports whether the account sent the original: the outbound queue or its history

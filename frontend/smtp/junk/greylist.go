@@ -7,7 +7,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -54,7 +56,8 @@ func (g *greylist) keyedHash(client netip.Addr, from, to string) uint64 {
 		bits = 24
 	}
 	h := hmac.New(sha256.New, g.cfg.Secret)
-	fmt.Fprintf(h, "altmail greylist %s %q %q", netip.PrefixFrom(client, bits).Masked(), strings.ToLower(from), strings.ToLower(to))
+	network := netip.PrefixFrom(client, bits).Masked()
+	fmt.Fprintf(h, "altmail greylist %s %q %q", network, strings.ToLower(from), strings.ToLower(to))
 	return binary.BigEndian.Uint64(h.Sum(nil))
 }
 
@@ -113,11 +116,15 @@ func (g *greylist) hasWaited(ctx context.Context, client netip.Addr, from string
 	for _, id := range g.cfg.Others() {
 		wg.Go(func() {
 			// A missing answer costs the sender at most one more delay.
-			if reply, err := g.cfg.Peers.Call(ctx, id, cluster.MethodGreylist, request); err == nil {
-				if theirs, err := parseSightings(reply); err == nil {
-					g.mergeSightings(theirs)
-				}
+			reply, err := g.cfg.Peers.Call(ctx, id, cluster.MethodGreylist, request)
+			if err != nil {
+				return
 			}
+			theirs, err := parseSightings(reply)
+			if err != nil {
+				return
+			}
+			g.mergeSightings(theirs)
 		})
 	}
 	wg.Wait()
@@ -138,17 +145,20 @@ func (g *greylist) serveCall(_ context.Context, _ cluster.NodeID, request []byte
 func encodeSightings(seen []sighting) []byte {
 	b := []byte{greyVersion}
 	for _, s := range seen {
-		b = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(b, s.key), uint32(min(s.age.Milliseconds(), 1<<32-1)))
+		b = binary.BigEndian.AppendUint64(b, s.key)
+		b = binary.BigEndian.AppendUint32(b, uint32(min(s.age.Milliseconds(), math.MaxUint32)))
 	}
 	return b
 }
 
 func parseSightings(b []byte) (seen []sighting, err error) {
-	if len(b)%12 != 1 || b[0] != greyVersion {
+	const sightingSize = 8 + 4
+	if len(b)%sightingSize != 1 || b[0] != greyVersion {
 		return nil, errGreyMessage
 	}
-	for b = b[1:]; len(b) > 0; b = b[12:] {
-		seen = append(seen, sighting{binary.BigEndian.Uint64(b), time.Duration(binary.BigEndian.Uint32(b[8:])) * time.Millisecond})
+	for one := range slices.Chunk(b[1:], sightingSize) {
+		age := time.Duration(binary.BigEndian.Uint32(one[8:])) * time.Millisecond
+		seen = append(seen, sighting{key: binary.BigEndian.Uint64(one), age: age})
 	}
 	return seen, nil
 }

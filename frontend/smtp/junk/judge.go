@@ -25,7 +25,7 @@ import (
 // Action is the fate of a message. A higher one overrides a lower one.
 type Action uint8
 
-// The actions.
+// These are the actions, from the lowest to the highest.
 const (
 	Accept Action = iota
 	Junk
@@ -38,7 +38,7 @@ func (a Action) String() string { return [...]string{"accept", "junk", "defer", 
 // Reason names the check that decided. It appears in logs, metrics and the header.
 type Reason string
 
-// The reasons.
+// These are the checks that can decide.
 const (
 	ByRspamd    Reason = "rspamd"
 	ByMilter    Reason = "milter"
@@ -204,7 +204,10 @@ func (j *Judge) Inherit(old *Judge) {
 		defer from.mu.Unlock()
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		g.start, g.turned, g.young, g.old = from.start, from.turned, maps.Clone(from.young), from.old
+		g.start = from.start
+		g.turned = from.turned
+		g.young = maps.Clone(from.young)
+		g.old = from.old
 	}
 }
 
@@ -213,13 +216,14 @@ func (j *Judge) Inherit(old *Judge) {
 func (j *Judge) Judge(ctx context.Context, m *Message) (Verdict, error) {
 	client := m.Client.Addr().Unmap().WithZone("")
 	m.Client = netip.AddrPortFrom(client, m.Client.Port())
-	stranger := client.IsValid() && !slices.ContainsFunc(j.cfg.Trusted, func(p netip.Prefix) bool { return p.Contains(client) })
+	stranger := client.IsValid() && !isInNetworks(client, j.cfg.Trusted)
 	f, listed := j.runFilters(ctx, m, stranger && m.User == "")
 	v := Verdict{Outcome: f.Outcome, Text: f.text, Fields: f.fields, Forwarder: j.isForwarder(m)}
 	if m.User != "" {
 		v = judgeSubmitted(m, f)
 	} else if v.Action < Defer {
-		if err := j.addRecipientChecks(ctx, m, &v, f, listed, stranger); err != nil {
+		e := j.collectEvidence(m, f, listed, stranger, v.Forwarder)
+		if err := j.addRecipientChecks(ctx, m, &v, &e); err != nil {
 			return Verdict{}, err
 		}
 	}
@@ -250,11 +254,14 @@ func (j *Judge) isForwarder(m *Message) bool {
 	listed := func(status mailauth.Status, domain string) bool {
 		return status == mailauth.Pass && slices.Contains(j.cfg.ForwarderDomains, domain)
 	}
-	return slices.ContainsFunc(j.cfg.ForwarderNetworks, func(p netip.Prefix) bool {
-		return p.Contains(m.Client.Addr())
-	}) ||
-		listed(m.Auth.SPF.Status, m.Auth.SPF.Domain) ||
-		slices.ContainsFunc(m.Auth.DKIM, func(s mailauth.Signature) bool { return listed(s.Status, s.Domain) })
+	if isInNetworks(m.Client.Addr(), j.cfg.ForwarderNetworks) || listed(m.Auth.SPF.Status, m.Auth.SPF.Domain) {
+		return true
+	}
+	return slices.ContainsFunc(m.Auth.DKIM, func(s mailauth.Signature) bool { return listed(s.Status, s.Domain) })
+}
+
+func isInNetworks(addr netip.Addr, networks []netip.Prefix) bool {
+	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
 // runFilters runs the filters and blocklists at once. It returns the filters' combined finding,
@@ -279,7 +286,10 @@ func (j *Judge) runFilters(ctx context.Context, m *Message, stranger bool) (all 
 			}
 			if err == nil {
 				found[i] = f
-			} else if i < len(j.filters) && (j.cfg.OnFailure == Defer || ctx.Err() != nil) {
+				return
+			}
+			isFilter := i < len(j.filters)
+			if isFilter && (j.cfg.OnFailure == Defer || ctx.Err() != nil) {
 				found[i] = finding{
 					Outcome: Outcome{Defer, ByFailure},
 					text:    "the mail filter is not available, try again later",
@@ -297,89 +307,142 @@ func (j *Judge) runFilters(ctx context.Context, m *Message, stranger bool) (all 
 			all.Outcome, all.text = f.Outcome, f.text
 		}
 		all.suspicious = all.suspicious || f.suspicious
-		all.fields, all.unwanted = append(all.fields, f.fields...), append(all.unwanted, f.unwanted...)
+		all.fields = append(all.fields, f.fields...)
+		all.unwanted = append(all.unwanted, f.unwanted...)
 	}
 	return all, listed
 }
 
-// addRecipientChecks adds the checks whose result depends on the recipient.
-func (j *Judge) addRecipientChecks(ctx context.Context, m *Message, v *Verdict, f finding, listed string, stranger bool) error {
+// evidence is what speaks against a message from another server, whoever receives it.
+type evidence struct {
+	filters    finding
+	listed     string  // the blocklist that lists the client, or ""
+	forged     bool    // the author's domain disowns the message
+	doubtful   bool    // SPF fails, and neither a signature nor reverse DNS speaks for the sender
+	suspicious bool    // the sender is greylisted
+	bounce     *report // nil unless the message is a delivery status notification
+}
+
+// collectEvidence adds the results of authentication to those of the filters and blocklists.
+func (j *Judge) collectEvidence(m *Message, f finding, listed string, stranger, forwarder bool) evidence {
 	auth := m.Auth
 	unnamed := auth.ReverseDNS.Status == mailauth.Fail || auth.ReverseDNS.Status == mailauth.PermError
-	unproven := !v.Forwarder && !auth.Authenticated && !auth.MayBeSigned()
-	forged := j.cfg.Builtin && !v.Forwarder && auth.IsDisowned()
-	doubtful := j.cfg.Builtin && unproven && unnamed && auth.SPF.Status == mailauth.Fail
-	suspicious := j.grey != nil && stranger && (f.suspicious || f.Action == Junk || listed != "" || forged ||
-		(unproven && (unnamed || auth.SPF.Status == mailauth.Fail || auth.SPF.Status == mailauth.SoftFail)))
-	var bounce *report
-	if j.cfg.Bounces && m.From == "" {
-		bounce = parseReport(m.Raw)
+	unproven := !forwarder && !auth.Authenticated && !auth.MayBeSigned()
+	e := evidence{filters: f, listed: listed}
+	if j.cfg.Builtin {
+		e.forged = !forwarder && auth.IsDisowned()
+		e.doubtful = unproven && unnamed && auth.SPF.Status == mailauth.Fail
 	}
-	if f.Action == Accept && f.unwanted == nil && listed == "" && !forged && !doubtful && !suspicious && bounce == nil {
+	if j.grey != nil && stranger {
+		flagged := f.suspicious || f.Action == Junk || listed != "" || e.forged
+		failsSPF := auth.SPF.Status == mailauth.Fail || auth.SPF.Status == mailauth.SoftFail
+		anonymous := unproven && (unnamed || failsSPF)
+		e.suspicious = flagged || anonymous
+	}
+	if j.cfg.Bounces && m.From == "" {
+		e.bounce = parseReport(m.Raw)
+	}
+	return e
+}
+
+// isEmpty reports whether nothing speaks against the message.
+func (e *evidence) isEmpty() bool {
+	if e.filters.Action != Accept || e.filters.unwanted != nil || e.listed != "" {
+		return false
+	}
+	return !e.forged && !e.doubtful && !e.suspicious && e.bounce == nil
+}
+
+// addRecipientChecks adds the checks whose result depends on the recipient.
+func (j *Judge) addRecipientChecks(ctx context.Context, m *Message, v *Verdict, e *evidence) error {
+	if e.isEmpty() {
 		return nil
 	}
-
 	v.Junk = make([]Reason, len(m.To))
-	from := authorAddress(m.Raw)
+	author := authorAddress(m.Raw)
 	var waiting []string
 	refusals := 0
 	for i, to := range m.To {
-		a, err := j.cfg.Lookup.Open(ctx, to.Account)
+		r, err := j.judgeRecipient(ctx, m, i, author, e)
 		if err != nil {
 			return err
 		}
-		// An unauthenticated author counts as known only if the domain has no DMARC policy
-		// to fail, and never outweighs a blocklist.
-		known := false
-		if from != "" && auth.DMARC.Status != mailauth.Fail {
-			known, err = a.WroteTo(from)
-			if err != nil {
-				return err
-			}
+		if r.refuses {
+			refusals++
 		}
-		o := f.Outcome
-		if slices.Contains(f.unwanted, i) {
-			o.raise(Outcome{Junk, ByMilter})
-		}
-		if forged {
-			o.raise(Outcome{Junk, ByDMARC})
-		}
-		if listed != "" && !(known && auth.Authenticated) {
-			o.raise(Outcome{Junk, ByBlocklist})
-			if j.cfg.OnListed == Refuse || (forged && auth.DMARC.Disposition == mailauth.Reject) {
-				refusals++
-			}
-		}
-		if doubtful && !known {
-			o.raise(Outcome{Junk, BySPF})
-		}
-		if bounce != nil && !to.Returned && o.Action == Accept {
-			if sent, err := bounce.concernsAddress(ctx, j.cfg.Lookup, a, to.Matched); err != nil {
-				return err
-			} else if !sent {
-				o = Outcome{Junk, ByBounce}
-			}
-		}
-		// A correspondent of the account must not recognise its private aliases by the delay (H30).
-		private, err := j.cfg.Lookup.IsPrivate(to.Matched)
-		if err != nil {
-			return err
-		}
-		if suspicious && (!known || private) {
+		if r.greylists {
 			waiting = append(waiting, to.Address)
 		}
-		v.Junk[i] = o.Reason
-		v.raise(o)
+		v.Junk[i] = r.Reason
+		v.raise(r.Outcome)
 	}
 	switch {
 	case refusals == len(m.To): // SMTP has one reply for all recipients
 		v.Outcome = Outcome{Refuse, ByBlocklist}
-		v.Text = "your address is listed at " + listed
+		v.Text = "your address is listed at " + e.listed
 	case waiting != nil && !j.grey.hasWaited(ctx, m.Client.Addr(), m.From, waiting):
 		v.Outcome = Outcome{Defer, ByGreylist}
 		v.Text = "greylisted, try again later"
 	}
 	return nil
+}
+
+// recipientVerdict is the judgement of a message for one recipient.
+type recipientVerdict struct {
+	Outcome
+	refuses   bool // the message is refused if all recipients agree
+	greylists bool // the sender must have waited for this recipient
+}
+
+// judgeRecipient weighs the evidence for the recipient m.To[i].
+func (j *Judge) judgeRecipient(ctx context.Context, m *Message, i int, author string, e *evidence) (recipientVerdict, error) {
+	auth := m.Auth
+	to := m.To[i]
+	a, err := j.cfg.Lookup.Open(ctx, to.Account)
+	if err != nil {
+		return recipientVerdict{}, err
+	}
+	// An unauthenticated author counts as known only if the domain has no DMARC policy
+	// to fail, and never outweighs a blocklist.
+	known := false
+	if author != "" && auth.DMARC.Status != mailauth.Fail {
+		known, err = a.WroteTo(author)
+		if err != nil {
+			return recipientVerdict{}, err
+		}
+	}
+
+	r := recipientVerdict{Outcome: e.filters.Outcome}
+	if slices.Contains(e.filters.unwanted, i) {
+		r.raise(Outcome{Junk, ByMilter})
+	}
+	if e.forged {
+		r.raise(Outcome{Junk, ByDMARC})
+	}
+	if e.listed != "" && !(known && auth.Authenticated) {
+		r.raise(Outcome{Junk, ByBlocklist})
+		r.refuses = j.cfg.OnListed == Refuse || (e.forged && auth.DMARC.Disposition == mailauth.Reject)
+	}
+	if e.doubtful && !known {
+		r.raise(Outcome{Junk, BySPF})
+	}
+	if e.bounce != nil && !to.Returned && r.Action == Accept {
+		sent, err := e.bounce.concernsAddress(ctx, j.cfg.Lookup, a, to.Matched)
+		if err != nil {
+			return recipientVerdict{}, err
+		}
+		if !sent {
+			r.Outcome = Outcome{Junk, ByBounce}
+		}
+	}
+
+	// A correspondent of the account must not recognise its private aliases by the delay (H30).
+	private, err := j.cfg.Lookup.IsPrivate(to.Matched)
+	if err != nil {
+		return recipientVerdict{}, err
+	}
+	r.greylists = e.suspicious && (!known || private)
+	return r, nil
 }
 
 // authorAddress returns the address in the From field, or "" if there is not exactly one.
@@ -402,12 +465,15 @@ func (j *Judge) Mailbox(ctx context.Context, id mailstore.AccountID) (string, er
 		return "", err
 	}
 	boxes, _, err := a.Mailboxes()
+	if err != nil {
+		return "", err
+	}
 	for _, b := range boxes {
 		if b.SpecialUse&mailstore.UseJunk != 0 {
 			return b.Name, nil
 		}
 	}
-	return "Junk", err
+	return "Junk", nil
 }
 
 // recordCheck records the result of a check and logs a change of its health.
@@ -434,25 +500,33 @@ const probeEvery = 10 * time.Second
 func (j *Judge) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, w := range slices.Concat(j.filters, j.lists) {
-		wg.Go(func() {
-			for due := true; ; due = w.health().Failing {
-				if due {
-					limited, cancel := context.WithTimeout(ctx, j.cfg.Timeout)
-					err := boundary.Run(boundary.Junk, func() error { return w.probe(limited) })
-					if ctx.Err() == nil {
-						j.recordCheck(w, err)
-					}
-					cancel()
-				}
-				select {
-				case <-ctx.Done():
-					return
-				case <-time.After(probeEvery):
-				}
-			}
-		})
+		wg.Go(func() { j.watchCheck(ctx, w) })
 	}
 	wg.Wait()
+}
+
+// watchCheck probes a check at once, and again whenever it fails, until ctx ends.
+func (j *Judge) watchCheck(ctx context.Context, w *watched) {
+	j.probeCheck(ctx, w)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(probeEvery):
+		}
+		if w.health().Failing {
+			j.probeCheck(ctx, w)
+		}
+	}
+}
+
+func (j *Judge) probeCheck(ctx context.Context, w *watched) {
+	limited, cancel := context.WithTimeout(ctx, j.cfg.Timeout)
+	defer cancel()
+	err := boundary.Run(boundary.Junk, func() error { return w.probe(limited) })
+	if ctx.Err() == nil {
+		j.recordCheck(w, err)
+	}
 }
 
 // Health describes one filter or blocklist.

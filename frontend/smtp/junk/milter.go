@@ -39,7 +39,8 @@ func (mi milterAt) withSession(ctx context.Context, m *Message, fn func(*milter.
 	}
 	defer conn.Close()
 	// The library's timeouts apply to each packet, and a milter can extend them forever.
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	defer stop()
 	defer func() {
 		// go-milter 0.10.1 panics on an empty packet.
 		if p := recover(); p != nil {
@@ -56,8 +57,9 @@ func (mi milterAt) withSession(ctx context.Context, m *Message, fn func(*milter.
 		macros.Set(milter.MacroAuthAuthen, sanitizeText(m.User))
 		macros.Set(milter.MacroAuthType, "SASL")
 	}
-	s, err := milter.NewClient("", "", milter.WithDialer(connected{conn, io.LimitReader(conn, int64(2*len(m.Raw)+maxReply))}),
-		milter.WithReadTimeout(0), milter.WithWriteTimeout(0)).Session(macros)
+	dialer := connected{conn, io.LimitReader(conn, int64(2*len(m.Raw)+maxReply))}
+	client := milter.NewClient("", "", milter.WithDialer(dialer), milter.WithReadTimeout(0), milter.WithWriteTimeout(0))
+	s, err := client.Session(macros)
 	if err != nil {
 		return err
 	}
@@ -81,9 +83,34 @@ func (mi milterAt) scan(ctx context.Context, m *Message) (f finding, err error) 
 	return f, err
 }
 
+// endsDialogue reports whether the result of a step leaves nothing more to show to the milter.
+func endsDialogue(act *milter.Action, err error) bool {
+	return err != nil || act.Type != milter.ActionContinue
+}
+
 // replayTransaction shows the finished transaction to a milter and returns its last action.
-func replayTransaction(s *milter.ClientSession, m *Message, f *finding) (act *milter.Action, err error) {
-	over := func() bool { return err != nil || act.Type != milter.ActionContinue }
+func replayTransaction(s *milter.ClientSession, m *Message, f *finding) (*milter.Action, error) {
+	if act, err := replayEnvelope(s, m, f); endsDialogue(act, err) {
+		return act, err
+	}
+	body := m.Raw
+	for field := range message.Fields(m.Raw) {
+		body = body[len(field.Raw):]
+		if len(field.Name) == 0 {
+			continue
+		}
+		if act, err := replayField(s, field); endsDialogue(act, err) {
+			return act, err
+		}
+	}
+	if act, err := s.HeaderEnd(); endsDialogue(act, err) {
+		return act, err
+	}
+	return replayBody(s, body, f)
+}
+
+// replayEnvelope shows the connection and the commands up to DATA.
+func replayEnvelope(s *milter.ClientSession, m *Message, f *finding) (*milter.Action, error) {
 	client := m.Client.Addr()
 	family := milter.FamilyUnknown
 	if client.Is4() {
@@ -95,59 +122,56 @@ func replayTransaction(s *milter.ClientSession, m *Message, f *finding) (act *mi
 	if name == "" {
 		name = "[" + client.String() + "]"
 	}
-	act, err = s.Conn(name, family, m.Client.Port(), client.String())
-	if over() {
+	if act, err := s.Conn(name, family, m.Client.Port(), client.String()); endsDialogue(act, err) {
 		return act, err
 	}
-	act, err = s.Helo(sanitizeText(m.Helo))
-	if over() {
+	if act, err := s.Helo(sanitizeText(m.Helo)); endsDialogue(act, err) {
 		return act, err
 	}
-	act, err = s.Mail(m.From, "")
-	if over() {
+	if act, err := s.Mail(m.From, ""); endsDialogue(act, err) {
 		return act, err
 	}
 	for i, to := range m.To {
+		act, err := s.Rcpt(to.Address, "")
+		if err != nil {
+			return nil, err
+		}
 		// It is too late to refuse one recipient, so that one gets the message as junk.
-		act, err = s.Rcpt(to.Address, "")
-		if err == nil && act.SMTPCode/100 == 5 && len(f.unwanted)+1 < len(m.To) {
+		othersRemain := len(f.unwanted)+1 < len(m.To)
+		if act.SMTPCode/100 == 5 && othersRemain {
 			f.unwanted = append(f.unwanted, i)
-		} else if over() {
-			return act, err
+		} else if act.Type != milter.ActionContinue {
+			return act, nil
 		}
 	}
-	act, err = s.DataStart()
-	if over() {
-		return act, err
+	return s.DataStart()
+}
+
+// replayField shows one header field.
+func replayField(s *milter.ClientSession, field message.Field) (*milter.Action, error) {
+	// libmilter closes the connection on a larger packet, which would bypass the filter.
+	const maxName, maxValue = 998, 60 << 10
+	// Milters get folded lines as Sendmail stores them, with LF.
+	text := strings.TrimSuffix(string(field.Raw), "\r\n")
+	_, value, _ := strings.Cut(strings.ReplaceAll(text, "\r\n", "\n"), ":")
+	if !s.ProtocolOption(milter.OptHeaderLeadingSpace) {
+		value = strings.TrimPrefix(value, " ")
 	}
-	body := m.Raw
-	for field := range message.Fields(m.Raw) {
-		body = body[len(field.Raw):]
-		if len(field.Name) == 0 {
-			continue
-		}
-		// Milters get folded lines as Sendmail stores them, with LF.
-		_, value, _ := strings.Cut(strings.ReplaceAll(strings.TrimSuffix(string(field.Raw), "\r\n"), "\r\n", "\n"), ":")
-		if !s.ProtocolOption(milter.OptHeaderLeadingSpace) {
-			value = strings.TrimPrefix(value, " ")
-		}
-		// libmilter closes the connection on a larger packet, which would bypass the filter.
-		value = value[:min(len(value), 60<<10)]
-		act, err = s.HeaderField(string(field.Name[:min(len(field.Name), 998)]), value, nil)
-		if over() {
-			return act, err
-		}
-	}
-	act, err = s.HeaderEnd()
-	if over() {
-		return act, err
-	}
+	name := string(field.Name[:min(len(field.Name), maxName)])
+	return s.HeaderField(name, value[:min(len(value), maxValue)], nil)
+}
+
+// replayBody shows what follows the header fields, and adds the milter's changes to f.
+func replayBody(s *milter.ClientSession, body []byte, f *finding) (*milter.Action, error) {
 	body = bytes.TrimPrefix(body, []byte("\r\n"))
 	if len(body) == 0 {
 		// The library cannot end a message without a chunk.
 		body = []byte("\r\n")
 	}
 	changes, act, err := s.BodyReadFrom(bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
 	for _, c := range changes {
 		switch c.Type {
 		case milter.ActionQuarantine:
@@ -156,7 +180,7 @@ func replayTransaction(s *milter.ClientSession, m *Message, f *finding) (act *mi
 			f.handleField(c.HeaderName, c.HeaderValue, c.Type != milter.ActionChangeHeader)
 		}
 	}
-	return act, err
+	return act, nil
 }
 
 var (

@@ -32,7 +32,9 @@ func newRspamd(address string) rspamd {
 	return rspamd{&http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return Dial(ctx, address) },
 		// A POST that meets a closed idle connection could not be repeated.
-		DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: 64 << 10,
+		DisableKeepAlives:      true,
+		DisableCompression:     true,
+		MaxResponseHeaderBytes: 64 << 10,
 	}}
 }
 
@@ -67,7 +69,10 @@ func (r rspamd) call(ctx context.Context, path string, h http.Header, body io.Re
 	if body != nil {
 		l := &loan{r: body}
 		defer l.end()
-		req.Method, req.Header, req.Body, req.ContentLength = http.MethodPost, h, io.NopCloser(l), size
+		req.Method = http.MethodPost
+		req.Header = h
+		req.Body = io.NopCloser(l)
+		req.ContentLength = size
 	}
 	resp, err := r.transport.RoundTrip(req)
 	if err != nil {
@@ -75,7 +80,10 @@ func (r rspamd) call(ctx context.Context, path string, h http.Header, body io.Re
 	}
 	defer resp.Body.Close()
 	reply, err = io.ReadAll(io.LimitReader(resp.Body, maxReply))
-	return resp.StatusCode, reply, err
+	if err != nil {
+		return 0, nil, fmt.Errorf("read rspamd's answer: %w", err)
+	}
+	return resp.StatusCode, reply, nil
 }
 
 // statusError is an unexpected HTTP status. The text of rspamd's answer is left out,
@@ -86,10 +94,13 @@ func (e statusError) Error() string { return fmt.Sprintf("rspamd answered with s
 
 func (r rspamd) probe(ctx context.Context) error {
 	status, _, err := r.call(ctx, "/ping", nil, nil, 0)
-	if err == nil && status != http.StatusOK {
+	if err != nil {
+		return err
+	}
+	if status != http.StatusOK {
 		return statusError(status)
 	}
-	return err
+	return nil
 }
 
 func (r rspamd) scan(ctx context.Context, m *Message) (finding, error) {
@@ -179,10 +190,11 @@ const learnTimeout = time.Minute
 
 // learnMessage teaches a message to the controller. learned is false if rspamd had no use for it.
 func (r rspamd) learnMessage(ctx context.Context, password string, junk bool, body io.Reader, size int64) (learned bool, err error) {
-	path, h := "/learnham", http.Header{}
+	path := "/learnham"
 	if junk {
 		path = "/learnspam"
 	}
+	h := http.Header{}
 	if password != "" {
 		h.Set("Password", password)
 	}

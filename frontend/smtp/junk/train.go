@@ -77,15 +77,17 @@ func (t *Trainer) Stats() TrainerStats {
 
 // Run trains until ctx ends.
 func (t *Trainer) Run(ctx context.Context) {
-	for pause := trainEvery; ; {
+	pause := trainEvery
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(pause):
 		}
 		err := t.teachLessons(ctx)
-		pause = min(2*pause, maxPause)
-		if err == nil {
+		if err != nil {
+			pause = min(2*pause, maxPause)
+		} else {
 			pause = trainEvery
 		}
 		t.mu.Lock()
@@ -117,8 +119,11 @@ func (t *Trainer) teachGroup(ctx context.Context, g cluster.GroupID) error {
 			t.dirty = false
 		}
 		l, found, err := t.cfg.Lookup.Lesson(g, t.cfg.Progress[g])
-		if err != nil || !found || ctx.Err() != nil {
+		if err != nil {
 			return err
+		}
+		if !found || ctx.Err() != nil {
+			return nil
 		}
 		learned := false
 		err = boundary.Run(boundary.Junk, func() (err error) {
@@ -135,7 +140,8 @@ func (t *Trainer) teachGroup(ctx context.Context, g cluster.GroupID) error {
 			t.cfg.Log.Warn("junk: a message is left out of training", "group", g, "err", err)
 		}
 		delete(t.stuck, g)
-		t.cfg.Progress[g], t.dirty = l.Number, true
+		t.cfg.Progress[g] = l.Number
+		t.dirty = true
 		t.mu.Lock()
 		switch {
 		case !learned:
@@ -151,9 +157,12 @@ func (t *Trainer) teachGroup(ctx context.Context, g cluster.GroupID) error {
 
 // isOutage reports whether an error cannot be the fault of one message.
 func isOutage(err error) bool {
-	op, ok := errors.AsType[*net.OpError](err)
-	return (ok && op.Op == "dial") || errors.Is(err, cluster.ErrUnavailable) ||
-		errors.Is(err, statusError(http.StatusUnauthorized)) || errors.Is(err, statusError(http.StatusForbidden))
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+		return true
+	}
+	return errors.Is(err, cluster.ErrUnavailable) ||
+		errors.Is(err, statusError(http.StatusUnauthorized)) ||
+		errors.Is(err, statusError(http.StatusForbidden))
 }
 
 // teachMessage sends one message to rspamd. It skips deleted mail and locked accounts.
@@ -161,17 +170,24 @@ func (t *Trainer) teachMessage(ctx context.Context, l mailstore.Lesson) (learned
 	ctx, cancel := context.WithTimeout(ctx, learnTimeout)
 	defer cancel()
 	defer func() {
-		if errors.Is(err, mailstore.ErrNoAccount) || errors.Is(err, mailstore.ErrExpunged) || errors.Is(err, mailstore.ErrLocked) {
+		if errors.Is(err, mailstore.ErrNoAccount) || errors.Is(err, mailstore.ErrExpunged) ||
+			errors.Is(err, mailstore.ErrLocked) {
 			err = nil
 		}
 	}()
 	a, err := t.cfg.Lookup.Open(ctx, l.Account)
-	if err != nil || a.Locked() {
+	if err != nil {
 		return false, err
 	}
+	if a.Locked() {
+		return false, nil
+	}
 	c, err := a.ReadContent(l.Content)
-	if err != nil || c.Size > maxLesson {
+	if err != nil {
 		return false, err
+	}
+	if c.Size > maxLesson {
+		return false, nil
 	}
 	body, err := a.OpenBody(ctx, c)
 	if err != nil {
@@ -180,5 +196,6 @@ func (t *Trainer) teachMessage(ctx context.Context, l mailstore.Lesson) (learned
 	defer body.Close()
 	// The prefix is left out: it holds the earlier verdict and the account's address.
 	start := int64(len(c.Prefix))
-	return t.rspamd.learnMessage(ctx, t.cfg.Password, l.Junk, io.NewSectionReader(body, start, body.Size()-start), body.Size()-start)
+	text := io.NewSectionReader(body, start, body.Size()-start)
+	return t.rspamd.learnMessage(ctx, t.cfg.Password, l.Junk, text, text.Size())
 }
