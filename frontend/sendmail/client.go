@@ -76,52 +76,76 @@ func ParseArgs(args []string) (*Options, error) {
 			continue
 		}
 		for flags != "" {
-			flag, value := flags[0], ""
+			flag := flags[0]
 			flags = flags[1:]
-			if strings.IndexByte("ABCFLNORVXbefhopqr", flag) >= 0 {
-				value, flags = flags, ""
-				if value == "" && flag != 'q' {
-					if len(args) == 0 {
-						return nil, refuse(exUsage, "-%c needs a value; see altmail help sendmail", flag)
-					}
-					value, args = args[0], args[1:]
-				}
-			} else if strings.IndexByte("GIUimntv", flag) < 0 {
-				return nil, refuse(exUsage, "unknown flag %s; see altmail help sendmail", arg)
-			}
+			value := ""
 			switch {
-			case flag == 'f', flag == 'r':
-				o.From = value
-			case flag == 'F':
-				o.Name = value
-			case flag == 't':
-				o.HeaderRecipients = true
-			case flag == 'i', flag == 'o' && value == "i":
-				o.IgnoreDots = true
-			case flag == 'I', flag == 'q', flag == 'b' && value == "i":
-				o.NoMessage = true
-			case flag == 'b' && value == "s":
-				o.SMTP = true
-			case flag == 'b' && value == "p":
-				return nil, refuse(exUsage, "to see the queue, run altmail queue list")
-			case flag == 'b' && value != "m":
-				return nil, refuse(exUsage, "-b%s is not supported; pass the message on standard input, with -t or recipients", value)
+			case strings.IndexByte(flagsWithoutValue, flag) >= 0:
+			case strings.IndexByte(flagsWithValue, flag) < 0:
+				return nil, refuse(exUsage, "unknown flag %s; see altmail help sendmail", arg)
+			case flags != "" || flag == 'q': // the value of -q is optional
+				value = flags
+				flags = ""
+			case len(args) > 0:
+				value = args[0]
+				args = args[1:]
+			default:
+				return nil, refuse(exUsage, "-%c needs a value; see altmail help sendmail", flag)
+			}
+			if err := o.applyFlag(flag, value); err != nil {
+				return nil, err
 			}
 		}
 	}
-	switch named := len(o.To) > 0 || o.HeaderRecipients; {
-	case named && (o.NoMessage || o.SMTP):
+
+	hasRecipients := len(o.To) > 0 || o.HeaderRecipients
+	needsRecipients := !o.NoMessage && !o.SMTP
+	if hasRecipients && !needsRecipients {
 		return nil, refuse(exUsage, "-bi, -bs, -I and -q take no recipients and no -t; nothing was sent")
-	case !named && !o.NoMessage && !o.SMTP:
+	}
+	if !hasRecipients && needsRecipients {
 		return nil, refuse(exUsage, "name a recipient, such as root, or use -t")
 	}
 	return o, nil
 }
 
+// These are the letters of the flags that ParseArgs accepts.
+const (
+	flagsWithValue    = "ABCFLNORVXbefhopqr"
+	flagsWithoutValue = "GIUimntv"
+)
+
+// applyFlag sets the option of a flag. It ignores the flags that mean nothing here.
+func (o *Options) applyFlag(flag byte, value string) error {
+	switch {
+	case flag == 'f', flag == 'r':
+		o.From = value
+	case flag == 'F':
+		o.Name = value
+	case flag == 't':
+		o.HeaderRecipients = true
+	case flag == 'i', flag == 'o' && value == "i":
+		o.IgnoreDots = true
+	case flag == 'I', flag == 'q', flag == 'b' && value == "i":
+		o.NoMessage = true
+	case flag == 'b' && value == "s":
+		o.SMTP = true
+	case flag == 'b' && value == "p":
+		return refuse(exUsage, "to see the queue, run altmail queue list")
+	case flag == 'b' && value != "m":
+		return refuse(exUsage, "-b%s is not supported; pass the message on standard input, with -t or recipients", value)
+	}
+	return nil
+}
+
+// isFinalDot reports whether a line has only a dot.
+func isFinalDot(line []byte) bool { return string(line) == ".\n" || string(line) == ".\r\n" }
+
 // ReadInput reads a message up to the end of r or, without IgnoreDots, a line with only a dot.
 func (o *Options) ReadInput(r io.Reader) ([]byte, error) {
 	var text []byte
-	chunk, line := make([]byte, 64<<10), 0 // line is the start of the last line
+	chunk := make([]byte, 64<<10)
+	lineStart := 0
 	for len(text) <= maxInput {
 		n, err := r.Read(chunk)
 		for part := range bytes.Lines(chunk[:n]) {
@@ -129,14 +153,15 @@ func (o *Options) ReadInput(r io.Reader) ([]byte, error) {
 			if part[len(part)-1] != '\n' {
 				break
 			}
-			if last := text[line:]; !o.IgnoreDots && (string(last) == ".\n" || string(last) == ".\r\n") {
-				return text[:line], nil
+			if !o.IgnoreDots && isFinalDot(text[lineStart:]) {
+				return text[:lineStart], nil
 			}
-			line = len(text)
+			lineStart = len(text)
 		}
 		if errors.Is(err, io.EOF) {
 			return text, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -212,7 +237,10 @@ func postMessage(ctx context.Context, socket string, m *submission) error {
 
 // statuses maps exit codes to the HTTP statuses that carry them.
 var statuses = map[int]int{
-	exUsage: http.StatusBadRequest, exData: http.StatusUnprocessableEntity, exNoUser: http.StatusNotFound,
-	exUnavailable: http.StatusServiceUnavailable, exConfig: http.StatusPreconditionFailed,
+	exUsage:       http.StatusBadRequest,
+	exData:        http.StatusUnprocessableEntity,
+	exNoUser:      http.StatusNotFound,
+	exUnavailable: http.StatusServiceUnavailable,
+	exConfig:      http.StatusPreconditionFailed,
 	exUnconfirmed: http.StatusGatewayTimeout,
 }

@@ -32,7 +32,8 @@ func normalizeText(text []byte) []byte {
 		if line[0] == '\r' {
 			break
 		}
-		if folded := at > 0 && (line[0] == ' ' || line[0] == '\t'); !folded && !fieldStart.Match(line) {
+		folded := at > 0 && (line[0] == ' ' || line[0] == '\t')
+		if !folded && !fieldStart.Match(line) {
 			return slices.Insert(raw, at, '\r', '\n')
 		}
 		at += len(line)
@@ -62,11 +63,14 @@ func listRecipients(o *Options, raw []byte) (out []mail.Address) {
 		return out
 	}
 	prefix := ""
-	if slices.ContainsFunc([]string{"Resent-To", "Resent-Cc", "Resent-Bcc"}, func(name string) bool { return message.Lookup(raw, name) != nil }) {
-		prefix = "resent-"
+	for _, name := range []string{"Resent-To", "Resent-Cc", "Resent-Bcc"} {
+		if message.Lookup(raw, name) != nil {
+			prefix = "resent-"
+		}
 	}
 	for f := range message.Fields(raw) {
-		if name, ok := strings.CutPrefix(strings.ToLower(string(f.Name)), prefix); ok && (name == "to" || name == "cc" || name == "bcc") {
+		switch strings.ToLower(string(f.Name)) {
+		case prefix + "to", prefix + "cc", prefix + "bcc":
 			out = append(out, parseList(f.Value)...)
 		}
 	}
@@ -93,8 +97,14 @@ func (g origin) formatSender() string {
 // isLocalName reports whether an address names a user of the host.
 func (g origin) isLocalName(address string) bool {
 	at := strings.LastIndexByte(address, '@')
+	if at < 0 {
+		return true
+	}
 	domain := strings.ToLower(address[at+1:])
-	return at < 0 || !strings.Contains(domain, ".") || domain == "localhost.localdomain" || (domain == g.host && !g.hostIsOurs)
+	if !strings.Contains(domain, ".") || domain == "localhost.localdomain" {
+		return true
+	}
+	return domain == g.host && !g.hostIsOurs
 }
 
 // rewriteHeader makes the local user the only originator of a message (P11). The author
@@ -107,7 +117,8 @@ func (g origin) rewriteHeader(raw []byte, o *Options, now time.Time) ([]byte, er
 		return nil, err
 	}
 	var author mail.Address
-	if asked := slices.Concat(parseList(message.Lookup(raw, "From")), parseList([]byte(o.From))); len(asked) > 0 {
+	asked := slices.Concat(parseList(message.Lookup(raw, "From")), parseList([]byte(o.From)))
+	if len(asked) > 0 {
 		author = asked[0]
 	}
 	label, _, _ := strings.Cut(g.host, ".")
@@ -117,7 +128,8 @@ func (g origin) rewriteHeader(raw []byte, o *Options, now time.Time) ([]byte, er
 	if name != "" && name != g.user && len(name) <= 64 && isPlain(name) && !strings.ContainsAny(name, "@=") {
 		from.Name = name + " (" + from.Name + ")"
 	}
-	out := fmt.Appendf(nil, "Received: by %s (altmail, from user %s);\r\n\t%s\r\nFrom: %s\r\n", g.host, g.user, now.Format(time.RFC1123Z), &from)
+	out := fmt.Appendf(nil, "Received: by %s (altmail, from user %s);\r\n\t%s\r\nFrom: %s\r\n",
+		g.host, g.user, now.Format(time.RFC1123Z), &from)
 	if !g.isLocalName(author.Address) && isPlain(author.Address) && message.Lookup(raw, "Reply-To") == nil {
 		out = fmt.Appendf(out, "Reply-To: %s\r\n", &mail.Address{Address: author.Address})
 	}

@@ -46,25 +46,26 @@ type Pickup struct {
 	Log         *slog.Logger
 
 	keys         spoolKeys
-	securedUnder keyring.Epoch // the root key's epoch when keys was copied and published; 0: not yet
+	securedUnder keyring.Epoch // the root key's epoch when keys was copied and published, or 0
 }
 
 // Open creates the spool with its first key. It needs no majority.
 func (p *Pickup) Open() error {
-	for _, dir := range []struct {
-		path string
-		mode fs.FileMode
-	}{{p.Spool, 0o755}, {filepath.Join(p.Spool, dropDir), 0o777 | fs.ModeSticky}} {
-		err := os.MkdirAll(dir.path, 0o700)
-		if err != nil {
-			return err
-		}
-		err = os.Chmod(dir.path, dir.mode)
-		if err != nil {
-			return err
-		}
+	if err := makeDirectory(p.Spool, 0o755); err != nil {
+		return err
+	}
+	if err := makeDirectory(filepath.Join(p.Spool, dropDir), 0o777|fs.ModeSticky); err != nil {
+		return err
 	}
 	return p.loadKeys()
+}
+
+// makeDirectory creates a directory unless it exists, and sets its mode whatever the umask is.
+func makeDirectory(path string, mode fs.FileMode) error {
+	if err := os.MkdirAll(path, 0o700); err != nil {
+		return err
+	}
+	return os.Chmod(path, mode)
 }
 
 // Run empties the spool until ctx ends. Open must have succeeded.
@@ -227,6 +228,8 @@ func (p *Pickup) openMessage(sealed []byte) (*keptHeader, error) {
 	}
 	line, text, _ := bytes.Cut(plain, []byte("\n"))
 	h := &keptHeader{submission: submission{text: text}}
-	err = json.Unmarshal(line, h)
-	return h, err
+	if err := json.Unmarshal(line, h); err != nil {
+		return nil, fmt.Errorf("decode the arguments: %w", err)
+	}
+	return h, nil
 }

@@ -101,16 +101,18 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	user := cleanUser(s.User(r.Context()))
 	w.Header().Set("Connection", "close")
 	conn := http.NewResponseController(w)
-	err := conn.SetWriteDeadline(time.Now().Add(sendTime))
-	if err == nil {
-		err = s.acceptMessage(conn, r, user)
-	}
-	if err == nil {
-		w.WriteHeader(http.StatusNoContent)
+	if err := s.acceptMessage(conn, r, user); err != nil {
+		writeRefusal(w, conn, err)
 		return
 	}
+	w.WriteHeader(http.StatusNoContent)
+}
+
+// writeRefusal answers a request that has failed.
+func writeRefusal(w http.ResponseWriter, conn *http.ResponseController, err error) {
 	// Otherwise net/http would wait for the rest of the message, outside the user's share.
-	e, ok := errors.AsType[*Error](errors.Join(err, conn.SetReadDeadline(time.Now())))
+	deadlineErr := conn.SetReadDeadline(time.Now())
+	e, ok := errors.AsType[*Error](errors.Join(err, deadlineErr))
 	if !ok {
 		e = &Error{exUnconfirmed, "the cluster did not confirm the message; see altmail cluster status: " + err.Error()}
 	}
@@ -118,6 +120,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *Server) acceptMessage(conn *http.ResponseController, r *http.Request, user string) error {
+	if err := conn.SetWriteDeadline(time.Now().Add(sendTime)); err != nil {
+		return err
+	}
 	own := s.findShare(user)
 	busy := refuse(exUnavailable, "the node is busy with other mail of the user %s; nothing was sent", user)
 	defer own.waiting.Add(-1)
@@ -138,7 +143,10 @@ func (s *Server) acceptMessage(conn *http.ResponseController, r *http.Request, u
 		return err
 	}
 	text, err := io.ReadAll(r.Body)
-	if err := errors.Join(err, conn.SetReadDeadline(time.Time{})); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := conn.SetReadDeadline(time.Time{}); err != nil {
 		return err
 	}
 	q := r.URL.Query()
@@ -161,7 +169,8 @@ func (s *Server) submitMessage(ctx context.Context, cfg Settings, user string, l
 		return err
 	}
 	if !limit.AllowN(time.Now(), len(to)) {
-		return refuse(exUnavailable, "the user %s has reached the limit of %d recipients and one more per minute; nothing was sent. For more, submit with an account on port 465", user, maxRecipients)
+		return refuse(exUnavailable, "the user %s has reached the limit of %d recipients and one more per minute; "+
+			"nothing was sent. For more, submit with an account on port 465", user, maxRecipients)
 	}
 	if !slices.ContainsFunc(to, func(a mailstore.Addressee) bool { return !s.isUnknown(ctx, a.Address) }) {
 		return refuse(exNoUser, "%s does not exist; nothing was sent", to[0].Address)
@@ -187,24 +196,27 @@ func deriveOp(g origin, id string) (op cluster.OpID) {
 }
 
 // findOrigin returns the postmaster's account and the names for a user's mail.
-func (s *Server) findOrigin(ctx context.Context, cfg Settings, user string) (_ mailstore.AccountID, g origin, err error) {
+func (s *Server) findOrigin(ctx context.Context, cfg Settings, user string) (mailstore.AccountID, origin, error) {
 	if err := s.Lookup.SyncDirectory(ctx); err != nil {
-		return 0, g, err
+		return 0, origin{}, err
 	}
 	t, err := s.Lookup.Postmaster()
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		return 0, g, refuse(exConfig, "local mail needs a default postmaster; choose one with altmail domain postmaster")
-	} else if err != nil {
-		return 0, g, err
+		return 0, origin{}, refuse(exConfig, "local mail needs a default postmaster; choose one with altmail domain postmaster")
+	}
+	if err != nil {
+		return 0, origin{}, err
 	}
 	a, err := s.Lookup.Open(ctx, t.Account)
 	if err != nil {
-		return 0, g, err
+		return 0, origin{}, err
 	}
-	g = origin{user: user, host: strings.ToLower(cfg.Host), domain: lookup.RecipientDomain(a.Address())}
-	if ours, err := s.Lookup.HasDomain(ctx, cfg.Domain); err != nil {
-		return 0, g, err
-	} else if ours {
+	g := origin{user: user, host: strings.ToLower(cfg.Host), domain: lookup.RecipientDomain(a.Address())}
+	ours, err := s.Lookup.HasDomain(ctx, cfg.Domain)
+	if err != nil {
+		return 0, origin{}, err
+	}
+	if ours {
 		g.domain = cfg.Domain
 	}
 	g.operator = cfg.Contact
@@ -212,7 +224,10 @@ func (s *Server) findOrigin(ctx context.Context, cfg Settings, user string) (_ m
 		g.operator = "postmaster@" + g.domain
 	}
 	g.hostIsOurs, err = s.Lookup.HasDomain(ctx, g.host)
-	return t.Account, g, err
+	if err != nil {
+		return 0, origin{}, err
+	}
+	return t.Account, g, nil
 }
 
 // resolveRecipients returns the distinct recipients of the envelope.
@@ -227,7 +242,7 @@ func (g origin) resolveRecipients(list []mail.Address) (to []mailstore.Addressee
 		local := a.Address[:strings.LastIndexByte(a.Address, '@')]
 		domain := lookup.RecipientDomain(a.Address)
 		address := local + "@" + domain
-		if parsed, err := mail.ParseAddress(address); err != nil || parsed.Address != address || len(address) > 254 || !isPlain(address) {
+		if !isValidAddress(address) {
 			return nil, refuse(exData, "%q is not a mail address; nothing was sent", a.Address)
 		}
 		if !slices.ContainsFunc(to, func(b mailstore.Addressee) bool { return b.Address == address }) {
@@ -237,14 +252,33 @@ func (g origin) resolveRecipients(list []mail.Address) (to []mailstore.Addressee
 	return to, nil
 }
 
+// isValidAddress reports whether an address can be sent as it is, without quotes.
+func isValidAddress(address string) bool {
+	const maxAddress = 254 // RFC 5321 section 4.5.3.1.3
+	parsed, err := mail.ParseAddress(address)
+	if err != nil {
+		return false
+	}
+	return parsed.Address == address && len(address) <= maxAddress && isPlain(address)
+}
+
 // isUnknown reports whether the cluster certainly lacks an address of its own domains. The queue
 // retries or returns what cannot be delivered, so one recipient does not keep mail from the others.
 func (s *Server) isUnknown(ctx context.Context, address string) bool {
 	at := strings.LastIndexByte(address, '@')
 	ours, err := s.Lookup.LocalDomain(address[at+1:])
-	if ours && err == nil {
-		_, err = s.Directory.Route(ctx, address[:at], address[at+1:], 0)
+	if err != nil {
+		return isAddressError(err)
 	}
+	if !ours {
+		return false
+	}
+	_, err = s.Directory.Route(ctx, address[:at], address[at+1:], 0)
+	return isAddressError(err)
+}
+
+// isAddressError reports whether an error means that an address does not or cannot exist.
+func isAddressError(err error) bool {
 	return errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName)
 }
 
@@ -273,9 +307,11 @@ func (s *Server) queueMessage(ctx context.Context, op cluster.OpID, account mail
 	_, _, err = s.Commit.Send(ctx, op, &m, out, nil)
 	if errors.Is(err, mailstore.ErrOverQuota) {
 		return refuse(exUnavailable, "too much local mail waits in the queue; nothing was sent. See altmail queue list")
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
-	s.MailLog.Line("local mail queued", slog.String("user", g.user), slog.Int("recipients", len(to)), slog.Int("size", len(raw)))
+	s.MailLog.Line("local mail queued", slog.String("user", g.user),
+		slog.Int("recipients", len(to)), slog.Int("size", len(raw)))
 	return nil
 }

@@ -14,14 +14,19 @@ import (
 func (o *Options) ServeSMTP(in io.Reader, out io.Writer, send func(*Options, []byte) error) error {
 	r := bufio.NewReader(in)
 	var m *Options // the open transaction
-	for reply := "220 localhost ESMTP altmail"; ; {
-		if _, err := fmt.Fprintf(out, "%s\r\n", reply); err != nil || strings.HasPrefix(reply, "221") {
+	reply := "220 localhost ESMTP altmail"
+	for {
+		if _, err := fmt.Fprintf(out, "%s\r\n", reply); err != nil {
 			return err
+		}
+		if strings.HasPrefix(reply, "221") {
+			return nil
 		}
 		line, err := r.ReadSlice('\n')
 		if errors.Is(err, io.EOF) {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return refuse(exData, "could not read an SMTP command: %v", err)
 		}
 		verb, argument, _ := strings.Cut(strings.TrimSpace(string(line)), " ")
@@ -29,7 +34,8 @@ func (o *Options) ServeSMTP(in io.Reader, out io.Writer, send func(*Options, []b
 		verb = strings.ToUpper(verb)
 		switch {
 		case verb == "EHLO":
-			m, reply = nil, "250-localhost\r\n250 8BITMIME"
+			m = nil
+			reply = "250-localhost\r\n250 8BITMIME"
 		case verb == "HELO", verb == "RSET":
 			m = nil
 		case verb == "NOOP":
@@ -53,7 +59,8 @@ func (o *Options) ServeSMTP(in io.Reader, out io.Writer, send func(*Options, []b
 			if err != nil {
 				return refuse(exData, "could not read the message: %v", err)
 			}
-			m, reply = nil, formatReply(send(m, text))
+			reply = formatReply(send(m, text))
+			m = nil
 		case verb == "MAIL", verb == "RCPT", verb == "DATA":
 			reply = "503 the order is MAIL, RCPT, DATA"
 		default:
@@ -63,20 +70,22 @@ func (o *Options) ServeSMTP(in io.Reader, out io.Writer, send func(*Options, []b
 }
 
 // readData reads the message that follows DATA. Local programs often end their lines with LF alone.
-func readData(r *bufio.Reader) (text []byte, err error) {
-	for lineStart := true; len(text) <= maxInput; lineStart = err == nil {
-		var part []byte
-		part, err = r.ReadSlice('\n')
+func readData(r *bufio.Reader) ([]byte, error) {
+	var text []byte
+	lineStart := true
+	for len(text) <= maxInput {
+		part, err := r.ReadSlice('\n')
 		if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
 			return nil, err
 		}
 		if lineStart {
-			if string(part) == ".\n" || string(part) == ".\r\n" {
+			if isFinalDot(part) {
 				return text, nil
 			}
 			part = bytes.TrimPrefix(part, []byte("."))
 		}
 		text = append(text, part...)
+		lineStart = !errors.Is(err, bufio.ErrBufferFull)
 	}
 	return nil, fmt.Errorf("it is larger than %d MiB", maxInput>>20)
 }

@@ -87,7 +87,8 @@ func checkSpoolLimits(spool string, owner uint32, size int) error {
 	if err != nil {
 		return err
 	}
-	count, total := 1, int64(size)
+	count := 1
+	total := int64(size)
 	for _, f := range files {
 		if f.owner == owner {
 			count++
@@ -137,7 +138,7 @@ func keepMessage(spool string, m *submission) error {
 func sealMessage(key string, h keptHeader) ([]byte, error) {
 	recipient, err := age.ParseX25519Recipient(key)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the spool's key: %w", err)
 	}
 	var sealed bytes.Buffer
 	w, err := age.Encrypt(&sealed, recipient)
@@ -152,8 +153,10 @@ func sealMessage(key string, h keptHeader) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = w.Close()
-	return sealed.Bytes(), err
+	if err := w.Close(); err != nil {
+		return nil, err
+	}
+	return sealed.Bytes(), nil
 }
 
 // fillFile writes and syncs a file. It sets the mode only once all data is written.

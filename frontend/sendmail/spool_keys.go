@@ -147,7 +147,7 @@ func (p *Pickup) adoptKeys(stored []byte) error {
 	var keys spoolKeys
 	err := json.Unmarshal(stored, &keys)
 	if err != nil {
-		return err
+		return fmt.Errorf("decode the spool's keys: %w", err)
 	}
 	return p.storeKeys(keys)
 }
