@@ -88,18 +88,12 @@ func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, 
 		// The state time keeps a jump of the clock from expiring the address (H21).
 		now := min(cfg.now().UnixMilli(), int64(out.Lookup.Time(cluster.Directory)))
 		a, err := out.Lookup.Returned(ctx, local, domain, time.UnixMilli(now))
-		if err == nil {
-			r.returned = true
-			r.probe = tx.from != ""
-			if r.probe {
-				return nil
-			}
-			local, domain, _ = splitPath(a.Address())
-			r.Recipient, err = cfg.Directory.Route(ctx, local, domain, size)
+		switch {
+		case errors.Is(err, mailstore.ErrNoAddress): // it is no return path
+		case err != nil:
 			return err
-		}
-		if !errors.Is(err, mailstore.ErrNoAddress) {
-			return err
+		default:
+			return s.routeReturned(ctx, tx, r, a, size)
 		}
 	}
 	r.Recipient, err = cfg.Directory.Route(ctx, local, domain, size)
@@ -114,6 +108,18 @@ func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, 
 		return err
 	}
 	return r.readForwards(ctx, tx)
+}
+
+// routeReturned resolves a recipient that is the return path of mail that an account forwarded.
+func (s *session) routeReturned(ctx context.Context, tx *transaction, r *rcpt, a *lookup.Account, size int64) (err error) {
+	r.returned = true
+	r.probe = tx.from != ""
+	if r.probe {
+		return nil
+	}
+	local, domain, _ := splitPath(a.Address())
+	r.Recipient, err = s.srv.config().Directory.Route(ctx, local, domain, size)
+	return err
 }
 
 // readForwards finds the outside targets of a local recipient, and what their copies need.

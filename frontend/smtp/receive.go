@@ -194,25 +194,37 @@ func (s *session) receiveMessage(t *intake, r io.Reader) error {
 
 // readMessage is receiveMessage without the rate limits.
 func (s *session) readMessage(t *intake, r io.Reader) error {
-	l := s.link
 	// Decide by the reader's type, not by the current command. After an empty chunk the
 	// next command may already be current, and both would read the link.
-	if _, chunks := r.(*io.PipeReader); !chunks {
-		if err := l.readData(t); err != nil {
+	if _, chunked := r.(*io.PipeReader); chunked {
+		_, err := io.Copy(t, r)
+		if t.err != nil {
+			return t.err
+		}
+		if err != nil {
 			return errBroken
 		}
-		// The engine's own reader sees an empty message.
-		if n, err := io.Copy(io.Discard, r); err != nil || n != 0 {
-			l.mute()
-			return errBroken
-		}
-		if t.err != nil && l.took > t.limit {
-			return errTooBig // even if memory ran out first: a retry cannot help
-		}
-	} else if _, err := io.Copy(t, r); err != nil && t.err == nil {
-		return errBroken
+	} else if err := s.readFromLink(t, r); err != nil {
+		return err
 	}
 	// This returns an earlier refusal, and gives an empty message its buffer.
 	_, err := t.Write(nil)
 	return err
+}
+
+// readFromLink reads the message that follows DATA. r is the engine's own reader, which sees an
+// empty message.
+func (s *session) readFromLink(t *intake, r io.Reader) error {
+	l := s.link
+	if err := l.readData(t); err != nil {
+		return errBroken
+	}
+	if n, err := io.Copy(io.Discard, r); err != nil || n != 0 {
+		l.mute()
+		return errBroken
+	}
+	if t.err != nil && l.took > t.limit {
+		return errTooBig // even if memory ran out first: a retry cannot help
+	}
+	return nil
 }
