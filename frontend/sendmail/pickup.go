@@ -3,6 +3,7 @@ package sendmail
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -131,7 +132,7 @@ func (p *Pickup) pickUpFile(ctx context.Context, f keptFile) error {
 	}
 	m, err := p.readFile(f)
 	if errors.As(err, new(*age.NoIdentityMatchError)) {
-		m, err = describeLoss(f), nil
+		return p.setAside(ctx, f)
 	}
 	if errors.Is(err, errInvalid) {
 		p.Log.Warn("removing a file from the spool of local mail", "uid", f.owner, "err", err)
@@ -140,6 +141,34 @@ func (p *Pickup) pickUpFile(ctx context.Context, f keptFile) error {
 	if err != nil {
 		return err
 	}
+	if err := p.queueKept(ctx, f, m); err != nil {
+		return err
+	}
+	return os.Remove(f.path)
+}
+
+// setAside informs the operator of a message for which this node has no key, and moves its file to
+// unreadableDir. The host's former data directory may still have the key.
+func (p *Pickup) setAside(ctx context.Context, f keptFile) error {
+	dir := filepath.Join(p.Spool, unreadableDir)
+	if err := makeDirectory(dir, 0o700); err != nil {
+		return err
+	}
+	if err := p.queueKept(ctx, f, describeUnreadable(f, p.Spool)); err != nil {
+		return err
+	}
+	// A user chooses the name of a file, and must not be able to replace that of another user.
+	path := filepath.Join(dir, rand.Text())
+	if err := os.Rename(f.path, path); err != nil {
+		return err
+	}
+	p.Log.Error("could not decrypt a message in the spool of local mail; it is set aside", "uid", f.owner, "file", path)
+	return nil
+}
+
+// queueKept queues a message as mail of a file's owner. If it can never be sent, the operator
+// gets the reason instead.
+func (p *Pickup) queueKept(ctx context.Context, f keptFile, m *submission) error {
 	name, err := findUser(f.owner)
 	if err != nil {
 		return err
@@ -153,12 +182,9 @@ func (p *Pickup) pickUpFile(ctx context.Context, f keptFile) error {
 	err = p.Server.submitMessage(ctx, cfg, name, limit, m)
 	refusal, ok := errors.AsType[*Error](err)
 	if ok && slices.Contains([]int{exUsage, exData, exNoUser}, refusal.Code) {
-		err = p.Server.submitMessage(ctx, cfg, name, limit, describeRefusal(m, refusal))
+		return p.Server.submitMessage(ctx, cfg, name, limit, describeRefusal(m, refusal))
 	}
-	if err != nil {
-		return err
-	}
-	return os.Remove(f.path)
+	return err
 }
 
 func findUser(id uint32) (string, error) {
@@ -181,12 +207,16 @@ func describeRefusal(m *submission, refusal *Error) *submission {
 	return &submission{ID: m.ID, Options: &Options{To: []string{"root"}}, text: text}
 }
 
-// describeLoss returns a mail to the operator in place of a message whose key is lost.
-func describeLoss(f keptFile) *submission {
-	text := "Subject: Local mail was lost\n\n" +
+// describeUnreadable returns a mail to the operator in place of a message whose key this node lacks.
+func describeUnreadable(f keptFile, spool string) *submission {
+	text := "Subject: Local mail cannot be read\n\n" +
 		"A message with the sender and date of this one waited while this node was down.\n" +
-		"It can no longer be decrypted, because the node's data directory was replaced,\n" +
-		"and the cluster is another one, or was restored from a backup that lacks the key.\n"
+		"It cannot be decrypted, because the node's data directory was replaced,\n" +
+		"and the cluster is another one, or was restored from a backup that lacks the key.\n\n" +
+		"Its file is now in " + filepath.Join(spool, unreadableDir) + ".\n" +
+		"If you still have the former data directory, stop this node, move the file back to\n" +
+		filepath.Join(spool, dropDir) + " and start the former node, which sends it.\n" +
+		"Otherwise the message is lost, and you can delete the file.\n"
 	return &submission{ID: f.Name(), Options: &Options{To: []string{"root"}}, text: []byte(text)}
 }
 

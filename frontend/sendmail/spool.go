@@ -22,6 +22,8 @@ const (
 	defaultSpool = "/var/spool/altmail-sendmail"
 	keyFile      = "key"
 	dropDir      = "drop"
+	// unreadableDir keeps the messages for which the node has no key. Only the operator empties it.
+	unreadableDir = "unreadable"
 
 	// keptMode marks a complete message. It is unusual, so that a user cannot pass off some other
 	// file of another owner as that owner's mail.
