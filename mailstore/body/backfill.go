@@ -147,7 +147,8 @@ func (g *group) handleUnpinned(refs []cluster.BodyRef) {
 	}
 }
 
-func (b *backfill) until(d uint64) {
+// requireApplied keeps the group from being complete until index d is applied.
+func (b *backfill) requireApplied(d uint64) {
 	b.mu.Lock()
 	b.gone = max(b.gone, d)
 	b.mu.Unlock()
@@ -346,7 +347,9 @@ func (g *group) claimFill() bool {
 	b := &g.back
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.busy || (len(b.missing) == 0 && (b.scanned || b.live == nil)) {
+	mustScan := !b.scanned && b.live != nil
+	hasWork := len(b.missing) > 0 || mustScan
+	if b.busy || !hasWork {
 		return false
 	}
 	b.busy = true
@@ -377,7 +380,7 @@ func (g *group) fetchDue(ctx context.Context) {
 		}
 		shares := make([][]cluster.BodyRef, peers)
 		for _, r := range refs {
-			i := int(r.ID[31]) % peers
+			i := int(r.ID[len(r.ID)-1]) % peers
 			shares[i] = append(shares[i], r)
 		}
 		for i, share := range shares {
@@ -388,9 +391,10 @@ func (g *group) fetchDue(ctx context.Context) {
 	}
 }
 
+// fillShare asks the members in turn for bodies, and postpones those that none supplies.
 func (g *group) fillShare(ctx context.Context, turn int, index uint64, refs []cluster.BodyRef) {
 	asked := len(refs)
-	sure := true
+	allAnswered := true
 	for _, peer := range g.fetchSources(cluster.NodeID{}, turn) {
 		if len(refs) == 0 || ctx.Err() != nil {
 			break
@@ -398,13 +402,13 @@ func (g *group) fillShare(ctx context.Context, turn int, index uint64, refs []cl
 		var err error
 		refs, err = g.fetchInto(ctx, g.s.net.backPulls, peer, index, refs)
 		if err != nil {
-			sure = false
+			allAnswered = false
 			g.s.stats.pullFailed.Add(1)
 			g.s.log.Debug("backfill failed", "group", g.id, "peer", peer, "err", err)
 		}
 	}
 	g.s.stats.backfilled.Add(uint64(asked - len(refs)))
-	if len(refs) > 0 && sure && ctx.Err() == nil {
+	if len(refs) > 0 && allAnswered && ctx.Err() == nil {
 		g.s.stats.noGive.Add(1)
 	}
 	now := time.Now()
@@ -413,7 +417,8 @@ func (g *group) fillShare(ctx context.Context, turn int, index uint64, refs []cl
 	defer b.mu.Unlock()
 	for _, r := range refs {
 		if l := b.missing[r.ID]; l != nil {
-			l.next = now.Add(min(backfillRest<<min(l.tries, 6), backfillMaxGap))
+			backoff := backfillRest << min(l.tries, 6)
+			l.next = now.Add(min(backoff, backfillMaxGap))
 			l.tries++
 		}
 	}
@@ -428,11 +433,12 @@ func (g *group) stillWanted(refs []cluster.BodyRef, index uint64) []cluster.Body
 		_, here := g.tab.get(keyOf(r.ID))
 		pinned := g.pins[r.ID] > 0 // an entry still to be applied names it
 		g.mu.Unlock()
+		dead := false
 		if !here && !pinned && applied >= index {
-			ref, err := g.s.opts.Live.Referenced(g.id, r.ID)
-			here = err == nil && !ref
+			referenced, err := g.s.opts.Live.Referenced(g.id, r.ID)
+			dead = err == nil && !referenced
 		}
-		if here {
+		if here || dead {
 			g.back.dequeueBody(r.ID)
 			continue
 		}

@@ -45,10 +45,10 @@ func (h *holed) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, nil
 }
 
-// lookAgain rereads a segment that had holes when it was scanned and saves the bodies
+// rereadHoles rereads a segment that had holes when it was scanned and saves the bodies
 // found in them. lost is set if a hole is still unreadable and may hold a missing
 // body.
-func (g *group) lookAgain(ctx context.Context, f vfs.File, seg *segment, pace *rate.Limiter) (lost bool, err error) {
+func (g *group) rereadHoles(ctx context.Context, f vfs.File, seg *segment, pace *rate.Limiter) (lost bool, err error) {
 	g.mu.Lock()
 	holes := seg.holes
 	g.mu.Unlock()
@@ -67,9 +67,11 @@ func (g *group) lookAgain(ctx context.Context, f vfs.File, seg *segment, pace *r
 	}
 	lost = len(sc.holes) > 0
 	for _, e := range append(sc.index.entries, sc.last...) {
-		if ok, err := g.saveRescued(ctx, f, seg, e, pace); err != nil {
+		ok, err := g.saveRescued(ctx, f, seg, e, pace)
+		if err != nil {
 			return false, err
-		} else if !ok {
+		}
+		if !ok {
 			lost = true
 		}
 	}

@@ -55,7 +55,8 @@ func (g *group) hasUnrecordedDead(ctx context.Context, seg *segment) (bool, erro
 	entries, err := g.listRecords(seg)
 	if errors.Is(err, errSegmentGone) {
 		return false, nil // reclaim already rewrote the segment and kept only live bodies
-	} else if err != nil {
+	}
+	if err != nil {
 		return false, fmt.Errorf("find unreferenced bodies: %w", err)
 	}
 	for _, e := range entries {

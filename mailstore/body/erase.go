@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"time"
 
@@ -39,7 +40,8 @@ func (g *group) eraseSegments(ctx context.Context, pace *rate.Limiter, done *Rec
 		case errors.Is(err, errors.ErrUnsupported):
 			return overdue, nil
 		case !errors.Is(err, errInUse) && !errors.Is(err, cluster.ErrNoSpace) && !diskfull.Is(err):
-			g.s.log.Warn("could not erase in place; the segment will be rewritten", "group", g.id, "segment", seg.seq, "err", err)
+			g.s.log.Warn("could not erase in place; the segment will be rewritten",
+				"group", g.id, "segment", seg.seq, "err", err)
 		}
 	}
 	return overdue, nil
@@ -58,11 +60,16 @@ func (g *group) segmentsToErase() (list []*segment, overdue map[*segment]bool) {
 		if g.isErasureOverdue(seg, now) {
 			overdue[seg] = true
 		}
-		switch {
-		case !seg.indexed || seg.count == 0 || seg.isDamaged():
-		case seg.logged > renewed: // a replay of the journal would restore the bytes
-		case short && seg.size-segHeaderLen > seg.live+seg.erased, // a rewrite may find no space
-			overdue[seg] && !seg.isMostlyDead():
+		if !seg.indexed || seg.count == 0 || seg.isDamaged() {
+			continue
+		}
+		if seg.logged > renewed {
+			continue // a replay of the journal would restore the bytes
+		}
+		hasDeadBytes := seg.size-segHeaderLen > seg.live+seg.erased
+		needsSpace := short && hasDeadBytes // a rewrite may find no space
+		isDue := overdue[seg] && !seg.isMostlyDead()
+		if needsSpace || isDue {
 			list = append(list, seg)
 		}
 	}
@@ -102,6 +109,7 @@ func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limit
 	if err := waitBytes(ctx, pace, len(raw)); err != nil {
 		return 0, err
 	}
+
 	begun := time.Now()
 	live, dead, late, err := g.splitRecords(seg, x.entries)
 	if err != nil {
@@ -109,24 +117,20 @@ func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limit
 	}
 	gaps := findGaps(live, st.Size())
 	erased := st.Size() - segHeaderLen - sumRecords(live)
-	if stray := x.hasStrayBytes(st.Size()); stray || len(dead) > 0 {
+	stray := x.hasStrayBytes(st.Size())
+	if stray || len(dead) > 0 {
 		cleared := eraseIndexEntries(raw, dead, x.erased)
 		if err := g.patchIndex(seg, raw, cleared); err != nil {
 			return 0, err
 		}
 		for _, gap := range gaps {
 			// Earlier holes are left alone, because each punch writes the blocks at its ends.
-			if i, _ := slices.BinarySearch(dead, uint32(gap.off)); !stray && (i == len(dead) || int64(dead[i]) >= gap.end) {
+			if !stray && !gap.containsAny(dead) {
 				continue
 			}
-			written := gap.countPartialBlocks() * blockSize
-			if err := waitBytes(ctx, pace, written); err != nil {
+			if err := g.punchGap(ctx, f, gap, pace); err != nil {
 				return 0, err
 			}
-			if err := g.s.opts.PunchHole(f, gap.off, gap.end-gap.off); err != nil {
-				return 0, fmt.Errorf("punching a hole: %w", err)
-			}
-			g.s.stats.reclaimWritten.Add(uint64(written))
 		}
 		if err := f.Sync(); err != nil {
 			return 0, g.s.fail(fmt.Errorf("syncing a segment: %w", err))
@@ -135,6 +139,7 @@ func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limit
 			return 0, err
 		}
 	}
+
 	sparse := sumWholeBlocks(gaps, int64(x.valid))
 	g.mu.Lock()
 	freed = sparse - seg.sparse
@@ -150,6 +155,19 @@ func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limit
 	g.s.space.forgetMeasurement()
 	g.s.stats.reclaimedBytes.Add(uint64(max(0, freed)))
 	return freed, nil
+}
+
+// punchGap punches a hole over a gap of a segment file.
+func (g *group) punchGap(ctx context.Context, f vfs.File, p gap, pace *rate.Limiter) error {
+	written := p.countPartialBlocks() * blockSize
+	if err := waitBytes(ctx, pace, written); err != nil {
+		return err
+	}
+	if err := g.s.opts.PunchHole(f, p.off, p.end-p.off); err != nil {
+		return fmt.Errorf("punching a hole: %w", err)
+	}
+	g.s.stats.reclaimWritten.Add(uint64(written))
+	return nil
 }
 
 // splitRecords returns the live records of seg and the sorted offsets of the dead ones.
@@ -193,20 +211,30 @@ func (g *group) patchIndex(seg *segment, old, next []byte) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	g.indexMu.Lock()
-	for off := 0; off < len(next) && err == nil; off += blockSize {
-		end := min(off+blockSize, len(next))
-		if end > len(next)-4 || !bytes.Equal(old[off:end], next[off:end]) {
-			_, err = f.WriteAt(bytes.Clone(next[off:end]), int64(off)) // a vfs.File may change the slice
-			g.s.stats.reclaimWritten.Add(blockSize)
-		}
-	}
-	g.indexMu.Unlock()
-	if err != nil {
+	if err := g.writeChangedBlocks(f, old, next); err != nil {
 		return g.s.smallWriteError(fmt.Errorf("changing an index: %w", err))
 	}
 	if err := f.SyncData(); err != nil {
 		return g.s.fail(fmt.Errorf("syncing an index: %w", err))
+	}
+	return nil
+}
+
+// writeChangedBlocks does the writes of patchIndex.
+func (g *group) writeChangedBlocks(f vfs.File, old, next []byte) error {
+	g.indexMu.Lock()
+	defer g.indexMu.Unlock()
+	for off := 0; off < len(next); off += blockSize {
+		end := min(off+blockSize, len(next))
+		hasChecksum := end > len(next)-crc32.Size
+		if !hasChecksum && bytes.Equal(old[off:end], next[off:end]) {
+			continue
+		}
+		g.s.stats.reclaimWritten.Add(blockSize)
+		block := bytes.Clone(next[off:end]) // a vfs.File may change the slice
+		if _, err := f.WriteAt(block, int64(off)); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -230,6 +258,12 @@ func findGaps(records []indexEntry, size int64) (gaps []gap) {
 	return gaps
 }
 
+// containsAny reports whether one of the sorted offsets lies in the gap.
+func (p gap) containsAny(offsets []uint32) bool {
+	i, _ := slices.BinarySearch(offsets, uint32(p.off))
+	return i < len(offsets) && int64(offsets[i]) < p.end
+}
+
 // countPartialBlocks returns how many blocks the gap shares with its neighbors, at most.
 func (p gap) countPartialBlocks() int {
 	if p.off/blockSize == p.end/blockSize {
@@ -241,7 +275,11 @@ func (p gap) countPartialBlocks() int {
 // sumWholeBlocks returns the bytes below limit that holes over the gaps free.
 func sumWholeBlocks(gaps []gap, limit int64) (n int64) {
 	for _, p := range gaps {
-		n += max(0, min(p.end, limit)/blockSize-(p.off+blockSize-1)/blockSize) * blockSize
+		first := (p.off + blockSize - 1) / blockSize
+		end := min(p.end, limit) / blockSize
+		if end > first {
+			n += (end - first) * blockSize
+		}
 	}
 	return n
 }

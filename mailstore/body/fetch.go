@@ -52,7 +52,9 @@ func bundleSize(refs []cluster.BodyRef) (n int, total int64) {
 // fetchInto fetches bodies from a peer and stores them. It returns those it
 // could not get; err says why if the peer or the disk failed. Bodies the peer
 // proves to be gone for the entry at index are noted as such and not returned.
-func (g *group) fetchInto(ctx context.Context, sem *semaphore.Weighted, peer cluster.NodeID, index uint64, want []cluster.BodyRef) (left []cluster.BodyRef, err error) {
+func (g *group) fetchInto(
+	ctx context.Context, sem *semaphore.Weighted, peer cluster.NodeID, index uint64, want []cluster.BodyRef,
+) (left []cluster.BodyRef, err error) {
 	for len(want) > 0 {
 		n, total := bundleSize(want)
 		cur, rest := want[:n], want[n:]
@@ -91,7 +93,9 @@ func pauseBackfill(ctx context.Context, worked time.Duration) {
 
 // fetchBundle fetches one bundle. The bodies in again can be requested from the same
 // peer immediately; those in missed cannot.
-func (g *group) fetchBundle(ctx context.Context, peer cluster.NodeID, index uint64, refs []cluster.BodyRef) (again, missed []cluster.BodyRef, err error) {
+func (g *group) fetchBundle(
+	ctx context.Context, peer cluster.NodeID, index uint64, refs []cluster.BodyRef,
+) (again, missed []cluster.BodyRef, err error) {
 	items := make([]fetchItem, len(refs))
 	for i := range refs {
 		items[i] = fetchItem{id: refs[i].ID, max: maxRange}
@@ -146,7 +150,9 @@ func (g *group) fetchBundle(ctx context.Context, peer cluster.NodeID, index uint
 }
 
 // fetchRest fetches the ranges after the first of a large body.
-func (g *group) fetchRest(ctx context.Context, peer cluster.NodeID, index uint64, ref cluster.BodyRef, first []byte) ([]byte, error) {
+func (g *group) fetchRest(
+	ctx context.Context, peer cluster.NodeID, index uint64, ref cluster.BodyRef, first []byte,
+) ([]byte, error) {
 	data := make([]byte, 0, ref.Size)
 	data = append(data, first...)
 	for len(data) < int(ref.Size) {
@@ -188,7 +194,10 @@ func (s *Store) Fetch(ctx context.Context, group cluster.GroupID, ref cluster.Bo
 		if ctx.Err() != nil {
 			return nil, fmt.Errorf("reading from a member: %w", ctx.Err())
 		}
-		if errors.Is(err, cluster.ErrGone) || (!errors.Is(cause, cluster.ErrGone) && !errors.Is(err, cluster.ErrNotHere)) {
+		// A proof that the body is gone outranks a failure, which outranks ErrNotHere.
+		if errors.Is(err, cluster.ErrGone) {
+			cause = err
+		} else if !errors.Is(cause, cluster.ErrGone) && !errors.Is(err, cluster.ErrNotHere) {
 			cause = err
 		}
 	}
@@ -208,11 +217,12 @@ func (g *group) fetchOne(ctx context.Context, peer cluster.NodeID, index uint64,
 			return nil, err
 		}
 		data, size, err := g.fetchData(ctx, peer, index, ref)
-		if err != nil || data == nil {
+		if err != nil {
 			sem.Release(weight)
-			if err != nil {
-				return nil, err
-			}
+			return nil, err
+		}
+		if data == nil {
+			sem.Release(weight)
 			ref.Size = size // the size is now known
 			continue
 		}
@@ -238,7 +248,9 @@ func (g *group) fetchOne(ctx context.Context, peer cluster.NodeID, index uint64,
 
 // fetchData returns the body, or only its size if that was not known and is
 // more than one range.
-func (g *group) fetchData(ctx context.Context, peer cluster.NodeID, index uint64, ref cluster.BodyRef) ([]byte, uint32, error) {
+func (g *group) fetchData(
+	ctx context.Context, peer cluster.NodeID, index uint64, ref cluster.BodyRef,
+) ([]byte, uint32, error) {
 	states, err := g.callFetch(ctx, peer, index, []fetchItem{{id: ref.ID, max: maxRange}})
 	if err != nil {
 		return nil, 0, err

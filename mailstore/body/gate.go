@@ -24,7 +24,9 @@ type waiter struct {
 // Ensure first waits for pushes and pulls the remaining bodies after a short grace
 // period. Pulls continue after ctx ends, so a body that takes longer than one RPC
 // timeout still arrives.
-func (s *Store) Ensure(ctx context.Context, group cluster.GroupID, from cluster.NodeID, index uint64, refs []cluster.BodyRef) error {
+func (s *Store) Ensure(
+	ctx context.Context, group cluster.GroupID, from cluster.NodeID, index uint64, refs []cluster.BodyRef,
+) error {
 	if len(refs) == 0 {
 		return nil
 	}
@@ -151,7 +153,7 @@ const maxGone = 4096
 // applied d itself.
 func (g *group) proveGone(id cluster.BodyID, d uint64) {
 	g.s.stats.goneProven.Add(1)
-	g.back.until(d)
+	g.back.requireApplied(d)
 	var ready []*waiter
 	g.mu.Lock()
 	if len(g.gone) >= maxGone {
@@ -197,11 +199,16 @@ func (g *group) startFetch(from cluster.NodeID, missing []cluster.BodyRef) {
 		return
 	}
 	if !g.s.spawn(func() { g.pullLoop(from, claim) }) {
-		g.mu.Lock()
-		for _, r := range claim {
-			delete(g.pulling, r.ID)
-		}
-		g.mu.Unlock()
+		g.releaseClaims(claim)
+	}
+}
+
+// releaseClaims notes that the bodies are no longer being fetched.
+func (g *group) releaseClaims(claim []cluster.BodyRef) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, r := range claim {
+		delete(g.pulling, r.ID)
 	}
 }
 
@@ -236,11 +243,7 @@ func (g *group) pullLoop(from cluster.NodeID, claim []cluster.BodyRef) {
 		case <-t.C:
 		case <-g.s.ctx.Done():
 			t.Stop()
-			g.mu.Lock()
-			for _, r := range claim {
-				delete(g.pulling, r.ID)
-			}
-			g.mu.Unlock()
+			g.releaseClaims(claim)
 			return
 		}
 		if len(want) == 0 {
@@ -304,16 +307,16 @@ const (
 // graceTimer decides how long to wait for a push before pulling: about twice the
 // recent delay of pushes behind their entries.
 type graceTimer struct {
-	mu  sync.Mutex
-	avg time.Duration
-	n   bool
+	mu       sync.Mutex
+	avg      time.Duration
+	measured bool // avg is valid
 }
 
 func (t *graceTimer) get(size int64) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	d := 20 * time.Millisecond
-	if t.n {
+	if t.measured {
 		d = min(max(2*t.avg+graceMin, graceMin), graceMax)
 	}
 	return d + time.Duration(size*int64(time.Second)/pushRate)
@@ -322,8 +325,8 @@ func (t *graceTimer) get(size int64) time.Duration {
 func (t *graceTimer) recordDelay(d time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.n {
-		t.avg, t.n = d, true
+	if !t.measured {
+		t.avg, t.measured = d, true
 		return
 	}
 	t.avg += (d - t.avg) / 8

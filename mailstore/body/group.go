@@ -145,7 +145,7 @@ const directWrite = 128 << 10
 // writeBatch appends the records of batch to the active segment. It either syncs the
 // segment or appends the records to the journal too; in that case later is not nil and
 // completes the batch once the journal is synced. Only the current writer calls
-// commit, without the lock.
+// writeBatch, without the lock.
 func (g *group) writeBatch(batch []*request) (later func(), err error) {
 	seg, fresh, err := g.activeSegment()
 	if err != nil {
@@ -162,64 +162,28 @@ func (g *group) writeBatch(batch []*request) (later func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	off := begin
-	buf := g.buf[:0]
-	if fresh {
-		off = 0
-		buf = appendSegHeader(buf, segHeader{g.id, seg.seq, seg.salt, seg.created})
-	}
 	small := g.usesJournal(batch, fresh)
-	flush := func() error {
-		if len(buf) == 0 {
-			return nil
-		}
-		if _, err := f.WriteAt(buf, off); err != nil {
-			return err
-		}
-		off += int64(len(buf))
-		if !small { // else the journal needs it
-			buf = buf[:0]
-		}
-		return nil
+	w := recordWriter{file: f, off: begin, buf: g.buf[:0], keepAll: small}
+	if fresh {
+		w.off = 0
+		w.buf = appendSegHeader(w.buf, segHeader{g.id, seg.seq, seg.salt, seg.created})
 	}
-	for i, r := range batch {
-		h := recHeader{size: uint32(len(r.data)), crc: r.crc, id: r.id}
-		if i == 0 && mark {
-			h.flags = flagBatch
-		}
-		at := uint32(off) + uint32(len(buf))
-		r.at = place{seg.seq, at, h.size}
-		buf = appendRecHeader(buf, h, seg.salt, at)
-		if len(r.data) < directWrite {
-			buf = append(buf, r.data...)
-			if small || len(buf) < 1<<20 {
-				continue
-			}
-		}
-		if err := flush(); err != nil {
-			return nil, g.writeError(seg, err)
-		}
-		if len(r.data) >= directWrite {
-			if _, err := f.WriteAt(r.data, off); err != nil {
-				return nil, g.writeError(seg, err)
-			}
-			off += int64(len(r.data))
-		}
-	}
-	if err := flush(); err != nil {
+	if err := w.writeRecords(seg, batch, mark); err != nil {
 		return nil, g.writeError(seg, err)
 	}
-	g.buf = buf
-	seg.end = off
+	g.buf = w.buf
+	seg.end = w.off
+
 	if small {
-		t, ok, err := g.appendToJournal(seg, begin, buf)
+		t, ok, err := g.appendToJournal(seg, begin, w.buf)
 		if err != nil {
 			return nil, err
 		}
 		if ok {
-			return g.completeWhenDurable(batch, seg, off, t), nil
+			return g.completeWhenDurable(batch, seg, w.off, t), nil
 		}
 	}
+
 	logged := seg.logged // only the current writer modifies it
 	if err := f.SyncData(); err != nil {
 		return nil, g.s.fail(fmt.Errorf("syncing a segment: %w", err))
@@ -231,11 +195,74 @@ func (g *group) writeBatch(batch []*request) (later func(), err error) {
 		}
 	}
 	g.mu.Lock()
-	seg.size = off
+	seg.size = w.off
 	seg.fresh = false
 	g.mu.Unlock()
 	g.reportFlushed(seg, logged)
 	return nil, nil
+}
+
+// flushSize is the size at which the batch buffer is written.
+const flushSize = 1 << 20
+
+// recordWriter writes the records of one batch to a segment file, through a buffer.
+type recordWriter struct {
+	file vfs.File
+	off  int64 // where the next write goes
+	buf  []byte
+	// keepAll means that the batch is written at once and stays in buf, for the journal.
+	keepAll bool
+}
+
+// writeRecords writes a record for each request and notes its place there. With mark, the first
+// record carries flagBatch.
+func (w *recordWriter) writeRecords(seg *segment, batch []*request, mark bool) error {
+	for i, r := range batch {
+		h := recHeader{size: uint32(len(r.data)), crc: r.crc, id: r.id}
+		if i == 0 && mark {
+			h.flags = flagBatch
+		}
+		at := uint32(w.off) + uint32(len(w.buf))
+		r.at = place{seg.seq, at, h.size}
+		w.buf = appendRecHeader(w.buf, h, seg.salt, at)
+		if err := w.writeBody(r.data); err != nil {
+			return err
+		}
+	}
+	return w.flushBuffer()
+}
+
+// writeBody buffers a small body, and writes a large one directly.
+func (w *recordWriter) writeBody(data []byte) error {
+	if len(data) < directWrite {
+		w.buf = append(w.buf, data...)
+		if w.keepAll || len(w.buf) < flushSize {
+			return nil
+		}
+		return w.flushBuffer()
+	}
+	if err := w.flushBuffer(); err != nil {
+		return err
+	}
+	if _, err := w.file.WriteAt(data, w.off); err != nil {
+		return err
+	}
+	w.off += int64(len(data))
+	return nil
+}
+
+func (w *recordWriter) flushBuffer() error {
+	if len(w.buf) == 0 {
+		return nil
+	}
+	if _, err := w.file.WriteAt(w.buf, w.off); err != nil {
+		return err
+	}
+	w.off += int64(len(w.buf))
+	if !w.keepAll {
+		w.buf = w.buf[:0]
+	}
+	return nil
 }
 
 // mayMark reports whether all of seg is durable, so that the next record may carry
@@ -319,17 +346,15 @@ func (g *group) sealSegment() (<-chan struct{}, error) {
 	g.mu.Lock()
 	seg := g.active
 	g.mu.Unlock()
-	if seg != nil {
-		if err := g.bringHome(seg); err != nil {
-			return nil, err
-		}
-	}
-	g.mu.Lock()
 	if seg == nil {
-		g.mu.Unlock()
 		close(done)
 		return done, nil
 	}
+	if err := g.bringHome(seg); err != nil {
+		return nil, err
+	}
+
+	g.mu.Lock()
 	g.active = nil
 	seg.sealed = uint32(time.Now().Unix())
 	if seg.fresh { // nothing in it was ever synced

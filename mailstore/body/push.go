@@ -115,11 +115,13 @@ type Spread struct {
 // caller's own Put. It never waits for a slow or dead peer: if too many bytes are in
 // flight to one, the push is skipped and that peer's gate pulls the body. data must
 // not change afterwards. ctx matters only until the pushes are queued.
-func (s *Store) Distribute(ctx context.Context, group cluster.GroupID, id cluster.BodyID, data []byte, peers []cluster.NodeID) *Spread {
+func (s *Store) Distribute(
+	ctx context.Context, group cluster.GroupID, id cluster.BodyID, data []byte, peers []cluster.NodeID,
+) *Spread {
 	sp := &Spread{pending: len(peers), changed: make(chan struct{})}
 	for _, p := range peers {
-		if ctx.Err() != nil || s.opts.Peers == nil || p == s.opts.Peers.Self() ||
-			!s.net.laneTo(p).enqueueJob(&pushJob{group, id, data, sp}) {
+		mayPush := ctx.Err() == nil && s.opts.Peers != nil && p != s.opts.Peers.Self()
+		if !mayPush || !s.net.laneTo(p).enqueueJob(&pushJob{group, id, data, sp}) {
 			s.stats.pushDropped.Add(1)
 			sp.recordResult(false)
 		}
@@ -182,11 +184,12 @@ func (l *lane) byteBudget(j *pushJob) (used *int64, most int64) {
 	return &l.small, l.s.opts.MaxPushBytes
 }
 
-// enqueueJob queues a job; false if the lane is full or resting.
+// enqueueJob queues a job. It returns false if the lane is full or resting.
 func (l *lane) enqueueJob(j *pushJob) bool {
 	l.mu.Lock()
 	used, most := l.byteBudget(j)
-	if (*used > 0 && *used+int64(len(j.data)) > most) || time.Now().Before(l.rest) {
+	isFull := *used > 0 && *used+int64(len(j.data)) > most
+	if isFull || time.Now().Before(l.rest) {
 		l.mu.Unlock()
 		return false
 	}
@@ -248,10 +251,14 @@ func (l *lane) takeBundle() (jobs []*pushJob, more bool) {
 	defer l.mu.Unlock()
 	total := 0
 	l.queue = slices.DeleteFunc(l.queue, func(j *pushJob) bool {
-		if len(jobs) > 0 && (j.group != jobs[0].group || len(jobs) == maxItems || total+len(j.data) > pushBundle) {
-			return false
+		if len(jobs) > 0 {
+			fits := len(jobs) < maxItems && total+len(j.data) <= pushBundle
+			if !fits || j.group != jobs[0].group {
+				return false
+			}
 		}
-		jobs, total = append(jobs, j), total+len(j.data)
+		jobs = append(jobs, j)
+		total += len(j.data)
 		return true
 	})
 	return jobs, len(l.queue) > 0
@@ -287,8 +294,9 @@ func (l *lane) sendBundle(jobs []*pushJob) ([]byte, error) {
 		parts = append(parts, j.data)
 		total += len(j.data)
 	}
-	parts[0] = appendPushHead(make([]byte, 0, 7+36*len(items)), jobs[0].group, items)
-	ctx, cancel := context.WithTimeout(l.s.ctx, callTimeout+time.Duration(total>>20)*time.Second)
+	parts[0] = appendPushHead(make([]byte, 0, headLen+pushItemLen*len(items)), jobs[0].group, items)
+	mebibytes := total >> 20
+	ctx, cancel := context.WithTimeout(l.s.ctx, callTimeout+time.Duration(mebibytes)*time.Second)
 	defer cancel()
 	resp, err := l.s.opts.Peers.Call(ctx, l.peer, cluster.MethodBodyPush, parts...)
 	if err != nil {

@@ -104,31 +104,33 @@ func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, 
 	if err != nil {
 		return done, err
 	}
-	var held error
+	var others error // failures that do not stop the pass
 	if done.Erased > 0 {
-		held = g.saveNotes()
+		others = g.saveNotes()
 	}
+
 	refusedForSpace := false
 	for _, seg := range g.segmentsToRewrite(overdue) {
 		if refusedForSpace && g.hasLiveBody(seg) {
 			break // the next ones need room, too
 		}
 		n, err := g.rewriteSegment(ctx, seg, pace)
-		if errors.Is(err, errLastCopy) {
-			continue
-		} else if errors.Is(err, cluster.ErrNoSpace) {
-			full, refusedForSpace = err, true
-			continue
-		} else if err != nil && (ctx.Err() != nil || s.failure() != nil) {
+		switch {
+		case err == nil:
+			done.Segments++
+			done.Bytes += n
+		case errors.Is(err, errLastCopy):
+			// The segment stays until a later pass.
+		case errors.Is(err, cluster.ErrNoSpace):
+			full = err
+			refusedForSpace = true
+		case ctx.Err() != nil || s.failure() != nil:
 			return done, err
-		} else if err != nil {
-			held = errors.Join(held, err) // the others do not wait for this one
-			continue
+		default:
+			others = errors.Join(others, err)
 		}
-		done.Segments++
-		done.Bytes += n
 	}
-	return done, errors.Join(full, held, g.removeBad())
+	return done, errors.Join(full, others, g.removeBad())
 }
 
 // sealIfDue seals the active segment when the sweep or the erasure deadline
@@ -136,9 +138,10 @@ func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, 
 func (g *group) sealIfDue(ctx context.Context) error {
 	now := time.Now()
 	g.mu.Lock()
-	a := g.active
-	due := a != nil && !a.fresh &&
-		(age(now, int64(a.created)) > g.s.orphanDelay() || g.isErasureOverdue(a, now))
+	due := false
+	if seg := g.active; seg != nil && !seg.fresh {
+		due = age(now, int64(seg.created)) > g.s.orphanDelay() || g.isErasureOverdue(seg, now)
+	}
 	g.mu.Unlock()
 	if !due {
 		return nil
@@ -188,48 +191,63 @@ func (g *group) sweepSegments(ctx context.Context, pace *rate.Limiter) error {
 	g.mu.Lock()
 	var todo []*segment
 	for _, seg := range g.segs {
-		if seg.sealed != 0 && seg.indexed && !seg.swept &&
-			(seg.old || age(now, int64(seg.sealed)) >= g.s.orphanDelay()) {
+		if seg.sealed == 0 || !seg.indexed || seg.swept {
+			continue
+		}
+		if seg.old || age(now, int64(seg.sealed)) >= g.s.orphanDelay() {
 			todo = append(todo, seg)
 		}
 	}
 	g.mu.Unlock()
 	for _, seg := range todo {
-		entries, err := g.listRecords(seg)
-		if err != nil {
-			return fmt.Errorf("sweeping a segment: %w", err)
+		if err := g.sweepSegment(ctx, seg, pace); err != nil {
+			return err
 		}
-		for i := range entries {
-			e := &entries[i]
-			if err := waitBytes(ctx, pace, indexEntryLen); err != nil {
-				return err
-			}
-			g.mu.Lock()
-			p, ok := g.tab.get(keyOf(e.id))
-			g.mu.Unlock()
-			if !ok || p != (place{seg.seq, e.off, e.size}) {
-				continue
-			}
-			ref, err := g.s.opts.Live.Referenced(g.id, e.id)
-			if err != nil {
-				return fmt.Errorf("asking the state: %w", err)
-			}
-			if ref {
-				continue
-			}
-			at := g.s.opts.Live.Applied(g.id)
-			g.mu.Lock()
-			if _, hinted := g.dead[e.id]; !hinted {
-				g.dead[e.id], seg.sweptAt = at, at
-				g.s.stats.orphans.Add(1)
-			}
-			g.mu.Unlock()
-		}
-		g.mu.Lock()
-		seg.swept = true
-		g.mu.Unlock()
 	}
 	return nil
+}
+
+// sweepSegment adds a hint for each unreferenced body of a segment.
+func (g *group) sweepSegment(ctx context.Context, seg *segment, pace *rate.Limiter) error {
+	entries, err := g.listRecords(seg)
+	if err != nil {
+		return fmt.Errorf("sweeping a segment: %w", err)
+	}
+	for _, e := range entries {
+		if err := waitBytes(ctx, pace, indexEntryLen); err != nil {
+			return err
+		}
+		if !g.isStoredAt(e.id, place{seg.seq, e.off, e.size}) {
+			continue
+		}
+		referenced, err := g.s.opts.Live.Referenced(g.id, e.id)
+		if err != nil {
+			return fmt.Errorf("asking the state: %w", err)
+		}
+		if referenced {
+			continue
+		}
+		applied := g.s.opts.Live.Applied(g.id)
+		g.mu.Lock()
+		if _, hinted := g.dead[e.id]; !hinted {
+			g.dead[e.id] = applied
+			seg.sweptAt = applied
+			g.s.stats.orphans.Add(1)
+		}
+		g.mu.Unlock()
+	}
+	g.mu.Lock()
+	seg.swept = true
+	g.mu.Unlock()
+	return nil
+}
+
+// isStoredAt reports whether the table points to this record of a body. It takes the lock.
+func (g *group) isStoredAt(id cluster.BodyID, at place) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	p, ok := g.tab.get(keyOf(id))
+	return ok && p == at
 }
 
 // freeDead frees dead bodies. It checks under the lock that a body is unreferenced and
@@ -303,8 +321,11 @@ func (g *group) segmentsToRewrite(overdue map[*segment]bool) []*segment {
 	defer g.mu.Unlock()
 	var list, small []*segment
 	for _, seg := range g.segs {
+		lacksIndex := !seg.indexed && seg.count > 0
+		if seg.sealed == 0 || seg.indexing || lacksIndex {
+			continue
+		}
 		switch {
-		case seg.sealed == 0 || seg.indexing || (!seg.indexed && seg.count > 0):
 		case seg.count == 0 || seg.isDamaged() || seg.isMostlyDead() || overdue[seg]:
 			list = append(list, seg)
 		case seg.size < g.s.opts.SegmentSize/8:
@@ -345,11 +366,7 @@ func (g *group) rewriteSegment(ctx context.Context, seg *segment, pace *rate.Lim
 	moved := seg.live
 	g.mu.Unlock()
 	for rest := entries; len(rest) > 0; {
-		n, total := 0, int64(0)
-		for n < len(rest) && (n == 0 || total+int64(rest[n].size) <= moveBytes) {
-			total += int64(rest[n].size)
-			n++
-		}
+		n := countMovable(rest)
 		if err := g.moveRecords(ctx, seg, rest[:n], pace); err != nil {
 			return 0, err
 		}
@@ -381,6 +398,18 @@ func (g *group) rewriteSegment(ctx context.Context, seg *segment, pace *rate.Lim
 	return before - moved, nil
 }
 
+// countMovable returns how many of the first records are moved under one sync: at least one.
+func countMovable(entries []indexEntry) int {
+	var total int64
+	for i, e := range entries {
+		total += int64(e.size)
+		if i > 0 && total > moveBytes {
+			return i
+		}
+	}
+	return len(entries)
+}
+
 // moveRecords copies the live records among entries, with one sync.
 func (g *group) moveRecords(ctx context.Context, seg *segment, entries []indexEntry, pace *rate.Limiter) error {
 	f, err := g.s.files.acquire(seg)
@@ -391,10 +420,7 @@ func (g *group) moveRecords(ctx context.Context, seg *segment, entries []indexEn
 	var reqs []*request
 	for _, e := range entries {
 		at := place{seg.seq, e.off, e.size}
-		g.mu.Lock()
-		p, ok := g.tab.get(keyOf(e.id))
-		g.mu.Unlock()
-		if !ok || p != at {
+		if !g.isStoredAt(e.id, at) {
 			continue
 		}
 		if err := waitBytes(ctx, pace, recHeaderLen+int(e.size)); err != nil {
@@ -445,7 +471,7 @@ func (g *group) rescueRecords(ctx context.Context, seg *segment, entries []index
 		return err
 	}
 	defer g.s.files.release(seg)
-	lost, err := g.lookAgain(ctx, f, seg, pace)
+	lost, err := g.rereadHoles(ctx, f, seg, pace)
 	if err != nil {
 		return err
 	}
@@ -456,9 +482,11 @@ func (g *group) rescueRecords(ctx context.Context, seg *segment, entries []index
 		if !damaged {
 			continue
 		}
-		if ok, err := g.saveRescued(ctx, f, seg, e, pace); err != nil {
+		ok, err := g.saveRescued(ctx, f, seg, e, pace)
+		if err != nil {
 			return err
-		} else if !ok {
+		}
+		if !ok {
 			lost = true
 		}
 	}
@@ -472,7 +500,9 @@ func (g *group) rescueRecords(ctx context.Context, seg *segment, entries []index
 
 // saveRescued stores the body of a record again if it is wanted and not here. ok is false
 // if it cannot be read.
-func (g *group) saveRescued(ctx context.Context, f io.ReaderAt, seg *segment, e indexEntry, pace *rate.Limiter) (ok bool, err error) {
+func (g *group) saveRescued(
+	ctx context.Context, f io.ReaderAt, seg *segment, e indexEntry, pace *rate.Limiter,
+) (ok bool, err error) {
 	g.mu.Lock()
 	_, here := g.locateBody(e.id)
 	wanted := g.pins[e.id] > 0
@@ -484,7 +514,8 @@ func (g *group) saveRescued(ctx context.Context, f io.ReaderAt, seg *segment, e 
 		wanted, err = g.s.opts.Live.Referenced(g.id, e.id)
 		if err != nil {
 			return false, fmt.Errorf("asking the state: %w", err)
-		} else if !wanted {
+		}
+		if !wanted {
 			return true, nil
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -65,13 +66,42 @@ func (s *Store) openGroup(id cluster.GroupID) (*group, error) {
 // loadSegments reads the folder's segments into the table. It returns those whose last batch
 // may not have been synced.
 func (g *group) loadSegments() (doubtful []*scanned, err error) {
+	seqs, indexed, err := g.listSegments()
+	if err != nil {
+		return nil, err
+	}
+	notes := g.loadNotes()
+	for seq := range notes { // stale notes would be applied to a new segment with that number
+		g.nextSeq = max(g.nextSeq, seq+1)
+	}
+
+	for _, seq := range seqs {
+		sc, err := g.loadSegment(seq, indexed[seq], notes[seq])
+		if err != nil {
+			return nil, err
+		}
+		if sc != nil {
+			doubtful = append(doubtful, sc)
+		}
+		delete(indexed, seq)
+	}
+	for seq := range indexed { // the process died after unlinking the segment
+		if err := g.s.fs.Remove(g.s.fs.PathJoin(g.dir, fileName(seq, indexSuffix))); err != nil {
+			return nil, fmt.Errorf("removing an index without a segment: %w", err)
+		}
+	}
+	return doubtful, nil
+}
+
+// listSegments returns the numbers of the folder's segments, ascending, and those of its index
+// files. It raises nextSeq above them and removes temporary files.
+func (g *group) listSegments() (seqs []uint32, indexed map[uint32]bool, err error) {
 	fs := g.s.fs
 	names, err := fs.List(g.dir)
 	if err != nil {
-		return nil, fmt.Errorf("listing segments: %w", err)
+		return nil, nil, fmt.Errorf("listing segments: %w", err)
 	}
-	var seqs []uint32
-	indexed := make(map[uint32]bool)
+	indexed = make(map[uint32]bool)
 	for _, name := range names {
 		if seq, ok := parseFileName(name, segSuffix); ok {
 			seqs = append(seqs, seq)
@@ -79,61 +109,56 @@ func (g *group) loadSegments() (doubtful []*scanned, err error) {
 		} else if seq, ok := parseFileName(name, indexSuffix); ok {
 			indexed[seq] = true
 			g.nextSeq = max(g.nextSeq, seq+1)
-		} else if bytes.HasSuffix([]byte(name), []byte(tempSuffix)) {
+		} else if strings.HasSuffix(name, tempSuffix) {
 			if err := fs.Remove(fs.PathJoin(g.dir, name)); err != nil {
-				return nil, fmt.Errorf("removing a temporary file: %w", err)
+				return nil, nil, fmt.Errorf("removing a temporary file: %w", err)
 			}
 		}
-	}
-	notes := g.loadNotes()
-	for seq := range notes { // stale notes would be applied to a new segment with that number
-		g.nextSeq = max(g.nextSeq, seq+1)
 	}
 	slices.Sort(seqs)
-	for _, seq := range seqs {
-		path := fs.PathJoin(g.dir, fileName(seq, segSuffix))
-		st, err := fs.Stat(path)
+	return seqs, indexed, nil
+}
+
+// loadSegment reads one segment into the table. It scans a segment without a usable index and
+// returns the result. It returns nil if it used the index or set the segment aside.
+func (g *group) loadSegment(seq uint32, hasIndex bool, notes segNotes) (*scanned, error) {
+	path := g.s.fs.PathJoin(g.dir, fileName(seq, segSuffix))
+	st, err := g.s.fs.Stat(path)
+	if err != nil {
+		return nil, fmt.Errorf("measuring a segment: %w", err)
+	}
+	indexUnreadable := false
+	if hasIndex {
+		x, _, err := g.readIndex(seq)
 		if err != nil {
-			return nil, fmt.Errorf("measuring a segment: %w", err)
-		}
-		var x *segIndex
-		hasIndex := indexed[seq]
-		if hasIndex {
-			delete(indexed, seq)
-			x, _, err = g.readIndex(seq)
-			if err != nil {
-				g.s.log.Warn("index of a segment unreadable, reading the segment", "group", g.id, "segment", seq, "err", err)
-			}
-		}
-		if x == nil || uint64(st.Size()) < x.valid { // shorter than its index says
-			sc, err := g.scanUnsealed(seq, path)
-			if errors.Is(err, errFormat) {
-				g.s.stats.badSegments.Add(1)
-				g.s.log.Error("segment unreadable, set aside", "group", g.id, "segment", seq, "err", err)
-				if err := g.setAside(seq, path); err != nil {
-					return nil, fmt.Errorf("setting a segment aside: %w", err)
-				}
-				continue
-			} else if err != nil {
-				return nil, err
-			}
-			if hasIndex && x == nil && notes[seq].since != 0 {
-				// An erasure may have torn the index. The segment was synced before it got
-				// one, and a copy of a dead body would begin its deadline again.
-				sc.index.entries = append(sc.index.entries, sc.last...)
-				sc.last = nil
-			}
-			doubtful = append(doubtful, sc)
-			x = sc.index
-		}
-		g.addSegment(x, path, st.Size(), notes[seq])
-	}
-	for seq := range indexed { // the process died after unlinking the segment
-		if err := fs.Remove(fs.PathJoin(g.dir, fileName(seq, indexSuffix))); err != nil {
-			return nil, fmt.Errorf("removing an index without a segment: %w", err)
+			indexUnreadable = true
+			g.s.log.Warn("index of a segment unreadable, reading the segment", "group", g.id, "segment", seq, "err", err)
+		} else if uint64(st.Size()) >= x.valid { // the file is as long as its index says
+			g.addSegment(x, path, st.Size(), notes)
+			return nil, nil
 		}
 	}
-	return doubtful, nil
+
+	sc, err := g.scanUnsealed(seq, path)
+	if errors.Is(err, errFormat) {
+		g.s.stats.badSegments.Add(1)
+		g.s.log.Error("segment unreadable, set aside", "group", g.id, "segment", seq, "err", err)
+		if err := g.setAside(seq, path); err != nil {
+			return nil, fmt.Errorf("setting a segment aside: %w", err)
+		}
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if indexUnreadable && notes.since != 0 {
+		// An erasure may have torn the index. The segment was synced before it got
+		// one, and a copy of a dead body would begin its deadline again.
+		sc.index.entries = append(sc.index.entries, sc.last...)
+		sc.last = nil
+	}
+	g.addSegment(sc.index, path, st.Size(), notes)
+	return sc, nil
 }
 
 // setAside renames an unreadable segment. Retention counts from the file's last write,
@@ -250,11 +275,12 @@ func (g *group) scanUnsealed(seq uint32, path string) (*scanned, error) {
 // readSegHeader reads a segment header and checks it against gid and seq.
 func readSegHeader(r io.ReaderAt, gid cluster.GroupID, seq uint32) (segHeader, error) {
 	var b [segHeaderLen]byte
-	if n, err := r.ReadAt(b[:], 0); err != nil && (err != io.EOF || n < len(b)) {
-		if err == io.EOF {
-			err = fmt.Errorf("%w: segment of %d bytes", errFormat, n)
-		}
+	n, err := r.ReadAt(b[:], 0)
+	if err != nil && err != io.EOF {
 		return segHeader{}, err
+	}
+	if err == io.EOF && n < len(b) {
+		return segHeader{}, fmt.Errorf("%w: segment of %d bytes", errFormat, n)
 	}
 	h, err := parseSegHeader(b[:])
 	if err != nil {
@@ -266,6 +292,7 @@ func readSegHeader(r io.ReaderAt, gid cluster.GroupID, seq uint32) (segHeader, e
 	return h, nil
 }
 
+// scanSegment reads all records of a segment file and lists the intact ones.
 func scanSegment(r io.ReaderAt, gid cluster.GroupID, seq uint32) (*scanned, error) {
 	h, err := readSegHeader(r, gid, seq)
 	if err != nil {
@@ -289,16 +316,8 @@ func scanSegment(r io.ReaderAt, gid cluster.GroupID, seq uint32) (*scanned, erro
 		}
 		rh, err := parseRecHeader(b, h.salt, uint32(off))
 		if err != nil {
-			// Not a record: go to the next byte that may begin one.
-			b, err = br.Peek(br.Buffered())
+			n, err := skipToNextMagic(br)
 			if err != nil {
-				return nil, err
-			}
-			n := 1 + bytes.IndexByte(b[1:], byte(recMagic&0xff))
-			if n == 0 {
-				n = len(b)
-			}
-			if err := skip(br, n); err != nil {
 				return nil, err
 			}
 			off += int64(n)
@@ -307,14 +326,15 @@ func scanSegment(r io.ReaderAt, gid cluster.GroupID, seq uint32) (*scanned, erro
 		if rh.flags&flagBatch != 0 {
 			lastBatch = len(all)
 		}
-		if err := skip(br, recHeaderLen); err != nil {
+		if _, err := br.Discard(recHeaderLen); err != nil {
 			return nil, err
 		}
 		crc := crc32.New(castagnoli)
 		n, err := io.CopyN(crc, br, int64(rh.size))
 		if err == io.EOF {
 			break // torn
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
 		if crc.Sum32() == rh.crc {
@@ -329,14 +349,23 @@ func scanSegment(r io.ReaderAt, gid cluster.GroupID, seq uint32) (*scanned, erro
 	return sc, nil
 }
 
-func skip(br *bufio.Reader, n int) error {
-	_, err := br.Discard(n)
-	return err
+// skipToNextMagic skips at least one byte, up to the next that may begin a record or to the end
+// of the buffer. It returns how many it skipped.
+func skipToNextMagic(br *bufio.Reader) (int, error) {
+	b, err := br.Peek(br.Buffered())
+	if err != nil {
+		return 0, err
+	}
+	i := bytes.IndexByte(b[1:], byte(recMagic&0xff))
+	if i < 0 {
+		return br.Discard(len(b))
+	}
+	return br.Discard(1 + i)
 }
 
 // syncScanned makes the last batch of each scanned segment durable. Its records may be only
 // in the page cache, and after a failed fsync the kernel lets the next one succeed
-// without writing them. So settle copies them to a new segment. Only if there is no
+// without writing them. So syncScanned copies them to a new segment. Only if there is no
 // space for that does it sync and trust the old file.
 func (g *group) syncScanned(doubtful []*scanned) error {
 	for _, sc := range doubtful {
@@ -353,7 +382,8 @@ func (g *group) syncScanned(doubtful []*scanned) error {
 		seg.holes = sc.holes
 		g.mu.Unlock()
 		if len(sc.holes) > 0 {
-			g.s.log.Error("could not read all of a segment; check the disk", "group", g.id, "segment", seg.seq, "holes", len(sc.holes))
+			g.s.log.Error("could not read all of a segment; check the disk",
+				"group", g.id, "segment", seg.seq, "holes", len(sc.holes))
 		}
 		g.s.stats.recovered.Add(1)
 		if err := g.writeIndex(seg); err != nil && !errors.Is(err, cluster.ErrNoSpace) {
@@ -363,6 +393,7 @@ func (g *group) syncScanned(doubtful []*scanned) error {
 	return nil
 }
 
+// rewriteLast copies the last batch of a scanned segment, as syncScanned describes.
 func (g *group) rewriteLast(seg *segment, sc *scanned) error {
 	f, err := g.s.files.acquire(seg)
 	if err != nil {
@@ -472,17 +503,23 @@ type segNotes struct {
 	damaged map[uint32]struct{}
 }
 
-func (g *group) loadNotes() map[uint32]segNotes {
-	m := make(map[uint32]segNotes)
+// readNotes reads the notes file, if there is one, and remembers its content.
+func (g *group) readNotes() ([]note, error) {
 	b, err := g.readFile(notesName)
 	if errors.Is(err, os.ErrNotExist) {
-		return m
+		return nil, nil
 	}
 	g.savedNotes = b
-	var notes []note
-	if err == nil {
-		notes, err = parseNotes(b)
+	if err != nil {
+		return nil, err
 	}
+	return parseNotes(b)
+}
+
+// loadNotes returns the notes by the number of their segment.
+func (g *group) loadNotes() map[uint32]segNotes {
+	m := make(map[uint32]segNotes)
+	notes, err := g.readNotes()
 	if err != nil {
 		// Scrub and the sweep find all of it again.
 		g.s.log.Error("could not read the body store's notes; starting without them", "group", g.id, "err", err)

@@ -98,7 +98,7 @@ func (g *group) journalStream() journal.Stream {
 
 // replayJournal writes the journal's records back into their segments and syncs them, before
 // the segments are loaded. A segment that is missing or has another salt has since
-// been rewritten. redo cannot overwrite newer data, because segments are append-only
+// been rewritten. A replay cannot overwrite newer data, because segments are append-only
 // and only the process that created one appends to it. It returns the end of each
 // segment's newest record in the journal.
 func (g *group) replayJournal() (logged map[uint32]uint64, err error) {
@@ -132,7 +132,8 @@ func (g *group) replayJournal() (logged map[uint32]uint64, err error) {
 		if _, err := f.file.WriteAt(r.records, int64(r.off)); err != nil {
 			return err
 		}
-		f.dirty, logged[r.seq] = true, end
+		f.dirty = true
+		logged[r.seq] = end
 		g.s.stats.redone.Add(1)
 		return nil
 	})
@@ -205,9 +206,11 @@ func (g *group) openRedo(seq uint32) (*redoFile, error) {
 	h, err := readSegHeader(f, g.id, seq)
 	if errors.Is(err, errFormat) {
 		// loadSegments sets it aside, and what it held counts as missing.
-		g.s.log.Error("segment unreadable; its journal records cannot be replayed", "group", g.id, "segment", seq, "err", err)
+		g.s.log.Error("segment unreadable; its journal records cannot be replayed",
+			"group", g.id, "segment", seq, "err", err)
 		return &redoFile{}, f.Close()
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return &redoFile{file: f, salt: h.salt}, nil
@@ -324,7 +327,8 @@ func (g *group) bringHome(seg *segment) error {
 	f, err := g.s.files.acquire(seg)
 	if errors.Is(err, errSegmentGone) {
 		return nil // the segment was sealed, which syncs it, and then rewritten
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	defer g.s.files.release(seg)

@@ -23,7 +23,11 @@ const reclaimEvery = time.Minute
 // or the store is closed, which waits for it. Scrub is for the caller to call.
 func (s *Store) Run(ctx context.Context) {
 	done := make(chan struct{})
-	if s.spawn(func() { defer close(done); s.run(ctx) }) {
+	started := s.spawn(func() {
+		defer close(done)
+		s.run(ctx)
+	})
+	if started {
 		<-done
 	}
 }
@@ -35,17 +39,20 @@ func (s *Store) run(ctx context.Context) {
 	defer stop()
 	var wg sync.WaitGroup
 	wg.Go(func() { s.fillLoop(ctx) })
-	wg.Go(func() {
-		s.runPeriodically(ctx, func() time.Duration {
-			return min(reclaimEvery, max(s.erasureDelay()/16, time.Second))
-		}, s.deadlineKick, s.reclaimAll)
-	})
+	wg.Go(func() { s.runPeriodically(ctx, s.reclaimPause, s.deadlineKick, s.reclaimAll) })
 	wg.Go(func() { s.runPeriodically(ctx, func() time.Duration { return reportEvery }, nil, s.askReports) })
 	wg.Wait()
 }
 
+// reclaimPause returns the pause between two passes of Reclaim.
+func (s *Store) reclaimPause() time.Duration {
+	return min(reclaimEvery, max(s.erasureDelay()/16, time.Second))
+}
+
 // runPeriodically calls f until ctx ends. It asks for the period again after a signal on changed.
-func (s *Store) runPeriodically(ctx context.Context, every func() time.Duration, changed <-chan struct{}, f func(context.Context)) {
+func (s *Store) runPeriodically(
+	ctx context.Context, every func() time.Duration, changed <-chan struct{}, f func(context.Context),
+) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -78,7 +85,8 @@ func (s *Store) reclaimAll(ctx context.Context) {
 			s.log.Warn("reclaim stopped", "group", g.id, "err", err)
 		}
 		if done.Segments > 0 || done.Erased > 0 {
-			s.log.Info("reclaimed", "group", g.id, "bodies", done.Freed, "segments", done.Segments, "erased_in_place", done.Erased, "bytes", done.Bytes)
+			s.log.Info("reclaimed",
+				"group", g.id, "bodies", done.Freed, "segments", done.Segments, "erased_in_place", done.Erased, "bytes", done.Bytes)
 		}
 	}
 }
@@ -140,7 +148,9 @@ func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, err
 
 // ResumeScrub is Scrub for the segments with numbers above after. It reads them in
 // ascending order, and calls finished with the number of each.
-func (s *Store) ResumeScrub(ctx context.Context, group cluster.GroupID, after uint32, finished func(segment uint32)) (Scrubbed, error) {
+func (s *Store) ResumeScrub(
+	ctx context.Context, group cluster.GroupID, after uint32, finished func(segment uint32),
+) (Scrubbed, error) {
 	var done Scrubbed
 	g := s.findGroup(group)
 	if g == nil {
@@ -176,15 +186,13 @@ func (g *group) scrubSegment(ctx context.Context, seg *segment, pace *rate.Limit
 	entries, err := g.listRecords(seg)
 	if errors.Is(err, errSegmentGone) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	for _, e := range entries {
 		at := place{seg.seq, e.off, e.size}
-		g.mu.Lock()
-		p, ok := g.tab.get(keyOf(e.id))
-		g.mu.Unlock()
-		if !ok || p != at {
+		if !g.isStoredAt(e.id, at) {
 			continue
 		}
 		err := g.verifyRecord(ctx, seg, e, pace)

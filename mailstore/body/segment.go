@@ -34,7 +34,7 @@ type segment struct {
 	fresh     bool                // nothing in it was synced yet
 	swept     bool                // its orphans were looked for
 	sweptAt   uint64              // the applied index at which the sweep last found a dead body
-	deadSince int64               // seconds since the Unix epoch; 0: holds nothing dead
+	deadSince int64               // seconds since the Unix epoch; 0 if it holds nothing dead
 	logged    uint64              // end of its newest record in the journal; set by the writer
 	home      uint64              // journal records below this position are synced in the segment
 	damaged   map[uint32]struct{} // offsets of records found damaged
@@ -113,7 +113,7 @@ func (c *fileCache) acquire(seg *segment) (vfs.File, error) {
 	return seg.file, nil
 }
 
-// errSegmentGone: the segment was rewritten between lookup and open.
+// errSegmentGone means that the segment was rewritten between lookup and open.
 var errSegmentGone = errors.New("segment was rewritten")
 
 func (c *fileCache) release(seg *segment) {

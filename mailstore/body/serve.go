@@ -47,7 +47,7 @@ func (s *Store) servePush(ctx context.Context, _ cluster.NodeID, req []byte) ([]
 	for i, err := range g.putMany(ctx, items) {
 		states[i] = pushState(err)
 	}
-	resp := appendReport(make([]byte, 0, 10+len(items)), s.space.ownReport())
+	resp := appendReport(make([]byte, 0, reportLen+len(items)), s.space.ownReport())
 	return append(resp, states...), nil
 }
 
@@ -116,12 +116,14 @@ func (s *Store) serveFetch(_ context.Context, _ cluster.NodeID, req []byte) ([]b
 		if errors.Is(err, cluster.ErrNotHere) {
 			*f = s.absentError(gid, it.id, index)
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
 		handles[i] = h
 		f.size = uint32(h.Size())
-		n := min(h.Size()-min(int64(it.off), h.Size()), int64(it.max), maxRange)
+		remaining := max(h.Size()-int64(it.off), 0)
+		n := min(remaining, int64(it.max), maxRange)
 		if total > 0 && total+int(n) > maxRange {
 			f.state = stLater
 			continue
@@ -130,7 +132,8 @@ func (s *Store) serveFetch(_ context.Context, _ cluster.NodeID, req []byte) ([]b
 		total += int(n)
 		lens[i] = int(n)
 	}
-	resp := appendReport(make([]byte, 0, 10+len(items)*fetchStateLen+total), s.space.ownReport())
+
+	resp := appendReport(make([]byte, 0, reportLen+len(items)*fetchStateLen+total), s.space.ownReport())
 	table := len(resp)
 	resp = resp[:table+len(items)*fetchStateLen]
 	for i, it := range items {
@@ -141,7 +144,8 @@ func (s *Store) serveFetch(_ context.Context, _ cluster.NodeID, req []byte) ([]b
 			f.data = resp[at:]
 			if m, _ := handles[i].ReadAt(f.data, int64(it.off)); m < n {
 				// Return the other bodies anyway, and repair this one.
-				resp, *f = resp[:at], fetchState{state: stNotHere}
+				resp = resp[:at]
+				*f = fetchState{state: stNotHere}
 				s.spawn(func() {
 					if err := s.Verify(s.ctx, gid, it.id); err != nil {
 						s.log.Debug("could not read a body that another node requested", "group", gid, "err", err)
@@ -183,7 +187,7 @@ func (s *Store) serveHave(_ context.Context, _ cluster.NodeID, req []byte) ([]by
 	if err != nil {
 		return nil, err
 	}
-	resp := appendReport(make([]byte, 0, 10+len(ids)*fetchStateLen), s.space.ownReport())
+	resp := appendReport(make([]byte, 0, reportLen+len(ids)*fetchStateLen), s.space.ownReport())
 	table := len(resp)
 	resp = resp[:table+len(ids)*fetchStateLen]
 	g := s.findGroup(gid)

@@ -95,14 +95,21 @@ func (sp *space) thresholds(total uint64) (refuse, reserve uint64) {
 	return refuse, reserve
 }
 
-// admitBody says whether a body of that class may be written now.
+// admitBody returns cluster.ErrNoSpace unless a body of that class may be written now.
 func (sp *space) admitBody(class putClass) error {
 	free, total, limited := sp.freeBytes()
 	if !limited {
 		return nil
 	}
 	refuse, reserve := sp.thresholds(total)
-	if (class == putNew && free < refuse) || (class == putMember && free < reserve) {
+	var needed uint64
+	switch class {
+	case putNew:
+		needed = refuse
+	case putMember:
+		needed = reserve
+	}
+	if free < needed {
 		sp.s.stats.refusedForSpace.Add(1)
 		return cluster.ErrNoSpace
 	}

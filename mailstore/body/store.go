@@ -61,26 +61,31 @@ type Options struct {
 	// errors.ErrUnsupported, segments are rewritten instead.
 	PunchHole func(f vfs.File, off, n int64) error
 
-	SegmentSize int64 // bytes at which a segment is sealed; 256 MiB
-	MaxBatch    int64 // bytes of one group commit; 16 MiB
-	MaxQueued   int64 // bytes waiting to be written, over all groups; 64 MiB
-	MaxFiles    int   // segment files kept open; 256
+	SegmentSize int64 // Bytes at which a segment is sealed. Default: 256 MiB.
+	MaxBatch    int64 // Bytes of one group commit. Default: 16 MiB.
+	MaxQueued   int64 // Bytes waiting to be written, over all groups. Default: 64 MiB.
+	MaxFiles    int   // Segment files kept open. Default: 256.
 
-	MaxPushBytes int64 // bytes on their way to one peer; 32 MiB
-	MaxPullBytes int64 // bytes of bodies being pulled for the gate, and as much again for reads and for backfill; 64 MiB
+	// MaxPushBytes limits the bytes on their way to one peer. Default: 32 MiB.
+	MaxPushBytes int64
+	// MaxPullBytes limits the bytes being pulled, separately for the gate, for reads and for
+	// backfill. Default: 64 MiB.
+	MaxPullBytes int64
 
-	// RefuseFree is the free space, in bytes, below which new bodies are
-	// refused; 10 % of the disk, at most 20 GiB. ReserveFree is what pushes,
-	// pulls and reclaim leave alone; 1/8 of that.
-	RefuseFree, ReserveFree uint64
+	// RefuseFree is the free space, in bytes, below which new bodies are refused.
+	// Default: 10 % of the disk, at most 20 GiB.
+	RefuseFree uint64
+	// ReserveFree is the free space that pushes and pulls leave alone. Default: 1/8 of RefuseFree.
+	ReserveFree uint64
 
-	// EraseAfter is how long a dead body may stay in a segment; 72 h.
+	// EraseAfter is how long a dead body may stay in a segment. Default: 72 h.
 	EraseAfter time.Duration
 	// OrphanAfter is how long a body that nothing refers to is kept for an
-	// entry to name it; 24 h.
+	// entry to name it. Default: 24 h.
 	OrphanAfter time.Duration
-	ReclaimRate int64 // bytes/s copied by reclaim, unless its deadline needs more; 20 MiB/s
-	ScrubRate   int64 // bytes/s read by scrub, likewise; 20 MiB/s
+	// ReclaimRate and ScrubRate are the bytes per second that reclaim copies and scrub reads,
+	// unless their deadlines need more. Default: 20 MiB/s.
+	ReclaimRate, ScrubRate int64
 
 	// Healed, if set, is called when a damaged body is set aside and again when a member
 	// has supplied a copy. It must not block.
@@ -259,7 +264,7 @@ func (s *Store) sortedGroups() []*group {
 	for _, g := range s.groups {
 		gs = append(gs, g)
 	}
-	slices.SortFunc(gs, func(a, b *group) int { return int(int64(a.id) - int64(b.id)) })
+	slices.SortFunc(gs, func(a, b *group) int { return cmp.Compare(a.id, b.id) })
 	return gs
 }
 
@@ -348,9 +353,14 @@ func (g *group) putBody(ctx context.Context, id cluster.BodyID, data []byte, cla
 		if done, err := g.joinPendingPut(ctx, id); done {
 			return err
 		}
-		if stored, err := g.storeBodies(ctx, []pushItem{{id, data}}, class); err != nil || stored > 0 {
+		stored, err := g.storeBodies(ctx, []pushItem{{id, data}}, class)
+		if err != nil {
 			return err
 		}
+		if stored > 0 {
+			return nil
+		}
+		// Another call has begun to write the body meanwhile.
 	}
 }
 
@@ -378,11 +388,15 @@ func (g *group) storeBodies(ctx context.Context, items []pushItem, class putClas
 		return 0, fmt.Errorf("waiting to write: %w", err)
 	}
 	defer s.queued.Release(weight)
-	rs, err := g.enqueueRequests(rs)
-	for _, r := range rs {
-		err = cmp.Or(err, g.waitDurable(ctx, r))
+	queued, firstErr := g.enqueueRequests(rs)
+	// Wait for all, even after a failure: the writer may still use their data.
+	for _, r := range queued {
+		err := g.waitDurable(ctx, r)
+		if firstErr == nil {
+			firstErr = err
+		}
 	}
-	return len(rs), err
+	return len(queued), firstErr
 }
 
 // Has reports whether the body is durable on this node.
@@ -411,14 +425,17 @@ func (s *Store) failIfSync(err error) error {
 func (s *Store) replaceFile(dir, name string, data []byte) error {
 	path := s.fs.PathJoin(dir, name)
 	err := disk.ReplaceFile(s.fs, path, path+tempSuffix, data)
-	if err == nil || errors.Is(err, disk.ErrSync) {
-		return s.failIfSync(err)
+	if errors.Is(err, disk.ErrSync) {
+		return s.fail(err)
 	}
-	return s.smallWriteError(err)
+	if err != nil {
+		return s.smallWriteError(err)
+	}
+	return nil
 }
 
-// smallWriteError: a full disk leaves the old file in place and can be tried
-// again; anything else is fatal.
+// smallWriteError handles a failed write of a small file. A full disk leaves the old file in
+// place, and the write can be tried again. Any other error is fatal.
 func (s *Store) smallWriteError(err error) error {
 	if diskfull.Is(err) {
 		return fmt.Errorf("%w: %w", cluster.ErrNoSpace, err)

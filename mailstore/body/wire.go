@@ -16,6 +16,14 @@ const (
 	pushBundle = 1 << 20 // small bodies are pushed together up to this
 )
 
+// The lengths of the parts of requests and responses, in bytes.
+const (
+	headLen      = 7  // version, group, number of bodies
+	reportLen    = 10 // version, whether there is space, free bytes
+	pushItemLen  = 36 // id, size
+	fetchItemLen = 40 // id, offset, length
+)
+
 // The states of a body in a response. The numbers are on the wire.
 const (
 	stDurable = 0 // push: durable here; fetch and have: it is here
@@ -47,14 +55,14 @@ func parsePush(b []byte) (cluster.GroupID, []pushItem, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	if len(b) < n*36 {
+	if len(b) < n*pushItemLen {
 		return 0, nil, fmt.Errorf("%w: push is short", errFormat)
 	}
-	table, data := b[:n*36], b[n*36:]
+	table, data := b[:n*pushItemLen], b[n*pushItemLen:]
 	items := make([]pushItem, n)
 	for i := range items {
-		copy(items[i].id[:], table[i*36:])
-		size := uint64(binary.LittleEndian.Uint32(table[i*36+32:]))
+		copy(items[i].id[:], table[i*pushItemLen:])
+		size := uint64(binary.LittleEndian.Uint32(table[i*pushItemLen+32:]))
 		if size > MaxBody || size > uint64(len(data)) {
 			return 0, nil, fmt.Errorf("%w: push of a body of %d bytes", errFormat, size)
 		}
@@ -73,14 +81,14 @@ func appendHead(b []byte, group cluster.GroupID, n int) []byte {
 }
 
 func parseHead(b []byte) (group cluster.GroupID, n int, rest []byte, err error) {
-	if len(b) < 7 || b[0] != wireVersion {
+	if len(b) < headLen || b[0] != wireVersion {
 		return 0, 0, nil, fmt.Errorf("%w: request", errFormat)
 	}
 	n = int(binary.LittleEndian.Uint16(b[5:]))
 	if n > maxItems {
 		return 0, 0, nil, fmt.Errorf("%w: request for %d bodies", errFormat, n)
 	}
-	return cluster.GroupID(binary.LittleEndian.Uint32(b[1:])), n, b[7:], nil
+	return cluster.GroupID(binary.LittleEndian.Uint32(b[1:])), n, b[headLen:], nil
 }
 
 // appendReport begins a response with the responding node's disk status.
@@ -94,10 +102,10 @@ func appendReport(b []byte, r report) []byte {
 }
 
 func parseReport(b []byte) (report, []byte, error) {
-	if len(b) < 10 || b[0] != wireVersion || b[1] > 1 {
+	if len(b) < reportLen || b[0] != wireVersion || b[1] > 1 {
 		return report{}, nil, fmt.Errorf("%w: response", errFormat)
 	}
-	return report{hasSpace: b[1] == 1, free: binary.LittleEndian.Uint64(b[2:])}, b[10:], nil
+	return report{hasSpace: b[1] == 1, free: binary.LittleEndian.Uint64(b[2:])}, b[reportLen:], nil
 }
 
 // parseStates decodes the response to a push of n bodies.
@@ -133,15 +141,16 @@ func parseFetch(b []byte) (group cluster.GroupID, index uint64, items []fetchIte
 	if err != nil {
 		return 0, 0, nil, err
 	}
-	if len(b) != 8+n*40 {
+	if len(b) != 8+n*fetchItemLen {
 		return 0, 0, nil, fmt.Errorf("%w: length of a fetch", errFormat)
 	}
 	index = binary.LittleEndian.Uint64(b)
 	items = make([]fetchItem, n)
-	for i, b := 0, b[8:]; i < n; i, b = i+1, b[40:] {
-		copy(items[i].id[:], b)
-		items[i].off = binary.LittleEndian.Uint32(b[32:])
-		items[i].max = binary.LittleEndian.Uint32(b[36:])
+	for i := range items {
+		item := b[8+i*fetchItemLen:]
+		copy(items[i].id[:], item)
+		items[i].off = binary.LittleEndian.Uint32(item[32:])
+		items[i].max = binary.LittleEndian.Uint32(item[36:])
 	}
 	return group, index, items, nil
 }

@@ -56,7 +56,8 @@ func (g *group) enqueueRequests(rs []*request) (queued []*request, err error) {
 		ok, err = g.enqueueLocked(r)
 		if err != nil {
 			break
-		} else if ok {
+		}
+		if ok {
 			queued = append(queued, r)
 			g.s.space.spent.Add(recHeaderLen + int64(len(r.data)))
 		}
@@ -143,29 +144,39 @@ func (g *group) writeLoop() {
 }
 
 // writeNextBatch writes and completes a batch; the caller must have set writing. If completion
-// must wait for the journal, turn returns later, which the caller must call. Others
+// must wait for the journal, it returns later, which the caller must call. Others
 // may write meanwhile.
 func (g *group) writeNextBatch(batch []*request, rotate bool) (later func()) {
-	err := g.s.failure()
-	if err == nil && rotate {
-		batch[0].sealing, err = g.sealSegment()
+	later, err := g.sealAndWrite(batch, rotate)
+	if later == nil {
+		g.answerRequests(batch, err)
 	}
-	if err == nil && !batch[0].rotate {
-		later, err = g.writeBatch(batch)
-		if later != nil {
-			return later
+	return later
+}
+
+// sealAndWrite seals the active segment if rotate is set, and then calls writeBatch.
+func (g *group) sealAndWrite(batch []*request, rotate bool) (later func(), err error) {
+	if err := g.s.failure(); err != nil {
+		return nil, err
+	}
+	if rotate {
+		batch[0].sealing, err = g.sealSegment()
+		if err != nil {
+			return nil, err
 		}
 	}
-	g.answerRequests(batch, err)
-	return nil
+	if batch[0].rotate {
+		return nil, nil // the request has no record
+	}
+	return g.writeBatch(batch)
 }
 
 // takeBatch returns the requests of the next batch and whether the active segment must be
 // sealed first. A rotate request forms its own batch.
 func (g *group) takeBatch() (batch []*request, rotate bool) {
-	hasSpace := int64(0)
+	room := int64(0)
 	if g.active != nil {
-		hasSpace = g.s.opts.SegmentSize - g.active.end
+		room = g.s.opts.SegmentSize - g.active.end
 	}
 	if g.queue[0].rotate {
 		batch, rotate = g.queue[:1], true
@@ -173,11 +184,11 @@ func (g *group) takeBatch() (batch []*request, rotate bool) {
 		n, total := 0, int64(0)
 		for n < len(g.queue) && !g.queue[n].rotate {
 			size := recHeaderLen + int64(len(g.queue[n].data))
-			if n == 0 && size > hasSpace {
+			if n == 0 && size > room {
 				rotate = true
-				hasSpace = max(size, g.s.opts.SegmentSize-segHeaderLen)
+				room = max(size, g.s.opts.SegmentSize-segHeaderLen)
 			}
-			if n > 0 && (total+size > hasSpace || total+size > g.s.opts.MaxBatch) {
+			if n > 0 && (total+size > room || total+size > g.s.opts.MaxBatch) {
 				break
 			}
 			total += size
