@@ -8,7 +8,7 @@ import (
 	"github.com/minio/minio-go/v7"
 )
 
-// addAdvice names the setting that is probably wrong, if the store's answer tells.
+// addAdvice names the setting that is probably wrong, if the store's answer shows which.
 func addAdvice(err error) error {
 	answer, _ := errors.AsType[minio.ErrorResponse](err)
 	switch {

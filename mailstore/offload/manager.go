@@ -123,28 +123,32 @@ func (m *Manager) listTasks() [3]task { return [3]task{m.watchStore, m.moveBodie
 func (m *Manager) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for i, do := range m.listTasks() {
-		wg.Go(func() {
-			for ctx.Err() == nil {
-				attached, more := m.runTask(ctx, do)
-				if more {
-					continue
-				}
-				tick := cluster.Tick(time.Second)
-				wake := m.wake[i]
-				if attached {
-					wake = nil
-				} else {
-					tick = nil
-				}
-				select {
-				case <-ctx.Done():
-				case <-tick:
-				case <-wake:
-				}
-			}
-		})
+		wg.Go(func() { m.repeatTask(ctx, do, m.wake[i]) })
 	}
 	wg.Wait()
+}
+
+// repeatTask runs a task until ctx ends. When no work is due, it waits for the next second, or
+// for a kick if no bucket is attached.
+func (m *Manager) repeatTask(ctx context.Context, do task, kicked <-chan struct{}) {
+	for ctx.Err() == nil {
+		attached, more := m.runTask(ctx, do)
+		if more {
+			continue
+		}
+		tick := cluster.Tick(time.Second)
+		wake := kicked
+		if attached {
+			wake = nil
+		} else {
+			tick = nil
+		}
+		select {
+		case <-ctx.Done():
+		case <-tick:
+		case <-wake:
+		}
+	}
 }
 
 // Step does all work that is due. It must not run concurrently with itself or Run.
@@ -161,7 +165,8 @@ func (m *Manager) runTask(ctx context.Context, do task) (attached, more bool) {
 	if errors.Is(err, ErrNoBucket) {
 		m.cache.dropExpired(true)
 		return false, false
-	} else if err != nil {
+	}
+	if err != nil {
 		m.cfg.Log.Debug("could not read the bucket's settings", "err", err) // ListWarnings reports it
 		return true, false
 	}
@@ -176,12 +181,13 @@ func (m *Manager) findFolder() (s Settings, f *Folder, err error) {
 	s, err = m.readSettings()
 	if err != nil {
 		return s, nil, err
-	} else if !s.IsAttached() {
+	}
+	if !s.IsAttached() {
 		return s, nil, ErrNoBucket
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if o := &m.opened; o.Address != s.Address || o.Keys != s.Keys || o.Prefix != s.Prefix {
+	if m.opened.Address != s.Address || m.opened.Keys != s.Keys || m.opened.Prefix != s.Prefix {
 		f, err = OpenFolder(&s)
 		if err != nil {
 			return s, nil, err
@@ -226,7 +232,9 @@ func (w *worker) getWorker() *worker { return w }
 
 // runLed calls step for each group that this node leads, with the group's worker in workers.
 // A failure pauses that worker.
-func runLed[W interface{ getWorker() *worker }](m *Manager, s *Settings, workers map[cluster.GroupID]W, create func(worker) W, step func(W) (bool, error)) (more bool) {
+func runLed[W interface{ getWorker() *worker }](
+	m *Manager, s *Settings, workers map[cluster.GroupID]W, create func(worker) W, step func(W) (bool, error),
+) (more bool) {
 	for _, g := range m.cfg.Groups.Mail() {
 		mail, ok := m.cfg.Mail(g)
 		if !ok || !m.isLeader(g) {
@@ -244,8 +252,9 @@ func runLed[W interface{ getWorker() *worker }](m *Manager, s *Settings, workers
 		again, err := step(w)
 		if err != nil {
 			w.getWorker().resume = m.cfg.Now().Add(m.retryTime())
+			continue
 		}
-		more = more || (again && err == nil)
+		more = more || again
 	}
 	return more
 }
@@ -272,8 +281,9 @@ func (w *worker) recordOutcome(ctx context.Context, s *Settings, task string, er
 	}
 	key := taskKey{w.group, task}
 	w.mu.Lock()
-	w.problem[key]++
-	if err == nil {
+	if err != nil {
+		w.problem[key]++
+	} else {
 		delete(w.problem, key)
 	}
 	failures := w.problem[key]
@@ -281,20 +291,29 @@ func (w *worker) recordOutcome(ctx context.Context, s *Settings, task string, er
 	if err != nil && failures <= maxFailures {
 		w.cfg.Log.Warn("work on the bucket failed and will be retried", "work", task, "group", w.group, "err", err)
 	}
+
 	r, readErr := w.readReport(s, w.group)
-	// The first error stays, so that the line of cluster status does not change.
-	if _, known := r.Failures[task]; readErr != nil || known == (err != nil) || (err != nil && failures < maxFailures) {
+	if readErr != nil {
 		return errors.Join(err, readErr)
 	}
-	return errors.Join(err, w.changeReport(ctx, s, w.group, func(r *Report) {
-		delete(r.Failures, task)
-		if err != nil {
-			if r.Failures == nil {
-				r.Failures = map[string]string{}
-			}
-			r.Failures[task] = fmt.Sprintf("%.300s", err)
+	_, reported := r.Failures[task]
+	if err == nil {
+		if !reported {
+			return nil
 		}
-	}))
+		return w.changeReport(ctx, s, w.group, func(r *Report) { delete(r.Failures, task) })
+	}
+	// The first error stays, so that the line of cluster status does not change.
+	if reported || failures < maxFailures {
+		return err
+	}
+	reportErr := w.changeReport(ctx, s, w.group, func(r *Report) {
+		if r.Failures == nil {
+			r.Failures = map[string]string{}
+		}
+		r.Failures[task] = fmt.Sprintf("%.300s", err)
+	})
+	return errors.Join(err, reportErr)
 }
 
 // The bounds of one batch of background requests. A larger body is a batch by itself.
@@ -316,10 +335,17 @@ func runBatch(n int, do func(i int) error) []error {
 	var wg sync.WaitGroup
 	for range min(n, parallel) {
 		wg.Go(func() {
-			for i := int(next.Add(1) - 1); i < n; i = int(next.Add(1) - 1) {
+			for {
+				i := int(next.Add(1) - 1)
+				if i >= n {
+					return
+				}
 				if err := timeout.Load(); err != nil {
 					errs[i] = *err
-				} else if errs[i] = do(i); errors.Is(errs[i], context.DeadlineExceeded) {
+					continue
+				}
+				errs[i] = do(i)
+				if errors.Is(errs[i], context.DeadlineExceeded) {
 					timeout.Store(&errs[i])
 				}
 			}
@@ -327,4 +353,14 @@ func runBatch(n int, do func(i int) error) []error {
 	}
 	wg.Wait()
 	return errs
+}
+
+// findFailure returns the first failure among the results of a batch, or nil.
+func findFailure(errs []error) error {
+	for _, err := range errs {
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -1,7 +1,6 @@
 package offload
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -30,7 +29,8 @@ func (f *Folder) downloadTwice(ctx context.Context, g cluster.GroupID, o Object,
 		data, err = f.Download(ctx, g, o, size)
 		if err == nil {
 			return data, nil
-		} else if errors.Is(err, errWrongObject) {
+		}
+		if errors.Is(err, errWrongObject) {
 			continue
 		}
 		if _, listErr := f.listMarks(ctx); listErr != nil {
@@ -45,7 +45,9 @@ func (f *Folder) downloadTwice(ctx context.Context, g cluster.GroupID, o Object,
 
 // downloadOrReport returns an offloaded body. If the store works and does not supply it, it
 // adds the object to the group's report and returns errWrongObject.
-func (m *Manager) downloadOrReport(ctx context.Context, s *Settings, f *Folder, g cluster.GroupID, b state.Body) ([]byte, error) {
+func (m *Manager) downloadOrReport(
+	ctx context.Context, s *Settings, f *Folder, g cluster.GroupID, b state.Body,
+) ([]byte, error) {
 	o := Object{b.ID, b.Suffix}
 	data, failed := f.downloadTwice(ctx, g, o, b.Size)
 	if !errors.Is(failed, errWrongObject) {
@@ -59,18 +61,36 @@ func (m *Manager) downloadOrReport(ctx context.Context, s *Settings, f *Folder, 
 	if err != nil {
 		return nil, err
 	}
-	if inUse, err := filterInUse(mail, []Object{o}); err != nil || len(inUse) == 0 {
-		return nil, cmp.Or(err, failed)
+	inUse, err := filterInUse(mail, []Object{o})
+	if err != nil {
+		return nil, err
 	}
-	if r, err := m.readReport(s, g); err != nil || slices.Contains(r.Missing, o) || len(r.Missing) >= maxMissing {
-		return nil, cmp.Or(err, failed)
+	if len(inUse) == 0 {
+		return nil, failed
+	}
+
+	r, err := m.readReport(s, g)
+	if err != nil {
+		return nil, err
+	}
+	if !r.canAddMissing(o) {
+		return nil, failed
 	}
 	m.cfg.Log.Error("an object is missing or damaged; see altmail bucket status", "group", g, "object", o, "err", failed)
-	return nil, cmp.Or(m.changeReport(ctx, s, g, func(r *Report) {
-		if !slices.Contains(r.Missing, o) && len(r.Missing) < maxMissing {
+	err = m.changeReport(ctx, s, g, func(r *Report) {
+		if r.canAddMissing(o) {
 			r.Missing = append(r.Missing, o)
 		}
-	}), failed)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return nil, failed
+}
+
+// canAddMissing reports whether the report lacks an object and has room for it.
+func (r *Report) canAddMissing(o Object) bool {
+	return !slices.Contains(r.Missing, o) && len(r.Missing) < maxMissing
 }
 
 // filterInUse returns the bodies that are offloaded as one of the objects.
@@ -90,17 +110,21 @@ func filterInUse(mail *state.Mail, objects []Object) (inUse []state.Body, err er
 // checkObjects downloads bodies and reports the missing ones. An error means that some could
 // not be checked.
 func (w *worker) checkObjects(ctx context.Context, s *Settings, f *Folder, bodies []state.Body) error {
-	return cmp.Or(runBatch(len(bodies), func(i int) error {
-		if _, err := w.downloadOrReport(ctx, s, f, w.group, bodies[i]); !errors.Is(err, errWrongObject) {
-			return err
+	errs := runBatch(len(bodies), func(i int) error {
+		_, err := w.downloadOrReport(ctx, s, f, w.group, bodies[i])
+		if errors.Is(err, errWrongObject) {
+			return nil // it is in the report now
 		}
-		return nil
-	})...)
+		return err
+	})
+	return findFailure(errs)
 }
 
 // reportUnlisted checks bodies whose objects a listing lacked, while the report has room. It
 // returns the number of the others.
-func (w *sweeper) reportUnlisted(ctx context.Context, s *Settings, f *Folder, bodies []state.Body) (unreported uint64, err error) {
+func (w *sweeper) reportUnlisted(
+	ctx context.Context, s *Settings, f *Folder, bodies []state.Body,
+) (unreported uint64, err error) {
 	r, err := w.readReport(s, w.group)
 	if err != nil {
 		return 0, err
@@ -132,27 +156,34 @@ func (m *Manager) examineSuspect(ctx context.Context, s *Settings, f *Folder) (m
 // have answered 404 for live objects during an outage.
 func (w *sweeper) reviewMissing(ctx context.Context, s *Settings, f *Folder) error {
 	r, err := w.readReport(s, w.group)
-	if err != nil || len(r.Missing) == 0 || w.cfg.Now().Sub(w.reviewed) < w.SettleTime()/4 {
+	if err != nil {
 		return err
+	}
+	if len(r.Missing) == 0 || w.cfg.Now().Sub(w.reviewed) < w.SettleTime()/4 {
+		return nil
 	}
 	w.reviewed = w.cfg.Now()
 	bodies, err := filterInUse(w.mail, r.Missing)
 	if err != nil {
 		return err
 	}
-	still := map[Object]bool{}
-	for i, err := range runBatch(len(bodies), func(i int) error {
+	errs := runBatch(len(bodies), func(i int) error {
 		_, err := f.Download(ctx, w.group, Object{bodies[i].ID, bodies[i].Suffix}, bodies[i].Size)
 		return err
-	}) {
-		still[Object{bodies[i].ID, bodies[i].Suffix}] = err != nil
+	})
+	stillMissing := map[Object]bool{}
+	for i, b := range bodies {
+		stillMissing[Object{b.ID, b.Suffix}] = errs[i] != nil
 	}
-	if !slices.ContainsFunc(r.Missing, func(o Object) bool { return !still[o] }) {
+
+	isResolved := func(o Object) bool { return slices.Contains(r.Missing, o) && !stillMissing[o] }
+	if !slices.ContainsFunc(r.Missing, isResolved) {
 		return nil
 	}
-	if err := w.changeReport(ctx, s, w.group, func(now *Report) {
-		now.Missing = slices.DeleteFunc(now.Missing, func(o Object) bool { return slices.Contains(r.Missing, o) && !still[o] })
-	}); err != nil {
+	err = w.changeReport(ctx, s, w.group, func(now *Report) {
+		now.Missing = slices.DeleteFunc(now.Missing, isResolved)
+	})
+	if err != nil {
 		return err
 	}
 	return w.requestSweep(ctx, w.group)
@@ -170,20 +201,19 @@ type MissingPage struct {
 func (m *Manager) ListMissing(ctx context.Context, g cluster.GroupID, after cluster.BodyID) (out MissingPage, err error) {
 	s, f, err := m.syncFolder(ctx)
 	if err != nil {
-		return out, err
+		return MissingPage{}, err
 	}
 	p, err := m.comparePage(ctx, f, g, after)
 	if err != nil {
-		return out, err
+		return MissingPage{}, err
 	}
 	if after == (cluster.BodyID{}) {
 		damaged, _, err := m.readMissing(&s, g)
 		if err != nil {
-			return out, err
+			return MissingPage{}, err
 		}
-		p.unlisted = append(p.unlisted, slices.DeleteFunc(damaged, func(b state.Body) bool {
-			return slices.Contains(p.unlisted, b)
-		})...)
+		damaged = slices.DeleteFunc(damaged, func(b state.Body) bool { return slices.Contains(p.unlisted, b) })
+		p.unlisted = append(p.unlisted, damaged...)
 	}
 	for _, b := range p.unlisted {
 		out.Bodies = append(out.Bodies, b.BodyRef)
@@ -196,14 +226,21 @@ func (m *Manager) ListMissing(ctx context.Context, g cluster.GroupID, after clus
 // one it includes offloaded bodies, which a recovery from a lagging node can leave.
 func (m *Manager) ListLost(ctx context.Context, g cluster.GroupID, after cluster.BodyID) (out MissingPage, err error) {
 	s, err := m.syncSettings(ctx)
-	mail, mailErr := m.findMail(g)
-	if err = errors.Join(err, mailErr, m.lookup.Sync(ctx, g)); err != nil {
-		return out, err
+	if err != nil {
+		return MissingPage{}, err
 	}
+	mail, err := m.findMail(g)
+	if err != nil {
+		return MissingPage{}, err
+	}
+	if err := m.lookup.Sync(ctx, g); err != nil {
+		return MissingPage{}, err
+	}
+
 	rows := 0
 	for b, err := range mail.AllBodiesAfter(after) {
 		if err != nil {
-			return out, err
+			return MissingPage{}, err
 		}
 		if b.Lost || (b.Suffix != 0 && !s.IsAttached()) {
 			out.Bodies = append(out.Bodies, b.BodyRef)
@@ -221,9 +258,12 @@ func (m *Manager) ListLost(ctx context.Context, g cluster.GroupID, after cluster
 // readMissing returns a group's report, and the bodies that still need its missing objects.
 func (m *Manager) readMissing(s *Settings, g cluster.GroupID) ([]state.Body, Report, error) {
 	r, err := m.readReport(s, g)
-	mail, mailErr := m.findMail(g)
-	if err = errors.Join(err, mailErr); err != nil {
-		return nil, r, err
+	if err != nil {
+		return nil, Report{}, err
+	}
+	mail, err := m.findMail(g)
+	if err != nil {
+		return nil, Report{}, err
 	}
 	bodies, err := filterInUse(mail, r.Missing)
 	return bodies, r, err
@@ -245,7 +285,8 @@ func (m *Manager) Repair(ctx context.Context, g cluster.GroupID, data [][]byte) 
 		b, found, err := mail.Body(sha256.Sum256(sealed))
 		if err != nil {
 			return 0, err
-		} else if found && !b.IsLocal() {
+		}
+		if found && !b.IsLocal() {
 			wanted = append(wanted, sealed)
 		}
 	}
@@ -264,8 +305,12 @@ func (m *Manager) requestSweep(ctx context.Context, g cluster.GroupID) error {
 	if err != nil {
 		return err
 	}
-	if r, err := m.readReport(&s, g); err != nil || r.MoreMissing == 0 {
+	r, err := m.readReport(&s, g)
+	if err != nil {
 		return err
+	}
+	if r.MoreMissing == 0 {
+		return nil
 	}
 	return m.changeSettings(ctx, &s, func(s *Settings) { s.SweepAfter = m.cfg.ClusterTime().UnixMilli() })
 }
@@ -275,13 +320,19 @@ func (m *Manager) requestSweep(ctx context.Context, g cluster.GroupID) error {
 // body, and fails if the store does not work.
 func (m *Manager) DeclareLost(ctx context.Context, g cluster.GroupID, id cluster.BodyID) (lost bool, err error) {
 	_, f, err := m.syncFolder(ctx)
-	mail, mailErr := m.findMail(g)
-	if err = errors.Join(err, mailErr); err != nil {
+	if err != nil {
+		return false, err
+	}
+	mail, err := m.findMail(g)
+	if err != nil {
 		return false, err
 	}
 	b, _, err := mail.Body(id)
-	if err != nil || b.Suffix == 0 {
+	if err != nil {
 		return false, err
+	}
+	if b.Suffix == 0 {
+		return false, nil
 	}
 	if _, err := f.downloadTwice(ctx, g, Object{id, b.Suffix}, b.Size); !errors.Is(err, errWrongObject) {
 		return false, err
@@ -289,7 +340,8 @@ func (m *Manager) DeclareLost(ctx context.Context, g cluster.GroupID, id cluster
 	err = m.commit.LoseObject(ctx, g, id, b.Suffix)
 	if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, commit.ErrNoSuch) {
 		return false, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return false, err
 	}
 	return true, m.requestSweep(ctx, g)

@@ -2,7 +2,6 @@ package offload
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -78,8 +77,11 @@ type Folder struct{ at bucket.Location }
 // OpenFolder returns the folder that s describes. It makes no connection.
 func OpenFolder(s *Settings) (*Folder, error) {
 	at, err := bucket.Locate(s.Address, s.Keys, attempts)
+	if err != nil {
+		return nil, err
+	}
 	at.Prefix += s.Prefix + "/"
-	return &Folder{at}, err
+	return &Folder{at}, nil
 }
 
 func objectKey(g cluster.GroupID, o Object) string { return fmt.Sprintf("%d/%s", g, o) }
@@ -103,15 +105,24 @@ func (f *Folder) Restore(ctx context.Context, g cluster.GroupID, o Object, data 
 		}
 	}
 	for range readBacks {
-		err = f.Upload(ctx, g, o, data)
+		err = f.uploadAndReadBack(ctx, g, o, data)
 		if err == nil {
-			_, err = f.Download(ctx, g, o, uint32(len(data)))
+			return nil
 		}
-		if err == nil || ctx.Err() != nil {
+		if ctx.Err() != nil {
 			return err
 		}
 	}
-	return fmt.Errorf("%w %s: %w; check that the store is up and not full, and run the same command again", ErrUnsuitable, f.at.Name, err)
+	return fmt.Errorf("%w %s: %w; check that the store is up and not full, and run the same command again",
+		ErrUnsuitable, f.at.Name, err)
+}
+
+func (f *Folder) uploadAndReadBack(ctx context.Context, g cluster.GroupID, o Object, data []byte) error {
+	if err := f.Upload(ctx, g, o, data); err != nil {
+		return err
+	}
+	_, err := f.Download(ctx, g, o, uint32(len(data)))
+	return err
 }
 
 // putKey sends one PUT with Content-MD5, the only checksum that every measured store checks.
@@ -151,7 +162,8 @@ func (f *Folder) readRange(ctx context.Context, key string, p []byte, off int64)
 	e := minio.ToErrorResponse(err)
 	if e.Code == minio.NoSuchKey || e.StatusCode == http.StatusRequestedRangeNotSatisfiable {
 		return errWrongObject
-	} else if err != nil {
+	}
+	if err != nil {
 		return explainError("read from", err)
 	}
 	if info.Size >= 0 && info.Size != int64(len(p)) {
@@ -181,7 +193,8 @@ func (f *Folder) listNames(ctx context.Context, folder, after string) (names []s
 		if !ok || name <= after {
 			return nil, false, errors.New("the store does not list objects in the order of their names")
 		}
-		names, after = append(names, name), name
+		names = append(names, name)
+		after = name
 		if len(names) == pageSize {
 			return names, true, nil
 		}
@@ -205,7 +218,7 @@ func explainError(action string, err error) error {
 	if err == nil {
 		return nil
 	}
-	if u := (*url.Error)(nil); errors.As(err, &u) {
+	if u, ok := errors.AsType[*url.Error](err); ok {
 		err = u.Err
 	}
 	return fmt.Errorf("%s the bucket: %w", action, err)
@@ -214,27 +227,52 @@ func explainError(action string, err error) error {
 // Check returns an error unless the bucket keeps objects until they are deleted, and no
 // longer (O11), and the keys allow every request that offloading makes.
 func (f *Folder) Check(ctx context.Context) error {
-	const folder, key = "probe", "probe/probe"
 	data := []byte(rand.Text())
-	part := make([]byte, 4)
-	if err := f.putKey(ctx, key, data); err != nil {
+	if err := f.putKey(ctx, probeKey, data); err != nil {
 		return err
 	}
-	err := f.readRange(ctx, key, part, 3)
-	if errors.Is(err, errWrongObject) || (err == nil && !bytes.Equal(part, data[3:7])) {
-		err = errors.New("the store does not return a range of an object that it just accepted; is it full?")
-	}
-	if err == nil {
-		var names []string
-		names, _, err = f.listNames(ctx, folder, "")
-		if err == nil && len(names) == 0 {
-			err = errors.New("the store does not list an object that it just accepted; use one with consistent listings")
-		}
-	}
-	if err = cmp.Or(err, f.deleteKey(ctx, key)); err != nil {
+	err := f.checkProbe(ctx, data)
+	deleteErr := f.deleteKey(ctx, probeKey)
+	if err != nil {
 		return err
+	}
+	if deleteErr != nil {
+		return deleteErr
 	}
 	return f.checkRetention(ctx)
+}
+
+// The probe is the object that Check writes and deletes.
+const (
+	probeFolder = "probe"
+	probeKey    = probeFolder + "/probe"
+)
+
+var errNoRange = errors.New("the store does not return a range of an object that it just accepted; is it full?")
+
+// checkProbe returns an error unless the store lists the probe and returns a range of its data.
+func (f *Folder) checkProbe(ctx context.Context, data []byte) error {
+	const offset, length = 3, 4
+	part := make([]byte, length)
+	err := f.readRange(ctx, probeKey, part, offset)
+	if errors.Is(err, errWrongObject) {
+		return errNoRange
+	}
+	if err != nil {
+		return err
+	}
+	if !bytes.Equal(part, data[offset:offset+length]) {
+		return errNoRange
+	}
+
+	names, _, err := f.listNames(ctx, probeFolder, "")
+	if err != nil {
+		return err
+	}
+	if len(names) == 0 {
+		return errors.New("the store does not list an object that it just accepted; use one with consistent listings")
+	}
+	return nil
 }
 
 // checkRetention refuses versioning and rules that expire or archive objects.
@@ -242,22 +280,23 @@ func (f *Folder) checkRetention(ctx context.Context) error {
 	ctx, cancel := limitRequest(ctx, 0)
 	defer cancel()
 	// Garage 2.2.0 answers a query for lifecycle rules with a bare 404 if there are none.
-	isUnknown := func(err error) bool {
+	isFailure := func(err error) bool {
 		status := minio.ToErrorResponse(err).StatusCode
 		return err != nil && status != http.StatusNotFound && status != http.StatusNotImplemented
 	}
 	versioning, err := f.at.Client.GetBucketVersioning(ctx, f.at.Bucket)
-	if isUnknown(err) {
+	if isFailure(err) {
 		return explainError("read the versioning of", err)
 	}
 	if versioning.Status != "" {
 		return errors.New("the bucket has or had versioning, which keeps deleted mail; use a bucket without it")
 	}
 	rules, err := f.at.Client.GetBucketLifecycle(ctx, f.at.Bucket)
-	if isUnknown(err) {
+	if isFailure(err) {
 		return explainError("read the lifecycle rules of", err)
-	} else if err != nil {
-		return nil
+	}
+	if err != nil {
+		return nil // the bucket has no rules
 	}
 	for _, r := range rules.Rules {
 		if r.Status == "Enabled" && (!r.Expiration.IsNull() || !r.Transition.IsNull()) {

@@ -1,7 +1,6 @@
 package offload
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -42,12 +41,17 @@ var errForeign = errors.New("another cluster uses the same objects")
 
 func (f *Folder) listMarks(ctx context.Context) (marks []Mark, err error) {
 	names, _, err := f.listNames(ctx, ownerFolder, "")
-	for _, name := range names {
-		if k := (Mark{}); k.UnmarshalText([]byte(name)) == nil {
-			marks = append(marks, k)
-		}
+	if err != nil {
+		return nil, err
 	}
-	return marks, err
+	for _, name := range names {
+		var k Mark
+		if err := k.UnmarshalText([]byte(name)); err != nil {
+			continue // not a mark
+		}
+		marks = append(marks, k)
+	}
+	return marks, nil
 }
 
 func (f *Folder) putMark(ctx context.Context, k Mark) error {
@@ -55,9 +59,10 @@ func (f *Folder) putMark(ctx context.Context, k Mark) error {
 }
 
 func (f *Folder) deleteMarks(ctx context.Context, marks []Mark) error {
-	return cmp.Or(runBatch(len(marks), func(i int) error {
+	errs := runBatch(len(marks), func(i int) error {
 		return f.deleteKey(ctx, ownerFolder+"/"+marks[i].String())
-	})...)
+	})
+	return findFailure(errs)
 }
 
 // hasForeignMark reports whether a listing, which must be older than s, shows another cluster.
@@ -81,14 +86,14 @@ func (s *Settings) findHighest(listed []Mark) uint64 {
 func (m *Manager) inspectMarks(ctx context.Context, was *Settings, f *Folder) (s Settings, listed []Mark, err error) {
 	listed, err = f.listMarks(ctx)
 	if err != nil {
-		return s, listed, err
+		return Settings{}, nil, err
 	}
 	s, err = m.syncSettings(ctx)
 	if err != nil {
-		return s, listed, err
+		return Settings{}, nil, err
 	}
 	if s.Generation != was.Generation {
-		return s, listed, errChanged
+		return Settings{}, nil, errChanged
 	}
 	return s, listed, nil
 }
@@ -141,67 +146,112 @@ func (m *Manager) watchStore(ctx context.Context, s *Settings, f *Folder) (more 
 		return false
 	}
 	m.probed = now
-	listed, err := f.listMarks(ctx)
-	if err == nil {
-		m.isDown.Store(false)
-	}
-	if m.isLeader(cluster.Directory) {
-		ended, detachErr := m.finishDetach(ctx, s, f)
-		if ended {
-			return false
-		} else if err == nil {
-			err = cmp.Or(m.keepMarks(ctx, s, f, listed), detachErr)
-		}
+
+	detached, err := m.probeStore(ctx, s, f)
+	if detached {
+		return false
 	}
 	if errors.Is(err, errChanged) || errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil {
 		return false // says nothing about the store
 	}
+	m.recordProbe(now, err)
+	return false
+}
+
+// probeStore lists the marks, and does the work of the directory's leader if this node is that.
+// It reports whether a detach has ended.
+func (m *Manager) probeStore(ctx context.Context, s *Settings, f *Folder) (detached bool, err error) {
+	listed, listErr := f.listMarks(ctx)
+	if listErr == nil {
+		m.isDown.Store(false)
+	}
+	if !m.isLeader(cluster.Directory) {
+		return false, listErr
+	}
+
+	// A detach that keeps the objects can end although the store is down.
+	detached, detachErr := m.finishDetach(ctx, s, f)
+	if detached {
+		return true, nil
+	}
+	if listErr != nil {
+		return false, listErr
+	}
+	if err := m.keepMarks(ctx, s, f, listed); err != nil {
+		return false, err
+	}
+	return false, detachErr
+}
+
+// recordProbe ends the outage, or begins or continues it if the probe has failed.
+func (m *Manager) recordProbe(now time.Time, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err == nil {
 		m.outage = outage{}
-	} else if m.outage.probes++; m.outage.probes == 1 {
-		m.outage.since, m.outage.cause = now, fmt.Sprintf("%.300s", err)
+		return
+	}
+	m.outage.probes++
+	if m.outage.probes == 1 {
+		m.outage.since = now
+		m.outage.cause = fmt.Sprintf("%.300s", err)
 		m.cfg.Log.Warn("the bucket fails", "err", err)
 	}
-	return false
 }
 
 // keepMarks adds a mark when one is due, and deletes forgotten ones. A cluster that has seen a
 // foreign mark goes on marking, or else the other cluster would begin to delete.
-func (m *Manager) keepMarks(ctx context.Context, was *Settings, f *Folder, listed []Mark) (err error) {
-	s, now := *was, m.cfg.Now()
-	isStored := func() bool { return len(s.Marks) == 0 || slices.Contains(listed, s.Marks[len(s.Marks)-1]) }
-	isDue := func() bool { return now.Sub(m.marked) >= m.SettleTime() || (!s.Foreign && s.hasForeignMark(listed)) }
-	if isStored() && !isDue() {
+func (m *Manager) keepMarks(ctx context.Context, was *Settings, f *Folder, listed []Mark) error {
+	now := m.cfg.Now()
+	if was.isLastMarkListed(listed) && !m.isMarkDue(was, listed, now) {
 		return nil
 	}
-	s, listed, err = m.inspectMarks(ctx, was, f)
+	s, listed, err := m.inspectMarks(ctx, was, f)
 	if err != nil {
 		return err
 	}
-	foreign := !s.Foreign && s.hasForeignMark(listed)
-	if !isStored() && !foreign {
+	foreign := s.isNewlyForeign(listed)
+	if !s.isLastMarkListed(listed) && !foreign {
 		return f.putMark(ctx, s.Marks[len(s.Marks)-1]) // the floor must not rise while marks fail
-	} else if !isDue() {
+	}
+	if !m.isMarkDue(&s, listed, now) {
 		return nil
-	} else if foreign {
+	}
+	if foreign {
 		m.cfg.Log.Error("another cluster uses the same objects; offloading and deleting stop until altmail bucket claim")
 	}
+
 	var mark Mark
-	if err := m.changeSettings(ctx, &s, func(s *Settings) {
+	err = m.changeSettings(ctx, &s, func(s *Settings) {
 		mark = Mark{s.findHighest(listed) + 1, newRandom()}
-		s.Foreign, s.Marks = s.Foreign || foreign, append(s.Marks, mark)
+		s.Foreign = s.Foreign || foreign
+		s.Marks = append(s.Marks, mark)
 		if len(s.Marks) > keptMarks {
 			s.Floor = s.Marks[0].Number
 			s.Marks = s.Marks[1:]
 		}
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	m.marked = now
 	if err := f.putMark(ctx, mark); err != nil {
 		return err
 	}
-	return f.deleteMarks(ctx, slices.DeleteFunc(listed, func(k Mark) bool { return k.Number > s.Floor }))
+	forgotten := slices.DeleteFunc(listed, func(k Mark) bool { return k.Number > s.Floor })
+	return f.deleteMarks(ctx, forgotten)
+}
+
+// isLastMarkListed reports whether the store has this cluster's newest mark, if there is one.
+func (s *Settings) isLastMarkListed(listed []Mark) bool {
+	return len(s.Marks) == 0 || slices.Contains(listed, s.Marks[len(s.Marks)-1])
+}
+
+// isNewlyForeign reports whether a listing is the first to show another cluster.
+func (s *Settings) isNewlyForeign(listed []Mark) bool {
+	return !s.Foreign && s.hasForeignMark(listed)
+}
+
+func (m *Manager) isMarkDue(s *Settings, listed []Mark, now time.Time) bool {
+	return now.Sub(m.marked) >= m.SettleTime() || s.isNewlyForeign(listed)
 }

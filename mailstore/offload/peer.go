@@ -1,7 +1,6 @@
 package offload
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -65,14 +64,14 @@ func (m *Manager) callPeer(ctx context.Context, to cluster.NodeID, req peerReque
 	defer cancel()
 	b, err := json.Marshal(req)
 	if err != nil {
-		return resp, err
+		return peerResponse{}, err
 	}
 	b, err = m.cfg.Peers.Call(ctx, to, cluster.MethodOffload, b)
 	if err != nil {
-		return resp, err
+		return peerResponse{}, err
 	}
 	if err := json.Unmarshal(b, &resp); err != nil {
-		return resp, err
+		return peerResponse{}, fmt.Errorf("decode the answer of node %v: %w", to, err)
 	}
 	return resp, nil
 }
@@ -92,7 +91,10 @@ func findGarbage(mail *state.Mail, objects []Object) (garbage []Object, err erro
 		if err != nil {
 			return nil, err
 		}
-		if !found || (b.Suffix != o.Suffix && (b.Suffix != 0 || closed)) {
+		isInUse := b.Suffix == o.Suffix
+		mayBeUpload := b.Suffix == 0 && !closed
+		isNeeded := found && (isInUse || mayBeUpload)
+		if !isNeeded {
 			garbage = append(garbage, o)
 		}
 	}
@@ -106,14 +108,16 @@ func (w *worker) confirmGarbage(ctx context.Context, objects []Object) error {
 	var errs []error
 	for _, member := range w.cfg.Members(w.group) {
 		resp, err := w.callPeer(ctx, member, peerRequest{w.group, index, objects})
-		if err == nil && !slices.Equal(resp.Garbage, objects) {
-			return fmt.Errorf("node %v needs objects that this node finds to be garbage; run altmail check on both", member)
-		} else if err == nil {
-			return nil
+		if err != nil {
+			errs = append(errs, err)
+			continue
 		}
-		errs = append(errs, err)
+		if !slices.Equal(resp.Garbage, objects) {
+			return fmt.Errorf("node %v needs objects that this node finds to be garbage; run altmail check on both", member)
+		}
+		return nil
 	}
-	return fmt.Errorf("no second node confirms which objects are garbage: %w", cmp.Or(errs...))
+	return fmt.Errorf("no second node confirms which objects are garbage: %w", findFailure(errs))
 }
 
 // measureDisks returns the usage of the disks of this node and of the members that answer.

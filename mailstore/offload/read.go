@@ -1,7 +1,6 @@
 package offload
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,10 +45,11 @@ func (m *Manager) Fetch(ctx context.Context, g cluster.GroupID, ref cluster.Body
 	if !errors.Is(err, cluster.ErrNotHere) {
 		return h, err
 	}
-	err = m.locateBody(ctx, g, ref.ID, func() (err error) {
+	local := func() (err error) {
 		h, err = m.Store.Fetch(ctx, g, ref)
 		return err
-	}, func(f *Folder, b state.Body) error {
+	}
+	offloaded := func(f *Folder, b state.Body) error {
 		m.cache.awaitPrefetch(ctx, b)
 		if m.isDown.Load() {
 			return errDown // although the first block may be cached: the reader would fail later
@@ -58,8 +58,8 @@ func (m *Manager) Fetch(ctx context.Context, g cluster.GroupID, ref cluster.Body
 		h = body.InBucket(r, int64(b.Size))
 		_, err := r.loadRun(0, 0)
 		return err
-	})
-	if err != nil {
+	}
+	if err := m.locateBody(ctx, g, ref.ID, local, offloaded); err != nil {
 		return nil, err
 	}
 	return h, nil
@@ -105,9 +105,8 @@ func (m *Manager) Verify(ctx context.Context, g cluster.GroupID, id cluster.Body
 	if m.Has(g, id) {
 		return m.Store.Verify(ctx, g, id)
 	}
-	return m.locateBody(ctx, g, id, func() error {
-		return m.Store.Verify(ctx, g, id)
-	}, func(f *Folder, b state.Body) error {
+	local := func() error { return m.Store.Verify(ctx, g, id) }
+	return m.locateBody(ctx, g, id, local, func(f *Folder, b state.Body) error {
 		m.cache.dropBody(b)
 		data, err := m.downloadNow(ctx, f, g, b)
 		if err != nil {
@@ -122,26 +121,33 @@ func (m *Manager) Verify(ctx context.Context, g cluster.GroupID, id cluster.Body
 // nothing from the readers' cache and limit, so the caller bounds its calls. A missing object is
 // reported. The errors are those of Fetch; a local body is cluster.ErrNotHere.
 func (m *Manager) Download(ctx context.Context, g cluster.GroupID, id cluster.BodyID) (data []byte, err error) {
-	err = m.locateBody(ctx, g, id, func() error { return cluster.ErrNotHere }, func(f *Folder, b state.Body) error {
-		s, err := m.readSettings()
-		if err != nil {
-			return err
-		} else if m.isDown.Load() {
-			return errDown
-		}
-		m.stats.reads.Add(1)
-		data, err = m.downloadOrReport(ctx, &s, f, g, b)
-		if err == nil {
-			m.stats.readBytes.Add(uint64(b.Size))
-			return nil
-		}
-		m.stats.readFailures.Add(1)
-		if !errors.Is(err, errWrongObject) && m.checkDown(ctx, f) {
-			return errDown
-		}
-		return fmt.Errorf("%w: %w", mailstore.ErrBucket, err)
+	local := func() error { return cluster.ErrNotHere }
+	err = m.locateBody(ctx, g, id, local, func(f *Folder, b state.Body) (err error) {
+		data, err = m.downloadForBackup(ctx, f, g, b)
+		return err
 	})
 	return data, err
+}
+
+func (m *Manager) downloadForBackup(ctx context.Context, f *Folder, g cluster.GroupID, b state.Body) ([]byte, error) {
+	s, err := m.readSettings()
+	if err != nil {
+		return nil, err
+	}
+	if m.isDown.Load() {
+		return nil, errDown
+	}
+	m.stats.reads.Add(1)
+	data, err := m.downloadOrReport(ctx, &s, f, g, b)
+	if err != nil {
+		m.stats.readFailures.Add(1)
+		if !errors.Is(err, errWrongObject) && m.checkDown(ctx, f) {
+			return nil, errDown
+		}
+		return nil, fmt.Errorf("%w: %w", mailstore.ErrBucket, err)
+	}
+	m.stats.readBytes.Add(uint64(b.Size))
+	return data, nil
 }
 
 func (m *Manager) downloadNow(ctx context.Context, f *Folder, g cluster.GroupID, b state.Body) (data []byte, err error) {
@@ -154,7 +160,9 @@ func (m *Manager) downloadNow(ctx context.Context, f *Folder, g cluster.GroupID,
 
 // locateBody calls offloaded or local, by what this node's state says of a body. If the
 // answer suggests that the body has moved or died, it catches up and tries once more.
-func (m *Manager) locateBody(ctx context.Context, g cluster.GroupID, id cluster.BodyID, local func() error, offloaded func(*Folder, state.Body) error) error {
+func (m *Manager) locateBody(
+	ctx context.Context, g cluster.GroupID, id cluster.BodyID, local func() error, offloaded func(*Folder, state.Body) error,
+) error {
 	mail, err := m.findMail(g)
 	if err != nil {
 		return err
@@ -181,9 +189,10 @@ func (m *Manager) locateBody(ctx context.Context, g cluster.GroupID, id cluster.
 	// Members also answer "gone" for an offloaded body.
 	syncCtx, cancel := context.WithDeadline(ctx, begun.Add(readTimeout))
 	defer cancel()
-	if err := cmp.Or(m.lookup.Sync(syncCtx, g), m.lookup.SyncDirectory(syncCtx)); err != nil && was.Suffix != 0 {
-		return failed
-	} else if err != nil {
+	if err := m.syncGroupAndDirectory(syncCtx, g); err != nil {
+		if was.Suffix != 0 {
+			return failed
+		}
 		return fmt.Errorf("%w: %w", cluster.ErrNotHere, err)
 	}
 	b, found, err := mail.Body(id)
@@ -202,15 +211,28 @@ func (m *Manager) locateBody(ctx context.Context, g cluster.GroupID, id cluster.
 	return err
 }
 
+// syncGroupAndDirectory brings both states up to date, even if the first fails.
+func (m *Manager) syncGroupAndDirectory(ctx context.Context, g cluster.GroupID) error {
+	groupErr := m.lookup.Sync(ctx, g)
+	directoryErr := m.lookup.SyncDirectory(ctx)
+	if groupErr != nil {
+		return groupErr
+	}
+	return directoryErr
+}
+
 var errDown = fmt.Errorf("%w: the store is down", mailstore.ErrBucket)
 
 // sendRead makes a request for size bytes of an object, for a client that waits. While the store
 // is down it fails at once, so a command on many messages takes no longer than on one.
-func (m *Manager) sendRead(ctx context.Context, f *Folder, g cluster.GroupID, b state.Body, size int, send func(context.Context) error) error {
+func (m *Manager) sendRead(
+	ctx context.Context, f *Folder, g cluster.GroupID, b state.Body, size int, send func(context.Context) error,
+) error {
 	if m.isDown.Load() {
 		return errDown
 	}
-	limited, cancel := context.WithTimeout(ctx, readTimeout+time.Duration(max(size-maxRun*blockSize, 0)/slowRate)*time.Second)
+	bytesOverRun := max(size-maxRun*blockSize, 0)
+	limited, cancel := context.WithTimeout(ctx, readTimeout+time.Duration(bytesOverRun/slowRate)*time.Second)
 	defer cancel()
 	if err := m.cache.downloading.Acquire(limited, int64(size)); err != nil {
 		return fmt.Errorf("%w: too many reads wait for it: %w", mailstore.ErrBucket, err)
@@ -228,7 +250,10 @@ func (m *Manager) sendRead(ctx context.Context, f *Folder, g cluster.GroupID, b 
 	m.stats.readFailures.Add(1)
 	if !errors.Is(err, errWrongObject) {
 		// Do not wrap it: a closed connection is io.EOF, which a reader takes for the end of the message.
-		err = cmp.Or(limited.Err(), errors.New(err.Error()))
+		err = errors.New(err.Error())
+		if limited.Err() != nil {
+			err = limited.Err()
+		}
 		if m.checkDown(ctx, f) {
 			return errDown
 		}
@@ -301,7 +326,8 @@ func (r *objectReader) loadRun(off, want int64) ([]byte, error) {
 		r.m.stats.cacheHits.Add(1)
 		return block[off-start:], nil
 	}
-	blocks := min(max(r.next, (off-start+want+blockSize-1)/blockSize), maxRun)
+	wantedBlocks := (off - start + want + blockSize - 1) / blockSize
+	blocks := min(max(r.next, wantedBlocks), maxRun)
 	run := make([]byte, min(blocks*blockSize, int64(r.body.Size)-start))
 	err := r.m.sendRead(r.ctx, r.folder, r.group, r.body, len(run), func(ctx context.Context) error {
 		return r.folder.readRange(ctx, objectKey(r.group, Object{r.body.ID, r.body.Suffix}), run, start)
@@ -354,7 +380,8 @@ func newBlockCache(now func() time.Time) *blockCache {
 func (c *blockCache) beginPrefetch(b state.Body) (done func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.prefetches[b.ID] != nil || len(c.prefetches) >= maxPrefetches || c.blocks.Contains(blockKey{Object{b.ID, b.Suffix}, 0}) {
+	firstBlock := blockKey{Object{b.ID, b.Suffix}, 0}
+	if c.prefetches[b.ID] != nil || len(c.prefetches) >= maxPrefetches || c.blocks.Contains(firstBlock) {
 		return nil
 	}
 	ended := make(chan struct{})
@@ -415,7 +442,14 @@ func (c *blockCache) dropBody(b state.Body) {
 func (c *blockCache) dropExpired(all bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, v, ok := c.blocks.GetOldest(); ok && (all || c.now().Sub(v.used) >= cacheTime); _, v, ok = c.blocks.GetOldest() {
+	for {
+		_, oldest, ok := c.blocks.GetOldest()
+		if !ok {
+			return
+		}
+		if !all && c.now().Sub(oldest.used) < cacheTime {
+			return
+		}
 		c.blocks.RemoveOldest()
 	}
 }

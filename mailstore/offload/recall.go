@@ -1,7 +1,6 @@
 package offload
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -22,7 +21,8 @@ func findOffloaded(mail *state.Mail, after cluster.BodyID) (batch []state.Body, 
 			return nil, after, false, err
 		}
 		if b.Suffix != 0 {
-			batch, bytes = append(batch, b), bytes+int(b.Size)
+			batch = append(batch, b)
+			bytes += int(b.Size)
 		}
 		rows++
 		if rows == maxRows || isBatchFull(len(batch), bytes) {
@@ -38,24 +38,32 @@ func (v *mover) recallBatch(ctx context.Context, s *Settings, f *Folder, row sta
 		return false, v.recordOutcome(ctx, s, taskRecall, nil)
 	}
 	batch, next, ended, err := findOffloaded(v.mail, v.recalled)
-	if err == nil && len(batch) > 0 {
-		data := make([][]byte, len(batch))
-		failed := cmp.Or(runBatch(len(batch), func(i int) (err error) {
-			data[i], err = v.downloadOrReport(ctx, s, f, v.group, batch[i])
-			return err
-		})...)
-		// Bodies that fail do not hold up the others.
-		data = slices.DeleteFunc(data, func(b []byte) bool { return b == nil })
-		if len(data) > 0 {
-			failed = v.recallBodies(ctx, v.group, data)
-		}
-		err = v.recordOutcome(ctx, s, taskRecall, failed)
-	}
 	v.recalled = next
+	if err != nil {
+		return false, err
+	}
+	if len(batch) > 0 {
+		err = v.recordOutcome(ctx, s, taskRecall, v.downloadAndRecall(ctx, s, f, batch))
+	}
 	if ended {
 		v.resume = v.cfg.Now().Add(v.retryTime())
 	}
 	return !ended, err
+}
+
+// downloadAndRecall makes offloaded bodies local. Those that fail to download do not hold up the
+// others, and are an error only if all do.
+func (v *mover) downloadAndRecall(ctx context.Context, s *Settings, f *Folder, batch []state.Body) error {
+	data := make([][]byte, len(batch))
+	errs := runBatch(len(batch), func(i int) (err error) {
+		data[i], err = v.downloadOrReport(ctx, s, f, v.group, batch[i])
+		return err
+	})
+	data = slices.DeleteFunc(data, func(b []byte) bool { return b == nil })
+	if len(data) == 0 {
+		return findFailure(errs)
+	}
+	return v.recallBodies(ctx, v.group, data)
 }
 
 // recallBodies makes bodies local, if the nodes have room for them.
@@ -70,7 +78,8 @@ func (m *Manager) recallBodies(ctx context.Context, g cluster.GroupID, data [][]
 		return err
 	}
 	// Until the entry is applied, nothing else keeps reclaim from freeing them.
-	defer m.Pin(g, refs)()
+	unpin := m.Pin(g, refs)
+	defer unpin()
 	return m.commit.Recall(ctx, g, data)
 }
 
@@ -78,7 +87,8 @@ func (m *Manager) recallBodies(ctx context.Context, g cluster.GroupID, data [][]
 func (m *Manager) checkSpace(ctx context.Context, bytes uint64) error {
 	for _, u := range m.measureDisks(ctx) {
 		if u.Spare < bytes {
-			return fmt.Errorf("%w: each node needs %s, and one can spare only %s", cluster.ErrNoSpace, humanize.IBytes(bytes), humanize.IBytes(u.Spare))
+			return fmt.Errorf("%w: each node needs %s, and one can spare only %s",
+				cluster.ErrNoSpace, humanize.IBytes(bytes), humanize.IBytes(u.Spare))
 		}
 	}
 	return nil
@@ -97,18 +107,15 @@ func (m *Manager) finishDetach(ctx context.Context, s *Settings, f *Folder) (end
 		return false, err
 	}
 	for _, g := range append(groups, m.cfg.Groups.Mail()...) {
-		mail, err := m.findMail(g)
+		done, err := m.isGroupDetached(s, g)
 		if err != nil {
 			return false, err
 		}
-		row, err := readOffloadRow(mail)
-		report, reportErr := m.readReport(s, g)
-		// A closed group gains no offloaded body, so even an old state proves that it has none.
-		err = errors.Join(err, reportErr)
-		if err != nil || row.Generation != s.Generation || row.Bodies > 0 || (!s.KeepObjects && report.Emptied != s.Generation) {
-			return false, err
+		if !done {
+			return false, nil
 		}
 	}
+
 	var marks []Mark
 	if !s.KeepObjects {
 		marks, err = f.listMarks(ctx)
@@ -124,4 +131,27 @@ func (m *Manager) finishDetach(ctx context.Context, s *Settings, f *Folder) (end
 		m.cfg.Log.Warn("some marks remain in the detached bucket; they hold no mail", "err", err)
 	}
 	return true, nil
+}
+
+// isGroupDetached reports whether a group has done its part of a detach.
+func (m *Manager) isGroupDetached(s *Settings, g cluster.GroupID) (bool, error) {
+	mail, err := m.findMail(g)
+	if err != nil {
+		return false, err
+	}
+	row, err := readOffloadRow(mail)
+	if err != nil {
+		return false, err
+	}
+	report, err := m.readReport(s, g)
+	if err != nil {
+		return false, err
+	}
+	return s.isRecalled(row) && (s.KeepObjects || report.Emptied == s.Generation), nil
+}
+
+// isRecalled reports whether a detach has closed a group and brought all its bodies back. A closed
+// group gains no offloaded body, so even an old row proves that.
+func (s *Settings) isRecalled(row state.OffloadRow) bool {
+	return s.Detaching && row.Generation == s.Generation && row.Bodies == 0
 }

@@ -1,7 +1,6 @@
 package offload
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -126,11 +125,17 @@ func (m *Manager) readReport(s *Settings, g cluster.GroupID) (Report, error) {
 
 func (m *Manager) changeReport(ctx context.Context, s *Settings, g cluster.GroupID, edit func(*Report)) error {
 	return commit.ChangeRecord(ctx, m.commit, reportRecord(g), func(r *Report) error {
-		if now, err := m.readSettings(); err != nil || now.Prefix != s.Prefix {
+		now, err := m.readSettings()
+		if err != nil {
 			return errors.Join(err, errChanged)
 		}
+		if now.Prefix != s.Prefix {
+			return errChanged
+		}
 		r.startFor(s)
-		r.Began = cmp.Or(r.Began, m.cfg.ClusterTime().UnixMilli())
+		if r.Began == 0 {
+			r.Began = m.cfg.ClusterTime().UnixMilli()
+		}
 		edit(r)
 		return nil
 	})

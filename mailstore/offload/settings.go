@@ -52,8 +52,10 @@ func (c *Change) applyTo(s *Settings) error {
 		}
 		s.MinSize = uint32(*c.MinSize)
 	}
-	s.Address, s.Keys = cmp.Or(c.Address, s.Address), cmp.Or(c.Keys, s.Keys)
-	if s.Keys.Access == "" || s.Keys.Secret == "" || max(len(s.Address), len(s.Keys.Access), len(s.Keys.Secret)) > maxText {
+	s.Address = cmp.Or(c.Address, s.Address)
+	s.Keys = cmp.Or(c.Keys, s.Keys)
+	longest := max(len(s.Address), len(s.Keys.Access), len(s.Keys.Secret))
+	if s.Keys.Access == "" || s.Keys.Secret == "" || longest > maxText {
 		return fmt.Errorf("%w: the address and both keys must have 1 to %d bytes", ErrInvalid, maxText)
 	}
 	return nil
@@ -105,7 +107,8 @@ func (m *Manager) Attach(ctx context.Context, c Change) error {
 	}
 	if was.IsAttached() {
 		if was.Address != c.Address {
-			return fmt.Errorf("%w: %s is attached. altmail bucket set --address moves to a copy of it, and altmail bucket detach ends it", mailstore.ErrExists, was.Address)
+			return fmt.Errorf("%w: %s is attached. altmail bucket set --address moves to a copy of it, and altmail bucket detach ends it",
+				mailstore.ErrExists, was.Address)
 		}
 		return m.applyChange(ctx, &was, c, false)
 	}
@@ -164,8 +167,11 @@ func (m *Manager) checkCopy(ctx context.Context, f *Folder) error {
 	}
 	for _, g := range m.cfg.Groups.Mail() {
 		p, err := m.comparePage(ctx, f, g, cluster.BodyID{})
-		known, _, missingErr := m.readMissing(&s, g)
-		if err = errors.Join(err, missingErr); err != nil {
+		if err != nil {
+			return err
+		}
+		known, _, err := m.readMissing(&s, g)
+		if err != nil {
 			return err
 		}
 		for _, b := range p.unlisted {
@@ -193,7 +199,9 @@ func (m *Manager) Claim(ctx context.Context) error {
 		s.raiseGeneration(m.cfg.ClusterTime())
 		s.Floor = s.findHighest(listed)
 		s.Recovered = false
-		s.Marks, s.Foreign, s.SweepAfter = []Mark{{s.Floor + 1, newRandom()}}, false, m.cfg.ClusterTime().UnixMilli()
+		s.Foreign = false
+		s.Marks = []Mark{{s.Floor + 1, newRandom()}}
+		s.SweepAfter = m.cfg.ClusterTime().UnixMilli()
 	})
 }
 
@@ -201,13 +209,19 @@ func (m *Manager) Claim(ctx context.Context) error {
 // set, and the bucket is forgotten. It returns cluster.ErrNoSpace if a node lacks the room.
 func (m *Manager) Detach(ctx context.Context, keepObjects bool) error {
 	s, _, err := m.syncFolder(ctx)
-	if err != nil || (s.Detaching && s.KeepObjects == keepObjects) {
+	if err != nil {
 		return err
 	}
+	if s.Detaching && s.KeepObjects == keepObjects {
+		return nil
+	}
 	if s.Recovered && !keepObjects {
-		return fmt.Errorf("%w: the cluster was recovered, so nothing may be deleted. Add --keep-objects, or run altmail bucket claim first", mailstore.ErrNotPermitted)
-	} else if s.Foreign && !keepObjects {
-		return fmt.Errorf("%w: %w, so nothing may be deleted. Add --keep-objects, or stop the other cluster and run altmail bucket claim", mailstore.ErrNotPermitted, errForeign)
+		return fmt.Errorf("%w: the cluster was recovered, so nothing may be deleted. Add --keep-objects, or run altmail bucket claim first",
+			mailstore.ErrNotPermitted)
+	}
+	if s.Foreign && !keepObjects {
+		return fmt.Errorf("%w: %w, so nothing may be deleted. Add --keep-objects, or stop the other cluster and run altmail bucket claim",
+			mailstore.ErrNotPermitted, errForeign)
 	}
 	status, err := m.Status(ctx)
 	if err != nil {

@@ -68,8 +68,11 @@ func (m *Manager) Status(ctx context.Context) (out Status, err error) {
 
 func (m *Manager) describeGroup(s *Settings, g cluster.GroupID) (out GroupStatus, err error) {
 	missing, r, err := m.readMissing(s, g)
-	mail, mailErr := m.findMail(g)
-	if err = errors.Join(err, mailErr); err != nil {
+	if err != nil {
+		return out, err
+	}
+	mail, err := m.findMail(g)
+	if err != nil {
 		return out, err
 	}
 	row, err := readOffloadRow(mail)
@@ -100,14 +103,24 @@ func (r *Report) countMissing(inUse []state.Body, row state.OffloadRow) uint64 {
 // reported as missing. It does not contact the store, so it works on a stopped node.
 func CountBodies(records *lookup.Reader, g cluster.GroupID, mail *state.Mail) (offloaded, missing uint64, err error) {
 	row, err := readOffloadRow(mail)
-	if err != nil || row.Bodies == 0 {
+	if err != nil {
 		return 0, 0, err
 	}
+	if row.Bodies == 0 {
+		return 0, 0, nil
+	}
+
+	// Without the records or a bucket, no object can be read.
 	s, err := lookup.ReadRecord[Settings](records, SettingsRecord)
-	r, reportErr := lookup.ReadRecord[Report](records, reportRecord(g))
-	err = errors.Join(err, reportErr)
-	if err != nil || !s.IsAttached() {
+	if err != nil {
 		return row.Bodies, row.Bodies, err
+	}
+	r, err := lookup.ReadRecord[Report](records, reportRecord(g))
+	if err != nil {
+		return row.Bodies, row.Bodies, err
+	}
+	if !s.IsAttached() {
+		return row.Bodies, row.Bodies, nil
 	}
 	r.startFor(&s)
 	inUse, err := filterInUse(mail, r.Missing)
@@ -127,7 +140,8 @@ func (m *Manager) FindMissingMessages(ctx context.Context, status *Status, limit
 		mail, err := m.findMail(g.Group)
 		if err != nil {
 			return nil, err
-		} else if len(g.missing) == 0 {
+		}
+		if len(g.missing) == 0 {
 			continue
 		}
 		keys := map[cluster.BodyID]string{}
@@ -152,8 +166,11 @@ func (m *Manager) FindMissingMessages(ctx context.Context, status *Status, limit
 // zero without a bucket.
 func (m *Manager) FindOldestDead() (oldest time.Time, err error) {
 	s, err := m.readSettings()
-	if err != nil || !s.IsAttached() {
-		return oldest, err
+	if err != nil {
+		return time.Time{}, err
+	}
+	if !s.IsAttached() {
+		return time.Time{}, nil
 	}
 	oldest = m.cfg.ClusterTime()
 	for _, g := range m.cfg.Groups.Mail() {
@@ -182,7 +199,8 @@ func (m *Manager) HasGarbage(ctx context.Context) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		for p := (page{}); !p.isLast; {
+		var p page
+		for !p.isLast {
 			p, err = m.comparePage(ctx, f, g, p.end)
 			if err != nil {
 				return false, err
@@ -214,9 +232,10 @@ func (m *Manager) ListWarnings() (out []string) {
 	for _, g := range m.cfg.Groups.Mail() {
 		one, groupErr := m.describeGroup(&s, g)
 		r, reportErr := m.readReport(&s, g)
-		err, missing = errors.Join(err, groupErr, reportErr), missing+one.Missing
+		err = errors.Join(err, groupErr, reportErr)
+		missing += one.Missing
 		for _, task := range slices.Sorted(maps.Keys(r.Failures)) {
-			if task == taskSweep || (task == taskRecall) == s.Detaching {
+			if s.runsTask(task) {
 				out = append(out, fmt.Sprintf(failureTexts[task], g, r.Failures[task]))
 			}
 		}
@@ -230,10 +249,25 @@ func (m *Manager) ListWarnings() (out []string) {
 	if err != nil && !errors.Is(err, cluster.ErrUnavailable) {
 		return append(out, "the records of the bucket cannot be read; run: altmail check")
 	}
-	if len(out) == 0 && deadErr == nil && m.cfg.ClusterTime().Sub(oldest) > m.cfg.EraseWithin() {
+	if len(out) > 0 || deadErr != nil {
+		return out
+	}
+	if m.cfg.ClusterTime().Sub(oldest) > m.cfg.EraseWithin() {
 		out = append(out, "deleted mail may have stayed in the bucket for longer than store.erase_within; altmail bucket status shows the last sweeps")
 	}
 	return out
+}
+
+// runsTask reports whether a task runs under these settings. A detach recalls and does not upload.
+func (s *Settings) runsTask(task string) bool {
+	switch task {
+	case taskSweep:
+		return true
+	case taskRecall:
+		return s.Detaching
+	default:
+		return !s.Detaching
+	}
 }
 
 var failureTexts = map[string]string{
@@ -249,8 +283,10 @@ func (m *Manager) ListNodeWarnings() []string {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if o := m.outage; o.probes >= 2 && m.cfg.Now().Sub(o.since) >= min(time.Minute, m.SettleTime()) {
-		return []string{fmt.Sprintf("the bucket fails for this node (%s), so offloaded mail may be unavailable. Check the store; altmail bucket set changes the address and keys", o.cause)}
+	o := m.outage
+	if o.probes >= 2 && m.cfg.Now().Sub(o.since) >= min(time.Minute, m.SettleTime()) {
+		return []string{fmt.Sprintf("the bucket fails for this node (%s), so offloaded mail may be unavailable. Check the store; altmail bucket set changes the address and keys",
+			o.cause)}
 	}
 	return nil
 }

@@ -46,39 +46,61 @@ type sweep struct {
 
 // sweepGroups is the task that sweeps.
 func (m *Manager) sweepGroups(ctx context.Context, s *Settings, f *Folder) bool {
-	more := m.examineSuspect(ctx, s, f)
+	moreSuspects := m.examineSuspect(ctx, s, f)
 	create := func(w worker) *sweeper { return &sweeper{worker: w} }
-	return runLed(m, s, m.sweepers, create, func(w *sweeper) (more bool, err error) {
-		more, err = w.continueSweep(ctx, s, f)
-		if err != nil && !errors.Is(err, errForeign) {
-			return false, w.recordOutcome(ctx, s, taskSweep, err)
-		} else if more && err == nil {
-			return true, nil
-		}
-		err = w.reviewMissing(ctx, s, f)
-		if err == nil {
-			more, err = w.scrubBatch(ctx, s, f)
-		}
-		// A sweep records its success when it ends, but the next one may be days away.
-		if err != nil || w.sweep == nil {
-			err = w.recordOutcome(ctx, s, taskSweep, err)
-		}
-		return more, err
-	}) || more
+	step := func(w *sweeper) (bool, error) { return w.doNextWork(ctx, s, f) }
+	moreWork := runLed(m, s, m.sweepers, create, step)
+	return moreSuspects || moreWork
+}
+
+// doNextWork continues the sweep. If that has nothing to do or must not delete, it reviews the
+// missing objects and reads others back.
+func (w *sweeper) doNextWork(ctx context.Context, s *Settings, f *Folder) (more bool, err error) {
+	more, err = w.continueSweep(ctx, s, f)
+	switch {
+	case errors.Is(err, errForeign):
+		// Reading is still allowed.
+	case err != nil:
+		return false, w.recordOutcome(ctx, s, taskSweep, err)
+	case more:
+		return true, nil
+	}
+
+	if err := w.reviewMissing(ctx, s, f); err != nil {
+		return false, w.recordOutcome(ctx, s, taskSweep, err)
+	}
+	more, err = w.scrubBatch(ctx, s, f)
+	if err != nil {
+		return false, w.recordOutcome(ctx, s, taskSweep, err)
+	}
+	if w.sweep != nil {
+		return more, nil // the sweep records its success when it ends
+	}
+	// The next sweep may be days away, so it cannot be left to clear a failure.
+	return more, w.recordOutcome(ctx, s, taskSweep, nil)
 }
 
 // isSweepDue reports whether a sweep should begin.
 func (w *sweeper) isSweepDue(s *Settings) (bool, error) {
 	r, err := w.readReport(s, w.group)
-	row, rowErr := readOffloadRow(w.mail)
-	err = errors.Join(err, rowErr)
-	if err != nil || w.cfg.Now().Sub(w.ended) < w.retryTime() {
+	if err != nil {
 		return false, err
 	}
+	row, err := readOffloadRow(w.mail)
+	if err != nil {
+		return false, err
+	}
+	if w.cfg.Now().Sub(w.ended) < w.retryTime() {
+		return false, nil
+	}
+
+	mustEmpty := s.isRecalled(row) && !s.KeepObjects && r.Emptied != s.Generation
+	isRequested := r.Swept < s.SweepAfter
+	if mustEmpty || isRequested {
+		return true, nil
+	}
 	last := time.UnixMilli(max(r.Swept, s.Attached))
-	recalled := s.Detaching && row.Generation == s.Generation && row.Bodies == 0
-	return (recalled && !s.KeepObjects && r.Emptied != s.Generation) || r.Swept < s.SweepAfter ||
-		w.cfg.ClusterTime().Sub(last).Abs() >= w.cfg.EraseWithin()/sweepsPerErasure, nil
+	return w.cfg.ClusterTime().Sub(last).Abs() >= w.cfg.EraseWithin()/sweepsPerErasure, nil
 }
 
 // continueSweep lists one page, deletes one batch or ends the sweep.
@@ -118,7 +140,7 @@ func (w *sweeper) endSweep(ctx context.Context, s *Settings) error {
 	p := w.sweep
 	if err := w.changeReport(ctx, s, w.group, func(r *Report) {
 		r.Swept = p.began.UnixMilli()
-		if s.Detaching && row.Generation == s.Generation && row.Bodies == 0 && p.objects == 0 {
+		if s.isRecalled(row) && p.objects == 0 {
 			r.Emptied = s.Generation
 		}
 		if w.ended.IsZero() {
@@ -128,8 +150,13 @@ func (w *sweeper) endSweep(ctx context.Context, s *Settings) error {
 	}); err != nil {
 		return err
 	}
+	w.sweep = nil
+	w.ended = w.cfg.Now()
+
+	// Each sweep is followed by the share of the read-backs that falls on one sweep's interval.
 	share := float64(w.cfg.EraseWithin()/sweepsPerErasure) / float64(scrubPeriod)
-	w.sweep, w.ended, w.toScrub = nil, w.cfg.Now(), int(min(float64(row.Bodies), float64(row.Bodies)*share+1))
+	bodies := float64(row.Bodies)
+	w.toScrub = int(min(bodies, bodies*share+1))
 	return w.recordOutcome(ctx, s, taskSweep, nil)
 }
 
@@ -141,36 +168,49 @@ type page struct {
 	isLast   bool
 }
 
-// comparePage lists the objects after a body id, and merges them with a state that is newer
-// than the listing. Objects with other names are not ours.
-func (m *Manager) comparePage(ctx context.Context, f *Folder, g cluster.GroupID, after cluster.BodyID) (p page, err error) {
-	mail, err := m.findMail(g)
-	if err != nil {
-		return p, err
-	}
+// listPage lists the objects after a body id. Objects with other names are not ours.
+func (f *Folder) listPage(ctx context.Context, g cluster.GroupID, after cluster.BodyID) (page, error) {
+	var p page
 	start := fmt.Sprintf("%x.", after[:]) // above every name of that body
-	for more := true; more && len(p.objects) == 0; {
-		var names []string
-		names, more, err = f.listNames(ctx, fmt.Sprint(uint32(g)), start)
+	for !p.isLast && len(p.objects) == 0 {
+		names, more, err := f.listNames(ctx, fmt.Sprint(uint32(g)), start)
 		if err != nil {
-			return p, err
+			return page{}, err
 		}
-		for _, start = range names {
-			if o := (Object{}); o.UnmarshalText([]byte(start)) == nil {
-				p.objects = append(p.objects, o)
+		for _, name := range names {
+			start = name
+			var o Object
+			if err := o.UnmarshalText([]byte(name)); err != nil {
+				continue
 			}
+			p.objects = append(p.objects, o)
 		}
 		p.isLast = !more
 	}
 	if !p.isLast {
 		// The last body may have further objects, so it begins the next page.
 		p.end = p.objects[len(p.objects)-1].Body
-		if i := slices.IndexFunc(p.objects, func(o Object) bool { return o.Body == p.end }); i > 0 {
-			p.end = p.objects[i-1].Body
+		first := slices.IndexFunc(p.objects, func(o Object) bool { return o.Body == p.end })
+		if first > 0 {
+			p.end = p.objects[first-1].Body
 		}
 	}
+	return p, nil
+}
+
+// comparePage lists the objects after a body id, and merges them with a state that is newer
+// than the listing.
+func (m *Manager) comparePage(ctx context.Context, f *Folder, g cluster.GroupID, after cluster.BodyID) (p page, err error) {
+	mail, err := m.findMail(g)
+	if err != nil {
+		return page{}, err
+	}
+	p, err = f.listPage(ctx, g, after)
+	if err != nil {
+		return page{}, err
+	}
 	if err := m.lookup.Sync(ctx, g); err != nil {
-		return p, err
+		return page{}, err
 	}
 	isBeyond := func(id cluster.BodyID) bool { return !p.isLast && slices.Compare(id[:], p.end[:]) > 0 }
 	listed := make(map[Object]bool, len(p.objects))
@@ -179,8 +219,9 @@ func (m *Manager) comparePage(ctx context.Context, f *Folder, g cluster.GroupID,
 	}
 	for b, err := range mail.AllBodiesAfter(after) {
 		if err != nil {
-			return p, err
-		} else if isBeyond(b.ID) {
+			return page{}, err
+		}
+		if isBeyond(b.ID) {
 			break
 		}
 		if b.Suffix != 0 && !listed[Object{b.ID, b.Suffix}] {
@@ -220,7 +261,8 @@ func (w *sweeper) sweepPage(ctx context.Context, s *Settings, f *Folder) error {
 	}
 	if len(garbage) > 0 && !s.KeepObjects {
 		// A FETCH that began before the expunge can finish meanwhile (H23).
-		p.garbage, p.deleteAt = append(p.garbage, garbage...), w.cfg.Now().Add(w.SettleTime())
+		p.garbage = append(p.garbage, garbage...)
+		p.deleteAt = w.cfg.Now().Add(w.SettleTime())
 	}
 	p.after = page.end
 	p.listed = page.isLast
@@ -232,8 +274,11 @@ func (w *sweeper) sweepPage(ctx context.Context, s *Settings, f *Folder) error {
 // findConfirmedGarbage applies O5 to objects that were listed before the last read index.
 func (w *sweeper) findConfirmedGarbage(ctx context.Context, objects []Object) ([]Object, error) {
 	garbage, err := findGarbage(w.mail, objects)
-	if err != nil || len(garbage) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(garbage) == 0 {
+		return nil, nil
 	}
 	if len(w.cfg.Members(w.group)) > 0 {
 		return garbage, w.confirmGarbage(ctx, garbage)
@@ -252,14 +297,20 @@ func (w *sweeper) findConfirmedGarbage(ctx context.Context, objects []Object) ([
 func (w *sweeper) rescueLost(ctx context.Context, f *Folder, objects []Object) error {
 	for _, o := range objects {
 		b, _, err := w.mail.Body(o.Body)
-		if err == nil && b.Lost {
-			var data []byte
-			data, err = f.downloadTwice(ctx, w.group, o, b.Size)
-			if err == nil {
-				err = w.recallBodies(ctx, w.group, [][]byte{data})
-			}
+		if err != nil {
+			return err
 		}
-		if err != nil && !errors.Is(err, errWrongObject) {
+		if !b.Lost {
+			continue
+		}
+		data, err := f.downloadTwice(ctx, w.group, o, b.Size)
+		if errors.Is(err, errWrongObject) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if err := w.recallBodies(ctx, w.group, [][]byte{data}); err != nil {
 			return err
 		}
 	}

@@ -1,10 +1,10 @@
 package offload
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -64,24 +64,29 @@ type upload struct {
 // moveBodies is the task that uploads and recalls.
 func (m *Manager) moveBodies(ctx context.Context, s *Settings, f *Folder) bool {
 	create := func(w worker) *mover { return &mover{worker: w, uploaded: map[cluster.BodyID]bool{}} }
-	return runLed(m, s, m.movers, create, func(v *mover) (more bool, err error) {
-		row, err := v.copyGeneration(ctx, s)
-		switch {
-		case err != nil:
-			return false, v.recordOutcome(ctx, s, taskUpload, err)
-		case s.Detaching:
-			return v.recallBatch(ctx, s, f, row)
-		case s.Foreign:
-			return false, nil
-		case len(v.waiting) > 0 && !m.cfg.Now().Before(v.waiting[0].due):
-			return true, v.recordOutcome(ctx, s, taskUpload, v.offloadBatch(ctx, s, f, row))
-		}
-		more, err = v.continuePass(ctx, s, f, row)
-		if err != nil {
-			err = v.recordOutcome(ctx, s, taskUpload, err) // only a read-back shows success
-		}
-		return more, err
-	})
+	step := func(v *mover) (bool, error) { return v.doNextWork(ctx, s, f) }
+	return runLed(m, s, m.movers, create, step)
+}
+
+// doNextWork recalls, reads back, counts or uploads one batch.
+func (v *mover) doNextWork(ctx context.Context, s *Settings, f *Folder) (more bool, err error) {
+	row, err := v.copyGeneration(ctx, s)
+	if err != nil {
+		return false, v.recordOutcome(ctx, s, taskUpload, err)
+	}
+	switch {
+	case s.Detaching:
+		return v.recallBatch(ctx, s, f, row)
+	case s.Foreign:
+		return false, nil
+	case len(v.waiting) > 0 && !v.cfg.Now().Before(v.waiting[0].due):
+		return true, v.recordOutcome(ctx, s, taskUpload, v.offloadBatch(ctx, s, f, row))
+	}
+	more, err = v.continuePass(ctx, s, f, row)
+	if err != nil {
+		return false, v.recordOutcome(ctx, s, taskUpload, err)
+	}
+	return more, nil // only a read-back shows success
 }
 
 // copyGeneration opens or closes the group as the settings say, and returns its row.
@@ -109,37 +114,50 @@ func (v *mover) copyGeneration(ctx context.Context, s *Settings) (state.OffloadR
 // reduceAge halves the age of offloading for each percent that the fullest disk is above
 // 70 %, down to an hour. An import would otherwise fill the nodes with young mail.
 func reduceAge(age time.Duration, disks []body.Usage) time.Duration {
-	var percent uint64
+	const threshold = 70
+	var fullest uint64 // in percent
 	for _, u := range disks {
-		percent = max(percent, 100-min(u.Free/max(u.Total/100, 1), 100))
+		onePercent := max(u.Total/100, 1)
+		free := min(u.Free/onePercent, 100)
+		fullest = max(fullest, 100-free)
 	}
-	return min(age, max(age>>(max(percent, 70)-70), time.Hour))
+	if fullest <= threshold || age <= time.Hour {
+		return age
+	}
+	return max(age>>(fullest-threshold), time.Hour)
 }
 
 func (v *mover) beginPass(ctx context.Context, s *Settings) error {
 	age := reduceAge(time.Duration(s.After)*time.Second, v.measureDisks(ctx))
-	p := &pass{
-		before:   v.cfg.ClusterTime().Add(-age),
-		minSize:  s.MinSize,
-		queued:   map[cluster.BodyID]bool{},
-		counting: true,
-	}
+	before := v.cfg.ClusterTime().Add(-age)
 	r := v.mail.Read()
-	err := errors.Join(
-		r.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) {
-			p.queued[e.Body.ID] = true
-			return true, nil
-		}),
-		r.Handoffs(func(h *state.HandoffRow) error {
-			p.queued[h.Body.ID] = true
-			return nil
-		}),
-		r.Close())
-	if err != nil {
+	queued, err := listQueuedBodies(r)
+	if err := errors.Join(err, r.Close()); err != nil {
 		return err
 	}
-	v.pass, v.limits = p, s.listLimits()
+	v.pass = &pass{before: before, minSize: s.MinSize, queued: queued, counting: true}
+	v.limits = s.listLimits()
 	return nil
+}
+
+// listQueuedBodies returns the bodies of a group's queue entries and handoffs.
+func listQueuedBodies(r *state.Reader) (map[cluster.BodyID]bool, error) {
+	queued := map[cluster.BodyID]bool{}
+	err := r.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) {
+		queued[e.Body.ID] = true
+		return true, nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read the queue: %w", err)
+	}
+	err = r.Handoffs(func(h *state.HandoffRow) error {
+		queued[h.Body.ID] = true
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read the handoffs: %w", err)
+	}
+	return queued, nil
 }
 
 // continuePass counts or uploads the next bodies. It begins a pass when one is due.
@@ -178,7 +196,8 @@ func (v *mover) continuePass(ctx context.Context, s *Settings, f *Folder, row st
 	}
 	if ended {
 		// Passes take at most a twentieth of the time.
-		v.pass, v.nextPass = nil, v.cfg.Now().Add(max(v.SettleTime(), 20*p.scanning))
+		v.pass = nil
+		v.nextPass = v.cfg.Now().Add(max(v.SettleTime(), 20*p.scanning))
 	}
 	return !ended, err
 }
@@ -200,16 +219,22 @@ func (v *mover) findCandidates(p *pass) (batch []upload, ended bool, err error) 
 			return true, nil
 		}
 		b, found, err := v.mail.Body(ref.ID)
+		if err != nil {
+			return true, err
+		}
+		if !found || !b.IsLocal() {
+			return true, nil
+		}
+		isSameBody := func(u upload) bool { return u.object.Body == b.ID }
 		switch {
-		case err != nil || !found || !b.IsLocal():
 		case p.counting:
 			p.found.Bodies++
 			p.found.Bytes += uint64(b.Size)
-		case !v.uploaded[b.ID] && !slices.ContainsFunc(batch, func(u upload) bool { return u.object.Body == b.ID }):
+		case !v.uploaded[b.ID] && !slices.ContainsFunc(batch, isSameBody):
 			batch = append(batch, upload{content: key, object: Object{b.ID, newRandom()}, size: b.Size})
 			bytes += int(b.Size)
 		}
-		return true, err
+		return true, nil
 	})
 	return batch, ended, errors.Join(err, r.Close())
 }
@@ -240,7 +265,7 @@ func (v *mover) uploadBatch(ctx context.Context, f *Folder, row state.OffloadRow
 	if stored {
 		return nil
 	}
-	return cmp.Or(errs...)
+	return findFailure(errs)
 }
 
 // readLocal returns a body that is not offloaded. A damaged copy is set aside and healed.
@@ -251,11 +276,17 @@ func (v *mover) readLocal(ctx context.Context, id cluster.BodyID) ([]byte, error
 	}
 	data := make([]byte, h.Size())
 	_, err = h.ReadAt(data, 0)
-	err = errors.Join(err, h.Close())
-	if err != nil || sha256.Sum256(data) != id {
-		return nil, cmp.Or(v.Store.Verify(ctx, v.group, id), err, mailstore.ErrDamaged)
+	readErr := errors.Join(err, h.Close())
+	if readErr == nil && sha256.Sum256(data) == id {
+		return data, nil
 	}
-	return data, nil
+	if err := v.Store.Verify(ctx, v.group, id); err != nil {
+		return nil, err
+	}
+	if readErr != nil {
+		return nil, readErr
+	}
+	return nil, mailstore.ErrDamaged
 }
 
 // offloadBatch reads back the uploads that are due, and lets the nodes free the bodies of
@@ -264,24 +295,21 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 	if _, err := v.checkOwner(ctx, s, f); err != nil {
 		return err
 	}
-	n := 0
-	bytes := 0
 	now := v.cfg.Now()
-	for ; n < len(v.waiting) && !isBatchFull(n, bytes) && !now.Before(v.waiting[n].due); n++ {
-		bytes += int(v.waiting[n].size)
-	}
-	batch := v.waiting[:n:n]
-	v.waiting = v.waiting[n:]
-	dead := make([]bool, n)
-	errs := runBatch(n, func(i int) error {
+	batch := v.takeDueUploads(now)
+	dead := make([]bool, len(batch))
+	errs := runBatch(len(batch), func(i int) error {
 		// The sweep may have deleted the object of a body that has died.
-		if _, found, err := v.mail.Body(batch[i].object.Body); err != nil || !found {
-			dead[i] = err == nil
+		if _, found, err := v.mail.Body(batch[i].object.Body); err != nil {
 			return err
+		} else if !found {
+			dead[i] = true
+			return nil
 		}
 		_, err := f.Download(ctx, v.group, batch[i].object, batch[i].size)
 		return err
 	})
+
 	c := &commandpb.Offload{Generation: s.Generation, Recalls: row.Recalls}
 	var abandoned []Object
 	for i, u := range batch {
@@ -305,30 +333,52 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 		v.backlog.Bodies -= min(1, v.backlog.Bodies)
 		v.backlog.Bytes -= min(uint64(u.size), v.backlog.Bytes)
 	}
+
 	// No Offload ever named these, so deleting them is safe. It keeps a full store from
 	// collecting one object of each body with every pass.
 	deleteErr := v.deleteObjects(ctx, f, abandoned)
 	if len(c.Items) == 0 {
-		return cmp.Or(cmp.Or(errs...), deleteErr)
+		if err := findFailure(errs); err != nil {
+			return err
+		}
+		return deleteErr
 	}
 	if err := v.commit.Offload(ctx, v.group, c); err != nil {
 		return err
 	}
 	if len(v.waiting) == 0 || now.Sub(v.reported) >= v.retryTime() {
-		return cmp.Or(v.reportBacklog(ctx, s), deleteErr)
+		if err := v.reportBacklog(ctx, s); err != nil {
+			return err
+		}
 	}
 	return deleteErr
 }
 
+// takeDueUploads removes a batch of the uploads that are due from those that wait.
+func (v *mover) takeDueUploads(now time.Time) []upload {
+	n, bytes := 0, 0
+	for _, u := range v.waiting {
+		if isBatchFull(n, bytes) || now.Before(u.due) {
+			break
+		}
+		n++
+		bytes += int(u.size)
+	}
+	batch := v.waiting[:n:n]
+	v.waiting = v.waiting[n:]
+	return batch
+}
+
 func (w *worker) deleteObjects(ctx context.Context, f *Folder, objects []Object) error {
-	return cmp.Or(runBatch(len(objects), func(i int) error {
+	errs := runBatch(len(objects), func(i int) error {
 		err := f.deleteKey(ctx, objectKey(w.group, objects[i]))
 		if err != nil {
 			return err
 		}
 		w.stats.deletions.Add(1)
 		return nil
-	})...)
+	})
+	return findFailure(errs)
 }
 
 func (v *mover) reportBacklog(ctx context.Context, s *Settings) error {
