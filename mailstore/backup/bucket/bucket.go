@@ -66,7 +66,7 @@ type Bucket struct {
 	bucket string
 	prefix string
 	stale  time.Duration
-	lock   atomic.Pointer[string] // the object that keeps others out; nil: none
+	lock   atomic.Pointer[string] // the object that keeps others out, or nil
 }
 
 var _ repo.Storage = (*Bucket)(nil)
@@ -139,11 +139,14 @@ func (b *Bucket) listObjects(ctx context.Context, folder string) ([]minio.Object
 
 // List implements repo.Storage.
 func (b *Bucket) List(ctx context.Context, folder string) (out []repo.File, err error) {
-	os, err := b.listObjects(ctx, folder)
-	for _, o := range os {
+	objects, err := b.listObjects(ctx, folder)
+	if err != nil {
+		return nil, err
+	}
+	for _, o := range objects {
 		out = append(out, repo.File{Name: o.Key, Size: o.Size})
 	}
-	return out, err
+	return out, nil
 }
 
 // Read implements repo.Storage. A download that breaks off is repeated. If it keeps
@@ -277,28 +280,31 @@ func (b *Bucket) Lock(ctx context.Context) (release func() error, err error) {
 	b.lock.Store(&name)
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
-	wg.Go(func() {
-		t := time.NewTicker(lockEvery)
-		defer t.Stop()
-		for {
-			select {
-			case <-life.Done():
-				return
-			case <-t.C:
-			}
-			// The next refresh makes up for a failed one; there is time for four. A lock
-			// that another writer removed is not recreated.
-			if err := b.Write(life, name, []byte("x")); err != nil && life.Err() != nil {
-				return
-			}
-		}
-	})
+	wg.Go(func() { b.refreshLock(life, name) })
 	return func() error {
 		end()
 		wg.Wait()
 		b.lock.Store(nil)
 		return b.Remove(context.WithoutCancel(ctx), name)
 	}, nil
+}
+
+// refreshLock writes the lock again and again until ctx ends.
+func (b *Bucket) refreshLock(ctx context.Context, name string) {
+	t := time.NewTicker(lockEvery)
+	defer t.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.C:
+		}
+		// The next refresh makes up for a failed one; there is time for four. A lock
+		// that another writer removed is not recreated.
+		if err := b.Write(ctx, name, []byte("x")); err != nil && ctx.Err() != nil {
+			return
+		}
+	}
 }
 
 // checkNoOtherLock returns ErrLocked if another writer has a live lock. It removes stale locks.
@@ -317,14 +323,14 @@ func (b *Bucket) checkNoOtherLock(ctx context.Context, own string) error {
 		return errors.New("the S3 server does not list a file that was just written; use a server with consistent listings")
 	}
 	for _, o := range all {
-		switch {
-		case o.Key == own:
-		case mine.Sub(o.LastModified) <= b.stale:
+		if o.Key == own {
+			continue
+		}
+		if mine.Sub(o.LastModified) <= b.stale {
 			return fmt.Errorf("%w (%s)", repo.ErrLocked, b.name)
-		default:
-			if err := b.Remove(ctx, lockFolder+"/"+o.Key); err != nil {
-				return err
-			}
+		}
+		if err := b.Remove(ctx, lockFolder+"/"+o.Key); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -52,13 +53,11 @@ type Grant struct {
 	Created    int64    `json:"created"` // ms
 }
 
+var validName = regexp.MustCompile(`^[a-zA-Z0-9.-]{1,63}$`)
+
 // Check refuses a grant that could not be used.
 func (g *Grant) Check() error {
-	ok := len(g.Name) >= 1 && len(g.Name) <= 63
-	for _, r := range g.Name {
-		ok = ok && (r == '-' || r == '.' || (r >= '0' && r <= '9') || (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z'))
-	}
-	if !ok {
+	if !validName.MatchString(g.Name) {
 		return ErrName
 	}
 	k, err := x509.ParsePKIXPublicKey(g.Key)
@@ -92,17 +91,22 @@ func Recipients(text []string) ([]age.Recipient, error) {
 		}
 		out = append(out, rs[0])
 	}
-	w, err := age.Encrypt(io.Discard, out...)
-	if err == nil {
-		err = w.Close()
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w; use only classic (age1...) or only post-quantum (age1pq1...) keys", ErrRecipients, err)
+	if err := sealEmptyFile(out); err != nil {
+		return nil, fmt.Errorf("%w: %w; use only classic (age1...) or only post-quantum (age1pq1...) keys",
+			ErrRecipients, err)
 	}
 	return out, nil
 }
 
-// Add returns the list with one more.
+func sealEmptyFile(to []age.Recipient) error {
+	w, err := age.Encrypt(io.Discard, to...)
+	if err != nil {
+		return err
+	}
+	return w.Close()
+}
+
+// Add returns the list with one more grant.
 func Add(list []Grant, g Grant) ([]Grant, error) {
 	if err := g.Check(); err != nil {
 		return nil, err
@@ -118,7 +122,7 @@ func Add(list []Grant, g Grant) ([]Grant, error) {
 	return append(slices.Clone(list), g), nil
 }
 
-// Remove returns the list without one.
+// Remove returns the list without the named grant.
 func Remove(list []Grant, name string) ([]Grant, error) {
 	i := slices.IndexFunc(list, func(g Grant) bool { return g.Name == name })
 	if i < 0 {
@@ -156,7 +160,7 @@ func (c *Credential) Encode() ([]byte, error) {
 	return append(b, '\n'), nil
 }
 
-// ParseCredential reads it. Its errors never quote the file.
+// ParseCredential reads the file that Encode wrote. Its errors never quote the file.
 func ParseCredential(b []byte) (*Credential, error) {
 	c := &Credential{}
 	if len(b) > 64<<10 || json.Unmarshal(b, c) != nil || c.Version != 1 {
@@ -171,7 +175,7 @@ func ParseCredential(b []byte) (*Credential, error) {
 	return c, nil
 }
 
-// Fingerprint is that of the CA which the nodes must show.
+// Fingerprint returns the fingerprint of the CA that the nodes must show.
 func (c *Credential) Fingerprint() (fp [32]byte, err error) {
 	b, err := hex.DecodeString(c.CA)
 	if err != nil || len(b) != len(fp) {

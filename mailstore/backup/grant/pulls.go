@@ -33,7 +33,10 @@ func (p *Pulls) Note(name string, at time.Time) {
 
 // Age returns the time since the last complete pull, or else since Since, or else 0.
 func (p *Pulls) Age(now time.Time) time.Duration {
-	newest := slices.Max(append(slices.Collect(maps.Values(p.Last)), p.Since))
+	newest := p.Since
+	for _, at := range p.Last {
+		newest = max(newest, at)
+	}
 	if newest == 0 {
 		return 0
 	}

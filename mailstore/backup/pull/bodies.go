@@ -1,6 +1,7 @@
 package pull
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -21,111 +22,170 @@ const (
 // fetchBodies fetches the bodies that the repository lacks, from any node. It holds the
 // list of one group at a time.
 func (s *session) fetchBodies(ctx context.Context) error {
-	p := s.p
-	pr := Progress{Stage: "bodies"}
-	if err := p.w.Flush(ctx); err != nil { // makes the lists readable
+	if err := s.p.w.Flush(ctx); err != nil { // makes the lists readable
 		return err
 	}
-	for i, g := range s.groups {
-		list, _, err := p.w.ReadLists(ctx, s.parts[i].Lists)
-		if err != nil {
+	progress := Progress{Stage: "bodies"}
+	for i := range s.groups {
+		if err := s.fetchGroupBodies(ctx, i, &progress); err != nil {
 			return err
 		}
-		if err := p.w.SelectBodies(ctx, list); err != nil {
-			return err
-		}
-		missing := slices.DeleteFunc(list, func(b repo.Body) bool { return p.w.Has(repo.KindBody, b.ID) })
-		for _, b := range missing {
-			pr.All += int64(b.Size)
-			pr.Of++
-		}
-		p.o.OnProgress(pr)
-		gone := map[repo.ID]bool{}
-		unavailable := map[repo.ID]bool{}
-		for len(missing) > 0 {
-			var left []repo.Body // nobody had them this time
-			if err := p.retryOnNodes(ctx, func(n *node) error {
-				for len(missing) > 0 {
-					rest, err := s.requestBodies(ctx, n, g, missing, gone, unavailable, &pr)
-					left = append(left, rest.nowhere...)
-					missing = rest.todo
-					if err != nil {
-						return err
-					}
-				}
-				missing, left = left, nil
-				if len(missing) > 0 {
-					return fmt.Errorf("%w: %d of group %d", ErrIncomplete, len(missing), g)
-				}
-				return nil
-			}); err != nil {
-				// The bucket's failure must not keep all other mail from being backed up.
-				isOther := func(b repo.Body) bool { return !unavailable[b.ID] }
-				if ctx.Err() != nil || !p.mayHelp(err) || slices.ContainsFunc(missing, isOther) || slices.ContainsFunc(left, isOther) {
-					return err
-				}
-				break
-			}
-		}
-		for _, id := range slices.SortedFunc(maps.Keys(gone), func(a, b repo.ID) int { return slices.Compare(a[:], b[:]) }) {
-			s.parts[i].Gone = append(s.parts[i].Gone, id[:]...)
-		}
-		p.res.Gone += len(gone)
-		maps.Copy(s.unavailable, unavailable)
 	}
 	return nil
 }
 
-type rest struct{ todo, nowhere []repo.Body }
-
-// requestBodies asks for the first bodies of todo.
-func (s *session) requestBodies(ctx context.Context, n *node, g uint32, todo []repo.Body, gone, unavailable map[repo.ID]bool, pr *Progress) (rest, error) {
-	var req []byte
-	size, count := int64(0), 0
-	for count < len(todo) && count < fetchCount && (count == 0 || size+int64(todo[count].Size) <= fetchBytes) {
-		req = append(req, todo[count].ID[:]...)
-		size += int64(todo[count].Size)
-		count++
+// fetchGroupBodies fetches the missing bodies of the i-th group, and notes those that are gone.
+func (s *session) fetchGroupBodies(ctx context.Context, i int, progress *Progress) error {
+	p := s.p
+	list, _, err := p.w.ReadLists(ctx, s.parts[i].Lists)
+	if err != nil {
+		return err
 	}
-	out := rest{}
-	got := 0
-	err := n.readFrames(ctx, "POST", "fetch", url.Values{"group": {strconv.FormatUint(uint64(g), 10)}}, req, func(k wire.Kind, b []byte) error {
-		if got >= count || len(b) < 32 || repo.ID(b[:32]) != todo[got].ID {
+	if err := p.w.SelectBodies(ctx, list); err != nil {
+		return err
+	}
+	f := &bodyFetch{
+		p:           p,
+		group:       s.groups[i],
+		progress:    progress,
+		todo:        slices.DeleteFunc(list, func(b repo.Body) bool { return p.w.Has(repo.KindBody, b.ID) }),
+		gone:        map[repo.ID]bool{},
+		unavailable: map[repo.ID]bool{},
+	}
+	for _, b := range f.todo {
+		progress.All += int64(b.Size)
+		progress.Of++
+	}
+	p.o.OnProgress(*progress)
+
+	if err := f.fetchAll(ctx); err != nil {
+		return err
+	}
+
+	compareIDs := func(a, b repo.ID) int { return slices.Compare(a[:], b[:]) }
+	for _, id := range slices.SortedFunc(maps.Keys(f.gone), compareIDs) {
+		s.parts[i].Gone = append(s.parts[i].Gone, id[:]...)
+	}
+	p.res.Gone += len(f.gone)
+	maps.Copy(s.unavailable, f.unavailable)
+	return nil
+}
+
+// bodyFetch is the fetching of one group's missing bodies.
+type bodyFetch struct {
+	p        *puller
+	group    uint32
+	progress *Progress
+
+	todo        []repo.Body      // still to be asked for in this round
+	postponed   []repo.Body      // not supplied in this round
+	gone        map[repo.ID]bool // expunged since they were listed
+	unavailable map[repo.ID]bool // offloaded, and the bucket does not supply them
+}
+
+// fetchAll asks the nodes in turn until each body has arrived, is gone or is unavailable.
+func (f *bodyFetch) fetchAll(ctx context.Context) error {
+	if len(f.todo) == 0 {
+		return nil
+	}
+	err := f.p.retryOnNodes(ctx, func(n *node) error { return f.finishRound(ctx, n) })
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil || !f.p.mayHelp(err) {
+		return err
+	}
+	// The bucket's failure must not keep all other mail from being backed up.
+	for _, b := range slices.Concat(f.todo, f.postponed) {
+		if !f.unavailable[b.ID] {
+			return err
+		}
+	}
+	return nil
+}
+
+// finishRound asks a node for the rest of this round's bodies. Those that were not supplied make
+// up the next round, and the error is then ErrIncomplete.
+func (f *bodyFetch) finishRound(ctx context.Context, n *node) error {
+	for len(f.todo) > 0 {
+		if err := f.requestBodies(ctx, n); err != nil {
+			return err
+		}
+	}
+	f.todo, f.postponed = f.postponed, nil
+	if len(f.todo) > 0 {
+		return fmt.Errorf("%w: %d of group %d", ErrIncomplete, len(f.todo), f.group)
+	}
+	return nil
+}
+
+// requestBodies asks for the first bodies of todo, and removes those that the node answers for.
+func (f *bodyFetch) requestBodies(ctx context.Context, n *node) error {
+	var ids []byte
+	var size int64
+	unanswered := 0
+	for _, b := range f.todo {
+		size += int64(b.Size)
+		isTooLarge := unanswered > 0 && size > fetchBytes
+		if isTooLarge || unanswered == fetchCount {
+			break
+		}
+		ids = append(ids, b.ID[:]...)
+		unanswered++
+	}
+
+	query := url.Values{"group": {strconv.FormatUint(uint64(f.group), 10)}}
+	err := n.readFrames(ctx, "POST", "fetch", query, ids, func(k wire.Kind, frame []byte) error {
+		if unanswered == 0 {
 			return wire.ErrStream
 		}
-		want := todo[got]
-		switch {
-		case k == wire.KindBody && len(b)-32 == int(want.Size):
-			if err := s.p.storeObject(ctx, repo.KindBody, want.ID, b[32:]); err != nil {
-				return err
-			}
-			s.p.res.Bodies++
-			s.p.res.New += int64(want.Size)
-		case k == wire.KindGone:
-			gone[want.ID] = true
-		case k == wire.KindNotHere, k == wire.KindUnavailable:
-			if k == wire.KindUnavailable {
-				unavailable[want.ID] = true
-			}
-			out.nowhere = append(out.nowhere, want)
-			got++
-			return nil
-		default:
-			return wire.ErrStream
+		if err := f.takeAnswer(ctx, f.todo[0], k, frame); err != nil {
+			return err
 		}
-		delete(unavailable, want.ID)
-		got++
-		pr.Done += int64(want.Size)
-		pr.Objects++
-		s.p.o.OnProgress(*pr)
+		f.todo = f.todo[1:]
+		unanswered--
 		return nil
 	})
-	out.todo = todo[got:]
 	if err != nil {
-		return out, err
+		return err
 	}
-	if got != count {
-		return out, wire.ErrStream
+	if unanswered > 0 {
+		return wire.ErrStream
 	}
-	return out, nil
+	return nil
+}
+
+// takeAnswer handles the frame that answers for one body.
+func (f *bodyFetch) takeAnswer(ctx context.Context, want repo.Body, k wire.Kind, frame []byte) error {
+	data, ok := bytes.CutPrefix(frame, want.ID[:])
+	if !ok {
+		return wire.ErrStream
+	}
+	switch k {
+	case wire.KindBody:
+		if len(data) != int(want.Size) {
+			return wire.ErrStream
+		}
+		if err := f.p.storeObject(ctx, repo.KindBody, want.ID, data); err != nil {
+			return err
+		}
+		f.p.res.Bodies++
+		f.p.res.New += int64(want.Size)
+	case wire.KindGone:
+		f.gone[want.ID] = true
+	case wire.KindUnavailable:
+		f.unavailable[want.ID] = true
+		f.postponed = append(f.postponed, want)
+		return nil
+	case wire.KindNotHere:
+		f.postponed = append(f.postponed, want)
+		return nil
+	default:
+		return wire.ErrStream
+	}
+	delete(f.unavailable, want.ID)
+	f.progress.Done += int64(want.Size)
+	f.progress.Objects++
+	f.p.o.OnProgress(*f.progress)
+	return nil
 }

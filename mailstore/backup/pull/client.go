@@ -116,7 +116,9 @@ func (n *node) callJSON(ctx context.Context, method, path string, q url.Values, 
 }
 
 // readFrames calls fn for each frame of an answer.
-func (n *node) readFrames(ctx context.Context, method, path string, q url.Values, body []byte, fn func(wire.Kind, []byte) error) (err error) {
+func (n *node) readFrames(
+	ctx context.Context, method, path string, q url.Values, body []byte, fn func(wire.Kind, []byte) error,
+) (err error) {
 	b, err := n.call(ctx, method, path, q, body)
 	if err != nil {
 		return err

@@ -27,7 +27,7 @@ type Progress struct {
 	Objects, Of int64  // bodies
 }
 
-// Options of Pull.
+// Options configure Pull.
 type Options struct {
 	Storage repo.Storage
 	Dial    Dial
@@ -42,10 +42,10 @@ type Options struct {
 	CA         [32]byte
 	OnProgress func(Progress)
 	Log        *slog.Logger
-	// Attempts is the number of consecutive failures without progress that end the pull;
-	// 2 per node, and at least 4.
+	// Attempts is the number of consecutive failures without progress that end the pull.
+	// Default: 2 per node, and at least 4.
 	Attempts int
-	// Pause is how long it waits after every node failed; 2 s.
+	// Pause is how long it waits after every node failed. Default: 2 s.
 	Pause time.Duration
 }
 
@@ -65,10 +65,10 @@ type Result struct {
 	Since time.Time
 }
 
-// ErrUnreachable: no node answers.
+// ErrUnreachable means that no node answers.
 var ErrUnreachable = errors.New("no node answers")
 
-// ErrIncomplete: no node has some bodies that the snapshot needs.
+// ErrIncomplete means that no node has some bodies that the snapshot needs.
 var ErrIncomplete = errors.New("neither a node nor the bucket supplies some message bodies; check altmail cluster status and pull again")
 
 type puller struct {
@@ -132,28 +132,38 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 			return nil, err
 		}
 	}
+	return p.pullSnapshot(ctx)
+}
+
+// pullSnapshot fetches the metadata and then the bodies, and commits the snapshot.
+func (p *puller) pullSnapshot(ctx context.Context) (*Result, error) {
 	s := &session{}
-	if err := p.retryOnNodes(ctx, func(n *node) error {
+	err := p.retryOnNodes(ctx, func(n *node) error {
 		*s = session{p: p, unavailable: map[repo.ID]bool{}}
 		return s.fetchMetadata(ctx, n)
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	if err := s.fetchBodies(ctx); err != nil {
 		return nil, err
 	}
-	p.res.Moved, p.res.Unavailable = p.bytesTransferred(), len(s.unavailable)
+
+	p.res.Moved = p.bytesTransferred()
+	p.res.Unavailable = len(s.unavailable)
 	snap := s.buildSnapshot()
-	if fp := pki.Fingerprint(snap.CACert); fp != o.CA {
+	if pki.Fingerprint(snap.CACert) != p.o.CA {
 		return nil, fmt.Errorf("%w: the snapshot's CA is not the one in the credential", repo.ErrSignature)
 	}
 	if err := p.w.Commit(ctx, snap); err != nil {
 		return nil, err
 	}
 	p.res.Snapshot = snap
-	if s.fin.Confirm && len(s.unavailable) == 0 {
-		if err := p.retryOnNodes(ctx, func(n *node) error { return n.callJSON(ctx, "POST", "confirm", nil, new(struct{})) }); err != nil {
-			o.Log.Warn("the snapshot is complete, but cluster status does not know it", "err", err)
+
+	if len(s.unavailable) == 0 {
+		confirm := func(n *node) error { return n.callJSON(ctx, "POST", "confirm", nil, new(struct{})) }
+		if err := p.retryOnNodes(ctx, confirm); err != nil {
+			p.o.Log.Warn("the snapshot is complete, but cluster status does not know it", "err", err)
 		}
 	}
 	return &p.res, nil
@@ -162,12 +172,15 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 // newestSnapshot returns the newest snapshot of a cluster in the repository.
 func (p *puller) newestSnapshot(ctx context.Context, cluster string) (newest *repo.Snapshot, err error) {
 	all, _, err := p.w.Snapshots(ctx)
+	if err != nil {
+		return nil, err
+	}
 	for _, s := range all {
 		if s.Core.Cluster == cluster {
 			newest = s
 		}
 	}
-	return newest, err
+	return newest, nil
 }
 
 func (p *puller) trackConn(c Conn) {
@@ -237,7 +250,8 @@ func (p *puller) rankNodes(ctx context.Context) (name string, err error) {
 	var nodes []*node
 	for _, a := range up {
 		if a.st.Cluster != up[0].st.Cluster {
-			return "", fmt.Errorf("the nodes belong to different clusters, %s and %s; check --from", a.st.Cluster, up[0].st.Cluster)
+			return "", fmt.Errorf("the nodes belong to different clusters, %s and %s; check --from",
+				a.st.Cluster, up[0].st.Cluster)
 		}
 		nodes = append(nodes, a.n)
 	}
@@ -283,6 +297,7 @@ type local struct{ error }
 
 func (l local) Unwrap() error { return l.error }
 
+// mayHelp reports whether another attempt may succeed after err.
 func (p *puller) mayHelp(err error) bool {
 	var l local
 	return !errors.As(err, &l) && !errors.Is(err, grant.ErrRefused)
@@ -300,7 +315,9 @@ func (p *puller) storeObject(ctx context.Context, k repo.Kind, id repo.ID, b []b
 	}
 	// Objects that arrive on every attempt do not count as progress. Neither does
 	// metadata, because each attempt changes the audit log in it.
-	p.gained = p.gained || (!had && k == repo.KindBody)
+	if !had && k == repo.KindBody {
+		p.gained = true
+	}
 	return nil
 }
 
@@ -308,7 +325,8 @@ func (p *puller) storeObject(ctx context.Context, k repo.Kind, id repo.ID, b []b
 // counts as progress.
 func (p *puller) recordMissingChunks(group string, n int) {
 	if least, ok := p.lacked[group]; !ok || n < least {
-		p.lacked[group], p.gained = n, true
+		p.lacked[group] = n
+		p.gained = true
 	}
 }
 
@@ -357,7 +375,6 @@ func (s *session) fetchMetadata(ctx context.Context, n *node) error {
 	}); err != nil {
 		return err
 	}
-	q.Set("confirm", "1")
 	return n.callJSON(ctx, "POST", "finish", q, &s.fin)
 }
 
@@ -375,6 +392,7 @@ func (s *session) storeSealed(ctx context.Context, k wire.Kind, b []byte) (uint3
 // sealedBatch is how many chunks are asked for at a time.
 const sealedBatch = 256
 
+// fetchRows lists the chunks of a group's rows, and fetches those that the repository lacks.
 func (s *session) fetchRows(ctx context.Context, n *node, q url.Values, part *repo.Parts) error {
 	var missing []uint32
 	asked := map[repo.ID]bool{}
@@ -406,11 +424,14 @@ func (s *session) fetchRows(ctx context.Context, n *node, q url.Values, part *re
 		got := 0
 		if err := n.readFrames(ctx, "POST", "sealed", q, req, func(k wire.Kind, b []byte) error {
 			num, err := s.storeSealed(ctx, k, b)
-			if err == nil && (got >= len(batch) || num != batch[got]) {
-				err = wire.ErrStream
+			if err != nil {
+				return err
+			}
+			if got >= len(batch) || num != batch[got] {
+				return wire.ErrStream
 			}
 			got++
-			return err
+			return nil
 		}); err != nil {
 			return err
 		}
@@ -421,7 +442,7 @@ func (s *session) fetchRows(ctx context.Context, n *node, q url.Values, part *re
 	return nil
 }
 
-// errNoLog: a group's log does not reach back to the snapshot before.
+// errNoLog means that a group's log does not reach back to the snapshot before.
 var errNoLog = errors.New("the log does not reach back to the previous snapshot, so --at cannot restore a time in between; pull more often")
 
 // fetchLogs fetches every group's log since the snapshot before, or none.
@@ -430,7 +451,8 @@ func (s *session) fetchLogs(ctx context.Context, n *node, id string) error {
 	for i, g := range s.groups {
 		at := slices.IndexFunc(s.p.since.Core.Groups, func(o repo.Group) bool { return o.Group == g })
 		if at < 0 {
-			s.p.o.Log.Warn("a group was added since the previous snapshot, so --at cannot restore a time in between", "group", g)
+			s.p.o.Log.Warn("a group was added since the previous snapshot, so --at cannot restore a time in between",
+				"group", g)
 			return nil
 		}
 		q := sessionQuery(id, g)

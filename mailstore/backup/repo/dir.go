@@ -95,13 +95,14 @@ func (d *Dir) Read(ctx context.Context, name string, off, n int64) (_ []byte, er
 		return nil, fmt.Errorf("%w: %s ends too early", ErrDamaged, name)
 	}
 	b := make([]byte, n)
-	if m, err := f.ReadAt(b, off); m < len(b) {
-		if err == nil || errors.Is(err, io.EOF) {
-			err = ErrDamaged
-		}
+	got, err := f.ReadAt(b, off)
+	if got == len(b) {
+		return b, nil
+	}
+	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
-	return b, nil
+	return nil, fmt.Errorf("read %s: %w", name, ErrDamaged)
 }
 
 // Write implements Storage.

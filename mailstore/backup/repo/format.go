@@ -2,7 +2,6 @@ package repo
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -47,7 +46,7 @@ func (i ID) String() string { return hex.EncodeToString(i[:]) }
 // MarshalText writes 64 hexadecimal digits.
 func (i ID) MarshalText() ([]byte, error) { return []byte(i.String()), nil }
 
-// UnmarshalText reads them.
+// UnmarshalText reads what MarshalText wrote.
 func (i *ID) UnmarshalText(b []byte) error {
 	id, err := parseID(string(b))
 	if err != nil {
@@ -221,10 +220,12 @@ func encodeIndex(ps []packIndex) []byte {
 
 // decodeIndex reads an index file, whose name is the SHA-256 of its bytes.
 func decodeIndex(name ID, b []byte) (ps []packIndex, err error) {
-	if err := scanIndex(name, func() (piece []byte, _ error) {
-		piece, b = b, nil
+	next := func() ([]byte, error) {
+		piece := b
+		b = nil
 		return piece, nil
-	}, func(p packIndex) { ps = append(ps, p) }); err != nil {
+	}
+	if err := scanIndex(name, next, func(p packIndex) { ps = append(ps, p) }); err != nil {
 		return nil, err
 	}
 	return ps, nil
@@ -239,35 +240,49 @@ func scanIndex(name ID, next func() ([]byte, error), fn func(packIndex)) error {
 	fill := func(n int) error { // up to n bytes
 		for len(rest) < n {
 			b, err := next()
-			if err != nil || len(b) == 0 {
+			if err != nil {
 				return err
+			}
+			if len(b) == 0 {
+				return nil
 			}
 			sum.Write(b)
 			rest = append(rest, b...)
 		}
 		return nil
 	}
-	if err := fill(len(indexMagic)); err != nil || !bytes.HasPrefix(rest, []byte(indexMagic)) {
-		return cmp.Or(err, invalid)
+
+	if err := fill(len(indexMagic)); err != nil {
+		return err
 	}
-	for rest = rest[len(indexMagic):]; ; {
-		if err := fill(36); err != nil || (len(rest) == 0 && ID(sum.Sum(nil)) == name) {
+	if !bytes.HasPrefix(rest, []byte(indexMagic)) {
+		return invalid
+	}
+	rest = rest[len(indexMagic):]
+
+	const packHeadLen = 32 + 4        // id, number of entries
+	const maxEntryLen = entryLen + 32 // a sealed object also has a sum
+	for {
+		if err := fill(packHeadLen); err != nil {
 			return err
 		}
-		if len(rest) < 36 {
+		if len(rest) == 0 && ID(sum.Sum(nil)) == name {
+			return nil
+		}
+		if len(rest) < packHeadLen {
 			return invalid
 		}
-		p := packIndex{pack: ID(rest[:32])}
-		n := binary.BigEndian.Uint32(rest[32:])
-		err := fill(36 + int(min(n, maxEntries))*(entryLen+len(ID{})))
+		pack := ID(rest[:32])
+		count := binary.BigEndian.Uint32(rest[32:])
+		if err := fill(packHeadLen + int(min(count, maxEntries))*maxEntryLen); err != nil {
+			return err
+		}
+		entries, after, err := parseEntries(rest[packHeadLen:], count)
 		if err != nil {
 			return err
 		}
-		p.entries, rest, err = parseEntries(rest[36:], n)
-		if err != nil {
-			return err
-		}
-		fn(p)
+		rest = after
+		fn(packIndex{pack, entries})
 	}
 }
 
@@ -289,7 +304,7 @@ func EncodeBodies(bs []Body) []byte {
 	return b
 }
 
-// DecodeBodies reads one.
+// DecodeBodies reads a list that EncodeBodies wrote.
 func DecodeBodies(b []byte) ([]Body, error) {
 	if len(b)%bodyLen != 0 {
 		return nil, fmt.Errorf("%w: invalid list of bodies", ErrDamaged)

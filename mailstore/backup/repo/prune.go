@@ -2,7 +2,6 @@ package repo
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -81,14 +80,8 @@ func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, reportProgress fu
 	if err := w.selectAll(ctx); err != nil {
 		return p, err
 	}
-	var todo plan
-	b, err := w.st.Read(ctx, planName, 0, -1)
-	switch {
-	case err == nil:
-		if err := json.Unmarshal(b, &todo); err != nil || todo.Version > Version {
-			return p, fmt.Errorf("%w: cannot read the plan of an interrupted prune; remove the file %s and prune again", ErrDamaged, planName)
-		}
-	case !errors.Is(err, ErrMissing):
+	todo, err := w.readPlan(ctx)
+	if err != nil {
 		return p, err
 	}
 	todo.Version = Version
@@ -107,7 +100,8 @@ func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, reportProgress fu
 		// resume from them.
 		return p, nil
 	}
-	b, err = json.Marshal(todo)
+
+	b, err := json.Marshal(todo)
 	if err != nil {
 		return p, err
 	}
@@ -126,6 +120,23 @@ func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, reportProgress fu
 	return p, w.st.Remove(ctx, planName)
 }
 
+// readPlan returns the plan of an interrupted prune, or an empty one.
+func (w *Writer) readPlan(ctx context.Context) (plan, error) {
+	b, err := w.st.Read(ctx, planName, 0, -1)
+	if errors.Is(err, ErrMissing) {
+		return plan{}, nil
+	}
+	if err != nil {
+		return plan{}, err
+	}
+	var todo plan
+	if err := json.Unmarshal(b, &todo); err != nil || todo.Version > Version {
+		return plan{}, fmt.Errorf("%w: cannot read the plan of an interrupted prune; remove the file %s and prune again",
+			ErrDamaged, planName)
+	}
+	return todo, nil
+}
+
 // liveObjects returns the objects that the retained snapshots need.
 func (w *Writer) liveObjects(ctx context.Context, leave []string) (map[object]bool, error) {
 	snaps, bad, err := w.Snapshots(ctx)
@@ -134,7 +145,8 @@ func (w *Writer) liveObjects(ctx context.Context, leave []string) (map[object]bo
 	}
 	for name, err := range bad {
 		if !slices.Contains(leave, name) {
-			return nil, fmt.Errorf("cannot prune because %s is unreadable (%w); remove that file if you do not need the snapshot", name, err)
+			return nil, fmt.Errorf("cannot prune because %s is unreadable (%w); remove that file if you do not need the snapshot",
+				name, err)
 		}
 	}
 	snaps = slices.DeleteFunc(snaps, func(s *Snapshot) bool { return slices.Contains(leave, s.Name) })
@@ -142,7 +154,8 @@ func (w *Writer) liveObjects(ctx context.Context, leave []string) (map[object]bo
 	keep := func(k Kind, id ID, _ bool) { live[object{k, id}] = true }
 	for _, s := range snaps {
 		if err := w.forEachNeeded(ctx, s, keep); err != nil {
-			return nil, fmt.Errorf("cannot determine which data %s needs (%w); remove that file if you do not need the snapshot", s.Name, err)
+			return nil, fmt.Errorf("cannot determine which data %s needs (%w); remove that file if you do not need the snapshot",
+				s.Name, err)
 		}
 		if next := nextSnapshot(snaps, s); next != nil {
 			w.forEachLogObject(next, keep)
@@ -158,19 +171,86 @@ func (w *Writer) repackLive(ctx context.Context, live map[object]bool, p *Pruned
 	if err := w.chooseCopies(ctx, live); err != nil {
 		return err
 	}
-	var leaving []ID
+	leaving, err := w.findLeavingPacks(ctx, live, p)
+	if err != nil {
+		return err
+	}
+	if len(leaving) == 0 {
+		return nil
+	}
+
+	// Packs written by an interrupted sweep are among those to remove, and a pack
+	// written now can have the same content and name.
+	firstNew := len(w.packs)
+	isWrittenAgain := func(id ID) bool { return slices.Contains(w.packs[firstNew:], id) }
 	replaced := map[ID]bool{}
+	var copiedBytes int64
+	for i, id := range leaving {
+		es, err := w.readTail(ctx, id)
+		if err != nil {
+			return err
+		}
+		if isWrittenAgain(id) {
+			continue
+		}
+		objects, size, err := w.copyLiveObjects(ctx, id, es, live)
+		if err != nil {
+			return err
+		}
+		copiedBytes += size
+		if objects > 0 {
+			p.Rewritten++
+			replaced[id] = true
+		}
+		reportProgress(i+1, len(leaving))
+	}
+	if err := w.Flush(ctx); err != nil {
+		return err
+	}
+
+	var toRemove, toKeep []ID
+	var removedBytes int64
+	for _, id := range slices.DeleteFunc(leaving, isWrittenAgain) {
+		if replaced[id] {
+			toKeep = append(toKeep, id)
+			continue
+		}
+		toRemove = append(toRemove, id)
+		removedBytes += w.sizes[id]
+		delete(w.sizes, id)
+	}
+	if err := w.rewriteIndex(ctx); err != nil {
+		return err
+	}
+	for _, id := range toRemove {
+		if err := w.st.Remove(ctx, packFolder+"/"+id.String()); err != nil {
+			return err
+		}
+		p.Packs++
+	}
+	p.Bytes = max(0, removedBytes-copiedBytes)
+	if err := w.writeReplaced(ctx, toKeep); err != nil {
+		return err
+	}
+	return w.loadIndex(ctx)
+}
+
+// findLeavingPacks returns the packs that are empty or hold a dead object, ascending. It adds the
+// dead objects to p.
+func (w *Writer) findLeavingPacks(ctx context.Context, live map[object]bool, p *Pruned) ([]ID, error) {
+	var leaving []ID
 	for id := range w.sizes {
 		es, err := w.readTail(ctx, id)
 		if errors.Is(err, ErrDamaged) {
 			continue // Verify reports it; its intact objects may be needed
 		}
 		if err != nil {
-			return err
+			return nil, err
 		}
 		dead := 0
-		for i := range es {
-			if k := (object{es[i].kind, es[i].id}); !live[k] || w.isIndexedElsewhere(k, id) {
+		for _, e := range es {
+			k := object{e.kind, e.id}
+			if !live[k] || w.isIndexedElsewhere(k, id) {
 				dead++
 			}
 		}
@@ -179,103 +259,81 @@ func (w *Writer) repackLive(ctx context.Context, live map[object]bool, p *Pruned
 			p.Objects += dead
 		}
 	}
-	slices.SortFunc(leaving, func(a, b ID) int { return cmp.Compare(a.String(), b.String()) })
-	var before, after int64
-	// Packs written by an interrupted sweep are among those to remove, and a pack
-	// written now can have the same content and name.
-	first := len(w.packs)
-	again := func(id ID) bool { return slices.Contains(w.packs[first:], id) }
-	for i, id := range leaving {
-		es, err := w.readTail(ctx, id)
+	slices.SortFunc(leaving, compareIDs)
+	return leaving, nil
+}
+
+// copyLiveObjects puts the live objects among the entries of a pack into the pack being filled.
+// It returns their number and their bytes.
+func (w *Writer) copyLiveObjects(
+	ctx context.Context, pack ID, es []entry, live map[object]bool,
+) (objects int, size int64, err error) {
+	for _, e := range es {
+		k := object{e.kind, e.id}
+		if !live[k] || w.isIndexedElsewhere(k, pack) {
+			continue
+		}
+		b, err := w.Get(ctx, k.kind, k.id)
+		if errors.Is(err, ErrDamaged) {
+			return 0, 0, fmt.Errorf("%w; run altmail backup verify --read-data --repair, then pull again", err)
+		}
 		if err != nil {
-			return err
+			return 0, 0, fmt.Errorf("pack %s: %w", pack, err)
 		}
-		if again(id) {
-			continue
+		delete(w.objects, k)
+		if err := w.Put(ctx, k.kind, k.id, b); err != nil {
+			return 0, 0, err
 		}
-		kept := 0
-		for j := range es {
-			k := object{es[j].kind, es[j].id}
-			if !live[k] || w.isIndexedElsewhere(k, id) {
-				continue
-			}
-			b, err := w.Get(ctx, k.kind, k.id)
-			if errors.Is(err, ErrDamaged) {
-				return fmt.Errorf("%w; run altmail backup verify --read-data --repair, then pull again", err)
-			}
-			if err != nil {
-				return fmt.Errorf("pack %s: %w", id, err)
-			}
-			delete(w.objects, k)
-			if err := w.Put(ctx, k.kind, k.id, b); err != nil {
-				return err
-			}
-			after += int64(len(b))
-			kept++
-		}
-		if kept > 0 {
-			p.Rewritten++
-			replaced[id] = true
-		}
-		reportProgress(i+1, len(leaving))
+		objects++
+		size += int64(len(b))
 	}
-	if len(leaving) == 0 {
-		return nil
+	return objects, size, nil
+}
+
+// writeReplaced writes the file that lists the replaced packs, or removes it if there are none.
+func (w *Writer) writeReplaced(ctx context.Context, packs []ID) error {
+	if len(packs) == 0 {
+		return w.st.Remove(ctx, replacedName)
 	}
-	if err := w.Flush(ctx); err != nil {
-		return err
-	}
-	leaving = slices.DeleteFunc(leaving, again)
 	var list []byte
-	for _, id := range leaving {
-		if replaced[id] {
-			list = fmt.Appendln(list, id)
+	for _, id := range packs {
+		list = fmt.Appendln(list, id)
+	}
+	return writeChecked(ctx, w.st, replacedName, false, list)
+}
+
+// rankPacks returns the numbers of the packs that are there, the replaced ones last.
+func (w *Writer) rankPacks(ctx context.Context) ([]int, error) {
+	list, err := w.st.Read(ctx, replacedName, 0, -1)
+	if err != nil && !errors.Is(err, ErrMissing) {
+		return nil, err
+	}
+	isReplaced := map[string]bool{}
+	for name := range bytes.FieldsSeq(list) {
+		isReplaced[string(name)] = true
+	}
+	var current, replaced []int
+	for n, id := range w.packs {
+		if _, there := w.sizes[id]; !there {
 			continue
 		}
-		before += w.sizes[id]
-		delete(w.sizes, id)
-	}
-	leaving = slices.DeleteFunc(leaving, func(id ID) bool { return replaced[id] })
-	if err := w.rewriteIndex(ctx); err != nil {
-		return err
-	}
-	for _, id := range leaving {
-		if err := w.st.Remove(ctx, packFolder+"/"+id.String()); err != nil {
-			return err
+		if isReplaced[id.String()] {
+			replaced = append(replaced, n)
+		} else {
+			current = append(current, n)
 		}
-		p.Packs++
 	}
-	p.Bytes = max(0, before-after)
-	var err error
-	if len(list) > 0 {
-		err = writeChecked(ctx, w.st, replacedName, false, list)
-	} else {
-		err = w.st.Remove(ctx, replacedName)
-	}
-	if err != nil {
-		return err
-	}
-	return w.loadIndex(ctx)
+	return append(current, replaced...), nil
 }
 
 // chooseCopies decides which copy stays of each live object that is in several
 // packs: one that reads back intact, if possible not in a replaced pack.
 func (w *Writer) chooseCopies(ctx context.Context, live map[object]bool) error {
-	list, err := w.st.Read(ctx, replacedName, 0, -1)
-	if err != nil && !errors.Is(err, ErrMissing) {
+	order, err := w.rankPacks(ctx)
+	if err != nil {
 		return err
 	}
-	rank := map[string]int{}
-	for name := range bytes.FieldsSeq(list) {
-		rank[string(name)] = 1
-	}
-	var order []int // numbers of packs, the preferred first
-	for n, id := range w.packs {
-		if _, there := w.sizes[id]; there {
-			order = append(order, n)
-		}
-	}
-	slices.SortStableFunc(order, func(a, b int) int { return rank[w.packs[a].String()] - rank[w.packs[b].String()] })
+
 	open := map[object]bool{} // objects with several copies, none chosen yet
 	holds := map[ID]bool{}    // packs with such a copy
 	for _, n := range order {
@@ -284,11 +342,20 @@ func (w *Writer) chooseCopies(ctx context.Context, live map[object]bool) error {
 			return err
 		}
 		for _, e := range es {
-			if k := (object{e.kind, e.id}); live[k] && w.isIndexedElsewhere(k, w.packs[n]) && w.objects[k].pack != pendingPack {
-				open[k], holds[w.packs[n]], holds[w.packs[w.objects[k].pack]] = true, true, true
+			k := object{e.kind, e.id}
+			if !live[k] || !w.isIndexedElsewhere(k, w.packs[n]) {
+				continue
 			}
+			other := w.objects[k].pack
+			if other == pendingPack {
+				continue
+			}
+			open[k] = true
+			holds[w.packs[n]] = true
+			holds[w.packs[other]] = true
 		}
 	}
+
 	var unread error
 	for _, n := range order {
 		if !holds[w.packs[n]] {
@@ -306,11 +373,13 @@ func (w *Writer) chooseCopies(ctx context.Context, live map[object]bool) error {
 		if errors.Is(err, ErrDamaged) {
 			unread = err
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		for _, e := range es {
-			if k := (object{e.kind, e.id}); sha256.Sum256(pack[e.off:][:e.size]) == e.sum {
+			k := object{e.kind, e.id}
+			if sha256.Sum256(pack[e.off:][:e.size]) == e.sum {
 				w.objects[k] = loc{uint32(n), e.off, e.size, e.sum}
 				delete(open, k)
 			}

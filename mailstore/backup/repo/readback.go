@@ -18,17 +18,7 @@ func writeChecked(ctx context.Context, st Storage, name string, existed bool, pa
 	if err := st.Write(ctx, name, parts...); err != nil {
 		return err
 	}
-	b, err := st.Read(ctx, name, 0, -1)
-	same := true
-	for _, p := range parts {
-		b, same = bytes.CutPrefix(b, p)
-		if !same {
-			break
-		}
-	}
-	if err == nil && (!same || len(b) > 0) {
-		err = errors.New("its content differs")
-	}
+	err := compareFile(ctx, st, name, parts)
 	if err == nil {
 		return nil
 	}
@@ -42,6 +32,26 @@ func writeChecked(ctx context.Context, st Storage, name string, existed bool, pa
 	}
 	return errors.Join(err, st.Remove(ctx, name))
 }
+
+// compareFile returns an error unless a file can be read and consists of the parts.
+func compareFile(ctx context.Context, st Storage, name string, parts [][]byte) error {
+	rest, err := st.Read(ctx, name, 0, -1)
+	if err != nil {
+		return err
+	}
+	for _, p := range parts {
+		if !bytes.HasPrefix(rest, p) {
+			return errDiffers
+		}
+		rest = rest[len(p):]
+	}
+	if len(rest) > 0 {
+		return errDiffers
+	}
+	return nil
+}
+
+var errDiffers = errors.New("its content differs")
 
 // parallelReads is how many packs checkPacks reads at once.
 const parallelReads = 8
@@ -68,8 +78,11 @@ func (w *Writer) checkPacks(ctx context.Context) error {
 			return ctx.Err()
 		})
 	}
-	if err := work.Wait(); err != nil || len(w.unreadable) == 0 {
+	if err := work.Wait(); err != nil {
 		return err
+	}
+	if len(w.unreadable) == 0 {
+		return nil
 	}
 	return w.loadIndex(ctx)
 }

@@ -2,7 +2,6 @@ package repo
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -55,7 +54,7 @@ func Lineage(cluster string) string {
 	return l
 }
 
-// Open opens the repository in st and reads its index. ErrNoRepo: there is
+// Open opens the repository in st and reads its index. It returns ErrNoRepo if there is
 // none.
 func Open(ctx context.Context, st Storage, options ...Option) (*Repo, error) {
 	r := &Repo{st: st}
@@ -80,7 +79,8 @@ func createRepo(ctx context.Context, st Storage, cluster string) error {
 		}
 		for _, file := range files {
 			if file.Name != lockName {
-				return fmt.Errorf("%w: %s contains %s and is not a repository; choose an empty directory", ErrExists, st, file.Name)
+				return fmt.Errorf("%w: %s contains %s and is not a repository; choose an empty directory",
+					ErrExists, st, file.Name)
 			}
 		}
 	}
@@ -102,13 +102,21 @@ func (r *Repo) Cluster() string { return r.cfg.Cluster }
 func (r *Repo) String() string { return r.st.String() }
 
 // loadIndex reads the repository's index. If a concurrent prune removes files, their
-// replacements may not have been listed, so load starts over.
+// replacements may not have been listed, so loadIndex starts over.
 func (r *Repo) loadIndex(ctx context.Context) error {
+	const maxTries = 5
 	failed := map[string]error{}
 	for tries := 1; ; tries++ {
-		before := len(failed)
-		if whole, err := r.readIndexFiles(ctx, failed); err != nil || (len(failed) == before && (whole || tries >= 5)) {
+		failedBefore := len(failed)
+		whole, err := r.readIndexFiles(ctx, failed)
+		if err != nil {
 			return err
+		}
+		if len(failed) > failedBefore {
+			continue // packs were added from a file that turned out to be bad
+		}
+		if whole || tries >= maxTries {
+			return nil
 		}
 	}
 }
@@ -119,18 +127,7 @@ func (r *Repo) loadIndex(ctx context.Context) error {
 // The checksum of a large file is known only after its packs were added. If such a file fails, it
 // is added to failed, and the caller must repeat the call, which then skips it.
 func (r *Repo) readIndexFiles(ctx context.Context, failed map[string]error) (whole bool, err error) {
-	whole = true
-	r.packs = nil
-	r.sizes = map[ID]int64{}
-	r.objects = map[object]loc{}
-	r.indexes = nil
-	r.loose = nil
-	r.Bad = map[string]error{}
-	if r.selected != nil {
-		for i := range r.selected.bodies {
-			r.selected.bodies[i].off = 0
-		}
-	}
+	r.clearIndex()
 	// The index files first: a pack that an index names was there before it.
 	indexes, err := r.st.List(ctx, indexFolder)
 	if err != nil {
@@ -150,20 +147,60 @@ func (r *Repo) readIndexFiles(ctx context.Context, failed map[string]error) (who
 	}
 	known := map[ID]bool{}
 	for id, err := range r.unreadable {
-		known[id], r.Bad[packFolder+"/"+id.String()] = true, err
+		known[id] = true
+		r.Bad[packFolder+"/"+id.String()] = err
 	}
-	for _, f := range indexes {
-		name, used := indexFolder+"/"+f.Name, false
+
+	allIndexes, err := r.addIndexFiles(ctx, indexes, known, failed)
+	if err != nil {
+		return false, err
+	}
+	allPacks, err := r.addLoosePacks(ctx, known)
+	if err != nil {
+		return false, err
+	}
+	return allIndexes && allPacks, nil
+}
+
+// clearIndex forgets all packs and where the objects are.
+func (r *Repo) clearIndex() {
+	r.packs = nil
+	r.sizes = map[ID]int64{}
+	r.objects = map[object]loc{}
+	r.indexes = nil
+	r.loose = nil
+	r.Bad = map[string]error{}
+	if r.selected != nil {
+		for i := range r.selected.bodies {
+			r.selected.bodies[i].off = 0
+		}
+	}
+}
+
+// addIndexFiles adds the packs that the index files name, and notes them in known. It reports
+// whether all files still existed. For failed, see readIndexFiles.
+func (r *Repo) addIndexFiles(
+	ctx context.Context, files []File, known map[ID]bool, failed map[string]error,
+) (whole bool, err error) {
+	whole = true
+	for _, f := range files {
+		name := indexFolder + "/" + f.Name
 		id, err := parseID(f.Name)
-		err = cmp.Or(err, failed[name])
-		if err == nil {
-			err = r.readIndex(ctx, id, f.Size, func(p packIndex) {
-				used = true
-				if !known[p.pack] {
-					known[p.pack] = true
-					r.addIndexedPack(p)
-				}
-			})
+		if err != nil {
+			r.Bad[name] = err
+			continue
+		}
+		used := false
+		addPack := func(p packIndex) {
+			used = true
+			if !known[p.pack] {
+				known[p.pack] = true
+				r.addIndexedPack(p)
+			}
+		}
+		err, failedBefore := failed[name]
+		if !failedBefore {
+			err = r.readIndex(ctx, id, f.Size, addPack)
 		}
 		if ctx.Err() != nil {
 			return false, ctx.Err()
@@ -181,7 +218,16 @@ func (r *Repo) readIndexFiles(ctx context.Context, failed map[string]error) (who
 		}
 		r.indexes = append(r.indexes, id)
 	}
-	for _, id := range slices.SortedFunc(maps.Keys(r.sizes), func(a, b ID) int { return bytes.Compare(a[:], b[:]) }) {
+	return whole, nil
+}
+
+func compareIDs(a, b ID) int { return bytes.Compare(a[:], b[:]) }
+
+// addLoosePacks adds the packs that are not known, from their tails. It reports whether all of
+// them still existed.
+func (r *Repo) addLoosePacks(ctx context.Context, known map[ID]bool) (whole bool, err error) {
+	whole = true
+	for _, id := range slices.SortedFunc(maps.Keys(r.sizes), compareIDs) {
 		if known[id] {
 			continue
 		}
@@ -218,19 +264,24 @@ func (r *Repo) readIndex(ctx context.Context, id ID, size int64, fn func(packInd
 			return err
 		}
 		ps, err := decodeIndex(id, b)
+		if err != nil {
+			return err
+		}
 		for _, p := range ps {
 			fn(p)
 		}
-		return err
+		return nil
 	}
 	var off int64
-	return scanIndex(id, func() (b []byte, err error) {
-		if off < size {
-			b, err = r.st.Read(ctx, name, off, min(largeIndex, size-off))
-			off += largeIndex
+	readPiece := func() ([]byte, error) {
+		if off >= size {
+			return nil, nil
 		}
+		b, err := r.st.Read(ctx, name, off, min(largeIndex, size-off))
+		off += largeIndex
 		return b, err
-	}, fn)
+	}
+	return scanIndex(id, readPiece, fn)
 }
 
 // addIndexedPack adds a pack if its file has the right size. Otherwise its objects count as
@@ -238,7 +289,8 @@ func (r *Repo) readIndex(ctx context.Context, id ID, size int64, fn func(packInd
 func (r *Repo) addIndexedPack(p packIndex) {
 	name := packFolder + "/" + p.pack.String()
 	size, there := r.sizes[p.pack]
-	switch want := objectsEnd(p.entries) + int64(len(packTail(p.entries))); {
+	want := objectsEnd(p.entries) + int64(len(packTail(p.entries)))
+	switch {
 	case !there:
 		r.Bad[name] = ErrMissing
 	case size != want:
@@ -362,10 +414,13 @@ func (r *Repo) knowsPack(pack ID) bool {
 // Bodies reads the list of bodies of a group of a snapshot.
 func (r *Repo) Bodies(ctx context.Context, s *Snapshot, group int) ([]Body, error) {
 	list, sum, err := r.ReadLists(ctx, s.Parts[group].Lists)
-	if err == nil && sum != s.Core.Groups[group].BodiesSum {
+	if err != nil {
+		return nil, err
+	}
+	if sum != s.Core.Groups[group].BodiesSum {
 		return nil, fmt.Errorf("%w: the list of bodies is not the one that was signed", ErrDamaged)
 	}
-	return list, err
+	return list, nil
 }
 
 // ReadLists reads the pieces that Parts.Lists names. It returns the bodies, ascending, and the

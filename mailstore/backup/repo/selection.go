@@ -40,6 +40,7 @@ func newSelection(list []Body) *selection {
 	return s
 }
 
+// rangeOf scales the first 32 bits of an id to the number of ranges.
 func (s *selection) rangeOf(id ID) uint64 {
 	return uint64(binary.BigEndian.Uint32(id[:])) * uint64(len(s.starts)-1) >> 32
 }
@@ -82,10 +83,15 @@ func (r *Repo) setLocation(k object, l loc) {
 // the index again for that. It does nothing without ByGroup. It must not run concurrently with
 // other methods.
 func (r *Repo) SelectBodies(ctx context.Context, list []Body) error {
-	if r.selected == nil || len(list) == 0 || slices.EqualFunc(r.selected.bodies, list, func(a selectedBody, b Body) bool { return a.id == b.ID }) {
+	if r.selected == nil || len(list) == 0 {
 		return nil
 	}
-	r.selected, r.newer = newSelection(list), nil
+	isSame := func(a selectedBody, b Body) bool { return a.id == b.ID }
+	if slices.EqualFunc(r.selected.bodies, list, isSame) {
+		return nil
+	}
+	r.selected = newSelection(list)
+	r.newer = nil
 	err := r.loadIndex(ctx)
 	if err != nil {
 		r.selected = newSelection(nil) // so that a retry reads the index
@@ -132,9 +138,11 @@ func (r *Repo) selectGroup(ctx context.Context, snaps []*Snapshot, group uint32)
 			if s.Core.Groups[i].Group != group {
 				continue
 			}
-			if list, err := r.Bodies(ctx, s, i); err == nil {
-				all = mergeBodies(all, list)
+			list, err := r.Bodies(ctx, s, i)
+			if err != nil {
+				continue
 			}
+			all = mergeBodies(all, list)
 		}
 	}
 	return r.SelectBodies(ctx, all)

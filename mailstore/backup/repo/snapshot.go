@@ -23,7 +23,7 @@ type Core struct {
 	Version int    `json:"version"`
 	Cluster string `json:"cluster"` // cluster id with its incarnation
 	Node    string `json:"node"`
-	Name    string `json:"name,omitempty"` // of the node; older snapshots have none
+	Name    string `json:"name,omitempty"` // of the node
 	Time    int64  `json:"time"`           // ms, when its groups were pinned
 	// Head is the sealed object with the keys that open everything else.
 	Head   ID      `json:"head"`
@@ -62,7 +62,7 @@ type Snapshot struct {
 	// them were bodies.
 	Moved int64 `json:"moved"`
 	New   int64 `json:"new"`
-	// Since is the snapshot that the logs in Parts follow; nil: there are none.
+	// Since is the snapshot that the logs in Parts follow, or nil if there are none.
 	Since *ID `json:"since,omitempty"`
 
 	Core Core `json:"-"`
@@ -145,7 +145,9 @@ func decodeSnapshot(b []byte) (*Snapshot, error) {
 		switch {
 		case len(p.Chunks) != 32*g.Chunks || sha256.Sum256(p.Chunks) != g.ChunksSum:
 			return bad("chunks")
-		case len(p.Lists)%32 != 0 || len(p.Gone)%32 != 0 || len(p.Log)%32 != 0 || (len(p.Log) > 0 && s.Since == nil):
+		case len(p.Lists)%32 != 0 || len(p.Gone)%32 != 0 || len(p.Log)%32 != 0:
+			return bad("lists")
+		case len(p.Log) > 0 && s.Since == nil:
 			return bad("lists")
 		}
 	}
@@ -160,7 +162,7 @@ func Sign(key ed25519.PrivateKey, core []byte) []byte {
 	return ed25519.Sign(key, append([]byte(signContext), core...))
 }
 
-// ErrSignature: a snapshot is not what a node of the cluster signed.
+// ErrSignature means that a snapshot is not what a node of the cluster signed.
 var ErrSignature = errors.New("the snapshot has a bad signature")
 
 // Check verifies that the snapshot was signed by a node certified by the snapshot's
@@ -192,7 +194,11 @@ func compareSnapshots(a, b *Snapshot) int {
 	if pki.Later(a.Core.Cluster, b.Core.Cluster) {
 		return 1
 	}
-	return cmp.Or(cmp.Compare(a.appliedEntries(), b.appliedEntries()), cmp.Compare(a.Core.Time, b.Core.Time), bytes.Compare(a.ID[:], b.ID[:]))
+	return cmp.Or(
+		cmp.Compare(a.appliedEntries(), b.appliedEntries()),
+		cmp.Compare(a.Core.Time, b.Core.Time),
+		compareIDs(a.ID, b.ID),
+	)
 }
 
 // Incarnation returns the latest incarnation of a cluster that has a snapshot. A
@@ -215,11 +221,14 @@ func (s *Snapshot) appliedEntries() (n uint64) {
 	return n
 }
 
-// lastSnapshotUntil returns the snapshot whose time is the last that is not after t; nil: all are
+// lastSnapshotUntil returns the snapshot whose time is the last that is not after t, or nil if all are
 // later.
 func lastSnapshotUntil(all []*Snapshot, t time.Time) (s *Snapshot) {
 	for _, one := range all {
-		if !one.Time().After(t) && (s == nil || !one.Time().Before(s.Time())) {
+		if one.Time().After(t) {
+			continue
+		}
+		if s == nil || !one.Time().Before(s.Time()) {
 			s = one
 		}
 	}
@@ -240,19 +249,7 @@ func (r *Repo) Snapshots(ctx context.Context) (out []*Snapshot, bad map[string]e
 			bad[name] = fmt.Errorf("%w: too large", ErrDamaged)
 			continue
 		}
-		b, err := r.st.Read(ctx, name, 0, -1)
-		if err == nil {
-			var s *Snapshot
-			s, err = decodeSnapshot(b)
-			if err == nil {
-				s.Name = name
-				if name != snapshotName(s) {
-					err = fmt.Errorf("%w: the content does not match the file name", ErrDamaged)
-				} else {
-					out = append(out, s)
-				}
-			}
-		}
+		s, err := r.readSnapshot(ctx, name)
 		if errors.Is(err, ErrMissing) {
 			continue // it was removed meanwhile
 		}
@@ -261,17 +258,36 @@ func (r *Repo) Snapshots(ctx context.Context) (out []*Snapshot, bad map[string]e
 				return nil, nil, err
 			}
 			bad[name] = err
+			continue
 		}
+		out = append(out, s)
 	}
 	slices.SortFunc(out, compareSnapshots)
 	return out, bad, nil
+}
+
+// readSnapshot reads a snapshot and checks the name of its file.
+func (r *Repo) readSnapshot(ctx context.Context, name string) (*Snapshot, error) {
+	b, err := r.st.Read(ctx, name, 0, -1)
+	if err != nil {
+		return nil, err
+	}
+	s, err := decodeSnapshot(b)
+	if err != nil {
+		return nil, err
+	}
+	if name != snapshotName(s) {
+		return nil, fmt.Errorf("%w: the content does not match the file name", ErrDamaged)
+	}
+	s.Name = name
+	return s, nil
 }
 
 func snapshotName(s *Snapshot) string {
 	return snapshotFolder + "/" + s.Time().Format(snapshotLayout) + "-" + hex.EncodeToString(s.ID[:6])
 }
 
-// nextSnapshot returns the snapshot whose logs go on from s; nil: there is none.
+// nextSnapshot returns the snapshot whose logs go on from s, or nil if there is none.
 func nextSnapshot(all []*Snapshot, s *Snapshot) *Snapshot {
 	for _, next := range all {
 		if next.Since != nil && *next.Since == s.ID {
@@ -299,13 +315,18 @@ func (r *Repo) At(ctx context.Context, t time.Time) (s, next *Snapshot, err erro
 	case s == all[len(all)-1]:
 		return nil, nil, fmt.Errorf("%w: the newest snapshot is from %s", ErrMissing, s.Time().Format(time.RFC3339))
 	}
-	return nil, nil, fmt.Errorf("%w: the time after %s has no logs, because it was pulled without --logs or too late, or a group was added; use --snapshot instead", ErrMissing, s.Time().Format(time.RFC3339))
+	return nil, nil, fmt.Errorf("%w: the time after %s has no logs, because it was pulled without --logs or too late, or a group was added; use --snapshot instead",
+		ErrMissing, s.Time().Format(time.RFC3339))
 }
 
 // ParseTime reads a time as operators write it, in the zone of this machine where none
 // is named. A day stands for its end.
 func ParseTime(what string) (time.Time, bool) {
-	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02T15:04", "2006-01-02 15:04", time.DateOnly} {
+	layouts := []string{
+		time.RFC3339, "2006-01-02T15:04:05", "2006-01-02 15:04:05",
+		"2006-01-02T15:04", "2006-01-02 15:04", time.DateOnly,
+	}
+	for _, layout := range layouts {
 		t, err := time.ParseInLocation(layout, what, time.Local)
 		if err != nil {
 			continue

@@ -25,7 +25,7 @@ type Storage interface {
 	// It leaves out Hidden names.
 	List(ctx context.Context, folder string) ([]File, error)
 	// Read returns n bytes of a file from off on, or all of it for n < 0.
-	// ErrMissing: there is no such file; ErrDamaged: it ends before that.
+	// It returns ErrMissing if there is no such file, and ErrDamaged if it ends before that.
 	Read(ctx context.Context, name string, off, n int64) ([]byte, error)
 	// Write makes a file, whole or not at all, and durable before it returns.
 	// One of that name is replaced.
@@ -33,7 +33,7 @@ type Storage interface {
 	// Remove removes a file; one that is not there is no error.
 	Remove(ctx context.Context, name string) error
 	// Lock keeps other writers out until release is called. A writer that
-	// dies must not keep them out for long. ErrLocked: there is one.
+	// dies must not keep them out for long. It returns ErrLocked if there is a writer.
 	Lock(ctx context.Context) (release func() error, err error)
 }
 

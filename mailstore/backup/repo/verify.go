@@ -34,41 +34,11 @@ func (r *Repo) Verify(ctx context.Context, data bool, reportProgress func(done, 
 	for name, err := range r.Bad {
 		bad[name] = err.Error()
 	}
-	lost := map[ID]bool{} // packs that can't be trusted
-	var all, done int64
-	for _, size := range r.sizes {
-		all += size
+	lost, err := r.verifyPacks(ctx, data, v, bad, reportProgress)
+	if err != nil {
+		return nil, err
 	}
-	for id, size := range r.sizes {
-		v.Packs++
-		name := packFolder + "/" + id.String()
-		var err error
-		if data {
-			err = r.readPack(ctx, id, size)
-			v.Bytes += size
-		} else if _, indexed := bad[name]; !indexed {
-			_, err = r.readTail(ctx, id)
-		}
-		if ctx.Err() != nil {
-			return nil, ctx.Err()
-		}
-		if errors.Is(err, ErrMissing) {
-			// A concurrent prune may have moved the objects, which is not damage.
-			now, nerr := r.reopenIfPruned(ctx, id)
-			if nerr != nil {
-				return nil, nerr
-			}
-			if now != nil {
-				lost[id], err = true, nil
-			}
-		}
-		if err != nil {
-			bad[name] = err.Error()
-			lost[id] = true
-		}
-		done += size
-		reportProgress(done, all)
-	}
+
 	snaps, unread, err := r.Snapshots(ctx)
 	if err != nil {
 		return nil, err
@@ -101,13 +71,62 @@ func (r *Repo) Verify(ctx context.Context, data bool, reportProgress func(done, 
 	return v, nil
 }
 
+// verifyPacks checks every pack, counts it in v and adds its problem to bad. It returns the packs
+// that cannot be trusted.
+func (r *Repo) verifyPacks(
+	ctx context.Context, data bool, v *Verified, bad map[string]string, reportProgress func(done, all int64),
+) (map[ID]bool, error) {
+	lost := map[ID]bool{}
+	var all, done int64
+	for _, size := range r.sizes {
+		all += size
+	}
+	for id, size := range r.sizes {
+		v.Packs++
+		name := packFolder + "/" + id.String()
+		var err error
+		if data {
+			err = r.readPack(ctx, id, size)
+			v.Bytes += size
+		} else if _, known := bad[name]; !known {
+			_, err = r.readTail(ctx, id)
+		}
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		if errors.Is(err, ErrMissing) {
+			// A concurrent prune may have moved the objects, which is not damage.
+			now, nerr := r.reopenIfPruned(ctx, id)
+			if nerr != nil {
+				return nil, nerr
+			}
+			if now != nil {
+				lost[id] = true
+				err = nil
+			}
+		}
+		if err != nil {
+			bad[name] = err.Error()
+			lost[id] = true
+		}
+		done += size
+		reportProgress(done, all)
+	}
+	return lost, nil
+}
+
 // countMissing counts the missing objects of each snapshot, one group after the other. It reads
 // the objects that lie in lost packs.
 func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]bool) (map[*Snapshot]int, error) {
 	missing := map[*Snapshot]int{}
 	count := func(s *Snapshot) func(Kind, ID, bool) {
 		return func(k Kind, id ID, here bool) {
-			if l, _ := r.locateObject(object{k, id}); !here || (lost[r.packs[l.pack]] && !r.readIntactObject(ctx, k, id)) {
+			if !here {
+				missing[s]++
+				return
+			}
+			l, _ := r.locateObject(object{k, id})
+			if lost[r.packs[l.pack]] && !r.readIntactObject(ctx, k, id) {
 				missing[s]++
 			}
 		}
@@ -115,7 +134,8 @@ func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]
 	groups := map[uint32]bool{}
 	for _, s := range snaps {
 		count(s)(KindSealed, s.Core.Head, r.Has(KindSealed, s.Core.Head))
-		if slices.ContainsFunc(snaps, func(o *Snapshot) bool { return s.Since != nil && o.ID == *s.Since }) {
+		isPredecessor := func(o *Snapshot) bool { return s.Since != nil && o.ID == *s.Since }
+		if slices.ContainsFunc(snaps, isPredecessor) {
 			r.forEachLogObject(s, count(s))
 		}
 		for _, g := range s.Core.Groups {

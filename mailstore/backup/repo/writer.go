@@ -34,8 +34,8 @@ type Writer struct {
 }
 
 // NewWriter takes the lock of the repository in st and opens it; one that is
-// not there is made, unless no cluster is named. ErrLocked: somebody else writes.
-// ErrOther: it holds another cluster's backups. With a cluster, the objects of
+// not there is made, unless no cluster is named. It returns ErrLocked if somebody else writes,
+// and ErrOther if it holds another cluster's backups. With a cluster, the objects of
 // unreadable packs count as missing. Close it.
 func NewWriter(ctx context.Context, st Storage, cluster string, options ...Option) (_ *Writer, err error) {
 	// Locking writes, so a place that cannot be used is refused first.
@@ -113,25 +113,9 @@ const pendingPack = 1<<32 - 1
 // Flush makes all objects added by Put durable, and reads them back.
 func (w *Writer) Flush(ctx context.Context) error {
 	if len(w.entries) > 0 {
-		tail := packTail(w.entries)
-		h := sha256.New()
-		h.Write(w.buf)
-		h.Write(tail)
-		id := ID(h.Sum(nil))
-		_, existed := w.sizes[id]
-		if err := writeChecked(ctx, w.st, packFolder+"/"+id.String(), existed, w.buf, tail); err != nil {
+		if err := w.writePack(ctx); err != nil {
 			return err
 		}
-		p := packIndex{id, slices.Clone(w.entries)}
-		for _, e := range p.entries {
-			w.setLocation(object{e.kind, e.id}, loc{uint32(len(w.packs)), e.off, e.size, e.sum})
-		}
-		w.sizes[id] = int64(len(w.buf) + len(tail))
-		w.packs = append(w.packs, id)
-		delete(w.Bad, packFolder+"/"+id.String())
-		delete(w.unreadable, id)
-		w.loose = append(w.loose, p)
-		w.buf, w.entries = w.buf[:0], w.entries[:0]
 	}
 	unindexed := 0
 	for _, p := range w.loose {
@@ -143,11 +127,37 @@ func (w *Writer) Flush(ctx context.Context) error {
 	return nil
 }
 
+// writePack writes the pack that is being filled, and begins a new one.
+func (w *Writer) writePack(ctx context.Context) error {
+	tail := packTail(w.entries)
+	h := sha256.New()
+	h.Write(w.buf)
+	h.Write(tail)
+	id := ID(h.Sum(nil))
+	_, existed := w.sizes[id]
+	if err := writeChecked(ctx, w.st, packFolder+"/"+id.String(), existed, w.buf, tail); err != nil {
+		return err
+	}
+	p := packIndex{id, slices.Clone(w.entries)}
+	for _, e := range p.entries {
+		w.setLocation(object{e.kind, e.id}, loc{uint32(len(w.packs)), e.off, e.size, e.sum})
+	}
+	w.sizes[id] = int64(len(w.buf) + len(tail))
+	w.packs = append(w.packs, id)
+	delete(w.Bad, packFolder+"/"+id.String())
+	delete(w.unreadable, id)
+	w.loose = append(w.loose, p)
+	w.buf, w.entries = w.buf[:0], w.entries[:0]
+	return nil
+}
+
 // updateIndex writes an index file for the unindexed packs, and merges the index files when
 // there are many, or when readers must prefer new copies to those in unreadable packs.
 func (w *Writer) updateIndex(ctx context.Context) error {
 	many := len(w.indexes) >= maxIndexes
-	if (many && len(w.Bad) > 0) || (len(w.unreadable) > 0 && len(w.loose) > 0) {
+	cannotMerge := many && len(w.Bad) > 0
+	hasNewCopies := len(w.unreadable) > 0 && len(w.loose) > 0
+	if cannotMerge || hasNewCopies {
 		return w.rewriteIndex(ctx)
 	}
 	if many {
@@ -171,9 +181,12 @@ func (w *Writer) updateIndex(ctx context.Context) error {
 // rewriteIndex, it needs a bounded amount of memory.
 func (w *Writer) mergeSmallIndexes(ctx context.Context) error {
 	files, err := w.st.List(ctx, indexFolder)
-	files = slices.DeleteFunc(files, func(f File) bool { return f.Size >= largeIndex })
-	if err != nil || len(files) < maxIndexes {
+	if err != nil {
 		return err
+	}
+	files = slices.DeleteFunc(files, func(f File) bool { return f.Size >= largeIndex })
+	if len(files) < maxIndexes {
+		return nil
 	}
 	var ps []packIndex
 	var old []ID
@@ -402,7 +415,7 @@ func (w *Writer) Forget(ctx context.Context, v *Verified) error {
 	return w.rewriteIndex(ctx)
 }
 
-// damaged stands for the size of a pack that salvage replaces.
+// damaged stands for the size of a pack that salvagePack replaces.
 const damaged = -1
 
 // salvagePack copies the intact objects out of a damaged pack and removes it.

@@ -51,10 +51,10 @@ type Founding struct {
 	SealedCA []byte
 	// Succession proves the takeover to former nodes; nil if none are to be notified.
 	Succession []byte
-	// LoginsClosed says why nobody may log in until the operator opens logins; empty: they
-	// may.
+	// LoginsClosed says why nobody may log in until the operator opens logins. It is empty
+	// if they may.
 	LoginsClosed string
-	// Of is the time that is restored; zero: now.
+	// Of is the time that is restored. Zero means now.
 	Of time.Time
 	// Groups are the mail groups whose state the node holds.
 	Groups []cluster.GroupID
@@ -71,23 +71,12 @@ type Adopted struct {
 // AdoptDirectory turns the directory into that of a new incarnation with one node. It
 // removes former members, join tokens bound to them and backup grants, and pauses erasure (H25).
 // closed holds the accounts that are closed in their mail group.
-func AdoptDirectory(ring *keyring.Ring, d *directory.Machine, f Founding, closed map[mailstore.AccountID]bool, now time.Time) error {
+func AdoptDirectory(
+	ring *keyring.Ring, d *directory.Machine, f Founding, closed map[mailstore.AccountID]bool, now time.Time,
+) error {
 	n := f.Node
 	r := d.Read()
-	nodes, err := r.Nodes()
-	var closing []mailstore.AccountID
-	if err == nil {
-		err = r.Accounts(func(a *directory.AccountRow) error {
-			if closed[a.ID] && a.Status < pb.AccountStatus_CLOSING {
-				closing = append(closing, a.ID)
-			}
-			return nil
-		})
-	}
-	var unfinished []cluster.GroupID
-	if err == nil {
-		unfinished, err = listUnfinishedGroups(r, f.Groups)
-	}
+	nodes, closing, unfinished, err := readLeftovers(r, f.Groups, closed)
 	if err := errors.Join(err, r.Close()); err != nil {
 		return err
 	}
@@ -126,6 +115,31 @@ func AdoptDirectory(ring *keyring.Ring, d *directory.Machine, f Founding, closed
 	}
 	cmds = append(cmds, jumpCommand(f.Of, now))
 	return applyCommands(d, cmds, now)
+}
+
+// readLeftovers returns what the former cluster has left in the directory: its nodes, the accounts
+// that are closed only in their mail group, and the unfinished groups.
+func readLeftovers(r *directory.Reader, held []cluster.GroupID, closed map[mailstore.AccountID]bool) (
+	nodes []directory.NodeRow, closing []mailstore.AccountID, unfinished []cluster.GroupID, err error,
+) {
+	nodes, err = r.Nodes()
+	if err != nil {
+		return nil, nil, nil, fmt.Errorf("read the nodes: %w", err)
+	}
+	err = r.Accounts(func(a *directory.AccountRow) error {
+		if closed[a.ID] && a.Status < pb.AccountStatus_CLOSING {
+			closing = append(closing, a.ID)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, nil, nil, fmt.Errorf("read the accounts: %w", err)
+	}
+	unfinished, err = listUnfinishedGroups(r, held)
+	if err != nil {
+		return nil, nil, nil, fmt.Errorf("read the groups: %w", err)
+	}
+	return nodes, closing, unfinished, nil
 }
 
 // buildAdoptedRecords returns the commands that pause erasure, close logins if there is a reason,
@@ -171,11 +185,13 @@ func listUnfinishedGroups(r *directory.Reader, held []cluster.GroupID) ([]cluste
 		return nil, err
 	}
 	forming, err := r.FormingGroups()
+	if err != nil {
+		return nil, err
+	}
 	all := slices.AppendSeq(slices.Concat(ready, held), maps.Keys(forming))
 	slices.Sort(all)
-	return slices.DeleteFunc(slices.Compact(all), func(g cluster.GroupID) bool {
-		return slices.Contains(ready, g) && slices.Contains(held, g)
-	}), err
+	isFinished := func(g cluster.GroupID) bool { return slices.Contains(ready, g) && slices.Contains(held, g) }
+	return slices.DeleteFunc(slices.Compact(all), isFinished), nil
 }
 
 func jumpCommand(of, now time.Time) *pb.Command {

@@ -18,7 +18,9 @@ import (
 // gone. Each missing body that is still referenced then is recorded as lost, so no node waits
 // for one (H27). It adds the group's closed accounts to closed. of is the restored time, or zero
 // for now.
-func AdoptMail(m *state.Mail, missing Missing, known func(mailstore.AccountID) bool, closed map[mailstore.AccountID]bool, of, now time.Time) (Adopted, error) {
+func AdoptMail(
+	m *state.Mail, missing Missing, known func(mailstore.AccountID) bool, closed map[mailstore.AccountID]bool, of, now time.Time,
+) (Adopted, error) {
 	var sum Adopted
 	accounts, err := listAccounts(m)
 	if err != nil {
@@ -83,8 +85,11 @@ func finishPurges(m *state.Mail, now time.Time) error {
 		r := m.Read()
 		needed, err := r.NeedsPurge()
 		err = errors.Join(err, r.Close())
-		if err != nil || !needed {
+		if err != nil {
 			return err
+		}
+		if !needed {
+			return nil
 		}
 		err = applyCommands(m, []*pb.Command{purge}, now)
 		if err != nil {

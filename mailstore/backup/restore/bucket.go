@@ -45,8 +45,11 @@ func ReadBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail) (
 // the bucket, because the former cluster may still use it (O6).
 func SuspendBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail, now time.Time) error {
 	b, err := ReadBucket(ring, d, mails)
-	if err != nil || b.Generation == 0 {
+	if err != nil {
 		return err
+	}
+	if b.Generation == 0 {
+		return nil
 	}
 	b.MarkRecovered(now)
 	return writeBucket(ring, d, &b.Settings, now)
@@ -55,7 +58,9 @@ func SuspendBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail
 // ReplaceBucket makes restored states forget the snapshot's bucket. With next, that folder takes
 // its place, with the former age and size, and the caller stores the offloaded bodies there.
 // With nil, all bodies become local, and the caller stores them on the node.
-func ReplaceBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail, next *offload.Settings, now time.Time) error {
+func ReplaceBucket(
+	ring *keyring.Ring, d *directory.Machine, mails []*state.Mail, next *offload.Settings, now time.Time,
+) error {
 	former, err := ReadBucket(ring, d, mails)
 	if err != nil {
 		return err
@@ -91,7 +96,8 @@ func recallBodies(m *state.Mail, now time.Time) error {
 	for b, err := range m.AllBodiesAfter(cluster.BodyID{}) {
 		if err != nil {
 			return err
-		} else if b.Suffix == 0 {
+		}
+		if b.Suffix == 0 {
 			continue
 		}
 		if c == nil || len(c.Bodies) == command.MaxOffload {

@@ -80,32 +80,65 @@ func (x *Extract) Seal(to io.Writer) (key string, written, lost int, err error) 
 		return "", 0, 0, err
 	}
 	enc := json.NewEncoder(w)
-	werr := enc.Encode(extractHead{extractVersion, *x})
-	for _, s := range x.Scripts {
-		werr = errors.Join(werr, enc.Encode(extractEntry{Script: s.Name, Active: s.Active, Size: uint32(len(s.Text))}))
-		_, err := w.Write(s.Text)
-		werr = errors.Join(werr, err)
+	// After an error, w is not closed, so that the file is not valid.
+	if err := enc.Encode(extractHead{extractVersion, *x}); err != nil {
+		return "", 0, 0, err
 	}
-	err = x.Messages(0, func(m *Message) error {
-		written++
-		_, zone := m.InternalDate.Zone()
-		if err := enc.Encode(extractEntry{
-			UID: m.UID, Mailbox: m.Mailbox, Flags: m.Flags, Keywords: m.Keywords, Date: m.InternalDate.Unix(), Zone: zone, Size: uint32(len(m.Raw)),
-		}); err != nil {
+	writeEntry := func(e extractEntry, data []byte) error {
+		e.Size = uint32(len(data))
+		if err := enc.Encode(e); err != nil {
 			return err
 		}
-		_, err := w.Write(m.Raw)
+		_, err := w.Write(data)
 		return err
-	}, func(uid mailstore.UID) {
-		lost++
-		if werr == nil {
-			werr = enc.Encode(extractEntry{UID: uid, Lost: true})
+	}
+	for _, s := range x.Scripts {
+		if err := writeEntry(extractEntry{Script: s.Name, Active: s.Active}, s.Text); err != nil {
+			return "", 0, 0, err
 		}
-	})
-	if err := errors.Join(err, werr); err != nil {
-		return "", 0, 0, err // without Close, so that the file is not valid
+	}
+
+	writeMessage := func(m *Message) error {
+		written++
+		return writeEntry(describeMessage(m), m.Raw)
+	}
+	var lostErr error // the first error of writeLost, which cannot return it
+	writeLost := func(uid mailstore.UID) {
+		lost++
+		if lostErr != nil {
+			return
+		}
+		lostErr = enc.Encode(extractEntry{UID: uid, Lost: true})
+	}
+	err = x.Messages(0, writeMessage, writeLost)
+	if err := errors.Join(err, lostErr); err != nil {
+		return "", 0, 0, err
 	}
 	return id.String(), written, lost, w.Close()
+}
+
+// describeMessage returns the entry of a message, without its size.
+func describeMessage(m *Message) extractEntry {
+	_, zone := m.InternalDate.Zone()
+	return extractEntry{
+		UID:      m.UID,
+		Mailbox:  m.Mailbox,
+		Flags:    m.Flags,
+		Keywords: m.Keywords,
+		Date:     m.InternalDate.Unix(),
+		Zone:     zone,
+	}
+}
+
+// buildMessage is the reverse of describeMessage.
+func (e *extractEntry) buildMessage(raw []byte) *Message {
+	return &Message{Mailbox: e.Mailbox, Raw: raw, Message: &mailstore.Message{
+		UID:          e.UID,
+		Flags:        e.Flags,
+		Keywords:     e.Keywords,
+		Size:         e.Size,
+		InternalDate: time.Unix(e.Date, 0).In(time.FixedZone("", e.Zone)),
+	}}
 }
 
 // OpenExtract reads a file written by Seal. It verifies the whole file first, so
@@ -136,7 +169,9 @@ func OpenExtract(f io.ReadSeeker, key string) (*Extract, error) {
 	return &x, nil
 }
 
-func readExtract(plain io.Reader, head *extractHead, after mailstore.UID, fn func(*Message) error, lost func(mailstore.UID)) error {
+func readExtract(
+	plain io.Reader, head *extractHead, after mailstore.UID, fn func(*Message) error, lost func(mailstore.UID),
+) error {
 	r := bufio.NewReaderSize(plain, maxExtractLine)
 	line, err := r.ReadSlice('\n')
 	if err != nil || json.Unmarshal(line, head) != nil {
@@ -162,12 +197,11 @@ func readExtract(plain io.Reader, head *extractHead, after mailstore.UID, fn fun
 		case e.Script != "":
 			head.Scripts = append(head.Scripts, mailstore.Script{Name: e.Script, Active: e.Active, Text: raw})
 		case e.UID <= after:
+			// The caller has this one already.
 		case e.Lost:
 			lost(e.UID)
 		default:
-			if err := fn(&Message{Mailbox: e.Mailbox, Raw: raw, Message: &mailstore.Message{
-				UID: e.UID, Flags: e.Flags, Keywords: e.Keywords, Size: e.Size, InternalDate: time.Unix(e.Date, 0).In(time.FixedZone("", e.Zone)),
-			}}); err != nil {
+			if err := fn(e.buildMessage(raw)); err != nil {
 				return err
 			}
 		}

@@ -114,7 +114,7 @@ func (r *Reader) Close() error {
 	return errors.Join(errs...)
 }
 
-// Account opens the account that had an address. mailstore.ErrNoAddress: none
+// Account opens the account that had an address. It returns mailstore.ErrNoAddress if none
 // had it. With repo.ByGroup, the bodies of the account before are no longer readable.
 func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, error) {
 	local, domain, ok := lookup.SplitAddress(address)
@@ -129,13 +129,8 @@ func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, 
 	if err != nil {
 		return nil, err
 	}
-	rd := r.dir.Read()
-	addr, found, err := rd.AddressByHash(h)
-	var row directory.AccountRow
-	if err == nil && found {
-		row, found, err = rd.Account(addr.Account)
-	}
-	if err := errors.Join(err, rd.Close()); err != nil {
+	row, found, err := r.findAccount(h)
+	if err != nil {
 		return nil, err
 	}
 	if !found {
@@ -161,6 +156,17 @@ func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, 
 	return r.store.Open(ctx, row.ID)
 }
 
+// findAccount returns the account that has the address with this hash.
+func (r *Reader) findAccount(hash mailstore.Hash) (row directory.AccountRow, found bool, err error) {
+	rd := r.dir.Read()
+	defer func() { err = errors.Join(err, rd.Close()) }()
+	address, found, err := rd.AddressByHash(hash)
+	if err != nil || !found {
+		return directory.AccountRow{}, false, err
+	}
+	return rd.Account(address.Account)
+}
+
 // Unlock returns a locked account with its lock key, given the password valid at the
 // time of the snapshot or the recovery code. Any other secret returns
 // mailstore.ErrNotPermitted.
@@ -184,9 +190,11 @@ type Message struct {
 }
 
 // Messages calls fn for the messages of an account with these UIDs, of one mailbox
-// unless it is "", and lost for those that can't be read. mailstore.ErrNoMailbox:
-// there was none of that name.
-func (r *Reader) Messages(ctx context.Context, a *lookup.Account, mailbox string, uids mailstore.Range, fn func(*Message) error, lost func(mailstore.UID)) error {
+// unless it is "", and lost for those that can't be read. It returns mailstore.ErrNoMailbox
+// if there was none of that name.
+func (r *Reader) Messages(
+	ctx context.Context, a *lookup.Account, mailbox string, uids mailstore.Range, fn func(*Message) error, lost func(mailstore.UID),
+) error {
 	v := a.Read()
 	defer v.Close()
 	boxes, _, err := v.Mailboxes()

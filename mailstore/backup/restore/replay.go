@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -60,44 +61,44 @@ func (s *Source) replayLog(ctx context.Context, i int, m cluster.Machine) error 
 	l := s.later
 	index, _ := m.Applied()
 	group := s.Snap.Core.Groups[i].Group
-	for at := range l.snap.Core.Groups {
-		if l.snap.Core.Groups[at].Group != group {
-			continue
+	at := slices.IndexFunc(l.snap.Core.Groups, func(g repo.Group) bool { return g.Group == group })
+	if at < 0 {
+		return fmt.Errorf("%w: group %d has no log", repo.ErrMissing, group)
+	}
+	for _, id := range repo.IDs(l.snap.Parts[at].Log) {
+		b, err := s.Repo.Get(ctx, repo.KindSealed, id)
+		if err != nil {
+			return fmt.Errorf("the log: %w", err)
 		}
-		for _, id := range repo.IDs(l.snap.Parts[at].Log) {
-			b, err := s.Repo.Get(ctx, repo.KindSealed, id)
-			if err != nil {
-				return fmt.Errorf("the log: %w", err)
+		entries, err := l.open.Log(group, id, b)
+		if err != nil {
+			return err
+		}
+		n := 0
+		for n < len(entries) && entries[n].Time <= uint64(l.to.UnixMilli()) {
+			index++
+			if entries[n].Index != index {
+				return fmt.Errorf("%w: found log entry %d, expected %d", wire.ErrSealed, entries[n].Index, index)
 			}
-			entries, err := l.open.Log(group, id, b)
-			if err != nil {
+			n++
+		}
+		if n > 0 {
+			if _, err := m.Apply(entries[:n]); err != nil {
 				return err
 			}
-			n := 0
-			for n < len(entries) && entries[n].Time <= uint64(l.to.UnixMilli()) {
-				index++
-				if entries[n].Index != index {
-					return fmt.Errorf("%w: found log entry %d, expected %d", wire.ErrSealed, entries[n].Index, index)
-				}
-				n++
-			}
-			if n > 0 {
-				if _, err := m.Apply(entries[:n]); err != nil {
-					return err
-				}
-			}
-			if n < len(entries) {
-				return nil // the rest is later
-			}
 		}
-		return nil
+		if n < len(entries) {
+			return nil // the rest is later
+		}
 	}
-	return fmt.Errorf("%w: group %d has no log", repo.ErrMissing, group)
+	return nil
 }
 
 // neededBodies lists the bodies of a state that replay has changed, and those that were
 // expunged before any pull could copy them.
-func (s *Source) neededBodies(ctx context.Context, i int, m cluster.Machine) (list []repo.Body, gone map[repo.ID]bool, err error) {
+func (s *Source) neededBodies(
+	ctx context.Context, i int, m cluster.Machine,
+) (list []repo.Body, gone map[repo.ID]bool, err error) {
 	copied := map[repo.ID]bool{}
 	for _, snap := range []*repo.Snapshot{s.Snap, s.later.snap} {
 		for at := range snap.Core.Groups {
@@ -113,7 +114,9 @@ func (s *Source) neededBodies(ctx context.Context, i int, m cluster.Machine) (li
 				missed[id] = true
 			}
 			for _, b := range bodies {
-				copied[b.ID] = copied[b.ID] || !missed[b.ID]
+				if !missed[b.ID] {
+					copied[b.ID] = true
+				}
 			}
 		}
 	}

@@ -26,16 +26,16 @@ type Source struct {
 	open *wire.Opener
 
 	ids   []age.Identity
-	later *later // nil: no logs to replay
+	later *later // nil if there are no logs to replay
 }
 
 // The errors of this package.
 var (
-	// ErrIdentity: the snapshot is sealed to others.
+	// ErrIdentity means that the snapshot is sealed to others.
 	ErrIdentity = errors.New("this identity cannot decrypt the snapshot; use the identity of a recipient of the grant")
-	// ErrForeign: the snapshot is signed under another CA than was asked for.
+	// ErrForeign means that the snapshot is signed under another CA than was asked for.
 	ErrForeign = errors.New("the snapshot is not signed by the expected CA; check --ca and --repo")
-	// ErrLater: a group is at a feature level that this build does not know.
+	// ErrLater means that a group is at a feature level that this build does not know.
 	ErrLater = errors.New("the snapshot was written by a newer version; upgrade altmail")
 )
 
@@ -68,10 +68,11 @@ func openSnapshotKeys(ctx context.Context, r *repo.Repo, s *repo.Snapshot, ids [
 		return nil, ErrIdentity
 	}
 	if err != nil {
-		return o, err
+		return nil, err
 	}
 	if o.Head.Cluster != s.Core.Cluster {
-		return o, fmt.Errorf("%w: the keys belong to cluster %s, the snapshot to %s", wire.ErrSealed, o.Head.Cluster, s.Core.Cluster)
+		return nil, fmt.Errorf("%w: the keys belong to cluster %s, the snapshot to %s",
+			wire.ErrSealed, o.Head.Cluster, s.Core.Cluster)
 	}
 	return o, nil
 }
@@ -117,14 +118,16 @@ func (s *Source) Install(ctx context.Context, i int, m cluster.Machine, reportPr
 	return nil
 }
 
-// ErrKeyGone: the keys of that time are in no snapshot.
+// ErrKeyGone means that the keys of that time are in no snapshot.
 var ErrKeyGone = errors.New("the root key changed twice between two snapshots, and the key for this time is in neither; choose an earlier or a later time")
 
 // checkRootKeys returns an error if no available root key opens the accounts.
 func (s *Source) checkRootKeys(d *directory.Machine) error {
 	r := d.Read()
 	err := r.Sealed(func(v directory.Sealed) (bool, error) {
-		if _, ok := s.Head.Roots[v.Epoch()]; !ok && (v.What == pb.Reseal_ACCOUNT || v.What == pb.Reseal_DOMAIN) {
+		_, hasKey := s.Head.Roots[v.Epoch()]
+		isNeeded := v.What == pb.Reseal_ACCOUNT || v.What == pb.Reseal_DOMAIN
+		if isNeeded && !hasKey {
 			return false, ErrKeyGone
 		}
 		return true, nil
@@ -163,7 +166,9 @@ type Missing struct {
 
 // Bodies calls put, from several goroutines, for each body that the i-th group's
 // installed state needs. It returns the missing bodies.
-func (s *Source) Bodies(ctx context.Context, i int, in cluster.Machine, put func(id cluster.BodyID, b []byte) error, reportProgress func(size int64)) (m Missing, err error) {
+func (s *Source) Bodies(
+	ctx context.Context, i int, in cluster.Machine, put func(id cluster.BodyID, b []byte) error, reportProgress func(size int64),
+) (m Missing, err error) {
 	m.Gone = map[cluster.BodyID]bool{}
 	list, gone, err := s.selectBodies(ctx, i, in)
 	if err != nil {
@@ -174,7 +179,9 @@ func (s *Source) Bodies(ctx context.Context, i int, in cluster.Machine, put func
 
 // selectBodies lists the bodies of the i-th group's installed state, and those that were expunged
 // before they could be copied. It selects them in the repository, in place of another group's.
-func (s *Source) selectBodies(ctx context.Context, i int, in cluster.Machine) (list []repo.Body, gone map[repo.ID]bool, err error) {
+func (s *Source) selectBodies(
+	ctx context.Context, i int, in cluster.Machine,
+) (list []repo.Body, gone map[repo.ID]bool, err error) {
 	if s.later != nil {
 		list, gone, err = s.neededBodies(ctx, i, in)
 	} else {

@@ -69,7 +69,9 @@ func (s *Server) serveFetch(w http.ResponseWriter, r *http.Request, g *grant.Gra
 
 // findBody looks for a body in the group that listed it, and then in the others, because a handoff
 // may have carried it there since. synced holds the groups that had a read index in this request.
-func (s *Server) findBody(ctx context.Context, listedBy cluster.GroupID, id cluster.BodyID, synced map[cluster.GroupID]bool) (*wantedBody, error) {
+func (s *Server) findBody(
+	ctx context.Context, listedBy cluster.GroupID, id cluster.BodyID, synced map[cluster.GroupID]bool,
+) (*wantedBody, error) {
 	b, err := s.findBodyIn(ctx, listedBy, id, synced)
 	if err != nil || b.live {
 		return b, err
@@ -85,7 +87,9 @@ func (s *Server) findBody(ctx context.Context, listedBy cluster.GroupID, id clus
 
 // findBodyIn looks for a body in one group. A negative answer needs a read index, because the
 // snapshot may come from a node that is ahead of this one.
-func (s *Server) findBodyIn(ctx context.Context, group cluster.GroupID, id cluster.BodyID, synced map[cluster.GroupID]bool) (*wantedBody, error) {
+func (s *Server) findBodyIn(
+	ctx context.Context, group cluster.GroupID, id cluster.BodyID, synced map[cluster.GroupID]bool,
+) (*wantedBody, error) {
 	b, live, err := s.c.FindBody(group, id)
 	if err != nil {
 		return nil, err
@@ -161,8 +165,8 @@ func (s *Server) readBody(group cluster.GroupID, id cluster.BodyID) ([]byte, err
 	defer h.Close()
 	b := make([]byte, h.Size())
 	n, err := h.ReadAt(b, 0)
-	if n == len(b) {
-		err = nil
+	if n < len(b) && err != nil {
+		return nil, err
 	}
-	return b, err
+	return b, nil
 }

@@ -57,9 +57,12 @@ func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, g *grant.Grant
 		if errors.Is(err, cluster.ErrNotHere) {
 			return endStream(w, wire.Write(w, wire.KindNotHere))
 		}
-		if err == nil && len(piece) > 0 {
-			err = send()
+		if err != nil {
+			return endStream(w, err)
 		}
-		return endStream(w, err)
+		if len(piece) > 0 {
+			return endStream(w, send())
+		}
+		return endStream(w, nil)
 	})
 }

@@ -76,7 +76,7 @@ type Config struct {
 	// FindBody returns a body if the state refers to it, wherever it is (O7).
 	FindBody func(cluster.GroupID, cluster.BodyID) (b state.Body, found bool, err error)
 	Complete func(cluster.GroupID) bool
-	// Entries reads a group's log, as group.Group.Entries does; nil: no logs are
+	// Entries reads a group's log, as group.Group.Entries does. If it is nil, no logs are
 	// given.
 	Entries func(ctx context.Context, g cluster.GroupID, from, to uint64, fn func(*cluster.Entry) error) error
 	// Directory holds the grants.
@@ -87,7 +87,7 @@ type Config struct {
 	// Finished, if set, is called when the holder of a grant has completed a snapshot.
 	Finished func(ctx context.Context, grant string)
 	Log      *slog.Logger
-	// Now is the clock; time.Now.
+	// Now is the clock. Default: time.Now.
 	Now func() time.Time
 }
 
@@ -249,34 +249,43 @@ type badRequest struct{ what string }
 
 func (b badRequest) Error() string { return b.what }
 
+// requireGrant returns a handler that serves only the holders of a grant.
 func (s *Server) requireGrant(h handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		spki, _ := r.Context().Value(keyType{}).([]byte)
 		g, err := s.Grant(spki)
-		if err == nil && r.URL.Path != "/v1/status" {
-			err = s.c.Audit(r.Context(), g.Name, r.URL.Path == "/v1/open")
-		}
-		if err == nil {
-			err = h(&writer{ResponseWriter: w, c: http.NewResponseController(w)}, r, &g)
-		}
-		if err == nil {
+		if err != nil {
+			s.answerError(w, r, &g, err)
 			return
 		}
-		s.c.Log.Info("backup call failed", "call", r.URL.Path, "grant", g.Name, "err", err)
-		code := http.StatusInternalServerError
-		var bad badRequest
-		switch {
-		case errors.Is(err, grant.ErrRefused):
-			code = http.StatusForbidden
-		case errors.As(err, &bad):
-			code = http.StatusBadRequest
-		case errors.Is(err, errNoSession):
-			code = http.StatusGone
-		case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrStopped), errors.Is(err, errBusy):
-			code = http.StatusServiceUnavailable
+		if r.URL.Path != "/v1/status" {
+			if err := s.c.Audit(r.Context(), g.Name, r.URL.Path == "/v1/open"); err != nil {
+				s.answerError(w, r, &g, err)
+				return
+			}
 		}
-		http.Error(w, err.Error(), code)
+		if err := h(&writer{ResponseWriter: w, c: http.NewResponseController(w)}, r, &g); err != nil {
+			s.answerError(w, r, &g, err)
+		}
 	}
+}
+
+// answerError logs a failed call and answers with the status that fits the error.
+func (s *Server) answerError(w http.ResponseWriter, r *http.Request, g *grant.Grant, err error) {
+	s.c.Log.Info("backup call failed", "call", r.URL.Path, "grant", g.Name, "err", err)
+	code := http.StatusInternalServerError
+	var bad badRequest
+	switch {
+	case errors.Is(err, grant.ErrRefused):
+		code = http.StatusForbidden
+	case errors.As(err, &bad):
+		code = http.StatusBadRequest
+	case errors.Is(err, errNoSession):
+		code = http.StatusGone
+	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrStopped), errors.Is(err, errBusy):
+		code = http.StatusServiceUnavailable
+	}
+	http.Error(w, err.Error(), code)
 }
 
 // writer remembers whether an answer has begun: then an error is its last
@@ -296,15 +305,16 @@ func (w *writer) Write(b []byte) (int, error) {
 	return w.ResponseWriter.Write(b)
 }
 
-// endStream ends a stream of frames.
+// endStream ends a stream of frames. An error becomes the last frame if the answer has begun,
+// and is returned otherwise.
 func endStream(w http.ResponseWriter, err error) error {
-	if x, ok := w.(*writer); err != nil && (!ok || !x.begun) {
-		return err
+	if err == nil {
+		return wire.Write(w, wire.KindEnd)
 	}
-	if err != nil {
-		return errors.Join(wire.Write(w, wire.KindError, []byte(err.Error())))
+	if x, ok := w.(*writer); ok && x.begun {
+		return wire.Write(w, wire.KindError, []byte(err.Error()))
 	}
-	return wire.Write(w, wire.KindEnd)
+	return err
 }
 
 func writeJSON(w http.ResponseWriter, v any) error {
@@ -318,12 +328,14 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request, _ *grant.Gr
 		if x, ok := s.c.Group(g); ok && x.IsLeader() {
 			st.Leads++
 		}
-		st.Complete = st.Complete && (g == cluster.Directory || s.c.Complete(g))
+		if g != cluster.Directory && !s.c.Complete(g) {
+			st.Complete = false
+		}
 	}
 	return writeJSON(w, st)
 }
 
-// findSession finds the session a call is for, and its group.
+// findSession finds the session that a call is for.
 func (s *Server) findSession(r *http.Request, g *grant.Grant) (*session, error) {
 	s.mu.Lock()
 	x := s.sessions[g.Name]

@@ -2,7 +2,6 @@ package source
 
 import (
 	"bytes"
-	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
@@ -114,19 +113,10 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Gr
 		out.Groups = append(out.Groups, wire.Group{Group: uint32(p.id), Index: at})
 	}
 	// Use the end time, or the snapshot would hold changes later than its time.
-	x.pinned, x.advanced = s.c.Now(), x.begun
-	s.mu.Lock()
-	old := s.sessions[g.Name]
-	switch {
-	case s.closed:
-		err = cluster.ErrStopped
-	case old == nil && len(s.sessions) >= maxSessions:
-		err = errBusy
-	default:
-		s.sessions[g.Name] = x
-		s.stats.Sessions++
-	}
-	s.mu.Unlock()
+	x.pinned = s.c.Now()
+	x.advanced = x.begun
+
+	old, err := s.addSession(x)
 	if err != nil {
 		return err
 	}
@@ -140,6 +130,22 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Gr
 		}
 	}
 	return writeJSON(w, out)
+}
+
+// addSession makes x the session of its grant, and returns the one that it replaces, if any.
+func (s *Server) addSession(x *session) (old *session, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return nil, cluster.ErrStopped
+	}
+	old = s.sessions[x.grant.Name]
+	if old == nil && len(s.sessions) >= maxSessions {
+		return nil, errBusy
+	}
+	s.sessions[x.grant.Name] = x
+	s.stats.Sessions++
+	return old, nil
 }
 
 // expireSession ends a session that nobody uses.
@@ -173,7 +179,7 @@ func (x *session) isOverdue() bool {
 	return now.Sub(x.advanced) > groupMax || now.Sub(x.begun) > sessionMax
 }
 
-// touch keeps a session alive; false: it has ended.
+// touch keeps a session alive. It returns false if the session has ended.
 func (x *session) touch() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -247,6 +253,14 @@ func isChunkBoundary(key []byte, size int) bool {
 	return binary.BigEndian.Uint64(h[:8])%avgChunk < uint64(size)
 }
 
+// endsChunk reports whether a chunk of chunkSize bytes ends before this row.
+func endsChunk(chunkSize int, key []byte, size int) bool {
+	if chunkSize+size > maxChunk {
+		return true
+	}
+	return chunkSize >= minChunk && isChunkBoundary(key, size)
+}
+
 // walkChunks cuts the rows of a group after a key into chunks and calls fn for each;
 // fn returns false to stop. records is only valid during the call.
 func (p *pinned) walkChunks(after []byte, fn func(from []byte, rows int, records []byte) (bool, error)) error {
@@ -257,7 +271,7 @@ func (p *pinned) walkChunks(after []byte, fn func(from []byte, rows int, records
 	more := true
 	err := p.view.Rows(after, func(key, row []byte) (bool, error) {
 		size := len(key) + len(row) + 4
-		if rows > 0 && (len(records)+size > maxChunk || (len(records) >= minChunk && isChunkBoundary(key, size))) {
+		if rows > 0 && endsChunk(len(records), key, size) {
 			var err error
 			more, err = fn(from, rows, records)
 			if err != nil || !more {
@@ -300,15 +314,16 @@ func (s *Server) serveChunkIDs(w http.ResponseWriter, r *http.Request, g *grant.
 			}
 			return true, wire.Write(w, wire.KindChunk, c.id[:], binary.BigEndian.AppendUint32(nil, uint32(len(records))))
 		})
-		if err == nil {
-			x.mu.Lock()
-			p.chunks = list
-			p.numChunks = len(list)
-			p.sum = sum
-			p.chunked = true
-			x.mu.Unlock()
+		if err != nil {
+			return endStream(w, err)
 		}
-		return endStream(w, err)
+		x.mu.Lock()
+		p.chunks = list
+		p.numChunks = len(list)
+		p.sum = sum
+		p.chunked = true
+		x.mu.Unlock()
+		return endStream(w, nil)
 	})
 }
 
@@ -376,45 +391,54 @@ func (s *Server) serveBodyList(w http.ResponseWriter, r *http.Request, g *grant.
 	if err != nil {
 		return err
 	}
-	return x.use(func() error {
-		sum := sha256.New()
-		var n, size int64
-		var piece []repo.Body
-		send := func() error {
-			b := repo.EncodeBodies(piece)
-			piece = piece[:0]
-			sum.Write(b)
-			if !x.touch() {
-				return errNoSession
+	return x.use(func() error { return endStream(w, x.sendBodyList(w, p)) })
+}
+
+// sendBodyList sends the list of a group's bodies in pieces, and notes its sums for the snapshot.
+func (x *session) sendBodyList(w http.ResponseWriter, p *pinned) error {
+	sum := sha256.New()
+	var count, size int64
+	var piece []repo.Body
+	send := func() error {
+		b := repo.EncodeBodies(piece)
+		piece = piece[:0]
+		sum.Write(b)
+		if !x.touch() {
+			return errNoSession
+		}
+		return wire.Write(w, wire.KindBodies, b)
+	}
+	if p.id != cluster.Directory {
+		err := state.BodiesIn(p.view, func(ref cluster.BodyRef) error {
+			count++
+			size += int64(ref.Size)
+			piece = append(piece, repo.Body{ID: repo.ID(ref.ID), Size: ref.Size})
+			if len(piece) == listPiece {
+				return send()
 			}
-			return wire.Write(w, wire.KindBodies, b)
+			return nil
+		})
+		if err != nil {
+			return err
 		}
-		var err error
-		if p.id != cluster.Directory {
-			err = state.BodiesIn(p.view, func(ref cluster.BodyRef) error {
-				n++
-				size += int64(ref.Size)
-				piece = append(piece, repo.Body{ID: repo.ID(ref.ID), Size: ref.Size})
-				if len(piece) == listPiece {
-					return send()
-				}
-				return nil
-			})
+	}
+	if len(piece) > 0 {
+		if err := send(); err != nil {
+			return err
 		}
-		if err == nil && len(piece) > 0 {
-			err = send()
-		}
-		if err == nil {
-			x.mu.Lock()
-			p.chunks = nil
-			if !p.listed {
-				x.advanced = x.now()
-			}
-			p.bodies, p.bodyBytes, p.bodySum, p.listed = n, size, repo.ID(sum.Sum(nil)), true
-			x.mu.Unlock()
-		}
-		return endStream(w, err)
-	})
+	}
+
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if !p.listed {
+		x.advanced = x.now()
+	}
+	p.chunks = nil
+	p.bodies = count
+	p.bodyBytes = size
+	p.bodySum = repo.ID(sum.Sum(nil))
+	p.listed = true
+	return nil
 }
 
 // serveKeys gives the sealed keys.
@@ -453,7 +477,34 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 	if err != nil {
 		return err
 	}
-	core := repo.Core{
+	core, err := s.buildCore(x)
+	if err != nil {
+		return err
+	}
+	b, err := json.Marshal(core)
+	if err != nil {
+		return err
+	}
+	key, cert, err := s.signer()
+	if err != nil {
+		return err
+	}
+	s.removeSession(x)
+	if err := x.close(); err != nil {
+		return err
+	}
+	s.c.Log.Info("backup has its metadata", "grant", g.Name, "took", s.c.Now().Sub(x.begun))
+	return writeJSON(w, wire.Finished{
+		Core:      b,
+		Signature: repo.Sign(key, b),
+		NodeCert:  cert,
+		CACert:    s.c.CACert,
+	})
+}
+
+// buildCore describes the snapshot of a session whose data has all been requested.
+func (s *Server) buildCore(x *session) (*repo.Core, error) {
+	core := &repo.Core{
 		Version: repo.Version,
 		Cluster: s.c.Cluster,
 		Node:    s.c.Node.String(),
@@ -461,12 +512,12 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 		Time:    x.pinned.UnixMilli(),
 	}
 	x.mu.Lock()
+	defer x.mu.Unlock()
 	core.Head = x.head
 	complete := x.head != [32]byte{}
 	end, err := directory.AuditHeadIn(x.groups[0].view)
 	if err != nil {
-		x.mu.Unlock()
-		return err
+		return nil, err
 	}
 	core.Audit = audit.Head{Seq: end.Seq, Hash: end.Hash}.String()
 	for _, p := range x.groups {
@@ -486,46 +537,21 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 		})
 		complete = complete && p.chunked && p.listed
 	}
-	x.mu.Unlock()
 	if !complete {
-		return badRequest{"finish was called before all data was requested"}
+		return nil, badRequest{"finish was called before all data was requested"}
 	}
-	b, err := json.Marshal(core)
-	if err != nil {
-		return err
-	}
-	key, cert, err := s.signer()
-	if err != nil {
-		return err
-	}
-	s.removeSession(x)
-	if err := x.close(); err != nil {
-		return err
-	}
-	confirms := r.URL.Query().Has("confirm")
-	if !confirms { // an older puller
-		s.recordPull(r.Context(), g)
-	}
-	s.c.Log.Info("backup has its metadata", "grant", g.Name, "took", s.c.Now().Sub(x.begun))
-	return writeJSON(w, wire.Finished{
-		Core:      b,
-		Signature: repo.Sign(key, b),
-		NodeCert:  cert,
-		CACert:    s.c.CACert,
-		Confirm:   confirms,
-	})
+	return core, nil
 }
 
 // confirmPull is called when the puller has stored its snapshot with all bodies.
 func (s *Server) confirmPull(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
-	s.recordPull(r.Context(), g)
-	return writeJSON(w, struct{}{})
-}
-
-func (s *Server) recordPull(ctx context.Context, g *grant.Grant) {
-	s.updateStats(func(t *Stats) { t.Finished, t.Last = t.Finished+1, s.c.Now() })
+	s.updateStats(func(t *Stats) {
+		t.Finished++
+		t.Last = s.c.Now()
+	})
 	if s.c.Finished != nil {
-		s.c.Finished(ctx, g.Name)
+		s.c.Finished(r.Context(), g.Name)
 	}
 	s.c.Log.Info("backup finished", "grant", g.Name)
+	return writeJSON(w, struct{}{})
 }

@@ -30,7 +30,7 @@ const (
 // maxPlain bounds what one sealed object holds.
 const maxPlain = 64 << 20
 
-// ErrSealed: a sealed object is not what it should be.
+// ErrSealed means that a sealed object is not what it should be.
 var ErrSealed = errors.New("the backup metadata is damaged or belongs to another cluster")
 
 // Head holds the keys that open everything else. A restored cluster keeps using them.
@@ -68,6 +68,9 @@ func macKey(index []byte, recipients []string) (mac [32]byte, err error) {
 	return mac, err
 }
 
+// plainHeadLen is the length of what encodePlain puts before the content.
+const plainHeadLen = 1 + 1 + 4
+
 // encodePlain returns the bytes to hash and seal: version, type, group, content.
 func encodePlain(what byte, group uint32, content []byte) []byte {
 	b := binary.BigEndian.AppendUint32([]byte{sealVersion, what}, group)
@@ -104,7 +107,7 @@ func logHead(cluster string) []byte {
 func (s *Sealer) Head(h *Head) (id [32]byte, sealed []byte, err error) {
 	b, err := json.Marshal(h) // maps are written in order
 	if err != nil {
-		return id, nil, fmt.Errorf("decode backup head: %w", err)
+		return id, nil, fmt.Errorf("encode backup head: %w", err)
 	}
 	return s.seal(encodePlain(sealHead, 0, b))
 }
@@ -136,16 +139,23 @@ type Opener struct {
 	Head Head
 }
 
-// NewOpener opens the head. ErrSealed: it is damaged;
-// age.NoIdentityMatchError: it is sealed to others.
+// NewOpener opens the head. It returns ErrSealed if the head is damaged, and an
+// age.NoIdentityMatchError if it is sealed to others.
 func NewOpener(ids []age.Identity, head []byte) (*Opener, error) {
 	o := &Opener{ids: ids}
 	p, err := o.open(head)
 	if err != nil {
 		return nil, err
 	}
-	if len(p) < 6 || p[1] != sealHead || json.Unmarshal(p[6:], &o.Head) != nil || len(o.Head.Roots) == 0 || len(o.Head.Index) != 32 {
-		return nil, fmt.Errorf("%w: head", ErrSealed)
+	invalid := fmt.Errorf("%w: head", ErrSealed)
+	if len(p) < plainHeadLen || p[1] != sealHead {
+		return nil, invalid
+	}
+	if err := json.Unmarshal(p[plainHeadLen:], &o.Head); err != nil {
+		return nil, invalid
+	}
+	if len(o.Head.Roots) == 0 || len(o.Head.Index) != 32 {
+		return nil, invalid
 	}
 	o.mac, err = macKey(o.Head.Index, o.Head.Recipients)
 	return o, err
@@ -175,13 +185,14 @@ func (o *Opener) openPiece(what byte, group uint32, id [32]byte, sealed []byte) 
 	if err != nil {
 		return nil, err
 	}
-	if len(p) < 6 || p[1] != what || binary.BigEndian.Uint32(p[2:]) != group {
+	if len(p) < plainHeadLen || p[1] != what || binary.BigEndian.Uint32(p[2:]) != group {
 		return nil, fmt.Errorf("%w: not a piece of group %d", ErrSealed, group)
 	}
-	if s := (&Sealer{mac: o.mac}); s.objectID(p) != id {
+	sealer := Sealer{mac: o.mac}
+	if sealer.objectID(p) != id {
 		return nil, fmt.Errorf("%w: the content does not match its id", ErrSealed)
 	}
-	return p[6:], nil
+	return p[plainHeadLen:], nil
 }
 
 func (o *Opener) open(sealed []byte) ([]byte, error) {

@@ -34,7 +34,7 @@ const (
 // MaxFrame bounds a frame.
 const MaxFrame = 128 << 20
 
-// ErrStream: a stream is not what it should be, or ended too early.
+// ErrStream means that a stream is not what it should be, or ended too early.
 var ErrStream = errors.New("the backup connection failed")
 
 // RemoteError is an error reported by the node.
@@ -91,7 +91,7 @@ func (r *Reader) Next() (Kind, []byte, error) {
 		return 0, nil, fmt.Errorf("%w: %w", ErrStream, noEOF(err))
 	}
 	if len(b) < int(n) {
-		return 0, nil, fmt.Errorf("%w: %w", ErrStream, noEOF(io.ErrUnexpectedEOF))
+		return 0, nil, fmt.Errorf("%w: %w", ErrStream, io.ErrUnexpectedEOF)
 	}
 	if k == KindError {
 		return k, nil, &RemoteError{string(b)}
@@ -132,6 +132,4 @@ type Finished struct {
 	Signature []byte `json:"signature"`
 	NodeCert  []byte `json:"node_cert"`
 	CACert    []byte `json:"ca_cert"`
-	// Confirm means that the pull counts as a backup only once the puller confirms it.
-	Confirm bool `json:"confirm,omitempty"`
 }
