@@ -47,7 +47,13 @@ func cmdSetACL(c *call) error {
 	if !ok {
 		return &imapwire.SyntaxError{Text: "No such right"}
 	}
-	mode := map[goimap.StoreFlagsOp]commit.Mode{goimap.StoreFlagsSet: commit.Set, goimap.StoreFlagsAdd: commit.Add, goimap.StoreFlagsDel: commit.Remove}[a.Mode]
+	mode := commit.Set
+	switch a.Mode {
+	case goimap.StoreFlagsAdd:
+		mode = commit.Add
+	case goimap.StoreFlagsDel:
+		mode = commit.Remove
+	}
 	return c.setACL(a.Mailbox, a.Identifier, mode, rights)
 }
 

@@ -37,7 +37,7 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 	if err := s.mayAppendMany(int(count)); err != nil {
 		return err
 	}
-	to, q, err := s.appendTo(name)
+	to, q, err := s.findAppendTarget(name)
 	if err != nil {
 		return err
 	}
@@ -68,6 +68,15 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 	if int64(total) > 2*limit {
 		return no(goimap.ResponseCodeLimit, "Too much for one command")
 	}
+	if err := s.allocateLiteral(l); err != nil {
+		return err
+	}
+	s.target = target{name, to}
+	return nil
+}
+
+// allocateLiteral gives a literal its first buffer, and the means to grow it.
+func (s *clientSession) allocateLiteral(l *imapwire.Literal) (err error) {
 	size := l.Size
 	l.Data, err = s.growLiteral(nil, size)
 	if err != nil {
@@ -82,7 +91,6 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 			return data, err
 		}
 	}
-	s.target = target{name, to}
 	return nil
 }
 
@@ -105,8 +113,8 @@ type target struct {
 	found
 }
 
-// appendTo returns the destination mailbox and its quota.
-func (s *clientSession) appendTo(name string) (found, lookup.Quota, error) {
+// findAppendTarget returns the destination mailbox and its quota.
+func (s *clientSession) findAppendTarget(name string) (found, lookup.Quota, error) {
 	c := call{s: s, ctx: s.ctx}
 	v := s.account.Read()
 	defer v.Close()

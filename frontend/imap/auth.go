@@ -154,7 +154,7 @@ func cmdUnauthenticate(c *call) error {
 	s.most = 0
 	s.rev2 = false
 	s.utf8 = false
-	s.condst = false
+	s.condStore = false
 	s.qresync = false
 	s.uidonly = false
 	s.w.UTF8 = false

@@ -33,76 +33,35 @@ func newAhead() ahead {
 // and passes them to put in their original order. do may run concurrently on other
 // goroutines; next and put run on the caller's. After the first error, inOrder waits
 // for running work and returns.
-func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err error), do func(B), put func(B) error) error {
-	type job struct {
-		b        B
-		reserved int64
-		done     chan struct{} // nil: done already
-		panic    *boundary.Panic
-	}
-	var queue []*job
-	defer func() {
-		for _, j := range queue {
-			if j.done != nil {
-				<-j.done
-			}
-			a.reserved.Release(j.reserved)
-			if j.panic != nil { // an earlier batch has ended the command
-				boundary.Report(boundary.IMAP, j.panic)
-			}
-		}
-	}()
-	// front passes the oldest batch to put.
-	front := func() error {
-		j := queue[0]
-		if j.done != nil {
-			<-j.done
-		}
-		queue = queue[1:]
-		defer a.reserved.Release(j.reserved)
-		if j.panic != nil {
-			panic(j.panic)
-		}
-		return put(j.b)
-	}
-	ready := func() bool {
-		if len(queue) == 0 {
-			return false
-		}
-		if queue[0].done == nil {
-			return true
-		}
-		select {
-		case <-queue[0].done:
-			return true
-		default:
-			return false
-		}
-	}
+func inOrder[B any](
+	a *ahead,
+	next func() (b B, octets int64, last bool, err error),
+	do func(B),
+	put func(B) error,
+) error {
+	q := batchQueue[B]{ahead: a, put: put}
+	defer q.abandon()
 	for last := false; !last; {
 		var b B
 		var octets int64
 		var err error
 		b, octets, last, err = next()
 		if err != nil {
-			for len(queue) > 0 {
-				if perr := front(); perr != nil {
-					return perr
-				}
+			if putErr := q.putAll(); putErr != nil {
+				return putErr
 			}
 			return err
 		}
-		for len(queue) >= maxAhead || ready() {
-			if err := front(); err != nil {
+		for len(q.jobs) >= maxAhead || q.isOldestDone() {
+			if err := q.putOldest(); err != nil {
 				return err
 			}
 		}
-		if (last && len(queue) == 0) || !a.reserved.TryAcquire(octets) {
+
+		if (last && len(q.jobs) == 0) || !a.reserved.TryAcquire(octets) {
 			// This is the only batch, or too much output is already waiting.
-			for len(queue) > 0 {
-				if err := front(); err != nil {
-					return err
-				}
+			if err := q.putAll(); err != nil {
+				return err
 			}
 			do(b)
 			if err := put(b); err != nil {
@@ -110,8 +69,9 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 			}
 			continue
 		}
-		j := &job{b: b, reserved: octets}
-		queue = append(queue, j)
+
+		j := &batchJob[B]{batch: b, reserved: octets}
+		q.jobs = append(q.jobs, j)
 		// Process the last batch inline, since this goroutine has no other work.
 		if last || !a.running.TryAcquire(1) {
 			do(b)
@@ -124,10 +84,73 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 			j.panic = boundary.Catch(func() { do(b) })
 		}()
 	}
-	for len(queue) > 0 {
-		if err := front(); err != nil {
+	return q.putAll()
+}
+
+// batchJob is a batch that has not been passed to put yet.
+type batchJob[B any] struct {
+	batch    B
+	reserved int64
+	done     chan struct{} // nil if the batch was processed inline
+	panic    *boundary.Panic
+}
+
+// batchQueue holds the jobs of one call of inOrder, oldest first.
+type batchQueue[B any] struct {
+	ahead *ahead
+	put   func(B) error
+	jobs  []*batchJob[B]
+}
+
+// isOldestDone reports whether putOldest can run without waiting.
+func (q *batchQueue[B]) isOldestDone() bool {
+	if len(q.jobs) == 0 {
+		return false
+	}
+	if q.jobs[0].done == nil {
+		return true
+	}
+	select {
+	case <-q.jobs[0].done:
+		return true
+	default:
+		return false
+	}
+}
+
+// putOldest waits for the oldest batch and passes it to put.
+func (q *batchQueue[B]) putOldest() error {
+	j := q.jobs[0]
+	if j.done != nil {
+		<-j.done
+	}
+	q.jobs = q.jobs[1:]
+	defer q.ahead.reserved.Release(j.reserved)
+	if j.panic != nil {
+		panic(j.panic)
+	}
+	return q.put(j.batch)
+}
+
+// putAll passes all batches to put.
+func (q *batchQueue[B]) putAll() error {
+	for len(q.jobs) > 0 {
+		if err := q.putOldest(); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// abandon waits for the jobs that are left, and releases their memory.
+func (q *batchQueue[B]) abandon() {
+	for _, j := range q.jobs {
+		if j.done != nil {
+			<-j.done
+		}
+		q.ahead.reserved.Release(j.reserved)
+		if j.panic != nil { // an earlier batch has ended the command
+			boundary.Report(boundary.IMAP, j.panic)
+		}
+	}
 }

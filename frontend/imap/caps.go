@@ -138,19 +138,19 @@ func cmdEnable(c *call) error {
 // enableCondstore is called by every command that is a "CONDSTORE enabling
 // command" (RFC 7162 section 3.1).
 func (s *clientSession) enableCondstore() {
-	if s.condst {
+	if s.condStore {
 		return
 	}
-	s.condst = true
+	s.condStore = true
 	if s.box != nil {
-		s.highestModSeq(s.box.announcedModSeq())
+		s.reportHighestModSeq(s.box.announcedModSeq())
 	}
 }
 
 // enableCondstoreInOrder is enableCondstore for a pipelined command. The responses to earlier
 // commands must not change.
 func (s *clientSession) enableCondstoreInOrder() error {
-	if !s.condst {
+	if !s.condStore {
 		if err := s.finishPipeline(); err != nil {
 			return err
 		}

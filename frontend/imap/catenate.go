@@ -79,33 +79,33 @@ func badURL(url, text string) error {
 func (c *call) appendURL(raw []byte, url string, reserve func(int64) error) ([]byte, error) {
 	u, ok := imapwire.ParseMessageURL(url)
 	if !ok {
-		return raw, badURL(url, "The URL does not name a message on this server")
+		return nil, badURL(url, "The URL does not name a message on this server")
 	}
 	owner, content, err := c.urlContent(&u)
 	switch {
 	case errors.Is(err, mailstore.ErrNoMailbox), errors.Is(err, mailstore.ErrExpunged), errors.Is(err, mailstore.ErrNotPermitted):
-		return raw, badURL(url, "No such message")
+		return nil, badURL(url, "No such message")
 	case err != nil:
-		return raw, err
+		return nil, err
 	}
 	meter := c.s.budget.Meter(c.ctx)
 	defer meter.Pay()
 	o, err := c.s.newMessageReader(c.ctx, &meter, owner, content)
 	if err != nil {
-		return raw, err
+		return nil, err
 	}
 	func() {
 		defer func() { err = errors.Join(err, o.close()) }()
 		raw, ok, err = o.appendSection(raw, u.Section, reserve)
 	}()
 	if errors.Is(err, mailstore.ErrExpunged) {
-		return raw, badURL(url, "No such message")
+		return nil, badURL(url, "No such message")
 	}
 	if err != nil {
-		return raw, err
+		return nil, err
 	}
 	if !ok {
-		return raw, badURL(url, "No such part")
+		return nil, badURL(url, "No such part")
 	}
 	return raw, nil
 }

@@ -49,26 +49,31 @@ type Config struct {
 
 // Limits bound what clients may use. A zero value means its default.
 type Limits struct {
-	ConnectionsPerAccount int   // 256
-	MessagesPerCommand    int   // what MESSAGELIMIT announces (RFC 9738); 0 for any number
-	Watched               int   // mailboxes a session may be notified of; 5000
-	Names                 int   // of one LIST, superiors without a mailbox included; 100,000
-	MessageSize           int64 // APPEND; 64 MiB
+	// ConnectionsPerAccount limits the connections of one account. Default: 256.
+	ConnectionsPerAccount int
+	// MessagesPerCommand is what MESSAGELIMIT announces (RFC 9738). 0 means no limit.
+	MessagesPerCommand int
+	// Watched limits the mailboxes that a session is notified of. Default: 5000.
+	Watched int
+	// Names limits the names of one LIST, including superiors without a mailbox. Default: 100,000.
+	Names int
+	// MessageSize limits the bytes of a message in APPEND. Default: 64 MiB.
+	MessageSize int64
 	// AppendMemory limits the bytes of messages being received over all connections.
 	// Default: 256 MiB.
 	AppendMemory int64
 
-	Handshake  time.Duration // for TLS; 5 s
-	PreAuth    time.Duration // between two lines before login; 60 s
-	Login      time.Duration // from the connection to the login; 5 min
-	Idle       time.Duration // between two commands after login; 30 min (RFC 9051 section 5.4)
-	Progress   time.Duration // for the next bytes of a command or a response; 60 s
-	StillHere  time.Duration // between keepalives in IDLE; 12 min
-	InProgress time.Duration // between progress reports of a long command; 10 s
-	Quorum     time.Duration // for a read index or a change; 5 s
-	BadLogins  int           // per connection; 3
-	BadPreAuth int           // BAD commands before login; 5
-	Bad        int           // BAD commands in a row after login; 50
+	Handshake  time.Duration // For TLS. Default: 5 s.
+	PreAuth    time.Duration // Between two lines before login. Default: 60 s.
+	Login      time.Duration // From the connection to the login. Default: 5 min.
+	Idle       time.Duration // Between two commands after login. Default: 30 min (RFC 9051 section 5.4).
+	Progress   time.Duration // For the next bytes of a command or a response. Default: 60 s.
+	StillHere  time.Duration // Between keepalives in IDLE. Default: 12 min.
+	InProgress time.Duration // Between progress reports of a long command. Default: 10 s.
+	Quorum     time.Duration // For a read index or a change. Default: 5 s.
+	BadLogins  int           // Per connection. Default: 3.
+	BadPreAuth int           // BAD commands before login. Default: 5.
+	Bad        int           // BAD commands in a row after login. Default: 50.
 }
 
 func (c *Config) setDefaults() {

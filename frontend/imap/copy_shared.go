@@ -59,7 +59,7 @@ func (c *call) copyAcross(uids mailstore.UIDSet, to *found, move bool) error {
 		if n < len(rows) {
 			rest = uids.After(rows[n-1].UID)
 		}
-		err = c.acrossStep(rows[:n], size, to, move, &done)
+		err = c.copyStep(rows[:n], size, to, move, &done)
 		if errors.Is(err, cluster.ErrTooLarge) && n > 1 {
 			most = n / 2 // messages with many parts have large summaries
 			continue
@@ -88,8 +88,8 @@ func (c *call) reportMoved(done *commit.Copied, to *found) {
 	}
 }
 
-// acrossStep copies a few messages and adds them to done.
-func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move bool, done *commit.Copied) error {
+// copyStep copies a few messages and adds them to done.
+func (c *call) copyStep(rows []mailstore.Message, size int64, to *found, move bool, done *commit.Copied) error {
 	s := c.s
 	s.budget.Work(c.ctx, time.Duration(len(rows))*cpuPerCommand+time.Duration(size)*cpuPerLiteralByte)
 	if err := s.chargeMemory(size); err != nil {
@@ -100,7 +100,7 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 	var source []mailstore.UID
 	for i := range rows {
 		m := &rows[i]
-		raw, err := c.wholeMessage(m)
+		raw, err := c.readWholeMessage(m)
 		if errors.Is(err, mailstore.ErrExpunged) {
 			continue // just expunged; copy the others
 		}
@@ -108,15 +108,18 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 			return err
 		}
 		var msg commit.AppendMessage
-		if err := prepareMessage(&msg, &imapwire.AppendMessage{Date: m.InternalDate, Literal: &imapwire.Literal{Data: raw, Binary: true}}); err != nil {
+		literal := &imapwire.Literal{Data: raw, Binary: true}
+		if err := prepareMessage(&msg, &imapwire.AppendMessage{Date: m.InternalDate, Literal: literal}); err != nil {
 			return err
 		}
 		msg.Flags, msg.Keywords = m.Flags, m.Keywords
-		msgs, source = append(msgs, msg), append(source, m.UID)
+		msgs = append(msgs, msg)
+		source = append(source, m.UID)
 	}
 	if len(msgs) == 0 {
 		return nil
 	}
+
 	res, err := s.srv.config().Commit.Append(c.ctx, to.owner, to.box.ID, msgs, 0)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		return errTryCreate
@@ -125,10 +128,12 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 		return err
 	}
 	done.UIDValidity = res.UIDValidity
-	done.Source, done.Dest = append(done.Source, source...), append(done.Dest, res.UIDs...)
+	done.Source = append(done.Source, source...)
+	done.Dest = append(done.Dest, res.UIDs...)
 	if !move {
 		return nil
 	}
+
 	rs := mailstore.UIDSetOf(source)
 	err = s.srv.config().Commit.Remove(c.ctx, s.box.owner, s.box.id, rs)
 	if err != nil && !errors.Is(err, cluster.ErrUnavailable) && !errors.Is(err, cluster.ErrStopped) {
@@ -141,8 +146,8 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 	return err
 }
 
-// wholeMessage returns the bytes of a message, as FETCH BODY[] has them.
-func (c *call) wholeMessage(m *mailstore.Message) (raw []byte, err error) {
+// readWholeMessage returns the bytes of a message, as FETCH BODY[] has them.
+func (c *call) readWholeMessage(m *mailstore.Message) (raw []byte, err error) {
 	owner := c.s.box.owner
 	content, err := owner.ReadContent(m.Content)
 	if err != nil {
@@ -155,10 +160,10 @@ func (c *call) wholeMessage(m *mailstore.Message) (raw []byte, err error) {
 	raw, err = body.AppendRange(make([]byte, 0, m.Size), 0, int64(m.Size))
 	err = errors.Join(err, body.Close())
 	if err != nil {
-		return raw, err
+		return nil, err
 	}
 	if len(raw) != int(m.Size) {
-		return raw, fmt.Errorf("%w: a message is shorter than its summary says", mailstore.ErrDamaged)
+		return nil, fmt.Errorf("%w: a message is shorter than its summary says", mailstore.ErrDamaged)
 	}
 	return raw, nil
 }

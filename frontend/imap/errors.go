@@ -39,7 +39,7 @@ var errTryCreate = no(goimap.ResponseCodeTryCreate, "No such mailbox")
 
 var errUploadsBusy = no(goimap.ResponseCodeLimit, "Too many messages are being uploaded, try again later")
 
-// explainMissingMailbox tells which mailbox was missing in a change that takes messages from
+// explainMissingMailbox says which mailbox was missing in a change that takes messages from
 // the selected one to another. It returns other errors unchanged.
 func (s *clientSession) explainMissingMailbox(err error) error {
 	if !errors.Is(err, mailstore.ErrNoMailbox) {

@@ -53,7 +53,7 @@ type fetcher struct {
 }
 
 // fetchNeed maps items to the data they need; unlisted items need only the row.
-// Extensions add to it, and to fetchBatch.item or small.
+// Extensions add to it, and to fetchBatch.appendRowItem or appendSummaryItem.
 var fetchNeed = map[imapwire.FetchItem]need{
 	imapwire.FetchEnvelope:      needSummary,
 	imapwire.FetchBody:          needSummary,
@@ -83,6 +83,7 @@ func cmdFetch(c *call) error {
 			return err
 		}
 	}
+
 	f := fetcher{c: c, s: s}
 	if err := f.planItems(&q); err != nil {
 		return err
@@ -97,10 +98,7 @@ func cmdFetch(c *call) error {
 			return err
 		}
 		if q.ChangedSince == nil && s.exceedsMessageLimit(uids) {
-			err = s.tooMany() // RFC 9738 section 3.1: that many were asked for
-			if err != nil {
-				return err
-			}
+			return s.tooMany() // RFC 9738 section 3.1: that many were asked for
 		}
 	}
 	var since mailstore.ModSeq
@@ -110,6 +108,7 @@ func cmdFetch(c *call) error {
 	if since == 0 {
 		uids = c.applyMessageLimit(uids)
 	}
+
 	err = f.sendBatches(uids, since)
 	if errors.Is(err, cluster.ErrNotHere) && !isFatal(err) {
 		f.warnOfOmission()
@@ -180,7 +179,7 @@ func (f *fetcher) planItems(q *imapwire.Fetch) error {
 			return err
 		}
 	}
-	if f.s.condst && q.ChangedSince != nil && !has(imapwire.FetchModSeq) {
+	if f.s.condStore && q.ChangedSince != nil && !has(imapwire.FetchModSeq) {
 		// RFC 7162 section 3.1.4.1.
 		f.atts = append(f.atts, imapwire.FetchAtt{Item: imapwire.FetchModSeq})
 	}

@@ -315,14 +315,16 @@ func (b *fetchBatch) writeFromSummary(m *mailstore.Message) (err error) {
 // prefetchBodies begins to read the offloaded messages after the first of the rows.
 func (b *fetchBatch) prefetchBodies() {
 	rest := b.rows[1:]
-	b.f.s.box.owner.Prefetch(b.f.c.ctx, len(rest)+len(b.later), func(i int) mailstore.ContentID {
+	contentAt := func(i int) mailstore.ContentID {
 		if i < len(rest) {
 			return rest[i].Content
 		}
 		return b.later[i-len(rest)].Content
-	}, slices.ContainsFunc(b.f.atts, func(a imapwire.FetchAtt) bool {
+	}
+	readsWhole := slices.ContainsFunc(b.f.atts, func(a imapwire.FetchAtt) bool {
 		return a.Section != nil && !a.Section.Partial && len(a.Section.Path) == 0 && !isHeader(a.Section)
-	}))
+	})
+	b.f.s.box.owner.Prefetch(b.f.c.ctx, len(rest)+len(b.later), contentAt, readsWhole)
 }
 
 // skipUnreadable omits a message that cannot be read; the others are still sent. Retrying does
@@ -402,9 +404,11 @@ func (b *fetchBatch) appendSummaryItem(out []byte, a *imapwire.FetchAtt, m *mail
 // fail without harm does so before the response begins.
 func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 	atts := b.f.atts
-	if ok, err := b.gathered.Open(len(b.ids)-len(b.rows), &b.content); err != nil {
+	exists, err := b.gathered.Open(len(b.ids)-len(b.rows), &b.content)
+	if err != nil {
 		return err
-	} else if !ok {
+	}
+	if !exists {
 		b.expunged = true
 		return nil
 	}
@@ -415,28 +419,12 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 	}
 	o.buf, o.batch = &b.index, b
 	defer func() { err = errors.Join(err, b.closeMessage(o)) }()
-	if err := o.openBody(); err != nil {
+
+	bins := make([]binary, len(atts))
+	if err := b.prepareBody(w, o, bins); err != nil {
 		return b.skipUnreadable(m, err)
 	}
-	if w != sink(&b.out) && o.body.IsOffloaded() {
-		// The beginning may be cached. A failure after the literal has begun costs the connection.
-		if _, err := o.readRange(o.body.Size()-1, 1); err != nil {
-			return b.skipUnreadable(m, err)
-		}
-	}
-	bins := make([]binary, len(atts))
-	for i := range atts {
-		if a := &atts[i]; a.Item == imapwire.FetchBinary || a.Item == imapwire.FetchBinarySize {
-			bins[i], err = o.findBinaryPart(a.Section)
-			if err != nil {
-				return b.skipUnreadable(m, err)
-			}
-		} else if a.Section != nil && len(a.Section.Path) > 0 {
-			if _, err := o.partTree(); err != nil {
-				return b.skipUnreadable(m, err)
-			}
-		}
-	}
+
 	out, ok := b.beginResponse(w, m)
 	if !ok {
 		return nil
@@ -453,12 +441,14 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 			out = append(out, ' ')
 			out = strconv.AppendInt(out, bins[i].size, 10)
 		case a.Item == imapwire.FetchBinary:
-			out, err = b.writeLiteral(w, append(out, a.Section.Name...), bins[i].nul, bins[i].ok, applyPartial(a.Section, piece{0, bins[i].size}),
-				func(to io.Writer, p piece) error { return o.decodePart(&window{to, p.off, p.n}, &bins[i]) })
+			bin := &bins[i]
+			wanted := applyPartial(a.Section, piece{0, bin.size})
+			decode := func(to io.Writer, p piece) error { return o.decodePart(&window{to, p.off, p.n}, bin) }
+			out, err = b.writeLiteral(w, append(out, a.Section.Name...), bin.nul, bin.ok, wanted, decode)
 		case a.Item == imapwire.FetchSection && !isHeader(a.Section) && !isFields(a.Section):
-			p, _, ok, serr := o.findSection(a.Section)
-			if serr != nil {
-				return b.abortResponse(w, m, begun, serr)
+			p, _, ok, findErr := o.findSection(a.Section)
+			if findErr != nil {
+				return b.abortResponse(w, m, begun, findErr)
 			}
 			out, err = b.writeLiteral(w, append(out, a.Section.Name...), false, ok, applyPartial(a.Section, p), o.copyRange)
 		default:
@@ -478,6 +468,33 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 		}
 	}
 	w.SetBuf(append(out, ")\r\n"...))
+	return nil
+}
+
+// prepareBody opens the body and reads all that can be read before the response begins. For each
+// BINARY item it fills in the element of bins with the same index.
+func (b *fetchBatch) prepareBody(w sink, o *messageReader, bins []binary) error {
+	if err := o.openBody(); err != nil {
+		return err
+	}
+	if w != sink(&b.out) && o.body.IsOffloaded() {
+		// The beginning may be cached. A failure after the literal has begun costs the connection.
+		if _, err := o.readRange(o.body.Size()-1, 1); err != nil {
+			return err
+		}
+	}
+	for i, a := range b.f.atts {
+		var err error
+		switch {
+		case a.Item == imapwire.FetchBinary || a.Item == imapwire.FetchBinarySize:
+			bins[i], err = o.findBinaryPart(a.Section)
+		case a.Section != nil && len(a.Section.Path) > 0:
+			_, err = o.partTree()
+		}
+		if err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

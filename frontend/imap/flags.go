@@ -16,16 +16,13 @@ const maxKeywords = 64
 
 // parseFlags turns the flags of a command into bits and keywords.
 func parseFlags(flags []string) (bits mailstore.Flags, keywords []string, err error) {
-next:
 	for _, f := range flags {
 		if !strings.HasPrefix(f, `\`) {
 			if err := lookup.CheckKeyword(f); err != nil {
 				return 0, nil, no(goimap.ResponseCodeCannot, "Keyword is not allowed")
 			}
-			for _, k := range keywords {
-				if strings.EqualFold(k, f) {
-					continue next
-				}
+			if slices.ContainsFunc(keywords, func(k string) bool { return strings.EqualFold(k, f) }) {
+				continue
 			}
 			keywords = append(keywords, f)
 			if len(keywords) > maxKeywords {
@@ -33,17 +30,25 @@ next:
 			}
 			continue
 		}
-		for _, sys := range systemFlags {
-			if strings.EqualFold(f, string(sys.name)) {
-				bits |= sys.bit
-				continue next
-			}
+		bit, ok := findSystemFlag(f)
+		if !ok {
+			// RFC 9051 section 2.3.2: \Recent cannot be set, and names with a
+			// backslash are for those defined there.
+			return 0, nil, &imapwire.SyntaxError{Text: "No such system flag"}
 		}
-		// RFC 9051 section 2.3.2: \Recent cannot be set, and names with a
-		// backslash are for those defined there.
-		return 0, nil, &imapwire.SyntaxError{Text: "No such system flag"}
+		bits |= bit
 	}
 	return bits, keywords, nil
+}
+
+// findSystemFlag returns the bit of a system flag, whatever the case of its name.
+func findSystemFlag(name string) (mailstore.Flags, bool) {
+	for _, sys := range systemFlags {
+		if strings.EqualFold(name, string(sys.name)) {
+			return sys.bit, true
+		}
+	}
+	return 0, false
 }
 
 // usualKeywords lists keywords that many clients share (RFC 5788, RFC 9051 section

@@ -37,11 +37,11 @@ func (c *call) compileFuzzy(k *imapwire.SearchKey, b *view, decode func(string) 
 	if err != nil {
 		return nil, err
 	}
-	return c.compileKey(&key, b, asItIs, now)
+	return c.compileKey(&key, b, keepText, now)
 }
 
-// asItIs is the decoder for text that is already decoded.
-func asItIs(s string) (string, error) { return s, nil }
+// keepText is the decoder for text that is already decoded.
+func keepText(s string) (string, error) { return s, nil }
 
 // fuzzyKey returns the fuzzy equivalent of k. scored is set for keys that include
 // messages rather than exclude them.
@@ -74,7 +74,7 @@ func (c *call) fuzzyKey(k *imapwire.SearchKey, b *view, decode func(string) (str
 	}
 	words := out
 	if list := fuzzyWords(out.Text); len(list) > 1 {
-		words = inWords(out, list)
+		words = requireAllWords(out, list)
 	}
 	if scored && !n.Empty() {
 		if err := c.addScorer(&out, b, now); err != nil {
@@ -84,8 +84,8 @@ func (c *call) fuzzyKey(k *imapwire.SearchKey, b *view, decode func(string) (str
 	return words, nil
 }
 
-// inWords replaces the text of k with a key that requires all the words.
-func inWords(k imapwire.SearchKey, words []string) imapwire.SearchKey {
+// requireAllWords replaces the text of k with a key that requires all the words.
+func requireAllWords(k imapwire.SearchKey, words []string) imapwire.SearchKey {
 	and := imapwire.SearchKey{Op: imapwire.SearchAnd}
 	for _, w := range words {
 		k.Text = w
@@ -107,7 +107,7 @@ func fuzzyWords(text string) []string {
 func (c *call) addScorer(k *imapwire.SearchKey, b *view, now time.Time) error {
 	var s scorer
 	add := func(n int, key imapwire.SearchKey) error {
-		m, err := c.compileKey(&key, b, asItIs, now)
+		m, err := c.compileKey(&key, b, keepText, now)
 		s = append(s, points{m, n})
 		return err
 	}
@@ -121,12 +121,16 @@ func (c *call) addScorer(k *imapwire.SearchKey, b *view, now time.Time) error {
 	subject := imapwire.SearchKey{Op: imapwire.SearchHeader, Field: "SUBJECT", Text: k.Text}
 	words := subject
 	if list := fuzzyWords(k.Text); len(list) > 1 {
-		words = inWords(subject, list)
+		words = requireAllWords(subject, list)
 	}
-	for _, err := range []error{add(30, *k), add(35, words), add(25, subject)} {
-		if err != nil {
-			return err
-		}
+	if err := add(30, *k); err != nil {
+		return err
+	}
+	if err := add(35, words); err != nil {
+		return err
+	}
+	if err := add(25, subject); err != nil {
+		return err
 	}
 	c.scorers = append(c.scorers, s)
 	return nil

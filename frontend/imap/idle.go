@@ -26,10 +26,10 @@ func cmdIdle(c *call) error {
 		s.srv.stats.idle.Add(-1)
 	}()
 	lim := &s.srv.config().Limits
-	over := time.NewTimer(lim.Idle)
-	defer over.Stop()
-	sign := time.NewTicker(lim.StillHere)
-	defer sign.Stop()
+	timeout := time.NewTimer(lim.Idle)
+	defer timeout.Stop()
+	keepalive := time.NewTicker(lim.StillHere)
+	defer keepalive.Stop()
 	for !s.rd.HasLine() {
 		if err := s.announceIdle(); err != nil {
 			return err
@@ -37,14 +37,15 @@ func cmdIdle(c *call) error {
 		if err := s.w.Flush(); err != nil {
 			return &connError{err}
 		}
-		// Before the watch, so that a wake is not undone.
+		// Clear the deadline before the check below, or it could undo the one that interrupts
+		// the read when the connection must end.
 		if err := s.conn.SetReadDeadline(time.Time{}); err != nil {
 			return &connError{err}
 		}
 		if err := s.link.Ending(); err != nil {
 			return err
 		}
-		if err := s.idleOnce(over.C, sign.C); err != nil {
+		if err := s.idleOnce(timeout.C, keepalive.C); err != nil {
 			return err
 		}
 	}
@@ -75,8 +76,8 @@ func (s *clientSession) announceIdle() error {
 }
 
 // idleOnce waits for the next thing to happen.
-func (s *clientSession) idleOnce(over, sign <-chan time.Time) error {
-	err := s.watchInput(func(input <-chan struct{}) error { return s.idleUntilInput(input, over, sign) })
+func (s *clientSession) idleOnce(timeout, keepalive <-chan time.Time) error {
+	err := s.watchInput(func(input <-chan struct{}) error { return s.idleUntilInput(input, timeout, keepalive) })
 	if err != nil {
 		return err
 	}
@@ -106,7 +107,7 @@ func (s *clientSession) watchInput(wait func(input <-chan struct{}) error) (err 
 }
 
 // idleUntilInput sends updates until the client sends something or IDLE must end.
-func (s *clientSession) idleUntilInput(input <-chan struct{}, over, sign <-chan time.Time) error {
+func (s *clientSession) idleUntilInput(input <-chan struct{}, timeout, keepalive <-chan time.Time) error {
 	for {
 		select {
 		case <-input:
@@ -126,14 +127,14 @@ func (s *clientSession) idleUntilInput(input <-chan struct{}, over, sign <-chan 
 			if err := s.w.Flush(); err != nil {
 				return &connError{err}
 			}
-		case <-sign:
+		case <-keepalive:
 			// Keeps middleboxes from forgetting the connection, and finds out
 			// whether the client is still there.
 			s.w.Status("*", goimap.StatusResponseTypeOK, "", "Still here")
 			if err := s.w.Flush(); err != nil {
 				return &connError{err}
 			}
-		case <-over:
+		case <-timeout:
 			return errIdleOver
 		case <-s.srv.Closing():
 			return errShutdown

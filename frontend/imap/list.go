@@ -87,6 +87,12 @@ func (c *call) buildHierarchy(others []found) ([]*node, error) {
 		}
 	}
 	slices.SortFunc(nodes, func(a, b *node) int { return cmp.Compare(a.key, b.key) })
+	linkSuperiors(nodes, byName)
+	return nodes, nil
+}
+
+// linkSuperiors sets the parent of each sorted node, and what the parent has below it.
+func linkSuperiors(nodes []*node, byName map[string]*node) {
 	// Go backwards, so each name is complete before it updates its superior.
 	for _, n := range slices.Backward(nodes) {
 		if at := strings.LastIndexByte(n.name, '/'); at > 0 {
@@ -101,7 +107,6 @@ func (c *call) buildHierarchy(others []found) ([]*node, error) {
 			up.subscribedBelow = up.subscribedBelow || n.subscribed || n.subscribedBelow
 		}
 	}
-	return nodes, nil
 }
 
 // syncHierarchy syncs and returns the hierarchy. It includes other users' mailboxes if a
@@ -120,7 +125,7 @@ func (c *call) syncHierarchy(pats []string) ([]*node, error) {
 	if stale {
 		return c.buildHierarchy(nil) // shares may have been revoked
 	}
-	others, err := c.othersMailboxes()
+	others, err := c.listSharedMailboxes()
 	if err != nil {
 		return nil, err
 	}
@@ -206,9 +211,12 @@ func simplifyPattern(pat string) (string, bool) {
 	out := make([]byte, 0, min(len(pat), 2*maxLiteral+1))
 	literal := 0
 	for i := 0; i < len(pat) && literal <= maxLiteral; i++ {
-		switch c, last := pat[i], len(out)-1; {
+		c := pat[i]
+		last := len(out) - 1
+		switch {
 		case c != '*' && c != '%':
-			out, literal = append(out, c), literal+1
+			out = append(out, c)
+			literal++
 		case last < 0 || (out[last] != '*' && out[last] != '%'):
 			out = append(out, c)
 		case c == '*':
@@ -242,7 +250,7 @@ func matchPattern(pat, name string) bool {
 		return false
 	}
 	pat, name = pat[i:], name[i:]
-	// reach[j]: the pattern so far matches name[:j].
+	// reach[j] is set if the pattern so far matches name[:j].
 	var buf [256]bool
 	reach := buf[:]
 	if len(name)+1 > len(reach) {
@@ -299,53 +307,61 @@ func cmdList(c *call) error {
 		if err := c.ctx.Err(); err != nil {
 			return err
 		}
-		// RFC 5258 section 3.5: a name that is not subscribed is listed only for an inferior
-		// that is not listed itself.
-		childInfo := l.Subscribed && l.RecursiveMatch && n.subscribedBelow
-		selected := !l.Subscribed || n.subscribed
-		if !selected && !(childInfo && n.unmatchedBelow) {
-			continue
-		}
-		if l.SpecialUse && (n.box == nil || n.box.SpecialUse == 0) {
-			continue
-		}
-		if n.box == nil && !n.children && !l.Subscribed {
-			continue // subscribed, but does not exist
-		}
-		s.listResponse("LIST", n, &l, childInfo)
-		if n.box == nil || !selected { // RFC 5819 section 3
-			continue
-		}
-		if l.Rights && n.rights&anyRight != 0 {
-			s.reportRights(n.name, n.rights) // RFC 8440
-		}
-		if !n.rights.Has(mailstore.RightRead) {
-			continue
-		}
-		if l.Status != nil {
-			if err := s.writeStatus(n.asFound(), l.Status); err != nil {
-				return err
-			}
-		}
-		if l.Metadata != nil {
-			if err := s.listMetadata(n.asFound(), l.Metadata); err != nil {
-				return err
-			}
+		if err := s.listNode(n, &l); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func (s *clientSession) listResponse(what string, n *node, l *imapwire.List, childInfo bool) {
-	s.listHead(what, n, l)
+// listNode writes the responses of LIST for one name, if the options select it.
+func (s *clientSession) listNode(n *node, l *imapwire.List) error {
+	// RFC 5258 section 3.5: a name that is not subscribed is listed only for an inferior
+	// that is not listed itself.
+	childInfo := l.Subscribed && l.RecursiveMatch && n.subscribedBelow
+	selected := !l.Subscribed || n.subscribed
+	if !selected && !(childInfo && n.unmatchedBelow) {
+		return nil
+	}
+	if l.SpecialUse && (n.box == nil || n.box.SpecialUse == 0) {
+		return nil
+	}
+	if n.box == nil && !n.children && !l.Subscribed {
+		return nil // subscribed, but does not exist
+	}
+	s.writeListResponse("LIST", n, l, childInfo)
+	if n.box == nil || !selected { // RFC 5819 section 3
+		return nil
+	}
+	if l.Rights && n.rights&anyRight != 0 {
+		s.reportRights(n.name, n.rights) // RFC 8440
+	}
+	if !n.rights.Has(mailstore.RightRead) {
+		return nil
+	}
+	if l.Status != nil {
+		if err := s.writeStatus(n.asFound(), l.Status); err != nil {
+			return err
+		}
+	}
+	if l.Metadata != nil {
+		if err := s.listMetadata(n.asFound(), l.Metadata); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *clientSession) writeListResponse(what string, n *node, l *imapwire.List, childInfo bool) {
+	s.writeListHead(what, n, l)
 	if childInfo {
 		s.w.Raw(` (CHILDINFO ("SUBSCRIBED"))`)
 	}
 	s.w.CRLF()
 }
 
-// listHead writes a LIST response without its extended items and line end.
-func (s *clientSession) listHead(what string, n *node, l *imapwire.List) {
+// writeListHead writes a LIST response without its extended items and line end.
+func (s *clientSession) writeListHead(what string, n *node, l *imapwire.List) {
 	w := s.w
 	w.Untagged(what).SP().Open()
 	if n.box == nil {

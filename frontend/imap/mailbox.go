@@ -17,8 +17,12 @@ var specialUses = []struct {
 	bit  mailstore.SpecialUse
 	name goimap.MailboxAttr
 }{
-	{mailstore.UseAll, goimap.MailboxAttrAll}, {mailstore.UseArchive, goimap.MailboxAttrArchive}, {mailstore.UseDrafts, goimap.MailboxAttrDrafts},
-	{mailstore.UseFlagged, goimap.MailboxAttrFlagged}, {mailstore.UseJunk, goimap.MailboxAttrJunk}, {mailstore.UseSent, goimap.MailboxAttrSent},
+	{mailstore.UseAll, goimap.MailboxAttrAll},
+	{mailstore.UseArchive, goimap.MailboxAttrArchive},
+	{mailstore.UseDrafts, goimap.MailboxAttrDrafts},
+	{mailstore.UseFlagged, goimap.MailboxAttrFlagged},
+	{mailstore.UseJunk, goimap.MailboxAttrJunk},
+	{mailstore.UseSent, goimap.MailboxAttrSent},
 	{mailstore.UseTrash, goimap.MailboxAttrTrash},
 }
 
@@ -90,7 +94,7 @@ func cmdDelete(c *call) error {
 	if name == "INBOX" {
 		return no(goimap.ResponseCodeCannot, "INBOX cannot be deleted")
 	}
-	owner, inner, err := c.mayMove(name)
+	owner, inner, err := c.locateMovable(name)
 	if err != nil {
 		return err
 	}
@@ -126,7 +130,7 @@ func cmdRename(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err
 	}
-	owner, innerFrom, err := c.mayMove(from)
+	owner, innerFrom, err := c.locateMovable(from)
 	if err != nil {
 		return err
 	}
@@ -163,15 +167,15 @@ func (c *call) locateNew(name string) (*lookup.Account, string, error) {
 	return owner, inner, nil
 }
 
-// mayMove is locateName for a mailbox that is to be deleted or renamed.
-func (c *call) mayMove(name string) (*lookup.Account, string, error) {
+// locateMovable is locateName for a mailbox that is to be deleted or renamed.
+func (c *call) locateMovable(name string) (*lookup.Account, string, error) {
 	owner, inner, err := c.locateName(name)
 	if err != nil {
-		return owner, inner, err
+		return nil, "", err
 	}
 	if c.s.isShared(owner) {
 		if _, err := c.findMailbox(name, mailstore.RightDelete); err != nil {
-			return owner, inner, err
+			return nil, "", err
 		}
 	}
 	return owner, inner, nil
@@ -230,12 +234,12 @@ func (s *clientSession) writeStatus(f *found, items []imapwire.StatusItem) error
 			s.budget.Work(s.ctx, time.Duration(recent)*cpuPerRow)
 		}
 	}
-	s.statusItems(f.owner, &f.box, items, recent)
+	s.writeStatusItems(f.owner, &f.box, items, recent)
 	return nil
 }
 
-// statusItems writes a STATUS response from values that were already read.
-func (s *clientSession) statusItems(owner *lookup.Account, box *mailstore.Mailbox, items []imapwire.StatusItem, recent uint64) {
+// writeStatusItems writes a STATUS response from values that were already read.
+func (s *clientSession) writeStatusItems(owner *lookup.Account, box *mailstore.Mailbox, items []imapwire.StatusItem, recent uint64) {
 	w := s.w
 	w.Untagged("STATUS ").Mailbox(box.Name).SP().Open()
 	for _, it := range items {

@@ -124,7 +124,8 @@ func (c *call) compileKey(k *imapwire.SearchKey, b *view, decode func(string) (s
 		if err != nil {
 			return nil, err
 		}
-		m.kids, m.keys = append(m.kids, kid), m.keys+1+kid.keys
+		m.kids = append(m.kids, kid)
+		m.keys += 1 + kid.keys
 	}
 	var err error
 	switch k.Op {
@@ -251,16 +252,16 @@ func (m *matcher) eval(c *candidate) verdict {
 		}
 		return all
 	case imapwire.SearchOr:
-		any := never
+		best := never
 		for _, k := range m.kids {
-			any = max(any, k.eval(c))
-			if any == yes {
+			best = max(best, k.eval(c))
+			if best == yes {
 				break
 			}
 		}
-		return any
+		return best
 	case imapwire.SearchNot:
-		return yes - m.kids[0].eval(c)
+		return yes - m.kids[0].eval(c) // swaps yes and never, and keeps maybe
 	case imapwire.SearchSeq, imapwire.SearchUID:
 		return verdictOf(m.ranges.Contains(c.row.UID))
 	}

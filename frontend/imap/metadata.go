@@ -282,7 +282,10 @@ func (n *notify) noteMetadata(a *lookup.Account, nodes []*node) error {
 // mailbox that was not known had none.
 func (s *clientSession) compareMetadata(box mailstore.MailboxID, name string, subscribed bool) error {
 	n := s.notify
-	if (box != 0 && n.eventsFor(name, subscribed)&imapwire.NotifyMetadata == 0) || n.events&metadataEvent(box) == 0 {
+	if box != 0 && n.eventsFor(name, subscribed)&imapwire.NotifyMetadata == 0 {
+		return nil
+	}
+	if n.events&metadataEvent(box) == 0 {
 		return nil
 	}
 	all, err := s.account.Metadata(box)

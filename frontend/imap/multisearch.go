@@ -20,6 +20,7 @@ func cmdMultiSearch(c *call) error {
 	}
 	s := c.s
 	selected := func(src imapwire.SearchSource) bool { return src.Filter == imapwire.NotifySelected }
+	// alone is set if no other mailbox than the selected one is searched.
 	alone := !slices.ContainsFunc(q.Sources, func(src imapwire.SearchSource) bool { return !selected(src) })
 	if s.box == nil && (alone || slices.ContainsFunc(q.Sources, selected)) {
 		return bad("No mailbox is selected")
@@ -39,7 +40,7 @@ func cmdMultiSearch(c *call) error {
 	}
 	r, err := c.runSearch(&q.Search, false)
 	if err != nil {
-		c.notSaved(&q.Search, err)
+		c.clearSavedOnFailure(&q.Search, err)
 		return err
 	}
 	r.order = r.found
@@ -81,7 +82,7 @@ func (c *call) searchMany(q *imapwire.MultiSearch) error {
 	c.numbered = q.Numbered
 	update := q.Return&imapwire.ReturnUpdate != 0
 	if update {
-		if err := c.tagInUse(&q.Search); err != nil {
+		if err := c.checkUpdateTag(&q.Search); err != nil {
 			return err
 		}
 	}
@@ -90,31 +91,31 @@ func (c *call) searchMany(q *imapwire.MultiSearch) error {
 		return err
 	}
 	if update && !slices.ContainsFunc(boxes, func(f *found) bool { return s.isSelected(f.owner, f.box.ID) }) {
-		s.noUpdate("Only for the selected mailbox")
+		s.reportNoUpdate("Only for the selected mailbox")
 	}
 	total := 0
 	for _, box := range boxes {
 		total += int(box.box.Exists)
 	}
-	reported, seen := s.startProgress(total), 0
+	progress, seen := s.startProgress(total), 0
 	ctx, stop, err := s.contextUntilHangup(c.ctx)
 	if err != nil {
 		return err
 	}
 	for _, box := range boxes {
-		if err = c.searchOne(ctx, q, box, reported, &seen); err != nil {
+		if err = c.searchOne(ctx, q, box, progress, &seen); err != nil {
 			break
 		}
 	}
-	if serr := stop(); serr != nil {
-		return serr
+	if stopErr := stop(); stopErr != nil {
+		return stopErr
 	}
 	return err
 }
 
 // searchOne searches one mailbox and sends its result. seen counts the messages
 // examined.
-func (c *call) searchOne(ctx context.Context, q *imapwire.MultiSearch, f *found, reported *progress, seen *int) error {
+func (c *call) searchOne(ctx context.Context, q *imapwire.MultiSearch, f *found, progress *progress, seen *int) error {
 	s := c.s
 	if err := ctx.Err(); err != nil {
 		return err
@@ -137,7 +138,7 @@ func (c *call) searchOne(ctx context.Context, q *imapwire.MultiSearch, f *found,
 		// Unannounced messages stay \Recent; only SELECT clears that (RFC 7377 section 2).
 		b = &view{owner: f.owner, rights: f.rights, id: box.ID, list: newUIDList(uids), recentFrom: box.RecentFrom}
 	}
-	r := &searchRun{c: c, box: b, modseq: q.ModSeq, progress: reported, scored: q.Relevancy}
+	r := &searchRun{c: c, box: b, modseq: q.ModSeq, progress: progress, scored: q.Relevancy}
 	var err error
 	r.root, err = c.compileSearch(&q.Search, b)
 	if err != nil {
@@ -220,7 +221,8 @@ func (c *call) sourceHas(src *imapwire.SearchSource, n *node) bool {
 			return n.name == top || (below && !strings.Contains(rest, "/"))
 		})
 	}
-	if own := src.Filter == imapwire.NotifyPersonal || src.Filter == imapwire.NotifyInboxes; own && c.s.isShared(n.owner) {
+	onlyOwn := src.Filter == imapwire.NotifyPersonal || src.Filter == imapwire.NotifyInboxes
+	if onlyOwn && c.s.isShared(n.owner) {
 		return false
 	}
 	return groupMatches(&imapwire.NotifyGroup{Filter: src.Filter, Mailboxes: src.Mailboxes}, n.name, n.subscribed)

@@ -35,39 +35,18 @@ func (n *notify) recordOwnMessages(uids []mailstore.UID) {
 // contains the items requested by NOTIFY (section 5.2) and by matching searches
 // (section 7).
 func (s *clientSession) reportNew(from mailstore.UID, news []contextNews) error {
-	n, b := s.notify, s.box
+	b := s.box
 	if from >= b.next {
 		return nil
 	}
 	fresh := mailstore.Range{First: from, Last: b.next - 1}
-	type wish struct {
-		atts []imapwire.FetchAtt
-		of   mailstore.UIDSet
-	}
-	var wishes []wish
-	if n != nil && n.atts != nil {
-		rest := mailstore.UIDSet{fresh}
-		for _, r := range n.mine {
-			rest = rest.Without(mailstore.UIDSet{r})
-		}
-		n.mine = slices.DeleteFunc(n.mine, func(r mailstore.Range) bool { return r.Last < b.next })
-		wishes = append(wishes, wish{n.atts, rest})
-	}
-	for i := range news {
-		if x := news[i].x; x.atts != nil {
-			w := wish{atts: x.atts}
-			for _, u := range news[i].come {
-				if u >= from {
-					w.of = w.of.Add(u)
-				}
-			}
-			wishes = append(wishes, w)
-		}
-	}
+	wishes := s.collectWishes(fresh, news)
 	if len(wishes) == 0 {
 		return nil
 	}
-	alike := map[uint32]mailstore.UIDSet{} // grouped by the requests that apply
+
+	// alike groups the messages by the wishes that apply. Bit i of a key stands for wishes[i].
+	alike := map[uint32]mailstore.UIDSet{}
 	b.list.each(fresh, func(u mailstore.UID) {
 		which := uint32(0)
 		for i := range wishes {
@@ -99,6 +78,38 @@ func (s *clientSession) reportNew(from mailstore.UID, news []contextNews) error 
 		}
 	}
 	return nil
+}
+
+// wish is a request for fetch items of some new messages.
+type wish struct {
+	atts []imapwire.FetchAtt
+	of   mailstore.UIDSet
+}
+
+// collectWishes returns what NOTIFY and the searches in news ask for about the messages in fresh.
+func (s *clientSession) collectWishes(fresh mailstore.Range, news []contextNews) []wish {
+	n, b := s.notify, s.box
+	var wishes []wish
+	if n != nil && n.atts != nil {
+		rest := mailstore.UIDSet{fresh}
+		for _, r := range n.mine {
+			rest = rest.Without(mailstore.UIDSet{r})
+		}
+		n.mine = slices.DeleteFunc(n.mine, func(r mailstore.Range) bool { return r.Last < b.next })
+		wishes = append(wishes, wish{n.atts, rest})
+	}
+	for i := range news {
+		if x := news[i].x; x.atts != nil {
+			w := wish{atts: x.atts}
+			for _, u := range news[i].come {
+				if u >= fresh.First {
+					w.of = w.of.Add(u)
+				}
+			}
+			wishes = append(wishes, w)
+		}
+	}
+	return wishes
 }
 
 // appendAtts adds the fetch items that atts lacks.

@@ -134,9 +134,13 @@ func (c *call) beginNotify(status bool) error {
 	if len(n.boxes) > s.srv.config().Limits.Watched {
 		return no(codeNotificationOverflow, "Too many mailboxes to watch")
 	}
-	if err := n.noteMetadata(s.account, nodes); err != nil || !status {
+	if err := n.noteMetadata(s.account, nodes); err != nil {
 		return err
 	}
+	if !status {
+		return nil
+	}
+
 	for _, node := range nodes {
 		if node.box == nil || s.isSelected(s.account, node.box.ID) {
 			continue
@@ -150,7 +154,7 @@ func (c *call) beginNotify(status bool) error {
 			items = append(items, imapwire.StatusHighestModSeq)
 		}
 		if len(items) > 0 {
-			s.statusItems(s.account, node.box, items, 0)
+			s.writeStatusItems(s.account, node.box, items, 0)
 		}
 	}
 	return nil
@@ -267,6 +271,8 @@ func (s *clientSession) reportElsewhere() error {
 	return nil
 }
 
+// reportMailboxChanges compares the pending mailboxes with what the client knows. If list is set
+// it first compares the names, and if all is set every watched mailbox counts as pending.
 func (s *clientSession) reportMailboxChanges(pending map[mailstore.MailboxID]struct{}, list, all bool) error {
 	n := s.notify
 	if list {
@@ -275,31 +281,9 @@ func (s *clientSession) reportMailboxChanges(pending map[mailstore.MailboxID]str
 			return err
 		}
 		s.compareNames(nodes)
-		fresh, subs := n.takeBaseline(nodes)
-		for id, w := range n.boxes {
-			if now, there := fresh[id]; (!there || now.name != w.name) && len(n.left) < s.srv.config().Limits.Watched {
-				n.left[w.name] = struct{}{}
-			}
-		}
-		for id, w := range fresh {
-			if old, ok := n.boxes[id]; ok {
-				old.name = w.name
-				fresh[id] = old
-				continue
-			}
-			if _, anew := n.left[w.name]; anew || w.next > 1 {
-				// Its existing messages count as new.
-				fresh[id] = watched{name: w.name, next: 1, anew: anew}
-				pending[id] = struct{}{}
-				delete(n.left, w.name)
-			}
-		}
-		maps.DeleteFunc(n.metadata, func(id mailstore.MailboxID, _ noted) bool {
-			_, there := fresh[id]
-			return id != 0 && !there
-		})
-		n.boxes, n.subs = fresh, subs
-		if len(fresh) > s.srv.config().Limits.Watched {
+		limit := s.srv.config().Limits.Watched
+		n.updateWatched(nodes, pending, limit)
+		if len(n.boxes) > limit {
 			s.notify = newNotify()
 			s.w.Status("*", goimap.StatusResponseTypeOK, codeNotificationOverflow, "Too many mailboxes to watch: NOTIFY is off")
 			return s.w.Err()
@@ -321,31 +305,71 @@ func (s *clientSession) reportMailboxChanges(pending map[mailstore.MailboxID]str
 		return nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(pending)) {
-		old, ok := n.boxes[id]
-		if !ok {
-			continue
-		}
-		box, err := s.account.MailboxByID(id)
-		if errors.Is(err, mailstore.ErrNoMailbox) {
-			continue // its name is compared when the list is
-		}
-		if err != nil {
+		if err := s.reportMailboxChange(id); err != nil {
 			return err
-		}
-		if box.Name != old.name {
-			// The mailbox was just renamed. Report the new name first.
-			n.pending[id] = struct{}{}
-			continue
-		}
-		if err := s.compareMetadata(id, box.Name, box.Subscribed); err != nil {
-			return err
-		}
-		n.boxes[id] = newWatched(&box)
-		if !s.isSelected(s.account, id) {
-			s.reportStatus(&box, &old)
 		}
 	}
 	return s.w.Err()
+}
+
+// reportMailboxChange reports the changes of one mailbox, if it is watched.
+func (s *clientSession) reportMailboxChange(id mailstore.MailboxID) error {
+	n := s.notify
+	old, ok := n.boxes[id]
+	if !ok {
+		return nil
+	}
+	box, err := s.account.MailboxByID(id)
+	if errors.Is(err, mailstore.ErrNoMailbox) {
+		return nil // its name is compared when the list is
+	}
+	if err != nil {
+		return err
+	}
+	if box.Name != old.name {
+		// The mailbox was just renamed. Report the new name first.
+		n.pending[id] = struct{}{}
+		return nil
+	}
+	if err := s.compareMetadata(id, box.Name, box.Subscribed); err != nil {
+		return err
+	}
+	n.boxes[id] = newWatched(&box)
+	if !s.isSelected(s.account, id) {
+		s.reportStatus(&box, &old)
+	}
+	return nil
+}
+
+// updateWatched makes the watched mailboxes and subscriptions those of nodes. It adds the new
+// mailboxes that the client must hear of to pending. limit bounds the names in n.left.
+func (n *notify) updateWatched(nodes []*node, pending map[mailstore.MailboxID]struct{}, limit int) {
+	fresh, subs := n.takeBaseline(nodes)
+	for id, w := range n.boxes {
+		now, exists := fresh[id]
+		hasLeftName := !exists || now.name != w.name
+		if hasLeftName && len(n.left) < limit {
+			n.left[w.name] = struct{}{}
+		}
+	}
+	for id, w := range fresh {
+		if old, ok := n.boxes[id]; ok {
+			old.name = w.name
+			fresh[id] = old
+			continue
+		}
+		if _, anew := n.left[w.name]; anew || w.next > 1 {
+			// Its existing messages count as new.
+			fresh[id] = watched{name: w.name, next: 1, anew: anew}
+			pending[id] = struct{}{}
+			delete(n.left, w.name)
+		}
+	}
+	maps.DeleteFunc(n.metadata, func(id mailstore.MailboxID, _ noted) bool {
+		_, there := fresh[id]
+		return id != 0 && !there
+	})
+	n.boxes, n.subs = fresh, subs
 }
 
 // reportStatus reports how a mailbox differs from what the client knows of it (sections
@@ -358,12 +382,12 @@ func (s *clientSession) reportStatus(box *mailstore.Mailbox, old *watched) {
 	}
 	if ev&imapwire.NotifyMessages != 0 && (box.UIDNext != old.next || box.Exists != old.exists) {
 		items = append(items, imapwire.StatusMessages, imapwire.StatusUIDNext)
-		if s.condst {
+		if s.condStore {
 			items = append(items, imapwire.StatusHighestModSeq)
 		}
 	}
 	if ev&imapwire.NotifyFlags != 0 && box.HighestModSeq != old.modseq {
-		if s.condst {
+		if s.condStore {
 			items = append(items, imapwire.StatusHighestModSeq, imapwire.StatusUIDValidity)
 		}
 		if box.Unseen != old.unseen || old.anew {
@@ -372,15 +396,15 @@ func (s *clientSession) reportStatus(box *mailstore.Mailbox, old *watched) {
 	}
 	if len(items) > 0 {
 		slices.Sort(items)
-		s.statusItems(s.account, box, slices.Compact(items), 0)
+		s.writeStatusItems(s.account, box, slices.Compact(items), 0)
 	}
 }
 
 // notifyUntilCommand sends notifications until a command arrives.
 func (s *clientSession) notifyUntilCommand() error {
 	lim := &s.srv.config().Limits
-	over := time.NewTimer(lim.Idle)
-	defer over.Stop()
+	timeout := time.NewTimer(lim.Idle)
+	defer timeout.Stop()
 	// Send no keepalives: a client outside IDLE does not expect them.
 	for !s.rd.Buffered() {
 		if err := s.reportAll(!s.notify.delayed); err != nil {
@@ -395,7 +419,7 @@ func (s *clientSession) notifyUntilCommand() error {
 		if err := s.link.Ending(); err != nil {
 			return err
 		}
-		if err := s.awaitOnce(over.C); err != nil {
+		if err := s.awaitOnce(timeout.C); err != nil {
 			return err
 		}
 	}
@@ -403,12 +427,12 @@ func (s *clientSession) notifyUntilCommand() error {
 }
 
 // awaitOnce waits for the client or for news.
-func (s *clientSession) awaitOnce(over <-chan time.Time) error {
-	return s.watchInput(func(input <-chan struct{}) error { return s.notifyUntilInput(input, over) })
+func (s *clientSession) awaitOnce(timeout <-chan time.Time) error {
+	return s.watchInput(func(input <-chan struct{}) error { return s.notifyUntilInput(input, timeout) })
 }
 
 // notifyUntilInput sends updates until the client sends something or the wait must end.
-func (s *clientSession) notifyUntilInput(input <-chan struct{}, over <-chan time.Time) error {
+func (s *clientSession) notifyUntilInput(input <-chan struct{}, timeout <-chan time.Time) error {
 	for {
 		select {
 		case <-input:
@@ -428,7 +452,7 @@ func (s *clientSession) notifyUntilInput(input <-chan struct{}, over <-chan time
 			if err := s.w.Flush(); err != nil {
 				return &connError{err}
 			}
-		case <-over:
+		case <-timeout:
 			return errIdleOver
 		case <-s.srv.Closing():
 			return errShutdown

@@ -62,7 +62,7 @@ func (s *clientSession) compareNames(nodes []*node) {
 	if n.events&imapwire.NotifyName != 0 {
 		// Renames come first, because another mailbox may now use an old name.
 		c.reportRenamed()
-		c.madeAndDeleted()
+		c.markCreatedAndDeleted()
 	}
 	if n.events&imapwire.NotifySubscription != 0 {
 		c.reportSubscriptions(nodes)
@@ -92,7 +92,7 @@ func (c *nameNews) reportName(name, oldName string) {
 	if at == nil {
 		at = &node{name: name}
 	}
-	c.s.listHead("LIST", at, &imapwire.List{Extended: true, ReturnSubscribed: true})
+	c.s.writeListHead("LIST", at, &imapwire.List{Extended: true, ReturnSubscribed: true})
 	c.s.oldName(oldName)
 	c.s.w.CRLF()
 }
@@ -201,9 +201,9 @@ func (c *nameNews) recordName(id mailstore.MailboxID, name string) {
 	c.names[id], c.holders[name] = name, id
 }
 
-// madeAndDeleted finds names that got or lost a mailbox. Those above them may
+// markCreatedAndDeleted finds names that got or lost a mailbox. Those above them may
 // have other attributes now.
-func (c *nameNews) madeAndDeleted() {
+func (c *nameNews) markCreatedAndDeleted() {
 	for id, node := range c.there {
 		if _, known := c.names[id]; !known {
 			c.markAffected(node.name, imapwire.NotifyName)

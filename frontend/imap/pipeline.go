@@ -133,7 +133,8 @@ func (s *clientSession) finishPipeline() error {
 	}
 	for i, c := range p.calls {
 		if b := s.box; b != nil && len(p.calls) > 1 {
-			b.limited, s.stale = i < len(p.calls)-1, true
+			b.limited = i < len(p.calls)-1
+			s.stale = true
 		}
 		err := c.finish()
 		if errors.Is(err, errBoxGone) && s.box.limited {

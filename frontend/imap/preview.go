@@ -85,7 +85,10 @@ func (o *messageReader) buildPreview() ([]byte, error) {
 			if p.Is("multipart", "encrypted") {
 				return []byte{}, nil
 			}
-			if p.Kind != message.Leaf || p.Made || !p.Is("text", subtype) || strings.EqualFold(string(p.Disposition), "attachment") {
+			if p.Kind != message.Leaf || p.Made || !p.Is("text", subtype) {
+				continue
+			}
+			if strings.EqualFold(string(p.Disposition), "attachment") {
 				continue
 			}
 			tried++
@@ -109,7 +112,8 @@ func (o *messageReader) previewPart(p *message.Part, isHTML bool) ([]byte, error
 	if isHTML {
 		limit = previewHTML
 	}
-	in := bufio.NewReaderSize(io.NewSectionReader(o.body, o.prefixLength()+int64(p.Body.Off), min(int64(p.Body.Len), limit)), 8<<10)
+	section := io.NewSectionReader(o.body, o.prefixLength()+int64(p.Body.Off), min(int64(p.Body.Len), limit))
+	in := bufio.NewReaderSize(section, 8<<10)
 	r, err := p.NewTextReader(in)
 	if err != nil {
 		return nil, nil // unknown encoding

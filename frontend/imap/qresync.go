@@ -59,25 +59,25 @@ func (b *view) recordUnannounced(since mailstore.ModSeq) {
 // finishCommand runs before a tagged response. At that point a client assumes that it is up
 // to date with the highest MODSEQ it has seen, unless it gets HIGHESTMODSEQ (RFC 7162
 // sections 3.2 and 6). That is wrong if expunges are held back or a FETCH saw
-// unannounced changes, so settle then sends the safe value.
+// unannounced changes, so finishCommand then sends the safe value.
 func (s *clientSession) finishCommand() {
 	b := s.box
-	if !s.condst {
+	if !s.condStore {
 		return
 	}
 	safe := b.announcedModSeq()
 	switch {
 	case b.shown > safe:
-		s.highestModSeq(safe)
+		s.reportHighestModSeq(safe)
 		b.lowered = true
 	case b.lowered && len(b.gone) == 0:
-		s.highestModSeq(safe)
+		s.reportHighestModSeq(safe)
 		b.lowered = false
 	}
 	b.shown = 0
 }
 
-func (s *clientSession) highestModSeq(n mailstore.ModSeq) {
+func (s *clientSession) reportHighestModSeq(n mailstore.ModSeq) {
 	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeHighestModSeq, "%d", n), "Highest")
 }
 
@@ -197,17 +197,18 @@ func (b *view) compareAfterInstall(uids []mailstore.UID, next mailstore.UID) (mi
 	if next < b.next {
 		return nil, false // UIDs might mean other messages
 	}
-	strange := false
+	hasUnknown := false
 	b.list.each(mailstore.Range{First: 1, Last: 1<<32 - 1}, func(u mailstore.UID) {
 		for len(uids) > 0 && uids[0] < u {
-			uids, strange = uids[1:], true
+			uids = uids[1:]
+			hasUnknown = true
 		}
 		if len(uids) == 0 || uids[0] != u {
 			missing = missing.Add(u)
 			return
 		}
 		uids = uids[1:]
-		strange = strange || b.isGone(u)
+		hasUnknown = hasUnknown || b.isGone(u)
 	})
-	return missing, !strange && (len(uids) == 0 || uids[0] >= b.next)
+	return missing, !hasUnknown && (len(uids) == 0 || uids[0] >= b.next)
 }

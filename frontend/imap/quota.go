@@ -51,10 +51,11 @@ func cmdGetQuota(c *call) error {
 		if c.s.rootOf(a) != root {
 			continue
 		}
-		if readable, err := mayRead(a); err != nil || !readable {
-			if err != nil {
-				return err
-			}
+		readable, err := mayRead(a)
+		if err != nil {
+			return err
+		}
+		if !readable {
 			break
 		}
 		q, limited, err := readQuota(a)

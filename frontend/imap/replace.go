@@ -85,6 +85,7 @@ func cmdReplace(c *call) error {
 		s.notify.recordOwnMessages(done.UIDs)
 	}
 	// Section 4.3: send this before the EXPUNGE that it explains.
-	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs))), "Replacement is stored")
+	code := withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs)))
+	s.w.Status("*", goimap.StatusResponseTypeOK, code, "Replacement is stored")
 	return c.reportExpunged()
 }

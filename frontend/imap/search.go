@@ -22,7 +22,7 @@ func cmdSearch(c *call) error {
 	}
 	r, err := c.runSearch(&q, false)
 	if err != nil {
-		c.notSaved(&q, err)
+		c.clearSavedOnFailure(&q, err)
 		return err
 	}
 	if c.s.rev2 && !q.Extended {
@@ -38,7 +38,7 @@ func (c *call) runSearch(q *imapwire.Search, whole bool) (*searchRun, error) {
 	if q.ModSeq {
 		c.s.enableCondstore()
 	}
-	if err := c.tagInUse(q); err != nil {
+	if err := c.checkUpdateTag(q); err != nil {
 		return nil, err
 	}
 	if q.Numbered && c.s.uidonly {
@@ -54,9 +54,9 @@ func (c *call) runSearch(q *imapwire.Search, whole bool) (*searchRun, error) {
 	return r, r.run()
 }
 
-// notSaved handles a failed search with SAVE: NO clears the saved result and BAD keeps
+// clearSavedOnFailure handles a failed search with SAVE: NO clears the saved result and BAD keeps
 // it (RFC 5182 section 2.1).
-func (c *call) notSaved(q *imapwire.Search, err error) {
+func (c *call) clearSavedOnFailure(q *imapwire.Search, err error) {
 	if q.Return&imapwire.ReturnSave != 0 && !isBad(err) {
 		c.s.box.saved = nil
 	}
@@ -235,8 +235,8 @@ func (r *searchRun) run() error {
 		return err
 	}
 	err = r.findMatches(ctx, uids)
-	if serr := stop(); serr != nil {
-		return serr
+	if stopErr := stop(); stopErr != nil {
+		return stopErr
 	}
 	return err
 }
@@ -389,7 +389,12 @@ func (b *searchBatch) evaluateRows() error {
 	}
 	v.Close()
 	cand.meter = &b.meter
-	k := 0
+	return b.evaluateContents(&cand)
+}
+
+// evaluateContents finds the verdict and the score of each row that needs its content.
+func (b *searchBatch) evaluateContents(cand *candidate) error {
+	k := 0 // the index in b.ids
 	for i := range b.rows {
 		if !b.needsContent(b.verdicts[i]) {
 			continue
@@ -399,7 +404,7 @@ func (b *searchBatch) evaluateRows() error {
 		}
 		cand.row = &b.rows[i]
 		var err error
-		b.verdicts[i], b.scores[i], err = b.evaluateContent(k, &cand)
+		b.verdicts[i], b.scores[i], err = b.evaluateContent(k, cand)
 		if err != nil {
 			return err
 		}
@@ -424,7 +429,8 @@ func (b *searchBatch) evalRows(cand *candidate) error {
 			return b.ctx.Err()
 		}
 		answer := b.r.root.eval(cand)
-		b.verdicts, b.scores = append(b.verdicts, answer), append(b.scores, 100)
+		b.verdicts = append(b.verdicts, answer)
+		b.scores = append(b.scores, 100)
 		if b.needsContent(answer) {
 			b.ids = append(b.ids, cand.row.Content)
 		}
@@ -564,18 +570,22 @@ func (r *searchRun) writeESearch(q *imapwire.Search, where string) {
 		num("COUNT", uint64(len(r.order)))
 	}
 	if r.modseq && len(r.order) > 0 {
-		// RFC 4731 section 3.2: the highest among the individually reported messages, or
-		// among all.
-		highest := mailstore.ModSeq(0)
-		for _, u := range r.singleResults(q, nil) {
-			if i, ok := slices.BinarySearch(r.found, u); ok {
-				highest = max(highest, r.modseqs[i])
-			}
-		}
-		if highest == 0 {
-			highest = r.highest
-		}
-		num("MODSEQ", uint64(highest))
+		num("MODSEQ", uint64(r.findHighestReported(q)))
 	}
 	s.w.SetBuf(append(out, "\r\n"...))
+}
+
+// findHighestReported returns the highest MODSEQ among the individually reported messages, or
+// else among all (RFC 4731 section 3.2).
+func (r *searchRun) findHighestReported(q *imapwire.Search) mailstore.ModSeq {
+	highest := mailstore.ModSeq(0)
+	for _, u := range r.singleResults(q, nil) {
+		if i, ok := slices.BinarySearch(r.found, u); ok {
+			highest = max(highest, r.modseqs[i])
+		}
+	}
+	if highest == 0 {
+		return r.highest
+	}
+	return highest
 }

@@ -30,9 +30,9 @@ const (
 	maxContextResult = 100000 // messages
 )
 
-// tagInUse refuses a search with UPDATE under the tag of another (RFC 5267
+// checkUpdateTag refuses a search with UPDATE under the tag of another (RFC 5267
 // section 4.3).
-func (c *call) tagInUse(q *imapwire.Search) error {
+func (c *call) checkUpdateTag(q *imapwire.Search) error {
 	if q.Return&imapwire.ReturnUpdate != 0 {
 		for _, x := range c.s.box.contexts {
 			if x.tag == c.s.frame.Tag {
@@ -58,7 +58,7 @@ func (r *searchRun) startUpdates(q *imapwire.Search, keys []imapwire.SortKey, wh
 		refuse = "Updates are not supported for body searches"
 	}
 	if refuse != "" {
-		s.noUpdate(refuse)
+		s.reportNoUpdate(refuse)
 		return
 	}
 	s.box.contexts = append(s.box.contexts, &searchContext{
@@ -73,9 +73,9 @@ func (r *searchRun) startUpdates(q *imapwire.Search, keys []imapwire.SortKey, wh
 	})
 }
 
-// noUpdate reports that a result gets no updates (RFC 5267 section 4.3.1). The search
+// reportNoUpdate reports that a result gets no updates (RFC 5267 section 4.3.1). The search
 // itself continues.
-func (s *clientSession) noUpdate(why string) {
+func (s *clientSession) reportNoUpdate(why string) {
 	s.w.Status("*", goimap.StatusResponseTypeNo, withArgs(codeNoUpdate, `"%s"`, s.frame.Tag), why)
 }
 
@@ -249,7 +249,7 @@ func (x *searchContext) addUIDs(s *clientSession, uids []mailstore.UID) error {
 	slices.Sort(all)
 	if len(x.keys) > 0 {
 		var err error
-		all, err = x.newCall(s).sortedIn(s.ctx, all, x.keys, nil)
+		all, err = x.newCall(s).sortByKeys(s.ctx, all, x.keys, nil)
 		if err != nil {
 			return err
 		}

@@ -35,39 +35,39 @@ func (c *call) readOpened(sel *imapwire.Select, owner *lookup.Account, name stri
 	if c.s.isShared(owner) {
 		f, err := c.s.findIn(v, owner, name, mailstore.RightRead)
 		if err != nil {
-			return o, err
+			return opened{}, err
 		}
 		o.box, o.rights = f.box, f.rights
 		o.keywords, err = keywordsIn(v, o.box.ID)
 		if err != nil {
-			return o, err
+			return opened{}, err
 		}
 	} else {
 		o.box, err = v.MailboxByName(name)
 		if err != nil {
-			return o, err
+			return opened{}, err
 		}
 		o.rights = mailstore.AllRights
 		o.keywords, err = v.Keywords()
 		if err != nil {
-			return o, err
+			return opened{}, err
 		}
 	}
 	o.uids, err = v.UIDRuns(o.box.ID)
 	if err != nil {
-		return o, err
+		return opened{}, err
 	}
 	// RFC 3501 section 6.3.1 allows omitting UNSEEN, which avoids a long scan.
 	if !c.s.rev2 && !c.s.uidonly && o.box.Unseen > 0 {
 		o.unseen, err = firstUnseen(v, o.box.ID)
 		if err != nil {
-			return o, err
+			return opened{}, err
 		}
 	}
 	if q := sel.QResync; q != nil && q.UIDValidity == o.box.UIDValidity {
 		since, err := v.Since(o.box.ID, mailstore.ModSeq(q.ModSeq))
 		if err != nil {
-			return o, err
+			return opened{}, err
 		}
 		o.since = &since
 	}
@@ -78,23 +78,8 @@ func (c *call) readOpened(sel *imapwire.Select, owner *lookup.Account, name stri
 func (c *call) selectMailbox(readOnly bool) error {
 	s := c.s
 	sel := c.args.Select()
-	invalid := c.args.End()
-	if isBad(invalid) {
-		return invalid
-	}
-	if sel.QResync != nil && !s.qresync {
-		return bad("QRESYNC needs ENABLE QRESYNC") // RFC 7162 section 3.2.5
-	}
-	if sel.QResync != nil && sel.QResync.MatchSeqs != nil && s.uidonly {
-		return errUIDRequired // they are sequence numbers
-	}
-	if s.box != nil {
-		// Whether it succeeds or not, nothing is selected afterwards.
-		s.deselect()
-		s.w.Status("*", goimap.StatusResponseTypeOK, codeClosed, "Mailbox closed")
-	}
-	if invalid != nil {
-		return invalid
+	if err := c.beginSelect(&sel); err != nil {
+		return err
 	}
 	owner, name, err := c.locateName(sel.Mailbox)
 	if err != nil {
@@ -116,8 +101,9 @@ func (c *call) selectMailbox(readOnly bool) error {
 	if err != nil {
 		return err
 	}
+
 	if sel.CondStore {
-		s.condst = true
+		s.condStore = true
 	}
 	s.takeEvents() // the read below covers all hints so far
 	s.stale, s.reset = false, false
@@ -131,6 +117,7 @@ func (c *call) selectMailbox(readOnly bool) error {
 	if unpaid != nil && !errors.Is(unpaid, mailstore.ErrReadOnly) {
 		return unpaid
 	}
+
 	box := &o.box
 	b := &view{
 		owner:       owner,
@@ -144,6 +131,61 @@ func (c *call) selectMailbox(readOnly bool) error {
 		modseq:      box.HighestModSeq,
 		recentFrom:  box.RecentFrom,
 	}
+	s.box = b
+	c.reportOpened(&o)
+	if o.since != nil {
+		if err := c.reportResync(sel.QResync, o.since); err != nil {
+			s.deselect()
+			return err
+		}
+		// The HIGHESTMODSEQ above overrides any MODSEQ sent.
+		b.shown = 0
+	}
+
+	c.code = codeReadWrite
+	c.text = "SELECT completed"
+	if readOnly {
+		c.text = "EXAMINE completed"
+	}
+	if b.readOnly {
+		c.code = codeReadOnly
+	} else {
+		s.touchRecent(box.RecentFrom)
+	}
+	if stale {
+		s.w.Status("*", goimap.StatusResponseTypeOK, goimap.ResponseCodeAlert,
+			"This server cannot reach the rest of its cluster: mailboxes are read-only and may be out of date")
+	}
+	return nil
+}
+
+// beginSelect checks the arguments of SELECT, and closes the selected mailbox unless the
+// response is BAD.
+func (c *call) beginSelect(sel *imapwire.Select) error {
+	s := c.s
+	invalid := c.args.End()
+	if isBad(invalid) {
+		return invalid
+	}
+	if sel.QResync != nil && !s.qresync {
+		return bad("QRESYNC needs ENABLE QRESYNC") // RFC 7162 section 3.2.5
+	}
+	if sel.QResync != nil && sel.QResync.MatchSeqs != nil && s.uidonly {
+		return errUIDRequired // they are sequence numbers
+	}
+	if s.box != nil {
+		// Whether it succeeds or not, nothing is selected afterwards.
+		s.deselect()
+		s.w.Status("*", goimap.StatusResponseTypeOK, codeClosed, "Mailbox closed")
+	}
+	return invalid
+}
+
+// reportOpened writes the untagged responses that describe the newly selected mailbox.
+func (c *call) reportOpened(o *opened) {
+	s := c.s
+	b := s.box
+	box := &o.box
 	w := s.w
 	w.UntaggedNum(b.list.n, "EXISTS").CRLF()
 	if s.rev2 {
@@ -157,36 +199,15 @@ func (c *call) selectMailbox(readOnly bool) error {
 			w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeUnseen, "%d", b.list.seq(o.unseen)), "First unseen")
 		}
 	}
-	s.box = b
 	s.reportKeywords(o.keywords)
 	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeUIDValidity, "%d", box.UIDValidity), "UIDs valid")
 	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeUIDNext, "%d", box.UIDNext), "Predicted next UID")
-	s.highestModSeq(box.HighestModSeq)                                                                                  // RFC 7162 section 3.1.2.1
-	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeMailboxID, "(%s)", s.objectID(owner, box.ID)), "Object id") // RFC 8474 section 4.1
-	if o.since != nil {
-		if err := c.reportResync(sel.QResync, o.since); err != nil {
-			s.deselect()
-			return err
-		}
-		// The HIGHESTMODSEQ above overrides any MODSEQ sent.
-		b.shown = 0
-	}
-	c.code = codeReadWrite
-	c.text = "SELECT completed"
-	if readOnly {
-		c.text = "EXAMINE completed"
-	}
-	if b.readOnly {
-		c.code = codeReadOnly
-	} else {
-		s.touchRecent(box.RecentFrom)
-	}
-	if stale {
-		w.Status("*", goimap.StatusResponseTypeOK, goimap.ResponseCodeAlert, "This server cannot reach the rest of its cluster: mailboxes are read-only and may be out of date")
-	}
-	return nil
+	s.reportHighestModSeq(box.HighestModSeq) // RFC 7162 section 3.1.2.1
+	id := withArgs(codeMailboxID, "(%s)", s.objectID(b.owner, box.ID))
+	w.Status("*", goimap.StatusResponseTypeOK, id, "Object id") // RFC 8474 section 4.1
 }
 
+// errStop ends a scan of messages early.
 var errStop = errors.New("found")
 
 // unseenReader is the part of a lookup.View that firstUnseen needs.
@@ -263,8 +284,9 @@ func cmdClose(c *call) error {
 	// RFC 4314 section 4: without the right it only closes.
 	if !c.s.box.readOnly && c.s.box.rights.Has(mailstore.RightExpunge) {
 		err := c.expungeAll()
-		// One that another client deleted is closed like any other.
-		if err != nil && !errors.Is(err, errBoxGone) && !errors.Is(err, mailstore.ErrNoMailbox) && !errors.Is(err, errNoneDeleted) {
+		// A mailbox that another client deleted is closed like any other.
+		isGone := errors.Is(err, errBoxGone) || errors.Is(err, mailstore.ErrNoMailbox)
+		if err != nil && !isGone && !errors.Is(err, errNoneDeleted) {
 			return err
 		}
 	}

@@ -187,7 +187,7 @@ func (s *Server) attachBudgets(sess *clientSession, a mailstore.AccountID) {
 	sess.budget = s.Fair.Join(a)
 }
 
-// detachBudgets undoes enter.
+// detachBudgets undoes attachBudgets.
 func (s *Server) detachBudgets(sess *clientSession) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -60,21 +60,21 @@ type clientSession struct {
 	rd    *imapwire.Reader
 	w     *imapwire.Writer
 	frame imapwire.Frame
-	// The first received bytes of input had arrived by the instant arrived.
+	// received counts the bytes of input that are known to have come in by the instant arrived.
 	received int64
 	arrived  lookup.Instant
 	pipeline *pipeline // nil if no command is deferred
 	// identified is set once the client has sent ID.
 	identified bool
 
-	tls     bool
-	rev2    bool // ENABLE IMAP4rev2
-	utf8    bool // ENABLE UTF8=ACCEPT or IMAP4rev2
-	condst  bool // any command that enables CONDSTORE was given
-	qresync bool // ENABLE QRESYNC
-	uidonly bool // ENABLE UIDONLY
-	bad     int  // BAD commands in a row
-	badAuth int
+	tls       bool
+	rev2      bool // ENABLE IMAP4rev2
+	utf8      bool // ENABLE UTF8=ACCEPT or IMAP4rev2
+	condStore bool // any command that enables CONDSTORE was given
+	qresync   bool // ENABLE QRESYNC
+	uidonly   bool // ENABLE UIDONLY
+	bad       int  // BAD commands in a row
+	badAuth   int
 	// reserved is the share of Server.memory used by this command's literals. target is
 	// their mailbox.
 	reserved int64
@@ -140,14 +140,11 @@ func (s *clientSession) writeOutput(p []byte) (int, error) {
 	}
 	s.cork.cork()
 	n, err := s.conn.Write(p)
-	rerr := s.cork.uncork()
+	sendErr := s.cork.uncork()
 	if err != nil {
 		return n, err
 	}
-	if rerr != nil {
-		return n, rerr
-	}
-	return n, nil
+	return n, sendErr
 }
 
 // beforeRead is called before every read that may wait.
@@ -266,7 +263,7 @@ func (s *clientSession) sayGoodbye(err error) {
 	case errors.Is(err, errIdleOver):
 		s.bye("", "Idle for too long")
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		// A deadline in the past was a wake.
+		// A shutdown or an operator interrupts a read with a deadline in the past.
 		if why := s.link.Ending(); errors.Is(why, errShutdown) {
 			s.bye(goimap.ResponseCodeUnavailable, "Server is shutting down, connect again")
 		} else if why != nil {
@@ -294,7 +291,6 @@ func (s *clientSession) sayGoodbye(err error) {
 		}
 		s.srv.log.Debug("imap: connection ended", "err", err)
 	}
-
 }
 
 // bye sends BYE and ignores errors.
@@ -385,16 +381,24 @@ func (s *clientSession) executeCommand() error {
 	if s.box != nil && !cmd.quiet && s.pipeline == nil {
 		// Announce known changes first, so that "*" means the newest message (RFC 9051
 		// section 5.2).
-		if err := s.announceChanges(announce{}); isFatal(err) {
+		err := s.announceChanges(announce{})
+		if isFatal(err) {
 			return err
-		} else if err != nil {
+		}
+		if err != nil {
 			return s.refuseCommand(err)
 		}
 	}
-	if cmd.apart {
-		err = runOnNewGoroutine(func() error { return cmd.run(c) })
+	return s.runCommand(c)
+}
+
+// runCommand runs a command that was admitted. It answers it, or leaves that to the pipeline.
+func (s *clientSession) runCommand(c *call) error {
+	var err error
+	if c.cmd.apart {
+		err = runOnNewGoroutine(func() error { return c.cmd.run(c) })
 	} else {
-		err = cmd.run(c)
+		err = c.cmd.run(c)
 	}
 	switch {
 	case s.pipeline == nil:
@@ -426,17 +430,17 @@ func (s *clientSession) completeCommand(c *call, err error) (fatal error) {
 	if s.box != nil && !c.cmd.quiet && !c.done {
 		var syn *imapwire.SyntaxError
 		if !errors.As(err, &syn) {
-			perr := s.announceAfter(c)
+			announceErr := s.announceAfter(c)
 			isCommitted := c.finish != nil && err == nil
 			switch {
-			case isCommitted && errors.Is(perr, errBoxGone):
-				fatal = perr // after the OK, or the client would repeat a committed change
-			case isFatal(perr):
-				return perr
-			case perr != nil:
+			case isCommitted && errors.Is(announceErr, errBoxGone):
+				fatal = announceErr // after the OK, or the client would repeat a committed change
+			case isFatal(announceErr):
+				return announceErr
+			case announceErr != nil:
 				// Keep the command's result: if a committed change looked refused, the client
 				// would repeat it. The updates follow after the next command.
-				s.srv.log.Warn("imap: could not read changes of the selected mailbox", "err", perr)
+				s.srv.log.Warn("imap: could not read changes of the selected mailbox", "err", announceErr)
 			}
 		}
 		s.finishCommand()
@@ -452,12 +456,12 @@ func (s *clientSession) completeCommand(c *call, err error) (fatal error) {
 	if text == "" {
 		text = c.name + " completed"
 	}
-	if c.highest && s.condst {
+	if c.highest && s.condStore {
 		// RFC 7162 section 3.2.7.
 		if c.code == "" {
 			c.code = withArgs(codeHighestModSeq, "%d", s.box.announcedModSeq())
 		} else {
-			s.highestModSeq(s.box.announcedModSeq())
+			s.reportHighestModSeq(s.box.announcedModSeq())
 		}
 	}
 	s.w.Status(c.tag, goimap.StatusResponseTypeOK, c.code, text)
@@ -474,7 +478,7 @@ func (s *clientSession) announceAfter(c *call) error {
 		expunge: c.allowsExpunge(),
 		uid:     c.isUIDCommand(),
 		// A FETCH may have seen what the feed has not hinted at yet.
-		force: s.condst && s.box.shown > s.box.modseq,
+		force: s.condStore && s.box.shown > s.box.modseq,
 	})
 }
 

@@ -86,7 +86,8 @@ func (c *call) locateName(name string) (*lookup.Account, string, error) {
 
 // anyRight are the rights of which one is enough for MYRIGHTS (RFC 4314 section
 // 4).
-const anyRight = mailstore.RightLookup | mailstore.RightRead | mailstore.RightInsert | mailstore.RightCreate | mailstore.RightDelete | mailstore.RightAdminister
+const anyRight = mailstore.RightLookup | mailstore.RightRead | mailstore.RightInsert |
+	mailstore.RightCreate | mailstore.RightDelete | mailstore.RightAdminister
 
 // findMailbox returns the named mailbox if the user has the needed rights, which it checks
 // after a sync. It hides the existence of a mailbox that the user may not list (RFC
@@ -117,7 +118,7 @@ func hideMissingAccount(err error) error {
 	return err
 }
 
-// findIn is find in a view of another user's account.
+// findIn is findMailbox in a view of another user's account.
 func (s *clientSession) findIn(v *lookup.View, owner *lookup.Account, inner string, need mailstore.Rights) (f found, err error) {
 	f.owner = owner
 	f.box, err = v.MailboxByName(inner)
@@ -214,14 +215,11 @@ func (c *call) syncOthers() error {
 
 // oneOfEachGroup returns one account for each group that occurs in all.
 func oneOfEachGroup(all []*lookup.Account) (out []*lookup.Account) {
-next:
 	for _, a := range all {
-		for _, b := range out {
-			if a.Group() == b.Group() {
-				continue next
-			}
+		isSameGroup := func(b *lookup.Account) bool { return a.Group() == b.Group() }
+		if !slices.ContainsFunc(out, isSameGroup) {
+			out = append(out, a)
 		}
-		out = append(out, a)
 	}
 	return out
 }
@@ -249,8 +247,8 @@ func (s *clientSession) sharingOwners(ctx context.Context) ([]*lookup.Account, e
 	return out, nil
 }
 
-// othersMailboxes returns the shared mailboxes that the user may list.
-func (c *call) othersMailboxes() (out []found, err error) {
+// listSharedMailboxes returns the shared mailboxes that the user may list.
+func (c *call) listSharedMailboxes() (out []found, err error) {
 	owners, err := c.s.sharingOwners(c.ctx)
 	if err != nil || len(owners) == 0 {
 		return nil, err
@@ -347,7 +345,8 @@ func keywordsIn(v *lookup.View, box mailstore.MailboxID) ([]string, error) {
 
 // writable is the set of rights that allow changes. With none of them, a mailbox is
 // READ-ONLY (RFC 4314 section 5.2). All users of a mailbox share its flags.
-const writable = mailstore.RightInsert | mailstore.RightExpunge | mailstore.RightSeen | mailstore.RightWrite | mailstore.RightDeleted
+const writable = mailstore.RightInsert | mailstore.RightExpunge |
+	mailstore.RightSeen | mailstore.RightWrite | mailstore.RightDeleted
 
 // permanentFlags returns the flags that the rights allow the user to change.
 func permanentFlags(r mailstore.Rights) mailstore.Flags {

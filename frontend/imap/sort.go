@@ -22,13 +22,13 @@ func cmdSort(c *call) error {
 	}
 	r, err := c.runSearch(&q.Search, true)
 	if err != nil {
-		c.notSaved(&q.Search, err)
+		c.clearSavedOnFailure(&q.Search, err)
 		return err
 	}
 	c.relevancyOf = r.relevancyOf
 	r.order, err = c.sortMessages(r.found, q.Keys)
 	if err != nil {
-		c.notSaved(&q.Search, err)
+		c.clearSavedOnFailure(&q.Search, err)
 		return err
 	}
 	r.sendResult(&q.Search, "SORT", q.Keys)
@@ -52,15 +52,15 @@ func (c *call) sortMessages(uids []mailstore.UID, keys []imapwire.SortKey) (orde
 	if err != nil {
 		return nil, err
 	}
-	order, err = c.sortedIn(ctx, uids, keys, c.s.startProgress(len(uids)))
-	if serr := stop(); serr != nil {
-		return nil, serr
+	order, err = c.sortByKeys(ctx, uids, keys, c.s.startProgress(len(uids)))
+	if stopErr := stop(); stopErr != nil {
+		return nil, stopErr
 	}
 	return order, err
 }
 
-// sortedIn is like sorted but does not watch the connection.
-func (c *call) sortedIn(ctx context.Context, uids []mailstore.UID, keys []imapwire.SortKey, reported *progress) ([]mailstore.UID, error) {
+// sortByKeys is like sortMessages but does not watch the connection.
+func (c *call) sortByKeys(ctx context.Context, uids []mailstore.UID, keys []imapwire.SortKey, reported *progress) ([]mailstore.UID, error) {
 	p := keyPass{c: c, progress: reported}
 	defer p.releaseMemory()
 	for _, k := range keys {

@@ -152,10 +152,12 @@ func (b *keyBatch) readMessages() error {
 		}
 		b.meter.Step()
 		at := len(b.keys)
-		if err := b.readMessage(i); errors.Is(err, mailstore.ErrExpunged) {
+		err := b.readMessage(i)
+		if errors.Is(err, mailstore.ErrExpunged) {
 			b.keys = b.keys[:at]
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		b.marks = append(b.marks, keyMark{b.rows[i].UID, uint32(at), uint32(len(b.keys))})
@@ -214,4 +216,5 @@ func sentDate(row *mailstore.Message, o *messageReader) (uint64, error) {
 	return orderedTime(t.Unix()), nil
 }
 
+// orderedTime flips the sign bit, so that times before 1970 sort first as unsigned numbers.
 func orderedTime(seconds int64) uint64 { return uint64(seconds) ^ 1<<63 }

@@ -34,6 +34,7 @@ func cmdStore(c *call) error {
 		since := mailstore.ModSeq(*st.UnchangedSince)
 		change.UnchangedSince = &since
 	}
+
 	uids, missing, err := c.resolveSet(st.Set)
 	if err != nil {
 		return err
@@ -46,6 +47,7 @@ func cmdStore(c *call) error {
 		return s.tooMany()
 	}
 	uids = c.applyMessageLimit(uids)
+
 	may := permanentFlags(s.box.rights)
 	mayNeedMore := change.Mode == commit.Set || change.Flags&^may != 0 || len(change.Keywords) > 0
 	if may != mailstore.AllFlags && mayNeedMore {
@@ -58,6 +60,7 @@ func cmdStore(c *call) error {
 			return err
 		}
 	}
+
 	p := s.openPipeline()
 	if !st.Silent || change.UnchangedSince != nil {
 		p.willReport(uids)
@@ -76,19 +79,19 @@ func cmdStore(c *call) error {
 		// Send the flags despite .SILENT if they may include another session's change that
 		// would never be announced, or if the client has just received the old flags and
 		// would keep them (RFC 9051 section 6.4.6).
-		hush := !saidFlags && !s.box.saidFlags && res.ModSeq == before+mailstore.ModSeq(res.Steps)
-		return c.reportStored(uids, &res, st.Silent, hush, missing)
+		maySuppress := !saidFlags && !s.box.saidFlags && res.ModSeq == before+mailstore.ModSeq(res.Steps)
+		return c.reportStored(uids, &res, st.Silent, maySuppress, missing)
 	}
 	return nil
 }
 
-// reportStored sends the responses of a STORE. If silent and hush are set, the new flags are
+// reportStored sends the responses of a STORE. If silent and maySuppress are set, the new flags are
 // not sent.
-func (c *call) reportStored(uids mailstore.UIDSet, res *commit.StoreResult, silent, hush, missing bool) error {
+func (c *call) reportStored(uids mailstore.UIDSet, res *commit.StoreResult, silent, maySuppress, missing bool) error {
 	s := c.s
 	reported := announce{uid: c.isUIDCommand(), force: true, own: res.Changed, ownSeq: res.ModSeq}
 	var done []mailstore.UID
-	if silent && hush {
+	if silent && maySuppress {
 		reported.silent = res.Changed
 		reported.silentTo = res.ModSeq
 	} else if !silent {
@@ -152,7 +155,7 @@ func (c *call) reportOthers(uids mailstore.UIDSet, reported []mailstore.UID) err
 			return nil
 		}
 		if seq := cur.seq(m.UID); seq != 0 {
-			s.reportFlags(seq, m, c.isUIDCommand() || s.condst, false)
+			s.reportFlags(seq, m, c.isUIDCommand() || s.condStore, false)
 		}
 		return nil
 	})
@@ -189,7 +192,7 @@ func (c *call) copyMessages(move bool) error {
 		// All or nothing (RFC 9051 section 6.4.7).
 		return no(codeExpungeIssued, "Some of the messages were expunged meanwhile")
 	}
-	if need := mailstore.RightDeleted | mailstore.RightExpunge; move && !s.box.rights.Has(need) {
+	if move && !s.box.rights.Has(mailstore.RightDeleted|mailstore.RightExpunge) {
 		return mailstore.ErrNotPermitted
 	}
 	if s.isShared(s.box.owner) {
@@ -212,32 +215,40 @@ func (c *call) copyMessages(move bool) error {
 	if target.owner.ID() != s.box.owner.ID() {
 		return c.copyAcross(uids, &target, move)
 	}
+
 	p := s.openPipeline()
 	p.copies = p.copies || !move
 	copied := p.batch.Copy(s.box.owner, s.box.id, uids, s.toDestination(&target), move)
 	c.finish = func() error {
 		done, err := copied(c.ctx)
-		if len(done.Source) > 0 && (move || done.Mailbox == s.box.id) {
-			s.recordOwnChange(done.ModSeq)
-		}
-		if move {
-			c.reportMoved(&done, &target)
-		}
-		if err != nil {
-			s.stale = true
-			return s.explainMissingMailbox(err)
-		}
-		if done.Mailbox == s.box.id {
-			s.notify.recordOwnMessages(done.Dest)
-		}
-		switch {
-		case len(done.Source) == 0:
-		case move:
-			return c.reportExpunged()
-		default:
-			c.code = copyUID(&done, &target)
-		}
-		return nil
+		return c.finishCopy(&done, err, &target, move)
+	}
+	return nil
+}
+
+// finishCopy reports the outcome of a COPY or MOVE within one account. done holds what was
+// committed, also if err is set.
+func (c *call) finishCopy(done *commit.Copied, err error, target *found, move bool) error {
+	s := c.s
+	if len(done.Source) > 0 && (move || done.Mailbox == s.box.id) {
+		s.recordOwnChange(done.ModSeq)
+	}
+	if move {
+		c.reportMoved(done, target)
+	}
+	if err != nil {
+		s.stale = true
+		return s.explainMissingMailbox(err)
+	}
+	if done.Mailbox == s.box.id {
+		s.notify.recordOwnMessages(done.Dest)
+	}
+	switch {
+	case len(done.Source) == 0:
+	case move:
+		return c.reportExpunged()
+	default:
+		c.code = copyUID(done, target)
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ type command struct {
 	// just sent its whole state.
 	quiet bool
 	// apart is set for one-time commands that need a deep stack before a long idle
-	// period. See the function apart.
+	// period. See runOnNewGoroutine.
 	apart bool
 	// pipelined is set for commands that may start while earlier ones are deferred. fetches
 	// is set for FETCH.
@@ -119,7 +119,8 @@ func (s *clientSession) findCommand(name string) (*command, error) {
 	// The request to disconnect may not have reached this node, and is not for other users (H2).
 	if s.account != nil && isClosed(s.account) {
 		return nil, errKicked
-	} else if s.box != nil && s.isShared(s.box.owner) && isClosed(s.box.owner) {
+	}
+	if s.box != nil && s.isShared(s.box.owner) && isClosed(s.box.owner) {
 		return nil, errBoxGone
 	}
 	c, ok := commands[name]

@@ -36,8 +36,8 @@ func cmdThread(c *call) error {
 		return err
 	}
 	err = readThreads(ctx, f, &p, r.found, how.Links)
-	if serr := stop(); serr != nil {
-		return serr
+	if stopErr := stop(); stopErr != nil {
+		return stopErr
 	}
 	if err != nil {
 		return err
@@ -98,9 +98,13 @@ func readThreads(ctx context.Context, f *threading.Forest, p *keyPass, uids []ma
 		return collate.Append(dst, base[:min(len(base), maxSortText)]), nil
 	}
 	var refs [256]uint64
-	var grown error
+	var reserveErr error
 	p.take = func(u mailstore.UID, key []byte) {
-		m := threading.Message{Date: be.BigEndian.Uint64(key), Reply: key[8] == 1, ID: be.BigEndian.Uint64(key[9:])}
+		m := threading.Message{
+			Date:  be.BigEndian.Uint64(key),
+			Reply: key[8] == 1,
+			ID:    be.BigEndian.Uint64(key[9:]),
+		}
 		n := int(key[17])
 		key = key[18:]
 		for i := range n {
@@ -109,12 +113,12 @@ func readThreads(ctx context.Context, f *threading.Forest, p *keyPass, uids []ma
 		m.UID, m.Subject = u, key[8*n:]
 		before := f.Len()
 		f.Add(m, refs[:n])
-		if more := f.Len() - before - 1; more > 0 && grown == nil {
-			grown = p.reserveMemory(more * threading.NodeSize)
+		if more := f.Len() - before - 1; more > 0 && reserveErr == nil {
+			reserveErr = p.reserveMemory(more * threading.NodeSize)
 		}
 	}
 	if err := p.readKeys(ctx, uids); err != nil {
 		return err
 	}
-	return grown
+	return reserveErr
 }

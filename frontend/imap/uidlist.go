@@ -31,6 +31,7 @@ func newUIDList(runs mailstore.UIDSet) uidList {
 	return l
 }
 
+// end returns the sequence number that follows run i.
 func (l *uidList) end(i int) uint32 {
 	if i+1 < len(l.runs) {
 		return l.runs[i+1].seq
@@ -152,6 +153,7 @@ type cursor struct {
 	i    int
 }
 
+// seq returns the sequence number of a UID, or 0 if it is not in the list.
 func (c *cursor) seq(u mailstore.UID) uint32 {
 	runs := c.list.runs
 	if c.i+1 < len(runs) && runs[c.i+1].uid <= u {

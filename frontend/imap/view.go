@@ -125,7 +125,8 @@ func (s *clientSession) recordEvents(evs []mailstore.Event) {
 		// An event without a mailbox is about the list of mailboxes: this one
 		// may be gone.
 		coversAccount := ev.Group == a.Group() && (ev.Account == 0 || ev.Account == a.ID())
-		if (ev.Reset && coversAccount) || ev.Mailbox == s.box.id || ev.Mailbox == 0 {
+		coversMailbox := ev.Mailbox == s.box.id || ev.Mailbox == 0
+		if (ev.Reset && coversAccount) || coversMailbox {
 			s.stale = true
 			s.reset = s.reset || ev.Reset
 		}
@@ -159,7 +160,8 @@ func (s *clientSession) announceChanges(o announce) error {
 			}
 			return err
 		}
-		s.reset, b.account = false, n.account
+		s.reset = false
+		b.account = n.account
 		if len(b.gone) == 0 {
 			b.goneFrom = b.modseq
 		}
@@ -171,6 +173,12 @@ func (s *clientSession) announceChanges(o announce) error {
 	if o.expunge {
 		s.reportGone()
 	}
+	return s.reportNews(&n, &o)
+}
+
+// reportNews announces new keywords, new messages and changed flags, and advances the view.
+func (s *clientSession) reportNews(n *news, o *announce) error {
+	b := s.box
 	ch := &n.Changes
 	if ch.HighestModSeq == 0 {
 		return nil
@@ -211,7 +219,7 @@ func (s *clientSession) announceChanges(o announce) error {
 		b.recordUnannounced(modseq)
 		changed = nil
 	}
-	s.reportChangedFlags(changed, &o)
+	s.reportChangedFlags(changed, o)
 	return s.reportUpdates(first)
 }
 
@@ -225,16 +233,16 @@ func (s *clientSession) reportChangedFlags(changed []mailstore.Message, o *annou
 		for len(silent) > 0 && silent[0] < m.UID {
 			silent = silent[1:]
 		}
-		hush := len(silent) > 0 && silent[0] == m.UID && m.ModSeq <= o.silentTo
+		isSilent := len(silent) > 0 && silent[0] == m.UID && m.ModSeq <= o.silentTo
 		seq := cur.seq(m.UID)
-		if seq == 0 || b.isGone(m.UID) || (hush && !s.condst) {
+		if seq == 0 || b.isGone(m.UID) || (isSilent && !s.condStore) {
 			continue
 		}
 		for len(own) > 0 && own[0] < m.UID {
 			own = own[1:]
 		}
 		asked := len(own) > 0 && own[0] == m.UID
-		s.reportFlags(seq, m, o.uid || s.condst || !asked, hush) // RFC 9051 section 7.5.2, RFC 5465 section 5.1
+		s.reportFlags(seq, m, o.uid || s.condStore || !asked, isSilent) // RFC 9051 section 7.5.2, RFC 5465 section 5.1
 		if o.onSent != nil {
 			o.onSent(m.UID)
 		}
@@ -279,27 +287,15 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 		// is gone.
 		return n, errBoxGone
 	}
-	if s.onlyOwn(o, n.account) {
-		n.HighestModSeq, n.UIDNext = o.ownSeq, b.next
-		n.Messages = make([]mailstore.Message, 0, len(o.own))
-		own := mailstore.UIDSetOf(o.own)
-		err = v.Messages(b.id, own, func(m *mailstore.Message) error {
-			if m.ModSeq == o.ownSeq {
-				n.Messages = append(n.Messages, *m)
-			}
-			return nil
-		})
-	} else if b.limited {
-		n.Changes, err = v.ChangesUpTo(b.id, b.modseq, b.ownUpTo, b.next)
-	} else {
-		n.Changes, err = v.Changes(b.id, b.modseq)
-	}
+
+	err = s.readChanges(v, o, &n)
 	if err != nil {
 		return n, err
 	}
 	if n.Reset {
 		return n, errBoxGone
 	}
+
 	if s.reset {
 		box, err := v.Mailbox(b.id)
 		if err != nil {
@@ -315,6 +311,7 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 		}
 		n.Vanished = missing
 	}
+
 	changed := rights != b.rights
 	b.rights = rights
 	for i := range n.Messages {
@@ -324,6 +321,27 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 		n.keywords, err = s.keywordsOf(v, b.id)
 	}
 	return n, err
+}
+
+// readChanges fills in n.Changes. It reads no more rows than it must.
+func (s *clientSession) readChanges(v *lookup.View, o *announce, n *news) (err error) {
+	b := s.box
+	if s.onlyOwn(o, n.account) {
+		n.HighestModSeq, n.UIDNext = o.ownSeq, b.next
+		n.Messages = make([]mailstore.Message, 0, len(o.own))
+		own := mailstore.UIDSetOf(o.own)
+		err = v.Messages(b.id, own, func(m *mailstore.Message) error {
+			if m.ModSeq == o.ownSeq {
+				n.Messages = append(n.Messages, *m)
+			}
+			return nil
+		})
+	} else if b.limited {
+		n.Changes, err = v.ChangesUpTo(b.id, b.modseq, b.ownUpTo, b.next)
+	} else {
+		n.Changes, err = v.Changes(b.id, b.modseq)
+	}
+	return err
 }
 
 // keywordsOf returns the keywords to announce for a mailbox.
@@ -389,7 +407,7 @@ func (s *clientSession) reportFlags(seq uint32, m *mailstore.Message, uid, modse
 		out = append(out, ')')
 		s.box.saidFlags = true
 	}
-	if s.condst {
+	if s.condStore {
 		if !modseqOnly {
 			out = append(out, ' ')
 		}

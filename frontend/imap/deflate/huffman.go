@@ -143,7 +143,13 @@ func buildTables(dst []entry, lens []uint8, meaning []entry, root uint) ([]entry
 	default:
 		return dst, false
 	}
-	// The longest code for each prefix.
+	return fillTables(dst, lens, meaning, root, next, longest), true
+}
+
+// fillTables enters each symbol into the first table in dst, or into a second table that it
+// appends. next holds the first code of each length, and longest is the greatest length.
+func fillTables(dst []entry, lens []uint8, meaning []entry, root uint, next [maxCode + 2]uint, longest int) []entry {
+	// long holds the length of the longest code with each prefix.
 	var long [1 << litRoot]uint8
 	if uint(longest) > root {
 		codes := next
@@ -181,11 +187,13 @@ func buildTables(dst []entry, lens []uint8, meaning []entry, root uint) ([]entry
 			link = &dst[reverseBits(first, root)]
 		}
 		second := dst[link.value():][:1<<more]
-		for i := reverseBits(c&(1<<(uint(n)-root)-1), uint(n)-root); i < 1<<more; i += 1 << (uint(n) - root) {
+		restBits := uint(n) - root
+		rest := c & (1<<restBits - 1)
+		for i := reverseBits(rest, restBits); i < 1<<more; i += 1 << restBits {
 			second[i] = e
 		}
 	}
-	return dst, true
+	return dst
 }
 
 // reverseBits turns the first bit of a code into the lowest, as codes are packed.

@@ -97,9 +97,12 @@ func (z *Inflater) takeBits(bits uint) int {
 	return int(v)
 }
 
-// clenOrder is of RFC 1951 section 3.2.7.
+// clenOrder is the order in which a block lists the lengths of its code-length code (RFC 1951
+// section 3.2.7).
 var clenOrder = [19]uint8{16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15}
 
+// inflate runs the steps until it needs more input or more room. n counts the bytes written to
+// dst, and m those read from src.
 func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 	for {
 		switch z.step {
@@ -111,21 +114,8 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 			if !z.needBits(3, src, &m) {
 				return n, m, nil
 			}
-			z.final = z.takeBits(1) == 1
-			switch z.takeBits(2) {
-			case 0:
-				z.takeBits(z.nbits & 7)
-				z.step = stepStoredLen
-			case 1:
-				t := fixed()
-				z.lit = t.lit
-				z.dst = t.dst
-				z.step = stepSymbols
-			case 2:
-				z.own = tablePool.Get().(*tables)
-				z.step = stepTable
-			default:
-				return n, m, corruptError("no such block type")
+			if err := z.beginBlock(); err != nil {
+				return n, m, err
 			}
 		case stepStoredLen:
 			if !z.needBits(32, src, &m) {
@@ -156,16 +146,9 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 			if !z.needBits(14, src, &m) {
 				return n, m, nil
 			}
-			// These are HLIT, HDIST and HCLEN of RFC 1951 section 3.2.7.
-			z.nlit = z.takeBits(5) + 257
-			z.ndst = z.takeBits(5) + 1
-			z.nlen = z.takeBits(4) + 4
-			z.at = 0
-			if z.nlit > maxLit || z.ndst > maxDst {
-				return n, m, corruptError("too many codes")
+			if err := z.takeCodeCounts(); err != nil {
+				return n, m, err
 			}
-			clear(z.clens[:])
-			z.step = stepCodeLens
 		case stepCodeLens:
 			for z.at < z.nlen {
 				if !z.needBits(3, src, &m) {
@@ -220,6 +203,42 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 			return n, m, io.EOF
 		}
 	}
+}
+
+// takeCodeCounts takes the 14 bits that begin a block with dynamic codes.
+func (z *Inflater) takeCodeCounts() error {
+	// These are HLIT, HDIST and HCLEN of RFC 1951 section 3.2.7.
+	z.nlit = z.takeBits(5) + 257
+	z.ndst = z.takeBits(5) + 1
+	z.nlen = z.takeBits(4) + 4
+	z.at = 0
+	if z.nlit > maxLit || z.ndst > maxDst {
+		return corruptError("too many codes")
+	}
+	clear(z.clens[:])
+	z.step = stepCodeLens
+	return nil
+}
+
+// beginBlock takes the three bits of a block header, and chooses the next step.
+func (z *Inflater) beginBlock() error {
+	z.final = z.takeBits(1) == 1
+	switch z.takeBits(2) {
+	case 0:
+		z.takeBits(z.nbits & 7)
+		z.step = stepStoredLen
+	case 1:
+		t := fixed()
+		z.lit = t.lit
+		z.dst = t.dst
+		z.step = stepSymbols
+	case 2:
+		z.own = tablePool.Get().(*tables)
+		z.step = stepTable
+	default:
+		return corruptError("no such block type")
+	}
+	return nil
 }
 
 // readCodeLengths reads the code lengths of a block.

@@ -53,7 +53,7 @@ func (s *Scanner) Append() (a Append) {
 // number, and an Append of one message.
 func (s *Scanner) Replace() (what NumSet, a Append) {
 	s.SP()
-	what = s.oneNumber()
+	what = s.readOneNumber()
 	s.SP()
 	a.Mailbox = s.Mailbox()
 	s.SP()
@@ -62,9 +62,9 @@ func (s *Scanner) Replace() (what NumSet, a Append) {
 	return what, a
 }
 
-// oneNumber reads a seq-number.
-func (s *Scanner) oneNumber() NumSet {
-	n := s.seqNumber()
+// readOneNumber reads a seq-number.
+func (s *Scanner) readOneNumber() NumSet {
+	n := s.readSeqNumber()
 	return NumSet{Ranges: []NumRange{{n, n}}}
 }
 
@@ -79,7 +79,7 @@ func (s *Scanner) AppendSoFar() (mailbox string, message int, err error) {
 // ReplaceSoFar is AppendSoFar for REPLACE.
 func (s *Scanner) ReplaceSoFar() (what NumSet, mailbox string, message int, err error) {
 	s.SP()
-	what = s.oneNumber()
+	what = s.readOneNumber()
 	s.SP()
 	mailbox, message, err = s.appendSoFar()
 	return what, mailbox, message, err

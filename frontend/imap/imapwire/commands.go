@@ -72,24 +72,7 @@ func (s *Scanner) ListArgs() (l List) {
 	s.SP()
 	if s.Peek('(') {
 		l.Extended = true
-		s.List(func() {
-			switch s.Word() {
-			case "SUBSCRIBED":
-				l.Subscribed = true
-			case "REMOTE":
-				l.Remote = true
-			case "RECURSIVEMATCH":
-				l.RecursiveMatch = true
-			case "SPECIAL-USE":
-				l.SpecialUse = true
-			default:
-				s.Fail("unknown list selection option")
-			}
-		})
-		if l.RecursiveMatch && !l.Subscribed {
-			// RFC 5258 section 3.1.
-			s.Fail("RECURSIVEMATCH needs another selection option")
-		}
+		l.readSelectionOptions(s)
 		s.SP()
 	}
 	l.Reference = s.ListReference()
@@ -119,6 +102,12 @@ func (s *Scanner) ListArgs() (l List) {
 	}
 	l.Extended = true
 	s.SP()
+	l.readReturnOptions(s)
+	return l
+}
+
+// readReturnOptions reads the options that follow RETURN.
+func (l *List) readReturnOptions(s *Scanner) {
 	s.List(func() {
 		switch s.Word() {
 		case "SUBSCRIBED":
@@ -129,7 +118,7 @@ func (s *Scanner) ListArgs() (l List) {
 			l.ReturnSpecialUse = true
 		case "STATUS":
 			s.SP()
-			l.Status = s.statusItems()
+			l.Status = s.readStatusItems()
 		case "MYRIGHTS":
 			l.Rights = true
 		case "METADATA":
@@ -139,7 +128,28 @@ func (s *Scanner) ListArgs() (l List) {
 			s.Fail("unknown list return option")
 		}
 	})
-	return l
+}
+
+// readSelectionOptions reads the options that precede the reference.
+func (l *List) readSelectionOptions(s *Scanner) {
+	s.List(func() {
+		switch s.Word() {
+		case "SUBSCRIBED":
+			l.Subscribed = true
+		case "REMOTE":
+			l.Remote = true
+		case "RECURSIVEMATCH":
+			l.RecursiveMatch = true
+		case "SPECIAL-USE":
+			l.SpecialUse = true
+		default:
+			s.Fail("unknown list selection option")
+		}
+	})
+	if l.RecursiveMatch && !l.Subscribed {
+		// RFC 5258 section 3.1.
+		s.Fail("RECURSIVEMATCH needs another selection option")
+	}
 }
 
 // StatusItem is one thing STATUS asks for.
@@ -174,7 +184,7 @@ var statusWords = map[string]StatusItem{
 	"DELETED-STORAGE": StatusDeletedStorage,
 }
 
-func (s *Scanner) statusItems() (items []StatusItem) {
+func (s *Scanner) readStatusItems() (items []StatusItem) {
 	s.List(func() {
 		it, ok := statusWords[s.Word()]
 		if !ok {
@@ -196,7 +206,7 @@ func (s *Scanner) Status() (mailbox string, items []StatusItem) {
 	s.SP()
 	mailbox = s.Mailbox()
 	s.SP()
-	return mailbox, s.statusItems()
+	return mailbox, s.readStatusItems()
 }
 
 // Create reads the arguments of CREATE.

@@ -49,7 +49,7 @@ func (q *MultiSearch) readSources(s *Scanner) {
 		case 0:
 			s.Fail("unknown source")
 		case NotifySubtree, NotifySubtreeOne, NotifyMailboxes:
-			src.Mailboxes = s.oneOrMore()
+			src.Mailboxes = s.readMailboxes()
 		}
 		q.Sources = append(q.Sources, src)
 		names += len(src.Mailboxes)

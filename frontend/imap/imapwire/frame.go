@@ -210,7 +210,8 @@ func (rd *Reader) fill() error {
 
 // ReadAhead fills the buffer from readArrived, until that returns no bytes.
 func (rd *Reader) ReadAhead(readArrived func(p []byte) int) {
-	rd.w, rd.r = copy(rd.buf, rd.buf[rd.r:rd.w]), 0
+	rd.w = copy(rd.buf, rd.buf[rd.r:rd.w])
+	rd.r = 0
 	for rd.err == nil && rd.w < readBuffer {
 		rd.growBuffer()
 		n := readArrived(rd.buf[rd.w:])
@@ -329,10 +330,12 @@ func (rd *Reader) HasLine() bool {
 	return bytes.IndexByte(rd.buf[rd.r:rd.w], '\n') >= 0
 }
 
+// tailLength is how many bytes are kept of a skipped line, to find the announcement of a literal.
+const tailLength = 32
+
 // skipLine discards the rest of a line and returns its last bytes, in which a literal
 // would be announced.
 func (rd *Reader) skipLine(tail []byte, drain *int64) ([]byte, error) {
-	const keep = 32
 	for {
 		if rd.r == rd.w {
 			if err := rd.fill(); err != nil {
@@ -350,7 +353,7 @@ func (rd *Reader) skipLine(tail []byte, drain *int64) ([]byte, error) {
 			return nil, ErrTooMuch
 		}
 		tail = append(tail, b...)
-		if n := len(tail) - keep; n > 0 {
+		if n := len(tail) - tailLength; n > 0 {
 			tail = append(tail[:0], tail[n:]...)
 		}
 		if i >= 0 {
@@ -429,7 +432,7 @@ func (rd *Reader) ReadFrame(f *Frame, policy LiteralPolicy) error {
 			}
 			if !whole {
 				refused = syntaxError("command line too long")
-				tail = append(tail[:0], f.Text[max(start, len(f.Text)-32):]...)
+				tail = append(tail[:0], f.Text[max(start, len(f.Text)-tailLength):]...)
 			}
 			if first {
 				f.parseHead()
@@ -446,6 +449,7 @@ func (rd *Reader) ReadFrame(f *Frame, policy LiteralPolicy) error {
 			}
 			line = tail
 		}
+
 		l, ok := trailingLiteral(line)
 		if !ok {
 			if refused != nil {
@@ -474,23 +478,31 @@ func (rd *Reader) ReadFrame(f *Frame, policy LiteralPolicy) error {
 				return err
 			}
 		}
-		for have := 0; ; {
-			if err := rd.readFull(l.Data[have:]); err != nil {
-				return err
-			}
-			have = len(l.Data)
-			if int64(have) == l.Size {
-				f.Literals = append(f.Literals, l)
-				break
-			}
-			l.Data, refused = l.Grow(l.Data)
-			if refused != nil {
-				clear(f.Literals) // their memory is not held while the rest is skipped
-				if err := rd.skip(l.Size-int64(have), &drain); err != nil {
-					return err
-				}
-				break
-			}
+		var err error
+		refused, err = rd.readLiteral(f, &l, &drain)
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// readLiteral reads the bytes of an admitted literal and adds it to f. If its buffer cannot grow,
+// it skips the rest and returns the reason as refused. err is a failure of the connection.
+func (rd *Reader) readLiteral(f *Frame, l *Literal, drain *int64) (refused, err error) {
+	have := 0
+	for {
+		if err := rd.readFull(l.Data[have:]); err != nil {
+			return nil, err
+		}
+		have = len(l.Data)
+		if int64(have) == l.Size {
+			f.Literals = append(f.Literals, *l)
+			return nil, nil
+		}
+		l.Data, refused = l.Grow(l.Data)
+		if refused != nil {
+			clear(f.Literals) // their memory is not held while the rest is skipped
+			return refused, rd.skip(l.Size-int64(have), drain)
 		}
 	}
 }

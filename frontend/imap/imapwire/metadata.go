@@ -24,7 +24,7 @@ func (s *Scanner) GetMetadata() (g GetMetadata) {
 	s.SP()
 	options := s.Peek('(')
 	if options {
-		s.metadataOptions(&g)
+		s.readMetadataOptions(&g)
 		s.SP()
 	}
 	g.Mailbox = s.Mailbox()
@@ -35,7 +35,7 @@ func (s *Scanner) GetMetadata() (g GetMetadata) {
 		w := s.PeekWord()
 		s.pos = at
 		if w == "MAXSIZE" || w == "DEPTH" {
-			s.metadataOptions(&g)
+			s.readMetadataOptions(&g)
 			s.SP()
 		}
 	}
@@ -43,7 +43,7 @@ func (s *Scanner) GetMetadata() (g GetMetadata) {
 	return g
 }
 
-func (s *Scanner) metadataOptions(g *GetMetadata) {
+func (s *Scanner) readMetadataOptions(g *GetMetadata) {
 	seen := map[string]bool{}
 	s.List(func() {
 		w := s.Word()

@@ -76,7 +76,7 @@ func (s *Scanner) Notify() (n Notify) {
 	}
 	names, selected := 0, false
 	for s.ok() {
-		g := s.notifyGroup(&n)
+		g := s.readNotifyGroup(&n)
 		names += len(g.Mailboxes)
 		if names > maxNotifyNames || len(n.Groups) >= maxNotifyGroups {
 			s.Fail("too many mailboxes or event groups")
@@ -104,18 +104,18 @@ var notifyFilters = map[string]NotifyFilter{
 	"SUBSCRIBED": NotifySubscribed, "SUBTREE": NotifySubtree, "MAILBOXES": NotifyMailboxes,
 }
 
-func (s *Scanner) notifyGroup(n *Notify) (g NotifyGroup) {
+func (s *Scanner) readNotifyGroup(n *Notify) (g NotifyGroup) {
 	s.Need('(')
 	g.Filter = notifyFilters[s.Word()]
 	switch g.Filter {
 	case 0:
 		s.Fail("unknown mailbox filter")
 	case NotifySubtree, NotifyMailboxes:
-		g.Mailboxes = s.oneOrMore()
+		g.Mailboxes = s.readMailboxes()
 	}
 	s.SP()
 	if s.Peek('(') {
-		s.notifyEvents(n, &g)
+		s.readNotifyEvents(n, &g)
 	} else if s.Word() != "NONE" {
 		s.Fail("expected events or NONE")
 	}
@@ -123,9 +123,9 @@ func (s *Scanner) notifyGroup(n *Notify) (g NotifyGroup) {
 	return g
 }
 
-// oneOrMore reads a mailbox or a list of them, after a space (RFC 5465 section
+// readMailboxes reads a mailbox or a list of them, after a space (RFC 5465 section
 // 8).
-func (s *Scanner) oneOrMore() (names []string) {
+func (s *Scanner) readMailboxes() (names []string) {
 	s.SP()
 	if !s.Peek('(') {
 		return []string{s.Mailbox()}
@@ -142,9 +142,9 @@ func (s *Scanner) oneOrMore() (names []string) {
 	return names
 }
 
-// notifyEvents reads the events of a group. RFC 5465 section 5 requires MessageNew
+// readNotifyEvents reads the events of a group. RFC 5465 section 5 requires MessageNew
 // and MessageExpunge together, and both with FlagChange, but clients send each alone.
-func (s *Scanner) notifyEvents(n *Notify, g *NotifyGroup) {
+func (s *Scanner) readNotifyEvents(n *Notify, g *NotifyGroup) {
 	var unknown bool
 	count := 0
 	s.List(func() {
@@ -155,7 +155,7 @@ func (s *Scanner) notifyEvents(n *Notify, g *NotifyGroup) {
 		switch s.Word() {
 		case "MESSAGENEW":
 			g.Events |= NotifyMessages
-			g.Atts = s.newAtts()
+			g.Atts = s.readNewMessageItems()
 		case "MESSAGEEXPUNGE":
 			g.Events |= NotifyMessages
 		case "FLAGCHANGE":
@@ -185,9 +185,9 @@ func (s *Scanner) notifyEvents(n *Notify, g *NotifyGroup) {
 	n.Unknown = n.Unknown || unknown
 }
 
-// newAtts reads the optional fetch items for new messages. RFC 5465 section 8 puts a
+// readNewMessageItems reads the optional fetch items for new messages. RFC 5465 section 8 puts a
 // space before them in NOTIFY; after UPDATE, only its example has one.
-func (s *Scanner) newAtts() []FetchAtt {
+func (s *Scanner) readNewMessageItems() []FetchAtt {
 	at := s.pos
 	s.Take(' ')
 	if !s.Peek('(') {

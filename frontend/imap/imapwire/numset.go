@@ -1,6 +1,7 @@
 package imapwire
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 )
@@ -34,10 +35,10 @@ func (s *Scanner) NumSet() NumSet {
 	}
 	var set NumSet
 	for s.ok() {
-		r := NumRange{First: s.seqNumber()}
+		r := NumRange{First: s.readSeqNumber()}
 		r.Last = r.First
 		if s.Take(':') {
-			r.Last = s.seqNumber()
+			r.Last = s.readSeqNumber()
 		}
 		// Clients send long lists of single numbers: neighbours are merged as
 		// they come.
@@ -53,7 +54,7 @@ func (s *Scanner) NumSet() NumSet {
 	return set
 }
 
-func (s *Scanner) seqNumber() uint32 {
+func (s *Scanner) readSeqNumber() uint32 {
 	if s.Take('*') {
 		return Star
 	}
@@ -86,14 +87,7 @@ func (n NumSet) Resolve(most uint32) []NumRange {
 }
 
 func mergeRanges(rs []NumRange) []NumRange {
-	slices.SortFunc(rs, func(a, b NumRange) int {
-		if a.First < b.First {
-			return -1
-		} else if a.First > b.First {
-			return 1
-		}
-		return 0
-	})
+	slices.SortFunc(rs, func(a, b NumRange) int { return cmp.Compare(a.First, b.First) })
 	out := rs[:0]
 	for _, r := range rs {
 		if k := len(out) - 1; k >= 0 && (out[k].Last == 1<<32-1 || r.First <= out[k].Last+1) {

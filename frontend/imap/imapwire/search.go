@@ -217,8 +217,8 @@ func uidBefore(s *Scanner, k *SearchKey) {
 	}
 }
 
-// returnOptions reads the options of an extended search, if present.
-func (q *Search) returnOptions(s *Scanner) {
+// readReturnOptions reads the options of an extended search, if present.
+func (q *Search) readReturnOptions(s *Scanner) {
 	if s.PeekWord() != "RETURN" {
 		return
 	}
@@ -239,7 +239,7 @@ func (q *Search) returnOptions(s *Scanner) {
 		q.Return |= bit
 		q.Relevancy = q.Relevancy || bit == ReturnRelevancy
 		if bit == ReturnUpdate {
-			q.UpdateAtts = s.newAtts() // RFC 5465 section 7
+			q.UpdateAtts = s.readNewMessageItems() // RFC 5465 section 7
 		}
 		if bit == ReturnPartial {
 			s.SP()
@@ -265,7 +265,7 @@ func (s *Scanner) Search() (q Search) {
 }
 
 func (q *Search) readArguments(s *Scanner) {
-	q.returnOptions(s)
+	q.readReturnOptions(s)
 	if s.PeekWord() == "CHARSET" {
 		s.Atom()
 		s.SP()
@@ -277,7 +277,7 @@ func (q *Search) readArguments(s *Scanner) {
 
 // readKeys reads the search keys to the end of the command.
 func (q *Search) readKeys(s *Scanner) {
-	q.Key = s.searchKeys(q, func() bool {
+	q.Key = s.readSearchKeys(q, func() bool {
 		// A trailing space is harmless.
 		if !s.Peek(' ') {
 			return false
@@ -290,16 +290,16 @@ func (q *Search) readKeys(s *Scanner) {
 	}
 }
 
-// searchKeys reads one or more keys that must all match. more consumes the separator
+// readSearchKeys reads one or more keys that must all match. more consumes the separator
 // and reports whether another key follows.
-func (s *Scanner) searchKeys(q *Search, more func() bool) SearchKey {
-	first := s.searchKey(q)
+func (s *Scanner) readSearchKeys(q *Search, more func() bool) SearchKey {
+	first := s.readSearchKey(q)
 	if !s.ok() || !more() {
 		return first
 	}
 	and := SearchKey{Op: SearchAnd, Kids: []SearchKey{first}}
 	for s.ok() {
-		and.Kids = append(and.Kids, s.searchKey(q))
+		and.Kids = append(and.Kids, s.readSearchKey(q))
 		if !more() {
 			break
 		}
@@ -307,7 +307,7 @@ func (s *Scanner) searchKeys(q *Search, more func() bool) SearchKey {
 	return and
 }
 
-func (s *Scanner) searchKey(q *Search) SearchKey {
+func (s *Scanner) readSearchKey(q *Search) SearchKey {
 	if !s.enterNesting() {
 		return SearchKey{}
 	}
@@ -318,7 +318,7 @@ func (s *Scanner) searchKey(q *Search) SearchKey {
 		return SearchKey{}
 	}
 	if s.Take('(') {
-		k := s.searchKeys(q, func() bool {
+		k := s.readSearchKeys(q, func() bool {
 			if !s.Peek(' ') {
 				return false
 			}
@@ -350,16 +350,16 @@ func (s *Scanner) searchKey(q *Search) SearchKey {
 	switch word {
 	case "NOT":
 		s.SP()
-		return not(s.searchKey(q))
+		return not(s.readSearchKey(q))
 	case "FUZZY":
 		s.SP()
 		q.Fuzzy = true
-		return SearchKey{Op: SearchFuzzy, Kids: []SearchKey{s.searchKey(q)}}
+		return SearchKey{Op: SearchFuzzy, Kids: []SearchKey{s.readSearchKey(q)}}
 	case "OR":
 		s.SP()
-		a := s.searchKey(q)
+		a := s.readSearchKey(q)
 		s.SP()
-		return SearchKey{Op: SearchOr, Kids: []SearchKey{a, s.searchKey(q)}}
+		return SearchKey{Op: SearchOr, Kids: []SearchKey{a, s.readSearchKey(q)}}
 	case "UNKEYWORD":
 		s.SP()
 		return not(SearchKey{Op: SearchFlag, Text: s.Atom()})
@@ -371,23 +371,28 @@ func (s *Scanner) searchKey(q *Search) SearchKey {
 		return k
 	case "MODSEQ":
 		s.SP()
-		if s.Peek('"') {
-			// RFC 7162 section 3.1.5: an entry name and type may come first;
-			// flags share one MODSEQ here, so they change nothing.
-			s.Octets()
-			s.SP()
-			switch s.Word() {
-			case "ALL", "PRIV", "SHARED":
-			default:
-				s.Fail("malformed MODSEQ search key")
-			}
-			s.SP()
-		}
+		s.skipModSeqEntry()
 		q.ModSeq = true
 		return SearchKey{Op: SearchModSeq, Number: s.Number64()}
 	}
 	s.Fail("unknown search key")
 	return SearchKey{}
+}
+
+// skipModSeqEntry skips the optional arguments of the MODSEQ search key.
+func (s *Scanner) skipModSeqEntry() {
+	if s.Peek('"') {
+		// RFC 7162 section 3.1.5: an entry name and type may come first;
+		// flags share one MODSEQ here, so they change nothing.
+		s.Octets()
+		s.SP()
+		switch s.Word() {
+		case "ALL", "PRIV", "SHARED":
+		default:
+			s.Fail("malformed MODSEQ search key")
+		}
+		s.SP()
+	}
 }
 
 func hasFlag(f goimap.Flag) SearchKey { return SearchKey{Op: SearchFlag, Text: string(f)} }

@@ -60,7 +60,7 @@ func (s *Scanner) readQResync() *QResync {
 	if s.Peek(' ') {
 		s.SP()
 		if !s.Peek('(') {
-			q.Known = NumSet{Ranges: s.plainSet()}.Resolve(0)
+			q.Known = NumSet{Ranges: s.readPlainSet()}.Resolve(0)
 			if s.Peek(' ') {
 				s.SP()
 				s.readSequenceMatch(q)
@@ -76,21 +76,21 @@ func (s *Scanner) readQResync() *QResync {
 // readSequenceMatch reads message sequence match data (RFC 7162 section 3.2.5.2).
 func (s *Scanner) readSequenceMatch(q *QResync) {
 	s.Need('(')
-	q.MatchSeqs = s.plainSet()
+	q.MatchSeqs = s.readPlainSet()
 	s.SP()
-	q.MatchUIDs = s.plainSet()
+	q.MatchUIDs = s.readPlainSet()
 	s.Need(')')
-	a, ok := isAscending(q.MatchSeqs)
-	b, ok2 := isAscending(q.MatchUIDs)
-	if !ok || !ok2 {
+	seqs, seqsAscend := isAscending(q.MatchSeqs)
+	uids, uidsAscend := isAscending(q.MatchUIDs)
+	if !seqsAscend || !uidsAscend {
 		s.Fail("match data must ascend")
-	} else if a != b {
+	} else if seqs != uids {
 		s.Fail("match data must pair")
 	}
 }
 
-// plainSet reads a set without "*" and "$".
-func (s *Scanner) plainSet() []NumRange {
+// readPlainSet reads a set without "*" and "$".
+func (s *Scanner) readPlainSet() []NumRange {
 	set := s.NumSet()
 	if set.Saved {
 		s.Fail("expected a number")

@@ -43,7 +43,7 @@ var sortKinds = map[string]SortKind{
 // lets result options come first).
 func (s *Scanner) Sort() (q Sort) {
 	s.SP()
-	q.returnOptions(s)
+	q.readReturnOptions(s)
 	s.List(func() {
 		var k SortKey
 		word := s.Word()

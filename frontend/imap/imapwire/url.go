@@ -19,7 +19,8 @@ type MessageURL struct {
 // an authorization (RFC 4467).
 func ParseMessageURL(url string) (u MessageURL, ok bool) {
 	// RFC 3986 section 4.2: a colon in the first segment ends a scheme.
-	if first, _, _ := strings.Cut(url, "/"); strings.HasPrefix(url, "//") || strings.Contains(first, ":") {
+	first, _, _ := strings.Cut(url, "/")
+	if strings.HasPrefix(url, "//") || strings.Contains(first, ":") {
 		return u, false
 	}
 	// The mailbox may have slashes of its own: it ends before "/;UID=".

@@ -188,7 +188,7 @@ func (f *Forest) threadByReferences() {
 	f.gatherRoots()
 	f.pruneDummies()
 	f.sortRoots()
-	f.bySubject()
+	f.mergeBySubject()
 	f.sortBelow()
 	f.sortRoots()
 }
@@ -347,8 +347,8 @@ func (f *Forest) isBetterTop(n, old int32) bool {
 	return f.nodes[n].uid == 0 || (f.nodes[old].reply && !f.nodes[n].reply)
 }
 
-// bySubject is step 5: threads with one base subject become one.
-func (f *Forest) bySubject() {
+// mergeBySubject is step 5: threads with one base subject become one.
+func (f *Forest) mergeBySubject() {
 	seed := maphash.MakeSeed()
 	table := make(map[uint64]int32)
 	key := func(n int32) (uint64, bool) {
@@ -367,7 +367,7 @@ func (f *Forest) bySubject() {
 			table[k] = n
 		}
 	}
-	// (C)
+	// (C) Merge the others into it.
 	gone := make(map[int32]bool)
 	moved := make(map[int32]int32) // maps a merged thread to its replacement
 	for _, n := range tops {
@@ -379,17 +379,17 @@ func (f *Forest) bySubject() {
 		if into == n {
 			continue
 		}
-		here := f.nodes[n].uid != 0
-		there := f.nodes[into].uid != 0
+		isDummy := f.nodes[n].uid == 0
+		intoDummy := f.nodes[into].uid == 0
 		switch {
-		case !here && !there:
+		case isDummy && intoDummy:
 			kids := slices.Clone(f.children(n))
 			f.nodes[n].child, f.nodes[n].last = none, none
 			for _, kid := range kids {
 				f.linkChild(kid, into)
 			}
 			gone[n] = true
-		case !there, f.nodes[n].reply && !f.nodes[into].reply:
+		case intoDummy, f.nodes[n].reply && !f.nodes[into].reply:
 			gone[n] = true
 			f.nodes[n].parent = none
 			f.linkChild(n, into)
@@ -415,9 +415,9 @@ func (f *Forest) bySubject() {
 	f.setKids(root, kept)
 }
 
-// orderedSubject implements ORDEREDSUBJECT (RFC 5256 section 3). It sorts messages
+// threadByOrderedSubject implements ORDEREDSUBJECT (RFC 5256 section 3). It sorts messages
 // with the same base subject by date and makes the first the parent of the rest.
-func (f *Forest) orderedSubject() {
+func (f *Forest) threadByOrderedSubject() {
 	order := make([]int32, 0, len(f.nodes))
 	for n := int32(1); n < int32(len(f.nodes)); n++ {
 		order = append(order, n)

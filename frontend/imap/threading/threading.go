@@ -20,7 +20,7 @@ type Algorithm struct {
 }
 
 var threadings = map[string]Algorithm{
-	"ORDEREDSUBJECT": {false, byFirst, (*Forest).orderedSubject},
+	"ORDEREDSUBJECT": {false, byFirst, (*Forest).threadByOrderedSubject},
 	"REFERENCES":     {true, byFirst, (*Forest).threadByReferences},
 	"REFS":           {true, byLatest, (*Forest).threadByRefs},
 }
