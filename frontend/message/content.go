@@ -215,23 +215,34 @@ func (p *Part) parseLanguage(v []byte) {
 
 // fromHeader fills in the part from its header. The first of duplicate fields wins.
 func (p *Part) fromHeader(header []byte) {
+	const (
+		seenType = 1 << iota
+		seenEncoding
+		seenDisposition
+		seenID
+		seenDescription
+		seenMD5
+		seenLanguage
+		seenLocation
+	)
 	var seen uint8
-	first := func(bit uint8) bool {
+	isFirst := func(bit uint8) bool {
 		ok := seen&bit == 0
 		seen |= bit
 		return ok
 	}
 	for f := range Fields(header) {
-		if len(f.Name) < 10 || lower(f.Name[0]) != 'c' || lower(f.Name[7]) != '-' {
+		// Skip most names that do not begin with "content-" cheaply.
+		if len(f.Name) < len("content-id") || lower(f.Name[0]) != 'c' || lower(f.Name[7]) != '-' {
 			continue
 		}
 		switch n := f.Name; {
 		case equalFold(n, "content-type"):
-			if first(1) {
+			if isFirst(seenType) {
 				p.parseType(f.Value)
 			}
 		case equalFold(n, "content-transfer-encoding"):
-			if first(2) {
+			if isFirst(seenEncoding) {
 				s := scanner{b: f.Value}
 				s.skipCFWS()
 				if t := s.readToken(";("); len(t) > 0 {
@@ -239,27 +250,27 @@ func (p *Part) fromHeader(header []byte) {
 				}
 			}
 		case equalFold(n, "content-disposition"):
-			if first(4) {
+			if isFirst(seenDisposition) {
 				p.parseDisposition(f.Value)
 			}
 		case equalFold(n, "content-id"):
-			if first(8) {
+			if isFirst(seenID) {
 				p.ID = Unfold(f.Value)
 			}
 		case equalFold(n, "content-description"):
-			if first(16) {
+			if isFirst(seenDescription) {
 				p.Description = Unfold(f.Value)
 			}
 		case equalFold(n, "content-md5"):
-			if first(32) {
+			if isFirst(seenMD5) {
 				p.MD5 = Unfold(f.Value)
 			}
 		case equalFold(n, "content-language"):
-			if first(64) {
+			if isFirst(seenLanguage) {
 				p.parseLanguage(f.Value)
 			}
 		case equalFold(n, "content-location"):
-			if first(128) {
+			if isFirst(seenLocation) {
 				p.Location = Unfold(f.Value)
 			}
 		}

@@ -10,12 +10,12 @@ import (
 // (name*0*), the result is name* and the other pieces are encoded too. Pieces after a
 // gap stay unchanged. params is copied only if it contains pieces.
 func joinParams(params []Param) []Param {
-	any := false
+	hasPieces := false
 	for i := range params {
 		_, n, _, ok := params[i].parsePieceName()
-		any = any || (ok && n == 0)
+		hasPieces = hasPieces || (ok && n == 0)
 	}
-	if !any {
+	if !hasPieces {
 		return params
 	}
 	out := append([]Param(nil), params...)

@@ -53,7 +53,8 @@ func DecodeWords(v []byte) []byte {
 		} else if !strings.EqualFold(name, charset) {
 			flush()
 		}
-		charset, raw = name, append(raw, text...)
+		charset = name
+		raw = append(raw, text...)
 		v = v[i+n:]
 		afterWord = true
 	}
@@ -87,7 +88,7 @@ func decodeWord(v []byte) (name string, raw []byte, n int) {
 	if !ok || bytes.Contains(text, []byte("=?")) {
 		return "", nil, 0
 	}
-	n = 2 + len(charset) + 1 + 2 + len(text) + 2
+	n = len("=?") + len(charset) + len("?Q?") + len(text) + len("?=")
 	switch enc {
 	case 'b':
 		clean := bytes.TrimRight(text, "= ")
@@ -98,24 +99,30 @@ func decodeWord(v []byte) (name string, raw []byte, n int) {
 		}
 		raw = raw[:m]
 	case 'q':
-		raw = make([]byte, 0, len(text))
-		for i := 0; i < len(text); i++ {
-			switch c := text[i]; {
-			case c == '_':
-				raw = append(raw, ' ')
-			case c == '=' && i+2 < len(text) && unhex(text[i+1]) < 16 && unhex(text[i+2]) < 16:
-				raw = append(raw, unhex(text[i+1])<<4|unhex(text[i+2]))
-				i += 2
-			default:
-				raw = append(raw, c)
-			}
-		}
+		raw = decodeQ(text)
 	default:
 		return "", nil, 0
 	}
 	// RFC 2231 section 5: a language may follow the charset.
 	charset, _, _ = bytes.Cut(charset, []byte("*"))
 	return string(charset), raw, n
+}
+
+// decodeQ undoes the "Q" encoding (RFC 2047 section 4.2). It leaves invalid escapes unchanged.
+func decodeQ(text []byte) (raw []byte) {
+	raw = make([]byte, 0, len(text))
+	for i := 0; i < len(text); i++ {
+		switch c := text[i]; {
+		case c == '_':
+			raw = append(raw, ' ')
+		case c == '=' && i+2 < len(text) && unhex(text[i+1]) < 16 && unhex(text[i+2]) < 16:
+			raw = append(raw, unhex(text[i+1])<<4|unhex(text[i+2]))
+			i += 2
+		default:
+			raw = append(raw, c)
+		}
+	}
+	return raw
 }
 
 // decodeCharset converts to UTF-8 and replaces invalid bytes with U+FFFD. It treats

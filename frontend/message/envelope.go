@@ -57,7 +57,8 @@ func (e *Envelope) FromHeader(header []byte) {
 func (e *Envelope) setField(id byte, value []byte) {
 	first := e.seen&(1<<id) == 0
 	e.seen |= 1 << id
-	text, list := (*[]byte)(nil), (*[]Address)(nil)
+	var text *[]byte
+	var list *[]Address
 	switch id {
 	case fieldDate:
 		text = &e.Date
@@ -275,25 +276,7 @@ func (p *addrParser) readAddress() {
 		p.readAngleAddr(text)
 	case '@':
 		p.i++
-		// RFC 5322 section 4.4 allows white space around the dots of a local
-		// part; other words before it are a name without angle brackets.
-		local, name := text, []byte(nil)
-		if lastWord > 0 {
-			if text[lastWord-2] == '.' || (lastWord < len(text) && text[lastWord] == '.') {
-				n := start
-				for _, c := range text {
-					if c != ' ' {
-						p.arena[n] = c
-						n++
-					}
-				}
-				p.arena = p.arena[:n]
-				local = p.textSince(start)
-			} else {
-				local = text[lastWord:]
-				name = text[: lastWord-1 : lastWord-1]
-			}
-		}
+		name, local := p.splitLocalPart(text, start, lastWord)
 		host := p.readDomain()
 		p.skipCFWS()
 		if p.i < len(p.b) && p.b[p.i] == '<' {
@@ -307,6 +290,28 @@ func (p *addrParser) readAddress() {
 		p.emitAddress(name, nil, local, host)
 		p.skipToNextAddress()
 	}
+}
+
+// splitLocalPart splits the phrase before an "@", which is at start in the arena. RFC 5322
+// section 4.4 allows white space around the dots of a local part. Other words before it are a
+// name without angle brackets.
+func (p *addrParser) splitLocalPart(text []byte, start, lastWord int) (name, local []byte) {
+	if lastWord <= 0 {
+		return nil, text
+	}
+	touchesDot := text[lastWord-2] == '.' || (lastWord < len(text) && text[lastWord] == '.')
+	if !touchesDot {
+		return text[: lastWord-1 : lastWord-1], text[lastWord:]
+	}
+	end := start
+	for _, c := range text {
+		if c != ' ' {
+			p.arena[end] = c
+			end++
+		}
+	}
+	p.arena = p.arena[:end]
+	return nil, p.textSince(start)
 }
 
 // readDomain reads a domain or domain literal.

@@ -34,7 +34,7 @@ var fieldNames = [...]string{
 	"X-Spam-Flag", "X-Draft-Info", "X-Identity-Key", "X-K9mail-Identity",
 }
 
-// fieldSet is how many fields this version keeps.
+// fieldSet is how many fields a summary keeps.
 const fieldSet = len(fieldNames) - 1
 
 // fieldByLen lists the fields by the length of their names.

@@ -202,20 +202,23 @@ func lower(c byte) byte {
 func HashRelaxed(r io.Reader) ([32]byte, error) {
 	h := sha256.New()
 	in := bufio.NewReaderSize(r, 64<<10)
-	for start := true; ; {
+	atLineStart := true
+	for {
 		line, err := in.ReadSlice('\n')
-		if rest := bytes.TrimLeft(line, ">"); start && bytes.HasPrefix(rest, []byte("From ")) {
+		rest := bytes.TrimLeft(line, ">")
+		if atLineStart && bytes.HasPrefix(rest, []byte("From ")) {
 			line = rest
 		}
 		line = bytes.ReplaceAll(bytes.TrimRight(line, "\r\n"), []byte{0}, []byte{0x80})
-		if start && len(line) > 0 {
+		if atLineStart && len(line) > 0 {
 			h.Write([]byte("\n"))
 		}
 		h.Write(line)
-		start = err == nil
+		atLineStart = err == nil
 		if errors.Is(err, io.EOF) {
 			return [32]byte(h.Sum(nil)), nil
-		} else if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
+		}
+		if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
 			return [32]byte{}, err
 		}
 	}

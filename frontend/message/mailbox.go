@@ -13,7 +13,8 @@ import (
 // Enclosed returns the length of the quoted string or comment that v begins with,
 // or -1 if it does not end.
 func Enclosed(v []byte) int {
-	comment, depth := v[0] == '(', 1
+	comment := v[0] == '('
+	depth := 1
 	for i := 1; i < len(v); i++ {
 		switch c := v[i]; {
 		case c == '\\':
@@ -42,7 +43,8 @@ func Outline(v []byte) ([]byte, bool) {
 				return nil, false
 			}
 		}
-		outline, v = append(outline, v[0]), v[end:]
+		outline = append(outline, v[0])
+		v = v[end:]
 	}
 	return outline, true
 }
@@ -87,13 +89,7 @@ func IsMailboxList(value []byte) bool {
 func NamedDomains(value []byte) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		texts := [][]byte{Unfold(value)}
-		shown := bytes.Map(func(c rune) rune {
-			isInvisible := unicode.In(c, unicode.Cc, unicode.Cf) && c != '\t'
-			if c == '"' || c == '\\' || isInvisible {
-				return -1
-			}
-			return c
-		}, norm.NFKC.Bytes(DecodeWords(texts[0])))
+		shown := renderAsShown(texts[0])
 		if !bytes.Equal(shown, texts[0]) {
 			texts = append(texts, shown)
 		}
@@ -110,13 +106,27 @@ func NamedDomains(value []byte) iter.Seq[string] {
 	}
 }
 
+// renderAsShown returns an unfolded value as a reader sees it: decoded, normalized, and without
+// quoting and invisible characters.
+func renderAsShown(value []byte) []byte {
+	keepVisible := func(c rune) rune {
+		isInvisible := unicode.In(c, unicode.Cc, unicode.Cf) && c != '\t'
+		if c == '"' || c == '\\' || isInvisible {
+			return -1
+		}
+		return c
+	}
+	return bytes.Map(keepVisible, norm.NFKC.Bytes(DecodeWords(value)))
+}
+
 // firstName returns the first run of characters that can form a domain name, without
 // empty labels.
 func firstName(text []byte) string {
 	isDot := func(c rune) bool { return c == '.' || c == '\u3002' }
-	for name := range bytes.FieldsFuncSeq(text, func(c rune) bool {
+	endsName := func(c rune) bool {
 		return !isDot(c) && c != '-' && c != '_' && !unicode.In(c, unicode.L, unicode.M, unicode.N)
-	}) {
+	}
+	for name := range bytes.FieldsFuncSeq(text, endsName) {
 		return strings.Join(strings.FieldsFunc(string(name), isDot), ".")
 	}
 	return ""

@@ -239,21 +239,7 @@ func (p *parser) parsePart(start, depth int, digest bool) delim {
 		p.parts[i].Type = typeMessage
 		p.parts[i].Subtype = typeRFC822
 	}
-	body, d, cut := p.findHeaderEnd(start)
-	if !cut {
-		// An empty line just before a delimiter belongs to the delimiter, not to this
-		// header (RFC 2046 section 5.1.1). The exception is a part that reuses the
-		// boundary for its own delimiters.
-		d, cut = p.matchDelimiter(body)
-		if cut {
-			q := Part{Type: typeText}
-			q.fromHeader(p.raw[start:body])
-			cut = !equalFold(q.Type, "multipart") || !bytes.Equal(q.boundary(), p.open[d.level])
-		}
-	}
-	if cut {
-		body = p.contentEnd(d, start)
-	}
+	body, d, cut := p.findBody(start)
 	q := p.parts[i]
 	q.Header = Range{start, body - start}
 	q.fromHeader(q.Header.Of(p.raw))
@@ -295,23 +281,52 @@ func (p *parser) parsePart(start, depth int, digest bool) delim {
 		n.Lines++
 	}
 	if n.Kind != Leaf && n.Child < 0 {
-		made := Part{
-			Type:    typeText,
-			Subtype: typePlain,
-			Made:    true,
-			Header:  Range{end, 0},
-			Body:    Range{end, 0},
-		}
-		if n.Kind == Multipart {
-			// Keep the content readable.
-			made.Header.Off = body
-			made.Body = n.Body
-			made.Lines = n.Lines
-		}
-		n.Child = len(p.parts)
-		p.addNode(made)
+		p.addStandIn(i)
 	}
 	return d
+}
+
+// addStandIn gives part i, a multipart or message without a child, the child that the grammar of
+// BODYSTRUCTURE requires.
+func (p *parser) addStandIn(i int) {
+	n := &p.parts[i]
+	end := n.Body.End()
+	made := Part{
+		Type:    typeText,
+		Subtype: typePlain,
+		Made:    true,
+		Header:  Range{end, 0},
+		Body:    Range{end, 0},
+	}
+	if n.Kind == Multipart {
+		// Keep the content readable.
+		made.Header.Off = n.Body.Off
+		made.Body = n.Body
+		made.Lines = n.Lines
+	}
+	n.Child = len(p.parts)
+	p.addNode(made)
+}
+
+// findBody returns where the body of the entity at start begins. If cut is set, the entity has
+// no body and ends at d.
+func (p *parser) findBody(start int) (body int, d delim, cut bool) {
+	body, d, cut = p.findHeaderEnd(start)
+	if !cut {
+		// An empty line just before a delimiter belongs to the delimiter, not to this
+		// header (RFC 2046 section 5.1.1). The exception is a part that reuses the
+		// boundary for its own delimiters.
+		d, cut = p.matchDelimiter(body)
+		if cut {
+			q := Part{Type: typeText}
+			q.fromHeader(p.raw[start:body])
+			cut = !equalFold(q.Type, "multipart") || !bytes.Equal(q.boundary(), p.open[d.level])
+		}
+	}
+	if cut {
+		body = p.contentEnd(d, start)
+	}
+	return body, d, cut
 }
 
 // parseMultipart parses the parts between the delimiters of multipart i and its

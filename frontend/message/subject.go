@@ -16,13 +16,13 @@ func BaseSubject(subject []byte) (base []byte, reply bool) {
 	s := collapseSpace(DecodeWords(subject[:min(len(subject), maxSubject)]))
 	for {
 		before := len(s)
-		// (2) trailers.
+		// (2) Remove trailers.
 		for {
 			s = bytes.TrimRight(s, " ")
 			if !hasSuffixFold(s, "(fwd)") {
 				break
 			}
-			s = s[:len(s)-5]
+			s = s[:len(s)-len("(fwd)")]
 			reply = true
 		}
 		// (3) to (5): remove leaders, and blobs that more text follows.
@@ -39,9 +39,9 @@ func BaseSubject(subject []byte) (base []byte, reply bool) {
 			}
 			break
 		}
-		// (6) [fwd: ... ] around everything.
+		// (6) Remove a [fwd: ... ] around everything.
 		if hasPrefixFold(s, "[fwd:") && s[len(s)-1] == ']' {
-			s = s[5 : len(s)-1]
+			s = s[len("[fwd:") : len(s)-1]
 			reply = true
 			continue
 		}
@@ -218,10 +218,10 @@ type Thread struct {
 // Thread reads the thread fields of a summary. It reports false if one of
 // them was too large to be kept.
 func (s *Summary) Thread() (t Thread, ok bool) {
-	id, ok1 := s.Value("Message-ID")
-	refs, ok2 := s.Value("References")
-	reply, ok3 := s.Value("In-Reply-To")
-	return newThread(id, refs, reply), ok1 && ok2 && ok3
+	id, hasID := s.Value("Message-ID")
+	refs, hasRefs := s.Value("References")
+	reply, hasReply := s.Value("In-Reply-To")
+	return newThread(id, refs, reply), hasID && hasRefs && hasReply
 }
 
 // HeaderThread reads the thread fields of a header block.

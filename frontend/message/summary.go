@@ -48,6 +48,7 @@ func (k knownFields) has(id byte) bool {
 	return id != 0 && int(id) <= k.set && k.dropped&(1<<id) == 0
 }
 
+// envelopeBits has the bits 1 to lastEnvelope set, those of the fields of an ENVELOPE.
 const envelopeBits = uint64(1)<<(lastEnvelope+1) - 2
 
 // keptFields are the kept fields of a message's own header. A lone Subject
@@ -63,7 +64,8 @@ type keptFields struct {
 // buffer for the other fields.
 func (k *keptFields) cutSubject(buf []byte) {
 	var from, to, n int
-	for b := k.rest; ; {
+	b := k.rest
+	for {
 		id, _, _, rest, ok := b.next()
 		if !ok {
 			break
@@ -96,12 +98,14 @@ func (b fieldBlock) next() (id byte, raw, value []byte, rest fieldBlock, ok bool
 		return 0, nil, nil, nil, false
 	}
 	id = b[0] &^ spelled
-	n, w := binary.Uvarint(b[1:])
-	if w <= 0 || n > uint64(len(b)-1-w) {
+	length, width := binary.Uvarint(b[1:])
+	if width <= 0 || length > uint64(len(b)-1-width) {
 		return 0, nil, nil, nil, false
 	}
-	text := b[1+w : 1+w+int(n) : 1+w+int(n)]
-	rest = b[1+w+int(n):]
+	start := 1 + width
+	end := start + int(length)
+	text := b[start:end:end]
+	rest = b[end:]
 	if b[0]&spelled == 0 {
 		return id, nil, text, rest, true
 	}
@@ -195,8 +199,11 @@ func (x *Index) AppendBinary(dst []byte) ([]byte, error) {
 	if len(dst) == tree {
 		dst[start+1] |= flagNoTree
 	}
-	var n [binary.MaxVarintLen64]byte
-	dst = slices.Insert(dst, tree, n[:binary.PutUvarint(n[:], uint64(len(dst)-tree))]...)
+
+	// The length of the tree precedes it.
+	var length [binary.MaxVarintLen64]byte
+	width := binary.PutUvarint(length[:], uint64(len(dst)-tree))
+	dst = slices.Insert(dst, tree, length[:width]...)
 	return append(append(dst, kept.subject...), kept.rest...), nil
 }
 

@@ -45,50 +45,51 @@ type codec interface {
 
 // decoder is a codec over a reader.
 type decoder struct {
-	r     io.Reader
-	codec codec
-	in    [4096]byte
-	a, b  int // in[a:b] is not decoded yet
-	out   []byte
-	o     int // out[o:] is not read yet
-	err   error
+	r              io.Reader
+	codec          codec
+	in             [4096]byte
+	inStart, inEnd int // in[inStart:inEnd] is not decoded yet
+	out            []byte
+	outStart       int // out[outStart:] is not read yet
+	err            error
 }
 
 func (d *decoder) Read(p []byte) (int, error) {
-	for d.o == len(d.out) {
-		if d.err != nil && d.a == d.b {
+	for d.outStart == len(d.out) {
+		if d.err != nil && d.inStart == d.inEnd {
 			return 0, d.err
 		}
 		d.fill()
 		if d.err != nil && d.err != io.EOF {
-			d.a = d.b // the rest of a group is of no use
+			d.inStart = d.inEnd // the rest of a group is of no use
 		}
 		var used int
 		var err error
-		d.out, used, err = d.codec.decode(d.out[:0], d.in[d.a:d.b], d.err == io.EOF)
-		d.o = 0
-		d.a += used
+		d.out, used, err = d.codec.decode(d.out[:0], d.in[d.inStart:d.inEnd], d.err == io.EOF)
+		d.outStart = 0
+		d.inStart += used
 		if err != nil {
-			d.a, d.err = d.b, err
+			d.inStart = d.inEnd
+			d.err = err
 		}
 	}
-	n := copy(p, d.out[d.o:])
-	d.o += n
+	n := copy(p, d.out[d.outStart:])
+	d.outStart += n
 	return n, nil
 }
 
 // fill moves the unread bytes to the front and reads more. Repeated empty reads are an
 // error.
 func (d *decoder) fill() {
-	d.b = copy(d.in[:], d.in[d.a:d.b])
-	d.a = 0
-	for tries := 0; d.err == nil && d.b < len(d.in); tries++ {
+	d.inEnd = copy(d.in[:], d.in[d.inStart:d.inEnd])
+	d.inStart = 0
+	for tries := 0; d.err == nil && d.inEnd < len(d.in); tries++ {
 		if tries == 100 {
 			d.err = io.ErrNoProgress
 			return
 		}
-		n, err := d.r.Read(d.in[d.b:])
-		d.b += n
+		n, err := d.r.Read(d.in[d.inEnd:])
+		d.inEnd += n
 		d.err = err
 		if n > 0 {
 			return
@@ -175,13 +176,12 @@ func (quotedCodec) decode(dst, src []byte, eof bool) ([]byte, int, error) {
 		}
 		// White space before a line end needs the longest lookahead. Runs longer than a
 		// legal line are passed through.
-		short := len(src)-end < 2 && !eof && end-i < 1000
+		needsMore := len(src)-end < 2 && !eof && end-i < 1000
 		if src[i] != '=' {
 			switch {
-			case short && (end == len(src) || src[end] == '\r'):
+			case needsMore && (end == len(src) || src[end] == '\r'):
 				return dst, i, nil
-			case end == len(src) && eof, end < len(src) && src[end] == '\n',
-				end+1 < len(src) && src[end] == '\r' && src[end+1] == '\n':
+			case end == len(src) && eof, startsWithLineEnd(src[end:]):
 				// RFC 2045 section 6.7 rule 3: white space at the end of a line
 				// was added on the way.
 			default:
@@ -190,7 +190,7 @@ func (quotedCodec) decode(dst, src []byte, eof bool) ([]byte, int, error) {
 			i = end
 			continue
 		}
-		if short {
+		if needsMore {
 			return dst, i, nil
 		}
 		switch {
@@ -211,6 +211,15 @@ func (quotedCodec) decode(dst, src []byte, eof bool) ([]byte, int, error) {
 	return dst, i, nil
 }
 
+// startsWithLineEnd reports whether b begins with LF or CRLF.
+func startsWithLineEnd(b []byte) bool {
+	if len(b) > 0 && b[0] == '\n' {
+		return true
+	}
+	return len(b) > 1 && b[0] == '\r' && b[1] == '\n'
+}
+
+// unhex returns the value of a hexadecimal digit, or 0xff for any other byte.
 func unhex(c byte) byte {
 	switch {
 	case '0' <= c && c <= '9':

@@ -104,22 +104,7 @@ func (w *treeWriter) writePart(i, from int) {
 		return
 	}
 	p := &w.x.Parts[i]
-	flags := int(p.Kind)
-	set := func(on bool, bit int) {
-		if on {
-			flags |= bit
-		}
-	}
-	set(p.Made, nodeMade)
-	set(len(p.Params) > 0, nodeParams)
-	set(p.ID != nil, nodeID)
-	set(p.Description != nil, nodeDescription)
-	set(p.Encoding != nil, nodeEncoding)
-	set(p.MD5 != nil, nodeMD5)
-	set(p.Disposition != nil, nodeDisposition)
-	set(len(p.Language) > 0, nodeLanguage)
-	set(p.Location != nil, nodeLocation)
-	set(p.Lines == 0, nodeNoLines)
+	flags := computeNodeFlags(p)
 	w.writeNumber(flags)
 	w.writeNumber(p.Header.Off - from)
 	w.writeNumber(p.Header.Len)
@@ -127,32 +112,7 @@ func (w *treeWriter) writePart(i, from int) {
 	if p.Lines != 0 {
 		w.writeNumber(p.Lines)
 	}
-	w.writeText(p.Type)
-	w.writeText(p.Subtype)
-	if flags&nodeParams != 0 {
-		w.writeParams(p.Params)
-	}
-	for _, f := range [...]struct {
-		bit  int
-		text []byte
-	}{{nodeID, p.ID}, {nodeDescription, p.Description}, {nodeEncoding, p.Encoding}, {nodeMD5, p.MD5}} {
-		if flags&f.bit != 0 {
-			w.writeText(f.text)
-		}
-	}
-	if flags&nodeDisposition != 0 {
-		w.writeText(p.Disposition)
-		w.writeParams(p.DispositionParams)
-	}
-	if flags&nodeLanguage != 0 {
-		w.writeNumber(len(p.Language))
-		for _, t := range p.Language {
-			w.writeText(t)
-		}
-	}
-	if flags&nodeLocation != 0 {
-		w.writeText(p.Location)
-	}
+	w.writeMIMEFields(p, flags)
 	if p.Kind == Message {
 		block := p.envelope
 		if w.x.raw != nil {
@@ -182,6 +142,61 @@ func (w *treeWriter) writePart(i, from int) {
 	}
 }
 
+// writeMIMEFields writes the type of a part and the fields that flags names.
+func (w *treeWriter) writeMIMEFields(p *Part, flags int) {
+	w.writeText(p.Type)
+	w.writeText(p.Subtype)
+	if flags&nodeParams != 0 {
+		w.writeParams(p.Params)
+	}
+	if flags&nodeID != 0 {
+		w.writeText(p.ID)
+	}
+	if flags&nodeDescription != 0 {
+		w.writeText(p.Description)
+	}
+	if flags&nodeEncoding != 0 {
+		w.writeText(p.Encoding)
+	}
+	if flags&nodeMD5 != 0 {
+		w.writeText(p.MD5)
+	}
+	if flags&nodeDisposition != 0 {
+		w.writeText(p.Disposition)
+		w.writeParams(p.DispositionParams)
+	}
+	if flags&nodeLanguage != 0 {
+		w.writeNumber(len(p.Language))
+		for _, t := range p.Language {
+			w.writeText(t)
+		}
+	}
+	if flags&nodeLocation != 0 {
+		w.writeText(p.Location)
+	}
+}
+
+// computeNodeFlags returns the kind of a part, and the bits that say which fields it has.
+func computeNodeFlags(p *Part) int {
+	flags := int(p.Kind)
+	set := func(on bool, bit int) {
+		if on {
+			flags |= bit
+		}
+	}
+	set(p.Made, nodeMade)
+	set(len(p.Params) > 0, nodeParams)
+	set(p.ID != nil, nodeID)
+	set(p.Description != nil, nodeDescription)
+	set(p.Encoding != nil, nodeEncoding)
+	set(p.MD5 != nil, nodeMD5)
+	set(p.Disposition != nil, nodeDisposition)
+	set(len(p.Language) > 0, nodeLanguage)
+	set(p.Location != nil, nodeLocation)
+	set(p.Lines == 0, nodeNoLines)
+	return flags
+}
+
 type treeReader struct {
 	reader
 	parts []Part
@@ -191,8 +206,11 @@ type treeReader struct {
 
 func (r *treeReader) readParams() []Param {
 	n := r.uvarint()
-	if n > maxParams || n == 0 {
-		r.bad = r.bad || n > maxParams
+	if n > maxParams {
+		r.bad = true
+		return nil
+	}
+	if n == 0 {
 		return nil
 	}
 	start := len(r.buf)
@@ -202,6 +220,7 @@ func (r *treeReader) readParams() []Param {
 	return r.buf[start:len(r.buf):len(r.buf)]
 }
 
+// readPart reads a part that begins at or after from, and all below it.
 func (r *treeReader) readPart(from, depth int) {
 	i := len(r.parts)
 	// Each node takes 6 bytes at the least, so the input bounds their number.
@@ -222,37 +241,10 @@ func (r *treeReader) readPart(from, depth int) {
 	if p.Body.End() > r.size {
 		r.bad = true
 	}
-	p.Type = r.text()
-	p.Subtype = r.text()
-	if flags&nodeParams != 0 {
-		p.Params = r.readParams()
+	if !r.readMIMEFields(&p, flags) {
+		return
 	}
-	for _, f := range [...]struct {
-		bit  uint64
-		text *[]byte
-	}{{nodeID, &p.ID}, {nodeDescription, &p.Description}, {nodeEncoding, &p.Encoding}, {nodeMD5, &p.MD5}} {
-		if flags&f.bit != 0 {
-			*f.text = r.text()
-		}
-	}
-	if flags&nodeDisposition != 0 {
-		p.Disposition = r.text()
-		p.DispositionParams = r.readParams()
-	}
-	if flags&nodeLanguage != 0 {
-		n := r.uvarint()
-		if n > maxParams {
-			r.bad = true
-			return
-		}
-		p.Language = make([][]byte, n)
-		for i := range p.Language {
-			p.Language[i] = r.text()
-		}
-	}
-	if flags&nodeLocation != 0 {
-		p.Location = r.text()
-	}
+
 	var children uint64
 	switch p.Kind {
 	case Message:
@@ -280,4 +272,45 @@ func (r *treeReader) readPart(from, depth int) {
 		r.readPart(at, depth+1)
 		at = r.parts[c].Body.End()
 	}
+}
+
+// readMIMEFields reads the type of a part and the fields that flags names. It returns false if
+// the part has too many languages.
+func (r *treeReader) readMIMEFields(p *Part, flags uint64) bool {
+	p.Type = r.text()
+	p.Subtype = r.text()
+	if flags&nodeParams != 0 {
+		p.Params = r.readParams()
+	}
+	if flags&nodeID != 0 {
+		p.ID = r.text()
+	}
+	if flags&nodeDescription != 0 {
+		p.Description = r.text()
+	}
+	if flags&nodeEncoding != 0 {
+		p.Encoding = r.text()
+	}
+	if flags&nodeMD5 != 0 {
+		p.MD5 = r.text()
+	}
+	if flags&nodeDisposition != 0 {
+		p.Disposition = r.text()
+		p.DispositionParams = r.readParams()
+	}
+	if flags&nodeLanguage != 0 {
+		n := r.uvarint()
+		if n > maxParams {
+			r.bad = true
+			return false
+		}
+		p.Language = make([][]byte, n)
+		for i := range p.Language {
+			p.Language[i] = r.text()
+		}
+	}
+	if flags&nodeLocation != 0 {
+		p.Location = r.text()
+	}
+	return true
 }

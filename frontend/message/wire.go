@@ -157,45 +157,7 @@ func (w *structureWriter) writePart(dst []byte, i int) []byte {
 			dst = w.appendParams(dst, p.Params, false)
 		}
 	} else {
-		dst = AppendString(dst, p.Type, w.utf8ok)
-		dst = append(dst, ' ')
-		dst = AppendString(dst, p.Subtype, w.utf8ok)
-		dst = append(dst, ' ')
-		// RFC 2046 section 4.1.2: text without a charset is us-ascii.
-		text := equalFold(p.Type, "text")
-		_, charset := p.Param("charset")
-		dst = w.appendParams(dst, p.Params, text && !charset)
-		dst = append(dst, ' ')
-		dst = AppendNString(dst, p.ID, w.utf8ok)
-		dst = append(dst, ' ')
-		dst = AppendNString(dst, p.Description, w.utf8ok)
-		dst = append(dst, ' ')
-		if p.Encoding == nil {
-			dst = append(dst, `"7bit"`...)
-		} else {
-			dst = AppendString(dst, p.Encoding, w.utf8ok)
-		}
-		dst = append(dst, ' ')
-		dst = strconv.AppendInt(dst, int64(p.Body.Len), 10)
-		if p.Kind == Message {
-			dst = append(dst, ' ')
-			if len(dst)-w.start < maxStructure {
-				w.x.PartEnvelope(i, &w.envelope)
-			} else {
-				w.envelope.Reset()
-			}
-			dst = AppendEnvelope(dst, &w.envelope, w.utf8ok)
-			dst = append(dst, ' ')
-			dst = w.writePart(dst, p.Child)
-		}
-		if text || p.Kind == Message {
-			dst = append(dst, ' ')
-			dst = strconv.AppendInt(dst, int64(p.Lines), 10)
-		}
-		if w.extended {
-			dst = append(dst, ' ')
-			dst = AppendNString(dst, p.MD5, w.utf8ok)
-		}
+		dst = w.appendSinglePart(dst, i)
 	}
 	if w.extended {
 		dst = append(dst, ' ')
@@ -216,6 +178,52 @@ func (w *structureWriter) writePart(dst []byte, i int) []byte {
 	return append(dst, ')')
 }
 
+// appendSinglePart appends the fields of part i, which is no multipart, up to its MD5.
+func (w *structureWriter) appendSinglePart(dst []byte, i int) []byte {
+	p := &w.x.Parts[i]
+	dst = AppendString(dst, p.Type, w.utf8ok)
+	dst = append(dst, ' ')
+	dst = AppendString(dst, p.Subtype, w.utf8ok)
+	dst = append(dst, ' ')
+	// RFC 2046 section 4.1.2: text without a charset is us-ascii.
+	text := equalFold(p.Type, "text")
+	_, charset := p.Param("charset")
+	dst = w.appendParams(dst, p.Params, text && !charset)
+	dst = append(dst, ' ')
+	dst = AppendNString(dst, p.ID, w.utf8ok)
+	dst = append(dst, ' ')
+	dst = AppendNString(dst, p.Description, w.utf8ok)
+	dst = append(dst, ' ')
+	if p.Encoding == nil {
+		dst = append(dst, `"7bit"`...)
+	} else {
+		dst = AppendString(dst, p.Encoding, w.utf8ok)
+	}
+	dst = append(dst, ' ')
+	dst = strconv.AppendInt(dst, int64(p.Body.Len), 10)
+	if p.Kind == Message {
+		dst = append(dst, ' ')
+		if len(dst)-w.start < maxStructure {
+			w.x.PartEnvelope(i, &w.envelope)
+		} else {
+			w.envelope.Reset()
+		}
+		dst = AppendEnvelope(dst, &w.envelope, w.utf8ok)
+		dst = append(dst, ' ')
+		dst = w.writePart(dst, p.Child)
+	}
+	if text || p.Kind == Message {
+		dst = append(dst, ' ')
+		dst = strconv.AppendInt(dst, int64(p.Lines), 10)
+	}
+	if w.extended {
+		dst = append(dst, ' ')
+		dst = AppendNString(dst, p.MD5, w.utf8ok)
+	}
+	return dst
+}
+
+// appendParams appends a list of parameters. If ascii is set, it adds the default charset.
 func (w *structureWriter) appendParams(dst []byte, params []Param, ascii bool) []byte {
 	params = joinParams(params)
 	if len(params) == 0 && !ascii {

@@ -173,106 +173,14 @@ func (h *htmlReader) feed(b []byte) {
 			}
 			h.writeCharReference()
 			continue
-		case htmlOpen:
-			switch {
-			case isLetter(c):
-				h.state = htmlName
-				h.closing = false
-				h.name = h.name[:0]
-				continue
-			case c == '/':
-				h.state = htmlOpenEnd
-			case c == '!':
-				h.state = htmlDeclare
-				if h.Verbatim {
-					h.queueSpace(' ')
-				}
-			case c == '?':
-				h.state = htmlBogus
-			default:
-				h.writeText('<')
-				h.state = htmlText
+		case htmlOpen, htmlOpenEnd:
+			if !h.feedOpening(c) {
 				continue
 			}
-		case htmlOpenEnd:
-			if isLetter(c) {
-				h.state = htmlName
-				h.closing = true
-				h.name = h.name[:0]
-				continue
-			}
-			h.state = htmlBogus
-			if c == '>' {
-				h.state = htmlText
-			}
-		case htmlDeclare:
-			h.state = htmlBogus
-			if c == '-' {
-				h.state = htmlDash
-			} else if c == '>' {
-				h.state = htmlText
-			}
-		case htmlDash:
-			// "<!-->" is a complete comment.
-			h.state, h.dashes = htmlBogus, 2
-			if c == '-' {
-				h.state = htmlComment
-			} else if c == '>' {
-				h.state = htmlText
-			}
-		case htmlComment:
-			switch {
-			case c == '-':
-				h.dashes++
-			case c == '>' && h.dashes >= 2:
-				h.state = htmlText
-			default:
-				h.dashes = 0
-			}
-		case htmlBogus:
-			if c == '>' {
-				h.state = htmlText
-			}
-		case htmlName:
-			switch c {
-			case ' ', '\t', '\n', '\r', '\f', '/':
-				h.state, h.afterEq = htmlAttrs, false
-			case '>':
-				h.endTag()
-			default:
-				if len(h.name) < maxName {
-					if c >= 'A' && c <= 'Z' {
-						c |= 0x20
-					}
-					h.name = append(h.name, c)
-				}
-			}
-		case htmlAttrs:
-			switch c {
-			case '>':
-				h.endTag()
-			case '=':
-				h.afterEq = true
-			case ' ', '\t', '\n', '\r', '\f':
-			case '"', '\'':
-				if h.afterEq {
-					h.state = htmlDouble
-					if c == '\'' {
-						h.state = htmlSingle
-					}
-				}
-				h.afterEq = false
-			default:
-				h.afterEq = false
-			}
-		case htmlDouble:
-			if c == '"' {
-				h.state = htmlAttrs
-			}
-		case htmlSingle:
-			if c == '\'' {
-				h.state = htmlAttrs
-			}
+		case htmlDeclare, htmlDash, htmlComment, htmlBogus:
+			h.feedComment(c)
+		case htmlName, htmlAttrs, htmlDouble, htmlSingle:
+			h.feedTag(c)
 		case htmlRaw:
 			if c == '<' {
 				h.state = htmlRawOpen
@@ -299,6 +207,126 @@ func (h *htmlReader) feed(b []byte) {
 			continue
 		}
 		i++
+	}
+}
+
+// feedOpening takes a byte after "<" or "</". It returns false if the next state must see the
+// same byte.
+func (h *htmlReader) feedOpening(c byte) (consumed bool) {
+	switch h.state {
+	case htmlOpen:
+		switch {
+		case isLetter(c):
+			h.state = htmlName
+			h.closing = false
+			h.name = h.name[:0]
+			return false
+		case c == '/':
+			h.state = htmlOpenEnd
+		case c == '!':
+			h.state = htmlDeclare
+			if h.Verbatim {
+				h.queueSpace(' ')
+			}
+		case c == '?':
+			h.state = htmlBogus
+		default:
+			h.writeText('<')
+			h.state = htmlText
+			return false
+		}
+	case htmlOpenEnd:
+		if isLetter(c) {
+			h.state = htmlName
+			h.closing = true
+			h.name = h.name[:0]
+			return false
+		}
+		h.state = htmlBogus
+		if c == '>' {
+			h.state = htmlText
+		}
+	}
+	return true
+}
+
+// feedComment takes a byte of a comment or a declaration.
+func (h *htmlReader) feedComment(c byte) {
+	switch h.state {
+	case htmlDeclare:
+		h.state = htmlBogus
+		if c == '-' {
+			h.state = htmlDash
+		} else if c == '>' {
+			h.state = htmlText
+		}
+	case htmlDash:
+		// "<!-->" is a complete comment.
+		h.state, h.dashes = htmlBogus, 2
+		if c == '-' {
+			h.state = htmlComment
+		} else if c == '>' {
+			h.state = htmlText
+		}
+	case htmlComment:
+		switch {
+		case c == '-':
+			h.dashes++
+		case c == '>' && h.dashes >= 2:
+			h.state = htmlText
+		default:
+			h.dashes = 0
+		}
+	case htmlBogus:
+		if c == '>' {
+			h.state = htmlText
+		}
+	}
+}
+
+// feedTag takes a byte of the name or the attributes of a tag.
+func (h *htmlReader) feedTag(c byte) {
+	switch h.state {
+	case htmlName:
+		switch c {
+		case ' ', '\t', '\n', '\r', '\f', '/':
+			h.state, h.afterEq = htmlAttrs, false
+		case '>':
+			h.endTag()
+		default:
+			if len(h.name) < maxName {
+				if c >= 'A' && c <= 'Z' {
+					c |= 0x20
+				}
+				h.name = append(h.name, c)
+			}
+		}
+	case htmlAttrs:
+		switch c {
+		case '>':
+			h.endTag()
+		case '=':
+			h.afterEq = true
+		case ' ', '\t', '\n', '\r', '\f':
+		case '"', '\'':
+			if h.afterEq {
+				h.state = htmlDouble
+				if c == '\'' {
+					h.state = htmlSingle
+				}
+			}
+			h.afterEq = false
+		default:
+			h.afterEq = false
+		}
+	case htmlDouble:
+		if c == '"' {
+			h.state = htmlAttrs
+		}
+	case htmlSingle:
+		if c == '\'' {
+			h.state = htmlAttrs
+		}
 	}
 }
 

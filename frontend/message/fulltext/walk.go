@@ -199,32 +199,32 @@ func isUTF8(p *message.Part) bool {
 // walkStream yields a UTF-8 stream as one text, using bounded memory.
 func (w *walker) walkStream(r io.Reader) (stop bool, err error) {
 	buf := buffers.Get().(*[]byte)
-	buf2 := buffers.Get().(*[]byte)
+	foldBuf := buffers.Get().(*[]byte)
 	defer buffers.Put(buf)
-	defer buffers.Put(buf2)
+	defer buffers.Put(foldBuf)
 	in := *buf
 	rest := 0 // bytes of an incomplete rune left in the buffer
 	for {
 		m, err := r.Read(in[rest:])
-		if cerr := w.ctx.Err(); cerr != nil {
-			return false, cerr
+		if ctxErr := w.ctx.Err(); ctxErr != nil {
+			return false, ctxErr
 		}
 		chunk := in[:rest+m]
 		keep := 0
 		if err == nil {
 			keep = Incomplete(chunk)
 		}
-		folded := collate.Append((*buf2)[:0], chunk[:len(chunk)-keep])
-		*buf2 = folded[:cap(folded)]
+		folded := collate.Append((*foldBuf)[:0], chunk[:len(chunk)-keep])
+		*foldBuf = folded[:cap(folded)]
 		rest = copy(in, chunk[len(chunk)-keep:])
 		// Bytes read before an error still count as text.
 		if w.to(Body, folded, err != nil) {
 			return true, nil
 		}
+		if errors.Is(err, io.EOF) {
+			return false, nil
+		}
 		if err != nil {
-			if errors.Is(err, io.EOF) {
-				err = nil
-			}
 			return false, err
 		}
 	}

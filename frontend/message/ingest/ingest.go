@@ -16,7 +16,7 @@ func Message(raw []byte) (m commit.Message, err error) {
 	m.Raw, m.HeaderLen = raw, x.HeaderLen
 	m.Summary, err = x.AppendBinary(nil)
 	if err != nil {
-		return m, fmt.Errorf("encode summary: %w", err)
+		return commit.Message{}, fmt.Errorf("encode summary: %w", err)
 	}
 	header := raw[:x.HeaderLen]
 	t := message.HeaderThread(header)
