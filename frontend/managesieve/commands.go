@@ -56,7 +56,8 @@ var commands = map[string]command{
 // countBadCommand counts a command that could not be read or parsed. It returns err, or a BYE
 // after too many such commands.
 func (s *clientSession) countBadCommand(err error) error {
-	if r, ok := errors.AsType[*response](err); !ok || r.status != "NO" {
+	r, ok := errors.AsType[*response](err)
+	if !ok || r.status != "NO" {
 		return err
 	}
 	s.bad++
@@ -65,6 +66,9 @@ func (s *clientSession) countBadCommand(err error) error {
 	}
 	return err
 }
+
+// maxCharge is the most time that an account pays for one command.
+const maxCharge = 250 * time.Millisecond
 
 // executeCommand reads and executes one command.
 func (s *clientSession) executeCommand() (*response, error) {
@@ -88,7 +92,7 @@ func (s *clientSession) executeCommand() (*response, error) {
 		// One command can compile all scripts of the account, so it pays for its time. The
 		// cap keeps a slow majority from being charged to the account.
 		start := time.Now()
-		defer func() { s.budget.Work(s.link.Context, min(time.Since(start), 250*time.Millisecond)) }()
+		defer func() { s.budget.Work(s.link.Context, min(time.Since(start), maxCharge)) }()
 	}
 	r, err := c.run(s, args)
 	if r == nil {
@@ -97,17 +101,18 @@ func (s *clientSession) executeCommand() (*response, error) {
 	return r, err
 }
 
+// parseCommand looks up a command, and checks that it is allowed now and has the right arguments.
 func (s *clientSession) parseCommand(words []word) (c command, args [][]byte, err error) {
 	if len(words) > 0 && !words[0].isString {
 		c = commands[strings.ToUpper(string(words[0].text))]
 	}
 	switch {
 	case c.run == nil:
-		return c, nil, no("", "Unknown command")
+		return command{}, nil, no("", "Unknown command")
 	case c.state == afterLogin && s.account == nil:
-		return c, nil, no("", "Log in first")
+		return command{}, nil, no("", "Log in first")
 	case c.state == beforeLogin && s.account != nil:
-		return c, nil, no("", "Already logged in")
+		return command{}, nil, no("", "Already logged in")
 	}
 	form := ""
 	for _, w := range words[1:] {
@@ -119,7 +124,7 @@ func (s *clientSession) parseCommand(words []word) (c command, args [][]byte, er
 		}
 	}
 	if !slices.Contains(c.args, form) {
-		return c, nil, errArguments
+		return command{}, nil, errArguments
 	}
 	return c, args, nil
 }
@@ -183,7 +188,9 @@ func (s *clientSession) startTLS([][]byte) (*response, error) {
 	}
 	// The new reader drops plaintext that followed the command; it may not come from the
 	// TLS peer.
-	s.conn, s.tls, s.r = c, c, bufio.NewReader(c)
+	s.conn = c
+	s.tls = c
+	s.r = bufio.NewReader(c)
 	s.writeCapabilities()
 	return nil, nil
 }
@@ -269,6 +276,7 @@ func (s *clientSession) haveSpace(args [][]byte) (*response, error) {
 	return nil, nil
 }
 
+// warningResponse turns the result of a check of a script into the result of a command.
 func warningResponse(warnings []string, err error) (*response, error) {
 	if err != nil || len(warnings) == 0 {
 		return nil, err

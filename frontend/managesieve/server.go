@@ -35,7 +35,7 @@ type Config struct {
 	Logger         *slog.Logger
 }
 
-// The limits that IMAP has by default.
+// These limits are the defaults of IMAP.
 const (
 	loginTime     = 5 * time.Minute  // from the connection to the login
 	idleTime      = 30 * time.Minute // between commands after login (RFC 5804 section 1.2)
@@ -130,8 +130,11 @@ func (s *clientSession) serve() error {
 		}
 	}
 	s.link.Part()
-	if err := s.sendResponse(r.line()); err != nil || s.tls == nil {
+	if err := s.sendResponse(r.line()); err != nil {
 		return err
+	}
+	if s.tls == nil {
+		return nil
 	}
 	return s.tls.CloseWrite()
 }
@@ -143,14 +146,11 @@ type connError struct{ error }
 func (s *clientSession) sendResponse(last string) error {
 	out := append(s.out, last...)
 	s.out = nil
-	err := s.conn.SetWriteDeadline(time.Now().Add(stepTime))
-	if err != nil {
+	if err := s.conn.SetWriteDeadline(time.Now().Add(stepTime)); err != nil {
 		return err
 	}
-	if _, err := s.conn.Write(out); err != nil {
-		return err
-	}
-	return nil
+	_, err := s.conn.Write(out)
+	return err
 }
 
 // awaitCommand waits for the first byte of a command, and then reads the command.

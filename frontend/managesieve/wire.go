@@ -45,7 +45,8 @@ func (s *clientSession) readCommand() (words []word, err error) {
 			refused = err
 		}
 	}
-	for available := maxText; ; {
+	available := maxText
+	for {
 		line, err := readLine(s.r, available)
 		if err != nil {
 			return nil, err
@@ -134,30 +135,40 @@ func splitWords(words []word, line []byte) ([]word, error) {
 			words = append(words, word{text: atom})
 			continue
 		}
-		text := []byte{}
-		for line = line[1:]; len(line) > 0 && line[0] != '"'; line = line[1:] {
-			if line[0] == '\\' {
-				line = line[1:]
-				if len(line) == 0 || (line[0] != '"' && line[0] != '\\') {
-					return nil, no("", "A backslash must be followed by a quote or a backslash")
-				}
-			}
-			text = append(text, line[0])
-		}
-		if len(line) == 0 {
-			return nil, no("", "A quoted string does not end")
+		text, rest, err := cutQuoted(line)
+		if err != nil {
+			return nil, err
 		}
 		words = append(words, word{text, true})
-		line = line[1:]
+		line = rest
 	}
+}
+
+// cutQuoted returns the content of the quoted string that a line begins with, and what follows it.
+func cutQuoted(line []byte) (text, rest []byte, err error) {
+	text = []byte{}
+	for i := 1; i < len(line); i++ {
+		if line[i] == '"' {
+			return text, line[i+1:], nil
+		}
+		if line[i] == '\\' {
+			i++
+			if i == len(line) || (line[i] != '"' && line[i] != '\\') {
+				return nil, nil, no("", "A backslash must be followed by a quote or a backslash")
+			}
+		}
+		text = append(text, line[i])
+	}
+	return nil, nil, no("", "A quoted string does not end")
 }
 
 var escaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
 
 // quoteString returns a quoted string if the grammar allows one, and otherwise a literal.
 func quoteString(s string) string {
-	if q := escaper.Replace(s); len(q) <= maxQuoted && utf8.ValidString(s) && !strings.ContainsAny(s, "\x00\r\n") {
-		return `"` + q + `"`
+	escaped := escaper.Replace(s)
+	if len(escaped) <= maxQuoted && utf8.ValidString(s) && !strings.ContainsAny(s, "\x00\r\n") {
+		return `"` + escaped + `"`
 	}
 	return fmt.Sprintf("{%d}\r\n%s", len(s), s)
 }
@@ -179,5 +190,6 @@ func (r *response) line() string {
 	// The text is cut to fit a quoted string. Net_Sieve, which Roundcube uses, does not read
 	// a literal after OK and would take it for the next response.
 	text := strings.Join(strings.FieldsFunc(r.text, unicode.IsControl), " ")
-	return r.status + code + " " + quoteString(strings.ToValidUTF8(text[:min(len(text), maxQuoted/2)], "?")) + "\r\n"
+	text = strings.ToValidUTF8(text[:min(len(text), maxQuoted/2)], "?")
+	return r.status + code + " " + quoteString(text) + "\r\n"
 }

@@ -52,6 +52,7 @@ var commands = map[string]command{
 // of PASS is the rest of the line, with its spaces (RFC 1939 section 7).
 func parseCommand(line string) (keyword string, args []string) {
 	keyword, rest, _ := strings.Cut(line, " ")
+	// Upper case would turn some other letters into ASCII.
 	if !strings.ContainsFunc(keyword, func(r rune) bool { return r > '~' }) {
 		keyword = strings.ToUpper(keyword)
 	}
@@ -85,8 +86,7 @@ func (s *clientSession) executeCommand(line string) error {
 		return errArguments
 	}
 	s.meter.Tick()
-	err := c.run(s, args)
-	if err != nil {
+	if err := c.run(s, args); err != nil {
 		return err
 	}
 	s.bad = 0
@@ -175,7 +175,8 @@ func (s *clientSession) sendChallenge(challenge []byte) ([]byte, error) {
 	line, err := s.readLine()
 	if err != nil {
 		return nil, err
-	} else if line == "*" {
+	}
+	if line == "*" {
 		return nil, refusal{"Authentication cancelled", malformed}
 	}
 	return sasl.DecodeResponse([]byte(line))

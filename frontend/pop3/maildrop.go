@@ -58,6 +58,7 @@ func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err 
 	if err := a.Sync(ctx); err != nil {
 		return err
 	}
+
 	inbox, err := a.Mailbox(lookup.Inbox)
 	if err != nil {
 		return err
@@ -67,6 +68,7 @@ func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err 
 		return refusal{"[SYS/TEMP] Too many large mailboxes are open, try again", plain}
 	}
 	d.reserved = need
+
 	d.inbox = inbox.ID
 	d.messages = make([]message, 0, inbox.Exists)
 	s.meter = s.budget.Meter(s.link.Context)
@@ -101,18 +103,23 @@ func (srv *Server) ListWarnings() []string {
 	if a == nil {
 		return nil
 	}
-	if t, err := uidl.Read(a); err != nil || time.Since(time.Unix(t.Importing, 0)) < time.Hour {
+	table, err := uidl.Read(a)
+	if err != nil || time.Since(time.Unix(table.Importing, 0)) < time.Hour {
 		return nil
-	} else if !errors.Is(t.Load(a), mailstore.ErrImporting) {
+	}
+	if err := table.Load(a); !errors.Is(err, mailstore.ErrImporting) {
 		srv.waiting.CompareAndSwap(a, nil)
 		return nil
 	}
-	return []string{fmt.Sprintf("it refuses POP3 logins of %[1]s during an unfinished import; repeat that, or run altmail account import %[1]s --abandon", a.Address())}
+	const format = "it refuses POP3 logins of %[1]s during an unfinished import; " +
+		"repeat that, or run altmail account import %[1]s --abandon"
+	return []string{fmt.Sprintf(format, a.Address())}
 }
 
 // findMessage returns the index of the message with a number.
 func (d *maildrop) findMessage(arg string) (int, error) {
-	switch n, err := parseNumber(arg); {
+	n, err := parseNumber(arg)
+	switch {
 	case err != nil:
 		return 0, err
 	case n < 1 || n > len(d.messages):
@@ -128,7 +135,8 @@ func (s *clientSession) countMessages([]string) error {
 	var count, size uint64
 	for _, m := range s.drop.messages {
 		if !m.deleted {
-			count, size = count+1, size+uint64(m.size)
+			count++
+			size += uint64(m.size)
 		}
 	}
 	s.writeLine("+OK %d %d", count, size)
@@ -190,10 +198,8 @@ func (s *clientSession) unmarkDeleted([]string) error {
 func (s *clientSession) endSession([]string) error {
 	s.done = true
 	var uids []mailstore.UID
-	for i := 0; s.drop != nil && i < len(s.drop.messages); i++ {
-		if m := s.drop.messages[i]; m.deleted {
-			uids = append(uids, m.uid)
-		}
+	if s.drop != nil {
+		uids = s.drop.listDeleted()
 	}
 	if len(uids) > 0 {
 		// Mail that cannot be sent any more is not deleted.
@@ -210,6 +216,17 @@ func (s *clientSession) endSession([]string) error {
 	}
 	s.writeLine("+OK Bye")
 	return nil
+}
+
+// listDeleted returns the UIDs of the messages that DELE has marked.
+func (d *maildrop) listDeleted() []mailstore.UID {
+	var uids []mailstore.UID
+	for _, m := range d.messages {
+		if m.deleted {
+			uids = append(uids, m.uid)
+		}
+	}
+	return uids
 }
 
 // readAhead is how many of the next messages are considered for pipelined commands and for a
@@ -229,6 +246,7 @@ func (s *clientSession) sendMessage(args []string) error {
 			return err
 		}
 	}
+
 	start, writes := len(s.out), s.writes
 	err = s.copyMessage(w, i)
 	s.drop.messages[i].failed = err != nil && !errors.Is(err, mailstore.ErrExpunged)
@@ -245,6 +263,7 @@ func (s *clientSession) sendMessage(args []string) error {
 	return err
 }
 
+// copyMessage writes the whole response for the message at index i.
 func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	d := s.drop
 	content, err := d.readContent(i, bytes.Count(s.peekInput(), []byte{'\n'}))
@@ -260,14 +279,9 @@ func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	}
 	defer func() { err = errors.Join(err, body.Close()) }()
 	if body.IsOffloaded() {
-		var next []mailstore.ContentID
-		if err := d.scanMessages(d.messages[i].uid, d.findUID(i+readAhead), func(_ *lookup.View, m *mailstore.Message) error {
-			next = append(next, m.Content)
-			return nil
-		}); err != nil {
+		if err := d.prefetchBodies(s.link.Context, i, w.lines > 0); err != nil {
 			return err
 		}
-		d.account.Prefetch(s.link.Context, len(next), func(n int) mailstore.ContentID { return next[n] }, w.lines > 0)
 		s.meter.Skip() // waiting for the bucket is no work
 	}
 	s.writeLine("+OK %d octets", body.Size())
@@ -281,14 +295,30 @@ func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	return nil
 }
 
+// prefetchBodies begins to read the offloaded messages from index i on. whole is set if the
+// client wants more than their headers.
+func (d *maildrop) prefetchBodies(ctx context.Context, i int, whole bool) error {
+	var next []mailstore.ContentID
+	collect := func(_ *lookup.View, m *mailstore.Message) error {
+		next = append(next, m.Content)
+		return nil
+	}
+	if err := d.scanMessages(d.messages[i].uid, d.findUID(i+readAhead), collect); err != nil {
+		return err
+	}
+	d.account.Prefetch(ctx, len(next), func(n int) mailstore.ContentID { return next[n] }, whole)
+	return nil
+}
+
 // readContent returns the content of the message at index i. It reads ahead for the pending
 // commands, because opening a view costs more than reading a row.
 func (d *maildrop) readContent(i, pending int) (*lookup.Content, error) {
-	uid, size := d.messages[i].uid, 0
+	uid := d.messages[i].uid
 	if c := d.ahead[uid]; c != nil {
 		return c, nil
 	}
 	clear(d.ahead)
+	size := 0
 	err := d.scanMessages(uid, d.findUID(i+min(pending, readAhead)), func(v *lookup.View, m *mailstore.Message) error {
 		c, err := v.Content(m.Content)
 		if err != nil {
@@ -318,7 +348,8 @@ func (d *maildrop) findUID(i int) mailstore.UID { return d.messages[min(i, len(d
 func (d *maildrop) scanMessages(first, last mailstore.UID, fn func(*lookup.View, *mailstore.Message) error) error {
 	v := d.account.Read()
 	defer v.Close()
-	return v.Messages(d.inbox, mailstore.UIDSet{{First: first, Last: last}}, func(m *mailstore.Message) error { return fn(v, m) })
+	uids := mailstore.UIDSet{{First: first, Last: last}}
+	return v.Messages(d.inbox, uids, func(m *mailstore.Message) error { return fn(v, m) })
 }
 
 // errEnough ends a scan, or the copy of a message after the last line that TOP asks for.
@@ -389,6 +420,6 @@ func (w *dotWriter) endLine() {
 	if !w.inHeader {
 		w.lines--
 	}
-	w.inHeader = w.inHeader && w.column > 1
+	w.inHeader = w.inHeader && w.column > 1 // a line of only CR ends the header
 	w.column, w.afterCR = 0, false
 }

@@ -145,8 +145,11 @@ func (s *clientSession) serveCommands(implicitTLS bool) error {
 		}
 	}
 	s.link.Part()
-	if err := s.flushOutput(); err != nil || s.tls == nil {
+	if err := s.flushOutput(); err != nil {
 		return err
+	}
+	if s.tls == nil {
+		return nil
 	}
 	return s.tls.CloseWrite()
 }
@@ -244,9 +247,10 @@ func (s *clientSession) receiveLine() (line []byte, skipped int, err error) {
 // pipelined commands are sent together. A line that the client did not finish is never returned.
 func (s *clientSession) readLine() (string, error) {
 	line, skipped, err := s.receiveLine()
-	switch why := s.link.Ending(); {
-	case why != nil:
+	if why := s.link.Ending(); why != nil {
 		return "", why
+	}
+	switch {
 	case errors.Is(err, bufio.ErrBufferFull):
 		return "", refusal{"Command too long", final}
 	case err != nil: // also a timeout gets no response (RFC 1939 section 3)
