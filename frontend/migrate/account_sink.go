@@ -34,6 +34,8 @@ const (
 	// A request names at most this many messages and bytes of keywords.
 	callMessages = 1000
 	callBytes    = 256 << 10
+	// pieceBytes is the size of the pieces in which a message is sent.
+	pieceBytes = 256 << 10
 )
 
 // call makes one call of the admin API, within callTime.
@@ -146,35 +148,7 @@ func (s *AccountSink) Append(ctx context.Context, mailbox string, kept bool, msg
 		return 0, err
 	}
 	// CloseAndReceive returns the reason for a failed Send.
-	send := func(r *adminpb.ImportMessagesRequest) bool { return st.Send(r) == nil }
-	ok := send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Target_{
-		Target: &adminpb.ImportMessagesRequest_Target{
-			Address:  s.Address,
-			Mailbox:  mailbox,
-			KeepUids: kept,
-			Source:   s.Source,
-			Restore:  s.Restore,
-		},
-	}})
-	for _, x := range msgs {
-		d := x.Date
-		if d.IsZero() {
-			d = time.Now()
-		}
-		_, zone := d.Zone()
-		ok = ok && send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Message_{Message: &adminpb.ImportMessagesRequest_Message{
-			Uid:      x.UID,
-			Origin:   uint64(x.Origin),
-			Flags:    uint32(x.Flags),
-			Keywords: x.Keywords,
-			Date:     d.Unix(),
-			Zone:     int32(zone / 60),
-			Size:     uint32(len(x.Raw)),
-		}}})
-		for piece := range slices.Chunk(x.Raw, 256<<10) {
-			ok = ok && send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Octets{Octets: piece}})
-		}
-	}
+	_ = s.sendMessages(st.Send, mailbox, kept, msgs)
 	r, err := st.CloseAndReceive()
 	if err != nil {
 		return 0, markRejected(err, connect.CodeOutOfRange, connect.CodeInvalidArgument)
@@ -183,6 +157,51 @@ func (s *AccountSink) Append(ctx context.Context, mailbox string, kept bool, msg
 		return 0, connect.NewError(connect.CodeAborted, errors.New("the node received only part of a batch"))
 	}
 	return int(r.DroppedKeywords), nil
+}
+
+// sendMessages sends the target of an import, and then each message in pieces.
+func (s *AccountSink) sendMessages(send func(*adminpb.ImportMessagesRequest) error, mailbox string, kept bool, msgs []*Message) error {
+	target := &adminpb.ImportMessagesRequest_Target_{Target: &adminpb.ImportMessagesRequest_Target{
+		Address:  s.Address,
+		Mailbox:  mailbox,
+		KeepUids: kept,
+		Source:   s.Source,
+		Restore:  s.Restore,
+	}}
+	if err := send(&adminpb.ImportMessagesRequest{Part: target}); err != nil {
+		return err
+	}
+	for _, m := range msgs {
+		head := &adminpb.ImportMessagesRequest_Message_{Message: describeMessage(m)}
+		if err := send(&adminpb.ImportMessagesRequest{Part: head}); err != nil {
+			return err
+		}
+		for piece := range slices.Chunk(m.Raw, pieceBytes) {
+			octets := &adminpb.ImportMessagesRequest_Octets{Octets: piece}
+			if err := send(&adminpb.ImportMessagesRequest{Part: octets}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// describeMessage returns what the node needs to know before a message's bytes.
+func describeMessage(m *Message) *adminpb.ImportMessagesRequest_Message {
+	date := m.Date
+	if date.IsZero() {
+		date = time.Now()
+	}
+	_, zoneSeconds := date.Zone()
+	return &adminpb.ImportMessagesRequest_Message{
+		Uid:      m.UID,
+		Origin:   uint64(m.Origin),
+		Flags:    uint32(m.Flags),
+		Keywords: m.Keywords,
+		Date:     date.Unix(),
+		Zone:     int32(zoneSeconds / 60),
+		Size:     uint32(len(m.Raw)),
+	}
 }
 
 // Update implements Sink.
@@ -245,28 +264,37 @@ func (s *AccountSink) ImportUIDLs(ctx context.Context, step string, former map[u
 	if err != nil {
 		return nil, err
 	}
+	// CloseAndReceive returns the reason for a failed Send.
+	sendErr := s.sendUIDLs(st.Send, step, former, listed)
+	r, err := st.CloseAndReceive()
+	if err != nil {
+		return nil, err
+	}
+	if sendErr != nil {
+		return nil, io.ErrShortWrite
+	}
+	return r.Different, nil
+}
+
+// sendUIDLs sends the UIDLs in pages. The last page also names the account and the step.
+func (s *AccountSink) sendUIDLs(send func(*adminpb.ImportUIDLsRequest) error, step string, former map[uint32]string, listed bool) error {
+	const maxUIDL = 512 // the node refuses far shorter ones
 	q := &adminpb.ImportUIDLsRequest{}
-	ok := true // CloseAndReceive returns the reason for a failed Send
 	for uid, uidl := range former {
-		// The node refuses far shorter UIDLs.
-		q.Messages = append(q.Messages, &adminpb.ImportedMessage{Uid: uid, Uidl: []byte(uidl[:min(len(uidl), 512)])})
+		uidl = uidl[:min(len(uidl), maxUIDL)]
+		q.Messages = append(q.Messages, &adminpb.ImportedMessage{Uid: uid, Uidl: []byte(uidl)})
 		if len(q.Messages) == callMessages {
-			ok, q = ok && st.Send(q) == nil, &adminpb.ImportUIDLsRequest{}
+			if err := send(q); err != nil {
+				return err
+			}
+			q = &adminpb.ImportUIDLsRequest{}
 		}
 	}
 	q.Address = s.Address
 	q.Source = s.Source
 	q.Step = step
 	q.Listed = listed
-	ok = ok && st.Send(q) == nil
-	r, err := st.CloseAndReceive()
-	if err != nil {
-		return nil, err
-	}
-	if !ok {
-		return nil, io.ErrShortWrite
-	}
-	return r.Different, nil
+	return send(q)
 }
 
 // Subscribe implements Sink.
@@ -288,6 +316,9 @@ func (s *AccountSink) Transient(err error) bool {
 	if !errors.As(err, &ce) || errors.Is(err, context.Canceled) {
 		return false
 	}
-	code := ce.Code()
-	return code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded || code == connect.CodeAborted || !connect.IsWireError(err)
+	switch ce.Code() {
+	case connect.CodeUnavailable, connect.CodeDeadlineExceeded, connect.CodeAborted:
+		return true
+	}
+	return !connect.IsWireError(err)
 }

@@ -72,14 +72,21 @@ type local struct {
 	item   *item
 }
 
-func linkItem(it *item, c *local) { it.copy, c.item, it.size = c, it, int(c.Size) }
+// linkItem records that c is the copy of an item.
+func linkItem(it *item, c *local) {
+	it.copy = c
+	it.size = int(c.Size)
+	c.item = it
+}
 
 // originOf returns the origin of the nth entry with a key.
 func originOf(key string, n int) mailstore.Origin {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%d %s", n, key))
-	return mailstore.Origin(max(binary.BigEndian.Uint64(sum[:])>>16, 1))
+	first48Bits := binary.BigEndian.Uint64(sum[:]) >> 16
+	return mailstore.Origin(max(first48Bits, 1)) // 0 means that a message has no origin
 }
 
+// migrateMailbox imports one mailbox. A mailbox that cannot be read or stored becomes a finding.
 func (r *run) migrateMailbox(ctx context.Context, m Mailbox) error {
 	entries, err := r.src.List(ctx, &m)
 	switch {
@@ -160,6 +167,9 @@ func (b *box) findFormerUIDLs(ctx context.Context) (map[uint32]string, error) {
 		return nil, nil
 	}
 	list, _, err := b.dst.List(ctx, b.m.Name)
+	if err != nil {
+		return nil, err
+	}
 	byOrigin := map[mailstore.Origin]uint32{}
 	former := map[uint32]string{}
 	uids := []uint32{}
@@ -172,26 +182,37 @@ func (b *box) findFormerUIDLs(ctx context.Context) (map[uint32]string, error) {
 			uid = it.copy.UID
 		}
 		if uid != 0 {
-			former[uid], uids = cmp.Or(it.UIDL, mailstore.UID(it.UID).FormatUIDL(b.m.UIDValidity, b.m.Cyrus)), append(uids, uid)
+			derived := mailstore.UID(it.UID).FormatUIDL(b.m.UIDValidity, b.m.Cyrus)
+			former[uid] = cmp.Or(it.UIDL, derived)
+			uids = append(uids, uid)
 		}
 	}
-	if err != nil || b.o.POP3 == nil {
-		return former, err
+	if b.o.POP3 == nil {
+		return former, nil
 	}
+	return b.matchListedUIDLs(ctx, uids)
+}
+
+// matchListedUIDLs returns the UIDLs that the POP3 server lists for the messages with these UIDs.
+func (b *box) matchListedUIDLs(ctx context.Context, uids []uint32) (map[uint32]string, error) {
 	// Only the whole content ties a listed UIDL to a message: the listing is older than the
 	// items, and may have another order. Copies of one message are paired in order.
-	clear(former)
 	listed := map[Digest][]string{}
 	for _, m := range b.o.POP3 {
 		listed[m.Digest] = append(listed[m.Digest], m.UIDL)
 	}
 	digests, err := b.dst.Hash(ctx, b.m.Name, uids, true)
+	if err != nil {
+		return nil, err
+	}
+	former := map[uint32]string{}
 	for i, d := range digests {
 		if same := listed[d]; len(same) > 0 && d != (Digest{}) {
-			former[uids[i]], listed[d] = same[0], same[1:]
+			former[uids[i]] = same[0]
+			listed[d] = same[1:]
 		}
 	}
-	return former, err
+	return former, nil
 }
 
 // prepareItems turns the listing into items with unique origins and valid keywords.
@@ -202,9 +223,12 @@ func (b *box) prepareItems(entries []Entry) {
 	odd := map[string]bool{}
 	for i, e := range entries {
 		it := &b.items[i]
-		it.Entry, it.Keywords = e, nil
-		for it.origin = originOf(e.Key, 0); used[it.origin]; it.origin = originOf(e.Key, repeats[e.Key]) {
+		it.Entry = e
+		it.Keywords = nil
+		it.origin = originOf(e.Key, 0)
+		for used[it.origin] {
 			repeats[e.Key]++
+			it.origin = originOf(e.Key, repeats[e.Key])
 		}
 		used[it.origin] = true
 		for _, k := range e.Keywords {
@@ -276,8 +300,9 @@ func (b *box) fetchDigests(ctx context.Context, pending bool) error {
 	var asked []*local
 	for i := range b.copies {
 		c := &b.copies[i]
-		if (c.item == nil && pending) || (c.item != nil && (b.o.Check || (b.present != nil && c.item.ID == ""))) {
-			uids, asked = append(uids, c.UID), append(asked, c)
+		if b.needsDigest(c, pending) {
+			uids = append(uids, c.UID)
+			asked = append(asked, c)
 		}
 	}
 	digests, err := b.dst.Hash(ctx, b.m.Name, uids, false)
@@ -297,6 +322,15 @@ func (b *box) fetchDigests(ctx context.Context, pending bool) error {
 	return nil
 }
 
+// needsDigest reports whether the content of a copy matters. pending means that some item has no copy yet.
+func (b *box) needsDigest(c *local, pending bool) bool {
+	if c.item == nil {
+		return pending
+	}
+	identifiedByContent := b.present != nil && c.item.ID == ""
+	return b.o.Check || identifiedByContent
+}
+
 // skipRepeated drops an item of a virtual mailbox if another mailbox holds the message.
 func (b *box) skipRepeated(it *item) {
 	if b.m.View == Ordinary || !b.present[it.identity()] {
@@ -313,8 +347,10 @@ func (b *box) identifyItem(it *item, c Content) {
 	it.size = len(c.Raw)
 	it.note = c.Note
 	it.err = c.Err
+	if c.Err != nil {
+		return
+	}
 	switch {
-	case c.Err != nil:
 	case len(c.Raw) == 0:
 		it.err = errors.New("the message is empty")
 	case len(c.Raw) > MaxMessage:
@@ -403,11 +439,15 @@ func (b *box) planRemoval() {
 func (b *box) changedFlags() (out []Stored) {
 	for _, c := range b.copies {
 		it := c.item
-		switch {
-		case b.partial || it == nil || (it.Flags == c.Flags && sameKeywords(it.Keywords, c.Keywords)):
-		case b.o.Check:
+		if b.partial || it == nil {
+			continue
+		}
+		if it.Flags == c.Flags && sameKeywords(it.Keywords, c.Keywords) {
+			continue
+		}
+		if b.o.Check {
 			b.recordFinding(Different, b.m.Name, it.Name, "the flags differ from UID %d here", c.UID)
-		default:
+		} else {
 			out = append(out, Stored{UID: c.UID, Flags: it.Flags, Keywords: it.Keywords})
 		}
 	}
@@ -428,7 +468,9 @@ func (b *box) clashingUIDs() (uids []uint32) {
 		known[b.items[i].UID] = b.items[i].isPresent()
 	}
 	for _, c := range b.copies {
-		if (c.item == nil && known[c.UID]) || (c.item != nil && c.item.UID != c.UID && c.UID < b.m.UIDNext) {
+		isOtherMessage := c.item == nil && known[c.UID]
+		hasOtherUID := c.item != nil && c.item.UID != c.UID && c.UID < b.m.UIDNext
+		if isOtherMessage || hasOtherUID {
 			uids = append(uids, c.UID)
 		}
 	}
@@ -473,6 +515,9 @@ func (b *box) updateExisting(ctx context.Context) error {
 // refreshUIDs updates the UIDs of imported copies after some were renumbered.
 func (b *box) refreshUIDs(ctx context.Context) error {
 	list, _, err := b.dst.List(ctx, b.m.Name)
+	if err != nil {
+		return err
+	}
 	now := make(map[mailstore.Origin]uint32, len(list))
 	for _, s := range list {
 		now[s.Origin] = s.UID
@@ -482,9 +527,10 @@ func (b *box) refreshUIDs(ctx context.Context) error {
 			c.UID = now[c.Origin]
 		}
 	}
-	return err
+	return nil
 }
 
+// reportNewUIDs reports the messages that lost their UIDs, of which n were renumbered.
 func (b *box) reportNewUIDs(n int) {
 	for i := range b.items {
 		if b.items[i].newUID && b.items[i].isPresent() {

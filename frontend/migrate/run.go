@@ -90,7 +90,9 @@ type removal struct {
 // needsRisk reports whether the removal needs RiskRemove.
 func (x removal) needsRisk() bool {
 	n := len(x.uids)
-	return n > x.staying || (n > 5 && 5*n > n+x.staying)
+	overHalf := n > x.staying
+	overFifth := 5*n > n+x.staying
+	return overHalf || (n > 5 && overFifth)
 }
 
 func (r *run) reportProgress(mailbox string, done int) {
@@ -117,24 +119,17 @@ func (r *run) migrateAll(ctx context.Context) error {
 		r.recordFinding(Missing, "INBOX", "", "the POP3 server lists %d messages, but no mailbox of this run is INBOX", len(r.o.POP3))
 	}
 	var here []string
-	if err := r.retryStep(ctx, func() (err error) {
+	err = r.retryStep(ctx, func() (err error) {
 		here, err = r.dst.Mailboxes(ctx)
-		if err != nil || r.o.Check {
-			return err
-		}
-		err = r.dst.Begin(ctx)
 		if err != nil {
 			return err
 		}
-		if r.o.KeepUIDLs && hasInbox {
-			if _, err := r.dst.ImportUIDLs(ctx, "begin", nil, false); err != nil {
-				return err
-			}
-		}
-		return nil
-	}); err != nil {
+		return r.beginImport(ctx, hasInbox)
+	})
+	if err != nil {
 		return err
 	}
+
 	listed := map[string]bool{}
 	for _, m := range boxes {
 		listed[m.Name] = true
@@ -154,10 +149,29 @@ func (r *run) migrateAll(ctx context.Context) error {
 			b.planRemoval()
 		}
 	}
-	if err := r.removeVanished(ctx); err != nil || r.o.Check {
+
+	if err := r.removeVanished(ctx); err != nil {
 		return err
 	}
+	if r.o.Check {
+		return nil
+	}
 	return r.copySubscriptions(ctx, boxes)
+}
+
+// beginImport prepares the account for changes, unless the run only checks.
+func (r *run) beginImport(ctx context.Context, hasInbox bool) error {
+	if r.o.Check {
+		return nil
+	}
+	if err := r.dst.Begin(ctx); err != nil {
+		return err
+	}
+	if !r.o.KeepUIDLs || !hasInbox {
+		return nil
+	}
+	_, err := r.dst.ImportUIDLs(ctx, "begin", nil, false)
+	return err
 }
 
 func (r *run) isSelected(name string) bool {
@@ -177,7 +191,8 @@ func (r *run) chooseMailboxes(all []Mailbox) (boxes []Mailbox) {
 			r.recordFinding(Note, names[i], "", "left out by --include or --exclude")
 			continue
 		}
-		if names[i] != m.Name && !(names[i] == "INBOX" && strings.EqualFold(m.Name, "INBOX")) {
+		isInbox := names[i] == "INBOX" && strings.EqualFold(m.Name, "INBOX")
+		if names[i] != m.Name && !isInbox {
 			r.renamed[names[i]] = true
 			r.recordFinding(Note, names[i], "", "renamed or shortened from %q, which is taken, too long or not valid here", m.Name)
 		}
@@ -275,12 +290,18 @@ func (r *run) copySubscriptions(ctx context.Context, boxes []Mailbox) error {
 func (r *run) retryStep(ctx context.Context, step func() error) error {
 	var end time.Time
 	var wait time.Duration
-	for stored := -1; ; wait = min(2*wait, 5*time.Second) {
+	stored := -1
+	for {
 		err := step()
-		if stored != r.report.Stored {
-			stored, end, wait = r.report.Stored, time.Now().Add(r.o.Patience), 10*time.Millisecond
+		if stored != r.report.Stored { // this is the first attempt, or it made progress
+			stored = r.report.Stored
+			end = time.Now().Add(r.o.Patience)
+			wait = 10 * time.Millisecond
 		}
-		if err == nil || !r.dst.Transient(err) || !time.Now().Before(end) {
+		if err == nil {
+			return nil
+		}
+		if !r.dst.Transient(err) || !time.Now().Before(end) {
 			return err
 		}
 		select {
@@ -288,6 +309,7 @@ func (r *run) retryStep(ctx context.Context, step func() error) error {
 			return ctx.Err()
 		case <-time.After(wait):
 		}
+		wait = min(2*wait, 5*time.Second)
 	}
 }
 

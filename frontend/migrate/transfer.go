@@ -37,9 +37,11 @@ func (b *box) transferMissing(ctx context.Context) error {
 	var keep, rest []int
 	next := b.place.UIDNext
 	for i := range b.items {
-		switch it := &b.items[i]; {
+		it := &b.items[i]
+		switch {
 		case it.isPending() && b.place.Kept && b.sharesUIDs() && it.UID >= next:
-			keep, next = append(keep, i), it.UID+1
+			keep = append(keep, i)
+			next = it.UID + 1
 		case it.isPending() || (b.o.Check && it.copy != nil):
 			rest = append(rest, i)
 		}
@@ -87,7 +89,8 @@ func (b *box) copyBatches(ctx context.Context, want []int, keepUIDs bool, done i
 	return <-read
 }
 
-// readBatches does not touch an item again after passing it to send.
+// readBatches reads the wanted items and passes them to send, after which it does not touch them
+// again. If reading fails, it still sends the messages before the error.
 func (b *box) readBatches(ctx context.Context, want []int, send func(batch) error) error {
 	var x batch
 	err := b.src.Read(ctx, want, func(i int, c Content) error {
@@ -97,7 +100,8 @@ func (b *box) readBatches(ctx context.Context, want []int, send func(batch) erro
 		it := &b.items[i]
 		b.identifyItem(it, c)
 		if it.isPending() && !b.o.Check {
-			x.items, x.bytes = append(x.items, it), x.bytes+len(c.Raw)
+			x.items = append(x.items, it)
+			x.bytes += len(c.Raw)
 			x.msgs = append(x.msgs, &Message{
 				UID:      it.UID,
 				Origin:   it.origin,
@@ -158,7 +162,8 @@ func (b *box) assignUIDs(ctx context.Context, msgs []*Message) error {
 			return err
 		}
 	}
-	floor, next := b.place.UIDNext, b.place.Last+1
+	floor := b.place.UIDNext
+	next := b.place.Last + 1
 	if b.sharesUIDs() {
 		floor = max(floor, b.m.UIDNext+uidGap)
 	}

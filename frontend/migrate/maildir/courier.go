@@ -15,6 +15,7 @@ const maxKeywordFile = 32 << 10
 // courierKeywords returns the keywords of the current folder by base name. Courier
 // keeps them in the file ":list" and in updates named ".N.base" and "base". The update
 // without a number is the newest; otherwise the highest number is.
+// With an error it returns the keywords that it has read so far.
 func (s *Source) courierKeywords() (map[string][]string, error) {
 	dir := filepath.Join(s.dir, "courierimapkeywords")
 	files, err := s.tree.ReadDir(dir)

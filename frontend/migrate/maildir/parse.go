@@ -42,68 +42,84 @@ func ParseUIDList(r io.Reader) (*UIDList, error) {
 	}
 	head := strings.Fields(sc.Text())
 	l := &UIDList{UIDs: map[string]uint32{}, UIDLs: map[uint32]string{}}
-	bad := func(what string) (*UIDList, error) { return nil, listError(sc, what) }
-	if len(head) < 3 {
-		return bad("header")
+	if fault := l.parseHeader(head); fault != "" {
+		return nil, listError(sc, fault)
 	}
-	var okV, okN bool
-	switch head[0] {
-	case "1":
-		l.UIDValidity, okV = parseNumber(head[1])
-		l.NextUID, okN = parseNumber(head[2])
-	case "3":
-		for _, f := range head[1:] {
-			switch f[0] {
-			case 'V':
-				l.UIDValidity, okV = parseNumber(f[1:])
-			case 'N':
-				l.NextUID, okN = parseNumber(f[1:])
-			}
-		}
-	default:
-		return bad("version")
-	}
-	if !okV || !okN || l.UIDValidity == 0 {
-		return bad("UIDVALIDITY or next UID")
-	}
+	hasExtensions := head[0] == "3"
 	for sc.Scan() {
-		line := sc.Text()
-		num, rest, ok := strings.Cut(line, " ")
-		uid, isNumber := parseNumber(num)
-		if !ok || !isNumber || uid == 0 {
-			return bad("entry")
+		if fault := l.parseEntry(sc.Text(), hasExtensions); fault != "" {
+			return nil, listError(sc, fault)
 		}
-		name, extensions := rest, ""
-		if head[0] == "3" {
-			// Extensions, each a letter and a value, end at a colon.
-			if i := strings.Index(" "+rest, " :"); i >= 0 {
-				name, extensions = rest[i+1:], rest[:i]
-			} else {
-				return bad("entry without a file name")
-			}
-		}
-		base, _, _ := strings.Cut(name, ":")
-		if base == "" || strings.ContainsRune(base, '/') {
-			return bad("file name")
-		}
-		if len(l.UIDs) >= maxUIDs {
-			return bad("too many entries")
-		}
-		for extension := range strings.FieldsSeq(extensions) {
-			if uidl, ok := strings.CutPrefix(extension, "P"); ok {
-				l.UIDLs[uid] = cmp.Or(uidl, base) // a bare P stands for the file name
-			}
-		}
-		// A file that is listed twice has the later UID.
-		l.UIDs[base] = max(l.UIDs[base], uid)
-		l.NextUID = max(l.NextUID, uid+1)
 	}
 	if err := sc.Err(); err != nil {
-		return bad(err.Error())
+		return nil, listError(sc, err.Error())
 	}
 	return l, nil
 }
 
+// parseHeader reads the words of the first line. It returns what is wrong with them, or "".
+func (l *UIDList) parseHeader(head []string) (fault string) {
+	if len(head) < 3 {
+		return "header"
+	}
+	var hasValidity, hasNext bool
+	switch head[0] {
+	case "1":
+		l.UIDValidity, hasValidity = parseNumber(head[1])
+		l.NextUID, hasNext = parseNumber(head[2])
+	case "3":
+		for _, f := range head[1:] {
+			switch f[0] {
+			case 'V':
+				l.UIDValidity, hasValidity = parseNumber(f[1:])
+			case 'N':
+				l.NextUID, hasNext = parseNumber(f[1:])
+			}
+		}
+	default:
+		return "version"
+	}
+	if !hasValidity || !hasNext || l.UIDValidity == 0 {
+		return "UIDVALIDITY or next UID"
+	}
+	return ""
+}
+
+// parseEntry adds the line of one message. It returns what is wrong with the line, or "".
+func (l *UIDList) parseEntry(line string, hasExtensions bool) (fault string) {
+	num, rest, ok := strings.Cut(line, " ")
+	uid, isNumber := parseNumber(num)
+	if !ok || !isNumber || uid == 0 {
+		return "entry"
+	}
+	name, extensions := rest, ""
+	if hasExtensions {
+		// Extensions, each a letter and a value, end at a colon.
+		i := strings.Index(" "+rest, " :")
+		if i < 0 {
+			return "entry without a file name"
+		}
+		name, extensions = rest[i+1:], rest[:i]
+	}
+	base, _, _ := strings.Cut(name, ":")
+	if base == "" || strings.ContainsRune(base, '/') {
+		return "file name"
+	}
+	if len(l.UIDs) >= maxUIDs {
+		return "too many entries"
+	}
+	for extension := range strings.FieldsSeq(extensions) {
+		if uidl, ok := strings.CutPrefix(extension, "P"); ok {
+			l.UIDLs[uid] = cmp.Or(uidl, base) // a bare P stands for the file name
+		}
+	}
+	// A file that is listed twice has the later UID.
+	l.UIDs[base] = max(l.UIDs[base], uid)
+	l.NextUID = max(l.NextUID, uid+1)
+	return ""
+}
+
+// listError returns the error of reading if there is one, and otherwise ErrFormat.
 func listError(sc *bufio.Scanner, what string) error {
 	if err := sc.Err(); err != nil && !errors.Is(err, bufio.ErrTooLong) {
 		return err
@@ -124,6 +140,7 @@ func parseNumber(s string) (uint32, bool) {
 
 // ParseKeywords reads dovecot-keywords, which has a number and a keyword on each line.
 // File names refer to the first 26 by letter.
+// With an error it returns the keywords before it.
 func ParseKeywords(r io.Reader) (words [26]string, err error) {
 	sc := newLineScanner(r)
 	for sc.Scan() {
@@ -208,13 +225,16 @@ func ParseName(s string) Name {
 	var info string
 	n.Base, info, _ = strings.Cut(s, ":")
 	for _, f := range strings.Split(n.Base, ",")[1:] {
-		if v, err := strconv.ParseInt(f[min(2, len(f)):], 10, 62); err == nil && v >= 0 {
-			switch {
-			case strings.HasPrefix(f, "S="):
-				n.Size = v
-			case strings.HasPrefix(f, "W="):
-				n.VSize = v
-			}
+		name, value, _ := strings.Cut(f, "=")
+		size, err := strconv.ParseInt(value, 10, 62)
+		if err != nil || size < 0 {
+			continue
+		}
+		switch name {
+		case "S":
+			n.Size = size
+		case "W":
+			n.VSize = size
 		}
 	}
 	flags, ok := strings.CutPrefix(info, "2,")

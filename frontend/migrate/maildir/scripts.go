@@ -44,7 +44,8 @@ func WriteScripts(dir string, all []mailstore.Script) error {
 	for i, s := range all {
 		file := s.Name + scriptSuffix
 		// Some file systems ignore case. Replaced names begin with "%".
-		if len(file) > 255 || strings.Contains(file, "/") || file[0] == '.' || file[0] == '%' || used[strings.ToLower(file)] {
+		unusable := len(file) > 255 || strings.Contains(file, "/") || file[0] == '.' || file[0] == '%'
+		if unusable || used[strings.ToLower(file)] {
 			file = fmt.Sprintf("%%%d%s", i+1, scriptSuffix)
 			names[file] = s.Name
 		}
@@ -80,60 +81,105 @@ func ReadScripts(dir string) (all []mailstore.Script, left []migrate.Finding, er
 	if t.File != "" {
 		return nil, nil, fmt.Errorf("%s is not a directory", dir)
 	}
-	leave := func(path string, err error) {
-		left = append(left, migrate.Finding{
-			Kind:   migrate.Missing,
-			Reason: fmt.Sprintf("Sieve script %s: %v", path, err),
-		})
-	}
-	add := func(path, name string, active bool) {
-		text, err := readScript(t, path)
-		switch {
-		case err != nil:
-		case len(all) >= lookup.MaxScripts:
-			err = fmt.Errorf("an account has at most %d scripts", lookup.MaxScripts)
-		case slices.ContainsFunc(all, func(s mailstore.Script) bool { return s.Name == name }):
-			err = errors.New("another script has its name")
-		default:
-			err = lookup.CheckScriptName(name)
-		}
-		if err != nil {
-			leave(path, err)
-			return
-		}
-		all = append(all, mailstore.Script{Name: name, Active: active, Text: text})
-	}
+	r := &scriptReader{tree: t}
+	r.readAll()
+	return r.scripts, r.left, nil
+}
 
+// scriptReader collects the results of ReadScripts.
+type scriptReader struct {
+	tree    *tree.Tree
+	scripts []mailstore.Script
+	left    []migrate.Finding
+}
+
+func (r *scriptReader) readAll() {
 	// Only the last part of the link's target counts. The rest may name a directory of the
 	// old server.
-	target, err := t.Readlink(activeLink)
-	if _, lerr := t.Lstat(activeLink); err != nil && lerr == nil {
-		add(activeLink, originalScript, true)
+	target, err := r.tree.Readlink(activeLink)
+	if err != nil && r.hasFile(activeLink) { // a script is in the place of the link
+		r.addScript(activeLink, originalScript, true)
 	}
-	names := map[string]string{}
-	if b, err := readScript(t, namesFile); err == nil && json.Unmarshal(b, &names) != nil {
-		leave(namesFile, errors.New("it is not valid"))
-	}
-	files, err := t.ReadDir(scriptFolder)
-	if st, lerr := t.Lstat(scriptFolder); err != nil && !errors.Is(lerr, fs.ErrNotExist) && (lerr != nil || !st.Mode().IsRegular()) {
-		leave(scriptFolder, err)
-	}
+	names := r.readNames()
 	found := target == ""
-	for _, f := range files {
-		// A Maildir++ folder or a compiled script is not a script.
-		if name, ok := strings.CutSuffix(f.Name(), scriptSuffix); ok && !f.IsDir() && name != "" && name[0] != '.' {
-			if real, ok := names[f.Name()]; ok {
-				name = real
-			}
-			active := f.Name() == filepath.Base(target)
-			found = found || active
-			add(filepath.Join(scriptFolder, f.Name()), name, active)
+	for _, f := range r.listFiles() {
+		name, ok := strings.CutSuffix(f.Name(), scriptSuffix)
+		if !ok || f.IsDir() || name == "" || name[0] == '.' {
+			continue // a Maildir++ folder or a compiled script is not a script
 		}
+		if real, ok := names[f.Name()]; ok {
+			name = real
+		}
+		active := f.Name() == filepath.Base(target)
+		found = found || active
+		r.addScript(filepath.Join(scriptFolder, f.Name()), name, active)
 	}
 	if !found {
-		leave(activeLink, errors.New("the link does not name a script in "+scriptFolder))
+		r.leaveOut(activeLink, errors.New("the link does not name a script in "+scriptFolder))
 	}
-	return all, left, nil
+}
+
+func (r *scriptReader) hasFile(path string) bool {
+	_, err := r.tree.Lstat(path)
+	return err == nil
+}
+
+// readNames returns the content of namesFile, which is optional.
+func (r *scriptReader) readNames() map[string]string {
+	b, err := readScript(r.tree, namesFile)
+	if err != nil {
+		return nil
+	}
+	var names map[string]string
+	if err := json.Unmarshal(b, &names); err != nil {
+		r.leaveOut(namesFile, errors.New("it is not valid"))
+	}
+	return names
+}
+
+// listFiles lists scriptFolder. It is no fault if that is absent or a regular file.
+func (r *scriptReader) listFiles() []fs.FileInfo {
+	files, err := r.tree.ReadDir(scriptFolder)
+	if err == nil {
+		return files
+	}
+	st, statErr := r.tree.Lstat(scriptFolder)
+	isRegular := statErr == nil && st.Mode().IsRegular()
+	if !isRegular && !errors.Is(statErr, fs.ErrNotExist) {
+		r.leaveOut(scriptFolder, err)
+	}
+	return nil
+}
+
+// addScript adds the script in a file, or a finding that says why it is left out.
+func (r *scriptReader) addScript(path, name string, active bool) {
+	text, err := readScript(r.tree, path)
+	if err != nil {
+		r.leaveOut(path, err)
+		return
+	}
+	if err := r.checkNewScript(name); err != nil {
+		r.leaveOut(path, err)
+		return
+	}
+	r.scripts = append(r.scripts, mailstore.Script{Name: name, Active: active, Text: text})
+}
+
+func (r *scriptReader) checkNewScript(name string) error {
+	if len(r.scripts) >= lookup.MaxScripts {
+		return fmt.Errorf("an account has at most %d scripts", lookup.MaxScripts)
+	}
+	if slices.ContainsFunc(r.scripts, func(s mailstore.Script) bool { return s.Name == name }) {
+		return errors.New("another script has its name")
+	}
+	return lookup.CheckScriptName(name)
+}
+
+func (r *scriptReader) leaveOut(path string, err error) {
+	r.left = append(r.left, migrate.Finding{
+		Kind:   migrate.Missing,
+		Reason: fmt.Sprintf("Sieve script %s: %v", path, err),
+	})
 }
 
 func readScript(t *tree.Tree, path string) ([]byte, error) {

@@ -51,15 +51,12 @@ func Open(ctx context.Context, dir string) (*Source, error) {
 	}
 	s := &Source{tree: t, readDir: t.ReadDir, failed: map[string]error{}}
 	if t.File == "" {
-		err = s.discoverFolders(ctx)
-	}
-	if err != nil {
-		return nil, errors.Join(err, t.Close())
-	}
-	if len(s.boxes) == len(s.failed) {
-		if err := fmt.Errorf("%s: %w", dir, ErrNoMaildir); err != nil {
+		if err := s.discoverFolders(ctx); err != nil {
 			return nil, errors.Join(err, t.Close())
 		}
+	}
+	if len(s.boxes) == len(s.failed) {
+		return nil, errors.Join(fmt.Errorf("%s: %w", dir, ErrNoMaildir), t.Close())
 	}
 	return s, nil
 }
@@ -69,36 +66,53 @@ var subs = []string{"new", "cur"}
 
 func (s *Source) discoverFolders(ctx context.Context) error {
 	var notes []string
-	err := s.tree.Walk(ctx, func(dir string) bool {
-		switch name := filepath.Base(dir); name {
+	enter := func(dir string) bool {
+		switch filepath.Base(dir) {
 		case "cur", "new", "tmp":
-			_, err := s.tree.Lstat(dir + "/cur")
-			return err == nil // a folder that happens to have this name
+			return s.hasFile(dir + "/cur") // a folder can happen to have this name
 		case "..DOVECOT-TRASHED", ".dovecot.sieve":
 			return false
-		default:
-			// cPanel keeps the other accounts of a customer below the main account's
-			// Maildir, and links them as .user@example_org.
-			if _, err := s.tree.Lstat("." + name + "@" + strings.ReplaceAll(filepath.Dir(dir), ".", "_")); err == nil {
-				notes = append(notes, dir+" is another cPanel account and is left out")
-				return false
-			}
-			return true
 		}
-	}, func(dir string, files []fs.FileInfo, err error) {
-		if err != nil {
-			s.failed[dir] = err
-		} else if !slices.ContainsFunc(files, func(f fs.FileInfo) bool {
-			return f.Name() == "dovecot-uidlist" || (slices.Contains(subs, f.Name()) && !f.Mode().IsRegular())
-		}) {
-			return
+		if s.isOtherAccount(dir) {
+			notes = append(notes, dir+" is another cPanel account and is left out")
+			return false
 		}
-		s.boxes = append(s.boxes, migrate.Mailbox{Name: mailboxName(dir), Path: dir})
-	})
+		return true
+	}
+	if err := s.tree.Walk(ctx, enter, s.visitDir); err != nil {
+		return err
+	}
 	if len(s.boxes) > 0 {
 		s.boxes[0].Notes = notes
 	}
-	return err
+	return nil
+}
+
+func (s *Source) hasFile(path string) bool {
+	_, err := s.tree.Lstat(path)
+	return err == nil
+}
+
+// isOtherAccount reports whether a directory is another account of a cPanel customer. cPanel keeps
+// those below the main account's Maildir, and links them as .user@example_org.
+func (s *Source) isOtherAccount(dir string) bool {
+	domain := strings.ReplaceAll(filepath.Dir(dir), ".", "_")
+	return s.hasFile("." + filepath.Base(dir) + "@" + domain)
+}
+
+// visitDir adds a directory as a mailbox if it is a folder or cannot be read.
+func (s *Source) visitDir(dir string, files []fs.FileInfo, err error) {
+	if err != nil {
+		s.failed[dir] = err
+	} else if !slices.ContainsFunc(files, marksFolder) {
+		return
+	}
+	s.boxes = append(s.boxes, migrate.Mailbox{Name: mailboxName(dir), Path: dir})
+}
+
+// marksFolder reports whether a file shows that its directory is a Maildir folder.
+func marksFolder(f fs.FileInfo) bool {
+	return f.Name() == "dovecot-uidlist" || (slices.Contains(subs, f.Name()) && !f.Mode().IsRegular())
 }
 
 func mailboxName(dir string) string {
@@ -108,7 +122,8 @@ func mailboxName(dir string) string {
 	levels := strings.Split(dir, "/")
 	for i, l := range levels {
 		l, dotted := strings.CutPrefix(l, ".")
-		switch parent, kmail := strings.CutSuffix(l, ".directory"); {
+		parent, kmail := strings.CutSuffix(l, ".directory")
+		switch {
 		case dotted && kmail && i < len(levels)-1:
 			levels[i] = decodeLevel(parent)
 		case dotted:
@@ -150,12 +165,18 @@ func (s *Source) Subscriptions(context.Context) (names []string, err error) {
 			names, err = ParseSubscriptions(r)
 			return err
 		})
-		for i := 0; i < len(names) && path != "subscriptions"; i++ {
-			names[i] = strings.TrimPrefix(names[i], "INBOX/")
+		if err != nil {
+			return nil, err
 		}
-		if found || err != nil {
-			return names, err
+		if !found {
+			continue
 		}
+		if path == "courierimapsubscribed" {
+			for i := range names {
+				names[i] = strings.TrimPrefix(names[i], "INBOX/")
+			}
+		}
+		return names, nil
 	}
 	for _, m := range s.boxes {
 		names = append(names, m.Name)
@@ -165,6 +186,7 @@ func (s *Source) Subscriptions(context.Context) (names []string, err error) {
 
 // uidList reads Dovecot's list of UIDs, or else Courier's, which has the format of
 // Dovecot's version 1.
+// With an error it returns an empty list, with which the caller can go on.
 func (s *Source) uidList(dir string) (l *UIDList, err error) {
 	for _, name := range []string{"dovecot-uidlist", "courierimapuiddb"} {
 		err = s.tree.Parse(filepath.Join(dir, name), func(r io.Reader) (err error) {
@@ -182,6 +204,8 @@ func (s *Source) uidList(dir string) (l *UIDList, err error) {
 }
 
 // List implements migrate.Source.
+// If a directory or the keywords cannot be read, it returns the messages that it
+// has found together with the error.
 func (s *Source) List(_ context.Context, m *migrate.Mailbox) ([]migrate.Entry, error) {
 	if err := s.failed[m.Path]; err != nil {
 		return nil, err
@@ -200,15 +224,7 @@ func (s *Source) List(_ context.Context, m *migrate.Mailbox) ([]migrate.Entry, e
 	s.files, m.UIDNext = assignUIDs(byKey, l)
 	m.UIDValidity, m.Lost = l.UIDValidity, l.UIDValidity == 0
 
-	var letters [26]string
-	var courier map[string][]string
-	err = s.tree.Parse(filepath.Join(m.Path, "dovecot-keywords"), func(r io.Reader) (err error) {
-		letters, err = ParseKeywords(r)
-		return err
-	})
-	if err == nil && letters == [26]string{} {
-		courier, err = s.courierKeywords()
-	}
+	letters, courier, keywordErr := s.readKeywords()
 	if letters[25] != "" {
 		m.Notes = append(m.Notes, "all 26 keywords of this folder are in use; Dovecot keeps any further keywords in its index, and only an import over IMAP brings them")
 	}
@@ -229,11 +245,32 @@ func (s *Source) List(_ context.Context, m *migrate.Mailbox) ([]migrate.Entry, e
 		}
 		out[i] = e
 	}
-	return out, cmp.Or(scanErr, err)
+	if scanErr != nil {
+		return out, scanErr
+	}
+	return out, keywordErr
+}
+
+// readKeywords returns Dovecot's keywords of the current folder by letter, or else Courier's by
+// base name. With an error it returns those that it has read so far.
+func (s *Source) readKeywords() (letters [26]string, courier map[string][]string, err error) {
+	err = s.tree.Parse(filepath.Join(s.dir, "dovecot-keywords"), func(r io.Reader) (err error) {
+		letters, err = ParseKeywords(r)
+		return err
+	})
+	if err != nil {
+		return letters, nil, err
+	}
+	if letters != [26]string{} {
+		return letters, nil, nil
+	}
+	courier, err = s.courierKeywords()
+	return letters, courier, err
 }
 
 // scanFolder returns the files of the current folder by key. A directory listing can miss a
-// file that is being renamed, so scan looks twice if an expected name is absent.
+// file that is being renamed, so it looks twice if an expected name is absent.
+// If a directory cannot be read, it returns the files of the other one with the error.
 func (s *Source) scanFolder(expected map[string]uint32) (out map[string]file, failed error) {
 	out = map[string]file{}
 	seen := map[string]bool{}
@@ -247,11 +284,12 @@ func (s *Source) scanFolder(expected map[string]uint32) (out map[string]file, fa
 			for _, st := range files {
 				n := ParseName(st.Name())
 				_, listed := expected[n.Base]
-				if strings.HasPrefix(n.Base, ".") || (st.IsDir() && !listed && n.Base == st.Name()) {
+				isPlainDir := st.IsDir() && !listed && n.Base == st.Name()
+				if strings.HasPrefix(n.Base, ".") || isPlainDir {
 					continue
 				}
 				key := fmt.Sprint(n.Base, "/", st.Size(), st.ModTime().Unix())
-				out[key] = (file{path: dir + "/" + st.Name(), key: key, name: n})
+				out[key] = file{path: dir + "/" + st.Name(), key: key, name: n}
 				if listed {
 					seen[n.Base] = true
 				}
@@ -329,28 +367,41 @@ func (s *Source) Read(_ context.Context, want []int, fn func(int, migrate.Conten
 	return nil
 }
 
-func (s *Source) readMessage(f *file) (c migrate.Content) {
-	for renamed := false; f.path != ""; renamed = true {
-		raw, st, err := s.tree.ReadFile(f.path)
-		if errors.Is(err, fs.ErrNotExist) && !renamed {
-			// A flag change renames the file. One scan finds all renamed files.
-			var now map[string]file
-			now, err = s.scanFolder(map[string]uint32{f.name.Base: f.uid})
-			if err == nil {
-				for i := range s.files {
-					s.files[i].path = now[s.files[i].key].path
-				}
-				continue
-			}
-		}
-		if err != nil {
+func (s *Source) readMessage(f *file) migrate.Content {
+	if f.path == "" {
+		return migrate.Content{Err: errMoved}
+	}
+	raw, st, err := s.tree.ReadFile(f.path)
+	if errors.Is(err, fs.ErrNotExist) { // a flag change renames the file
+		if err := s.refreshPaths(f); err != nil {
 			return migrate.Content{Err: err}
 		}
-		c = s.decodeFile(raw, f.name.Size)
-		c.Date = st.ModTime().UTC()
-		return c
+		if f.path == "" {
+			return migrate.Content{Err: errMoved}
+		}
+		raw, st, err = s.tree.ReadFile(f.path)
 	}
-	return migrate.Content{Err: errors.New("the file was moved or deleted during the import; run it again")}
+	if err != nil {
+		return migrate.Content{Err: err}
+	}
+	c := s.decodeFile(raw, f.name.Size)
+	c.Date = st.ModTime().UTC()
+	return c
+}
+
+var errMoved = errors.New("the file was moved or deleted during the import; run it again")
+
+// refreshPaths looks for a missing file, and updates the paths of all files with the same scan.
+// A file that is gone gets the path "".
+func (s *Source) refreshPaths(missing *file) error {
+	now, err := s.scanFolder(map[string]uint32{missing.name.Base: missing.uid})
+	if err != nil {
+		return err
+	}
+	for i := range s.files {
+		s.files[i].path = now[s.files[i].key].path
+	}
+	return nil
 }
 
 // decodeFile unpacks a file and checks it against the size in its name.
@@ -366,7 +417,8 @@ func (s *Source) decodeFile(raw []byte, size int64) migrate.Content {
 	}
 	c.Note = fmt.Sprintf("the message has %d bytes, but its file name says %d", len(text), size)
 	// Filters add header fields after the name is chosen. Nothing is lost then.
-	if grown := !packed && int64(len(text)) > size && migrate.StartsWithField(text); !grown && !s.AnySize {
+	grown := !packed && int64(len(text)) > size && migrate.StartsWithField(text)
+	if !grown && !s.AnySize {
 		c.Err = fmt.Errorf("%s; it may be cut off or in an unknown format (--accept-risk=%s imports it as it is)", c.Note, RiskSize)
 	}
 	return c

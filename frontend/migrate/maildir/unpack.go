@@ -22,7 +22,6 @@ var errPacked = errors.New("the compressed file is damaged or cut off")
 // text exceeds limit.
 func decompress(raw []byte, limit int) (text []byte, packed bool, err error) {
 	has := func(magic string) bool { return bytes.HasPrefix(raw, []byte(magic)) }
-	var r io.Reader = bytes.NewReader(raw)
 	switch {
 	case has("CRYPTED\x03\x07"):
 		return nil, true, errors.New("the file is encrypted with Dovecot's mail_crypt; import this account over IMAP")
@@ -30,31 +29,46 @@ func decompress(raw []byte, limit int) (text []byte, packed bool, err error) {
 		return nil, true, errors.New("the file is compressed with xz or the lz4 program; unpack it, or import this account over IMAP")
 	case has(lz4Magic):
 		text, err = unpackLZ4(raw[len(lz4Magic):], limit)
-		return text, true, err
 	case has("\x1f\x8b"):
-		r, err = gzip.NewReader(r)
+		text, err = unpackGzip(raw, limit)
 	case has("BZh") && len(raw) > 4 && bytes.HasPrefix(raw[4:], []byte("1AY&SY")):
-		r = bzip2.NewReader(r)
+		text, err = readUnpacked(bzip2.NewReader(bytes.NewReader(raw)), limit)
 	case has("\x28\xb5\x2f\xfd"):
-		var z *zstd.Decoder
-		z, err = zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(migrate.MaxMessage+1))
-		if err == nil {
-			defer z.Close()
-		}
-		r = z
+		text, err = unpackZstd(raw, limit)
 	default:
 		return raw, false, nil
 	}
-	if err == nil {
-		text, err = io.ReadAll(io.LimitReader(r, int64(limit)+1))
+	return text, true, err
+}
+
+func unpackGzip(raw []byte, limit int) ([]byte, error) {
+	r, err := gzip.NewReader(bytes.NewReader(raw))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errPacked, err)
 	}
-	switch {
-	case err != nil:
-		return nil, true, fmt.Errorf("%w: %w", errPacked, err)
-	case len(text) > limit:
-		return nil, true, migrate.ErrTooLong
+	return readUnpacked(r, limit)
+}
+
+func unpackZstd(raw []byte, limit int) ([]byte, error) {
+	r, err := zstd.NewReader(bytes.NewReader(raw),
+		zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(migrate.MaxMessage+1))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errPacked, err)
 	}
-	return text, true, nil
+	defer r.Close()
+	return readUnpacked(r, limit)
+}
+
+// readUnpacked reads the output of a decompressor, which must not exceed limit.
+func readUnpacked(r io.Reader, limit int) ([]byte, error) {
+	text, err := io.ReadAll(io.LimitReader(r, int64(limit)+1))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errPacked, err)
+	}
+	if len(text) > limit {
+		return nil, migrate.ErrTooLong
+	}
+	return text, nil
 }
 
 // unpackLZ4 reads Dovecot's container: the largest chunk size, then LZ4 blocks that
@@ -82,8 +96,11 @@ func unpackLZ4(b []byte, limit int) (out []byte, err error) {
 func appendLZ4Block(out, b []byte, limit int) ([]byte, error) {
 	length := func(nibble byte) int {
 		n := int(nibble)
-		for more := n == 15; more && len(b) > 0 && n <= limit; b = b[1:] {
-			n, more = n+int(b[0]), b[0] == 255
+		more := n == 15
+		for more && len(b) > 0 && n <= limit {
+			n += int(b[0])
+			more = b[0] == 255
+			b = b[1:]
 		}
 		return n
 	}

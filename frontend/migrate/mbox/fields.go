@@ -20,6 +20,16 @@ type state struct {
 	mozilla           bool   // X-Mozilla-Status was read
 }
 
+// These are the bits of X-Mozilla-Status, and the last one of X-Mozilla-Status2.
+const (
+	mozillaRead        = 0x1
+	mozillaReplied     = 0x2
+	mozillaMarked      = 0x4
+	mozillaExpunged    = 0x8
+	mozillaForwarded   = 0x1000
+	mozillaIMAPDeleted = 0x200000
+)
+
 // maxField bounds the part of a field that is interpreted.
 const maxField = 32 << 10
 
@@ -94,7 +104,7 @@ func (st *state) takeField(name, value []byte) bool {
 			st.takeMozilla(parseNumber(value, 16))
 		}
 	case "x-mozilla-status2":
-		st.setFlag(mailstore.FlagDeleted, st.mozilla && parseNumber(value, 16)&0x200000 != 0)
+		st.setFlag(mailstore.FlagDeleted, st.mozilla && parseNumber(value, 16)&mozillaIMAPDeleted != 0)
 	case "x-gmail-labels":
 		st.takeLabels(string(value))
 	case "content-length":
@@ -117,11 +127,12 @@ func splitKeywords(s string) []string {
 }
 
 func (st *state) takeMozilla(bits uint32) {
-	st.mozilla, st.expunged = true, bits&8 != 0
-	st.setFlag(mailstore.FlagSeen, bits&1 != 0)
-	st.setFlag(mailstore.FlagAnswered, bits&2 != 0)
-	st.setFlag(mailstore.FlagFlagged, bits&4 != 0)
-	if bits&0x1000 != 0 {
+	st.mozilla = true
+	st.expunged = bits&mozillaExpunged != 0
+	st.setFlag(mailstore.FlagSeen, bits&mozillaRead != 0)
+	st.setFlag(mailstore.FlagAnswered, bits&mozillaReplied != 0)
+	st.setFlag(mailstore.FlagFlagged, bits&mozillaMarked != 0)
+	if bits&mozillaForwarded != 0 {
 		st.keywords = append(st.keywords, "$Forwarded")
 	}
 }

@@ -42,7 +42,7 @@ type scanner struct {
 	r       *bufio.Reader
 	at      int64 // offset of the next line
 	patches bool  // the file itself is a series of patches
-	err     error
+	err     error // the first failure, after which nothing is read
 }
 
 // scanMessages returns the messages of a file. After an error it returns those before it.
@@ -157,13 +157,17 @@ func (s *scanner) endsAfter(length int64) (gap int64, ok bool) {
 	if length < 0 || end > s.size {
 		return 0, false
 	}
+	// b begins with the last byte of the body.
 	b := make([]byte, 1+min(2*maxFromLine, s.size-end))
 	if n, err := s.f.ReadAt(b, end-1); n < len(b) {
 		s.err = err
 		return 0, false
 	}
 	n := newlineLength(b[1:])
-	return int64(n), len(b) == 1+n || (b[n] == '\n' && s.startsMessage(b[1+n:], true))
+	if len(b) == 1+n { // the file ends here
+		return int64(n), true
+	}
+	return int64(n), b[n] == '\n' && s.startsMessage(b[1+n:], true)
 }
 
 // startsMessage reports whether b starts a message. Not all programs quote "From " in
@@ -177,7 +181,11 @@ func (s *scanner) startsMessage(b []byte, afterBlank bool) bool {
 	if !fromDate(line).IsZero() {
 		return afterBlank || field
 	}
-	return afterBlank && field && (len(bytes.Fields(line)) <= 2 || (clock.Match(line) && year.Match(line)))
+	if !afterBlank || !field {
+		return false
+	}
+	hasOnlySender := len(bytes.Fields(line)) <= 2
+	return hasOnlySender || (clock.Match(line) && year.Match(line))
 }
 
 var (
@@ -196,7 +204,7 @@ func fromDate(line []byte) time.Time {
 	text, _, _ := strings.Cut(string(line), " remote from ")
 	words := strings.Fields(text)
 	at := len(words) - 1
-	for at >= 4 && (!strings.Contains(words[at], ":") || words[at][0] == '+' || words[at][0] == '-') {
+	for at >= 4 && !isTimeOfDay(words[at]) {
 		at--
 	}
 	if at < 4 {
@@ -208,9 +216,11 @@ func fromDate(line []byte) time.Time {
 		stamp += ":00"
 	}
 	for _, w := range words[at+1:] {
-		switch n, err := strconv.Atoi(strings.Replace(w, ":", "", 1)); {
+		n, err := strconv.Atoi(strings.Replace(w, ":", "", 1))
+		switch {
 		case err == nil && (w[0] == '+' || w[0] == '-'):
-			offset = n/100%24*3600 + n%100*60
+			hours, minutes := n/100%24, n%100
+			offset = hours*3600 + minutes*60
 		case err == nil:
 			stamp += " " + w
 		case w == strings.ToUpper(w):
@@ -227,6 +237,11 @@ func fromDate(line []byte) time.Time {
 		return t
 	}
 	return time.Time{}
+}
+
+// isTimeOfDay reports whether a word has a colon and is not a zone such as "+01:00".
+func isTimeOfDay(word string) bool {
+	return strings.Contains(word, ":") && word[0] != '+' && word[0] != '-'
 }
 
 // unquoteFromLines removes one ">" from each line that matches ">+From ", in place.

@@ -43,25 +43,46 @@ func Open(ctx context.Context, path, name string) (*Source, error) {
 		return nil, err
 	}
 	s := &Source{tree: t, failed: map[string]error{}}
-	switch {
-	case t.File != "":
-		m := migrate.Mailbox{Name: cmp.Or(name, mailboxName(filepath.Base(t.Path))), Path: t.File}
-		err = s.probeFile(&m)
-		s.boxes = append(s.boxes, m)
-	case name != "":
-		err = errors.New("--mailbox applies to a single file, not to a directory")
-	default:
-		err = t.Walk(ctx, func(dir string) bool {
-			return !strings.HasSuffix(dir, ".mozmsgs") && (filepath.Base(dir)[0] != '.' || strings.HasSuffix(dir, ".directory"))
-		}, s.visitDir)
-		if err == nil && len(s.boxes) == len(s.failed) {
-			err = errors.New("the directory contains no readable mbox file")
-		}
-	}
-	if err != nil {
+	if err := s.discoverMailboxes(ctx, name); err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), t.Close())
 	}
 	return s, nil
+}
+
+func (s *Source) discoverMailboxes(ctx context.Context, name string) error {
+	t := s.tree
+	if t.File != "" {
+		m := migrate.Mailbox{Name: cmp.Or(name, mailboxName(filepath.Base(t.Path))), Path: t.File}
+		if err := s.probeFile(&m); err != nil {
+			return err
+		}
+		s.boxes = append(s.boxes, m)
+		return nil
+	}
+	if name != "" {
+		return errors.New("--mailbox applies to a single file, not to a directory")
+	}
+	if err := t.Walk(ctx, mayHoldMailboxes, s.visitDir); err != nil {
+		return err
+	}
+	if len(s.boxes) == len(s.failed) {
+		return errors.New("the directory contains no readable mbox file")
+	}
+	return nil
+}
+
+// mayHoldMailboxes rules out Thunderbird's search files, and hidden directories other than KMail's.
+func mayHoldMailboxes(dir string) bool {
+	if strings.HasSuffix(dir, ".mozmsgs") {
+		return false
+	}
+	return filepath.Base(dir)[0] != '.' || strings.HasSuffix(dir, ".directory")
+}
+
+// isAlias reports whether a file is a link to another place within the tree.
+func (s *Source) isAlias(path string, f fs.FileInfo) bool {
+	_, err := s.tree.Stat(path)
+	return err == nil && f.Mode()&fs.ModeSymlink != 0
 }
 
 func (s *Source) visitDir(dir string, files []fs.FileInfo, err error) {
@@ -79,8 +100,8 @@ func (s *Source) visitDir(dir string, files []fs.FileInfo, err error) {
 	}
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name())
-		if _, err := s.tree.Stat(path); f.IsDir() || (f.Mode()&fs.ModeSymlink != 0 && err == nil) {
-			continue // a link within the tree is an alias
+		if f.IsDir() || s.isAlias(path, f) {
+			continue
 		}
 		m := migrate.Mailbox{Name: mailboxName(path), Path: path}
 		err := s.probeFile(&m)
@@ -177,6 +198,7 @@ func messageKey(x span, text []byte) string {
 }
 
 // List implements migrate.Source.
+// If the file can be read only in part, it returns the messages before the error with it.
 func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.Entry, err error) {
 	if err := s.failed[m.Path]; err != nil {
 		return nil, err
@@ -186,7 +208,7 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		return nil, err
 	}
 	defer f.Close()
-	spans, err := scanMessages(f, info.Size())
+	spans, scanErr := scanMessages(f, info.Size())
 	s.path = m.Path
 	s.spans = nil
 	s.keys = nil
@@ -228,7 +250,9 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		if err == nil { // otherwise Read reports the error
 			e.Key = messageKey(x, text)
 		}
-		out, s.spans, s.keys = append(out, e), append(s.spans, x), append(s.keys, e.Key)
+		out = append(out, e)
+		s.spans = append(s.spans, x)
+		s.keys = append(s.keys, e.Key)
 	}
 	if doubtful > 0 {
 		m.Notes = append(m.Notes, fmt.Sprintf("%d messages that X-Mozilla-Status marks as deleted are imported, because Thunderbird does not seem to have stored them", doubtful))
@@ -236,21 +260,23 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 	if expunged > 0 {
 		m.Notes = append(m.Notes, fmt.Sprintf("%d messages that were deleted in Thunderbird are not imported", expunged))
 	}
-	return out, err
+	return out, scanErr
 }
 
 // Read implements migrate.Source.
 func (s *Source) Read(_ context.Context, want []int, fn func(int, migrate.Content) error) error {
-	f, _, err := s.tree.Open(s.path)
-	if err == nil {
-		defer f.Close()
-	}
-	for _, i := range want {
-		c := migrate.Content{Err: err}
-		if err == nil {
-			c = s.readMessage(f, i)
+	f, _, openErr := s.tree.Open(s.path)
+	if openErr != nil { // this fails each message, but not the run
+		for _, i := range want {
+			if err := fn(i, migrate.Content{Err: openErr}); err != nil {
+				return err
+			}
 		}
-		if err := fn(i, c); err != nil {
+		return nil
+	}
+	defer f.Close()
+	for _, i := range want {
+		if err := fn(i, s.readMessage(f, i)); err != nil {
 			return err
 		}
 	}
@@ -263,13 +289,12 @@ func (s *Source) readMessage(f io.ReaderAt, i int) migrate.Content {
 		return migrate.Content{Err: err}
 	}
 	if messageKey(s.spans[i], text) != s.keys[i] {
-		if err := errors.New("the file changed during the import; run it again"); err != nil {
-			return migrate.Content{Err: err}
-		}
+		return migrate.Content{Err: errors.New("the file changed during the import; run it again")}
 	}
 	c := migrate.Content{Raw: migrate.Wire(text), Date: s.spans[i].date}
 	if c.Date.IsZero() {
-		if d, ok := message.ParseDate(message.Lookup(c.Raw[:message.Parse(c.Raw).HeaderLen], "Date")); ok {
+		header := c.Raw[:message.Parse(c.Raw).HeaderLen]
+		if d, ok := message.ParseDate(message.Lookup(header, "Date")); ok {
 			c.Date = d
 		}
 	}

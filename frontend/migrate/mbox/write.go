@@ -48,7 +48,9 @@ func filePath(name string) string { return escapePath(name, url.PathEscape) }
 func EscapeName(name string) string {
 	var out []byte
 	for i, c := range []byte(name) {
-		if c < ' ' || strings.IndexByte(`%/\:*?"<>|`, c) >= 0 || (i == len(name)-1 && (c == '.' || c == ' ')) {
+		forbidden := c < ' ' || strings.IndexByte(`%/\:*?"<>|`, c) >= 0
+		forbiddenAtEnd := c == '.' || c == ' '
+		if forbidden || (forbiddenAtEnd && i == len(name)-1) {
 			out = fmt.Appendf(out, "%%%02X", c)
 		} else {
 			out = append(out, c)
@@ -104,7 +106,9 @@ func (w *Writer) Mailbox(m migrate.Mailbox) error {
 	if err != nil {
 		return err
 	}
-	w.m, w.f, w.w = m, f, bufio.NewWriterSize(f, 256<<10)
+	w.m = m
+	w.f = f
+	w.w = bufio.NewWriterSize(f, 256<<10)
 	return nil
 }
 
@@ -116,19 +120,22 @@ func (w *Writer) Message(m *migrate.Message) (path string, lost []string, err er
 // WriteMessage writes a message in the mboxrd format, with the bytes of raw in place of m.Raw.
 // Metadata that has no other place in mbox goes into header fields before the message.
 func WriteMessage(w *bufio.Writer, m *migrate.Message, raw *bufio.Reader) error {
+	writeMetadata(w, m)
+	return writeQuoted(w, raw)
+}
+
+// writeMetadata writes the "From " line and the fields for flags, keywords and the UID.
+func writeMetadata(w *bufio.Writer, m *migrate.Message) {
 	fmt.Fprintf(w, "From MAILER-DAEMON %s\r\n", m.Date.UTC().Format(time.ANSIC))
-	status, x := "", ""
-	if m.Flags&mailstore.FlagSeen != 0 {
-		status = "R"
-	}
-	for _, f := range []struct {
-		flag   mailstore.Flags
-		letter string
-	}{{mailstore.FlagAnswered, "A"}, {mailstore.FlagFlagged, "F"}, {mailstore.FlagDraft, "T"}, {mailstore.FlagDeleted, "D"}} {
-		if m.Flags&f.flag != 0 {
-			x += f.letter
+	letter := func(flag mailstore.Flags, text string) string {
+		if m.Flags&flag == 0 {
+			return ""
 		}
+		return text
 	}
+	status := letter(mailstore.FlagSeen, "R")
+	x := letter(mailstore.FlagAnswered, "A") + letter(mailstore.FlagFlagged, "F") +
+		letter(mailstore.FlagDraft, "T") + letter(mailstore.FlagDeleted, "D")
 	fmt.Fprintf(w, "Status: %sO\r\nX-UID: %d\r\n", status, m.UID)
 	if x != "" {
 		fmt.Fprintf(w, "X-Status: %s\r\n", x)
@@ -136,8 +143,13 @@ func WriteMessage(w *bufio.Writer, m *migrate.Message, raw *bufio.Reader) error 
 	if len(m.Keywords) > 0 {
 		fmt.Fprintf(w, "X-Keywords: %s\r\n", strings.Join(m.Keywords, " "))
 	}
+}
+
+// writeQuoted copies a message, quotes its "From " lines, and ends it with an empty line.
+func writeQuoted(w *bufio.Writer, raw *bufio.Reader) error {
 	// A bufio.Writer keeps its first error, so only some writes are checked.
-	quotable, ended := true, false // quotable: the line has only ">" so far
+	quotable := true // the line has only ">" so far
+	ended := false   // the last line has its line end
 	for {
 		next, err := raw.Peek(len(fromLine))
 		if err != nil && !errors.Is(err, io.EOF) {
@@ -161,7 +173,8 @@ func WriteMessage(w *bufio.Writer, m *migrate.Message, raw *bufio.Reader) error 
 		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, bufio.ErrBufferFull) {
 			return err
 		}
-		quotable, ended = err == nil, err == nil
+		ended = err == nil
+		quotable = ended
 		if _, err := w.Write(piece); err != nil {
 			return err
 		}

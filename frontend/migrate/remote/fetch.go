@@ -75,6 +75,7 @@ func (s *Source) fetch(ctx context.Context, set, items string, fn func(uid uint3
 }
 
 // List implements migrate.Source.
+// If the server lists only a part of the mailbox, it returns that part with the error.
 func (s *Source) List(ctx context.Context, m *migrate.Mailbox) ([]migrate.Entry, error) {
 	exists, err := s.examine(ctx, m)
 	if errors.Is(err, errDropped) {
@@ -83,12 +84,31 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) ([]migrate.Entry,
 	if err != nil || exists == 0 {
 		return nil, err
 	}
-	s.box, s.msgs = *m, nil
-	index, total := map[uint32]int{}, 0
+	s.box = *m
+	s.msgs = nil
+	err = s.fetchListing(ctx, exists)
+
+	slices.SortFunc(s.msgs, func(a, b listed) int { return cmp.Compare(a.UID, b.UID) })
+	out := make([]migrate.Entry, len(s.msgs))
+	for i, x := range s.msgs {
+		// Courier and Cyrus give one UIDVALIDITY to several mailboxes. Size and date
+		// distinguish their messages if one is renamed to the name of another.
+		x.Key = fmt.Sprint(m.UIDValidity, x.UID, x.size, x.date.Unix())
+		out[i] = x.Entry
+	}
+	return out, err
+}
+
+// fetchListing fills s.msgs, for which the server has announced exists messages. After an error,
+// s.msgs holds those that were listed.
+func (s *Source) fetchListing(ctx context.Context, exists int) error {
+	index := map[uint32]int{} // into s.msgs, by UID
+	total := 0                // bytes of keywords
 	collect := func(uid uint32, v value) error {
 		i, ok := index[uid]
 		if !ok {
-			i, index[uid] = len(s.msgs), len(s.msgs)
+			i = len(s.msgs)
+			index[uid] = i
 			s.msgs = append(s.msgs, listed{Entry: migrate.Entry{UID: uid, Name: fmt.Sprint("UID ", uid)}})
 		}
 		s.msgs[i].recordItems(v)
@@ -104,23 +124,21 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) ([]migrate.Entry,
 	if s.s.hasCapability("X-GM-EXT-1") {
 		items += " X-GM-MSGID"
 	}
-	err = s.fetch(ctx, "1:*", items, collect)
-	if !isFatal(ctx, err) && (err != nil || len(s.msgs) < exists || slices.ContainsFunc(s.msgs, func(x listed) bool { return !x.hasFlags })) {
+	err := s.fetch(ctx, "1:*", items, collect)
+	if isFatal(ctx, err) {
+		return err
+	}
+	lacksFlags := slices.ContainsFunc(s.msgs, func(x listed) bool { return !x.hasFlags })
+	if err != nil || len(s.msgs) < exists || lacksFlags {
 		// Servers can list the flags of a damaged message, but often not its size.
-		err = s.fetch(ctx, "1:*", "FLAGS", collect)
+		if err := s.fetch(ctx, "1:*", "FLAGS", collect); err != nil {
+			return err
+		}
 	}
-	if err == nil && len(s.msgs) < exists {
-		err = fmt.Errorf("the server announced %d messages but listed %d; run the import again", exists, len(s.msgs))
+	if len(s.msgs) < exists {
+		return fmt.Errorf("the server announced %d messages but listed %d; run the import again", exists, len(s.msgs))
 	}
-	slices.SortFunc(s.msgs, func(a, b listed) int { return cmp.Compare(a.UID, b.UID) })
-	out := make([]migrate.Entry, len(s.msgs))
-	for i, x := range s.msgs {
-		// Courier and Cyrus give one UIDVALIDITY to several mailboxes. Size and date
-		// distinguish their messages if one is renamed to the name of another.
-		x.Key = fmt.Sprint(m.UIDValidity, x.UID, x.size, x.date.Unix())
-		out[i] = x.Entry
-	}
-	return out, err
+	return nil
 }
 
 var flags = map[string]mailstore.Flags{
@@ -130,7 +148,8 @@ var flags = map[string]mailstore.Flags{
 
 // recordItems records the items that are present in a FETCH response.
 func (x *listed) recordItems(v value) {
-	x.size, x.date = cmp.Or(v.getUint32("RFC822.SIZE"), x.size), cmp.Or(internalDate(v), x.date)
+	x.size = cmp.Or(v.getUint32("RFC822.SIZE"), x.size)
+	x.date = cmp.Or(internalDate(v), x.date)
 	if id, ok := v.get("X-GM-MSGID"); ok && id.number(64) != 0 {
 		x.ID = fmt.Sprint(id.number(64))
 	}
@@ -164,31 +183,66 @@ func internalDate(items value) time.Time {
 func (s *Source) Read(ctx context.Context, want []int, fn func(int, migrate.Content) error) error {
 	r := &reader{Source: s, fn: fn, waiting: map[int]migrate.Content{}}
 	for len(want) > 0 {
-		n := 1
-		for size := int64(s.msgs[want[0]].size); n < min(len(want), fetchMessages); n++ {
-			size += int64(s.msgs[want[n]].size)
-			if size > fetchBytes {
-				break
-			}
+		n := s.countBatch(want)
+		if err := r.readBatch(ctx, want[:n]); err != nil {
+			return err
 		}
-		r.queue, want = want[:n], want[n:]
-		for first := true; len(r.queue) > 0; first, n = false, 1 {
-			head := r.queue[0]
-			err := r.requestBatch(ctx, r.queue[:n])
-			if r.failed != nil || isFatal(ctx, err) {
-				return cmp.Or(r.failed, err)
-			}
-			if !first && len(r.queue) > 0 && r.queue[0] == head {
-				if errors.Is(err, errDropped) {
-					r.drops++
-				}
-				if err := r.deliver(head, migrate.Content{Err: cmp.Or(err, errNoBody)}); err != nil {
-					return err
-				}
-			}
+		want = want[n:]
+	}
+	return nil
+}
+
+// countBatch returns how many of the wanted messages go into the next batch, which is at least one.
+func (s *Source) countBatch(want []int) int {
+	limit := min(len(want), fetchMessages)
+	size := int64(s.msgs[want[0]].size)
+	for n := 1; n < limit; n++ {
+		size += int64(s.msgs[want[n]].size)
+		if size > fetchBytes {
+			return n
+		}
+	}
+	return limit
+}
+
+// readBatch passes each message of a batch to fn, with its content or with an error.
+func (r *reader) readBatch(ctx context.Context, batch []int) error {
+	r.queue = batch
+	err := r.requestBatch(ctx, batch)
+	if r.failed != nil {
+		return r.failed
+	}
+	if isFatal(ctx, err) {
+		return err
+	}
+	for len(r.queue) > 0 {
+		if err := r.readFirst(ctx); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// readFirst asks for the first message of the queue alone. If that does not come, fn gets the reason.
+func (r *reader) readFirst(ctx context.Context) error {
+	first := r.queue[0]
+	err := r.requestBatch(ctx, r.queue[:1])
+	if r.failed != nil {
+		return r.failed
+	}
+	if isFatal(ctx, err) {
+		return err
+	}
+	if len(r.queue) == 0 || r.queue[0] != first {
+		return nil // fn has received it
+	}
+	if errors.Is(err, errDropped) {
+		r.drops++
+	}
+	if err == nil {
+		err = errNoBody
+	}
+	return r.deliver(first, migrate.Content{Err: err})
 }
 
 var errNoBody = errors.New("the server did not send the message; it may be damaged, or was just moved or deleted")
@@ -225,7 +279,8 @@ func (r *reader) requestBatch(ctx context.Context, batch []int) error {
 		}
 		delete(asked, uid)
 		c := migrate.Content{Raw: body.text, Date: cmp.Or(internalDate(v), r.msgs[i].date)}
-		switch size := int64(r.msgs[i].size); {
+		size := int64(r.msgs[i].size)
+		switch {
 		case body.tooLong:
 			c.Err = migrate.ErrTooLong
 		case c.Date.IsZero():
@@ -243,7 +298,8 @@ func (r *reader) deliver(i int, c migrate.Content) error {
 	if i != r.queue[0] && r.bytes+len(c.Raw) > fetchBytes {
 		return nil // it is fetched again when its turn comes
 	}
-	r.waiting[i], r.bytes = c, r.bytes+len(c.Raw)
+	r.waiting[i] = c
+	r.bytes += len(c.Raw)
 	for len(r.queue) > 0 && r.failed == nil {
 		i := r.queue[0]
 		c, ok := r.waiting[i]

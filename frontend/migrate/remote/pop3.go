@@ -3,7 +3,6 @@ package remote
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -26,17 +25,16 @@ func ListPOP3(ctx context.Context, cfg Config) ([]migrate.ListedUIDL, error) {
 	}
 	_, err := openSession(ctx, &cfg, func(s *session) (err error) {
 		defer s.close() // without QUIT, the server deletes nothing
-		err = s.startPOP3(&cfg)
-		if err != nil {
+		if err := s.startPOP3(&cfg); err != nil {
 			return err
 		}
 		list, err = s.listPOP3(list)
-		if err != nil {
-			return err
-		}
-		return nil
+		return err
 	})
-	return list, err
+	if err != nil {
+		return nil, err
+	}
+	return list, nil
 }
 
 var errNotPOP3 = errors.New("the server's response does not follow POP3")
@@ -48,12 +46,16 @@ func (s *session) askPOP3(format string, args ...any) (io.Reader, error) {
 		return nil, err
 	}
 	line, err := s.r.ReadSlice('\n')
-	if err == nil && bytes.HasPrefix(line, []byte("-ERR")) {
-		err = refusal{string(bytes.TrimSpace(line))}
-	} else if err == nil && !bytes.HasPrefix(line, []byte("+OK")) {
-		err = errNotPOP3 // without the line, which may be mail
+	if err != nil {
+		return nil, err
 	}
-	return textproto.NewReader(s.r).DotReader(), err
+	if bytes.HasPrefix(line, []byte("-ERR")) {
+		return nil, refusal{string(bytes.TrimSpace(line))}
+	}
+	if !bytes.HasPrefix(line, []byte("+OK")) {
+		return nil, errNotPOP3 // without the line, which may be mail
+	}
+	return textproto.NewReader(s.r).DotReader(), nil
 }
 
 func (s *session) startPOP3(cfg *Config) error {
@@ -63,10 +65,10 @@ func (s *session) startPOP3(cfg *Config) error {
 	}
 	if cfg.TLS == StartTLS {
 		_, err = s.askPOP3("STLS\r\n")
-		s.switchConn(tls.Client(s.conn, cfg.Certificates))
 		if err != nil {
 			return err
 		}
+		s.switchConn(tls.Client(s.conn, cfg.Certificates))
 	}
 	if _, err := s.askPOP3("USER %s\r\n", cfg.User); err != nil {
 		return err
@@ -75,21 +77,12 @@ func (s *session) startPOP3(cfg *Config) error {
 	if isRefusal(err) {
 		return LoginError{err}
 	}
-	if err != nil {
-		return err
-	}
-	return nil
+	return err
 }
 
 func (s *session) listPOP3(list []migrate.ListedUIDL) ([]migrate.ListedUIDL, error) {
-	window := 1 // commands that are sent together
-	text, err := s.askPOP3("CAPA\r\n")
-	for lines := bufio.NewScanner(text); err == nil && lines.Scan(); {
-		if strings.EqualFold(lines.Text(), "PIPELINING") {
-			window = 200
-		}
-	}
-	text, err = s.askPOP3("UIDL\r\n")
+	window := s.chooseWindow()
+	text, err := s.askPOP3("UIDL\r\n")
 	if err != nil {
 		return nil, err
 	}
@@ -105,23 +98,53 @@ func (s *session) listPOP3(list []migrate.ListedUIDL) ([]migrate.ListedUIDL, err
 		list = append(list, migrate.ListedUIDL{UIDL: fmt.Sprintf("%.256s", strings.TrimSpace(uidl))})
 		commands = append(commands, fmt.Sprintf("TOP %d 99999999\r\n", n))
 	}
-	for i := 0; i < len(list) && lines.Err() == nil; i++ {
+	if err := lines.Err(); err != nil {
+		return nil, err
+	}
+
+	for i := range list {
 		ahead := ""
 		if i%window == 0 {
 			ahead = strings.Join(commands[i:min(i+window, len(list))], "")
 		}
-		text, err = s.askPOP3("%s", ahead)
-		if err == nil {
-			list[i].Digest, err = message.HashRelaxed(text)
-		}
+		list[i].Digest, err = s.hashNextMessage(ahead)
 		if err != nil && !isRefusal(err) { // if refused, it was deleted meanwhile and matches no message
 			return nil, err
 		}
 	}
 	// There is no message 0. If a message has ended early, its successors have the wrong
 	// digests, and one of them is still unread.
-	if _, err := s.askPOP3("TOP 0 0\r\n"); !isRefusal(err) {
-		return nil, cmp.Or(lines.Err(), err, errNotPOP3)
+	_, err = s.askPOP3("TOP 0 0\r\n")
+	if isRefusal(err) {
+		return list, nil
 	}
-	return list, lines.Err()
+	if err != nil {
+		return nil, err
+	}
+	return nil, errNotPOP3
+}
+
+// chooseWindow returns how many commands may be sent together. A server need not know CAPA.
+func (s *session) chooseWindow() int {
+	text, err := s.askPOP3("CAPA\r\n")
+	if err != nil {
+		return 1
+	}
+	window := 1
+	lines := bufio.NewScanner(text)
+	for lines.Scan() {
+		if strings.EqualFold(lines.Text(), "PIPELINING") {
+			window = 200
+		}
+	}
+	return window
+}
+
+// hashNextMessage sends commands, if any, and returns the digest of the next answer to TOP.
+func (s *session) hashNextMessage(commands string) (migrate.Digest, error) {
+	text, err := s.askPOP3("%s", commands)
+	if err != nil {
+		return migrate.Digest{}, err
+	}
+	return message.HashRelaxed(text)
 }

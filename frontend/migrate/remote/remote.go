@@ -54,7 +54,8 @@ func (cfg *Config) completeTLS() error {
 		return fmt.Errorf("%q is not of the form HOST:PORT", cfg.Address)
 	}
 	tc := cmp.Or(cfg.Certificates.Clone(), &tls.Config{})
-	tc.ServerName, tc.MinVersion = cmp.Or(tc.ServerName, host), tls.VersionTLS12
+	tc.ServerName = cmp.Or(tc.ServerName, host)
+	tc.MinVersion = tls.VersionTLS12
 	cfg.Certificates = tc
 	return nil
 }
@@ -145,16 +146,18 @@ func (s *Source) Mailboxes(ctx context.Context) ([]migrate.Mailbox, error) {
 	}
 	for i := range boxes {
 		m := &boxes[i]
-		s.names, m.Cyrus = append(s.names, m.Name), s.s.isCyrus()
+		s.names = append(s.names, m.Name)
+		m.Cyrus = s.s.isCyrus()
 		// STATUS only provides estimates. List reports a mailbox that cannot be opened.
-		if err := s.runCommand(ctx, func(r response) error {
+		err := s.runCommand(ctx, func(r response) error {
 			if r.data.at(0).is("STATUS") {
 				v := r.data.at(len(r.data.list) - 1)
 				m.Messages = int(v.getUint32("MESSAGES"))
 				takeCounters(m, v)
 			}
 			return nil
-		}, "STATUS ? ("+items+")", m.Path); isFatal(ctx, err) {
+		}, "STATUS ? ("+items+")", m.Path)
+		if isFatal(ctx, err) {
 			return nil, err
 		}
 	}
@@ -164,41 +167,55 @@ func (s *Source) Mailboxes(ctx context.Context) ([]migrate.Mailbox, error) {
 func takeCounters(m *migrate.Mailbox, v value) {
 	modSeq, _ := v.get("HIGHESTMODSEQ")
 	m.HighestModSeq = max(m.HighestModSeq, modSeq.number(63))
-	m.UIDValidity, m.UIDNext = cmp.Or(v.getUint32("UIDVALIDITY"), m.UIDValidity), cmp.Or(v.getUint32("UIDNEXT"), m.UIDNext)
+	m.UIDValidity = cmp.Or(v.getUint32("UIDVALIDITY"), m.UIDValidity)
+	m.UIDNext = cmp.Or(v.getUint32("UIDNEXT"), m.UIDNext)
 }
 
 // discoverMailboxes returns the selectable mailboxes, with INBOX first.
 func (s *Source) discoverMailboxes(ctx context.Context) (boxes []migrate.Mailbox, err error) {
 	if s.s.hasCapability("NAMESPACE") || s.s.hasCapability("IMAP4rev2") {
-		if err := s.runCommand(ctx, func(r response) error {
-			if r.data.at(0).is("NAMESPACE") {
-				personal := r.data.at(1).at(0)
-				prefix := personal.at(0).String()
-				separator := personal.at(1).String()
-				if prefix != "" {
-					s.prefix = strings.TrimSuffix(prefix, separator) + separator
-				}
-			}
-			return nil
-		}, "NAMESPACE"); err != nil && !isRefusal(err) {
+		if err := s.runCommand(ctx, s.takePrefix, "NAMESPACE"); err != nil && !isRefusal(err) {
 			return nil, err
 		}
 	}
-	if s.s.hasCapability("SPECIAL-USE") && s.s.hasCapability("LIST-EXTENDED") {
-		boxes, err = s.list(ctx, "LIST", " RETURN (SPECIAL-USE)")
+	boxes, err = s.listWithUses(ctx)
+	if err != nil {
+		return nil, err
 	}
-	if err != nil || len(boxes) == 0 {
-		boxes, err = s.list(ctx, "LIST", "")
-	}
-	if err == nil && len(boxes) == 0 {
-		err = errors.New("the server lists no mailboxes")
+	if len(boxes) == 0 {
+		return nil, errors.New("the server lists no mailboxes")
 	}
 	inbox := migrate.Mailbox{Name: "INBOX", Path: "INBOX"} // some servers do not list it
 	if i := slices.IndexFunc(boxes, func(m migrate.Mailbox) bool { return strings.EqualFold(m.Path, "INBOX") }); i >= 0 {
 		inbox = boxes[i]
 		boxes = slices.Delete(boxes, i, i+1)
 	}
-	return slices.Insert(boxes, 0, inbox), err
+	return slices.Insert(boxes, 0, inbox), nil
+}
+
+// takePrefix notes the prefix of the personal namespace in a NAMESPACE response.
+func (s *Source) takePrefix(r response) error {
+	if !r.data.at(0).is("NAMESPACE") {
+		return nil
+	}
+	personal := r.data.at(1).at(0)
+	prefix := personal.at(0).String()
+	separator := personal.at(1).String()
+	if prefix != "" {
+		s.prefix = strings.TrimSuffix(prefix, separator) + separator
+	}
+	return nil
+}
+
+// listWithUses asks for the mailboxes with their special uses, and falls back to a plain LIST.
+func (s *Source) listWithUses(ctx context.Context) ([]migrate.Mailbox, error) {
+	if s.s.hasCapability("SPECIAL-USE") && s.s.hasCapability("LIST-EXTENDED") {
+		boxes, err := s.list(ctx, "LIST", " RETURN (SPECIAL-USE)")
+		if err == nil && len(boxes) > 0 {
+			return boxes, nil
+		}
+	}
+	return s.list(ctx, "LIST", "")
 }
 
 // maxPath bounds a mailbox name on the wire.
@@ -208,22 +225,13 @@ const maxPath = 16 << 10
 var listLine = regexp.MustCompile(`(?i)\) *(?:"\\?(.?)"|NIL) +(?:"(.*)"|(.*))$`)
 
 // list runs LIST or LSUB.
+// With an error it returns the mailboxes that were listed before it.
 func (s *Source) list(ctx context.Context, command, options string) (boxes []migrate.Mailbox, err error) {
 	err = s.runCommand(ctx, func(r response) error {
 		if !r.data.at(0).is(command) {
 			return nil
 		}
-		separator := r.data.at(2).String()
-		path := r.data.at(3).String()
-		if len(r.data.list) < 4 || (len(r.data.list) > 4 && (!r.data.at(3).isString || r.data.at(4).list == nil)) {
-			path = r.line // opening it fails, which puts it in the report
-			if parts := listLine.FindStringSubmatch(r.line); parts != nil {
-				separator, path = parts[1], parts[2]+parts[3]
-				if _, size := cutLiteral([]byte(r.line)); size >= 0 {
-					path = r.data.last().String()
-				}
-			}
-		}
+		separator, path := parseListedName(r)
 		path = strings.Clone(path[:min(len(path), maxPath)])
 		m := migrate.Mailbox{Name: s.decodeName(path, separator), Path: path}
 		for _, v := range r.data.at(1).list {
@@ -231,7 +239,8 @@ func (s *Source) list(ctx context.Context, command, options string) (boxes []mig
 			if attr == `\noselect` || attr == `\nonexistent` {
 				return nil
 			}
-			m.SpecialUse, m.View = m.SpecialUse|uses[attr], cmp.Or(m.View, views[attr])
+			m.SpecialUse |= uses[attr]
+			m.View = cmp.Or(m.View, views[attr])
 			if !validAttribute.MatchString(attr) {
 				m.Notes = []string{fmt.Sprintf("the invalid attribute %.100q is ignored", v)}
 			}
@@ -247,6 +256,23 @@ func (s *Source) list(ctx context.Context, command, options string) (boxes []mig
 	}, command+` "" "*"`+options)
 	slices.SortStableFunc(boxes, func(a, b migrate.Mailbox) int { return cmp.Compare(a.Path, b.Path) })
 	return slices.CompactFunc(boxes, func(a, b migrate.Mailbox) bool { return a.Path == b.Path }), err
+}
+
+// parseListedName returns the separator and the name in a LIST response, even an invalid one.
+func parseListedName(r response) (separator, path string) {
+	separator = r.data.at(2).String()
+	hasExtendedData := r.data.at(3).isString && r.data.at(4).list != nil
+	if len(r.data.list) == 4 || hasExtendedData {
+		return separator, r.data.at(3).String()
+	}
+	parts := listLine.FindStringSubmatch(r.line)
+	if parts == nil {
+		return separator, r.line // opening it fails, which puts it in the report
+	}
+	if _, size := cutLiteral([]byte(r.line)); size >= 0 {
+		return parts[1], r.data.last().String()
+	}
+	return parts[1], parts[2] + parts[3]
 }
 
 // decodeName removes the personal prefix from a name on the wire and decodes it.
@@ -285,6 +311,7 @@ func decodeRun(run string) string {
 
 // Subscriptions implements migrate.Source. If the server reports none, every mailbox
 // is subscribed.
+// With an error it returns the names that were listed before it.
 func (s *Source) Subscriptions(ctx context.Context) (names []string, err error) {
 	boxes, err := s.list(ctx, "LSUB", "")
 	if isRefusal(err) || (err == nil && len(boxes) == 0) {

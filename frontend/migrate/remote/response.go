@@ -85,7 +85,7 @@ func readResponse(r *bufio.Reader) (out response, err error) {
 	literalLeft := int64(migrate.MaxMessage)
 	line, err := readLine(r, &textLeft)
 	if err != nil {
-		return out, err
+		return response{}, err
 	}
 	tag, line, _ := bytes.Cut(line, []byte(" "))
 	out.tag, out.line = string(tag), string(line)
@@ -97,7 +97,9 @@ func readResponse(r *bufio.Reader) (out response, err error) {
 		if code, _, _ := strings.Cut(text, "]"); strings.HasPrefix(code, "[") {
 			p.parseWords([]byte(code[1:]))
 		}
-		out.status, out.line, line = word, text, nil
+		out.status = word
+		out.line = text
+		line = nil
 	}
 	for {
 		before, size := cutLiteral(line)
@@ -113,13 +115,13 @@ func readResponse(r *bufio.Reader) (out response, err error) {
 			literalLeft -= size
 			_, err = io.ReadFull(r, v.text)
 		}
-		p.add(v)
 		if err != nil {
-			return out, err
+			return response{}, err
 		}
+		p.add(v)
 		line, err = readLine(r, &textLeft)
 		if err != nil {
-			return out, err
+			return response{}, err
 		}
 	}
 	for len(p.stack) > 1 {
@@ -218,7 +220,9 @@ func decodeQuoted(b []byte) (text []byte, length int) {
 func atomLength(b []byte) int {
 	open := false
 	for i, c := range b {
-		if c == ' ' || (c == ')' && !open) || (c == '(' && (value{text: b[:i]}).isListName()) {
+		endsList := c == ')' && !open
+		beginsList := c == '(' && value{text: b[:i]}.isListName()
+		if c == ' ' || endsList || beginsList {
 			return i
 		}
 		open = c == '(' || (open && c != ')')

@@ -64,27 +64,31 @@ func connect(ctx context.Context, cfg *Config) (*session, error) {
 
 // openSession connects and calls start, which ctx can interrupt.
 func openSession(ctx context.Context, cfg *Config, start func(*session) error) (*session, error) {
-	conn, err := (&net.Dialer{
-		Timeout:   30 * time.Second,
-		KeepAlive: 30 * time.Second,
-	}).DialContext(ctx, "tcp", cfg.Address)
-	if err == nil {
-		s := &session{conn: idleConn{conn}}
-		defer context.AfterFunc(ctx, func() { conn.Close() })()
-		s.switchConn(s.conn)
-		if cfg.TLS != None && cfg.TLS != StartTLS {
-			s.switchConn(tls.Client(s.conn, cfg.Certificates))
-		}
-		err = start(s)
-		if err == nil {
-			return s, nil
-		}
+	dialer := net.Dialer{Timeout: 30 * time.Second, KeepAlive: 30 * time.Second}
+	conn, err := dialer.DialContext(ctx, "tcp", cfg.Address)
+	if err != nil {
+		return nil, markUnreachable(ctx, err)
+	}
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	defer stop()
+	s := &session{conn: idleConn{conn}}
+	s.switchConn(s.conn)
+	if cfg.TLS != None && cfg.TLS != StartTLS {
+		s.switchConn(tls.Client(s.conn, cfg.Certificates))
+	}
+	if err := start(s); err != nil {
 		s.close()
+		return nil, markUnreachable(ctx, err)
 	}
+	return s, nil
+}
+
+// markUnreachable adds migrate.ErrUnreachable to err. If ctx has ended, it returns that error instead.
+func markUnreachable(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
-		return nil, ctx.Err()
+		return ctx.Err()
 	}
-	return nil, fmt.Errorf("%w: %w", migrate.ErrUnreachable, err)
+	return fmt.Errorf("%w: %w", migrate.ErrUnreachable, err)
 }
 
 func (s *session) close() {
@@ -162,22 +166,37 @@ func (s *session) runCommand(ctx context.Context, fn func(response) error, comma
 // sendLines sends the first line, and one more for each continuation request. Any error
 // but a refusal closes the session.
 func (s *session) sendLines(ctx context.Context, fn func(response) error, lines []string) error {
-	defer context.AfterFunc(ctx, func() { s.conn.Close() })()
+	stop := context.AfterFunc(ctx, func() { s.conn.Close() })
+	defer stop()
 	s.tag++
-	tag, bye := fmt.Sprint("a", s.tag), ""
-	_, err := io.WriteString(s.w, tag+" "+lines[0]+"\r\n")
-	for err == nil && ctx.Err() == nil {
-		var r response
-		r, err = readResponse(s.r)
+	tag := fmt.Sprint("a", s.tag)
+	bye := ""
+	drop := func(cause error) error {
+		s.close()
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		return fmt.Errorf("%w%s: %w", errDropped, bye, cause)
+	}
+
+	if _, err := io.WriteString(s.w, tag+" "+lines[0]+"\r\n"); err != nil {
+		return drop(err)
+	}
+	for ctx.Err() == nil {
+		r, err := readResponse(s.r)
+		if err != nil {
+			return drop(err)
+		}
 		switch {
-		case err != nil:
 		case r.tag == tag && r.status == "OK":
 			return nil
 		case r.tag == tag:
 			return refusal{r.line}
 		case r.tag == "+" && len(lines) > 1:
 			lines = lines[1:]
-			_, err = io.WriteString(s.w, lines[0]+"\r\n")
+			if _, err := io.WriteString(s.w, lines[0]+"\r\n"); err != nil {
+				return drop(err)
+			}
 		case r.status == "BYE":
 			bye = fmt.Sprintf(" after %.200q", r.line)
 		case r.tag == "*" && fn != nil:
@@ -187,9 +206,5 @@ func (s *session) sendLines(ctx context.Context, fn func(response) error, lines 
 			}
 		}
 	}
-	s.close()
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	return fmt.Errorf("%w%s: %w", errDropped, bye, err)
+	return drop(ctx.Err())
 }

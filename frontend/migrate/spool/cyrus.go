@@ -17,8 +17,18 @@ import (
 // Offsets in cyrus.index of versions 12 to 19. Numbers have four bytes, big-endian.
 // The header and each record end with a CRC-32.
 const (
-	headVersion, headSize, headRecordSize, headRecords, headLastUID, headValidity = 8, 12, 16, 20, 28, 44
-	recordUID, recordDate, recordSize, recordFlags, recordKeywords                = 0, 4, 12, 32, 36
+	headVersion    = 8
+	headSize       = 12
+	headRecordSize = 16
+	headRecords    = 20
+	headLastUID    = 28
+	headValidity   = 44
+
+	recordUID      = 0
+	recordDate     = 4
+	recordSize     = 12
+	recordFlags    = 32
+	recordKeywords = 36
 
 	minPart  = 56 // bytes of a header or record
 	expunged = 1 << 31
@@ -100,7 +110,8 @@ func parseIndex(b []byte, keywords []string) (*index, error) {
 			}
 		}
 		for bit, k := range keywords[:min(len(keywords), 128)] {
-			if k != "" && at(r, recordKeywords+bit/32*4)>>(bit%32)&1 != 0 {
+			word := at(r, recordKeywords+bit/32*4)
+			if k != "" && word&(1<<(bit%32)) != 0 {
 				f.Keywords = append(f.Keywords, k)
 			}
 		}

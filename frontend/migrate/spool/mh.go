@@ -16,10 +16,10 @@ const maxSequences = 1000
 
 func (s *Source) applySequences(dir string) error {
 	text, _, err := s.tree.ReadFile(filepath.Join(dir, ".mh_sequences"))
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		err = parseSequences(string(text), s.files)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf(".mh_sequences: %w", err)
 	}
-	if err != nil {
+	if err := parseSequences(string(text), s.files); err != nil {
 		return fmt.Errorf(".mh_sequences: %w", err)
 	}
 	return nil

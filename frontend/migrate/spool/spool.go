@@ -55,15 +55,12 @@ func Open(ctx context.Context, dir string) (*Source, error) {
 	}
 	s := &Source{tree: t, cyrus: map[string]bool{}, failed: map[string]error{}}
 	if t.File == "" {
-		err = t.Walk(ctx, func(string) bool { return true }, s.visitDir)
-	}
-	if err != nil {
-		return nil, errors.Join(err, t.Close())
-	}
-	if len(s.boxes) == len(s.failed) {
-		if err := fmt.Errorf("%s: %w", dir, ErrNoSpool); err != nil {
+		if err := t.Walk(ctx, func(string) bool { return true }, s.visitDir); err != nil {
 			return nil, errors.Join(err, t.Close())
 		}
+	}
+	if len(s.boxes) == len(s.failed) {
+		return nil, errors.Join(fmt.Errorf("%s: %w", dir, ErrNoSpool), t.Close())
 	}
 	return s, nil
 }
@@ -80,7 +77,8 @@ func (s *Source) visitDir(dir string, files []fs.FileInfo, err error) {
 		if message {
 			m.Messages++
 		}
-		if name == "cyrus.header" || name == "cyrus.index" || (message && strings.HasSuffix(name, ".")) {
+		isCyrusMessage := message && strings.HasSuffix(name, ".")
+		if isCyrusMessage || name == "cyrus.header" || name == "cyrus.index" {
 			s.cyrus[dir] = true
 		}
 		folder = folder || message || s.cyrus[dir] || name == ".mh_sequences"
@@ -122,9 +120,13 @@ func (s *Source) Subscriptions(context.Context) (names []string, err error) {
 }
 
 // List implements migrate.Source.
+// If .mh_sequences cannot be read or ctx ends, it returns the messages so far with the error.
 func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.Entry, err error) {
+	if err := s.failed[m.Path]; err != nil {
+		return nil, err
+	}
 	files, err := s.tree.ReadDir(m.Path)
-	if err = cmp.Or(s.failed[m.Path], err); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	s.files = nil
@@ -148,7 +150,10 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		}
 		out = append(out, f.Entry)
 	}
-	return out, cmp.Or(ctx.Err(), err)
+	if ctx.Err() != nil {
+		return out, ctx.Err()
+	}
+	return out, err
 }
 
 func (s *Source) sort() {
@@ -160,21 +165,23 @@ func messageKey(raw []byte) string { return fmt.Sprint(len(raw), xxhash.Sum64(ra
 // Read implements migrate.Source.
 func (s *Source) Read(_ context.Context, want []int, fn func(int, migrate.Content) error) error {
 	for _, i := range want {
-		f := &s.files[i]
-		raw, st, err := s.tree.ReadFile(f.Name)
-		c := migrate.Content{Err: err}
-		switch {
-		case err != nil:
-		case messageKey(raw) != f.Key:
-			c.Err = errors.New("the file changed during the import; run it again")
-		case len(raw) < f.size:
-			c.Err = fmt.Errorf("the file has %d bytes, but cyrus.index says %d", len(raw), f.size)
-		default:
-			c.Raw, c.Date = migrate.Wire(raw), cmp.Or(f.date, st.ModTime()).UTC()
-		}
-		if err := fn(i, c); err != nil {
+		if err := fn(i, s.readMessage(&s.files[i])); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (s *Source) readMessage(f *file) migrate.Content {
+	raw, st, err := s.tree.ReadFile(f.Name)
+	if err != nil {
+		return migrate.Content{Err: err}
+	}
+	if messageKey(raw) != f.Key {
+		return migrate.Content{Err: errors.New("the file changed during the import; run it again")}
+	}
+	if len(raw) < f.size {
+		return migrate.Content{Err: fmt.Errorf("the file has %d bytes, but cyrus.index says %d", len(raw), f.size)}
+	}
+	return migrate.Content{Raw: migrate.Wire(raw), Date: cmp.Or(f.date, st.ModTime()).UTC()}
 }

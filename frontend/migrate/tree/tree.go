@@ -82,7 +82,8 @@ func resolveSymlinks(path string) (string, fs.FileInfo, error) {
 		if filepath.IsAbs(target) {
 			done = "/"
 		}
-		links[owner(st)], rest = next, append(strings.Split(target, "/"), rest...)
+		links[owner(st)] = next
+		rest = append(strings.Split(target, "/"), rest...)
 	}
 	for uid, link := range links {
 		if uid != 0 && uid != os.Geteuid() && uid != owner(st) {
@@ -116,20 +117,28 @@ func (t *Tree) Open(path string) (*os.File, fs.FileInfo, error) {
 		}
 		return nil, nil, err
 	}
-	st, err := f.Stat()
-	switch {
-	case err != nil:
-	case !st.Mode().IsRegular():
-		err = errors.New("it is not a regular file")
-	case t.File != "": // its neighbours, as in /var/mail, belong to other users
-		if now, lerr := t.Lstat(path); lerr != nil || !os.SameFile(st, now) {
-			err = ErrLink
-		}
-	}
+	st, err := t.checkOpened(f, path)
 	if err != nil {
 		return nil, nil, errors.Join(err, f.Close())
 	}
 	return f, st, nil
+}
+
+// checkOpened describes an open file, and refuses one that must not be read.
+func (t *Tree) checkOpened(f *os.File, path string) (fs.FileInfo, error) {
+	st, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	if !st.Mode().IsRegular() {
+		return nil, errors.New("it is not a regular file")
+	}
+	if t.File != "" { // its neighbours, as in /var/mail, belong to other users
+		if now, err := t.Lstat(path); err != nil || !os.SameFile(st, now) {
+			return nil, ErrLink
+		}
+	}
+	return st, nil
 }
 
 // ReadFile reads a regular file of at most migrate.MaxMessage bytes.
@@ -143,8 +152,10 @@ func (t *Tree) ReadFile(path string) ([]byte, fs.FileInfo, error) {
 		return nil, nil, migrate.ErrTooLong
 	}
 	b := make([]byte, st.Size())
-	_, err = io.ReadFull(f, b)
-	return b, st, err
+	if _, err := io.ReadFull(f, b); err != nil {
+		return nil, nil, err
+	}
+	return b, st, nil
 }
 
 // Parse calls fn with the content of a file, if the file exists.
@@ -206,7 +217,8 @@ const maxDepth = 128
 // A directory that cannot be read, or a link that may hide one, is visited with an
 // error. Links to other places in the tree are aliases and are skipped.
 func (t *Tree) Walk(ctx context.Context, enter func(dir string) bool, visit func(dir string, files []fs.FileInfo, err error)) error {
-	for i, dirs := 0, []string{"."}; i < len(dirs); i++ {
+	dirs := []string{"."} // it grows during the loop
+	for i := 0; i < len(dirs); i++ {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
