@@ -28,7 +28,9 @@ const (
 func joinKey(parts ...string) string {
 	var b []byte
 	for _, s := range parts {
-		b = append(append(strconv.AppendInt(b, int64(len(s)), 10), ':'), s...)
+		b = strconv.AppendInt(b, int64(len(s)), 10)
+		b = append(b, ':')
+		b = append(b, s...)
 	}
 	return string(b)
 }
@@ -53,7 +55,9 @@ func (r *run) reject(n *node) {
 		r.fail("a message can be rejected only once")
 	}
 	r.withdrawYieldingReply()
-	r.out.Rejected, r.out.Reason, r.cancelled = true, r.expandArgument(&n.args[0]), true
+	r.out.Reason = r.expandArgument(&n.args[0])
+	r.out.Rejected = true
+	r.cancelled = true
 	r.checkActionRules()
 }
 
@@ -127,14 +131,18 @@ func (r *run) findMailbox(n *node, name string) (Store, bool) {
 	box := callHost(r, r.Host.Mailbox, name)
 	if use != "" {
 		if found := callHost(r, r.Host.MailboxesByUse, use); len(found) > 0 {
-			return Store{Mailbox: found[max(0, slices.Index(found, box.Name))]}, true
+			if slices.Contains(found, box.Name) {
+				return Store{Mailbox: box.Name}, true
+			}
+			return Store{Mailbox: found[0]}, true
 		}
 	}
 	if box.Exists {
 		return Store{Mailbox: box.Name}, true
 	}
 	created := slices.ContainsFunc(r.out.Stores, func(s Store) bool { return s.Mailbox == box.Name })
-	return Store{Mailbox: box.Name, Create: true, Use: use}, box.Name != "" && (n.hasTag("create") || created)
+	mayCreate := box.Name != "" && (n.hasTag("create") || created)
+	return Store{Mailbox: box.Name, Create: true, Use: use}, mayCreate
 }
 
 func (r *run) fileinto(n *node) {
@@ -208,10 +216,15 @@ func checkRedirect(c *compiler, n *node) {
 
 // isComputed reports whether the message may have chosen an address that is a target of the command.
 func (r *run) isComputed(n *node, address string) bool {
-	return !n.args[0].texts[0].isConstant() && !slices.ContainsFunc(r.active, func(s *Script) bool {
-		_, found := slices.BinarySearch(s.written, address)
-		return found
-	})
+	if n.args[0].texts[0].isConstant() {
+		return false
+	}
+	for _, s := range r.active {
+		if _, found := slices.BinarySearch(s.written, address); found {
+			return false
+		}
+	}
+	return true
 }
 
 func (r *run) redirect(n *node) {
@@ -227,7 +240,8 @@ func (r *run) redirect(n *node) {
 	}
 	if id != "" {
 		// A message that returns through a list, or is resent, is a new one.
-		d.Once = Mark{joinKey("redirect", id, d.To, r.firstFieldValue("resent-message-id"), r.firstFieldValue("list-id")), redirectMemory}
+		key := joinKey("redirect", id, d.To, r.firstFieldValue("resent-message-id"), r.firstFieldValue("list-id"))
+		d.Once = Mark{Key: key, For: redirectMemory}
 		if callHost(r, r.Host.Remembered, d.Once.Key) {
 			r.out.Declined = true
 			return

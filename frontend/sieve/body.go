@@ -15,7 +15,8 @@ import (
 func (r *run) subtreeEnd(part int) int {
 	parts := r.index().Parts
 	for parts[part].Child >= 0 {
-		for part = parts[part].Child; parts[part].Next >= 0; {
+		part = parts[part].Child
+		for parts[part].Next >= 0 {
 			r.spendBudget(1)
 			part = parts[part].Next
 		}
@@ -50,7 +51,8 @@ func (r *run) testedParts(n *node) iter.Seq[int] {
 // forEveryPart visits all parts; an inner loop visits those below the current part.
 func (r *run) forEveryPart(n *node) {
 	outer := r.part
-	for r.part = range r.partsInRange(outer+1, r.subtreeEnd(max(outer, 0))) {
+	for part := range r.partsInRange(outer+1, r.subtreeEnd(max(outer, 0))) {
+		r.part = part
 		r.executeBlock(n.block)
 		if r.jump != jumpNone {
 			break
@@ -99,7 +101,7 @@ func (r *run) mimeOption(n *node, value []byte) []string {
 func (r *run) decodeContent(part int, plain bool) string {
 	p := &r.index().Parts[part]
 	plain = plain && p.Is("text", "html")
-	slot := 2 * part
+	slot := 2 * part // r.texts has two slots for each part, of which the second is without markup
 	if plain {
 		slot++
 	}
@@ -154,7 +156,8 @@ func (r *run) prologueAndEpilogue(p *message.Part) []string {
 func (r *run) testBody(n *node) bool {
 	x := r.index()
 	header := r.Raw[:x.HeaderLen]
-	if x.HeaderLen == len(r.Raw) && !bytes.HasSuffix(header, []byte("\n\r\n")) && !bytes.HasSuffix(header, []byte("\n\n")) {
+	hasEmptyLine := bytes.HasSuffix(header, []byte("\n\r\n")) || bytes.HasSuffix(header, []byte("\n\n"))
+	if x.HeaderLen == len(r.Raw) && !hasEmptyLine {
 		return false // a message without an empty line has no body
 	}
 	if n.hasTag("raw") {
@@ -168,10 +171,7 @@ func (r *run) testBody(n *node) bool {
 		for i := range x.Parts {
 			p := &x.Parts[i]
 			r.spendBudget(costItem * len(types))
-			if !slices.ContainsFunc(types, func(t string) bool {
-				typ, subtype, slash := strings.Cut(t, "/")
-				return t == "" || (slash && p.Is(typ, subtype)) || (!slash && strings.EqualFold(t, string(p.Type)))
-			}) {
+			if !hasContentType(p, types) {
 				continue
 			}
 			var values []string
@@ -187,6 +187,17 @@ func (r *run) testBody(n *node) bool {
 				return
 			}
 		}
+	})
+}
+
+// hasContentType reports whether a part has one of the types of :content, which have the forms
+// "type/subtype", "type" and "" (RFC 5173 section 5.2).
+func hasContentType(p *message.Part, types []string) bool {
+	return slices.ContainsFunc(types, func(t string) bool {
+		if typ, subtype, ok := strings.Cut(t, "/"); ok {
+			return p.Is(typ, subtype)
+		}
+		return t == "" || strings.EqualFold(t, string(p.Type))
 	})
 }
 

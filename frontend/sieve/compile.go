@@ -111,7 +111,8 @@ func (c *compiler) enableExtension(extension string) {
 func (c *compiler) compileBlock(list []*node) {
 	previous := ""
 	for _, n := range list {
-		if (n.name == "elsif" || n.name == "else") && previous != "if" && previous != "elsif" {
+		needsIf := n.name == "elsif" || n.name == "else"
+		if needsIf && previous != "if" && previous != "elsif" {
 			fail(n.line, "%s must follow if or elsif", n.name)
 		}
 		previous = n.name
@@ -156,29 +157,8 @@ func (c *compiler) checkSignature(n *node, table map[string]*spec, what string) 
 	c.requireExtension(n.line, s.needs, n.name)
 	c.compileStrings(n)
 	c.checkTags(n)
-	forms := strings.Split(s.args, "|")
-	i := slices.IndexFunc(forms, func(form string) bool { return len(form) == len(n.args) })
-	for j := range n.args {
-		if a := &n.args[j]; a.kind == kindTag {
-			fail(n.line, "the tag :%.80s must precede the other arguments of %s", a.tag, n.name)
-		} else if i >= 0 && !hasArgumentKind(a, forms[i][j]) {
-			fail(n.line, "argument %d of %s must be %s, not %s", j+1, n.name, kindNames[forms[i][j]], kindNames[a.kind])
-		}
-	}
-	switch {
-	case i < 0:
-		fail(n.line, "%s takes %d arguments besides its tags, not %d", n.name, len(forms[len(forms)-1]), len(n.args))
-	case s.tests == 0 && len(n.tests) > 0:
-		fail(n.tests[0].line, "unexpected %.80q after %s; a semicolon or comma may be missing", n.tests[0].name, n.name)
-	case s.tests == kindString && (len(n.tests) != 1 || n.testList):
-		fail(n.line, "%s needs one test, without parentheses", n.name)
-	case s.tests == kindList && !n.testList:
-		fail(n.line, "%s needs tests in parentheses", n.name)
-	case s.block && !n.hasBlock:
-		fail(n.line, "%s needs a block", n.name)
-	case !s.block && n.hasBlock:
-		fail(n.line, "%s takes no block", n.name)
-	}
+	checkArguments(n)
+	checkTestsAndBlock(n)
 	if strings.Contains(s.tags, matchTags) {
 		c.compileMatcher(n)
 	}
@@ -193,6 +173,41 @@ func (c *compiler) checkSignature(n *node, table map[string]*spec, what string) 
 	}
 	if s.check != nil {
 		s.check(c, n)
+	}
+}
+
+// checkArguments checks the number and the kinds of a node's positional arguments.
+func checkArguments(n *node) {
+	forms := strings.Split(n.spec.args, "|")
+	i := slices.IndexFunc(forms, func(form string) bool { return len(form) == len(n.args) })
+	for j := range n.args {
+		a := &n.args[j]
+		if a.kind == kindTag {
+			fail(n.line, "the tag :%.80s must precede the other arguments of %s", a.tag, n.name)
+		}
+		if i >= 0 && !hasArgumentKind(a, forms[i][j]) {
+			fail(n.line, "argument %d of %s must be %s, not %s", j+1, n.name, kindNames[forms[i][j]], kindNames[a.kind])
+		}
+	}
+	if i < 0 {
+		fail(n.line, "%s takes %d arguments besides its tags, not %d", n.name, len(forms[len(forms)-1]), len(n.args))
+	}
+}
+
+// checkTestsAndBlock checks that a node has the tests and the block that its spec asks for.
+func checkTestsAndBlock(n *node) {
+	s := n.spec
+	switch {
+	case s.tests == 0 && len(n.tests) > 0:
+		fail(n.tests[0].line, "unexpected %.80q after %s; a semicolon or comma may be missing", n.tests[0].name, n.name)
+	case s.tests == kindString && (len(n.tests) != 1 || n.testList):
+		fail(n.line, "%s needs one test, without parentheses", n.name)
+	case s.tests == kindList && !n.testList:
+		fail(n.line, "%s needs tests in parentheses", n.name)
+	case s.block && !n.hasBlock:
+		fail(n.line, "%s needs a block", n.name)
+	case !s.block && n.hasBlock:
+		fail(n.line, "%s takes no block", n.name)
 	}
 }
 

@@ -33,9 +33,13 @@ func replyHeader(from, to, subject, fields string, now time.Time) []byte {
 	if domain == "" {
 		domain = "invalid"
 	}
-	return []byte(formatField("From", from) + formatField("To", to) + textField("Subject", truncateText(subject, maxSubject)) +
-		formatField("Date", now.Format(time.RFC1123Z)) + formatField("Message-ID", "<"+rand.Text()+"@"+domain+">") +
-		fields + "MIME-Version: 1.0\r\n")
+	return []byte(formatField("From", from) +
+		formatField("To", to) +
+		textField("Subject", truncateText(subject, maxSubject)) +
+		formatField("Date", now.Format(time.RFC1123Z)) +
+		formatField("Message-ID", "<"+rand.Text()+"@"+domain+">") +
+		fields +
+		"MIME-Version: 1.0\r\n")
 }
 
 // plainText returns the MIME fields and the body for a text.
@@ -120,22 +124,37 @@ var listFields = []string{"list-id", "list-help", "list-subscribe", "list-unsubs
 // isUnanswerable reports whether the sender is a list or a program (RFC 5230 section 4.6).
 func (r *run) isUnanswerable() bool {
 	local, _ := splitAddress(lower(r.From))
-	if slices.Contains([]string{"mailer-daemon", "listserv", "majordomo"}, local) ||
-		strings.HasPrefix(local, "owner-") || strings.HasSuffix(local, "-request") || r.isAutomatic() {
+	if isProgramName(local) || r.isAutomatic() {
 		return true
 	}
-	reason := func(name string, words ...string) bool {
-		for _, v := range r.fieldValues(0, name) {
-			for word := range strings.SplitSeq(string(v), ",") {
-				if indexFold(words, strings.TrimSpace(word)) >= 0 {
-					return true
-				}
+	if r.hasFieldWord("precedence", "bulk", "list", "junk") {
+		return true
+	}
+	if r.hasFieldWord("x-auto-response-suppress", "all", "oof") {
+		return true
+	}
+	return slices.ContainsFunc(listFields, func(name string) bool { return len(r.fieldValues(0, name)) > 0 })
+}
+
+// isProgramName reports whether a local part, in lower case, is customary for lists and programs.
+func isProgramName(local string) bool {
+	switch local {
+	case "mailer-daemon", "listserv", "majordomo":
+		return true
+	}
+	return strings.HasPrefix(local, "owner-") || strings.HasSuffix(local, "-request")
+}
+
+// hasFieldWord reports whether a field of the message has one of the words between its commas.
+func (r *run) hasFieldWord(name string, words ...string) bool {
+	for _, v := range r.fieldValues(0, name) {
+		for word := range strings.SplitSeq(string(v), ",") {
+			if indexFold(words, strings.TrimSpace(word)) >= 0 {
+				return true
 			}
 		}
-		return false
 	}
-	return reason("precedence", "bulk", "list", "junk") || reason("x-auto-response-suppress", "all", "oof") ||
-		slices.ContainsFunc(listFields, func(name string) bool { return len(r.fieldValues(0, name)) > 0 })
+	return false
 }
 
 // findOwnAddress reports whether the header names the user (RFC 5230 section 4.5), and returns
@@ -241,6 +260,35 @@ func (r *run) vacation(n *node) {
 	}
 	r.replyYields = r.frame.script.yields
 	r.checkActionRules()
+
+	own := r.listOwnAddresses(n)
+	to, _ := parseAddress(r.From)
+	if to == "" || r.Junk || r.NoReply || indexFold(own, to) >= 0 || r.isUnanswerable() {
+		return
+	}
+	// The same text from two addresses would link them. So a private alias gets only a reply that
+	// is written for it, and that reply answers no other mail (H30).
+	alias := r.findPrivateAlias(r.To)
+	author, _ := parseAddress(r.tagValue(n, "from"))
+	if r.findPrivateAlias(author) != alias {
+		return
+	}
+	written, ok := r.findOwnAddress(own, alias)
+	if !ok {
+		return
+	}
+
+	once := r.makeVacationMark(n, to, alias)
+	if once.Key != "" && callHost(r, r.Host.Remembered, once.Key) {
+		return
+	}
+	m := Mail{Vacation: true, To: []string{to}, Once: once}
+	m.From, m.Raw = r.composeReply(n, written, to)
+	r.addOutgoing(n, m)
+}
+
+// listOwnAddresses returns the envelope recipient, and then the valid ones of :addresses.
+func (r *run) listOwnAddresses(n *node) []string {
 	own := []string{r.To}
 	if a := n.tag("addresses"); a != nil {
 		for _, s := range r.expandList(a) {
@@ -250,54 +298,45 @@ func (r *run) vacation(n *node) {
 			}
 		}
 	}
-	to, _ := parseAddress(r.From)
-	if to == "" || r.Junk || r.NoReply || indexFold(own, to) >= 0 || r.isUnanswerable() {
-		return
-	}
-	// The same text from two addresses would link them. So a private alias gets only a reply that
-	// is written for it, and that reply answers no other mail (H30).
-	alias := r.findPrivateAlias(r.To)
-	if author, _ := parseAddress(r.tagValue(n, "from")); r.findPrivateAlias(author) != alias {
-		return
-	}
-	written, ok := r.findOwnAddress(own, alias)
-	if !ok {
-		return
-	}
-	m := Mail{
-		Vacation: true,
-		To:       []string{to},
-		Once:     Mark{joinKey("vacation", strings.ToLower(to), r.vacationHandle(n)), defaultMemory},
-	}
+	return own
+}
+
+// makeVacationMark returns the mark that prevents a second reply. It is zero for a period of 0.
+func (r *run) makeVacationMark(n *node, to, alias string) Mark {
+	key := joinKey("vacation", strings.ToLower(to), r.vacationHandle(n))
 	if alias != "" {
-		m.Once.Key = joinKey(m.Once.Key, alias)
+		key = joinKey(key, alias)
 	}
+	period := defaultMemory
 	if a := n.tag("days"); a != nil {
-		m.Once.For = clampPeriod(max(a.number, 1), day)
+		period = clampPeriod(max(a.number, 1), day)
 	} else if a := n.tag("seconds"); a != nil {
-		m.Once.For = clampPeriod(a.number, time.Second)
+		period = clampPeriod(a.number, time.Second)
 	}
-	if m.Once.For == 0 {
-		m.Once.Key = ""
-	} else if callHost(r, r.Host.Remembered, m.Once.Key) {
-		return
+	if period == 0 {
+		return Mark{}
 	}
+	return Mark{Key: key, For: period}
+}
+
+// composeReply returns a vacation reply and the address in its From field, by default own.
+func (r *run) composeReply(n *node, own, to string) (author string, raw []byte) {
 	subject := r.tagValue(n, "subject")
-	if original := r.firstFieldValue("subject"); subject == "" && original != "" {
+	original := r.firstFieldValue("subject")
+	if subject == "" && original != "" {
 		subject = "Auto: " + original
 	} else if subject == "" {
 		subject = "Automated reply"
 	}
-	var from string
-	m.From, from = r.replyAuthor(n, written)
-	m.Raw = replyHeader(from, "<"+message.EncodeDomain(to)+">", subject, r.threadFields()+"Auto-Submitted: auto-replied\r\nX-Auto-Response-Suppress: All\r\nPrecedence: bulk\r\n", r.Now)
+	author, from := r.replyAuthor(n, own)
+	fields := r.threadFields() +
+		"Auto-Submitted: auto-replied\r\nX-Auto-Response-Suppress: All\r\nPrecedence: bulk\r\n"
+	header := replyHeader(from, "<"+message.EncodeDomain(to)+">", subject, fields, r.Now)
 	reason := r.expandArgument(&n.args[0])
 	if n.hasTag("mime") {
-		m.Raw = append(m.Raw, r.vacationEntity(reason)...)
-	} else {
-		m.Raw = append(m.Raw, plainText(reason)...)
+		return author, append(header, r.vacationEntity(reason)...)
 	}
-	r.addOutgoing(n, m)
+	return author, append(header, plainText(reason)...)
 }
 
 // mailto is a notification method (RFC 5436, RFC 6068). Its other fields are ignored.
@@ -376,7 +415,13 @@ func (r *run) validMethod(n *node) bool {
 }
 
 func (r *run) methodCapability(n *node) bool {
-	return r.parseMethod(r.expandArgument(&n.args[0])) != nil && lower(r.expandArgument(&n.args[1])) == "online" && r.matchValues(n, singleValue("maybe"))
+	if r.parseMethod(r.expandArgument(&n.args[0])) == nil {
+		return false
+	}
+	if lower(r.expandArgument(&n.args[1])) != "online" {
+		return false
+	}
+	return r.matchValues(n, singleValue("maybe"))
 }
 
 // listWrittenRecipients returns the addresses in the path of a mailto URI whose variables are all in
@@ -404,8 +449,10 @@ func (r *run) notify(n *node) {
 	sender, _ := parseAddress(r.From)
 	written := listWrittenRecipients(&n.args[0].texts[0])
 	for _, to := range method.to {
-		if indexFold(r.notified, to) < 0 && !(r.NoReply && strings.EqualFold(to, sender)) {
-			m.To, r.notified = append(m.To, message.EncodeDomain(to)), append(r.notified, to)
+		isBarred := r.NoReply && strings.EqualFold(to, sender)
+		if indexFold(r.notified, to) < 0 && !isBarred {
+			m.To = append(m.To, message.EncodeDomain(to))
+			r.notified = append(r.notified, to)
 			m.Computed = m.Computed || (r.isComputed(n, to) && !slices.Contains(written, to))
 		}
 		if len(r.notified) > MaxNotified {

@@ -67,7 +67,8 @@ func (r *run) testDate(n *node) bool {
 		t = t.In(r.Now.Location())
 	}
 	var values []string
-	if s, known := datePart(t, lower(r.expandArgument(&n.args[len(n.args)-2]))); ok && known {
+	part := lower(r.expandArgument(&n.args[len(n.args)-2]))
+	if s, known := datePart(t, part); ok && known {
 		values = append(values, s)
 	}
 	return r.matchValues(n, slices.Values(values))

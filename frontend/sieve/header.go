@@ -110,7 +110,10 @@ func (r *run) selectedValues(n *node) iter.Seq[[]byte] {
 			}
 			if n.hasTag("index") { // RFC 5260 section 6
 				i := indexPosition(n, len(values))
-				values = values[max(i, 0) : i+1]
+				if i < 0 {
+					continue
+				}
+				values = values[i : i+1]
 			}
 			for _, v := range values {
 				if !yield(v) {
@@ -292,7 +295,8 @@ func (r *run) testEnvironment(n *node) bool {
 }
 
 func checkFieldName(line int, name string) {
-	if name == "" || len(name) > 200 || strings.ContainsFunc(name, func(c rune) bool { return c <= ' ' || c >= 0x7f || c == ':' }) {
+	isInvalid := func(c rune) bool { return c <= ' ' || c >= 0x7f || c == ':' }
+	if name == "" || len(name) > 200 || strings.ContainsFunc(name, isInvalid) {
 		fail(line, "%.80q is not a valid field name", name)
 	}
 }
@@ -300,8 +304,13 @@ func checkFieldName(line int, name string) {
 // isProtectedField reports whether a command must leave a field alone. Loop detection depends on
 // these fields (RFC 5293 section 6).
 func isProtectedField(n *node, name string) bool {
-	name = lower(name)
-	return name == "auto-submitted" || name == "received" || (name == "delivered-to" && n.name == "deleteheader")
+	switch lower(name) {
+	case "auto-submitted", "received":
+		return true
+	case "delivered-to":
+		return n.name == "deleteheader"
+	}
+	return false
 }
 
 func checkEdit(c *compiler, n *node) {
@@ -375,7 +384,8 @@ func (r *run) addHeader(n *node) {
 			r.fail("the value for the field %s has a word that is too long for a line", name)
 		}
 	}
-	fields, at := r.partFields(0), 0
+	fields := r.partFields(0)
+	at := 0
 	if n.hasTag("last") {
 		at = len(fields)
 	}
@@ -392,7 +402,8 @@ func (r *run) deleteHeader(n *node) {
 	if isProtectedField(n, name) {
 		return
 	}
-	fields, count := r.partFields(0), 0
+	fields := r.partFields(0)
+	count := 0
 	r.spendBudget(costItem * len(fields))
 	for i := range fields {
 		if hasName(&fields[i], name) {
@@ -406,7 +417,8 @@ func (r *run) deleteHeader(n *node) {
 		if hasName(&f, name) {
 			r.spendBudget(4 * len(f.Value))
 			seen++
-			if (!n.hasTag("index") || indexPosition(n, count) == seen) && (len(n.args) == 1 || r.matchValues(n, singleValue(decodeValue(message.Unfold(f.Value))))) {
+			selected := !n.hasTag("index") || indexPosition(n, count) == seen
+			if selected && r.matchDeletedValue(n, f.Value) {
 				growth -= len(f.Raw)
 				continue
 			}
@@ -416,6 +428,14 @@ func (r *run) deleteHeader(n *node) {
 	if growth != 0 {
 		r.replaceFields(kept, growth)
 	}
+}
+
+// matchDeletedValue reports whether a field matches the patterns of deleteheader, if there are any.
+func (r *run) matchDeletedValue(n *node, value []byte) bool {
+	if len(n.args) == 1 {
+		return true
+	}
+	return r.matchValues(n, singleValue(decodeValue(message.Unfold(value))))
 }
 
 // editedHeader returns the header as the script has edited it so far, or nil.

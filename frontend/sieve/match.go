@@ -52,7 +52,8 @@ func (c *compiler) compileMatcher(n *node) {
 	m := &matcher{kind: "is", comparator: casemap, relation: relations["eq"]}
 	n.match = m
 	for i := range n.tags {
-		switch a := &n.tags[i]; a.tag {
+		a := &n.tags[i]
+		switch a.tag {
 		case "comparator":
 			m.comparator = lower(literalStrings(n, a)[0])
 		case "contains", "matches", "regex":
@@ -81,9 +82,14 @@ func (c *compiler) compileMatcher(n *node) {
 	default:
 		fail(n.line, "unknown comparator %.80q", m.comparator)
 	}
-	if m.kind != "regex" {
-		return
+	if m.kind == "regex" {
+		c.compileRegexps(n)
 	}
+}
+
+// compileRegexps compiles the constant keys of a test with :regex.
+func (c *compiler) compileRegexps(n *node) {
+	m := n.match
 	m.regexps = map[string]*expression{}
 	for _, key := range constantStrings(&n.args[len(n.args)-1]) {
 		if c.regexps > maxRegexps {
@@ -112,7 +118,7 @@ func fromPOSIX(line int, s string) string {
 				b.WriteString(`\b`)
 			case '1' <= c && c <= '9':
 				fail(line, "regular expressions cannot contain back references")
-			case (isLetter(c) || c == '0' || c >= 0x80) && !strings.ContainsRune("wWsSbB", rune(c)):
+			case isLiteralEscape(c):
 				b.WriteByte(c)
 			default:
 				b.WriteString(s[i-1 : i+1])
@@ -137,6 +143,15 @@ func fromPOSIX(line int, s string) string {
 	return b.String()
 }
 
+// isLiteralEscape reports whether c after a backslash stands for itself in POSIX, while Go would
+// refuse it or give it a meaning.
+func isLiteralEscape(c byte) bool {
+	if strings.ContainsRune("wWsSbB", rune(c)) {
+		return false
+	}
+	return isLetter(c) || c == '0' || c >= 0x80
+}
+
 func (m *matcher) compile(line int, key string) *expression {
 	// Case folding visits each character of a range, and a range of letters beyond U+07FF
 	// can have 100,000.
@@ -154,23 +169,29 @@ func (m *matcher) compile(line int, key string) *expression {
 		source = "(?i)" + source
 	}
 	tree, err := syntax.Parse(source, syntax.Perl)
-	if err == nil {
-		e.size = estimateInstructions(tree)
-		if e.size > maxRegexp {
-			fail(line, "the regular expression is too large")
-		}
-		e.Regexp, err = regexp.Compile(source)
-	}
 	if err != nil {
-		reason := err.Error()
-		if s, ok := errors.AsType[*syntax.Error](err); ok {
-			reason = s.Code.String()
-		}
-		fail(line, "invalid regular expression %.80q: %s", key, reason)
+		failRegexp(line, key, err)
+	}
+	e.size = estimateInstructions(tree)
+	if e.size > maxRegexp {
+		fail(line, "the regular expression is too large")
+	}
+	e.Regexp, err = regexp.Compile(source)
+	if err != nil {
+		failRegexp(line, key, err)
 	}
 	e.effort += e.size
 	e.Longest()
 	return e
+}
+
+// failRegexp aborts with the reason for which a regular expression is invalid.
+func failRegexp(line int, key string, err error) {
+	reason := err.Error()
+	if s, ok := errors.AsType[*syntax.Error](err); ok {
+		reason = s.Code.String()
+	}
+	fail(line, "invalid regular expression %.80q: %s", key, reason)
 }
 
 // estimateInstructions estimates the size of an expression's program without building it.
@@ -245,7 +266,8 @@ func (r *run) matchKeys(n *node, values iter.Seq[string], keys []string) bool {
 				r.spendBudget((len(value) + 1) * e.size * (1 + e.NumSubexp()/16))
 				spans = e.FindStringSubmatchIndex(value)
 			default:
-				if m.relation[m.compare(folded, r.fold(m, key))+1] {
+				order := m.compare(folded, r.fold(m, key)) // -1, 0 or 1
+				if m.relation[order+1] {
 					return true
 				}
 			}

@@ -134,7 +134,8 @@ func (p *parser) peek() byte {
 
 func (p *parser) take(n int) string {
 	s := p.src[:n]
-	p.src, p.line = p.src[n:], p.line+strings.Count(s, "\n")
+	p.src = p.src[n:]
+	p.line += strings.Count(s, "\n")
 	return s
 }
 
@@ -266,17 +267,30 @@ func (p *parser) readArgument() (a argument, ok bool) {
 
 func (p *parser) readNumber() uint64 {
 	n, err := strconv.ParseUint(p.take(digitsLen(p.src)), 10, 63)
-	shift := 0
-	if p.src != "" {
-		shift = 10 * (strings.IndexByte("kmg", p.src[0]|0x20) + 1)
-		if shift > 0 {
-			p.take(1)
-		}
-	}
+	shift := p.readQuantifier()
 	if err != nil || n > math.MaxInt64>>shift {
 		fail(p.line, "the number is too large")
 	}
 	return n << shift
+}
+
+// readQuantifier reads the K, M or G after a number, if any, and returns its power of two.
+func (p *parser) readQuantifier() (shift int) {
+	if p.src == "" {
+		return 0
+	}
+	switch p.src[0] {
+	case 'K', 'k':
+		shift = 10
+	case 'M', 'm':
+		shift = 20
+	case 'G', 'g':
+		shift = 30
+	default:
+		return 0
+	}
+	p.take(1)
+	return shift
 }
 
 // readString reads a quoted or multi-line string. Its line ends become CRLF.

@@ -109,7 +109,7 @@ type Store struct {
 // Mark asks the caller to remember a key.
 type Mark struct {
 	Key string
-	For time.Duration // 0: do not write the key
+	For time.Duration // 0 means that the key is not written
 }
 
 // Check is the result of a duplicate test. The Outcome is valid only while the key's
@@ -205,7 +205,8 @@ func (s *Script) Run(in *Input) (o *Outcome, err error) {
 	err = catchAll(func() {
 		r.executeBlock(s.commands)
 		nowhere := len(r.out.Stores) == 0 && !r.out.Rejected
-		if !r.cancelled || ((in.Declined || r.out.Declined) && nowhere) {
+		declined := in.Declined || r.out.Declined
+		if !r.cancelled || (declined && nowhere) {
 			r.addCopy(Store{Mailbox: r.defaultMailbox(), Flags: r.flags})
 		}
 	})
@@ -222,6 +223,10 @@ func (s *Script) Run(in *Input) (o *Outcome, err error) {
 func (s *Script) RunAlso(in *Input, o *Outcome) error {
 	next, err := s.Run(in)
 	o.Cost += next.Cost
+	if err != nil {
+		*o = Outcome{Cost: o.Cost}
+		return err
+	}
 	o.Declined = o.Declined || next.Declined
 	o.Stores = union(o.Stores, next.Stores, func(s Store) string { return s.Mailbox })
 	o.Redirects = union(o.Redirects, next.Redirects, func(r Redirect) string { return r.To })
@@ -229,14 +234,14 @@ func (s *Script) RunAlso(in *Input, o *Outcome) error {
 	if o.Mails == nil {
 		o.Mails = next.Mails
 	}
-	o.Rejected, o.Reason = (o.Rejected || next.Rejected) && len(o.Stores)+len(o.Redirects) == 0, cmp.Or(o.Reason, next.Reason)
-	if err == nil && (len(o.Stores)+len(o.Redirects)+len(o.Mails) > MaxActions || len(o.Redirects) > MaxRedirects || len(o.Checks) > MaxDuplicates) {
-		err = &Error{Line: 1, Text: "too many actions for all recipient addresses together"}
-	}
-	if err != nil {
+	copies := len(o.Stores) + len(o.Redirects)
+	o.Rejected = (o.Rejected || next.Rejected) && copies == 0
+	o.Reason = cmp.Or(o.Reason, next.Reason)
+	if copies+len(o.Mails) > MaxActions || len(o.Redirects) > MaxRedirects || len(o.Checks) > MaxDuplicates {
 		*o = Outcome{Cost: o.Cost}
+		return &Error{Line: 1, Text: "too many actions for all recipient addresses together"}
 	}
-	return err
+	return nil
 }
 
 func union[T any](a, b []T, key func(T) string) []T {
@@ -263,7 +268,7 @@ func (r *run) spendBudget(cost int) {
 	}
 }
 
-// callHost calls the host.
+// callHost charges for a call of the host and makes it. An error aborts the run.
 func callHost[T any](r *run, f func(string) (T, error), arg string) T {
 	r.spendBudget(costHost + len(arg))
 	v, err := f(arg)
@@ -299,7 +304,11 @@ func (r *run) executeBlock(list []*node) {
 		r.enterNode(n)
 		if n.spec.run != nil {
 			n.spec.run(r, n)
-		} else if taken = n.name == "else" || r.evaluateTest(n.tests[0]); taken {
+			continue
+		}
+		// Only if, elsif and else have no run function.
+		taken = n.name == "else" || r.evaluateTest(n.tests[0])
+		if taken {
 			r.executeBlock(n.block)
 		}
 	}
@@ -324,7 +333,9 @@ func (r *run) include(n *node) {
 		r.fail("more than %d includes, or more than %d levels of them", maxIncludes, maxIncludeDepth)
 	}
 	outer := r.frame
-	r.frame, r.active, r.included = &frame{script: s}, append(r.active, s), append(r.included, name)
+	r.frame = &frame{script: s}
+	r.active = append(r.active, s)
+	r.included = append(r.included, name)
 	r.runIncluded(name, func() { r.executeBlock(s.commands) })
 	r.frame = outer
 	r.active = r.active[:len(r.active)-1]

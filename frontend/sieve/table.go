@@ -117,7 +117,8 @@ func every[T any](list []T, f func(T) bool) bool {
 	return !slices.ContainsFunc(list, func(v T) bool { return !f(v) })
 }
 
-// findTag returns the kind of a tag's value (0: none), its extension and its group.
+// findTag returns the kind of a tag's value, its extension and its group. The kind is 0 if the tag
+// takes no value, and the group is "" if there is no such tag.
 func (s *spec) findTag(name string) (kind byte, needs, group string) {
 	for group := range strings.FieldsSeq(s.tags) {
 		for entry := range strings.SplitSeq(group, "|") {

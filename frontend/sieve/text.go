@@ -86,7 +86,10 @@ func decodeCharacters(line int, s string) string {
 	pieces := splitAtReferences(s, func(inner string) (string, bool) {
 		kind, list, _ := strings.Cut(lower(inner), ":")
 		numbers := strings.Fields(list)
-		if (kind != "hex" && kind != "unicode") || len(numbers) == 0 || strings.Trim(list, "0123456789abcdef \t\r\n") != "" {
+		if kind != "hex" && kind != "unicode" {
+			return "", false
+		}
+		if len(numbers) == 0 || strings.Trim(list, "0123456789abcdef \t\r\n") != "" {
 			return "", false
 		}
 		var b []byte
@@ -118,7 +121,9 @@ func isNumber(s string) bool     { return s != "" && digitsLen(s) == len(s) }
 func (c *compiler) parseReference(line int, name string) (string, bool) {
 	names := strings.Split(name, ".")
 	for i, s := range names {
-		if !isIdentifier(s) && (!isNumber(s) || (i == 0 && len(names) > 1)) {
+		isNamespace := i == 0 && len(names) > 1
+		valid := isIdentifier(s) || (isNumber(s) && !isNamespace)
+		if !valid {
 			return "", false
 		}
 	}

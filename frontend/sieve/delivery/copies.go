@@ -71,11 +71,12 @@ func (f *Filter) limitCopies(out *sieve.Outcome, keep string) {
 	if len(out.Redirects) > 0 && len(out.Stores) == 0 {
 		out.Stores = []sieve.Store{{Mailbox: keep}}
 	}
-	out.Redirects, out.Mails = nil, slices.DeleteFunc(out.Mails, func(m sieve.Mail) bool { return !m.Vacation })
+	out.Redirects = nil
+	out.Mails = slices.DeleteFunc(out.Mails, func(m sieve.Mail) bool { return !m.Vacation })
 }
 
 // fingerprint is sieve.Input.Fingerprint. It ignores the fields that redirects put in
-// front. The Received field below them tells apart messages that are otherwise equal.
+// front. The Received field below them distinguishes messages that are otherwise equal.
 func (m *Message) fingerprint() string {
 	skipped, redirected := 0, false
 	for f := range message.Fields(m.header()) {

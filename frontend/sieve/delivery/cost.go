@@ -30,7 +30,8 @@ var errOverdrawn = fmt.Errorf("%w: the account's Sieve script has used more than
 
 // chargeRun books a run in the fair scheduler, with its actions if they will be carried out.
 func (f *Filter) chargeRun(d *decision, applied bool) {
-	cost, changes := d.out.Cost+d.loadCost(), 0
+	cost := d.out.Cost + d.loadCost()
+	changes := 0
 	count := func(s *sieve.Store) {
 		changes++
 		if s.Create {
@@ -40,7 +41,8 @@ func (f *Filter) chargeRun(d *decision, applied bool) {
 	var prepaid time.Duration
 	o := d.out
 	if applied {
-		prepaid, f.Prepaid = f.Prepaid, 0
+		prepaid = f.Prepaid
+		f.Prepaid = 0
 		edited := map[string]bool{}
 		for i := range o.Stores {
 			count(&o.Stores[i])

@@ -157,20 +157,21 @@ func (f *Filter) runActiveScript(ctx context.Context, a *lookup.Account, current
 	err = f.executeScript(&d, src, f.Runner.budgets.remainingBudget(a.ID(), now))
 	f.Runner.budgets.charge(a.ID(), now, d.out.Cost+d.loadCost())
 	f.chargeRun(&d, applied)
-	if err == nil && d.out.Rejected && !current {
+	if err != nil {
+		return d, err
+	}
+	if d.out.Rejected && !current {
 		if err := a.Sync(ctx); err != nil {
 			return d, err
 		}
 		return f.runActiveScript(ctx, a, true, applied)
 	}
-	return d, err
+	return d, nil
 }
 
 // executeScript runs a script on d.host and sets d.out and d.fault.
 func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 	a := d.account
-	m := f.Message
-	cfg := &f.Runner.cfg
 	d.loader = scriptcache.NewLoader(d.ctx, a.ID())
 	defer d.loader.Close()
 	d.out = &sieve.Outcome{}
@@ -185,11 +186,40 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 	if err != nil {
 		return err
 	}
+	in := f.buildInput(d, mark, budget)
+	in.NoRedirect = in.NoRedirect || !allowed.Redirects
+
+	err = f.runForRecipients(d, src, in)
+	if fault, ok := errors.AsType[*sieve.Error](err); ok {
+		d.fault = fault
+	} else if err != nil {
+		return err
+	}
+	d.out.Mails = slices.DeleteFunc(d.out.Mails, func(m sieve.Mail) bool {
+		return allowed.ReadOnly || (!allowed.Redirects && !m.Vacation)
+	})
+	f.limitCopies(d.out, cmp.Or(in.Default, lookup.Inbox))
+	return nil
+}
+
+// buildInput describes the delivery to a script. mark is the account's loop mark.
+func (f *Filter) buildInput(d *decision, mark string, budget int) *sieve.Input {
+	m := f.Message
+	cfg := &f.Runner.cfg
+	loops := m.Hops > maxHops || bytes.Contains(m.header(), []byte(mark))
+	// The only copy that the account has sent on may have come back.
+	soleCopyReturned := bytes.Contains(m.header(), []byte(mark+soleParameter))
 	in := &sieve.Input{
-		Host: d.host, Raw: m.Raw, Prefix: f.Prefix, From: m.From, To: f.To, Now: m.Now, Junk: f.Junk, NoReply: m.Forged,
-		NoRedirect: !allowed.Redirects || f.Returned || m.Impostor || m.Hops > maxHops || bytes.Contains(m.header(), []byte(mark)),
-		// The only copy that the account has sent on has come back.
-		Declined:    f.NotForwarded || bytes.Contains(m.header(), []byte(mark+soleParameter)),
+		Host:        d.host,
+		Raw:         m.Raw,
+		Prefix:      f.Prefix,
+		From:        m.From,
+		To:          f.To,
+		Now:         m.Now,
+		Junk:        f.Junk,
+		NoReply:     m.Forged,
+		NoRedirect:  f.Returned || m.Impostor || loops,
+		Declined:    f.NotForwarded || soleCopyReturned,
 		Fingerprint: sync.OnceValue(m.fingerprint),
 		Budget:      budget,
 		Costly:      d.loader.Reserve,
@@ -201,34 +231,40 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 		in.Environment["remote-ip"] = client.IP.String()
 	}
 	if f.Mailbox != "" {
-		if box, err := a.Mailbox(f.Mailbox); err == nil {
+		if box, err := d.account.Mailbox(f.Mailbox); err == nil {
 			in.Default = box.Name
 		} else {
 			in.Default = f.Mailbox // apply decides whether it exists
 		}
 	}
+	return in
+}
+
+// runForRecipients compiles a script, runs it for f.To and each of f.Others within one budget, and
+// sets d.out. After an error, d.out still has the cost.
+func (f *Filter) runForRecipients(d *decision, src []byte, in *sieve.Input) error {
 	script, err := d.compile(src)
-	if err == nil {
-		d.out, err = script.Run(in)
+	if err != nil {
+		return err
 	}
-	for i := 0; i < len(f.Others) && err == nil; i++ {
+	budget := in.Budget
+	d.out, err = script.Run(in)
+	if err != nil {
+		return err
+	}
+	for _, to := range f.Others {
 		if d.out.Cost > sieve.CheapCost { // the runs are expensive together
 			if err := d.loader.Reserve(); err != nil {
 				return err
 			}
 		}
-		in.To = f.Others[i]
+		in.To = to
 		in.Budget = max(1, budget-d.out.Cost)
-		err = script.RunAlso(in, d.out)
+		if err := script.RunAlso(in, d.out); err != nil {
+			return err
+		}
 	}
-	d.out.Mails = slices.DeleteFunc(d.out.Mails, func(m sieve.Mail) bool {
-		return allowed.ReadOnly || (!allowed.Redirects && !m.Vacation)
-	})
-	f.limitCopies(d.out, cmp.Or(in.Default, lookup.Inbox))
-	if fault, ok := errors.AsType[*sieve.Error](err); ok {
-		d.fault, err = fault, nil
-	}
-	return err
+	return nil
 }
 
 // ListNoticeRedirects returns the addresses to which an account's active script would redirect a
@@ -267,10 +303,14 @@ func (f *Filter) Rejects(ctx context.Context, id mailstore.AccountID) *Rejection
 	if err != nil {
 		return nil
 	}
-	if d, err := f.runActiveScript(ctx, a, false, false); err == nil && d.fault == nil && d.out != nil && d.out.Rejected {
-		return rejectionText(d.name, d.out.Reason)
+	d, err := f.runActiveScript(ctx, a, false, false)
+	if err != nil || d.fault != nil {
+		return nil
 	}
-	return nil
+	if d.out == nil || !d.out.Rejected {
+		return nil
+	}
+	return rejectionText(d.name, d.out.Reason)
 }
 
 // Run implements commit.Filter.
@@ -287,31 +327,44 @@ func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commi
 		if err != nil {
 			return d.version, nil, err
 		}
-		d.out.Stores = []sieve.Store{{Mailbox: append(junk, lookup.Inbox)[0]}}
-	}
-	var o *commit.Outcome
-	if d.fault == nil {
-		err = boundary.Run(boundary.Sieve, func() (err error) {
-			o, err = f.convertOutcome(ctx, run, d.out)
-			return err
-		})
-		switch {
-		case errors.Is(err, mailstore.ErrTooBig):
-			d.fault = &sieve.Error{Line: 1, Text: "the message is too large for its header to be edited"}
-		case err != nil && !errors.Is(err, cluster.ErrUnavailable):
-			// A retry would fail again, and give the other recipients another copy.
-			d.fault = &sieve.Error{Line: 1, Text: "the server could not prepare or sign a message: " + err.Error()}
+		mailbox := lookup.Inbox
+		if len(junk) > 0 {
+			mailbox = junk[0]
 		}
+		d.out.Stores = []sieve.Store{{Mailbox: mailbox}}
 	}
-	if d.fault != nil {
-		o, err = f.keepAfterFailure(&d)
-	}
+	o, err := f.prepareOutcome(ctx, run, &d)
 	if err != nil {
-		return d.version, o, err
+		return d.version, nil, err
 	}
 	f.logOutcome(&d)
 	describeOutcome(run, &d, o)
 	return d.version, o, nil
+}
+
+// prepareOutcome converts a decision. If the script has failed, or its actions cannot be prepared,
+// the outcome keeps the message and d.fault says why.
+func (f *Filter) prepareOutcome(ctx context.Context, run *commit.FilterRun, d *decision) (*commit.Outcome, error) {
+	if d.fault != nil {
+		return f.keepAfterFailure(d)
+	}
+	var o *commit.Outcome
+	err := boundary.Run(boundary.Sieve, func() (err error) {
+		o, err = f.convertOutcome(ctx, run, d.out)
+		return err
+	})
+	switch {
+	case err == nil:
+		return o, nil
+	case errors.Is(err, mailstore.ErrTooBig):
+		d.fault = &sieve.Error{Line: 1, Text: "the message is too large for its header to be edited"}
+	case errors.Is(err, cluster.ErrUnavailable):
+		return nil, err
+	default:
+		// A retry would fail again, and give the other recipients another copy.
+		d.fault = &sieve.Error{Line: 1, Text: "the server could not prepare or sign a message: " + err.Error()}
+	}
+	return f.keepAfterFailure(d)
 }
 
 // logOutcome explains where a message went if it was not simply stored. The text of an error may
@@ -365,8 +418,12 @@ func describeOutcome(run *commit.FilterRun, d *decision, o *commit.Outcome) {
 func (f *Filter) keepAfterFailure(d *decision) (*commit.Outcome, error) {
 	o := &commit.Outcome{Copies: []commit.Copy{{Mailbox: f.Mailbox, Keywords: []string{FailedKeyword}}}}
 	once := commit.Mark{Key: "error", For: 24 * time.Hour}
-	if notified, err := d.Remembered(once.Key); err != nil || notified {
-		return o, err
+	notified, err := d.Remembered(once.Key)
+	if err != nil {
+		return nil, err
+	}
+	if notified {
+		return o, nil
 	}
 	to := d.account.Address()
 	text := fmt.Sprintf(`Your mail filter (the Sieve script %q) failed on a message:
@@ -376,10 +433,14 @@ func (f *Filter) keepAfterFailure(d *decision) (*commit.Outcome, error) {
 The message was kept with the keyword %s, and none of the script's
 actions was carried out. The same happens to other messages on which the
 script fails. You get this notice at most once a day.`, d.name, d.fault, FailedKeyword)
-	m, err := ingest.Message(sieve.Compose("Mail Delivery System <postmaster@"+lookup.RecipientDomain(to)+">", "<"+to+">",
-		"Your mail filter failed", "Auto-Submitted: auto-generated\r\n", text, f.Message.Now))
+	from := "Mail Delivery System <postmaster@" + lookup.RecipientDomain(to) + ">"
+	const fields = "Auto-Submitted: auto-generated\r\n"
+	m, err := ingest.Message(sieve.Compose(from, "<"+to+">", "Your mail filter failed", fields, text, f.Message.Now))
+	if err != nil {
+		return nil, err
+	}
 	o.Effects = []commit.Effect{{Once: once, Copy: &commit.Copy{Message: &m}}}
-	return o, err
+	return o, nil
 }
 
 var flagBits = map[string]mailstore.Flags{
@@ -449,7 +510,8 @@ func (f *Filter) convertOutcome(ctx context.Context, run *commit.FilterRun, out 
 		}
 		e.Send.Note = "vacation reply"
 		if !out.Mails[i].Vacation { // its recipients may redirect it
-			e.Send.Note, e.Send.Prefix = "notification", f.loopField(out, "notification")
+			e.Send.Note = "notification"
+			e.Send.Prefix = f.loopField(out, "notification")
 		}
 		o.Effects = append(o.Effects, e)
 	}
@@ -475,11 +537,12 @@ func buildEnvelope(from string, facts sign.Facts, to ...string) mailstore.Envelo
 // redirectEnvelope returns the envelope of a redirect. It has the return path and the loop mark of
 // a forwarded address.
 func (f *Filter) redirectEnvelope(ctx context.Context, a *lookup.Account, to string, loopField []byte) (e mailstore.Envelope, err error) {
-	m, from := f.Message, ""
+	m := f.Message
+	from := ""
 	if m.From != "" {
 		from, err = a.ReturnPath(ctx, f.Address, m.Now)
 		if err != nil {
-			return e, err
+			return mailstore.Envelope{}, err
 		}
 	}
 	facts := sign.Inspect(m.Raw)
@@ -490,14 +553,16 @@ func (f *Filter) redirectEnvelope(ctx context.Context, a *lookup.Account, to str
 	var signatures []byte
 	if m.Unsigned && facts.Domain != "" && m.HeaderLen < len(m.Raw) {
 		signatures, err = f.Runner.cfg.Sign(facts.Domain, m.Raw)
+		if err != nil {
+			return mailstore.Envelope{}, err
+		}
 	}
-	e.Forwarded, e.RequireTLS, e.Prefix = f.To, m.RequireTLS, append(loopField, signatures...)
-	if err != nil {
-		return e, err
-	}
+	e.Forwarded = f.To
+	e.RequireTLS = m.RequireTLS
+	e.Prefix = append(loopField, signatures...)
 	if m.PrepareRedirect != nil {
 		if err := m.PrepareRedirect(ctx, a, f.Address, &e); err != nil {
-			return e, err
+			return mailstore.Envelope{}, err
 		}
 	}
 	return e, nil
@@ -513,12 +578,16 @@ func (f *Filter) signAutomatic(a *lookup.Account, mail *sieve.Mail) (commit.Effe
 	}
 	signatures, err := f.Runner.cfg.Sign(lookup.RecipientDomain(mail.From), mail.Raw)
 	if err != nil {
-		return effect, err
+		return commit.Effect{}, err
 	}
 	m, err := ingest.Message(slices.Concat(signatures, mail.Raw))
+	if err != nil {
+		return commit.Effect{}, err
+	}
 	e.Automatic = true
 	e.RequireTLS = f.Message.RequireTLS
-	effect.Message, effect.Send = &m, f.Runner.cfg.Outgoing(a.ID(), e)
+	effect.Message = &m
+	effect.Send = f.Runner.cfg.Outgoing(a.ID(), e)
 	if mail.Vacation {
 		effect.Send.Cause = commit.CauseReply
 	} else if mail.Computed {
@@ -527,5 +596,5 @@ func (f *Filter) signAutomatic(a *lookup.Account, mail *sieve.Mail) (commit.Effe
 	if mail.Copy != nil {
 		effect.Copy = new(copyOf(mail.Copy, &m))
 	}
-	return effect, err
+	return effect, nil
 }

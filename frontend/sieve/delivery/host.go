@@ -69,6 +69,9 @@ func (h *host) MailboxByID(id string) (string, error) {
 func (h *host) MailboxesByUse(use string) (names []string, err error) {
 	if h.mailboxes == nil {
 		h.mailboxes, _, err = h.account.Mailboxes()
+		if err != nil {
+			return nil, err
+		}
 	}
 	bit := uses[strings.ToLower(use)]
 	for i := range h.mailboxes {
@@ -76,7 +79,7 @@ func (h *host) MailboxesByUse(use string) (names []string, err error) {
 			names = append(names, box.Name)
 		}
 	}
-	return names, err
+	return names, nil
 }
 
 func (h *host) compile(src []byte) (*sieve.Script, error) {

@@ -67,7 +67,7 @@ func newCache(limit, slots int) *cache {
 	}
 }
 
-// newEntry compiles a script, and keeps its tree if that takes at most room bytes.
+// newEntry compiles a script, and keeps its tree if that takes at most limit bytes.
 func newEntry(src []byte, limit int) *entry {
 	s, err := sieve.Compile(src)
 	e := &entry{Info: Info{Err: err}, size: 512}
@@ -75,13 +75,18 @@ func newEntry(src []byte, limit int) *entry {
 		e.size += len(err.Error())
 		return e
 	}
-	e.Includes, e.Warnings, e.Sends, e.weight = s.Includes(), s.Warnings(), s.Sends(), s.Weight()
-	e.Optional, e.Targets = s.OptionalIncludes(), s.Targets()
+	e.Includes = s.Includes()
+	e.Warnings = s.Warnings()
+	e.Sends = s.Sends()
+	e.Optional = s.OptionalIncludes()
+	e.Targets = s.Targets()
+	e.weight = s.Weight()
 	for _, text := range slices.Concat(e.Includes, e.Warnings, e.Optional, e.Targets) {
 		e.size += 32 + len(text)
 	}
 	if e.weight <= limit {
-		e.script, e.size = s, e.size+e.weight
+		e.script = s
+		e.size += e.weight
 	}
 	return e
 }
@@ -92,8 +97,12 @@ func (c *cache) acquireEntry(key digest, limit int) *entry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.entries[key]
-	if e == nil || (e.script == nil && e.Err == nil && e.weight <= limit) {
+	if e == nil {
 		return nil
+	}
+	lacksTree := e.script == nil && e.Err == nil
+	if lacksTree && e.weight <= limit {
+		return nil // the caller must compile it again
 	}
 	e.users++
 	return e
@@ -122,7 +131,8 @@ func (c *cache) addEntry(key digest, e *entry) {
 		}
 	}
 	if c.size+e.size <= c.limit {
-		c.entries[key], c.size = e, c.size+e.size
+		c.entries[key] = e
+		c.size += e.size
 	}
 }
 
@@ -162,14 +172,17 @@ func (l *Loader) Load(src []byte) (*sieve.Script, error) {
 	// Regular expressions make even a short script large.
 	l.weight += e.weight
 	if l.turn && l.weight > smallWeight {
-		err = l.Reserve()
+		if err := l.Reserve(); err != nil {
+			return nil, err
+		}
 	}
-	return e.script, err
+	return e.script, nil
 }
 
-// findEntry returns a script's entry, which has the tree if that takes at most room bytes.
+// findEntry returns a script's entry, which has the tree if that takes at most limit bytes.
 func (l *Loader) findEntry(src []byte, limit int) (*entry, error) {
-	c, key := l.cache, sha256.Sum256(src)
+	c := l.cache
+	key := sha256.Sum256(src)
 	e := c.acquireEntry(key, limit)
 	if e == nil {
 		if err := l.awaitTurn(); err != nil {
@@ -191,12 +204,15 @@ func (l *Loader) findEntry(src []byte, limit int) (*entry, error) {
 	return e, nil
 }
 
+// awaitTurn waits until no other run has the account's turn, and takes it.
 func (l *Loader) awaitTurn() error {
-	for c := l.cache; !l.turn; {
+	c := l.cache
+	for !l.turn {
 		c.mu.Lock()
 		ended, taken := c.turns[l.account]
 		if !taken {
-			c.turns[l.account], l.turn = make(chan struct{}), true
+			c.turns[l.account] = make(chan struct{})
+			l.turn = true
 		}
 		c.mu.Unlock()
 		if taken {
@@ -216,8 +232,11 @@ var errBusy = fmt.Errorf("%w: too many expensive Sieve scripts are running", clu
 // run in the line for a slot, so accounts take turns. If the context ends first, the error
 // matches cluster.ErrUnavailable.
 func (l *Loader) Reserve() error {
-	if err := l.awaitTurn(); err != nil || l.slot {
+	if err := l.awaitTurn(); err != nil {
 		return err
+	}
+	if l.slot {
+		return nil
 	}
 	select {
 	case l.cache.slots <- struct{}{}:
