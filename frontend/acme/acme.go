@@ -37,7 +37,7 @@ type Settings struct {
 // Node is what a node publishes about itself. Its JSON form is stored.
 type Node struct {
 	Host      string       `json:"host"`
-	Addresses []netip.Addr `json:"addresses,omitempty"` // none: those that DNS has for Host
+	Addresses []netip.Addr `json:"addresses,omitempty"` // if empty, those that DNS has for Host
 	HTTP      bool         `json:"http,omitempty"`      // it answers HTTP-01
 	ALPN      bool         `json:"alpn,omitempty"`      // it answers TLS-ALPN-01
 	// FileKey is the SHA-256 digest of the public key in its certificate file, if it has one.
@@ -64,7 +64,7 @@ type Config struct {
 
 	// DNS returns the client for name servers.
 	DNS func() (zone.Client, error)
-	// Dial connects to the authority, and Roots returns its trust anchors (nil: the system's).
+	// Dial connects to the authority, and Roots returns its trust anchors, or nil for the system's.
 	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
 	Roots func() (*x509.CertPool, error)
 }
@@ -86,13 +86,16 @@ type Manager struct {
 // New returns a Manager. It serves certificates at once, and orders while Run runs.
 func New(cfg Config) (*Manager, error) {
 	chains, err := lru.New[string, *parsedChain](256)
+	if err != nil {
+		return nil, err
+	}
 	return &Manager{
 		cfg:     cfg,
 		changed: make(chan struct{}, 1),
 		chains:  chains,
 		syncing: make(chan struct{}, 1),
 		syncs:   rate.NewLimiter(10, 1),
-	}, err
+	}, nil
 }
 
 // Notify reports a change of the directory. It does not block.

@@ -101,13 +101,14 @@ func (m *Manager) startLeader(ctx context.Context, s Settings) (*leader, error) 
 	}
 	l.key, err = parseKey(st.Key)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("parse the key of the certificates: %w", err)
 	}
 	l.accountKey, err = parseKey(st.AccountKey)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("parse the key of the account: %w", err)
 	}
-	if err := lookup.ScanRecords(m.cfg.Lookup, namePrefix, func(r nameRecord) { l.names[r.Name] = &entry{record: r} }); err != nil {
+	err = lookup.ScanRecords(m.cfg.Lookup, namePrefix, func(r nameRecord) { l.names[r.Name] = &entry{record: r} })
+	if err != nil {
 		return nil, err
 	}
 	l.ctx, l.cancel = context.WithCancel(ctx)
@@ -129,8 +130,11 @@ func (l *leader) isObsolete(s Settings, st state) bool {
 // startDueWork starts a job for each name that needs one, and does not wait for them.
 func (l *leader) startDueWork() error {
 	st, err := l.ensureKeys(l.ctx)
-	if err != nil || l.isObsolete(l.settings, st) {
+	if err != nil {
 		return err
+	}
+	if l.isObsolete(l.settings, st) {
+		return nil // the next round starts a new leader
 	}
 	var v survey
 	v.nodes, v.alive, err = l.readNodes()
@@ -195,7 +199,7 @@ func (l *leader) startChore(busy *atomic.Bool, complaint string, step func() err
 	})
 }
 
-// listNames marks the names that are needed.
+// listNames marks the names that are needed. Unless now is set, it does so only once in tickEvery.
 func (l *leader) listNames(v survey, now bool) error {
 	if !now && time.Since(l.listed) < tickEvery {
 		return nil
@@ -281,7 +285,8 @@ func (l *leader) changeName(e *entry, edit func(*nameRecord)) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	e.record, e.record.Name = result, name
+	e.record = result
+	e.record.Name = name
 	return nil
 }
 
@@ -294,8 +299,7 @@ func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, 
 	var due []*entry
 	for name, e := range l.names {
 		r := &e.record
-		neverSucceeds := r.Current.Chain == nil && r.Failure.Count >= warnAfter
-		if e.customer && r.Obstacle == "" && (neverSucceeds || r.isEndangered(l.settings.Directory, now)) {
+		if e.customer && r.needsOperator(l.settings.Directory, now) {
 			failing++
 		}
 		needed := e.own || e.customer
@@ -329,6 +333,15 @@ func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, 
 		}
 	}
 	return failing, abandoned
+}
+
+// needsOperator reports whether a published name gets no certificate, or no renewal in time.
+func (r *nameRecord) needsOperator(directory string, now time.Time) bool {
+	if r.Obstacle != "" {
+		return false
+	}
+	neverSucceeds := r.Current.Chain == nil && r.Failure.Count >= warnAfter
+	return neverSucceeds || r.isEndangered(directory, now)
 }
 
 // willResume reports whether a job works, or will work, on the open order of a name. mu is held.
@@ -366,7 +379,6 @@ func (l *leader) startRenewals(due []*entry, v survey) {
 			l.startJob(e, &l.orders, maxOrders, func() error { return l.renewName(e, r, v, own, true) })
 		}
 	}
-
 }
 
 // startJob runs a job for a name, unless it is a customer's and the lane is full. The caller holds l.mu.
@@ -401,7 +413,8 @@ func (l *leader) startJob(e *entry, lane *int, limit int, job func() error) bool
 
 // renewName checks that a name can be proved and, if order is set, orders its certificate.
 func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) error {
-	challenges, obstacle := v.listChallenges(r.Name, slices.Contains(l.settings.listSharedNames(), r.Name), r.Challenge)
+	shared := slices.Contains(l.settings.listSharedNames(), r.Name)
+	challenges, obstacle := v.listChallenges(r.Name, shared, r.Challenge)
 	if obstacle == "" {
 		obstacle = l.checkDNS(r.Name, v)
 	}
@@ -427,6 +440,11 @@ func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) er
 	if obstacle != "" || !order {
 		return nil
 	}
+	return l.orderCertificate(e, r, challenges)
+}
+
+// orderCertificate makes one attempt to get the certificate of a name, and records the result.
+func (l *leader) orderCertificate(e *entry, r nameRecord, challenges []string) error {
 	var retryAfter time.Time
 	a := &attempt{leader: l, record: r, challenges: challenges}
 	cert, renewAt, failed := a.obtainCertificate(context.WithValue(l.ctx, retryAfterKey{}, &retryAfter))
@@ -447,7 +465,8 @@ func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) er
 		return err
 	}
 	l.mu.Lock()
-	e.published, e.adviceAt = false, time.Now().Add(adviceEvery)
+	e.published = false
+	e.adviceAt = time.Now().Add(adviceEvery)
 	l.mu.Unlock()
 	if failed != nil {
 		l.cfg.Log.Warn("the order of a certificate failed", "name", r.Name, "err", failed)
@@ -455,7 +474,8 @@ func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) er
 		l.cfg.Log.Info("obtained a certificate", "name", r.Name, "until", cert.Expires)
 	}
 	// An order outlasts an outage: its certificate may be issued already, and authorities limit duplicates.
-	if failed != nil && !a.spent && !isRefusal(failed) && (r.Failure.Count+1)%maxResumes != 0 {
+	mayResume := (r.Failure.Count+1)%maxResumes != 0
+	if failed != nil && !a.spent && !isRefusal(failed) && mayResume {
 		return nil
 	}
 	return l.putOrder(l.ctx, r.Name, openOrder{})
@@ -484,7 +504,8 @@ func (r *nameRecord) noteFailure(directory string, cause error, retryAfter, now 
 		*f = failure{Directory: directory}
 	}
 	f.Count++
-	f.Reason = strings.ToValidUTF8(fmt.Sprintf("%.500s", strings.Join(strings.FieldsFunc(cause.Error(), func(c rune) bool { return c <= ' ' }), " ")), "?")
+	words := strings.FieldsFunc(cause.Error(), func(c rune) bool { return c <= ' ' })
+	f.Reason = strings.ToValidUTF8(fmt.Sprintf("%.500s", strings.Join(words, " ")), "?")
 	pause := min(time.Second<<min(f.Count, 10), retryEvery)
 	if proof, ok := errors.AsType[*proofError](cause); ok {
 		f.Validations++
@@ -501,16 +522,19 @@ func (r *nameRecord) noteFailure(directory string, cause error, retryAfter, now 
 			r.Challenge = wire.ChallengeTypeTLSALPN01
 		}
 	}
-	f.RetryAt = now.Add(max(pause, min(retryAfter.Sub(now), 24*time.Hour))).UTC()
+	requested := min(retryAfter.Sub(now), 24*time.Hour)
+	f.RetryAt = now.Add(max(pause, requested)).UTC()
 }
 
 // listChallenges returns the challenge types that can prove a name, the best first, or why there is none.
 func (v survey) listChallenges(name string, shared bool, preferred string) (types []string, obstacle string) {
 	nodes := maps.Clone(v.nodes)
-	if !shared && slices.ContainsFunc(slices.Collect(maps.Values(nodes)), func(n Node) bool { return n.Host == name }) {
+	isHost := func(n Node) bool { return n.Host == name }
+	if !shared && slices.ContainsFunc(slices.Collect(maps.Values(nodes)), isHost) {
 		maps.DeleteFunc(nodes, func(_ string, n Node) bool { return n.Host != name })
 	}
-	offers, living := map[string]int{}, 0
+	offers := map[string]int{}
+	living := 0
 	for id, n := range nodes {
 		if !v.alive[id] {
 			continue
@@ -549,13 +573,12 @@ func (l *leader) checkDNS(name string, v survey) string {
 	ctx, cancel := context.WithTimeout(l.ctx, 30*time.Second)
 	defer cancel()
 	client, err := l.cfg.DNS()
-	published := client.ReadPublished(ctx)
 	if err != nil {
 		l.cfg.Log.Debug(lookupFails, "name", name, "err", err)
 		return lookupFails
 	}
-	var addrs []netip.Addr
-	addrs, err = published.Addrs(name)
+	published := client.ReadPublished(ctx)
+	addrs, err := published.Addrs(name)
 	if err != nil {
 		l.cfg.Log.Debug(lookupFails, "name", name, "err", err)
 		return lookupFails

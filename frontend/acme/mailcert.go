@@ -122,8 +122,8 @@ func (c *MailCert) find(name string) *tls.Certificate {
 // FindLeaf returns the certificate that a client gets for a server name.
 func (c *MailCert) FindLeaf(name string) *x509.Certificate { return c.find(name).Leaf }
 
-// ReloadPeriodically reloads the certificate periodically, and on each signal from now, until ctx
-// ends.
+// ReloadPeriodically reloads the certificate every minute and whenever now receives a signal,
+// until ctx ends.
 func (c *MailCert) ReloadPeriodically(ctx context.Context, now <-chan os.Signal) {
 	t := time.NewTicker(certEvery)
 	defer t.Stop()

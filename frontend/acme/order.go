@@ -67,14 +67,20 @@ func (t transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 	resp.Body = http.MaxBytesReader(nil, resp.Body, maxResponse)
 	if at, ok := req.Context().Value(retryAfterKey{}).(*time.Time); ok && resp.StatusCode >= 400 {
-		header := resp.Header.Get("Retry-After")
-		if seconds, err := strconv.ParseUint(header, 10, 31); err == nil {
-			*at = time.Now().Add(time.Duration(seconds) * time.Second)
-		} else if date, err := http.ParseTime(header); err == nil {
-			*at = date
+		if when, ok := parseRetryAfter(resp.Header.Get("Retry-After")); ok {
+			*at = when
 		}
 	}
 	return resp, nil
+}
+
+// parseRetryAfter reads a number of seconds or a date (RFC 9110 section 10.2.3).
+func parseRetryAfter(value string) (time.Time, bool) {
+	if seconds, err := strconv.ParseUint(value, 10, 31); err == nil {
+		return time.Now().Add(time.Duration(seconds) * time.Second), true
+	}
+	date, err := http.ParseTime(value)
+	return date, err == nil
 }
 
 // isProblem reports whether the authority answered with one of the given problem types.
@@ -102,32 +108,36 @@ func (l *leader) openAccount(ctx context.Context) (wire.Account, error) {
 	if a := l.account.Load(); a != nil {
 		return *a, nil
 	}
-	got, err, _ := l.registering.Do("", func() (any, error) {
-		want := wire.Account{PrivateKey: l.accountKey.signer, TermsOfServiceAgreed: true}
-		if l.settings.Contact != "" {
-			want.Contact = []string{"mailto:" + l.settings.Contact}
-		}
-		a, err := l.client.NewAccount(ctx, want)
-		if isProblem(err, wire.ProblemTypeInvalidContact, wire.ProblemTypeUnsupportedContact) {
-			l.cfg.Log.Warn("the certificate authority refuses provider.contact; registering without it", "err", err)
-			want.Contact = nil
-			a, err = l.client.NewAccount(ctx, want)
-		}
-		if isProblem(err, wire.ProblemTypeUnauthorized) && strings.Contains(err.Error(), "deactivated") {
-			err = errors.Join(err, l.abandonKeys(ctx))
-		}
-		if err != nil {
-			return a, fmt.Errorf("register the account: %w", err)
-		}
-		if want.Contact != nil && len(a.Contact) > 0 && !slices.Equal(a.Contact, want.Contact) {
-			if _, err := l.client.UpdateAccount(ctx, wire.Account{PrivateKey: a.PrivateKey, Location: a.Location, Contact: want.Contact}); err != nil {
-				l.cfg.Log.Warn("could not give the certificate authority the new provider.contact", "err", err)
-			}
-		}
-		l.account.Store(&a)
-		return a, nil
-	})
+	got, err, _ := l.registering.Do("", func() (any, error) { return l.registerAccount(ctx) })
 	return got.(wire.Account), err
+}
+
+// registerAccount finds or creates the account at the authority, and updates its contact.
+func (l *leader) registerAccount(ctx context.Context) (wire.Account, error) {
+	want := wire.Account{PrivateKey: l.accountKey.signer, TermsOfServiceAgreed: true}
+	if l.settings.Contact != "" {
+		want.Contact = []string{"mailto:" + l.settings.Contact}
+	}
+	a, err := l.client.NewAccount(ctx, want)
+	if isProblem(err, wire.ProblemTypeInvalidContact, wire.ProblemTypeUnsupportedContact) {
+		l.cfg.Log.Warn("the certificate authority refuses provider.contact; registering without it", "err", err)
+		want.Contact = nil
+		a, err = l.client.NewAccount(ctx, want)
+	}
+	if isProblem(err, wire.ProblemTypeUnauthorized) && strings.Contains(err.Error(), "deactivated") {
+		err = errors.Join(err, l.abandonKeys(ctx))
+	}
+	if err != nil {
+		return wire.Account{}, fmt.Errorf("register the account: %w", err)
+	}
+	if want.Contact != nil && len(a.Contact) > 0 && !slices.Equal(a.Contact, want.Contact) {
+		update := wire.Account{PrivateKey: a.PrivateKey, Location: a.Location, Contact: want.Contact}
+		if _, err := l.client.UpdateAccount(ctx, update); err != nil {
+			l.cfg.Log.Warn("could not give the certificate authority the new provider.contact", "err", err)
+		}
+	}
+	l.account.Store(&a)
+	return a, nil
 }
 
 // attempt is one order for one name.
@@ -147,31 +157,31 @@ func (a *attempt) obtainCertificate(ctx context.Context) (cert issued, renewAt t
 	defer cancel()
 	a.acct, err = a.openAccount(ctx)
 	if err != nil {
-		return cert, renewAt, err
+		return issued{}, time.Time{}, err
 	}
 	order, err := a.openOrder(ctx)
 	if err != nil {
-		return cert, renewAt, err
+		return issued{}, time.Time{}, err
 	}
 	if order.Status == wire.StatusPending || order.Status == wire.StatusInvalid {
 		for _, url := range order.Authorizations {
 			if err := a.proveName(ctx, url); err != nil {
-				return cert, renewAt, err
+				return issued{}, time.Time{}, err
 			}
 		}
 	}
 	order, err = a.finishOrder(ctx, order)
 	if err != nil {
-		return cert, renewAt, err
+		return issued{}, time.Time{}, err
 	}
 	chains, err := a.client.GetCertificateChain(ctx, a.acct, order.Certificate)
 	if err != nil {
-		return cert, renewAt, err
+		return issued{}, time.Time{}, err
 	}
 	cert, err = parseChain(chains[0].ChainPEM, a.record.Name, a.key.digest, time.Now())
 	if err != nil {
 		a.spent = true
-		return cert, renewAt, err
+		return issued{}, time.Time{}, err
 	}
 	cert.Directory = a.settings.Directory
 	return cert, chooseRenewal(cert, chains[0].RenewalInfo), nil
@@ -183,7 +193,9 @@ func chooseRenewal(cert issued, info *wire.RenewalInfo) time.Time {
 	life := cert.Expires.Sub(cert.Obtained)
 	wait := life / 3 * 2
 	if info != nil && info.HasWindow() {
-		wait = min(wait, max(info.SelectedTime.Sub(cert.Obtained), min(life/3, time.Hour)))
+		shortest := min(life/3, time.Hour)
+		suggested := max(info.SelectedTime.Sub(cert.Obtained), shortest)
+		wait = min(wait, suggested)
 	}
 	return cert.Obtained.Add(wait)
 }
@@ -240,31 +252,15 @@ func (a *attempt) openOrder(ctx context.Context) (wire.Order, error) {
 // proveName answers a challenge of an authorization, unless that is valid already.
 func (a *attempt) proveName(ctx context.Context, url string) error {
 	authz, err := a.client.GetAuthorization(ctx, a.acct, url)
-	if err != nil || authz.Status == wire.StatusValid {
+	if err != nil {
 		return err
 	}
-	if authz.Status == wire.StatusPending {
-		var challenge wire.Challenge
-		for _, kind := range append([]string{a.open.Challenge}, a.challenges...) {
-			if i := slices.IndexFunc(authz.Challenges, func(c wire.Challenge) bool { return c.Type == kind }); i >= 0 {
-				challenge = authz.Challenges[i]
-				break
-			}
-		}
-		if challenge.Type == "" || len(challenge.KeyAuthorization) > 1024 {
-			return fmt.Errorf("the authority offers no usable challenge of the types %v; set both web.listen and web.plain", a.challenges)
-		}
-		a.open.Challenge = challenge.Type
-		a.open.Token = challenge.Token
-		a.open.Answer = challenge.KeyAuthorization
-		if err := a.putOrder(ctx, a.record.Name, a.open); err != nil {
+	switch authz.Status {
+	case wire.StatusValid:
+		return nil
+	case wire.StatusPending:
+		if err := a.beginChallenge(ctx, authz); err != nil {
 			return err
-		}
-		if challenge.Status == wire.StatusPending {
-			// A refusal can mean that the former leader has begun it; the poll shows that.
-			if _, err := a.client.InitiateChallenge(ctx, a.acct, challenge); err != nil && !isProblem(err, wire.ProblemTypeMalformed) {
-				return err
-			}
 		}
 	}
 	authz, err = a.client.PollAuthorization(ctx, a.acct, authz)
@@ -274,10 +270,45 @@ func (a *attempt) proveName(ctx context.Context, url string) error {
 	a.spent = true
 	for _, c := range authz.Challenges {
 		if c.Error != nil {
-			return &proofError{c.Type, errors.New(cmp.Or(c.Error.Detail, c.Error.Type))}
+			reason := cmp.Or(c.Error.Detail, c.Error.Type)
+			return &proofError{c.Type, errors.New(reason)}
 		}
 	}
 	return &proofError{cmp.Or(a.open.Challenge, a.challenges[0]), err}
+}
+
+// beginChallenge gives all nodes the answer to a challenge, and asks the authority to check it.
+func (a *attempt) beginChallenge(ctx context.Context, authz wire.Authorization) error {
+	challenge := a.chooseChallenge(authz.Challenges)
+	if challenge.Type == "" || len(challenge.KeyAuthorization) > 1024 {
+		return fmt.Errorf("the authority offers no usable challenge of the types %v; set both web.listen and web.plain", a.challenges)
+	}
+	a.open.Challenge = challenge.Type
+	a.open.Token = challenge.Token
+	a.open.Answer = challenge.KeyAuthorization
+	if err := a.putOrder(ctx, a.record.Name, a.open); err != nil {
+		return err
+	}
+	if challenge.Status != wire.StatusPending {
+		return nil
+	}
+	_, err := a.client.InitiateChallenge(ctx, a.acct, challenge)
+	if isProblem(err, wire.ProblemTypeMalformed) {
+		return nil // the former leader may have begun it, which the poll will show
+	}
+	return err
+}
+
+// chooseChallenge prefers the type that the open order has begun. It returns zero if none fits.
+func (a *attempt) chooseChallenge(offered []wire.Challenge) wire.Challenge {
+	for _, kind := range append([]string{a.open.Challenge}, a.challenges...) {
+		for _, c := range offered {
+			if c.Type == kind {
+				return c
+			}
+		}
+	}
+	return wire.Challenge{}
 }
 
 // finishOrder sends the certificate request if that is still to do, and waits for the certificate.
@@ -285,7 +316,7 @@ func (a *attempt) finishOrder(ctx context.Context, order wire.Order) (_ wire.Ord
 	for {
 		order, err = a.client.GetOrder(ctx, a.acct, order)
 		if err != nil {
-			return order, err
+			return wire.Order{}, err
 		}
 		switch order.Status {
 		case wire.StatusValid:
@@ -318,24 +349,24 @@ func (a *attempt) finishOrder(ctx context.Context, order wire.Order) (_ wire.Ord
 func parseChain(text []byte, name string, key []byte, now time.Time) (issued, error) {
 	cert := issued{Key: key, Obtained: now.UTC()}
 	if len(text) > maxChain {
-		return cert, errors.New("the authority's certificate chain is too long")
+		return issued{}, errors.New("the authority's certificate chain is too long")
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		cert.Chain = append(cert.Chain, block.Bytes)
 	}
 	if len(cert.Chain) == 0 {
-		return cert, errors.New("the authority sent no certificate")
+		return issued{}, errors.New("the authority sent no certificate")
 	}
 	leaf, err := x509.ParseCertificate(cert.Chain[0])
 	if err != nil {
-		return cert, err
+		return issued{}, err
 	}
 	if digest := sha256.Sum256(leaf.RawSubjectPublicKeyInfo); !bytes.Equal(digest[:], key) {
-		return cert, errors.New("the authority's certificate is for another key")
+		return issued{}, errors.New("the authority's certificate is for another key")
 	}
 	cert.Expires = leaf.NotAfter
 	if !now.Before(cert.Expires) {
-		return cert, errors.New("the authority's certificate has expired; check this node's clock")
+		return issued{}, errors.New("the authority's certificate has expired; check this node's clock")
 	}
 	return cert, leaf.VerifyHostname(name)
 }

@@ -130,7 +130,10 @@ func (m *Manager) putOrder(ctx context.Context, name string, o openOrder) error 
 
 func (m *Manager) formatRecordName(name string) (string, error) {
 	h, err := m.cfg.Ring.DirectoryHash(keyring.KindRecord, []byte(name))
-	return fmt.Sprintf("%s%x", namePrefix, h), err
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("%s%x", namePrefix, h), nil
 }
 
 func (m *Manager) readName(name string) (nameRecord, error) {
@@ -148,25 +151,35 @@ func (m *Manager) readNodes() (nodes map[string]Node, alive map[string]bool, err
 		return nil, nil, err
 	}
 	nodes, err = lookup.ReadRecord[map[string]Node](m.cfg.Lookup, nodesRecord)
+	if err != nil {
+		return nil, nil, err
+	}
 	maps.DeleteFunc(nodes, func(id string, _ Node) bool {
 		_, member := alive[id]
 		return !member
 	})
-	return nodes, alive, err
+	return nodes, alive, nil
 }
 
 // publishNode stores this node's description if it has changed, and drops those of former members.
 func (m *Manager) publishNode(ctx context.Context) error {
 	self := m.cfg.Describe()
-	if nodes, _, err := m.readNodes(); err != nil || reflect.DeepEqual(nodes[m.cfg.Self], self) {
+	nodes, _, err := m.readNodes()
+	if err != nil {
 		return err
+	}
+	if reflect.DeepEqual(nodes[m.cfg.Self], self) {
+		return nil
 	}
 	return commit.ChangeRecord(ctx, m.cfg.Commit, nodesRecord, func(all *map[string]Node) error {
 		nodes, _, err := m.readNodes()
+		if err != nil {
+			return err
+		}
 		*all = map[string]Node{}
 		maps.Copy(*all, nodes)
 		(*all)[m.cfg.Self] = self
-		return err
+		return nil
 	})
 }
 
@@ -193,11 +206,11 @@ func generateKeys() (key, account []byte, err error) {
 func (m *Manager) ensureKeys(ctx context.Context) (state, error) {
 	st, err := m.readState()
 	if err != nil {
-		return st, err
+		return state{}, err
 	}
 	stolen, err := m.cfg.StolenEpoch()
 	if err != nil {
-		return st, err
+		return state{}, err
 	}
 	if uint32(m.cfg.Ring.CurrentRoot()) <= stolen {
 		stolen = 0 // the thief could still open a new key, so it does not count as a replacement
@@ -221,7 +234,8 @@ func (m *Manager) ensureKeys(ctx context.Context) (state, error) {
 
 // replaceKeys prepares new keys, for which recoverFromTheft does the rest.
 func (st *state) replaceKeys() (err error) {
-	st.StolenAccounts, st.SwitchAt = append(st.StolenAccounts, st.AccountKey), time.Time{}
+	st.StolenAccounts = append(st.StolenAccounts, st.AccountKey)
+	st.SwitchAt = time.Time{}
 	st.NextKey, st.AccountKey, err = generateKeys()
 	return err
 }

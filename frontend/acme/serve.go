@@ -39,8 +39,11 @@ func parseKey(der []byte) (keyPair, error) {
 		return keyPair{}, errors.New("a stored key cannot sign")
 	}
 	public, err := x509.MarshalPKIXPublicKey(signer.Public())
+	if err != nil {
+		return keyPair{}, err
+	}
 	digest := sha256.Sum256(public)
-	return keyPair{signer, digest[:]}, err
+	return keyPair{signer, digest[:]}, nil
 }
 
 // parsedKeys and parsedChain cache what was decoded from the sealed bytes of a record.
@@ -61,8 +64,11 @@ type (
 func (m *Manager) loadKeys() (*parsedKeys, error) {
 	last := m.keys.Load()
 	sealed, err := m.cfg.Lookup.Setting(stateRecord)
-	if err != nil || (last != nil && bytes.Equal(last.sealed, sealed)) {
+	if err != nil {
 		return last, err
+	}
+	if last != nil && bytes.Equal(last.sealed, sealed) {
+		return last, nil
 	}
 	st, err := lookup.OpenRecord[state](m.cfg.Lookup, stateRecord, sealed)
 	if err != nil {
@@ -134,7 +140,8 @@ func (m *Manager) loadChain(name string, keys *parsedKeys, last *parsedChain) (*
 		return nil, err
 	}
 	chain := &parsedChain{sealed: sealed, keys: keys}
-	if i := slices.IndexFunc(keys.pairs, func(k keyPair) bool { return bytes.Equal(k.digest, r.Current.Key) }); i >= 0 {
+	isItsKey := func(k keyPair) bool { return bytes.Equal(k.digest, r.Current.Key) }
+	if i := slices.IndexFunc(keys.pairs, isItsKey); i >= 0 {
 		leaf, err := x509.ParseCertificate(r.Current.Chain[0])
 		if err != nil {
 			return nil, err
@@ -186,20 +193,31 @@ func (m *Manager) MakeStandIn(names []string) (*tls.Certificate, error) {
 // AnswerHTTP returns the answer to an HTTP-01 challenge (RFC 8555 section 8.3), or "" for an
 // unknown token.
 func (m *Manager) AnswerHTTP(ctx context.Context, token string) (string, error) {
-	for fresh := false; ; fresh = true {
-		orders, err := m.readOrders()
-		for _, o := range orders {
-			if o.Challenge == wire.ChallengeTypeHTTP01 && o.Token == token {
-				return o.Answer, nil
-			}
-		}
-		if err != nil || fresh {
-			return "", err
-		}
-		if err := m.catchUp(ctx); err != nil {
-			return "", err
+	answer, err := m.findAnswer(token)
+	if err != nil {
+		return "", err
+	}
+	if answer != "" {
+		return answer, nil
+	}
+	if err := m.catchUp(ctx); err != nil {
+		return "", err
+	}
+	return m.findAnswer(token)
+}
+
+// findAnswer returns the answer for an HTTP-01 token in this node's replica, or "".
+func (m *Manager) findAnswer(token string) (string, error) {
+	orders, err := m.readOrders()
+	if err != nil {
+		return "", err
+	}
+	for _, o := range orders {
+		if o.Challenge == wire.ChallengeTypeHTTP01 && o.Token == token {
+			return o.Answer, nil
 		}
 	}
+	return "", nil
 }
 
 // AnswerALPN returns the certificate that answers a name's TLS-ALPN-01 challenge (RFC 8737).

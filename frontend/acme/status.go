@@ -30,8 +30,8 @@ func (m *Manager) fetchIssuers(ctx context.Context, directory string) (issuers [
 }
 
 // DescribeForDNS returns the content of TLSA and CAA records, and creates the key if there is
-// none yet. The result has only Served without ACME,
-// and lacks the issuers until the authority has answered once.
+// none yet. Without ACME the result has only Served. It lacks the issuers until
+// the authority has answered once.
 func (m *Manager) DescribeForDNS(ctx context.Context) (out domain.Certificates, err error) {
 	s := m.cfg.Settings()
 	out.Served, err = m.listKeysWithFiles()
@@ -67,8 +67,11 @@ func (m *Manager) listKeysWithFiles() (out [][sha256.Size]byte, err error) {
 		}
 	}
 	st, err := m.readState()
-	if err != nil || len(out) == 0 || len(out) == len(nodes) || st.Key == nil {
-		return out, err
+	if err != nil {
+		return nil, err
+	}
+	if len(out) == 0 || len(out) == len(nodes) || st.Key == nil {
+		return out, nil
 	}
 	key, err := parseKey(st.Key)
 	if err != nil {
@@ -146,7 +149,8 @@ func (m *Manager) listWarnings(s Settings, now time.Time) (out []string, err err
 	}
 	const help = "; altmail certificate list shows why"
 	for _, name := range listOwnNames(s, nodes) {
-		switch r, err := m.readName(name); {
+		r, err := m.readName(name)
+		switch {
 		case err != nil:
 			return out, err
 		case m.FindCertificate(name) == nil:
@@ -176,28 +180,21 @@ type Status struct {
 func (m *Manager) List() (out []Status, err error) {
 	s := m.cfg.Settings()
 	st, err := m.readState()
-	if err != nil || (s.Directory == "" && st.Key == nil) {
+	if err != nil {
 		return nil, err
+	}
+	if s.Directory == "" && st.Key == nil {
+		return nil, nil
 	}
 	nodes, _, err := m.readNodes()
 	if err != nil {
 		return nil, err
 	}
 	own := listOwnNames(s, nodes)
-	records := make([]nameRecord, len(own))
-	for i, name := range own {
-		records[i].Name = name
-	}
-	if err := lookup.ScanRecords(m.cfg.Lookup, namePrefix, func(r nameRecord) {
-		if i := slices.Index(own, r.Name); i >= 0 {
-			records[i] = r
-		} else {
-			records = append(records, r)
-		}
-	}); err != nil {
+	records, err := m.readNames(own)
+	if err != nil {
 		return nil, err
 	}
-	slices.SortFunc(records[len(own):], func(a, b nameRecord) int { return strings.Compare(a.Name, b.Name) })
 	var key keyPair
 	if st.Key != nil {
 		key, err = parseKey(st.Key)
@@ -206,9 +203,11 @@ func (m *Manager) List() (out []Status, err error) {
 		}
 	}
 	for i, r := range records {
-		if customer, err := m.isCustomerName(s, r.Name); err != nil {
+		customer, err := m.isCustomerName(s, r.Name)
+		if err != nil {
 			return nil, err
-		} else if i >= len(own) && !customer {
+		}
+		if i >= len(own) && !customer {
 			continue
 		}
 		row := Status{Name: r.Name, RenewAt: r.RenewAt, Due: r.isDue(s.Directory, key.digest, time.Now())}
@@ -218,23 +217,49 @@ func (m *Manager) List() (out []Status, err error) {
 				return nil, err
 			}
 		}
-		switch {
-		case s.Directory == "":
-			row.Problem = "acme.directory is not set"
-		case r.Obstacle != "" && row.Due:
-			row.Problem = r.Obstacle
-		case r.Failure.Directory == s.Directory && r.Failure.RetryAt.IsZero():
-			row.Problem = r.Failure.Reason
-		case r.Failure.Directory == s.Directory:
-			row.Problem = fmt.Sprintf("%s (next attempt at %s)", r.Failure.Reason, r.Failure.RetryAt.Format(time.RFC3339))
-		case st.NextKey != nil && st.SwitchAt.IsZero():
-			row.Problem = "its key was stolen; the new key waits for its TLSA record in DNS"
-		case st.NextKey != nil:
-			row.Problem = "its key was stolen; the new key waits for DNS caches until " + st.SwitchAt.Format(time.RFC3339)
-		}
+		row.Problem = r.describeProblem(s.Directory, st, row.Due)
 		out = append(out, row)
 	}
 	return out, nil
+}
+
+// readNames returns a record for each of the own names, and then the other records by name.
+func (m *Manager) readNames(own []string) ([]nameRecord, error) {
+	records := make([]nameRecord, len(own))
+	for i, name := range own {
+		records[i].Name = name
+	}
+	err := lookup.ScanRecords(m.cfg.Lookup, namePrefix, func(r nameRecord) {
+		if i := slices.Index(own, r.Name); i >= 0 {
+			records[i] = r
+		} else {
+			records = append(records, r)
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	slices.SortFunc(records[len(own):], func(a, b nameRecord) int { return strings.Compare(a.Name, b.Name) })
+	return records, nil
+}
+
+// describeProblem returns what delays the next certificate of a name, or "".
+func (r *nameRecord) describeProblem(directory string, st state, due bool) string {
+	switch {
+	case directory == "":
+		return "acme.directory is not set"
+	case r.Obstacle != "" && due:
+		return r.Obstacle
+	case r.Failure.Directory == directory && r.Failure.RetryAt.IsZero():
+		return r.Failure.Reason
+	case r.Failure.Directory == directory:
+		return fmt.Sprintf("%s (next attempt at %s)", r.Failure.Reason, r.Failure.RetryAt.Format(time.RFC3339))
+	case st.NextKey != nil && st.SwitchAt.IsZero():
+		return "its key was stolen; the new key waits for its TLSA record in DNS"
+	case st.NextKey != nil:
+		return "its key was stolen; the new key waits for DNS caches until " + st.SwitchAt.Format(time.RFC3339)
+	}
+	return ""
 }
 
 func (m *Manager) isCustomerName(s Settings, name string) (bool, error) {
@@ -245,7 +270,7 @@ func (m *Manager) isCustomerName(s Settings, name string) (bool, error) {
 	return m.cfg.Lookup.LocalDomain(domain)
 }
 
-// ErrUnknownName is returned by Renew.
+// ErrUnknownName means that Renew was given a name for which the cluster needs no certificate.
 var ErrUnknownName = errors.New("unknown name")
 
 // maxRequests bounds the names that wait for the leader.
@@ -290,6 +315,8 @@ func (m *Manager) Renew(ctx context.Context, name string) (names []string, err e
 		}
 	}
 	return names, m.changeState(ctx, func(st *state) {
-		st.Requests = slices.Compact(slices.Sorted(slices.Values(append(st.Requests, names...))))
+		requests := slices.Concat(st.Requests, names)
+		slices.Sort(requests)
+		st.Requests = slices.Compact(requests)
 	})
 }

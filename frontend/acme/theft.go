@@ -24,9 +24,13 @@ const replaceWithin = 24 * time.Hour
 // stolen account, changes the key once DNS allows that, and revokes the old certificates.
 func (l *leader) recoverFromTheft() error {
 	st, err := l.readState()
-	if err != nil || l.isObsolete(l.settings, st) {
+	if err != nil {
 		return err
 	}
+	if l.isObsolete(l.settings, st) {
+		return nil
+	}
+	// A step that fails must not delay the others.
 	// The thief could use the account's valid authorizations for new certificates.
 	for _, key := range st.StolenAccounts {
 		err = errors.Join(err, l.closeAccount(cmp.Or(l.settings.Directory, st.Directory), key))
@@ -162,7 +166,8 @@ func (l *leader) revokeStolen(st state) error {
 		if inUse && hasOldKey && l.settings.Directory != "" {
 			waiting = true
 		}
-		old = append(append(old, r.Former...), r.Current)
+		old = append(old, r.Former...)
+		old = append(old, r.Current)
 	}
 	l.mu.Unlock()
 	if waiting && now.Sub(st.SwitchAt) < replaceWithin {
