@@ -15,14 +15,16 @@ func (s *Server) HandleSecure(prefix string, h http.Handler) {
 		secure := r.TLS != nil
 		if client, ok := s.findForwardedClient(r); ok {
 			r = r.Clone(r.Context())
-			r.RemoteAddr, secure = netip.AddrPortFrom(client, 0).String(), r.Header.Get("X-Forwarded-Proto") == "https"
+			r.RemoteAddr = netip.AddrPortFrom(client, 0).String()
+			secure = r.Header.Get("X-Forwarded-Proto") == "https"
 		}
 		switch {
 		case secure:
 			w.Header().Set("Strict-Transport-Security", "max-age=31536000") // a year (RFC 6797)
 			h.ServeHTTP(w, r)
 		case r.Method == http.MethodGet && !isLoopback(r) && !isUnixSocket(r): // behind a proxy, a redirect could loop
-			http.Redirect(w, r, "https://"+cmp.Or(s.cfg.Provider().MailHost, s.cfg.Host)+r.URL.EscapedPath(), http.StatusFound)
+			host := cmp.Or(s.cfg.Provider().MailHost, s.cfg.Host)
+			http.Redirect(w, r, "https://"+host+r.URL.EscapedPath(), http.StatusFound)
 		default:
 			http.Error(w, "This page needs HTTPS. If the address begins with https, the operator must set web.behind_proxy.", http.StatusForbidden)
 		}

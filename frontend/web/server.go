@@ -75,9 +75,12 @@ func New(cfg Config) *Server {
 	mux.HandleFunc("GET /.well-known/autoconfig/mail/config-v1.1.xml", s.serveAutoconfig)
 	mux.HandleFunc("GET /mail.mobileconfig", s.serveProfile)
 	s.http = &http.Server{
-		Handler: boundary.WrapHandler(mux), ReadTimeout: requestTime, WriteTimeout: requestTime, MaxHeaderBytes: 16 << 10,
-		ConnContext: admission.WithConn,
-		ErrorLog:    slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // strangers cause these
+		Handler:        boundary.WrapHandler(mux),
+		ReadTimeout:    requestTime,
+		WriteTimeout:   requestTime,
+		MaxHeaderBytes: 16 << 10,
+		ConnContext:    admission.WithConn,
+		ErrorLog:       slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // strangers cause these
 	}
 	s.http.SetKeepAlivesEnabled(false)
 	return s
@@ -134,7 +137,8 @@ func (s *Server) writeDocument(w http.ResponseWriter, mediaType, text string) {
 }
 
 func (s *Server) serveChallenge(w http.ResponseWriter, r *http.Request) {
-	switch answer, err := s.cfg.Challenges.AnswerHTTP(r.Context(), r.PathValue("token")); {
+	answer, err := s.cfg.Challenges.AnswerHTTP(r.Context(), r.PathValue("token"))
+	switch {
 	case err != nil:
 		s.cfg.Log.Debug("could not look for a challenge", "err", err)
 		http.Error(w, "this node cannot reach the others; try again", http.StatusServiceUnavailable)

@@ -26,7 +26,8 @@ type settings struct {
 
 func (s *Server) describeSettings() settings {
 	list := func(implicit, starttls int) []service {
-		return slices.DeleteFunc([]service{{implicit, "SSL"}, {starttls, "STARTTLS"}}, func(s service) bool { return s.port == 0 })
+		all := []service{{implicit, "SSL"}, {starttls, "STARTTLS"}}
+		return slices.DeleteFunc(all, func(s service) bool { return s.port == 0 })
 	}
 	p, ports := s.cfg.Provider(), s.cfg.Ports
 	return settings{
@@ -92,16 +93,27 @@ func (s *Server) serveProfile(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "emailaddress must be a mail address, such as you@example.org", http.StatusBadRequest)
 		return
 	}
-	address = html.EscapeString(address)
+	w.Header().Set("Content-Disposition", `attachment; filename="mail.mobileconfig"`)
+	s.writeDocument(w, "application/x-apple-aspen-config", c.formatProfile(html.EscapeString(address)))
+}
+
+// deriveUUID returns a UUID that depends only on a text (RFC 9562 section 5.8).
+func deriveUUID(text string) string {
+	h := sha256.Sum256([]byte(text))
+	h[6] = h[6]&0x0f | 0x80 // version 8
+	h[8] = h[8]&0x3f | 0x80 // the variant
+	return fmt.Sprintf("%X-%X-%X-%X-%X", h[:4], h[4:6], h[6:8], h[8:10], h[10:16])
+}
+
+// formatProfile returns Apple's profile for an address, which is escaped and may be empty.
+func (c settings) formatProfile(address string) string {
 	title := cmp.Or(address, c.provider)
 	var b strings.Builder
 	write := func(indent, key, kind string, value any) {
 		fmt.Fprintf(&b, "%s<key>%s</key><%s>%v</%[3]s>\n", indent, key, kind, value)
 	}
 	describe := func(indent, kind string) {
-		h := sha256.Sum256([]byte(kind + " " + c.host + " " + address))
-		h[6], h[8] = h[6]&0x0f|0x80, h[8]&0x3f|0x80 // RFC 9562 section 5.8
-		id := fmt.Sprintf("%X-%X-%X-%X-%X", h[:4], h[4:6], h[6:8], h[8:10], h[10:16])
+		id := deriveUUID(kind + " " + c.host + " " + address)
 		write(indent, "PayloadType", "string", kind)
 		write(indent, "PayloadVersion", "integer", 1)
 		write(indent, "PayloadIdentifier", "string", "se.altmail."+id)
@@ -121,18 +133,19 @@ func (s *Server) serveProfile(w http.ResponseWriter, r *http.Request) {
 	if address != "" {
 		write(inner, "EmailAddress", "string", address)
 	}
-	for i, side := range []string{"IncomingMailServer", "OutgoingMailServer"} {
+	writeServer := func(side string, port int) {
 		write(inner, side+"HostName", "string", c.host)
-		write(inner, side+"PortNumber", "integer", []service{c.imap[0], c.smtp[0]}[i].port)
+		write(inner, side+"PortNumber", "integer", port)
 		write(inner, side+"Authentication", "string", "EmailAuthPassword")
 		if address != "" {
 			write(inner, side+"Username", "string", address)
 		}
 		b.WriteString(inner + "<key>" + side + "UseSSL</key><true/>\n")
 	}
+	writeServer("IncomingMailServer", c.imap[0].port)
+	writeServer("OutgoingMailServer", c.smtp[0].port)
 	b.WriteString(inner + "<key>OutgoingPasswordSameAsIncomingPassword</key><true/>\n  </dict></array>\n</dict></plist>\n")
-	w.Header().Set("Content-Disposition", `attachment; filename="mail.mobileconfig"`)
-	s.writeDocument(w, "application/x-apple-aspen-config", b.String())
+	return b.String()
 }
 
 func (s *Server) servePage(w http.ResponseWriter, _ *http.Request) {

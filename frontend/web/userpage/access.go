@@ -43,7 +43,7 @@ func (q *request) readNewPassword() (string, error) {
 	return password, nil
 }
 
-// rewordRefusal replaces sasl.ErrCredentials.
+// rewordRefusal replaces sasl.ErrCredentials with an error that names the fields of the form.
 func rewordRefusal(err, with error) error {
 	if errors.Is(err, sasl.ErrCredentials) {
 		return with
@@ -111,9 +111,10 @@ func (q *request) recoverAccount(name, guess string, use func(ctx context.Contex
 
 func useRecoveryCode(q *request) error {
 	name, code := q.readName(), q.readField("code")
-	return rewordRefusal(q.recoverAccount(name, code, func(ctx context.Context, password string) (access.Renewal, error) {
+	err := q.recoverAccount(name, code, func(ctx context.Context, password string) (access.Renewal, error) {
 		return q.Access.UseRecoveryCode(ctx, name, code, password, q.remote.IP.String(), q.admitRequest)
-	}), errCode)
+	})
+	return rewordRefusal(err, errCode)
 }
 
 func loadLink(q *request) (any, error) { return q.Access.OpenLink(q.ctx, q.r.PathValue("token")) }
@@ -127,9 +128,10 @@ func useLink(q *request) error {
 		return err
 	}
 	former := q.r.PostFormValue("secret")
-	return rewordRefusal(q.recoverAccount(u.Login.Address, former, func(ctx context.Context, password string) (access.Renewal, error) {
+	err = q.recoverAccount(u.Login.Address, former, func(ctx context.Context, password string) (access.Renewal, error) {
 		return q.Access.UseLink(ctx, u, former, password, q.remote.IP.String())
-	}), errSecret)
+	})
+	return rewordRefusal(err, errSecret)
 }
 
 func changePassword(q *request) error {
@@ -146,10 +148,13 @@ func renewRecoveryCode(q *request) error {
 
 func loadApps(q *request) (any, error) {
 	apps, err := q.Access.ListApps(q.User.Account)
+	if err != nil {
+		return nil, err
+	}
 	return struct {
 		Apps   []access.App
 		Scopes []string
-	}{apps, auth.ListScopes()}, err
+	}{apps, auth.ListScopes()}, nil
 }
 
 func addApp(q *request) error {
@@ -184,11 +189,14 @@ func loadTOTP(q *request) (any, error) {
 		return nil, err
 	}
 	var b bytes.Buffer
-	err = png.Encode(&b, picture)
+	if err := png.Encode(&b, picture); err != nil {
+		return nil, err
+	}
+	uri := "data:image/png;base64," + base64.StdEncoding.EncodeToString(b.Bytes())
 	return struct {
 		Secret string
 		QR     template.URL
-	}{key.Secret(), template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(b.Bytes()))}, err
+	}{key.Secret(), template.URL(uri)}, nil
 }
 
 func enableTOTP(q *request) error {
@@ -203,10 +211,13 @@ func loadLogins(q *request) (any, error) {
 		return nil, err
 	}
 	_, connections, _, err := q.Access.Clients.List(q.ctx, session.Filter{Account: q.User.Account.ID()})
+	if err != nil {
+		return nil, err
+	}
 	return struct {
 		Recent      []access.Login
 		Connections int
-	}{history.Recent, connections}, err
+	}{history.Recent, connections}, nil
 }
 
 func endSession(q *request) error { return q.Access.EndSession(q.ctx, q.User, q.readField("session")) }

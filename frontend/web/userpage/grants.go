@@ -21,10 +21,13 @@ func loadGrants(q *request) (any, error) {
 		return nil, err
 	}
 	_, connections, _, err := q.Access.Clients.List(q.ctx, session.Filter{Account: q.User.Account.ID()})
+	if err != nil {
+		return nil, err
+	}
 	return struct {
 		Grants      []access.Grant
 		Connections int
-	}{grants, connections}, err
+	}{grants, connections}, nil
 }
 
 func shareMailbox(q *request) error {

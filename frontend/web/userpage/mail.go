@@ -34,11 +34,14 @@ func loadOverview(q *request) (any, error) {
 		return nil, err
 	}
 	vacation, err := provision.ReadVacation(q.User.Account)
+	if err != nil {
+		return nil, err
+	}
 	return struct {
 		provision.Standing
 		Quota    lookup.Quota
 		Vacation provision.Vacation
-	}{standing, quota, vacation}, err
+	}{standing, quota, vacation}, nil
 }
 
 type aliasList struct {
@@ -59,12 +62,15 @@ func loadAliases(q *request) (_ any, err error) {
 		return nil, err
 	}
 	d.List, err = q.Access.ListAliases(q.ctx, id)
+	if err != nil {
+		return nil, err
+	}
 	for _, a := range d.List {
 		if len(a.Forward) > 0 {
 			d.Forwarded = append(d.Forwarded, a)
 		}
 	}
-	return d, err
+	return d, nil
 }
 
 func addAlias(q *request) error {
@@ -104,10 +110,13 @@ func loadVacation(q *request) (any, error) {
 		return nil, err
 	}
 	f, _, err := provision.ReadFilter(q.User.Account, "")
+	if err != nil {
+		return nil, err
+	}
 	return struct {
 		provision.Vacation
 		Conflicts bool
-	}{v, f.On && conflictingCommand.Match(f.Text)}, err
+	}{v, f.On && conflictingCommand.Match(f.Text)}, nil
 }
 
 func saveVacation(q *request) error {
@@ -122,6 +131,9 @@ func saveVacation(q *request) error {
 
 func loadFilter(q *request) (any, error) {
 	f, names, err := provision.ReadFilter(q.User.Account, q.r.FormValue("name"))
+	if err != nil {
+		return nil, err
+	}
 	// html/template also escapes the plus sign.
 	fits := func(text string) bool { return len(html.EscapeString(text))+4*strings.Count(text, "+") <= maxEdited }
 	text := string(f.Text)
@@ -133,7 +145,7 @@ func loadFilter(q *request) (any, error) {
 		Names    []string
 		Shown    string
 		Editable bool
-	}{f, names, text, fits(text)}, err
+	}{f, names, text, fits(text)}, nil
 }
 
 func saveFilter(q *request) error {
@@ -178,10 +190,13 @@ func sendFilter(q *request) (any, error) {
 func loadTrace(q *request) (any, error) {
 	search := clipText(strings.TrimSpace(q.r.FormValue("search")))
 	events, err := q.Access.TraceAccount(q.ctx, q.User.Account, search, maxListed)
+	if err != nil {
+		return nil, err
+	}
 	return struct {
 		Search string
 		Events []provision.TraceEvent
-	}{search, events}, err
+	}{search, events}, nil
 }
 
 func loadQueue(q *request) (any, error) {

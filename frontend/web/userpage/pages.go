@@ -38,24 +38,42 @@ func (p *page) findNotice(done string) string {
 			return a.done
 		}
 	}
-	return map[string]string{"ended": "Your login has ended.", "logout": "You are logged out."}[done]
+	switch done {
+	case "ended":
+		return "Your login has ended."
+	case "logout":
+		return "You are logged out."
+	}
+	return ""
 }
 
 const changed = "Your password is set. Enter it in your mail programs."
 
 // pages has every route.
 var pages = []*page{
-	{path: "login", Title: "Log in", template: "login", public: true, actions: []action{{path: "login", run: logIn}}},
-	{path: "recover", Title: "Forgotten password", template: "recover", public: true, actions: []action{{path: "recover", run: useRecoveryCode, done: changed}}},
-	{path: "link/{token}", Title: "Choose your password", template: "link", public: true, load: loadLink, actions: []action{{path: "link/{token}", run: useLink, done: changed}}},
+	{path: "login", Title: "Log in", template: "login", public: true, actions: []action{
+		{path: "login", run: logIn},
+	}},
+	{path: "recover", Title: "Forgotten password", template: "recover", public: true, actions: []action{
+		{path: "recover", run: useRecoveryCode, done: changed},
+	}},
+	{path: "link/{token}", Title: "Choose your password", template: "link", public: true, load: loadLink, actions: []action{
+		{path: "link/{token}", run: useLink, done: changed},
+	}},
 
-	{path: "", Title: "Overview", template: "overview", load: loadOverview, actions: []action{{path: "logout", run: logOut}}},
+	{path: "", Title: "Overview", template: "overview", load: loadOverview, actions: []action{
+		{path: "logout", run: logOut},
+	}},
 	{path: "aliases", Title: "Aliases", template: "aliases", load: loadAliases, actions: []action{
 		{path: "aliases/add", run: addAlias, done: "The alias is added."},
 		{path: "aliases/change", run: changeAlias, done: "The alias is saved."},
 	}},
-	{path: "vacation", Title: "Vacation", template: "vacation", load: loadVacation, actions: []action{{path: "vacation", run: saveVacation, routes: true, done: "The vacation reply is saved."}}},
-	{path: "filter", Title: "Filter", template: "filter", load: loadFilter, actions: []action{{path: "filter", run: saveFilter, confirm: true, routes: true, large: true}}},
+	{path: "vacation", Title: "Vacation", template: "vacation", load: loadVacation, actions: []action{
+		{path: "vacation", run: saveVacation, routes: true, done: "The vacation reply is saved."},
+	}},
+	{path: "filter", Title: "Filter", template: "filter", load: loadFilter, actions: []action{
+		{path: "filter", run: saveFilter, confirm: true, routes: true, large: true},
+	}},
 	{path: "filter.sieve", Title: "Filter", hidden: true, load: sendFilter},
 	{path: "forwarding", Title: "Forwarding", template: "forwarding", load: loadAliases, actions: []action{
 		{path: "forwarding", run: saveForward, confirm: true, routes: true, done: "The forwarding is saved."},

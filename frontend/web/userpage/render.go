@@ -2,7 +2,6 @@ package userpage
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"embed"
 	"errors"
@@ -132,13 +131,15 @@ func (q *request) renderPage(failure error) {
 	if failure != nil {
 		status, q.Error = q.explainError(failure)
 	}
-	var err error
 	if q.Page.load != nil {
-		q.Data, err = q.Page.load(q)
+		data, err := q.Page.load(q)
+		if err != nil {
+			q.renderFailure(err)
+			return
+		}
+		q.Data = data
 	}
-	if err != nil {
-		q.renderFailure(err)
-	} else if !q.answered {
+	if !q.answered {
 		q.writePage(status, q.Page.template)
 	}
 }
@@ -189,8 +190,10 @@ var failures = []struct {
 	{[]error{errForm}, http.StatusBadRequest, ""},
 	{[]error{passwd.ErrPassword}, http.StatusUnprocessableEntity, "the new password is empty, too long, or has characters that mail programs cannot send"},
 	{[]error{
-		errInput, passwd.ErrWeak, provision.ErrInvalidScript, lookup.ErrScriptName, lookup.ErrNoScript, mailstore.ErrNotPermitted, mailstore.ErrLimit,
-		mailstore.ErrExists, mailstore.ErrBadName, mailstore.ErrTooBig, mailstore.ErrOverQuota, mailstore.ErrNoAddress, mailstore.ErrNoMailbox, mailstore.ErrConflict,
+		errInput, passwd.ErrWeak, provision.ErrInvalidScript, lookup.ErrScriptName, lookup.ErrNoScript,
+		mailstore.ErrNotPermitted, mailstore.ErrLimit, mailstore.ErrExists, mailstore.ErrBadName,
+		mailstore.ErrTooBig, mailstore.ErrOverQuota, mailstore.ErrNoAddress, mailstore.ErrNoMailbox,
+		mailstore.ErrConflict,
 	}, http.StatusUnprocessableEntity, ""},
 }
 
@@ -202,15 +205,23 @@ func (q *request) explainError(err error) (int, string) {
 	for _, f := range failures {
 		for _, kind := range f.kinds {
 			if errors.Is(err, kind) {
-				text := clipText(cmp.Or(f.text, err.Error()))
-				first, size := utf8.DecodeRuneInString(text)
-				if word, _, _ := strings.Cut(text, " "); !strings.Contains(word, "@") {
-					first = unicode.ToUpper(first)
+				text := f.text
+				if text == "" {
+					text = err.Error()
 				}
-				return f.status, string(first) + text[size:] + "."
+				return f.status, formatSentence(clipText(text))
 			}
 		}
 	}
 	q.Log.Warn("a request to the user's page failed", "page", q.Page.template, "err", err)
 	return http.StatusInternalServerError, "Something went wrong. Try again, or write to your provider."
+}
+
+// formatSentence adds a full stop, and a capital unless the text begins with an address.
+func formatSentence(text string) string {
+	first, size := utf8.DecodeRuneInString(text)
+	if word, _, _ := strings.Cut(text, " "); !strings.Contains(word, "@") {
+		first = unicode.ToUpper(first)
+	}
+	return string(first) + text[size:] + "."
 }

@@ -172,8 +172,11 @@ func (q *request) readRequest(a *action) error {
 		}
 		limit += lookup.MaxScriptSize
 	}
-	if err := q.readForm(limit); err != nil || q.Page.public {
+	if err := q.readForm(limit); err != nil {
 		return err
+	}
+	if q.Page.public {
+		return nil
 	}
 	q.User = nil
 	return q.resumeSession(1)
@@ -242,7 +245,8 @@ func (q *request) setCookie(value string) {
 	http.SetCookie(q.w, c)
 }
 
-// applyAction makes an action's change.
+// applyAction makes an action's change. If that can send mail elsewhere, it is undone when the
+// account was reclaimed meanwhile, even if the action reports an error.
 func (q *request) applyAction(a *action) error {
 	actionErr := a.run(q)
 	if a.routes {
@@ -290,7 +294,8 @@ func (q *request) redirectTo(path string) {
 
 // throttleGuess runs check, which tests a secret, as an attempt to log in.
 func (q *request) throttleGuess(name, guess string, check func(context.Context) error) error {
-	return q.Throttle.Try(q.ctx, q.remote, sasl.Claim{User: name, Password: []byte(guess)}, func(rank auth.Rank) (sasl.Identity, error) {
+	claim := sasl.Claim{User: name, Password: []byte(guess)}
+	return q.Throttle.Try(q.ctx, q.remote, claim, func(rank auth.Rank) (sasl.Identity, error) {
 		return sasl.Identity{}, check(auth.WithRank(q.ctx, rank))
 	})
 }
