@@ -39,7 +39,6 @@ const maxORCPT = 500
 var (
 	errDomain     = newReply(550, 5, 1, 2, "the recipient's domain is not a valid, fully qualified name")
 	errQueueFull  = newReply(452, 4, 3, 1, "too much of your mail is still waiting to be sent, try again later")
-	errUpgrading  = newReply(451, 4, 3, 2, "mail to other providers is accepted once all nodes are upgraded")
 	errLongLine   = newReply(550, 5, 6, 0, "message has a line of more than 998 bytes that cannot be broken (RFC 5321 section 4.5.3.1.6)")
 	errParameter  = newReply(501, 5, 5, 4, "ORCPT or ENVID is too long")
 	errOnlyBounce = newReply(550, 5, 7, 1, "this address takes only delivery status notifications")
@@ -319,7 +318,7 @@ func (s *session) storeAndQueue(op cluster.OpID, m *commit.Message, tx *transact
 	case errors.Is(err, mailstore.ErrNotPermitted):
 		return nil, errDisabled
 	case errors.Is(err, commit.ErrUnsupported):
-		return nil, errUpgrading
+		return nil, errUnsupported
 	case err != nil:
 		return nil, err
 	}

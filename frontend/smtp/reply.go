@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -55,6 +56,7 @@ var (
 	errMechanism = newReply(504, 5, 5, 4, "unknown authentication mechanism")
 	errTooMany   = newReply(452, 4, 5, 3, "too many recipients")
 
+	errUnsupported  = newReply(451, 4, 3, 2, "the service is being upgraded, try again later")
 	errSlow         = newReply(421, 4, 4, 2, "message is arriving too slowly")
 	errRate         = newReply(450, 4, 7, 28, "too much mail from your address, try again later")
 	errHarvest      = newReply(450, 4, 7, 1, "too many unknown recipients from your address, try again later")
@@ -112,6 +114,8 @@ func deliverReply(err error) *gosmtp.SMTPError {
 		return errDisk
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrStopped), errors.Is(err, cluster.ErrRefused):
 		return errQuorum
+	case errors.Is(err, commit.ErrUnsupported):
+		return errUnsupported
 	case errors.Is(err, mailstore.ErrNoAccount), errors.Is(err, mailstore.ErrNoAddress):
 		return errUnknown
 	case errors.Is(err, mailstore.ErrOverQuota):

@@ -285,6 +285,7 @@ func TestVerdict(t *testing.T) {
 		{[]error{cluster.ErrUnavailable, cluster.ErrUnavailable}, "451 4.3.2"},
 		{[]error{mailstore.ErrNoAccount, cluster.ErrUnavailable}, "451 4.3.2"},
 		{[]error{nil, cluster.ErrUnavailable}, "451 4.3.2"},
+		{[]error{commit.ErrUnsupported, commit.ErrUnsupported}, "451 4.3.2"},
 		{[]error{cluster.ErrNoSpace, cluster.ErrNoSpace}, "452 4.3.1"},
 		{[]error{cluster.ErrTooLarge, cluster.ErrTooLarge}, "552 5.3.4"},
 		{[]error{errors.New("odd"), errors.New("odd")}, "451 4.3.0"},
