@@ -144,7 +144,8 @@ func (c *MailCert) reload() {
 	if err != nil {
 		// Certificate and key are written one after the other, so they can briefly mismatch.
 		if c.failure.set(err) {
-			c.log.Error("cannot load the certificate: clients see the previous one, and this node WILL NOT START AGAIN until that is fixed", "err", err)
+			c.log.Error("cannot load the certificate: clients see the previous one, "+
+				"and this node WILL NOT START AGAIN until that is fixed", "err", err)
 		}
 		return
 	}

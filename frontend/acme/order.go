@@ -281,7 +281,8 @@ func (a *attempt) proveName(ctx context.Context, url string) error {
 func (a *attempt) beginChallenge(ctx context.Context, authz wire.Authorization) error {
 	challenge := a.chooseChallenge(authz.Challenges)
 	if challenge.Type == "" || len(challenge.KeyAuthorization) > 1024 {
-		return fmt.Errorf("the authority offers no usable challenge of the types %v; set both web.listen and web.plain", a.challenges)
+		return fmt.Errorf("the authority offers no usable challenge of the types %v; set both web.listen and web.plain",
+			a.challenges)
 	}
 	a.open.Challenge = challenge.Type
 	a.open.Token = challenge.Token

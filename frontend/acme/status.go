@@ -135,10 +135,12 @@ func (m *Manager) listWarnings(s Settings, now time.Time) (out []string, err err
 		return nil, err
 	}
 	if st.NextKey != nil && st.SwitchAt.IsZero() {
-		out = append(out, "a stolen node has the key of the certificates, and the new key waits for DNS; publish the TLSA records that altmail domain dns "+s.Domain+" prints")
+		out = append(out, "a stolen node has the key of the certificates, and the new key waits for DNS; "+
+			"publish the TLSA records that altmail domain dns "+s.Domain+" prints")
 	}
 	if st.NextKey != nil || len(st.StolenKeys)+len(st.StolenAccounts) > 0 {
-		out = append(out, "the certificates that a stolen node had are not all replaced and revoked yet; see altmail certificate list")
+		out = append(out, "the certificates that a stolen node had are not all replaced and revoked yet; "+
+			"see altmail certificate list")
 	}
 	if s.Directory == "" {
 		return out, nil
@@ -156,11 +158,13 @@ func (m *Manager) listWarnings(s Settings, now time.Time) (out []string, err err
 		case m.FindCertificate(name) == nil:
 			out = append(out, name+" has no certificate yet"+help)
 		case r.isEndangered(s.Directory, now):
-			out = append(out, fmt.Sprintf("the certificate of %s is not being renewed and is valid until %s%s", name, r.Current.Expires.Format(time.DateOnly), help))
+			out = append(out, fmt.Sprintf("the certificate of %s is not being renewed and is valid until %s%s",
+				name, r.Current.Expires.Format(time.DateOnly), help))
 		}
 	}
 	if st.Failing > 0 {
-		out = append(out, fmt.Sprintf("published names of customers' domains that get no certificate: %d%s", st.Failing, help))
+		out = append(out, fmt.Sprintf("published names of customers' domains that get no certificate: %d%s",
+			st.Failing, help))
 	}
 	return out, nil
 }
@@ -282,7 +286,8 @@ const maxRequests = 1000
 func (m *Manager) Renew(ctx context.Context, name string) (names []string, err error) {
 	s := m.cfg.Settings()
 	if s.Directory == "" {
-		return nil, fmt.Errorf("%w: automatic certificates are off; run altmail config set acme.directory URL", mailstore.ErrNotPermitted)
+		return nil, fmt.Errorf("%w: automatic certificates are off; run altmail config set acme.directory URL",
+			mailstore.ErrNotPermitted)
 	}
 	all, err := m.List()
 	if err != nil {
@@ -311,7 +316,8 @@ func (m *Manager) Renew(ctx context.Context, name string) (names []string, err e
 			}
 		}
 		if names == nil {
-			return nil, fmt.Errorf("%w: the cluster needs no certificate for %s; give a name of altmail certificate list, or a mail domain", ErrUnknownName, name)
+			return nil, fmt.Errorf("%w: the cluster needs no certificate for %s; "+
+				"give a name of altmail certificate list, or a mail domain", ErrUnknownName, name)
 		}
 	}
 	return names, m.changeState(ctx, func(st *state) {

@@ -204,7 +204,8 @@ func (l *leader) revokeCertificate(cert issued, key keyPair, st state) error {
 	case err == nil || isProblem(err, wire.ProblemTypeAlreadyRevoked):
 		return nil
 	case l.ctx.Err() == nil && cert.Directory != st.Directory: // a former authority may be gone
-		l.cfg.Log.Error("could not revoke a certificate of a former authority; ask its operator", "names", leaf.DNSNames, "directory", cert.Directory, "err", err)
+		l.cfg.Log.Error("could not revoke a certificate of a former authority; ask its operator",
+			"names", leaf.DNSNames, "directory", cert.Directory, "err", err)
 		return nil
 	}
 	return fmt.Errorf("revoke the certificate of %v: %w", leaf.DNSNames, err)

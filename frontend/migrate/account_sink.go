@@ -160,7 +160,9 @@ func (s *AccountSink) Append(ctx context.Context, mailbox string, kept bool, msg
 }
 
 // sendMessages sends the target of an import, and then each message in pieces.
-func (s *AccountSink) sendMessages(send func(*adminpb.ImportMessagesRequest) error, mailbox string, kept bool, msgs []*Message) error {
+func (s *AccountSink) sendMessages(
+	send func(*adminpb.ImportMessagesRequest) error, mailbox string, kept bool, msgs []*Message,
+) error {
 	target := &adminpb.ImportMessagesRequest_Target_{Target: &adminpb.ImportMessagesRequest_Target{
 		Address:  s.Address,
 		Mailbox:  mailbox,
@@ -257,7 +259,9 @@ func (s *AccountSink) Finish(ctx context.Context, m Mailbox) error {
 }
 
 // ImportUIDLs implements Sink.
-func (s *AccountSink) ImportUIDLs(ctx context.Context, step string, former map[uint32]string, listed bool) ([]uint32, error) {
+func (s *AccountSink) ImportUIDLs(
+	ctx context.Context, step string, former map[uint32]string, listed bool,
+) ([]uint32, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime*time.Duration(1+len(former)/callMessages))
 	defer cancel()
 	st, err := s.Admin.ImportUIDLs(ctx)
@@ -277,7 +281,9 @@ func (s *AccountSink) ImportUIDLs(ctx context.Context, step string, former map[u
 }
 
 // sendUIDLs sends the UIDLs in pages. The last page also names the account and the step.
-func (s *AccountSink) sendUIDLs(send func(*adminpb.ImportUIDLsRequest) error, step string, former map[uint32]string, listed bool) error {
+func (s *AccountSink) sendUIDLs(
+	send func(*adminpb.ImportUIDLsRequest) error, step string, former map[uint32]string, listed bool,
+) error {
 	const maxUIDL = 512 // the node refuses far shorter ones
 	q := &adminpb.ImportUIDLsRequest{}
 	for uid, uidl := range former {

@@ -150,13 +150,17 @@ func (b *box) importUIDLs(ctx context.Context) error {
 	}
 	b.report.UIDLs = len(former) - len(different)
 	if len(different) > 0 {
-		b.recordFinding(kind, b.m.Name, "UID "+uidList(different)+" here", "%d messages do not have their former UIDL, so POP3 clients will download them again; %s", len(different), why)
+		b.recordFinding(kind, b.m.Name, "UID "+uidList(different)+" here",
+			"%d messages do not have their former UIDL, so POP3 clients will download them again; %s", len(different), why)
 	}
 	if n := len(b.items) - len(former); n > 0 && b.o.POP3 != nil {
-		b.recordFinding(Note, b.m.Name, "", "%d messages match none that the POP3 server lists, so POP3 clients will download them", n)
+		b.recordFinding(Note, b.m.Name, "",
+			"%d messages match none that the POP3 server lists, so POP3 clients will download them", n)
 	}
 	if n := len(b.o.POP3) - len(former); n > 0 {
-		b.recordFinding(kind, b.m.Name, "", "the POP3 server lists %d messages that are not here with the same content; if mail has changed meanwhile, run the import again", n)
+		b.recordFinding(kind, b.m.Name, "",
+			"the POP3 server lists %d messages that are not here with the same content; "+
+				"if mail has changed meanwhile, run the import again", n)
 	}
 	return nil
 }
@@ -389,7 +393,8 @@ func (b *box) reportMissing() {
 		case b.o.Check && it.copy.digest == (Digest{}):
 			b.recordFinding(Different, t.Name, it.Name, "not compared: UID %d here is locked or damaged", it.copy.UID)
 		case b.o.Check && it.copy.digest != it.digest:
-			b.recordFinding(Different, t.Name, it.Name, "the content differs from UID %d here; delete that message and import again", it.copy.UID)
+			b.recordFinding(Different, t.Name, it.Name,
+				"the content differs from UID %d here; delete that message and import again", it.copy.UID)
 		case it.note != "":
 			b.recordFinding(Note, t.Name, it.Name, "%s", it.note)
 		}
@@ -482,7 +487,8 @@ func (b *box) updateExisting(ctx context.Context) error {
 	u := Update{SetFlags: b.changedFlags(), Renumber: b.clashingUIDs()}
 	if b.o.Check {
 		if len(u.Renumber) > 0 {
-			b.recordFinding(Different, b.m.Name, "UID "+uidList(u.Renumber), "the source uses these UIDs for other messages; run the import again")
+			b.recordFinding(Different, b.m.Name, "UID "+uidList(u.Renumber),
+				"the source uses these UIDs for other messages; run the import again")
 		}
 		return nil
 	}
@@ -498,7 +504,8 @@ func (b *box) updateExisting(ctx context.Context) error {
 	}
 	b.report.Changed += len(u.SetFlags)
 	if b.droppedKeywords > 0 {
-		b.recordFinding(Different, b.m.Name, "", "%d keywords were left out because the account has too many; --check lists the messages", b.droppedKeywords)
+		b.recordFinding(Different, b.m.Name, "",
+			"%d keywords were left out because the account has too many; --check lists the messages", b.droppedKeywords)
 	}
 	b.reportNewUIDs(len(u.Renumber))
 	if len(u.Renumber) > 0 {

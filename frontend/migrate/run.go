@@ -116,7 +116,8 @@ func (r *run) migrateAll(ctx context.Context) error {
 	boxes = r.chooseMailboxes(boxes)
 	hasInbox := slices.ContainsFunc(boxes, func(m Mailbox) bool { return m.Name == "INBOX" })
 	if len(r.o.POP3) > 0 && !hasInbox {
-		r.recordFinding(Missing, "INBOX", "", "the POP3 server lists %d messages, but no mailbox of this run is INBOX", len(r.o.POP3))
+		r.recordFinding(Missing, "INBOX", "",
+			"the POP3 server lists %d messages, but no mailbox of this run is INBOX", len(r.o.POP3))
 	}
 	var here []string
 	err = r.retryStep(ctx, func() (err error) {
@@ -194,7 +195,8 @@ func (r *run) chooseMailboxes(all []Mailbox) (boxes []Mailbox) {
 		isInbox := names[i] == "INBOX" && strings.EqualFold(m.Name, "INBOX")
 		if names[i] != m.Name && !isInbox {
 			r.renamed[names[i]] = true
-			r.recordFinding(Note, names[i], "", "renamed or shortened from %q, which is taken, too long or not valid here", m.Name)
+			r.recordFinding(Note, names[i], "",
+				"renamed or shortened from %q, which is taken, too long or not valid here", m.Name)
 		}
 		m.Name = names[i]
 		if m.View != Ordinary {
@@ -225,15 +227,19 @@ func (r *run) removeVanished(ctx context.Context) error {
 		case r.o.Check:
 			why = "--follow removes them"
 		case !r.o.Follow:
-			r.recordFinding(Note, x.mailbox, "", "%d imported messages are no longer at the source; --follow removes them", len(x.uids))
+			r.recordFinding(Note, x.mailbox, "",
+				"%d imported messages are no longer at the source; --follow removes them", len(x.uids))
 			continue
 		case x.needsRisk() && !slices.Contains(r.o.AcceptRisk, RiskRemove):
-			why = "they were kept because they are a large share of the mailbox. If the source is intact, add --accept-risk=" + RiskRemove
+			why = "they were kept because they are a large share of the mailbox. If the source is intact, " +
+				"add --accept-risk=" + RiskRemove
 		case incomplete && !slices.Contains(r.o.AcceptRisk, RiskIncomplete):
-			why = "they were kept because they may be the only copies of missing messages. To remove them, add --accept-risk=" + RiskIncomplete
+			why = "they were kept because they may be the only copies of missing messages. To remove them, " +
+				"add --accept-risk=" + RiskIncomplete
 		}
 		if why != "" {
-			r.recordFinding(Extra, x.mailbox, "UID "+uidList(x.uids)+" here", "%d imported messages are no longer at the source; %s", len(x.uids), why)
+			r.recordFinding(Extra, x.mailbox, "UID "+uidList(x.uids)+" here",
+				"%d imported messages are no longer at the source; %s", len(x.uids), why)
 			continue
 		}
 		if err := r.retryStep(ctx, func() error {

@@ -44,7 +44,8 @@ func replyHeader(from, to, subject, fields string, now time.Time) []byte {
 
 // plainText returns the MIME fields and the body for a text.
 func plainText(text string) []byte {
-	b := bytes.NewBufferString("Content-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\n")
+	b := bytes.NewBufferString("Content-Type: text/plain; charset=utf-8\r\n" +
+		"Content-Transfer-Encoding: quoted-printable\r\n\r\n")
 	if !strings.HasSuffix(text, "\n") {
 		text += "\r\n"
 	}
@@ -119,7 +120,8 @@ func (r *run) isAutomatic() bool {
 	return !every(r.fieldValues(0, "auto-submitted"), func(v []byte) bool { return lower(string(v)) == "no" })
 }
 
-var listFields = []string{"list-id", "list-help", "list-subscribe", "list-unsubscribe", "list-post", "list-owner", "list-archive"}
+var listFields = []string{"list-id", "list-help", "list-subscribe", "list-unsubscribe", "list-post", "list-owner",
+	"list-archive"}
 
 // isUnanswerable reports whether the sender is a list or a program (RFC 5230 section 4.6).
 func (r *run) isUnanswerable() bool {
@@ -233,7 +235,8 @@ func (r *run) threadFields() string {
 	if len(own) == 0 {
 		return ""
 	}
-	return formatField("In-Reply-To", own[0]) + formatField("References", strings.Join(append(ids("references"), own[0]), " "))
+	references := append(ids("references"), own[0])
+	return formatField("In-Reply-To", own[0]) + formatField("References", strings.Join(references, " "))
 }
 
 // VacationMark begins the script that turns on an account's vacation reply and then includes the

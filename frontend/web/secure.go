@@ -26,7 +26,8 @@ func (s *Server) HandleSecure(prefix string, h http.Handler) {
 			host := cmp.Or(s.cfg.Provider().MailHost, s.cfg.Host)
 			http.Redirect(w, r, "https://"+host+r.URL.EscapedPath(), http.StatusFound)
 		default:
-			http.Error(w, "This page needs HTTPS. If the address begins with https, the operator must set web.behind_proxy.", http.StatusForbidden)
+			http.Error(w, "This page needs HTTPS. If the address begins with https, "+
+				"the operator must set web.behind_proxy.", http.StatusForbidden)
 		}
 	})
 }

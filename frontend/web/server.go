@@ -130,7 +130,8 @@ func (s *Server) writeDocument(w http.ResponseWriter, mediaType, text string) {
 	h := w.Header()
 	h.Set("Content-Type", mediaType)
 	h.Set("X-Content-Type-Options", "nosniff")
-	h.Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'")
+	h.Set("Content-Security-Policy",
+		"default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'")
 	if _, err := io.WriteString(w, text); err != nil {
 		s.cfg.Log.Debug("could not answer a web client", "err", err)
 	}

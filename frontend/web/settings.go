@@ -153,7 +153,8 @@ func (s *Server) servePage(w http.ResponseWriter, _ *http.Request) {
 	var rows strings.Builder
 	write := func(purpose string, services ...service) {
 		for _, v := range services {
-			fmt.Fprintf(&rows, "<tr><th>%s<td>%s<td>%d<td>%s\n", purpose, c.host, v.port, strings.Replace(v.security, "SSL", "SSL/TLS", 1))
+			fmt.Fprintf(&rows, "<tr><th>%s<td>%s<td>%d<td>%s\n", purpose, c.host, v.port,
+				strings.Replace(v.security, "SSL", "SSL/TLS", 1))
 		}
 	}
 	write("Incoming mail (IMAP)", c.imap...)

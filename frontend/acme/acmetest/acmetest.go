@@ -60,7 +60,8 @@ func Start(t *testing.T, resolver string, httpPort, tlsPort int) *Authority {
 	issuer := ca.New(quiet, a.DB, "", "ecdsa", 0, 1, map[string]ca.Profile{
 		"classic": {ValidityPeriod: life, PromoteCommonName: true}, "tlsserver": {ValidityPeriod: life},
 	})
-	front := wfe.New(quiet, a.DB, va.New(quiet, httpPort, tlsPort, false, resolver, a.DB), issuer, []string{"ca.example"}, false, false, 0, 0)
+	front := wfe.New(quiet, a.DB, va.New(quiet, httpPort, tlsPort, false, resolver, a.DB), issuer,
+		[]string{"ca.example"}, false, false, 0, 0)
 	// PEBBLE_AUTHZREUSE=0 still reuses an authorization in one order of 100, and the variable
 	// takes no negative value (findings/pebble-reuses-authorizations.sh).
 	reuse := reflect.ValueOf(&front).Elem().FieldByName("authzReusePercent")

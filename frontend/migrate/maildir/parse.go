@@ -216,7 +216,8 @@ type Name struct {
 }
 
 var letters = map[byte]mailstore.Flags{
-	'D': mailstore.FlagDraft, 'F': mailstore.FlagFlagged, 'R': mailstore.FlagAnswered, 'S': mailstore.FlagSeen, 'T': mailstore.FlagDeleted,
+	'D': mailstore.FlagDraft, 'F': mailstore.FlagFlagged, 'R': mailstore.FlagAnswered, 'S': mailstore.FlagSeen,
+	'T': mailstore.FlagDeleted,
 }
 
 // ParseName parses a file name. Like Dovecot, it ignores unknown letters.

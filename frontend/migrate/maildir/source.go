@@ -226,7 +226,9 @@ func (s *Source) List(_ context.Context, m *migrate.Mailbox) ([]migrate.Entry, e
 
 	letters, courier, keywordErr := s.readKeywords()
 	if letters[25] != "" {
-		m.Notes = append(m.Notes, "all 26 keywords of this folder are in use; Dovecot keeps any further keywords in its index, and only an import over IMAP brings them")
+		m.Notes = append(m.Notes,
+			"all 26 keywords of this folder are in use; Dovecot keeps any further keywords in its index, "+
+				"and only an import over IMAP brings them")
 	}
 	out := make([]migrate.Entry, len(s.files))
 	for i, f := range s.files {
@@ -419,7 +421,8 @@ func (s *Source) decodeFile(raw []byte, size int64) migrate.Content {
 	// Filters add header fields after the name is chosen. Nothing is lost then.
 	grown := !packed && int64(len(text)) > size && migrate.StartsWithField(text)
 	if !grown && !s.AnySize {
-		c.Err = fmt.Errorf("%s; it may be cut off or in an unknown format (--accept-risk=%s imports it as it is)", c.Note, RiskSize)
+		c.Err = fmt.Errorf("%s; it may be cut off or in an unknown format (--accept-risk=%s imports it as it is)",
+			c.Note, RiskSize)
 	}
 	return c
 }

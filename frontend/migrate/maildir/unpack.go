@@ -26,7 +26,8 @@ func decompress(raw []byte, limit int) (text []byte, packed bool, err error) {
 	case has("CRYPTED\x03\x07"):
 		return nil, true, errors.New("the file is encrypted with Dovecot's mail_crypt; import this account over IMAP")
 	case has("\xfd7zXZ\x00"), has("\x04\x22\x4d\x18"):
-		return nil, true, errors.New("the file is compressed with xz or the lz4 program; unpack it, or import this account over IMAP")
+		return nil, true, errors.New("the file is compressed with xz or the lz4 program; unpack it, " +
+			"or import this account over IMAP")
 	case has(lz4Magic):
 		text, err = unpackLZ4(raw[len(lz4Magic):], limit)
 	case has("\x1f\x8b"):

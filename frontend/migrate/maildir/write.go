@@ -75,7 +75,8 @@ var flagLetters = []struct {
 	flag   mailstore.Flags
 	letter byte
 }{ // in the order of the alphabet, as they stand in file names
-	{mailstore.FlagDraft, 'D'}, {mailstore.FlagFlagged, 'F'}, {mailstore.FlagAnswered, 'R'}, {mailstore.FlagSeen, 'S'}, {mailstore.FlagDeleted, 'T'},
+	{mailstore.FlagDraft, 'D'}, {mailstore.FlagFlagged, 'F'}, {mailstore.FlagAnswered, 'R'}, {mailstore.FlagSeen, 'S'},
+	{mailstore.FlagDeleted, 'T'},
 }
 
 // Message writes m and returns its relative path. lost lists the keywords that exceed

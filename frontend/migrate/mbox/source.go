@@ -23,7 +23,8 @@ import (
 const suffix = ".mbox"
 
 // companions are the extensions and names of files that programs keep beside mailboxes.
-var companions = []string{".msf", ".dat", ".json", ".jsonl", ".html", ".txt", ".md", ".log", ".lock", ".plist", ".sqlite", "table_of_contents"}
+var companions = []string{".msf", ".dat", ".json", ".jsonl", ".html", ".txt", ".md", ".log", ".lock", ".plist",
+	".sqlite", "table_of_contents"}
 
 // Source reads one file, or all files below a directory. Each file is a mailbox.
 type Source struct {
@@ -255,7 +256,8 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		s.keys = append(s.keys, e.Key)
 	}
 	if doubtful > 0 {
-		m.Notes = append(m.Notes, fmt.Sprintf("%d messages that X-Mozilla-Status marks as deleted are imported, because Thunderbird does not seem to have stored them", doubtful))
+		m.Notes = append(m.Notes, fmt.Sprintf("%d messages that X-Mozilla-Status marks as deleted are imported, "+
+			"because Thunderbird does not seem to have stored them", doubtful))
 	}
 	if expunged > 0 {
 		m.Notes = append(m.Notes, fmt.Sprintf("%d messages that were deleted in Thunderbird are not imported", expunged))

@@ -88,7 +88,8 @@ func (*Writer) Fit(name string) string { return shortenName(name, filePath) }
 func shortenName(name string, toPath func(string) string) string {
 	return migrate.Shorten(name, func(s string) bool {
 		path := toPath(s)
-		return len(path) <= 768 && !slices.ContainsFunc(strings.Split(path, "/"), func(l string) bool { return len(l) > 255 })
+		isTooLong := func(level string) bool { return len(level) > 255 }
+		return len(path) <= 768 && !slices.ContainsFunc(strings.Split(path, "/"), isTooLong)
 	})
 }
 

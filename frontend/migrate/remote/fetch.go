@@ -287,7 +287,8 @@ func (r *reader) requestBatch(ctx context.Context, batch []int) error {
 			c.Note = "the server sent no valid date; the time of the import is used"
 		case int64(len(c.Raw)) < size && !r.estimates:
 			r.estimates = true
-			c.Note = fmt.Sprintf("the server announced %d bytes but sent %d, which is normal for Exchange; further cases are not listed", size, len(c.Raw))
+			c.Note = fmt.Sprintf("the server announced %d bytes but sent %d, which is normal for Exchange; "+
+				"further cases are not listed", size, len(c.Raw))
 		}
 		r.drops = 0
 		return r.deliver(i, c)

@@ -35,7 +35,8 @@ const (
 )
 
 // cyrusFlags is in the order of the bits at recordFlags.
-var cyrusFlags = []mailstore.Flags{mailstore.FlagAnswered, mailstore.FlagFlagged, mailstore.FlagDeleted, mailstore.FlagDraft, mailstore.FlagSeen}
+var cyrusFlags = []mailstore.Flags{mailstore.FlagAnswered, mailstore.FlagFlagged, mailstore.FlagDeleted,
+	mailstore.FlagDraft, mailstore.FlagSeen}
 
 var errIndex = errors.New("cyrus.index is damaged or has an unknown version")
 
@@ -126,7 +127,8 @@ func (s *Source) applyCyrusIndex(m *migrate.Mailbox) {
 	x, err := s.cyrusIndex(m.Path)
 	if err != nil {
 		m.UIDValidity, m.Lost = 0, true
-		m.Notes = append(m.Notes, fmt.Sprintf("flags and UIDs are not imported, and expunged mail may return; an import over IMAP avoids this (%v)", err))
+		m.Notes = append(m.Notes, fmt.Sprintf("flags and UIDs are not imported, and expunged mail may return; "+
+			"an import over IMAP avoids this (%v)", err))
 		return
 	}
 	m.UIDValidity = x.validity

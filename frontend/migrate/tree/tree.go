@@ -87,7 +87,8 @@ func resolveSymlinks(path string) (string, fs.FileInfo, error) {
 	}
 	for uid, link := range links {
 		if uid != 0 && uid != os.Geteuid() && uid != owner(st) {
-			return "", nil, fmt.Errorf("%q is a symbolic link to another user's files; if that is intended, import %q", link, done)
+			return "", nil, fmt.Errorf("%q is a symbolic link to another user's files; if that is intended, import %q",
+				link, done)
 		}
 	}
 	return done, st, nil
@@ -216,7 +217,9 @@ const maxDepth = 128
 // Walk calls visit for the root and for each directory below it that enter accepts.
 // A directory that cannot be read, or a link that may hide one, is visited with an
 // error. Links to other places in the tree are aliases and are skipped.
-func (t *Tree) Walk(ctx context.Context, enter func(dir string) bool, visit func(dir string, files []fs.FileInfo, err error)) error {
+func (t *Tree) Walk(
+	ctx context.Context, enter func(dir string) bool, visit func(dir string, files []fs.FileInfo, err error),
+) error {
 	dirs := []string{"."} // it grows during the loop
 	for i := 0; i < len(dirs); i++ {
 		if err := ctx.Err(); err != nil {

@@ -26,7 +26,8 @@ const (
 	changesPerRecipient = 10 // an attempt takes three log entries
 )
 
-var errOverdrawn = fmt.Errorf("%w: the account's Sieve script has used more than its share of this node", cluster.ErrUnavailable)
+var errOverdrawn = fmt.Errorf("%w: the account's Sieve script has used more than its share of this node",
+	cluster.ErrUnavailable)
 
 // chargeRun books a run in the fair scheduler, with its actions if they will be carried out.
 func (f *Filter) chargeRun(d *decision, applied bool) {

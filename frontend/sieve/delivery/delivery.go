@@ -270,7 +270,9 @@ func (f *Filter) runForRecipients(d *decision, src []byte, in *sieve.Input) erro
 // ListNoticeRedirects returns the addresses to which an account's active script would redirect a
 // notice of the provider. It changes nothing. Neither non-payment nor the account's share of the
 // node keeps the script from redirecting (H28). A script that fails redirects nowhere.
-func (r *Runner) ListNoticeRedirects(ctx context.Context, a *lookup.Account, notice *commit.Message, now time.Time) ([]string, error) {
+func (r *Runner) ListNoticeRedirects(
+	ctx context.Context, a *lookup.Account, notice *commit.Message, now time.Time,
+) ([]string, error) {
 	_, src, _, err := a.ActiveScript()
 	if err != nil || src == nil {
 		return nil, err
@@ -372,7 +374,8 @@ func (f *Filter) prepareOutcome(ctx context.Context, run *commit.FilterRun, d *d
 func (f *Filter) logOutcome(d *decision) {
 	log := f.Runner.cfg.MailLog
 	if d.out.Declined {
-		log.Line("mail not forwarded", slog.String("id", f.Message.ID), log.Account(d.account.ID()), slog.String("reason", "a redirect is declined"))
+		log.Line("mail not forwarded", slog.String("id", f.Message.ID), log.Account(d.account.ID()),
+			slog.String("reason", "a redirect is declined"))
 	}
 	var result string
 	switch o := d.out; {
@@ -536,7 +539,9 @@ func buildEnvelope(from string, facts sign.Facts, to ...string) mailstore.Envelo
 
 // redirectEnvelope returns the envelope of a redirect. It has the return path and the loop mark of
 // a forwarded address.
-func (f *Filter) redirectEnvelope(ctx context.Context, a *lookup.Account, to string, loopField []byte) (e mailstore.Envelope, err error) {
+func (f *Filter) redirectEnvelope(
+	ctx context.Context, a *lookup.Account, to string, loopField []byte,
+) (e mailstore.Envelope, err error) {
 	m := f.Message
 	from := ""
 	if m.From != "" {

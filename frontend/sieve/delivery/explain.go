@@ -20,7 +20,9 @@ type Action struct {
 
 // Explain returns what a script would do with a message that is not junk, and the script's
 // fault if it has one. It changes nothing. The caller has taken a read index.
-func (r *Runner) Explain(ctx context.Context, a *lookup.Account, src []byte, from, to string, raw []byte) (actions []Action, fault *sieve.Error, err error) {
+func (r *Runner) Explain(
+	ctx context.Context, a *lookup.Account, src []byte, from, to string, raw []byte,
+) (actions []Action, fault *sieve.Error, err error) {
 	m, err := ingest.Message(raw)
 	if err != nil {
 		return nil, nil, err

@@ -88,12 +88,15 @@ func (q *request) showRenewal(r access.Renewal, err error) error {
 	}
 	q.setCookie(r.Cookie)
 	q.Secret = &secret{"Your recovery code", r.RecoveryCode,
-		"Write it down and keep it safe. If you forget your password or lose your phone, it lets you choose a new password. It is not shown again."}
+		"Write it down and keep it safe. If you forget your password or lose your phone, " +
+			"it lets you choose a new password. It is not shown again."}
 	return nil
 }
 
 // recoverAccount runs use, which tests a guess and sets the new password of the form.
-func (q *request) recoverAccount(name, guess string, use func(ctx context.Context, password string) (access.Renewal, error)) error {
+func (q *request) recoverAccount(
+	name, guess string, use func(ctx context.Context, password string) (access.Renewal, error),
+) error {
 	password, err := q.readNewPassword()
 	if err != nil {
 		return err
@@ -167,7 +170,8 @@ func addApp(q *request) error {
 		return err
 	}
 	q.Secret = &secret{"The password for " + app.Name, password,
-		"Enter it in the app, with your address as the user name and “normal password” (PLAIN or LOGIN) as the method. It is not shown again."}
+		"Enter it in the app, with your address as the user name and “normal password” (PLAIN or LOGIN) as the " +
+			"method. It is not shown again."}
 	return nil
 }
 

@@ -90,7 +90,8 @@ func changeAlias(q *request) error {
 		q.Notice = "The alias is removed."
 		return nil
 	}
-	return q.Access.ChangeAlias(q.ctx, q.User.Account.ID(), q.readField("alias"), q.readField("text"), q.r.PostForm.Has("off"))
+	return q.Access.ChangeAlias(q.ctx, q.User.Account.ID(), q.readField("alias"), q.readField("text"),
+		q.r.PostForm.Has("off"))
 }
 
 func saveForward(q *request) error {

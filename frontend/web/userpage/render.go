@@ -176,10 +176,13 @@ var failures = []struct {
 	status int
 	text   string
 }{
-	{[]error{cluster.ErrUnavailable, context.DeadlineExceeded, context.Canceled}, http.StatusServiceUnavailable, "the service did not answer; try again in a minute"},
+	{[]error{cluster.ErrUnavailable, context.DeadlineExceeded, context.Canceled}, http.StatusServiceUnavailable,
+		"the service did not answer; try again in a minute"},
 	{[]error{commit.ErrUnsupported}, http.StatusServiceUnavailable, "the service is being upgraded; try again later"},
-	{[]error{mailstore.ErrLoginsClosed}, http.StatusServiceUnavailable, "logins are closed for maintenance; try again later"},
-	{[]error{auth.ErrThrottled}, http.StatusTooManyRequests, "there were too many failed logins from your network; wait 15 minutes"},
+	{[]error{mailstore.ErrLoginsClosed}, http.StatusServiceUnavailable,
+		"logins are closed for maintenance; try again later"},
+	{[]error{auth.ErrThrottled}, http.StatusTooManyRequests,
+		"there were too many failed logins from your network; wait 15 minutes"},
 	{[]error{errTooFast}, http.StatusTooManyRequests, ""},
 	{[]error{access.ErrNoSession, errPassword, errLogin, errCode, errSecret}, http.StatusForbidden, ""},
 	{[]error{sasl.ErrCredentials}, http.StatusForbidden, "the password is wrong"},
@@ -188,7 +191,8 @@ var failures = []struct {
 	{[]error{mailstore.ErrLocked}, http.StatusForbidden, "your mail was locked meanwhile; log in again"},
 	{[]error{access.ErrNoLink}, http.StatusNotFound, ""},
 	{[]error{errForm}, http.StatusBadRequest, ""},
-	{[]error{passwd.ErrPassword}, http.StatusUnprocessableEntity, "the new password is empty, too long, or has characters that mail programs cannot send"},
+	{[]error{passwd.ErrPassword}, http.StatusUnprocessableEntity,
+		"the new password is empty, too long, or has characters that mail programs cannot send"},
 	{[]error{
 		errInput, passwd.ErrWeak, provision.ErrInvalidScript, lookup.ErrScriptName, lookup.ErrNoScript,
 		mailstore.ErrNotPermitted, mailstore.ErrLimit, mailstore.ErrExists, mailstore.ErrBadName,
