@@ -317,8 +317,6 @@ func (s *session) storeAndQueue(op cluster.OpID, m *commit.Message, tx *transact
 		return nil, errReadOnly
 	case errors.Is(err, mailstore.ErrNotPermitted):
 		return nil, errDisabled
-	case errors.Is(err, commit.ErrUnsupported):
-		return nil, errUnsupported
 	case err != nil:
 		return nil, err
 	}
