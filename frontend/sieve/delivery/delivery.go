@@ -185,7 +185,7 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 		return err
 	}
 	in := f.buildInput(d, mark, budget)
-	in.NoRedirect = in.NoRedirect || !allowed.Redirects
+	in.NoRedirect = !allowed.Redirects || !f.mayRedirect(mark)
 
 	err = f.runForRecipients(d, src, in)
 	if fault, ok := errors.AsType[*sieve.Error](err); ok {
@@ -200,13 +200,21 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 	return nil
 }
 
+// mayRedirect reports whether the message may be sent on by the account with a loop mark.
+func (f *Filter) mayRedirect(mark string) bool {
+	m := f.Message
+	if f.Returned || m.Impostor || m.Hops > maxHops {
+		return false
+	}
+	return !bytes.Contains(m.header(), []byte(mark))
+}
+
 // buildInput describes the delivery to a script. mark is the account's loop mark.
 func (f *Filter) buildInput(d *decision, mark string, budget int) *sieve.Input {
 	m := f.Message
 	cfg := &f.Runner.cfg
-	loops := m.Hops > maxHops || bytes.Contains(m.header(), []byte(mark))
 	// The only copy that the account has sent on may have come back.
-	soleCopyReturned := bytes.Contains(m.header(), []byte(mark+soleParameter))
+	declined := f.NotForwarded || bytes.Contains(m.header(), []byte(mark+soleParameter))
 	in := &sieve.Input{
 		Host:        d.host,
 		Raw:         m.Raw,
@@ -216,8 +224,7 @@ func (f *Filter) buildInput(d *decision, mark string, budget int) *sieve.Input {
 		Now:         m.Now,
 		Junk:        f.Junk,
 		NoReply:     m.Forged,
-		NoRedirect:  f.Returned || m.Impostor || loops,
-		Declined:    f.NotForwarded || soleCopyReturned,
+		Declined:    declined,
 		Fingerprint: sync.OnceValue(m.fingerprint),
 		Budget:      budget,
 		Costly:      d.loader.Reserve,
