@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"html"
 	"io"
-	"regexp"
 	"strings"
 	"time"
 	"unicode"
@@ -103,21 +102,8 @@ func stopForward(q *request) error {
 	return q.Access.SetOwnForward(q.ctx, q.User.Account.ID(), q.readField("alias"), nil)
 }
 
-var conflictingCommand = regexp.MustCompile(`(?i)\b(e?reject|vacation)\b`)
-
 func loadVacation(q *request) (any, error) {
-	v, err := provision.ReadVacation(q.User.Account)
-	if err != nil {
-		return nil, err
-	}
-	f, _, err := provision.ReadFilter(q.User.Account, "")
-	if err != nil {
-		return nil, err
-	}
-	return struct {
-		provision.Vacation
-		Conflicts bool
-	}{v, f.On && conflictingCommand.Match(f.Text)}, nil
+	return provision.ReadVacation(q.User.Account)
 }
 
 func saveVacation(q *request) error {
