@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -385,9 +384,8 @@ func (c *backupListCmd) Run(e *env) error {
 			l.Logs = times[*s.Since] // empty if that snapshot was pruned
 		}
 		lines = append(lines, l)
-		from := cmp.Or(s.Core.Name, fmt.Sprintf("%.12s", l.Node))
 		rows = append(rows, []string{
-			s.Short(), l.Time, from, fmt.Sprint(l.Bodies),
+			s.Short(), l.Time, s.Core.Name, fmt.Sprint(l.Bodies),
 			humanize.IBytes(uint64(l.Bytes)), humanize.IBytes(uint64(l.New)), l.Logs,
 		})
 	}

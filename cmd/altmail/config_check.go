@@ -357,13 +357,10 @@ func (p *preflight) checkData() bool {
 		if filepath.Base(path) == "lost+found" {
 			return fs.SkipDir
 		}
-		if err == nil {
-			err = unix.Access(path, unix.R_OK|unix.W_OK)
+		if err != nil {
+			return describeAccessError(path, err)
 		}
-		if err != nil && !errors.Is(err, os.ErrNotExist) { // a running node removes files
-			return fmt.Errorf("%s: %w", path, err)
-		}
-		return nil
+		return describeAccessError(path, unix.Access(path, unix.R_OK|unix.W_OK))
 	})
 	if err != nil {
 		p.fail("data_dir: %v; run chown -R %s: %s", err, p.user, p.cfg.DataDir)
@@ -409,4 +406,13 @@ func (p *preflight) checkKey() {
 	if err := server.CheckStart(cfg, key); err != nil {
 		p.fail("data_dir: %v", err)
 	}
+}
+
+// describeAccessError adds the path to err. It returns nil for a file that is gone, because a
+// running node removes files.
+func describeAccessError(path string, err error) error {
+	if err == nil || errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", path, err)
 }
