@@ -37,9 +37,11 @@ func (f *file) writeHeader() error {
 	if err != nil {
 		return err
 	}
-	if n, err := f.File.Write(h[:]); err != nil {
+	n, err := f.File.Write(h[:])
+	if err != nil {
 		return fmt.Errorf("write header: %w", err)
-	} else if n != len(h) {
+	}
+	if n != len(h) {
 		return fmt.Errorf("write header: %w", io.ErrShortWrite)
 	}
 	if err := f.File.SyncData(); err != nil {

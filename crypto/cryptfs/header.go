@@ -36,7 +36,7 @@ var (
 	// ErrDamaged means that a file's header does not verify, because it is damaged or was
 	// written under another key, or that the file is shorter than its length record.
 	ErrDamaged error = damageError{}
-	// ErrVersion means that the file was written by a newer version of altmail.
+	// ErrVersion means that the file has a format version that is unknown.
 	ErrVersion = errors.New("encrypted file has an unknown format version")
 	// ErrRewrite means that the call could encrypt a second content at an offset that
 	// was already written, which would give both away.

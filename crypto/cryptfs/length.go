@@ -70,9 +70,11 @@ func (fs *lengthFS) removeRecord(name string) error {
 	if !fs.match(fs.PathBase(name)) {
 		return nil
 	}
-	if err := fs.FS.Remove(fs.recordPath(name)); errors.Is(err, os.ErrNotExist) {
+	err := fs.FS.Remove(fs.recordPath(name))
+	if errors.Is(err, os.ErrNotExist) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	d, err := fs.OpenDir(fs.PathDir(name))
@@ -88,8 +90,11 @@ func (fs *lengthFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fil
 		return nil, err
 	}
 	f, err := fs.fileSystem.Create(name, category)
-	if err != nil || !fs.match(fs.PathBase(name)) {
-		return f, err
+	if err != nil {
+		return nil, err
+	}
+	if !fs.match(fs.PathBase(name)) {
+		return f, nil
 	}
 	return &lengthFile{file: f.(*file), fs: fs, name: name}, nil
 }
@@ -122,7 +127,8 @@ func (fs *lengthFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) 
 			return nil, err
 		}
 		if info.Size() < synced {
-			return nil, fmt.Errorf("%w: %s has %d bytes, but %d were synced", ErrDamaged, fs.PathBase(name), info.Size(), synced)
+			return nil, fmt.Errorf("%w: %s has %d bytes, but %d were synced",
+				ErrDamaged, fs.PathBase(name), info.Size(), synced)
 		}
 	}
 	return fs.fileSystem.Open(name, opts...)
@@ -134,7 +140,8 @@ func (fs *lengthFS) syncedLength(name string) (int64, error) {
 	f, err := fs.FS.Open(fs.recordPath(name))
 	if errors.Is(err, os.ErrNotExist) {
 		return 0, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return 0, err
 	}
 	b, err := io.ReadAll(io.LimitReader(f, HeaderSize))
@@ -143,7 +150,8 @@ func (fs *lengthFS) syncedLength(name string) (int64, error) {
 
 func (c *fileCipher) lengthRecord(name string, length int64) []byte {
 	b := binary.BigEndian.AppendUint32([]byte(lengthMagic), c.epoch)
-	b = append(binary.BigEndian.AppendUint64(b, uint64(length)), c.id[:]...)
+	b = binary.BigEndian.AppendUint64(b, uint64(length))
+	b = append(b, c.id[:]...)
 	return append(b, headerMAC(c.macKey, slices.Concat(b, []byte(name)))...)
 }
 

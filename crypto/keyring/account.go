@@ -71,7 +71,8 @@ func makeAccount(id uint64, index [KeySize]byte, slots []slot, lock *LockKey) (*
 	for i := range slots {
 		var k *contentKey
 		var err error
-		switch s := &slots[i]; s.kind {
+		s := &slots[i]
+		switch s.kind {
 		case slotX25519:
 			k, err = newLocked(s.epoch, &s.key, lock)
 		case slotOpened:
@@ -197,23 +198,25 @@ func (a *Account) currentKey(kind Kind) *contentKey {
 	return keys[i]
 }
 
+// keyAt returns the key of an epoch. It fetches the account's keys again if the epoch is new.
 func (a *Account) keyAt(e Epoch) (*contentKey, error) {
 	if k := a.heldKey(e); k != nil {
 		return k, nil
 	}
-	l := a.later.Load()
-	if l == nil || l.heldKey(e) == nil {
-		if a.fetch == nil || e < a.Epoch() {
-			return nil, fmt.Errorf("%w: account key epoch %d", ErrNoEpoch, e)
+	if later := a.later.Load(); later != nil {
+		if k := later.heldKey(e); k != nil {
+			return k, nil
 		}
-		var err error
-		l, err = a.fetch(e)
-		if err != nil {
-			return nil, fmt.Errorf("%w: account key epoch %d: %w", ErrNoEpoch, e, err)
-		}
-		a.later.Store(l)
 	}
-	if k := l.heldKey(e); k != nil {
+	if a.fetch == nil || e < a.Epoch() {
+		return nil, fmt.Errorf("%w: account key epoch %d", ErrNoEpoch, e)
+	}
+	later, err := a.fetch(e)
+	if err != nil {
+		return nil, fmt.Errorf("%w: account key epoch %d: %w", ErrNoEpoch, e, err)
+	}
+	a.later.Store(later)
+	if k := later.heldKey(e); k != nil {
 		return k, nil
 	}
 	return nil, fmt.Errorf("%w: account key epoch %d", ErrNoEpoch, e)
@@ -321,19 +324,19 @@ func decodeAccount(id uint64, b []byte) (*Account, error) {
 		return nil, fmt.Errorf("%w: account keys with %d slots in %d bytes", ErrDamaged, n, len(b))
 	}
 	slots := make([]slot, n)
-	open := false
+	hasSymmetric := false
 	for i := range slots {
 		if b[0] < slotSymmetric || b[0] > slotOpened {
 			return nil, fmt.Errorf("%w: kind %d", ErrSlot, b[0])
 		}
-		open = open || b[0] == slotSymmetric
+		hasSymmetric = hasSymmetric || b[0] == slotSymmetric
 		slots[i] = slot{b[0], Epoch(binary.BigEndian.Uint32(b[1:])), [KeySize]byte(b[5:])}
 		if slots[i].epoch == 0 || (i > 0 && slots[i].epoch <= slots[i-1].epoch) {
 			return nil, fmt.Errorf("%w: account key epochs out of order", ErrDamaged)
 		}
 		b = b[accountSlot:]
 	}
-	if !open {
+	if !hasSymmetric {
 		return nil, fmt.Errorf("%w: the account has no key that the cluster can use", ErrDamaged)
 	}
 	return makeAccount(id, index, slots, nil)

@@ -13,7 +13,7 @@ var (
 	// ErrDamaged means that sealed bytes were cut or altered, or belong to
 	// another account, kind or object than the one they were opened for.
 	ErrDamaged = errors.New("damaged key or sealed data")
-	// ErrVersion means that the bytes were written by a newer version.
+	// ErrVersion means that the bytes have a format that is unknown.
 	ErrVersion = errors.New("unknown key format; upgrade altmail")
 	// ErrNoEpoch means that the key epoch a value names is not held here.
 	ErrNoEpoch = errors.New("key not found in this node's keyring")

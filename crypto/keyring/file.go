@@ -31,6 +31,8 @@ const (
 	offBody    = offNonce + chacha20poly1305.NonceSizeX // 84
 
 	crcSize = 4
+	// recordHeaderSize covers the kind and the length that each record begins with.
+	recordHeaderSize = 1 + 4
 	// maxFile limits the bytes read before authentication.
 	maxFile = 16 << 20
 )
@@ -116,21 +118,20 @@ func hasValidChecksum(file []byte) bool {
 	return crc32.Checksum(file[:end], crcTable) == binary.BigEndian.Uint32(file[end:])
 }
 
-// decodeFile decrypts and parses the file. The checksum distinguishes damage from a
-// wrong key; the seal authenticates the contents.
-func decodeFile(b []byte, src Source) (*contents, *unlock, error) {
+// parseFileHeader checks the frame of a keyring file and returns how its unlock key is derived.
+// The key itself is not set.
+func parseFileHeader(b []byte) (*unlock, error) {
 	if len(b) > maxFile {
-		return nil, nil, fmt.Errorf("%w: keyring file larger than %d bytes", ErrDamaged, maxFile)
+		return nil, fmt.Errorf("%w: keyring file larger than %d bytes", ErrDamaged, maxFile)
 	}
 	if len(b) < offBody+boxTagSize+crcSize || string(b[:len(fileMagic)]) != fileMagic {
-		return nil, nil, fmt.Errorf("%w: not a keyring file", ErrDamaged)
+		return nil, fmt.Errorf("%w: not a keyring file", ErrDamaged)
 	}
 	if v := b[offVersion]; v != fileVersion {
-		return nil, nil, fmt.Errorf("%w: keyring file of version %d", ErrVersion, v)
+		return nil, fmt.Errorf("%w: keyring file of version %d", ErrVersion, v)
 	}
-	body := b[:len(b)-crcSize]
 	if !hasValidChecksum(b) {
-		return nil, nil, fmt.Errorf("%w: wrong checksum in the keyring file", ErrDamaged)
+		return nil, fmt.Errorf("%w: wrong checksum in the keyring file", ErrDamaged)
 	}
 	u := &unlock{
 		method: Method(b[offMethod]),
@@ -142,18 +143,29 @@ func decodeFile(b []byte, src Source) (*contents, *unlock, error) {
 		},
 	}
 	if b[offZero] != 0 {
-		return nil, nil, fmt.Errorf("%w: keyring header", ErrVersion)
+		return nil, fmt.Errorf("%w: keyring header", ErrVersion)
 	}
 	if u.method != MethodKey && u.method != MethodArgon2id {
-		return nil, nil, fmt.Errorf("%w: keyring unlocked by %v", ErrVersion, u.method)
+		return nil, fmt.Errorf("%w: keyring unlocked by %v", ErrVersion, u.method)
+	}
+	return u, nil
+}
+
+// decodeFile decrypts and parses the file. The checksum distinguishes damage from a
+// wrong key; the seal authenticates the contents.
+func decodeFile(b []byte, src Source) (*contents, *unlock, error) {
+	u, err := parseFileHeader(b)
+	if err != nil {
+		return nil, nil, err
 	}
 	if u.method != src.Method() {
-		return nil, nil, fmt.Errorf("%w: the keyring is unlocked by a %v, not by a %v; check key.source", ErrWrongKey, u.method, src.Method())
+		return nil, nil, fmt.Errorf("%w: the keyring is unlocked by a %v, not by a %v; check key.source",
+			ErrWrongKey, u.method, src.Method())
 	}
 	if err := u.params.check(u.method); err != nil {
 		return nil, nil, err
 	}
-	var err error
+
 	u.key, err = src.UnlockKey(u.params)
 	if err != nil {
 		return nil, nil, err
@@ -169,7 +181,7 @@ func decodeFile(b []byte, src Source) (*contents, *unlock, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	plain, err := aead.Open(nil, b[offNonce:offBody], body[offBody:], b[:offBody])
+	plain, err := aead.Open(nil, b[offNonce:offBody], b[offBody:len(b)-crcSize], b[:offBody])
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: cannot decrypt the keyring file", ErrDamaged)
 	}
@@ -191,7 +203,7 @@ func newNonce() (n [chacha20poly1305.NonceSizeX]byte, err error) {
 // encode returns the records in a fixed order.
 func (c *contents) encode() []byte {
 	var b []byte
-	rec := func(kind byte, parts ...[]byte) {
+	addRecord := func(kind byte, parts ...[]byte) {
 		n := 0
 		for _, p := range parts {
 			n += len(p)
@@ -203,98 +215,120 @@ func (c *contents) encode() []byte {
 		}
 	}
 	u32 := func(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
-	epochs := func(kind byte, keys map[Epoch]*[KeySize]byte) {
+	addKeys := func(kind byte, keys map[Epoch]*[KeySize]byte) {
 		for _, e := range slices.Sorted(maps.Keys(keys)) {
-			rec(kind, u32(uint32(e)), keys[e][:])
+			addRecord(kind, u32(uint32(e)), keys[e][:])
 		}
 	}
-	epochs(recRoot, c.roots)
+	addKeys(recRoot, c.roots)
 	if c.currentRoot != 0 {
-		rec(recCurrentRoot, u32(uint32(c.currentRoot)))
+		addRecord(recCurrentRoot, u32(uint32(c.currentRoot)))
 	}
 	if c.index != nil {
-		rec(recIndexKey, c.index[:])
+		addRecord(recIndexKey, c.index[:])
 	}
-	epochs(recLogKey, c.logKeys)
-	epochs(recFileKey, c.fileKeys)
+	addKeys(recLogKey, c.logKeys)
+	addKeys(recFileKey, c.fileKeys)
 	if c.identityKey != nil {
-		rec(recIdentity, u32(uint32(len(c.identityKey))), c.identityKey, c.identityCert)
+		addRecord(recIdentity, u32(uint32(len(c.identityKey))), c.identityKey, c.identityCert)
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.facts)) {
-		rec(recFact, []byte{byte(len(name))}, []byte(name), c.facts[name])
+		addRecord(recFact, []byte{byte(len(name))}, []byte(name), c.facts[name])
 	}
 	return b
 }
 
 // decodeContents parses the records. They are authenticated, so an unexpected record
-// means a newer version or a bug.
+// means an unknown format or a bug.
 func decodeContents(b []byte) (*contents, error) {
 	c := newContents()
-	bad := func(what string) (*contents, error) {
-		return nil, fmt.Errorf("%w: keyring record: %s", ErrDamaged, what)
-	}
 	for len(b) > 0 {
-		if len(b) < 5 {
-			return bad("cut short")
+		if len(b) < recordHeaderSize {
+			return nil, recordError("cut short")
 		}
 		kind := b[0]
-		n := uint64(binary.BigEndian.Uint32(b[1:]))
-		if n > uint64(len(b)-5) {
-			return bad("longer than the file")
+		size := uint64(binary.BigEndian.Uint32(b[1:]))
+		b = b[recordHeaderSize:]
+		if size > uint64(len(b)) {
+			return nil, recordError("longer than the file")
 		}
-		rec := b[5 : 5+n]
-		b = b[5+n:]
-		switch kind {
-		case recRoot, recLogKey, recFileKey:
-			if len(rec) != 4+KeySize {
-				return bad("length of key")
-			}
-			e := Epoch(binary.BigEndian.Uint32(rec))
-			key := [KeySize]byte(rec[4:])
-			into := map[byte]map[Epoch]*[KeySize]byte{recRoot: c.roots, recLogKey: c.logKeys, recFileKey: c.fileKeys}[kind]
-			if e == 0 || into[e] != nil {
-				return bad("key epoch")
-			}
-			into[e] = &key
-		case recCurrentRoot:
-			if len(rec) != 4 || c.currentRoot != 0 {
-				return bad("current root")
-			}
-			c.currentRoot = Epoch(binary.BigEndian.Uint32(rec))
-		case recIndexKey:
-			if len(rec) != KeySize || c.index != nil {
-				return bad("index key")
-			}
-			key := [KeySize]byte(rec)
-			c.index = &key
-		case recIdentity:
-			if len(rec) < 4 || c.identityKey != nil {
-				return bad("identity")
-			}
-			k := uint64(binary.BigEndian.Uint32(rec))
-			if k == 0 || k > uint64(len(rec)-4) {
-				return bad("length of private key")
-			}
-			c.identityKey = slices.Clone(rec[4 : 4+k])
-			c.identityCert = slices.Clone(rec[4+k:])
-		case recFact:
-			if len(rec) < 1 || int(rec[0]) > len(rec)-1 {
-				return bad("fact")
-			}
-			name := string(rec[1 : 1+int(rec[0])])
-			if _, ok := c.facts[name]; ok {
-				return bad("fact twice")
-			}
-			c.facts[name] = append([]byte{}, rec[1+int(rec[0]):]...)
-		default:
-			return nil, fmt.Errorf("%w: keyring record of kind %d", ErrVersion, kind)
+		if err := c.decodeRecord(kind, b[:size]); err != nil {
+			return nil, err
 		}
+		b = b[size:]
 	}
-	if (c.currentRoot != 0) != (len(c.roots) > 0) || (c.currentRoot != 0 && c.roots[c.currentRoot] == nil) {
-		return bad("current root is not among the roots")
+
+	usesRoots := c.currentRoot != 0 || len(c.roots) > 0
+	if usesRoots && c.roots[c.currentRoot] == nil {
+		return nil, recordError("current root is not among the roots")
 	}
 	if len(c.logKeys) == 0 || len(c.fileKeys) == 0 {
-		return bad("no log or file key")
+		return nil, recordError("no log or file key")
 	}
 	return c, nil
+}
+
+// decodeRecord adds one record to c. It keeps no reference to rec.
+func (c *contents) decodeRecord(kind byte, rec []byte) error {
+	switch kind {
+	case recRoot:
+		return decodeKeyRecord(c.roots, rec)
+	case recLogKey:
+		return decodeKeyRecord(c.logKeys, rec)
+	case recFileKey:
+		return decodeKeyRecord(c.fileKeys, rec)
+	case recCurrentRoot:
+		if len(rec) != 4 || c.currentRoot != 0 {
+			return recordError("current root")
+		}
+		c.currentRoot = Epoch(binary.BigEndian.Uint32(rec))
+	case recIndexKey:
+		if len(rec) != KeySize || c.index != nil {
+			return recordError("index key")
+		}
+		key := [KeySize]byte(rec)
+		c.index = &key
+	case recIdentity:
+		if len(rec) < 4 || c.identityKey != nil {
+			return recordError("identity")
+		}
+		keySize := uint64(binary.BigEndian.Uint32(rec))
+		rec = rec[4:]
+		if keySize == 0 || keySize > uint64(len(rec)) {
+			return recordError("length of private key")
+		}
+		c.identityKey = slices.Clone(rec[:keySize])
+		c.identityCert = slices.Clone(rec[keySize:])
+	case recFact:
+		if len(rec) < 1 || int(rec[0]) > len(rec)-1 {
+			return recordError("fact")
+		}
+		nameEnd := 1 + int(rec[0])
+		name := string(rec[1:nameEnd])
+		if _, ok := c.facts[name]; ok {
+			return recordError("fact twice")
+		}
+		c.facts[name] = append([]byte{}, rec[nameEnd:]...)
+	default:
+		return fmt.Errorf("%w: keyring record of kind %d", ErrVersion, kind)
+	}
+	return nil
+}
+
+// decodeKeyRecord adds a record that holds an epoch and its key to keys.
+func decodeKeyRecord(keys map[Epoch]*[KeySize]byte, rec []byte) error {
+	if len(rec) != 4+KeySize {
+		return recordError("length of key")
+	}
+	epoch := Epoch(binary.BigEndian.Uint32(rec))
+	if epoch == 0 || keys[epoch] != nil {
+		return recordError("key epoch")
+	}
+	key := [KeySize]byte(rec[4:])
+	keys[epoch] = &key
+	return nil
+}
+
+func recordError(what string) error {
+	return fmt.Errorf("%w: keyring record: %s", ErrDamaged, what)
 }

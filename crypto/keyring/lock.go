@@ -118,7 +118,8 @@ func newOpened(epoch Epoch, private *[KeySize]byte) (*contentKey, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.key, c.lock.opened = *private, true
+	c.key = *private
+	c.lock.opened = true
 	return c, nil
 }
 
@@ -198,8 +199,11 @@ func (a *Account) With(k *LockKey) (*Account, error) {
 		a = l
 	}
 	with, err := makeAccount(a.id, a.index, a.slots(), k)
-	if err != nil || fetch == nil {
-		return with, err
+	if err != nil {
+		return nil, err
+	}
+	if fetch == nil {
+		return with, nil
 	}
 	with.fetch = func(e Epoch) (*Account, error) {
 		l, err := fetch(e)
@@ -218,7 +222,8 @@ func (a *Account) Fresh(sealed []byte) bool {
 	if err != nil || sealed[0] != boxSymmetric {
 		return false
 	}
-	now := a.currentKey(KindMessageKey)
+	current := a.currentKey(KindMessageKey)
 	k := a.heldKey(e)
-	return k == now || (k != nil && k.lock != nil && k.key == now.key)
+	isSameLock := k != nil && k.lock != nil && k.key == current.key
+	return k == current || isSameLock
 }

@@ -415,7 +415,8 @@ func (r *Ring) SetIdentity(keyPKCS8, certDER []byte) error {
 		return fmt.Errorf("%w: identity", ErrTooLarge)
 	}
 	return r.applyEdit(func(c *contents) error {
-		c.identityKey, c.identityCert = slices.Clone(keyPKCS8), append([]byte{}, certDER...)
+		c.identityKey = slices.Clone(keyPKCS8)
+		c.identityCert = append([]byte{}, certDER...)
 		return nil
 	})
 }
@@ -433,7 +434,9 @@ func (r *Ring) Put(name string, value []byte) error {
 	if name == "" || len(name) > MaxFactName || len(value) > MaxFact {
 		return fmt.Errorf("%w: fact", ErrTooLarge)
 	}
-	if have, ok := r.view.Load().facts[name]; ok == (value != nil) && string(have) == string(value) {
+	old, exists := r.view.Load().facts[name]
+	shouldExist := value != nil
+	if exists == shouldExist && string(old) == string(value) {
 		return nil
 	}
 	return r.applyEdit(func(c *contents) error {

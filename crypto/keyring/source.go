@@ -44,7 +44,7 @@ type Params struct {
 }
 
 // New keyrings use the second recommendation of RFC 9106 section 4 with more memory: a
-// node pays the cost once per start, an attacker forevery guess.
+// node pays the cost once per start, an attacker for every guess.
 const (
 	argonTime      = 3
 	argonMemoryKiB = 256 << 10
@@ -114,10 +114,12 @@ func (CredentialSource) Method() Method { return MethodKey }
 func (s CredentialSource) UnlockKey(Params) ([KeySize]byte, error) {
 	dir := os.Getenv("CREDENTIALS_DIRECTORY")
 	if dir == "" {
-		return [KeySize]byte{}, fmt.Errorf("%w: no $CREDENTIALS_DIRECTORY: not started by systemd with LoadCredential", ErrKeySource)
+		return [KeySize]byte{}, fmt.Errorf(
+			"%w: no $CREDENTIALS_DIRECTORY: not started by systemd with LoadCredential", ErrKeySource)
 	}
 	if s.Name == "" || s.Name != filepath.Base(s.Name) || s.Name == "." || s.Name == ".." {
-		return [KeySize]byte{}, fmt.Errorf("%w: %q is not a valid credential name; check key.credential", ErrKeySource, s.Name)
+		return [KeySize]byte{}, fmt.Errorf(
+			"%w: %q is not a valid credential name; check key.credential", ErrKeySource, s.Name)
 	}
 	return readKeyFile(filepath.Join(dir, s.Name), false)
 }

@@ -71,12 +71,7 @@ func ParseDovecot(field, scheme string) (Checker, error) {
 		return bad("too long")
 	}
 	if scheme == "CRYPT" {
-		// The prefix identifies the algorithm of a crypt(3) hash.
-		for prefix, s := range map[string]string{"$6$": "SHA512-CRYPT", "$5$": "SHA256-CRYPT", "$2": "BLF-CRYPT"} {
-			if strings.HasPrefix(text, prefix) {
-				scheme = s
-			}
-		}
+		scheme = detectCryptScheme(text)
 	}
 	f := &Foreign{scheme: scheme, text: text}
 	switch scheme {
@@ -87,22 +82,37 @@ func ParseDovecot(field, scheme string) (Checker, error) {
 	case "ARGON2I":
 		f.check, err = parseArgon2i(text)
 	case "SHA512-CRYPT":
-		f.check, err = shaCrypt(text, "$6$", sha512.New, 86)
+		f.check, err = parseSHACrypt(text, "$6$", sha512.New, 86)
 	case "SHA256-CRYPT":
-		f.check, err = shaCrypt(text, "$5$", sha256.New, 43)
+		f.check, err = parseSHACrypt(text, "$5$", sha256.New, 43)
 	case "BLF-CRYPT":
 		f.check, err = parseBcrypt(text)
 	case "PBKDF2":
-		f.check, err = dovecotPBKDF2(text)
+		f.check, err = parseDovecotPBKDF2(text)
 	case "SSHA512", "SSHA256":
 		f.check, err = f.parseSalted(encoding)
 	default:
-		return nil, fmt.Errorf("%w: unsupported scheme %q; use SHA512-CRYPT, SHA256-CRYPT, BLF-CRYPT, ARGON2ID, ARGON2I, PBKDF2, SSHA512, SSHA256 or SCRAM-SHA-256", ErrFormat, scheme)
+		return nil, fmt.Errorf("%w: unsupported scheme %q; use SHA512-CRYPT, SHA256-CRYPT, BLF-CRYPT, "+
+			"ARGON2ID, ARGON2I, PBKDF2, SSHA512, SSHA256 or SCRAM-SHA-256", ErrFormat, scheme)
 	}
 	if err != nil {
 		return nil, err
 	}
 	return f, nil
+}
+
+// detectCryptScheme returns the scheme that the prefix of a crypt(3) hash names, or "CRYPT" for
+// an unknown prefix.
+func detectCryptScheme(text string) string {
+	switch {
+	case strings.HasPrefix(text, "$6$"):
+		return "SHA512-CRYPT"
+	case strings.HasPrefix(text, "$5$"):
+		return "SHA256-CRYPT"
+	case strings.HasPrefix(text, "$2"):
+		return "BLF-CRYPT"
+	}
+	return "CRYPT"
 }
 
 // Cleartext returns the password of an unhashed field.
@@ -145,8 +155,8 @@ func splitField(field, fallback string) (scheme, encoding, text string, err erro
 
 func foreignFormat(what string) error { return fmt.Errorf("%w: %s", ErrFormat, what) }
 
-// shaCrypt reads $6$rounds=N$salt$hash.
-func shaCrypt(text, prefix string, h func() hash.Hash, length int) (func([]byte) bool, error) {
+// parseSHACrypt reads $6$rounds=N$salt$hash.
+func parseSHACrypt(text, prefix string, h func() hash.Hash, length int) (func([]byte) bool, error) {
 	rest, ok := strings.CutPrefix(text, prefix)
 	if !ok {
 		return nil, foreignFormat("SHA-crypt prefix")
@@ -193,9 +203,9 @@ func parseArgon2i(text string) (func([]byte) bool, error) {
 	}, nil
 }
 
-// dovecotPBKDF2 reads $1$salt$rounds$hash: HMAC-SHA-1, the salt as it is
+// parseDovecotPBKDF2 reads $1$salt$rounds$hash: HMAC-SHA-1, the salt as it is
 // written, the hash in hexadecimal.
-func dovecotPBKDF2(text string) (func([]byte) bool, error) {
+func parseDovecotPBKDF2(text string) (func([]byte) bool, error) {
 	p := strings.Split(text, "$")
 	if len(p) != 5 || p[0] != "" || p[1] != "1" || p[2] == "" {
 		return nil, foreignFormat("PBKDF2 fields")

@@ -61,7 +61,7 @@ type ScramConfig struct {
 type ScramServer struct {
 	cfg   ScramConfig
 	nonce func() (string, error)
-	step  int
+	step  scramStep
 
 	gs2, bare   string // the two halves of client-first-message
 	serverFirst string
@@ -72,6 +72,15 @@ type ScramServer struct {
 	fake        bool
 	clientKey   [32]byte
 }
+
+// scramStep names the message that a ScramServer expects next.
+type scramStep int
+
+const (
+	expectFirst scramStep = iota
+	expectFinal
+	expectNothing
+)
 
 // NewScramServer begins an exchange.
 func NewScramServer(cfg ScramConfig) *ScramServer {
@@ -104,18 +113,18 @@ func (s *ScramServer) ClientKey() [32]byte { return s.clientKey }
 // the exchange is over.
 func (s *ScramServer) Next(ctx context.Context, in []byte) (out []byte, done bool, err error) {
 	step := s.step
-	s.step = 2
+	s.step = expectNothing // unless this step succeeds and another follows
 	if len(in) > maxScramMessage {
 		return nil, false, fmt.Errorf("%w: %d bytes", ErrProtocol, len(in))
 	}
 	switch step {
-	case 0:
+	case expectFirst:
 		if err := s.handleClientFirst(ctx, string(in)); err != nil {
 			return nil, false, err
 		}
-		s.step = 1
+		s.step = expectFinal
 		return []byte(s.serverFirst), false, nil
-	case 1:
+	case expectFinal:
 		out, err = s.handleClientFinal(string(in))
 		if err != nil {
 			return nil, false, err
@@ -131,7 +140,8 @@ func (s *ScramServer) handleClientFirst(ctx context.Context, in string) error {
 	}
 	v, err := s.cfg.Lookup(ctx, s.name)
 	if errors.Is(err, ErrUnknownUser) {
-		v, s.fake = s.fakeVerifier(), true
+		v = s.fakeVerifier()
+		s.fake = true
 	} else if err != nil {
 		return err
 	}
@@ -156,14 +166,8 @@ func (s *ScramServer) fakeVerifier() *Verifier {
 	return v
 }
 
-// parseFirst reads client-first-message (RFC 5802 section 7).
-func (s *ScramServer) parseFirst(in string) error {
-	bad := func(what string) error { return fmt.Errorf("%w: %s", ErrProtocol, what) }
-	flag, rest, ok := strings.Cut(in, ",")
-	authz, bare, ok2 := strings.Cut(rest, ",")
-	if !ok || !ok2 {
-		return bad("gs2 header")
-	}
+// parseBindingFlag reads the gs2-cbind-flag of client-first-message (RFC 5802 section 6).
+func (s *ScramServer) parseBindingFlag(flag string) error {
 	name, binds := strings.CutPrefix(flag, "p=")
 	switch {
 	case binds && !s.cfg.Plus:
@@ -174,11 +178,24 @@ func (s *ScramServer) parseFirst(in string) error {
 		// Someone removed PLUS from the list that the client saw.
 		return fmt.Errorf("%w: client did not see the offer", ErrBinding)
 	case !binds && flag != "y" && flag != "n":
-		return bad("gs2 flag")
+		return fmt.Errorf("%w: gs2 flag", ErrProtocol)
 	}
-	s.bindingName = name
-	if !binds {
-		s.bindingName = ""
+	if binds {
+		s.bindingName = name
+	}
+	return nil
+}
+
+// parseFirst reads client-first-message (RFC 5802 section 7).
+func (s *ScramServer) parseFirst(in string) error {
+	bad := func(what string) error { return fmt.Errorf("%w: %s", ErrProtocol, what) }
+	flag, rest, hasFlag := strings.Cut(in, ",")
+	authz, bare, hasAuthz := strings.Cut(rest, ",")
+	if !hasFlag || !hasAuthz {
+		return bad("gs2 header")
+	}
+	if err := s.parseBindingFlag(flag); err != nil {
+		return err
 	}
 	if authz != "" {
 		v, ok := strings.CutPrefix(authz, "a=")
@@ -202,10 +219,11 @@ func (s *ScramServer) parseFirst(in string) error {
 		return bad("user name")
 	}
 	nonce, _, _ := strings.Cut(rest, ",")
-	if !strings.HasPrefix(nonce, "r=") || !isValidNonce(nonce[2:]) || len(nonce)-2 > maxScramNonce {
+	nonce, ok = strings.CutPrefix(nonce, "r=")
+	if !ok || !isValidNonce(nonce) || len(nonce) > maxScramNonce {
 		return bad("nonce")
 	}
-	s.fullNonce = nonce[2:]
+	s.fullNonce = nonce
 	return nil
 }
 
@@ -231,6 +249,25 @@ func isValidNonce(s string) bool {
 	return s != ""
 }
 
+// checkBinding compares the channel binding that the client sent with that of the connection.
+func (s *ScramServer) checkBinding(sent []byte) error {
+	want := []byte(s.gs2)
+	if s.bindingName != "" {
+		if s.cfg.Binding == nil {
+			return fmt.Errorf("%w: type not known", ErrBinding)
+		}
+		data, ok := s.cfg.Binding(s.bindingName)
+		if !ok {
+			return fmt.Errorf("%w: type not known", ErrBinding)
+		}
+		want = append(want, data...)
+	}
+	if subtle.ConstantTimeCompare(sent, want) != 1 {
+		return ErrBinding
+	}
+	return nil
+}
+
 // handleClientFinal checks client-final-message and returns server-final-message.
 func (s *ScramServer) handleClientFinal(in string) ([]byte, error) {
 	bad := func(what string) ([]byte, error) { return nil, fmt.Errorf("%w: %s", ErrProtocol, what) }
@@ -239,8 +276,8 @@ func (s *ScramServer) handleClientFinal(in string) ([]byte, error) {
 	if i < 0 {
 		return bad("proof")
 	}
-	without, proof64 := in[:i], in[i+3:]
-	binding, rest, ok := strings.Cut(without, ",")
+	withoutProof, proof64 := in[:i], in[i+len(",p="):]
+	binding, rest, ok := strings.Cut(withoutProof, ",")
 	nonce, _, _ := strings.Cut(rest, ",")
 	if !ok || !strings.HasPrefix(binding, "c=") || !strings.HasPrefix(nonce, "r=") {
 		return bad("fields")
@@ -256,23 +293,11 @@ func (s *ScramServer) handleClientFinal(in string) ([]byte, error) {
 	if nonce[2:] != s.fullNonce {
 		return nil, fmt.Errorf("%w: nonce", ErrBadCredentials)
 	}
-	want := []byte(s.gs2)
-	if s.bindingName != "" {
-		var data []byte
-		if s.cfg.Binding != nil {
-			data, ok = s.cfg.Binding(s.bindingName)
-		} else {
-			ok = false
-		}
-		if !ok {
-			return nil, fmt.Errorf("%w: type not known", ErrBinding)
-		}
-		want = append(want, data...)
+	if err := s.checkBinding(sent); err != nil {
+		return nil, err
 	}
-	if subtle.ConstantTimeCompare(sent, want) != 1 {
-		return nil, ErrBinding
-	}
-	message := s.bare + "," + s.serverFirst + "," + without
+
+	message := s.bare + "," + s.serverFirst + "," + withoutProof
 	signature := mac(s.verifier.stored[:], message)
 	for i := range proof {
 		s.clientKey[i] = proof[i] ^ signature[i]

@@ -27,10 +27,14 @@ const (
 var ErrWeak = errors.New("the password is too weak")
 
 // nordicWords are common in our users' passwords, and missing from the English list.
-var nordicWords = strings.Fields("altmail lösenord losenord passord adgangskode salasana hemligt hejsan sommar sommer vinter sverige norge danmark suomi stockholm")
+var nordicWords = strings.Fields(`altmail lösenord losenord passord adgangskode salasana hemligt hejsan
+	sommar sommer vinter sverige norge danmark suomi stockholm`)
 
 // sequences are what people type in a row, forwards or backwards.
-var sequences = []string{"abcdefghijklmnopqrstuvwxyzåäö", "01234567890", "qwertyuiopå", "asdfghjklöä", "zxcvbnm", "1q2w3e4r5t6y7u8i9o0p", "1qaz2wsx3edc4rfv"}
+var sequences = []string{
+	"abcdefghijklmnopqrstuvwxyzåäö", "01234567890", "qwertyuiopå", "asdfghjklöä", "zxcvbnm",
+	"1q2w3e4r5t6y7u8i9o0p", "1qaz2wsx3edc4rfv",
+}
 
 var (
 	year       = regexp.MustCompile(`^(19|20)\d\d$`)
@@ -61,6 +65,8 @@ func estimateBits(pw, address string) float64 {
 	chars := []rune(pw)
 	chars = chars[:min(len(chars), 64)]
 	plain := lookAlikes.Replace(string(chars))
+
+	// words holds the cost of each known word.
 	words := map[string]float64{}
 	for rank, w := range frequency.FrequencyLists["passwords"] {
 		if strings.Contains(pw, w) || strings.Contains(plain, w) {
@@ -71,6 +77,8 @@ func estimateBits(pw, address string) float64 {
 	for _, w := range slices.Concat(nordicWords, context, strings.Split(address, "@"), []string{address}) {
 		words[w] = patternBits
 	}
+
+	// best[n] is the lowest cost of the first n characters.
 	best := make([]float64, len(chars)+1)
 	for end := 1; end <= len(chars); end++ {
 		best[end] = best[end-1] + charBits

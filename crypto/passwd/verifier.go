@@ -175,10 +175,10 @@ func Parse(s string) (*Verifier, error) {
 	if !ok {
 		return bad("scheme")
 	}
-	info, keys, ok := strings.Cut(rest, "$")
-	count, salt64, ok1 := strings.Cut(info, ":")
-	stored64, server64, ok2 := strings.Cut(keys, ":")
-	if !ok || !ok1 || !ok2 {
+	info, keys, hasKeys := strings.Cut(rest, "$")
+	count, salt64, hasSalt := strings.Cut(info, ":")
+	stored64, server64, hasServerKey := strings.Cut(keys, ":")
+	if !hasKeys || !hasSalt || !hasServerKey {
 		return bad("fields")
 	}
 	v := new(Verifier)
@@ -193,20 +193,23 @@ func Parse(s string) (*Verifier, error) {
 	if err != nil || len(v.salt) < minSalt || len(v.salt) > maxSalt {
 		return bad("salt")
 	}
-	for _, k := range []struct {
-		text string
-		key  *[32]byte
-	}{{stored64, &v.stored}, {server64, &v.server}} {
-		b, err := strict.DecodeString(k.text)
-		if err != nil || len(b) != len(k.key) {
-			return bad("key")
-		}
-		copy(k.key[:], b)
+	if !decodeKey(&v.stored, stored64) || !decodeKey(&v.server, server64) {
+		return bad("key")
 	}
 	if v.Encode() != s { // base64 skips line ends
 		return bad("not in canonical form")
 	}
 	return v, nil
+}
+
+// decodeKey fills key from base64 text, and reports whether the text holds exactly one key.
+func decodeKey(key *[32]byte, text string) bool {
+	b, err := base64.StdEncoding.Strict().DecodeString(text)
+	if err != nil || len(b) != len(key) {
+		return false
+	}
+	copy(key[:], b)
+	return true
 }
 
 // ParseChecker reads a record of any kind this package writes.

@@ -301,12 +301,14 @@ func VerifyPinned(shown [][]byte, fingerprint [32]byte, now time.Time) (ca *x509
 // nodeName checks the form of a node certificate and returns the node id.
 func nodeName(c *x509.Certificate) (string, error) {
 	id := c.Subject.CommonName
-	switch {
-	case c.IsCA, c.KeyUsage&x509.KeyUsageDigitalSignature == 0, len(c.UnhandledCriticalExtensions) != 0:
+	if c.IsCA || c.KeyUsage&x509.KeyUsageDigitalSignature == 0 || len(c.UnhandledCriticalExtensions) != 0 {
 		return "", fmt.Errorf("%w: wrong key usage", ErrCertificate)
-	case checkNodeID(id) != nil, len(c.Subject.Organization) != 1, len(c.DNSNames) != 1 || c.DNSNames[0] != id,
-		len(c.URIs) != 1 || c.URIs[0].Scheme != nodeScheme || c.URIs[0].Opaque != id,
-		len(c.IPAddresses) != 0, len(c.EmailAddresses) != 0:
+	}
+	hasSubject := checkNodeID(id) == nil && len(c.Subject.Organization) == 1
+	hasDNSName := len(c.DNSNames) == 1 && c.DNSNames[0] == id
+	hasURI := len(c.URIs) == 1 && c.URIs[0].Scheme == nodeScheme && c.URIs[0].Opaque == id
+	hasOtherNames := len(c.IPAddresses) != 0 || len(c.EmailAddresses) != 0
+	if !hasSubject || !hasDNSName || !hasURI || hasOtherNames {
 		return "", fmt.Errorf("%w: wrong names", ErrCertificate)
 	}
 	if _, ok := c.PublicKey.(ed25519.PublicKey); !ok {

@@ -22,6 +22,8 @@ const (
 	maxTokenAddrs = 8
 	maxTokenAddr  = 255
 	maxTokenText  = 8192
+	// minTokenSize covers the version, id, secret, CA, number of addresses and checksum.
+	minTokenSize = 1 + 8 + 32 + 32 + 1 + tokenChecksum
 )
 
 const (
@@ -86,13 +88,14 @@ func ParseToken(text string) (*Token, error) {
 	if len(text) > maxTokenText {
 		return nil, fmt.Errorf("%w: too long", ErrToken)
 	}
-	text, ok := strings.CutPrefix(strings.ToLower(strings.Join(strings.Fields(text), "")), tokenPrefix)
+	text = strings.ToLower(strings.Join(strings.Fields(text), ""))
+	text, ok := strings.CutPrefix(text, tokenPrefix)
 	if !ok {
 		return nil, fmt.Errorf("%w: a token begins with %s", ErrToken, tokenPrefix)
 	}
 	b, err := tokenText.DecodeString(text)
 	// The decoder ignores spare bits of the last letter; one token has one text.
-	if err != nil || len(b) < 1+8+32+32+1+tokenChecksum || tokenText.EncodeToString(b) != text {
+	if err != nil || len(b) < minTokenSize || tokenText.EncodeToString(b) != text {
 		return nil, fmt.Errorf("%w: cut short or mistyped", ErrToken)
 	}
 	b, sum := b[:len(b)-tokenChecksum], b[len(b)-tokenChecksum:]
@@ -102,8 +105,12 @@ func ParseToken(text string) (*Token, error) {
 	if b[0] != tokenVersion {
 		return nil, fmt.Errorf("%w: made by another version of altmail", ErrToken)
 	}
+	return decodeTokenFields(b[1:])
+}
+
+// decodeTokenFields reads what lies between the version and the checksum of a token.
+func decodeTokenFields(b []byte) (*Token, error) {
 	t := new(Token)
-	b = b[1:]
 	b = b[copy(t.ID[:], b):]
 	b = b[copy(t.secret[:], b):]
 	b = b[copy(t.CA[:], b):]

@@ -72,7 +72,9 @@ func compressChunk(dst, plain []byte) (out []byte, method int) {
 	buf := foldBuffers.Get().(*[]byte)
 	defer foldBuffers.Put(buf)
 	if folded, ok := foldBase64((*buf)[:0], plain); ok {
-		*buf, plain, method = folded, folded, methodFold
+		*buf = folded
+		plain = folded
+		method = methodFold
 	}
 	if !looksIncompressible(plain) {
 		e := encoder()
@@ -111,7 +113,8 @@ func looksIncompressible(b []byte) bool {
 		same += n * n
 	}
 	const n = samples * each
-	return same < n+n*n/256+n*n/256/16
+	const chance = n * n / 256 // pairs that are the same in noise, besides each byte with itself
+	return same < n+chance+chance/16
 }
 
 // decodeSlack is spare capacity after the output. It lets the decoder copy whole words
@@ -156,6 +159,7 @@ func decompress(dst, packed []byte, least, most int) ([]byte, error) {
 	if n < least || n > most {
 		return dst, fmt.Errorf("%w: chunk of another length", ErrDamaged)
 	}
+	// The decoder usually writes into the spare capacity of dst, and then no copy is needed.
 	if n == 0 || &out[0] == &dst[:start+1][start] {
 		return dst[:start+n], nil
 	}

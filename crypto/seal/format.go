@@ -56,7 +56,7 @@ const (
 var (
 	// ErrNotSealed means that the bytes do not begin as a sealed body does.
 	ErrNotSealed = errors.New("not a sealed body")
-	// ErrVersion means that a newer version sealed the body.
+	// ErrVersion means that the body has a format version that is unknown.
 	ErrVersion = errors.New("sealed body has an unknown format version")
 	// ErrWrongKey means that neither the key check nor the head fit the key.
 	ErrWrongKey = errors.New("wrong message key")
@@ -158,8 +158,8 @@ func tableSize(n int) int {
 	return 4*n + tagSize
 }
 
-// A table entry: compression method in the high byte, then the chunk's length
-// before sealing.
+// tableEntry encodes a chunk's compression method in the high byte, and its length
+// before sealing in the others.
 func tableEntry(method, n int) uint32          { return uint32(method)<<24 | uint32(n) }
 func splitEntry(e uint32) (method, stored int) { return int(e >> 24), int(e & 0xffffff) }
 

@@ -96,68 +96,91 @@ func parseFront(key *[32]byte, src io.ReaderAt, front []byte, size int) (*Reader
 
 // readFront opens head and table and checks every length in them.
 func (r *Reader) readFront() error {
+	if err := r.readHead(); err != nil {
+		return err
+	}
+	chunksEnd, err := r.readTable()
+	if err != nil {
+		return err
+	}
+	total := chunksEnd + int(r.head.pad)
+	if r.size < total {
+		return fmt.Errorf("%w: %d of %d bytes", ErrTruncated, r.size, total)
+	}
+	if r.size > total {
+		return fmt.Errorf("%w: %d of %d bytes", ErrExtended, r.size, total)
+	}
+	return nil
+}
+
+// readHead checks the key and sets r.head.
+func (r *Reader) readHead() error {
 	var check [checkSize]byte
 	if err := r.box.writeKeystream(check[:], roleCheck); err != nil {
 		return err
 	}
-	fits := subtle.ConstantTimeCompare(check[:], r.front[offCheck:offHead]) == 1
+	keyFits := subtle.ConstantTimeCompare(check[:], r.front[offCheck:offHead]) == 1
 	var buf [headPlain]byte
-	plain, ok := r.box.open(buf[:0], r.front[offHead:offRest], roleHead, 0)
+	plain, opened := r.box.open(buf[:0], r.front[offHead:offRest], roleHead, 0)
 	switch {
-	case !ok && !fits:
+	case !opened && !keyFits:
 		return ErrWrongKey
-	case !ok:
+	case !opened:
 		return fmt.Errorf("%w: cannot decrypt the header", ErrDamaged)
-	case !fits:
+	case !keyFits:
 		return fmt.Errorf("%w: key check", ErrDamaged)
 	}
 	var err error
 	r.head, err = parseHead(plain)
-	if err != nil {
-		return err
-	}
+	return err
+}
+
+// readTable sets r.chunks and returns the offset at which the last chunk ends. The head lists up
+// to inlineMax chunks itself; more are listed in a table after it.
+func (r *Reader) readTable() (end int, err error) {
 	n := r.head.chunkCount()
-	rest := offRest + tableSize(n)
-	if rest > len(r.front) {
-		return fmt.Errorf("%w: the data ends inside the chunk table", ErrTruncated)
+	tableEnd := offRest + tableSize(n)
+	if tableEnd > len(r.front) {
+		return 0, fmt.Errorf("%w: the data ends inside the chunk table", ErrTruncated)
 	}
 	r.chunks = r.inline[:min(n, inlineMax)]
 	entryAt := func(i int) uint32 { return r.head.inline[i] }
 	if n > inlineMax {
-		table, ok := r.box.open(make([]byte, 0, 4*n), r.front[offRest:rest], roleTable, 0)
+		table, ok := r.box.open(make([]byte, 0, 4*n), r.front[offRest:tableEnd], roleTable, 0)
 		if !ok {
-			return fmt.Errorf("%w: cannot decrypt the chunk table", ErrDamaged)
+			return 0, fmt.Errorf("%w: cannot decrypt the chunk table", ErrDamaged)
 		}
 		r.chunks = make([]place, n)
 		entryAt = func(i int) uint32 { return binary.BigEndian.Uint32(table[4*i:]) }
 	}
-	off := rest
+
+	end = tableEnd
 	for i := range r.chunks {
 		method, stored := splitEntry(entryAt(i))
-		_, plain := r.head.chunkSpan(i)
-		switch {
-		case method == methodRaw && stored == plain:
-		case method != methodRaw && method <= methodAll && stored > 0 && stored < plain:
-		case method > methodAll:
-			return fmt.Errorf("%w: compression method %d", ErrVersion, method)
-		default:
-			return fmt.Errorf("%w: length of chunk %d", ErrDamaged, i)
+		if method > methodAll {
+			return 0, fmt.Errorf("%w: compression method %d", ErrVersion, method)
 		}
-		r.chunks[i] = place{off, stored, method}
-		off += stored + tagSize
+		_, plainSize := r.head.chunkSpan(i)
+		if !isValidLength(method, stored, plainSize) {
+			return 0, fmt.Errorf("%w: length of chunk %d", ErrDamaged, i)
+		}
+		r.chunks[i] = place{end, stored, method}
+		end += stored + tagSize
 	}
-	for i := n; n <= inlineMax && i < inlineMax; i++ {
+	for i := n; i < inlineMax; i++ {
 		if r.head.inline[i] != 0 {
-			return fmt.Errorf("%w: table entry for a chunk that does not exist", ErrDamaged)
+			return 0, fmt.Errorf("%w: table entry for a chunk that does not exist", ErrDamaged)
 		}
 	}
-	switch total := off + int(r.head.pad); {
-	case r.size < total:
-		return fmt.Errorf("%w: %d of %d bytes", ErrTruncated, r.size, total)
-	case r.size > total:
-		return fmt.Errorf("%w: %d of %d bytes", ErrExtended, r.size, total)
+	return end, nil
+}
+
+// isValidLength reports whether a method can store a chunk of plain bytes in stored bytes.
+func isValidLength(method, stored, plain int) bool {
+	if method == methodRaw {
+		return stored == plain
 	}
-	return nil
+	return stored > 0 && stored < plain
 }
 
 // Close gives the reader's buffers back; reading fails with ErrClosed after.
@@ -199,7 +222,8 @@ func (r *Reader) AppendRange(dst []byte, off, n int64) ([]byte, error) {
 	for start < end {
 		i := r.head.chunkAt(start)
 		at, size := r.head.chunkSpan(i)
-		if at == start && at+size <= end && r.cached != i {
+		wantsWholeChunk := at == start && at+size <= end
+		if wantsWholeChunk && r.cached != i {
 			dst, err = r.openChunk(dst, i)
 			if err != nil {
 				return dst[:base], err
@@ -220,7 +244,7 @@ func (r *Reader) AppendRange(dst []byte, off, n int64) ([]byte, error) {
 
 // ReadAt reads len(p) bytes of the message from off, as io.ReaderAt says.
 func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
-	if (off >= r.Size() && off > 0) || r.Size() == 0 {
+	if off >= r.Size() || r.Size() == 0 {
 		if len(p) == 0 {
 			return 0, nil
 		}
@@ -239,7 +263,8 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 			return n, err
 		}
 		k := copy(p[n:], plain[start-at:])
-		start, n = start+k, n+k
+		start += k
+		n += k
 	}
 	if n < len(p) {
 		return n, io.EOF

@@ -26,12 +26,12 @@ func Seal(dst []byte, key *[32]byte, raw []byte, headerLen int) ([]byte, error) 
 	}
 	h := head{raw: uint32(len(raw)), header: uint32(headerLen), dict: dictNumber}
 	n := h.chunkCount()
-	rest := offRest + tableSize(n)
+	frontLen := offRest + tableSize(n)
 	base := len(dst)
 	dst = grow(dst, maxSealed(len(raw), n))
 
 	// The front is written last, because it holds the stored chunk lengths.
-	dst = dst[:base+rest]
+	dst = dst[:base+frontLen]
 	var buf [inlineMax]uint32
 	entries := buf[:0]
 	if n > inlineMax {
@@ -54,13 +54,20 @@ func Seal(dst []byte, key *[32]byte, raw []byte, headerLen int) ([]byte, error) 
 		return dst[:base], err
 	}
 
-	front := dst[base : base+rest]
+	if err := writeFront(dst[base:base+frontLen], b, &h, entries); err != nil {
+		return dst[:base], err
+	}
+	return dst, nil
+}
+
+// writeFront fills the front of a body: the magic, the key check, the head and the chunk table.
+func writeFront(front []byte, b *box, h *head, entries []uint32) error {
 	copy(front, magic)
 	front[prefixSize-1] = version
 	if err := b.writeKeystream(front[offCheck:offHead], roleCheck); err != nil {
-		return dst[:base], err
+		return err
 	}
-	if n <= inlineMax {
+	if len(entries) <= inlineMax {
 		copy(h.inline[:], entries)
 	} else {
 		table := front[:offRest]
@@ -70,7 +77,7 @@ func Seal(dst []byte, key *[32]byte, raw []byte, headerLen int) ([]byte, error) 
 		b.seal(table, offRest, roleTable, 0)
 	}
 	b.seal(h.append(front[:offHead]), offHead, roleHead, 0)
-	return dst, nil
+	return nil
 }
 
 // maxSealed bounds the length that Seal appends, with room for a chunk that
