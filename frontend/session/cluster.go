@@ -136,7 +136,9 @@ func (s *Cluster) askNode(ctx context.Context, node cluster.NodeID, req []byte) 
 
 // askNodes queries one node, or all for the zero id, and merges the replies. silent lists
 // the nodes that did not answer.
-func (s *Cluster) askNodes(ctx context.Context, node cluster.NodeID, r request) (sum reply, silent []cluster.NodeID, err error) {
+func (s *Cluster) askNodes(
+	ctx context.Context, node cluster.NodeID, r request,
+) (sum reply, silent []cluster.NodeID, err error) {
 	b, err := json.Marshal(&r)
 	if err != nil {
 		return sum, nil, err

@@ -134,7 +134,7 @@ func (l *Logins) stepExchange(c *Conn, x *sasl.Exchange, msg []byte) (challenge 
 	return challenge, done, err
 }
 
-// lastMessage tells when the last message of an exchange had arrived.
+// lastMessage records when the last message of an exchange had arrived.
 type lastMessage struct {
 	kicks uint64 // calls of Registry.Kick until then
 	at    lookup.Instant

@@ -88,12 +88,13 @@ func (p *Port) setOpen(open bool) (news bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer p.changed.Broadcast()
-	failed := p.failure != nil
+	failedBefore := p.failure != nil
 	switch {
 	case open && p.socket == nil && !p.closed:
 		p.binds++
 		p.socket, p.failure = p.bind()
-		return failed != (p.failure != nil), p.failure
+		failsNow := p.failure != nil
+		return failsNow != failedBefore, p.failure
 	case !open && p.socket != nil:
 		err = p.socket.Close()
 		p.socket = nil
@@ -111,23 +112,35 @@ type Ports struct {
 
 // WatchMajority closes the ports when confirm has not succeeded for closeAfter, and opens them
 // when it succeeds again. It returns when ctx ends.
-func (m *Ports) WatchMajority(ctx context.Context, log *slog.Logger, ports []*Port, confirm func(context.Context) error) {
+func (m *Ports) WatchMajority(
+	ctx context.Context, log *slog.Logger, ports []*Port, confirm func(context.Context) error,
+) {
 	m.mu.Lock()
 	m.all = ports
 	m.mu.Unlock()
 	for {
-		limited, cancel := context.WithTimeout(ctx, closeAfter)
-		err := confirm(limited)
-		for err != nil && sleep(limited, majorityRetry) {
-			err = confirm(limited)
-		}
-		cancel()
+		err := awaitMajority(ctx, confirm)
 		if ctx.Err() != nil {
 			return
 		}
 		m.update(log, err)
 		if err == nil && !sleep(ctx, majorityEvery) {
 			return
+		}
+	}
+}
+
+// awaitMajority calls confirm until it succeeds. After closeAfter it returns the last error.
+func awaitMajority(ctx context.Context, confirm func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, closeAfter)
+	defer cancel()
+	for {
+		err := confirm(ctx)
+		if err == nil {
+			return nil
+		}
+		if !sleep(ctx, majorityRetry) {
+			return err
 		}
 	}
 }
@@ -163,12 +176,14 @@ func (m *Ports) ListWarnings() (out []string) {
 	case errors.Is(m.lost, cluster.ErrDiskFull):
 		return []string{"its mail ports are closed until its disk has space; free some (df)"}
 	case m.lost != nil:
-		return []string{"its mail ports are closed until it reaches a majority; check the other nodes and the network (systemctl status altmail on each)"}
+		return []string{"its mail ports are closed until it reaches a majority; " +
+			"check the other nodes and the network (systemctl status altmail on each)"}
 	}
 	for _, p := range m.all {
 		p.mu.Lock()
 		if p.failure != nil {
-			out = append(out, fmt.Sprintf("it cannot open its %s port and keeps trying: %v; ss -lp shows who holds the port", p.name, p.failure))
+			out = append(out, fmt.Sprintf("it cannot open its %s port and keeps trying: %v; ss -lp shows who holds the port",
+				p.name, p.failure))
 		}
 		p.mu.Unlock()
 	}

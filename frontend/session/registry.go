@@ -139,12 +139,7 @@ func (r *Registry) startConn(raw net.Conn, p Protocol) {
 		born:     time.Now(),
 	}
 	if why := r.add(c); why != nil {
-		// Best effort: do not wait for a client that is not reading.
-		if line := p.Refusal(why); line != "" && raw.SetWriteDeadline(time.Now().Add(10*time.Millisecond)) == nil {
-			if _, err := raw.Write([]byte(line)); err != nil {
-				r.log.Debug(p.Name+": refusal", "err", err)
-			}
-		}
+		r.writeRefusal(raw, p, why)
 		c.close()
 		return
 	}
@@ -157,6 +152,21 @@ func (r *Registry) startConn(raw net.Conn, p Protocol) {
 		defer c.counters.Open.Add(-1)
 		boundary.Contain(boundary.Part(p.Name), func() { p.Run(c) })
 	}()
+}
+
+// writeRefusal sends the protocol's last line to a refused connection. It does not wait for a
+// client that is not reading.
+func (r *Registry) writeRefusal(raw net.Conn, p Protocol, why error) {
+	line := p.Refusal(why)
+	if line == "" {
+		return
+	}
+	if err := raw.SetWriteDeadline(time.Now().Add(10 * time.Millisecond)); err != nil {
+		return
+	}
+	if _, err := raw.Write([]byte(line)); err != nil {
+		r.log.Debug(p.Name+": refusal", "err", err)
+	}
 }
 
 func (r *Registry) add(c *Conn) error {
@@ -363,7 +373,7 @@ func (c *Conn) close() {
 	}
 }
 
-// info is called with the lock held.
+// info describes the connection. The caller holds Registry.mu.
 func (c *Conn) info() Info {
 	return Info{
 		ID:      c.id,

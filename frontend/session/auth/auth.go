@@ -67,9 +67,9 @@ func WithProtocol(ctx context.Context, protocol string) context.Context {
 // of the account's credentials, so a changed password, a removed credential or a
 // suspension takes effect at once on every node.
 func (a *Authenticator) Plain(ctx context.Context, user, password string) (sasl.Identity, error) {
-	login, lerr := a.lookup.Login(ctx, user)
+	login, loginErr := a.lookup.Login(ctx, user)
 	pw := []byte(password)
-	if errors.Is(lerr, mailstore.ErrNoAccount) {
+	if errors.Is(loginErr, mailstore.ErrNoAccount) {
 		// Do the same work as for a real account, so timing reveals nothing.
 		leave, err := a.work.waitTurn(ctx)
 		if err != nil {
@@ -79,19 +79,25 @@ func (a *Authenticator) Plain(ctx context.Context, user, password string) (sasl.
 		passwd.FakeCheck(pw)
 		return sasl.Identity{}, sasl.ErrCredentials
 	}
-	if lerr != nil && !errors.Is(lerr, mailstore.ErrSuspended) {
-		return sasl.Identity{}, lerr
+	if loginErr != nil && !errors.Is(loginErr, mailstore.ErrSuspended) {
+		return sasl.Identity{}, loginErr
 	}
+	// A suspension is revealed only to a client that knows a password.
+	suspended := loginErr
+
 	scope, _ := ctx.Value(scopeKey{}).(string)
-	if app, key, err := login.FindAppPassword(password, scope); err != nil {
+	app, key, err := login.FindAppPassword(password, scope)
+	if err != nil {
 		return sasl.Identity{}, err
-	} else if app != nil {
+	}
+	if app != nil {
 		id := loginIdentity(login)
 		id.Credentials = [][16]byte{app.ID}
 		id.App = app.Name
 		id.Key = key
-		return id, lerr
+		return id, suspended
 	}
+
 	client, ok, err := a.checkPassword(ctx, login, pw)
 	if err != nil {
 		return sasl.Identity{}, err
@@ -107,20 +113,23 @@ func (a *Authenticator) Plain(ctx context.Context, user, password string) (sasl.
 			return sasl.Identity{}, err
 		}
 	}
-	return id, lerr
+	return id, suspended
 }
 
 // checkPassword reports whether a password is correct. It also returns the ClientKey if that
 // opens the account's lock.
-func (a *Authenticator) checkPassword(ctx context.Context, l *lookup.Login, pw []byte) (client [32]byte, ok bool, err error) {
-	known := func() bool {
+func (a *Authenticator) checkPassword(
+	ctx context.Context, l *lookup.Login, pw []byte,
+) (client [32]byte, ok bool, err error) {
+	isCached := func() bool {
 		if l.Lock == nil {
 			return a.cache.Has(uint64(l.Account), l.Version, pw)
 		}
 		client, ok = a.cache.ClientKey(uint64(l.Account), l.Version, pw)
 		return ok
 	}
-	if rankOf(ctx)&(mustQueue|appOnly) == 0 && known() {
+	maySkipQueue := rankOf(ctx)&(mustQueue|appOnly) == 0
+	if maySkipQueue && isCached() {
 		return client, true, nil
 	}
 	leave, err := a.work.waitTurn(ctx)
@@ -130,12 +139,12 @@ func (a *Authenticator) checkPassword(ctx context.Context, l *lookup.Login, pw [
 	defer leave()
 	// Others may have waited with the same password: one derivation serves
 	// all of a client's connections.
-	if known() {
+	if isCached() {
 		return client, true, nil
 	}
 	for i, c := range l.Checkers {
-		v, ours := c.(*passwd.Verifier)
-		if ours {
+		v, isNative := c.(*passwd.Verifier)
+		if isNative {
 			client, ok = v.ClientKey(pw)
 		} else {
 			ok = c.Check(pw)
@@ -148,7 +157,7 @@ func (a *Authenticator) checkPassword(ctx context.Context, l *lookup.Login, pw [
 			keep = &client
 		}
 		a.cache.Add(uint64(l.Account), l.Version, pw, keep)
-		if !ours && a.upgrade != nil {
+		if !isNative && a.upgrade != nil {
 			a.upgradeImportedHash(ctx, l, l.Credentials[i], pw)
 		}
 		return client, true, nil

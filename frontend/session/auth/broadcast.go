@@ -157,7 +157,7 @@ func parseEvents(b []byte) ([]event, error) {
 			return nil, fmt.Errorf("%w: outcome", errEvents)
 		}
 		// A source must be in canonical form, whichever node sent it.
-		if p, err := e.source.Prefix(64); e.source.Is6() && (err != nil || p.Addr() != e.source) {
+		if e.source.Is6() && netip.PrefixFrom(e.source, 64).Masked().Addr() != e.source {
 			return nil, fmt.Errorf("%w: place", errEvents)
 		}
 		events = append(events, e)

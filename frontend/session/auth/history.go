@@ -47,12 +47,12 @@ func (n network) prefixOf(source netip.Addr) netip.Prefix {
 // client is one user name at one source.
 type client struct {
 	source netip.Addr
-	user   uint64 // a tag
+	user   uint64 // a keyed hash of the name
 }
 
 type failure struct {
 	user     uint64
-	password uint32 // a tag; 0 if the mechanism does not reveal the password
+	password uint32 // a keyed hash; 0 if the mechanism does not reveal the password
 	until    seconds
 }
 
@@ -79,7 +79,12 @@ type history struct {
 }
 
 func newHistory() history {
-	return history{map[netip.Addr][]failure{}, map[netip.Prefix]window{}, map[client]seconds{}, map[client]seconds{}}
+	return history{
+		sources:   map[netip.Addr][]failure{},
+		networks:  map[netip.Prefix]window{},
+		known:     map[client]seconds{},
+		knownApps: map[client]seconds{},
+	}
 }
 
 // unexpiredFailures returns the failures that have not expired.
@@ -142,7 +147,10 @@ func countFailures(list []failure, user uint64) (own, others int) {
 // hitsCustomers reports whether the refusal of a client concerns more than a source that guesses:
 // the name has logged in from there, or a whole network is over its limit.
 func (h *history) hitsCustomers(c client, now seconds) bool {
-	return now < h.known[c] || slices.ContainsFunc(networksOf(c.source), func(n network) bool {
+	if now < h.known[c] {
+		return true
+	}
+	return slices.ContainsFunc(networksOf(c.source), func(n network) bool {
 		return h.networks[n.prefixOf(c.source)].count(now) >= n.limit
 	})
 }
@@ -159,10 +167,11 @@ func (h *history) recordFailure(c client, password uint32, now seconds) bool {
 		return false
 	}
 	list := unexpiredFailures(h.sources[c.source], now)
-	if own, _ := countFailures(list, c.user); len(list) < maxFailures || (now < h.known[c] && own < freeFailures) {
-		putBounded(h.sources, c.source, append(list, failure{c.user, password, now + forget}), func(l []failure) int {
-			return len(unexpiredFailures(l, now))
-		})
+	own, _ := countFailures(list, c.user)
+	hasFreeFailure := now < h.known[c] && own < freeFailures
+	if len(list) < maxFailures || hasFreeFailure {
+		list = append(list, failure{c.user, password, now + forget})
+		putBounded(h.sources, c.source, list, func(l []failure) int { return len(unexpiredFailures(l, now)) })
 	}
 	for _, n := range networksOf(c.source) {
 		prefix := n.prefixOf(c.source)

@@ -123,7 +123,7 @@ func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, c
 	}
 	e := event{client: client{source, t.keyedHash(0, []byte(strings.ToLower(claim.User)))}}
 	if claim.Password != nil {
-		e.password = max(uint32(t.keyedHash(e.user, claim.Password)), 1)
+		e.password = max(uint32(t.keyedHash(e.user, claim.Password)), 1) // 0 means no password
 	}
 	if t.isKnownApp(e.client, claim) {
 		_, err := check(Known | appOnly)
@@ -135,7 +135,7 @@ func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, c
 		if err := waitOrCancel(ctx, repeatPause); err != nil {
 			return err
 		}
-		return err
+		return err // ErrThrottled
 	}
 	if err != nil {
 		if ctx.Err() != nil {
@@ -144,16 +144,22 @@ func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, c
 		return err
 	}
 	defer done()
+	return t.checkAndRecord(e, rank, check)
+}
+
+// checkAndRecord runs the check of an admitted attempt and records its outcome.
+func (t *Throttle) checkAndRecord(e event, rank Rank, check Check) error {
 	id, err := check(rank)
 	switch {
 	case err == nil:
-		e.how, e.password = right, 0
+		e.how = right
+		e.password = 0
 		if id.App != "" {
 			e.how = rightApp
 		}
 		t.recordEverywhere(e)
 	case errors.Is(err, errBusy) && rank&mustQueue == 0:
-		t.timedOut(source)
+		t.timedOut(e.source)
 	case errors.Is(err, sasl.ErrCredentials):
 		e.how = wrong
 		if !t.recordEverywhere(e) {
@@ -263,7 +269,8 @@ func (t *Throttle) delayAttempt(ctx context.Context, e event) error {
 	}
 	if failures > freeFailures {
 		t.delayed.Add(1)
-		if err := waitOrCancel(ctx, min(100*time.Millisecond<<(failures-freeFailures), maxPause)); err != nil {
+		pause := 100 * time.Millisecond << (failures - freeFailures) // doubles with each failure
+		if err := waitOrCancel(ctx, min(pause, maxPause)); err != nil {
 			return err
 		}
 	}
@@ -305,8 +312,8 @@ func (t *Throttle) ListWarnings() []string {
 	if t.now() >= t.warnUntil {
 		return nil
 	}
-	return []string{fmt.Sprintf("a network or a customer's address (such as %s) has reached its limit of failed logins, and is refused for up to 15 minutes; "+
-		"look for reason=wrong-password in the log", t.warnOf)}
+	return []string{fmt.Sprintf("a network or a customer's address (such as %s) has reached its limit of failed logins, "+
+		"and is refused for up to 15 minutes; look for reason=wrong-password in the log", t.warnOf)}
 }
 
 func (t *Throttle) now() seconds { return seconds(time.Since(t.start) / time.Second) }

@@ -27,7 +27,9 @@ func (s *Scheduler) deliveryDebt(id mailstore.AccountID) (usual, wait time.Durat
 // deliveries, which it returns. Booking first spaces out concurrent deliveries. If the wait
 // would be longer than patience, it books nothing and reports false after that time, which
 // slows down a client that retries at once. A nil Scheduler admits everything.
-func (s *Scheduler) AdmitDelivery(ctx context.Context, id mailstore.AccountID, patience time.Duration) (prepaid time.Duration, ok bool) {
+func (s *Scheduler) AdmitDelivery(
+	ctx context.Context, id mailstore.AccountID, patience time.Duration,
+) (prepaid time.Duration, ok bool) {
 	if s == nil {
 		return 0, true
 	}
@@ -37,20 +39,18 @@ func (s *Scheduler) AdmitDelivery(ctx context.Context, id mailstore.AccountID, p
 	}
 	c := s.Join(id)
 	defer c.Leave()
-	ok = wait <= patience
-	if ok {
-		prepaid = usual
-		c.chargeCost(prepaid)
+	if wait > patience {
+		c.delayCaller(ctx, patience)
+		return 0, false
 	}
-	c.delayCaller(ctx, min(wait, patience))
-	if ok {
-		// Only a run raises the usual cost again. Otherwise a client that never sends its
-		// message could keep the account in debt.
-		s.mu.Lock()
-		c.a.delivery -= c.a.delivery / 4
-		s.mu.Unlock()
-	}
-	return prepaid, ok
+	c.chargeCost(usual)
+	c.delayCaller(ctx, wait)
+	// Only a run raises the usual cost again. Otherwise a client that never sends its
+	// message could keep the account in debt.
+	s.mu.Lock()
+	c.a.delivery -= c.a.delivery / 4
+	s.mu.Unlock()
+	return usual, true
 }
 
 // ChargeDelivery books what a script's run cost beyond the prepaid amount: CPU time, and

@@ -162,7 +162,9 @@ func (c *Client) chargeCost(cost time.Duration) (delay time.Duration) {
 		}
 		// The longer the account has been heavy, the longer another's operation
 		// counts. One from before that time does not count.
-		if other := s.lastOther(a); now.Sub(other) < min(other.Sub(a.since), memory) {
+		otherActive := s.lastOther(a)
+		countsFor := min(otherActive.Sub(a.since), memory)
+		if now.Sub(otherActive) < countsFor {
 			delay = min(debt-burst, maxDelay)
 		}
 		debt = burst + delay

@@ -110,7 +110,8 @@ func (b *Budget) Take(ctx context.Context, s Sender, held, n int64, wait time.Du
 func (b *Budget) TakeSpare(s Sender, n int64) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.senders[s]+n > b.size/16 || b.classes[Stranger]+b.classes[Submitter]+b.classes[Any]+n > b.size/2 {
+	used := b.classes[Stranger] + b.classes[Submitter] + b.classes[Any]
+	if b.senders[s]+n > b.size/16 || used+n > b.size/2 {
 		return false
 	}
 	b.classes[s.Class] += n
@@ -152,7 +153,8 @@ func (b *Budget) countRefusal(short bool) {
 	}
 	b.mu.Unlock()
 	if warn {
-		b.log.Warn("not enough memory for incoming messages, some are deferred: block the senders or raise limits.memory_in_flight", "limit", b.size)
+		b.log.Warn("not enough memory for incoming messages, some are deferred: "+
+			"block the senders or raise limits.memory_in_flight", "limit", b.size)
 	}
 }
 

@@ -30,7 +30,7 @@ type Listener struct {
 // Config identifies the trusted proxies.
 type Config struct {
 	From    []netip.Prefix // the proxies
-	Timeout time.Duration  // for a header to come; 0 for 5 s
+	Timeout time.Duration  // how long a header may take. Default: 5 s.
 	Logger  *slog.Logger   // nil for none
 }
 
@@ -164,7 +164,8 @@ func (l *Listener) prepareConn(c net.Conn) {
 	delete(l.reading, c)
 	l.mu.Unlock()
 	if err != nil {
-		l.cfg.Logger.Info("proxyproto: connection of a proxy without a header is refused", "proxy", c.RemoteAddr().String(), "err", err)
+		l.cfg.Logger.Info("proxyproto: connection of a proxy without a header is refused",
+			"proxy", c.RemoteAddr().String(), "err", err)
 		l.dropConn(c)
 		return
 	}

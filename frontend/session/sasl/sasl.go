@@ -212,16 +212,19 @@ func stepPlain(ctx context.Context, e *Exchange, msg []byte) ([]byte, step, erro
 	if msg == nil {
 		return []byte{}, stepPlain, nil
 	}
-	f := bytes.Split(msg, []byte{0})
-	if len(f) != 3 || len(f[1]) == 0 || len(f[2]) == 0 {
+	fields := bytes.Split(msg, []byte{0})
+	if len(fields) != 3 {
 		return nil, nil, ErrMalformed
 	}
-	// Acting as another user is not supported, so authzid must be empty or equal
-	// authcid.
-	if len(f[0]) != 0 && !bytes.Equal(f[0], f[1]) {
+	actAs, user, password := fields[0], fields[1], fields[2]
+	if len(user) == 0 || len(password) == 0 {
+		return nil, nil, ErrMalformed
+	}
+	// Acting as another user is not supported.
+	if len(actAs) != 0 && !bytes.Equal(actAs, user) {
 		return nil, nil, ErrCredentials
 	}
-	return nil, nil, e.checkPassword(ctx, f[1], f[2])
+	return nil, nil, e.checkPassword(ctx, user, password)
 }
 
 func (e *Exchange) checkPassword(ctx context.Context, user, password []byte) (err error) {

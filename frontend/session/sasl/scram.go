@@ -15,74 +15,92 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// startSCRAM runs SCRAM-SHA-256 (RFC 7677), with its own last message as a
-// challenge that the client answers by an empty one, because neither SMTP nor
-// IMAP carries additional data with success (RFC 4422 section 3).
+// scramExchange is the state of one SCRAM-SHA-256 exchange (RFC 7677).
+type scramExchange struct {
+	auth   Authenticator
+	server *passwd.ScramServer
+
+	// findVerifier sets these fields.
+	id        Identity
+	lock      Lock
+	suspended error
+}
+
+// startSCRAM returns the first step of a SCRAM exchange.
 func (o *Options) startSCRAM(plus bool) step {
-	var id Identity
-	var lock Lock
-	var suspended error
-	server := passwd.NewScramServer(passwd.ScramConfig{
-		Lookup: func(ctx context.Context, user string) (v *passwd.Verifier, err error) {
-			v, lock, id, err = o.Auth.Scram(ctx, user)
-			if errors.Is(err, ErrCredentials) {
-				return nil, passwd.ErrUnknownUser
-			}
-			if v != nil && errors.Is(err, mailstore.ErrSuspended) {
-				// Reveal the suspension only to a client that knows the password.
-				suspended, err = err, nil
-			}
-			return v, err
-		},
-		Canonical:   func(user string) string { return cmp.Or(id.Address, strings.ToLower(user)) },
+	s := &scramExchange{auth: o.Auth}
+	s.server = passwd.NewScramServer(passwd.ScramConfig{
+		Lookup:      s.findVerifier,
+		Canonical:   func(user string) string { return cmp.Or(s.id.Address, strings.ToLower(user)) },
 		FakeSecret:  o.FakeSecret,
 		Plus:        plus,
 		PlusOffered: o.Binding != nil && (plus || o.Auth.OffersScram()),
 		Binding:     o.Binding,
 	})
-	last := func(_ context.Context, e *Exchange, msg []byte) ([]byte, step, error) {
-		if len(msg) != 0 {
-			return nil, nil, ErrMalformed
-		}
-		e.id = id
-		return nil, nil, nil
+	return s.handleMessage
+}
+
+// findVerifier implements passwd.ScramConfig.Lookup.
+func (s *scramExchange) findVerifier(ctx context.Context, user string) (v *passwd.Verifier, err error) {
+	v, s.lock, s.id, err = s.auth.Scram(ctx, user)
+	if errors.Is(err, ErrCredentials) {
+		return nil, passwd.ErrUnknownUser
 	}
-	var next step
-	next = func(ctx context.Context, e *Exchange, msg []byte) ([]byte, step, error) {
-		if msg == nil {
-			return []byte{}, next, nil
-		}
-		out, done, err := server.Next(ctx, msg)
-		e.user, e.next = server.Name(), noSecret
-		switch {
-		case errors.Is(err, passwd.ErrProtocol):
-			return nil, nil, fmt.Errorf("%w: %w", ErrMalformed, err)
-		case errors.Is(err, passwd.ErrBadCredentials), errors.Is(err, passwd.ErrBinding):
-			return nil, nil, fmt.Errorf("%w: %w", ErrCredentials, err)
-		case err != nil:
+	if v != nil && errors.Is(err, mailstore.ErrSuspended) {
+		// Reveal the suspension only to a client that knows the password.
+		s.suspended = err
+		return v, nil
+	}
+	return v, err
+}
+
+// handleMessage is the step for the client's first and final messages.
+func (s *scramExchange) handleMessage(ctx context.Context, e *Exchange, msg []byte) ([]byte, step, error) {
+	if msg == nil {
+		return []byte{}, s.handleMessage, nil
+	}
+	out, done, err := s.server.Next(ctx, msg)
+	e.user = s.server.Name()
+	e.next = noSecret
+	switch {
+	case errors.Is(err, passwd.ErrProtocol):
+		return nil, nil, fmt.Errorf("%w: %w", ErrMalformed, err)
+	case errors.Is(err, passwd.ErrBadCredentials), errors.Is(err, passwd.ErrBinding):
+		return nil, nil, fmt.Errorf("%w: %w", ErrCredentials, err)
+	case err != nil:
+		return nil, nil, err
+	case !done:
+		e.next = scramProof
+		return out, s.handleMessage, nil
+	}
+
+	// Acting as another user is not supported (RFC 5802 section 5.1, "a=").
+	if actAs := s.server.AuthzID(); actAs != "" && actAs != s.server.Name() {
+		return nil, nil, ErrCredentials
+	}
+	if s.suspended != nil {
+		return nil, nil, s.suspended
+	}
+	if s.lock != nil {
+		client := s.server.ClientKey()
+		s.id.Key, err = s.lock.Open(&client)
+		clear(client[:])
+		if err != nil {
 			return nil, nil, err
-		case !done:
-			e.next = scramProof
-			return out, next, nil
 		}
-		// Acting as another user is not supported (RFC 5802 section 5.1, "a=").
-		if a := server.AuthzID(); a != "" && a != server.Name() {
-			return nil, nil, ErrCredentials
-		}
-		if suspended != nil {
-			return nil, nil, suspended
-		}
-		if lock != nil {
-			client := server.ClientKey()
-			id.Key, err = lock.Open(&client)
-			clear(client[:])
-			if err != nil {
-				return nil, nil, err
-			}
-		}
-		return out, last, nil
 	}
-	return next
+	return out, s.finishExchange, nil
+}
+
+// finishExchange takes the client's empty answer to the server's final message. That message is
+// sent as a challenge, because neither SMTP nor IMAP carries additional data with success
+// (RFC 4422 section 3).
+func (s *scramExchange) finishExchange(_ context.Context, e *Exchange, msg []byte) ([]byte, step, error) {
+	if len(msg) != 0 {
+		return nil, nil, ErrMalformed
+	}
+	e.id = s.id
+	return nil, nil, nil
 }
 
 // TLSBinding returns the channel bindings of a TLS connection: tls-exporter
