@@ -72,7 +72,8 @@ func listSuspects(from []byte) (domains []string, all bool) {
 // findValidSuffix returns the longest valid domain that a name equals or lies below, or "".
 // A reader sees that domain even if a label in front of it is invalid.
 func findValidSuffix(name string) string {
-	labels, domain := strings.Split(name, "."), ""
+	labels := strings.Split(name, ".")
+	domain := ""
 	// The tree walk reads no more than eight labels (RFC 9989 section 4.10).
 	for i := len(labels) - 1; i >= max(0, len(labels)-8); i-- {
 		if d := cleanDomain(strings.Join(labels[i:], ".")); d != "" {
@@ -101,8 +102,10 @@ func judgeMalformed(ctx context.Context, resolver *dns.Resolver, from []byte) (d
 		verdict = DMARC{Status: Fail, Disposition: Quarantine}
 	}
 	for i := range results {
-		switch r := results[i].DMARC; {
-		case r.Disposition == Reject, r.Disposition == Quarantine && verdict.Disposition != Reject:
+		r := results[i].DMARC
+		isStrictest := r.Disposition == Reject || (r.Disposition == Quarantine && verdict.Disposition != Reject)
+		switch {
+		case isStrictest:
 			domain = domains[i]
 			verdict = DMARC{Status: Fail, Disposition: r.Disposition}
 		case r.Status == TempError && verdict.Status != Fail:

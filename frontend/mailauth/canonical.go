@@ -30,7 +30,8 @@ type signedMessage struct {
 
 // splitMessage splits a message. received is Envelope.ReceivedBody.
 func splitMessage(raw, received []byte) *signedMessage {
-	m, end := &signedMessage{}, 0
+	m := &signedMessage{}
+	end := 0 // of the header fields
 	for f := range message.Fields(raw) {
 		if len(m.signatures) < maxSignatures && bytes.EqualFold(f.Name, []byte("dkim-signature")) {
 			m.signatures = append(m.signatures, len(m.fields))

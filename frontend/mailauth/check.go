@@ -97,8 +97,9 @@ func (c *Checker) CheckUnconfirmed(ctx context.Context, e Envelope, raw []byte) 
 	return r
 }
 
-const unconfirmedWarning = "mail from loopback is trusted by default, but some of it fails DMARC; if a proxy hides the senders, " +
-	"set proxy.from and inbound.trusted = [], or list the address in inbound.trusted if it is your own relay (altmail config set)"
+const unconfirmedWarning = "mail from loopback is trusted by default, but some of it fails DMARC; " +
+	"if a proxy hides the senders, set proxy.from and inbound.trusted = [], " +
+	"or list the address in inbound.trusted if it is your own relay (altmail config set)"
 
 // recordOverload warns for two minutes that a client's mail was deferred.
 func (c *Checker) recordOverload(client netip.Addr) {
@@ -107,8 +108,8 @@ func (c *Checker) recordOverload(client netip.Addr) {
 	if time.Now().Before(c.overloadUntil) {
 		return
 	}
-	c.overload = fmt.Sprintf("a network (such as %s) has reached its limit of unanswered DNS queries, and its mail is deferred; "+
-		"check the resolver, or block that network in the firewall", admission.FindSite(client))
+	c.overload = fmt.Sprintf("a network (such as %s) has reached its limit of unanswered DNS queries, "+
+		"and its mail is deferred; check the resolver, or block that network in the firewall", admission.FindSite(client))
 	c.overloadUntil = time.Now().Add(2 * time.Minute)
 	if c.cfg.Log != nil {
 		c.cfg.Log.Warn(c.overload)
@@ -155,7 +156,8 @@ func (c *Checker) runChecks(ctx context.Context, e Envelope, raw []byte) Result 
 		return r
 	}
 	subject := message.Lookup(raw, "Subject")
-	r.report = bytes.Contains(bytes.ToLower(subject[:min(len(subject), 32)]), []byte("report domain:"))
+	subjectStart := bytes.ToLower(subject[:min(len(subject), 32)])
+	r.report = bytes.Contains(subjectStart, []byte("report domain:"))
 	m := splitMessage(raw, e.ReceivedBody)
 	local, domain := splitSender(e)
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)

@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"encoding/asn1"
 	"encoding/base64"
+	"math"
 	"math/bits"
 	"slices"
 	"strconv"
@@ -91,10 +92,13 @@ func parseTags(list string) (tags map[string]string, repeated bool) {
 	tags = map[string]string{}
 	for part := range strings.SplitSeq(list, ";") {
 		name, value, ok := strings.Cut(part, "=")
+		if !ok {
+			continue
+		}
 		name = strings.TrimSpace(name)
-		if _, seen := tags[name]; ok && seen {
+		if _, seen := tags[name]; seen {
 			repeated = true
-		} else if ok {
+		} else {
 			tags[name] = strings.Join(strings.Fields(value), "")
 		}
 	}
@@ -118,13 +122,15 @@ func (s *Signature) setNames(tag map[string]string) {
 
 // verifySignature checks the signature in field i (RFC 6376 section 6.1) and writes its key to s.
 // tag and repeated come from parseSignature.
-func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, tag map[string]string, repeated bool, s *Signature) (_ Status, reason string) {
+func (c *Checker) verifySignature(
+	ctx context.Context, m *signedMessage, i int, tag map[string]string, repeated bool, s *Signature,
+) (_ Status, reason string) {
 	names := splitList(tag["h"])
 	signature := decodeBase64(tag["b"])
 	keyType, hash, _ := strings.Cut(strings.ToLower(tag["a"]), "-")
-	_, _, known := parseCanonicalization(tag["c"])
+	_, _, knownForm := parseCanonicalization(tag["c"])
 	_, partial := tag["l"]
-	expires, err := strconv.ParseInt(tag["x"], 10, 64)
+	expires, validExpiry := parseExpiry(tag["x"])
 	switch {
 	case s.Domain == "" || s.Selector == "" || s.Identity == "":
 		return PermError, "malformed signature"
@@ -134,10 +140,13 @@ func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, 
 		return Ignored, "weak algorithm"
 	case len(names) > maxSigned:
 		return Ignored, "too many signed fields"
-	case repeated, tag["v"] != "1", hash != "sha256", !known, len(signature) == 0, tag["bh"] == "", tag["x"] != "" && err != nil,
-		!slices.Contains(names, "from"), !isWithin(s.Identity, s.Domain):
+	case tag["v"] != "1" || hash != "sha256" || !knownForm:
 		return PermError, "malformed signature"
-	case tag["x"] != "" && expires < time.Now().Add(-clockDrift).Unix():
+	case repeated || len(signature) == 0 || tag["bh"] == "" || !validExpiry:
+		return PermError, "malformed signature"
+	case !slices.Contains(names, "from") || !isWithin(s.Identity, s.Domain):
+		return PermError, "malformed signature"
+	case expires < time.Now().Add(-clockDrift).Unix():
 		return PermError, "expired signature"
 	}
 
@@ -145,23 +154,14 @@ func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, 
 	if lookupFailed(err) {
 		return TempError, "key unavailable"
 	}
-	// Wildcards and careless rotations put other records beside the key.
-	var keys []crypto.PublicKey
-	testing := false
-	for _, record := range records[:min(len(records), maxRecords)] {
-		key, isTest := parseKey(record, keyType, s.Identity != s.Domain)
-		if key != nil && isTest {
-			testing = true
-		} else if key != nil && len(keys) < maxKeys {
-			keys = append(keys, key)
-		}
-	}
-	if keys == nil && testing { // RFC 6376 section 3.6.1
+	keys, hasTestKey := selectKeys(records, keyType, s.Identity != s.Domain)
+	if keys == nil && hasTestKey { // RFC 6376 section 3.6.1
 		return Ignored, "key in test mode"
 	}
 	if keys == nil {
 		return PermError, "no usable key"
 	}
+
 	if !m.matchesBody(tag) {
 		return Fail, "body changed"
 	}
@@ -183,6 +183,32 @@ func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, 
 	return Fail, "header changed or wrong key"
 }
 
+// parseExpiry returns the Unix time in an x tag. Without the tag a signature never expires.
+func parseExpiry(value string) (expires int64, ok bool) {
+	if value == "" {
+		return math.MaxInt64, true
+	}
+	expires, err := strconv.ParseInt(value, 10, 64)
+	return expires, err == nil
+}
+
+// selectKeys returns the usable keys among the records of a selector, and whether it left out one
+// in test mode. Wildcards and careless rotations put other records beside the key.
+func selectKeys(records []string, keyType string, subdomain bool) (keys []crypto.PublicKey, hasTestKey bool) {
+	for _, record := range records[:min(len(records), maxRecords)] {
+		key, isTest := parseKey(record, keyType, subdomain)
+		if key == nil {
+			continue
+		}
+		if isTest {
+			hasTestKey = true
+		} else if len(keys) < maxKeys {
+			keys = append(keys, key)
+		}
+	}
+	return keys, hasTestKey
+}
+
 // estimateCost returns the work of one verification, in multiplications of 1,024 bits. RSA needs
 // one for each bit of the exponent, one more for each bit that is set, and some to prepare the key.
 func estimateCost(key crypto.PublicKey) int {
@@ -199,7 +225,8 @@ func estimateCost(key crypto.PublicKey) int {
 // need not be host names: they often have underscores.
 func cleanSelector(name string) string {
 	name = strings.ToLower(name)
-	if len(name) <= 253 && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789._-") == "" && !strings.Contains("."+name+".", "..") {
+	isPlain := len(name) <= 253 && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789._-") == ""
+	if isPlain && !strings.Contains("."+name+".", "..") { // no label may be empty
 		return name
 	}
 	return cleanDomain(name)

@@ -71,6 +71,7 @@ func walkDNSTree(ctx context.Context, resolver *dns.Resolver, domain string) (or
 	defer cancel()
 	var lookups []func() (*Record, error)
 	labels := countLabels(domain)
+	// The walk starts at the domain itself, and skips parents of more than maxLabels.
 	for n := labels; n > 0; n = min(n-1, maxLabels) {
 		lookup := sync.OnceValues(func() (*Record, error) { return recordOf(ctx, resolver, lastLabels(domain, n)) })
 		if labels > maxSerialLabels {
@@ -87,7 +88,8 @@ func walkDNSTree(ctx context.Context, resolver *dns.Resolver, domain string) (or
 		if r == nil {
 			continue
 		}
-		org, records = r.Domain, append(records, r)
+		org = r.Domain
+		records = append(records, r)
 		if r.psd == "y" {
 			org = lastLabels(domain, countLabels(r.Domain)+1)
 		}
@@ -145,10 +147,11 @@ func (d *discovery) compareOrganisation(ctx context.Context, resolver *dns.Resol
 	case d.org == "" || !isWithin(domain, d.org) || d.isSetApart(ctx, resolver, domain):
 		return Fail // without a query to the domain, so a forger's name server has no influence
 	}
-	switch org, _, err := walkDNSTree(ctx, resolver, domain); {
-	case err != nil:
+	org, _, err := walkDNSTree(ctx, resolver, domain)
+	if err != nil {
 		return TempError
-	case org != d.org:
+	}
+	if org != d.org {
 		return Fail
 	}
 	return Pass
@@ -276,24 +279,10 @@ func Destinations(ctx context.Context, resolver *dns.Resolver, domain string) (r
 		return record, nil, err
 	}
 	d := discoverPolicy(ctx, resolver, domain)
-	hostOf := func(address string) string { return address[strings.IndexByte(address, '@')+1:] }
 	for _, address := range record.ReportTo {
-		host := hostOf(address)
-		addresses := []string{address}
-		if same := d.compareOrganisation(ctx, resolver, host); same != Pass {
-			consent, lookupErr := recordsAt(ctx, resolver, domain+"._report._dmarc."+host)
-			if len(consent) == 0 {
-				err = errors.Join(err, lookupErr)
-				if same == TempError {
-					err = errors.Join(err, errors.New("DNS lookup of an organisational domain failed"))
-				}
-				continue
-			}
-			if len(consent[0].ReportTo) > 0 {
-				addresses = consent[0].ReportTo
-			}
-		}
-		if slices.ContainsFunc(addresses, func(a string) bool { return hostOf(a) != host }) {
+		addresses, lookupErr := d.confirmDestination(ctx, resolver, address)
+		if lookupErr != nil {
+			err = errors.Join(err, lookupErr) // the other addresses may still get reports
 			continue
 		}
 		for _, a := range addresses {
@@ -303,4 +292,31 @@ func Destinations(ctx context.Context, resolver *dns.Resolver, domain string) (r
 		}
 	}
 	return record, to, err
+}
+
+// confirmDestination returns the addresses that get the reports which the domain directs to one
+// address. It returns none if the address's host has not consented.
+func (d *discovery) confirmDestination(ctx context.Context, resolver *dns.Resolver, address string) ([]string, error) {
+	hostOf := func(address string) string { return address[strings.IndexByte(address, '@')+1:] }
+	host := hostOf(address)
+	sameOrganisation := d.compareOrganisation(ctx, resolver, host)
+	if sameOrganisation == Pass {
+		return []string{address}, nil
+	}
+
+	consent, err := recordsAt(ctx, resolver, d.domain+"._report._dmarc."+host)
+	if len(consent) == 0 {
+		if sameOrganisation == TempError {
+			return nil, errors.Join(err, errors.New("DNS lookup of an organisational domain failed"))
+		}
+		return nil, err
+	}
+	replacements := consent[0].ReportTo
+	if len(replacements) == 0 {
+		return []string{address}, nil
+	}
+	if slices.ContainsFunc(replacements, func(a string) bool { return hostOf(a) != host }) {
+		return nil, nil
+	}
+	return replacements, nil
 }

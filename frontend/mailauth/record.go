@@ -43,7 +43,9 @@ func parseRecord(txt string) *Record {
 	}
 	word := func(name string) string { return strings.ToLower(tag[name]) }
 	r := &Record{
-		StrictDKIM: word("adkim") == "s", StrictSPF: word("aspf") == "s", psd: word("psd"),
+		StrictDKIM: word("adkim") == "s",
+		StrictSPF:  word("aspf") == "s",
+		psd:        word("psd"),
 		// RFC 9989 has no pct, but many domains in a trial still publish only pct=0.
 		Testing:  word("t") == "y" || tag["pct"] == "0",
 		ReportTo: parseAddresses(tag["rua"]),
@@ -72,9 +74,12 @@ func parseAddresses(list string) (to []string) {
 			rest = rest[:i] // the size limit of RFC 7489, or header fields
 		}
 		address, err := url.PathUnescape(rest)
+		if err != nil {
+			continue
+		}
 		local, domain, _ := strings.Cut(address, "@")
 		domain = cleanDomain(domain)
-		if err != nil || domain == "" || !strings.EqualFold(scheme, "mailto") || !localPart.MatchString(local) {
+		if domain == "" || !strings.EqualFold(scheme, "mailto") || !localPart.MatchString(local) {
 			continue
 		}
 		address = local + "@" + domain

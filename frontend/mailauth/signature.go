@@ -25,7 +25,8 @@ type SigningKey struct {
 // relaxed form (RFC 6376 section 5, RFC 8463). The message needs CRLF line ends and an empty
 // line after its header.
 func Sign(raw []byte, domain string, names []string, keys []SigningKey) (fields []byte, err error) {
-	m, end := &signedMessage{}, 0
+	m := &signedMessage{}
+	end := 0 // of the header fields
 	for f := range message.Fields(raw) {
 		m.fields = append(m.fields, f.Raw)
 		end += len(f.Raw)

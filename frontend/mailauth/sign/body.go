@@ -34,11 +34,12 @@ func (s *shortener) shortenPart(p *message.Part, whole bool) {
 	if hasNoChildren && hasLongLine(old) {
 		body, encoding = encodeBody(p, old)
 	}
-	at, version := p.Header.Off, false
+	at := p.Header.Off
+	hasVersion := false
 	for f := range message.Fields(p.Header.Of(s.raw)) {
 		r := message.Range{Off: at, Len: len(f.Raw)}
 		at = r.End()
-		version = version || equalsASCII(f.Name, "mime-version")
+		hasVersion = hasVersion || equalsASCII(f.Name, "mime-version")
 		if encoding != "" && equalsASCII(f.Name, "content-transfer-encoding") {
 			s.replace(r, nil)
 		} else if hasLongLine(f.Raw) {
@@ -50,7 +51,7 @@ func (s *shortener) shortenPart(p *message.Part, whole bool) {
 			return // the header is too large to edit, so the long line stays
 		}
 		add := "Content-Transfer-Encoding: " + encoding + "\r\n"
-		if whole && !version {
+		if whole && !hasVersion {
 			add = "MIME-Version: 1.0\r\n" + add
 		}
 		s.replace(message.Range{Off: at}, []byte(add))
@@ -92,6 +93,11 @@ func encodeBody(p *message.Part, body []byte) (out []byte, encoding string) {
 	case !equalsASCII(p.Type, "text"):
 		return appendBroken(nil, base64.StdEncoding.AppendEncode(nil, body)), "base64"
 	}
+	return encodeQuotedPrintable(body), "quoted-printable"
+}
+
+// encodeQuotedPrintable encodes text and keeps its line ends (RFC 2045 section 6.7).
+func encodeQuotedPrintable(body []byte) (out []byte) {
 	var quoted []byte
 	for line := range bytes.Lines(body) {
 		text, ended := bytes.CutSuffix(line, crlf)
@@ -111,7 +117,7 @@ func encodeBody(p *message.Part, body []byte) (out []byte, encoding string) {
 			out = append(out, crlf...)
 		}
 	}
-	return out, "quoted-printable"
+	return out
 }
 
 // appendBroken appends base64 text in lines.
@@ -135,7 +141,8 @@ func appendSoftBroken(dst, line []byte) []byte {
 		if len(line) <= available {
 			return append(dst, line...)
 		}
-		n := available - 1
+		n := available - 1 // the soft line break needs one byte
+		// An escape such as "=3D" must not be split.
 		if i := bytes.IndexByte(line[n-2:n], '='); i >= 0 {
 			n += i - 2
 		}

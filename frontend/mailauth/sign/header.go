@@ -41,7 +41,8 @@ func syntaxOf(name []byte) syntax {
 		return parameters
 	case "content-description":
 		return unstructured
-	case "date", "message-id", "received", "return-path", "delivered-to", "mime-version", "dkim-signature", "tls-required":
+	case "date", "message-id", "received", "return-path", "delivered-to",
+		"mime-version", "dkim-signature", "tls-required":
 		return opaque
 	}
 	for _, prefix := range []string{"content-", "list-", "arc-", "autocrypt"} {
@@ -114,15 +115,23 @@ func encodeField(name, value []byte, text headerText) []byte {
 			v = encodeDomains(v, text)
 		}
 	case parameters:
-		// RFC 2231 section 4.
-		kind, params, err := mime.ParseMediaType(string(v))
-		if err == nil && utf8.Valid(v) && isASCII([]byte(params["boundary"])) {
-			if s := mime.FormatMediaType(kind, params); s != "" {
-				v = []byte(s)
-			}
-		}
+		v = encodeParameters(v)
 	}
 	return fmt.Appendf(nil, "%s: %s\r\n", name, v)
+}
+
+// encodeParameters encodes the 8-bit parameters of a MIME field (RFC 2231 section 4). It returns
+// the value unchanged if that is malformed or has an 8-bit boundary.
+func encodeParameters(v []byte) []byte {
+	kind, params, err := mime.ParseMediaType(string(v))
+	if err != nil || !utf8.Valid(v) || !isASCII([]byte(params["boundary"])) {
+		return v
+	}
+	encoded := mime.FormatMediaType(kind, params)
+	if encoded == "" {
+		return v
+	}
+	return []byte(encoded)
 }
 
 var (
@@ -141,7 +150,7 @@ func encodeDomains(v []byte, text headerText) (out []byte) {
 		}
 		v = v[len(t):]
 		if t[0] == '(' && !isASCII(t) && message.Enclosed(t) > 0 {
-			t = append(appendWords([]byte("("), text(unquote(t))), ')')
+			t = encodeComment(t, text)
 		}
 		out = append(out, t...)
 		if t[0] == '@' || bytes.HasSuffix(out, []byte("://")) {
@@ -171,7 +180,9 @@ func appendWords(dst, text []byte) []byte {
 		for n < len(text) && n > most-utf8.UTFMax && !utf8.RuneStart(text[n]) {
 			n--
 		}
-		dst = append(base64.StdEncoding.AppendEncode(append(dst, "=?utf-8?b?"...), text[:n]), "?="...)
+		dst = append(dst, "=?utf-8?b?"...)
+		dst = base64.StdEncoding.AppendEncode(dst, text[:n])
+		dst = append(dst, "?="...)
 		text = text[n:]
 		if len(text) > 0 {
 			dst = append(dst, ' ')
@@ -187,12 +198,13 @@ func tokenLength(v []byte) int {
 	if kind < 0 {
 		return 1
 	}
+	closer := `")>`[kind]
 	depth := 1
 	for i := 1; i < len(v); i++ {
 		switch c := v[i]; {
 		case c == '\\':
 			i++
-		case c == `")>`[kind]:
+		case c == closer:
 			depth--
 			if depth == 0 {
 				return i + 1
@@ -202,6 +214,12 @@ func tokenLength(v []byte) int {
 		}
 	}
 	return len(v)
+}
+
+// encodeComment returns a comment with its content as encoded words.
+func encodeComment(comment []byte, text headerText) []byte {
+	out := appendWords([]byte("("), text(unquote(comment)))
+	return append(out, ')')
 }
 
 // unquote returns the content of a quoted string or comment.
@@ -226,7 +244,8 @@ func encodeNames(v []byte, text headerText) (out []byte) {
 		v = v[len(t):]
 		switch t[0] {
 		case '<', ':', ',', ';':
-			if (t[0] == '<' || t[0] == ':') && !isASCII(run) {
+			endsName := t[0] == '<' || t[0] == ':'
+			if endsName && !isASCII(run) {
 				if len(out) > 0 {
 					out = append(out, ' ')
 				}
@@ -235,15 +254,17 @@ func encodeNames(v []byte, text headerText) (out []byte) {
 			out = append(append(out, run...), t...)
 			run, phrase = nil, nil
 		case '"':
-			run, phrase = append(run, t...), append(phrase, unquote(t)...)
+			run = append(run, t...)
+			phrase = append(phrase, unquote(t)...)
 		case '(':
 			phrase = append(phrase, t...)
 			if !isASCII(t) {
-				t = append(appendWords([]byte("("), text(unquote(t))), ')')
+				t = encodeComment(t, text)
 			}
 			run = append(run, t...)
 		default:
-			run, phrase = append(run, t...), append(phrase, t...)
+			run = append(run, t...)
+			phrase = append(phrase, t...)
 		}
 	}
 	return append(out, run...)
@@ -252,29 +273,56 @@ func encodeNames(v []byte, text headerText) (out []byte) {
 // foldField breaks the lines of a field that are longer than limit before white space (RFC 5322
 // section 2.2.3). No new line consists of white space only.
 func foldField(field []byte, limit int) (out []byte) {
-	const space = " \t"
 	// A fold directly after the colon adds a space to the value for some readers.
 	keep := bytes.IndexByte(field, ':') + 2
 	for line := range bytes.Lines(field) {
-		end := len(bytes.TrimRight(line, " \t\r\n"))
-		for long := len(bytes.TrimSuffix(line, crlf)) > limit; long && end > foldAt; {
-			first := max(keep, end-len(bytes.TrimLeft(line[:end], space)))
-			if first >= end {
-				break
-			}
-			i := bytes.LastIndexAny(line[first:max(first, foldAt+1)], space)
-			if i < 0 {
-				i = bytes.IndexAny(line[first:end], space)
-				if i < 0 {
-					break
-				}
-			}
-			out = append(append(out, line[:first+i]...), crlf...)
-			line, end, keep = line[first+i:], end-first-i, 0
+		if len(bytes.TrimSuffix(line, crlf)) > limit {
+			out = appendFolded(out, line, keep)
+		} else {
+			out = append(out, line...)
 		}
-		out, keep = append(out, line...), 0
+		keep = 0
 	}
 	return out
+}
+
+// appendFolded appends a line in pieces of about foldAt bytes. It does not fold within the first
+// keep bytes.
+func appendFolded(dst, line []byte, keep int) []byte {
+	textEnd := len(bytes.TrimRight(line, " \t\r\n"))
+	for textEnd > foldAt {
+		at := findFold(line[:textEnd], keep)
+		if at < 0 {
+			break
+		}
+		dst = append(dst, line[:at]...)
+		dst = append(dst, crlf...)
+		line = line[at:]
+		textEnd -= at
+		keep = 0
+	}
+	return append(dst, line...)
+}
+
+// findFold returns where to fold a text of more than foldAt bytes: at the last white space up to
+// foldAt, or else at the first one after it. It skips the indentation and the first keep bytes,
+// and returns -1 if there is no such place.
+func findFold(text []byte, keep int) int {
+	const space = " \t"
+	indent := len(text) - len(bytes.TrimLeft(text, space))
+	first := max(keep, indent)
+	if first >= len(text) {
+		return -1
+	}
+	if first <= foldAt {
+		if i := bytes.LastIndexAny(text[first:foldAt+1], space); i >= 0 {
+			return first + i
+		}
+	}
+	if i := bytes.IndexAny(text[first:], space); i >= 0 {
+		return first + i
+	}
+	return -1
 }
 
 // allowsSpaceAfter reports whether the grammar ignores white space after a token that begins with c.

@@ -8,6 +8,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -57,21 +58,29 @@ type Key struct {
 // NewPair generates keys, which takes a few tenths of a second. The selectors have a random
 // part, so no name is reused after a restore.
 func NewPair(now time.Time) (*Pair, error) {
-	r, err := rsa.GenerateKey(rand.Reader, 2048)
+	rsaKey, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		return nil, err
 	}
-	public, e, err := ed25519.GenerateKey(rand.Reader)
+	public, edKey, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, err
 	}
 	name := now.UTC().Format("20060102") + strings.ToLower(rand.Text()[:4])
 	p := &Pair{RSA: Key{Selector: name + "-rsa"}, Ed25519: Key{Selector: name + "-ed", Public: public}}
-	var errs [3]error
-	p.RSA.Public, errs[0] = x509.MarshalPKIXPublicKey(&r.PublicKey)
-	p.RSA.Private, errs[1] = x509.MarshalPKCS8PrivateKey(r)
-	p.Ed25519.Private, errs[2] = x509.MarshalPKCS8PrivateKey(e)
-	return p, errors.Join(errs[:]...)
+	p.RSA.Public, err = x509.MarshalPKIXPublicKey(&rsaKey.PublicKey)
+	if err != nil {
+		return nil, fmt.Errorf("encode the public RSA key: %w", err)
+	}
+	p.RSA.Private, err = x509.MarshalPKCS8PrivateKey(rsaKey)
+	if err != nil {
+		return nil, fmt.Errorf("encode the private RSA key: %w", err)
+	}
+	p.Ed25519.Private, err = x509.MarshalPKCS8PrivateKey(edKey)
+	if err != nil {
+		return nil, fmt.Errorf("encode the private Ed25519 key: %w", err)
+	}
+	return p, nil
 }
 
 // ParseKeySet decodes the result of Encode. No bytes are an empty set.
@@ -120,7 +129,10 @@ type Record struct {
 // Records returns the pair's two records.
 func (p *Pair) Records(domain string) []Record {
 	record := func(k Key, kind string) Record {
-		return Record{k.Selector + "._domainkey." + domain, "v=DKIM1; k=" + kind + "; p=" + base64.StdEncoding.EncodeToString(k.Public)}
+		return Record{
+			Name:  k.Selector + "._domainkey." + domain,
+			Value: "v=DKIM1; k=" + kind + "; p=" + base64.StdEncoding.EncodeToString(k.Public),
+		}
 	}
 	return []Record{record(p.RSA, "rsa"), record(p.Ed25519, "ed25519")}
 }

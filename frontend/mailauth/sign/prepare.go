@@ -85,7 +85,8 @@ func firstDomain(value []byte) string {
 // to about three times as large.
 func Prepare(raw []byte, o Options) ([]byte, Facts, error) {
 	// Repairing a line end could create a From field that the caller has not checked.
-	if n := bytes.Count(raw, crlf); n != bytes.Count(raw, crlf[:1]) || n != bytes.Count(raw, crlf[1:]) {
+	lines := bytes.Count(raw, crlf)
+	if bytes.Count(raw, []byte("\r")) != lines || bytes.Count(raw, []byte("\n")) != lines {
 		return nil, Facts{}, ErrLineEnd
 	}
 	if len(raw) > 0 && !bytes.HasSuffix(raw, crlf) {
@@ -133,20 +134,21 @@ func findSignedNames(raw []byte) map[string]bool {
 func prepareHeader(raw []byte, o Options, keep map[string]bool) ([]byte, error) {
 	e := editor{raw: raw}
 	text := newHeaderText(raw)
-	var date, id, from bool
+	var hasDate, hasID, hasFrom bool
 	at := 0
 	for f := range message.Fields(raw) {
 		r := message.Range{Off: at, Len: len(f.Raw)}
 		at = r.End()
 		field := repairFieldName(f)
 		name, value, _ := bytes.Cut(field, []byte(":"))
-		switch lower := strings.ToLower(string(name)); lower {
+		lower := strings.ToLower(string(name))
+		switch lower {
 		case "bcc", "resent-bcc", "return-path", "authentication-results", "received-spf":
 			field = nil
 		default:
-			date = date || lower == "date"
-			id = id || lower == "message-id"
-			from = from || lower == "from"
+			hasDate = hasDate || lower == "date"
+			hasID = hasID || lower == "message-id"
+			hasFrom = hasFrom || lower == "from"
 			if !isASCII(value) && !keep[lower] {
 				field = foldField(encodeField(name, value, text), foldAt)
 			}
@@ -155,15 +157,16 @@ func prepareHeader(raw []byte, o Options, keep map[string]bool) ([]byte, error) 
 			e.replace(r, field)
 		}
 	}
+
 	var add []byte
-	if !from && o.From != "" {
+	if !hasFrom && o.From != "" {
 		add = fmt.Appendf(add, "From: <%s>\r\n", o.From)
 	}
 	// RFC 6409 sections 8.2 and 8.3.
-	if !date {
+	if !hasDate {
 		add = fmt.Appendf(add, "Date: %s\r\n", o.Now.Format(time.RFC1123Z))
 	}
-	if !id {
+	if !hasID {
 		add = fmt.Appendf(add, "Message-ID: <%s@%s>\r\n", strings.ToLower(rand.Text()), o.Domain)
 	}
 	switch {

@@ -90,7 +90,8 @@ func (k *Keys) Sign(domain string, raw []byte) ([]byte, error) {
 // repairFieldNames returns a message in which the signer finds the same fields as package
 // message. A malformed line, which no check has read, is then never signed as a field (P11).
 func repairFieldNames(raw []byte) []byte {
-	e, at := editor{raw: raw}, 0
+	e := editor{raw: raw}
+	at := 0
 	for f := range message.Fields(raw) {
 		if len(f.Name) == 0 {
 			e.replace(message.Range{Off: at, Len: len(f.Raw)}, repairFieldName(f))
@@ -156,7 +157,9 @@ func (k *Keys) load(domain string) (parsed, error) {
 	p := parsed{encoded: encoded, owner: set.Owner}
 	var keys, shared []Key
 	if a := set.Active; a != nil {
-		keys, shared = []Key{a.RSA, a.Ed25519}, []Key{a.InSlot(domain).RSA, a.InSlot(domain).Ed25519}
+		inSlot := a.InSlot(domain)
+		keys = []Key{a.RSA, a.Ed25519}
+		shared = []Key{inSlot.RSA, inSlot.Ed25519}
 	}
 	// RSA comes first, because some verifiers read only one signature.
 	for i, key := range keys {
