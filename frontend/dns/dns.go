@@ -70,18 +70,7 @@ func (r *Resolver) Addrs(ctx context.Context, name string) (addrs []netip.Addr, 
 			continue
 		}
 		secure = secure && a.secure
-		for _, rr := range a.records {
-			var ip []byte
-			switch rr := rr.(type) {
-			case *wire.A:
-				ip = rr.A
-			case *wire.AAAA:
-				ip = rr.AAAA
-			}
-			if addr, ok := netip.AddrFromSlice(ip); ok {
-				addrs = append(addrs, addr.Unmap())
-			}
-		}
+		addrs = appendAddrs(addrs, a.records)
 	}
 	if len(addrs) == 0 && err != nil {
 		return nil, false, err

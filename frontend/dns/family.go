@@ -15,7 +15,12 @@ func (r *Resolver) Family(ctx context.Context, name string, ipv6 bool) (addrs []
 		kind = wire.TypeAAAA
 	}
 	a, err := r.lookup(ctx, name, kind)
-	for _, rr := range a.records {
+	return appendAddrs(nil, a.records), a.secure, err
+}
+
+// appendAddrs appends the addresses of the A and AAAA records.
+func appendAddrs(addrs []netip.Addr, records []wire.RR) []netip.Addr {
+	for _, rr := range records {
 		var ip []byte
 		switch rr := rr.(type) {
 		case *wire.A:
@@ -27,5 +32,5 @@ func (r *Resolver) Family(ctx context.Context, name string, ipv6 bool) (addrs []
 			addrs = append(addrs, addr.Unmap())
 		}
 	}
-	return addrs, a.secure, err
+	return addrs
 }

@@ -49,23 +49,23 @@ type flight struct {
 }
 
 // awaitAnswer sends a query unless it is under way, and waits for its answer.
-func (r *Resolver) awaitAnswer(ctx context.Context, q question) (a answer, err error) {
+func (r *Resolver) awaitAnswer(ctx context.Context, q question) (answer, error) {
 	charge, _ := ctx.Value(chargeKey{}).(*Charge)
-	if f := r.joinFlight(q, charge); f == nil {
-		err = ErrBusy
-	} else {
-		select {
-		case <-ctx.Done():
-			return answer{}, ctx.Err()
-		case <-f.done:
-			a, err = f.answer, f.err
-		}
+	f := r.joinFlight(q, charge)
+	if f == nil {
+		charge.refused.Store(true) // only a query with a charge is refused
+		return answer{}, ErrBusy
 	}
-	isOwnShortage := errors.Is(err, ErrBusy) || errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
-	if charge != nil && isOwnShortage {
+	select {
+	case <-ctx.Done():
+		return answer{}, ctx.Err()
+	case <-f.done:
+	}
+	isOutOfSockets := errors.Is(f.err, syscall.EMFILE) || errors.Is(f.err, syscall.ENFILE)
+	if charge != nil && isOutOfSockets {
 		charge.refused.Store(true)
 	}
-	return a, err
+	return f.answer, f.err
 }
 
 // joinFlight returns the flight of a question, or nil if a new one would exceed the limits of charge.

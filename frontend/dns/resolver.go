@@ -175,24 +175,44 @@ func exchange(server netip.AddrPort, q question) (*wire.Msg, error) {
 	return reply, err
 }
 
-// extractAnswer extracts the records that answer q and ignores all others.
-func extractAnswer(q question, reply *wire.Msg, now time.Time) (answer, error) {
+// checkReply returns an error unless a reply is a complete answer to q.
+func checkReply(q question, reply *wire.Msg) error {
 	if reply.Rcode != wire.RcodeSuccess && reply.Rcode != wire.RcodeNameError {
-		return answer{}, fmt.Errorf("the resolver answered %s", wire.RcodeToString[reply.Rcode])
+		return fmt.Errorf("the resolver answered %s", wire.RcodeToString[reply.Rcode])
 	}
-	name := q.name + "."
 	asked := reply.Question
-	repeatsQuestion := len(asked) == 1 && asked[0].Qtype == q.kind && strings.EqualFold(asked[0].Name, name)
+	repeatsQuestion := len(asked) == 1 && asked[0].Qtype == q.kind && strings.EqualFold(asked[0].Name, q.name+".")
 	if !reply.Response || reply.Truncated || !repeatsQuestion {
-		return answer{}, errors.New("the resolver's reply does not match the question")
+		return errors.New("the resolver's reply does not match the question")
 	}
 	// An empty referral does not mean that the record is missing.
 	if !reply.RecursionAvailable && !reply.Authoritative && len(reply.Answer) == 0 {
-		return answer{}, errors.New("the resolver offers no recursion")
+		return errors.New("the resolver offers no recursion")
 	}
+	return nil
+}
+
+// findEmptyTTL returns how long an answer without records may be cached. That needs a SOA record
+// (RFC 2308 section 5).
+func findEmptyTTL(reply *wire.Msg) time.Duration {
+	var seconds uint32
+	for _, rr := range reply.Ns {
+		if soa, ok := rr.(*wire.SOA); ok {
+			seconds = min(soa.Hdr.Ttl, soa.Minttl)
+		}
+	}
+	return min(time.Duration(seconds)*time.Second, maxEmptyTTL)
+}
+
+// extractAnswer extracts the records that answer q and ignores all others.
+func extractAnswer(q question, reply *wire.Msg, now time.Time) (answer, error) {
+	if err := checkReply(q, reply); err != nil {
+		return answer{}, err
+	}
+	name := q.name + "."
 	a := answer{missing: reply.Rcode == wire.RcodeNameError}
 	ttl := maxTTL
-	lower := func(seconds uint32) { ttl = min(ttl, time.Duration(seconds)*time.Second) }
+	limitTTL := func(seconds uint32) { ttl = min(ttl, time.Duration(seconds)*time.Second) }
 	for aliases := 0; ; aliases++ {
 		next := ""
 		for _, rr := range reply.Answer {
@@ -203,10 +223,10 @@ func extractAnswer(q question, reply *wire.Msg, now time.Time) (answer, error) {
 			if h.Rrtype == q.kind && !a.missing {
 				a.records = append(a.records, rr)
 				a.size += entryBytes + wire.Len(rr)
-				lower(h.Ttl)
+				limitTTL(h.Ttl)
 			} else if alias, ok := rr.(*wire.CNAME); ok {
 				next = alias.Target
-				lower(h.Ttl)
+				limitTTL(h.Ttl)
 			}
 		}
 		if next == "" || len(a.records) > 0 {
@@ -217,15 +237,8 @@ func extractAnswer(q question, reply *wire.Msg, now time.Time) (answer, error) {
 		}
 		name, a.target = next, plainName(next)
 	}
-	if len(a.records) == 0 { // cached only with a SOA record (RFC 2308 section 5)
-		var seconds uint32
-		for _, rr := range reply.Ns {
-			if soa, ok := rr.(*wire.SOA); ok {
-				seconds = min(soa.Hdr.Ttl, soa.Minttl)
-			}
-		}
-		lower(seconds)
-		ttl = min(ttl, maxEmptyTTL)
+	if len(a.records) == 0 {
+		ttl = min(ttl, findEmptyTTL(reply))
 	}
 	a.expires = now.Add(ttl)
 	a.size += entryBytes + len(q.name) + len(a.target)

@@ -49,7 +49,8 @@ func (l *Log) countRefusal(event, kind string, client netip.Addr) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.counts == nil {
-		r.counts, r.end = map[refusalKey]refusalCount{}, time.AfterFunc(refusalWindow, l.summarizeRefusals)
+		r.counts = map[refusalKey]refusalCount{}
+		r.end = time.AfterFunc(refusalWindow, l.summarizeRefusals)
 	}
 	allKey := refusalKey{event: event, kind: kind}
 	ownKey := refusalKey{event, kind, admission.FindSite(client)}
@@ -83,7 +84,8 @@ func (l *Log) summarizeRefusals() {
 		if key.network.IsValid() {
 			network = key.network.String()
 		}
-		l.Line("refusals omitted", slog.String("network", network), slog.String("event", key.event), slog.String("kind", key.kind), slog.Int("count", count.omitted))
+		l.Line("refusals omitted", slog.String("network", network), slog.String("event", key.event),
+			slog.String("kind", key.kind), slog.Int("count", count.omitted))
 	}
 	r.counts = nil
 }

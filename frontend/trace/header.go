@@ -47,7 +47,10 @@ func HideSubject(reply string, raw []byte) string {
 	hidden := make([]bool, len(reply))
 	for _, subject := range []string{foldReply(string(field)), foldReply(string(message.DecodeWords(field)))} {
 		n := min(len(subject), minQuote)
-		for i := 0; n >= minSubject && i+n <= len(text); i++ {
+		if n < minSubject {
+			continue
+		}
+		for i := 0; i+n <= len(text); i++ {
 			if strings.Contains(subject, text[i:i+n]) {
 				for k := range n {
 					hidden[i+k] = true

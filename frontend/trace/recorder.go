@@ -110,23 +110,13 @@ func (r *Recorder) Record(e commit.Traced, network string) {
 		return
 	}
 	if e.Account == 0 && len(e.To) > 0 {
-		if t, err := r.cfg.Lookup.FindRecipient(e.To[0]); err == nil {
-			e.Account = t.Account
-		} else if !errors.Is(err, mailstore.ErrNoAddress) {
-			r.cfg.Log.Debug("trace: an event is kept without its account", "err", err)
-		}
+		e.Account = r.findAccount(e.To[0])
 	}
 	now := r.cfg.Now()
-	e.Time, e.To = now.UnixMilli(), slices.Clone(e.To)
-	texts := []*string{&e.From, &e.Author, &e.Detail, &e.MessageID}
-	for i := range e.To {
-		texts = append(texts, &e.To[i])
-	}
-	for _, s := range texts {
-		if len(*s) > rowseal.MaxTraceText {
-			*s = strings.Clone((*s)[:rowseal.MaxTraceText])
-		}
-	}
+	e.Time = now.UnixMilli()
+	e.To = slices.Clone(e.To)
+	shortenTexts(&e)
+
 	r.mu.Lock()
 	if len(r.waiting) < maxWaiting && r.admitEvent(&e, network, now) {
 		r.waiting = append(r.waiting, e)
@@ -137,6 +127,32 @@ func (r *Recorder) Record(e commit.Traced, network string) {
 	select {
 	case r.wake <- struct{}{}:
 	default:
+	}
+}
+
+// findAccount returns the account that gets the mail of an address, or 0.
+func (r *Recorder) findAccount(address string) mailstore.AccountID {
+	recipient, err := r.cfg.Lookup.FindRecipient(address)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return 0
+	}
+	if err != nil {
+		r.cfg.Log.Debug("trace: an event is kept without its account", "err", err)
+		return 0
+	}
+	return recipient.Account
+}
+
+// shortenTexts cuts the texts of an event to the length that is stored.
+func shortenTexts(e *commit.Traced) {
+	texts := []*string{&e.From, &e.Author, &e.Detail, &e.MessageID}
+	for i := range e.To {
+		texts = append(texts, &e.To[i])
+	}
+	for _, s := range texts {
+		if len(*s) > rowseal.MaxTraceText {
+			*s = strings.Clone((*s)[:rowseal.MaxTraceText])
+		}
 	}
 }
 
@@ -185,7 +201,8 @@ func (r *Recorder) Run(ctx context.Context) {
 		case <-r.wake:
 		case <-retry:
 		case <-countDrops:
-			countDrops, withDrops = nil, true
+			countDrops = nil
+			withDrops = true
 		}
 		if pace.Wait(ctx) != nil {
 			return

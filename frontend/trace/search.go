@@ -92,9 +92,8 @@ type search struct {
 	found   []match
 }
 
-// Search answers a query from the state after a read index. It reads all events of the
-// period, or all of the Owner's.
-func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error) {
+// newSearch brings the conditions of a query into the form in which they are compared.
+func newSearch(q Query) *search {
 	s := &search{Query: q}
 	s.To = foldAddress(q.To)
 	s.From = foldAddress(q.From)
@@ -103,11 +102,20 @@ func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error
 	if m := queueID.FindStringSubmatch(strings.ToLower(s.ID)); m != nil {
 		s.queueID = m[1]
 	}
-	type period struct {
-		story
-		hour int64
-	}
-	replaced := map[period]bool{}
+	return s
+}
+
+// accountHour names one hour of an account's events.
+type accountHour struct {
+	account mailstore.AccountID
+	hour    int64
+}
+
+// Search answers a query from the state after a read index. It reads all events of the
+// period, or all of the Owner's.
+func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error) {
+	s := newSearch(q)
+	replaced := map[accountHour]bool{}
 	scan := lookup.TraceScan{
 		Account: q.Owner,
 		Keep:    q.Keep,
@@ -118,8 +126,9 @@ func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error
 		},
 	}
 	s.Oldest, err = r.ScanTrace(ctx, scan, func(e *lookup.Traced) {
-		if a := findStory(e).account; e.Replaced && (q.Recipient == 0 || a == q.Recipient) {
-			replaced[period{story{account: a}, e.Time / time.Hour.Milliseconds()}] = true
+		account := findStory(e).account
+		if e.Replaced && (q.Recipient == 0 || account == q.Recipient) {
+			replaced[accountHour{account, e.Time / time.Hour.Milliseconds()}] = true
 		}
 		if e.Outcome == mailstore.TraceDropped {
 			if e.Time >= q.Since.UnixMilli() {
@@ -136,6 +145,7 @@ func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error
 	if err := s.addSequels(ctx, r, scan); err != nil {
 		return Result{}, err
 	}
+
 	s.trimMatches()
 	for _, m := range s.found {
 		s.Events, err = appendEvents(ctx, r, s.Events, m, q.Owner != nil)
@@ -145,34 +155,56 @@ func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error
 	}
 	slices.SortStableFunc(s.Events, func(a, b Event) int { return a.Time.Compare(b.Time) })
 	if extra := len(s.Events) - q.Limit; q.Limit > 0 && extra > 0 {
-		s.Events, s.More = s.Events[extra:], true
+		s.Events = s.Events[extra:]
+		s.More = true
 	}
 	return s.Result, nil
 }
 
 // ScanAccount calls fn for all events that the user of an account may see, newest first. It keeps
 // only one hour's events in memory, and holds no view while fn runs.
-func ScanAccount(ctx context.Context, r *lookup.Reader, a *lookup.Account, keep time.Duration, fn func(Event) error) error {
+func ScanAccount(
+	ctx context.Context, r *lookup.Reader, a *lookup.Account, keep time.Duration, fn func(Event) error,
+) error {
 	s := &search{Query: Query{Owner: a}}
 	var failed error
-	passHour := func() (stop bool) {
-		s.trimMatches()
-		for ; len(s.found) > 0 && failed == nil; s.found = s.found[:len(s.found)-1] {
-			s.Events, failed = appendEvents(ctx, r, s.Events[:0], s.found[len(s.found)-1], true)
-			for i := len(s.Events) - 1; i >= 0 && failed == nil; i-- {
-				failed = fn(s.Events[i])
+	scan := lookup.TraceScan{
+		Account: a,
+		Keep:    keep,
+		Enough: func() bool { // called between two hours
+			if failed == nil {
+				failed = s.passMatches(ctx, r, fn)
 			}
-		}
-		return failed != nil
+			return failed != nil
+		},
 	}
-	_, err := r.ScanTrace(ctx, lookup.TraceScan{Account: a, Keep: keep, Enough: passHour}, func(e *lookup.Traced) {
-		s.addMatch(e, s.selectRecipients(e))
-	})
+	_, err := r.ScanTrace(ctx, scan, func(e *lookup.Traced) { s.addMatch(e, s.selectRecipients(e)) })
 	if err != nil {
 		return err
 	}
-	passHour()
-	return failed
+	if failed != nil {
+		return failed
+	}
+	return s.passMatches(ctx, r, fn)
+}
+
+// passMatches calls fn for the events of the matches so far, newest first, and forgets them.
+func (s *search) passMatches(ctx context.Context, r *lookup.Reader, fn func(Event) error) error {
+	s.trimMatches()
+	for _, m := range slices.Backward(s.found) {
+		var err error
+		s.Events, err = appendEvents(ctx, r, s.Events[:0], m, true)
+		if err != nil {
+			return err
+		}
+		for _, e := range slices.Backward(s.Events) {
+			if err := fn(e); err != nil {
+				return err
+			}
+		}
+	}
+	s.found = s.found[:0]
+	return nil
 }
 
 // addSequels adds what became of the matching messages in the queue. Those events lack the header's
@@ -182,10 +214,12 @@ func (s *search) addSequels(ctx context.Context, r *lookup.Reader, scan lookup.T
 	accounts := map[mailstore.AccountID]bool{}
 	for _, m := range s.found {
 		if k := findStory(m.Traced); k.id != "" {
-			isIncoming[k], accounts[k.account] = isIncoming[k] || !m.Outgoing, true
+			isIncoming[k] = isIncoming[k] || !m.Outgoing
+			accounts[k.account] = true
 		}
 	}
-	if len(accounts) == 0 || s.To+s.From+s.ID+s.Text == "" {
+	matchesAll := s.To == "" && s.From == "" && s.ID == "" && s.Text == ""
+	if len(accounts) == 0 || matchesAll {
 		return nil
 	}
 	s.trimMatches()
@@ -197,14 +231,17 @@ func (s *search) addSequels(ctx context.Context, r *lookup.Reader, scan lookup.T
 	}
 	_, err := r.ScanTrace(ctx, scan, func(e *lookup.Traced) {
 		incoming, known := isIncoming[findStory(e)]
-		to := s.selectRecipients(e)
-		switch {
-		case !known, s.matchesMessage(e) && len(to) > 0: // the first scan has it
-		case incoming && e.Caused:
-			s.addMatch(e, e.To)
-		default:
-			s.addMatch(e, to)
+		if !known {
+			return
 		}
+		to := s.selectRecipients(e)
+		if s.matchesMessage(e) && len(to) > 0 {
+			return // the first scan has it
+		}
+		if incoming && e.Caused {
+			to = e.To
+		}
+		s.addMatch(e, to)
 	})
 	return err
 }
@@ -319,7 +356,6 @@ func appendEvents(ctx context.Context, r *lookup.Reader, list []Event, m match, 
 		ID:       m.ID,
 		From:     m.From,
 		Author:   m.Author,
-		Outcome:  m.Outcome.String(),
 		Outgoing: m.Outgoing,
 		Remote:   m.Remote,
 		Service:  m.Service,
@@ -340,33 +376,42 @@ func appendEvents(ctx context.Context, r *lookup.Reader, list []Event, m match, 
 		}
 		e.Mailboxes = append(e.Mailboxes, box.Name)
 	}
-	var first string
-	switch {
-	case len(e.Mailboxes) > 0:
-		first = "in " + strings.Join(e.Mailboxes, ", ")
-		if m.Outcome != mailstore.TraceJunk {
-			e.Outcome = mailstore.TraceDelivered.String()
-		}
-	case m.Ring == mailstore.RingReceived && m.Outcome != mailstore.TraceRedirected:
-		e.Outcome = mailstore.TraceDiscarded.String()
-	case m.Skip != mailstore.NotSkipped:
-		e.Outcome = "not " + e.Outcome
-		first = skipTexts[m.Skip]
-	case m.Hold != mailstore.NotHeld:
-		e.Outcome, first = "held", m.Hold.String()
-	}
-	e.Detail = strings.Trim(first+"; "+m.Detail, "; ")
+	e.Outcome, e.Detail = describeOutcome(m.Traced, e.Mailboxes)
+
 	entry, err := r.TracedEntry(ctx, m.Traced)
 	if err != nil && !errors.Is(err, lookup.ErrNoEntry) && !errors.Is(err, mailstore.ErrNoAccount) {
 		return nil, fmt.Errorf("queue entry %s: %w", m.ID, err)
 	}
-	for _, e.To = range m.to {
+	for _, to := range m.to {
+		e.To = to
 		list = append(list, e)
 		if entry != nil {
 			list = appendChanges(list, e, m.Hold, entry)
 		}
 	}
 	return list, nil
+}
+
+// describeOutcome returns Event.Outcome and Event.Detail for an event that put its message into
+// the named mailboxes.
+func describeOutcome(e *lookup.Traced, mailboxes []string) (outcome, detail string) {
+	outcome = e.Outcome.String()
+	switch {
+	case len(mailboxes) > 0:
+		detail = "in " + strings.Join(mailboxes, ", ")
+		if e.Outcome != mailstore.TraceJunk {
+			outcome = mailstore.TraceDelivered.String()
+		}
+	case e.Ring == mailstore.RingReceived && e.Outcome != mailstore.TraceRedirected:
+		outcome = mailstore.TraceDiscarded.String()
+	case e.Skip != mailstore.NotSkipped:
+		outcome = "not " + outcome
+		detail = skipTexts[e.Skip]
+	case e.Hold != mailstore.NotHeld:
+		outcome = "held"
+		detail = e.Hold.String()
+	}
+	return outcome, strings.Trim(detail+"; "+e.Detail, "; ")
 }
 
 // appendChanges appends what has happened to a queued message outside its attempts. The queue's
@@ -395,7 +440,8 @@ func appendChanges(list []Event, e Event, hold mailstore.Hold, entry *lookup.Ent
 	case entry.Status[i] == mailstore.Pending && isHeldAnew:
 		add(time.Now().UnixMilli(), "held", entry.Hold.String()+" (at present)")
 	case isDeleted && entry.Forwarded != "":
-		add(int64(entry.Due), "deleted", "by the operator, or left out because of a limit, or forwarding to this address has stopped")
+		add(int64(entry.Due), "deleted", "by the operator, or left out because of a limit, "+
+			"or forwarding to this address has stopped")
 	case isDeleted:
 		add(int64(entry.Due), "deleted", "by the operator")
 	}

@@ -194,9 +194,11 @@ func (s *Server) answerQuery(query *dns.Msg) *dns.Msg {
 	reply.AuthenticatedData = true
 	name := dns.CanonicalName(query.Question[0].Name)
 	kind := query.Question[0].Qtype
-	if code := s.faults[dns.TypeToString[kind]+" "+name]; code == Silence {
+	code := s.faults[dns.TypeToString[kind]+" "+name]
+	if code == Silence {
 		return nil
-	} else if code != "" {
+	}
+	if code != "" {
 		reply.Rcode = dns.StringToRcode[code]
 		reply.AuthenticatedData = false
 		return reply
@@ -212,7 +214,8 @@ func (s *Server) answerQuery(query *dns.Msg) *dns.Msg {
 			h := rr.Header()
 			exists = exists || dns.IsSubDomain(name, h.Name)
 			if h.Rrtype == dns.TypeSOA && dns.IsSubDomain(h.Name, name) {
-				soa, reply.Authoritative = []dns.RR{rr}, true
+				soa = []dns.RR{rr}
+				reply.Authoritative = true
 			}
 			if h.Name != name {
 				continue
@@ -221,7 +224,8 @@ func (s *Server) answerQuery(query *dns.Msg) *dns.Msg {
 				reply.Answer = append(reply.Answer, rr)
 				found = true
 			} else if alias, ok := rr.(*dns.CNAME); ok {
-				reply.Answer, next = append(reply.Answer, rr), dns.CanonicalName(alias.Target)
+				reply.Answer = append(reply.Answer, rr)
+				next = dns.CanonicalName(alias.Target)
 			}
 		}
 		if next != "" {
