@@ -185,6 +185,15 @@ func TestSignRefuses(t *testing.T) {
 	}
 }
 
+func TestTokenWithLongestAddress(t *testing.T) {
+	addr := strings.Repeat("x", maxTokenAddr)
+	tok := must[*Token](t)(NewToken([]string{addr}, [32]byte{9}))
+	got := must[*Token](t)(ParseToken(tok.Text()))
+	if len(got.Addrs) != 1 || got.Addrs[0] != addr {
+		t.Fatalf("read the addresses as %q", got.Addrs)
+	}
+}
+
 func TestToken(t *testing.T) {
 	tok := must[*Token](t)(NewToken([]string{"mail1.example:7420", "[2001:db8::1]:7420"}, [32]byte{9}))
 	text := tok.Text()

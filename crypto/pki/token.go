@@ -123,8 +123,9 @@ func decodeTokenFields(b []byte) (*Token, error) {
 		if len(b) < 1 || b[0] == 0 || len(b) < 1+int(b[0]) {
 			return nil, fmt.Errorf("%w: bad address", ErrToken)
 		}
-		t.Addrs = append(t.Addrs, string(b[1:1+b[0]]))
-		b = b[1+b[0]:]
+		end := 1 + int(b[0])
+		t.Addrs = append(t.Addrs, string(b[1:end]))
+		b = b[end:]
 	}
 	if len(b) != 0 {
 		return nil, fmt.Errorf("%w: bytes left over", ErrToken)
