@@ -174,6 +174,8 @@ func (s *ScramServer) parseBindingFlag(flag string) error {
 		return fmt.Errorf("%w: binding with a mechanism without", ErrBinding)
 	case !binds && s.cfg.Plus:
 		return fmt.Errorf("%w: no binding with a mechanism that has it", ErrBinding)
+	case binds && name == "":
+		return fmt.Errorf("%w: binding without a name", ErrBinding)
 	case flag == "y" && s.cfg.PlusOffered:
 		// Someone removed PLUS from the list that the client saw.
 		return fmt.Errorf("%w: client did not see the offer", ErrBinding)

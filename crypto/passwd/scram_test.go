@@ -140,6 +140,7 @@ func TestScram(t *testing.T) {
 		{"end point", "pw", "p=tls-server-end-point,,", "hash", plus, nil},
 		{"other connection", "pw", "p=tls-exporter,,", "exporteD", plus, ErrBinding},
 		{"unknown binding", "pw", "p=tls-unique,,", "x", plus, ErrBinding},
+		{"binding without a name", "pw", "p=,,", "", plus, ErrBinding},
 		{"no data source", "pw", "p=tls-exporter,,", "exported", ScramConfig{Plus: true}, ErrBinding},
 		{"plus without binding", "pw", "n,,", "", plus, ErrBinding},
 		{"binding without plus", "pw", "p=tls-exporter,,", "exported", ScramConfig{Binding: bind}, ErrBinding},
