@@ -60,7 +60,12 @@ func (a *announcements) record(c caller, index uint64) bool {
 		return false
 	}
 	was := a.open[c.server]
-	a.open[c.server] = announcement{c.term, c.run, max(was.index, index), was.formerIndex(c.run)}
+	a.open[c.server] = announcement{
+		term:   c.term,
+		run:    c.run,
+		index:  max(was.index, index),
+		former: was.formerIndex(c.run),
+	}
 	return true
 }
 
@@ -104,7 +109,7 @@ func (g *Group) findReadIndex(ctx context.Context, r *raft.Raft, term uint64) ui
 	index, open, age := g.announced.listOpen(term, g.capAtDurable(r.CommitIndex()))
 	for id, n := range open {
 		// Reads must go on while the followers cannot store entries. A follower has not
-		// applied what it has not stored, as far as its present run can tell.
+		// applied what it has not stored, as far as its present run knows.
 		if age >= g.o.Tuning.commitPatience() {
 			ctx, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/4)
 			if theirs, err := g.exchangeReports(ctx, nodeOf(id)); err == nil {
@@ -141,13 +146,22 @@ func decodePairReport(b []byte) (pairReport, []byte, error) {
 		return pairReport{}, nil, fmt.Errorf("%w: pair report", errWire)
 	}
 	field := func(i int) uint64 { return binary.BigEndian.Uint64(b[1+8*i:]) }
-	return pairReport{field(0), field(1), announcement{field(2), field(3), field(4), field(5)}}, b[size:], nil
+	report := pairReport{
+		run:       field(0),
+		durable:   field(1),
+		announced: announcement{term: field(2), run: field(3), index: field(4), former: field(5)},
+	}
+	return report, b[size:], nil
 }
 
 // pairLineageMessage returns this member's report and lineage for a node.
 func (g *Group) pairLineageMessage(to cluster.NodeID) ([]byte, error) {
 	own, err := g.lineageMessage()
-	return append(appendPairReport(nil, pairReport{g.run, g.store.Durable(), g.announced.findOpen(to)}), own...), err
+	if err != nil {
+		return nil, err
+	}
+	report := pairReport{run: g.run, durable: g.store.Durable(), announced: g.announced.findOpen(to)}
+	return append(appendPairReport(nil, report), own...), nil
 }
 
 // comparePairLineage takes another member's report and lineage. An earlier run of this member
@@ -155,13 +169,13 @@ func (g *Group) pairLineageMessage(to cluster.NodeID) ([]byte, error) {
 func (g *Group) comparePairLineage(from cluster.NodeID, msg []byte) (pairReport, error) {
 	theirs, rest, err := decodePairReport(msg)
 	if err != nil {
-		return theirs, err
+		return pairReport{}, err
 	}
 	if err := g.compareLineage(from, rest); err != nil {
-		return theirs, err
+		return pairReport{}, err
 	}
 	if index := theirs.announced.formerIndex(g.run); index > 0 {
-		g.memory.recordAnnounced(from, position{theirs.announced.term, index})
+		g.histories.recordAnnounced(from, position{theirs.announced.term, index})
 	}
 	return theirs, nil
 }

@@ -42,7 +42,8 @@ func Found(o Options) (err error) {
 	if err != nil {
 		return err
 	}
-	if m, ok := g.snaps.Newest(); last != 0 || (ok && m.Index != index) {
+	marker, hasMarker := g.snaps.Newest()
+	if last != 0 || (hasMarker && marker.Index != index) {
 		return fmt.Errorf("group %s: found: %w: it has a history of its own", o.Group, cluster.ErrRefused)
 	}
 	// An entry of this group must never be of an older term than the state.

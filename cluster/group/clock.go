@@ -31,9 +31,9 @@ type leaderClock struct {
 	wall func() time.Time
 
 	mu    sync.Mutex
-	start time.Time // monotonic
-	base  uint64    // ms
-	last  uint64    // ms
+	start time.Time // the monotonic time from which the bounds are measured
+	base  uint64    // the stamp at start, in ms
+	last  uint64    // the newest stamp, in ms
 
 	// seen is an entry time that was applied at the monotonic time seenAt. Together they
 	// give the entry time at a later takeover, without the wall clock.
@@ -59,7 +59,8 @@ func (c *leaderClock) observeEntryTime(entryTime uint64, live bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if entryTime > c.estimateTime() {
-		c.seen, c.seenAt = entryTime, time.Now()
+		c.seen = entryTime
+		c.seenAt = time.Now()
 	}
 	// A new leader may apply its predecessor's last entries only after its term has begun.
 	if entryTime > c.last {
@@ -97,7 +98,8 @@ func (c *leaderClock) skipAhead() {
 	now := c.wallMillis()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.start, c.base = time.Now(), max(c.last, now)
+	c.start = time.Now()
+	c.base = max(c.last, now)
 	c.last = c.base
 }
 
@@ -125,7 +127,8 @@ func (c *leaderClock) nextTimestamp() uint64 {
 	most := c.base + uint64((2*passed + clockStep).Milliseconds())
 	c.last = max(c.last, least, min(now, most))
 	if passed > clockAnchor { // otherwise the bounds would keep widening
-		c.start, c.base = c.start.Add(passed), c.last
+		c.start = c.start.Add(passed)
+		c.base = c.last
 	}
 	return c.last
 }
@@ -153,7 +156,7 @@ func (g *Group) ConfirmTime(ctx context.Context) error {
 		return fmt.Errorf("%w: no majority of the nodes has the leader's time", cluster.ErrRefused)
 	}
 	g.clock.skipAhead()
-	_, _, _, err = g.applyTo(r, r.CurrentTerm(), appendEntry(nil, &cluster.Entry{Kind: cluster.KindEpoch}))
+	_, err = g.commitInternalEntry(r, appendEntry(nil, &cluster.Entry{Kind: cluster.KindEpoch}))
 	return err
 }
 

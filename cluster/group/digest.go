@@ -72,6 +72,12 @@ func (c *checks) newestIndex() (index uint64, ok bool) {
 	return c.order[len(c.order)-1], true
 }
 
+func (c *checks) recordResult(res CheckResult) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.last = res
+}
+
 func (c *checks) forget() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -79,9 +85,10 @@ func (c *checks) forget() {
 	c.order = c.order[:0]
 }
 
+// These are the operations of cluster.MethodDigest.
 const (
-	digestAsk  = 1 // return the digest at this check
-	digestLook = 2 // compare digests with the other voters at this check
+	digestAsk     = 1 // return the digest at this check
+	digestCompare = 2 // compare digests with the other voters at this check
 )
 
 // handleDigest returns the digest at a check, or starts a comparison.
@@ -100,22 +107,31 @@ func (g *Group) handleDigest(_ context.Context, _ cluster.NodeID, req []byte) ([
 			return []byte{wireVersion, 0}, nil
 		}
 		return append([]byte{wireVersion, 1}, d[:]...), nil
-	case digestLook:
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		if !g.closing && g.failed == nil {
-			g.spawn(func() {
-				if err := g.compareDigests(g.ctx, index, false); err != nil && g.ctx.Err() == nil {
-					g.o.Log.Warn("could not compare the replicas", "check", index, "err", err)
-				}
-			})
-		}
+	case digestCompare:
+		g.startComparison(index)
 		return []byte{wireVersion, 1}, nil
 	}
 	return nil, fmt.Errorf("%w: digest", errWire)
 }
 
-func (g *Group) digestOf(ctx context.Context, node cluster.NodeID, op byte, index uint64) (d cluster.Digest, ok bool, err error) {
+// startComparison runs compareDigests in the background, unless the group has stopped.
+func (g *Group) startComparison(index uint64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.closing || g.failed != nil {
+		return
+	}
+	g.spawn(func() {
+		if err := g.compareDigests(g.ctx, index, false); err != nil && g.ctx.Err() == nil {
+			g.o.Log.Warn("could not compare the replicas", "check", index, "err", err)
+		}
+	})
+}
+
+// callDigest sends digestAsk or digestCompare to a node. ok reports whether the reply has a digest.
+func (g *Group) callDigest(
+	ctx context.Context, node cluster.NodeID, op byte, index uint64,
+) (d cluster.Digest, ok bool, err error) {
 	req := binary.BigEndian.AppendUint64([]byte{wireVersion, op}, index)
 	cctx, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait)
 	defer cancel()
@@ -142,18 +158,18 @@ func (g *Group) Check(ctx context.Context) error {
 		return errNotLeader
 	}
 	buf := appendEntry(nil, &cluster.Entry{Kind: cluster.KindCheck})
-	_, index, _, err := g.applyTo(r, term, buf)
+	index, err := g.commitInternalEntry(r, buf)
 	if err != nil {
 		return fmt.Errorf("group %s: digest check: %w", g.o.Group, err)
 	}
 	return g.compareDigests(ctx, index, true)
 }
 
-// digestVote is a voter's digest at a check. If the voter did not answer, ok is false.
+// digestVote is a voter's digest at a check.
 type digestVote struct {
-	node cluster.NodeID
-	d    cluster.Digest
-	ok   bool
+	node     cluster.NodeID
+	digest   cluster.Digest
+	answered bool
 }
 
 // collectDigests returns one vote for each voter of the group, at the check with an index.
@@ -184,7 +200,7 @@ func (g *Group) collectDigests(ctx context.Context, r *raft.Raft, index uint64, 
 // awaitDigest asks a voter for its digest until it has applied the check, or until ctx ends.
 func (g *Group) awaitDigest(ctx context.Context, node cluster.NodeID, index uint64) digestVote {
 	for {
-		d, known, err := g.digestOf(ctx, node, digestAsk, index)
+		d, known, err := g.callDigest(ctx, node, digestAsk, index)
 		if err == nil && known {
 			return digestVote{node, d, true}
 		}
@@ -210,65 +226,77 @@ func (g *Group) compareDigests(ctx context.Context, index uint64, lead bool) err
 		return fmt.Errorf("check %d is not known here", index)
 	}
 	votes := g.collectDigests(ctx, r, index, own)
-	count := make(map[cluster.Digest]int)
-	unknown := 0
-	for _, v := range votes {
-		if v.ok {
-			count[v.d]++
-		} else {
-			unknown++
-		}
-	}
-	need := len(votes)/2 + 1
-	var truth cluster.Digest
-	best := 0
-	for d, n := range count {
-		if n > best {
-			truth, best = d, n
-		}
-	}
-	res := CheckResult{
-		Index:    index,
-		At:       time.Now(),
-		Agree:    best,
-		Differ:   len(votes) - unknown - best,
-		Unknown:  unknown,
-		Majority: best >= need,
-	}
-	g.checks.mu.Lock()
-	g.checks.last = res
-	g.checks.mu.Unlock()
+	res, truth := countDigests(votes, index)
+	g.checks.recordResult(res)
 
 	if !res.Majority {
-		if best+unknown >= need {
+		if res.Agree+res.Unknown > len(votes)/2 {
 			return nil // the missing answers could still form a majority
 		}
-		if !g.checks.readOnly.Swap(true) {
+		wasReadOnly := g.checks.readOnly.Swap(true)
+		if !wasReadOnly {
 			g.raiseAlarm(Alarm{Kind: AlarmNoMajority, Index: index})
 		}
 		return nil
 	}
+
 	g.checks.readOnly.Store(false)
 	if lead {
-		for _, v := range votes {
-			if v.ok && v.d != truth && v.node != g.o.Node {
-				if _, _, err := g.digestOf(ctx, v.node, digestLook, index); err != nil {
-					g.o.Log.Warn("could not notify a node that its state differs", "err", err)
-				}
-			}
-		}
+		g.notifyDiffering(ctx, votes, truth, index)
 	}
 	if own == truth {
 		return nil
 	}
 	g.raiseAlarm(Alarm{Kind: AlarmDiverged, Index: index})
+	return g.repairFromMajority(ctx, votes, truth)
+}
+
+// countDigests returns the result of the check at index, and the digest with the most votes.
+func countDigests(votes []digestVote, index uint64) (CheckResult, cluster.Digest) {
+	res := CheckResult{Index: index, At: time.Now()}
+	count := make(map[cluster.Digest]int)
+	for _, v := range votes {
+		if v.answered {
+			count[v.digest]++
+		} else {
+			res.Unknown++
+		}
+	}
+	var commonest cluster.Digest
+	for digest, n := range count {
+		if n > res.Agree {
+			commonest = digest
+			res.Agree = n
+		}
+	}
+	res.Differ = len(votes) - res.Unknown - res.Agree
+	res.Majority = res.Agree > len(votes)/2
+	return res, commonest
+}
+
+// notifyDiffering asks the other voters whose digest is not truth to run their own comparison.
+func (g *Group) notifyDiffering(ctx context.Context, votes []digestVote, truth cluster.Digest, index uint64) {
+	for _, v := range votes {
+		if !v.answered || v.digest == truth || v.node == g.o.Node {
+			continue
+		}
+		if _, _, err := g.callDigest(ctx, v.node, digestCompare, index); err != nil {
+			g.o.Log.Warn("could not notify a node that its state differs", "err", err)
+		}
+	}
+}
+
+// repairFromMajority copies the state of a voter whose digest is truth. It tries one after the
+// other, and returns the last error if all fail.
+func (g *Group) repairFromMajority(ctx context.Context, votes []digestVote, truth cluster.Digest) error {
 	var err error
 	for _, v := range votes {
-		if v.ok && v.d == truth && v.node != g.o.Node {
-			err = g.repairState(ctx, v.node)
-			if err == nil || errors.Is(err, errBusy) {
-				return nil
-			}
+		if !v.answered || v.digest != truth || v.node == g.o.Node {
+			continue
+		}
+		err = g.repairState(ctx, v.node)
+		if err == nil || errors.Is(err, errBusy) {
+			return nil
 		}
 	}
 	return err

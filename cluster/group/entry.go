@@ -8,7 +8,7 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// Limits of an entry.
+// These are the limits of an entry.
 const (
 	// MaxCommand is the maximum size of a command in bytes.
 	MaxCommand = 512 << 10
@@ -18,8 +18,16 @@ const (
 
 const (
 	entryVersion = 1
-	entryFixed   = 1 + 1 + 8 + 8 + 16 + 2
-	refSize      = 32 + 4
+	entryFixed   = 1 + 1 + 8 + 8 + 16 + 2 // version, kind, time, first, operation id, number of bodies
+	refSize      = 32 + 4                 // id, size
+)
+
+// These are the offsets of the fields that follow an entry's version and kind.
+const (
+	entryTimeAt  = 2
+	entryFirstAt = 10
+	entryOpAt    = 18
+	entryRefsAt  = 34
 )
 
 // errEntry is wrapped by every error about bytes that are not an entry.
@@ -34,6 +42,9 @@ func appendEntry(b []byte, e *cluster.Entry) []byte {
 	b = appendRefs(b, e.Bodies)
 	return append(b, e.Command...)
 }
+
+// stampEntry sets the time of an encoded entry.
+func stampEntry(b []byte, millis uint64) { binary.BigEndian.PutUint64(b[entryTimeAt:], millis) }
 
 func appendRefs(b []byte, refs []cluster.BodyRef) []byte {
 	b = binary.BigEndian.AppendUint16(b, uint16(len(refs)))
@@ -80,10 +91,10 @@ func decodeEntry(b []byte) (e cluster.Entry, err error) {
 	default:
 		return e, fmt.Errorf("%w: kind %d is not known here", errEntry, b[1])
 	}
-	e.Time = binary.BigEndian.Uint64(b[2:])
-	e.First = binary.BigEndian.Uint64(b[10:])
-	copy(e.Op[:], b[18:])
-	e.Bodies, e.Command, err = decodeRefs(b[34:])
+	e.Time = binary.BigEndian.Uint64(b[entryTimeAt:])
+	e.First = binary.BigEndian.Uint64(b[entryFirstAt:])
+	copy(e.Op[:], b[entryOpAt:])
+	e.Bodies, e.Command, err = decodeRefs(b[entryRefsAt:])
 	if err != nil {
 		return e, err
 	}
@@ -96,7 +107,7 @@ func decodeEntry(b []byte) (e cluster.Entry, err error) {
 // opOf returns the operation id of an encoded entry, or the zero id.
 func opOf(b []byte) (op cluster.OpID) {
 	if len(b) >= entryFixed {
-		copy(op[:], b[18:])
+		copy(op[:], b[entryOpAt:])
 	}
 	return op
 }
@@ -106,6 +117,6 @@ func DecodeBodies(b []byte) ([]cluster.BodyRef, error) {
 	if len(b) < entryFixed || b[0] != entryVersion {
 		return nil, fmt.Errorf("%w: %d bytes", errEntry, len(b))
 	}
-	refs, _, err := decodeRefs(b[34:])
+	refs, _, err := decodeRefs(b[entryRefsAt:])
 	return refs, err
 }

@@ -152,7 +152,7 @@ func TestClockWasAhead(t *testing.T) {
 		t.Fatal(ok, err)
 	}
 	w.nodes[0].must("set secret 1")
-	if due, err := g.markerDue(g.trailingEntries()); err != nil || !due {
+	if due, err := g.isMarkerDue(g.trailingEntries()); err != nil || !due {
 		t.Errorf("no marker is due, %v", err)
 	}
 }

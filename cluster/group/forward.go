@@ -20,6 +20,10 @@ import (
 // under way" for it, so that it does not delay the others.
 const forwardPatience = 100 * time.Millisecond
 
+// forwardOverhead is an upper bound of the bytes that an operation needs in a forward, besides
+// its command and its body references.
+const forwardOverhead = 64
+
 // forwarder sends this node's proposals to the leader in batches. The next batch
 // accumulates while earlier calls are in flight.
 type forwarder struct {
@@ -27,17 +31,18 @@ type forwarder struct {
 	window cluster.Window
 
 	mu    sync.Mutex
-	queue []*fwdOp
+	queue []*forwardedOp
 	// awaited holds the operations whose callers wait. Callers may share an id.
-	awaited map[cluster.OpID][]*fwdOp
+	awaited map[cluster.OpID][]*forwardedOp
 }
 
-type fwdOp struct {
-	ctx  context.Context
-	id   raft.ServerID
-	p    cluster.Proposal
-	done chan fwdResult // buffered for one result
-	here waiter         // waits for the local apply of the returned index
+// forwardedOp is a proposal on its way from this node to the leader.
+type forwardedOp struct {
+	ctx    context.Context
+	leader raft.ServerID
+	p      cluster.Proposal
+	done   chan forwardResult // buffered for one result
+	here   waiter             // waits for the local apply of the returned index
 	// begun means that the leader has started the operation. It may then take effect
 	// regardless of how later calls end.
 	begun bool
@@ -46,22 +51,22 @@ type fwdOp struct {
 	results map[position][]byte
 }
 
-type fwdResult struct {
+type forwardResult struct {
 	out cluster.Outcome
 	err error
 }
 
 // fail ends an operation without an outcome.
-func (op *fwdOp) fail(err error) {
+func (op *forwardedOp) fail(err error) {
 	if op.begun {
 		err = fmt.Errorf("%w: %w", errUnknown, err)
 	}
-	op.done <- fwdResult{err: err}
+	op.done <- forwardResult{err: err}
 }
 
 // forwardProposal forwards a proposal and returns its outcome once this node has applied it.
 func (f *forwarder) forwardProposal(ctx context.Context, id raft.ServerID, p cluster.Proposal) (cluster.Outcome, error) {
-	op := &fwdOp{ctx: ctx, id: id, p: p, done: make(chan fwdResult, 1)}
+	op := &forwardedOp{ctx: ctx, leader: id, p: p, done: make(chan forwardResult, 1)}
 	defer f.forgetOperation(op)
 	f.mu.Lock()
 	f.awaited[p.Op] = append(f.awaited[p.Op], op)
@@ -77,10 +82,11 @@ func (f *forwarder) forwardProposal(ctx context.Context, id raft.ServerID, p clu
 	}
 }
 
-func (f *forwarder) forgetOperation(op *fwdOp) {
+func (f *forwarder) forgetOperation(op *forwardedOp) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if rest := slices.DeleteFunc(f.awaited[op.p.Op], func(o *fwdOp) bool { return o == op }); len(rest) > 0 {
+	rest := slices.DeleteFunc(f.awaited[op.p.Op], func(o *forwardedOp) bool { return o == op })
+	if len(rest) > 0 {
 		f.awaited[op.p.Op] = rest
 	} else {
 		delete(f.awaited, op.p.Op)
@@ -105,8 +111,9 @@ func (f *forwarder) recordResults(entries []cluster.Entry, results []cluster.Res
 
 // awaitLocalResult ends an operation with the result that this node gets from the entry at p.
 // There is none if another leader has replaced the entry, or if it came with a whole state.
-func (f *forwarder) awaitLocalResult(op *fwdOp, p position) {
-	op.begun, op.here.term = true, p.term
+func (f *forwarder) awaitLocalResult(op *forwardedOp, p position) {
+	op.begun = true
+	op.here.term = p.term
 	f.g.applied.onApplied(&op.here, p.index, func(err error) {
 		f.mu.Lock()
 		value, ok := op.results[p]
@@ -117,7 +124,7 @@ func (f *forwarder) awaitLocalResult(op *fwdOp, p position) {
 		case !ok:
 			op.fail(fmt.Errorf("entry %d of term %d was not applied here", p.index, p.term))
 		default:
-			op.done <- fwdResult{out: cluster.Outcome{Index: p.index, Value: value}}
+			op.done <- forwardResult{out: cluster.Outcome{Index: p.index, Value: value}}
 		}
 	})
 }
@@ -131,21 +138,24 @@ func (f *forwarder) sendQueued() bool {
 	if more {
 		f.window.Hurry()
 	}
-	return len(batch) > 0 && f.sendBatch(batch)
+	if len(batch) == 0 {
+		return false
+	}
+	return f.sendBatch(batch)
 }
 
 // takeBatch removes a batch for one leader from the queue. mu is held.
-func (f *forwarder) takeBatch() []*fwdOp {
-	var batch []*fwdOp
+func (f *forwarder) takeBatch() []*forwardedOp {
+	var batch []*forwardedOp
 	size := 0
 	rest := f.queue[:0]
 	for _, op := range f.queue {
-		n := len(op.p.Command) + len(op.p.Bodies)*refSize + 64
+		n := len(op.p.Command) + len(op.p.Bodies)*refSize + forwardOverhead
 		if op.ctx.Err() != nil {
 			continue // its caller has left
 		}
 		isFull := len(batch) == maxForwardOps/2 || size+n > maxForwardBytes/2
-		if len(batch) > 0 && (isFull || op.id != batch[0].id) {
+		if len(batch) > 0 && (isFull || op.leader != batch[0].leader) {
 			rest = append(rest, op)
 			continue
 		}
@@ -159,9 +169,9 @@ func (f *forwarder) takeBatch() []*fwdOp {
 
 // callForward sends a batch to its leader. It returns one answer for each operation, the
 // leader's term, and the term that this node has stated as one of a pair, or 0.
-func (f *forwarder) callForward(batch []*fwdOp) (as []answer, term, pairTerm uint64, err error) {
+func (f *forwarder) callForward(batch []*forwardedOp) (answers []answer, term, pairTerm uint64, err error) {
 	g := f.g
-	id := batch[0].id
+	id := batch[0].leader
 	req := []byte{wireVersion}
 	req = binary.BigEndian.AppendUint16(req, uint16(len(batch)))
 	for _, op := range batch {
@@ -185,76 +195,83 @@ func (f *forwarder) callForward(batch []*fwdOp) (as []answer, term, pairTerm uin
 	if err != nil {
 		return nil, 0, 0, err
 	}
-	term, as, err = decodeAnswers(resp)
+	term, answers, err = decodeAnswers(resp)
 	if err != nil {
 		return nil, 0, 0, err
 	}
-	if len(as) != len(batch) {
-		return nil, 0, 0, fmt.Errorf("%w: %d answers to %d operations", errWire, len(as), len(batch))
+	if len(answers) != len(batch) {
+		return nil, 0, 0, fmt.Errorf("%w: %d answers to %d operations", errWire, len(answers), len(batch))
 	}
-	return as, term, pairTerm, nil
+	return answers, term, pairTerm, nil
 }
 
 // sendBatch forwards a batch, passes each answer to its operation, and reports whether the
 // leader has answered.
-func (f *forwarder) sendBatch(batch []*fwdOp) (answered bool) {
+func (f *forwarder) sendBatch(batch []*forwardedOp) (answered bool) {
 	g := f.g
-	id := batch[0].id
-	as, term, pairTerm, err := f.callForward(batch)
+	id := batch[0].leader
+	answers, term, pairTerm, err := f.callForward(batch)
 	if err != nil {
-		// A call had no effect if it was never sent or reached a node outside the group.
-		// After any other failure the outcome is unknown.
-		kind := errUnknown
-		if errors.Is(err, port.ErrNotSent) || errors.Is(err, port.ErrNoMethod) || errors.Is(err, cluster.ErrNotMember) {
-			kind = errNotLeader
-		}
-		for _, op := range batch {
-			op.fail(fmt.Errorf("%w: %w", kind, err))
-		}
+		failBatch(batch, err)
 		return false
 	}
-	notice := commitNotice{leader: id, term: term}
+
+	committed := commitNotice{leader: id, term: term}
 	stored := commitNotice{leader: id, term: pairTerm}
-	var again []*fwdOp
-	for i, a := range as {
+	var again []*forwardedOp
+	for i, a := range answers {
 		op := batch[i]
-		if a.code == codePending {
+		switch a.code {
+		case codePending:
 			op.begun = true
 			again = append(again, op)
-			continue
-		}
-		if a.code == codeStored {
+		case codeStored:
 			stored.index = max(stored.index, a.index)
 			f.awaitLocalResult(op, position{stored.term, a.index})
-			continue
-		}
-		if a.code != codeDone {
+		case codeDone:
+			committed.index = max(committed.index, a.index)
+			f.finishWhenApplied(op, a)
+		default:
 			op.fail(errOf(a.code))
-			continue
 		}
-		notice.index = max(notice.index, a.index)
-		// A client must see its own change on this node, so the local apply wakes the
-		// caller.
-		g.applied.onApplied(&op.here, a.index, func(err error) {
-			if err != nil {
-				err = fmt.Errorf("%w: %w", errUnknown, err)
-			}
-			op.done <- fwdResult{cluster.Outcome{Index: a.index, Value: a.value}, err}
-		})
 	}
+
 	if len(again) > 0 {
 		f.mu.Lock()
 		f.queue = append(f.queue, again...)
 		f.mu.Unlock()
 		f.window.Wake()
 	}
-	if notice.index > 0 && term > 0 {
-		g.trans.passCommitNotice(notice)
+	if committed.index > 0 && term > 0 {
+		g.trans.passCommitNotice(committed)
 	}
 	if stored.index > 0 {
 		g.trans.passDurableNotice(stored)
 	}
 	return true
+}
+
+// failBatch ends the operations of a call that has failed. A call had no effect if it was never
+// sent or reached a node outside the group. After any other failure the outcome is unknown.
+func failBatch(batch []*forwardedOp, err error) {
+	kind := errUnknown
+	if errors.Is(err, port.ErrNotSent) || errors.Is(err, port.ErrNoMethod) || errors.Is(err, cluster.ErrNotMember) {
+		kind = errNotLeader
+	}
+	for _, op := range batch {
+		op.fail(fmt.Errorf("%w: %w", kind, err))
+	}
+}
+
+// finishWhenApplied ends an operation with the leader's answer once this node has applied the
+// entry, because a client must see its own change on this node.
+func (f *forwarder) finishWhenApplied(op *forwardedOp, a answer) {
+	f.g.applied.onApplied(&op.here, a.index, func(err error) {
+		if err != nil {
+			err = fmt.Errorf("%w: %w", errUnknown, err)
+		}
+		op.done <- forwardResult{cluster.Outcome{Index: a.index, Value: a.value}, err}
+	})
 }
 
 // watch is a call that is canceled when the leader changes.
@@ -300,55 +317,69 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, c caller
 	if err != nil {
 		return nil, err
 	}
-	as := make([]answer, len(ops))
+	answers := make([]answer, len(ops))
 	term := g.leadingTerm()
 	if term == 0 {
-		for i := range as {
-			as[i].code = codeNotLeader
+		for i := range answers {
+			answers[i].code = codeNotLeader
 		}
-		return appendAnswers(nil, 0, as), nil
+		return appendAnswers(nil, 0, answers), nil
 	}
+
 	work := make([]*op, len(ops))
 	for i := range ops {
-		octx, cancel := context.WithTimeout(ctx, ops[i].left)
-		work[i] = g.beginProposal(octx, from, ops[i].p)
+		opCtx, cancel := context.WithTimeout(ctx, ops[i].left)
+		work[i] = g.beginProposal(opCtx, from, ops[i].p)
 		cancel()
 	}
 	announced := g.awaitOperations(ctx, c, work)
-	size, early := 0, 0
+
+	resultBytes, earlyAnswers := 0, 0
 	for i, o := range work {
-		select {
-		case <-o.done:
-			as[i] = answer{code: codeOf(o.err), index: o.out.Index, value: o.out.Value}
+		if o.isDone() {
 			if o.err == nil && o.term != term {
 				term = 0 // the results span two terms, so they are no commit notice
 			}
-			size += len(o.out.Value)
-			if size > maxForwardBytes && size > len(o.out.Value) {
-				as[i] = answer{code: codeUnknown} // the retry gets the remembered result
-			}
-		default:
-			if index := o.indexIn(c.term); index != 0 && index <= announced {
-				as[i] = answer{code: codeStored, index: index}
-				o.announced.Store(true)
-				early++
-				continue
-			}
-			as[i].code = codePending
-			g.inflight.keepForRetry(ops[i].p.Op, o, &g.o.Tuning)
+			answers[i] = o.makeAnswer(resultBytes)
+			resultBytes += len(o.out.Value)
+			continue
 		}
+		if index := o.indexIn(c.term); index != 0 && index <= announced {
+			// The caller takes the result from its own apply.
+			answers[i] = answer{code: codeStored, index: index}
+			o.announced.Store(true)
+			earlyAnswers++
+			continue
+		}
+		answers[i].code = codePending
+		g.inflight.keepForRetry(ops[i].p.Op, o, &g.o.Tuning)
 	}
-	g.lane.recordEarlyAnswers(early)
+
+	g.submitter.recordEarlyAnswers(earlyAnswers)
 	if term != 0 {
-		var carried uint64
-		for _, a := range as {
-			if a.code == codeDone {
-				carried = max(carried, a.index)
-			}
-		}
-		g.notices.recordCarried(from, carried)
+		g.notices.recordCarried(from, findHighestDone(answers))
 	}
-	return appendAnswers(nil, term, as), nil
+	return appendAnswers(nil, term, answers), nil
+}
+
+// makeAnswer returns the answer for an operation that has ended. earlierBytes is the size of
+// the results before it in the reply. The first result always fits.
+func (o *op) makeAnswer(earlierBytes int) answer {
+	if earlierBytes > 0 && earlierBytes+len(o.out.Value) > maxForwardBytes {
+		return answer{code: codeUnknown} // the retry gets the remembered result
+	}
+	return answer{code: codeOf(o.err), index: o.out.Index, value: o.out.Value}
+}
+
+// findHighestDone returns the highest index that the answers report as committed, or 0.
+func findHighestDone(answers []answer) uint64 {
+	var highest uint64
+	for _, a := range answers {
+		if a.code == codeDone {
+			highest = max(highest, a.index)
+		}
+	}
+	return highest
 }
 
 // awaitOperations waits a limited time for forwarded operations to end. For the other node
@@ -362,7 +393,7 @@ func (g *Group) awaitOperations(ctx context.Context, c caller, work []*op) (anno
 	paired := g.isPairedWith(c)
 	var last uint64
 	for _, o := range work {
-		var logged <-chan struct{}
+		var logged <-chan struct{} // nil is never ready
 		if paired {
 			logged = o.logged
 		}

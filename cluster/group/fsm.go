@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -29,7 +30,7 @@ type fsm struct {
 
 	mu      sync.Mutex
 	paused  bool   // entries are not applied: they are read from the log later
-	upTo    uint64 // the newest entry received while held
+	upTo    uint64 // the newest entry received during the pause
 	entries []cluster.Entry
 	// singlyUpTo is the end of the log at the start. Up to there each entry is a batch of its
 	// own, so a node that a batch has stopped finds the entry at its next start.
@@ -73,8 +74,7 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 // applyEntries executes the entries above the applied index. It skips the others, which were
 // applied before a restart or are part of an installed state. out may be nil.
 func (f *fsm) applyEntries(logs []*raft.Log, out []applied) error {
-	err := f.g.failure()
-	if err != nil {
+	if err := f.g.failure(); err != nil {
 		return err
 	}
 	for len(logs) > 0 {
@@ -82,8 +82,7 @@ func (f *fsm) applyEntries(logs []*raft.Log, out []applied) error {
 		if logs[0].Index <= f.singlyUpTo {
 			n = 1
 		}
-		err := f.applyBatch(logs[:n], out)
-		if err != nil {
+		if err := f.applyBatch(logs[:n], out); err != nil {
 			return f.g.explainFailure(logs[:n], err)
 		}
 		logs = logs[n:]
@@ -111,6 +110,8 @@ func (g *Group) changeState(change func() error) (err error) {
 	return errors.New(caught.Cause)
 }
 
+// executeBatch passes the entries above the applied index to the machine, and then wakes those
+// who wait for them.
 func (f *fsm) executeBatch(logs []*raft.Log, out []applied) error {
 	g := f.g
 	have, haveTerm := g.o.Machine.Applied()
@@ -131,6 +132,7 @@ func (f *fsm) executeBatch(logs []*raft.Log, out []applied) error {
 	if len(logs) == 0 {
 		return nil
 	}
+
 	f.entries = f.entries[:0]
 	for _, l := range logs {
 		e, err := entryOf(l)
@@ -154,11 +156,12 @@ func (f *fsm) executeBatch(logs []*raft.Log, out []applied) error {
 			g.checks.store(f.entries[i].Index, cluster.Digest(results[i].Value))
 		}
 	}
+
 	last := &f.entries[len(f.entries)-1]
 	index, term := last.Index, last.Term
-	g.memory.recordApplied(position{haveTerm, have}, f.entries)
+	g.histories.recordApplied(position{haveTerm, have}, f.entries)
 	g.clock.observeEntryTime(g.o.Machine.Time(), term == g.term())
-	g.fwd.recordResults(f.entries, results)
+	g.forwarder.recordResults(f.entries, results)
 	clear(f.entries)
 	g.applied.advance(index, term)
 	if g.leadTerm.Load() != 0 {
@@ -173,11 +176,9 @@ func (f *fsm) executeBatch(logs []*raft.Log, out []applied) error {
 // configurations that predate it.
 func (g *Group) recordConfiguration(index uint64, c raft.Configuration) {
 	g.confs.add(index, c)
-	in := false
-	for _, s := range c.Servers {
-		in = in || s.ID == g.self
-	}
-	if was := g.included.Swap(in); was && !in {
+	isMember := slices.ContainsFunc(c.Servers, func(s raft.Server) bool { return s.ID == g.self })
+	wasMember := g.included.Swap(isMember)
+	if wasMember && !isMember {
 		g.raiseAlarm(Alarm{Kind: AlarmRemoved, Index: index})
 	}
 }
@@ -192,7 +193,7 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if err := f.g.failure(); err != nil {
 		return nil, err
 	}
-	return marking{f.g}, nil
+	return markerSnapshot{f.g}, nil
 }
 
 // Restore is never called: raft gets no InstallSnapshot and restores nothing
@@ -201,12 +202,12 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	return errors.Join(errors.New("installs do not go through raft"), r.Close())
 }
 
-// marking makes one marker.
-type marking struct{ g *Group }
+// markerSnapshot is what raft takes for a snapshot. It makes one marker.
+type markerSnapshot struct{ g *Group }
 
 // Persist makes the state durable up to the marker before it completes the marker,
 // because raft then deletes the log entries below it.
-func (m marking) Persist(sink raft.SnapshotSink) error {
+func (m markerSnapshot) Persist(sink raft.SnapshotSink) error {
 	k, ok := sink.(*snapshot.Sink)
 	if !ok {
 		return fmt.Errorf("a marker of another store")
@@ -225,7 +226,7 @@ func (m marking) Persist(sink raft.SnapshotSink) error {
 	return nil
 }
 
-func (marking) Release() {}
+func (markerSnapshot) Release() {}
 
 // configurations are the newest applied configurations, by the index of their
 // entry: a fetched state needs the one it was made under.

@@ -30,7 +30,7 @@ func TestWaitsForRaftEndWithIt(t *testing.T) {
 		before := r.CommitIndex()
 		entry := appendEntry(nil, &cluster.Entry{Kind: cluster.KindCommand, Command: []byte("set k v")})
 		go func() {
-			g.submitEntries([]*offer{{buf: entry, done: func(cluster.Result, uint64, uint64, error) {}}})
+			g.submitEntries([]*submission{{buf: entry, done: func(cluster.Result, uint64, uint64, error) {}}})
 			returned.Add(1)
 		}()
 		w.eventually("the entry is committed", func() bool { return r.CommitIndex() > before })

@@ -18,7 +18,45 @@ const gateParallel = 16
 // entries must be stored and pinned. An entry that is committed, or becomes committed
 // during the wait, passes without its bodies, which are fetched later (rule R9).
 func (g *Group) admitAppend(req *raft.AppendEntriesRequest) ([]pinned, error) {
-	var want []refsOf
+	want, err := g.listGatedEntries(req)
+	if err != nil {
+		return nil, err
+	}
+	if len(want) == 0 {
+		return nil, nil
+	}
+	pins := make([]pinned, len(want))
+	for i, w := range want {
+		pins[i] = pinned{w.index, g.o.Gate.Pin(g.o.Group, w.refs)}
+	}
+	missing := slices.DeleteFunc(slices.Clone(want), func(w entryBodies) bool { return g.o.Gate.Present(g.o.Group, w.refs) })
+	if len(missing) == 0 {
+		return pins, nil
+	}
+	ctx, cancel := context.WithTimeout(g.ctx, g.o.Tuning.GateWait)
+	defer cancel()
+	stopWatching := g.trans.onCommitted(&gateWait{term: req.Term, last: want[len(want)-1].index, end: cancel})
+	from := nodeOf(raft.ServerID(req.RPCHeader.ID))
+	err = g.ensureBodies(ctx, from, missing)
+	committed := stopWatching()
+	if err != nil {
+		g.pins.releaseUnlogged(pins)
+		if committed {
+			for _, w := range want {
+				g.o.Gate.Backfill(g.o.Group, w.index, w.refs)
+			}
+			return nil, nil
+		}
+		g.stats.gateRefused.Add(1)
+		return nil, fmt.Errorf("%w: %w", errGate, err)
+	}
+	return pins, nil
+}
+
+// listGatedEntries returns the uncommitted entries of an append that name bodies. It has the
+// bodies of the committed ones fetched in the background.
+func (g *Group) listGatedEntries(req *raft.AppendEntriesRequest) ([]entryBodies, error) {
+	var gated []entryBodies
 	for _, e := range req.Entries {
 		if e.Type != raft.LogCommand {
 			continue
@@ -34,40 +72,13 @@ func (g *Group) admitAppend(req *raft.AppendEntriesRequest) ([]pinned, error) {
 			g.o.Gate.Backfill(g.o.Group, e.Index, refs)
 			continue
 		}
-		want = append(want, refsOf{e.Index, refs})
+		gated = append(gated, entryBodies{e.Index, refs})
 	}
-	if len(want) == 0 {
-		return nil, nil
-	}
-	pins := make([]pinned, len(want))
-	for i, w := range want {
-		pins[i] = pinned{w.index, g.o.Gate.Pin(g.o.Group, w.refs)}
-	}
-	missing := slices.DeleteFunc(slices.Clone(want), func(w refsOf) bool { return g.o.Gate.Present(g.o.Group, w.refs) })
-	if len(missing) == 0 {
-		return pins, nil
-	}
-	ctx, cancel := context.WithTimeout(g.ctx, g.o.Tuning.GateWait)
-	defer cancel()
-	done := g.trans.onCommitted(&gateWait{req.Term, want[len(want)-1].index, cancel})
-	from := nodeOf(raft.ServerID(req.RPCHeader.ID))
-	err := g.ensureBodies(ctx, from, missing)
-	committed := done()
-	if err != nil {
-		g.pins.releaseUnlogged(pins)
-		if committed {
-			for _, w := range want {
-				g.o.Gate.Backfill(g.o.Group, w.index, w.refs)
-			}
-			return nil, nil
-		}
-		g.stats.gateRefused.Add(1)
-		return nil, fmt.Errorf("%w: %w", errGate, err)
-	}
-	return pins, nil
+	return gated, nil
 }
 
-func (g *Group) ensureBodies(ctx context.Context, from cluster.NodeID, want []refsOf) error {
+// ensureBodies waits until this node has the bodies of some entries.
+func (g *Group) ensureBodies(ctx context.Context, from cluster.NodeID, want []entryBodies) error {
 	if len(want) == 1 {
 		return g.o.Gate.Ensure(ctx, g.o.Group, from, want[0].index, want[0].refs)
 	}

@@ -38,10 +38,10 @@ type Group struct {
 	trans  *transport
 	fsm    *fsm
 
-	// life serializes starts and stops of the raft instance.
-	life sync.Mutex
-	raft atomic.Pointer[raft.Raft]
-	done atomic.Pointer[chan struct{}] // closed when the instance has ended
+	// lifecycle serializes starts and stops of the raft instance.
+	lifecycle sync.Mutex
+	raft      atomic.Pointer[raft.Raft]
+	done      atomic.Pointer[chan struct{}] // closed when the instance has ended
 	// reloading serializes changes of the instance's settings.
 	reloading sync.Mutex
 
@@ -49,24 +49,24 @@ type Group struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	applied counter
-	confs   configurations
-	pins    pins
-	base    atomic.Pointer[base]
+	applied appliedCounter       // the applied index, and who waits for it
+	confs   configurations       // the newest applied configurations
+	pins    pins                 // keep the bodies of entries that are not durably applied
+	base    atomic.Pointer[base] // the newest marker
 	stats   counters
 
 	// leadTerm is the term in which this node leads, once its epoch entry is applied.
-	leadTerm atomic.Uint64
-	clock    leaderClock
-	readIdx  batcher
-	fwd      forwarder
-	health   health
-	asked    asked
-	callback callback
-	checks   checks
-	fetch    fetching
-	notices  notices
-	memory   memory
+	leadTerm  atomic.Uint64
+	clock     leaderClock   // stamps entries with a time
+	readers   readBatcher   // the readers that wait for a read index
+	forwarder forwarder     // sends this node's proposals to the leader
+	health    health        // the status of the other members
+	transfers openTransfers // leadership transfers without an answer
+	callback  callback      // tests whether this follower can call the leader
+	checks    checks        // the digests at the check entries
+	fetch     fetching      // the copy of a state that is under way
+	notices   notices       // the commit index that each member was sent
+	histories histories     // the histories of this member and the others (guard G13)
 
 	// run is a random number that distinguishes this opening of the group from earlier ones.
 	run       uint64
@@ -74,12 +74,13 @@ type Group struct {
 	// confIndex is the newest configuration entry that was stored since Open, or 0.
 	confIndex atomic.Uint64
 
+	// inFlightBytes and slots bound the size and the number of the proposals under way.
 	inFlightBytes *semaphore.Weighted
 	slots         *semaphore.Weighted
 	inflight      inflight
-	lane          lane
+	submitter     submitter
 
-	checking atomic.Bool
+	checking atomic.Bool // checkNow has started a comparison that still runs
 	// lost means that the state was set aside as damaged and is being fetched from
 	// another member. The log is intact.
 	lost     atomic.Bool
@@ -101,7 +102,7 @@ type counters struct {
 
 // Open opens the group on this node and takes part in it. It returns before
 // there is a leader. The caller closes the machine after Close.
-func Open(o Options) (_ *Group, err error) {
+func Open(o Options) (*Group, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
@@ -110,36 +111,32 @@ func Open(o Options) (_ *Group, err error) {
 		g.cancel()
 		return nil, err
 	}
+
 	// An offer may arrive before raft runs. Its install must wait for the start.
-	g.life.Lock()
-	defer func() {
-		if err != nil {
-			g.mu.Lock()
-			g.closing = true
-			g.mu.Unlock()
-			g.cancel()
-		}
-		g.life.Unlock()
-		if err != nil {
-			if g.trans != nil {
-				err = errors.Join(err, g.trans.shutDown())
-			}
-			g.wg.Wait()
-			err = errors.Join(err, g.store.Close())
-		}
-	}()
-	if err = g.loadLineage(); err != nil {
-		return nil, err
+	g.lifecycle.Lock()
+	if err := g.start(); err != nil {
+		g.markClosing()
+		g.lifecycle.Unlock() // an install that waits for it sees that the group closes
+		return nil, errors.Join(err, g.undoStart())
+	}
+	g.lifecycle.Unlock()
+	return g, nil
+}
+
+// start starts the transport, raft and the background work. lifecycle is held.
+func (g *Group) start() error {
+	if err := g.loadLineage(); err != nil {
+		return err
 	}
 	g.source = snapshot.NewSource(snapshot.SourceOptions{
-		View:          o.Machine.View,
+		View:          g.o.Machine.View,
 		Term:          g.term,
 		Configuration: g.confs.at,
 		PinLog:        g.pinLog,
-		Idle:          o.Tuning.SessionIdle,
-		Linger:        o.Tuning.SessionLinger,
+		Idle:          g.o.Tuning.SessionIdle,
+		Linger:        g.o.Tuning.SessionLinger,
 	})
-	index, term := o.Machine.Applied()
+	index, term := g.o.Machine.Applied()
 	g.applied.advance(index, term)
 
 	if g.lost.Load() {
@@ -148,31 +145,19 @@ func Open(o Options) (_ *Group, err error) {
 		g.fsm.pauseApply()
 	}
 
-	streams := newStreams(vetted{o.Stream, g}, g.self)
-	g.trans = newTransport(g, raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: streams, MaxPool: 4, Timeout: raftTimeout,
-		MaxRPCsInFlight: 1, // guard G2
-		Logger:          newRaftLog(o.Log),
-	}), streams)
-	g.trans.pipelines.net = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream:          dialOnly{streams, g.trans.stop},
-		Timeout:         raftTimeout,
-		MaxRPCsInFlight: pipelineDepth,
-		Logger:          newRaftLog(o.Log),
-	})
-	g.trans.wg.Add(1)
-	go g.trans.pumpRequests()
-	if o.Bootstrap {
-		if err = g.bootstrap(g.self); err != nil {
-			return nil, err
+	g.startTransport()
+	if g.o.Bootstrap {
+		if err := g.bootstrap(g.self); err != nil {
+			return err
 		}
 	}
-	if err = g.startRaft(); err != nil {
-		return nil, err
+	if err := g.startRaft(); err != nil {
+		return err
 	}
-	if err = o.Router.add(g); err != nil {
-		return nil, errors.Join(err, g.stopRaft())
+	if err := g.o.Router.add(g); err != nil {
+		return errors.Join(err, g.stopRaft())
 	}
+
 	if g.lost.Load() {
 		g.spawn(g.rebuildState)
 	}
@@ -180,7 +165,46 @@ func Open(o Options) (_ *Group, err error) {
 	g.spawn(g.runUpkeep)
 	g.spawn(g.watchLineage)
 	g.spawn(g.pushCommits)
-	return g, nil
+	return nil
+}
+
+// startTransport creates g.trans and begins to accept requests from the network.
+func (g *Group) startTransport() {
+	streams := newStreams(vettedLayer{g.o.Stream, g}, g.self)
+	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream:          streams,
+		MaxPool:         4,
+		Timeout:         raftTimeout,
+		MaxRPCsInFlight: 1, // guard G2
+		Logger:          newRaftLog(g.o.Log),
+	})
+	g.trans = newTransport(g, network, streams)
+	g.trans.pipelines.net = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream:          dialOnly{streams, g.trans.stop},
+		Timeout:         raftTimeout,
+		MaxRPCsInFlight: pipelineDepth,
+		Logger:          newRaftLog(g.o.Log),
+	})
+	g.trans.wg.Add(1)
+	go g.trans.pumpRequests()
+}
+
+// markClosing refuses new work and cancels the work that is under way.
+func (g *Group) markClosing() {
+	g.mu.Lock()
+	g.closing = true
+	g.mu.Unlock()
+	g.cancel()
+}
+
+// undoStart releases what a failed start has left: the transport, the goroutines and the log.
+func (g *Group) undoStart() error {
+	var transportErr error
+	if g.trans != nil {
+		transportErr = g.trans.shutDown()
+	}
+	g.wg.Wait()
+	return errors.Join(transportErr, g.store.Close())
 }
 
 func newGroup(o Options) *Group {
@@ -196,9 +220,9 @@ func newGroup(o Options) *Group {
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.run = rand.Uint64()
 	g.fsm = &fsm{g: g}
-	g.lane = lane{
+	g.submitter = submitter{
 		propose:   g.submitEntries,
-		life:      g.ctx.Done(),
+		stop:      g.ctx.Done(),
 		full:      make(chan struct{}, 1),
 		roundTrip: func() time.Duration { return time.Duration(g.trans.pipelines.majorityTrip.Load()) },
 	}
@@ -209,25 +233,23 @@ func newGroup(o Options) *Group {
 	g.clock.observeEntryTime(o.Machine.Time(), false)
 	g.notices.wake = make(chan struct{}, 1)
 	g.notices.peers = make(map[cluster.NodeID]*noticeState)
-	g.readIdx.window = cluster.Window{Size: 1, Round: g.serveReaders}
-	g.fwd.g = g
-	g.fwd.window = cluster.Window{Size: o.Tuning.ForwardWindow, Round: g.fwd.sendQueued}
-	g.fwd.awaited = make(map[cluster.OpID][]*fwdOp)
+	g.readers.window = cluster.Window{Size: 1, Round: g.serveReaders}
+	g.forwarder.g = g
+	g.forwarder.window = cluster.Window{Size: o.Tuning.ForwardWindow, Round: g.forwarder.sendQueued}
+	g.forwarder.awaited = make(map[cluster.OpID][]*forwardedOp)
 	return g
 }
 
 // openDisk opens the log and markers, completes an interrupted install, and checks
 // that they are consistent with the state.
-func (g *Group) openDisk() (err error) {
-	o := &g.o
+func (g *Group) openDisk() error {
 	if err := g.openFiles(); err != nil {
 		return err
 	}
-	err = g.recoverInstall()
-	if err != nil {
+	if err := g.recoverInstall(); err != nil {
 		return errors.Join(fmt.Errorf("group %s: %w", g.o.Group, err), g.store.Close())
 	}
-	index, _ := o.Machine.Applied()
+	index, _ := g.o.Machine.Applied()
 	g.lost.Store(index == 0 && g.snaps.Any())
 	if err := g.checkDisk(); err != nil {
 		return errors.Join(fmt.Errorf("group %s: %w", g.o.Group, err), g.store.Close())
@@ -235,7 +257,7 @@ func (g *Group) openDisk() (err error) {
 	return nil
 }
 
-// openFiles opens log and markers.
+// openFiles opens the log and the markers.
 func (g *Group) openFiles() (err error) {
 	o := &g.o
 	g.store, err = logstore.Open(logstore.Options{
@@ -277,6 +299,7 @@ func (g *Group) durableIndex() uint64 {
 	return g.o.Machine.Durable()
 }
 
+// spawn runs f in a goroutine that Close waits for.
 func (g *Group) spawn(f func()) {
 	g.wg.Add(1)
 	go func() {
@@ -285,6 +308,7 @@ func (g *Group) spawn(f func()) {
 	}()
 }
 
+// bootstrap writes the first configuration of a new group.
 func (g *Group) bootstrap(voters ...raft.ServerID) error {
 	var first raft.Configuration
 	for _, id := range voters {
@@ -340,8 +364,14 @@ func (g *Group) checkDisk() error {
 		g.confs.reset(marker.ConfigurationIndex, marker.Configuration)
 	}
 	g.rebaseOnMarker()
-	applied, _ := g.o.Machine.Applied()
 	from := max(first, min(marker.Index, durable)+1)
+	return g.scanLog(from, last, durable)
+}
+
+// scanLog reads the entries in a range of the log. It records the applied configurations and
+// pins the bodies of the entries above durable.
+func (g *Group) scanLog(from, last, durable uint64) error {
+	applied, _ := g.o.Machine.Applied()
 	for i := from; i <= last && last > 0; i++ {
 		var l raft.Log
 		if err := g.store.GetLog(i, &l); err != nil {
@@ -366,8 +396,8 @@ func (g *Group) checkDisk() error {
 	return nil
 }
 
-// rebaseOnMarker records the newest marker as the base below which appends need not match the
-// log.
+// rebaseOnMarker records the newest marker as the base below which appends need not match
+// the log.
 func (g *Group) rebaseOnMarker() {
 	if m, ok := g.snaps.Newest(); ok {
 		g.base.Store(&base{m.Index, m.Term})
@@ -375,7 +405,7 @@ func (g *Group) rebaseOnMarker() {
 	}
 }
 
-// startRaft creates a raft instance from the data on disk. life is held.
+// startRaft creates a raft instance from the data on disk. lifecycle is held.
 func (g *Group) startRaft() error {
 	conf := g.o.raftConfig(g.o.Log)
 	conf.TrailingLogs = g.trailingEntries()
@@ -400,27 +430,33 @@ func (g *Group) startRaft() error {
 	done := make(chan struct{})
 	g.done.Store(&done)
 	g.raft.Store(r)
-	g.spawn(func() { g.keepTime(r, done) })
+	g.spawn(func() { g.steerTimers(r, done) })
 	g.spawn(func() {
 		defer r.DeregisterObserver(obs)
-		for {
-			select {
-			case lead := <-notify:
-				if lead {
-					g.stats.elections.Add(1)
-					g.spawn(func() { g.takeOver(r) })
-				} else {
-					g.leadTerm.Store(0)
-				}
-				g.signalLeaderChange()
-			case <-seen:
-				g.signalLeaderChange()
-			case <-done:
-				return
-			}
-		}
+		g.watchLeadership(r, notify, seen, done)
 	})
 	return nil
+}
+
+// watchLeadership follows the changes of leader that a raft instance reports, until done is
+// closed. leads says whether this node has won or lost the leadership.
+func (g *Group) watchLeadership(r *raft.Raft, leads <-chan bool, seen <-chan raft.Observation, done <-chan struct{}) {
+	for {
+		select {
+		case won := <-leads:
+			if won {
+				g.stats.elections.Add(1)
+				g.spawn(func() { g.takeOver(r) })
+			} else {
+				g.leadTerm.Store(0)
+			}
+			g.signalLeaderChange()
+		case <-seen:
+			g.signalLeaderChange()
+		case <-done:
+			return
+		}
+	}
 }
 
 // stopRaft ends the raft instance and waits for its goroutines.
@@ -431,10 +467,10 @@ func (g *Group) stopRaft() error {
 	}
 	g.leadTerm.Store(0)
 	f := r.Shutdown()
-	g.trans.s.closeAll(false)
+	g.trans.streams.closeAll(false)
 	err := f.Error()
 	close(*g.done.Load())
-	g.lane.giveUp()
+	g.submitter.giveUp()
 	g.inflight.abortAll()
 	g.signalLeaderChange()
 	return err
@@ -449,6 +485,7 @@ func (g *Group) signalLeaderChange() {
 	g.dropWatches()
 }
 
+// leaderChanged returns a channel that is closed when the leader may have changed.
 func (g *Group) leaderChanged() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -472,6 +509,7 @@ func (g *Group) stopFatally(err error) {
 	g.o.Fatal(fmt.Errorf("group %s: %w", g.o.Group, err))
 }
 
+// failure returns the error with which stopFatally has stopped the group, or nil.
 func (g *Group) failure() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -513,17 +551,17 @@ func (g *Group) shutdown(sync bool) error {
 	g.cancel()
 	g.applied.stop()
 	g.signalLeaderChange()
-	g.life.Lock()
+	g.lifecycle.Lock()
 	err := g.stopRaft()
-	g.life.Unlock() // an install that waits for it sees that the group closes
+	g.lifecycle.Unlock() // an install that waits for it sees that the group closes
 	err = errors.Join(err, g.trans.shutDown())
 	g.wg.Wait()
 	err = errors.Join(err, g.source.Close())
 	if sync && !failed {
-		_, _, serr := g.o.Machine.Sync()
-		err = errors.Join(err, serr, g.saveLineage())
+		_, _, syncErr := g.o.Machine.Sync()
+		err = errors.Join(err, syncErr, g.saveLineage())
 	}
-	g.pins.releaseUnlogged(g.pins.all())
+	g.pins.releaseUnlogged(g.pins.takeAll())
 	return errors.Join(err, g.store.Close())
 }
 
@@ -554,7 +592,10 @@ func (g *Group) IsLeader() bool { return g.leadingTerm() != 0 }
 func (g *Group) leadingTerm() uint64 {
 	t := g.leadTerm.Load()
 	r := g.raft.Load()
-	if t == 0 || r == nil || r.State() != raft.Leader || r.CurrentTerm() != t || g.mustStopSending() {
+	if t == 0 || r == nil {
+		return 0
+	}
+	if r.State() != raft.Leader || r.CurrentTerm() != t || g.mustStopSending() {
 		return 0
 	}
 	return t
@@ -577,8 +618,10 @@ func (g *Group) WaitApplied(ctx context.Context, index uint64) error {
 	return g.applied.wait(ctx, index)
 }
 
-func (g *Group) syncMachine() (uint64, uint64, error) {
-	index, term, err := g.o.Machine.Sync()
+// syncMachine makes the state durable and releases the pins of its entries. A failure stops
+// the group.
+func (g *Group) syncMachine() (index, term uint64, err error) {
+	index, term, err = g.o.Machine.Sync()
 	if err != nil {
 		g.stopFatally(fmt.Errorf("sync of the state: %w", err))
 		return 0, 0, err

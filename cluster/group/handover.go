@@ -34,12 +34,14 @@ func (g *Group) callBack(leader raft.ServerID, term uint64) (shutOut bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.running && time.Since(c.begun) > g.o.Tuning.Health/8 {
-		c.running, c.begun = true, time.Now()
+		c.running = true
+		c.begun = time.Now()
 		go func() {
 			failed := g.prefersOtherLeader(leader)
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.running, c.shutOut = false, 0
+			c.running = false
+			c.shutOut = 0
 			if failed {
 				c.shutOut = term
 			}
@@ -61,7 +63,8 @@ func (g *Group) prefersOtherLeader(leader raft.ServerID) bool {
 	defer cancel()
 	g.pollStatus(ctx)
 	reports, majority := g.voterReports(polled)
-	return len(reports)+1 >= majority && !slices.ContainsFunc(reports, func(p peerReport) bool { return p.server == leader })
+	leaderAnswers := slices.ContainsFunc(reports, func(p peerReport) bool { return p.server == leader })
+	return len(reports)+1 >= majority && !leaderAnswers
 }
 
 // yieldIfUnfit hands over if the voters' reports since polled show that another node
@@ -74,13 +77,15 @@ func (g *Group) yieldIfUnfit(polled time.Time) bool {
 	reports, _ := g.voterReports(polled)
 	isShutOut := func(p peerReport) bool { return p.shutOut && p.term == term }
 	var why AlarmKind
-	var heir int
+	var heir int // an index into reports; -1 leaves the choice to handOver
 	switch {
 	case slices.ContainsFunc(reports, isShutOut):
 		// A voter that can call this node can also replicate to it.
-		why, heir = AlarmPortClosed, slices.IndexFunc(reports, func(p peerReport) bool { return !isShutOut(p) })
+		why = AlarmPortClosed
+		heir = slices.IndexFunc(reports, func(p peerReport) bool { return !isShutOut(p) })
 	case !g.clockAgreed(0, polled):
-		why, heir = AlarmClock, slices.IndexFunc(reports, func(p peerReport) bool {
+		why = AlarmClock
+		heir = slices.IndexFunc(reports, func(p peerReport) bool {
 			return g.clockAgreed(p.offset, polled)
 		})
 		if heir < 0 {

@@ -53,6 +53,19 @@ func (h *health) get(n cluster.NodeID) (peerReport, bool) {
 	return *p, true
 }
 
+// recordReport keeps a member's report, unless that of a later call has arrived first.
+func (h *health) recordReport(node cluster.NodeID, p *peerReport) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	old := h.peers[node]
+	if old == nil {
+		h.peers[node] = p
+	} else if old.at.Before(p.at) {
+		p.roundTrip = min(p.took, old.took)
+		h.peers[node] = p
+	}
+}
+
 // reportAge is how long a report stays valid.
 const reportAge = 30 * time.Second
 
@@ -73,7 +86,10 @@ func (h *health) hasSpace(g *Group) bool {
 			if !g.o.Gate.HasSpace(g.o.Group) {
 				full++
 			}
-		} else if p, ok := h.get(nodeOf(s.ID)); ok && time.Since(p.at) < reportAge && !p.hasSpace {
+			continue
+		}
+		p, ok := h.get(nodeOf(s.ID))
+		if ok && time.Since(p.at) < reportAge && !p.hasSpace {
 			full++
 		}
 	}
@@ -89,7 +105,11 @@ func (g *Group) voterReports(since time.Time) (reports []peerReport, majority in
 	}
 	conf := r.GetConfiguration().Configuration()
 	for _, s := range conf.Servers {
-		if p, ok := g.health.get(nodeOf(s.ID)); ok && s.Suffrage == raft.Voter && p.server == s.ID && !p.at.Before(since) {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		p, ok := g.health.get(nodeOf(s.ID))
+		if ok && p.server == s.ID && !p.at.Before(since) {
 			reports = append(reports, p)
 		}
 	}
@@ -108,6 +128,7 @@ func (h *health) roundTrip() (longest time.Duration) {
 	return min(longest, cluster.MaxRoundTrip)
 }
 
+// These are the flags in a reply to cluster.MethodConfirm.
 const (
 	flagVoter = 1 << iota
 	flagComplete
@@ -118,11 +139,11 @@ const (
 	flagRefusing
 )
 
-const reportSize = 1 + 1 + 8*5
+const reportSize = 1 + 1 + 8*5 // version, flags, and the five numbers of handleConfirm
 
 // askVoter asks one member whether it is a voter in term, and keeps what it reports.
 func (g *Group) askVoter(ctx context.Context, s raft.Server, term uint64) bool {
-	if g.memory.hasForked(s.ID) {
+	if g.histories.hasForked(s.ID) {
 		return false
 	}
 	node := nodeOf(s.ID)
@@ -135,8 +156,8 @@ func (g *Group) askVoter(ctx context.Context, s raft.Server, term uint64) bool {
 	}
 	took := time.Since(sent)
 	flags := resp[1]
-	u := func(i int) uint64 { return binary.BigEndian.Uint64(resp[2+8*i:]) }
-	theirs := time.UnixMilli(int64(u(4)))
+	number := func(i int) uint64 { return binary.BigEndian.Uint64(resp[2+8*i:]) }
+	theirs := time.UnixMilli(int64(number(4)))
 	p := &peerReport{
 		at:        sent,
 		offset:    theirs.Sub(wall.Add(took / 2)),
@@ -145,22 +166,15 @@ func (g *Group) askVoter(ctx context.Context, s raft.Server, term uint64) bool {
 		complete:  flags&flagComplete != 0,
 		hasSpace:  flags&flagHasSpace != 0,
 		repairing: flags&flagRepairing != 0,
-		term:      u(0),
-		last:      u(1),
-		applied:   u(2),
-		durable:   u(3),
+		term:      number(0),
+		last:      number(1),
+		applied:   number(2),
+		durable:   number(3),
 		shutOut:   flags&flagShutOut != 0,
 		refusing:  flags&flagRefusing != 0,
 		took:      took,
 	}
-	g.health.mu.Lock()
-	if old := g.health.peers[node]; old == nil {
-		g.health.peers[node] = p
-	} else if old.at.Before(sent) {
-		p.roundTrip = min(took, old.took)
-		g.health.peers[node] = p
-	}
-	g.health.mu.Unlock()
+	g.health.recordReport(node, p)
 	return p.voter && flags&flagInTerm != 0 && p.term == term && p.server == s.ID
 }
 
@@ -234,11 +248,7 @@ func (g *Group) pollStatus(ctx context.Context) {
 		if s.ID == g.self {
 			continue
 		}
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
-			g.askVoter(ctx, s, term)
-		}()
+		wg.Go(func() { g.askVoter(ctx, s, term) })
 	}
 	wg.Wait()
 }

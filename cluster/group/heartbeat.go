@@ -21,7 +21,7 @@ func (t *Tuning) heartbeatInterval() time.Duration { return t.Heartbeat / 2 }
 // timeout, so that two followers seldom campaign at the same moment.
 func (t *Tuning) maxJitter() time.Duration { return t.Heartbeat / 4 }
 
-// slowdown lengthens raft's timeouts on a follower while keepTime supervises the leader.
+// slowdown lengthens raft's timeouts on a follower while steerTimers supervises the leader.
 const slowdown = 50
 
 // sendHeartbeat sends a heartbeat at the first tick after the previous one. It does not
@@ -69,7 +69,7 @@ func (g *Group) leaderIn(term uint64) *raft.Raft {
 	return nil
 }
 
-// keepTime steers raft's timers at every tick, until done is closed. Raft acts at once
+// steerTimers steers raft's timers at every tick, until done is closed. Raft acts at once
 // when its heartbeat timeout is lowered: a follower checks its last contact, and a
 // leader ends the pauses between its heartbeats.
 //
@@ -79,35 +79,41 @@ func (g *Group) leaderIn(term uint64) *raft.Raft {
 //
 // A leader's pause would end between two ticks. Ending it at the tick moves the whole
 // wait into sendHeartbeat. If raft's main loop is busy, the pause ends by itself.
-func (g *Group) keepTime(r *raft.Raft, done <-chan struct{}) {
+func (g *Group) steerTimers(r *raft.Raft, done <-chan struct{}) {
 	t := &g.o.Tuning
-	set := func(extra time.Duration) error {
+	extendTimeouts := func(extra time.Duration) error {
 		return g.reloadConfig(r, func(c *raft.ReloadableConfig) {
+			c.HeartbeatTimeout = t.Heartbeat + extra
 			// A vote on a new connection takes four round trips.
-			c.HeartbeatTimeout, c.ElectionTimeout = t.Heartbeat+extra, t.Election+extra+4*g.health.roundTrip()
+			c.ElectionTimeout = t.Election + extra + 4*g.health.roundTrip()
 		})
 	}
 	// Two followers split the vote if they campaign within half a round trip.
-	silence := func() time.Duration {
+	drawTimeout := func() time.Duration {
 		roundTrip := g.health.roundTrip()
 		return t.Heartbeat + 2*roundTrip + rand.N(t.maxJitter()+2*roundTrip)
 	}
-	heard, timeout := time.Now(), silence()
+
+	heard := time.Now()
+	timeout := drawTimeout()
 	for {
 		changed := g.leaderChanged()
 		if at := r.LastContact(); at.After(heard) {
-			heard, timeout = at, silence()
+			heard = at
+			timeout = drawTimeout()
 		}
 		wait := cluster.Until(time.Now(), t.heartbeatInterval())
 		left := timeout - time.Since(heard)
 		var err error
 		switch state := r.State(); {
 		case state == raft.Leader:
-			err = errors.Join(set(time.Nanosecond), set(0))
+			// The timeout is raised only so that it can be lowered.
+			err = errors.Join(extendTimeouts(time.Nanosecond), extendTimeouts(0))
 		case state == raft.Follower && left > 0:
-			wait, err = min(wait, left), set(slowdown*t.Heartbeat)
+			wait = min(wait, left)
+			err = extendTimeouts(slowdown * t.Heartbeat)
 		default:
-			err = set(0)
+			err = extendTimeouts(0)
 		}
 		if err != nil {
 			g.stopFatally(err)

@@ -86,7 +86,7 @@ func TestAppendIsRepeated(t *testing.T) {
 	w := idleWorld(t, testSwitches{})
 	for i := range 5 {
 		l := w.leader()
-		l.g.trans.s.closeAll(false)
+		l.g.trans.streams.closeAll(false)
 		l.must("set a %d", i)
 		w.same()
 	}

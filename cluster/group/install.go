@@ -7,7 +7,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -27,6 +26,7 @@ type fetching struct {
 	offered atomic.Uint64
 }
 
+// begin reserves the transfer. It returns false if one is running.
 func (f *fetching) begin() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -89,10 +89,8 @@ func (g *Group) startFetch(t snapshot.Offer) {
 func (g *Group) watchSource(ctx context.Context, source cluster.NodeID, giveUp func()) {
 	for {
 		received := g.fetch.bytes.Load()
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, g.o.Tuning.retryDelay()) {
 			return
-		case <-time.After(g.o.Tuning.retryDelay()):
 		}
 		if leader, known := g.Leader(); !known || leader == source {
 			continue
@@ -108,7 +106,7 @@ func (g *Group) watchSource(ctx context.Context, source cluster.NodeID, giveUp f
 
 // fetchFrom copies a state. The source limits the time for that, by the size of the state.
 func (g *Group) fetchFrom(ctx context.Context, source cluster.NodeID, atLeast uint64) (snapshot.Fetched, error) {
-	if slices.Contains(g.memory.past().Forked, source) {
+	if slices.Contains(g.histories.past().Forked, source) {
 		return snapshot.Fetched{}, errForked
 	}
 	return snapshot.Fetch(ctx, snapshot.FetchOptions{
@@ -125,8 +123,8 @@ func (g *Group) fetchFrom(ctx context.Context, source cluster.NodeID, atLeast ui
 // the next: intent, state, term, empty log, marker. After a crash, recoverInstall uses
 // the state to decide where to resume.
 func (g *Group) installState(f snapshot.Fetched) error {
-	g.life.Lock()
-	defer g.life.Unlock()
+	g.lifecycle.Lock()
+	defer g.lifecycle.Unlock()
 	if err := g.stopReason(); err != nil {
 		return errors.Join(err, f.Stage.Abort())
 	}
@@ -149,6 +147,7 @@ func (g *Group) installState(f snapshot.Fetched) error {
 	return nil
 }
 
+// swapState does the durable steps of an install. It reports false if the state is no longer needed.
 func (g *Group) swapState(f snapshot.Fetched) (bool, error) {
 	have, _ := g.o.Machine.Applied()
 	var l raft.Log
@@ -179,10 +178,10 @@ func (g *Group) swapState(f snapshot.Fetched) (bool, error) {
 	if err := g.finishInstall(f.Marker()); err != nil {
 		return false, err
 	}
-	g.pins.releaseUnlogged(g.pins.all())
+	g.pins.releaseUnlogged(g.pins.takeAll())
 	g.confs.reset(f.ConfigurationIndex, f.Configuration)
 	g.rebaseOnMarker()
-	g.memory.recordApplied(position{f.Term, f.Index}, nil)
+	g.histories.recordApplied(position{f.Term, f.Index}, nil)
 	g.applied.advance(f.Index, f.Term)
 	return true, nil
 }

@@ -15,15 +15,15 @@ import (
 // then is IsLeader true. It returns on success or when the leadership ends.
 func (g *Group) takeOver(r *raft.Raft) {
 	term := r.CurrentTerm()
-	mine := func() bool {
+	stillLeads := func() bool {
 		return g.ctx.Err() == nil && g.raft.Load() == r && r.State() == raft.Leader && r.CurrentTerm() == term
 	}
 	pause := 5 * time.Millisecond
-	for mine() {
+	for stillLeads() {
 		err := g.logTermStart(r, term)
 		if err == nil {
 			g.leadTerm.Store(term)
-			if !mine() {
+			if !stillLeads() {
 				g.leadTerm.CompareAndSwap(term, 0)
 			}
 			g.notices.wakePusher()
@@ -40,14 +40,22 @@ func (g *Group) takeOver(r *raft.Raft) {
 			}
 		}
 		g.o.Log.Debug("epoch not yet logged", "term", term, "err", err)
-		t := time.NewTimer(pause)
-		select {
-		case <-t.C:
-		case <-g.ctx.Done():
-			t.Stop()
+		if !sleep(g.ctx, pause) {
 			return
 		}
 		pause = min(2*pause, 200*time.Millisecond)
+	}
+}
+
+// sleep waits for d. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-ctx.Done():
+		return false
 	}
 }
 
@@ -55,7 +63,10 @@ func (g *Group) takeOver(r *raft.Raft) {
 // can. A leader must have every body that it proposes.
 func (g *Group) yieldIfFull() {
 	r := g.raft.Load()
-	if r == nil || g.o.Full == nil || !g.o.Full() || !g.o.Gate.HasSpace(g.o.Group) {
+	if r == nil || g.o.Full == nil {
+		return
+	}
+	if !g.o.Full() || !g.o.Gate.HasSpace(g.o.Group) {
 		return
 	}
 	if err := g.handOver(r, cluster.NodeID{}); err != nil {
@@ -89,7 +100,7 @@ func (g *Group) logTermStart(r *raft.Raft, term uint64) error {
 	}
 	g.clock.beginLeadership(g.o.Machine.Time(), g.clockAgreed(0, start))
 	buf := appendEntry(nil, &cluster.Entry{Kind: cluster.KindEpoch})
-	_, _, _, err := g.applyTo(r, term, buf)
+	_, err := g.commitInternalEntry(r, buf)
 	return err
 }
 
@@ -116,8 +127,10 @@ func (g *Group) watchDisk() {
 			if g.o.Space.Waited() > 0 {
 				h.since = time.Now() // a restart would not make space
 			}
-			if d := h.measureHang(time.Now(), g.store.Busy(), limit); d > limit {
-				g.stopFatally(fmt.Errorf("a write to the Raft log has not finished after %s: check the disk", d.Round(time.Millisecond)))
+			hung := h.measureHang(time.Now(), g.store.Busy(), limit)
+			if hung > limit {
+				hung = hung.Round(time.Millisecond)
+				g.stopFatally(fmt.Errorf("a write to the Raft log has not finished after %s: check the disk", hung))
 				return
 			}
 		}
@@ -151,7 +164,7 @@ type Alarm struct {
 // AlarmKind says what an Alarm is about.
 type AlarmKind string
 
-// The kinds of alarm.
+// These are the kinds of alarm.
 const (
 	AlarmClock      AlarmKind = "clock"            // this node's clock is far from the majority's
 	AlarmPortClosed AlarmKind = "port-closed"      // members cannot call this leader

@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Bounds of a lineage.
+// These are the bounds of a lineage.
 const (
 	maxLinks = 128
 	maxAcks  = 1024
@@ -55,10 +55,20 @@ func (l *lineage) provesCommitted(match func(position) bool) bool {
 
 // rulesOut reports whether other has committed an entry that a link of l rules out.
 func (l *lineage) rulesOut(other *lineage) bool {
-	return slices.ContainsFunc(l.links, func(k link) bool {
-		return other.provesCommitted(func(p position) bool { return k.prev.before(p) && p.before(k.next) }) ||
-			slices.ContainsFunc(other.links, func(o link) bool { return o.next.term == k.next.term && o != k })
-	})
+	for _, k := range l.links {
+		// Nothing was committed between the two ends of a link.
+		isBetween := func(p position) bool { return k.prev.before(p) && p.before(k.next) }
+		if other.provesCommitted(isBetween) {
+			return true
+		}
+		// A term begins only once.
+		for _, theirs := range other.links {
+			if theirs.next.term == k.next.term && theirs != k {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // conflictsWith reports whether neither history can be a prefix of the other.
@@ -67,9 +77,11 @@ func (l *lineage) conflictsWith(other *lineage) bool { return l.rulesOut(other) 
 func (l *lineage) encode() []byte {
 	b := []byte{wireVersion}
 	member := func(s raft.ServerID, flag bool) {
-		b = append(append(b, encodeGreeting(string(s))...), 0)
+		b = append(b, encodeGreeting(string(s))...)
 		if flag {
-			b[len(b)-1] = 1
+			b = append(b, 1)
+		} else {
+			b = append(b, 0)
 		}
 	}
 	numbers := func(vs ...uint64) {
@@ -102,14 +114,20 @@ func decodeLineage(b []byte) (l lineage, err error) {
 	number := func() uint64 { return binary.BigEndian.Uint64(take(8)) }
 	pos := func() position { return position{number(), number()} }
 	member := func() (raft.ServerID, bool) {
-		name, flag := take(int(take(1)[0])), take(1)[0]
-		bad = bad || flag > 1
+		length := take(1)[0]
+		name := take(int(length))
+		flag := take(1)[0]
+		if flag > 1 {
+			bad = true
+		}
 		return raft.ServerID(name), flag == 1
 	}
 	version := take(1)[0]
 	l.server, l.rolledBack = member()
-	l.tip, l.last = pos(), pos()
-	links, acks := number(), number()
+	l.tip = pos()
+	l.last = pos()
+	links := number()
+	acks := number()
 	if version != wireVersion || links > maxLinks || acks > maxAcks {
 		return lineage{}, fmt.Errorf("%w: lineage", errWire)
 	}

@@ -46,6 +46,7 @@ func (g *Group) Configuration() []Member {
 	return out
 }
 
+// leaderRaft returns the raft instance if this node leads and may serve.
 func (g *Group) leaderRaft() (*raft.Raft, error) {
 	if err := g.stopReason(); err != nil {
 		return nil, err
@@ -116,7 +117,8 @@ func (g *Group) Promote(ctx context.Context, node cluster.NodeID, risk bool) err
 	if !ok || time.Since(p.at) > reportAge || p.server != s.ID {
 		return fmt.Errorf("%w: it does not answer", ErrBehind)
 	}
-	if last := r.LastIndex(); p.last+promoteLag < last || p.applied+promoteLag < last || p.repairing {
+	last := r.LastIndex()
+	if p.last+promoteLag < last || p.applied+promoteLag < last || p.repairing {
 		return fmt.Errorf("%w: at %d of %d", ErrBehind, p.applied, last)
 	}
 	if !p.complete && !risk {
@@ -142,6 +144,7 @@ func (g *Group) Remove(ctx context.Context, node cluster.NodeID, risk bool) erro
 	return g.awaitFuture(ctx, r, r.RemoveServer(s.ID, 0, changeTimeout(ctx)))
 }
 
+// prepareRemoval finds the member that Remove takes out, and checks that the group can spare it.
 func (g *Group) prepareRemoval(ctx context.Context, node cluster.NodeID, risk bool) (*raft.Raft, raft.Server, error) {
 	r, err := g.leaderRaft()
 	if err != nil {
@@ -188,7 +191,11 @@ func (g *Group) checkCompleteMajority(c raft.Configuration, risk bool) error {
 			if g.isComplete() {
 				complete++
 			}
-		} else if p, ok := g.health.get(nodeOf(s.ID)); ok && time.Since(p.at) < reportAge && p.server == s.ID && p.complete {
+			continue
+		}
+		p, ok := g.health.get(nodeOf(s.ID))
+		isCurrent := ok && time.Since(p.at) < reportAge && p.server == s.ID
+		if isCurrent && p.complete {
 			complete++
 		}
 	}
@@ -223,41 +230,41 @@ func (g *Group) TransferLeadership(ctx context.Context, to cluster.NodeID) error
 	return g.transferLeadership(r, s, func(f raft.Future) error { return g.awaitFuture(ctx, r, f) })
 }
 
-// asked records the targets of unanswered leadership transfers, with the last log
+// openTransfers records the targets of unanswered leadership transfers, with the last log
 // index at the time. Raft's request to such a member waits behind an append in flight.
 // A second request would block raft until that append ends, and forever if it loses
 // the leadership in the meantime.
-type asked struct {
+type openTransfers struct {
 	mu    sync.Mutex
 	until map[raft.ServerID]uint64
 }
 
-func (a *asked) isWaitingFor(s raft.ServerID, last uint64) bool {
+func (a *openTransfers) isWaitingFor(s raft.ServerID, last uint64) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return last < a.until[s]
 }
 
-// transferLeadership gives the leadership to a member that heir has chosen.
+// transferLeadership gives the leadership to a member that chooseSuccessor has returned.
 func (g *Group) transferLeadership(r *raft.Raft, s raft.Server, await func(raft.Future) error) error {
 	last := r.LastIndex()
 	err := await(r.LeadershipTransferToServer(s.ID, s.Address))
-	g.asked.mu.Lock()
-	defer g.asked.mu.Unlock()
+	g.transfers.mu.Lock()
+	defer g.transfers.mu.Unlock()
 	if err != nil {
-		if g.asked.until == nil {
-			g.asked.until = map[raft.ServerID]uint64{}
+		if g.transfers.until == nil {
+			g.transfers.until = map[raft.ServerID]uint64{}
 		}
-		g.asked.until[s.ID] = last
+		g.transfers.until[s.ID] = last
 		return err
 	}
-	delete(g.asked.until, s.ID)
+	delete(g.transfers.until, s.ID)
 	return nil
 }
 
 // chooseSuccessor selects the target of a leadership transfer: to, or the most up-to-date voter
 // if to is zero. The target must be reachable. Raft refuses all proposals during a
-// transfer, and hold can delay an append to an unreachable member for days.
+// transfer, and delayAppend can delay an append to an unreachable member for days.
 func (g *Group) chooseSuccessor(ctx context.Context, r *raft.Raft, to cluster.NodeID) (heir raft.Server, err error) {
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/2)
@@ -277,7 +284,7 @@ func (g *Group) chooseSuccessor(ctx context.Context, r *raft.Raft, to cluster.No
 		if !hasAnswered || p.repairing {
 			continue
 		}
-		if g.trans.reach.whenReachable(s.ID) != nil || g.asked.isWaitingFor(s.ID, p.last) {
+		if g.trans.reach.whenReachable(s.ID) != nil || g.transfers.isWaitingFor(s.ID, p.last) {
 			continue
 		}
 		if heir.ID == "" || p.last > most {

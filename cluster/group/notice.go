@@ -94,7 +94,8 @@ func (n *notices) recordAppendStart(id cluster.NodeID) {
 func (n *notices) recordAppendResult(id cluster.NodeID, taken bool, req *raft.AppendEntriesRequest, now uint64) {
 	n.mu.Lock()
 	p := n.peerState(id)
-	p.appending, p.up = false, taken
+	p.appending = false
+	p.up = taken
 	if taken {
 		p.matched = provenMatchIndex(req)
 		p.index = max(p.index, conveyedCommitIndex(req), min(p.announced, p.matched))
@@ -165,23 +166,27 @@ func (g *Group) pushCommits() {
 		// Notices include commits made during the wait, but the wait ends once the members
 		// know of target.
 		target := g.appliedIndex()
-		if g.o.test.quiet || g.leadingTerm() == 0 || !pause(noticeLinger) {
+		if g.o.test.quiet || g.leadingTerm() == 0 {
 			continue
 		}
-		if g.pushNotices(target, false) && pause(noticePatience-noticeLinger) {
+		if !pause(noticeLinger) {
+			continue
+		}
+		skipped := g.pushNotices(target, false)
+		if skipped && pause(noticePatience-noticeLinger) {
 			g.pushNotices(target, true)
 		}
 	}
 }
 
-// pushNotices sends a notice to each member that does not know of target. Unless now is set,
+// pushNotices sends a notice to each member that does not know of target. Unless force is set,
 // it skips members with an append in flight or imminent, and reports whether it
 // skipped any.
-func (g *Group) pushNotices(target uint64, now bool) (soon bool) {
+func (g *Group) pushNotices(target uint64, force bool) (skipped bool) {
 	r := g.raft.Load()
 	term := g.leadingTerm()
-	index, at := g.applied.get()
-	if r == nil || term == 0 || at != term {
+	index, appliedTerm := g.applied.get()
+	if r == nil || term == 0 || appliedTerm != term {
 		return false // an entry of an older term proves nothing; wait for the epoch entry
 	}
 	n := &g.notices
@@ -198,8 +203,8 @@ func (g *Group) pushNotices(target uint64, now bool) (soon bool) {
 		switch {
 		case !p.up || p.calling || p.index >= target:
 			// The member is unreachable, up to date, or rechecked when its call ends.
-		case !now && (busy || p.appending):
-			soon = true
+		case !force && (busy || p.appending):
+			skipped = true
 		default:
 			p.calling = true
 			g.spawn(func() { g.sendNotice(node, p, term, index) })
@@ -208,7 +213,7 @@ func (g *Group) pushNotices(target uint64, now bool) (soon bool) {
 	if len(n.peers) >= len(servers) {
 		n.pruneMembers(servers)
 	}
-	return soon
+	return skipped
 }
 
 // pruneMembers forgets former members. mu is held.
@@ -276,8 +281,11 @@ func decodeNotice(b []byte) (commitNotice, error) {
 	}
 	n := commitNotice{term: binary.BigEndian.Uint64(b[1:]), index: binary.BigEndian.Uint64(b[9:])}
 	node, inc, err := ParseServer(string(b[noticeSize:]))
+	if err != nil {
+		return commitNotice{}, fmt.Errorf("%w: notice", errWire)
+	}
 	n.leader = raft.ServerID(ServerName(node, inc))
-	if err != nil || string(n.leader) != string(b[noticeSize:]) {
+	if string(n.leader) != string(b[noticeSize:]) {
 		return commitNotice{}, fmt.Errorf("%w: notice", errWire)
 	}
 	return n, nil

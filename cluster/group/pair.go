@@ -33,12 +33,17 @@ func appendCaller(b []byte, c caller) []byte {
 
 // decodeCaller reads a caller and returns what follows it.
 func decodeCaller(b []byte) (caller, []byte, error) {
-	const fixed = 1 + 8 + 8 + 1
+	const fixed = 1 + 8 + 8 + 1 // version, term, run, length of the name
 	if len(b) < fixed || b[0] != wireVersion || len(b) < fixed+int(b[fixed-1]) {
 		return caller{}, nil, fmt.Errorf("%w: caller", errWire)
 	}
 	end := fixed + int(b[fixed-1])
-	return caller{raft.ServerID(b[fixed:end]), binary.BigEndian.Uint64(b[1:]), binary.BigEndian.Uint64(b[9:])}, b[end:], nil
+	c := caller{
+		server: raft.ServerID(b[fixed:end]),
+		term:   binary.BigEndian.Uint64(b[1:]),
+		run:    binary.BigEndian.Uint64(b[9:]),
+	}
+	return c, b[end:], nil
 }
 
 // pairMethods are the variants of calls that begin with a caller.
@@ -63,8 +68,8 @@ func (g *Group) callLeader(ctx context.Context, leader raft.ServerID, m cluster.
 
 // mayPairWith reports whether guard G13 lets this member rely on itself and another.
 func (g *Group) mayPairWith(other raft.ServerID) bool {
-	p := g.memory.past()
-	return !p.RolledBack && !p.Copied && !g.memory.hasForked(other) && !g.o.test.unpaired
+	p := g.histories.past()
+	return !p.RolledBack && !p.Copied && !g.histories.hasForked(other) && !g.o.test.unpaired
 }
 
 // isPairedWith reports whether this node leads in the caller's term, its latest
@@ -80,8 +85,8 @@ func (g *Group) isPairedWith(c caller) bool {
 	if g.confIndex.Load() > commit {
 		return false
 	}
-	return countVoters(conf) <= 3 && c.server != g.self && hasVote(conf, c.server) && hasVote(conf, g.self) &&
-		g.leadingTerm() == c.term
+	areTwoVoters := c.server != g.self && hasVote(conf, c.server) && hasVote(conf, g.self)
+	return areTwoVoters && countVoters(conf) <= 3 && g.leadingTerm() == c.term
 }
 
 // announceDurable reports whether the caller may be told that this leader's log is durable

@@ -146,7 +146,7 @@ func TestPairStaleLeader(t *testing.T) {
 		expect("in a later term", caller{f.g.self, term + 1, f.g.run}, codeNotLeader)
 		expect("another incarnation", caller{raft.ServerID(ServerName(f.id, 1)), term, f.g.run}, codeNotLeader)
 		expect("no statement", caller{}, codeNotLeader)
-		m := &l.g.memory
+		m := &l.g.histories
 		for who, flag := range map[string]*bool{"forked": &m.ackOf(f.g.self).forked, "copied": &m.copied, "rolled back": &m.own.rolledBack} {
 			set := func(v bool) { m.mu.Lock(); *flag = v; m.mu.Unlock() }
 			set(true)
@@ -160,9 +160,9 @@ func TestPairStaleLeader(t *testing.T) {
 func TestPairSuspectFollower(t *testing.T) {
 	runWide(t, 3, nil, func(t *testing.T, w *wideWorld) {
 		l, f := w.nodes[0], w.nodes[1]
-		f.g.memory.mu.Lock()
-		f.g.memory.copied = true
-		f.g.memory.mu.Unlock()
+		f.g.histories.mu.Lock()
+		f.g.histories.copied = true
+		f.g.histories.mu.Unlock()
 		if _, term, err := f.g.callLeader(t.Context(), l.g.self, cluster.MethodReadIndex, []byte{wireVersion}); term != 0 || err != nil {
 			t.Errorf("stated term %d, %v", term, err)
 		}

@@ -54,7 +54,8 @@ func (p *pins) releaseDurable(index uint64) {
 	p.releaseUnlogged(free)
 }
 
-func (p *pins) all() []pinned {
+// takeAll removes all pins and returns them. The caller releases them.
+func (p *pins) takeAll() []pinned {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	h := p.entries
@@ -68,8 +69,8 @@ func (p *pins) len() int {
 	return len(p.entries)
 }
 
-// refsOf is the bodies of one entry.
-type refsOf struct {
+// entryBodies lists the bodies of one entry.
+type entryBodies struct {
 	index uint64
 	refs  []cluster.BodyRef
 }

@@ -166,7 +166,11 @@ func (p *pipeline) keepOpen() {
 	p.mu.Lock()
 	p.conn = conn
 	p.mu.Unlock()
-	for changed := g.leaderChanged(); g.leaderIn(p.header.Term) != nil; changed = g.leaderChanged() {
+	for {
+		changed := g.leaderChanged()
+		if g.leaderIn(p.header.Term) == nil {
+			return
+		}
 		select {
 		case <-changed:
 		case <-p.closed:
@@ -276,8 +280,11 @@ func (p *pipeline) runRound() (answered bool) {
 // nothing to send.
 func (p *pipeline) exchangeAppend() (answered bool, err error) {
 	conn, err := p.sendEntries()
-	if err != nil || conn == nil {
+	if err != nil {
 		return false, err
+	}
+	if conn == nil {
+		return false, nil
 	}
 	if err := p.takeReply(conn); err != nil {
 		return false, err
@@ -296,9 +303,14 @@ func (p *pipeline) sendEntries() (raft.AppendPipeline, error) {
 	room := maxAppendBytes - p.flying
 	p.mu.Unlock()
 	end, err := g.store.LastIndex()
-	if err != nil || last.index == 0 || last.index >= end || room <= 0 || p.isClosed() {
+	if err != nil {
 		return nil, err
 	}
+	hasNewEntries := last.index != 0 && last.index < end
+	if !hasNewEntries || room <= 0 || p.isClosed() {
+		return nil, nil
+	}
+
 	req := p.header
 	req.PrevLogEntry = last.index
 	req.PrevLogTerm = last.term
@@ -328,7 +340,8 @@ func (p *pipeline) sendEntries() (raft.AppendPipeline, error) {
 		return nil, errNotLeader
 	}
 	p.mu.Lock()
-	p.last, p.flying = last, p.flying+size
+	p.last = last
+	p.flying += size
 	p.mu.Unlock()
 	if _, err := conn.AppendEntries(&req, new(raft.AppendEntriesResponse)); err != nil {
 		return nil, err

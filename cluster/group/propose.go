@@ -2,7 +2,6 @@ package group
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,7 +14,7 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// Errors of a single proposal attempt.
+// These are the errors of a single proposal attempt.
 var (
 	// errNotLeader means that the attempt had no effect; another node may be the leader.
 	errNotLeader = errors.New("not the leader")
@@ -64,6 +63,7 @@ func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 		case errors.Is(err, errUnknown):
 			unknown = true
 		case errors.Is(err, errNotLeader):
+			// Nothing has happened. Try again.
 		case errors.Is(err, cluster.ErrNoSpace), errors.Is(err, cluster.ErrTooLarge), errors.Is(err, cluster.ErrRefused):
 			if !unknown {
 				return cluster.Outcome{}, err
@@ -71,15 +71,22 @@ func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 		}
 		last = err
 		g.stats.retried.Add(1)
-		t := time.NewTimer(pause)
-		select {
-		case <-changed:
-			pause = retryPause
-		case <-t.C:
-			pause = min(2*pause, maxRetryPause)
-		case <-ctx.Done():
-		}
-		t.Stop()
+		pause = awaitRetry(ctx, changed, pause)
+	}
+}
+
+// awaitRetry waits until the pause is over, the leader changes or ctx ends. It returns the
+// length of the next pause.
+func awaitRetry(ctx context.Context, leaderChanged <-chan struct{}, pause time.Duration) time.Duration {
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	select {
+	case <-leaderChanged:
+		return retryPause
+	case <-timer.C:
+		return min(2*pause, maxRetryPause)
+	case <-ctx.Done():
+		return pause
 	}
 }
 
@@ -110,13 +117,13 @@ func (g *Group) proposeOnce(ctx context.Context, p cluster.Proposal) (cluster.Ou
 		g.slots.Release(1)
 		return cluster.Outcome{}, fmt.Errorf("%w: too many proposals", errNotLeader)
 	}
-	out, err := g.fwd.forwardProposal(ctx, id, p)
+	out, err := g.forwarder.forwardProposal(ctx, id, p)
 	g.inFlightBytes.Release(size)
 	g.slots.Release(1)
 	return out, err
 }
 
-// inflight are the proposals this leader works on, by operation id: a retry
+// inflight holds the proposals this leader works on, by operation id: a retry
 // joins the one under way.
 type inflight struct {
 	mu  sync.Mutex
@@ -164,6 +171,7 @@ func (f *inflight) findOperation(id cluster.OpID) *op {
 	return nil
 }
 
+// op is a proposal that this leader works on.
 type op struct {
 	submitted atomic.Bool // it waits only for raft
 	// announced is set once a follower takes the result from its own apply. Its next proposal
@@ -237,6 +245,16 @@ func (f *inflight) abortAll() {
 	}
 }
 
+// isDone reports whether the operation has ended. Only then may its result be read.
+func (o *op) isDone() bool {
+	select {
+	case <-o.done:
+		return true
+	default:
+		return false
+	}
+}
+
 func (o *op) wait(ctx context.Context) (cluster.Outcome, error) {
 	select {
 	case <-o.done:
@@ -279,7 +297,7 @@ func (g *Group) beginProposal(ctx context.Context, from cluster.NodeID, p cluste
 // submitInline submits an entry without starting a goroutine if it need not wait for
 // anything, and reports whether it did.
 func (g *Group) submitInline(id cluster.OpID, o *op, buf []byte) bool {
-	if g.mayNot() != nil || !g.slots.TryAcquire(1) {
+	if g.checkWritable() != nil || !g.slots.TryAcquire(1) {
 		return false
 	}
 	size := min(int64(len(buf)), g.o.Tuning.ProposeBytes)
@@ -288,7 +306,7 @@ func (g *Group) submitInline(id cluster.OpID, o *op, buf []byte) bool {
 		return false
 	}
 	o.submitted.Store(true)
-	g.lane.add(&offer{
+	g.submitter.add(&submission{
 		buf: buf,
 		done: func(res cluster.Result, index, term uint64, err error) {
 			g.inFlightBytes.Release(size)
@@ -299,8 +317,8 @@ func (g *Group) submitInline(id cluster.OpID, o *op, buf []byte) bool {
 	return true
 }
 
-// mayNot returns why this leader must not take proposals, nil if it may.
-func (g *Group) mayNot() error {
+// checkWritable returns why this leader must not take proposals, or nil if it may.
+func (g *Group) checkWritable() error {
 	if g.checks.readOnly.Load() {
 		return fmt.Errorf("%w: no state has a majority", errNotLeader)
 	}
@@ -308,7 +326,9 @@ func (g *Group) mayNot() error {
 }
 
 // runProposal takes an encoded entry through raft on this leader.
-func (g *Group) runProposal(o *op, limit time.Duration, from cluster.NodeID, buf []byte, bodies []cluster.BodyRef) (out cluster.Outcome, term uint64, err error) {
+func (g *Group) runProposal(
+	o *op, limit time.Duration, from cluster.NodeID, buf []byte, bodies []cluster.BodyRef,
+) (out cluster.Outcome, term uint64, err error) {
 	ctx, cancel := context.WithTimeout(g.ctx, limit)
 	defer cancel()
 	size := min(int64(len(buf)), g.o.Tuning.ProposeBytes)
@@ -338,17 +358,17 @@ func (g *Group) runProposal(o *op, limit time.Duration, from cluster.NodeID, buf
 			return out, 0, fmt.Errorf("%w: bodies: %w", errNotLeader, err)
 		}
 	}
-	if err := g.mayNot(); err != nil {
+	if err := g.checkWritable(); err != nil {
 		return out, 0, err
 	}
 	ended := make(chan struct{})
 	o.submitted.Store(true)
-	g.lane.add(&offer{
+	g.submitter.add(&submission{
 		buf: buf,
-		done: func(res cluster.Result, index, at uint64, lerr error) {
+		done: func(res cluster.Result, index, entryTerm uint64, submitErr error) {
 			out = cluster.Outcome{Index: index, Value: res.Value}
-			term = at
-			err = lerr
+			term = entryTerm
+			err = submitErr
 			close(ended)
 		},
 	})
@@ -356,17 +376,15 @@ func (g *Group) runProposal(o *op, limit time.Duration, from cluster.NodeID, buf
 	return out, term, err
 }
 
-// applyTo stamps an encoded internal entry and submits it to a raft instance that
-// leads in term.
-func (g *Group) applyTo(r *raft.Raft, term uint64, buf []byte) (res cluster.Result, index, _ uint64, err error) {
-	binary.BigEndian.PutUint64(buf[2:], g.clock.nextTimestamp())
+// commitInternalEntry stamps an encoded entry that is no command, submits it to a raft instance
+// and returns its index once it is applied.
+func (g *Group) commitInternalEntry(r *raft.Raft, buf []byte) (index uint64, err error) {
+	stampEntry(buf, g.clock.nextTimestamp())
 	before := g.appliedIndex()
-	fut := r.ApplyLog(raft.Log{Data: buf}, 0)
-	res, index, err = g.interpretResponse(fut, g.awaitApply(r, fut), before)
-	if err != nil {
-		return res, 0, 0, err
-	}
-	return res, index, term, nil
+	future := r.ApplyLog(raft.Log{Data: buf}, 0)
+	raftErr := g.awaitApply(r, future)
+	_, index, err = g.interpretResponse(future, raftErr, before)
+	return index, err
 }
 
 // lastIndex is the last index this node holds, in the log or under its marker.

@@ -4,16 +4,15 @@ import (
 	"context"
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
 )
 
-// batcher runs rounds. Each answers the callers that were waiting when it began; later
+// readBatcher runs rounds. Each answers the callers that were waiting when it began; later
 // callers wait for the next round.
-type batcher struct {
+type readBatcher struct {
 	window cluster.Window
 
 	mu      sync.Mutex
@@ -25,7 +24,7 @@ type readResult struct {
 	err error
 }
 
-func (b *batcher) wait(ctx context.Context) (position, error) {
+func (b *readBatcher) wait(ctx context.Context) (position, error) {
 	ch := make(chan readResult, 1)
 	b.mu.Lock()
 	b.waiting = append(b.waiting, ch)
@@ -39,9 +38,9 @@ func (b *batcher) wait(ctx context.Context) (position, error) {
 	}
 }
 
-// serveReaders runs one round of the batcher.
+// serveReaders runs one round of the readBatcher.
 func (g *Group) serveReaders() (answered bool) {
-	b := &g.readIdx
+	b := &g.readers
 	b.mu.Lock()
 	served := b.waiting
 	b.waiting = nil
@@ -72,7 +71,7 @@ func (g *Group) ReadIndex(ctx context.Context) error {
 			return unavailableError(ctx, last)
 		}
 		changed := g.leaderChanged()
-		at, err := g.readIdx.wait(ctx)
+		at, err := g.readers.wait(ctx)
 		if err == nil && (need.index == 0 || at.index < need.index) {
 			need = at
 		}
@@ -84,15 +83,7 @@ func (g *Group) ReadIndex(ctx context.Context) error {
 			continue
 		}
 		last = err
-		t := time.NewTimer(pause)
-		select {
-		case <-changed:
-			pause = retryPause
-		case <-t.C:
-			pause = min(2*pause, maxRetryPause)
-		case <-ctx.Done():
-		}
-		t.Stop()
+		pause = awaitRetry(ctx, changed, pause)
 	}
 }
 
@@ -129,7 +120,7 @@ func (g *Group) readRound(ctx context.Context) (position, error) {
 	if err != nil {
 		return position{}, err
 	}
-	n := (commitNotice{leader: id, term: at.term, index: at.index})
+	n := commitNotice{leader: id, term: at.term, index: at.index}
 	switch code {
 	case codeDone:
 		g.trans.passCommitNotice(n)
@@ -141,7 +132,7 @@ func (g *Group) readRound(ctx context.Context) (position, error) {
 	return at, nil
 }
 
-// confirmRead is the leader's part: a read index, valid if a majority of
+// confirmRead returns a read index on the leader. It is valid if a majority of
 // the voters is still in this term after it was read. A voter persists a newer
 // term before it votes in it, so a majority in this term has elected nobody
 // else. The index covers the changes of earlier terms: this node has
@@ -171,8 +162,8 @@ func (g *Group) handleReadIndex(ctx context.Context, from cluster.NodeID, c call
 		// The caller and this node were both in term after the read began.
 		at.index = g.findReadIndex(ctx, r, term)
 	} else {
-		// One round serves all.
-		got, err := g.readIdx.wait(ctx)
+		// One round of confirmations serves all waiting readers.
+		got, err := g.readers.wait(ctx)
 		at.index = got.index
 		confirmed = err == nil && got.term == term
 	}
@@ -208,7 +199,10 @@ func (g *Group) confirmLeadership(ctx context.Context, r *raft.Raft, term uint64
 		asked++
 		go func() { ch <- g.askVoter(ctx, s, term) }()
 	}
-	for ; have < need && asked > 0; asked-- {
+	for range asked {
+		if have >= need {
+			break
+		}
 		select {
 		case yes := <-ch:
 			if yes {
@@ -251,5 +245,5 @@ func (g *Group) checkAccepting() error {
 	if !g.health.hasSpace(g) {
 		return cluster.ErrNoSpace
 	}
-	return g.mayNot()
+	return g.checkWritable()
 }

@@ -89,15 +89,24 @@ func (g *Group) recoverWith(conf raft.Configuration) (rec Recovered, err error) 
 	if rec.Index == 0 {
 		return rec, fmt.Errorf("group %s: recover: %w: there is nothing here", o.Group, cluster.ErrRefused)
 	}
-	if index, _, err := o.Machine.Sync(); err != nil {
+
+	durable, _, err := o.Machine.Sync()
+	if err != nil {
 		return rec, fmt.Errorf("group %s: recover: %w", o.Group, err)
-	} else if index < rec.Index {
-		return rec, fmt.Errorf("group %s: recover: the state is durable at %d of %d", o.Group, index, rec.Index)
 	}
-	if err := g.snaps.Put(snapshot.Marker{
-		Index: rec.Index, Term: rec.Term, Configuration: conf, ConfigurationIndex: rec.Index,
-		Floor: g.store.Term(), Taken: time.Now(),
-	}); err != nil {
+	if durable < rec.Index {
+		return rec, fmt.Errorf("group %s: recover: the state is durable at %d of %d", o.Group, durable, rec.Index)
+	}
+
+	marker := snapshot.Marker{
+		Index:              rec.Index,
+		Term:               rec.Term,
+		Configuration:      conf,
+		ConfigurationIndex: rec.Index,
+		Floor:              g.store.Term(),
+		Taken:              time.Now(),
+	}
+	if err := g.snaps.Put(marker); err != nil {
 		return rec, err
 	}
 	return rec, g.store.Empty()
@@ -138,14 +147,16 @@ func Look(o Options) (h StoppedReplica, err error) {
 	}
 	g := newGroup(o)
 	defer g.cancel()
-	if err := g.openDisk(); Lost(err) {
+	err = g.openDisk()
+	if Lost(err) {
 		h.Damaged = err
 		return h, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return h, err
 	}
 	defer func() {
-		g.pins.releaseUnlogged(g.pins.all())
+		g.pins.releaseUnlogged(g.pins.takeAll())
 		err = errors.Join(err, broken, g.store.Close())
 	}()
 	first, err := g.store.FirstIndex()
@@ -153,9 +164,14 @@ func Look(o Options) (h StoppedReplica, err error) {
 		return h, err
 	}
 	last, err := g.store.LastIndex()
-	if err != nil || last == 0 {
+	if err != nil {
 		return h, err
 	}
+	if last == 0 {
+		return h, nil
+	}
+
+	// Read backwards, as far as the newest command.
 	for i := last; i >= first && h.Changed.IsZero(); i-- {
 		var l raft.Log
 		if err := g.store.GetLog(i, &l); err != nil {

@@ -73,11 +73,7 @@ func (g *Group) replaceState(ctx context.Context, f snapshot.Fetched) error {
 		if g.fetch.offered.Load() > g.store.Durable() {
 			return g.replaceAll(f)
 		}
-		t := time.NewTimer(g.o.Tuning.retryDelay())
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
+		if !sleep(ctx, g.o.Tuning.retryDelay()) {
 			return errors.Join(ctx.Err(), f.Stage.Abort())
 		}
 	}
@@ -145,11 +141,7 @@ func (g *Group) rebuildState() {
 			}
 			g.o.Log.Warn("could not rebuild the lost state; retrying", "from", m.Node, "err", err)
 		}
-		t := time.NewTimer(pause)
-		select {
-		case <-t.C:
-		case <-g.ctx.Done():
-			t.Stop()
+		if !sleep(g.ctx, pause) {
 			return
 		}
 		pause = min(2*pause, time.Minute)
@@ -166,7 +158,8 @@ func (g *Group) ScrubLog(ctx context.Context, rest func()) (entries int, err err
 func (f *fsm) pauseApply() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.paused, f.upTo = true, 0
+	f.paused = true
+	f.upTo = 0
 }
 
 // swapStaged puts the staged state in, between two batches.
@@ -181,19 +174,22 @@ func (f *fsm) swapStaged(s cluster.Stage) error {
 // appends and votes.
 func (f *fsm) resumeApply() error {
 	have, _ := f.g.o.Machine.Applied()
-	for next, more := have+1, true; more; {
-		var err error
-		next, more, err = f.catchUp(next)
+	next := have + 1
+	for {
+		after, more, err := f.catchUp(next)
 		if err != nil {
 			return err
 		}
+		if !more {
+			return nil
+		}
+		next = after
 	}
-	return nil
 }
 
 // catchUp applies a batch of waiting entries starting at next, and ends the pause when
-// none remain.
-func (f *fsm) catchUp(next uint64) (_ uint64, more bool, err error) {
+// none remain. It returns the index after the batch.
+func (f *fsm) catchUp(next uint64) (after uint64, more bool, err error) {
 	const chunk = 256
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -201,7 +197,7 @@ func (f *fsm) catchUp(next uint64) (_ uint64, more bool, err error) {
 	for ; next <= f.upTo && len(logs) < chunk; next++ {
 		l := new(raft.Log)
 		if err := f.g.store.GetLog(next, l); err != nil {
-			return next, false, fmt.Errorf("entry %d after a repair: %w", next, err)
+			return 0, false, fmt.Errorf("entry %d after a repair: %w", next, err)
 		}
 		if l.Type == raft.LogCommand || l.Type == raft.LogConfiguration {
 			logs = append(logs, l)
@@ -209,7 +205,7 @@ func (f *fsm) catchUp(next uint64) (_ uint64, more bool, err error) {
 	}
 	if len(logs) > 0 {
 		if err := f.applyEntries(logs, nil); err != nil {
-			return next, false, err
+			return 0, false, err
 		}
 	}
 	f.paused = next <= f.upTo

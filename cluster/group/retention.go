@@ -75,7 +75,7 @@ func (s *logSizes) countAppended(log raft.LogStore) error {
 	}
 	var l raft.Log
 	for i := s.end + 1; i <= last; i++ {
-		if n := len(s.marks); n == 0 || i >= s.marks[n-1].index+sizeStep || s.sum-s.marks[n-1].sum >= sizeStepBytes {
+		if s.needsMark(i) {
 			s.marks = append(s.marks, sizeMark{i, s.sum})
 		}
 		err := log.GetLog(i, &l)
@@ -95,12 +95,21 @@ func (s *logSizes) countAppended(log raft.LogStore) error {
 	return nil
 }
 
-// suffixStart returns the first index of a log suffix of at most max bytes, accurate to the
+// needsMark reports whether the entry at index is a step away from the last mark. mu is held.
+func (s *logSizes) needsMark(index uint64) bool {
+	if len(s.marks) == 0 {
+		return true
+	}
+	last := s.marks[len(s.marks)-1]
+	return index >= last.index+sizeStep || s.sum-last.sum >= sizeStepBytes
+}
+
+// suffixStart returns the first index of a log suffix of at most limit bytes, accurate to the
 // distance between two marks. The suffix always includes the last entry.
-func (s *logSizes) suffixStart(max int64) uint64 {
+func (s *logSizes) suffixStart(limit int64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n := sort.Search(len(s.marks), func(i int) bool { return s.sum-s.marks[i].sum <= max })
+	n := sort.Search(len(s.marks), func(i int) bool { return s.sum-s.marks[i].sum <= limit })
 	if n == len(s.marks) {
 		return s.end
 	}
@@ -134,7 +143,8 @@ func (g *Group) trailingEntries() uint64 {
 	if r == nil {
 		return most
 	}
-	n, err := g.minTrailingEntries(g.health.lowestApplied(r.GetConfiguration().Configuration().Servers, g.self))
+	members := r.GetConfiguration().Configuration().Servers
+	n, err := g.minTrailingEntries(g.health.lowestApplied(members, g.self))
 	if err != nil {
 		// The store has reported its failure. Excess entries are deleted once it works
 		// again.
@@ -157,9 +167,13 @@ func (g *Group) minTrailingEntries(low uint64) (uint64, error) {
 		return 0, err
 	}
 	last, err := g.store.LastIndex()
-	if err != nil || last == 0 {
-		return minTrailing, err
+	if err != nil {
+		return 0, err
 	}
+	if last == 0 {
+		return minTrailing, nil
+	}
+
 	from := kept.suffixStart(keptFloor)
 	if low < from { // without other members, low is above every index
 		from = low + 1
@@ -167,11 +181,15 @@ func (g *Group) minTrailingEntries(low uint64) (uint64, error) {
 	from = max(from, kept.suffixStart(g.o.Tuning.TrailingBytes), first)
 	// The log may grow or lose a suffix concurrently.
 	from = max(min(from, last+1, last+1-min(last, minTrailing)), first)
+
 	young, err := g.firstRetainable(from, last)
+	if err != nil {
+		return 0, err
+	}
 	if young > from {
 		young--
 	}
-	return max(last+1-min(young, last), 1), err
+	return max(last+1-min(young, last), 1), nil
 }
 
 // keepFor is the maximum time that an entry stays in the log. The rest of the erasure
@@ -184,7 +202,7 @@ func (g *Group) firstRetainable(from, last uint64) (uint64, error) {
 	lo, hi := from, last+1
 	for lo < hi {
 		mid := lo + (hi-lo)/2
-		old, err := g.olderThan(mid, g.retention.Load().keepFor())
+		old, err := g.isOlderThan(mid, g.retention.Load().keepFor())
 		switch {
 		case err != nil:
 			return 0, err
@@ -197,14 +215,17 @@ func (g *Group) firstRetainable(from, last uint64) (uint64, error) {
 	return lo, nil
 }
 
-// olderThan reports whether an entry is older than d or no longer in the log.
-func (g *Group) olderThan(index uint64, d time.Duration) (bool, error) {
+// isOlderThan reports whether an entry is older than d or no longer in the log.
+func (g *Group) isOlderThan(index uint64, d time.Duration) (bool, error) {
 	var l raft.Log
 	err := g.store.GetLog(index, &l)
 	if errors.Is(err, raft.ErrLogNotFound) {
 		return true, nil // truncated meanwhile
 	}
-	return err == nil && isFurtherThan(l.AppendedAt, d), err
+	if err != nil {
+		return false, err
+	}
+	return isFurtherThan(l.AppendedAt, d), nil
 }
 
 // isFurtherThan reports whether at is more than d in the past or the future. A future time

@@ -25,8 +25,8 @@ var (
 	errAbstain = errors.New("vote withheld: the candidate may lack committed entries")
 )
 
-// memory holds this member's lineage and what the other members have reported.
-type memory struct {
+// histories holds this member's lineage and what the other members have reported.
+type histories struct {
 	// polled is set once the reachable members were asked after the start.
 	polled atomic.Bool
 
@@ -39,7 +39,7 @@ type memory struct {
 	announced map[cluster.NodeID]position
 }
 
-func (m *memory) recordAnnounced(from cluster.NodeID, p position) {
+func (m *histories) recordAnnounced(from cluster.NodeID, p position) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.announced[from].before(p) {
@@ -51,7 +51,7 @@ func (m *memory) recordAnnounced(from cluster.NodeID, p position) {
 type logEnds struct{ tip, last position }
 
 // ackOf returns the record of a member, or nil. mu is held.
-func (m *memory) ackOf(id raft.ServerID) *ack {
+func (m *histories) ackOf(id raft.ServerID) *ack {
 	for i := range m.own.acks {
 		if m.own.acks[i].server == id {
 			return &m.own.acks[i]
@@ -61,7 +61,7 @@ func (m *memory) ackOf(id raft.ServerID) *ack {
 }
 
 // recordAcknowledged records that a committed index is durable in a member's log.
-func (m *memory) recordAcknowledged(id raft.ServerID, index uint64) {
+func (m *histories) recordAcknowledged(id raft.ServerID, index uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if a := m.ackOf(id); a != nil {
@@ -72,7 +72,7 @@ func (m *memory) recordAcknowledged(id raft.ServerID, index uint64) {
 }
 
 // hasForked reports whether a member has committed a different history.
-func (m *memory) hasForked(id raft.ServerID) bool {
+func (m *histories) hasForked(id raft.ServerID) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	a := m.ackOf(id)
@@ -80,7 +80,7 @@ func (m *memory) hasForked(id raft.ServerID) bool {
 }
 
 // recordApplied records the entries that the state has applied directly after prev.
-func (m *memory) recordApplied(prev position, entries []cluster.Entry) {
+func (m *histories) recordApplied(prev position, entries []cluster.Entry) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for i := range entries {
@@ -98,7 +98,7 @@ func (m *memory) recordApplied(prev position, entries []cluster.Entry) {
 }
 
 // wouldOverwrite reports whether an append would replace a committed entry.
-func (m *memory) wouldOverwrite(entries []*raft.Log) bool {
+func (m *histories) wouldOverwrite(entries []*raft.Log) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range entries {
@@ -113,7 +113,7 @@ func (m *memory) wouldOverwrite(entries []*raft.Log) bool {
 }
 
 // retainMembers forgets servers that are no longer members.
-func (m *memory) retainMembers(servers []raft.Server) {
+func (m *histories) retainMembers(servers []raft.Server) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.own.acks = slices.DeleteFunc(m.own.acks, func(a ack) bool {
@@ -135,7 +135,7 @@ type Past struct {
 	Forked []cluster.NodeID
 }
 
-func (m *memory) past() Past {
+func (m *histories) past() Past {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := Past{RolledBack: m.own.rolledBack, Copied: m.copied}
@@ -147,8 +147,9 @@ func (m *memory) past() Past {
 	return p
 }
 
+// loadLineage reads this member's lineage from the log file.
 func (g *Group) loadLineage() (err error) {
-	m := &g.memory
+	m := &g.histories
 	if b := g.store.Lineage(); b != nil {
 		m.own, err = decodeLineage(b)
 		if err != nil {
@@ -164,9 +165,9 @@ func (g *Group) loadLineage() (err error) {
 	return nil
 }
 
-func (g *Group) saveLineage() error { return g.store.SetLineage(g.memory.encode(position{})) }
+func (g *Group) saveLineage() error { return g.store.SetLineage(g.histories.encode(position{})) }
 
-func (m *memory) encode(last position) []byte {
+func (m *histories) encode(last position) []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	l := m.own
@@ -201,7 +202,7 @@ func (g *Group) lineageMessage() ([]byte, error) {
 		}
 		last.term = l.Term
 	}
-	return g.memory.encode(last), nil
+	return g.histories.encode(last), nil
 }
 
 // compareLineage compares another member's lineage with this member's.
@@ -219,8 +220,8 @@ func (g *Group) compareLineage(from cluster.NodeID, msg []byte) error {
 	}
 	// Read after the message has arrived, so it covers every acknowledgement in it.
 	have := max(r.LastIndex(), g.appliedIndex())
-	g.memory.recordAcknowledged(theirs.server, theirs.tip.index)
-	if a, ok := g.memory.compareLineage(&theirs, have); ok {
+	g.histories.recordAcknowledged(theirs.server, theirs.tip.index)
+	if a, ok := g.histories.compareLineage(&theirs, have); ok {
 		g.raiseAlarm(a)
 	}
 	return nil
@@ -228,7 +229,7 @@ func (g *Group) compareLineage(from cluster.NodeID, msg []byte) error {
 
 // compareLineage records what theirs proves, given that the local log ends at have. It
 // returns an alarm for a new finding.
-func (m *memory) compareLineage(theirs *lineage, have uint64) (Alarm, bool) {
+func (m *histories) compareLineage(theirs *lineage, have uint64) (Alarm, bool) {
 	var us ack
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -264,21 +265,21 @@ func (g *Group) exchangeLineage(node cluster.NodeID) error {
 	return err
 }
 
-// vetted exchanges lineages before it opens a raft connection. A restart of
+// vettedLayer exchanges lineages before it opens a raft connection. A restart of
 // either member needs a new connection, so raft never acts before the comparison.
-type vetted struct {
+type vettedLayer struct {
 	raft.StreamLayer
 	g *Group
 }
 
-func (v vetted) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+func (v vettedLayer) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	id := raft.ServerID(addr)
-	if !v.g.memory.hasForked(id) {
+	if !v.g.histories.hasForked(id) {
 		if err := v.g.exchangeLineage(nodeOf(id)); err != nil {
 			return nil, err
 		}
 	}
-	if v.g.memory.hasForked(id) {
+	if v.g.histories.hasForked(id) {
 		return nil, errForked
 	}
 	return v.StreamLayer.Dial(addr, timeout)
@@ -291,7 +292,7 @@ func (g *Group) pollLineages() bool {
 		return false
 	}
 	servers := r.GetConfiguration().Configuration().Servers
-	g.memory.retainMembers(servers)
+	g.histories.retainMembers(servers)
 	var wg sync.WaitGroup
 	var reached, missed atomic.Bool
 	for _, s := range servers {
@@ -308,7 +309,7 @@ func (g *Group) pollLineages() bool {
 	wg.Wait()
 	// If no member answered, this node's own network may not be up yet.
 	if reached.Load() || len(servers) <= 1 {
-		g.memory.polled.Store(true)
+		g.histories.polled.Store(true)
 	}
 	return !missed.Load()
 }
@@ -340,10 +341,13 @@ func (g *Group) watchLineage() {
 			}
 		}
 		pause := g.o.Tuning.Health
-		if !g.caughtUp() || !g.memory.polled.Load() {
+		if !g.tryClearSuspicion() || !g.histories.polled.Load() {
 			pause = min(pause, g.o.Tuning.Heartbeat/4)
 		}
-		if g.stopReason() != nil || g.saveLineage() != nil {
+		if g.stopReason() != nil {
+			return
+		}
+		if err := g.saveLineage(); err != nil {
 			return // the store reports its failure and stops the group
 		}
 		select {
@@ -355,10 +359,10 @@ func (g *Group) watchLineage() {
 	}
 }
 
-// caughtUp reports whether this member is free of suspicion. A read index ends
+// tryClearSuspicion reports whether this member is free of suspicion. A read index ends
 // a suspicion: it proves that the member holds everything committed.
-func (g *Group) caughtUp() bool {
-	m := &g.memory
+func (g *Group) tryClearSuspicion() bool {
+	m := &g.histories
 	if p := m.past(); !p.RolledBack && !p.Copied {
 		return true
 	}
@@ -384,7 +388,7 @@ func (g *Group) caughtUp() bool {
 // whose log ends at last. Raft compares last with the local log only. A suspect
 // member cannot rely on that log, so it compares with those of all other voters.
 func (g *Group) mayElect(last position) bool {
-	m := &g.memory
+	m := &g.histories
 	r := g.raft.Load()
 	if r == nil || !m.polled.Load() {
 		return false
@@ -411,12 +415,12 @@ func (g *Group) screenRequest(cmd any) error {
 	if g.o.test.noLineage {
 		return nil
 	}
-	if h, ok := cmd.(raft.WithRPCHeader); ok && g.memory.hasForked(raft.ServerID(h.GetRPCHeader().ID)) {
+	if h, ok := cmd.(raft.WithRPCHeader); ok && g.histories.hasForked(raft.ServerID(h.GetRPCHeader().ID)) {
 		return errForked
 	}
 	switch req := cmd.(type) {
 	case *raft.AppendEntriesRequest:
-		if req.Term >= g.term() && g.memory.wouldOverwrite(req.Entries) {
+		if req.Term >= g.term() && g.histories.wouldOverwrite(req.Entries) {
 			return errForked
 		}
 	case *raft.RequestVoteRequest:
@@ -462,8 +466,11 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 			return t.NetworkTransport.RequestPreVote(id, target, args, resp)
 		})
 	}
-	if err := ask(); err != nil || resp.Granted || resp.Term > args.Term {
+	if err := ask(); err != nil {
 		return err
+	}
+	if resp.Granted || resp.Term > args.Term {
+		return nil
 	}
 	select {
 	case <-time.After(t.g.o.Tuning.maxJitter()*5/4 + t.g.health.roundTrip()):

@@ -155,12 +155,12 @@ func TestRollbackForkIsKept(t *testing.T) {
 
 // historyOf applies one entry per letter. The letter is the term; its case
 // stands for the time stamp.
-func historyOf(terms string) *memory {
+func historyOf(terms string) *histories {
 	var entries []cluster.Entry
 	for i, c := range terms {
 		entries = append(entries, cluster.Entry{Index: uint64(i + 1), Term: uint64(c & 31), Time: uint64(c)})
 	}
-	m := new(memory)
+	m := new(histories)
 	m.recordApplied(position{}, entries)
 	return m
 }

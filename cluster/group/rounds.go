@@ -1,7 +1,6 @@
 package group
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,23 +14,23 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// lane submits the leader's proposals to raft in rounds. Proposals that arrive during
+// submitter submits the leader's proposals to raft in rounds. Proposals that arrive during
 // a round form the next one and share one log write, one append per follower and one
 // apply batch.
 //
 // Between near nodes one round runs at a time, because each costs every node a synced
 // write. Over a longer round trip, rounds overlap.
-type lane struct {
-	propose   func(batch []*offer) // ends each offer
-	roundTrip func() time.Duration // to a majority
-	life      <-chan struct{}
+type submitter struct {
+	propose   func(batch []*submission) // ends each submission
+	roundTrip func() time.Duration      // to a majority
+	stop      <-chan struct{}           // closed when the group closes
 
 	mu    sync.Mutex
-	queue []*offer
-	run   *laneRun // nil before the first offer and after giveUp
+	queue []*submission
+	run   *submitterRun // nil before the first submission and after giveUp
 	// crowd counts the proposals in the last round plus those waiting when it ended.
 	crowd int
-	// early counts the callers that got a durable notice during this round, and returned the
+	// early counts the callers that got a durable notice during this round. returned counts the
 	// later proposals that may be theirs. Such a caller must not count twice in crowd.
 	early, returned int
 	ended           time.Time     // of the last round
@@ -39,10 +38,10 @@ type lane struct {
 	full            chan struct{} // capacity 1; signals that crowd proposals are waiting
 }
 
-// laneRun is the rounds of one raft instance.
-type laneRun struct {
+// submitterRun is the rounds of one raft instance.
+type submitterRun struct {
 	window    cluster.Window
-	submitted map[*offer][]*offer // the batches under way, by their first offer
+	submitted map[*submission][]*submission // the batches under way, by their first submission
 }
 
 // A round waits for more proposals for at most half the duration of a round, and no
@@ -52,28 +51,28 @@ const (
 	gatherMost  = 5 * time.Millisecond
 )
 
-// offer is one encoded entry.
-type offer struct {
+// submission is an encoded entry on its way to raft.
+type submission struct {
 	buf   []byte
 	ended atomic.Bool
-	// done is called once, when the offer completes. It must not block.
+	// done is called once, when the submission completes. It must not block.
 	done func(res cluster.Result, index, term uint64, err error)
 }
 
-func (o *offer) finishOffer(res cluster.Result, index, term uint64, err error) {
+func (o *submission) finish(res cluster.Result, index, term uint64, err error) {
 	if o.ended.CompareAndSwap(false, true) {
 		o.done(res, index, term, err)
 	}
 }
 
 // add queues an entry for the next round.
-func (l *lane) add(o *offer) {
+func (l *submitter) add(o *submission) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.queue = append(l.queue, o)
 	l.returned = min(l.returned+1, l.early)
 	if l.run == nil {
-		run := &laneRun{submitted: map[*offer][]*offer{}}
+		run := &submitterRun{submitted: map[*submission][]*submission{}}
 		run.window = cluster.Window{Size: 1, RoundTrip: l.roundTrip, Round: func() bool { return l.runRound(run) }}
 		l.run = run
 	}
@@ -87,14 +86,14 @@ func (l *lane) add(o *offer) {
 }
 
 // recordEarlyAnswers records that n callers of the current round are answered before its end.
-func (l *lane) recordEarlyAnswers(n int) {
+func (l *submitter) recordEarlyAnswers(n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.early += n
 }
 
 // runRound submits the queue, and reports whether there was anything to submit.
-func (l *lane) runRound(run *laneRun) bool {
+func (l *submitter) runRound(run *submitterRun) bool {
 	if !run.window.Overlaps() {
 		l.waitForCallers()
 	}
@@ -104,7 +103,8 @@ func (l *lane) runRound(run *laneRun) bool {
 		l.mu.Unlock()
 		return false
 	}
-	l.queue, run.submitted[batch[0]] = nil, batch
+	l.queue = nil
+	run.submitted[batch[0]] = batch
 	l.early, l.returned = 0, 0
 	l.mu.Unlock()
 
@@ -116,13 +116,13 @@ func (l *lane) runRound(run *laneRun) bool {
 	delete(run.submitted, batch[0])
 	l.crowd = len(batch) + len(l.queue) - l.returned
 	l.ended = time.Now()
-	l.took += (l.ended.Sub(start) - l.took) / 8
+	l.took += (l.ended.Sub(start) - l.took) / 8 // a moving average
 	return true
 }
 
 // waitForCallers waits briefly for the callers of the last round, which often propose again at
 // once. Each round costs every node a synced write.
-func (l *lane) waitForCallers() {
+func (l *submitter) waitForCallers() {
 	l.mu.Lock()
 	wait := min(l.took/gatherShare, gatherMost) - time.Since(l.ended)
 	enough := l.crowd < 2 || len(l.queue) >= l.crowd
@@ -141,16 +141,16 @@ func (l *lane) waitForCallers() {
 	select {
 	case <-l.full:
 	case <-t.C:
-	case <-l.life:
+	case <-l.stop:
 	}
 }
 
-// giveUp fails all offers, because a stopping raft instance never answers its queued
+// giveUp fails all submissions, because a stopping raft instance never answers its queued
 // entries.
-func (l *lane) giveUp() {
+func (l *submitter) giveUp() {
 	l.mu.Lock()
 	waiting := l.queue
-	var batch []*offer
+	var batch []*submission
 	if l.run != nil {
 		batch = slices.Concat(slices.Collect(maps.Values(l.run.submitted))...)
 	}
@@ -159,61 +159,64 @@ func (l *lane) giveUp() {
 	l.crowd = 0
 	l.mu.Unlock()
 	for _, o := range waiting {
-		o.finishOffer(cluster.Result{}, 0, 0, fmt.Errorf("%w: raft has ended", errNotLeader))
+		o.finish(cluster.Result{}, 0, 0, fmt.Errorf("%w: raft has ended", errNotLeader))
 	}
 	for _, o := range batch {
-		o.finishOffer(cluster.Result{}, 0, 0, fmt.Errorf("%w: raft has ended", errUnknown))
+		o.finish(cluster.Result{}, 0, 0, fmt.Errorf("%w: raft has ended", errUnknown))
 	}
 }
 
-// submitEntries stamps entries, submits them to raft and completes each offer with its result.
-func (g *Group) submitEntries(batch []*offer) {
+// submitEntries stamps entries, submits them to raft and completes each submission with its result.
+func (g *Group) submitEntries(batch []*submission) {
 	r := g.raft.Load()
 	term := g.leadingTerm()
 	if r == nil || term == 0 {
 		for _, o := range batch {
-			o.finishOffer(cluster.Result{}, 0, 0, errNotLeader)
+			o.finish(cluster.Result{}, 0, 0, errNotLeader)
 		}
 		return
 	}
 	before := g.appliedIndex()
 	futs := make([]raft.ApplyFuture, len(batch))
 	for i, o := range batch {
-		binary.BigEndian.PutUint64(o.buf[2:], g.clock.nextTimestamp())
+		stampEntry(o.buf, g.clock.nextTimestamp())
 		futs[i] = r.ApplyLog(raft.Log{Data: o.buf}, 0)
 	}
 	for i, o := range batch {
-		res, index, err := g.interpretResponse(futs[i], g.awaitApply(r, futs[i]), before)
+		raftErr := g.awaitApply(r, futs[i])
+		res, index, err := g.interpretResponse(futs[i], raftErr, before)
 		if err != nil {
-			o.finishOffer(res, 0, 0, err)
+			o.finish(res, 0, 0, err)
 			continue
 		}
-		o.finishOffer(res, index, term, nil)
+		o.finish(res, index, term, nil)
 	}
 }
 
 // interpretResponse interprets raft's response to a proposal. before is the applied index at the
 // time of the proposal.
-func (g *Group) interpretResponse(fut raft.ApplyFuture, err error, before uint64) (res cluster.Result, index uint64, _ error) {
+func (g *Group) interpretResponse(fut raft.ApplyFuture, err error, before uint64) (cluster.Result, uint64, error) {
 	switch {
-	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress), errors.Is(err, raft.ErrEnqueueTimeout):
-		return res, 0, fmt.Errorf("%w: %w", errNotLeader, err)
+	case errors.Is(err, raft.ErrNotLeader),
+		errors.Is(err, raft.ErrLeadershipTransferInProgress),
+		errors.Is(err, raft.ErrEnqueueTimeout):
+		return cluster.Result{}, 0, fmt.Errorf("%w: %w", errNotLeader, err)
 	case err != nil:
-		return res, 0, fmt.Errorf("%w: %w", errUnknown, err)
+		return cluster.Result{}, 0, fmt.Errorf("%w: %w", errUnknown, err)
 	}
 	a, ok := fut.Response().(*applied)
 	if !ok {
-		return res, 0, fmt.Errorf("%w: no result", errUnknown)
+		return cluster.Result{}, 0, fmt.Errorf("%w: no result", errUnknown)
 	}
 	if a.err != nil {
-		return res, 0, fmt.Errorf("%w: %w", errUnknown, a.err)
+		return cluster.Result{}, 0, fmt.Errorf("%w: %w", errUnknown, a.err)
 	}
-	index = fut.Index()
+	index := fut.Index()
 	if a.res.Skipped || index <= before {
 		// The state is ahead of the log (rule R4), so all further results would be wrong.
 		err := fmt.Errorf("proposal at index %d, but the state was at %d", index, before)
 		g.stopFatally(err)
-		return res, 0, fmt.Errorf("%w: %w", errUnknown, err)
+		return cluster.Result{}, 0, fmt.Errorf("%w: %w", errUnknown, err)
 	}
 	return a.res, index, nil
 }

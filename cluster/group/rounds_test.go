@@ -15,18 +15,18 @@ func TestLaneRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const work = 8 * time.Millisecond
 		var sizes []int
-		l := lane{life: t.Context().Done(), full: make(chan struct{}, 1), roundTrip: func() time.Duration { return 0 }}
-		l.propose = func(batch []*offer) {
+		l := submitter{stop: t.Context().Done(), full: make(chan struct{}, 1), roundTrip: func() time.Duration { return 0 }}
+		l.propose = func(batch []*submission) {
 			sizes = append(sizes, len(batch))
 			time.Sleep(work)
 			for _, o := range batch {
-				o.finishOffer(cluster.Result{}, 1, 1, nil)
+				o.finish(cluster.Result{}, 1, 1, nil)
 			}
 		}
 		ask := func(n int) chan error {
 			ended := make(chan error, n)
 			for range n {
-				l.add(&offer{done: func(_ cluster.Result, _, _ uint64, err error) { ended <- err }})
+				l.add(&submission{done: func(_ cluster.Result, _, _ uint64, err error) { ended <- err }})
 			}
 			return ended
 		}
@@ -36,7 +36,7 @@ func TestLaneRounds(t *testing.T) {
 					t.Error(err)
 				}
 			}
-			synctest.Wait() // the lane ends its round after it has answered
+			synctest.Wait() // the submitter ends its round after it has answered
 		}
 		start := time.Now()
 		for range 10 {
@@ -97,19 +97,19 @@ func TestLaneRounds(t *testing.T) {
 func TestLaneEarlyAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const work, rounds = 8 * time.Millisecond, 10
-		l := lane{life: t.Context().Done(), full: make(chan struct{}, 1), roundTrip: func() time.Duration { return 0 }}
+		l := submitter{stop: t.Context().Done(), full: make(chan struct{}, 1), roundTrip: func() time.Duration { return 0 }}
 		left, done := rounds, make(chan struct{})
-		l.propose = func([]*offer) {
+		l.propose = func([]*submission) {
 			l.recordEarlyAnswers(1)
 			if left--; left > 0 {
-				l.add(new(offer))
+				l.add(new(submission))
 			} else {
 				defer close(done)
 			}
 			<-time.After(work)
 		}
 		start := time.Now()
-		l.add(new(offer))
+		l.add(new(submission))
 		<-done
 		if took := time.Since(start); took != rounds*work {
 			t.Errorf("%d rounds of %v took %v", rounds, work, took)
@@ -118,29 +118,29 @@ func TestLaneEarlyAnswer(t *testing.T) {
 }
 
 // TestLaneGiveUp: when raft stops, queued offers fail without effect and submitted
-// ones have an unknown outcome. A late response is ignored, and the lane stays usable.
+// ones have an unknown outcome. A late response is ignored, and the submitter stays usable.
 func TestLaneGiveUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hang := make(chan struct{})
-		l := lane{life: t.Context().Done(), full: make(chan struct{}, 1), roundTrip: func() time.Duration { return 0 }}
-		l.propose = func(batch []*offer) {
+		l := submitter{stop: t.Context().Done(), full: make(chan struct{}, 1), roundTrip: func() time.Duration { return 0 }}
+		l.propose = func(batch []*submission) {
 			<-hang
 			for _, o := range batch {
-				o.finishOffer(cluster.Result{}, 7, 1, nil)
+				o.finish(cluster.Result{}, 7, 1, nil)
 			}
 		}
 		var had, waited error
 		calls := 0
-		l.add(&offer{done: func(_ cluster.Result, _, _ uint64, err error) { calls++; had = err }})
+		l.add(&submission{done: func(_ cluster.Result, _, _ uint64, err error) { calls++; had = err }})
 		synctest.Wait()
-		l.add(&offer{done: func(_ cluster.Result, _, _ uint64, err error) { calls++; waited = err }})
+		l.add(&submission{done: func(_ cluster.Result, _, _ uint64, err error) { calls++; waited = err }})
 		l.giveUp()
 		if !errors.Is(had, errUnknown) || !errors.Is(waited, errNotLeader) {
 			t.Errorf("given up: %v, %v", had, waited)
 		}
 		close(hang)
 		again := make(chan error, 1)
-		l.add(&offer{done: func(_ cluster.Result, _, _ uint64, err error) { again <- err }})
+		l.add(&submission{done: func(_ cluster.Result, _, _ uint64, err error) { again <- err }})
 		if err := <-again; err != nil {
 			t.Errorf("after it: %v", err)
 		}

@@ -176,8 +176,11 @@ func (g *Group) findNamedEntry(name EntryName) (*raft.Log, cluster.Entry, error)
 		return nil, cluster.Entry{}, nil
 	}
 	e, err := entryOf(l)
-	if err != nil || nameEntry(g.o.Group, &e) != name {
+	if err != nil {
 		return nil, cluster.Entry{}, err
+	}
+	if nameEntry(g.o.Group, &e) != name {
+		return nil, cluster.Entry{}, nil
 	}
 	return l, e, nil
 }
@@ -198,7 +201,7 @@ func withStoppedGroup(o Options, fn func(*Group) error) error {
 		return err
 	}
 	err = fn(g)
-	g.pins.releaseUnlogged(g.pins.all())
+	g.pins.releaseUnlogged(g.pins.takeAll())
 	closeErr := g.store.Close()
 	return errors.Join(err, broken, closeErr)
 }

@@ -59,7 +59,7 @@ func (g *Group) Status() Status {
 		Applied:     g.appliedIndex(),
 		Durable:     g.o.Machine.Durable(),
 		LastContact: -1,
-		Past:        g.memory.past(),
+		Past:        g.histories.past(),
 		Complete:    g.isComplete(),
 		Repairing:   g.fetch.repairing.Load(),
 		ReadOnly:    g.checks.readOnly.Load(),
@@ -86,7 +86,8 @@ func (g *Group) Status() Status {
 	}
 	switch r.State() {
 	case raft.Leader:
-		s.Role, s.LastContact = "leader", 0
+		s.Role = "leader"
+		s.LastContact = 0
 	case raft.Candidate:
 		s.Role = "candidate"
 	case raft.Follower:
@@ -95,7 +96,8 @@ func (g *Group) Status() Status {
 	if at := r.LastContact(); s.Role != "leader" && !at.IsZero() {
 		s.LastContact = time.Since(at)
 	}
-	s.Last, s.Commit = r.LastIndex(), g.capAtDurable(r.CommitIndex())
+	s.Last = r.LastIndex()
+	s.Commit = g.capAtDurable(r.CommitIndex())
 	s.Removed = true
 	for _, m := range g.Configuration() {
 		if m.Node == g.o.Node && m.Incarnation == g.o.Incarnation {
@@ -136,7 +138,7 @@ func (g *Group) OldestLogKey() (uint32, error) {
 	return oldest, nil
 }
 
-// Stats counts since Open.
+// Stats holds the counters of a group since Open.
 type Stats struct {
 	Proposed, Forwarded, Retried, Applied uint64
 	GateRefused, ReadRounds, Installs     uint64

@@ -97,10 +97,12 @@ func (s *streams) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn
 	return s.trackConn(c, false, string(addr))
 }
 
-// closeAll closes every open connection; for good if last.
+// closeAll closes every open connection. If last is set, it also refuses new ones.
 func (s *streams) closeAll(last bool) {
 	s.mu.Lock()
-	s.closed = s.closed || last
+	if last {
+		s.closed = true
+	}
 	all := make([]*trackedConn, 0, len(s.conns))
 	for c := range s.conns {
 		all = append(all, c)

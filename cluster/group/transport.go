@@ -33,9 +33,9 @@ var (
 // that lacks RequestPreVote (guard G1).
 type transport struct {
 	*raft.NetworkTransport
-	g    *Group
-	addr raft.ServerAddress
-	s    *streams
+	g       *Group
+	addr    raft.ServerAddress
+	streams *streams
 
 	out  chan raft.RPC
 	stop chan struct{}
@@ -69,7 +69,7 @@ func newTransport(g *Group, inner *raft.NetworkTransport, s *streams) *transport
 	return &transport{
 		NetworkTransport: inner,
 		g:                g,
-		s:                s,
+		streams:          s,
 		addr:             raft.ServerAddress(g.self),
 		out:              make(chan raft.RPC),
 		stop:             make(chan struct{}),
@@ -103,7 +103,7 @@ func (t *transport) shutDown() error {
 	err := t.pipelines.net.Close()
 	close(t.stop)
 	err = errors.Join(err, t.NetworkTransport.Close())
-	t.s.closeAll(true)
+	t.streams.closeAll(true)
 	t.wg.Wait()
 	return err
 }
@@ -167,7 +167,7 @@ func (t *transport) sendAppend(id raft.ServerID, target raft.ServerAddress, args
 // recordAppendResult records whether a member has accepted an append.
 func (t *transport) recordAppendResult(id raft.ServerID, args *raft.AppendEntriesRequest, taken bool) {
 	if taken && len(args.Entries) > 0 { // only then has the member waited for its disk
-		t.g.memory.recordAcknowledged(id, conveyedCommitIndex(args))
+		t.g.histories.recordAcknowledged(id, conveyedCommitIndex(args))
 	}
 	t.g.notices.recordAppendResult(nodeOf(id), taken, args, t.g.appliedIndex())
 }
@@ -402,11 +402,13 @@ func (t *transport) injectEmptyAppend() {
 		if !ok {
 			return
 		}
-		if a, isA := resp.Response.(*raft.AppendEntriesResponse); !isA || !a.Success {
-			// An append that was stored meanwhile has left its injection to this one.
-			if t.newestNotice() == n && min(n.index, r.LastIndex()) == index {
-				return
-			}
+		if a, ok := resp.Response.(*raft.AppendEntriesResponse); ok && a.Success {
+			continue
+		}
+		// After a refusal, go on only if the notice or the log has changed: an append that was
+		// stored meanwhile has left its injection to this one.
+		if t.newestNotice() == n && min(n.index, r.LastIndex()) == index {
+			return
 		}
 	}
 }

@@ -39,6 +39,7 @@ func (r *reach) nextHeartbeat(id raft.ServerID) time.Time {
 	return r.next[id]
 }
 
+// missed counts the heartbeats in a row that a member has not answered.
 type missed struct {
 	n    int
 	back chan struct{} // closed when it answers again
@@ -48,7 +49,9 @@ type missed struct {
 func (r *reach) recordHeartbeat(id raft.ServerID, next time.Time, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.next, func(other raft.ServerID, at time.Time) bool { return other == id || time.Since(at) > 0 })
+	maps.DeleteFunc(r.next, func(other raft.ServerID, at time.Time) bool {
+		return other == id || time.Since(at) > 0
+	})
 	m := r.miss[id]
 	if err != nil {
 		if m == nil {
@@ -134,7 +137,10 @@ func (t *transport) replicatingRaft(id raft.ServerID, term uint64) *raft.Raft {
 func (t *transport) retryAppend(id raft.ServerID, args *raft.AppendEntriesRequest, send func() error) error {
 	for wait := retryFirst; ; wait = min(2*wait, retryMost) {
 		err := send()
-		if err == nil || !t.waitFor(wait, args.Term) {
+		if err == nil {
+			return nil
+		}
+		if !t.waitFor(wait, args.Term) {
 			return err
 		}
 		r := t.replicatingRaft(id, args.Term)

@@ -14,58 +14,83 @@ import (
 // digests and trims the log and markers.
 func (g *Group) runUpkeep() {
 	t := g.retention.Load()
-	sync := cluster.Tick(t.SyncEvery)
-	look := cluster.Tick(t.Health)
-	log := cluster.Tick(t.Upkeep)
-	var yielded time.Time
-	check := time.Tick(t.CheckEvery) // nil if it is negative
+	syncDue := cluster.Tick(t.SyncEvery)
+	pollDue := cluster.Tick(t.Health)
+	trimDue := cluster.Tick(t.Upkeep)
+	checkDue := time.Tick(t.CheckEvery) // nil if it is negative
+	var yielded time.Time               // when this node last tried to hand over
 	for {
 		select {
 		case <-g.ctx.Done():
 			return
-		case <-sync:
-			sync = cluster.Tick(t.SyncEvery)
-			if g.stopReason() == nil && g.o.Machine.Durable() < g.appliedIndex() {
-				if _, _, err := g.syncMachine(); err != nil {
-					return // the group has been stopped
-				}
+
+		case <-syncDue:
+			syncDue = cluster.Tick(t.SyncEvery)
+			if err := g.syncIfBehind(); err != nil {
+				return // the group has been stopped
 			}
-			g.pins.releaseDurable(g.o.Machine.Durable())
-		case <-look:
-			look = cluster.Tick(t.Health)
-			if now := g.retention.Load(); now != t {
-				t = now
-				check = time.Tick(t.CheckEvery)
-				log = cluster.Tick(t.Upkeep)
+
+		case <-pollDue:
+			pollDue = cluster.Tick(t.Health)
+			if newest := g.retention.Load(); newest != t {
+				t = newest
+				checkDue = time.Tick(t.CheckEvery)
+				trimDue = cluster.Tick(t.Upkeep)
 			}
 			if err := g.source.Sweep(time.Now()); err != nil {
 				g.o.Log.Warn("could not close a state transfer", "err", err)
 			}
-			if g.leadingTerm() != 0 {
-				g.yieldIfFull()
-				polled := time.Now()
-				ctx, cancel := context.WithTimeout(g.ctx, t.CallWait)
-				g.pollStatus(ctx)
-				cancel()
-				if polled.Sub(yielded) > yieldPolls*t.Health && g.yieldIfUnfit(polled) {
-					yielded = time.Now()
-				}
+			if g.reviewLeadership(t, yielded) {
+				yielded = time.Now()
 			}
-		case <-check:
+
+		case <-checkDue:
 			g.checkNow()
-		case <-log:
-			log = cluster.Tick(t.Upkeep)
+
+		case <-trimDue:
+			trimDue = cluster.Tick(t.Upkeep)
 			if g.leadingTerm() == 0 {
 				// Followers also trim their logs by the other members' applied indexes.
-				ctx, cancel := context.WithTimeout(g.ctx, t.CallWait)
-				g.pollStatus(ctx)
-				cancel()
+				g.pollStatusWithin(t.CallWait)
 			}
 			if err := g.Trim(); err != nil && g.ctx.Err() == nil {
 				g.o.Log.Warn("could not trim the Raft log", "err", err)
 			}
 		}
 	}
+}
+
+// syncIfBehind makes the applied entries durable and releases their pins.
+func (g *Group) syncIfBehind() error {
+	if g.stopReason() == nil && g.o.Machine.Durable() < g.appliedIndex() {
+		if _, _, err := g.syncMachine(); err != nil {
+			return err
+		}
+	}
+	g.pins.releaseDurable(g.o.Machine.Durable())
+	return nil
+}
+
+// reviewLeadership lets a leader poll the members and hand over if another node would lead
+// better. It reports whether yieldIfUnfit has tried that. yielded is the time of the last try.
+func (g *Group) reviewLeadership(t *Tuning, yielded time.Time) bool {
+	if g.leadingTerm() == 0 {
+		return false
+	}
+	g.yieldIfFull()
+	polled := time.Now()
+	g.pollStatusWithin(t.CallWait)
+	if polled.Sub(yielded) <= yieldPolls*t.Health {
+		return false
+	}
+	return g.yieldIfUnfit(polled)
+}
+
+// pollStatusWithin is pollStatus with a time limit.
+func (g *Group) pollStatusWithin(limit time.Duration) {
+	ctx, cancel := context.WithTimeout(g.ctx, limit)
+	defer cancel()
+	g.pollStatus(ctx)
 }
 
 // SetRetention replaces EraseWithin, TrailingMax, SnapshotThreshold, Upkeep and the times that
@@ -80,8 +105,11 @@ func (g *Group) SetRetention(t Tuning) {
 // that, and refuse changes when it leads again.
 func (g *Group) checkNow() {
 	leads := g.leadingTerm() != 0
-	if (!leads && !g.checks.readOnly.Load()) || !g.checking.CompareAndSwap(false, true) {
+	if !leads && !g.checks.readOnly.Load() {
 		return
+	}
+	if !g.checking.CompareAndSwap(false, true) {
+		return // a comparison is running
 	}
 	// The comparison may start a long repair.
 	g.spawn(func() {
@@ -107,14 +135,15 @@ func (g *Group) Trim() error {
 	}
 	trailing := g.trailingEntries()
 	t := g.retention.Load()
-	if err := g.reloadConfig(r, func(c *raft.ReloadableConfig) {
+	err := g.reloadConfig(r, func(c *raft.ReloadableConfig) {
 		c.TrailingLogs = trailing
 		c.SnapshotThreshold = t.SnapshotThreshold
 		c.SnapshotInterval = t.Upkeep
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	due, err := g.markerDue(trailing)
+	due, err := g.isMarkerDue(trailing)
 	if err != nil {
 		return err
 	}
@@ -147,9 +176,9 @@ func (g *Group) truncateLog(trailing uint64) error {
 	return nil
 }
 
-// markerDue reports whether a new marker is needed to delete entries, or the last
+// isMarkerDue reports whether a new marker is needed to delete entries, or the last
 // marker is older than Tuning.SnapshotEvery.
-func (g *Group) markerDue(trailing uint64) (bool, error) {
+func (g *Group) isMarkerDue(trailing uint64) (bool, error) {
 	applied := g.appliedIndex()
 	m, has := g.snaps.Newest()
 	if applied == 0 || (has && m.Index >= applied) {
@@ -169,5 +198,5 @@ func (g *Group) markerDue(trailing uint64) (bool, error) {
 		return true, nil
 	}
 	// An idle group has few entries to delete. Wait a limited time for more.
-	return g.olderThan(next, g.retention.Load().keepFor()+g.retention.Load().EraseWithin/16)
+	return g.isOlderThan(next, g.retention.Load().keepFor()+g.retention.Load().EraseWithin/16)
 }

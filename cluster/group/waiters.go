@@ -10,9 +10,9 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// counter holds this node's applied index and its waiters. Only the state machine
+// appliedCounter holds this node's applied index and its waiters. Only the state machine
 // advances it, because raft's own applied index runs ahead.
-type counter struct {
+type appliedCounter struct {
 	mu      sync.Mutex
 	applied uint64
 	term    uint64
@@ -20,6 +20,7 @@ type counter struct {
 	stopped bool
 }
 
+// waiter is one wait for an index to be applied.
 type waiter struct {
 	index uint64
 	// term, if set, is the term of an entry that may never commit. An applied entry of a
@@ -43,7 +44,7 @@ func (w *waiter) wake(err error) {
 }
 
 // hasReached reports whether the wait of w is over. c.mu is held.
-func (c *counter) hasReached(w *waiter) bool {
+func (c *appliedCounter) hasReached(w *waiter) bool {
 	return w.index <= c.applied || (w.term != 0 && w.term < c.term)
 }
 
@@ -64,11 +65,13 @@ func (h *waitHeap) Pop() any {
 	old := *h
 	w := old[len(old)-1]
 	old[len(old)-1] = nil
-	*h, w.at = old[:len(old)-1], -1
+	*h = old[:len(old)-1]
+	w.at = -1
 	return w
 }
 
-func (c *counter) advance(index, term uint64) {
+// advance raises the applied index and wakes the waiters whose wait is over.
+func (c *appliedCounter) advance(index, term uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if index <= c.applied {
@@ -89,14 +92,14 @@ func (c *counter) advance(index, term uint64) {
 	}
 }
 
-func (c *counter) get() (index, term uint64) {
+func (c *appliedCounter) get() (index, term uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.applied, c.term
 }
 
 // stop wakes all waiters with an error.
-func (c *counter) stop() {
+func (c *appliedCounter) stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopped = true
@@ -106,8 +109,8 @@ func (c *counter) stop() {
 }
 
 // onApplied calls fn once index is applied, or with an error if the counter stops, unless
-// forget was called for w. fn must neither block nor use the counter.
-func (c *counter) onApplied(w *waiter, index uint64, fn func(error)) {
+// cancelWaiter was called for w. fn must neither block nor use the counter.
+func (c *appliedCounter) onApplied(w *waiter, index uint64, fn func(error)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	w.index = index
@@ -123,8 +126,8 @@ func (c *counter) onApplied(w *waiter, index uint64, fn func(error)) {
 	}
 }
 
-// cancelWaiter cancels an earlier or later call of then with w.
-func (c *counter) cancelWaiter(w *waiter) {
+// cancelWaiter cancels an earlier or later call of onApplied with w.
+func (c *appliedCounter) cancelWaiter(w *waiter) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	w.gone = true
@@ -133,19 +136,19 @@ func (c *counter) cancelWaiter(w *waiter) {
 	}
 }
 
-func (c *counter) wait(ctx context.Context, index uint64) error {
+func (c *appliedCounter) wait(ctx context.Context, index uint64) error {
 	return c.waitSettled(ctx, position{index: index})
 }
 
 // isSettled reports whether the entry at p, or an entry of a later term, is applied.
-func (c *counter) isSettled(p position) bool {
+func (c *appliedCounter) isSettled(p position) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.hasReached(&waiter{index: p.index, term: p.term})
 }
 
 // waitSettled waits until isSettled holds.
-func (c *counter) waitSettled(ctx context.Context, p position) error {
+func (c *appliedCounter) waitSettled(ctx context.Context, p position) error {
 	w := &waiter{index: p.index, term: p.term}
 	c.mu.Lock()
 	if c.hasReached(w) {

@@ -8,7 +8,7 @@ import (
 )
 
 func TestCounterThen(t *testing.T) {
-	var c counter
+	var c appliedCounter
 	c.advance(10, 1)
 	type end struct {
 		index uint64

@@ -14,7 +14,7 @@ var errWire = errors.New("malformed call")
 
 const wireVersion = 1
 
-// Result codes of a forwarded operation. The numbers are part of the wire format.
+// These are the result codes of a forwarded operation. The numbers are part of the wire format.
 const (
 	codeDone      = 0
 	codePending   = 1 // still under way: ask again
@@ -93,7 +93,7 @@ func decodeForward(b []byte) ([]forwarded, error) {
 	}
 	ops := make([]forwarded, 0, min(n, 64))
 	for range n {
-		const fixed = 16 + 8 + 4 + 4
+		const fixed = 16 + 8 + 4 + 4 // operation id, first, time left, size of the command
 		if len(b) < fixed {
 			return nil, fmt.Errorf("%w: forward", errWire)
 		}
