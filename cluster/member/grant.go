@@ -1,0 +1,229 @@
+package member
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/crypto/pki"
+)
+
+// NewToken makes a one-time join token that lives for ttl.
+func (m *Manager) NewToken(ctx context.Context, ttl time.Duration) (*pki.Token, time.Time, error) {
+	if ttl <= 0 {
+		ttl = time.Hour
+	}
+	if ttl > MaxTokenTime {
+		return nil, time.Time{}, fmt.Errorf("%w: a join token lasts at most %v", cluster.ErrRefused, MaxTokenTime)
+	}
+	if err := m.Store.Sync(ctx); err != nil {
+		return nil, time.Time{}, err
+	}
+	nodes, err := m.Store.Nodes()
+	if err != nil {
+		return nil, time.Time{}, err
+	}
+	var addrs []string
+	for _, n := range nodes {
+		if n.ID == m.Self {
+			addrs = append([]string{n.Address}, addrs...)
+		} else if !n.Leaving {
+			addrs = append(addrs, n.Address)
+		}
+	}
+	if len(addrs) == 0 {
+		return nil, time.Time{}, fmt.Errorf("%w: the cluster is still starting; try again", cluster.ErrUnavailable)
+	}
+	tok, err := pki.NewToken(addrs[:min(len(addrs), 5)], pki.Fingerprint(m.Local.Identity().CA))
+	if err != nil {
+		return nil, time.Time{}, err
+	}
+	verifier, err := tok.Verifier()
+	if err != nil {
+		return nil, time.Time{}, err
+	}
+	sealed, err := m.Ring.SealRoot(keyring.KindJoinToken, tok.ID[:], verifier[:])
+	if err != nil {
+		return nil, time.Time{}, err
+	}
+	// The member store's time is ahead of the clock if a fast clock has been corrected.
+	now := m.now()
+	if at := m.Store.Time(); at.After(now) {
+		now = at
+	}
+	expires := now.Add(ttl)
+	return tok, expires, m.Store.PutToken(ctx, tok.ID[:], Token{Verifier: sealed, Expires: expires})
+}
+
+// ServeJoin answers one join call on a connection whose TLS exporter value is
+// given. It closes the connection.
+func (m *Manager) ServeJoin(ctx context.Context, conn net.Conn, exporter []byte) {
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	defer cancel()
+	if dl, ok := ctx.Deadline(); ok {
+		if err := conn.SetDeadline(dl); err != nil {
+			return
+		}
+	}
+	var req joinRequest
+	if err := readFrame(conn, &req); err != nil {
+		return
+	}
+	var reply joinReply
+	if req.Query != nil {
+		ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
+		defer cancel()
+		listed, err := m.isListed(ctx, *req.Query)
+		reply.Removed = err == nil && !listed
+	} else if grant, answer, err := m.grantJoin(ctx, &req, exporter); err != nil {
+		// Do not log fields of an unauthenticated request.
+		m.joinLog.Do(func() { m.Log.Warn("refused a join request", "remote", conn.RemoteAddr(), "err", err) })
+		reply.Error = err.Error()
+		for known, wire := range wireRefusals {
+			if errors.Is(err, known) {
+				reply.Error = wire
+			}
+		}
+	} else {
+		reply.Grant, reply.Answer = grant, answer
+	}
+	if err := writeFrame(conn, reply); err != nil {
+		m.joinLog.Do(func() { m.Log.Warn("could not answer a join request", "err", err) })
+	}
+}
+
+// grantJoin has no limit of its own, because strangers could use it up. Tokens are too long to
+// guess, and the port's admission bounds the work of each network.
+func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []byte) (grant, answer []byte, err error) {
+	node, err := cluster.ParseNodeID(req.Node)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := checkName(req.Name); err != nil {
+		return nil, nil, err
+	}
+	if err := checkAddress(req.Address); err != nil {
+		return nil, nil, err
+	}
+	pub, err := pki.ParseCSR(req.CSR)
+	if err != nil {
+		return nil, nil, err
+	}
+	tok, verifier, err := m.checkProof(ctx, req, exporter)
+	if err != nil {
+		return nil, nil, err
+	}
+	if need := m.Levels.Level(cluster.Directory); req.Level < need {
+		return nil, nil, fmt.Errorf("%w (it supports feature level %d, the cluster uses %d)", ErrTooOld, req.Level, need)
+	}
+	nodes, err := m.Store.Nodes()
+	if err != nil {
+		return nil, nil, err
+	}
+	// A mistaken name must not cost the token. PutNode decides if two nodes race for a name.
+	hasName := func(n Node) bool { return n.Name == req.Name && n.ID != node }
+	if len(tok.UsedBy) == 0 && slices.ContainsFunc(nodes, hasName) {
+		return nil, nil, ErrNameTaken
+	}
+	// The first use binds the token to this key; the same key may repeat it until it
+	// expires (H19).
+	if err := m.Store.UseToken(ctx, req.Token, pub); err != nil {
+		// It may also have expired by the cluster's time, which can be ahead.
+		now, _, terr := m.Store.Token(req.Token)
+		usedByOther := terr == nil && len(now.UsedBy) > 0 && string(now.UsedBy) != string(pub)
+		if errors.Is(err, ErrNoToken) && usedByOther {
+			err = errors.Join(err, m.Trust(ctx, req.Name, true))
+		}
+		return nil, nil, err
+	}
+	if err := m.Trust(ctx, req.Name, false); err != nil {
+		return nil, nil, err
+	}
+	nodes, err = m.Store.Nodes()
+	if err != nil {
+		return nil, nil, err
+	}
+	n := Node{ID: node, Name: req.Name, Address: req.Address, PublicKey: pub, Level: req.Level}
+	if have, ok := findNode(nodes, node); !ok || string(have.PublicKey) != string(pub) {
+		if err := m.Store.PutNode(ctx, n, true); err != nil {
+			return nil, nil, err
+		}
+		nodes = append(nodes, n)
+		m.Log.Info("node joins", "node", node, "name", n.Name, "address", n.Address)
+	}
+	m.Kick()
+	grant, err = m.encodeGrant(req, nodes)
+	if err != nil {
+		return nil, nil, err
+	}
+	a := pki.Answer(verifier, exporter, grant)
+	return grant, a[:], nil
+}
+
+// checkProof returns the token of a request and its verifier. It returns ErrNoToken unless the
+// request proves that the joining node knows a token that has not expired.
+func (m *Manager) checkProof(ctx context.Context, req *joinRequest, exporter []byte) (Token, *[32]byte, error) {
+	if err := m.Store.Sync(ctx); err != nil {
+		return Token{}, nil, err
+	}
+	tok, ok, err := m.Store.Token(req.Token)
+	if err != nil {
+		return Token{}, nil, err
+	}
+	if !ok || m.now().After(tok.Expires) {
+		return Token{}, nil, ErrNoToken
+	}
+	v, err := m.Ring.OpenRoot(keyring.KindJoinToken, req.Token, tok.Verifier)
+	if err != nil {
+		return Token{}, nil, err
+	}
+	if len(v) != 32 {
+		return Token{}, nil, ErrNoToken
+	}
+	verifier := (*[32]byte)(v)
+	if !pki.VerifyProof(verifier, exporter, req.CSR, req.Proof) {
+		return Token{}, nil, ErrNoToken
+	}
+	return tok, verifier, nil
+}
+
+// encodeGrant returns what a joining node gets: its certificate, the keys and the members.
+func (m *Manager) encodeGrant(req *joinRequest, nodes []Node) ([]byte, error) {
+	ca, err := m.openCA()
+	if err != nil {
+		return nil, err
+	}
+	cert, err := ca.Sign(req.CSR, req.Node, pki.NodeTTL, time.Now())
+	if err != nil {
+		return nil, err
+	}
+	groups, err := m.Store.Groups()
+	if err != nil {
+		return nil, err
+	}
+	g := joinGrant{
+		Cluster: m.Local.Identity().Cluster,
+		Cert:    cert,
+		CA:      ca.Cert().Raw,
+		Roots:   map[uint32][]byte{},
+		Current: uint32(m.Ring.CurrentRoot()),
+		Nodes:   nodes,
+		Groups:  append([]cluster.GroupID{cluster.Directory}, groups...),
+	}
+	for e, k := range m.Ring.Roots() {
+		g.Roots[uint32(e)] = k[:]
+	}
+	index, ok := m.Ring.IndexKey()
+	if !ok {
+		return nil, errors.New("no index key")
+	}
+	g.Index = index[:]
+	return json.Marshal(g)
+}
