@@ -60,7 +60,9 @@ func (w *Window) requestRound(hurried bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.wanted = true
-	w.hurried = w.hurried || hurried
+	if hurried {
+		w.hurried = true
+	}
 	w.startRound()
 }
 
@@ -139,7 +141,7 @@ func (w *Window) runRounds() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.starting = false
-	for more := true; more; more = w.admitRound() {
+	for {
 		start := time.Now()
 		if w.running == 1 && start.Sub(w.started) > time.Second+w.excess {
 			w.excess = 0 // nothing is queued anywhere after a pause
@@ -158,6 +160,9 @@ func (w *Window) runRounds() {
 			trip := w.roundTrip()
 			excess := min(max(took-trip, 0), 4*trip)
 			w.excess += (excess - w.excess) / 4
+		}
+		if !w.admitRound() {
+			return
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// Reasons to refuse or close a connection.
+// These are the reasons to refuse or close a connection.
 var (
 	ErrCrowded = errors.New("too many connections from one network without a login")
 	ErrFull    = errors.New("too many connections")
@@ -108,7 +108,11 @@ func (g *Gate) admitConn(c *Conn, trusted bool) bool {
 	}
 	victims := g.makeRoom(c, limits)
 	if g.open > limits.Connections {
-		victims = append(victims, g.evictConn(cmp.Or(g.chooseVictim(c, everybody), c), LimitConnections))
+		chosen := g.chooseVictim(c, everybody)
+		if chosen == nil {
+			chosen = c
+		}
+		victims = append(victims, g.evictConn(chosen, LimitConnections))
 	}
 	kept := c.counted
 	g.mu.Unlock()
@@ -166,7 +170,7 @@ func (g *Gate) evictConn(c *Conn, limit Limit) victim {
 // makeRoom evicts strangers until no network of c is over its limit. That may evict c itself.
 // mu is held.
 func (g *Gate) makeRoom(c *Conn, limits Limits) (victims []victim) {
-	for _, bound := range []struct {
+	bounds := []struct {
 		level  level
 		places int
 		limit  Limit
@@ -174,7 +178,8 @@ func (g *Gate) makeRoom(c *Conn, limits Limits) (victims []victim) {
 		{source, limits.PerAddress, LimitAddress},
 		{site, limits.Strangers / 4, LimitNetwork},
 		{everybody, limits.Strangers, LimitStrangers},
-	} {
+	}
+	for _, bound := range bounds {
 		n := c.networks[bound.level]
 		isExempt := bound.level != everybody && isThisHost(c.ip) && !c.isPeer
 		if n == nil || isExempt {
@@ -214,8 +219,10 @@ func compareStrangers(a, b *Conn) int {
 		if a.networks[l] == b.networks[l] {
 			continue
 		}
-		if order := cmp.Compare(max(a.networks[l].places, fewPlaces), max(b.networks[l].places, fewPlaces)); order != 0 {
-			return order
+		aPlaces := max(a.networks[l].places, fewPlaces)
+		bPlaces := max(b.networks[l].places, fewPlaces)
+		if aPlaces != bPlaces {
+			return cmp.Compare(aPlaces, bPlaces)
 		}
 	}
 	aWaits, bWaits := a.isWaiting(), b.isWaiting()

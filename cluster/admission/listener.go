@@ -58,7 +58,8 @@ func (l *listener) Accept() (net.Conn, error) {
 		case err != nil:
 			return nil, err
 		default:
-			if c := l.wrapConn(raw); l.gate.admitConn(c, l.service.Trusted) {
+			c := l.wrapConn(raw)
+			if l.gate.admitConn(c, l.service.Trusted) {
 				return c, nil
 			}
 		}

@@ -22,11 +22,14 @@ type patient struct{ vfs.FS }
 
 // awaitDescriptor calls open until it fails for another reason than a lack of descriptors.
 func awaitDescriptor[T any](open func() (T, error)) (T, error) {
-	for deadline := time.Now().Add(descriptorWait); ; time.Sleep(descriptorRetry) {
+	deadline := time.Now().Add(descriptorWait)
+	for {
 		result, err := open()
-		if (!errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE)) || time.Now().After(deadline) {
+		lacksDescriptor := errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
+		if !lacksDescriptor || time.Now().After(deadline) {
 			return result, err
 		}
+		time.Sleep(descriptorRetry)
 	}
 }
 

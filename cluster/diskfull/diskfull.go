@@ -50,13 +50,14 @@ func (w *Waiter) Retry(write func() error) error {
 	defer w.endWait()
 	t := time.NewTicker(retryEvery)
 	defer t.Stop()
-	for ; Is(err); err = write() {
+	for Is(err) {
 		select {
 		case <-t.C:
 		case <-w.ctx.Done():
 			w.fatal(fmt.Errorf("stopped while the disk was full; no acknowledged change is lost: %w", err))
 			return err
 		}
+		err = write()
 	}
 	return err
 }

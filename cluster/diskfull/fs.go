@@ -18,7 +18,11 @@ type fileSystem struct {
 
 func (fs fileSystem) openFile(open func() (vfs.File, error)) (vfs.File, error) {
 	var f vfs.File
-	if err := fs.w.Retry(func() (err error) { f, err = open(); return err }); err != nil {
+	err := fs.w.Retry(func() (err error) {
+		f, err = open()
+		return err
+	})
+	if err != nil {
 		return nil, err
 	}
 	return file{f, fs.w}, nil

@@ -29,7 +29,9 @@ func (g *Group) admitAppend(req *raft.AppendEntriesRequest) ([]pinned, error) {
 	for i, w := range want {
 		pins[i] = pinned{w.index, g.o.Gate.Pin(g.o.Group, w.refs)}
 	}
-	missing := slices.DeleteFunc(slices.Clone(want), func(w entryBodies) bool { return g.o.Gate.Present(g.o.Group, w.refs) })
+	missing := slices.DeleteFunc(slices.Clone(want), func(w entryBodies) bool {
+		return g.o.Gate.Present(g.o.Group, w.refs)
+	})
 	if len(missing) == 0 {
 		return pins, nil
 	}

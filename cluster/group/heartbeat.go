@@ -26,7 +26,9 @@ const slowdown = 50
 
 // sendHeartbeat sends a heartbeat at the first tick after the previous one. It does not
 // wait if the previous one failed.
-func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *transport) sendHeartbeat(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	g, node := t.g, nodeOf(id)
 	if !t.waitFor(time.Until(t.reach.nextHeartbeat(id)), args.Term) {
 		return errNotLeader

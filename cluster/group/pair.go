@@ -54,7 +54,9 @@ var pairMethods = map[cluster.Method]cluster.Method{
 
 // callLeader makes a forward or asks for a read index, as one of a pair if this node may.
 // It returns the term that it has stated, or 0.
-func (g *Group) callLeader(ctx context.Context, leader raft.ServerID, m cluster.Method, req []byte) (resp []byte, term uint64, err error) {
+func (g *Group) callLeader(
+	ctx context.Context, leader raft.ServerID, m cluster.Method, req []byte,
+) (resp []byte, term uint64, err error) {
 	r := g.raft.Load()
 	if r == nil || !g.mayPairWith(leader) || !hasVote(r.GetConfiguration().Configuration(), g.self) {
 		resp, err = g.o.Router.call(ctx, g.o.Group, nodeOf(leader), m, req)

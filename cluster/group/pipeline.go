@@ -72,7 +72,9 @@ func (dialOnly) Close() error { return nil }
 
 // recordRoundTrip takes the result of a heartbeat. It opens a pipeline to a distant member and
 // closes that of a near or silent one.
-func (t *transport) recordRoundTrip(id raft.ServerID, heartbeat *raft.AppendEntriesRequest, took time.Duration, err error) {
+func (t *transport) recordRoundTrip(
+	id raft.ServerID, heartbeat *raft.AppendEntriesRequest, took time.Duration, err error,
+) {
 	r := t.g.leaderIn(heartbeat.Term)
 	if r == nil {
 		return

@@ -451,7 +451,9 @@ func (t *transport) requestVoteIfEligible(last position, send func() error) erro
 }
 
 // RequestVote asks for a vote unless this member may lack committed entries.
-func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t *transport) RequestVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	return t.requestVoteIfEligible(position{args.LastLogTerm, args.LastLogIndex}, func() error {
 		return t.NetworkTransport.RequestVote(id, target, args, resp)
 	})
@@ -460,7 +462,9 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 // RequestPreVote is the same for a pre-vote. A member refuses until its own timeout has
 // expired, so a refused request is repeated once after that. Otherwise the follower
 // with the longest log would lose an election timeout whenever it campaigns first.
-func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t *transport) RequestPreVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
 	ask := func() error {
 		return t.requestVoteIfEligible(position{args.LastLogTerm, args.LastLogIndex}, func() error {
 			return t.NetworkTransport.RequestPreVote(id, target, args, resp)

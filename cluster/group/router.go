@@ -49,7 +49,9 @@ func (r *Router) handle(m cluster.Method, h func(*Group, context.Context, cluste
 }
 
 // handlePaired registers h for a method and for its variant that begins with a caller.
-func (r *Router) handlePaired(m cluster.Method, h func(*Group, context.Context, cluster.NodeID, caller, []byte) ([]byte, error)) {
+func (r *Router) handlePaired(
+	m cluster.Method, h func(*Group, context.Context, cluster.NodeID, caller, []byte) ([]byte, error),
+) {
 	r.handle(m, func(g *Group, ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
 		return h(g, ctx, from, caller{}, req)
 	})
@@ -83,7 +85,9 @@ func (r *Router) remove(g *Group) {
 	}
 }
 
-func (r *Router) call(ctx context.Context, g cluster.GroupID, to cluster.NodeID, m cluster.Method, req ...[]byte) ([]byte, error) {
+func (r *Router) call(
+	ctx context.Context, g cluster.GroupID, to cluster.NodeID, m cluster.Method, req ...[]byte,
+) ([]byte, error) {
 	var head [4]byte
 	binary.BigEndian.PutUint32(head[:], uint32(g))
 	parts := make([][]byte, 0, 1+len(req))

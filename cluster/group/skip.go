@@ -139,7 +139,9 @@ func SkipEntry(o Options, name EntryName, keep func(command []byte) error) (Name
 
 // withNamedEntry opens the log of a stopped node, and calls fn if it holds the named entry as
 // a command that is not applied.
-func withNamedEntry(o Options, name EntryName, fn func(*Group, *raft.Log, *NamedEntry) error) (found NamedEntry, err error) {
+func withNamedEntry(
+	o Options, name EntryName, fn func(*Group, *raft.Log, *NamedEntry) error,
+) (found NamedEntry, err error) {
 	err = withStoppedGroup(o, func(g *Group) error {
 		l, e, err := g.findNamedEntry(name)
 		if err != nil {

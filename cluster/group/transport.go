@@ -110,7 +110,9 @@ func (t *transport) shutDown() error {
 
 // AppendEntries truncates the request to maxAppendBytes. Raft rereads args after the
 // call and continues after the last entry sent.
-func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *transport) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if err := t.prepareAppend(target, args); err != nil {
 		return err
 	}
@@ -147,7 +149,9 @@ func (t *transport) prepareAppend(target raft.ServerAddress, args *raft.AppendEn
 }
 
 // sendAppend makes one attempt to send an append.
-func (t *transport) sendAppend(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *transport) sendAppend(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if err := t.delayAppend(id, args.Term); err != nil {
 		return err
 	}
@@ -179,7 +183,10 @@ func (t *transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (ra
 }
 
 // InstallSnapshot sends an offer.
-func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *transport) InstallSnapshot(
+	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	if t.g.mustStopSending() {
 		return errSilent
 	}

@@ -89,7 +89,8 @@ func putRecord(b []byte, r record) {
 	binary.LittleEndian.PutUint64(b[8:], r.lsn)
 	binary.LittleEndian.PutUint64(b[16:], r.durable)
 	binary.LittleEndian.PutUint32(b[24:], uint32(r.stream.Group))
-	b[28], b[29], b[30], b[31] = byte(r.stream.Kind), 0, 0, 0
+	b[28] = byte(r.stream.Kind)
+	clear(b[29:recHeader])
 	binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:recHeader+r.size], castagnoli))
 }
 

@@ -14,18 +14,18 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// Options of Open.
+// Options configure Open.
 type Options struct {
 	// Fatal is called once when a write or sync failed. It must end the
 	// process: what the disk holds is not known any more.
 	Fatal func(error)
 	// Logger receives the findings of Open. It may be nil.
 	Logger *slog.Logger
-	// SegmentSize is the size of one file; 2 MiB. Segments is how many there
-	// may be; 32. When all hold records that are not in their own files yet,
-	// Append waits. Three or four are enough for a busy node.
+	// SegmentSize is the size of one file. Default: 2 MiB.
 	SegmentSize int64
-	Segments    int
+	// Segments is how many files there may be. When all hold records that are not in their own
+	// files yet, Append waits. Three or four are enough for a busy node. Default: 32.
+	Segments int
 	// Linger is how long records may stay buffered while no caller waits for them.
 	// Default: 2 ms.
 	Linger time.Duration
@@ -90,7 +90,7 @@ type mark struct {
 	stream Stream
 }
 
-// Stats counts since Open.
+// Stats holds the counters of a Journal since Open.
 type Stats struct {
 	Syncs, Records, Bytes uint64
 	// Waits counts the times that Append found every segment in use.
@@ -190,7 +190,7 @@ func (w *Writer) append(urgent bool, parts [][]byte) (SyncWaiter, error) {
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	for j.failed == nil && !j.closing && len(j.build.buf) > 0 && len(j.build.buf)+n > j.maxBatch() {
+	for j.failed == nil && !j.closing && !j.fitsBatch(n) {
 		j.spaceFreed.Wait()
 	}
 	if j.failed != nil {
@@ -216,9 +216,17 @@ func (w *Writer) append(urgent bool, parts [][]byte) (SyncWaiter, error) {
 	if at == 0 || (urgent && !b.urgent) {
 		j.work.Signal()
 	}
-	b.urgent = b.urgent || urgent
+	if urgent {
+		b.urgent = true
+	}
 	j.stats.records.Add(1)
 	return SyncWaiter{b: b, j: j, End: j.next}, nil
+}
+
+// fitsBatch reports whether the batch being built can take a record of n bytes. An empty batch
+// takes any record. mu is held.
+func (j *Journal) fitsBatch(n int) bool {
+	return len(j.build.buf) == 0 || len(j.build.buf)+n <= j.maxBatch()
 }
 
 // maxBatch limits a batch to half a segment. No record can be flushed until its whole

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -45,14 +44,14 @@ func Open(fs vfs.FS, dir string, o Options) (*Journal, error) {
 	}
 	j.work.L, j.spaceFreed.L = &j.mu, &j.mu
 	if err := j.open(); err != nil {
-		var errs []error
+		errs := []error{fmt.Errorf("read journal: %w", err)}
 		if j.extentFile != nil {
 			errs = append(errs, j.extentFile.Close())
 		}
 		for _, s := range append(j.segs, j.free...) {
 			errs = append(errs, s.file.Close())
 		}
-		return nil, errors.Join(append([]error{fmt.Errorf("read journal: %w", err)}, errs...)...)
+		return nil, errors.Join(errs...)
 	}
 	go j.runWriter()
 	return j, nil
@@ -236,7 +235,11 @@ func readAll(f vfs.File) ([]byte, error) {
 		return nil, err
 	}
 	b := make([]byte, st.Size())
-	if n, err := f.ReadAt(b, 0); err != nil && !(errors.Is(err, io.EOF) && n == len(b)) {
+	n, err := f.ReadAt(b, 0)
+	if errors.Is(err, io.EOF) && n == len(b) {
+		return b, nil
+	}
+	if err != nil {
 		return nil, err
 	}
 	return b, nil
@@ -321,7 +324,10 @@ func (j *Journal) removeFreeFiles(keep int) error {
 		if err := j.releaseFile(s); err != nil {
 			return errors.Join(j.fail(err), s.file.Close())
 		}
-		if err := errors.Join(s.file.Close(), j.fs.Remove(j.fs.PathJoin(j.dir, s.name)), disk.SyncDir(j.fs, j.dir)); err != nil {
+		closeErr := s.file.Close()
+		removeErr := j.fs.Remove(j.fs.PathJoin(j.dir, s.name))
+		syncErr := disk.SyncDir(j.fs, j.dir)
+		if err := errors.Join(closeErr, removeErr, syncErr); err != nil {
 			return fmt.Errorf("remove journal file: %w", err)
 		}
 	}
@@ -347,31 +353,10 @@ func (j *Journal) Renew() error {
 	if b.turned != nil {
 		return b.turned
 	}
-	j.mu.Lock()
-	upTo := j.segs[len(j.segs)-1].base
-	for {
-		if j.failed != nil || j.closing {
-			err := j.failed
-			j.mu.Unlock()
-			if err != nil {
-				return err
-			}
-			return errClosed
-		}
-		j.freeSegments()
-		if j.segs[0].base >= upTo || len(j.segs) == 1 {
-			break
-		}
-		j.requestFlush(true)
-		t := time.AfterFunc(askAgain, func() {
-			j.mu.Lock()
-			defer j.mu.Unlock()
-			j.spaceFreed.Broadcast()
-		})
-		j.spaceFreed.Wait()
-		t.Stop()
+	upTo, err := j.awaitOldFilesFree()
+	if err != nil {
+		return err
 	}
-	j.mu.Unlock()
 	if err := j.removeFreeFiles(0); err != nil {
 		return err
 	}
@@ -381,6 +366,27 @@ func (j *Journal) Renew() error {
 		j.renewed = max(j.renewed, upTo)
 	}
 	return nil
+}
+
+// awaitOldFilesFree waits until the owners have flushed the records of all files before the
+// newest. It returns the base of that file.
+func (j *Journal) awaitOldFilesFree() (upTo uint64, err error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	upTo = j.segs[len(j.segs)-1].base
+	for {
+		if j.failed != nil {
+			return 0, j.failed
+		}
+		if j.closing {
+			return 0, errClosed
+		}
+		j.freeSegments()
+		if j.segs[0].base >= upTo || len(j.segs) == 1 {
+			return upTo, nil
+		}
+		j.awaitFlush()
+	}
 }
 
 // Renewed returns the LSN up to which Renew has removed the records, so that no later

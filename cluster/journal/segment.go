@@ -106,7 +106,7 @@ func (j *Journal) runWriter() {
 }
 
 // takeBatch waits for records and returns the batch of them, and the LSN up to
-// which the journal is durable once it is synced; nil at the end.
+// which the journal is durable once it is synced. It returns nil after Close.
 func (j *Journal) takeBatch() (*batch, uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -149,7 +149,7 @@ func (j *Journal) takeBatch() (*batch, uint64) {
 	}
 }
 
-// swapBatch begins a new batch; called with the lock.
+// swapBatch begins a new batch. mu is held.
 func (j *Journal) swapBatch() {
 	n := j.spare
 	j.spare = nil
@@ -163,11 +163,12 @@ func (j *Journal) swapBatch() {
 
 // writeBatch puts a batch into the segments and syncs each that it touched.
 func (j *Journal) writeBatch(b *batch) error {
-	at := 0
+	at := 0 // offset of record i in the batch
 	for i := 0; i < len(b.recs); {
 		j.mu.Lock()
 		s := j.segs[len(j.segs)-1]
 		j.mu.Unlock()
+		// The records from i up to n fit into the segment.
 		n := i
 		for n < len(b.recs) && s.used+int64(b.recs[n].end-at) <= j.o.SegmentSize-segHeader {
 			n++
@@ -193,7 +194,8 @@ func (j *Journal) writeBatch(b *batch) error {
 			s.last[r.stream] = r.lsn + 1
 		}
 		j.mu.Unlock()
-		at, i = b.recs[n-1].end, n
+		at = b.recs[n-1].end
+		i = n
 	}
 	return nil
 }
@@ -213,21 +215,26 @@ func (j *Journal) advanceSegment(base uint64, fresh bool) error {
 			return errClosed
 		}
 		j.stats.waits.Add(1)
-		j.requestFlush(true)
-		// An owner may have been asked before it knew of its newest records.
-		t := time.AfterFunc(askAgain, func() {
-			j.mu.Lock()
-			defer j.mu.Unlock()
-			j.spaceFreed.Broadcast()
-		})
-		j.spaceFreed.Wait()
-		t.Stop()
+		j.awaitFlush()
 	}
 	j.mu.Unlock()
 	if err := j.useFile(base, fresh); err != nil {
 		return err
 	}
 	return j.removeFreeFiles(keepFree)
+}
+
+// awaitFlush asks all owners to flush, and waits until space comes free or it is time to ask
+// again: an owner may have been asked before it knew of its newest records. mu is held.
+func (j *Journal) awaitFlush() {
+	j.requestFlush(true)
+	t := time.AfterFunc(askAgain, func() {
+		j.mu.Lock()
+		defer j.mu.Unlock()
+		j.spaceFreed.Broadcast()
+	})
+	j.spaceFreed.Wait()
+	t.Stop()
 }
 
 // useFile makes a free or a new file the one written to.
@@ -248,7 +255,8 @@ func (j *Journal) useFile(base uint64, fresh bool) error {
 		s, err = j.newSegment(serial)
 		if vfs.IsNoSpaceError(err) {
 			return fmt.Errorf("%w: %w", errNoFile, err)
-		} else if err != nil {
+		}
+		if err != nil {
 			return fmt.Errorf("making a segment: %w", err)
 		}
 	} else if err := j.releaseFile(s); err != nil {

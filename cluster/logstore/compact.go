@@ -103,20 +103,24 @@ func (s *Store) copyTo(path string) (made time.Time, err error) {
 			return made, err
 		}
 	}
+
 	ro := s.boltOptions()
-	ro.ReadOnly, ro.InitialMmapSize = true, 0
+	ro.ReadOnly = true
+	ro.InitialMmapSize = 0
 	src, err := bbolt.Open(s.path, 0, ro)
 	if err != nil {
 		return made, err
 	}
 	defer func() { err = errors.Join(err, src.Close()) }()
 	wo := s.boltOptions()
-	wo.NoSync, wo.InitialMmapSize = true, 0
+	wo.NoSync = true
+	wo.InitialMmapSize = 0
 	dst, err := bbolt.Open(path, 0o600, wo)
 	if err != nil {
 		return made, err
 	}
 	defer func() { err = errors.Join(err, dst.Close()) }()
+
 	if err := bbolt.Compact(dst, src, compactTx); err != nil {
 		return made, err
 	}
@@ -153,8 +157,11 @@ func (s *Store) OldestEpoch() (uint32, error) {
 	oldest, _ := s.o.Keys.LogKey()
 	take := func(rec []byte) error {
 		e, err := EpochOf(rec)
+		if err != nil {
+			return err
+		}
 		oldest = min(oldest, e)
-		return err
+		return nil
 	}
 	// Check the pending records first, because a flush moves them to the file.
 	s.mu.Lock()
@@ -182,8 +189,11 @@ func (s *Store) OldestEpoch() (uint32, error) {
 	}
 	for {
 		first, err := s.db.FirstIndex()
-		if err != nil || first == 0 {
-			return oldest, err
+		if err != nil {
+			return 0, fmt.Errorf("access log file: %w", err)
+		}
+		if first == 0 {
+			return oldest, nil
 		}
 		var l raft.Log
 		err = s.db.GetLog(first, &l)

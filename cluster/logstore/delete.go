@@ -5,14 +5,14 @@ import (
 	"sync"
 )
 
-// DeleteRange removes [min, max]. A prefix is removed in ascending chunks, except for
-// entries protected by Pin. A suffix is removed in one transaction.
-func (s *Store) DeleteRange(min, max uint64) error {
+// DeleteRange removes the entries from lo to hi. A prefix is removed in ascending chunks, except
+// for entries protected by Pin. A suffix is removed in one transaction.
+func (s *Store) DeleteRange(lo, hi uint64) error {
 	s.write.Lock()
 	unlock := sync.OnceFunc(s.write.Unlock)
 	defer unlock()
-	// Before flushing is held: the journal may wait for a flush.
-	if err := s.WaitDurable(max); err != nil {
+	// Wait before flushing is held, because the journal may wait for a flush.
+	if err := s.WaitDurable(hi); err != nil {
 		return err
 	}
 	s.redo.flushing.Lock()
@@ -20,55 +20,48 @@ func (s *Store) DeleteRange(min, max uint64) error {
 	if err := s.firstFailure(); err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	first, last := s.first, s.last
-	if last == 0 || min > max {
+	if last == 0 || lo > hi {
 		s.mu.Unlock()
 		return nil
 	}
-	if min < first {
-		min = first
-	}
-	if max > last {
-		max = last
-	}
-	prefix := min == first && max < last
-	if prefix {
-		for h := range s.pins {
-			if max >= h.index {
-				max = h.index - 1
-			}
+	lo = max(lo, first)
+	hi = min(hi, last)
+	isPrefix := lo == first && hi < last
+	if isPrefix {
+		for p := range s.pins {
+			hi = min(hi, p.index-1)
 		}
 	}
 	s.mu.Unlock()
-	if min > max {
+	if lo > hi {
 		return nil
 	}
-	if min != first && max != last {
-		return s.fail(fmt.Errorf("%w: delete of [%d, %d] from [%d, %d]", ErrGap, min, max, first, last))
+	if lo != first && hi != last {
+		return s.fail(fmt.Errorf("%w: delete of [%d, %d] from [%d, %d]", ErrGap, lo, hi, first, last))
 	}
-	if err := s.flushThrough(max); err != nil {
+
+	if err := s.flushThrough(hi); err != nil {
 		return err
 	}
-	if prefix {
-		unlock() // entries go on to the journal meanwhile
+	if !isPrefix {
+		return s.deletePiece(lo, hi, first, last)
 	}
-	if !prefix {
-		return s.deletePiece(min, max, first, last)
-	}
-	for min <= max {
-		hi := min + deleteChunk - 1
-		if hi > max {
-			hi = max
-		}
-		if err := s.deletePiece(min, hi, min, last); err != nil {
+	unlock() // entries go on to the journal meanwhile
+	for lo <= hi {
+		end := min(lo+deleteChunk-1, hi)
+		if err := s.deletePiece(lo, end, lo, last); err != nil {
 			return err
 		}
-		min = hi + 1
+		lo = end + 1
 	}
 	return nil
 }
 
+// deletePiece removes the entries from lo to hi, in one transaction, from a log that has those
+// from first to last.
 func (s *Store) deletePiece(lo, hi, first, last uint64) error {
 	if err := s.injectedFault(OpDeleteRange); err != nil {
 		return s.fail(fmt.Errorf("delete log entries: %w", err))

@@ -28,9 +28,12 @@ func retryCommit(space *diskfull.Waiter, commit func() error) error {
 		if _, named := errors.AsType[*os.PathError](final); named {
 			return final // bbolt returns the error of a sync without a path
 		}
+		if final == nil || !strings.HasPrefix(final.Error(), "file resize error") {
+			return nil
+		}
 		// bbolt keeps only the text of this error.
 		for _, full := range []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT} {
-			if final != nil && strings.HasPrefix(final.Error(), "file resize error") && strings.HasSuffix(final.Error(), full.Error()) {
+			if strings.HasSuffix(final.Error(), full.Error()) {
 				return fmt.Errorf("growing %s: %w", FileName, full)
 			}
 		}

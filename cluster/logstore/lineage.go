@@ -24,8 +24,11 @@ func (s *Store) SetLineage(b []byte) error {
 	// Held throughout: Compact copies s.lineage into the new file.
 	s.handle.RLock()
 	defer s.handle.RUnlock()
-	if err := s.firstFailure(); err != nil || bytes.Equal(b, s.Lineage()) {
+	if err := s.firstFailure(); err != nil {
 		return err
+	}
+	if bytes.Equal(b, s.Lineage()) {
+		return nil
 	}
 	rec, err := s.sealer.Seal(nil, PurposeLineage, 0, 0, 0, b)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// The parts of bbolt's file format that are checked here. Numbers are in native byte
+// These are the parts of bbolt's file format that are checked here. Numbers are in native byte
 // order.
 const (
 	boltMagic      = 0xED0CDAED
@@ -38,8 +38,11 @@ func checkPageTree(path string) (err error) {
 	defer func() { err = errors.Join(err, f.Close()) }()
 	w := &walk{f: f, seen: map[uint64]bool{}}
 	root, err := w.findRoot()
-	if err != nil || root == 0 {
+	if err != nil {
 		return err
+	}
+	if root == 0 {
+		return nil
 	}
 	w.todo = append(w.todo, branch{id: root})
 	for len(w.todo) > 0 {
@@ -79,15 +82,19 @@ func (w *walk) findRoot() (root uint64, err error) {
 	w.size = int64(os.Getpagesize())
 	for i := range int64(2) {
 		b := make([]byte, boltMetaSize)
-		if _, err := w.f.ReadAt(b, i*w.size+boltHeader); err == io.EOF {
+		_, err := w.f.ReadAt(b, i*w.size+boltHeader)
+		if err == io.EOF {
 			break
-		} else if err != nil {
+		}
+		if err != nil {
 			return 0, fmt.Errorf("access log file: %w", err)
 		}
 		h := fnv.New64a()
 		h.Write(b[:56])
 		size := int64(native.Uint32(b[8:]))
-		if native.Uint32(b) != boltMagic || native.Uint32(b[4:]) != boltVersion || native.Uint64(b[56:]) != h.Sum64() || size < 1024 {
+		isKnownFormat := native.Uint32(b) == boltMagic && native.Uint32(b[4:]) == boltVersion
+		isIntact := native.Uint64(b[56:]) == h.Sum64()
+		if !isKnownFormat || !isIntact || size < 1024 {
 			continue
 		}
 		w.size = size
@@ -142,9 +149,11 @@ func (w *walk) checkPage(p branch) error {
 			return err
 		}
 	}
-	if table := boltHeader + count*boltElement; table > total {
+	table := boltHeader + count*boltElement
+	if table > total {
 		return w.pageError(id, "has too many elements")
-	} else if table > w.size {
+	}
+	if table > w.size {
 		b = make([]byte, table)
 		if err := w.readPage(id, b); err != nil {
 			return err
@@ -168,18 +177,20 @@ func (w *walk) checkElements(p branch, b []byte, count int, flags uint16, total 
 		from := at + int64(native.Uint32(e))
 		size := int64(native.Uint32(e[4:]))
 		if leaf {
-			from, size = at+int64(native.Uint32(e[4:])), int64(native.Uint32(e[8:]))
+			from = at + int64(native.Uint32(e[4:]))
+			size = int64(native.Uint32(e[8:]))
 		}
 		if size > bbolt.MaxKeySize || from+size > total {
 			return w.pageError(p.id, "has a key outside")
 		}
 		key, err := w.copyRange(p.id, b, from, size, own)
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case i > 0 && bytes.Compare(last, key) >= 0,
-			i == 0 && p.min != nil && bytes.Compare(p.min, key) > 0,
-			p.over != nil && bytes.Compare(key, p.over) >= 0:
+		}
+		isUnsorted := i > 0 && bytes.Compare(last, key) >= 0
+		isTooLow := i == 0 && p.min != nil && bytes.Compare(p.min, key) > 0
+		isTooHigh := p.over != nil && bytes.Compare(key, p.over) >= 0
+		if isUnsorted || isTooLow || isTooHigh {
 			return w.pageError(p.id, "has keys out of order")
 		}
 		last = key
@@ -244,9 +255,11 @@ func (w *walk) checkBucket(id uint64, v []byte) error {
 func (w *walk) readPage(id uint64, b []byte) error { return w.readAt(id, b, 0) }
 
 func (w *walk) readAt(id uint64, b []byte, from int64) error {
-	if _, err := w.f.ReadAt(b, int64(id)*w.size+from); err == io.EOF {
+	_, err := w.f.ReadAt(b, int64(id)*w.size+from)
+	if err == io.EOF {
 		return w.pageError(id, "is past the end of the file")
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("access log file: %w", err)
 	}
 	return nil

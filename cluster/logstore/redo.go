@@ -84,22 +84,26 @@ func (s *Store) openRedo() error {
 		return fmt.Errorf("access log file: %w", err)
 	}
 	if !noted {
-		// The journal's records for this group belong to an earlier file. A durable empty
-		// record yields an LSN that no later record can reuse.
-		t, err := r.w.Append()
-		if err != nil {
-			return errors.Join(fmt.Errorf("write log entries to journal: %w", err), r.w.Close())
-		}
-		if err := t.Wait(); err != nil {
-			return errors.Join(fmt.Errorf("write log entries to journal: %w", err), r.w.Close())
-		}
-		if err := s.writeHome(t.End); err != nil {
+		if err := s.writeFirstHome(); err != nil {
 			return errors.Join(fmt.Errorf("write log entries to journal: %w", err), r.w.Close())
 		}
 		j.ClearDropped(s.journalStream())
 	}
 	r.end = r.home
 	return nil
+}
+
+// writeFirstHome gives a new file its home record. The journal's records for this group belong
+// to an earlier file. A durable empty record yields an LSN that no later record can reuse.
+func (s *Store) writeFirstHome() error {
+	t, err := s.redo.w.Append()
+	if err != nil {
+		return err
+	}
+	if err := t.Wait(); err != nil {
+		return err
+	}
+	return s.writeHome(t.End)
 }
 
 // replayJournal stores the records above home in the file, in pieces.
@@ -233,8 +237,7 @@ func (s *Store) storeHome(logs []raft.Log, end uint64) error {
 		return s.fail(fmt.Errorf("flush log entries: %w", err))
 	}
 	s.stats.flushes.Add(1)
-	err = s.injectedFault(OpFlush)
-	if err != nil {
+	if err := s.injectedFault(OpFlush); err != nil {
 		return s.fail(fmt.Errorf("flush log entries: %w", err))
 	}
 	if err := s.writeHome(end); err != nil {
@@ -243,7 +246,7 @@ func (s *Store) storeHome(logs []raft.Log, end uint64) error {
 	return nil
 }
 
-// dropPending forgets the first n pending records; called with Store.mu.
+// dropPending forgets the first n pending records. Store.mu is held.
 func (r *redo) dropPending(n int) {
 	for i := range r.pending[:n] {
 		r.bytes -= len(r.pending[i].Data) + pendingCost
@@ -253,7 +256,7 @@ func (r *redo) dropPending(n int) {
 	r.flushed.Broadcast()
 }
 
-// findPending returns a pending record; called with Store.mu.
+// findPending returns a pending record. Store.mu is held.
 func (r *redo) findPending(index uint64, out *raft.Log) bool {
 	if len(r.pending) == 0 || index < r.pending[0].Index || index-r.pending[0].Index >= uint64(len(r.pending)) {
 		return false
@@ -262,8 +265,8 @@ func (r *redo) findPending(index uint64, out *raft.Log) bool {
 	return true
 }
 
-// storeRedo makes entries durable in the journal, sealed; those too large for it
-// in the file. It may return before they are (mayGoAhead). write is held.
+// storeRedo writes the sealed entries to the journal, or to the file if they are too large for
+// it. It may return before they are durable; see mayGoAhead. write is held.
 func (s *Store) storeRedo(logs, sealed []*raft.Log, size int) error {
 	r := s.redo
 	if size+redoHeader+len(sealed)*redoEntry > min(maxRedo, s.o.Journal.MaxRecord()) {
@@ -274,10 +277,10 @@ func (s *Store) storeRedo(logs, sealed []*raft.Log, size int) error {
 	}
 	since := int64(time.Since(s.epoch))
 	t, err := r.w.Append(encodeRedo(sealed)...)
-	ahead := mayGoAhead(logs)
 	if err != nil {
 		return err
 	}
+	ahead := mayGoAhead(logs)
 	if !ahead {
 		if err := t.Wait(); err != nil {
 			return err
@@ -309,7 +312,7 @@ func (s *Store) waitForFlush() error {
 	wait := full()
 	s.mu.Unlock()
 	if wait { // only durable entries are flushed
-		if err := s.WaitDurable(all); err != nil {
+		if err := s.WaitDurable(allEntries); err != nil {
 			return err
 		}
 	}
@@ -327,7 +330,7 @@ func (s *Store) waitForFlush() error {
 // (see body.Open).
 func (s *Store) storeLarge(logs, sealed []*raft.Log) error {
 	r := s.redo
-	if err := s.WaitDurable(all); err != nil {
+	if err := s.WaitDurable(allEntries); err != nil {
 		return err
 	}
 	r.flushing.Lock()
@@ -384,7 +387,7 @@ func (s *Store) closeRedo() error {
 	}
 	var err error
 	if s.firstFailure() == nil {
-		err = s.WaitDurable(all)
+		err = s.WaitDurable(allEntries)
 	}
 	if s.firstFailure() == nil {
 		r.flushing.Lock()

@@ -19,7 +19,7 @@ func (s *Store) Replace(l *raft.Log) error {
 	if old.Term != l.Term {
 		return fmt.Errorf("replace entry %d: it has term %d, not %d", l.Index, old.Term, l.Term)
 	}
-	err = s.WaitDurable(all)
+	err = s.WaitDurable(allEntries)
 	if err != nil {
 		return err
 	}

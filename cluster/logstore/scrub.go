@@ -44,8 +44,11 @@ func checkDamageMark(dir string) error {
 // entry fails the store and is reported to Options.OnError.
 func (s *Store) Scrub(ctx context.Context, rest func()) (int, error) {
 	first, err := s.FirstIndex()
-	if err != nil || first == 0 {
+	if err != nil {
 		return 0, err
+	}
+	if first == 0 {
+		return 0, nil
 	}
 	last, err := s.LastIndex()
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
-// The keys hashicorp/raft uses, and ours in the file.
+// These are the keys that hashicorp/raft uses, and ours in the file.
 const (
 	keyTerm     = "CurrentTerm"
 	keyVoteTerm = "LastVoteTerm"
@@ -50,7 +50,8 @@ func decodeVote(b []byte) (v vote, err error) {
 	if len(b) != fixed+n || n > maxCandidate {
 		return v, fmt.Errorf("%w: vote record", ErrDamaged)
 	}
-	v.term, v.voteTerm = binary.BigEndian.Uint64(b[1:]), binary.BigEndian.Uint64(b[9:])
+	v.term = binary.BigEndian.Uint64(b[1:])
+	v.voteTerm = binary.BigEndian.Uint64(b[9:])
 	if n > 0 {
 		v.cand = append([]byte(nil), b[fixed:]...)
 	}

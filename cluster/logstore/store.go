@@ -45,7 +45,7 @@ const (
 	lockWait    = 2 * time.Second
 )
 
-// Options of Open.
+// Options configure Open.
 type Options struct {
 	Dir   string // the group's directory, made if it is not there
 	Node  cluster.NodeID
@@ -109,7 +109,18 @@ type counters struct {
 	nanos, slowest                           atomic.Int64
 }
 
-// Stats counts since Open.
+// recordStoreTime counts the duration of one call of StoreLogs.
+func (c *counters) recordStoreTime(d time.Duration) {
+	c.nanos.Add(int64(d))
+	for {
+		slowest := c.slowest.Load()
+		if int64(d) <= slowest || c.slowest.CompareAndSwap(slowest, int64(d)) {
+			return
+		}
+	}
+}
+
+// Stats holds the counters of a Store since Open.
 type Stats struct {
 	Batches, Entries, Bytes uint64
 	// Misses counts reads that the cache did not answer.
@@ -220,6 +231,8 @@ func (s *Store) openDB(fresh bool) (_ *boltFile, err error) {
 	return db, nil
 }
 
+// load replays the journal and reads the records of the open file. With fresh, it completes a
+// new file.
 func (s *Store) load(fresh bool) error {
 	if !fresh {
 		if err := s.readStamp(); err != nil {
@@ -347,7 +360,8 @@ func (s *Store) GetLog(index uint64, out *raft.Log) error {
 		return s.fail(fmt.Errorf("%w: entry %d: length", ErrDamaged, index))
 	}
 	plain = plain[used:]
-	rec.Data, rec.Extensions = plain[:n:n], nil
+	rec.Data = plain[:n:n]
+	rec.Extensions = nil
 	if ext := plain[n:]; len(ext) > 0 {
 		rec.Extensions = ext
 	}
@@ -387,7 +401,8 @@ func (s *Store) readAgain(index uint64, rec *raft.Log) error {
 	defer s.redo.flushing.Unlock()
 	s.mu.Lock()
 	first, last := s.first, s.last
-	expected := last != 0 && index >= first && index <= last && !s.redo.findPending(index, new(raft.Log))
+	isInLog := last != 0 && index >= first && index <= last
+	expected := isInLog && !s.redo.findPending(index, new(raft.Log))
 	s.mu.Unlock()
 	if !expected {
 		return raft.ErrLogNotFound
@@ -419,10 +434,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	s.busySince.Store(max(1, int64(start.Sub(s.epoch))))
 	defer func() {
 		s.busySince.Store(0)
-		d := int64(time.Since(start))
-		s.stats.nanos.Add(d)
-		for old := s.stats.slowest.Load(); d > old && !s.stats.slowest.CompareAndSwap(old, d); old = s.stats.slowest.Load() {
-		}
+		s.stats.recordStoreTime(time.Since(start))
 	}()
 
 	s.write.Lock()
@@ -434,7 +446,9 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	last := s.last
 	s.mu.Unlock()
 	for i, l := range logs {
-		if want := logs[0].Index + uint64(i); l.Index != want || (last != 0 && i == 0 && l.Index != last+1) {
+		want := logs[0].Index + uint64(i)
+		leavesGap := i == 0 && last != 0 && l.Index != last+1
+		if l.Index != want || leavesGap {
 			return s.fail(fmt.Errorf("%w: entry %d after %d", ErrGap, l.Index, max(last, want-1)))
 		}
 	}

@@ -86,7 +86,7 @@ func storeSynced(s *Store, logs []*raft.Log) error {
 	if err := s.StoreLogs(logs); err != nil {
 		return err
 	}
-	return s.WaitDurable(all)
+	return s.WaitDurable(allEntries)
 }
 
 func entries(from, n uint64, term uint64, body string) []*raft.Log {

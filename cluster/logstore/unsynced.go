@@ -19,6 +19,16 @@ type underway struct {
 	since int64 // nanoseconds since Store.epoch
 }
 
+// hasEnded reports whether the record is durable or its write has failed.
+func (u underway) hasEnded() bool {
+	select {
+	case <-u.t.Done():
+		return true
+	default:
+		return false
+	}
+}
+
 // mayGoAhead reports whether StoreLogs may return before the entries are durable. It
 // may not for entries that raft acts on when they commit: a configuration changes the
 // voters, and a new leader's no-op permits configuration changes.
@@ -29,15 +39,13 @@ func mayGoAhead(logs []*raft.Log) bool {
 // recordDurable accounts for the records that have become durable. If the next one has
 // failed, every call returns its error. Store.mu is held.
 func (r *redo) recordDurable() (err error) {
-	n, more := 0, true
+	n := 0
 	for _, u := range r.underway {
-		select {
-		case <-u.t.Done():
-			err = u.t.Wait()
-		default:
-			more = false
+		if !u.hasEnded() {
+			break
 		}
-		if err != nil || !more {
+		err = u.t.Wait()
+		if err != nil {
 			break
 		}
 		r.synced += u.n
@@ -115,8 +123,8 @@ func (s *Store) WhenDurable(index uint64) <-chan struct{} {
 	return done
 }
 
-// all is an index above every entry.
-const all = ^uint64(0)
+// allEntries is an index above every entry.
+const allEntries = ^uint64(0)
 
 // Busy returns how long the oldest write of StoreLogs has been pending, even if
 // StoreLogs has returned, or 0 if none is.

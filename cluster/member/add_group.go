@@ -21,15 +21,36 @@ const MaxMailGroups = 256
 // Only this call makes a group ready, so after an error the next call continues with the same
 // group. It returns cluster.ErrRefused if g is not the next number, if there are MaxMailGroups,
 // or while a clock is wrong.
-func (m *Manager) AddGroup(ctx context.Context, g cluster.GroupID, report func(g cluster.GroupID, waitsFor string) error) (cluster.GroupID, error) {
+func (m *Manager) AddGroup(
+	ctx context.Context, g cluster.GroupID, report func(g cluster.GroupID, waitsFor string) error,
+) (cluster.GroupID, error) {
 	g, ready, err := m.beginGroup(ctx, g)
-	if err != nil || ready {
+	if err != nil {
 		return g, err
 	}
+	if ready {
+		return g, nil
+	}
+	if err := m.awaitGroupReady(ctx, g, report); err != nil {
+		return g, err
+	}
+	if err := m.Store.PutGroup(ctx, g); err != nil {
+		return g, err
+	}
+	m.Log.Info("mail group added", "group", g)
+	return g, nil
+}
+
+// awaitGroupReady waits until a forming group can take accounts. It calls report whenever the
+// group waits for something else.
+func (m *Manager) awaitGroupReady(
+	ctx context.Context, g cluster.GroupID, report func(cluster.GroupID, string) error,
+) error {
 	last := "the nodes to start the group"
 	if err := report(g, last); err != nil {
-		return g, err
+		return err
 	}
+	var err error // ends the polling
 	waitErr := m.pollUntil(ctx, func() bool {
 		var what string
 		what, err = m.describeForming(ctx, g)
@@ -42,14 +63,7 @@ func (m *Manager) AddGroup(ctx context.Context, g cluster.GroupID, report func(g
 		}
 		return err != nil
 	})
-	if err != nil || waitErr != nil {
-		return g, errors.Join(err, waitErr)
-	}
-	if err := m.Store.PutGroup(ctx, g); err != nil {
-		return g, err
-	}
-	m.Log.Info("mail group added", "group", g)
-	return g, nil
+	return errors.Join(err, waitErr)
 }
 
 // beginGroup chooses the group of AddGroup, and lists it as forming unless it is listed.
@@ -117,7 +131,8 @@ func (m *Manager) describeForming(ctx context.Context, g cluster.GroupID) (strin
 		return "the nodes to start the group", nil
 	}
 	// The level is read first, so that a node that has reached own.Applied has that level.
-	level, own := m.Levels.Level(g), r.Report()
+	level := m.Levels.Level(g)
+	own := r.Report()
 	servers, err := r.Servers()
 	if err != nil {
 		return "", err
@@ -135,7 +150,7 @@ func (m *Manager) describeForming(ctx context.Context, g cluster.GroupID) (strin
 	for _, n := range nodes {
 		gr, _ := reports[n.ID].group(g)
 		at := slices.IndexFunc(servers, func(s Server) bool { return s.ID == gr.ServerID })
-		if at < 0 || !caughtUp(gr, own) || gr.Applied < own.Applied {
+		if at < 0 || !hasCaughtUp(gr, own) || gr.Applied < own.Applied {
 			return fmt.Sprintf("node %s to join the group", n.Name), nil
 		}
 		if servers[at].Voter {
@@ -154,12 +169,15 @@ func (m *Manager) describeForming(ctx context.Context, g cluster.GroupID) (strin
 // hostFormingGroups starts the groups that are being added.
 func (m *Manager) hostFormingGroups(ctx context.Context) error {
 	forming, err := m.Store.FormingGroups()
+	if err != nil {
+		return err
+	}
 	maps.DeleteFunc(forming, func(g cluster.GroupID, _ []cluster.NodeID) bool {
 		_, hosted := m.Host.Replica(g)
 		return hosted
 	})
-	if err != nil || len(forming) == 0 {
-		return err
+	if len(forming) == 0 {
+		return nil
 	}
 	// A node that replays old entries must not take a group with mail for a new one.
 	if err := m.Store.Sync(ctx); err != nil {
@@ -179,20 +197,26 @@ func (m *Manager) hostFormingGroups(ctx context.Context) error {
 // needs the directory for that.
 func (m *Manager) isAwaitedVoter(id cluster.NodeID, report NodeReport) (bool, error) {
 	forming, err := m.Store.FormingGroups()
+	if err != nil {
+		return false, err
+	}
 	for g, voters := range forming {
 		if _, hosts := report.group(g); !hosts && len(voters) == 2 && slices.Contains(voters, id) {
-			return true, err
+			return true, nil
 		}
 	}
-	return false, err
+	return false, nil
 }
 
 // awaitFormingGroups waits until the members that answer run the groups that are being added,
 // so that the risk of a removal can be judged for those too.
 func (m *Manager) awaitFormingGroups(ctx context.Context) error {
 	forming, err := m.Store.FormingGroups()
-	if err != nil || len(forming) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(forming) == 0 {
+		return nil
 	}
 	limited, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()

@@ -13,17 +13,12 @@ import (
 	"altmail.se/altmail/crypto/pki"
 )
 
-// authority is the cluster's CA as this node holds it.
-type authority struct {
-	ca *pki.CA
-}
-
 // openCA opens the cluster's CA.
 func (m *Manager) openCA() (*pki.CA, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.ca != nil {
-		return m.ca.ca, nil
+		return m.ca, nil
 	}
 	sealed, err := m.Store.CA()
 	if err != nil {
@@ -36,7 +31,7 @@ func (m *Manager) openCA() (*pki.CA, error) {
 	if err != nil {
 		return nil, err
 	}
-	m.ca = &authority{ca}
+	m.ca = ca
 	return ca, nil
 }
 
@@ -62,7 +57,7 @@ func (m *Manager) Renew(now time.Time) ([]byte, error) {
 	}
 	cert, err := x509.ParseCertificate(certDER)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("parse this node's certificate: %w", err)
 	}
 	if now.Before(pki.RenewAt(cert)) {
 		return nil, nil
@@ -73,7 +68,7 @@ func (m *Manager) Renew(now time.Time) ([]byte, error) {
 	}
 	key, err := x509.ParsePKCS8PrivateKey(keyDER)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("parse this node's key: %w", err)
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
@@ -90,13 +85,14 @@ func (m *Manager) Renew(now time.Time) ([]byte, error) {
 	return next, m.Ring.SetIdentity(keyDER, next)
 }
 
-// caBlob is the CA as it is sealed: length of the certificate, certificate,
-// key.
-func caBlob(cert, key []byte) []byte {
+// encodeCA returns the CA in the form that is sealed: the length of the certificate, the
+// certificate and the key.
+func encodeCA(cert, key []byte) []byte {
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(cert)))
 	return append(append(b, cert...), key...)
 }
 
+// splitCA reverses encodeCA.
 func splitCA(b []byte) (cert, key []byte, ok bool) {
 	if len(b) < 4 {
 		return nil, nil, false

@@ -9,7 +9,7 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// Timing of leadership balancing. It is deliberately slow: a hand-over stalls a group
+// These constants time the balancing of leadership. It is deliberately slow: a hand-over stalls a group
 // for tens of milliseconds, while imbalance only costs throughput.
 const (
 	// settle is how long this node must have led a group, and the preferred
@@ -87,7 +87,8 @@ func (s *spread) recordHandover(now time.Time, g cluster.GroupID) {
 	if s.given == nil {
 		s.given = map[cluster.GroupID]time.Time{}
 	}
-	s.given[g], s.last = now, now
+	s.given[g] = now
+	s.last = now
 }
 
 // pinLeader keeps a group here for pinTime.
@@ -105,7 +106,10 @@ func (s *spread) pinLeader(now time.Time, g cluster.GroupID) {
 // degraded node leads only if all are degraded: a leader must store each body before
 // proposing it, so its full disk would block the group. far reports whether self must
 // hand over because of its distance.
-func preferredLeader(g cluster.GroupID, self cluster.NodeID, servers []Server, nodes []Node, reports map[cluster.NodeID]NodeReport, leader GroupReport) (preferred cluster.NodeID, far bool) {
+func preferredLeader(
+	g cluster.GroupID, self cluster.NodeID, servers []Server, nodes []Node,
+	reports map[cluster.NodeID]NodeReport, leader GroupReport,
+) (preferred cluster.NodeID, far bool) {
 	var voters []Server
 	for _, s := range servers {
 		if s.Voter {
@@ -124,17 +128,23 @@ func preferredLeader(g cluster.GroupID, self cluster.NodeID, servers []Server, n
 	offsets, _ := clockOffsets(reports)
 	var healthy, degraded []cluster.NodeID
 	for i := range voters {
-		s := voters[(int(uint64(g)%uint64(len(voters)))+i)%len(voters)]
+		// Each group begins at another voter.
+		first := int(uint64(g) % uint64(len(voters)))
+		s := voters[(first+i)%len(voters)]
 		n, member := findNode(nodes, s.Node)
 		gr, answers := reports[s.Node].group(g)
-		switch {
-		case !member || n.Leaving || !answers || gr.ServerID != s.ID || !caughtUp(gr, leader):
-		case oneWay[s.Node]:
-		case s.Node != self && isClockOff(reports[s.Node], offsets):
+		stays := member && !n.Leaving
+		isCurrent := answers && gr.ServerID == s.ID && hasCaughtUp(gr, leader)
+		if !stays || !isCurrent || oneWay[s.Node] {
+			continue
+		}
+		if s.Node != self && isClockOff(reports[s.Node], offsets) {
 			// It might hand the group back. A leader checks its own clock in package group.
-		case len(reports[s.Node].Degraded) == 0:
+			continue
+		}
+		if len(reports[s.Node].Degraded) == 0 {
 			healthy = append(healthy, s.Node)
-		default:
+		} else {
 			degraded = append(degraded, s.Node)
 		}
 	}
@@ -146,7 +156,9 @@ func preferredLeader(g cluster.GroupID, self cluster.NodeID, servers []Server, n
 
 // balanceLeaders hands over at most one of the groups led here to the node that should
 // lead it. The directory has little load, so it moves only because of distance.
-func (m *Manager) balanceLeaders(ctx context.Context, led []Replica, nodes []Node, reports map[cluster.NodeID]NodeReport) error {
+func (m *Manager) balanceLeaders(
+	ctx context.Context, led []Replica, nodes []Node, reports map[cluster.NodeID]NodeReport,
+) error {
 	var give Replica
 	var to cluster.NodeID
 	message := "handing over leadership to spread it"
@@ -161,8 +173,9 @@ func (m *Manager) balanceLeaders(ctx context.Context, led []Replica, nodes []Nod
 		if target == m.Self || (g == cluster.Directory && !far) {
 			target = cluster.NodeID{}
 		}
-		// Call due for every group, so that its records stay current.
-		if m.spread.isHandoverDue(m.now(), g, here.Term, target, far) && give == nil && !m.isPinned(g) {
+		// Call isHandoverDue for every group, so that its records stay current.
+		isDue := m.spread.isHandoverDue(m.now(), g, here.Term, target, far)
+		if isDue && give == nil && !m.isPinned(g) {
 			give, to = r, target
 			if far {
 				message = "handing over leadership to a node that is nearer to a majority"

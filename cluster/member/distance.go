@@ -67,7 +67,8 @@ func (m *Manager) noteRoundTrips(o *observations, reports map[cluster.NodeID]Nod
 		o.polls[id] = polls
 		own[id] = slices.MinFunc(polls, func(a, b poll) int { return cmp.Compare(a.took, b.took) }).took
 		_, answered := reports[id]
-		if answered && (len(polls) < minPolls || polls[len(polls)-1].took > own[id]+computeMargin(own[id])) {
+		wasSlow := polls[len(polls)-1].took > own[id]+computeMargin(own[id])
+		if answered && (len(polls) < minPolls || wasSlow) {
 			enough = false
 		}
 	}
@@ -133,7 +134,9 @@ func majorityRoundTrips(voters []Server, reports map[cluster.NodeID]NodeReport) 
 
 // chooseNearest returns the first of the candidates that is about as near to a majority as
 // the nearest of them. It also reports whether the present leader is too far to stay.
-func chooseNearest(candidates []cluster.NodeID, leader cluster.NodeID, waits map[cluster.NodeID]time.Duration) (chosen cluster.NodeID, leaderIsFar bool) {
+func chooseNearest(
+	candidates []cluster.NodeID, leader cluster.NodeID, waits map[cluster.NodeID]time.Duration,
+) (chosen cluster.NodeID, leaderIsFar bool) {
 	best := unmeasured
 	for _, id := range candidates {
 		best = min(best, waits[id])

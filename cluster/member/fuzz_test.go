@@ -107,7 +107,7 @@ func TestFrameTooLong(t *testing.T) {
 }
 
 func TestSplitCA(t *testing.T) {
-	cert, key, ok := splitCA(caBlob([]byte("cert"), []byte("key")))
+	cert, key, ok := splitCA(encodeCA([]byte("cert"), []byte("key")))
 	if !ok || string(cert) != "cert" || string(key) != "key" {
 		t.Errorf("%q %q %v", cert, key, ok)
 	}

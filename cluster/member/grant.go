@@ -76,30 +76,45 @@ func (m *Manager) ServeJoin(ctx context.Context, conn net.Conn, exporter []byte)
 	if err := readFrame(conn, &req); err != nil {
 		return
 	}
-	var reply joinReply
-	if req.Query != nil {
-		ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
-		defer cancel()
-		listed, err := m.isListed(ctx, *req.Query)
-		reply.Removed = err == nil && !listed
-	} else if grant, answer, err := m.grantJoin(ctx, &req, exporter); err != nil {
-		// Do not log fields of an unauthenticated request.
-		m.joinLog.Do(func() { m.Log.Warn("refused a join request", "remote", conn.RemoteAddr(), "err", err) })
-		reply.Error = err.Error()
-		for known, wire := range wireRefusals {
-			if errors.Is(err, known) {
-				reply.Error = wire
-			}
-		}
-	} else {
-		reply.Grant, reply.Answer = grant, answer
-	}
+	reply := m.answerJoin(ctx, &req, exporter, conn.RemoteAddr())
 	if err := writeFrame(conn, reply); err != nil {
 		m.joinLog.Do(func() { m.Log.Warn("could not answer a join request", "err", err) })
 	}
 }
 
-// grantJoin has no limit of its own, because strangers could use it up. Tokens are too long to
+// answerJoin returns the reply to a query or to a request to join.
+func (m *Manager) answerJoin(ctx context.Context, req *joinRequest, exporter []byte, remote net.Addr) joinReply {
+	if req.Query != nil {
+		ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
+		defer cancel()
+		listed, err := m.isListed(ctx, *req.Query)
+		if err != nil {
+			return joinReply{} // an error proves no removal
+		}
+		return joinReply{Removed: !listed}
+	}
+
+	grant, answer, err := m.grantJoin(ctx, req, exporter)
+	if err != nil {
+		// Do not log fields of an unauthenticated request.
+		m.joinLog.Do(func() { m.Log.Warn("refused a join request", "remote", remote, "err", err) })
+		return joinReply{Error: formatRefusal(err)}
+	}
+	return joinReply{Grant: grant, Answer: answer}
+}
+
+// formatRefusal returns the text of an error in a join reply. parseRefusal reverses it.
+func formatRefusal(err error) string {
+	for known, wire := range wireRefusals {
+		if errors.Is(err, known) {
+			return wire
+		}
+	}
+	return err.Error()
+}
+
+// grantJoin checks a request, adds the node to the member store and returns its grant. It has
+// no rate limit of its own, because strangers could use that up. Tokens are too long to
 // guess, and the port's admission bounds the work of each network.
 func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []byte) (grant, answer []byte, err error) {
 	node, err := cluster.ParseNodeID(req.Node)
@@ -116,6 +131,7 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	if err != nil {
 		return nil, nil, err
 	}
+
 	tok, verifier, err := m.checkProof(ctx, req, exporter)
 	if err != nil {
 		return nil, nil, err
@@ -132,12 +148,13 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	if len(tok.UsedBy) == 0 && slices.ContainsFunc(nodes, hasName) {
 		return nil, nil, ErrNameTaken
 	}
+
 	// The first use binds the token to this key; the same key may repeat it until it
 	// expires (H19).
 	if err := m.Store.UseToken(ctx, req.Token, pub); err != nil {
 		// It may also have expired by the cluster's time, which can be ahead.
-		now, _, terr := m.Store.Token(req.Token)
-		usedByOther := terr == nil && len(now.UsedBy) > 0 && string(now.UsedBy) != string(pub)
+		current, _, readErr := m.Store.Token(req.Token)
+		usedByOther := readErr == nil && len(current.UsedBy) > 0 && string(current.UsedBy) != string(pub)
 		if errors.Is(err, ErrNoToken) && usedByOther {
 			err = errors.Join(err, m.Trust(ctx, req.Name, true))
 		}
@@ -146,6 +163,7 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	if err := m.Trust(ctx, req.Name, false); err != nil {
 		return nil, nil, err
 	}
+
 	nodes, err = m.Store.Nodes()
 	if err != nil {
 		return nil, nil, err
@@ -159,6 +177,7 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 		m.Log.Info("node joins", "node", node, "name", n.Name, "address", n.Address)
 	}
 	m.Kick()
+
 	grant, err = m.encodeGrant(req, nodes)
 	if err != nil {
 		return nil, nil, err

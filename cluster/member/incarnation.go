@@ -34,7 +34,9 @@ type Refounded struct {
 // Refound creates the keys, CA and identity for the first node of a new incarnation of
 // the cluster former. The ring already holds that cluster's root keys. The node exists
 // only after Keep.
-func Refound(ring *keyring.Ring, former, name, address string, groups []cluster.GroupID, level uint32) (*Refounded, error) {
+func Refound(
+	ring *keyring.Ring, former, name, address string, groups []cluster.GroupID, level uint32,
+) (*Refounded, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
 	}
@@ -51,7 +53,7 @@ func Refound(ring *keyring.Ring, former, name, address string, groups []cluster.
 		return nil, err
 	}
 	r := &Refounded{Cluster: next}
-	r.SealedCA, err = ring.SealRoot(keyring.KindCAKey, []byte(next), caBlob(ca.Cert().Raw, caKey))
+	r.SealedCA, err = ring.SealRoot(keyring.KindCAKey, []byte(next), encodeCA(ca.Cert().Raw, caKey))
 	if err != nil {
 		return nil, err
 	}
@@ -154,8 +156,9 @@ func (r *Refounded) Succeed(ring *keyring.Ring, former string, sealedCA, proofs 
 // the former id are refused at the handshake.
 func NextIncarnation(id string) (string, error) {
 	base, inc, ok := strings.Cut(id, ".")
-	n, err := strconv.ParseUint(inc, 10, 32)
-	if b, herr := hex.DecodeString(base); !ok || err != nil || herr != nil || len(b) == 0 {
+	n, numberErr := strconv.ParseUint(inc, 10, 32)
+	_, hexErr := hex.DecodeString(base)
+	if !ok || base == "" || numberErr != nil || hexErr != nil {
 		return "", errors.New("not the id of a cluster")
 	}
 	return fmt.Sprintf("%s.%d", base, n+1), nil

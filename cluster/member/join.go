@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -94,7 +95,7 @@ func Init(ring *keyring.Ring, name, address string, mailGroups, level uint32) (I
 	if err != nil {
 		return Identity{}, err
 	}
-	sealedCA, err := ring.SealRoot(keyring.KindCAKey, []byte(clusterID), caBlob(ca.Cert().Raw, caKey))
+	sealedCA, err := ring.SealRoot(keyring.KindCAKey, []byte(clusterID), encodeCA(ca.Cert().Raw, caKey))
 	if err != nil {
 		return Identity{}, err
 	}
@@ -128,11 +129,9 @@ func Init(ring *keyring.Ring, name, address string, mailGroups, level uint32) (I
 
 // checkName refuses names that would be ambiguous or unreadable on a terminal.
 func checkName(name string) error {
-	ok := len(name) >= 1 && len(name) <= 63 && utf8.ValidString(name)
-	for _, r := range name {
-		ok = ok && unicode.IsPrint(r) && r != ' ' && r != '/'
-	}
-	if !ok {
+	isForbidden := func(r rune) bool { return !unicode.IsPrint(r) || r == ' ' || r == '/' }
+	hasValidLength := len(name) >= 1 && len(name) <= 63
+	if !hasValidLength || !utf8.ValidString(name) || strings.ContainsFunc(name, isForbidden) {
 		return errors.New("a node's name has 1 to 63 bytes, no spaces, slashes or control characters")
 	}
 	return nil
@@ -150,19 +149,22 @@ func checkAddress(addr string) error {
 
 // newNode makes a node's id, key (PKCS #8) and certificate request.
 func newNode() (node cluster.NodeID, keyDER, csr []byte, err error) {
-	if _, err = rand.Read(node[:]); err != nil {
-		return
+	if _, err := rand.Read(node[:]); err != nil {
+		return cluster.NodeID{}, nil, nil, fmt.Errorf("make a node id: %w", err)
 	}
 	key, err := pki.NewKey()
 	if err != nil {
-		return
+		return cluster.NodeID{}, nil, nil, fmt.Errorf("make a node key: %w", err)
 	}
 	keyDER, err = pki.MarshalKey(key)
 	if err != nil {
-		return
+		return cluster.NodeID{}, nil, nil, fmt.Errorf("encode the node key: %w", err)
 	}
 	csr, err = pki.NewCSR(key)
-	return
+	if err != nil {
+		return cluster.NodeID{}, nil, nil, fmt.Errorf("make a certificate request: %w", err)
+	}
+	return node, keyDER, csr, nil
 }
 
 // saveIdentity stores the certificate and the identity. The identity comes last, because it
@@ -187,24 +189,9 @@ type pending struct {
 // Join makes this node a member of the token's cluster: it asks the token's
 // nodes in turn until one grants it. It may be repeated with the same token.
 func Join(ctx context.Context, ring *keyring.Ring, tok *pki.Token, name, address string, level uint32) (Identity, error) {
-	var p pending
-	if b, ok := ring.Get(pendingFact); ok {
-		if err := json.Unmarshal(b, &p); err != nil {
-			return Identity{}, fmt.Errorf("join under way: %w", err)
-		}
-	} else {
-		node, key, _, err := newNode()
-		if err != nil {
-			return Identity{}, err
-		}
-		p = pending{node, key}
-		b, err := json.Marshal(p)
-		if err != nil {
-			return Identity{}, err
-		}
-		if err := ring.Put(pendingFact, b); err != nil {
-			return Identity{}, err
-		}
+	p, err := loadOrCreatePending(ring)
+	if err != nil {
+		return Identity{}, err
 	}
 	key, err := x509.ParsePKCS8PrivateKey(p.Key)
 	if err != nil {
@@ -237,13 +224,34 @@ func Join(ctx context.Context, ring *keyring.Ring, tok *pki.Token, name, address
 	return Identity{}, fmt.Errorf("could not join: %w", errors.Join(errs...))
 }
 
-func acceptGrant(ring *keyring.Ring, g *joinGrant, p pending, name, address string) (Identity, error) {
-	epochs := make([]uint32, 0, len(g.Roots))
-	for e := range g.Roots {
-		epochs = append(epochs, e)
+// loadOrCreatePending returns the id and key of the join under way, or stores new ones.
+func loadOrCreatePending(ring *keyring.Ring) (pending, error) {
+	if b, ok := ring.Get(pendingFact); ok {
+		var p pending
+		if err := json.Unmarshal(b, &p); err != nil {
+			return pending{}, fmt.Errorf("join under way: %w", err)
+		}
+		return p, nil
 	}
-	slices.Sort(epochs)
-	for _, e := range epochs {
+
+	node, key, _, err := newNode()
+	if err != nil {
+		return pending{}, err
+	}
+	p := pending{Node: node, Key: key}
+	b, err := json.Marshal(p)
+	if err != nil {
+		return pending{}, err
+	}
+	if err := ring.Put(pendingFact, b); err != nil {
+		return pending{}, err
+	}
+	return p, nil
+}
+
+// acceptGrant stores the keys and the identity that a member has granted.
+func acceptGrant(ring *keyring.Ring, g *joinGrant, p pending, name, address string) (Identity, error) {
+	for _, e := range slices.Sorted(maps.Keys(g.Roots)) {
 		if len(g.Roots[e]) != keyring.KeySize {
 			return Identity{}, errors.New("root key of a wrong size")
 		}
@@ -334,14 +342,15 @@ func askToJoin(ctx context.Context, addr string, tok *pki.Token, req joinRequest
 	if err := json.Unmarshal(reply.Grant, &g); err != nil {
 		return nil, err
 	}
-	if ca, err := pki.ParseCACert(g.CA); err != nil || pki.Fingerprint(ca.Raw) != tok.CA {
+	ca, err := pki.ParseCACert(g.CA)
+	if err != nil || pki.Fingerprint(ca.Raw) != tok.CA {
 		return nil, pki.ErrFingerprint
 	}
 	return &g, nil
 }
 
-// wireRefusals are the texts by which all versions recognise these errors in a
-// join reply. They must not change.
+// wireRefusals are the texts by which a joining node recognizes these errors in a join
+// reply. They are part of the protocol.
 var wireRefusals = map[error]string{
 	ErrNoToken:   "member: no such join token, or it is used up or expired",
 	ErrNameTaken: "member: a node of that name or id exists",
@@ -360,7 +369,7 @@ func parseRefusal(text string) error {
 	return errors.New(text)
 }
 
-// A frame of the join call is a big-endian length and that much JSON.
+// writeFrame writes a frame of the join call, which is a big-endian length and that much JSON.
 func writeFrame(w io.Writer, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// Risks an operator can accept by name.
+// An operator can accept these risks by name.
 const (
 	RiskQuorum  = "lose-quorum" // the rest could not commit any more
 	RiskCopies  = "lose-copies" // the rest may not hold every body
@@ -22,7 +22,9 @@ const (
 // checkRemovalRisk refuses to remove a node from groups (nil: all) if the remaining voters would
 // lack a reachable quorum, or a majority that holds every body (R12). Voters that are
 // already leaving count as gone, so concurrent departures are checked together.
-func (m *Manager) checkRemovalRisk(ctx context.Context, leaving cluster.NodeID, groups []cluster.GroupID, accepted []string) error {
+func (m *Manager) checkRemovalRisk(
+	ctx context.Context, leaving cluster.NodeID, groups []cluster.GroupID, accepted []string,
+) error {
 	if groups == nil {
 		if err := m.awaitFormingGroups(ctx); err != nil {
 			return err
@@ -41,21 +43,7 @@ func (m *Manager) checkRemovalRisk(ctx context.Context, leaving cluster.NodeID, 
 		if err != nil {
 			return err
 		}
-		rest, up, complete := 0, 0, 0
-		for _, s := range servers {
-			if n, member := findNode(nodes, s.Node); !s.Voter || s.Node == leaving || !member || n.Leaving {
-				continue
-			}
-			rest++
-			if rep, ok := reports[s.Node]; ok {
-				if gr, ok := rep.group(r.ID()); ok && gr.ServerID == s.ID {
-					up++
-					if gr.Complete {
-						complete++
-					}
-				}
-			}
-		}
+		rest, up, complete := countRemainingVoters(r.ID(), servers, leaving, nodes, reports)
 		need := rest/2 + 1
 		if rest == 0 && !slices.Contains(accepted, RiskQuorum) {
 			return fmt.Errorf("%w: it is the only voter of group %s", cluster.ErrQuorum, r.ID())
@@ -70,12 +58,35 @@ func (m *Manager) checkRemovalRisk(ctx context.Context, leaving cluster.NodeID, 
 		}
 		// Only for leave and evict: a replica that is removed from one group returns.
 		votes := slices.ContainsFunc(servers, func(s Server) bool { return s.Voter && s.Node == leaving })
-		if groups == nil && votes && rest == 1 && !slices.Contains(accepted, RiskOneCopy) && !slices.Contains(accepted, RiskCopies) {
+		acceptsOneCopy := slices.Contains(accepted, RiskOneCopy) || slices.Contains(accepted, RiskCopies)
+		if groups == nil && votes && rest == 1 && !acceptsOneCopy {
 			return fmt.Errorf("%w: one node would hold the only copy of all mail, and a failure of its disk would lose it. Add a node first, or give --accept-risk=%s",
 				cluster.ErrRefused, RiskOneCopy)
 		}
 	}
 	return nil
+}
+
+// countRemainingVoters counts the voters of a group that stay when a node leaves, those of them
+// that answer, and those that also hold every body.
+func countRemainingVoters(
+	g cluster.GroupID, servers []Server, leaving cluster.NodeID, nodes []Node, reports map[cluster.NodeID]NodeReport,
+) (rest, up, complete int) {
+	for _, s := range servers {
+		if !s.Voter || s.Node == leaving || !isStayingMember(nodes, s.Node) {
+			continue
+		}
+		rest++
+		gr, ok := reports[s.Node].group(g)
+		if !ok || gr.ServerID != s.ID {
+			continue
+		}
+		up++
+		if gr.Complete {
+			complete++
+		}
+	}
+	return rest, up, complete
 }
 
 // Reports asks every member what it hosts; those that do not answer within a
@@ -86,10 +97,10 @@ func (m *Manager) Reports(ctx context.Context) map[cluster.NodeID]NodeReport {
 		m.Log.Warn("could not read the list of nodes", "err", err)
 		return nil
 	}
-	return m.reportsOf(ctx, nodes)
+	return m.collectReports(ctx, nodes)
 }
 
-func (m *Manager) reportsOf(ctx context.Context, nodes []Node) map[cluster.NodeID]NodeReport {
+func (m *Manager) collectReports(ctx context.Context, nodes []Node) map[cluster.NodeID]NodeReport {
 	type answer struct {
 		id cluster.NodeID
 		r  NodeReport
@@ -121,17 +132,17 @@ func (m *Manager) reportsOf(ctx context.Context, nodes []Node) map[cluster.NodeI
 // away, waits until no group counts it, and leaves the member store. The node must
 // stop afterwards and never start again on this data.
 func (m *Manager) Leave(ctx context.Context, accepted []string) error {
-	synced := m.Store.Sync(ctx)
+	syncErr := m.Store.Sync(ctx)
 	nodes, err := m.Store.Nodes()
 	if err != nil {
-		return errors.Join(synced, err)
+		return errors.Join(syncErr, err)
 	}
-	if synced != nil {
+	if syncErr != nil {
 		// An earlier leave request may have committed although its reply was lost. The
 		// node is then in no group and cannot read the directory, and there is no risk to
 		// check.
-		if !m.inNoGroup(ctx) {
-			return synced
+		if !m.isInNoGroup(ctx) {
+			return syncErr
 		}
 		if err := m.Host.Drain(ctx); err != nil {
 			return fmt.Errorf("drain: %w", err)
@@ -156,10 +167,11 @@ func (m *Manager) Leave(ctx context.Context, accepted []string) error {
 	// sees the other.
 	if err := m.checkRemovalRisk(ctx, m.Self, nil, accepted); err != nil {
 		self.Leaving = false
-		return errors.Join(fmt.Errorf("%w; this node stays, restart it to serve clients again", err), m.Store.PutNode(ctx, self, false))
+		undoErr := m.Store.PutNode(ctx, self, false)
+		return errors.Join(fmt.Errorf("%w; this node stays, restart it to serve clients again", err), undoErr)
 	}
 	m.Kick()
-	if err := m.pollUntil(ctx, func() bool { return m.inNoGroup(ctx) }); err != nil {
+	if err := m.pollUntil(ctx, func() bool { return m.isInNoGroup(ctx) }); err != nil {
 		return fmt.Errorf("this node has not left all groups yet; run the command again: %w", err)
 	}
 	return m.finishLeave(ctx, nodes)
@@ -200,8 +212,8 @@ func (m *Manager) removeSelf(ctx context.Context, nodes []Node) error {
 	}
 }
 
-// inNoGroup asks the leaders of all groups whether they still count this node.
-func (m *Manager) inNoGroup(ctx context.Context) bool {
+// isInNoGroup asks the leaders of all groups whether they still count this node.
+func (m *Manager) isInNoGroup(ctx context.Context) bool {
 	reports := m.Reports(ctx)
 	groups, err := m.Store.Groups()
 	if err != nil {
@@ -211,7 +223,9 @@ func (m *Manager) inNoGroup(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	for _, g := range slices.AppendSeq(append(groups, cluster.Directory), maps.Keys(forming)) {
+	groups = append(groups, cluster.Directory)
+	groups = slices.AppendSeq(groups, maps.Keys(forming))
+	for _, g := range groups {
 		leaders, counting := 0, 0
 		for id, rep := range reports {
 			gr, ok := rep.group(g)
@@ -263,11 +277,12 @@ func (m *Manager) Lookup(nameOrID string) (Node, error) {
 	if err != nil {
 		return Node{}, err
 	}
-	for _, fits := range []func(Node) bool{
+	matchers := []func(Node) bool{
 		func(n Node) bool { return n.ID.String() == nameOrID },
 		func(n Node) bool { return n.Name == nameOrID },
 		func(n Node) bool { return len(nameOrID) >= minPrefix && strings.HasPrefix(n.ID.String(), nameOrID) },
-	} {
+	}
+	for _, fits := range matchers {
 		var found []Node
 		for _, n := range nodes {
 			if fits(n) {
@@ -366,7 +381,9 @@ func (m *Manager) isVoteNeeded(ctx context.Context, id cluster.NodeID) (bool, er
 		if others < (voters-1)/2+1 {
 			return false, nil // no order of steps keeps a majority; the operator has accepted that
 		}
-		needed = needed || others < voters/2+1
+		if others < voters/2+1 {
+			needed = true
+		}
 	}
 	return needed, nil
 }
@@ -398,8 +415,10 @@ func (m *Manager) Transfer(ctx context.Context, group *cluster.GroupID, to strin
 			continue
 		case !ok:
 			return moved, fmt.Errorf("%w: group %s has no leader", cluster.ErrUnavailable, r.ID())
-		case leader == target, group == nil && target.IsZero() && leader != m.Self:
+		case leader == target:
 			continue
+		case group == nil && target.IsZero() && leader != m.Self:
+			continue // only the groups led here are to move
 		}
 		if err := m.callNode(ctx, leader, "transfer", transferArg{r.ID(), target}, nil); err != nil {
 			return moved, fmt.Errorf("group %s: %w", r.ID(), err)

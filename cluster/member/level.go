@@ -38,7 +38,9 @@ func CommonLevel(nodes []Node, reports map[cluster.NodeID]NodeReport) uint32 {
 // raiseLevels raises the groups that this node leads. The directory rises once
 // all members support a higher level. Mail groups follow the directory, so they
 // complete an upgrade even if a member fails in the middle of it.
-func (m *Manager) raiseLevels(ctx context.Context, led []Replica, nodes []Node, reports map[cluster.NodeID]NodeReport) error {
+func (m *Manager) raiseLevels(
+	ctx context.Context, led []Replica, nodes []Node, reports map[cluster.NodeID]NodeReport,
+) error {
 	for _, r := range led {
 		g := r.ID()
 		have := m.Levels.Level(g)

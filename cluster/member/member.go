@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/crypto/pki"
 )
 
 // MaxVoters is how many members vote in a group; further ones hold copies.
@@ -36,7 +37,7 @@ type Token struct {
 	UsedBy   []byte // public key it is bound to, nil before the first use
 }
 
-// Errors returned by a Store.
+// A Store returns these errors.
 var (
 	ErrNameTaken = errors.New("a node with that name or id exists")
 	ErrNoToken   = errors.New("no such join token: it was already used or has expired. Create another on a running node: altmail cluster token")
@@ -206,14 +207,14 @@ type Manager struct {
 	skew          atomic.Int64 // nanoseconds
 
 	// Only run touches these.
-	shutOut int       // ticks in a row
+	shutOut int       // ticks in a row in which most members refused this node
 	changed time.Time // the last change of a group's configuration
 	spread  spread
 	// met is, per node in the member store, an index of the directory that has it.
 	met map[cluster.NodeID]uint64
 
 	mu      sync.Mutex
-	ca      *authority              // cached
+	ca      *pki.CA                 // cached
 	present map[cluster.NodeID]bool // in the member store at the last step
 	pinned  map[cluster.GroupID]time.Time
 	joinLog rate.Sometimes // the lines about join calls that strangers can cause
@@ -326,6 +327,12 @@ func (m *Manager) Addr(id cluster.NodeID) (string, error) {
 		return n.Address, nil
 	}
 	return "", cluster.ErrNotMember
+}
+
+// isStayingMember reports whether nodes lists a node that is not leaving.
+func isStayingMember(nodes []Node, id cluster.NodeID) bool {
+	n, member := findNode(nodes, id)
+	return member && !n.Leaving
 }
 
 func findNode(nodes []Node, id cluster.NodeID) (Node, bool) {

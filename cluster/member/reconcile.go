@@ -27,9 +27,11 @@ const followUp = tick / 10
 // stepTimeout bounds one membership change.
 const stepTimeout = 10 * time.Second
 
+// run repeats runRound until ctx ends.
 func (m *Manager) run(ctx context.Context) {
 	var warned time.Time
-	for failed := false; ; {
+	failed := false
+	for {
 		every := tick
 		if m.resting.Load() && !failed && !m.spread.isHandoverPending(m.now()) {
 			every = restTick
@@ -50,7 +52,8 @@ func (m *Manager) run(ctx context.Context) {
 		if failed && ctx.Err() == nil {
 			level := slog.LevelDebug
 			if time.Since(warned) >= outageRepeat {
-				level, warned = slog.LevelWarn, time.Now()
+				level = slog.LevelWarn
+				warned = time.Now()
 			}
 			m.Log.Log(ctx, level, "could not update the membership; retrying", "err", err)
 		}
@@ -73,22 +76,26 @@ func (m *Manager) runRound(ctx context.Context) error {
 	if err := m.saveMembers(nodes, groups); err != nil {
 		return err
 	}
-	known, self := nodes, true
-	_, self = findNode(nodes, m.Self)
-	if !self {
+
+	known := nodes
+	_, listed := findNode(nodes, m.Self)
+	if !listed {
 		// The directory has not arrived here, is older than this node's
 		// joining, or does not list it any more.
 		known = m.Local.Identity().Peers
 	}
-	if m.isRemoved(ctx, known, self) {
+	if m.isRemoved(ctx, known, listed) {
 		m.leaveForGood()
 		return nil
 	}
 	// Do this even without the directory, which cannot reach a node at a wrong address.
-	errs := []error{m.updateOwnAddress(ctx, known)}
-	if !self && len(nodes) > 0 {
-		return errs[0]
+	addressErr := m.updateOwnAddress(ctx, known)
+	if !listed && len(nodes) > 0 {
+		return addressErr
 	}
+
+	// A step that fails must not hold up the others.
+	errs := []error{addressErr}
 	for _, g := range groups {
 		if err := m.Host.EnsureGroup(g); err != nil {
 			errs = append(errs, err)
@@ -98,7 +105,8 @@ func (m *Manager) runRound(ctx context.Context) error {
 	if len(nodes) > 0 {
 		m.disconnectRemoved(nodes)
 	}
-	return errors.Join(append(errs, m.manageLedGroups(ctx, nodes))...)
+	errs = append(errs, m.manageLedGroups(ctx, nodes))
+	return errors.Join(errs...)
 }
 
 // manageLedGroups keeps the groups led here in step with the member store and spread over the
@@ -149,7 +157,8 @@ func (m *Manager) seedDirectory(ctx context.Context) error {
 	}
 	for _, n := range id.Peers {
 		if n.ID == m.Self {
-			if err := m.Store.PutNode(ctx, n, true); err != nil && !errors.Is(err, ErrNameTaken) { // an earlier attempt may have added it
+			err := m.Store.PutNode(ctx, n, true)
+			if err != nil && !errors.Is(err, ErrNameTaken) { // an earlier attempt may have added it
 				return err
 			}
 		}
@@ -184,7 +193,10 @@ func (m *Manager) saveMembers(nodes []Node, groups []cluster.GroupID) error {
 // change.
 func (m *Manager) updateOwnAddress(ctx context.Context, nodes []Node) error {
 	self, ok := findNode(nodes, m.Self)
-	if !ok || m.Address == "" || self.Address == m.Address || m.stopIfClone(ctx) {
+	if !ok || m.Address == "" || self.Address == m.Address {
+		return nil
+	}
+	if m.stopIfClone(ctx) {
 		return nil
 	}
 	var errs []error
@@ -263,7 +275,7 @@ const refusedTimes = 5
 
 // isRemoved reports whether this node has been removed. Its own directory is no proof: it
 // may predate the join, and a node removed while offline never receives the removal.
-// So gone asks the others. One member that is in contact with a majority and does not
+// So it asks the others. One member that is in contact with a majority and does not
 // list this node is conclusive. Otherwise most members must refuse this node's
 // certificate several times in a row while none accepts it, because a single one may
 // just be lagging.
@@ -309,7 +321,10 @@ func (m *Manager) Greet(ctx context.Context) {
 	for _, n := range m.Local.Identity().Peers {
 		if n.ID != m.Self {
 			wg.Go(func() {
-				if m.askStance(ctx, n.ID, true) == refuses && WasRemoved(ctx, m.Self, pki.Fingerprint(m.Local.Identity().CA), n.Address) {
+				if m.askStance(ctx, n.ID, true) != refuses {
+					return
+				}
+				if WasRemoved(ctx, m.Self, pki.Fingerprint(m.Local.Identity().CA), n.Address) {
 					m.leaveForGood()
 				}
 			})
@@ -328,6 +343,8 @@ const (
 	unlists // a majority confirms that this node is not a member
 )
 
+// askStance asks a member how it sees this node. listed says whether the local member store
+// has this node.
 func (m *Manager) askStance(ctx context.Context, id cluster.NodeID, listed bool) stance {
 	call := func(op string, arg, out any) error {
 		ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
@@ -377,7 +394,9 @@ func (m *Manager) disconnectRemoved(nodes []Node) {
 // with the member store, and reports whether it tried to. Removals come first. A new node
 // joins as a non-voter and is promoted once it has caught up and holds every body.
 // reports holds the nodes' recent status.
-func (m *Manager) reconcileGroup(ctx context.Context, r Replica, nodes []Node, reports map[cluster.NodeID]NodeReport) (changed bool, err error) {
+func (m *Manager) reconcileGroup(
+	ctx context.Context, r Replica, nodes []Node, reports map[cluster.NodeID]NodeReport,
+) (changed bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	servers, err := r.Servers()
@@ -385,64 +404,26 @@ func (m *Manager) reconcileGroup(ctx context.Context, r Replica, nodes []Node, r
 		return false, err
 	}
 	log := m.Log.With("group", r.ID())
-	voters := 0
-	byNode := map[cluster.NodeID]Server{}
-	leaves := false
-	for _, s := range servers {
-		if s.Voter {
-			voters++
-		}
-		byNode[s.Node] = s
-		if n, member := findNode(nodes, s.Node); member && !n.Leaving {
-			continue
-		}
-		leaves = leaves || s.Node == m.Self
-	}
-	if leaves {
+
+	hasReplica := slices.ContainsFunc(servers, func(s Server) bool { return s.Node == m.Self })
+	if hasReplica && !isStayingMember(nodes, m.Self) {
 		// Hand over first; the next leader does the removals. Choose a node that stays, or
 		// two leaving nodes could pass the leadership back and forth forever.
 		to, _ := preferredLeader(r.ID(), m.Self, servers, nodes, reports, r.Report())
 		log.Info("handing over leadership before leaving", "to", to)
 		return true, r.Transfer(ctx, to)
 	}
+
 	for _, s := range servers {
-		if n, member := findNode(nodes, s.Node); !member || n.Leaving {
-			if stays, err := m.isStaying(ctx, s.Node); err != nil || stays {
-				return true, err
-			}
-			if member && r.ID() == cluster.Directory {
-				if awaited, err := m.isAwaitedVoter(s.Node, reports[s.Node]); err != nil || awaited {
-					return true, err
-				}
-			}
-			log.Info("removing a replica", "server", s.ID)
-			return true, r.Remove(ctx, s.ID)
+		if !isStayingMember(nodes, s.Node) {
+			return true, m.removeDeparted(ctx, r, s, nodes, reports[s.Node])
 		}
 	}
-	for _, n := range nodes {
-		s, in := byNode[n.ID]
-		if n.Leaving || (in && s.Voter) {
-			continue
-		}
-		gr, hosts := reports[n.ID].group(r.ID())
-		switch {
-		case !hosts:
-			// It does not answer, or does not run the group yet.
-		case in && gr.ServerID != s.ID:
-			// A replica that lost its log enters again under a new id.
-			log.Info("removing a replica that lost its log; it will be added again", "server", s.ID)
-			return true, r.Remove(ctx, s.ID)
-		case !in:
-			if stays, err := m.isStaying(ctx, n.ID); err != nil || !stays {
-				return true, err
-			}
-			log.Info("adding a replica", "server", gr.ServerID)
-			return true, r.AddNonvoter(ctx, gr.ServerID)
-		case voters < MaxVoters && caughtUp(gr, r.Report()) && m.knownTo(n.ID, servers, reports):
-			log.Info("replica becomes a voter", "server", s.ID)
-			return true, r.Promote(ctx, s.ID)
-		}
+
+	if tried, err := m.advanceNewcomer(ctx, r, servers, nodes, reports); tried {
+		return true, err
 	}
+
 	// A voter that lost its log answers with another id: it must go before it
 	// can come back.
 	for _, s := range servers {
@@ -460,6 +441,75 @@ func (m *Manager) reconcileGroup(ctx context.Context, r Replica, nodes []Node, r
 	return false, nil
 }
 
+// removeDeparted removes the replica of a node that is leaving or gone. It does nothing if the
+// newest member store says that the node stays, or if a forming group still needs the node.
+func (m *Manager) removeDeparted(ctx context.Context, r Replica, s Server, nodes []Node, report NodeReport) error {
+	stays, err := m.isStaying(ctx, s.Node)
+	if err != nil {
+		return err
+	}
+	if stays {
+		return nil
+	}
+	if _, member := findNode(nodes, s.Node); member && r.ID() == cluster.Directory {
+		awaited, err := m.isAwaitedVoter(s.Node, report)
+		if err != nil {
+			return err
+		}
+		if awaited {
+			return nil
+		}
+	}
+	m.Log.Info("removing a replica", "group", r.ID(), "server", s.ID)
+	return r.Remove(ctx, s.ID)
+}
+
+// advanceNewcomer takes one member that is no voter of a group a step towards becoming one. It
+// reports whether it tried; only then can there be an error.
+func (m *Manager) advanceNewcomer(
+	ctx context.Context, r Replica, servers []Server, nodes []Node, reports map[cluster.NodeID]NodeReport,
+) (tried bool, err error) {
+	log := m.Log.With("group", r.ID())
+	voters := 0
+	byNode := map[cluster.NodeID]Server{}
+	for _, s := range servers {
+		if s.Voter {
+			voters++
+		}
+		byNode[s.Node] = s
+	}
+
+	for _, n := range nodes {
+		s, inGroup := byNode[n.ID]
+		if n.Leaving || (inGroup && s.Voter) {
+			continue
+		}
+		gr, hosts := reports[n.ID].group(r.ID())
+		switch {
+		case !hosts:
+			continue // it does not answer, or does not run the group yet
+		case inGroup && gr.ServerID != s.ID:
+			// A replica that lost its log enters again under a new id.
+			log.Info("removing a replica that lost its log; it will be added again", "server", s.ID)
+			return true, r.Remove(ctx, s.ID)
+		case !inGroup:
+			stays, err := m.isStaying(ctx, n.ID)
+			if err != nil {
+				return true, err
+			}
+			if !stays {
+				return true, nil
+			}
+			log.Info("adding a replica", "server", gr.ServerID)
+			return true, r.AddNonvoter(ctx, gr.ServerID)
+		case voters < MaxVoters && hasCaughtUp(gr, r.Report()) && m.isKnownToVoters(n.ID, servers, reports):
+			log.Info("replica becomes a voter", "server", s.ID)
+			return true, r.Promote(ctx, s.ID)
+		}
+	}
+	return false, nil
+}
+
 // isStaying reports whether the newest member store lists a node as a member that is not
 // leaving. The local member store may be stale, especially after a start. Relying on it
 // could remove a needed replica or add an evicted node.
@@ -471,8 +521,7 @@ func (m *Manager) isStaying(ctx context.Context, id cluster.NodeID) (bool, error
 	if err != nil {
 		return false, err
 	}
-	n, member := findNode(nodes, id)
-	return member && !n.Leaving, nil
+	return isStayingMember(nodes, id), nil
 }
 
 // recordNewNodes records, for each node that is new in the member store, a directory index that
@@ -495,11 +544,11 @@ func (m *Manager) recordNewNodes(nodes []Node) {
 	}
 }
 
-// knownTo reports whether a majority of the voters, and every reachable one, has
+// isKnownToVoters reports whether a majority of the voters, and every reachable one, has
 // applied the node's join. Voters admit only nodes that they know. If the node were
 // promoted earlier and only such voters survived with it, they could never elect a
 // leader.
-func (m *Manager) knownTo(id cluster.NodeID, servers []Server, reports map[cluster.NodeID]NodeReport) bool {
+func (m *Manager) isKnownToVoters(id cluster.NodeID, servers []Server, reports map[cluster.NodeID]NodeReport) bool {
 	at, met := m.met[id]
 	voters, know := 0, 0
 	for _, s := range servers {
@@ -508,20 +557,20 @@ func (m *Manager) knownTo(id cluster.NodeID, servers []Server, reports map[clust
 		}
 		voters++
 		d, ok := reports[s.Node].group(cluster.Directory)
-		switch {
-		case !ok:
-		case !met || d.Applied < at:
-			return false
-		default:
-			know++
+		if !ok {
+			continue
 		}
+		if !met || d.Applied < at {
+			return false
+		}
+		know++
 	}
 	return know > voters/2
 }
 
-// caughtUp reports whether a replica may vote: it has applied nearly all the
+// hasCaughtUp reports whether a replica may vote: it has applied nearly all the
 // leader has committed and holds every body.
-func caughtUp(gr, leader GroupReport) bool {
+func hasCaughtUp(gr, leader GroupReport) bool {
 	const slack = 1000
 	return gr.Complete && gr.Alarm == "" && gr.Applied+slack >= leader.Commit && gr.Applied > 0
 }

@@ -14,16 +14,7 @@ func WasRemoved(ctx context.Context, node cluster.NodeID, ca [32]byte, addrs ...
 	defer cancel()
 	answers := make(chan bool, len(addrs))
 	for _, addr := range addrs {
-		go func() {
-			conn, err := dialJoin(ctx, addr, ca)
-			if err != nil {
-				answers <- false
-				return
-			}
-			defer conn.Close()
-			var reply joinReply
-			answers <- writeFrame(conn, joinRequest{Query: &node}) == nil && readFrame(conn, &reply) == nil && reply.Removed
-		}()
+		go func() { answers <- askRemoved(ctx, addr, ca, node) }()
 	}
 	for range addrs {
 		if <-answers {
@@ -33,12 +24,32 @@ func WasRemoved(ctx context.Context, node cluster.NodeID, ca [32]byte, addrs ...
 	return false
 }
 
+// askRemoved reports whether the member at addr confirms that node was removed.
+func askRemoved(ctx context.Context, addr string, ca [32]byte, node cluster.NodeID) bool {
+	conn, err := dialJoin(ctx, addr, ca)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	if err := writeFrame(conn, joinRequest{Query: &node}); err != nil {
+		return false
+	}
+	var reply joinReply
+	if err := readFrame(conn, &reply); err != nil {
+		return false
+	}
+	return reply.Removed
+}
+
 // isListed reports whether the newest member store contains a node.
 func (m *Manager) isListed(ctx context.Context, id cluster.NodeID) (bool, error) {
 	if err := m.Store.Sync(ctx); err != nil {
 		return false, err
 	}
 	nodes, err := m.Store.Nodes()
+	if err != nil {
+		return false, err
+	}
 	_, ok := findNode(nodes, id)
-	return ok, err
+	return ok, nil
 }

@@ -12,8 +12,8 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// Membership calls are few and small, so they are JSON: an object with the
-// name of the operation and its argument, answered by the operation's value.
+// request is a membership call. These are few and small, so they are JSON. The answer is the
+// operation's value.
 type request struct {
 	Op  string          `json:"op"`
 	Arg json.RawMessage `json:"arg,omitempty"`
@@ -91,7 +91,8 @@ func (m *Manager) Report() NodeReport {
 		Level:   m.Level,
 		Public:  m.Public,
 	}
-	r.Groups, r.Time = m.groupReports(), m.now().UTC()
+	r.Groups = m.groupReports()
+	r.Time = m.now().UTC()
 	if ids := m.unreachable.Load(); ids != nil {
 		r.Unreachable = *ids
 	}
@@ -155,109 +156,136 @@ func (m *Manager) serveCall(ctx context.Context, from cluster.NodeID, req []byte
 	if err := json.Unmarshal(req, &r); err != nil {
 		return nil, fmt.Errorf("bad request: %w", err)
 	}
-	var out any
+	out, err := m.runOperation(ctx, from, r)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(out)
+}
+
+// runOperation runs the operation of a request and returns its value, which may be nil.
+func (m *Manager) runOperation(ctx context.Context, from cluster.NodeID, r request) (any, error) {
 	switch r.Op {
 	case "report":
-		out = m.Report()
+		return m.Report(), nil
 	case "listed":
 		var id cluster.NodeID
 		if err := json.Unmarshal(r.Arg, &id); err != nil {
 			return nil, err
 		}
-		ok, err := m.isListed(ctx, id)
-		if err != nil {
-			return nil, err
-		}
-		out = ok
+		return m.isListed(ctx, id)
 	case "clone":
 		var process string
 		if err := json.Unmarshal(r.Arg, &process); err != nil {
 			return nil, err
 		}
-		out = m.isClone(ctx, from, process)
-	case "transfer":
-		var a transferArg
-		if err := json.Unmarshal(r.Arg, &a); err != nil {
-			return nil, err
-		}
-		g, ok := m.Host.Replica(a.Group)
-		if !ok || !g.IsLeader() {
-			return nil, cluster.ErrRefused
-		}
-		if err := g.Transfer(ctx, a.To); err != nil {
-			return nil, err
-		}
+		return m.isClone(ctx, from, process), nil
 	case "hold":
 		var groups []cluster.GroupID
 		if err := json.Unmarshal(r.Arg, &groups); err != nil {
 			return nil, err
 		}
 		m.pinLeaders(groups)
-	case "digests":
-		var id cluster.GroupID
-		if err := json.Unmarshal(r.Arg, &id); err != nil {
-			return nil, err
-		}
-		g, ok := m.Host.Replica(id)
-		if !ok || !g.IsLeader() {
-			return nil, cluster.ErrRefused
-		}
-		d, err := g.CheckDigests(ctx)
-		if err != nil {
-			return nil, err
-		}
-		out = d
-	case "confirm-time":
-		var id cluster.GroupID
-		if err := json.Unmarshal(r.Arg, &id); err != nil {
-			return nil, err
-		}
-		g, ok := m.Host.Replica(id)
-		if !ok || !g.IsLeader() {
-			return nil, cluster.ErrRefused
-		}
-		if err := g.ConfirmTime(ctx); err != nil {
-			return nil, err
-		}
-	case "counts":
-		var a countsArg
-		if err := json.Unmarshal(r.Arg, &a); err != nil {
-			return nil, err
-		}
-		g, ok := m.Host.Replica(a.Group)
-		if !ok || !g.IsLeader() {
-			return nil, cluster.ErrRefused
-		}
-		servers, err := g.Servers()
-		if err != nil {
-			return nil, err
-		}
-		out = slices.ContainsFunc(servers, func(s Server) bool { return s.Node == a.Node })
+		return nil, nil
 	case "moved":
 		var addr string
 		if err := json.Unmarshal(r.Arg, &addr); err != nil {
 			return nil, err
 		}
-		if err := m.recordNewAddress(ctx, from, addr); err != nil {
-			return nil, err
-		}
+		return nil, m.recordNewAddress(ctx, from, addr)
+	case "transfer":
+		return nil, m.serveTransfer(ctx, r.Arg)
+	case "digests":
+		return m.serveDigests(ctx, r.Arg)
+	case "confirm-time":
+		return nil, m.serveConfirmTime(ctx, r.Arg)
+	case "counts":
+		return m.serveCounts(r.Arg)
 	case "goodbye":
-		// A node may request its own removal only if it is marked as leaving.
-		nodes, err := m.Store.Nodes()
-		if err != nil {
-			return nil, err
-		}
-		if n, ok := findNode(nodes, from); !ok || !n.Leaving {
-			return nil, cluster.ErrRefused
-		}
-		if err := m.Store.RemoveNode(ctx, from, false); err != nil {
-			return nil, err
-		}
-		m.Kick()
-	default:
-		return nil, errors.New("unknown operation")
+		return nil, m.serveGoodbye(ctx, from)
 	}
-	return json.Marshal(out)
+	return nil, errors.New("unknown operation")
+}
+
+// findLedReplica returns the replica of a group, or cluster.ErrRefused unless this node leads it.
+func (m *Manager) findLedReplica(g cluster.GroupID) (Replica, error) {
+	r, ok := m.Host.Replica(g)
+	if !ok || !r.IsLeader() {
+		return nil, cluster.ErrRefused
+	}
+	return r, nil
+}
+
+// serveTransfer hands over a group that this node leads.
+func (m *Manager) serveTransfer(ctx context.Context, arg json.RawMessage) error {
+	var a transferArg
+	if err := json.Unmarshal(arg, &a); err != nil {
+		return err
+	}
+	r, err := m.findLedReplica(a.Group)
+	if err != nil {
+		return err
+	}
+	return r.Transfer(ctx, a.To)
+}
+
+// serveDigests compares the replicas of a group that this node leads.
+func (m *Manager) serveDigests(ctx context.Context, arg json.RawMessage) (DigestReport, error) {
+	var g cluster.GroupID
+	if err := json.Unmarshal(arg, &g); err != nil {
+		return DigestReport{}, err
+	}
+	r, err := m.findLedReplica(g)
+	if err != nil {
+		return DigestReport{}, err
+	}
+	return r.CheckDigests(ctx)
+}
+
+// serveConfirmTime confirms the time of a group that this node leads.
+func (m *Manager) serveConfirmTime(ctx context.Context, arg json.RawMessage) error {
+	var g cluster.GroupID
+	if err := json.Unmarshal(arg, &g); err != nil {
+		return err
+	}
+	r, err := m.findLedReplica(g)
+	if err != nil {
+		return err
+	}
+	return r.ConfirmTime(ctx)
+}
+
+// serveCounts reports whether a group that this node leads has a replica on some node.
+func (m *Manager) serveCounts(arg json.RawMessage) (bool, error) {
+	var a countsArg
+	if err := json.Unmarshal(arg, &a); err != nil {
+		return false, err
+	}
+	r, err := m.findLedReplica(a.Group)
+	if err != nil {
+		return false, err
+	}
+	servers, err := r.Servers()
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(servers, func(s Server) bool { return s.Node == a.Node }), nil
+}
+
+// serveGoodbye removes the calling node from the member store, if it is marked as leaving.
+func (m *Manager) serveGoodbye(ctx context.Context, from cluster.NodeID) error {
+	nodes, err := m.Store.Nodes()
+	if err != nil {
+		return err
+	}
+	if n, ok := findNode(nodes, from); !ok || !n.Leaving {
+		return cluster.ErrRefused
+	}
+	if err := m.Store.RemoveNode(ctx, from, false); err != nil {
+		return err
+	}
+	m.Kick()
+	return nil
 }
 
 type transferArg struct {

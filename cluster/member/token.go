@@ -17,9 +17,12 @@ func (m *Manager) ListTokens(ctx context.Context) ([]Token, error) {
 		return nil, err
 	}
 	tokens, err := m.Store.Tokens()
+	if err != nil {
+		return nil, err
+	}
 	tokens = slices.DeleteFunc(tokens, func(t Token) bool { return m.now().After(t.Expires) })
 	slices.SortStableFunc(tokens, func(a, b Token) int { return a.Expires.Compare(b.Expires) })
-	return tokens, err
+	return tokens, nil
 }
 
 // RevokeToken ends a join token at all nodes, and reports whether there was one. A node that has
@@ -29,5 +32,8 @@ func (m *Manager) RevokeToken(ctx context.Context, id []byte) (found bool, err e
 	if errors.Is(err, ErrNoToken) {
 		return false, nil
 	}
-	return err == nil, err
+	if err != nil {
+		return false, err
+	}
+	return true, nil
 }

@@ -28,7 +28,7 @@ type outage struct {
 	reported   bool      // its end must be logged
 }
 
-// observations is what watch remembers between two polls.
+// observations is what watchMembers remembers between two polls.
 type observations struct {
 	outage
 	silentSince  map[cluster.NodeID]time.Time
@@ -36,7 +36,7 @@ type observations struct {
 	clocksLogged time.Time                 // zero while the clocks are right
 }
 
-// watchMembers logs outages and stops a clone. It runs beside step, which can block for
+// watchMembers logs outages and stops a clone. It runs beside run, which can block for
 // a long time without a majority.
 func (m *Manager) watchMembers(ctx context.Context) {
 	var o observations
@@ -52,23 +52,34 @@ func (m *Manager) watchMembers(ctx context.Context) {
 				continue
 			}
 		}
-		rest, due = m.logOutages(ctx, &o), nil
+		rest = m.logOutages(ctx, &o)
+		due = nil
 		if rest != nil {
 			due = cluster.Tick(restTick)
 		}
-		if m.resting.Swap(rest != nil) && rest == nil {
+		wasResting := m.resting.Swap(rest != nil)
+		if wasResting && rest == nil {
 			m.Kick()
 		}
 	}
 }
 
-// atRest reports whether a member runs the same groups as this node and has nothing to
+// isAtRest reports whether a member runs the same groups as this node and has nothing to
 // catch up on.
-func atRest(own []GroupReport, r NodeReport) bool {
-	return len(r.Groups) == len(own) && !slices.ContainsFunc(own, func(g GroupReport) bool {
+func isAtRest(own []GroupReport, r NodeReport) bool {
+	if len(r.Groups) != len(own) {
+		return false
+	}
+	for _, g := range own {
 		theirs, ok := r.group(g.Group)
-		return !ok || theirs.Leader != g.Leader || theirs.Applied != g.Applied || !theirs.Complete || theirs.Alarm != ""
-	})
+		if !ok || !theirs.Complete || theirs.Alarm != "" {
+			return false
+		}
+		if theirs.Leader != g.Leader || theirs.Applied != g.Applied {
+			return false
+		}
+	}
+	return true
 }
 
 // logOutages polls the members and logs outages. If the cluster is at rest, it returns the
@@ -77,8 +88,9 @@ func (m *Manager) logOutages(ctx context.Context, o *observations) (rest []Group
 	rest = m.groupReports()
 	leaderless := false
 	for _, r := range m.Host.ReadyReplicas() {
-		_, led := r.Leader()
-		leaderless = leaderless || !led
+		if _, led := r.Leader(); !led {
+			leaderless = true
+		}
 	}
 	// Leaders never connect to a clone.
 	if leaderless && m.stopIfClone(ctx) {
@@ -86,13 +98,13 @@ func (m *Manager) logOutages(ctx context.Context, o *observations) (rest []Group
 	}
 	var silent []cluster.NodeID
 	peers := m.Local.Identity().Peers
-	reports := m.reportsOf(ctx, peers)
+	reports := m.collectReports(ctx, peers)
 	for _, n := range peers {
 		r, ok := reports[n.ID]
 		if !ok {
 			silent = append(silent, n.ID)
 		}
-		if leaderless || !ok || n.Leaving || !atRest(rest, r) {
+		if leaderless || !ok || n.Leaving || !isAtRest(rest, r) {
 			rest = nil
 		}
 	}
@@ -102,8 +114,15 @@ func (m *Manager) logOutages(ctx context.Context, o *observations) (rest []Group
 	now := m.now()
 	m.noteSilent(o, silent, now)
 	m.noteClocks(o, reports, now)
+	if ctx.Err() == nil {
+		m.noteOutage(o, leaderless, silent, now)
+	}
+	return rest
+}
+
+// noteOutage records whether there is an outage. It logs one that lasts, and its end.
+func (m *Manager) noteOutage(o *observations, leaderless bool, silent []cluster.NodeID, now time.Time) {
 	switch {
-	case ctx.Err() != nil:
 	case !leaderless && len(silent) == 0:
 		if o.reported {
 			m.Log.Info("outage over: all nodes answer and every group has a leader")
@@ -112,7 +131,8 @@ func (m *Manager) logOutages(ctx context.Context, o *observations) (rest []Group
 	case o.since.IsZero() || o.leaderless != leaderless:
 		o.outage = outage{since: now, leaderless: leaderless, reported: o.reported}
 	case now.Sub(o.since) >= outageGrace && now.Sub(o.logged) >= outageRepeat:
-		o.logged, o.reported = now, true
+		o.logged = now
+		o.reported = true
 		log := m.Log.With("missing", strings.Join(m.Local.Names(silent), ","), "since", o.since.Format(time.RFC3339))
 		switch {
 		case !leaderless:
@@ -123,7 +143,6 @@ func (m *Manager) logOutages(ctx context.Context, o *observations) (rest []Group
 			log.Error("no leader reaches this node: mail and changes are refused here; check cluster.advertise, the firewall and altmail cluster status", "advertise", m.Address)
 		}
 	}
-	return rest
 }
 
 // noteSilent records the members that have been silent for longer than a restart takes.
@@ -165,13 +184,20 @@ func (m *Manager) stopIfClone(ctx context.Context) bool {
 	answers := make(chan bool, len(peers))
 	for _, n := range peers {
 		go func() {
+			if n.ID == m.Self {
+				answers <- false
+				return
+			}
 			var clone bool
-			answers <- n.ID != m.Self && m.callNode(ctx, n.ID, "clone", m.process, &clone) == nil && clone
+			err := m.callNode(ctx, n.ID, "clone", m.process, &clone)
+			answers <- err == nil && clone
 		}()
 	}
 	clone := false
 	for range peers {
-		clone = <-answers || clone
+		if <-answers {
+			clone = true
+		}
 	}
 	if clone {
 		m.Cloned()
@@ -185,14 +211,18 @@ func (m *Manager) isClone(ctx context.Context, from cluster.NodeID, process stri
 	ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 	defer cancel()
 	var r NodeReport
-	if m.callNode(ctx, from, "report", nil, &r) != nil || r.Process == process {
+	if err := m.callNode(ctx, from, "report", nil, &r); err != nil {
+		return false
+	}
+	if r.Process == process {
 		return false
 	}
 	m.Log.Error("refused a clone of a running node: find the copy of its data directory and empty it", "node", r.Name)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.clones++
-	m.cloneName, m.cloneSeen = r.Name, m.now()
+	m.cloneName = r.Name
+	m.cloneSeen = m.now()
 	return true
 }
 

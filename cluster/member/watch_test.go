@@ -163,7 +163,7 @@ func testRest(t *testing.T) {
 		"in alarm":       func(g *GroupReport) { g.Alarm = "damaged" },
 	} {
 		g := own[0]
-		if change(&g); atRest(own, NodeReport{Groups: []GroupReport{g}}) {
+		if change(&g); isAtRest(own, NodeReport{Groups: []GroupReport{g}}) {
 			t.Errorf("at rest: %s", name)
 		}
 	}

@@ -43,8 +43,5 @@ func OpenJournal(fs vfs.FS, dataDir string, fatal func(error), log *slog.Logger)
 // ForgetDamaged removes a journal that was moved aside, because its content must be
 // erased too.
 func ForgetDamaged(dataDir string) error {
-	if err := os.RemoveAll(damagedJournal(dataDir)); err != nil {
-		return err
-	}
-	return nil
+	return os.RemoveAll(damagedJournal(dataDir))
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -172,31 +173,23 @@ func (n *Node) openReplica(g cluster.GroupID, voters []cluster.NodeID) (*replica
 	inc := id.Incarnations[g]
 	if inc > 0 {
 		r, err := n.reopenReplica(g, id)
-		if err != nil || r != nil {
-			return r, err
+		if err != nil {
+			return nil, err
+		}
+		if r != nil {
+			return r, nil
 		}
 		if err := os.RemoveAll(n.groupDir(g)); err != nil {
 			return nil, err
 		}
 	}
+
 	inc++
-	record := func(i *member.Identity) {
-		next := map[cluster.GroupID]uint32{}
-		for k, v := range i.Incarnations {
-			next[k] = v
-		}
-		next[g] = inc
-		i.Incarnations = next
-		if !slices.Contains(i.Groups, g) {
-			i.Groups = append(i.Groups, g)
-		}
-	}
 	isNew := inc == 1
 	if isNew && n.wasCopy && (voters == nil || n.isCopied(cluster.Directory)) {
 		// The group may have been added after the copy was made, and count on this replica.
 		n.markCopied(g)
 	}
-	save := func() error { return n.c.Space.Retry(func() error { return n.c.Local.Update(record) }) }
 	if isNew && slices.Contains(voters, id.Node) {
 		// The log comes before its record. In the other order, a crash would look like a lost
 		// log, and a power failure of all nodes would leave the group without voters.
@@ -207,16 +200,31 @@ func (n *Node) openReplica(g cluster.GroupID, voters []cluster.NodeID) (*replica
 			if err := group.Bootstrap(*o, voters); err != nil {
 				return err
 			}
-			return save()
+			return n.saveIncarnation(g, inc)
 		})
 	}
-	if err := save(); err != nil {
+	if err := n.saveIncarnation(g, inc); err != nil {
 		return nil, err
 	}
 	return n.tryOpenReplica(g, inc, func(o *group.Options) error {
 		o.Create, o.Bootstrap = true, id.Seed != nil
 		return nil
 	})
+}
+
+// saveIncarnation records durably that this node hosts a group under an incarnation.
+func (n *Node) saveIncarnation(g cluster.GroupID, inc uint32) error {
+	record := func(id *member.Identity) {
+		// Copies of the identity share the old map.
+		incarnations := map[cluster.GroupID]uint32{}
+		maps.Copy(incarnations, id.Incarnations)
+		incarnations[g] = inc
+		id.Incarnations = incarnations
+		if !slices.Contains(id.Groups, g) {
+			id.Groups = append(id.Groups, g)
+		}
+	}
+	return n.c.Space.Retry(func() error { return n.c.Local.Update(record) })
 }
 
 func (n *Node) groupDir(g cluster.GroupID) string { return GroupDir(n.c.Dir, g) }

@@ -26,8 +26,11 @@ func isCopy(dir string) (bool, error) {
 		return false, err
 	}
 	was, err := strconv.ParseUint(string(b), 10, 64)
+	if err != nil {
+		return false, nil // the file is incomplete
+	}
 	is := fileIdentity(path)
-	return err == nil && was != 0 && is != 0 && is != was, nil
+	return was != 0 && is != 0 && is != was, nil
 }
 
 // stampOrigin replaces the origin file by a new one.

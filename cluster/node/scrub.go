@@ -54,12 +54,17 @@ func (n *Node) ScrubState(ctx context.Context, g cluster.GroupID, rest func()) (
 		return false, nil
 	}
 	got, running, _, err := m.Recompute(ctx, rest)
-	if err != nil && ctx.Err() == nil {
-		n.c.Fatal(fmt.Errorf("state of group %s: %w", g, err))
-	}
-	if err != nil || got == running {
+	if err != nil {
+		if ctx.Err() == nil {
+			n.c.Fatal(fmt.Errorf("state of group %s: %w", g, err))
+		}
 		return false, err
 	}
-	err = r.Repair(ctx)
-	return err == nil, err
+	if got == running {
+		return false, nil
+	}
+	if err := r.Repair(ctx); err != nil {
+		return false, err
+	}
+	return true, nil
 }

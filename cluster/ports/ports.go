@@ -53,7 +53,9 @@ func (p *pool) freeAddresses(n int) ([]string, error) {
 				return nil, err
 			}
 		}
-		addr := loopbackAddress(p.bases[p.next/(block-1)] + 1 + p.next%(block-1))
+		// The first port of each block is its claim.
+		base := p.bases[p.next/(block-1)]
+		addr := loopbackAddress(base + 1 + p.next%(block-1))
 		p.next++
 		l, err := net.Listen("tcp", addr)
 		if err != nil {
@@ -73,7 +75,8 @@ func (p *pool) takeBlock() error {
 		for range 1000 {
 			base := first + block*rand.IntN((last-first)/block)
 			if l, err := net.Listen("tcp", loopbackAddress(base)); err == nil {
-				p.claims, p.bases = append(p.claims, l), append(p.bases, base)
+				p.claims = append(p.claims, l)
+				p.bases = append(p.bases, base)
 				return nil
 			}
 		}

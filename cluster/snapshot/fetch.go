@@ -35,7 +35,7 @@ func (f Fetched) Marker() Marker {
 	}
 }
 
-// Errors of a fetch.
+// Fetch returns these errors.
 var (
 	ErrSessionOver = errors.New("the fetch session is over")
 	ErrRefused     = errors.New("the source refuses a fetch now")
@@ -43,7 +43,7 @@ var (
 	ErrStale = errors.New("the source's state is too old")
 )
 
-// FetchOptions of Fetch.
+// FetchOptions configure Fetch.
 type FetchOptions struct {
 	// Call sends one request to the source.
 	Call func(ctx context.Context, req []byte) ([]byte, error)
@@ -52,9 +52,9 @@ type FetchOptions struct {
 	// AtLeast is the lowest index that is of use.
 	AtLeast uint64
 	// Retries is how often one failing read is tried again on the same
-	// session, with growing pauses; 0 means 8.
+	// session, with growing pauses. Default: 8.
 	Retries int
-	// ReadTimeout bounds one read; 0 means 15 s.
+	// ReadTimeout bounds one read. Default: 15 s.
 	ReadTimeout time.Duration
 	// Progress, if set, is called with the number of bytes received so far.
 	Progress func(bytes uint64)
@@ -82,11 +82,12 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 			err = errors.Join(err, f.Stage.Abort())
 			f.Stage = nil
 		}
-		// Ignore the error: an unclosed session expires.
+		// A failure to close does not fail the fetch, because an unclosed session expires.
 		cctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(o.ReadTimeout, cluster.CallTimeout))
 		defer cancel()
-		if _, cerr := o.Call(cctx, binary.BigEndian.AppendUint64([]byte{opClose}, id)); cerr != nil && err != nil {
-			err = errors.Join(err, cerr)
+		_, closeErr := o.Call(cctx, binary.BigEndian.AppendUint64([]byte{opClose}, id))
+		if err != nil && closeErr != nil {
+			err = errors.Join(err, closeErr)
 		}
 	}()
 	if f.Index < o.AtLeast {
@@ -96,35 +97,45 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 	if err != nil {
 		return f, fmt.Errorf("stage state: %w", err)
 	}
-	var got uint64
-	for done := false; !done; {
-		after := f.Stage.Next()
-		req := binary.BigEndian.AppendUint64([]byte{opRead}, id)
-		req = binary.BigEndian.AppendUint32(req, MaxBlock)
-		req = binary.BigEndian.AppendUint16(req, uint16(len(after)))
-		resp, err = callWithRetry(ctx, o, append(req, after...))
-		if err != nil {
-			return f, err
-		}
-		var block []byte
-		block, _, done, err = decodeRead(resp)
-		if err != nil {
-			return f, err
-		}
-		if len(block) > 0 {
-			if err = f.Stage.Write(block); err != nil {
-				return f, fmt.Errorf("stage state: %w", err)
-			}
-		}
-		got += uint64(len(block))
-		if o.Progress != nil {
-			o.Progress(got)
-		}
+	if err := copyBlocks(ctx, o, id, f.Stage); err != nil {
+		return f, err
 	}
-	if err = f.Stage.Verify(digest); err != nil {
+	if err := f.Stage.Verify(digest); err != nil {
 		return f, fmt.Errorf("stage state: %w", err)
 	}
 	return f, nil
+}
+
+// copyBlocks reads all blocks of a session into a stage.
+func copyBlocks(ctx context.Context, o FetchOptions, session uint64, stage cluster.Stage) error {
+	var received uint64
+	for {
+		after := stage.Next()
+		req := binary.BigEndian.AppendUint64([]byte{opRead}, session)
+		req = binary.BigEndian.AppendUint32(req, MaxBlock)
+		req = binary.BigEndian.AppendUint16(req, uint16(len(after)))
+		resp, err := callWithRetry(ctx, o, append(req, after...))
+		if err != nil {
+			return err
+		}
+		block, _, done, err := decodeRead(resp)
+		if err != nil {
+			return err
+		}
+
+		if len(block) > 0 {
+			if err := stage.Write(block); err != nil {
+				return fmt.Errorf("stage state: %w", err)
+			}
+		}
+		received += uint64(len(block))
+		if o.Progress != nil {
+			o.Progress(received)
+		}
+		if done {
+			return nil
+		}
+	}
 }
 
 // decodeResponse returns the content of a source's response, or the error that its status names.
@@ -183,7 +194,9 @@ func (f *Fetched) decodeOpen(b []byte) (id uint64, digest cluster.Digest, err er
 	if err != nil {
 		return 0, digest, err
 	}
-	if len(rest) != 0 || f.Index == 0 || f.Term == 0 || f.SourceTerm < f.Term || f.ConfigurationIndex > f.Index {
+	isEmpty := f.Index == 0 || f.Term == 0
+	isConsistent := f.SourceTerm >= f.Term && f.ConfigurationIndex <= f.Index
+	if len(rest) != 0 || isEmpty || !isConsistent {
 		return 0, digest, fmt.Errorf("%w: fetch response", errMalformed)
 	}
 	return id, digest, nil

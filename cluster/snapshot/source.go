@@ -14,7 +14,7 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// The operations of the fetch protocol. The numbers are on the wire.
+// These are the operations of the fetch protocol. The numbers are on the wire.
 const (
 	opOpen  = 1
 	opRead  = 2
@@ -35,7 +35,7 @@ const (
 	minRate = 1 << 20
 )
 
-// SourceOptions of NewSource. All functions are safe for concurrent use.
+// SourceOptions configure NewSource. All functions are safe for concurrent use.
 type SourceOptions struct {
 	View func() (cluster.View, error)
 	// Term is the current term of this node's raft.
@@ -91,14 +91,15 @@ func NewSource(o SourceOptions) *Source {
 	return &Source{o: o, sessions: make(map[uint64]*session), linger: make(map[*session]time.Time)}
 }
 
-// Sweep ends sessions that are idle or too old, and holds that lingered long
-// enough. Call it every few seconds.
+// Sweep ends sessions that are idle or too old, and releases the log pins that have lingered
+// long enough. Call it every few seconds.
 func (s *Source) Sweep(now time.Time) error {
 	s.mu.Lock()
 	var over []*session
 	for id, x := range s.sessions {
 		x.mu.Lock()
-		old := now.Sub(x.used) > s.o.Idle || now.Sub(x.begun) > s.o.MaxAge+time.Duration(x.sent/minRate)*time.Second
+		maxAge := s.o.MaxAge + time.Duration(x.sent/minRate)*time.Second
+		old := now.Sub(x.used) > s.o.Idle || now.Sub(x.begun) > maxAge
 		x.mu.Unlock()
 		if old {
 			delete(s.sessions, id)
@@ -169,7 +170,8 @@ func (s *Source) Handle(_ context.Context, from cluster.NodeID, req []byte) ([]b
 	if len(req) < 1 {
 		return nil, fmt.Errorf("%w: fetch request", errMalformed)
 	}
-	switch op, b := req[0], req[1:]; {
+	op, b := req[0], req[1:]
+	switch {
 	case op == opOpen && len(b) == 0:
 		return s.openSession(from)
 	case op == opRead && len(b) >= 14:

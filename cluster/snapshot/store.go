@@ -27,10 +27,10 @@ const (
 	keepMarkers = 2
 )
 
-// ErrOlder refuses a marker below the newest one.
+// ErrOlder means that a marker is below the newest one.
 var ErrOlder = errors.New("snapshot is older than the newest marker")
 
-// Options of Open.
+// Options configure Open.
 type Options struct {
 	FS     vfs.FS
 	Dir    string // made if it is not there
@@ -83,10 +83,11 @@ func Open(o Options) (*Store, error) {
 	}
 	slices.Sort(markers) // their names have indexes of one length
 	slices.Reverse(markers)
-	if err := s.removeMarkers(markers[min(keepMarkers, len(markers)):]); err != nil {
+	kept := min(keepMarkers, len(markers))
+	if err := s.removeMarkers(markers[kept:]); err != nil {
 		return nil, err
 	}
-	for _, name := range markers[:min(keepMarkers, len(markers))] {
+	for _, name := range markers[:kept] {
 		m, err := s.readMarker(name)
 		if err != nil {
 			return nil, err
@@ -174,8 +175,9 @@ func (s *Store) addLocked(m Marker) error {
 	}
 	var old []string
 	n := len(s.markers)
-	for ; n > keepMarkers && s.markers[n-1].Index < low; n-- {
-		old = append(old, markerName(s.markers[n-1].Index))
+	for n > keepMarkers && s.markers[n-1].Index < low {
+		n--
+		old = append(old, markerName(s.markers[n].Index))
 	}
 	if err := s.removeMarkers(old); err != nil {
 		return err
@@ -378,7 +380,9 @@ func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 }
 
 // Create begins a marker. Nothing is on the disk before Close.
-func (s *Store) Create(_ raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, _ raft.Transport) (raft.SnapshotSink, error) {
+func (s *Store) Create(
+	_ raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, _ raft.Transport,
+) (raft.SnapshotSink, error) {
 	if index == 0 || term == 0 {
 		return nil, fmt.Errorf("marker at index %d, term %d", index, term)
 	}

@@ -27,7 +27,7 @@ const stuckWrite = time.Second
 
 // Call sends req, given in parts, to a node and waits for its answer, within
 // ctx, whose deadline is sent along. The parts must not change until it
-// returns. Errors: ErrNotSent, ErrUnknown, cluster.ErrTooLarge (nothing was
+// returns. The error is ErrNotSent, ErrUnknown, cluster.ErrTooLarge (nothing was
 // sent), or a RemoteError.
 func (t *Transport) Call(ctx context.Context, to cluster.NodeID, m cluster.Method, req ...[]byte) ([]byte, error) {
 	if to == t.cfg.Self {
@@ -131,38 +131,43 @@ func (t *Transport) newClientConn(ctx context.Context, p *peer, ln lane) (*clien
 		ended:   make(chan struct{}),
 		pending: make(map[uint64]pendingCall),
 	}
-	// In TLS 1.3 the server may still refuse our certificate when our side of
-	// the handshake is done. Its hello says that it did not.
-	err = func() error {
-		if end, ok := ctx.Deadline(); ok {
-			if err := sc.SetReadDeadline(end); err != nil {
-				return err
-			}
-		}
-		if err := sendHello(c.w, hello{version: helloVersion, lane: ln}); err != nil {
-			return err
-		}
-		h, err := readHello(c.r)
-		if err != nil {
-			return err
-		}
-		if h.calls < 1 || h.bytes < h.calls {
-			return fmt.Errorf("%w: hello allows nothing", ErrProtocol)
-		}
-		c.limit = laneLimit{calls: int(h.calls), bytes: int(h.bytes)}
-		c.credits = semaphore.NewWeighted(int64(h.bytes))
-		return sc.SetReadDeadline(time.Time{})
-	}()
-	if err != nil {
+	if err := c.exchangeHello(ctx, ln); err != nil {
 		t.closeRegistered(sc)
 		return nil, fmt.Errorf("greeting of node %s: %w", p.id, classifyRefusal(err))
 	}
 	p.recordContact(t.cfg.Now())
-	if !t.spawn(func() { c.failCalls(c.w.run()) }) || !t.spawn(c.readReplies) || !t.spawn(c.keepAlive) {
-		c.failCalls(cluster.ErrStopped)
-		return nil, cluster.ErrStopped
+	writeFrames := func() { c.failCalls(c.w.run()) }
+	for _, task := range []func(){writeFrames, c.readReplies, c.keepAlive} {
+		if !t.spawn(task) {
+			c.failCalls(cluster.ErrStopped)
+			return nil, cluster.ErrStopped
+		}
 	}
 	return c, nil
+}
+
+// exchangeHello names the lane and takes the limits from the server's hello. In TLS 1.3 the
+// server may still refuse our certificate when our side of the handshake is done. Its hello
+// says that it did not.
+func (c *clientConn) exchangeHello(ctx context.Context, ln lane) error {
+	if end, ok := ctx.Deadline(); ok {
+		if err := c.c.SetReadDeadline(end); err != nil {
+			return err
+		}
+	}
+	if err := sendHello(c.w, hello{version: helloVersion, lane: ln}); err != nil {
+		return err
+	}
+	h, err := readHello(c.r)
+	if err != nil {
+		return err
+	}
+	if h.calls < 1 || h.bytes < h.calls {
+		return fmt.Errorf("%w: hello allows nothing", ErrProtocol)
+	}
+	c.limit = laneLimit{calls: int(h.calls), bytes: int(h.bytes)}
+	c.credits = semaphore.NewWeighted(int64(h.bytes))
+	return c.c.SetReadDeadline(time.Time{})
 }
 
 func (c *clientConn) isClosed() bool {
@@ -201,6 +206,7 @@ func (c *clientConn) failCalls(err error) {
 	c.t.closeRegistered(c.c)
 }
 
+// call sends a request of size bytes and waits for its response.
 func (c *clientConn) call(ctx context.Context, m cluster.Method, size int, req [][]byte) ([]byte, error) {
 	h := header{kind: kindRequest, method: m, size: uint32(size)}
 	weight := c.limit.requestCredit(size)
@@ -236,7 +242,7 @@ func (c *clientConn) call(ctx context.Context, m cluster.Method, size int, req [
 	alone := len(c.pending) == 1
 	c.mu.Unlock()
 
-	tk, err := c.w.send(&h, req, inFlight <= inlineMax && alone, true)
+	queued, err := c.w.send(&h, req, inFlight <= inlineMax && alone, true)
 	if err != nil { // the connection is ending
 		if !c.forgetCall(h.id, true) {
 			<-k.done
@@ -247,13 +253,13 @@ func (c *clientConn) call(ctx context.Context, m cluster.Method, size int, req [
 	case <-k.done:
 	case <-ctx.Done():
 		if c.forgetCall(h.id, false) {
-			return nil, c.abandonCall(h.id, tk, ctx.Err())
+			return nil, c.abandonCall(h.id, queued, ctx.Err())
 		}
 		<-k.done // the answer was faster
 	}
-	c.waitWritten(tk)
+	c.waitWritten(queued)
 	if k.lost {
-		if c.w.mayHaveSent(tk) {
+		if c.w.mayHaveSent(queued) {
 			return nil, fmt.Errorf("%w: node %s: connection lost: %w", ErrUnknown, c.p.id, c.err)
 		}
 		return nil, c.notSent(c.err)
@@ -265,8 +271,8 @@ func (c *clientConn) notSent(cause error) error {
 	return fmt.Errorf("%w to node %s: %w", ErrNotSent, c.p.id, cause)
 }
 
-// forgetCall makes a pending call ownerless, or with unsent removes it; false if
-// it has been answered or the connection has ended.
+// forgetCall makes a pending call ownerless, or removes it if unsent is set. It returns false
+// if the call has been answered or the connection has ended.
 func (c *clientConn) forgetCall(id uint64, unsent bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -284,40 +290,40 @@ func (c *clientConn) forgetCall(id uint64, unsent bool) bool {
 }
 
 // abandonCall ends a call whose caller waits no more.
-func (c *clientConn) abandonCall(id uint64, tk batchNumber, cause error) error {
-	if c.w.takeBack(tk) {
+func (c *clientConn) abandonCall(id uint64, queued queuedFrame, cause error) error {
+	if c.w.takeBack(queued) {
 		c.forgetCall(id, true)
 		return c.notSent(cause)
 	}
 	if _, err := c.w.send(&header{kind: kindCancel, id: id}, nil, false, false); err != nil {
 		cause = errors.Join(cause, err)
 	}
-	c.waitWritten(tk)
+	c.waitWritten(queued)
 	return fmt.Errorf("%w: node %s: %w", ErrUnknown, c.p.id, cause)
 }
 
 // waitWritten waits until the writer no longer uses the parts of a big frame. After a
 // response that is immediate, unless the peer answered early or the connection has
 // ended.
-func (c *clientConn) waitWritten(tk batchNumber) {
-	if tk.big == nil || c.w.takeBack(tk) {
+func (c *clientConn) waitWritten(queued queuedFrame) {
+	if queued.big == nil || c.w.takeBack(queued) {
 		return
 	}
 	select {
-	case <-tk.big.written:
+	case <-queued.big.written:
 		return
 	default:
 	}
 	timer := time.NewTimer(stuckWrite)
 	defer timer.Stop()
 	select {
-	case <-tk.big.written:
+	case <-queued.big.written:
 		return
 	case <-timer.C:
 	case <-c.ended:
 	}
 	c.failCalls(errors.New("a write to another node is stuck"))
-	<-tk.big.written // closing the connection ends the write
+	<-queued.big.written // closing the connection ends the write
 }
 
 // readReplies hands out the answers until the connection ends.
@@ -352,9 +358,14 @@ func (c *clientConn) readFrame() error {
 	case kindAlive:
 		return nil
 	case kindResponse, kindError:
+		return c.readResponse(h)
 	default:
 		return fmt.Errorf("%w: frame of kind %d from a server", ErrProtocol, h.kind)
 	}
+}
+
+// readResponse reads the payload of a response and passes it to the caller.
+func (c *clientConn) readResponse(h header) error {
 	c.mu.Lock()
 	if c.err != nil { // the last frames of a connection that was given up
 		err := c.err
@@ -373,7 +384,9 @@ func (c *clientConn) readFrame() error {
 	if !ok {
 		return fmt.Errorf("%w: answer to no call", ErrProtocol)
 	}
+
 	var resp []byte
+	var err error
 	if pc.call != nil {
 		resp = make([]byte, h.size)
 		_, err = io.ReadFull(c.r, resp)
@@ -408,10 +421,11 @@ func (c *clientConn) keepAlive() {
 	step := c.t.cfg.ping / 10
 	least := c.t.cfg.ping - step/2
 	raw := c.c.raw
-	var ping batchNumber
+	var ping queuedFrame
 	silent := 0 // intervals since the ping went out
-	for fresh := true; ; {
-		if fresh {
+	needsPing := true
+	for {
+		if needsPing {
 			c.mu.Lock()
 			c.pinged = time.Now()
 			c.mu.Unlock()
@@ -434,17 +448,17 @@ func (c *clientConn) keepAlive() {
 		}
 		switch {
 		case raw.in.Load() != in:
-			fresh = true
+			needsPing = true
 			continue
 		case c.w.mayHaveSent(ping):
 			silent++
 		case raw.out.Load() == out:
-			silent = 2
+			silent = 2 // the ping is stuck, and nothing else goes out either
 		}
 		if silent >= 2 {
 			c.failCalls(fmt.Errorf("node %s is silent", c.p.id))
 			return
 		}
-		fresh = false
+		needsPing = false
 	}
 }

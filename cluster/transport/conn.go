@@ -14,7 +14,7 @@ import (
 const corkMax = 128 << 10
 
 // rawConn is the TCP connection below TLS. TLS writes record by record of at
-// most 16 KiB; while held, they are gathered so that a large write costs few
+// most 16 KiB; while the connection is corked, they are gathered so that a large write costs few
 // system calls and wakes the other side seldom.
 type rawConn struct {
 	net.Conn
@@ -101,14 +101,11 @@ func (c *secureConn) Write(p []byte) (int, error) {
 	}
 	c.raw.cork()
 	n, err := c.Conn.Write(p)
-	rerr := c.raw.uncork()
+	flushErr := c.raw.uncork()
 	if err != nil {
 		return n, err
 	}
-	if rerr != nil {
-		return n, rerr
-	}
-	return n, nil
+	return n, flushErr
 }
 
 // writeParts writes all parts with one flush.
@@ -116,20 +113,28 @@ func (c *secureConn) writeParts(first []byte, parts [][]byte) error {
 	c.wmu.Lock()
 	defer c.wmu.Unlock()
 	c.raw.cork()
-	_, err := c.Conn.Write(first)
-	for _, p := range parts {
-		if err != nil {
-			break
-		}
-		if len(p) > 0 {
-			_, err = c.Conn.Write(p)
-		}
-	}
-	rerr := c.raw.uncork()
+	err := c.writeEach(first, parts)
+	flushErr := c.raw.uncork()
 	if err != nil {
 		return err
 	}
-	return rerr
+	return flushErr
+}
+
+// writeEach writes first and then the parts. wmu is held.
+func (c *secureConn) writeEach(first []byte, parts [][]byte) error {
+	if _, err := c.Conn.Write(first); err != nil {
+		return err
+	}
+	for _, p := range parts {
+		if len(p) == 0 {
+			continue
+		}
+		if _, err := c.Conn.Write(p); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Close closes the connection at once. tls.Conn.Close would first wait up to

@@ -13,7 +13,7 @@ import (
 // is frozen for the ALPN name "altmail-rpc/2".
 const headerSize = 20
 
-// Limits of a frame's payload, in bytes.
+// These are the limits of a frame's payload, in bytes.
 const (
 	// MaxFrame bounds the requests and responses of ordinary methods.
 	MaxFrame = 8 << 20
@@ -81,17 +81,31 @@ func parseHeader(b []byte) (h header, err error) {
 	default:
 		return h, fmt.Errorf("%w: frame of kind %d", ErrProtocol, h.kind)
 	}
-	call := h.kind == kindRequest || h.kind == kindResponse || h.kind == kindError
-	switch {
-	case int64(h.size) > int64(limit):
+	if int64(h.size) > int64(limit) {
 		return h, fmt.Errorf("%w: frame of %d bytes for method %d", ErrProtocol, h.size, h.method)
-	case (h.code != 0) != (h.kind == kindError),
-		h.timeout != 0 && h.kind != kindRequest,
-		(h.method != 0) != call,
-		(h.id != 0) != (call || h.kind == kindCancel):
+	}
+	if !h.hasFieldsOfKind() {
 		return h, fmt.Errorf("%w: header of kind %d", ErrProtocol, h.kind)
 	}
 	return h, nil
+}
+
+// hasFieldsOfKind reports whether the header sets the fields that its kind needs, and no others.
+func (h *header) hasFieldsOfKind() bool {
+	hasCode, hasMethod, hasID := h.code != 0, h.method != 0, h.id != 0
+	if h.timeout != 0 && h.kind != kindRequest {
+		return false
+	}
+	switch h.kind {
+	case kindRequest, kindResponse:
+		return hasMethod && hasID && !hasCode
+	case kindError:
+		return hasMethod && hasID && hasCode
+	case kindCancel:
+		return hasID && !hasMethod && !hasCode
+	default:
+		return !hasID && !hasMethod && !hasCode
+	}
 }
 
 func maxPayload(m cluster.Method) int {

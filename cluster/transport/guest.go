@@ -95,10 +95,7 @@ func DialGuest(ctx context.Context, addr, proto string, fingerprint [32]byte, ce
 	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return cert, nil }
 	cfg.InsecureSkipVerify = true // replaced by the pin below
 	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
-		shown := make([][]byte, len(cs.PeerCertificates))
-		for i, c := range cs.PeerCertificates {
-			shown[i] = c.Raw
-		}
+		shown := listShownCertificates(cs)
 		ca, p, err := pki.VerifyPinned(shown, fingerprint, cs.PeerCertificates[0].NotBefore)
 		if err != nil {
 			return err
@@ -113,9 +110,7 @@ func DialGuest(ctx context.Context, addr, proto string, fingerprint [32]byte, ce
 		return nil, errors.Join(fmt.Errorf("handshake: %w", classifyRefusal(err)), c.Close())
 	}
 	if tc.ConnectionState().NegotiatedProtocol != proto {
-		if err := errors.New("the node does not support this protocol"); err != nil {
-			return nil, errors.Join(fmt.Errorf("handshake: %w", classifyRefusal(err)), c.Close())
-		}
+		return nil, errors.Join(errors.New("handshake: the node does not support this protocol"), c.Close())
 	}
 	gc.Conn = &secureConn{Conn: tc, raw: gc.raw}
 	return gc, nil

@@ -116,25 +116,28 @@ func (l *raftLayer) end() {
 	}
 }
 
+// readRaftHead reads the group with which a Raft connection begins.
+func readRaftHead(sc *secureConn) (cluster.GroupID, error) {
+	if err := sc.SetReadDeadline(time.Now().Add(handshakeTimeout)); err != nil {
+		return 0, err
+	}
+	var head [raftHead]byte
+	if _, err := io.ReadFull(sc, head[:]); err != nil {
+		return 0, err
+	}
+	if err := sc.SetReadDeadline(time.Time{}); err != nil {
+		return 0, err
+	}
+	return cluster.GroupID(binary.BigEndian.Uint32(head[:])), nil
+}
+
 // serveRaft gives an accepted connection to its group.
 func (t *Transport) serveRaft(sc *secureConn) {
-	var head [raftHead]byte
-	err := sc.SetReadDeadline(time.Now().Add(handshakeTimeout))
+	group, err := readRaftHead(sc)
 	if err != nil {
 		t.closeRegistered(sc)
 		return
 	}
-	_, err = io.ReadFull(sc, head[:])
-	if err != nil {
-		t.closeRegistered(sc)
-		return
-	}
-	err = sc.SetReadDeadline(time.Time{})
-	if err != nil {
-		t.closeRegistered(sc)
-		return
-	}
-	group := cluster.GroupID(binary.BigEndian.Uint32(head[:]))
 	t.mu.Lock()
 	l := t.groups[group]
 	t.mu.Unlock()

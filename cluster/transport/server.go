@@ -69,10 +69,10 @@ func (t *Transport) serveRPC(sc *secureConn) {
 // closeWrite ends our direction once all answers are written.
 func (s *serverConn) closeWrite() {
 	s.w.flush()
-	if c, ok := s.c.raw.Conn.(interface{ CloseWrite() error }); ok && c.CloseWrite() == nil {
-		return
+	c, ok := s.c.raw.Conn.(interface{ CloseWrite() error })
+	if !ok || c.CloseWrite() != nil {
+		s.t.discardConn(s.c)
 	}
-	s.t.discardConn(s.c)
 }
 
 // extendDeadline gives the client time until its next sign of life.
@@ -200,7 +200,8 @@ func (s *serverConn) readPayload(b []byte) error {
 		_, err := io.ReadFull(s.r, b)
 		return err
 	}
-	for last := time.Now(); len(b) > 0; {
+	last := time.Now()
+	for len(b) > 0 {
 		n, err := io.ReadFull(s.r, b[:min(piece, len(b))])
 		if err != nil {
 			return err
@@ -288,6 +289,7 @@ const (
 
 var bufferPools [maxClass - minClass + 1]sync.Pool
 
+// getBuffer returns a buffer of at least n bytes. Its class is the next power of two.
 func getBuffer(n int) *[]byte {
 	class := max(minClass, bits.Len(uint(max(n, 1)-1)))
 	if class > maxClass {

@@ -15,7 +15,7 @@ import (
 	"altmail.se/altmail/crypto/pki"
 )
 
-// The protocols of the port (RFC 7301). A change of a protocol is a new name.
+// These are the protocols of the port (RFC 7301). A change of a protocol is a new name.
 const (
 	alpnRaft = "altmail-raft/2"
 	alpnRPC  = "altmail-rpc/2"
@@ -119,7 +119,16 @@ func classifyRefusal(err error) error {
 	return err
 }
 
-// peerID reads the id that admit has checked in the handshake.
+// listShownCertificates returns the peer's certificates in DER.
+func listShownCertificates(cs tls.ConnectionState) [][]byte {
+	shown := make([][]byte, len(cs.PeerCertificates))
+	for i, c := range cs.PeerCertificates {
+		shown[i] = c.Raw
+	}
+	return shown
+}
+
+// peerID reads the id that admitPeer has checked in the handshake.
 func peerID(cs tls.ConnectionState) (cluster.NodeID, error) {
 	if len(cs.PeerCertificates) == 0 {
 		return cluster.NodeID{}, fmt.Errorf("%w: no certificate", cluster.ErrNotMember)
@@ -177,7 +186,8 @@ func (t *Transport) serveJoin(tc *tls.Conn, raw *rawConn, ip string) {
 	}
 	ctx, cancel := context.WithTimeout(t.ctx, joinTimeout)
 	defer cancel()
-	defer context.AfterFunc(admission.Find(raw.Conn).Context(), cancel)()
+	stop := context.AfterFunc(admission.Find(raw.Conn).Context(), cancel)
+	defer stop()
 	end, _ := ctx.Deadline()
 	if err := tc.SetDeadline(end); err != nil {
 		t.log.warn("join refused", "from", ip, "err", err)
@@ -203,10 +213,7 @@ func Who(ctx context.Context, addr string, ca *x509.Certificate) (clusterID stri
 	cfg.InsecureSkipVerify = true // replaced by the proofs below
 	cas := []*x509.Certificate{ca}
 	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
-		shown := make([][]byte, len(cs.PeerCertificates))
-		for i, c := range cs.PeerCertificates {
-			shown[i] = c.Raw
-		}
+		shown := listShownCertificates(cs)
 		p, err := pki.VerifyPeer(shown, cas, ca.Subject.Organization[0], time.Now())
 		if err == nil {
 			clusterID = p.ClusterID

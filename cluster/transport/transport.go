@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math"
 	"net"
 	"sync"
@@ -18,7 +19,7 @@ import (
 	"altmail.se/altmail/crypto/pki"
 )
 
-// The errors of this package; Call also returns those of package cluster that
+// Call returns these errors. It also returns those of package cluster that
 // the other node's handler returned, as a RemoteError.
 var (
 	// ErrNotSent means that the request was never given to the network, so nothing
@@ -30,7 +31,7 @@ var (
 	ErrNoMethod = errors.New("method not served")
 )
 
-// The times of the protocol.
+// These are the times of the protocol.
 const (
 	handshakeTimeout = 5 * time.Second
 	pingInterval     = 3 * time.Second
@@ -44,7 +45,7 @@ const (
 	backoffMax    = time.Second
 )
 
-// The limits on connections others open to us.
+// These are the limits on connections that others open to us.
 const (
 	maxConns        = 4096
 	maxConnsPerPeer = 1024
@@ -198,10 +199,7 @@ func (t *Transport) Self() cluster.NodeID { return t.cfg.Self }
 func (t *Transport) Handle(m cluster.Method, h cluster.Handler) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	next := make(map[cluster.Method]cluster.Handler)
-	for k, v := range *t.handlers.Load() {
-		next[k] = v
-	}
+	next := maps.Clone(*t.handlers.Load())
 	next[m] = h
 	t.handlers.Store(&next)
 }
@@ -293,7 +291,7 @@ func (t *Transport) serveConn(raw *rawConn, ip string) {
 	t.accepted.Add(1)
 	t.members.reserveAddress(route{sc.peer, true}, c.RemoteAddr())
 	t.peer(sc.peer).retryNow()
-	stop() // register took over
+	stop() // registerConn has taken over
 	switch state.NegotiatedProtocol {
 	case alpnRaft:
 		t.serveRaft(sc)
@@ -305,7 +303,9 @@ func (t *Transport) serveConn(raw *rawConn, ip string) {
 }
 
 // registerConn enters an authenticated connection among the live ones.
-func (t *Transport) registerConn(tc *tls.Conn, raw *rawConn, state tls.ConnectionState, accepted bool) (*secureConn, error) {
+func (t *Transport) registerConn(
+	tc *tls.Conn, raw *rawConn, state tls.ConnectionState, accepted bool,
+) (*secureConn, error) {
 	id, err := peerID(state)
 	if err != nil {
 		return nil, err
@@ -436,7 +436,7 @@ func (t *Transport) Close() error {
 	return errors.Join(errs...)
 }
 
-// spawn runs f in a goroutine Close waits for; not after Close.
+// spawn runs f in a goroutine that Close waits for. After Close it returns false.
 func (t *Transport) spawn(f func()) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -452,10 +452,7 @@ func (t *Transport) spawn(f func()) bool {
 }
 
 func (t *Transport) verifyPeer(cs tls.ConnectionState) (*pki.Peer, error) {
-	shown := make([][]byte, len(cs.PeerCertificates))
-	for i, c := range cs.PeerCertificates {
-		shown[i] = c.Raw
-	}
+	shown := listShownCertificates(cs)
 	p, err := pki.VerifyPeer(shown, t.cfg.CAs(), t.cfg.ClusterID, t.cfg.Now())
 	if errors.Is(err, pki.ErrCluster) && t.cfg.Superseded != nil {
 		if id, ok := pki.Successor(shown, t.cfg.CAs()); ok {

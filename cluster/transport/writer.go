@@ -43,8 +43,8 @@ type bigFrame struct {
 	written chan struct{} // closed when the parts are free again; nil if nobody waits
 }
 
-// batchNumber lets the sender check later whether a frame was written to the connection.
-type batchNumber struct {
+// queuedFrame lets the sender check later whether a frame was written to the connection.
+type queuedFrame struct {
 	batch uint64
 	big   *bigFrame
 }
@@ -57,15 +57,15 @@ func newFrameWriter(c *secureConn) *frameWriter {
 
 // send queues a frame, and writes it if inline is set and nobody else is
 // writing. The parts of a large payload stay in use until its frame
-// is written or taken back.
-func (w *frameWriter) send(h *header, parts [][]byte, inline, watch bool) (batchNumber, error) {
+// is written or taken back. With watch, the sender can wait for that.
+func (w *frameWriter) send(h *header, parts [][]byte, inline, watch bool) (queuedFrame, error) {
 	w.mu.Lock()
 	if w.err != nil {
 		err := w.err
 		w.mu.Unlock()
-		return batchNumber{}, err
+		return queuedFrame{}, err
 	}
-	var t batchNumber
+	var t queuedFrame
 	if h.size <= copyMax {
 		w.small = h.append(w.small)
 		for _, p := range parts {
@@ -214,7 +214,7 @@ func (w *frameWriter) stop() {
 
 // mayHaveSent reports whether any byte of the frame may have left. It is final once
 // the writer has stopped.
-func (w *frameWriter) mayHaveSent(t batchNumber) bool {
+func (w *frameWriter) mayHaveSent(t queuedFrame) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if t.big != nil {
@@ -225,7 +225,7 @@ func (w *frameWriter) mayHaveSent(t batchNumber) bool {
 
 // takeBack removes a queued big frame and reports whether it is certain that
 // it was not sent.
-func (w *frameWriter) takeBack(t batchNumber) bool {
+func (w *frameWriter) takeBack(t queuedFrame) bool {
 	if t.big == nil {
 		return false
 	}

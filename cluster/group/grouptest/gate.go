@@ -39,7 +39,7 @@ func (g *Gate) Put(id cluster.BodyID) {
 	g.changed = make(chan struct{})
 }
 
-// SetFull and SetComplete set what HasSpace and Complete answer.
+// SetFull sets whether HasSpace reports a full disk.
 func (g *Gate) SetFull(full bool) {
 	g.mu.Lock()
 	g.full = full
@@ -47,9 +47,9 @@ func (g *Gate) SetFull(full bool) {
 }
 
 // SetComplete sets what Complete answers while nothing is missing.
-func (g *Gate) SetComplete(w bool) {
+func (g *Gate) SetComplete(complete bool) {
 	g.mu.Lock()
-	g.incomplete = !w
+	g.incomplete = !complete
 	g.mu.Unlock()
 }
 
@@ -91,7 +91,9 @@ func (g *Gate) Ensure(ctx context.Context, _ cluster.GroupID, _ cluster.NodeID, 
 				g.mu.Unlock()
 				return fmt.Errorf("body is checked before it is pinned")
 			}
-			lack = lack || !g.have[r.ID]
+			if !g.have[r.ID] {
+				lack = true
+			}
 		}
 		g.mu.Unlock()
 		if !lack {
