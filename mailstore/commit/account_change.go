@@ -196,6 +196,10 @@ func (w *Writer) buildAccountChange(
 	if err != nil {
 		return nil, err
 	}
+	c.Records, err = w.guardAliasPages(before, c.Records, ch.Main, ch.Remove)
+	if err != nil {
+		return nil, err
+	}
 	if terms != nil {
 		c.Records = append(c.Records, terms)
 	}
@@ -233,6 +237,35 @@ func sealChangedAliases(before *storedAccount, aliases lookup.Aliases) ([]*comma
 		if record != nil {
 			records = append(records, record)
 		}
+	}
+	return records, nil
+}
+
+// guardAliasPages adds to records the unchanged pages that hold the aliases of some addresses.
+// A change of a page does not raise the account's version. Without this, an Alias could be set
+// for an address between the read and the commit that removes the address or makes it the main one.
+func (w *Writer) guardAliasPages(
+	before *storedAccount, records []*commandpb.PutRecord, addresses ...string,
+) ([]*commandpb.PutRecord, error) {
+	for _, address := range addresses {
+		if address == "" {
+			continue
+		}
+		key, _, err := w.cfg.Lookup.HashAddress(address)
+		if err != nil {
+			return nil, err
+		}
+		name := before.account.NameAliasPage(key)
+		if slices.ContainsFunc(records, func(r *commandpb.PutRecord) bool { return r.Name == name }) {
+			continue
+		}
+		page := before.pages[name]
+		plain, err := encodeRecord(page.Aliases)
+		if err != nil {
+			return nil, err
+		}
+		sealed := rowseal.SealAccountRecord(before.account.Keys(), name, plain)
+		records = append(records, &commandpb.PutRecord{Name: name, Version: page.Version, Value: sealed})
 	}
 	return records, nil
 }
