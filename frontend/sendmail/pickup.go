@@ -3,7 +3,6 @@ package sendmail
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -96,7 +95,7 @@ func (p *Pickup) emptySpool(ctx context.Context) error {
 			return fmt.Errorf("read the copy of the spool's keys: %w", err)
 		}
 	}
-	failure := p.secureKeys(ctx)
+	failure := errors.Join(p.expireUnreadable(), p.secureKeys(ctx))
 	files, err := listKept(p.Spool)
 	if err != nil {
 		return err
@@ -147,25 +146,6 @@ func (p *Pickup) pickUpFile(ctx context.Context, f keptFile) error {
 	return os.Remove(f.path)
 }
 
-// setAside informs the operator of a message for which this node has no key, and moves its file to
-// unreadableDir. The host's former data directory may still have the key.
-func (p *Pickup) setAside(ctx context.Context, f keptFile) error {
-	dir := filepath.Join(p.Spool, unreadableDir)
-	if err := makeDirectory(dir, 0o700); err != nil {
-		return err
-	}
-	if err := p.queueKept(ctx, f, describeUnreadable(f, p.Spool)); err != nil {
-		return err
-	}
-	// A user chooses the name of a file, and must not be able to replace that of another user.
-	path := filepath.Join(dir, rand.Text())
-	if err := os.Rename(f.path, path); err != nil {
-		return err
-	}
-	p.Log.Error("could not decrypt a message in the spool of local mail; it is set aside", "uid", f.owner, "file", path)
-	return nil
-}
-
 // queueKept queues a message as mail of a file's owner. If it can never be sent, the operator
 // gets the reason instead.
 func (p *Pickup) queueKept(ctx context.Context, f keptFile, m *submission) error {
@@ -205,19 +185,6 @@ func describeRefusal(m *submission, refusal *Error) *submission {
 		"A message waited while this node was down, and was then refused:\n\n%.500s\n\nIt begins:\n\n%s",
 		refusal.Text, m.text[:min(len(m.text), maxQuoted)])
 	return &submission{ID: m.ID, Options: &Options{To: []string{"root"}}, text: text}
-}
-
-// describeUnreadable returns a mail to the operator in place of a message whose key this node lacks.
-func describeUnreadable(f keptFile, spool string) *submission {
-	text := "Subject: Local mail cannot be read\n\n" +
-		"A message with the sender and date of this one waited while this node was down.\n" +
-		"It cannot be decrypted, because the node's data directory was replaced,\n" +
-		"and the cluster is another one, or was restored from a backup that lacks the key.\n\n" +
-		"Its file is now in " + filepath.Join(spool, unreadableDir) + ".\n" +
-		"If you still have the former data directory, stop this node, move the file back to\n" +
-		filepath.Join(spool, dropDir) + " and start the former node, which sends it.\n" +
-		"Otherwise the message is lost, and you can delete the file.\n"
-	return &submission{ID: f.Name(), Options: &Options{To: []string{"root"}}, text: []byte(text)}
 }
 
 // readFile returns the message of a file. Its owner may have replaced the file since the listing.

@@ -22,7 +22,8 @@ const (
 	defaultSpool = "/var/spool/altmail-sendmail"
 	keyFile      = "key"
 	dropDir      = "drop"
-	// unreadableDir keeps the messages for which the node has no key. Only the operator empties it.
+	// unreadableDir keeps the messages for which the node has no key, for store.erase_within.
+	// It takes as many messages and bytes in all as dropDir takes of one user.
 	unreadableDir = "unreadable"
 
 	// keptMode marks a complete message. It is unusual, so that a user cannot pass off some other
@@ -59,9 +60,11 @@ type keptFile struct {
 
 func findOwner(info fs.FileInfo) uint32 { return info.Sys().(*syscall.Stat_t).Uid }
 
-// listKept returns the regular files of the spool, the oldest first.
-func listKept(spool string) ([]keptFile, error) {
-	dir := filepath.Join(spool, dropDir)
+// listKept returns the files that wait in the spool, the oldest first.
+func listKept(spool string) ([]keptFile, error) { return listFiles(filepath.Join(spool, dropDir)) }
+
+// listFiles returns the regular files of a directory, the oldest first.
+func listFiles(dir string) ([]keptFile, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
