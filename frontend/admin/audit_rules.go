@@ -222,6 +222,9 @@ func (a auditor) beginAction(
 	if msg != nil {
 		e.Object = requestField(msg, r.object)
 		e.Detail = acceptedRisks(msg)
+		if requestField(msg, restoreField) == "true" {
+			e.Verb = restoreVerb
+		}
 	}
 	ctx, act := a.log.Begin(ctx, r.when, e)
 	if r.now {
@@ -261,6 +264,7 @@ func acceptedRisks(msg proto.Message) string {
 	var out []string
 	msg.ProtoReflect().Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
+		case f.Name() == restoreField: // the verb says it
 		case f.Kind() == protoreflect.BoolKind && !f.IsList():
 			option := string(f.Name())
 			if !v.Bool() {

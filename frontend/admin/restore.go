@@ -15,6 +15,12 @@ import (
 // RiskDuplicates is the risk of restoring into a mailbox that holds messages.
 const RiskDuplicates = "duplicate-messages"
 
+// An import call whose request has the field restoreField set is audited as restoreVerb.
+const (
+	restoreField = "restore"
+	restoreVerb  = "backup restore"
+)
+
 // maxMessage bounds the bytes of one message that a call takes, as in an import.
 const maxMessage = 128 << 20
 
@@ -25,7 +31,7 @@ var errHasMessages = fmt.Errorf(
 
 // openForRestore opens the account of an import call that stores mail from a backup.
 func (s *Server) openForRestore(ctx context.Context, address string) (*lookup.Account, error) {
-	audit.SetVerb(ctx, "backup restore")
+	audit.SetVerb(ctx, restoreVerb) // the auditor does not see the requests of a stream
 	a, err := s.c.Provision.OpenForImport(ctx, address)
 	if err != nil {
 		return nil, err

@@ -121,3 +121,23 @@ func TestRestoreManyKeywords(t *testing.T) {
 		}
 	}
 }
+
+func TestRefusedRestoreIsAuditedAsRestore(t *testing.T) {
+	s, ctx := storetest.New(t), t.Context()
+	s.Account("anna@example.se", "password one")
+	if _, err := socket(t, s).CloseAccount(ctx, &adminpb.CloseAccountRequest{Address: "anna@example.se"}); err != nil {
+		t.Fatal(err)
+	}
+	sink := &migrate.AccountSink{Admin: socket(t, s), Address: "anna@example.se", Restore: true}
+	if _, err := migrate.BeginRestore(ctx, sink); err == nil {
+		t.Fatal("a closed account takes mail")
+	}
+	list, err := socket(t, s).ListAudit(ctx, &adminpb.ListAuditRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	text := list.String()
+	if !strings.Contains(text, "backup restore") || strings.Contains(text, "account import") {
+		t.Errorf("the audit log has %s", text)
+	}
+}
