@@ -20,7 +20,7 @@ var (
 )
 
 const (
-	extractVersion = 1
+	extractVersion = 2
 	maxExtractLine = 1 << 20
 )
 
@@ -176,6 +176,9 @@ func readExtract(
 	line, err := r.ReadSlice('\n')
 	if err != nil || json.Unmarshal(line, head) != nil {
 		return errors.Join(ErrExtract, err)
+	}
+	if head.Version < extractVersion {
+		return fmt.Errorf("%w: it %w", ErrExtract, mailstore.ErrFormat)
 	}
 	if head.Version != extractVersion {
 		return fmt.Errorf("%w: unknown version %d; upgrade altmail", ErrExtract, head.Version)
