@@ -57,7 +57,7 @@ func (a *account) openSegments(keys Keys) (docs int, err error) {
 func countDocuments(segs []*segment) int {
 	docs := 0
 	for _, s := range segs {
-		docs += len(s.foot.docs)
+		docs += len(s.footer.docs)
 	}
 	return docs
 }
@@ -145,7 +145,7 @@ func (a *account) loadSegments(keys Keys) (err error) {
 func (a *account) removeReplaced(segs []*segment) ([]*segment, error) {
 	replaced := map[uint64]bool{}
 	for _, s := range segs {
-		for _, num := range s.foot.replaces {
+		for _, num := range s.footer.replaces {
 			replaced[num] = true
 		}
 	}

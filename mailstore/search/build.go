@@ -86,7 +86,7 @@ func (b *builder) writeSegment(f vfs.File, keys Keys, text uint32, replaces []ui
 	if err != nil {
 		return err
 	}
-	ft := foot{text: text, replaces: replaces, docs: make([]document, len(b.docs))}
+	ft := footer{text: text, replaces: replaces, docs: make([]document, len(b.docs))}
 	w.out = appendHead(nil, &sd.id, &sd.key, keys)
 	w.at = int64(len(w.out))
 
@@ -113,7 +113,7 @@ func (b *builder) writeSegment(f vfs.File, keys Keys, text uint32, replaces []ui
 		t := b.text[c.off : c.off+c.n]
 		d.block = uint32(len(ft.texts))
 		d.off = uint32(len(block))
-		d.n = uint32(c.n)
+		d.size = uint32(c.n)
 		d.body = uint32(c.body)
 		block = append(block, t...)
 		words.addText(uint32(headPlace(i)), t[:c.body])
@@ -127,13 +127,13 @@ func (b *builder) writeSegment(f vfs.File, keys Keys, text uint32, replaces []ui
 		return err
 	}
 	plain := ft.encode(nil)
-	sealed, _ := w.box.seal(nil, nil, kindFoot, 0, plain)
+	sealed, _ := w.box.seal(nil, nil, kindFooter, 0, plain)
 	w.out = appendTrailer(append(w.out, sealed...), len(sealed), len(plain))
 	return w.flush()
 }
 
 // write writes the words in their order.
-func (v *vocabulary) write(w *writer, ft *foot) error {
+func (v *vocabulary) write(w *writer, ft *footer) error {
 	order := v.sortedTerms()
 	var plain []byte
 	for len(order) > 0 {
@@ -162,8 +162,8 @@ type writer struct {
 func (w *writer) writeBlock(kind byte, n int, plain []byte) (block, error) {
 	was := len(w.out)
 	w.out, w.scratch = w.box.seal(w.out, w.scratch, kind, n, plain)
-	k := block{off: w.at, n: uint32(len(w.out) - was), plain: uint32(len(plain))}
-	w.at += int64(k.n)
+	k := block{off: w.at, sealed: uint32(len(w.out) - was), plain: uint32(len(plain))}
+	w.at += int64(k.sealed)
 	if len(w.out) < writeAtOnce {
 		return k, nil
 	}

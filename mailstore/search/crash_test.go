@@ -118,7 +118,7 @@ func tidy(t *testing.T, fs vfs.FS, x *Index) {
 			t.Fatalf("%d files, %d segments: %v", len(names), len(a.segs), names)
 		}
 		for _, s := range a.segs {
-			for _, num := range s.foot.replaces {
+			for _, num := range s.footer.replaces {
 				if slices.ContainsFunc(a.segs, func(o *segment) bool { return o.num == num }) {
 					t.Fatalf("segment %d and what it replaced are both there", s.num)
 				}
@@ -322,7 +322,7 @@ func TestErased(t *testing.T) {
 		for _, list := range []struct {
 			kind byte
 			n    int
-		}{{kindText, len(s.foot.texts)}, {kindWords, len(s.foot.words)}} {
+		}{{kindText, len(s.footer.texts)}, {kindWords, len(s.footer.words)}} {
 			for k := range list.n {
 				b := must[[]byte](t)(s.readBlock(r, list.kind, k))
 				for i := range 40 {
@@ -464,7 +464,7 @@ func TestVerify(t *testing.T) {
 	damage(t, fs, path, func(int) int { return 150 })
 	x = openIndex(t, fs)
 	verify(1, nil)
-	// A foot.
+	// A footer.
 	path = x.accounts[1].path(3, segmentSuffix)
 	noErr(t, x.Close())
 	damage(t, fs, path, func(n int) int { return n - 20 })

@@ -95,7 +95,7 @@ func (x *Index) Search(
 		if n := len(f.segs); n > 0 && bytes.Compare(f.segs[n-1].last[:], last[:]) > 0 {
 			last = f.segs[n-1].last
 		}
-		f.segs = append(f.segs, found{docs: s.foot.docs, hits: hits[i], last: last})
+		f.segs = append(f.segs, found{docs: s.footer.docs, hits: hits[i], last: last})
 	}
 	x.stats.searches.Add(1)
 	return f, nil
@@ -136,11 +136,11 @@ func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 	if err != nil {
 		return nil, err
 	}
-	hits := newBits(len(s.foot.docs))
+	hits := newBits(len(s.footer.docs))
 	at := -1 // block that is in text
 	var text []byte
-	for i := range s.foot.docs {
-		d := &s.foot.docs[i]
+	for i := range s.footer.docs {
+		d := &s.footer.docs[i]
 		head := !q.body && places.has(headPlace(i))
 		body := places.has(bodyPlace(i))
 		if d.unknown || (!head && !body) {
@@ -157,7 +157,7 @@ func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 				}
 				at = int(d.block)
 			}
-			t := text[d.off : d.off+d.n]
+			t := text[d.off : d.off+d.size]
 			matches := head && bytes.Contains(t[:d.body], q.needle)
 			if !matches && body {
 				matches = bytes.Contains(t[d.body:], q.needle)
@@ -174,7 +174,7 @@ func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 // findCandidates returns the places whose words match all patterns. They include every
 // occurrence of the needle.
 func (s *segment) findCandidates(ctx context.Context, q *query, r *blockBuffers) (bitset, error) {
-	n := 2 * len(s.foot.docs)
+	n := 2 * len(s.footer.docs)
 	if len(q.patterns) == 0 {
 		all := newBits(n)
 		for i := range all {
@@ -186,7 +186,7 @@ func (s *segment) findCandidates(ctx context.Context, q *query, r *blockBuffers)
 	for i := range sets {
 		sets[i] = newBits(n)
 	}
-	for k := range s.foot.words {
+	for k := range s.footer.words {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
@@ -212,7 +212,7 @@ func (s *segment) findCandidates(ctx context.Context, q *query, r *blockBuffers)
 
 // markMatches sets the places of the words of a block that have a pattern.
 func markMatches(words, places, pattern []byte, to bitset) error {
-	reader := placesReader{d: dec{b: places}}
+	reader := placesReader{fields: fieldReader{rest: places}}
 	at, word := 0, uint32(0) // words[at] is the 0 before the word of this number
 	for {
 		i := bytes.Index(words[at:], pattern)

@@ -52,16 +52,16 @@ func golden(t *testing.T, name string, got []byte) []byte {
 	return want
 }
 
-func goldenFoot() *foot {
-	return &foot{
+func goldenFooter() *footer {
+	return &footer{
 		text: 3, replaces: []uint64{1, 300},
-		texts: []block{{off: 100, n: 50, plain: 30}, {off: 150, n: 7, plain: 9}},
-		words: []block{{off: 157, n: 1000, plain: 70000}},
+		texts: []block{{off: 100, sealed: 50, plain: 30}, {off: 150, sealed: 7, plain: 9}},
+		words: []block{{off: 157, sealed: 1000, plain: 70000}},
 		docs: []document{
-			{id: mailstore.ContentID{1}, block: 0, off: 0, n: 20, body: 5},
-			{id: mailstore.ContentID{1, 2}, block: 0, off: 20, n: 10, body: 10},
+			{id: mailstore.ContentID{1}, block: 0, off: 0, size: 20, body: 5},
+			{id: mailstore.ContentID{1, 2}, block: 0, off: 20, size: 10, body: 10},
 			{id: mailstore.ContentID{1, 3}, unknown: true},
-			{id: mailstore.ContentID{9}, block: 1, off: 0, n: 9, body: 0},
+			{id: mailstore.ContentID{9}, block: 1, off: 0, size: 9, body: 0},
 		},
 	}
 }
@@ -88,16 +88,16 @@ func TestGoldenPlain(t *testing.T) {
 	}
 	copy(id[:], "segment id 16 b.")
 	for name, got := range map[string][]byte{
-		"foot": goldenFoot().encode(nil), "words": words,
+		"foot": goldenFooter().encode(nil), "words": words,
 		"head": appendHead(nil, &id, &key, goldenKeys{}), "trailer": appendTrailer(nil, 1000, 70000),
 	} {
 		if want := golden(t, name, got); !bytes.Equal(got, want) {
 			t.Errorf("%s: %x, want %x", name, got, want)
 		}
 	}
-	var f foot
-	noErr(t, f.decode(goldenFoot().encode(nil), 100, 1157))
-	if !slices.Equal(f.docs, goldenFoot().docs) || !slices.Equal(f.texts, goldenFoot().texts) || !slices.Equal(f.words, goldenFoot().words) || !slices.Equal(f.replaces, goldenFoot().replaces) {
+	var f footer
+	noErr(t, f.decode(goldenFooter().encode(nil), 100, 1157))
+	if !slices.Equal(f.docs, goldenFooter().docs) || !slices.Equal(f.texts, goldenFooter().texts) || !slices.Equal(f.words, goldenFooter().words) || !slices.Equal(f.replaces, goldenFooter().replaces) {
 		t.Errorf("%+v", f)
 	}
 }
@@ -159,7 +159,7 @@ func TestGoldenSegment(t *testing.T) {
 		hits, err := s.search(t.Context(), newQuery([]byte(c.needle), c.body))
 		noErr(t, err)
 		var got []int
-		for i := range s.foot.docs {
+		for i := range s.footer.docs {
 			if hits.has(i) {
 				got = append(got, i)
 			}
@@ -168,7 +168,7 @@ func TestGoldenSegment(t *testing.T) {
 			t.Errorf("%q: %v, want %v", c.needle, got, c.want)
 		}
 	}
-	if !s.foot.docs[2].unknown {
+	if !s.footer.docs[2].unknown {
 		t.Error("the document without text is known")
 	}
 }
@@ -223,9 +223,9 @@ func openOther(raw []byte, text uint32) (*segment, error) {
 }
 
 func FuzzFoot(f *testing.F) {
-	f.Add(goldenFoot().encode(nil))
+	f.Add(goldenFooter().encode(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		var ft foot
+		var ft footer
 		if err := ft.decode(b, 100, 1157); err != nil {
 			if !errors.Is(err, errDamaged) {
 				t.Fatal(err)
@@ -233,14 +233,14 @@ func FuzzFoot(f *testing.F) {
 			return
 		}
 		// Decoded input encodes to the same bytes, except for non-minimal varints.
-		var again foot
+		var again footer
 		noErr(t, again.decode(ft.encode(nil), 100, 1157))
 		if !slices.Equal(ft.docs, again.docs) || !slices.Equal(ft.texts, again.texts) || !slices.Equal(ft.words, again.words) {
 			t.Fatalf("%+v, %+v", ft, again)
 		}
 		for i := range ft.docs {
 			d := &ft.docs[i]
-			if !d.unknown && (int(d.block) >= len(ft.texts) || d.off+d.n > ft.texts[d.block].plain || d.body > d.n) {
+			if !d.unknown && (int(d.block) >= len(ft.texts) || d.off+d.size > ft.texts[d.block].plain || d.body > d.size) {
 				t.Fatalf("document %+v", d)
 			}
 		}
@@ -271,8 +271,8 @@ func FuzzHead(f *testing.F) {
 		if key, n, err := parseHead(head, goldenKeys{}); err == nil && (key == nil || n > len(head)) {
 			t.Fatal(n)
 		}
-		if foot, plain, err := parseTrailer(trailer); err == nil && (foot < 0 || plain > maxBlock) {
-			t.Fatal(foot)
+		if footer, plain, err := parseTrailer(trailer); err == nil && (footer < 0 || plain > maxBlock) {
+			t.Fatal(footer)
 		}
 	})
 }

@@ -24,11 +24,11 @@ type Keys interface {
 // segment is an open segment. Its file is closed, and removed if it was
 // replaced, when nobody uses it any more.
 type segment struct {
-	num  uint64
-	file vfs.File
-	size int64
-	box  box
-	foot foot
+	num    uint64
+	file   vfs.File
+	size   int64
+	box    box
+	footer footer
 
 	text  int64 // bytes of text
 	refs  atomic.Int32
@@ -42,20 +42,20 @@ func (s *segment) release() error {
 	return nil
 }
 
-func (s *segment) firstID() *mailstore.ContentID { return &s.foot.docs[0].id }
-func (s *segment) lastID() *mailstore.ContentID  { return &s.foot.docs[len(s.foot.docs)-1].id }
+func (s *segment) firstID() *mailstore.ContentID { return &s.footer.docs[0].id }
+func (s *segment) lastID() *mailstore.ContentID  { return &s.footer.docs[len(s.footer.docs)-1].id }
 
 // findDocument returns the number of a document.
 func (s *segment) findDocument(id mailstore.ContentID) (int, bool) {
 	if bytes.Compare(id[:], s.firstID()[:]) < 0 || bytes.Compare(id[:], s.lastID()[:]) > 0 {
 		return 0, false
 	}
-	return slices.BinarySearchFunc(s.foot.docs, id, func(d document, id mailstore.ContentID) int {
+	return slices.BinarySearchFunc(s.footer.docs, id, func(d document, id mailstore.ContentID) int {
 		return bytes.Compare(d.id[:], id[:])
 	})
 }
 
-// openSegment reads a segment's head and foot. The file is the segment's only
+// openSegment reads a segment's head and footer. The file is the segment's only
 // when there is no error.
 func openSegment(f vfs.File, num uint64, keys Keys, text uint32) (*segment, error) {
 	info, err := f.Stat()
@@ -95,20 +95,20 @@ func openSegment(f vfs.File, num uint64, keys Keys, text uint32) (*segment, erro
 	if err := readAt(f, sealed, end); err != nil {
 		return nil, err
 	}
-	b, err := s.box.open(nil, kindFoot, 0, sealed, plain)
+	b, err := s.box.open(nil, kindFooter, 0, sealed, plain)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.foot.decode(b, int64(start), end); err != nil {
+	if err := s.footer.decode(b, int64(start), end); err != nil {
 		return nil, err
 	}
-	if s.foot.text != text {
-		return nil, fmt.Errorf("%w: its texts are of version %d", errDamaged, s.foot.text)
+	if s.footer.text != text {
+		return nil, fmt.Errorf("%w: its texts are of version %d", errDamaged, s.footer.text)
 	}
-	if len(s.foot.docs) == 0 {
+	if len(s.footer.docs) == 0 {
 		return nil, damagedError("no document is in it")
 	}
-	for _, k := range s.foot.texts {
+	for _, k := range s.footer.texts {
 		s.text += int64(k.plain)
 	}
 	s.refs.Store(1)
@@ -168,15 +168,15 @@ func (r *blockBuffers) put() {
 // readBlock opens block n of a kind. What it returns is valid until r is used
 // again.
 func (s *segment) readBlock(r *blockBuffers, kind byte, n int) ([]byte, error) {
-	list := s.foot.texts
+	list := s.footer.texts
 	if kind == kindWords {
-		list = s.foot.words
+		list = s.footer.words
 	}
 	k := list[n]
-	if cap(r.sealed) < int(k.n) {
-		r.sealed = make([]byte, k.n)
+	if cap(r.sealed) < int(k.sealed) {
+		r.sealed = make([]byte, k.sealed)
 	}
-	r.sealed = r.sealed[:k.n]
+	r.sealed = r.sealed[:k.sealed]
 	if err := readAt(s.file, r.sealed, k.off); err != nil {
 		return nil, err
 	}

@@ -24,7 +24,8 @@ func (in *Indexer) updateUnlessBroken(ctx context.Context, id mailstore.AccountI
 	return in.x.Remove(id)
 }
 
-// updateAccount brings one account up to date; with all, everything is compared.
+// updateAccount brings one account up to date. With all, it compares every message, not only the
+// changed ones.
 func (in *Indexer) updateAccount(ctx context.Context, id mailstore.AccountID, all bool) error {
 	if !in.x.isIndexed(id) {
 		delete(in.known, id)
@@ -63,12 +64,12 @@ func (in *Indexer) updateSegments(ctx context.Context, a *account, m MailAccount
 		since = 0
 	}
 	begun := time.Now()
-	todo, dead, through, err := a.findUnindexed(m, since, p.waiting)
+	todo, gone, through, err := a.findUnindexed(m, since, p.waiting)
 	if err != nil {
 		return err
 	}
-	if all && dead.any() {
-		if err := in.eraseDeleted(ctx, a, m.Keys(), dead); err != nil {
+	if all && len(gone) > 0 {
+		if err := in.eraseDeleted(ctx, a, m.Keys(), gone); err != nil {
 			return err
 		}
 	}
@@ -84,14 +85,14 @@ func (in *Indexer) updateSegments(ctx context.Context, a *account, m MailAccount
 		}
 		return nil
 	}
-	waiting, late, err := in.indexMessages(ctx, a, m, p, todo)
+	waiting, readErr, err := in.indexMessages(ctx, a, m, p, todo)
 	if err != nil {
 		return err
 	}
 	p.through, p.waiting = through, waiting
 	p.retry = time.Time{}
-	if late != nil {
-		in.x.log.Info("some mail is indexed later", "err", late)
+	if readErr != nil {
+		in.x.log.Info("some mail is indexed later", "err", readErr)
 		p.retry = time.Now().Add(in.o.Retry)
 	}
 	return in.mergeSmallSegments(ctx, a, m.Keys())
@@ -118,8 +119,6 @@ func (in *Indexer) mergeSmallSegments(ctx context.Context, a *account, keys Keys
 // dead lists the segments that hold documents of deleted messages, each with its live documents.
 type dead map[*segment]bitset
 
-func (d dead) any() bool { return len(d) > 0 }
-
 // findUnindexed finds unindexed contents among the waiting messages and those changed after
 // since. If since is 0, it also finds documents that have no message.
 func (a *account) findUnindexed(
@@ -130,11 +129,12 @@ func (a *account) findUnindexed(
 	a.mu.Unlock()
 	live := make([]bitset, len(segs))
 	for i, s := range segs {
-		live[i] = newBits(len(s.foot.docs))
+		live[i] = newBits(len(s.footer.docs))
 	}
 	seen := map[mailstore.ContentID]struct{}{}
 	guess := 0 // the segment of the previous message, which often has the next one too
-	look := func(id mailstore.ContentID) {
+	// markOrQueue marks a content's document as live, or adds the content to todo if it has none.
+	markOrQueue := func(id mailstore.ContentID) {
 		for k := range segs {
 			i := (guess + k) % len(segs)
 			if n, ok := segs[i].findDocument(id); ok {
@@ -149,7 +149,7 @@ func (a *account) findUnindexed(
 		}
 	}
 	through, err = m.Contents(since, func(id mailstore.ContentID) error {
-		look(id)
+		markOrQueue(id)
 		return nil
 	})
 	if err != nil {
@@ -157,14 +157,14 @@ func (a *account) findUnindexed(
 	}
 	if since > 0 {
 		for _, id := range waiting {
-			look(id)
+			markOrQueue(id)
 		}
 		return todo, nil, through, nil
 	}
 
 	gone = dead{}
 	for i, s := range segs {
-		for n := range s.foot.docs {
+		for n := range s.footer.docs {
 			if !live[i].has(n) {
 				gone[s] = live[i]
 				break
@@ -195,74 +195,90 @@ func (in *Indexer) eraseDeleted(ctx context.Context, a *account, keys Keys, gone
 	return nil
 }
 
-// indexMessages writes segments of messages. late is why some could not be read; they
-// are tried again.
+// indexMessages writes segments for the messages in todo. It returns those that must wait, because
+// the account's turn is over or because they could not be read. readErr is the last such failure.
 func (in *Indexer) indexMessages(
 	ctx context.Context, a *account, m MailAccount, p *progress, todo []mailstore.ContentID,
-) (waiting []mailstore.ContentID, late, err error) {
+) (waiting []mailstore.ContentID, readErr, err error) {
 	if err := in.checkDiskSpace(); err != nil {
 		return nil, nil, err
 	}
-	b := &in.build
-	b.reset()
-	flush := func() error {
-		if len(b.docs) == 0 {
-			return nil
-		}
-		if err := in.checkDiskSpace(); err != nil {
-			return err
-		}
-		n := len(b.docs)
-		if err := a.commitBuilder(b, m.Keys(), nil); err != nil {
-			return err
-		}
-		in.x.stats.indexed.Add(uint64(n))
-		p.behind -= n
-		b.reset()
-		return nil
-	}
-	ahead, _ := m.(Prefetcher)
+	in.build.reset()
+	prefetcher, _ := m.(Prefetcher)
 	begun := time.Now()
 	for i, id := range todo {
-		if time.Since(begun) > maxTurn && len(todo)-i >= in.o.Batch {
+		rest := todo[i:]
+		if time.Since(begun) > maxTurn && len(rest) >= in.o.Batch { // other accounts get their turn
 			in.retryAccounts(map[mailstore.AccountID]bool{a.id: false})
-			waiting = append(waiting, todo[i:]...)
+			waiting = append(waiting, rest...)
 			break
 		}
-		if ahead != nil && i%prefetchEvery == 0 {
-			ahead.Prefetch(ctx, todo[i:])
+		if prefetcher != nil && i%prefetchEvery == 0 {
+			prefetcher.Prefetch(ctx, rest)
 		}
 		if err := in.limitCPU(ctx); err != nil {
 			return nil, nil, err
 		}
-		b.grow()
-		off := len(b.text)
-		var text []byte
-		var body int
-		err := boundary.Run(boundary.Search, func() (err error) {
-			text, body, err = m.Text(ctx, id, b.text, MaxText)
-			return err
-		})
-		switch {
-		case err == nil:
-			b.text = text
-			b.addDocument(id, off, body)
-		case errors.Is(err, ErrTooLong), boundary.IsPanic(err):
-			// The message is not tried again, and each search reads it.
-			b.addUnknown(id)
-		case errors.Is(err, mailstore.ErrExpunged):
-			p.behind--
-		case ctx.Err() != nil:
-			return nil, nil, err
-		default:
+		if err := in.collectMessage(ctx, m, p, id); err != nil {
+			if ctx.Err() != nil {
+				return nil, nil, err
+			}
 			waiting = append(waiting, id)
-			late = err
+			readErr = err
 		}
-		if b.isFull() {
-			if err := flush(); err != nil {
+		if in.build.isFull() {
+			if err := in.writeCollected(a, m, p); err != nil {
 				return nil, nil, err
 			}
 		}
 	}
-	return waiting, late, flush()
+	if err := in.writeCollected(a, m, p); err != nil {
+		return nil, nil, err
+	}
+	return waiting, readErr, nil
+}
+
+// collectMessage adds a message's text to the builder. After an error the message must be tried again.
+func (in *Indexer) collectMessage(ctx context.Context, m MailAccount, p *progress, id mailstore.ContentID) error {
+	b := &in.build
+	b.grow()
+	off := len(b.text)
+	var text []byte
+	var body int
+	err := boundary.Run(boundary.Search, func() (err error) {
+		text, body, err = m.Text(ctx, id, b.text, MaxText)
+		return err
+	})
+	switch {
+	case errors.Is(err, ErrTooLong), boundary.IsPanic(err):
+		// The message is not tried again, and each search reads it.
+		b.addUnknown(id)
+		return nil
+	case errors.Is(err, mailstore.ErrExpunged):
+		p.behind--
+		return nil
+	case err != nil:
+		return err
+	}
+	b.text = text
+	b.addDocument(id, off, body)
+	return nil
+}
+
+// writeCollected writes the messages in the builder as a segment, and empties the builder.
+func (in *Indexer) writeCollected(a *account, m MailAccount, p *progress) error {
+	count := len(in.build.docs)
+	if count == 0 {
+		return nil
+	}
+	if err := in.checkDiskSpace(); err != nil {
+		return err
+	}
+	if err := a.commitBuilder(&in.build, m.Keys(), nil); err != nil {
+		return err
+	}
+	in.x.stats.indexed.Add(uint64(count))
+	p.behind -= count
+	in.build.reset()
+	return nil
 }

@@ -53,8 +53,8 @@ func (s *segment) verifyWords(ctx context.Context, m MailAccount) error {
 	defer r.put()
 	at := -1
 	var block, scratch []byte
-	for i := range s.foot.docs {
-		d := &s.foot.docs[i]
+	for i := range s.footer.docs {
+		d := &s.footer.docs[i]
 		if d.unknown {
 			continue
 		}
@@ -69,7 +69,7 @@ func (s *segment) verifyWords(ctx context.Context, m MailAccount) error {
 			}
 			at = int(d.block)
 		}
-		text := block[d.off : d.off+d.n]
+		text := block[d.off : d.off+d.size]
 		words.addText(uint32(headPlace(i)), text[:d.body])
 		words.addText(uint32(bodyPlace(i)), text[d.body:])
 		if m == nil {
@@ -94,7 +94,7 @@ func (s *segment) verifyWords(ctx context.Context, m MailAccount) error {
 func (s *segment) compareWords(r *blockBuffers, words *vocabulary) error {
 	order := words.sortedTerms()
 	var plain []byte
-	for k := range s.foot.words {
+	for k := range s.footer.words {
 		var taken int
 		plain, taken = appendWords(plain[:0], words, order)
 		order = order[taken:]

@@ -132,8 +132,8 @@ func (a *account) mergeSegments(
 	for _, s := range list {
 		at := -1
 		var text []byte
-		for i := range s.foot.docs {
-			d := &s.foot.docs[i]
+		for i := range s.footer.docs {
+			d := &s.footer.docs[i]
 			if drop(s, i) {
 				continue
 			}
@@ -156,7 +156,7 @@ func (a *account) mergeSegments(
 				at = int(d.block)
 			}
 			off := len(b.text)
-			b.text = append(b.text, text[d.off:d.off+d.n]...)
+			b.text = append(b.text, text[d.off:d.off+d.size]...)
 			b.addDocument(d.id, off, int(d.body))
 		}
 	}
@@ -276,7 +276,7 @@ func (a *account) reopenSegment(num uint64) error {
 	if err != nil {
 		return err
 	}
-	s := &segment{num: num, file: f, size: was.size, box: was.box, foot: was.foot, text: was.text, close: f.Close}
+	s := &segment{num: num, file: f, size: was.size, box: was.box, footer: was.footer, text: was.text, close: f.Close}
 	s.refs.Store(1)
 	return a.replaceSegments([]*segment{was}, []*segment{s}, true)
 }
