@@ -191,14 +191,14 @@ func (w *Writer) buildParts(
 		group := item.group
 		p := findLastPart(parts, group)
 		if p == nil || !p.hasRoomFor(item) {
-			n := uint32(0)
+			number := uint32(0)
 			if p != nil {
-				n = p.number + 1
+				number = p.number + 1
 			}
 			p = &part{
 				group:   group,
-				number:  n,
-				op:      deriveOpID(op, opDeliver, uint32(group), n),
+				number:  number,
+				op:      deriveOpID(op, opDeliver, uint32(group), number),
 				deliver: &commandpb.Deliver{},
 			}
 			parts = append(parts, p)
@@ -390,55 +390,76 @@ func (p *part) fail(errs []error) {
 	}
 }
 
-// storeHandoff stores a part as a handoff in one of the groups that have the message, until
-// the part's own group responds. Between attempts it retries the part itself; a nil
-// error with a result in p means that this succeeded. The operation id derives from
-// the part's, because different parts may be missing when the message is retried.
+// storeHandoff makes a part durable that its own group did not take. Until ctx ends, it tries two
+// ways in turn: a group that has the message keeps the part as a handoff, or the part's own group
+// takes it after all. On success, p.result is nil in the first case and set in the second.
 func (w *Writer) storeHandoff(ctx context.Context, p *part, s *sealed, stored []cluster.GroupID) error {
 	if err := p.prepareHandoff(s); err != nil {
 		return err
 	}
+	handoff, err := p.encodeHandoff(s)
+	if err != nil {
+		return err
+	}
+
+	lastErr := p.err
+	wait := firstHandoffWait
+	for {
+		for _, keeper := range stored {
+			lastErr = w.proposeHandoff(ctx, keeper, p, s, handoff)
+			if lastErr == nil {
+				p.result = nil
+				w.stats.handoffs.Add(1)
+				w.Wake()
+				return nil
+			}
+		}
+
+		res, err := w.retryPart(ctx, p, s)
+		isRefused := p.forward != nil && isForwardRefused(err)
+		if err == nil || isRefused { // the part's own group has decided
+			p.result = res
+			return err
+		}
+
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("stored for some recipients, not for these: %w", mapDeadlineError(lastErr))
+		case <-time.After(wait):
+			wait = min(2*wait, maxHandoffWait)
+		}
+	}
+}
+
+// encodeHandoff returns the command that makes another group keep the part.
+func (p *part) encodeHandoff(s *sealed) ([]byte, error) {
 	open := &commandpb.OpenHandoff{
 		Id:       p.op[:],
 		Body:     s.ref.ID[:],
 		BodySize: s.ref.Size,
 		Items:    []*commandpb.OpenHandoff_Item{{Group: uint32(p.group), Op: p.op[:], Command: p.command}},
 	}
-	cmd, err := encodeCommand(&commandpb.Command{Op: &commandpb.Command_OpenHandoff{OpenHandoff: open}})
-	if err != nil {
-		return err
+	return encodeCommand(&commandpb.Command{Op: &commandpb.Command_OpenHandoff{OpenHandoff: open}})
+}
+
+// proposeHandoff makes one attempt to store a part's handoff in the group keeper. The operation id
+// derives from the part's, because different parts may be missing when the message is retried.
+func (w *Writer) proposeHandoff(ctx context.Context, keeper cluster.GroupID, p *part, s *sealed, handoff []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
+	defer cancel()
+	op := deriveOpID(p.op, opHandoff, uint32(keeper), p.number)
+	_, err := w.proposeBytes(ctx, keeper, op, handoff, []cluster.BodyRef{s.ref})
+	if errors.Is(err, mailstore.ErrExists) { // it is kept there already
+		return nil
 	}
-	last := p.err
-	wait := firstHandoffWait
-	for {
-		for _, g := range stored {
-			try, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
-			op := deriveOpID(p.op, opHandoff, uint32(g), p.number)
-			_, err := w.proposeBytes(try, g, op, cmd, []cluster.BodyRef{s.ref})
-			cancel()
-			if err == nil || errors.Is(err, mailstore.ErrExists) { // it is kept there already
-				p.result = nil
-				w.stats.handoffs.Add(1)
-				w.Wake()
-				return nil
-			}
-			last = err
-		}
-		try, cancel := context.WithTimeout(ctx, w.timeoutForSize(int64(len(s.data))))
-		res, err := w.proposeWithBodies(try, p.group, p.op, p.command, []*sealed{s})
-		cancel()
-		refused := p.forward != nil && isForwardRefused(err)
-		if err == nil || refused {
-			p.result = res
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("stored for some recipients, not for these: %w", mapDeadlineError(last))
-		case <-time.After(wait):
-			wait = min(2*wait, maxHandoffWait)
-		}
-	}
+	return err
+}
+
+// retryPart makes one more attempt to store a part in its own group.
+func (w *Writer) retryPart(ctx context.Context, p *part, s *sealed) (*commandpb.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, w.timeoutForSize(int64(len(s.data))))
+	defer cancel()
+	return w.proposeWithBodies(ctx, p.group, p.op, p.command, []*sealed{s})
 }
 
 // proposeWithBodies stores bodies in a group and proposes the command that

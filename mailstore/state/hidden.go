@@ -231,6 +231,7 @@ func (h *hidden) hasVisibleCopy(id mailstore.ContentID) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+	// Each hidden copy holds one reference, and so does the message that is being expunged.
 	return refs > uint64(len(copies.ids))+1, nil
 }
 
@@ -374,18 +375,21 @@ func (h *hidden) scanMessages(d *hotDeletion, fn func(id hiddenID, size uint32) 
 		if err := r.decode(v); err != nil {
 			return false, err
 		}
-		return fn(hiddenID{d.ModSeq, mailstore.UID(u32at(k[len(k)-4:]))}, r.Size)
+		uid := mailstore.UID(u32at(k[len(k)-4:])) // the key ends with it
+		return fn(hiddenID{d.ModSeq, uid}, r.Size)
 	})
 }
 
-// dropExpired removes up to limit records of expired deletions. If it removes fewer, none
-// is left, and the account is due again when its oldest deletion expires.
-func (h *hidden) dropExpired(limit int) (n int, err error) {
+// dropExpired removes up to limit records of expired deletions, oldest first. A record is a hidden
+// message or a deletion itself. If it removes fewer, none is left, and the account is due again when
+// its oldest deletion expires.
+func (h *hidden) dropExpired(limit int) (dropped int, err error) {
 	if h.due == 0 {
 		return 0, nil
 	}
-	err = h.t.Scan(h.m.AccountKey(nil, tabDeletion, h.a.ID), func(k, _ []byte) (bool, error) {
-		d, err := h.readDeletion(mailstore.ModSeq(binary.BigEndian.Uint64(k[len(k)-8:])))
+	err = h.t.Scan(h.m.AccountKey(nil, tabDeletion, h.a.ID), func(key, _ []byte) (more bool, err error) {
+		seq := mailstore.ModSeq(binary.BigEndian.Uint64(key[len(key)-8:])) // the key ends with it
+		d, err := h.readDeletion(seq)
 		if err != nil {
 			return false, err
 		}
@@ -393,21 +397,36 @@ func (h *hidden) dropExpired(limit int) (n int, err error) {
 			h.due = h.findExpiry(&d.DeletionRow)
 			return false, nil
 		}
-		err = h.scanMessages(d, func(id hiddenID, _ uint32) (bool, error) {
-			if n == limit {
-				return false, nil
-			}
-			n++
-			return true, h.dropMessage(id)
-		})
-		if err != nil || n == limit {
+		messages, err := h.dropMessages(d, limit-dropped)
+		dropped += messages
+		if err != nil {
 			return false, err
 		}
-		// Messages that are still in the deleted mailbox are purged with it.
-		h.subtractMessages(d, d.Messages, d.Bytes)
-		h.forgetMailbox(d)
-		n++
+		if dropped == limit {
+			return false, nil
+		}
+		h.endDeletion(d)
+		dropped++
 		return true, nil
 	})
-	return n, err
+	return dropped, err
+}
+
+// dropMessages removes up to limit hidden messages of a deletion for good.
+func (h *hidden) dropMessages(d *hotDeletion, limit int) (dropped int, err error) {
+	err = h.scanMessages(d, func(id hiddenID, _ uint32) (more bool, err error) {
+		if dropped == limit {
+			return false, nil
+		}
+		dropped++
+		return true, h.dropMessage(id)
+	})
+	return dropped, err
+}
+
+// endDeletion empties a deletion whose hidden messages are gone, so that writeDeletions removes it.
+// Messages that are still in the deleted mailbox are purged with that mailbox.
+func (h *hidden) endDeletion(d *hotDeletion) {
+	h.subtractMessages(d, d.Messages, d.Bytes)
+	h.forgetMailbox(d)
 }

@@ -93,11 +93,10 @@ func (m *Mail) findHold(
 		return &pb.Result{Hold: uint32(s.Frozen)}, nil
 	case canFreeze && s.looksStolen(c):
 		s.Exceeded |= limit
-		return &pb.Result{
-			Hold:  uint32(mailstore.HoldStolen),
-			Limit: uint32(limit),
-			Alert: true,
-		}, m.freezeSender(t, s, mailstore.HoldStolen)
+		if err := m.freezeSender(t, s, mailstore.HoldStolen); err != nil {
+			return nil, err
+		}
+		return &pb.Result{Hold: uint32(mailstore.HoldStolen), Limit: uint32(limit), Alert: true}, nil
 	case c.Spam:
 		return &pb.Result{Hold: uint32(mailstore.HoldSpam), Alert: true}, nil
 	case limit != 0:
@@ -122,8 +121,8 @@ func (s *sender) looksStolen(c *pb.Enqueue) bool {
 }
 
 // setHold applies the result for a message to one of its entries. A daily limit holds forwarded mail
-// only for the targets that are above it. An entry has one hold, so if it also has other targets, it
-// leaves without the former.
+// only for the targets that are above it. An entry has only one hold. So if it also has other targets, it
+// is sent to them, and those above the limit fail.
 func (e *EntryRow) setHold(res *pb.Result, above []int) {
 	hold := mailstore.Hold(res.Hold)
 	if !e.Forward || hold != mailstore.HoldLimit {
@@ -175,16 +174,11 @@ func (m *Mail) countRecipient(s *sender, c *pb.Enqueue, k *knownRow) mailstore.D
 	return exceeded
 }
 
-// countTarget counts a target of forwarded mail, and returns the limits that hold its copy. A new
-// target counts like a recipient of the account's own mail. Of the others, the day's first ones
-// are free, because strangers choose the volume. Each copy for the rest counts, so that nothing is
-// gained by making many targets known.
+// countTarget counts a target of forwarded mail, and returns the limits that hold its copy. The copy
+// is direct if the target is new or the account has submitted the message. It then counts like a
+// recipient of the account's own mail.
 func (s *sender) countTarget(c *pb.Enqueue, k *knownRow) mailstore.DailyLimit {
-	if k.targetDay != s.Day {
-		k.targetDay = s.Day
-		k.free = false
-		k.late = false
-	}
+	k.beginTargetDay(s.Day)
 	if c.Limits.GetNewRecipients() > 0 { // otherwise refusals do not freeze the account
 		s.countAddress(k, false)
 	}
@@ -196,18 +190,40 @@ func (s *sender) countTarget(c *pb.Enqueue, k *knownRow) mailstore.DailyLimit {
 	if isDirect {
 		s.Recipients = saturatingAdd(s.Recipients, 1)
 	}
-	exceeded := s.findExceeded(c.Limits, 0, 0)
-	if exceeded != 0 && (isDirect || k.late) {
-		k.late = k.late || isNew
-		return exceeded
+
+	// Above a limit, direct copies are held. A new target is then marked as late, so that its further
+	// copies of the day are held too, although it is no longer new.
+	if exceeded := s.findExceeded(c.Limits, 0, 0); exceeded != 0 {
+		if isNew {
+			k.late = true
+		}
+		if isDirect || k.late {
+			return exceeded
+		}
 	}
-	if c.Cause != pb.Enqueue_INCOMING {
-		return 0
+	if c.Cause == pb.Enqueue_INCOMING {
+		return s.countIncomingCopy(c, k, isNew)
 	}
+	return 0
+}
+
+// beginTargetDay clears the marks that a target got on another day.
+func (k *knownRow) beginTargetDay(day uint32) {
+	if k.targetDay != day {
+		k.targetDay = day
+		k.free = false
+		k.late = false
+	}
+}
+
+// countIncomingCopy counts a forwarded copy of incoming mail, and returns the limit that holds it.
+// The day's first targets are free, because strangers choose the volume. Each copy for the others
+// counts, so that nothing is gained by making many targets known.
+func (s *sender) countIncomingCopy(c *pb.Enqueue, k *knownRow, isNew bool) mailstore.DailyLimit {
 	if !k.free {
 		k.free = s.takeFreePlace(c)
 	}
-	if k.free || isNew {
+	if k.free || isNew { // the copy for a new target is counted already
 		return 0
 	}
 	s.Indirect = saturatingAdd(s.Indirect, 1)
@@ -249,7 +265,7 @@ func (m *Mail) countReply(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryR
 		}
 	}
 	exceeded := s.findExceeded(c.Limits, indirect, fresh)
-	if fresh == s.NewReplies {
+	if fresh == s.NewReplies { // no recipient is new, so that limit does not apply
 		exceeded &^= mailstore.LimitNewRecipients
 	}
 	if exceeded != 0 {

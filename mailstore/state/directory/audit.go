@@ -121,9 +121,10 @@ func (h *AuditHead) Keep() uint64 {
 // mustDropOldest reports whether the oldest record must be dropped at machine time now, and
 // whether that is early. The newest record is never dropped.
 func (h *AuditHead) mustDropOldest(r *AuditRow, now uint64) (drop, early bool) {
-	old := r.Time+h.Keep() < now
+	isOld := r.Time+h.Keep() < now
 	tooMany := h.Records > MaxAuditRecords
-	return r.Seq != h.Seq && (old || tooMany), !old
+	drop = r.Seq != h.Seq && (isOld || tooMany)
+	return drop, !isOld
 }
 
 // executeAudited executes the wrapped command and adds the record if the command changed
@@ -277,6 +278,7 @@ func (r *Reader) NeedsPurge() (old bool, err error) {
 
 // AuditHeadIn returns where the audit log ended in a view of the directory.
 func AuditHeadIn(v machine.RowView) (h AuditHead, err error) {
+	// The walk begins just before the head's key, which is the table's byte alone.
 	err = v.Rows([]byte{tabAuditHead - 1, 0xff}, func(key, row []byte) (bool, error) {
 		if len(key) == 1 && key[0] == tabAuditHead {
 			return false, h.decode(row)
@@ -318,62 +320,86 @@ func (f AuditFault) String() string { return fmt.Sprintf("record %d %s", f.Seq, 
 // to the end, and calls fn for each record that can be read. It returns at most
 // machine.MaxProblems faults.
 func (r *Reader) VerifyAudit(fn func(*AuditRow) error) (faults []AuditFault, err error) {
-	h, err := r.AuditHead()
+	head, err := r.AuditHead()
 	if err != nil {
 		return nil, err
 	}
-	fault := func(seq uint64, format string, args ...any) {
-		if len(faults) < machine.MaxProblems {
-			faults = append(faults, AuditFault{seq, fmt.Sprintf(format, args...)})
-		}
-	}
-	last := h.Base
-	hash := h.BaseHash
-	known := true
-	n := uint64(0)
+	chain := auditChain{head: head, lastSeq: head.Base, lastHash: head.BaseHash, isHashKnown: true}
 	err = r.Audit(0, func(row *AuditRow, bad error) error {
-		n++
+		chain.records++
 		if bad != nil {
-			fault(row.Seq, "can not be read")
-			last = row.Seq
-			known = false
+			chain.skipUnreadable(row.Seq)
 			return nil
 		}
-		mark := len(row.Sealed) == 0
-		switch {
-		case row.Seq <= h.Base:
-			fault(row.Seq, "is there although it was dropped")
+		if row.Seq <= head.Base {
+			chain.addFault(row.Seq, "is there although it was dropped")
 			return nil
-		case row.Seq == last+2 && !mark:
-			fault(last+1, "is missing")
-			known = false
-		case row.Seq != last+1 && !mark:
-			fault(last+1, "is missing, and all to %d", row.Seq-1)
-			known = false
 		}
-		if known && row.Follow(hash) != row.Hash {
-			fault(row.Seq, "does not follow from record %d: one of the two was changed", last)
-		}
-		last = row.Seq
-		hash = row.Hash
-		known = true
+		chain.followRecord(row)
 		return fn(row)
 	})
 	if err != nil {
-		return faults, err
+		return chain.faults, err
 	}
+	chain.checkEnd()
+	return chain.faults, nil
+}
+
+// auditChain is the state of a walk along the audit log, in which each record's hash must follow
+// from that of the record before it.
+type auditChain struct {
+	head        AuditHead
+	lastSeq     uint64
+	lastHash    AuditHash
+	isHashKnown bool   // false if the record lastSeq could not be read
+	records     uint64 // seen so far
+	faults      []AuditFault
+}
+
+func (c *auditChain) addFault(seq uint64, format string, args ...any) {
+	if len(c.faults) < machine.MaxProblems {
+		c.faults = append(c.faults, AuditFault{seq, fmt.Sprintf(format, args...)})
+	}
+}
+
+// skipUnreadable moves past a damaged record. The hash of the next one then cannot be checked.
+func (c *auditChain) skipUnreadable(seq uint64) {
+	c.addFault(seq, "can not be read")
+	c.lastSeq = seq
+	c.isHashKnown = false
+}
+
+// followRecord checks that a record follows the last one, and moves on to it.
+func (c *auditChain) followRecord(row *AuditRow) {
+	expected := c.lastSeq + 1
+	isMark := len(row.Sealed) == 0 // only a mark may skip numbers
+	hasGap := row.Seq != expected && !isMark
 	switch {
-	case last < h.Seq:
-		fault(last+1, "is missing, and all to %d, the newest", h.Seq)
-	case last > h.Seq:
-		fault(last, "is beyond the end of the log, which is %d", h.Seq)
-	case known && hash != h.Hash:
-		fault(last, "is not the one that the log ended with")
+	case hasGap && row.Seq == expected+1:
+		c.addFault(expected, "is missing")
+	case hasGap:
+		c.addFault(expected, "is missing, and all to %d", row.Seq-1)
+	case c.isHashKnown && row.Follow(c.lastHash) != row.Hash:
+		c.addFault(row.Seq, "does not follow from record %d: one of the two was changed", c.lastSeq)
 	}
-	if len(faults) == 0 && n != h.Records {
-		fault(last, "is the newest of %d, not of %d", n, h.Records)
+	c.lastSeq = row.Seq
+	c.lastHash = row.Hash
+	c.isHashKnown = true
+}
+
+// checkEnd checks that the walk has ended where the head says.
+func (c *auditChain) checkEnd() {
+	switch {
+	case c.lastSeq < c.head.Seq:
+		c.addFault(c.lastSeq+1, "is missing, and all to %d, the newest", c.head.Seq)
+	case c.lastSeq > c.head.Seq:
+		c.addFault(c.lastSeq, "is beyond the end of the log, which is %d", c.head.Seq)
+	case c.isHashKnown && c.lastHash != c.head.Hash:
+		c.addFault(c.lastSeq, "is not the one that the log ended with")
 	}
-	return faults, nil
+	if len(c.faults) == 0 && c.records != c.head.Records {
+		c.addFault(c.lastSeq, "is the newest of %d, not of %d", c.records, c.head.Records)
+	}
 }
 
 // checkAudit checks rule 7.
