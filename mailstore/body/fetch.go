@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -57,20 +58,20 @@ func (g *group) fetchInto(
 ) (left []cluster.BodyRef, err error) {
 	for len(want) > 0 {
 		n, total := bundleSize(want)
-		cur, rest := want[:n], want[n:]
+		bundle, rest := want[:n], want[n:]
 		weight := min(total, g.s.opts.MaxPullBytes)
 		if err := sem.Acquire(ctx, weight); err != nil {
 			return append(left, want...), err
 		}
 		began := time.Now()
-		again, missed, err := g.fetchBundle(ctx, peer, index, cur)
+		again, missed, err := g.fetchBundle(ctx, peer, index, bundle)
 		sem.Release(weight)
 		if sem == g.s.net.backPulls {
 			pauseBackfill(ctx, time.Since(began))
 		}
 		left = append(left, missed...)
 		if err != nil {
-			return append(append(left, again...), rest...), err
+			return slices.Concat(left, again, rest), err
 		}
 		want = append(again, rest...)
 	}
@@ -91,7 +92,41 @@ func pauseBackfill(ctx context.Context, worked time.Duration) {
 	}
 }
 
-// fetchBundle fetches one bundle. The bodies in again can be requested from the same
+// answer is what a peer's response means for one body of a bundle.
+type answer int
+
+const (
+	answerGone      answer = iota // the peer proves that the body is dead
+	answerAskAgain                // it will come if it is requested with its real size
+	answerMissing                 // this peer cannot supply it
+	answerWhole                   // the response holds all of it
+	answerFirstPart               // the response holds its first range
+)
+
+// classifyAnswer interprets a peer's state of a body that was requested for the entry at index.
+// isFirst says whether the body was the first of its bundle.
+func classifyAnswer(f *fetchState, ref cluster.BodyRef, index uint64, isFirst bool) answer {
+	sizeAgrees := ref.Size == 0 || ref.Size == f.size
+	switch {
+	case f.state == stGone && f.at >= index:
+		return answerGone
+	case f.state == stLater && !isFirst && sizeAgrees:
+		// The response was full. The first body always fits, so asking again cannot loop.
+		return answerAskAgain
+	case f.state != stDurable:
+		return answerMissing
+	case len(f.data) == int(f.size):
+		return answerWhole
+	case len(f.data) == 0 || !sizeAgrees:
+		return answerMissing
+	case ref.Size == 0:
+		// The body exceeds one range. With its real size it gets a bundle of its own.
+		return answerAskAgain
+	}
+	return answerFirstPart
+}
+
+// fetchBundle fetches and stores one bundle. The bodies in again can be requested from the same
 // peer immediately; those in missed cannot.
 func (g *group) fetchBundle(
 	ctx context.Context, peer cluster.NodeID, index uint64, refs []cluster.BodyRef,
@@ -104,49 +139,60 @@ func (g *group) fetchBundle(
 	if err != nil {
 		return nil, refs, err
 	}
-	var got []pushItem
-	var gotRefs []cluster.BodyRef
+
+	var got fetchedBodies
 	for i := range states {
-		f, ref := &states[i], refs[i]
-		switch {
-		case f.state == stGone && f.at >= index:
+		f := &states[i]
+		ref := refs[i]
+		switch classifyAnswer(f, ref, index, i == 0) {
+		case answerGone:
 			g.proveGone(ref.ID, f.at)
 			g.back.dequeueGone(ref.ID, f.at)
-		case f.state == stLater && i > 0 && (ref.Size == 0 || ref.Size == f.size):
-			ref.Size = f.size // no loop: the next bundle fits
-			again = append(again, ref)
-		case f.state != stDurable:
-			missed = append(missed, ref)
-		case len(f.data) == int(f.size):
-			got = append(got, pushItem{ref.ID, f.data})
-			gotRefs = append(gotRefs, ref)
-		case len(f.data) == 0 || (ref.Size != 0 && ref.Size != f.size):
-			missed = append(missed, ref)
-		case ref.Size == 0:
-			// The body exceeds one range. Request it again alone, with its real size.
+		case answerAskAgain:
 			ref.Size = f.size
 			again = append(again, ref)
-		default:
-			data, ferr := g.fetchRest(ctx, peer, index, ref, f.data)
-			if ferr != nil {
-				return again, append(missed, ref), ferr
+		case answerMissing:
+			missed = append(missed, ref)
+		case answerWhole:
+			got.add(ref, f.data)
+		case answerFirstPart: // such a body is alone in its bundle
+			data, err := g.fetchRest(ctx, peer, index, ref, f.data)
+			if err != nil {
+				return again, append(missed, ref), err
 			}
-			got = append(got, pushItem{ref.ID, data})
-			gotRefs = append(gotRefs, ref)
+			got.add(ref, data)
 		}
 	}
-	for i, perr := range g.putMany(ctx, got) {
-		if perr != nil {
-			missed = append(missed, gotRefs[i])
-			if !errors.Is(perr, errFormat) { // errFormat means that only this body is damaged on the peer
-				err = perr
+	unstored, err := g.storeFetched(ctx, got)
+	return again, append(missed, unstored...), err
+}
+
+// fetchedBodies holds whole bodies that are not stored yet. refs[i] belongs to items[i].
+type fetchedBodies struct {
+	refs  []cluster.BodyRef
+	items []pushItem
+}
+
+func (b *fetchedBodies) add(ref cluster.BodyRef, data []byte) {
+	b.refs = append(b.refs, ref)
+	b.items = append(b.items, pushItem{ref.ID, data})
+}
+
+// storeFetched stores bodies, and returns those that it could not store. The error is the last
+// failure on this node. A body that is damaged on the peer is no such failure.
+func (g *group) storeFetched(ctx context.Context, got fetchedBodies) (unstored []cluster.BodyRef, lastErr error) {
+	for i, err := range g.putMany(ctx, got.items) {
+		if err != nil {
+			unstored = append(unstored, got.refs[i])
+			if !errors.Is(err, errFormat) {
+				lastErr = err
 			}
 			continue
 		}
 		g.s.stats.pulled.Add(1)
-		g.s.stats.pulledBytes.Add(uint64(len(got[i].data)))
+		g.s.stats.pulledBytes.Add(uint64(len(got.items[i].data)))
 	}
-	return again, missed, err
+	return unstored, lastErr
 }
 
 // fetchRest fetches the ranges after the first of a large body.
@@ -161,7 +207,9 @@ func (g *group) fetchRest(
 			return nil, err
 		}
 		f := &states[0]
-		if f.state != stDurable || f.size != ref.Size || len(f.data) == 0 || len(data)+len(f.data) > int(ref.Size) {
+		isSameBody := f.state == stDurable && f.size == ref.Size
+		rangeFits := len(f.data) > 0 && len(data)+len(f.data) <= int(ref.Size)
+		if !isSameBody || !rangeFits {
 			return nil, fmt.Errorf("a member stopped in the middle of a body: %w", cluster.ErrNotHere)
 		}
 		data = append(data, f.data...)

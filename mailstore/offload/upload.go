@@ -41,6 +41,7 @@ type mover struct {
 	recalled cluster.BodyID // where the detach continues
 }
 
+// pass is the state of the two walks over the content rows.
 type pass struct {
 	before   time.Time // older contents are offloaded
 	minSize  uint32
@@ -160,9 +161,17 @@ func listQueuedBodies(r *state.Reader) (map[cluster.BodyID]bool, error) {
 	return queued, nil
 }
 
+// needsNewPass reports whether the limits have changed or the next pass is due.
+func (v *mover) needsNewPass(s *Settings) bool {
+	if v.limits != s.listLimits() {
+		return true
+	}
+	return v.pass == nil && !v.cfg.Now().Before(v.nextPass)
+}
+
 // continuePass counts or uploads the next bodies. It begins a pass when one is due.
 func (v *mover) continuePass(ctx context.Context, s *Settings, f *Folder, row state.OffloadRow) (more bool, err error) {
-	if v.limits != s.listLimits() || (v.pass == nil && !v.cfg.Now().Before(v.nextPass)) {
+	if v.needsNewPass(s) {
 		return true, v.beginPass(ctx, s)
 	}
 	p := v.pass
@@ -186,7 +195,9 @@ func (v *mover) continuePass(ctx context.Context, s *Settings, f *Folder, row st
 		if err = v.reportBacklog(ctx, s); err != nil {
 			return false, err
 		}
-		p.counting, p.after = false, state.ContentKey{}
+		// The second walk, which uploads, begins at the first row. It is needless without a backlog.
+		p.counting = false
+		p.after = state.ContentKey{}
 		ended = v.backlog.Bodies == 0
 		if ended {
 			err = v.recordOutcome(ctx, s, taskUpload, nil)
@@ -298,15 +309,8 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 	now := v.cfg.Now()
 	batch := v.takeDueUploads(now)
 	dead := make([]bool, len(batch))
-	errs := runBatch(len(batch), func(i int) error {
-		// The sweep may have deleted the object of a body that has died.
-		if _, found, err := v.mail.Body(batch[i].object.Body); err != nil {
-			return err
-		} else if !found {
-			dead[i] = true
-			return nil
-		}
-		_, err := f.Download(ctx, v.group, batch[i].object, batch[i].size)
+	errs := runBatch(len(batch), func(i int) (err error) {
+		dead[i], err = v.readBackUpload(ctx, f, batch[i])
 		return err
 	})
 
@@ -314,24 +318,19 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 	var abandoned []Object
 	for i, u := range batch {
 		u.tries++
-		if errs[i] != nil && !errors.Is(errs[i], errWrongObject) && u.tries < readBacks {
+		if u.deservesRetry(errs[i]) {
 			u.due = v.cfg.Now().Add(v.SettleTime())
 			v.waiting = append(v.waiting, u)
 			continue
 		}
 		delete(v.uploaded, u.object.Body)
-		if errs[i] != nil || dead[i] || u.recalls != row.Recalls {
+		recalledSince := u.recalls != row.Recalls
+		if errs[i] != nil || dead[i] || recalledSince {
 			abandoned = append(abandoned, u.object)
 			continue
 		}
-		c.Items = append(c.Items, &commandpb.Offload_Item{
-			Account: uint64(u.content.Account),
-			Content: u.content.ID[:],
-			Body:    u.object.Body[:],
-			Suffix:  u.object.Suffix,
-		})
-		v.backlog.Bodies -= min(1, v.backlog.Bodies)
-		v.backlog.Bytes -= min(uint64(u.size), v.backlog.Bytes)
+		c.Items = append(c.Items, u.buildItem())
+		v.reduceBacklog(u.size)
 	}
 
 	// No Offload ever named these, so deleting them is safe. It keeps a full store from
@@ -352,6 +351,42 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 		}
 	}
 	return deleteErr
+}
+
+// readBackUpload checks that the object of an upload holds its body. It reads nothing if the body
+// has died, because the sweep may then have deleted the object.
+func (v *mover) readBackUpload(ctx context.Context, f *Folder, u upload) (dead bool, err error) {
+	_, found, err := v.mail.Body(u.object.Body)
+	if err != nil {
+		return false, err
+	}
+	if !found {
+		return true, nil
+	}
+	_, err = f.Download(ctx, v.group, u.object, u.size)
+	return false, err
+}
+
+// deservesRetry reports whether a read-back has failed in a way that another try may mend.
+func (u upload) deservesRetry(err error) bool {
+	return err != nil && !errors.Is(err, errWrongObject) && u.tries < readBacks
+}
+
+// buildItem returns the part of an Offload command that names the upload's object.
+func (u upload) buildItem() *commandpb.Offload_Item {
+	return &commandpb.Offload_Item{
+		Account: uint64(u.content.Account),
+		Content: u.content.ID[:],
+		Body:    u.object.Body[:],
+		Suffix:  u.object.Suffix,
+	}
+}
+
+// reduceBacklog takes one body off the backlog. The backlog was counted earlier and may lack the
+// body, so it stops at zero.
+func (v *mover) reduceBacklog(size uint32) {
+	v.backlog.Bodies -= min(1, v.backlog.Bodies)
+	v.backlog.Bytes -= min(uint64(size), v.backlog.Bytes)
 }
 
 // takeDueUploads removes a batch of the uploads that are due from those that wait.

@@ -31,17 +31,17 @@ func (k Keep) Choose(all []*Snapshot, now time.Time) (stay, leave []*Snapshot) {
 	for i, s := range slices.Backward(all) {
 		t := s.Time()
 		year, week := t.ISOWeek()
-		d := t.Format(time.DateOnly)
-		w := fmt.Sprintf("%d-%d", year, week)
+		dayKey := t.Format(time.DateOnly)
+		weekKey := fmt.Sprintf("%d-%d", year, week)
 		if i == len(all)-1 || now.Sub(t) <= k.Within {
 			keep[s.ID] = true
 		}
-		if !days[d] && len(days) < k.Daily {
-			days[d] = true
+		if !days[dayKey] && len(days) < k.Daily {
+			days[dayKey] = true
 			keep[s.ID] = true
 		}
-		if !weeks[w] && len(weeks) < k.Weekly {
-			weeks[w] = true
+		if !weeks[weekKey] && len(weeks) < k.Weekly {
+			weeks[weekKey] = true
 			keep[s.ID] = true
 		}
 	}
@@ -186,14 +186,14 @@ func (w *Writer) repackLive(ctx context.Context, live map[object]bool, p *Pruned
 	replaced := map[ID]bool{}
 	var copiedBytes int64
 	for i, id := range leaving {
-		es, err := w.readTail(ctx, id)
+		entries, err := w.readTail(ctx, id)
 		if err != nil {
 			return err
 		}
 		if isWrittenAgain(id) {
 			continue
 		}
-		objects, size, err := w.copyLiveObjects(ctx, id, es, live)
+		objects, size, err := w.copyLiveObjects(ctx, id, entries, live)
 		if err != nil {
 			return err
 		}
@@ -240,7 +240,7 @@ func (w *Writer) repackLive(ctx context.Context, live map[object]bool, p *Pruned
 func (w *Writer) findLeavingPacks(ctx context.Context, live map[object]bool, p *Pruned) ([]ID, error) {
 	var leaving []ID
 	for id := range w.sizes {
-		es, err := w.readTail(ctx, id)
+		entries, err := w.readTail(ctx, id)
 		if errors.Is(err, ErrDamaged) {
 			continue // Verify reports it; its intact objects may be needed
 		}
@@ -248,13 +248,13 @@ func (w *Writer) findLeavingPacks(ctx context.Context, live map[object]bool, p *
 			return nil, err
 		}
 		dead := 0
-		for _, e := range es {
+		for _, e := range entries {
 			k := object{e.kind, e.id}
 			if !live[k] || w.isIndexedElsewhere(k, id) {
 				dead++
 			}
 		}
-		if dead > 0 || len(es) == 0 {
+		if dead > 0 || len(entries) == 0 {
 			leaving = append(leaving, id)
 			p.Objects += dead
 		}
@@ -266,9 +266,9 @@ func (w *Writer) findLeavingPacks(ctx context.Context, live map[object]bool, p *
 // copyLiveObjects puts the live objects among the entries of a pack into the pack being filled.
 // It returns their number and their bytes.
 func (w *Writer) copyLiveObjects(
-	ctx context.Context, pack ID, es []entry, live map[object]bool,
+	ctx context.Context, pack ID, entries []entry, live map[object]bool,
 ) (objects int, size int64, err error) {
-	for _, e := range es {
+	for _, e := range entries {
 		k := object{e.kind, e.id}
 		if !live[k] || w.isIndexedElsewhere(k, pack) {
 			continue
@@ -333,60 +333,84 @@ func (w *Writer) chooseCopies(ctx context.Context, live map[object]bool) error {
 	if err != nil {
 		return err
 	}
-
-	open := map[object]bool{} // objects with several copies, none chosen yet
-	holds := map[ID]bool{}    // packs with such a copy
-	for _, n := range order {
-		es, err := w.readTail(ctx, w.packs[n])
-		if err != nil && !errors.Is(err, ErrDamaged) {
-			return err
-		}
-		for _, e := range es {
-			k := object{e.kind, e.id}
-			if !live[k] || !w.isIndexedElsewhere(k, w.packs[n]) {
-				continue
-			}
-			other := w.objects[k].pack
-			if other == pendingPack {
-				continue
-			}
-			open[k] = true
-			holds[w.packs[n]] = true
-			holds[w.packs[other]] = true
-		}
+	undecided, holders, err := w.findDuplicates(ctx, order, live)
+	if err != nil {
+		return err
 	}
 
-	var unread error
-	for _, n := range order {
-		if !holds[w.packs[n]] {
+	var unreadErr error
+	for _, number := range order {
+		if !holders[w.packs[number]] {
 			continue
 		}
-		es, err := w.readTail(ctx, w.packs[n])
-		if err != nil && !errors.Is(err, ErrDamaged) {
-			return err
-		}
-		es = slices.DeleteFunc(es, func(e entry) bool { return !open[object{e.kind, e.id}] })
-		if len(es) == 0 {
-			continue
-		}
-		pack, err := w.st.Read(ctx, packFolder+"/"+w.packs[n].String(), 0, w.sizes[w.packs[n]])
+		err := w.chooseIntactCopies(ctx, number, undecided)
 		if errors.Is(err, ErrDamaged) {
-			unread = err
+			unreadErr = err
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		for _, e := range es {
+	}
+	if len(undecided) > 0 {
+		return unreadErr // the only good copy may be in the pack that was not read
+	}
+	return nil
+}
+
+// findDuplicates returns the live objects that are in more than one of the numbered packs, and the
+// packs that hold them.
+func (w *Writer) findDuplicates(
+	ctx context.Context, numbers []int, live map[object]bool,
+) (duplicates map[object]bool, holders map[ID]bool, err error) {
+	duplicates = map[object]bool{}
+	holders = map[ID]bool{}
+	for _, number := range numbers {
+		pack := w.packs[number]
+		entries, err := w.readTail(ctx, pack)
+		if err != nil && !errors.Is(err, ErrDamaged) {
+			return nil, nil, err
+		}
+		for _, e := range entries {
 			k := object{e.kind, e.id}
-			if sha256.Sum256(pack[e.off:][:e.size]) == e.sum {
-				w.objects[k] = loc{uint32(n), e.off, e.size, e.sum}
-				delete(open, k)
+			if !live[k] || !w.isIndexedElsewhere(k, pack) {
+				continue
 			}
+			indexed := w.objects[k].pack
+			if indexed == pendingPack {
+				continue
+			}
+			duplicates[k] = true
+			holders[pack] = true
+			holders[w.packs[indexed]] = true
 		}
 	}
-	if len(open) > 0 {
-		return unread // the only good copy may be in the pack that was not read
+	return duplicates, holders, nil
+}
+
+// chooseIntactCopies points the index at the intact copies that one pack has of undecided objects,
+// and removes those from undecided. It returns ErrDamaged if the pack has copies but cannot be read.
+func (w *Writer) chooseIntactCopies(ctx context.Context, number int, undecided map[object]bool) error {
+	pack := w.packs[number]
+	entries, err := w.readTail(ctx, pack)
+	if err != nil && !errors.Is(err, ErrDamaged) {
+		return err
+	}
+	entries = slices.DeleteFunc(entries, func(e entry) bool { return !undecided[object{e.kind, e.id}] })
+	if len(entries) == 0 {
+		return nil
+	}
+	data, err := w.st.Read(ctx, packFolder+"/"+pack.String(), 0, w.sizes[pack])
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if sha256.Sum256(data[e.off:][:e.size]) != e.sum {
+			continue
+		}
+		k := object{e.kind, e.id}
+		w.objects[k] = loc{uint32(number), e.off, e.size, e.sum}
+		delete(undecided, k)
 	}
 	return nil
 }
