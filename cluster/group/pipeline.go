@@ -2,7 +2,6 @@ package group
 
 import (
 	"errors"
-	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -83,39 +82,60 @@ func (t *transport) recordRoundTrip(
 	ps := &t.pipelines
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
+	trip := ps.recordTrip(id, took)
+	if err != nil {
+		delete(ps.trips, id) // a silent member does not count towards the majority
+	}
+	ps.forgetFormerMembers(conf)
+	ps.majorityTrip.Store(int64(ps.findMajorityTrip(conf)))
+
+	p := ps.open[id]
+	needsPipeline := err == nil && trip >= cluster.OverlapFrom
+	switch {
+	case needsPipeline && p == nil:
+		t.openPipeline(id, heartbeat, trip)
+	case needsPipeline:
+		p.trip.Store(int64(trip))
+	case p != nil:
+		p.close()
+	}
+}
+
+// recordTrip notes a round trip to a member, and returns the shortest recent one. mu is held.
+func (ps *pipelines) recordTrip(id raft.ServerID, took time.Duration) time.Duration {
 	if ps.trips[id] == nil {
 		ps.trips[id] = new(cluster.RecentMin)
 	}
 	ps.trips[id].Record(took)
-	trip, _ := ps.trips[id].Get()
-	maps.DeleteFunc(ps.trips, func(other raft.ServerID, _ *cluster.RecentMin) bool {
-		_, member := findNode(conf, nodeOf(other))
-		return !member || (other == id && err != nil)
-	})
-	ps.majorityTrip.Store(int64(ps.findMajorityTrip(conf)))
+	shortest, _ := ps.trips[id].Get()
+	return shortest
+}
 
-	switch p := ps.open[id]; {
-	case err != nil || trip < cluster.OverlapFrom:
-		if p != nil {
-			p.close()
+// forgetFormerMembers drops the round trips of nodes that have left the group. mu is held.
+func (ps *pipelines) forgetFormerMembers(conf raft.Configuration) {
+	for id := range ps.trips {
+		if _, isMember := findNode(conf, nodeOf(id)); !isMember {
+			delete(ps.trips, id)
 		}
-	case p != nil:
-		p.trip.Store(int64(trip))
-	default:
-		p = &pipeline{t: t, id: id, header: *heartbeat, closed: make(chan struct{}), progress: make(chan struct{}, 1)}
-		p.trip.Store(int64(trip))
-		p.window = cluster.Window{
-			Size:      1,
-			Round:     p.runRound,
-			Go:        p.spawn,
-			RoundTrip: func() time.Duration { return time.Duration(p.trip.Load()) },
-		}
-		ps.open[id] = p
-		t.spawn(p.keepOpen)
 	}
 }
 
-// findMajorityTrip returns 0 if too few voters answer. mu is held.
+// openPipeline starts a pipeline to a member for the term of a heartbeat. t.pipelines.mu is held.
+func (t *transport) openPipeline(id raft.ServerID, heartbeat *raft.AppendEntriesRequest, trip time.Duration) {
+	p := &pipeline{t: t, id: id, header: *heartbeat, closed: make(chan struct{}), progress: make(chan struct{}, 1)}
+	p.trip.Store(int64(trip))
+	p.window = cluster.Window{
+		Size:      1,
+		Round:     p.runRound,
+		Go:        p.spawn,
+		RoundTrip: func() time.Duration { return time.Duration(p.trip.Load()) },
+	}
+	t.pipelines.open[id] = p
+	t.spawn(p.keepOpen)
+}
+
+// findMajorityTrip returns the round trip within which a majority of the voters answers, or 0 if too
+// few answer. mu is held.
 func (ps *pipelines) findMajorityTrip(conf raft.Configuration) time.Duration {
 	trips := []time.Duration{0} // the leader
 	for id, m := range ps.trips {
@@ -243,29 +263,52 @@ func (p *pipeline) awaitAcknowledged(req *raft.AppendEntriesRequest) bool {
 		return false
 	}
 	for !p.isClosed() {
-		p.mu.Lock()
-		begun := p.last.index != 0
-		acked := p.acked
-		reported := p.reported
-		if begun && req.PrevLogEntry == reported && acked > reported {
-			req.Entries = req.Entries[:min(uint64(len(req.Entries)), acked-reported)]
-			p.reported = provenMatchIndex(req)
-		}
-		p.mu.Unlock()
-		switch {
-		case !begun:
-			return false
-		case req.PrevLogEntry != reported:
-			p.close() // raft has started over, for example because the member was added again
-		case acked > reported:
+		switch p.cutToAcknowledged(req) {
+		case requestAcknowledged:
 			return true
-		}
-		select {
-		case <-p.progress:
-		case <-p.closed:
+		case requestTooEarly:
+			return false
+		case requestOutOfStep:
+			p.close()
+			return false
+		case requestPending:
+			select {
+			case <-p.progress:
+			case <-p.closed:
+			}
 		}
 	}
 	return false
+}
+
+// requestState says how a request of raft relates to what the pipeline has sent.
+type requestState int
+
+const (
+	requestTooEarly     requestState = iota // the pipeline has not begun
+	requestOutOfStep                        // raft has started over, for example because the member was added again
+	requestPending                          // the member has acknowledged none of its entries yet
+	requestAcknowledged                     // the member has at least its first entry
+)
+
+// cutToAcknowledged returns the state of a request. If that is requestAcknowledged, it cuts the
+// request to the entries that the member has, and counts them as reported to raft.
+func (p *pipeline) cutToAcknowledged(req *raft.AppendEntriesRequest) requestState {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.last.index == 0:
+		return requestTooEarly
+	case req.PrevLogEntry != p.reported:
+		return requestOutOfStep
+	case p.acked <= p.reported:
+		return requestPending
+	}
+	if unreported := p.acked - p.reported; unreported < uint64(len(req.Entries)) {
+		req.Entries = req.Entries[:unreported]
+	}
+	p.reported = provenMatchIndex(req)
+	return requestAcknowledged
 }
 
 // runRound sends one append and takes one reply. Replies come in order.

@@ -2,6 +2,7 @@ package group
 
 import (
 	"errors"
+	"math"
 	"slices"
 	"sort"
 	"sync"
@@ -62,16 +63,8 @@ func (s *logSizes) countAppended(log raft.LogStore) error {
 	if s.end == 0 {
 		s.end = first - 1
 	}
-	if last < s.end { // a suffix was removed
-		n := sort.Search(len(s.marks), func(i int) bool { return s.marks[i].index > last+1 })
-		s.marks = s.marks[:n]
-		if n == 0 {
-			s.end, s.sum = first-1, 0
-		} else {
-			s.end = s.marks[n-1].index - 1
-			s.sum = s.marks[n-1].sum
-			s.marks = s.marks[:n-1] // made again below
-		}
+	if last < s.end {
+		s.forgetSuffix(first, last)
 	}
 	var l raft.Log
 	for i := s.end + 1; i <= last; i++ {
@@ -93,6 +86,22 @@ func (s *logSizes) countAppended(log raft.LogStore) error {
 		s.marks = slices.Delete(s.marks, 0, n-1)
 	}
 	return nil
+}
+
+// forgetSuffix goes back to the newest mark that is still valid after the log has lost the entries
+// behind last. Counting resumes there, and makes that mark again. mu is held.
+func (s *logSizes) forgetSuffix(first, last uint64) {
+	valid := sort.Search(len(s.marks), func(i int) bool { return s.marks[i].index > last+1 })
+	if valid == 0 {
+		s.marks = s.marks[:0]
+		s.end = first - 1
+		s.sum = 0
+		return
+	}
+	newest := s.marks[valid-1]
+	s.marks = s.marks[:valid-1]
+	s.end = newest.index - 1
+	s.sum = newest.sum
 }
 
 // needsMark reports whether the entry at index is a step away from the last mark. mu is held.
@@ -119,7 +128,7 @@ func (s *logSizes) suffixStart(limit int64) uint64 {
 // lowestApplied returns the lowest index that another member has applied, as far as
 // this node knows: 0 if it has not heard of one of them since it started.
 func (h *health) lowestApplied(members []raft.Server, self raft.ServerID) uint64 {
-	low := ^uint64(0)
+	low := uint64(math.MaxUint64)
 	for _, s := range members {
 		if s.ID == self {
 			continue
@@ -154,10 +163,10 @@ func (g *Group) trailingEntries() uint64 {
 	return min(n, most)
 }
 
-// minTrailingEntries returns how many entries stay if all other members have applied low. It keeps
-// at least minTrailing unless they have expired, plus the preceding entry, to which
-// the next append refers.
-func (g *Group) minTrailingEntries(low uint64) (uint64, error) {
+// minTrailingEntries returns how many entries stay if all other members have applied the log up to
+// the index applied. It finds the first entry that stays by a series of rules, of which each overrides
+// those before it.
+func (g *Group) minTrailingEntries(applied uint64) (uint64, error) {
 	kept := &g.health.kept
 	if err := kept.countAppended(g.store); err != nil {
 		return 0, err
@@ -174,22 +183,29 @@ func (g *Group) minTrailingEntries(low uint64) (uint64, error) {
 		return minTrailing, nil
 	}
 
+	// The newest keptFloor bytes stay, and all that a member lacks.
 	from := kept.suffixStart(keptFloor)
-	if low < from { // without other members, low is above every index
-		from = low + 1
+	if applied < from { // without other members, applied is above every index
+		from = applied + 1
 	}
-	from = max(from, kept.suffixStart(g.o.Tuning.TrailingBytes), first)
-	// The log may grow or lose a suffix concurrently.
-	from = max(min(from, last+1, last+1-min(last, minTrailing)), first)
+	// No more than TrailingBytes stay.
+	from = max(from, kept.suffixStart(g.o.Tuning.TrailingBytes))
+	// At least minTrailing entries stay, as far as the log has them. This also keeps from within
+	// first and last if the log has grown or lost a suffix meanwhile.
+	from = min(from, last+1-min(last, minTrailing))
+	from = max(from, first)
 
-	young, err := g.firstRetainable(from, last)
+	// Expired entries go, except the newest one, because the next append refers to it.
+	firstYoung, err := g.firstRetainable(from, last)
 	if err != nil {
 		return 0, err
 	}
-	if young > from {
-		young--
+	if firstYoung > from {
+		from = firstYoung - 1
 	}
-	return max(last+1-min(young, last), 1), nil
+	// The last entry always stays.
+	from = min(from, last)
+	return last - from + 1, nil
 }
 
 // keepFor is the maximum time that an entry stays in the log. The rest of the erasure

@@ -23,7 +23,18 @@ const (
 	boltLeaf       = 0x02
 	boltBucketLeaf = 0x01
 	boltBucket     = 16 // before a bucket's own page: root 8, sequence 8
-	boltMetaSize   = 64 // magic 4, version 4, page size 4, flags 4, root 8, sequence 8, free list 8, pages 8, transaction 8, sum 8
+	boltMetaSize   = 64
+	boltMinPage    = 1024
+)
+
+// These are the offsets of the fields of a meta page, after its header. It begins with the magic.
+const (
+	metaVersion     = 4
+	metaPageSize    = 8
+	metaRoot        = 16
+	metaPages       = 40
+	metaTransaction = 48
+	metaChecksum    = 56 // of all before it
 )
 
 // checkPageTree walks the page tree of a log file and returns ErrDamaged for an inconsistent
@@ -90,18 +101,18 @@ func (w *walk) findRoot() (root uint64, err error) {
 			return 0, fmt.Errorf("access log file: %w", err)
 		}
 		h := fnv.New64a()
-		h.Write(b[:56])
-		size := int64(native.Uint32(b[8:]))
-		isKnownFormat := native.Uint32(b) == boltMagic && native.Uint32(b[4:]) == boltVersion
-		isIntact := native.Uint64(b[56:]) == h.Sum64()
-		if !isKnownFormat || !isIntact || size < 1024 {
+		h.Write(b[:metaChecksum])
+		size := int64(native.Uint32(b[metaPageSize:]))
+		isKnownFormat := native.Uint32(b) == boltMagic && native.Uint32(b[metaVersion:]) == boltVersion
+		isIntact := native.Uint64(b[metaChecksum:]) == h.Sum64()
+		if !isKnownFormat || !isIntact || size < boltMinPage {
 			continue
 		}
 		w.size = size
-		if tx := native.Uint64(b[48:]); root == 0 || tx > newest {
+		if tx := native.Uint64(b[metaTransaction:]); root == 0 || tx > newest {
 			newest = tx
-			root = native.Uint64(b[16:])
-			w.pages = native.Uint64(b[40:])
+			root = native.Uint64(b[metaRoot:])
+			w.pages = native.Uint64(b[metaPages:])
 		}
 	}
 	return root, nil
@@ -115,7 +126,7 @@ func (w *walk) pageError(id uint64, what string) error {
 func (w *walk) checkPage(p branch) error {
 	id := p.id
 	switch {
-	case id < 2 || id >= w.pages:
+	case id < 2 || id >= w.pages: // 0 and 1 are the meta pages
 		return w.pageError(id, "is none")
 	case w.seen[id]:
 		return w.pageError(id, "is in two places")
@@ -131,7 +142,7 @@ func (w *walk) checkPage(p branch) error {
 	if native.Uint64(b) != id {
 		return w.pageError(id, "says it is another")
 	}
-	count := int64(native.Uint16(b[10:]))
+	_, count := parseHeader(b)
 	overflow := uint64(native.Uint32(b[12:]))
 	if overflow >= w.pages-id {
 		return w.pageError(id, "goes on past the end")
@@ -149,7 +160,7 @@ func (w *walk) checkPage(p branch) error {
 			return err
 		}
 	}
-	table := boltHeader + count*boltElement
+	table := int64(boltHeader + count*boltElement)
 	if table > total {
 		return w.pageError(id, "has too many elements")
 	}
@@ -159,80 +170,127 @@ func (w *walk) checkPage(p branch) error {
 			return err
 		}
 	}
-	return w.checkElements(p, b, int(count), native.Uint16(b[8:]), total, true)
+	return w.checkElements(&page{branch: p, start: b, size: total})
 }
 
-// checkElements checks the elements of a page of total bytes that begins with b. own is
-// false for an inline page.
-func (w *walk) checkElements(p branch, b []byte, count int, flags uint16, total int64, own bool) error {
-	leaf := flags == boltLeaf
-	if !leaf && (flags != boltBranch || count == 0 || !own) {
+// page is a page whose elements are being checked.
+type page struct {
+	branch          // its id, or that of the page around it, and the keys that may be in it
+	start    []byte // its first bytes, which include the header and the table of elements
+	size     int64  // of the whole page
+	isInline bool   // it is within the value of a bucket, and start is all of it
+}
+
+// parseHeader returns the flags and the number of elements from the header of a page.
+func parseHeader(b []byte) (flags uint16, count int) {
+	return native.Uint16(b[8:]), int(native.Uint16(b[10:]))
+}
+
+// element is a row of a page's table. Its offsets count from the beginning of the page.
+type element struct {
+	keyStart, keySize int64
+	child             uint64 // in a branch: the page below
+	valueSize         int64  // in a leaf: the value follows the key
+	isBucket          bool   // in a leaf: the value is a bucket
+}
+
+// parseElement returns the element with index i of a leaf or a branch.
+func (p *page) parseElement(i int, isLeaf bool) element {
+	at := int64(boltHeader + i*boltElement)
+	b := p.start[at : at+boltElement]
+	if isLeaf {
+		return element{
+			isBucket:  native.Uint32(b)&boltBucketLeaf != 0,
+			keyStart:  at + int64(native.Uint32(b[4:])),
+			keySize:   int64(native.Uint32(b[8:])),
+			valueSize: int64(native.Uint32(b[12:])),
+		}
+	}
+	return element{
+		keyStart: at + int64(native.Uint32(b)),
+		keySize:  int64(native.Uint32(b[4:])),
+		child:    native.Uint64(b[8:]),
+	}
+}
+
+// checkElements checks that the elements of a page lie within it and that their keys ascend. It
+// notes the pages below it.
+func (w *walk) checkElements(p *page) error {
+	flags, count := parseHeader(p.start)
+	isLeaf := flags == boltLeaf
+	isBranch := flags == boltBranch && count > 0 && !p.isInline
+	if !isLeaf && !isBranch {
 		return w.pageError(p.id, "is neither branch nor leaf")
 	}
-	var last []byte
-	first := len(w.todo)
+	var previous []byte
 	for i := range count {
-		at := int64(boltHeader + i*boltElement)
-		e := b[at : at+boltElement]
-		from := at + int64(native.Uint32(e))
-		size := int64(native.Uint32(e[4:]))
-		if leaf {
-			from = at + int64(native.Uint32(e[4:]))
-			size = int64(native.Uint32(e[8:]))
-		}
-		if size > bbolt.MaxKeySize || from+size > total {
-			return w.pageError(p.id, "has a key outside")
-		}
-		key, err := w.copyRange(p.id, b, from, size, own)
+		e := p.parseElement(i, isLeaf)
+		key, err := w.readKey(p, e)
 		if err != nil {
 			return err
 		}
-		isUnsorted := i > 0 && bytes.Compare(last, key) >= 0
+		isUnsorted := i > 0 && bytes.Compare(previous, key) >= 0
 		isTooLow := i == 0 && p.min != nil && bytes.Compare(p.min, key) > 0
 		isTooHigh := p.over != nil && bytes.Compare(key, p.over) >= 0
 		if isUnsorted || isTooLow || isTooHigh {
 			return w.pageError(p.id, "has keys out of order")
 		}
-		last = key
-		if !leaf {
-			if n := len(w.todo); n > first {
-				w.todo[n-1].over = key
+		previous = key
+
+		if isLeaf {
+			if err := w.checkValue(p, e); err != nil {
+				return err
 			}
-			w.todo = append(w.todo, branch{native.Uint64(e[8:]), key, p.over})
 			continue
 		}
-		value := from + size
-		length := int64(native.Uint32(e[12:]))
-		if value+length > total {
-			return w.pageError(p.id, "has a value outside")
+		if i > 0 { // the keys of the previous child end where those of this one begin
+			w.todo[len(w.todo)-1].over = key
 		}
-		if native.Uint32(e)&boltBucketLeaf == 0 {
-			continue
-		}
-		if !own || length < boltBucket || length > w.size {
-			return w.pageError(p.id, "has a bucket that is none")
-		}
-		v, err := w.copyRange(p.id, b, value, length, own)
-		if err != nil {
-			return err
-		}
-		if err := w.checkBucket(p.id, v); err != nil {
-			return err
-		}
+		w.todo = append(w.todo, branch{id: e.child, min: key, over: p.over})
 	}
 	return nil
 }
 
-// copyRange returns a copy of some bytes of a page, of which b is the beginning.
-func (w *walk) copyRange(id uint64, b []byte, from, size int64, own bool) ([]byte, error) {
-	if from+size <= int64(len(b)) {
-		return bytes.Clone(b[from : from+size]), nil
+// readKey returns a copy of an element's key.
+func (w *walk) readKey(p *page, e element) ([]byte, error) {
+	if e.keySize > bbolt.MaxKeySize || e.keyStart+e.keySize > p.size {
+		return nil, w.pageError(p.id, "has a key outside")
 	}
-	if !own {
-		return nil, w.pageError(id, "has a bucket that is none")
+	return w.copyRange(p, e.keyStart, e.keySize)
+}
+
+// checkValue checks the value of a leaf's element.
+func (w *walk) checkValue(p *page, e element) error {
+	valueStart := e.keyStart + e.keySize
+	if valueStart+e.valueSize > p.size {
+		return w.pageError(p.id, "has a value outside")
 	}
-	p := make([]byte, size)
-	return p, w.readAt(id, p, from)
+	if !e.isBucket {
+		return nil
+	}
+	if p.isInline || e.valueSize < boltBucket || e.valueSize > w.size {
+		return w.pageError(p.id, "has a bucket that is none")
+	}
+	value, err := w.copyRange(p, valueStart, e.valueSize)
+	if err != nil {
+		return err
+	}
+	return w.checkBucket(p.id, value)
+}
+
+// copyRange returns a copy of some bytes of a page. It reads the file if they are not in p.start.
+func (w *walk) copyRange(p *page, from, size int64) ([]byte, error) {
+	if from+size <= int64(len(p.start)) {
+		return bytes.Clone(p.start[from : from+size]), nil
+	}
+	if p.isInline {
+		return nil, w.pageError(p.id, "has a bucket that is none")
+	}
+	b := make([]byte, size)
+	if err := w.readAt(p.id, b, from); err != nil {
+		return nil, err
+	}
+	return b, nil
 }
 
 // checkBucket follows a bucket to its root, or checks its inline page.
@@ -241,15 +299,15 @@ func (w *walk) checkBucket(id uint64, v []byte) error {
 		w.todo = append(w.todo, branch{id: root})
 		return nil
 	}
-	p := v[boltBucket:]
-	if len(p) < boltHeader {
+	inline := v[boltBucket:]
+	if len(inline) < boltHeader {
 		return w.pageError(id, "has a bucket that is none")
 	}
-	count := int(native.Uint16(p[10:]))
-	if boltHeader+count*boltElement > len(p) {
+	_, count := parseHeader(inline)
+	if boltHeader+count*boltElement > len(inline) {
 		return w.pageError(id, "has too many elements in a bucket")
 	}
-	return w.checkElements(branch{id: id}, p, count, native.Uint16(p[8:]), int64(len(p)), false)
+	return w.checkElements(&page{branch: branch{id: id}, start: inline, size: int64(len(inline)), isInline: true})
 }
 
 func (w *walk) readPage(id uint64, b []byte) error { return w.readAt(id, b, 0) }

@@ -117,6 +117,12 @@ type call struct {
 
 var callPool = sync.Pool{New: func() any { return &call{done: make(chan struct{}, 1)} }}
 
+// recycle clears a call and returns it to callPool. Its channel must be empty.
+func (k *call) recycle() {
+	*k = call{done: k.done}
+	callPool.Put(k)
+}
+
 func (t *Transport) newClientConn(ctx context.Context, p *peer, ln lane) (*clientConn, error) {
 	sc, err := t.dial(ctx, p.id, alpnRPC)
 	if err != nil {
@@ -208,63 +214,83 @@ func (c *clientConn) failCalls(err error) {
 
 // call sends a request of size bytes and waits for its response.
 func (c *clientConn) call(ctx context.Context, m cluster.Method, size int, req [][]byte) ([]byte, error) {
-	h := header{kind: kindRequest, method: m, size: uint32(size)}
 	weight := c.limit.requestCredit(size)
 	if err := c.credits.Acquire(ctx, weight); err != nil {
 		return nil, c.notSent(fmt.Errorf("too much in flight: %w", err))
 	}
-	if end, ok := ctx.Deadline(); ok {
-		left := time.Until(end).Milliseconds() + 1
-		if left <= 0 {
-			c.credits.Release(weight)
-			return nil, c.notSent(context.DeadlineExceeded)
-		}
-		h.timeout = uint32(min(left, math.MaxUint32))
-	}
-	inFlight := c.bytes.Add(int64(size) + headerSize)
-	defer c.bytes.Add(-int64(size) - headerSize)
-
-	k := callPool.Get().(*call)
-	defer func() {
-		*k = call{done: k.done}
-		callPool.Put(k)
-	}()
-	c.mu.Lock()
-	if c.err != nil {
-		err := c.err
-		c.mu.Unlock()
+	timeout, err := timeoutMillis(ctx)
+	if err != nil {
 		c.credits.Release(weight)
 		return nil, c.notSent(err)
 	}
-	c.lastID++
-	h.id = c.lastID
-	c.pending[h.id] = pendingCall{call: k, weight: weight}
-	alone := len(c.pending) == 1
-	c.mu.Unlock()
+	frameSize := int64(size) + headerSize
+	inFlight := c.bytes.Add(frameSize)
+	defer c.bytes.Add(-frameSize)
 
-	queued, err := c.w.send(&h, req, inFlight <= inlineMax && alone, true)
+	k := callPool.Get().(*call)
+	defer k.recycle()
+	id, isAlone, err := c.registerCall(k, weight)
+	if err != nil {
+		c.credits.Release(weight)
+		return nil, c.notSent(err)
+	}
+
+	h := header{kind: kindRequest, method: m, size: uint32(size), id: id, timeout: timeout}
+	inline := isAlone && inFlight <= inlineMax
+	queued, err := c.w.send(&h, req, inline, true)
 	if err != nil { // the connection is ending
-		if !c.forgetCall(h.id, true) {
-			<-k.done
+		if !c.forgetCall(id, true) {
+			<-k.done // failCalls was faster, and its signal must not stay in the pool
 		}
 		return nil, c.notSent(err)
 	}
+	return c.awaitResponse(ctx, k, id, queued)
+}
+
+// timeoutMillis returns the time until the deadline of ctx, rounded up, or 0 if there is no deadline.
+func timeoutMillis(ctx context.Context) (uint32, error) {
+	end, ok := ctx.Deadline()
+	if !ok {
+		return 0, nil
+	}
+	left := time.Until(end).Milliseconds() + 1
+	if left <= 0 {
+		return 0, context.DeadlineExceeded
+	}
+	return uint32(min(left, math.MaxUint32)), nil
+}
+
+// registerCall makes a call pending, and reports whether it is the only one. From then on, its credit
+// is released by whoever answers or removes the call. It fails if the connection has ended.
+func (c *clientConn) registerCall(k *call, weight int64) (id uint64, isAlone bool, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err != nil {
+		return 0, false, c.err
+	}
+	c.lastID++
+	c.pending[c.lastID] = pendingCall{call: k, weight: weight}
+	return c.lastID, len(c.pending) == 1, nil
+}
+
+// awaitResponse waits until a queued request is answered, the connection ends or ctx ends.
+func (c *clientConn) awaitResponse(ctx context.Context, k *call, id uint64, queued queuedFrame) ([]byte, error) {
 	select {
 	case <-k.done:
 	case <-ctx.Done():
-		if c.forgetCall(h.id, false) {
-			return nil, c.abandonCall(h.id, queued, ctx.Err())
+		if c.forgetCall(id, false) {
+			return nil, c.abandonCall(id, queued, ctx.Err())
 		}
 		<-k.done // the answer was faster
 	}
 	c.waitWritten(queued)
-	if k.lost {
-		if c.w.mayHaveSent(queued) {
-			return nil, fmt.Errorf("%w: node %s: connection lost: %w", ErrUnknown, c.p.id, c.err)
-		}
-		return nil, c.notSent(c.err)
+	if !k.lost {
+		return k.resp, k.err
 	}
-	return k.resp, k.err
+	if c.w.mayHaveSent(queued) {
+		return nil, fmt.Errorf("%w: node %s: connection lost: %w", ErrUnknown, c.p.id, c.err)
+	}
+	return nil, c.notSent(c.err)
 }
 
 func (c *clientConn) notSent(cause error) error {
@@ -412,7 +438,10 @@ func (c *clientConn) readResponse(h header) error {
 	return nil
 }
 
-// keepAlive sends pings and closes the connection if nothing arrives within two
+// maxSilent is the number of ping intervals for which a peer may be silent.
+const maxSilent = 2
+
+// keepAlive sends pings and closes the connection if nothing arrives within maxSilent
 // intervals. A ping may queue behind a large frame on a slow link. Outgoing bytes then
 // count as progress, and the server sends kindAlive while it reads the frame. The
 // server relies on the pings too.
@@ -453,9 +482,9 @@ func (c *clientConn) keepAlive() {
 		case c.w.mayHaveSent(ping):
 			silent++
 		case raw.out.Load() == out:
-			silent = 2 // the ping is stuck, and nothing else goes out either
+			silent = maxSilent // the ping is stuck, and nothing else goes out either
 		}
-		if silent >= 2 {
+		if silent >= maxSilent {
 			c.failCalls(fmt.Errorf("node %s is silent", c.p.id))
 			return
 		}
