@@ -18,9 +18,15 @@ import (
 //
 //	gap u24 | quads u8 | size u24 | gap literal bytes | size decoded bytes
 //
-// A record with quads 0 is the last one.
+// The gap is the text before a run. A quad is a group of four letters, which encodes three bytes, and
+// quads is their number in a line. A record with quads 0 is the last one.
 const (
-	foldHead = 7
+	foldHead    = 7 // bytes of the first three fields
+	quadsOffset = 3
+	sizeOffset  = 4
+
+	// minWidth is the least number of letters in a line of a run.
+	minWidth = 40
 	// foldLeast is the minimum decoded size of a run that is worth a record.
 	foldLeast = 512
 	maxQuads  = 255
@@ -36,58 +42,66 @@ func textLen(size, quads int) int {
 	return n
 }
 
-// resemblesBase64 reports whether b begins with a line of n bytes and a CR that is worth
+// resemblesBase64 reports whether b begins with a line of width bytes and a CR that is worth
 // decoding. It looks at only two of its letters.
-func resemblesBase64(b []byte, n int) bool {
-	if n < 40 || n > 4*maxQuads || n%4 != 0 {
+func resemblesBase64(b []byte, width int) bool {
+	if width < minWidth || width > 4*maxQuads || width%4 != 0 {
 		return false
 	}
-	return letters[b[0]] >= 0 && letters[b[n/2]] >= 0 && b[n] == '\r'
+	return letters[b[0]] >= 0 && letters[b[width/2]] >= 0 && b[width] == '\r'
 }
 
 // foldBase64 appends the folded form of plain, of at most ChunkSize bytes, to dst. It
 // reports false, and appends nothing, where there is no base64 to fold.
 func foldBase64(dst, plain []byte) ([]byte, bool) {
 	start := len(dst)
-	done, pos := 0, 0 // bytes written, bytes scanned
+	gapStart := 0 // plain is in dst up to here
+	pos := 0      // the line that is looked at
 	for pos < len(plain) {
-		end := bytes.IndexByte(plain[pos:], '\n')
-		if end < 0 {
+		newline := bytes.IndexByte(plain[pos:], '\n')
+		if newline < 0 {
 			break
 		}
-		n := end - 1 // letters of the line
-		if !resemblesBase64(plain[pos:], n) {
-			pos += end + 1
+		lineLen := newline + 1
+		width := lineLen - len("\r\n")
+		if !resemblesBase64(plain[pos:], width) {
+			pos += lineLen
 			continue
 		}
 		if len(dst) == start {
 			// Folding a run always saves more than the record's overhead.
 			dst = slices.Grow(dst, len(plain)+2*foldHead+decodeSlack)
 		}
-		head := len(dst)
-		body := head + foldHead + pos - done
-		// Copy the gap only once a run is confirmed. Otherwise every line that merely
-		// resembles base64 would cost a copy.
-		out, used := decodeRun(dst[:body], plain[pos:], n)
-		size := len(out) - body
+
+		// Decode the run to its place in the record, behind the head and the gap. Those are written
+		// only once the run is confirmed. Otherwise every line that merely resembles base64 would
+		// cost a copy of the gap.
+		gap := pos - gapStart
+		headAt := len(dst)
+		gapAt := headAt + foldHead
+		runAt := gapAt + gap
+		out, used := decodeRun(dst[:runAt], plain[pos:], width)
+		size := len(out) - runAt
 		if size < foldLeast {
-			pos += max(used, end+1)
+			pos += max(used, lineLen)
 			continue
 		}
 		dst = out
-		copy(dst[head+foldHead:body], plain[done:pos])
-		put24(dst[head:], pos-done)
-		dst[head+3] = byte(n / 4)
-		put24(dst[head+4:], size)
+		copy(dst[gapAt:runAt], plain[gapStart:pos])
+		put24(dst[headAt:], gap)
+		dst[headAt+quadsOffset] = byte(width / 4)
+		put24(dst[headAt+sizeOffset:], size)
 		pos += used
-		done = pos
+		gapStart = pos
 	}
 	if len(dst) == start {
 		return dst, false
 	}
+
+	// The last record has only a gap.
 	dst = append(dst, 0, 0, 0, 0, 0, 0, 0)
-	put24(dst[len(dst)-foldHead:], len(plain)-done)
-	return append(dst, plain[done:]...), true
+	put24(dst[len(dst)-foldHead:], len(plain)-gapStart)
+	return append(dst, plain[gapStart:]...), true
 }
 
 // unfoldBase64 appends the original n bytes to dst. It returns false if folded does not
@@ -100,8 +114,8 @@ func unfoldBase64(dst, folded []byte, n int) ([]byte, bool) {
 			return dst, false
 		}
 		gap := get24(folded)
-		quads := int(folded[3])
-		size := get24(folded[4:])
+		quads := int(folded[quadsOffset])
+		size := get24(folded[sizeOffset:])
 		folded = folded[foldHead:]
 		if gap > len(folded) || gap > end-len(dst) {
 			return dst, false
@@ -157,37 +171,48 @@ var pairs = func() (t [4096]uint16) {
 	return t
 }()
 
-// decodeRun decodes the leading n-letter lines of src, and one shorter line after
-// them, and appends the bytes to dst, which must have enough capacity. It returns the
-// number of source bytes used.
-func decodeRun(dst, src []byte, n int) (out []byte, used int) {
-	for len(src)-used >= n+2 && src[used+n] == '\r' && src[used+n+1] == '\n' {
+// decodeRun decodes the leading lines of src that have width letters, and one shorter line after
+// them. It appends the bytes to dst, which must have enough capacity, and returns the number of
+// source bytes used.
+func decodeRun(dst, src []byte, width int) (out []byte, used int) {
+	lineLen := width + len("\r\n")
+	lineBytes := width / 4 * 3 // what a full line decodes to
+	for len(src)-used >= lineLen && src[used+width] == '\r' && src[used+width+1] == '\n' {
 		at := len(dst)
-		if !decodeLine(dst[at:at+n/4*3+8], src[used:used+n]) {
+		if !decodeLine(dst[at:at+lineBytes+lineSlack], src[used:used+width]) {
 			break
 		}
-		dst = dst[:at+n/4*3]
-		used += n + 2
+		dst = dst[:at+lineBytes]
+		used += lineLen
 	}
-	rest := src[used:min(len(src), used+n+2)]
-	end := bytes.IndexByte(rest, '\n')
-	if used == 0 || end < 5 || rest[end-1] != '\r' || end%4 != 1 {
+
+	// The run may end with a shorter or padded line, of one or more quads and CRLF.
+	rest := src[used:min(len(src), used+lineLen)]
+	newline := bytes.IndexByte(rest, '\n')
+	lastWidth := newline - 1
+	if used == 0 || lastWidth < 4 || rest[lastWidth] != '\r' || lastWidth%4 != 0 {
 		return dst, used
 	}
 	at := len(dst)
-	buf := dst[at : at+end/4*3] // dst has no more capacity if the message ends here
-	k, err := strict.Decode(buf, rest[:end-1])
-	// The decoder skips line ends, and the case of a full line was already tried.
-	if err != nil || k == 0 || k >= n/4*3 || (k+2)/3*4 != end-1 {
+	buf := dst[at : at+lastWidth/4*3] // dst has no more capacity if the message ends here
+	lastBytes, err := strict.Decode(buf, rest[:lastWidth])
+	// A full line was tried above. The decoder skips line ends, so the bytes may encode to
+	// fewer letters than the line has.
+	isShorter := lastBytes > 0 && lastBytes < lineBytes
+	encodesBack := (lastBytes+2)/3*4 == lastWidth
+	if err != nil || !isShorter || !encodesBack {
 		return dst, used
 	}
-	return dst[:at+k], used + end + 1
+	return dst[:at+lastBytes], used + newline + 1
 }
+
+// lineSlack is the room that decodeLine needs after its output, because it writes whole words.
+const lineSlack = 8
 
 var strict = base64.StdEncoding.Strict()
 
 // decodeLine decodes letters, a multiple of four, without padding. dst has room
-// for eight bytes more than that.
+// for lineSlack bytes more than the result.
 func decodeLine(dst, src []byte) bool {
 	var bad uint32
 	for len(src) >= 8 && len(dst) >= 8 {
