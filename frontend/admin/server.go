@@ -110,7 +110,8 @@ const maxRequest = 1 << 20
 // API returns the handler for the admin socket, with all endpoints.
 func (s *Server) API() http.Handler {
 	mux := http.NewServeMux()
-	interceptors := connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.refuseClosedAccounts(), errorMapper{})
+	interceptors := connect.WithInterceptors(
+		s.explainOutages(), s.logCalls(), auditor{s.c.Audit}, s.refuseClosedAccounts(), errorMapper{})
 	mux.Handle(adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(maxRequest), interceptors))
 	s.addMonitorRoutes(mux)
 	return mux
@@ -183,19 +184,29 @@ func probeHandler(ps []Probe) http.HandlerFunc {
 	}
 }
 
-// logCalls logs the method, but never the content, of each call that changes something.
-// The caller is any user with access to the socket.
+// logCalls logs the procedure, duration and code of each unary call, but never its content.
+// A call that succeeds is logged only at the debug level.
 func (s *Server) logCalls() connect.UnaryInterceptorFunc {
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 			start := time.Now()
 			resp, err := next(ctx, req)
-			l := slog.LevelDebug
+			level := slog.LevelDebug
 			if err != nil {
-				l = slog.LevelInfo
+				level = slog.LevelInfo
 			}
-			s.c.Log.Log(ctx, l, "admin call",
+			s.c.Log.Log(ctx, level, "admin call",
 				"procedure", req.Spec().Procedure, "took", time.Since(start), "code", connect.CodeOf(err).String())
+			return resp, err
+		}
+	}
+}
+
+// explainOutages applies explainOutage to the error of each unary call.
+func (s *Server) explainOutages() connect.UnaryInterceptorFunc {
+	return func(next connect.UnaryFunc) connect.UnaryFunc {
+		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+			resp, err := next(ctx, req)
 			return resp, s.explainOutage(ctx, req.Spec().Procedure, err)
 		}
 	}
@@ -266,9 +277,10 @@ func apiError(err error) error {
 	return connect.NewError(code, err)
 }
 
-// Stats answers with every sample of the metrics, as flat names.
+// Stats answers with every sample of the metrics, sorted by name. The values of a sample's labels
+// are appended to its name, each after a dot. A histogram or summary gives only its count and sum.
 func (s *Server) Stats(ctx context.Context, _ *adminpb.StatsRequest) (*adminpb.StatsResponse, error) {
-	fams, err := s.c.Metrics.Gather()
+	families, err := s.c.Metrics.Gather()
 	if err != nil {
 		return nil, err
 	}
@@ -276,11 +288,11 @@ func (s *Server) Stats(ctx context.Context, _ *adminpb.StatsRequest) (*adminpb.S
 	add := func(name string, v float64) {
 		out.Stats = append(out.Stats, &adminpb.StatsResponse_Stat{Name: name, Value: v})
 	}
-	for _, f := range fams {
-		for _, m := range f.Metric {
-			name := f.GetName()
-			for _, l := range m.Label {
-				name += "." + l.GetValue()
+	for _, family := range families {
+		for _, m := range family.Metric {
+			name := family.GetName()
+			for _, label := range m.Label {
+				name += "." + label.GetValue()
 			}
 			switch {
 			case m.Counter != nil:

@@ -59,7 +59,8 @@ func denyCall(format string, a ...any) error {
 func (s *Server) Remote() http.Handler {
 	_, api := adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(64<<10),
 		connect.WithCodec(strictJSON("json")), connect.WithCodec(strictJSON("json; charset=utf-8")),
-		connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.limitRequests(), s.refuseClosedAccounts(), errorMapper{}))
+		connect.WithInterceptors(s.explainOutages(), s.logCalls(), auditor{s.c.Audit},
+			s.limitRequests(), s.refuseClosedAccounts(), errorMapper{}))
 	var limiters tokenLimiters
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), remoteTime)
