@@ -284,49 +284,79 @@ func (l *leader) changeName(e *entry, edit func(*nameRecord)) error {
 	return nil
 }
 
-// startJobs returns the number of customers' names that need the operator, and the names whose
-// open order nobody will finish.
+// startJobs starts the job that each idle name needs, if any. It returns the number of customers'
+// names that need the operator, and the names whose open order nobody will finish.
 func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, abandoned []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
+	directory := l.settings.Directory
 	var due []*entry
 	for name, e := range l.names {
-		r := &e.record
-		if e.customer && r.needsOperator(l.settings.Directory, now) {
+		if e.customer && e.record.needsOperator(directory, now) {
 			failing++
 		}
-		needed := e.own || e.customer
+		if e.busy || now.Before(e.lookAt) {
+			continue
+		}
 		switch {
-		case e.busy || now.Before(e.lookAt):
-		case !needed && r.Current.Chain == nil && r.Obstacle == "" && r.Failure.Count == 0:
-			delete(l.names, name)
-		case !needed:
-			if now.After(r.Current.Expires) { // until then it may have to be revoked
-				l.startJob(e, &l.lookups, maxLookups, func() error {
-					return l.changeName(e, func(r *nameRecord) { *r = nameRecord{} })
-				})
-			}
-		case r.isDue(l.settings.Directory, l.key.digest, now):
-			if r.Failure.Directory != l.settings.Directory || !now.Before(r.Failure.RetryAt) {
-				due = append(due, e)
-			}
-		case e.adviceAt.IsZero() && e.customer: // spread the questions of a new leader
-			e.adviceAt = now.Add(rand.N(adviceEvery))
-		case now.After(e.adviceAt):
-			cert := r.Current
-			if l.startJob(e, &l.lookups, maxLookups, func() error { return l.followAdvice(e, cert) }) {
-				e.adviceAt = now.Add(adviceEvery)
-			}
+		case !e.isNeeded():
+			l.retireName(name, e, now)
+		case !e.record.isDue(directory, l.key.digest, now):
+			l.startAdviceJob(e, now)
+		case e.record.mayRetry(directory, now):
+			due = append(due, e)
 		}
 	}
 	l.startRenewals(due, v)
+
 	for name := range orders {
 		if !l.willResume(name, now) {
 			abandoned = append(abandoned, name)
 		}
 	}
 	return failing, abandoned
+}
+
+func (e *entry) isNeeded() bool { return e.own || e.customer }
+
+// retireName clears the record of a name that is no longer needed. A later round finds the record
+// empty, and forgets the name. mu is held.
+func (l *leader) retireName(name string, e *entry, now time.Time) {
+	r := &e.record
+	isEmpty := r.Current.Chain == nil && r.Obstacle == "" && r.Failure.Count == 0
+	if isEmpty {
+		delete(l.names, name)
+		return
+	}
+	if !now.After(r.Current.Expires) {
+		return // the certificate may still have to be revoked
+	}
+	l.startJob(e, &l.lookups, maxLookups, func() error {
+		return l.changeName(e, func(r *nameRecord) { *r = nameRecord{} })
+	})
+}
+
+// startAdviceJob asks the authority whether to renew early, once in adviceEvery. mu is held.
+func (l *leader) startAdviceJob(e *entry, now time.Time) {
+	if e.customer && e.adviceAt.IsZero() { // spread the questions of a new leader
+		e.adviceAt = now.Add(rand.N(adviceEvery))
+		return
+	}
+	if !now.After(e.adviceAt) {
+		return
+	}
+	cert := e.record.Current
+	started := l.startJob(e, &l.lookups, maxLookups, func() error { return l.followAdvice(e, cert) })
+	if started {
+		e.adviceAt = now.Add(adviceEvery)
+	}
+}
+
+// mayRetry reports whether the pause after a failure is over. A failure at another authority
+// causes no pause.
+func (r *nameRecord) mayRetry(directory string, now time.Time) bool {
+	return r.Failure.Directory != directory || !now.Before(r.Failure.RetryAt)
 }
 
 // needsOperator reports whether a published name gets no certificate, or no renewal in time.
@@ -347,8 +377,7 @@ func (l *leader) willResume(name string, now time.Time) bool {
 	if e.busy {
 		return true
 	}
-	needed := e.own || e.customer
-	return needed && e.record.isDue(l.settings.Directory, l.key.digest, now)
+	return e.isNeeded() && e.record.isDue(l.settings.Directory, l.key.digest, now)
 }
 
 // startRenewals starts as many of the due lookups and orders as the limits allow. mu is held.
@@ -375,10 +404,11 @@ func (l *leader) startRenewals(due []*entry, v survey) {
 	}
 }
 
-// startJob runs a job for a name, unless it is a customer's and the lane is full. The caller holds l.mu.
+// startJob runs a job for a name, unless it is a customer's and the lane is full. lane counts the
+// running jobs of one kind. It reports whether the job has started. mu is held.
 func (l *leader) startJob(e *entry, lane *int, limit int, job func() error) bool {
 	if e.own {
-		lane = new(int)
+		lane = new(int) // an own name never waits, so it gets a lane to itself
 	}
 	if *lane >= limit {
 		return false

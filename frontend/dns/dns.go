@@ -54,28 +54,30 @@ func (r *Resolver) MX(ctx context.Context, name string) (hosts []MX, secure bool
 // Addrs returns the IPv4 and then the IPv6 addresses of a host. If one family has
 // addresses, it ignores a failed lookup of the other.
 func (r *Resolver) Addrs(ctx context.Context, name string) (addrs []netip.Addr, secure bool, err error) {
-	secure = true
-	for _, kind := range [...]uint16{wire.TypeA, wire.TypeAAAA} {
-		a, failed := r.lookup(ctx, name, kind)
-		knowsNothing := len(addrs) == 0 && err == nil
-		if knowsNothing && errors.Is(failed, ErrNoDomain) && a.secure {
-			return nil, true, failed
-		}
-		if failed != nil {
-			// Some load balancers answer NXDOMAIN for any type that a name lacks (RFC 4074
-			// section 4.2), so a temporary error counts more.
-			if err == nil || errors.Is(err, ErrNoDomain) {
-				err = failed
-			}
-			continue
-		}
-		secure = secure && a.secure
-		addrs = appendAddrs(addrs, a.records)
+	v4, secure4, err4 := r.Family(ctx, name, false)
+	if errors.Is(err4, ErrNoDomain) && secure4 {
+		return nil, true, err4 // DNSSEC proves that there is no IPv6 address either
 	}
-	if len(addrs) == 0 && err != nil {
-		return nil, false, err
+	v6, secure6, err6 := r.Family(ctx, name, true)
+	switch {
+	case err4 == nil && err6 == nil:
+		return append(v4, v6...), secure4 && secure6, nil
+	case err4 == nil && len(v4) > 0:
+		return v4, secure4, nil
+	case err6 == nil && len(v6) > 0:
+		return v6, secure6, nil
 	}
-	return addrs, secure, nil
+
+	// There is no address, and at least one lookup has failed.
+	if err4 == nil {
+		return nil, secure6, err6
+	}
+	if errors.Is(err4, ErrNoDomain) && err6 != nil {
+		// Some load balancers answer NXDOMAIN for any type that a name lacks (RFC 4074
+		// section 4.2), so a temporary error counts more.
+		return nil, false, err6
+	}
+	return nil, false, err4
 }
 
 // Alias returns the name at the end of a host's CNAME chain, or "" if the host is no alias.

@@ -4,6 +4,7 @@ import (
 	"context"
 	be "encoding/binary"
 	"hash/maphash"
+	"math"
 
 	"altmail.se/altmail/frontend/imap/threading"
 	"altmail.se/altmail/frontend/message"
@@ -53,72 +54,108 @@ func cmdThread(c *call) error {
 	return nil
 }
 
-// readThreads adds the messages to f. Each keyPass key holds the sent date, the reply
-// flag, the hash of the message id (0: none), the count and hashes of the references,
-// and the base subject.
+// readThreads adds the messages to f. links says whether the algorithm needs their ids and references.
 func readThreads(ctx context.Context, f *threading.Forest, p *keyPass, uids []mailstore.UID, links bool) error {
-	seed := maphash.MakeSeed()
-	hash := func(id []byte) uint64 { return max(maphash.Bytes(seed, id), 1) }
-	p.make = func(dst []byte, row *mailstore.Message, o *messageReader) ([]byte, error) {
-		date, err := sentDate(row, o)
-		if err != nil {
-			return dst, err
-		}
-		v, err := o.headerValue("Subject")
-		if err != nil {
-			return dst, err
-		}
-		base, reply := message.BaseSubject(v)
-		dst = be.BigEndian.AppendUint64(dst, date)
-		dst = append(dst, 0)
-		if reply {
-			dst[len(dst)-1] = 1
-		}
-		var t message.Thread
-		if links {
-			var ok bool
-			t, ok = o.sum.Thread()
-			if !ok {
-				h, err := o.sharedHeader()
-				if err != nil {
-					return dst, err
-				}
-				t = message.HeaderThread(h)
-			}
-		}
-		id := uint64(0)
-		if t.ID != nil {
-			id = hash(t.ID)
-		}
-		dst = be.BigEndian.AppendUint64(dst, id)
-		dst = append(dst, byte(len(t.References)))
-		for _, r := range t.References {
-			dst = be.BigEndian.AppendUint64(dst, hash(r))
-		}
-		return collate.Append(dst, base[:min(len(base), maxSortText)]), nil
-	}
-	var refs [256]uint64
+	p.make = threadKeyMaker{seed: maphash.MakeSeed(), links: links}.appendKey
+
+	buffer := make([]uint64, 0, math.MaxUint8)
 	var reserveErr error
-	p.take = func(u mailstore.UID, key []byte) {
-		m := threading.Message{
-			Date:  be.BigEndian.Uint64(key),
-			Reply: key[8] == 1,
-			ID:    be.BigEndian.Uint64(key[9:]),
-		}
-		n := int(key[17])
-		key = key[18:]
-		for i := range n {
-			refs[i] = be.BigEndian.Uint64(key[8*i:])
-		}
-		m.UID, m.Subject = u, key[8*n:]
+	p.take = func(uid mailstore.UID, key []byte) {
+		m, references := parseThreadKey(key, buffer)
+		m.UID = uid
 		before := f.Len()
-		f.Add(m, refs[:n])
-		if more := f.Len() - before - 1; more > 0 && reserveErr == nil {
-			reserveErr = p.reserveMemory(more * threading.NodeSize)
+		f.Add(m, references)
+		// The caller has reserved one node for each message. References may add more.
+		if extra := f.Len() - before - 1; extra > 0 && reserveErr == nil {
+			reserveErr = p.reserveMemory(extra * threading.NodeSize)
 		}
 	}
 	if err := p.readKeys(ctx, uids); err != nil {
 		return err
 	}
 	return reserveErr
+}
+
+// The key of a message holds what threading needs of it. These are the offsets of its fields.
+const (
+	threadKeyDate       = 0  // the sent date
+	threadKeyReply      = 8  // 1 if the subject marks a reply, else 0
+	threadKeyID         = 9  // the hash of the message id, or 0 if there is none
+	threadKeyCount      = 17 // the number of references
+	threadKeyReferences = 18 // a hash of 8 bytes for each; the base subject follows them
+)
+
+// threadKeyMaker makes the keys for one THREAD command.
+type threadKeyMaker struct {
+	seed  maphash.Seed
+	links bool // the keys include the message id and the references
+}
+
+// appendKey appends the key of a message.
+func (k threadKeyMaker) appendKey(dst []byte, row *mailstore.Message, o *messageReader) ([]byte, error) {
+	date, err := sentDate(row, o)
+	if err != nil {
+		return dst, err
+	}
+	subject, err := o.headerValue("Subject")
+	if err != nil {
+		return dst, err
+	}
+	base, isReply := message.BaseSubject(subject)
+	var thread message.Thread
+	if k.links {
+		thread, err = readThreadLinks(o)
+		if err != nil {
+			return dst, err
+		}
+	}
+
+	var reply byte
+	if isReply {
+		reply = 1
+	}
+	var id uint64
+	if thread.ID != nil {
+		id = k.hashID(thread.ID)
+	}
+	dst = be.BigEndian.AppendUint64(dst, date)
+	dst = append(dst, reply)
+	dst = be.BigEndian.AppendUint64(dst, id)
+	dst = append(dst, byte(len(thread.References)))
+	for _, reference := range thread.References {
+		dst = be.BigEndian.AppendUint64(dst, k.hashID(reference))
+	}
+	return collate.Append(dst, base[:min(len(base), maxSortText)]), nil
+}
+
+// hashID returns the hash of a message id, which is never 0.
+func (k threadKeyMaker) hashID(id []byte) uint64 { return max(maphash.Bytes(k.seed, id), 1) }
+
+// readThreadLinks returns the id and the references of a message, from its summary if possible.
+func readThreadLinks(o *messageReader) (message.Thread, error) {
+	if thread, ok := o.sum.Thread(); ok {
+		return thread, nil
+	}
+	header, err := o.sharedHeader()
+	if err != nil {
+		return message.Thread{}, err
+	}
+	return message.HeaderThread(header), nil
+}
+
+// parseThreadKey reverses appendKey. The references use the memory of buffer.
+func parseThreadKey(key []byte, buffer []uint64) (m threading.Message, references []uint64) {
+	references = buffer[:0]
+	rest := key[threadKeyReferences:]
+	for range key[threadKeyCount] {
+		references = append(references, be.BigEndian.Uint64(rest))
+		rest = rest[8:]
+	}
+	m = threading.Message{
+		Date:    be.BigEndian.Uint64(key[threadKeyDate:]),
+		Reply:   key[threadKeyReply] == 1,
+		ID:      be.BigEndian.Uint64(key[threadKeyID:]),
+		Subject: rest,
+	}
+	return m, references
 }

@@ -53,35 +53,61 @@ func (c *Checker) checkSPF(ctx context.Context, e Envelope, local, domain string
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var wg boundary.Group
-	control := TempError
-	failed := make(chan struct{})
-	runControl := func() {
-		select {
-		case <-ctx.Done():
-			return
-		case <-failed:
-		case <-time.After(c.cfg.Timeout / 4): // the usual message causes no further query
-		}
-		control = evaluateSPF(ctx, &spfResolver{dns: c.cfg.DNS, client: e.Client}, standIn, standIn+"@"+domain)
+	control := &spfControl{
+		resolver: &spfResolver{dns: c.cfg.DNS, client: e.Client},
+		domain:   domain,
+		delay:    c.cfg.Timeout / 4,
+		needed:   make(chan struct{}),
+		status:   TempError,
 	}
 	resolver := &spfResolver{
 		dns:          c.cfg.DNS,
 		client:       e.Client,
-		startControl: sync.OnceFunc(func() { wg.Go(runControl) }),
+		startControl: sync.OnceFunc(func() { control.start(ctx) }),
 	}
 	status := evaluateSPF(ctx, resolver, cleanDomain(e.Helo), local+"@"+domain)
 	if status != TempError {
 		cancel()
-		wg.Wait()
+		control.running.Wait()
 		return status
 	}
-	close(failed)
-	wg.Wait()
-	if control == Pass && resolver.hasMacro {
+
+	status = control.awaitStatus()
+	if status == Pass && resolver.hasMacro {
 		return TempError // the domain may allow the stand-in, and not the sender
 	}
-	return control
+	return status
+}
+
+// spfControl is a second evaluation, with standIn in place of all that the sender chose.
+type spfControl struct {
+	resolver *spfResolver
+	domain   string
+	delay    time.Duration // the head start of the real evaluation
+	needed   chan struct{} // closed when the real evaluation has failed
+	running  boundary.Group
+	status   Status // TempError unless the control has run
+}
+
+// start runs the control in the background, once it is needed or the delay is over. The usual
+// evaluation ends before that, and so causes no further query.
+func (c *spfControl) start(ctx context.Context) {
+	c.running.Go(func() {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.needed:
+		case <-time.After(c.delay):
+		}
+		c.status = evaluateSPF(ctx, c.resolver, standIn, standIn+"@"+c.domain)
+	})
+}
+
+// awaitStatus ends the delay and waits for the result. It returns TempError if start was not called.
+func (c *spfControl) awaitStatus() Status {
+	close(c.needed)
+	c.running.Wait()
+	return c.status
 }
 
 func evaluateSPF(ctx context.Context, r *spfResolver, helo, sender string) Status {

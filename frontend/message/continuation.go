@@ -2,104 +2,113 @@ package message
 
 import (
 	"bytes"
-	"strconv"
+	"slices"
 )
 
-// joinParams joins parameter continuations, as RFC 2231 section 6 asks of IMAP
-// servers. name*0, name*1 and so on become name. If any piece is percent-encoded
-// (name*0*), the result is name* and the other pieces are encoded too. Pieces after a
-// gap stay unchanged. params is copied only if it contains pieces.
+// piece is one part of a parameter that is split into name*0, name*1 and so on (RFC 2231 section 3).
+type piece struct {
+	name    []byte // of the whole parameter
+	number  int
+	encoded bool // the value is percent-encoded, as in name*0*
+	value   []byte
+}
+
+// joinParams joins parameter continuations, as RFC 2231 section 6 asks of IMAP servers. The whole
+// parameter takes the place of its first piece. Pieces after a gap in the numbers stay unchanged.
+// params is copied only if it contains pieces.
 func joinParams(params []Param) []Param {
-	hasPieces := false
-	for i := range params {
-		_, n, _, ok := params[i].parsePieceName()
-		hasPieces = hasPieces || (ok && n == 0)
-	}
-	if !hasPieces {
+	if !slices.ContainsFunc(params, isFirstPiece) {
 		return params
 	}
-	out := append([]Param(nil), params...)
-	used := make([]bool, len(params))
-	joined := make([]bool, len(params))
-	for i := range params {
-		if name, n, _, ok := params[i].parsePieceName(); ok && n == 0 && !used[i] {
-			out[i] = joinFrom(params, used, name)
-			joined[i] = true
+	joined := slices.Clone(params)
+	taken := make([]bool, len(params)) // marks the later pieces that have been joined to a first one
+	for i, p := range params {
+		if first, ok := parsePiece(p); ok && first.number == 0 {
+			joined[i] = makeWholeParam(collectPieces(first, params, taken))
 		}
 	}
-	n := 0
-	for i := range out {
-		if !used[i] || joined[i] {
-			out[n] = out[i]
-			n++
+
+	kept := joined[:0]
+	for i, p := range joined {
+		if !taken[i] {
+			kept = append(kept, p)
 		}
 	}
-	return out[:n]
+	return kept
 }
 
-// joinFrom puts the pieces of one value together and marks them as used.
-func joinFrom(params []Param, used []bool, name []byte) Param {
-	var pieces []Param
-	encoded := false
-	for want := 0; want < len(params); want++ {
-		found := false
-		for i := range params {
-			base, n, enc, ok := params[i].parsePieceName()
-			if ok && n == want && !used[i] && bytes.EqualFold(base, name) {
-				used[i], found = true, true
-				q := Param{Value: params[i].Value}
-				if enc {
-					q.Name, encoded = base, true // a name marks it as encoded
-				}
-				pieces = append(pieces, q)
-				break
-			}
-		}
-		if !found {
-			break
-		}
-	}
-	joined := Param{Name: name, Value: []byte{}}
-	if encoded {
-		joined.Name = append(append([]byte(nil), name...), '*')
-		if pieces[0].Name == nil {
-			// The first one names the charset, if any does (section 4.1).
-			joined.Value = append(joined.Value, "''"...)
-		}
-	}
-	for _, q := range pieces {
-		if encoded && q.Name == nil {
-			joined.Value = appendPercent(joined.Value, q.Value)
-			continue
-		}
-		joined.Value = append(joined.Value, q.Value...)
-	}
-	return joined
+func isFirstPiece(p Param) bool {
+	first, ok := parsePiece(p)
+	return ok && first.number == 0
 }
 
-// parsePieceName reads the name of a piece: its parameter, its number and whether its
-// value is percent-encoded.
-func (p *Param) parsePieceName() (name []byte, n int, encoded, ok bool) {
-	name = p.Name
-	i := bytes.IndexByte(name, '*')
-	if i <= 0 {
-		return nil, 0, false, false
+// collectPieces returns first and the pieces that follow it, up to the first gap in the numbers.
+func collectPieces(first piece, params []Param, taken []bool) []piece {
+	pieces := []piece{first}
+	for {
+		next, ok := takePiece(params, taken, first.name, len(pieces))
+		if !ok {
+			return pieces
+		}
+		pieces = append(pieces, next)
 	}
-	name, rest := name[:i:i], name[i+1:]
-	if k := len(rest); k > 0 && rest[k-1] == '*' {
-		rest, encoded = rest[:k-1], true
+}
+
+// takePiece finds a piece that is not taken yet, and marks it as taken.
+func takePiece(params []Param, taken []bool, name []byte, number int) (piece, bool) {
+	for i, p := range params {
+		found, ok := parsePiece(p)
+		if ok && !taken[i] && found.number == number && bytes.EqualFold(found.name, name) {
+			taken[i] = true
+			return found, true
+		}
 	}
-	// No leading zeros (section 3), and no more than there may be parameters.
-	if len(rest) == 0 || len(rest) > 2 || (len(rest) > 1 && rest[0] == '0') {
-		return nil, 0, false, false
+	return piece{}, false
+}
+
+// makeWholeParam makes one parameter of its pieces. If any piece is percent-encoded, the parameter is
+// called name*, and the other pieces are encoded too.
+func makeWholeParam(pieces []piece) Param {
+	first := pieces[0]
+	whole := Param{Name: first.name, Value: []byte{}}
+	mustEncode := slices.ContainsFunc(pieces, func(p piece) bool { return p.encoded })
+	if mustEncode {
+		whole.Name = append(bytes.Clone(first.name), '*')
 	}
-	for _, c := range rest {
+	if mustEncode && !first.encoded {
+		// An encoded value begins with a charset and a language, which may be empty (section 4.1).
+		whole.Value = append(whole.Value, "''"...)
+	}
+	for _, p := range pieces {
+		if mustEncode && !p.encoded {
+			whole.Value = appendPercent(whole.Value, p.value)
+		} else {
+			whole.Value = append(whole.Value, p.value...)
+		}
+	}
+	return whole
+}
+
+// parsePiece returns false unless a parameter has the name of a piece.
+func parsePiece(p Param) (piece, bool) {
+	star := bytes.IndexByte(p.Name, '*')
+	if star <= 0 {
+		return piece{}, false
+	}
+	digits, encoded := bytes.CutSuffix(p.Name[star+1:], []byte("*"))
+	// Two digits suffice for as many parameters as there may be. Section 3 forbids leading zeros.
+	hasLeadingZero := len(digits) > 1 && digits[0] == '0'
+	if len(digits) == 0 || len(digits) > 2 || hasLeadingZero {
+		return piece{}, false
+	}
+	number := 0
+	for _, c := range digits {
 		if c < '0' || c > '9' {
-			return nil, 0, false, false
+			return piece{}, false
 		}
+		number = 10*number + int(c-'0')
 	}
-	n, err := strconv.Atoi(string(rest))
-	return name, n, encoded, err == nil
+	return piece{name: p.Name[:star:star], number: number, encoded: encoded, value: p.Value}, true
 }
 
 // appendPercent encodes each byte that is not an attribute-char (RFC 2231 section 7).

@@ -124,23 +124,32 @@ func fromPOSIX(line int, s string) string {
 				b.WriteString(s[i-1 : i+1])
 			}
 		case c == '[':
-			// A backslash is literal in brackets, and so is a leading "]".
-			end := i + 1
-			if strings.HasPrefix(s[end:], "^") {
-				end++
-			}
-			for first := end; end < len(s) && (s[end] != ']' || end == first); end++ {
-				if strings.HasPrefix(s[end:], "[:") {
-					end += strings.Index(s[end:], ":]") + 1
-				}
-			}
-			b.WriteString(strings.ReplaceAll(s[i:end], `\`, `\\`))
+			end := findBracketEnd(s, i)
+			b.WriteString(strings.ReplaceAll(s[i:end], `\`, `\\`)) // a backslash is literal in brackets
 			i = end - 1
 		default:
 			b.WriteByte(c)
 		}
 	}
 	return b.String()
+}
+
+// findBracketEnd returns the offset of the "]" that closes the "[" at s[open], or len(s). A "]" at
+// the start of the list is literal, and that of a class such as [:alpha:] closes only the class.
+func findBracketEnd(s string, open int) int {
+	first := open + 1
+	if strings.HasPrefix(s[first:], "^") {
+		first++
+	}
+	for i := first; i < len(s); i++ {
+		if s[i] == ']' && i > first {
+			return i
+		}
+		if strings.HasPrefix(s[i:], "[:") {
+			i += strings.Index(s[i:], ":]") + 1 // adds 0 if the class is not closed
+		}
+	}
+	return len(s)
 }
 
 // isLiteralEscape reports whether c after a backslash stands for itself in POSIX, while Go would
@@ -294,45 +303,54 @@ func (r *run) setMatchVariables(value string, spans []int) {
 	}
 }
 
-// matchGlob implements :matches on folded text. It returns the offsets of the whole value and of
-// each wildcard, or nil. Each star takes as little as it can (RFC 5229 section 3.2), so
-// only the last star that was passed ever has to grow.
+// matchGlob implements :matches on folded text. It returns the start and the end of the whole value
+// and of what each wildcard took, or nil.
+//
+// Each star takes as little as it can (RFC 5229 section 3.2), so it begins empty. After a mismatch,
+// the last star takes one more character, and matching resumes behind it. Earlier stars never have
+// to grow.
 func (r *run) matchGlob(m *matcher, pattern, s string) []int {
 	spans := append(make([]int, 0, 8), 0, len(s))
-	afterStar, starSpans := -1, 0
-	for p, i := 0, 0; p < len(pattern) || i < len(s); {
+	rest := pattern // what is still to be matched
+	at := 0         // the offset in s
+	starEnd := -1   // the index in spans of the last star's end
+	afterStar := "" // the pattern behind the last star
+	for rest != "" || at < len(s) {
 		r.spendBudget(2)
-		if p < len(pattern) {
-			c := pattern[p]
-			p++
-			switch {
-			case c == '*' && p == len(pattern):
-				return append(spans, i, len(s))
-			case c == '*':
-				spans = append(spans, i, i)
-				afterStar, starSpans = p, len(spans)
-				continue
-			case c == '?' && i < len(s):
-				n := m.characterLength(s[i:])
-				r.spendBudget(n - 1)
-				spans = append(spans, i, i+n)
-				i += n
-				continue
-			case c == '\\' && p < len(pattern):
-				c = pattern[p]
-				p++
-			}
-			if i < len(s) && s[i] == c {
-				i++
-				continue
-			}
-		}
-		if afterStar < 0 || spans[starSpans-1] == len(s) {
+		bothGoOn := rest != "" && at < len(s)
+		switch {
+		case rest == "*":
+			return append(spans, at, len(s))
+		case rest != "" && rest[0] == '*':
+			spans = append(spans, at, at)
+			rest = rest[1:]
+			starEnd = len(spans) - 1
+			afterStar = rest
+		case bothGoOn && rest[0] == '?':
+			n := m.characterLength(s[at:])
+			r.spendBudget(n - 1)
+			spans = append(spans, at, at+n)
+			rest = rest[1:]
+			at += n
+		case bothGoOn && skipBackslash(rest)[0] == s[at]:
+			rest = skipBackslash(rest)[1:]
+			at++
+		case starEnd < 0 || spans[starEnd] == len(s): // a mismatch, and no star can grow
 			return nil
+		default: // a mismatch, so the last star grows
+			at = spans[starEnd]
+			at += m.characterLength(s[at:])
+			spans = append(spans[:starEnd], at)
+			rest = afterStar
 		}
-		spans = spans[:starSpans]
-		spans[starSpans-1] += m.characterLength(s[spans[starSpans-1]:])
-		p, i = afterStar, spans[starSpans-1]
 	}
 	return spans
+}
+
+// skipBackslash removes a leading backslash that quotes the next byte of a pattern.
+func skipBackslash(pattern string) string {
+	if len(pattern) > 1 && pattern[0] == '\\' {
+		return pattern[1:]
+	}
+	return pattern
 }

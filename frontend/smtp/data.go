@@ -97,44 +97,43 @@ func (l *link) swapBuffer(in []byte) {
 func (l *link) readData(w io.Writer) error {
 	l.receiving.Store(false)
 	l.startData()
-	var refused error
-	emit := func(n int) {
-		if refused == nil {
-			_, refused = w.Write(l.in[l.a : l.a+n])
+	var writeErr error
+	pass := func(n int) { // moves n bytes from the buffer to w
+		if writeErr == nil {
+			_, writeErr = w.Write(l.in[l.a : l.a+n])
 		}
 		l.a += n
 		l.took += int64(n)
 	}
+
+	// Only a dot at the start of a line needs a look. The text between such dots passes in bulk.
 	atLineStart := true
 	for {
-		have := l.in[l.a:l.b]
+		buffered := l.in[l.a:l.b]
 		switch {
-		case !atLineStart: // take all up to the next line that begins with a dot
-			if i := bytes.Index(have, lineDot); i >= 0 {
-				emit(i + 2)
+		case !atLineStart:
+			if i := bytes.Index(buffered, lineDot); i >= 0 {
+				pass(i + len("\r\n"))
 				atLineStart = true
 				continue
 			}
-			keep := 0
-			if n := len(have); n > 0 && have[n-1] == '\r' {
-				keep = 1
-			} else if bytes.HasSuffix(have, lineDot[:2]) {
-				atLineStart = true
-			}
-			emit(len(have) - keep)
-		case len(have) > 0 && have[0] != '.': // an ordinary line
-			atLineStart = false
-			continue
-		case len(have) > 1 && have[1] != '\r', len(have) > 2 && have[2] != '\n': // a stuffed dot
-			l.a++
-			atLineStart = false
-			continue
-		case len(have) > 2: // the final dot
-			l.a += 3
+			atLineStart = bytes.HasSuffix(buffered, []byte("\r\n"))
+			pass(len(bytes.TrimSuffix(buffered, []byte("\r")))) // a last CR waits for its LF
+		case bytes.HasPrefix(buffered, finalDot):
+			l.a += len(finalDot)
 			l.mode = modeCommand
-			l.pending = append(l.pending[:0], ".\r\n"...) // the end, for the engine
+			l.pending = append(l.pending[:0], finalDot...) // the end, for the engine
 			return nil
+		case bytes.HasPrefix(finalDot, buffered):
+			// Too little has arrived to know whether this line is the final dot.
+		default: // a line of the message begins
+			if buffered[0] == '.' {
+				l.a++ // skips the stuffed dot
+			}
+			atLineStart = false
+			continue
 		}
+
 		if l.took > l.srv.config().MaxMessage+maxDrain {
 			l.bye(552, "5.3.4 message is far too big")
 			return errCut
@@ -145,4 +144,7 @@ func (l *link) readData(w io.Writer) error {
 	}
 }
 
-var lineDot = []byte("\r\n.")
+var (
+	lineDot  = []byte("\r\n.") // the end of a line, and a dot that begins the next
+	finalDot = []byte(".\r\n") // the line that ends DATA
+)

@@ -65,6 +65,7 @@ func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
 	s := c.newSession(ctx)
 	out := Result{Domain: z.Domain}
 	var seen [][]string // for each finding, a server for each view that has it
+	// View i uses the reply of the i-th server to each question. The lookups show how many there are.
 	views := 1
 	for i := 0; i < views; i++ {
 		v := &view{session: s, cluster: cluster, zone: z, index: i}
@@ -490,53 +491,72 @@ func (v *view) checkExchanger(host string) {
 	}
 }
 
-// checkAlias accepts any records that give the same answer as the CNAME would.
+// checkAlias checks a CNAME record, and for a host also its CAA records.
 func (v *view) checkAlias(want Record) {
-	isHost := !strings.Contains(want.Name, "_")
-	kinds := []uint16{wire.TypeTXT}
-	if isHost {
-		kinds = []uint16{wire.TypeA, wire.TypeAAAA}
-	}
-	resolve := func(name string) (all []wire.RR) {
-		for _, kind := range kinds {
-			records, _ := v.resolve(name, kind)
-			all = append(all, records...)
-		}
-		return all
-	}
-	found := v.get(want.Name, wire.TypeCNAME)
-	if !slices.Equal(listValues(found), []string{want.Value}) {
-		if len(found) == 0 {
-			found = resolve(want.Name)
-		}
-		// A wildcard is recognised by the records of one type.
-		if len(found) == 0 || v.isWildcard(want.Name, v.get(want.Name, found[0].Header().Rrtype)) {
-			v.reportMissing(want)
-			return
-		}
-		server := v.server
-		right := resolve(plainName(want.Value))
-		if v.err != nil {
-			return
-		}
-		if got := resolve(want.Name); len(got) == 0 || !slices.Equal(listValues(got), listValues(right)) {
-			f := Finding{
-				Name:    want.Name,
-				Type:    "CNAME",
-				Problem: "the name does not lead to " + want.Value,
-				Remove:  listLines(found...),
-				Add:     []string{want.String()},
-			}
-			if strings.HasPrefix(formatValue(found[0]), want.Value) {
-				f.Problem = "the target was entered without the final dot"
-			}
-			v.server = server
-			v.err = nil // a wrong target need not resolve
-			v.report(f)
-			return
-		}
-	}
-	if isHost {
+	if v.checkAliasTarget(want) && isHostAlias(want) {
 		v.checkCAA(want.Name, want.Need)
 	}
+}
+
+// isHostAlias reports whether a CNAME stands for addresses. The others, such as those under
+// _domainkey, stand for TXT records.
+func isHostAlias(alias Record) bool { return !strings.Contains(alias.Name, "_") }
+
+// checkAliasTarget returns true if a name has the wanted CNAME, or any records that give the same
+// answer. Otherwise it reports a finding, unless a lookup has failed.
+func (v *view) checkAliasTarget(want Record) bool {
+	found := v.get(want.Name, wire.TypeCNAME)
+	if slices.Equal(listValues(found), []string{want.Value}) {
+		return true
+	}
+	kinds := []uint16{wire.TypeTXT}
+	if isHostAlias(want) {
+		kinds = []uint16{wire.TypeA, wire.TypeAAAA}
+	}
+	if len(found) == 0 {
+		found = v.resolveKinds(want.Name, kinds)
+	}
+	// A wildcard is recognised by the records of one type.
+	if len(found) == 0 || v.isWildcard(want.Name, v.get(want.Name, found[0].Header().Rrtype)) {
+		v.reportMissing(want)
+		return false
+	}
+
+	server := v.server // the next lookups change it
+	wantedAnswer := v.resolveKinds(plainName(want.Value), kinds)
+	if v.err != nil {
+		return false
+	}
+	answer := v.resolveKinds(want.Name, kinds)
+	if len(answer) > 0 && slices.Equal(listValues(answer), listValues(wantedAnswer)) {
+		return true
+	}
+	v.server = server
+	v.err = nil // a wrong target need not resolve
+	v.reportWrongAlias(want, found)
+	return false
+}
+
+// resolveKinds returns the records of several types that a name leads to.
+func (v *view) resolveKinds(name string, kinds []uint16) (all []wire.RR) {
+	for _, kind := range kinds {
+		records, _ := v.resolve(name, kind)
+		all = append(all, records...)
+	}
+	return all
+}
+
+// reportWrongAlias reports records that a CNAME should replace.
+func (v *view) reportWrongAlias(want Record, found []wire.RR) {
+	f := Finding{
+		Name:    want.Name,
+		Type:    "CNAME",
+		Problem: "the name does not lead to " + want.Value,
+		Remove:  listLines(found...),
+		Add:     []string{want.String()},
+	}
+	if strings.HasPrefix(formatValue(found[0]), want.Value) {
+		f.Problem = "the target was entered without the final dot"
+	}
+	v.report(f)
 }

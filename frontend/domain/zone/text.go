@@ -22,55 +22,76 @@ func selectTexts(records []wire.RR, version string) []wire.RR {
 
 // checkText checks an SPF, DKIM, DMARC, MTA-STS or TLS-RPT record.
 func (v *view) checkText(want Record) {
-	version := want.Value[:strings.IndexAny(want.Value, "; ")]
-	found, alias := v.resolve(want.Name, wire.TypeTXT)
-	// Only SPF shares its name with other records.
-	meant := selectTexts(found, version)
-	if version == "v=spf1" || (len(meant) > 0 && version != "v=DKIM1") {
-		found = meant
-	} else if len(found) > 0 && v.isWildcard(want.Name, v.get(want.Name, wire.TypeTXT)) {
-		found = nil
-	}
+	version := want.Value[:strings.IndexAny(want.Value, "; ")] // such as "v=spf1"
+	all, alias := v.resolve(want.Name, wire.TypeTXT)
+	found := v.selectCandidates(want.Name, version, all)
 	if len(found) == 0 {
-		// A subdomain inherits its organisation's policy (RFC 7489 section 6.6.3).
-		if org := lookup.FindOrganization(v.zone.Domain); version == "v=DMARC1" && org != v.zone.Domain {
-			if inherited, _ := v.resolve("_dmarc."+org, wire.TypeTXT); len(selectTexts(inherited, version)) == 1 {
-				return
-			}
+		isInherited := version == "v=DMARC1" && v.inheritsDMARC()
+		if !isInherited {
+			v.reportMissing(want)
 		}
-		v.reportMissing(want)
 		return
 	}
+
 	f := Finding{Name: want.Name, Type: "TXT", Remove: listLines(found...), Optional: want.Need == Tolerated}
-	text := formatValue(found[0])
-	server := v.server
+	repaired := want
+	server := v.server // the lookups of judgeSPF change it
 	switch {
 	case version == "v=spf1":
 		f.SPF = want.Name == v.zone.Domain
-		f.Problem, want.Value, f.Optional = v.judgeSPF(want, listValues(found))
+		f.Problem, repaired.Value, f.Optional = v.judgeSPF(want, listValues(found))
 	case len(found) > 1:
-		f.Problem = fmt.Sprintf(
-			"there are %d %s records, and there must be one", len(found), strings.TrimRight(version[2:], "v1"))
-		i := slices.IndexFunc(found, func(rr wire.RR) bool { return judgeTags(want.Value, formatValue(rr)) == "" })
-		if i >= 0 {
-			f.Remove = slices.Delete(f.Remove, i, i+1)
+		protocol := strings.TrimRight(strings.TrimPrefix(version, "v="), "v1") // "v=STSv1" gives "STS"
+		f.Problem = fmt.Sprintf("there are %d %s records, and there must be one", len(found), protocol)
+		isSound := func(rr wire.RR) bool { return judgeTags(want.Value, formatValue(rr)) == "" }
+		if i := slices.IndexFunc(found, isSound); i >= 0 {
+			f.Remove = slices.Delete(f.Remove, i, i+1) // this one stays, so nothing is added
 			v.report(f)
 			return
 		}
 	default:
-		f.Problem = judgeTags(want.Value, text)
+		f.Problem = judgeTags(want.Value, formatValue(found[0]))
 	}
-	if f.Problem != "" {
-		if version == "v=DMARC1" {
-			want.Value = keepPolicy(want.Value, text)
-		}
-		f.Add = []string{want.String()}
-		v.server = server
-		if alias != nil {
-			f.Remove = listLines(alias)
-		}
-		v.report(f)
+	if f.Problem == "" {
+		return
 	}
+
+	if version == "v=DMARC1" {
+		repaired.Value = keepPolicy(want.Value, formatValue(found[0]))
+	}
+	f.Add = []string{repaired.String()}
+	if alias != nil {
+		f.Remove = listLines(alias)
+	}
+	v.server = server
+	v.report(f)
+}
+
+// selectCandidates returns those of a name's TXT records that were meant to be the record of a
+// version, whether they are sound or not.
+func (v *view) selectCandidates(name, version string, all []wire.RR) []wire.RR {
+	withVersion := selectTexts(all, version)
+	if version == "v=spf1" { // only SPF shares its name with other records
+		return withVersion
+	}
+	if len(withVersion) > 0 && version != "v=DKIM1" { // a DKIM key may omit its version
+		return withVersion
+	}
+	if len(all) > 0 && v.isWildcard(name, v.get(name, wire.TypeTXT)) {
+		return nil
+	}
+	return all
+}
+
+// inheritsDMARC reports whether the domain is a subdomain whose organisation has a DMARC policy
+// (RFC 7489 section 6.6.3).
+func (v *view) inheritsDMARC() bool {
+	organization := lookup.FindOrganization(v.zone.Domain)
+	if organization == v.zone.Domain {
+		return false
+	}
+	records, _ := v.resolve("_dmarc."+organization, wire.TypeTXT)
+	return len(selectTexts(records, "v=DMARC1")) == 1
 }
 
 var policyTag = regexp.MustCompile(`\b(s?p *= *(none|quarantine|reject)|(adkim|aspf) *= *[rs]|pct *= *(100|\d\d?))\b`)

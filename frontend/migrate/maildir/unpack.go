@@ -92,45 +92,66 @@ func unpackLZ4(b []byte, limit int) (out []byte, err error) {
 	return out, nil
 }
 
-// appendLZ4Block decodes sequences of a token, literal bytes, and a match that
-// repeats earlier output. The last sequence has no match.
-func appendLZ4Block(out, b []byte, limit int) ([]byte, error) {
-	length := func(nibble byte) int {
-		n := int(nibble)
-		more := n == 15
-		for more && len(b) > 0 && n <= limit {
-			n += int(b[0])
-			more = b[0] == 255
-			b = b[1:]
-		}
-		return n
-	}
-	for start := len(out); len(b) > 0; {
-		token := b[0]
-		b = b[1:]
-		n := length(token >> 4)
-		if len(out)+n > limit {
+// appendLZ4Block decodes a block, which is a series of sequences. Each has a token with two
+// lengths, literal bytes, and a match that repeats earlier output of the block. The last
+// sequence has no match.
+func appendLZ4Block(out, block []byte, limit int) ([]byte, error) {
+	const (
+		distanceSize = 2 // bytes that say how far back a match begins
+		minMatch     = 4 // is added to the stored length of a match
+	)
+	start := len(out)
+	for len(block) > 0 {
+		token := block[0]
+		literals, rest := cutLZ4Length(token>>4, block[1:], limit)
+		if len(out)+literals > limit {
 			return nil, migrate.ErrTooLong
 		}
-		if n == len(b) {
-			return append(out, b...), nil
+		if literals == len(rest) { // the last sequence
+			return append(out, rest...), nil
 		}
-		if n+2 > len(b) {
-			break
+		if literals+distanceSize > len(rest) {
+			return nil, errPacked
 		}
-		out = append(out, b[:n]...)
-		from := len(out) - int(binary.LittleEndian.Uint16(b[n:]))
-		b = b[n+2:]
-		if from < start || from == len(out) {
-			break
+		out = append(out, rest[:literals]...)
+		rest = rest[literals:]
+
+		distance := int(binary.LittleEndian.Uint16(rest))
+		if distance == 0 || distance > len(out)-start {
+			return nil, errPacked
 		}
-		end := len(out) + length(token&15) + 4
-		if end > limit {
+		length, rest := cutLZ4Length(token&0x0f, rest[distanceSize:], limit)
+		length += minMatch
+		if len(out)+length > limit {
 			return nil, migrate.ErrTooLong
 		}
-		for len(out) < end { // a match may overlap its own output
-			out = append(out, out[from:min(len(out), from+end-len(out))]...)
-		}
+		out = appendMatch(out, distance, length)
+		block = rest
 	}
 	return nil, errPacked
+}
+
+// cutLZ4Length reads a length that begins in one half of a token. If that half is 15, the next
+// bytes of b are added, up to the first that is not 255. It stops early above limit.
+func cutLZ4Length(half byte, b []byte, limit int) (length int, rest []byte) {
+	length = int(half)
+	more := half == 15
+	for more && len(b) > 0 && length <= limit {
+		length += int(b[0])
+		more = b[0] == 255
+		b = b[1:]
+	}
+	return length, b
+}
+
+// appendMatch repeats length bytes that begin distance bytes before the end of out. A match may
+// overlap its own output, so it is copied in steps.
+func appendMatch(out []byte, distance, length int) []byte {
+	from := len(out) - distance
+	for length > 0 {
+		n := min(length, len(out)-from)
+		out = append(out, out[from:from+n]...)
+		length -= n
+	}
+	return out
 }

@@ -110,9 +110,14 @@ func (t *Table) Find(uid mailstore.UID) string {
 		return string(uidl)
 	}
 	if uid >= t.Tagged {
-		return uid.FormatUIDL(t.Validity, false) + t.Tag
+		return t.formatTagged(uid)
 	}
 	return uid.FormatUIDL(t.Validity, t.Cyrus)
+}
+
+// formatTagged returns a UIDL that the former server cannot have given to any message.
+func (t *Table) formatTagged(uid mailstore.UID) string {
+	return uid.FormatUIDL(t.Validity, false) + t.Tag
 }
 
 // mayGive reports whether a former UIDL is valid, and is not one that this cluster gave to
@@ -236,8 +241,9 @@ func listInbox(a *lookup.Account) (uids []mailstore.UID, next mailstore.UID, err
 	return uids, inbox.UIDNext, nil
 }
 
-// mergeFormer returns the table in which the messages of INBOX have their former UIDLs, or
-// else their present ones.
+// mergeFormer returns the table in which the messages of INBOX have their former UIDLs, or else
+// their present ones, and the UIDs of those whose former UIDL it refused. It deletes from f.UIDLs
+// the derived UIDLs that would replace listed ones.
 func (t *Table) mergeFormer(uids []mailstore.UID, next mailstore.UID, f Former) (merged *Table, refused []uint32) {
 	merged = &Table{header: t.header, stored: map[mailstore.UID][]byte{}}
 	merged.Tagged = next
@@ -246,29 +252,46 @@ func (t *Table) mergeFormer(uids []mailstore.UID, next mailstore.UID, f Former) 
 		merged.Source = f.Source
 		merged.Listed = t.Listed || f.Listed
 	}
-	uidls := make([]string, len(uids))
-	claims := map[string]int{}
-	for i, uid := range uids {
-		if t.Listed && !f.Listed && uid < t.Tagged {
-			delete(f.UIDLs, uid)
-		}
-		uidls[i] = f.UIDLs[uid]
-		if !t.mayGive(uid, uidls[i]) || f.Source != merged.Source {
-			uidls[i] = t.Find(uid)
-		}
-		claims[uidls[i]]++
-		merged.Cyrus = merged.Cyrus || uidls[i] == uid.FormatUIDL(t.Validity, true)
+	if t.Listed && !f.Listed {
+		t.dropImported(uids, f.UIDLs)
 	}
+
+	// Each message claims its former UIDL if it may have it, and otherwise its present one.
+	claimed := make([]string, len(uids))
+	claimants := map[string]int{}
 	for i, uid := range uids {
-		if claims[uidls[i]] > 1 {
-			uidls[i] = uid.FormatUIDL(t.Validity, false) + t.Tag
+		uidl := f.UIDLs[uid]
+		if f.Source != merged.Source || !t.mayGive(uid, uidl) {
+			uidl = t.Find(uid)
 		}
-		if former, ok := f.UIDLs[uid]; ok && former != uidls[i] {
+		claimed[i] = uidl
+		claimants[uidl]++
+		if uidl == uid.FormatUIDL(t.Validity, true) {
+			merged.Cyrus = true
+		}
+	}
+
+	// It gets that UIDL unless another message claims the same.
+	for i, uid := range uids {
+		uidl := claimed[i]
+		if claimants[uidl] > 1 {
+			uidl = t.formatTagged(uid)
+		}
+		if former, ok := f.UIDLs[uid]; ok && former != uidl {
 			refused = append(refused, uint32(uid))
 		}
-		if merged.Find(uid) != uidls[i] {
-			merged.stored[uid] = []byte(uidls[i])
+		if merged.Find(uid) != uidl { // only what Find cannot derive is stored
+			merged.stored[uid] = []byte(uidl)
 		}
 	}
 	return merged, refused
+}
+
+// dropImported deletes from former the messages that an earlier import has seen.
+func (t *Table) dropImported(uids []mailstore.UID, former map[mailstore.UID]string) {
+	for _, uid := range uids {
+		if uid < t.Tagged {
+			delete(former, uid)
+		}
+	}
 }

@@ -246,52 +246,73 @@ func (a *attempt) recordSetback(s *setback) {
 	}
 }
 
-// targets yields the addresses to try, best first. It looks up a host only when its turn
-// comes. It yields or notes at least one.
+// targets yields the addresses to try: first the promising ones, and then the rest. If there is
+// none, it records a setback that says why.
 func (a *attempt) targets(ctx context.Context) iter.Seq[target] {
-	c, d := a.client, a.destination
 	return func(yield func(target) bool) {
-		if d.relay != nil {
-			if t, ok := a.relayTarget(d.relay); ok {
+		if relay := a.destination.relay; relay != nil {
+			if t, ok := a.relayTarget(relay); ok {
 				yield(t)
 			}
 			return
 		}
-		refused6, refused := c.refused.get(d.Key)
-		var later []target
-	hosts:
-		for _, host := range d.orderHosts(a.message.Attempt) {
-			share := max(2, maxAddresses/len(d.hosts)) // leaves tries for the other hosts
-			for _, t := range a.hostTargets(ctx, host.Host) {
-				// After a transaction, another host is more promising than another address.
-				repeated := t.host == a.last.host && (t.addr.Is6() == a.last.addr.Is6() || !a.isBlocklisted())
-				_, silent := c.silent.get(t.addr)
-				lost, _ := c.losses.get(a.lossKey(t))
-				if lost.atDot {
-					a.doubted = t.host
-				}
-				avoided := silent || lost.atDot || (refused && t.addr.Is6() == refused6)
-				if avoided || repeated || share == 0 {
-					a.postponed = a.postponed || avoided
-					later = append(later, t)
-					continue
-				}
-				share--
-				if !yield(t) {
-					return
-				}
-				if a.loop { // worse hosts would send the mail back (RFC 5321 section 5.1)
-					break hosts
-				}
-			}
+		rest, stopped := a.yieldPromising(ctx, yield)
+		if stopped {
+			return
 		}
 		a.postponed = false
-		for _, t := range later {
+		for _, t := range rest {
 			if !yield(t) {
 				return
 			}
 		}
 	}
+}
+
+// yieldPromising goes through the hosts, best first, and looks each up only when its turn comes.
+// It yields a few addresses of each that have caused no trouble, and returns the rest.
+// stopped means that yield returned false.
+func (a *attempt) yieldPromising(ctx context.Context, yield func(target) bool) (rest []target, stopped bool) {
+	c, d := a.client, a.destination
+	refusedIPv6, hasRefusedFamily := c.refused.get(d.Key)
+	for _, host := range d.orderHosts(a.message.Attempt) {
+		triesLeft := max(2, maxAddresses/len(d.hosts)) // leaves tries for the other hosts
+		for _, t := range a.hostTargets(ctx, host.Host) {
+			_, silent := c.silent.get(t.addr)
+			lost, _ := c.losses.get(a.lossKey(t))
+			if lost.atDot {
+				a.doubted = t.host
+			}
+			inRefusedFamily := hasRefusedFamily && t.addr.Is6() == refusedIPv6
+			if silent || lost.atDot || inRefusedFamily {
+				a.postponed = true
+				rest = append(rest, t)
+				continue
+			}
+			if triesLeft == 0 || a.repeatsLastTarget(t) {
+				rest = append(rest, t)
+				continue
+			}
+
+			triesLeft--
+			if !yield(t) {
+				return nil, true
+			}
+			if a.loop { // worse hosts would send the mail back (RFC 5321 section 5.1)
+				return rest, false
+			}
+		}
+	}
+	return rest, false
+}
+
+// repeatsLastTarget reports whether t is likely to answer as the last transaction did, because
+// it belongs to the same host. If our address is on a blocklist, the other family may fare better.
+func (a *attempt) repeatsLastTarget(t target) bool {
+	if t.host != a.last.host {
+		return false
+	}
+	return t.addr.Is6() == a.last.addr.Is6() || !a.isBlocklisted()
 }
 
 // relayTarget returns the target for a relay. If the message may not go there, it records the

@@ -53,51 +53,82 @@ func parseReport(raw []byte) *report {
 	if !strings.HasSuffix(strings.ToLower(string(kind)), "delivery-status") {
 		return nil
 	}
-	var texts, originals [][]byte
-	var collect func(p *message.Part)
-	collect = func(p *message.Part) {
-		switch {
-		case len(texts)+len(originals) == maxReportParts:
-		case p.Kind == message.Multipart && p.Child >= 0 && !x.Parts[p.Child].Made:
-			for c := p.Child; c >= 0; c = x.Parts[c].Next {
-				collect(&x.Parts[c])
-			}
-		case p.Kind == message.Message, p.Is("message", "global"),
-			bytes.HasSuffix(bytes.ToLower(p.Subtype), []byte("-headers")):
-			originals = append(originals, readPart(raw, p))
-		default:
-			texts = append(texts, readPart(raw, p))
-		}
-	}
-	collect(&x.Parts[top])
+	parts := reportParts{raw: raw, index: x}
+	parts.collect(&x.Parts[top])
 
 	r := &report{sentBy: map[mailstore.AccountID]bool{}}
 	r.addRecipients(message.Lookup(raw, "X-Failed-Recipients"))
 	r.addMessageIDs(message.Lookup(raw, "In-Reply-To"))
-	for _, text := range texts {
-		for _, m := range recipientField.FindAllSubmatch(text, maxClues) {
-			r.addRecipients(m[1])
-			r.addRecipients(escape.ReplaceAllFunc(m[1], decodeEscape)) // some servers copy ORCPT as it came
-		}
-		for _, m := range messageIDField.FindAllSubmatch(text, maxClues) {
-			r.addMessageIDs(m[1])
-		}
+	for _, text := range parts.texts {
+		r.addStatusFields(text)
 	}
 	// The text for people may quote anything, so it counts only if no field names a recipient.
-	if r.recipients == nil && texts != nil {
-		r.addRecipients(texts[0])
+	if len(r.recipients) == 0 && len(parts.texts) > 0 {
+		r.addRecipients(parts.texts[0])
 	}
 	// After an alias at the other provider, only the original names the address we sent to.
-	for _, original := range slices.Concat(originals, texts) {
-		original = bytes.TrimLeft(original, "\r\n")
-		for _, name := range []string{"To", "Cc"} {
-			for _, a := range message.FirstAddresses(message.Lookup(original, name)) {
-				r.recipients = addClue(r.recipients, string(a.Mailbox)+"@"+string(a.Host))
-			}
-		}
-		r.addMessageIDs(message.Lookup(original, "Message-ID"))
+	for _, original := range slices.Concat(parts.originals, parts.texts) {
+		r.addOriginalHeader(original)
 	}
 	return r
+}
+
+// reportParts sorts the parts of a report into two kinds.
+type reportParts struct {
+	raw       []byte
+	index     *message.Index
+	originals [][]byte // copies of the original message or of its header
+	texts     [][]byte // all others, such as the text for people and the status fields
+}
+
+// collect adds a part, or the parts within it, until there are maxReportParts.
+func (parts *reportParts) collect(p *message.Part) {
+	if len(parts.texts)+len(parts.originals) == maxReportParts {
+		return
+	}
+	all := parts.index.Parts
+	hasRealChildren := p.Kind == message.Multipart && p.Child >= 0 && !all[p.Child].Made
+	switch {
+	case hasRealChildren:
+		for child := p.Child; child >= 0; child = all[child].Next {
+			parts.collect(&all[child])
+		}
+	case holdsOriginal(p):
+		parts.originals = append(parts.originals, readPart(parts.raw, p))
+	default:
+		parts.texts = append(parts.texts, readPart(parts.raw, p))
+	}
+}
+
+// holdsOriginal reports whether a part has the type of a message or of a message's header.
+func holdsOriginal(p *message.Part) bool {
+	if p.Kind == message.Message || p.Is("message", "global") {
+		return true
+	}
+	return bytes.HasSuffix(bytes.ToLower(p.Subtype), []byte("-headers"))
+}
+
+// addStatusFields adds the recipients and message ids that the fields in a text name.
+func (r *report) addStatusFields(text []byte) {
+	for _, match := range recipientField.FindAllSubmatch(text, maxClues) {
+		value := match[1]
+		r.addRecipients(value)
+		r.addRecipients(escape.ReplaceAllFunc(value, decodeEscape)) // some servers copy ORCPT as it came
+	}
+	for _, match := range messageIDField.FindAllSubmatch(text, maxClues) {
+		r.addMessageIDs(match[1])
+	}
+}
+
+// addOriginalHeader adds the recipients and the message id in the header of the original message.
+func (r *report) addOriginalHeader(original []byte) {
+	original = bytes.TrimLeft(original, "\r\n")
+	for _, name := range []string{"To", "Cc"} {
+		for _, a := range message.FirstAddresses(message.Lookup(original, name)) {
+			r.recipients = addClue(r.recipients, string(a.Mailbox)+"@"+string(a.Host))
+		}
+	}
+	r.addMessageIDs(message.Lookup(original, "Message-ID"))
 }
 
 // readPart returns the start of a part's decoded body.
