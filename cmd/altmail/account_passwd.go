@@ -161,16 +161,20 @@ func (c *accountImportPasswdCmd) parseLine(n int, text string) (*passwdLine, err
 	return u, err
 }
 
+// encodeVerifier returns the user's hash for the admin API, or "" for a plaintext password.
+func (u *passwdLine) encodeVerifier() string {
+	if u.check == nil {
+		return ""
+	}
+	return u.check.Encode()
+}
+
 // importUser makes one account, or replaces its password.
 func (c *accountImportPasswdCmd) importUser(e *env, a adminClient, u *passwdLine) (userOutcome, error) {
-	verifier := ""
-	if u.check != nil {
-		verifier = u.check.Encode()
-	}
-	r, err := a.AddAccount(e.ctx, &adminpb.AddAccountRequest{
+	added, err := a.AddAccount(e.ctx, &adminpb.AddAccountRequest{
 		Address:    u.address,
 		Password:   u.clear,
-		Verifier:   verifier,
+		Verifier:   u.encodeVerifier(),
 		QuotaBytes: countQuotaBytes(c.Quota),
 		Imported:   !slices.Contains(c.AcceptRisk, riskAddresses),
 	})
@@ -179,28 +183,35 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminClient, u *passwdLine
 			c.File, u.number, refusal.Message(), riskAddresses)
 		return userRefused, nil
 	}
-	if err == nil && !r.Existed {
-		printNotes(e, r.Notes)
-		return userMade, nil
-	}
-	if err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
-		return 0, err
-	}
 
-	// The address is taken. It may belong to an account, or only be held.
-	if _, showErr := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: u.address}); showErr != nil {
-		if err != nil {
+	show := &adminpb.ShowAccountRequest{Address: u.address}
+	switch {
+	case connect.CodeOf(err) == connect.CodeAlreadyExists:
+		if _, showErr := a.ShowAccount(e.ctx, show); showErr != nil {
+			return 0, err // the address may only be held, and belong to no account
+		}
+		return c.updateUser(e, a, u)
+	case err != nil:
+		return 0, err
+	case added.Existed:
+		if _, err := a.ShowAccount(e.ctx, show); err != nil {
 			return 0, err
 		}
-		return 0, showErr
+		return c.updateUser(e, a, u)
 	}
+	printNotes(e, added.Notes)
+	return userMade, nil
+}
+
+// updateUser replaces the password of an existing account, if the operator accepts that risk.
+func (c *accountImportPasswdCmd) updateUser(e *env, a adminClient, u *passwdLine) (userOutcome, error) {
 	if !slices.Contains(c.AcceptRisk, riskReplace) {
 		return userKept, nil
 	}
-	_, err = a.SetPassword(e.ctx, &adminpb.SetPasswordRequest{
+	_, err := a.SetPassword(e.ctx, &adminpb.SetPasswordRequest{
 		Address:  u.address,
 		Password: u.clear,
-		Verifier: verifier,
+		Verifier: u.encodeVerifier(),
 	})
 	if err != nil {
 		return 0, err

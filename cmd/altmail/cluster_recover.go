@@ -209,35 +209,40 @@ func compareReplicas(a, b offline.GroupReport) int {
 	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index), cmp.Compare(b.Missing, a.Missing))
 }
 
-// chooseSurvivor returns the survivor to recover from: the one with the newest replica of the
-// most groups. The first wins a tie. wins counts these groups for each survivor.
+// chooseSurvivor returns the index of the survivor to recover from. A survivor wins each group of
+// which no other has a newer replica. The first survivor with the most wins is chosen.
 func chooseSurvivor(all []survivorReport) (at int, wins []int) {
 	wins = make([]int, len(all))
-	for _, g := range all[0].Groups {
-		var most *offline.GroupReport
-		have := make([]*offline.GroupReport, len(all))
-		for i := range all {
-			j := slices.IndexFunc(all[i].Groups, func(h offline.GroupReport) bool { return h.Group == g.Group })
-			if j < 0 {
-				continue
-			}
-			have[i] = &all[i].Groups[j]
-			if most == nil || compareReplicas(*have[i], *most) > 0 {
-				most = have[i]
-			}
-		}
-		for i, h := range have {
-			if h != nil && compareReplicas(*h, *most) == 0 {
+	for _, mine := range all[0].Groups {
+		newest := findNewestReplica(all, mine)
+		for i, survivor := range all {
+			if replica, ok := survivor.findReplica(mine.Group); ok && compareReplicas(replica, newest) == 0 {
 				wins[i]++
 			}
 		}
 	}
-	for i := range wins {
-		if wins[i] > wins[at] {
-			at = i
+	return slices.Index(wins, slices.Max(wins)), wins
+}
+
+// findNewestReplica returns the newest replica of the group that mine belongs to.
+func findNewestReplica(all []survivorReport, mine offline.GroupReport) offline.GroupReport {
+	newest := mine
+	for _, survivor := range all {
+		if replica, ok := survivor.findReplica(mine.Group); ok && compareReplicas(replica, newest) > 0 {
+			newest = replica
 		}
 	}
-	return at, wins
+	return newest
+}
+
+// findReplica returns the survivor's replica of a group, if it has one.
+func (s survivorReport) findReplica(group uint32) (offline.GroupReport, bool) {
+	for _, replica := range s.Groups {
+		if replica.Group == group {
+			return replica, true
+		}
+	}
+	return offline.GroupReport{}, false
 }
 
 func printSurvivors(w io.Writer, all []survivorReport) error {
