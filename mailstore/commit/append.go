@@ -34,19 +34,6 @@ func encodeDestination(a *lookup.Account, to Destination) (id uint32, name []byt
 	return 0, h[:], nil
 }
 
-// resolveDestination returns the id of a destination. It catches up before it looks up a name,
-// which another mailbox may have taken (H8).
-func resolveDestination(ctx context.Context, a *lookup.Account, to Destination) (mailstore.MailboxID, error) {
-	if to.Name == "" {
-		return to.ID, nil
-	}
-	if err := a.Sync(ctx); err != nil {
-		return 0, err
-	}
-	box, err := a.Mailbox(to.Name)
-	return box.ID, err
-}
-
 // Append adds messages to one mailbox, all of them or none. With replace, the
 // message of that UID is expunged in the same step (RFC 8508).
 func (w *Writer) Append(
