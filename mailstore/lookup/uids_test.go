@@ -1,6 +1,7 @@
 package lookup_test
 
 import (
+	"bytes"
 	"slices"
 	"testing"
 
@@ -111,14 +112,20 @@ func TestGatherMuch(t *testing.T) {
 		}
 		return ok
 	}
+	// Contents are read in the order of their ids, which is random within one millisecond.
+	byID := make([]int, len(ids))
+	for i := range byID {
+		byID[i] = i
+	}
+	slices.SortFunc(byID, func(i, j int) int { return bytes.Compare(ids[i][:], ids[j][:]) })
 	// Gathered contents still open. The last ones, whose reading was deferred, are gone
 	// if they had \Deleted.
-	for i := range 60 {
+	for _, i := range byID[:60] {
 		if !open(i) {
 			t.Errorf("content %d is gone", i)
 		}
 	}
-	for i := 70; i < 80; i++ {
+	for _, i := range byID[70:] {
 		if gone := mailstore.Flags(i)&mailstore.FlagDeleted != 0; open(i) == gone {
 			t.Errorf("content %d: %v", i, !gone)
 		}
