@@ -23,7 +23,6 @@ const (
 	stepLens
 	stepSymbols
 	stepMatch
-	stepEnd
 )
 
 // Inflater decodes a stream that arrives in arbitrary pieces. The zero value is ready
@@ -56,12 +55,32 @@ func (z *Inflater) Inflate(dst, src []byte) (n, m int, err error) {
 	if z.err != nil {
 		return 0, 0, z.err
 	}
-	n, m, z.err = z.inflate(dst, src)
-	z.win.add(dst[:n])
+	b := &cursor{src: src, dst: dst}
+	more := true
+	for more && z.err == nil {
+		more, z.err = z.runStep(b)
+	}
+	z.win.add(dst[:b.written])
 	if z.err != nil {
 		z.release()
 	}
-	return n, m, z.err
+	return b.written, b.read, z.err
+}
+
+// cursor is the position of one call of Inflate in its input and its output.
+type cursor struct {
+	src     []byte
+	read    int // bytes of src
+	dst     []byte
+	written int // bytes of dst
+}
+
+func (b *cursor) isFull() bool { return b.written == len(b.dst) }
+
+// put writes one byte of output. The caller has checked that it fits.
+func (b *cursor) put(c byte) {
+	b.dst[b.written] = c
+	b.written++
 }
 
 // release returns pooled memory.
@@ -78,14 +97,14 @@ func corruptError(format string, args ...any) error {
 }
 
 // needBits reads input until the given number of bits is available, and reports success.
-func (z *Inflater) needBits(bits uint, src []byte, m *int) bool {
+func (z *Inflater) needBits(b *cursor, bits uint) bool {
 	for z.nbits < bits {
-		if *m == len(src) {
+		if b.read == len(b.src) {
 			return false
 		}
-		z.bitBuffer |= uint64(src[*m]) << z.nbits
+		z.bitBuffer |= uint64(b.src[b.read]) << z.nbits
 		z.nbits += 8
-		*m++
+		b.read++
 	}
 	return true
 }
@@ -101,131 +120,45 @@ func (z *Inflater) takeBits(bits uint) int {
 // section 3.2.7).
 var clenOrder = [19]uint8{16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15}
 
-// inflate runs the steps until it needs more input or more room. n counts the bytes written to
-// dst, and m those read from src.
-func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
-	for {
-		switch z.step {
-		case stepHeader:
-			if z.final {
-				z.step = stepEnd
-				continue
-			}
-			if !z.needBits(3, src, &m) {
-				return n, m, nil
-			}
-			if err := z.beginBlock(); err != nil {
-				return n, m, err
-			}
-		case stepStoredLen:
-			if !z.needBits(32, src, &m) {
-				return n, m, nil
-			}
-			z.left = z.takeBits(16)
-			if z.takeBits(16) != z.left^0xffff {
-				return n, m, corruptError("length of a stored block")
-			}
-			z.step = stepStored
-		case stepStored:
-			for z.left > 0 && z.nbits > 0 && n < len(dst) {
-				dst[n] = byte(z.takeBits(8))
-				n++
-				z.left--
-			}
-			if z.nbits == 0 {
-				c := copy(dst[n:], src[m:min(len(src), m+z.left)])
-				n += c
-				m += c
-				z.left -= c
-			}
-			if z.left > 0 {
-				return n, m, nil
-			}
-			z.step = stepHeader
-		case stepTable:
-			if !z.needBits(14, src, &m) {
-				return n, m, nil
-			}
-			if err := z.takeCodeCounts(); err != nil {
-				return n, m, err
-			}
-		case stepCodeLens:
-			for z.at < z.nlen {
-				if !z.needBits(3, src, &m) {
-					return n, m, nil
-				}
-				z.clens[clenOrder[z.at]] = uint8(z.takeBits(3))
-				z.at++
-			}
-			// The code-length table temporarily uses the memory of the literal table.
-			var ok bool
-			z.own.lit, ok = buildTables(z.own.lit, z.clens[:], lenMeaning[:], lenRoot)
-			if !ok {
-				return n, m, corruptError("code of the code lengths")
-			}
-			z.at, z.step = 0, stepLens
-		case stepLens:
-			whole, err := z.readCodeLengths(src, &m)
-			if err != nil || !whole {
-				return n, m, err
-			}
-			if err := z.buildCodeTables(); err != nil {
-				return n, m, err
-			}
-			z.step = stepSymbols
-		case stepSymbols:
-			if len(src)-m >= 8 && len(dst)-n > maxMatch {
-				n, m, err = z.decodeFast(dst, src, n, m)
-				if err != nil {
-					return n, m, err
-				}
-				if z.step != stepSymbols {
-					continue
-				}
-			}
-			var more bool
-			n, more, err = z.decodeSymbol(dst, n, src, &m)
-			if err != nil || !more {
-				return n, m, err
-			}
-		case stepMatch:
-			if n == len(dst) {
-				return n, m, nil
-			}
-			c := min(z.left, len(dst)-n)
-			z.copyMatch(dst, n, z.dist, c)
-			n += c
-			z.left -= c
-			if z.left == 0 {
-				z.step = stepSymbols
-			}
-		case stepEnd:
-			return n, m, io.EOF
+// runStep decodes the next element of the stream. Like each step, it returns false if it needs
+// more input or more space for output. The step is then run again in the next call of Inflate.
+func (z *Inflater) runStep(b *cursor) (more bool, err error) {
+	switch z.step {
+	case stepHeader:
+		return z.readBlockHeader(b)
+	case stepStoredLen:
+		return z.readStoredLength(b)
+	case stepStored:
+		return z.copyStored(b), nil
+	case stepTable:
+		return z.readCodeCounts(b)
+	case stepCodeLens:
+		return z.readLengthCode(b)
+	case stepLens:
+		return z.readCodeLengths(b)
+	case stepSymbols:
+		if canDecodeFast(len(b.src)-b.read, len(b.dst)-b.written) {
+			return true, z.decodeFast(b)
 		}
+		return z.decodeSymbol(b)
+	default:
+		return z.continueMatch(b), nil
 	}
 }
 
-// takeCodeCounts takes the 14 bits that begin a block with dynamic codes.
-func (z *Inflater) takeCodeCounts() error {
-	// These are HLIT, HDIST and HCLEN of RFC 1951 section 3.2.7.
-	z.nlit = z.takeBits(5) + 257
-	z.ndst = z.takeBits(5) + 1
-	z.nlen = z.takeBits(4) + 4
-	z.at = 0
-	if z.nlit > maxLit || z.ndst > maxDst {
-		return corruptError("too many codes")
+// readBlockHeader reads the three bits that begin a block, and chooses the next step. After the
+// final block it returns io.EOF.
+func (z *Inflater) readBlockHeader(b *cursor) (more bool, err error) {
+	if z.final {
+		return false, io.EOF
 	}
-	clear(z.clens[:])
-	z.step = stepCodeLens
-	return nil
-}
-
-// beginBlock takes the three bits of a block header, and chooses the next step.
-func (z *Inflater) beginBlock() error {
+	if !z.needBits(b, 3) {
+		return false, nil
+	}
 	z.final = z.takeBits(1) == 1
 	switch z.takeBits(2) {
 	case 0:
-		z.takeBits(z.nbits & 7)
+		z.takeBits(z.nbits % 8) // a stored block begins at a byte boundary
 		z.step = stepStoredLen
 	case 1:
 		t := fixed()
@@ -236,59 +169,145 @@ func (z *Inflater) beginBlock() error {
 		z.own = tablePool.Get().(*tables)
 		z.step = stepTable
 	default:
-		return corruptError("no such block type")
+		return false, corruptError("no such block type")
 	}
-	return nil
+	return true, nil
 }
 
-// readCodeLengths reads the code lengths of a block.
-func (z *Inflater) readCodeLengths(src []byte, m *int) (whole bool, err error) {
-	all := z.nlit + z.ndst
-	lens := &z.own.lens
-	for z.at < all {
-		e, ok := z.peekCode(z.own.lit, lenRoot, 0, src, m)
-		if !ok {
+// readStoredLength reads the length of a stored block and its complement (RFC 1951 section 3.2.4).
+func (z *Inflater) readStoredLength(b *cursor) (more bool, err error) {
+	if !z.needBits(b, 32) {
+		return false, nil
+	}
+	z.left = z.takeBits(16)
+	if z.takeBits(16) != z.left^0xffff {
+		return false, corruptError("length of a stored block")
+	}
+	z.step = stepStored
+	return true, nil
+}
+
+// copyStored copies the bytes of a stored block, first those that are already in the bit buffer.
+func (z *Inflater) copyStored(b *cursor) (more bool) {
+	for z.left > 0 && z.nbits > 0 && !b.isFull() {
+		b.put(byte(z.takeBits(8)))
+		z.left--
+	}
+	if z.nbits == 0 {
+		end := min(len(b.src), b.read+z.left)
+		copied := copy(b.dst[b.written:], b.src[b.read:end])
+		b.written += copied
+		b.read += copied
+		z.left -= copied
+	}
+	if z.left > 0 {
+		return false
+	}
+	z.step = stepHeader
+	return true
+}
+
+// readCodeCounts reads HLIT, HDIST and HCLEN, which begin a block with dynamic codes (RFC 1951
+// section 3.2.7).
+func (z *Inflater) readCodeCounts(b *cursor) (more bool, err error) {
+	if !z.needBits(b, 14) {
+		return false, nil
+	}
+	z.nlit = z.takeBits(5) + 257
+	z.ndst = z.takeBits(5) + 1
+	z.nlen = z.takeBits(4) + 4
+	if z.nlit > maxLit || z.ndst > maxDst {
+		return false, corruptError("too many codes")
+	}
+	clear(z.clens[:])
+	z.at = 0
+	z.step = stepCodeLens
+	return true, nil
+}
+
+// readLengthCode reads the code in which a block gives the lengths of its other codes.
+func (z *Inflater) readLengthCode(b *cursor) (more bool, err error) {
+	for z.at < z.nlen {
+		if !z.needBits(b, 3) {
 			return false, nil
 		}
-		if e.kind() == kindInvalid {
-			return false, corruptError("a code length without a meaning")
+		z.clens[clenOrder[z.at]] = uint8(z.takeBits(3))
+		z.at++
+	}
+	// The code-length table temporarily uses the memory of the literal table.
+	var ok bool
+	z.own.lit, ok = buildTables(z.own.lit, z.clens[:], lenMeaning[:], lenRoot)
+	if !ok {
+		return false, corruptError("code of the code lengths")
+	}
+	z.at = 0
+	z.step = stepLens
+	return true, nil
+}
+
+// readCodeLengths reads the code lengths of a block, and builds its tables.
+func (z *Inflater) readCodeLengths(b *cursor) (more bool, err error) {
+	for z.at < z.nlit+z.ndst {
+		more, err := z.readLengthSymbol(b)
+		if err != nil || !more {
+			return false, err
 		}
-		sym := e.value()
-		if sym < 16 {
-			z.takeBits(e.len())
-			lens[z.at] = uint8(sym)
-			z.at++
-			continue
+	}
+	if err := z.buildCodeTables(); err != nil {
+		return false, err
+	}
+	z.step = stepSymbols
+	return true, nil
+}
+
+// The symbols of the code-length code below repeatPrevious are lengths. The others repeat a length
+// (RFC 1951 section 3.2.7).
+const (
+	repeatPrevious = 16 // 3 to 6 times
+	repeatZero     = 17 // 3 to 10 times
+	repeatZeroLong = 18 // 11 to 138 times
+)
+
+// readLengthSymbol reads one code length, or one run of equal lengths. If the symbol is incomplete,
+// it consumes nothing and returns false.
+func (z *Inflater) readLengthSymbol(b *cursor) (more bool, err error) {
+	e, ok := z.peekCode(b, z.own.lit, lenRoot, 0)
+	if !ok {
+		return false, nil
+	}
+	if e.kind() == kindInvalid {
+		return false, corruptError("a code length without a meaning")
+	}
+
+	var length uint8
+	var extraBits uint
+	times := 1
+	switch e.value() {
+	case repeatPrevious:
+		if z.at == 0 {
+			return false, corruptError("nothing to repeat")
 		}
-		var extra uint
-		var times int
-		var what uint8
-		switch sym {
-		case 16:
-			extra, times = 2, 3
-		case 17:
-			extra, times = 3, 3
-		default:
-			extra, times = 7, 11
-		}
-		if !z.needBits(e.len()+extra, src, m) {
-			return false, nil
-		}
-		z.takeBits(e.len())
-		times += z.takeBits(extra)
-		if sym == 16 {
-			if z.at == 0 {
-				return false, corruptError("nothing to repeat")
-			}
-			what = lens[z.at-1]
-		}
-		if z.at+times > all {
-			return false, corruptError("too many code lengths")
-		}
-		for range times {
-			lens[z.at] = what
-			z.at++
-		}
+		length = z.own.lens[z.at-1]
+		times, extraBits = 3, 2
+	case repeatZero:
+		times, extraBits = 3, 3
+	case repeatZeroLong:
+		times, extraBits = 11, 7
+	default:
+		length = uint8(e.value())
+	}
+	if !z.needBits(b, e.len()+extraBits) {
+		return false, nil
+	}
+	z.takeBits(e.len())
+	times += z.takeBits(extraBits)
+
+	if z.at+times > z.nlit+z.ndst {
+		return false, corruptError("too many code lengths")
+	}
+	for range times {
+		z.own.lens[z.at] = length
+		z.at++
 	}
 	return true, nil
 }
@@ -324,14 +343,14 @@ func lookUpCode(t []entry, root uint, bitBuffer uint64) entry {
 
 // peekCode decodes the code at bit offset behind without consuming it. It returns false if
 // the code is incomplete.
-func (z *Inflater) peekCode(t []entry, root, behind uint, src []byte, m *int) (entry, bool) {
+func (z *Inflater) peekCode(b *cursor, t []entry, root, behind uint) (entry, bool) {
 	for {
 		if behind <= z.nbits {
 			if e := lookUpCode(t, root, z.bitBuffer>>behind); behind+e.len() <= z.nbits {
 				return e, true
 			}
 		}
-		if !z.needBits(z.nbits+1, src, m) {
+		if !z.needBits(b, z.nbits+1) {
 			return 0, false
 		}
 	}
@@ -339,46 +358,67 @@ func (z *Inflater) peekCode(t []entry, root, behind uint, src []byte, m *int) (e
 
 // decodeSymbol decodes one symbol, including the distance of a match. If the symbol is
 // incomplete or dst is full, it consumes nothing and returns false.
-func (z *Inflater) decodeSymbol(dst []byte, n int, src []byte, m *int) (_ int, more bool, err error) {
-	e, ok := z.peekCode(z.lit, litRoot, 0, src, m)
+func (z *Inflater) decodeSymbol(b *cursor) (more bool, err error) {
+	e, ok := z.peekCode(b, z.lit, litRoot, 0)
 	if !ok {
-		return n, false, nil
+		return false, nil
 	}
 	switch e.kind() {
 	case kindLiteral:
-		if n == len(dst) {
-			return n, false, nil
+		if b.isFull() {
+			return false, nil
 		}
 		z.takeBits(e.len())
-		dst[n] = byte(e.value())
-		return n + 1, true, nil
+		b.put(byte(e.value()))
+		return true, nil
 	case kindEnd:
 		z.takeBits(e.len())
 		z.endBlock()
-		return n, true, nil
+		return true, nil
 	case kindInvalid:
-		return n, false, corruptError("a symbol without a meaning")
+		return false, corruptError("a symbol without a meaning")
 	}
-	bits := e.len() + e.extra() // in all at most 48
-	d, ok := z.peekCode(z.dst, dstRoot, bits, src, m)
+	return z.decodeMatch(b, e)
+}
+
+// decodeMatch decodes a match, whose length code is the next in the input. If the match is
+// incomplete, it consumes nothing and returns false.
+func (z *Inflater) decodeMatch(b *cursor, length entry) (more bool, err error) {
+	lengthBits := length.len() + length.extra()
+	distance, ok := z.peekCode(b, z.dst, dstRoot, lengthBits)
 	if !ok {
-		return n, false, nil
+		return false, nil
 	}
-	if d.kind() == kindInvalid {
-		return n, false, corruptError("a distance without a meaning")
+	if distance.kind() == kindInvalid {
+		return false, corruptError("a distance without a meaning")
 	}
-	if !z.needBits(bits+d.len()+d.extra(), src, m) {
-		return n, false, nil
+	if !z.needBits(b, lengthBits+distance.len()+distance.extra()) {
+		return false, nil
 	}
-	z.takeBits(e.len())
-	z.left = e.value() + z.takeBits(e.extra())
-	z.takeBits(d.len())
-	z.dist = d.value() + z.takeBits(d.extra())
-	if z.dist > n+z.win.n {
-		return n, false, corruptError("a distance before the beginning")
+	z.takeBits(length.len())
+	z.left = length.value() + z.takeBits(length.extra())
+	z.takeBits(distance.len())
+	z.dist = distance.value() + z.takeBits(distance.extra())
+	if z.dist > b.written+z.win.n {
+		return false, corruptError("a distance before the beginning")
 	}
 	z.step = stepMatch
-	return n, true, nil
+	return true, nil
+}
+
+// continueMatch copies as much of the current match as fits.
+func (z *Inflater) continueMatch(b *cursor) (more bool) {
+	if b.isFull() {
+		return false
+	}
+	length := min(z.left, len(b.dst)-b.written)
+	z.copyMatch(b.dst, b.written, z.dist, length)
+	b.written += length
+	z.left -= length
+	if z.left == 0 {
+		z.step = stepSymbols
+	}
+	return true
 }
 
 func (z *Inflater) endBlock() {
@@ -398,87 +438,61 @@ func (z *Inflater) copyMatch(dst []byte, n, dist, length int) {
 	}
 }
 
-// decodeFast decodes symbols while there are eight bytes of input and space for the longest
-// match, so it needs no such checks within a symbol.
-func (z *Inflater) decodeFast(dst, src []byte, n, m int) (int, int, error) {
-	bitBuffer, nbits := z.bitBuffer, z.nbits
-	lit, dt := z.lit, z.dst
-	var err error
-	for len(src)-m >= 8 && len(dst)-n > maxMatch {
-		bitBuffer |= binary.LittleEndian.Uint64(src[m:]) << nbits
-		m += int(63-nbits) >> 3
-		nbits |= 56
-		e := lit[bitBuffer&(1<<litRoot-1)]
-		// Three literals of the first table use at most 30 of the 56 bits. The next
-		// iteration refills the bits for a following match.
-		if e.kind() == kindLiteral {
-			bitBuffer >>= e.len()
-			nbits -= e.len()
-			dst[n] = byte(e.value())
-			n++
-			e = lit[bitBuffer&(1<<litRoot-1)]
-			if e.kind() == kindLiteral {
-				bitBuffer >>= e.len()
-				nbits -= e.len()
-				dst[n] = byte(e.value())
-				n++
-				e = lit[bitBuffer&(1<<litRoot-1)]
-				if e.kind() == kindLiteral {
-					bitBuffer >>= e.len()
-					nbits -= e.len()
-					dst[n] = byte(e.value())
-					n++
-				}
-				continue
-			}
-			if nbits < 48 {
-				continue
-			}
+// canDecodeFast reports whether any symbol is complete in so many bytes of input, and fits into so
+// many bytes of output.
+func canDecodeFast(input, space int) bool { return input >= 8 && space > maxMatch }
+
+// decodeFast decodes symbols as decodeSymbol does, but only while canDecodeFast holds, so it needs
+// no checks within a symbol.
+func (z *Inflater) decodeFast(b *cursor) error {
+	defer z.dropUncountedBits()
+	for canDecodeFast(len(b.src)-b.read, len(b.dst)-b.written) {
+		z.fillBitBuffer(b)
+		e := z.takeCode(z.lit, litRoot)
+		switch e.kind() {
+		case kindLiteral:
+			b.put(byte(e.value()))
+			continue
+		case kindEnd:
+			z.endBlock()
+			return nil
+		case kindInvalid:
+			return corruptError("a symbol without a meaning")
 		}
-		if e.kind() == kindLink {
-			e = lit[uint64(e.value())+bitBuffer>>litRoot&(1<<e.extra()-1)]
-		}
-		if e.kind() != kindBase {
-			bitBuffer >>= e.len()
-			nbits -= e.len()
-			if e.kind() == kindLiteral {
-				dst[n] = byte(e.value())
-				n++
-				continue
-			}
-			if e.kind() == kindEnd {
-				z.endBlock()
-			} else {
-				err = corruptError("a symbol without a meaning")
-			}
-			break
-		}
-		bitBuffer >>= e.len()
-		length := e.value() + int(bitBuffer&(1<<e.extra()-1))
-		bitBuffer >>= e.extra()
-		d := lookUpCode(dt, dstRoot, bitBuffer)
+
+		length := e.value() + z.takeBits(e.extra())
+		d := z.takeCode(z.dst, dstRoot)
 		if d.kind() == kindInvalid {
-			err = corruptError("a distance without a meaning")
-			break
+			return corruptError("a distance without a meaning")
 		}
-		bitBuffer >>= d.len()
-		dist := d.value() + int(bitBuffer&(1<<d.extra()-1))
-		bitBuffer >>= d.extra()
-		nbits -= e.len() + e.extra() + d.len() + d.extra()
-		if dist > n {
-			if dist > n+z.win.n {
-				err = corruptError("a distance before the beginning")
-				break
-			}
-			z.copyMatch(dst, n, dist, length)
-		} else if dist >= length {
-			copy(dst[n:n+length], dst[n-dist:])
-		} else {
-			z.copyMatch(dst, n, dist, length)
+		distance := d.value() + z.takeBits(d.extra())
+		if distance > b.written+z.win.n {
+			return corruptError("a distance before the beginning")
 		}
-		n += length
+		z.copyMatch(b.dst, b.written, distance, length)
+		b.written += length
 	}
-	z.bitBuffer = bitBuffer & (1<<nbits - 1)
-	z.nbits = nbits
-	return n, m, err
+	return nil
+}
+
+// fillBitBuffer loads eight bytes of input at once, and counts those that fit whole. The buffer
+// then has at least 56 bits; the longest symbol, a match with its distance, has 48.
+func (z *Inflater) fillBitBuffer(b *cursor) {
+	z.bitBuffer |= binary.LittleEndian.Uint64(b.src[b.read:]) << z.nbits
+	wholeBytes := (63 - z.nbits) / 8
+	b.read += int(wholeBytes)
+	z.nbits += 8 * wholeBytes
+}
+
+// dropUncountedBits clears the bits that fillBitBuffer has loaded but not counted.
+func (z *Inflater) dropUncountedBits() {
+	z.bitBuffer &= 1<<z.nbits - 1
+}
+
+// takeCode consumes the next code, which must be complete in the bit buffer.
+func (z *Inflater) takeCode(t []entry, root uint) entry {
+	e := lookUpCode(t, root, z.bitBuffer)
+	z.bitBuffer >>= e.len()
+	z.nbits -= e.len()
+	return e
 }
