@@ -63,56 +63,94 @@ func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	s := c.newSession(ctx)
-	out := Result{Domain: z.Domain}
-	var seen [][]string // for each finding, a server for each view that has it
-	// View i uses the reply of the i-th server to each question. The lookups show how many there are.
-	views := 1
-	for i := 0; i < views; i++ {
-		v := &view{session: s, cluster: cluster, zone: z, index: i}
-		v.checkZone()
-		out.InUse = out.InUse || v.inUse
-		for j, f := range v.findings {
-			k := slices.IndexFunc(out.Findings, f.isSame)
-			if k < 0 {
-				k = len(out.Findings)
-				out.Findings = append(out.Findings, f)
-				seen = append(seen, nil)
-			}
-			seen[k] = append(seen[k], v.servers[j])
-		}
-		for _, replies := range s.replies {
-			views = max(views, len(replies))
-		}
-	}
-	for k, servers := range seen {
-		if len(servers) < views {
-			f := &out.Findings[k]
-			slices.Sort(servers)
-			f.Problem = fmt.Sprintf(
-				"the name servers disagree; at %s: %s", strings.Join(slices.Compact(servers), ", "), f.Problem)
-			f.Transient = true
-		}
-	}
-	// If no server answers, a firewall may keep this node from all but its resolver.
-	a := s.findAuthority(z.Domain)
-	if len(a.servers) == 0 && len(a.lame) > 0 {
-		out.Notes = append(out.Notes, fmt.Sprintf(
-			"%s: the answers come from the resolver's cache and may be old, because %s",
-			z.Domain, strings.Join(a.lame, " and ")))
-	} else if parentOf(a.apex) != "" {
-		for _, problem := range a.lame {
-			out.Findings = append(out.Findings, Finding{
-				Name:      a.apex,
-				Type:      "NS",
-				Problem:   problem + "; repair it, or remove its NS record here and at the registrar",
-				Transient: true,
-			})
-		}
-	}
+
+	views := checkViews(s, cluster, z)
+	out := Result{Domain: z.Domain, Findings: mergeFindings(views)}
+	out.InUse = slices.ContainsFunc(views, func(v *view) bool { return v.inUse })
+	out.addLameServers(s.findAuthority(z.Domain))
 	for _, gap := range z.Gaps {
 		out.Findings = append(out.Findings, Finding{Name: z.Domain, Type: "TXT", Problem: gap, SPF: !cluster.Relayed})
 	}
 	return out
+}
+
+// checkViews checks a zone once for each server. View i uses the reply of the i-th server to each
+// question. Only the lookups show how many servers there are.
+func checkViews(s *session, cluster *Cluster, z *Zone) []*view {
+	var views []*view
+	servers := 1
+	for len(views) < servers {
+		v := &view{session: s, cluster: cluster, zone: z, index: len(views)}
+		v.checkZone()
+		views = append(views, v)
+		for _, replies := range s.replies {
+			servers = max(servers, len(replies))
+		}
+	}
+	return views
+}
+
+// mergeFindings returns each finding of the views once. A finding that some view lacks is marked
+// as a disagreement between the name servers.
+func mergeFindings(views []*view) []Finding {
+	var merged []Finding
+	for _, v := range views {
+		for _, f := range v.findings {
+			if !slices.ContainsFunc(merged, f.isSame) {
+				merged = append(merged, f)
+			}
+		}
+	}
+	for i, f := range merged {
+		servers := listServersWith(views, f)
+		if len(servers) == len(views) {
+			continue
+		}
+		names := strings.Join(slices.Compact(servers), ", ")
+		merged[i].Problem = fmt.Sprintf("the name servers disagree; at %s: %s", names, f.Problem)
+		merged[i].Transient = true
+	}
+	return merged
+}
+
+// listServersWith returns one server for each view that has a finding, in ascending order.
+func listServersWith(views []*view, f Finding) []string {
+	var servers []string
+	for _, v := range views {
+		if i := slices.IndexFunc(v.findings, f.isSame); i >= 0 {
+			servers = append(servers, v.servers[i])
+		}
+	}
+	slices.Sort(servers)
+	return servers
+}
+
+// addLameServers adds a finding for each name server of the zone that does not answer. If none
+// answers, it adds only a note, because a firewall may keep this node from all but its resolver.
+func (r *Result) addLameServers(a *authority) {
+	if len(a.servers) == 0 && len(a.lame) > 0 {
+		r.Notes = append(r.Notes, fmt.Sprintf(
+			"%s: the answers come from the resolver's cache and may be old, because %s",
+			r.Domain, strings.Join(a.lame, " and ")))
+		return
+	}
+	if parentOf(a.apex) == "" {
+		return
+	}
+	for _, problem := range a.lame {
+		r.Findings = append(r.Findings, Finding{
+			Name:      a.apex,
+			Type:      "NS",
+			Problem:   problem + "; repair it, or remove its NS record here and at the registrar",
+			Transient: true,
+		})
+	}
+}
+
+// forkView returns a view for lookups that only explain a finding. They may fail, and they do
+// not change the server that the finding names.
+func (v *view) forkView() *view {
+	return &view{session: v.session, cluster: v.cluster, zone: v.zone, index: v.index}
 }
 
 // report adds a new finding, unless it rests on a failed lookup.
@@ -299,13 +337,13 @@ func (v *view) reportMissing(want Record) {
 		Add:      []string{want.String()},
 		Optional: want.Need == Optional,
 	}
-	server, err := v.server, v.err // the next lookups must not change these
+	fork := v.forkView()
 	doubled := want.Name + "." + v.zone.Domain
-	if found := v.get(doubled, wire.StringToType[want.Type]); len(found) > 0 && !v.isWildcard(doubled, found) {
+	found := fork.get(doubled, wire.StringToType[want.Type])
+	if len(found) > 0 && !fork.isWildcard(doubled, found) {
 		f.Problem = "the record is missing, because its name was entered without the final dot"
 		f.Remove = listLines(found...)
 	}
-	v.server, v.err = server, err
 	f.SPF = want.Name == v.zone.Domain && want.Type == "TXT"
 	v.report(f)
 }
@@ -429,24 +467,15 @@ func (v *view) checkTargets(q question, want []Record) {
 			}
 			continue
 		}
-		wanted, wantedPort := splitTarget(want[0].Value)
-		f := Finding{
+		wrong = append(wrong, Finding{
 			Name:    q.name,
 			Type:    want[0].Type,
-			Problem: "the target " + host + ". is wrong",
+			Problem: v.describeWrongTarget(host, port, want[0]),
 			Remove:  listLines(rr),
-		}
-		switch {
-		case host == wanted:
-			f.Problem = "the port is " + port + ", not " + wantedPort
-		case strings.HasPrefix(host, wanted+"."):
-			f.Problem = "the target was entered without the final dot"
-		case slices.Contains(listValues(v.get(host, wire.TypeCNAME)), wanted+"."):
-			f.Problem = "the target " + host + ". is a CNAME (RFC 2181 section 10.3)"
-		}
-		v.err = nil // a foreign target need not resolve
-		wrong = append(wrong, f)
+		})
 	}
+
+	// A missing record replaces a wrong one, as long as there are wrong ones.
 	for i, r := range missing {
 		switch {
 		case i < len(wrong):
@@ -460,6 +489,22 @@ func (v *view) checkTargets(q question, want []Record) {
 	for _, f := range wrong {
 		v.report(f)
 	}
+}
+
+// describeWrongTarget says how the host and port of an MX or SRV record differ from the wanted one.
+func (v *view) describeWrongTarget(host, port string, want Record) string {
+	wantedHost, wantedPort := splitTarget(want.Value)
+	if host == wantedHost {
+		return "the port is " + port + ", not " + wantedPort
+	}
+	if strings.HasPrefix(host, wantedHost+".") {
+		return "the target was entered without the final dot"
+	}
+	aliases := v.forkView().get(host, wire.TypeCNAME) // a foreign target need not resolve
+	if slices.Contains(listValues(aliases), wantedHost+".") {
+		return "the target " + host + ". is a CNAME (RFC 2181 section 10.3)"
+	}
+	return "the target " + host + ". is wrong"
 }
 
 // checkExchanger checks a node's name in a cluster whose zones do not list addresses.
