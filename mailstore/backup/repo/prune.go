@@ -179,60 +179,77 @@ func (w *Writer) repackLive(ctx context.Context, live map[object]bool, p *Pruned
 		return nil
 	}
 
-	// Packs written by an interrupted sweep are among those to remove, and a pack
-	// written now can have the same content and name.
-	firstNew := len(w.packs)
-	isWrittenAgain := func(id ID) bool { return slices.Contains(w.packs[firstNew:], id) }
-	replaced := map[ID]bool{}
-	var copiedBytes int64
-	for i, id := range leaving {
-		entries, err := w.readTail(ctx, id)
-		if err != nil {
-			return err
-		}
-		if isWrittenAgain(id) {
-			continue
-		}
-		objects, size, err := w.copyLiveObjects(ctx, id, entries, live)
-		if err != nil {
-			return err
-		}
-		copiedBytes += size
-		if objects > 0 {
-			p.Rewritten++
-			replaced[id] = true
-		}
-		reportProgress(i+1, len(leaving))
-	}
-	if err := w.Flush(ctx); err != nil {
+	r, err := w.rewritePacks(ctx, leaving, live, reportProgress)
+	if err != nil {
 		return err
 	}
+	p.Rewritten += len(r.replaced)
 
-	var toRemove, toKeep []ID
 	var removedBytes int64
-	for _, id := range slices.DeleteFunc(leaving, isWrittenAgain) {
-		if replaced[id] {
-			toKeep = append(toKeep, id)
-			continue
-		}
-		toRemove = append(toRemove, id)
+	for _, id := range r.unneeded {
 		removedBytes += w.sizes[id]
 		delete(w.sizes, id)
 	}
 	if err := w.rewriteIndex(ctx); err != nil {
 		return err
 	}
-	for _, id := range toRemove {
+	for _, id := range r.unneeded {
 		if err := w.st.Remove(ctx, packFolder+"/"+id.String()); err != nil {
 			return err
 		}
 		p.Packs++
 	}
-	p.Bytes = max(0, removedBytes-copiedBytes)
-	if err := w.writeReplaced(ctx, toKeep); err != nil {
+	p.Bytes = max(0, removedBytes-r.copiedBytes)
+	if err := w.writeReplaced(ctx, r.replaced); err != nil {
 		return err
 	}
 	return w.loadIndex(ctx)
+}
+
+// rewrite is the result of rewritePacks.
+type rewrite struct {
+	replaced    []ID // the packs whose live objects were copied
+	unneeded    []ID // the packs that had no live object
+	copiedBytes int64
+}
+
+// rewritePacks copies the live objects of the leaving packs into new packs, and writes those.
+//
+// A pack is named after its content. After an interrupted prune, a new pack can therefore have the
+// name of a leaving one. Such a pack stays, and is in neither list of the result.
+func (w *Writer) rewritePacks(
+	ctx context.Context, leaving []ID, live map[object]bool, reportProgress func(done, all int),
+) (rewrite, error) {
+	firstNew := len(w.packs)
+	isNew := func(id ID) bool { return slices.Contains(w.packs[firstNew:], id) }
+
+	var r rewrite
+	for i, id := range leaving {
+		if isNew(id) {
+			continue
+		}
+		entries, err := w.readTail(ctx, id)
+		if err != nil {
+			return rewrite{}, err
+		}
+		objects, size, err := w.copyLiveObjects(ctx, id, entries, live)
+		if err != nil {
+			return rewrite{}, err
+		}
+		r.copiedBytes += size
+		if objects > 0 {
+			r.replaced = append(r.replaced, id)
+		} else {
+			r.unneeded = append(r.unneeded, id)
+		}
+		reportProgress(i+1, len(leaving))
+	}
+	if err := w.Flush(ctx); err != nil {
+		return rewrite{}, err
+	}
+	r.replaced = slices.DeleteFunc(r.replaced, isNew)
+	r.unneeded = slices.DeleteFunc(r.unneeded, isNew)
+	return r, nil
 }
 
 // findLeavingPacks returns the packs that are empty or hold a dead object, ascending. It adds the
