@@ -136,78 +136,108 @@ var special = [256]bool{'<': true, '&': true, ' ': true, '\t': true, '\n': true,
 
 func isLetter(c byte) bool { return c|0x20 >= 'a' && c|0x20 <= 'z' }
 
-// feed runs the tokenizer over the next bytes. A state that ends with continue passes the same
-// byte on to the next state.
+// feed runs the tokenizer over the next bytes.
 func (h *htmlReader) feed(b []byte) {
-	for i := 0; i < len(b); {
-		c := b[i]
-		switch h.state {
-		case htmlText:
-			n := i
-			for n < len(b) && !special[b[n]] {
-				n++
-			}
-			if n > i {
-				h.writeText(b[i:n]...)
-				i = n
-				continue
-			}
-			switch c {
-			case '<':
-				h.state = htmlOpen
-			case '&':
-				h.state, h.ref = htmlReference, append(h.ref[:0], c)
-			default:
-				h.writeSpace(c)
-			}
-		case htmlReference:
-			isDigit := c >= '0' && c <= '9'
-			beginsNumber := c == '#' && len(h.ref) == 1
-			if (isLetter(c) || isDigit || beginsNumber) && len(h.ref) < maxRef {
-				h.ref = append(h.ref, c)
-				break
-			}
-			if c == ';' {
-				h.ref = append(h.ref, c)
-				i++
-			}
-			h.writeCharReference()
-			continue
-		case htmlOpen, htmlOpenEnd:
-			if !h.feedOpening(c) {
-				continue
-			}
-		case htmlDeclare, htmlDash, htmlComment, htmlBogus:
-			h.feedComment(c)
-		case htmlName, htmlAttrs, htmlDouble, htmlSingle:
-			h.feedTag(c)
-		case htmlRaw:
-			if c == '<' {
-				h.state = htmlRawOpen
-			}
-		case htmlRawOpen:
-			h.state = htmlRaw
-			if c == '/' {
-				h.state, h.name = htmlRawName, h.name[:0]
-			} else if c == '<' {
-				h.state = htmlRawOpen
-			}
-		case htmlRawName:
-			if isLetter(c) && len(h.name) < len(h.raw) {
-				h.name = append(h.name, c|0x20)
-				break
-			}
-			if string(h.name) == h.raw && !isLetter(c) {
-				h.state = htmlAttrs
-				h.closing = true
-				h.afterEq = false
-			} else {
-				h.state = htmlRaw
-			}
+	for len(b) > 0 {
+		if h.state == htmlText {
+			n := h.feedText(b)
+			b = b[n:]
 			continue
 		}
-		i++
+		if h.feedMarkup(b[0]) {
+			b = b[1:]
+		}
 	}
+}
+
+// feedText takes a run of plain text, or else one special byte. It returns the number of bytes.
+func (h *htmlReader) feedText(b []byte) int {
+	n := 0
+	for n < len(b) && !special[b[n]] {
+		n++
+	}
+	if n > 0 {
+		h.writeText(b[:n]...)
+		return n
+	}
+	switch b[0] {
+	case '<':
+		h.state = htmlOpen
+	case '&':
+		h.state = htmlReference
+		h.ref = append(h.ref[:0], '&')
+	default:
+		h.writeSpace(b[0])
+	}
+	return 1
+}
+
+// feedMarkup takes a byte in any state but htmlText. It returns false if it has only changed the
+// state, and the new state must see the same byte.
+func (h *htmlReader) feedMarkup(c byte) (consumed bool) {
+	switch h.state {
+	case htmlReference:
+		return h.feedReference(c)
+	case htmlOpen, htmlOpenEnd:
+		return h.feedOpening(c)
+	case htmlRaw, htmlRawOpen, htmlRawName:
+		return h.feedRawText(c)
+	case htmlDeclare, htmlDash, htmlComment, htmlBogus:
+		h.feedComment(c)
+	default:
+		h.feedTag(c)
+	}
+	return true
+}
+
+// feedReference takes a byte after "&". It returns false for a byte that is not part of the
+// character reference.
+func (h *htmlReader) feedReference(c byte) (consumed bool) {
+	isDigit := c >= '0' && c <= '9'
+	beginsNumber := c == '#' && len(h.ref) == 1
+	if (isLetter(c) || isDigit || beginsNumber) && len(h.ref) < maxRef {
+		h.ref = append(h.ref, c)
+		return true
+	}
+	if c == ';' {
+		h.ref = append(h.ref, c)
+	}
+	h.writeCharReference()
+	return c == ';'
+}
+
+// feedRawText takes a byte of an element whose content is left out, and looks for its end tag. It
+// returns false for the byte behind the name of a possible end tag.
+func (h *htmlReader) feedRawText(c byte) (consumed bool) {
+	if h.state == htmlRawName {
+		return h.feedRawName(c)
+	}
+	switch {
+	case c == '<':
+		h.state = htmlRawOpen
+	case c == '/' && h.state == htmlRawOpen:
+		h.state = htmlRawName
+		h.name = h.name[:0]
+	default:
+		h.state = htmlRaw
+	}
+	return true
+}
+
+// feedRawName takes a byte after "</" in an element whose content is left out.
+func (h *htmlReader) feedRawName(c byte) (consumed bool) {
+	if isLetter(c) && len(h.name) < len(h.raw) {
+		h.name = append(h.name, c|0x20)
+		return true
+	}
+	if string(h.name) != h.raw || isLetter(c) {
+		h.state = htmlRaw
+		return false
+	}
+	h.state = htmlAttrs
+	h.closing = true
+	h.afterEq = false
+	return false
 }
 
 // feedOpening takes a byte after "<" or "</". It returns false if the next state must see the
