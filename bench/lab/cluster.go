@@ -2,7 +2,6 @@ package lab
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -93,7 +92,10 @@ func (c *Cluster) runDemo(ctx context.Context, nodes int, flags ...string) error
 	// The read ends when the demo prints its nodes or exits, or when ctx ends.
 	defer context.AfterFunc(ctx, func() { out.Close() })()
 	if err := json.NewDecoder(out).Decode(c); err != nil {
-		err = errors.Join(cmp.Or(ctx.Err(), err), c.Stop())
+		if ctx.Err() != nil {
+			err = ctx.Err()
+		}
+		err = errors.Join(err, c.Stop())
 		return fmt.Errorf("altmail demo: %w\n%s", err, process.LastLines(c.demo.Log, 40))
 	}
 	for _, n := range c.Nodes {

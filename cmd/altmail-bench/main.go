@@ -67,8 +67,10 @@ type rttFlags struct {
 }
 
 func (f rttFlags) checkRTT(nodes int) error {
-	if err := cmp.Or(f.RTT.Check(nodes), lab.RTT{f.ClientRTT}.Check(nodes)); err != nil {
-		return exit.With(exit.Usage, err)
+	for _, rtt := range []lab.RTT{f.RTT, {f.ClientRTT}} {
+		if err := rtt.Check(nodes); err != nil {
+			return exit.With(exit.Usage, err)
+		}
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package client
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
@@ -111,7 +110,11 @@ func (c *IMAP) Login(user, password string, plain bool) error {
 // Logout sends LOGOUT and closes the connection.
 func (c *IMAP) Logout() error {
 	_, err := c.Do("LOGOUT")
-	return cmp.Or(err, c.Close())
+	closeErr := c.Close()
+	if err != nil {
+		return err
+	}
+	return closeErr
 }
 
 func (c *IMAP) noteCapabilities(text string) {

@@ -2,7 +2,6 @@ package client
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"strconv"
@@ -36,9 +35,11 @@ func (c *IMAP) DoAll(commands ...string) (Batch, error) {
 	go func() { written <- c.writeAll(step, out) }()
 	err := c.awaitTags(pending)
 	if err != nil {
-		err = errors.Join(err, c.Close())
+		closeErr := c.Close()
+		<-written // the close ends the write, whose error says nothing new
+		return Batch{}, errors.Join(err, closeErr)
 	}
-	if err = cmp.Or(err, <-written); err != nil {
+	if err := <-written; err != nil {
 		return Batch{}, err
 	}
 	b := Batch{Fetched: c.fetchResponses(), Messages: map[string]int{}}

@@ -3,7 +3,6 @@ package client
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -186,7 +185,9 @@ func (c *SMTP) Send(m Mail) (sent time.Time, err error) {
 		if err != nil && !Usable(err) {
 			return sent, err
 		}
-		refused = cmp.Or(refused, err)
+		if refused == nil {
+			refused = err
+		}
 	}
 	err = c.readReply(step, class)
 	if err == nil && refused != nil && !m.BDAT {
@@ -196,7 +197,9 @@ func (c *SMTP) Send(m Mail) (sent time.Time, err error) {
 	if err != nil && !Usable(err) {
 		return sent, err
 	}
-	refused = cmp.Or(refused, err)
+	if refused == nil {
+		refused = err
+	}
 	if refused != nil || m.BDAT {
 		return sent, c.reset(refused)
 	}
@@ -212,7 +215,10 @@ func (c *SMTP) reset(err error) error {
 	if !Usable(err) {
 		return err
 	}
-	return cmp.Or(c.Do("RSET"), err)
+	if resetErr := c.Do("RSET"); resetErr != nil {
+		return resetErr
+	}
+	return err
 }
 
 // Quit sends QUIT and closes the connection.

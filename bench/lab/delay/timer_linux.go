@@ -1,7 +1,6 @@
 package delay
 
 import (
-	"cmp"
 	"errors"
 	"os"
 	"syscall"
@@ -42,5 +41,8 @@ func (t fdTimer) sleepUntil(at time.Time) error {
 		failed = unix.TimerfdSettime(int(fd), 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(int64(d))}, nil)
 		return failed != nil
 	})
-	return cmp.Or(err, os.NewSyscallError("timerfd_settime", failed))
+	if err != nil {
+		return err
+	}
+	return os.NewSyscallError("timerfd_settime", failed)
 }

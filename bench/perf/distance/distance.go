@@ -46,8 +46,10 @@ func (o *Options) selectParts() ([]*part, error) {
 	if o.Rounds < 1 || o.Rounds > 100 || o.RTT.IsZero() || len(o.Cities) != 3 {
 		return nil, errors.New("it needs 1 to 100 rounds, a delay between the nodes, and three times for the cities")
 	}
-	if err := cmp.Or(o.RTT.Check(3), o.Cities.Check(3), lab.RTT{o.ClientRTT}.Check(3)); err != nil {
-		return nil, err
+	for _, rtt := range []lab.RTT{o.RTT, o.Cities, {o.ClientRTT}} {
+		if err := rtt.Check(3); err != nil {
+			return nil, err
+		}
 	}
 	parts := o.listParts()
 	for _, name := range o.Parts {
