@@ -29,9 +29,10 @@ func TestAnotherFormatIsRefused(t *testing.T) {
 	keyring := append([]byte("altmail-keyring\n\x01"), make([]byte, 100)...)
 	keyring = binary.BigEndian.AppendUint32(keyring, crc32.Checksum(keyring, crc32.MakeTable(crc32.Castagnoli)))
 	for name, content := range map[string][]byte{
-		"n1.toml":      cfg.Encode(),
-		"data/keyring": keyring,
-		"backup/repo":  []byte(`{"version":1,"id":"00","cluster":"00"}`),
+		"n1.toml":            cfg.Encode(),
+		"node1/altmail.toml": cfg.Encode(),
+		"data/keyring":       keyring,
+		"backup/repo":        []byte(`{"version":1,"id":"00","cluster":"00"}`),
 	} {
 		path := filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
@@ -49,6 +50,7 @@ func TestAnotherFormatIsRefused(t *testing.T) {
 		"cluster recover --config DIR/n1.toml":                 exit.Config,
 		"check --config DIR/n1.toml":                           exit.Config,
 		"key status --config DIR/n1.toml":                      exit.Config,
+		"demo --dir DIR":                                       exit.Config,
 		"backup list --repo DIR/backup":                        exit.Data,
 		"backup verify --repo DIR/backup":                      exit.Data,
 		"backup verify --repo DIR/backup --read-data --repair": exit.Data,

@@ -25,6 +25,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -164,7 +165,7 @@ func (d *Cluster) Configure(name string) (*Node, error) {
 		cfg, err = d.createConfig(n)
 	}
 	if err != nil {
-		return nil, err
+		return nil, exit.With(exit.Config, err)
 	}
 	n.SMTP = cmp.Or(cfg.SMTP.Listen...)
 	n.Submission = cmp.Or(cfg.Submission.Listen...)
