@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/pprof"
-	"os"
 	"sort"
 	"time"
 
@@ -137,25 +136,9 @@ func (s *Server) addMonitorRoutes(mux *http.ServeMux) {
 	mux.Handle("GET /debug/pprof/", limitProfiles(profiles))
 }
 
-// Listen opens the operator's socket, which only its owner may use. A socket
-// file left by a process that died is replaced.
+// Listen opens the operator's socket, which only its owner may use.
 func Listen(path string) (net.Listener, error) {
-	if c, err := net.DialTimeout("unix", path, time.Second); err == nil {
-		c.Close()
-		return nil, fmt.Errorf("%s is in use: is this node already running?", path)
-	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, err
-	}
-	l, err := net.Listen("unix", path)
-	if err != nil {
-		return nil, err
-	}
-	if err := os.Chmod(path, 0o600); err != nil {
-		l.Close()
-		return nil, err
-	}
-	return l, nil
+	return session.ListenUnix(path, 0o600)
 }
 
 func probeHandler(ps []Probe) http.HandlerFunc {

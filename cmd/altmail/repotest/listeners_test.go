@@ -17,13 +17,14 @@ var listeningFiles = map[string]string{
 	"cluster/transport/transport.go":  "admission",
 	"cmd/altmail/server/serve.go":     "loopback only, and admin.NewHTTPServer",
 	"frontend/admin/server.go":        "a unix socket, and admin.NewHTTPServer",
+	"frontend/session/unix.go":        "its callers, which are in this table",
 	"cluster/ports/ports.go":          "it only looks for a free port",
 	"cmd/altmail/config_check.go":     "it only looks whether a port is free",
 	"cmd/altmail/setup/plan.go":       "it only looks whether a port is free",
 }
 
 func TestListenersAreGuarded(t *testing.T) {
-	listens := regexp.MustCompile(`\b(net|tls|http)\.Listen(Config|TCP|UDP|Unix|Packet|AndServe|AndServeTLS)?[({]`)
+	listens := regexp.MustCompile(`\b(net|tls|http|session)\.Listen(Config|TCP|UDP|Unix|Packet|AndServe|AndServeTLS)?[({]`)
 	for _, f := range source(t) {
 		if f.test || strings.HasPrefix(f.path, "bench/") || strings.HasSuffix(f.pkg, "test") {
 			continue

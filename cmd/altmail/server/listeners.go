@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"strings"
 	"sync"
 	"syscall"
@@ -146,25 +145,10 @@ func listenAddr(addr string, keepAlive func() time.Duration) (net.Listener, erro
 	return keepAliveListener{l, keepAlive}, nil
 }
 
-// listenUnix listens on a socket that every user may open. It replaces one that a crash has left.
+// listenUnix listens on a socket that every user may open, because the MTA runs as another user.
+// As on a TCP port, any client may deliver; the permissions of the socket's directory control access.
 func listenUnix(path string) (net.Listener, error) {
-	if c, err := net.DialTimeout("unix", path, time.Second); err == nil {
-		c.Close()
-		return nil, fmt.Errorf("%s is in use", path)
-	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, err
-	}
-	l, err := net.Listen("unix", path)
-	if err != nil {
-		return nil, err
-	}
-	// The MTA runs as another user. As on a TCP port, any client may deliver; the
-	// permissions of the socket's directory control access.
-	if err := os.Chmod(path, 0o666); err != nil {
-		return nil, errors.Join(err, l.Close())
-	}
-	return l, nil
+	return session.ListenUnix(path, 0o666)
 }
 
 // keepAliveListener gives each TCP connection the current keep_alive.tcp.

@@ -1,0 +1,45 @@
+package session
+
+import (
+	"net"
+	"os"
+	"strings"
+	"testing"
+)
+
+func TestListenUnix(t *testing.T) {
+	t.Chdir(t.TempDir()) // a socket's path has room for about 100 bytes
+	first, err := ListenUnix("socket", 0o640)
+	if err != nil {
+		t.Fatal(err)
+	}
+	info, err := os.Stat("socket")
+	if err != nil || info.Mode().Perm() != 0o640 {
+		t.Errorf("the socket is %v, %v", info, err)
+	}
+	if _, err := ListenUnix("socket", 0o640); err == nil || !strings.Contains(err.Error(), "in use") {
+		t.Errorf("a socket in use gave %v", err)
+	}
+
+	first.(*net.UnixListener).SetUnlinkOnClose(false) // as after a crash
+	first.Close()
+	second, err := ListenUnix("socket", 0o640)
+	if err != nil {
+		t.Fatalf("a stale socket gave %v", err)
+	}
+	second.Close()
+}
+
+func TestListenUnixKeepsOtherFiles(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("notes", []byte("keep"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if l, err := ListenUnix("notes", 0o600); err == nil {
+		l.Close()
+		t.Error("a regular file was replaced by a socket")
+	}
+	if content, err := os.ReadFile("notes"); err != nil || string(content) != "keep" {
+		t.Errorf("the file has %q, %v", content, err)
+	}
+}
