@@ -94,48 +94,59 @@ func (s *Scanner) Fetch() (f Fetch) {
 	s.SP()
 	f.Set = s.NumSet()
 	s.SP()
+	f.readItems(s)
+	if !s.ok() || !s.Peek(' ') {
+		return f
+	}
+	s.SP()
+	if !s.AtEnd() {
+		s.List(func() { f.readModifier(s) })
+	}
+	return f
+}
+
+// readItems reads a list of items, a macro or a single item.
+func (f *Fetch) readItems(s *Scanner) {
 	if s.Peek('(') {
 		s.List(func() { f.readItem(s) })
 		if len(f.Atts) == 0 {
 			s.Fail("expected fetch items")
 		}
-	} else if macro, ok := fetchMacros[s.PeekWord()]; ok {
-		s.Atom()
-		for _, it := range macro {
-			f.Atts = append(f.Atts, FetchAtt{Item: it})
-		}
-	} else {
+		return
+	}
+	macro, ok := fetchMacros[s.PeekWord()]
+	if !ok {
 		f.readItem(s)
+		return
 	}
-	if s.ok() && s.Peek(' ') {
+	s.Atom()
+	for _, item := range macro {
+		f.Atts = append(f.Atts, FetchAtt{Item: item})
+	}
+}
+
+// readModifier reads one element of the list that follows the items.
+func (f *Fetch) readModifier(s *Scanner) {
+	switch s.Word() {
+	case "CHANGEDSINCE":
 		s.SP()
-		if s.AtEnd() {
-			return f
+		since := s.Number64()
+		if f.ChangedSince != nil {
+			s.Fail("a fetch modifier is given twice")
 		}
-		s.List(func() {
-			switch w := s.Word(); w {
-			case "CHANGEDSINCE":
-				s.SP()
-				n := s.Number64()
-				if f.ChangedSince != nil {
-					s.Fail("a fetch modifier is given twice")
-				}
-				f.ChangedSince = &n
-			case "VANISHED":
-				f.Vanished = true
-			case "PARTIAL":
-				s.SP()
-				p := s.Partial()
-				if f.Partial != nil {
-					s.Fail("a fetch modifier is given twice")
-				}
-				f.Partial = &p
-			default:
-				s.Fail("unknown fetch modifier")
-			}
-		})
+		f.ChangedSince = &since
+	case "VANISHED":
+		f.Vanished = true
+	case "PARTIAL":
+		s.SP()
+		partial := s.Partial()
+		if f.Partial != nil {
+			s.Fail("a fetch modifier is given twice")
+		}
+		f.Partial = &partial
+	default:
+		s.Fail("unknown fetch modifier")
 	}
-	return f
 }
 
 func (f *Fetch) readItem(s *Scanner) {

@@ -1,6 +1,7 @@
 package imapwire
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"strings"
@@ -107,90 +108,96 @@ func (rd *Reader) ReadFrame(f *Frame, policy LiteralPolicy) error {
 	f.Reset()
 	lim := policy.Limits()
 	drain := lim.Drain
-	var refused error
-	var tail []byte // of the last line, once the command is refused
-	for first := true; ; first = false {
+
+	// Each round reads one line, and the literal that it announces.
+	for {
 		start := len(f.Text)
-		if refused == nil {
-			var whole bool
-			var err error
-			f.Text, whole, err = rd.appendLine(f.Text, lim.Command-f.used)
-			if err != nil {
-				return err
-			}
-			if !whole {
-				refused = syntaxError("command line too long")
-				tail = append(tail[:0], f.Text[max(start, len(f.Text)-tailLength):]...)
-			}
-			if first {
-				f.parseHead()
-			}
-		} else {
-			tail = tail[:0]
+		text, whole, err := rd.appendLine(f.Text, lim.Command-f.used)
+		f.Text = text
+		if err != nil {
+			return err
+		}
+		if start == 0 {
+			f.parseHead()
 		}
 		line := f.Text[start:]
-		if refused != nil {
-			var err error
-			tail, err = rd.skipLine(tail, &drain)
-			if err != nil {
-				return err
-			}
-			line = tail
+		if !whole {
+			tail := bytes.Clone(line[max(0, len(line)-tailLength):])
+			return rd.refuseCommand(syntaxError("command line too long"), tail, &drain)
 		}
 
 		l, ok := trailingLiteral(line)
 		if !ok {
-			if refused != nil {
-				return &Refused{refused}
-			}
 			return nil
 		}
 		l.Pos += start
 		l.Next = len(f.Text)
-		if refused == nil {
-			refused = f.admitLiteral(&l, &lim, policy)
+		if reason := f.admitLiteral(&l, &lim, policy); reason != nil {
+			return rd.refuseLiteral(reason, &l, &drain)
 		}
-		if refused != nil {
-			if !l.NonSync {
-				// The client waits, and takes the reply for the end of the
-				// command (RFC 9051 section 4.3).
-				return &Refused{refused}
-			}
-			if err := rd.skip(l.Size, &drain); err != nil {
-				return err
-			}
-			continue
-		}
-		if !l.NonSync {
-			if err := policy.Continue(); err != nil {
-				return err
-			}
-		}
-		var err error
-		refused, err = rd.readLiteral(f, &l, &drain)
-		if err != nil {
+		if err := rd.readLiteral(f, &l, policy, &drain); err != nil {
 			return err
 		}
 	}
 }
 
-// readLiteral reads the bytes of an admitted literal and adds it to f. If its buffer cannot grow,
-// it skips the rest and returns the reason as refused. err is a failure of the connection.
-func (rd *Reader) readLiteral(f *Frame, l *Literal, drain *int64) (refused, err error) {
+// refuseCommand discards the rest of a command and returns reason as a *Refused, unless the
+// connection fails. tail is the end of what was already read of the current line.
+func (rd *Reader) refuseCommand(reason error, tail []byte, drain *int64) error {
+	for {
+		lineEnd, err := rd.skipLine(tail, drain)
+		if err != nil {
+			return err
+		}
+		l, ok := trailingLiteral(lineEnd)
+		if !ok || !l.NonSync {
+			return &Refused{reason} // the client sends no more of this command
+		}
+		if err := rd.skip(l.Size, drain); err != nil {
+			return err
+		}
+		tail = lineEnd[:0]
+	}
+}
+
+// refuseLiteral is refuseCommand at a literal that was announced but not read.
+func (rd *Reader) refuseLiteral(reason error, l *Literal, drain *int64) error {
+	if !l.NonSync {
+		// The client waits, and takes the reply for the end of the command (RFC 9051 section 4.3).
+		return &Refused{reason}
+	}
+	if err := rd.skip(l.Size, drain); err != nil {
+		return err
+	}
+	return rd.refuseCommand(reason, nil, drain)
+}
+
+// readLiteral reads the bytes of an admitted literal and adds it to f. It refuses the command if
+// the literal's buffer cannot grow.
+func (rd *Reader) readLiteral(f *Frame, l *Literal, policy LiteralPolicy, drain *int64) error {
+	if !l.NonSync {
+		if err := policy.Continue(); err != nil {
+			return err
+		}
+	}
 	have := 0
 	for {
 		if err := rd.readFull(l.Data[have:]); err != nil {
-			return nil, err
+			return err
 		}
 		have = len(l.Data)
 		if int64(have) == l.Size {
 			f.Literals = append(f.Literals, *l)
-			return nil, nil
+			return nil
 		}
-		l.Data, refused = l.Grow(l.Data)
-		if refused != nil {
+		var reason error
+		l.Data, reason = l.Grow(l.Data)
+		if reason != nil {
 			clear(f.Literals) // their memory is not held while the rest is skipped
-			return refused, rd.skip(l.Size-int64(have), drain)
+			if err := rd.skip(l.Size-int64(have), drain); err != nil {
+				return err
+			}
+			return rd.refuseCommand(reason, nil, drain)
 		}
 	}
 }

@@ -21,53 +21,60 @@ func ParseMessageURL(url string) (u MessageURL, ok bool) {
 	// RFC 3986 section 4.2: a colon in the first segment ends a scheme.
 	first, _, _ := strings.Cut(url, "/")
 	if strings.HasPrefix(url, "//") || strings.Contains(first, ":") {
-		return u, false
+		return MessageURL{}, false
 	}
 	// The mailbox may have slashes of its own: it ends before "/;UID=".
-	path, rest, ok := cutFold(url, ";uid=")
-	if !ok || (path != "" && path[len(path)-1] != '/') {
-		return u, false
+	path, message, ok := cutFold(url, ";uid=")
+	if !ok || (path != "" && !strings.HasSuffix(path, "/")) {
+		return MessageURL{}, false
 	}
+	if !u.parseMailbox(path) || !u.parseMessage(message) {
+		return MessageURL{}, false
+	}
+	return u, true
+}
+
+// parseMailbox reads "/name;UIDVALIDITY=n/". The UIDVALIDITY, or all of it, may be missing.
+func (u *MessageURL) parseMailbox(path string) (ok bool) {
 	path = strings.TrimPrefix(strings.TrimSuffix(path, "/"), "/")
-	box, validity, given := cutFold(path, ";uidvalidity=")
-	if given {
-		u.UIDValidity, ok = urlNumber(validity)
-		if !ok || box == "" {
-			return u, false
-		}
+	if path == "" {
+		return true
 	}
-	if box != "" {
-		name, ok := unescapeURL(box)
-		if !ok || !utf8.ValidString(name) {
-			return u, false
-		}
-		u.Mailbox = CanonicalName(name)
+	escaped, validity, hasValidity := cutFold(path, ";uidvalidity=")
+	name, ok := unescapeURL(escaped)
+	if !ok || name == "" || !utf8.ValidString(name) {
+		return false
 	}
-	uid, rest, more := strings.Cut(rest, "/")
+	u.Mailbox = CanonicalName(name)
+	if !hasValidity {
+		return true
+	}
+	u.UIDValidity, ok = urlNumber(validity)
+	return ok
+}
+
+// parseMessage reads "uid/;SECTION=section/;PARTIAL=range". Only the UID is required.
+func (u *MessageURL) parseMessage(s string) (ok bool) {
+	uid, rest, more := strings.Cut(s, "/")
 	u.UID, ok = urlNumber(uid)
 	if !ok {
-		return u, false
+		return false
 	}
-	section, partial := "", ""
-	if more && hasPrefixFold(rest, ";section=") {
+	var section, partial string
+	if hasPrefixFold(rest, ";section=") {
 		section, rest, more = strings.Cut(rest[len(";section="):], "/")
-		if section == "" {
-			return u, false
+		if section == "" || strings.Contains(section, ";") {
+			return false
 		}
 	}
-	if more && hasPrefixFold(rest, ";partial=") {
+	if hasPrefixFold(rest, ";partial=") {
 		partial = rest[len(";partial="):]
-		rest = ""
-		more = false
-		if partial == "" {
-			return u, false
-		}
 	}
-	if more || strings.Contains(section, ";") {
-		return u, false
+	if more && partial == "" {
+		return false // only a range may follow here
 	}
 	u.Section, ok = urlSection(section, partial)
-	return u, ok
+	return ok
 }
 
 // urlSection reads an escaped section and a partial range.

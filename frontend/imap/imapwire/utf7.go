@@ -2,6 +2,7 @@ package imapwire
 
 import (
 	"encoding/base64"
+	"encoding/binary"
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -49,44 +50,54 @@ func DecodeUTF7(s string) (string, bool) {
 		return s, true
 	}
 	var out []byte
-	for i := 0; i < len(s); i++ {
-		if s[i] != '&' {
-			out = append(out, s[i])
-			continue
+	for {
+		plain, shifted, found := strings.Cut(s, "&")
+		out = append(out, plain...)
+		if !found {
+			return string(out), true
 		}
-		n := strings.IndexByte(s[i:], '-')
-		if n < 0 {
+		run, rest, ok := strings.Cut(shifted, "-")
+		if !ok {
 			return "", false
 		}
-		enc := s[i+1 : i+n]
-		i += n
-		if enc == "" {
+		s = rest
+		if run == "" {
 			out = append(out, '&')
 			continue
 		}
-		units, err := base64utf7.DecodeString(enc)
-		if err != nil || len(units)%2 != 0 {
-			return "", false
-		}
-		for u := 0; u < len(units); u += 2 {
-			r := rune(units[u])<<8 | rune(units[u+1])
-			if utf16.IsSurrogate(r) {
-				if u+3 >= len(units) {
-					return "", false
-				}
-				u += 2
-				r = utf16.DecodeRune(r, rune(units[u])<<8|rune(units[u+1]))
-				if r == utf8.RuneError {
-					return "", false
-				}
-			} else if r >= 0x20 && r < 0x7f {
-				return "", false // must not be encoded
-			}
-			out = utf8.AppendRune(out, r)
-		}
-		if strings.HasPrefix(s[i+1:], "&") && !strings.HasPrefix(s[i+1:], "&-") {
+		if strings.HasPrefix(rest, "&") && !strings.HasPrefix(rest, "&-") {
 			return "", false // adjacent runs must be merged
 		}
+		out, ok = appendDecodedRun(out, run)
+		if !ok {
+			return "", false
+		}
 	}
-	return string(out), true
+}
+
+// appendDecodedRun appends the characters of a run, which is UTF-16 in base64.
+func appendDecodedRun(dst []byte, run string) ([]byte, bool) {
+	units, err := base64utf7.DecodeString(run)
+	if err != nil || len(units)%2 != 0 {
+		return nil, false
+	}
+	for len(units) > 0 {
+		r := rune(binary.BigEndian.Uint16(units))
+		units = units[2:]
+		if r >= 0x20 && r < 0x7f {
+			return nil, false // printable ASCII must not be encoded
+		}
+		if utf16.IsSurrogate(r) {
+			if len(units) == 0 {
+				return nil, false
+			}
+			r = utf16.DecodeRune(r, rune(binary.BigEndian.Uint16(units)))
+			units = units[2:]
+			if r == utf8.RuneError {
+				return nil, false
+			}
+		}
+		dst = utf8.AppendRune(dst, r)
+	}
+	return dst, true
 }

@@ -3,6 +3,7 @@ package imapwire
 import (
 	"io"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -249,42 +250,45 @@ func (w *Writer) Status(tag string, status goimap.StatusResponseType, code goima
 // AppendString appends a string, quoted or as a literal. A NUL, which no
 // string may hold, is left out.
 func AppendString(dst []byte, s string, utf8ok bool) []byte {
-	quotable := len(s) <= 1000
-	ascii := true
-	nul := false
-	for i := range len(s) {
-		switch c := s[i]; {
-		case c == 0:
-			nul = true
-		case c == '\r' || c == '\n':
-			quotable = false
-		case c >= 0x80:
-			ascii = false
-		}
-	}
-	if nul {
-		clean := make([]byte, 0, len(s))
-		for i := range len(s) {
-			if s[i] != 0 {
-				clean = append(clean, s[i])
-			}
-		}
-		return AppendString(dst, string(clean), utf8ok)
-	}
-	if quotable && (ascii || (utf8ok && utf8.ValidString(s))) {
-		dst = append(dst, '"')
-		for i := range len(s) {
-			if c := s[i]; c == '"' || c == '\\' {
-				dst = append(dst, '\\')
-			}
-			dst = append(dst, s[i])
-		}
-		return append(dst, '"')
+	s = strings.ReplaceAll(s, "\x00", "")
+	if isQuotable(s, utf8ok) {
+		return appendQuoted(dst, s)
 	}
 	dst = append(dst, '{')
 	dst = strconv.AppendInt(dst, int64(len(s)), 10)
 	dst = append(dst, '}', '\r', '\n')
 	return append(dst, s...)
+}
+
+// maxQuoted is the length of the longest string that is sent in quotes.
+const maxQuoted = 1000
+
+// isQuotable reports whether a string without NULs can be sent in quotes.
+func isQuotable(s string, utf8ok bool) bool {
+	if len(s) > maxQuoted {
+		return false
+	}
+	ascii := true
+	for i := range len(s) {
+		if s[i] == '\r' || s[i] == '\n' {
+			return false
+		}
+		if s[i] >= utf8.RuneSelf {
+			ascii = false
+		}
+	}
+	return ascii || (utf8ok && utf8.ValidString(s))
+}
+
+func appendQuoted(dst []byte, s string) []byte {
+	dst = append(dst, '"')
+	for i := range len(s) {
+		if s[i] == '"' || s[i] == '\\' {
+			dst = append(dst, '\\')
+		}
+		dst = append(dst, s[i])
+	}
+	return append(dst, '"')
 }
 
 var months = "JanFebMarAprMayJunJulAugSepOctNovDec"
