@@ -131,7 +131,7 @@ func (f *Forest) isAncestor(n, m int32) bool {
 	return false
 }
 
-// linkChild makes n, which has no parent, the last child of another.
+// linkChild makes n the last child of parent. It does not update a former parent of n.
 func (f *Forest) linkChild(n, parent int32) {
 	f.nodes[n].parent = parent
 	f.nodes[n].next = none
@@ -350,69 +350,85 @@ func (f *Forest) isBetterTop(n, old int32) bool {
 // mergeBySubject is step 5: threads with one base subject become one.
 func (f *Forest) mergeBySubject() {
 	seed := maphash.MakeSeed()
-	table := make(map[uint64]int32)
-	key := func(n int32) (uint64, bool) {
-		s := f.subjectOf(n)
-		return maphash.Bytes(seed, s), len(s) > 0
-	}
 	tops := slices.Clone(f.children(root))
-	// (B) Choose the thread that absorbs the others.
+	absorbers := f.chooseAbsorbers(tops, seed)
+
+	// (C) Merge each other thread into the absorber of its subject.
+	absorbed := make(map[int32]bool)
+	replaced := make(map[int32]int32) // maps an absorber to the dummy that took its place
 	for _, n := range tops {
-		k, ok := key(n)
-		if !ok {
+		key, ok := f.hashSubject(n, seed)
+		if !ok || f.nodes[n].parent != root { // it may be below a new dummy by now
 			continue
 		}
-		old, ok := table[k]
-		if !ok || f.isBetterTop(n, old) {
-			table[k] = n
-		}
-	}
-	// (C) Merge the others into it.
-	gone := make(map[int32]bool)
-	moved := make(map[int32]int32) // maps a merged thread to its replacement
-	for _, n := range tops {
-		k, ok := key(n)
-		if !ok || f.nodes[n].parent != root { // merged into a new thread
-			continue
-		}
-		into := table[k]
+		into := absorbers[key]
 		if into == n {
 			continue
 		}
-		isDummy := f.nodes[n].uid == 0
-		intoDummy := f.nodes[into].uid == 0
-		switch {
-		case isDummy && intoDummy:
-			kids := slices.Clone(f.children(n))
-			f.nodes[n].child, f.nodes[n].last = none, none
-			for _, kid := range kids {
-				f.linkChild(kid, into)
-			}
-			gone[n] = true
-		case intoDummy, f.nodes[n].reply && !f.nodes[into].reply:
-			gone[n] = true
-			f.nodes[n].parent = none
-			f.linkChild(n, into)
-		default:
-			d := f.addNode(Message{})
-			moved[into] = d
-			gone[n] = true
-			f.nodes[into].parent, f.nodes[n].parent = none, none
-			f.linkChild(into, d)
-			f.linkChild(n, d)
-			table[k] = d
+		absorbed[n] = true
+		top := f.mergeThreads(n, into)
+		if top != into {
+			replaced[into] = top
+			absorbers[key] = top
 		}
 	}
+
 	kept := tops[:0]
 	for _, n := range tops {
-		if d, ok := moved[n]; ok {
-			n = d
+		if dummy, ok := replaced[n]; ok {
+			n = dummy
 		}
-		if !gone[n] {
+		if !absorbed[n] {
 			kept = append(kept, n)
 		}
 	}
 	f.setKids(root, kept)
+}
+
+// hashSubject returns the hash of a thread's base subject, and false if that is empty.
+func (f *Forest) hashSubject(n int32, seed maphash.Seed) (uint64, bool) {
+	subject := f.subjectOf(n)
+	return maphash.Bytes(seed, subject), len(subject) > 0
+}
+
+// chooseAbsorbers is step 5 (B). It maps the hash of each subject to the thread that absorbs the
+// others.
+func (f *Forest) chooseAbsorbers(tops []int32, seed maphash.Seed) map[uint64]int32 {
+	absorbers := make(map[uint64]int32)
+	for _, n := range tops {
+		key, ok := f.hashSubject(n, seed)
+		if !ok {
+			continue
+		}
+		old, ok := absorbers[key]
+		if !ok || f.isBetterTop(n, old) {
+			absorbers[key] = n
+		}
+	}
+	return absorbers
+}
+
+// mergeThreads merges thread n into another, and returns the top of the result: into, or a new
+// dummy above both. The caller must set the children of the root afterwards.
+func (f *Forest) mergeThreads(n, into int32) (top int32) {
+	isDummy := f.nodes[n].uid == 0
+	intoDummy := f.nodes[into].uid == 0
+	switch {
+	case isDummy && intoDummy:
+		kids := slices.Clone(f.children(n))
+		f.nodes[n].child, f.nodes[n].last = none, none
+		for _, kid := range kids {
+			f.linkChild(kid, into)
+		}
+		return into
+	case intoDummy, f.nodes[n].reply && !f.nodes[into].reply:
+		f.linkChild(n, into)
+		return into
+	}
+	dummy := f.addNode(Message{})
+	f.linkChild(into, dummy)
+	f.linkChild(n, dummy)
+	return dummy
 }
 
 // threadByOrderedSubject implements ORDEREDSUBJECT (RFC 5256 section 3). It sorts messages

@@ -56,7 +56,7 @@ const (
 // Append writes the threads in the thread-list syntax of RFC 5256 section 5. It does
 // not recurse, because threads may be deep.
 func (f *Forest) Append(out []byte, number func(mailstore.UID) uint32) []byte {
-	// Rows of siblings that are not written yet.
+	// The stack holds the next sibling to write at each open level.
 	stack := []int32{f.nodes[root].child}
 	for len(stack) > 0 {
 		n := stack[len(stack)-1]
@@ -69,30 +69,34 @@ func (f *Forest) Append(out []byte, number func(mailstore.UID) uint32) []byte {
 		}
 		stack[len(stack)-1] = f.nodes[n].next
 		out = append(out, '(')
-		first := true
-		for {
-			if u := f.nodes[n].uid; u != 0 {
-				if !first {
-					out = append(out, ' ')
-				}
-				out = strconv.AppendUint(out, uint64(number(u)), 10)
-				first = false
-			}
-			kid := f.nodes[n].child
-			if kid == none {
-				out = append(out, ')')
-				break
-			}
-			if f.nodes[kid].next == none {
-				n = kid
-				continue
-			}
-			if !first {
-				out = append(out, ' ')
-			}
-			stack = append(stack, kid)
-			break
+		var branches int32
+		out, branches = f.appendChain(out, n, number)
+		if branches == none {
+			out = append(out, ')')
+		} else {
+			stack = append(stack, branches)
 		}
 	}
 	return out
+}
+
+// appendChain writes the numbers of n and its descendants down to where the thread ends or
+// branches. It returns the first of the branches, or none.
+func (f *Forest) appendChain(out []byte, n int32, number func(mailstore.UID) uint32) (_ []byte, branches int32) {
+	separator := ""
+	for {
+		if uid := f.nodes[n].uid; uid != 0 {
+			out = append(out, separator...)
+			out = strconv.AppendUint(out, uint64(number(uid)), 10)
+			separator = " "
+		}
+		kid := f.nodes[n].child
+		if kid == none {
+			return out, none
+		}
+		if f.nodes[kid].next != none {
+			return append(out, separator...), kid
+		}
+		n = kid
+	}
 }
