@@ -131,10 +131,7 @@ func buildTables(dst []entry, lens []uint8, meaning []entry, root uint) ([]entry
 		next[n] = code
 		code = (code + uint(count[n])) << 1
 	}
-	dst = dst[:0]
-	for range 1 << root {
-		dst = append(dst, kindInvalid|1)
-	}
+	dst = appendEmptyTable(dst[:0], root)
 	switch {
 	case longest == 0:
 		return dst, true
@@ -149,51 +146,65 @@ func buildTables(dst []entry, lens []uint8, meaning []entry, root uint) ([]entry
 // fillTables enters each symbol into the first table in dst, or into a second table that it
 // appends. next holds the first code of each length, and longest is the greatest length.
 func fillTables(dst []entry, lens []uint8, meaning []entry, root uint, next [maxCode + 2]uint, longest int) []entry {
-	// long holds the length of the longest code with each prefix.
-	var long [1 << litRoot]uint8
+	// The prefix of a code is its first root bits. Longer codes with one prefix share a second table.
+	var longestByPrefix [1 << litRoot]uint8
 	if uint(longest) > root {
-		codes := next
-		for _, n := range lens {
-			if uint(n) > root {
-				first := codes[n] >> (uint(n) - root)
-				long[first] = max(long[first], n)
-			}
-			if n > 0 {
-				codes[n]++
-			}
-		}
+		measurePrefixes(longestByPrefix[:], lens, root, next)
 	}
-	for sym, n := range lens {
+	for symbol, n := range lens {
 		if n == 0 {
 			continue
 		}
-		c := next[n]
-		next[n]++
-		e := meaning[sym] | entry(n)
-		if uint(n) <= root {
-			for i := reverseBits(c, uint(n)); i < 1<<root; i += 1 << n {
-				dst[i] = e
-			}
+		length := uint(n)
+		code := next[length]
+		next[length]++
+		e := meaning[symbol] | entry(length)
+		if length <= root {
+			enterCode(dst[:1<<root], code, length, e)
 			continue
 		}
-		first := c >> (uint(n) - root)
-		more := uint(long[first]) - root
-		link := &dst[reverseBits(first, root)]
-		if link.kind() != kindLink {
-			*link = entry(len(dst))<<16 | entry(more)<<5 | kindLink | entry(root)
-			for range 1 << more {
-				dst = append(dst, kindInvalid|1)
-			}
-			link = &dst[reverseBits(first, root)]
+
+		restBits := length - root
+		prefix := code >> restBits
+		rest := code & (1<<restBits - 1)
+		indexBits := uint(longestByPrefix[prefix]) - root
+		link := reverseBits(prefix, root)
+		if dst[link].kind() != kindLink {
+			dst[link] = entry(len(dst))<<16 | entry(indexBits)<<5 | kindLink | entry(root)
+			dst = appendEmptyTable(dst, indexBits)
 		}
-		second := dst[link.value():][:1<<more]
-		restBits := uint(n) - root
-		rest := c & (1<<restBits - 1)
-		for i := reverseBits(rest, restBits); i < 1<<more; i += 1 << restBits {
-			second[i] = e
-		}
+		second := dst[dst[link].value():][:1<<indexBits]
+		enterCode(second, rest, restBits, e)
 	}
 	return dst
+}
+
+// measurePrefixes records the length of the longest code for each prefix of root bits.
+func measurePrefixes(longestByPrefix, lens []uint8, root uint, next [maxCode + 2]uint) {
+	for _, n := range lens {
+		if uint(n) <= root {
+			continue
+		}
+		prefix := next[n] >> (uint(n) - root)
+		next[n]++
+		longestByPrefix[prefix] = max(longestByPrefix[prefix], n)
+	}
+}
+
+// appendEmptyTable appends a table in which every code is invalid.
+func appendEmptyTable(dst []entry, indexBits uint) []entry {
+	for range 1 << indexBits {
+		dst = append(dst, kindInvalid|1)
+	}
+	return dst
+}
+
+// enterCode stores e at each index of a table whose low bits are the code, since the input may go
+// on with any bits.
+func enterCode(table []entry, code, length uint, e entry) {
+	for i := reverseBits(code, length); i < uint(len(table)); i += 1 << length {
+		table[i] = e
+	}
 }
 
 // reverseBits turns the first bit of a code into the lowest, as codes are packed.
