@@ -168,6 +168,7 @@ func cmdAppend(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	batch := s.openPipeline().batch
 	appended := batch.Append(to.owner, s.toDestination(&to), msgs)
 	if s.isSelected(to.owner, to.box.ID) && !s.rev2 && !s.box.readOnly && !s.notify.mutesSelected() {
@@ -181,19 +182,26 @@ func cmdAppend(c *call) error {
 		if err != nil {
 			return err
 		}
-		for i := range msgs {
-			s.srv.stats.appended.Add(uint64(len(msgs[i].Raw)))
-		}
-		if to.rights.Has(mailstore.RightRead) { // RFC 4315 section 3: only for a readable mailbox
-			c.code = withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs)))
-		}
-		if s.isSelected(to.owner, done.Mailbox) {
-			s.recordOwnChange(done.ModSeq)
-			s.notify.recordOwnMessages(done.UIDs)
-		}
+		c.recordAppended(&done, &to, msgs)
 		return nil
 	}
 	return nil
+}
+
+// recordAppended sets the response code of a committed APPEND, and notes the messages as the
+// session's own.
+func (c *call) recordAppended(done *commit.Appended, to *found, msgs []commit.AppendMessage) {
+	s := c.s
+	for i := range msgs {
+		s.srv.stats.appended.Add(uint64(len(msgs[i].Raw)))
+	}
+	if to.rights.Has(mailstore.RightRead) { // RFC 4315 section 3: only for a readable mailbox
+		c.code = withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs)))
+	}
+	if s.isSelected(to.owner, done.Mailbox) {
+		s.recordOwnChange(done.ModSeq)
+		s.notify.recordOwnMessages(done.UIDs)
+	}
 }
 
 // prepareNew checks and indexes a message that the client sent.

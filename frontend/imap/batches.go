@@ -41,50 +41,24 @@ func inOrder[B any](
 ) error {
 	q := batchQueue[B]{ahead: a, put: put}
 	defer q.abandon()
-	for last := false; !last; {
-		var b B
-		var octets int64
-		var err error
-		b, octets, last, err = next()
+	for {
+		batch, octets, last, err := next()
 		if err != nil {
 			if putErr := q.putAll(); putErr != nil {
 				return putErr
 			}
 			return err
 		}
-		for len(q.jobs) >= maxAhead || q.isOldestDone() {
-			if err := q.putOldest(); err != nil {
-				return err
-			}
+		if err := q.makeRoom(); err != nil {
+			return err
 		}
-
-		if (last && len(q.jobs) == 0) || !a.reserved.TryAcquire(octets) {
-			// This is the only batch, or too much output is already waiting.
-			if err := q.putAll(); err != nil {
-				return err
-			}
-			do(b)
-			if err := put(b); err != nil {
-				return err
-			}
-			continue
+		if err := q.process(batch, octets, last, do); err != nil {
+			return err
 		}
-
-		j := &batchJob[B]{batch: b, reserved: octets}
-		q.jobs = append(q.jobs, j)
-		// Process the last batch inline, since this goroutine has no other work.
-		if last || !a.running.TryAcquire(1) {
-			do(b)
-			continue
+		if last {
+			return q.putAll()
 		}
-		j.done = make(chan struct{})
-		go func() {
-			defer close(j.done)
-			defer a.running.Release(1)
-			j.panic = boundary.Catch(func() { do(b) })
-		}()
 	}
-	return q.putAll()
 }
 
 // batchJob is a batch that has not been passed to put yet.
@@ -100,6 +74,45 @@ type batchQueue[B any] struct {
 	ahead *ahead
 	put   func(B) error
 	jobs  []*batchJob[B]
+}
+
+// makeRoom passes on the batches that are done, and waits until another may be queued.
+func (q *batchQueue[B]) makeRoom() error {
+	for len(q.jobs) >= maxAhead || q.isOldestDone() {
+		if err := q.putOldest(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// process runs do for a batch, on another goroutine if memory and a core are free.
+func (q *batchQueue[B]) process(batch B, octets int64, last bool, do func(B)) error {
+	isOnlyBatch := last && len(q.jobs) == 0
+	if isOnlyBatch || !q.ahead.reserved.TryAcquire(octets) {
+		// A batch without a reservation must not wait in the queue.
+		if err := q.putAll(); err != nil {
+			return err
+		}
+		do(batch)
+		return q.put(batch)
+	}
+
+	j := &batchJob[B]{batch: batch, reserved: octets}
+	q.jobs = append(q.jobs, j)
+	running := q.ahead.running
+	// Process the last batch inline, since this goroutine has no other work.
+	if last || !running.TryAcquire(1) {
+		do(batch)
+		return nil
+	}
+	j.done = make(chan struct{})
+	go func() {
+		defer close(j.done)
+		defer running.Release(1)
+		j.panic = boundary.Catch(func() { do(batch) })
+	}()
+	return nil
 }
 
 // isOldestDone reports whether putOldest can run without waiting.

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	goimap "github.com/emersion/go-imap/v2"
+
+	"altmail.se/altmail/frontend/imap/imapwire"
 )
 
 // loginCaps lists the capabilities announced after login. List only implemented ones.
@@ -79,60 +81,73 @@ func cmdCapability(c *call) error {
 
 // cmdEnable implements RFC 9051 section 6.3.1.
 func cmdEnable(c *call) error {
-	var names []goimap.Cap
-	for c.args.Err() == nil && c.args.Peek(' ') {
-		c.args.SP()
-		if c.args.AtEnd() {
-			break
-		}
-		names = append(names, goimap.Cap(c.args.Word()))
-		if len(names) > 100 {
-			c.args.Fail("too many capabilities")
-		}
-	}
-	if len(names) == 0 {
-		c.args.Fail("expected a capability")
-	}
+	names := readCapabilities(c.args)
 	if err := c.args.End(); err != nil {
 		return err
 	}
 	s := c.s
 	var enabled []goimap.Cap
-	for _, n := range names {
-		if s.isMasked(n) {
-			continue
-		}
-		switch n {
-		case "IMAP4REV2":
-			n = goimap.CapIMAP4rev2
-			s.rev2, s.utf8 = true, true
-		case goimap.CapUTF8Accept:
-			s.utf8 = true
-		case goimap.CapCondStore:
-			s.enableCondstore()
-		case goimap.CapQResync:
-			// RFC 7162 section 3.2.3.
-			s.enableCondstore()
-			s.qresync = true
-		case goimap.CapUIDOnly:
-			if !s.turnedOn(n) {
-				continue
-			}
-			s.enableUIDOnly()
-		default:
-			continue // RFC 9051: unknown ones are ignored
-		}
-		if !slices.Contains(enabled, n) {
-			enabled = append(enabled, n)
+	for _, name := range names {
+		announced, ok := s.enableCapability(name)
+		if ok && !slices.Contains(enabled, announced) {
+			enabled = append(enabled, announced)
 		}
 	}
 	s.w.UTF8 = s.utf8
 	s.w.Untagged("ENABLED")
-	for _, n := range enabled {
-		s.w.SP().Raw(string(n))
+	for _, name := range enabled {
+		s.w.SP().Raw(string(name))
 	}
 	s.w.CRLF()
 	return nil
+}
+
+// readCapabilities reads the arguments of ENABLE, in upper case.
+func readCapabilities(args *imapwire.Scanner) []goimap.Cap {
+	var names []goimap.Cap
+	for args.Err() == nil && args.Peek(' ') {
+		args.SP()
+		if args.AtEnd() {
+			break
+		}
+		names = append(names, goimap.Cap(args.Word()))
+		if len(names) > 100 {
+			args.Fail("too many capabilities")
+		}
+	}
+	if len(names) == 0 {
+		args.Fail("expected a capability")
+	}
+	return names
+}
+
+// enableCapability turns on a capability, and returns its name as the server spells it. It returns
+// false if the session cannot enable it, which is no error (RFC 9051 section 6.3.1).
+func (s *clientSession) enableCapability(name goimap.Cap) (announced goimap.Cap, ok bool) {
+	if s.isMasked(name) {
+		return "", false
+	}
+	switch name {
+	case "IMAP4REV2":
+		s.rev2, s.utf8 = true, true
+		return goimap.CapIMAP4rev2, true
+	case goimap.CapUTF8Accept:
+		s.utf8 = true
+	case goimap.CapCondStore:
+		s.enableCondstore()
+	case goimap.CapQResync:
+		// RFC 7162 section 3.2.3.
+		s.enableCondstore()
+		s.qresync = true
+	case goimap.CapUIDOnly:
+		if !s.turnedOn(name) {
+			return "", false
+		}
+		s.enableUIDOnly()
+	default:
+		return "", false
+	}
+	return name, true
 }
 
 // enableCondstore is called by every command that is a "CONDSTORE enabling

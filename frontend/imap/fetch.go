@@ -88,25 +88,16 @@ func cmdFetch(c *call) error {
 	if err := f.planItems(&q); err != nil {
 		return err
 	}
-	uids, missing, err := c.resolveSet(q.Set)
+	uids, missing, err := c.resolveFetchSet(&q)
 	if err != nil {
 		return err
-	}
-	if q.Partial != nil {
-		uids, err = c.selectPartial(uids, *q.Partial)
-		if err != nil {
-			return err
-		}
-		if q.ChangedSince == nil && s.exceedsMessageLimit(uids) {
-			return s.tooMany() // RFC 9738 section 3.1: that many were asked for
-		}
 	}
 	var since mailstore.ModSeq
 	if q.ChangedSince != nil {
 		since = mailstore.ModSeq(*q.ChangedSince)
 	}
 	if since == 0 {
-		uids = c.applyMessageLimit(uids)
+		uids = c.applyMessageLimit(uids) // otherwise sendBatches applies it to the changed messages
 	}
 
 	err = f.sendBatches(uids, since)
@@ -126,6 +117,25 @@ func cmdFetch(c *call) error {
 		return f.explainOmissions(missing)
 	}
 	return nil
+}
+
+// resolveFetchSet is resolveSet for the set of a FETCH, narrowed by its PARTIAL modifier.
+func (c *call) resolveFetchSet(q *imapwire.Fetch) (uids mailstore.UIDSet, missing bool, err error) {
+	uids, missing, err = c.resolveSet(q.Set)
+	if err != nil {
+		return nil, false, err
+	}
+	if q.Partial == nil {
+		return uids, missing, nil
+	}
+	uids, err = c.selectPartial(uids, *q.Partial)
+	if err != nil {
+		return nil, false, err
+	}
+	if q.ChangedSince == nil && c.s.exceedsMessageLimit(uids) {
+		return nil, false, c.s.tooMany() // RFC 9738 section 3.1: that many were asked for
+	}
+	return uids, missing, nil
 }
 
 // warnOfOmission sends an untagged NO if a header was asked for as fetchmail does. With it,
@@ -157,7 +167,7 @@ func (f *fetcher) explainOmissions(missing bool) error {
 	return nil
 }
 
-// planItems analyzes the requested items.
+// planItems sets the items to send, including the implied ones, and what they need.
 func (f *fetcher) planItems(q *imapwire.Fetch) error {
 	// Items without a section are answered once, however often they are named.
 	f.atts = q.Atts[:0]
@@ -166,39 +176,46 @@ func (f *fetcher) planItems(q *imapwire.Fetch) error {
 			f.atts = append(f.atts, a)
 		}
 	}
-	has := func(it imapwire.FetchItem) bool {
-		for _, a := range f.atts {
-			if a.Item == it {
-				return true
-			}
-		}
-		return false
-	}
-	if q.ChangedSince != nil || has(imapwire.FetchModSeq) {
+
+	if q.ChangedSince != nil || f.hasItem(imapwire.FetchModSeq) {
 		if err := f.s.enableCondstoreInOrder(); err != nil {
 			return err
 		}
 	}
-	if f.s.condStore && q.ChangedSince != nil && !has(imapwire.FetchModSeq) {
+	if f.s.condStore && q.ChangedSince != nil && !f.hasItem(imapwire.FetchModSeq) {
 		// RFC 7162 section 3.1.4.1.
 		f.atts = append(f.atts, imapwire.FetchAtt{Item: imapwire.FetchModSeq})
 	}
-	if f.c.isUIDCommand() && !f.s.uidonly && !has(imapwire.FetchUID) {
+	if f.c.isUIDCommand() && !f.s.uidonly && !f.hasItem(imapwire.FetchUID) {
 		// RFC 9051 section 6.4.9; a UIDFETCH response begins with it.
 		f.atts = append([]imapwire.FetchAtt{{Item: imapwire.FetchUID}}, f.atts...)
 	}
+
 	for _, a := range f.atts {
-		n := fetchNeed[a.Item]
-		if a.Item == imapwire.FetchSection && isHeader(a.Section) {
-			n = needSummary
-		}
-		f.need = max(f.need, n)
-		if a.Section != nil && !a.Section.Peek && a.Item != imapwire.FetchBinarySize {
-			// RFC 4314 section 4: not without the right.
-			f.markSeen = !f.s.box.readOnly && f.s.box.rights.Has(mailstore.RightSeen)
-		}
+		f.need = max(f.need, findNeed(a))
+	}
+	if slices.ContainsFunc(f.atts, setsSeen) {
+		// RFC 4314 section 4: not without the right.
+		f.markSeen = !f.s.box.readOnly && f.s.box.rights.Has(mailstore.RightSeen)
 	}
 	return nil
+}
+
+func (f *fetcher) hasItem(item imapwire.FetchItem) bool {
+	return slices.ContainsFunc(f.atts, func(a imapwire.FetchAtt) bool { return a.Item == item })
+}
+
+// findNeed returns how much of a message must be read for an item.
+func findNeed(a imapwire.FetchAtt) need {
+	if a.Item == imapwire.FetchSection && isHeader(a.Section) {
+		return needSummary
+	}
+	return fetchNeed[a.Item]
+}
+
+// setsSeen reports whether fetching an item counts as reading the message.
+func setsSeen(a imapwire.FetchAtt) bool {
+	return a.Section != nil && !a.Section.Peek && a.Item != imapwire.FetchBinarySize
 }
 
 // sendBatches sends the requested data in batches.
@@ -281,28 +298,11 @@ func (f *fetcher) estimateBytes(m *mailstore.Message) int64 {
 	return n
 }
 
-// sendBatch sends a batch.
+// sendBatch sends a batch, adds its results to those of the command, and recycles it.
 func (f *fetcher) sendBatch(b *fetchBatch) error {
 	s := f.s
-	for {
-		if len(b.out.b) > 0 {
-			if _, err := s.w.Write(b.out.b); err != nil {
-				return &connError{err}
-			}
-		}
-		if b.err != nil {
-			return b.err
-		}
-		if b.streamed {
-			b.err = b.streamFirstRow()
-			if b.err != nil {
-				return b.err
-			}
-		}
-		if len(b.rows) == 0 && len(b.uids) == 0 {
-			break
-		}
-		b.buildResponses() // the rest of the batch
+	if err := b.writeResponses(s.w); err != nil {
+		return err
 	}
 	if err := s.w.Err(); err != nil {
 		return &connError{err}
@@ -319,6 +319,30 @@ func (f *fetcher) sendBatch(b *fetchBatch) error {
 	b.reset()
 	batches.Put(b)
 	return f.c.ctx.Err()
+}
+
+// writeResponses writes the responses that are in memory, and then builds and writes those that did
+// not fit.
+func (b *fetchBatch) writeResponses(w *imapwire.Writer) error {
+	for {
+		if len(b.out.b) > 0 {
+			if _, err := w.Write(b.out.b); err != nil {
+				return &connError{err}
+			}
+		}
+		if b.err != nil {
+			return b.err
+		}
+		if b.streamed {
+			if err := b.streamFirstRow(); err != nil {
+				return err
+			}
+		}
+		if len(b.rows) == 0 && len(b.uids) == 0 {
+			return nil
+		}
+		b.buildResponses()
+	}
 }
 
 // collectRows reads up to max messages of the ranges of a mailbox, and returns the

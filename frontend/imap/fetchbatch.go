@@ -179,36 +179,34 @@ func (b *fetchBatch) writeRows() error {
 	return err
 }
 
-// lookUpRows performs the remaining lookups.
+// lookUpRows gathers the contents of the batch's messages, and notes those that become \Seen. It
+// reads the rows first if the batch has none yet. Only the first call does anything.
 func (b *fetchBatch) lookUpRows() error {
 	if b.ready {
 		return nil
 	}
 	b.ready = true
-	s := b.f.s
-	if !b.found || b.f.need > needRow {
-		v := s.box.owner.Read()
-		defer v.Close()
-		if !b.found {
-			if _, err := collectRows(v, s.box.id, &b.buf, b.uids, rowBatch); err != nil {
-				return err
-			}
-			b.rows, b.uids = b.buf, nil
+	box := b.f.s.box
+	v := box.owner.Read()
+	defer v.Close()
+	if !b.found {
+		if _, err := collectRows(v, box.id, &b.buf, b.uids, rowBatch); err != nil {
+			return err
 		}
-		if b.f.need > needRow {
-			for i := range b.rows {
-				b.ids = append(b.ids, b.rows[i].Content)
-			}
-			if err := v.Gather(&b.gathered, b.ids); err != nil {
-				return err
-			}
-		}
+		b.rows, b.uids = b.buf, nil
 	}
-	if b.f.markSeen {
-		for i := range b.rows {
-			if m := &b.rows[i]; m.Flags&mailstore.FlagSeen == 0 {
-				b.seen = b.seen.Add(m.UID)
-			}
+	for i := range b.rows {
+		b.ids = append(b.ids, b.rows[i].Content)
+	}
+	if err := v.Gather(&b.gathered, b.ids); err != nil {
+		return err
+	}
+	if !b.f.markSeen {
+		return nil
+	}
+	for i := range b.rows {
+		if m := &b.rows[i]; m.Flags&mailstore.FlagSeen == 0 {
+			b.seen = b.seen.Add(m.UID)
 		}
 	}
 	return nil
@@ -434,25 +432,10 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 		if i > 0 {
 			out = append(out, ' ')
 		}
-		a := &atts[i]
-		switch {
-		case a.Item == imapwire.FetchBinarySize:
-			out = append(out, a.Section.Name...)
-			out = append(out, ' ')
-			out = strconv.AppendInt(out, bins[i].size, 10)
-		case a.Item == imapwire.FetchBinary:
-			bin := &bins[i]
-			wanted := applyPartial(a.Section, piece{0, bin.size})
-			decode := func(to io.Writer, p piece) error { return o.decodePart(&window{to, p.off, p.n}, bin) }
-			out, err = b.writeLiteral(w, append(out, a.Section.Name...), bin.nul, bin.ok, wanted, decode)
-		case a.Item == imapwire.FetchSection && !isHeader(a.Section) && !isFields(a.Section):
-			p, _, ok, findErr := o.findSection(a.Section)
-			if findErr != nil {
-				return b.abortResponse(w, m, begun, findErr)
-			}
-			out, err = b.writeLiteral(w, append(out, a.Section.Name...), false, ok, applyPartial(a.Section, p), o.copyRange)
-		default:
-			out, err = b.appendSummaryItem(out, a, m, o)
+		if isBodyItem(&atts[i]) {
+			out, err = b.writeBodyItem(w, out, &atts[i], &bins[i])
+		} else {
+			out, err = b.appendSummaryItem(out, &atts[i], m, o)
 		}
 		if err != nil {
 			return b.abortResponse(w, m, begun, err)
@@ -469,6 +452,35 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 	}
 	w.SetBuf(append(out, ")\r\n"...))
 	return nil
+}
+
+// isBodyItem reports whether an item is answered by writeBodyItem and not by appendSummaryItem.
+func isBodyItem(a *imapwire.FetchAtt) bool {
+	if a.Item == imapwire.FetchSection {
+		return !isHeader(a.Section) && !isFields(a.Section)
+	}
+	return a.Item == imapwire.FetchBinary || a.Item == imapwire.FetchBinarySize
+}
+
+// writeBodyItem answers an item from the body of the open message, and returns the output to append
+// to. bin is what prepareBody found for a BINARY item.
+func (b *fetchBatch) writeBodyItem(w sink, out []byte, a *imapwire.FetchAtt, bin *binary) ([]byte, error) {
+	o := &b.o
+	out = append(out, a.Section.Name...)
+	switch a.Item {
+	case imapwire.FetchBinarySize:
+		out = append(out, ' ')
+		return strconv.AppendInt(out, bin.size, 10), nil
+	case imapwire.FetchBinary:
+		wanted := applyPartial(a.Section, piece{0, bin.size})
+		decode := func(to io.Writer, p piece) error { return o.decodePart(&window{to, p.off, p.n}, bin) }
+		return b.writeLiteral(w, out, bin.nul, bin.ok, wanted, decode)
+	}
+	section, _, exists, err := o.findSection(a.Section)
+	if err != nil {
+		return nil, err
+	}
+	return b.writeLiteral(w, out, false, exists, applyPartial(a.Section, section), o.copyRange)
 }
 
 // prepareBody opens the body and reads all that can be read before the response begins. For each

@@ -239,41 +239,44 @@ func matchAny(pats []string, name string) bool {
 // without the hierarchy separator. Its work is bounded by the product of the
 // lengths.
 func matchPattern(pat, name string) bool {
-	i := 0
-	for i < len(pat) && pat[i] != '*' && pat[i] != '%' {
-		i++
-	}
-	if i == len(pat) {
+	wildcard := strings.IndexAny(pat, "*%")
+	if wildcard < 0 {
 		return pat == name
 	}
-	if !strings.HasPrefix(name, pat[:i]) {
+	name, ok := strings.CutPrefix(name, pat[:wildcard])
+	if !ok {
 		return false
 	}
-	pat, name = pat[i:], name[i:]
-	// reach[j] is set if the pattern so far matches name[:j].
+
+	// matched[j] is set if the pattern so far matches name[:j].
 	var buf [256]bool
-	reach := buf[:]
-	if len(name)+1 > len(reach) {
-		reach = make([]bool, len(name)+1)
+	matched := buf[:]
+	if len(name)+1 > len(matched) {
+		matched = make([]bool, len(name)+1)
 	}
-	reach = reach[:len(name)+1]
-	reach[0] = true
-	for k := range len(pat) {
-		switch c := pat[k]; c {
-		case '*', '%':
-			for j := 1; j <= len(name); j++ {
-				if reach[j-1] && (c == '*' || name[j-1] != '/') {
-					reach[j] = true
-				}
+	matched[0] = true
+	for i := wildcard; i < len(pat); i++ {
+		advanceMatch(matched, name, pat[i])
+	}
+	return matched[len(name)]
+}
+
+// advanceMatch updates which prefixes of name are matched after one more byte of the pattern.
+func advanceMatch(matched []bool, name string, c byte) {
+	if c == '*' || c == '%' {
+		// A wildcard keeps each match, and extends it as far as it may.
+		for j := range len(name) {
+			if matched[j] && (c == '*' || name[j] != '/') {
+				matched[j+1] = true
 			}
-		default:
-			for j := len(name); j > 0; j-- {
-				reach[j] = reach[j-1] && name[j-1] == c
-			}
-			reach[0] = false
 		}
+		return
 	}
-	return reach[len(name)]
+	// Any other byte moves a match on by one. Go backwards, so that none moves twice.
+	for j := len(name); j > 0; j-- {
+		matched[j] = matched[j-1] && name[j-1] == c
+	}
+	matched[0] = false
 }
 
 // cmdList is LIST of RFC 9051 section 6.3.9, RFC 5258, RFC 5819 and RFC 6154.
@@ -333,6 +336,12 @@ func (s *clientSession) listNode(n *node, l *imapwire.List) error {
 	if n.box == nil || !selected { // RFC 5819 section 3
 		return nil
 	}
+	return s.writeReturnOptions(n, l)
+}
+
+// writeReturnOptions writes the further responses that LIST asks for about a mailbox, as far as the
+// user's rights allow.
+func (s *clientSession) writeReturnOptions(n *node, l *imapwire.List) error {
 	if l.Rights && n.rights&anyRight != 0 {
 		s.reportRights(n.name, n.rights) // RFC 8440
 	}

@@ -45,28 +45,10 @@ func (s *clientSession) reportNew(from mailstore.UID, news []contextNews) error 
 		return nil
 	}
 
-	// alike groups the messages by the wishes that apply. Bit i of a key stands for wishes[i].
-	alike := map[uint32]mailstore.UIDSet{}
-	b.list.each(fresh, func(u mailstore.UID) {
-		which := uint32(0)
-		for i := range wishes {
-			if wishes[i].of.Contains(u) {
-				which |= 1 << i
-			}
-		}
-		if which != 0 {
-			alike[which] = alike[which].Add(u)
-		}
-	})
+	alike := groupByWishes(&b.list, fresh, wishes)
 	for _, which := range slices.Sorted(maps.Keys(alike)) {
-		var atts []imapwire.FetchAtt
-		for i := range wishes {
-			if which&(1<<i) != 0 {
-				atts = appendAtts(atts, wishes[i].atts)
-			}
-		}
 		f := fetcher{c: &call{s: s, ctx: s.ctx, cmd: commands["UID FETCH"]}, s: s}
-		f.planItems(&imapwire.Fetch{Atts: atts})
+		f.planItems(&imapwire.Fetch{Atts: mergeWishes(wishes, which)})
 		f.markSeen = false
 		err := f.sendBatches(alike[which], 0)
 		if isFatal(err) {
@@ -110,6 +92,35 @@ func (s *clientSession) collectWishes(fresh mailstore.Range, news []contextNews)
 		}
 	}
 	return wishes
+}
+
+// groupByWishes groups the messages in fresh by the wishes that apply to them. Bit i of a key stands
+// for wishes[i]. Messages without a wish are left out.
+func groupByWishes(list *uidList, fresh mailstore.Range, wishes []wish) map[uint32]mailstore.UIDSet {
+	alike := map[uint32]mailstore.UIDSet{}
+	list.each(fresh, func(u mailstore.UID) {
+		which := uint32(0)
+		for i := range wishes {
+			if wishes[i].of.Contains(u) {
+				which |= 1 << i
+			}
+		}
+		if which != 0 {
+			alike[which] = alike[which].Add(u)
+		}
+	})
+	return alike
+}
+
+// mergeWishes returns the fetch items of the wishes whose bits are set in which.
+func mergeWishes(wishes []wish, which uint32) []imapwire.FetchAtt {
+	var atts []imapwire.FetchAtt
+	for i := range wishes {
+		if which&(1<<i) != 0 {
+			atts = appendAtts(atts, wishes[i].atts)
+		}
+	}
+	return atts
 }
 
 // appendAtts adds the fetch items that atts lacks.

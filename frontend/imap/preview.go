@@ -77,34 +77,55 @@ func (o *messageReader) buildPreview() ([]byte, error) {
 	if err := o.openBody(); err != nil {
 		return nil, err
 	}
-	// Prefer plain text to HTML, each in message order.
+	// Prefer plain text to HTML.
 	for _, subtype := range []string{"plain", "html"} {
-		tried := 0
-		for i := range x.Parts {
-			p := &x.Parts[i]
-			if p.Is("multipart", "encrypted") {
-				return []byte{}, nil
-			}
-			if p.Kind != message.Leaf || p.Made || !p.Is("text", subtype) {
-				continue
-			}
-			if strings.EqualFold(string(p.Disposition), "attachment") {
-				continue
-			}
-			tried++
-			if tried > previewParts {
-				break
-			}
-			text, err := o.previewPart(p, subtype == "html")
-			if err != nil {
-				return nil, err
-			}
-			if len(text) > 0 {
-				return text, nil
-			}
+		text, encrypted, err := o.findPreview(x, subtype)
+		if err != nil {
+			return nil, err
+		}
+		if encrypted {
+			break
+		}
+		if len(text) > 0 {
+			return text, nil
 		}
 	}
 	return []byte{}, nil
+}
+
+// findPreview returns the first preview that is not empty among the text parts of one subtype. It
+// gives up at an encrypted part.
+func (o *messageReader) findPreview(x *message.Index, subtype string) (text []byte, encrypted bool, err error) {
+	tried := 0
+	for i := range x.Parts {
+		p := &x.Parts[i]
+		if p.Is("multipart", "encrypted") {
+			return nil, true, nil
+		}
+		if !isInlineText(p, subtype) {
+			continue
+		}
+		tried++
+		if tried > previewParts {
+			break
+		}
+		text, err := o.previewPart(p, subtype == "html")
+		if err != nil {
+			return nil, false, err
+		}
+		if len(text) > 0 {
+			return text, false, nil
+		}
+	}
+	return nil, false, nil
+}
+
+// isInlineText reports whether a part is text of that subtype, and no attachment.
+func isInlineText(p *message.Part, subtype string) bool {
+	if p.Kind != message.Leaf || p.Made || !p.Is("text", subtype) {
+		return false
+	}
+	return !strings.EqualFold(string(p.Disposition), "attachment")
 }
 
 func (o *messageReader) previewPart(p *message.Part, isHTML bool) ([]byte, error) {

@@ -528,51 +528,59 @@ func (r *searchRun) writeESearch(q *imapwire.Search, where string) {
 	if r.c.isUIDCommand() {
 		out = append(out, " UID"...)
 	}
-	num := func(name string, n uint64) {
-		out = append(out, ' ')
-		out = append(out, name...)
-		out = append(out, ' ')
-		out = strconv.AppendUint(out, n, 10)
-	}
-	if n := len(r.order); n > 0 {
-		if ret&imapwire.ReturnMin != 0 {
-			num("MIN", uint64(r.wireNumber(r.order[0])))
-		}
-		if ret&imapwire.ReturnMax != 0 {
-			num("MAX", uint64(r.wireNumber(r.order[n-1])))
-		}
-		if ret&imapwire.ReturnAll != 0 {
-			out = append(out, " ALL "...)
-			out = r.appendOrder(out, r.order)
-		}
-	}
-	if ret&imapwire.ReturnPartial != 0 {
-		// RFC 9394 section 3.1.
-		out = append(out, " PARTIAL ("...)
-		out = append(q.Partial.Append(out), ' ')
-		if from, to := q.Partial.Of(len(r.order)); from < to {
-			out = r.appendOrder(out, r.order[from:to])
-		} else {
-			out = append(out, "NIL"...)
-		}
-		out = append(out, ')')
-	}
-	if n := len(r.order); ret&imapwire.ReturnRelevancy != 0 && n > 0 {
-		from, to := 0, n
-		if ret&imapwire.ReturnPartial != 0 {
-			from, to = q.Partial.Of(n)
-		}
-		if from < to {
-			out = r.appendRelevancy(out, r.order[from:to])
-		}
-	}
-	if ret&imapwire.ReturnCount != 0 {
-		num("COUNT", uint64(len(r.order)))
-	}
-	if r.modseq && len(r.order) > 0 {
-		num("MODSEQ", uint64(r.findHighestReported(q)))
-	}
+	out = r.appendReturnItems(out, q)
 	s.w.SetBuf(append(out, "\r\n"...))
+}
+
+// appendReturnItems appends the items of an ESEARCH response. An empty result has only PARTIAL and
+// COUNT.
+func (r *searchRun) appendReturnItems(out []byte, q *imapwire.Search) []byte {
+	count := len(r.order)
+	if count > 0 && q.Return&imapwire.ReturnMin != 0 {
+		out = appendNumberItem(out, "MIN", uint64(r.wireNumber(r.order[0])))
+	}
+	if count > 0 && q.Return&imapwire.ReturnMax != 0 {
+		out = appendNumberItem(out, "MAX", uint64(r.wireNumber(r.order[count-1])))
+	}
+	if count > 0 && q.Return&imapwire.ReturnAll != 0 {
+		out = append(out, " ALL "...)
+		out = r.appendOrder(out, r.order)
+	}
+	page := r.order
+	if q.Return&imapwire.ReturnPartial != 0 {
+		page = nil
+		if from, to := q.Partial.Of(count); from < to {
+			page = r.order[from:to]
+		}
+		out = r.appendPartialItem(out, q, page)
+	}
+	if len(page) > 0 && q.Return&imapwire.ReturnRelevancy != 0 {
+		out = r.appendRelevancy(out, page)
+	}
+	if q.Return&imapwire.ReturnCount != 0 {
+		out = appendNumberItem(out, "COUNT", uint64(count))
+	}
+	if count > 0 && r.modseq {
+		out = appendNumberItem(out, "MODSEQ", uint64(r.findHighestReported(q)))
+	}
+	return out
+}
+
+func appendNumberItem(out []byte, name string, n uint64) []byte {
+	out = append(out, ' ')
+	out = append(out, name...)
+	out = append(out, ' ')
+	return strconv.AppendUint(out, n, 10)
+}
+
+// appendPartialItem appends the requested range and the messages in it (RFC 9394 section 3.1).
+func (r *searchRun) appendPartialItem(out []byte, q *imapwire.Search, page []mailstore.UID) []byte {
+	out = append(out, " PARTIAL ("...)
+	out = append(q.Partial.Append(out), ' ')
+	if len(page) == 0 {
+		return append(out, "NIL)"...)
+	}
+	return append(r.appendOrder(out, page), ')')
 }
 
 // findHighestReported returns the highest MODSEQ among the individually reported messages, or

@@ -29,29 +29,13 @@ type opened struct {
 	since    *lookup.Since // for QRESYNC
 }
 
-func (c *call) readOpened(sel *imapwire.Select, owner *lookup.Account, name string) (o opened, err error) {
+// readOpened reads all that SELECT reports about a mailbox.
+func (c *call) readOpened(sel *imapwire.Select, owner *lookup.Account, name string) (opened, error) {
 	v := owner.Read()
 	defer v.Close()
-	if c.s.isShared(owner) {
-		f, err := c.s.findIn(v, owner, name, mailstore.RightRead)
-		if err != nil {
-			return opened{}, err
-		}
-		o.box, o.rights = f.box, f.rights
-		o.keywords, err = keywordsIn(v, o.box.ID)
-		if err != nil {
-			return opened{}, err
-		}
-	} else {
-		o.box, err = v.MailboxByName(name)
-		if err != nil {
-			return opened{}, err
-		}
-		o.rights = mailstore.AllRights
-		o.keywords, err = v.Keywords()
-		if err != nil {
-			return opened{}, err
-		}
+	o, err := c.s.findOpened(v, owner, name)
+	if err != nil {
+		return opened{}, err
 	}
 	o.uids, err = v.UIDRuns(o.box.ID)
 	if err != nil {
@@ -74,8 +58,32 @@ func (c *call) readOpened(sel *imapwire.Select, owner *lookup.Account, name stri
 	return o, nil
 }
 
+// findOpened returns the named mailbox with the user's rights and the keywords to announce.
+func (s *clientSession) findOpened(v *lookup.View, owner *lookup.Account, name string) (opened, error) {
+	if s.isShared(owner) {
+		f, err := s.findIn(v, owner, name, mailstore.RightRead)
+		if err != nil {
+			return opened{}, err
+		}
+		keywords, err := keywordsIn(v, f.box.ID)
+		if err != nil {
+			return opened{}, err
+		}
+		return opened{box: f.box, rights: f.rights, keywords: keywords}, nil
+	}
+	box, err := v.MailboxByName(name)
+	if err != nil {
+		return opened{}, err
+	}
+	keywords, err := v.Keywords()
+	if err != nil {
+		return opened{}, err
+	}
+	return opened{box: box, rights: mailstore.AllRights, keywords: keywords}, nil
+}
+
 // selectMailbox is SELECT and EXAMINE (RFC 9051 section 6.3.2).
-func (c *call) selectMailbox(readOnly bool) error {
+func (c *call) selectMailbox(examine bool) error {
 	s := c.s
 	sel := c.args.Select()
 	if err := c.beginSelect(&sel); err != nil {
@@ -90,7 +98,7 @@ func (c *call) selectMailbox(readOnly bool) error {
 	if s.isShared(owner) {
 		sub = s.srv.config().Feed.Subscribe(owner.ID())
 		defer func() {
-			if s.box == nil {
+			if s.box == nil { // the command failed, so no view owns the subscription
 				sub.Close()
 			}
 		}()
@@ -113,9 +121,10 @@ func (c *call) selectMailbox(readOnly bool) error {
 	if err != nil {
 		return err
 	}
-	unpaid := owner.CheckDeletable()
-	if unpaid != nil && !errors.Is(unpaid, mailstore.ErrReadOnly) {
-		return unpaid
+	err = owner.CheckDeletable()
+	accountReadOnly := errors.Is(err, mailstore.ErrReadOnly)
+	if err != nil && !accountReadOnly {
+		return err
 	}
 
 	box := &o.box
@@ -125,7 +134,7 @@ func (c *call) selectMailbox(readOnly bool) error {
 		sub:         sub,
 		id:          box.ID,
 		uidValidity: box.UIDValidity,
-		readOnly:    readOnly || stale || unpaid != nil || o.rights&writable == 0,
+		readOnly:    examine || stale || accountReadOnly || o.rights&writable == 0,
 		list:        newUIDList(o.uids),
 		next:        box.UIDNext,
 		modseq:      box.HighestModSeq,
@@ -141,22 +150,26 @@ func (c *call) selectMailbox(readOnly bool) error {
 		// The HIGHESTMODSEQ above overrides any MODSEQ sent.
 		b.shown = 0
 	}
+	s.touchRecent(box.RecentFrom)
+	c.concludeSelect(examine, stale)
+	return nil
+}
 
+// concludeSelect sets the tagged response of SELECT or EXAMINE, and warns if the state may be stale.
+func (c *call) concludeSelect(examine, stale bool) {
+	s := c.s
 	c.code = codeReadWrite
-	c.text = "SELECT completed"
-	if readOnly {
-		c.text = "EXAMINE completed"
-	}
-	if b.readOnly {
+	if s.box.readOnly {
 		c.code = codeReadOnly
-	} else {
-		s.touchRecent(box.RecentFrom)
+	}
+	c.text = "SELECT completed"
+	if examine {
+		c.text = "EXAMINE completed"
 	}
 	if stale {
 		s.w.Status("*", goimap.StatusResponseTypeOK, goimap.ResponseCodeAlert,
 			"This server cannot reach the rest of its cluster: mailboxes are read-only and may be out of date")
 	}
-	return nil
 }
 
 // beginSelect checks the arguments of SELECT, and closes the selected mailbox unless the

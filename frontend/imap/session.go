@@ -317,17 +317,7 @@ func (s *clientSession) executeCommands() error {
 				return err
 			}
 		}
-		err := s.rd.ReadFrame(&s.frame, s)
-		var refused *imapwire.Refused
-		switch {
-		case err == nil:
-			err = s.executeCommand()
-		case errors.As(err, &refused):
-			err = refused.Err
-			if !isFatal(err) {
-				err = s.refuseCommand(err)
-			}
-		}
+		err := s.serveNextCommand()
 		s.releaseMemory()
 		if breaksOutput(err) {
 			return err
@@ -342,6 +332,22 @@ func (s *clientSession) executeCommands() error {
 			s.endWork()
 		}
 	}
+}
+
+// serveNextCommand reads a command, and executes or refuses it. An error ends the connection.
+func (s *clientSession) serveNextCommand() error {
+	err := s.rd.ReadFrame(&s.frame, s)
+	if err == nil {
+		return s.executeCommand()
+	}
+	refused, ok := errors.AsType[*imapwire.Refused](err)
+	if !ok {
+		return err
+	}
+	if isFatal(refused.Err) {
+		return refused.Err
+	}
+	return s.refuseCommand(refused.Err)
 }
 
 // refuseCommand answers a command that is not executed, after those before it.
@@ -428,20 +434,17 @@ func (s *clientSession) completeCommand(c *call, err error) (fatal error) {
 		}
 	}()
 	if s.box != nil && !c.cmd.quiet && !c.done {
-		var syn *imapwire.SyntaxError
-		if !errors.As(err, &syn) {
-			announceErr := s.announceAfter(c)
-			isCommitted := c.finish != nil && err == nil
-			switch {
-			case isCommitted && errors.Is(announceErr, errBoxGone):
-				fatal = announceErr // after the OK, or the client would repeat a committed change
-			case isFatal(announceErr):
-				return announceErr
-			case announceErr != nil:
-				// Keep the command's result: if a committed change looked refused, the client
-				// would repeat it. The updates follow after the next command.
-				s.srv.log.Warn("imap: could not read changes of the selected mailbox", "err", announceErr)
-			}
+		announceErr := s.announceAfter(c, err)
+		isCommitted := c.finish != nil && err == nil
+		switch {
+		case isCommitted && errors.Is(announceErr, errBoxGone):
+			fatal = announceErr // after the OK, or the client would repeat a committed change
+		case isFatal(announceErr):
+			return announceErr
+		case announceErr != nil:
+			// Keep the command's result: if a committed change looked refused, the client
+			// would repeat it. The updates follow after the next command.
+			s.srv.log.Warn("imap: could not read changes of the selected mailbox", "err", announceErr)
 		}
 		s.finishCommand()
 	}
@@ -449,9 +452,14 @@ func (s *clientSession) completeCommand(c *call, err error) (fatal error) {
 		return s.replyError(c.tag, c.name, err)
 	}
 	s.bad = 0
-	if c.done {
-		return nil
+	if !c.done {
+		s.replyOK(c)
 	}
+	return fatal
+}
+
+// replyOK sends the tagged OK of a command.
+func (s *clientSession) replyOK(c *call) {
 	text := c.text
 	if text == "" {
 		text = c.name + " completed"
@@ -465,15 +473,17 @@ func (s *clientSession) completeCommand(c *call, err error) (fatal error) {
 		}
 	}
 	s.w.Status(c.tag, goimap.StatusResponseTypeOK, c.code, text)
-	return fatal
 }
 
 // allowsExpunge reports whether EXPUNGE responses may follow the command. They may not while
 // sequence numbers are in use (RFC 9051 section 7.5.1, RFC 7162 section 3.2.10.2).
 func (c *call) allowsExpunge() bool { return !c.cmd.sequence || (c.isUIDCommand() && !c.numbered) }
 
-// announceAfter sends updates after a command.
-func (s *clientSession) announceAfter(c *call) error {
+// announceAfter sends updates after a command, unless its result is a syntax error.
+func (s *clientSession) announceAfter(c *call, result error) error {
+	if _, ok := errors.AsType[*imapwire.SyntaxError](result); ok {
+		return nil
+	}
 	return s.announceChanges(announce{
 		expunge: c.allowsExpunge(),
 		uid:     c.isUIDCommand(),

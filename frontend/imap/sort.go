@@ -61,37 +61,14 @@ func (c *call) sortMessages(uids []mailstore.UID, keys []imapwire.SortKey) (orde
 
 // sortByKeys is like sortMessages but does not watch the connection.
 func (c *call) sortByKeys(ctx context.Context, uids []mailstore.UID, keys []imapwire.SortKey, reported *progress) ([]mailstore.UID, error) {
-	p := keyPass{c: c, progress: reported}
+	p := keyPass{c: c, progress: reported, summaries: slices.ContainsFunc(keys, isHeaderKey)}
 	defer p.releaseMemory()
-	for _, k := range keys {
-		switch k.Kind {
-		case imapwire.SortArrival, imapwire.SortSize, imapwire.SortRelevancy:
-		default:
-			p.summaries = true
-		}
-	}
 	if err := p.reserveMemory(len(uids) * sortEntrySize); err != nil {
 		return nil, err
 	}
 	entries := make([]sortEntry, 0, len(uids))
 	p.make = func(dst []byte, row *mailstore.Message, o *messageReader) ([]byte, error) {
-		var err error
-		for _, k := range keys {
-			if k.Kind == imapwire.SortRelevancy {
-				// RFC 6203 section 6: the highest comes first.
-				score := 100 - c.relevancyOf(row.UID)
-				if k.Reverse {
-					score = ^score
-				}
-				dst = append(dst, score)
-				continue
-			}
-			dst, err = appendSortKey(dst, k, row, o)
-			if err != nil {
-				return dst, err
-			}
-		}
-		return dst, nil
+		return c.appendSortKeys(dst, keys, row, o)
 	}
 	p.take = func(u mailstore.UID, key []byte) {
 		var head [8]byte
@@ -101,22 +78,57 @@ func (c *call) sortByKeys(ctx context.Context, uids []mailstore.UID, keys []imap
 	if err := p.readKeys(ctx, uids); err != nil {
 		return nil, err
 	}
+
 	meter := c.s.budget.Meter(ctx)
 	defer meter.Tick()
-	slices.SortFunc(entries, func(a, b sortEntry) int {
-		if a.head != b.head {
-			return cmp.Compare(a.head, b.head)
-		}
-		if n := bytes.Compare(a.rest, b.rest); n != 0 {
-			return n
-		}
-		return cmp.Compare(a.uid, b.uid)
-	})
+	slices.SortFunc(entries, compareSortEntries)
 	order := make([]mailstore.UID, len(entries))
 	for i := range entries {
 		order[i] = entries[i].uid
 	}
 	return order, nil
+}
+
+// isHeaderKey reports whether a sort key comes from the header of a message.
+func isHeaderKey(k imapwire.SortKey) bool {
+	switch k.Kind {
+	case imapwire.SortArrival, imapwire.SortSize, imapwire.SortRelevancy:
+		return false
+	}
+	return true
+}
+
+func compareSortEntries(a, b sortEntry) int {
+	if a.head != b.head {
+		return cmp.Compare(a.head, b.head)
+	}
+	if n := bytes.Compare(a.rest, b.rest); n != 0 {
+		return n
+	}
+	return cmp.Compare(a.uid, b.uid)
+}
+
+// appendSortKeys appends all keys of a message, one after the other.
+func (c *call) appendSortKeys(
+	dst []byte, keys []imapwire.SortKey, row *mailstore.Message, o *messageReader,
+) ([]byte, error) {
+	for _, k := range keys {
+		if k.Kind == imapwire.SortRelevancy {
+			// RFC 6203 section 6: the highest comes first.
+			score := 100 - c.relevancyOf(row.UID)
+			if k.Reverse {
+				score = ^score
+			}
+			dst = append(dst, score)
+			continue
+		}
+		var err error
+		dst, err = appendSortKey(dst, k, row, o)
+		if err != nil {
+			return dst, err
+		}
+	}
+	return dst, nil
 }
 
 // maxSortText bounds the compared part of a text, and so the memory of a sort.

@@ -15,24 +15,14 @@ func cmdStore(c *call) error {
 		return err
 	}
 	s := c.s
-	change := commit.FlagChange{Mode: commit.Set}
-	switch st.Mode {
-	case goimap.StoreFlagsAdd:
-		change.Mode = commit.Add
-	case goimap.StoreFlagsDel:
-		change.Mode = commit.Remove
-	}
-	var err error
-	change.Flags, change.Keywords, err = parseFlags(st.Flags)
+	change, err := parseFlagChange(&st)
 	if err != nil {
 		return err
 	}
-	if st.UnchangedSince != nil {
+	if change.UnchangedSince != nil {
 		if err := s.enableCondstoreInOrder(); err != nil {
 			return err
 		}
-		since := mailstore.ModSeq(*st.UnchangedSince)
-		change.UnchangedSince = &since
 	}
 
 	uids, missing, err := c.resolveSet(st.Set)
@@ -48,9 +38,7 @@ func cmdStore(c *call) error {
 	}
 	uids = c.applyMessageLimit(uids)
 
-	may := permanentFlags(s.box.rights)
-	mayNeedMore := change.Mode == commit.Set || change.Flags&^may != 0 || len(change.Keywords) > 0
-	if may != mailstore.AllFlags && mayNeedMore {
+	if mayExceedRights(&change, s.box.rights) {
 		// The client must see which flags it lacked the right to change.
 		st.Silent = false
 	}
@@ -83,6 +71,34 @@ func cmdStore(c *call) error {
 		return c.reportStored(uids, &res, st.Silent, maySuppress, missing)
 	}
 	return nil
+}
+
+// parseFlagChange returns the change that the arguments of STORE ask for.
+func parseFlagChange(st *imapwire.Store) (commit.FlagChange, error) {
+	flags, keywords, err := parseFlags(st.Flags)
+	if err != nil {
+		return commit.FlagChange{}, err
+	}
+	change := commit.FlagChange{Mode: commit.Set, Flags: flags, Keywords: keywords}
+	switch st.Mode {
+	case goimap.StoreFlagsAdd:
+		change.Mode = commit.Add
+	case goimap.StoreFlagsDel:
+		change.Mode = commit.Remove
+	}
+	if st.UnchangedSince != nil {
+		change.UnchangedSince = new(mailstore.ModSeq(*st.UnchangedSince))
+	}
+	return change, nil
+}
+
+// mayExceedRights reports whether a change may touch a flag that the user has no right to change.
+func mayExceedRights(change *commit.FlagChange, rights mailstore.Rights) bool {
+	allowed := permanentFlags(rights)
+	if allowed == mailstore.AllFlags {
+		return false
+	}
+	return change.Mode == commit.Set || change.Flags&^allowed != 0 || len(change.Keywords) > 0
 }
 
 // reportStored sends the responses of a STORE. If silent and maySuppress are set, the new flags are

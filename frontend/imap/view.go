@@ -147,33 +147,44 @@ func (s *clientSession) announceChanges(o announce) error {
 	mustLook := s.mayHaveChanged() || o.force
 	mustWait := b.limited && (b.ownUpTo <= b.modseq || s.reset)
 	if mustLook && !mustWait {
-		s.stale = false
 		var err error
-		n, err = s.readNews(&o)
-		if errors.Is(err, mailstore.ErrNoMailbox) || errors.Is(err, mailstore.ErrNoAccount) {
-			err = errBoxGone
+		n, err = s.takeNews(&o)
+		if b.limited && errors.Is(err, errBoxGone) {
+			return nil // the last command of the pipeline ends the session
 		}
 		if err != nil {
-			s.stale = true
-			if b.limited && errors.Is(err, errBoxGone) {
-				return nil // the last command of the pipeline ends the session
-			}
 			return err
-		}
-		s.reset = false
-		b.account = n.account
-		if len(b.gone) == 0 {
-			b.goneFrom = b.modseq
-		}
-		b.recordExpunged(n.Vanished)
-		if len(n.Messages) > unchargedRows {
-			s.budget.Work(s.ctx, time.Duration(len(n.Messages))*cpuPerRow)
 		}
 	}
 	if o.expunge {
 		s.reportGone()
 	}
 	return s.reportNews(&n, &o)
+}
+
+// takeNews reads the changes and records the expunged messages in the view. After an error the view
+// is stale, so that the next announcement tries again.
+func (s *clientSession) takeNews(o *announce) (news, error) {
+	s.stale = false
+	n, err := s.readNews(o)
+	if errors.Is(err, mailstore.ErrNoMailbox) || errors.Is(err, mailstore.ErrNoAccount) {
+		err = errBoxGone
+	}
+	if err != nil {
+		s.stale = true
+		return news{}, err
+	}
+	s.reset = false
+	b := s.box
+	b.account = n.account
+	if len(b.gone) == 0 {
+		b.goneFrom = b.modseq
+	}
+	b.recordExpunged(n.Vanished)
+	if len(n.Messages) > unchargedRows {
+		s.budget.Work(s.ctx, time.Duration(len(n.Messages))*cpuPerRow)
+	}
+	return n, nil
 }
 
 // reportNews announces new keywords, new messages and changed flags, and advances the view.
@@ -270,57 +281,81 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 	// session's keys are still there (H2).
 	n.account, err = v.HighestModSeq()
 	if err != nil {
-		return n, err
+		return news{}, err
 	}
 	if b.limited {
 		n.account = min(n.account, b.ownUpTo)
 	}
-	rights := mailstore.AllRights
-	if s.isShared(b.owner) {
-		rights, err = v.Rights(b.id)
-		if err != nil {
-			return n, err
-		}
-	}
-	if !rights.Has(mailstore.RightRead) {
-		// RFC 4314 section 5.1.1 allows closing the connection. For this user the mailbox
-		// is gone.
-		return n, errBoxGone
+	rights, err := s.readSelectedRights(v)
+	if err != nil {
+		return news{}, err
 	}
 
-	err = s.readChanges(v, o, &n)
-	if err != nil {
-		return n, err
+	if err := s.readChanges(v, o, &n); err != nil {
+		return news{}, err
 	}
 	if n.Reset {
-		return n, errBoxGone
+		return news{}, errBoxGone
 	}
-
 	if s.reset {
-		box, err := v.Mailbox(b.id)
-		if err != nil {
-			return n, err
+		if err := b.readReplacedState(v, &n); err != nil {
+			return news{}, err
 		}
-		n.uids, err = v.UIDs(b.id)
-		if err != nil {
-			return n, err
-		}
-		missing, ok := b.compareAfterInstall(n.uids, n.UIDNext)
-		if !ok || box.UIDValidity != b.uidValidity {
-			return n, errBoxGone
-		}
-		n.Vanished = missing
 	}
 
-	changed := rights != b.rights
+	rightsChanged := rights != b.rights
 	b.rights = rights
-	for i := range n.Messages {
-		changed = changed || !b.knowsKeywords(n.Messages[i].Keywords)
-	}
-	if changed {
+	if rightsChanged || b.hasNewKeyword(n.Messages) {
 		n.keywords, err = s.keywordsOf(v, b.id)
+		if err != nil {
+			return news{}, err
+		}
 	}
-	return n, err
+	return n, nil
+}
+
+// readSelectedRights returns the user's rights on the selected mailbox, or errBoxGone if the user
+// may no longer read it. RFC 4314 section 5.1.1 allows closing the connection then.
+func (s *clientSession) readSelectedRights(v *lookup.View) (mailstore.Rights, error) {
+	if !s.isShared(s.box.owner) {
+		return mailstore.AllRights, nil
+	}
+	rights, err := v.Rights(s.box.id)
+	if err != nil {
+		return 0, err
+	}
+	if !rights.Has(mailstore.RightRead) {
+		return 0, errBoxGone
+	}
+	return rights, nil
+}
+
+// readReplacedState sets n.uids and n.Vanished by comparing all messages with the view.
+func (b *view) readReplacedState(v *lookup.View, n *news) error {
+	box, err := v.Mailbox(b.id)
+	if err != nil {
+		return err
+	}
+	n.uids, err = v.UIDs(b.id)
+	if err != nil {
+		return err
+	}
+	missing, ok := b.compareAfterInstall(n.uids, n.UIDNext)
+	if !ok || box.UIDValidity != b.uidValidity {
+		return errBoxGone
+	}
+	n.Vanished = missing
+	return nil
+}
+
+// hasNewKeyword reports whether one of the messages has a keyword that was not announced.
+func (b *view) hasNewKeyword(messages []mailstore.Message) bool {
+	for i := range messages {
+		if !b.knowsKeywords(messages[i].Keywords) {
+			return true
+		}
+	}
+	return false
 }
 
 // readChanges fills in n.Changes. It reads no more rows than it must.
