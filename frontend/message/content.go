@@ -16,6 +16,9 @@ type scanner struct {
 	i int
 }
 
+// at reports whether the next byte is c.
+func (s *scanner) at(c byte) bool { return s.i < len(s.b) && s.b[s.i] == c }
+
 // skipCFWS skips white space and comments (RFC 5322 section 3.2.2). An unclosed comment
 // runs to the end.
 func (s *scanner) skipCFWS() {
@@ -107,42 +110,51 @@ func appendUnquoted(dst, raw []byte) []byte {
 // quotes runs to the next semicolon, so that the widespread `name=my file.pdf`
 // keeps its name.
 func (s *scanner) readParams() []Param {
-	var out []Param
+	var params []Param
 	for {
-		// Anything before the next semicolon is noise.
-		for s.i < len(s.b) && s.b[s.i] != ';' {
-			if s.b[s.i] == '"' {
-				s.readQuoted()
-			} else if s.b[s.i] == '(' {
-				s.skipCFWS()
-			} else {
-				s.i++
-			}
-		}
-		if s.i >= len(s.b) || len(out) == maxParams {
-			return out
+		s.skipToSemicolon()
+		if !s.at(';') || len(params) == maxParams {
+			return params
 		}
 		s.i++
 		s.skipCFWS()
 		name := s.readToken("=;\"(")
 		s.skipCFWS()
-		if len(name) == 0 || s.i >= len(s.b) || s.b[s.i] != '=' {
+		if len(name) == 0 || !s.at('=') {
 			continue
 		}
 		s.i++
 		s.skipCFWS()
-		var value []byte
-		if s.i < len(s.b) && s.b[s.i] == '"' {
-			value = s.readQuoted()
-		} else {
-			start := s.i
-			for s.i < len(s.b) && s.b[s.i] != ';' && s.b[s.i] != '(' {
-				s.i++
-			}
-			value = Unfold(s.b[start:s.i:s.i])
-		}
-		out = append(out, Param{Name: name, Value: value})
+		params = append(params, Param{Name: name, Value: s.readParamValue()})
 	}
+}
+
+// skipToSemicolon moves to the next semicolon outside quotes and comments, or to the end.
+func (s *scanner) skipToSemicolon() {
+	for s.i < len(s.b) {
+		switch s.b[s.i] {
+		case ';':
+			return
+		case '"':
+			s.readQuoted()
+		case '(':
+			s.skipCFWS()
+		default:
+			s.i++
+		}
+	}
+}
+
+// readParamValue reads a quoted string, or else all up to a semicolon or a comment.
+func (s *scanner) readParamValue() []byte {
+	if s.at('"') {
+		return s.readQuoted()
+	}
+	start := s.i
+	for s.i < len(s.b) && s.b[s.i] != ';' && s.b[s.i] != '(' {
+		s.i++
+	}
+	return Unfold(s.b[start:s.i:s.i])
 }
 
 func isToken(b []byte) bool {
@@ -162,7 +174,7 @@ func (p *Part) parseType(v []byte) {
 	s.skipCFWS()
 	t := s.readToken("/;(")
 	s.skipCFWS()
-	if s.i < len(s.b) && s.b[s.i] == '/' {
+	if s.at('/') {
 		s.i++
 		s.skipCFWS()
 		if sub := s.readToken(";("); isToken(t) && isToken(sub) {
@@ -175,13 +187,13 @@ func (p *Part) parseType(v []byte) {
 func (p *Part) parseDisposition(v []byte) {
 	s := scanner{b: v}
 	s.skipCFWS()
-	if s.i < len(s.b) && s.b[s.i] == '"' {
+	if s.at('"') {
 		p.Disposition = s.readQuoted()
 	} else {
 		p.Disposition = s.readToken(";=(")
 	}
 	s.skipCFWS()
-	if s.i < len(s.b) && s.b[s.i] == '=' {
+	if s.at('=') {
 		// A file name where the type should be.
 		p.Disposition = nil
 		s = scanner{b: append([]byte{';'}, v...)}
@@ -213,66 +225,78 @@ func (p *Part) parseLanguage(v []byte) {
 	}
 }
 
+// parseEncoding reads a Content-Transfer-Encoding.
+func (p *Part) parseEncoding(v []byte) {
+	s := scanner{b: v}
+	s.skipCFWS()
+	if t := s.readToken(";("); len(t) > 0 {
+		p.Encoding = t
+	}
+}
+
+// The header fields that describe a part.
+const (
+	contentType = iota
+	contentEncoding
+	contentDisposition
+	contentID
+	contentDescription
+	contentMD5
+	contentLanguage
+	contentLocation
+)
+
+var contentFieldNames = [...]string{
+	contentType:        "content-type",
+	contentEncoding:    "content-transfer-encoding",
+	contentDisposition: "content-disposition",
+	contentID:          "content-id",
+	contentDescription: "content-description",
+	contentMD5:         "content-md5",
+	contentLanguage:    "content-language",
+	contentLocation:    "content-location",
+}
+
+// findContentField returns the index of a name in contentFieldNames.
+func findContentField(name []byte) (field int, ok bool) {
+	// Skip most names that do not begin with "content-" cheaply.
+	if len(name) < len("content-id") || lower(name[0]) != 'c' || lower(name[7]) != '-' {
+		return 0, false
+	}
+	for field := range contentFieldNames {
+		if equalFold(name, contentFieldNames[field]) {
+			return field, true
+		}
+	}
+	return 0, false
+}
+
 // fromHeader fills in the part from its header. The first of duplicate fields wins.
 func (p *Part) fromHeader(header []byte) {
-	const (
-		seenType = 1 << iota
-		seenEncoding
-		seenDisposition
-		seenID
-		seenDescription
-		seenMD5
-		seenLanguage
-		seenLocation
-	)
-	var seen uint8
-	isFirst := func(bit uint8) bool {
-		ok := seen&bit == 0
-		seen |= bit
-		return ok
-	}
+	var seen [len(contentFieldNames)]bool
 	for f := range Fields(header) {
-		// Skip most names that do not begin with "content-" cheaply.
-		if len(f.Name) < len("content-id") || lower(f.Name[0]) != 'c' || lower(f.Name[7]) != '-' {
+		field, ok := findContentField(f.Name)
+		if !ok || seen[field] {
 			continue
 		}
-		switch n := f.Name; {
-		case equalFold(n, "content-type"):
-			if isFirst(seenType) {
-				p.parseType(f.Value)
-			}
-		case equalFold(n, "content-transfer-encoding"):
-			if isFirst(seenEncoding) {
-				s := scanner{b: f.Value}
-				s.skipCFWS()
-				if t := s.readToken(";("); len(t) > 0 {
-					p.Encoding = t
-				}
-			}
-		case equalFold(n, "content-disposition"):
-			if isFirst(seenDisposition) {
-				p.parseDisposition(f.Value)
-			}
-		case equalFold(n, "content-id"):
-			if isFirst(seenID) {
-				p.ID = Unfold(f.Value)
-			}
-		case equalFold(n, "content-description"):
-			if isFirst(seenDescription) {
-				p.Description = Unfold(f.Value)
-			}
-		case equalFold(n, "content-md5"):
-			if isFirst(seenMD5) {
-				p.MD5 = Unfold(f.Value)
-			}
-		case equalFold(n, "content-language"):
-			if isFirst(seenLanguage) {
-				p.parseLanguage(f.Value)
-			}
-		case equalFold(n, "content-location"):
-			if isFirst(seenLocation) {
-				p.Location = Unfold(f.Value)
-			}
+		seen[field] = true
+		switch field {
+		case contentType:
+			p.parseType(f.Value)
+		case contentEncoding:
+			p.parseEncoding(f.Value)
+		case contentDisposition:
+			p.parseDisposition(f.Value)
+		case contentID:
+			p.ID = Unfold(f.Value)
+		case contentDescription:
+			p.Description = Unfold(f.Value)
+		case contentMD5:
+			p.MD5 = Unfold(f.Value)
+		case contentLanguage:
+			p.parseLanguage(f.Value)
+		case contentLocation:
+			p.Location = Unfold(f.Value)
 		}
 	}
 }

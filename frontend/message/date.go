@@ -75,35 +75,47 @@ func (d *dateParser) readToken() bool {
 func isAlpha(c byte) bool { return 'a' <= lower(c) && lower(c) <= 'z' }
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
+// readWord reads the name of a month, AM, PM or the name of a zone. It skips any other word.
 func (d *dateParser) readWord() {
-	start := d.i
-	var low [5]byte
+	// No name of a zone has five letters, and three identify a month.
+	var buf [5]byte
+	word := buf[:0]
 	for d.i < len(d.b) && isAlpha(d.b[d.i]) {
-		if n := d.i - start; n < len(low) {
-			low[n] = lower(d.b[d.i])
+		if len(word) < len(buf) {
+			word = append(word, lower(d.b[d.i]))
 		}
 		d.i++
 	}
-	n := d.i - start
-	if n >= 3 && d.month == 0 {
-		for i, m := range monthNames {
-			if string(low[:3]) == m {
-				d.month = i + 1
-				return
-			}
+	if d.month == 0 {
+		d.month = findMonth(word)
+	}
+	if !d.timed {
+		return
+	}
+	switch string(word) {
+	case "am":
+		d.am = true
+	case "pm":
+		d.pm = true
+	}
+	if hours, ok := zoneNames[string(word)]; ok && !d.zoned {
+		d.zone = hours * 3600
+		// "GMT+0100" gives the offset after the name.
+		d.zoned = !d.at('+') && !d.at('-')
+	}
+}
+
+// findMonth returns the number of the month with whose abbreviation a word begins, or 0.
+func findMonth(word []byte) int {
+	if len(word) < 3 {
+		return 0
+	}
+	for i, name := range monthNames {
+		if string(word[:3]) == name {
+			return i + 1
 		}
 	}
-	if n == 2 && low[1] == 'm' && d.timed {
-		d.am = d.am || low[0] == 'a'
-		d.pm = d.pm || low[0] == 'p'
-	}
-	if d.timed && !d.zoned && n < len(low) {
-		if h, ok := zoneNames[string(low[:n])]; ok {
-			// "GMT+0100" gives the offset after the name.
-			d.zone = h * 3600
-			d.zoned = d.i >= len(d.b) || (d.b[d.i] != '+' && d.b[d.i] != '-')
-		}
-	}
+	return 0
 }
 
 // readDigits parses up to nine digits and skips any more.
@@ -117,8 +129,6 @@ func (d *dateParser) readDigits() (v, n int) {
 	}
 	return v, n
 }
-
-func (d *dateParser) at(c byte) bool { return d.i < len(d.b) && d.b[d.i] == c }
 
 func (d *dateParser) readNumber() {
 	v, n := d.readDigits()

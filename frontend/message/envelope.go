@@ -205,43 +205,62 @@ func (p *addrParser) textSince(start int) []byte {
 // last of them begins.
 func (p *addrParser) readPhrase() (text []byte, lastWord int) {
 	start := len(p.arena)
-	lastWord = start
-	for first := true; ; first = false {
+	for {
 		before := p.i
 		p.skipCFWS()
 		if p.i >= len(p.b) || addrClass[p.b[p.i]] == classSpecial {
+			return p.textSince(start), lastWord
+		}
+		if p.i > before && len(p.arena) > start {
+			p.arena = append(p.arena, ' ')
+			lastWord = len(p.arena) - start
+		}
+		if p.at('"') {
+			p.copyQuoted()
+		} else {
+			p.copyAtom()
+		}
+	}
+}
+
+// copyQuoted reads a quoted string and adds its content to the arena. An unclosed one runs to the
+// end.
+func (p *addrParser) copyQuoted() {
+	p.i++
+	start := p.i
+	for p.i < len(p.b) && p.b[p.i] != '"' {
+		if p.b[p.i] == '\\' {
+			p.i++
+		}
+		p.i++
+	}
+	p.i = min(p.i, len(p.b))
+	p.arena = appendUnquoted(p.arena, p.b[start:p.i])
+	if p.at('"') {
+		p.i++
+	}
+}
+
+// copyAtom reads an atom and adds it to the arena without its NULs.
+func (p *addrParser) copyAtom() {
+	start := p.i
+	p.skipAtom()
+	atom := p.b[start:p.i]
+	for {
+		nul := bytes.IndexByte(atom, 0)
+		if nul < 0 {
 			break
 		}
-		if p.i > before && !first && len(p.arena) > start {
-			p.arena = append(p.arena, ' ')
-			lastWord = len(p.arena)
-		}
-		if p.b[p.i] == '"' {
-			p.i++
-			q := p.i
-			for p.i < len(p.b) && p.b[p.i] != '"' {
-				if p.b[p.i] == '\\' {
-					p.i++
-				}
-				p.i++
-			}
-			p.i = min(p.i, len(p.b))
-			p.arena = appendUnquoted(p.arena, p.b[q:p.i])
-			p.i = min(p.i+1, len(p.b))
-			continue
-		}
-		q := p.i
-		for p.i < len(p.b) && addrClass[p.b[p.i]] == classAtom {
-			p.i++
-		}
-		atom := p.b[q:p.i]
-		for i := bytes.IndexByte(atom, 0); i >= 0; i = bytes.IndexByte(atom, 0) {
-			p.arena = append(p.arena, atom[:i]...)
-			atom = atom[i+1:]
-		}
-		p.arena = append(p.arena, atom...)
+		p.arena = append(p.arena, atom[:nul]...)
+		atom = atom[nul+1:]
 	}
-	return p.textSince(start), lastWord - start
+	p.arena = append(p.arena, atom...)
+}
+
+func (p *addrParser) skipAtom() {
+	for p.i < len(p.b) && addrClass[p.b[p.i]] == classAtom {
+		p.i++
+	}
 }
 
 // readAddress reads one address, group start or group end, and its separator.
@@ -279,7 +298,7 @@ func (p *addrParser) readAddress() {
 		name, local := p.splitLocalPart(text, start, lastWord)
 		host := p.readDomain()
 		p.skipCFWS()
-		if p.i < len(p.b) && p.b[p.i] == '<' {
+		if p.at('<') {
 			// An address as the display name of an address, without the quotes
 			// it would need.
 			name := Unfold(p.b[begin:p.i:p.i])
@@ -317,32 +336,44 @@ func (p *addrParser) splitLocalPart(text []byte, start, lastWord int) (name, loc
 // readDomain reads a domain or domain literal.
 func (p *addrParser) readDomain() []byte {
 	p.skipCFWS()
+	if p.at('[') {
+		return p.readDomainLiteral()
+	}
 	start := p.i
-	if p.i < len(p.b) && p.b[p.i] == '[' {
-		for p.i < len(p.b) && p.b[p.i] != ']' && indexByte(",;<>", p.b[p.i]) < 0 {
-			p.i++
-		}
-		if p.i < len(p.b) && p.b[p.i] == ']' {
-			p.i++
-		}
-		return Unfold(p.b[start:p.i:p.i])
-	}
+	var domain []byte
 	for {
-		for p.i < len(p.b) && addrClass[p.b[p.i]] == classAtom {
-			p.i++
-		}
-		end := p.i
+		p.skipAtom()
+		domain = p.b[start:p.i:p.i]
 		p.skipCFWS()
-		// White space may stand around dots, RFC 5322 section 4.4.
-		atomFollows := p.i < len(p.b) && end > start && addrClass[p.b[p.i]] < classOpen
-		if atomFollows && (p.b[p.i] == '.' || p.b[end-1] == '.') {
-			continue
+		if !p.continuesDomain(domain) {
+			break
 		}
-		if host := p.b[start:end:end]; !hasSpace(host) {
-			return host
-		}
-		return stripCFWS(p.b[start:end])
 	}
+	if hasSpace(domain) {
+		return stripCFWS(domain)
+	}
+	return domain
+}
+
+// continuesDomain reports whether an atom follows that belongs to the domain read so far. White
+// space may stand around dots (RFC 5322 section 4.4).
+func (p *addrParser) continuesDomain(domain []byte) bool {
+	if len(domain) == 0 || p.i >= len(p.b) || addrClass[p.b[p.i]] != classAtom {
+		return false
+	}
+	return p.at('.') || domain[len(domain)-1] == '.'
+}
+
+// readDomainLiteral reads "[...]". An unclosed one ends with the address.
+func (p *addrParser) readDomainLiteral() []byte {
+	start := p.i
+	for p.i < len(p.b) && indexByte("],;<>", p.b[p.i]) < 0 {
+		p.i++
+	}
+	if p.at(']') {
+		p.i++
+	}
+	return Unfold(p.b[start:p.i:p.i])
 }
 
 func hasSpace(b []byte) bool {
@@ -374,7 +405,7 @@ func stripCFWS(b []byte) []byte {
 func (p *addrParser) readAngleAddr(name []byte) {
 	p.skipCFWS()
 	var route []byte
-	if p.i < len(p.b) && p.b[p.i] == '@' {
+	if p.at('@') {
 		// obs-route (RFC 5322 section 4.4) ends with a colon; without one it
 		// is an address without a local part.
 		start := p.i
@@ -390,14 +421,14 @@ func (p *addrParser) readAngleAddr(name []byte) {
 	start := len(p.arena)
 	local, _ := p.readPhrase()
 	// Accept a colon or semicolon in a local part, although it is invalid.
-	for p.i < len(p.b) && (p.b[p.i] == ':' || p.b[p.i] == ';') {
+	for p.at(':') || p.at(';') {
 		p.arena = append(p.arena, p.b[p.i])
 		p.i++
 		p.readPhrase()
 		local = p.textSince(start)
 	}
 	host := emptyNotNil
-	if p.i < len(p.b) && p.b[p.i] == '@' {
+	if p.at('@') {
 		p.i++
 		host = p.readDomain()
 	}
@@ -408,7 +439,7 @@ func (p *addrParser) readAngleAddr(name []byte) {
 	for p.i < len(p.b) && indexByte(">,;", p.b[p.i]) < 0 {
 		p.i++
 	}
-	if p.i < len(p.b) && p.b[p.i] == '>' {
+	if p.at('>') {
 		p.i++
 	}
 	p.comment = comment

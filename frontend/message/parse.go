@@ -234,56 +234,66 @@ func (p *parser) addNode(q Part) int {
 // is called only with room for another part.
 func (p *parser) parsePart(start, depth int, digest bool) delim {
 	i := p.addNode(Part{Type: typeText, Subtype: typePlain})
+	part := &p.parts[i]
 	if digest {
 		// RFC 2046 section 5.1.5.
-		p.parts[i].Type = typeMessage
-		p.parts[i].Subtype = typeRFC822
+		part.Type = typeMessage
+		part.Subtype = typeRFC822
 	}
-	body, d, cut := p.findBody(start)
-	q := p.parts[i]
-	q.Header = Range{start, body - start}
-	q.fromHeader(q.Header.Of(p.raw))
-	before := p.linesTo(body)
+	body, closing, cut := p.findBody(start)
+	part.Header = Range{start, body - start}
+	part.fromHeader(part.Header.Of(p.raw))
+	part.Kind = part.kindByType()
 
-	nested := !cut && depth+1 < MaxDepth && len(p.parts) < MaxParts
-	switch {
-	case equalFold(q.Type, "multipart"):
-		q.Kind = Multipart
-		p.parts[i] = q
-		if b := q.boundary(); nested && len(b) > 0 {
-			d = p.parseMultipart(i, b, body, depth, equalFold(q.Subtype, "digest"))
-		} else if !cut {
-			d = p.nextDelimiter(body)
-		}
-	case q.Is("message", "rfc822") || q.Is("message", "global"):
-		q.Kind = Message
-		p.parts[i] = q
-		// RFC 6532 section 3.7 allows message/global to be encoded, RFC 2046
-		// section 5.2.1 forbids it for rfc822; either is opaque then.
-		if nested && isIdentityEncoding(q.Encoding) {
-			p.parts[i].Child = len(p.parts)
-			d = p.parsePart(body, depth+1, false)
-		} else if !cut {
-			d = p.nextDelimiter(body)
-		}
-	default:
-		p.parts[i] = q
-		if !cut {
-			d = p.nextDelimiter(body)
-		}
+	linesBefore := p.linesTo(body)
+	if !cut {
+		closing = p.parseBody(i, body, depth)
+		part = &p.parts[i] // adding children may have moved it
 	}
-
-	end := max(p.contentEnd(d, body), body)
-	n := &p.parts[i]
-	n.Body = Range{body, end - body}
-	n.Lines = p.linesTo(end) - before
+	end := max(p.contentEnd(closing, body), body)
+	part.Body = Range{body, end - body}
+	part.Lines = p.linesTo(end) - linesBefore
 	if end > body && p.raw[end-1] != '\n' {
-		n.Lines++
+		part.Lines++
 	}
-	if n.Kind != Leaf && n.Child < 0 {
+	if part.Kind != Leaf && part.Child < 0 {
 		p.addStandIn(i)
 	}
-	return d
+	return closing
+}
+
+// kindByType returns the kind that the part's media type implies.
+func (p *Part) kindByType() Kind {
+	switch {
+	case equalFold(p.Type, "multipart"):
+		return Multipart
+	case p.Is("message", "rfc822") || p.Is("message", "global"):
+		return Message
+	}
+	return Leaf
+}
+
+// parseBody parses the children of part i, whose body begins at the offset body, and returns the
+// delimiter that ends the part.
+func (p *parser) parseBody(i, body, depth int) delim {
+	if depth+1 >= MaxDepth || len(p.parts) >= MaxParts {
+		return p.nextDelimiter(body)
+	}
+	part := &p.parts[i]
+	switch part.Kind {
+	case Multipart:
+		if boundary := part.boundary(); len(boundary) > 0 {
+			return p.parseMultipart(i, boundary, body, depth, equalFold(part.Subtype, "digest"))
+		}
+	case Message:
+		// RFC 6532 section 3.7 allows message/global to be encoded, RFC 2046
+		// section 5.2.1 forbids it for rfc822; either is opaque then.
+		if isIdentityEncoding(part.Encoding) {
+			part.Child = len(p.parts)
+			return p.parsePart(body, depth+1, false)
+		}
+	}
+	return p.nextDelimiter(body)
 }
 
 // addStandIn gives part i, a multipart or message without a child, the child that the grammar of

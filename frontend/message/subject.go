@@ -16,29 +16,10 @@ func BaseSubject(subject []byte) (base []byte, reply bool) {
 	s := collapseSpace(DecodeWords(subject[:min(len(subject), maxSubject)]))
 	for {
 		before := len(s)
-		// (2) Remove trailers.
-		for {
-			s = bytes.TrimRight(s, " ")
-			if !hasSuffixFold(s, "(fwd)") {
-				break
-			}
-			s = s[:len(s)-len("(fwd)")]
-			reply = true
-		}
-		// (3) to (5): remove leaders, and blobs that more text follows.
-		for {
-			s = bytes.TrimLeft(s, " ")
-			if n := leaderLength(s); n > 0 {
-				s = s[n:]
-				reply = true
-				continue
-			}
-			if n := blobLength(s); n > 0 && len(bytes.TrimLeft(s[n:], " ")) > 0 {
-				s = s[n:]
-				continue
-			}
-			break
-		}
+		var hadTrailer, hadLeader bool
+		s, hadTrailer = trimTrailers(s)
+		s, hadLeader = trimLeaders(s)
+		reply = reply || hadTrailer || hadLeader
 		// (6) Remove a [fwd: ... ] around everything.
 		if hasPrefixFold(s, "[fwd:") && s[len(s)-1] == ']' {
 			s = s[len("[fwd:") : len(s)-1]
@@ -48,6 +29,36 @@ func BaseSubject(subject []byte) (base []byte, reply bool) {
 		if len(s) == before {
 			return s, reply
 		}
+	}
+}
+
+// trimTrailers is step (2): it removes spaces and "(fwd)" from the end.
+func trimTrailers(s []byte) (rest []byte, forwarded bool) {
+	for {
+		s = bytes.TrimRight(s, " ")
+		if !hasSuffixFold(s, "(fwd)") {
+			return s, forwarded
+		}
+		s = s[:len(s)-len("(fwd)")]
+		forwarded = true
+	}
+}
+
+// trimLeaders is steps (3) to (5): it removes leaders such as "Re:" from the start, and blobs that
+// more text follows.
+func trimLeaders(s []byte) (rest []byte, reply bool) {
+	for {
+		s = bytes.TrimLeft(s, " ")
+		if n := leaderLength(s); n > 0 {
+			s = s[n:]
+			reply = true
+			continue
+		}
+		n := blobLength(s)
+		if n == 0 || len(bytes.TrimLeft(s[n:], " ")) == 0 {
+			return s, reply
+		}
+		s = s[n:]
 	}
 }
 
@@ -155,40 +166,46 @@ func MessageIDs(value []byte) [][]byte {
 // fold in, and ignores text outside angle brackets.
 func nextMessageID(v []byte) (id, rest []byte, ok bool) {
 	for {
-		i := bytes.IndexByte(v, '<')
-		if i < 0 {
+		open := bytes.IndexByte(v, '<')
+		if open < 0 {
 			return nil, nil, false
 		}
-		v = v[i+1:]
-		plain, inQuote := true, false
-		i = 0
-	scan:
-		for i < len(v) {
-			switch c := v[i]; {
-			case inQuote && c == '\\':
-				i++
-			case c == '"':
-				inQuote, plain = !inQuote, false
-			case isSpace(c) || c == 0:
-				plain = false
-			case !inQuote && (c == '>' || c == '<'):
-				break scan
-			}
-			i++
-		}
-		if i >= len(v) {
+		v = v[open+1:]
+		end, plain := findAngleBracket(v)
+		if end < 0 {
 			return nil, nil, false
 		}
-		if v[i] == '<' || i == 0 {
-			v = v[i:]
+		if v[end] == '<' || end == 0 { // the id is not closed, or empty
+			v = v[end:]
 			continue
 		}
-		id = v[:i:i]
+		id = v[:end:end]
 		if !plain {
 			id = unquoteID(id)
 		}
-		return id, v[i+1:], true
+		return id, v[end+1:], true
 	}
+}
+
+// findAngleBracket returns the index of the first "<" or ">" outside quotes, or -1. plain is set if
+// no quote, white space or NUL stands before it.
+func findAngleBracket(v []byte) (index int, plain bool) {
+	plain = true
+	inQuote := false
+	for i := 0; i < len(v); i++ {
+		switch c := v[i]; {
+		case inQuote && c == '\\':
+			i++
+		case c == '"':
+			inQuote = !inQuote
+			plain = false
+		case isSpace(c) || c == 0:
+			plain = false
+		case !inQuote && (c == '>' || c == '<'):
+			return i, plain
+		}
+	}
+	return -1, false
 }
 
 func unquoteID(id []byte) []byte {

@@ -155,60 +155,83 @@ func appendGroup(dst []byte, bits uint32, n int) []byte {
 type quotedCodec struct{}
 
 func (quotedCodec) decode(dst, src []byte, eof bool) ([]byte, int, error) {
-	i := 0
-	for i < len(src) {
-		// Copy plain runs in one step.
-		n := 0
-		for i+n < len(src) {
-			if c := src[i+n]; c == '=' || c == ' ' || c == '\t' {
-				break
-			}
-			n++
-		}
-		dst = append(dst, src[i:i+n]...)
-		i += n
-		if i == len(src) {
-			break
-		}
-		end := i + 1 // after the "=" or white space at i, and white space behind
-		for end < len(src) && (src[end] == ' ' || src[end] == '\t') {
-			end++
-		}
-		// White space before a line end needs the longest lookahead. Runs longer than a
-		// legal line are passed through.
-		needsMore := len(src)-end < 2 && !eof && end-i < 1000
-		if src[i] != '=' {
-			switch {
-			case needsMore && (end == len(src) || src[end] == '\r'):
-				return dst, i, nil
-			case end == len(src) && eof, startsWithLineEnd(src[end:]):
-				// RFC 2045 section 6.7 rule 3: white space at the end of a line
-				// was added on the way.
-			default:
-				dst = append(dst, src[i:end]...)
-			}
-			i = end
-			continue
-		}
-		if needsMore {
-			return dst, i, nil
-		}
-		switch {
-		case end == i+1 && end+1 < len(src) && unhex(src[end]) < 16 && unhex(src[end+1]) < 16:
-			dst = append(dst, unhex(src[end])<<4|unhex(src[end+1]))
-			i = end + 2
-		case end == len(src):
-			i = end // a soft line break that lost its line end
-		case src[end] == '\n':
-			i = end + 1
-		case src[end] == '\r' && end+1 < len(src) && src[end+1] == '\n':
-			i = end + 2
+	rest := src
+	for len(rest) > 0 {
+		var used int
+		switch rest[0] {
+		case '=':
+			dst, used = decodeEqualSign(dst, rest, eof)
+		case ' ', '\t':
+			dst, used = decodeBlanks(dst, rest, eof)
 		default:
-			dst = append(dst, '=') // not an encoding: shown as it stands
-			i++
+			used = countPlainBytes(rest)
+			dst = append(dst, rest[:used]...)
+		}
+		if used == 0 {
+			break // more input must decide
+		}
+		rest = rest[used:]
+	}
+	return dst, len(src) - len(rest), nil
+}
+
+// countPlainBytes returns how many bytes at the start of src always stand for themselves.
+func countPlainBytes(src []byte) int {
+	for i, c := range src {
+		if c == '=' || c == ' ' || c == '\t' {
+			return i
 		}
 	}
-	return dst, i, nil
+	return len(src)
+}
+
+// maxBlankRun is the length of a run of white space, longer than a legal line, from which the
+// decoder no longer waits to see what follows.
+const maxBlankRun = 1000
+
+// lookPastBlanks returns the offset behind the first byte of src and the white space after it.
+// mayWait is set if fewer than two bytes follow there, and a later call may see more.
+func lookPastBlanks(src []byte, eof bool) (end int, mayWait bool) {
+	end = 1
+	for end < len(src) && (src[end] == ' ' || src[end] == '\t') {
+		end++
+	}
+	return end, len(src)-end < 2 && !eof && end < maxBlankRun
+}
+
+// decodeBlanks decodes the white space at the start of src. used is 0 if it needs more input.
+func decodeBlanks(dst, src []byte, eof bool) (out []byte, used int) {
+	end, mayWait := lookPastBlanks(src, eof)
+	next := src[end:]
+	if mayWait && (len(next) == 0 || next[0] == '\r') {
+		return dst, 0
+	}
+	if startsWithLineEnd(next) || (len(next) == 0 && eof) {
+		// RFC 2045 section 6.7 rule 3: white space at the end of a line was added on the way.
+		return dst, end
+	}
+	return append(dst, src[:end]...), end
+}
+
+// decodeEqualSign decodes the encoded byte or the soft line break at the start of src. used is 0
+// if it needs more input.
+func decodeEqualSign(dst, src []byte, eof bool) (out []byte, used int) {
+	if len(src) >= 3 && unhex(src[1]) < 16 && unhex(src[2]) < 16 {
+		return append(dst, unhex(src[1])<<4|unhex(src[2])), 3
+	}
+	end, mayWait := lookPastBlanks(src, eof)
+	next := src[end:]
+	switch {
+	case mayWait:
+		return dst, 0
+	case len(next) == 0:
+		return dst, end // a soft line break that lost its line end
+	case next[0] == '\n':
+		return dst, end + 1
+	case startsWithLineEnd(next):
+		return dst, end + len("\r\n")
+	}
+	return append(dst, '='), 1 // not an encoding: shown as it stands
 }
 
 // startsWithLineEnd reports whether b begins with LF or CRLF.

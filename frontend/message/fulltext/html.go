@@ -318,37 +318,9 @@ func (h *htmlReader) feedComment(c byte) {
 func (h *htmlReader) feedTag(c byte) {
 	switch h.state {
 	case htmlName:
-		switch c {
-		case ' ', '\t', '\n', '\r', '\f', '/':
-			h.state, h.afterEq = htmlAttrs, false
-		case '>':
-			h.endTag()
-		default:
-			if len(h.name) < maxName {
-				if c >= 'A' && c <= 'Z' {
-					c |= 0x20
-				}
-				h.name = append(h.name, c)
-			}
-		}
+		h.feedTagName(c)
 	case htmlAttrs:
-		switch c {
-		case '>':
-			h.endTag()
-		case '=':
-			h.afterEq = true
-		case ' ', '\t', '\n', '\r', '\f':
-		case '"', '\'':
-			if h.afterEq {
-				h.state = htmlDouble
-				if c == '\'' {
-					h.state = htmlSingle
-				}
-			}
-			h.afterEq = false
-		default:
-			h.afterEq = false
-		}
+		h.feedAttributes(c)
 	case htmlDouble:
 		if c == '"' {
 			h.state = htmlAttrs
@@ -358,6 +330,45 @@ func (h *htmlReader) feedTag(c byte) {
 			h.state = htmlAttrs
 		}
 	}
+}
+
+// feedTagName takes a byte of the name of a tag, or the byte that ends it.
+func (h *htmlReader) feedTagName(c byte) {
+	switch c {
+	case ' ', '\t', '\n', '\r', '\f', '/':
+		h.state = htmlAttrs
+		h.afterEq = false
+	case '>':
+		h.endTag()
+	default:
+		if isLetter(c) {
+			c |= 0x20 // lower case
+		}
+		if len(h.name) < maxName {
+			h.name = append(h.name, c)
+		}
+	}
+}
+
+// feedAttributes takes a byte of a tag behind its name and outside quotes. A quote counts only at
+// the start of a value.
+func (h *htmlReader) feedAttributes(c byte) {
+	switch c {
+	case ' ', '\t', '\n', '\r', '\f':
+		return
+	case '>':
+		h.endTag()
+		return
+	case '"':
+		if h.afterEq {
+			h.state = htmlDouble
+		}
+	case '\'':
+		if h.afterEq {
+			h.state = htmlSingle
+		}
+	}
+	h.afterEq = c == '='
 }
 
 // writeCharReference writes what a character reference stands for.

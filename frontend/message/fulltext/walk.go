@@ -77,10 +77,16 @@ func Walk(ctx context.Context, src Source, z Zone, to Text) error {
 			return err
 		}
 	}
+	return w.walkBody(in, x)
+}
+
+// walkBody gives the text parts, and the headers of embedded messages.
+func (w *walker) walkBody(in io.ReaderAt, x *message.Index) error {
 	for i := range x.Parts {
 		// This includes the readable stand-in for a multipart without parts.
 		p := &x.Parts[i]
-		stop := false
+		var stop bool
+		var err error
 		switch {
 		case p.Kind == message.Message && p.Child >= 0:
 			stop, err = w.walkHeaderBlock(Body, in, x.Parts[p.Child].Header)
