@@ -163,29 +163,38 @@ func (r *run) hasFieldWord(name string, words ...string) bool {
 // the address to answer from. alias is the private alias that got the message, or "". An address
 // counts only if it has the same one, or a sender could test which addresses are one user's (H30).
 func (r *run) findOwnAddress(own []string, alias string) (string, bool) {
-	asked := 0
 	isSameIdentity := func(address string) bool { return r.findPrivateAlias(address) == alias }
+	count := 0
+	for address := range r.headerRecipients {
+		r.spendBudget(costItem * len(own))
+		count++
+		listed := indexFold(own, address)
+		if listed == 0 { // the envelope recipient
+			return r.To, true
+		}
+		clean, _ := parseAddress(address)
+		mayAskHost := clean != "" && count <= maxOwnChecks
+		if mayAskHost && callHost(r, r.Host.Owns, clean) && isSameIdentity(clean) {
+			return clean, true
+		}
+		if listed > 0 && isSameIdentity(address) { // one of :addresses
+			return r.To, true
+		}
+	}
+	return "", false
+}
+
+// headerRecipients yields the addresses in the recipient fields of the message.
+func (r *run) headerRecipients(yield func(address string) bool) {
 	for _, name := range []string{"to", "cc", "bcc", "resent-to", "resent-cc", "resent-bcc"} {
-		for _, v := range r.fieldValues(0, name) {
-			for local, domain := range r.addresses(v) {
-				address := joinAddress(local, domain)
-				r.spendBudget(costItem * len(own))
-				listed := indexFold(own, address)
-				asked++
-				if listed == 0 {
-					return r.To, true
-				}
-				clean, _ := parseAddress(address)
-				if clean != "" && asked <= maxOwnChecks && callHost(r, r.Host.Owns, clean) && isSameIdentity(clean) {
-					return clean, true
-				}
-				if listed > 0 && isSameIdentity(address) {
-					return r.To, true
+		for _, value := range r.fieldValues(0, name) {
+			for local, domain := range r.addresses(value) {
+				if !yield(joinAddress(local, domain)) {
+					return
 				}
 			}
 		}
 	}
-	return "", false
 }
 
 // findPrivateAlias is Host.FindPrivateAlias for an address whose local part may be quoted.

@@ -104,24 +104,30 @@ func (r *run) selectedValues(n *node) iter.Seq[[]byte] {
 	names := r.expandList(&n.args[0])
 	return func(yield func([]byte) bool) {
 		for part := range r.testedParts(n) {
-			var values [][]byte
-			for _, name := range names {
-				values = append(values, r.fieldValues(part, name)...)
-			}
-			if n.hasTag("index") { // RFC 5260 section 6
-				i := indexPosition(n, len(values))
-				if i < 0 {
-					continue
-				}
-				values = values[i : i+1]
-			}
-			for _, v := range values {
+			for _, v := range r.selectInPart(n, part, names) {
 				if !yield(v) {
 					return
 				}
 			}
 		}
 	}
+}
+
+// selectInPart returns the values of the named fields of a part, or only the one that :index
+// selects (RFC 5260 section 6).
+func (r *run) selectInPart(n *node, part int, names []string) [][]byte {
+	var values [][]byte
+	for _, name := range names {
+		values = append(values, r.fieldValues(part, name)...)
+	}
+	if !n.hasTag("index") {
+		return values
+	}
+	i := indexPosition(n, len(values))
+	if i < 0 {
+		return nil
+	}
+	return values[i : i+1]
 }
 
 func (r *run) headerTest(n *node) bool {

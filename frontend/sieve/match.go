@@ -236,60 +236,73 @@ func (r *run) matchValues(n *node, values iter.Seq[string]) bool {
 
 func singleValue(value string) iter.Seq[string] { return slices.Values([]string{value}) }
 
+// matchKeys reports whether any value matches any key. With :count, the number of values is
+// compared instead.
 func (r *run) matchKeys(n *node, values iter.Seq[string], keys []string) bool {
-	m := n.match
-	if m.kind == "count" {
+	if n.match.kind == "count" {
 		count := 0
 		for range values {
 			r.spendBudget(costItem)
 			count++
 		}
-		values = singleValue(strconv.Itoa(count))
+		return r.matchAnyKey(n, strconv.Itoa(count), keys)
 	}
 	for value := range values {
-		r.spendBudget(costItem + len(value)/2)
-		folded := value
-		if m.kind != "regex" {
-			folded = r.fold(m, value)
-		}
-		for _, key := range keys {
-			r.spendBudget(costItem + len(key) + len(value)/4)
-			var spans []int
-			switch m.kind {
-			case "contains":
-				if strings.Contains(folded, r.fold(m, key)) {
-					return true
-				}
-			case "matches":
-				spans = r.matchGlob(m, r.foldPattern(m, key), folded)
-				if spans != nil && m.comparator == unicodeCasemap {
-					r.spendBudget(4 * len(value))
-					unfoldSpans(value, spans)
-				}
-			case "regex":
-				e := m.regexps[key]
-				if e == nil {
-					e = m.compile(r.line, key)
-					r.spendBudget(costRegexp * e.effort)
-				}
-				r.spendBudget((len(value) + 1) * e.size * (1 + e.NumSubexp()/16))
-				spans = e.FindStringSubmatchIndex(value)
-			default:
-				order := m.compare(folded, r.fold(m, key)) // -1, 0 or 1
-				if m.relation[order+1] {
-					return true
-				}
-			}
-			if spans != nil {
-				// RFC 5173 section 6 and RFC 5293 set no match variables.
-				if n.name != "body" && n.name != "deleteheader" {
-					r.setMatchVariables(value, spans)
-				}
-				return true
-			}
+		if r.matchAnyKey(n, value, keys) {
+			return true
 		}
 	}
 	return false
+}
+
+// matchAnyKey reports whether a value matches one of the keys, and sets the match variables.
+func (r *run) matchAnyKey(n *node, value string, keys []string) bool {
+	m := n.match
+	r.spendBudget(costItem + len(value)/2)
+	folded := value
+	if m.kind != "regex" {
+		folded = r.fold(m, value)
+	}
+	for _, key := range keys {
+		r.spendBudget(costItem + len(key) + len(value)/4)
+		spans, ok := r.matchKey(m, value, folded, key)
+		if !ok {
+			continue
+		}
+		// RFC 5173 section 6 and RFC 5293 set no match variables.
+		if spans != nil && n.name != "body" && n.name != "deleteheader" {
+			r.setMatchVariables(value, spans)
+		}
+		return true
+	}
+	return false
+}
+
+// matchKey compares a value, also given in folded form, with one key. For :matches and :regex,
+// spans holds the start and the end in value of each match variable.
+func (r *run) matchKey(m *matcher, value, folded, key string) (spans []int, ok bool) {
+	switch m.kind {
+	case "contains":
+		return nil, strings.Contains(folded, r.fold(m, key))
+	case "matches":
+		spans = r.matchGlob(m, r.foldPattern(m, key), folded)
+		if spans != nil && m.comparator == unicodeCasemap {
+			r.spendBudget(4 * len(value))
+			unfoldSpans(value, spans)
+		}
+		return spans, spans != nil
+	case "regex":
+		e := m.regexps[key]
+		if e == nil { // the key has variables
+			e = m.compile(r.line, key)
+			r.spendBudget(costRegexp * e.effort)
+		}
+		r.spendBudget((len(value) + 1) * e.size * (1 + e.NumSubexp()/16))
+		spans = e.FindStringSubmatchIndex(value)
+		return spans, spans != nil
+	}
+	order := m.compare(folded, r.fold(m, key)) // -1, 0 or 1
+	return nil, m.relation[order+1]
 }
 
 func (r *run) setMatchVariables(value string, spans []int) {

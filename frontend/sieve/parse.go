@@ -295,37 +295,51 @@ func (p *parser) readQuantifier() (shift int) {
 
 // readString reads a quoted or multi-line string. Its line ends become CRLF.
 func (p *parser) readString() (string, bool) {
-	var b strings.Builder
 	if p.accept('"') {
-		for i := 0; i < len(p.src); i++ {
-			c := p.src[i]
-			if c == '"' {
-				p.take(i + 1)
-				return b.String(), true
-			}
-			if c == '\\' && i+1 < len(p.src) {
-				i++
-				c = p.src[i]
-			}
-			if c == '\n' && (i == 0 || p.src[i-1] != '\r') {
-				b.WriteByte('\r')
-			}
-			b.WriteByte(c)
+		return p.readQuoted(), true
+	}
+	const opening = "text:"
+	if len(p.src) >= len(opening) && lower(p.src[:len(opening)]) == opening {
+		p.take(len(opening))
+		return p.readMultiLine(), true
+	}
+	return "", false
+}
+
+// readQuoted reads a string after its opening quote.
+func (p *parser) readQuoted() string {
+	var b strings.Builder
+	for i := 0; i < len(p.src); i++ {
+		c := p.src[i]
+		if c == '"' {
+			p.take(i + 1)
+			return b.String()
 		}
-		fail(p.line, "the string has no closing quote")
+		if c == '\\' && i+1 < len(p.src) {
+			i++
+			c = p.src[i]
+		}
+		if c == '\n' && (i == 0 || p.src[i-1] != '\r') {
+			b.WriteByte('\r')
+		}
+		b.WriteByte(c)
 	}
-	if len(p.src) < 5 || lower(p.src[:5]) != "text:" {
-		return "", false
-	}
+	fail(p.line, "the string has no closing quote")
+	return ""
+}
+
+// readMultiLine reads a string after its "text:", up to a line with a single dot.
+func (p *parser) readMultiLine() string {
 	start := p.line
-	p.take(5)
-	if rest := strings.TrimLeft(p.takeLine(), " \t"); rest != "" && rest[0] != '#' {
+	rest := strings.TrimLeft(p.takeLine(), " \t")
+	if rest != "" && rest[0] != '#' {
 		fail(start, `only a comment may follow "text:" on its line`)
 	}
+	var b strings.Builder
 	for p.src != "" {
 		line := p.takeLine()
 		if line == "." {
-			return b.String(), true
+			return b.String()
 		}
 		if strings.HasPrefix(line, "..") {
 			line = line[1:]
@@ -334,5 +348,5 @@ func (p *parser) readString() (string, bool) {
 		b.WriteString("\r\n")
 	}
 	fail(start, "the text has no closing line with a single dot")
-	return "", false
+	return ""
 }

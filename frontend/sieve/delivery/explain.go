@@ -35,53 +35,68 @@ func (r *Runner) Explain(
 	if d.fault != nil {
 		return []Action{{Kind: "store", Target: lookup.Inbox, Flags: []string{FailedKeyword}}}, d.fault, nil
 	}
-	store := func(s *sieve.Store, notes ...string) {
-		if s.Create {
-			notes = append(notes, "the mailbox is created")
-		}
-		if s.Header != nil {
-			notes = append(notes, "with an edited header")
-		}
-		actions = append(actions, Action{Kind: "store", Target: s.Mailbox, Flags: s.Flags, Notes: notes})
-	}
-	send := func(kind string, once sieve.Mark, to ...string) (sent bool, err error) {
-		x := Action{Kind: kind, Target: strings.Join(to, ", ")}
-		repeated := false
-		if once.Key != "" {
-			repeated, err = d.Remembered(once.Key)
-		}
-		if repeated {
-			x.Notes = []string{"not sent, because it was sent before"}
-		}
-		actions = append(actions, x)
-		return !repeated, err
-	}
-	o := d.out
-	if o.Rejected {
-		actions = append(actions, Action{Kind: "reject", Target: o.Reason})
-	} else if len(o.Stores)+len(o.Redirects) == 0 {
+	actions, err = d.describeOutcome()
+	return actions, nil, err
+}
+
+// describeOutcome lists the actions of a script that ran without a fault.
+func (d *decision) describeOutcome() ([]Action, error) {
+	var actions []Action
+	out := d.out
+	if out.Rejected {
+		actions = append(actions, Action{Kind: "reject", Target: out.Reason})
+	} else if len(out.Stores)+len(out.Redirects) == 0 {
 		actions = append(actions, Action{Kind: "discard"})
 	}
-	for i := range o.Stores {
-		store(&o.Stores[i])
+	for i := range out.Stores {
+		actions = append(actions, describeStore(&out.Stores[i]))
 	}
-	for _, x := range o.Redirects {
-		if _, err := send("redirect", x.Once, x.To); err != nil {
-			return nil, nil, err
+	for _, redirect := range out.Redirects {
+		action, _, err := d.describeSending("redirect", redirect.Once, redirect.To)
+		if err != nil {
+			return nil, err
 		}
+		actions = append(actions, action)
 	}
-	for _, x := range o.Mails {
+	for _, mail := range out.Mails {
 		kind := "notify"
-		if x.Vacation {
+		if mail.Vacation {
 			kind = "vacation"
 		}
-		sent, err := send(kind, x.Once, x.To...)
+		action, sent, err := d.describeSending(kind, mail.Once, mail.To...)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-		if sent && x.Copy != nil {
-			store(x.Copy, "a copy of the "+kind+" message")
+		actions = append(actions, action)
+		if sent && mail.Copy != nil {
+			actions = append(actions, describeStore(mail.Copy, "a copy of the "+kind+" message"))
 		}
 	}
-	return actions, nil, nil
+	return actions, nil
+}
+
+func describeStore(s *sieve.Store, notes ...string) Action {
+	if s.Create {
+		notes = append(notes, "the mailbox is created")
+	}
+	if s.Header != nil {
+		notes = append(notes, "with an edited header")
+	}
+	return Action{Kind: "store", Target: s.Mailbox, Flags: s.Flags, Notes: notes}
+}
+
+// describeSending describes an outgoing message. sent is false if the mark once holds it back.
+func (d *decision) describeSending(kind string, once sieve.Mark, to ...string) (action Action, sent bool, err error) {
+	action = Action{Kind: kind, Target: strings.Join(to, ", ")}
+	if once.Key == "" {
+		return action, true, nil
+	}
+	repeated, err := d.Remembered(once.Key)
+	if err != nil {
+		return Action{}, false, err
+	}
+	if repeated {
+		action.Notes = []string{"not sent, because it was sent before"}
+	}
+	return action, !repeated, nil
 }

@@ -61,63 +61,91 @@ func copyOf(s *sieve.Store, m *commit.Message) commit.Copy {
 	return c
 }
 
+// convertOutcome turns the outcome of a script into the copies and effects to commit.
 func (f *Filter) convertOutcome(ctx context.Context, run *commit.FilterRun, out *sieve.Outcome) (*commit.Outcome, error) {
 	o := &commit.Outcome{}
 	for _, c := range out.Checks {
 		o.Checks = append(o.Checks, commit.Check{Mark: commit.Mark(c.Mark), Seen: c.Seen})
 	}
+	if err := f.addCopies(o, run, out.Stores); err != nil {
+		return nil, err
+	}
+	if err := f.addRedirects(ctx, o, run.Account, out); err != nil {
+		return nil, err
+	}
+	if err := f.addAutomaticMails(o, run.Account, out); err != nil {
+		return nil, err
+	}
+	return o, nil
+}
+
+// addCopies adds a copy for each store. Stores with the same edited header share one message.
+func (f *Filter) addCopies(o *commit.Outcome, run *commit.FilterRun, stores []sieve.Store) error {
 	edited := map[string]*commit.Message{}
-	for i := range out.Stores {
-		s := &out.Stores[i]
+	for i := range stores {
+		s := &stores[i]
 		if s.Header != nil && edited[string(s.Header)] == nil {
 			body := f.Message.Raw[f.Message.HeaderLen:]
 			if err := run.Reserve(len(s.Header) + len(body)); err != nil {
-				return nil, err
+				return err
 			}
 			m, err := ingest.Message(slices.Concat(s.Header, body))
 			if err != nil {
-				return nil, err
+				return err
 			}
 			edited[string(s.Header)] = &m
 		}
 		o.Copies = append(o.Copies, copyOf(s, edited[string(s.Header)]))
 	}
-	mark, err := run.Account.LoopMark(f.Address)
+	return nil
+}
+
+// addRedirects adds an effect for each redirect. o must already have its copies.
+func (f *Filter) addRedirects(ctx context.Context, o *commit.Outcome, a *lookup.Account, out *sieve.Outcome) error {
+	mark, err := a.LoopMark(f.Address)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if len(o.Copies) == 0 {
+	sole := len(o.Copies) == 0
+	if sole {
 		mark += soleParameter
 	}
 	for _, r := range out.Redirects {
-		e, err := f.redirectEnvelope(ctx, run.Account, r.To, f.loopField(out, mark))
+		e, err := f.redirectEnvelope(ctx, a, r.To, f.loopField(out, mark))
 		if err != nil {
-			return nil, err
+			return err
 		}
-		e.Sole = len(o.Copies) == 0
-		send := f.Runner.cfg.Outgoing(run.Account.ID(), e)
+		e.Sole = sole
+		send := f.Runner.cfg.Outgoing(a.ID(), e)
 		send.Note = "redirect"
 		if r.Computed {
 			send.Cause = commit.CauseComputed
 		}
 		o.Effects = append(o.Effects, commit.Effect{Once: commit.Mark(r.Once), Send: send})
 	}
+	return nil
+}
+
+// addAutomaticMails adds an effect for each reply and notification that has a valid recipient.
+func (f *Filter) addAutomaticMails(o *commit.Outcome, a *lookup.Account, out *sieve.Outcome) error {
 	for i := range out.Mails {
-		e, err := f.signAutomatic(run.Account, &out.Mails[i])
+		mail := &out.Mails[i]
+		effect, err := f.signAutomatic(a, mail)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		if e.Send == nil {
+		if effect.Send == nil {
 			continue
 		}
-		e.Send.Note = "vacation reply"
-		if !out.Mails[i].Vacation { // its recipients may redirect it
-			e.Send.Note = "notification"
-			e.Send.Prefix = f.loopField(out, "notification")
+		if mail.Vacation {
+			effect.Send.Note = "vacation reply"
+		} else {
+			effect.Send.Note = "notification"
+			effect.Send.Prefix = f.loopField(out, "notification") // its recipients may redirect it
 		}
-		o.Effects = append(o.Effects, e)
+		o.Effects = append(o.Effects, effect)
 	}
-	return o, nil
+	return nil
 }
 
 // buildEnvelope returns an envelope for the recipients that have a valid domain, which it
