@@ -12,6 +12,8 @@ import (
 	"math/rand/v2"
 	"net"
 	"sync"
+	"syscall"
+	"time"
 )
 
 // Servers listen below the range that Linux draws clients' ports from (32768 and
@@ -57,16 +59,22 @@ func (p *pool) freeAddresses(n int) ([]string, error) {
 		base := p.bases[p.next/(block-1)]
 		addr := loopbackAddress(base + 1 + p.next%(block-1))
 		p.next++
-		l, err := net.Listen("tcp", addr)
-		if err != nil {
-			continue // in use by a program that does not use this package
+		if isFree(addr) {
+			out = append(out, addr)
 		}
-		if err := l.Close(); err != nil {
-			return nil, err
-		}
-		out = append(out, addr)
 	}
 	return nil, errNone
+}
+
+// isFree reports whether nobody listens at addr. It connects, because a trial listener would
+// outlive its Close in a child process that is between fork and exec, and block the port.
+func isFree(addr string) bool {
+	conn, err := net.DialTimeout("tcp", addr, time.Second)
+	if err != nil {
+		return errors.Is(err, syscall.ECONNREFUSED)
+	}
+	conn.Close()
+	return false
 }
 
 // takeBlock takes a further block, or begins anew with the first.

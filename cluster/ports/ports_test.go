@@ -2,6 +2,7 @@ package ports
 
 import (
 	"net"
+	"os/exec"
 	"testing"
 )
 
@@ -58,6 +59,36 @@ func TestAgain(t *testing.T) {
 
 func (p *pool) close() {
 	for _, l := range p.claims {
+		l.Close()
+	}
+}
+
+// TestFreeWhileProcessesStart checks that a port can be used at once, although a child process
+// holds a copy of every descriptor between its fork and its exec.
+func TestFreeWhileProcessesStart(t *testing.T) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for range 200 {
+			if err := exec.Command("true").Run(); err != nil {
+				t.Error(err)
+				return
+			}
+		}
+	}()
+	defer func() { <-done }()
+
+	var p pool
+	defer p.close()
+	for range 2000 { // fewer than a pool holds, so no port is used twice
+		addrs, err := p.freeAddresses(1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l, err := net.Listen("tcp", addrs[0])
+		if err != nil {
+			t.Fatal(err)
+		}
 		l.Close()
 	}
 }
