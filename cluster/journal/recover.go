@@ -91,46 +91,67 @@ func (j *Journal) listSegments() error {
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		hex, ok := strings.CutSuffix(name, ".journal")
-		serial, err := strconv.ParseUint(hex, 16, 32)
-		if !ok || err != nil || segName(uint32(serial)) != name {
+		serial, ok := parseSegName(name)
+		if !ok {
 			continue
 		}
-		j.serial = max(j.serial, uint32(serial))
-		f, err := j.fs.OpenReadWrite(j.fs.PathJoin(j.dir, name), vfs.WriteCategoryUnspecified)
-		if err != nil {
+		j.serial = max(j.serial, serial)
+		if err := j.openSegmentFile(name, serial); err != nil {
 			return err
-		}
-		s := &segment{name: name, serial: uint32(serial), file: f, last: make(map[Stream]uint64)}
-		id, ok, err := s.readHeaders()
-		if err != nil {
-			j.free = append(j.free, s)
-			return err
-		}
-		switch {
-		case ok:
-			if len(j.segs) == 0 {
-				j.o.SegmentSize = s.size // keep the size of an earlier configuration
-				j.id = id
-			}
-			if id != j.id {
-				j.free = append(j.free, s)
-				return fmt.Errorf("%w: %s is a file of another journal", ErrDamaged, name)
-			}
-			j.segs = append(j.segs, s)
-		case s.size != j.o.SegmentSize:
-			// Its creation was interrupted, or it is free and has another size.
-			if err := errors.Join(f.Close(), j.fs.Remove(j.fs.PathJoin(j.dir, name))); err != nil {
-				return err
-			}
-		default:
-			j.free = append(j.free, s)
 		}
 	}
 	slices.SortFunc(j.segs, func(a, b *segment) int {
 		// A file begun by Open or Renew may have the base of an empty one before it.
 		return cmp.Or(cmp.Compare(a.base, b.base), cmp.Compare(a.name, b.name))
 	})
+	return nil
+}
+
+// parseSegName reverses segName. ok is false for the name of another file.
+func parseSegName(name string) (serial uint32, ok bool) {
+	hex, ok := strings.CutSuffix(name, ".journal")
+	if !ok {
+		return 0, false
+	}
+	n, err := strconv.ParseUint(hex, 16, 32)
+	if err != nil || segName(uint32(n)) != name {
+		return 0, false
+	}
+	return uint32(n), true
+}
+
+// openSegmentFile adds a file to segs or free, or removes it if it is of no use. A file that
+// causes an error goes into free, so that Open closes it.
+func (j *Journal) openSegmentFile(name string, serial uint32) error {
+	path := j.fs.PathJoin(j.dir, name)
+	f, err := j.fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	s := &segment{name: name, serial: serial, file: f, last: make(map[Stream]uint64)}
+	id, hasHeader, err := s.readHeaders()
+	if err != nil {
+		j.free = append(j.free, s)
+		return err
+	}
+	if !hasHeader {
+		if s.size != j.o.SegmentSize {
+			// Its creation was interrupted, or it is free and has another size.
+			return errors.Join(f.Close(), j.fs.Remove(path))
+		}
+		j.free = append(j.free, s)
+		return nil
+	}
+
+	if len(j.segs) == 0 {
+		j.o.SegmentSize = s.size // keep the size of an earlier configuration
+		j.id = id
+	}
+	if id != j.id {
+		j.free = append(j.free, s)
+		return fmt.Errorf("%w: %s is a file of another journal", ErrDamaged, name)
+	}
+	j.segs = append(j.segs, s)
 	return nil
 }
 
@@ -174,47 +195,70 @@ func (j *Journal) scanRecords() (end uint64, err error) {
 		if err != nil {
 			return 0, err
 		}
-		end = s.base
-		off := segHeader
-		for off < len(content) {
-			r, _, ok := parseRecord(content[off:])
-			if !ok || r.lsn != end {
-				break
-			}
-			j.found[r.stream] = append(j.found[r.stream], found{s, int64(off), r.lsn})
-			total++
-			s.last[r.stream] = r.lsn + 1
-			off += recordSize(r.size)
-			end += uint64(recordSize(r.size))
-		}
-		s.used = int64(off)
+		var count int
+		end, count = j.findRecords(s, content)
+		total += count
 		if i == len(j.segs)-1 {
 			// The last batch may be only in the page cache, and after an fsync
 			// that failed the next would succeed without writing it.
-			if _, err := s.file.WriteAt(content[:off], 0); err != nil {
-				return 0, err
-			}
-			if err := s.file.Sync(); err != nil {
+			if err := rewriteAndSync(s.file, content[:s.used]); err != nil {
 				return 0, err
 			}
 		}
-		if err := proveEnd(content[min(off, len(content)):], end); err != nil {
+		tail := content[min(int(s.used), len(content)):]
+		if err := proveEnd(tail, end); err != nil {
 			return 0, err
 		}
 	}
-	for _, s := range j.free {
-		content, err := readAll(s.file)
-		if err != nil {
-			return 0, err
-		}
-		if err := proveEnd(content, end); err != nil {
-			return 0, err
-		}
+	if err := j.proveEndInFreeFiles(end); err != nil {
+		return 0, err
 	}
 	if total > 0 {
 		j.log.Info("replaying the journal", "records", total, "files", len(j.segs))
 	}
 	return end, nil
+}
+
+// findRecords adds the records in a segment's content to j.found, up to the first that is invalid
+// or out of sequence, and sets s.used. It returns the LSN after them and their number.
+func (j *Journal) findRecords(s *segment, content []byte) (end uint64, count int) {
+	end = s.base
+	off := segHeader
+	for off < len(content) {
+		r, _, ok := parseRecord(content[off:])
+		if !ok || r.lsn != end {
+			break
+		}
+		j.found[r.stream] = append(j.found[r.stream], found{s, int64(off), r.lsn})
+		count++
+		s.last[r.stream] = r.lsn + 1
+		off += recordSize(r.size)
+		end += uint64(recordSize(r.size))
+	}
+	s.used = int64(off)
+	return end, count
+}
+
+// rewriteAndSync writes the start of a file again and syncs the file.
+func rewriteAndSync(f vfs.File, start []byte) error {
+	if _, err := f.WriteAt(start, 0); err != nil {
+		return err
+	}
+	return f.Sync()
+}
+
+// proveEndInFreeFiles calls proveEnd for each file without a header.
+func (j *Journal) proveEndInFreeFiles(end uint64) error {
+	for _, s := range j.free {
+		content, err := readAll(s.file)
+		if err != nil {
+			return err
+		}
+		if err := proveEnd(content, end); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // proveEnd looks past end for a record whose durable LSN is above end, which proves
