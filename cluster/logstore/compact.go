@@ -155,45 +155,74 @@ func (s *Store) OldestEpoch() (uint32, error) {
 		return 0, cluster.ErrStopped
 	}
 	oldest, _ := s.o.Keys.LogKey()
-	take := func(rec []byte) error {
-		e, err := EpochOf(rec)
-		if err != nil {
-			return err
-		}
-		oldest = min(oldest, e)
-		return nil
-	}
+
 	// Check the pending records first, because a flush moves them to the file.
-	s.mu.Lock()
-	var pending []byte
-	if len(s.redo.pending) > 0 {
-		pending = s.redo.pending[0].Data
-	}
-	s.mu.Unlock()
-	if pending != nil {
-		if err := take(pending); err != nil {
+	if pending := s.firstPendingRecord(); pending != nil {
+		epoch, err := EpochOf(pending)
+		if err != nil {
 			return 0, err
 		}
+		oldest = min(oldest, epoch)
 	}
+	oldest, err := s.oldestEpochInFile(oldest)
+	if err != nil {
+		return 0, fmt.Errorf("access log file: %w", err)
+	}
+	return oldest, nil
+}
+
+// firstPendingRecord returns the oldest sealed entry that is only in the journal, or nil.
+func (s *Store) firstPendingRecord() []byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.redo.pending) == 0 {
+		return nil
+	}
+	return s.redo.pending[0].Data
+}
+
+// oldestEpochInFile returns the lowest key epoch in the file, or limit if that is lower. handle is
+// held.
+func (s *Store) oldestEpochInFile(limit uint32) (uint32, error) {
+	oldest := limit
 	for _, key := range []string{recordStamp, recordVote, recordHome, recordLineage} {
 		rec, err := s.db.Get([]byte(key))
 		if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 			continue
 		}
 		if err != nil {
-			return 0, fmt.Errorf("access log file: %w", err)
+			return 0, err
 		}
-		if err := take(rec); err != nil {
-			return 0, fmt.Errorf("access log file: %w", err)
+		epoch, err := EpochOf(rec)
+		if err != nil {
+			return 0, err
 		}
+		oldest = min(oldest, epoch)
 	}
+
+	first, err := s.readFirstEntry()
+	if err != nil {
+		return 0, err
+	}
+	if first == nil {
+		return oldest, nil
+	}
+	epoch, err := EpochOf(first.Data)
+	if err != nil {
+		return 0, err
+	}
+	return min(oldest, epoch), nil
+}
+
+// readFirstEntry returns the first sealed entry in the file, or nil if it has none. handle is held.
+func (s *Store) readFirstEntry() (*raft.Log, error) {
 	for {
 		first, err := s.db.FirstIndex()
 		if err != nil {
-			return 0, fmt.Errorf("access log file: %w", err)
+			return nil, err
 		}
 		if first == 0 {
-			return oldest, nil
+			return nil, nil
 		}
 		var l raft.Log
 		err = s.db.GetLog(first, &l)
@@ -201,11 +230,8 @@ func (s *Store) OldestEpoch() (uint32, error) {
 			continue // truncated in between
 		}
 		if err != nil {
-			return 0, fmt.Errorf("access log file: %w", err)
+			return nil, err
 		}
-		if err := take(l.Data); err != nil {
-			return 0, fmt.Errorf("access log file: %w", err)
-		}
-		return oldest, nil
+		return &l, nil
 	}
 }

@@ -113,60 +113,84 @@ func (s *Store) replayJournal(home uint64) error {
 	if err != nil {
 		return fmt.Errorf("access log file: %w", err)
 	}
-	var logs []raft.Log
-	size, end := 0, home
-	store := func() error {
-		if len(logs) > 0 {
-			if err := s.db.StoreLogs(pointers(logs)); err != nil {
-				return fmt.Errorf("replay log entries: %w", err)
-			}
-		}
-		logs, size = logs[:0], 0
-		return nil
-	}
+	replay := replayer{db: s.db, last: last}
+	end := home
 	err = s.o.Journal.Replay(s.journalStream(), func(recEnd uint64, content []byte) error {
 		if recEnd <= home {
 			return nil
 		}
 		end = recEnd
-		batch, err := decodeRedo(content)
-		if err != nil {
-			return err
-		}
-		for i := range batch {
-			l := &batch[i]
-			switch {
-			case last != 0 && l.Index <= last:
-				// A flush was interrupted before it wrote its home record.
-				var have raft.Log
-				err := s.db.GetLog(l.Index, &have)
-				if err != nil || have.Term != l.Term || !bytes.Equal(have.Data, l.Data) {
-					return fmt.Errorf("%w: entry %d differs from its copy in the journal: %v", ErrDamaged, l.Index, err)
-				}
-				continue
-			case last != 0 && l.Index != last+1:
-				return fmt.Errorf("%w: the journal has entry %d directly after %d", ErrDamaged, l.Index, last)
-			}
-			l.Data = bytes.Clone(l.Data)
-			logs = append(logs, *l)
-			last = l.Index
-			size += len(l.Data) + pendingCost
-		}
-		if size >= flushBytes {
-			return store()
-		}
-		return nil
+		return replay.addRecord(content)
 	})
 	if err != nil {
 		return err
 	}
-	if err := store(); err != nil {
+	if err := replay.storeCollected(); err != nil {
 		return err
 	}
 	if end == home {
 		return nil
 	}
 	return s.writeHome(end)
+}
+
+// replayer collects entries from the journal and stores them in the file.
+type replayer struct {
+	db   *boltFile
+	last uint64     // the newest index that is stored or collected, or 0
+	logs []raft.Log // collected and not yet stored
+	size int        // of logs, counted like redo.bytes
+}
+
+// addRecord collects the entries of a journal record. Once there are enough, it stores them.
+func (r *replayer) addRecord(content []byte) error {
+	batch, err := decodeRedo(content)
+	if err != nil {
+		return err
+	}
+	for _, l := range batch {
+		if err := r.addEntry(l); err != nil {
+			return err
+		}
+	}
+	if r.size >= flushBytes {
+		return r.storeCollected()
+	}
+	return nil
+}
+
+// addEntry collects an entry, unless the file has it already.
+func (r *replayer) addEntry(l raft.Log) error {
+	if r.last != 0 && l.Index <= r.last {
+		// A flush was interrupted before it wrote its home record.
+		var have raft.Log
+		err := r.db.GetLog(l.Index, &have)
+		if err != nil || have.Term != l.Term || !bytes.Equal(have.Data, l.Data) {
+			return fmt.Errorf("%w: entry %d differs from its copy in the journal: %v", ErrDamaged, l.Index, err)
+		}
+		return nil
+	}
+	if r.last != 0 && l.Index != r.last+1 {
+		return fmt.Errorf("%w: the journal has entry %d directly after %d", ErrDamaged, l.Index, r.last)
+	}
+	l.Data = bytes.Clone(l.Data) // the journal reuses its buffer
+	r.logs = append(r.logs, l)
+	r.last = l.Index
+	r.size += len(l.Data) + pendingCost
+	return nil
+}
+
+// storeCollected writes the collected entries to the file.
+func (r *replayer) storeCollected() error {
+	if len(r.logs) == 0 {
+		return nil
+	}
+	if err := r.db.StoreLogs(pointers(r.logs)); err != nil {
+		return fmt.Errorf("replay log entries: %w", err)
+	}
+	r.logs = r.logs[:0]
+	r.size = 0
+	return nil
 }
 
 // requestFlush wakes the flusher. It is also the journal's flush callback.
