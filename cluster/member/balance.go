@@ -110,21 +110,8 @@ func preferredLeader(
 	g cluster.GroupID, self cluster.NodeID, servers []Server, nodes []Node,
 	reports map[cluster.NodeID]NodeReport, leader GroupReport,
 ) (preferred cluster.NodeID, far bool) {
-	var voters []Server
-	for _, s := range servers {
-		if s.Voter {
-			voters = append(voters, s)
-		}
-	}
-	slices.SortFunc(voters, func(a, b Server) int { return slices.Compare(a.Node[:], b.Node[:]) })
-	oneWay := map[cluster.NodeID]bool{} // neither end of such a link can lead all nodes
-	for caller, r := range reports {
-		for _, callee := range r.Unreachable {
-			if _, answers := reports[callee]; answers {
-				oneWay[caller], oneWay[callee] = true, true
-			}
-		}
-	}
+	voters := listVoters(servers)
+	oneWay := findOneWayNodes(reports) // none of them can lead all nodes
 	offsets, _ := clockOffsets(reports)
 	var healthy, degraded []cluster.NodeID
 	for i := range voters {
@@ -152,6 +139,32 @@ func preferredLeader(
 		healthy = degraded
 	}
 	return chooseNearest(healthy, self, majorityRoundTrips(voters, reports))
+}
+
+// listVoters returns the voters among servers, sorted by the id of their node.
+func listVoters(servers []Server) []Server {
+	var voters []Server
+	for _, s := range servers {
+		if s.Voter {
+			voters = append(voters, s)
+		}
+	}
+	slices.SortFunc(voters, func(a, b Server) int { return slices.Compare(a.Node[:], b.Node[:]) })
+	return voters
+}
+
+// findOneWayNodes returns both ends of each link on which one node cannot reach another that is
+// running.
+func findOneWayNodes(reports map[cluster.NodeID]NodeReport) map[cluster.NodeID]bool {
+	oneWay := map[cluster.NodeID]bool{}
+	for caller, r := range reports {
+		for _, callee := range r.Unreachable {
+			if _, answers := reports[callee]; answers {
+				oneWay[caller], oneWay[callee] = true, true
+			}
+		}
+	}
+	return oneWay
 }
 
 // balanceLeaders hands over at most one of the groups led here to the node that should

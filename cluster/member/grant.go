@@ -117,64 +117,27 @@ func formatRefusal(err error) string {
 // no rate limit of its own, because strangers could use that up. Tokens are too long to
 // guess, and the port's admission bounds the work of each network.
 func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []byte) (grant, answer []byte, err error) {
-	node, err := cluster.ParseNodeID(req.Node)
+	joiner, err := parseJoiner(req)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := checkName(req.Name); err != nil {
-		return nil, nil, err
-	}
-	if err := checkAddress(req.Address); err != nil {
-		return nil, nil, err
-	}
-	pub, err := pki.ParseCSR(req.CSR)
-	if err != nil {
-		return nil, nil, err
-	}
-
 	tok, verifier, err := m.checkProof(ctx, req, exporter)
 	if err != nil {
 		return nil, nil, err
 	}
-	if need := m.Levels.Level(cluster.Directory); req.Level < need {
-		return nil, nil, fmt.Errorf("%w (it supports feature level %d, the cluster uses %d)", ErrTooOld, req.Level, need)
-	}
-	nodes, err := m.Store.Nodes()
-	if err != nil {
-		return nil, nil, err
-	}
-	// A mistaken name must not cost the token. PutNode decides if two nodes race for a name.
-	hasName := func(n Node) bool { return n.Name == req.Name && n.ID != node }
-	if len(tok.UsedBy) == 0 && slices.ContainsFunc(nodes, hasName) {
-		return nil, nil, ErrNameTaken
-	}
-
-	// The first use binds the token to this key; the same key may repeat it until it
-	// expires (H19).
-	if err := m.Store.UseToken(ctx, req.Token, pub); err != nil {
-		// It may also have expired by the cluster's time, which can be ahead.
-		current, _, readErr := m.Store.Token(req.Token)
-		usedByOther := readErr == nil && len(current.UsedBy) > 0 && string(current.UsedBy) != string(pub)
-		if errors.Is(err, ErrNoToken) && usedByOther {
-			err = errors.Join(err, m.Trust(ctx, req.Name, true))
-		}
-		return nil, nil, err
-	}
-	if err := m.Trust(ctx, req.Name, false); err != nil {
+	if err := m.checkJoiner(joiner, tok); err != nil {
 		return nil, nil, err
 	}
 
-	nodes, err = m.Store.Nodes()
-	if err != nil {
+	if err := m.bindToken(ctx, req.Token, joiner); err != nil {
 		return nil, nil, err
 	}
-	n := Node{ID: node, Name: req.Name, Address: req.Address, PublicKey: pub, Level: req.Level}
-	if have, ok := findNode(nodes, node); !ok || string(have.PublicKey) != string(pub) {
-		if err := m.Store.PutNode(ctx, n, true); err != nil {
-			return nil, nil, err
-		}
-		nodes = append(nodes, n)
-		m.Log.Info("node joins", "node", node, "name", n.Name, "address", n.Address)
+	if err := m.Trust(ctx, joiner.Name, false); err != nil {
+		return nil, nil, err
+	}
+	nodes, err := m.addJoiner(ctx, joiner)
+	if err != nil {
+		return nil, nil, err
 	}
 	m.Kick()
 
@@ -184,6 +147,74 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	}
 	a := pki.Answer(verifier, exporter, grant)
 	return grant, a[:], nil
+}
+
+// parseJoiner returns the node that a request describes.
+func parseJoiner(req *joinRequest) (Node, error) {
+	id, err := cluster.ParseNodeID(req.Node)
+	if err != nil {
+		return Node{}, err
+	}
+	if err := checkName(req.Name); err != nil {
+		return Node{}, err
+	}
+	if err := checkAddress(req.Address); err != nil {
+		return Node{}, err
+	}
+	pub, err := pki.ParseCSR(req.CSR)
+	if err != nil {
+		return Node{}, err
+	}
+	return Node{ID: id, Name: req.Name, Address: req.Address, PublicKey: pub, Level: req.Level}, nil
+}
+
+// checkJoiner refuses a node whose feature level is too low or whose name is taken.
+func (m *Manager) checkJoiner(joiner Node, tok Token) error {
+	if need := m.Levels.Level(cluster.Directory); joiner.Level < need {
+		return fmt.Errorf("%w (it supports feature level %d, the cluster uses %d)", ErrTooOld, joiner.Level, need)
+	}
+	nodes, err := m.Store.Nodes()
+	if err != nil {
+		return err
+	}
+	// A mistaken name must not cost the token. PutNode decides if two nodes race for a name.
+	hasName := func(n Node) bool { return n.Name == joiner.Name && n.ID != joiner.ID }
+	if len(tok.UsedBy) == 0 && slices.ContainsFunc(nodes, hasName) {
+		return ErrNameTaken
+	}
+	return nil
+}
+
+// bindToken uses a token. The first use binds it to the node's key; the same key may repeat that
+// until the token expires (H19).
+func (m *Manager) bindToken(ctx context.Context, id []byte, joiner Node) error {
+	err := m.Store.UseToken(ctx, id, joiner.PublicKey)
+	if err == nil {
+		return nil
+	}
+	// It may also have expired by the cluster's time, which can be ahead.
+	current, _, readErr := m.Store.Token(id)
+	usedByOther := readErr == nil && len(current.UsedBy) > 0 && string(current.UsedBy) != string(joiner.PublicKey)
+	if errors.Is(err, ErrNoToken) && usedByOther {
+		return errors.Join(err, m.Trust(ctx, joiner.Name, true))
+	}
+	return err
+}
+
+// addJoiner adds a node to the member store, unless an earlier request did. It returns all members.
+func (m *Manager) addJoiner(ctx context.Context, joiner Node) ([]Node, error) {
+	nodes, err := m.Store.Nodes()
+	if err != nil {
+		return nil, err
+	}
+	if have, ok := findNode(nodes, joiner.ID); ok && string(have.PublicKey) == string(joiner.PublicKey) {
+		return nodes, nil
+	}
+	if err := m.Store.PutNode(ctx, joiner, true); err != nil {
+		return nil, err
+	}
+	m.Log.Info("node joins", "node", joiner.ID, "name", joiner.Name, "address", joiner.Address)
+	return append(nodes, joiner), nil
 }
 
 // checkProof returns the token of a request and its verifier. It returns ErrNoToken unless the

@@ -43,50 +43,67 @@ func (m *Manager) checkRemovalRisk(
 		if err != nil {
 			return err
 		}
-		rest, up, complete := countRemainingVoters(r.ID(), servers, leaving, nodes, reports)
-		need := rest/2 + 1
-		if rest == 0 && !slices.Contains(accepted, RiskQuorum) {
-			return fmt.Errorf("%w: it is the only voter of group %s", cluster.ErrQuorum, r.ID())
-		}
-		if up < need && !slices.Contains(accepted, RiskQuorum) {
-			return fmt.Errorf("%w: group %s would have %d of %d voters running and needs %d (--accept-risk=%s to do it anyway)",
-				cluster.ErrQuorum, r.ID(), up, rest, need, RiskQuorum)
-		}
-		if complete < need && !slices.Contains(accepted, RiskCopies) {
-			return fmt.Errorf("%w: group %s would have %d of %d voters with every body and needs %d (--accept-risk=%s to do it anyway)",
-				cluster.ErrQuorum, r.ID(), complete, rest, need, RiskCopies)
+		rest := countRemainingVoters(r.ID(), servers, leaving, nodes, reports)
+		if err := rest.checkMajority(r.ID(), accepted); err != nil {
+			return err
 		}
 		// Only for leave and evict: a replica that is removed from one group returns.
 		votes := slices.ContainsFunc(servers, func(s Server) bool { return s.Voter && s.Node == leaving })
 		acceptsOneCopy := slices.Contains(accepted, RiskOneCopy) || slices.Contains(accepted, RiskCopies)
-		if groups == nil && votes && rest == 1 && !acceptsOneCopy {
-			return fmt.Errorf("%w: one node would hold the only copy of all mail, and a failure of its disk would lose it. Add a node first, or give --accept-risk=%s",
+		if groups == nil && votes && rest.voters == 1 && !acceptsOneCopy {
+			return fmt.Errorf("%w: one node would hold the only copy of all mail, "+
+				"and a failure of its disk would lose it. Add a node first, or give --accept-risk=%s",
 				cluster.ErrRefused, RiskOneCopy)
 		}
 	}
 	return nil
 }
 
-// countRemainingVoters counts the voters of a group that stay when a node leaves, those of them
-// that answer, and those that also hold every body.
+// remainingVoters counts the voters of a group that stay when a node leaves.
+type remainingVoters struct {
+	voters   int
+	up       int // those that answer
+	complete int // those that answer and hold every body
+}
+
+// checkMajority returns cluster.ErrQuorum if too few of the voters are up or complete, unless the
+// operator has accepted that risk.
+func (r remainingVoters) checkMajority(g cluster.GroupID, accepted []string) error {
+	need := r.voters/2 + 1
+	if r.voters == 0 && !slices.Contains(accepted, RiskQuorum) {
+		return fmt.Errorf("%w: it is the only voter of group %s", cluster.ErrQuorum, g)
+	}
+	if r.up < need && !slices.Contains(accepted, RiskQuorum) {
+		return fmt.Errorf("%w: group %s would have %d of %d voters running and needs %d "+
+			"(--accept-risk=%s to do it anyway)", cluster.ErrQuorum, g, r.up, r.voters, need, RiskQuorum)
+	}
+	if r.complete < need && !slices.Contains(accepted, RiskCopies) {
+		return fmt.Errorf("%w: group %s would have %d of %d voters with every body and needs %d "+
+			"(--accept-risk=%s to do it anyway)", cluster.ErrQuorum, g, r.complete, r.voters, need, RiskCopies)
+	}
+	return nil
+}
+
+// countRemainingVoters counts what remains of a group without the leaving node.
 func countRemainingVoters(
 	g cluster.GroupID, servers []Server, leaving cluster.NodeID, nodes []Node, reports map[cluster.NodeID]NodeReport,
-) (rest, up, complete int) {
+) remainingVoters {
+	var rest remainingVoters
 	for _, s := range servers {
 		if !s.Voter || s.Node == leaving || !isStayingMember(nodes, s.Node) {
 			continue
 		}
-		rest++
+		rest.voters++
 		gr, ok := reports[s.Node].group(g)
 		if !ok || gr.ServerID != s.ID {
 			continue
 		}
-		up++
+		rest.up++
 		if gr.Complete {
-			complete++
+			rest.complete++
 		}
 	}
-	return rest, up, complete
+	return rest
 }
 
 // Reports asks every member what it hosts; those that do not answer within a
