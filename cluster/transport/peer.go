@@ -59,49 +59,60 @@ type laneConn struct {
 // share one attempt. After a failure, calls fail at once until the next attempt is
 // due.
 func (t *Transport) laneConn(ctx context.Context, p *peer, ln lane) (*clientConn, error) {
-	l := &p.lanes[ln]
 	resolved := false
 	for {
-		l.mu.Lock()
-		if c := l.conn; c != nil {
-			if !c.isClosed() {
-				l.mu.Unlock()
-				return c, nil
-			}
-			l.conn = nil
+		c, attempt, err := t.findConnOrAttempt(p, ln, resolved)
+		if err != nil {
+			return nil, err
 		}
-		if l.dialing == nil {
-			if l.failed != nil && time.Now().Before(l.retry) {
-				err := l.failed
-				l.mu.Unlock()
-				return nil, err
-			}
-			if !resolved {
-				// An unknown address starts no backoff. A starting node knows none yet,
-				// and its greeting right afterwards must reach the peers (H18).
-				l.mu.Unlock()
-				if _, err := t.cfg.Resolver.Addr(p.id); err != nil {
-					return nil, fmt.Errorf("address of node %s: %w", p.id, err)
-				}
-				resolved = true
-				continue
-			}
-			done := make(chan struct{})
-			l.dialing = done
-			if !t.spawn(func() { t.connectOnce(p, ln, done) }) {
-				l.dialing = nil
-				l.mu.Unlock()
-				return nil, cluster.ErrStopped
-			}
+		if c != nil {
+			return c, nil
 		}
-		done := l.dialing
-		l.mu.Unlock()
+		if attempt == nil {
+			// An unknown address starts no backoff. A starting node knows none yet,
+			// and its greeting right afterwards must reach the peers (H18).
+			if _, err := t.cfg.Resolver.Addr(p.id); err != nil {
+				return nil, fmt.Errorf("address of node %s: %w", p.id, err)
+			}
+			resolved = true
+			continue
+		}
 		select {
-		case <-done:
+		case <-attempt:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
+}
+
+// findConnOrAttempt returns a lane's open connection, or else a channel that is closed when the
+// attempt under way has ended. If a new attempt is due, it starts that only with mayDial, and
+// otherwise returns neither.
+func (t *Transport) findConnOrAttempt(p *peer, ln lane, mayDial bool) (*clientConn, <-chan struct{}, error) {
+	l := &p.lanes[ln]
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.conn != nil && !l.conn.isClosed() {
+		return l.conn, nil, nil
+	}
+	l.conn = nil
+	if l.dialing != nil {
+		return nil, l.dialing, nil
+	}
+	if l.failed != nil && time.Now().Before(l.retry) {
+		return nil, nil, l.failed
+	}
+	if !mayDial {
+		return nil, nil, nil
+	}
+
+	done := make(chan struct{})
+	l.dialing = done
+	if !t.spawn(func() { t.connectOnce(p, ln, done) }) {
+		l.dialing = nil
+		return nil, nil, cluster.ErrStopped
+	}
+	return nil, done, nil
 }
 
 // connectOnce makes one attempt to connect.
