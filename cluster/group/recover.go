@@ -132,70 +132,77 @@ type StoppedReplica struct {
 // Look inspects this node's replica of a group that lost its majority. The directory
 // must not be in use. It takes the same options as Recover and changes no more than a
 // normal start.
-func Look(o Options) (h StoppedReplica, err error) {
+func Look(o Options) (replica StoppedReplica, err error) {
 	o.Create, o.Bootstrap = false, false
 	if err := o.checkLocal(); err != nil {
-		return h, err
+		return replica, err
 	}
 	var broken error
 	o.Fatal = func(err error) { broken = err }
-	h.Group = o.Group
-	h.Applied, h.Term = o.Machine.Applied()
-	h.Index = h.Applied
+	replica.Group = o.Group
+	replica.Applied, replica.Term = o.Machine.Applied()
+	replica.Index = replica.Applied
 	if ms := o.Machine.Time(); ms > 0 {
-		h.Heard = time.UnixMilli(int64(ms))
+		replica.Heard = time.UnixMilli(int64(ms))
 	}
 	g := newGroup(o)
 	defer g.cancel()
 	err = g.openDisk()
 	if Lost(err) {
-		h.Damaged = err
-		return h, nil
+		replica.Damaged = err
+		return replica, nil
 	}
 	if err != nil {
-		return h, err
+		return replica, err
 	}
 	defer func() {
 		g.pins.releaseUnlogged(g.pins.takeAll())
 		err = errors.Join(err, broken, g.store.Close())
 	}()
+	err = g.readLogEnd(&replica)
+	return replica, err
+}
+
+// readLogEnd reads the log backwards, as far as the newest command, and notes in replica what it
+// finds.
+func (g *Group) readLogEnd(replica *StoppedReplica) error {
 	first, err := g.store.FirstIndex()
 	if err != nil {
-		return h, err
+		return err
 	}
 	last, err := g.store.LastIndex()
 	if err != nil {
-		return h, err
+		return err
 	}
 	if last == 0 {
-		return h, nil
+		return nil
 	}
 
-	// Read backwards, as far as the newest command.
-	for i := last; i >= first && h.Changed.IsZero(); i-- {
+	for i := last; i >= first; i-- {
 		var l raft.Log
 		if err := g.store.GetLog(i, &l); err != nil {
-			return h, err
+			return err
 		}
 		if i == last {
-			h.Index, h.Term = l.Index, l.Term
+			replica.Index, replica.Term = l.Index, l.Term
 		}
 		if l.Type != raft.LogCommand {
 			continue
 		}
 		e, err := decodeEntry(l.Data)
 		if err != nil {
-			return h, fmt.Errorf("group %s: entry %d: %w", o.Group, i, err)
+			return fmt.Errorf("group %s: entry %d: %w", g.o.Group, i, err)
 		}
 		at := time.UnixMilli(int64(e.Time))
-		if at.After(h.Heard) {
-			h.Heard = at
+		if at.After(replica.Heard) {
+			replica.Heard = at
 		}
 		if e.Kind == cluster.KindCommand {
-			h.Changed = at
+			replica.Changed = at
+			return nil
 		}
 	}
-	return h, nil
+	return nil
 }
 
 // Lost reports whether err means that a group's log is missing or damaged.

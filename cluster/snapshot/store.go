@@ -60,15 +60,33 @@ func Open(o Options) (*Store, error) {
 	if err := disk.MakeDir(o.FS, o.Dir); err != nil {
 		return nil, err
 	}
-	names, err := o.FS.List(o.Dir)
+	markers, err := s.scanFolder()
 	if err != nil {
 		return nil, err
 	}
-	var markers []string
+	if err := s.loadNewestMarkers(markers); err != nil {
+		return nil, err
+	}
+	if s.staged != nil && len(s.markers) > 0 && s.staged.Index <= s.markers[0].Index {
+		// Committed, but a crash brought the old name back.
+		if err := s.AbortInstall(); err != nil {
+			return nil, err
+		}
+	}
+	return s, nil
+}
+
+// scanFolder removes temporary files and reads the staged install. It returns the names of the
+// markers, newest first.
+func (s *Store) scanFolder() (markers []string, err error) {
+	names, err := s.o.FS.List(s.o.Dir)
+	if err != nil {
+		return nil, err
+	}
 	for _, name := range names {
 		switch {
 		case strings.HasSuffix(name, tempSuffix):
-			if err := o.FS.Remove(o.FS.PathJoin(o.Dir, name)); err != nil {
+			if err := s.o.FS.Remove(s.o.FS.PathJoin(s.o.Dir, name)); err != nil {
 				return nil, err
 			}
 		case name == stagedName:
@@ -83,27 +101,26 @@ func Open(o Options) (*Store, error) {
 	}
 	slices.Sort(markers) // their names have indexes of one length
 	slices.Reverse(markers)
-	kept := min(keepMarkers, len(markers))
-	if err := s.removeMarkers(markers[kept:]); err != nil {
-		return nil, err
+	return markers, nil
+}
+
+// loadNewestMarkers reads the first keepMarkers of the named markers, and removes the others.
+func (s *Store) loadNewestMarkers(names []string) error {
+	kept := min(keepMarkers, len(names))
+	if err := s.removeMarkers(names[kept:]); err != nil {
+		return err
 	}
-	for _, name := range markers[:kept] {
+	for _, name := range names[:kept] {
 		m, err := s.readMarker(name)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		if markerName(m.Index) != name {
-			return nil, fmt.Errorf("%w: marker %d in %s", logstore.ErrDamaged, m.Index, name)
+			return fmt.Errorf("%w: marker %d in %s", logstore.ErrDamaged, m.Index, name)
 		}
 		s.markers = append(s.markers, m)
 	}
-	if s.staged != nil && len(s.markers) > 0 && s.staged.Index <= s.markers[0].Index {
-		// Committed, but a crash brought the old name back.
-		if err := s.AbortInstall(); err != nil {
-			return nil, err
-		}
-	}
-	return s, nil
+	return nil
 }
 
 func markerName(index uint64) string { return fmt.Sprintf("%s%016x", markerPrefix, index) }
