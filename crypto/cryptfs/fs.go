@@ -155,39 +155,38 @@ func EpochsInUse(under vfs.FS, dir string) (map[uint32]int, error) {
 	}
 	epochs := make(map[uint32]int)
 	for _, name := range names {
-		path := under.PathJoin(dir, name)
-		info, err := under.Stat(path)
-		if errors.Is(err, os.ErrNotExist) {
-			continue
-		}
-		if err != nil {
+		err := countEpochs(under, under.PathJoin(dir, name), epochs)
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return nil, err
-		}
-		if info.IsDir() {
-			below, err := EpochsInUse(under, path)
-			if errors.Is(err, os.ErrNotExist) {
-				continue
-			}
-			if err != nil {
-				return nil, err
-			}
-			for e, n := range below {
-				epochs[e] += n
-			}
-			continue
-		}
-		e, ok, err := Epoch(under, path)
-		if errors.Is(err, os.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		if ok {
-			epochs[e]++
 		}
 	}
 	return epochs, nil
+}
+
+// countEpochs counts a file, or all files under a directory, in epochs.
+func countEpochs(under vfs.FS, path string, epochs map[uint32]int) error {
+	info, err := under.Stat(path)
+	if err != nil {
+		return err
+	}
+	if info.IsDir() {
+		below, err := EpochsInUse(under, path)
+		if err != nil {
+			return err
+		}
+		for epoch, n := range below {
+			epochs[epoch] += n
+		}
+		return nil
+	}
+	epoch, ok, err := Epoch(under, path)
+	if err != nil {
+		return err
+	}
+	if ok {
+		epochs[epoch]++
+	}
+	return nil
 }
 
 type fileInfo struct {

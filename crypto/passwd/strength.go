@@ -64,19 +64,7 @@ func CheckStrength(pw []byte, address string) error {
 func estimateBits(pw, address string) float64 {
 	chars := []rune(pw)
 	chars = chars[:min(len(chars), 64)]
-	plain := lookAlikes.Replace(string(chars))
-
-	// words holds the cost of each known word.
-	words := map[string]float64{}
-	for rank, w := range frequency.FrequencyLists["passwords"] {
-		if strings.Contains(pw, w) || strings.Contains(plain, w) {
-			words[w] = math.Log2(float64(rank+1)) + 2
-		}
-	}
-	context := strings.FieldsFunc(address, func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
-	for _, w := range slices.Concat(nordicWords, context, strings.Split(address, "@"), []string{address}) {
-		words[w] = patternBits
-	}
+	words := findKnownWords(pw, lookAlikes.Replace(string(chars)), address)
 
 	// best[n] is the lowest cost of the first n characters.
 	best := make([]float64, len(chars)+1)
@@ -95,6 +83,23 @@ func estimateBits(pw, address string) float64 {
 		}
 	}
 	return best[len(chars)]
+}
+
+// findKnownWords returns the cost of each word that may be a part of a password: the common
+// passwords in it, the Nordic words and the words of the address. plain is the password with its
+// look-alikes replaced.
+func findKnownWords(pw, plain, address string) map[string]float64 {
+	words := map[string]float64{}
+	for rank, w := range frequency.FrequencyLists["passwords"] {
+		if strings.Contains(pw, w) || strings.Contains(plain, w) {
+			words[w] = math.Log2(float64(rank+1)) + 2
+		}
+	}
+	context := strings.FieldsFunc(address, func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
+	for _, w := range slices.Concat(nordicWords, context, strings.Split(address, "@"), []string{address}) {
+		words[w] = patternBits
+	}
+	return words
 }
 
 // isPattern reports whether text is a year, a sequence, or a repetition of up to three characters.
