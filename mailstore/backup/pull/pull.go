@@ -201,62 +201,84 @@ func (p *puller) bytesTransferred() (n int64) {
 // rankNodes asks the nodes how they are and puts the best one first: one that has
 // every body and leads the fewest groups. It returns the cluster's id.
 func (p *puller) rankNodes(ctx context.Context) (name string, err error) {
-	type answer struct {
-		n   *node
-		st  wire.Status
-		err error
-	}
-	ch := make(chan answer, len(p.nodes))
-	for _, n := range p.nodes {
-		go func() {
-			a := answer{n: n}
-			c, cancel := context.WithTimeout(ctx, 10*time.Second)
-			defer cancel()
-			a.err = n.callJSON(c, "GET", "status", nil, &a.st)
-			ch <- a
-		}()
-	}
-	var up []answer
+	var up []nodeStatus
 	var down []*node
 	var errs []error
-	for range p.nodes {
-		a := <-ch
+	for _, a := range p.askNodes(ctx) {
 		if a.err != nil {
 			errs = append(errs, a.err)
-			down = append(down, a.n)
+			down = append(down, a.node)
 			continue
 		}
 		up = append(up, a)
 	}
 	if len(up) == 0 {
-		for _, err := range errs {
-			if errors.Is(err, grant.ErrRefused) {
-				return "", err
-			}
-		}
-		return "", fmt.Errorf("%w: %w", ErrUnreachable, errors.Join(errs...))
+		return "", explainNoAnswer(errs)
 	}
 	if !p.o.Chosen {
-		slices.SortStableFunc(up, func(a, b answer) int {
-			if a.st.Complete != b.st.Complete {
-				if a.st.Complete {
-					return -1
-				}
-				return 1
-			}
-			return cmp.Compare(a.st.Leads, b.st.Leads)
-		})
+		slices.SortStableFunc(up, compareAsSource)
 	}
+
+	name = up[0].status.Cluster
 	var nodes []*node
 	for _, a := range up {
-		if a.st.Cluster != up[0].st.Cluster {
+		if a.status.Cluster != name {
 			return "", fmt.Errorf("the nodes belong to different clusters, %s and %s; check --from",
-				a.st.Cluster, up[0].st.Cluster)
+				a.status.Cluster, name)
 		}
-		nodes = append(nodes, a.n)
+		nodes = append(nodes, a.node)
 	}
 	p.nodes = append(nodes, down...)
-	return up[0].st.Cluster, nil
+	return name, nil
+}
+
+// nodeStatus is a node's answer to the request for its status.
+type nodeStatus struct {
+	node   *node
+	status wire.Status
+	err    error
+}
+
+// askNodes asks all nodes at once for their status. It returns the answers in the order of their
+// arrival.
+func (p *puller) askNodes(ctx context.Context) []nodeStatus {
+	arrived := make(chan nodeStatus, len(p.nodes))
+	for _, n := range p.nodes {
+		go func() {
+			ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+			defer cancel()
+			a := nodeStatus{node: n}
+			a.err = n.callJSON(ctx, "GET", "status", nil, &a.status)
+			arrived <- a
+		}()
+	}
+	var answers []nodeStatus
+	for range p.nodes {
+		answers = append(answers, <-arrived)
+	}
+	return answers
+}
+
+// explainNoAnswer returns the first refusal among the errors of all nodes, or else ErrUnreachable.
+func explainNoAnswer(errs []error) error {
+	for _, err := range errs {
+		if errors.Is(err, grant.ErrRefused) {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: %w", ErrUnreachable, errors.Join(errs...))
+}
+
+// compareAsSource sorts nodes that have every body first, and then by how many groups they lead.
+func compareAsSource(a, b nodeStatus) int {
+	switch {
+	case a.status.Complete == b.status.Complete:
+		return cmp.Compare(a.status.Leads, b.status.Leads)
+	case a.status.Complete:
+		return -1
+	default:
+		return 1
+	}
 }
 
 // retryOnNodes calls f with each node in turn until a call succeeds, the attempts run out,
@@ -394,10 +416,26 @@ const sealedBatch = 256
 
 // fetchRows lists the chunks of a group's rows, and fetches those that the repository lacks.
 func (s *session) fetchRows(ctx context.Context, n *node, q url.Values, part *repo.Parts) error {
+	missing, err := s.fetchChunkList(ctx, n, q, part)
+	if err != nil {
+		return err
+	}
+	s.p.recordMissingChunks(q.Get("group"), len(missing))
+	for batch := range slices.Chunk(missing, sealedBatch) {
+		if err := s.fetchChunks(ctx, n, q, batch); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// fetchChunkList adds the ids of a group's chunks to part. It returns the numbers of those that the
+// repository lacks, one for each id.
+func (s *session) fetchChunkList(ctx context.Context, n *node, q url.Values, part *repo.Parts) ([]uint32, error) {
 	var missing []uint32
 	asked := map[repo.ID]bool{}
 	var count uint32
-	if err := n.readFrames(ctx, "GET", "chunks", q, nil, func(k wire.Kind, b []byte) error {
+	err := n.readFrames(ctx, "GET", "chunks", q, nil, func(k wire.Kind, b []byte) error {
 		if k != wire.KindChunk || len(b) != 36 {
 			return wire.ErrStream
 		}
@@ -410,34 +448,36 @@ func (s *session) fetchRows(ctx context.Context, n *node, q url.Values, part *re
 		}
 		count++
 		return nil
-	}); err != nil {
-		return err
+	})
+	if err != nil {
+		return nil, err
 	}
-	s.p.recordMissingChunks(q.Get("group"), len(missing))
-	for len(missing) > 0 {
-		batch := missing[:min(len(missing), sealedBatch)]
-		missing = missing[len(batch):]
-		var req []byte
-		for _, m := range batch {
-			req = binary.BigEndian.AppendUint32(req, m)
-		}
-		got := 0
-		if err := n.readFrames(ctx, "POST", "sealed", q, req, func(k wire.Kind, b []byte) error {
-			num, err := s.storeSealed(ctx, k, b)
-			if err != nil {
-				return err
-			}
-			if got >= len(batch) || num != batch[got] {
-				return wire.ErrStream
-			}
-			got++
-			return nil
-		}); err != nil {
+	return missing, nil
+}
+
+// fetchChunks fetches and stores the chunks with the given numbers. They must all arrive, in order.
+func (s *session) fetchChunks(ctx context.Context, n *node, q url.Values, numbers []uint32) error {
+	var req []byte
+	for _, num := range numbers {
+		req = binary.BigEndian.AppendUint32(req, num)
+	}
+	got := 0
+	err := n.readFrames(ctx, "POST", "sealed", q, req, func(k wire.Kind, b []byte) error {
+		num, err := s.storeSealed(ctx, k, b)
+		if err != nil {
 			return err
 		}
-		if got != len(batch) {
+		if got >= len(numbers) || num != numbers[got] {
 			return wire.ErrStream
 		}
+		got++
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if got != len(numbers) {
+		return wire.ErrStream
 	}
 	return nil
 }

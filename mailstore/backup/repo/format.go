@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash"
 
 	"altmail.se/altmail/mailstore"
 )
@@ -235,55 +236,73 @@ func decodeIndex(name ID, b []byte) (ps []packIndex, err error) {
 // checksum last.
 func scanIndex(name ID, next func() ([]byte, error), fn func(packIndex)) error {
 	invalid := fmt.Errorf("%w: invalid index file", ErrDamaged)
-	sum := sha256.New()
-	var rest []byte
-	fill := func(n int) error { // up to n bytes
-		for len(rest) < n {
-			b, err := next()
-			if err != nil {
-				return err
-			}
-			if len(b) == 0 {
-				return nil
-			}
-			sum.Write(b)
-			rest = append(rest, b...)
-		}
-		return nil
-	}
-
-	if err := fill(len(indexMagic)); err != nil {
+	in := pieceReader{next: next, sum: sha256.New()}
+	if err := in.fillBuffer(len(indexMagic)); err != nil {
 		return err
 	}
-	if !bytes.HasPrefix(rest, []byte(indexMagic)) {
+	if !bytes.HasPrefix(in.rest, []byte(indexMagic)) {
 		return invalid
 	}
-	rest = rest[len(indexMagic):]
+	in.rest = in.rest[len(indexMagic):]
 
-	const packHeadLen = 32 + 4        // id, number of entries
-	const maxEntryLen = entryLen + 32 // a sealed object also has a sum
 	for {
-		if err := fill(packHeadLen); err != nil {
+		if err := in.fillBuffer(packHeadLen); err != nil {
 			return err
 		}
-		if len(rest) == 0 && ID(sum.Sum(nil)) == name {
+		if len(in.rest) == 0 && ID(in.sum.Sum(nil)) == name {
 			return nil
 		}
-		if len(rest) < packHeadLen {
+		if len(in.rest) < packHeadLen {
 			return invalid
 		}
-		pack := ID(rest[:32])
-		count := binary.BigEndian.Uint32(rest[32:])
-		if err := fill(packHeadLen + int(min(count, maxEntries))*maxEntryLen); err != nil {
-			return err
-		}
-		entries, after, err := parseEntries(rest[packHeadLen:], count)
+		pack, err := in.readPackIndex()
 		if err != nil {
 			return err
 		}
-		rest = after
-		fn(packIndex{pack, entries})
+		fn(pack)
 	}
+}
+
+// packHeadLen is the length of a pack's id and its number of entries in an index file.
+const packHeadLen = 32 + 4
+
+// pieceReader reads an index file that arrives in pieces.
+type pieceReader struct {
+	next func() ([]byte, error)
+	sum  hash.Hash // of all pieces so far
+	rest []byte    // read and not yet parsed
+}
+
+// fillBuffer reads pieces until rest has n bytes or the file ends.
+func (r *pieceReader) fillBuffer(n int) error {
+	for len(r.rest) < n {
+		b, err := r.next()
+		if err != nil {
+			return err
+		}
+		if len(b) == 0 {
+			return nil
+		}
+		r.sum.Write(b)
+		r.rest = append(r.rest, b...)
+	}
+	return nil
+}
+
+// readPackIndex reads the entries of the pack whose head is at the start of rest.
+func (r *pieceReader) readPackIndex() (packIndex, error) {
+	const maxEntryLen = entryLen + 32 // a sealed object also has a sum
+	pack := ID(r.rest[:32])
+	count := binary.BigEndian.Uint32(r.rest[32:])
+	if err := r.fillBuffer(packHeadLen + int(min(count, maxEntries))*maxEntryLen); err != nil {
+		return packIndex{}, err
+	}
+	entries, after, err := parseEntries(r.rest[packHeadLen:], count)
+	if err != nil {
+		return packIndex{}, err
+	}
+	r.rest = after
+	return packIndex{pack, entries}, nil
 }
 
 // Body names a body and its size.

@@ -118,26 +118,10 @@ func (r *Repo) verifyPacks(
 // countMissing counts the missing objects of each snapshot, one group after the other. It reads
 // the objects that lie in lost packs.
 func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]bool) (map[*Snapshot]int, error) {
-	missing := map[*Snapshot]int{}
-	count := func(s *Snapshot) func(Kind, ID, bool) {
-		return func(k Kind, id ID, here bool) {
-			if !here {
-				missing[s]++
-				return
-			}
-			l, _ := r.locateObject(object{k, id})
-			if lost[r.packs[l.pack]] && !r.readIntactObject(ctx, k, id) {
-				missing[s]++
-			}
-		}
-	}
+	c := missingCounter{repo: r, lost: lost, missing: map[*Snapshot]int{}}
 	groups := map[uint32]bool{}
 	for _, s := range snaps {
-		count(s)(KindSealed, s.Core.Head, r.Has(KindSealed, s.Core.Head))
-		isPredecessor := func(o *Snapshot) bool { return s.Since != nil && o.ID == *s.Since }
-		if slices.ContainsFunc(snaps, isPredecessor) {
-			r.forEachLogObject(s, count(s))
-		}
+		c.countHeadAndLogs(ctx, s, snaps)
 		for _, g := range s.Core.Groups {
 			groups[g.Group] = true
 		}
@@ -147,19 +131,56 @@ func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]
 			return nil, err
 		}
 		for _, s := range snaps {
-			for i, p := range s.Parts {
-				if s.Core.Groups[i].Group != group {
-					continue
-				}
-				bodies, err := r.Bodies(ctx, s, i)
-				r.forEachInPart(p, bodies, count(s))
-				if err != nil {
-					missing[s] = max(missing[s], 1)
-				}
-			}
+			c.countGroup(ctx, s, group)
 		}
 	}
-	return missing, ctx.Err()
+	return c.missing, ctx.Err()
+}
+
+// missingCounter counts the objects that snapshots need and the repository cannot supply.
+type missingCounter struct {
+	repo    *Repo
+	lost    map[ID]bool // the packs that cannot be trusted
+	missing map[*Snapshot]int
+}
+
+// countHeadAndLogs checks a snapshot's head. It checks the logs only if the snapshot that they
+// follow is among all.
+func (c *missingCounter) countHeadAndLogs(ctx context.Context, s *Snapshot, all []*Snapshot) {
+	count := func(k Kind, id ID, here bool) { c.countObject(ctx, s, object{k, id}, here) }
+	count(KindSealed, s.Core.Head, c.repo.Has(KindSealed, s.Core.Head))
+	isPredecessor := func(o *Snapshot) bool { return s.Since != nil && o.ID == *s.Since }
+	if slices.ContainsFunc(all, isPredecessor) {
+		c.repo.forEachLogObject(s, count)
+	}
+}
+
+// countGroup checks a snapshot's objects of the group that is selected.
+func (c *missingCounter) countGroup(ctx context.Context, s *Snapshot, group uint32) {
+	count := func(k Kind, id ID, here bool) { c.countObject(ctx, s, object{k, id}, here) }
+	for i, part := range s.Parts {
+		if s.Core.Groups[i].Group != group {
+			continue
+		}
+		bodies, err := c.repo.Bodies(ctx, s, i)
+		c.repo.forEachInPart(part, bodies, count)
+		if err != nil {
+			// A list of bodies is unreadable, even if no object was found missing.
+			c.missing[s] = max(c.missing[s], 1)
+		}
+	}
+}
+
+// countObject counts an object of s if it is not here, or lies in a lost pack and is unreadable.
+func (c *missingCounter) countObject(ctx context.Context, s *Snapshot, o object, here bool) {
+	if !here {
+		c.missing[s]++
+		return
+	}
+	at, _ := c.repo.locateObject(o)
+	if c.lost[c.repo.packs[at.pack]] && !c.repo.readIntactObject(ctx, o.kind, o.id) {
+		c.missing[s]++
+	}
 }
 
 // readIntactObject reads one object of a pack that is damaged somewhere.

@@ -74,14 +74,11 @@ func (s *Source) replayLog(ctx context.Context, i int, m cluster.Machine) error 
 		if err != nil {
 			return err
 		}
-		n := 0
-		for n < len(entries) && entries[n].Time <= uint64(l.to.UnixMilli()) {
-			index++
-			if entries[n].Index != index {
-				return fmt.Errorf("%w: found log entry %d, expected %d", wire.ErrSealed, entries[n].Index, index)
-			}
-			n++
+		n, err := countEntriesUntil(entries, index+1, l.to)
+		if err != nil {
+			return err
 		}
+		index += uint64(n)
 		if n > 0 {
 			if _, err := m.Apply(entries[:n]); err != nil {
 				return err
@@ -94,34 +91,35 @@ func (s *Source) replayLog(ctx context.Context, i int, m cluster.Machine) error 
 	return nil
 }
 
+// countEntriesUntil returns how many entries come before the first that is later than t. Their
+// indexes must count up from first.
+func countEntriesUntil(entries []cluster.Entry, first uint64, t time.Time) (int, error) {
+	for i := range entries {
+		e := &entries[i]
+		if e.Time > uint64(t.UnixMilli()) {
+			return i, nil
+		}
+		if want := first + uint64(i); e.Index != want {
+			return 0, fmt.Errorf("%w: found log entry %d, expected %d", wire.ErrSealed, e.Index, want)
+		}
+	}
+	return len(entries), nil
+}
+
 // neededBodies lists the bodies of a state that replay has changed, and those that were
 // expunged before any pull could copy them.
 func (s *Source) neededBodies(
 	ctx context.Context, i int, m cluster.Machine,
 ) (list []repo.Body, gone map[repo.ID]bool, err error) {
+	group := s.Snap.Core.Groups[i].Group
 	copied := map[repo.ID]bool{}
 	for _, snap := range []*repo.Snapshot{s.Snap, s.later.snap} {
-		for at := range snap.Core.Groups {
-			if snap.Core.Groups[at].Group != s.Snap.Core.Groups[i].Group {
-				continue
-			}
-			bodies, err := s.Repo.Bodies(ctx, snap, at)
-			if err != nil {
-				return nil, nil, err
-			}
-			missed := map[repo.ID]bool{}
-			for _, id := range repo.IDs(snap.Parts[at].Gone) {
-				missed[id] = true
-			}
-			for _, b := range bodies {
-				if !missed[b.ID] {
-					copied[b.ID] = true
-				}
-			}
+		if err := s.addCopiedBodies(ctx, snap, group, copied); err != nil {
+			return nil, nil, err
 		}
 	}
 	gone = map[repo.ID]bool{}
-	if s.Snap.Core.Groups[i].Group == uint32(cluster.Directory) {
+	if group == uint32(cluster.Directory) {
 		return nil, gone, nil
 	}
 	v, err := m.View()
@@ -141,4 +139,30 @@ func (s *Source) neededBodies(
 		return nil
 	})
 	return list, gone, errors.Join(err, v.Close())
+}
+
+// addCopiedBodies adds to copied the bodies of a group that a snapshot lists, except those that
+// were expunged before its pull could copy them.
+func (s *Source) addCopiedBodies(
+	ctx context.Context, snap *repo.Snapshot, group uint32, copied map[repo.ID]bool,
+) error {
+	for at := range snap.Core.Groups {
+		if snap.Core.Groups[at].Group != group {
+			continue
+		}
+		bodies, err := s.Repo.Bodies(ctx, snap, at)
+		if err != nil {
+			return err
+		}
+		missed := map[repo.ID]bool{}
+		for _, id := range repo.IDs(snap.Parts[at].Gone) {
+			missed[id] = true
+		}
+		for _, b := range bodies {
+			if !missed[b.ID] {
+				copied[b.ID] = true
+			}
+		}
+	}
+	return nil
 }

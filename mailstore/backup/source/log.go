@@ -18,7 +18,7 @@ const logPiece = 1 << 20
 // between can be rebuilt. It answers KindNotHere if the log does not reach back that
 // far.
 func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
-	x, p, err := s.findGroup(r, g)
+	sess, group, err := s.findGroup(r, g)
 	if err != nil {
 		return err
 	}
@@ -26,43 +26,58 @@ func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, g *grant.Grant
 	if err != nil {
 		return badRequest{"no index"}
 	}
-	to, _ := p.view.Index()
-	return x.use(func() error {
+	to, _ := group.view.Index()
+	return sess.use(func() error {
 		if s.c.Entries == nil || after > to {
 			return endStream(w, wire.Write(w, wire.KindNotHere))
 		}
-		var piece []byte
-		n := uint32(0)
-		send := func() error {
-			id, sealed, err := x.sealer.Log(uint32(p.id), s.c.Cluster, piece)
-			if err != nil {
-				return err
-			}
-			if !x.touch() {
-				return errNoSession
-			}
-			s.updateStats(func(t *Stats) { t.SealedBytes += uint64(len(sealed)) })
-			err = wire.Write(w, wire.KindSealed, binary.BigEndian.AppendUint32(nil, n), id[:], sealed)
-			piece = piece[:0]
-			n++
-			return err
-		}
-		err := s.c.Entries(r.Context(), p.id, after+1, to, func(e *cluster.Entry) error {
-			piece = wire.AppendEntry(piece, e)
-			if len(piece) >= logPiece {
-				return send()
-			}
-			return nil
-		})
+		out := logSender{server: s, session: sess, group: group.id, w: w}
+		err := s.c.Entries(r.Context(), group.id, after+1, to, out.addEntry)
 		if errors.Is(err, cluster.ErrNotHere) {
 			return endStream(w, wire.Write(w, wire.KindNotHere))
 		}
 		if err != nil {
 			return endStream(w, err)
 		}
-		if len(piece) > 0 {
-			return endStream(w, send())
-		}
-		return endStream(w, nil)
+		return endStream(w, out.sendPiece())
 	})
+}
+
+// logSender sends a group's entries in sealed pieces.
+type logSender struct {
+	server  *Server
+	session *session
+	group   cluster.GroupID
+	w       http.ResponseWriter
+
+	piece  []byte // the entries that are not sent yet
+	number uint32 // of that piece
+}
+
+// addEntry adds an entry to the piece, and sends the piece when it is full.
+func (l *logSender) addEntry(e *cluster.Entry) error {
+	l.piece = wire.AppendEntry(l.piece, e)
+	if len(l.piece) >= logPiece {
+		return l.sendPiece()
+	}
+	return nil
+}
+
+// sendPiece seals and sends the piece, unless it is empty, and begins the next.
+func (l *logSender) sendPiece() error {
+	if len(l.piece) == 0 {
+		return nil
+	}
+	id, sealed, err := l.session.sealer.Log(uint32(l.group), l.server.c.Cluster, l.piece)
+	if err != nil {
+		return err
+	}
+	if !l.session.touch() {
+		return errNoSession
+	}
+	l.server.updateStats(func(t *Stats) { t.SealedBytes += uint64(len(sealed)) })
+	number := binary.BigEndian.AppendUint32(nil, l.number)
+	l.piece = l.piece[:0]
+	l.number++
+	return wire.Write(l.w, wire.KindSealed, number, id[:], sealed)
 }
