@@ -12,41 +12,53 @@ import (
 // an unreferenced body that is not recorded as dead counts as dead since its segment
 // was created.
 func (s *Store) OldestDead(ctx context.Context, look bool) (oldest time.Time, err error) {
-	older := func(t time.Time) {
+	keepOldest := func(t time.Time) {
 		if oldest.IsZero() || t.Before(oldest) {
 			oldest = t
 		}
 	}
 	for _, g := range s.sortedGroups() {
-		g.mu.Lock()
-		var segs []*segment
-		for _, seg := range g.segs {
-			segs = append(segs, seg)
-			if seg.deadSince != 0 {
-				older(time.Unix(seg.deadSince, 0))
-			}
-		}
-		g.mu.Unlock()
-		if err := g.eachBad(func(_ string, since time.Time) error {
-			older(since)
-			return nil
-		}); err != nil {
+		if err := g.forEachDeadTime(ctx, look, keepOldest); err != nil {
 			return oldest, err
-		}
-		if !look || s.opts.Live.Applied(g.id) == 0 {
-			continue
-		}
-		for _, seg := range segs {
-			unnoted, err := g.hasUnrecordedDead(ctx, seg)
-			if err != nil {
-				return oldest, err
-			}
-			if unnoted {
-				older(time.Unix(int64(seg.created), 0))
-			}
 		}
 	}
 	return oldest, nil
+}
+
+// forEachDeadTime calls fn with the times since which the group's files have held dead bodies. look
+// is that of OldestDead. fn may be called with the lock.
+func (g *group) forEachDeadTime(ctx context.Context, look bool, fn func(since time.Time)) error {
+	g.mu.Lock()
+	var segs []*segment
+	for _, seg := range g.segs {
+		segs = append(segs, seg)
+		if seg.deadSince != 0 {
+			fn(time.Unix(seg.deadSince, 0))
+		}
+	}
+	g.mu.Unlock()
+
+	err := g.eachBad(func(_ string, since time.Time) error {
+		fn(since)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	if !look || g.s.opts.Live.Applied(g.id) == 0 {
+		return nil
+	}
+	for _, seg := range segs {
+		unrecorded, err := g.hasUnrecordedDead(ctx, seg)
+		if err != nil {
+			return err
+		}
+		if unrecorded {
+			fn(time.Unix(int64(seg.created), 0))
+		}
+	}
+	return nil
 }
 
 // hasUnrecordedDead reports whether a segment holds an unreferenced body that is not recorded as

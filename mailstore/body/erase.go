@@ -79,15 +79,20 @@ func (g *group) segmentsToErase() (list []*segment, overdue map[*segment]bool) {
 	return list, overdue
 }
 
+// erasure describes what eraseInPlace removes from one segment.
+type erasure struct {
+	seg      *segment
+	file     vfs.File
+	index    *segIndex
+	rawIndex []byte   // the index as it is in its file
+	dead     []uint32 // the sorted offsets of the dead records in the index
+	gaps     []gap    // everything between the live records
+	erased   int64    // the bytes of all gaps
+	stray    bool     // the file has bytes that the index does not account for
+}
+
 // eraseInPlace removes the dead records of seg from its index and from its file, and
-// returns the bytes freed. It needs no free space. Each step is durable before the next:
-//
-//  1. Zero their index entries, so that no restart takes a hole for a body.
-//  2. Punch the holes.
-//  3. Record in the index how many bytes are erased.
-//
-// After a crash before step 3, the file has bytes that the index does not account for.
-// The next erasure then punches everything between the live records.
+// returns the bytes freed. It needs no free space.
 func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limiter) (freed int64, err error) {
 	f, err := g.s.fs.OpenReadWrite(seg.path, vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -102,7 +107,7 @@ func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limit
 	if err := g.s.opts.PunchHole(f, st.Size()+blockSize, blockSize); err != nil {
 		return 0, err
 	}
-	x, raw, err := g.readIndex(seg.seq)
+	index, raw, err := g.readIndex(seg.seq)
 	if err != nil {
 		return 0, err
 	}
@@ -111,39 +116,28 @@ func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limit
 	}
 
 	begun := time.Now()
-	live, dead, late, err := g.splitRecords(seg, x.entries)
+	live, dead, late, err := g.splitRecords(seg, index.entries)
 	if err != nil {
 		return 0, err
 	}
-	gaps := findGaps(live, st.Size())
-	erased := st.Size() - segHeaderLen - sumRecords(live)
-	stray := x.hasStrayBytes(st.Size())
-	if stray || len(dead) > 0 {
-		cleared := eraseIndexEntries(raw, dead, x.erased)
-		if err := g.patchIndex(seg, raw, cleared); err != nil {
-			return 0, err
-		}
-		for _, gap := range gaps {
-			// Earlier holes are left alone, because each punch writes the blocks at its ends.
-			if !stray && !gap.containsAny(dead) {
-				continue
-			}
-			if err := g.punchGap(ctx, f, gap, pace); err != nil {
-				return 0, err
-			}
-		}
-		if err := f.Sync(); err != nil {
-			return 0, g.s.fail(fmt.Errorf("syncing a segment: %w", err))
-		}
-		if err := g.patchIndex(seg, cleared, eraseIndexEntries(cleared, nil, uint32(erased))); err != nil {
-			return 0, err
-		}
+	e := &erasure{
+		seg:      seg,
+		file:     f,
+		index:    index,
+		rawIndex: raw,
+		dead:     dead,
+		gaps:     findGaps(live, st.Size()),
+		erased:   st.Size() - segHeaderLen - sumRecords(live),
+		stray:    index.hasStrayBytes(st.Size()),
+	}
+	if err := g.eraseOnDisk(ctx, e, pace); err != nil {
+		return 0, err
 	}
 
-	sparse := sumWholeBlocks(gaps, int64(x.valid))
+	sparse := sumWholeBlocks(e.gaps, int64(index.valid))
 	g.mu.Lock()
 	freed = sparse - seg.sparse
-	seg.erased = erased - (st.Size() - seg.size)
+	seg.erased = e.erased - (st.Size() - seg.size)
 	seg.sparse = sparse
 	if !late {
 		seg.deadSince = 0
@@ -155,6 +149,39 @@ func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limit
 	g.s.space.forgetMeasurement()
 	g.s.stats.reclaimedBytes.Add(uint64(max(0, freed)))
 	return freed, nil
+}
+
+// eraseOnDisk carries out an erasure. Each step is durable before the next:
+//
+//  1. Zero the index entries of the dead records, so that no restart takes a hole for a body.
+//  2. Punch the holes.
+//  3. Record in the index how many bytes are erased.
+//
+// After a crash before step 3, the file has bytes that the index does not account for.
+// The next erasure then punches everything between the live records.
+func (g *group) eraseOnDisk(ctx context.Context, e *erasure, pace *rate.Limiter) error {
+	if !e.stray && len(e.dead) == 0 {
+		return nil
+	}
+	cleared := eraseIndexEntries(e.rawIndex, e.dead, e.index.erased)
+	if err := g.patchIndex(e.seg, e.rawIndex, cleared); err != nil {
+		return err
+	}
+
+	for _, gap := range e.gaps {
+		// Earlier holes are left alone, because each punch writes the blocks at its ends.
+		if !e.stray && !gap.containsAny(e.dead) {
+			continue
+		}
+		if err := g.punchGap(ctx, e.file, gap, pace); err != nil {
+			return err
+		}
+	}
+	if err := e.file.Sync(); err != nil {
+		return g.s.fail(fmt.Errorf("syncing a segment: %w", err))
+	}
+
+	return g.patchIndex(e.seg, cleared, eraseIndexEntries(cleared, nil, uint32(e.erased)))
 }
 
 // punchGap punches a hole over a gap of a segment file.

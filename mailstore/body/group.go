@@ -397,18 +397,10 @@ func (g *group) answerRequests(batch []*request, err error) {
 		if err != nil {
 			continue
 		}
-		seg := g.segs[r.at.seq]
-		seg.entries = append(seg.entries, indexEntry{r.id, r.at.off, r.at.size})
-		k := keyOf(r.id)
-		if r.moved.seq != 0 {
-			// The body was freed or repaired during the copy, so the copy is dead.
-			if cur, ok := g.tab.get(k); !ok || cur != r.moved {
-				seg.recordDeadBody(now)
-				continue
-			}
+		isLive := g.recordWritten(r, now)
+		if !isLive {
+			continue
 		}
-		g.recordLocation(k, r.at, now)
-		delete(g.gone, r.id)
 		if g.back.dequeueBody(r.id) {
 			g.s.stats.healed.Add(1)
 			healed = append(healed, r.id)
@@ -416,6 +408,7 @@ func (g *group) answerRequests(batch []*request, err error) {
 		ready = g.releaseWaiters(r.id, ready)
 	}
 	g.mu.Unlock()
+
 	if err == nil {
 		g.s.stats.puts.Add(uint64(len(batch)))
 	}
@@ -430,6 +423,24 @@ func (g *group) answerRequests(batch []*request, err error) {
 			g.s.opts.Healed(g.id, id, true)
 		}
 	}
+}
+
+// recordWritten adds the durable record of a request to its segment, and makes it the place of
+// its body unless it is dead already. Called with the lock.
+func (g *group) recordWritten(r *request, now time.Time) (isLive bool) {
+	seg := g.segs[r.at.seq]
+	seg.entries = append(seg.entries, indexEntry{r.id, r.at.off, r.at.size})
+	k := keyOf(r.id)
+	if r.moved.seq != 0 {
+		// If the body was freed or repaired during the copy, the copy is dead.
+		if cur, ok := g.tab.get(k); !ok || cur != r.moved {
+			seg.recordDeadBody(now)
+			return false
+		}
+	}
+	g.recordLocation(k, r.at, now)
+	delete(g.gone, r.id)
+	return true
 }
 
 // recordLocation notes that the body with key k lies at p; called with the lock.

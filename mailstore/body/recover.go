@@ -298,55 +298,74 @@ func scanSegment(r io.ReaderAt, gid cluster.GroupID, seq uint32) (*scanned, erro
 	if err != nil {
 		return nil, err
 	}
-	sc := &scanned{
+	file := &holed{r: r}
+	s := recordScanner{
+		in:    bufio.NewReaderSize(io.NewSectionReader(file, segHeaderLen, maxSegment*2), 1<<20),
+		off:   segHeaderLen,
 		index: &segIndex{group: gid, seq: seq, salt: h.salt, created: h.created, valid: segHeaderLen},
 	}
-	var all []indexEntry
-	lastBatch := 0
-	in := &holed{r: r}
-	br := bufio.NewReaderSize(io.NewSectionReader(in, segHeaderLen, maxSegment*2), 1<<20)
-	off := int64(segHeaderLen)
 	for {
-		b, err := br.Peek(recHeaderLen)
-		if len(b) < recHeaderLen {
-			if err == io.EOF {
-				break
-			}
-			return nil, err
-		}
-		rh, err := parseRecHeader(b, h.salt, uint32(off))
-		if err != nil {
-			n, err := skipToNextMagic(br)
-			if err != nil {
-				return nil, err
-			}
-			off += int64(n)
-			continue
-		}
-		if rh.flags&flagBatch != 0 {
-			lastBatch = len(all)
-		}
-		if _, err := br.Discard(recHeaderLen); err != nil {
-			return nil, err
-		}
-		crc := crc32.New(castagnoli)
-		n, err := io.CopyN(crc, br, int64(rh.size))
-		if err == io.EOF {
-			break // torn
-		}
+		more, err := s.scanRecord()
 		if err != nil {
 			return nil, err
 		}
-		if crc.Sum32() == rh.crc {
-			all = append(all, indexEntry{rh.id, uint32(off), rh.size})
-			sc.index.valid = uint64(off) + recHeaderLen + uint64(rh.size)
+		if !more {
+			break
 		}
-		off += recHeaderLen + n
 	}
-	sc.index.entries = all[:lastBatch:lastBatch]
-	sc.last = all[lastBatch:]
-	sc.holes = in.holes
-	return sc, nil
+	s.index.entries = slices.Clip(s.intact[:s.lastBatch])
+	return &scanned{index: s.index, last: s.intact[s.lastBatch:], holes: file.holes}, nil
+}
+
+// recordScanner reads the records of a segment file in order.
+type recordScanner struct {
+	in        *bufio.Reader
+	off       int64 // where in the file the reader stands
+	index     *segIndex
+	intact    []indexEntry
+	lastBatch int // where in intact the last batch begins
+}
+
+// scanRecord reads one record, or skips bytes that begin none. more is false at the end of the file.
+func (s *recordScanner) scanRecord() (more bool, err error) {
+	b, err := s.in.Peek(recHeaderLen)
+	if err == io.EOF {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	h, err := parseRecHeader(b, s.index.salt, uint32(s.off))
+	if err != nil {
+		skipped, err := skipToNextMagic(s.in)
+		if err != nil {
+			return false, err
+		}
+		s.off += int64(skipped)
+		return true, nil
+	}
+	if h.flags&flagBatch != 0 {
+		s.lastBatch = len(s.intact)
+	}
+
+	if _, err := s.in.Discard(recHeaderLen); err != nil {
+		return false, err
+	}
+	crc := crc32.New(castagnoli)
+	_, err = io.CopyN(crc, s.in, int64(h.size))
+	if err == io.EOF {
+		return false, nil // torn
+	}
+	if err != nil {
+		return false, err
+	}
+	end := s.off + recHeaderLen + int64(h.size)
+	if crc.Sum32() == h.crc {
+		s.intact = append(s.intact, indexEntry{h.id, uint32(s.off), h.size})
+		s.index.valid = uint64(end)
+	}
+	s.off = end
+	return true, nil
 }
 
 // skipToNextMagic skips at least one byte, up to the next that may begin a record or to the end

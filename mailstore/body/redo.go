@@ -102,53 +102,74 @@ func (g *group) journalStream() journal.Stream {
 // and only the process that created one appends to it. It returns the end of each
 // segment's newest record in the journal.
 func (g *group) replayJournal() (logged map[uint32]uint64, err error) {
-	logged = make(map[uint32]uint64)
-	files := make(map[uint32]*redoFile)
-	defer func() {
-		for _, f := range files {
-			if f.file != nil {
-				err = errors.Join(err, f.file.Close())
-			}
-		}
-	}()
-	err = g.s.journal.Replay(g.journalStream(), func(end uint64, content []byte) error {
-		r, err := parseRedo(content)
+	replay := replayer{g: g, files: make(map[uint32]*redoFile), logged: make(map[uint32]uint64)}
+	defer func() { err = errors.Join(err, replay.closeFiles()) }()
+	if err := g.s.journal.Replay(g.journalStream(), replay.redoRecord); err != nil {
+		return nil, fmt.Errorf("redoing the journal: %w", err)
+	}
+	if err := replay.syncFiles(); err != nil {
+		return nil, g.s.fail(fmt.Errorf("syncing a segment: %w", err))
+	}
+	return replay.logged, nil
+}
+
+// replayer writes journal records into segments. Its maps are keyed by the segment's number.
+type replayer struct {
+	g      *group
+	files  map[uint32]*redoFile
+	logged map[uint32]uint64 // the end of the newest record that was written
+}
+
+// redoRecord writes the journal record that ends at end into its segment, if that still exists.
+func (p *replayer) redoRecord(end uint64, content []byte) error {
+	r, err := parseRedo(content)
+	if err != nil {
+		return err
+	}
+	f := p.files[r.seq]
+	if f == nil {
+		f, err = p.g.openRedo(r.seq)
 		if err != nil {
 			return err
 		}
-		f := files[r.seq]
-		if f == nil {
-			f, err = g.openRedo(r.seq)
-			if err != nil {
-				return err
-			}
-			files[r.seq] = f
-		}
-		if f.file == nil || f.salt != r.salt {
-			g.s.stats.redoStale.Add(1)
-			return nil
-		}
-		// Write even if the bytes are equal: they may be only in the page cache.
-		if _, err := f.file.WriteAt(r.records, int64(r.off)); err != nil {
-			return err
-		}
-		f.dirty = true
-		logged[r.seq] = end
-		g.s.stats.redone.Add(1)
-		return nil
-	})
-	if err != nil {
-		return nil, fmt.Errorf("redoing the journal: %w", err)
+		p.files[r.seq] = f
 	}
-	for _, f := range files {
+	if f.file == nil || f.salt != r.salt {
+		p.g.s.stats.redoStale.Add(1)
+		return nil
+	}
+	// Write even if the bytes are equal: they may be only in the page cache.
+	if _, err := f.file.WriteAt(r.records, int64(r.off)); err != nil {
+		return err
+	}
+	f.dirty = true
+	p.logged[r.seq] = end
+	p.g.s.stats.redone.Add(1)
+	return nil
+}
+
+// syncFiles syncs the segments that were written.
+func (p *replayer) syncFiles() error {
+	for _, f := range p.files {
 		if !f.dirty {
 			continue
 		}
 		if err := f.file.Sync(); err != nil {
-			return nil, g.s.fail(fmt.Errorf("syncing a segment: %w", err))
+			return err
 		}
 	}
-	return logged, nil
+	return nil
+}
+
+// closeFiles closes all segments that were opened.
+func (p *replayer) closeFiles() error {
+	var errs []error
+	for _, f := range p.files {
+		if f.file != nil {
+			errs = append(errs, f.file.Close())
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // restoreFromJournal stores again the journal's bodies that belong to existing segments but are

@@ -99,63 +99,83 @@ func (s *Store) serveFetch(_ context.Context, _ cluster.NodeID, req []byte) ([]b
 	if err != nil {
 		return nil, err
 	}
-	handles := make([]*Handle, len(items))
+	answers := make([]fetchAnswer, len(items))
 	defer func() {
-		for _, h := range handles {
-			if h != nil {
+		for i := range answers {
+			if h := answers[i].body; h != nil {
 				h.release()
 			}
 		}
 	}()
-	states := make([]fetchState, len(items))
-	lens := make([]int, len(items))
 	total := 0
 	for i, it := range items {
-		f := &states[i]
-		h, err := s.Open(gid, it.id)
-		if errors.Is(err, cluster.ErrNotHere) {
-			*f = s.absentError(gid, it.id, index)
-			continue
-		}
+		answers[i], err = s.prepareAnswer(gid, index, it, total)
 		if err != nil {
 			return nil, err
 		}
-		handles[i] = h
-		f.size = uint32(h.Size())
-		remaining := max(h.Size()-int64(it.off), 0)
-		n := min(remaining, int64(it.max), maxRange)
-		if total > 0 && total+int(n) > maxRange {
-			f.state = stLater
-			continue
-		}
-		f.state = stDurable
-		total += int(n)
-		lens[i] = int(n)
+		total += answers[i].length
 	}
 
+	// The response has a report, a table with the state of each item, and then the ranges.
 	resp := appendReport(make([]byte, 0, reportLen+len(items)*fetchStateLen+total), s.space.ownReport())
 	table := len(resp)
 	resp = resp[:table+len(items)*fetchStateLen]
 	for i, it := range items {
-		f := &states[i]
-		if n := lens[i]; n > 0 {
-			at := len(resp)
-			resp = resp[:at+n]
-			f.data = resp[at:]
-			if m, _ := handles[i].ReadAt(f.data, int64(it.off)); m < n {
-				// Return the other bodies anyway, and repair this one.
-				resp = resp[:at]
-				*f = fetchState{state: stNotHere}
-				s.spawn(func() {
-					if err := s.Verify(s.ctx, gid, it.id); err != nil {
-						s.log.Debug("could not read a body that another node requested", "group", gid, "err", err)
-					}
-				})
-			}
-		}
-		putFetchState(resp[table+i*fetchStateLen:], f)
+		resp = s.appendRange(resp, gid, it, &answers[i])
+		putFetchState(resp[table+i*fetchStateLen:], &answers[i].fetchState)
 	}
 	return resp, nil
+}
+
+// fetchAnswer is the answer to one item of a fetch.
+type fetchAnswer struct {
+	fetchState
+	body   *Handle // nil if the body is not here
+	length int     // of the range to send
+}
+
+// prepareAnswer opens the body of an item and decides how much of it to send. used is the length
+// of the ranges before it in the response.
+func (s *Store) prepareAnswer(gid cluster.GroupID, index uint64, it fetchItem, used int) (fetchAnswer, error) {
+	h, err := s.Open(gid, it.id)
+	if errors.Is(err, cluster.ErrNotHere) {
+		return fetchAnswer{fetchState: s.absentError(gid, it.id, index)}, nil
+	}
+	if err != nil {
+		return fetchAnswer{}, err
+	}
+	a := fetchAnswer{body: h}
+	a.size = uint32(h.Size())
+	remaining := max(h.Size()-int64(it.off), 0)
+	length := int(min(remaining, int64(it.max), maxRange))
+	if used > 0 && used+length > maxRange {
+		a.state = stLater
+		return a, nil
+	}
+	a.state = stDurable
+	a.length = length
+	return a, nil
+}
+
+// appendRange reads the range of an answer into resp, which has the capacity for it. If the body
+// is unreadable, it answers stNotHere and starts a repair, so that the other bodies are still sent.
+func (s *Store) appendRange(resp []byte, gid cluster.GroupID, it fetchItem, a *fetchAnswer) []byte {
+	if a.length == 0 {
+		return resp
+	}
+	end := len(resp) + a.length
+	a.data = resp[len(resp):end]
+	n, _ := a.body.ReadAt(a.data, int64(it.off)) // Verify reports the cause of a short read
+	if n == a.length {
+		return resp[:end]
+	}
+	a.fetchState = fetchState{state: stNotHere}
+	s.spawn(func() {
+		if err := s.Verify(s.ctx, gid, it.id); err != nil {
+			s.log.Debug("could not read a body that another node requested", "group", gid, "err", err)
+		}
+	})
+	return resp
 }
 
 // absentError answers for a body that is not here. It is gone if this node's
