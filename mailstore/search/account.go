@@ -87,56 +87,64 @@ func (a *account) loadSegments(keys Keys) (err error) {
 	if err != nil {
 		return err
 	}
-	var segs []*segment
+	loaded := loadedSegments{next: 1}
 	defer func() {
 		if err != nil {
-			for _, s := range segs {
+			for _, s := range loaded.segs {
 				err = errors.Join(err, s.file.Close())
 			}
 		}
 	}()
 
-	next := uint64(1)
-	gaps := false
 	for _, name := range names {
-		path := fs.PathJoin(a.dir, name)
-		num, ok := parseSegmentName(name)
-		if !ok {
-			if alone && strings.HasSuffix(name, unfinished) {
-				if err := fs.Remove(path); err != nil {
-					return err
-				}
-			}
-			continue
-		}
-		next = max(next, num+1)
-		s, err := a.openFile(path, num, keys)
-		if isDamage(err) {
-			a.x.log.Warn("a search segment is of no use and is made again", "err", err)
-			a.x.stats.dropped.Add(1)
-			gaps = true
-			if err := a.removeFile(path); err != nil {
-				return err
-			}
-			continue
-		}
-		if err != nil {
+		if err := a.loadFile(name, keys, alone, &loaded); err != nil {
 			return err
 		}
-		segs = append(segs, s)
 	}
-
-	segs, err = a.removeReplaced(segs)
+	loaded.segs, err = a.removeReplaced(loaded.segs)
 	if err != nil {
 		return err
 	}
-	a.segs = segs
-	a.next = next
+	a.segs = loaded.segs
+	a.next = loaded.next
 	a.opened = true
 	a.sortSegments()
-	if gaps {
+	if loaded.hasGaps {
 		a.x.reportGaps(a.id)
 	}
+	return nil
+}
+
+// loadedSegments is what loadSegments has found so far.
+type loadedSegments struct {
+	segs    []*segment // open
+	next    uint64     // above the number of every segment file
+	hasGaps bool       // a damaged segment was removed
+}
+
+// loadFile adds the segment in a file to loaded, or removes the file if it is damaged. With
+// removeUnfinished, it also removes a file that was not written to its end.
+func (a *account) loadFile(name string, keys Keys, removeUnfinished bool, loaded *loadedSegments) error {
+	path := a.x.fs.PathJoin(a.dir, name)
+	num, ok := parseSegmentName(name)
+	if !ok {
+		if removeUnfinished && strings.HasSuffix(name, unfinished) {
+			return a.x.fs.Remove(path)
+		}
+		return nil
+	}
+	loaded.next = max(loaded.next, num+1)
+	s, err := a.openFile(path, num, keys)
+	if isDamage(err) {
+		a.x.log.Warn("a search segment is of no use and is made again", "err", err)
+		a.x.stats.dropped.Add(1)
+		loaded.hasGaps = true
+		return a.removeFile(path)
+	}
+	if err != nil {
+		return err
+	}
+	loaded.segs = append(loaded.segs, s)
 	return nil
 }
 

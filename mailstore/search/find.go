@@ -47,6 +47,15 @@ func (f *Found) Verdict(id mailstore.ContentID) (hit, known bool) {
 	return false, false
 }
 
+// addSegment adds the hits of a segment that begins after those added before.
+func (f *Found) addSegment(s *segment, hits bitset) {
+	last := *s.lastID()
+	if n := len(f.segs); n > 0 && bytes.Compare(f.segs[n-1].last[:], last[:]) > 0 {
+		last = f.segs[n-1].last
+	}
+	f.segs = append(f.segs, found{docs: s.footer.docs, hits: hits, last: last})
+}
+
 // Search looks for a folded text in an account's messages, or with body only in their
 // bodies. messages is the number being searched. All are reported as unknown if they
 // are so few that reading is cheaper, and on an account's first search, which starts
@@ -83,19 +92,10 @@ func (x *Index) Search(
 	f := &Found{}
 	for i, s := range segs {
 		if errs[i] != nil {
-			x.stats.failed.Add(1)
-			if isDamage(errs[i]) {
-				a.dropDamaged(s, errs[i])
-			} else {
-				x.log.Warn("a search segment cannot be read", "err", errs[i])
-			}
+			a.reportFailedSearch(s, errs[i])
 			continue
 		}
-		last := *s.lastID()
-		if n := len(f.segs); n > 0 && bytes.Compare(f.segs[n-1].last[:], last[:]) > 0 {
-			last = f.segs[n-1].last
-		}
-		f.segs = append(f.segs, found{docs: s.footer.docs, hits: hits[i], last: last})
+		f.addSegment(s, hits[i])
 	}
 	x.stats.searches.Add(1)
 	return f, nil
@@ -104,6 +104,16 @@ func (x *Index) Search(
 func (x *Index) reportUnreadable(err error) {
 	x.stats.failed.Add(1)
 	x.log.Warn("the search index cannot be read", "err", err)
+}
+
+// reportFailedSearch counts and logs the failure to search a segment, and drops it if it is damaged.
+func (a *account) reportFailedSearch(s *segment, err error) {
+	a.x.stats.failed.Add(1)
+	if isDamage(err) {
+		a.dropDamaged(s, err)
+		return
+	}
+	a.x.log.Warn("a search segment cannot be read", "err", err)
 }
 
 // searchSegments searches segments in parallel, and returns the hits or the error of each.
@@ -137,38 +147,60 @@ func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 		return nil, err
 	}
 	hits := newBits(len(s.footer.docs))
-	at := -1 // block that is in text
-	var text []byte
+	texts := newTextReader(s, r, context.Context.Err)
 	for i := range s.footer.docs {
 		d := &s.footer.docs[i]
-		head := !q.body && places.has(headPlace(i))
-		body := places.has(bodyPlace(i))
-		if d.unknown || (!head && !body) {
+		tryHead := !q.body && places.has(headPlace(i))
+		tryBody := places.has(bodyPlace(i))
+		if d.unknown || (!tryHead && !tryBody) {
 			continue
 		}
-		if !q.exact {
-			if at != int(d.block) {
-				if err := ctx.Err(); err != nil {
-					return nil, err
-				}
-				text, err = s.readBlock(r, kindText, int(d.block))
-				if err != nil {
-					return nil, err
-				}
-				at = int(d.block)
-			}
-			t := text[d.off : d.off+d.size]
-			matches := head && bytes.Contains(t[:d.body], q.needle)
-			if !matches && body {
-				matches = bytes.Contains(t[d.body:], q.needle)
-			}
-			if !matches {
-				continue
-			}
+		if q.exact { // the words prove the hit
+			hits.set(uint64(i))
+			continue
 		}
-		hits.set(uint64(i))
+		text, err := texts.readText(ctx, d)
+		if err != nil {
+			return nil, err
+		}
+		switch {
+		case tryHead && bytes.Contains(text[:d.body], q.needle):
+			hits.set(uint64(i))
+		case tryBody && bytes.Contains(text[d.body:], q.needle):
+			hits.set(uint64(i))
+		}
 	}
 	return hits, nil
+}
+
+// textReader reads the texts of a segment's documents. It keeps the last block, so that documents
+// in their order cost one read for each block.
+type textReader struct {
+	seg     *segment
+	buffers *blockBuffers
+	pace    pacer // called before a block is read
+	number  int   // of block, or -1 before the first read
+	block   []byte
+}
+
+func newTextReader(s *segment, buffers *blockBuffers, pace pacer) textReader {
+	return textReader{seg: s, buffers: buffers, pace: pace, number: -1}
+}
+
+// readText returns the text of a document. It is valid until the buffers are used again.
+func (t *textReader) readText(ctx context.Context, d *document) ([]byte, error) {
+	if t.number != int(d.block) {
+		if err := t.pace(ctx); err != nil {
+			return nil, err
+		}
+		block, err := t.seg.readBlock(t.buffers, kindText, int(d.block))
+		if err != nil {
+			return nil, err
+		}
+		t.block = block
+		t.number = int(d.block)
+	}
+	return t.block[d.off : d.off+d.size], nil
 }
 
 // findCandidates returns the places whose words match all patterns. They include every

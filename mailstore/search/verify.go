@@ -51,25 +51,17 @@ func (s *segment) verifyWords(ctx context.Context, m MailAccount) error {
 	words := newVocabulary()
 	r := blockBufferPool.Get().(*blockBuffers)
 	defer r.put()
-	at := -1
-	var block, scratch []byte
+	texts := newTextReader(s, r, context.Context.Err)
+	var scratch []byte
 	for i := range s.footer.docs {
 		d := &s.footer.docs[i]
 		if d.unknown {
 			continue
 		}
-		if at != int(d.block) {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			var err error
-			block, err = s.readBlock(r, kindText, int(d.block))
-			if err != nil {
-				return err
-			}
-			at = int(d.block)
+		text, err := texts.readText(ctx, d)
+		if err != nil {
+			return err
 		}
-		text := block[d.off : d.off+d.size]
 		words.addText(uint32(headPlace(i)), text[:d.body])
 		words.addText(uint32(bodyPlace(i)), text[d.body:])
 		if m == nil {

@@ -130,8 +130,7 @@ func (a *account) mergeSegments(
 	r := blockBufferPool.Get().(*blockBuffers)
 	defer r.put()
 	for _, s := range list {
-		at := -1
-		var text []byte
+		texts := newTextReader(s, r, pace)
 		for i := range s.footer.docs {
 			d := &s.footer.docs[i]
 			if drop(s, i) {
@@ -141,22 +140,15 @@ func (a *account) mergeSegments(
 				b.addUnknown(d.id)
 				continue
 			}
-			if at != int(d.block) {
-				if err := pace(ctx); err != nil {
-					return err
-				}
-				var err error
-				text, err = s.readBlock(r, kindText, int(d.block))
-				if err != nil {
-					if isDamage(err) {
-						a.dropDamaged(s, err)
-					}
-					return err
-				}
-				at = int(d.block)
+			text, err := texts.readText(ctx, d)
+			if isDamage(err) {
+				a.dropDamaged(s, err)
+			}
+			if err != nil {
+				return err
 			}
 			off := len(b.text)
-			b.text = append(b.text, text[d.off:d.off+d.size]...)
+			b.text = append(b.text, text...)
 			b.addDocument(d.id, off, int(d.body))
 		}
 	}
