@@ -146,11 +146,11 @@ func (f *filtering) keepIfUndelivered() error {
 // skipped, because its key is remembered or a limit is reached.
 func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, error) {
 	if e.Once != nil {
-		expires, err := f.readMarkExpiry(f.t, f.a.ID, e.Once.Key)
+		remembered, err := f.isRemembered(e.Once.Key)
 		if err != nil {
 			return false, err
 		}
-		if expires > f.EntryTime() {
+		if remembered {
 			return false, nil
 		}
 		// Without room for its key, a reply would be repeated for every message.
@@ -161,29 +161,53 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 	if e.Send == nil {
 		return true, nil
 	}
+	return f.enqueueWithinLimit(e.Send, redirect)
+}
+
+// isRemembered reports whether the account's memory has a key that has not expired.
+func (f *filtering) isRemembered(key []byte) (bool, error) {
+	expires, err := f.readMarkExpiry(f.t, f.a.ID, key)
+	if err != nil {
+		return false, err
+	}
+	return expires > f.EntryTime(), nil
+}
+
+// enqueueWithinLimit queues a message of a script. It returns false if MaxAutomatic is reached or
+// the queue refuses the message.
+func (f *filtering) enqueueWithinLimit(c *pb.Enqueue, redirect bool) (bool, error) {
 	// A script can take the target from the message. So a new target counts like a reply,
 	// also for an account without sending limits.
 	var target *pb.Filtered_Mark
 	counted := true
-	to := e.Send.Entries
-	if redirect && len(to) > 0 && len(to[0].Recipients) > 0 {
-		target = &pb.Filtered_Mark{Key: to[0].Recipients[0], Seconds: targetMemory}
-		expires, err := f.readMarkExpiry(f.t, f.a.ID, target.Key)
+	if redirect && len(c.Entries) > 0 && len(c.Entries[0].Recipients) > 0 {
+		target = &pb.Filtered_Mark{Key: c.Entries[0].Recipients[0], Seconds: targetMemory}
+		known, err := f.isRemembered(target.Key)
 		if err != nil {
 			return false, err
 		}
-		counted = expires <= f.EntryTime()
+		counted = !known
 	}
 	if counted && f.use.sent >= MaxAutomatic {
 		return false, nil
 	}
-	res, err := f.enqueue(f.t, e.Send)
+
+	res, err := f.enqueue(f.t, c)
 	if err != nil {
 		return false, err
 	}
 	if res.Code != pb.Code_OK {
 		return false, nil
 	}
+	f.recordQueued(res, redirect)
+	if counted {
+		f.use.sent++
+	}
+	return true, f.writeMark(f.t, f.use, target, MaxMemoryKeys)
+}
+
+// recordQueued notes whether the queue has held a message or left out one of its targets.
+func (f *filtering) recordQueued(res *pb.Result, redirect bool) {
 	if redirect && mailstore.Hold(res.Hold) != mailstore.NotHeld {
 		f.held = true
 	}
@@ -193,10 +217,6 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 	if res.Alert {
 		f.out.AlertHold = res.Hold
 	}
-	if counted {
-		f.use.sent++
-	}
-	return true, f.writeMark(f.t, f.use, target, MaxMemoryKeys)
 }
 
 // createMailboxes makes the missing mailboxes of a list. If one is refused, the rest stay missing.

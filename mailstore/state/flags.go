@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/cockroachdb/pebble/v2"
+
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -23,27 +25,43 @@ func (m *Mail) selectMessages(
 	t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*MessageRow) bool,
 ) ([]row, error) {
 	var out []row
-	take := func(k, v []byte) error {
+	err := m.scanMessages(t, b, ranges, func(k, v []byte) (bool, error) {
 		r := row{at: t.Hash(k, v)}
-		r.UID = mailstore.UID(binary.BigEndian.Uint32(k[len(k)-4:]))
+		r.UID = mailstore.UID(uidOfKey(k))
 		if err := r.decode(v); err != nil {
-			return err
+			return false, err
 		}
 		if keep == nil || keep(&r.MessageRow) {
 			out = append(out, r)
 		}
-		return nil
+		return len(out) <= MaxAffected, nil
+	})
+	if err != nil {
+		return nil, err
 	}
+	return out, nil
+}
+
+// uidOfKey returns the UID with which the key of a message row ends.
+func uidOfKey(k []byte) uint32 { return binary.BigEndian.Uint32(k[len(k)-4:]) }
+
+// scanMessages calls fn for the message rows of a mailbox within ranges, until it returns false.
+func (m *Mail) scanMessages(
+	t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRange, fn func(k, v []byte) (bool, error),
+) error {
 	if len(ranges) == 1 && ranges[0].First == ranges[0].Last {
 		// The common case is cheaper without an iterator.
 		key := messageKey(&m.Keys, nil, b.Account, b.ID, mailstore.UID(ranges[0].First))
-		_, err := t.Get(key, func(v []byte) error { return take(key, v) })
-		return out, err
+		_, err := t.Get(key, func(v []byte) error {
+			_, err := fn(key, v)
+			return err
+		})
+		return err
 	}
 	prefix := mailboxKey(&m.Keys, nil, tabMessage, b.Account, b.ID)
 	it, err := t.Iter(prefix, machine.Upper(prefix))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	at := uint32(0) // the UID at which the iterator stands, or 0 before the first seek
 	for _, r := range ranges {
@@ -53,28 +71,37 @@ func (m *Mail) selectMessages(
 		if at < r.First {
 			it.SeekGE(messageKey(&m.Keys, nil, b.Account, b.ID, mailstore.UID(r.First)))
 		}
-		for ; it.Valid(); it.Next() {
-			k := it.Key()
-			at = binary.BigEndian.Uint32(k[len(k)-4:])
-			if at > r.Last {
-				break
-			}
-			v, err := it.ValueAndErr()
-			if err != nil {
-				return nil, machine.CloseIter(it, err)
-			}
-			if err := take(k, v); err != nil {
-				return nil, machine.CloseIter(it, err)
-			}
-			if len(out) > MaxAffected {
-				return out, machine.CloseIter(it, nil)
-			}
+		more, err := scanUpToUID(it, r.Last, fn)
+		if err != nil {
+			return machine.CloseIter(it, err)
 		}
-		if !it.Valid() {
+		if !more {
 			break
 		}
+		at = uidOfKey(it.Key())
 	}
-	return out, machine.CloseIter(it, nil)
+	return machine.CloseIter(it, nil)
+}
+
+// scanUpToUID calls fn for the message rows from the iterator's position up to the UID last. more
+// is true if the iterator then stands on a later row, and false if the rows ended or fn returned
+// false.
+func scanUpToUID(it *pebble.Iterator, last uint32, fn func(k, v []byte) (bool, error)) (more bool, err error) {
+	for ; it.Valid(); it.Next() {
+		k := it.Key()
+		if uidOfKey(k) > last {
+			return true, nil
+		}
+		v, err := it.ValueAndErr()
+		if err != nil {
+			return false, err
+		}
+		more, err := fn(k, v)
+		if err != nil || !more {
+			return false, err
+		}
+	}
+	return false, nil
 }
 
 // storeFlags changes flags where they differ. A STORE that changes nothing
@@ -108,15 +135,11 @@ func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 	if code != pb.Code_OK {
 		return machine.Code(code), nil
 	}
-	seq := mailstore.ModSeq(0)
+
+	seq := mailstore.ModSeq(0) // taken at the first change
 	for i := range rs {
 		r := &rs[i]
-		flags, words := applyFlags(c.Mode, r.Flags, r.Keywords, mailstore.Flags(c.Flags), kw)
-		keep := mailstore.Flags(c.Keep)
-		flags = (flags &^ keep) | (r.Flags & keep)
-		if c.KeepKeywords {
-			words = r.Keywords
-		}
+		flags, words := computeStoredFlags(c, &r.MessageRow, kw)
 		if flags == r.Flags && slices.Equal(words, r.Keywords) {
 			continue
 		}
@@ -176,6 +199,18 @@ func (m *Mail) storeKeywords(t *machine.Tx, a *hotAccount, c *pb.StoreFlags) ([]
 	}
 	kw, err := m.registerKeywords(t, a, c.Keywords)
 	return kw, pb.Code_OK, err
+}
+
+// computeStoredFlags is applyFlags, except for the flags and keywords that the command must keep. kw
+// holds the ids of the command's keywords.
+func computeStoredFlags(c *pb.StoreFlags, r *MessageRow, kw []uint16) (mailstore.Flags, []uint16) {
+	flags, words := applyFlags(c.Mode, r.Flags, r.Keywords, mailstore.Flags(c.Flags), kw)
+	keep := mailstore.Flags(c.Keep)
+	flags = (flags &^ keep) | (r.Flags & keep)
+	if c.KeepKeywords {
+		return flags, r.Keywords
+	}
+	return flags, words
 }
 
 // applyFlags returns the flags and keywords a message has after a STORE.
@@ -390,31 +425,9 @@ func (m *Mail) copyMessages(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 
 	seq := m.nextModSeq(a)
 	res.Modseq = uint64(seq)
-	stored := make([]pb.Stored, len(rs))
-	for i := range rs {
-		src := rs[i].UID
-		next := rs[i].MessageRow
-		next.UID = to.UIDNext
-		next.ModSeq = seq
-		next.SaveDate = m.now()
-		next.Flags &^= mailstore.Flags(c.Drop)
-		if c.DropKeywords {
-			next.Keywords = nil
-		}
-		if err := m.insertMessageRow(t, a, to, &next); err != nil {
-			return nil, err
-		}
-		if !c.Move {
-			if _, err := m.refContent(t, a.ID, next.Content, 1); err != nil {
-				return nil, err
-			}
-		}
-		s := &stored[i]
-		s.UidValidity = to.UIDValidity
-		s.Uid = uint32(next.UID)
-		s.Mailbox = uint32(to.ID)
-		s.Source = uint32(src)
-		res.Stored = append(res.Stored, s)
+	res.Stored, err = m.addCopies(t, a, to, c, rs, seq)
+	if err != nil {
+		return nil, err
 	}
 	if err := m.recordLessons(t, a.ID, b.SpecialUse, to.SpecialUse, rs); err != nil {
 		return nil, err
@@ -426,4 +439,38 @@ func (m *Mail) copyMessages(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 		}
 	}
 	return res, nil
+}
+
+// addCopies adds the messages of a Copy that has passed all checks to the mailbox to.
+func (m *Mail) addCopies(
+	t *machine.Tx, a *hotAccount, to *hotMailbox, c *pb.Copy, sources []row, seq mailstore.ModSeq,
+) ([]*pb.Stored, error) {
+	stored := make([]pb.Stored, len(sources))
+	results := make([]*pb.Stored, len(sources))
+	for i := range sources {
+		copied := sources[i].MessageRow
+		copied.UID = to.UIDNext
+		copied.ModSeq = seq
+		copied.SaveDate = m.now()
+		copied.Flags &^= mailstore.Flags(c.Drop)
+		if c.DropKeywords {
+			copied.Keywords = nil
+		}
+		if err := m.insertMessageRow(t, a, to, &copied); err != nil {
+			return nil, err
+		}
+		if !c.Move { // a moved message takes over the reference of its source
+			if _, err := m.refContent(t, a.ID, copied.Content, 1); err != nil {
+				return nil, err
+			}
+		}
+		stored[i] = pb.Stored{
+			UidValidity: to.UIDValidity,
+			Uid:         uint32(copied.UID),
+			Mailbox:     uint32(to.ID),
+			Source:      uint32(sources[i].UID),
+		}
+		results[i] = &stored[i]
+	}
+	return results, nil
 }

@@ -120,39 +120,57 @@ func (m *Mail) adoptMailbox(t *machine.Tx, c *pb.AdoptMailbox) (*pb.Result, erro
 	if code != pb.Code_OK {
 		return machine.Code(code), nil
 	}
-	found, err := t.Get(mailboxKey(&m.Keys, nil, tabImport, a.ID, 0), nil)
+	adopted, code, err := m.adoptSourceValidity(t, a, b, c)
 	if err != nil {
 		return nil, err
 	}
-	if !found {
-		return machine.Code(pb.Code_CONFLICT), nil
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
+	}
+	raises := mailstore.UID(c.UidNext) > b.UIDNext || mailstore.ModSeq(c.ModSeq) > a.ModSeq
+	if adopted || raises {
+		if err := m.raiseCounters(t, a, b, c); err != nil {
+			return nil, err
+		}
+	}
+	return &pb.Result{Modseq: uint64(a.ModSeq), Mailbox: uint32(b.ID), UidValidity: b.UIDValidity}, nil
+}
+
+// adoptSourceValidity checks that an import has begun, and gives a mailbox the UIDVALIDITY that the
+// command names. adopted is false if the command names none, or the mailbox has adopted it before.
+func (m *Mail) adoptSourceValidity(
+	t *machine.Tx, a *hotAccount, b *hotMailbox, c *pb.AdoptMailbox,
+) (adopted bool, code pb.Code, err error) {
+	begun, err := t.Get(mailboxKey(&m.Keys, nil, tabImport, a.ID, 0), nil)
+	if err != nil {
+		return false, 0, err
+	}
+	if !begun {
+		return false, pb.Code_CONFLICT, nil
 	}
 	imp, had, err := m.readImport(t, b)
 	if err != nil {
-		return nil, err
+		return false, 0, err
 	}
-	isAdopted := had && imp.Kept && b.UIDValidity == c.UidValidity
-	adopt := c.UidValidity != 0 && !isAdopted
-	if adopt {
-		// Only UIDNEXT shows whether the mailbox had messages that were expunged.
-		if b.UIDNext != 1 || had {
-			return machine.Code(pb.Code_CONFLICT), nil
-		}
-		code, err := m.claimValidity(t, a, b, c)
-		if err != nil {
-			return nil, err
-		}
-		if code != pb.Code_OK {
-			return machine.Code(code), nil
-		}
+	isRepeated := had && imp.Kept && b.UIDValidity == c.UidValidity
+	if c.UidValidity == 0 || isRepeated {
+		return false, pb.Code_OK, nil
 	}
+	// Only UIDNEXT shows whether the mailbox had messages that were expunged.
+	if b.UIDNext != 1 || had {
+		return false, pb.Code_CONFLICT, nil
+	}
+	code, err = m.claimValidity(t, a, b, c)
+	if err != nil {
+		return false, 0, err
+	}
+	return code == pb.Code_OK, code, nil
+}
 
-	res := &pb.Result{Mailbox: uint32(b.ID), UidValidity: b.UIDValidity}
+// raiseCounters raises a mailbox's UIDNEXT and the account's modification sequence to those of the
+// source, and records the change under the next modification sequence.
+func (m *Mail) raiseCounters(t *machine.Tx, a *hotAccount, b *hotMailbox, c *pb.AdoptMailbox) error {
 	next := mailstore.UID(c.UidNext)
-	if !adopt && next <= b.UIDNext && mailstore.ModSeq(c.ModSeq) <= a.ModSeq {
-		res.Modseq = uint64(a.ModSeq)
-		return res, nil
-	}
 	var gone []mailstore.Range // presumably expunged at the source
 	if next > b.UIDNext {
 		gone = []mailstore.Range{{First: b.UIDNext, Last: next - 1}}
@@ -166,11 +184,10 @@ func (m *Mail) adoptMailbox(t *machine.Tx, c *pb.AdoptMailbox) (*pb.Result, erro
 	b.HighestModSeq = seq
 	m.touchBox(b)
 	m.recordEvent(a.ID, b.ID, seq)
-	res.Modseq = uint64(seq)
 	if len(gone) == 0 {
-		return res, nil
+		return nil
 	}
-	return res, m.logVanished(t, b, gone, seq)
+	return m.logVanished(t, b, gone, seq)
 }
 
 // claimValidity gives a mailbox the UIDVALIDITY that the command names. It answers EXISTS if that
@@ -336,9 +353,29 @@ func (r *Reader) Imported(
 
 // checkImports checks rule 17.
 func (a *account) checkImports() error {
+	id := a.row.ID
+	importRows, err := a.checkImportRows()
+	if err != nil {
+		return fmt.Errorf("account %s: %w", id, err)
+	}
+	validities, err := a.readValidities()
+	if err != nil {
+		return fmt.Errorf("account %s: %w", id, err)
+	}
+	if a.row.Closed {
+		hasRows := importRows+validities.rows > 0
+		a.c.Want(12, a.dying[0] || !hasRows, "account %s is closed and purged, and has rows of an import", id)
+		return nil
+	}
+	a.checkValidities(validities)
+	return nil
+}
+
+// checkImportRows checks the source of the account's import and the progress of each mailbox. It
+// returns the number of these rows.
+func (a *account) checkImportRows() (rows int, err error) {
 	c, id := a.c, a.row.ID
-	rows := 0
-	err := c.Scan(c.AccountKey(nil, tabImport, id), func(k, v []byte) error {
+	err = c.Scan(c.AccountKey(nil, tabImport, id), func(k, v []byte) error {
 		if len(k) != 4 {
 			return machine.Corrupt("import key")
 		}
@@ -352,37 +389,49 @@ func (a *account) checkImports() error {
 		if err := row.decode(v); err != nil {
 			return err
 		}
+		if a.row.Closed {
+			return nil
+		}
+		c.Want(17, a.hasMailbox(box), "account %s: import of mailbox %d, which does not exist", id, box)
 		b := a.boxes[box]
-		c.Want(17, a.row.Closed || a.hasMailbox(box), "account %s: import of mailbox %d, which does not exist", id, box)
-		c.Want(17, a.row.Closed || !row.Kept || b == nil || row.Last < b.row.UIDNext,
+		c.Want(17, !row.Kept || b == nil || row.Last < b.row.UIDNext,
 			"account %s: mailbox %d is imported beyond its UIDNEXT", id, box)
 		return nil
 	})
-	if err != nil {
-		return fmt.Errorf("account %s: %w", id, err)
-	}
-	adopted := map[uint32]bool{}
-	var first firstValidityRow
-	err = c.Scan(c.AccountKey(nil, tabValidity, id), func(k, v []byte) error {
+	return rows, err
+}
+
+// recordedValidities holds an account's rows of UIDVALIDITY values.
+type recordedValidities struct {
+	firstValidityRow
+	adopted map[uint32]bool
+	rows    int
+}
+
+func (a *account) readValidities() (recordedValidities, error) {
+	c, id := a.c, a.row.ID
+	recorded := recordedValidities{adopted: map[uint32]bool{}}
+	err := c.Scan(c.AccountKey(nil, tabValidity, id), func(k, v []byte) error {
 		if len(k) != 4 {
 			return machine.Corrupt("UIDVALIDITY key")
 		}
-		rows++
-		if n := u32at(k); n != 0 {
-			adopted[n] = true
-			c.Want(1, len(v) == 0, "account %s: a row of an adopted UIDVALIDITY", id)
-			return nil
+		recorded.rows++
+		validity := u32at(k)
+		if validity == 0 {
+			return recorded.firstValidityRow.decode(v)
 		}
-		return first.decode(v)
-	})
-	if err != nil {
-		return fmt.Errorf("account %s: %w", id, err)
-	}
-	if a.row.Closed {
-		c.Want(12, a.dying[0] || rows == 0, "account %s is closed and purged, and has rows of an import", id)
+		recorded.adopted[validity] = true
+		c.Want(1, len(v) == 0, "account %s: a row of an adopted UIDVALIDITY", id)
 		return nil
-	}
-	c.Want(17, (first.first != 0) == (len(adopted) > 0),
+	})
+	return recorded, err
+}
+
+// checkValidities checks that each mailbox has a UIDVALIDITY of its own, which was adopted or comes
+// from the account's counter.
+func (a *account) checkValidities(recorded recordedValidities) {
+	c, id := a.c, a.row.ID
+	c.Want(17, (recorded.first != 0) == (len(recorded.adopted) > 0),
 		"account %s: the first UIDVALIDITY is recorded without another, or not with it", id)
 	given := map[uint32]mailstore.MailboxID{}
 	for box, b := range a.boxes {
@@ -391,9 +440,8 @@ func (a *account) checkImports() error {
 			continue
 		}
 		c.Want(17, given[v] == 0, "account %s: mailboxes %d and %d have one UIDVALIDITY", id, box, given[v])
-		c.Want(17, len(adopted) == 0 || adopted[v] || v >= first.first,
+		c.Want(17, len(recorded.adopted) == 0 || recorded.adopted[v] || v >= recorded.first,
 			"account %s: mailbox %d has a UIDVALIDITY from nowhere", id, box)
 		given[v] = box
 	}
-	return nil
 }

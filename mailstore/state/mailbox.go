@@ -286,30 +286,15 @@ func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result
 	if hasListChanged(a, c.List) {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	boxes := make([]*hotMailbox, len(c.Items))
-	moving := make(map[mailstore.MailboxID]bool, len(c.Items))
-	for i, it := range c.Items {
-		boxes[i], err = m.loadMailbox(t, a.ID, mailstore.MailboxID(it.Mailbox))
-		if err != nil {
-			return nil, err
-		}
-		if boxes[i] == nil {
-			return machine.Code(pb.Code_NO_MAILBOX), nil
-		}
-		if boxes[i].ID == Inbox {
-			return machine.Code(pb.Code_NOT_PERMITTED), nil
-		}
-		moving[boxes[i].ID] = true
+	boxes, code, err := m.checkRename(t, a, c)
+	if err != nil {
+		return nil, err
 	}
-	for _, it := range c.Items {
-		holder, taken, err := m.findMailboxID(t, a.ID, it.Name.Hash)
-		if err != nil {
-			return nil, err
-		}
-		if taken && !moving[holder] {
-			return machine.Code(pb.Code_MAILBOX_EXISTS), nil
-		}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
+
+	// All old names go first, because another of the mailboxes may take one.
 	for _, b := range boxes {
 		if err := m.dropName(t, b); err != nil {
 			return nil, err
@@ -327,6 +312,38 @@ func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result
 	a.List++
 	m.recordEvent(a.ID, 0, seq)
 	return &pb.Result{Modseq: uint64(seq)}, nil
+}
+
+// checkRename returns the mailbox of each item of a rename. It refuses a new name that belongs to a
+// mailbox which is not renamed.
+func (m *Mail) checkRename(
+	t *machine.Tx, a *hotAccount, c *pb.RenameMailboxes,
+) (boxes []*hotMailbox, code pb.Code, err error) {
+	boxes = make([]*hotMailbox, len(c.Items))
+	moving := make(map[mailstore.MailboxID]bool, len(c.Items))
+	for i, it := range c.Items {
+		boxes[i], err = m.loadMailbox(t, a.ID, mailstore.MailboxID(it.Mailbox))
+		if err != nil {
+			return nil, 0, err
+		}
+		if boxes[i] == nil {
+			return nil, pb.Code_NO_MAILBOX, nil
+		}
+		if boxes[i].ID == Inbox {
+			return nil, pb.Code_NOT_PERMITTED, nil
+		}
+		moving[boxes[i].ID] = true
+	}
+	for _, it := range c.Items {
+		holder, taken, err := m.findMailboxID(t, a.ID, it.Name.Hash)
+		if err != nil {
+			return nil, 0, err
+		}
+		if taken && !moving[holder] {
+			return nil, pb.Code_MAILBOX_EXISTS, nil
+		}
+	}
+	return boxes, pb.Code_OK, nil
 }
 
 // subscribe adds or removes a subscription.

@@ -94,19 +94,12 @@ func (m *Mail) setMetadata(t *machine.Tx, c *pb.SetMetadata) (*pb.Result, error)
 	if !plan.changes {
 		return &pb.Result{Modseq: uint64(a.ModSeq)}, nil
 	}
-
-	after := plan.total
-	if after.bytes > total.bytes && after.bytes > MaxMetadataBytes {
-		return machine.Code(pb.Code_OVER_QUOTA), nil
+	code, err = m.checkMetadataLimits(t, c, total, plan)
+	if err != nil {
+		return nil, err
 	}
-	if plan.adds && after.entries > total.entries {
-		n, err := countRows(t, mailboxKey(&m.Keys, nil, tabMetadata, a.ID, box))
-		if err != nil {
-			return nil, err
-		}
-		if n+after.entries-total.entries > MaxMetadataPerBox {
-			return machine.Code(pb.Code_LIMIT), nil
-		}
+	if code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 
 	seq := m.nextModSeq(a)
@@ -118,7 +111,7 @@ func (m *Mail) setMetadata(t *machine.Tx, c *pb.SetMetadata) (*pb.Result, error)
 			return nil, err
 		}
 	}
-	if err := m.putMetadataSum(t, a.ID, after, totalAt); err != nil {
+	if err := m.putMetadataSum(t, a.ID, plan.total, totalAt); err != nil {
 		return nil, err
 	}
 	m.recordEvent(a.ID, box, seq)
@@ -157,6 +150,30 @@ func (m *Mail) planMetadata(t *machine.Tx, c *pb.SetMetadata, total metadataSum)
 		}
 	}
 	return plan, nil
+}
+
+// checkMetadataLimits refuses a plan that grows the account's bytes or the mailbox's entries beyond
+// their limit. before holds the account's present totals.
+func (m *Mail) checkMetadataLimits(
+	t *machine.Tx, c *pb.SetMetadata, before metadataSum, plan metadataPlan,
+) (pb.Code, error) {
+	after := plan.total
+	if after.bytes > before.bytes && after.bytes > MaxMetadataBytes {
+		return pb.Code_OVER_QUOTA, nil
+	}
+	if !plan.adds || after.entries <= before.entries {
+		return pb.Code_OK, nil
+	}
+	prefix := mailboxKey(&m.Keys, nil, tabMetadata, mailstore.AccountID(c.Account), mailstore.MailboxID(c.Mailbox))
+	inBox, err := countRows(t, prefix)
+	if err != nil {
+		return 0, err
+	}
+	added := after.entries - before.entries
+	if inBox+added > MaxMetadataPerBox {
+		return pb.Code_LIMIT, nil
+	}
+	return pb.Code_OK, nil
 }
 
 func (m *Mail) readMetadataSum(t *machine.Tx, a mailstore.AccountID) (total metadataSum, at machine.Sum, err error) {

@@ -349,16 +349,8 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 	if e == nil {
 		return machine.Code(pb.Code_NO_SUCH), nil
 	}
-	for _, r := range c.Recipients {
-		if int(r.Index) >= len(e.Recipients) {
-			return machine.Code(pb.Code_INVALID), nil
-		}
-	}
-	if c.Attempt > e.Attempts {
-		return machine.Code(pb.Code_CONFLICT), nil
-	}
-	if c.Attempt == 0 && m.mayBeSending(e) {
-		return machine.Code(pb.Code_CONFLICT), nil
+	if code := m.checkFinish(e, c); code != pb.Code_OK {
+		return machine.Code(code), nil
 	}
 
 	current := c.Attempt == 0 || (c.Attempt == e.Attempts && e.Sending)
@@ -370,24 +362,7 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 		return m.finishOldAttempt(t, e, decided)
 	}
 
-	e.Sending = false
-	e.Claimed = false
-	e.Lost = 0
-	e.Due = m.EntryTime() + c.Wait
-	e.Noticed = e.Noticed || c.Delayed
-	if c.Pass {
-		e.Passes++
-	} else {
-		e.Passes = 0
-	}
-	if c.Notice != nil {
-		notice := &pb.Deliver_To{Account: uint64(e.Account), Message: c.Notice, Trace: c.NoticeTrace}
-		var stored pb.Stored
-		if err := m.deliverTo(t, notice, &stored); err != nil {
-			return nil, err
-		}
-	}
-	if err := m.putEntry(t, e); err != nil {
+	if err := m.finishCurrentAttempt(t, e, c); err != nil {
 		return nil, err
 	}
 
@@ -399,6 +374,23 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 		return machine.Code(pb.Code_OK), nil
 	}
 	return m.countResults(t, e, c, decided)
+}
+
+// checkFinish refuses results for a recipient or an attempt that an entry does not have, and those
+// of the operator during a claim.
+func (m *Mail) checkFinish(e *entry, c *pb.Finish) pb.Code {
+	for _, r := range c.Recipients {
+		if int(r.Index) >= len(e.Recipients) {
+			return pb.Code_INVALID
+		}
+	}
+	if c.Attempt > e.Attempts {
+		return pb.Code_CONFLICT
+	}
+	if c.Attempt == 0 && m.mayBeSending(e) {
+		return pb.Code_CONFLICT
+	}
+	return pb.Code_OK
 }
 
 // recordReplies sets the results of pending recipients, and returns those that are no longer
@@ -422,6 +414,29 @@ func (m *Mail) recordReplies(t *machine.Tx, e *entry, c *pb.Finish, current bool
 		}
 	}
 	return decided, nil
+}
+
+// finishCurrentAttempt schedules an entry's next attempt, delivers the notice to its sender, if
+// there is one, and writes the entry.
+func (m *Mail) finishCurrentAttempt(t *machine.Tx, e *entry, c *pb.Finish) error {
+	e.Sending = false
+	e.Claimed = false
+	e.Lost = 0
+	e.Due = m.EntryTime() + c.Wait
+	e.Noticed = e.Noticed || c.Delayed
+	if c.Pass {
+		e.Passes++
+	} else {
+		e.Passes = 0
+	}
+	if c.Notice != nil {
+		notice := &pb.Deliver_To{Account: uint64(e.Account), Message: c.Notice, Trace: c.NoticeTrace}
+		var stored pb.Stored
+		if err := m.deliverTo(t, notice, &stored); err != nil {
+			return err
+		}
+	}
+	return m.putEntry(t, e)
 }
 
 // finishOldAttempt writes an entry after the late result of an attempt that is no longer current.
@@ -450,24 +465,8 @@ func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error)
 		if e == nil {
 			continue
 		}
-		held := e.Hold != mailstore.NotHeld
-		switch {
-		case c.Action == pb.ChangeQueue_HOLD && !held:
-			e.Hold = mailstore.HoldOperator
-		case c.Action == pb.ChangeQueue_RELEASE && held, c.Action == pb.ChangeQueue_TRY && !held && !e.Sending:
-			if held {
-				e.Released = m.EntryTime()
-			}
-			e.Hold = mailstore.NotHeld
-			e.Lost = 0
-			e.Passes = 0
-			e.Urgent = true
-			if !e.Sending {
-				e.Due = m.EntryTime()
-			}
-		case c.Action == pb.ChangeQueue_DROP && !m.mayBeSending(e):
-			e.failPending()
-		default:
+		changed := m.applyQueueAction(e, c.Action)
+		if !changed {
 			continue
 		}
 		res.Version++
@@ -476,6 +475,36 @@ func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error)
 		}
 	}
 	return res, nil
+}
+
+// applyQueueAction changes an entry as the operator asks, unless its state rules that out.
+func (m *Mail) applyQueueAction(e *entry, action pb.ChangeQueue_Action) (changed bool) {
+	held := e.Hold != mailstore.NotHeld
+	switch {
+	case action == pb.ChangeQueue_HOLD && !held:
+		e.Hold = mailstore.HoldOperator
+	case action == pb.ChangeQueue_RELEASE && held:
+		e.Hold = mailstore.NotHeld
+		e.Released = m.EntryTime()
+		m.makeUrgent(e)
+	case action == pb.ChangeQueue_TRY && !held && !e.Sending:
+		m.makeUrgent(e)
+	case action == pb.ChangeQueue_DROP && !m.mayBeSending(e):
+		e.failPending()
+	default:
+		return false
+	}
+	return true
+}
+
+// makeUrgent marks an entry as urgent. It is due at once, unless an attempt is under way.
+func (m *Mail) makeUrgent(e *entry) {
+	e.Lost = 0
+	e.Passes = 0
+	e.Urgent = true
+	if !e.Sending {
+		e.Due = m.EntryTime()
+	}
 }
 
 // setSending changes an account's sending delay, freezes or thaws its sending, or resumes its

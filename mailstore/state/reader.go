@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/cockroachdb/pebble/v2"
+
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -103,52 +105,72 @@ func (r *Reader) Keywords(a mailstore.AccountID) ([]KeywordRow, error) {
 func (r *Reader) Messages(
 	a mailstore.AccountID, box mailstore.MailboxID, ranges []mailstore.Range, fn func(*MessageRow) error,
 ) error {
-	var row MessageRow
 	if len(ranges) == 1 && ranges[0].First == ranges[0].Last {
 		// One row is cheaper without an iterator.
-		row.UID = ranges[0].First
-		_, err := r.Get(messageKey(&r.Keys, nil, a, box, row.UID), func(v []byte) error {
-			if err := row.decode(v); err != nil {
-				return err
-			}
-			return fn(&row)
-		})
-		return err
+		return r.visitMessage(a, box, ranges[0].First, fn)
 	}
 	prefix := mailboxKey(&r.Keys, nil, tabMessage, a, box)
 	it, err := r.Iter(prefix, machine.Upper(prefix))
 	if err != nil {
 		return err
 	}
+	var row MessageRow
 	key := messageKey(&r.Keys, nil, a, box, 0)
-	var at mailstore.UID // the UID at which the iterator stands
-	for i, g := range ranges {
-		if i == 0 || at < g.First {
-			binary.BigEndian.PutUint32(key[len(prefix):], uint32(g.First))
+	for i, uids := range ranges {
+		// The previous range may have left the iterator in this one, or beyond it.
+		if i == 0 || mailstore.UID(uidOfKey(it.Key())) < uids.First {
+			binary.BigEndian.PutUint32(key[len(prefix):], uint32(uids.First))
 			it.SeekGE(key)
 		}
-		for ; it.Valid(); it.Next() {
-			at = mailstore.UID(u32at(it.Key()[len(prefix):]))
-			if at > g.Last {
-				break
-			}
-			v, err := it.ValueAndErr()
-			if err != nil {
-				return machine.CloseIter(it, err)
-			}
-			row.UID = at
-			if err := row.decode(v); err != nil {
-				return machine.CloseIter(it, err)
-			}
-			if err := fn(&row); err != nil {
-				return machine.CloseIter(it, err)
-			}
+		if err := visitUpToUID(it, uids.Last, &row, fn); err != nil {
+			return machine.CloseIter(it, err)
 		}
 		if !it.Valid() {
 			break
 		}
 	}
 	return machine.CloseIter(it, nil)
+}
+
+// visitMessage calls fn for the message with a UID, if it exists.
+func (r *Reader) visitMessage(
+	a mailstore.AccountID, box mailstore.MailboxID, uid mailstore.UID, fn func(*MessageRow) error,
+) error {
+	row := MessageRow{UID: uid}
+	_, err := r.Get(messageKey(&r.Keys, nil, a, box, uid), func(v []byte) error {
+		if err := row.decode(v); err != nil {
+			return err
+		}
+		return fn(&row)
+	})
+	return err
+}
+
+// visitUpToUID calls visitCurrentMessage from the iterator's position up to the UID last.
+func visitUpToUID(it *pebble.Iterator, last mailstore.UID, row *MessageRow, fn func(*MessageRow) error) error {
+	for ; it.Valid(); it.Next() {
+		uid := mailstore.UID(uidOfKey(it.Key()))
+		if uid > last {
+			return nil
+		}
+		if err := visitCurrentMessage(it, uid, row, fn); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// visitCurrentMessage decodes the message on which the iterator stands into row, and calls fn.
+func visitCurrentMessage(it *pebble.Iterator, uid mailstore.UID, row *MessageRow, fn func(*MessageRow) error) error {
+	v, err := it.ValueAndErr()
+	if err != nil {
+		return err
+	}
+	row.UID = uid
+	if err := row.decode(v); err != nil {
+		return err
+	}
+	return fn(row)
 }
 
 // UIDs returns the UIDs of a mailbox, ascending.
@@ -234,15 +256,7 @@ func (r *Reader) Changed(
 			}
 			return machine.Corrupt("modification sequence without message")
 		}
-		v, err := it.ValueAndErr()
-		if err != nil {
-			return machine.CloseIter(it, err)
-		}
-		row.UID = u
-		if err := row.decode(v); err != nil {
-			return machine.CloseIter(it, err)
-		}
-		if err := fn(&row); err != nil {
+		if err := visitCurrentMessage(it, u, &row, fn); err != nil {
 			return machine.CloseIter(it, err)
 		}
 	}

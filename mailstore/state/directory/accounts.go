@@ -326,28 +326,46 @@ func (m *Machine) changeAccount(t *machine.Tx, c *pb.ChangeAccount) (*pb.Result,
 
 // checkAccountChange decides every condition of a change, before anything is written.
 func (m *Machine) checkAccountChange(t *machine.Tx, row *AccountRow, c *pb.ChangeAccount) (pb.Code, error) {
-	if c.Version != nil && *c.Version != row.Version {
+	current, err := m.isChangeCurrent(t, row, c)
+	if err != nil {
+		return 0, err
+	}
+	if !current {
 		return pb.Code_CONFLICT, nil
+	}
+	return m.checkAddressChange(t, row, c)
+}
+
+// isChangeCurrent reports whether the account, its records and the settings still have the versions
+// that a change names.
+func (m *Machine) isChangeCurrent(t *machine.Tx, row *AccountRow, c *pb.ChangeAccount) (bool, error) {
+	if c.Version != nil && *c.Version != row.Version {
+		return false, nil
 	}
 	for _, r := range c.Records {
 		current, err := m.isRecordCurrent(t, row.ID, r)
 		if err != nil {
-			return 0, err
+			return false, err
 		}
 		if !current {
-			return pb.Code_CONFLICT, nil
+			return false, nil
 		}
 	}
 	for _, s := range c.Settings {
 		var setting SettingRow
-		_, err := t.Get(m.IDKey(nil, tabSetting, []byte(s.Name)), setting.decode)
-		if err != nil {
-			return 0, err
+		if _, err := t.Get(m.IDKey(nil, tabSetting, []byte(s.Name)), setting.decode); err != nil {
+			return false, err
 		}
 		if setting.Version != s.Version {
-			return pb.Code_CONFLICT, nil
+			return false, nil
 		}
 	}
+	return true, nil
+}
+
+// checkAddressChange checks the addresses that a change adds, makes the main one or removes. The
+// first must be free, the others must be the account's, and the main address must stay.
+func (m *Machine) checkAddressChange(t *machine.Tx, row *AccountRow, c *pb.ChangeAccount) (pb.Code, error) {
 	if c.Add != nil {
 		free, err := m.isAvailable(t, row.ID, c.Add.Hash, c.Traits)
 		if err != nil {

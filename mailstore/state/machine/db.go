@@ -196,39 +196,58 @@ const rewriteBytes = 128 << 20
 func (db *DB) rewriteTables(ctx context.Context, old map[string]bool) error {
 	marked := map[pebble.TableNum]bool{}
 	for {
-		levels, err := db.p.SSTables()
+		tables, err := db.listTablesIn(old)
 		if err != nil {
 			return err
 		}
-		tables := slices.DeleteFunc(slices.Concat(levels...), func(t pebble.SSTableInfo) bool {
-			return !old[t.BackingSSTNum.String()+".sst"]
-		})
 		if len(tables) == 0 {
 			return nil
 		}
-		slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int {
-			return bytes.Compare(a.Smallest.UserKey, b.Smallest.UserKey)
-		})
-		var end []byte
-		var size uint64
-		for _, t := range tables {
-			size += t.Size
-			if end != nil && size > rewriteBytes {
-				break
-			}
-			if marked[t.FileNum] {
-				return fmt.Errorf("table %s was not rewritten", t.FileNum)
-			}
-			marked[t.FileNum] = true
-			end = append(slices.Clone(t.Smallest.UserKey), 0)
-			if err := db.p.RangeKeyDelete(t.Smallest.UserKey, end, pebble.NoSync); err != nil {
-				return err
-			}
+		end, err := db.markTables(tables, marked)
+		if err != nil {
+			return err
 		}
 		if err := db.p.Compact(ctx, tables[0].Smallest.UserKey, end, true); err != nil {
 			return err
 		}
 	}
+}
+
+// listTablesIn returns the tables that lie in the named files, sorted by their smallest key.
+func (db *DB) listTablesIn(files map[string]bool) ([]pebble.SSTableInfo, error) {
+	levels, err := db.p.SSTables()
+	if err != nil {
+		return nil, err
+	}
+	tables := slices.DeleteFunc(slices.Concat(levels...), func(t pebble.SSTableInfo) bool {
+		return !files[t.BackingSSTNum.String()+".sst"]
+	})
+	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int {
+		return bytes.Compare(a.Smallest.UserKey, b.Smallest.UserKey)
+	})
+	return tables, nil
+}
+
+// markTables gives a tombstone to the first table, and to as many more as rewriteBytes allows. It
+// returns the end of the last tombstone. A table that is in marked already has survived its
+// compaction, which is an error.
+func (db *DB) markTables(tables []pebble.SSTableInfo, marked map[pebble.TableNum]bool) (end []byte, err error) {
+	var size uint64
+	for i, t := range tables {
+		size += t.Size
+		if i > 0 && size > rewriteBytes {
+			break
+		}
+		if marked[t.FileNum] {
+			return nil, fmt.Errorf("table %s was not rewritten", t.FileNum)
+		}
+		marked[t.FileNum] = true
+		end = append(slices.Clone(t.Smallest.UserKey), 0)
+		if err := db.p.RangeKeyDelete(t.Smallest.UserKey, end, pebble.NoSync); err != nil {
+			return nil, err
+		}
+	}
+	return end, nil
 }
 
 // renewOptions rewrites Pebble's options file, so that it needs no old key. Pebble
