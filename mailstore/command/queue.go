@@ -75,19 +75,7 @@ func checkEnqueue(c *pb.Enqueue) error {
 			return invalidError("entry ids not ascending")
 		}
 		last = string(e.Id)
-		if e.Exempt && !c.Forward {
-			return invalidError("exempt entry")
-		}
-		if err := checkLength("entry id", e.Id, idLen); err != nil {
-			return err
-		}
-		if err := checkBetween("envelope", len(e.Envelope), 1, MaxEnvelope); err != nil {
-			return err
-		}
-		if err := checkBetween("message key", len(e.Key), 1, MaxWrapped); err != nil {
-			return err
-		}
-		if err := checkIDs("recipients", e.Recipients, MaxEntryRecipients); err != nil {
+		if err := checkQueueEntry(e, c.Forward); err != nil {
 			return err
 		}
 	}
@@ -98,6 +86,22 @@ func checkEnqueue(c *pb.Enqueue) error {
 		return err
 	}
 	return checkLength("node id", c.Node, idLen)
+}
+
+func checkQueueEntry(e *pb.Enqueue_Entry, forward bool) error {
+	if e.Exempt && !forward {
+		return invalidError("exempt entry")
+	}
+	if err := checkLength("entry id", e.Id, idLen); err != nil {
+		return err
+	}
+	if err := checkBetween("envelope", len(e.Envelope), 1, MaxEnvelope); err != nil {
+		return err
+	}
+	if err := checkBetween("message key", len(e.Key), 1, MaxWrapped); err != nil {
+		return err
+	}
+	return checkIDs("recipients", e.Recipients, MaxEntryRecipients)
 }
 
 func checkFinish(c *pb.Finish) error {

@@ -111,37 +111,50 @@ func (w *Writer) buildAppend(
 		}
 	}
 	for i := range msgs {
-		m := &msgs[i]
-		p := m.Placement
+		p := msgs[i].Placement
 		if shared {
 			if err := restrictPlacement(a, &p, rights); err != nil {
 				return nil, nil, err
 			}
 			to.rights |= rightsFor(p.Flags, len(p.Keywords) > 0)
 		}
-		s, err := w.sealBody(&m.Message)
-		if err != nil {
-			return nil, nil, err
-		}
-		placed, err := w.placeMessage(a.Keys(), s, nil, &p)
-		s.wipeKey()
+		body, placed, err := w.sealAndPlace(a, &msgs[i].Message, &p)
 		if err != nil {
 			return nil, nil, err
 		}
 		ap.Messages = append(ap.Messages, placed)
-		bodies = append(bodies, s)
+		bodies = append(bodies, body)
 	}
 
-	needs := []need{to}
-	from := mailstore.MailboxID(ap.ReplaceMailbox)
-	if ap.Replace != 0 {
-		if from == 0 {
-			from = to.box
-		}
-		needs = append(needs, need{from, mailstore.RightDeleted | mailstore.RightExpunge})
-	}
 	c := &commandpb.Command{Op: &commandpb.Command_Append{Append: ap}}
-	return withActor(a, c, needs...), bodies, nil
+	return withActor(a, c, listAppendNeeds(ap, to)...), bodies, nil
+}
+
+// sealAndPlace seals a message and encodes it for an account. It wipes the key of the body.
+func (w *Writer) sealAndPlace(a *lookup.Account, m *Message, p *Placement) (*sealed, *commandpb.Placed, error) {
+	body, err := w.sealBody(m)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer body.wipeKey()
+	placed, err := w.placeMessage(a.Keys(), body, nil, p)
+	if err != nil {
+		return nil, nil, err
+	}
+	return body, placed, nil
+}
+
+// listAppendNeeds returns the rights that an Append needs: to, and those to expunge the message
+// that it replaces.
+func listAppendNeeds(ap *commandpb.Append, to need) []need {
+	if ap.Replace == 0 {
+		return []need{to}
+	}
+	from := mailstore.MailboxID(ap.ReplaceMailbox)
+	if from == 0 {
+		from = to.box
+	}
+	return []need{to, {from, mailstore.RightDeleted | mailstore.RightExpunge}}
 }
 
 // restrictPlacement drops the flags and keywords that a user with these rights may not set (RFC 4314

@@ -243,30 +243,39 @@ func (f *FilterRun) encodeOutcome(o *Outcome) (*commandpb.Filtered, error) {
 		out.Copies = append(out.Copies, c)
 	}
 	for _, e := range o.Effects {
-		effect := &commandpb.Filtered_Effect{}
-		if e.Once.Key != "" {
-			effect.Once = f.encodeMark(e.Once)
-		}
-		s, err := f.sealOnce(e.Message)
+		effect, err := f.encodeEffect(out, e)
 		if err != nil {
 			return nil, err
-		}
-		if e.Send != nil {
-			e.Send.submitted = f.r.Submitted
-			effect.Send, err = f.writer.sealQueueEntries(f.Account, f.op, s, f.s, e.Send)
-			if err != nil {
-				return nil, err
-			}
-		}
-		if e.Copy != nil {
-			effect.Copy, err = f.addCopy(out, e.Copy, nil)
-			if err != nil {
-				return nil, err
-			}
 		}
 		out.Effects = append(out.Effects, effect)
 	}
 	return out, nil
+}
+
+// encodeEffect encodes an effect. The content of its copy may be added to out; see addCopy.
+func (f *FilterRun) encodeEffect(out *commandpb.Filtered, e Effect) (*commandpb.Filtered_Effect, error) {
+	effect := &commandpb.Filtered_Effect{}
+	if e.Once.Key != "" {
+		effect.Once = f.encodeMark(e.Once)
+	}
+	s, err := f.sealOnce(e.Message)
+	if err != nil {
+		return nil, err
+	}
+	if e.Send != nil {
+		e.Send.submitted = f.r.Submitted
+		effect.Send, err = f.writer.sealQueueEntries(f.Account, f.op, s, f.s, e.Send)
+		if err != nil {
+			return nil, err
+		}
+	}
+	if e.Copy != nil {
+		effect.Copy, err = f.addCopy(out, e.Copy, nil)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return effect, nil
 }
 
 func (f *FilterRun) encodeMark(m Mark) *commandpb.Filtered_Mark {

@@ -144,7 +144,10 @@ func (w *Writer) Undelete(
 	if err := w.undeleteInto(ctx, a, &commandpb.Undelete{}, &done); err != nil {
 		return done, err
 	}
-	from := time.UnixMilli(int64(w.stateTime(a.Group()))).Add(-since)
+	var from time.Time // the zero time is before every deletion
+	if since > 0 {
+		from = time.UnixMilli(int64(w.stateTime(a.Group()))).Add(-since)
+	}
 	all, err := a.ListDeletions()
 	if err != nil {
 		return done, err
@@ -154,28 +157,47 @@ func (w *Writer) Undelete(
 		if !isSelected(box.Name, mailbox) {
 			continue
 		}
-		var ids []uint64
-		for _, d := range box.Deletions {
-			isRecent := since <= 0 || !d.Time.Before(from)
-			isWanted := !d.Replaced || box.Name == mailbox
-			if isRecent && isWanted {
-				ids = append(ids, uint64(d.ID))
-			}
-		}
-		for piece := range slices.Chunk(ids, command.MaxDeletions) {
-			c := &commandpb.Undelete{Deletions: piece, Mailbox: uint32(box.ID)}
-			if box.ID == 0 {
-				c.Create, err = buildRecreate(a, box)
-				if err != nil {
-					return done, err
-				}
-			}
-			if err := w.undeleteInto(ctx, a, c, &done); err != nil {
-				return done, err
-			}
+		ids := selectDeletions(box, from, box.Name == mailbox)
+		if err := w.restoreDeletions(ctx, a, box, ids, &done); err != nil {
+			return done, err
 		}
 	}
 	return done, nil
+}
+
+// selectDeletions returns the ids of a mailbox's deletions at or after from. Those of superseded
+// drafts count only with withReplaced.
+func selectDeletions(box *lookup.DeletedFrom, from time.Time, withReplaced bool) []uint64 {
+	var ids []uint64
+	for _, d := range box.Deletions {
+		isRecent := !d.Time.Before(from)
+		isWanted := !d.Replaced || withReplaced
+		if isRecent && isWanted {
+			ids = append(ids, uint64(d.ID))
+		}
+	}
+	return ids
+}
+
+// restoreDeletions brings back some deletions of a mailbox, in pieces, and counts them in done. It
+// creates the mailbox again if that was deleted too.
+func (w *Writer) restoreDeletions(
+	ctx context.Context, a *lookup.Account, box *lookup.DeletedFrom, ids []uint64, done *Undeleted,
+) error {
+	for piece := range slices.Chunk(ids, command.MaxDeletions) {
+		c := &commandpb.Undelete{Deletions: piece, Mailbox: uint32(box.ID)}
+		if box.ID == 0 {
+			create, err := buildRecreate(a, box)
+			if err != nil {
+				return err
+			}
+			c.Create = create
+		}
+		if err := w.undeleteInto(ctx, a, c, done); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // isSelected reports whether an Undelete of the mailbox selected covers the mailbox name. INBOX does

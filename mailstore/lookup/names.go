@@ -38,31 +38,13 @@ func CleanName(name string) (string, error) {
 	if len(name) > MaxName {
 		return "", badName("is longer than %d octets", MaxName)
 	}
-	levels := 0
-	for level := range strings.SplitSeq(name, Separator) {
-		levels++
-		switch {
-		case level == "":
-			return "", badName("has an empty level")
-		case len(level) > MaxNameLevel:
-			return "", badName("has a level longer than %d octets", MaxNameLevel)
-		case levels > MaxNameLevels:
-			return "", badName("has more than %d levels", MaxNameLevels)
-		}
+	if err := checkNameLevels(name); err != nil {
+		return "", err
 	}
-	for i, r := range name {
-		switch {
-		case r == utf8.RuneError:
-			if _, n := utf8.DecodeRuneInString(name[i:]); n == 1 {
-				return "", badName("is not UTF-8")
-			}
-		case r < ' ' || (r >= 0x7f && r <= 0x9f):
-			return "", badName("has a control character")
-		case r == '\u2028' || r == '\u2029' || r == '\ufeff':
-			// RFC 5198 section 2 keeps them out of network text.
-			return "", badName("has a line separator or byte order mark")
-		}
+	if err := checkNameCharacters(name); err != nil {
+		return "", err
 	}
+
 	// "INBOX" is case-insensitive (RFC 9051 section 5.1). Treat it so as the first level
 	// of a longer name too, so that its inferiors are found.
 	first, _, _ := strings.Cut(name, Separator)
@@ -71,6 +53,41 @@ func CleanName(name string) (string, error) {
 		name = Inbox + name[len(Inbox):]
 	}
 	return name, nil
+}
+
+// checkNameLevels checks the number and the lengths of a name's levels.
+func checkNameLevels(name string) error {
+	levels := 0
+	for level := range strings.SplitSeq(name, Separator) {
+		levels++
+		switch {
+		case level == "":
+			return badName("has an empty level")
+		case len(level) > MaxNameLevel:
+			return badName("has a level longer than %d octets", MaxNameLevel)
+		case levels > MaxNameLevels:
+			return badName("has more than %d levels", MaxNameLevels)
+		}
+	}
+	return nil
+}
+
+// checkNameCharacters refuses invalid UTF-8 and the characters that no name may have.
+func checkNameCharacters(name string) error {
+	for i, r := range name {
+		switch {
+		case r == utf8.RuneError:
+			if _, n := utf8.DecodeRuneInString(name[i:]); n == 1 {
+				return badName("is not UTF-8")
+			}
+		case r < ' ' || (r >= 0x7f && r <= 0x9f):
+			return badName("has a control character")
+		case r == '\u2028' || r == '\u2029' || r == '\ufeff':
+			// RFC 5198 section 2 keeps them out of network text.
+			return badName("has a line separator or byte order mark")
+		}
+	}
+	return nil
 }
 
 // badName describes the problem without quoting the name, which is private.

@@ -201,45 +201,68 @@ func (r *Reader) Queue(ctx context.Context, f QueueFilter, fn func(*Entry) error
 	return nil
 }
 
+// queuePage is how many rows readQueue takes from one snapshot.
+const queuePage = 256
+
+// readQueue calls fn for the matching entries of one group's queue, or of its history.
 func (r *Reader) readQueue(
 	ctx context.Context, g cluster.GroupID, history bool, f QueueFilter, fn func(*Entry) error,
 ) error {
-	const page = 256
 	m, err := r.mailState(g)
 	if err != nil {
 		return err
 	}
 	var after mailstore.EntryID
 	for {
-		var rows []*state.EntryRow
-		snap := m.Read()
-		err := snap.Queue(history, after, func(e *state.EntryRow) (bool, error) {
-			if f.matchesRow(e) {
-				rows = append(rows, e)
-			}
-			return len(rows) < page, ctx.Err()
-		})
-		r.close(snap)
+		rows, err := r.readQueuePage(ctx, m, history, f, after)
 		if err != nil {
 			return err
 		}
-		for _, row := range rows {
-			e, err := r.openEntry(ctx, row)
-			if errors.Is(err, mailstore.ErrNoAccount) {
-				continue // the history of a removed account cannot be opened
-			}
-			if err != nil {
-				return err
-			}
-			if f.matchesEntry(e) {
-				if err := fn(e); err != nil {
-					return err
-				}
-			}
+		if err := r.visitEntries(ctx, rows, f, fn); err != nil {
+			return err
 		}
-		if len(rows) < page {
+		if len(rows) < queuePage {
 			return nil
 		}
-		after = rows[page-1].ID
+		after = rows[queuePage-1].ID
 	}
+}
+
+// readQueuePage returns up to queuePage matching rows that follow the entry after.
+func (r *Reader) readQueuePage(
+	ctx context.Context, m *state.Mail, history bool, f QueueFilter, after mailstore.EntryID,
+) ([]*state.EntryRow, error) {
+	snap := m.Read()
+	defer r.close(snap)
+	var rows []*state.EntryRow
+	err := snap.Queue(history, after, func(e *state.EntryRow) (bool, error) {
+		if f.matchesRow(e) {
+			rows = append(rows, e)
+		}
+		return len(rows) < queuePage, ctx.Err()
+	})
+	if err != nil {
+		return nil, err
+	}
+	return rows, nil
+}
+
+// visitEntries opens rows and calls fn for the entries that match.
+func (r *Reader) visitEntries(ctx context.Context, rows []*state.EntryRow, f QueueFilter, fn func(*Entry) error) error {
+	for _, row := range rows {
+		e, err := r.openEntry(ctx, row)
+		if errors.Is(err, mailstore.ErrNoAccount) {
+			continue // the history of a removed account cannot be opened
+		}
+		if err != nil {
+			return err
+		}
+		if !f.matchesEntry(e) {
+			continue
+		}
+		if err := fn(e); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -40,6 +40,10 @@ type TraceScan struct {
 	Enough func() bool
 }
 
+func (q *TraceScan) wantsRow(row *state.TraceRow) bool {
+	return q.Wants == nil || q.Wants(row.Account, row.Ring)
+}
+
 // ScanTrace takes a read index and calls fn for the events, hour by hour from the newest. Within
 // an hour they have no order. It returns the time from which the trace has events, to the
 // hour, or the zero time if it has none.
@@ -68,10 +72,7 @@ func (r *Reader) ScanTrace(ctx context.Context, q TraceScan, fn func(*Traced)) (
 
 	opener := traceOpener{reader: r, key: key, owners: map[mailstore.AccountID]*Account{}}
 	visit := func(row *state.TraceRow) error {
-		if row.Time < first {
-			return nil
-		}
-		if q.Wants != nil && !q.Wants(row.Account, row.Ring) {
+		if row.Time < first || !q.wantsRow(row) {
 			return nil
 		}
 		e, err := opener.openEvent(ctx, row)
@@ -86,16 +87,27 @@ func (r *Reader) ScanTrace(ctx context.Context, q TraceScan, fn func(*Traced)) (
 		if q.Enough != nil && q.Enough() {
 			break
 		}
-		for _, m := range span.mails {
-			snap := m.Read()
-			err := snap.Trace(uint64(hour), only, visit)
-			r.close(snap)
-			if err != nil {
-				return time.Time{}, err
-			}
+		if err := r.scanTraceHour(span.mails, uint64(hour), only, visit); err != nil {
+			return time.Time{}, err
 		}
 	}
 	return time.UnixMilli(int64(first)), nil
+}
+
+// scanTraceHour calls visit for the rows of one hour in each group: those of the account only, or
+// all if that is 0.
+func (r *Reader) scanTraceHour(
+	mails []*state.Mail, hour uint64, only mailstore.AccountID, visit func(*state.TraceRow) error,
+) error {
+	for _, m := range mails {
+		snap := m.Read()
+		err := snap.Trace(hour, only, visit)
+		r.close(snap)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // traceSpan says where and for which time the trace has events. Times are in milliseconds.
