@@ -40,7 +40,7 @@ func (s *Server) nodeNames() (func(cluster.NodeID) string, error) {
 func (s *Server) ListAudit(ctx context.Context, r *adminpb.ListAuditRequest) (*adminpb.ListAuditResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	name, err := s.nodeNames()
+	nodeName, err := s.nodeNames()
 	if err != nil {
 		return nil, err
 	}
@@ -55,51 +55,60 @@ func (s *Server) ListAudit(ctx context.Context, r *adminpb.ListAuditRequest) (*a
 	if limit <= 0 || limit > maxPage {
 		limit = maxPage
 	}
-	wanted := func(x *audit.Record) bool {
-		isEarly := r.Since != 0 && x.Time.Before(time.Unix(r.Since, 0))
-		isLate := r.Until != 0 && !x.Time.Before(time.Unix(r.Until, 0))
-		if isEarly || isLate || !concerns(x) {
-			return false
-		}
-		matchesNode := r.Node == "" || name(x.Node) == r.Node || strings.HasPrefix(x.Node.String(), r.Node)
-		matchesVerb := r.Verb == "" || x.Verb == r.Verb || strings.HasPrefix(x.Verb, r.Verb+" ")
-		return matchesNode && matchesVerb
-	}
+
 	out := &adminpb.ListAuditResponse{}
 	err = s.c.Audit.List(ctx, r.After, func(x *audit.Record) bool {
-		if !wanted(x) {
+		if !isInPeriod(r, x.Time) || !concerns(x) || !matchesNodeAndVerb(r, x, nodeName(x.Node)) {
 			return true
 		}
 		if len(out.Records) == limit {
 			out.Next = out.Records[limit-1].Number
 			return false
 		}
-		p := &adminpb.AuditRecord{
-			Number:  x.Seq,
-			TimeMs:  x.Time.UnixMilli(),
-			Node:    name(x.Node),
-			Who:     x.Who.String(),
-			Verb:    x.Verb,
-			Object:  x.Object,
-			Outcome: string(x.Outcome),
-			Detail:  x.Detail,
-		}
-		if x.Account != 0 {
-			p.Account = x.Account.String()
-		}
-		if x.Mark {
-			p.Node = ""
-			p.Who = ""
-			p.Outcome = "mark"
-			p.Detail = "the cluster was recovered or restored: numbers before this one may be lost"
-		}
-		out.Records = append(out.Records, p)
+		out.Records = append(out.Records, convertAuditRecord(x, nodeName(x.Node)))
 		return true
 	})
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
+}
+
+// isInPeriod reports whether a time lies in the period that a request asks for.
+func isInPeriod(r *adminpb.ListAuditRequest, t time.Time) bool {
+	isEarly := r.Since != 0 && t.Before(time.Unix(r.Since, 0))
+	isLate := r.Until != 0 && !t.Before(time.Unix(r.Until, 0))
+	return !isEarly && !isLate
+}
+
+// matchesNodeAndVerb reports whether a record has the node and the verb that a request asks for.
+func matchesNodeAndVerb(r *adminpb.ListAuditRequest, x *audit.Record, nodeName string) bool {
+	matchesNode := r.Node == "" || nodeName == r.Node || strings.HasPrefix(x.Node.String(), r.Node)
+	matchesVerb := r.Verb == "" || x.Verb == r.Verb || strings.HasPrefix(x.Verb, r.Verb+" ")
+	return matchesNode && matchesVerb
+}
+
+func convertAuditRecord(x *audit.Record, nodeName string) *adminpb.AuditRecord {
+	out := &adminpb.AuditRecord{
+		Number:  x.Seq,
+		TimeMs:  x.Time.UnixMilli(),
+		Node:    nodeName,
+		Who:     x.Who.String(),
+		Verb:    x.Verb,
+		Object:  x.Object,
+		Outcome: string(x.Outcome),
+		Detail:  x.Detail,
+	}
+	if x.Account != 0 {
+		out.Account = x.Account.String()
+	}
+	if x.Mark {
+		out.Node = ""
+		out.Who = ""
+		out.Outcome = "mark"
+		out.Detail = "the cluster was recovered or restored: numbers before this one may be lost"
+	}
+	return out
 }
 
 // findAuditedAccount returns the account of an id or an address, or 0. An address stands for its

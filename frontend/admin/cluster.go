@@ -53,13 +53,8 @@ func (s *Server) ClusterStatus(
 			"group %s is being added and takes no accounts yet; "+
 				"if that lasts, finish it: altmail cluster add-group %[1]s", g))
 	}
-	reports := m.Reports(ctx)
-	if _, ok := reports[m.Self]; !ok {
-		if reports == nil {
-			reports = map[cluster.NodeID]member.NodeReport{}
-		}
-		reports[m.Self] = m.Report()
-	}
+
+	reports := collectReports(ctx, m)
 	view := clusterView{nodes: nodes, groups: want, reports: reports}
 	for _, n := range nodes {
 		ns := view.addNode(out, n)
@@ -70,6 +65,7 @@ func (s *Server) ClusterStatus(
 		}
 	}
 	sort.Slice(out.Nodes, func(i, j int) bool { return out.Nodes[i].Name < out.Nodes[j].Name })
+
 	for _, r := range m.Host.ReadyReplicas() {
 		g, err := groupStatus(r, reports)
 		if err != nil {
@@ -79,7 +75,9 @@ func (s *Server) ClusterStatus(
 		view.addGroup(out, g)
 	}
 	sort.Slice(out.Groups, func(i, j int) bool { return out.Groups[i].Group < out.Groups[j].Group })
-	if id.Seed != nil || len(out.Groups) < len(want)+1 || len(want) == 0 {
+
+	lacksGroups := len(want) == 0 || len(out.Groups) < len(want)+1 // the directory is a group too
+	if id.Seed != nil || lacksGroups {
 		out.Problems = append(out.Problems, "not all groups run here yet"+waitAdvice)
 	}
 	if len(want) > 0 {
@@ -87,6 +85,19 @@ func (s *Server) ClusterStatus(
 	}
 	s.completeStatus(ctx, out, reports)
 	return out, nil
+}
+
+// collectReports returns the reports of the nodes that answer. That of this node is always among
+// them, even if it does not know itself as a member yet.
+func collectReports(ctx context.Context, m *member.Manager) map[cluster.NodeID]member.NodeReport {
+	reports := m.Reports(ctx)
+	if reports == nil {
+		reports = map[cluster.NodeID]member.NodeReport{}
+	}
+	if _, ok := reports[m.Self]; !ok {
+		reports[m.Self] = m.Report()
+	}
+	return reports
 }
 
 // clusterView is what this node knows about the cluster.
@@ -265,22 +276,28 @@ func groupStatus(r member.Replica, reports map[cluster.NodeID]member.NodeReport)
 			}
 		}
 	}
-	for _, sv := range servers {
-		p := &adminpb.ReplicaStatus{Node: sv.Node.String(), Voter: sv.Voter}
-		if rep, ok := reports[sv.Node]; ok {
-			for _, gr := range rep.Groups {
-				if gr.Group == r.ID() && gr.ServerID == sv.ID {
-					p.Reachable = true
-					p.Complete = gr.Complete
-					p.Applied = gr.Applied
-					p.Lag = g.Commit - min(g.Commit, gr.Applied)
-				}
-			}
-		}
-		g.Replicas = append(g.Replicas, p)
+	for _, server := range servers {
+		g.Replicas = append(g.Replicas, describeReplica(server, reports[server.Node], r.ID(), g.Commit))
 	}
 	sort.Slice(g.Replicas, func(i, j int) bool { return g.Replicas[i].Node < g.Replicas[j].Node })
 	return g, nil
+}
+
+// describeReplica returns the status of one server of a group, given the report of its node, which
+// is empty if the node does not answer. committed is the group's highest commit index.
+func describeReplica(
+	server member.Server, report member.NodeReport, g cluster.GroupID, committed uint64,
+) *adminpb.ReplicaStatus {
+	status := &adminpb.ReplicaStatus{Node: server.Node.String(), Voter: server.Voter}
+	for _, gr := range report.Groups {
+		if gr.Group == g && gr.ServerID == server.ID {
+			status.Reachable = true
+			status.Complete = gr.Complete
+			status.Applied = gr.Applied
+			status.Lag = committed - min(committed, gr.Applied)
+		}
+	}
+	return status
 }
 
 // CreateToken makes a one-time join token.

@@ -119,29 +119,42 @@ func (s *Server) findOrCreateMailbox(
 // special use, it is renamed instead, so that clients do not find two Sent mailboxes.
 func (s *Server) createForImport(ctx context.Context, a *lookup.Account, name string, use mailstore.SpecialUse) error {
 	if use != 0 {
-		boxes, _, err := a.Mailboxes()
+		unused, found, err := findUnusedMailbox(a, use, name)
 		if err != nil {
 			return err
 		}
-		for _, b := range boxes {
-			if b.SpecialUse != use || b.UIDNext != 1 {
-				continue
-			}
-			isInferior := func(other mailstore.Mailbox) bool { return lookup.Inferior(other.Name, b.Name) }
-			if lookup.Inferior(name, b.Name) || slices.ContainsFunc(boxes, isInferior) {
-				continue
-			}
-			_, kept, err := a.Imported(b.ID)
-			if err != nil {
-				return err
-			}
-			if !kept {
-				return s.c.Commit.Rename(ctx, a, b.Name, name)
-			}
+		if found {
+			return s.c.Commit.Rename(ctx, a, unused, name)
 		}
 	}
 	_, err := s.c.Commit.Create(ctx, a, name, use)
 	return err
+}
+
+// findUnusedMailbox returns the name of a mailbox with this special use that was never used and
+// can be renamed to newName without moving others.
+func findUnusedMailbox(a *lookup.Account, use mailstore.SpecialUse, newName string) (string, bool, error) {
+	boxes, _, err := a.Mailboxes()
+	if err != nil {
+		return "", false, err
+	}
+	for _, b := range boxes {
+		if b.SpecialUse != use || b.UIDNext != 1 {
+			continue
+		}
+		isInferior := func(other mailstore.Mailbox) bool { return lookup.Inferior(other.Name, b.Name) }
+		if lookup.Inferior(newName, b.Name) || slices.ContainsFunc(boxes, isInferior) {
+			continue
+		}
+		_, kept, err := a.Imported(b.ID)
+		if err != nil {
+			return "", false, err
+		}
+		if !kept {
+			return b.Name, true, nil
+		}
+	}
+	return "", false, nil
 }
 
 // checkNameFree returns an error if a mailbox has the name. It ignores an empty name.
@@ -187,10 +200,11 @@ func (s *Server) ImportMessages(
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	target, msgs, dropped, err := receiveBatch(st)
+	batch, err := receiveBatch(st)
 	if err != nil {
 		return nil, err
 	}
+	target, msgs, dropped := batch.target, batch.msgs, batch.droppedKeywords
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
 	open := s.c.Provision.OpenForImport
@@ -235,57 +249,80 @@ func malformedError(what string) error {
 	return connect.NewError(connect.CodeInvalidArgument, errors.New("import: "+what))
 }
 
+// importBatch collects the stream of one ImportMessages: a target, and then messages, each
+// followed by its bytes.
+type importBatch struct {
+	target          *adminpb.ImportMessagesRequest_Target
+	msgs            []commit.ImportMessage
+	droppedKeywords uint32
+	size            int // the announced bytes of all messages
+	missing         int // the bytes of the last message that have not arrived yet
+}
+
 // receiveBatch reads a batch and indexes its messages.
-func receiveBatch(
-	st *connect.ClientStream[adminpb.ImportMessagesRequest],
-) (target *adminpb.ImportMessagesRequest_Target, msgs []commit.ImportMessage, dropped uint32, err error) {
-	total, missing := 0, 0
+func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (*importBatch, error) {
+	b := &importBatch{}
 	for st.Receive() {
-		switch p := st.Msg().Part.(type) {
-		case *adminpb.ImportMessagesRequest_Target_:
-			if target != nil {
-				return nil, nil, 0, malformedError("two targets")
-			}
-			target = p.Target
-		case *adminpb.ImportMessagesRequest_Message_:
-			m := p.Message
-			if target == nil || missing > 0 || m.Size == 0 {
-				return nil, nil, 0, malformedError("a message in the wrong place, or without octets")
-			}
-			total += int(m.Size)
-			if total > maxBatch || len(msgs) >= maxBatchMessages {
-				return nil, nil, 0, malformedError("too much at once")
-			}
-			if target.Restore != (m.Uid == 0) {
-				return nil, nil, 0, malformedError("a message has a UID unless it is restored")
-			}
-			missing = int(m.Size)
-			x, droppedKeywords := convertImported(m, target.Source)
-			dropped += droppedKeywords
-			msgs = append(msgs, x)
-		case *adminpb.ImportMessagesRequest_Octets:
-			if missing == 0 || len(p.Octets) > missing {
-				return nil, nil, 0, malformedError("more octets than the message has")
-			}
-			x := &msgs[len(msgs)-1]
-			x.Raw = append(x.Raw, p.Octets...)
-			missing -= len(p.Octets)
-			if missing == 0 {
-				if err := indexImported(x, target.Restore); err != nil {
-					return nil, nil, 0, err
-				}
-			}
-		default:
-			return nil, nil, 0, malformedError("an unknown part")
+		if err := b.addPart(st.Msg()); err != nil {
+			return nil, err
 		}
 	}
 	if err := st.Err(); err != nil {
-		return nil, nil, 0, err
+		return nil, err
 	}
-	if target == nil || missing > 0 || len(msgs) == 0 {
-		return nil, nil, 0, malformedError("the batch is incomplete")
+	if b.target == nil || b.missing > 0 || len(b.msgs) == 0 {
+		return nil, malformedError("the batch is incomplete")
 	}
-	return target, msgs, dropped, nil
+	return b, nil
+}
+
+func (b *importBatch) addPart(r *adminpb.ImportMessagesRequest) error {
+	switch p := r.Part.(type) {
+	case *adminpb.ImportMessagesRequest_Target_:
+		if b.target != nil {
+			return malformedError("two targets")
+		}
+		b.target = p.Target
+		return nil
+	case *adminpb.ImportMessagesRequest_Message_:
+		return b.beginMessage(p.Message)
+	case *adminpb.ImportMessagesRequest_Octets:
+		return b.appendBytes(p.Octets)
+	default:
+		return malformedError("an unknown part")
+	}
+}
+
+func (b *importBatch) beginMessage(m *adminpb.ImportMessagesRequest_Message) error {
+	if b.target == nil || b.missing > 0 || m.Size == 0 {
+		return malformedError("a message in the wrong place, or without octets")
+	}
+	b.size += int(m.Size)
+	if b.size > maxBatch || len(b.msgs) >= maxBatchMessages {
+		return malformedError("too much at once")
+	}
+	if b.target.Restore != (m.Uid == 0) {
+		return malformedError("a message has a UID unless it is restored")
+	}
+	b.missing = int(m.Size)
+	msg, dropped := convertImported(m, b.target.Source)
+	b.droppedKeywords += dropped
+	b.msgs = append(b.msgs, msg)
+	return nil
+}
+
+// appendBytes continues the last message, and indexes it once it is complete.
+func (b *importBatch) appendBytes(data []byte) error {
+	if b.missing == 0 || len(data) > b.missing {
+		return malformedError("more octets than the message has")
+	}
+	msg := &b.msgs[len(b.msgs)-1]
+	msg.Raw = append(msg.Raw, data...)
+	b.missing -= len(data)
+	if b.missing > 0 {
+		return nil
+	}
+	return indexImported(msg, b.target.Restore)
 }
 
 // convertImported returns a message without its octets, and the number of keywords that it loses.

@@ -47,21 +47,29 @@ func NewStatus(r *adminpb.ClusterStatusResponse) Status {
 		})
 	}
 	for _, g := range r.Groups {
-		voters, votes := 0, 0
-		for _, p := range g.Replicas {
-			if p.Voter {
-				voters++
-				if working[p.Node] {
-					votes++
-				}
-			}
+		if g.Group != uint32(cluster.Directory) {
+			continue
 		}
-		// A node that has just joined knows no voters.
-		if g.Group == uint32(cluster.Directory) && voters > 0 {
+		voters, votes := countVotes(g, working)
+		if voters > 0 { // a node that has just joined knows no voters
 			s.Stuck = 2*votes <= voters || leaders == 0
 		}
 	}
 	return s
+}
+
+// countVotes returns how many voters a group has, and how many of them are on working nodes.
+func countVotes(g *adminpb.GroupStatus, working map[string]bool) (voters, votes int) {
+	for _, replica := range g.Replicas {
+		if !replica.Voter {
+			continue
+		}
+		voters++
+		if working[replica.Node] {
+			votes++
+		}
+	}
+	return voters, votes
 }
 
 func (s Status) isFirst() bool { return len(s.Up) > 0 && slices.Min(s.Up) == s.Self }
