@@ -71,43 +71,63 @@ func cleanHost(name string) string {
 	return host
 }
 
-// resolveNode completes a node's addresses from DNS, where its configuration has none.
-func resolveNode(ctx context.Context, resolver *dns.Resolver, n zone.Node) (h zone.Host, failed error) {
-	h = zone.Host{Node: n.Name, Name: cleanHost(n.Host), Addrs: n.Addresses, Down: n.Down}
-	resolve := func(name string) []netip.Addr {
-		if name == "" || len(resolver.Servers()) == 0 {
-			return nil
-		}
-		addrs, _, err := resolver.Addrs(ctx, name)
-		if err != nil && !errors.Is(err, dns.ErrNoDomain) {
-			failed = fmt.Errorf("could not look up the addresses of %s: %w", n.Name, err)
-		}
-		slices.SortFunc(addrs, netip.Addr.Compare)
-		return addrs
+// resolveNode completes a node's addresses from DNS, where its configuration has none. If a lookup
+// fails, it returns what it has found with the error.
+func resolveNode(ctx context.Context, resolver *dns.Resolver, n zone.Node) (zone.Host, error) {
+	r := hostResolver{
+		resolver: resolver,
+		host:     zone.Host{Node: n.Name, Name: cleanHost(n.Host), Addrs: n.Addresses, Down: n.Down},
 	}
-	if len(h.Addrs) == 0 {
-		h.Addrs = resolve(h.Name)
+	if len(r.host.Addrs) == 0 {
+		r.host.Addrs = r.resolveName(ctx, r.host.Name)
 	}
-	for i, o := range []zone.Origin{n.IPv4, n.IPv6} {
-		isIPv4 := i == 0
-		name := cleanHost(o.Name)
-		addrs := []netip.Addr{o.Address.WithZone("")}
-		// Receivers see another address than a private one.
-		if !o.Address.IsValid() || o.Address.IsPrivate() || o.Address.IsUnspecified() {
-			addrs = h.Addrs
-			if name != h.Name {
-				if published := resolve(name); len(published) > 0 {
-					addrs = published
-				}
-			}
-		}
-		for _, a := range addrs {
-			if a.Is4() == isIPv4 {
-				h.Senders = append(h.Senders, zone.Origin{Name: name, Address: a})
-			}
+	r.addSenders(ctx, n.IPv4, true)
+	r.addSenders(ctx, n.IPv6, false)
+	return r.host, r.failed
+}
+
+// hostResolver completes one host.
+type hostResolver struct {
+	resolver *dns.Resolver
+	host     zone.Host
+	failed   error // of the last lookup that failed
+}
+
+// resolveName returns the sorted addresses of a name.
+func (r *hostResolver) resolveName(ctx context.Context, name string) []netip.Addr {
+	if name == "" || len(r.resolver.Servers()) == 0 {
+		return nil
+	}
+	addrs, _, err := r.resolver.Addrs(ctx, name)
+	if err != nil && !errors.Is(err, dns.ErrNoDomain) {
+		r.failed = fmt.Errorf("could not look up the addresses of %s: %w", r.host.Node, err)
+	}
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	return addrs
+}
+
+// addSenders adds the addresses of one family that the host's mail comes from.
+func (r *hostResolver) addSenders(ctx context.Context, o zone.Origin, isIPv4 bool) {
+	name := cleanHost(o.Name)
+	for _, a := range r.findPublicAddrs(ctx, o.Address, name) {
+		if a.Is4() == isIPv4 {
+			r.host.Senders = append(r.host.Senders, zone.Origin{Name: name, Address: a})
 		}
 	}
-	return h, failed
+}
+
+// findPublicAddrs returns the addresses that receivers see: the source address if it is public, or
+// else those of the EHLO name, or else those of the host.
+func (r *hostResolver) findPublicAddrs(ctx context.Context, source netip.Addr, helloName string) []netip.Addr {
+	if source.IsValid() && !source.IsPrivate() && !source.IsUnspecified() {
+		return []netip.Addr{source.WithZone("")}
+	}
+	if helloName != r.host.Name {
+		if published := r.resolveName(ctx, helloName); len(published) > 0 {
+			return published
+		}
+	}
+	return r.host.Addrs
 }
 
 // survey is the state of the cluster that zones are computed from.
@@ -141,24 +161,16 @@ func (s *Service) surveyCluster(ctx context.Context, members []Member) (*survey,
 		if err != nil {
 			return nil, err
 		}
-		for _, key := range c.Keys {
-			v.Keys = append(v.Keys, hex.EncodeToString(key[:]))
-		}
-		for _, key := range c.Served {
-			v.Served = append(v.Served, hex.EncodeToString(key[:]))
-		}
-		for _, issuer := range c.Issuers {
-			if name, err := lookup.CleanDomain(issuer); err == nil {
-				v.Issuers = append(v.Issuers, name)
-			}
-		}
+		v.addCertificates(c)
 	}
+
 	resolver, err := s.Resolver()
 	if err != nil {
 		resolver = &dns.Resolver{}
 		v.failed = fmt.Errorf("DNS is not available: %w", err)
 	}
 	v.client = zone.Client{Resolver: resolver, Forbidden: settings.Forbidden}
+
 	known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
 	if err != nil {
 		return nil, err
@@ -182,6 +194,21 @@ func (s *Service) surveyCluster(ctx context.Context, members []Member) (*survey,
 		v.Former = append(v.Former, h)
 	}
 	return v, nil
+}
+
+// addCertificates notes the keys for TLSA records and the issuers for CAA records.
+func (v *survey) addCertificates(c Certificates) {
+	for _, key := range c.Keys {
+		v.Keys = append(v.Keys, hex.EncodeToString(key[:]))
+	}
+	for _, key := range c.Served {
+		v.Served = append(v.Served, hex.EncodeToString(key[:]))
+	}
+	for _, issuer := range c.Issuers {
+		if name, err := lookup.CleanDomain(issuer); err == nil {
+			v.Issuers = append(v.Issuers, name)
+		}
+	}
 }
 
 func (s *Service) buildZone(v *survey, k domainKeys) *zone.Zone {

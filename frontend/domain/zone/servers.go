@@ -353,6 +353,7 @@ func (c Client) AddHead(ctx context.Context, z *Zone) {
 	s := c.newSession(ctx)
 	replies := s.askServers(question{z.Domain, wire.TypeSOA})
 	a := s.findAuthority(z.Domain)
+
 	comment := "SOA and NS as published; to add the other records to an existing zone, use --no-soa"
 	var names []string
 	var glue []Record
@@ -360,25 +361,7 @@ func (c Client) AddHead(ctx context.Context, z *Zone) {
 		if replies[0].err == nil {
 			a.noteSOA(replies[0].Answer)
 		}
-		for _, name := range a.names {
-			hasAddress := slices.ContainsFunc(z.Records, func(r Record) bool { return r.Name == name && r.isAddress() })
-			if isWithin(name, z.Domain) && !hasAddress {
-				addrs := a.addrs[name]
-				if len(addrs) == 0 {
-					continue // BIND would refuse the zone
-				}
-				for _, addr := range addrs {
-					glue = append(glue, Record{
-						Name:    name,
-						Type:    addressType(addr),
-						Value:   addr.String(),
-						Comment: comment,
-						TTL:     defaultTTL,
-					})
-				}
-			}
-			names = append(names, name)
-		}
+		names, glue = a.listNameServers(z, comment)
 	} else if parentOf(a.apex) != "" {
 		z.AddNote(
 			"%s is part of the zone %s: add the output of altmail domain dns %[1]s --no-soa to that zone",
@@ -389,6 +372,7 @@ func (c Client) AddHead(ctx context.Context, z *Zone) {
 		comment = "SOA and NS: replace ns.invalid with your name servers; " +
 			"for an existing zone or a DNS hoster, use --no-soa"
 	}
+
 	soa := fmt.Sprintf("%s. postmaster.%s. 1 7200 1800 1209600 300", names[0], z.Domain)
 	if a.apex == z.Domain && a.soa != nil {
 		next := *a.soa
@@ -406,4 +390,31 @@ func (c Client) AddHead(ctx context.Context, z *Zone) {
 		})
 	}
 	z.Head = append(z.Head, glue...)
+}
+
+// listNameServers returns the names for the NS records of a zone, and the address records that the
+// zone lacks for those within it. It leaves out such a server if its address is unknown, because
+// BIND would refuse the zone.
+func (a *authority) listNameServers(z *Zone, comment string) (names []string, glue []Record) {
+	for _, name := range a.names {
+		hasAddress := slices.ContainsFunc(z.Records, func(r Record) bool { return r.Name == name && r.isAddress() })
+		if hasAddress || !isWithin(name, z.Domain) {
+			names = append(names, name)
+			continue
+		}
+		if len(a.addrs[name]) == 0 {
+			continue
+		}
+		names = append(names, name)
+		for _, addr := range a.addrs[name] {
+			glue = append(glue, Record{
+				Name:    name,
+				Type:    addressType(addr),
+				Value:   addr.String(),
+				Comment: comment,
+				TTL:     defaultTTL,
+			})
+		}
+	}
+	return names, glue
 }

@@ -123,9 +123,9 @@ type term struct {
 	bits4, bits6 int
 }
 
-func parseTerm(text string) (t term, err error) {
-	bad := fmt.Errorf("SPF has the invalid term %.40q", text)
-	t = term{qualifier: '+', bits4: 32, bits6: 128}
+// parseTerm reads one term in lower case. A modifier other than redirect gets no name.
+func parseTerm(text string) (term, error) {
+	t := term{qualifier: '+', bits4: 32, bits6: 128}
 	i := strings.IndexAny(text, "=:/")
 	isModifier := i > 0 && text[i] == '=' && text[0] >= 'a' && text[0] <= 'z'
 	if isModifier {
@@ -135,46 +135,66 @@ func parseTerm(text string) (t term, err error) {
 		}
 		return t, nil
 	}
+	if !t.parseMechanism(text) {
+		return term{}, fmt.Errorf("SPF has the invalid term %.40q", text)
+	}
+	return t, nil
+}
+
+// parseMechanism reads "[qualifier]name[:domain][/bits4][//bits6]" and reports whether it is valid.
+func (t *term) parseMechanism(text string) bool {
 	if text != "" && strings.IndexByte("+-~?", text[0]) >= 0 {
-		t.qualifier, text = text[0], text[1:]
+		t.qualifier = text[0]
+		text = text[1:]
 	}
 	text, bits6, has6 := strings.Cut(text, "//")
 	text, bits4, has4 := strings.Cut(text, "/")
 	t.name, t.domain, _ = strings.Cut(text, ":")
 	switch t.name {
 	case "ip4", "ip6":
-		if !has4 {
-			bits4 = map[string]string{"ip4": "32", "ip6": "128"}[t.name]
-		}
-		t.network, err = netip.ParsePrefix(t.domain + "/" + bits4)
-		if err != nil || has6 || t.network.Addr().Is4() != (t.name == "ip4") {
-			return t, bad
-		}
-		if t.network.Bits() == 0 && t.qualifier == '+' {
-			t.name = "all"
-		}
+		return !has6 && t.parseNetwork(bits4, has4) // one slash precedes the length in both families
 	case "a", "mx":
-		if has4 {
-			t.bits4, err = strconv.Atoi(bits4)
-			if err != nil || t.bits4 > 32 {
-				return t, bad
-			}
-		}
-		if has6 {
-			t.bits6, err = strconv.Atoi(bits6)
-			if err != nil || t.bits6 > 128 {
-				return t, bad
-			}
-		}
+		var valid4, valid6 bool
+		t.bits4, valid4 = parsePrefixLength(bits4, has4, 32)
+		t.bits6, valid6 = parsePrefixLength(bits6, has6, 128)
+		return valid4 && valid6
 	case "include", "exists":
-		if !strings.ContainsAny(t.domain, ".%") {
-			return t, bad
-		}
+		return strings.ContainsAny(t.domain, ".%")
 	case "all", "ptr":
+		return true
 	default:
-		return t, bad
+		return false
 	}
-	return t, nil
+}
+
+// parseNetwork sets the network of an ip4 or ip6 term and reports whether it is valid. A term that
+// allows every address becomes "all".
+func (t *term) parseNetwork(bits string, hasBits bool) bool {
+	isIPv4 := t.name == "ip4"
+	if !hasBits {
+		bits = "128"
+		if isIPv4 {
+			bits = "32"
+		}
+	}
+	network, err := netip.ParsePrefix(t.domain + "/" + bits)
+	if err != nil || network.Addr().Is4() != isIPv4 {
+		return false
+	}
+	t.network = network
+	if network.Bits() == 0 && t.qualifier == '+' {
+		t.name = "all"
+	}
+	return true
+}
+
+// parsePrefixLength reads an optional length, for which longest is the limit and the default.
+func parsePrefixLength(text string, isGiven bool, longest int) (bits int, valid bool) {
+	if !isGiven {
+		return longest, true
+	}
+	bits, err := strconv.Atoi(text)
+	return bits, err == nil && bits <= longest
 }
 
 // evaluation is check_host (RFC 7208 section 4) for one address. Unlike a receiver, it asks
@@ -218,57 +238,89 @@ func (e *evaluation) fetch(name string, kind uint16) []wire.RR {
 
 // evaluate returns the qualifier of the first term that matches.
 func (e *evaluation) evaluate(name, text string) (byte, error) {
-	fields := strings.Fields(strings.ToLower(text))
-	if !strings.HasPrefix(strings.ToLower(text)+" ", "v=spf1 ") {
-		return 0, errors.New("the SPF record of " + name + " must begin with v=spf1 and a space")
+	terms, err := parseSPF(name, text)
+	if err != nil {
+		return 0, err
 	}
-	var terms, redirect []term
-	for _, field := range fields[1:] {
-		t, err := parseTerm(field)
-		switch {
-		case err != nil:
+	for _, t := range terms {
+		result, err := e.evaluateTerm(name, t)
+		if err != nil {
 			return 0, err
-		case t.name == "redirect":
-			redirect = []term{t}
-		case t.name != "":
-			terms = append(terms, t)
 		}
-	}
-	for _, t := range append(terms, redirect...) {
-		if t.name == "all" || t.network.Contains(e.addr) {
-			return t.qualifier, nil
-		}
-		if t.network.IsValid() {
-			continue
-		}
-		e.lookups++
-		if e.lookups > maxLookups {
-			return 0, errLookups
-		}
-		domain := plainName(t.domain)
-		if domain == "" {
-			domain = name
-		}
-		namesHosts := t.name == "a" || t.name == "mx"
-		switch {
-		case strings.Contains(domain, "%"): // a macro matches nothing
-		case t.name == "redirect":
-			return e.include(domain)
-		case t.name == "include":
-			result, err := e.include(domain)
-			if err != nil {
-				return result, err
-			}
-			if result == '+' {
-				return t.qualifier, nil
-			}
-		case namesHosts && e.addr.IsValid() && e.matchHosts(t, domain):
-			return t.qualifier, nil
-		case e.voids > maxVoids:
-			return 0, errVoids
+		if result != noMatch {
+			return result, nil
 		}
 	}
 	return '?', nil
+}
+
+// parseSPF returns the terms of a name's SPF record in the order of evaluation: the mechanisms,
+// and then any redirect.
+func parseSPF(name, text string) ([]term, error) {
+	text = strings.ToLower(text)
+	if !strings.HasPrefix(text+" ", "v=spf1 ") {
+		return nil, errors.New("the SPF record of " + name + " must begin with v=spf1 and a space")
+	}
+	var mechanisms, redirect []term
+	for _, field := range strings.Fields(text)[1:] {
+		t, err := parseTerm(field)
+		if err != nil {
+			return nil, err
+		}
+		if t.name == "redirect" {
+			redirect = []term{t}
+		} else if t.name != "" {
+			mechanisms = append(mechanisms, t)
+		}
+	}
+	return append(mechanisms, redirect...), nil
+}
+
+// noMatch is the result of a term that leaves the decision to the next one.
+const noMatch byte = 0
+
+// evaluateTerm returns the qualifier that a term of a name's record gives to the address, or noMatch.
+func (e *evaluation) evaluateTerm(name string, t term) (byte, error) {
+	if t.name == "all" || t.network.Contains(e.addr) {
+		return t.qualifier, nil
+	}
+	if t.network.IsValid() {
+		return noMatch, nil
+	}
+
+	// All other terms cost a lookup.
+	e.lookups++
+	if e.lookups > maxLookups {
+		return 0, errLookups
+	}
+	domain := plainName(t.domain)
+	if domain == "" {
+		domain = name
+	}
+	if strings.Contains(domain, "%") { // a macro matches nothing
+		return noMatch, nil
+	}
+	switch t.name {
+	case "redirect":
+		return e.include(domain)
+	case "include":
+		result, err := e.include(domain)
+		if err != nil {
+			return 0, err
+		}
+		if result == '+' {
+			return t.qualifier, nil
+		}
+		return noMatch, nil
+	case "a", "mx":
+		if e.addr.IsValid() && e.matchHosts(t, domain) {
+			return t.qualifier, nil
+		}
+	}
+	if e.voids > maxVoids {
+		return 0, errVoids
+	}
+	return noMatch, nil
 }
 
 func (e *evaluation) include(domain string) (byte, error) {

@@ -156,52 +156,21 @@ func listSenders(hosts []Host) (addrs []netip.Addr) {
 // Build returns a domain's zone, given its DKIM records.
 func (c *Cluster) Build(domain string, keys []Record) *Zone {
 	z := &Zone{Domain: domain}
-	add := func(name, kind, value string, ttl uint32, need Need, comment string) {
-		z.add(c, Record{name, kind, value, comment, ttl, need})
-	}
-	// With -all, some receivers refuse forwarded mail before they check its signature.
-	senders := formatSPF(listSenders(c.Hosts), "~all")
 	if c.Provider == "" {
-		for _, h := range c.Hosts {
-			if h.Name != "" {
-				add(domain, "MX", "10 "+h.Name+".", defaultTTL, Required, "every node receives mail")
-			}
-		}
-		slices.SortFunc(z.Records, func(a, b Record) int { return strings.Compare(a.Value, b.Value) })
-		if len(listSenders(c.Hosts)) > 0 {
-			add(domain, "TXT", senders, defaultTTL, Required,
-				"SPF: the addresses of all nodes; add any smarthost or other sender")
-		}
+		c.addMailByNodes(z)
 	} else {
 		c.addAddresses(z)
-		add(domain, "MX", "10 "+c.MailHost+".", defaultTTL, Required, "every node receives mail under this name")
-		add(domain, "TXT", "v=spf1 include:"+c.spfName()+" ~all", defaultTTL, Required,
-			"SPF: add any other sender of this domain")
-		if domain == c.Provider {
-			add(c.spfName(), "TXT", senders, nodeTTL, Required,
-				"SPF for all domains: the addresses of all nodes; add any smarthost")
-		}
+		c.addMailByProvider(z)
 	}
-	byName := map[string][]netip.Addr{}
-	for _, h := range c.Hosts {
-		for _, s := range h.Senders {
-			byName[s.Name] = append(byName[s.Name], s.Address)
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		if name != "" && name != domain && name != c.Provider { // RFC 7208 section 2.4
-			value := formatSPF(byName[name], "-all")
-			if c.Provider != "" { // mail from root at one node can leave through any
-				value = "v=spf1 include:" + c.spfName() + " -all"
-			}
-			add(name, "TXT", value, nodeTTL, Optional, "SPF of the nodes' names, for bounces and mail from cron")
-		}
-	}
+	c.addHostSPF(z)
 	z.Records = append(z.Records, keys...)
+
 	reportsTo := "rua=mailto:postmaster@" + domain
-	add("_dmarc."+domain, "TXT", "v=DMARC1; p=none; "+reportsTo, defaultTTL, Required,
-		"DMARC: change to p=quarantine when the reports show that all your mail passes")
-	add("_smtp._tls."+domain, "TXT", "v=TLSRPTv1; "+reportsTo, defaultTTL, Optional, "reports of TLS failures (RFC 8460)")
+	const dmarc = "DMARC: change to p=quarantine when the reports show that all your mail passes"
+	z.add(c, Record{"_dmarc." + domain, "TXT", "v=DMARC1; p=none; " + reportsTo, dmarc, defaultTTL, Required})
+	const tlsReports = "reports of TLS failures (RFC 8460)"
+	z.add(c, Record{"_smtp._tls." + domain, "TXT", "v=TLSRPTv1; " + reportsTo, tlsReports, defaultTTL, Optional})
+
 	if c.Provider != "" {
 		c.addServices(z)
 	}
@@ -209,6 +178,60 @@ func (c *Cluster) Build(domain string, keys []Record) *Zone {
 		c.addGaps(z)
 	}
 	return z
+}
+
+// softFail ends the SPF record of a mail domain. With -all, some receivers refuse forwarded mail
+// before they check its signature.
+const softFail = "~all"
+
+// addMailByNodes adds MX and SPF records that name the nodes, for a cluster without a provider.
+func (c *Cluster) addMailByNodes(z *Zone) {
+	for _, h := range c.Hosts {
+		if h.Name != "" {
+			z.add(c, Record{z.Domain, "MX", "10 " + h.Name + ".", "every node receives mail", defaultTTL, Required})
+		}
+	}
+	slices.SortFunc(z.Records, func(a, b Record) int { return strings.Compare(a.Value, b.Value) })
+
+	senders := listSenders(c.Hosts)
+	if len(senders) > 0 {
+		const comment = "SPF: the addresses of all nodes; add any smarthost or other sender"
+		z.add(c, Record{z.Domain, "TXT", formatSPF(senders, softFail), comment, defaultTTL, Required})
+	}
+}
+
+// addMailByProvider adds MX and SPF records that refer to the provider's names. The provider's own
+// zone also gets the SPF record that all domains include.
+func (c *Cluster) addMailByProvider(z *Zone) {
+	const mx = "every node receives mail under this name"
+	z.add(c, Record{z.Domain, "MX", "10 " + c.MailHost + ".", mx, defaultTTL, Required})
+	const spf = "SPF: add any other sender of this domain"
+	z.add(c, Record{z.Domain, "TXT", "v=spf1 include:" + c.spfName() + " " + softFail, spf, defaultTTL, Required})
+	if z.Domain == c.Provider {
+		const comment = "SPF for all domains: the addresses of all nodes; add any smarthost"
+		z.add(c, Record{c.spfName(), "TXT", formatSPF(listSenders(c.Hosts), softFail), comment, nodeTTL, Required})
+	}
+}
+
+// addHostSPF adds an SPF record for each EHLO name (RFC 7208 section 2.4).
+func (c *Cluster) addHostSPF(z *Zone) {
+	byName := map[string][]netip.Addr{}
+	for _, h := range c.Hosts {
+		for _, s := range h.Senders {
+			byName[s.Name] = append(byName[s.Name], s.Address)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		if name == "" || name == z.Domain || name == c.Provider {
+			continue
+		}
+		value := formatSPF(byName[name], "-all")
+		if c.Provider != "" { // mail from root at one node can leave through any
+			value = "v=spf1 include:" + c.spfName() + " -all"
+		}
+		const comment = "SPF of the nodes' names, for bounces and mail from cron"
+		z.add(c, Record{name, "TXT", value, comment, nodeTTL, Optional})
+	}
 }
 
 // addGaps notes the nodes that a zone's records lack.
