@@ -70,32 +70,15 @@ func ParseArgs(args []string) (*Options, error) {
 			o.To = append(o.To, args...)
 			break
 		}
-		flags, ok := strings.CutPrefix(arg, "-")
-		if !ok {
+		if !strings.HasPrefix(arg, "-") {
 			o.To = append(o.To, arg)
 			continue
 		}
-		for flags != "" {
-			flag := flags[0]
-			flags = flags[1:]
-			value := ""
-			switch {
-			case strings.IndexByte(flagsWithoutValue, flag) >= 0:
-			case strings.IndexByte(flagsWithValue, flag) < 0:
-				return nil, refuse(exUsage, "unknown flag %s; see altmail help sendmail", arg)
-			case flags != "" || flag == 'q': // the value of -q is optional
-				value = flags
-				flags = ""
-			case len(args) > 0:
-				value = args[0]
-				args = args[1:]
-			default:
-				return nil, refuse(exUsage, "-%c needs a value; see altmail help sendmail", flag)
-			}
-			if err := o.applyFlag(flag, value); err != nil {
-				return nil, err
-			}
+		rest, err := o.parseFlagGroup(arg, args)
+		if err != nil {
+			return nil, err
 		}
+		args = rest
 	}
 
 	hasRecipients := len(o.To) > 0 || o.HeaderRecipients
@@ -107,6 +90,35 @@ func ParseArgs(args []string) (*Options, error) {
 		return nil, refuse(exUsage, "name a recipient, such as root, or use -t")
 	}
 	return o, nil
+}
+
+// parseFlagGroup applies the flags of an argument such as "-tif". The value of the last flag may be
+// the next argument, so it takes the arguments that follow and returns those that it has not used.
+func (o *Options) parseFlagGroup(group string, args []string) ([]string, error) {
+	flags := group[1:]
+	for flags != "" {
+		flag := flags[0]
+		flags = flags[1:]
+		value := ""
+		switch {
+		case strings.IndexByte(flagsWithoutValue, flag) >= 0:
+			// The value stays empty.
+		case strings.IndexByte(flagsWithValue, flag) < 0:
+			return nil, refuse(exUsage, "unknown flag %s; see altmail help sendmail", group)
+		case flags != "" || flag == 'q': // the value of -q is optional
+			value = flags
+			flags = ""
+		case len(args) > 0:
+			value = args[0]
+			args = args[1:]
+		default:
+			return nil, refuse(exUsage, "-%c needs a value; see altmail help sendmail", flag)
+		}
+		if err := o.applyFlag(flag, value); err != nil {
+			return nil, err
+		}
+	}
+	return args, nil
 }
 
 // These are the letters of the flags that ParseArgs accepts.

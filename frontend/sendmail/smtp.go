@@ -12,17 +12,12 @@ import (
 // ServeSMTP holds the dialogue of sendmail -bs, and calls send for each message. The reverse
 // path counts as -f, so it cannot change the sender.
 func (o *Options) ServeSMTP(in io.Reader, out io.Writer, send func(*Options, []byte) error) error {
-	r := bufio.NewReader(in)
-	var m *Options // the open transaction
-	reply := "220 localhost ESMTP altmail"
+	d := smtpDialogue{in: bufio.NewReader(in), out: out, name: o.Name, send: send}
+	if err := d.writeReply("220 localhost ESMTP altmail"); err != nil {
+		return err
+	}
 	for {
-		if _, err := fmt.Fprintf(out, "%s\r\n", reply); err != nil {
-			return err
-		}
-		if strings.HasPrefix(reply, "221") {
-			return nil
-		}
-		line, err := r.ReadSlice('\n')
+		line, err := d.in.ReadSlice('\n')
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -30,43 +25,94 @@ func (o *Options) ServeSMTP(in io.Reader, out io.Writer, send func(*Options, []b
 			return refuse(exData, "could not read an SMTP command: %v", err)
 		}
 		verb, argument, _ := strings.Cut(strings.TrimSpace(string(line)), " ")
-		reply = "250 OK"
 		verb = strings.ToUpper(verb)
-		switch {
-		case verb == "EHLO":
-			m = nil
-			reply = "250-localhost\r\n250 8BITMIME"
-		case verb == "HELO", verb == "RSET":
-			m = nil
-		case verb == "NOOP":
-		case verb == "QUIT":
-			reply = "221 bye"
-		case verb == "MAIL" && m == nil:
-			m = &Options{From: extractPath(argument), Name: o.Name}
-		case verb == "RCPT" && m != nil && len(m.To) == maxRecipients:
-			reply = "452 too many recipients"
-		case verb == "RCPT" && m != nil:
-			if to := extractPath(argument); len(parseList([]byte(to))) == 1 {
-				m.To = append(m.To, to)
-			} else {
-				reply = "501 the syntax is RCPT TO:<ADDRESS>"
-			}
-		case verb == "DATA" && m != nil && m.To != nil:
-			if _, err := io.WriteString(out, "354 end with a dot\r\n"); err != nil {
-				return err
-			}
-			text, err := readData(r)
-			if err != nil {
-				return refuse(exData, "could not read the message: %v", err)
-			}
-			reply = formatReply(send(m, text))
-			m = nil
-		case verb == "MAIL", verb == "RCPT", verb == "DATA":
-			reply = "503 the order is MAIL, RCPT, DATA"
-		default:
-			reply = "502 unknown command"
+		if verb == "QUIT" {
+			return d.writeReply("221 bye")
+		}
+		if err := d.answerCommand(verb, argument); err != nil {
+			return err
 		}
 	}
+}
+
+const (
+	replyOK         = "250 OK"
+	replyOutOfOrder = "503 the order is MAIL, RCPT, DATA"
+)
+
+// smtpDialogue is the state of ServeSMTP.
+type smtpDialogue struct {
+	in       *bufio.Reader
+	out      io.Writer
+	name     string // of the sender, from -F
+	send     func(*Options, []byte) error
+	envelope *Options // nil outside a transaction
+}
+
+func (d *smtpDialogue) writeReply(reply string) error {
+	_, err := fmt.Fprintf(d.out, "%s\r\n", reply)
+	return err
+}
+
+// answerCommand runs a command and writes its reply. An error ends the dialogue.
+func (d *smtpDialogue) answerCommand(verb, argument string) error {
+	switch verb {
+	case "EHLO":
+		d.envelope = nil
+		return d.writeReply("250-localhost\r\n250 8BITMIME")
+	case "HELO", "RSET":
+		d.envelope = nil
+		return d.writeReply(replyOK)
+	case "NOOP":
+		return d.writeReply(replyOK)
+	case "MAIL":
+		return d.answerMail(argument)
+	case "RCPT":
+		return d.answerRcpt(argument)
+	case "DATA":
+		return d.answerData()
+	default:
+		return d.writeReply("502 unknown command")
+	}
+}
+
+func (d *smtpDialogue) answerMail(argument string) error {
+	if d.envelope != nil {
+		return d.writeReply(replyOutOfOrder)
+	}
+	d.envelope = &Options{From: extractPath(argument), Name: d.name}
+	return d.writeReply(replyOK)
+}
+
+func (d *smtpDialogue) answerRcpt(argument string) error {
+	if d.envelope == nil {
+		return d.writeReply(replyOutOfOrder)
+	}
+	if len(d.envelope.To) == maxRecipients {
+		return d.writeReply("452 too many recipients")
+	}
+	to := extractPath(argument)
+	if len(parseList([]byte(to))) != 1 {
+		return d.writeReply("501 the syntax is RCPT TO:<ADDRESS>")
+	}
+	d.envelope.To = append(d.envelope.To, to)
+	return d.writeReply(replyOK)
+}
+
+func (d *smtpDialogue) answerData() error {
+	if d.envelope == nil || d.envelope.To == nil {
+		return d.writeReply(replyOutOfOrder)
+	}
+	if err := d.writeReply("354 end with a dot"); err != nil {
+		return err
+	}
+	text, err := readData(d.in)
+	if err != nil {
+		return refuse(exData, "could not read the message: %v", err)
+	}
+	reply := formatReply(d.send(d.envelope, text))
+	d.envelope = nil
+	return d.writeReply(reply)
 }
 
 // readData reads the message that follows DATA. Local programs often end their lines with LF alone.
