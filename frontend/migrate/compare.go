@@ -383,21 +383,7 @@ func (b *box) reportMissing() {
 		if it.copy != nil {
 			t.OnlyHere--
 		}
-		switch {
-		case !it.isPresent() && it.err != nil:
-			b.recordFinding(Missing, t.Name, it.Name, "left out: %v", it.err)
-		case !it.isPresent():
-			b.recordFinding(Missing, t.Name, it.Name, "not in the account; run the import again")
-		case it.err != nil:
-			b.recordFinding(Different, t.Name, it.Name, "imported, but not compared: %v", it.err)
-		case b.o.Check && it.copy.digest == (Digest{}):
-			b.recordFinding(Different, t.Name, it.Name, "not compared: UID %d here is locked or damaged", it.copy.UID)
-		case b.o.Check && it.copy.digest != it.digest:
-			b.recordFinding(Different, t.Name, it.Name,
-				"the content differs from UID %d here; delete that message and import again", it.copy.UID)
-		case it.note != "":
-			b.recordFinding(Note, t.Name, it.Name, "%s", it.note)
-		}
+		b.reportItem(it)
 		if !it.isPresent() {
 			skipped++
 			continue
@@ -408,6 +394,7 @@ func (b *box) reportMissing() {
 			b.present[id] = true
 		}
 	}
+
 	if n := len(b.items) - t.Source; n > 0 {
 		b.recordFinding(Note, t.Name, "", "virtual mailbox: %d messages are in other mailboxes and are not stored again", n)
 	}
@@ -421,6 +408,26 @@ func (b *box) reportMissing() {
 		b.report.Complete++
 	}
 	b.report.Mailboxes = append(b.report.Mailboxes, t)
+}
+
+// reportItem records the most serious finding about an item, if there is any.
+func (b *box) reportItem(it *item) {
+	mailbox := b.m.Name
+	switch {
+	case !it.isPresent() && it.err != nil:
+		b.recordFinding(Missing, mailbox, it.Name, "left out: %v", it.err)
+	case !it.isPresent():
+		b.recordFinding(Missing, mailbox, it.Name, "not in the account; run the import again")
+	case it.err != nil:
+		b.recordFinding(Different, mailbox, it.Name, "imported, but not compared: %v", it.err)
+	case b.o.Check && it.copy.digest == (Digest{}):
+		b.recordFinding(Different, mailbox, it.Name, "not compared: UID %d here is locked or damaged", it.copy.UID)
+	case b.o.Check && it.copy.digest != it.digest:
+		b.recordFinding(Different, mailbox, it.Name,
+			"the content differs from UID %d here; delete that message and import again", it.copy.UID)
+	case it.note != "":
+		b.recordFinding(Note, mailbox, it.Name, "%s", it.note)
+	}
 }
 
 // planRemoval records the imported messages that the source no longer has.

@@ -140,14 +140,9 @@ func (r *run) migrateAll(ctx context.Context) error {
 		r.done += m.Messages
 		r.reportProgress(m.Name, 0)
 	}
-	for _, name := range here {
-		if (r.o.Follow || r.o.Check) && !listed[name] && r.isSelected(name) {
-			// The mailbox may have been renamed or deleted at the source.
-			b := &box{run: r, m: Mailbox{Name: name}}
-			if err := r.retryStep(ctx, func() error { return b.pairWithLocal(ctx) }); err != nil {
-				return fmt.Errorf("%s: %w", name, err)
-			}
-			b.planRemoval()
+	if r.o.Follow || r.o.Check {
+		if err := r.planUnlisted(ctx, here, listed); err != nil {
+			return err
 		}
 	}
 
@@ -158,6 +153,22 @@ func (r *run) migrateAll(ctx context.Context) error {
 		return nil
 	}
 	return r.copySubscriptions(ctx, boxes)
+}
+
+// planUnlisted plans the removals in those mailboxes of the account that the source does not list.
+// They may have been renamed or deleted there.
+func (r *run) planUnlisted(ctx context.Context, here []string, listed map[string]bool) error {
+	for _, name := range here {
+		if listed[name] || !r.isSelected(name) {
+			continue
+		}
+		b := &box{run: r, m: Mailbox{Name: name}}
+		if err := r.retryStep(ctx, func() error { return b.pairWithLocal(ctx) }); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		b.planRemoval()
+	}
+	return nil
 }
 
 // beginImport prepares the account for changes, unless the run only checks.

@@ -169,37 +169,46 @@ func ParseKeywords(r io.Reader) (words [26]string, err error) {
 func ParseSubscriptions(r io.Reader) ([]string, error) {
 	sc := newLineScanner(r)
 	var out []string
-	sep := "."
+	hasTabs := false
 	for n := 0; sc.Scan(); n++ {
 		line := strings.TrimSuffix(sc.Text(), "\r")
 		if n == 0 && strings.HasPrefix(line, "V\t") {
 			if line != "V\t2" {
 				return nil, fmt.Errorf("%w: subscriptions of version %q", ErrFormat, line[2:])
 			}
-			sep = "\t"
+			hasTabs = true
 			continue
 		}
-		if line == "" {
-			continue
+		if line != "" {
+			out = append(out, parseSubscribedName(line, hasTabs))
 		}
-		levels := strings.Split(line, sep)
-		if sep == "." && strings.Contains(line, "/") { // LAYOUT=fs
-			levels = strings.Split(line, "/")
-		}
-		for i := range levels {
-			if sep == "\t" {
-				levels[i] = unescapeTab(levels[i])
-			}
-			levels[i] = decodeLevel(levels[i])
-		}
-		out = append(out, strings.Join(levels, "/"))
 	}
-	if err := sc.Err(); errors.Is(err, bufio.ErrTooLong) {
+	err := sc.Err()
+	if errors.Is(err, bufio.ErrTooLong) {
 		return nil, fmt.Errorf("%w: subscriptions: a long line", ErrFormat)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	return out, nil
+}
+
+// parseSubscribedName returns the name on one line of a subscriptions file.
+func parseSubscribedName(line string, hasTabs bool) string {
+	separator := "."
+	if hasTabs {
+		separator = "\t"
+	} else if strings.Contains(line, "/") { // LAYOUT=fs
+		separator = "/"
+	}
+	levels := strings.Split(line, separator)
+	for i, level := range levels {
+		if hasTabs {
+			level = unescapeTab(level)
+		}
+		levels[i] = decodeLevel(level)
+	}
+	return strings.Join(levels, "/")
 }
 
 var tabs = strings.NewReplacer("\x011", "\x01", "\x01t", "\t", "\x01n", "\n", "\x01r", "\r", "\x010", "\x00")

@@ -274,34 +274,45 @@ func (s *Source) readKeywords() (letters [26]string, courier map[string][]string
 // file that is being renamed, so it looks twice if an expected name is absent.
 // If a directory cannot be read, it returns the files of the other one with the error.
 func (s *Source) scanFolder(expected map[string]uint32) (out map[string]file, failed error) {
-	out = map[string]file{}
-	seen := map[string]bool{}
+	scan := folderScan{expected: expected, seen: map[string]bool{}, files: map[string]file{}}
 	for range 2 {
 		for _, sub := range subs {
 			dir := filepath.Join(s.dir, sub)
-			files, err := s.readDir(dir)
+			entries, err := s.readDir(dir)
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				failed = err
 			}
-			for _, st := range files {
-				n := ParseName(st.Name())
-				_, listed := expected[n.Base]
-				isPlainDir := st.IsDir() && !listed && n.Base == st.Name()
-				if strings.HasPrefix(n.Base, ".") || isPlainDir {
-					continue
-				}
-				key := fmt.Sprint(n.Base, "/", st.Size(), st.ModTime().Unix())
-				out[key] = file{path: dir + "/" + st.Name(), key: key, name: n}
-				if listed {
-					seen[n.Base] = true
-				}
-			}
+			scan.addEntries(dir, entries)
 		}
-		if len(seen) == len(expected) {
+		if len(scan.seen) == len(expected) {
 			break
 		}
 	}
-	return out, failed
+	return scan.files, failed
+}
+
+// folderScan collects the message files of a folder.
+type folderScan struct {
+	expected map[string]uint32 // by base name
+	seen     map[string]bool   // the expected names that were found
+	files    map[string]file   // by key
+}
+
+// addEntries adds those entries of a directory that may be messages.
+func (scan *folderScan) addEntries(dir string, entries []fs.FileInfo) {
+	for _, info := range entries {
+		name := ParseName(info.Name())
+		_, isExpected := scan.expected[name.Base]
+		isPlainDir := info.IsDir() && !isExpected && name.Base == info.Name()
+		if strings.HasPrefix(name.Base, ".") || isPlainDir {
+			continue
+		}
+		key := fmt.Sprint(name.Base, "/", info.Size(), info.ModTime().Unix())
+		scan.files[key] = file{path: dir + "/" + info.Name(), key: key, name: name}
+		if isExpected {
+			scan.seen[name.Base] = true
+		}
+	}
 }
 
 // assignUIDs sorts files by UID. Files that are not in the list get the UIDs that

@@ -213,10 +213,10 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 	s.path = m.Path
 	s.spans = nil
 	s.keys = nil
+
 	var buf []byte
-	uid := uint32(0)
-	expunged := 0
-	doubtful := 0
+	var uid uint32
+	var deleted deletions
 	for i, x := range spans {
 		if err := ctx.Err(); err != nil {
 			return nil, err
@@ -226,22 +226,18 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 			m.UIDValidity = st.validity
 			m.UIDNext = st.lastUID + 1
 		}
-		if st.expunged && !x.mozilla { // the field may have come with the message
-			st.expunged = false
-			doubtful++
-		}
-		if st.expunged {
-			expunged++
-		}
-		if st.expunged || (st.folderData && i == 0) {
+		if st.expunged && x.mozilla {
+			deleted.trusted++
 			continue
 		}
-		// A sender can write X-UID too, so it only counts where it fits.
-		if st.uid > uid && st.uid < m.UIDNext {
-			uid = st.uid
-		} else {
-			uid = max(uid+1, m.UIDNext)
+		if st.expunged { // the field may have come with the message
+			deleted.doubtful++
 		}
+		if i == 0 && st.folderData {
+			continue
+		}
+
+		uid = chooseUID(st.uid, uid, m.UIDNext)
 		e := migrate.Entry{
 			Name:     fmt.Sprintf("message %d at byte %d", i+1, x.start),
 			UID:      uid,
@@ -255,14 +251,33 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		s.spans = append(s.spans, x)
 		s.keys = append(s.keys, e.Key)
 	}
-	if doubtful > 0 {
-		m.Notes = append(m.Notes, fmt.Sprintf("%d messages that X-Mozilla-Status marks as deleted are imported, "+
-			"because Thunderbird does not seem to have stored them", doubtful))
-	}
-	if expunged > 0 {
-		m.Notes = append(m.Notes, fmt.Sprintf("%d messages that were deleted in Thunderbird are not imported", expunged))
-	}
+	deleted.addNotes(m)
 	return out, scanErr
+}
+
+// chooseUID returns the UID of the message that follows the one with the UID previous. A sender
+// can write X-UID too, so the stated UID only counts where it fits.
+func chooseUID(stated, previous, uidNext uint32) uint32 {
+	if stated > previous && stated < uidNext {
+		return stated
+	}
+	return max(previous+1, uidNext)
+}
+
+// deletions counts the messages that X-Mozilla-Status marks as deleted.
+type deletions struct {
+	trusted  int // Thunderbird stored them, so they are left out
+	doubtful int // they are imported
+}
+
+func (d deletions) addNotes(m *migrate.Mailbox) {
+	if d.doubtful > 0 {
+		m.Notes = append(m.Notes, fmt.Sprintf("%d messages that X-Mozilla-Status marks as deleted are imported, "+
+			"because Thunderbird does not seem to have stored them", d.doubtful))
+	}
+	if d.trusted > 0 {
+		m.Notes = append(m.Notes, fmt.Sprintf("%d messages that were deleted in Thunderbird are not imported", d.trusted))
+	}
 }
 
 // Read implements migrate.Source.

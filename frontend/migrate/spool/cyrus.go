@@ -30,8 +30,9 @@ const (
 	recordFlags    = 32
 	recordKeywords = 36
 
-	minPart  = 56 // bytes of a header or record
-	expunged = 1 << 31
+	minPart     = 56 // bytes of a header or record
+	expunged    = 1 << 31
+	keywordBits = 128 // in a record
 )
 
 // cyrusFlags is in the order of the bits at recordFlags.
@@ -77,48 +78,78 @@ func parseKeywords(header string) []string {
 	return strings.SplitN(strings.ReplaceAll(list, `"`, ""), " ", 129)
 }
 
+// parseIndex reads cyrus.index. keywords are those of cyrus.header.
 func parseIndex(b []byte, keywords []string) (*index, error) {
-	at := func(b []byte, offset int) uint32 { return binary.BigEndian.Uint32(b[offset:]) }
-	take := func(n uint32) (part []byte, ok bool) {
-		if n < minPart || int64(n) > int64(len(b)) {
-			return nil, false
-		}
-		part, b = b[:n], b[n:]
-		return part, crc32.ChecksumIEEE(part[:n-4]) == at(part, len(part)-4)
-	}
-	if len(b) < minPart || at(b, headVersion) < 12 || at(b, headVersion) > 19 {
+	if len(b) < minPart {
 		return nil, errIndex
 	}
-	head, ok := take(at(b, headSize))
-	if !ok {
+	version := readNumber(b, headVersion)
+	if version < 12 || version > 19 {
 		return nil, errIndex
 	}
-	x := &index{validity: at(head, headValidity), lastUID: at(head, headLastUID), known: map[uint32]bool{}}
-	for range at(head, headRecords) {
-		r, ok := take(at(head, headRecordSize))
-		if !ok {
-			return nil, errIndex
+	head, rest, err := cutPart(b, readNumber(b, headSize))
+	if err != nil {
+		return nil, err
+	}
+
+	x := &index{
+		validity: readNumber(head, headValidity),
+		lastUID:  readNumber(head, headLastUID),
+		known:    map[uint32]bool{},
+	}
+	for range readNumber(head, headRecords) {
+		var record []byte
+		record, rest, err = cutPart(rest, readNumber(head, headRecordSize))
+		if err != nil {
+			return nil, err
 		}
-		f := file{date: time.Unix(int64(at(r, recordDate)), 0), size: int(at(r, recordSize))}
-		f.UID = at(r, recordUID)
-		x.known[f.UID] = true
-		if at(r, recordFlags)&expunged != 0 {
-			continue
+		x.known[readNumber(record, recordUID)] = true
+		if readNumber(record, recordFlags)&expunged == 0 {
+			x.live = append(x.live, parseRecord(record, keywords))
 		}
-		for bit, flag := range cyrusFlags {
-			if at(r, recordFlags)>>bit&1 != 0 {
-				f.Flags |= flag
-			}
-		}
-		for bit, k := range keywords[:min(len(keywords), 128)] {
-			word := at(r, recordKeywords+bit/32*4)
-			if k != "" && word&(1<<(bit%32)) != 0 {
-				f.Keywords = append(f.Keywords, k)
-			}
-		}
-		x.live = append(x.live, f)
 	}
 	return x, nil
+}
+
+func readNumber(b []byte, offset int) uint32 { return binary.BigEndian.Uint32(b[offset:]) }
+
+// cutPart splits the header or a record off b, and verifies the CRC-32 at its end.
+func cutPart(b []byte, size uint32) (part, rest []byte, err error) {
+	if size < minPart || int64(size) > int64(len(b)) {
+		return nil, nil, errIndex
+	}
+	part, rest = b[:size], b[size:]
+	end := len(part) - crc32.Size
+	if crc32.ChecksumIEEE(part[:end]) != readNumber(part, end) {
+		return nil, nil, errIndex
+	}
+	return part, rest, nil
+}
+
+// parseRecord reads the record of one message.
+func parseRecord(record []byte, keywords []string) file {
+	f := file{
+		date: time.Unix(int64(readNumber(record, recordDate)), 0),
+		size: int(readNumber(record, recordSize)),
+	}
+	f.UID = readNumber(record, recordUID)
+	for bit, flag := range cyrusFlags {
+		if hasBit(record, recordFlags, bit) {
+			f.Flags |= flag
+		}
+	}
+	for bit, keyword := range keywords[:min(len(keywords), keywordBits)] {
+		if keyword != "" && hasBit(record, recordKeywords, bit) {
+			f.Keywords = append(f.Keywords, keyword)
+		}
+	}
+	return f
+}
+
+// hasBit tests a bit of the set at offset, which is a series of numbers with 32 bits each.
+func hasBit(record []byte, offset, bit int) bool {
+	number := readNumber(record, offset+bit/32*4)
+	return number&(1<<(bit%32)) != 0
 }
 
 // applyCyrusIndex merges the index into s.files. A message without a file stays in the

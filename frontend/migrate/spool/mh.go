@@ -43,22 +43,28 @@ func parseSequences(text string, files []file) error {
 			last := max(messageNumber(from), messageNumber(to))
 			i := sort.Search(len(files), func(i int) bool { return files[i].UID >= first })
 			for ; i < len(files) && files[i].UID <= last; i++ {
-				f := &files[i]
-				switch name {
-				case "cur", "pseq", "":
-				case "unseen":
-					f.Flags &^= mailstore.FlagSeen
-				case "flagged":
-					f.Flags |= mailstore.FlagFlagged
-				case "replied":
-					f.Flags |= mailstore.FlagAnswered
-				default:
-					if n := len(f.Keywords); n == 0 || f.Keywords[n-1] != name {
-						f.Keywords = append(f.Keywords, name)
-					}
-				}
+				files[i].addToSequence(name)
 			}
 		}
 	}
 	return nil
+}
+
+// addToSequence gives a message the flag or keyword that an MH sequence stands for.
+func (f *file) addToSequence(name string) {
+	switch name {
+	case "cur", "pseq", "":
+		// These say nothing about the message.
+	case "unseen":
+		f.Flags &^= mailstore.FlagSeen
+	case "flagged":
+		f.Flags |= mailstore.FlagFlagged
+	case "replied":
+		f.Flags |= mailstore.FlagAnswered
+	default:
+		isRepeated := len(f.Keywords) > 0 && f.Keywords[len(f.Keywords)-1] == name
+		if !isRepeated {
+			f.Keywords = append(f.Keywords, name)
+		}
+	}
 }
