@@ -169,19 +169,14 @@ func (c *identity) checkSubmitted(fields []submittedField) *gosmtp.SMTPError {
 			}
 			continue
 		}
-		isAuthor := f.name == "from"
-		if answer := c.classifyField(f, !resent || isAuthor, !passedOn); answer != nil {
+		if answer := c.checkOriginatorField(f, resent, passedOn); answer != nil {
 			return answer
 		}
-		if isAuthor {
+		if f.name == "from" {
 			authors++
 		}
-		if f.own {
-			userIsSender = userIsSender || f.name == "sender"
-			continue
-		}
-		if answer := c.checkForeignField(f, resent); answer != nil {
-			return answer
+		if f.name == "sender" && f.own {
+			userIsSender = true
 		}
 	}
 
@@ -194,6 +189,19 @@ func (c *identity) checkSubmitted(fields []submittedField) *gosmtp.SMTPError {
 		return errHeaderNotOwn
 	}
 	return nil
+}
+
+// checkOriginatorField completes and checks one originator field. passedOn means that the message
+// is resent or has a Sender, so root at a public host may be another person than the user.
+func (c *identity) checkOriginatorField(f *submittedField, resent, passedOn bool) *gosmtp.SMTPError {
+	complete := !resent || f.name == "from"
+	if answer := c.classifyField(f, complete, !passedOn); answer != nil {
+		return answer
+	}
+	if f.own {
+		return nil
+	}
+	return c.checkForeignField(f, resent)
 }
 
 // isResentByUser reports whether the newest resent block, which comes first, names the user.

@@ -152,17 +152,22 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 			// The first line would otherwise continue a checked field (P11).
 			head.WriteString("X-Malformed-Line:\r\n")
 		}
-		if !scan.hasDate {
-			fmt.Fprintf(head, "Date: %s\r\n", s.srv.config().now().Format(time.RFC1123Z))
-		}
-		if !scan.hasMessageID {
-			fmt.Fprintf(head, "Message-ID: <%s@%s>\r\n", strings.ToLower(rand.Text()), s.srv.config().Hostname)
-		}
+		s.writeMissingFields(head, &scan)
 	}
 	if onlyText {
 		head.WriteString("\r\n")
 	}
 	return start, nil
+}
+
+// writeMissingFields writes the Date and Message-ID fields that a submitted message lacks.
+func (s *session) writeMissingFields(head *bytes.Buffer, scan *headerScan) {
+	if !scan.hasDate {
+		fmt.Fprintf(head, "Date: %s\r\n", s.srv.config().now().Format(time.RFC1123Z))
+	}
+	if !scan.hasMessageID {
+		fmt.Fprintf(head, "Message-ID: <%s@%s>\r\n", strings.ToLower(rand.Text()), s.srv.config().Hostname)
+	}
 }
 
 // headerScan holds what editHeader has found in the fields of a header.

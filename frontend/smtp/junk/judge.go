@@ -279,38 +279,51 @@ func (j *Judge) runFilters(ctx context.Context, m *Message, stranger bool) (all 
 	found := make([]finding, len(checks))
 	var wg boundary.Group
 	for i, c := range checks {
+		isFilter := i < len(j.filters)
 		wg.Go(func() {
 			f, err := c.scan(limited, m)
 			if ctx.Err() == nil {
 				j.recordCheck(c, err)
 			}
-			if err == nil {
-				found[i] = f
-				return
+			if err != nil {
+				f = j.judgeFailure(ctx, isFilter)
 			}
-			isFilter := i < len(j.filters)
-			if isFilter && (j.cfg.OnFailure == Defer || ctx.Err() != nil) {
-				found[i] = finding{
-					Outcome: Outcome{Defer, ByFailure},
-					text:    "the mail filter is not available, try again later",
-				}
-			}
+			found[i] = f
 		})
 	}
 	wg.Wait()
-	for i, f := range found {
-		if i >= len(j.filters) {
-			listed = cmp.Or(listed, f.text)
-			continue
+
+	ofFilters, ofLists := found[:len(j.filters)], found[len(j.filters):]
+	for _, f := range ofLists {
+		listed = cmp.Or(listed, f.text)
+	}
+	return combineFindings(ofFilters), listed
+}
+
+// judgeFailure returns the finding of a check that has failed. Only a filter can defer the message.
+func (j *Judge) judgeFailure(ctx context.Context, isFilter bool) finding {
+	if isFilter && (j.cfg.OnFailure == Defer || ctx.Err() != nil) {
+		return finding{
+			Outcome: Outcome{Defer, ByFailure},
+			text:    "the mail filter is not available, try again later",
 		}
+	}
+	return finding{}
+}
+
+// combineFindings returns the highest outcome of the filters, with everything else that they found.
+func combineFindings(found []finding) finding {
+	var all finding
+	for _, f := range found {
 		if f.Action > all.Action {
-			all.Outcome, all.text = f.Outcome, f.text
+			all.Outcome = f.Outcome
+			all.text = f.text
 		}
 		all.suspicious = all.suspicious || f.suspicious
 		all.fields = append(all.fields, f.fields...)
 		all.unwanted = append(all.unwanted, f.unwanted...)
 	}
-	return all, listed
+	return all
 }
 
 // evidence is what speaks against a message from another server, whoever receives it.

@@ -112,46 +112,68 @@ func (t *Trainer) teachLessons(ctx context.Context) (first error) {
 
 func (t *Trainer) teachGroup(ctx context.Context, g cluster.GroupID) error {
 	for {
-		if t.dirty {
-			if err := t.cfg.Save(t.cfg.Progress); err != nil {
-				return fmt.Errorf("save the progress: %w", err)
-			}
-			t.dirty = false
+		if err := t.saveProgress(); err != nil {
+			return err
 		}
-		l, found, err := t.cfg.Lookup.Lesson(g, t.cfg.Progress[g])
+		lesson, found, err := t.cfg.Lookup.Lesson(g, t.cfg.Progress[g])
 		if err != nil {
 			return err
 		}
 		if !found || ctx.Err() != nil {
 			return nil
 		}
+
 		learned := false
 		err = boundary.Run(boundary.Junk, func() (err error) {
-			learned, err = t.teachMessage(ctx, l)
+			learned, err = t.teachMessage(ctx, lesson)
 			return err
 		})
 		if err != nil {
-			if isOutage(err) || t.stuck[g].IsZero() {
-				t.stuck[g] = time.Now()
-			}
-			if time.Since(t.stuck[g]) < giveUpAfter && !boundary.IsPanic(err) {
+			retry := t.noteFailure(g, err)
+			if retry {
 				return err
 			}
 			t.cfg.Log.Warn("junk: a message is left out of training", "group", g, "err", err)
 		}
+
 		delete(t.stuck, g)
-		t.cfg.Progress[g] = l.Number
+		t.cfg.Progress[g] = lesson.Number
 		t.dirty = true
-		t.mu.Lock()
-		switch {
-		case !learned:
-			t.stats.Skipped++
-		case l.Junk:
-			t.stats.Junk++
-		default:
-			t.stats.Wanted++
-		}
-		t.mu.Unlock()
+		t.countLesson(lesson, learned)
+	}
+}
+
+// saveProgress saves the progress if it has changed.
+func (t *Trainer) saveProgress() error {
+	if !t.dirty {
+		return nil
+	}
+	if err := t.cfg.Save(t.cfg.Progress); err != nil {
+		return fmt.Errorf("save the progress: %w", err)
+	}
+	t.dirty = false
+	return nil
+}
+
+// noteFailure notes that a group's next lesson has failed, and reports whether to try it again.
+// An outage is not the lesson's fault, so it restarts the time until the lesson is given up.
+func (t *Trainer) noteFailure(g cluster.GroupID, err error) (retry bool) {
+	if isOutage(err) || t.stuck[g].IsZero() {
+		t.stuck[g] = time.Now()
+	}
+	return time.Since(t.stuck[g]) < giveUpAfter && !boundary.IsPanic(err)
+}
+
+func (t *Trainer) countLesson(lesson mailstore.Lesson, learned bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case !learned:
+		t.stats.Skipped++
+	case lesson.Junk:
+		t.stats.Junk++
+	default:
+		t.stats.Wanted++
 	}
 }
 
