@@ -111,7 +111,8 @@ const (
 	cleartext
 )
 
-// connect returns a session that meets the target's demand.
+// connect returns a session that meets the target's demand. If TLS fails, it connects again with
+// the next worse handshake that the demand allows.
 func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
 	report := t.demand.report
 	defer func() {
@@ -119,10 +120,8 @@ func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
 			c.recordTLSSession(report)
 		}
 	}()
-	how := modern
-	if (t.relay != nil && t.relay.TLS == "none") || t.demand.clear {
-		how = cleartext
-	}
+
+	how := t.chooseFirstHandshake()
 	for {
 		cn, fail := c.dialTCP(ctx, t)
 		if fail != nil {
@@ -134,25 +133,46 @@ func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
 		if fail != nil {
 			flaw = fail.tls
 		}
-		if how != cleartext && (fail == nil || fail.tls != "") {
+		// A session that failed for another reason says nothing about the host's TLS.
+		hasTLSResult := fail == nil || fail.tls != ""
+		if how != cleartext && hasTLSResult {
 			report.Failure = flaw
 			report.SendingIP = cn.local.String()
 			report.ReceivingIP = cn.remote.String()
 		}
 		if fail == nil {
-			cn.degraded = cn.degraded || (how == cleartext && t.relay == nil)
+			if how == cleartext && t.relay == nil {
+				cn.degraded = true
+			}
 			return cn, nil
 		}
+
 		c.pool.quit(cn)
-		switch {
-		case fail.retry && how == modern:
-			how = compatible
-		case fail.tls != "" && !t.demand.encrypt && how != cleartext:
-			how = cleartext
-		default:
+		next, ok := t.chooseNextHandshake(how, fail)
+		if !ok {
 			return nil, fail
 		}
+		how = next
 	}
+}
+
+func (t target) chooseFirstHandshake() handshake {
+	isClearRelay := t.relay != nil && t.relay.TLS == "none"
+	if isClearRelay || t.demand.clear {
+		return cleartext
+	}
+	return modern
+}
+
+// chooseNextHandshake returns the handshake to try after one has failed, if there is any.
+func (t target) chooseNextHandshake(failed handshake, fail *setback) (next handshake, ok bool) {
+	if failed == modern && fail.retry {
+		return compatible, true
+	}
+	if failed != cleartext && fail.tls != "" && !t.demand.encrypt {
+		return cleartext, true
+	}
+	return 0, false
 }
 
 // dialTCP makes the TCP connection.

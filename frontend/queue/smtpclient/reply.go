@@ -147,12 +147,6 @@ type extensions struct {
 }
 
 func parseExtensions(r reply) extensions {
-	number := func(s string) int64 {
-		if n, err := strconv.ParseInt(s, 10, 64); err == nil && n > 0 {
-			return n
-		}
-		return 0
-	}
 	var e extensions
 	for i := 1; i < len(r.lines); i++ {
 		offer := strings.Join(strings.Fields(strings.ToUpper(r.text(i))), " ")
@@ -175,23 +169,38 @@ func parseExtensions(r reply) extensions {
 			e.requireTLS = true
 		case "SIZE":
 			e.size = true
-			e.maxSize = number(rest)
+			e.maxSize = parseLimit(rest)
 		case "AUTH":
 			for mechanism := range strings.FieldsSeq(rest) {
 				e.authPlain = e.authPlain || mechanism == "PLAIN"
 				e.authLogin = e.authLogin || mechanism == "LOGIN"
 			}
-		case "LIMITS": // RFC 9422. A transaction has one domain, so RCPTDOMAINMAX always holds.
-			for limit := range strings.FieldsSeq(rest) {
-				name, value, _ := strings.Cut(limit, "=")
-				switch name {
-				case "RCPTMAX":
-					e.maxRecipients = number(value)
-				case "MAILMAX":
-					e.maxMessages = number(value)
-				}
-			}
+		case "LIMITS":
+			e.parseLimits(rest)
 		}
 	}
 	return e
+}
+
+// parseLimits reads the parameters of LIMITS (RFC 9422). A transaction has one domain, so
+// RCPTDOMAINMAX always holds.
+func (e *extensions) parseLimits(parameters string) {
+	for limit := range strings.FieldsSeq(parameters) {
+		name, value, _ := strings.Cut(limit, "=")
+		switch name {
+		case "RCPTMAX":
+			e.maxRecipients = parseLimit(value)
+		case "MAILMAX":
+			e.maxMessages = parseLimit(value)
+		}
+	}
+}
+
+// parseLimit returns a positive number, or else 0, which means no limit.
+func parseLimit(text string) int64 {
+	n, err := strconv.ParseInt(text, 10, 64)
+	if err != nil || n < 0 {
+		return 0
+	}
+	return n
 }

@@ -267,38 +267,58 @@ func matchesTLSA(r dns.TLSA, cert *x509.Certificate) bool {
 // verifyCertificates checks the server's certificates, of which a completed handshake has at least
 // one. With an error it returns the result type for TLS reports.
 func (d *demand) verifyCertificates(chain []*x509.Certificate, host string, roots *x509.CertPool) (string, error) {
-	names := []string{host}
 	if d.level == "dane" {
-		var anchors []*x509.Certificate
-		for _, r := range d.tlsa {
-			if r.Usage == endEntity {
-				if matchesTLSA(r, chain[0]) { // names and dates do not matter
-					return "", nil
-				}
-				continue
-			}
-			anchors = append(anchors, findAnchors(r, chain)...)
-		}
-		if len(anchors) == 0 {
-			return "validation-failure", errors.New("the certificate matches no TLSA record")
-		}
-		roots = certPool(anchors)
-		names = d.names
-	} else if !d.webPKI {
+		return d.verifyByTLSA(chain)
+	}
+	if !d.webPKI {
 		return "", nil
 	}
-	paths, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: certPool(chain[1:])})
-	if err != nil {
-		if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
-			return "certificate-expired", err
-		}
-		return "certificate-not-trusted", err
+	if _, err := verifyChain(chain, roots); err != nil {
+		return classifyChainError(err), err
 	}
+	return verifyNames(chain[0], []string{host})
+}
+
+// verifyByTLSA is verifyCertificates for DANE.
+func (d *demand) verifyByTLSA(chain []*x509.Certificate) (string, error) {
 	leaf := chain[0]
+	var anchors []*x509.Certificate
+	for _, r := range d.tlsa {
+		if r.Usage != endEntity {
+			anchors = append(anchors, findAnchors(r, chain)...)
+		} else if matchesTLSA(r, leaf) {
+			return "", nil // names and dates do not matter
+		}
+	}
+	if len(anchors) == 0 {
+		return "validation-failure", errors.New("the certificate matches no TLSA record")
+	}
+	paths, err := verifyChain(chain, certPool(anchors))
+	if err != nil {
+		return classifyChainError(err), err
+	}
 	// RFC 7672 section 3.2.3. Verify has not compared the common name with name constraints.
-	if d.level == "dane" && len(leaf.DNSNames) == 0 && !slices.ContainsFunc(paths[0], hasNameConstraints) {
+	if len(leaf.DNSNames) == 0 && !slices.ContainsFunc(paths[0], hasNameConstraints) {
 		leaf = &x509.Certificate{DNSNames: []string{leaf.Subject.CommonName}}
 	}
+	return verifyNames(leaf, d.names)
+}
+
+// verifyChain returns the valid paths from the server's certificate to the roots.
+func verifyChain(chain []*x509.Certificate, roots *x509.CertPool) ([][]*x509.Certificate, error) {
+	return chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: certPool(chain[1:])})
+}
+
+// classifyChainError returns the result type for an error of verifyChain.
+func classifyChainError(err error) string {
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+		return "certificate-expired"
+	}
+	return "certificate-not-trusted"
+}
+
+// verifyNames returns a result type and an error unless a certificate is valid for one of the names.
+func verifyNames(leaf *x509.Certificate, names []string) (string, error) {
 	if !slices.ContainsFunc(names, func(name string) bool { return leaf.VerifyHostname(name) == nil }) {
 		return "certificate-host-mismatch", fmt.Errorf("the certificate is not valid for %s", names[0])
 	}

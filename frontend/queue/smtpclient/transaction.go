@@ -233,20 +233,20 @@ func (x *transaction) sendRecipients(offered []int) (reply, error) {
 	for n, i := range offered {
 		spent := time.Since(start)
 		left := time.Until(x.deadline) - limit.reserve
-		if n > 0 && spent >= limit.tarpit {
-			if x.sent == x.received && left < 0 {
-				x.offerResult(offered[n:], x.localResult("4.4.2", "%s answers too slowly for all recipients", x.host))
-				x.commands = append(x.commands[:x.sent], "DATA")
-				x.active = x.active[:accepted]
-				x.slow = true
-				break
-			}
+		isTarpit := n > 0 && spent >= limit.tarpit
+		if isTarpit && x.sent == x.received && left < 0 {
+			x.skipRecipients(offered[n:])
+			x.active = x.active[:accepted]
+			break
+		}
+		if isTarpit && x.awaitsPipelinedReply() {
 			perRecipient := spent / time.Duration(n)
 			needed := perRecipient * time.Duration(len(offered)-n)
-			if x.sent > x.received && x.conn.in.Buffered() == 0 && needed > left {
+			if needed > left {
 				return reply{}, errPipelining
 			}
 		}
+
 		rep, err := x.nextReply(limit.command)
 		if err != nil || rep.code == 421 || rep.code/100 == 3 {
 			return rep, err
@@ -264,6 +264,18 @@ func (x *transaction) sendRecipients(offered []int) (reply, error) {
 		x.recordRefusal([]int{i}, rep.code, r)
 	}
 	return reply{}, nil
+}
+
+// skipRecipients defers the recipients for which no time is left, and makes DATA the next command.
+func (x *transaction) skipRecipients(unsent []int) {
+	x.offerResult(unsent, x.localResult("4.4.2", "%s answers too slowly for all recipients", x.host))
+	x.commands = append(x.commands[:x.sent], "DATA")
+	x.slow = true
+}
+
+// awaitsPipelinedReply reports whether the next command is already sent and its reply has not arrived.
+func (x *transaction) awaitsPipelinedReply() bool {
+	return x.sent > x.received && x.conn.in.Buffered() == 0
 }
 
 // isRecipientLimit reports whether a refusal of RCPT says that the transaction is full (RFC 5321
