@@ -299,6 +299,7 @@ func (m *Manager) Renew(ctx context.Context, name string) (names []string, err e
 			return nil, fmt.Errorf("%w: %v", mailstore.ErrBadName, err)
 		}
 	}
+
 	for _, row := range all {
 		isDue := name == "" && row.Due && len(names) < maxRequests
 		if row.Name == name || isDue {
@@ -306,23 +307,35 @@ func (m *Manager) Renew(ctx context.Context, name string) (names []string, err e
 		}
 	}
 	if name != "" && names == nil {
-		for _, candidate := range append(listWebNames(name), name) {
-			customer, err := m.isCustomerName(s, candidate)
-			if err != nil {
-				return nil, err
-			}
-			if customer {
-				names = append(names, candidate)
-			}
-		}
-		if names == nil {
-			return nil, fmt.Errorf("%w: the cluster needs no certificate for %s; "+
-				"give a name of altmail certificate list, or a mail domain", ErrUnknownName, name)
+		names, err = m.findCustomerNames(s, name)
+		if err != nil {
+			return nil, err
 		}
 	}
+
 	return names, m.changeState(ctx, func(st *state) {
 		requests := slices.Concat(st.Requests, names)
 		slices.Sort(requests)
 		st.Requests = slices.Compact(requests)
 	})
+}
+
+// findCustomerNames returns the customer's names that a name or a mail domain stands for. If there
+// are none, it returns ErrUnknownName.
+func (m *Manager) findCustomerNames(s Settings, name string) ([]string, error) {
+	var names []string
+	for _, candidate := range append(listWebNames(name), name) {
+		customer, err := m.isCustomerName(s, candidate)
+		if err != nil {
+			return nil, err
+		}
+		if customer {
+			names = append(names, candidate)
+		}
+	}
+	if names == nil {
+		return nil, fmt.Errorf("%w: the cluster needs no certificate for %s; "+
+			"give a name of altmail certificate list, or a mail domain", ErrUnknownName, name)
+	}
+	return names, nil
 }

@@ -156,30 +156,18 @@ func listMailHosts(s Settings, nodes map[string]Node) []string {
 // for the replacements, because an authority revokes all certificates of a compromised key at once.
 func (l *leader) revokeStolen(st state) error {
 	now := time.Now()
-	var old []issued
-	waiting := false
-	l.mu.Lock()
-	for _, e := range l.names {
-		r := e.record
-		inUse := e.own || (e.customer && r.Obstacle == "")
-		hasOldKey := now.Before(r.Current.Expires) && !bytes.Equal(r.Current.Key, l.key.digest)
-		if inUse && hasOldKey && l.settings.Directory != "" {
-			waiting = true
-		}
-		old = append(old, r.Former...)
-		old = append(old, r.Current)
-	}
-	l.mu.Unlock()
+	certs, waiting := l.listIssued(now)
 	if waiting && now.Sub(st.SwitchAt) < replaceWithin {
 		return nil
 	}
+
 	var errs []error
 	for _, der := range st.StolenKeys {
 		key, err := parseKey(der)
 		if err != nil {
 			return err
 		}
-		for _, cert := range old {
+		for _, cert := range certs {
 			if bytes.Equal(cert.Key, key.digest) && now.Before(cert.Expires) {
 				errs = append(errs, l.revokeCertificate(cert, key, st))
 			}
@@ -192,6 +180,24 @@ func (l *leader) revokeStolen(st state) error {
 	return l.changeState(l.ctx, func(s *state) {
 		s.StolenKeys = s.StolenKeys[min(len(st.StolenKeys), len(s.StolenKeys)):]
 	})
+}
+
+// listIssued returns the current and former certificates of all names. waiting is set if a name
+// that is in use still waits for a certificate with the present key.
+func (l *leader) listIssued(now time.Time) (certs []issued, waiting bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, e := range l.names {
+		r := e.record
+		inUse := e.own || (e.customer && r.Obstacle == "")
+		hasOldKey := now.Before(r.Current.Expires) && !bytes.Equal(r.Current.Key, l.key.digest)
+		if inUse && hasOldKey && l.settings.Directory != "" {
+			waiting = true
+		}
+		certs = append(certs, r.Former...)
+		certs = append(certs, r.Current)
+	}
+	return certs, waiting
 }
 
 func (l *leader) revokeCertificate(cert issued, key keyPair, st state) error {
