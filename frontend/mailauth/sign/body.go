@@ -34,37 +34,45 @@ func (s *shortener) shortenPart(p *message.Part, whole bool) {
 	if hasNoChildren && hasLongLine(old) {
 		body, encoding = encodeBody(p, old)
 	}
-	at := p.Header.Off
-	hasVersion := false
-	for f := range message.Fields(p.Header.Of(s.raw)) {
-		r := message.Range{Off: at, Len: len(f.Raw)}
-		at = r.End()
-		hasVersion = hasVersion || equalsASCII(f.Name, "mime-version")
-		if encoding != "" && equalsASCII(f.Name, "content-transfer-encoding") {
-			s.replace(r, nil)
-		} else if hasLongLine(f.Raw) {
-			s.replace(r, shortenField(f, s.text))
-		}
-	}
+
+	end, hasVersion := s.shortenFields(p.Header, encoding != "")
 	if encoding != "" {
-		if at+len(crlf) != p.Body.Off {
+		if end+len(crlf) != p.Body.Off {
 			return // the header is too large to edit, so the long line stays
 		}
 		add := "Content-Transfer-Encoding: " + encoding + "\r\n"
 		if whole && !hasVersion {
 			add = "MIME-Version: 1.0\r\n" + add
 		}
-		s.replace(message.Range{Off: at}, []byte(add))
+		s.replace(message.Range{Off: end}, []byte(add))
 	}
 	if body != nil {
 		s.replace(p.Body, body)
 	}
+
 	if p.Is("multipart", "signed") {
 		return // any change would break the author's signature (RFC 1847 section 2.1)
 	}
 	for c := p.Child; c >= 0 && !s.parts[c].Made; c = s.parts[c].Next {
 		s.shortenPart(&s.parts[c], p.Kind == message.Message)
 	}
+}
+
+// shortenFields shortens the fields of a header. With dropEncoding, it removes
+// Content-Transfer-Encoding. It returns where the last field ends, and whether one is MIME-Version.
+func (s *shortener) shortenFields(header message.Range, dropEncoding bool) (end int, hasVersion bool) {
+	end = header.Off
+	for f := range message.Fields(header.Of(s.raw)) {
+		r := message.Range{Off: end, Len: len(f.Raw)}
+		end = r.End()
+		hasVersion = hasVersion || equalsASCII(f.Name, "mime-version")
+		if dropEncoding && equalsASCII(f.Name, "content-transfer-encoding") {
+			s.replace(r, nil)
+		} else if hasLongLine(f.Raw) {
+			s.replace(r, shortenField(f, s.text))
+		}
+	}
+	return end, hasVersion
 }
 
 // encodeBody returns the body in short lines, and its transfer encoding if that is a new
