@@ -238,12 +238,6 @@ func (s *Service) exportMailboxes(_ context.Context, a *lookup.Account) (any, er
 	}
 	return jsonList(func(add func(any) error) error {
 		for _, m := range boxes {
-			uses := []string{}
-			for i, name := range specialUses {
-				if m.SpecialUse&(1<<i) != 0 {
-					uses = append(uses, name)
-				}
-			}
 			annotations, err := exportAnnotations(a, m.ID)
 			if errors.Is(err, mailstore.ErrNoMailbox) {
 				continue
@@ -257,7 +251,7 @@ func (s *Service) exportMailboxes(_ context.Context, a *lookup.Account) (any, er
 				"bytes":        m.Size,
 				"uid_validity": m.UIDValidity,
 				"subscribed":   m.Subscribed,
-				"special_use":  uses,
+				"special_use":  listSpecialUses(m.SpecialUse),
 				"annotations":  annotations,
 			})
 			if err != nil {
@@ -266,6 +260,18 @@ func (s *Service) exportMailboxes(_ context.Context, a *lookup.Account) (any, er
 		}
 		return nil
 	}), nil
+}
+
+// listSpecialUses returns the names of a mailbox's special uses. The result is never nil, so that
+// JSON shows a list.
+func listSpecialUses(use mailstore.SpecialUse) []string {
+	names := []string{}
+	for bit, name := range specialUses {
+		if use&(1<<bit) != 0 {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // exportShares lists the mailboxes that the account shares, and those of others that its user
@@ -280,32 +286,37 @@ func (s *Service) exportShares(ctx context.Context, a *lookup.Account) (any, err
 		return nil, err
 	}
 	return jsonList(func(add func(any) error) error {
-		list := func(owner, user *lookup.Account) error {
-			boxes, err := owner.As(user.ID()).Granted()
-			if err != nil {
-				return err
-			}
-			for _, m := range boxes {
-				if owner != a && !m.Rights.Has(mailstore.RightLookup) {
-					continue
-				}
-				err := add(object{
-					"owner":   owner.Address(),
-					"mailbox": m.Name,
-					"user":    user.Address(),
-					"rights":  lookup.FormatRights(m.Rights),
-				})
-				if err != nil {
-					return err
-				}
-			}
-			return nil
-		}
-		if err := s.forEachAccount(ctx, users, func(user *lookup.Account) error { return list(a, user) }); err != nil {
+		addGiven := func(user *lookup.Account) error { return addShares(add, a, user, a) }
+		addReceived := func(owner *lookup.Account) error { return addShares(add, owner, a, a) }
+		if err := s.forEachAccount(ctx, users, addGiven); err != nil {
 			return err
 		}
-		return s.forEachAccount(ctx, owners, func(owner *lookup.Account) error { return list(owner, a) })
+		return s.forEachAccount(ctx, owners, addReceived)
 	}), nil
+}
+
+// addShares calls add for each mailbox that owner shares with user, and that viewer, who is one of
+// the two, may know of.
+func addShares(add func(any) error, owner, user, viewer *lookup.Account) error {
+	boxes, err := owner.As(user.ID()).Granted()
+	if err != nil {
+		return err
+	}
+	for _, m := range boxes {
+		if viewer != owner && !m.Rights.Has(mailstore.RightLookup) {
+			continue
+		}
+		err := add(object{
+			"owner":   owner.Address(),
+			"mailbox": m.Name,
+			"user":    user.Address(),
+			"rights":  lookup.FormatRights(m.Rights),
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // exportScripts lists every stored version of the Sieve scripts.
@@ -370,24 +381,10 @@ func (s *Service) exportOutgoing(ctx context.Context, a *lookup.Account) (any, e
 // exportAudit lists the audit records about the account. It selects them by id, because an
 // address may have had another owner, and does not name the operators.
 func (s *Service) exportAudit(ctx context.Context, a *lookup.Account) (any, error) {
-	const pageSize = 1000
 	return jsonList(func(add func(any) error) error {
 		var after uint64
 		for {
-			var page []object
-			err := s.Audit.List(ctx, after, func(r *audit.Record) bool {
-				after = r.Seq
-				if r.Account == a.ID() {
-					page = append(page, object{
-						"time":    r.Time.UTC(),
-						"verb":    r.Verb,
-						"object":  r.Object,
-						"outcome": r.Outcome,
-						"detail":  r.Detail,
-					})
-				}
-				return len(page) < pageSize
-			})
+			page, last, err := s.readAuditPage(ctx, a.ID(), after)
 			if err != nil {
 				return err
 			}
@@ -396,9 +393,37 @@ func (s *Service) exportAudit(ctx context.Context, a *lookup.Account) (any, erro
 					return err
 				}
 			}
-			if len(page) < pageSize {
+			if len(page) < auditPageSize {
 				return nil
 			}
+			after = last
 		}
 	}), nil
+}
+
+// auditPageSize is how many audit records an export holds in memory.
+const auditPageSize = 1000
+
+// readAuditPage returns an account's audit records that follow the number after, and the number of
+// the last record that it has read.
+func (s *Service) readAuditPage(
+	ctx context.Context, account mailstore.AccountID, after uint64,
+) (page []object, last uint64, err error) {
+	err = s.Audit.List(ctx, after, func(r *audit.Record) bool {
+		last = r.Seq
+		if r.Account == account {
+			page = append(page, object{
+				"time":    r.Time.UTC(),
+				"verb":    r.Verb,
+				"object":  r.Object,
+				"outcome": r.Outcome,
+				"detail":  r.Detail,
+			})
+		}
+		return len(page) < auditPageSize
+	})
+	if err != nil {
+		return nil, 0, err
+	}
+	return page, last, nil
 }
