@@ -379,30 +379,38 @@ func (m *Manager) isVoteNeeded(ctx context.Context, id cluster.NodeID) (bool, er
 		if err != nil {
 			return false, err
 		}
-		voters, others := 0, 0
-		votes := false
-		for _, s := range servers {
-			if !s.Voter {
-				continue
-			}
-			voters++
-			if s.Node == id {
-				votes = true
-			} else if gr, ok := reports[s.Node].group(r.ID()); ok && gr.ServerID == s.ID {
-				others++
-			}
-		}
-		if !votes {
+		if !slices.ContainsFunc(servers, func(s Server) bool { return s.Voter && s.Node == id }) {
 			continue
 		}
-		if others < (voters-1)/2+1 {
+		voters, othersUp := countVotersBeside(id, r.ID(), servers, reports)
+		majorityWith := voters/2 + 1
+		majorityWithout := (voters-1)/2 + 1
+		if othersUp < majorityWithout {
 			return false, nil // no order of steps keeps a majority; the operator has accepted that
 		}
-		if others < voters/2+1 {
+		if othersUp < majorityWith {
 			needed = true
 		}
 	}
 	return needed, nil
+}
+
+// countVotersBeside returns the number of all voters of a group, and of those that answer from
+// other nodes than id.
+func countVotersBeside(
+	id cluster.NodeID, g cluster.GroupID, servers []Server, reports map[cluster.NodeID]NodeReport,
+) (voters, othersUp int) {
+	for _, s := range servers {
+		if !s.Voter {
+			continue
+		}
+		voters++
+		report, ok := reports[s.Node].group(g)
+		if s.Node != id && ok && report.ServerID == s.ID {
+			othersUp++
+		}
+	}
+	return voters, othersUp
 }
 
 // Transfer hands leadership of a group (nil: of all) to a node, or, without one,
