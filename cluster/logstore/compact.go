@@ -79,70 +79,88 @@ func (s *Store) replaceByCopy() (time.Time, error) {
 }
 
 // copyTo writes a compact copy of the log file, with a new stamp, and returns the stamp's time.
-func (s *Store) copyTo(path string) (made time.Time, err error) {
+func (s *Store) copyTo(path string) (time.Time, error) {
 	made, stamp, err := s.newStamp()
 	if err != nil {
-		return made, err
+		return time.Time{}, err
 	}
+	records, err := s.resealConf(stamp)
+	if err != nil {
+		return time.Time{}, err
+	}
+	if err := s.writeCopy(path, records); err != nil {
+		return time.Time{}, err
+	}
+	return made, nil
+}
+
+// confRecord is a sealed record of the bucket "conf".
+type confRecord struct {
+	key   string
+	value []byte
+}
+
+// resealConf returns the records that a copy replaces. They are sealed under the newest key, so
+// that old keys can be destroyed.
+func (s *Store) resealConf(stamp []byte) ([]confRecord, error) {
 	home, err := s.homeRecord(s.redo.home)
 	if err != nil {
-		return made, err
+		return nil, err
 	}
-	// Reseal the vote under the newest key too, so that old keys can be destroyed.
 	s.mu.Lock()
 	v := s.vote
 	s.mu.Unlock()
 	voted, err := s.sealer.Seal(nil, PurposeVote, 0, 0, 0, v.encode())
 	if err != nil {
-		return made, err
+		return nil, err
 	}
-	var lineage []byte
+	records := []confRecord{{recordStamp, stamp}, {recordVote, voted}}
 	if b := s.Lineage(); b != nil {
-		lineage, err = s.sealer.Seal(nil, PurposeLineage, 0, 0, 0, b)
+		lineage, err := s.sealer.Seal(nil, PurposeLineage, 0, 0, 0, b)
 		if err != nil {
-			return made, err
+			return nil, err
 		}
+		records = append(records, confRecord{recordLineage, lineage})
 	}
+	return append(records, confRecord{recordHome, home}), nil
+}
 
+// writeCopy compacts the closed log file into a new file, puts the records there and syncs it.
+func (s *Store) writeCopy(path string, records []confRecord) (err error) {
 	ro := s.boltOptions()
 	ro.ReadOnly = true
 	ro.InitialMmapSize = 0
 	src, err := bbolt.Open(s.path, 0, ro)
 	if err != nil {
-		return made, err
+		return err
 	}
 	defer func() { err = errors.Join(err, src.Close()) }()
+
 	wo := s.boltOptions()
 	wo.NoSync = true
 	wo.InitialMmapSize = 0
 	dst, err := bbolt.Open(path, 0o600, wo)
 	if err != nil {
-		return made, err
+		return err
 	}
 	defer func() { err = errors.Join(err, dst.Close()) }()
 
 	if err := bbolt.Compact(dst, src, compactTx); err != nil {
-		return made, err
+		return err
 	}
 	err = dst.Update(func(tx *bbolt.Tx) error {
 		conf := tx.Bucket([]byte("conf"))
-		if err := conf.Put([]byte(recordStamp), stamp); err != nil {
-			return err
-		}
-		if err := conf.Put([]byte(recordVote), voted); err != nil {
-			return err
-		}
-		if lineage != nil {
-			if err := conf.Put([]byte(recordLineage), lineage); err != nil {
+		for _, r := range records {
+			if err := conf.Put([]byte(r.key), r.value); err != nil {
 				return err
 			}
 		}
-		return conf.Put([]byte(recordHome), home)
+		return nil
 	})
 	if err != nil {
-		return made, err
+		return err
 	}
-	return made, dst.Sync()
+	return dst.Sync()
 }
 
 // OldestEpoch returns the lowest key epoch that a record in the file, or pending in
