@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/bench/perf/peers"
+	"altmail.se/altmail/bench/perf/report"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
@@ -63,6 +64,7 @@ func (c *benchCompareCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
+
 	var runErr error
 	if !c.Report {
 		runErr = cmp.Run(e.ctx)
@@ -71,23 +73,9 @@ func (c *benchCompareCmd) Run(e *env) error {
 			fmt.Fprintf(e.stderr, "cut off; go on with: altmail-bench compare --resume %s\n", dir)
 		}
 	}
-	r, err := cmp.Report()
+	// A comparison that was cut off still gets a report of the runs that it has finished.
+	r, err := c.publishReport(e, cmp)
 	if err != nil {
-		return errors.Join(runErr, err)
-	}
-	if err := cmp.Write(r); err != nil {
-		return errors.Join(runErr, err)
-	}
-	if c.WriteResults != "" {
-		if err := peers.WriteResults(r, c.WriteResults); err != nil {
-			return errors.Join(runErr, err)
-		}
-	}
-	show := r.Text
-	if c.JSON {
-		show = r.JSON
-	}
-	if err := show(e.stdout); err != nil {
 		return errors.Join(runErr, err)
 	}
 	fmt.Fprintf(e.stderr, "report, plots and every run: %s\n", dir)
@@ -100,6 +88,30 @@ func (c *benchCompareCmd) Run(e *env) error {
 		}
 	}
 	return nil
+}
+
+// publishReport makes the report of a comparison, writes its files and prints it.
+func (c *benchCompareCmd) publishReport(e *env, comparison *peers.Comparison) (*report.Report, error) {
+	r, err := comparison.Report()
+	if err != nil {
+		return nil, err
+	}
+	if err := comparison.Write(r); err != nil {
+		return nil, err
+	}
+	if c.WriteResults != "" {
+		if err := peers.WriteResults(r, c.WriteResults); err != nil {
+			return nil, err
+		}
+	}
+	show := r.Text
+	if c.JSON {
+		show = r.JSON
+	}
+	if err := show(e.stdout); err != nil {
+		return nil, err
+	}
+	return r, nil
 }
 
 // open begins or continues a comparison.

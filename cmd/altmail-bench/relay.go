@@ -108,45 +108,76 @@ func (c *benchRelayCmd) measureDeadQueue(e *env, t *load.Target, dir string, mai
 	if err != nil {
 		return err
 	}
+	socket := cfg.AdminSocket()
 	pids := t.PIDs()
-	for _, queued := range []int{0, c.Dead} {
-		if queued > 0 {
-			if _, err := load.Submit(e.ctx, t, load.Options{Connections: c.Connections, Count: queued, Progress: progressLine(e)}, mail); err != nil {
-				return err
-			}
-		}
-		// The first sample is subtracted from the second.
-		entries := int64(0)
-		percent := make([]float64, len(pids))
-		for i, sign := range []int64{-1, 1} {
-			select {
-			case <-e.ctx.Done():
-				return e.ctx.Err()
-			case <-time.After(c.Watch * time.Duration(i+1) / 2):
-			}
-			committed, err := countCommitted(e.ctx, cfg.AdminSocket())
-			if err != nil {
-				return err
-			}
-			entries += sign * committed
-			for node, pid := range pids {
-				stat, err := process.ReadStat(pid)
-				if err != nil {
-					return err
-				}
-				percent[node] += float64(sign) * 100 * stat.CPU.Seconds() / c.Watch.Seconds()
-			}
-		}
-		if c.JSON {
-			err = json.NewEncoder(e.stdout).Encode(map[string]any{"work": "relay.dead", "queued": queued, "seconds": c.Watch.Seconds(), "cpu_percent": percent, "log_entries": entries})
-		} else {
-			_, err = fmt.Fprintf(e.stdout, "%d messages queued: the nodes used %.2f %% of a core and committed %d log entries in %s\n", queued, percent, entries, c.Watch)
-		}
-		if err != nil {
-			return err
-		}
+	if err := c.printIdleCost(e, socket, pids, 0); err != nil {
+		return err
 	}
-	return nil
+	o := load.Options{Connections: c.Connections, Count: c.Dead, Progress: progressLine(e)}
+	if _, err := load.Submit(e.ctx, t, o, mail); err != nil {
+		return err
+	}
+	return c.printIdleCost(e, socket, pids, c.Dead)
+}
+
+// printIdleCost lets the cluster settle, and then prints what it uses during c.Watch.
+func (c *benchRelayCmd) printIdleCost(e *env, socket string, pids []int, queued int) error {
+	before, err := readUsageAfter(e.ctx, c.Watch/2, socket, pids)
+	if err != nil {
+		return err
+	}
+	after, err := readUsageAfter(e.ctx, c.Watch, socket, pids)
+	if err != nil {
+		return err
+	}
+	entries := after.entries - before.entries
+	percent := make([]float64, len(pids))
+	for node := range pids {
+		used := after.cpu[node] - before.cpu[node]
+		percent[node] = 100 * used.Seconds() / c.Watch.Seconds()
+	}
+
+	if c.JSON {
+		return json.NewEncoder(e.stdout).Encode(map[string]any{
+			"work":        "relay.dead",
+			"queued":      queued,
+			"seconds":     c.Watch.Seconds(),
+			"cpu_percent": percent,
+			"log_entries": entries,
+		})
+	}
+	_, err = fmt.Fprintf(e.stdout,
+		"%d messages queued: the nodes used %.2f %% of a core and committed %d log entries in %s\n",
+		queued, percent, entries, c.Watch)
+	return err
+}
+
+// clusterUsage is what a cluster has used since its start.
+type clusterUsage struct {
+	entries int64           // committed log entries
+	cpu     []time.Duration // by node
+}
+
+// readUsageAfter waits, and then reads the usage of a cluster.
+func readUsageAfter(ctx context.Context, wait time.Duration, socket string, pids []int) (clusterUsage, error) {
+	select {
+	case <-ctx.Done():
+		return clusterUsage{}, ctx.Err()
+	case <-time.After(wait):
+	}
+	entries, err := countCommitted(ctx, socket)
+	if err != nil {
+		return clusterUsage{}, err
+	}
+	usage := clusterUsage{entries: entries}
+	for _, pid := range pids {
+		stat, err := process.ReadStat(pid)
+		if err != nil {
+			return clusterUsage{}, err
+		}
+		usage.cpu = append(usage.cpu, stat.CPU)
+	}
+	return usage, nil
 }
 
 // countCommitted returns the sum of the commit indexes of a node's groups.
