@@ -131,40 +131,50 @@ func (f configFlag) fetchSettings(e *env) (map[string]*adminpb.Setting, *adminpb
 	if err != nil {
 		return nil, nil, err
 	}
-	list := settings.Describe(cfg)
-	if isListening(cfg.AdminSocket()) {
-		a, err := adminclient.Dial(cfg.AdminSocket())
-		if err != nil {
-			return nil, nil, err
-		}
-		list, err = a.ListSettings(e.ctx, &adminpb.ListSettingsRequest{})
-		if err != nil {
-			return nil, nil, err
-		}
-	} else {
-		fmt.Fprintln(e.stderr, "note: the node is not running, so the cluster's settings are not included")
+	list, err := listSettingsInEffect(e, cfg)
+	if err != nil {
+		return nil, nil, err
 	}
 	byKey := map[string]*adminpb.Setting{}
-	for _, v := range list.Settings {
-		byKey[v.Key] = v
-		s, err := config.FindSetting(v.Key)
-		if err != nil { // the node is of another version
-			continue
-		}
-		inFile := cfg.Origin(s) == config.FromFile
-		wasInFile := v.Origin == config.FromFile
-		overrideChanged := s.Shared && inFile != wasInFile
-		valueChanged := (inFile || wasInFile) && cfg.Get(s) != v.Value
-		if overrideChanged || valueChanged {
-			verb := "restart"
-			if s.Shared || s.Key == "intended_overrides" {
-				verb = "reload"
-			}
-			fmt.Fprintf(e.stderr, "note: %s has changed in the file; that takes effect after systemctl %s altmail\n",
-				s.Key, verb)
-		}
+	for _, setting := range list.Settings {
+		byKey[setting.Key] = setting
+		notePendingChange(e, cfg, setting)
 	}
 	return byKey, list, nil
+}
+
+// listSettingsInEffect asks the node for its settings. If it does not run, it returns those of cfg.
+func listSettingsInEffect(e *env, cfg *config.Config) (*adminpb.ListSettingsResponse, error) {
+	if !isListening(cfg.AdminSocket()) {
+		fmt.Fprintln(e.stderr, "note: the node is not running, so the cluster's settings are not included")
+		return settings.Describe(cfg), nil
+	}
+	a, err := adminclient.Dial(cfg.AdminSocket())
+	if err != nil {
+		return nil, err
+	}
+	return a.ListSettings(e.ctx, &adminpb.ListSettingsRequest{})
+}
+
+// notePendingChange prints a note if the file has changed a setting since the node read it.
+func notePendingChange(e *env, cfg *config.Config, inEffect *adminpb.Setting) {
+	s, err := config.FindSetting(inEffect.Key)
+	if err != nil { // the node is of another version
+		return
+	}
+	inFile := cfg.Origin(s) == config.FromFile
+	wasInFile := inEffect.Origin == config.FromFile
+	overrideChanged := s.Shared && inFile != wasInFile
+	valueChanged := (inFile || wasInFile) && cfg.Get(s) != inEffect.Value
+	if !overrideChanged && !valueChanged {
+		return
+	}
+	verb := "restart"
+	if s.Shared || s.Key == "intended_overrides" {
+		verb = "reload"
+	}
+	fmt.Fprintf(e.stderr, "note: %s has changed in the file; that takes effect after systemctl %s altmail\n",
+		s.Key, verb)
 }
 
 // fetchSetting returns one of the settings of fetchSettings.

@@ -180,16 +180,8 @@ func (r Route) check() error {
 }
 
 func (o Outbound) check() error {
-	seen := map[string]bool{}
-	for _, r := range o.Routes {
-		domain := strings.ToLower(r.Domain)
-		if domain == "" || !isASCIIName(domain) || strings.Trim(domain, ".") != domain {
-			return fmt.Errorf("outbound.route.domain: %q is not a domain in ASCII form", r.Domain)
-		}
-		if seen[domain] {
-			return fmt.Errorf("outbound.route.domain: %s has two routes", r.Domain)
-		}
-		seen[domain] = true
+	if err := o.checkRouteDomains(); err != nil {
+		return err
 	}
 	for _, r := range o.Relays() {
 		if err := r.check(); err != nil {
@@ -199,14 +191,8 @@ func (o Outbound) check() error {
 	if _, _, err := o.Sources(); err != nil {
 		return err
 	}
-	if o.Resolver != "" {
-		addr, err := netip.ParseAddrPort(o.Resolver)
-		if err != nil {
-			return fmt.Errorf("outbound.resolver: %q is not ip:port", o.Resolver)
-		}
-		if o.LoopbackOnly && !addr.Addr().IsLoopback() {
-			return errors.New("outbound.resolver: must be on loopback with loopback_only")
-		}
+	if err := o.checkResolver(); err != nil {
+		return err
 	}
 	for _, wait := range o.Retry {
 		if !wait.isBetween(10*time.Millisecond, 24*time.Hour) {
@@ -238,6 +224,35 @@ func (o Outbound) check() error {
 		return errors.New("outbound.queue_messages: must be between 1 and 1000000000")
 	case o.QueueSize < 1:
 		return errors.New("outbound.queue_size: must be positive")
+	}
+	return nil
+}
+
+func (o Outbound) checkRouteDomains() error {
+	seen := map[string]bool{}
+	for _, r := range o.Routes {
+		domain := strings.ToLower(r.Domain)
+		if domain == "" || !isASCIIName(domain) || strings.Trim(domain, ".") != domain {
+			return fmt.Errorf("outbound.route.domain: %q is not a domain in ASCII form", r.Domain)
+		}
+		if seen[domain] {
+			return fmt.Errorf("outbound.route.domain: %s has two routes", r.Domain)
+		}
+		seen[domain] = true
+	}
+	return nil
+}
+
+func (o Outbound) checkResolver() error {
+	if o.Resolver == "" {
+		return nil
+	}
+	addr, err := netip.ParseAddrPort(o.Resolver)
+	if err != nil {
+		return fmt.Errorf("outbound.resolver: %q is not ip:port", o.Resolver)
+	}
+	if o.LoopbackOnly && !addr.Addr().IsLoopback() {
+		return errors.New("outbound.resolver: must be on loopback with loopback_only")
 	}
 	return nil
 }

@@ -325,20 +325,17 @@ func (d *Cluster) WaitHealthy(n int, within time.Duration) error {
 			if err != nil {
 				continue
 			}
-			last = strings.Join(r.Problems, "; ")
-			if r.Healthy && len(r.Nodes) == n {
+			switch {
+			case len(r.Nodes) != n:
+				last = fmt.Sprintf("%d of %d nodes", len(r.Nodes), n)
+			case !r.Healthy:
+				last = strings.Join(r.Problems, "; ")
+			default:
 				return nil
 			}
-			if len(r.Nodes) != n {
-				last = fmt.Sprintf("%d of %d nodes", len(r.Nodes), n)
-			}
 		}
-		for _, node := range d.Info.Nodes {
-			select {
-			case <-d.Done(node):
-				return fmt.Errorf("%s has ended:\n%s", node.Name, TailLog(filepath.Join(filepath.Dir(node.Config), "log")))
-			default:
-			}
+		if err := d.checkNodesRun(); err != nil {
+			return err
 		}
 		select {
 		case <-ctx.Done():
@@ -346,6 +343,18 @@ func (d *Cluster) WaitHealthy(n int, within time.Duration) error {
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
+}
+
+// checkNodesRun returns an error with the end of a node's log if that node has ended.
+func (d *Cluster) checkNodesRun() error {
+	for _, node := range d.Info.Nodes {
+		select {
+		case <-d.Done(node):
+			return fmt.Errorf("%s has ended:\n%s", node.Name, TailLog(filepath.Join(filepath.Dir(node.Config), "log")))
+		default:
+		}
+	}
+	return nil
 }
 
 // setUpAccount makes the demo's account, or gives it a new password.
