@@ -31,70 +31,97 @@ type points struct {
 // of 100.
 const leastRelevant = 10
 
+// fuzzySearch rewrites the keys below FUZZY into ordinary ones, and adds their scorers to the call.
+type fuzzySearch struct {
+	call   *call
+	view   *view
+	decode func(string) (string, error) // from the client's charset
+	now    time.Time
+}
+
 // compileFuzzy compiles the argument of FUZZY.
-func (c *call) compileFuzzy(k *imapwire.SearchKey, b *view, decode func(string) (string, error), now time.Time) (*matcher, error) {
-	key, err := c.fuzzyKey(k, b, decode, now, true)
+func (c *call) compileFuzzy(
+	k *imapwire.SearchKey, b *view, decode func(string) (string, error), now time.Time,
+) (*matcher, error) {
+	f := &fuzzySearch{call: c, view: b, decode: decode, now: now}
+	key, err := f.rewriteKey(*k, true)
 	if err != nil {
 		return nil, err
 	}
-	return c.compileKey(&key, b, keepText, now)
+	return f.compileDecoded(key)
 }
 
-// keepText is the decoder for text that is already decoded.
-func keepText(s string) (string, error) { return s, nil }
+// compileDecoded compiles a key whose texts are already decoded.
+func (f *fuzzySearch) compileDecoded(k imapwire.SearchKey) (*matcher, error) {
+	keepText := func(s string) (string, error) { return s, nil }
+	return f.call.compileKey(&k, f.view, keepText, f.now)
+}
 
-// fuzzyKey returns the fuzzy equivalent of k. scored is set for keys that include
-// messages rather than exclude them.
-func (c *call) fuzzyKey(k *imapwire.SearchKey, b *view, decode func(string) (string, error), now time.Time, scored bool) (imapwire.SearchKey, error) {
-	out := *k
+// rewriteKey returns the fuzzy equivalent of k, with its texts decoded. scored is set for keys that
+// include messages rather than exclude them.
+func (f *fuzzySearch) rewriteKey(k imapwire.SearchKey, scored bool) (imapwire.SearchKey, error) {
 	switch k.Op {
 	case imapwire.SearchFuzzy:
-		return c.fuzzyKey(&k.Kids[0], b, decode, now, scored)
-	case imapwire.SearchAnd, imapwire.SearchOr, imapwire.SearchNot:
-		out.Kids = make([]imapwire.SearchKey, len(k.Kids))
-		for i := range k.Kids {
-			var err error
-			out.Kids[i], err = c.fuzzyKey(&k.Kids[i], b, decode, now, scored && k.Op != imapwire.SearchNot)
-			if err != nil {
-				return out, err
-			}
-		}
-		return out, nil
+		return f.rewriteKey(k.Kids[0], scored)
+	case imapwire.SearchAnd, imapwire.SearchOr:
+		return f.rewriteKids(k, scored)
+	case imapwire.SearchNot:
+		return f.rewriteKids(k, false)
 	case imapwire.SearchText, imapwire.SearchBody, imapwire.SearchHeader:
-	default:
-		return out, nil
+		return f.rewriteText(k, scored)
 	}
-	n, err := newNeedle(k.Text, decode)
-	if err != nil {
-		return out, err
-	}
-	out.Text, err = decode(k.Text)
-	if err != nil {
-		return out, err
-	}
-	words := out
-	if list := fuzzyWords(out.Text); len(list) > 1 {
-		words = requireAllWords(out, list)
-	}
-	if scored && !n.Empty() {
-		if err := c.addScorer(&out, b, now); err != nil {
-			return out, err
-		}
-	}
-	return words, nil
+	return k, nil
 }
 
-// requireAllWords replaces the text of k with a key that requires all the words.
-func requireAllWords(k imapwire.SearchKey, words []string) imapwire.SearchKey {
+// rewriteKids returns k with each of its operands rewritten.
+func (f *fuzzySearch) rewriteKids(k imapwire.SearchKey, scored bool) (imapwire.SearchKey, error) {
+	kids := make([]imapwire.SearchKey, len(k.Kids))
+	for i, kid := range k.Kids {
+		rewritten, err := f.rewriteKey(kid, scored)
+		if err != nil {
+			return imapwire.SearchKey{}, err
+		}
+		kids[i] = rewritten
+	}
+	k.Kids = kids
+	return k, nil
+}
+
+// rewriteText rewrites a key that has a text.
+func (f *fuzzySearch) rewriteText(k imapwire.SearchKey, scored bool) (imapwire.SearchKey, error) {
+	needle, err := newNeedle(k.Text, f.decode)
+	if err != nil {
+		return imapwire.SearchKey{}, err
+	}
+	k.Text, err = f.decode(k.Text)
+	if err != nil {
+		return imapwire.SearchKey{}, err
+	}
+	if scored && !needle.Empty() {
+		if err := f.addScorer(k); err != nil {
+			return imapwire.SearchKey{}, err
+		}
+	}
+	return requireAllWords(k), nil
+}
+
+// requireAllWords returns a key that requires each word of the text of k. That is k itself, unless
+// the text has several words.
+func requireAllWords(k imapwire.SearchKey) imapwire.SearchKey {
+	words := splitFuzzyWords(k.Text)
+	if len(words) <= 1 {
+		return k
+	}
 	and := imapwire.SearchKey{Op: imapwire.SearchAnd}
-	for _, w := range words {
-		k.Text = w
+	for _, word := range words {
+		k.Text = word
 		and.Kids = append(and.Kids, k)
 	}
 	return and
 }
 
-func fuzzyWords(text string) []string {
+// splitFuzzyWords returns the different words of a text, at most maxFuzzyWords.
+func splitFuzzyWords(text string) []string {
 	words := strings.FieldsFunc(text, func(r rune) bool {
 		return !unicode.In(r, unicode.L, unicode.N, unicode.M)
 	})
@@ -103,36 +130,32 @@ func fuzzyWords(text string) []string {
 	return words[:min(len(words), maxFuzzyWords)]
 }
 
-// addScorer adds the scorer for a text.
-func (c *call) addScorer(k *imapwire.SearchKey, b *view, now time.Time) error {
-	var s scorer
-	add := func(n int, key imapwire.SearchKey) error {
-		m, err := c.compileKey(&key, b, keepText, now)
-		s = append(s, points{m, n})
-		return err
-	}
+// bonus is the number of points for matching a key that is not compiled yet.
+type bonus struct {
+	key    imapwire.SearchKey
+	points int
+}
+
+// listBonuses returns what raises the relevancy of a message that has all words of k.
+func listBonuses(k imapwire.SearchKey) []bonus {
 	if k.Op == imapwire.SearchHeader {
-		if err := add(100-leastRelevant, *k); err != nil {
+		return []bonus{{k, 100 - leastRelevant}}
+	}
+	inSubject := imapwire.SearchKey{Op: imapwire.SearchHeader, Field: "SUBJECT", Text: k.Text}
+	return []bonus{{k, 30}, {requireAllWords(inSubject), 35}, {inSubject, 25}}
+}
+
+// addScorer adds the scorer for a key with a decoded text.
+func (f *fuzzySearch) addScorer(k imapwire.SearchKey) error {
+	var s scorer
+	for _, b := range listBonuses(k) {
+		m, err := f.compileDecoded(b.key)
+		if err != nil {
 			return err
 		}
-		c.scorers = append(c.scorers, s)
-		return nil
+		s = append(s, points{m, b.points})
 	}
-	subject := imapwire.SearchKey{Op: imapwire.SearchHeader, Field: "SUBJECT", Text: k.Text}
-	words := subject
-	if list := fuzzyWords(k.Text); len(list) > 1 {
-		words = requireAllWords(subject, list)
-	}
-	if err := add(30, *k); err != nil {
-		return err
-	}
-	if err := add(35, words); err != nil {
-		return err
-	}
-	if err := add(25, subject); err != nil {
-		return err
-	}
-	c.scorers = append(c.scorers, s)
+	f.call.scorers = append(f.call.scorers, s)
 	return nil
 }
 
