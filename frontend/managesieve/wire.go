@@ -35,56 +35,75 @@ type word struct {
 	isString bool
 }
 
+// commandReader collects the words of one command.
+type commandReader struct {
+	session   *clientSession
+	available int // bytes that are left of maxText
+	words     []word
+	refusal   error // the first reason to refuse the command; what follows it is read and dropped
+}
+
 // readCommand reads one command, or one SASL response. It consumes all of it, including its
 // literals, before it returns a *response for a refusal, so that no part of a script is
 // ever taken for a command. Any other error ends the connection.
-func (s *clientSession) readCommand() (words []word, err error) {
-	var refused error
-	refuse := func(err error) {
-		if refused == nil {
-			refused = err
-		}
-	}
-	available := maxText
+func (s *clientSession) readCommand() ([]word, error) {
+	c := commandReader{session: s, available: maxText}
 	for {
-		line, err := readLine(s.r, available)
+		line, err := readLine(s.r, c.available)
 		if err != nil {
 			return nil, err
 		}
-		available -= len(line) + 1
-		line, size, literal := cutLiteral(line)
-		if refused == nil {
-			words, refused = splitWords(words, line)
+		c.available -= len(line) + 1
+		line, size, hasLiteral := cutLiteral(line)
+		if c.refusal == nil {
+			c.words, c.refusal = splitWords(c.words, line)
 		}
-		if !literal {
-			return words, refused
+		if !hasLiteral {
+			return c.words, c.refusal
 		}
-		switch {
-		case size <= maxSmall:
-			available -= int(size)
-		case s.account == nil || size > maxDrain:
-			return nil, errTooLong
-		case size > lookup.MaxScriptSize:
-			refuse(errScriptSize)
-		case s.reserved > 0:
-			refuse(no("", "Too many large literals"))
-		case refused == nil:
-			refused = s.reserveMemory(size)
-		}
-		if len(words) >= maxWords {
-			refuse(errArguments)
-		}
-		if refused != nil {
-			_, err = s.r.Discard(int(size))
-		} else {
-			text := make([]byte, size)
-			_, err = io.ReadFull(s.r, text)
-			words = append(words, word{text, true})
-		}
-		if err != nil {
+		if err := c.readLiteral(size); err != nil {
 			return nil, err
 		}
 	}
+}
+
+// readLiteral consumes a literal of size bytes, and keeps it unless the command is refused.
+// An error ends the connection.
+func (c *commandReader) readLiteral(size uint64) error {
+	s := c.session
+	if size <= maxSmall {
+		c.available -= int(size)
+	} else if s.account == nil || size > maxDrain {
+		return errTooLong
+	}
+	if c.refusal == nil {
+		c.refusal = c.admitLiteral(size)
+	}
+	if c.refusal != nil {
+		_, err := s.r.Discard(int(size))
+		return err
+	}
+	text := make([]byte, size)
+	if _, err := io.ReadFull(s.r, text); err != nil {
+		return err
+	}
+	c.words = append(c.words, word{text, true})
+	return nil
+}
+
+// admitLiteral returns the reason to refuse a literal, or nil. It reserves memory for a large one.
+func (c *commandReader) admitLiteral(size uint64) error {
+	switch {
+	case size > lookup.MaxScriptSize:
+		return errScriptSize
+	case len(c.words) >= maxWords:
+		return errArguments
+	case size <= maxSmall:
+		return nil
+	case c.session.reserved > 0:
+		return no("", "Too many large literals")
+	}
+	return c.session.reserveMemory(size)
 }
 
 // readLine reads a line of less than available bytes and removes its CRLF or LF.
