@@ -3,6 +3,7 @@ package smtp
 import (
 	"bytes"
 	"context"
+	"iter"
 	"regexp"
 	"slices"
 	"strings"
@@ -105,41 +106,61 @@ func (c *identity) isProven(domain string) bool {
 }
 
 // findImpostor sets tx.impostor if a forwarded copy could pass DMARC by this cluster's SPF record
-// (P11). In a valid field, DMARC reads only the addresses. In any other it may read any domain.
+// (P11). value is that of a From field.
 func (c *identity) findImpostor(value []byte) *gosmtp.SMTPError {
 	if !c.spendCheck(len(value)) {
 		return errIdentities
 	}
-	names := message.NamedDomains(value)
-	if message.IsMailboxList(value) {
-		var hosts []string
-		for _, a := range message.ParseAddresses(value) {
-			hosts = append(hosts, string(a.Host))
-		}
-		names = slices.Values(hosts)
+	if c.tx.impostor {
+		return nil
 	}
-	for name := range names {
-		domain, err := lookup.CleanDomain(name)
-		isDomain := err == nil
-		if c.tx.impostor || (isDomain && c.isProven(domain)) {
-			return nil
+	for name := range listAuthorDomains(value) {
+		if domain, err := lookup.CleanDomain(name); err == nil && c.isProven(domain) {
+			return nil // a proven author is the only domain in its field
 		}
 		if !c.spendCheck(len(name)) {
 			return errIdentities
 		}
-		local, answer := c.findParent(name)
-		c.tx.impostor = local != ""
-		if answer != nil {
-			return answer
+		vouched, answer := c.wouldVouchFor(name)
+		if vouched {
+			c.tx.impostor = true
 		}
-		if isDomain && !c.tx.impostor {
-			c.tx.impostor, err = c.wouldAlign(domain)
-			if err != nil {
-				return routeReply(c.s.srv.config().Role, err)
-			}
+		if vouched || answer != nil {
+			return answer
 		}
 	}
 	return nil
+}
+
+// listAuthorDomains returns the names that a DMARC checker may take from a From field. In a valid
+// field it reads only the addresses. In any other it may read any domain.
+func listAuthorDomains(value []byte) iter.Seq[string] {
+	if !message.IsMailboxList(value) {
+		return message.NamedDomains(value)
+	}
+	var hosts []string
+	for _, a := range message.ParseAddresses(value) {
+		hosts = append(hosts, string(a.Host))
+	}
+	return slices.Values(hosts)
+}
+
+// wouldVouchFor reports whether this cluster's SPF record could authenticate a name as the author's
+// domain in a forwarded copy.
+func (c *identity) wouldVouchFor(name string) (bool, *gosmtp.SMTPError) {
+	local, answer := c.findParent(name)
+	if local != "" || answer != nil {
+		return local != "", answer
+	}
+	domain, err := lookup.CleanDomain(name)
+	if err != nil {
+		return false, nil // what is not a domain aligns with nothing
+	}
+	aligns, err := c.wouldAlign(domain)
+	if err != nil {
+		return aligns, routeReply(c.s.srv.config().Role, err)
+	}
+	return aligns, nil
 }
 
 // trimLongName returns the end of a name that is longer than any domain.
