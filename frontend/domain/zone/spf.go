@@ -83,30 +83,47 @@ func (c *Cluster) selectTerms(wanted, texts []string) (kept []string, last strin
 // and those addresses. fault is the first error that a receiver would meet for one of them.
 func (v *view) findMissingTerms(name, text string, ours, kept []string) (missing, absent []string, fault error) {
 	for _, term := range ours {
-		addrs := listSenders(v.cluster.Hosts)
-		if t, err := parseTerm(term); err == nil && t.network.IsValid() {
-			addrs = []netip.Addr{t.network.Addr()}
+		addrs := v.listTermAddresses(term)
+		refused, err := v.findRefusedAddresses(name, text, addrs)
+		if fault == nil {
+			fault = err
 		}
-		if len(addrs) == 0 && !slices.Contains(kept, term) { // the lookup of the nodes' names has failed
+		// If the lookup of the nodes' names has failed, only the term itself can be looked for.
+		if len(addrs) == 0 && !slices.Contains(kept, term) {
+			refused = []string{"(" + term + ")"}
+		}
+		if len(refused) > 0 {
 			missing = append(missing, term)
-			absent = append(absent, "("+term+")")
-		}
-		for _, a := range addrs {
-			result, err := v.evaluateSPF(name, text, a)
-			if result == '+' {
-				v.inUse = v.inUse || name == v.zone.Domain
-				continue
-			}
-			if fault == nil {
-				fault = err
-			}
-			absent = append(absent, a.String())
-			if !slices.Contains(missing, term) {
-				missing = append(missing, term)
-			}
+			absent = append(absent, refused...)
 		}
 	}
 	return missing, absent, fault
+}
+
+// listTermAddresses returns the addresses that one of our terms stands for.
+func (v *view) listTermAddresses(text string) []netip.Addr {
+	t, err := parseTerm(text)
+	if err != nil || !t.network.IsValid() {
+		return listSenders(v.cluster.Hosts)
+	}
+	return []netip.Addr{t.network.Addr()}
+}
+
+// findRefusedAddresses returns those of addrs that a name's SPF record does not allow, and the first
+// error that a receiver would meet. A domain that allows one of them is marked as in use.
+func (v *view) findRefusedAddresses(name, text string, addrs []netip.Addr) (refused []string, fault error) {
+	for _, addr := range addrs {
+		result, err := v.evaluateSPF(name, text, addr)
+		if result == '+' {
+			v.inUse = v.inUse || name == v.zone.Domain
+			continue
+		}
+		refused = append(refused, addr.String())
+		if fault == nil {
+			fault = err
+		}
+	}
+	return refused, fault
 }
 
 // evaluateSPF returns the qualifier that a name's SPF record gives to an address.
