@@ -52,39 +52,11 @@ func Recover(o Options, members []Member) (rec Recovered, err error) {
 }
 
 // recoverWith applies the whole log and replaces it by a marker with the configuration.
-func (g *Group) recoverWith(conf raft.Configuration) (rec Recovered, err error) {
+func (g *Group) recoverWith(conf raft.Configuration) (Recovered, error) {
 	o := &g.o
-	last, err := g.store.LastIndex()
+	rec, err := g.applyRestOfLog(conf)
 	if err != nil {
 		return rec, err
-	}
-	have, term := o.Machine.Applied()
-	rec.Index, rec.Term = have, term
-	const chunk = 256
-	var logs []*raft.Log
-	for i := have + 1; i <= last; i++ {
-		l := new(raft.Log)
-		if err := g.store.GetLog(i, l); err != nil {
-			return rec, err
-		}
-		rec.Index, rec.Term = l.Index, l.Term
-		rec.Unproven++
-		switch {
-		case l.Type == raft.LogCommand || l.Type == raft.LogConfiguration:
-		case i == last:
-			// The state must reach the marker even if the last entry is of a type that the
-			// machine does not receive.
-			l.Type, l.Data = raft.LogConfiguration, raft.EncodeConfiguration(conf)
-		default:
-			continue
-		}
-		logs = append(logs, l)
-		if len(logs) == chunk || i == last {
-			if err := g.fsm.applyEntries(logs, nil); err != nil {
-				return rec, err
-			}
-			logs = logs[:0]
-		}
 	}
 	if rec.Index == 0 {
 		return rec, fmt.Errorf("group %s: recover: %w: there is nothing here", o.Group, cluster.ErrRefused)
@@ -110,6 +82,43 @@ func (g *Group) recoverWith(conf raft.Configuration) (rec Recovered, err error) 
 		return rec, err
 	}
 	return rec, g.store.Empty()
+}
+
+// applyRestOfLog applies every entry after the state's applied index, committed or not.
+func (g *Group) applyRestOfLog(conf raft.Configuration) (Recovered, error) {
+	const batchSize = 256
+	last, err := g.store.LastIndex()
+	if err != nil {
+		return Recovered{}, err
+	}
+	applied, term := g.o.Machine.Applied()
+	rec := Recovered{Index: applied, Term: term}
+	var batch []*raft.Log
+	for i := applied + 1; i <= last; i++ {
+		entry := new(raft.Log)
+		if err := g.store.GetLog(i, entry); err != nil {
+			return rec, err
+		}
+		rec.Index, rec.Term = entry.Index, entry.Term
+		rec.Unproven++
+
+		isForMachine := entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration
+		if !isForMachine && i < last {
+			continue
+		}
+		if !isForMachine {
+			// The state must reach the end of the log, so the new configuration takes this place.
+			entry.Type, entry.Data = raft.LogConfiguration, raft.EncodeConfiguration(conf)
+		}
+		batch = append(batch, entry)
+		if len(batch) == batchSize || i == last {
+			if err := g.fsm.applyEntries(batch, nil); err != nil {
+				return rec, err
+			}
+			batch = batch[:0]
+		}
+	}
+	return rec, nil
 }
 
 // StoppedReplica describes a stopped node's replica of a group.
