@@ -203,42 +203,62 @@ func (s *Server) answerQuery(query *dns.Msg) *dns.Msg {
 		reply.AuthenticatedData = false
 		return reply
 	}
-	for range 20 {
+	for range maxAliases {
 		if isMarked(s.failing, name) {
 			break
 		}
 		reply.AuthenticatedData = reply.AuthenticatedData && isMarked(s.secure, name)
-		exists, found, next := false, false, ""
-		var soa []dns.RR
-		for _, rr := range s.records {
-			h := rr.Header()
-			exists = exists || dns.IsSubDomain(name, h.Name)
-			if h.Rrtype == dns.TypeSOA && dns.IsSubDomain(h.Name, name) {
-				soa = []dns.RR{rr}
-				reply.Authoritative = true
-			}
-			if h.Name != name {
-				continue
-			}
-			if h.Rrtype == kind {
-				reply.Answer = append(reply.Answer, rr)
-				found = true
-			} else if alias, ok := rr.(*dns.CNAME); ok {
-				reply.Answer = append(reply.Answer, rr)
-				next = dns.CanonicalName(alias.Target)
-			}
-		}
-		if next != "" {
-			name = next
+		records, alias := s.findRecords(name, kind)
+		reply.Answer = append(reply.Answer, records...)
+		soa := s.findSOA(name)
+		reply.Authoritative = reply.Authoritative || soa != nil
+		if alias != "" {
+			name = alias
 			continue
 		}
-		if !found {
+		if len(records) == 0 {
 			reply.Ns = soa
 		}
-		if !exists {
+		if !s.hasName(name) {
 			reply.Rcode = dns.RcodeNameError
 		}
 		return reply
 	}
 	return new(dns.Msg).SetRcode(query, dns.RcodeServerFailure)
+}
+
+// maxAliases ends a loop of CNAME records.
+const maxAliases = 20
+
+// findRecords returns a name's records of one type and its CNAME record. alias is the name at
+// which the search goes on, or "".
+func (s *Server) findRecords(name string, kind uint16) (records []dns.RR, alias string) {
+	for _, rr := range s.records {
+		if rr.Header().Name != name {
+			continue
+		}
+		if rr.Header().Rrtype == kind {
+			records = append(records, rr)
+		} else if cname, ok := rr.(*dns.CNAME); ok {
+			records = append(records, rr)
+			alias = dns.CanonicalName(cname.Target)
+		}
+	}
+	return records, alias
+}
+
+// findSOA returns the SOA record that was last added at or above a name, as the authority section
+// of an answer, or nil.
+func (s *Server) findSOA(name string) []dns.RR {
+	for _, rr := range slices.Backward(s.records) {
+		if rr.Header().Rrtype == dns.TypeSOA && dns.IsSubDomain(rr.Header().Name, name) {
+			return []dns.RR{rr}
+		}
+	}
+	return nil
+}
+
+// hasName reports whether there is a record at or below a name (RFC 8020).
+func (s *Server) hasName(name string) bool {
+	return slices.ContainsFunc(s.records, func(rr dns.RR) bool { return dns.IsSubDomain(name, rr.Header().Name) })
 }
