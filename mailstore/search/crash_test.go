@@ -177,7 +177,7 @@ func TestFullDisk(t *testing.T) {
 	x := openIndex(t, fs)
 	defer x.Close()
 	noErr(t, x.Want(w.id))
-	in := NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1, Busy: 1, Idle: 1, MinFree: 2 << 20})
+	in := NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1, MinFree: 2 << 20})
 	if err := in.Round(t.Context()); !errors.Is(err, errFull) {
 		t.Fatal(err)
 	}
@@ -201,7 +201,7 @@ func TestErasedFromFullDisk(t *testing.T) {
 		w.put(i, nil, []string{"TEXT"})
 	}
 	noErr(t, x.Want(w.id))
-	in := NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1, Busy: 1, Idle: 1, MinFree: 2 << 20})
+	in := NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1, MinFree: 2 << 20})
 	noErr(t, in.Round(t.Context()))
 	fs.free = 1 << 20
 	w.expunge(contentID(1))

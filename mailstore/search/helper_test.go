@@ -183,7 +183,7 @@ func newIndexer(x *Index, w Mail, ids ...mailstore.AccountID) *Indexer {
 	for _, id := range ids {
 		_ = x.Want(id) // a folder that cannot be made now is made with the first segment
 	}
-	return NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1, Busy: 1, Idle: 1})
+	return NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1})
 }
 
 // compare holds the answers of the index against reading. It returns how many

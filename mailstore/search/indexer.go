@@ -39,6 +39,9 @@ type Prefetcher interface {
 // erasure, get a turn. Reading from a bucket can take hours.
 const maxTurn = 30 * time.Second
 
+// workSlice is how much work is done between two calls of IndexerOptions.Yield.
+const workSlice = time.Millisecond
+
 // prefetchEvery is the number of messages between two calls of Prefetch.
 const prefetchEvery = 4
 
@@ -54,9 +57,9 @@ type IndexerOptions struct {
 	Pause time.Duration
 	// Sweep is the interval between checks for deleted messages. Set it here or by SetSweep.
 	Sweep time.Duration
-	// Busy is the share of a core that is used while mail comes in, Idle that
-	// while none does or a sweep is overdue. Defaults: 0.05 and 0.5.
-	Busy, Idle float64
+	// Yield is called after about each millisecond of work, and may wait to leave the CPU to others.
+	// It is not called while a sweep is overdue. If it is nil, the indexer never waits.
+	Yield func(ctx context.Context, worked time.Duration)
 	// MinFree is how much of the disk is left free. Default: 512 MiB.
 	MinFree uint64
 	// Retry is the delay after a failure. Default: 1 minute.
@@ -74,7 +77,6 @@ type Indexer struct {
 	mu    sync.Mutex
 	dirty map[mailstore.AccountID]bool // true if all of the account is to be compared
 	every bool                         // all accounts are dirty
-	heard time.Time                    // when something changed
 	wake  chan struct{}
 	// stale is since when documents of deleted messages may be in the index;
 	// zero before all accounts were compared once.
@@ -84,8 +86,7 @@ type Indexer struct {
 	known  map[mailstore.AccountID]*progress
 	broken map[mailstore.AccountID]bool // see updateUnlessBroken
 	build  builder
-	debt   time.Duration // rest still owed
-	began  time.Time
+	began  time.Time // of the current slice of work
 }
 
 // progress is how far an account is.
@@ -107,12 +108,6 @@ func NewIndexer(x *Index, m Mail, o IndexerOptions) *Indexer {
 	}
 	if o.Pause == 0 {
 		o.Pause = 2 * time.Second
-	}
-	if o.Busy == 0 {
-		o.Busy = 0.05
-	}
-	if o.Idle == 0 {
-		o.Idle = 0.5
 	}
 	if o.MinFree == 0 {
 		o.MinFree = 512 << 20
@@ -149,18 +144,13 @@ func (in *Indexer) ChangedAll() {
 }
 
 func (in *Indexer) markDirty(id mailstore.AccountID, all bool) {
-	wanted := all || in.x.isIndexed(id)
+	if !all && !in.x.isIndexed(id) {
+		return
+	}
 	in.mu.Lock()
-	if wanted {
-		in.dirty[id] = in.dirty[id] || all
-	}
-	if !all {
-		in.heard = time.Now()
-	}
+	in.dirty[id] = in.dirty[id] || all
 	in.mu.Unlock()
-	if wanted {
-		in.wakeUp()
-	}
+	in.wakeUp()
 }
 
 func (in *Indexer) wakeUp() {
@@ -314,39 +304,23 @@ func (in *Indexer) checkDiskSpace() error {
 	return nil
 }
 
-// limitCPU rests so that no more than its share of a core is used.
-func (in *Indexer) limitCPU(ctx context.Context) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
+// isOverdue reports whether a sweep is so late that it must not wait for other work (P6).
+func (in *Indexer) isOverdue() bool {
 	in.mu.Lock()
-	busy := time.Since(in.heard) < time.Second
-	// Erasure has a deadline (P6), so an overdue sweep does not yield to deliveries.
+	defer in.mu.Unlock()
 	sweep := time.Duration(in.sweep.Load())
-	late := sweep > 0 && time.Since(cmp.Or(in.stale, in.created)) > 2*sweep
-	in.mu.Unlock()
-	share := in.o.Idle
-	if busy && !late {
-		share = in.o.Busy
-	}
+	return sweep > 0 && time.Since(cmp.Or(in.stale, in.created)) > 2*sweep
+}
+
+// yieldCPU calls IndexerOptions.Yield if a slice of work is done. It fails if ctx has ended.
+func (in *Indexer) yieldCPU(ctx context.Context) error {
 	worked := time.Since(in.began)
-	in.began = time.Now()
-	if share >= 1 {
-		return nil
-	}
-	// Accumulate rest time until it is worth sleeping.
-	in.debt += time.Duration(float64(worked) * (1/share - 1))
-	if in.debt < 10*time.Millisecond {
-		return nil
-	}
-	t := time.NewTimer(min(in.debt, time.Second))
-	defer t.Stop()
-	in.debt = 0
-	select {
-	case <-ctx.Done():
+	if worked < workSlice {
 		return ctx.Err()
-	case <-t.C:
+	}
+	if in.o.Yield != nil && !in.isOverdue() {
+		in.o.Yield(ctx, worked)
 	}
 	in.began = time.Now()
-	return nil
+	return ctx.Err()
 }

@@ -1,21 +1,24 @@
 package search
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
-// While mail comes in, the indexer takes its small share only until a sweep is overdue.
-func TestOverdueSweepGetsMoreCPU(t *testing.T) {
+// The indexer yields only until a sweep is overdue.
+func TestOverdueSweepDoesNotYield(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		in := NewIndexer(&Index{}, nil, IndexerOptions{Busy: 0.25})
-		in.SetSweep(time.Hour)
-		for age, want := range map[time.Duration]time.Duration{time.Hour: 300 * time.Millisecond, 3 * time.Hour: 100 * time.Millisecond} {
-			now := time.Now()
-			in.heard, in.stale, in.began = now, now.Add(-age), now.Add(-100*time.Millisecond)
-			if err := in.limitCPU(t.Context()); err != nil || time.Since(now) != want {
-				t.Errorf("compared %v ago: rested %v, want %v: %v", age, time.Since(now), want, err)
+		for age, want := range map[time.Duration]time.Duration{time.Hour: 2 * workSlice, 3 * time.Hour: 0} {
+			var got time.Duration
+			yield := func(_ context.Context, worked time.Duration) { got += worked }
+			in := NewIndexer(&Index{}, nil, IndexerOptions{Yield: yield})
+			in.SetSweep(time.Hour)
+			in.stale = time.Now().Add(-age)
+			in.began = time.Now().Add(-2 * workSlice)
+			if err := in.yieldCPU(t.Context()); err != nil || got != want {
+				t.Errorf("compared %v ago: reported %v of work, want %v: %v", age, got, want, err)
 			}
 		}
 	})

@@ -188,7 +188,7 @@ func TestSearchStops(t *testing.T) {
 func TestWanted(t *testing.T) {
 	w, fs := newWorld(t, 1), vfs.NewMem()
 	x := openIndex(t, fs)
-	in := NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1, Busy: 1, Idle: 1})
+	in := NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1})
 	known := func(messages int) bool {
 		t.Helper()
 		in.Changed(w.id)
@@ -210,7 +210,7 @@ func TestWanted(t *testing.T) {
 	noErr(t, x.Close())
 	x = openIndex(t, fs)
 	defer x.Close()
-	in = NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1, Busy: 1, Idle: 1})
+	in = NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1})
 	w.put(2, nil, []string{"TEXT"})
 	if !known(worthwhile) || w.reads != 2 {
 		t.Errorf("forgotten by a restart: %d reads", w.reads)
@@ -223,7 +223,7 @@ func TestWaiting(t *testing.T) {
 	x := openIndex(t, vfs.NewMem())
 	defer x.Close()
 	noErr(t, x.Want(w.id))
-	in := NewIndexer(x, w, IndexerOptions{Batch: 10, Sweep: 1, Busy: 1, Idle: 1})
+	in := NewIndexer(x, w, IndexerOptions{Batch: 10, Sweep: 1})
 	for i := range 9 {
 		w.put(i, nil, []string{"TEXT"})
 	}

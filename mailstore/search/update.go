@@ -109,7 +109,7 @@ func (in *Indexer) mergeSmallSegments(ctx context.Context, a *account, keys Keys
 		if err := in.checkDiskSpace(); err != nil {
 			return err
 		}
-		if err := a.mergeSegments(ctx, list, keys, &in.build, dropNone, in.limitCPU); err != nil {
+		if err := a.mergeSegments(ctx, list, keys, &in.build, dropNone, in.yieldCPU); err != nil {
 			return err
 		}
 		in.x.stats.merged.Add(1)
@@ -187,7 +187,7 @@ func (in *Indexer) eraseDeleted(ctx context.Context, a *account, keys Keys, gone
 			continue
 		}
 		drop := func(_ *segment, doc int) bool { return !live.has(doc) }
-		if err := a.mergeSegments(ctx, []*segment{s}, keys, &in.build, drop, in.limitCPU); err != nil {
+		if err := a.mergeSegments(ctx, []*segment{s}, keys, &in.build, drop, in.yieldCPU); err != nil {
 			return err
 		}
 		in.x.stats.rewritten.Add(1)
@@ -216,7 +216,7 @@ func (in *Indexer) indexMessages(
 		if prefetcher != nil && i%prefetchEvery == 0 {
 			prefetcher.Prefetch(ctx, rest)
 		}
-		if err := in.limitCPU(ctx); err != nil {
+		if err := in.yieldCPU(ctx); err != nil {
 			return nil, nil, err
 		}
 		if err := in.collectMessage(ctx, m, p, id); err != nil {

@@ -31,7 +31,7 @@ func newSearch(s *Stack, fs vfs.FS) *Search {
 }
 
 func (x *Search) start(m search.Mail) {
-	x.indexer = search.NewIndexer(x.Index, m, search.IndexerOptions{Batch: 1, Sweep: 1, Busy: 1, Idle: 1})
+	x.indexer = search.NewIndexer(x.Index, m, search.IndexerOptions{Batch: 1, Sweep: 1})
 }
 
 // Off disables or enables the index. While it is off, searches read all messages.

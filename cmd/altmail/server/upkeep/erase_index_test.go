@@ -53,7 +53,7 @@ func TestRotateIndex(t *testing.T) {
 	if err := x.Want(1); err != nil {
 		t.Fatal(err)
 	}
-	if err := search.NewIndexer(x, mail, search.IndexerOptions{Batch: 1, Sweep: 1, Busy: 1, Idle: 1}).Round(t.Context()); err != nil {
+	if err := search.NewIndexer(x, mail, search.IndexerOptions{Batch: 1, Sweep: 1}).Round(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	find := func() {
