@@ -49,12 +49,16 @@ type decoder struct {
 	codec          codec
 	in             [4096]byte
 	inStart, inEnd int // in[inStart:inEnd] is not decoded yet
-	out            []byte
-	outStart       int // out[outStart:] is not read yet
+	outBuffer      [4096]byte
+	out            []byte // in outBuffer
+	outStart       int    // out[outStart:] is not read yet
 	err            error
 }
 
 func (d *decoder) Read(p []byte) (int, error) {
+	if d.out == nil {
+		d.out = d.outBuffer[:0]
+	}
 	for d.outStart == len(d.out) {
 		if d.err != nil && d.inStart == d.inEnd {
 			return 0, d.err
@@ -175,14 +179,16 @@ func (quotedCodec) decode(dst, src []byte, eof bool) ([]byte, int, error) {
 	return dst, len(src) - len(rest), nil
 }
 
-// countPlainBytes returns how many bytes at the start of src always stand for themselves.
+// countPlainBytes returns how many bytes at the start of src stand for themselves, given that the
+// first does. It stops at "=", and at white space unless a word follows.
 func countPlainBytes(src []byte) int {
-	for i, c := range src {
-		if c == '=' || c == ' ' || c == '\t' {
+	for i := 1; i < len(src)-1; i++ {
+		// A test for each single space would be slow, because a processor cannot predict it.
+		if src[i] == '=' || max(src[i], src[i+1]) <= ' ' && (src[i] == ' ' || src[i] == '\t') {
 			return i
 		}
 	}
-	return len(src)
+	return max(1, len(src)-1)
 }
 
 // maxBlankRun is the length of a run of white space, longer than a legal line, from which the

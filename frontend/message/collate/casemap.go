@@ -2,6 +2,7 @@ package collate
 
 import (
 	"encoding/binary"
+	"math/bits"
 	"sync"
 	"unicode"
 	"unicode/utf8"
@@ -22,58 +23,39 @@ var table = sync.OnceValue(func() *[common][]byte {
 
 // Append appends the canonical form of text (RFC 5051 section 2). Equality, substring
 // and order tests on that form are plain byte comparisons. text is UTF-8; an invalid
-// byte counts as U+FFFD.
+// byte counts as U+FFFD. The spare capacity of dst may be overwritten.
 func Append(dst, text []byte) []byte {
-	var t *[common][]byte
-	for i := 0; i < len(text); {
-		if n := asciiPrefixLength(text[i:]); n > 0 {
-			at := len(dst)
-			dst = append(dst, text[i:i+n]...)
-			toUpper(dst[at:])
-			i += n
-			continue
-		}
-		r, n := utf8.DecodeRune(text[i:])
-		i += n
-		if r < common {
-			if t == nil {
-				t = table()
+	t := table()
+	for len(text) > 0 {
+		if len(text) >= 8 {
+			// Take the ASCII at the start of the next eight bytes.
+			eight := binary.LittleEndian.Uint64(text)
+			n := bits.TrailingZeros64(eight&(0x80*ones)) / 8
+			dst = binary.LittleEndian.AppendUint64(dst, toUpper(eight))[:len(dst)+n]
+			text = text[n:]
+			if n == 8 {
+				continue
 			}
-			dst = append(dst, t[r]...)
-			continue
 		}
-		dst = appendRune(dst, r)
+		r, n := utf8.DecodeRune(text)
+		text = text[n:]
+		if r < common {
+			dst = append(dst, t[r]...)
+		} else {
+			dst = appendRune(dst, r)
+		}
 	}
 	return dst
 }
 
 const ones = 0x0101010101010101 // multiplying a byte by this repeats it eight times
 
-// asciiPrefixLength returns how many bytes of ASCII a text begins with.
-func asciiPrefixLength(text []byte) int {
-	n := 0
-	for len(text)-n >= 8 && binary.LittleEndian.Uint64(text[n:])&(0x80*ones) == 0 {
-		n += 8
-	}
-	for n < len(text) && text[n] < utf8.RuneSelf {
-		n++
-	}
-	return n
-}
-
-// toUpper works on ASCII, eight bytes at a time.
-func toUpper(b []byte) {
-	for ; len(b) >= 8; b = b[8:] {
-		x := binary.LittleEndian.Uint64(b)
-		// Bit 7 is set in each byte between 'a' and 'z'.
-		lower := (x + (0x80-'a')*ones) &^ (x + (0x80-'z'-1)*ones) & (0x80 * ones)
-		binary.LittleEndian.PutUint64(b, x^lower>>2)
-	}
-	for i, c := range b {
-		if c >= 'a' && c <= 'z' {
-			b[i] = c - ('a' - 'A')
-		}
-	}
+// toUpper converts eight bytes, the lowest first. The result is right up to the first one that is
+// not ASCII.
+func toUpper(eight uint64) uint64 {
+	// Bit 7 is set in each byte between 'a' and 'z'.
+	lower := (eight + (0x80-'a')*ones) &^ (eight + (0x80-'z'-1)*ones) & (0x80 * ones)
+	return eight ^ lower>>2
 }
 
 // appendRune is steps 2 (a) and (b) of RFC 5051 section 2: the titlecase of a
