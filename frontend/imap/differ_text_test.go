@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/message/collate"
 	"altmail.se/altmail/frontend/message/fulltext"
 )
 
@@ -35,6 +36,38 @@ func (x *difference) textOf(i int) []byte {
 	var b bytes.Buffer
 	_, _ = io.Copy(&b, r) // damaged ones have a beginning
 	return b.Bytes()
+}
+
+// isOnlyInReadText reports whether a part has the text of the search as a reader sees the part, but
+// not byte for byte in its declared charset.
+func (x *difference) isOnlyInReadText() bool {
+	_, text := searchOf(x.att)
+	for i := range x.index.Parts {
+		p := &x.index.Parts[i]
+		if p.Kind != message.Leaf || !bytes.EqualFold(p.Type, []byte("text")) {
+			continue
+		}
+		var read bytes.Buffer
+		_, err := fulltext.WriteText(&read, p, bytes.NewReader(p.Body.Of(x.raw)), fulltext.AsRead)
+		if err != nil || !has(read.Bytes(), text) {
+			continue
+		}
+		declared := collate.Append(nil, x.textOf(i))
+		if !bytes.Contains(declared, collate.Append(nil, []byte(text))) || isMislabelled(p, x.raw) {
+			return true
+		}
+	}
+	return false
+}
+
+// isMislabelled reports whether a part should be UTF-8 and is not.
+func isMislabelled(p *message.Part, raw []byte) bool {
+	r, err := p.NewDecoder(bytes.NewReader(p.Body.Of(raw)))
+	if err != nil {
+		return false
+	}
+	decoded, err := io.ReadAll(r)
+	return err == nil && p.Charset().IsUTF8() && !utf8.Valid(decoded)
 }
 
 func headerText(h []byte) []byte { return message.DecodeWords(message.Unfold(h)) }
@@ -76,7 +109,7 @@ func (x *difference) plausible() bool {
 		_, shown := inHTML(decoded, text)
 		somewhere = somewhere || shown || has(decoded, text) || has(p.FileName(), text)
 	}
-	return !x.ours() || somewhere
+	return !x.ours() || somewhere || x.isOnlyInReadText()
 }
 
 // asIs reports whether a part is in no transfer encoding.

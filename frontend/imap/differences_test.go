@@ -74,6 +74,9 @@ var differences = []struct {
 		return searchItem(x, "TEXT", "BODY") && x.containedHeader()
 	}},
 	{"search in HTML", func(x *difference) bool { return searchItem(x, "TEXT", "BODY") && x.markup() }},
+	{"search in wrapped or mislabelled text", func(x *difference) bool {
+		return searchItem(x, "TEXT", "BODY") && x.ours() && x.isOnlyInReadText()
+	}},
 	{"search in a message that is not whole", func(x *difference) bool {
 		return searchItem(x, "TEXT", "BODY") && !x.clean()
 	}},

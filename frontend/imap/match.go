@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 
 	goimap "github.com/emersion/go-imap/v2"
-	"golang.org/x/text/encoding/htmlindex"
+	"golang.org/x/text/transform"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
@@ -100,12 +100,15 @@ func (c *call) compileSearch(q *imapwire.Search, b *view) (*matcher, error) {
 	switch q.Charset {
 	case "", "UTF-8", "US-ASCII":
 	default:
-		enc, err := htmlindex.Get(q.Charset)
-		if err != nil {
+		charset, known := message.LookupCharset(q.Charset)
+		if !known {
 			// RFC 9051 section 6.4.4.
 			return nil, no(goimap.ResponseCodeBadCharset+" (US-ASCII UTF-8)", "Unknown charset")
 		}
-		decode = func(s string) (string, error) { return enc.NewDecoder().String(s) }
+		decode = func(s string) (string, error) {
+			decoded, _, err := transform.String(charset.NewDecoder(), s)
+			return decoded, err
+		}
 	}
 	return c.compileKey(&q.Key, b, decode, time.Now())
 }

@@ -3,15 +3,7 @@ package message
 import (
 	"bytes"
 	"encoding/base64"
-	"io"
 	"strings"
-	"unicode/utf8"
-
-	"golang.org/x/text/encoding"
-	"golang.org/x/text/encoding/htmlindex"
-	"golang.org/x/text/encoding/ianaindex"
-	"golang.org/x/text/runes"
-	"golang.org/x/text/transform"
 )
 
 // DecodeWords decodes the encoded words of RFC 2047 in an unfolded header
@@ -29,7 +21,7 @@ func DecodeWords(v []byte) []byte {
 	afterWord := false
 	flush := func() {
 		if len(raw) > 0 {
-			out = append(out, decodeCharset(charset, raw)...)
+			out = append(out, DecodeCharset(charset, raw)...)
 		}
 		raw = raw[:0]
 	}
@@ -62,12 +54,8 @@ func DecodeWords(v []byte) []byte {
 	return append(out, toUTF8(v)...)
 }
 
-func toUTF8(v []byte) []byte {
-	if utf8.Valid(v) {
-		return v
-	}
-	return decodeCharset("windows-1252", v)
-}
+// toUTF8 converts text without a charset label.
+func toUTF8(v []byte) []byte { return DecodeCharset("", v) }
 
 // maxWord bounds an encoded word. RFC 2047 section 2 allows 75 characters;
 // mailers write longer ones.
@@ -123,52 +111,4 @@ func decodeQ(text []byte) (raw []byte) {
 		}
 	}
 	return raw
-}
-
-// decodeCharset converts to UTF-8 and replaces invalid bytes with U+FFFD. It treats
-// US-ASCII and unknown charsets as UTF-8.
-func decodeCharset(name string, b []byte) []byte {
-	enc := lookupCharset(name)
-	if enc == nil {
-		return bytes.ToValidUTF8(b, []byte("\uFFFD"))
-	}
-	out, err := enc.NewDecoder().Bytes(b)
-	if err != nil {
-		return bytes.ToValidUTF8(b, []byte("\uFFFD"))
-	}
-	return out
-}
-
-func lookupCharset(name string) encoding.Encoding {
-	name = strings.ToLower(strings.TrimSpace(name))
-	switch name {
-	case "", "utf-8", "utf8", "us-ascii", "ascii":
-		return nil
-	}
-	enc, err := htmlindex.Get(name)
-	if err != nil || enc == encoding.Replacement {
-		// The browser charset list lacks the DOS code pages and discards text in some
-		// other charsets, but mail uses them.
-		enc, err = ianaindex.MIME.Encoding(name)
-	}
-	if err != nil {
-		return nil
-	}
-	return enc // nil if the name is known but has no decoder
-}
-
-// NewTextReader reads a part's decoded text as UTF-8, for searching and
-// previews: the transfer encoding and the charset are undone, and bytes
-// without meaning become U+FFFD. r gives the part's body.
-func (p *Part) NewTextReader(r io.Reader) (io.Reader, error) {
-	r, err := p.NewDecoder(r)
-	if err != nil {
-		return nil, err
-	}
-	charset, _ := p.Param("charset")
-	enc := lookupCharset(string(charset))
-	if enc == nil {
-		return transform.NewReader(r, runes.ReplaceIllFormed()), nil
-	}
-	return enc.NewDecoder().Reader(r), nil
 }

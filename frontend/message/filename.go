@@ -82,12 +82,12 @@ func joinPieces(pieces map[int]Param) []byte {
 		}
 		raw = append(raw, v...)
 	}
-	return fromCharset(charset, raw)
+	return DecodeCharset(charset, raw)
 }
 
 func decodeExtended(v []byte) []byte {
 	charset, v := cutCharset(v)
-	return fromCharset(charset, decodePercent(v))
+	return DecodeCharset(charset, decodePercent(v))
 }
 
 // cutCharset splits charset'language'text.
@@ -97,14 +97,6 @@ func cutCharset(v []byte) (charset string, rest []byte) {
 		return "", v
 	}
 	return string(parts[0]), parts[2]
-}
-
-func fromCharset(charset string, v []byte) []byte {
-	switch strings.ToLower(charset) {
-	case "", "utf-8", "us-ascii":
-		return toUTF8(v)
-	}
-	return decodeCharset(charset, v)
 }
 
 // decodePercent decodes percent encoding and leaves invalid escapes unchanged.

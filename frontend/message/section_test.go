@@ -237,7 +237,7 @@ func TestTransferRoundTrip(t *testing.T) {
 func TestTextReader(t *testing.T) {
 	for _, c := range []struct{ header, body, want string }{
 		{"text/plain; charset=iso-8859-1", "\xf8", "ø"},
-		{"text/plain", "\xf8x", "\uFFFDx"},
+		{"text/plain", "\xf8x", "øx"},
 		{"text/plain; charset=utf-8", "\xc3\xb8", "ø"},
 		{"text/plain; charset=koi8-r", "\xc1", "а"},
 		// Browsers refuse these or never knew them; mail has them.

@@ -18,7 +18,7 @@ func TestDecodeWords(t *testing.T) {
 		"=?utf-8?x?a?=":                        "=?utf-8?x?a?=",
 		"=?utf-8?q?a":                          "=?utf-8?q?a",
 		"=?utf-8?b?!!?= x":                     "=?utf-8?b?!!?= x",
-		"=?nonesuch?q?=ff?=":                   "\uFFFD",
+		"=?nonesuch?q?=ff?=":                   "ÿ",
 		"=?utf-8?q?why??=":                     "why?",
 		"=?utf-8?q?no end =?utf-8?b?w7g?=":     "=?utf-8?q?no end ø",
 		"sm\xf8r":                              "smør",
@@ -27,8 +27,8 @@ func TestDecodeWords(t *testing.T) {
 		// Mailers cut between bytes, not characters.
 		"=?utf-8?b?c23D?= =?UTF-8?B?tnJnw6Vz?=":          "smörgås",
 		"=?utf-8?q?sm=C3?=\r\n =?utf-8?b?tnJnw6Vz?= end": "smörgås end",
-		"=?utf-8?q?sm=C3?= =?iso-8859-1?q?=B6?=":         "sm\uFFFD¶",
-		"=?utf-8?q?sm=C3?= and =?utf-8?q?=B6?=":          "sm\uFFFD and \uFFFD",
+		"=?utf-8?q?sm=C3?= =?iso-8859-1?q?=B6?=":         "smÃ¶",
+		"=?utf-8?q?sm=C3?= and =?utf-8?q?=B6?=":          "smÃ and ¶",
 	} {
 		if got := string(DecodeWords([]byte(in))); got != want {
 			t.Errorf("%q: %q, want %q", in, got, want)

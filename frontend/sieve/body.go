@@ -96,50 +96,102 @@ func (r *run) mimeOption(n *node, value []byte) []string {
 	return []string{typ}
 }
 
-// decodeContent returns a leaf without its transfer encoding, and text in UTF-8. If plain is
-// set, HTML loses its markup. Content that cannot be decoded is empty or ends early.
-func (r *run) decodeContent(part int, plain bool) string {
-	p := &r.index().Parts[part]
-	plain = plain && p.Is("text", "html")
-	slot := 2 * part // r.texts has two slots for each part, of which the second is without markup
-	if plain {
-		slot++
-	}
-	s, ok := r.texts[slot]
-	if ok {
+// textKey names one conversion of a leaf.
+type textKey struct {
+	part int
+	form textForm
+}
+
+// textForm is how far a leaf is converted.
+type textForm uint8
+
+const (
+	formContent textForm = iota // for :content
+	formRead                    // fulltext.AsRead
+	formWritten                 // fulltext.AsWritten
+	formFlat                    // formRead after fulltext.AppendFlat
+)
+
+// convertPart returns a leaf in a form. Each form is made once in a run.
+func (r *run) convertPart(part int, form textForm) string {
+	key := textKey{part, form}
+	if s, ok := r.texts[key]; ok {
 		return s
 	}
-	if plain {
-		s = r.decodeContent(part, false)
-		r.spendBudget(4 * len(s))
-		s = extractVisibleText(s)
-	} else {
-		r.spendBudget(1000 + 2*p.Body.Len)
-		open := p.NewDecoder
-		if isText(p) {
-			open = p.NewTextReader
-		}
-		var b strings.Builder
-		if in, err := open(bytes.NewReader(p.Body.Of(r.Raw))); err == nil {
-			_, _ = io.Copy(&b, in) // the text before a damaged group still counts
-		}
-		s = b.String()
-	}
 	if r.texts == nil {
-		r.texts = map[int]string{}
+		r.texts = map[textKey]string{}
 	}
-	r.texts[slot] = s
-	return s
+	p := &r.index().Parts[part]
+	switch form {
+	case formContent:
+		r.texts[key] = r.decodeContent(p)
+	case formFlat:
+		read := r.convertPart(part, formRead)
+		r.spendBudget(len(read))
+		r.texts[key] = string(bytes.TrimSpace(fulltext.AppendFlat(nil, []byte(read))))
+	case formWritten:
+		r.texts[key], _ = r.readText(p, fulltext.AsWritten)
+	case formRead:
+		read, altered := r.readText(p, fulltext.AsRead)
+		r.texts[key] = read
+		if !altered {
+			r.texts[textKey{part, formWritten}] = read
+		}
+	}
+	return r.texts[key]
+}
+
+// decodeContent returns a leaf without its transfer encoding, and text in UTF-8 (RFC 5173 section
+// 5.2). Content that cannot be decoded is empty or ends early.
+func (r *run) decodeContent(p *message.Part) string {
+	r.spendBudget(1000 + 2*p.Body.Len)
+	open := p.NewDecoder
+	if isText(p) {
+		open = p.NewTextReader
+	}
+	var b strings.Builder
+	if in, err := open(bytes.NewReader(p.Body.Of(r.Raw))); err == nil {
+		_, _ = io.Copy(&b, in) // the text before a damaged group still counts
+	}
+	return b.String()
+}
+
+// readText returns the text of a leaf, and the result altered of fulltext.WriteText.
+func (r *run) readText(p *message.Part, form fulltext.Form) (text string, altered bool) {
+	isHTML := p.Is("text", "html")
+	r.spendBudget(1000 + 2*p.Body.Len)
+	if isHTML {
+		r.spendBudget(4 * p.Body.Len)
+	}
+	var b strings.Builder
+	altered, err := fulltext.WriteText(&b, p, bytes.NewReader(p.Body.Of(r.Raw)), form)
+	if err != nil {
+		r.fail("cannot read the text of the message: %v", err)
+	}
+	if isHTML {
+		return strings.TrimSpace(b.String()), altered
+	}
+	return b.String(), altered
+}
+
+// listTexts yields what :text compares of a leaf (RFC 5173 section 5.3): the text that a reader
+// sees, the same as one line, and the text as it is written. So a key matches a wrapped phrase, and
+// a key that has line ends matches too. Relational tests get only the first.
+func (r *run) listTexts(n *node, part int) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		read := r.convertPart(part, formRead)
+		if !yield(read) || n.hasTag("count") || n.hasTag("value") {
+			return
+		}
+		for _, form := range []textForm{formFlat, formWritten} {
+			if other := r.convertPart(part, form); other != read && !yield(other) {
+				return
+			}
+		}
+	}
 }
 
 func isText(p *message.Part) bool { return strings.EqualFold(string(p.Type), "text") }
-
-// extractVisibleText returns the text of HTML. A tag separates words, and lines end in LF.
-func extractVisibleText(s string) string {
-	document := strings.ReplaceAll(s, "\r\n", "\n")
-	text := fulltext.ConvertHTML([]byte(document), fulltext.HTMLOptions{Verbatim: true})
-	return string(bytes.TrimSpace(text))
-}
 
 // prologueAndEpilogue returns the prologue and the epilogue of a multipart.
 func (r *run) prologueAndEpilogue(p *message.Part) []string {
@@ -174,20 +226,28 @@ func (r *run) testBody(n *node) bool {
 			if !hasContentType(p, types) {
 				continue
 			}
-			var values []string
-			switch p.Kind {
-			case message.Multipart:
-				values = r.prologueAndEpilogue(p)
-			case message.Message:
-				values = []string{string(x.Parts[p.Child].Header.Of(r.Raw))}
-			default:
-				values = []string{r.decodeContent(i, !n.hasTag("content"))}
-			}
-			if !every(values, yield) {
-				return
+			for value := range r.listBodyValues(n, i) {
+				if !yield(value) {
+					return
+				}
 			}
 		}
 	})
+}
+
+// listBodyValues yields what the body test compares of a part, unless it has :raw.
+func (r *run) listBodyValues(n *node, part int) iter.Seq[string] {
+	parts := r.index().Parts
+	p := &parts[part]
+	switch {
+	case p.Kind == message.Multipart:
+		return slices.Values(r.prologueAndEpilogue(p))
+	case p.Kind == message.Message:
+		return singleValue(string(parts[p.Child].Header.Of(r.Raw)))
+	case n.hasTag("content"):
+		return singleValue(r.convertPart(part, formContent))
+	}
+	return r.listTexts(n, part)
 }
 
 // hasContentType reports whether a part has one of the types of :content, which have the forms
@@ -205,7 +265,7 @@ func hasContentType(p *message.Part, types []string) bool {
 func (r *run) extractText(n *node) {
 	s := ""
 	if p := &r.index().Parts[r.part]; p.Kind == message.Leaf && isText(p) {
-		s = truncateText(r.decodeContent(r.part, true), maxValue)
+		s = truncateText(r.convertPart(r.part, formRead), maxValue)
 	}
 	r.spendBudget(len(s))
 	if a := n.tag("first"); a != nil {

@@ -1,55 +1,50 @@
-package sieve
+package sieve_test
 
 import (
-	"bytes"
-	"strings"
+	"slices"
 	"testing"
 
-	"golang.org/x/net/html"
+	"altmail.se/altmail/frontend/sieve"
 )
 
-// tokenizeVisibleText is the reference for extractVisibleText, built on Go's HTML tokenizer.
-func tokenizeVisibleText(document string) string {
-	var text []byte
-	hidden := false
-	z := html.NewTokenizer(strings.NewReader(document))
-	for {
-		kind := z.Next()
-		switch kind {
-		case html.ErrorToken:
-			return string(bytes.TrimSpace(text))
-		case html.TextToken:
-			if !hidden {
-				text = append(text, z.Text()...)
-			}
-		default:
-			name, _ := z.TagName()
-			hidden = kind == html.StartTagToken && (string(name) == "script" || string(name) == "style")
-			if len(text) > 0 && text[len(text)-1] > ' ' {
-				text = append(text, ' ')
-			}
-		}
-	}
-}
-
-// Scripts match against this text, so its white space counts too.
-func TestVisibleText(t *testing.T) {
-	for _, document := range []string{
-		"<p>One<p>Two</p>",
-		"<b>Total:</b>5 <i>kr</i>.",
-		"two  spaces,\ta tab\r\nand a line",
-		"<p>a</p>\r\n<p>b</p> <br/> c",
-		"a&nbsp;b &amp; &#8364; &lt;c&gt; &nope; &amp d &",
-		"&nbsp;<b>a</b>&#32;b",
-		"a<!-- b > c -->d",
-		"<!DOCTYPE html><html><head><title>Bill</title><style>a > b {}</style></head><body>x<script>1<2</script>y",
-		`<a href="x>y" title='<b>'>link</a>text`,
-		"<table><tr><td>1</td><td>2</td></tr></table><o:p>x</o:p>y",
-		"1 < 2 <3",
-		"räksmörgås<unfinished",
+// :text and extracttext see what a reader sees. :raw and :content do not (RFC 5173 section 5).
+func TestBodyTransforms(t *testing.T) {
+	const (
+		wrapped = "Content-Type: text/plain\n\nthe old\nhar\u00adbour\n> at\n> noon"
+		delsp   = "Content-Type: text/plain; format=flowed; delsp=yes\n\nfak \ntura"
+		page    = "Content-Type: text/html\n\n<title>Bill<p><b>r\xe4k</b>ning<p>5&nbsp;kr<style>p {}</style>"
+	)
+	for _, c := range []struct {
+		message, test string
+		want          bool
+	}{
+		{wrapped, `body :contains "old harbour at noon"`, true},
+		{wrapped, "body :contains \"old\r\nhar\u00adbour\"", true},
+		{wrapped, `body :contains "> at"`, true},
+		{wrapped, `body :count "eq" "1"`, true},
+		{wrapped, `body :raw :contains "old har"`, false},
+		{wrapped, `body :content "text" :contains "old har"`, false},
+		{delsp, `body :text :is "faktura"`, true},
+		{delsp, `body :text :contains "fak "`, true},
+		{delsp, `body :content "text" :contains "faktura"`, false},
+		{delsp, `string :is "${text}" "faktura"`, true},
+		{page, `body :is "Bill räkning 5 kr"`, true},
+		{page, `body :contains "{}"`, false},
+		{page, `body :content "text/html" :contains "<b>räk</b>"`, true},
+		{page, `body :raw :contains "räk"`, false},
+		{page, `string :contains "${text}" "räkning"`, true},
 	} {
-		if got, want := extractVisibleText(document), tokenizeVisibleText(document); got != want {
-			t.Errorf("%q: got %q, want %q", document, got, want)
+		script, err := sieve.Compile([]byte(`
+			require ["body", "fileinto", "relational", "variables", "foreverypart", "extracttext"];
+			foreverypart { extracttext "text"; }
+			if ` + c.test + ` { fileinto "yes"; }`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		a := newAccount(nil, "yes")
+		actions := a.deliver(t, script, a.input("sender@remote.example", "user@example.org", c.message), false)
+		if got := slices.Contains(actions, "in yes"); got != c.want {
+			t.Errorf("%s on %q: got %v", c.test, c.message, got)
 		}
 	}
 }

@@ -202,6 +202,9 @@ func TestConformance(t *testing.T) {
 			if r.ID == "address/delivered-to" {
 				want = []string{"in yes"} // scripts see the fields that the stored message has
 			}
+			if r.ID == "body/text-word-with-tag-inside" {
+				want = []string{"in yes"} // :text is what a reader sees (RFC 5173 section 5.3)
+			}
 			got := []string{"refused"}
 			s, err := sieve.Compile([]byte(r.Script))
 			if err == nil {

@@ -195,7 +195,7 @@ type run struct {
 	rendered []byte // the edited header, if an action has needed it since the last edit
 	versions int
 	part     int // the current part of a loop, or -1
-	texts    map[int]string
+	texts    map[textKey]string
 }
 
 // Run runs the script. After an error, the Outcome holds only the cost, and the caller

@@ -53,7 +53,7 @@ A> b4 SEARCH BODY comment
 A< * SEARCH
 A< b4 OK SEARCH completed
 A> b5 SEARCH BODY "alla here"
-A< * SEARCH
+A< * SEARCH 1
 A< b5 OK SEARCH completed
 A> b6 SEARCH BODY ALLA
 A< * SEARCH 1

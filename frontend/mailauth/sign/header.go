@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/base64"
 	"fmt"
-	"io"
 	"mime"
 	"regexp"
 	"slices"
@@ -59,38 +58,24 @@ type headerText func([]byte) []byte
 // newHeaderText reads bytes that are not UTF-8 in the first charset that the message
 // declares, as mail clients do.
 func newHeaderText(raw []byte) headerText {
-	declared := sync.OnceValue(func() *message.Part {
+	declared := sync.OnceValue(func() string {
 		for _, p := range message.Parse(raw).Parts {
 			if charset, ok := p.Param("charset"); ok {
-				return &message.Part{
-					Type:    p.Type,
-					Subtype: p.Subtype,
-					Params:  []message.Param{{Name: []byte("charset"), Value: charset}},
-				}
+				return string(charset)
 			}
 		}
-		return nil
+		return ""
 	})
 	return func(v []byte) []byte {
-		if !utf8.Valid(v) && declared() != nil {
-			v = convertCharset(declared(), v)
+		if utf8.Valid(v) {
+			return message.DecodeWords(v)
 		}
-		return message.DecodeWords(v)
+		converted := message.DecodeCharset(declared(), v)
+		if bytes.ContainsRune(converted, utf8.RuneError) {
+			return message.DecodeWords(v) // which assumes Windows-1252
+		}
+		return message.DecodeWords(converted)
 	}
-}
-
-// convertCharset converts text from the charset of a part to UTF-8. If that fails, it returns
-// the text as it is, and message.DecodeWords assumes Windows-1252.
-func convertCharset(p *message.Part, text []byte) []byte {
-	r, err := p.NewTextReader(bytes.NewReader(text))
-	if err != nil {
-		return text
-	}
-	converted, err := io.ReadAll(r)
-	if err != nil || bytes.ContainsRune(converted, utf8.RuneError) {
-		return text
-	}
-	return converted
 }
 
 // encodeField returns a field whose value is in ASCII as far as its grammar allows.

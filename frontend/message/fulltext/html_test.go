@@ -5,16 +5,16 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
-	"unicode/utf8"
 )
 
-func shown(t testing.TB, r io.Reader) string {
+// convertHTML returns the text of HTML.
+func convertHTML(t testing.TB, r io.Reader, asOutline bool) string {
 	t.Helper()
-	b, err := io.ReadAll(newHTMLReader(r))
-	if err != nil {
+	var b strings.Builder
+	if err := writeHTML(&b, r, asOutline); err != nil {
 		t.Fatal(err)
 	}
-	return string(b)
+	return b.String()
 }
 
 func TestHTML(t *testing.T) {
@@ -23,69 +23,90 @@ func TestHTML(t *testing.T) {
 		{"plain", "plain"},
 		{"<p>Hello <b>wor</b>ld</p>", "Hello world"},
 		{"<p>one</p><p>two</p>", "one\ntwo"},
-		{"one\r\n   two<br>three", "one two\nthree"},
+		{"one\r\n  two<br>three", "one\n  two\nthree"},
 		{"<td>a</td><td>b</td>", "a b"},
 		{"a<td>b</td></tr><tr>c", "a b\nc"},
 		{"sm&ouml;rg&aring;s &amp; &lt;b&gt; &#x4e2d;&#25991;", "smörgås & <b> 中文"},
-		{"a&nbsp;&nbsp; b &copy 1 &unknown; &", "a b © 1 &unknown; &"},
+		{"a&nbsp;b &copy 1 &unknown; & r&aumlkning &#229r", "a\u00a0b © 1 &unknown; & räkning år"},
 		{"&notit; x&#0;", "¬it; x\ufffd"},
-		{"<!-- no <b> --> yes <!-->yes<!-- a -- b > -->yes<!-- never ends", "yes yesyes"},
+		{"<!-- no <b> -->yes <!-->yes<!-- a -- b > -->yes<!-- never ends", "yes yesyes"},
+		{"<!--[if mso]>no<![endif]--><!--[if !mso]><!-->yes<!--<![endif]--><![if !x]>1<![endif]>", "yes1"},
 		{"<style>p { color: red }</style>text<SCRIPT>if (a</b) '</scripts>'</script >more", "text\nmore"},
+		{"<style>/* for <table> and <body> */</style>text", "text"},
 		{"<a title=\"a > b\" href='x>y' alt=z>w>ord</a>", "w>ord"},
 		{"<a title=it's>quote</a>", "quote"},
 		{"a < b, a <3, a<b>c</b>", "a < b, a <3, ac"},
 		{"<!DOCTYPE html><?xml x?>x</ >y</>z", "xyz"},
-		{"<o:p>office</o:p>text", "officetext"},
-		{"end <b", "end"},
+		{"<o:p>office</o:p>text fak<wbr>tu<x-y>ra", "officetext faktura"},
+		{"end <b", "end "},
 		{"end <", "end <"},
 		{"end &ouml", "end ö"},
 		{"<title>Title</title><body>x", "Title\nx"},
+		{"<title>Title<body><p>x", "Title\nx"},
+		{"<head><style>p {}</head><body>x<style>q {}</style>y", "x\ny"},
+		{"<style><!-- p {} <p>x</p>", "x"},
+		{"<style>p {}", ""},
+		{"<script src=a /><style/>x", "x"},
+		{"<noscript><p>a</p></noscript><textarea>b<iframe>c", "a\nb\nc"},
+		{"<div style='display:none'>found</div>", "found"},
 	} {
-		for name, r := range map[string]io.Reader{"whole": strings.NewReader(c.in), "octet by octet": iotest.OneByteReader(strings.NewReader(c.in))} {
-			if got := shown(t, r); got != c.want {
-				t.Errorf("%s: %q: %q, want %q", name, c.in, got, c.want)
+		for _, r := range []io.Reader{strings.NewReader(c.in), iotest.OneByteReader(strings.NewReader(c.in))} {
+			if got := convertHTML(t, r, false); got != c.want {
+				t.Errorf("%q from a %T: got %q, want %q", c.in, r, got, c.want)
 			}
 		}
 	}
 }
 
-// Invisible content may be long and is never buffered.
-func TestHTMLLong(t *testing.T) {
-	for _, open := range []string{"<!--", "<style>", "<a b=\"", "<", "<" + strings.Repeat("a", 100)} {
-		h := newHTMLReader(io.MultiReader(strings.NewReader("before "+open), strings.NewReader(strings.Repeat("x", 8<<20))))
-		b, err := io.ReadAll(h)
-		if err != nil || strings.TrimSpace(strings.TrimRight(string(b), "<x")) != "before" {
-			t.Errorf("%q: %.40q, %v", open, b, err)
+// The text behind a token is found, wherever the limit on tokens cuts it.
+func TestLongTokens(t *testing.T) {
+	for _, c := range []struct{ open, close, want string }{
+		{"<!-- >", "-->", ""},
+		{"<?x ", ">", ""},
+		{"<!DOCTYPE ", ">", ""},
+		{"<style>", "<b></style>", "\n"},
+		{"<script>", "</script>", "\n"},
+		{`<img alt='"' src="data:`, `>==" alt=y>`, ""},
+		{`<p title='`, `">'>`, "\n"},
+		{"<p title=", ">", "\n"},
+		{"<a", ">", ""},
+		{"</b ", ">", ""},
+	} {
+		sizes := []int{longTag, 3 * maxToken}
+		for size := maxToken - 40; size <= maxToken; size++ {
+			sizes = append(sizes, size)
 		}
-		if cap(h.name) > 64 || cap(h.ref) > 64 || cap(h.out) > 64<<10 {
-			t.Errorf("%q: %d, %d, %d octets are kept", open, cap(h.name), cap(h.ref), cap(h.out))
+		for _, size := range sizes {
+			document := "before" + c.open + strings.Repeat("x", size) + c.close + "after"
+			if got := convertHTML(t, strings.NewReader(document), false); got != "before"+c.want+"after" {
+				t.Errorf("%d bytes after %q: got %.40q", size, c.open, got)
+			}
 		}
 	}
 }
 
-func FuzzHTML(f *testing.F) {
-	f.Add("<p>a &amp; b<!-- c --><style>d</style>e</p>")
-	f.Add("<a b='c' d=\"e\">&#x41;&nbsp;</a></")
-	f.Fuzz(func(t *testing.T, s string) {
-		a, b := shown(t, strings.NewReader(s)), shown(t, iotest.OneByteReader(strings.NewReader(s)))
-		if a != b {
-			t.Fatalf("%q at once, %q octet by octet", a, b)
+func TestLongText(t *testing.T) {
+	for size := maxToken - 20; size <= maxToken; size++ {
+		text := strings.Repeat("x", size)
+		got := convertHTML(t, strings.NewReader(text+"ä&auml;<b>"+text+"</b>end"), false)
+		if got != text+"ää"+text+"end" {
+			t.Errorf("%d bytes: got %q", size, strings.ReplaceAll(got, "x", ""))
 		}
-		if utf8.ValidString(s) && !utf8.ValidString(a) {
-			t.Fatalf("%q", a)
-		}
-		if len(a) > 4*len(s)+4 {
-			t.Fatalf("%d octets became %d", len(s), len(a))
-		}
-	})
+	}
 }
 
-func BenchmarkHTML(b *testing.B) {
-	text := strings.Repeat("<tr><td style=\"padding: 0 10px; font: 12px Arial\">Some text, as newsletters have it &amp; more</td></tr>\r\n", 1000)
-	b.SetBytes(int64(len(text)))
-	for b.Loop() {
-		if _, err := io.Copy(io.Discard, newHTMLReader(strings.NewReader(text))); err != nil {
-			b.Fatal(err)
+func TestTokensAreNotKept(t *testing.T) {
+	for _, open := range []string{"", "<!--", "<style>", `<a b="`, "<a"} {
+		tokens := newTokenReader(strings.NewReader(open + strings.Repeat("x", 16*maxToken)))
+		for {
+			next, err := tokens.readToken()
+			kept := len(next.data) + cap(tokens.tokenizer.Raw()) + len(tokens.input.pending)
+			if kept > 4*maxToken {
+				t.Fatalf("%d bytes are kept after %q", kept, open)
+			}
+			if err != nil {
+				break
+			}
 		}
 	}
 }

@@ -3,18 +3,17 @@ package fulltext
 import (
 	"bytes"
 	"context"
-	"io"
 	"strings"
 
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/message/collate"
 )
 
-// Needle is a search string, matched with i;unicode-casemap (RFC 5255 section 4.2).
+// Needle is a search string, matched with i;unicode-casemap (RFC 5255 section 4.2). Like the
+// texts, it is flat (see AppendFlat).
 type Needle struct{ folded []byte }
 
 // NewNeedle makes a needle of UTF-8.
-func NewNeedle(s string) Needle { return Needle{collate.Append(nil, []byte(s))} }
+func NewNeedle(s string) Needle { return Needle{foldNeedle(s)} }
 
 // Empty reports whether the needle is empty and so matches everything.
 func (n *Needle) Empty() bool { return len(n.folded) == 0 }
@@ -26,7 +25,7 @@ func (n *Needle) Folded() []byte { return n.folded }
 func (n *Needle) In(text []byte) bool {
 	buf := buffers.Get().(*[]byte)
 	defer buffers.Put(buf)
-	folded := collate.Append((*buf)[:0], text)
+	folded := appendFolded((*buf)[:0], text)
 	return bytes.Contains(folded, n.folded)
 }
 
@@ -80,13 +79,6 @@ func hasSplitAddress(v []byte) bool {
 func (n *Needle) InMessage(ctx context.Context, src Source, z Zone) (bool, error) {
 	f := n.newFinder()
 	err := Walk(ctx, src, z, f.text)
-	return f.found, err
-}
-
-func (n *Needle) inStream(ctx context.Context, r io.Reader) (bool, error) {
-	f := n.newFinder()
-	w := walker{ctx: ctx, to: f.text}
-	_, err := w.walkStream(r)
 	return f.found, err
 }
 

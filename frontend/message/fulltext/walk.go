@@ -1,22 +1,20 @@
 package fulltext
 
 import (
-	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"strings"
 	"sync"
-	"unicode/utf8"
 
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/message/collate"
 	"altmail.se/altmail/mailstore"
 )
 
 // Version identifies the output of Walk. Raise it when the extracted text changes,
 // because that invalidates existing indexes.
-const Version = 4
+const Version = 5
 
 // Zone is where in a message a text stands (RFC 9051 section 6.4.4).
 type Zone uint8
@@ -38,8 +36,8 @@ type Source interface {
 	Octets() (io.ReaderAt, error)
 }
 
-// Text is called with pieces of the texts of a message, folded as package
-// collate does. last is set on the last piece of a text, which may be empty:
+// Text is called with pieces of the texts of a message, folded by package collate
+// and flat (see AppendFlat). last is set on the last piece of a text, which may be empty:
 // nothing is found across the end of a text. The walk ends when it returns
 // true. The piece is only valid during the call.
 type Text func(z Zone, piece []byte, last bool) (stop bool)
@@ -127,7 +125,7 @@ func (w *walker) walkPartHeaders(in io.ReaderAt, x *message.Index) (stop bool, e
 				return stop, err
 			}
 		}
-		if name := p.FileName(); len(name) > 0 && w.to(Header, collate.Append(nil, name), true) {
+		if name := p.FileName(); len(name) > 0 && w.to(Header, appendFolded(nil, name), true) {
 			return true, nil
 		}
 	}
@@ -152,7 +150,7 @@ func (w *walker) walkFields(z Zone, block []byte) (stop bool) {
 	buf := buffers.Get().(*[]byte)
 	defer buffers.Put(buf)
 	for f := range message.Fields(block) {
-		folded := collate.Append((*buf)[:0], message.DecodeWords(message.Unfold(f.Raw)))
+		folded := appendFolded((*buf)[:0], message.DecodeWords(message.Unfold(f.Raw)))
 		if cap(folded) > cap(*buf) && cap(folded) <= maxHeader {
 			*buf = folded
 		}
@@ -163,89 +161,93 @@ func (w *walker) walkFields(z Zone, block []byte) (stop bool) {
 	return false
 }
 
-var readers = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, 64<<10) }}
-
-// walkPart gives the text of a part.
+// walkPart gives the text of a part as it is read. If that lacks something of the text as it is
+// written, such as the space at which delsp=yes has split a word, that text follows.
 func (w *walker) walkPart(octets io.ReaderAt, p *message.Part) (stop bool, err error) {
-	var r io.Reader = io.NewSectionReader(octets, int64(len(w.src.Prefix()))+int64(p.Body.Off), int64(p.Body.Len))
-	in := readers.Get().(*bufio.Reader)
-	in.Reset(r)
-	defer func() {
-		in.Reset(nil)
-		readers.Put(in)
-	}()
-	if isUTF8(p) {
-		r, err = p.NewDecoder(in)
-	} else {
-		r, err = p.NewTextReader(in)
-	}
-	if err != nil {
-		return false, nil // an unknown encoding holds no text
-	}
-	if p.Is("text", "html") {
-		r = newHTMLReader(r)
-	}
-	stop, err = w.walkStream(r)
-	if errors.Is(err, message.ErrBadEncoding) {
-		err = nil
-	}
-	return stop, err
-}
-
-// isUTF8 reports whether a part needs no conversion.
-func isUTF8(p *message.Part) bool {
-	cs, _ := p.Param("charset")
-	switch strings.ToLower(string(cs)) {
-	case "", "us-ascii", "ascii", "utf-8", "utf8":
-		return true
-	}
-	return false
-}
-
-// walkStream yields a UTF-8 stream as one text, using bounded memory.
-func (w *walker) walkStream(r io.Reader) (stop bool, err error) {
-	buf := buffers.Get().(*[]byte)
-	foldBuf := buffers.Get().(*[]byte)
-	defer buffers.Put(buf)
-	defer buffers.Put(foldBuf)
-	in := *buf
-	rest := 0 // bytes of an incomplete rune left in the buffer
-	for {
-		m, err := r.Read(in[rest:])
-		if ctxErr := w.ctx.Err(); ctxErr != nil {
-			return false, ctxErr
-		}
-		chunk := in[:rest+m]
-		keep := 0
-		if err == nil {
-			keep = Incomplete(chunk)
-		}
-		folded := collate.Append((*foldBuf)[:0], chunk[:len(chunk)-keep])
-		*foldBuf = folded[:cap(folded)]
-		rest = copy(in, chunk[len(chunk)-keep:])
-		// Bytes read before an error still count as text.
-		if w.to(Body, folded, err != nil) {
+	for _, form := range []Form{AsRead, AsWritten} {
+		body := io.NewSectionReader(octets, int64(len(w.src.Prefix()))+int64(p.Body.Off), int64(p.Body.Len))
+		altered, err := w.walkText(p, body, form)
+		if errors.Is(err, errStopped) {
 			return true, nil
 		}
-		if errors.Is(err, io.EOF) {
-			return false, nil
-		}
-		if err != nil {
+		if err != nil || !altered {
 			return false, err
 		}
 	}
+	return false, nil
 }
 
-// Incomplete returns how many bytes at the end are the beginning of a rune.
-func Incomplete(b []byte) int {
-	for i := 1; i <= min(len(b), utf8.UTFMax-1); i++ {
-		c := b[len(b)-i]
-		if utf8.RuneStart(c) {
-			if c >= utf8.RuneSelf && !utf8.FullRune(b[len(b)-i:]) {
-				return i
-			}
-			return 0
+// errStopped ends the conversion of a part when the Text function has ended the walk.
+var errStopped = errors.New("the walk was stopped")
+
+// walkText gives one form of a part as one text. Its results are those of WriteText.
+func (w *walker) walkText(p *message.Part, body io.Reader, form Form) (altered bool, err error) {
+	f := foldWriters.Get().(*foldWriter)
+	*f = foldWriter{to: w.to, pending: f.pending[:0], folded: f.folded}
+	defer func() {
+		f.to = nil
+		foldWriters.Put(f)
+	}()
+	altered, err = WriteText(f, p, contextReader{w.ctx, body}, form)
+	if errors.Is(err, errStopped) {
+		return false, err
+	}
+	// The text before an error counts too.
+	return altered, cmp.Or(f.flush(true), err)
+}
+
+// contextReader is a reader that fails once its context has ended.
+type contextReader struct {
+	ctx context.Context
+	r   io.Reader
+}
+
+// Read implements io.Reader.
+func (c contextReader) Read(p []byte) (int, error) {
+	if err := c.ctx.Err(); err != nil {
+		return 0, err
+	}
+	return c.r.Read(p)
+}
+
+// foldWriter folds a text of the body and passes it on in pieces.
+type foldWriter struct {
+	to        Text
+	flattener flattener
+	pending   []byte // not folded yet; its capacity is bufferSize
+	folded    []byte // memory for the next piece
+}
+
+var foldWriters = sync.Pool{New: func() any { return &foldWriter{pending: make([]byte, 0, bufferSize)} }}
+
+// Write implements io.Writer. Its error is errStopped.
+func (f *foldWriter) Write(text []byte) (written int, err error) {
+	for {
+		n := min(len(text)-written, bufferSize-len(f.pending))
+		f.pending = append(f.pending, text[written:written+n]...)
+		written += n
+		if written == len(text) {
+			return written, nil
+		}
+		if err := f.flush(false); err != nil {
+			return written, err
 		}
 	}
-	return 0
+}
+
+// flush passes on the whole characters that are pending. Its error is errStopped.
+func (f *foldWriter) flush(last bool) error {
+	end := len(f.pending)
+	if !last {
+		end -= countIncomplete(f.pending)
+	}
+	f.folded = f.flattener.appendPiece(f.folded[:0], f.pending[:end])
+	f.pending = append(f.pending[:0], f.pending[end:]...)
+	if last {
+		f.folded = f.flattener.appendEnd(f.folded)
+	}
+	if f.to(Body, f.folded, last) {
+		return errStopped
+	}
+	return nil
 }

@@ -2,10 +2,10 @@ package mbox
 
 import (
 	"bytes"
-	"mime"
 	"strconv"
 	"strings"
 
+	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -140,9 +140,7 @@ func (st *state) takeMozilla(bits uint32) {
 // takeLabels reads Google Takeout's comma-separated list, in which labels may be quoted.
 func (st *state) takeLabels(list string) {
 	list = strings.Join(strings.Fields(list), " ")
-	if decoded, err := new(mime.WordDecoder).DecodeHeader(list); err == nil {
-		list = decoded
-	}
+	list = string(message.DecodeWords([]byte(list)))
 	parts := strings.Split(list, `"`)
 	for i := 0; i < len(parts); i += 2 {
 		parts[i] = strings.ReplaceAll(parts[i], ",", "\n")

@@ -3,11 +3,11 @@ package dsn
 import (
 	"bytes"
 	"cmp"
-	"mime"
 	"net/textproto"
 	"slices"
 	"strings"
 
+	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/queue/refusal"
 )
 
@@ -129,11 +129,7 @@ func (r *Report) explain(subject string) []byte {
 		}
 	}
 	b.WriteString("\r\n")
-	// A subject in an unknown character set stays encoded.
-	if decoded, err := new(mime.WordDecoder).DecodeHeader(subject); err == nil {
-		subject = decoded
-	}
-	subject = sanitizeLine(subject)
+	subject = sanitizeLine(string(message.DecodeWords([]byte(subject))))
 	if subject != "" {
 		wrapText(&b, "Subject:  ", "          ", subject)
 	}

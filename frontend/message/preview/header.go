@@ -1,0 +1,157 @@
+package preview
+
+import (
+	"strings"
+	"unicode"
+)
+
+// fieldKinds is a set of the kinds of field in the header that Outlook and others put before an
+// earlier message.
+type fieldKinds uint8
+
+const (
+	fieldFrom fieldKinds = 1 << iota
+	fieldSent
+	fieldSubject
+	fieldOther
+)
+
+// fieldLabels maps the labels of such fields, in lower case, to their kinds.
+var fieldLabels = func() map[string]fieldKinds {
+	labels := map[string]fieldKinds{}
+	for kind, list := range map[fieldKinds]string{
+		fieldFrom: "from,från,fra,frá,lähettäjä,saatja,von,van,de,da,od,feladó,kimden,de la,nuo,no,από,от,від," +
+			"发件人,寄件者,差出人,보낸 사람",
+		fieldSent: "sent,skickat,sendt,lähetetty,saadetud,gesendet,verzonden,envoyé,enviado,enviado el,enviada," +
+			"enviada em,inviato,wysłano,odesláno,elküldve,gönderildi,отправлено,发送时间,寄件日期,送信日時,보낸 날짜",
+		fieldSubject: "subject,ämne,emne,efni,aihe,teema,betreff,onderwerp,objet,sujet,asunto,assunto,oggetto,temat," +
+			"předmět,tárgy,konu,subiect,tema,tēma,θέμα,тема,主题,主旨,件名,제목",
+		fieldOther: "to,till,til,vastaanottaja,an,aan,à,pour,para,a,do,komu,кому,收件人,宛先,받는 사람," +
+			"cc,bcc,kopia,kopi,kopio,kopie,копия,抄送,date,datum,dato,päivämäärä,päiväys,fecha,data,дата,日期," +
+			"reply-to,reply to,svara till,importance,prioritet,attachments,bifogade filer,organization",
+	} {
+		for label := range strings.SplitSeq(list, ",") {
+			labels[label] = kind
+		}
+	}
+	return labels
+}()
+
+const (
+	// maxLabel is the length in bytes of the longest label, with any decoration.
+	maxLabel = 32
+	// maxHeaderLines bounds the lines of a header that are examined.
+	maxHeaderLines = 24
+	// maxFieldLines bounds the lines of one field, such as a wrapped list of recipients.
+	maxFieldLines = 6
+)
+
+// cutLabel returns the label of a line such as "From: Anna" or "*From:* Anna" in lower case, or "".
+func cutLabel(line string) string {
+	start := line[:min(len(line), maxLabel)]
+	end := strings.IndexByte(start, ':')
+	if wide := strings.Index(start, "："); wide >= 0 && (end < 0 || wide < end) {
+		end = wide
+	}
+	if end < 0 || strings.HasPrefix(line, ">") {
+		return ""
+	}
+	label := strings.Trim(trimLine(start[:end]), "* ")
+	if strings.ContainsFunc(label, unicode.IsDigit) {
+		return ""
+	}
+	return strings.ToLower(label)
+}
+
+// measureEarlierHeader returns how many lines at the start introduce an earlier message that has no
+// quote marks, or 0.
+func measureEarlierHeader(lines []string) int {
+	lines = lines[:min(len(lines), maxHeaderLines)]
+	if isBanner(lines[0]) && announcesMessage(lines[0]) {
+		rest := skipBlankLines(lines[1:])
+		fields, _ := measureKnownFields(rest)
+		return len(lines) - len(rest) + max(fields, measureForeignHeader(rest))
+	}
+	if cutLabel(lines[0]) == "" {
+		return 0
+	}
+	// "From: Stockholm" and "To: Oslo" are not enough.
+	n, kinds := measureKnownFields(lines)
+	hasSender := fieldLabels[cutLabel(lines[0])] == fieldFrom && strings.Contains(lines[0], "@")
+	if kinds&fieldFrom != 0 && (kinds&(fieldSent|fieldSubject) != 0 || hasSender && kinds&fieldOther != 0) {
+		return n
+	}
+	return measureForeignHeader(lines)
+}
+
+// measureKnownFields returns how many lines at the start are fields with known labels, and the kinds
+// of those fields.
+func measureKnownFields(lines []string) (n int, kinds fieldKinds) {
+	for i, line := range lines {
+		kind := fieldLabels[cutLabel(line)]
+		isRepeated := kind != fieldOther && kinds&kind != 0
+		if isRepeated || kind == 0 && (i == 0 || i-n >= maxFieldLines) {
+			break
+		}
+		if kind == 0 && isBlank(line) && kinds&fieldSubject != 0 {
+			break
+		}
+		if kind != 0 {
+			kinds |= kind
+			n = i + 1
+		}
+	}
+	return n, kinds
+}
+
+// measureForeignHeader returns how many lines at the start are a header in any language, or 0. Such a
+// header has at least four fields. The first has an address, and the second a date and a time.
+func measureForeignHeader(lines []string) int {
+	n := 0
+	for n < len(lines) && cutLabel(lines[n]) != "" {
+		n++
+	}
+	if n < 4 || len(lines[0]) > maxAttribution || len(lines[1]) > maxAttribution {
+		return 0
+	}
+	if !addressPattern.MatchString(lines[0]) || !datePattern.MatchString(lines[1]) {
+		return 0
+	}
+	if !timePattern.MatchString(lines[1]) {
+		return 0
+	}
+	return n
+}
+
+// isBanner reports whether a line is a text between dashes, such as "-----Original Message-----".
+func isBanner(line string) bool {
+	line = strings.TrimSpace(line)
+	return strings.HasPrefix(line, "--") && strings.HasSuffix(line, "--") && strings.Trim(line, "- ") != ""
+}
+
+// announcements lists how mail clients announce an original or forwarded message, in lower case.
+var announcements = []string{
+	"original", "forwarded", "reply message", "ursprunglig", "vidarebefordra", "vidaresänt", "opprinnelig",
+	"oprindelig", "videresend", "alkuperäinen", "välitetty", "lähetetty viesti", "ursprüngliche", "weitergeleitete",
+	"oorspronkelijk", "doorgestuurd", "d'origine", "transféré", "réexpédié", "reenviado", "inoltrato",
+	"oryginalna", "исходное", "пересылаемое", "原始邮件",
+}
+
+// announcesMessage reports whether a line is one such as "Begin forwarded message:".
+func announcesMessage(line string) bool {
+	return len(strings.Fields(line)) <= maxShortLine && containsOneOf(strings.ToLower(line), announcements)
+}
+
+// trimIntroduction removes a line that only announces an earlier message from the end of the lines
+// before its header.
+func trimIntroduction(lines []string) []string {
+	lines = trimBlankLines(lines)
+	if len(lines) == 0 {
+		return nil
+	}
+	last := lines[len(lines)-1]
+	if isBanner(last) || endsInColon(last) && announcesMessage(last) {
+		return lines[:len(lines)-1]
+	}
+	return lines
+}

@@ -1,0 +1,314 @@
+package preview
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"unicode/utf8"
+
+	"altmail.se/altmail/frontend/message"
+)
+
+// buildPreview returns the preview of a message whose lines end in LF.
+func buildPreview(t testing.TB, raw string) string {
+	t.Helper()
+	raw = strings.ReplaceAll(raw, "\n", "\r\n")
+	text, err := Build(message.Parse([]byte(raw)), strings.NewReader(raw))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return text
+}
+
+func makePart(contentType, body string) string { return "Content-Type: " + contentType + "\n\n" + body }
+func makePlain(body string) string             { return makePart("text/plain; charset=utf-8", body) }
+func makeHTML(body string) string              { return makePart("text/html; charset=utf-8", body) }
+
+func makeMultipart(subtype string, parts ...string) string {
+	boundary := fmt.Sprint("cut", len(strings.Join(parts, "")))
+	body := "--" + boundary + "\n" + strings.Join(parts, "\n--"+boundary+"\n") + "\n--" + boundary + "--\n"
+	return makePart("multipart/"+subtype+"; boundary="+boundary, body)
+}
+
+// checkPreviews compares the previews of the keys of cases, made into messages by wrap, with the values.
+func checkPreviews(t *testing.T, wrap func(string) string, cases map[string]string) {
+	t.Helper()
+	for in, want := range cases {
+		if got := buildPreview(t, wrap(in)); got != want {
+			t.Errorf("%.400q:\n got %q\nwant %q", in, got, want)
+		}
+	}
+}
+
+func TestCharacters(t *testing.T) {
+	long := strings.Repeat("å", 20000)
+	almost := strings.Repeat("x", MaxLength-2)
+	padding := strings.Repeat("\u034f\u200c\u00a0\u2800", 500)
+	checkPreviews(t, makePlain, map[string]string{
+		"":                                 "",
+		"  \n\t x \n\n  y  ":               "x y",
+		"a\x00b\x1bc\u200bd\u00ade\ufefff": "abcdef",
+		"r\xe4kning":                       "räkning",
+		"Sale" + padding + "\nnow":         "Sale now",
+		"👩\u200d💻 ❤\ufe0f می\u200cروم": "👩\u200d💻 ❤\ufe0f می\u200cروم",
+		long:                               long[:2*MaxLength],
+		almost + "x y":                     almost + "x",
+		almost + " yz":                     almost + " y",
+		"=======\nNews\n[cid:a@b]\n\ufffc": "News",
+	})
+	checkPreviews(t, func(s string) string { return makePart("text/plain; format=flowed; delsp=yes", s) }, map[string]string{
+		"hemför \nsäkring och  \nbil":                             "hemförsäkring och bil",
+		"Ja.\n\nDen 3 mars 2026 skrev An \nna:\n> Kommer \n> du?": "Ja.",
+		" > is greater\n\n> quoted":                               "> is greater",
+		"Yes \n-- \nAnna":                                         "Yes",
+	})
+}
+
+func TestAttributions(t *testing.T) {
+	for _, attribution := range []string{
+		"On Tue, Mar 3, 2026 at 10:15 AM Anna Berg <anna@example.org> wrote:",
+		"On Tue, Mar 3, 2026 at 10:15 AM Anna Berg <anna@example.org>\nwrote:",
+		"On Tue, Mar 3, 2026 at 10:15\u202fAM Anna Berg <\nanna@example.org> wrote:",
+		"On Tue, Mar 3, 2026 at 10:15 AM Anna Berg via Members\n<members@example.org> wrote:",
+		"On Tue, Mar 3, 2026 at 10:15 AM The Board of the Association <\nboard@example.org>\nwrote:",
+		"On 3/3/26 10:15, Anna Berg wrote:",
+		"On Tuesday 3 March 2026, Anna Berg\nwrote:",
+		"On Tuesday, Anna Berg <anna@example.org>\nwrote:",
+		"Den tis 3 mars 2026 kl 10:15 skrev Anna Berg <anna@example.org>:",
+		"Den tis 3 mars 2026 kl 10:15 skrev Anna Berg <\nanna@example.org>:",
+		"Den 3 mars 2026 10:15 skrev Anna\nBerg <anna@example.org>:",
+		"Den 2026-03-03 kl. 10:15, skrev Anna Berg:",
+		"3 mars 2026 kl. 10:15 skrev Anna:",
+		"tis 2026-03-03 klockan 10:15 +0100 skrev Anna Berg:",
+		"Anna Berg <anna@example.org> skrev den 3 mars 2026 kl.\n10:15:",
+		"Anna skrev:",
+		"Anna Berg skrev 2026-03-03 10:15:",
+		"Anna Berg skrev den 2026-03-03 10:15",
+		"tir. 3. mar. 2026 kl. 10:15 skrev Anna Berg <anna@example.org>:",
+		"ti 3.3.2026 klo 10.15 Anna Berg (anna@example.org) kirjoitti:",
+		"Am 03.03.26 um 10:15 schrieb Anna Berg:",
+		"Anna Berg <anna@example.org> schrieb am Di., 3. März 2026,\n10:15:",
+		"Le mar. 3 mars 2026 à 10:15, Anna Berg <anna@example.org> a\nécrit\u00a0:",
+		"W dniu 3.03.2026 o 10:15, Anna Berg pisze:",
+		"вт, 3 мар. 2026 г. в 10:15, Anna Berg <anna@example.org>:",
+		"2026年3月3日(火) 10:15 Anna Berg <anna@example.org>:",
+		"Anna Berg <anna@example.org> 于2026年3月3日周二 10:15写道：",
+		"2026-03-03 10:15 GMT+01:00 Anna Berg <anna@example.org>:",
+		"Ar 3 Maw 2026, ysgrifennodd Anna:",
+		"Anna Berg aliandika:",
+		"* Anna Berg <anna@example.org> [2026-03-03 10:15]:",
+		"Quoting Anna Berg <anna@example.org>:",
+		"---- Anna Berg skrev ----",
+	} {
+		checkPreviews(t, makePlain, map[string]string{
+			"Ja, gärna.\n\n" + attribution + "\n\n> Kommer du?\n":             "Ja, gärna.",
+			"Ja, gärna\n" + attribution + "\n> Kommer du?\n":                  "Ja, gärna",
+			"Vi ses 3 mars 2026 kl 10:00.\n" + attribution + "\n> När?\n":     "Vi ses 3 mars 2026 kl 10:00.",
+			attribution + "\n> Kommer du?\n\nJa.\n\n> Och Bo?\nNej.":          "Ja. Nej.",
+			attribution + "\n> Kommer du?\n>\n> Bo skrev:\n>> Fest på fredag": "Kommer du?",
+		})
+	}
+}
+
+func TestOwnLinesStay(t *testing.T) {
+	for _, own := range []string{
+		"I do not agree with this part:",
+		"Se nedan:",
+		"We agreed on the budget for 2026, but not on this part:",
+		"Jag skrev till henne igår.",
+		"The meeting is on 3 March 2026 at 10:15.",
+		"Från: Stockholm\nTill: Göteborg\nDatum: 3 mars 2026 10:15",
+		"Name: Anna\nEmail: anna@example.org\nPhone: 1\nMessage: Hello",
+		"Subject: the budget\nIt is too small.",
+		"As Strindberg wrote:\nIt is a pity about mankind.",
+		"--- Agenda ---\nBudget",
+		"--\nnot a signature",
+	} {
+		want := strings.ReplaceAll(own, "\n", " ")
+		checkPreviews(t, makePlain, map[string]string{own: want, "Hej\n\n" + own + "\n\n> quoted": "Hej " + want})
+	}
+}
+
+func TestEarlierMessages(t *testing.T) {
+	for _, header := range []string{
+		"Från: Anna Berg <anna@example.org>\nSkickat: den 3 mars 2026 10:15\nTill: Bo\nÄmne: Fest",
+		"________________________________\nFrom: Anna Berg\nSent: Tuesday, March 3, 2026 10:15 AM\n" +
+			"To: Bo <bo@example.org>; Cia\n<cia@example.org>\nCc: Dan\nSubject: Party\nImportance: High",
+		"-----Original Message-----\nFrom: Anna [mailto:anna@example.org]\nSent: Tuesday\nTo: Bo\nSubject: Party",
+		"-----Ursprungligt meddelande-----\nFrån: Anna\nSkickat: igår\nTill: Bo\nÄmne: Fest",
+		"----- Original Message -----",
+		"*From:* Anna Berg <anna@example.org>\n*Date:* Tuesday\n*To:* Bo\n*Subject:* Party",
+		"Fra: Anna\nSendt: 3. mars\nTil: Bo\nEmne: Fest",
+		"Lähettäjä: Anna\nLähetetty: tiistai\nVastaanottaja: Bo\nAihe: Juhlat",
+		"De\u00a0: Anna\nEnvoyé\u00a0: mardi\nÀ\u00a0: Bo\nObjet\u00a0: Fête",
+		"发件人：Anna\n发送时间：2026年3月3日\n收件人：Bo\n主题：聚会",
+		"Oddi wrth: Anna <anna@example.org>\nAnfonwyd: 03 Mawrth 2026 10:15\nAt: Bo\nPwnc: Parti",
+		"---------- Forwarded message ---------\nFrom: Anna <anna@example.org>\nDate: Tue\nSubject: Party\nTo: Bo",
+		"-------- Vidarebefordrat meddelande --------\nÄmne: \tFest\nDatum: \tTue\nFrån: \tAnna\nTill: \tBo",
+		"Begin forwarded message:\n\nFrom: Anna <anna@example.org>\nSubject: Party\nDate: 3 March 2026\nTo: Bo",
+		"On 3/3/26, 10:15, \"Anna Berg\" <anna@example.org> wrote:",
+	} {
+		earlier := header + "\n\nKommer du?\n"
+		quoted := "> " + strings.ReplaceAll(earlier, "\n", "\n> ")
+		checkPreviews(t, makePlain, map[string]string{
+			"Ja.\n\n" + earlier:                   "Ja.",
+			"Ja.\n" + earlier:                     "Ja.",
+			"\n\n" + earlier:                      "Kommer du?",
+			"\n-- \nBo Ek\n\n" + earlier:          "Kommer du?",
+			earlier + "\n" + header + "\n\nÄldre": "Kommer du?",
+			quoted:                                "Kommer du?",
+		})
+	}
+}
+
+func TestPlainText(t *testing.T) {
+	const signed = "-----BEGIN PGP SIGNED MESSAGE-----\nHash: SHA256\n\nHello\n- - one\n-----BEGIN PGP SIGNATURE-----\nx"
+	checkPreviews(t, makePlain, map[string]string{
+		"> quoted\nanswer\n> more":         "answer",
+		"> only\n> quoted":                 "only quoted",
+		">>>>>>>>>>>> deep":                "deep",
+		"text\n-- \nSignature":             "text",
+		"-- \nSignature":                   "-- Signature",
+		"\n-----BEGIN PGP MESSAGE-----\nx": "",
+		signed:                             "Hello - one",
+		"Anna skrev:\n" + strings.Repeat("> long quote\n", 500) + "Answer": "Answer",
+	})
+}
+
+func TestHTML(t *testing.T) {
+	checkPreviews(t, makeHTML, map[string]string{
+		"<p>One<p>Two":                                   "One Two",
+		"<b>b</b>old &amp; t<i>r</i>ue":                  "bold & true",
+		"<HTML><HEAD><title>no</title></HEAD><BODY>yes":  "yes",
+		"<style>a > b { }</style>x<script>1<2</script>y": "x y",
+		"<style>a{}":                   "",
+		"a<br>b<br/>c<td>d</td>":       "a b c d",
+		"a\n&gt; b":                    "a > b",
+		"<pre>a\n&gt; quoted\nb</pre>": "a b",
+
+		"<html><head><meta charset=utf-8><body><p>Your code is 4711.</p></body></html>": "Your code is 4711.",
+		"<body><img src=cid:1 alt=Anna's><p>Your code is 4712.</p></body>":              "Your code is 4712.",
+		"<head><title>no<body>yes":                                                    "yes",
+		"<head><title>no</title><p>yes":                                               "yes",
+		"<head><style>p {}</head><body>yes":                                           "yes",
+		"<head><xml><o:PixelsPerInch>96</o:PixelsPerInch></head><body>yes":            "yes",
+		"<svg><title>no</title><text>no</text></svg><svg/><template>no</template>yes": "yes",
+
+		"<div style='DISPLAY : none !important'><div>no</div>no</div>yes": "yes",
+		"<p hidden>no<p>yes": "yes",
+		"<img hidden><td><span style=visibility:hidden>no</td>yes":   "yes",
+		"<tr><td style=display:none>no<td>yes":                       "yes",
+		"yes<div style='display:none;max-height:0'>for phones</div>": "yes",
+
+		// A preheader is written for the preview.
+		"<span class=preheader style=display:none>Sale</span><p>Hi":    "Sale Hi",
+		"<div style='display:none;max-height:0px'>Sale</div>Hi":        "Sale Hi",
+		"<div style=display:none>Sale&nbsp;&zwnj;&nbsp;&zwnj;</div>Hi": "Sale Hi",
+	})
+}
+
+func TestHTMLReplies(t *testing.T) {
+	for client, earlier := range map[string]string{
+		"Gmail": `<br><div class="gmail_quote gmail_quote_container"><div class="gmail_attr">Den tis 3 mars 2026 kl
+			10:15 skrev Anna &lt;<a href="mailto:anna@example.org">anna@example.org</a>&gt;:<br></div>
+			<blockquote class="gmail_quote"><div>Kommer du?</div></blockquote></div>`,
+		"Gmail, forwarded": `<div class="gmail_quote"><div class="gmail_attr">---------- Forwarded message ---------<br>
+			Från: <b>Anna</b> &lt;anna@example.org&gt;<br>Date: tis<br>Subject: Fest<br>To: Bo<br></div><br><br>
+			<div>Kommer du?</div></div>`,
+		"Apple Mail": `<div><br><blockquote type="cite"><div>3 mars 2026 kl. 10:15 skrev Anna:</div><br>
+			<div>Kommer du?</div></blockquote></div>`,
+		"iPhone": `<div><br><blockquote type="cite">On 3 Mar 2026, at 10:15, Anna wrote:<br><br></blockquote></div>
+			<blockquote type="cite"><div>` + "\ufeff" + `Kommer du?</div></blockquote>`,
+		"Thunderbird": `<div class="moz-cite-prefix">Den 2026-03-03 kl. 10:15, skrev Anna
+			Berg:<br> </div> <blockquote type="cite" cite="mid:a@b"><pre wrap="">Kommer du?
+			</pre></blockquote><pre class="moz-signature">-- ` + "\nBo Ek</pre>",
+		"Thunderbird, forwarded": `<div class="moz-forward-container"><br>-------- Forwarded Message --------
+			<table><tr><th>Subject:
+			</th> <td>Fest</td></tr> <tr><th>From: </th><td>Anna</td></tr></table><br>Kommer du?</div>`,
+		"Outlook": `<p class=MsoNormal><o:p>&nbsp;</o:p></p><div style='border:none;border-top:solid #E1E1E1 1.0pt'>
+			<p class=MsoNormal><b><span lang=SV>Fr&aring;n:</span></b><span> Anna <br><b>Skickat:</b> den 3 mars<br>
+			<b>Till:</b> Bo<br><b>&Auml;mne:</b> Fest<o:p></o:p></span></p></div><p class=MsoNormal>Kommer du?</p>`,
+		"Outlook on the web": `<div id="appendonsend"></div><hr><div id="divRplyFwdMsg"><font><b>From:</b> Anna<br>
+			<b>Sent:</b> Tuesday<br><b>To:</b> Bo<br><b>Subject:</b> Fest</font><div>&nbsp;</div></div>Kommer du?`,
+		"Yahoo": `<div class="yahoo_quoted"><div><div>On Tuesday, March 3, 2026 at 10:15:00 AM GMT+1, Anna wrote:</div>
+			<div><br></div><div>Kommer du?</div></div></div>`,
+		"Roundcube": `<p id="reply-intro">2026-03-03 10:15 skrev Anna:</p><blockquote><html><body>Kommer du?
+			<p>Bo skrev:</p><blockquote>From the start</blockquote></body></html></blockquote>`,
+	} {
+		t.Run(client, func(t *testing.T) {
+			checkPreviews(t, makeHTML, map[string]string{"<div>Ja.</div>" + earlier: "Ja.", earlier: "Kommer du?"})
+		})
+	}
+	checkPreviews(t, makeHTML, map[string]string{
+		`<div class=gmail_quote><div>Anna skrev:</div><blockquote>Du?</blockquote><div>Ja.</div>
+			<blockquote>Bo?</blockquote>Nej.</div>`: "Ja. Nej.",
+		"Ja.<br><span class=gmail_signature_prefix>--&nbsp;</span><br><div>Bo Ek</div>": "Ja.",
+	})
+}
+
+func TestChoiceOfPart(t *testing.T) {
+	own, page := makePlain("own"), makeHTML("<p>own")
+	footer := "Content-Disposition: inline\n" + makePlain("Members mailing list")
+	image := makePart("image/png", "x")
+	forwarded := "Content-Disposition: attachment\n" + makePart("message/rfc822", makePlain("forwarded"))
+	file := makePart("text/plain; name=log.txt", "file")
+	cases := map[string]string{
+		makeMultipart("mixed", page, footer):                                         "own",
+		makeMultipart("mixed", makeMultipart("related", page, image), footer):        "own",
+		makeMultipart("mixed", makePlain("> own"), footer):                           "own",
+		makeMultipart("mixed", makePlain("\n"), image, page):                         "own",
+		makeMultipart("mixed", file, page):                                           "own",
+		makeMultipart("mixed", file, image):                                          "file",
+		makeMultipart("mixed", "Content-Disposition: attachment\n"+own):              "",
+		makeMultipart("mixed", page, forwarded):                                      "own",
+		makeMultipart("mixed", forwarded, own):                                       "own",
+		makeMultipart("mixed", makePlain(""), forwarded):                             "forwarded",
+		makeMultipart("alternative", makeHTML("other"), own):                         "own",
+		makeMultipart("alternative", makePlain("Use HTML"), makeHTML("<img src=a>")): "Use HTML",
+		makeMultipart("alternative", makePart("text/calendar", "BEGIN"), page):       "own",
+		makeMultipart("signed", page, makePart("application/pgp-signature", "x")):    "own",
+		makeMultipart("encrypted", makePlain("Version: 1")):                          "",
+		makeMultipart("report", own, forwarded):                                      "own",
+
+		makeMultipart(`related; start="<root>"`, makeHTML("frame"), "Content-ID: <root>\n"+page): "own",
+	}
+	for _, placeholder := range []string{
+		"", " \n\u00a0\u200b", ".", "null", "This message is in HTML.", "Your email client does not support this.",
+		"Visa mejlet i din webbläsare: https://example.org/1", "https://example.org/view/1", "body { margin: 0 }",
+	} {
+		cases[makeMultipart("alternative", makePlain(placeholder), makeMultipart("related", page, image))] = "own"
+	}
+	checkPreviews(t, func(raw string) string { return raw }, cases)
+}
+
+func FuzzBuild(f *testing.F) {
+	f.Add("<p>One<p title='>'>Two</p> <!-- x --> &amp; > q\n-- \n")
+	f.Add("a\nOn 3/3/26 10:15, A <\na@b> wrote:\n> q\n--- Original ---\nFrom: a\nSubject: b\n<div class=gmail_quote>")
+	f.Fuzz(func(t *testing.T, in string) {
+		for _, raw := range []string{in, makePlain(in), makeHTML(in)} {
+			got := buildPreview(t, raw)
+			if utf8.RuneCountInString(got) > MaxLength || !utf8.ValidString(got) || strings.ContainsAny(got, "\r\n\x00") {
+				t.Fatalf("got %q", got)
+			}
+		}
+	})
+}
+
+func BenchmarkBuild(b *testing.B) {
+	line := "Styrelsen har möte på fredag, och protokollet kommer i nästa vecka.\r\n"
+	for name, raw := range map[string]string{
+		"reply": makePlain(strings.Repeat(line, 6) + "Den 3 mars 2026 kl 10:15 skrev Anna <anna@example.org>:\r\n" +
+			strings.Repeat("> "+line, 16)),
+		"long":       makePlain(strings.Repeat(line, 300)),
+		"newsletter": makeHTML(strings.Repeat(`<tr><td style="color:#333;font-size:14px">`+line+"</td></tr>", 300)),
+	} {
+		b.Run(name, func(b *testing.B) {
+			x := message.Parse([]byte(raw))
+			for b.Loop() {
+				if _, err := Build(x, strings.NewReader(raw)); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
+}
