@@ -17,8 +17,8 @@ func checkBatch(b *pb.Batch) error {
 		default:
 			return invalidError("operation in a batch")
 		}
-		if c.Level != 0 || c.As != nil {
-			return invalidError("level or actor in a batch")
+		if hasEntryFields(c) {
+			return invalidError("level, actor or previous operation in a batch")
 		}
 		if err := checkOperation(&pb.Command{Op: c.Op}); err != nil {
 			return err
@@ -26,6 +26,10 @@ func checkBatch(b *pb.Batch) error {
 	}
 	return nil
 }
+
+// hasEntryFields reports whether a command has a field that only the outermost command of an entry
+// may have.
+func hasEntryFields(c *pb.Command) bool { return c.Level != 0 || c.As != nil || len(c.After) > 0 }
 
 // checkDestination checks the destination of an Append or a Copy, or the parent of a new
 // mailbox. An actor cannot give a name, because its needs refer to ids.

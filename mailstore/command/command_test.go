@@ -193,7 +193,7 @@ func TestGolden(t *testing.T) {
 	}
 	res, err := EncodeResult(&pb.Result{
 		Code: pb.Code_OK, Modseq: 5, Stored: []*pb.Stored{{Code: pb.Code_GONE, UidValidity: 1, Uid: 2, Mailbox: 3, Source: 4}},
-		Changed: []*pb.Changed{{Uid: 6}}, Modified: []uint32{7, 300}, Expunged: []*pb.UIDRange{{First: 8, Last: 9}}, Mailbox: 10,
+		Changed: []*pb.UIDRange{{First: 5, Last: 6}}, Modified: []uint32{7, 300}, Expunged: []*pb.UIDRange{{First: 8, Last: 9}}, Mailbox: 10,
 		UidValidity: 11, More: true, Version: 12,
 	})
 	if err != nil {
@@ -422,6 +422,8 @@ func TestValidateBatch(t *testing.T) {
 		"empty":           func(c *pb.Command) { c.GetBatch().Commands = nil },
 		"too long":        func(c *pb.Command) { c.GetBatch().Commands = slices.Repeat(c.GetBatch().Commands, MaxBatch) },
 		"actor":           func(c *pb.Command) { c.As = samples()["set_acl"].As },
+		"inner after":     func(c *pb.Command) { inner(c).After = fillBytes(7, 16) },
+		"short after":     func(c *pb.Command) { c.After = fillBytes(7, 15) },
 		"inner actor":     func(c *pb.Command) { inner(c).As = samples()["set_acl"].As },
 		"inner level":     func(c *pb.Command) { inner(c).Level = 1 },
 		"nested":          func(c *pb.Command) { inner(c).Op = samples()["batch"].Op },

@@ -86,7 +86,7 @@ func checkAudit(a *pb.Audit) error {
 		return nil
 	}
 	_, isNested := c.Op.(*pb.Command_Audit)
-	if isNested || c.Level != 0 || c.As != nil {
+	if isNested || hasEntryFields(c) {
 		return invalidError("audited command")
 	}
 	return checkDirectoryCommand(&pb.Command{Op: c.Op})

@@ -64,6 +64,9 @@ func Validate(c *pb.Command) error {
 	if c.Level < requiredLevel(c) || c.Level > Level {
 		return invalidError("level")
 	}
+	if len(c.After) != 0 && len(c.After) != idLen {
+		return invalidError("id of the previous operation")
+	}
 	if err := checkActor(c); err != nil {
 		return err
 	}

@@ -37,6 +37,13 @@ func withActor(a *lookup.Account, c *commandpb.Command, needs ...need) *commandp
 func (w *Writer) proposeAsUser(
 	ctx context.Context, a *lookup.Account, c *commandpb.Command, needs ...need,
 ) (*commandpb.Result, error) {
+	return w.proposeOperationAsUser(ctx, a, NewOp(), c, needs...)
+}
+
+// proposeOperationAsUser is proposeAsUser under a given operation id.
+func (w *Writer) proposeOperationAsUser(
+	ctx context.Context, a *lookup.Account, op cluster.OpID, c *commandpb.Command, needs ...need,
+) (*commandpb.Result, error) {
 	err := w.checkMayChange(a)
 	if errors.Is(err, mailstore.ErrReadOnly) {
 		err = checkInReadOnly(a, c)
@@ -45,7 +52,7 @@ func (w *Writer) proposeAsUser(
 		return nil, err
 	}
 	at := w.cfg.Lookup.Now()
-	res, err := w.propose(ctx, a.Group(), NewOp(), withActor(a, c, needs...), nil)
+	res, err := w.propose(ctx, a.Group(), op, withActor(a, c, needs...), nil)
 	if err != nil {
 		return res, err
 	}

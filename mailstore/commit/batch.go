@@ -201,7 +201,7 @@ func (b *Batch) Copy(
 	x := &write{
 		messages: int(uids.Count()),
 		build: func(ctx context.Context) (*commandpb.Command, []*sealed, error) {
-			c, _, err := b.w.buildCopy(ctx, a, box, uids, to, move)
+			c, _, err := b.w.buildCopy(ctx, a, box, command.EncodeUIDs(uids), to, move)
 			return c, nil, err
 		},
 	}

@@ -28,7 +28,7 @@ const (
 	maxRuns = 5
 )
 
-var errStale = fmt.Errorf("%w: a script ran on a state that has changed", cluster.ErrUnavailable)
+var errStale = fmt.Errorf("%w: a command was built for another state", cluster.ErrUnavailable)
 
 // Filter decides what happens to a message for one recipient.
 type Filter interface {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
@@ -15,40 +17,11 @@ import (
 	"altmail.se/altmail/mailstore/state"
 )
 
-const (
-	// maxPiece bounds the messages that one StoreFlags, Expunge or Copy changes
-	// (H16): other accounts of the group wait for one piece, not for all.
-	maxPiece = 1000
-	// maxFew is the most UIDs that are proposed without checking that they exist.
-	maxFew = 16
-)
-
-// forEachPiece calls fn for at most maxPiece uids at a time. Each call has its own timeout,
-// because changing a million messages takes more than five seconds.
-func (w *Writer) forEachPiece(
-	ctx context.Context, uids []mailstore.UID, fn func(ctx context.Context, uids []mailstore.UID) error,
-) error {
-	for len(uids) > 0 {
-		n, done, err := nextPiece(ctx, min(len(uids), maxPiece))
-		if err != nil {
-			return err
-		}
-		err = func() error {
-			defer done()
-			ctx, cancel := w.withDefaultTimeout(ctx)
-			defer cancel()
-			return fn(ctx, uids[:n])
-		}()
-		if err != nil {
-			return err
-		}
-		uids = uids[n:]
-	}
-	return nil
-}
+// maxFew is the most UIDs that are proposed without checking that they exist.
+const maxFew = 16
 
 // Store changes the flags of the existing messages in the ranges, in pieces of at most
-// 1000. Each piece is atomic and completes before the next begins. Small UID sets are
+// 1000. Each piece is atomic, and they take effect in order. Small UID sets are
 // proposed without an existence check. After an error, the result covers the completed
 // pieces.
 func (w *Writer) Store(
@@ -70,15 +43,13 @@ func (w *Writer) Store(
 			return done, err
 		}
 	}
-	err = w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
-		c.Uids = command.EncodeUIDs(mailstore.UIDSetOf(uids))
-		cmd := &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: c}}
-		res, err := w.proposeAsUser(ctx, a, cmd, need{box, rights})
-		if err != nil {
-			return err
-		}
-		done.addPiece(res)
-		return nil
+	err = w.proposePieces(ctx, a, exist, largeChange{
+		build: func(_ context.Context, uids []*commandpb.UIDRange) (*commandpb.Command, []need, error) {
+			piece := proto.CloneOf(c)
+			piece.Uids = uids
+			return &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: piece}}, []need{{box, rights}}, nil
+		},
+		collect: done.addPiece,
 	})
 	return done, err
 }
@@ -131,9 +102,7 @@ func (r *StoreResult) addPiece(res *commandpb.Result) {
 	if len(res.Changed) > 0 {
 		r.Steps++
 	}
-	for _, m := range res.Changed {
-		r.Changed = append(r.Changed, mailstore.UID(m.Uid))
-	}
+	r.Changed = append(r.Changed, command.DecodeUIDs(res.Changed).UIDs()...)
 	for _, u := range res.Modified {
 		r.Modified = append(r.Modified, mailstore.UID(u))
 	}
@@ -237,20 +206,16 @@ func (w *Writer) expungeMarked(
 	v.Close()
 	seq := m.HighestModSeq
 	var gone []mailstore.Range
-	err = w.forEachPiece(ctx, marked, func(ctx context.Context, uids []mailstore.UID) error {
-		c := &commandpb.Expunge{
-			Account: uint64(a.ID()),
-			Mailbox: uint32(box),
-			Uids:    command.EncodeUIDs(mailstore.UIDSetOf(uids)),
-		}
-		cmd := &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}
-		res, err := w.proposeAsUser(ctx, a, cmd, need{box, mailstore.RightExpunge})
-		if err != nil {
-			return err
-		}
-		gone = append(gone, command.DecodeUIDs(res.Expunged)...)
-		seq = max(seq, mailstore.ModSeq(res.Modseq))
-		return nil
+	err = w.proposePieces(ctx, a, marked, largeChange{
+		build: func(_ context.Context, uids []*commandpb.UIDRange) (*commandpb.Command, []need, error) {
+			c := &commandpb.Expunge{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: uids}
+			cmd := &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}
+			return cmd, []need{{box, mailstore.RightExpunge}}, nil
+		},
+		collect: func(res *commandpb.Result) {
+			gone = append(gone, command.DecodeUIDs(res.Expunged)...)
+			seq = max(seq, mailstore.ModSeq(res.Modseq))
+		},
 	})
 	return mailstore.MergeRanges(gone), seq, err
 }
@@ -263,9 +228,21 @@ func (w *Writer) Remove(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	if err != nil {
 		return err
 	}
-	return w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
-		return w.RemoveAtOnce(ctx, a, box, uids)
+	return w.proposePieces(ctx, a, exist, largeChange{
+		build: func(_ context.Context, uids []*commandpb.UIDRange) (*commandpb.Command, []need, error) {
+			c, needs := buildRemove(a, box, uids)
+			return c, needs, nil
+		},
+		collect: func(*commandpb.Result) {},
 	})
+}
+
+// buildRemove returns the command that expunges messages whatever their flags, and the rights that
+// it needs.
+func buildRemove(a *lookup.Account, box mailstore.MailboxID, uids []*commandpb.UIDRange) (*commandpb.Command, []need) {
+	c := &commandpb.Expunge{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: uids, Any: true}
+	cmd := &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}
+	return cmd, []need{{box, mailstore.RightDeleted | mailstore.RightExpunge}}
 }
 
 // RemoveAtOnce is Remove for ascending UIDs, without pacing. Up to 10,000 messages, the most
@@ -274,14 +251,8 @@ func (w *Writer) RemoveAtOnce(
 	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID,
 ) error {
 	for uids := range slices.Chunk(uids, state.MaxAffected) {
-		c := &commandpb.Expunge{
-			Account: uint64(a.ID()),
-			Mailbox: uint32(box),
-			Uids:    command.EncodeUIDs(mailstore.UIDSetOf(uids)),
-			Any:     true,
-		}
-		need := need{box, mailstore.RightDeleted | mailstore.RightExpunge}
-		_, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need)
+		c, needs := buildRemove(a, box, command.EncodeUIDs(mailstore.UIDSetOf(uids)))
+		_, err := w.proposeAsUser(ctx, a, c, needs...)
 		if err != nil {
 			return err
 		}
@@ -317,24 +288,20 @@ func (w *Writer) copyTo(
 		}
 	}
 	var done Copied
-	err = w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
-		c, needs, err := w.buildCopy(ctx, a, box, mailstore.UIDSetOf(uids), to, move)
-		if err != nil {
-			return err
-		}
-		res, err := w.proposeAsUser(ctx, a, c, needs...)
-		if err != nil {
-			return err
-		}
-		step := decodeCopied(res)
-		to = Destination{ID: step.Mailbox} // all pieces go to one mailbox
-		done.Mailbox = step.Mailbox
-		done.Source = append(done.Source, step.Source...)
-		done.Dest = append(done.Dest, step.Dest...)
-		done.Expunged = append(done.Expunged, step.Expunged...)
-		done.UIDValidity = step.UIDValidity
-		done.ModSeq = max(done.ModSeq, step.ModSeq)
-		return nil
+	err = w.proposePieces(ctx, a, exist, largeChange{
+		build: func(ctx context.Context, uids []*commandpb.UIDRange) (*commandpb.Command, []need, error) {
+			return w.buildCopy(ctx, a, box, uids, to, move)
+		},
+		collect: func(res *commandpb.Result) {
+			step := decodeCopied(res)
+			to = Destination{ID: step.Mailbox} // all pieces go to one mailbox
+			done.Mailbox = step.Mailbox
+			done.Source = append(done.Source, step.Source...)
+			done.Dest = append(done.Dest, step.Dest...)
+			done.Expunged = append(done.Expunged, step.Expunged...)
+			done.UIDValidity = step.UIDValidity
+			done.ModSeq = max(done.ModSeq, step.ModSeq)
+		},
 	})
 	if err != nil && !move {
 		return Copied{}, w.UndoCopy(ctx, a, done.Mailbox, done.Dest, err)
@@ -393,10 +360,10 @@ func (w *Writer) removeAsOwner(
 
 // buildCopy returns the command for one piece of a copy, and the rights that it needs.
 func (w *Writer) buildCopy(
-	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, dest Destination,
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []*commandpb.UIDRange, dest Destination,
 	move bool,
 ) (_ *commandpb.Command, _ []need, err error) {
-	c := &commandpb.Copy{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(uids), Move: move}
+	c := &commandpb.Copy{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: uids, Move: move}
 	cmd := &commandpb.Command{Op: &commandpb.Command_Copy{Copy: c}}
 	c.Target, c.TargetName, err = encodeDestination(a, dest)
 	if err != nil {

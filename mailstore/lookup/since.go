@@ -1,8 +1,6 @@
 package lookup
 
 import (
-	"slices"
-
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state"
 )
@@ -56,15 +54,10 @@ func (v *View) Since(id mailstore.MailboxID, since mailstore.ModSeq) (Since, err
 	if since == box.HighestModSeq {
 		return c, nil
 	}
-	var uids []mailstore.UID
-	err = v.r.Changed(v.a.id, id, since, state.Latest, func(row *state.MessageRow) error {
-		uids = append(uids, row.UID)
-		return nil
-	})
+	uids, err := v.r.ChangedUIDs(v.a.id, id, since, state.Latest)
 	if err != nil {
 		return c, err
 	}
-	slices.Sort(uids) // they come by their modification sequences
 	c.Changed = mailstore.UIDSetOf(uids)
 	c.Vanished, err = v.r.Vanished(v.a.id, id, since, state.Latest)
 	return c, err

@@ -1,6 +1,7 @@
 package lookup
 
 import (
+	"slices"
 	"sort"
 	"time"
 
@@ -244,7 +245,12 @@ func (v *View) ChangesUpTo(id mailstore.MailboxID, since, upTo mailstore.ModSeq,
 		c.Reset = since > box.HighestModSeq
 		return c, nil
 	}
-	err = v.r.Changed(v.a.id, id, since, upTo, func(row *state.MessageRow) error {
+	changed, err := v.r.ChangedUIDs(v.a.id, id, since, upTo)
+	if err != nil {
+		return c, err
+	}
+	c.Messages = slices.Grow(c.Messages, len(changed))
+	err = v.r.IndexedMessages(v.a.id, id, changed, func(row *state.MessageRow) error {
 		if err := v.decodeMessage(row); err != nil {
 			return err
 		}

@@ -213,8 +213,8 @@ func (m *model) exec(index uint64, e *entry) error {
 			b.rows[u] = r
 		}
 		var told []uint32
-		for _, c := range got.Changed {
-			told = append(told, c.Uid)
+		for _, uid := range command.DecodeUIDs(got.Changed).UIDs() {
+			told = append(told, uint32(uid))
 		}
 		if !slices.Equal(changed, told) {
 			return fmt.Errorf("index %d: a store changed %v and says %v", index, changed, told)

@@ -3,6 +3,7 @@ package state
 import (
 	"context"
 	"encoding/binary"
+	"math/bits"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
@@ -91,7 +92,7 @@ type box struct {
 	sum     MailboxRow       // the counters that its messages give
 	top     mailstore.UID    // the highest of its messages
 	high    mailstore.ModSeq // the highest of its messages
-	modseqs int              // the rows that it should have in tabModSeq
+	modseqs int              // the messages that it should have in tabModSeq
 }
 
 // sharing describes the messages that share a content.
@@ -250,11 +251,17 @@ func (a *account) checkMessages() error {
 			return nil
 		}
 		a.countReference(boxID, &row)
-		ok, err := c.Get(modSeqKey(&c.Keys, nil, id, boxID, row.ModSeq, row.UID), nil)
+		block, bit := locateMessage(boxKey{id, boxID}, &row)
+		isIndexed := false
+		_, err := c.Get(block.appendKey(&c.Keys, nil), func(v []byte) error {
+			var index modSeqRow
+			isIndexed = index.decode(v) == nil && index.uids&bit != 0 // checkIndex reports damage
+			return nil
+		})
 		if err != nil {
 			return err
 		}
-		c.Want(5, ok, "account %s: message %d/%d is not in the modification sequence index", id, boxID, row.UID)
+		c.Want(5, isIndexed, "account %s: message %d/%d is not in the modification sequence index", id, boxID, row.UID)
 		b := a.boxes[boxID]
 		if b == nil {
 			c.Want(12, a.dying[boxID] || a.dying[0],
@@ -305,11 +312,16 @@ func (b *box) countMessage(r *MessageRow) {
 func (a *account) checkIndex() error {
 	c, id := a.c, a.row.ID
 	seen := make(map[mailstore.MailboxID]int)
-	err := c.Scan(c.AccountKey(nil, tabModSeq, id), func(k, _ []byte) error {
+	err := c.Scan(c.AccountKey(nil, tabModSeq, id), func(k, v []byte) error {
 		if len(k) != 16 {
 			return machine.Corrupt("modification sequence key")
 		}
-		seen[mailstore.MailboxID(u32at(k))]++
+		var row modSeqRow
+		if err := row.decode(v); err != nil {
+			c.Add(1, "account %s: index: %v", id, err)
+			return nil
+		}
+		seen[mailstore.MailboxID(u32at(k))] += bits.OnesCount64(row.uids)
 		return nil
 	})
 	if err != nil {
@@ -318,7 +330,7 @@ func (a *account) checkIndex() error {
 	for box, n := range seen {
 		b := a.boxes[box]
 		c.Want(5, b != nil && b.modseqs == n,
-			"account %s: mailbox %d has %d modification sequence rows too many or few", id, box, n)
+			"account %s: mailbox %d has %d messages in the modification sequence index, too many or few", id, box, n)
 	}
 	return nil
 }

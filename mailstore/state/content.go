@@ -1,6 +1,7 @@
 package state
 
 import (
+	"bytes"
 	"slices"
 
 	"altmail.se/altmail/cluster"
@@ -138,6 +139,25 @@ func (m *Mail) dropContent(t *machine.Tx, a mailstore.AccountID, id mailstore.Co
 	if err != nil || more {
 		return err
 	}
+	return m.removeContent(t, a, id)
+}
+
+// releaseContents is dropContent for the content of each message.
+func (m *Mail) releaseContents(t *machine.Tx, a mailstore.AccountID, rs []row) error {
+	unused, err := m.refContents(t, a, rs, -1)
+	if err != nil {
+		return err
+	}
+	for _, id := range unused {
+		if err := m.removeContent(t, a, id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeContent removes a content without references, and its dependent rows.
+func (m *Mail) removeContent(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID) error {
 	key := m.HashKey(nil, tabContent, a, id[:])
 	c := ContentRow{ID: id}
 	old, found, err := t.Fetch(key, c.decode)
@@ -168,15 +188,49 @@ func (m *Mail) refContent(t *machine.Tx, a mailstore.AccountID, id mailstore.Con
 		return false, err
 	}
 	n += uint64(by)
-	if n <= 1 {
-		if old != machine.Absent {
-			err = t.Delete(t.Key, old)
-		}
-		return n == 1, err
+	return n > 0, writeContentRefs(t, t.Key, old, n)
+}
+
+// refContents is refContent for the content of each message. It returns the contents that no
+// message shares any more.
+func (m *Mail) refContents(
+	t *machine.Tx, a mailstore.AccountID, rs []row, by int,
+) (unused []mailstore.ContentID, err error) {
+	ids := make([]mailstore.ContentID, len(rs))
+	changes := make(map[mailstore.ContentID]int, len(rs))
+	for i := range rs {
+		ids[i] = rs[i].Content
+		changes[ids[i]] += by
 	}
+	slices.SortFunc(ids, func(x, y mailstore.ContentID) int { return bytes.Compare(x[:], y[:]) })
+	ids = slices.Compact(ids)
+	keys := make([][]byte, len(ids))
+	for i := range ids {
+		t.Key = m.HashKey(t.Key[:0], tabContentRefs, a, ids[i][:])
+		keys[i] = bytes.Clone(t.Key)
+	}
+
+	err = t.FetchSorted(keys, func(i int, at machine.Sum, v []byte) error {
+		n := uint64(1)
+		if at != machine.Absent {
+			if err := decodeContentRefs(&n)(v); err != nil {
+				return err
+			}
+		}
+		n += uint64(changes[ids[i]])
+		if n == 0 {
+			unused = append(unused, ids[i])
+		}
+		return writeContentRefs(t, keys[i], at, n)
+	})
+	return unused, err
+}
+
+// writeContentRefs records that n messages share a content. old is the hash of its row.
+func writeContentRefs(t *machine.Tx, key []byte, old machine.Sum, n uint64) error {
 	t.Value = machine.PutUint(t.Value[:0], n)
-	_, err = t.Put(t.Key, old, t.Value)
-	return true, err
+	_, err := putOrDelete(t, key, old, t.Value, n > 1)
+	return err
 }
 
 // dropThread removes a reference to a thread hash.

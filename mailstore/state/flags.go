@@ -24,15 +24,16 @@ type row struct {
 func (m *Mail) selectMessages(
 	t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*MessageRow) bool,
 ) ([]row, error) {
-	var out []row
+	out := make([]row, 0, min(command.DecodeUIDs(ranges).Count(), uint64(b.Exists), MaxAffected))
 	err := m.scanMessages(t, b, ranges, func(k, v []byte) (bool, error) {
-		r := row{at: t.Hash(k, v)}
+		out = append(out, row{at: t.Hash(k, v)})
+		r := &out[len(out)-1]
 		r.UID = mailstore.UID(uidOfKey(k))
 		if err := r.decode(v); err != nil {
 			return false, err
 		}
-		if keep == nil || keep(&r.MessageRow) {
-			out = append(out, r)
+		if keep != nil && !keep(&r.MessageRow) {
+			out = out[:len(out)-1]
 		}
 		return len(out) <= MaxAffected, nil
 	})
@@ -137,6 +138,7 @@ func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 	}
 
 	seq := mailstore.ModSeq(0) // taken at the first change
+	var changed mailstore.UIDSet
 	for i := range rs {
 		r := &rs[i]
 		flags, words := computeStoredFlags(c, &r.MessageRow, kw)
@@ -149,8 +151,9 @@ func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 		if err := m.rewriteFlags(t, a.ID, b, r, seq, flags, words); err != nil {
 			return nil, err
 		}
-		res.Changed = append(res.Changed, &pb.Changed{Uid: uint32(r.UID)})
+		changed = changed.Add(r.UID)
 	}
+	res.Changed = command.EncodeUIDs(changed)
 	if seq != 0 {
 		b.HighestModSeq = seq
 		m.touchBox(b)
@@ -243,27 +246,17 @@ func (m *Mail) rewriteFlags(
 	t *machine.Tx, a mailstore.AccountID, b *hotMailbox, r *row, seq mailstore.ModSeq, f mailstore.Flags,
 	kw []uint16,
 ) error {
-	if err := m.dropModSeq(t, a, b.ID, r); err != nil {
-		return err
-	}
+	m.modSeqs.removeMessage(boxKey{a, b.ID}, &r.MessageRow)
 	adjustCounters(b, &r.MessageRow, -1)
 	r.Flags = f
 	r.Keywords = kw
 	r.ModSeq = seq
 	adjustCounters(b, &r.MessageRow, 1)
+	m.modSeqs.addMessage(boxKey{a, b.ID}, &r.MessageRow)
 	t.Key = messageKey(&m.Keys, t.Key[:0], a, b.ID, r.UID)
 	t.Value = r.encode(t.Value[:0])
-	if _, err := t.Put(t.Key, r.at, t.Value); err != nil {
-		return err
-	}
-	t.Key = modSeqKey(&m.Keys, t.Key[:0], a, b.ID, seq, r.UID)
-	_, err := t.Put(t.Key, machine.Absent, nil)
+	_, err := t.Put(t.Key, r.at, t.Value)
 	return err
-}
-
-func (m *Mail) dropModSeq(t *machine.Tx, a mailstore.AccountID, b mailstore.MailboxID, r *row) error {
-	t.Key = modSeqKey(&m.Keys, t.Key[:0], a, b, r.ModSeq, r.UID)
-	return t.Delete(t.Key, t.Hash(t.Key, nil))
 }
 
 // expungeMessages removes messages. Whether \Deleted is set is decided here, where the
@@ -307,9 +300,7 @@ func (m *Mail) removeMessages(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []
 		if err := t.Delete(t.Key, r.at); err != nil {
 			return err
 		}
-		if err := m.dropModSeq(t, a.ID, b.ID, r); err != nil {
-			return err
-		}
+		m.modSeqs.removeMessage(boxKey{a.ID, b.ID}, &r.MessageRow)
 		adjustCounters(b, &r.MessageRow, -1)
 		a.UsedBytes -= uint64(r.Size)
 		a.UsedMessages--
@@ -459,11 +450,6 @@ func (m *Mail) addCopies(
 		if err := m.insertMessageRow(t, a, to, &copied); err != nil {
 			return nil, err
 		}
-		if !c.Move { // a moved message takes over the reference of its source
-			if _, err := m.refContent(t, a.ID, copied.Content, 1); err != nil {
-				return nil, err
-			}
-		}
 		stored[i] = pb.Stored{
 			UidValidity: to.UIDValidity,
 			Uid:         uint32(copied.UID),
@@ -471,6 +457,11 @@ func (m *Mail) addCopies(
 			Source:      uint32(sources[i].UID),
 		}
 		results[i] = &stored[i]
+	}
+	if !c.Move { // a moved message takes over the reference of its source
+		if _, err := m.refContents(t, a.ID, sources, 1); err != nil {
+			return nil, err
+		}
 	}
 	return results, nil
 }

@@ -19,7 +19,7 @@ const (
 	tabMessage     = 0x08 // account, mailbox, uid
 	tabContent     = 0x09 // account, content id: immutable
 	tabContentRefs = 0x0a // account, content id → number of messages, when over 1
-	tabModSeq      = 0x0b // account, mailbox, modseq, uid → nothing
+	tabModSeq      = 0x0b // account, mailbox, modseq, first uid of a block → its uids with that modseq
 	tabVanished    = 0x0c // account, mailbox, modseq → uid ranges
 	tabThread      = 0x0d // account, thread hash → refs, thread
 	tabBody        = 0x0e // body id → refs, size, suffix
@@ -77,10 +77,4 @@ func mailboxModSeqKey(
 	k *machine.Keys, b []byte, t byte, a mailstore.AccountID, m mailstore.MailboxID, s mailstore.ModSeq,
 ) []byte {
 	return binary.BigEndian.AppendUint64(mailboxKey(k, b, t, a, m), uint64(s))
-}
-
-func modSeqKey(
-	k *machine.Keys, b []byte, a mailstore.AccountID, m mailstore.MailboxID, s mailstore.ModSeq, u mailstore.UID,
-) []byte {
-	return binary.BigEndian.AppendUint32(mailboxModSeqKey(k, b, tabModSeq, a, m, s), uint32(u))
 }

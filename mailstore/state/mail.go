@@ -64,6 +64,7 @@ type Mail struct {
 	boxes    map[boxKey]*hotMailbox
 	dirtyAcc []*hotAccount
 	dirtyBox []*hotMailbox
+	modSeqs  modSeqChanges
 	events   []mailstore.Event
 	dead     []mailstore.BodyID
 	queued   []mailstore.Schedule
@@ -126,6 +127,7 @@ func (m *Mail) clearCaches() {
 	m.boxes = make(map[boxKey]*hotMailbox)
 	m.dirtyAcc = nil
 	m.dirtyBox = nil
+	m.modSeqs = modSeqChanges{}
 	m.events = nil
 	m.dead = nil
 	m.queued = nil
@@ -142,7 +144,8 @@ func (m *Mail) Reset() {
 	}
 }
 
-// Flush writes the dirty rows into the batch.
+// Flush writes the dirty rows into the batch. A command must not call it once it has added or changed
+// a message (see modSeqChanges).
 func (m *Mail) Flush(t *machine.Tx) error {
 	for _, a := range m.dirtyAcc {
 		t.Key = m.AccountKey(t.Key[:0], tabAccount, a.ID)
@@ -169,7 +172,7 @@ func (m *Mail) Flush(t *machine.Tx) error {
 	}
 	m.dirtyAcc = m.dirtyAcc[:0]
 	m.dirtyBox = m.dirtyBox[:0]
-	return nil
+	return m.modSeqs.writeRows(t)
 }
 
 // Committing adds dead bodies to fresh before their rows disappear, so that

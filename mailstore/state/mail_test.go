@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
@@ -35,7 +36,7 @@ func TestDeliverStoreExpunge(t *testing.T) {
 	statetest.Equal(t, "counts", []any{in.Exists, in.Unseen, in.Size, in.UIDNext}, []any{4, 4, 400, 5})
 
 	res := r.must(store(alice, Inbox, uids(2, 3), pb.StoreFlags_ADD, mailstore.FlagDeleted|mailstore.FlagSeen, kw("x", "y")...))
-	statetest.Equal(t, "changed", len(res.Changed), 2)
+	statetest.Equal(t, "changed", command.DecodeUIDs(res.Changed).UIDs(), []mailstore.UID{2, 3})
 	before := res.Modseq
 	res = r.must(store(alice, Inbox, uids(2, 3), pb.StoreFlags_ADD, mailstore.FlagSeen, kw("y")...))
 	statetest.Equal(t, "a STORE that changes nothing", []any{len(res.Changed), res.Modseq}, []any{0, before})

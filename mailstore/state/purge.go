@@ -239,9 +239,7 @@ func (m *Mail) purgeMessages(
 		if err := t.Delete(w.key, w.row.at); err != nil {
 			return i, err
 		}
-		if err := m.dropModSeq(t, a, w.box, &w.row); err != nil {
-			return i, err
-		}
+		m.modSeqs.removeMessage(boxKey{a, w.box}, &w.row.MessageRow)
 		if err := release(&w.row.MessageRow); err != nil {
 			return i, err
 		}

@@ -232,9 +232,19 @@ const Latest mailstore.ModSeq = 1<<64 - 2
 func (r *Reader) Changed(
 	a mailstore.AccountID, box mailstore.MailboxID, since, upTo mailstore.ModSeq, fn func(*MessageRow) error,
 ) error {
-	uids, err := r.listChangedUIDs(a, box, since, upTo)
-	if err != nil || len(uids) == 0 {
+	uids, err := r.ChangedUIDs(a, box, since, upTo)
+	if err != nil {
 		return err
+	}
+	return r.IndexedMessages(a, box, uids, fn)
+}
+
+// IndexedMessages calls fn for the messages that ChangedUIDs has listed. The row is reused.
+func (r *Reader) IndexedMessages(
+	a mailstore.AccountID, box mailstore.MailboxID, uids []mailstore.UID, fn func(*MessageRow) error,
+) error {
+	if len(uids) == 0 {
+		return nil
 	}
 	prefix := mailboxKey(&r.Keys, nil, tabMessage, a, box)
 	it, err := r.Iter(prefix, machine.Upper(prefix))
@@ -263,9 +273,9 @@ func (r *Reader) Changed(
 	return machine.CloseIter(it, nil)
 }
 
-// listChangedUIDs returns the ascending UIDs of the messages whose modification sequence is greater
+// ChangedUIDs returns the ascending UIDs of the messages whose modification sequence is greater
 // than since and at most upTo.
-func (r *Reader) listChangedUIDs(
+func (r *Reader) ChangedUIDs(
 	a mailstore.AccountID, box mailstore.MailboxID, since, upTo mailstore.ModSeq,
 ) ([]mailstore.UID, error) {
 	if since >= upTo {
@@ -278,11 +288,16 @@ func (r *Reader) listChangedUIDs(
 		return nil, err
 	}
 	var uids []mailstore.UID
-	for ok := it.First(); ok; ok = it.Next() {
-		// The UID follows the modification sequence.
-		uids = append(uids, mailstore.UID(u32at(it.Key()[len(lower):])))
-	}
-	if err := machine.CloseIter(it, nil); err != nil {
+	err = machine.ScanIter(it, func(k, v []byte) (bool, error) {
+		var row modSeqRow
+		if err := row.decode(v); err != nil {
+			return false, err
+		}
+		// The block's first UID follows the modification sequence.
+		uids = row.appendUIDs(uids, mailstore.UID(u32at(k[len(lower):])))
+		return true, nil
+	})
+	if err != nil {
 		return nil, err
 	}
 	slices.Sort(uids)

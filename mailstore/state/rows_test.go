@@ -34,6 +34,7 @@ func sampleRows() map[string]statetest.Sample[coded] {
 		"content": {Row: &ContentRow{ID: cid(4), Body: body, Size: 5, Thread: cid(5), WrappedKey: []byte("key"), Threads: []mailstore.Hash{h(6), h(7)}, Own: true,
 			Subject: h(8), HasSubject: true, Summary: []byte("summary")}, Empty: &ContentRow{ID: cid(4)}},
 		"content_bare":   {Row: &ContentRow{ID: cid(4), Body: body, Thread: cid(4), WrappedKey: []byte("k"), Summary: []byte{}}, Empty: &ContentRow{ID: cid(4)}},
+		"modseq":         {Row: &modSeqRow{uids: 1<<63 | 5}, Empty: &modSeqRow{}},
 		"thread":         {Row: &threadRow{refs: 3, thread: cid(9)}, Empty: &threadRow{}},
 		"body":           {Row: &bodyRow{refs: 2, size: 99, lost: true}, Empty: &bodyRow{}},
 		"body_offloaded": {Row: &bodyRow{refs: 2, size: 99, suffix: 0x0102030405060708}, Empty: &bodyRow{}},

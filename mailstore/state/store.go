@@ -361,10 +361,7 @@ func (m *Mail) insertMessageRow(t *machine.Tx, a *hotAccount, b *hotMailbox, row
 	if _, err := t.Put(t.Key, machine.Absent, t.Value); err != nil {
 		return err
 	}
-	t.Key = modSeqKey(&m.Keys, t.Key[:0], a.ID, b.ID, row.ModSeq, row.UID)
-	if _, err := t.Put(t.Key, machine.Absent, nil); err != nil {
-		return err
-	}
+	m.modSeqs.addMessage(boxKey{a.ID, b.ID}, row)
 	m.recordEvent(a.ID, b.ID, row.ModSeq)
 	return nil
 }

@@ -394,10 +394,7 @@ func describe(c *pb.Command, v []byte) string {
 	case *pb.Command_Deliver, *pb.Command_Append, *pb.Command_Copy:
 		return "OK " + strings.Join(stored, " ")
 	case *pb.Command_StoreFlags:
-		var changed []uint32
-		for _, ch := range r.Changed {
-			changed = append(changed, ch.Uid)
-		}
+		changed := command.DecodeUIDs(r.Changed).UIDs()
 		return fmt.Sprintf("OK changed %v modified %v", changed, r.Modified)
 	case *pb.Command_Expunge:
 		var gone []uint32

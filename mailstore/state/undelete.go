@@ -21,12 +21,7 @@ func (m *Mail) deleteMessages(
 		return err
 	}
 	if u.Seconds == 0 {
-		for i := range rs {
-			if err := m.dropContent(t, a.ID, rs[i].Content); err != nil {
-				return err
-			}
-		}
-		return nil
+		return m.releaseContents(t, a.ID, rs)
 	}
 	return m.changeHidden(t, a.ID, func(h *hidden) error {
 		d := h.addDeletion(b, seq)

@@ -12,11 +12,12 @@
 package commandpb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -102,7 +103,7 @@ const (
 	Code_NOT_PERMITTED  Code = 11
 	Code_EXISTS         Code = 12
 	Code_NO_SUCH        Code = 13
-	// A condition of a Deliver did not hold. The operation id stays unused.
+	// `after` or a condition of a Deliver did not hold. The operation id stays unused.
 	Code_STALE Code = 14
 )
 
@@ -498,6 +499,9 @@ type Command struct {
 	Level uint32 `protobuf:"varint,1,opt,name=level,proto3" json:"level,omitempty"`
 	// as is the user acting on another's account; absent for the owner.
 	As *Actor `protobuf:"bytes,2,opt,name=as,proto3" json:"as,omitempty"`
+	// after is the id of an operation that must have ended with OK; otherwise
+	// the command is STALE. It keeps the pieces of a large change in order.
+	After []byte `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Command_OpenAccount
@@ -612,6 +616,13 @@ func (x *Command) GetLevel() uint32 {
 func (x *Command) GetAs() *Actor {
 	if x != nil {
 		return x.As
+	}
+	return nil
+}
+
+func (x *Command) GetAfter() []byte {
+	if x != nil {
+		return x.After
 	}
 	return nil
 }
@@ -6702,7 +6713,7 @@ type Result struct {
 	Code        Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=altmail.command.v1.Code" json:"code,omitempty"`
 	Modseq      uint64                 `protobuf:"varint,2,opt,name=modseq,proto3" json:"modseq,omitempty"`                              // the account's, after the command
 	Stored      []*Stored              `protobuf:"bytes,3,rep,name=stored,proto3" json:"stored,omitempty"`                               // Deliver (by recipient), Append, Copy
-	Changed     []*Changed             `protobuf:"bytes,4,rep,name=changed,proto3" json:"changed,omitempty"`                             // StoreFlags: those whose flags changed
+	Changed     []*UIDRange            `protobuf:"bytes,4,rep,name=changed,proto3" json:"changed,omitempty"`                             // StoreFlags: those whose flags changed
 	Modified    []uint32               `protobuf:"varint,5,rep,packed,name=modified,proto3" json:"modified,omitempty"`                   // StoreFlags: UIDs that failed unchanged_since
 	Expunged    []*UIDRange            `protobuf:"bytes,6,rep,name=expunged,proto3" json:"expunged,omitempty"`                           // Expunge, Copy with move
 	Mailbox     uint32                 `protobuf:"varint,7,opt,name=mailbox,proto3" json:"mailbox,omitempty"`                            // CreateMailbox
@@ -6775,7 +6786,7 @@ func (x *Result) GetStored() []*Stored {
 	return nil
 }
 
-func (x *Result) GetChanged() []*Changed {
+func (x *Result) GetChanged() []*UIDRange {
 	if x != nil {
 		return x.Changed
 	}
@@ -6979,50 +6990,6 @@ func (x *Stored) GetLeftOut() bool {
 	return false
 }
 
-type Changed struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Changed) Reset() {
-	*x = Changed{}
-	mi := &file_command_proto_msgTypes[79]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Changed) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Changed) ProtoMessage() {}
-
-func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Changed.ProtoReflect.Descriptor instead.
-func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{79}
-}
-
-func (x *Changed) GetUid() uint32 {
-	if x != nil {
-		return x.Uid
-	}
-	return 0
-}
-
 type Actor_Need struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Mailbox       uint32                 `protobuf:"varint,1,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
@@ -7033,7 +7000,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7045,7 +7012,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7094,7 +7061,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7106,7 +7073,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7185,7 +7152,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7197,7 +7164,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7248,7 +7215,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7260,7 +7227,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7323,7 +7290,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7335,7 +7302,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7382,7 +7349,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7394,7 +7361,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7435,7 +7402,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7447,7 +7414,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7496,7 +7463,7 @@ type Offload_Item struct {
 
 func (x *Offload_Item) Reset() {
 	*x = Offload_Item{}
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7508,7 +7475,7 @@ func (x *Offload_Item) String() string {
 func (*Offload_Item) ProtoMessage() {}
 
 func (x *Offload_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7562,7 +7529,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7574,7 +7541,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7616,7 +7583,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7628,7 +7595,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7686,7 +7653,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7698,7 +7665,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7769,7 +7736,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7781,7 +7748,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7840,7 +7807,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7852,7 +7819,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7914,7 +7881,7 @@ type AddTrace_Event struct {
 
 func (x *AddTrace_Event) Reset() {
 	*x = AddTrace_Event{}
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7926,7 +7893,7 @@ func (x *AddTrace_Event) String() string {
 func (*AddTrace_Event) ProtoMessage() {}
 
 func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7974,7 +7941,7 @@ type ChangeAccount_Setting struct {
 
 func (x *ChangeAccount_Setting) Reset() {
 	*x = ChangeAccount_Setting{}
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7986,7 +7953,7 @@ func (x *ChangeAccount_Setting) String() string {
 func (*ChangeAccount_Setting) ProtoMessage() {}
 
 func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8028,7 +7995,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[95]
+	mi := &file_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8040,7 +8007,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[95]
+	mi := &file_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8088,10 +8055,11 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xd1\"\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xe7\"\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
-	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
+	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\fR\x05after\x12D\n" +
 	"\fopen_account\x18\n" +
 	" \x01(\v2\x1f.altmail.command.v1.OpenAccountH\x00R\vopenAccount\x12J\n" +
 	"\x0eupdate_account\x18\v \x01(\v2!.altmail.command.v1.UpdateAccountH\x00R\rupdateAccount\x12G\n" +
@@ -8691,12 +8659,12 @@ const file_command_proto_rawDesc = "" +
 	"\x05TOKEN\x10\x03\x12\v\n" +
 	"\aSETTING\x10\x04\" \n" +
 	"\bDropRoot\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\xef\x04\n" +
+	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\xf0\x04\n" +
 	"\x06Result\x12,\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x18.altmail.command.v1.CodeR\x04code\x12\x16\n" +
 	"\x06modseq\x18\x02 \x01(\x04R\x06modseq\x122\n" +
-	"\x06stored\x18\x03 \x03(\v2\x1a.altmail.command.v1.StoredR\x06stored\x125\n" +
-	"\achanged\x18\x04 \x03(\v2\x1b.altmail.command.v1.ChangedR\achanged\x12\x1a\n" +
+	"\x06stored\x18\x03 \x03(\v2\x1a.altmail.command.v1.StoredR\x06stored\x126\n" +
+	"\achanged\x18\x04 \x03(\v2\x1c.altmail.command.v1.UIDRangeR\achanged\x12\x1a\n" +
 	"\bmodified\x18\x05 \x03(\rR\bmodified\x128\n" +
 	"\bexpunged\x18\x06 \x03(\v2\x1c.altmail.command.v1.UIDRangeR\bexpunged\x12\x18\n" +
 	"\amailbox\x18\a \x01(\rR\amailbox\x12!\n" +
@@ -8721,9 +8689,7 @@ const file_command_proto_rawDesc = "" +
 	"\x06source\x18\x05 \x01(\rR\x06source\x12\x1d\n" +
 	"\n" +
 	"alert_hold\x18\x06 \x01(\rR\talertHold\x12\x19\n" +
-	"\bleft_out\x18\a \x01(\bR\aleftOut\"\x1b\n" +
-	"\aChanged\x12\x10\n" +
-	"\x03uid\x18\x01 \x01(\rR\x03uid*l\n" +
+	"\bleft_out\x18\a \x01(\bR\aleftOut*l\n" +
 	"\rAccountStatus\x12\x1a\n" +
 	"\x16ACCOUNT_STATUS_UNKNOWN\x10\x00\x12\v\n" +
 	"\aOPENING\x10\x01\x12\n" +
@@ -8768,7 +8734,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),            // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                     // 1: altmail.command.v1.Code
@@ -8857,23 +8823,22 @@ var file_command_proto_goTypes = []any{
 	(*DropRoot)(nil),              // 84: altmail.command.v1.DropRoot
 	(*Result)(nil),                // 85: altmail.command.v1.Result
 	(*Stored)(nil),                // 86: altmail.command.v1.Stored
-	(*Changed)(nil),               // 87: altmail.command.v1.Changed
-	(*Actor_Need)(nil),            // 88: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),            // 89: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),         // 90: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),         // 91: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),       // 92: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil),  // 93: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),      // 94: altmail.command.v1.OpenHandoff.Item
-	(*Offload_Item)(nil),          // 95: altmail.command.v1.Offload.Item
-	(*SetMetadata_Entry)(nil),     // 96: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),       // 97: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),         // 98: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),        // 99: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),      // 100: altmail.command.v1.Finish.Recipient
-	(*AddTrace_Event)(nil),        // 101: altmail.command.v1.AddTrace.Event
-	(*ChangeAccount_Setting)(nil), // 102: altmail.command.v1.ChangeAccount.Setting
-	(*Reseal_Item)(nil),           // 103: altmail.command.v1.Reseal.Item
+	(*Actor_Need)(nil),            // 87: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),            // 88: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),         // 89: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),         // 90: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),       // 91: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil),  // 92: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),      // 93: altmail.command.v1.OpenHandoff.Item
+	(*Offload_Item)(nil),          // 94: altmail.command.v1.Offload.Item
+	(*SetMetadata_Entry)(nil),     // 95: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),       // 96: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),         // 97: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),        // 98: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),      // 99: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),        // 100: altmail.command.v1.AddTrace.Event
+	(*ChangeAccount_Setting)(nil), // 101: altmail.command.v1.ChangeAccount.Setting
+	(*Reseal_Item)(nil),           // 102: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	9,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -8944,15 +8909,15 @@ var file_command_proto_depIdxs = []int32{
 	71,  // 65: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
 	72,  // 66: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
 	62,  // 67: altmail.command.v1.Command.remove_token:type_name -> altmail.command.v1.RemoveToken
-	88,  // 68: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	87,  // 68: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
 	12,  // 69: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
 	11,  // 70: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
 	25,  // 71: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	89,  // 72: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	90,  // 73: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	88,  // 72: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	89,  // 73: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
 	12,  // 74: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	91,  // 75: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	92,  // 76: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	90,  // 75: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	91,  // 76: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
 	13,  // 77: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
 	8,   // 78: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
 	14,  // 79: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
@@ -8961,21 +8926,21 @@ var file_command_proto_depIdxs = []int32{
 	14,  // 82: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
 	14,  // 83: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
 	10,  // 84: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	93,  // 85: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	92,  // 85: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
 	10,  // 86: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
 	25,  // 87: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
-	94,  // 88: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	95,  // 89: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
-	96,  // 90: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	93,  // 88: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	94,  // 89: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
+	95,  // 90: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
 	3,   // 91: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	97,  // 92: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	98,  // 93: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	99,  // 94: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	96,  // 92: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	97,  // 93: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	98,  // 94: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
 	4,   // 95: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
-	100, // 96: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	99,  // 96: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
 	13,  // 97: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
 	5,   // 98: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	101, // 99: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
+	100, // 99: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
 	6,   // 100: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
 	10,  // 101: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
 	10,  // 102: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
@@ -8987,24 +8952,24 @@ var file_command_proto_depIdxs = []int32{
 	67,  // 108: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
 	73,  // 109: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
 	10,  // 110: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	102, // 111: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
+	101, // 111: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
 	66,  // 112: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
 	8,   // 113: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	103, // 114: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	102, // 114: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
 	1,   // 115: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
 	86,  // 116: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	87,  // 117: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	14,  // 117: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.UIDRange
 	14,  // 118: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
 	85,  // 119: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
 	1,   // 120: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
 	13,  // 121: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
 	19,  // 122: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	101, // 123: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
+	100, // 123: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
 	25,  // 124: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
 	11,  // 125: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	90,  // 126: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	89,  // 126: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
 	47,  // 127: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	91,  // 128: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	90,  // 128: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
 	10,  // 129: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
 	7,   // 130: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
 	131, // [131:131] is the sub-list for method output_type
@@ -9097,15 +9062,15 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[61].OneofWrappers = []any{}
 	file_command_proto_msgTypes[63].OneofWrappers = []any{}
 	file_command_proto_msgTypes[70].OneofWrappers = []any{}
+	file_command_proto_msgTypes[80].OneofWrappers = []any{}
 	file_command_proto_msgTypes[81].OneofWrappers = []any{}
-	file_command_proto_msgTypes[82].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   96,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

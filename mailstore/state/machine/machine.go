@@ -453,6 +453,13 @@ func (m *Machine) decodeAndExecute(t *Tx, e *cluster.Entry) (*pb.Result, error) 
 	if c.Level > m.clock.level {
 		return Code(pb.Code_LEVEL), nil
 	}
+	isDue, err := m.isDue(t, c)
+	if err != nil {
+		return nil, err
+	}
+	if !isDue {
+		return Code(pb.Code_STALE), nil
+	}
 	if o := c.GetSetLevel(); o != nil {
 		m.clock.level = max(m.clock.level, o.Level)
 		return Code(pb.Code_OK), nil

@@ -2,6 +2,8 @@ package machine
 
 import (
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore/command"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
 )
 
 // isExpired reports whether an operation first tried at machine time first may
@@ -13,6 +15,27 @@ func (m *Machine) isExpired(first uint64) bool {
 		return true
 	}
 	return first > 0 && first+opWindow/2 < m.clock.time
+}
+
+// isDue reports whether the operation that a command must follow, if any, has ended with OK.
+func (m *Machine) isDue(t *Tx, c *pb.Command) (bool, error) {
+	if len(c.After) == 0 {
+		return true, nil
+	}
+	succeeded := false
+	_, err := t.Get(m.IDKey(nil, tabOp, c.After), func(v []byte) error {
+		var o opRow
+		if err := o.decode(v); err != nil {
+			return err
+		}
+		res, err := command.DecodeResult(o.result)
+		if err != nil {
+			return err
+		}
+		succeeded = res.Code == pb.Code_OK
+		return nil
+	})
+	return succeeded, err
 }
 
 // recordOperation remembers the result of an operation, and its age.

@@ -139,6 +139,57 @@ func (t *Tx) Fetch(key []byte, fn func(v []byte) error) (at Sum, found bool, err
 	return at, found, err
 }
 
+// FetchSorted is Fetch for ascending, distinct keys, and is several times faster if their rows lie
+// close together. It calls fn with the position of each key and the hash and value of its row, or
+// with Absent and nil. fn may change that row, and must not keep the value.
+func (t *Tx) FetchSorted(keys [][]byte, fn func(i int, at Sum, v []byte) error) error {
+	if len(keys) < minSorted {
+		return t.fetchEach(keys, fn)
+	}
+	it, err := t.Iter(keys[0], append(bytes.Clone(keys[len(keys)-1]), 0))
+	if err != nil {
+		return err
+	}
+	var limit []byte
+	for i, key := range keys {
+		// Without the limit, a seek would pass over all deleted rows up to the next live one.
+		limit = append(append(limit[:0], key...), 0)
+		at, v := Absent, []byte(nil)
+		if it.SeekGEWithLimit(key, limit) == pebble.IterValid && bytes.Equal(it.Key(), key) {
+			v, err = it.ValueAndErr()
+			at = t.Hash(key, v)
+		}
+		// The next seek would clear the iterator's error.
+		if err != nil || it.Error() != nil {
+			return CloseIter(it, err)
+		}
+		if err := fn(i, at, v); err != nil {
+			return CloseIter(it, err)
+		}
+	}
+	return CloseIter(it, nil)
+}
+
+// minSorted is the number of keys from which an iterator is cheaper than single reads.
+const minSorted = 4
+
+// fetchEach is FetchSorted without an iterator.
+func (t *Tx) fetchEach(keys [][]byte, fn func(i int, at Sum, v []byte) error) error {
+	for i, key := range keys {
+		found, err := t.Get(key, func(v []byte) error { return fn(i, t.Hash(key, v), v) })
+		if err != nil {
+			return err
+		}
+		if found {
+			continue
+		}
+		if err := fn(i, Absent, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // maxSteps is how many rows to step over before seeking. A step costs about a tenth of
 // a seek.
 const maxSteps = 8
