@@ -3,6 +3,7 @@ package imap
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
@@ -189,5 +190,74 @@ func TestFuzzyTwin(t *testing.T) {
 	}
 	if len(different) < 4 {
 		t.Errorf("relevancies are only %v", different)
+	}
+}
+
+// TestNarrowedTwin: in a large mailbox the index names the messages to visit. The result stays that
+// of reading while mail arrives, moves and is deleted.
+func TestNarrowedTwin(t *testing.T) {
+	k := newKitWith(t, indexed, nil)
+	c := k.login("alice")
+	appendText := func(text string) {
+		raw := "Subject: hello\r\n\r\n" + text + "\r\n"
+		c.ok(fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(raw), raw))
+	}
+	for n := range 40 {
+		appendText(fmt.Sprintf("all have this, and word%d. too", n))
+	}
+	c.ok("CREATE Other")
+	c.ok("SELECT INBOX")
+	for range 5 {
+		c.ok("COPY 1:* INBOX")
+	}
+	compare := func(when string) {
+		t.Helper()
+		for _, key := range []string{
+			`BODY word7.`, `TEXT ord33`, `BODY "and word12"`, `OR BODY word21 BODY word22`, `OR BODY word21 SMALLER 53`,
+			`NOT BODY word23`, `BODY have BODY word24`, `100:* BODY word25`, `BODY newcomer`, `FUZZY BODY "word26 all"`,
+		} {
+			k.stack.Search.Off(true)
+			want := c.ok("SEARCH " + key)
+			k.stack.Search.Off(false)
+			if got := c.ok("SEARCH " + key); !slices.Equal(got, want) {
+				t.Errorf("%s, %s: %q, want %q", when, key, got, want)
+			}
+		}
+	}
+	compare("at first")
+	appendText("a newcomer, and word7.")
+	c.ok("MOVE 1:30 Other")
+	c.ok("STORE 40:90 +FLAGS.SILENT (\\Deleted)")
+	c.ok("EXPUNGE")
+	compare("after a few changes")
+	c.ok("COPY 800:* INBOX")
+	compare("after many copies")
+	if stats := k.stack.Search.Index.Stats(); stats.Failed > 0 {
+		t.Errorf("%+v", stats)
+	}
+}
+
+// TestSearchRequestsIndex: a text search has the owner's account indexed, unless that is small.
+func TestSearchRequestsIndex(t *testing.T) {
+	k := newKitWith(t, indexed, nil)
+	k.stack.Search.Off(true)
+	alice, bob := k.login("alice"), k.login("bob")
+	alice.ok("APPEND INBOX {8+}\r\n\r\ntext\r\n")
+	alice.ok("CREATE Team")
+	alice.ok("SETACL Team bob@example.org lr")
+	alice.ok("SELECT INBOX")
+	alice.ok("COPY 1 Team")
+	alice.ok("SEARCH BODY text")
+	for range 6 {
+		alice.ok("COPY 1:* INBOX")
+	}
+	alice.ok("SEARCH SUBJECT text")
+	if ids := k.stack.Search.Index.Accounts(); len(ids) != 0 {
+		t.Fatalf("the accounts %v are indexed", ids)
+	}
+	bob.ok(`SELECT "Other Users/alice@example.org/Team"`)
+	bob.ok("SEARCH BODY text")
+	if ids := k.stack.Search.Index.Accounts(); len(ids) != 1 {
+		t.Errorf("the accounts %v are indexed, want only that of the owner", ids)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -55,7 +54,9 @@ type candidate struct {
 	row        *mailstore.Message
 	recentFrom mailstore.UID
 	o          *messageReader
-	meter      *fairshare.Meter // nil while a view is open
+	meter      *fairshare.Meter        // nil while a view is open
+	indexed    [][]lookup.IndexVerdict // of the row's batch, by query; nil until the index has answered
+	position   int                     // of the row in its batch
 	deep       bool
 	err        error
 }
@@ -75,7 +76,7 @@ type matcher struct {
 	since   time.Time
 	field   []string
 	needle  fulltext.Needle
-	found   atomic.Pointer[lookup.Found] // the index's result for this key, or nil
+	query   int // its place in searchRun.queries plus one, or 0 if the index is not asked
 }
 
 const (
@@ -320,9 +321,9 @@ func (m *matcher) evalRow(c *candidate) bool {
 }
 
 func (m *matcher) evalContent(c *candidate) verdict {
-	if f := m.found.Load(); f != nil {
-		if hit, known := f.Verdict(c.row.Content); known {
-			return verdictOf(hit)
+	if m.query > 0 && c.indexed != nil {
+		if answer := c.indexed[m.query-1][c.position]; answer != lookup.TextUnknown {
+			return verdictOf(answer == lookup.TextPresent)
 		}
 	}
 	if c.o == nil {

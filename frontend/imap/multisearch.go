@@ -97,6 +97,7 @@ func (c *call) searchMany(q *imapwire.MultiSearch) error {
 	for _, box := range boxes {
 		total += int(box.box.Exists)
 	}
+	defer c.requestIndexes()
 	progress, seen := s.startProgress(total), 0
 	ctx, stop, err := s.contextUntilHangup(c.ctx)
 	if err != nil {

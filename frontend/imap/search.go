@@ -110,72 +110,8 @@ type searchRun struct {
 	scored bool    // whether relevancies are wanted
 	scores []uint8 // of found, if scored
 
-	asked  sync.Once // guards the query of the full-text index
-	askErr error
-}
-
-// readAnyway is how many messages of a batch are read directly to avoid an index
-// query, which covers the whole account.
-const readAnyway = 8
-
-// maxTexts bounds the index queries of one command. Each result takes one bit per
-// message of the account.
-const maxTexts = 64
-
-// textKey is a text that the index was asked for.
-type textKey struct {
-	account *lookup.Account
-	text    string
-	body    bool
-}
-
-// queryIndex asks the full-text index for the texts of a search, once. It may be
-// called on other goroutines than the session's.
-func (r *searchRun) queryIndex(ctx context.Context) error {
-	r.asked.Do(func() {
-		r.askErr = r.askFor(ctx, r.root)
-		if !r.scored {
-			return
-		}
-		for _, s := range r.c.scorers {
-			for _, p := range s {
-				r.askErr = errors.Join(r.askErr, r.askFor(ctx, p.m))
-			}
-		}
-	})
-	return r.askErr
-}
-
-func (r *searchRun) askFor(ctx context.Context, m *matcher) error {
-	for _, k := range m.kids {
-		if err := r.askFor(ctx, k); err != nil {
-			return err
-		}
-	}
-	if (m.op != imapwire.SearchBody && m.op != imapwire.SearchText) || r.progress == nil {
-		return nil
-	}
-	key := textKey{r.box.owner, string(m.needle.Folded()), m.op == imapwire.SearchBody}
-	f := r.c.texts[key]
-	if f == nil && len(r.c.texts) >= maxTexts {
-		return nil
-	}
-	if f == nil {
-		// A result covers the whole account, so it is reused for the next mailbox.
-		meter := r.c.s.budget.Meter(ctx)
-		defer meter.Pay()
-		var err error
-		f, err = key.account.Search(ctx, m.needle.Folded(), key.body, r.progress.total)
-		if err != nil {
-			return err
-		}
-		if r.c.texts == nil {
-			r.c.texts = map[textKey]*lookup.Found{}
-		}
-		r.c.texts[key] = f
-	}
-	m.found.Store(f)
-	return nil
+	// queries are the index's queries for the texts of the search. Each text key has its place in it.
+	queries []*lookup.Query
 }
 
 // searchBatch covers a few messages of a search. Another goroutine may process it.
@@ -189,6 +125,7 @@ type searchBatch struct {
 	verdicts []verdict
 	scores   []uint8
 	ids      []mailstore.ContentID
+	indexed  [][]lookup.IndexVerdict // by query, and by row
 	gathered lookup.Gathered
 	content  lookup.Content
 	o        messageReader
@@ -229,6 +166,7 @@ func (r *searchRun) run() error {
 	if r.root.cost < costSummary {
 		return r.findMatches(r.c.ctx, uids)
 	}
+	defer r.c.requestIndexes()
 	r.progress = s.startProgress(r.box.countKnown(uids))
 	ctx, stop, err := s.contextUntilHangup(r.c.ctx)
 	if err != nil {
@@ -305,6 +243,10 @@ func (s *clientSession) contextUntilHangup(parent context.Context) (ctx context.
 // scanBatches examines the messages in batches. Each batch holds a view only while it reads
 // the sealed data.
 func (r *searchRun) scanBatches(ctx context.Context, uids mailstore.UIDSet) error {
+	uids, err := r.prepareIndex(ctx, uids)
+	if err != nil {
+		return err
+	}
 	size := uint32(rowBatch)
 	reserved := int64(rowBatch) << 8
 	if r.root.cost >= costSummary {
@@ -367,12 +309,11 @@ func (b *searchBatch) evaluateRows() error {
 	if err := b.evalRows(&cand); err != nil {
 		return err
 	}
-	if len(b.ids) > readAnyway && b.r.root.cost >= costBody {
-		b.meter.Pay()
-		if err := b.r.queryIndex(b.ctx); err != nil {
+	if len(b.ids) > 0 && len(b.r.queries) > 0 {
+		if err := b.queryIndex(); err != nil {
 			return err
 		}
-		b.meter.Skip()
+		cand.indexed = b.indexed
 		if err := b.evalRows(&cand); err != nil {
 			return err
 		}
@@ -403,6 +344,7 @@ func (b *searchBatch) evaluateContents(cand *candidate) error {
 			return err
 		}
 		cand.row = &b.rows[i]
+		cand.position = i
 		var err error
 		b.verdicts[i], b.scores[i], err = b.evaluateContent(k, cand)
 		if err != nil {
@@ -425,6 +367,7 @@ func (b *searchBatch) evalRows(cand *candidate) error {
 	b.ids = b.ids[:0]
 	for i := range b.rows {
 		cand.row = &b.rows[i]
+		cand.position = i
 		if b.r.root.keys > fewKeys && b.ctx.Err() != nil {
 			return b.ctx.Err()
 		}

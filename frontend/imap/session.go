@@ -514,9 +514,8 @@ type call struct {
 	numbered bool
 	// done is set when the tagged response was written already.
 	done bool
-	// texts caches this command's full-text index results. Its searches run in sequence,
-	// so it needs no lock.
-	texts map[textKey]*lookup.Found
+	// unindexed holds the accounts in which this command has searched for a text without an index.
+	unindexed []*lookup.Account
 	// keys counts the keys of the search that is being compiled.
 	keys int
 	// scorers holds the fuzzy texts of the search. relevancyOf returns the resulting

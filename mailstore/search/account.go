@@ -27,7 +27,7 @@ type account struct {
 	place   *list.Element // in x.open
 	counted int
 
-	// change is held while segments are written, merged or removed; the list
+	// change is held while the files of segments are written or removed; the list
 	// of them is under mu.
 	change sync.Mutex
 
@@ -35,6 +35,9 @@ type account struct {
 	opened bool
 	segs   []*segment // by their first document
 	next   uint64     // number of the next segment
+	// version rises whenever segs changes or the listings are dropped.
+	version  uint64
+	listings map[mailstore.MailboxID]*listing
 }
 
 func (a *account) path(num uint64, suffix string) string {
@@ -108,6 +111,7 @@ func (a *account) loadSegments(keys Keys) (err error) {
 	a.segs = loaded.segs
 	a.next = loaded.next
 	a.opened = true
+	a.version++
 	a.sortSegments()
 	if loaded.hasGaps {
 		a.x.reportGaps(a.id)
@@ -210,15 +214,15 @@ func (a *account) sortSegments() {
 	})
 }
 
-// acquireSegments returns the segments, which stay readable until they are released.
-func (a *account) acquireSegments() []*segment {
+// acquireSegments returns the segments, which stay readable until they are released, and their version.
+func (a *account) acquireSegments() ([]*segment, uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	segs := slices.Clone(a.segs)
 	for _, s := range segs {
 		s.refs.Add(1)
 	}
-	return segs
+	return segs, a.version
 }
 
 func (a *account) releaseAll(segs []*segment) {
@@ -235,13 +239,15 @@ func (a *account) replaceSegments(out, in []*segment, keep bool) error {
 	a.mu.Lock()
 	var kept, taken []*segment
 	for _, s := range a.segs {
-		if slices.Contains(out, s) {
+		// Renew may have opened a segment again since the caller got it.
+		if slices.ContainsFunc(out, func(o *segment) bool { return o.num == s.num }) {
 			taken = append(taken, s)
 		} else {
 			kept = append(kept, s)
 		}
 	}
 	a.segs = append(kept, in...)
+	a.version++
 	a.sortSegments()
 	docs := countDocuments(a.segs)
 	a.mu.Unlock()
@@ -276,6 +282,8 @@ func (a *account) closeSegments() error {
 	a.mu.Lock()
 	segs := a.segs
 	a.segs, a.opened = nil, false
+	a.listings = nil
+	a.version++
 	a.mu.Unlock()
 	var errs []error
 	for _, s := range segs {

@@ -1,25 +1,21 @@
 package search
 
 import (
-	"bytes"
 	"crypto/rand"
 	"slices"
-
-	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/mailstore"
 )
 
 const (
-	// textBlock and wordsBlock are about how many bytes a block has.
-	textBlock  = 64 << 10
-	wordsBlock = 64 << 10
+	// textBlock, wordsBlock and placesBlock are the bytes after which a block ends.
+	textBlock   = 64 << 10
+	wordsBlock  = 8 << 10
+	placesBlock = 16 << 10
 	// segmentText is how much text a segment has at most, except for one document.
 	segmentText = 16 << 20
 	// segmentDocs bounds the documents of a segment.
 	segmentDocs = 1 << 16
-	// writeAtOnce is how many bytes are collected before they are written to the file.
-	writeAtOnce = 256 << 10
 	// MaxText is how much text a document has at most. One with more is always
 	// read.
 	MaxText = 4 << 20
@@ -76,102 +72,83 @@ func newSeeds() *seeds {
 	return s
 }
 
-// writeSegment writes the segment to a file.
-func (b *builder) writeSegment(f vfs.File, keys Keys, text uint32, replaces []uint64, sd *seeds) error {
-	slices.SortFunc(b.docs, func(x, y collected) int { return bytes.Compare(x.id[:], y.id[:]) })
+// textOf returns a document's text in a zone.
+func (b *builder) textOf(c *collected, z zone) []byte {
+	text := b.text[c.off : c.off+c.n]
+	if z == zoneHeader {
+		return text[:c.body]
+	}
+	return text[c.body:]
+}
+
+// encodeSegment returns the bytes of a segment's file.
+func (b *builder) encodeSegment(keys Keys, text uint32, replaces []uint64, sd *seeds, pace *pacer) ([]byte, error) {
+	slices.SortFunc(b.docs, func(x, y collected) int {
+		pace.countStep()
+		return compareContents(x.id, y.id)
+	})
 	b.docs = slices.CompactFunc(b.docs, func(x, y collected) bool { return x.id == y.id })
-	w := &writer{f: f}
-	var err error
-	w.box, err = newBox(&sd.key)
+	sealer, err := newBox(&sd.key)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	ft := footer{text: text, replaces: replaces, docs: make([]document, len(b.docs))}
-	w.out = appendHead(nil, &sd.id, &sd.key, keys)
-	w.at = int64(len(w.out))
-
-	words := newVocabulary()
-	block := make([]byte, 0, textBlock+textBlock/4)
-	flush := func() error {
-		k, err := w.writeBlock(kindText, len(ft.texts), block)
-		ft.texts = append(ft.texts, k)
-		block = block[:0]
-		return err
+	w := &segmentWriter{box: sealer, pace: pace}
+	w.footer = footer{text: text, replaces: replaces, docs: make([]document, len(b.docs))}
+	for i, c := range b.docs {
+		w.footer.docs[i] = document{id: c.id, unknown: c.unknown}
 	}
-	for i := range b.docs {
-		c, d := &b.docs[i], &ft.docs[i]
-		d.id = c.id
-		d.unknown = c.unknown
-		if d.unknown {
-			continue
+	pieces := [][]byte{appendHead(nil, &sd.id, &sd.key, keys)}
+	for z := range zones {
+		if err := w.encodeZone(b, z); err != nil {
+			return nil, err
 		}
-		if len(block) >= textBlock {
-			if err := flush(); err != nil {
-				return err
-			}
-		}
-		t := b.text[c.off : c.off+c.n]
-		d.block = uint32(len(ft.texts))
-		d.off = uint32(len(block))
-		d.size = uint32(c.n)
-		d.body = uint32(c.body)
-		block = append(block, t...)
-		words.addText(uint32(headPlace(i)), t[:c.body])
-		words.addText(uint32(bodyPlace(i)), t[c.body:])
+		pieces = append(pieces, slices.Concat(w.sealed[z][:]...)...)
 	}
-	if err := flush(); err != nil {
-		return err
-	}
-
-	if err := words.write(w, &ft); err != nil {
-		return err
-	}
-	plain := ft.encode(nil)
-	sealed, _ := w.box.seal(nil, nil, kindFooter, 0, plain)
-	w.out = appendTrailer(append(w.out, sealed...), len(sealed), len(plain))
-	return w.flush()
+	plain := w.footer.encode(nil)
+	sealed, _ := w.box.seal(nil, w.scratch, kindFooter, 0, plain)
+	pieces = append(pieces, appendTrailer(sealed, len(sealed), len(plain)))
+	return slices.Concat(pieces...), nil
 }
 
-// write writes the words in their order.
-func (v *vocabulary) write(w *writer, ft *footer) error {
-	order := v.sortedTerms()
-	var plain []byte
-	for len(order) > 0 {
-		var taken int
-		plain, taken = appendWords(plain[:0], v, order)
-		order = order[taken:]
-		k, err := w.writeBlock(kindWords, len(ft.words), plain)
-		if err != nil {
-			return err
-		}
-		ft.words = append(ft.words, k)
-	}
-	return nil
-}
-
-// writer writes a segment's file front to back.
-type writer struct {
-	f       vfs.File
+// segmentWriter seals the blocks of a segment in memory.
+type segmentWriter struct {
 	box     box
-	at      int64 // offset of the next write
-	out     []byte
+	pace    *pacer
+	footer  footer // without the offsets of its blocks
+	sealed  [zones][parts][][]byte
 	scratch []byte // for compressing a block
 }
 
-// writeBlock seals a block and writes it.
-func (w *writer) writeBlock(kind byte, n int, plain []byte) (block, error) {
-	was := len(w.out)
-	w.out, w.scratch = w.box.seal(w.out, w.scratch, kind, n, plain)
-	k := block{off: w.at, sealed: uint32(len(w.out) - was), plain: uint32(len(plain))}
-	w.at += int64(k.sealed)
-	if len(w.out) < writeAtOnce {
-		return k, nil
+// encodeZone seals the texts that the documents have in a zone, and their words.
+func (w *segmentWriter) encodeZone(b *builder, z zone) error {
+	put := func(p part, plain []byte) error { return w.sealBlock(z, p, plain) }
+	words := newVocabulary()
+	block := make([]byte, 0, textBlock+textBlock/4)
+	for i := range b.docs {
+		if len(block) >= textBlock {
+			if err := put(partText, block); err != nil {
+				return err
+			}
+			block = block[:0]
+		}
+		text := b.textOf(&b.docs[i], z)
+		number := len(w.footer.blocks[z][partText])
+		w.footer.docs[i].texts[z] = span{block: uint32(number), off: uint32(len(block)), size: uint32(len(text))}
+		block = append(block, text...)
+		words.addDocument(text, w.pace)
 	}
-	return k, w.flush()
+	if err := put(partText, block); err != nil {
+		return err
+	}
+	return words.encodeBlocks(w.pace, put)
 }
 
-func (w *writer) flush() error {
-	_, err := w.f.Write(w.out)
-	w.out = w.out[:0]
-	return err
+// sealBlock seals the next block of a part.
+func (w *segmentWriter) sealBlock(z zone, p part, plain []byte) error {
+	blocks := &w.footer.blocks[z][p]
+	var sealed []byte
+	sealed, w.scratch = w.box.seal(nil, w.scratch, kindOf(z, p), len(*blocks), plain)
+	w.sealed[z][p] = append(w.sealed[z][p], sealed)
+	*blocks = append(*blocks, block{sealed: uint32(len(sealed)), plain: uint32(len(plain))})
+	return w.pace.pauseWork()
 }

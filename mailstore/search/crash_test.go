@@ -52,7 +52,7 @@ func (c *crasher) MaybeError(op errorfs.Op) error {
 
 // play delivers, expunges and indexes. After each round the answers are right.
 func play(t *testing.T, x *Index, w *world, rnd *rand.Rand, mayFail bool) {
-	in := newIndexer(x, w)
+	in := newIndexer(x, w, w.id)
 	n := 0
 	for range 12 {
 		for range 3 {
@@ -94,7 +94,7 @@ func TestCrash(t *testing.T) {
 			}
 			x = openIndex(t, c.clone)
 			compareAll(t, x, w, "NUMBER 1", true)
-			noErr(t, newIndexer(x, w).Round(t.Context()))
+			noErr(t, newIndexer(x, w, w.id).Round(t.Context()))
 			if n := compareAll(t, x, w, "A", false); n != len(w.letters) {
 				t.Fatalf("crash at %d: %d of %d are known", k, n, len(w.letters))
 			}
@@ -146,7 +146,7 @@ func TestErrors(t *testing.T) {
 		play(t, x, w, rand.New(rand.NewPCG(1, 2)), true)
 		done := c.n.Load() < k
 		c.k = 0 // nothing fails any more
-		in := newIndexer(x, w)
+		in := newIndexer(x, w, w.id)
 		noErr(t, in.Round(t.Context()))
 		if n := compareAll(t, x, w, "A", false); n != len(w.letters) {
 			t.Fatalf("failure at %d: %d of %d are known", k, n, len(w.letters))
@@ -215,7 +215,7 @@ func TestErasedFromFullDisk(t *testing.T) {
 	if at, ok := in.Compared(); !ok || at.Before(begun) {
 		t.Errorf("compared at %v, %v", at, ok)
 	}
-	f := must[*Found](t)(x.Search(t.Context(), w.id, w.keys, []byte("TEXT"), true, 1000))
+	f := askIndex(t, x, w, "TEXT", true, contentID(1))
 	if _, known := f.Verdict(contentID(1)); known {
 		t.Error("the text of an expunged message is in the index")
 	}
@@ -247,6 +247,9 @@ func damage(t *testing.T, fs vfs.FS, path string, at func(size int) int) {
 	noErr(t, f.Close())
 }
 
+// inFirstBodyBlock is an offset in the first block of body texts, in a segment whose headers are empty.
+const inFirstBodyBlock = 150
+
 // TestDamage: damage is detected when an account is opened or searched. Affected
 // messages are read until they are reindexed.
 func TestDamage(t *testing.T) {
@@ -257,12 +260,12 @@ func TestDamage(t *testing.T) {
 	}{
 		{"foot", func(n int) int { return n - 30 }, true},
 		{"head", func(int) int { return 30 }, true},
-		{"text", func(int) int { return 150 }, false},
+		{"text", func(int) int { return inFirstBodyBlock }, false},
 	} {
 		fs := vfs.NewMem()
 		w := newWorld(t, 1)
 		x := openIndex(t, fs)
-		in := newIndexer(x, w)
+		in := newIndexer(x, w, w.id)
 		for i := range 3 {
 			w.put(i, nil, []string{fmt.Sprint("TEXT NUMBER ", i)})
 			in.Changed(1)
@@ -272,7 +275,7 @@ func TestDamage(t *testing.T) {
 		noErr(t, x.Close())
 		damage(t, fs, path, where.at)
 		x = openIndex(t, fs)
-		in = newIndexer(x, w)
+		in = newIndexer(x, w, w.id)
 		in.every = false
 		// The texts are read to look for this one.
 		if n := compareAll(t, x, w, "T N", true); n != 2 {
@@ -289,6 +292,21 @@ func TestDamage(t *testing.T) {
 	}
 }
 
+// listPlainBlocks returns all blocks of texts and of words.
+func listPlainBlocks(t *testing.T, s *segment) (blocks [][]byte) {
+	r := newSegmentReader(s, &pacer{ctx: t.Context()})
+	for z := range zones {
+		in := r.inZone(z)
+		for k := range in.countBlocks(partText) {
+			blocks = append(blocks, bytes.Clone(must[[]byte](t)(in.readBlock(partText, k))))
+		}
+		for k := range in.countBlocks(partWords) {
+			blocks = append(blocks, bytes.Clone(must[[]byte](t)(in.readWords(k))))
+		}
+	}
+	return blocks
+}
+
 // TestErased: after a sweep no file holds any part of an expunged message, sealed or
 // not.
 func TestErased(t *testing.T) {
@@ -296,7 +314,7 @@ func TestErased(t *testing.T) {
 	w := newWorld(t, 1)
 	x := openIndex(t, fs)
 	defer x.Close()
-	in := newIndexer(x, w)
+	in := newIndexer(x, w, w.id)
 	for i := range 40 {
 		w.put(i, nil, []string{fmt.Sprint("SECRET", i, " TEXT")})
 	}
@@ -318,18 +336,10 @@ func TestErased(t *testing.T) {
 			t.Fatal("a text is on the disk as it is")
 		}
 		s := must[*segment](t)(openSegment(f, 1, w.keys, 1))
-		r := new(blockBuffers)
-		for _, list := range []struct {
-			kind byte
-			n    int
-		}{{kindText, len(s.footer.texts)}, {kindWords, len(s.footer.words)}} {
-			for k := range list.n {
-				b := must[[]byte](t)(s.readBlock(r, list.kind, k))
-				for i := range 40 {
-					if bytes.Contains(append(b, ' '), []byte(fmt.Sprint("SECRET", i, " "))) || bytes.Contains(b, []byte(fmt.Sprint("SECRET", i, "\x00"))) {
-						found[i] = true
-					}
-				}
+		for _, b := range listPlainBlocks(t, s) {
+			for i := range 40 {
+				secret := fmt.Sprint("SECRET", i)
+				found[i] = found[i] || bytes.Contains(b, []byte(secret+" ")) || bytes.Contains(b, []byte(secret+"\x00"))
 			}
 		}
 		for i := 10; i < 20; i++ {
@@ -352,7 +362,7 @@ func TestErased(t *testing.T) {
 	in.Changed(1)
 	noErr(t, in.Round(t.Context()))
 	noErr(t, in.Round(t.Context()))
-	f := must[*Found](t)(x.Search(t.Context(), 1, w.keys, []byte("SECRET1"), true, 1000))
+	f := askIndex(t, x, w, "SECRET1", true, contentID(1))
 	if _, known := f.Verdict(contentID(1)); known {
 		t.Error("an entry is left after the time of a sweep")
 	}
@@ -367,13 +377,13 @@ func TestRenew(t *testing.T) {
 		for i := range 5 {
 			w.put(i, nil, []string{fmt.Sprint("TEXT ", i)})
 		}
-		noErr(t, newIndexerOf(x, w).updateAccount(t.Context(), w.id, false))
+		noErr(t, newIndexerOf(x, w).Round(t.Context()))
 	}
 	noErr(t, x.Close())
 	x = openIndex(t, fs)
 	defer x.Close()
 	compareAll(t, x, w, "TEXT 1", true) // opens the first
-	f := must[*Found](t)(x.Search(t.Context(), 1, w.keys, []byte("TEXT"), true, 100))
+	q := must[*Query](t)(x.Search(t.Context(), 1, w.keys, []byte("TEXT"), true))
 	var asked []string
 	noErr(t, x.Renew(t.Context(), func(path string) (bool, error) {
 		asked = append(asked, path)
@@ -382,7 +392,7 @@ func TestRenew(t *testing.T) {
 	if len(asked) != 2 || x.Stats().Rewritten != 2 || x.Stats().Segments != 2 {
 		t.Fatalf("%v, %+v", asked, x.Stats())
 	}
-	if hit, known := f.Verdict(contentID(1)); !hit || !known {
+	if must[[]Verdict](t)(q.Match(t.Context(), []mailstore.ContentID{contentID(1)}, nil))[0] != Present {
 		t.Error("an answer is lost")
 	}
 	for _, w := range []*world{w, w2} {
@@ -415,7 +425,7 @@ func TestSearchWhileRenewed(t *testing.T) {
 	w := newWorld(t, 1)
 	w.put(1, []string{"ONE"}, []string{"TWO"})
 	x := openIndex(t, fs)
-	noErr(t, newIndexer(x, w).Round(t.Context()))
+	noErr(t, newIndexer(x, w, w.id).Round(t.Context()))
 	noErr(t, x.Close())
 
 	hook := &renamed{FS: fs}
@@ -435,7 +445,7 @@ func TestVerify(t *testing.T) {
 	fs := vfs.NewMem()
 	w := newWorld(t, 1)
 	x := openIndex(t, fs)
-	in := newIndexer(x, w)
+	in := newIndexer(x, w, w.id)
 	for i := range 3 {
 		w.put(i, []string{"SUBJECT"}, []string{fmt.Sprint("TEXT NUMBER ", i)})
 		in.Changed(1)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"math"
+	"slices"
 	"sync"
 	"syscall"
 
@@ -21,7 +22,7 @@ import (
 // The bytes of a segment, as docs/formats/mailstore.md describes them. Frozen: a segment
 // of another version is not opened but made again.
 const (
-	magic       = "altmsix\x01"
+	magic       = "altmsix\x02"
 	headFixed   = len(magic) + segmentIDSize + 2
 	maxWrapped  = 1 << 10
 	trailerSize = 4 + 4 + 4
@@ -31,12 +32,32 @@ const (
 	tagSize       = chacha20poly1305.Overhead
 )
 
-// Kinds of sealed blocks. They are part of the nonce.
+// zone is a part of each document that has its own blocks, so that a search in bodies reads nothing
+// of the headers.
+type zone int
+
 const (
-	kindText = iota + 1
-	kindWords
-	kindFooter
+	zoneHeader zone = iota
+	zoneBody
+	zones
 )
+
+// part is one of the lists of blocks that each zone has.
+type part int
+
+const (
+	partText part = iota
+	partWords
+	partPlaces // has a block for each block of words
+	partFilter
+	parts
+)
+
+// kindFooter is the kind of the footer. The kind of a sealed block is part of its nonce.
+const kindFooter = 0
+
+// kindOf returns the kind of the blocks of a part.
+func kindOf(z zone, p part) byte { return byte(1 + int(z)*int(parts) + int(p)) }
 
 // Decoding limits. No valid segment exceeds them.
 const (
@@ -45,8 +66,8 @@ const (
 	maxDocs        = 1 << 20
 	maxPlacesHead  = 1<<40 - 1
 
-	// minDocumentSize is the least that a document takes in the footer: its id and one number.
-	minDocumentSize = uint64(len(mailstore.ContentID{})) + 1
+	// minDocumentSize is the least that a document takes in the footer: its id and three numbers.
+	minDocumentSize = uint64(len(mailstore.ContentID{})) + 3
 )
 
 // errDamaged means that the bytes of a segment are corrupted.
@@ -62,7 +83,7 @@ func damagedError(what string) error { return fmt.Errorf("%w: %s", errDamaged, w
 
 func appendUint(b []byte, n uint64) []byte { return binary.AppendUvarint(b, n) }
 
-// fieldReader reads the fields of a footer or of a block of words. After a field that is missing
+// fieldReader reads the fields of a footer or of a block of places. After a field that is missing
 // or too large, bad is set and all reads return zero values, so one check at the end is enough.
 type fieldReader struct {
 	rest []byte
@@ -99,12 +120,19 @@ func (r *fieldReader) readBytes(size uint64) []byte {
 // document is one message in a segment.
 type document struct {
 	id      mailstore.ContentID
-	block   uint32 // the block that has its text
-	off     uint32 // where in the block the text begins
-	size    uint32 // bytes of text
-	body    uint32 // where in the text that of the body begins
-	unknown bool   // too long to be here: it has no text
+	texts   [zones]span
+	unknown bool // its text is too long to be here, so its spans are empty
 }
+
+// span is where a document's text of one zone is.
+type span struct {
+	block uint32
+	off   uint32
+	size  uint32
+}
+
+// cutFrom returns the text, given the plain bytes of its block.
+func (s span) cutFrom(block []byte) []byte { return block[s.off : s.off+s.size] }
 
 // block is where a sealed block stands in the file.
 type block struct {
@@ -119,8 +147,7 @@ type footer struct {
 	text     uint32   // version of the text extraction
 	replaces []uint64 // segments this one took the documents of
 	docs     []document
-	texts    []block
-	words    []block
+	blocks   [zones][parts][]block
 }
 
 // encode appends the footer to b. Documents ascend by id.
@@ -130,30 +157,35 @@ func (f *footer) encode(b []byte) []byte {
 	for _, number := range f.replaces {
 		b = appendUint(b, number)
 	}
-	b = appendBlocks(b, f.texts)
-	b = appendBlocks(b, f.words)
+	for z := range zones {
+		for p := range parts {
+			b = appendBlocks(b, f.blocks[z][p])
+		}
+	}
 
 	b = appendUint(b, uint64(len(f.docs)))
-	previousBlock := uint32(0)
+	var previous [zones]span
 	for i := range f.docs {
 		d := &f.docs[i]
 		b = append(b, d.id[:]...)
 		if d.unknown {
-			b = appendUint(b, stepNoText)
-			continue
+			b = appendUint(b, documentWithoutText)
+		} else {
+			b = appendUint(b, documentWithText)
 		}
-		b = appendUint(b, stepSameBlock+uint64(d.block-previousBlock))
-		previousBlock = d.block
-		b = appendUint(b, uint64(d.size))
-		b = appendUint(b, uint64(d.body))
+		for z, text := range d.texts {
+			step := text.block - previous[z].block // 0 or 1
+			b = appendUint(b, uint64(text.size)<<1|uint64(step))
+		}
+		previous = d.texts
 	}
 	return b
 }
 
-// A document's step says where its text is. Each number above stepSameBlock is one block further.
+// The number behind a document's id says whether its text is in the segment.
 const (
-	stepNoText    = 0
-	stepSameBlock = 1 // in the block of the previous text
+	documentWithoutText = 0
+	documentWithText    = 1
 )
 
 func appendBlocks(b []byte, blocks []block) []byte {
@@ -173,13 +205,19 @@ func (f *footer) decode(b []byte, start, end int64) error {
 	for left := r.readCount(); left > 0 && !r.bad; left-- {
 		f.replaces = append(f.replaces, r.readUint(math.MaxUint64))
 	}
-	var textsEnd, wordsEnd int64
-	f.texts, textsEnd = r.readBlocks(start)
-	f.words, wordsEnd = r.readBlocks(textsEnd)
+	at := start
+	for z := range zones {
+		for p := range parts {
+			f.blocks[z][p], at = r.readBlocks(at)
+		}
+		if !isValidWordList(&f.blocks[z]) {
+			return damagedError("the parts of a word list do not fit together")
+		}
+	}
 	if err := f.decodeDocuments(&r); err != nil {
 		return err
 	}
-	if r.bad || len(r.rest) > 0 || wordsEnd != end {
+	if r.bad || len(r.rest) > 0 || at != end {
 		return damagedError("its foot")
 	}
 	return nil
@@ -199,142 +237,133 @@ func (r *fieldReader) readBlocks(start int64) (blocks []block, end int64) {
 	return blocks, end
 }
 
-// decodeDocuments reads the list of documents, and checks it against f.texts. The caller checks r.bad.
+// isValidWordList reports whether the places and the filter of a zone are as many as its words need.
+func isValidWordList(blocks *[parts][]block) bool {
+	shape := newFilterShape(len(blocks[partWords]))
+	if len(blocks[partPlaces]) != shape.columns || len(blocks[partFilter]) != shape.countPages() {
+		return false
+	}
+	return !slices.ContainsFunc(blocks[partFilter], func(page block) bool { return int(page.plain) != shape.pageSize() })
+}
+
+// decodeDocuments reads the list of documents, and checks it against f.blocks. The caller checks r.bad.
 func (f *footer) decodeDocuments(r *fieldReader) error {
 	count := r.readUint(min(maxDocs, uint64(len(r.rest))/minDocumentSize))
 	f.docs = make([]document, 0, count)
-	var textBlock, textEnd uint32 // where the previous text ends
+	var previous document
 	for i := 0; i < int(count) && !r.bad; i++ {
 		var doc document
 		copy(doc.id[:], r.readBytes(uint64(len(doc.id))))
-		if i > 0 && bytes.Compare(f.docs[i-1].id[:], doc.id[:]) >= 0 {
+		if i > 0 && compareContents(previous.id, doc.id) >= 0 {
 			return damagedError("documents are not in order")
 		}
-		step := r.readUint(uint64(len(f.texts)))
-		if step == stepNoText {
-			doc.unknown = true
-			f.docs = append(f.docs, doc)
-			continue
-		}
-		if step > stepSameBlock {
-			textBlock += uint32(step - stepSameBlock)
-			textEnd = 0
-		}
-		doc.block = textBlock
-		doc.off = textEnd
-		doc.size = uint32(r.readUint(maxBlock))
-		doc.body = uint32(r.readUint(maxBlock))
-		textEnd += doc.size
-		if int(textBlock) >= len(f.texts) || textEnd > f.texts[textBlock].plain || doc.body > doc.size {
-			return damagedError("a document is not in its block")
+		doc.unknown = r.readUint(documentWithText) == documentWithoutText
+		for z := range zones {
+			text := r.readSpan(previous.texts[z])
+			blocks := f.blocks[z][partText]
+			if int(text.block) >= len(blocks) || text.off+text.size > blocks[text.block].plain {
+				return damagedError("a document is not in its block")
+			}
+			doc.texts[z] = text
 		}
 		f.docs = append(f.docs, doc)
+		previous = doc
 	}
 	return nil
 }
 
-// A block of words has three parts:
-//
-//   - the size of the second part
-//   - a 0, and then each word followed by a 0
-//   - the places of each word, in the same order
+// readSpan reads the span that follows another, in the same block or at the start of the next.
+func (r *fieldReader) readSpan(previous span) span {
+	number := r.readUint(maxBlock<<1 | 1)
+	size := uint32(number >> 1)
+	if number&1 != 0 {
+		return span{block: previous.block + 1, size: size}
+	}
+	return span{block: previous.block, off: previous.off + previous.size, size: size}
+}
+
+// appendWord appends a word to a block of words: how many of its first bytes it shares with the previous
+// word of the block, its other bytes, and a 0. That unpacks faster than if the compressor finds the repetitions.
+func appendWord(dst, word, previous []byte) []byte {
+	shared := 0
+	for shared < min(len(word), len(previous)) && word[shared] == previous[shared] {
+		shared++
+	}
+	dst = append(dst, byte(shared))
+	dst = append(dst, word[shared:]...)
+	return append(dst, 0)
+}
+
+// expandWords returns a 0, and then each word of a block followed by a 0. It reuses the memory of buffer.
+func expandWords(buffer, block []byte) ([]byte, error) {
+	words := append(buffer[:0], 0)
+	previous := 1 // where the previous word begins
+	previousSize := 0
+	for len(block) > 0 {
+		shared := int(block[0])
+		rest := bytes.IndexByte(block[1:], 0)
+		if shared > previousSize || rest <= 0 || shared+rest > wordMax {
+			return nil, damagedError("a block of words")
+		}
+		start := len(words)
+		words = append(words, words[previous:previous+shared]...)
+		words = append(words, block[1:rest+2]...)
+		block = block[rest+2:]
+		previous = start
+		previousSize = shared + rest
+	}
+	return words, nil
+}
+
+// Each block of words has a block of places with the same number, which has the places of each word in the
+// same order. A place is the number of a document.
 //
 // The places of a word begin with a number, their head. If its lowest bit is singlePlace, the other
 // bits are the word's only place. Otherwise they are the size in bytes of a list that follows: the
 // first place, and then the difference from each place to the next.
 const singlePlace = 1
 
-// placesOverhead estimates the bytes of a word's head and first place.
-const placesOverhead = 6
-
-// appendWords appends one block of words, and returns how many it took. order holds the indexes
-// in v.terms of the words that are left, sorted by word.
-func appendWords(dst []byte, v *vocabulary, order []uint32) (out []byte, taken int) {
-	taken, wordsSize := v.measureBlock(order)
-	dst = appendUint(dst, uint64(wordsSize))
-	dst = append(dst, 0)
-	for _, i := range order[:taken] {
-		dst = append(dst, v.word(&v.terms[i])...)
-		dst = append(dst, 0)
+// appendPlaces appends the ascending places of one word.
+func appendPlaces(dst []byte, places []uint32) []byte {
+	if len(places) == 1 {
+		return appendUint(dst, uint64(places[0])<<1|singlePlace)
 	}
-	for _, i := range order[:taken] {
-		dst = appendPlaces(dst, &v.terms[i])
-	}
-	return dst, taken
-}
-
-// measureBlock returns how many words of order fill a block, and their size with the zeros.
-func (v *vocabulary) measureBlock(order []uint32) (count, wordsSize int) {
-	wordsSize = 1 // the leading 0
-	placesSize := 0
-	for _, i := range order {
-		t := &v.terms[i]
-		wordsSize += int(t.n) + 1
-		placesSize += placesOverhead + len(t.rest)
-		count++
-		if wordsSize+placesSize >= wordsBlock {
-			break
-		}
-	}
-	return count, wordsSize
-}
-
-// appendPlaces appends the places of one word.
-func appendPlaces(dst []byte, t *term) []byte {
-	if len(t.rest) == 0 {
-		return appendUint(dst, uint64(t.first)<<1|singlePlace)
+	start := len(dst)
+	previous := uint32(0)
+	for _, place := range places {
+		dst = appendUint(dst, uint64(place-previous))
+		previous = place
 	}
 	var scratch [binary.MaxVarintLen64]byte
-	first := appendUint(scratch[:0], uint64(t.first))
-	listSize := len(first) + len(t.rest)
-	dst = appendUint(dst, uint64(listSize)<<1)
-	dst = append(dst, first...)
-	return append(dst, t.rest...)
+	head := appendUint(scratch[:0], uint64(len(dst)-start)<<1)
+	return slices.Insert(dst, start, head...)
 }
 
-// cutWords splits a block into its words and their places.
-func cutWords(b []byte) (words, places []byte, err error) {
-	r := fieldReader{rest: b}
-	words = r.readBytes(r.readCount())
-	if r.bad || len(words) == 0 || words[0] != 0 || words[len(words)-1] != 0 {
-		return nil, nil, damagedError("a block of words")
-	}
-	return words, r.rest, nil
-}
-
-// placesReader walks over the places of the words of a block.
-type placesReader struct {
-	fields fieldReader
-	next   uint32 // word that the reader stands before
-}
-
-// markPlaces sets the bits of the places of a word, which is not before next.
-func (r *placesReader) markPlaces(word uint32, to bitset) error {
-	r.skipTo(word)
-	head := r.fields.readUint(maxPlacesHead)
-	r.next++
-	var valid bool
-	if head&singlePlace != 0 {
-		valid = to.set(head >> 1)
-	} else {
-		valid = markPlaceList(r.fields.readBytes(head>>1), to)
-	}
-	if !valid || r.fields.bad {
-		r.fields.bad = true
-		return damagedError("the places of a word")
+// markPlaces sets the bits of the places of some words of a block, whose numbers ascend.
+func markPlaces(places []byte, words []uint32, to bitset) error {
+	r := fieldReader{rest: places}
+	for word := uint32(0); len(words) > 0; word++ {
+		head := r.readUint(maxPlacesHead)
+		var list []byte
+		if head&singlePlace == 0 {
+			list = r.readBytes(head >> 1)
+		}
+		if r.bad {
+			return damagedError("a block of places")
+		}
+		if word != words[0] {
+			continue
+		}
+		words = words[1:]
+		valid := markPlaceList(list, to)
+		if head&singlePlace != 0 {
+			valid = to.set(head >> 1)
+		}
+		if !valid {
+			return damagedError("the places of a word")
+		}
 	}
 	return nil
-}
-
-// skipTo passes over the places of the words before the given one.
-func (r *placesReader) skipTo(word uint32) {
-	for r.next != word && !r.fields.bad {
-		head := r.fields.readUint(maxPlacesHead)
-		if head&singlePlace == 0 {
-			r.fields.readBytes(head >> 1)
-		}
-		r.next++
-	}
 }
 
 // markPlaceList sets the bits of a list of places, and reports whether the list is valid.
@@ -348,28 +377,6 @@ func markPlaceList(b []byte, to bitset) bool {
 		}
 	}
 	return true
-}
-
-// bitset is a set of small numbers.
-type bitset []uint64
-
-func newBits(n int) bitset { return make(bitset, (n+63)/64) }
-
-// set adds n to the set, and reports whether the set has room for it.
-func (b bitset) set(n uint64) bool {
-	if n/64 >= uint64(len(b)) {
-		return false
-	}
-	b[n/64] |= 1 << (n % 64)
-	return true
-}
-
-func (b bitset) has(n int) bool { return b[n/64]&(1<<(n%64)) != 0 }
-
-func (b bitset) and(o bitset) {
-	for i := range b {
-		b[i] &= o[i]
-	}
 }
 
 // box seals the blocks of one segment.
@@ -390,7 +397,8 @@ func nonce(kind byte, n uint64) (out [chacha20poly1305.NonceSize]byte) {
 var (
 	encoder = sync.OnceValue(func() *zstd.Encoder {
 		e, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
-			zstd.WithEncoderCRC(false), zstd.WithSingleSegment(true), zstd.WithLowerEncoderMem(true))
+			zstd.WithEncoderCRC(false), zstd.WithSingleSegment(true), zstd.WithLowerEncoderMem(true),
+			zstd.WithAllLitEntropyCompression(true)) // for lists of words, which have few repetitions
 		if err != nil {
 			panic(fmt.Sprintf("search: zstd encoder options: %v", err))
 		}

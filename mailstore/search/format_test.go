@@ -7,6 +7,7 @@ import (
 	"flag"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -52,35 +53,49 @@ func golden(t *testing.T, name string, got []byte) []byte {
 	return want
 }
 
+// goldenEnd is where the blocks of goldenFooter end.
+const goldenEnd = 1227
+
 func goldenFooter() *footer {
-	return &footer{
+	f := &footer{
 		text: 3, replaces: []uint64{1, 300},
-		texts: []block{{off: 100, sealed: 50, plain: 30}, {off: 150, sealed: 7, plain: 9}},
-		words: []block{{off: 157, sealed: 1000, plain: 70000}},
 		docs: []document{
-			{id: mailstore.ContentID{1}, block: 0, off: 0, size: 20, body: 5},
-			{id: mailstore.ContentID{1, 2}, block: 0, off: 20, size: 10, body: 10},
-			{id: mailstore.ContentID{1, 3}, unknown: true},
-			{id: mailstore.ContentID{9}, block: 1, off: 0, size: 9, body: 0},
+			{id: mailstore.ContentID{1}, texts: [zones]span{{size: 5}, {size: 20}}},
+			{id: mailstore.ContentID{1, 2}, texts: [zones]span{{off: 5}, {off: 20, size: 10}}},
+			{id: mailstore.ContentID{1, 3}, texts: [zones]span{{off: 5}, {off: 30}}, unknown: true},
+			{id: mailstore.ContentID{9}, texts: [zones]span{{off: 5, size: 1}, {block: 1, size: 9}}},
 		},
 	}
+	f.blocks[zoneHeader] = [parts][]block{{{off: 100, sealed: 20, plain: 6}}, {}, {}, {}}
+	f.blocks[zoneBody] = [parts][]block{
+		partText:   {{off: 120, sealed: 50, plain: 30}, {off: 170, sealed: 7, plain: 9}},
+		partWords:  {{off: 177, sealed: 1000, plain: 7000}},
+		partPlaces: {{off: 1177, sealed: 20, plain: 4}},
+		partFilter: {{off: 1197, sealed: 30, plain: filterRows / 8}},
+	}
+	return f
 }
 
-func goldenVocabulary() *vocabulary {
+// goldenWordList returns the only block of words, of places and of the filter of a small vocabulary.
+func goldenWordList(t testing.TB) (blocks [parts][]byte) {
+	pace := &pacer{ctx: t.Context()}
 	v := newVocabulary()
-	v.addText(0, []byte("SUBJECT: BANANA"))
-	v.addText(1, []byte("A BANANA "+strings.Repeat("X", 70)))
-	v.addText(300, []byte("BANANA SMO\u0308R"))
-	return v
+	v.addDocument([]byte("SUBJECT: BANANA BANANAS BANANA"), pace)
+	v.addDocument([]byte("A BANANA "+strings.Repeat("X", 70)), pace)
+	for range 298 {
+		v.addDocument(nil, pace)
+	}
+	v.addDocument([]byte("BANANA SMO\u0308R"), pace)
+	noErr(t, v.encodeBlocks(pace, func(p part, plain []byte) error {
+		blocks[p] = append(blocks[p], plain...)
+		return nil
+	}))
+	return blocks
 }
 
 // TestGoldenPlain: the plaintext of sealed blocks matches docs/formats/mailstore.md.
 func TestGoldenPlain(t *testing.T) {
-	v := goldenVocabulary()
-	words, taken := appendWords(nil, v, v.sortedTerms())
-	if taken != len(v.terms) {
-		t.Fatalf("%d words of %d", taken, len(v.terms))
-	}
+	list := goldenWordList(t)
 	var key [keySize]byte
 	var id [segmentIDSize]byte
 	for i := range key {
@@ -88,7 +103,8 @@ func TestGoldenPlain(t *testing.T) {
 	}
 	copy(id[:], "segment id 16 b.")
 	for name, got := range map[string][]byte{
-		"foot": goldenFooter().encode(nil), "words": words,
+		"foot": goldenFooter().encode(nil), "words": list[partWords],
+		"places": list[partPlaces], "filter": list[partFilter],
 		"head": appendHead(nil, &id, &key, goldenKeys{}), "trailer": appendTrailer(nil, 1000, 70000),
 	} {
 		if want := golden(t, name, got); !bytes.Equal(got, want) {
@@ -96,8 +112,8 @@ func TestGoldenPlain(t *testing.T) {
 		}
 	}
 	var f footer
-	noErr(t, f.decode(goldenFooter().encode(nil), 100, 1157))
-	if !slices.Equal(f.docs, goldenFooter().docs) || !slices.Equal(f.texts, goldenFooter().texts) || !slices.Equal(f.words, goldenFooter().words) || !slices.Equal(f.replaces, goldenFooter().replaces) {
+	noErr(t, f.decode(goldenFooter().encode(nil), 100, goldenEnd))
+	if !reflect.DeepEqual(&f, goldenFooter()) {
 		t.Errorf("%+v", f)
 	}
 }
@@ -132,15 +148,29 @@ func goldenSegment(t testing.TB, raw []byte) *segment {
 func segmentOf(raw []byte) (*segment, error) { return openOther(raw, 3) }
 
 func goldenFile(t testing.TB) []byte {
-	fs := vfs.NewMem()
-	f := must[vfs.File](t)(fs.Create("s", category))
-	noErr(t, goldenBuilder().writeSegment(f, goldenKeys{}, 3, nil, &seeds{id: [16]byte{1}, key: [32]byte{2}}))
-	noErr(t, f.Close())
-	f = must[vfs.File](t)(fs.Open("s"))
-	info := must[vfs.FileInfo](t)(f.Stat())
-	b := make([]byte, info.Size())
-	noErr(t, readAt(f, b, 0))
-	return b
+	sd := &seeds{id: [16]byte{1}, key: [32]byte{2}}
+	return must[[]byte](t)(goldenBuilder().encodeSegment(goldenKeys{}, 3, nil, sd, &pacer{ctx: t.Context()}))
+}
+
+// searchSegment returns the documents that have a text.
+func searchSegment(t testing.TB, s *segment, text string, inBody bool) (hits []int, err error) {
+	r := newSegmentReader(s, &pacer{ctx: t.Context()})
+	defer r.releaseBuffers()
+	n := newNeedle([]byte(text), inBody)
+	res, err := r.findResult(n)
+	if err != nil {
+		return nil, err
+	}
+	for doc := range s.footer.docs {
+		found, err := r.hasNeedle(n, res, doc)
+		if err != nil {
+			return nil, err
+		}
+		if found {
+			hits = append(hits, doc)
+		}
+	}
+	return hits, nil
 }
 
 // TestGoldenSegment: a segment written once is opened forever, whatever a compressor
@@ -156,14 +186,8 @@ func TestGoldenSegment(t *testing.T) {
 		{"K BROWN F", false, []int{1}}, {"FOXSM", false, nil}, {"\u0308RGA", true, []int{1}}, {"@", false, []int{1}},
 		{"BFROM", false, nil}, {"ZEBRA", false, nil},
 	} {
-		hits, err := s.search(t.Context(), newQuery([]byte(c.needle), c.body))
+		got, err := searchSegment(t, s, c.needle, c.body)
 		noErr(t, err)
-		var got []int
-		for i := range s.footer.docs {
-			if hits.has(i) {
-				got = append(got, i)
-			}
-		}
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%q: %v, want %v", c.needle, got, c.want)
 		}
@@ -176,17 +200,16 @@ func TestGoldenSegment(t *testing.T) {
 // TestEveryFlip: no damage to a file changes an answer.
 func TestEveryFlip(t *testing.T) {
 	raw := goldenFile(t)
-	q := newQuery([]byte("K BROWN F"), false)
 	look := func(b []byte) error {
 		s, err := segmentOf(b)
 		if err != nil {
 			return err
 		}
-		hits, err := s.search(t.Context(), q)
-		if err == nil && (hits.has(0) || !hits.has(1)) {
+		hits, err := searchSegment(t, s, "K BROWN F", false)
+		if err == nil && !slices.Equal(hits, []int{1}) {
 			t.Fatal("another answer")
 		}
-		return err
+		return s.verifyWords(t.Context(), nil)
 	}
 	noErr(t, look(raw))
 	for i := range raw {
@@ -226,7 +249,7 @@ func FuzzFoot(f *testing.F) {
 	f.Add(goldenFooter().encode(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var ft footer
-		if err := ft.decode(b, 100, 1157); err != nil {
+		if err := ft.decode(b, 100, goldenEnd); err != nil {
 			if !errors.Is(err, errDamaged) {
 				t.Fatal(err)
 			}
@@ -234,32 +257,42 @@ func FuzzFoot(f *testing.F) {
 		}
 		// Decoded input encodes to the same bytes, except for non-minimal varints.
 		var again footer
-		noErr(t, again.decode(ft.encode(nil), 100, 1157))
-		if !slices.Equal(ft.docs, again.docs) || !slices.Equal(ft.texts, again.texts) || !slices.Equal(ft.words, again.words) {
+		noErr(t, again.decode(ft.encode(nil), 100, goldenEnd))
+		if !reflect.DeepEqual(ft, again) {
 			t.Fatalf("%+v, %+v", ft, again)
 		}
-		for i := range ft.docs {
-			d := &ft.docs[i]
-			if !d.unknown && (int(d.block) >= len(ft.texts) || d.off+d.size > ft.texts[d.block].plain || d.body > d.size) {
-				t.Fatalf("document %+v", d)
+		for _, d := range ft.docs {
+			for z, text := range d.texts {
+				if text.off+text.size > ft.blocks[z][partText][text.block].plain {
+					t.Fatalf("document %+v", d)
+				}
 			}
 		}
 	})
 }
 
 func FuzzWords(f *testing.F) {
-	v := goldenVocabulary()
-	words, _ := appendWords(nil, v, v.sortedTerms())
-	f.Add(words, []byte("BANANA"))
-	f.Add(words, []byte("\x00A\x00"))
-	f.Add(words, []byte("A\x00"))
-	f.Fuzz(func(t *testing.T, b, pattern []byte) {
-		text, places, err := cutWords(b)
-		if err == nil && len(pattern) > 0 && !bytes.Equal(pattern, zero) {
-			err = markMatches(text, places, pattern, newBits(700))
+	list := goldenWordList(f)
+	for _, text := range []string{"BANANA", " A ", "A "} {
+		f.Add(list[partWords], list[partPlaces], []byte(text))
+	}
+	f.Fuzz(func(t *testing.T, block, places, text []byte) {
+		words, err := expandWords(nil, block)
+		if err != nil {
+			if !errors.Is(err, errDamaged) {
+				t.Fatal(err)
+			}
+			return
 		}
-		if err != nil && !errors.Is(err, errDamaged) {
-			t.Fatal(err)
+		for _, p := range newNeedle(text, false).patterns {
+			matches := appendMatchingWords(nil, words, p.bytes)
+			if err := markPlaces(places, matches, newBits(700)); err != nil && !errors.Is(err, errDamaged) {
+				t.Fatal(err)
+			}
+			column := newFilterColumn(words)
+			if len(matches) > 0 && slices.ContainsFunc(p.rows, func(row int) bool { return !column.has(row) }) {
+				t.Fatalf("the filter of %q rules out %q", words, p.bytes)
+			}
 		}
 	})
 }
@@ -295,16 +328,12 @@ func FuzzNeedle(f *testing.F) {
 		var body int
 		b.text, body = l.text()
 		b.addDocument(l.id, 0, body)
-		mem := vfs.NewMem()
-		file := must[vfs.File](t)(mem.Create("s", category))
-		noErr(t, b.writeSegment(file, goldenKeys{}, 3, nil, &seeds{}))
-		noErr(t, file.Close())
-		s := must[*segment](t)(openSegment(must[vfs.File](t)(mem.Open("s")), 1, goldenKeys{}, 3))
+		s := goldenSegment(t, must[[]byte](t)(b.encodeSegment(goldenKeys{}, 3, nil, &seeds{}, &pacer{ctx: t.Context()})))
 		for _, inBody := range []bool{false, true} {
-			hits, err := s.search(t.Context(), newQuery([]byte(needle), inBody))
+			hits, err := searchSegment(t, s, needle, inBody)
 			noErr(t, err)
-			if hits.has(0) != l.has(needle, inBody) {
-				t.Fatalf("%q in %q, %q: %v", needle, l.head, l.body, hits.has(0))
+			if (len(hits) == 1) != l.has(needle, inBody) {
+				t.Fatalf("%q in %q, %q: %v", needle, l.head, l.body, hits)
 			}
 		}
 	})

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -186,17 +187,36 @@ func newIndexer(x *Index, w Mail, ids ...mailstore.AccountID) *Indexer {
 	return NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1})
 }
 
-// compare holds the answers of the index against reading. It returns how many
+// answers are the index's verdicts on some messages.
+type answers map[mailstore.ContentID]Verdict
+
+func (a answers) Verdict(id mailstore.ContentID) (hit, known bool) {
+	return a[id] == Present, a[id] != Unknown
+}
+
+// askIndex returns the verdicts on all letters of a world, and on some further contents.
+func askIndex(t testing.TB, x *Index, w *world, needle string, inBody bool, more ...mailstore.ContentID) answers {
+	t.Helper()
+	q := must[*Query](t)(x.Search(t.Context(), w.id, w.keys, []byte(needle), inBody))
+	if q == nil {
+		return nil
+	}
+	ids := slices.AppendSeq(more, maps.Keys(w.letters))
+	found := answers{}
+	for i, verdict := range must[[]Verdict](t)(q.Match(t.Context(), ids, nil)) {
+		found[ids[i]] = verdict
+	}
+	return found
+}
+
+// compareAll holds the answers of the index against reading. It returns how many
 // messages the index knew.
 func compareAll(t testing.TB, x *Index, w *world, needle string, inBody bool) (known int) {
 	t.Helper()
-	f := must[*Found](t)(x.Search(t.Context(), w.id, w.keys, []byte(needle), inBody, 1<<30))
+	f := askIndex(t, x, w, needle, inBody)
 	for _, l := range w.letters {
 		hit, ok := f.Verdict(l.id)
 		if !ok {
-			if hit {
-				t.Fatal("a hit that is not known")
-			}
 			continue
 		}
 		known++

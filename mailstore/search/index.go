@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,7 +12,6 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"golang.org/x/sync/semaphore"
 
 	"altmail.se/altmail/mailstore"
 )
@@ -26,31 +24,31 @@ type Options struct {
 	// Logger gets the warnings. Default: slog.Default.
 	Logger *slog.Logger
 	// Documents limits the total documents of accounts kept open, except those in use.
-	// Default: 1,000,000 (about 40 bytes each).
+	// Default: 1,000,000 (about 60 bytes each, and up to 130 with kept results and listings).
 	Documents int
 }
 
 // Index is the full-text index of a node. It is safe for concurrent use.
 type Index struct {
-	fs      vfs.FS
-	dir     string
-	opts    Options
-	log     *slog.Logger
-	running *semaphore.Weighted // limits concurrent segment searches to one per core
+	fs   vfs.FS
+	dir  string
+	opts Options
+	log  *slog.Logger
 	// lost is called for an account whose index has gaps. It may be called under locks.
 	lost atomic.Pointer[func(mailstore.AccountID)]
 
 	mu       sync.Mutex
 	closed   bool
 	accounts map[mailstore.AccountID]*account
-	open     *list.List // accounts that are open, most recently used first
-	docs     int        // of these
+	open     *list.List                   // accounts that are open, most recently used first
+	docs     int                          // of these
+	broken   map[mailstore.AccountID]bool // get no index until the node restarts
 
 	stats counters
 }
 
 type counters struct {
-	searches, skipped, failed           atomic.Uint64
+	searches, failed                    atomic.Uint64
 	indexed, merged, dropped, rewritten atomic.Uint64
 	segments, bytes, behind             atomic.Int64
 }
@@ -58,7 +56,6 @@ type counters struct {
 // Stats are counters since the start, and what there is now.
 type Stats struct {
 	Searches  uint64 // answered
-	Skipped   uint64 // left to reading, which was less work
 	Failed    uint64 // left to reading, because the index could not be read
 	Indexed   uint64 // messages indexed
 	Merged    uint64 // segments made of others
@@ -74,7 +71,6 @@ func (x *Index) Stats() Stats {
 	c := &x.stats
 	return Stats{
 		Searches:  c.searches.Load(),
-		Skipped:   c.skipped.Load(),
 		Failed:    c.failed.Load(),
 		Indexed:   c.indexed.Load(),
 		Merged:    c.merged.Load(),
@@ -105,7 +101,7 @@ func Open(fs vfs.FS, dir string, o Options) (*Index, error) {
 		dir:      dir,
 		opts:     o,
 		log:      o.Logger,
-		running:  semaphore.NewWeighted(int64(runtime.GOMAXPROCS(0))),
+		broken:   map[mailstore.AccountID]bool{},
 		accounts: map[mailstore.AccountID]*account{},
 		open:     list.New(),
 	}
@@ -248,14 +244,14 @@ func (x *Index) evictAccount(a *account) {
 // because indexing costs as much as delivery.
 func (x *Index) Want(id mailstore.AccountID) error {
 	x.mu.Lock()
-	if x.closed || x.accounts[id] != nil {
+	if x.closed || x.accounts[id] != nil || x.broken[id] {
 		x.mu.Unlock()
 		return nil
 	}
 	a := x.newAccount(id)
 	x.accounts[id] = a
 	x.mu.Unlock()
-	// The folder records this across restarts. If a crash loses it, the next search
+	// The folder records this across restarts. If a crash loses it, the next call
 	// recreates it.
 	if err := x.fs.MkdirAll(a.dir, 0o700); err != nil {
 		return fmt.Errorf("access search index: %w", err)
@@ -285,6 +281,20 @@ func (x *Index) Remove(id mailstore.AccountID) error {
 	a.change.Lock()
 	defer a.change.Unlock()
 	return a.removeFiles()
+}
+
+// disableAccount makes Want ignore an account.
+func (x *Index) disableAccount(id mailstore.AccountID) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.broken[id] = true
+}
+
+// isDisabled reports whether disableAccount was called for an account.
+func (x *Index) isDisabled(id mailstore.AccountID) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.broken[id]
 }
 
 // reportGaps notifies the indexer that an account's index has gaps.

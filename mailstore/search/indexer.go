@@ -23,6 +23,7 @@ type MailAccount interface {
 	Keys() Keys
 	// Contents calls fn, possibly repeatedly, for the content of each message changed
 	// after since, and returns the modification sequence reached. since 0 lists all.
+	// fn may wait, so no view of the state is open during the call.
 	Contents(since mailstore.ModSeq, fn func(mailstore.ContentID) error) (mailstore.ModSeq, error)
 	// Text appends a message's document to dst and returns the offset of the body text
 	// in it. Errors other than mailstore.ErrExpunged and ErrTooLong are temporary.
@@ -33,11 +34,13 @@ type MailAccount interface {
 type Prefetcher interface {
 	// Prefetch announces calls of Text for ids, in that order. It does not wait.
 	Prefetch(ctx context.Context, ids []mailstore.ContentID)
+	// IsOffloaded reports whether a message's text comes from the bucket.
+	IsOffloaded(id mailstore.ContentID) (bool, error)
 }
 
-// maxTurn is how long one account's messages are indexed before the other accounts, and their
-// erasure, get a turn. Reading from a bucket can take hours.
-const maxTurn = 30 * time.Second
+// maxTurn is how long a round indexes messages. Then erasure and the next account get a turn.
+// A large account takes minutes, and reading from a bucket can take hours.
+const maxTurn = 10 * time.Second
 
 // workSlice is how much work is done between two calls of IndexerOptions.Yield.
 const workSlice = time.Millisecond
@@ -84,9 +87,10 @@ type Indexer struct {
 
 	// Only Run's goroutine uses these fields.
 	known  map[mailstore.AccountID]*progress
-	broken map[mailstore.AccountID]bool // see updateUnlessBroken
+	queue  []mailstore.AccountID // those with a batch of messages to index, in the order of their turns
 	build  builder
 	began  time.Time // of the current slice of work
+	urgent bool      // an overdue sweep is running
 }
 
 // progress is how far an account is.
@@ -94,6 +98,9 @@ type progress struct {
 	through mailstore.ModSeq // up to here messages were looked at
 	// waiting are those of them that are not indexed: too few, or not to be read yet.
 	waiting []mailstore.ContentID
+	queued  bool // the account is in the queue
+	// resume is the content with which its next turn begins. Earlier ones were tried.
+	resume  mailstore.ContentID
 	behind  int       // messages still to index
 	swept   time.Time // when all was compared
 	changed bool      // since then
@@ -124,7 +131,6 @@ func NewIndexer(x *Index, m Mail, o IndexerOptions) *Indexer {
 		wake:    make(chan struct{}, 1),
 		dirty:   map[mailstore.AccountID]bool{},
 		known:   map[mailstore.AccountID]*progress{},
-		broken:  map[mailstore.AccountID]bool{},
 	}
 	in.wake <- struct{}{}
 	lost := func(id mailstore.AccountID) { in.markDirty(id, true) }
@@ -181,6 +187,9 @@ func (in *Indexer) Run(ctx context.Context) {
 		if err := in.Round(ctx); err != nil && ctx.Err() == nil {
 			in.x.log.Warn("mail is not indexed for now", "err", err)
 			wait = in.o.Retry
+		} else if len(in.queue) > 0 {
+			in.wakeUp()
+			continue
 		}
 		t := time.NewTimer(wait)
 		select {
@@ -191,15 +200,27 @@ func (in *Indexer) Run(ctx context.Context) {
 	}
 }
 
-// Round brings the accounts up to date that changed, and sweeps those whose
-// time has come. It is for tests, and for Run.
+// Round compares the accounts that changed, and sweeps those whose time has come. Then it indexes
+// new messages for at most maxTurn. It is for tests, and for Run.
 func (in *Indexer) Round(ctx context.Context) error {
 	due, now := in.takeDueAccounts()
 	in.began = now
+	in.urgent = in.isOverdue()
+	compared, compareErr := in.compareAccounts(ctx, due)
+	in.urgent = false
+	in.recordProgress(now, compared)
+	indexErr := in.serveQueue(ctx)
+	in.recordProgress(now, false)
+	in.build = builder{} // nothing of it is kept
+	return errors.Join(compareErr, indexErr)
+}
+
+// compareAccounts calls compareAccount for accounts in the form of in.dirty, and reports whether
+// that erased what it had to in all of them.
+func (in *Indexer) compareAccounts(ctx context.Context, due map[mailstore.AccountID]bool) (bool, error) {
 	var errs []error
-	compared := true // all due accounts were compared
 	for id, all := range due {
-		err := in.updateUnlessBroken(ctx, id, all)
+		err := in.workOnAccount(ctx, id, func(job *accountJob) error { return job.compareAccount(all) })
 		if err == nil {
 			continue
 		}
@@ -207,16 +228,28 @@ func (in *Indexer) Round(ctx context.Context) error {
 		in.retryAccounts(map[mailstore.AccountID]bool{id: all})
 		if ctx.Err() != nil {
 			in.retryAccounts(due)
-			compared = false
 			break
 		}
-		// On a full disk, deletions are still processed.
-		if !errors.Is(err, errFull) {
-			compared = false
+	}
+	return len(errs) == 0, errors.Join(errs...)
+}
+
+// serveQueue gives each queued account at most one turn, until maxTurn has passed. An account that is
+// not finished then, or has failed, goes to the end of the queue.
+func (in *Indexer) serveQueue(ctx context.Context) error {
+	deadline := time.Now().Add(maxTurn)
+	var errs []error
+	for range len(in.queue) {
+		if ctx.Err() != nil || time.Now().After(deadline) {
+			break
+		}
+		id := in.queue[0]
+		in.queue = in.queue[1:]
+		errs = append(errs, in.workOnAccount(ctx, id, func(job *accountJob) error { return job.indexAccount(deadline) }))
+		if p := in.known[id]; p != nil && p.queued {
+			in.queue = append(in.queue, id)
 		}
 	}
-	in.recordProgress(now, compared)
-	in.build = builder{} // nothing of it is kept
 	return errors.Join(errs...)
 }
 
@@ -312,15 +345,17 @@ func (in *Indexer) isOverdue() bool {
 	return sweep > 0 && time.Since(cmp.Or(in.stale, in.created)) > 2*sweep
 }
 
-// yieldCPU calls IndexerOptions.Yield if a slice of work is done. It fails if ctx has ended.
-func (in *Indexer) yieldCPU(ctx context.Context) error {
+// yieldCPU calls IndexerOptions.Yield if a slice of work is done.
+func (in *Indexer) yieldCPU(ctx context.Context) {
 	worked := time.Since(in.began)
 	if worked < workSlice {
-		return ctx.Err()
+		return
 	}
-	if in.o.Yield != nil && !in.isOverdue() {
+	if in.o.Yield != nil && !in.urgent {
 		in.o.Yield(ctx, worked)
 	}
 	in.began = time.Now()
-	return ctx.Err()
 }
+
+// discountWait takes time that was spent waiting out of the current slice of work.
+func (in *Indexer) discountWait(waited time.Duration) { in.began = in.began.Add(waited) }

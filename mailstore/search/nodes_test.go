@@ -29,7 +29,7 @@ func newReplica(t *testing.T, of *world) *replica {
 
 func (r *replica) open(t *testing.T) {
 	r.index = openIndex(t, r.fs)
-	r.in = newIndexer(r.index, r.w)
+	r.in = newIndexer(r.index, r.w, r.w.id)
 	r.in.ChangedAll()
 }
 
@@ -37,7 +37,7 @@ func (r *replica) open(t *testing.T) {
 // read, as SEARCH does.
 func (r *replica) found(t *testing.T, needle string, inBody bool) (ids []mailstore.ContentID, known int) {
 	t.Helper()
-	f := must[*Found](t)(r.index.Search(t.Context(), r.w.id, r.w.keys, []byte(needle), inBody, 1<<30))
+	f := askIndex(t, r.index, r.w, needle, inBody)
 	for id, l := range r.w.letters {
 		hit, ok := f.Verdict(id)
 		if ok {

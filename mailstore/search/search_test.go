@@ -118,8 +118,8 @@ func TestQuery(t *testing.T) {
 		{"--", nil, false},
 		{"MEETING ", []string{"MEETING\x00"}, false},
 		{" MEET", []string{"\x00MEET"}, false},
-		{"ING AT THE STA", []string{"ING\x00", "\x00AT\x00", "\x00THE\x00", "\x00STA"}, false},
-		{"A@B.C", []string{"A\x00", "\x00B\x00", "\x00C"}, false},
+		{"ING AT THE STA", []string{"\x00THE\x00", "ING\x00", "\x00AT\x00", "\x00STA"}, false},
+		{"A@B.C", []string{"\x00B\x00", "A\x00", "\x00C"}, false},
 		{long, []string{long[:33]}, false},
 		{long[:33], []string{long[:33]}, true},
 		{long[:34], []string{long[:33]}, false},
@@ -127,10 +127,10 @@ func TestQuery(t *testing.T) {
 		{"-" + long + "-", []string{"\x00" + long[:33]}, false},
 		{"SMO\u0308R", []string{"SMO\u0308R"}, true},
 	} {
-		q := newQuery([]byte(c.needle), false)
+		q := newNeedle([]byte(c.needle), false)
 		got := ""
 		for _, p := range q.patterns {
-			got += fmt.Sprintf("%q ", p)
+			got += fmt.Sprintf("%q ", p.bytes)
 		}
 		want := ""
 		for _, p := range c.patterns {
@@ -140,31 +140,8 @@ func TestQuery(t *testing.T) {
 			t.Errorf("%q: %s %v, want %s %v", c.needle, got, q.exact, want, c.exact)
 		}
 	}
-	if q := newQuery([]byte(strings.Repeat("A BC DEF ", 1000)), false); len(q.patterns) > maxPatterns {
+	if q := newNeedle([]byte(strings.Repeat("A BC DEF ", 1000)), false); len(q.patterns) > maxPatterns {
 		t.Errorf("%d patterns", len(q.patterns))
-	}
-}
-
-// TestFew: a few messages in a large account are read rather than searched.
-func TestFew(t *testing.T) {
-	w := newWorld(t, 1)
-	for i := range 200 {
-		w.put(i, []string{"SUBJECT: HI"}, []string{"TEXT"})
-	}
-	x := openIndex(t, vfs.NewMem())
-	defer x.Close()
-	noErr(t, newIndexer(x, w).Round(t.Context()))
-	f := must[*Found](t)(x.Search(t.Context(), 1, w.keys, []byte("TEXT"), false, 2))
-	if _, known := f.Verdict(contentID(1)); known {
-		t.Error("all of the index was looked through for two messages")
-	}
-	f = must[*Found](t)(x.Search(t.Context(), 1, w.keys, []byte("TEXT"), false, 20))
-	if hit, known := f.Verdict(contentID(1)); !hit || !known {
-		t.Error("the index was not asked")
-	}
-	f = must[*Found](t)(x.Search(t.Context(), 2, w.keys, []byte("TEXT"), false, 20))
-	if _, known := f.Verdict(contentID(1)); known {
-		t.Error("another account's index was asked")
 	}
 }
 
@@ -177,42 +154,43 @@ func TestSearchStops(t *testing.T) {
 	defer x.Close()
 	noErr(t, newIndexer(x, w).Round(t.Context()))
 	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := x.Search(ctx, 1, w.keys, []byte("TEXT"), false, 100); !errors.Is(err, context.Canceled) {
+	q := must[*Query](t)(x.Search(ctx, 1, w.keys, []byte("TEXT"), false))
+	if _, err := q.Match(ctx, []mailstore.ContentID{contentID(1)}, cancel); !errors.Is(err, context.Canceled) {
 		t.Errorf("goes on for a client that is gone: %v", err)
+	}
+	if n := compareAll(t, x, w, "TEXT", false); n != 100 || x.Stats().Failed != 0 {
+		t.Errorf("afterwards %d are known: %+v", n, x.Stats())
 	}
 }
 
-// TestWanted: an account is indexed once somebody searches it for more than a few
-// messages, and after a restart too.
+// TestWanted: an account is indexed once that is wanted, and after a restart too.
 func TestWanted(t *testing.T) {
 	w, fs := newWorld(t, 1), vfs.NewMem()
 	x := openIndex(t, fs)
 	in := NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1})
-	known := func(messages int) bool {
+	countKnown := func() int {
 		t.Helper()
 		in.Changed(w.id)
 		noErr(t, in.Round(t.Context()))
-		f := must[*Found](t)(x.Search(t.Context(), w.id, w.keys, []byte("TEXT"), true, messages))
-		_, ok := f.Verdict(contentID(1))
-		return ok
+		return compareAll(t, x, w, "TEXT", true)
 	}
 	w.put(1, nil, []string{"TEXT"})
-	if known(1) || known(worthwhile-1) || w.reads != 0 {
+	if countKnown()+countKnown() != 0 || w.reads != 0 {
 		t.Fatal("it is indexed for nobody")
 	}
-	if known(worthwhile) {
-		t.Fatal("it is indexed before the first search")
+	noErr(t, x.Want(w.id))
+	if countKnown() != 1 || w.reads != 1 {
+		t.Fatal("it is not indexed")
 	}
-	if !known(worthwhile) || w.reads != 1 {
-		t.Fatal("it is not indexed after a search")
+	if q := must[*Query](t)(x.Search(t.Context(), 2, w.keys, []byte("TEXT"), false)); q != nil {
+		t.Error("another account has an index")
 	}
 	noErr(t, x.Close())
 	x = openIndex(t, fs)
 	defer x.Close()
 	in = NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1})
 	w.put(2, nil, []string{"TEXT"})
-	if !known(worthwhile) || w.reads != 2 {
+	if countKnown() != 2 || w.reads != 2 {
 		t.Errorf("forgotten by a restart: %d reads", w.reads)
 	}
 }
@@ -337,7 +315,7 @@ func TestShutsLRU(t *testing.T) {
 		for i := range 10 {
 			w.put(i, nil, []string{fmt.Sprint("TEXT ", id)})
 		}
-		noErr(t, newIndexerOf(x, w).updateAccount(t.Context(), w.id, false))
+		noErr(t, newIndexerOf(x, w).Round(t.Context()))
 		worlds = append(worlds, w)
 	}
 	for range 3 {
@@ -358,5 +336,6 @@ func TestShutsLRU(t *testing.T) {
 func newIndexerOf(x *Index, w *world) *Indexer {
 	in := newIndexer(x, w, w.id)
 	in.every = false
+	in.Changed(w.id)
 	return in
 }

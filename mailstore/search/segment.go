@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sort"
 	"sync"
 	"sync/atomic"
 
@@ -33,6 +34,9 @@ type segment struct {
 	text  int64 // bytes of text
 	refs  atomic.Int32
 	close func() error // called when refs becomes 0
+
+	mu      sync.Mutex
+	results []keptResult // the most recently used first
 }
 
 func (s *segment) release() error {
@@ -50,9 +54,8 @@ func (s *segment) findDocument(id mailstore.ContentID) (int, bool) {
 	if bytes.Compare(id[:], s.firstID()[:]) < 0 || bytes.Compare(id[:], s.lastID()[:]) > 0 {
 		return 0, false
 	}
-	return slices.BinarySearchFunc(s.footer.docs, id, func(d document, id mailstore.ContentID) int {
-		return bytes.Compare(d.id[:], id[:])
-	})
+	docs := s.footer.docs
+	return sort.Find(len(docs), func(i int) int { return bytes.Compare(id[:], docs[i].id[:]) })
 }
 
 // openSegment reads a segment's head and footer. The file is the segment's only
@@ -108,8 +111,10 @@ func openSegment(f vfs.File, num uint64, keys Keys, text uint32) (*segment, erro
 	if len(s.footer.docs) == 0 {
 		return nil, damagedError("no document is in it")
 	}
-	for _, k := range s.footer.texts {
-		s.text += int64(k.plain)
+	for z := range zones {
+		for _, k := range s.footer.blocks[z][partText] {
+			s.text += int64(k.plain)
+		}
 	}
 	s.refs.Store(1)
 	return s, nil
@@ -157,30 +162,87 @@ func parseHead(b []byte, keys Keys) (*[keySize]byte, int, error) {
 var blockBufferPool = sync.Pool{New: func() any { return new(blockBuffers) }}
 
 // blockBuffers is memory to open blocks in.
-type blockBuffers struct{ sealed, plain []byte }
+type blockBuffers struct{ sealed, plain, words []byte }
 
-func (r *blockBuffers) put() {
-	if cap(r.plain) <= 1<<20 && cap(r.sealed) <= 1<<20 {
-		blockBufferPool.Put(r)
+// segmentReader opens the blocks of a segment. It is for one goroutine.
+type segmentReader struct {
+	seg     *segment
+	pace    *pacer // called before each block
+	buffers *blockBuffers
+}
+
+// newSegmentReader returns a reader. The caller must call releaseBuffers.
+func newSegmentReader(s *segment, pace *pacer) segmentReader {
+	return segmentReader{seg: s, pace: pace, buffers: blockBufferPool.Get().(*blockBuffers)}
+}
+
+func (r *segmentReader) releaseBuffers() {
+	const maxPooled = 1 << 20
+	if cap(r.buffers.plain) <= maxPooled && cap(r.buffers.sealed) <= maxPooled {
+		blockBufferPool.Put(r.buffers)
 	}
 }
 
-// readBlock opens block n of a kind. What it returns is valid until r is used
-// again.
-func (s *segment) readBlock(r *blockBuffers, kind byte, n int) ([]byte, error) {
-	list := s.footer.texts
-	if kind == kindWords {
-		list = s.footer.words
-	}
-	k := list[n]
-	if cap(r.sealed) < int(k.sealed) {
-		r.sealed = make([]byte, k.sealed)
-	}
-	r.sealed = r.sealed[:k.sealed]
-	if err := readAt(s.file, r.sealed, k.off); err != nil {
+// zoneReader is a segmentReader for one zone.
+type zoneReader struct {
+	*segmentReader
+	zone zone
+}
+
+func (r *segmentReader) inZone(z zone) *zoneReader { return &zoneReader{r, z} }
+
+func (r *zoneReader) countBlocks(p part) int { return len(r.seg.footer.blocks[r.zone][p]) }
+
+// readBlock opens a block of a part. Its bytes are valid until the reader opens another.
+func (r *zoneReader) readBlock(p part, number int) ([]byte, error) {
+	if err := r.pace.pauseWork(); err != nil {
 		return nil, err
 	}
-	b, err := s.box.open(r.plain, kind, n, r.sealed, k.plain)
-	r.plain = b
-	return b, err
+	k := r.seg.footer.blocks[r.zone][p][number]
+	buffers := r.buffers
+	buffers.sealed = slices.Grow(buffers.sealed[:0], int(k.sealed))[:k.sealed]
+	if err := readAt(r.seg.file, buffers.sealed, k.off); err != nil {
+		return nil, err
+	}
+	plain, err := r.seg.box.open(buffers.plain, kindOf(r.zone, p), number, buffers.sealed, k.plain)
+	buffers.plain = plain
+	return plain, err
+}
+
+// readWords opens a block of words, and returns it in the form of expandWords.
+func (r *zoneReader) readWords(number int) ([]byte, error) {
+	block, err := r.readBlock(partWords, number)
+	if err != nil {
+		return nil, err
+	}
+	r.buffers.words, err = expandWords(r.buffers.words, block)
+	return r.buffers.words, err
+}
+
+// readDocuments calls fn with the texts of each document, in their order. The texts are valid during the call.
+func (s *segment) readDocuments(pace *pacer, fn func(doc int, texts [zones][]byte) error) error {
+	var readers [zones]segmentReader
+	for z := range readers {
+		readers[z] = newSegmentReader(s, pace)
+		defer readers[z].releaseBuffers()
+	}
+	var blocks, texts [zones][]byte
+	docs := s.footer.docs
+	for doc := range docs {
+		for z := range zones {
+			text := docs[doc].texts[z]
+			if doc == 0 || text.block != docs[doc-1].texts[z].block {
+				block, err := readers[z].inZone(z).readBlock(partText, int(text.block))
+				if err != nil {
+					return err
+				}
+				blocks[z] = block
+			}
+			texts[z] = text.cutFrom(blocks[z])
+		}
+		if err := fn(doc, texts); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"slices"
 
 	"altmail.se/altmail/mailstore"
 )
@@ -30,7 +29,7 @@ func (x *Index) Verify(
 	if !read {
 		return nil
 	}
-	segs := a.acquireSegments()
+	segs, _ := a.acquireSegments()
 	defer a.releaseAll(segs)
 	for _, s := range segs {
 		err := s.verifyWords(ctx, m)
@@ -46,70 +45,67 @@ func (x *Index) Verify(
 	return nil
 }
 
-// verifyWords makes the words of the texts again and compares them.
+// verifyWords makes the word lists of the texts again and compares them.
 func (s *segment) verifyWords(ctx context.Context, m MailAccount) error {
-	words := newVocabulary()
-	r := blockBufferPool.Get().(*blockBuffers)
-	defer r.put()
-	texts := newTextReader(s, r, context.Context.Err)
-	var scratch []byte
-	for i := range s.footer.docs {
-		d := &s.footer.docs[i]
-		if d.unknown {
-			continue
+	pace := &pacer{ctx: ctx}
+	words := [zones]*vocabulary{newVocabulary(), newVocabulary()}
+	err := s.readDocuments(pace, func(doc int, texts [zones][]byte) error {
+		for z, text := range texts {
+			words[z].addDocument(text, pace)
 		}
-		text, err := texts.readText(ctx, d)
-		if err != nil {
+		if m == nil || s.footer.docs[doc].unknown {
+			return nil
+		}
+		return compareTexts(ctx, m, s.footer.docs[doc].id, texts)
+	})
+	if err != nil {
+		return err
+	}
+	r := newSegmentReader(s, pace)
+	defer r.releaseBuffers()
+	for z := range zones {
+		if err := r.inZone(z).compareWords(words[z]); err != nil {
 			return err
 		}
-		words.addText(uint32(headPlace(i)), text[:d.body])
-		words.addText(uint32(bodyPlace(i)), text[d.body:])
-		if m == nil {
-			continue
-		}
-		want, body, err := m.Text(ctx, d.id, scratch[:0], MaxText)
-		if err != nil {
-			if ctx.Err() != nil {
-				return err
-			}
-			continue // it is gone, or not here: there is nothing to compare with
-		}
-		scratch = want
-		if body != int(d.body) || !bytes.Equal(want, text) {
-			return damagedError(fmt.Sprintf("the text of message %s is another", d.id.EmailID()))
-		}
-	}
-	return s.compareWords(r, words)
-}
-
-// compareWords checks that the segment's blocks of words hold exactly the given vocabulary.
-func (s *segment) compareWords(r *blockBuffers, words *vocabulary) error {
-	order := words.sortedTerms()
-	var plain []byte
-	for k := range s.footer.words {
-		var taken int
-		plain, taken = appendWords(plain[:0], words, order)
-		order = order[taken:]
-		b, err := s.readBlock(r, kindWords, k)
-		if err != nil {
-			return err
-		}
-		if !bytes.Equal(b, plain) {
-			return damagedError("its words are not those of its texts")
-		}
-	}
-	if len(order) > 0 {
-		return damagedError("words are missing")
 	}
 	return nil
 }
 
-// sortedTerms returns the numbers of the terms in the order of the words.
-func (v *vocabulary) sortedTerms() []uint32 {
-	order := make([]uint32, len(v.terms))
-	for i := range order {
-		order[i] = uint32(i)
+// compareTexts checks that a document's texts are those of its message.
+func compareTexts(ctx context.Context, m MailAccount, id mailstore.ContentID, texts [zones][]byte) error {
+	size := len(texts[zoneHeader]) + len(texts[zoneBody])
+	want, body, err := m.Text(ctx, id, make([]byte, 0, size), MaxText)
+	if err != nil {
+		return ctx.Err() // the message is gone, or not here: there is nothing to compare with
 	}
-	slices.SortFunc(order, func(x, y uint32) int { return bytes.Compare(v.word(&v.terms[x]), v.word(&v.terms[y])) })
-	return order
+	if !bytes.Equal(want[:body], texts[zoneHeader]) || !bytes.Equal(want[body:], texts[zoneBody]) {
+		return damagedError(fmt.Sprintf("the text of message %s is another", id.EmailID()))
+	}
+	return nil
+}
+
+// compareWords checks that the zone's words, places and filter are exactly those of a vocabulary.
+func (r *zoneReader) compareWords(words *vocabulary) error {
+	var next [parts]int
+	err := words.encodeBlocks(r.pace, func(p part, want []byte) error {
+		if next[p] == r.countBlocks(p) {
+			return damagedError("words are missing")
+		}
+		got, err := r.readBlock(p, next[p])
+		if err != nil {
+			return err
+		}
+		next[p]++
+		if !bytes.Equal(got, want) {
+			return damagedError("its words are not those of its texts")
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if next[partWords] != r.countBlocks(partWords) {
+		return damagedError("it has more words than its texts")
+	}
+	return nil
 }

@@ -2,7 +2,8 @@ package search
 
 import (
 	"bytes"
-	"hash/maphash"
+	"crypto/sha256"
+	"slices"
 )
 
 // A word is a run of bytes of letters and digits, and of anything that is not ASCII. A
@@ -50,133 +51,85 @@ func eachWord(text []byte, fn func(w []byte)) {
 	}
 }
 
-// query is a prepared search.
-type query struct {
-	needle []byte
-	body   bool // in bodies only
-	// patterns all occur in the 0-delimited words of any document that contains the
-	// needle.
-	patterns [][]byte
-	// exact is set when every document whose words have the pattern has the
-	// needle.
+// needle is a text that is searched for.
+type needle struct {
+	text []byte
+	body bool // in bodies only
+	key  needleKey
+	// patterns all occur in the words of any document that contains the text. The longest come first.
+	patterns []pattern
+	// exact is set if every document whose words have the only pattern contains the text.
 	exact bool
+}
+
+// needleKey identifies a needle without keeping its text.
+type needleKey struct {
+	digest [sha256.Size]byte
+	body   bool
+}
+
+// pattern is a part of a word. A 0 at one of its ends stands for that end of the word.
+type pattern struct {
+	bytes []byte
+	rows  []int // of the filter
 }
 
 // maxPatterns bounds the patterns of a needle: more narrow it no further.
 const maxPatterns = 6
 
-func newQuery(needle []byte, body bool) *query {
-	q := &query{needle: needle, body: body}
-	for i := 0; i < len(needle); {
-		if !inWord[needle[i]] {
+func newNeedle(text []byte, body bool) *needle {
+	n := &needle{text: text, body: body, key: needleKey{digest: sha256.Sum256(text), body: body}}
+	for i := 0; i < len(text); {
+		if !inWord[text[i]] {
 			i++
 			continue
 		}
 		start := i
-		for i < len(needle) && inWord[needle[i]] {
+		for i < len(text) && inWord[text[i]] {
 			i++
 		}
-		w := needle[start:i]
-		begins := start > 0
-		ends := i < len(needle)
-		q.exact = !begins && !ends && len(w) <= wordWhole
-		var p []byte
-		switch {
-		case !begins && !ends:
-			p = w[:min(len(w), wordWhole)]
-		case !begins: // the end of a word
-			p = append(bytes.Clone(w[max(0, len(w)-wordWhole):]), 0)
-		case !ends || len(w) > wordMax: // the beginning of one
-			p = append([]byte{0}, w[:min(len(w), wordWhole)]...)
-		default:
-			p = append(append([]byte{0}, w...), 0)
-		}
-		q.add(p)
+		word := text[start:i]
+		n.exact = len(word) == len(text) && len(word) <= wordWhole
+		n.addPattern(makePattern(word, start > 0, i < len(text)))
 	}
-	return q
-}
-
-// add adds a pattern. If there are too many, it keeps the longest.
-func (q *query) add(p []byte) {
-	shortest := 0
-	for i, o := range q.patterns {
-		if bytes.Equal(o, p) {
-			return
-		}
-		if len(o) < len(q.patterns[shortest]) {
-			shortest = i
-		}
+	for i := range n.patterns {
+		n.patterns[i].rows = listRows(n.patterns[i].bytes)
 	}
-	if len(q.patterns) < maxPatterns {
-		q.patterns = append(q.patterns, p)
-	} else if len(q.patterns[shortest]) < len(p) {
-		q.patterns[shortest] = p
+	return n
+}
+
+// makePattern returns the pattern for a word of a needle. begins and ends say whether the needle shows
+// that the word begins and ends there.
+func makePattern(word []byte, begins, ends bool) []byte {
+	start := word[:min(len(word), wordWhole)]
+	switch {
+	case !begins && !ends:
+		return start
+	case !begins:
+		return slices.Concat(word[max(0, len(word)-wordWhole):], zero)
+	case !ends || len(word) > wordMax:
+		return slices.Concat(zero, start)
 	}
+	return slices.Concat(zero, word, zero)
 }
 
-// vocabulary collects words and the places they are in. A place is twice the
-// number of a document, and one more in its body.
-type vocabulary struct {
-	seed  maphash.Seed
-	slots []uint32 // index in terms plus one, or 0 if the slot is free
-	terms []term
-	arena []byte
-}
-
-// headPlace and bodyPlace return the two places of the document with a number.
-func headPlace(doc int) int { return 2 * doc }
-func bodyPlace(doc int) int { return 2*doc + 1 }
-
-// term is a word, which lies in the vocabulary's arena, with its places.
-type term struct {
-	off   uint32
-	n     uint8
-	first uint32 // place
-	last  uint32
-	rest  []byte // the differences between further places, as varints
-}
-
-func newVocabulary() *vocabulary {
-	return &vocabulary{seed: maphash.MakeSeed(), slots: make([]uint32, 1<<12)}
-}
-
-func (v *vocabulary) word(t *term) []byte { return v.arena[t.off : t.off+uint32(t.n)] }
-
-// addText adds the words of a text that stands at a place. Places ascend.
-func (v *vocabulary) addText(place uint32, text []byte) {
-	eachWord(text, func(w []byte) { v.addWord(place, w) })
-}
-
-func (v *vocabulary) addWord(place uint32, w []byte) {
-	mask := uint64(len(v.slots) - 1)
-	i := maphash.Bytes(v.seed, w) & mask
-	for ; v.slots[i] != 0; i = (i + 1) & mask {
-		t := &v.terms[v.slots[i]-1]
-		if int(t.n) != len(w) || !bytes.Equal(v.word(t), w) {
-			continue
-		}
-		if t.last != place {
-			t.rest = appendUint(t.rest, uint64(place-t.last))
-			t.last = place
-		}
+// addPattern adds a pattern. If there are too many, it keeps the longest.
+func (n *needle) addPattern(p []byte) {
+	if slices.ContainsFunc(n.patterns, func(other pattern) bool { return bytes.Equal(other.bytes, p) }) {
 		return
 	}
-	v.terms = append(v.terms, term{off: uint32(len(v.arena)), n: uint8(len(w)), first: place, last: place})
-	v.arena = append(v.arena, w...)
-	v.slots[i] = uint32(len(v.terms))
-	if len(v.terms)*4 > len(v.slots)*3 {
-		v.grow()
+	i := len(n.patterns)
+	for i > 0 && len(n.patterns[i-1].bytes) < len(p) {
+		i--
 	}
+	n.patterns = slices.Insert(n.patterns, i, pattern{bytes: p})
+	n.patterns = n.patterns[:min(len(n.patterns), maxPatterns)]
 }
 
-func (v *vocabulary) grow() {
-	v.slots = make([]uint32, 2*len(v.slots))
-	mask := uint64(len(v.slots) - 1)
-	for k := range v.terms {
-		i := maphash.Bytes(v.seed, v.word(&v.terms[k])) & mask
-		for v.slots[i] != 0 {
-			i = (i + 1) & mask
-		}
-		v.slots[i] = uint32(k + 1)
+// firstZone returns the first of the zones in which the needle is looked for.
+func (n *needle) firstZone() zone {
+	if n.body {
+		return zoneBody
 	}
+	return zoneHeader
 }

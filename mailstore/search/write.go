@@ -15,26 +15,25 @@ import (
 // category is what the writes of the index are counted as.
 const category = vfs.WriteCategoryUnspecified
 
-// commitBuilder turns a builder into a segment that replaces out. change is held. The new
-// segment is durable before the old ones are removed; if a crash leaves both, loadSegments
-// removes the old ones.
-func (a *account) commitBuilder(b *builder, keys Keys, out []*segment) error {
-	if len(b.docs) == 0 {
-		return a.replaceSegments(out, nil, false)
-	}
+// commitSegment writes a segment that replaces out. The new segment is durable before the old ones are
+// removed; if a crash leaves both, loadSegments removes the old ones.
+func (a *account) commitSegment(file []byte, keys Keys, out []*segment) error {
+	a.change.Lock()
+	defer a.change.Unlock()
 	a.mu.Lock()
+	opened := a.opened
 	num := a.next
 	a.next++
 	a.mu.Unlock()
+	if !opened {
+		return errClosed
+	}
 	if err := a.x.fs.MkdirAll(a.dir, 0o700); err != nil {
 		return err
 	}
-	nums := make([]uint64, len(out))
-	for i, s := range out {
-		nums[i] = s.num
-	}
 	err := a.writeSegmentFile(num, func(f vfs.File) error {
-		return b.writeSegment(f, keys, a.x.opts.Text, nums, newSeeds())
+		_, err := f.Write(file)
+		return err
 	})
 	if err != nil {
 		return err
@@ -44,6 +43,13 @@ func (a *account) commitBuilder(b *builder, keys Keys, out []*segment) error {
 		return err
 	}
 	return a.replaceSegments(out, []*segment{s}, false)
+}
+
+// removeSegments removes segments that nothing replaces.
+func (a *account) removeSegments(out []*segment) error {
+	a.change.Lock()
+	defer a.change.Unlock()
+	return a.replaceSegments(out, nil, false)
 }
 
 // writeSegmentFile writes a segment's file, durably or not at all.
@@ -92,17 +98,15 @@ func sizeTier(text int64) int {
 	return bits.Len64(uint64(text/smallest)) / 3
 }
 
-// segmentsToMerge returns segments of about one size that are due for a merge, or nil. The largest
-// tier is never merged.
-func (a *account) segmentsToMerge() []*segment {
+// selectSegmentsToMerge returns segments of about one size that are due for a merge, or nil. The
+// largest tier is never merged.
+func selectSegmentsToMerge(segs []*segment) []*segment {
 	var tiers [3][]*segment
-	a.mu.Lock()
-	for _, s := range a.segs {
+	for _, s := range segs {
 		if t := sizeTier(s.text); t < len(tiers)-1 {
 			tiers[t] = append(tiers[t], s)
 		}
 	}
-	a.mu.Unlock()
 	for _, list := range tiers {
 		if len(list) < fan {
 			continue
@@ -115,44 +119,6 @@ func (a *account) segmentsToMerge() []*segment {
 		return list[:n]
 	}
 	return nil
-}
-
-// pacer is called between pieces of work; it may wait, and fails when the work
-// is to end.
-type pacer func(ctx context.Context) error
-
-// mergeSegments makes one segment of some, without the documents for which drop returns true. a.change
-// is held.
-func (a *account) mergeSegments(
-	ctx context.Context, list []*segment, keys Keys, b *builder, drop func(s *segment, doc int) bool, pace pacer,
-) error {
-	b.reset()
-	r := blockBufferPool.Get().(*blockBuffers)
-	defer r.put()
-	for _, s := range list {
-		texts := newTextReader(s, r, pace)
-		for i := range s.footer.docs {
-			d := &s.footer.docs[i]
-			if drop(s, i) {
-				continue
-			}
-			if d.unknown {
-				b.addUnknown(d.id)
-				continue
-			}
-			text, err := texts.readText(ctx, d)
-			if isDamage(err) {
-				a.dropDamaged(s, err)
-			}
-			if err != nil {
-				return err
-			}
-			off := len(b.text)
-			b.text = append(b.text, text...)
-			b.addDocument(d.id, off, int(d.body))
-		}
-	}
-	return a.commitBuilder(b, keys, list)
 }
 
 // Renew copies the files for which stale returns true, so that their file key can be

@@ -57,14 +57,17 @@ func (x *Search) catchUp(ctx context.Context, id mailstore.AccountID) (on bool, 
 
 // Search implements lookup.Searcher.
 func (x *Search) Search(
-	ctx context.Context, id mailstore.AccountID, keys search.Keys, needle []byte, body bool, _ int,
-) (*search.Found, error) {
+	ctx context.Context, id mailstore.AccountID, keys search.Keys, needle []byte, body bool,
+) (*search.Query, error) {
 	on, err := x.catchUp(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	if !on {
-		return &search.Found{}, nil
+		return nil, nil
 	}
-	return x.Index.Search(ctx, id, keys, needle, body, 1<<30)
+	return x.Index.Search(ctx, id, keys, needle, body)
 }
+
+// Want implements lookup.Searcher.
+func (x *Search) Want(id mailstore.AccountID) error { return x.Index.Want(id) }

@@ -379,7 +379,26 @@ func (r *run) verifyFolder(c *client.IMAP, mailbox string, owner *account, folde
 			return nil, err
 		}
 	}
+	if !r.storeDown && len(all) > 0 {
+		err = verifySearch(c, all[0])
+		if err != nil {
+			return nil, err
+		}
+	}
 	return subjects, r.compareFolder(owner, folder, subjects)
+}
+
+// verifySearch checks that a text search in the selected mailbox finds a message by its subject.
+func verifySearch(c *client.IMAP, item client.Fetched) error {
+	subject := client.Header(item.Data, "Subject")
+	uids, err := c.Search(fmt.Sprintf("TEXT %q", subject))
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(uids, item.UID) {
+		return fmt.Errorf("a search for %q finds the UIDs %v, but not %d", subject, uids, item.UID)
+	}
+	return nil
 }
 
 // isNotice reports whether a subject is that of a mail from the provider.

@@ -54,6 +54,7 @@ func (n *Node) startMaintenance() {
 		n.notifyIndexer(changes)
 	})
 	n.runTask(n.indexer.Run)
+	n.runTask(n.shareSearchedAccounts)
 	n.runTask(n.upkeep.Run)
 }
 

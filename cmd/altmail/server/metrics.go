@@ -165,7 +165,6 @@ func (n *Node) stateMetrics(gauge gaugeFunc, count countFunc) {
 func (n *Node) searchMetrics(gauge gaugeFunc, count countFunc) {
 	x := n.search.Stats()
 	count("altmail_search_queries_total", "Text searches answered from the index.", x.Searches)
-	count("altmail_search_skipped_total", "Text searches that read the messages because that was cheaper.", x.Skipped)
 	count("altmail_search_failed_total", "Parts of the search index that could not be read.", x.Failed)
 	count("altmail_search_indexed_total", "Messages indexed.", x.Indexed)
 	count("altmail_search_merged_total", "Segments of the search index created by merging.", x.Merged)

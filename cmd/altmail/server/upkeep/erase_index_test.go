@@ -58,12 +58,13 @@ func TestRotateIndex(t *testing.T) {
 	}
 	find := func() {
 		t.Helper()
-		f, err := x.Search(t.Context(), 1, keys, []byte("T: HE"), false, 1)
+		q, err := x.Search(t.Context(), 1, keys, []byte("T: HE"), false)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if hit, known := f.Verdict(mailstore.ContentID{1}); !hit || !known {
-			t.Fatalf("found %v, known %v", hit, known)
+		verdicts, err := q.Match(t.Context(), []mailstore.ContentID{{1}}, nil)
+		if err != nil || verdicts[0] != search.Present {
+			t.Fatalf("got the verdicts %v: %v", verdicts, err)
 		}
 	}
 	find()
