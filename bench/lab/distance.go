@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -96,6 +97,43 @@ func (c *Cluster) startRelay(n *Node, i int, listen string) (advertise string, e
 	}
 	c.relays = append(c.relays, r)
 	return advertise, nil
+}
+
+// InsertRelays prepares a stopped cluster that StartBenchmark made without a delay, so that a later
+// start can have one. Members remember each other's addresses, so each node moves to a new port,
+// and its relay takes the old one.
+func (c *Cluster) InsertRelays() error {
+	free, err := ports.Free(len(c.Nodes))
+	if err != nil {
+		return err
+	}
+	for i, n := range c.Nodes {
+		if err := n.moveBehindRelay(free[i]); err != nil {
+			return fmt.Errorf("give %s a relay: %w", n.Name, err)
+		}
+	}
+	return nil
+}
+
+// clusterPort finds the cluster port in a configuration that writeConfig has written.
+var clusterPort = regexp.MustCompile(`\[cluster\]\nlisten = "(.*)"\n`)
+
+// moveBehindRelay makes the node listen at another address, and advertise its present one.
+func (n *Node) moveBehindRelay(listen string) error {
+	config, err := os.ReadFile(n.Config)
+	if err != nil {
+		return err
+	}
+	match := clusterPort.FindSubmatch(config)
+	if match == nil {
+		return fmt.Errorf("%s names no cluster port", n.Config)
+	}
+	advertise := string(match[1])
+	table := fmt.Appendf(nil, "[cluster]\nlisten = %q\nadvertise = %q\n", listen, advertise)
+	if err := os.WriteFile(n.Config, clusterPort.ReplaceAllLiteral(config, table), 0o600); err != nil {
+		return err
+	}
+	return os.WriteFile(n.path("relay"), []byte(advertise+" "+listen), 0o600)
 }
 
 // identifyCaller returns the index of the node that opened a connection. Every command

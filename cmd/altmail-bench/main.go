@@ -31,6 +31,7 @@ type cli struct {
 	Login    benchLoginCmd    `cmd:"" help:"Log in and out by IMAP over new connections."`
 	Failover benchFailoverCmd `cmd:"" help:"Kill the node that leads, again and again, and time the first answered write on every survivor."`
 	Growth   benchGrowthCmd   `cmd:"" help:"Fill a node to several sizes, and measure its speed, memory, erasure, restart and what a bucket saves."`
+	Large    benchLargeCmd    `cmd:"" help:"Load one very large account into altmail and Dovecot, and time its changes and searches while another user is active."`
 	Relay    benchRelayCmd    `cmd:"" help:"Submit mail for the outside to altmail and Postfix in turn, and time its arrival at a local sink."`
 	Distance benchDistanceCmd `cmd:"" help:"Put altmail's nodes apart, and time mbsync, pipelined IMAP commands and deliveries, next to Dovecot."`
 	Faults   benchFaultsCmd   `cmd:"" help:"Inject faults into an altmail cluster and check its contents against the answers that clients got."`

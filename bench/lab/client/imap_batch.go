@@ -11,6 +11,7 @@ import (
 // Batch holds the untagged data of pipelined commands.
 type Batch struct {
 	Fetched  []Fetched
+	Searches [][]uint32     // the numbers of each SEARCH response
 	Messages map[string]int // by mailbox, from STATUS responses that begin with MESSAGES
 }
 
@@ -43,6 +44,10 @@ func (c *IMAP) DoAll(commands ...string) (Batch, error) {
 		return Batch{}, err
 	}
 	b := Batch{Fetched: c.fetchResponses(), Messages: map[string]int{}}
+	b.Searches, err = c.parseSearches()
+	if err != nil {
+		return Batch{}, err
+	}
 	for _, l := range c.responses {
 		items, _ := l.values[len(l.values)-1].([]any)
 		if l.values[0] == "STATUS" && len(items) >= 2 && items[0] == "MESSAGES" {

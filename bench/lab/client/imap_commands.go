@@ -200,11 +200,17 @@ func (c *IMAP) Search(criteria string) ([]uint32, error) {
 	if _, err := c.Do("UID SEARCH " + criteria); err != nil {
 		return nil, err
 	}
-	var out []uint32
+	searches, err := c.parseSearches()
+	return slices.Concat(searches...), err
+}
+
+// parseSearches returns the numbers of each SEARCH response to the last commands.
+func (c *IMAP) parseSearches() (searches [][]uint32, err error) {
 	for _, l := range c.responses {
 		if l.values[0] != "SEARCH" {
 			continue
 		}
+		var numbers []uint32
 		for _, v := range l.values[1:] {
 			s, ok := v.(string)
 			if !ok {
@@ -214,10 +220,11 @@ func (c *IMAP) Search(criteria string) ([]uint32, error) {
 			if err != nil {
 				return nil, err
 			}
-			out = append(out, uint32(n))
+			numbers = append(numbers, uint32(n))
 		}
+		searches = append(searches, numbers)
 	}
-	return out, nil
+	return searches, nil
 }
 
 // CountMessages returns the number of messages in a mailbox that is not selected.

@@ -34,11 +34,11 @@ func (s *store) measureErasure(ctx context.Context) (err error) {
 	if err := s.waitErased(ctx, w, quietTime, math.Inf(1)); err != nil {
 		return err
 	}
-	bodies, err := readMetric(ctx, s.node(), metricBodies)
+	bodies, err := s.node().ReadMetric(ctx, metricBodies)
 	if err != nil {
 		return err
 	}
-	before, err := readMetric(ctx, s.node(), metricWritten)
+	before, err := s.node().ReadMetric(ctx, metricWritten)
 	if err != nil {
 		return err
 	}
@@ -49,11 +49,11 @@ func (s *store) measureErasure(ctx context.Context) (err error) {
 	if err := s.waitErased(ctx, w, quietTime/4, bodies-erasedMessages); err != nil {
 		return err
 	}
-	after, err := readMetric(ctx, s.node(), metricWritten)
+	after, err := s.node().ReadMetric(ctx, metricWritten)
 	if err != nil {
 		return err
 	}
-	state, err := readMetric(ctx, s.node(), metricStateBytes)
+	state, err := s.node().ReadMetric(ctx, metricStateBytes)
 	if err != nil {
 		return err
 	}
@@ -94,11 +94,11 @@ func (s *store) waitErased(ctx context.Context, w *writeWatcher, quiet time.Dura
 			return false, err
 		}
 		busy = time.Now()
-		bodies, err := readMetric(ctx, s.node(), metricBodies)
+		bodies, err := s.node().ReadMetric(ctx, metricBodies)
 		if err != nil {
 			return false, err
 		}
-		dead, err := readMetric(ctx, s.node(), metricOldestDead)
+		dead, err := s.node().ReadMetric(ctx, metricOldestDead)
 		return bodies <= maxBodies && dead == 0, err
 	})
 }

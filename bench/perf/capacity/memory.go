@@ -19,7 +19,7 @@ func (s *store) measureMemory(ctx context.Context) error {
 	s.logStep("delivering and reading")
 	samples := map[string][]float64{}
 	sampleMemory := func() error {
-		b, err := readMetric(ctx, s.node(), metricResident)
+		b, err := s.node().ReadMetric(ctx, metricResident)
 		samples[memory] = append(samples[memory], b/1e6)
 		return err
 	}

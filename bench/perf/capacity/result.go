@@ -1,15 +1,9 @@
 package capacity
 
 import (
-	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
-	"math"
-	"os"
-	"path/filepath"
-	"strconv"
 	"time"
 
 	"altmail.se/altmail/bench/perf/report"
@@ -80,17 +74,10 @@ var rows = []struct {
 	{rateStopped, "deliveries per s, store stopped", false},
 }
 
-// formatFigure writes three significant digits, or all digits of a large value.
-func formatFigure(v float64) string {
-	if v >= 100 || v == 0 {
-		return strconv.FormatFloat(v, 'f', 0, 64)
-	}
-	return strconv.FormatFloat(v, 'f', 2-int(math.Floor(math.Log10(v))), 64)
-}
-
 // describeStore returns the heading of the point's column.
 func (p *Point) describeStore() string {
-	text := fmt.Sprintf("%d messages, %s MB, %d accounts", p.Messages, formatFigure(float64(p.MailBytes)/1e6), p.Accounts)
+	megabytes := report.FormatFigure(float64(p.MailBytes) / 1e6)
+	text := fmt.Sprintf("%d messages, %s MB, %d accounts", p.Messages, megabytes, p.Accounts)
 	if p.RTT != "" {
 		text += fmt.Sprintf(", %d nodes %s apart", p.Nodes, p.RTT)
 	}
@@ -109,7 +96,7 @@ func (r *Result) makeTable() report.Table {
 		for _, p := range r.Points {
 			cell := "–"
 			if v, ok := p.Figures[row.figure]; ok {
-				cell = formatFigure(v)
+				cell = report.FormatFigure(v)
 				measured = true
 			}
 			cells = append(cells, cell)
@@ -168,10 +155,5 @@ func (r *Result) WriteFiles(dir string) error {
 			files[format] = func(w io.Writer) error { return report.WritePanels(w, format, panels) }
 		}
 	}
-	err := os.MkdirAll(dir, 0o755)
-	for format, write := range files {
-		var b bytes.Buffer
-		err = errors.Join(err, write(&b), os.WriteFile(filepath.Join(dir, "growth."+format), b.Bytes(), 0o644))
-	}
-	return err
+	return report.WriteFormats(dir, "growth", files)
 }

@@ -4,12 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -211,38 +206,6 @@ const (
 	metricStateBytes = "altmail_state_disk_bytes"
 	metricResident   = "process_resident_memory_bytes"
 )
-
-// readMetric returns the value of one of a node's metrics.
-func readMetric(ctx context.Context, n *lab.Node, name string) (float64, error) {
-	c := http.Client{
-		Timeout: commandTime,
-		Transport: &http.Transport{
-			DisableKeepAlives: true,
-			DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-				return new(net.Dialer).DialContext(ctx, "unix", n.Socket)
-			},
-		},
-	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://altmail/metrics", nil)
-	if err != nil {
-		return 0, err
-	}
-	resp, err := c.Do(req)
-	if err != nil {
-		return 0, err
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
-	if err != nil {
-		return 0, err
-	}
-	for line := range strings.Lines(string(b)) {
-		if value, ok := strings.CutPrefix(line, name+" "); ok {
-			return strconv.ParseFloat(strings.TrimSpace(value), 64)
-		}
-	}
-	return 0, fmt.Errorf("%s has no metric %s", n.Name, name)
-}
 
 func median(values []float64) float64 {
 	v := slices.Sorted(slices.Values(values))

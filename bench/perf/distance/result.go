@@ -2,11 +2,8 @@ package distance
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 
 	"altmail.se/altmail/bench/perf/report"
 )
@@ -56,10 +53,5 @@ func (r *Result) WriteFiles(dir string) error {
 			files["png"] = func(w io.Writer) error { return f.Write(w, "png") }
 		}
 	}
-	err := os.MkdirAll(dir, 0o755)
-	for format, write := range files {
-		var b bytes.Buffer
-		err = errors.Join(err, write(&b), os.WriteFile(filepath.Join(dir, "distance."+format), b.Bytes(), 0o644))
-	}
-	return err
+	return report.WriteFormats(dir, "distance", files)
 }

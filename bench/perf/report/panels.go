@@ -69,7 +69,7 @@ func (panel Panel) makePlot() (*plot.Plot, error) {
 		var xys plotter.XYs
 		for j, x := range l.X {
 			xys = append(xys, plotter.XY{X: x, Y: l.Y[j]})
-			sizes = append(sizes, plot.Tick{Value: x, Label: groupThousands(int64(x))})
+			sizes = append(sizes, plot.Tick{Value: x, Label: GroupThousands(int64(x))})
 		}
 		if len(xys) == 0 {
 			continue

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -80,14 +81,23 @@ func formatNumber(v float64, digits int) string {
 	}
 	v = round(v, digits)
 	if digits == 0 && (v >= 10000 || v <= -10000) {
-		return groupThousands(int64(v))
+		return GroupThousands(int64(v))
 	}
 	return strconv.FormatFloat(v, 'f', digits, 64)
 }
 
-func groupThousands(n int64) string {
+// FormatFigure returns three significant digits of a positive value, or all digits of a large one.
+func FormatFigure(v float64) string {
+	if v >= 100 || v == 0 {
+		return strconv.FormatFloat(v, 'f', 0, 64)
+	}
+	return strconv.FormatFloat(v, 'f', 2-int(math.Floor(math.Log10(v))), 64)
+}
+
+// GroupThousands returns a number with a comma between each three digits.
+func GroupThousands(n int64) string {
 	if n < 0 {
-		return "-" + groupThousands(-n)
+		return "-" + GroupThousands(-n)
 	}
 	s := strconv.FormatInt(n, 10)
 	for i := len(s) - 3; i > 0; i -= 3 {

@@ -1,0 +1,20 @@
+package report
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+)
+
+// WriteFormats makes dir, and writes a file for each format into it. The files have one name, with
+// the format as their extension. A failed file does not keep the others from being written.
+func WriteFormats(dir, name string, formats map[string]func(io.Writer) error) error {
+	err := os.MkdirAll(dir, 0o755)
+	for format, write := range formats {
+		var b bytes.Buffer
+		err = errors.Join(err, write(&b), os.WriteFile(filepath.Join(dir, name+"."+format), b.Bytes(), 0o644))
+	}
+	return err
+}
