@@ -49,37 +49,45 @@ type decoder struct {
 	codec          codec
 	in             [4096]byte
 	inStart, inEnd int // in[inStart:inEnd] is not decoded yet
-	outBuffer      [4096]byte
-	out            []byte // in outBuffer
-	outStart       int    // out[outStart:] is not read yet
+	out            []byte
+	outStart       int // out[outStart:] is not read yet
 	err            error
 }
 
+// Read implements io.Reader.
 func (d *decoder) Read(p []byte) (int, error) {
-	if d.out == nil {
-		d.out = d.outBuffer[:0]
-	}
 	for d.outStart == len(d.out) {
 		if d.err != nil && d.inStart == d.inEnd {
 			return 0, d.err
 		}
-		d.fill()
-		if d.err != nil && d.err != io.EOF {
-			d.inStart = d.inEnd // the rest of a group is of no use
+		if len(p) < 2*len(d.in) {
+			d.out = d.decodeMore(d.out[:0])
+			d.outStart = 0
+			continue
 		}
-		var used int
-		var err error
-		d.out, used, err = d.codec.decode(d.out[:0], d.in[d.inStart:d.inEnd], d.err == io.EOF)
-		d.outStart = 0
-		d.inStart += used
-		if err != nil {
-			d.inStart = d.inEnd
-			d.err = err
+		// The result is sure to fit, so it needs no buffer.
+		if n := len(d.decodeMore(p[:0])); n > 0 {
+			return n, nil
 		}
 	}
 	n := copy(p, d.out[d.outStart:])
 	d.outStart += n
 	return n, nil
+}
+
+// decodeMore reads more input and appends what can be decoded to dst. It leaves any error in d.err.
+func (d *decoder) decodeMore(dst []byte) []byte {
+	d.fill()
+	if d.err != nil && d.err != io.EOF {
+		d.inStart = d.inEnd // the rest of a group is of no use
+	}
+	dst, used, err := d.codec.decode(dst, d.in[d.inStart:d.inEnd], d.err == io.EOF)
+	d.inStart += used
+	if err != nil {
+		d.inStart = d.inEnd
+		d.err = err
+	}
+	return dst
 }
 
 // fill moves the unread bytes to the front and reads more. Repeated empty reads are an

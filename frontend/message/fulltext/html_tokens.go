@@ -34,6 +34,7 @@ type token struct {
 type tokenReader struct {
 	tokenizer *html.Tokenizer
 	input     pushbackReader
+	name      []byte // of the current tag
 	rawName   string // "script" or "style" directly after such a start tag
 	sawLong   bool   // the tokenizer has read a long tag
 	repaired  bool   // an unclosed script or style was found; more would make the work quadratic
@@ -91,13 +92,32 @@ func (t *tokenReader) readToken() (token, error) {
 // finishTag returns the current tag. Only scripts and styles have raw text. If title or textarea had,
 // a missing end tag would hide the rest of the document.
 func (t *tokenReader) finishTag(kind html.TokenType) token {
-	name, _ := t.tokenizer.TagName()
+	name := t.copyTagName()
 	if kind == html.StartTagToken && (string(name) == "script" || string(name) == "style") {
 		t.rawName = string(name)
 	} else {
 		t.tokenizer.NextIsNotRawText()
 	}
 	return token{kind, name}
+}
+
+// endsTagName marks the bytes that end the name of a tag.
+var endsTagName = [256]bool{' ': true, '\t': true, '\n': true, '\r': true, '\f': true, '/': true, '>': true}
+
+// copyTagName returns the name of the current tag in lower case. Unlike Tokenizer.TagName it does not
+// allocate, which took a fifth of the time for HTML.
+func (t *tokenReader) copyTagName() []byte {
+	t.name = t.name[:0]
+	for _, c := range bytes.TrimPrefix(t.tokenizer.Raw()[1:], []byte("/")) {
+		if endsTagName[c] {
+			break
+		}
+		if c >= 'A' && c <= 'Z' {
+			c += 'a' - 'A'
+		}
+		t.name = append(t.name, c)
+	}
+	return t.name
 }
 
 // cutText returns a text of maxToken bytes. A tag or character reference that may begin near its

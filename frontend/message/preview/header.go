@@ -114,10 +114,8 @@ func measureForeignHeader(lines []string) int {
 	if n < 4 || len(lines[0]) > maxAttribution || len(lines[1]) > maxAttribution {
 		return 0
 	}
-	if !addressPattern.MatchString(lines[0]) || !datePattern.MatchString(lines[1]) {
-		return 0
-	}
-	if !timePattern.MatchString(lines[1]) {
+	sent := findSigns(lines[1])
+	if !hasBracketedAddress(lines[0]) || !sent.date || !sent.time {
 		return 0
 	}
 	return n

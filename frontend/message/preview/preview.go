@@ -4,6 +4,7 @@ package preview
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"slices"
 	"strings"
@@ -168,12 +169,13 @@ func (b *builder) previewLeaf(p *message.Part) (candidate, error) {
 		return candidate{}, nil
 	}
 	b.partsRead++
-	var out strings.Builder
+	var out collector
 	body := io.NewSectionReader(b.raw, int64(p.Body.Off), int64(min(p.Body.Len, limit)))
-	if _, err := fulltext.WriteText(&out, p, body, fulltext.AsOutline); err != nil {
+	_, err := fulltext.WriteText(&out, p, body, fulltext.AsOutline)
+	if err != nil && !errors.Is(err, errEnough) {
 		return candidate{}, err
 	}
-	text := out.String()
+	text := out.text.String()
 	if end := strings.LastIndexAny(text, " \n"); p.Body.Len > limit && end > 0 {
 		text = text[:end] // the last word may be cut inside a character
 	}
@@ -182,4 +184,27 @@ func (b *builder) previewLeaf(p *message.Part) (candidate, error) {
 		return candidate{}, nil
 	}
 	return candidate{text, rankBody}, nil
+}
+
+// errEnough ends the conversion of a part whose preview is certain.
+var errEnough = errors.New("enough text for a preview")
+
+// firstCheck is the size in bytes of the text at which a collector first looks at it.
+const firstCheck = 2 << 10
+
+// collector keeps the text of a part until more cannot change the preview.
+type collector struct {
+	text      strings.Builder
+	nextCheck int // the size at which to look again; it doubles, so that the work stays linear
+}
+
+// Write implements io.Writer. Its error is errEnough.
+func (c *collector) Write(p []byte) (int, error) {
+	if c.text.Len() >= max(c.nextCheck, firstCheck) {
+		c.nextCheck = 2 * c.text.Len()
+		if _, _, isFull := separateQuotes(splitLines(c.text.String())); isFull {
+			return 0, errEnough
+		}
+	}
+	return c.text.Write(p)
 }

@@ -207,6 +207,15 @@ func TestHTML(t *testing.T) {
 	})
 }
 
+// The preview of a long document is the same as if all of it were read.
+func TestLongHTML(t *testing.T) {
+	lines := strings.Repeat("<p>0123456789 12345678</p>", 1000)
+	checkPreviews(t, makeHTML, map[string]string{
+		lines: strings.Repeat("0123456789 12345678 ", 10)[:MaxLength-1],
+		"<blockquote>" + lines + "</blockquote>Ja.": "Ja.",
+	})
+}
+
 func TestHTMLReplies(t *testing.T) {
 	for client, earlier := range map[string]string{
 		"Gmail": `<br><div class="gmail_quote gmail_quote_container"><div class="gmail_attr">Den tis 3 mars 2026 kl

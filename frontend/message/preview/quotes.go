@@ -1,7 +1,7 @@
 package preview
 
 import (
-	"regexp"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -11,27 +11,28 @@ import (
 
 // separateQuotes divides a text into the lines that its author wrote and those that are quoted or
 // forwarded. The latter lose one quote mark. The signature, attributions and the header of an earlier
-// message are in neither.
-func separateQuotes(lines []string) (own, quoted []string) {
+// message are in neither. isFull is set if own is so long that further lines cannot change a preview.
+func separateQuotes(lines []string) (own, quoted []string, isFull bool) {
 	var s separator
 	for i, line := range lines {
 		if s.shown > (maxAttributionLines+1)*MaxLength {
-			break // enough remains even if the last lines are an attribution
+			// Enough remains even if the last lines are an attribution.
+			return s.own, s.quoted, true
 		}
 		if rest, ok := cutQuoteMark(line); ok {
 			s.addQuoted(rest)
 			continue
 		}
 		if n := measureEarlierHeader(lines[i:]); n > 0 {
-			return trimIntroduction(s.own), append(s.quoted, lines[i+n:]...)
+			return trimIntroduction(s.own), append(s.quoted, lines[i+n:]...), false
 		}
 		s.addUnquoted(line)
 		if n := measureUnmarkedAttribution(lines[:i+1], lines[i+1:]); n > 0 {
 			s.removeLast(n)
-			return s.own, append(s.quoted, lines[i+1:]...)
+			return s.own, append(s.quoted, lines[i+1:]...), false
 		}
 	}
-	return s.own, s.quoted
+	return s.own, s.quoted, false
 }
 
 // separator holds the state of separateQuotes.
@@ -104,12 +105,6 @@ func endsInColon(line string) bool {
 // Anna <anna@example.org> wrote:". Only the verb depends on the language.
 type signs struct{ date, time, address, verb bool }
 
-var (
-	datePattern    = regexp.MustCompile(`(?:^|\D)(?:(?:19|20|25)\d\d(?:\D|$)|\d\d?[./-]\d\d?[./-]\d\d)`)
-	timePattern    = regexp.MustCompile(`\d[:.h]\d\d(?:\D|$)`)
-	addressPattern = regexp.MustCompile(`[<(\[]\s*[^\s@]+@|@[^\s@]+\s*>|<$`)
-)
-
 // attributionVerbs lists how mail clients say "wrote", in lower case.
 var attributionVerbs = []string{
 	"wrote", "writes", "said", "quoting", "skrev", "skriver", "skrifaði", "kirjoitti", "kirjutas", "rakstīja",
@@ -133,12 +128,32 @@ func hasVerb(line string) bool { return containsOneOf(strings.ToLower(line), att
 
 // findSigns returns the signs in a text.
 func findSigns(text string) signs {
-	return signs{
-		date:    datePattern.MatchString(text),
-		time:    timePattern.MatchString(text),
-		address: addressPattern.MatchString(text),
-		verb:    hasVerb(text),
+	s := signs{address: hasBracketedAddress(text), verb: hasVerb(text)}
+	endsNumbers := func(r rune) bool { return (r < '-' || r > ':') && r != 'h' } // not a digit or one of "-./:h"
+	for word := range strings.FieldsFuncSeq(text, endsNumbers) {
+		word = strings.Trim(word, "-./:h")
+		numbers := strings.FieldsFunc(word, func(r rune) bool { return !unicode.IsDigit(r) })
+		isDate := len(numbers) == 3 && !strings.Contains(word, ":") || slices.ContainsFunc(numbers, isYear)
+		s.date = s.date || isDate
+		s.time = s.time || !isDate && len(numbers) > 1 && len(numbers[1]) == 2 && strings.ContainsAny(word, ":.h")
 	}
+	return s
+}
+
+// isYear reports whether a number may be the year of a message, also in the Thai calendar.
+func isYear(number string) bool {
+	return len(number) == 4 && slices.Contains([]string{"19", "20", "25"}, number[:2])
+}
+
+// hasBracketedAddress reports whether a text has an address in brackets. The text may begin or end
+// within them.
+func hasBracketedAddress(text string) bool {
+	for word := range strings.FieldsSeq(text) {
+		if strings.Contains(word, "@") && strings.ContainsAny(word, "<>([") {
+			return true
+		}
+	}
+	return strings.HasSuffix(text, "<")
 }
 
 // countSigns returns the size of the set.

@@ -18,7 +18,7 @@ func previewText(text string) string {
 	rest := lines
 	for level := 0; level < maxLevels && len(rest) > 0; level++ {
 		var own []string
-		own, rest = separateQuotes(rest)
+		own, rest, _ = separateQuotes(rest)
 		if preview := joinLines(own); preview != "" {
 			return preview
 		}
