@@ -36,7 +36,8 @@ func generateText(t *testing.T, rnd *rand.Rand) generatedText {
 	}...)
 	var pieces []string
 	for range 1 + rnd.IntN(30) {
-		word := pickOne(rnd, "faktura", "möte", "Åsa", "5050\u20111055", "a@b.example", "<x>", "日本", "&", `\n`, "--", "=")
+		word := pickOne(rnd, "faktura", "möte", "Åsa", "5050\u20111055", "a@b.example",
+			"<x>", "日本", "&", `\n`, "--", "=")
 		gap := pickOne(rnd, " ", " ", "  ", "\t", "", "\r\n", " \r\n", "\r\n ", " \r\n> ", "\r\n>> ", " > ", ">",
 			"\u00a0", "\u00ad", "\u200b", " \u200d ", "\u2060>")
 		for _, piece := range []string{gap, word + strconv.Itoa(rnd.IntN(10))} {

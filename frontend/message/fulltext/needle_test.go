@@ -6,6 +6,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"unicode/utf8"
 
 	"altmail.se/altmail/frontend/message/collate"
 )
@@ -43,7 +44,8 @@ func TestSearchSeesWhatIsRead(t *testing.T) {
 		{"compound", plain, "elfakturan i Umeå", "faktura|umea", "elfakturor"},
 		{"accents", plain, "räkning fo\u0308rsa\u0308kring", "RÄKNING|försäkring", "rakning"},
 		{"numbers", plain, "12\u00a0345, 556677-8899", "12 345|556677-8899", "5566778899|12345"},
-		{"hard wrap", plain, "Greetings from Karin\r\nLindqvist", "Karin Lindqvist|karin\t \nlindqvist", "KarinLindqvist"},
+		{"hard wrap", plain, "Greetings from Karin\r\nLindqvist",
+			"Karin Lindqvist|karin\t \nlindqvist", "KarinLindqvist"},
 		{"indented", plain, "old  \r\n\r\n\t\u2003harbour", "old harbour", ""},
 		{"spaces at the ends", plain, "this is it", " is | ", " his|thi "},
 		{"no marks", plain, "a b", "", ">|> |>>"},
@@ -60,11 +62,14 @@ func TestSearchSeesWhatIsRead(t *testing.T) {
 		{"calendar", "text/calendar", "SUMMARY:Styrelsem\xc3\r\n \xb6te\\, rum\\\r\n\tn4\r\nEND:VEVENT",
 			"styrelsemöte, rum 4|te\\, rum|\tn4", "4END"},
 		{"card", "text/vcard", "FN:Karin Lind\n qvist\n", "Lindqvist| qvist", ""},
-		{"soft hyphen", plain, "förenings\u00adstämma", "föreningsstämma|ings\u00adstä|före\u00adning", "förenings stämma"},
+		{"soft hyphen", plain, "förenings\u00adstämma",
+			"föreningsstämma|ings\u00adstä|före\u00adning", "förenings stämma"},
 		{"soft hyphen entity", page, "<p>Din hem&shy;för&shy;säkring förnyas.</p>", "hemförsäkring", ""},
-		{"no width", plain, "\ufefff\u200ba\u200ck\u200dt\u2060u\u200er\u034fa\u202an\ufe0fr\u2066", "fakturanr|\u200b", ""},
+		{"no width", plain, "\ufefff\u200ba\u200ck\u200dt\u2060u\u200er\u034fa\u202an\ufe0fr\u2066",
+			"fakturanr|\u200b", ""},
 		{"padding", page, "one&nbsp;&zwnj;&nbsp;&#847; &#10240;two", "one two", ""},
-		{"hyphens", plain, "5050\u20111055 a\u2010b 9\u201317 \u22125 e-post", "5050-1055 a-b 9-17 -5|e\u2011post", "50501055"},
+		{"hyphens", plain, "5050\u20111055 a\u2010b 9\u201317 \u22125 e-post",
+			"5050-1055 a-b 9-17 -5|e\u2011post", "50501055"},
 		{"markup", page, `<a href="http://target">best&auml;ll<b>ning</b></a><p>nr 4`, "beställning nr", "target|href"},
 		{"no label", "text/plain", latin, "räkningen", ""},
 		{"us-ascii", "text/plain; charset=us-ascii", latin, "förfaller", ""},
@@ -75,7 +80,8 @@ func TestSearchSeesWhatIsRead(t *testing.T) {
 		{"not Latin-1", "text/plain; charset=iso-8859-1", "räkning", "räkning|rÃ¤kning", ""},
 		{"late Latin-1", "text/plain", strings.Repeat("x", 2*bufferSize) + latin, "räkningen", ""},
 		{"meta", "text/html", `<meta charset="iso-8859-1"><p>` + latin, "räkningen", ""},
-		{"meta http-equiv", page, "<META HTTP-EQUIV=Content-Type CONTENT='text/html; CHARSET=koi8-r'>\xc4\xc1", "да", ""},
+		{"meta http-equiv", page,
+			"<META HTTP-EQUIV=Content-Type CONTENT='text/html; CHARSET=koi8-r'>\xc4\xc1", "да", ""},
 		{"wrong meta", "text/html", `<meta charset="iso-8859-1">räkning`, "räkning", ""},
 		{"meta utf-16", "text/html", `<meta charset="utf-16">` + latin, "räkningen", ""},
 		{"label before meta", "text/html; charset=latin1", `<meta charset="koi8-r">` + latin, "räkningen", ""},
@@ -85,7 +91,8 @@ func TestSearchSeesWhatIsRead(t *testing.T) {
 		{"UTF-7", "text/plain; charset=unicode-1-1-utf-7", "r+AOQ-kning", "räkning", ""},
 		{"ISO-2022-JP", "text/plain", "\x1b$BF|K\\\x1b(B", "日本", ""},
 		{"folded field", plain + "\r\nSubject: old\r\n\t  har=?utf-8?q?b=C2=ADour?=", "", "old harbour", ""},
-		{"8-bit field", plain + "\r\nSubject: p\xe5 =?utf-8?q?m=F6te?= =?unknown-8bit?q?_h=E4r?=", "", "på möte här", ""},
+		{"8-bit field", plain + "\r\nSubject: p\xe5 =?utf-8?q?m=F6te?= =?unknown-8bit?q?_h=E4r?=",
+			"", "på möte här", ""},
 	} {
 		for _, transfer := range []string{"8bit", "base64"} {
 			src := parseMessage(encodePart(t, c.contentType, transfer, c.body))
@@ -139,6 +146,23 @@ func FuzzFoldKeepsSubstrings(f *testing.F) {
 		}
 		if needle := NewNeedle(s); !needle.In(text) {
 			t.Fatalf("%q is not in %q", needle.Folded(), appendFolded(nil, text))
+		}
+	})
+}
+
+// The table of byte classes gives the same text as a look at each character.
+func FuzzAppendFlat(f *testing.F) {
+	f.Add("a  b\r\n> > fo\u0308ur\u00ad \u00a0five\u2011six>seven 日本語 \x00\x1f!\xcc\u2800\u2212")
+	f.Fuzz(func(t *testing.T, text string) {
+		var want []byte
+		var each flattener
+		for rest := []byte(text); len(rest) > 0; {
+			r, size := utf8.DecodeRune(rest)
+			want = append(want, each.flattenRune(r, rest[:size])...)
+			rest = rest[size:]
+		}
+		if got := AppendFlat(nil, []byte(text)); !bytes.Equal(got, want) {
+			t.Fatalf("got %q, want %q", got, want)
 		}
 	})
 }

@@ -31,7 +31,7 @@ const (
 // and the text of a damaged one ends early. The errors are those of body and w.
 //
 // altered reports whether the form AsWritten may have a substring that this text lacks, even after
-// AppendFlat. Who must lose no match looks at that form too.
+// AppendFlat. A caller that must lose no match reads that form too.
 func WriteText(w io.Writer, p *message.Part, body io.Reader, form Form) (altered bool, err error) {
 	b := partBufferPool.Get().(*partBuffers)
 	defer b.release()

@@ -75,7 +75,8 @@ func (c chunkReader) Read(p []byte) (int, error) { return c.r.Read(p[:min(len(p)
 // written can be found.
 func FuzzWriteText(f *testing.F) {
 	for kind := range 2 * len(fuzzedTypes) {
-		f.Add(uint8(kind), uint8(0), uint8(9), "<p>a &amp; b<!-- c --><style>d</style>e</p> \r\n> f=\r\n=C3=A4 \r\n \\n\xe5")
+		f.Add(uint8(kind), uint8(0), uint8(9),
+			"<p>a &amp; b<!-- c --><style>d</style>e</p> \r\n> f=\r\n=C3=A4 \r\n \\n\xe5")
 		f.Add(uint8(kind), uint8(2), uint8(0), " <blockquote><a b='c' hidden>&#x41;&nbsp;</a></ \n>> ä \n-- \n")
 	}
 	f.Fuzz(func(t *testing.T, kind, chunk, nearEnd uint8, body string) {

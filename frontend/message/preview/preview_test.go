@@ -56,7 +56,8 @@ func TestCharacters(t *testing.T) {
 		almost + " yz":                     almost + " y",
 		"=======\nNews\n[cid:a@b]\n\ufffc": "News",
 	})
-	checkPreviews(t, func(s string) string { return makePart("text/plain; format=flowed; delsp=yes", s) }, map[string]string{
+	makeFlowed := func(body string) string { return makePart("text/plain; format=flowed; delsp=yes", body) }
+	checkPreviews(t, makeFlowed, map[string]string{
 		"hemför \nsäkring och  \nbil":                             "hemförsäkring och bil",
 		"Ja.\n\nDen 3 mars 2026 skrev An \nna:\n> Kommer \n> du?": "Ja.",
 		" > is greater\n\n> quoted":                               "> is greater",
@@ -296,7 +297,8 @@ func FuzzBuild(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in string) {
 		for _, raw := range []string{in, makePlain(in), makeHTML(in)} {
 			got := buildPreview(t, raw)
-			if utf8.RuneCountInString(got) > MaxLength || !utf8.ValidString(got) || strings.ContainsAny(got, "\r\n\x00") {
+			isLine := utf8.ValidString(got) && !strings.ContainsAny(got, "\r\n\x00")
+			if !isLine || utf8.RuneCountInString(got) > MaxLength {
 				t.Fatalf("got %q", got)
 			}
 		}
