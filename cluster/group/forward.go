@@ -73,6 +73,7 @@ func (f *forwarder) forwardProposal(ctx context.Context, id raft.ServerID, p clu
 	f.queue = append(f.queue, op)
 	f.mu.Unlock()
 	f.window.Wake()
+	cluster.NotifyQueued(ctx)
 	select {
 	case r := <-op.done:
 		return r.out, r.err

@@ -102,6 +102,7 @@ func unavailableError(ctx context.Context, last error) error {
 func (g *Group) proposeOnce(ctx context.Context, p cluster.Proposal) (cluster.Outcome, error) {
 	if g.leadingTerm() != 0 {
 		o := g.beginProposal(ctx, g.o.Node, p)
+		cluster.NotifyQueued(ctx)
 		return o.wait(ctx)
 	}
 	id, node := g.leader()

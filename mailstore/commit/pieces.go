@@ -92,23 +92,23 @@ func (q *pieceQueue) addPiece(ctx context.Context, uids []mailstore.UID, done fu
 	q.startProposal(ctx, p, done)
 }
 
-// startProposal proposes a piece in a goroutine. It returns once the command is built, so that
-// the pieces nearly always reach the log in order.
+// startProposal proposes a piece in a goroutine. It returns once the proposal is queued or has
+// ended, so that the pieces nearly always reach the log in order.
 func (q *pieceQueue) startProposal(ctx context.Context, p *piece, done func()) {
-	built := make(chan struct{})
+	queued := make(chan struct{})
+	closeQueued := sync.OnceFunc(func() { close(queued) })
 	p.ended.Store(false)
 	p.proposal.Go(func() {
+		defer closeQueued()
 		defer done()
 		defer p.ended.Store(true)
-		p.result, p.err = q.proposePiece(ctx, p, built)
+		p.result, p.err = q.proposePiece(cluster.WithQueued(ctx, closeQueued), p)
 	})
-	<-built
+	<-queued
 }
 
-// proposePiece builds the command of a piece, closes built, and proposes the command.
-func (q *pieceQueue) proposePiece(ctx context.Context, p *piece, built chan<- struct{}) (*commandpb.Result, error) {
-	closeBuilt := sync.OnceFunc(func() { close(built) })
-	defer closeBuilt()
+// proposePiece builds the command of a piece, and proposes it.
+func (q *pieceQueue) proposePiece(ctx context.Context, p *piece) (*commandpb.Result, error) {
 	ctx, cancel := q.w.withDefaultTimeout(ctx)
 	defer cancel()
 	c, needs, err := q.build(ctx, command.EncodeUIDs(mailstore.UIDSetOf(p.uids)))
@@ -116,7 +116,6 @@ func (q *pieceQueue) proposePiece(ctx context.Context, p *piece, built chan<- st
 		return nil, err
 	}
 	c.After = p.after
-	closeBuilt()
 	return q.w.proposeOperationAsUser(ctx, q.account, p.op, c, needs...)
 }
 

@@ -145,6 +145,7 @@ func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 	g.proposals++
 	before, after := g.hook, g.after
 	g.mu.Unlock()
+	cluster.NotifyQueued(ctx)
 	if before != nil {
 		if err := before(p); err != nil {
 			return none, err
