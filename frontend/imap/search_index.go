@@ -103,7 +103,9 @@ func (r *searchRun) narrowByAnyKey(ctx context.Context, keys []*matcher, tick fu
 }
 
 // narrowByAllKeys is narrowByIndex for keys of which one must match.
-func (r *searchRun) narrowByAllKeys(ctx context.Context, keys []*matcher, tick func()) (mailstore.UIDSet, bool, error) {
+func (r *searchRun) narrowByAllKeys(
+	ctx context.Context, keys []*matcher, tick func(),
+) (mailstore.UIDSet, bool, error) {
 	var ranges []mailstore.Range
 	for _, key := range keys {
 		uids, ok, err := r.narrowByIndex(ctx, key, tick)

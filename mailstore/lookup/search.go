@@ -87,7 +87,10 @@ func (r *Reader) CanIndex(id mailstore.AccountID) (bool, error) {
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		return false, nil
 	}
-	return err == nil && !a.Locked(), err
+	if err != nil {
+		return false, err
+	}
+	return !a.Locked(), nil
 }
 
 // NarrowSearch is Query.Narrow for a mailbox of the account. It returns mailstore.ErrNoMailbox if that
