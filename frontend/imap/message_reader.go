@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"math"
+	"sync"
 
 	goimap "github.com/emersion/go-imap/v2"
 
@@ -299,9 +300,24 @@ func (o *messageReader) findBinaryPart(sec *imapwire.Section) (b binary, err err
 	return b, nil
 }
 
+// decodeBuffers are the buffers of one call of decodePart.
+type decodeBuffers struct {
+	encoded *bufio.Reader
+	decoded []byte
+}
+
+// decodePool spares the garbage collector, which would slow down all other sessions.
+var decodePool = sync.Pool{New: func() any {
+	return &decodeBuffers{encoded: bufio.NewReaderSize(nil, 64<<10), decoded: make([]byte, 32<<10)}
+}}
+
 // decodePart writes the decoded bytes of a part.
 func (o *messageReader) decodePart(w io.Writer, b *binary) error {
-	var r io.Reader = bufio.NewReaderSize(io.NewSectionReader(meteredBody{o}, b.at.off, b.at.n), 64<<10)
+	buffers := decodePool.Get().(*decodeBuffers)
+	defer decodePool.Put(buffers)
+	buffers.encoded.Reset(io.NewSectionReader(meteredBody{o}, b.at.off, b.at.n))
+	defer buffers.encoded.Reset(nil)
+	var r io.Reader = buffers.encoded
 	if b.part != nil {
 		var err error
 		r, err = b.part.NewDecoder(r)
@@ -309,7 +325,7 @@ func (o *messageReader) decodePart(w io.Writer, b *binary) error {
 			return err
 		}
 	}
-	_, err := io.Copy(w, r)
+	_, err := io.CopyBuffer(w, r, buffers.decoded)
 	if errors.Is(err, message.ErrBadEncoding) {
 		return nil // serve the part that could be decoded
 	}
