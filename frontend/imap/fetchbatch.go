@@ -440,7 +440,7 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 		if err != nil {
 			return b.abortResponse(w, m, begun, err)
 		}
-		b.meter.Step()
+		b.meter.Tick()
 		w.SetBuf(out)
 		out, err = w.Buf(), w.Err()
 		if len(b.out.b)-begun > maxBody {

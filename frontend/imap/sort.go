@@ -81,7 +81,10 @@ func (c *call) sortByKeys(ctx context.Context, uids []mailstore.UID, keys []imap
 
 	meter := c.s.budget.Meter(ctx)
 	defer meter.Tick()
-	slices.SortFunc(entries, compareSortEntries)
+	slices.SortFunc(entries, func(a, b sortEntry) int {
+		meter.Step()
+		return compareSortEntries(a, b)
+	})
 	order := make([]mailstore.UID, len(entries))
 	for i := range entries {
 		order[i] = entries[i].uid

@@ -81,10 +81,12 @@ func (p *keyPass) scanBatches(ctx context.Context, uids mailstore.UIDSet) error 
 		}
 		// Copy to the exact size, because the keys live until the command ends.
 		keys := append([]byte(nil), b.keys...)
+		meter := s.budget.Meter(ctx)
 		for i := range b.marks {
 			m := &b.marks[i]
 			p.take(m.uid, keys[m.off:m.end:m.end])
 		}
+		meter.Pay()
 		n := len(b.rows)
 		b.p = nil
 		b.ctx = nil

@@ -43,13 +43,15 @@ func cmdThread(c *call) error {
 	if err != nil {
 		return err
 	}
-	f.Build()
 	s := c.s
+	meter := s.budget.Meter(c.ctx)
+	f.Build()
 	out := append(s.w.Buf(), "* THREAD"...)
 	if f.Len() > 0 {
 		out = append(out, ' ')
 		out = f.Append(out, r.wireNumber)
 	}
+	meter.Pay()
 	s.w.SetBuf(append(out, "\r\n"...))
 	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"slices"
 	"strconv"
-	"time"
 
 	goimap "github.com/emersion/go-imap/v2"
 
@@ -133,10 +132,6 @@ func (s *clientSession) recordEvents(evs []mailstore.Event) {
 	}
 }
 
-// unchargedRows is the number of changed messages that are announced without a charge
-// to the account's share of the CPU.
-const unchargedRows = 16
-
 // announceChanges sends the changes of the selected mailbox to the client.
 func (s *clientSession) announceChanges(o announce) error {
 	b := s.box
@@ -166,7 +161,9 @@ func (s *clientSession) announceChanges(o announce) error {
 // is stale, so that the next announcement tries again.
 func (s *clientSession) takeNews(o *announce) (news, error) {
 	s.stale = false
+	meter := s.budget.Meter(s.ctx)
 	n, err := s.readNews(o)
+	meter.Pay()
 	if errors.Is(err, mailstore.ErrNoMailbox) || errors.Is(err, mailstore.ErrNoAccount) {
 		err = errBoxGone
 	}
@@ -181,9 +178,6 @@ func (s *clientSession) takeNews(o *announce) (news, error) {
 		b.goneFrom = b.modseq
 	}
 	b.recordExpunged(n.Vanished)
-	if len(n.Messages) > unchargedRows {
-		s.budget.Work(s.ctx, time.Duration(len(n.Messages))*cpuPerRow)
-	}
 	return n, nil
 }
 
