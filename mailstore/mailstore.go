@@ -155,6 +155,10 @@ type Event struct {
 	Account AccountID
 	Mailbox MailboxID // 0 means the account or its list of mailboxes
 	ModSeq  ModSeq
+	// Rows and Octets measure the cost of the change: the rows that it wrote or deleted, and the
+	// size of its sealed bodies. A command with several events has its whole cost in the last.
+	Rows   int
+	Octets int64
 	// Reset is set when the group's entire state was replaced. Every reader of the group
 	// must compare it with the last state it saw.
 	Reset bool

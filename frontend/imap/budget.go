@@ -31,24 +31,6 @@ func commandCPU(f *imapwire.Frame) time.Duration {
 	return cpu
 }
 
-// beginWork pays for a command. A whole pipeline counts as one running command.
-func (s *clientSession) beginWork(f *imapwire.Frame) {
-	if s.budget == nil || s.running != nil || f.Name == "IDLE" { // which waits rather than runs
-		s.budget.Work(s.ctx, commandCPU(f))
-		return
-	}
-	s.running = s.budget
-	s.running.Begin(s.ctx, commandCPU(f), 0) // Piece pays for messages
-}
-
-// endWork records that no command is running.
-func (s *clientSession) endWork() {
-	if s.running != nil {
-		s.running.End()
-		s.running = nil
-	}
-}
-
 // chargeMemory charges n bytes of the current command to the memory budget of incoming
 // messages. A pipeline grows only into spare memory, and never waits for any.
 func (s *clientSession) chargeMemory(n int64) error {

@@ -1,19 +1,30 @@
 package imap
 
 import (
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
+// newBusyKit returns a server whose machine never has a core to spare.
+func newBusyKit(t *testing.T) *kit {
+	k := newKit(t, nil)
+	busy := fairshare.Machine{Cores: 1, CountRunnable: func() int { return 2 }}
+	k.srv.Fair = fairshare.New(busy, t.Context().Done(), slog.New(slog.DiscardHandler))
+	k.stack.Feed.Observe(k.srv.Fair.RecordChange)
+	return k
+}
+
 // An account with many expensive searches is delayed once another is active.
 func TestHeavySearchIsDelayed(t *testing.T) {
-	k := newKit(t, nil)
+	k := newBusyKit(t)
 	alice, bob := k.login("alice"), k.login("bob")
 	k.deliver("INBOX", "Subject: x\r\n\r\n"+strings.Repeat("some text\r\n", 20_000))
 	alice.ok("SELECT INBOX")
@@ -57,18 +68,18 @@ func TestOversizeIsPerAccount(t *testing.T) {
 // An account that pipelines without end is delayed once another is active, and its log entries
 // become small.
 func TestEndlessPipelineIsDelayed(t *testing.T) {
-	k := newKit(t, nil)
+	k := newBusyKit(t)
 	alice, bob := k.login("alice"), k.login("bob")
 	alice.fill("INBOX", 10)
 	alice.ok("SELECT INBOX")
 	bob.ok("NOOP")
 	k.mailGroup().Before(func(p cluster.Proposal) error {
-		if n := storetest.CountChanges(p); n > 10 {
+		if n := storetest.CountChanges(p); n > 50 {
 			t.Errorf("%d changes of ten messages in one entry", n)
 		}
 		return nil
 	})
-	stores := slices.Repeat([]string{`UID STORE 1:10 FLAGS.SILENT (\Seen)`}, 200)
+	stores := slices.Repeat([]string{`UID STORE 1:10 FLAGS.SILENT (\Seen)`, `UID STORE 1:10 FLAGS.SILENT ()`}, 100)
 	for end := time.Now().Add(time.Minute); k.srv.Stats().Delayed == 0; {
 		alice.pipeline(stores...)
 		if bob.ok("NOOP"); time.Now().After(end) {

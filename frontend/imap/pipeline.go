@@ -164,7 +164,6 @@ func (s *clientSession) readInput(p []byte) (int, error) {
 			return 0, err
 		}
 	}
-	s.endWork()
 	if err := s.beforeRead(); err != nil {
 		return 0, err
 	}

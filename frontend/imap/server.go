@@ -90,7 +90,7 @@ func New(cfg Config) *Server {
 		Timeout:     cfg.Limits.Quorum,
 	}
 	if cfg.Feed != nil {
-		cfg.Feed.Observe(s.Fair.Active)
+		cfg.Feed.Observe(s.Fair.RecordChange)
 	}
 	return s
 }

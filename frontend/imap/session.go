@@ -82,7 +82,6 @@ type clientSession struct {
 	upload   membudget.Pace
 
 	budget  *fairshare.Client // nil before login, as is usage
-	running *fairshare.Client // budget, while it counts a command of this session
 	usage   *usage
 	account *lookup.Account
 	sub     *change.Subscription
@@ -187,7 +186,6 @@ func (s *clientSession) releaseResources() {
 		if s.pipeline != nil {
 			s.releaseBytes(s.pipeline.reserved)
 		}
-		s.endWork()
 		s.srv.stats.fetched.Add(uint64(s.w.Sent))
 	})
 }
@@ -328,9 +326,6 @@ func (s *clientSession) executeCommands() error {
 			}
 			return reason
 		}
-		if s.pipeline == nil {
-			s.endWork()
-		}
 	}
 }
 
@@ -377,9 +372,8 @@ func (s *clientSession) executeCommand() error {
 		if err := s.finishPipeline(); err != nil {
 			return err
 		}
-		s.endWork()
 	}
-	s.beginWork(f)
+	s.budget.Work(s.ctx, commandCPU(f))
 	if err != nil {
 		return s.refuseCommand(err)
 	}

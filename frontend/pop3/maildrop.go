@@ -206,9 +206,12 @@ func (s *clientSession) endSession([]string) error {
 		if err := s.flushOutput(); err != nil {
 			return err
 		}
-		s.budget.Begin(s.link.Context, 0, len(uids))
-		defer s.budget.End()
-		err := s.cfg.Commit.RemoveAtOnce(s.link.Context, s.drop.account, s.drop.inbox, uids)
+		done, err := s.budget.AdmitChange(s.link.Context, len(uids))
+		if err != nil {
+			return err
+		}
+		defer done()
+		err = s.cfg.Commit.RemoveAtOnce(s.link.Context, s.drop.account, s.drop.inbox, uids)
 		s.meter.Skip()
 		if err != nil {
 			return err

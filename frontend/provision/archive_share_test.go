@@ -26,7 +26,7 @@ func (c stalledClient) Write(p []byte) (int, error) {
 
 func TestStalledDownloadsLeaveRoom(t *testing.T) {
 	st := storetest.New(t)
-	s := &Service{Lookup: st.Lookup, Commit: st.Commit, Fair: fairshare.New(1, nil, slog.New(slog.DiscardHandler))}
+	s := &Service{Lookup: st.Lookup, Commit: st.Commit, Fair: fairshare.New(fairshare.LocalMachine(), nil, slog.New(slog.DiscardHandler))}
 	s.Audit = st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
 	release := make(chan struct{})
 	var started, ended sync.WaitGroup

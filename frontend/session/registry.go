@@ -18,7 +18,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -69,7 +68,7 @@ func New(perAccount int, log *slog.Logger) *Registry {
 		conns:      map[uint64]*Conn{},
 		accounts:   map[mailstore.AccountID]int{},
 	}
-	r.Fair = fairshare.New(runtime.GOMAXPROCS(0), r.closing, log)
+	r.Fair = fairshare.New(fairshare.LocalMachine(), r.closing, log)
 	return r
 }
 

@@ -46,9 +46,13 @@ func (s *session) chargeSender(tx *transaction, m *commit.Message) (done func())
 		return func() {}
 	}
 	c := s.srv.config().Fair.Join(s.user.Account)
-	c.Begin(s.srv.ctx, cpuPerMessage+time.Duration(len(m.Raw))*cpuPerByte, len(tx.to))
+	c.Work(s.srv.ctx, cpuPerMessage+time.Duration(len(m.Raw))*cpuPerByte)
+	endChange, err := c.AdmitChange(s.srv.ctx, len(tx.to))
+	if err != nil {
+		return c.Leave // the server is closing, and the delivery decides on the reply
+	}
 	return func() {
-		c.End()
+		endChange()
 		c.Leave()
 	}
 }

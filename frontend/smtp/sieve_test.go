@@ -61,7 +61,7 @@ func TestExpensiveScriptDefersOnlyItsAccount(t *testing.T) {
 	p := newProvider(t)
 	closed := make(chan struct{})
 	close(closed) // no delay takes any time
-	p.fair = fairshare.New(2, closed, slog.New(slog.DiscardHandler))
+	p.fair = fairshare.New(fairshare.LocalMachine(), closed, slog.New(slog.DiscardHandler))
 	p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup, Fair: p.fair})
 	script := `require ["fileinto", "mailbox", "variables"]; if header :matches "subject" "*" { }`
 	for i := range 32 {
@@ -71,16 +71,16 @@ func TestExpensiveScriptDefersOnlyItsAccount(t *testing.T) {
 	p.must(p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
 	c := p.connect(MX)
 	c.talk(dialogue("<a@x.example>", "<bo@here.example>", "Subject: first", "250"))
-	// Each admitted recipient books more than a second, much more than it takes.
+	// Each admitted recipient books much more time than it takes.
 	for admitted := 0; ; admitted++ {
-		p.fair.Active(p.anna.ID())
+		p.fair.RecordChange(&mailstore.Event{Account: p.anna.ID()})
 		prepaid, ok := p.fair.AdmitDelivery(t.Context(), p.bo.ID(), clientPatience)
 		if !ok {
 			break
 		} else if admitted == 1_000_000 {
 			t.Fatal("the script was not charged")
 		}
-		p.fair.ChargeDelivery(p.bo.ID(), prepaid, prepaid/5, 0) // on two cores, a run that costs what was booked
+		p.fair.ChargeDelivery(p.bo.ID(), prepaid, prepaid, 0) // a run that costs what was booked
 	}
 	c.talk("C: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<bo@here.example>\nS: 450 4.2.1\nC: RCPT TO:<anna@here.example>\nS: 250")
 	c.data("From: a@x.example\r\n\r\n", "250")

@@ -18,12 +18,12 @@ type Feed struct {
 	shards [shards]shard
 	all    shard // subscriptions to every account, under account 0
 
-	observer atomic.Pointer[func(mailstore.AccountID)]
+	observer atomic.Pointer[func(*mailstore.Event)]
 }
 
-// Observe sets the one function that Publish calls with the account of each
-// event. It must not block. Unlike a subscription, it wakes no goroutine.
-func (f *Feed) Observe(fn func(mailstore.AccountID)) { f.observer.Store(&fn) }
+// Observe sets the one function that Publish calls with each event of an account. It must
+// not block or keep the event. Unlike a subscription, it wakes no goroutine.
+func (f *Feed) Observe(fn func(*mailstore.Event)) { f.observer.Store(&fn) }
 
 const shards = 64
 
@@ -58,7 +58,7 @@ func (f *Feed) Publish(evs []mailstore.Event) {
 			continue
 		}
 		if fn := f.observer.Load(); fn != nil {
-			(*fn)(ev.Account)
+			(*fn)(ev)
 		}
 		f.shardOf(ev.Account).publish(ev.Account, ev)
 	}

@@ -66,6 +66,7 @@ type Mail struct {
 	dirtyBox []*hotMailbox
 	modSeqs  modSeqChanges
 	events   []mailstore.Event
+	hasEvent bool // the current command has added to events
 	dead     []mailstore.BodyID
 	queued   []mailstore.Schedule
 
@@ -237,6 +238,7 @@ func (m *Mail) Sync() (index, term uint64, err error) {
 // recordEvent notes that a mailbox changed. Mailbox 0 stands for the account or its list of
 // mailboxes. A run of changes to the same mailbox is one event.
 func (m *Mail) recordEvent(a mailstore.AccountID, box mailstore.MailboxID, seq mailstore.ModSeq) {
+	m.hasEvent = true
 	if n := len(m.events); n > 0 {
 		if last := &m.events[n-1]; last.Account == a && last.Mailbox == box {
 			last.ModSeq = seq
@@ -347,6 +349,24 @@ func (m *Mail) nextModSeq(a *hotAccount) mailstore.ModSeq {
 
 // Execute implements machine.Executor.
 func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
+	m.hasEvent = false
+	before := t.CountRows()
+	res, err := m.executeCommand(t, e, c)
+	if err != nil {
+		return nil, err
+	}
+	if m.hasEvent {
+		last := &m.events[len(m.events)-1]
+		last.Rows += t.CountRows() - before
+		for _, body := range e.Bodies {
+			last.Octets += int64(body.Size)
+		}
+	}
+	return res, nil
+}
+
+// executeCommand checks the rights of a command's actor, and executes the command.
+func (m *Mail) executeCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
 	if c.As != nil {
 		ok, err := m.isPermitted(t, findActedAccount(c), c.As)
 		if err != nil {
@@ -454,7 +474,7 @@ func (m *Mail) executeBatch(t *machine.Tx, e *cluster.Entry, b *pb.Batch) (*pb.R
 	results := make([]*pb.Result, len(b.Commands))
 	for i, c := range b.Commands {
 		var err error
-		results[i], err = m.Execute(t, e, c)
+		results[i], err = m.executeCommand(t, e, c)
 		if err != nil {
 			return nil, err
 		}

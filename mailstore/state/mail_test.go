@@ -19,6 +19,24 @@ import (
 
 const alice, bob = mailstore.AccountID(0xa11ce), mailstore.AccountID(0xb0b)
 
+// The scheduler charges accounts by these figures.
+func TestEventsMeasureTheirChanges(t *testing.T) {
+	r := newRig(t, vfs.NewMem())
+	var last mailstore.Event
+	r.m.OnEvents = func(e []mailstore.Event) { last = e[len(e)-1] }
+	r.must(openAccount(alice))
+	for n := range uint64(100) {
+		r.must(deliver(alice, "INBOX", placed(n+1, 100)))
+	}
+	if last.Rows < 2 || last.Rows > 10 {
+		t.Errorf("a delivery has %d rows", last.Rows)
+	}
+	r.must(store(alice, Inbox, uids(1, 100), pb.StoreFlags_ADD, mailstore.FlagSeen))
+	if last.Rows < 100 || last.Octets != 0 {
+		t.Errorf("a change of 100 messages has %d rows and %d octets", last.Rows, last.Octets)
+	}
+}
+
 func TestDeliverStoreExpunge(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
 	var events []mailstore.Event

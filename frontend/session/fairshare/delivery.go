@@ -7,20 +7,44 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// freeDelivery is the usual cost below which an account's deliveries are never delayed,
-// whatever else the account does.
-const freeDelivery = 2 * time.Millisecond
+const (
+	// freeDelivery is the usual cost below which an account's deliveries are never delayed,
+	// whatever else the account does.
+	freeDelivery = time.Millisecond
+	// costPerAction is the estimated time of a copy or a mailbox that a script makes.
+	costPerAction = 50 * time.Microsecond
+	// deliveryShare is the part of the time that an account's expensive deliveries get while others
+	// are active but claim nothing. A delivery cannot pause, and is admitted long before it runs, so
+	// a spare core at that moment would prove nothing.
+	deliveryShare = 0.5
+	// deliveryBurst is how much unused time an account saves, so that a few messages at once need
+	// not wait.
+	deliveryBurst = time.Second
+)
 
-// deliveryDebt returns the usual cost of an account's deliveries, and how long the next one
-// has to wait.
-func (s *Scheduler) deliveryDebt(id mailstore.AccountID) (usual, wait time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	a := s.accounts[id]
+// findDeliveryWait returns the usual cost of an account's deliveries, and how long the next one has
+// to wait. The account may be nil. The caller holds s.mu.
+func (s *Scheduler) findDeliveryWait(a *account, now time.Time) (usual, wait time.Duration) {
 	if a == nil || a.delivery < freeDelivery {
 		return 0, 0
 	}
-	return a.delivery, max(time.Until(a.paid)-burst, 0)
+	if s.findRivals(a, now).contention == alone {
+		return a.delivery, 0
+	}
+	return a.delivery, max(a.deliveryDue.Sub(now)-deliveryBurst, 0)
+}
+
+// bookDelivery puts off an account's next expensive delivery, if others are active. The caller holds
+// s.mu.
+func (s *Scheduler) bookDelivery(a *account, now time.Time, cost time.Duration) {
+	if s.findRivals(a, now).contention == alone {
+		return
+	}
+	share := deliveryShare
+	if s.cores.computeRest(now) > 0 {
+		share = min(share, s.computeMinShare())
+	}
+	a.deliveryDue = computeNextDue(a.deliveryDue, now, stretchTime(cost, share), maxDelay)
 }
 
 // AdmitDelivery waits until an account may get a message, and books the usual cost of its
@@ -33,23 +57,27 @@ func (s *Scheduler) AdmitDelivery(
 	if s == nil {
 		return 0, true
 	}
-	usual, wait := s.deliveryDebt(id)
-	if usual == 0 {
-		return 0, true
+	s.mu.Lock()
+	now := time.Now()
+	a := s.accounts[id]
+	usual, wait := s.findDeliveryWait(a, now)
+	isAdmitted := wait <= patience
+	if usual > 0 && isAdmitted {
+		s.bookDelivery(a, now, usual)
+		// Only a run raises the usual cost again. Otherwise a client that never sends its
+		// message could keep the account waiting.
+		a.delivery -= a.delivery / 4
 	}
-	c := s.Join(id)
-	defer c.Leave()
-	if wait > patience {
-		c.delayCaller(ctx, patience)
+	s.mu.Unlock()
+
+	if wait > 0 {
+		wait = min(wait, patience)
+		s.recordDelay(a, wait)
+		s.pauseCaller(ctx, wait)
+	}
+	if !isAdmitted {
 		return 0, false
 	}
-	c.chargeCost(usual)
-	c.delayCaller(ctx, wait)
-	// Only a run raises the usual cost again. Otherwise a client that never sends its
-	// message could keep the account in debt.
-	s.mu.Lock()
-	c.a.delivery -= c.a.delivery / 4
-	s.mu.Unlock()
 	return usual, true
 }
 
@@ -60,17 +88,18 @@ func (s *Scheduler) ChargeDelivery(id mailstore.AccountID, prepaid, cpu time.Dur
 	if s == nil {
 		return
 	}
-	cost := s.cpuCost(cpu) + time.Duration(changes)*messageCost
+	cost := cpu + time.Duration(changes)*costPerAction
 	if cost < freeDelivery && prepaid == 0 {
 		return
 	}
-	c := s.Join(id)
-	defer c.Leave()
 	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := time.Now()
+	a := s.findAccount(id, now)
+	s.recordUsage(a, now, cpu) // RecordChange adds the changes
 	// It falls slowly, so that one cheap message does not admit a flood of expensive ones.
-	c.a.delivery = max(cost, c.a.delivery-c.a.delivery/4)
-	s.mu.Unlock()
-	c.chargeCost(max(cost-prepaid, 0))
+	a.delivery = max(cost, a.delivery-a.delivery/4)
+	s.bookDelivery(a, now, max(cost-prepaid, 0))
 }
 
 // Overdrawn reports whether deliveries that were admitted together have cost an account
@@ -79,6 +108,8 @@ func (s *Scheduler) Overdrawn(id mailstore.AccountID) bool {
 	if s == nil {
 		return false
 	}
-	_, wait := s.deliveryDebt(id)
-	return wait > maxDelay-burst
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, wait := s.findDeliveryWait(s.accounts[id], time.Now())
+	return wait > maxDelay*9/10
 }

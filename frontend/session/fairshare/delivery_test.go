@@ -6,43 +6,53 @@ import (
 	"time"
 )
 
-const perSecond = int(time.Second / messageCost) // changes that one second pays for
+const perSecond = int(time.Second / costPerAction) // changes that cost a second
 
 func TestDeliveriesGetTheirShare(t *testing.T) {
-	for others, want := range map[bool]struct{ least, most int }{true: {55, 70}, false: {600, 600}} {
-		synctest.Test(t, func(t *testing.T) {
-			s, delivered := newScheduler(), 0
-			for end := time.Now().Add(time.Minute); time.Now().Before(end); <-time.After(100 * time.Millisecond) {
-				if others {
-					s.Active(2)
+	for name, x := range map[string]struct {
+		lightInterval time.Duration
+		least, most   int // deliveries in a minute
+	}{
+		"alone":              {0, 600, 600},
+		"beside a calm user": {time.Second, 130, 160},
+		"beside a busy user": {10 * time.Millisecond, 35, 45},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n, delivered := newTestNode(t, 2), 0
+				if x.lightInterval > 0 {
+					n.startLightUser(x.lightInterval)
 				}
-				if prepaid, ok := s.AdmitDelivery(t.Context(), 1, 0); ok {
-					s.ChargeDelivery(1, prepaid, 0, perSecond)
-					delivered++
+				for range 600 {
+					<-time.After(100 * time.Millisecond)
+					if prepaid, ok := n.AdmitDelivery(t.Context(), 1, 0); ok {
+						n.ChargeDelivery(1, prepaid, 200*time.Millisecond, 0)
+						delivered++
+					}
 				}
-			}
-			if delivered < want.least || delivered > want.most {
-				t.Errorf("others active: %v; %d deliveries, want %v", others, delivered, want)
-			}
+				if delivered < x.least || delivered > x.most {
+					t.Errorf("%d deliveries, want %d to %d", delivered, x.least, x.most)
+				}
+			})
 		})
 	}
 }
 
 func TestOnlyExpensiveDeliveriesAreDeferred(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScheduler()
+		n := newTestNode(t, 2)
+		n.startLightUser(10 * time.Millisecond)
 		for range 50 {
-			s.ChargeDelivery(1, 0, 0, perSecond)
+			n.ChargeDelivery(1, 0, 0, perSecond)
 			<-time.After(time.Millisecond)
-			s.Active(2)
 		}
-		if _, ok := s.AdmitDelivery(t.Context(), 1, time.Second); ok || !s.Overdrawn(1) {
+		if _, ok := n.AdmitDelivery(t.Context(), 1, time.Millisecond); ok || !n.Overdrawn(1) {
 			t.Error("a flood is admitted")
 		}
 		for range 30 { // the script is now cheap
-			s.ChargeDelivery(1, time.Second, 0, 0)
+			n.ChargeDelivery(1, time.Second, 0, 0)
 		}
-		if _, ok := s.AdmitDelivery(t.Context(), 1, 0); !ok || s.Overdrawn(1) {
+		if _, ok := n.AdmitDelivery(t.Context(), 1, 0); !ok || n.Overdrawn(1) {
 			t.Error("a cheap delivery is deferred for the account's debt")
 		}
 	})
@@ -51,16 +61,17 @@ func TestOnlyExpensiveDeliveriesAreDeferred(t *testing.T) {
 // A stranger sends one expensive message, and then names the recipient without sending any.
 func TestAbandonedDeliveriesDoNotBlockAnAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, deferred := newScheduler(), 0
-		s.ChargeDelivery(1, 0, 0, 2*perSecond)
+		n, deferred := newTestNode(t, 2), 0
+		n.startLightUser(10 * time.Millisecond)
+		<-time.After(time.Second)
+		n.ChargeDelivery(1, 0, 200*time.Millisecond, 0)
 		for range 600 {
 			<-time.After(100 * time.Millisecond)
-			s.Active(2)
-			if _, ok := s.AdmitDelivery(t.Context(), 1, 0); !ok {
+			if _, ok := n.AdmitDelivery(t.Context(), 1, 0); !ok {
 				deferred++
 			}
 		}
-		if deferred > 80 {
+		if deferred == 0 || deferred > 80 {
 			t.Errorf("deferred %d times in 600", deferred)
 		}
 	})

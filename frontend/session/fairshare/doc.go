@@ -1,4 +1,4 @@
-// Package fairshare keeps one account from using up a node's CPU and its groups'
-// logs. It delays an account that has spent its budget, but only while an
-// account within its budget is active too. See docs/design/imap.md.
+// Package fairshare divides a node's cores and its groups' logs among the accounts. An account
+// that does much work is heavy. It gets all capacity that is idle, and waits only while others are
+// active and the machine has no core left for them. See "Fair shares" in docs/design/imap.md.
 package fairshare

@@ -12,130 +12,238 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-func newScheduler() *Scheduler { return New(2, nil, slog.New(slog.DiscardHandler)) }
-
-// Each load takes a millisecond per call. share is the number of calls per second
-// that a budget pays for.
-var loads = map[string]struct {
-	call  func(context.Context, *Client)
-	share int64
-}{
-	"cpu": {func(ctx context.Context, c *Client) {
-		m := c.Meter(ctx)
-		<-time.After(time.Millisecond)
-		m.Tick()
-	}, 200},
-	"commands": {func(ctx context.Context, c *Client) {
-		c.Begin(ctx, 0, 0)
-		<-time.After(time.Millisecond)
-		c.End()
-	}, 200},
-	"log": {func(ctx context.Context, c *Client) {
-		if _, done, err := c.Piece(ctx, smallPiece); err == nil {
-			<-time.After(time.Millisecond)
-			done()
-		}
-	}, 20},
+// testNode is a scheduler on a simulated machine. Its time is that of a synctest bubble.
+type testNode struct {
+	*Scheduler
+	t        *testing.T
+	cores    chan struct{} // holds an element for each core that is in use
+	runnable atomic.Int64  // goroutines that use or want a core, and those of other processes
+	running  sync.WaitGroup
 }
 
-// run repeats call in 16 sessions of each account until the test ends, and counts
-// the calls. The sessions reconnect after each call.
-func run(t *testing.T, s *Scheduler, call func(context.Context, *Client), ids ...mailstore.AccountID) *atomic.Int64 {
-	var calls atomic.Int64
-	var wg sync.WaitGroup
-	t.Cleanup(wg.Wait)
-	for i := range 16 * len(ids) {
-		wg.Go(func() {
-			for t.Context().Err() == nil {
-				c := s.Join(ids[i%len(ids)])
-				call(t.Context(), c)
-				c.Leave()
-				calls.Add(1)
+func newTestNode(t *testing.T, cores int) *testNode {
+	n := &testNode{t: t, cores: make(chan struct{}, cores)}
+	count := func() int { return int(n.runnable.Load()) + 1 }
+	n.Scheduler = New(Machine{Cores: cores, CountRunnable: count}, nil, slog.New(slog.DiscardHandler))
+	t.Cleanup(n.running.Wait)
+	return n
+}
+
+// repeatCall calls fn in a new goroutine until the test ends.
+func (n *testNode) repeatCall(fn func(context.Context)) {
+	n.running.Go(func() {
+		for n.t.Context().Err() == nil {
+			fn(n.t.Context())
+		}
+	})
+}
+
+// computeSlice uses a core for one slice, pays for it, and adds it to used.
+func (n *testNode) computeSlice(ctx context.Context, c *Client, used *atomic.Int64) {
+	n.runnable.Add(1)
+	n.cores <- struct{}{}
+	<-time.After(slice)
+	<-n.cores
+	n.runnable.Add(-1)
+	used.Add(int64(slice))
+	c.Work(ctx, slice)
+}
+
+// startComputing starts sessions of an account that compute without end, and often reconnect.
+// It returns their CPU time in nanoseconds.
+func (n *testNode) startComputing(id mailstore.AccountID, sessions int) *atomic.Int64 {
+	used := new(atomic.Int64)
+	for range sessions {
+		n.repeatCall(func(ctx context.Context) {
+			c := n.Join(id)
+			defer c.Leave()
+			for range 50 {
+				n.computeSlice(ctx, c, used)
 			}
 		})
 	}
-	return &calls
+	return used
 }
 
-func TestShares(t *testing.T) {
-	for name, load := range loads {
+const lightAccount mailstore.AccountID = 100
+
+// startLightUser starts a user who changes a flag at the given interval, and must never wait.
+func (n *testNode) startLightUser(interval time.Duration) {
+	c := n.Join(lightAccount)
+	n.repeatCall(func(ctx context.Context) {
+		began := time.Now()
+		c.Work(ctx, 300*time.Microsecond)
+		done, err := c.AdmitChange(ctx, 1)
+		if err != nil {
+			return
+		}
+		n.RecordChange(&mailstore.Event{Account: lightAccount, Rows: 3})
+		done()
+		if time.Since(began) > 0 {
+			n.t.Error("the light account has waited")
+		}
+		<-time.After(interval)
+	})
+}
+
+// measureRates lets the load settle, and returns by how much each counter then grows in a second.
+func measureRates(counters ...*atomic.Int64) []float64 {
+	<-time.After(3 * time.Second)
+	rates := make([]float64, len(counters))
+	for i, c := range counters {
+		rates[i] = -float64(c.Load())
+	}
+	<-time.After(2 * time.Second)
+	for i, c := range counters {
+		rates[i] = (rates[i] + float64(c.Load())) / 2
+	}
+	return rates
+}
+
+func expectCores(t *testing.T, who string, rate, least, most float64) {
+	t.Helper()
+	if cores := rate / float64(time.Second); cores < least || cores > most {
+		t.Errorf("%s used %.2f cores, want %.2f to %.2f", who, cores, least, most)
+	}
+}
+
+func TestHeavyAccountGetsWhatIsSpare(t *testing.T) {
+	for name, x := range map[string]struct {
+		cores         int
+		foreign       int64         // runnable threads of other processes
+		lightInterval time.Duration // 0 means that there is no light user
+		least, most   float64
+	}{
+		"alone":                       {cores: 2, least: 1.99, most: 2.01},
+		"alone on a busy machine":     {cores: 2, foreign: 5, least: 1.99, most: 2.01},
+		"beside a calm user":          {cores: 2, lightInterval: 250 * time.Millisecond, least: 1.8, most: 2},
+		"beside a busy user":          {cores: 2, lightInterval: 10 * time.Millisecond, least: 0.9, most: 1.2},
+		"beside one on a big machine": {cores: 8, lightInterval: 10 * time.Millisecond, least: 6.5, most: 7.6},
+		"with no core to spare":       {cores: 2, foreign: 1, lightInterval: 10 * time.Millisecond, least: 0.12, most: 0.13},
+	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newScheduler()
-				s.Active(2)
-				calls := run(t, s, load.call, 1)
-				<-time.After(500 * time.Millisecond)
-				if d := s.Delayed(); d != 0 {
-					t.Errorf("delayed by %v while alone", d)
+				n := newTestNode(t, x.cores)
+				n.runnable.Add(x.foreign)
+				if x.lightInterval > 0 {
+					n.startLightUser(x.lightInterval)
 				}
-
-				calls.Store(0)
-				other := s.Join(2)
-				for range 50 {
-					begin := time.Now()
-					other.Begin(t.Context(), time.Millisecond, 0)
-					other.End()
-					if time.Since(begin) != 0 {
-						t.Fatal("the light account was delayed")
-					}
-					<-time.After(100 * time.Millisecond)
-				}
-				if n, want := calls.Load(), 5*load.share; n < want-40 || n > want+40 {
-					t.Errorf("%d calls beside another account, want about %d", n, want)
-				}
-
-				<-time.After(5500 * time.Millisecond)
-				before := s.Delayed()
-				<-time.After(time.Second)
-				if s.Delayed() != before {
-					t.Error("still delayed after the other account has gone")
+				rates := measureRates(n.startComputing(1, 12))
+				expectCores(t, "the heavy account", rates[0], x.least, x.most)
+				if x.lightInterval == 0 && n.Delayed() != 0 {
+					t.Errorf("delayed by %v", n.Delayed())
 				}
 			})
 		})
 	}
 }
 
-func TestHeavyAccountsDoNotDelayEachOther(t *testing.T) {
+func TestHeavyAccountsGetEqualShares(t *testing.T) {
+	for name, x := range map[string]struct {
+		lightInterval time.Duration
+		least, most   float64
+	}{
+		"alone":              {least: 1.8, most: 2.2},
+		"beside a calm user": {lightInterval: 250 * time.Millisecond, least: 1.7, most: 2.2},
+		"beside a busy user": {lightInterval: 10 * time.Millisecond, least: 1.3, most: 1.9},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := newTestNode(t, 4)
+				if x.lightInterval > 0 {
+					n.startLightUser(x.lightInterval)
+				}
+				rates := measureRates(n.startComputing(1, 20), n.startComputing(2, 3))
+				expectCores(t, "the account with 20 sessions", rates[0], x.least, x.most)
+				expectCores(t, "the account with 3 sessions", rates[1], x.least, x.most)
+			})
+		})
+	}
+}
+
+func TestUnusedShareGoesToTheOtherAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScheduler()
-		run(t, s, loads["commands"].call, 1, 2)
-		<-time.After(300 * time.Millisecond)
-		before := s.Delayed()
-		<-time.After(300 * time.Millisecond)
-		if s.Delayed() != before {
-			t.Error("delayed without a light account")
+		n := newTestNode(t, 4)
+		rates := measureRates(n.startComputing(1, 20), n.startComputing(2, 1))
+		expectCores(t, "the account with 20 sessions", rates[0], 2.8, 3.2)
+		expectCores(t, "the account with one session", rates[1], 0.8, 1.01)
+	})
+}
+
+// A session on a spare core does not starve the other sessions of its account.
+func TestSessionsOfAnAccountTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newTestNode(t, 2)
+		n.startLightUser(10 * time.Millisecond)
+		var used [4]atomic.Int64
+		for i := range used {
+			c := n.Join(1)
+			n.repeatCall(func(ctx context.Context) { n.computeSlice(ctx, c, &used[i]) })
+		}
+		for _, rate := range measureRates(&used[0], &used[1], &used[2], &used[3]) {
+			expectCores(t, "a session", rate, 0.1, 0.5)
 		}
 	})
 }
 
-func TestPieceSize(t *testing.T) {
+func TestLongTurnsLeaveSpareCoresAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScheduler()
-		c := s.Join(1)
-		for _, step := range []struct {
-			active mailstore.AccountID
-			want   int
-		}{{1, 1000}, {2, smallPiece}, {1, smallPiece}, {1, 1000}} {
-			<-time.After(memory * 2 / 3)
-			s.Active(step.active)
-			n, done, err := c.Piece(t.Context(), 1000)
-			if n != step.want || err != nil {
-				t.Fatalf("%+v: %d, %v", step, n, err)
-			}
-			done()
+		n := newTestNode(t, 2)
+		n.startLightUser(10 * time.Millisecond)
+		c, used := n.Join(1), new(atomic.Int64)
+		n.repeatCall(func(ctx context.Context) {
+			<-time.After(10 * time.Millisecond)
+			used.Add(int64(10 * time.Millisecond))
+			c.Work(ctx, 10*time.Millisecond)
+		})
+		expectCores(t, "the heavy account", measureRates(used)[0], 0.11, 0.14)
+	})
+}
+
+func TestBackgroundWorkGetsOnlyIdleCores(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newTestNode(t, 2)
+		n.startLightUser(250 * time.Millisecond)
+		c, background := n.JoinBackground(), new(atomic.Int64)
+		n.repeatCall(func(ctx context.Context) { n.computeSlice(ctx, c, background) })
+		expectCores(t, "the background work on an idle node", measureRates(background)[0], 0.95, 1.01)
+
+		rates := measureRates(background, n.startComputing(1, 4))
+		expectCores(t, "the background work beside a heavy account", rates[0], 0.1, 0.35)
+		expectCores(t, "the heavy account", rates[1], 1.45, 2)
+	})
+}
+
+func TestWaitEndsWithTheContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newTestNode(t, 2)
+		n.runnable.Add(2)
+		n.startLightUser(10 * time.Millisecond)
+		<-time.After(time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		began := time.Now()
+		var sessions sync.WaitGroup
+		for range 4 {
+			sessions.Go(func() { n.Join(1).Work(ctx, time.Minute) })
+		}
+		sessions.Wait()
+		if took := time.Since(began); took != time.Second {
+			t.Errorf("the sessions waited for %v", took)
 		}
 	})
 }
 
 func TestIdleAccountsAreForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScheduler()
-		s.Join(1).Leave()
-		s.Join(2)
+		n := newTestNode(t, 2)
+		n.Join(1).Leave()
+		n.Join(2)
+		n.RecordChange(&mailstore.Event{Account: 4, Rows: 100_000})
 		<-time.After(2 * time.Minute)
-		s.Join(3)
-		if s.accounts[1] != nil || len(s.accounts) != 2 {
-			t.Errorf("accounts: %v", s.accounts)
+		n.Join(3)
+		if len(n.accounts) != 2 || len(n.heavy) != 0 {
+			t.Errorf("accounts: %v; heavy: %v", n.accounts, n.heavy)
 		}
 	})
 }

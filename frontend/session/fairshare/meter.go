@@ -7,8 +7,6 @@ import (
 )
 
 const (
-	// slice is how long a goroutine works before it pays.
-	slice = time.Millisecond
 	// maxSlice bounds one measurement. Go has no CPU clock per goroutine, and a
 	// stalled disk or a stopped process is not the account's fault.
 	maxSlice = 250 * time.Millisecond

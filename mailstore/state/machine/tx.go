@@ -61,6 +61,9 @@ func (t *Tx) Delete(key []byte, old Sum) error {
 	return nil
 }
 
+// CountRows returns how many rows this Apply has written or deleted so far.
+func (t *Tx) CountRows() int { return int(t.batch.Count()) }
+
 // Iter opens an iterator over what this Apply sees at this moment. Rows may be
 // changed while it is open; it does not show that.
 func (t *Tx) Iter(lower, upper []byte) (*pebble.Iterator, error) {

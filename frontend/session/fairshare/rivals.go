@@ -1,0 +1,119 @@
+package fairshare
+
+import "time"
+
+const (
+	// claimPerOperation is how much each operation of a light account adds to a claim.
+	claimPerOperation = 20 * time.Millisecond
+	// maxClaim bounds how long a claim outlasts the latest operation.
+	maxClaim = 200 * time.Millisecond
+	// minPause is the least pause after which an account's work counts as a new operation.
+	minPause = 2 * time.Millisecond
+
+	// lightPresence is how long after an operation a light account is expected to return.
+	lightPresence = 10 * time.Second
+	// heavyPresence is how long after an operation a heavy account counts as active.
+	heavyPresence = 100 * time.Millisecond
+	// maxLead is how much more usage an account may have than one that waits for a spare core.
+	maxLead = 10 * time.Millisecond
+)
+
+// claim is the right of way of light accounts. Each of their operations extends it, since more are
+// likely to follow. So heavy accounts give way for a part of the time that grows with the rate of
+// light operations: for 8 % at four a second, and always at fifty.
+type claim struct{ until time.Time }
+
+func (c *claim) addOperation(now time.Time) {
+	c.until = now.Add(min(c.computeRest(now)+claimPerOperation, maxClaim))
+}
+
+func (c *claim) computeRest(now time.Time) time.Duration { return max(c.until.Sub(now), 0) }
+
+// lastSeen holds the latest operations of two different accounts, newest first.
+type lastSeen [2]operation
+
+type operation struct {
+	account *account
+	at      time.Time
+}
+
+func (l *lastSeen) recordOperation(a *account, now time.Time) {
+	if l[0].account != a {
+		l[1] = l[0]
+	}
+	l[0] = operation{a, now}
+}
+
+// findOther returns the time of the latest operation of an account other than a.
+func (l *lastSeen) findOther(a *account) time.Time {
+	if l[0].account != a {
+		return l[0].at
+	}
+	return l[1].at
+}
+
+// findClaim returns for how much longer an account has to give way because of a claim. The caller
+// holds s.mu.
+func (s *Scheduler) findClaim(c *claim, a *account, now time.Time) time.Duration {
+	// An account that was light a moment ago does not give way to itself.
+	if now.Sub(s.light.findOther(a)) > maxClaim || !a.isHeavy(now) {
+		return 0
+	}
+	return c.computeRest(now)
+}
+
+// contention says who else wants the node.
+type contention int
+
+const (
+	// alone means that nobody else is active.
+	alone contention = iota
+	// shared means that a heavy account is active, or that a light one is expected to return.
+	shared
+	// claimed means that the account is heavy, and that light ones claim the cores.
+	claimed
+)
+
+// rivals describes the other accounts from the view of one.
+type rivals struct {
+	contention contention
+	// count is the number of heavy accounts that are active. All light accounts together add one.
+	count int
+	// areBehind is set if an account that has used less waits for a turn.
+	areBehind bool
+}
+
+// findRivals returns whom an account has to consider. The caller holds s.mu.
+func (s *Scheduler) findRivals(a *account, now time.Time) rivals {
+	var r rivals
+	for id, other := range s.heavy {
+		if other.waiting == 0 && now.Sub(other.active) > heavyPresence {
+			delete(s.heavy, id)
+			continue
+		}
+		if other == a {
+			continue
+		}
+		r.count++
+		if other.waiting > 0 && a.isAheadOf(other, now) {
+			r.areBehind = true
+		}
+	}
+	if now.Sub(s.light.findOther(a)) < lightPresence {
+		r.count++
+	}
+
+	switch {
+	case s.findClaim(&s.cores, a, now) > 0:
+		r.contention = claimed
+	case r.count > 0 || a.isBackground:
+		// Background work also gives way to other processes, which the scheduler does not know.
+		r.contention = shared
+	}
+	return r
+}
+
+// isAheadOf reports whether the account has to leave a spare core to another.
+func (a *account) isAheadOf(other *account, now time.Time) bool {
+	return a.isBackground || a.computeUsage(now) > other.computeUsage(now)+maxLead
+}
