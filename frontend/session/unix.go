@@ -6,11 +6,12 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"syscall"
 	"time"
 )
 
 // ListenUnix listens on a unix socket whose file has the given permissions. It replaces a socket
-// that a crash has left. It fails if a process listens there, or if the file is not a socket.
+// that a crash has left. It fails if a process may listen there, or if the file is not a socket.
 func ListenUnix(path string, permissions fs.FileMode) (net.Listener, error) {
 	if err := removeStaleSocket(path); err != nil {
 		return nil, err
@@ -25,7 +26,8 @@ func ListenUnix(path string, permissions fs.FileMode) (net.Listener, error) {
 	return l, nil
 }
 
-// removeStaleSocket removes the socket at path, if there is one and nobody listens on it.
+// removeStaleSocket removes the socket at path, if there is one and nobody listens on it. Only
+// a refused connection proves that. A full backlog or a lack of permission fails in another way.
 func removeStaleSocket(path string) error {
 	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -41,6 +43,9 @@ func removeStaleSocket(path string) error {
 	if err == nil {
 		conn.Close()
 		return fmt.Errorf("%s is in use: is this node already running?", path)
+	}
+	if !errors.Is(err, syscall.ECONNREFUSED) {
+		return fmt.Errorf("check whether %s is still in use: %w", path, err)
 	}
 	return os.Remove(path)
 }

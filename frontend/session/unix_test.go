@@ -43,3 +43,23 @@ func TestListenUnixKeepsOtherFiles(t *testing.T) {
 		t.Errorf("the file has %q, %v", content, err)
 	}
 }
+
+// A connection to a datagram socket fails although the socket is in use.
+func TestListenUnixKeepsSocketThatMayBeInUse(t *testing.T) {
+	t.Chdir(t.TempDir())
+	other, err := net.ListenPacket("unixgram", "socket")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+
+	if l, err := ListenUnix("socket", 0o600); err == nil {
+		l.Close()
+		t.Fatal("a datagram socket in use was replaced")
+	}
+	conn, err := net.Dial("unixgram", "socket")
+	if err != nil {
+		t.Fatalf("the datagram socket is no longer reachable: %v", err)
+	}
+	conn.Close()
+}
