@@ -52,7 +52,7 @@ func inOrder[B any](
 		if err := q.makeRoom(); err != nil {
 			return err
 		}
-		if err := q.process(batch, octets, last, do); err != nil {
+		if err := q.startBatch(batch, octets, last, do); err != nil {
 			return err
 		}
 		if last {
@@ -86,8 +86,8 @@ func (q *batchQueue[B]) makeRoom() error {
 	return nil
 }
 
-// process runs do for a batch, on another goroutine if memory and a core are free.
-func (q *batchQueue[B]) process(batch B, octets int64, last bool, do func(B)) error {
+// startBatch runs do for a batch, on another goroutine if memory and a core are free.
+func (q *batchQueue[B]) startBatch(batch B, octets int64, last bool, do func(B)) error {
 	isOnlyBatch := last && len(q.jobs) == 0
 	if isOnlyBatch || !q.ahead.reserved.TryAcquire(octets) {
 		// A batch without a reservation must not wait in the queue.

@@ -16,8 +16,8 @@ type scanner struct {
 	i int
 }
 
-// at reports whether the next byte is c.
-func (s *scanner) at(c byte) bool { return s.i < len(s.b) && s.b[s.i] == c }
+// isNextByte reports whether the next byte is c.
+func (s *scanner) isNextByte(c byte) bool { return s.i < len(s.b) && s.b[s.i] == c }
 
 // skipCFWS skips white space and comments (RFC 5322 section 3.2.2). An unclosed comment
 // runs to the end.
@@ -113,14 +113,14 @@ func (s *scanner) readParams() []Param {
 	var params []Param
 	for {
 		s.skipToSemicolon()
-		if !s.at(';') || len(params) == maxParams {
+		if !s.isNextByte(';') || len(params) == maxParams {
 			return params
 		}
 		s.i++
 		s.skipCFWS()
 		name := s.readToken("=;\"(")
 		s.skipCFWS()
-		if len(name) == 0 || !s.at('=') {
+		if len(name) == 0 || !s.isNextByte('=') {
 			continue
 		}
 		s.i++
@@ -147,7 +147,7 @@ func (s *scanner) skipToSemicolon() {
 
 // readParamValue reads a quoted string, or else all up to a semicolon or a comment.
 func (s *scanner) readParamValue() []byte {
-	if s.at('"') {
+	if s.isNextByte('"') {
 		return s.readQuoted()
 	}
 	start := s.i
@@ -174,7 +174,7 @@ func (p *Part) parseType(v []byte) {
 	s.skipCFWS()
 	t := s.readToken("/;(")
 	s.skipCFWS()
-	if s.at('/') {
+	if s.isNextByte('/') {
 		s.i++
 		s.skipCFWS()
 		if sub := s.readToken(";("); isToken(t) && isToken(sub) {
@@ -187,13 +187,13 @@ func (p *Part) parseType(v []byte) {
 func (p *Part) parseDisposition(v []byte) {
 	s := scanner{b: v}
 	s.skipCFWS()
-	if s.at('"') {
+	if s.isNextByte('"') {
 		p.Disposition = s.readQuoted()
 	} else {
 		p.Disposition = s.readToken(";=(")
 	}
 	s.skipCFWS()
-	if s.at('=') {
+	if s.isNextByte('=') {
 		// A file name where the type should be.
 		p.Disposition = nil
 		s = scanner{b: append([]byte{';'}, v...)}

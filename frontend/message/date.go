@@ -101,7 +101,7 @@ func (d *dateParser) readWord() {
 	if hours, ok := zoneNames[string(word)]; ok && !d.zoned {
 		d.zone = hours * 3600
 		// "GMT+0100" gives the offset after the name.
-		d.zoned = !d.at('+') && !d.at('-')
+		d.zoned = !d.isNextByte('+') && !d.isNextByte('-')
 	}
 }
 
@@ -136,18 +136,18 @@ func (d *dateParser) readNumber() {
 		// RFC 5322 section 4.3 allows comments around the colons.
 		end := d.i
 		d.skipCFWS()
-		if d.at(':') {
+		if d.isNextByte(':') {
 			d.readTime(v)
 			return
 		}
 		d.i = end
 	}
 	switch {
-	case n == 4 && d.at('-') && d.year < 0 && d.day < 0:
+	case n == 4 && d.isNextByte('-') && d.year < 0 && d.day < 0:
 		// RFC 3339: year, month, day.
 		d.i++
 		month, _ := d.readDigits()
-		if !d.at('-') || month > 12 {
+		if !d.isNextByte('-') || month > 12 {
 			return
 		}
 		d.i++
@@ -155,7 +155,7 @@ func (d *dateParser) readNumber() {
 		d.year = v
 		d.month = month
 		d.day = day
-		if d.at('T') || d.at('t') {
+		if d.isNextByte('T') || d.isNextByte('t') {
 			d.i++
 		}
 	case n <= 2 && d.day < 0:
@@ -178,11 +178,11 @@ func (d *dateParser) readTime(hour int) {
 	min, n := d.readDigits()
 	sec, end := 0, d.i
 	d.skipCFWS()
-	if n > 0 && d.at(':') {
+	if n > 0 && d.isNextByte(':') {
 		d.i++
 		d.skipCFWS()
 		sec, _ = d.readDigits()
-		if d.at('.') { // fractions, RFC 3339
+		if d.isNextByte('.') { // fractions, RFC 3339
 			d.i++
 			d.readDigits()
 		}
@@ -199,7 +199,7 @@ func (d *dateParser) readTime(hour int) {
 
 func (d *dateParser) readZoneOffset(west bool) {
 	v, n := d.readDigits()
-	if d.at(':') {
+	if d.isNextByte(':') {
 		d.i++
 		m, _ := d.readDigits()
 		v = v*100 + m

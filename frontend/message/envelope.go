@@ -215,7 +215,7 @@ func (p *addrParser) readPhrase() (text []byte, lastWord int) {
 			p.arena = append(p.arena, ' ')
 			lastWord = len(p.arena) - start
 		}
-		if p.at('"') {
+		if p.isNextByte('"') {
 			p.copyQuoted()
 		} else {
 			p.copyAtom()
@@ -236,7 +236,7 @@ func (p *addrParser) copyQuoted() {
 	}
 	p.i = min(p.i, len(p.b))
 	p.arena = appendUnquoted(p.arena, p.b[start:p.i])
-	if p.at('"') {
+	if p.isNextByte('"') {
 		p.i++
 	}
 }
@@ -298,7 +298,7 @@ func (p *addrParser) readAddress() {
 		name, local := p.splitLocalPart(text, start, lastWord)
 		host := p.readDomain()
 		p.skipCFWS()
-		if p.at('<') {
+		if p.isNextByte('<') {
 			// An address as the display name of an address, without the quotes
 			// it would need.
 			name := Unfold(p.b[begin:p.i:p.i])
@@ -336,7 +336,7 @@ func (p *addrParser) splitLocalPart(text []byte, start, lastWord int) (name, loc
 // readDomain reads a domain or domain literal.
 func (p *addrParser) readDomain() []byte {
 	p.skipCFWS()
-	if p.at('[') {
+	if p.isNextByte('[') {
 		return p.readDomainLiteral()
 	}
 	start := p.i
@@ -361,7 +361,7 @@ func (p *addrParser) continuesDomain(domain []byte) bool {
 	if len(domain) == 0 || p.i >= len(p.b) || addrClass[p.b[p.i]] != classAtom {
 		return false
 	}
-	return p.at('.') || domain[len(domain)-1] == '.'
+	return p.isNextByte('.') || domain[len(domain)-1] == '.'
 }
 
 // readDomainLiteral reads "[...]". An unclosed one ends with the address.
@@ -370,7 +370,7 @@ func (p *addrParser) readDomainLiteral() []byte {
 	for p.i < len(p.b) && indexByte("],;<>", p.b[p.i]) < 0 {
 		p.i++
 	}
-	if p.at(']') {
+	if p.isNextByte(']') {
 		p.i++
 	}
 	return Unfold(p.b[start:p.i:p.i])
@@ -405,7 +405,7 @@ func stripCFWS(b []byte) []byte {
 func (p *addrParser) readAngleAddr(name []byte) {
 	p.skipCFWS()
 	var route []byte
-	if p.at('@') {
+	if p.isNextByte('@') {
 		// obs-route (RFC 5322 section 4.4) ends with a colon; without one it
 		// is an address without a local part.
 		start := p.i
@@ -421,14 +421,14 @@ func (p *addrParser) readAngleAddr(name []byte) {
 	start := len(p.arena)
 	local, _ := p.readPhrase()
 	// Accept a colon or semicolon in a local part, although it is invalid.
-	for p.at(':') || p.at(';') {
+	for p.isNextByte(':') || p.isNextByte(';') {
 		p.arena = append(p.arena, p.b[p.i])
 		p.i++
 		p.readPhrase()
 		local = p.textSince(start)
 	}
 	host := emptyNotNil
-	if p.at('@') {
+	if p.isNextByte('@') {
 		p.i++
 		host = p.readDomain()
 	}
@@ -439,7 +439,7 @@ func (p *addrParser) readAngleAddr(name []byte) {
 	for p.i < len(p.b) && indexByte(">,;", p.b[p.i]) < 0 {
 		p.i++
 	}
-	if p.at('>') {
+	if p.isNextByte('>') {
 		p.i++
 	}
 	p.comment = comment

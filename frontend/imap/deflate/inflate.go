@@ -77,8 +77,8 @@ type cursor struct {
 
 func (b *cursor) isFull() bool { return b.written == len(b.dst) }
 
-// put writes one byte of output. The caller has checked that it fits.
-func (b *cursor) put(c byte) {
+// putByte writes one byte of output. The caller has checked that it fits.
+func (b *cursor) putByte(c byte) {
 	b.dst[b.written] = c
 	b.written++
 }
@@ -190,7 +190,7 @@ func (z *Inflater) readStoredLength(b *cursor) (more bool, err error) {
 // copyStored copies the bytes of a stored block, first those that are already in the bit buffer.
 func (z *Inflater) copyStored(b *cursor) (more bool) {
 	for z.left > 0 && z.nbits > 0 && !b.isFull() {
-		b.put(byte(z.takeBits(8)))
+		b.putByte(byte(z.takeBits(8)))
 		z.left--
 	}
 	if z.nbits == 0 {
@@ -369,7 +369,7 @@ func (z *Inflater) decodeSymbol(b *cursor) (more bool, err error) {
 			return false, nil
 		}
 		z.takeBits(e.len())
-		b.put(byte(e.value()))
+		b.putByte(byte(e.value()))
 		return true, nil
 	case kindEnd:
 		z.takeBits(e.len())
@@ -451,7 +451,7 @@ func (z *Inflater) decodeFast(b *cursor) error {
 		e := z.takeCode(z.lit, litRoot)
 		switch e.kind() {
 		case kindLiteral:
-			b.put(byte(e.value()))
+			b.putByte(byte(e.value()))
 			continue
 		case kindEnd:
 			z.endBlock()
