@@ -319,7 +319,9 @@ func (s *Store) storeRedo(logs, sealed []*raft.Log, size int) error {
 	r.underway = append(r.underway, underway{t: t, first: logs[0].Index, n: len(logs), since: since})
 	r.noteOldest()
 	if !ahead {
-		_ = r.recordDurable() // covers all records, since this one is the last
+		// This cannot fail: t.Wait above returns the error of any record up to this one, because
+		// the journal fails all records after a failed one.
+		_ = r.recordDurable()
 	}
 	s.publishEntries(logs)
 	if r.bytes >= flushBytes || len(r.pending) >= flushCount {
