@@ -17,7 +17,7 @@ import (
 // The layout of the keyring file; see docs/formats/crypto.md. Frozen.
 const (
 	fileMagic   = "altmail-keyring\n"
-	fileVersion = 2
+	fileVersion = 3
 
 	offVersion = 16
 	offMethod  = 17

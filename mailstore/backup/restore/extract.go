@@ -20,7 +20,7 @@ var (
 )
 
 const (
-	extractVersion = 2
+	extractVersion = 3
 	maxExtractLine = 1 << 20
 )
 
