@@ -77,8 +77,10 @@ const (
 // rivals describes the other accounts from the view of one.
 type rivals struct {
 	contention contention
-	// count is the number of heavy accounts that are active. All light accounts together add one.
-	count int
+	// heavy is the number of heavy accounts that are active.
+	heavy int
+	// areLight is set if a light account is expected to return.
+	areLight bool
 	// areBehind is set if an account that has used less waits for a turn.
 	areBehind bool
 }
@@ -94,19 +96,17 @@ func (s *Scheduler) findRivals(a *account, now time.Time) rivals {
 		if other == a {
 			continue
 		}
-		r.count++
+		r.heavy++
 		if other.waiting > 0 && a.isAheadOf(other, now) {
 			r.areBehind = true
 		}
 	}
-	if now.Sub(s.light.findOther(a)) < lightPresence {
-		r.count++
-	}
+	r.areLight = now.Sub(s.light.findOther(a)) < lightPresence
 
 	switch {
 	case s.findClaim(&s.cores, a, now) > 0:
 		r.contention = claimed
-	case r.count > 0 || a.isBackground:
+	case r.heavy > 0 || r.areLight || a.isBackground:
 		// Background work also gives way to other processes, which the scheduler does not know.
 		r.contention = shared
 	}

@@ -18,6 +18,8 @@ const (
 	// maxQueueWait is how long sessions on spare cores may keep the other sessions of their account
 	// from a guaranteed turn.
 	maxQueueWait = 10 * time.Millisecond
+	// maxQueuePerCore bounds the runnable threads for each core while a light account may return.
+	maxQueuePerCore = 3
 	// maxDelay bounds the wait for one turn or one delivery.
 	maxDelay = 30 * time.Second
 )
@@ -138,15 +140,19 @@ func (c *Client) takeGuaranteedTurn(cpu time.Duration, isFirst bool) (rivals, bo
 // hasSpareCore reports whether a turn of the given CPU time would take a core from nobody.
 func (c *Client) hasSpareCore(r rivals, cpu time.Duration) bool {
 	m := c.s.machine
-	if c.a.isBackground && r.areBehind {
-		return false
-	}
-	if r.contention != claimed {
+	switch {
+	case r.contention == claimed:
+		// One core stays free for the next operation of a light account. That operation may need
+		// more, so the others go only to work that can leave them quickly.
+		return cpu <= maxSpareTurn && !r.areBehind && m.CountRunnable() < m.Cores
+	case c.a.isBackground:
+		return !r.areBehind && m.CountRunnable() <= m.Cores
+	case r.heavy > 0:
 		return m.CountRunnable() <= m.Cores
+	default:
+		// Nobody else wants a core now. A light account that returns only needs a short queue.
+		return m.CountRunnable() <= m.Cores*maxQueuePerCore
 	}
-	// One core stays free for the next operation of a light account. That operation may need more,
-	// so the others go only to work that can leave them quickly.
-	return cpu <= maxSpareTurn && !r.areBehind && m.CountRunnable() < m.Cores
 }
 
 // bookSpareTurn counts a turn on a spare core toward the account's guaranteed share, so that it does
@@ -167,7 +173,11 @@ func (c *Client) bookSpareTurn(r rivals, cpu time.Duration) {
 
 // computeShare returns the number of cores that a heavy account gets even if none is spare.
 func (s *Scheduler) computeShare(a *account, r rivals) float64 {
-	equal := float64(s.machine.Cores) / float64(r.count+1)
+	parts := r.heavy + 1
+	if r.areLight {
+		parts++ // for all light accounts together
+	}
+	equal := float64(s.machine.Cores) / float64(parts)
 	if r.contention == claimed || a.isBackground {
 		return min(equal, s.computeMinShare())
 	}
