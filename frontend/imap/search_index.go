@@ -10,9 +10,6 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// minNarrowed is the number of messages from which a search asks the index which of them to visit.
-const minNarrowed = 1000
-
 // prepareIndex makes the index's queries for the texts of the search. It returns those of the given
 // UIDs that can still match.
 func (r *searchRun) prepareIndex(ctx context.Context, uids mailstore.UIDSet) (mailstore.UIDSet, error) {
@@ -35,7 +32,7 @@ func (r *searchRun) prepareIndex(ctx context.Context, uids mailstore.UIDSet) (ma
 		return uids, nil
 	}
 	count := r.box.countKnown(uids)
-	if count < minNarrowed {
+	if count < lookup.MinNarrowed {
 		return uids, nil
 	}
 	possible, ok, err := r.narrowByIndex(ctx, r.root, meter.Tick)

@@ -34,6 +34,9 @@ const (
 // MaxQueries is how many texts can be searched for in turn before the index repeats its work.
 const MaxQueries = search.MaxQueries
 
+// MinNarrowed is the number of messages from which a search should call NarrowSearch.
+const MinNarrowed = search.MinNarrowed
+
 // Search returns the query for a text, or nil if the account has no index on this node. The text must
 // be folded like the indexed text; body restricts the search to bodies. The only error is the context's.
 func (a *Account) Search(ctx context.Context, text []byte, body bool) (*Query, error) {
@@ -109,11 +112,16 @@ func (a *Account) NarrowSearch(
 		Generation: generation,
 		Messages:   int(box.Exists),
 		Next:       box.UIDNext,
-		List: func(after mailstore.UID, fn func(mailstore.UID, mailstore.ContentID) error) error {
-			return a.listContents(id, after, fn)
-		},
+		List:       a.makeLister(id),
 	}
 	return q.Narrow(ctx, searched, tick)
+}
+
+// makeLister returns search.Mailbox.List for a mailbox.
+func (a *Account) makeLister(box mailstore.MailboxID) search.Lister {
+	return func(after mailstore.UID, fn func(mailstore.UID, mailstore.ContentID) error) error {
+		return a.listContents(box, after, fn)
+	}
 }
 
 // listAtOnce is how many messages listContents reads under one view.
@@ -228,6 +236,27 @@ func (x *indexedAccount) Contents(
 		}
 	}
 	return through, nil
+}
+
+// Mailboxes implements search.MailAccount.
+func (x *indexedAccount) Mailboxes() ([]*search.Mailbox, error) {
+	generation := x.a.reader.generation.Load() // read first, so that it is not newer than the rows
+	rows, _, err := x.listMailboxes()
+	if err != nil {
+		return nil, err
+	}
+	boxes := make([]*search.Mailbox, len(rows))
+	for i, row := range rows {
+		boxes[i] = &search.Mailbox{
+			ID:         row.ID,
+			Validity:   row.UIDValidity,
+			Generation: generation,
+			Messages:   int(row.Exists),
+			Next:       row.UIDNext,
+			List:       x.a.makeLister(row.ID),
+		}
+	}
+	return boxes, nil
 }
 
 // listMailboxes returns the account's mailboxes and its modification sequence.

@@ -116,9 +116,7 @@ type testMailbox struct {
 	listed   int // messages
 }
 
-// narrowSearch checks that Narrow loses no hit, and returns how many messages it leaves; -1 stands for all.
-func (b *testMailbox) narrowSearch(t *testing.T, x *Index, text string) (left int) {
-	t.Helper()
+func (b *testMailbox) describeMailbox(t *testing.T) *Mailbox {
 	box := &Mailbox{ID: 1, Validity: b.validity, Messages: len(b.contents), Next: mailstore.UID(len(b.contents) + 1)}
 	box.List = func(after mailstore.UID, fn func(mailstore.UID, mailstore.ContentID) error) error {
 		for n := int(after); n < len(b.contents); n++ {
@@ -129,6 +127,13 @@ func (b *testMailbox) narrowSearch(t *testing.T, x *Index, text string) (left in
 		}
 		return nil
 	}
+	return box
+}
+
+// narrowSearch checks that Narrow loses no hit, and returns how many messages it leaves; -1 stands for all.
+func (b *testMailbox) narrowSearch(t *testing.T, x *Index, text string) (left int) {
+	t.Helper()
+	box := b.describeMailbox(t)
 	q := must[*Query](t)(x.Search(t.Context(), 1, b.world.keys, []byte(text), true))
 	uids, ok, err := q.Narrow(t.Context(), box, nil)
 	noErr(t, err)
@@ -189,6 +194,27 @@ func TestNarrow(t *testing.T) {
 		t.Error("a listing still names an erased message")
 	}
 	check("one is erased", "KVARNBACKEN", 3, len(box.contents)-1)
+}
+
+// The first search at a node, as after a failover, does not wait for the listing of its mailbox.
+func TestIndexerListsLargeMailboxes(t *testing.T) {
+	x, in, w := newLargeIndex(t)
+	box := &testMailbox{world: w}
+	for n := range 2000 {
+		box.contents = append(box.contents, contentID(n))
+	}
+	w.boxes = []*Mailbox{box.describeMailbox(t)}
+	in.markDirty(1, true)
+	noErr(t, in.Round(t.Context()))
+	box.listed = 0
+	if left := box.narrowSearch(t, x, "KVARNBACKEN"); left != 2 || box.listed != 0 {
+		t.Errorf("the search left %d messages and listed %d", left, box.listed)
+	}
+
+	box.contents = slices.Repeat(box.contents, 4)
+	if left := box.narrowSearch(t, x, "KVARNBACKEN"); left != -1 || box.listed != 0 {
+		t.Errorf("a mailbox of copies: the search left %d messages and listed %d", left, box.listed)
+	}
 }
 
 func TestListingsAreBounded(t *testing.T) {

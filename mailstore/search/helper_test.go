@@ -68,6 +68,7 @@ type world struct {
 	keys    *keyring.Account
 	letters map[mailstore.ContentID]*letter
 	modseq  mailstore.ModSeq
+	boxes   []*Mailbox
 	closed  bool
 	reads   int // texts that were read
 	whole   int // how often all messages were listed
@@ -99,6 +100,8 @@ func (w *world) Contents(since mailstore.ModSeq, fn func(mailstore.ContentID) er
 	}
 	return w.modseq, nil
 }
+
+func (w *world) Mailboxes() ([]*Mailbox, error) { return slices.Clone(w.boxes), nil }
 
 var errLate = errors.New("the body is not here")
 

@@ -25,6 +25,8 @@ type MailAccount interface {
 	// after since, and returns the modification sequence reached. since 0 lists all.
 	// fn may wait, so no view of the state is open during the call.
 	Contents(since mailstore.ModSeq, fn func(mailstore.ContentID) error) (mailstore.ModSeq, error)
+	// Mailboxes returns the account's mailboxes.
+	Mailboxes() ([]*Mailbox, error)
 	// Text appends a message's document to dst and returns the offset of the body text
 	// in it. Errors other than mailstore.ErrExpunged and ErrTooLong are temporary.
 	Text(ctx context.Context, id mailstore.ContentID, dst []byte, limit int) (text []byte, body int, err error)
@@ -104,6 +106,7 @@ type progress struct {
 	behind  int       // messages still to index
 	swept   time.Time // when all was compared
 	changed bool      // since then
+	listed  bool      // its large mailboxes were listed since then
 	retry   time.Time // when to retry unreadable messages; zero if there are none
 }
 

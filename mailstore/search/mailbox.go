@@ -17,9 +17,15 @@ type Mailbox struct {
 	Generation uint64
 	Messages   int
 	Next       mailstore.UID // UIDNEXT
-	// List calls fn for the messages above a UID, in ascending order and with no view of the state open.
-	List func(after mailstore.UID, fn func(mailstore.UID, mailstore.ContentID) error) error
+	List       Lister
 }
+
+// Lister calls fn for the messages of a mailbox above a UID, in ascending order and with no view of the
+// state open.
+type Lister func(after mailstore.UID, fn func(mailstore.UID, mailstore.ContentID) error) error
+
+// MinNarrowed is the number of messages from which Narrow is worth its listing.
+const MinNarrowed = 1000
 
 const (
 	// maxUnlisted is how many UIDs may be assigned in a mailbox before its listing is extended.
@@ -55,6 +61,9 @@ func compareContents(x, y mailstore.ContentID) int { return bytes.Compare(x[:], 
 // are not much fewer than all. See Match for tick. The only error is the context's.
 func (q *Query) Narrow(ctx context.Context, box *Mailbox, tick func()) (uids mailstore.UIDSet, ok bool, err error) {
 	err = q.runLookup(ctx, tick, func(l *lookup) error {
+		if !l.canKeepListing(box) {
+			return nil
+		}
 		contents, few, err := l.listPossibleContents(box.Messages / visitsPerHit)
 		if err != nil || !few {
 			return err
@@ -110,6 +119,12 @@ func (list *listing) findUIDs(contents []mailstore.ContentID, pace *pacer) mails
 		return set
 	}
 	return set.AddRange(mailstore.Range{First: list.last + 1, Last: math.MaxUint32})
+}
+
+// canKeepListing reports whether the account's bound has room for a mailbox's listing. A mailbox that is
+// larger consists mostly of copies or of unindexed messages.
+func (l *lookup) canKeepListing(box *Mailbox) bool {
+	return box.Messages <= listedPerDocument*countDocuments(l.segs)
 }
 
 // findListing returns a mailbox's listing for the segments of the lookup.

@@ -1,6 +1,7 @@
 package search
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -92,6 +93,7 @@ func (j *accountJob) compareAccount(all bool) error {
 		}
 		p.swept = begun
 		p.changed = false
+		p.listed = false
 	}
 	p.behind = len(diff.unindexed)
 	if p.queued {
@@ -107,7 +109,7 @@ func (j *accountJob) compareAccount(all bool) error {
 	if !p.retry.IsZero() {
 		p.retry = time.Now().Add(j.in.o.Retry)
 	}
-	return nil
+	return j.listLargeMailboxes()
 }
 
 // indexAccount indexes the account's new messages until the deadline. If that finishes them, it clears
@@ -150,6 +152,36 @@ func (j *accountJob) indexAccount(deadline time.Time) error {
 		j.in.x.log.Info("some mail is indexed later", "messages", len(p.waiting), "err", turn.readErr)
 		p.retry = time.Now().Add(j.in.o.Retry)
 	}
+	return j.listLargeMailboxes()
+}
+
+// listLargeMailboxes makes the listings that the first search at this node would have to wait for.
+// It does so once after each comparison of all messages; searches extend the listings.
+func (j *accountJob) listLargeMailboxes() error {
+	segs, version := j.account.acquireSegments()
+	defer j.account.releaseAll(segs)
+	if j.progress.listed || countDocuments(segs) < MinNarrowed {
+		return nil
+	}
+	boxes, err := j.mail.Mailboxes()
+	if err != nil {
+		return err
+	}
+	// If there is no room for all listings, the last one is kept, so the largest comes last.
+	slices.SortFunc(boxes, func(x, y *Mailbox) int { return cmp.Compare(x.Messages, y.Messages) })
+	l := &lookup{account: j.account, segs: segs, version: version, reader: segmentReader{pace: j.pace}}
+	for _, box := range boxes {
+		if box.Messages < MinNarrowed || !l.canKeepListing(box) {
+			continue
+		}
+		if _, err := l.findListing(box); err != nil {
+			return err
+		}
+		if err := j.pace.pauseWork(); err != nil {
+			return err
+		}
+	}
+	j.progress.listed = true
 	return nil
 }
 

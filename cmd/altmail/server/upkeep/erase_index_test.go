@@ -27,6 +27,8 @@ func (o oneLetter) Contents(_ mailstore.ModSeq, fn func(mailstore.ContentID) err
 	return 1, fn(mailstore.ContentID{1})
 }
 
+func (o oneLetter) Mailboxes() ([]*search.Mailbox, error) { return nil, nil }
+
 func (o oneLetter) Text(_ context.Context, _ mailstore.ContentID, dst []byte, _ int) ([]byte, int, error) {
 	return append(dst, "SUBJECT: HELLO\xffTEXT\xff"...), 15, nil
 }
