@@ -54,7 +54,8 @@ func (r *recorder) add(op check.Op) int {
 	r.ops++
 	op.ID = r.ops
 	r.h.Ops = append(r.h.Ops, op)
-	if !slices.Contains([]check.Kind{check.Look, check.Fetch, check.Denial, check.Status, check.Invalid}, op.Kind) {
+	uncounted := []check.Kind{check.Look, check.Fetch, check.Denial, check.Miss, check.Status, check.Invalid}
+	if !slices.Contains(uncounted, op.Kind) {
 		r.counts[op.Outcome]++
 		if op.Outcome == check.Answered {
 			r.slow = append(r.slow, op.End-op.Start)

@@ -381,7 +381,7 @@ func flagNames(f check.Flags) []string {
 	return []string{f.String()}
 }
 
-// readMessage looks into a mailbox and reads one message in full.
+// readMessage looks into a mailbox and reads one message in full, and searches for it.
 func (w *worker) readMessage() {
 	if !w.ensureSession() {
 		return
@@ -405,6 +405,9 @@ func (w *worker) readMessage() {
 			op.Reported, op.Msg = &r, r.Msg
 			done(op, nil, check.Answered)
 		}
+	}
+	if op.Reported != nil && op.Reported.Bad == "" {
+		w.searchMessage(box, uid, op.Msg)
 	}
 }
 

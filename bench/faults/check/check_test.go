@@ -78,6 +78,7 @@ func TestRules(t *testing.T) {
 		{"never answered", "", new(story).put(1, "m", 0, Unknown).look(2).look(3, row(1, "m")).look(4, row(1, "m"))},
 		{"refused and there", "presence", new(story).put(1, "m", 0, Refused).look(2, row(1, "m"))},
 		{"refused", "", new(story).put(1, "m", 0, Refused).look(2)},
+		{"not found", "search", new(story).op(1, Op{Kind: Miss, Outcome: Answered})},
 		{"refused for good", "denial", new(story).op(1, Op{Kind: Denial, Outcome: Refused})},
 		{"from nowhere", "presence", new(story).look(2, row(1, "m"))},
 		{"of another mailbox", "presence", new(story).put(1, "m", 1, Answered).look(2, row(1, "m")).lookIn(3, other, View{Rows: []Row{row(1, "m")}})},

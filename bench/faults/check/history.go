@@ -25,6 +25,7 @@ type Kind string
 // The kinds. Modified is a conditional STORE that was refused because of its
 // condition (RFC 7162 section 3.1.3). Denial is a permanent refusal of a valid request.
 // Status is a pipelined STATUS or SELECT, and Invalid a pipelined command that must fail.
+// Miss is a search that did not find a message which has the text.
 const (
 	Deliver  Kind = "deliver"
 	Append   Kind = "append"
@@ -36,6 +37,7 @@ const (
 	Look     Kind = "look"
 	Fetch    Kind = "fetch"
 	Denial   Kind = "denial"
+	Miss     Kind = "miss"
 	Status   Kind = "status"
 	Invalid  Kind = "invalid"
 )
@@ -317,7 +319,7 @@ func All(h *History) []Violation {
 	var out []Violation
 	for _, rule := range []func(*index) []Violation{
 		checkPresence, checkNoDuplicates, checkBytes, checkUIDs, checkOrder, checkCounters, checkFlags, checkModSeqs, caughtUp, checkSilence, checkMovesAtomic, checkDenials,
-		checkReplies, checkBurstOrder, checkStatus,
+		checkReplies, checkBurstOrder, checkStatus, checkSearches,
 	} {
 		out = append(out, rule(x)...)
 	}

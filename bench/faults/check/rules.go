@@ -389,6 +389,20 @@ func checkDenials(x *index) (out []Violation) {
 	return out
 }
 
+// checkSearches checks that no fault makes a search lose a hit, whatever it does to the index.
+func checkSearches(x *index) (out []Violation) {
+	for i := range x.h.Ops {
+		if op := &x.h.Ops[i]; op.Kind == Miss {
+			out = append(out, Violation{
+				Rule: "search",
+				At:   op.Start,
+				Text: fmt.Sprintf("%s did not find %s (UID %d) at %s", op.Client, op.Msg, op.UID, op.Node),
+			})
+		}
+	}
+	return out
+}
+
 // checkMovesAtomic checks that, at rest, the message of an unanswered MOVE is in one of the two
 // mailboxes.
 func checkMovesAtomic(x *index) (out []Violation) {
