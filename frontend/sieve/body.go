@@ -149,10 +149,12 @@ func (r *run) decodeContent(p *message.Part) string {
 	if isText(p) {
 		open = p.NewTextReader
 	}
-	var b strings.Builder
-	if in, err := open(bytes.NewReader(p.Body.Of(r.Raw))); err == nil {
-		_, _ = io.Copy(&b, in) // the text before a damaged group still counts
+	in, err := open(bytes.NewReader(p.Body.Of(r.Raw)))
+	if err != nil {
+		return ""
 	}
+	var b strings.Builder
+	_, _ = io.Copy(&b, in) // the text before a damaged group still counts
 	return b.String()
 }
 

@@ -1,7 +1,6 @@
 package commit
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -69,7 +68,8 @@ func (w *Writer) proposePieces(ctx context.Context, a *lookup.Account, uids []ma
 		n, done, err := nextPiece(ctx, min(len(uids), maxPiece))
 		if err != nil {
 			q.collectAll(ctx)
-			return cmp.Or(q.err, err)
+			q.recordError(err)
+			return q.err
 		}
 		q.addPiece(ctx, uids[:n], done)
 		uids = uids[n:]
@@ -144,10 +144,17 @@ func (q *pieceQueue) collectOldest(ctx context.Context) {
 	}
 	q.inFlight = q.inFlight[1:]
 	if p.err != nil {
-		q.err = cmp.Or(q.err, p.err)
+		q.recordError(p.err)
 		return
 	}
 	q.collect(p.result)
+}
+
+// recordError keeps err, unless an earlier piece has failed.
+func (q *pieceQueue) recordError(err error) {
+	if q.err == nil {
+		q.err = err
+	}
 }
 
 // repeatStale proposes again the pieces that reached the log too early, and so did nothing. They

@@ -28,8 +28,8 @@ func (b bitset) clearShared(n int) { atomic.AndUint64(&b[n/64], ^(1 << (n % 64))
 
 func (b bitset) has(n int) bool { return b != nil && atomic.LoadUint64(&b[n/64])&(1<<(n%64)) != 0 }
 
-// intersect removes the numbers that are not in other, which has the same size.
-func (b bitset) intersect(other bitset) {
+// intersectWith removes the numbers that are not in other, which has the same size.
+func (b bitset) intersectWith(other bitset) {
 	for i := range b {
 		b[i] &= other[i]
 	}
@@ -51,8 +51,8 @@ func (b bitset) countMembers() int {
 	return count
 }
 
-// members yields the ascending numbers of a set that no other goroutine changes.
-func (b bitset) members() iter.Seq[int] {
+// listMembers yields the ascending numbers of a set that no other goroutine changes.
+func (b bitset) listMembers() iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for i, word := range b {
 			for ; word != 0; word &= word - 1 {

@@ -113,7 +113,7 @@ func encodeFilter(columns []bitset, pace *pacer) [][]byte {
 		pages[i] = make([]byte, shape.pageSize())
 	}
 	for i, column := range columns {
-		for row := range column.members() {
+		for row := range column.listMembers() {
 			page, bit := shape.locateRow(row)
 			bit += i
 			pages[page][bit/8] |= 1 << (bit % 8)

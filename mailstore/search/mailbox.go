@@ -91,7 +91,7 @@ func (l *lookup) listPossibleContents(limit int) (contents []mailstore.ContentID
 		if len(contents)+docs.countMembers() > limit {
 			return nil, false, nil
 		}
-		for doc := range docs.members() {
+		for doc := range docs.listMembers() {
 			if doc >= len(s.footer.docs) {
 				return nil, false, l.dropIfDamaged(seg, damagedError("the places of a word"))
 			}

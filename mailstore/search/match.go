@@ -153,7 +153,7 @@ func (r *zoneReader) findCandidates(patterns []pattern) (bitset, error) {
 			return nil, err
 		}
 		if i > 0 {
-			matches.intersect(docs)
+			matches.intersectWith(docs)
 		}
 		docs = matches
 		if docs.countMembers() == 0 {

@@ -32,7 +32,7 @@ func AppendFlat(dst, text []byte) []byte {
 	start := len(dst)
 	dst = append(dst, text...)
 	var f flattener
-	return dst[:start+len(f.flatten(dst[start:]))]
+	return dst[:start+len(f.flattenPiece(dst[start:]))]
 }
 
 // flattener does the work of AppendFlat for a text that comes in pieces of whole characters.
@@ -67,8 +67,8 @@ var byteClasses, flatBytes = func() (classes, flat [256]byte) {
 	return classes, flat
 }()
 
-// flatten converts the next piece in place. The result is never longer.
-func (f *flattener) flatten(piece []byte) []byte {
+// flattenPiece converts the next piece in place. The result is never longer.
+func (f *flattener) flattenPiece(piece []byte) []byte {
 	written := 0
 	for read := 0; ; {
 		written, read = f.flattenRun(piece, written, read)
@@ -127,7 +127,7 @@ func (f *flattener) flattenRune(r rune, encoded []byte) []byte {
 func (f *flattener) appendPiece(dst, piece []byte) []byte {
 	start := len(dst)
 	dst = collate.Append(dst, piece)
-	return dst[:start+len(f.flatten(dst[start:]))]
+	return dst[:start+len(f.flattenPiece(dst[start:]))]
 }
 
 // appendEnd ends a text that appendPiece has folded. If the text lost a ">", one is appended for a

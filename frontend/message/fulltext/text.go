@@ -34,7 +34,7 @@ const (
 // AppendFlat. A caller that must lose no match reads that form too.
 func WriteText(w io.Writer, p *message.Part, body io.Reader, form Form) (altered bool, err error) {
 	b := partBufferPool.Get().(*partBuffers)
-	defer b.release()
+	defer b.releaseBuffers()
 	b.encoded.Reset(body)
 	decoded, err := p.NewDecoder(b.encoded)
 	if errors.Is(err, message.ErrUnknownEncoding) {
@@ -88,8 +88,8 @@ var partBufferPool = sync.Pool{New: func() any {
 	}
 }}
 
-// release returns the buffers to their pool.
-func (b *partBuffers) release() {
+// releaseBuffers returns the buffers to their pool.
+func (b *partBuffers) releaseBuffers() {
 	b.encoded.Reset(nil)
 	b.decoded.Reset(nil)
 	b.converted.Reset(nil)

@@ -1,7 +1,6 @@
 package fulltext
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -193,7 +192,10 @@ func (w *walker) walkText(p *message.Part, body io.Reader, form Form) (altered b
 		return false, err
 	}
 	// The text before an error counts too.
-	return altered, cmp.Or(f.flush(true), err)
+	if flushErr := f.flushPending(true); flushErr != nil {
+		return altered, flushErr
+	}
+	return altered, err
 }
 
 // contextReader is a reader that fails once its context has ended.
@@ -229,14 +231,14 @@ func (f *foldWriter) Write(text []byte) (written int, err error) {
 		if written == len(text) {
 			return written, nil
 		}
-		if err := f.flush(false); err != nil {
+		if err := f.flushPending(false); err != nil {
 			return written, err
 		}
 	}
 }
 
-// flush passes on the whole characters that are pending. Its error is errStopped.
-func (f *foldWriter) flush(last bool) error {
+// flushPending passes on the whole characters that are pending. Its error is errStopped.
+func (f *foldWriter) flushPending(last bool) error {
 	end := len(f.pending)
 	if !last {
 		end -= countIncomplete(f.pending)
