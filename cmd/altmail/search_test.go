@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -16,29 +17,35 @@ import (
 )
 
 // readMetric returns the value of a node's metric that has no labels.
-func (o *outside) readMetric(n *demo.Node, name string) int {
-	o.t.Helper()
+func readMetric(n *demo.Node, name string) (int, error) {
 	answer, err := http.Get("http://" + n.Admin + "/metrics")
-	o.must(err)
+	if err != nil {
+		return 0, err
+	}
 	defer answer.Body.Close()
 	text, err := io.ReadAll(answer.Body)
-	o.must(err)
+	if err != nil {
+		return 0, err
+	}
 	match := regexp.MustCompile(`(?m)^` + name + ` (\d+)$`).FindSubmatch(text)
 	if match == nil {
-		o.t.Fatalf("%s has no metric %s", n.Name, name)
+		return 0, fmt.Errorf("there is no metric %s", name)
 	}
-	value, err := strconv.Atoi(string(match[1]))
-	o.must(err)
-	return value
+	return strconv.Atoi(string(match[1]))
 }
 
-// awaitIndex waits until a node's process has indexed a number of messages.
+// awaitIndex waits until a node's process has indexed a number of messages. A node that has just
+// started is a healthy member before its metrics port is open.
 func (o *outside) awaitIndex(n *demo.Node, messages int) {
 	o.t.Helper()
 	deadline := time.Now().Add(3 * patience)
-	for o.readMetric(n, "altmail_search_indexed_total") < messages {
+	for {
+		indexed, err := readMetric(n, "altmail_search_indexed_total")
+		if indexed >= messages {
+			return
+		}
 		if time.Now().After(deadline) || !pause(o.t.Context(), 100*time.Millisecond) {
-			o.t.Fatalf("%s has not indexed %d messages", n.Name, messages)
+			o.t.Fatalf("%s has indexed %d of %d messages: %v", n.Name, indexed, messages, err)
 		}
 	}
 }
@@ -85,7 +92,9 @@ func TestAllNodesIndex(t *testing.T) {
 
 	o.kill(d, first)
 	searchAt(late)
-	if n := o.readMetric(late, "altmail_search_queries_total"); n != 1 {
+	n, err := readMetric(late, "altmail_search_queries_total")
+	o.must(err)
+	if n != 1 {
 		t.Errorf("the index has answered %d searches after the failover", n)
 	}
 }
