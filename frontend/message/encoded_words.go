@@ -9,7 +9,10 @@ import (
 // DecodeWords decodes the encoded words of RFC 2047 in an unfolded header
 // value to UTF-8. Words that cannot be decoded stay as they are; bytes that
 // are not UTF-8 are taken for Windows-1252, the usual culprit.
-func DecodeWords(v []byte) []byte {
+func DecodeWords(v []byte) []byte { return DecodeWordsFunc(v, DecodeCharset) }
+
+// DecodeWordsFunc is like DecodeWords, but convert turns the bytes of encoded words into UTF-8.
+func DecodeWordsFunc(v []byte, convert func(label string, text []byte) []byte) []byte {
 	if !bytes.Contains(v, []byte("=?")) {
 		return toUTF8(v)
 	}
@@ -21,7 +24,7 @@ func DecodeWords(v []byte) []byte {
 	afterWord := false
 	flush := func() {
 		if len(raw) > 0 {
-			out = append(out, DecodeCharset(charset, raw)...)
+			out = append(out, convert(charset, raw)...)
 		}
 		raw = raw[:0]
 	}

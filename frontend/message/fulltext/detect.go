@@ -33,7 +33,7 @@ func detectCharset(p *message.Part, declared message.Charset, s sample) string {
 	// The end of the sample may cut a character.
 	head := s.head[:len(s.head)-countIncomplete(s.head)]
 	if !declared.IsUTF8() {
-		if isClearlyUTF8(head) {
+		if isClearlyUTF8(head) || declared == latin1 && hasUTF8Letter(head) {
 			return "utf-8"
 		}
 		return ""
@@ -86,6 +86,46 @@ func isClearlyUTF8(text []byte) bool {
 	valid, _ := message.CountUTF8(text)
 	return valid > 1 || valid == 1 && bytes.ContainsFunc(text, func(r rune) bool {
 		return r >= 0xa0 && r <= 0xff || r >= 0x2000 && r < 0x3000 || r >= 0xfeff
+	})
+}
+
+// latin1 is the charset of the labels ISO-8859-1 and Windows-1252.
+var latin1, _ = message.LookupCharset("windows-1252")
+
+// hasUTF8Letter reports whether a text has a Western letter in UTF-8 next to a small ASCII letter,
+// which makes no sense in Latin-1. The rest may be Latin-1, such as the footer of a mailing list.
+func hasUTF8Letter(text []byte) bool {
+	isSmall := func(i int) bool { return i >= 0 && i < len(text) && text[i] >= 'a' && text[i] <= 'z' }
+	for i := 0; ; i++ {
+		skipped := bytes.IndexByte(text[i:], 0xc3)
+		i += skipped
+		if skipped < 0 || i+1 == len(text) {
+			return false
+		}
+		if !utf8.RuneStart(text[i+1]) && (isSmall(i-1) || isSmall(i+2)) {
+			return true
+		}
+	}
+}
+
+// decodeField unfolds a header field and decodes its encoded words as they are labelled. If some are
+// clearly UTF-8 in spite of their label, corrected is the field with those read as UTF-8, or else nil.
+func decodeField(raw []byte) (labelled, corrected []byte) {
+	unfolded := message.Unfold(raw)
+	hasWrongLabel := false
+	labelled = message.DecodeWordsFunc(unfolded, func(label string, text []byte) []byte {
+		decoded := message.DecodeCharset(label, text)
+		hasWrongLabel = hasWrongLabel || !bytes.Equal(decoded, text) && isClearlyUTF8(text)
+		return decoded
+	})
+	if !hasWrongLabel {
+		return labelled, nil
+	}
+	return labelled, message.DecodeWordsFunc(unfolded, func(label string, text []byte) []byte {
+		if isClearlyUTF8(text) {
+			return text
+		}
+		return message.DecodeCharset(label, text)
 	})
 }
 

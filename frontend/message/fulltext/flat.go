@@ -25,9 +25,9 @@ func IsSpace(r rune) bool { return unicode.IsSpace(r) || r == '\u2800' }
 // isHyphen reports whether a character is a hyphen, a dash or a minus sign outside ASCII.
 func isHyphen(r rune) bool { return r >= '\u2010' && r <= '\u2015' || r == '\u2043' || r == '\u2212' }
 
-// AppendFlat appends a text in UTF-8 as one line. Invisible characters are dropped and all hyphens
-// become "-". Each run of white space becomes one space, together with any ">" in it or behind it.
-// So a phrase is the same wherever it was wrapped, also in a quote.
+// AppendFlat appends a text in UTF-8 as one line. Invisible characters are dropped, and hyphens and
+// apostrophes become those of ASCII. Each run of white space becomes one space, together with any ">"
+// in it or behind it. So a phrase is the same wherever it was wrapped, also in a quote.
 func AppendFlat(dst, text []byte) []byte {
 	start := len(dst)
 	dst = append(dst, text...)
@@ -57,7 +57,7 @@ var byteClasses, flatBytes = func() (classes, flat [256]byte) {
 		classes[c] = byteSpace
 		flat[c] = ' '
 	}
-	// The hyphens and the Braille pattern begin with the same byte as many of these.
+	// The hyphens, the apostrophe and the Braille pattern begin with the same byte as many of these.
 	rangetable.Visit(rangetable.Merge(invisible, unicode.White_Space), func(r rune) {
 		if r >= utf8.RuneSelf {
 			classes[string(r)[0]] = byteSpecial
@@ -102,7 +102,7 @@ func (f *flattener) flattenRun(piece []byte, written, read int) (newWritten, new
 	return written, read
 }
 
-var flatSpace, flatHyphen = []byte(" "), []byte("-")
+var flatSpace, flatHyphen, flatApostrophe = []byte(" "), []byte("-"), []byte("'")
 
 // flattenRune returns what a character becomes. encoded holds its bytes.
 func (f *flattener) flattenRune(r rune, encoded []byte) []byte {
@@ -119,6 +119,9 @@ func (f *flattener) flattenRune(r rune, encoded []byte) []byte {
 	f.afterSpace = false
 	if isHyphen(r) {
 		return flatHyphen
+	}
+	if r == '\u2019' {
+		return flatApostrophe
 	}
 	return encoded
 }

@@ -83,6 +83,8 @@ func (h *htmlWriter) writeOutlineLine(line []byte) error {
 		}
 		if current.quoteDepth > 0 {
 			text = slices.Concat(bytes.Repeat([]byte(">"), current.quoteDepth), flatSpace, text)
+		} else if text[0] == '>' && !current.isPreformatted {
+			text = slices.Concat(flatSpace, text) // as in format=flowed, this need not be a quote mark
 		}
 	}
 	if err := h.writeSeparated(text); err != nil {

@@ -114,12 +114,15 @@ func (o *outline) openElement(name string, attributes *html.Tokenizer) {
 	if marks.isHidden && !isPreheader || slices.Contains([]string{"template", "noscript", "svg", "xml"}, name) {
 		e.isHidden = true
 	}
-	if name == "blockquote" && isWrapped {
+	// Gmail's button for indenting makes a blockquote without a border.
+	isIndent := marks.hasNoBorder && !marks.isCitation && !marks.wrapsQuote
+	isQuote := name == "blockquote" && !isIndent
+	if isQuote && isWrapped {
 		// Gmail puts the answers between quotes into the wrapper too.
 		wrapper := &o.open[len(o.open)-1]
 		wrapper.wrapsQuote = false
 		wrapper.quoteDepth--
-	} else if name == "blockquote" || e.wrapsQuote {
+	} else if isQuote || e.wrapsQuote {
 		e.quoteDepth = min(e.quoteDepth+1, maxQuoteDepth)
 	}
 	o.open = append(o.open, e)
@@ -141,6 +144,8 @@ type elementMarks struct {
 	mayBePreheader bool
 	isPreformatted bool
 	wrapsQuote     bool
+	hasNoBorder    bool
+	isCitation     bool // it has type=cite or a left border
 }
 
 // quoteWrappers lists the classes and ids that mail clients give a quote with its attribution.
@@ -154,6 +159,8 @@ func (m *elementMarks) applyAttribute(key, value []byte) {
 	switch string(key) {
 	case "hidden":
 		m.isHidden = true
+	case "type":
+		m.isCitation = m.isCitation || bytes.EqualFold(value, []byte("cite"))
 	case "class", "id":
 		names := strings.ToLower(string(value))
 		m.wrapsQuote = m.wrapsQuote || containsOneOf(names, quoteWrappers...)
@@ -179,6 +186,10 @@ func (m *elementMarks) applyDeclaration(declaration []byte) {
 		m.isHidden = true
 	case is("max-height", "0"):
 		m.mayBePreheader = true
+	case is("border", "none"), is("border", "0"):
+		m.hasNoBorder = true
+	case is("border-left", ""):
+		m.isCitation = true
 	case is("white-space", "pre"):
 		m.isPreformatted = true
 	}

@@ -116,7 +116,8 @@ func isSignatureSeparator(line []byte) bool { return string(trimLineEnd(line)) =
 // hasContentLines reports whether a part is iCalendar or vCard.
 func hasContentLines(p *message.Part) bool {
 	subtypes := []string{"calendar", "x-vcalendar", "vcard", "x-vcard", "directory"}
-	return slices.ContainsFunc(subtypes, func(subtype string) bool { return p.Is("text", subtype) })
+	hasSubtype := func(subtype string) bool { return p.Is("text", subtype) }
+	return slices.ContainsFunc(subtypes, hasSubtype) || p.Is("application", "ics")
 }
 
 // contentLineUnfolder removes each line end that a space or tab follows, and that space or tab

@@ -35,11 +35,17 @@ func (n *Needle) InField(block []byte, name string) bool {
 		if len(f.Name) != len(name) || !strings.EqualFold(string(f.Name), name) {
 			continue
 		}
-		if n.Empty() || n.In(message.DecodeWords(message.Unfold(f.Value))) || n.inAddresses(name, f.Value) {
+		if n.Empty() || n.inValue(f.Value) || n.inAddresses(name, f.Value) {
 			return true
 		}
 	}
 	return false
+}
+
+// inValue looks in both readings of the value of a field.
+func (n *Needle) inValue(value []byte) bool {
+	labelled, corrected := decodeField(value)
+	return n.In(labelled) || corrected != nil && n.In(corrected)
 }
 
 // inAddresses looks in the addresses of an address field as local@domain, without

@@ -78,6 +78,10 @@ func TestSearchSeesWhatIsRead(t *testing.T) {
 		{"Latin-1 footer", plain, "Hälsningar från Åsa\r\n" + "F\xf6reningen", "från åsa föreningen", ""},
 		{"Latin-1 like UTF-8", "text/plain", "Gr\xfc\xdfe, viel Spa\xdf\x85", "Spaß…", ""},
 		{"not Latin-1", "text/plain; charset=iso-8859-1", "räkning", "räkning|rÃ¤kning", ""},
+		{"not Latin-1 but for the footer", "text/plain; charset=iso-8859-1", "påsk\r\n" + latin, "påsk räkningen", ""},
+		{"apostrophes", plain, "don\u2019t, can't", "don't|can\u2019t", "dont"},
+		{"calendar file", "application/ics", "SUMMARY:Tandläk\r\n artid", "tandläkartid", ""},
+		{"mislabelled word", plain + "\r\nSubject: =?iso-8859-1?q?p=C3=A5sk?=", "", "påsk|pÃ¥sk", ""},
 		{"late Latin-1", "text/plain", strings.Repeat("x", 2*bufferSize) + latin, "räkningen", ""},
 		{"meta", "text/html", `<meta charset="iso-8859-1"><p>` + latin, "räkningen", ""},
 		{"meta http-equiv", page,
@@ -106,6 +110,23 @@ func TestSearchSeesWhatIsRead(t *testing.T) {
 					t.Errorf("%s in %s: %q is found", c.name, transfer, s)
 				}
 			}
+		}
+	}
+}
+
+func TestMislabelledField(t *testing.T) {
+	for s, want := range map[string]bool{"påskägg": true, "pÃ¥sk": true, "pask": false} {
+		needle := NewNeedle(s)
+		if got := needle.InField([]byte("Subject: =?iso-8859-1?q?p=C3=A5sk=C3=A4gg?=\r\n"), "subject"); got != want {
+			t.Errorf("%q: got %v, want %v", s, got, want)
+		}
+	}
+}
+
+func TestUnknownTransferEncoding(t *testing.T) {
+	for _, transfer := range []string{"8-bit", "utf-8"} {
+		if !searchMessage(t, parseMessage(encodePart(t, "text/plain", transfer, "påskägg")), "påskägg") {
+			t.Errorf("%s: not found", transfer)
 		}
 	}
 }

@@ -27,7 +27,7 @@ const (
 )
 
 // WriteText writes the text of a part to w in UTF-8, using bounded memory. body reads the part's
-// body. A write may end inside a character. A part in an unknown transfer encoding has no text,
+// body. A write may end inside a character. An unknown transfer encoding is taken for none,
 // and the text of a damaged one ends early. The errors are those of body and w.
 //
 // altered reports whether the form AsWritten may have a substring that this text lacks, even after
@@ -38,9 +38,8 @@ func WriteText(w io.Writer, p *message.Part, body io.Reader, form Form) (altered
 	b.encoded.Reset(body)
 	decoded, err := p.NewDecoder(b.encoded)
 	if errors.Is(err, message.ErrUnknownEncoding) {
-		return false, nil
-	}
-	if err != nil {
+		decoded = b.encoded // most are misspellings, such as "8-bit"
+	} else if err != nil {
 		return false, err
 	}
 	decoded = endAtDamage{decoded}

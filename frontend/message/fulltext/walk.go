@@ -13,7 +13,7 @@ import (
 
 // Version identifies the output of Walk. Raise it when the extracted text changes,
 // because that invalidates existing indexes.
-const Version = 5
+const Version = 6
 
 // Zone is where in a message a text stands (RFC 9051 section 6.4.4).
 type Zone uint8
@@ -49,7 +49,7 @@ type walker struct {
 }
 
 // Walk yields all texts of a message if z is Header, or those of the body if z is
-// Body. It skips parts with an unknown encoding.
+// Body.
 func Walk(ctx context.Context, src Source, z Zone, to Text) error {
 	w := &walker{ctx, src, to}
 	if z == Header {
@@ -87,7 +87,7 @@ func (w *walker) walkBody(in io.ReaderAt, x *message.Index) error {
 		switch {
 		case p.Kind == message.Message && p.Child >= 0:
 			stop, err = w.walkHeaderBlock(Body, in, x.Parts[p.Child].Header)
-		case p.Kind == message.Leaf && strings.EqualFold(string(p.Type), "text"):
+		case p.Kind == message.Leaf && (strings.EqualFold(string(p.Type), "text") || hasContentLines(p)):
 			stop, err = w.walkPart(in, p)
 		}
 		if stop || err != nil {
@@ -149,11 +149,15 @@ func (w *walker) walkFields(z Zone, block []byte) (stop bool) {
 	buf := buffers.Get().(*[]byte)
 	defer buffers.Put(buf)
 	for f := range message.Fields(block) {
-		folded := appendFolded((*buf)[:0], message.DecodeWords(message.Unfold(f.Raw)))
+		labelled, corrected := decodeField(f.Raw)
+		folded := appendFolded((*buf)[:0], labelled)
 		if cap(folded) > cap(*buf) && cap(folded) <= maxHeader {
 			*buf = folded
 		}
 		if w.to(z, folded, true) {
+			return true
+		}
+		if corrected != nil && w.to(z, appendFolded((*buf)[:0], corrected), true) {
 			return true
 		}
 	}
