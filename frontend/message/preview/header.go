@@ -12,6 +12,7 @@ type fieldKinds uint8
 const (
 	fieldFrom fieldKinds = 1 << iota
 	fieldSent
+	fieldDate
 	fieldSubject
 	fieldOther
 )
@@ -26,8 +27,9 @@ var fieldLabels = func() map[string]fieldKinds {
 			"enviada em,inviato,wysłano,odesláno,elküldve,gönderildi,отправлено,发送时间,寄件日期,送信日時,보낸 날짜",
 		fieldSubject: "subject,ämne,emne,efni,aihe,teema,betreff,onderwerp,objet,sujet,asunto,assunto,oggetto,temat," +
 			"předmět,tárgy,konu,subiect,tema,tēma,θέμα,тема,主题,主旨,件名,제목",
+		fieldDate: "date,datum,dato,päivämäärä,päiväys,fecha,data,дата,日期",
 		fieldOther: "to,till,til,vastaanottaja,an,aan,à,pour,para,a,do,komu,кому,收件人,宛先,받는 사람," +
-			"cc,bcc,kopia,kopi,kopio,kopie,копия,抄送,date,datum,dato,päivämäärä,päiväys,fecha,data,дата,日期," +
+			"cc,bcc,kopia,kopi,kopio,kopie,копия,抄送," +
 			"reply-to,reply to,svara till,importance,prioritet,attachments,bifogade filer,organization",
 	} {
 		for label := range strings.SplitSeq(list, ",") {
@@ -44,6 +46,9 @@ const (
 	maxHeaderLines = 24
 	// maxFieldLines bounds the lines of one field, such as a wrapped list of recipients.
 	maxFieldLines = 6
+	// maxBannerWords and maxIntroductionWords bound the words of a line that announces a message.
+	maxBannerWords       = 8
+	maxIntroductionWords = 4
 )
 
 // cutLabel returns the label of a line such as "From: Anna" or "*From:* Anna" in lower case, or "".
@@ -72,16 +77,31 @@ func measureEarlierHeader(lines []string) int {
 		fields, _ := measureKnownFields(rest)
 		return len(lines) - len(rest) + max(fields, measureForeignHeader(rest))
 	}
+	if isRunTogetherHeader(lines[0]) {
+		return 1
+	}
 	if cutLabel(lines[0]) == "" {
 		return 0
 	}
-	// "From: Stockholm" and "To: Oslo" are not enough.
+	// Contact forms, notices and tickets have such fields too, but not all of them.
 	n, kinds := measureKnownFields(lines)
 	hasSender := fieldLabels[cutLabel(lines[0])] == fieldFrom && strings.Contains(lines[0], "@")
-	if kinds&fieldFrom != 0 && (kinds&(fieldSent|fieldSubject) != 0 || hasSender && kinds&fieldOther != 0) {
+	hasAll := func(want fieldKinds) bool { return kinds&want == want }
+	isDatedMail := hasAll(fieldFrom|fieldDate) && (hasSender || hasAll(fieldSubject|fieldOther))
+	if hasAll(fieldFrom|fieldSent) || isDatedMail {
 		return n
 	}
 	return measureForeignHeader(lines)
+}
+
+// isRunTogetherHeader reports whether a line is a banner with a header right behind it, as Samsung's
+// client writes in plain text.
+func isRunTogetherHeader(line string) bool {
+	if !strings.HasPrefix(line, "----") {
+		return false
+	}
+	title, rest, _ := strings.Cut(strings.TrimLeft(line, "-"), "----")
+	return fieldLabels[cutLabel(strings.TrimLeft(rest, "- "))] == fieldFrom && announcesMessage(title)
 }
 
 // measureKnownFields returns how many lines at the start are fields with known labels, and the kinds
@@ -135,9 +155,24 @@ var announcements = []string{
 	"oryginalna", "исходное", "пересылаемое", "原始邮件",
 }
 
+// messageNouns lists what the announcements call a message, in lower case.
+var messageNouns = []string{
+	"messag", "mail", "meddel", "mejl", "brev", "melding", "besked", "viesti", "nachricht", "bericht", "mensa",
+	"wiadomość", "сообщение", "邮件",
+}
+
 // announcesMessage reports whether a line is one such as "Begin forwarded message:".
 func announcesMessage(line string) bool {
-	return len(strings.Fields(line)) <= maxShortLine && containsOneOf(strings.ToLower(line), announcements)
+	if len(line) > maxAttribution || len(strings.Fields(line)) > maxBannerWords {
+		return false
+	}
+	line = strings.ToLower(line)
+	return containsOneOf(line, announcements) && containsOneOf(line, messageNouns)
+}
+
+// isIntroduction reports whether a line ends in a colon and does nothing but announce a message.
+func isIntroduction(line string) bool {
+	return endsInColon(line) && announcesMessage(line) && len(strings.Fields(line)) <= maxIntroductionWords
 }
 
 // trimIntroduction removes a line that only announces an earlier message from the end of the lines
@@ -148,7 +183,7 @@ func trimIntroduction(lines []string) []string {
 		return nil
 	}
 	last := lines[len(lines)-1]
-	if isBanner(last) || endsInColon(last) && announcesMessage(last) {
+	if isBanner(last) || isIntroduction(last) {
 		return lines[:len(lines)-1]
 	}
 	return lines

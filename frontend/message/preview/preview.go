@@ -17,10 +17,15 @@ import (
 const (
 	// MaxLength is how many characters a preview has at most, as RFC 8970 section 3.3 recommends.
 	MaxLength = 200
-	// maxPlainBytes and maxHTMLBytes bound the bytes of a part that are read. Newsletters begin
-	// with tens of KiB of style sheets.
+	// maxPlainBytes and maxHTMLBytes bound the bytes of a part that are read at first. Newsletters
+	// begin with tens of KiB of style sheets.
 	maxPlainBytes = 16 << 10
 	maxHTMLBytes  = 96 << 10
+	// maxSecondBytes bounds the bytes of the one part that is read again, because the author's text
+	// was not among the first. It may follow a long quote or an inline image.
+	maxSecondBytes = 1 << 20
+	// maxTextBytes is the size of the text of a part at which no more is read.
+	maxTextBytes = 256 << 10
 	// maxParts bounds the parts that are read.
 	maxParts = 12
 )
@@ -53,6 +58,7 @@ type builder struct {
 	parts     []message.Part
 	raw       io.ReaderAt
 	partsRead int
+	hasReread bool // a part was read up to maxSecondBytes
 }
 
 // previewPart returns the best preview of a part and the parts within it.
@@ -169,24 +175,38 @@ func (b *builder) previewLeaf(p *message.Part) (candidate, error) {
 		return candidate{}, nil
 	}
 	b.partsRead++
-	var out collector
-	body := io.NewSectionReader(b.raw, int64(p.Body.Off), int64(min(p.Body.Len, limit)))
-	_, err := fulltext.WriteText(&out, p, body, fulltext.AsOutline)
-	if err != nil && !errors.Is(err, errEnough) {
+	text, isOwn, err := b.previewStart(p, limit)
+	if err != nil {
 		return candidate{}, err
 	}
-	text := out.text.String()
-	if end := strings.LastIndexAny(text, " \n"); p.Body.Len > limit && end > 0 {
-		text = text[:end] // the last word may be cut inside a character
+	if !isOwn && p.Body.Len > limit && !b.hasReread {
+		b.hasReread = true
+		text, _, err = b.previewStart(p, maxSecondBytes)
 	}
-	text = previewText(text)
-	if text == "" {
-		return candidate{}, nil
+	if err != nil || text == "" {
+		return candidate{}, err
 	}
 	return candidate{text, rankBody}, nil
 }
 
-// errEnough ends the conversion of a part whose preview is certain.
+// previewStart returns the results of previewText for the first limit bytes of a part.
+func (b *builder) previewStart(p *message.Part, limit int) (preview string, isOwn bool, err error) {
+	var out collector
+	body := io.NewSectionReader(b.raw, int64(p.Body.Off), int64(min(p.Body.Len, limit)))
+	_, err = fulltext.WriteText(&out, p, body, fulltext.AsOutline)
+	if err != nil && !errors.Is(err, errEnough) {
+		return "", false, err
+	}
+	text := out.text.String()
+	isCut := p.Body.Len > limit || len(text) >= maxTextBytes
+	if end := strings.LastIndexAny(text, " \n"); isCut && end > 0 {
+		text = text[:end] // the last word may be cut inside a character
+	}
+	preview, isOwn = previewText(text)
+	return preview, isOwn, nil
+}
+
+// errEnough ends the conversion of a part whose preview is certain, or whose text is too long.
 var errEnough = errors.New("enough text for a preview")
 
 // firstCheck is the size in bytes of the text at which a collector first looks at it.
@@ -200,9 +220,12 @@ type collector struct {
 
 // Write implements io.Writer. Its error is errEnough.
 func (c *collector) Write(p []byte) (int, error) {
+	if c.text.Len() >= maxTextBytes {
+		return 0, errEnough
+	}
 	if c.text.Len() >= max(c.nextCheck, firstCheck) {
 		c.nextCheck = 2 * c.text.Len()
-		if _, _, isFull := separateQuotes(splitLines(c.text.String())); isFull {
+		if separateQuotes(splitLines(c.text.String())).isFull {
 			return 0, errEnough
 		}
 	}

@@ -100,6 +100,12 @@ func TestAttributions(t *testing.T) {
 		"* Anna Berg <anna@example.org> [2026-03-03 10:15]:",
 		"Quoting Anna Berg <anna@example.org>:",
 		"---- Anna Berg skrev ----",
+		"* Anna Berg <anna@example.org> [2026-03-03 10:15]",
+		"Anna <anna@example.org>:",
+		"Lainaus Anna <anna@example.org>:",
+		"Anna Berg <anna@example.org> writes:",
+		"On Tue, 3 Mar 2026 10:15:01 +0100\nAnna Berg <anna@example.org> wrote:",
+		"On Tue, Mar 3, 2026 at 10:15 AM Anna Karin\nBerg <anna@example.org> wrote:",
 	} {
 		checkPreviews(t, makePlain, map[string]string{
 			"Ja, gärna.\n\n" + attribution + "\n\n> Kommer du?\n":             "Ja, gärna.",
@@ -124,10 +130,58 @@ func TestOwnLinesStay(t *testing.T) {
 		"As Strindberg wrote:\nIt is a pity about mankind.",
 		"--- Agenda ---\nBudget",
 		"--\nnot a signature",
+		"Kan du svara Anna (anna@example.org) på detta, jag hinner inte före semestern:",
+		"Jag skrev till Anna (anna@example.org) om detta men fick inget svar:",
+		"Jag fick detta fel 2026-03-03 kl 10:15:",
+		"Här är min adress för 2027:",
+		"the original plan was:",
+		"Hej Anna:",
+		"Jag skrev fel:",
+		"From: Anna <anna@example.org>\nSubject: Offert",
+		"Kallelse\nFrån: Styrelsen\nDatum: 3 mars\nÄmne: Årsmöte\nVälkomna",
+		"--- Original recept ---\n2 ägg",
 	} {
 		want := strings.ReplaceAll(own, "\n", " ")
 		checkPreviews(t, makePlain, map[string]string{own: want, "Hej\n\n" + own + "\n\n> quoted": "Hej " + want})
 	}
+}
+
+func TestDoubtfulLines(t *testing.T) {
+	const samsung = "-------- Originalmeddelande --------Från: Anna <anna@example.org> Datum: 2026-03-03 Ämne: Fest"
+	checkPreviews(t, makePlain, map[string]string{
+		"Som jag skrev:\n> Kaffe?":     "Som jag skrev:",
+		"anna skrev:\n> Kaffe?\nJa.":   "Ja.",
+		"Ja.\n" + samsung + "\nKaffe?": "Ja.",
+
+		"Passar 2026-03-05 kl 14:00\nAnna <anna@example.org> writes:\n> Kaffe?": "Passar 2026-03-05 kl 14:00",
+		"Ses 2026-03-05 kl 14:00 i Lund\nAnna skrev:\n> Kaffe?":                 "Ses 2026-03-05 kl 14:00 i Lund",
+
+		"On 3/3/26 10:15, Anna wrote:\n > Kaffe?\nJa.\n > Te?\nNej.": "Ja. Nej.",
+		" > Kaffe\n > eller te?\nJa.":                                "Ja.",
+	})
+	checkPreviews(t, makeHTML, map[string]string{
+		"<p>Nytt</p><p>&gt; Läs mer</p>":      "Nytt > Läs mer",
+		"Anna skrev:<br>&gt; Kaffe?<br>Ja.":   "Ja.",
+		"&gt; Kaffe<br>&gt; eller te?<br>Ja.": "Ja.",
+
+		`Adress:<blockquote style="margin:0 0 0 40px;border:none;padding:0px">Storgatan 1`: "Adress: Storgatan 1",
+		`Ja.<blockquote style="border:none;border-left:solid #ccc 1pt">Kaffe?`:             "Ja.",
+		`Ja.<blockquote type=cite style="border:none">Kaffe?`:                              "Ja.",
+	})
+}
+
+func TestLateText(t *testing.T) {
+	checkPreviews(t, func(raw string) string { return raw }, map[string]string{
+		makePlain("Anna skrev:\n" + strings.Repeat("> long quote\n", 5000) + "Ja."):     "Ja.",
+		makeHTML("<style>" + strings.Repeat(".a{color:red}\n", 20000) + "</style>Ja."):  "Ja.",
+		makeHTML(`<img src="data:image/png,` + strings.Repeat("AAAA", 80000) + `">Ja.`): "Ja.",
+		makeHTML("<style>" + strings.Repeat("a{}\n", 1<<18) + "</style>Ja."):            "",
+	})
+}
+
+func TestUnknownTransferEncoding(t *testing.T) {
+	checkPreviews(t, func(name string) string { return "Content-Transfer-Encoding: " + name + "\n" + makePlain("Ja.") },
+		map[string]string{"8-bit": "Ja.", "utf-8": "Ja."})
 }
 
 func TestEarlierMessages(t *testing.T) {

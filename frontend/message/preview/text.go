@@ -12,21 +12,24 @@ import (
 const maxLevels = 8
 
 // previewText returns the preview of the text of a part. If the author only quotes or forwards, it
-// is the preview of that.
-func previewText(text string) string {
+// is the preview of that. isOwn is set if the preview is certainly of the author's own lines.
+func previewText(text string) (preview string, isOwn bool) {
 	lines := removeArmor(splitLines(text))
 	rest := lines
 	for level := 0; level < maxLevels && len(rest) > 0; level++ {
-		var own []string
-		own, rest, _ = separateQuotes(rest)
-		if preview := joinLines(own); preview != "" {
-			return preview
+		s := separateQuotes(rest)
+		if own := joinLines(s.own); own != "" {
+			return own, level == 0
 		}
+		if len(s.doubtful) > 0 {
+			return joinLines(s.doubtful), false
+		}
+		rest = s.quoted
 	}
 	for i, line := range lines {
 		lines[i] = strings.TrimLeft(line, "> ")
 	}
-	return joinLines(lines)
+	return joinLines(lines), false
 }
 
 // splitLines returns the lines of a text without their ends and without a byte order mark.
