@@ -45,6 +45,8 @@ type Scheduler struct {
 	// cores is the claim of all operations of light accounts, and logs that of their changes.
 	cores claim
 	logs  claim
+	// overloaded is when an operation of a light account last found more runnable threads than cores.
+	overloaded time.Time
 }
 
 // account is guarded by Scheduler.mu, except for its first four fields.
@@ -135,8 +137,12 @@ func (s *Scheduler) recordUsage(a *account, now time.Time, used time.Duration) {
 	}
 	delete(s.heavy, a.id)
 	s.light.recordOperation(a, now)
-	if pause >= minPause {
-		s.cores.addOperation(now)
+	if pause < minPause {
+		return
+	}
+	s.cores.addOperation(now)
+	if len(s.heavy) > 0 && s.machine.CountRunnable() > s.machine.Cores {
+		s.overloaded = now
 	}
 }
 

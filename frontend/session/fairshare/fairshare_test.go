@@ -120,6 +120,8 @@ func TestHeavyAccountGetsWhatIsSpare(t *testing.T) {
 		"beside a busy user":          {cores: 2, lightInterval: 10 * time.Millisecond, least: 0.9, most: 1.2},
 		"beside one on a big machine": {cores: 8, lightInterval: 10 * time.Millisecond, least: 6.5, most: 7.6},
 		"with no core to spare":       {cores: 2, foreign: 1, lightInterval: 10 * time.Millisecond, least: 0.12, most: 0.13},
+		"on an overloaded machine":    {cores: 2, foreign: 2, lightInterval: 10 * time.Millisecond, least: 0.045, most: 0.055},
+		"there beside a calm user":    {cores: 2, foreign: 2, lightInterval: 250 * time.Millisecond, least: 1.7, most: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -145,7 +147,7 @@ func TestHeavyAccountsGetEqualShares(t *testing.T) {
 	}{
 		"alone":              {least: 1.8, most: 2.2},
 		"beside a calm user": {lightInterval: 250 * time.Millisecond, least: 1.7, most: 2.2},
-		"beside a busy user": {lightInterval: 10 * time.Millisecond, least: 1.3, most: 1.9},
+		"beside a busy user": {lightInterval: 10 * time.Millisecond, least: 1, most: 1.7},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -65,6 +65,7 @@ func (s *Scheduler) RecordChange(e *mailstore.Event) {
 	defer s.mu.Unlock()
 	now := time.Now()
 	a := s.findAccount(e.Account, now)
+	cost = s.weighWork(a, now, cost)
 	s.recordUsage(a, now, cost)
 	if !a.isHeavy(now) {
 		s.logs.addOperation(now)

@@ -16,6 +16,11 @@ const (
 	heavyPresence = 100 * time.Millisecond
 	// maxLead is how much more usage an account may have than one that waits for a spare core.
 	maxLead = 10 * time.Millisecond
+
+	// overloadMemory is how long the node counts as congested after it was overloaded.
+	overloadMemory = time.Second
+	// congestionFactor is how many times the work of a heavy account counts during congestion.
+	congestionFactor = 2.5
 )
 
 // claim is the right of way of light accounts. Each of their operations extends it, since more are
@@ -62,6 +67,21 @@ func (s *Scheduler) findClaim(c *claim, a *account, now time.Time) time.Duration
 	return c.computeRest(now)
 }
 
+// isCongested reports whether light operations follow each other so closely that their claims pile
+// up, and one of them has lately found no free core. The work that a heavy account leaves behind,
+// such as garbage collection and compaction, then delays many of them. The caller holds s.mu.
+func (s *Scheduler) isCongested(now time.Time) bool {
+	return s.cores.computeRest(now) > 2*claimPerOperation && now.Sub(s.overloaded) < overloadMemory
+}
+
+// weighWork returns what an account is charged for some work. The caller holds s.mu.
+func (s *Scheduler) weighWork(a *account, now time.Time, work time.Duration) time.Duration {
+	if s.isCongested(now) && a.isHeavy(now) {
+		return time.Duration(float64(work) * congestionFactor)
+	}
+	return work
+}
+
 // contention says who else wants the node.
 type contention int
 
@@ -83,11 +103,13 @@ type rivals struct {
 	areLight bool
 	// areBehind is set if an account that has used less waits for a turn.
 	areBehind bool
+	// areCongested is the result of isCongested.
+	areCongested bool
 }
 
 // findRivals returns whom an account has to consider. The caller holds s.mu.
 func (s *Scheduler) findRivals(a *account, now time.Time) rivals {
-	var r rivals
+	r := rivals{areCongested: s.isCongested(now)}
 	for id, other := range s.heavy {
 		if other.waiting == 0 && now.Sub(other.active) > heavyPresence {
 			delete(s.heavy, id)

@@ -65,7 +65,8 @@ func (c *Client) Work(ctx context.Context, cpu time.Duration) {
 		return
 	}
 	c.s.mu.Lock()
-	c.s.recordUsage(c.a, time.Now(), cpu)
+	now := time.Now()
+	c.s.recordUsage(c.a, now, c.s.weighWork(c.a, now, cpu))
 	c.s.mu.Unlock()
 	if c.unpaid.Add(int64(cpu)) >= int64(slice) {
 		c.awaitTurn(ctx, time.Duration(c.unpaid.Swap(0)))
@@ -132,7 +133,8 @@ func (c *Client) takeGuaranteedTurn(cpu time.Duration, isFirst bool) (rivals, bo
 	if wouldOvertake || now.Before(a.turnDue) {
 		return r, false
 	}
-	a.turnDue = computeNextDue(a.turnDue, now, stretchTime(cpu, s.computeShare(a, r)), maxDelay)
+	pause := stretchTime(s.weighWork(a, now, cpu), s.computeShare(a, r))
+	a.turnDue = computeNextDue(a.turnDue, now, pause, maxDelay)
 	a.guaranteed = now
 	return r, true
 }
@@ -142,9 +144,13 @@ func (c *Client) hasSpareCore(r rivals, cpu time.Duration) bool {
 	m := c.s.machine
 	switch {
 	case r.contention == claimed:
-		// One core stays free for the next operation of a light account. That operation may need
+		// A core stays free for the next operation of a light account. That operation may need
 		// more, so the others go only to work that can leave them quickly.
-		return cpu <= maxSpareTurn && !r.areBehind && m.CountRunnable() < m.Cores
+		reserve := 1
+		if r.areCongested {
+			reserve = 2
+		}
+		return cpu <= maxSpareTurn && !r.areBehind && m.CountRunnable()+reserve <= m.Cores
 	case c.a.isBackground:
 		return !r.areBehind && m.CountRunnable() <= m.Cores
 	case r.heavy > 0:
@@ -185,7 +191,7 @@ func (s *Scheduler) computeShare(a *account, r rivals) float64 {
 }
 
 // computeMinShare returns the number of cores that a heavy account keeps while light ones claim them.
-// It is more than a light account can use, so that nobody loses by being heavy.
+// It is more than the usage of a light account, so that a slowed account stays heavy.
 func (s *Scheduler) computeMinShare() float64 { return float64(max(s.machine.Cores, 2)) / 16 }
 
 // stretchTime returns how long work takes for somebody who has the given share of a resource.
