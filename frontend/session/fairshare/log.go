@@ -27,6 +27,8 @@ const (
 	wholeWindow = 1 << 20
 	// maxRoundTrip bounds the estimate of an account's round trip.
 	maxRoundTrip = 100 * time.Millisecond
+	// queueAllowance is how much longer than the round trip a change may take on a busy node.
+	queueAllowance = 5 * time.Millisecond
 	// referenceRoundTrip is the round trip at which a heavy account may cause a second of cost in
 	// each second, while light ones claim the logs. Its share is proportional to the round trip,
 	// because a short wait matters less to a change that travels far.
@@ -60,20 +62,24 @@ var logLimits = [...]logLimit{
 // RecordChange charges an account for a change that this node has applied. The change may come from
 // any node and by any protocol, so an account gains nothing by using several.
 func (s *Scheduler) RecordChange(e *mailstore.Event) {
-	cost := costPerEntry + time.Duration(max(e.Rows-freeRows, 0))*costPerRow + time.Duration(e.Octets)*costPerOctet
+	bulk := time.Duration(max(e.Rows-freeRows, 0))*costPerRow + time.Duration(e.Octets)*costPerOctet
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
 	a := s.findAccount(e.Account, now)
-	cost = s.weighWork(a, now, cost)
+	// The entry itself always counts once. An account that is held to few small changes would pass
+	// for a light one at other nodes, and such accounts would hold each other back for ever.
+	cost := costPerEntry + s.weighWork(a, now, bulk)
 	s.recordUsage(a, now, cost)
 	if !a.isHeavy(now) {
 		s.logs.addOperation(now)
 		return
 	}
 	if s.findClaim(&s.logs, a, now) > 0 {
-		share := s.computeLogShare(a)
-		a.changeDue = computeNextDue(a.changeDue, now, stretchTime(cost, share), maxChangeDelay)
+		// The time that the change has taken on its way counts toward the pause after it.
+		proposed := now.Add(-a.roundTrip - queueAllowance)
+		pause := stretchTime(cost, s.computeLogShare(a))
+		a.changeDue = computeNextDue(a.changeDue, proposed, pause, maxChangeDelay)
 	}
 }
 
@@ -112,7 +118,7 @@ func (c *Client) AdmitChange(ctx context.Context, messages int) (done func(), er
 		return nil, err
 	}
 	c.awaitLog(ctx)
-	c.awaitTurn(ctx, apply)
+	c.addToSlice(ctx, time.Duration(messages)*applyPerMessage)
 	began := time.Now()
 	return func() {
 		c.recordRoundTrip(time.Since(began))

@@ -113,6 +113,31 @@ func TestAllChangesOfAnAccountAreCharged(t *testing.T) {
 	}
 }
 
+// Congestion leaves an account more small changes than a light account can make.
+func TestSmallChangesDuringCongestion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newTestNode(t, 2)
+		n.runnable.Add(4)
+		n.startLightUser(10 * time.Millisecond)
+		c, changes := n.Join(1), new(atomic.Int64)
+		n.repeatCall(func(ctx context.Context) {
+			c.Work(ctx, 50*time.Microsecond)
+			done, err := c.AdmitChange(ctx, 1)
+			if err != nil {
+				return
+			}
+			defer done()
+			<-time.After(time.Millisecond)
+			n.RecordChange(&mailstore.Event{Account: 1, Rows: 3})
+			changes.Add(1)
+		})
+		lightRate := float64(heavyUsage) / float64(costPerEntry)
+		if rate := measureRates(changes)[0]; rate < 1.3*lightRate || rate > 2*lightRate {
+			t.Errorf("%.0f changes in a second; a light account makes up to %.0f", rate, lightRate)
+		}
+	})
+}
+
 // An account that was slowed down must not pass for a light one at other nodes. Two such accounts
 // would slow each other down for ever.
 func TestSlowedAccountStaysHeavy(t *testing.T) {

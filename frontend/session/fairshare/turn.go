@@ -68,6 +68,11 @@ func (c *Client) Work(ctx context.Context, cpu time.Duration) {
 	now := time.Now()
 	c.s.recordUsage(c.a, now, c.s.weighWork(c.a, now, cpu))
 	c.s.mu.Unlock()
+	c.addToSlice(ctx, cpu)
+}
+
+// addToSlice adds CPU time to the session's slice, and waits for a turn if that is full.
+func (c *Client) addToSlice(ctx context.Context, cpu time.Duration) {
 	if c.unpaid.Add(int64(cpu)) >= int64(slice) {
 		c.awaitTurn(ctx, time.Duration(c.unpaid.Swap(0)))
 	}
