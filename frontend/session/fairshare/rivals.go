@@ -71,7 +71,7 @@ func (s *Scheduler) findClaim(c *claim, a *account, now time.Time) time.Duration
 // up, and one of them has lately found no free core. The work that a heavy account leaves behind,
 // such as garbage collection and compaction, then delays many of them. The caller holds s.mu.
 func (s *Scheduler) isCongested(now time.Time) bool {
-	return s.cores.computeRest(now) > 2*claimPerOperation && now.Sub(s.overloaded) < overloadMemory
+	return s.cores.computeRest(now) > maxClaim/2 && now.Sub(s.overloaded) < overloadMemory
 }
 
 // weighWork returns what an account is charged for some work. The caller holds s.mu.
