@@ -36,6 +36,9 @@ func detectCharset(p *message.Part, declared message.Charset, s sample) string {
 		if isClearlyUTF8(head) || declared == latin1 && hasUTF8Letter(head) {
 			return "utf-8"
 		}
+		if declared == utf16 && utf8.Valid(head) && bytes.Contains(head, flatSpace) && !bytes.ContainsRune(head, 0) {
+			return "utf-8" // a space in UTF-16 has a zero byte
+		}
 		return ""
 	}
 	if bytes.Contains(head, []byte("\x1b$B")) {
@@ -51,7 +54,7 @@ func detectCharset(p *message.Part, declared message.Charset, s sample) string {
 	if label := findMetaCharset(p, head); label != "" {
 		return label
 	}
-	if valid > 0 {
+	if valid > 0 && !hasUTF8Letter(head) {
 		return "windows-1252" // in which some pairs, such as "ß…", look like UTF-8
 	}
 	return ""
@@ -91,6 +94,9 @@ func isClearlyUTF8(text []byte) bool {
 
 // latin1 is the charset of the labels ISO-8859-1 and Windows-1252.
 var latin1, _ = message.LookupCharset("windows-1252")
+
+// utf16 is the charset of the labels UTF-16 and "unicode".
+var utf16, _ = message.LookupCharset("utf-16")
 
 // hasUTF8Letter reports whether a text has a Western letter in UTF-8 next to a small ASCII letter,
 // which makes no sense in Latin-1. The rest may be Latin-1, such as the footer of a mailing list.

@@ -92,6 +92,7 @@ func TestSearchSeesWhatIsRead(t *testing.T) {
 		{"byte order mark", "text/plain", "\xff\xfer\x00\xe4\x00k\x00", "räk", ""},
 		{"big-endian", "text/plain; charset=utf-16", "\xfe\xff\x00r\x00\xe4\x00k", "räk", ""},
 		{"UTF-16 without a mark", "text/plain; charset=utf-16", "\x00r\x00\xe4\x00k\x00a", "räka", ""},
+		{"not UTF-16", "text/plain; charset=utf-16", "Your invoice", "your invoice", ""},
 		{"UTF-7", "text/plain; charset=unicode-1-1-utf-7", "r+AOQ-kning", "räkning", ""},
 		{"ISO-2022-JP", "text/plain", "\x1b$BF|K\\\x1b(B", "日本", ""},
 		{"folded field", plain + "\r\nSubject: old\r\n\t  har=?utf-8?q?b=C2=ADour?=", "", "old harbour", ""},

@@ -13,7 +13,7 @@ import (
 
 // Version identifies the output of Walk. Raise it when the extracted text changes,
 // because that invalidates existing indexes.
-const Version = 6
+const Version = 7
 
 // Zone is where in a message a text stands (RFC 9051 section 6.4.4).
 type Zone uint8
