@@ -72,12 +72,24 @@ func (o *outline) applyTag(tag token, attributes *html.Tokenizer) {
 	}
 	switch tag.kind {
 	case html.StartTagToken:
-		if isEndImplied(o.getCurrent().name, tag.data) {
-			o.open = o.open[:len(o.open)-1]
-		}
+		o.closeImplied(tag.data)
 		o.openElement(name, attributes)
 	case html.EndTagToken:
 		o.closeElement(name)
+	}
+}
+
+// closeImplied closes the elements that a start tag ends, and all within them. It stays within the
+// innermost table or list.
+func (o *outline) closeImplied(next []byte) {
+	for i, e := range slices.Backward(o.open) {
+		switch e.name {
+		case "table", "ul", "ol", "dl", "blockquote":
+			return
+		}
+		if isEndImplied(e.name, next) {
+			o.open = o.open[:i]
+		}
 	}
 }
 
@@ -88,7 +100,7 @@ func isEndImplied(open string, next []byte) bool {
 		return isBlockElement(next)
 	case "td", "th":
 		return string(next) == "td" || string(next) == "th" || string(next) == "tr"
-	case "li", "dd", "dt", "option":
+	case "tr", "li", "dd", "dt", "option":
 		return string(next) == open
 	}
 	return false

@@ -11,13 +11,14 @@ import (
 // Anna <anna@example.org> wrote:". Only the verb depends on the language.
 type signs struct{ date, time, address, verb bool }
 
-// attributionVerbs lists how mail clients say "wrote", in lower case.
+// attributionVerbs lists how mail clients say "wrote". Those with a capital letter begin the line.
 var attributionVerbs = []string{
-	"wrote", "writes", "said", "quoting", "skrev", "skriver", "skrifaði", "kirjoitti", "kirjutas", "rakstīja",
-	"rašė", "schrieb", "zitat von", "schreef", "geschreven", "écrit", "escribió", "escreveu", "escriure",
-	"scritto", "a scris", "napisa", "pisze", "napsal", "napísal", "írta", "yazdı", "έγραψε", "писал", "пише",
-	"написа", "כתב", "كتب", "نوشت", "लिखा", "menulis", "đã viết", "เขียน", "写道", "寫道", "書きました",
-	"のメール", "작성", "ysgrifennodd", "aliandika",
+	"wrote", "writes", "said", "skrev", "skreiv", "skriver", "skrifaði", "kirjoitti", "kirjutas", "rakstīja",
+	"rašė", "schrieb", "geschrieben", "schreef", "geschreven", "écrit", "escribió", "escreveu", "escriure",
+	"scritto", "a scris", "napisał", "napisao", "napisal", "pisze", "napsal", "napsala", "napísal",
+	"írta", "yazdı", "έγραψε", "писал", "пише", "написа", "כתב", "كتب", "نوشت", "लिखा", "menulis", "đã viết",
+	"เขียน", "写道", "寫道", "書きました", "のメール", "작성", "ysgrifennodd", "aliandika",
+	"Quoting", "Citerar", "Siterer", "Sitat", "Citat", "Lainaus", "Zitat von",
 }
 
 const (
@@ -29,8 +30,21 @@ const (
 	maxProse = 2
 )
 
-// hasVerb reports whether a line has one of attributionVerbs.
-func hasVerb(line string) bool { return containsOneOf(strings.ToLower(line), attributionVerbs) }
+// hasVerb reports whether a line has one of attributionVerbs. A verb that ends in an ASCII letter must
+// be a whole word, so "beskrevs" has none. The others may be stems, or of a script without spaces.
+func hasVerb(line string) bool {
+	isLetter := func(i int) bool {
+		return i >= 0 && i < len(line) && line[i] < utf8.RuneSelf && unicode.IsLetter(rune(line[i]))
+	}
+	return slices.ContainsFunc(attributionVerbs, func(verb string) bool {
+		start := strings.LastIndex(line, verb)
+		if start < 0 {
+			return false
+		}
+		end := start + len(verb)
+		return !isLetter(end-1) || !isLetter(start-1) && !isLetter(end)
+	})
+}
 
 // findSigns returns the signs in a text.
 func findSigns(text string) signs {
@@ -167,7 +181,8 @@ func findAttribution(lines []string) (n int, v verdict) {
 	if len(last) > maxAttribution {
 		return 0, verdictOwn
 	}
-	if isBanner(last) && (hasVerb(last) || announcesMessage(last)) || isMuttAttribution(last) {
+	isBannerOfQuote := isBanner(last) && (hasVerb(last) || announcesMessage(last))
+	if isBannerOfQuote || isMuttAttribution(last) || isCutAttribution(last) {
 		return 1, verdictCertain
 	}
 	if !endsInColon(last) && !hasVerb(last) {
@@ -185,6 +200,17 @@ func findAttribution(lines []string) (n int, v verdict) {
 func isMuttAttribution(line string) bool {
 	endsInBracket := strings.HasSuffix(strings.TrimSuffix(line, ":"), "]")
 	return strings.HasPrefix(line, "* ") && endsInBracket && strings.Contains(line, "> [") && findSigns(line).date
+}
+
+// isCutAttribution reports whether a line is one such as "On 3 Mar 2026 at 10:15 Anna <anna@example.org".
+// Gmail may wrap it there, so that the rest, "> wrote:", looks like a part of the quote.
+func isCutAttribution(line string) bool {
+	word := line[strings.LastIndexByte(line, ' ')+1:]
+	if !strings.HasPrefix(word, "<") || !strings.Contains(word, "@") || strings.Contains(word, ">") {
+		return false
+	}
+	s := findSigns(line)
+	return s.date && s.time
 }
 
 // judgeAttribution judges whether the text before a quote only says who wrote the quote, and when.
@@ -210,14 +236,14 @@ func judgeAttribution(text string) verdict {
 func hasAttributionShape(text string, s signs, prose int) bool {
 	endsInVerb := hasVerb(text[strings.LastIndexByte(strings.TrimRight(text, ": "), ' ')+1:])
 	switch {
-	case prose > maxProse:
+	case prose > maxProse, strings.HasSuffix(text, "."):
 		return false
 	case !endsInColon(text):
-		return s.verb && s.countSigns() > 2 || endsInVerb && s.countSigns() > 1
+		return s.verb && s.countSigns() > 2 && prose == 0 || endsInVerb && s.countSigns() > 1
 	case s.verb:
 		return s.countSigns() > 1 || prose == 0 || prose == 1 && endsInVerb
 	}
-	return s.address && (prose == 0 || s.date && s.time)
+	return s.address && s.date && (prose == 0 || s.time)
 }
 
 // measureUnmarkedAttribution returns the number of lines at the end of lines that are without doubt an

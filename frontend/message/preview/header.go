@@ -1,6 +1,7 @@
 package preview
 
 import (
+	"slices"
 	"strings"
 	"unicode"
 )
@@ -24,7 +25,8 @@ var fieldLabels = func() map[string]fieldKinds {
 		fieldFrom: "from,från,fra,frá,lähettäjä,saatja,von,van,de,da,od,feladó,kimden,de la,nuo,no,από,от,від," +
 			"发件人,寄件者,差出人,보낸 사람",
 		fieldSent: "sent,skickat,sendt,lähetetty,saadetud,gesendet,verzonden,envoyé,enviado,enviado el,enviada," +
-			"enviada em,inviato,wysłano,odesláno,elküldve,gönderildi,отправлено,发送时间,寄件日期,送信日時,보낸 날짜",
+			"enviada em,inviato,wysłano,odesláno,elküldve,gönderildi,nosūtīts,išsiųsta,trimis,στάλθηκε," +
+			"отправлено,надіслано,发送时间,寄件日期,送信日時,보낸 날짜",
 		fieldSubject: "subject,ämne,emne,efni,aihe,teema,betreff,onderwerp,objet,sujet,asunto,assunto,oggetto,temat," +
 			"předmět,tárgy,konu,subiect,tema,tēma,θέμα,тема,主题,主旨,件名,제목",
 		fieldDate: "date,datum,dato,päivämäärä,päiväys,fecha,data,дата,日期",
@@ -75,23 +77,34 @@ func measureEarlierHeader(lines []string) int {
 	if isBanner(lines[0]) && announcesMessage(lines[0]) {
 		rest := skipBlankLines(lines[1:])
 		fields, _ := measureKnownFields(rest)
-		return len(lines) - len(rest) + max(fields, measureForeignHeader(rest))
+		return len(lines) - len(rest) + fields
 	}
-	if isRunTogetherHeader(lines[0]) {
+	if isRunTogetherHeader(lines[0]) || isGroupWiseHeader(lines[0]) {
 		return 1
-	}
-	if cutLabel(lines[0]) == "" {
-		return 0
 	}
 	// Contact forms, notices and tickets have such fields too, but not all of them.
 	n, kinds := measureKnownFields(lines)
-	hasSender := fieldLabels[cutLabel(lines[0])] == fieldFrom && strings.Contains(lines[0], "@")
 	hasAll := func(want fieldKinds) bool { return kinds&want == want }
-	isDatedMail := hasAll(fieldFrom|fieldDate) && (hasSender || hasAll(fieldSubject|fieldOther))
-	if hasAll(fieldFrom|fieldSent) || isDatedMail {
+	if !hasAll(fieldFrom | fieldSubject) {
+		return 0
+	}
+	hasAddress := slices.ContainsFunc(lines[:n], func(line string) bool { return strings.Contains(line, "@") })
+	// Outlook for Mac may write no address, but has the date in the second line.
+	isOutlookOrder := fieldLabels[cutLabel(lines[1])] == fieldDate && hasAll(fieldOther)
+	if hasAll(fieldSent) || hasAll(fieldDate) && hasAddress || isOutlookOrder {
 		return n
 	}
-	return measureForeignHeader(lines)
+	return 0
+}
+
+// isGroupWiseHeader reports whether a line is one such as ">>> Anna 2026-03-03 10:15 >>>".
+func isGroupWiseHeader(line string) bool {
+	line = strings.TrimSpace(line)
+	if len(line) > maxAttribution || !strings.HasPrefix(line, ">>> ") || !strings.HasSuffix(line, " >>>") {
+		return false
+	}
+	s := findSigns(line)
+	return s.date && s.time
 }
 
 // isRunTogetherHeader reports whether a line is a banner with a header right behind it, as Samsung's
@@ -122,23 +135,6 @@ func measureKnownFields(lines []string) (n int, kinds fieldKinds) {
 		}
 	}
 	return n, kinds
-}
-
-// measureForeignHeader returns how many lines at the start are a header in any language, or 0. Such a
-// header has at least four fields. The first has an address, and the second a date and a time.
-func measureForeignHeader(lines []string) int {
-	n := 0
-	for n < len(lines) && cutLabel(lines[n]) != "" {
-		n++
-	}
-	if n < 4 || len(lines[0]) > maxAttribution || len(lines[1]) > maxAttribution {
-		return 0
-	}
-	sent := findSigns(lines[1])
-	if !hasBracketedAddress(lines[0]) || !sent.date || !sent.time {
-		return 0
-	}
-	return n
 }
 
 // isBanner reports whether a line is a text between dashes, such as "-----Original Message-----".

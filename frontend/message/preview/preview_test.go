@@ -65,6 +65,13 @@ func TestCharacters(t *testing.T) {
 	})
 }
 
+// A mailing list may append a footer in Latin-1 to a text in UTF-8.
+func TestMixedCharsets(t *testing.T) {
+	checkPreviews(t, func(body string) string { return makePart("text/plain", body) }, map[string]string{
+		"Tack för maten\nF\xf6reningens s\xe4ndlista": "Tack för maten Föreningens sändlista",
+	})
+}
+
 func TestAttributions(t *testing.T) {
 	for _, attribution := range []string{
 		"On Tue, Mar 3, 2026 at 10:15 AM Anna Berg <anna@example.org> wrote:",
@@ -101,7 +108,11 @@ func TestAttributions(t *testing.T) {
 		"Quoting Anna Berg <anna@example.org>:",
 		"---- Anna Berg skrev ----",
 		"* Anna Berg <anna@example.org> [2026-03-03 10:15]",
-		"Anna <anna@example.org>:",
+		"Siterer Anna Berg <anna@example.org>:",
+		"Den 03.03.2026 10:15, skreiv Anna Berg:",
+		"Anna Berg <anna@example.org> hat am 03.03.2026 10:15 CET geschrieben:",
+		"Anna Berg <anna@example.org> skrev: (3 mars 2026 10:15:01 CET)",
+		"W dniu 3.03.2026 o 10:15, Anna Berg napisał(a):",
 		"Lainaus Anna <anna@example.org>:",
 		"Anna Berg <anna@example.org> writes:",
 		"On Tue, 3 Mar 2026 10:15:01 +0100\nAnna Berg <anna@example.org> wrote:",
@@ -140,6 +151,19 @@ func TestOwnLinesStay(t *testing.T) {
 		"From: Anna <anna@example.org>\nSubject: Offert",
 		"Kallelse\nFrån: Styrelsen\nDatum: 3 mars\nÄmne: Årsmöte\nVälkomna",
 		"--- Original recept ---\n2 ägg",
+		"Fråga Anna <anna@example.org>:",
+		"Kontakta Anna Berg (anna@example.org):",
+		"Felet beskrevs 2026-03-03:",
+		"Vertrag unterschrieben:",
+		"Skrev under avtalet 2026-03-03:",
+		"Said Ali kommer 2026-03-05 14:00",
+		"Jag skrev under 2026-03-03 kl 10:15.",
+		"Jag skrev på avtalet 3 mars 2026 kl 10:15",
+		"Resultat:\n>50 % av kunderna\n>= 3 köp",
+		"Ditt paket\nFrån: Butiken\nTill: Bo Ek\nSkickat: 2026-03-03\nKod: 1234",
+		"Formulär\nFrån: anna@example.org\nDatum: 2026-03-03\nJag vill ha en offert",
+		"Kallelse\nTill: Alla\nFrån: Styrelsen\nDatum: 3 mars\nÄmne: Årsmöte\nVälkomna",
+		"Bokning\nKund: Anna <anna@example.org>\nTid: 2026-03-03 10:15\nPlats: Lund\nPris: 500",
 	} {
 		want := strings.ReplaceAll(own, "\n", " ")
 		checkPreviews(t, makePlain, map[string]string{own: want, "Hej\n\n" + own + "\n\n> quoted": "Hej " + want})
@@ -158,15 +182,36 @@ func TestDoubtfulLines(t *testing.T) {
 
 		"On 3/3/26 10:15, Anna wrote:\n > Kaffe?\nJa.\n > Te?\nNej.": "Ja. Nej.",
 		" > Kaffe\n > eller te?\nJa.":                                "Ja.",
+
+		"> Hur många?\n\n>50 %":      ">50 %",
+		">Passar den\n>5 mars?\nJa.": "Ja.",
+		"Anna skrev:\n>5 mars?\nJa.": "Ja.",
+
+		"Ja.\n\nOn Tue, Mar 3, 2026 at 10:15 AM Anna Berg <anna@example.org\n> wrote:\n\n> Kaffe?": "Ja.",
 	})
 	checkPreviews(t, makeHTML, map[string]string{
 		"<p>Nytt</p><p>&gt; Läs mer</p>":      "Nytt > Läs mer",
 		"Anna skrev:<br>&gt; Kaffe?<br>Ja.":   "Ja.",
 		"&gt; Kaffe<br>&gt; eller te?<br>Ja.": "Ja.",
+		"Krav:<br>&gt;5 år<br>&gt;2 språk":    "Krav: >5 år >2 språk",
 
 		`Adress:<blockquote style="margin:0 0 0 40px;border:none;padding:0px">Storgatan 1`: "Adress: Storgatan 1",
 		`Ja.<blockquote style="border:none;border-left:solid #ccc 1pt">Kaffe?`:             "Ja.",
 		`Ja.<blockquote type=cite style="border:none">Kaffe?`:                              "Ja.",
+	})
+}
+
+// The author may answer below a marked quote, whatever line introduces it.
+func TestAnswerBelowQuote(t *testing.T) {
+	const attribution = "On Tuesday, March 3rd, 2026 at 10:15, Anna <anna@example.org> wrote:\n"
+	makeReply := func(quote string) string { return makePlain("Hej\n\n" + quote + "\n\nNej.") }
+	checkPreviews(t, makeReply, map[string]string{
+		"----- Ursprungligt meddelande -----\n> Från: Anna\n\n> Kaffe?":     "Hej Nej.",
+		"------- Original Message -------\n" + attribution + "\n\n> Kaffe?": "Hej Nej.",
+		">>> Anna <anna@example.org> 2026-03-03 10:15 >>>\n> Kaffe?":        "Hej Nej.",
+		attribution + "[...]\n> Kaffe?":                                     "Hej [...] Nej.",
+		attribution + "\nTack!\n\n> Kaffe?":                                 "Hej Tack! Nej.",
+		attribution + "| Kaffe?":                                            "Hej | Kaffe? Nej.",
 	})
 }
 
@@ -193,11 +238,13 @@ func TestEarlierMessages(t *testing.T) {
 		"-----Ursprungligt meddelande-----\nFrån: Anna\nSkickat: igår\nTill: Bo\nÄmne: Fest",
 		"----- Original Message -----",
 		"*From:* Anna Berg <anna@example.org>\n*Date:* Tuesday\n*To:* Bo\n*Subject:* Party",
+		"From: Anna\nDate: Tuesday 3 March 2026 10:15\nTo: Bo\nSubject: Party",
 		"Fra: Anna\nSendt: 3. mars\nTil: Bo\nEmne: Fest",
 		"Lähettäjä: Anna\nLähetetty: tiistai\nVastaanottaja: Bo\nAihe: Juhlat",
 		"De\u00a0: Anna\nEnvoyé\u00a0: mardi\nÀ\u00a0: Bo\nObjet\u00a0: Fête",
 		"发件人：Anna\n发送时间：2026年3月3日\n收件人：Bo\n主题：聚会",
-		"Oddi wrth: Anna <anna@example.org>\nAnfonwyd: 03 Mawrth 2026 10:15\nAt: Bo\nPwnc: Parti",
+		"Nuo: Anna <anna@example.org>\nIšsiųsta: 2026 m. kovo 3 d. 10:15\nKam: Bo\nTema: Šventė",
+		">>> Anna Berg <anna@example.org> 2026-03-03 10:15 >>>",
 		"---------- Forwarded message ---------\nFrom: Anna <anna@example.org>\nDate: Tue\nSubject: Party\nTo: Bo",
 		"-------- Vidarebefordrat meddelande --------\nÄmne: \tFest\nDatum: \tTue\nFrån: \tAnna\nTill: \tBo",
 		"Begin forwarded message:\n\nFrom: Anna <anna@example.org>\nSubject: Party\nDate: 3 March 2026\nTo: Bo",
@@ -250,7 +297,11 @@ func TestHTML(t *testing.T) {
 		"<svg><title>no</title><text>no</text></svg><svg/><template>no</template>yes": "yes",
 
 		"<div style='DISPLAY : none !important'><div>no</div>no</div>yes": "yes",
-		"<p hidden>no<p>yes": "yes",
+		"<p hidden>no<p>yes":                                         "yes",
+		"<p><span hidden>no<p>yes":                                   "yes",
+		"<ul><li hidden><b>no<ul><li>no</ul><li>yes":                 "yes",
+		"<table><tr><td><font hidden>no<td>yes":                      "yes",
+		"<table><tr hidden><td><table><tr><td>no</table><tr><td>yes": "yes",
 		"<img hidden><td><span style=visibility:hidden>no</td>yes":   "yes",
 		"<tr><td style=display:none>no<td>yes":                       "yes",
 		"yes<div style='display:none;max-height:0'>for phones</div>": "yes",

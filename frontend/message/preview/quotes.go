@@ -1,6 +1,7 @@
 package preview
 
 import (
+	"slices"
 	"strings"
 
 	"altmail.se/altmail/frontend/message/fulltext"
@@ -10,33 +11,42 @@ import (
 // forwarded. The signature, attributions and the header of an earlier message are in neither.
 func separateQuotes(lines []string) separator {
 	var s separator
-	for i, line := range lines {
+	for i := range lines {
 		// Enough must remain even if the last lines are an attribution.
 		s.isFull = s.shown > (maxAttributionLines+1)*MaxLength
 		if s.isFull {
 			break
 		}
-		if s.isIndentedQuote(lines[i:]) {
-			s.indentsQuotes = true
-			line = strings.TrimLeft(line, " \t")
-		}
-		if rest, ok := cutQuoteMark(line); ok {
-			s.addQuoted(rest)
-			continue
-		}
 		if n := measureEarlierHeader(lines[i:]); n > 0 {
 			s.own = trimIntroduction(s.own)
+			isOneLine := len(trimBlankLines(lines[i:i+n])) == 1
+			if isOneLine && hasMarkNearStart(lines[i+1:]) {
+				continue
+			}
 			s.quoted = append(s.quoted, lines[i+n:]...)
 			break
 		}
-		s.addUnquoted(line)
-		if n := measureUnmarkedAttribution(lines[:i+1], lines[i+1:]); n > 0 {
-			s.removeLast(n)
+		s.addLine(lines[i:])
+		if s.inQuote {
+			continue
+		}
+		n := measureUnmarkedAttribution(lines[:i+1], lines[i+1:])
+		s.removeLast(n)
+		if n > 0 && !hasMarkNearStart(lines[i+1:]) {
 			s.quoted = append(s.quoted, lines[i+1:]...)
 			break
 		}
 	}
 	return s
+}
+
+// hasMarkNearStart reports whether one of the first lines is marked as a quote. If the line before
+// them introduces that quote, the author may have answered below it.
+func hasMarkNearStart(lines []string) bool {
+	const maxDistance = 5 // in lines
+	return slices.ContainsFunc(lines[:min(len(lines), maxDistance)], func(line string) bool {
+		return strings.HasPrefix(line, ">") || strings.HasPrefix(line, "| ")
+	})
 }
 
 // separator holds the state and the result of separateQuotes.
@@ -46,10 +56,38 @@ type separator struct {
 	doubtful []string // taken for attributions, but perhaps the author's
 	isFull   bool     // own is so long that further lines cannot change a preview
 
-	shown         int // the characters that own has had, at most MaxLength for each line
-	inQuote       bool
+	shown         int  // the characters that own has had, at most MaxLength for each line
+	inQuote       bool // only blank lines have followed the last quoted one
+	lastIsQuoted  bool // the last line itself was quoted
 	inSignature   bool
 	indentsQuotes bool // an indented quote was seen
+}
+
+// addLine adds the first of lines, as quoted or not.
+func (s *separator) addLine(lines []string) {
+	line := lines[0]
+	if s.isIndentedQuote(lines) {
+		s.indentsQuotes = true
+		line = strings.TrimLeft(line, " \t")
+	}
+	rest, hasMark := cutQuoteMark(line)
+	s.lastIsQuoted = hasMark && (!isComparison(line) || s.lastIsQuoted || s.endsInAttribution())
+	if s.lastIsQuoted {
+		s.addQuoted(rest)
+	} else {
+		s.addUnquoted(line)
+	}
+}
+
+// isComparison reports whether the ">" that begins a line may mean "more than", as in ">50 %".
+func isComparison(line string) bool {
+	return len(line) > 1 && strings.ContainsAny(line[1:2], "0123456789=")
+}
+
+// endsInAttribution reports whether the author's lines so far end in an attribution.
+func (s *separator) endsInAttribution() bool {
+	n, _ := findAttribution(trimBlankLines(s.own))
+	return n > 0
 }
 
 // isIndentedQuote reports whether the first of lines is quoted with an indented mark. A single such
@@ -58,11 +96,7 @@ func (s *separator) isIndentedQuote(lines []string) bool {
 	if !hasIndentedMark(lines[0]) {
 		return false
 	}
-	if s.indentsQuotes || len(lines) > 1 && hasIndentedMark(lines[1]) {
-		return true
-	}
-	n, _ := findAttribution(trimBlankLines(s.own))
-	return n > 0
+	return s.indentsQuotes || len(lines) > 1 && hasIndentedMark(lines[1]) || s.endsInAttribution()
 }
 
 // hasIndentedMark reports whether a line begins with white space and a quote mark.
