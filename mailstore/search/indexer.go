@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -93,6 +94,7 @@ type Indexer struct {
 	build  builder
 	began  time.Time // of the current slice of work
 	urgent bool      // an overdue sweep is running
+	opened time.Time // when recheckAccounts last opened all accounts
 }
 
 // progress is how far an account is.
@@ -206,6 +208,7 @@ func (in *Indexer) Run(ctx context.Context) {
 // Round compares the accounts that changed, and sweeps those whose time has come. Then it indexes
 // new messages for at most maxTurn. It is for tests, and for Run.
 func (in *Indexer) Round(ctx context.Context) error {
+	in.recheckAccounts(ctx)
 	due, now := in.takeDueAccounts()
 	in.began = now
 	in.urgent = in.isOverdue()
@@ -216,6 +219,25 @@ func (in *Indexer) Round(ctx context.Context) error {
 	in.recordProgress(now, false)
 	in.build = builder{} // nothing of it is kept
 	return errors.Join(compareErr, indexErr)
+}
+
+// recheckAccounts marks the accounts that cannot be opened, once in each sweep interval. The round
+// then removes their indexes or reports the error. Changed is not enough for that: a node may learn
+// of a lock after the last change to the account's mail, because the directory has its own log.
+func (in *Indexer) recheckAccounts(ctx context.Context) {
+	if time.Since(in.opened) < time.Duration(in.sweep.Load()) {
+		return
+	}
+	in.opened = time.Now()
+	for id := range in.known {
+		err := boundary.Run(boundary.Search, func() error {
+			_, err := in.mail.Account(ctx, id)
+			return err
+		})
+		if err != nil {
+			in.markDirty(id, false)
+		}
+	}
 }
 
 // compareAccounts calls compareAccount for accounts in the form of in.dirty, and reports whether

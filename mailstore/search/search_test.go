@@ -304,6 +304,28 @@ func TestClosedAccount(t *testing.T) {
 	noErr(t, x.Close())
 }
 
+// A node may learn that an account is locked after the last change to its mail, because the directory
+// has its own log. The index must go nevertheless.
+func TestLockedAfterLastChange(t *testing.T) {
+	w := newWorld(t, 1)
+	w.put(1, nil, []string{"TEXT"})
+	x := openIndex(t, vfs.NewMem())
+	defer x.Close()
+	in := newIndexer(x, w)
+	noErr(t, in.Round(t.Context()))
+	w.whole = 0
+	noErr(t, in.Round(t.Context()))
+	if s := x.Stats(); s.Segments != 1 || w.whole != 0 {
+		t.Fatalf("%+v; an unchanged account was listed %d times", s, w.whole)
+	}
+
+	w.closed = true
+	noErr(t, in.Round(t.Context()))
+	if s := x.Stats(); s.Segments != 0 || len(x.Accounts()) != 0 {
+		t.Errorf("the index stays: %+v", s)
+	}
+}
+
 // TestShutsLRU: the least recently used account is closed and can be reopened.
 func TestShutsLRU(t *testing.T) {
 	fs := vfs.NewMem()
