@@ -203,6 +203,9 @@ func (x *indexed) Account(_ context.Context, id mailstore.AccountID) (search.Mai
 	if a.Locked() {
 		return nil, mailstore.ErrNoAccount
 	}
+	if index, _ := a.mail.Applied(); index == 0 {
+		return nil, fmt.Errorf("%w: mail group %v has not arrived at this node yet", cluster.ErrUnavailable, a.group)
+	}
 	return &indexedAccount{x, a}, nil
 }
 

@@ -8,8 +8,10 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 // TestIndexedBeforeState: a node that has not yet received the directory must not
@@ -28,6 +30,31 @@ func TestIndexedBeforeState(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	if err := errors.Join(dir.Close(), db.Close()); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestIndexedBeforeMail: the same holds if the directory has arrived, but not the account's mail group.
+func TestIndexedBeforeMail(t *testing.T) {
+	s := storetest.New(t)
+	a := s.Account("anna@example.org", "secret")
+	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	empty, err := state.Open(db, a.Group())
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := lookup.New(lookup.Config{
+		Ring:      s.Ring,
+		Directory: s.Directory(),
+		Mail:      func(cluster.GroupID) (*state.Mail, bool) { return empty, true },
+	})
+	if _, err := d.Indexed(nil).Account(t.Context(), a.ID()); !errors.Is(err, cluster.ErrUnavailable) {
+		t.Errorf("got %v, want %v", err, cluster.ErrUnavailable)
+	}
+	if err := errors.Join(empty.Close(), db.Close()); err != nil {
 		t.Error(err)
 	}
 }

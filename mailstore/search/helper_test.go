@@ -70,8 +70,9 @@ type world struct {
 	modseq  mailstore.ModSeq
 	boxes   []*Mailbox
 	closed  bool
-	reads   int // texts that were read
-	whole   int // how often all messages were listed
+	closing bool // the mail is gone, but the account still opens
+	reads   int  // texts that were read
+	whole   int  // how often all messages were listed
 }
 
 func newWorld(t testing.TB, id mailstore.AccountID) *world {
@@ -88,6 +89,9 @@ func (w *world) Account(_ context.Context, id mailstore.AccountID) (MailAccount,
 func (w *world) Keys() Keys { return w.keys }
 
 func (w *world) Contents(since mailstore.ModSeq, fn func(mailstore.ContentID) error) (mailstore.ModSeq, error) {
+	if w.closing {
+		return 0, mailstore.ErrNoAccount
+	}
 	if since == 0 {
 		w.whole++
 	}

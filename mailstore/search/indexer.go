@@ -19,7 +19,8 @@ type Mail interface {
 	Account(ctx context.Context, id mailstore.AccountID) (MailAccount, error)
 }
 
-// MailAccount is an account whose messages are indexed.
+// MailAccount is an account whose messages are indexed. Its methods return mailstore.ErrNoAccount once
+// it is closed.
 type MailAccount interface {
 	Keys() Keys
 	// Contents calls fn, possibly repeatedly, for the content of each message changed

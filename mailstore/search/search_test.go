@@ -304,6 +304,24 @@ func TestClosedAccount(t *testing.T) {
 	noErr(t, x.Close())
 }
 
+// An account is closed in its mail group before its keys are destroyed. That is no failure, which
+// would stop indexing and erasure for all accounts until the retry.
+func TestClosingAccount(t *testing.T) {
+	w := newWorld(t, 1)
+	w.put(1, nil, []string{"TEXT"})
+	x := openIndex(t, vfs.NewMem())
+	defer x.Close()
+	in := newIndexer(x, w)
+	noErr(t, in.Round(t.Context()))
+
+	w.closing = true
+	in.Changed(w.id)
+	noErr(t, in.Round(t.Context()))
+	if s := x.Stats(); s.Segments != 0 || len(x.Accounts()) != 0 {
+		t.Errorf("the index stays: %+v", s)
+	}
+}
+
 // A node may learn that an account is locked after the last change to its mail, because the directory
 // has its own log. The index must go nevertheless.
 func TestLockedAfterLastChange(t *testing.T) {

@@ -22,13 +22,15 @@ type accountJob struct {
 
 // workOnAccount calls work within a boundary. After a panic the account has no index until the node
 // restarts, because deleted mail could not be erased from it (P6). Its searches read the messages.
+// The index of an account that is gone or locked is removed too.
 func (in *Indexer) workOnAccount(ctx context.Context, id mailstore.AccountID, work func(*accountJob) error) error {
 	if !in.x.isDisabled(id) {
 		err := boundary.Run(boundary.Search, func() error { return in.runJob(ctx, id, work) })
-		if !boundary.IsPanic(err) {
+		if boundary.IsPanic(err) {
+			in.x.disableAccount(id)
+		} else if !errors.Is(err, mailstore.ErrNoAccount) {
 			return err
 		}
-		in.x.disableAccount(id)
 		in.forgetAccount(id)
 	}
 	return in.x.Remove(id)
@@ -39,17 +41,13 @@ func (in *Indexer) forgetAccount(id mailstore.AccountID) {
 	in.queue = slices.DeleteFunc(in.queue, func(queued mailstore.AccountID) bool { return queued == id })
 }
 
-// runJob opens an account and calls work. It removes the index of an account that is gone or locked.
+// runJob opens an account and calls work.
 func (in *Indexer) runJob(ctx context.Context, id mailstore.AccountID, work func(*accountJob) error) error {
 	if !in.x.isIndexed(id) {
 		in.forgetAccount(id)
 		return nil
 	}
 	m, err := in.mail.Account(ctx, id)
-	if errors.Is(err, mailstore.ErrNoAccount) {
-		in.forgetAccount(id)
-		return in.x.Remove(id)
-	}
 	if err != nil {
 		return err
 	}
