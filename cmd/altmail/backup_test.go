@@ -278,6 +278,9 @@ func TestBackup(t *testing.T) {
 	for i := range 120 {
 		o.deliver(d.Info.Nodes[i%3], acc.Address, 300+o.rng.IntN(5000))
 	}
+	// A second node has an index only once the record of the search is in the directory.
+	o.checkSearch(d.Info.Nodes[0], acc)
+	o.awaitIndex(d.Info.Nodes[1], 120)
 	c := o.imap(d.Info.Nodes[1], acc)
 	o.must(c.Create("Kept", nil).Wait())
 	_, err := c.Select("INBOX", nil).Wait()
@@ -327,6 +330,10 @@ func TestBackup(t *testing.T) {
 	r := o.restored("b")
 	r.Info.Account = acc
 	o.hasScript(r, "", "keep;")
+	for _, n := range r.Info.Nodes {
+		o.awaitIndex(n, 115+40)
+	}
+	o.checkIndex(r.Info.Nodes[2], acc, 115+40)
 	gotMessages, gotBoxes := o.mail(r.Info.Nodes[2], acc)
 	if !maps.Equal(gotMessages, messages) {
 		t.Fatalf("%d messages instead of %d, or others", len(gotMessages), len(messages))
@@ -369,6 +376,7 @@ func TestBackup(t *testing.T) {
 	if out := o.ok("account", "undelete", acc.Address, "--mailbox", "INBOX", "--config", r.Info.Nodes[0].Config); !strings.Contains(out, "restored 5 messages") {
 		t.Errorf("the hidden mail of the backup: %s", out)
 	}
+	o.checkIndex(r.Info.Nodes[0], acc, 115+40)
 	o.ok("check", "--config", r.Info.Nodes[0].Config, "--bodies")
 }
 
