@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/bench/perf/peers"
 	"altmail.se/altmail/bench/perf/report"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -58,11 +57,8 @@ func (c *benchCompareCmd) Run(e *env) error {
 		return err
 	}
 	cmp, dir, err := c.open(e)
-	if errors.Is(err, load.ErrTarget) {
-		return exit.With(exit.Usage, err)
-	}
 	if err != nil {
-		return err
+		return classifyRunError(err)
 	}
 
 	var runErr error

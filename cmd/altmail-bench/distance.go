@@ -7,8 +7,6 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/perf/distance"
-	"altmail.se/altmail/bench/perf/load"
-	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 type benchDistanceCmd struct {
@@ -41,17 +39,8 @@ func (c *benchDistanceCmd) Run(e *env) error {
 		Command:   commandLine(os.Args[1:]),
 		Log:       e.stderr,
 	})
-	if errors.Is(err, load.ErrTarget) {
-		return exit.With(exit.Usage, err)
-	}
 	if r == nil {
-		return err
+		return classifyRunError(err)
 	}
-	if c.Out != "" {
-		err = errors.Join(err, r.WriteFiles(c.Out))
-	}
-	if c.JSON {
-		return errors.Join(err, r.JSON(e.stdout))
-	}
-	return errors.Join(err, r.Text(e.stdout))
+	return errors.Join(err, printReport(e, r, c.Out, c.JSON))
 }

@@ -58,18 +58,8 @@ func (c *benchGrowthCmd) Run(e *env) error {
 		Command:     commandLine(os.Args[1:]),
 		Log:         e.stderr,
 	})
-	if errors.Is(err, load.ErrTarget) {
-		return exit.With(exit.Usage, err)
-	}
 	if r == nil {
-		return err
+		return classifyRunError(err)
 	}
-	// A run that failed still reports the figures that it has.
-	if c.Out != "" {
-		err = errors.Join(err, r.WriteFiles(c.Out))
-	}
-	if c.JSON {
-		return errors.Join(err, r.JSON(e.stdout))
-	}
-	return errors.Join(err, r.Text(e.stdout))
+	return errors.Join(err, printReport(e, r, c.Out, c.JSON))
 }

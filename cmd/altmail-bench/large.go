@@ -7,8 +7,6 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/perf/large"
-	"altmail.se/altmail/bench/perf/load"
-	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 type benchLargeCmd struct {
@@ -41,38 +39,17 @@ func (c *benchLargeCmd) Run(e *env) error {
 		Command:  commandLine(os.Args[1:]),
 		Log:      e.stderr,
 	})
-	if errors.Is(err, load.ErrTarget) {
-		return exit.With(exit.Usage, err)
-	}
 	if r == nil {
-		return err
+		return classifyRunError(err)
 	}
-	// A run that failed still reports the figures that it has.
-	err = errors.Join(err, c.writeFiles(large.Report{r}))
-	if c.JSON {
-		return errors.Join(err, r.JSON(e.stdout))
-	}
-	return errors.Join(err, large.Report{r}.Text(e.stdout))
+	return errors.Join(err, printReport(e, large.Report{r}, c.Out, c.JSON))
 }
 
 // reportFiles reports earlier runs.
 func (c *benchLargeCmd) reportFiles(e *env) error {
-	if c.JSON {
-		return exit.Errorf(exit.Usage, "--report reads JSON, and prints none")
-	}
 	results, err := large.ReadReport(c.Report)
 	if err != nil {
 		return err
 	}
-	if err := c.writeFiles(results); err != nil {
-		return err
-	}
-	return results.Text(e.stdout)
-}
-
-func (c *benchLargeCmd) writeFiles(results large.Report) error {
-	if c.Out == "" {
-		return nil
-	}
-	return results.WriteFiles(c.Out)
+	return printReport(e, results, c.Out, c.JSON)
 }

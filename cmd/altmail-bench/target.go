@@ -193,6 +193,36 @@ func readAccounts(path string) ([]load.Account, error) {
 	return out, nil
 }
 
+// classifyRunError gives the error of a benchmark its exit code.
+func classifyRunError(err error) error {
+	switch {
+	case errors.Is(err, load.ErrTarget):
+		return exit.With(exit.Usage, err)
+	case errors.Is(err, client.ErrUnreachable):
+		return exit.With(exit.Unavailable, err)
+	}
+	return err
+}
+
+// benchReport holds the figures of a benchmark. One that has failed still reports those that it has.
+type benchReport interface {
+	Text(io.Writer) error
+	JSON(io.Writer) error
+	WriteFiles(dir string) error
+}
+
+// printReport prints a report, and writes its files into dir unless that is empty.
+func printReport(e *env, r benchReport, dir string, asJSON bool) error {
+	var writeErr error // does not keep the figures from being printed
+	if dir != "" {
+		writeErr = r.WriteFiles(dir)
+	}
+	if asJSON {
+		return errors.Join(writeErr, r.JSON(e.stdout))
+	}
+	return errors.Join(writeErr, r.Text(e.stdout))
+}
+
 // printResults prints the results and returns an error for a partial or complete failure.
 func printResults(e *env, asJSON bool, rs []*load.Result, err error) error {
 	if len(rs) > 0 && rs[0] != nil {
@@ -204,13 +234,8 @@ func printResults(e *env, asJSON bool, rs []*load.Result, err error) error {
 			return err
 		}
 	}
-	switch {
-	case errors.Is(err, load.ErrTarget):
-		return exit.With(exit.Usage, err)
-	case errors.Is(err, client.ErrUnreachable):
-		return exit.With(exit.Unavailable, err)
-	case err != nil:
-		return err
+	if err != nil {
+		return classifyRunError(err)
 	}
 	var failed int64
 	for _, r := range rs {

@@ -20,11 +20,18 @@ type count struct {
 	want        int
 }
 
+// The folders that the changes make.
+const (
+	copies = "Copies"
+	moved  = "Moved"
+)
+
+// changeRounds is how often altmail's changes are timed. It is odd.
+const changeRounds = 3
+
 // listChanges returns the changes for an INBOX of n messages, which they leave as it is. Each
-// builds on the one before. The new folders have names that end in suffix.
-func listChanges(n int, suffix string) []change {
-	copies := "Copies" + suffix
-	moved := "Moved" + suffix
+// builds on the one before.
+func listChanges(n int) []change {
 	return []change{{
 		work:    workCopy,
 		folder:  "INBOX",
@@ -70,10 +77,29 @@ func (s *server) timeChange(ctx context.Context, ch change) (timing, error) {
 			return timing{}, err
 		}
 	}
-	return t, s.awaitIdle(ctx) // so that it does not disturb the other server
+	return t, nil
 }
 
-func (r *run) measureChanges(ctx context.Context) error { return r.compareChanges(ctx, "") }
+// timeChanges times the changes in turn, and deletes the folders that they have made.
+func (s *server) timeChanges(ctx context.Context, changes []change) ([]timing, error) {
+	var timings []timing
+	for _, ch := range changes {
+		t, err := s.timeChange(ctx, ch)
+		if err != nil {
+			return nil, fmt.Errorf("%s at %s: %w", ch.work, s.name, err)
+		}
+		timings = append(timings, t)
+	}
+	c, err := s.selectFolder(ctx, largeUser, "INBOX")
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	if err := runCommands(c, "DELETE "+copies, "DELETE "+moved); err != nil {
+		return nil, err
+	}
+	return timings, s.awaitIdle(ctx) // so that it does not disturb the other server
+}
 
 // measureAtDistance restarts the cluster with its nodes apart, and measures the changes.
 func (r *run) measureAtDistance(ctx context.Context) error {
@@ -89,24 +115,43 @@ func (r *run) measureAtDistance(ctx context.Context) error {
 		return err
 	}
 	r.logStep("the nodes are %s apart", r.RTT)
-	return r.compareChanges(ctx, "Apart")
+	return r.measureChanges(ctx)
 }
 
-// compareChanges measures the changes at altmail. Dovecot has no nodes to put apart, so it is
-// measured only the first time.
-func (r *run) compareChanges(ctx context.Context, suffix string) error {
-	for _, ch := range listChanges(r.mail.folders[0].count, suffix) {
-		altmail, err := r.altmail.timeChange(ctx, ch)
+// measureChanges measures the changes. Dovecot has no nodes to put apart, so it is measured only
+// the first time.
+func (r *run) measureChanges(ctx context.Context) error {
+	changes := listChanges(r.mail.folders[0].count)
+	rounds := make([][]timing, len(changes))
+	for range changeRounds {
+		timings, err := r.altmail.timeChanges(ctx, changes)
 		if err != nil {
-			return fmt.Errorf("%s at altmail: %w", ch.work, err)
+			return err
 		}
-		if _, isKnown := r.dovecotChanges[ch.work]; !isKnown && r.dovecot != nil {
-			r.dovecotChanges[ch.work], err = r.dovecot.timeChange(ctx, ch)
-			if err != nil {
-				return fmt.Errorf("%s at Dovecot: %w", ch.work, err)
-			}
+		for i, t := range timings {
+			rounds[i] = append(rounds[i], t)
 		}
-		r.addRow(ch.work, altmail, r.dovecotChanges[ch.work])
+	}
+	if err := r.measureDovecotChanges(ctx, changes); err != nil {
+		return err
+	}
+	for i, ch := range changes {
+		r.addRow(ch.work, combineTimings(rounds[i]), r.dovecotChanges[ch.work])
+	}
+	return nil
+}
+
+// measureDovecotChanges fills r.dovecotChanges, unless that is done or Dovecot is omitted.
+func (r *run) measureDovecotChanges(ctx context.Context, changes []change) error {
+	if r.dovecot == nil || len(r.dovecotChanges) > 0 {
+		return nil
+	}
+	timings, err := r.dovecot.timeChanges(ctx, changes)
+	if err != nil {
+		return err
+	}
+	for i, ch := range changes {
+		r.dovecotChanges[ch.work] = timings[i]
 	}
 	return nil
 }

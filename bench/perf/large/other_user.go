@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"altmail.se/altmail/bench/lab/client"
@@ -20,6 +21,19 @@ const (
 type timing struct {
 	took  time.Duration
 	other time.Duration // the other user's slowest answer meanwhile
+}
+
+// combineTimings returns the median time of an odd number of measurements, and the other user's
+// slowest answer in all of them.
+func combineTimings(timings []timing) timing {
+	var times []time.Duration
+	var slowest time.Duration
+	for _, t := range timings {
+		times = append(times, t.took)
+		slowest = max(slowest, t.other)
+	}
+	slices.Sort(times)
+	return timing{took: times[len(times)/2], other: slowest}
 }
 
 // timeWork times work on an idle server. Just before and during it, another user at the same node

@@ -72,13 +72,20 @@ const (
 // works is the order of the table.
 var works = []string{workCopy, workMove, workExpunge, workStore, workFirstSearch, workFolders, workRareWord}
 
-// JSON writes the result as one line, which ReadReport reads.
-func (r *Result) JSON(w io.Writer) error { return json.NewEncoder(w).Encode(r) }
-
 // Report holds the results of several runs, by ascending size.
 type Report []*Result
 
-// ReadReport reads files that Result.JSON has written.
+// JSON writes each result as one line.
+func (rs Report) JSON(w io.Writer) error {
+	for _, r := range rs {
+		if err := json.NewEncoder(w).Encode(r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ReadReport reads files that each hold the JSON of one result.
 func ReadReport(paths []string) (Report, error) {
 	var results Report
 	for _, path := range paths {

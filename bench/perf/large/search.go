@@ -74,7 +74,7 @@ func (r *run) timeRareWords(
 		return timing{}, 0, err
 	}
 	defer c.Close()
-	var times []time.Duration
+	var timings []timing
 	for i := range count {
 		var uids []uint32
 		t, err := s.timeWork(ctx, func() (err error) {
@@ -87,11 +87,9 @@ func (r *run) timeRareWords(
 		if err := r.mail.checkHits(r.mail.folders[0], word+i, uids); err != nil {
 			return timing{}, 0, fmt.Errorf("%s is wrong: %w", s.name, err)
 		}
-		times = append(times, t.took)
-		median.other = max(median.other, t.other)
+		timings = append(timings, t)
 	}
-	median.took = slices.Sorted(slices.Values(times))[count/2]
-	return median, times[0], nil
+	return combineTimings(timings), timings[0].took, nil
 }
 
 // checkHits returns an error unless uids are the messages of a folder that have a rare word.
