@@ -11,8 +11,8 @@ type bitset []uint64
 
 func newBits(n int) bitset { return make(bitset, (n+63)/64) }
 
-// set adds n to the set, and reports whether the set has room for it.
-func (b bitset) set(n uint64) bool {
+// addMember adds n to the set, and reports whether the set has room for it.
+func (b bitset) addMember(n uint64) bool {
 	if n/64 >= uint64(len(b)) {
 		return false
 	}
@@ -20,13 +20,16 @@ func (b bitset) set(n uint64) bool {
 	return true
 }
 
-// setShared is set for a set that other goroutines use.
-func (b bitset) setShared(n int) { atomic.OrUint64(&b[n/64], 1<<(n%64)) }
+// addShared is addMember for a set that other goroutines use.
+func (b bitset) addShared(n int) { atomic.OrUint64(&b[n/64], 1<<(n%64)) }
 
-// clearShared removes n from a set that other goroutines use.
-func (b bitset) clearShared(n int) { atomic.AndUint64(&b[n/64], ^(1 << (n % 64))) }
+// removeShared removes n from a set that other goroutines use.
+func (b bitset) removeShared(n int) { atomic.AndUint64(&b[n/64], ^(1 << (n % 64))) }
 
-func (b bitset) has(n int) bool { return b != nil && atomic.LoadUint64(&b[n/64])&(1<<(n%64)) != 0 }
+// hasMember reports whether n is in the set, which other goroutines may change.
+func (b bitset) hasMember(n int) bool {
+	return b != nil && atomic.LoadUint64(&b[n/64])&(1<<(n%64)) != 0
+}
 
 // intersectWith removes the numbers that are not in other, which has the same size.
 func (b bitset) intersectWith(other bitset) {

@@ -100,7 +100,7 @@ func (f filterShape) locateRow(row int) (page, bit int) {
 func newFilterColumn(words []byte) bitset {
 	column := newBits(filterRows)
 	for row := range gramRows(words) {
-		column.set(uint64(row))
+		column.addMember(uint64(row))
 	}
 	return column
 }

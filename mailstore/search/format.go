@@ -357,7 +357,7 @@ func markPlaces(places []byte, words []uint32, to bitset) error {
 		words = words[1:]
 		valid := markPlaceList(list, to)
 		if head&singlePlace != 0 {
-			valid = to.set(head >> 1)
+			valid = to.addMember(head >> 1)
 		}
 		if !valid {
 			return damagedError("the places of a word")
@@ -372,7 +372,7 @@ func markPlaceList(b []byte, to bitset) bool {
 	place := uint64(0)
 	for len(list.rest) > 0 {
 		place += list.readUint(math.MaxUint32)
-		if list.bad || !to.set(place) {
+		if list.bad || !to.addMember(place) {
 			return false
 		}
 	}

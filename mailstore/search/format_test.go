@@ -290,7 +290,7 @@ func FuzzWords(f *testing.F) {
 				t.Fatal(err)
 			}
 			column := newFilterColumn(words)
-			if len(matches) > 0 && slices.ContainsFunc(p.rows, func(row int) bool { return !column.has(row) }) {
+			if len(matches) > 0 && slices.ContainsFunc(p.rows, func(row int) bool { return !column.hasMember(row) }) {
 				t.Fatalf("the filter of %q rules out %q", words, p.bytes)
 			}
 		}

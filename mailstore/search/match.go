@@ -91,14 +91,14 @@ func (res *result) listPossible() bitset {
 // hasNeedle reports whether a document has the needle. It reads the text if the words do not decide that.
 func (r *segmentReader) hasNeedle(n *needle, res *result, doc int) (bool, error) {
 	for z := range zones {
-		if !res.unchecked[z].has(doc) || res.hits.has(doc) {
+		if !res.unchecked[z].hasMember(doc) || res.hits.hasMember(doc) {
 			continue
 		}
 		if err := r.inZone(z).checkTexts(n, res, doc); err != nil {
 			return false, err
 		}
 	}
-	return res.hits.has(doc), nil
+	return res.hits.hasMember(doc), nil
 }
 
 // checkTexts looks for the needle in all unchecked texts of the block that has the given document.
@@ -115,13 +115,13 @@ func (r *zoneReader) checkTexts(n *needle, res *result, doc int) error {
 	}
 	unchecked := res.unchecked[r.zone]
 	for i := first; i < len(docs) && docs[i].texts[r.zone].block == number; i++ {
-		if !unchecked.has(i) {
+		if !unchecked.hasMember(i) {
 			continue
 		}
 		if bytes.Contains(docs[i].texts[r.zone].cutFrom(block), n.text) {
-			res.hits.setShared(i)
+			res.hits.addShared(i)
 		}
-		unchecked.clearShared(i)
+		unchecked.removeShared(i)
 	}
 	return nil
 }
@@ -136,7 +136,7 @@ func (r *zoneReader) findCandidates(patterns []pattern) (bitset, error) {
 	docs := newBits(count)
 	if len(patterns) == 0 {
 		for doc := range count {
-			docs.set(uint64(doc))
+			docs.addMember(uint64(doc))
 		}
 		return docs, nil
 	}

@@ -202,7 +202,7 @@ func (j *accountJob) compareMessages(segs []*segment) (difference, error) {
 	compare := func(id mailstore.ContentID) error {
 		j.pace.countStep()
 		if seg, doc, ok := locator.findDocument(id); ok {
-			diff.live[seg].set(uint64(doc))
+			diff.live[seg].addMember(uint64(doc))
 		} else if !seen[id] {
 			seen[id] = true
 			diff.unindexed = append(diff.unindexed, id)
@@ -256,7 +256,7 @@ func (j *accountJob) eraseFromSegment(s *segment, live bitset) error {
 		return j.account.removeSegments(out)
 	}
 	j.in.build.reset()
-	if err := j.collectSegment(s, live.has); err != nil {
+	if err := j.collectSegment(s, live.hasMember); err != nil {
 		return err
 	}
 	if err := j.writeCollected(out); err != nil {
