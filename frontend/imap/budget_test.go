@@ -22,10 +22,17 @@ func newBusyKit(t *testing.T) *kit {
 	return k
 }
 
-// An account with many expensive searches is delayed once another is active.
+// reportOtherAccounts lets the scheduler see so many small changes of others that they claim the node.
+func (k *kit) reportOtherAccounts() {
+	for id := range mailstore.AccountID(30) {
+		k.srv.Fair.RecordChange(&mailstore.Event{Account: 1000 + id})
+	}
+}
+
+// An account with many expensive searches is delayed once others are active.
 func TestHeavySearchIsDelayed(t *testing.T) {
 	k := newBusyKit(t)
-	alice, bob := k.login("alice"), k.login("bob")
+	alice := k.login("alice")
 	k.deliver("INBOX", "Subject: x\r\n\r\n"+strings.Repeat("some text\r\n", 20_000))
 	alice.ok("SELECT INBOX")
 	for range 10 {
@@ -39,7 +46,8 @@ func TestHeavySearchIsDelayed(t *testing.T) {
 	poll := time.NewTicker(10 * time.Millisecond)
 	defer poll.Stop()
 	for end := time.Now().Add(time.Minute); k.srv.Stats().Delayed == 0; <-poll.C {
-		if bob.ok("NOOP"); time.Now().After(end) {
+		k.reportOtherAccounts()
+		if time.Now().After(end) {
 			t.Fatal("the searches were never delayed")
 		}
 	}
@@ -65,7 +73,7 @@ func TestOversizeIsPerAccount(t *testing.T) {
 	}
 }
 
-// An account that pipelines without end is delayed once another is active, and its log entries
+// An account that pipelines without end is delayed once others are active, and its log entries
 // become small.
 func TestEndlessPipelineIsDelayed(t *testing.T) {
 	k := newBusyKit(t)
@@ -81,8 +89,9 @@ func TestEndlessPipelineIsDelayed(t *testing.T) {
 	})
 	stores := slices.Repeat([]string{`UID STORE 1:10 FLAGS.SILENT (\Seen)`, `UID STORE 1:10 FLAGS.SILENT ()`}, 100)
 	for end := time.Now().Add(time.Minute); k.srv.Stats().Delayed == 0; {
+		k.reportOtherAccounts()
 		alice.pipeline(stores...)
-		if bob.ok("NOOP"); time.Now().After(end) {
+		if time.Now().After(end) {
 			t.Fatal("the pipelines were never delayed")
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/mailstore"
 )
@@ -46,7 +47,9 @@ type Scheduler struct {
 	cores claim
 	logs  claim
 	// overloaded is when an operation of a light account last found more runnable threads than cores.
-	overloaded time.Time
+	// Those that rareOverloads allows do not count, since even an idle machine has such moments.
+	overloaded    time.Time
+	rareOverloads *rate.Limiter
 }
 
 // account is guarded by Scheduler.mu, except for its first four fields.
@@ -96,6 +99,10 @@ func New(m Machine, closing <-chan struct{}, log *slog.Logger) *Scheduler {
 		log:      log,
 		accounts: map[mailstore.AccountID]*account{},
 		heavy:    map[mailstore.AccountID]*account{},
+		cores:    newClaim(),
+		logs:     newClaim(),
+
+		rareOverloads: rate.NewLimiter(calmRate, calmRate),
 	}
 }
 
@@ -141,7 +148,7 @@ func (s *Scheduler) recordUsage(a *account, now time.Time, used time.Duration) {
 		return
 	}
 	s.cores.addOperation(now)
-	if len(s.heavy) > 0 && s.machine.CountRunnable() > s.machine.Cores {
+	if len(s.heavy) > 0 && s.machine.CountRunnable() > s.machine.Cores && !s.rareOverloads.AllowN(now, 1) {
 		s.overloaded = now
 	}
 }

@@ -82,7 +82,8 @@ func (n *testNode) startLightUser(interval time.Duration) {
 		if time.Since(began) > 0 {
 			n.t.Error("the light account has waited")
 		}
-		<-time.After(interval)
+		// The odd addition makes it meet the slices and polls of others at every phase.
+		<-time.After(interval + 37*time.Microsecond)
 	})
 }
 
@@ -116,12 +117,12 @@ func TestHeavyAccountGetsWhatIsSpare(t *testing.T) {
 	}{
 		"alone":                       {cores: 2, least: 1.99, most: 2.01},
 		"alone on a busy machine":     {cores: 2, foreign: 5, least: 1.99, most: 2.01},
-		"beside a calm user":          {cores: 2, lightInterval: 250 * time.Millisecond, least: 1.8, most: 2},
+		"beside a calm user":          {cores: 2, lightInterval: 250 * time.Millisecond, least: 1.99, most: 2.01},
 		"beside a busy user":          {cores: 2, lightInterval: 10 * time.Millisecond, least: 0.9, most: 1.2},
 		"beside one on a big machine": {cores: 8, lightInterval: 10 * time.Millisecond, least: 6.5, most: 7.6},
-		"with no core to spare":       {cores: 2, foreign: 1, lightInterval: 10 * time.Millisecond, least: 0.12, most: 0.13},
+		"with no core to spare":       {cores: 2, foreign: 1, lightInterval: 10 * time.Millisecond, least: 0.06, most: 0.13},
 		"on an overloaded machine":    {cores: 2, foreign: 2, lightInterval: 10 * time.Millisecond, least: 0.045, most: 0.055},
-		"there beside a calm user":    {cores: 2, foreign: 2, lightInterval: 250 * time.Millisecond, least: 1.7, most: 2},
+		"there beside a calm user":    {cores: 2, foreign: 2, lightInterval: 250 * time.Millisecond, least: 1.99, most: 2.01},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

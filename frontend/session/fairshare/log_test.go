@@ -75,7 +75,12 @@ func TestPieceSize(t *testing.T) {
 		n.RecordChange(&mailstore.Event{Account: 1, Rows: 10_000})
 		expectPiece("after its own light change", 1000)
 		n.RecordChange(&mailstore.Event{Account: 2})
-		expectPiece("just after another's change", 40)
+		expectPiece("just after one change of another", 500)
+		for range 2 * calmRate {
+			<-time.After(10 * time.Millisecond)
+			n.RecordChange(&mailstore.Event{Account: 2})
+		}
+		expectPiece("just after many", 40)
 		<-time.After(time.Second)
 		expectPiece("a second later", 500)
 		<-time.After(lightPresence)

@@ -1,10 +1,16 @@
 package fairshare
 
-import "time"
+import (
+	"time"
+
+	"golang.org/x/time/rate"
+)
 
 const (
-	// claimPerOperation is how much each operation of a light account adds to a claim.
-	claimPerOperation = 20 * time.Millisecond
+	// calmRate is how many operations of light accounts in a second claim nothing.
+	calmRate = 10
+	// claimPerOperation is how much each further operation adds to a claim.
+	claimPerOperation = 25 * time.Millisecond
 	// maxClaim bounds how long a claim outlasts the latest operation.
 	maxClaim = 200 * time.Millisecond
 	// minPause is the least pause after which an account's work counts as a new operation.
@@ -23,12 +29,20 @@ const (
 	congestionFactor = 2.5
 )
 
-// claim is the right of way of light accounts. Each of their operations extends it, since more are
-// likely to follow. So heavy accounts give way for a part of the time that grows with the rate of
-// light operations: for 8 % at four a second, and always at fifty.
-type claim struct{ until time.Time }
+// claim is the right of way of light accounts. It serves the operations that follow, so rare ones
+// claim nothing: heavy accounts would wait for nobody. They give way for a part of the time that grows
+// with the rate of light operations: never up to ten a second, and always from fifty.
+type claim struct {
+	calm  *rate.Limiter
+	until time.Time
+}
+
+func newClaim() claim { return claim{calm: rate.NewLimiter(calmRate, calmRate)} }
 
 func (c *claim) addOperation(now time.Time) {
+	if c.calm.AllowN(now, 1) {
+		return
+	}
 	c.until = now.Add(min(c.computeRest(now)+claimPerOperation, maxClaim))
 }
 
@@ -68,7 +82,7 @@ func (s *Scheduler) findClaim(c *claim, a *account, now time.Time) time.Duration
 }
 
 // isCongested reports whether light operations follow each other so closely that their claims pile
-// up, and one of them has lately found no free core. The work that a heavy account leaves behind,
+// up, and many of them have lately found no free core. The work that a heavy account leaves behind,
 // such as garbage collection and compaction, then delays many of them. The caller holds s.mu.
 func (s *Scheduler) isCongested(now time.Time) bool {
 	return s.cores.computeRest(now) > maxClaim/2 && now.Sub(s.overloaded) < overloadMemory
@@ -99,8 +113,6 @@ type rivals struct {
 	contention contention
 	// heavy is the number of heavy accounts that are active.
 	heavy int
-	// areLight is set if a light account is expected to return.
-	areLight bool
 	// areBehind is set if an account that has used less waits for a turn.
 	areBehind bool
 	// areCongested is the result of isCongested.
@@ -123,12 +135,12 @@ func (s *Scheduler) findRivals(a *account, now time.Time) rivals {
 			r.areBehind = true
 		}
 	}
-	r.areLight = now.Sub(s.light.findOther(a)) < lightPresence
+	expectsLight := now.Sub(s.light.findOther(a)) < lightPresence
 
 	switch {
 	case s.findClaim(&s.cores, a, now) > 0:
 		r.contention = claimed
-	case r.heavy > 0 || r.areLight || a.isBackground:
+	case r.heavy > 0 || expectsLight || a.isBackground:
 		// Background work also gives way to other processes, which the scheduler does not know.
 		r.contention = shared
 	}

@@ -184,10 +184,8 @@ func (c *Client) bookSpareTurn(r rivals, cpu time.Duration) {
 
 // computeShare returns the number of cores that a heavy account gets even if none is spare.
 func (s *Scheduler) computeShare(a *account, r rivals) float64 {
-	parts := r.heavy + 1
-	if r.areLight {
-		parts++ // for all light accounts together
-	}
+	// Light accounts that claim nothing need no part. They only keep one account from having all.
+	parts := max(r.heavy+1, 2)
 	equal := float64(s.machine.Cores) / float64(parts)
 	if r.contention == claimed || a.isBackground {
 		return min(equal, s.computeMinShare())
