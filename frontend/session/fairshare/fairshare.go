@@ -52,12 +52,13 @@ type Scheduler struct {
 	rareOverloads *rate.Limiter
 }
 
-// account is guarded by Scheduler.mu, except for its first four fields.
+// account is guarded by Scheduler.mu, except for its first five fields.
 type account struct {
 	id           mailstore.AccountID
 	isBackground bool                // it stands for the node's own work, and gives way to all accounts
 	queue        *semaphore.Weighted // held by the session that gets the next turn
 	window       *semaphore.Weighted // held in parts by its unanswered changes
+	unanswered   atomic.Int32        // the number of those changes
 
 	clients  int
 	usage    time.Duration // of cores and logs, with exponential decay up to the time active

@@ -120,8 +120,10 @@ func (c *Client) AdmitChange(ctx context.Context, messages int) (done func(), er
 	c.awaitLog(ctx)
 	c.addToSlice(ctx, time.Duration(messages)*applyPerMessage)
 	began := time.Now()
+	isFirst := c.a.unanswered.Add(1) == 1
 	return func() {
-		c.recordRoundTrip(time.Since(began))
+		c.recordRoundTrip(time.Since(began), isFirst)
+		c.a.unanswered.Add(-1)
 		c.a.window.Release(weight)
 	}, nil
 }
@@ -163,14 +165,19 @@ func (c *Client) findLogClaim() time.Duration {
 	return rest
 }
 
-// recordRoundTrip notes how long a change took. The estimate falls at once and rises slowly, because
-// a change is also slow if it waits behind others.
-func (c *Client) recordRoundTrip(took time.Duration) {
+// recordRoundTrip notes how long a change took. isFirst says that the account had no other change
+// unanswered. The estimate falls at once and rises slowly, because a change is also slow if it waits
+// behind others. A wait behind the account's own changes never raises it: that would widen the window,
+// and so lengthen the wait again.
+func (c *Client) recordRoundTrip(took time.Duration, isFirst bool) {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
-	estimate := min(took, maxRoundTrip)
-	if last := c.a.roundTrip; last > 0 {
-		estimate = min(estimate, last+last/8)
+	limit := c.a.roundTrip
+	switch {
+	case limit == 0:
+		limit = maxRoundTrip
+	case isFirst:
+		limit += limit / 8
 	}
-	c.a.roundTrip = estimate
+	c.a.roundTrip = min(took, limit, maxRoundTrip)
 }

@@ -56,6 +56,39 @@ func TestRateOfLargeChanges(t *testing.T) {
 	}
 }
 
+// An account must not take the wait behind its own pieces for distance, and send still more.
+func TestOwnQueueDoesNotWidenTheWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const applyTime = 6 * time.Millisecond // of a piece on a slow node
+		n := newTestNode(t, 2)
+		n.startLightUser(250 * time.Millisecond)
+		<-time.After(time.Second)
+		log := make(chan struct{}, 1)
+		var unanswered atomic.Int64
+		for range 64 {
+			c := n.Join(1)
+			n.repeatCall(func(ctx context.Context) {
+				messages, done, err := c.Piece(ctx, logLimits[shared].piece)
+				if err != nil {
+					return
+				}
+				defer done()
+				unanswered.Add(int64(messages))
+				log <- struct{}{}
+				<-time.After(applyTime)
+				<-log
+				unanswered.Add(-int64(messages))
+			})
+		}
+		for range 100 {
+			<-time.After(11 * time.Millisecond)
+			if ahead := unanswered.Load(); ahead > 2000 {
+				t.Fatalf("another user finds %d messages ahead in the log", ahead)
+			}
+		}
+	})
+}
+
 func TestPieceSize(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNode(t, 2)
