@@ -189,6 +189,29 @@ func TestSessionsOfAnAccountTakeTurns(t *testing.T) {
 	})
 }
 
+// During congestion, only an account that changes mail has to leave the last idle core alone.
+func TestReaderGetsSpareCoreDuringCongestion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newTestNode(t, 2)
+		// The light user finds the machine full of its own work, which ends at once.
+		light := n.Join(lightAccount)
+		n.repeatCall(func(ctx context.Context) {
+			n.runnable.Add(2)
+			light.Work(ctx, 100*time.Microsecond)
+			n.runnable.Add(-2)
+			<-time.After(10037 * time.Microsecond)
+		})
+		used := n.startComputing(1, 2)
+		expectCores(t, "an account that only reads", measureRates(used)[0], 0.8, 1.2)
+
+		n.repeatCall(func(context.Context) {
+			n.RecordChange(&mailstore.Event{Account: 1, Rows: 100})
+			<-time.After(100 * time.Millisecond)
+		})
+		expectCores(t, "an account that also changes mail", measureRates(used)[0], 0.04, 0.06)
+	})
+}
+
 func TestLongTurnsLeaveSpareCoresAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNode(t, 2)

@@ -67,6 +67,7 @@ func (s *Scheduler) RecordChange(e *mailstore.Event) {
 	defer s.mu.Unlock()
 	now := time.Now()
 	a := s.findAccount(e.Account, now)
+	a.changed = now
 	// The entry itself always counts once. An account that is held to few small changes would pass
 	// for a light one at other nodes, and such accounts would hold each other back for ever.
 	cost := costPerEntry + s.weighWork(a, now, bulk)

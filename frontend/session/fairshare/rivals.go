@@ -88,6 +88,16 @@ func (s *Scheduler) isCongested(now time.Time) bool {
 	return s.cores.computeRest(now) > maxClaim/2 && now.Sub(s.overloaded) < overloadMemory
 }
 
+// computeReserve returns how many cores an account leaves free for the next operation of a light
+// account. Changes cause work at every node that nothing can pause, so during congestion an account that
+// makes them leaves one more. The caller holds s.mu.
+func (s *Scheduler) computeReserve(a *account, now time.Time) int {
+	if s.isCongested(now) && now.Sub(a.changed) < overloadMemory {
+		return 2
+	}
+	return 1
+}
+
 // weighWork returns what an account is charged for some work. The caller holds s.mu.
 func (s *Scheduler) weighWork(a *account, now time.Time, work time.Duration) time.Duration {
 	if s.isCongested(now) && a.isHeavy(now) {
@@ -115,13 +125,13 @@ type rivals struct {
 	heavy int
 	// areBehind is set if an account that has used less waits for a turn.
 	areBehind bool
-	// areCongested is the result of isCongested.
-	areCongested bool
+	// reserve is the number of cores that stay free while light accounts claim them.
+	reserve int
 }
 
 // findRivals returns whom an account has to consider. The caller holds s.mu.
 func (s *Scheduler) findRivals(a *account, now time.Time) rivals {
-	r := rivals{areCongested: s.isCongested(now)}
+	r := rivals{reserve: s.computeReserve(a, now)}
 	for id, other := range s.heavy {
 		if other.waiting == 0 && now.Sub(other.active) > heavyPresence {
 			delete(s.heavy, id)

@@ -149,13 +149,9 @@ func (c *Client) hasSpareCore(r rivals, cpu time.Duration) bool {
 	m := c.s.machine
 	switch {
 	case r.contention == claimed:
-		// A core stays free for the next operation of a light account. That operation may need
-		// more, so the others go only to work that can leave them quickly.
-		reserve := 1
-		if r.areCongested {
-			reserve = 2
-		}
-		return cpu <= maxSpareTurn && !r.areBehind && m.CountRunnable()+reserve <= m.Cores
+		// The next operation of a light account may need more than the reserve, so the other cores go
+		// only to work that can leave them quickly.
+		return cpu <= maxSpareTurn && !r.areBehind && m.CountRunnable()+r.reserve <= m.Cores
 	case c.a.isBackground:
 		return !r.areBehind && m.CountRunnable() <= m.Cores
 	case r.heavy > 0:
