@@ -70,7 +70,7 @@ type account struct {
 	turnDue    time.Time // its next turn if no core is spare
 	guaranteed time.Time // its latest such turn
 
-	changed   time.Time     // its latest change
+	changed   time.Time     // its latest change while it was heavy
 	changeDue time.Time     // its next change while light accounts claim the logs
 	roundTrip time.Duration // the time that its quickest recent change took
 

@@ -67,7 +67,6 @@ func (s *Scheduler) RecordChange(e *mailstore.Event) {
 	defer s.mu.Unlock()
 	now := time.Now()
 	a := s.findAccount(e.Account, now)
-	a.changed = now
 	// The entry itself always counts once. An account that is held to few small changes would pass
 	// for a light one at other nodes, and such accounts would hold each other back for ever.
 	cost := costPerEntry + s.weighWork(a, now, bulk)
@@ -76,6 +75,7 @@ func (s *Scheduler) RecordChange(e *mailstore.Event) {
 		s.logs.addOperation(now)
 		return
 	}
+	a.changed = now
 	if s.findClaim(&s.logs, a, now) > 0 {
 		// The time that the change has taken on its way counts toward the pause after it.
 		proposed := now.Add(-a.roundTrip - queueAllowance)

@@ -25,6 +25,9 @@ const (
 
 	// overloadMemory is how long the node counts as congested after it was overloaded.
 	overloadMemory = time.Second
+	// changeMemory is how long after a change a heavy account counts as one that makes changes. It is
+	// well above maxChangeDelay, or an account whose changes are held back would pass for a reader.
+	changeMemory = 10 * time.Second
 	// congestionFactor is how many times the work of a heavy account counts during congestion.
 	congestionFactor = 2.5
 )
@@ -92,7 +95,7 @@ func (s *Scheduler) isCongested(now time.Time) bool {
 // account. Changes cause work at every node that nothing can pause, so during congestion an account that
 // makes them leaves one more. The caller holds s.mu.
 func (s *Scheduler) computeReserve(a *account, now time.Time) int {
-	if s.isCongested(now) && now.Sub(a.changed) < overloadMemory {
+	if s.isCongested(now) && now.Sub(a.changed) < changeMemory {
 		return 2
 	}
 	return 1
