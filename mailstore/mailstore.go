@@ -159,6 +159,8 @@ type Event struct {
 	// size of its sealed bodies. A command with several events has its whole cost in the last.
 	Rows   int
 	Octets int64
+	// Unchanged is set for a command that was refused or had no effect. Its event only reports its cost.
+	Unchanged bool
 	// Reset is set when the group's entire state was replaced. Every reader of the group
 	// must compare it with the last state it saw.
 	Reset bool

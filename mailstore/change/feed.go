@@ -46,12 +46,13 @@ func New() *Feed {
 func (f *Feed) shardOf(a mailstore.AccountID) *shard { return &f.shards[uint64(a)%shards] }
 
 // Publish delivers events in order and never waits for a reader. An event with Reset
-// set reaches all subscriptions; those of other groups ignore it based on its Group.
+// set reaches all subscriptions; those of other groups ignore it based on its Group. An event with
+// Unchanged set reaches only the observer.
 func (f *Feed) Publish(evs []mailstore.Event) {
 	for i := range evs {
 		ev := &evs[i]
-		f.all.publish(0, ev)
 		if ev.Reset && ev.Account == 0 {
+			f.all.publish(0, ev)
 			for s := range f.shards {
 				f.shards[s].publishAll(ev)
 			}
@@ -60,6 +61,10 @@ func (f *Feed) Publish(evs []mailstore.Event) {
 		if fn := f.observer.Load(); fn != nil {
 			(*fn)(ev)
 		}
+		if ev.Unchanged {
+			continue
+		}
+		f.all.publish(0, ev)
 		f.shardOf(ev.Account).publish(ev.Account, ev)
 	}
 }

@@ -62,6 +62,17 @@ func TestOverflowBecomesReset(t *testing.T) {
 	}
 }
 
+func TestOnlyTheObserverSeesCommandsWithoutEffect(t *testing.T) {
+	f := New()
+	observed := 0
+	f.Observe(func(*mailstore.Event) { observed++ })
+	one, all := f.Subscribe(7), f.Subscribe(0)
+	f.Publish([]mailstore.Event{{Account: 7, Unchanged: true}})
+	if got := append(one.Take(), all.Take()...); observed != 1 || len(got) > 0 {
+		t.Errorf("%d events were observed, and the subscribers got %v", observed, got)
+	}
+}
+
 func TestSubscribeAll(t *testing.T) {
 	f := New()
 	s := f.Subscribe(0)

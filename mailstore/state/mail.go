@@ -235,12 +235,26 @@ func (m *Mail) Sync() (index, term uint64, err error) {
 	return index, term, nil
 }
 
+// recordUnchanged notes that a user's command had no effect. It has still used the log and the disks of
+// all nodes, so its account is charged for it.
+func (m *Mail) recordUnchanged(c *pb.Command) {
+	if commands := c.GetBatch().GetCommands(); len(commands) > 0 {
+		c = commands[0]
+	}
+	account := mailstore.AccountID(findActedAccount(c))
+	if account == 0 {
+		return
+	}
+	m.hasEvent = true
+	m.events = append(m.events, mailstore.Event{Group: m.Group(), Account: account, Unchanged: true})
+}
+
 // recordEvent notes that a mailbox changed. Mailbox 0 stands for the account or its list of
 // mailboxes. A run of changes to the same mailbox is one event.
 func (m *Mail) recordEvent(a mailstore.AccountID, box mailstore.MailboxID, seq mailstore.ModSeq) {
 	m.hasEvent = true
 	if n := len(m.events); n > 0 {
-		if last := &m.events[n-1]; last.Account == a && last.Mailbox == box {
+		if last := &m.events[n-1]; last.Account == a && last.Mailbox == box && !last.Unchanged {
 			last.ModSeq = seq
 			return
 		}
@@ -354,6 +368,9 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 	res, err := m.executeCommand(t, e, c)
 	if err != nil {
 		return nil, err
+	}
+	if !m.hasEvent {
+		m.recordUnchanged(c)
 	}
 	if m.hasEvent {
 		last := &m.events[len(m.events)-1]

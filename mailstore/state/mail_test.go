@@ -35,6 +35,16 @@ func TestEventsMeasureTheirChanges(t *testing.T) {
 	if last.Rows < 100 || last.Octets != 0 {
 		t.Errorf("a change of 100 messages has %d rows and %d octets", last.Rows, last.Octets)
 	}
+
+	again := func() *pb.Command { return store(alice, Inbox, uids(1, 100), pb.StoreFlags_ADD, mailstore.FlagSeen) }
+	batch := &pb.Command{Op: &pb.Command_Batch{Batch: &pb.Batch{Commands: []*pb.Command{again(), again()}}}}
+	for _, c := range []*pb.Command{again(), batch} {
+		last = mailstore.Event{}
+		r.must(c)
+		if last.Account != alice || !last.Unchanged {
+			t.Errorf("a command without effect has the event %+v", last)
+		}
+	}
 }
 
 func TestDeliverStoreExpunge(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 // The estimated time that a change takes on each node. It includes the disk, and later work such as
 // compaction.
 const (
-	costPerEntry = 350 * time.Microsecond // with its first freeRows rows
+	costPerEntry = 450 * time.Microsecond // with its first freeRows rows
 	freeRows     = 8
 	costPerRow   = 30 * time.Microsecond
 	costPerOctet = 4 * time.Nanosecond
