@@ -53,6 +53,33 @@ func TestHeavySearchIsDelayed(t *testing.T) {
 	}
 }
 
+// Every command that can make a log entry waits while its account has had too much of the log.
+func TestAllChangesWaitForTheLog(t *testing.T) {
+	for _, command := range []string{
+		"DELETE Absent",
+		"RENAME Absent Other",
+		`SETMETADATA INBOX (/private/comment "x")`,
+		"DELETEACL INBOX bob",
+		"APPEND INBOX {2000000+}\r\n" + strings.Repeat("one line\r\n", 200_000),
+		"REPLACE 1 INBOX {3+}\r\nnew",
+	} {
+		k := newKit(t, nil)
+		idle := fairshare.Machine{Cores: 8, CountRunnable: func() int { return 1 }}
+		k.srv.Fair = fairshare.New(idle, t.Context().Done(), slog.New(slog.DiscardHandler))
+		alice := k.login("alice")
+		alice.fill("INBOX", 1)
+		alice.ok("SELECT INBOX")
+		for end := time.Now().Add(time.Minute); k.srv.Stats().Delayed == 0; {
+			if time.Now().After(end) {
+				t.Fatalf("%.20q was never delayed", command)
+			}
+			k.reportOtherAccounts()
+			k.srv.Fair.RecordChange(&mailstore.Event{Account: k.alice, Rows: 3000})
+			alice.do(command)
+		}
+	}
+}
+
 // A session that holds an oversize message blocks only its own account.
 func TestOversizeIsPerAccount(t *testing.T) {
 	srv := New(Config{})

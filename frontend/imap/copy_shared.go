@@ -92,6 +92,7 @@ func (c *call) reportMoved(done *commit.Copied, to *found) {
 func (c *call) copyStep(rows []mailstore.Message, size int64, to *found, move bool, done *commit.Copied) error {
 	s := c.s
 	s.budget.Work(c.ctx, time.Duration(len(rows))*cpuPerCommand+time.Duration(size)*cpuPerLiteralByte)
+	s.budget.AwaitLog(c.ctx)
 	if err := s.chargeMemory(size); err != nil {
 		return err
 	}

@@ -377,6 +377,9 @@ func (s *clientSession) executeCommand() error {
 	if err != nil {
 		return s.refuseCommand(err)
 	}
+	if cmd.proposes {
+		s.budget.AwaitLog(s.ctx)
+	}
 	c := &call{s: s, cmd: cmd, ctx: s.ctx, tag: f.Tag, name: f.Name, args: imapwire.NewScanner(f, s.utf8)}
 	if s.box != nil && !cmd.quiet && s.pipeline == nil {
 		// Announce known changes first, so that "*" means the newest message (RFC 9051

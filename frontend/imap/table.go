@@ -15,6 +15,8 @@ type command struct {
 	// writes is set for commands that change the selected mailbox: they are
 	// refused when it was opened with EXAMINE.
 	writes bool
+	// proposes is set for commands that can make a log entry without asking the pacer for a piece.
+	proposes bool
 	// sequence is set for commands during which no message may be expunged
 	// from the client's view, unless they are UID commands.
 	sequence bool
@@ -56,26 +58,26 @@ func init() {
 		"ENABLE":      {run: cmdEnable, states: loggedIn},
 		"SELECT":      {run: cmdSelect, states: loggedIn, quiet: true, apart: true, syncs: true},
 		"EXAMINE":     {run: cmdExamine, states: loggedIn, quiet: true, apart: true, syncs: true},
-		"CREATE":      {run: cmdCreate, states: loggedIn, pipelined: true},
-		"DELETE":      {run: cmdDelete, states: loggedIn},
-		"RENAME":      {run: cmdRename, states: loggedIn},
-		"SUBSCRIBE":   {run: cmdSubscribe, states: loggedIn, pipelined: true},
-		"UNSUBSCRIBE": {run: cmdUnsubscribe, states: loggedIn, pipelined: true},
+		"CREATE":      {run: cmdCreate, states: loggedIn, proposes: true, pipelined: true},
+		"DELETE":      {run: cmdDelete, states: loggedIn, proposes: true},
+		"RENAME":      {run: cmdRename, states: loggedIn, proposes: true},
+		"SUBSCRIBE":   {run: cmdSubscribe, states: loggedIn, proposes: true, pipelined: true},
+		"UNSUBSCRIBE": {run: cmdUnsubscribe, states: loggedIn, proposes: true, pipelined: true},
 		"LIST":        {run: cmdList, states: loggedIn, syncs: true},
 		"LSUB":        {run: cmdLsub, states: loggedIn, syncs: true}, // RFC 3501 section 6.3.9
 		"COMPRESS":    {run: cmdCompress, states: loggedIn},          // RFC 4978
 		"NAMESPACE":   {run: cmdNamespace, states: loggedIn, noArgs: true},
 		"STATUS":      {run: cmdStatus, states: loggedIn, syncs: true},
-		"APPEND":      {run: cmdAppend, states: loggedIn, literal: appendLiteral, pipelined: true},
+		"APPEND":      {run: cmdAppend, states: loggedIn, proposes: true, literal: appendLiteral, pipelined: true},
 		"IDLE":        {run: cmdIdle, states: loggedIn, noArgs: true},
 		"NOTIFY":      {run: cmdNotify, states: loggedIn},                                 // RFC 5465
 		"ESEARCH":     {run: cmdMultiSearch, states: loggedIn, sequence: true, uid: true}, // RFC 7377
 		// RFC 5464
 		"GETMETADATA": {run: cmdGetMetadata, states: loggedIn, syncs: true},
-		"SETMETADATA": {run: cmdSetMetadata, states: loggedIn, literal: metadataLiteral},
+		"SETMETADATA": {run: cmdSetMetadata, states: loggedIn, proposes: true, literal: metadataLiteral},
 		// RFC 4314
-		"SETACL":     {run: cmdSetACL, states: loggedIn},
-		"DELETEACL":  {run: cmdDeleteACL, states: loggedIn},
+		"SETACL":     {run: cmdSetACL, states: loggedIn, proposes: true},
+		"DELETEACL":  {run: cmdDeleteACL, states: loggedIn, proposes: true},
 		"GETACL":     {run: cmdGetACL, states: loggedIn, syncs: true},
 		"LISTRIGHTS": {run: cmdListRights, states: loggedIn, syncs: true},
 		"MYRIGHTS":   {run: cmdMyRights, states: loggedIn, syncs: true},
@@ -103,9 +105,12 @@ func init() {
 		"UID STORE":    {run: cmdStore, states: selected, sequence: true, writes: true, uid: true, pipelined: true},
 		"UID COPY":     {run: cmdCopy, states: selected, uid: true, pipelined: true},
 		"UID MOVE":     {run: cmdMove, states: selected, writes: true, uid: true, pipelined: true},
-		"REPLACE":      {run: cmdReplace, states: selected, writes: true, literal: replaceLiteral}, // RFC 8508
-		"UID REPLACE":  {run: cmdReplace, states: selected, writes: true, uid: true, literal: replaceLiteral},
 		"UID EXPUNGE":  {run: cmdUIDExpunge, states: selected, writes: true, uid: true, pipelined: true}, // RFC 4315
+		// RFC 8508
+		"REPLACE": {run: cmdReplace, states: selected, proposes: true, writes: true, literal: replaceLiteral},
+		"UID REPLACE": {
+			run: cmdReplace, states: selected, proposes: true, writes: true, uid: true, literal: replaceLiteral,
+		},
 	}
 	for name, c := range commands {
 		// EXPUNGE has no arguments, and UID EXPUNGE is something else.

@@ -118,7 +118,7 @@ func (c *Client) AdmitChange(ctx context.Context, messages int) (done func(), er
 	if err := c.a.window.Acquire(ctx, weight); err != nil {
 		return nil, err
 	}
-	c.awaitLog(ctx)
+	c.AwaitLog(ctx)
 	c.addToSlice(ctx, time.Duration(messages)*applyPerMessage)
 	began := time.Now()
 	isFirst := c.a.unanswered.Add(1) == 1
@@ -136,9 +136,10 @@ func (c *Client) findLogLimit() (logLimit, time.Duration) {
 	return logLimits[c.s.findRivals(c.a, time.Now()).contention], c.a.roundTrip
 }
 
-// awaitLog waits until the account's next change is due, light accounts no longer claim the logs, or
-// ctx ends. What is charged in the meantime delays only later changes.
-func (c *Client) awaitLog(ctx context.Context) {
+// AwaitLog waits until the account's next change is due, light accounts no longer claim the logs, or
+// ctx ends. What is charged in the meantime delays only later changes. Unlike AdmitChange it reserves
+// nothing, so it suits work that may or may not ask for pieces later.
+func (c *Client) AwaitLog(ctx context.Context) {
 	c.s.mu.Lock()
 	due := c.a.changeDue
 	c.s.mu.Unlock()
