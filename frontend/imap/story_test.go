@@ -135,7 +135,9 @@ type client struct {
 	n    int
 }
 
-const clientWait = 10 * time.Second
+// clientWait only ends a test that hangs. Under the race detector, a search that first indexes a few
+// megabytes takes more than ten seconds on a busy machine.
+const clientWait = 45 * time.Second
 
 func (k *kit) dialFor(t testing.TB) net.Conn {
 	t.Helper()
