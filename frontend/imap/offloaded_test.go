@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
@@ -104,6 +105,7 @@ func TestBucketFails(t *testing.T) {
 			}
 			store.SetFault(nil)
 			k.stack.PassHours(1)
+			c.extraWait = time.Minute // the search first indexes 5 MB, which is slow under the race detector
 			if got, _ := c.do("SEARCH UNSEEN BODY needle"); !slices.Equal(got, []string{"* SEARCH 1 2 3 4"}) {
 				t.Errorf("afterwards: %q", got)
 			}

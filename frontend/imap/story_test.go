@@ -133,11 +133,13 @@ type client struct {
 	r    *bufio.Reader
 	log  func(line string) // each line that is received
 	n    int
+
+	extraWait time.Duration // for each response, beyond clientWait
 }
 
-// clientWait only ends a test that hangs. Under the race detector, a search that first indexes a few
-// megabytes takes more than ten seconds on a busy machine.
-const clientWait = 45 * time.Second
+// clientWait is shorter than the server's periodic checks, so that none of them can stand in for a
+// prompt answer.
+const clientWait = 10 * time.Second
 
 func (k *kit) dialFor(t testing.TB) net.Conn {
 	t.Helper()
@@ -180,7 +182,7 @@ var errGone = errors.New("closed")
 
 // read returns one response, literals included.
 func (c *client) read() (string, error) {
-	if err := c.conn.SetReadDeadline(time.Now().Add(clientWait)); err != nil {
+	if err := c.conn.SetReadDeadline(time.Now().Add(clientWait + c.extraWait)); err != nil {
 		return "", err
 	}
 	var out []byte
