@@ -2,6 +2,8 @@ package provision
 
 import (
 	"time"
+
+	"altmail.se/altmail/frontend/brand"
 )
 
 // Policy holds the cluster's settings for accounts. The zero Policy has no steps of
@@ -25,7 +27,15 @@ type Policy struct {
 	Schedule  Schedule
 	// Contact is the operator's address, or empty.
 	Contact string
+	// Provider has the name and the links that the page and the notices show.
+	Provider Provider
 }
+
+// Provider is the provider's name and links.
+type Provider = brand.Provider
+
+// DescribeBrand returns the provider's current name and links.
+func (s *Service) DescribeBrand() Provider { return s.readPolicy().Provider }
 
 // Schedule holds the times of the steps of non-payment, counted from the end of the last paid
 // day. A step with 0 is left out. If any step is on, a reminder precedes it.

@@ -34,7 +34,7 @@ type Config struct {
 	// StaleReads lets SELECT open read-only without a majority.
 	StaleReads bool `toml:"stale_reads" comment:"Without a majority, open mailboxes read-only with an ALERT instead of closing the mail ports. Sync clients may delete local mail they no longer see."`
 
-	Provider Provider `toml:"provider" comment:"The provider's names and contact."`
+	Provider Provider `toml:"provider" comment:"The provider's names, links and contact."`
 	ACME     ACME     `toml:"acme" comment:"Automatic certificates, for nodes without tls.cert_file."`
 
 	Key         Key     `toml:"key" scope:"node" comment:"The unlock key, which decrypts this node's data."`
@@ -362,6 +362,7 @@ func (c *Config) Check() error {
 		c.Limits.checkSharingDomains,
 		c.checkAddresses,
 		c.Provider.check,
+		c.Provider.checkBrand,
 		c.ACME.check,
 		c.Accounts.check,
 		c.Inbound.check,

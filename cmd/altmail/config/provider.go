@@ -10,13 +10,19 @@ import (
 	"strings"
 )
 
-// Provider is the provider's identity in DNS and towards mail clients.
+// Provider is the provider's identity in DNS, and towards users and their mail clients.
 type Provider struct {
 	Domain   string `toml:"domain" comment:"The provider's own mail domain, in ASCII form. Customers' DNS records refer to it."`
 	MailHost string `toml:"mail_host" comment:"The name that has the addresses of all nodes, for mail clients and MX records. Empty: mail. and the domain."`
 	Contact  string `toml:"contact" comment:"Address that is told of problems, best at another provider. The certificate authority gets it too."`
 	MTASTS   string `toml:"mta_sts" comment:"Mode of the MTA-STS policy (RFC 8461): enforce, testing or none."`
 	UserPage bool   `toml:"user_page" comment:"Serve the page on which users look after their accounts, at /account/ of the web listener."`
+
+	Name       string `toml:"name" comment:"The name that users see on their page, in notices and in mail clients. Empty: the domain."`
+	SupportURL string `toml:"support_url" comment:"Where users get help: an https URL, or mailto: and an address."`
+	TermsURL   string `toml:"terms_url" comment:"The https URL of the terms of service."`
+	PrivacyURL string `toml:"privacy_url" comment:"The https URL of the privacy policy."`
+	PaymentURL string `toml:"payment_url" comment:"The https URL at which users pay or manage a subscription, such as the login link of Stripe's customer portal."`
 
 	ExtraHosts       []string `toml:"extra_hosts,omitempty" comment:"Further names of the mail host for mail clients, such as imap.example.net, in any domain. Each gets a certificate and a DNS record."`
 	FormerHosts      []string `toml:"former_hosts,omitempty" comment:"Earlier mail hosts, which the MTA-STS policy still allows. config set adds them; unset this when no MX record names them."`

@@ -95,6 +95,7 @@ func (n *Node) readAccountPolicy() provision.Policy {
 		Hold:         time.Duration(a.Hold),
 		UndoClose:    time.Duration(a.UndoClose),
 		Contact:      c.Provider.Contact,
+		Provider:     c.Provider.DescribeBrand(),
 		Schedule: provision.Schedule{
 			RemindBefore:  time.Duration(a.RemindBefore),
 			ReadOnlyAfter: time.Duration(a.ReadOnlyAfter),
