@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -20,6 +21,7 @@ import (
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/frontend/migrate/mbox"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -29,6 +31,15 @@ type accountExportCmd struct {
 	Address string `arg:"" help:"Any address of the account."`
 	To      string `help:"Directory to create for the mail, the Sieve scripts, manifest.jsonl and the JSON files." required:"" placeholder:"DIR" type:"path"`
 	Format  string `help:"maildir (Dovecot's layout, which keeps UIDs and subscriptions) or mbox." enum:"maildir,mbox" default:"maildir"`
+
+	Since        string `help:"Only mail that arrived on this day (UTC) or later, such as 2027-01-01, and the records of those days." placeholder:"DATE"`
+	Until        string `help:"Only mail that arrived on this day (UTC) or earlier, and the records of those days." placeholder:"DATE"`
+	MetadataOnly bool   `help:"Write no subject, body or other content. messages.json has each message's mailbox, flags, size, dates, addresses and route." excludes:"format"`
+}
+
+func (c *accountExportCmd) checkUsage() error {
+	_, err := provision.ParseExportLimit(c.Since, c.Until, c.MetadataOnly)
+	return exit.With(exit.Usage, err)
 }
 
 // exported is the writer of an export format.
@@ -66,17 +77,41 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 
-	fmt.Fprintf(c.textOutput(e), "%d messages, %d bytes, %d mailboxes\n", x.messages, x.bytes, x.mailboxes)
+	c.printSummary(e, x)
 	if x.lost > 0 {
 		err = exit.Errorf(exit.Partly, "%d messages or keywords could not be written; see above", x.lost)
 	}
 	return c.printResult(e, object{
-		"directory": c.To,
-		"messages":  x.messages,
-		"bytes":     x.bytes,
-		"mailboxes": x.mailboxes,
-		"lost":      x.lost,
+		"directory":     c.To,
+		"messages":      x.messages,
+		"bytes":         x.bytes,
+		"mailboxes":     x.mailboxes,
+		"lost":          x.lost,
+		"since":         c.Since,
+		"until":         c.Until,
+		"metadata_only": c.MetadataOnly,
 	}, err)
+}
+
+// printSummary prints what was exported, and how the export is limited.
+func (c *accountExportCmd) printSummary(e *env, x *export) {
+	var limits []string
+	if c.Since != "" {
+		limits = append(limits, "from "+c.Since+" (UTC)")
+	}
+	if c.Until != "" {
+		limits = append(limits, "up to and including "+c.Until+" (UTC)")
+	}
+	out := c.textOutput(e)
+	if c.MetadataOnly {
+		limits = append(limits, "metadata only")
+		fmt.Fprintf(out, "%d messages described in messages.json\n", x.messages)
+	} else {
+		fmt.Fprintf(out, "%d messages, %d bytes, %d mailboxes\n", x.messages, x.bytes, x.mailboxes)
+	}
+	if len(limits) > 0 {
+		fmt.Fprintf(out, "the export is limited: %s; limit.json says what is left out\n", strings.Join(limits, ", "))
+	}
 }
 
 // exportStream carries the parts of an export from the node.
@@ -89,7 +124,7 @@ type exportCall func(context.Context, *adminpb.ExportAccountRequest) (*exportStr
 type export struct {
 	e        *env
 	bar      *progress
-	out      exported
+	out      exported // nil in an export of metadata, which has no manifest either
 	manifest manifest
 	box      migrate.Mailbox
 	msg      *migrate.Message
@@ -103,6 +138,10 @@ type export struct {
 }
 
 func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) (err error) {
+	x.dir = dir
+	if c.MetadataOnly {
+		return x.receiveAccount(c, call)
+	}
 	switch c.Format {
 	case "mbox":
 		x.out, err = mbox.Create(filepath.Join(dir, "mbox"))
@@ -115,13 +154,23 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 	if err := x.manifest.create(filepath.Join(dir, "manifest.jsonl")); err != nil {
 		return err
 	}
-	st, err := call(x.e.ctx, &adminpb.ExportAccountRequest{Address: c.Address})
+	err = x.receiveAccount(c, call)
+	return errors.Join(err, x.manifest.close())
+}
+
+// receiveAccount asks the node for the export and writes what it sends.
+func (x *export) receiveAccount(c *accountExportCmd, call exportCall) error {
+	st, err := call(x.e.ctx, &adminpb.ExportAccountRequest{
+		Address:      c.Address,
+		Since:        c.Since,
+		Until:        c.Until,
+		MetadataOnly: c.MetadataOnly,
+	})
 	if err != nil {
-		return errors.Join(err, x.manifest.close())
+		return err
 	}
-	x.dir = dir
 	err = x.takeStream(st)
-	return errors.Join(err, st.Close(), x.closeFile(), x.manifest.close())
+	return errors.Join(err, st.Close(), x.closeFile())
 }
 
 // takeStream writes all parts of the stream, and then the scripts.
@@ -159,7 +208,7 @@ func (x *export) createFile(name string) (err error) {
 	}
 	if name == "missing.json" {
 		x.lost++
-		x.bar.printNote("no node has the bodies of some deleted messages; missing.json counts them")
+		x.bar.printNote("no node has the bodies of some messages; missing.json counts them")
 	}
 	path := filepath.Join(x.dir, name)
 	if err := x.closeFile(); err != nil {
@@ -195,6 +244,9 @@ func (x *export) takePart(r *adminpb.ExportAccountResponse) (complete bool, err 
 	case *adminpb.ExportAccountResponse_Lost:
 		x.lost++
 		x.bar.printNote("%s: no node has the body of message %d", x.box.Name, p.Lost)
+	case *adminpb.ExportAccountResponse_Described:
+		x.messages = int(p.Described)
+		return true, nil
 	case *adminpb.ExportAccountResponse_Subscriptions_:
 		for _, name := range p.Subscriptions.Names {
 			if err := x.manifest.writeLine(manifestLine{Type: "subscription", Mailbox: name}); err != nil {
@@ -283,7 +335,7 @@ func (x *export) writeMessage() error {
 		Type:    "message",
 		Mailbox: x.box.Name,
 		UID:     m.UID,
-		Flags:   listFlagNames(m),
+		Flags:   migrate.ListFlagNames(m.Flags, m.Keywords),
 		Date:    m.Date.UTC().Format(time.RFC3339),
 		Size:    len(m.Raw),
 		SHA256:  hex.EncodeToString(sum[:]),
@@ -302,24 +354,6 @@ type manifestLine struct {
 	Date        string   `json:"date,omitempty"`  // INTERNALDATE, in UTC
 	Size        int      `json:"size,omitempty"`
 	SHA256      string   `json:"sha256,omitempty"` // of the message's bytes
-}
-
-var systemFlags = []struct {
-	flag mailstore.Flags
-	name string
-}{
-	{mailstore.FlagSeen, `\Seen`}, {mailstore.FlagAnswered, `\Answered`}, {mailstore.FlagFlagged, `\Flagged`},
-	{mailstore.FlagDeleted, `\Deleted`}, {mailstore.FlagDraft, `\Draft`},
-}
-
-func listFlagNames(m *migrate.Message) []string {
-	var out []string
-	for _, f := range systemFlags {
-		if m.Flags&f.flag != 0 {
-			out = append(out, f.name)
-		}
-	}
-	return append(out, m.Keywords...)
 }
 
 // manifest writes a new file with one JSON value on each line.

@@ -17,6 +17,8 @@ func TestIgnoredFlagsAreRefused(t *testing.T) {
 	const restore = "backup restore --repo none --identity none "
 	const load = "account import a@example.org "
 	for _, c := range []struct{ args, want string }{
+		{"account export a@example.org --to none --metadata-only --format mbox", "cannot be used with --format"},
+		{"account export a@example.org --to none --since=", "--since must not be empty"},
 		{"check --erased --bodies", "--bodies cannot be used with --erased"},
 		{restore + "--account a@example.org --open", "--open cannot be used with --account"},
 		{restore + "--password-file none", "--password-file needs --account"},

@@ -61,7 +61,7 @@ func cmdMailTree(ts *testscript.TestScript, neg bool, args []string) {
 			_, _, err := w.Message(msg)
 			ts.Check(err)
 			sum := sha256.Sum256(msg.Raw)
-			ts.Check(m.writeLine(manifestLine{Type: "message", Mailbox: name, UID: msg.UID, Flags: listFlagNames(msg), Date: msg.Date.Format(time.RFC3339),
+			ts.Check(m.writeLine(manifestLine{Type: "message", Mailbox: name, UID: msg.UID, Flags: migrate.ListFlagNames(msg.Flags, msg.Keywords), Date: msg.Date.Format(time.RFC3339),
 				Size: len(msg.Raw), SHA256: hex.EncodeToString(sum[:])}))
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/uidl"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -21,9 +22,17 @@ import (
 const octetsAtATime = 256 << 10
 
 // ExportAccount streams an account: mailboxes, messages, scripts, further files, subscriptions.
+// It sends nothing that is outside the request's limit.
 func (s *Server) ExportAccount(
 	ctx context.Context, r *adminpb.ExportAccountRequest, st *connect.ServerStream[adminpb.ExportAccountResponse],
 ) error {
+	limit, err := provision.ParseExportLimit(r.Since, r.Until, r.MetadataOnly)
+	if err != nil {
+		return err
+	}
+	for _, word := range limit.ListWords() {
+		audit.AddDetail(ctx, word)
+	}
 	a, err := s.c.Provision.Open(ctx, r.Address)
 	if err != nil {
 		return err
@@ -32,23 +41,25 @@ func (s *Server) ExportAccount(
 		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf(
 			"the mail of %[1]s is locked with its password: altmail account unlock %[1]s comes first", r.Address))
 	}
-	boxes, _, err := a.Mailboxes()
-	if err != nil {
-		return err
-	}
-	for i := range boxes {
-		if err := s.exportMailbox(ctx, a, &boxes[i], st); err != nil {
+	if !limit.IsMetadataOnly() {
+		if err := exportMailboxes(ctx, a, limit, st); err != nil {
 			return err
 		}
 	}
-	if err := exportScripts(a, st); err != nil {
-		return err
+	if !limit.IsSet() {
+		if err := exportScripts(a, st); err != nil {
+			return err
+		}
 	}
-	err = s.c.Provision.WriteData(ctx, a, func(name string) (io.Writer, error) {
+	described, err := s.c.Provision.WriteData(ctx, a, limit, func(name string) (io.Writer, error) {
 		return fileSender{st}, st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_File{File: name}})
 	})
 	if err != nil {
 		return err
+	}
+	if limit.IsMetadataOnly() {
+		part := &adminpb.ExportAccountResponse_Described{Described: uint64(described)}
+		return st.Send(&adminpb.ExportAccountResponse{Part: part})
 	}
 	names, err := a.Subscriptions()
 	if err != nil {
@@ -60,17 +71,38 @@ func (s *Server) ExportAccount(
 	return st.Send(&adminpb.ExportAccountResponse{Part: part})
 }
 
+func exportMailboxes(
+	ctx context.Context, a *lookup.Account, limit provision.ExportLimit,
+	st *connect.ServerStream[adminpb.ExportAccountResponse],
+) error {
+	boxes, _, err := a.Mailboxes()
+	if err != nil {
+		return err
+	}
+	for i := range boxes {
+		if err := exportMailbox(ctx, a, &boxes[i], limit, st); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // exportMailbox sends a mailbox. It holds no view while sending, so it omits messages
 // that are expunged meanwhile.
-func (s *Server) exportMailbox(
-	ctx context.Context, a *lookup.Account, m *mailstore.Mailbox, st *connect.ServerStream[adminpb.ExportAccountResponse],
+func exportMailbox(
+	ctx context.Context, a *lookup.Account, m *mailstore.Mailbox, limit provision.ExportLimit,
+	st *connect.ServerStream[adminpb.ExportAccountResponse],
 ) error {
+	count, err := limit.CountMessages(a, m)
+	if err != nil {
+		return err
+	}
 	part := &adminpb.ExportAccountResponse_Mailbox_{Mailbox: &adminpb.ExportAccountResponse_Mailbox{
 		Name:        m.Name,
 		UidValidity: m.UIDValidity,
 		UidNext:     uint32(m.UIDNext),
 		SpecialUse:  uint32(m.SpecialUse),
-		Messages:    m.Exists,
+		Messages:    count,
 	}}
 	if err := st.Send(&adminpb.ExportAccountResponse{Part: part}); err != nil {
 		return err
@@ -84,7 +116,8 @@ func (s *Server) exportMailbox(
 			return err
 		}
 	}
-	return provision.ReadMessages(ctx, a, provision.ListMailbox(m.ID), func(msg *mailstore.Message, b *lookup.Body) error {
+	list := limit.FilterMessages(provision.ListMailbox(m.ID))
+	return provision.ReadMessages(ctx, a, list, func(msg *mailstore.Message, b *lookup.Body) error {
 		if m.Name != lookup.Inbox {
 			return exportMessage(msg, "", b, st)
 		}

@@ -204,3 +204,23 @@ func StartsWithField(b []byte) bool {
 	}
 	return false
 }
+
+var systemFlags = []struct {
+	flag mailstore.Flags
+	name string
+}{
+	{mailstore.FlagSeen, `\Seen`}, {mailstore.FlagAnswered, `\Answered`}, {mailstore.FlagFlagged, `\Flagged`},
+	{mailstore.FlagDeleted, `\Deleted`}, {mailstore.FlagDraft, `\Draft`},
+}
+
+// ListFlagNames returns the IMAP names of a message's system flags, and then its keywords. The
+// result is never nil, so that JSON shows a list.
+func ListFlagNames(flags mailstore.Flags, keywords []string) []string {
+	names := []string{}
+	for _, f := range systemFlags {
+		if flags&f.flag != 0 {
+			names = append(names, f.name)
+		}
+	}
+	return append(names, keywords...)
+}

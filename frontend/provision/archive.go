@@ -139,53 +139,102 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 // below deleted/ for each mailbox with recoverable mail. If no node has the bodies of some
 // messages, missing.json counts them by file. create starts a file and ends the former one; a
 // name is a relative path with slashes.
-func (s *Service) WriteData(ctx context.Context, a *lookup.Account, create func(name string) (io.Writer, error)) error {
-	return s.writeData(ctx, &exporter{a: a, create: create})
+//
+// With a limit, limit.json says what is left out. For metadata, messages.json takes the place of
+// all mail, that of the mailboxes too, and described is the number of messages in it.
+func (s *Service) WriteData(
+	ctx context.Context, a *lookup.Account, limit ExportLimit, create func(name string) (io.Writer, error),
+) (described int, err error) {
+	x := &exporter{a: a, limit: limit, create: create}
+	err = s.writeData(ctx, x)
+	return x.described, err
 }
 
 func (s *Service) writeData(ctx context.Context, x *exporter) error {
-	all, err := x.a.ListDeletions()
-	if err != nil {
+	if x.limit.IsSet() {
+		if err := x.writeJSONFile("limit.json", x.limit.describeLimit()); err != nil {
+			return err
+		}
+	}
+	if err := x.writeMail(ctx); err != nil {
 		return err
 	}
-	var listings []Listing
-	for i, from := range all {
-		for _, d := range from.Deletions {
-			listings = append(listings, func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Message) error) error {
-				return v.DeletedMessages(d.ID, first, fn)
-			})
+	for _, file := range dataFiles {
+		value, err := file.read(s, ctx, x.a, x.limit)
+		if err != nil {
+			return err
 		}
-		// Mailboxes that had the same name share one file.
-		if i+1 < len(all) && all[i+1].Name == from.Name {
+		if value == nil {
 			continue
 		}
-		if err := x.writeMbox(ctx, "deleted/"+mbox.ArchivePath(from.Name), listings...); err != nil {
-			return err
-		}
-		listings = nil
-	}
-	for _, file := range dataFiles {
-		value, err := file.read(s, ctx, x.a)
-		if err != nil {
-			return err
-		}
-		err = x.writeFile(file.name, func(w *bufio.Writer) error { return writeJSON(w, value) })
-		if err != nil {
+		if err := x.writeJSONFile(file.name, value); err != nil {
 			return err
 		}
 	}
 	if x.missing == nil {
 		return nil
 	}
-	return x.writeFile("missing.json", func(w *bufio.Writer) error { return writeJSON(w, x.missing) })
+	return x.writeJSONFile("missing.json", x.missing)
+}
+
+// writeMail writes the recoverable mail, or else the metadata of all mail.
+func (x *exporter) writeMail(ctx context.Context) error {
+	deleted, err := listDeletedMail(x.a)
+	if err != nil {
+		return err
+	}
+	if x.limit.metadataOnly {
+		return x.writeMetadata(ctx, deleted)
+	}
+	for _, box := range deleted {
+		if err := x.writeMbox(ctx, "deleted/"+mbox.ArchivePath(box.name), box.listings...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// namedListings lists the messages that are exported under one mailbox name.
+type namedListings struct {
+	name     string
+	listings []Listing
+}
+
+// listDeletedMail returns an account's recoverable mail. Mailboxes that had the same name share
+// one element.
+func listDeletedMail(a *lookup.Account) ([]namedListings, error) {
+	all, err := a.ListDeletions()
+	if err != nil {
+		return nil, err
+	}
+	var boxes []namedListings
+	for i, from := range all {
+		if i == 0 || all[i-1].Name != from.Name {
+			boxes = append(boxes, namedListings{name: from.Name})
+		}
+		box := &boxes[len(boxes)-1]
+		for _, d := range from.Deletions {
+			list := func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Message) error) error {
+				return v.DeletedMessages(d.ID, first, fn)
+			}
+			box.listings = append(box.listings, list)
+		}
+	}
+	return boxes, nil
 }
 
 // exporter writes the files of one account.
 type exporter struct {
-	a       *lookup.Account
-	create  func(name string) (io.Writer, error)
-	buffer  *bufio.Writer
-	missing map[string]int // messages without a body, by file
+	a         *lookup.Account
+	limit     ExportLimit
+	create    func(name string) (io.Writer, error)
+	buffer    *bufio.Writer
+	missing   map[string]int // messages without a body, by file
+	described int            // messages in metadataFile
+}
+
+func (x *exporter) writeJSONFile(name string, value any) error {
+	return x.writeFile(name, func(w *bufio.Writer) error { return writeJSON(w, value) })
 }
 
 func (x *exporter) writeFile(name string, write func(*bufio.Writer) error) error {
@@ -211,7 +260,8 @@ func (x *exporter) writeScript(name string, text []byte) error {
 	})
 }
 
-// writeMbox writes the listed messages to one file, and counts those whose body is missing.
+// writeMbox writes the listed messages that are within the limit to one file, and counts those whose
+// body is missing.
 func (x *exporter) writeMbox(ctx context.Context, name string, listings ...Listing) error {
 	return x.writeFile(name, func(w *bufio.Writer) error {
 		raw := bufio.NewReaderSize(strings.NewReader(""), archiveBuffer)
@@ -229,7 +279,7 @@ func (x *exporter) writeMbox(ctx context.Context, name string, listings ...Listi
 			}, raw)
 		}
 		for _, list := range listings {
-			if err := ReadMessages(ctx, x.a, list, writeMessage); err != nil {
+			if err := ReadMessages(ctx, x.a, x.limit.FilterMessages(list), writeMessage); err != nil {
 				return err
 			}
 		}
@@ -262,6 +312,17 @@ var errPageFull = errors.New("a page is full")
 func ReadMessages(
 	ctx context.Context, a *lookup.Account, list Listing, fn func(*mailstore.Message, *lookup.Body) error,
 ) error {
+	return openMessages(ctx, a, list, a.OpenBody, fn)
+}
+
+// A bodyOpener is OpenBody or OpenHeader of a lookup.Account.
+type bodyOpener func(context.Context, *lookup.Content) (*lookup.Body, error)
+
+// openMessages is ReadMessages with a choice of how the bodies are opened.
+func openMessages(
+	ctx context.Context, a *lookup.Account, list Listing, open bodyOpener,
+	fn func(*mailstore.Message, *lookup.Body) error,
+) error {
 	const pageSize = 500
 	first := mailstore.UID(1)
 	for {
@@ -279,7 +340,7 @@ func ReadMessages(
 			return err
 		}
 		for i := range page {
-			if err := readMessage(ctx, a, &page[i], fn); err != nil {
+			if err := readMessage(ctx, a, &page[i], open, fn); err != nil {
 				return err
 			}
 		}
@@ -296,7 +357,8 @@ func listFrom(a *lookup.Account, list Listing, first mailstore.UID, fn func(*mai
 }
 
 func readMessage(
-	ctx context.Context, a *lookup.Account, m *mailstore.Message, fn func(*mailstore.Message, *lookup.Body) error,
+	ctx context.Context, a *lookup.Account, m *mailstore.Message, open bodyOpener,
+	fn func(*mailstore.Message, *lookup.Body) error,
 ) (err error) {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -308,7 +370,7 @@ func readMessage(
 	if err != nil {
 		return err
 	}
-	b, err := a.OpenBody(ctx, c)
+	b, err := open(ctx, c)
 	switch {
 	case errors.Is(err, mailstore.ErrDamaged):
 		return fn(m, nil)

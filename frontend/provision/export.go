@@ -15,10 +15,11 @@ import (
 )
 
 // dataFiles lists the JSON files that describe an account (GDPR Art. 15 and 20). Each function
-// returns a value for encoding/json, or a jsonList. Fields are only ever added.
+// returns a value for encoding/json, a jsonList, or nil if the limit leaves the file out. Fields
+// are only ever added.
 var dataFiles = []struct {
 	name string
-	read func(*Service, context.Context, *lookup.Account) (any, error)
+	read func(*Service, context.Context, *lookup.Account, ExportLimit) (any, error)
 }{
 	{"account.json", (*Service).exportFacts},
 	{"terms.json", (*Service).exportTerms},
@@ -66,7 +67,7 @@ func writeJSON(w io.Writer, value any) error {
 	return err
 }
 
-func (s *Service) exportFacts(_ context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportFacts(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	info, err := s.Lookup.AccountByID(a.ID())
 	if err != nil {
 		return nil, err
@@ -91,7 +92,7 @@ func (s *Service) exportFacts(_ context.Context, a *lookup.Account) (any, error)
 	if err != nil {
 		return nil, err
 	}
-	annotations, err := exportAnnotations(a, 0)
+	annotations, err := exportAnnotations(a, 0, limit)
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +131,7 @@ func (s *Service) exportFacts(_ context.Context, a *lookup.Account) (any, error)
 	}, nil
 }
 
-func (s *Service) exportTerms(_ context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportTerms(_ context.Context, a *lookup.Account, _ ExportLimit) (any, error) {
 	st, err := s.DescribeStanding(a)
 	if err != nil {
 		return nil, err
@@ -150,7 +151,7 @@ func (s *Service) exportTerms(_ context.Context, a *lookup.Account) (any, error)
 	return out, nil
 }
 
-func (s *Service) exportTrace(ctx context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportTrace(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	keep := s.Commit.TraceFor()
 	if keep == 0 {
 		return []TraceEvent{}, nil
@@ -159,20 +160,31 @@ func (s *Service) exportTrace(ctx context.Context, a *lookup.Account) (any, erro
 		return nil, err
 	}
 	return jsonList(func(add func(any) error) error {
-		return trace.ScanAccount(ctx, s.Lookup, a, keep, func(e TraceEvent) error { return add(e) })
+		return trace.ScanAccount(ctx, s.Lookup, a, keep, func(e TraceEvent) error {
+			if !limit.IncludesTime(e.Time) {
+				return nil
+			}
+			if limit.metadataOnly {
+				e.Detail = "" // it can quote a script or the message
+			}
+			return add(e)
+		})
 	}), nil
 }
 
-func (s *Service) exportAccess(_ context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportAccess(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	if s.ExportAccess == nil {
 		return object{}, nil
 	}
-	return s.ExportAccess(a)
+	return s.ExportAccess(a, limit)
 }
 
 // exportAnnotations returns annotations (RFC 5464) by name. A value that is not UTF-8 is given
-// in base64.
-func exportAnnotations(a *lookup.Account, box mailstore.MailboxID) (object, error) {
+// in base64. With a limit the result is nil.
+func exportAnnotations(a *lookup.Account, box mailstore.MailboxID, limit ExportLimit) (object, error) {
+	if limit.IsSet() {
+		return nil, nil
+	}
 	all, err := a.Metadata(box)
 	if err != nil {
 		return nil, err
@@ -187,7 +199,7 @@ func exportAnnotations(a *lookup.Account, box mailstore.MailboxID) (object, erro
 	return out, nil
 }
 
-func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	info, err := s.Lookup.AccountByID(a.ID())
 	if err != nil {
 		return nil, err
@@ -209,6 +221,9 @@ func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account) (any, 
 			})
 			if err != nil {
 				return err
+			}
+			if limit.IsSet() {
+				x.Note = ""
 			}
 			err = add(object{
 				"address":  x.Address,
@@ -245,30 +260,32 @@ func (s *Service) forEachAccount(ctx context.Context, ids []mailstore.AccountID,
 // specialUses names the bits of mailstore.Mailbox.SpecialUse, the lowest first.
 var specialUses = []string{`\All`, `\Archive`, `\Drafts`, `\Flagged`, `\Junk`, `\Sent`, `\Trash`}
 
-func (s *Service) exportMailboxes(_ context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportMailboxes(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	boxes, _, err := a.Mailboxes()
 	if err != nil {
 		return nil, err
 	}
 	return jsonList(func(add func(any) error) error {
 		for _, m := range boxes {
-			annotations, err := exportAnnotations(a, m.ID)
+			annotations, err := exportAnnotations(a, m.ID, limit)
 			if errors.Is(err, mailstore.ErrNoMailbox) {
 				continue
 			}
 			if err != nil {
 				return err
 			}
-			err = add(object{
+			box := object{
 				"name":         m.Name,
-				"messages":     m.Exists,
-				"bytes":        m.Size,
 				"uid_validity": m.UIDValidity,
 				"subscribed":   m.Subscribed,
 				"special_use":  listSpecialUses(m.SpecialUse),
 				"annotations":  annotations,
-			})
-			if err != nil {
+			}
+			if !limit.hasDays() {
+				box["messages"] = m.Exists
+				box["bytes"] = m.Size
+			}
+			if err := add(box); err != nil {
 				return err
 			}
 		}
@@ -290,7 +307,7 @@ func listSpecialUses(use mailstore.SpecialUse) []string {
 
 // exportShares lists the mailboxes that the account shares, and those of others that its user
 // may see.
-func (s *Service) exportShares(ctx context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportShares(ctx context.Context, a *lookup.Account, _ ExportLimit) (any, error) {
 	users, err := s.Lookup.SharesOf(a.ID())
 	if err != nil {
 		return nil, err
@@ -334,7 +351,10 @@ func addShares(add func(any) error, owner, user, viewer *lookup.Account) error {
 }
 
 // exportScripts lists every stored version of the Sieve scripts.
-func (s *Service) exportScripts(_ context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportScripts(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+	if limit.IsSet() {
+		return nil, nil
+	}
 	v := a.Read()
 	defer v.Close()
 	scripts, err := v.Scripts()
@@ -360,26 +380,33 @@ func (s *Service) exportScripts(_ context.Context, a *lookup.Account) (any, erro
 	return out, nil
 }
 
-func (s *Service) exportDeleted(ctx context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportDeleted(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+	if limit.hasDays() {
+		return nil, nil
+	}
 	deleted, err := s.ListDeleted(ctx, a)
 	return append([]DeletedMailbox{}, deleted.Mailboxes...), err
 }
 
 // exportOutgoing lists the queued and the finished mail to the outside.
-func (s *Service) exportOutgoing(ctx context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportOutgoing(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	return jsonList(func(add func(any) error) error {
 		return s.Lookup.Queue(ctx, lookup.QueueFilter{Account: a.ID(), History: true}, func(e *lookup.Entry) error {
+			created := time.UnixMilli(int64(e.Created)).UTC()
+			if !limit.IncludesTime(created) {
+				return nil
+			}
 			var recipients []object
 			for i, to := range e.To {
-				recipients = append(recipients, object{
-					"address": to.Address,
-					"status":  e.Status[i].String(),
-					"reply":   e.Replies[i],
-				})
+				recipient := object{"address": to.Address, "status": e.Status[i].String()}
+				if !limit.metadataOnly { // a reply can quote the message
+					recipient["reply"] = e.Replies[i]
+				}
+				recipients = append(recipients, recipient)
 			}
 			return add(object{
 				"id":         e.ID.String(),
-				"created":    time.UnixMilli(int64(e.Created)).UTC(),
+				"created":    created,
 				"from":       e.From,
 				"forwarded":  e.Forwarded,
 				"size":       e.Size,
@@ -394,11 +421,11 @@ func (s *Service) exportOutgoing(ctx context.Context, a *lookup.Account) (any, e
 
 // exportAudit lists the audit records about the account. It selects them by id, because an
 // address may have had another owner, and does not name the operators.
-func (s *Service) exportAudit(ctx context.Context, a *lookup.Account) (any, error) {
+func (s *Service) exportAudit(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	return jsonList(func(add func(any) error) error {
 		var after uint64
 		for {
-			page, last, err := s.readAuditPage(ctx, a.ID(), after)
+			page, last, err := s.readAuditPage(ctx, a.ID(), after, limit)
 			if err != nil {
 				return err
 			}
@@ -421,11 +448,11 @@ const auditPageSize = 1000
 // readAuditPage returns an account's audit records that follow the number after, and the number of
 // the last record that it has read.
 func (s *Service) readAuditPage(
-	ctx context.Context, account mailstore.AccountID, after uint64,
+	ctx context.Context, account mailstore.AccountID, after uint64, limit ExportLimit,
 ) (page []object, last uint64, err error) {
 	err = s.Audit.List(ctx, after, func(r *audit.Record) bool {
 		last = r.Seq
-		if r.Account == account {
+		if r.Account == account && limit.IncludesTime(r.Time) {
 			page = append(page, object{
 				"time":    r.Time.UTC(),
 				"verb":    r.Verb,

@@ -66,7 +66,7 @@ type Service struct {
 	// FindPage, if set, returns the address of the users' page, or an error if that is off.
 	FindPage func() (string, error)
 	// ExportAccess, if set, returns the account's app passwords and logins, for its export.
-	ExportAccess func(*lookup.Account) (any, error)
+	ExportAccess func(*lookup.Account, ExportLimit) (any, error)
 
 	changed     atomic.Bool // whether the directory has changed since the last sweep
 	heartbeat   atomic.Pointer[knownHeartbeat]

@@ -8260,6 +8260,9 @@ func (x *Deleted) GetLeftOutMessages() uint32 {
 type ExportAccountRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Since         string                 `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`                                    // the first day in UTC, such as 2027-01-01; empty for no bound
+	Until         string                 `protobuf:"bytes,3,opt,name=until,proto3" json:"until,omitempty"`                                    // the last day
+	MetadataOnly  bool                   `protobuf:"varint,4,opt,name=metadata_only,json=metadataOnly,proto3" json:"metadata_only,omitempty"` // no mailbox and no message is sent; the file messages.json describes them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8301,6 +8304,27 @@ func (x *ExportAccountRequest) GetAddress() string {
 	return ""
 }
 
+func (x *ExportAccountRequest) GetSince() string {
+	if x != nil {
+		return x.Since
+	}
+	return ""
+}
+
+func (x *ExportAccountRequest) GetUntil() string {
+	if x != nil {
+		return x.Until
+	}
+	return ""
+}
+
+func (x *ExportAccountRequest) GetMetadataOnly() bool {
+	if x != nil {
+		return x.MetadataOnly
+	}
+	return false
+}
+
 // ExportAccountResponse is one part of an account: a mailbox, then each of its
 // messages and after it its bytes in pieces; the subscriptions come last.
 type ExportAccountResponse struct {
@@ -8315,6 +8339,7 @@ type ExportAccountResponse struct {
 	//	*ExportAccountResponse_Script
 	//	*ExportAccountResponse_File
 	//	*ExportAccountResponse_FileBytes
+	//	*ExportAccountResponse_Described
 	Part          isExportAccountResponse_Part `protobuf_oneof:"part"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8429,6 +8454,15 @@ func (x *ExportAccountResponse) GetFileBytes() []byte {
 	return nil
 }
 
+func (x *ExportAccountResponse) GetDescribed() uint64 {
+	if x != nil {
+		if x, ok := x.Part.(*ExportAccountResponse_Described); ok {
+			return x.Described
+		}
+	}
+	return 0
+}
+
 type isExportAccountResponse_Part interface {
 	isExportAccountResponse_Part()
 }
@@ -8465,6 +8499,10 @@ type ExportAccountResponse_FileBytes struct {
 	FileBytes []byte `protobuf:"bytes,8,opt,name=file_bytes,json=fileBytes,proto3,oneof"`
 }
 
+type ExportAccountResponse_Described struct {
+	Described uint64 `protobuf:"varint,9,opt,name=described,proto3,oneof"` // with metadata_only, the last part: the number of messages in messages.json
+}
+
 func (*ExportAccountResponse_Mailbox_) isExportAccountResponse_Part() {}
 
 func (*ExportAccountResponse_Message_) isExportAccountResponse_Part() {}
@@ -8480,6 +8518,8 @@ func (*ExportAccountResponse_Script) isExportAccountResponse_Part() {}
 func (*ExportAccountResponse_File) isExportAccountResponse_Part() {}
 
 func (*ExportAccountResponse_FileBytes) isExportAccountResponse_Part() {}
+
+func (*ExportAccountResponse_Described) isExportAccountResponse_Part() {}
 
 type ScriptRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -14993,9 +15033,12 @@ const file_admin_proto_rawDesc = "" +
 	"\x04gone\x18\x02 \x01(\bR\x04gone\x12\x1a\n" +
 	"\bmessages\x18\x03 \x01(\rR\bmessages\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x12\n" +
-	"\x04last\x18\x05 \x01(\tR\x04last\"0\n" +
+	"\x04last\x18\x05 \x01(\tR\x04last\"\x81\x01\n" +
 	"\x14ExportAccountRequest\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\"\x95\x06\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
+	"\x05since\x18\x02 \x01(\tR\x05since\x12\x14\n" +
+	"\x05until\x18\x03 \x01(\tR\x05until\x12#\n" +
+	"\rmetadata_only\x18\x04 \x01(\bR\fmetadataOnly\"\xb5\x06\n" +
 	"\x15ExportAccountResponse\x12K\n" +
 	"\amailbox\x18\x01 \x01(\v2/.altmail.admin.v1.ExportAccountResponse.MailboxH\x00R\amailbox\x12K\n" +
 	"\amessage\x18\x02 \x01(\v2/.altmail.admin.v1.ExportAccountResponse.MessageH\x00R\amessage\x12\x18\n" +
@@ -15005,7 +15048,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x06script\x18\x06 \x01(\v2\x18.altmail.admin.v1.ScriptH\x00R\x06script\x12\x14\n" +
 	"\x04file\x18\a \x01(\tH\x00R\x04file\x12\x1f\n" +
 	"\n" +
-	"file_bytes\x18\b \x01(\fH\x00R\tfileBytes\x1a\x98\x01\n" +
+	"file_bytes\x18\b \x01(\fH\x00R\tfileBytes\x12\x1e\n" +
+	"\tdescribed\x18\t \x01(\x04H\x00R\tdescribed\x1a\x98\x01\n" +
 	"\aMailbox\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fuid_validity\x18\x02 \x01(\rR\vuidValidity\x12\x19\n" +
@@ -16102,6 +16146,7 @@ func file_admin_proto_init() {
 		(*ExportAccountResponse_Script)(nil),
 		(*ExportAccountResponse_File)(nil),
 		(*ExportAccountResponse_FileBytes)(nil),
+		(*ExportAccountResponse_Described)(nil),
 	}
 	file_admin_proto_msgTypes[139].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[158].OneofWrappers = []any{}

@@ -10,6 +10,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -174,7 +175,8 @@ func (h *History) addLogin(e loginEvent, l *lookup.Login) {
 }
 
 // DescribeAccess returns, for encoding/json, what this package stores about an account, without secrets.
-func (s *Service) DescribeAccess(a *lookup.Account) (any, error) {
+// It leaves out the logins that are outside the limit's days.
+func (s *Service) DescribeAccess(a *lookup.Account, limit provision.ExportLimit) (any, error) {
 	u, err := s.loadUser(a)
 	if err != nil {
 		return nil, err
@@ -191,10 +193,16 @@ func (s *Service) DescribeAccess(a *lookup.Account) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	for i := range apps {
+		if !limit.IncludesTime(apps[i].LastUse) {
+			apps[i].LastUse = time.Time{}
+		}
+	}
+	isOutside := func(l Login) bool { return !limit.IncludesTime(l.Time) }
 	return map[string]any{
 		"app_passwords": apps,
-		"sessions":      sessions,
-		"recent":        append([]Login{}, history.Recent...),
+		"sessions":      slices.DeleteFunc(sessions, isOutside),
+		"recent":        slices.DeleteFunc(append([]Login{}, history.Recent...), isOutside),
 		"totp":          u.HasTOTP(),
 		"recovery_code": u.HasRecoveryCode(),
 	}, nil

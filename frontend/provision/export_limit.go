@@ -1,0 +1,220 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/migrate"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// ExportLimit restricts an export. Its zero value allows everything.
+//
+// Any limit leaves out the texts that the user wrote outside of messages: Sieve scripts, which hold
+// the vacation reply, annotations, and the notes of addresses. They are content, and belong to no day.
+type ExportLimit struct {
+	// since and until are the beginnings of the first and the last day in UTC, or nil for no bound.
+	since, until *time.Time
+	metadataOnly bool
+}
+
+// ParseExportLimit returns the limit to the days from since to until, both included. A day is
+// written as 2027-01-31 and is one in UTC. An empty day sets no bound.
+func ParseExportLimit(since, until string, metadataOnly bool) (ExportLimit, error) {
+	first, err := parseOptionalDay(since)
+	if err != nil {
+		return ExportLimit{}, err
+	}
+	last, err := parseOptionalDay(until)
+	if err != nil {
+		return ExportLimit{}, err
+	}
+	if first != nil && last != nil && last.Before(*first) {
+		return ExportLimit{}, mailstore.NewError(mailstore.ErrBadName, "the last day is before the first day")
+	}
+	return ExportLimit{since: first, until: last, metadataOnly: metadataOnly}, nil
+}
+
+func parseOptionalDay(text string) (*time.Time, error) {
+	if text == "" {
+		return nil, nil
+	}
+	day, err := time.Parse(time.DateOnly, text)
+	if err != nil {
+		return nil, mailstore.NewError(mailstore.ErrBadName, "%.40q is not a date such as 2027-01-31", text)
+	}
+	return &day, nil
+}
+
+// IsSet reports whether the limit leaves anything out.
+func (l ExportLimit) IsSet() bool { return l.metadataOnly || l.hasDays() }
+
+// IsMetadataOnly reports whether the limit leaves out the content of messages.
+func (l ExportLimit) IsMetadataOnly() bool { return l.metadataOnly }
+
+func (l ExportLimit) hasDays() bool { return l.since != nil || l.until != nil }
+
+// IncludesTime reports whether t is within the limit's days.
+func (l ExportLimit) IncludesTime(t time.Time) bool {
+	if l.since != nil && t.Before(*l.since) {
+		return false
+	}
+	return l.until == nil || t.Before(l.until.AddDate(0, 0, 1))
+}
+
+// ListWords returns the limit as words for an audit record, such as since=2027-01-01.
+func (l ExportLimit) ListWords() []string {
+	var words []string
+	if l.since != nil {
+		words = append(words, "since="+l.since.Format(time.DateOnly))
+	}
+	if l.until != nil {
+		words = append(words, "until="+l.until.Format(time.DateOnly))
+	}
+	if l.metadataOnly {
+		words = append(words, "metadata-only")
+	}
+	return words
+}
+
+// describeLimit returns the content of limit.json.
+func (l ExportLimit) describeLimit() object {
+	out := object{"metadata_only": l.metadataOnly}
+	leftOut := []string{"Sieve scripts and vacation replies", "annotations", "notes of addresses"}
+	if l.since != nil {
+		out["since"] = l.since.Format(time.DateOnly)
+	}
+	if l.until != nil {
+		out["until"] = l.until.Format(time.DateOnly)
+	}
+	if l.hasDays() {
+		leftOut = append(leftOut,
+			"messages, logins, outgoing mail, trace events and audit records of other days (UTC)",
+			"the totals of mailboxes and of recoverable mail")
+	}
+	if l.metadataOnly {
+		leftOut = append(leftOut,
+			"bodies, and header fields other than "+strings.Join(metadataFields, ", "),
+			"the details of trace events, and the replies of other servers")
+	}
+	out["left_out"] = leftOut
+	return out
+}
+
+// FilterMessages returns the Listing of those messages whose internal date is within the limit's days.
+func (l ExportLimit) FilterMessages(list Listing) Listing {
+	return func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Message) error) error {
+		return list(v, first, func(m *mailstore.Message) error {
+			if !l.IncludesTime(m.InternalDate) {
+				return nil
+			}
+			return fn(m)
+		})
+	}
+}
+
+// CountMessages returns how many messages of a mailbox are within the limit's days.
+func (l ExportLimit) CountMessages(a *lookup.Account, box *mailstore.Mailbox) (uint32, error) {
+	if !l.hasDays() {
+		return box.Exists, nil
+	}
+	var count uint32
+	err := listFrom(a, l.FilterMessages(ListMailbox(box.ID)), 1, func(*mailstore.Message) error {
+		count++
+		return nil
+	})
+	if errors.Is(err, mailstore.ErrNoMailbox) { // it was deleted during the export
+		return 0, nil
+	}
+	return count, err
+}
+
+// metadataFields are the header fields that say who wrote to whom, when, and by which route
+// (RFC 5322 section 3.6, RFC 9228).
+var metadataFields = []string{
+	"Date", "From", "Sender", "Reply-To", "To", "Cc", "Bcc", "Message-ID", "In-Reply-To", "References",
+	"Resent-Date", "Resent-From", "Resent-Sender", "Resent-To", "Resent-Cc", "Resent-Bcc", "Resent-Message-ID",
+	"Return-Path", "Delivered-To", "Received",
+}
+
+const (
+	// metadataFile describes each message in an export of metadata.
+	metadataFile = "messages.json"
+	// maxHeaderRead is how many bytes of a header message.Fields looks at.
+	maxHeaderRead = 1 << 20
+)
+
+// writeMetadata writes metadataFile, for the messages of the mailboxes and for the recoverable ones.
+func (x *exporter) writeMetadata(ctx context.Context, deleted []namedListings) error {
+	boxes, _, err := x.a.Mailboxes()
+	if err != nil {
+		return err
+	}
+	var present []namedListings
+	for _, box := range boxes {
+		present = append(present, namedListings{box.Name, []Listing{ListMailbox(box.ID)}})
+	}
+	return x.writeJSONFile(metadataFile, jsonList(func(add func(any) error) error {
+		if err := x.addMetadata(ctx, add, present, false); err != nil {
+			return err
+		}
+		return x.addMetadata(ctx, add, deleted, true)
+	}))
+}
+
+// addMetadata calls add for each message of the mailboxes that is within the limit.
+func (x *exporter) addMetadata(ctx context.Context, add func(any) error, boxes []namedListings, isDeleted bool) error {
+	for _, box := range boxes {
+		addMessage := func(m *mailstore.Message, b *lookup.Body) error {
+			header, err := x.readMetadataFields(b)
+			if err != nil {
+				return fmt.Errorf("read the header of message %d: %w", m.UID, err)
+			}
+			x.described++
+			return add(object{
+				"mailbox": box.name,
+				"deleted": isDeleted,
+				"uid":     m.UID,
+				"flags":   migrate.ListFlagNames(m.Flags, m.Keywords),
+				"size":    m.Size,
+				"date":    m.InternalDate.UTC(),
+				"saved":   m.SaveDate.UTC(),
+				"header":  header,
+			})
+		}
+		for _, list := range box.listings {
+			if err := openMessages(ctx, x.a, x.limit.FilterMessages(list), x.a.OpenHeader, addMessage); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// readMetadataFields returns the values of a message's metadataFields by name, each in the order
+// of the header. A nil body counts as missing.
+func (x *exporter) readMetadataFields(b *lookup.Body) (map[string][]string, error) {
+	values := map[string][]string{}
+	if b == nil {
+		x.countMissing(metadataFile)
+		return values, nil
+	}
+	header, err := b.AppendRange(nil, 0, min(b.HeaderSize(), maxHeaderRead))
+	if err != nil {
+		return nil, err
+	}
+	for field := range message.Fields(header) {
+		i := slices.IndexFunc(metadataFields, func(name string) bool { return strings.EqualFold(name, string(field.Name)) })
+		if i >= 0 {
+			name := metadataFields[i]
+			values[name] = append(values[name], string(message.Unfold(field.Value)))
+		}
+	}
+	return values, nil
+}
