@@ -58,7 +58,8 @@ func (o *outside) wantLogins(n *demo.Node, user, password string, want bool) {
 	o.wantManageSieveLogin(n, user, password, want)
 }
 
-func (o *outside) wantManageSieveLogin(n *demo.Node, user, password string, want bool) {
+// wantManageSieveLogin checks the result of a login, and returns the server's answers.
+func (o *outside) wantManageSieveLogin(n *demo.Node, user, password string, want bool) string {
 	o.t.Helper()
 	raw, err := net.Dial("tcp", n.ManageSieve)
 	o.must(err)
@@ -83,6 +84,7 @@ func (o *outside) wantManageSieveLogin(n *demo.Node, user, password string, want
 	if isRefused := strings.Contains(string(answer), "\nNO "); isRefused == want {
 		o.t.Errorf("ManageSieve with %+q, want success %t:\n%s", password, want, answer)
 	}
+	return string(answer)
 }
 
 // TestMailLogins sets a password from a file in windows-1252, uses it in three spellings, and then

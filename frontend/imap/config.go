@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"time"
 
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -45,6 +46,8 @@ type Config struct {
 	SharingDomains []string
 	Logger         *slog.Logger
 	Limits         Limits
+	// Brand supplies the provider's links for refusals (session.Logins).
+	Brand brand.Source
 }
 
 // Limits bound what clients may use. A zero value means its default.

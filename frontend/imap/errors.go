@@ -144,10 +144,11 @@ func (s *clientSession) chooseResponse(name string, err error) (goimap.StatusRes
 	if errors.As(err, &ref) {
 		return ref.Type, ref.Code, ref.Text
 	}
+	help := s.srv.Logins.FormatHelp(err)
 	var closed *mailstore.ClosedError
 	if errors.As(err, &closed) {
 		// Clients must show an ALERT to their user (RFC 9051 section 7.1).
-		return goimap.StatusResponseTypeNo, goimap.ResponseCodeAlert, closed.Error()
+		return goimap.StatusResponseTypeNo, goimap.ResponseCodeAlert, closed.Error() + help
 	}
 	code := goimap.ResponseCodeServerBug
 	text := "Internal error"
@@ -161,7 +162,7 @@ func (s *clientSession) chooseResponse(name string, err error) (goimap.StatusRes
 		s.srv.stats.errors.Add(1)
 		s.srv.log.Error("imap: command failed", "command", name, "err", err)
 	}
-	return goimap.StatusResponseTypeNo, code, text
+	return goimap.StatusResponseTypeNo, code, text + help
 }
 
 // replyError sends the response for a failed command.

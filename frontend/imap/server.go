@@ -88,6 +88,7 @@ func New(cfg Config) *Server {
 		MailLog:     cfg.MailLog,
 		Certificate: cfg.Certificate,
 		Timeout:     cfg.Limits.Quorum,
+		Brand:       cfg.Brand,
 	}
 	if cfg.Feed != nil {
 		cfg.Feed.Observe(s.Fair.RecordChange)

@@ -82,7 +82,9 @@ func errorResponse(err error) *response {
 // replyError returns the response for a failed command.
 func (s *clientSession) replyError(err error) *response {
 	if r := errorResponse(err); r != nil {
-		return r
+		reply := *r
+		reply.text += s.cfg.Logins.FormatHelp(err)
+		return &reply
 	}
 	s.cfg.Logger.Error("managesieve: command failed", "err", err)
 	return &response{"NO", "TRYLATER", "Internal error"}

@@ -288,6 +288,6 @@ func (s *clientSession) writeError(err error) {
 			r = refusal{"Too many bad commands", final}
 		}
 	}
-	s.writeLine("-ERR %s", r.text)
+	s.writeLine("-ERR %s%s", r.text, s.cfg.Logins.FormatHelp(err))
 	s.done = s.done || r.kind == final
 }

@@ -12,6 +12,9 @@ import (
 
 // lossText ends the header of a loss notice, and is its body.
 const lossText = "Auto-Submitted: auto-generated\r\n" +
+	"MIME-Version: 1.0\r\n" +
+	"Content-Type: text/plain; charset=utf-8\r\n" +
+	"Content-Transfer-Encoding: 8bit\r\n" +
 	"\r\n" +
 	"This text is from your mail provider, not from the sender.\r\n" +
 	"\r\n" +
@@ -34,6 +37,7 @@ func (s *clientSession) sendLossNotice(w *dotWriter, c *lookup.Content) error {
 		}
 	}
 	notice = append(notice, lossText...)
+	notice = append(notice, s.cfg.Logins.Brand.ReadProvider().FormatFooter()...)
 	s.writeLine("+OK %d octets", len(notice))
 	_, err = w.Write(notice)
 	if err != nil && !errors.Is(err, errEnough) {

@@ -1,6 +1,7 @@
 package pop3
 
 import (
+	"strings"
 	"testing"
 
 	"altmail.se/altmail/cluster"
@@ -57,7 +58,7 @@ func TestLostBodyIsReplacedByNotice(t *testing.T) {
 	c := k.logIn()
 	for command, want := range map[string]string{
 		"RETR 1":  header + lossText,
-		"TOP 1 0": header + "Auto-Submitted: auto-generated\r\n\r\n",
+		"TOP 1 0": header + lossText[:strings.Index(lossText, "This text")],
 		"RETR 2":  three[1],
 	} {
 		got := c.readText(command)

@@ -30,9 +30,9 @@ const noticePrefix = "Return-Path: <>\r\n"
 // composeNotice returns a mail from the postmaster of the provider's domain, or else of the fallback.
 func (s *Service) composeNotice(fallback, to, subject, text string) (commit.Message, error) {
 	now := s.findWaitStart()
-	from := "Postmaster <postmaster@" + cmp.Or(s.Domains.DescribeProvider().Domain, fallback) + ">"
+	domain := cmp.Or(s.Domains.DescribeProvider().Domain, fallback)
 	oneLine := strings.Join(strings.Fields(subject), " ")
-	return ingest.Message(sieve.Compose(from, to, oneLine, "Auto-Submitted: auto-generated\r\n", text, now))
+	return ingest.Message(sieve.ComposeNotice(s.DescribeBrand(), domain, to, oneLine, text, now))
 }
 
 // NotifyUser puts a mail from the postmaster into an account's INBOX, whatever its quota, step

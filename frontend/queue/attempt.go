@@ -343,7 +343,12 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 	waits := f.Wait > 0
 	f.Delayed = waits && !e.Noticed && r.config().DelayNotice > 0 && age >= r.config().DelayNotice
 
-	n := notice{host: r.config().Host, entry: e, until: a.since.Add(r.config().Lifetime)}
+	n := notice{
+		host:     r.config().Host,
+		provider: r.config().Brand.ReadProvider(),
+		entry:    e,
+		until:    a.since.Add(r.config().Lifetime),
+	}
 	for k, i := range a.pending {
 		result := &o.Results[k]
 		status := mailstore.Pending

@@ -2,16 +2,16 @@ package queue
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/dsn"
 	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -41,10 +41,11 @@ func (ev event) isRequested(notify []string) bool {
 // notice collects the recipients that an entry's account must hear about. The notice goes
 // straight into that account's INBOX, never to another server (P11).
 type notice struct {
-	host  string
-	entry *lookup.Entry
-	until time.Time
-	to    []dsn.Recipient
+	host     string
+	provider brand.Provider
+	entry    *lookup.Entry
+	until    time.Time
+	to       []dsn.Recipient
 	// failure describes a failed redirect of which the account has no copy.
 	failure string
 }
@@ -85,6 +86,7 @@ func (n *notice) buildMessage(ctx context.Context) (*commit.Message, error) {
 	}
 	report := dsn.Report{
 		Host:       n.host,
+		Provider:   n.provider,
 		To:         e.From,
 		QueueID:    e.ID.QueueID(),
 		EnvID:      e.EnvID,
@@ -126,13 +128,13 @@ func readStart(ctx context.Context, e *lookup.Entry, size int64) ([]byte, error)
 // Bounce returns an entry to its sender on the operator's order. host names this node in
 // the notice. It returns mailstore.ErrConflict while an attempt has a claim, and
 // lookup.ErrNoEntry if the entry is finished.
-func Bounce(ctx context.Context, w *commit.Writer, host string, e *lookup.Entry) (err error) {
+func Bounce(ctx context.Context, w *commit.Writer, host string, p brand.Provider, e *lookup.Entry) (err error) {
 	result := smtpclient.Result{
 		Status: smtpclient.Failed,
 		Code:   "5.0.0",
 		Reply:  "the operator of the sending server stopped the delivery",
 	}
-	n := notice{host: host, entry: e}
+	n := notice{host: host, provider: p, entry: e}
 	f := &commit.Finished{}
 	for _, i := range pendingRecipients(e) {
 		n.addRecipient(i, failed, &result)
@@ -210,24 +212,14 @@ func (r *Runner) nameExceeded(ctx context.Context, id mailstore.AccountID) strin
 	return sending.Exceeded.String()
 }
 
-const alertFormat = `Date: %s
-From: Mail Delivery System <postmaster@%s>
-To: <%s>
-Subject: %s
-Message-ID: <%s@%s>
-Auto-Submitted: auto-generated
-
-%s
-`
-
 func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, what alert) error {
 	a, err := r.config().Lookup.Open(ctx, id)
 	if err != nil {
 		return err
 	}
-	raw := fmt.Sprintf(alertFormat, time.Now().Format(time.RFC1123Z), lookup.RecipientDomain(a.Address()),
-		a.Address(), what.subject, rand.Text(), r.config().Host, what.text)
-	return r.deliverNotice(ctx, id, []byte(strings.ReplaceAll(raw, "\n", "\r\n")))
+	raw := sieve.ComposeNotice(r.config().Brand.ReadProvider(), lookup.RecipientDomain(a.Address()),
+		"<"+a.Address()+">", what.subject, what.text, time.Now())
+	return r.deliverNotice(ctx, id, raw)
 }
 
 // Confirm stores the notice that a submitted message reached local recipients that had
@@ -237,6 +229,7 @@ func (r *Runner) Confirm(ctx context.Context, id mailstore.AccountID, queueID st
 	now := time.Now()
 	report := dsn.Report{
 		Host:     r.config().Host,
+		Provider: r.config().Brand.ReadProvider(),
 		Domain:   lookup.RecipientDomain(e.From),
 		To:       e.From,
 		QueueID:  queueID,

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
@@ -61,6 +62,8 @@ type Config struct {
 
 	Log     *slog.Logger
 	MailLog *maillog.Log
+	// Brand supplies the provider's name and links for notices.
+	Brand brand.Source
 }
 
 const (

@@ -8,6 +8,7 @@ import (
 	"net"
 	"time"
 
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -37,6 +38,8 @@ type Logins struct {
 	Certificate func(serverName string) *x509.Certificate
 	// Timeout bounds each step that needs a majority.
 	Timeout time.Duration
+	// Brand supplies the provider's links for the refusal of an unpaid, suspended or closed account.
+	Brand brand.Source
 }
 
 // SASL returns the mechanisms for a connection; c is nil without TLS.
@@ -192,3 +195,6 @@ func (l *Logins) admitAccount(c *Conn, d Dialogue, last lastMessage) (*lookup.Ac
 	c.identity.Store(&id)
 	return a, nil
 }
+
+// FormatHelp returns the end of the reply to a command that failed with err (brand.Provider.FormatHelp).
+func (l *Logins) FormatHelp(err error) string { return l.Brand.ReadProvider().FormatHelp(err) }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/message"
 )
 
@@ -21,9 +22,17 @@ const (
 	maxOwnChecks = 100
 )
 
-// Compose returns an automatic plain-text message. fields are further header fields, each
+// ComposeNotice returns a mail to a user from the postmaster of a domain. It has the provider's name
+// and footer. to is the value of the To field.
+func ComposeNotice(p brand.Provider, domain, to, subject, text string, now time.Time) []byte {
+	from := p.FormatFrom("Postmaster", "postmaster@"+domain)
+	text = strings.TrimRight(text, "\r\n") + "\r\n" + p.FormatFooter()
+	return composeText(from, to, subject, "Auto-Submitted: auto-generated\r\n", text, now)
+}
+
+// composeText returns an automatic plain-text message. fields are further header fields, each
 // with its CRLF.
-func Compose(from, to, subject, fields, text string, now time.Time) []byte {
+func composeText(from, to, subject, fields, text string, now time.Time) []byte {
 	return append(replyHeader(from, to, subject, fields, now), plainText(text)...)
 }
 
@@ -492,6 +501,6 @@ func (r *run) notify(n *node) {
 	if importance := importances[r.tagValue(n, "importance")]; importance != "" {
 		fields += formatField("Importance", importance)
 	}
-	m.Raw = Compose(from, "<"+strings.Join(m.To, ">, <")+">", subject, fields, text, r.Now)
+	m.Raw = composeText(from, "<"+strings.Join(m.To, ">, <")+">", subject, fields, text, r.Now)
 	r.addOutgoing(n, m)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session/auth"
@@ -176,6 +177,8 @@ type Config struct {
 	now func() time.Time
 	// limiter applies Rates.
 	limiter *limiter
+	// Brand supplies the provider's links for the refusal of an unpaid, suspended or closed account.
+	Brand brand.Source
 }
 
 func (c Config) withDefaults() (Config, error) {

@@ -314,9 +314,9 @@ func (s *session) storeAndQueue(op cluster.OpID, m *commit.Message, tx *transact
 	case errors.Is(err, mailstore.ErrOverQuota):
 		return nil, errQueueFull
 	case errors.Is(err, mailstore.ErrReadOnly):
-		return nil, errReadOnly
+		return nil, s.explainRefusal(errReadOnly)
 	case errors.Is(err, mailstore.ErrNotPermitted):
-		return nil, errDisabled
+		return nil, s.explainRefusal(errDisabled)
 	case err != nil:
 		return nil, err
 	}

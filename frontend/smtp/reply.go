@@ -127,6 +127,30 @@ func deliverReply(err error) *gosmtp.SMTPError {
 	return errLocal
 }
 
+// addHelp returns an answer with the provider's link for cause, if there is one. Use it only for
+// the account's own user.
+func (s *session) addHelp(answer *gosmtp.SMTPError, cause error) *gosmtp.SMTPError {
+	help := s.srv.config().Brand.ReadProvider().FormatHelp(cause)
+	if help == "" {
+		return answer
+	}
+	longer := *answer
+	longer.Message += help
+	return &longer
+}
+
+// explainRefusal adds the provider's link to the refusal of a user who may not send. It returns
+// other errors unchanged.
+func (s *session) explainRefusal(err error) error {
+	switch {
+	case errors.Is(err, errReadOnly):
+		return s.addHelp(errReadOnly, mailstore.ErrReadOnly)
+	case errors.Is(err, errDisabled):
+		return s.addHelp(errDisabled, mailstore.ErrSuspended)
+	}
+	return err
+}
+
 // authReply is the answer to a failed AUTH (RFC 4954 section 6).
 func authReply(err error) *gosmtp.SMTPError {
 	if closed, ok := errors.AsType[*mailstore.ClosedError](err); ok {

@@ -179,7 +179,7 @@ func (a *authentication) Next(response []byte) ([]byte, bool, error) {
 				a.s.link.bye(421, "4.7.0 too many failed logins")
 			}
 		}
-		return nil, false, r
+		return nil, false, a.s.addHelp(r, err)
 	}
 	if done {
 		id, ok := a.x.Identity()
@@ -232,7 +232,7 @@ func (s *session) Mail(from string, opts *gosmtp.MailOptions) error {
 		s.logRefused("", from, "", err)
 		s.traceRefusal(&transaction{from: from}, "", "", err)
 	}
-	return err
+	return s.explainRefusal(err)
 }
 
 func (s *session) startTransaction(from string, opts *gosmtp.MailOptions) error {

@@ -16,6 +16,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/domain"
 )
 
@@ -54,6 +55,8 @@ type Config struct {
 	// ProxySocket means that the proxy comes through a unix socket, so loopback is not trusted.
 	ProxySocket bool
 	Log         *slog.Logger
+	// Brand supplies the provider's name and links.
+	Brand brand.Source
 }
 
 // Server serves HTTP and HTTPS. The Host of a request does not change its answer, so it works

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"altmail.se/altmail/frontend/brand"
 )
 
 // service is one way for a client to connect.
@@ -20,8 +22,8 @@ type service struct {
 
 // settings are what a mail client needs. The names are escaped for HTML and XML.
 type settings struct {
-	provider, host   string
-	imap, pop3, smtp []service // the best first (RFC 8314 section 3)
+	domain, name, host string
+	imap, pop3, smtp   []service // the best first (RFC 8314 section 3)
 }
 
 func (s *Server) describeSettings() settings {
@@ -30,12 +32,14 @@ func (s *Server) describeSettings() settings {
 		return slices.DeleteFunc(all, func(s service) bool { return s.port == 0 })
 	}
 	p, ports := s.cfg.Provider(), s.cfg.Ports
+	domain := cmp.Or(p.Domain, s.cfg.Host)
 	return settings{
-		provider: html.EscapeString(cmp.Or(p.Domain, s.cfg.Host)),
-		host:     html.EscapeString(cmp.Or(p.MailHost, s.cfg.Host)),
-		imap:     list(ports.IMAPS, ports.IMAP),
-		pop3:     list(ports.POP3S, ports.POP3),
-		smtp:     list(ports.Submissions, ports.Submission),
+		domain: html.EscapeString(domain),
+		name:   html.EscapeString(s.cfg.Brand.ReadProvider().ChooseName(domain)),
+		host:   html.EscapeString(cmp.Or(p.MailHost, s.cfg.Host)),
+		imap:   list(ports.IMAPS, ports.IMAP),
+		pop3:   list(ports.POP3S, ports.POP3),
+		smtp:   list(ports.Submissions, ports.Submission),
 	}
 }
 
@@ -49,9 +53,9 @@ func (s *Server) serveAutoconfig(w http.ResponseWriter, _ *http.Request) {
   <emailProvider id="%[1]s">
     <domain>%[1]s</domain>
     <domain>%%EMAILDOMAIN%%</domain>
-    <displayName>%[1]s</displayName>
-    <displayShortName>%[1]s</displayShortName>
-`, c.provider)
+    <displayName>%[2]s</displayName>
+    <displayShortName>%[2]s</displayShortName>
+`, c.domain, c.name)
 	write := func(element, protocol string, services []service) {
 		for _, v := range services {
 			fmt.Fprintf(&b, `    <%[1]s type="%[2]s">
@@ -107,7 +111,7 @@ func deriveUUID(text string) string {
 
 // formatProfile returns Apple's profile for an address, which is escaped and may be empty.
 func (c settings) formatProfile(address string) string {
-	title := cmp.Or(address, c.provider)
+	title := cmp.Or(address, c.name)
 	var b strings.Builder
 	write := func(indent, key, kind string, value any) {
 		fmt.Fprintf(&b, "%s<key>%s</key><%s>%v</%[3]s>\n", indent, key, kind, value)
@@ -125,6 +129,7 @@ func (c settings) formatProfile(address string) string {
 <plist version="1.0"><dict>
 `)
 	describe("  ", "Configuration")
+	write("  ", "PayloadOrganization", "string", c.name)
 	b.WriteString("  <key>PayloadContent</key><array><dict>\n")
 	const inner = "    "
 	describe(inner, "com.apple.mail.managed")
@@ -185,6 +190,18 @@ func (s *Server) servePage(w http.ResponseWriter, _ *http.Request) {
 <button>Download the profile</button>
 </form>
 <p>Then open Settings and install the profile.
-</html>
-`, c.provider, rows.String(), link))
+%[4]s</html>
+`, c.name, rows.String(), link, formatFooter(s.cfg.Brand.ReadProvider())))
+}
+
+// formatFooter returns the provider's links in HTML, or "" if it has none.
+func formatFooter(p brand.Provider) string {
+	var anchors []string
+	for _, link := range p.ListLinks() {
+		anchors = append(anchors, fmt.Sprintf(`<a href="%s">%s</a>`, html.EscapeString(link.URL), link.Label))
+	}
+	if len(anchors) == 0 {
+		return ""
+	}
+	return "<footer><p>" + strings.Join(anchors, " | ") + "</footer>\n"
 }

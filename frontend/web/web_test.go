@@ -16,6 +16,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/domain"
 )
 
@@ -35,6 +36,9 @@ func newServer() *Server {
 	return New(Config{
 		Provider: func() domain.Provider {
 			return domain.Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
+		},
+		Brand: func() brand.Provider {
+			return brand.Provider{Name: `<Blåbär> & "Co" 100%s`, TermsURL: "https://example.net/terms?a=b&c='d'"}
 		},
 		Ports: Ports{IMAPS: 993, IMAP: 143, Submission: 587, ManageSieve: 4190}, HasUserPage: func() bool { return true },
 		Challenges: oneChallenge{}, Log: slog.New(slog.DiscardHandler),
@@ -73,6 +77,14 @@ func TestDocuments(t *testing.T) {
 		if got := fetch(s, target).Body.String(); got != want {
 			t.Errorf("%s: %q", target, got)
 		}
+	}
+}
+
+func TestDocumentsWithoutNameShowDomain(t *testing.T) {
+	s := newServer()
+	s.cfg.Brand = nil
+	if page := fetch(s, "/").Body.String(); !strings.Contains(page, "for example.net</h1>") {
+		t.Error(page)
 	}
 }
 

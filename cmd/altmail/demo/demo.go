@@ -121,6 +121,10 @@ func (d *Cluster) Start(nodes int) error {
 func (d *Cluster) listSettings() map[string]string {
 	return map[string]string{
 		"provider.domain":                 "altmail.example",
+		"provider.name":                   "Demo Mail",
+		"provider.support_url":            "mailto:support@example.org",
+		"provider.terms_url":              "https://example.org/terms",
+		"provider.privacy_url":            "https://example.org/privacy",
 		"provider.backup_within":          "0s",
 		"inbound.trusted":                 "127.0.0.1,::1",
 		"outbound.smarthost":              d.Smarthost,

@@ -79,6 +79,7 @@ func (n *Node) createSender() error {
 	}
 	s.clientConfig = client
 	s.runnerConfig = queue.Config{
+		Brand:      n.describeBrand,
 		Lookup:     n.lookup,
 		Commit:     n.commit,
 		Groups:     n.node.Mail,
@@ -97,6 +98,7 @@ func (n *Node) createSender() error {
 	s.runner = queue.New(s.runnerConfig)
 	s.keys = sign.NewKeys(n.lookup)
 	s.sieve = delivery.New(delivery.Config{
+		Brand:    n.describeBrand,
 		Lookup:   n.lookup,
 		Outgoing: s.runner.Outgoing,
 		Sign:     s.keys.Sign,
@@ -200,7 +202,7 @@ func (s *sender) stop() {
 }
 
 func (n *Node) bounce(ctx context.Context, e *lookup.Entry) error {
-	return queue.Bounce(ctx, n.commit, n.cfg.Host(), e)
+	return queue.Bounce(ctx, n.commit, n.cfg.Host(), n.describeBrand(), e)
 }
 
 // senderWarnings returns this node's obstacles to sending. Without queued mail, those of its

@@ -84,6 +84,7 @@ func (n *Node) createLogins(mailLog io.Writer) error {
 func (n *Node) createIMAP() error {
 	n.mailTLS = n.cert.TLSConfig()
 	fixed := imap.Config{
+		Brand:       n.describeBrand,
 		Lookup:      n.lookup,
 		Commit:      n.commit,
 		Feed:        n.feed,
@@ -168,6 +169,7 @@ func (n *Node) addSMTPListeners() error {
 // newSMTPServer returns a server that follows the settings.
 func (n *Node) newSMTPServer(service smtpService, memory *membudget.Budget, outbound *smtp.Outbound) (*smtp.Server, error) {
 	fixed := smtp.Config{
+		Brand:       n.describeBrand,
 		Role:        service.role,
 		Implicit:    service.implicitTLS,
 		Hostname:    n.cfg.Host(),

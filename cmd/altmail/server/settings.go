@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/mailstore"
 )
@@ -68,6 +69,8 @@ func (n *Node) describeProvider() domain.Provider {
 		ExtraHosts:  p.ExtraHosts,
 	}
 }
+
+func (n *Node) describeBrand() brand.Provider { return n.currentConfig().Provider.DescribeBrand() }
 
 // isUnknown reports whether an address is in a domain of the cluster and certainly does not exist.
 func (n *Node) isUnknown(ctx context.Context, address string) bool {

@@ -18,7 +18,6 @@ func (n *Node) createUserPage() error {
 		Counts:   &n.loginCounts,
 		MailLog:  n.mailLog,
 		Log:      n.log,
-		Provider: func() string { return cmp.Or(n.currentConfig().Provider.Domain, "altmail") },
 	})
 	if err != nil {
 		return fmt.Errorf("create the user's page: %w", err)

@@ -17,6 +17,7 @@ func (n *Node) addWebListeners() {
 		BehindProxy: n.cfg.Web.BehindProxy,
 		ProxySocket: slices.ContainsFunc(n.cfg.Web.Plain, isSocket),
 		Provider:    n.describeProvider,
+		Brand:       n.describeBrand,
 		Host:        n.cfg.Host(),
 		TLS:         n.cert.TLSConfig(),
 		Challenges:  n.acme,

@@ -3,16 +3,18 @@ package access
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/base32"
 	"fmt"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/pquerna/otp"
 	"github.com/pquerna/otp/hotp"
-	"github.com/pquerna/otp/totp"
 
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -116,17 +118,31 @@ var base32Bare = base32.StdEncoding.WithPadding(base32.NoPadding)
 
 // ProposeTOTP returns a key for the user's authenticator app. It has the given secret if that is
 // valid, or else a new one. Nothing is stored before EnableTOTP.
-func (u *User) ProposeTOTP(secret string) (*otp.Key, error) {
+func (s *Service) ProposeTOTP(u *User, secret string) (*otp.Key, error) {
 	raw, err := base32Bare.DecodeString(secret)
 	if err != nil || len(raw) != secretSize {
-		raw = nil
+		raw = make([]byte, secretSize)
+		rand.Read(raw) // It never fails.
 	}
 	address := u.Login.Address
-	return totp.Generate(totp.GenerateOpts{
-		Issuer:      cmp.Or(address[strings.LastIndex(address, "@")+1:], "altmail"),
-		AccountName: address,
-		Secret:      raw,
-	})
+	name := s.DescribeBrand().ChooseName(cmp.Or(address[strings.LastIndex(address, "@")+1:], brand.DefaultName))
+	// The issuer is only a label in the app. In the path, it ends at the first colon.
+	name = strings.ReplaceAll(name, ":", " ")
+	// The URL is built here, because totp.Generate of otp v1.5.0 does not escape & and + in the issuer.
+	query := url.Values{
+		"secret":    {base32Bare.EncodeToString(raw)},
+		"issuer":    {name},
+		"algorithm": {"SHA1"},
+		"digits":    {"6"},
+		"period":    {"30"},
+	}
+	link := url.URL{
+		Scheme:   "otpauth",
+		Host:     "totp",
+		Path:     "/" + name + ":" + address,
+		RawQuery: strings.ReplaceAll(query.Encode(), "+", "%20"), // Apps would show the plus signs.
+	}
+	return otp.NewKeyFromURL(link.String())
 }
 
 // EnableTOTP makes the page ask for a code, if the code shows that the user's app has the

@@ -25,6 +25,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/queue/refusal"
 )
 
@@ -70,6 +71,8 @@ type Report struct {
 	QueueID string
 	EnvID   string // the decoded ENVID parameter
 
+	Provider brand.Provider // for the From field and the footer
+
 	Arrived time.Time
 	Now     time.Time
 	Until   time.Time // the end of retries for delayed recipients
@@ -105,7 +108,7 @@ func Compose(r Report) []byte {
 
 	var b bytes.Buffer
 	writeField(&b, "Date", r.Now.Format(time.RFC1123Z))
-	writeField(&b, "From", "Mail Delivery System <MAILER-DAEMON@"+sanitizeLine(r.Domain)+">")
+	writeField(&b, "From", r.Provider.FormatFrom("Mail Delivery System", "MAILER-DAEMON@"+sanitizeLine(r.Domain)))
 	writeField(&b, "To", "<"+sanitizeLine(r.To)+">")
 	writeField(&b, "Subject", r.subject())
 	writeField(&b, "Message-ID", fmt.Sprintf("<dsn.%x@%s>", sum[20:], asciiLine(r.Host)))

@@ -17,6 +17,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/queue/refusal"
 )
 
@@ -43,6 +44,7 @@ func TestGolden(t *testing.T) {
 	relayed.EnvID = "order 17"
 	forwarded := report(original, false, unknownUser)
 	forwarded.Forwarded = true
+	forwarded.Provider = brand.Provider{Name: "Blåbär Mail", SupportURL: "https://example.org/help"}
 	for name, r := range map[string]Report{
 		"failed":    report(original, false, unknownUser, Recipient{Address: "cy@example.net", Action: Failed, Code: "4.4.7", Reply: "connection refused"}),
 		"delayed":   report(original, false, Recipient{Address: "bo@example.net", Action: Delayed, Code: "4.2.2", Remote: "mx.example.net", Reply: "452 4.2.2 Over quota", FromRemote: true}),

@@ -135,6 +135,7 @@ func (r *Report) explain(subject string) []byte {
 	}
 	wrapText(&b, "Accepted: ", "", r.Arrived.Format(dateForUsers))
 	wrapText(&b, "Queue ID: ", "          ", asciiLine(r.QueueID))
+	b.WriteString(r.Provider.FormatFooter())
 	return b.Bytes()
 }
 

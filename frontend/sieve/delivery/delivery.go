@@ -17,6 +17,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session/fairshare"
@@ -44,6 +45,8 @@ type Config struct {
 	MailLog       *maillog.Log
 	// Fair is charged for runs and their actions.
 	Fair *fairshare.Scheduler
+	// Brand supplies the provider's name and links for the notice of a failed script.
+	Brand brand.Source
 }
 
 // Runner runs scripts on one node. It is safe for concurrent use.

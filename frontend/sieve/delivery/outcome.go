@@ -35,9 +35,9 @@ func (f *Filter) keepAfterFailure(d *decision) (*commit.Outcome, error) {
 The message was kept with the keyword %s, and none of the script's
 actions was carried out. The same happens to other messages on which the
 script fails. You get this notice at most once a day.`, d.name, d.fault, FailedKeyword)
-	from := "Mail Delivery System <postmaster@" + lookup.RecipientDomain(to) + ">"
-	const fields = "Auto-Submitted: auto-generated\r\n"
-	m, err := ingest.Message(sieve.Compose(from, "<"+to+">", "Your mail filter failed", fields, text, f.Message.Now))
+	raw := sieve.ComposeNotice(f.Runner.cfg.Brand.ReadProvider(), lookup.RecipientDomain(to), "<"+to+">",
+		"Your mail filter failed", text, f.Message.Now)
+	m, err := ingest.Message(raw)
 	if err != nil {
 		return nil, err
 	}

@@ -3,8 +3,8 @@
   <emailProvider id="example.net">
     <domain>example.net</domain>
     <domain>%EMAILDOMAIN%</domain>
-    <displayName>example.net</displayName>
-    <displayShortName>example.net</displayShortName>
+    <displayName>&lt;Blåbär&gt; &amp; &#34;Co&#34; 100%s</displayName>
+    <displayShortName>&lt;Blåbär&gt; &amp; &#34;Co&#34; 100%s</displayShortName>
     <incomingServer type="imap">
       <hostname>mail.example.net</hostname>
       <port>993</port>

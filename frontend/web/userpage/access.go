@@ -196,7 +196,7 @@ func loadTOTP(q *request) (any, error) {
 	if q.User.HasTOTP() {
 		return nil, nil
 	}
-	key, err := q.User.ProposeTOTP(q.readField("secret"))
+	key, err := q.Access.ProposeTOTP(q.User, q.readField("secret"))
 	if err != nil {
 		return nil, err
 	}

@@ -22,6 +22,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/passwd"
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session/auth"
@@ -125,14 +126,14 @@ func (q *request) ListMenu() (menu []*page) {
 // FormatTime returns a time in the user's zone.
 func (q *request) FormatTime(t time.Time) string { return t.In(q.Zone).Format("2006-01-02 15:04") }
 
-// Site returns the provider's name.
-func (q *request) Site() string { return q.Provider() }
+// DescribeBrand returns the provider's name and links.
+func (q *request) DescribeBrand() brand.Provider { return q.Access.DescribeBrand() }
 
 // renderPage answers with the page, and with the error of its action if there is one.
 func (q *request) renderPage(failure error) {
 	status := http.StatusOK
 	if failure != nil {
-		status, q.Error = q.explainError(failure)
+		status = q.showError(failure)
 	}
 	if q.Page.load != nil {
 		data, err := q.Page.load(q)
@@ -148,9 +149,14 @@ func (q *request) renderPage(failure error) {
 }
 
 func (q *request) renderFailure(err error) {
-	var status int
+	q.writePage(q.showError(err), "failure")
+}
+
+// showError puts an error on the page, and returns the HTTP status for it.
+func (q *request) showError(err error) (status int) {
 	status, q.Error = q.explainError(err)
-	q.writePage(status, "failure")
+	q.Help = q.DescribeBrand().FindHelp(err)
+	return status
 }
 
 // writePage shows fewer rows of a list until the page is small enough.

@@ -40,9 +40,10 @@ const (
 type site struct {
 	*testing.T
 	*storetest.Stack
-	rules   *access.Service
-	handler http.Handler
-	kicks   kickCounter
+	rules    *access.Service
+	handler  http.Handler
+	kicks    kickCounter
+	provider provision.Provider
 }
 
 type kickCounter struct{ atomic.Int32 }
@@ -65,13 +66,16 @@ func must[T any](v T, err error) T {
 func newSite(t *testing.T) *site {
 	t.Parallel()
 	s, log := &site{T: t, Stack: storetest.NewWith(t, storetest.Options{GiveUp: 20 * time.Millisecond})}, slog.New(slog.NewTextHandler(t.Output(), nil))
+	s.provider.Name = "example.org"
 	s.AddAccount(anna, password)
 	s.AddAccount(bo, password)
 	clients := session.NewCluster(session.ClusterConfig{Self: cluster.NodeID{1}, Server: &s.kicks, Peers: noPeers{}, Members: func() []cluster.NodeID { return nil }})
 	s.rules = &access.Service{
 		Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Clients: clients, Log: log,
-			Audit:  s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
-			Policy: func() provision.Policy { return provision.Policy{Aliases: 5, UndoClose: time.Hour, Hold: time.Hour} },
+			Audit: s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
+			Policy: func() provision.Policy {
+				return provision.Policy{Aliases: 5, UndoClose: time.Hour, Hold: time.Hour, Provider: s.provider}
+			},
 		},
 		Auth: must(auth.New(s.Lookup, 2, nil, log)), Now: s.Now,
 		PageURL: func() (string, error) { return "https://example.org" + Path, nil },
@@ -84,7 +88,7 @@ func newSite(t *testing.T) *site {
 }
 
 func (s *site) restartHandler() {
-	s.handler = must(New(Config{Access: s.rules, Provider: func() string { return "example.org" }, Throttle: noThrottle{}, Log: s.rules.Log}))
+	s.handler = must(New(Config{Access: s.rules, Throttle: noThrottle{}, Log: s.rules.Log}))
 }
 
 func (s *site) check(err error) {

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session"
@@ -50,8 +51,6 @@ const (
 // Config holds the dependencies of the page.
 type Config struct {
 	Access *access.Service
-	// Provider returns the name that the page shows.
-	Provider func() string
 	// Throttle, Counts and MailLog are those of the mail protocols. The last two may be nil.
 	Throttle session.Throttle
 	Counts   *auth.LoginCounts
@@ -124,6 +123,8 @@ type request struct {
 	Error, Notice string
 	Secret        *secret
 	window
+	// Help is the link that follows Error, if it has a URL.
+	Help brand.Link
 }
 
 // secret is something that is shown once.
