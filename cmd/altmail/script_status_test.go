@@ -11,6 +11,7 @@ import (
 	"os"
 	"regexp"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -20,17 +21,22 @@ import (
 	"altmail.se/altmail/crypto/pki"
 )
 
-// cmdConfigure sets a key in NAME.toml.
+// cmdConfigure sets a key in NAME.toml. A key above the first table wins over others of its name.
 func cmdConfigure(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 3 {
 		ts.Fatalf("usage: configure NAME KEY VALUE")
 	}
 	file, line := args[0]+".toml", regexp.MustCompile(`(?m)^(# )?`+args[1]+` = .*`)
 	text := ts.ReadFile(file)
+	rest := ""
+	if end := strings.Index(text, "\n["); end >= 0 && line.MatchString(text[:end]) {
+		text, rest = text[:end], text[end:]
+	}
 	if n := len(line.FindAllString(text, -1)); n != 1 {
 		ts.Fatalf("%s has %d keys named %s", file, n, args[1])
 	}
-	ts.Check(os.WriteFile(ts.MkAbs(file), []byte(line.ReplaceAllLiteralString(text, args[1]+" = "+args[2])), 0o600))
+	text = line.ReplaceAllLiteralString(text, args[1]+" = "+args[2])
+	ts.Check(os.WriteFile(ts.MkAbs(file), []byte(text+rest), 0o600))
 }
 
 // cmdCertificate writes NAME.crt and NAME.key.
