@@ -39,6 +39,7 @@ type backupCmd struct {
 	Verify backupVerifyCmd `cmd:"" help:"Check a repository for damage."`
 	Prune  backupPruneCmd  `cmd:"" help:"Remove old snapshots and the data that only they use."`
 
+	Drill   backupDrillCmd   `cmd:"" help:"Prove that an identity restores the backup: restore into a temporary folder, read all mail, and remove it."`
 	Restore backupRestoreCmd `cmd:"" help:"Restore a whole cluster, or mail of one account."`
 	Load    backupLoadCmd    `cmd:"" help:"Restore mail from a file written by backup restore --out."`
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -24,13 +25,18 @@ import (
 	"altmail.se/altmail/mailstore/offload"
 )
 
-type backupRestoreCmd struct {
+// snapshotFlags choose a snapshot and the identity that opens it.
+type snapshotFlags struct {
 	repoFlag
 	identityFlag
+	Snapshot string `help:"Snapshot to restore: latest, the beginning of an id, or a time (the newest snapshot up to then)." default:"latest"`
+	At       string `help:"Restore the state at this second, such as 2026-12-18T14:02:59Z. The next snapshot must have been pulled with --logs." placeholder:"TIME"`
+	CA       string `help:"Refuse a snapshot that is not signed by this CA. Use the fingerprint printed by backup grant." placeholder:"HEX"`
+}
+
+type backupRestoreCmd struct {
+	snapshotFlags
 	restoreTarget
-	Snapshot     string `help:"Snapshot to restore: latest, the beginning of an id, or a time (the newest snapshot up to then)." default:"latest"`
-	At           string `help:"Restore the state at this second, such as 2026-12-18T14:02:59Z. The next snapshot must have been pulled with --logs." placeholder:"TIME"`
-	CA           string `help:"Refuse a snapshot that is not signed by this CA. Use the fingerprint printed by backup grant." placeholder:"HEX"`
 	Account      string `help:"Restore only the mail of the account that had this address." placeholder:"ADDRESS"`
 	Mailbox      string `help:"Restore only this mailbox." placeholder:"NAME"`
 	UID          uint32 `help:"Restore only the message with this UID." placeholder:"UID" positive:""`
@@ -86,7 +92,7 @@ func (c *backupRestoreCmd) Run(e *env) (err error) {
 }
 
 // openSnapshot opens the snapshot that is asked for.
-func (c *backupRestoreCmd) openSnapshot(e *env) (*restore.Source, error) {
+func (c *snapshotFlags) openSnapshot(e *env) (*restore.Source, error) {
 	ids, err := c.readIdentities(e)
 	if err != nil {
 		return nil, err
@@ -103,8 +109,12 @@ func (c *backupRestoreCmd) openSnapshot(e *env) (*restore.Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	for name, err := range r.Bad {
-		fmt.Fprintf(e.stderr, "! %s: %v\n", name, err)
+	damaged, err := listDamagedFiles(e.ctx, r)
+	if err != nil {
+		return nil, explainRepoError(err)
+	}
+	for _, line := range damaged {
+		fmt.Fprintln(e.stderr, "!", line)
 	}
 	snap, next, at, err := c.findSnapshot(e.ctx, r)
 	if err != nil {
@@ -132,6 +142,21 @@ func (c *backupRestoreCmd) openSnapshot(e *env) (*restore.Source, error) {
 	return src, nil
 }
 
+// listDamagedFiles describes the unreadable snapshots of a repository, and the files that were
+// found damaged or missing when its index was read.
+func listDamagedFiles(ctx context.Context, r *repo.Repo) ([]string, error) {
+	_, bad, err := r.Snapshots(ctx)
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(bad, r.Bad)
+	var lines []string
+	for _, name := range slices.Sorted(maps.Keys(bad)) {
+		lines = append(lines, fmt.Sprintf("%s: %v", name, bad[name]))
+	}
+	return lines, nil
+}
+
 // explainSnapshotError gives an error of opening a snapshot its exit code.
 func explainSnapshotError(err error) error {
 	if errors.Is(err, restore.ErrIdentity) || errors.Is(err, restore.ErrForeign) {
@@ -142,7 +167,7 @@ func explainSnapshotError(err error) error {
 
 // findSnapshot returns the snapshot that is asked for. With --at, that is the newest one before
 // that time, and next is the following one, whose logs lead to that time.
-func (c *backupRestoreCmd) findSnapshot(
+func (c *snapshotFlags) findSnapshot(
 	ctx context.Context, r *repo.Repo,
 ) (snap, next *repo.Snapshot, at time.Time, err error) {
 	if c.At == "" {
@@ -213,16 +238,12 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	}
 
 	bar := newBar(e.stderr, c.Quiet)
-	done, err := offline.Restore(e.ctx, cfg, ring, src, next, offline.RestoreOptions{
-		LoginsClosed: loginsClosedReason(c.Open, "restore"),
-		LoseMessages: slices.Contains(c.AcceptRisk, "lose-messages"),
-		Bucket:       bucket,
-		IsResumed:    isResumed,
-		Metadata: func(g cluster.GroupID, done, all int) {
-			bar.showCount(fmt.Sprintf("group %d:", g), done, all, "pieces of metadata")
-		},
-		Bodies: func(done, all int64) { bar.showBytes("bodies", done, all) },
-	})
+	options := showRestoreProgress(bar)
+	options.LoginsClosed = loginsClosedReason(c.Open, "restore")
+	options.LoseMessages = slices.Contains(c.AcceptRisk, "lose-messages")
+	options.Bucket = bucket
+	options.IsResumed = isResumed
+	done, err := offline.Restore(e.ctx, cfg, ring, src, next, options)
 	bar.end()
 	if err != nil {
 		return explainRepoError(err)
@@ -250,6 +271,16 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 		"access":              done.Rights.List,
 		"unreadable_accounts": done.Unreadable,
 	}, describeLosses(done))
+}
+
+// showRestoreProgress returns options with which a restore shows its progress on bar.
+func showRestoreProgress(bar *bar) offline.RestoreOptions {
+	return offline.RestoreOptions{
+		Metadata: func(g cluster.GroupID, done, all int) {
+			bar.showCount(fmt.Sprintf("group %d:", g), done, all, "pieces of metadata")
+		},
+		Bodies: func(done, all int64) { bar.showBytes("bodies", done, all) },
+	}
 }
 
 // buildPlan returns the plan of a new restore. bucket is nil without --bucket.

@@ -304,6 +304,25 @@ func ListMailbox(id mailstore.MailboxID) Listing {
 	}
 }
 
+// ListAllMail returns the listings of an account's mailboxes, and those of its recoverable mail.
+func ListAllMail(a *lookup.Account) (present, deleted []Listing, err error) {
+	boxes, _, err := a.Mailboxes()
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, box := range boxes {
+		present = append(present, ListMailbox(box.ID))
+	}
+	deletedFrom, err := listDeletedMail(a)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, box := range deletedFrom {
+		deleted = append(deleted, box.listings...)
+	}
+	return present, deleted, nil
+}
+
 // errPageFull ends a scan that has enough.
 var errPageFull = errors.New("a page is full")
 

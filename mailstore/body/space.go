@@ -84,8 +84,20 @@ func (sp *space) freeBytes() (free, total uint64, limited bool) {
 }
 
 func (sp *space) thresholds(total uint64) (refuse, reserve uint64) {
-	refuse = sp.s.opts.RefuseFree
-	reserve = sp.s.opts.ReserveFree
+	return sp.s.opts.computeThresholds(total)
+}
+
+// DefaultReserve returns how many bytes a store with default options always leaves free on a disk
+// of total bytes.
+func DefaultReserve(total uint64) uint64 {
+	_, reserve := (&Options{}).computeThresholds(total)
+	return reserve
+}
+
+// computeThresholds returns RefuseFree and ReserveFree, or their defaults for a disk of total bytes.
+func (o *Options) computeThresholds(total uint64) (refuse, reserve uint64) {
+	refuse = o.RefuseFree
+	reserve = o.ReserveFree
 	if refuse == 0 {
 		refuse = min(total/10, 20<<30)
 	}

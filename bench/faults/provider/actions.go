@@ -77,6 +77,6 @@ var actions = []action{
 	{"kill", 2, (*run).killNode, nil, global | whole},
 	{"kill all", 1, (*run).killAllNodes, nil, global},
 	{"replace node", 1, (*run).replaceNode, nil, global | whole},
-	{"backup", 2, (*run).pullBackup, nil, global},
+	{"backup", 2, (*run).drillBackup, nil, global},
 	{"restore", 5, (*run).restoreCluster, nil, global | whole},
 }

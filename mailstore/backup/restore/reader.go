@@ -42,13 +42,19 @@ func (memoryKey) Method() keyring.Method { return keyring.MethodKey }
 
 func (k memoryKey) UnlockKey(keyring.Params) ([keyring.KeySize]byte, error) { return k, nil }
 
+// CreateTemporaryRing creates a keyring whose unlock key is stored nowhere. Once the process has
+// ended, nobody can read what the ring has encrypted.
+func CreateTemporaryRing(path string) (*keyring.Ring, error) {
+	var key memoryKey
+	rand.Read(key[:]) // never fails (crypto/rand)
+	return keyring.Create(path, key)
+}
+
 // NewReader opens a snapshot for reading; dir is an empty directory that the
 // caller removes after Close.
 func NewReader(ctx context.Context, src *Source, dir string, reportProgress func(done, all int)) (_ *Reader, err error) {
 	r := &Reader{src: src, mails: map[cluster.GroupID]*state.Mail{}, reportProgress: reportProgress}
-	var key memoryKey
-	rand.Read(key[:]) // never fails (crypto/rand)
-	r.ring, err = keyring.Create(filepath.Join(dir, "keyring"), key)
+	r.ring, err = CreateTemporaryRing(filepath.Join(dir, "keyring"))
 	if err != nil {
 		return nil, err
 	}
@@ -241,9 +247,12 @@ func readMessage(ctx context.Context, a *lookup.Account, v *lookup.View, id mail
 	return out.Bytes(), err
 }
 
-// NewLookup returns the read API for the states of a stopped node. It reads no bodies.
-func NewLookup(ring *keyring.Ring, d *directory.Machine, mail func(cluster.GroupID) (*state.Mail, bool)) *lookup.Reader {
-	return lookup.New(lookup.Config{Groups: still{}, Ring: ring, Directory: d, Mail: mail})
+// NewLookup returns the read API for the states of a stopped node. A caller that opens no body
+// may pass nil for bodies.
+func NewLookup(
+	ring *keyring.Ring, d *directory.Machine, mail func(cluster.GroupID) (*state.Mail, bool), bodies lookup.Bodies,
+) *lookup.Reader {
+	return lookup.New(lookup.Config{Groups: still{}, Ring: ring, Directory: d, Mail: mail, Bodies: bodies})
 }
 
 // still is a group that never changes.

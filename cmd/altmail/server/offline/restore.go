@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"os"
 	"slices"
 	"time"
@@ -33,6 +34,8 @@ type RestoreOptions struct {
 	// that an earlier run may have stored some there.
 	Bucket    *offload.Settings
 	IsResumed bool
+	// IsTemporary means that no node will run on the result, so its disk needs no room for new mail.
+	IsTemporary bool
 
 	// Metadata and Bodies report progress, in pieces and in bytes.
 	Metadata func(g cluster.GroupID, done, all int)
@@ -158,7 +161,11 @@ func (r *restorer) prepareForBodies() (*offload.Folder, error) {
 		_, stored := r.bodies.MeasureGroup(g) // by an interrupted run
 		needed -= min(stored, needed)
 	}
-	if err := checkRoom(r.bodies.Usage(), needed, former.Offloaded.Bytes, r.opt.Bucket != nil); err != nil {
+	usage := r.bodies.Usage()
+	if r.opt.IsTemporary {
+		usage.Spare = math.MaxUint64
+	}
+	if err := checkRoom(usage, needed, former.Offloaded.Bytes, r.opt.Bucket != nil); err != nil {
 		return nil, err
 	}
 	if err := restore.ReplaceBucket(r.ring, r.states.Directory(), r.listMail(), r.opt.Bucket, time.Now()); err != nil {
@@ -216,7 +223,7 @@ type Rights struct {
 }
 
 func listRights(ctx context.Context, ring *keyring.Ring, s *states.Set) Rights {
-	reader := restore.NewLookup(ring, s.Directory(), s.Mail)
+	reader := restore.NewLookup(ring, s.Directory(), s.Mail, nil)
 	var out Rights
 	var after mailstore.AccountID
 	for {

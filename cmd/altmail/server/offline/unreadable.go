@@ -27,7 +27,7 @@ func (u Unreadable) Describe() string {
 }
 
 func listUnreadable(ctx context.Context, ring *keyring.Ring, s *states.Set) (Unreadable, error) {
-	reader := restore.NewLookup(ring, s.Directory(), s.Mail)
+	reader := restore.NewLookup(ring, s.Directory(), s.Mail, nil)
 	found := Unreadable{}
 	r := s.Directory().Read()
 	err := r.Accounts(func(row *directory.AccountRow) error {
