@@ -21,7 +21,7 @@ func (r *run) verifyEnd() error {
 	if r.unknowns > 5+r.operations/4 {
 		return fmt.Errorf("%d of %d operations had an unknown outcome", r.unknowns, r.operations)
 	}
-	return r.pullBackup(nil)
+	return r.drillBackup(nil)
 }
 
 func (r *run) verifyAllMail() error {
