@@ -40,9 +40,14 @@ var (
 type ClosedError struct {
 	// Erasure is the earliest time of the erasure in the user's zone, or zero if none is planned.
 	Erasure time.Time
+	// Pending means that the account has never been open, and waits for its first payment.
+	Pending bool
 }
 
 func (e *ClosedError) Error() string {
+	if e.Pending {
+		return "Account opens with its first payment; log in to your provider's web page to pay"
+	}
 	if e.Erasure.IsZero() {
 		return "Account is closed; your provider can reopen it"
 	}

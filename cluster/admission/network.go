@@ -47,6 +47,9 @@ func FindIP(remote net.Addr) netip.Addr {
 // FindSite returns the IPv4 /24 or the IPv6 /48 of an address, which one party can easily have.
 func FindSite(a netip.Addr) netip.Prefix { return site.findPrefix(a) }
 
+// FindCarrier returns the IPv4 /16 or the IPv6 /32 of an address.
+func FindCarrier(a netip.Addr) netip.Prefix { return carrier.findPrefix(a) }
+
 // isThisHost reports whether a client is a local program, such as a reverse proxy, that speaks
 // for many others.
 func isThisHost(a netip.Addr) bool {

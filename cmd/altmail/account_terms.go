@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 	"unicode/utf8"
 
 	"altmail.se/altmail/cmd/altmail/config"
@@ -36,10 +37,17 @@ func listTerms(a *adminpb.Account) (rows [][]string) {
 	if a.NextStep != "" {
 		next = a.NextStep + " at " + a.NextStepAt
 	}
+	renews := ""
+	if a.Renews {
+		renews = "yes"
+	}
 	all := [][]string{
 		{"plan", a.Plan},
 		{"customer", a.Customer},
 		{"paid until", a.PaidUntil},
+		{"renews", renews},
+		{"subscriptions", strings.Join(a.Subscriptions, ", ")},
+		{"payment reference", a.PaymentReference},
 		{"step", a.Step},
 		{"closed by", a.ClosedBy},
 		{"next step", next},
@@ -67,17 +75,20 @@ type accountSetCmd struct {
 	jsonFlag
 	Address string `arg:"" help:"Any address of the account."`
 	termsFlags
-	Step string `help:"Put the account into a step of non-payment now, and tell its user: reminder, read-only, deferred, closed; or none." placeholder:"STEP"`
+	Step   string `help:"Put the account into a step of non-payment now, and tell its user: reminder, read-only, deferred, closed; or none." placeholder:"STEP"`
+	Renews *bool  `help:"Say whether a subscription pays by itself, so that the user is reminded only when it is late. Stripe's events set this too." negatable:""`
 
 	TimeZone string `help:"Time zone of the user's page, notices and vacation days, such as Europe/Stockholm; or default. Give it alone." placeholder:"ZONE"`
 }
 
-func (c *accountSetCmd) hasTerms() bool { return c.termsFlags != (termsFlags{}) || c.Step != "" }
+func (c *accountSetCmd) hasTerms() bool {
+	return c.termsFlags != (termsFlags{}) || c.Step != "" || c.Renews != nil
+}
 
 func (c *accountSetCmd) checkUsage() error {
 	if !c.hasTerms() && c.TimeZone == "" {
 		return exit.Errorf(exit.Usage,
-			"give at least one of --plan, --paid-until, --customer, --step and --time-zone; the value none removes a term")
+			"give at least one of --plan, --paid-until, --customer, --renews, --step and --time-zone; the value none removes a term")
 	}
 	// They are two calls, so one could fail after the other has taken effect (H26).
 	if c.hasTerms() && c.TimeZone != "" {
@@ -97,6 +108,7 @@ func (c *accountSetCmd) Run(e *env, a adminClient) error {
 		PaidUntil: c.PaidUntil,
 		Customer:  c.Customer,
 		Step:      c.Step,
+		Renews:    c.Renews,
 	})
 	return c.printChanged(e, r, err)
 }

@@ -487,6 +487,8 @@ What altmail does not do for you:
     prints for your own domain now, and again when cluster status asks
   - the keys of a bucket: the thief can delete offloaded mail. Make new ones at
     the store, run altmail bucket set --s3-keys FILE, and revoke the old ones
+  - the secret of Stripe's webhook: the thief can forge payments. Roll it in
+    Stripe's dashboard, and run altmail billing enable
   - the cluster's CA stays. Its key may be known, but a certificate lets nobody
     in: members are known by their own keys, and joining needs a token
   - disks and backups from before the change open with the keys the thief has:

@@ -21,6 +21,9 @@ type demoCmd struct {
 	Smarthost string `help:"Send mail for the outside to this server, in plain SMTP. Without it, such mail stays in the queue." placeholder:"HOST:PORT"`
 	Bucket    string `help:"Offload all mail within seconds to this bucket: s3://HOST/BUCKET, or s3+http:// without TLS, with ?region=NAME if needed." placeholder:"URL"`
 	S3Keys    string `help:"File with the keys of the bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path" name:"s3-keys"`
+
+	SignUp bool `help:"Let anybody sign up and pay for an account, with a plan whose price id is price_demo." name:"signup" excludes:"check"`
+	Pay    bool `help:"Play Stripe's part for the demo that runs in --dir: pay for all who have signed up, and exit." needs:"dir" excludes:"nodes,json,check,smarthost,bucket,s3-keys,signup"`
 }
 
 func (c *demoCmd) checkUsage() error {
@@ -46,6 +49,9 @@ func (c *demoCmd) checkUsage() error {
 }
 
 func (c *demoCmd) Run(e *env) error {
+	if c.Pay {
+		return demo.PayAll(e.ctx, c.Dir, e.stdout)
+	}
 	exe, err := os.Executable()
 	if err != nil {
 		return err
@@ -59,6 +65,7 @@ func (c *demoCmd) Run(e *env) error {
 		Smarthost: c.Smarthost,
 		Bucket:    c.Bucket,
 		S3Keys:    c.S3Keys,
+		SignUp:    c.SignUp,
 	}
 	if d.Dir == "" {
 		d.Dir, err = os.MkdirTemp("", "altmail-demo-")

@@ -8,6 +8,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // erasureCmd groups the commands for the automatic steps that end in an account's erasure.
@@ -93,7 +94,9 @@ func printErasures(w io.Writer, r *adminpb.Erasures) error {
 	var rows [][]string
 	for _, a := range r.Accounts {
 		state := cmp.Or(a.Step, "open")
-		if a.ClosedBy != "" {
+		if a.ClosedBy == lookup.ClosedBySignUp {
+			state = "pending"
+		} else if a.ClosedBy != "" {
 			state = "closed by " + a.ClosedBy
 		}
 		rows = append(rows, []string{

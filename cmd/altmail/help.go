@@ -15,7 +15,7 @@ var helpGroups = []struct {
 	commands []string
 }{
 	{"Daily work", []string{
-		"account", "address", "erasure", "plan", "domain", "queue", "route", "sieve", "session", "audit",
+		"account", "address", "erasure", "plan", "billing", "domain", "queue", "route", "sieve", "session", "audit",
 	}},
 	{"Cluster", []string{"cluster", "config"}},
 	{"Keys", []string{"key", "certificate", "token"}},
@@ -38,15 +38,14 @@ func printHelp(o kong.HelpOptions, ctx *kong.Context) error {
 	b.WriteString("Usage: altmail COMMAND [VERB] [FLAGS]    Details: altmail help COMMAND [VERB]\n")
 	printed := map[*kong.Node]bool{}
 	for _, g := range helpGroups {
-		title := g.title
+		var nouns []*kong.Node
 		for _, n := range ctx.Model.Children {
-			if n.Hidden || !slices.Contains(g.commands, n.Name) {
-				continue
+			if !n.Hidden && slices.Contains(g.commands, n.Name) {
+				nouns = append(nouns, n)
+				printed[n] = true
 			}
-			writeWrapped(&b, fmt.Sprintf("%-11s %-8s", title, n.Name), summarizeCommand(n))
-			title = ""
-			printed[n] = true
 		}
+		writeGroup(&b, g.title, nouns)
 	}
 	var others []string
 	for _, n := range ctx.Model.Children {
@@ -60,6 +59,25 @@ func printHelp(o kong.HelpOptions, ctx *kong.Context) error {
 `)
 	_, err := io.WriteString(ctx.Stdout, b.String())
 	return err
+}
+
+// writeGroup writes each noun with its verbs. Two short ones share a line.
+func writeGroup(b *strings.Builder, title string, nouns []*kong.Node) {
+	const secondColumn = 43
+	for i := 0; i < len(nouns); i++ {
+		label := fmt.Sprintf("%-11s %-8s", title, nouns[i].Name)
+		title = ""
+		first := label + " " + summarizeCommand(nouns[i])
+		if i+1 < len(nouns) && len(first) < secondColumn-2 {
+			both := fmt.Sprintf("%-*s%-8s %s", secondColumn, first, nouns[i+1].Name, summarizeCommand(nouns[i+1]))
+			if len(both) <= 80 {
+				b.WriteString(both + "\n")
+				i++
+				continue
+			}
+		}
+		writeWrapped(b, label, summarizeCommand(nouns[i]))
+	}
 }
 
 // writeWrapped writes a label and a text in lines of 80 columns, indented by the label's width.

@@ -29,6 +29,7 @@ type cli struct {
 	Address addressCmd `cmd:"" help:"Aliases and catch-all addresses."`
 	Erasure erasureCmd `cmd:"" help:"List, pause and resume the automatic closing and erasure of accounts."`
 	Plan    planCmd    `cmd:"" help:"Limits and features that accounts share."`
+	Billing billingCmd `cmd:"" help:"Payments through Stripe."`
 	Domain  domainCmd  `cmd:"" help:"Domains that the cluster accepts mail for."`
 	Trace   traceCmd   `cmd:"" help:"Show what happened to a message, at any node."`
 	Queue   queueCmd   `cmd:"" help:"Mail on its way to the outside."`

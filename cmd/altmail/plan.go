@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"strconv"
+	"strings"
 
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -28,6 +29,13 @@ type planSetCmd struct {
 	ExpireJunk    *duration    `help:"The same for Junk." placeholder:"TIME"`
 	Forwarding    *bool        `help:"Allow or stop forwarding to other providers." negatable:""`
 	Redirects     *bool        `help:"Allow or stop redirect and notify in Sieve scripts." negatable:""`
+
+	Description   *string  `help:"What buyers read about the plan, such as its price; or none." placeholder:"TEXT"`
+	StripePrice   []string `help:"The ids of all of Stripe's prices that pay for the plan, also former ones that subscribers still have; or none." placeholder:"ID"`
+	SubscribeURL  *string  `help:"The Payment Link for a subscription; or none." placeholder:"URL" name:"subscribe-url"`
+	PrepaidURL    *string  `help:"The Payment Link for a prepaid period; or none." placeholder:"URL" name:"prepaid-url"`
+	PrepaidID     *string  `help:"The id of that link (plink_...); or none." placeholder:"ID" name:"prepaid-id"`
+	PrepaidMonths *uint32  `help:"The months that a payment at that link buys." placeholder:"N"`
 }
 
 // dailyLimit is a plan's number of recipients per day. Zero stands for the cluster's setting.
@@ -48,7 +56,18 @@ func (l *dailyLimit) UnmarshalText(b []byte) error {
 }
 
 func (c *planSetCmd) Run(e *env, a adminClient) error {
-	set := &adminpb.SetPlanRequest{Name: c.Name, Aliases: c.Aliases, Forwarding: c.Forwarding, Redirects: c.Redirects}
+	set := &adminpb.SetPlanRequest{
+		Name:          c.Name,
+		Aliases:       c.Aliases,
+		Forwarding:    c.Forwarding,
+		Redirects:     c.Redirects,
+		Description:   c.Description,
+		StripePrices:  c.StripePrice,
+		SubscribeUrl:  c.SubscribeURL,
+		PrepaidUrl:    c.PrepaidURL,
+		PrepaidId:     c.PrepaidID,
+		PrepaidMonths: c.PrepaidMonths,
+	}
 	set.Recipients = (*uint32)(c.Recipients)
 	set.NewRecipients = (*uint32)(c.NewRecipients)
 	if c.Quota != nil {
@@ -105,7 +124,35 @@ func printPlans(e *env, plans ...*adminpb.Plan) error {
 		"PLAN", "QUOTA", "ALIASES", "RECIPIENTS", "NEW-RECIPIENTS", "UNDELETE", "FORWARDING", "REDIRECTS", "ACCOUNTS",
 		"EXPIRE-TRASH", "EXPIRE-JUNK",
 	}
-	return printTable(e.stdout, head, rows)
+	if err := printTable(e.stdout, head, rows); err != nil {
+		return err
+	}
+	for _, p := range plans {
+		if lines := describeSale(p); len(lines) > 0 {
+			fmt.Fprintf(e.stdout, "\n%s is sold with:\n  %s\n", p.Name, strings.Join(lines, "\n  "))
+		}
+	}
+	return nil
+}
+
+// describeSale returns a line for each of a plan's values for Stripe.
+func describeSale(p *adminpb.Plan) (lines []string) {
+	prepaid := ""
+	if p.PrepaidId != "" {
+		prepaid = p.PrepaidId + ", " + formatCount(p.PrepaidMonths, "month", "months")
+	}
+	for _, pair := range [][2]string{
+		{"description", p.Description},
+		{"prices", strings.Join(p.StripePrices, ", ")},
+		{"subscription link", p.SubscribeUrl},
+		{"prepaid link", p.PrepaidUrl},
+		{"prepaid period", prepaid},
+	} {
+		if pair[1] != "" {
+			lines = append(lines, pair[0]+": "+pair[1])
+		}
+	}
+	return lines
 }
 
 type planRemoveCmd struct {

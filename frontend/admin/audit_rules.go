@@ -134,6 +134,12 @@ var rules = map[string]rule{
 	adminpbconnect.AdminShowFoldersProcedure: auditNever("shows settings, and nobody's mail"),
 	adminpbconnect.AdminSetFoldersProcedure:  auditWithChange("account folders", ""),
 
+	adminpbconnect.AdminShowBillingProcedure:       auditNever("shows addresses and Stripe's ids, and no secret"),
+	adminpbconnect.AdminSetWebhookSecretsProcedure: auditWithChange("billing secret", ""),
+	adminpbconnect.AdminDismissPaymentProcedure:    auditWithChange("billing dismiss", "id"),
+	adminpbconnect.AdminApplyPaymentProcedure:      auditWithChange("billing apply", "").evenIfClosed(),
+	adminpbconnect.AdminImportCustomerProcedure:    auditWithChange("billing import", "").evenIfClosed(),
+
 	adminpbconnect.AdminListErasuresProcedure:  auditNever("shows addresses and dates"),
 	adminpbconnect.AdminPauseErasureProcedure:  auditWithChange("erasure pause", ""),
 	adminpbconnect.AdminResumeErasureProcedure: auditWithChange("erasure resume", ""),

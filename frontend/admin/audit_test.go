@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/provision"
@@ -104,7 +105,7 @@ func newServer(s *storetest.Stack, c *connected) *Server {
 		Tokens: token.Table{Lookup: s.Lookup, Commit: s.Commit, Now: s.Now},
 		Lookup: s.Lookup, Commit: s.Commit, Audit: log,
 		Members: &member.Manager{Config: member.Config{Store: oneMember{self: self}}}, Log: slog.New(slog.DiscardHandler),
-		Clients: clients, Provision: rules,
+		Clients: clients, Provision: rules, Billing: &billing.Service{Service: rules, Now: s.Now},
 		Access: &access.Service{Service: rules, Now: s.Now, PageURL: func() (string, error) { return "https://example.org/account/", nil }},
 	})
 }

@@ -233,10 +233,11 @@ func (s *Server) completeStatus(
 		out.Warnings = append(out.Warnings, list()...)
 	}
 	notes, warnings := s.c.Provision.SummarizeErasures(ctx)
-	out.Warnings = append(out.Warnings, warnings...)
-	out.Notes = notes
+	billingNotes, billingWarnings := s.c.Billing.SummarizeBilling()
+	out.Warnings = slices.Concat(out.Warnings, warnings, billingWarnings)
+	out.Notes = slices.Concat(notes, billingNotes)
 	if s.c.Notes != nil {
-		out.Notes = slices.Concat(notes, s.c.Notes(ctx))
+		out.Notes = slices.Concat(out.Notes, s.c.Notes(ctx))
 	}
 }
 

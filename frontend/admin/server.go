@@ -22,6 +22,7 @@ import (
 	"altmail.se/altmail/frontend/acme"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/provision/token"
@@ -56,6 +57,8 @@ type Config struct {
 	// Access has the rules for passwords and logins.
 	Access *access.Service
 	Tokens token.Table
+	// Billing applies the events of Stripe.
+	Billing *billing.Service
 	// Pseudonym returns the name of an address in the mail log.
 	Pseudonym func(address string) string
 	// Check checks this node's stores, and repairs them if asked.

@@ -22,7 +22,8 @@ func formatOptionalTime(t time.Time, layout string) string {
 
 // addStanding adds an account's terms to its description. Damaged terms must not hide the account.
 func (s *Server) addStanding(out *adminpb.Account, a *lookup.Account) error {
-	st, err := s.c.Provision.DescribeStanding(a)
+	st, standingErr := s.c.Provision.DescribeStanding(a)
+	err := errors.Join(standingErr, s.addPayment(out, a))
 	if errors.Is(err, mailstore.ErrDamaged) {
 		out.Notes = []string{"! " + err.Error()}
 	} else if err != nil {
@@ -34,7 +35,12 @@ func (s *Server) addStanding(out *adminpb.Account, a *lookup.Account) error {
 	out.Step = st.Step
 	out.NextStep = st.NextStep
 	out.NextStepAt = formatMoment(st.NextStepAt)
-	out.ClosedBy = st.ClosedBy
+	out.Renews = st.Renews
+	if st.ClosedBy == lookup.ClosedBySignUp {
+		out.Status = "pending"
+	} else {
+		out.ClosedBy = st.ClosedBy
+	}
 	out.Obstacle = st.Obstacle
 	return nil
 }
@@ -61,6 +67,7 @@ func (s *Server) SetTerms(ctx context.Context, r *adminpb.SetTermsRequest) (*adm
 		Customer:  r.Customer,
 		PaidUntil: r.PaidUntil,
 		Step:      r.Step,
+		Renews:    r.Renews,
 		OnlyLater: r.OnlyLater,
 		ByToken:   !isOperator(ctx),
 	})
@@ -108,6 +115,13 @@ func describePlan(name string, p lookup.Plan, accounts int) *adminpb.Plan {
 
 		ExpireTrashSeconds: uint32(p.ExpireTrash / time.Second),
 		ExpireJunkSeconds:  uint32(p.ExpireJunk / time.Second),
+
+		Description:   p.Sale.Description,
+		StripePrices:  p.Sale.Prices,
+		SubscribeUrl:  p.Sale.SubscribeURL,
+		PrepaidUrl:    p.Sale.PrepaidURL,
+		PrepaidId:     p.Sale.PrepaidID,
+		PrepaidMonths: uint32(p.Sale.PrepaidMonths),
 	}
 }
 
@@ -138,6 +152,7 @@ func (s *Server) SetPlan(ctx context.Context, r *adminpb.SetPlanRequest) (*admin
 		copySeconds(&p.Undelete, r.UndeleteSeconds)
 		copySeconds(&p.ExpireTrash, r.ExpireTrashSeconds)
 		copySeconds(&p.ExpireJunk, r.ExpireJunkSeconds)
+		editSale(&p.Sale, r)
 	})
 	if err != nil {
 		return nil, err

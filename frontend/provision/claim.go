@@ -18,6 +18,7 @@ type claimant int
 const (
 	userClaim claimant = iota
 	tokenClaim
+	strangerClaim // somebody who signs up
 	importClaim   // the operator, with a list that others have written
 	operatorClaim // the operator, who overrides the rule
 )
@@ -66,11 +67,15 @@ func objectToLookAlike(account string) *objection {
 // ErrObjection means that the rule keeps an imported address out, unless the operator overrides it.
 var ErrObjection = errors.New("the rule for addresses objects")
 
+var errUnusualName = mailstore.NewError(mailstore.ErrBadName,
+	"the part before the @ may have only the letters a to z and digits, with single dots, "+
+		"hyphens or underscores between them")
+
 const unavailable = "this address is not available"
 
 // checkClaim is the one rule for who may get an address (H29). Every call that gives out an address
 // passes it, with the directory up to date. The operator gets a note in place of an objection, and
-// the audit record names it. Users and tokens do not learn the reason of a refusal.
+// the audit record names it. Users, strangers and tokens do not learn the reason of a refusal.
 //
 // Apply decides again whether the address is free and, unless the claimant is the operator,
 // whether its domain has a look-alike.
@@ -107,9 +112,7 @@ func (s *Service) checkClaim(ctx context.Context, c claim) (notes []string, err 
 		}
 		return nil, mailstore.NewError(ErrObjection, "%s %s", c.address, strings.Join(reasons, "; it also "))
 	case first == unusualName:
-		return nil, mailstore.NewError(first.kind,
-			"the part before the @ may have only the letters a to z and digits, with single dots, "+
-				"hyphens or underscores between them")
+		return nil, errUnusualName
 	case c.by == tokenClaim:
 		s.Log.Info("refused an address to an API token", "rule", first.name)
 	}

@@ -13,18 +13,18 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// These are the values of lookup.Closure.By. They are frozen.
+// These are the values of lookup.Closure.By for an account that has been open. They are frozen.
 const (
 	byOperator   = "operator"
 	byUser       = "user"
-	byNonPayment = "non-payment"
+	byNonPayment = lookup.ClosedByNonPayment
 )
 
 // recordClosure closes an account in its terms. The sweep announces that. A second close keeps the
 // time of erasure, but a payment no longer undoes it.
 func (s *Service) recordClosure(t *lookup.Terms, by string) {
 	switch t.Closure.By {
-	case "":
+	case "", lookup.ClosedBySignUp:
 		t.Closure = lookup.Closure{By: by, Notice: rand.Text()}
 		policy := s.readPolicy()
 		t.Closure.Erasure = policy.findErasure(*t, false, s.findWaitStart())
@@ -97,6 +97,9 @@ func (s *Service) endAccount(
 			out.Notes = []string{"this account was the default postmaster; " +
 				"choose another with: altmail domain postmaster ADDRESS"}
 		}
+		if s.isRenewing(ctx, id) {
+			out.Notes = append(out.Notes, "! its subscription still renews; cancel that in the billing system")
+		}
 		return end(ctx, id)
 	})
 	if !errors.Is(err, mailstore.ErrNoAddress) || !s.isErased(ctx, address) {
@@ -108,6 +111,17 @@ func (s *Service) endAccount(
 	}
 	out.Erased = true
 	return audit.About(ctx, former.ID, address)
+}
+
+// isRenewing reports whether an account has a subscription that goes on. It returns false if the terms
+// cannot be read, because a damaged account must be erasable.
+func (s *Service) isRenewing(ctx context.Context, id mailstore.AccountID) bool {
+	a, err := s.Lookup.Open(ctx, id)
+	if err != nil {
+		return false
+	}
+	t, err := a.ReadTerms()
+	return err == nil && t.Renews
 }
 
 // isErased reports whether an address is held for an account that is erased.
@@ -128,6 +142,16 @@ func (s *Service) RefuseIfClosed(ctx context.Context, address string) error {
 	}
 	if i.Status != lookup.Reopenable {
 		return nil
+	}
+	a, err := s.Lookup.Open(ctx, i.ID)
+	if err != nil {
+		return err
+	}
+	t, err := a.ReadTerms()
+	if err == nil && t.IsPending() {
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"%[1]s waits for its first payment, so nothing was changed; "+
+				"to open it: altmail account set %[1]s --paid-until DATE", address)
 	}
 	return mailstore.NewError(mailstore.ErrNotPermitted,
 		"%[1]s is closed and waits for its erasure, so nothing was changed; first run: altmail account reopen %[1]s",

@@ -97,6 +97,10 @@ func (p Policy) explainKeeping(t lookup.Terms, suspended bool) string {
 	switch {
 	case suspended && !t.Closure.AfterSuspension:
 		return "the account is suspended"
+	case t.IsPending() && t.Closure.PaidSince:
+		return "its payment is not applied yet; see altmail billing status"
+	case t.IsPending():
+		return ""
 	case t.Closure.PaidSince:
 		return "it was paid for after the close"
 	case p.UndoClose == 0:
@@ -113,6 +117,9 @@ func (p Policy) explainKeeping(t lookup.Terms, suspended bool) string {
 func (p Policy) findErasure(t lookup.Terms, suspended bool, announced time.Time) time.Time {
 	if p.explainKeeping(t, suspended) != "" {
 		return time.Time{}
+	}
+	if t.IsPending() {
+		return t.Closure.Promised
 	}
 	begin := announced
 	if t.Closure.By == byNonPayment && !t.PaidUntil.IsZero() {
@@ -180,14 +187,18 @@ func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccou
 	if err != nil {
 		return time.Time{}, err
 	}
-	ctx = s.beginAudit(ctx, id, "account erase", "closed by "+a.terms.Closure.By)
+	if !a.terms.IsPending() { // strangers must not fill the audit log
+		ctx = s.BeginAudit(ctx, id, "account erase", "closed by "+a.terms.Closure.By)
+	}
 	return time.Time{}, s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		now, err := s.confirmConditions(ctx, c)
 		if err != nil {
 			return err
 		}
 		c.Erase = now.mayErase(c.Terms, c.Info.Suspended)
-		c.Hold = now.policy.Hold
+		if !c.Terms.IsPending() { // its address has never got mail
+			c.Hold = now.policy.Hold
+		}
 		return nil
 	})
 }
@@ -244,13 +255,16 @@ func (s *Service) reportClosures(ctx context.Context, now conditions, closed []c
 		} else {
 			fmt.Fprintf(&text, ": kept, because %s\n", reason)
 		}
+		if t.Renews {
+			text.WriteString("  Its subscription still renews. Cancel that in the billing system.\n")
+		}
 		id.WriteString(now.policy.identifyAnnouncement(t, a.info.Suspended))
 	}
 	text.WriteString("\nTo stop all erasures: altmail erasure pause\n" +
 		"To keep one account: altmail account reopen ADDRESS\n" +
 		"To see all that is pending: altmail erasure list\n")
 	subject := fmt.Sprintf("Closed accounts and their erasure (accounts: %d)", len(closed))
-	return s.notifyOperator(ctx, "operator "+id.String(), subject, text.String())
+	return s.NotifyOperator(ctx, "operator "+id.String(), subject, text.String())
 }
 
 // announceClosure mails the time of erasure to the user, under the conditions that the operator's
@@ -272,21 +286,25 @@ func (s *Service) announceClosure(ctx context.Context, now conditions, reported 
 		if isFirst || closure.Promised.IsZero() {
 			closure.Promised = findLatest(closure.Promised, closure.Erasure)
 		}
-		zone, err := c.Account.FindTimeZone()
+		subject, text, err := s.composeClosure(c.Account, c.Terms)
 		if err != nil {
 			return err
 		}
-		subject, text := s.composeClosure(c.Account.Address(), zone, c.Terms)
-		return s.deliverNotice(ctx, op, c.Account, subject, text, true)
+		return s.deliverNotice(ctx, op, c.Account, subject, text+s.explainRenewal(c.Terms), true)
 	})
 }
 
 // composeClosure returns the user's mail for terms whose close is being announced.
-func (s *Service) composeClosure(address string, zone *time.Location, t lookup.Terms) (subject, text string) {
+func (s *Service) composeClosure(a *lookup.Account, t lookup.Terms) (subject, text string, err error) {
+	zone, err := a.FindTimeZone()
+	if err != nil {
+		return "", "", err
+	}
+	address := a.Address()
 	var b strings.Builder
 	switch t.Closure.By {
 	case byNonPayment:
-		return s.composeStep(address, zone, t)
+		return s.composeStep(a, t)
 	case byUser:
 		fmt.Fprintf(&b, "Your account %s was closed on its web page.\n", address)
 	default:
@@ -299,5 +317,5 @@ func (s *Service) composeClosure(address string, zone *time.Location, t lookup.T
 			formatTimeIn(t.Closure.Erasure, zone))
 	}
 	b.WriteString("\nIf this is a mistake, please contact your provider, who can reopen the account until it is erased.\n")
-	return closed.subject, b.String()
+	return closed.subject, b.String(), nil
 }

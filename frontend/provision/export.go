@@ -131,7 +131,7 @@ func (s *Service) exportFacts(_ context.Context, a *lookup.Account, limit Export
 	}, nil
 }
 
-func (s *Service) exportTerms(_ context.Context, a *lookup.Account, _ ExportLimit) (any, error) {
+func (s *Service) exportTerms(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	st, err := s.DescribeStanding(a)
 	if err != nil {
 		return nil, err
@@ -139,6 +139,7 @@ func (s *Service) exportTerms(_ context.Context, a *lookup.Account, _ ExportLimi
 	out := object{
 		"plan":       st.Plan,
 		"customer":   st.Customer,
+		"renews":     st.Renews,
 		"step":       st.Step,
 		"closed_by":  st.ClosedBy,
 		"aliases":    st.Aliases,
@@ -148,7 +149,11 @@ func (s *Service) exportTerms(_ context.Context, a *lookup.Account, _ ExportLimi
 	if !st.PaidUntil.IsZero() {
 		out["paid_until"] = st.PaidUntil.Format(time.DateOnly)
 	}
-	return out, nil
+	// The payments have dates, which a limit would have to cover.
+	if s.ExportPayments != nil && !limit.IsSet() {
+		out["stripe"], err = s.ExportPayments(a)
+	}
+	return out, err
 }
 
 func (s *Service) exportTrace(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {

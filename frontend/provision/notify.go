@@ -77,9 +77,9 @@ func (s *Service) checkPostmaster(ctx context.Context) error {
 	return nil
 }
 
-// notifyOperator mails a notice to Policy.Contact, or without one to the default postmaster, once
+// NotifyOperator mails a notice to Policy.Contact, or without one to the default postmaster, once
 // for each id.
-func (s *Service) notifyOperator(ctx context.Context, id, subject, text string) error {
+func (s *Service) NotifyOperator(ctx context.Context, id, subject, text string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	op := deriveOp(id)
@@ -172,13 +172,9 @@ func (s *Service) deliverAdvice(ctx context.Context, op cluster.OpID, a *lookup.
 // referToFolders returns the paragraph of a notice that leads to the settings of Trash and Junk.
 // advice is a sentence without its full stop.
 func (s *Service) referToFolders(advice string) string {
-	withoutPage := "\n" + advice + " with the help of your provider.\n"
-	if s.FindPage == nil {
-		return withoutPage
-	}
-	page, err := s.FindPage()
-	if err != nil { // the page is off
-		return withoutPage
+	page := s.findPageIfOn()
+	if page == "" {
+		return "\n" + advice + " with the help of your provider.\n"
 	}
 	return "\n" + advice + " on this page:\n" + page + "folders\n"
 }

@@ -37,7 +37,7 @@ type Pending struct {
 	Address   string
 	PaidUntil time.Time
 	Step      string // of non-payment, or empty
-	ClosedBy  string // operator, user, non-payment, or empty
+	ClosedBy  string // operator, user, non-payment, sign-up, or empty
 	Outlook
 }
 
@@ -153,9 +153,11 @@ func (s *Service) describeErasures(ctx context.Context) (notes, warnings []strin
 		return nil, []string{fmt.Sprintf("could not list the pending erasures: %v; try: altmail erasure list", err)}
 	}
 	var erasures []time.Time
-	var kept, unpaid, due, stuck int
+	var signUps, kept, unpaid, due, stuck int
 	for _, p := range pending {
 		switch {
+		case p.ClosedBy == lookup.ClosedBySignUp:
+			signUps++
 		case p.NextStep == "erasure":
 			erasures = append(erasures, p.NextStepAt)
 		case p.ClosedBy != "":
@@ -176,6 +178,9 @@ func (s *Service) describeErasures(ctx context.Context) (notes, warnings []strin
 				"see altmail erasure list. To stop that: altmail erasure pause",
 			len(erasures), formatTime(slices.MinFunc(erasures, time.Time.Compare))))
 	}
+	if signUps > 0 {
+		notes = append(notes, fmt.Sprintf("sign-ups that wait for their payment: %d; see altmail erasure list", signUps))
+	}
 	if kept > 0 {
 		notes = append(notes, fmt.Sprintf("closed accounts that are kept: %d; altmail erasure list says why", kept))
 	}
@@ -185,7 +190,7 @@ func (s *Service) describeErasures(ctx context.Context) (notes, warnings []strin
 	ctx, cancel := context.WithTimeout(ctx, time.Second) // the status must not wait for a majority
 	defer cancel()
 	var postmasterErr error
-	if len(pending) > 0 {
+	if len(pending) > signUps {
 		postmasterErr = s.checkPostmaster(ctx)
 	}
 	cannotNotify := errors.Is(postmasterErr, mailstore.ErrNoAddress) || errors.Is(postmasterErr, mailstore.ErrNotPermitted)

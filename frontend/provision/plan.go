@@ -76,6 +76,9 @@ func (s *Service) SetPlan(ctx context.Context, name string, edit func(*lookup.Pl
 				"there are at most %d plans, each with at most %d aliases and an undelete time of at most 365d",
 				maxPlans, MaxAliases)
 		}
+		if err := checkSale(plans, name); err != nil {
+			return err
+		}
 		return checkExpiry(p.ExpireTrash, p.ExpireJunk)
 	})
 	if err != nil {

@@ -13,6 +13,8 @@ type Policy struct {
 	DefaultPlan string
 	// DefaultQuota is the quota of new accounts without a plan, and of new plans.
 	DefaultQuota uint64
+	// SignUp lets strangers sign up for the plans that are for sale.
+	SignUp bool
 	// Aliases is the number of aliases that a user without a plan may make.
 	Aliases int
 	// AliasDomains lists the domains in which all users may make aliases.

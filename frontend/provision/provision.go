@@ -67,6 +67,10 @@ type Service struct {
 	FindPage func() (string, error)
 	// ExportAccess, if set, returns the account's app passwords and logins, for its export.
 	ExportAccess func(*lookup.Account, ExportLimit) (any, error)
+	// ExportPayments, if set, returns the account's payments and subscriptions, for its export.
+	ExportPayments func(*lookup.Account) (any, error)
+	// SweepPayments, if set, applies the payments that could not be applied before. Each sweep begins with it.
+	SweepPayments func(context.Context) error
 
 	changed     atomic.Bool // whether the directory has changed since the last sweep
 	heartbeat   atomic.Pointer[knownHeartbeat]
@@ -74,6 +78,15 @@ type Service struct {
 	archives    archives
 	summary     erasureSummary
 	deferrals   deferrals
+}
+
+// FindTheft returns a number that changes when a node is evicted as stolen. Its thief can read
+// the secrets that were stored before.
+func (s *Service) FindTheft() (uint32, error) {
+	if s.Domains.StolenEpoch == nil {
+		return 0, nil
+	}
+	return s.Domains.StolenEpoch()
 }
 
 // Disconnect ends the connections of an account on all nodes, even if ctx has ended.

@@ -95,11 +95,16 @@ func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
 		return retry, err
 	}
 	// A damaged record must not stop the work that does not need it.
+	var paymentsErr error
+	if s.SweepPayments != nil {
+		paymentsErr = s.SweepPayments(ctx)
+	}
 	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 	broadcasts, broadcastsErr := lookup.ReadRecord[[]broadcast](s.Lookup, recordBroadcasts)
 	all, termsErr := s.Lookup.ListTerms()
 	w := &sweep{Service: s, now: now, plans: plans, due: now.time.Add(sweepEvery)}
-	w.recordResult(time.Time{}, errors.Join(plansErr, broadcastsErr, termsErr))
+	w.recordResult(time.Time{}, errors.Join(paymentsErr, plansErr, broadcastsErr, termsErr))
+	w.recordResult(time.Time{}, s.dropReservations(ctx, all))
 	for id, t := range all {
 		at, err := w.sweepAccount(ctx, id, t)
 		if isInterruption(ctx, err) {
@@ -192,15 +197,18 @@ func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t look
 		return time.Time{}, nil
 	}
 	closed := closedAccount{info: info, terms: t}
-	if w.now.needsAnnouncement(t, info.Suspended) {
-		w.unannounced = append(w.unannounced, closed)
-		return time.Time{}, nil
+	if !w.now.needsAnnouncement(t, info.Suspended) {
+		return w.sweepClosed(ctx, w.now, closed)
 	}
-	return w.sweepClosed(ctx, w.now, closed)
+	if t.IsPending() {
+		return w.now.time, w.extendPending(ctx, w.now, id)
+	}
+	w.unannounced = append(w.unannounced, closed)
+	return time.Time{}, nil
 }
 
-// beginAudit returns a context whose first change of the directory gets a record in the audit log.
-func (s *Service) beginAudit(ctx context.Context, id mailstore.AccountID, verb, detail string) context.Context {
+// BeginAudit returns a context whose first change of the directory gets a record in the audit log.
+func (s *Service) BeginAudit(ctx context.Context, id mailstore.AccountID, verb, detail string) context.Context {
 	if s.Audit != nil {
 		ctx, _ = s.Audit.Begin(ctx, audit.WithChange, audit.Event{
 			Verb:    verb,

@@ -21,6 +21,7 @@ type TermsChange struct {
 	Plan, Customer string
 	PaidUntil      string // the last paid day, as 2027-01-31
 	Step           string // a name of lookup.Step
+	Renews         *bool  // see lookup.Terms
 	// OnlyLater keeps a paid-until date that is later than PaidUntil. The change is then a late copy
 	// of an earlier one, and fails if another field would alter the account.
 	OnlyLater bool
@@ -92,6 +93,9 @@ func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint6
 	} else if ch.Customer != "" {
 		t.Customer = ch.Customer
 	}
+	if ch.Renews != nil {
+		t.Renews = *ch.Renews
+	}
 	if ch.PaidUntil != "" {
 		day, err := parsePaidUntil(ch.PaidUntil)
 		if err != nil {
@@ -112,8 +116,8 @@ func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint6
 		"%.40q is not one of %s, reminder, read-only, deferred, closed", ch.Step, None)
 }
 
-// recordPayment sets the last paid day. Another day ends all steps of non-payment. A close by the
-// operator or the user stays, but an account that is paid for afterwards is not erased.
+// recordPayment sets the last paid day. Another day ends all steps of non-payment, and opens a pending
+// account. A close by the operator or the user stays, but an account that is paid for afterwards is not erased.
 func (s *Service) recordPayment(t *lookup.Terms, day time.Time) {
 	if day.Equal(t.PaidUntil) {
 		return
@@ -121,6 +125,9 @@ func (s *Service) recordPayment(t *lookup.Terms, day time.Time) {
 	isLater := day.After(t.PaidUntil)
 	t.PaidUntil = day
 	s.enterStep(t, lookup.StepNone)
+	if t.IsPending() {
+		t.Closure = lookup.Closure{}
+	}
 	now, _ := s.readClock()
 	if t.Closure.By != "" && isLater && findPaidEnd(*t).After(now) {
 		t.Closure.PaidSince = true
@@ -155,7 +162,7 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 		if ch.PaidUntil != "" {
 			notes = s.listDateNotes(t)
 		}
-		if by := t.Closure.By; by != "" && by != byNonPayment {
+		if by := t.Closure.By; by != "" && !t.OpensByPayment() {
 			notes = append(notes, "! the account was closed by the "+by+
 				" and stays so; to undo that: altmail account reopen "+address+" (ReopenAccount)")
 		}
@@ -175,21 +182,43 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 // commitTerms commits a change of an account's terms, and returns the new terms.
 func (s *Service) commitTerms(ctx context.Context, id mailstore.AccountID, ch TermsChange) (t lookup.Terms, err error) {
 	err = s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
-		former := c.Terms
-		if err := s.editTerms(ch, &c.Terms, &c.QuotaBytes); err != nil {
-			return err
-		}
-		if c.Terms.Plan != former.Plan {
-			c.Terms.FormerUndelete = s.findFormerUndelete(former, c.Terms, ch.ByToken)
-		}
+		err := s.editAccount(c, ch)
 		t = c.Terms
-		if ch.Step != "" && t.Unpaid.Step > lookup.StepReminder && s.isPostmaster(id) {
-			return mailstore.NewError(mailstore.ErrNotPermitted,
-				"this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
-		}
-		return nil
+		return err
 	})
 	return t, err
+}
+
+// DecideTerms commits the change of an account's terms that decide returns, together with the other
+// edits that it makes. It is for a billing system inside altmail. Like an edit of
+// commit.Writer.ChangeAccount, decide may run more than once.
+func (s *Service) DecideTerms(
+	ctx context.Context, id mailstore.AccountID, decide func(*commit.AccountChange) (TermsChange, error),
+) error {
+	return s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
+		ch, err := decide(c)
+		if err != nil {
+			return err
+		}
+		return s.editAccount(c, ch)
+	})
+}
+
+// editAccount is editTerms for an existing account.
+func (s *Service) editAccount(c *commit.AccountChange, ch TermsChange) error {
+	former := c.Terms
+	if err := s.editTerms(ch, &c.Terms, &c.QuotaBytes); err != nil {
+		return err
+	}
+	// A pending account has no mail to undelete.
+	if c.Terms.Plan != former.Plan && !former.IsPending() {
+		c.Terms.FormerUndelete = s.findFormerUndelete(former, c.Terms, ch.ByToken)
+	}
+	if ch.Step != "" && c.Terms.Unpaid.Step > lookup.StepReminder && s.isPostmaster(c.Info.ID) {
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
+	}
+	return nil
 }
 
 // findFormerUndelete returns the undelete time that outlasts a change of the plan, if any.
@@ -283,8 +312,10 @@ type Standing struct {
 	Forwarding, Redirects, ReadOnly bool
 	// UndoClose is as in Policy.
 	UndoClose time.Duration
-	// ClosedBy is operator, user or non-payment while a close can be undone.
+	// ClosedBy is operator, user or non-payment while a close can be undone, and sign-up while the
+	// account is pending.
 	ClosedBy string
+	Renews   bool // see lookup.Terms
 }
 
 // ReadStanding returns the standing of a user's account.
@@ -294,6 +325,15 @@ func (s *Service) ReadStanding(ctx context.Context, id mailstore.AccountID) (Sta
 		return Standing{}, err
 	}
 	return s.DescribeStanding(a)
+}
+
+// ReadCheckout returns where the user of an open account can pay.
+func (s *Service) ReadCheckout(a *lookup.Account) (Checkout, error) {
+	t, err := a.ReadTerms()
+	if err != nil {
+		return Checkout{}, err
+	}
+	return s.DescribeCheckout(a.ID(), t)
 }
 
 // DescribeStanding is ReadStanding from this node's state, whatever the account's status. With an
@@ -307,6 +347,7 @@ func (s *Service) DescribeStanding(a *lookup.Account) (Standing, error) {
 		PaidUntil:  t.PaidUntil,
 		Step:       t.Unpaid.Step.String(),
 		ClosedBy:   t.Closure.By,
+		Renews:     t.Renews,
 		Aliases:    s.findAliasLimit(allowed),
 		Forwarding: allowed.Forwarding,
 		Redirects:  allowed.Redirects,

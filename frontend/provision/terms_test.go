@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -188,10 +189,12 @@ func TestNoticeIsStoredOnceDespiteQuota(t *testing.T) {
 	s.expect(s.anna, lookup.StepReminder, 1)
 	terms, err := s.readTerms(s.ctx, s.anna)
 	s.is(err, nil)
-	zone := time.FixedZone("NPT", (5*60+45)*60)
-	_, text := s.composeStep(anna, zone, terms)
+	s.is(s.SetTimeZone(s.ctx, s.anna, "Asia/Kathmandu"), nil)
+	zone := time.FixedZone("", (5*60+45)*60)
+	_, text, err := s.composeStep(s.store.Open(s.anna), terms)
+	s.is(err, nil)
 	for _, after := range []time.Duration{21 * day, 37 * day, 67 * day, 74 * day} {
-		if want := terms.Unpaid.Announced.Add(after).In(zone).Format("2006-01-02 15:04") + " NPT"; !strings.Contains(text, want) {
+		if want := terms.Unpaid.Announced.Add(after).In(zone).Format("2006-01-02 15:04") + " +0545"; !strings.Contains(text, want) {
 			t.Errorf("no %s in:\n%s", want, text)
 		}
 	}
@@ -354,7 +357,7 @@ func TestMissingPlanAllowsNothingNew(t *testing.T) {
 	s.is(dropValue(s.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { *p = lookup.Plan{Undelete: day} })), nil)
 	s.setTerms(anna, TermsChange{Plan: "basic"})
 	s.is(s.Commit.ChangePlans(s.ctx, func(all lookup.Plans) error { clear(all); return nil }), nil)
-	if got, err := s.store.Open(s.anna).ReadAllowance(); err != nil || got.Plan != (lookup.Plan{Undelete: day}) {
+	if got, err := s.store.Open(s.anna).ReadAllowance(); err != nil || !reflect.DeepEqual(got.Plan, lookup.Plan{Undelete: day}) {
 		t.Errorf("allowance %+v, %v", got, err)
 	}
 	s.is(s.ClaimAlias(s.ctx, s.anna, "x@example.org", ""), mailstore.ErrLimit)

@@ -1,6 +1,7 @@
 package provision
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -15,6 +16,24 @@ import (
 
 // minNotice is the least time between a step and the next.
 const minNotice = time.Second
+
+// renewalGrace is how long after its paid time a subscriber is reminded. Stripe charges when a period
+// ends, and a bank can take days to confirm that.
+const renewalGrace = 3 * 24 * time.Hour
+
+// findSchedule returns the schedule for an account. One that renews by itself is reminded only when its
+// payment is late, but well before the first restriction. A reminder that was mailed earlier stays in force.
+func (s *Service) findSchedule(t lookup.Terms) Schedule {
+	c := s.readPolicy().Schedule
+	announced := t.Unpaid.Announced
+	wasRemindedEarly := t.Unpaid.Step == lookup.StepReminder && !announced.IsZero() && announced.Before(findPaidEnd(t))
+	if !t.Renews || wasRemindedEarly || c == (Schedule{}) {
+		return c
+	}
+	firstRestriction := cmp.Or(c.ReadOnlyAfter, c.DeferAfter, c.CloseAfter, 2*renewalGrace)
+	c.RemindBefore = -min(renewalGrace, firstRestriction/2)
+	return c
+}
 
 // findPaidEnd returns the end of the last paid day.
 func findPaidEnd(t lookup.Terms) time.Time { return t.PaidUntil.AddDate(0, 0, 1) }
@@ -68,7 +87,7 @@ func (s *Service) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.
 	if announced.IsZero() {
 		announced = now
 	}
-	next, at := s.readPolicy().Schedule.findNext(t.Unpaid.Step, findPaidEnd(t), announced)
+	next, at := s.findSchedule(t).findNext(t.Unpaid.Step, findPaidEnd(t), announced)
 	if next > lookup.StepReminder && s.isPostmaster(id) {
 		return lookup.StepNone, time.Time{}
 	}
@@ -101,7 +120,7 @@ func (s *Service) sweepUnpaid(
 	}
 	stepCtx := ctx
 	if t.Unpaid.Step != before.Step {
-		stepCtx = s.beginAudit(ctx, id, "account set", "step "+t.Unpaid.Step.String())
+		stepCtx = s.BeginAudit(ctx, id, "account set", "step "+t.Unpaid.Step.String())
 	}
 	err = s.changeAccount(stepCtx, id, func(c *commit.AccountChange) error {
 		now, err := s.confirmConditions(ctx, c)
@@ -139,7 +158,7 @@ func (s *Service) advanceStep(now conditions, id mailstore.AccountID, t *lookup.
 	}
 	// A new mail is needed if the last one no longer holds: a restore or an outage may have lost a
 	// payment, or the settings now have another step or an earlier time.
-	_, fresh := s.readPolicy().Schedule.findNext(u.Step, findPaidEnd(*t), findLatest(now.waitStart, u.Announced))
+	_, fresh := s.findSchedule(*t).findNext(u.Step, findPaidEnd(*t), findLatest(now.waitStart, u.Announced))
 	isOutdated := u.Incarnation != now.incarnation || u.Next != next || fresh.Before(u.NextAt)
 	switch {
 	case hasStep && isOutdated:
@@ -174,11 +193,10 @@ func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) erro
 		if u.Next == lookup.StepClosed && undo > 0 {
 			u.Erasure = u.NextAt.Add(undo)
 		}
-		zone, err := c.Account.FindTimeZone()
+		subject, text, err := s.composeStep(c.Account, c.Terms)
 		if err != nil {
 			return err
 		}
-		subject, text := s.composeStep(c.Account.Address(), zone, c.Terms)
 		// The operation id is in the terms, so a repetition by any node stores no second mail.
 		err = s.deliverNotice(ctx, deriveOp(u.Notice), c.Account, subject, text, true)
 		if err != nil {
@@ -199,12 +217,24 @@ var stepTexts = [...]struct{ subject, effect string }{
 }
 
 // composeStep returns the mail for terms whose step is being announced.
-func (s *Service) composeStep(address string, zone *time.Location, t lookup.Terms) (subject, text string) {
+func (s *Service) composeStep(a *lookup.Account, t lookup.Terms) (subject, text string, err error) {
+	zone, err := a.FindTimeZone()
+	if err != nil {
+		return "", "", err
+	}
+	payment, err := s.explainPayment(a.ID(), t)
+	if err != nil {
+		return "", "", err
+	}
+	address := a.Address()
 	var b strings.Builder
 	if t.PaidUntil.IsZero() {
 		fmt.Fprintf(&b, "A payment for your account %s is missing.\n", address)
 	} else {
 		fmt.Fprintf(&b, "The last paid day of your account %s is %s.\n", address, t.PaidUntil.Format(time.DateOnly))
+	}
+	if t.Renews && s.findWaitStart().After(findPaidEnd(t)) {
+		b.WriteString("Your subscription should have renewed it, but no payment has arrived.\n")
 	}
 	if t.Customer != "" {
 		fmt.Fprintf(&b, "Your customer reference is %s.\n", t.Customer)
@@ -212,6 +242,7 @@ func (s *Service) composeStep(address string, zone *time.Location, t lookup.Term
 	if effect := stepTexts[t.Unpaid.Step].effect; effect != "" {
 		fmt.Fprintf(&b, "\nFrom now on, %s.\n", effect)
 	}
+	b.WriteString(payment)
 	policy := s.readPolicy()
 	erasure := t.Closure.Erasure
 	if t.Unpaid.Next != lookup.StepNone || !erasure.IsZero() {
@@ -223,11 +254,11 @@ func (s *Service) composeStep(address string, zone *time.Location, t lookup.Term
 		if step == lookup.StepClosed && policy.UndoClose > 0 {
 			erasure = at.Add(policy.UndoClose)
 		}
-		step, at = policy.Schedule.findNext(step, findPaidEnd(t), at)
+		step, at = s.findSchedule(t).findNext(step, findPaidEnd(t), at)
 	}
 	if !erasure.IsZero() {
 		fmt.Fprintf(&b, "\n- On %s, your account and all its mail are erased for good.\n", formatTimeIn(erasure, zone))
 	}
 	b.WriteString("\nA payment lifts all restrictions at once. If you have paid already, please contact your provider.\n")
-	return stepTexts[t.Unpaid.Step].subject, b.String()
+	return stepTexts[t.Unpaid.Step].subject, b.String(), nil
 }

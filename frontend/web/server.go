@@ -50,6 +50,8 @@ type Config struct {
 	Challenges Challenges
 	// HasUserPage reports whether the first page links to the user's page.
 	HasUserPage func() bool
+	// HasSignUp, if set, reports whether it also links to the page for signing up.
+	HasSignUp func() bool
 	// BehindProxy trusts the X-Forwarded-For and X-Forwarded-Proto of requests from loopback.
 	BehindProxy bool
 	// ProxySocket means that the proxy comes through a unix socket, so loopback is not trusted.

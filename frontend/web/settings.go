@@ -171,6 +171,9 @@ func (s *Server) servePage(w http.ResponseWriter, _ *http.Request) {
 	link := ""
 	if s.cfg.HasUserPage() {
 		link = "\n<p><a href=\"/account/\">Log in to your account</a> for passwords, aliases, vacation replies and more."
+		if s.cfg.HasSignUp != nil && s.cfg.HasSignUp() {
+			link += "\n<p>New here? <a href=\"/signup\">Sign up</a>."
+		}
 	}
 	s.writeDocument(w, "text/html; charset=utf-8", fmt.Sprintf(`<!DOCTYPE html>
 <html lang="en">

@@ -160,6 +160,9 @@ func checkNewAccount(a *pb.AddAccount) error {
 	if a.GetId() == 0 || a.GetGroup() == 0 {
 		return invalidError("account id or group")
 	}
+	if a.Step > MaxStep {
+		return invalidError("step")
+	}
 	if a.Record != nil {
 		if err := checkRecord(a.Record); err != nil {
 			return err

@@ -38,6 +38,7 @@ type AccountChange struct {
 
 	writer   *Writer
 	settings []*commandpb.ChangeAccount_Setting
+	records  []*commandpb.PutRecord // from EditRecord
 }
 
 // hasAddress reports whether the account has the address with a key of lookup.Aliases.
@@ -57,6 +58,22 @@ func (c *AccountChange) DependOn(names ...string) (err error) {
 		}
 		c.settings = append(c.settings, &commandpb.ChangeAccount_Setting{Name: name, Version: row.Version})
 	}
+	return nil
+}
+
+// EditRecord makes an edit of another record of the account a part of a change. Call it at most
+// once for each name.
+func EditRecord[T any](c *AccountChange, name string, edit func(*T) error) error {
+	value, version, err := lookup.ReadAccountRecord[T](c.Account, name)
+	if err != nil {
+		return err
+	}
+	plain, changed, err := editRecord(value, edit)
+	if err != nil || !changed {
+		return err
+	}
+	sealed := rowseal.SealAccountRecord(c.Account.Keys(), name, plain)
+	c.records = append(c.records, &commandpb.PutRecord{Name: name, Version: version, Value: sealed})
 	return nil
 }
 
@@ -187,8 +204,7 @@ func (w *Writer) buildAccountChange(
 	if err := w.sealAddresses(ctx, ch, c); err != nil {
 		return nil, err
 	}
-	keys := before.account.Keys()
-	terms, err := sealChangedRecord(keys, lookup.RecordTerms, before.termsVersion, before.terms, ch.Terms)
+	terms, err := ch.sealTerms(before)
 	if err != nil {
 		return nil, err
 	}
@@ -203,12 +219,29 @@ func (w *Writer) buildAccountChange(
 	if terms != nil {
 		c.Records = append(c.Records, terms)
 	}
+	c.Records = append(c.Records, ch.records...)
 	changesAddresses := ch.Add != "" || ch.Main != "" || ch.Remove != ""
 	changesStatus := c.Suspended != nil || ch.Erase
 	if len(c.Records) == 0 && !changesAddresses && !changesStatus && !ch.changesQuota(before) {
 		return nil, nil
 	}
 	return c, nil
+}
+
+// sealTerms returns the command that replaces the terms, or nil if the change needs none. A change of
+// the terms alone does not raise the account's version. So an erasure or another record that was decided
+// from them writes them too, and fails if a payment has come between.
+func (c *AccountChange) sealTerms(before *storedAccount) (*commandpb.PutRecord, error) {
+	keys := before.account.Keys()
+	if !c.Erase && len(c.records) == 0 {
+		return sealChangedRecord(keys, lookup.RecordTerms, before.termsVersion, before.terms, c.Terms)
+	}
+	plain, err := encodeRecord(c.Terms)
+	if err != nil {
+		return nil, err
+	}
+	sealed := rowseal.SealAccountRecord(keys, lookup.RecordTerms, plain)
+	return &commandpb.PutRecord{Name: lookup.RecordTerms, Version: before.termsVersion, Value: sealed}, nil
 }
 
 // sealChangedAliases returns the commands that replace those pages of aliases that an edit has changed.

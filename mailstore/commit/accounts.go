@@ -1,6 +1,7 @@
 package commit
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -152,7 +153,7 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 	if err != nil {
 		return 0, err
 	}
-	id := newAccountID()
+	id := cmp.Or(add.ID, NewAccountID())
 	c, k, err := w.buildAddAccount(id, group, shown, h, add)
 	if err != nil {
 		return 0, err
@@ -217,11 +218,13 @@ func (w *Writer) buildAddAccount(
 		Credential:    cred,
 		QuotaBytes:    add.QuotaBytes,
 		QuotaMessages: add.QuotaMessages,
+		Step:          uint32(add.Terms.FindStep()),
 	}
 	return c, k, nil
 }
 
-func newAccountID() mailstore.AccountID {
+// NewAccountID returns a random id for an account that is yet to be added.
+func NewAccountID() mailstore.AccountID {
 	var b [8]byte
 	for {
 		fillRandom(b[:])

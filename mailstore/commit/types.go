@@ -128,6 +128,8 @@ type Copied struct {
 
 // AddAccount describes a new account.
 type AddAccount struct {
+	// ID is a result of NewAccountID, or 0 for any.
+	ID       mailstore.AccountID
 	Address  string
 	Password []byte
 	// Verifier is a stored password record in the text of crypto/passwd, in

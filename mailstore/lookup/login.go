@@ -260,7 +260,7 @@ func (a *Account) explainClosure() error {
 	if err != nil {
 		return err
 	}
-	return &mailstore.ClosedError{Erasure: t.Closure.Erasure.In(zone)}
+	return &mailstore.ClosedError{Erasure: t.Closure.Erasure.In(zone), Pending: t.IsPending()}
 }
 
 // Credentials returns an account's login data from this node's state, even if logins

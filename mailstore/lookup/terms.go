@@ -1,6 +1,7 @@
 package lookup
 
 import (
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -13,6 +14,8 @@ const (
 	RecordTerms    = "terms"    // of an account: Terms
 	RecordPlans    = "plans"    // of the cluster: Plans
 	RecordSettings = "settings" // of the cluster: the values of altmail config set
+	// RecordStripe is of the cluster, and has the secrets of Stripe's webhook. It is empty while that is off.
+	RecordStripe = "billing/stripe"
 )
 
 // RecordErasurePaused names the cluster's record that, while not empty, stops all automatic steps of
@@ -69,10 +72,34 @@ type Plan struct {
 	// ExpireTrash and ExpireJunk are how long a message stays in those folders. 0 means for good.
 	ExpireTrash time.Duration `json:"expire_trash,omitempty"`
 	ExpireJunk  time.Duration `json:"expire_junk,omitempty"`
+	Sale        Sale          `json:"sale,omitzero"`
+}
+
+// Sale says how a plan is sold through Stripe. The JSON is frozen.
+type Sale struct {
+	Description string `json:"description,omitempty"` // for buyers, such as "39 SEK a month"
+	// Prices are the ids of the prices whose invoices pay for the plan. SubscribeURL is the Payment Link
+	// of one of them.
+	Prices       []string `json:"prices,omitempty"`
+	SubscribeURL string   `json:"subscribe_url,omitempty"`
+	// PrepaidURL is the Payment Link with the id PrepaidID. Each payment there buys PrepaidMonths.
+	PrepaidURL    string `json:"prepaid_url,omitempty"`
+	PrepaidID     string `json:"prepaid_id,omitempty"`
+	PrepaidMonths int    `json:"prepaid_months,omitempty"`
 }
 
 // Plans holds the cluster's plans by name.
 type Plans map[string]Plan
+
+// FindByPrice returns the name of the plan that has one of Stripe's prices, or "".
+func (plans Plans) FindByPrice(price string) string {
+	for name, plan := range plans {
+		if slices.Contains(plan.Sale.Prices, price) {
+			return name
+		}
+	}
+	return ""
+}
 
 // Terms are what the provider has agreed with an account's user. The JSON is frozen.
 type Terms struct {
@@ -84,8 +111,10 @@ type Terms struct {
 	Customer string `json:"customer,omitempty"` // the billing system's reference
 	// PaidUntil is the last day that is paid for, at 00:00 UTC, or zero.
 	PaidUntil time.Time `json:"paid_until,omitzero"`
-	Unpaid    Unpaid    `json:"unpaid,omitzero"`
-	Closure   Closure   `json:"closure,omitzero"`
+	// Renews means that a subscription pays for the next period by itself.
+	Renews  bool    `json:"renews,omitempty"`
+	Unpaid  Unpaid  `json:"unpaid,omitzero"`
+	Closure Closure `json:"closure,omitzero"`
 	// SignUp helps to recognize a repetition of the call that added the account. It is
 	// "invitation", or "password" while a token may compare the password that it gave.
 	SignUp string `json:"sign_up,omitempty"`
@@ -125,9 +154,15 @@ type Unpaid struct {
 	Incarnation string `json:"incarnation,omitempty"`
 }
 
+// These are the values of Closure.By that a payment ends. They are frozen.
+const (
+	ClosedByNonPayment = "non-payment"
+	ClosedBySignUp     = "sign-up" // the account is pending: it has never been open
+)
+
 // Closure describes a close that can still be undone.
 type Closure struct {
-	By string `json:"by,omitempty"` // operator, user or non-payment
+	By string `json:"by,omitempty"` // operator, user, non-payment or sign-up
 	// Notice identifies the next mail that announces the erasure. Announced is when the user and
 	// the operator got the last one, or zero if they need one.
 	Notice    string    `json:"notice,omitempty"`
@@ -145,7 +180,15 @@ type Closure struct {
 	PaidSince bool `json:"paid_since,omitempty"`
 	// InPerson means that the operator has closed the account, and not only a token or its user.
 	InPerson bool `json:"in_person,omitempty"`
+	// CheckedOut means that the user of a pending account has ordered a payment.
+	CheckedOut bool `json:"checked_out,omitempty"`
 }
+
+// IsPending reports whether the account waits for its first payment.
+func (t *Terms) IsPending() bool { return t.Closure.By == ClosedBySignUp }
+
+// OpensByPayment reports whether the account is closed only for lack of a payment.
+func (t *Terms) OpensByPayment() bool { return t.IsPending() || t.Closure.By == ClosedByNonPayment }
 
 // FindStep returns the step that the terms put an account in.
 func (t *Terms) FindStep() Step {

@@ -13,6 +13,7 @@ import (
 // "never", and in no setting "at once" (H26).
 type Accounts struct {
 	DefaultPlan  string   `toml:"default_plan" comment:"Plan of accounts that are added without --plan. Empty: none."`
+	SignUp       bool     `toml:"signup" comment:"Let anybody sign up and pay for an account, at /signup of the web listener. See docs/billing.md."`
 	Aliases      int      `toml:"aliases" comment:"Aliases that a user without a plan may make."`
 	AliasDomains []string `toml:"alias_domains,omitempty" comment:"Domains in which all users may make aliases, beside that of their main address."`
 	Reserved     []string `toml:"reserved,omitempty" comment:"Further names, without a domain, that only the operator can give out."`
@@ -21,7 +22,7 @@ type Accounts struct {
 
 	TimeZone string `toml:"time_zone" comment:"Time zone of users who have chosen none, such as Europe/Stockholm."`
 
-	RemindBefore  Duration `toml:"remind_before" comment:"The user is reminded this long before the paid time ends. 0s: never before; if a later step is on, the reminder comes when the time ends."`
+	RemindBefore  Duration `toml:"remind_before" comment:"The user is reminded this long before the paid time ends. 0s: never before; if a later step is on, the reminder comes when the time ends. A subscriber is reminded only when the payment is three days late."`
 	ReadOnlyAfter Duration `toml:"read_only_after" comment:"An account becomes read-only this long after the paid time ends. 0s: never."`
 	DeferAfter    Duration `toml:"defer_after" comment:"Its incoming mail is also deferred after this long. 0s: never."`
 	CloseAfter    Duration `toml:"close_after" comment:"It is closed after this long. 0s: never."`

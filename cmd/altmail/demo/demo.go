@@ -59,6 +59,8 @@ type Account struct {
 type Info struct {
 	Nodes   []*Node `json:"nodes"`
 	Account Account `json:"account"`
+	// StripeSecret signs the events for /billing/stripe. It is set only with SignUp.
+	StripeSecret string `json:"stripe_secret,omitempty"`
 }
 
 // Cluster is a demo cluster. Set the fields before Start, and call Stop even if Start fails.
@@ -70,6 +72,7 @@ type Cluster struct {
 	Smarthost string // host:port, or empty
 	// Bucket, if set, is the address of a bucket for all mail, and S3Keys the file with its keys.
 	Bucket, S3Keys string
+	SignUp         bool // let strangers sign up and pay
 	Verbose        bool // report each step of the start
 	Info           Info // filled by Start
 
@@ -114,7 +117,13 @@ func (d *Cluster) Start(nodes int) error {
 			return err
 		}
 	}
-	return d.setUpAccount()
+	if err := d.setUpAccount(); err != nil {
+		return err
+	}
+	if !d.SignUp {
+		return nil
+	}
+	return d.enableSignUp()
 }
 
 // listSettings returns the settings of the cluster that the demo sets.
@@ -471,6 +480,9 @@ func (d *Cluster) Explain(w io.Writer) {
 	fmt.Fprintf(w, "Show the cluster:\n  %s cluster status --config %s\n", d.Exe, last.Config)
 	if d.Bucket != "" {
 		d.explainBucket(w, last)
+	}
+	if d.SignUp {
+		d.explainSignUp(w, last)
 	}
 	fmt.Fprintln(w, "\nEach node's log is beside its altmail.toml. Ctrl-C ends the demo.")
 }

@@ -8,6 +8,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/alert"
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
@@ -24,6 +25,7 @@ type rules struct {
 	domains   *domain.Service
 	dnsCheck  *domain.Monitor
 	access    *access.Service
+	billing   *billing.Service
 	recorder  *access.Recorder // of logins
 }
 
@@ -62,6 +64,9 @@ func (n *Node) createRules() error {
 	}
 	n.access = &access.Service{Service: n.provision, Auth: n.auth, Now: n.clusterTime, PageURL: n.findPageURL}
 	n.provision.ExportAccess = n.access.DescribeAccess
+	n.billing = &billing.Service{Service: n.provision, Now: n.clock.now}
+	n.provision.ExportPayments = billing.DescribeLedger
+	n.provision.SweepPayments = n.billing.SweepItems
 	n.commit.OnGrant = n.access.AnnounceGrants
 	n.commit.OnMail = n.access.ReleaseNotice
 
@@ -89,6 +94,7 @@ func (n *Node) readAccountPolicy() provision.Policy {
 	return provision.Policy{
 		DefaultPlan:  a.DefaultPlan,
 		DefaultQuota: uint64(c.Limits.DefaultQuota),
+		SignUp:       a.SignUp,
 		Aliases:      a.Aliases,
 		AliasDomains: a.AliasDomains,
 		Reserved:     a.Reserved,

@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/frontend/admin"
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/provision/token"
 )
 
@@ -39,6 +40,7 @@ func (n *Node) Start() error {
 	}
 	api := n.newAdminAPI()
 	n.web.HandleSecure(admin.RemotePath, api.Remote())
+	n.web.HandleSecure(billing.WebhookPath, n.billing)
 	if err := n.serveListeners(); err != nil {
 		return err
 	}
@@ -120,6 +122,7 @@ func (n *Node) newAdminAPI() *admin.Server {
 		Offload:         n.offload,
 		Provision:       n.provision,
 		Access:          n.access,
+		Billing:         n.billing,
 		Settings:        n.settings,
 		Routes:          n.sender.routes,
 		Sieve:           n.sender.sieve,

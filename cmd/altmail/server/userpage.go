@@ -22,13 +22,15 @@ func (n *Node) createUserPage() error {
 	if err != nil {
 		return fmt.Errorf("create the user's page: %w", err)
 	}
-	n.web.HandleSecure(userpage.Path, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	ifOn := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !n.currentConfig().Provider.UserPage {
 			http.NotFound(w, r)
 			return
 		}
 		page.ServeHTTP(w, r)
-	}))
+	})
+	n.web.HandleSecure(userpage.Path, ifOn)
+	n.web.HandleSecure(userpage.SignUpPath, ifOn)
 	return nil
 }
 

@@ -14,6 +14,7 @@ func (n *Node) addWebListeners() {
 	isSocket := func(addr string) bool { return strings.HasPrefix(addr, "unix:") }
 	n.web = web.New(web.Config{
 		HasUserPage: func() bool { return n.currentConfig().Provider.UserPage },
+		HasSignUp:   func() bool { return n.currentConfig().Accounts.SignUp },
 		BehindProxy: n.cfg.Web.BehindProxy,
 		ProxySocket: slices.ContainsFunc(n.cfg.Web.Plain, isSocket),
 		Provider:    n.describeProvider,

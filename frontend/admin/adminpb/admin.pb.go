@@ -3629,7 +3629,7 @@ type Account struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Id                 string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Addresses          []string               `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"` // the main one first
-	Status             string                 `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
+	Status             string                 `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`       // pending: it has signed up, and opens with its first payment
 	Group              uint32                 `protobuf:"varint,4,opt,name=group,proto3" json:"group,omitempty"`
 	QuotaBytes         uint64                 `protobuf:"varint,5,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
 	QuotaMessages      uint64                 `protobuf:"varint,6,opt,name=quota_messages,json=quotaMessages,proto3" json:"quota_messages,omitempty"`
@@ -3642,25 +3642,29 @@ type Account struct {
 	Notes              []string               `protobuf:"bytes,140,rep,name=notes,proto3" json:"notes,omitempty"`                                                    // from a change: what else it did
 	Plan               string                 `protobuf:"bytes,30,opt,name=plan,proto3" json:"plan,omitempty"`
 	Customer           string                 `protobuf:"bytes,31,opt,name=customer,proto3" json:"customer,omitempty"`
-	PaidUntil          string                 `protobuf:"bytes,32,opt,name=paid_until,json=paidUntil,proto3" json:"paid_until,omitempty"`                         // the last paid day, as 2027-01-31
-	Step               string                 `protobuf:"bytes,33,opt,name=step,proto3" json:"step,omitempty"`                                                    // of non-payment: reminder, read-only, deferred, closed, or empty
-	NextStep           string                 `protobuf:"bytes,34,opt,name=next_step,json=nextStep,proto3" json:"next_step,omitempty"`                            // also: erasure
-	NextStepAt         string                 `protobuf:"bytes,35,opt,name=next_step_at,json=nextStepAt,proto3" json:"next_step_at,omitempty"`                    // RFC 3339
-	ClosedBy           string                 `protobuf:"bytes,36,opt,name=closed_by,json=closedBy,proto3" json:"closed_by,omitempty"`                            // operator, user or non-payment, while the close can be undone
-	Obstacle           string                 `protobuf:"bytes,38,opt,name=obstacle,proto3" json:"obstacle,omitempty"`                                            // what keeps the account from its next step or its erasure
-	Existed            bool                   `protobuf:"varint,37,opt,name=existed,proto3" json:"existed,omitempty"`                                             // from AddAccount: an earlier call made it
-	TimeZone           string                 `protobuf:"bytes,60,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`                            // the user's choice, or else accounts.time_zone
-	TwoStep            bool                   `protobuf:"varint,61,opt,name=two_step,json=twoStep,proto3" json:"two_step,omitempty"`                              // the user's page asks for a code
-	AppPasswordsOnly   bool                   `protobuf:"varint,62,opt,name=app_passwords_only,json=appPasswordsOnly,proto3" json:"app_passwords_only,omitempty"` // mail clients cannot use the password
-	LastLogin          string                 `protobuf:"bytes,40,opt,name=last_login,json=lastLogin,proto3" json:"last_login,omitempty"`                         // RFC 3339, exact to an hour; empty: none is recorded
-	NeedsPassword      bool                   `protobuf:"varint,41,opt,name=needs_password,json=needsPassword,proto3" json:"needs_password,omitempty"`            // it is invited, or its password is revoked
-	Link               string                 `protobuf:"bytes,42,opt,name=link,proto3" json:"link,omitempty"`                                                    // from AddAccount with invite, until the user has chosen a password
-	LinkExpires        string                 `protobuf:"bytes,43,opt,name=link_expires,json=linkExpires,proto3" json:"link_expires,omitempty"`                   // RFC 3339
-	UndeleteSeconds    uint32                 `protobuf:"varint,45,opt,name=undelete_seconds,json=undeleteSeconds,proto3" json:"undelete_seconds,omitempty"`      // how long deleted mail stays recoverable; 0: off
-	DeletedMessages    uint64                 `protobuf:"varint,46,opt,name=deleted_messages,json=deletedMessages,proto3" json:"deleted_messages,omitempty"`      // hidden, and outside the quota
-	DeletedBytes       uint64                 `protobuf:"varint,47,opt,name=deleted_bytes,json=deletedBytes,proto3" json:"deleted_bytes,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	PaidUntil          string                 `protobuf:"bytes,32,opt,name=paid_until,json=paidUntil,proto3" json:"paid_until,omitempty"`      // the last paid day, as 2027-01-31
+	Step               string                 `protobuf:"bytes,33,opt,name=step,proto3" json:"step,omitempty"`                                 // of non-payment: reminder, read-only, deferred, closed, or empty
+	NextStep           string                 `protobuf:"bytes,34,opt,name=next_step,json=nextStep,proto3" json:"next_step,omitempty"`         // also: erasure
+	NextStepAt         string                 `protobuf:"bytes,35,opt,name=next_step_at,json=nextStepAt,proto3" json:"next_step_at,omitempty"` // RFC 3339
+	ClosedBy           string                 `protobuf:"bytes,36,opt,name=closed_by,json=closedBy,proto3" json:"closed_by,omitempty"`         // operator, user or non-payment, while the close can be undone
+	Obstacle           string                 `protobuf:"bytes,38,opt,name=obstacle,proto3" json:"obstacle,omitempty"`                         // what keeps the account from its next step or its erasure
+	Renews             bool                   `protobuf:"varint,90,opt,name=renews,proto3" json:"renews,omitempty"`                            // a subscription pays for the next period by itself
+	// These two are set while Stripe's webhook is on.
+	Subscriptions    []string `protobuf:"bytes,91,rep,name=subscriptions,proto3" json:"subscriptions,omitempty"`                                  // Stripe's ids of those that have not ended
+	PaymentReference string   `protobuf:"bytes,92,opt,name=payment_reference,json=paymentReference,proto3" json:"payment_reference,omitempty"`    // the client_reference_id for a Payment Link
+	Existed          bool     `protobuf:"varint,37,opt,name=existed,proto3" json:"existed,omitempty"`                                             // from AddAccount: an earlier call made it
+	TimeZone         string   `protobuf:"bytes,60,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`                            // the user's choice, or else accounts.time_zone
+	TwoStep          bool     `protobuf:"varint,61,opt,name=two_step,json=twoStep,proto3" json:"two_step,omitempty"`                              // the user's page asks for a code
+	AppPasswordsOnly bool     `protobuf:"varint,62,opt,name=app_passwords_only,json=appPasswordsOnly,proto3" json:"app_passwords_only,omitempty"` // mail clients cannot use the password
+	LastLogin        string   `protobuf:"bytes,40,opt,name=last_login,json=lastLogin,proto3" json:"last_login,omitempty"`                         // RFC 3339, exact to an hour; empty: none is recorded
+	NeedsPassword    bool     `protobuf:"varint,41,opt,name=needs_password,json=needsPassword,proto3" json:"needs_password,omitempty"`            // it is invited, or its password is revoked
+	Link             string   `protobuf:"bytes,42,opt,name=link,proto3" json:"link,omitempty"`                                                    // from AddAccount with invite, until the user has chosen a password
+	LinkExpires      string   `protobuf:"bytes,43,opt,name=link_expires,json=linkExpires,proto3" json:"link_expires,omitempty"`                   // RFC 3339
+	UndeleteSeconds  uint32   `protobuf:"varint,45,opt,name=undelete_seconds,json=undeleteSeconds,proto3" json:"undelete_seconds,omitempty"`      // how long deleted mail stays recoverable; 0: off
+	DeletedMessages  uint64   `protobuf:"varint,46,opt,name=deleted_messages,json=deletedMessages,proto3" json:"deleted_messages,omitempty"`      // hidden, and outside the quota
+	DeletedBytes     uint64   `protobuf:"varint,47,opt,name=deleted_bytes,json=deletedBytes,proto3" json:"deleted_bytes,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Account) Reset() {
@@ -3836,6 +3840,27 @@ func (x *Account) GetClosedBy() string {
 func (x *Account) GetObstacle() string {
 	if x != nil {
 		return x.Obstacle
+	}
+	return ""
+}
+
+func (x *Account) GetRenews() bool {
+	if x != nil {
+		return x.Renews
+	}
+	return false
+}
+
+func (x *Account) GetSubscriptions() []string {
+	if x != nil {
+		return x.Subscriptions
+	}
+	return nil
+}
+
+func (x *Account) GetPaymentReference() string {
+	if x != nil {
+		return x.PaymentReference
 	}
 	return ""
 }
@@ -5442,7 +5467,9 @@ type SetTermsRequest struct {
 	Step      string                 `protobuf:"bytes,5,opt,name=step,proto3" json:"step,omitempty"`                            // reminder, read-only, deferred or closed
 	// only_later keeps a later date that the account has, so that a delayed repetition undoes
 	// nothing. Such a request fails with already_exists if another field differs from the account.
-	OnlyLater     bool `protobuf:"varint,6,opt,name=only_later,json=onlyLater,proto3" json:"only_later,omitempty"`
+	OnlyLater bool `protobuf:"varint,6,opt,name=only_later,json=onlyLater,proto3" json:"only_later,omitempty"`
+	// renews says that a subscription pays by itself, so that the user is reminded only when it is late.
+	Renews        *bool `protobuf:"varint,7,opt,name=renews,proto3,oneof" json:"renews,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5519,6 +5546,443 @@ func (x *SetTermsRequest) GetOnlyLater() bool {
 	return false
 }
 
+func (x *SetTermsRequest) GetRenews() bool {
+	if x != nil && x.Renews != nil {
+		return *x.Renews
+	}
+	return false
+}
+
+type ShowBillingRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShowBillingRequest) Reset() {
+	*x = ShowBillingRequest{}
+	mi := &file_admin_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShowBillingRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShowBillingRequest) ProtoMessage() {}
+
+func (x *ShowBillingRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShowBillingRequest.ProtoReflect.Descriptor instead.
+func (*ShowBillingRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{89}
+}
+
+type Billing struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Secrets        uint32                 `protobuf:"varint,1,opt,name=secrets,proto3" json:"secrets,omitempty"`                                    // of the webhook; 0: it is off
+	SignupObstacle string                 `protobuf:"bytes,2,opt,name=signup_obstacle,json=signupObstacle,proto3" json:"signup_obstacle,omitempty"` // why nobody can sign up; empty: sign-up is on
+	Items          []*BillingItem         `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Billing) Reset() {
+	*x = Billing{}
+	mi := &file_admin_proto_msgTypes[90]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Billing) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Billing) ProtoMessage() {}
+
+func (x *Billing) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[90]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Billing.ProtoReflect.Descriptor instead.
+func (*Billing) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *Billing) GetSecrets() uint32 {
+	if x != nil {
+		return x.Secrets
+	}
+	return 0
+}
+
+func (x *Billing) GetSignupObstacle() string {
+	if x != nil {
+		return x.SignupObstacle
+	}
+	return ""
+}
+
+func (x *Billing) GetItems() []*BillingItem {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+// BillingItem is an event from Stripe that needs the operator.
+type BillingItem struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Kind     string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`   // checkout, invoice, refund, dispute or unreadable
+	State    string                 `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"` // waiting: it is not applied; review: the operator should look at it
+	Reason   string                 `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	Received string                 `protobuf:"bytes,5,opt,name=received,proto3" json:"received,omitempty"` // RFC 3339
+	Account  string                 `protobuf:"bytes,6,opt,name=account,proto3" json:"account,omitempty"`   // its address, or its id if it is erased; empty: unknown
+	// These are Stripe's ids.
+	Object        string `protobuf:"bytes,7,opt,name=object,proto3" json:"object,omitempty"`
+	Customer      string `protobuf:"bytes,8,opt,name=customer,proto3" json:"customer,omitempty"`
+	Subscription  string `protobuf:"bytes,9,opt,name=subscription,proto3" json:"subscription,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BillingItem) Reset() {
+	*x = BillingItem{}
+	mi := &file_admin_proto_msgTypes[91]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BillingItem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BillingItem) ProtoMessage() {}
+
+func (x *BillingItem) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[91]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BillingItem.ProtoReflect.Descriptor instead.
+func (*BillingItem) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{91}
+}
+
+func (x *BillingItem) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *BillingItem) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *BillingItem) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *BillingItem) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *BillingItem) GetReceived() string {
+	if x != nil {
+		return x.Received
+	}
+	return ""
+}
+
+func (x *BillingItem) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
+func (x *BillingItem) GetObject() string {
+	if x != nil {
+		return x.Object
+	}
+	return ""
+}
+
+func (x *BillingItem) GetCustomer() string {
+	if x != nil {
+		return x.Customer
+	}
+	return ""
+}
+
+func (x *BillingItem) GetSubscription() string {
+	if x != nil {
+		return x.Subscription
+	}
+	return ""
+}
+
+type SetWebhookSecretsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Secrets       []string               `protobuf:"bytes,1,rep,name=secrets,proto3" json:"secrets,omitempty"` // at most two; none turns the webhook off
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetWebhookSecretsRequest) Reset() {
+	*x = SetWebhookSecretsRequest{}
+	mi := &file_admin_proto_msgTypes[92]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetWebhookSecretsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetWebhookSecretsRequest) ProtoMessage() {}
+
+func (x *SetWebhookSecretsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[92]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetWebhookSecretsRequest.ProtoReflect.Descriptor instead.
+func (*SetWebhookSecretsRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *SetWebhookSecretsRequest) GetSecrets() []string {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
+}
+
+type DismissPaymentRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // of a BillingItem
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DismissPaymentRequest) Reset() {
+	*x = DismissPaymentRequest{}
+	mi := &file_admin_proto_msgTypes[93]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DismissPaymentRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DismissPaymentRequest) ProtoMessage() {}
+
+func (x *DismissPaymentRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[93]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DismissPaymentRequest.ProtoReflect.Descriptor instead.
+func (*DismissPaymentRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{93}
+}
+
+func (x *DismissPaymentRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+type ApplyPaymentRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // of a BillingItem
+	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApplyPaymentRequest) Reset() {
+	*x = ApplyPaymentRequest{}
+	mi := &file_admin_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApplyPaymentRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApplyPaymentRequest) ProtoMessage() {}
+
+func (x *ApplyPaymentRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApplyPaymentRequest.ProtoReflect.Descriptor instead.
+func (*ApplyPaymentRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *ApplyPaymentRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ApplyPaymentRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+type ImportCustomerRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Plan          string                 `protobuf:"bytes,2,opt,name=plan,proto3" json:"plan,omitempty"`
+	PaidUntil     string                 `protobuf:"bytes,3,opt,name=paid_until,json=paidUntil,proto3" json:"paid_until,omitempty"` // the last paid day, as 2027-01-31
+	Customer      string                 `protobuf:"bytes,4,opt,name=customer,proto3" json:"customer,omitempty"`
+	Subscription  string                 `protobuf:"bytes,5,opt,name=subscription,proto3" json:"subscription,omitempty"`
+	Canceled      bool                   `protobuf:"varint,6,opt,name=canceled,proto3" json:"canceled,omitempty"` // the subscription ends with its period
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportCustomerRequest) Reset() {
+	*x = ImportCustomerRequest{}
+	mi := &file_admin_proto_msgTypes[95]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportCustomerRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportCustomerRequest) ProtoMessage() {}
+
+func (x *ImportCustomerRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[95]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportCustomerRequest.ProtoReflect.Descriptor instead.
+func (*ImportCustomerRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{95}
+}
+
+func (x *ImportCustomerRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *ImportCustomerRequest) GetPlan() string {
+	if x != nil {
+		return x.Plan
+	}
+	return ""
+}
+
+func (x *ImportCustomerRequest) GetPaidUntil() string {
+	if x != nil {
+		return x.PaidUntil
+	}
+	return ""
+}
+
+func (x *ImportCustomerRequest) GetCustomer() string {
+	if x != nil {
+		return x.Customer
+	}
+	return ""
+}
+
+func (x *ImportCustomerRequest) GetSubscription() string {
+	if x != nil {
+		return x.Subscription
+	}
+	return ""
+}
+
+func (x *ImportCustomerRequest) GetCanceled() bool {
+	if x != nil {
+		return x.Canceled
+	}
+	return false
+}
+
 type SetTimeZoneRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
@@ -5529,7 +5993,7 @@ type SetTimeZoneRequest struct {
 
 func (x *SetTimeZoneRequest) Reset() {
 	*x = SetTimeZoneRequest{}
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5541,7 +6005,7 @@ func (x *SetTimeZoneRequest) String() string {
 func (*SetTimeZoneRequest) ProtoMessage() {}
 
 func (x *SetTimeZoneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5554,7 +6018,7 @@ func (x *SetTimeZoneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTimeZoneRequest.ProtoReflect.Descriptor instead.
 func (*SetTimeZoneRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{89}
+	return file_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SetTimeZoneRequest) GetAddress() string {
@@ -5582,7 +6046,7 @@ type BlockSenderRequest struct {
 
 func (x *BlockSenderRequest) Reset() {
 	*x = BlockSenderRequest{}
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5594,7 +6058,7 @@ func (x *BlockSenderRequest) String() string {
 func (*BlockSenderRequest) ProtoMessage() {}
 
 func (x *BlockSenderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5607,7 +6071,7 @@ func (x *BlockSenderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSenderRequest.ProtoReflect.Descriptor instead.
 func (*BlockSenderRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{90}
+	return file_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockSenderRequest) GetAddress() string {
@@ -5640,7 +6104,7 @@ type BlockedSenders struct {
 
 func (x *BlockedSenders) Reset() {
 	*x = BlockedSenders{}
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5652,7 +6116,7 @@ func (x *BlockedSenders) String() string {
 func (*BlockedSenders) ProtoMessage() {}
 
 func (x *BlockedSenders) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5665,7 +6129,7 @@ func (x *BlockedSenders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedSenders.ProtoReflect.Descriptor instead.
 func (*BlockedSenders) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{91}
+	return file_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockedSenders) GetSenders() []string {
@@ -5686,7 +6150,7 @@ type RenameAccountRequest struct {
 
 func (x *RenameAccountRequest) Reset() {
 	*x = RenameAccountRequest{}
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5698,7 +6162,7 @@ func (x *RenameAccountRequest) String() string {
 func (*RenameAccountRequest) ProtoMessage() {}
 
 func (x *RenameAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5711,7 +6175,7 @@ func (x *RenameAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameAccountRequest.ProtoReflect.Descriptor instead.
 func (*RenameAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{92}
+	return file_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *RenameAccountRequest) GetAddress() string {
@@ -5747,7 +6211,7 @@ type BroadcastRequest struct {
 
 func (x *BroadcastRequest) Reset() {
 	*x = BroadcastRequest{}
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5759,7 +6223,7 @@ func (x *BroadcastRequest) String() string {
 func (*BroadcastRequest) ProtoMessage() {}
 
 func (x *BroadcastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5772,7 +6236,7 @@ func (x *BroadcastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BroadcastRequest.ProtoReflect.Descriptor instead.
 func (*BroadcastRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{93}
+	return file_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BroadcastRequest) GetSubject() string {
@@ -5813,7 +6277,7 @@ type BroadcastResponse struct {
 
 func (x *BroadcastResponse) Reset() {
 	*x = BroadcastResponse{}
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5825,7 +6289,7 @@ func (x *BroadcastResponse) String() string {
 func (*BroadcastResponse) ProtoMessage() {}
 
 func (x *BroadcastResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5838,7 +6302,7 @@ func (x *BroadcastResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BroadcastResponse.ProtoReflect.Descriptor instead.
 func (*BroadcastResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{94}
+	return file_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BroadcastResponse) GetAccounts() uint32 {
@@ -5868,14 +6332,21 @@ type Plan struct {
 	Accounts           uint32                 `protobuf:"varint,9,opt,name=accounts,proto3" json:"accounts,omitempty"`                                                  // that have it
 	ExpireTrashSeconds uint32                 `protobuf:"varint,10,opt,name=expire_trash_seconds,json=expireTrashSeconds,proto3" json:"expire_trash_seconds,omitempty"` // 0: never
 	ExpireJunkSeconds  uint32                 `protobuf:"varint,11,opt,name=expire_junk_seconds,json=expireJunkSeconds,proto3" json:"expire_junk_seconds,omitempty"`    // 0: never
-	Notes              []string               `protobuf:"bytes,140,rep,name=notes,proto3" json:"notes,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// These say how the plan is sold through Stripe.
+	Description   string   `protobuf:"bytes,12,opt,name=description,proto3" json:"description,omitempty"`
+	StripePrices  []string `protobuf:"bytes,13,rep,name=stripe_prices,json=stripePrices,proto3" json:"stripe_prices,omitempty"`
+	SubscribeUrl  string   `protobuf:"bytes,14,opt,name=subscribe_url,json=subscribeUrl,proto3" json:"subscribe_url,omitempty"`
+	PrepaidUrl    string   `protobuf:"bytes,15,opt,name=prepaid_url,json=prepaidUrl,proto3" json:"prepaid_url,omitempty"`
+	PrepaidId     string   `protobuf:"bytes,16,opt,name=prepaid_id,json=prepaidId,proto3" json:"prepaid_id,omitempty"`
+	PrepaidMonths uint32   `protobuf:"varint,17,opt,name=prepaid_months,json=prepaidMonths,proto3" json:"prepaid_months,omitempty"`
+	Notes         []string `protobuf:"bytes,140,rep,name=notes,proto3" json:"notes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5887,7 +6358,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5900,7 +6371,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{95}
+	return file_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Plan) GetName() string {
@@ -5980,6 +6451,48 @@ func (x *Plan) GetExpireJunkSeconds() uint32 {
 	return 0
 }
 
+func (x *Plan) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *Plan) GetStripePrices() []string {
+	if x != nil {
+		return x.StripePrices
+	}
+	return nil
+}
+
+func (x *Plan) GetSubscribeUrl() string {
+	if x != nil {
+		return x.SubscribeUrl
+	}
+	return ""
+}
+
+func (x *Plan) GetPrepaidUrl() string {
+	if x != nil {
+		return x.PrepaidUrl
+	}
+	return ""
+}
+
+func (x *Plan) GetPrepaidId() string {
+	if x != nil {
+		return x.PrepaidId
+	}
+	return ""
+}
+
+func (x *Plan) GetPrepaidMonths() uint32 {
+	if x != nil {
+		return x.PrepaidMonths
+	}
+	return 0
+}
+
 func (x *Plan) GetNotes() []string {
 	if x != nil {
 		return x.Notes
@@ -6000,13 +6513,20 @@ type SetPlanRequest struct {
 	Redirects          *bool                  `protobuf:"varint,8,opt,name=redirects,proto3,oneof" json:"redirects,omitempty"`
 	ExpireTrashSeconds *uint32                `protobuf:"varint,9,opt,name=expire_trash_seconds,json=expireTrashSeconds,proto3,oneof" json:"expire_trash_seconds,omitempty"`
 	ExpireJunkSeconds  *uint32                `protobuf:"varint,10,opt,name=expire_junk_seconds,json=expireJunkSeconds,proto3,oneof" json:"expire_junk_seconds,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The value none empties one of these.
+	Description   *string  `protobuf:"bytes,12,opt,name=description,proto3,oneof" json:"description,omitempty"`
+	StripePrices  []string `protobuf:"bytes,13,rep,name=stripe_prices,json=stripePrices,proto3" json:"stripe_prices,omitempty"`
+	SubscribeUrl  *string  `protobuf:"bytes,14,opt,name=subscribe_url,json=subscribeUrl,proto3,oneof" json:"subscribe_url,omitempty"`
+	PrepaidUrl    *string  `protobuf:"bytes,15,opt,name=prepaid_url,json=prepaidUrl,proto3,oneof" json:"prepaid_url,omitempty"`
+	PrepaidId     *string  `protobuf:"bytes,16,opt,name=prepaid_id,json=prepaidId,proto3,oneof" json:"prepaid_id,omitempty"`
+	PrepaidMonths *uint32  `protobuf:"varint,17,opt,name=prepaid_months,json=prepaidMonths,proto3,oneof" json:"prepaid_months,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetPlanRequest) Reset() {
 	*x = SetPlanRequest{}
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6018,7 +6538,7 @@ func (x *SetPlanRequest) String() string {
 func (*SetPlanRequest) ProtoMessage() {}
 
 func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6031,7 +6551,7 @@ func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{96}
+	return file_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *SetPlanRequest) GetName() string {
@@ -6104,6 +6624,48 @@ func (x *SetPlanRequest) GetExpireJunkSeconds() uint32 {
 	return 0
 }
 
+func (x *SetPlanRequest) GetDescription() string {
+	if x != nil && x.Description != nil {
+		return *x.Description
+	}
+	return ""
+}
+
+func (x *SetPlanRequest) GetStripePrices() []string {
+	if x != nil {
+		return x.StripePrices
+	}
+	return nil
+}
+
+func (x *SetPlanRequest) GetSubscribeUrl() string {
+	if x != nil && x.SubscribeUrl != nil {
+		return *x.SubscribeUrl
+	}
+	return ""
+}
+
+func (x *SetPlanRequest) GetPrepaidUrl() string {
+	if x != nil && x.PrepaidUrl != nil {
+		return *x.PrepaidUrl
+	}
+	return ""
+}
+
+func (x *SetPlanRequest) GetPrepaidId() string {
+	if x != nil && x.PrepaidId != nil {
+		return *x.PrepaidId
+	}
+	return ""
+}
+
+func (x *SetPlanRequest) GetPrepaidMonths() uint32 {
+	if x != nil && x.PrepaidMonths != nil {
+		return *x.PrepaidMonths
+	}
+	return 0
+}
+
 // Expiry is the time after which a message is expunged from a folder.
 type Expiry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6115,7 +6677,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6127,7 +6689,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6140,7 +6702,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{97}
+	return file_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Expiry) GetSeconds() uint32 {
@@ -6169,7 +6731,7 @@ type Folders struct {
 
 func (x *Folders) Reset() {
 	*x = Folders{}
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6181,7 +6743,7 @@ func (x *Folders) String() string {
 func (*Folders) ProtoMessage() {}
 
 func (x *Folders) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6194,7 +6756,7 @@ func (x *Folders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Folders.ProtoReflect.Descriptor instead.
 func (*Folders) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{98}
+	return file_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Folders) GetTrash() *Expiry {
@@ -6227,7 +6789,7 @@ type ShowFoldersRequest struct {
 
 func (x *ShowFoldersRequest) Reset() {
 	*x = ShowFoldersRequest{}
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6239,7 +6801,7 @@ func (x *ShowFoldersRequest) String() string {
 func (*ShowFoldersRequest) ProtoMessage() {}
 
 func (x *ShowFoldersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6252,7 +6814,7 @@ func (x *ShowFoldersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowFoldersRequest.ProtoReflect.Descriptor instead.
 func (*ShowFoldersRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{99}
+	return file_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ShowFoldersRequest) GetAddress() string {
@@ -6275,7 +6837,7 @@ type SetFoldersRequest struct {
 
 func (x *SetFoldersRequest) Reset() {
 	*x = SetFoldersRequest{}
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6287,7 +6849,7 @@ func (x *SetFoldersRequest) String() string {
 func (*SetFoldersRequest) ProtoMessage() {}
 
 func (x *SetFoldersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6300,7 +6862,7 @@ func (x *SetFoldersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFoldersRequest.ProtoReflect.Descriptor instead.
 func (*SetFoldersRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{100}
+	return file_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *SetFoldersRequest) GetAddress() string {
@@ -6339,7 +6901,7 @@ type ListPlansRequest struct {
 
 func (x *ListPlansRequest) Reset() {
 	*x = ListPlansRequest{}
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6351,7 +6913,7 @@ func (x *ListPlansRequest) String() string {
 func (*ListPlansRequest) ProtoMessage() {}
 
 func (x *ListPlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6364,7 +6926,7 @@ func (x *ListPlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlansRequest.ProtoReflect.Descriptor instead.
 func (*ListPlansRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{101}
+	return file_admin_proto_rawDescGZIP(), []int{108}
 }
 
 type ListPlansResponse struct {
@@ -6376,7 +6938,7 @@ type ListPlansResponse struct {
 
 func (x *ListPlansResponse) Reset() {
 	*x = ListPlansResponse{}
-	mi := &file_admin_proto_msgTypes[102]
+	mi := &file_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6388,7 +6950,7 @@ func (x *ListPlansResponse) String() string {
 func (*ListPlansResponse) ProtoMessage() {}
 
 func (x *ListPlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[102]
+	mi := &file_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6401,7 +6963,7 @@ func (x *ListPlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlansResponse.ProtoReflect.Descriptor instead.
 func (*ListPlansResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{102}
+	return file_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ListPlansResponse) GetPlans() []*Plan {
@@ -6420,7 +6982,7 @@ type RemovePlanRequest struct {
 
 func (x *RemovePlanRequest) Reset() {
 	*x = RemovePlanRequest{}
-	mi := &file_admin_proto_msgTypes[103]
+	mi := &file_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6432,7 +6994,7 @@ func (x *RemovePlanRequest) String() string {
 func (*RemovePlanRequest) ProtoMessage() {}
 
 func (x *RemovePlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[103]
+	mi := &file_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6445,7 +7007,7 @@ func (x *RemovePlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlanRequest.ProtoReflect.Descriptor instead.
 func (*RemovePlanRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{103}
+	return file_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *RemovePlanRequest) GetName() string {
@@ -6463,7 +7025,7 @@ type RemovePlanResponse struct {
 
 func (x *RemovePlanResponse) Reset() {
 	*x = RemovePlanResponse{}
-	mi := &file_admin_proto_msgTypes[104]
+	mi := &file_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6475,7 +7037,7 @@ func (x *RemovePlanResponse) String() string {
 func (*RemovePlanResponse) ProtoMessage() {}
 
 func (x *RemovePlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[104]
+	mi := &file_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6488,7 +7050,7 @@ func (x *RemovePlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlanResponse.ProtoReflect.Descriptor instead.
 func (*RemovePlanResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{104}
+	return file_admin_proto_rawDescGZIP(), []int{111}
 }
 
 // LockAccountRequest has an account's mail sealed so that only its password, or the
@@ -6503,7 +7065,7 @@ type LockAccountRequest struct {
 
 func (x *LockAccountRequest) Reset() {
 	*x = LockAccountRequest{}
-	mi := &file_admin_proto_msgTypes[105]
+	mi := &file_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6515,7 +7077,7 @@ func (x *LockAccountRequest) String() string {
 func (*LockAccountRequest) ProtoMessage() {}
 
 func (x *LockAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[105]
+	mi := &file_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6528,7 +7090,7 @@ func (x *LockAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAccountRequest.ProtoReflect.Descriptor instead.
 func (*LockAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{105}
+	return file_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *LockAccountRequest) GetAddress() string {
@@ -6555,7 +7117,7 @@ type LockAccountResponse struct {
 
 func (x *LockAccountResponse) Reset() {
 	*x = LockAccountResponse{}
-	mi := &file_admin_proto_msgTypes[106]
+	mi := &file_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6567,7 +7129,7 @@ func (x *LockAccountResponse) String() string {
 func (*LockAccountResponse) ProtoMessage() {}
 
 func (x *LockAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[106]
+	mi := &file_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6580,7 +7142,7 @@ func (x *LockAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAccountResponse.ProtoReflect.Descriptor instead.
 func (*LockAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{106}
+	return file_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *LockAccountResponse) GetRecoveryCode() string {
@@ -6607,7 +7169,7 @@ type UnlockAccountRequest struct {
 
 func (x *UnlockAccountRequest) Reset() {
 	*x = UnlockAccountRequest{}
-	mi := &file_admin_proto_msgTypes[107]
+	mi := &file_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6619,7 +7181,7 @@ func (x *UnlockAccountRequest) String() string {
 func (*UnlockAccountRequest) ProtoMessage() {}
 
 func (x *UnlockAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[107]
+	mi := &file_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6632,7 +7194,7 @@ func (x *UnlockAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockAccountRequest.ProtoReflect.Descriptor instead.
 func (*UnlockAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{107}
+	return file_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *UnlockAccountRequest) GetAddress() string {
@@ -6658,7 +7220,7 @@ type UnlockAccountResponse struct {
 
 func (x *UnlockAccountResponse) Reset() {
 	*x = UnlockAccountResponse{}
-	mi := &file_admin_proto_msgTypes[108]
+	mi := &file_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6670,7 +7232,7 @@ func (x *UnlockAccountResponse) String() string {
 func (*UnlockAccountResponse) ProtoMessage() {}
 
 func (x *UnlockAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[108]
+	mi := &file_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6683,7 +7245,7 @@ func (x *UnlockAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockAccountResponse.ProtoReflect.Descriptor instead.
 func (*UnlockAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{108}
+	return file_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *UnlockAccountResponse) GetMessages() uint64 {
@@ -6708,7 +7270,7 @@ type BeginImportRequest struct {
 
 func (x *BeginImportRequest) Reset() {
 	*x = BeginImportRequest{}
-	mi := &file_admin_proto_msgTypes[109]
+	mi := &file_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6720,7 +7282,7 @@ func (x *BeginImportRequest) String() string {
 func (*BeginImportRequest) ProtoMessage() {}
 
 func (x *BeginImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[109]
+	mi := &file_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6733,7 +7295,7 @@ func (x *BeginImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImportRequest.ProtoReflect.Descriptor instead.
 func (*BeginImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{109}
+	return file_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *BeginImportRequest) GetAddress() string {
@@ -6772,7 +7334,7 @@ type BeginImportResponse struct {
 
 func (x *BeginImportResponse) Reset() {
 	*x = BeginImportResponse{}
-	mi := &file_admin_proto_msgTypes[110]
+	mi := &file_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6784,7 +7346,7 @@ func (x *BeginImportResponse) String() string {
 func (*BeginImportResponse) ProtoMessage() {}
 
 func (x *BeginImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[110]
+	mi := &file_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6797,7 +7359,7 @@ func (x *BeginImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImportResponse.ProtoReflect.Descriptor instead.
 func (*BeginImportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{110}
+	return file_admin_proto_rawDescGZIP(), []int{117}
 }
 
 // OpenImportRequest prepares a mailbox and creates it if needed.
@@ -6821,7 +7383,7 @@ type OpenImportRequest struct {
 
 func (x *OpenImportRequest) Reset() {
 	*x = OpenImportRequest{}
-	mi := &file_admin_proto_msgTypes[111]
+	mi := &file_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6833,7 +7395,7 @@ func (x *OpenImportRequest) String() string {
 func (*OpenImportRequest) ProtoMessage() {}
 
 func (x *OpenImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[111]
+	mi := &file_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6846,7 +7408,7 @@ func (x *OpenImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenImportRequest.ProtoReflect.Descriptor instead.
 func (*OpenImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{111}
+	return file_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *OpenImportRequest) GetAddress() string {
@@ -6917,7 +7479,7 @@ type ImportPlace struct {
 
 func (x *ImportPlace) Reset() {
 	*x = ImportPlace{}
-	mi := &file_admin_proto_msgTypes[112]
+	mi := &file_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6929,7 +7491,7 @@ func (x *ImportPlace) String() string {
 func (*ImportPlace) ProtoMessage() {}
 
 func (x *ImportPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[112]
+	mi := &file_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6942,7 +7504,7 @@ func (x *ImportPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportPlace.ProtoReflect.Descriptor instead.
 func (*ImportPlace) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{112}
+	return file_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ImportPlace) GetUidValidity() uint32 {
@@ -6989,7 +7551,7 @@ type ImportMessagesRequest struct {
 
 func (x *ImportMessagesRequest) Reset() {
 	*x = ImportMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[113]
+	mi := &file_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7001,7 +7563,7 @@ func (x *ImportMessagesRequest) String() string {
 func (*ImportMessagesRequest) ProtoMessage() {}
 
 func (x *ImportMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[113]
+	mi := &file_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7014,7 +7576,7 @@ func (x *ImportMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ImportMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{113}
+	return file_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ImportMessagesRequest) GetPart() isImportMessagesRequest_Part {
@@ -7083,7 +7645,7 @@ type ImportMessagesResponse struct {
 
 func (x *ImportMessagesResponse) Reset() {
 	*x = ImportMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[114]
+	mi := &file_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7095,7 +7657,7 @@ func (x *ImportMessagesResponse) String() string {
 func (*ImportMessagesResponse) ProtoMessage() {}
 
 func (x *ImportMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[114]
+	mi := &file_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7108,7 +7670,7 @@ func (x *ImportMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ImportMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{114}
+	return file_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *ImportMessagesResponse) GetStored() uint32 {
@@ -7134,7 +7696,7 @@ type ListImportMailboxesRequest struct {
 
 func (x *ListImportMailboxesRequest) Reset() {
 	*x = ListImportMailboxesRequest{}
-	mi := &file_admin_proto_msgTypes[115]
+	mi := &file_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7146,7 +7708,7 @@ func (x *ListImportMailboxesRequest) String() string {
 func (*ListImportMailboxesRequest) ProtoMessage() {}
 
 func (x *ListImportMailboxesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[115]
+	mi := &file_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7159,7 +7721,7 @@ func (x *ListImportMailboxesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMailboxesRequest.ProtoReflect.Descriptor instead.
 func (*ListImportMailboxesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{115}
+	return file_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ListImportMailboxesRequest) GetAddress() string {
@@ -7178,7 +7740,7 @@ type ListImportMailboxesResponse struct {
 
 func (x *ListImportMailboxesResponse) Reset() {
 	*x = ListImportMailboxesResponse{}
-	mi := &file_admin_proto_msgTypes[116]
+	mi := &file_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7190,7 +7752,7 @@ func (x *ListImportMailboxesResponse) String() string {
 func (*ListImportMailboxesResponse) ProtoMessage() {}
 
 func (x *ListImportMailboxesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[116]
+	mi := &file_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7203,7 +7765,7 @@ func (x *ListImportMailboxesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMailboxesResponse.ProtoReflect.Descriptor instead.
 func (*ListImportMailboxesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{116}
+	return file_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListImportMailboxesResponse) GetNames() []string {
@@ -7226,7 +7788,7 @@ type ListImportMessagesRequest struct {
 
 func (x *ListImportMessagesRequest) Reset() {
 	*x = ListImportMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[117]
+	mi := &file_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7238,7 +7800,7 @@ func (x *ListImportMessagesRequest) String() string {
 func (*ListImportMessagesRequest) ProtoMessage() {}
 
 func (x *ListImportMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[117]
+	mi := &file_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7251,7 +7813,7 @@ func (x *ListImportMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListImportMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{117}
+	return file_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ListImportMessagesRequest) GetAddress() string {
@@ -7293,7 +7855,7 @@ type ListImportMessagesResponse struct {
 
 func (x *ListImportMessagesResponse) Reset() {
 	*x = ListImportMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[118]
+	mi := &file_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7305,7 +7867,7 @@ func (x *ListImportMessagesResponse) String() string {
 func (*ListImportMessagesResponse) ProtoMessage() {}
 
 func (x *ListImportMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[118]
+	mi := &file_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7318,7 +7880,7 @@ func (x *ListImportMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ListImportMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{118}
+	return file_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *ListImportMessagesResponse) GetMessages() []*ImportedMessage {
@@ -7356,7 +7918,7 @@ type ImportedMessage struct {
 
 func (x *ImportedMessage) Reset() {
 	*x = ImportedMessage{}
-	mi := &file_admin_proto_msgTypes[119]
+	mi := &file_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7368,7 +7930,7 @@ func (x *ImportedMessage) String() string {
 func (*ImportedMessage) ProtoMessage() {}
 
 func (x *ImportedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[119]
+	mi := &file_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7381,7 +7943,7 @@ func (x *ImportedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedMessage.ProtoReflect.Descriptor instead.
 func (*ImportedMessage) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{119}
+	return file_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *ImportedMessage) GetUid() uint32 {
@@ -7438,7 +8000,7 @@ type HashImportMessagesRequest struct {
 
 func (x *HashImportMessagesRequest) Reset() {
 	*x = HashImportMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[120]
+	mi := &file_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7450,7 +8012,7 @@ func (x *HashImportMessagesRequest) String() string {
 func (*HashImportMessagesRequest) ProtoMessage() {}
 
 func (x *HashImportMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[120]
+	mi := &file_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7463,7 +8025,7 @@ func (x *HashImportMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashImportMessagesRequest.ProtoReflect.Descriptor instead.
 func (*HashImportMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{120}
+	return file_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *HashImportMessagesRequest) GetAddress() string {
@@ -7505,7 +8067,7 @@ type HashImportMessagesResponse struct {
 
 func (x *HashImportMessagesResponse) Reset() {
 	*x = HashImportMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[121]
+	mi := &file_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7517,7 +8079,7 @@ func (x *HashImportMessagesResponse) String() string {
 func (*HashImportMessagesResponse) ProtoMessage() {}
 
 func (x *HashImportMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[121]
+	mi := &file_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7530,7 +8092,7 @@ func (x *HashImportMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashImportMessagesResponse.ProtoReflect.Descriptor instead.
 func (*HashImportMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{121}
+	return file_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *HashImportMessagesResponse) GetSha256() [][]byte {
@@ -7557,7 +8119,7 @@ type UpdateImportRequest struct {
 
 func (x *UpdateImportRequest) Reset() {
 	*x = UpdateImportRequest{}
-	mi := &file_admin_proto_msgTypes[122]
+	mi := &file_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7569,7 +8131,7 @@ func (x *UpdateImportRequest) String() string {
 func (*UpdateImportRequest) ProtoMessage() {}
 
 func (x *UpdateImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[122]
+	mi := &file_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7582,7 +8144,7 @@ func (x *UpdateImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateImportRequest.ProtoReflect.Descriptor instead.
 func (*UpdateImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{122}
+	return file_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *UpdateImportRequest) GetAddress() string {
@@ -7650,7 +8212,7 @@ type UpdateImportResponse struct {
 
 func (x *UpdateImportResponse) Reset() {
 	*x = UpdateImportResponse{}
-	mi := &file_admin_proto_msgTypes[123]
+	mi := &file_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7662,7 +8224,7 @@ func (x *UpdateImportResponse) String() string {
 func (*UpdateImportResponse) ProtoMessage() {}
 
 func (x *UpdateImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[123]
+	mi := &file_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7675,7 +8237,7 @@ func (x *UpdateImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateImportResponse.ProtoReflect.Descriptor instead.
 func (*UpdateImportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{123}
+	return file_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *UpdateImportResponse) GetDroppedKeywords() uint32 {
@@ -7697,7 +8259,7 @@ type FinishImportRequest struct {
 
 func (x *FinishImportRequest) Reset() {
 	*x = FinishImportRequest{}
-	mi := &file_admin_proto_msgTypes[124]
+	mi := &file_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7709,7 +8271,7 @@ func (x *FinishImportRequest) String() string {
 func (*FinishImportRequest) ProtoMessage() {}
 
 func (x *FinishImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[124]
+	mi := &file_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7722,7 +8284,7 @@ func (x *FinishImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishImportRequest.ProtoReflect.Descriptor instead.
 func (*FinishImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{124}
+	return file_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *FinishImportRequest) GetAddress() string {
@@ -7769,7 +8331,7 @@ type ImportUIDLsRequest struct {
 
 func (x *ImportUIDLsRequest) Reset() {
 	*x = ImportUIDLsRequest{}
-	mi := &file_admin_proto_msgTypes[125]
+	mi := &file_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7781,7 +8343,7 @@ func (x *ImportUIDLsRequest) String() string {
 func (*ImportUIDLsRequest) ProtoMessage() {}
 
 func (x *ImportUIDLsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[125]
+	mi := &file_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7794,7 +8356,7 @@ func (x *ImportUIDLsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportUIDLsRequest.ProtoReflect.Descriptor instead.
 func (*ImportUIDLsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{125}
+	return file_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *ImportUIDLsRequest) GetMessages() []*ImportedMessage {
@@ -7841,7 +8403,7 @@ type ImportUIDLsResponse struct {
 
 func (x *ImportUIDLsResponse) Reset() {
 	*x = ImportUIDLsResponse{}
-	mi := &file_admin_proto_msgTypes[126]
+	mi := &file_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7853,7 +8415,7 @@ func (x *ImportUIDLsResponse) String() string {
 func (*ImportUIDLsResponse) ProtoMessage() {}
 
 func (x *ImportUIDLsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[126]
+	mi := &file_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7866,7 +8428,7 @@ func (x *ImportUIDLsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportUIDLsResponse.ProtoReflect.Descriptor instead.
 func (*ImportUIDLsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{126}
+	return file_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ImportUIDLsResponse) GetDifferent() []uint32 {
@@ -7886,7 +8448,7 @@ type ImportSubscriptionsRequest struct {
 
 func (x *ImportSubscriptionsRequest) Reset() {
 	*x = ImportSubscriptionsRequest{}
-	mi := &file_admin_proto_msgTypes[127]
+	mi := &file_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7898,7 +8460,7 @@ func (x *ImportSubscriptionsRequest) String() string {
 func (*ImportSubscriptionsRequest) ProtoMessage() {}
 
 func (x *ImportSubscriptionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[127]
+	mi := &file_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7911,7 +8473,7 @@ func (x *ImportSubscriptionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSubscriptionsRequest.ProtoReflect.Descriptor instead.
 func (*ImportSubscriptionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{127}
+	return file_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *ImportSubscriptionsRequest) GetAddress() string {
@@ -7937,7 +8499,7 @@ type ImportSubscriptionsResponse struct {
 
 func (x *ImportSubscriptionsResponse) Reset() {
 	*x = ImportSubscriptionsResponse{}
-	mi := &file_admin_proto_msgTypes[128]
+	mi := &file_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7949,7 +8511,7 @@ func (x *ImportSubscriptionsResponse) String() string {
 func (*ImportSubscriptionsResponse) ProtoMessage() {}
 
 func (x *ImportSubscriptionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[128]
+	mi := &file_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7962,7 +8524,7 @@ func (x *ImportSubscriptionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSubscriptionsResponse.ProtoReflect.Descriptor instead.
 func (*ImportSubscriptionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{128}
+	return file_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ImportSubscriptionsResponse) GetRefused() []string {
@@ -7981,7 +8543,7 @@ type ListDeletedRequest struct {
 
 func (x *ListDeletedRequest) Reset() {
 	*x = ListDeletedRequest{}
-	mi := &file_admin_proto_msgTypes[129]
+	mi := &file_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7993,7 +8555,7 @@ func (x *ListDeletedRequest) String() string {
 func (*ListDeletedRequest) ProtoMessage() {}
 
 func (x *ListDeletedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[129]
+	mi := &file_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8006,7 +8568,7 @@ func (x *ListDeletedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeletedRequest.ProtoReflect.Descriptor instead.
 func (*ListDeletedRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{129}
+	return file_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ListDeletedRequest) GetAddress() string {
@@ -8026,7 +8588,7 @@ type SetUndeleteTimeRequest struct {
 
 func (x *SetUndeleteTimeRequest) Reset() {
 	*x = SetUndeleteTimeRequest{}
-	mi := &file_admin_proto_msgTypes[130]
+	mi := &file_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8038,7 +8600,7 @@ func (x *SetUndeleteTimeRequest) String() string {
 func (*SetUndeleteTimeRequest) ProtoMessage() {}
 
 func (x *SetUndeleteTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[130]
+	mi := &file_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8051,7 +8613,7 @@ func (x *SetUndeleteTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUndeleteTimeRequest.ProtoReflect.Descriptor instead.
 func (*SetUndeleteTimeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{130}
+	return file_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *SetUndeleteTimeRequest) GetAddress() string {
@@ -8080,7 +8642,7 @@ type UndeleteRequest struct {
 
 func (x *UndeleteRequest) Reset() {
 	*x = UndeleteRequest{}
-	mi := &file_admin_proto_msgTypes[131]
+	mi := &file_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8092,7 +8654,7 @@ func (x *UndeleteRequest) String() string {
 func (*UndeleteRequest) ProtoMessage() {}
 
 func (x *UndeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[131]
+	mi := &file_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8105,7 +8667,7 @@ func (x *UndeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteRequest.ProtoReflect.Descriptor instead.
 func (*UndeleteRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{131}
+	return file_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *UndeleteRequest) GetAddress() string {
@@ -8145,7 +8707,7 @@ type PurgeDeletedRequest struct {
 
 func (x *PurgeDeletedRequest) Reset() {
 	*x = PurgeDeletedRequest{}
-	mi := &file_admin_proto_msgTypes[132]
+	mi := &file_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8157,7 +8719,7 @@ func (x *PurgeDeletedRequest) String() string {
 func (*PurgeDeletedRequest) ProtoMessage() {}
 
 func (x *PurgeDeletedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[132]
+	mi := &file_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8170,7 +8732,7 @@ func (x *PurgeDeletedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeDeletedRequest.ProtoReflect.Descriptor instead.
 func (*PurgeDeletedRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{132}
+	return file_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *PurgeDeletedRequest) GetAddress() string {
@@ -8194,7 +8756,7 @@ type Deleted struct {
 
 func (x *Deleted) Reset() {
 	*x = Deleted{}
-	mi := &file_admin_proto_msgTypes[133]
+	mi := &file_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8206,7 +8768,7 @@ func (x *Deleted) String() string {
 func (*Deleted) ProtoMessage() {}
 
 func (x *Deleted) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[133]
+	mi := &file_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8219,7 +8781,7 @@ func (x *Deleted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deleted.ProtoReflect.Descriptor instead.
 func (*Deleted) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{133}
+	return file_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *Deleted) GetKeepSeconds() uint32 {
@@ -8269,7 +8831,7 @@ type ExportAccountRequest struct {
 
 func (x *ExportAccountRequest) Reset() {
 	*x = ExportAccountRequest{}
-	mi := &file_admin_proto_msgTypes[134]
+	mi := &file_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8281,7 +8843,7 @@ func (x *ExportAccountRequest) String() string {
 func (*ExportAccountRequest) ProtoMessage() {}
 
 func (x *ExportAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[134]
+	mi := &file_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8294,7 +8856,7 @@ func (x *ExportAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountRequest.ProtoReflect.Descriptor instead.
 func (*ExportAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{134}
+	return file_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *ExportAccountRequest) GetAddress() string {
@@ -8347,7 +8909,7 @@ type ExportAccountResponse struct {
 
 func (x *ExportAccountResponse) Reset() {
 	*x = ExportAccountResponse{}
-	mi := &file_admin_proto_msgTypes[135]
+	mi := &file_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8359,7 +8921,7 @@ func (x *ExportAccountResponse) String() string {
 func (*ExportAccountResponse) ProtoMessage() {}
 
 func (x *ExportAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[135]
+	mi := &file_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8372,7 +8934,7 @@ func (x *ExportAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{135}
+	return file_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ExportAccountResponse) GetPart() isExportAccountResponse_Part {
@@ -8532,7 +9094,7 @@ type ScriptRequest struct {
 
 func (x *ScriptRequest) Reset() {
 	*x = ScriptRequest{}
-	mi := &file_admin_proto_msgTypes[136]
+	mi := &file_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8544,7 +9106,7 @@ func (x *ScriptRequest) String() string {
 func (*ScriptRequest) ProtoMessage() {}
 
 func (x *ScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[136]
+	mi := &file_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8557,7 +9119,7 @@ func (x *ScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRequest.ProtoReflect.Descriptor instead.
 func (*ScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{136}
+	return file_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *ScriptRequest) GetAddress() string {
@@ -8592,7 +9154,7 @@ type Script struct {
 
 func (x *Script) Reset() {
 	*x = Script{}
-	mi := &file_admin_proto_msgTypes[137]
+	mi := &file_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8604,7 +9166,7 @@ func (x *Script) String() string {
 func (*Script) ProtoMessage() {}
 
 func (x *Script) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[137]
+	mi := &file_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8617,7 +9179,7 @@ func (x *Script) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Script.ProtoReflect.Descriptor instead.
 func (*Script) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{137}
+	return file_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *Script) GetName() string {
@@ -8650,7 +9212,7 @@ type ListScriptsResponse struct {
 
 func (x *ListScriptsResponse) Reset() {
 	*x = ListScriptsResponse{}
-	mi := &file_admin_proto_msgTypes[138]
+	mi := &file_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8662,7 +9224,7 @@ func (x *ListScriptsResponse) String() string {
 func (*ListScriptsResponse) ProtoMessage() {}
 
 func (x *ListScriptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[138]
+	mi := &file_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8675,7 +9237,7 @@ func (x *ListScriptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{138}
+	return file_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ListScriptsResponse) GetScripts() []*ListScriptsResponse_Entry {
@@ -8699,7 +9261,7 @@ type TestScriptRequest struct {
 
 func (x *TestScriptRequest) Reset() {
 	*x = TestScriptRequest{}
-	mi := &file_admin_proto_msgTypes[139]
+	mi := &file_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8711,7 +9273,7 @@ func (x *TestScriptRequest) String() string {
 func (*TestScriptRequest) ProtoMessage() {}
 
 func (x *TestScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[139]
+	mi := &file_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8724,7 +9286,7 @@ func (x *TestScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptRequest.ProtoReflect.Descriptor instead.
 func (*TestScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{139}
+	return file_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *TestScriptRequest) GetAddress() string {
@@ -8772,7 +9334,7 @@ type TestScriptResponse struct {
 
 func (x *TestScriptResponse) Reset() {
 	*x = TestScriptResponse{}
-	mi := &file_admin_proto_msgTypes[140]
+	mi := &file_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8784,7 +9346,7 @@ func (x *TestScriptResponse) String() string {
 func (*TestScriptResponse) ProtoMessage() {}
 
 func (x *TestScriptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[140]
+	mi := &file_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8797,7 +9359,7 @@ func (x *TestScriptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptResponse.ProtoReflect.Descriptor instead.
 func (*TestScriptResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{140}
+	return file_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *TestScriptResponse) GetActions() []*TestScriptResponse_Action {
@@ -8826,7 +9388,7 @@ type PutScriptRequest struct {
 
 func (x *PutScriptRequest) Reset() {
 	*x = PutScriptRequest{}
-	mi := &file_admin_proto_msgTypes[141]
+	mi := &file_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8838,7 +9400,7 @@ func (x *PutScriptRequest) String() string {
 func (*PutScriptRequest) ProtoMessage() {}
 
 func (x *PutScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[141]
+	mi := &file_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8851,7 +9413,7 @@ func (x *PutScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScriptRequest.ProtoReflect.Descriptor instead.
 func (*PutScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{141}
+	return file_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *PutScriptRequest) GetAddress() string {
@@ -8892,7 +9454,7 @@ type AddAddressRequest struct {
 
 func (x *AddAddressRequest) Reset() {
 	*x = AddAddressRequest{}
-	mi := &file_admin_proto_msgTypes[142]
+	mi := &file_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8904,7 +9466,7 @@ func (x *AddAddressRequest) String() string {
 func (*AddAddressRequest) ProtoMessage() {}
 
 func (x *AddAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[142]
+	mi := &file_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8917,7 +9479,7 @@ func (x *AddAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddressRequest.ProtoReflect.Descriptor instead.
 func (*AddAddressRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{142}
+	return file_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *AddAddressRequest) GetAccount() string {
@@ -8943,7 +9505,7 @@ type AddAddressResponse struct {
 
 func (x *AddAddressResponse) Reset() {
 	*x = AddAddressResponse{}
-	mi := &file_admin_proto_msgTypes[143]
+	mi := &file_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8955,7 +9517,7 @@ func (x *AddAddressResponse) String() string {
 func (*AddAddressResponse) ProtoMessage() {}
 
 func (x *AddAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[143]
+	mi := &file_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8968,7 +9530,7 @@ func (x *AddAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddressResponse.ProtoReflect.Descriptor instead.
 func (*AddAddressResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{143}
+	return file_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *AddAddressResponse) GetNotes() []string {
@@ -8988,7 +9550,7 @@ type Notes struct {
 
 func (x *Notes) Reset() {
 	*x = Notes{}
-	mi := &file_admin_proto_msgTypes[144]
+	mi := &file_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9000,7 +9562,7 @@ func (x *Notes) String() string {
 func (*Notes) ProtoMessage() {}
 
 func (x *Notes) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[144]
+	mi := &file_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9013,7 +9575,7 @@ func (x *Notes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Notes.ProtoReflect.Descriptor instead.
 func (*Notes) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{144}
+	return file_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *Notes) GetNotes() []string {
@@ -9032,7 +9594,7 @@ type DomainRequest struct {
 
 func (x *DomainRequest) Reset() {
 	*x = DomainRequest{}
-	mi := &file_admin_proto_msgTypes[145]
+	mi := &file_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9044,7 +9606,7 @@ func (x *DomainRequest) String() string {
 func (*DomainRequest) ProtoMessage() {}
 
 func (x *DomainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[145]
+	mi := &file_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9057,7 +9619,7 @@ func (x *DomainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRequest.ProtoReflect.Descriptor instead.
 func (*DomainRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{145}
+	return file_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *DomainRequest) GetDomain() string {
@@ -9075,7 +9637,7 @@ type ListDomainsRequest struct {
 
 func (x *ListDomainsRequest) Reset() {
 	*x = ListDomainsRequest{}
-	mi := &file_admin_proto_msgTypes[146]
+	mi := &file_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9087,7 +9649,7 @@ func (x *ListDomainsRequest) String() string {
 func (*ListDomainsRequest) ProtoMessage() {}
 
 func (x *ListDomainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[146]
+	mi := &file_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9100,7 +9662,7 @@ func (x *ListDomainsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsRequest.ProtoReflect.Descriptor instead.
 func (*ListDomainsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{146}
+	return file_admin_proto_rawDescGZIP(), []int{153}
 }
 
 type ListDomainsResponse struct {
@@ -9112,7 +9674,7 @@ type ListDomainsResponse struct {
 
 func (x *ListDomainsResponse) Reset() {
 	*x = ListDomainsResponse{}
-	mi := &file_admin_proto_msgTypes[147]
+	mi := &file_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9124,7 +9686,7 @@ func (x *ListDomainsResponse) String() string {
 func (*ListDomainsResponse) ProtoMessage() {}
 
 func (x *ListDomainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[147]
+	mi := &file_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9137,7 +9699,7 @@ func (x *ListDomainsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsResponse.ProtoReflect.Descriptor instead.
 func (*ListDomainsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{147}
+	return file_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *ListDomainsResponse) GetDomains() []*ListDomainsResponse_Domain {
@@ -9157,7 +9719,7 @@ type RotateDKIMRequest struct {
 
 func (x *RotateDKIMRequest) Reset() {
 	*x = RotateDKIMRequest{}
-	mi := &file_admin_proto_msgTypes[148]
+	mi := &file_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9169,7 +9731,7 @@ func (x *RotateDKIMRequest) String() string {
 func (*RotateDKIMRequest) ProtoMessage() {}
 
 func (x *RotateDKIMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[148]
+	mi := &file_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9182,7 +9744,7 @@ func (x *RotateDKIMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateDKIMRequest.ProtoReflect.Descriptor instead.
 func (*RotateDKIMRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{148}
+	return file_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *RotateDKIMRequest) GetDomain() string {
@@ -9213,7 +9775,7 @@ type DomainRecordsResponse struct {
 
 func (x *DomainRecordsResponse) Reset() {
 	*x = DomainRecordsResponse{}
-	mi := &file_admin_proto_msgTypes[149]
+	mi := &file_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9225,7 +9787,7 @@ func (x *DomainRecordsResponse) String() string {
 func (*DomainRecordsResponse) ProtoMessage() {}
 
 func (x *DomainRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[149]
+	mi := &file_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9238,7 +9800,7 @@ func (x *DomainRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRecordsResponse.ProtoReflect.Descriptor instead.
 func (*DomainRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{149}
+	return file_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *DomainRecordsResponse) GetRecords() []*DomainRecordsResponse_Record {
@@ -9294,7 +9856,7 @@ type CheckDomainRecordsResponse struct {
 
 func (x *CheckDomainRecordsResponse) Reset() {
 	*x = CheckDomainRecordsResponse{}
-	mi := &file_admin_proto_msgTypes[150]
+	mi := &file_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9306,7 +9868,7 @@ func (x *CheckDomainRecordsResponse) String() string {
 func (*CheckDomainRecordsResponse) ProtoMessage() {}
 
 func (x *CheckDomainRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[150]
+	mi := &file_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9319,7 +9881,7 @@ func (x *CheckDomainRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckDomainRecordsResponse.ProtoReflect.Descriptor instead.
 func (*CheckDomainRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{150}
+	return file_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *CheckDomainRecordsResponse) GetDomain() string {
@@ -9353,7 +9915,7 @@ type DomainChecks struct {
 
 func (x *DomainChecks) Reset() {
 	*x = DomainChecks{}
-	mi := &file_admin_proto_msgTypes[151]
+	mi := &file_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9365,7 +9927,7 @@ func (x *DomainChecks) String() string {
 func (*DomainChecks) ProtoMessage() {}
 
 func (x *DomainChecks) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[151]
+	mi := &file_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9378,7 +9940,7 @@ func (x *DomainChecks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainChecks.ProtoReflect.Descriptor instead.
 func (*DomainChecks) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{151}
+	return file_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *DomainChecks) GetDomains() []*CheckDomainRecordsResponse {
@@ -9397,7 +9959,7 @@ type SetPostmasterRequest struct {
 
 func (x *SetPostmasterRequest) Reset() {
 	*x = SetPostmasterRequest{}
-	mi := &file_admin_proto_msgTypes[152]
+	mi := &file_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9409,7 +9971,7 @@ func (x *SetPostmasterRequest) String() string {
 func (*SetPostmasterRequest) ProtoMessage() {}
 
 func (x *SetPostmasterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[152]
+	mi := &file_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9422,7 +9984,7 @@ func (x *SetPostmasterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPostmasterRequest.ProtoReflect.Descriptor instead.
 func (*SetPostmasterRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{152}
+	return file_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *SetPostmasterRequest) GetAccount() string {
@@ -9441,7 +10003,7 @@ type PseudonymRequest struct {
 
 func (x *PseudonymRequest) Reset() {
 	*x = PseudonymRequest{}
-	mi := &file_admin_proto_msgTypes[153]
+	mi := &file_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9453,7 +10015,7 @@ func (x *PseudonymRequest) String() string {
 func (*PseudonymRequest) ProtoMessage() {}
 
 func (x *PseudonymRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[153]
+	mi := &file_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9466,7 +10028,7 @@ func (x *PseudonymRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PseudonymRequest.ProtoReflect.Descriptor instead.
 func (*PseudonymRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{153}
+	return file_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *PseudonymRequest) GetAddress() string {
@@ -9485,7 +10047,7 @@ type PseudonymResponse struct {
 
 func (x *PseudonymResponse) Reset() {
 	*x = PseudonymResponse{}
-	mi := &file_admin_proto_msgTypes[154]
+	mi := &file_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9497,7 +10059,7 @@ func (x *PseudonymResponse) String() string {
 func (*PseudonymResponse) ProtoMessage() {}
 
 func (x *PseudonymResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[154]
+	mi := &file_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9510,7 +10072,7 @@ func (x *PseudonymResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PseudonymResponse.ProtoReflect.Descriptor instead.
 func (*PseudonymResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{154}
+	return file_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *PseudonymResponse) GetPseudonym() string {
@@ -9529,7 +10091,7 @@ type ListAddressesRequest struct {
 
 func (x *ListAddressesRequest) Reset() {
 	*x = ListAddressesRequest{}
-	mi := &file_admin_proto_msgTypes[155]
+	mi := &file_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9541,7 +10103,7 @@ func (x *ListAddressesRequest) String() string {
 func (*ListAddressesRequest) ProtoMessage() {}
 
 func (x *ListAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[155]
+	mi := &file_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9554,7 +10116,7 @@ func (x *ListAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAddressesRequest.ProtoReflect.Descriptor instead.
 func (*ListAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{155}
+	return file_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *ListAddressesRequest) GetAccount() string {
@@ -9573,7 +10135,7 @@ type ListAddressesResponse struct {
 
 func (x *ListAddressesResponse) Reset() {
 	*x = ListAddressesResponse{}
-	mi := &file_admin_proto_msgTypes[156]
+	mi := &file_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9585,7 +10147,7 @@ func (x *ListAddressesResponse) String() string {
 func (*ListAddressesResponse) ProtoMessage() {}
 
 func (x *ListAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[156]
+	mi := &file_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9598,7 +10160,7 @@ func (x *ListAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAddressesResponse.ProtoReflect.Descriptor instead.
 func (*ListAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{156}
+	return file_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ListAddressesResponse) GetAddresses() []*Alias {
@@ -9620,7 +10182,7 @@ type Alias struct {
 
 func (x *Alias) Reset() {
 	*x = Alias{}
-	mi := &file_admin_proto_msgTypes[157]
+	mi := &file_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9632,7 +10194,7 @@ func (x *Alias) String() string {
 func (*Alias) ProtoMessage() {}
 
 func (x *Alias) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[157]
+	mi := &file_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9645,7 +10207,7 @@ func (x *Alias) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alias.ProtoReflect.Descriptor instead.
 func (*Alias) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{157}
+	return file_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *Alias) GetAddress() string {
@@ -9688,7 +10250,7 @@ type SetAliasRequest struct {
 
 func (x *SetAliasRequest) Reset() {
 	*x = SetAliasRequest{}
-	mi := &file_admin_proto_msgTypes[158]
+	mi := &file_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9700,7 +10262,7 @@ func (x *SetAliasRequest) String() string {
 func (*SetAliasRequest) ProtoMessage() {}
 
 func (x *SetAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[158]
+	mi := &file_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9713,7 +10275,7 @@ func (x *SetAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAliasRequest.ProtoReflect.Descriptor instead.
 func (*SetAliasRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{158}
+	return file_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *SetAliasRequest) GetAddress() string {
@@ -9746,7 +10308,7 @@ type ReleaseHoldRequest struct {
 
 func (x *ReleaseHoldRequest) Reset() {
 	*x = ReleaseHoldRequest{}
-	mi := &file_admin_proto_msgTypes[159]
+	mi := &file_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9758,7 +10320,7 @@ func (x *ReleaseHoldRequest) String() string {
 func (*ReleaseHoldRequest) ProtoMessage() {}
 
 func (x *ReleaseHoldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[159]
+	mi := &file_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9771,7 +10333,7 @@ func (x *ReleaseHoldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHoldRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseHoldRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{159}
+	return file_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *ReleaseHoldRequest) GetAddress() string {
@@ -9790,7 +10352,7 @@ type ReleaseHoldResponse struct {
 
 func (x *ReleaseHoldResponse) Reset() {
 	*x = ReleaseHoldResponse{}
-	mi := &file_admin_proto_msgTypes[160]
+	mi := &file_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9802,7 +10364,7 @@ func (x *ReleaseHoldResponse) String() string {
 func (*ReleaseHoldResponse) ProtoMessage() {}
 
 func (x *ReleaseHoldResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[160]
+	mi := &file_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9815,7 +10377,7 @@ func (x *ReleaseHoldResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHoldResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseHoldResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{160}
+	return file_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *ReleaseHoldResponse) GetWasHeld() bool {
@@ -9834,7 +10396,7 @@ type RemoveAddressRequest struct {
 
 func (x *RemoveAddressRequest) Reset() {
 	*x = RemoveAddressRequest{}
-	mi := &file_admin_proto_msgTypes[161]
+	mi := &file_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9846,7 +10408,7 @@ func (x *RemoveAddressRequest) String() string {
 func (*RemoveAddressRequest) ProtoMessage() {}
 
 func (x *RemoveAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[161]
+	mi := &file_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9859,7 +10421,7 @@ func (x *RemoveAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddressRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAddressRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{161}
+	return file_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *RemoveAddressRequest) GetAddress() string {
@@ -9877,7 +10439,7 @@ type RemoveAddressResponse struct {
 
 func (x *RemoveAddressResponse) Reset() {
 	*x = RemoveAddressResponse{}
-	mi := &file_admin_proto_msgTypes[162]
+	mi := &file_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9889,7 +10451,7 @@ func (x *RemoveAddressResponse) String() string {
 func (*RemoveAddressResponse) ProtoMessage() {}
 
 func (x *RemoveAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[162]
+	mi := &file_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9902,7 +10464,7 @@ func (x *RemoveAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddressResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAddressResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{162}
+	return file_admin_proto_rawDescGZIP(), []int{169}
 }
 
 type CheckRequest struct {
@@ -9919,7 +10481,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_admin_proto_msgTypes[163]
+	mi := &file_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9931,7 +10493,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[163]
+	mi := &file_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9944,7 +10506,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{163}
+	return file_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *CheckRequest) GetBodies() bool {
@@ -9985,7 +10547,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_admin_proto_msgTypes[164]
+	mi := &file_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9997,7 +10559,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[164]
+	mi := &file_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10010,7 +10572,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{164}
+	return file_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *CheckResponse) GetProblems() []string {
@@ -10088,7 +10650,7 @@ type DeadPart struct {
 
 func (x *DeadPart) Reset() {
 	*x = DeadPart{}
-	mi := &file_admin_proto_msgTypes[165]
+	mi := &file_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10100,7 +10662,7 @@ func (x *DeadPart) String() string {
 func (*DeadPart) ProtoMessage() {}
 
 func (x *DeadPart) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[165]
+	mi := &file_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10113,7 +10675,7 @@ func (x *DeadPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadPart.ProtoReflect.Descriptor instead.
 func (*DeadPart) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{165}
+	return file_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *DeadPart) GetPart() string {
@@ -10145,7 +10707,7 @@ type StatsRequest struct {
 
 func (x *StatsRequest) Reset() {
 	*x = StatsRequest{}
-	mi := &file_admin_proto_msgTypes[166]
+	mi := &file_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10157,7 +10719,7 @@ func (x *StatsRequest) String() string {
 func (*StatsRequest) ProtoMessage() {}
 
 func (x *StatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[166]
+	mi := &file_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10170,7 +10732,7 @@ func (x *StatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsRequest.ProtoReflect.Descriptor instead.
 func (*StatsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{166}
+	return file_admin_proto_rawDescGZIP(), []int{173}
 }
 
 type StatsResponse struct {
@@ -10182,7 +10744,7 @@ type StatsResponse struct {
 
 func (x *StatsResponse) Reset() {
 	*x = StatsResponse{}
-	mi := &file_admin_proto_msgTypes[167]
+	mi := &file_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10194,7 +10756,7 @@ func (x *StatsResponse) String() string {
 func (*StatsResponse) ProtoMessage() {}
 
 func (x *StatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[167]
+	mi := &file_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10207,7 +10769,7 @@ func (x *StatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsResponse.ProtoReflect.Descriptor instead.
 func (*StatsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{167}
+	return file_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *StatsResponse) GetStats() []*StatsResponse_Stat {
@@ -10232,7 +10794,7 @@ type BucketRequest struct {
 
 func (x *BucketRequest) Reset() {
 	*x = BucketRequest{}
-	mi := &file_admin_proto_msgTypes[168]
+	mi := &file_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10244,7 +10806,7 @@ func (x *BucketRequest) String() string {
 func (*BucketRequest) ProtoMessage() {}
 
 func (x *BucketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[168]
+	mi := &file_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10257,7 +10819,7 @@ func (x *BucketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketRequest.ProtoReflect.Descriptor instead.
 func (*BucketRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{168}
+	return file_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *BucketRequest) GetAddress() string {
@@ -10310,7 +10872,7 @@ type ClaimBucketRequest struct {
 
 func (x *ClaimBucketRequest) Reset() {
 	*x = ClaimBucketRequest{}
-	mi := &file_admin_proto_msgTypes[169]
+	mi := &file_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10322,7 +10884,7 @@ func (x *ClaimBucketRequest) String() string {
 func (*ClaimBucketRequest) ProtoMessage() {}
 
 func (x *ClaimBucketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[169]
+	mi := &file_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10335,7 +10897,7 @@ func (x *ClaimBucketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimBucketRequest.ProtoReflect.Descriptor instead.
 func (*ClaimBucketRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{169}
+	return file_admin_proto_rawDescGZIP(), []int{176}
 }
 
 type DetachBucketRequest struct {
@@ -10347,7 +10909,7 @@ type DetachBucketRequest struct {
 
 func (x *DetachBucketRequest) Reset() {
 	*x = DetachBucketRequest{}
-	mi := &file_admin_proto_msgTypes[170]
+	mi := &file_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10359,7 +10921,7 @@ func (x *DetachBucketRequest) String() string {
 func (*DetachBucketRequest) ProtoMessage() {}
 
 func (x *DetachBucketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[170]
+	mi := &file_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10372,7 +10934,7 @@ func (x *DetachBucketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachBucketRequest.ProtoReflect.Descriptor instead.
 func (*DetachBucketRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{170}
+	return file_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *DetachBucketRequest) GetKeepObjects() bool {
@@ -10391,7 +10953,7 @@ type ShowBucketRequest struct {
 
 func (x *ShowBucketRequest) Reset() {
 	*x = ShowBucketRequest{}
-	mi := &file_admin_proto_msgTypes[171]
+	mi := &file_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10403,7 +10965,7 @@ func (x *ShowBucketRequest) String() string {
 func (*ShowBucketRequest) ProtoMessage() {}
 
 func (x *ShowBucketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[171]
+	mi := &file_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10416,7 +10978,7 @@ func (x *ShowBucketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBucketRequest.ProtoReflect.Descriptor instead.
 func (*ShowBucketRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{171}
+	return file_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *ShowBucketRequest) GetMessages() bool {
@@ -10447,7 +11009,7 @@ type Bucket struct {
 
 func (x *Bucket) Reset() {
 	*x = Bucket{}
-	mi := &file_admin_proto_msgTypes[172]
+	mi := &file_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10459,7 +11021,7 @@ func (x *Bucket) String() string {
 func (*Bucket) ProtoMessage() {}
 
 func (x *Bucket) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[172]
+	mi := &file_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10472,7 +11034,7 @@ func (x *Bucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket.ProtoReflect.Descriptor instead.
 func (*Bucket) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{172}
+	return file_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *Bucket) GetAttached() bool {
@@ -10570,7 +11132,7 @@ type ListMissingBodiesRequest struct {
 
 func (x *ListMissingBodiesRequest) Reset() {
 	*x = ListMissingBodiesRequest{}
-	mi := &file_admin_proto_msgTypes[173]
+	mi := &file_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10582,7 +11144,7 @@ func (x *ListMissingBodiesRequest) String() string {
 func (*ListMissingBodiesRequest) ProtoMessage() {}
 
 func (x *ListMissingBodiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[173]
+	mi := &file_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10595,7 +11157,7 @@ func (x *ListMissingBodiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMissingBodiesRequest.ProtoReflect.Descriptor instead.
 func (*ListMissingBodiesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{173}
+	return file_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *ListMissingBodiesRequest) GetGroup() uint32 {
@@ -10630,7 +11192,7 @@ type ListMissingBodiesResponse struct {
 
 func (x *ListMissingBodiesResponse) Reset() {
 	*x = ListMissingBodiesResponse{}
-	mi := &file_admin_proto_msgTypes[174]
+	mi := &file_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10642,7 +11204,7 @@ func (x *ListMissingBodiesResponse) String() string {
 func (*ListMissingBodiesResponse) ProtoMessage() {}
 
 func (x *ListMissingBodiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[174]
+	mi := &file_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10655,7 +11217,7 @@ func (x *ListMissingBodiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMissingBodiesResponse.ProtoReflect.Descriptor instead.
 func (*ListMissingBodiesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{174}
+	return file_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *ListMissingBodiesResponse) GetCluster() string {
@@ -10691,7 +11253,7 @@ type RepairBodiesRequest struct {
 
 func (x *RepairBodiesRequest) Reset() {
 	*x = RepairBodiesRequest{}
-	mi := &file_admin_proto_msgTypes[175]
+	mi := &file_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10703,7 +11265,7 @@ func (x *RepairBodiesRequest) String() string {
 func (*RepairBodiesRequest) ProtoMessage() {}
 
 func (x *RepairBodiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[175]
+	mi := &file_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10716,7 +11278,7 @@ func (x *RepairBodiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairBodiesRequest.ProtoReflect.Descriptor instead.
 func (*RepairBodiesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{175}
+	return file_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *RepairBodiesRequest) GetGroup() uint32 {
@@ -10749,7 +11311,7 @@ type RepairBodiesResponse struct {
 
 func (x *RepairBodiesResponse) Reset() {
 	*x = RepairBodiesResponse{}
-	mi := &file_admin_proto_msgTypes[176]
+	mi := &file_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10761,7 +11323,7 @@ func (x *RepairBodiesResponse) String() string {
 func (*RepairBodiesResponse) ProtoMessage() {}
 
 func (x *RepairBodiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[176]
+	mi := &file_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10774,7 +11336,7 @@ func (x *RepairBodiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairBodiesResponse.ProtoReflect.Descriptor instead.
 func (*RepairBodiesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{176}
+	return file_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *RepairBodiesResponse) GetRepaired() uint64 {
@@ -10795,7 +11357,7 @@ type DeclareBodiesLostRequest struct {
 
 func (x *DeclareBodiesLostRequest) Reset() {
 	*x = DeclareBodiesLostRequest{}
-	mi := &file_admin_proto_msgTypes[177]
+	mi := &file_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10807,7 +11369,7 @@ func (x *DeclareBodiesLostRequest) String() string {
 func (*DeclareBodiesLostRequest) ProtoMessage() {}
 
 func (x *DeclareBodiesLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[177]
+	mi := &file_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10820,7 +11382,7 @@ func (x *DeclareBodiesLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclareBodiesLostRequest.ProtoReflect.Descriptor instead.
 func (*DeclareBodiesLostRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{177}
+	return file_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *DeclareBodiesLostRequest) GetGroup() uint32 {
@@ -10853,7 +11415,7 @@ type DeclareBodiesLostResponse struct {
 
 func (x *DeclareBodiesLostResponse) Reset() {
 	*x = DeclareBodiesLostResponse{}
-	mi := &file_admin_proto_msgTypes[178]
+	mi := &file_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10865,7 +11427,7 @@ func (x *DeclareBodiesLostResponse) String() string {
 func (*DeclareBodiesLostResponse) ProtoMessage() {}
 
 func (x *DeclareBodiesLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[178]
+	mi := &file_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10878,7 +11440,7 @@ func (x *DeclareBodiesLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclareBodiesLostResponse.ProtoReflect.Descriptor instead.
 func (*DeclareBodiesLostResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{178}
+	return file_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *DeclareBodiesLostResponse) GetLost() uint64 {
@@ -10899,7 +11461,7 @@ type GrantBackupRequest struct {
 
 func (x *GrantBackupRequest) Reset() {
 	*x = GrantBackupRequest{}
-	mi := &file_admin_proto_msgTypes[179]
+	mi := &file_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10911,7 +11473,7 @@ func (x *GrantBackupRequest) String() string {
 func (*GrantBackupRequest) ProtoMessage() {}
 
 func (x *GrantBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[179]
+	mi := &file_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10924,7 +11486,7 @@ func (x *GrantBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantBackupRequest.ProtoReflect.Descriptor instead.
 func (*GrantBackupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{179}
+	return file_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *GrantBackupRequest) GetName() string {
@@ -10959,7 +11521,7 @@ type GrantBackupResponse struct {
 
 func (x *GrantBackupResponse) Reset() {
 	*x = GrantBackupResponse{}
-	mi := &file_admin_proto_msgTypes[180]
+	mi := &file_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10971,7 +11533,7 @@ func (x *GrantBackupResponse) String() string {
 func (*GrantBackupResponse) ProtoMessage() {}
 
 func (x *GrantBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[180]
+	mi := &file_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10984,7 +11546,7 @@ func (x *GrantBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantBackupResponse.ProtoReflect.Descriptor instead.
 func (*GrantBackupResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{180}
+	return file_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *GrantBackupResponse) GetCluster() string {
@@ -11017,7 +11579,7 @@ type RevokeBackupRequest struct {
 
 func (x *RevokeBackupRequest) Reset() {
 	*x = RevokeBackupRequest{}
-	mi := &file_admin_proto_msgTypes[181]
+	mi := &file_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11029,7 +11591,7 @@ func (x *RevokeBackupRequest) String() string {
 func (*RevokeBackupRequest) ProtoMessage() {}
 
 func (x *RevokeBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[181]
+	mi := &file_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11042,7 +11604,7 @@ func (x *RevokeBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeBackupRequest.ProtoReflect.Descriptor instead.
 func (*RevokeBackupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{181}
+	return file_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *RevokeBackupRequest) GetName() string {
@@ -11060,7 +11622,7 @@ type RevokeBackupResponse struct {
 
 func (x *RevokeBackupResponse) Reset() {
 	*x = RevokeBackupResponse{}
-	mi := &file_admin_proto_msgTypes[182]
+	mi := &file_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11072,7 +11634,7 @@ func (x *RevokeBackupResponse) String() string {
 func (*RevokeBackupResponse) ProtoMessage() {}
 
 func (x *RevokeBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[182]
+	mi := &file_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11085,7 +11647,7 @@ func (x *RevokeBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeBackupResponse.ProtoReflect.Descriptor instead.
 func (*RevokeBackupResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{182}
+	return file_admin_proto_rawDescGZIP(), []int{189}
 }
 
 type ListBackupGrantsRequest struct {
@@ -11096,7 +11658,7 @@ type ListBackupGrantsRequest struct {
 
 func (x *ListBackupGrantsRequest) Reset() {
 	*x = ListBackupGrantsRequest{}
-	mi := &file_admin_proto_msgTypes[183]
+	mi := &file_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11108,7 +11670,7 @@ func (x *ListBackupGrantsRequest) String() string {
 func (*ListBackupGrantsRequest) ProtoMessage() {}
 
 func (x *ListBackupGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[183]
+	mi := &file_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11121,7 +11683,7 @@ func (x *ListBackupGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{183}
+	return file_admin_proto_rawDescGZIP(), []int{190}
 }
 
 type ListBackupGrantsResponse struct {
@@ -11133,7 +11695,7 @@ type ListBackupGrantsResponse struct {
 
 func (x *ListBackupGrantsResponse) Reset() {
 	*x = ListBackupGrantsResponse{}
-	mi := &file_admin_proto_msgTypes[184]
+	mi := &file_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11145,7 +11707,7 @@ func (x *ListBackupGrantsResponse) String() string {
 func (*ListBackupGrantsResponse) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[184]
+	mi := &file_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11158,7 +11720,7 @@ func (x *ListBackupGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{184}
+	return file_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *ListBackupGrantsResponse) GetGrants() []*ListBackupGrantsResponse_Grant {
@@ -11184,7 +11746,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_admin_proto_msgTypes[185]
+	mi := &file_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11196,7 +11758,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[185]
+	mi := &file_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11209,7 +11771,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{185}
+	return file_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *ListAuditRequest) GetAfter() uint64 {
@@ -11271,7 +11833,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_admin_proto_msgTypes[186]
+	mi := &file_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11283,7 +11845,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[186]
+	mi := &file_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11296,7 +11858,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{186}
+	return file_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *ListAuditResponse) GetRecords() []*AuditRecord {
@@ -11330,7 +11892,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_admin_proto_msgTypes[187]
+	mi := &file_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11342,7 +11904,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[187]
+	mi := &file_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11355,7 +11917,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{187}
+	return file_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *AuditRecord) GetNumber() uint64 {
@@ -11430,7 +11992,7 @@ type VerifyAuditRequest struct {
 
 func (x *VerifyAuditRequest) Reset() {
 	*x = VerifyAuditRequest{}
-	mi := &file_admin_proto_msgTypes[188]
+	mi := &file_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11442,7 +12004,7 @@ func (x *VerifyAuditRequest) String() string {
 func (*VerifyAuditRequest) ProtoMessage() {}
 
 func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[188]
+	mi := &file_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11455,7 +12017,7 @@ func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditRequest.ProtoReflect.Descriptor instead.
 func (*VerifyAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{188}
+	return file_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *VerifyAuditRequest) GetHead() string {
@@ -11483,7 +12045,7 @@ type VerifyAuditResponse struct {
 
 func (x *VerifyAuditResponse) Reset() {
 	*x = VerifyAuditResponse{}
-	mi := &file_admin_proto_msgTypes[189]
+	mi := &file_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11495,7 +12057,7 @@ func (x *VerifyAuditResponse) String() string {
 func (*VerifyAuditResponse) ProtoMessage() {}
 
 func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[189]
+	mi := &file_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11508,7 +12070,7 @@ func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{189}
+	return file_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *VerifyAuditResponse) GetHead() string {
@@ -11576,7 +12138,7 @@ type KeepAuditRequest struct {
 
 func (x *KeepAuditRequest) Reset() {
 	*x = KeepAuditRequest{}
-	mi := &file_admin_proto_msgTypes[190]
+	mi := &file_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11588,7 +12150,7 @@ func (x *KeepAuditRequest) String() string {
 func (*KeepAuditRequest) ProtoMessage() {}
 
 func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[190]
+	mi := &file_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11601,7 +12163,7 @@ func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAuditRequest.ProtoReflect.Descriptor instead.
 func (*KeepAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{190}
+	return file_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *KeepAuditRequest) GetDays() uint32 {
@@ -11619,7 +12181,7 @@ type KeepAuditResponse struct {
 
 func (x *KeepAuditResponse) Reset() {
 	*x = KeepAuditResponse{}
-	mi := &file_admin_proto_msgTypes[191]
+	mi := &file_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11631,7 +12193,7 @@ func (x *KeepAuditResponse) String() string {
 func (*KeepAuditResponse) ProtoMessage() {}
 
 func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[191]
+	mi := &file_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11644,7 +12206,7 @@ func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAuditResponse.ProtoReflect.Descriptor instead.
 func (*KeepAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{191}
+	return file_admin_proto_rawDescGZIP(), []int{198}
 }
 
 type KeyStatusRequest struct {
@@ -11655,7 +12217,7 @@ type KeyStatusRequest struct {
 
 func (x *KeyStatusRequest) Reset() {
 	*x = KeyStatusRequest{}
-	mi := &file_admin_proto_msgTypes[192]
+	mi := &file_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11667,7 +12229,7 @@ func (x *KeyStatusRequest) String() string {
 func (*KeyStatusRequest) ProtoMessage() {}
 
 func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[192]
+	mi := &file_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11680,7 +12242,7 @@ func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusRequest.ProtoReflect.Descriptor instead.
 func (*KeyStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{192}
+	return file_admin_proto_rawDescGZIP(), []int{199}
 }
 
 type KeyStatusResponse struct {
@@ -11693,7 +12255,7 @@ type KeyStatusResponse struct {
 
 func (x *KeyStatusResponse) Reset() {
 	*x = KeyStatusResponse{}
-	mi := &file_admin_proto_msgTypes[193]
+	mi := &file_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11705,7 +12267,7 @@ func (x *KeyStatusResponse) String() string {
 func (*KeyStatusResponse) ProtoMessage() {}
 
 func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[193]
+	mi := &file_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11718,7 +12280,7 @@ func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{193}
+	return file_admin_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *KeyStatusResponse) GetRoots() []*KeyStatusResponse_Root {
@@ -11743,7 +12305,7 @@ type RotateKeysRequest struct {
 
 func (x *RotateKeysRequest) Reset() {
 	*x = RotateKeysRequest{}
-	mi := &file_admin_proto_msgTypes[194]
+	mi := &file_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11755,7 +12317,7 @@ func (x *RotateKeysRequest) String() string {
 func (*RotateKeysRequest) ProtoMessage() {}
 
 func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[194]
+	mi := &file_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11768,7 +12330,7 @@ func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeysRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{194}
+	return file_admin_proto_rawDescGZIP(), []int{201}
 }
 
 type RotateKeysResponse struct {
@@ -11780,7 +12342,7 @@ type RotateKeysResponse struct {
 
 func (x *RotateKeysResponse) Reset() {
 	*x = RotateKeysResponse{}
-	mi := &file_admin_proto_msgTypes[195]
+	mi := &file_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11792,7 +12354,7 @@ func (x *RotateKeysResponse) String() string {
 func (*RotateKeysResponse) ProtoMessage() {}
 
 func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[195]
+	mi := &file_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11805,7 +12367,7 @@ func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeysResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{195}
+	return file_admin_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *RotateKeysResponse) GetEpoch() uint32 {
@@ -11825,7 +12387,7 @@ type SetKeySourceRequest struct {
 
 func (x *SetKeySourceRequest) Reset() {
 	*x = SetKeySourceRequest{}
-	mi := &file_admin_proto_msgTypes[196]
+	mi := &file_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11837,7 +12399,7 @@ func (x *SetKeySourceRequest) String() string {
 func (*SetKeySourceRequest) ProtoMessage() {}
 
 func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[196]
+	mi := &file_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11850,7 +12412,7 @@ func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceRequest.ProtoReflect.Descriptor instead.
 func (*SetKeySourceRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{196}
+	return file_admin_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *SetKeySourceRequest) GetSource() string {
@@ -11876,7 +12438,7 @@ type SetKeySourceResponse struct {
 
 func (x *SetKeySourceResponse) Reset() {
 	*x = SetKeySourceResponse{}
-	mi := &file_admin_proto_msgTypes[197]
+	mi := &file_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11888,7 +12450,7 @@ func (x *SetKeySourceResponse) String() string {
 func (*SetKeySourceResponse) ProtoMessage() {}
 
 func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[197]
+	mi := &file_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11901,7 +12463,7 @@ func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceResponse.ProtoReflect.Descriptor instead.
 func (*SetKeySourceResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{197}
+	return file_admin_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *SetKeySourceResponse) GetFormer() string {
@@ -11920,7 +12482,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[198]
+	mi := &file_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11932,7 +12494,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[198]
+	mi := &file_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11945,7 +12507,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{198}
+	return file_admin_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *ListSessionsRequest) GetAccount() string {
@@ -11966,7 +12528,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[199]
+	mi := &file_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11978,7 +12540,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[199]
+	mi := &file_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11991,7 +12553,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{199}
+	return file_admin_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*ListSessionsResponse_Session {
@@ -12026,7 +12588,7 @@ type KickSessionsRequest struct {
 
 func (x *KickSessionsRequest) Reset() {
 	*x = KickSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[200]
+	mi := &file_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12038,7 +12600,7 @@ func (x *KickSessionsRequest) String() string {
 func (*KickSessionsRequest) ProtoMessage() {}
 
 func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[200]
+	mi := &file_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12051,7 +12613,7 @@ func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsRequest.ProtoReflect.Descriptor instead.
 func (*KickSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{200}
+	return file_admin_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *KickSessionsRequest) GetAccount() string {
@@ -12085,7 +12647,7 @@ type KickSessionsResponse struct {
 
 func (x *KickSessionsResponse) Reset() {
 	*x = KickSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[201]
+	mi := &file_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12097,7 +12659,7 @@ func (x *KickSessionsResponse) String() string {
 func (*KickSessionsResponse) ProtoMessage() {}
 
 func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[201]
+	mi := &file_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12110,7 +12672,7 @@ func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsResponse.ProtoReflect.Descriptor instead.
 func (*KickSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{201}
+	return file_admin_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *KickSessionsResponse) GetCount() uint64 {
@@ -12140,7 +12702,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_admin_proto_msgTypes[202]
+	mi := &file_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12152,7 +12714,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[202]
+	mi := &file_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12165,7 +12727,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{202}
+	return file_admin_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *Setting) GetKey() string {
@@ -12205,7 +12767,7 @@ type ListSettingsRequest struct {
 
 func (x *ListSettingsRequest) Reset() {
 	*x = ListSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[203]
+	mi := &file_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12217,7 +12779,7 @@ func (x *ListSettingsRequest) String() string {
 func (*ListSettingsRequest) ProtoMessage() {}
 
 func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[203]
+	mi := &file_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12230,7 +12792,7 @@ func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ListSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{203}
+	return file_admin_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *ListSettingsRequest) GetCurrent() bool {
@@ -12249,7 +12811,7 @@ type ListSettingsResponse struct {
 
 func (x *ListSettingsResponse) Reset() {
 	*x = ListSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[204]
+	mi := &file_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12261,7 +12823,7 @@ func (x *ListSettingsResponse) String() string {
 func (*ListSettingsResponse) ProtoMessage() {}
 
 func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[204]
+	mi := &file_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12274,7 +12836,7 @@ func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ListSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{204}
+	return file_admin_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *ListSettingsResponse) GetSettings() []*Setting {
@@ -12293,7 +12855,7 @@ type SetSettingsRequest struct {
 
 func (x *SetSettingsRequest) Reset() {
 	*x = SetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[205]
+	mi := &file_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12305,7 +12867,7 @@ func (x *SetSettingsRequest) String() string {
 func (*SetSettingsRequest) ProtoMessage() {}
 
 func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[205]
+	mi := &file_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12318,7 +12880,7 @@ func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*SetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{205}
+	return file_admin_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *SetSettingsRequest) GetValues() map[string]string {
@@ -12337,7 +12899,7 @@ type UnsetSettingsRequest struct {
 
 func (x *UnsetSettingsRequest) Reset() {
 	*x = UnsetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[206]
+	mi := &file_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12349,7 +12911,7 @@ func (x *UnsetSettingsRequest) String() string {
 func (*UnsetSettingsRequest) ProtoMessage() {}
 
 func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[206]
+	mi := &file_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12362,7 +12924,7 @@ func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UnsetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{206}
+	return file_admin_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *UnsetSettingsRequest) GetKeys() []string {
@@ -12385,7 +12947,7 @@ type ChangeSettingsResponse struct {
 
 func (x *ChangeSettingsResponse) Reset() {
 	*x = ChangeSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[207]
+	mi := &file_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12397,7 +12959,7 @@ func (x *ChangeSettingsResponse) String() string {
 func (*ChangeSettingsResponse) ProtoMessage() {}
 
 func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[207]
+	mi := &file_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12410,7 +12972,7 @@ func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{207}
+	return file_admin_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *ChangeSettingsResponse) GetApplied() []string {
@@ -12453,7 +13015,7 @@ type ListJoinTokensResponse_Token struct {
 
 func (x *ListJoinTokensResponse_Token) Reset() {
 	*x = ListJoinTokensResponse_Token{}
-	mi := &file_admin_proto_msgTypes[208]
+	mi := &file_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12465,7 +13027,7 @@ func (x *ListJoinTokensResponse_Token) String() string {
 func (*ListJoinTokensResponse_Token) ProtoMessage() {}
 
 func (x *ListJoinTokensResponse_Token) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[208]
+	mi := &file_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12519,7 +13081,7 @@ type ListAccessResponse_Right struct {
 
 func (x *ListAccessResponse_Right) Reset() {
 	*x = ListAccessResponse_Right{}
-	mi := &file_admin_proto_msgTypes[209]
+	mi := &file_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12531,7 +13093,7 @@ func (x *ListAccessResponse_Right) String() string {
 func (*ListAccessResponse_Right) ProtoMessage() {}
 
 func (x *ListAccessResponse_Right) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[209]
+	mi := &file_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12575,7 +13137,7 @@ type CompareReplicasResponse_Group struct {
 
 func (x *CompareReplicasResponse_Group) Reset() {
 	*x = CompareReplicasResponse_Group{}
-	mi := &file_admin_proto_msgTypes[210]
+	mi := &file_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12587,7 +13149,7 @@ func (x *CompareReplicasResponse_Group) String() string {
 func (*CompareReplicasResponse_Group) ProtoMessage() {}
 
 func (x *CompareReplicasResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[210]
+	mi := &file_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12658,7 +13220,7 @@ type QueueEntry_Recipient struct {
 
 func (x *QueueEntry_Recipient) Reset() {
 	*x = QueueEntry_Recipient{}
-	mi := &file_admin_proto_msgTypes[211]
+	mi := &file_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12670,7 +13232,7 @@ func (x *QueueEntry_Recipient) String() string {
 func (*QueueEntry_Recipient) ProtoMessage() {}
 
 func (x *QueueEntry_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[211]
+	mi := &file_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12737,7 +13299,7 @@ type Erasures_Pending struct {
 
 func (x *Erasures_Pending) Reset() {
 	*x = Erasures_Pending{}
-	mi := &file_admin_proto_msgTypes[212]
+	mi := &file_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12749,7 +13311,7 @@ func (x *Erasures_Pending) String() string {
 func (*Erasures_Pending) ProtoMessage() {}
 
 func (x *Erasures_Pending) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[212]
+	mi := &file_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12827,7 +13389,7 @@ type ImportMessagesRequest_Target struct {
 
 func (x *ImportMessagesRequest_Target) Reset() {
 	*x = ImportMessagesRequest_Target{}
-	mi := &file_admin_proto_msgTypes[213]
+	mi := &file_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12839,7 +13401,7 @@ func (x *ImportMessagesRequest_Target) String() string {
 func (*ImportMessagesRequest_Target) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Target) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[213]
+	mi := &file_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12852,7 +13414,7 @@ func (x *ImportMessagesRequest_Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesRequest_Target.ProtoReflect.Descriptor instead.
 func (*ImportMessagesRequest_Target) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{113, 0}
+	return file_admin_proto_rawDescGZIP(), []int{120, 0}
 }
 
 func (x *ImportMessagesRequest_Target) GetAddress() string {
@@ -12905,7 +13467,7 @@ type ImportMessagesRequest_Message struct {
 
 func (x *ImportMessagesRequest_Message) Reset() {
 	*x = ImportMessagesRequest_Message{}
-	mi := &file_admin_proto_msgTypes[214]
+	mi := &file_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12917,7 +13479,7 @@ func (x *ImportMessagesRequest_Message) String() string {
 func (*ImportMessagesRequest_Message) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[214]
+	mi := &file_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12930,7 +13492,7 @@ func (x *ImportMessagesRequest_Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesRequest_Message.ProtoReflect.Descriptor instead.
 func (*ImportMessagesRequest_Message) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{113, 1}
+	return file_admin_proto_rawDescGZIP(), []int{120, 1}
 }
 
 func (x *ImportMessagesRequest_Message) GetUid() uint32 {
@@ -12995,7 +13557,7 @@ type Deleted_Mailbox struct {
 
 func (x *Deleted_Mailbox) Reset() {
 	*x = Deleted_Mailbox{}
-	mi := &file_admin_proto_msgTypes[215]
+	mi := &file_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13007,7 +13569,7 @@ func (x *Deleted_Mailbox) String() string {
 func (*Deleted_Mailbox) ProtoMessage() {}
 
 func (x *Deleted_Mailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[215]
+	mi := &file_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13020,7 +13582,7 @@ func (x *Deleted_Mailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deleted_Mailbox.ProtoReflect.Descriptor instead.
 func (*Deleted_Mailbox) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{133, 0}
+	return file_admin_proto_rawDescGZIP(), []int{140, 0}
 }
 
 func (x *Deleted_Mailbox) GetName() string {
@@ -13071,7 +13633,7 @@ type ExportAccountResponse_Mailbox struct {
 
 func (x *ExportAccountResponse_Mailbox) Reset() {
 	*x = ExportAccountResponse_Mailbox{}
-	mi := &file_admin_proto_msgTypes[216]
+	mi := &file_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13083,7 +13645,7 @@ func (x *ExportAccountResponse_Mailbox) String() string {
 func (*ExportAccountResponse_Mailbox) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Mailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[216]
+	mi := &file_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13096,7 +13658,7 @@ func (x *ExportAccountResponse_Mailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse_Mailbox.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Mailbox) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{135, 0}
+	return file_admin_proto_rawDescGZIP(), []int{142, 0}
 }
 
 func (x *ExportAccountResponse_Mailbox) GetName() string {
@@ -13149,7 +13711,7 @@ type ExportAccountResponse_Message struct {
 
 func (x *ExportAccountResponse_Message) Reset() {
 	*x = ExportAccountResponse_Message{}
-	mi := &file_admin_proto_msgTypes[217]
+	mi := &file_admin_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13161,7 +13723,7 @@ func (x *ExportAccountResponse_Message) String() string {
 func (*ExportAccountResponse_Message) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[217]
+	mi := &file_admin_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13174,7 +13736,7 @@ func (x *ExportAccountResponse_Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse_Message.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Message) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{135, 1}
+	return file_admin_proto_rawDescGZIP(), []int{142, 1}
 }
 
 func (x *ExportAccountResponse_Message) GetUid() uint32 {
@@ -13235,7 +13797,7 @@ type ExportAccountResponse_Subscriptions struct {
 
 func (x *ExportAccountResponse_Subscriptions) Reset() {
 	*x = ExportAccountResponse_Subscriptions{}
-	mi := &file_admin_proto_msgTypes[218]
+	mi := &file_admin_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13247,7 +13809,7 @@ func (x *ExportAccountResponse_Subscriptions) String() string {
 func (*ExportAccountResponse_Subscriptions) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Subscriptions) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[218]
+	mi := &file_admin_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13260,7 +13822,7 @@ func (x *ExportAccountResponse_Subscriptions) ProtoReflect() protoreflect.Messag
 
 // Deprecated: Use ExportAccountResponse_Subscriptions.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Subscriptions) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{135, 2}
+	return file_admin_proto_rawDescGZIP(), []int{142, 2}
 }
 
 func (x *ExportAccountResponse_Subscriptions) GetNames() []string {
@@ -13281,7 +13843,7 @@ type ListScriptsResponse_Version struct {
 
 func (x *ListScriptsResponse_Version) Reset() {
 	*x = ListScriptsResponse_Version{}
-	mi := &file_admin_proto_msgTypes[219]
+	mi := &file_admin_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13293,7 +13855,7 @@ func (x *ListScriptsResponse_Version) String() string {
 func (*ListScriptsResponse_Version) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Version) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[219]
+	mi := &file_admin_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13306,7 +13868,7 @@ func (x *ListScriptsResponse_Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse_Version.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse_Version) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{138, 0}
+	return file_admin_proto_rawDescGZIP(), []int{145, 0}
 }
 
 func (x *ListScriptsResponse_Version) GetVersion() uint64 {
@@ -13341,7 +13903,7 @@ type ListScriptsResponse_Entry struct {
 
 func (x *ListScriptsResponse_Entry) Reset() {
 	*x = ListScriptsResponse_Entry{}
-	mi := &file_admin_proto_msgTypes[220]
+	mi := &file_admin_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13353,7 +13915,7 @@ func (x *ListScriptsResponse_Entry) String() string {
 func (*ListScriptsResponse_Entry) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[220]
+	mi := &file_admin_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13366,7 +13928,7 @@ func (x *ListScriptsResponse_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse_Entry.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse_Entry) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{138, 1}
+	return file_admin_proto_rawDescGZIP(), []int{145, 1}
 }
 
 func (x *ListScriptsResponse_Entry) GetName() string {
@@ -13402,7 +13964,7 @@ type TestScriptResponse_Action struct {
 
 func (x *TestScriptResponse_Action) Reset() {
 	*x = TestScriptResponse_Action{}
-	mi := &file_admin_proto_msgTypes[221]
+	mi := &file_admin_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13414,7 +13976,7 @@ func (x *TestScriptResponse_Action) String() string {
 func (*TestScriptResponse_Action) ProtoMessage() {}
 
 func (x *TestScriptResponse_Action) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[221]
+	mi := &file_admin_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13427,7 +13989,7 @@ func (x *TestScriptResponse_Action) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptResponse_Action.ProtoReflect.Descriptor instead.
 func (*TestScriptResponse_Action) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{140, 0}
+	return file_admin_proto_rawDescGZIP(), []int{147, 0}
 }
 
 func (x *TestScriptResponse_Action) GetAction() string {
@@ -13472,7 +14034,7 @@ type ListDomainsResponse_Domain struct {
 
 func (x *ListDomainsResponse_Domain) Reset() {
 	*x = ListDomainsResponse_Domain{}
-	mi := &file_admin_proto_msgTypes[222]
+	mi := &file_admin_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13484,7 +14046,7 @@ func (x *ListDomainsResponse_Domain) String() string {
 func (*ListDomainsResponse_Domain) ProtoMessage() {}
 
 func (x *ListDomainsResponse_Domain) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[222]
+	mi := &file_admin_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13497,7 +14059,7 @@ func (x *ListDomainsResponse_Domain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsResponse_Domain.ProtoReflect.Descriptor instead.
 func (*ListDomainsResponse_Domain) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{147, 0}
+	return file_admin_proto_rawDescGZIP(), []int{154, 0}
 }
 
 func (x *ListDomainsResponse_Domain) GetName() string {
@@ -13548,7 +14110,7 @@ type DomainRecordsResponse_Record struct {
 
 func (x *DomainRecordsResponse_Record) Reset() {
 	*x = DomainRecordsResponse_Record{}
-	mi := &file_admin_proto_msgTypes[223]
+	mi := &file_admin_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13560,7 +14122,7 @@ func (x *DomainRecordsResponse_Record) String() string {
 func (*DomainRecordsResponse_Record) ProtoMessage() {}
 
 func (x *DomainRecordsResponse_Record) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[223]
+	mi := &file_admin_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13573,7 +14135,7 @@ func (x *DomainRecordsResponse_Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRecordsResponse_Record.ProtoReflect.Descriptor instead.
 func (*DomainRecordsResponse_Record) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{149, 0}
+	return file_admin_proto_rawDescGZIP(), []int{156, 0}
 }
 
 func (x *DomainRecordsResponse_Record) GetName() string {
@@ -13625,7 +14187,7 @@ type CheckDomainRecordsResponse_Finding struct {
 
 func (x *CheckDomainRecordsResponse_Finding) Reset() {
 	*x = CheckDomainRecordsResponse_Finding{}
-	mi := &file_admin_proto_msgTypes[224]
+	mi := &file_admin_proto_msgTypes[231]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13637,7 +14199,7 @@ func (x *CheckDomainRecordsResponse_Finding) String() string {
 func (*CheckDomainRecordsResponse_Finding) ProtoMessage() {}
 
 func (x *CheckDomainRecordsResponse_Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[224]
+	mi := &file_admin_proto_msgTypes[231]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13650,7 +14212,7 @@ func (x *CheckDomainRecordsResponse_Finding) ProtoReflect() protoreflect.Message
 
 // Deprecated: Use CheckDomainRecordsResponse_Finding.ProtoReflect.Descriptor instead.
 func (*CheckDomainRecordsResponse_Finding) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{150, 0}
+	return file_admin_proto_rawDescGZIP(), []int{157, 0}
 }
 
 func (x *CheckDomainRecordsResponse_Finding) GetName() string {
@@ -13705,7 +14267,7 @@ type StatsResponse_Stat struct {
 
 func (x *StatsResponse_Stat) Reset() {
 	*x = StatsResponse_Stat{}
-	mi := &file_admin_proto_msgTypes[225]
+	mi := &file_admin_proto_msgTypes[232]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13717,7 +14279,7 @@ func (x *StatsResponse_Stat) String() string {
 func (*StatsResponse_Stat) ProtoMessage() {}
 
 func (x *StatsResponse_Stat) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[225]
+	mi := &file_admin_proto_msgTypes[232]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13730,7 +14292,7 @@ func (x *StatsResponse_Stat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsResponse_Stat.ProtoReflect.Descriptor instead.
 func (*StatsResponse_Stat) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{167, 0}
+	return file_admin_proto_rawDescGZIP(), []int{174, 0}
 }
 
 func (x *StatsResponse_Stat) GetName() string {
@@ -13765,7 +14327,7 @@ type Bucket_Group struct {
 
 func (x *Bucket_Group) Reset() {
 	*x = Bucket_Group{}
-	mi := &file_admin_proto_msgTypes[226]
+	mi := &file_admin_proto_msgTypes[233]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13777,7 +14339,7 @@ func (x *Bucket_Group) String() string {
 func (*Bucket_Group) ProtoMessage() {}
 
 func (x *Bucket_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[226]
+	mi := &file_admin_proto_msgTypes[233]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13790,7 +14352,7 @@ func (x *Bucket_Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket_Group.ProtoReflect.Descriptor instead.
 func (*Bucket_Group) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{172, 0}
+	return file_admin_proto_rawDescGZIP(), []int{179, 0}
 }
 
 func (x *Bucket_Group) GetGroup() uint32 {
@@ -13875,7 +14437,7 @@ type Bucket_Message struct {
 
 func (x *Bucket_Message) Reset() {
 	*x = Bucket_Message{}
-	mi := &file_admin_proto_msgTypes[227]
+	mi := &file_admin_proto_msgTypes[234]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13887,7 +14449,7 @@ func (x *Bucket_Message) String() string {
 func (*Bucket_Message) ProtoMessage() {}
 
 func (x *Bucket_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[227]
+	mi := &file_admin_proto_msgTypes[234]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13900,7 +14462,7 @@ func (x *Bucket_Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket_Message.ProtoReflect.Descriptor instead.
 func (*Bucket_Message) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{172, 1}
+	return file_admin_proto_rawDescGZIP(), []int{179, 1}
 }
 
 func (x *Bucket_Message) GetAccount() string {
@@ -13943,7 +14505,7 @@ type ListBackupGrantsResponse_Grant struct {
 
 func (x *ListBackupGrantsResponse_Grant) Reset() {
 	*x = ListBackupGrantsResponse_Grant{}
-	mi := &file_admin_proto_msgTypes[228]
+	mi := &file_admin_proto_msgTypes[235]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13955,7 +14517,7 @@ func (x *ListBackupGrantsResponse_Grant) String() string {
 func (*ListBackupGrantsResponse_Grant) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[228]
+	mi := &file_admin_proto_msgTypes[235]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13968,7 +14530,7 @@ func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsResponse_Grant.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsResponse_Grant) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{184, 0}
+	return file_admin_proto_rawDescGZIP(), []int{191, 0}
 }
 
 func (x *ListBackupGrantsResponse_Grant) GetName() string {
@@ -14011,7 +14573,7 @@ type VerifyAuditResponse_Copy struct {
 
 func (x *VerifyAuditResponse_Copy) Reset() {
 	*x = VerifyAuditResponse_Copy{}
-	mi := &file_admin_proto_msgTypes[229]
+	mi := &file_admin_proto_msgTypes[236]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14023,7 +14585,7 @@ func (x *VerifyAuditResponse_Copy) String() string {
 func (*VerifyAuditResponse_Copy) ProtoMessage() {}
 
 func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[229]
+	mi := &file_admin_proto_msgTypes[236]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14036,7 +14598,7 @@ func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse_Copy.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse_Copy) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{189, 0}
+	return file_admin_proto_rawDescGZIP(), []int{196, 0}
 }
 
 func (x *VerifyAuditResponse_Copy) GetNode() string {
@@ -14082,7 +14644,7 @@ type KeyStatusResponse_Root struct {
 
 func (x *KeyStatusResponse_Root) Reset() {
 	*x = KeyStatusResponse_Root{}
-	mi := &file_admin_proto_msgTypes[230]
+	mi := &file_admin_proto_msgTypes[237]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14094,7 +14656,7 @@ func (x *KeyStatusResponse_Root) String() string {
 func (*KeyStatusResponse_Root) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[230]
+	mi := &file_admin_proto_msgTypes[237]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14107,7 +14669,7 @@ func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Root.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Root) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{193, 0}
+	return file_admin_proto_rawDescGZIP(), []int{200, 0}
 }
 
 func (x *KeyStatusResponse_Root) GetEpoch() uint32 {
@@ -14177,7 +14739,7 @@ type KeyStatusResponse_Node struct {
 
 func (x *KeyStatusResponse_Node) Reset() {
 	*x = KeyStatusResponse_Node{}
-	mi := &file_admin_proto_msgTypes[231]
+	mi := &file_admin_proto_msgTypes[238]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14189,7 +14751,7 @@ func (x *KeyStatusResponse_Node) String() string {
 func (*KeyStatusResponse_Node) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[231]
+	mi := &file_admin_proto_msgTypes[238]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14202,7 +14764,7 @@ func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Node.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Node) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{193, 1}
+	return file_admin_proto_rawDescGZIP(), []int{200, 1}
 }
 
 func (x *KeyStatusResponse_Node) GetName() string {
@@ -14290,7 +14852,7 @@ type ListSessionsResponse_Session struct {
 
 func (x *ListSessionsResponse_Session) Reset() {
 	*x = ListSessionsResponse_Session{}
-	mi := &file_admin_proto_msgTypes[232]
+	mi := &file_admin_proto_msgTypes[239]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14302,7 +14864,7 @@ func (x *ListSessionsResponse_Session) String() string {
 func (*ListSessionsResponse_Session) ProtoMessage() {}
 
 func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[232]
+	mi := &file_admin_proto_msgTypes[239]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14315,7 +14877,7 @@ func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse_Session.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse_Session) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{199, 0}
+	return file_admin_proto_rawDescGZIP(), []int{206, 0}
 }
 
 func (x *ListSessionsResponse_Session) GetNode() string {
@@ -14647,7 +15209,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x0fstopped_targets\x18\x03 \x03(\tR\x0estoppedTargets\"?\n" +
 	"\aSenders\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1a\n" +
-	"\baccounts\x18\x02 \x03(\tR\baccounts\"\xe7\a\n" +
+	"\baccounts\x18\x02 \x03(\tR\baccounts\"\xd2\b\n" +
 	"\aAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses\x12\x16\n" +
@@ -14674,7 +15236,10 @@ const file_admin_proto_rawDesc = "" +
 	"\fnext_step_at\x18# \x01(\tR\n" +
 	"nextStepAt\x12\x1b\n" +
 	"\tclosed_by\x18$ \x01(\tR\bclosedBy\x12\x1a\n" +
-	"\bobstacle\x18& \x01(\tR\bobstacle\x12\x18\n" +
+	"\bobstacle\x18& \x01(\tR\bobstacle\x12\x16\n" +
+	"\x06renews\x18Z \x01(\bR\x06renews\x12$\n" +
+	"\rsubscriptions\x18[ \x03(\tR\rsubscriptions\x12+\n" +
+	"\x11payment_reference\x18\\ \x01(\tR\x10paymentReference\x12\x18\n" +
 	"\aexisted\x18% \x01(\bR\aexisted\x12\x1b\n" +
 	"\ttime_zone\x18< \x01(\tR\btimeZone\x12\x19\n" +
 	"\btwo_step\x18= \x01(\bR\atwoStep\x12,\n" +
@@ -14796,7 +15361,7 @@ const file_admin_proto_rawDesc = "" +
 	"nextStepAt\x12\x1a\n" +
 	"\bobstacle\x18\a \x01(\tR\bobstacle\"0\n" +
 	"\x14ReopenAccountRequest\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\"\xad\x01\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\"\xd5\x01\n" +
 	"\x0fSetTermsRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04plan\x18\x02 \x01(\tR\x04plan\x12\x1a\n" +
@@ -14805,7 +15370,39 @@ const file_admin_proto_rawDesc = "" +
 	"paid_until\x18\x04 \x01(\tR\tpaidUntil\x12\x12\n" +
 	"\x04step\x18\x05 \x01(\tR\x04step\x12\x1d\n" +
 	"\n" +
-	"only_later\x18\x06 \x01(\bR\tonlyLater\"K\n" +
+	"only_later\x18\x06 \x01(\bR\tonlyLater\x12\x1b\n" +
+	"\x06renews\x18\a \x01(\bH\x00R\x06renews\x88\x01\x01B\t\n" +
+	"\a_renews\"\x14\n" +
+	"\x12ShowBillingRequest\"\x81\x01\n" +
+	"\aBilling\x12\x18\n" +
+	"\asecrets\x18\x01 \x01(\rR\asecrets\x12'\n" +
+	"\x0fsignup_obstacle\x18\x02 \x01(\tR\x0esignupObstacle\x123\n" +
+	"\x05items\x18\x03 \x03(\v2\x1d.altmail.admin.v1.BillingItemR\x05items\"\xed\x01\n" +
+	"\vBillingItem\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x1a\n" +
+	"\breceived\x18\x05 \x01(\tR\breceived\x12\x18\n" +
+	"\aaccount\x18\x06 \x01(\tR\aaccount\x12\x16\n" +
+	"\x06object\x18\a \x01(\tR\x06object\x12\x1a\n" +
+	"\bcustomer\x18\b \x01(\tR\bcustomer\x12\"\n" +
+	"\fsubscription\x18\t \x01(\tR\fsubscription\"4\n" +
+	"\x18SetWebhookSecretsRequest\x12\x18\n" +
+	"\asecrets\x18\x01 \x03(\tR\asecrets\"'\n" +
+	"\x15DismissPaymentRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"?\n" +
+	"\x13ApplyPaymentRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xc0\x01\n" +
+	"\x15ImportCustomerRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
+	"\x04plan\x18\x02 \x01(\tR\x04plan\x12\x1d\n" +
+	"\n" +
+	"paid_until\x18\x03 \x01(\tR\tpaidUntil\x12\x1a\n" +
+	"\bcustomer\x18\x04 \x01(\tR\bcustomer\x12\"\n" +
+	"\fsubscription\x18\x05 \x01(\tR\fsubscription\x12\x1a\n" +
+	"\bcanceled\x18\x06 \x01(\bR\bcanceled\"K\n" +
 	"\x12SetTimeZoneRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1b\n" +
 	"\ttime_zone\x18\x02 \x01(\tR\btimeZone\"^\n" +
@@ -14828,7 +15425,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x06domain\x18\x04 \x01(\tR\x06domain\"F\n" +
 	"\x11BroadcastResponse\x12\x1a\n" +
 	"\baccounts\x18\x01 \x01(\rR\baccounts\x12\x15\n" +
-	"\x05notes\x18\x8c\x01 \x03(\tR\x05notes\"\x9a\x03\n" +
+	"\x05notes\x18\x8c\x01 \x03(\tR\x05notes\"\xed\x04\n" +
 	"\x04Plan\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vquota_bytes\x18\x02 \x01(\x04R\n" +
@@ -14846,8 +15443,16 @@ const file_admin_proto_rawDesc = "" +
 	"\baccounts\x18\t \x01(\rR\baccounts\x120\n" +
 	"\x14expire_trash_seconds\x18\n" +
 	" \x01(\rR\x12expireTrashSeconds\x12.\n" +
-	"\x13expire_junk_seconds\x18\v \x01(\rR\x11expireJunkSeconds\x12\x15\n" +
-	"\x05notes\x18\x8c\x01 \x03(\tR\x05notes\"\xbf\x04\n" +
+	"\x13expire_junk_seconds\x18\v \x01(\rR\x11expireJunkSeconds\x12 \n" +
+	"\vdescription\x18\f \x01(\tR\vdescription\x12#\n" +
+	"\rstripe_prices\x18\r \x03(\tR\fstripePrices\x12#\n" +
+	"\rsubscribe_url\x18\x0e \x01(\tR\fsubscribeUrl\x12\x1f\n" +
+	"\vprepaid_url\x18\x0f \x01(\tR\n" +
+	"prepaidUrl\x12\x1d\n" +
+	"\n" +
+	"prepaid_id\x18\x10 \x01(\tR\tprepaidId\x12%\n" +
+	"\x0eprepaid_months\x18\x11 \x01(\rR\rprepaidMonths\x12\x15\n" +
+	"\x05notes\x18\x8c\x01 \x03(\tR\x05notes\"\xff\x06\n" +
 	"\x0eSetPlanRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12$\n" +
 	"\vquota_bytes\x18\x02 \x01(\x04H\x00R\n" +
@@ -14864,7 +15469,16 @@ const file_admin_proto_rawDesc = "" +
 	"\tredirects\x18\b \x01(\bH\x06R\tredirects\x88\x01\x01\x125\n" +
 	"\x14expire_trash_seconds\x18\t \x01(\rH\aR\x12expireTrashSeconds\x88\x01\x01\x123\n" +
 	"\x13expire_junk_seconds\x18\n" +
-	" \x01(\rH\bR\x11expireJunkSeconds\x88\x01\x01B\x0e\n" +
+	" \x01(\rH\bR\x11expireJunkSeconds\x88\x01\x01\x12%\n" +
+	"\vdescription\x18\f \x01(\tH\tR\vdescription\x88\x01\x01\x12#\n" +
+	"\rstripe_prices\x18\r \x03(\tR\fstripePrices\x12(\n" +
+	"\rsubscribe_url\x18\x0e \x01(\tH\n" +
+	"R\fsubscribeUrl\x88\x01\x01\x12$\n" +
+	"\vprepaid_url\x18\x0f \x01(\tH\vR\n" +
+	"prepaidUrl\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"prepaid_id\x18\x10 \x01(\tH\fR\tprepaidId\x88\x01\x01\x12*\n" +
+	"\x0eprepaid_months\x18\x11 \x01(\rH\rR\rprepaidMonths\x88\x01\x01B\x0e\n" +
 	"\f_quota_bytesB\n" +
 	"\n" +
 	"\b_aliasesB\r\n" +
@@ -14875,7 +15489,12 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"_redirectsB\x17\n" +
 	"\x15_expire_trash_secondsB\x16\n" +
-	"\x14_expire_junk_seconds\"?\n" +
+	"\x14_expire_junk_secondsB\x0e\n" +
+	"\f_descriptionB\x10\n" +
+	"\x0e_subscribe_urlB\x0e\n" +
+	"\f_prepaid_urlB\r\n" +
+	"\v_prepaid_idB\x11\n" +
+	"\x0f_prepaid_months\"?\n" +
 	"\x06Expiry\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\rR\aseconds\x12\x1b\n" +
 	"\tfrom_plan\x18\x02 \x01(\bR\bfromPlan\"\x8b\x01\n" +
@@ -15419,7 +16038,7 @@ const file_admin_proto_rawDesc = "" +
 	"\aapplied\x18\x01 \x03(\tR\aapplied\x12\x16\n" +
 	"\x06behind\x18\x02 \x03(\tR\x06behind\x12\x1c\n" +
 	"\tobstacles\x18\x03 \x03(\tR\tobstacles\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes2\xe6T\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes2\x90X\n" +
 	"\x05Admin\x12`\n" +
 	"\rClusterStatus\x12&.altmail.admin.v1.ClusterStatusRequest\x1a'.altmail.admin.v1.ClusterStatusResponse\x12Z\n" +
 	"\vCreateToken\x12$.altmail.admin.v1.CreateTokenRequest\x1a%.altmail.admin.v1.CreateTokenResponse\x12c\n" +
@@ -15465,7 +16084,12 @@ const file_admin_proto_rawDesc = "" +
 	"\tBroadcast\x12\".altmail.admin.v1.BroadcastRequest\x1a#.altmail.admin.v1.BroadcastResponse\x12M\n" +
 	"\fListErasures\x12!.altmail.admin.v1.ErasuresRequest\x1a\x1a.altmail.admin.v1.Erasures\x12M\n" +
 	"\fPauseErasure\x12!.altmail.admin.v1.ErasuresRequest\x1a\x1a.altmail.admin.v1.Erasures\x12N\n" +
-	"\rResumeErasure\x12!.altmail.admin.v1.ErasuresRequest\x1a\x1a.altmail.admin.v1.Erasures\x12C\n" +
+	"\rResumeErasure\x12!.altmail.admin.v1.ErasuresRequest\x1a\x1a.altmail.admin.v1.Erasures\x12N\n" +
+	"\vShowBilling\x12$.altmail.admin.v1.ShowBillingRequest\x1a\x19.altmail.admin.v1.Billing\x12Z\n" +
+	"\x11SetWebhookSecrets\x12*.altmail.admin.v1.SetWebhookSecretsRequest\x1a\x19.altmail.admin.v1.Billing\x12T\n" +
+	"\x0eDismissPayment\x12'.altmail.admin.v1.DismissPaymentRequest\x1a\x19.altmail.admin.v1.Billing\x12P\n" +
+	"\fApplyPayment\x12%.altmail.admin.v1.ApplyPaymentRequest\x1a\x19.altmail.admin.v1.Account\x12T\n" +
+	"\x0eImportCustomer\x12'.altmail.admin.v1.ImportCustomerRequest\x1a\x19.altmail.admin.v1.Account\x12C\n" +
 	"\aSetPlan\x12 .altmail.admin.v1.SetPlanRequest\x1a\x16.altmail.admin.v1.Plan\x12T\n" +
 	"\tListPlans\x12\".altmail.admin.v1.ListPlansRequest\x1a#.altmail.admin.v1.ListPlansResponse\x12W\n" +
 	"\n" +
@@ -15573,7 +16197,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 234)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 241)
 var file_admin_proto_goTypes = []any{
 	(*ClusterStatusRequest)(nil),                // 0: altmail.admin.v1.ClusterStatusRequest
 	(*ClusterStatusResponse)(nil),               // 1: altmail.admin.v1.ClusterStatusResponse
@@ -15664,151 +16288,158 @@ var file_admin_proto_goTypes = []any{
 	(*Erasures)(nil),                            // 86: altmail.admin.v1.Erasures
 	(*ReopenAccountRequest)(nil),                // 87: altmail.admin.v1.ReopenAccountRequest
 	(*SetTermsRequest)(nil),                     // 88: altmail.admin.v1.SetTermsRequest
-	(*SetTimeZoneRequest)(nil),                  // 89: altmail.admin.v1.SetTimeZoneRequest
-	(*BlockSenderRequest)(nil),                  // 90: altmail.admin.v1.BlockSenderRequest
-	(*BlockedSenders)(nil),                      // 91: altmail.admin.v1.BlockedSenders
-	(*RenameAccountRequest)(nil),                // 92: altmail.admin.v1.RenameAccountRequest
-	(*BroadcastRequest)(nil),                    // 93: altmail.admin.v1.BroadcastRequest
-	(*BroadcastResponse)(nil),                   // 94: altmail.admin.v1.BroadcastResponse
-	(*Plan)(nil),                                // 95: altmail.admin.v1.Plan
-	(*SetPlanRequest)(nil),                      // 96: altmail.admin.v1.SetPlanRequest
-	(*Expiry)(nil),                              // 97: altmail.admin.v1.Expiry
-	(*Folders)(nil),                             // 98: altmail.admin.v1.Folders
-	(*ShowFoldersRequest)(nil),                  // 99: altmail.admin.v1.ShowFoldersRequest
-	(*SetFoldersRequest)(nil),                   // 100: altmail.admin.v1.SetFoldersRequest
-	(*ListPlansRequest)(nil),                    // 101: altmail.admin.v1.ListPlansRequest
-	(*ListPlansResponse)(nil),                   // 102: altmail.admin.v1.ListPlansResponse
-	(*RemovePlanRequest)(nil),                   // 103: altmail.admin.v1.RemovePlanRequest
-	(*RemovePlanResponse)(nil),                  // 104: altmail.admin.v1.RemovePlanResponse
-	(*LockAccountRequest)(nil),                  // 105: altmail.admin.v1.LockAccountRequest
-	(*LockAccountResponse)(nil),                 // 106: altmail.admin.v1.LockAccountResponse
-	(*UnlockAccountRequest)(nil),                // 107: altmail.admin.v1.UnlockAccountRequest
-	(*UnlockAccountResponse)(nil),               // 108: altmail.admin.v1.UnlockAccountResponse
-	(*BeginImportRequest)(nil),                  // 109: altmail.admin.v1.BeginImportRequest
-	(*BeginImportResponse)(nil),                 // 110: altmail.admin.v1.BeginImportResponse
-	(*OpenImportRequest)(nil),                   // 111: altmail.admin.v1.OpenImportRequest
-	(*ImportPlace)(nil),                         // 112: altmail.admin.v1.ImportPlace
-	(*ImportMessagesRequest)(nil),               // 113: altmail.admin.v1.ImportMessagesRequest
-	(*ImportMessagesResponse)(nil),              // 114: altmail.admin.v1.ImportMessagesResponse
-	(*ListImportMailboxesRequest)(nil),          // 115: altmail.admin.v1.ListImportMailboxesRequest
-	(*ListImportMailboxesResponse)(nil),         // 116: altmail.admin.v1.ListImportMailboxesResponse
-	(*ListImportMessagesRequest)(nil),           // 117: altmail.admin.v1.ListImportMessagesRequest
-	(*ListImportMessagesResponse)(nil),          // 118: altmail.admin.v1.ListImportMessagesResponse
-	(*ImportedMessage)(nil),                     // 119: altmail.admin.v1.ImportedMessage
-	(*HashImportMessagesRequest)(nil),           // 120: altmail.admin.v1.HashImportMessagesRequest
-	(*HashImportMessagesResponse)(nil),          // 121: altmail.admin.v1.HashImportMessagesResponse
-	(*UpdateImportRequest)(nil),                 // 122: altmail.admin.v1.UpdateImportRequest
-	(*UpdateImportResponse)(nil),                // 123: altmail.admin.v1.UpdateImportResponse
-	(*FinishImportRequest)(nil),                 // 124: altmail.admin.v1.FinishImportRequest
-	(*ImportUIDLsRequest)(nil),                  // 125: altmail.admin.v1.ImportUIDLsRequest
-	(*ImportUIDLsResponse)(nil),                 // 126: altmail.admin.v1.ImportUIDLsResponse
-	(*ImportSubscriptionsRequest)(nil),          // 127: altmail.admin.v1.ImportSubscriptionsRequest
-	(*ImportSubscriptionsResponse)(nil),         // 128: altmail.admin.v1.ImportSubscriptionsResponse
-	(*ListDeletedRequest)(nil),                  // 129: altmail.admin.v1.ListDeletedRequest
-	(*SetUndeleteTimeRequest)(nil),              // 130: altmail.admin.v1.SetUndeleteTimeRequest
-	(*UndeleteRequest)(nil),                     // 131: altmail.admin.v1.UndeleteRequest
-	(*PurgeDeletedRequest)(nil),                 // 132: altmail.admin.v1.PurgeDeletedRequest
-	(*Deleted)(nil),                             // 133: altmail.admin.v1.Deleted
-	(*ExportAccountRequest)(nil),                // 134: altmail.admin.v1.ExportAccountRequest
-	(*ExportAccountResponse)(nil),               // 135: altmail.admin.v1.ExportAccountResponse
-	(*ScriptRequest)(nil),                       // 136: altmail.admin.v1.ScriptRequest
-	(*Script)(nil),                              // 137: altmail.admin.v1.Script
-	(*ListScriptsResponse)(nil),                 // 138: altmail.admin.v1.ListScriptsResponse
-	(*TestScriptRequest)(nil),                   // 139: altmail.admin.v1.TestScriptRequest
-	(*TestScriptResponse)(nil),                  // 140: altmail.admin.v1.TestScriptResponse
-	(*PutScriptRequest)(nil),                    // 141: altmail.admin.v1.PutScriptRequest
-	(*AddAddressRequest)(nil),                   // 142: altmail.admin.v1.AddAddressRequest
-	(*AddAddressResponse)(nil),                  // 143: altmail.admin.v1.AddAddressResponse
-	(*Notes)(nil),                               // 144: altmail.admin.v1.Notes
-	(*DomainRequest)(nil),                       // 145: altmail.admin.v1.DomainRequest
-	(*ListDomainsRequest)(nil),                  // 146: altmail.admin.v1.ListDomainsRequest
-	(*ListDomainsResponse)(nil),                 // 147: altmail.admin.v1.ListDomainsResponse
-	(*RotateDKIMRequest)(nil),                   // 148: altmail.admin.v1.RotateDKIMRequest
-	(*DomainRecordsResponse)(nil),               // 149: altmail.admin.v1.DomainRecordsResponse
-	(*CheckDomainRecordsResponse)(nil),          // 150: altmail.admin.v1.CheckDomainRecordsResponse
-	(*DomainChecks)(nil),                        // 151: altmail.admin.v1.DomainChecks
-	(*SetPostmasterRequest)(nil),                // 152: altmail.admin.v1.SetPostmasterRequest
-	(*PseudonymRequest)(nil),                    // 153: altmail.admin.v1.PseudonymRequest
-	(*PseudonymResponse)(nil),                   // 154: altmail.admin.v1.PseudonymResponse
-	(*ListAddressesRequest)(nil),                // 155: altmail.admin.v1.ListAddressesRequest
-	(*ListAddressesResponse)(nil),               // 156: altmail.admin.v1.ListAddressesResponse
-	(*Alias)(nil),                               // 157: altmail.admin.v1.Alias
-	(*SetAliasRequest)(nil),                     // 158: altmail.admin.v1.SetAliasRequest
-	(*ReleaseHoldRequest)(nil),                  // 159: altmail.admin.v1.ReleaseHoldRequest
-	(*ReleaseHoldResponse)(nil),                 // 160: altmail.admin.v1.ReleaseHoldResponse
-	(*RemoveAddressRequest)(nil),                // 161: altmail.admin.v1.RemoveAddressRequest
-	(*RemoveAddressResponse)(nil),               // 162: altmail.admin.v1.RemoveAddressResponse
-	(*CheckRequest)(nil),                        // 163: altmail.admin.v1.CheckRequest
-	(*CheckResponse)(nil),                       // 164: altmail.admin.v1.CheckResponse
-	(*DeadPart)(nil),                            // 165: altmail.admin.v1.DeadPart
-	(*StatsRequest)(nil),                        // 166: altmail.admin.v1.StatsRequest
-	(*StatsResponse)(nil),                       // 167: altmail.admin.v1.StatsResponse
-	(*BucketRequest)(nil),                       // 168: altmail.admin.v1.BucketRequest
-	(*ClaimBucketRequest)(nil),                  // 169: altmail.admin.v1.ClaimBucketRequest
-	(*DetachBucketRequest)(nil),                 // 170: altmail.admin.v1.DetachBucketRequest
-	(*ShowBucketRequest)(nil),                   // 171: altmail.admin.v1.ShowBucketRequest
-	(*Bucket)(nil),                              // 172: altmail.admin.v1.Bucket
-	(*ListMissingBodiesRequest)(nil),            // 173: altmail.admin.v1.ListMissingBodiesRequest
-	(*ListMissingBodiesResponse)(nil),           // 174: altmail.admin.v1.ListMissingBodiesResponse
-	(*RepairBodiesRequest)(nil),                 // 175: altmail.admin.v1.RepairBodiesRequest
-	(*RepairBodiesResponse)(nil),                // 176: altmail.admin.v1.RepairBodiesResponse
-	(*DeclareBodiesLostRequest)(nil),            // 177: altmail.admin.v1.DeclareBodiesLostRequest
-	(*DeclareBodiesLostResponse)(nil),           // 178: altmail.admin.v1.DeclareBodiesLostResponse
-	(*GrantBackupRequest)(nil),                  // 179: altmail.admin.v1.GrantBackupRequest
-	(*GrantBackupResponse)(nil),                 // 180: altmail.admin.v1.GrantBackupResponse
-	(*RevokeBackupRequest)(nil),                 // 181: altmail.admin.v1.RevokeBackupRequest
-	(*RevokeBackupResponse)(nil),                // 182: altmail.admin.v1.RevokeBackupResponse
-	(*ListBackupGrantsRequest)(nil),             // 183: altmail.admin.v1.ListBackupGrantsRequest
-	(*ListBackupGrantsResponse)(nil),            // 184: altmail.admin.v1.ListBackupGrantsResponse
-	(*ListAuditRequest)(nil),                    // 185: altmail.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),                   // 186: altmail.admin.v1.ListAuditResponse
-	(*AuditRecord)(nil),                         // 187: altmail.admin.v1.AuditRecord
-	(*VerifyAuditRequest)(nil),                  // 188: altmail.admin.v1.VerifyAuditRequest
-	(*VerifyAuditResponse)(nil),                 // 189: altmail.admin.v1.VerifyAuditResponse
-	(*KeepAuditRequest)(nil),                    // 190: altmail.admin.v1.KeepAuditRequest
-	(*KeepAuditResponse)(nil),                   // 191: altmail.admin.v1.KeepAuditResponse
-	(*KeyStatusRequest)(nil),                    // 192: altmail.admin.v1.KeyStatusRequest
-	(*KeyStatusResponse)(nil),                   // 193: altmail.admin.v1.KeyStatusResponse
-	(*RotateKeysRequest)(nil),                   // 194: altmail.admin.v1.RotateKeysRequest
-	(*RotateKeysResponse)(nil),                  // 195: altmail.admin.v1.RotateKeysResponse
-	(*SetKeySourceRequest)(nil),                 // 196: altmail.admin.v1.SetKeySourceRequest
-	(*SetKeySourceResponse)(nil),                // 197: altmail.admin.v1.SetKeySourceResponse
-	(*ListSessionsRequest)(nil),                 // 198: altmail.admin.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),                // 199: altmail.admin.v1.ListSessionsResponse
-	(*KickSessionsRequest)(nil),                 // 200: altmail.admin.v1.KickSessionsRequest
-	(*KickSessionsResponse)(nil),                // 201: altmail.admin.v1.KickSessionsResponse
-	(*Setting)(nil),                             // 202: altmail.admin.v1.Setting
-	(*ListSettingsRequest)(nil),                 // 203: altmail.admin.v1.ListSettingsRequest
-	(*ListSettingsResponse)(nil),                // 204: altmail.admin.v1.ListSettingsResponse
-	(*SetSettingsRequest)(nil),                  // 205: altmail.admin.v1.SetSettingsRequest
-	(*UnsetSettingsRequest)(nil),                // 206: altmail.admin.v1.UnsetSettingsRequest
-	(*ChangeSettingsResponse)(nil),              // 207: altmail.admin.v1.ChangeSettingsResponse
-	(*ListJoinTokensResponse_Token)(nil),        // 208: altmail.admin.v1.ListJoinTokensResponse.Token
-	(*ListAccessResponse_Right)(nil),            // 209: altmail.admin.v1.ListAccessResponse.Right
-	(*CompareReplicasResponse_Group)(nil),       // 210: altmail.admin.v1.CompareReplicasResponse.Group
-	(*QueueEntry_Recipient)(nil),                // 211: altmail.admin.v1.QueueEntry.Recipient
-	(*Erasures_Pending)(nil),                    // 212: altmail.admin.v1.Erasures.Pending
-	(*ImportMessagesRequest_Target)(nil),        // 213: altmail.admin.v1.ImportMessagesRequest.Target
-	(*ImportMessagesRequest_Message)(nil),       // 214: altmail.admin.v1.ImportMessagesRequest.Message
-	(*Deleted_Mailbox)(nil),                     // 215: altmail.admin.v1.Deleted.Mailbox
-	(*ExportAccountResponse_Mailbox)(nil),       // 216: altmail.admin.v1.ExportAccountResponse.Mailbox
-	(*ExportAccountResponse_Message)(nil),       // 217: altmail.admin.v1.ExportAccountResponse.Message
-	(*ExportAccountResponse_Subscriptions)(nil), // 218: altmail.admin.v1.ExportAccountResponse.Subscriptions
-	(*ListScriptsResponse_Version)(nil),         // 219: altmail.admin.v1.ListScriptsResponse.Version
-	(*ListScriptsResponse_Entry)(nil),           // 220: altmail.admin.v1.ListScriptsResponse.Entry
-	(*TestScriptResponse_Action)(nil),           // 221: altmail.admin.v1.TestScriptResponse.Action
-	(*ListDomainsResponse_Domain)(nil),          // 222: altmail.admin.v1.ListDomainsResponse.Domain
-	(*DomainRecordsResponse_Record)(nil),        // 223: altmail.admin.v1.DomainRecordsResponse.Record
-	(*CheckDomainRecordsResponse_Finding)(nil),  // 224: altmail.admin.v1.CheckDomainRecordsResponse.Finding
-	(*StatsResponse_Stat)(nil),                  // 225: altmail.admin.v1.StatsResponse.Stat
-	(*Bucket_Group)(nil),                        // 226: altmail.admin.v1.Bucket.Group
-	(*Bucket_Message)(nil),                      // 227: altmail.admin.v1.Bucket.Message
-	(*ListBackupGrantsResponse_Grant)(nil),      // 228: altmail.admin.v1.ListBackupGrantsResponse.Grant
-	(*VerifyAuditResponse_Copy)(nil),            // 229: altmail.admin.v1.VerifyAuditResponse.Copy
-	(*KeyStatusResponse_Root)(nil),              // 230: altmail.admin.v1.KeyStatusResponse.Root
-	(*KeyStatusResponse_Node)(nil),              // 231: altmail.admin.v1.KeyStatusResponse.Node
-	(*ListSessionsResponse_Session)(nil),        // 232: altmail.admin.v1.ListSessionsResponse.Session
-	nil,                                         // 233: altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	(*ShowBillingRequest)(nil),                  // 89: altmail.admin.v1.ShowBillingRequest
+	(*Billing)(nil),                             // 90: altmail.admin.v1.Billing
+	(*BillingItem)(nil),                         // 91: altmail.admin.v1.BillingItem
+	(*SetWebhookSecretsRequest)(nil),            // 92: altmail.admin.v1.SetWebhookSecretsRequest
+	(*DismissPaymentRequest)(nil),               // 93: altmail.admin.v1.DismissPaymentRequest
+	(*ApplyPaymentRequest)(nil),                 // 94: altmail.admin.v1.ApplyPaymentRequest
+	(*ImportCustomerRequest)(nil),               // 95: altmail.admin.v1.ImportCustomerRequest
+	(*SetTimeZoneRequest)(nil),                  // 96: altmail.admin.v1.SetTimeZoneRequest
+	(*BlockSenderRequest)(nil),                  // 97: altmail.admin.v1.BlockSenderRequest
+	(*BlockedSenders)(nil),                      // 98: altmail.admin.v1.BlockedSenders
+	(*RenameAccountRequest)(nil),                // 99: altmail.admin.v1.RenameAccountRequest
+	(*BroadcastRequest)(nil),                    // 100: altmail.admin.v1.BroadcastRequest
+	(*BroadcastResponse)(nil),                   // 101: altmail.admin.v1.BroadcastResponse
+	(*Plan)(nil),                                // 102: altmail.admin.v1.Plan
+	(*SetPlanRequest)(nil),                      // 103: altmail.admin.v1.SetPlanRequest
+	(*Expiry)(nil),                              // 104: altmail.admin.v1.Expiry
+	(*Folders)(nil),                             // 105: altmail.admin.v1.Folders
+	(*ShowFoldersRequest)(nil),                  // 106: altmail.admin.v1.ShowFoldersRequest
+	(*SetFoldersRequest)(nil),                   // 107: altmail.admin.v1.SetFoldersRequest
+	(*ListPlansRequest)(nil),                    // 108: altmail.admin.v1.ListPlansRequest
+	(*ListPlansResponse)(nil),                   // 109: altmail.admin.v1.ListPlansResponse
+	(*RemovePlanRequest)(nil),                   // 110: altmail.admin.v1.RemovePlanRequest
+	(*RemovePlanResponse)(nil),                  // 111: altmail.admin.v1.RemovePlanResponse
+	(*LockAccountRequest)(nil),                  // 112: altmail.admin.v1.LockAccountRequest
+	(*LockAccountResponse)(nil),                 // 113: altmail.admin.v1.LockAccountResponse
+	(*UnlockAccountRequest)(nil),                // 114: altmail.admin.v1.UnlockAccountRequest
+	(*UnlockAccountResponse)(nil),               // 115: altmail.admin.v1.UnlockAccountResponse
+	(*BeginImportRequest)(nil),                  // 116: altmail.admin.v1.BeginImportRequest
+	(*BeginImportResponse)(nil),                 // 117: altmail.admin.v1.BeginImportResponse
+	(*OpenImportRequest)(nil),                   // 118: altmail.admin.v1.OpenImportRequest
+	(*ImportPlace)(nil),                         // 119: altmail.admin.v1.ImportPlace
+	(*ImportMessagesRequest)(nil),               // 120: altmail.admin.v1.ImportMessagesRequest
+	(*ImportMessagesResponse)(nil),              // 121: altmail.admin.v1.ImportMessagesResponse
+	(*ListImportMailboxesRequest)(nil),          // 122: altmail.admin.v1.ListImportMailboxesRequest
+	(*ListImportMailboxesResponse)(nil),         // 123: altmail.admin.v1.ListImportMailboxesResponse
+	(*ListImportMessagesRequest)(nil),           // 124: altmail.admin.v1.ListImportMessagesRequest
+	(*ListImportMessagesResponse)(nil),          // 125: altmail.admin.v1.ListImportMessagesResponse
+	(*ImportedMessage)(nil),                     // 126: altmail.admin.v1.ImportedMessage
+	(*HashImportMessagesRequest)(nil),           // 127: altmail.admin.v1.HashImportMessagesRequest
+	(*HashImportMessagesResponse)(nil),          // 128: altmail.admin.v1.HashImportMessagesResponse
+	(*UpdateImportRequest)(nil),                 // 129: altmail.admin.v1.UpdateImportRequest
+	(*UpdateImportResponse)(nil),                // 130: altmail.admin.v1.UpdateImportResponse
+	(*FinishImportRequest)(nil),                 // 131: altmail.admin.v1.FinishImportRequest
+	(*ImportUIDLsRequest)(nil),                  // 132: altmail.admin.v1.ImportUIDLsRequest
+	(*ImportUIDLsResponse)(nil),                 // 133: altmail.admin.v1.ImportUIDLsResponse
+	(*ImportSubscriptionsRequest)(nil),          // 134: altmail.admin.v1.ImportSubscriptionsRequest
+	(*ImportSubscriptionsResponse)(nil),         // 135: altmail.admin.v1.ImportSubscriptionsResponse
+	(*ListDeletedRequest)(nil),                  // 136: altmail.admin.v1.ListDeletedRequest
+	(*SetUndeleteTimeRequest)(nil),              // 137: altmail.admin.v1.SetUndeleteTimeRequest
+	(*UndeleteRequest)(nil),                     // 138: altmail.admin.v1.UndeleteRequest
+	(*PurgeDeletedRequest)(nil),                 // 139: altmail.admin.v1.PurgeDeletedRequest
+	(*Deleted)(nil),                             // 140: altmail.admin.v1.Deleted
+	(*ExportAccountRequest)(nil),                // 141: altmail.admin.v1.ExportAccountRequest
+	(*ExportAccountResponse)(nil),               // 142: altmail.admin.v1.ExportAccountResponse
+	(*ScriptRequest)(nil),                       // 143: altmail.admin.v1.ScriptRequest
+	(*Script)(nil),                              // 144: altmail.admin.v1.Script
+	(*ListScriptsResponse)(nil),                 // 145: altmail.admin.v1.ListScriptsResponse
+	(*TestScriptRequest)(nil),                   // 146: altmail.admin.v1.TestScriptRequest
+	(*TestScriptResponse)(nil),                  // 147: altmail.admin.v1.TestScriptResponse
+	(*PutScriptRequest)(nil),                    // 148: altmail.admin.v1.PutScriptRequest
+	(*AddAddressRequest)(nil),                   // 149: altmail.admin.v1.AddAddressRequest
+	(*AddAddressResponse)(nil),                  // 150: altmail.admin.v1.AddAddressResponse
+	(*Notes)(nil),                               // 151: altmail.admin.v1.Notes
+	(*DomainRequest)(nil),                       // 152: altmail.admin.v1.DomainRequest
+	(*ListDomainsRequest)(nil),                  // 153: altmail.admin.v1.ListDomainsRequest
+	(*ListDomainsResponse)(nil),                 // 154: altmail.admin.v1.ListDomainsResponse
+	(*RotateDKIMRequest)(nil),                   // 155: altmail.admin.v1.RotateDKIMRequest
+	(*DomainRecordsResponse)(nil),               // 156: altmail.admin.v1.DomainRecordsResponse
+	(*CheckDomainRecordsResponse)(nil),          // 157: altmail.admin.v1.CheckDomainRecordsResponse
+	(*DomainChecks)(nil),                        // 158: altmail.admin.v1.DomainChecks
+	(*SetPostmasterRequest)(nil),                // 159: altmail.admin.v1.SetPostmasterRequest
+	(*PseudonymRequest)(nil),                    // 160: altmail.admin.v1.PseudonymRequest
+	(*PseudonymResponse)(nil),                   // 161: altmail.admin.v1.PseudonymResponse
+	(*ListAddressesRequest)(nil),                // 162: altmail.admin.v1.ListAddressesRequest
+	(*ListAddressesResponse)(nil),               // 163: altmail.admin.v1.ListAddressesResponse
+	(*Alias)(nil),                               // 164: altmail.admin.v1.Alias
+	(*SetAliasRequest)(nil),                     // 165: altmail.admin.v1.SetAliasRequest
+	(*ReleaseHoldRequest)(nil),                  // 166: altmail.admin.v1.ReleaseHoldRequest
+	(*ReleaseHoldResponse)(nil),                 // 167: altmail.admin.v1.ReleaseHoldResponse
+	(*RemoveAddressRequest)(nil),                // 168: altmail.admin.v1.RemoveAddressRequest
+	(*RemoveAddressResponse)(nil),               // 169: altmail.admin.v1.RemoveAddressResponse
+	(*CheckRequest)(nil),                        // 170: altmail.admin.v1.CheckRequest
+	(*CheckResponse)(nil),                       // 171: altmail.admin.v1.CheckResponse
+	(*DeadPart)(nil),                            // 172: altmail.admin.v1.DeadPart
+	(*StatsRequest)(nil),                        // 173: altmail.admin.v1.StatsRequest
+	(*StatsResponse)(nil),                       // 174: altmail.admin.v1.StatsResponse
+	(*BucketRequest)(nil),                       // 175: altmail.admin.v1.BucketRequest
+	(*ClaimBucketRequest)(nil),                  // 176: altmail.admin.v1.ClaimBucketRequest
+	(*DetachBucketRequest)(nil),                 // 177: altmail.admin.v1.DetachBucketRequest
+	(*ShowBucketRequest)(nil),                   // 178: altmail.admin.v1.ShowBucketRequest
+	(*Bucket)(nil),                              // 179: altmail.admin.v1.Bucket
+	(*ListMissingBodiesRequest)(nil),            // 180: altmail.admin.v1.ListMissingBodiesRequest
+	(*ListMissingBodiesResponse)(nil),           // 181: altmail.admin.v1.ListMissingBodiesResponse
+	(*RepairBodiesRequest)(nil),                 // 182: altmail.admin.v1.RepairBodiesRequest
+	(*RepairBodiesResponse)(nil),                // 183: altmail.admin.v1.RepairBodiesResponse
+	(*DeclareBodiesLostRequest)(nil),            // 184: altmail.admin.v1.DeclareBodiesLostRequest
+	(*DeclareBodiesLostResponse)(nil),           // 185: altmail.admin.v1.DeclareBodiesLostResponse
+	(*GrantBackupRequest)(nil),                  // 186: altmail.admin.v1.GrantBackupRequest
+	(*GrantBackupResponse)(nil),                 // 187: altmail.admin.v1.GrantBackupResponse
+	(*RevokeBackupRequest)(nil),                 // 188: altmail.admin.v1.RevokeBackupRequest
+	(*RevokeBackupResponse)(nil),                // 189: altmail.admin.v1.RevokeBackupResponse
+	(*ListBackupGrantsRequest)(nil),             // 190: altmail.admin.v1.ListBackupGrantsRequest
+	(*ListBackupGrantsResponse)(nil),            // 191: altmail.admin.v1.ListBackupGrantsResponse
+	(*ListAuditRequest)(nil),                    // 192: altmail.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),                   // 193: altmail.admin.v1.ListAuditResponse
+	(*AuditRecord)(nil),                         // 194: altmail.admin.v1.AuditRecord
+	(*VerifyAuditRequest)(nil),                  // 195: altmail.admin.v1.VerifyAuditRequest
+	(*VerifyAuditResponse)(nil),                 // 196: altmail.admin.v1.VerifyAuditResponse
+	(*KeepAuditRequest)(nil),                    // 197: altmail.admin.v1.KeepAuditRequest
+	(*KeepAuditResponse)(nil),                   // 198: altmail.admin.v1.KeepAuditResponse
+	(*KeyStatusRequest)(nil),                    // 199: altmail.admin.v1.KeyStatusRequest
+	(*KeyStatusResponse)(nil),                   // 200: altmail.admin.v1.KeyStatusResponse
+	(*RotateKeysRequest)(nil),                   // 201: altmail.admin.v1.RotateKeysRequest
+	(*RotateKeysResponse)(nil),                  // 202: altmail.admin.v1.RotateKeysResponse
+	(*SetKeySourceRequest)(nil),                 // 203: altmail.admin.v1.SetKeySourceRequest
+	(*SetKeySourceResponse)(nil),                // 204: altmail.admin.v1.SetKeySourceResponse
+	(*ListSessionsRequest)(nil),                 // 205: altmail.admin.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),                // 206: altmail.admin.v1.ListSessionsResponse
+	(*KickSessionsRequest)(nil),                 // 207: altmail.admin.v1.KickSessionsRequest
+	(*KickSessionsResponse)(nil),                // 208: altmail.admin.v1.KickSessionsResponse
+	(*Setting)(nil),                             // 209: altmail.admin.v1.Setting
+	(*ListSettingsRequest)(nil),                 // 210: altmail.admin.v1.ListSettingsRequest
+	(*ListSettingsResponse)(nil),                // 211: altmail.admin.v1.ListSettingsResponse
+	(*SetSettingsRequest)(nil),                  // 212: altmail.admin.v1.SetSettingsRequest
+	(*UnsetSettingsRequest)(nil),                // 213: altmail.admin.v1.UnsetSettingsRequest
+	(*ChangeSettingsResponse)(nil),              // 214: altmail.admin.v1.ChangeSettingsResponse
+	(*ListJoinTokensResponse_Token)(nil),        // 215: altmail.admin.v1.ListJoinTokensResponse.Token
+	(*ListAccessResponse_Right)(nil),            // 216: altmail.admin.v1.ListAccessResponse.Right
+	(*CompareReplicasResponse_Group)(nil),       // 217: altmail.admin.v1.CompareReplicasResponse.Group
+	(*QueueEntry_Recipient)(nil),                // 218: altmail.admin.v1.QueueEntry.Recipient
+	(*Erasures_Pending)(nil),                    // 219: altmail.admin.v1.Erasures.Pending
+	(*ImportMessagesRequest_Target)(nil),        // 220: altmail.admin.v1.ImportMessagesRequest.Target
+	(*ImportMessagesRequest_Message)(nil),       // 221: altmail.admin.v1.ImportMessagesRequest.Message
+	(*Deleted_Mailbox)(nil),                     // 222: altmail.admin.v1.Deleted.Mailbox
+	(*ExportAccountResponse_Mailbox)(nil),       // 223: altmail.admin.v1.ExportAccountResponse.Mailbox
+	(*ExportAccountResponse_Message)(nil),       // 224: altmail.admin.v1.ExportAccountResponse.Message
+	(*ExportAccountResponse_Subscriptions)(nil), // 225: altmail.admin.v1.ExportAccountResponse.Subscriptions
+	(*ListScriptsResponse_Version)(nil),         // 226: altmail.admin.v1.ListScriptsResponse.Version
+	(*ListScriptsResponse_Entry)(nil),           // 227: altmail.admin.v1.ListScriptsResponse.Entry
+	(*TestScriptResponse_Action)(nil),           // 228: altmail.admin.v1.TestScriptResponse.Action
+	(*ListDomainsResponse_Domain)(nil),          // 229: altmail.admin.v1.ListDomainsResponse.Domain
+	(*DomainRecordsResponse_Record)(nil),        // 230: altmail.admin.v1.DomainRecordsResponse.Record
+	(*CheckDomainRecordsResponse_Finding)(nil),  // 231: altmail.admin.v1.CheckDomainRecordsResponse.Finding
+	(*StatsResponse_Stat)(nil),                  // 232: altmail.admin.v1.StatsResponse.Stat
+	(*Bucket_Group)(nil),                        // 233: altmail.admin.v1.Bucket.Group
+	(*Bucket_Message)(nil),                      // 234: altmail.admin.v1.Bucket.Message
+	(*ListBackupGrantsResponse_Grant)(nil),      // 235: altmail.admin.v1.ListBackupGrantsResponse.Grant
+	(*VerifyAuditResponse_Copy)(nil),            // 236: altmail.admin.v1.VerifyAuditResponse.Copy
+	(*KeyStatusResponse_Root)(nil),              // 237: altmail.admin.v1.KeyStatusResponse.Root
+	(*KeyStatusResponse_Node)(nil),              // 238: altmail.admin.v1.KeyStatusResponse.Node
+	(*ListSessionsResponse_Session)(nil),        // 239: altmail.admin.v1.ListSessionsResponse.Session
+	nil,                                         // 240: altmail.admin.v1.SetSettingsRequest.ValuesEntry
 }
 var file_admin_proto_depIdxs = []int32{
 	3,   // 0: altmail.admin.v1.ClusterStatusResponse.nodes:type_name -> altmail.admin.v1.NodeStatus
@@ -15816,308 +16447,319 @@ var file_admin_proto_depIdxs = []int32{
 	2,   // 2: altmail.admin.v1.ClusterStatusResponse.round_trips:type_name -> altmail.admin.v1.RoundTrip
 	5,   // 3: altmail.admin.v1.GroupStatus.replicas:type_name -> altmail.admin.v1.ReplicaStatus
 	7,   // 4: altmail.admin.v1.ListAPITokensResponse.tokens:type_name -> altmail.admin.v1.APIToken
-	208, // 5: altmail.admin.v1.ListJoinTokensResponse.tokens:type_name -> altmail.admin.v1.ListJoinTokensResponse.Token
-	209, // 6: altmail.admin.v1.ListAccessResponse.rights:type_name -> altmail.admin.v1.ListAccessResponse.Right
-	210, // 7: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
+	215, // 5: altmail.admin.v1.ListJoinTokensResponse.tokens:type_name -> altmail.admin.v1.ListJoinTokensResponse.Token
+	216, // 6: altmail.admin.v1.ListAccessResponse.rights:type_name -> altmail.admin.v1.ListAccessResponse.Right
+	217, // 7: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
 	35,  // 8: altmail.admin.v1.TraceMailResponse.events:type_name -> altmail.admin.v1.TraceEvent
 	36,  // 9: altmail.admin.v1.ListQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
 	39,  // 10: altmail.admin.v1.ListQueueResponse.entries:type_name -> altmail.admin.v1.QueueEntry
-	211, // 11: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
+	218, // 11: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
 	40,  // 12: altmail.admin.v1.ListRoutesResponse.routes:type_name -> altmail.admin.v1.Route
 	46,  // 13: altmail.admin.v1.ListCertificatesResponse.certificates:type_name -> altmail.admin.v1.Certificate
 	36,  // 14: altmail.admin.v1.ChangeQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
 	60,  // 15: altmail.admin.v1.ListAccountsResponse.accounts:type_name -> altmail.admin.v1.Account
 	72,  // 16: altmail.admin.v1.ListAppPasswordsResponse.app_passwords:type_name -> altmail.admin.v1.AppPassword
 	78,  // 17: altmail.admin.v1.ListSharesResponse.shares:type_name -> altmail.admin.v1.Share
-	212, // 18: altmail.admin.v1.Erasures.accounts:type_name -> altmail.admin.v1.Erasures.Pending
-	97,  // 19: altmail.admin.v1.Folders.trash:type_name -> altmail.admin.v1.Expiry
-	97,  // 20: altmail.admin.v1.Folders.junk:type_name -> altmail.admin.v1.Expiry
-	97,  // 21: altmail.admin.v1.SetFoldersRequest.trash:type_name -> altmail.admin.v1.Expiry
-	97,  // 22: altmail.admin.v1.SetFoldersRequest.junk:type_name -> altmail.admin.v1.Expiry
-	95,  // 23: altmail.admin.v1.ListPlansResponse.plans:type_name -> altmail.admin.v1.Plan
-	213, // 24: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
-	214, // 25: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
-	119, // 26: altmail.admin.v1.ListImportMessagesResponse.messages:type_name -> altmail.admin.v1.ImportedMessage
-	119, // 27: altmail.admin.v1.UpdateImportRequest.set_flags:type_name -> altmail.admin.v1.ImportedMessage
-	119, // 28: altmail.admin.v1.ImportUIDLsRequest.messages:type_name -> altmail.admin.v1.ImportedMessage
-	215, // 29: altmail.admin.v1.Deleted.mailboxes:type_name -> altmail.admin.v1.Deleted.Mailbox
-	216, // 30: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
-	217, // 31: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
-	218, // 32: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
-	137, // 33: altmail.admin.v1.ExportAccountResponse.script:type_name -> altmail.admin.v1.Script
-	220, // 34: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
-	221, // 35: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
-	222, // 36: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
-	223, // 37: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	223, // 38: altmail.admin.v1.DomainRecordsResponse.head:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	223, // 39: altmail.admin.v1.DomainRecordsResponse.elsewhere:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	224, // 40: altmail.admin.v1.CheckDomainRecordsResponse.findings:type_name -> altmail.admin.v1.CheckDomainRecordsResponse.Finding
-	150, // 41: altmail.admin.v1.DomainChecks.domains:type_name -> altmail.admin.v1.CheckDomainRecordsResponse
-	157, // 42: altmail.admin.v1.ListAddressesResponse.addresses:type_name -> altmail.admin.v1.Alias
-	165, // 43: altmail.admin.v1.CheckResponse.dead:type_name -> altmail.admin.v1.DeadPart
-	225, // 44: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
-	226, // 45: altmail.admin.v1.Bucket.groups:type_name -> altmail.admin.v1.Bucket.Group
-	227, // 46: altmail.admin.v1.Bucket.missing_messages:type_name -> altmail.admin.v1.Bucket.Message
-	228, // 47: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
-	187, // 48: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
-	229, // 49: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
-	230, // 50: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
-	231, // 51: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
-	232, // 52: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
-	202, // 53: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
-	233, // 54: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
-	219, // 55: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
-	0,   // 56: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
-	11,  // 57: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
-	13,  // 58: altmail.admin.v1.Admin.ListJoinTokens:input_type -> altmail.admin.v1.ListJoinTokensRequest
-	15,  // 59: altmail.admin.v1.Admin.RevokeJoinToken:input_type -> altmail.admin.v1.RevokeJoinTokenRequest
-	17,  // 60: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
-	19,  // 61: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
-	21,  // 62: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
-	23,  // 63: altmail.admin.v1.Admin.AddGroup:input_type -> altmail.admin.v1.AddGroupRequest
-	25,  // 64: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
-	31,  // 65: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
-	27,  // 66: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
-	29,  // 67: altmail.admin.v1.Admin.ListAccess:input_type -> altmail.admin.v1.ListAccessRequest
-	61,  // 68: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
-	62,  // 69: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
-	64,  // 70: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
-	65,  // 71: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
-	67,  // 72: altmail.admin.v1.Admin.ResetAccount:input_type -> altmail.admin.v1.ResetAccountRequest
-	64,  // 73: altmail.admin.v1.Admin.ResetTwoStep:input_type -> altmail.admin.v1.ShowAccountRequest
-	70,  // 74: altmail.admin.v1.Admin.RequireAppPasswords:input_type -> altmail.admin.v1.RequireAppPasswordsRequest
-	71,  // 75: altmail.admin.v1.Admin.AddAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
-	64,  // 76: altmail.admin.v1.Admin.ListAppPasswords:input_type -> altmail.admin.v1.ShowAccountRequest
-	71,  // 77: altmail.admin.v1.Admin.RemoveAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
-	75,  // 78: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
-	76,  // 79: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
-	77,  // 80: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
-	79,  // 81: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
-	81,  // 82: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
-	82,  // 83: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
-	83,  // 84: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
-	87,  // 85: altmail.admin.v1.Admin.ReopenAccount:input_type -> altmail.admin.v1.ReopenAccountRequest
-	88,  // 86: altmail.admin.v1.Admin.SetTerms:input_type -> altmail.admin.v1.SetTermsRequest
-	89,  // 87: altmail.admin.v1.Admin.SetTimeZone:input_type -> altmail.admin.v1.SetTimeZoneRequest
-	99,  // 88: altmail.admin.v1.Admin.ShowFolders:input_type -> altmail.admin.v1.ShowFoldersRequest
-	100, // 89: altmail.admin.v1.Admin.SetFolders:input_type -> altmail.admin.v1.SetFoldersRequest
-	90,  // 90: altmail.admin.v1.Admin.BlockSender:input_type -> altmail.admin.v1.BlockSenderRequest
-	92,  // 91: altmail.admin.v1.Admin.RenameAccount:input_type -> altmail.admin.v1.RenameAccountRequest
-	93,  // 92: altmail.admin.v1.Admin.Broadcast:input_type -> altmail.admin.v1.BroadcastRequest
-	85,  // 93: altmail.admin.v1.Admin.ListErasures:input_type -> altmail.admin.v1.ErasuresRequest
-	85,  // 94: altmail.admin.v1.Admin.PauseErasure:input_type -> altmail.admin.v1.ErasuresRequest
-	85,  // 95: altmail.admin.v1.Admin.ResumeErasure:input_type -> altmail.admin.v1.ErasuresRequest
-	96,  // 96: altmail.admin.v1.Admin.SetPlan:input_type -> altmail.admin.v1.SetPlanRequest
-	101, // 97: altmail.admin.v1.Admin.ListPlans:input_type -> altmail.admin.v1.ListPlansRequest
-	103, // 98: altmail.admin.v1.Admin.RemovePlan:input_type -> altmail.admin.v1.RemovePlanRequest
-	105, // 99: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
-	107, // 100: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
-	129, // 101: altmail.admin.v1.Admin.ListDeleted:input_type -> altmail.admin.v1.ListDeletedRequest
-	130, // 102: altmail.admin.v1.Admin.SetUndeleteTime:input_type -> altmail.admin.v1.SetUndeleteTimeRequest
-	131, // 103: altmail.admin.v1.Admin.Undelete:input_type -> altmail.admin.v1.UndeleteRequest
-	132, // 104: altmail.admin.v1.Admin.PurgeDeleted:input_type -> altmail.admin.v1.PurgeDeletedRequest
-	109, // 105: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
-	111, // 106: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
-	113, // 107: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
-	115, // 108: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
-	117, // 109: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
-	120, // 110: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
-	122, // 111: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
-	124, // 112: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
-	125, // 113: altmail.admin.v1.Admin.ImportUIDLs:input_type -> altmail.admin.v1.ImportUIDLsRequest
-	127, // 114: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
-	134, // 115: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
-	136, // 116: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
-	136, // 117: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
-	141, // 118: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
-	136, // 119: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
-	139, // 120: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
-	145, // 121: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
-	146, // 122: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
-	145, // 123: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
-	145, // 124: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	145, // 125: altmail.admin.v1.Admin.CheckDomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	148, // 126: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
-	152, // 127: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
-	142, // 128: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
-	153, // 129: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
-	155, // 130: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
-	161, // 131: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
-	158, // 132: altmail.admin.v1.Admin.SetAlias:input_type -> altmail.admin.v1.SetAliasRequest
-	159, // 133: altmail.admin.v1.Admin.ReleaseHold:input_type -> altmail.admin.v1.ReleaseHoldRequest
-	33,  // 134: altmail.admin.v1.Admin.TraceMail:input_type -> altmail.admin.v1.TraceMailRequest
-	37,  // 135: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
-	51,  // 136: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	51,  // 137: altmail.admin.v1.Admin.HoldQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	51,  // 138: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	51,  // 139: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	51,  // 140: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	203, // 141: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
-	205, // 142: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
-	206, // 143: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
-	41,  // 144: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
-	43,  // 145: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
-	44,  // 146: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
-	47,  // 147: altmail.admin.v1.Admin.ListCertificates:input_type -> altmail.admin.v1.ListCertificatesRequest
-	49,  // 148: altmail.admin.v1.Admin.RenewCertificates:input_type -> altmail.admin.v1.RenewCertificatesRequest
-	53,  // 149: altmail.admin.v1.Admin.ShowSending:input_type -> altmail.admin.v1.ShowSendingRequest
-	54,  // 150: altmail.admin.v1.Admin.SetSending:input_type -> altmail.admin.v1.SetSendingRequest
-	56,  // 151: altmail.admin.v1.Admin.ShowForward:input_type -> altmail.admin.v1.ShowForwardRequest
-	57,  // 152: altmail.admin.v1.Admin.SetForward:input_type -> altmail.admin.v1.SetForwardRequest
-	59,  // 153: altmail.admin.v1.Admin.ShowSenders:input_type -> altmail.admin.v1.Senders
-	59,  // 154: altmail.admin.v1.Admin.SetSenders:input_type -> altmail.admin.v1.Senders
-	6,   // 155: altmail.admin.v1.Admin.AddAPIToken:input_type -> altmail.admin.v1.APITokenRequest
-	8,   // 156: altmail.admin.v1.Admin.ListAPITokens:input_type -> altmail.admin.v1.ListAPITokensRequest
-	6,   // 157: altmail.admin.v1.Admin.RevokeAPIToken:input_type -> altmail.admin.v1.APITokenRequest
-	179, // 158: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
-	181, // 159: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
-	183, // 160: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
-	168, // 161: altmail.admin.v1.Admin.AttachBucket:input_type -> altmail.admin.v1.BucketRequest
-	168, // 162: altmail.admin.v1.Admin.SetBucket:input_type -> altmail.admin.v1.BucketRequest
-	169, // 163: altmail.admin.v1.Admin.ClaimBucket:input_type -> altmail.admin.v1.ClaimBucketRequest
-	170, // 164: altmail.admin.v1.Admin.DetachBucket:input_type -> altmail.admin.v1.DetachBucketRequest
-	171, // 165: altmail.admin.v1.Admin.ShowBucket:input_type -> altmail.admin.v1.ShowBucketRequest
-	173, // 166: altmail.admin.v1.Admin.ListMissingBodies:input_type -> altmail.admin.v1.ListMissingBodiesRequest
-	175, // 167: altmail.admin.v1.Admin.RepairBodies:input_type -> altmail.admin.v1.RepairBodiesRequest
-	177, // 168: altmail.admin.v1.Admin.DeclareBodiesLost:input_type -> altmail.admin.v1.DeclareBodiesLostRequest
-	185, // 169: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
-	188, // 170: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
-	190, // 171: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
-	198, // 172: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
-	200, // 173: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
-	192, // 174: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
-	194, // 175: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
-	196, // 176: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
-	163, // 177: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
-	166, // 178: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
-	1,   // 179: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
-	12,  // 180: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
-	14,  // 181: altmail.admin.v1.Admin.ListJoinTokens:output_type -> altmail.admin.v1.ListJoinTokensResponse
-	16,  // 182: altmail.admin.v1.Admin.RevokeJoinToken:output_type -> altmail.admin.v1.RevokeJoinTokenResponse
-	18,  // 183: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
-	20,  // 184: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
-	22,  // 185: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
-	24,  // 186: altmail.admin.v1.Admin.AddGroup:output_type -> altmail.admin.v1.AddGroupResponse
-	26,  // 187: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
-	32,  // 188: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
-	28,  // 189: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
-	30,  // 190: altmail.admin.v1.Admin.ListAccess:output_type -> altmail.admin.v1.ListAccessResponse
-	60,  // 191: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
-	63,  // 192: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
-	60,  // 193: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
-	66,  // 194: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
-	68,  // 195: altmail.admin.v1.Admin.ResetAccount:output_type -> altmail.admin.v1.Link
-	69,  // 196: altmail.admin.v1.Admin.ResetTwoStep:output_type -> altmail.admin.v1.ResetTwoStepResponse
-	60,  // 197: altmail.admin.v1.Admin.RequireAppPasswords:output_type -> altmail.admin.v1.Account
-	72,  // 198: altmail.admin.v1.Admin.AddAppPassword:output_type -> altmail.admin.v1.AppPassword
-	73,  // 199: altmail.admin.v1.Admin.ListAppPasswords:output_type -> altmail.admin.v1.ListAppPasswordsResponse
-	74,  // 200: altmail.admin.v1.Admin.RemoveAppPassword:output_type -> altmail.admin.v1.RemoveAppPasswordResponse
-	60,  // 201: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
-	60,  // 202: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
-	78,  // 203: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
-	80,  // 204: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
-	60,  // 205: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
-	60,  // 206: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
-	84,  // 207: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
-	60,  // 208: altmail.admin.v1.Admin.ReopenAccount:output_type -> altmail.admin.v1.Account
-	60,  // 209: altmail.admin.v1.Admin.SetTerms:output_type -> altmail.admin.v1.Account
-	60,  // 210: altmail.admin.v1.Admin.SetTimeZone:output_type -> altmail.admin.v1.Account
-	98,  // 211: altmail.admin.v1.Admin.ShowFolders:output_type -> altmail.admin.v1.Folders
-	98,  // 212: altmail.admin.v1.Admin.SetFolders:output_type -> altmail.admin.v1.Folders
-	91,  // 213: altmail.admin.v1.Admin.BlockSender:output_type -> altmail.admin.v1.BlockedSenders
-	60,  // 214: altmail.admin.v1.Admin.RenameAccount:output_type -> altmail.admin.v1.Account
-	94,  // 215: altmail.admin.v1.Admin.Broadcast:output_type -> altmail.admin.v1.BroadcastResponse
-	86,  // 216: altmail.admin.v1.Admin.ListErasures:output_type -> altmail.admin.v1.Erasures
-	86,  // 217: altmail.admin.v1.Admin.PauseErasure:output_type -> altmail.admin.v1.Erasures
-	86,  // 218: altmail.admin.v1.Admin.ResumeErasure:output_type -> altmail.admin.v1.Erasures
-	95,  // 219: altmail.admin.v1.Admin.SetPlan:output_type -> altmail.admin.v1.Plan
-	102, // 220: altmail.admin.v1.Admin.ListPlans:output_type -> altmail.admin.v1.ListPlansResponse
-	104, // 221: altmail.admin.v1.Admin.RemovePlan:output_type -> altmail.admin.v1.RemovePlanResponse
-	106, // 222: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
-	108, // 223: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
-	133, // 224: altmail.admin.v1.Admin.ListDeleted:output_type -> altmail.admin.v1.Deleted
-	133, // 225: altmail.admin.v1.Admin.SetUndeleteTime:output_type -> altmail.admin.v1.Deleted
-	133, // 226: altmail.admin.v1.Admin.Undelete:output_type -> altmail.admin.v1.Deleted
-	133, // 227: altmail.admin.v1.Admin.PurgeDeleted:output_type -> altmail.admin.v1.Deleted
-	110, // 228: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
-	112, // 229: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
-	114, // 230: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
-	116, // 231: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
-	118, // 232: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
-	121, // 233: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
-	123, // 234: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
-	112, // 235: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
-	126, // 236: altmail.admin.v1.Admin.ImportUIDLs:output_type -> altmail.admin.v1.ImportUIDLsResponse
-	128, // 237: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
-	135, // 238: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
-	138, // 239: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
-	137, // 240: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
-	144, // 241: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
-	144, // 242: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
-	140, // 243: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
-	144, // 244: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
-	147, // 245: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
-	144, // 246: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
-	149, // 247: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
-	150, // 248: altmail.admin.v1.Admin.CheckDomainRecords:output_type -> altmail.admin.v1.CheckDomainRecordsResponse
-	149, // 249: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
-	144, // 250: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
-	143, // 251: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
-	154, // 252: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
-	156, // 253: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
-	162, // 254: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
-	157, // 255: altmail.admin.v1.Admin.SetAlias:output_type -> altmail.admin.v1.Alias
-	160, // 256: altmail.admin.v1.Admin.ReleaseHold:output_type -> altmail.admin.v1.ReleaseHoldResponse
-	34,  // 257: altmail.admin.v1.Admin.TraceMail:output_type -> altmail.admin.v1.TraceMailResponse
-	38,  // 258: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
-	52,  // 259: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 260: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 261: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 262: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 263: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	204, // 264: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
-	207, // 265: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	207, // 266: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	42,  // 267: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
-	40,  // 268: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
-	45,  // 269: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
-	48,  // 270: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
-	50,  // 271: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
-	55,  // 272: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
-	55,  // 273: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
-	58,  // 274: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
-	58,  // 275: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
-	59,  // 276: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
-	59,  // 277: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
-	7,   // 278: altmail.admin.v1.Admin.AddAPIToken:output_type -> altmail.admin.v1.APIToken
-	9,   // 279: altmail.admin.v1.Admin.ListAPITokens:output_type -> altmail.admin.v1.ListAPITokensResponse
-	10,  // 280: altmail.admin.v1.Admin.RevokeAPIToken:output_type -> altmail.admin.v1.RevokeAPITokenResponse
-	180, // 281: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
-	182, // 282: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
-	184, // 283: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
-	172, // 284: altmail.admin.v1.Admin.AttachBucket:output_type -> altmail.admin.v1.Bucket
-	172, // 285: altmail.admin.v1.Admin.SetBucket:output_type -> altmail.admin.v1.Bucket
-	172, // 286: altmail.admin.v1.Admin.ClaimBucket:output_type -> altmail.admin.v1.Bucket
-	172, // 287: altmail.admin.v1.Admin.DetachBucket:output_type -> altmail.admin.v1.Bucket
-	172, // 288: altmail.admin.v1.Admin.ShowBucket:output_type -> altmail.admin.v1.Bucket
-	174, // 289: altmail.admin.v1.Admin.ListMissingBodies:output_type -> altmail.admin.v1.ListMissingBodiesResponse
-	176, // 290: altmail.admin.v1.Admin.RepairBodies:output_type -> altmail.admin.v1.RepairBodiesResponse
-	178, // 291: altmail.admin.v1.Admin.DeclareBodiesLost:output_type -> altmail.admin.v1.DeclareBodiesLostResponse
-	186, // 292: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
-	189, // 293: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
-	191, // 294: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
-	199, // 295: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
-	201, // 296: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
-	193, // 297: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
-	195, // 298: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
-	197, // 299: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
-	164, // 300: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
-	167, // 301: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
-	179, // [179:302] is the sub-list for method output_type
-	56,  // [56:179] is the sub-list for method input_type
-	56,  // [56:56] is the sub-list for extension type_name
-	56,  // [56:56] is the sub-list for extension extendee
-	0,   // [0:56] is the sub-list for field type_name
+	219, // 18: altmail.admin.v1.Erasures.accounts:type_name -> altmail.admin.v1.Erasures.Pending
+	91,  // 19: altmail.admin.v1.Billing.items:type_name -> altmail.admin.v1.BillingItem
+	104, // 20: altmail.admin.v1.Folders.trash:type_name -> altmail.admin.v1.Expiry
+	104, // 21: altmail.admin.v1.Folders.junk:type_name -> altmail.admin.v1.Expiry
+	104, // 22: altmail.admin.v1.SetFoldersRequest.trash:type_name -> altmail.admin.v1.Expiry
+	104, // 23: altmail.admin.v1.SetFoldersRequest.junk:type_name -> altmail.admin.v1.Expiry
+	102, // 24: altmail.admin.v1.ListPlansResponse.plans:type_name -> altmail.admin.v1.Plan
+	220, // 25: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
+	221, // 26: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
+	126, // 27: altmail.admin.v1.ListImportMessagesResponse.messages:type_name -> altmail.admin.v1.ImportedMessage
+	126, // 28: altmail.admin.v1.UpdateImportRequest.set_flags:type_name -> altmail.admin.v1.ImportedMessage
+	126, // 29: altmail.admin.v1.ImportUIDLsRequest.messages:type_name -> altmail.admin.v1.ImportedMessage
+	222, // 30: altmail.admin.v1.Deleted.mailboxes:type_name -> altmail.admin.v1.Deleted.Mailbox
+	223, // 31: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
+	224, // 32: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
+	225, // 33: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
+	144, // 34: altmail.admin.v1.ExportAccountResponse.script:type_name -> altmail.admin.v1.Script
+	227, // 35: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
+	228, // 36: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
+	229, // 37: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
+	230, // 38: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	230, // 39: altmail.admin.v1.DomainRecordsResponse.head:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	230, // 40: altmail.admin.v1.DomainRecordsResponse.elsewhere:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	231, // 41: altmail.admin.v1.CheckDomainRecordsResponse.findings:type_name -> altmail.admin.v1.CheckDomainRecordsResponse.Finding
+	157, // 42: altmail.admin.v1.DomainChecks.domains:type_name -> altmail.admin.v1.CheckDomainRecordsResponse
+	164, // 43: altmail.admin.v1.ListAddressesResponse.addresses:type_name -> altmail.admin.v1.Alias
+	172, // 44: altmail.admin.v1.CheckResponse.dead:type_name -> altmail.admin.v1.DeadPart
+	232, // 45: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
+	233, // 46: altmail.admin.v1.Bucket.groups:type_name -> altmail.admin.v1.Bucket.Group
+	234, // 47: altmail.admin.v1.Bucket.missing_messages:type_name -> altmail.admin.v1.Bucket.Message
+	235, // 48: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
+	194, // 49: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
+	236, // 50: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
+	237, // 51: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
+	238, // 52: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
+	239, // 53: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
+	209, // 54: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
+	240, // 55: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	226, // 56: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
+	0,   // 57: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
+	11,  // 58: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
+	13,  // 59: altmail.admin.v1.Admin.ListJoinTokens:input_type -> altmail.admin.v1.ListJoinTokensRequest
+	15,  // 60: altmail.admin.v1.Admin.RevokeJoinToken:input_type -> altmail.admin.v1.RevokeJoinTokenRequest
+	17,  // 61: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
+	19,  // 62: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
+	21,  // 63: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
+	23,  // 64: altmail.admin.v1.Admin.AddGroup:input_type -> altmail.admin.v1.AddGroupRequest
+	25,  // 65: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
+	31,  // 66: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
+	27,  // 67: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
+	29,  // 68: altmail.admin.v1.Admin.ListAccess:input_type -> altmail.admin.v1.ListAccessRequest
+	61,  // 69: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
+	62,  // 70: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
+	64,  // 71: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
+	65,  // 72: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
+	67,  // 73: altmail.admin.v1.Admin.ResetAccount:input_type -> altmail.admin.v1.ResetAccountRequest
+	64,  // 74: altmail.admin.v1.Admin.ResetTwoStep:input_type -> altmail.admin.v1.ShowAccountRequest
+	70,  // 75: altmail.admin.v1.Admin.RequireAppPasswords:input_type -> altmail.admin.v1.RequireAppPasswordsRequest
+	71,  // 76: altmail.admin.v1.Admin.AddAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
+	64,  // 77: altmail.admin.v1.Admin.ListAppPasswords:input_type -> altmail.admin.v1.ShowAccountRequest
+	71,  // 78: altmail.admin.v1.Admin.RemoveAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
+	75,  // 79: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
+	76,  // 80: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
+	77,  // 81: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
+	79,  // 82: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
+	81,  // 83: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
+	82,  // 84: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
+	83,  // 85: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
+	87,  // 86: altmail.admin.v1.Admin.ReopenAccount:input_type -> altmail.admin.v1.ReopenAccountRequest
+	88,  // 87: altmail.admin.v1.Admin.SetTerms:input_type -> altmail.admin.v1.SetTermsRequest
+	96,  // 88: altmail.admin.v1.Admin.SetTimeZone:input_type -> altmail.admin.v1.SetTimeZoneRequest
+	106, // 89: altmail.admin.v1.Admin.ShowFolders:input_type -> altmail.admin.v1.ShowFoldersRequest
+	107, // 90: altmail.admin.v1.Admin.SetFolders:input_type -> altmail.admin.v1.SetFoldersRequest
+	97,  // 91: altmail.admin.v1.Admin.BlockSender:input_type -> altmail.admin.v1.BlockSenderRequest
+	99,  // 92: altmail.admin.v1.Admin.RenameAccount:input_type -> altmail.admin.v1.RenameAccountRequest
+	100, // 93: altmail.admin.v1.Admin.Broadcast:input_type -> altmail.admin.v1.BroadcastRequest
+	85,  // 94: altmail.admin.v1.Admin.ListErasures:input_type -> altmail.admin.v1.ErasuresRequest
+	85,  // 95: altmail.admin.v1.Admin.PauseErasure:input_type -> altmail.admin.v1.ErasuresRequest
+	85,  // 96: altmail.admin.v1.Admin.ResumeErasure:input_type -> altmail.admin.v1.ErasuresRequest
+	89,  // 97: altmail.admin.v1.Admin.ShowBilling:input_type -> altmail.admin.v1.ShowBillingRequest
+	92,  // 98: altmail.admin.v1.Admin.SetWebhookSecrets:input_type -> altmail.admin.v1.SetWebhookSecretsRequest
+	93,  // 99: altmail.admin.v1.Admin.DismissPayment:input_type -> altmail.admin.v1.DismissPaymentRequest
+	94,  // 100: altmail.admin.v1.Admin.ApplyPayment:input_type -> altmail.admin.v1.ApplyPaymentRequest
+	95,  // 101: altmail.admin.v1.Admin.ImportCustomer:input_type -> altmail.admin.v1.ImportCustomerRequest
+	103, // 102: altmail.admin.v1.Admin.SetPlan:input_type -> altmail.admin.v1.SetPlanRequest
+	108, // 103: altmail.admin.v1.Admin.ListPlans:input_type -> altmail.admin.v1.ListPlansRequest
+	110, // 104: altmail.admin.v1.Admin.RemovePlan:input_type -> altmail.admin.v1.RemovePlanRequest
+	112, // 105: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
+	114, // 106: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
+	136, // 107: altmail.admin.v1.Admin.ListDeleted:input_type -> altmail.admin.v1.ListDeletedRequest
+	137, // 108: altmail.admin.v1.Admin.SetUndeleteTime:input_type -> altmail.admin.v1.SetUndeleteTimeRequest
+	138, // 109: altmail.admin.v1.Admin.Undelete:input_type -> altmail.admin.v1.UndeleteRequest
+	139, // 110: altmail.admin.v1.Admin.PurgeDeleted:input_type -> altmail.admin.v1.PurgeDeletedRequest
+	116, // 111: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
+	118, // 112: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
+	120, // 113: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
+	122, // 114: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
+	124, // 115: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
+	127, // 116: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
+	129, // 117: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
+	131, // 118: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
+	132, // 119: altmail.admin.v1.Admin.ImportUIDLs:input_type -> altmail.admin.v1.ImportUIDLsRequest
+	134, // 120: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
+	141, // 121: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
+	143, // 122: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
+	143, // 123: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
+	148, // 124: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
+	143, // 125: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
+	146, // 126: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
+	152, // 127: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
+	153, // 128: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
+	152, // 129: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
+	152, // 130: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	152, // 131: altmail.admin.v1.Admin.CheckDomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	155, // 132: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
+	159, // 133: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
+	149, // 134: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
+	160, // 135: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
+	162, // 136: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
+	168, // 137: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
+	165, // 138: altmail.admin.v1.Admin.SetAlias:input_type -> altmail.admin.v1.SetAliasRequest
+	166, // 139: altmail.admin.v1.Admin.ReleaseHold:input_type -> altmail.admin.v1.ReleaseHoldRequest
+	33,  // 140: altmail.admin.v1.Admin.TraceMail:input_type -> altmail.admin.v1.TraceMailRequest
+	37,  // 141: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
+	51,  // 142: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	51,  // 143: altmail.admin.v1.Admin.HoldQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	51,  // 144: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	51,  // 145: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	51,  // 146: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	210, // 147: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
+	212, // 148: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
+	213, // 149: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
+	41,  // 150: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
+	43,  // 151: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
+	44,  // 152: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
+	47,  // 153: altmail.admin.v1.Admin.ListCertificates:input_type -> altmail.admin.v1.ListCertificatesRequest
+	49,  // 154: altmail.admin.v1.Admin.RenewCertificates:input_type -> altmail.admin.v1.RenewCertificatesRequest
+	53,  // 155: altmail.admin.v1.Admin.ShowSending:input_type -> altmail.admin.v1.ShowSendingRequest
+	54,  // 156: altmail.admin.v1.Admin.SetSending:input_type -> altmail.admin.v1.SetSendingRequest
+	56,  // 157: altmail.admin.v1.Admin.ShowForward:input_type -> altmail.admin.v1.ShowForwardRequest
+	57,  // 158: altmail.admin.v1.Admin.SetForward:input_type -> altmail.admin.v1.SetForwardRequest
+	59,  // 159: altmail.admin.v1.Admin.ShowSenders:input_type -> altmail.admin.v1.Senders
+	59,  // 160: altmail.admin.v1.Admin.SetSenders:input_type -> altmail.admin.v1.Senders
+	6,   // 161: altmail.admin.v1.Admin.AddAPIToken:input_type -> altmail.admin.v1.APITokenRequest
+	8,   // 162: altmail.admin.v1.Admin.ListAPITokens:input_type -> altmail.admin.v1.ListAPITokensRequest
+	6,   // 163: altmail.admin.v1.Admin.RevokeAPIToken:input_type -> altmail.admin.v1.APITokenRequest
+	186, // 164: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
+	188, // 165: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
+	190, // 166: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
+	175, // 167: altmail.admin.v1.Admin.AttachBucket:input_type -> altmail.admin.v1.BucketRequest
+	175, // 168: altmail.admin.v1.Admin.SetBucket:input_type -> altmail.admin.v1.BucketRequest
+	176, // 169: altmail.admin.v1.Admin.ClaimBucket:input_type -> altmail.admin.v1.ClaimBucketRequest
+	177, // 170: altmail.admin.v1.Admin.DetachBucket:input_type -> altmail.admin.v1.DetachBucketRequest
+	178, // 171: altmail.admin.v1.Admin.ShowBucket:input_type -> altmail.admin.v1.ShowBucketRequest
+	180, // 172: altmail.admin.v1.Admin.ListMissingBodies:input_type -> altmail.admin.v1.ListMissingBodiesRequest
+	182, // 173: altmail.admin.v1.Admin.RepairBodies:input_type -> altmail.admin.v1.RepairBodiesRequest
+	184, // 174: altmail.admin.v1.Admin.DeclareBodiesLost:input_type -> altmail.admin.v1.DeclareBodiesLostRequest
+	192, // 175: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
+	195, // 176: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
+	197, // 177: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
+	205, // 178: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
+	207, // 179: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
+	199, // 180: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
+	201, // 181: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
+	203, // 182: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
+	170, // 183: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
+	173, // 184: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
+	1,   // 185: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
+	12,  // 186: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
+	14,  // 187: altmail.admin.v1.Admin.ListJoinTokens:output_type -> altmail.admin.v1.ListJoinTokensResponse
+	16,  // 188: altmail.admin.v1.Admin.RevokeJoinToken:output_type -> altmail.admin.v1.RevokeJoinTokenResponse
+	18,  // 189: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
+	20,  // 190: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
+	22,  // 191: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
+	24,  // 192: altmail.admin.v1.Admin.AddGroup:output_type -> altmail.admin.v1.AddGroupResponse
+	26,  // 193: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
+	32,  // 194: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
+	28,  // 195: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
+	30,  // 196: altmail.admin.v1.Admin.ListAccess:output_type -> altmail.admin.v1.ListAccessResponse
+	60,  // 197: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
+	63,  // 198: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
+	60,  // 199: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
+	66,  // 200: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
+	68,  // 201: altmail.admin.v1.Admin.ResetAccount:output_type -> altmail.admin.v1.Link
+	69,  // 202: altmail.admin.v1.Admin.ResetTwoStep:output_type -> altmail.admin.v1.ResetTwoStepResponse
+	60,  // 203: altmail.admin.v1.Admin.RequireAppPasswords:output_type -> altmail.admin.v1.Account
+	72,  // 204: altmail.admin.v1.Admin.AddAppPassword:output_type -> altmail.admin.v1.AppPassword
+	73,  // 205: altmail.admin.v1.Admin.ListAppPasswords:output_type -> altmail.admin.v1.ListAppPasswordsResponse
+	74,  // 206: altmail.admin.v1.Admin.RemoveAppPassword:output_type -> altmail.admin.v1.RemoveAppPasswordResponse
+	60,  // 207: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
+	60,  // 208: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
+	78,  // 209: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
+	80,  // 210: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
+	60,  // 211: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
+	60,  // 212: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
+	84,  // 213: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
+	60,  // 214: altmail.admin.v1.Admin.ReopenAccount:output_type -> altmail.admin.v1.Account
+	60,  // 215: altmail.admin.v1.Admin.SetTerms:output_type -> altmail.admin.v1.Account
+	60,  // 216: altmail.admin.v1.Admin.SetTimeZone:output_type -> altmail.admin.v1.Account
+	105, // 217: altmail.admin.v1.Admin.ShowFolders:output_type -> altmail.admin.v1.Folders
+	105, // 218: altmail.admin.v1.Admin.SetFolders:output_type -> altmail.admin.v1.Folders
+	98,  // 219: altmail.admin.v1.Admin.BlockSender:output_type -> altmail.admin.v1.BlockedSenders
+	60,  // 220: altmail.admin.v1.Admin.RenameAccount:output_type -> altmail.admin.v1.Account
+	101, // 221: altmail.admin.v1.Admin.Broadcast:output_type -> altmail.admin.v1.BroadcastResponse
+	86,  // 222: altmail.admin.v1.Admin.ListErasures:output_type -> altmail.admin.v1.Erasures
+	86,  // 223: altmail.admin.v1.Admin.PauseErasure:output_type -> altmail.admin.v1.Erasures
+	86,  // 224: altmail.admin.v1.Admin.ResumeErasure:output_type -> altmail.admin.v1.Erasures
+	90,  // 225: altmail.admin.v1.Admin.ShowBilling:output_type -> altmail.admin.v1.Billing
+	90,  // 226: altmail.admin.v1.Admin.SetWebhookSecrets:output_type -> altmail.admin.v1.Billing
+	90,  // 227: altmail.admin.v1.Admin.DismissPayment:output_type -> altmail.admin.v1.Billing
+	60,  // 228: altmail.admin.v1.Admin.ApplyPayment:output_type -> altmail.admin.v1.Account
+	60,  // 229: altmail.admin.v1.Admin.ImportCustomer:output_type -> altmail.admin.v1.Account
+	102, // 230: altmail.admin.v1.Admin.SetPlan:output_type -> altmail.admin.v1.Plan
+	109, // 231: altmail.admin.v1.Admin.ListPlans:output_type -> altmail.admin.v1.ListPlansResponse
+	111, // 232: altmail.admin.v1.Admin.RemovePlan:output_type -> altmail.admin.v1.RemovePlanResponse
+	113, // 233: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
+	115, // 234: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
+	140, // 235: altmail.admin.v1.Admin.ListDeleted:output_type -> altmail.admin.v1.Deleted
+	140, // 236: altmail.admin.v1.Admin.SetUndeleteTime:output_type -> altmail.admin.v1.Deleted
+	140, // 237: altmail.admin.v1.Admin.Undelete:output_type -> altmail.admin.v1.Deleted
+	140, // 238: altmail.admin.v1.Admin.PurgeDeleted:output_type -> altmail.admin.v1.Deleted
+	117, // 239: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
+	119, // 240: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
+	121, // 241: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
+	123, // 242: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
+	125, // 243: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
+	128, // 244: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
+	130, // 245: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
+	119, // 246: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
+	133, // 247: altmail.admin.v1.Admin.ImportUIDLs:output_type -> altmail.admin.v1.ImportUIDLsResponse
+	135, // 248: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
+	142, // 249: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
+	145, // 250: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
+	144, // 251: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
+	151, // 252: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
+	151, // 253: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
+	147, // 254: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
+	151, // 255: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
+	154, // 256: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
+	151, // 257: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
+	156, // 258: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
+	157, // 259: altmail.admin.v1.Admin.CheckDomainRecords:output_type -> altmail.admin.v1.CheckDomainRecordsResponse
+	156, // 260: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
+	151, // 261: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
+	150, // 262: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
+	161, // 263: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
+	163, // 264: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
+	169, // 265: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
+	164, // 266: altmail.admin.v1.Admin.SetAlias:output_type -> altmail.admin.v1.Alias
+	167, // 267: altmail.admin.v1.Admin.ReleaseHold:output_type -> altmail.admin.v1.ReleaseHoldResponse
+	34,  // 268: altmail.admin.v1.Admin.TraceMail:output_type -> altmail.admin.v1.TraceMailResponse
+	38,  // 269: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
+	52,  // 270: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 271: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 272: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 273: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 274: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	211, // 275: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
+	214, // 276: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	214, // 277: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	42,  // 278: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
+	40,  // 279: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
+	45,  // 280: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
+	48,  // 281: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
+	50,  // 282: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
+	55,  // 283: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
+	55,  // 284: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
+	58,  // 285: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
+	58,  // 286: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
+	59,  // 287: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
+	59,  // 288: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
+	7,   // 289: altmail.admin.v1.Admin.AddAPIToken:output_type -> altmail.admin.v1.APIToken
+	9,   // 290: altmail.admin.v1.Admin.ListAPITokens:output_type -> altmail.admin.v1.ListAPITokensResponse
+	10,  // 291: altmail.admin.v1.Admin.RevokeAPIToken:output_type -> altmail.admin.v1.RevokeAPITokenResponse
+	187, // 292: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
+	189, // 293: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
+	191, // 294: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
+	179, // 295: altmail.admin.v1.Admin.AttachBucket:output_type -> altmail.admin.v1.Bucket
+	179, // 296: altmail.admin.v1.Admin.SetBucket:output_type -> altmail.admin.v1.Bucket
+	179, // 297: altmail.admin.v1.Admin.ClaimBucket:output_type -> altmail.admin.v1.Bucket
+	179, // 298: altmail.admin.v1.Admin.DetachBucket:output_type -> altmail.admin.v1.Bucket
+	179, // 299: altmail.admin.v1.Admin.ShowBucket:output_type -> altmail.admin.v1.Bucket
+	181, // 300: altmail.admin.v1.Admin.ListMissingBodies:output_type -> altmail.admin.v1.ListMissingBodiesResponse
+	183, // 301: altmail.admin.v1.Admin.RepairBodies:output_type -> altmail.admin.v1.RepairBodiesResponse
+	185, // 302: altmail.admin.v1.Admin.DeclareBodiesLost:output_type -> altmail.admin.v1.DeclareBodiesLostResponse
+	193, // 303: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
+	196, // 304: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
+	198, // 305: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
+	206, // 306: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
+	208, // 307: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
+	200, // 308: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
+	202, // 309: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
+	204, // 310: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
+	171, // 311: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
+	174, // 312: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
+	185, // [185:313] is the sub-list for method output_type
+	57,  // [57:185] is the sub-list for method input_type
+	57,  // [57:57] is the sub-list for extension type_name
+	57,  // [57:57] is the sub-list for extension extendee
+	0,   // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -16129,15 +16771,16 @@ func file_admin_proto_init() {
 	file_admin_proto_msgTypes[54].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[61].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[75].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[96].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[100].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[113].OneofWrappers = []any{
+	file_admin_proto_msgTypes[88].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[103].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[107].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[120].OneofWrappers = []any{
 		(*ImportMessagesRequest_Target_)(nil),
 		(*ImportMessagesRequest_Message_)(nil),
 		(*ImportMessagesRequest_Octets)(nil),
 	}
-	file_admin_proto_msgTypes[130].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[135].OneofWrappers = []any{
+	file_admin_proto_msgTypes[137].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[142].OneofWrappers = []any{
 		(*ExportAccountResponse_Mailbox_)(nil),
 		(*ExportAccountResponse_Message_)(nil),
 		(*ExportAccountResponse_Octets)(nil),
@@ -16148,16 +16791,16 @@ func file_admin_proto_init() {
 		(*ExportAccountResponse_FileBytes)(nil),
 		(*ExportAccountResponse_Described)(nil),
 	}
-	file_admin_proto_msgTypes[139].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[158].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[168].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[146].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[165].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[175].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   234,
+			NumMessages:   241,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

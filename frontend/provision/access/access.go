@@ -53,7 +53,7 @@ type record struct {
 	Password []byte    `json:"password,omitempty"`
 	Link     string    `json:"link,omitempty"`
 	Expires  time.Time `json:"expires,omitzero"` // of the link
-	Theft    uint32    `json:"theft,omitempty"`  // findTheft when the link was made
+	Theft    uint32    `json:"theft,omitempty"`  // FindTheft when the link was made
 	Code     []byte    `json:"code,omitempty"`   // SHA-256 of the recovery code's secret
 	Sessions []Session `json:"sessions,omitempty"`
 	TOTP     factor    `json:"totp,omitzero"`

@@ -88,7 +88,7 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration, b
 	if err != nil {
 		return link, err
 	}
-	theft, err := s.findTheft()
+	theft, err := s.FindTheft()
 	if err != nil {
 		return link, err
 	}
@@ -120,15 +120,6 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration, b
 	return link, err
 }
 
-// findTheft returns a number that changes when a node is evicted as stolen. Its thief can read
-// the links that were made before.
-func (s *Service) findTheft() (uint32, error) {
-	if s.Domains.StolenEpoch == nil {
-		return 0, nil
-	}
-	return s.Domains.StolenEpoch()
-}
-
 // OpenLink returns the user of the token at the end of a link, and changes nothing. Errors are
 // ErrNoLink and those of lookup.Reader.Login.
 func (s *Service) OpenLink(ctx context.Context, token string) (*User, error) {
@@ -151,7 +142,7 @@ func (s *Service) OpenLink(ctx context.Context, token string) (*User, error) {
 
 // checkLink returns ErrNoLink unless the user has a valid link.
 func (s *Service) checkLink(ctx context.Context, u *User) error {
-	theft, err := s.findTheft()
+	theft, err := s.FindTheft()
 	if err != nil {
 		return err
 	}

@@ -64,6 +64,10 @@ func logIn(q *request) error {
 		return err
 	})
 	q.recordLogin(name, id, err)
+	// The password was right. No session begins, because the links for paying need none.
+	if _, closed := errors.AsType[*mailstore.ClosedError](err); closed {
+		return q.showPayment(id.Account, err)
+	}
 	if err != nil {
 		return rewordRefusal(err, errLogin)
 	}
@@ -87,10 +91,14 @@ func (q *request) showRenewal(r access.Renewal, err error) error {
 		return err
 	}
 	q.setCookie(r.Cookie)
-	q.Secret = &secret{"Your recovery code", r.RecoveryCode,
+	q.Secret = newCodeSecret(r.RecoveryCode)
+	return nil
+}
+
+func newCodeSecret(code string) *secret {
+	return &secret{"Your recovery code", code,
 		"Write it down and keep it safe. If you forget your password or lose your phone, " +
 			"it lets you choose a new password. It is not shown again."}
-	return nil
 }
 
 // showNewPassword is showRenewal after the user has chosen another password.

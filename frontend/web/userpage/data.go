@@ -69,13 +69,20 @@ func closeAccount(q *request) error {
 	if !strings.EqualFold(q.readField("address"), q.User.Login.Address) {
 		return mailstore.NewError(errInput, "type your address exactly to close the account")
 	}
+	standing, err := q.Access.ReadStanding(q.ctx, q.User.Account.ID())
+	if err != nil {
+		return err
+	}
 	erasure, err := q.Access.CloseOwnAccount(q.ctx, q.User.Account.ID())
 	if err != nil {
 		return err
 	}
 	q.setCookie("")
 	q.User = nil
-	q.Data = erasure
+	q.Data = struct {
+		Erasure time.Time
+		Renews  bool
+	}{erasure, standing.Renews}
 	q.answered = true
 	q.writePage(http.StatusOK, "closed")
 	return nil

@@ -36,11 +36,16 @@ func loadOverview(q *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	checkout, err := q.Access.ReadCheckout(q.User.Account)
+	if err != nil {
+		return nil, err
+	}
 	return struct {
 		provision.Standing
 		Quota    lookup.Quota
 		Vacation provision.Vacation
-	}{standing, quota, vacation}, nil
+		Checkout provision.Checkout
+	}{standing, quota, vacation, checkout}, nil
 }
 
 type aliasList struct {

@@ -43,6 +43,8 @@ func (p *page) findNotice(done string) string {
 		return "Your login has ended."
 	case "logout":
 		return "You are logged out."
+	case "paid": // Stripe's checkout leads here
+		return "Thank you. Your account is ready as soon as the payment is confirmed."
 	}
 	return ""
 }

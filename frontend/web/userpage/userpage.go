@@ -63,7 +63,7 @@ type server struct {
 	limiters *lru.Cache[mailstore.AccountID, *rate.Limiter]
 }
 
-// New returns the handler for all paths below Path. Serve it only by HTTPS.
+// New returns the handler for SignUpPath and all paths below Path. Serve it only by HTTPS.
 func New(cfg Config) (http.Handler, error) {
 	limiters, err := lru.New[mailstore.AccountID, *rate.Limiter](maxLimiters)
 	if err != nil {
@@ -84,6 +84,12 @@ func New(cfg Config) (http.Handler, error) {
 			}
 		}
 	}
+	mux.HandleFunc("GET "+SignUpPath, func(w http.ResponseWriter, r *http.Request) {
+		s.serveRequest(w, r, signUpPage, nil)
+	})
+	mux.HandleFunc("POST "+SignUpPath, func(w http.ResponseWriter, r *http.Request) {
+		s.serveRequest(w, r, signUpPage, &action{run: signUp})
+	})
 	mux.HandleFunc("GET "+Path+"style.css", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=3600")
 		http.ServeFileFS(w, r, files, "style.css")

@@ -5416,6 +5416,7 @@ type AddAccount struct {
 	QuotaMessages uint64                 `protobuf:"varint,7,opt,name=quota_messages,json=quotaMessages,proto3" json:"quota_messages,omitempty"`
 	Record        *PutRecord             `protobuf:"bytes,12,opt,name=record,proto3" json:"record,omitempty"` // its first record; account and version are ignored
 	Traits        *AddressTraits         `protobuf:"bytes,13,opt,name=traits,proto3" json:"traits,omitempty"`
+	Step          uint32                 `protobuf:"varint,14,opt,name=step,proto3" json:"step,omitempty"` // as in ChangeAccount
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5511,6 +5512,13 @@ func (x *AddAccount) GetTraits() *AddressTraits {
 		return x.Traits
 	}
 	return nil
+}
+
+func (x *AddAccount) GetStep() uint32 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
 }
 
 // AddressTraits describes a new address.
@@ -8583,7 +8591,7 @@ const file_command_proto_rawDesc = "" +
 	"\tPutDomain\x120\n" +
 	"\x06domain\x18\x01 \x01(\v2\x18.altmail.command.v1.NameR\x06domain\"\"\n" +
 	"\fRemoveDomain\x12\x12\n" +
-	"\x04hash\x18\x01 \x01(\fR\x04hash\"\x83\x03\n" +
+	"\x04hash\x18\x01 \x01(\fR\x04hash\"\x97\x03\n" +
 	"\n" +
 	"AddAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
@@ -8597,7 +8605,8 @@ const file_command_proto_rawDesc = "" +
 	"quotaBytes\x12%\n" +
 	"\x0equota_messages\x18\a \x01(\x04R\rquotaMessages\x125\n" +
 	"\x06record\x18\f \x01(\v2\x1d.altmail.command.v1.PutRecordR\x06record\x129\n" +
-	"\x06traits\x18\r \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\"a\n" +
+	"\x06traits\x18\r \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\x12\x12\n" +
+	"\x04step\x18\x0e \x01(\rR\x04step\"a\n" +
 	"\rAddressTraits\x12\x1a\n" +
 	"\bskeleton\x18\x01 \x01(\fR\bskeleton\x12\x18\n" +
 	"\aprivate\x18\x02 \x01(\bR\aprivate\x12\x1a\n" +

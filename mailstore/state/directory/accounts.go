@@ -68,6 +68,7 @@ func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error
 	row.WrappedKeys = c.WrappedKeys
 	row.QuotaBytes = c.QuotaBytes
 	row.QuotaMessages = c.QuotaMessages
+	row.Step = c.Step
 	row.Created = m.EntryTime()
 	row.Main = mailstore.Hash(c.Address.Hash)
 	row.Credentials = 1

@@ -121,6 +121,16 @@ const (
 	AdminPauseErasureProcedure = "/altmail.admin.v1.Admin/PauseErasure"
 	// AdminResumeErasureProcedure is the fully-qualified name of the Admin's ResumeErasure RPC.
 	AdminResumeErasureProcedure = "/altmail.admin.v1.Admin/ResumeErasure"
+	// AdminShowBillingProcedure is the fully-qualified name of the Admin's ShowBilling RPC.
+	AdminShowBillingProcedure = "/altmail.admin.v1.Admin/ShowBilling"
+	// AdminSetWebhookSecretsProcedure is the fully-qualified name of the Admin's SetWebhookSecrets RPC.
+	AdminSetWebhookSecretsProcedure = "/altmail.admin.v1.Admin/SetWebhookSecrets"
+	// AdminDismissPaymentProcedure is the fully-qualified name of the Admin's DismissPayment RPC.
+	AdminDismissPaymentProcedure = "/altmail.admin.v1.Admin/DismissPayment"
+	// AdminApplyPaymentProcedure is the fully-qualified name of the Admin's ApplyPayment RPC.
+	AdminApplyPaymentProcedure = "/altmail.admin.v1.Admin/ApplyPayment"
+	// AdminImportCustomerProcedure is the fully-qualified name of the Admin's ImportCustomer RPC.
+	AdminImportCustomerProcedure = "/altmail.admin.v1.Admin/ImportCustomer"
 	// AdminSetPlanProcedure is the fully-qualified name of the Admin's SetPlan RPC.
 	AdminSetPlanProcedure = "/altmail.admin.v1.Admin/SetPlan"
 	// AdminListPlansProcedure is the fully-qualified name of the Admin's ListPlans RPC.
@@ -348,6 +358,13 @@ type AdminClient interface {
 	ListErasures(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
 	PauseErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
 	ResumeErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
+	// ShowBilling returns the status of payments through Stripe. SetWebhookSecrets and DismissPayment
+	// return it too.
+	ShowBilling(context.Context, *adminpb.ShowBillingRequest) (*adminpb.Billing, error)
+	SetWebhookSecrets(context.Context, *adminpb.SetWebhookSecretsRequest) (*adminpb.Billing, error)
+	DismissPayment(context.Context, *adminpb.DismissPaymentRequest) (*adminpb.Billing, error)
+	ApplyPayment(context.Context, *adminpb.ApplyPaymentRequest) (*adminpb.Account, error)
+	ImportCustomer(context.Context, *adminpb.ImportCustomerRequest) (*adminpb.Account, error)
 	SetPlan(context.Context, *adminpb.SetPlanRequest) (*adminpb.Plan, error)
 	ListPlans(context.Context, *adminpb.ListPlansRequest) (*adminpb.ListPlansResponse, error)
 	RemovePlan(context.Context, *adminpb.RemovePlanRequest) (*adminpb.RemovePlanResponse, error)
@@ -694,6 +711,36 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			httpClient,
 			baseURL+AdminResumeErasureProcedure,
 			connect.WithSchema(adminMethods.ByName("ResumeErasure")),
+			connect.WithClientOptions(opts...),
+		),
+		showBilling: connect.NewClient[adminpb.ShowBillingRequest, adminpb.Billing](
+			httpClient,
+			baseURL+AdminShowBillingProcedure,
+			connect.WithSchema(adminMethods.ByName("ShowBilling")),
+			connect.WithClientOptions(opts...),
+		),
+		setWebhookSecrets: connect.NewClient[adminpb.SetWebhookSecretsRequest, adminpb.Billing](
+			httpClient,
+			baseURL+AdminSetWebhookSecretsProcedure,
+			connect.WithSchema(adminMethods.ByName("SetWebhookSecrets")),
+			connect.WithClientOptions(opts...),
+		),
+		dismissPayment: connect.NewClient[adminpb.DismissPaymentRequest, adminpb.Billing](
+			httpClient,
+			baseURL+AdminDismissPaymentProcedure,
+			connect.WithSchema(adminMethods.ByName("DismissPayment")),
+			connect.WithClientOptions(opts...),
+		),
+		applyPayment: connect.NewClient[adminpb.ApplyPaymentRequest, adminpb.Account](
+			httpClient,
+			baseURL+AdminApplyPaymentProcedure,
+			connect.WithSchema(adminMethods.ByName("ApplyPayment")),
+			connect.WithClientOptions(opts...),
+		),
+		importCustomer: connect.NewClient[adminpb.ImportCustomerRequest, adminpb.Account](
+			httpClient,
+			baseURL+AdminImportCustomerProcedure,
+			connect.WithSchema(adminMethods.ByName("ImportCustomer")),
 			connect.WithClientOptions(opts...),
 		),
 		setPlan: connect.NewClient[adminpb.SetPlanRequest, adminpb.Plan](
@@ -1239,6 +1286,11 @@ type adminClient struct {
 	listErasures        *connect.Client[adminpb.ErasuresRequest, adminpb.Erasures]
 	pauseErasure        *connect.Client[adminpb.ErasuresRequest, adminpb.Erasures]
 	resumeErasure       *connect.Client[adminpb.ErasuresRequest, adminpb.Erasures]
+	showBilling         *connect.Client[adminpb.ShowBillingRequest, adminpb.Billing]
+	setWebhookSecrets   *connect.Client[adminpb.SetWebhookSecretsRequest, adminpb.Billing]
+	dismissPayment      *connect.Client[adminpb.DismissPaymentRequest, adminpb.Billing]
+	applyPayment        *connect.Client[adminpb.ApplyPaymentRequest, adminpb.Account]
+	importCustomer      *connect.Client[adminpb.ImportCustomerRequest, adminpb.Account]
 	setPlan             *connect.Client[adminpb.SetPlanRequest, adminpb.Plan]
 	listPlans           *connect.Client[adminpb.ListPlansRequest, adminpb.ListPlansResponse]
 	removePlan          *connect.Client[adminpb.RemovePlanRequest, adminpb.RemovePlanResponse]
@@ -1674,6 +1726,51 @@ func (c *adminClient) PauseErasure(ctx context.Context, req *adminpb.ErasuresReq
 // ResumeErasure calls altmail.admin.v1.Admin.ResumeErasure.
 func (c *adminClient) ResumeErasure(ctx context.Context, req *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
 	response, err := c.resumeErasure.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ShowBilling calls altmail.admin.v1.Admin.ShowBilling.
+func (c *adminClient) ShowBilling(ctx context.Context, req *adminpb.ShowBillingRequest) (*adminpb.Billing, error) {
+	response, err := c.showBilling.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// SetWebhookSecrets calls altmail.admin.v1.Admin.SetWebhookSecrets.
+func (c *adminClient) SetWebhookSecrets(ctx context.Context, req *adminpb.SetWebhookSecretsRequest) (*adminpb.Billing, error) {
+	response, err := c.setWebhookSecrets.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// DismissPayment calls altmail.admin.v1.Admin.DismissPayment.
+func (c *adminClient) DismissPayment(ctx context.Context, req *adminpb.DismissPaymentRequest) (*adminpb.Billing, error) {
+	response, err := c.dismissPayment.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ApplyPayment calls altmail.admin.v1.Admin.ApplyPayment.
+func (c *adminClient) ApplyPayment(ctx context.Context, req *adminpb.ApplyPaymentRequest) (*adminpb.Account, error) {
+	response, err := c.applyPayment.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ImportCustomer calls altmail.admin.v1.Admin.ImportCustomer.
+func (c *adminClient) ImportCustomer(ctx context.Context, req *adminpb.ImportCustomerRequest) (*adminpb.Account, error) {
+	response, err := c.importCustomer.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -2461,6 +2558,13 @@ type AdminHandler interface {
 	ListErasures(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
 	PauseErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
 	ResumeErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error)
+	// ShowBilling returns the status of payments through Stripe. SetWebhookSecrets and DismissPayment
+	// return it too.
+	ShowBilling(context.Context, *adminpb.ShowBillingRequest) (*adminpb.Billing, error)
+	SetWebhookSecrets(context.Context, *adminpb.SetWebhookSecretsRequest) (*adminpb.Billing, error)
+	DismissPayment(context.Context, *adminpb.DismissPaymentRequest) (*adminpb.Billing, error)
+	ApplyPayment(context.Context, *adminpb.ApplyPaymentRequest) (*adminpb.Account, error)
+	ImportCustomer(context.Context, *adminpb.ImportCustomerRequest) (*adminpb.Account, error)
 	SetPlan(context.Context, *adminpb.SetPlanRequest) (*adminpb.Plan, error)
 	ListPlans(context.Context, *adminpb.ListPlansRequest) (*adminpb.ListPlansResponse, error)
 	RemovePlan(context.Context, *adminpb.RemovePlanRequest) (*adminpb.RemovePlanResponse, error)
@@ -2803,6 +2907,36 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminResumeErasureProcedure,
 		svc.ResumeErasure,
 		connect.WithSchema(adminMethods.ByName("ResumeErasure")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminShowBillingHandler := connect.NewUnaryHandlerSimple(
+		AdminShowBillingProcedure,
+		svc.ShowBilling,
+		connect.WithSchema(adminMethods.ByName("ShowBilling")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminSetWebhookSecretsHandler := connect.NewUnaryHandlerSimple(
+		AdminSetWebhookSecretsProcedure,
+		svc.SetWebhookSecrets,
+		connect.WithSchema(adminMethods.ByName("SetWebhookSecrets")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminDismissPaymentHandler := connect.NewUnaryHandlerSimple(
+		AdminDismissPaymentProcedure,
+		svc.DismissPayment,
+		connect.WithSchema(adminMethods.ByName("DismissPayment")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminApplyPaymentHandler := connect.NewUnaryHandlerSimple(
+		AdminApplyPaymentProcedure,
+		svc.ApplyPayment,
+		connect.WithSchema(adminMethods.ByName("ApplyPayment")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminImportCustomerHandler := connect.NewUnaryHandlerSimple(
+		AdminImportCustomerProcedure,
+		svc.ImportCustomer,
+		connect.WithSchema(adminMethods.ByName("ImportCustomer")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminSetPlanHandler := connect.NewUnaryHandlerSimple(
@@ -3385,6 +3519,16 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminPauseErasureHandler.ServeHTTP(w, r)
 		case AdminResumeErasureProcedure:
 			adminResumeErasureHandler.ServeHTTP(w, r)
+		case AdminShowBillingProcedure:
+			adminShowBillingHandler.ServeHTTP(w, r)
+		case AdminSetWebhookSecretsProcedure:
+			adminSetWebhookSecretsHandler.ServeHTTP(w, r)
+		case AdminDismissPaymentProcedure:
+			adminDismissPaymentHandler.ServeHTTP(w, r)
+		case AdminApplyPaymentProcedure:
+			adminApplyPaymentHandler.ServeHTTP(w, r)
+		case AdminImportCustomerProcedure:
+			adminImportCustomerHandler.ServeHTTP(w, r)
 		case AdminSetPlanProcedure:
 			adminSetPlanHandler.ServeHTTP(w, r)
 		case AdminListPlansProcedure:
@@ -3718,6 +3862,26 @@ func (UnimplementedAdminHandler) PauseErasure(context.Context, *adminpb.Erasures
 
 func (UnimplementedAdminHandler) ResumeErasure(context.Context, *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ResumeErasure is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ShowBilling(context.Context, *adminpb.ShowBillingRequest) (*adminpb.Billing, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ShowBilling is not implemented"))
+}
+
+func (UnimplementedAdminHandler) SetWebhookSecrets(context.Context, *adminpb.SetWebhookSecretsRequest) (*adminpb.Billing, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetWebhookSecrets is not implemented"))
+}
+
+func (UnimplementedAdminHandler) DismissPayment(context.Context, *adminpb.DismissPaymentRequest) (*adminpb.Billing, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.DismissPayment is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ApplyPayment(context.Context, *adminpb.ApplyPaymentRequest) (*adminpb.Account, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ApplyPayment is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ImportCustomer(context.Context, *adminpb.ImportCustomerRequest) (*adminpb.Account, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ImportCustomer is not implemented"))
 }
 
 func (UnimplementedAdminHandler) SetPlan(context.Context, *adminpb.SetPlanRequest) (*adminpb.Plan, error) {

@@ -1,0 +1,199 @@
+// Package billing applies Stripe's events to accounts. It has no API key and makes no call.
+// docs/billing.md is its guide, and docs/design/billing.md has the reasons.
+//
+// Stripe repeats events, and sends them in any order. Each account therefore has a ledger of its
+// latest payments, from which its plan and date are computed. An event that cannot be applied
+// becomes an [Item], which is tried again until it succeeds or the operator dismisses it.
+//
+// The methods of [Service] read linearizably, unless they say otherwise.
+package billing
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/billing/stripe"
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// callTimeout bounds one webhook or one call of the operator.
+const callTimeout = 15 * time.Second
+
+// Service receives Stripe's events for a cluster. It is safe for concurrent use.
+type Service struct {
+	*provision.Service
+	// Now returns this node's wall clock.
+	Now func() time.Time
+}
+
+// endpoint is the record lookup.RecordStripe. The JSON is frozen.
+type endpoint struct {
+	Secrets []string `json:"secrets,omitempty"`
+	// Theft is provision.Service.FindTheft when the secrets were set.
+	Theft uint32 `json:"theft,omitempty"`
+}
+
+// maxSecrets allows the old and the new secret during a change.
+const maxSecrets = 2
+
+var secretPattern = regexp.MustCompile(`^whsec_[!-~]{16,200}$`)
+
+// SetSecrets replaces the signing secrets of the webhook. Without any, billing is off. An invalid
+// secret is mailstore.ErrBadName.
+func (s *Service) SetSecrets(ctx context.Context, secrets []string) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	isInvalid := func(secret string) bool { return !secretPattern.MatchString(secret) }
+	if len(secrets) > maxSecrets || slices.ContainsFunc(secrets, isInvalid) {
+		return mailstore.NewError(mailstore.ErrBadName,
+			"give the webhook's signing secret, which begins with whsec_, or two on separate lines; an API key is not needed")
+	}
+	if len(secrets) == 0 {
+		return commit.SetRecord(ctx, s.Commit, lookup.RecordStripe, endpoint{})
+	}
+	if err := s.Lookup.SyncDirectory(ctx); err != nil {
+		return err
+	}
+	theft, err := s.FindTheft()
+	if err != nil {
+		return err
+	}
+	return commit.SetRecord(ctx, s.Commit, lookup.RecordStripe, endpoint{Secrets: secrets, Theft: theft})
+}
+
+func (s *Service) readEndpoint() (endpoint, error) {
+	return lookup.ReadRecord[endpoint](s.Lookup, lookup.RecordStripe)
+}
+
+// ReceiveEvent applies an event, or else stores it as an Item. After an error it may have done a part,
+// and the event must be repeated. While logins are closed after a restore, it returns
+// mailstore.ErrLoginsClosed, because the restore may have brought back a former secret (H27).
+func (s *Service) ReceiveEvent(ctx context.Context, e stripe.Event) error {
+	if e.Kind == stripe.Ignored {
+		return nil
+	}
+	if err := s.Lookup.SyncDirectory(ctx); err != nil {
+		return err
+	}
+	if err := s.Lookup.CheckLoginsOpen(); err != nil {
+		return err
+	}
+	item, found, err := s.readItem(identifyEvent(e))
+	if err != nil {
+		return err
+	}
+	if !found {
+		item = Item{Event: e, State: Waiting, Received: s.Now().UTC().Truncate(time.Second)}
+		item.Account, err = s.ResolveReference(e.Reference)
+		if err != nil {
+			return err
+		}
+	}
+	if err := s.advanceItem(ctx, &directory{Service: s}, item); err != nil {
+		return err
+	}
+	return s.retrySubscription(ctx, e.Subscription)
+}
+
+// retrySubscription tries the items of a subscription again. It follows each of its events. So if
+// one node stores an invoice while another binds its subscription, one of them sees both.
+func (s *Service) retrySubscription(ctx context.Context, subscription string) error {
+	if subscription == "" {
+		return nil
+	}
+	if err := s.Lookup.SyncDirectory(ctx); err != nil {
+		return err
+	}
+	items, err := s.listItems()
+	if err != nil {
+		return err
+	}
+	return s.advanceItems(ctx, slices.DeleteFunc(items, func(i Item) bool { return i.Event.Subscription != subscription }))
+}
+
+// SweepItems tries all items again, and removes those that have expired. It is for
+// provision.Service.SweepPayments, whose caller has brought the directory up to date.
+func (s *Service) SweepItems(ctx context.Context) error {
+	items, err := s.listItems()
+	if err != nil {
+		return err
+	}
+	return s.advanceItems(ctx, items)
+}
+
+// advanceItems does what is due for each item, and returns the first error.
+func (s *Service) advanceItems(ctx context.Context, items []Item) (first error) {
+	// A paid checkout waits for its invoice, so it comes last.
+	slices.SortStableFunc(items, func(a, b Item) int {
+		return compareBools(a.Event.Kind == stripe.Checkout, b.Event.Kind == stripe.Checkout)
+	})
+	accounts := &directory{Service: s}
+	for _, item := range items {
+		itemCtx, cancel := context.WithTimeout(ctx, callTimeout)
+		err := s.advanceItem(itemCtx, accounts, item)
+		cancel()
+		if isTemporary(err) {
+			return err
+		}
+		if err != nil && first == nil {
+			first = fmt.Errorf("the event %s of Stripe: %w", item.ID(), err)
+		}
+	}
+	return first
+}
+
+// advanceItem does what is due for an item, which need not be stored yet.
+func (s *Service) advanceItem(ctx context.Context, accounts *directory, item Item) error {
+	switch {
+	case item.hasExpired(s.Now()):
+		return s.removeItem(ctx, item)
+	case item.State != Waiting:
+		return nil
+	case item.isReturn():
+		return s.reportReturn(ctx, accounts, item)
+	}
+	result, err := s.applyItem(ctx, accounts, item)
+	if isTemporary(err) {
+		return err
+	}
+	if err != nil { // a repetition would fail too, and Stripe gives up after three days
+		result.obstacle = err.Error()
+	}
+	next := item
+	next.Account = result.account
+	switch {
+	case result.obstacle != "":
+		next.Reason = result.obstacle
+	case result.review != "":
+		next.State = Review
+		next.Reason = result.review
+	default:
+		return s.removeItem(ctx, item)
+	}
+	return s.storeItem(ctx, next)
+}
+
+// isTemporary reports whether an error passes by itself, and leaves the outcome of a change unknown.
+func isTemporary(err error) bool {
+	return errors.Is(err, cluster.ErrUnavailable) || errors.Is(err, context.DeadlineExceeded) ||
+		errors.Is(err, context.Canceled) || errors.Is(err, mailstore.ErrConflict)
+}
+
+// compareBools orders false before true.
+func compareBools(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case b:
+		return -1
+	}
+	return 1
+}

@@ -1,0 +1,130 @@
+package billing
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/frontend/billing/stripe"
+)
+
+const (
+	// patience is how long a payment may wait for another event before cluster status warns. The first
+	// invoice of a subscription often comes a second before the checkout that names its account.
+	patience = 10 * time.Minute
+	// maxNamed bounds the ids in one line of cluster status.
+	maxNamed = 3
+)
+
+// Status describes a cluster's billing for the operator.
+type Status struct {
+	Secrets int // 0 means that billing is off
+	// SignUpObstacle says why strangers cannot sign up, or is empty.
+	SignUpObstacle string
+	// Items are those that the operator may have to act on, the oldest first.
+	Items []Item
+}
+
+// ReadStatus returns the status of billing.
+func (s *Service) ReadStatus(ctx context.Context) (Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if err := s.Lookup.SyncDirectory(ctx); err != nil {
+		return Status{}, err
+	}
+	hook, err := s.readEndpoint()
+	if err != nil {
+		return Status{}, err
+	}
+	obstacle, err := s.FindSignUpObstacle()
+	if err != nil {
+		return Status{}, err
+	}
+	items, err := s.listOpenItems()
+	if err != nil {
+		return Status{}, err
+	}
+	return Status{Secrets: len(hook.Secrets), SignUpObstacle: obstacle, Items: items}, nil
+}
+
+// listOpenItems returns the items about money that are not dismissed, as this node knows them.
+func (s *Service) listOpenItems() ([]Item, error) {
+	items, err := s.listItems()
+	if err != nil {
+		return nil, err
+	}
+	isQuiet := func(i Item) bool { return i.State == Dismissed || (!i.isPayment() && !i.isReturn()) }
+	return slices.DeleteFunc(items, isQuiet), nil
+}
+
+// SummarizeBilling returns the lines of cluster status about billing, from this node's state. Notes
+// describe the usual course, and warnings need the operator.
+func (s *Service) SummarizeBilling() (notes, warnings []string) {
+	notes, warnings, err := s.describeBilling()
+	if err != nil {
+		return nil, []string{fmt.Sprintf("could not check the payments: %v; try: altmail billing status", err)}
+	}
+	return notes, warnings
+}
+
+func (s *Service) describeBilling() (notes, warnings []string, err error) {
+	items, err := s.listOpenItems()
+	if err != nil {
+		return nil, nil, err
+	}
+	var early, stuck, returned []string
+	for _, item := range items {
+		switch {
+		case item.isReturn() && item.State == Review:
+			returned = append(returned, item.ID())
+		case item.awaitsEvent() && s.Now().Sub(item.Received) < patience:
+			early = append(early, item.ID())
+		default:
+			stuck = append(stuck, item.ID())
+		}
+	}
+	notes = slices.Concat(
+		describeItems("payments that are not applied yet, and wait for another event from Stripe", early),
+		describeItems("refunds and disputes for you to review", returned))
+	warnings = describeItems("payments that could not be applied, or need your review", stuck)
+
+	hook, err := s.readEndpoint()
+	if err != nil {
+		return nil, nil, err
+	}
+	theft, err := s.FindTheft()
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(hook.Secrets) > 0 && hook.Theft != theft {
+		warnings = append(warnings, "a stolen node knew the secret of Stripe's webhook, so its thief can forge payments; "+
+			"roll the secret in Stripe's dashboard, and run: altmail billing enable")
+	}
+	signUp, err := s.ListSignUpWarnings()
+	return notes, append(warnings, signUp...), err
+}
+
+// awaitsEvent reports whether an item is usually resolved by another event of its subscription.
+func (i Item) awaitsEvent() bool {
+	if i.State != Waiting || i.Event.Subscription == "" {
+		return false
+	}
+	if i.Event.Kind == stripe.Invoice {
+		return i.Account == 0
+	}
+	return i.Reason == invoiceMissing
+}
+
+// describeItems returns a line about the items with some ids, or none.
+func describeItems(what string, ids []string) []string {
+	if len(ids) == 0 {
+		return nil
+	}
+	named := strings.Join(ids[:min(len(ids), maxNamed)], ", ")
+	if len(ids) > maxNamed {
+		named += " and others"
+	}
+	return []string{fmt.Sprintf("%s: %d (%s); see altmail billing status", what, len(ids), named)}
+}

@@ -1,0 +1,125 @@
+package userpage
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strings"
+
+	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
+)
+
+// SignUpPath is where strangers sign up. The handler of New serves it too.
+const SignUpPath = "/signup"
+
+// signUpPage is not among pages, because it is not below Path.
+var signUpPage = &page{Title: "Sign up", template: "signup", public: true, load: loadSignUp}
+
+var errTooManyNames = errors.New("there were too many attempts from your network; wait 15 minutes")
+
+// HasSignUp reports whether strangers can sign up, as far as this node knows.
+func (q *request) HasSignUp() (bool, error) {
+	obstacle, err := q.Access.FindSignUpObstacle()
+	return obstacle == "", err
+}
+
+func loadSignUp(q *request) (any, error) {
+	isOpen, err := q.HasSignUp()
+	if err != nil {
+		return nil, err
+	}
+	if !isOpen {
+		return nil, provision.ErrSignUpOff
+	}
+	offers, err := q.Access.ListOffers()
+	if err != nil {
+		return nil, err
+	}
+	domains, err := q.Access.ListSignUpDomains()
+	if err != nil {
+		return nil, err
+	}
+	return struct {
+		Offers  []provision.Offer
+		Domains []string
+	}{offers, domains}, nil
+}
+
+// readSignUp returns the form's request. The name may be a whole address.
+func (q *request) readSignUp() (provision.SignUp, error) {
+	if q.DescribeBrand().TermsURL != "" && !q.r.PostForm.Has("terms") {
+		return provision.SignUp{}, mailstore.NewError(errInput, "accept the terms to sign up")
+	}
+	password, err := q.readNewPassword()
+	if err != nil {
+		return provision.SignUp{}, err
+	}
+	address := strings.ToLower(q.readField("name"))
+	if !strings.Contains(address, "@") {
+		address += "@" + q.readField("domain")
+	}
+	if len(address) > maxName {
+		return provision.SignUp{}, mailstore.NewError(errInput, "the address is too long")
+	}
+	return provision.SignUp{
+		Address:  address,
+		Plan:     q.readField("plan"),
+		Password: []byte(password),
+		Remote:   admission.FindIP(q.remote),
+	}, nil
+}
+
+// signUp makes a pending account, and shows its recovery code and where to pay. A name that is taken
+// counts as a failed login, so the form lists customers no faster than passwords can be guessed.
+func signUp(q *request) error {
+	n, err := q.readSignUp()
+	if err != nil {
+		return err
+	}
+	var id mailstore.AccountID
+	var code string
+	// No password has a NUL byte, so this is never taken for a repetition of a guess.
+	err = q.throttleGuess(n.Address, "\x00sign-up", func(ctx context.Context) (err error) {
+		id, code, err = q.Access.SignUp(ctx, n)
+		if errors.Is(err, provision.ErrNameTaken) {
+			return sasl.ErrCredentials
+		}
+		return err
+	})
+	if errors.Is(err, auth.ErrThrottled) {
+		return errTooManyNames
+	}
+	if err != nil {
+		return rewordRefusal(err, provision.ErrNameTaken)
+	}
+	if code != "" {
+		q.Secret = newCodeSecret(code)
+	}
+	return q.showPayment(id, nil)
+}
+
+// showPayment answers with the page on which the user of a closed account pays. refusal is the error of
+// the user's login, or nil. It is returned if a payment would not open the account.
+func (q *request) showPayment(id mailstore.AccountID, refusal error) error {
+	due, err := q.Access.DescribeDuePayment(q.ctx, id)
+	if errors.Is(err, provision.ErrNotPayable) && refusal != nil {
+		return refusal
+	}
+	if err != nil {
+		return err
+	}
+	status := http.StatusOK
+	if !due.Pending {
+		status = q.showError(refusal)
+	}
+	q.Page = &page{Title: "Pay for your account", template: "pay"}
+	q.Data = due
+	q.Zone = due.Zone
+	q.answered = true
+	q.writePage(status, q.Page.template)
+	return nil
+}
