@@ -62,6 +62,7 @@ func samples() map[string]*pb.Command {
 		"subscribe":        {Op: &pb.Command_Subscribe{Subscribe: &pb.Subscribe{Account: 1, Name: sampleName(6), Remove: true}}},
 		"touch_recent":     {Op: &pb.Command_TouchRecent{TouchRecent: &pb.TouchRecent{Account: 1, Mailbox: 2, Uid: 3}}},
 		"purge":            {Op: &pb.Command_Purge{Purge: &pb.Purge{Limit: 100}}},
+		"set_preserved":    {Op: &pb.Command_SetPreserved{SetPreserved: &pb.SetPreserved{Account: 1, Preserved: true, Version: 2}}},
 		"set_undelete":     {Op: &pb.Command_SetUndelete{SetUndelete: &pb.SetUndelete{Account: 1, Seconds: 259_200}}},
 		"undelete":         {Op: &pb.Command_Undelete{Undelete: &pb.Undelete{Account: 1, Deletions: []uint64{2, 300}, Mailbox: 4, Limit: 5}}},
 		"undelete_named":   {Op: &pb.Command_Undelete{Undelete: &pb.Undelete{Account: 1, Deletions: []uint64{2}, Create: []*pb.CreateMailbox{box}, Limit: 5}}},

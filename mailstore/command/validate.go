@@ -80,7 +80,7 @@ func checkOperation(c *pb.Command) error {
 	switch o := c.Op.(type) {
 	case *pb.Command_OpenAccount:
 		return checkOpenAccount(o.OpenAccount)
-	case *pb.Command_UpdateAccount, *pb.Command_CloseAccount, *pb.Command_TouchRecent:
+	case *pb.Command_UpdateAccount, *pb.Command_CloseAccount, *pb.Command_TouchRecent, *pb.Command_SetPreserved:
 		return nil
 	case *pb.Command_Deliver:
 		if err := checkDeliver(o.Deliver); err != nil {

@@ -178,7 +178,7 @@ func (c *AccountChange) changesQuota(before *storedAccount) bool {
 // concernsMailGroup reports whether the change erases the account, or alters a value that its mail
 // group copies.
 func (c *AccountChange) concernsMailGroup(before *storedAccount) bool {
-	if c.Erase || c.changesQuota(before) {
+	if c.Erase || c.changesQuota(before) || c.Terms.IsPreserved() != before.row.Preserved {
 		return true
 	}
 	return c.Terms.Copied != before.terms.Copied || c.Terms.FormerUndelete.Keep != before.terms.FormerUndelete.Keep
@@ -192,6 +192,7 @@ func (w *Writer) buildAccountChange(
 		Id:            uint64(before.account.ID()),
 		Version:       &before.row.Version,
 		Step:          new(uint32(ch.Terms.FindStep())),
+		Preserved:     new(ch.Terms.IsPreserved()),
 		QuotaBytes:    &ch.QuotaBytes,
 		QuotaMessages: &ch.QuotaMessages,
 		Erase:         ch.Erase,
@@ -353,7 +354,8 @@ func sealChangedRecord[T any](
 }
 
 // EraseAccount is CloseAccount, and keeps the addresses from other accounts for a time. It opens
-// none of the account's records, which may be damaged.
+// none of the account's records, which may be damaged. It returns mailstore.ErrNotPermitted if the
+// account is preserved.
 func (w *Writer) EraseAccount(ctx context.Context, id mailstore.AccountID, hold time.Duration) error {
 	c := &commandpb.ChangeAccount{Id: uint64(id), Erase: true, Hold: millis(hold)}
 	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}})
@@ -366,7 +368,8 @@ func (w *Writer) EraseAccount(ctx context.Context, id mailstore.AccountID, hold 
 	return w.finishAccountChange(ctx, id)
 }
 
-// UpdateMailGroup copies an account's limits and suspension, as the directory has them now, to its mail group.
+// UpdateMailGroup copies an account's limits, suspension and preservation, as the directory has them now,
+// to its mail group.
 func (w *Writer) UpdateMailGroup(ctx context.Context, id mailstore.AccountID) error {
 	return w.finishPlan(ctx, id)
 }

@@ -31,6 +31,9 @@ func (w *Writer) finishPlan(ctx context.Context, id mailstore.AccountID) error {
 		if err := w.finishUpdate(ctx, &row); err != nil {
 			return err
 		}
+		if err := w.copyPreservation(ctx, &row); err != nil {
+			return err
+		}
 		return w.copyUndeleteTime(ctx, id)
 	case lookup.Closing:
 		return w.finishClosing(ctx, &row)
@@ -226,6 +229,7 @@ func (work *accountWork) compareAccount(row *directory.AccountRow, copies map[ma
 		quotaBytes:    row.QuotaBytes,
 		quotaMessages: row.QuotaMessages,
 		frozen:        lookup.Status(row.Status) == lookup.Suspended,
+		preserved:     row.Preserved,
 	}
 	if !known || have != want {
 		work.unfinished = append(work.unfinished, row.ID)
@@ -263,7 +267,7 @@ func (r *Driver) pruneShares(ctx context.Context, id mailstore.AccountID) error 
 // copied holds the values that a mail group copies from an account in the directory.
 type copied struct {
 	quotaBytes, quotaMessages uint64
-	frozen, closed            bool
+	frozen, closed, preserved bool
 }
 
 // readAccountCopies reads all accounts of a mail group in one scan, which is much faster than a
@@ -275,8 +279,12 @@ func (r *Driver) readAccountCopies(g cluster.GroupID) (map[mailstore.AccountID]c
 	}
 	rd := m.Read()
 	out := map[mailstore.AccountID]copied{}
-	err := rd.Accounts(func(a *state.AccountRow) error {
-		out[a.ID] = copied{a.QuotaBytes, a.QuotaMessages, a.Frozen, a.Closed}
+	preservations, err := rd.Preservations()
+	if err != nil {
+		return nil, errors.Join(err, rd.Close())
+	}
+	err = rd.Accounts(func(a *state.AccountRow) error {
+		out[a.ID] = copied{a.QuotaBytes, a.QuotaMessages, a.Frozen, a.Closed, preservations[a.ID].Active}
 		return nil
 	})
 	return out, errors.Join(err, rd.Close())

@@ -17,8 +17,8 @@ type reserveStats struct {
 }
 
 // CheckReserve returns cluster.ErrNoSpace if disk space is low and the account is too
-// large to use the rest. Its queued and recoverable mail counts too. CheckReserve reads
-// nothing while there is enough space.
+// large to use the rest. Its queued, recoverable and preserved mail counts too. CheckReserve
+// reads nothing while there is enough space.
 //
 // Append, Import, Copy and Send call it; SMTP calls it at RCPT, where
 // it can still refuse a single recipient.
@@ -46,7 +46,11 @@ func (w *Writer) CheckReserve(ctx context.Context, g cluster.GroupID, id mailsto
 	if err != nil {
 		return err
 	}
-	if q.UsedBytes+hidden.Bytes+queued.Bytes <= limit {
+	preserved, err := a.ReadPreserved()
+	if err != nil {
+		return err
+	}
+	if q.UsedBytes+hidden.Bytes+queued.Bytes+preserved.Bytes <= limit {
 		return nil
 	}
 	w.recordRefusal(limit)

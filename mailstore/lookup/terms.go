@@ -103,6 +103,10 @@ func (plans Plans) FindByPrice(price string) string {
 
 // Terms are what the provider has agreed with an account's user. The JSON is frozen.
 type Terms struct {
+	// Preservation and Withholding are for the operator's eyes only.
+	Preservation Preservation `json:"preservation,omitzero"`
+	Withholding  Withholding  `json:"withholding,omitzero"`
+
 	// Undelete, if set, replaces the undelete time of the plan.
 	Undelete *time.Duration `json:"undelete,omitempty"`
 
@@ -182,6 +186,9 @@ type Closure struct {
 	InPerson bool `json:"in_person,omitempty"`
 	// CheckedOut means that the user of a pending account has ordered a payment.
 	CheckedOut bool `json:"checked_out,omitempty"`
+	// Concealed means that a preservation has stopped the account's erasure. To all but the operator,
+	// the account looks erased.
+	Concealed bool `json:"concealed,omitempty"`
 }
 
 // IsPending reports whether the account waits for its first payment.

@@ -50,7 +50,8 @@ import (
 //     and Purge is due no later than the oldest deletion expires;
 //  23. events of the trace are within their limits, and none outlasts its account;
 //  24. the number and the bytes of offloaded bodies are the sums;
-//  25. each excerpt belongs to one offloaded body, and none that a body names is missing.
+//  25. each excerpt belongs to one offloaded body, and none that a body names is missing;
+//  26. preserved messages have their folders, share no content, and match the sums.
 //
 // It holds one account's ids, and the ids of all bodies, in memory.
 func (m *Mail) Check(ctx context.Context) ([]machine.Problem, error) {
@@ -123,6 +124,7 @@ func (c *checker) checkAccounts(r *Reader, bodies map[mailstore.BodyID]uint64) e
 			a.checkKeywords,
 			a.checkMessages,
 			a.checkHidden,
+			a.checkPreserved,
 			a.checkIndex,
 			func() error { return a.checkContents(bodies) },
 			a.checkVanished,
@@ -150,6 +152,7 @@ var accountTables = []byte{
 	tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMessage, tabContent, tabContentRefs,
 	tabModSeq, tabVanished, tabThread, tabDying, tabMetadata, tabACL, tabImport, tabValidity,
 	tabMemory, tabMemoryUse, tabScripts, tabScriptText, tabUndelete, tabDeletion, tabHidden, tabHiddenCopy,
+	tabPreservation, tabPreservedFolder, tabPreserved, tabPreservedEvent,
 }
 
 // checkOwners checks that every row of accountTables belongs to one of the given accounts.

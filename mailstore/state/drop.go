@@ -1,12 +1,14 @@
 package state
 
 import (
+	"math"
+
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-// dropContents removes the visible and hidden messages that have one of the contents. Unlike
+// dropContents removes the visible, hidden and preserved messages that have one of the contents. Unlike
 // Expunge it hides nothing, because a restore uses it for messages whose bodies no longer exist.
 // Messages of deleted mailboxes that Purge has not reached yet stay.
 func (m *Mail) dropContents(t *machine.Tx, c *pb.DropContents) (*pb.Result, error) {
@@ -44,6 +46,10 @@ func (m *Mail) dropContents(t *machine.Tx, c *pb.DropContents) (*pb.Result, erro
 		}
 		return nil
 	})
+	if err != nil {
+		return nil, err
+	}
+	_, err = m.dropPreserved(t, a, math.MaxInt, func(id mailstore.ContentID) bool { return contents[id] })
 	return machine.Code(pb.Code_OK), err
 }
 

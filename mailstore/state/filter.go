@@ -62,6 +62,9 @@ func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To, 
 	if err := f.applyOutcome(); err != nil {
 		return err
 	}
+	if err := m.preserveUnstored(t, a, to.Message); err != nil {
+		return err
+	}
 	return m.traceDelivery(t, to, f.boxes...)
 }
 

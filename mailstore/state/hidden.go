@@ -237,15 +237,23 @@ func (h *hidden) hasVisibleCopy(id mailstore.ContentID) (bool, error) {
 
 // takeOver hides a message of a deleted mailbox, or drops it if its deletion is not
 // recoverable.
-func (h *hidden) takeOver(seq mailstore.ModSeq, r *MessageRow) error {
+func (h *hidden) takeOver(box mailstore.MailboxID, seq mailstore.ModSeq, r *MessageRow) error {
 	d, err := h.readDeletion(seq)
 	if err != nil {
 		return err
 	}
-	if d == nil || h.checkExpired(d) {
-		return h.m.dropContent(h.t, h.a.ID, r.Content)
+	if d == nil {
+		return h.m.releaseMessage(h.t, h.a, PreservedFolder{ID: box}, r)
+	}
+	if h.checkExpired(d) {
+		return h.releaseMessage(d, r)
 	}
 	return h.hideMessage(d, r)
+}
+
+// releaseMessage is Mail.releaseMessage for a message of a deletion.
+func (h *hidden) releaseMessage(d *hotDeletion, r *MessageRow) error {
+	return h.m.releaseMessage(h.t, h.a, PreservedFolder{d.Mailbox, d.NameRow}, r)
 }
 
 // hideMessage stores a message that is already counted for its deletion, or drops it if there is
@@ -263,7 +271,7 @@ func (h *hidden) hideMessage(d *hotDeletion, r *MessageRow) error {
 		}
 		if !fits {
 			h.subtractMessages(d, 1, uint64(r.Size))
-			return h.m.dropContent(h.t, h.a.ID, r.Content)
+			return h.releaseMessage(d, r)
 		}
 		h.contents++
 		h.contentBytes += uint64(r.Size)
@@ -359,13 +367,14 @@ func (h *hidden) takeMessage(id hiddenID) (r MessageRow, err error) {
 	return r, h.t.Delete(key, at)
 }
 
-// dropMessage removes a hidden message for good.
+// dropMessage ends the time in which a hidden message is recoverable.
 func (h *hidden) dropMessage(id hiddenID) error {
 	r, err := h.takeMessage(id)
 	if err != nil {
 		return err
 	}
-	return h.m.dropContent(h.t, h.a.ID, r.Content)
+	r.UID = id.uid
+	return h.releaseMessage(h.deletions[id.deletion], &r) // takeMessage has read the deletion
 }
 
 // scanMessages calls fn for the hidden messages of a deletion, until it returns false.
@@ -412,7 +421,7 @@ func (h *hidden) dropExpired(limit int) (dropped int, err error) {
 	return dropped, err
 }
 
-// dropMessages removes up to limit hidden messages of a deletion for good.
+// dropMessages is dropMessage for up to limit hidden messages of a deletion.
 func (h *hidden) dropMessages(d *hotDeletion, limit int) (dropped int, err error) {
 	err = h.scanMessages(d, func(id hiddenID, _ uint32) (more bool, err error) {
 		if dropped == limit {

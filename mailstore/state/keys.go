@@ -52,6 +52,11 @@ const (
 	tabHidden      = 0x33 // account, modseq of the deletion, former uid → message
 	tabHiddenCopy  = 0x34 // account, content id → its rows in tabHidden
 	tabUndeleteDue = 0x35 // time u64, account → nothing: when Purge looks for expired deletions
+
+	tabPreservation    = 0x3b // account → whether it is preserved, and the sums of its preserved messages
+	tabPreservedFolder = 0x3c // account, mailbox (0: none) → its sealed name
+	tabPreserved       = 0x3d // account, mailbox (0: none), former uid → message
+	tabPreservedEvent  = 0x3e // account, number u64, ring u8 → an event that has expired from the trace
 )
 
 var tables = []byte{
@@ -60,6 +65,7 @@ var tables = []byte{
 	tabACL, tabImport, tabValidity, tabLesson, tabTrace, tabQueue, tabSent, tabSender, tabKnown,
 	tabScripts, tabScriptText, tabMemory, tabMemoryAge, tabMemoryUse,
 	tabUndelete, tabDeletion, tabHidden, tabHiddenCopy, tabUndeleteDue, tabOffload, tabExcerpt,
+	tabPreservation, tabPreservedFolder, tabPreserved, tabPreservedEvent,
 }
 
 func keywordKey(k *machine.Keys, b []byte, a mailstore.AccountID, id uint16) []byte {

@@ -98,7 +98,8 @@ type hotAccount struct {
 	dirty   bool
 	scripts *uint64 // ScriptsRow.Changes, once a delivery has read it
 
-	undelete *hotUndelete // once a deletion has read it
+	undelete     *hotUndelete     // once a deletion has read it
+	preservation *hotPreservation // likewise
 }
 
 // hotMailbox is the same as hotAccount for a mailbox.
@@ -432,6 +433,8 @@ func (m *Mail) executeCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*
 		return m.undeleteMessages(t, o.Undelete)
 	case *pb.Command_PurgeDeleted:
 		return m.purgeHidden(t, o.PurgeDeleted)
+	case *pb.Command_SetPreserved:
+		return m.setPreserved(t, o.SetPreserved)
 	case *pb.Command_DropContents:
 		return m.dropContents(t, o.DropContents)
 	case *pb.Command_OpenHandoff:

@@ -165,6 +165,10 @@ func (m *Mail) closeAccount(t *machine.Tx, c *pb.CloseAccount) (*pb.Result, erro
 	if err != nil {
 		return nil, err
 	}
+	// The directory closes no preserved account, so this is a preservation whose end has not arrived.
+	if err := m.endPreservation(t, a); err != nil {
+		return nil, err
+	}
 	m.recordEvent(id, 0, seq)
 	return &pb.Result{Modseq: uint64(seq)}, m.closeSender(t, id)
 }

@@ -67,7 +67,7 @@ func (m *Mail) purgeAllDying(t *machine.Tx, limit int) (left int, more bool, err
 }
 
 // purgeExpired removes up to limit expired records: of the queue's history, of what scripts
-// remember, and of deletions. It returns their number.
+// remember, of deletions and of preservations. It returns their number.
 func (m *Mail) purgeExpired(t *machine.Tx, limit int) (int, error) {
 	entries, err := m.purgeSent(t, limit)
 	if err != nil {
@@ -81,7 +81,11 @@ func (m *Mail) purgeExpired(t *machine.Tx, limit int) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return entries + keys + deletions, nil
+	preserved, err := m.purgeEnded(t, limit-entries-keys-deletions)
+	if err != nil {
+		return 0, err
+	}
+	return entries + keys + deletions + preserved, nil
 }
 
 // findFirstDying returns the first deleted mailbox or closed account that waits for Purge.
@@ -188,6 +192,11 @@ func (m *Mail) purgeAccount(t *machine.Tx, a mailstore.AccountID, deletion mails
 		return 0, err
 	}
 	n += events
+	preserved, err := m.purgePreserved(t, a, limit-n)
+	if err != nil {
+		return 0, err
+	}
+	n += preserved
 
 	for _, tab := range closedTables {
 		if n >= limit {
@@ -204,13 +213,15 @@ func (m *Mail) purgeAccount(t *machine.Tx, a mailstore.AccountID, deletion mails
 
 // takeOverAll removes up to limit message rows under prefix, and passes each to takeOver.
 func (h *hidden) takeOverAll(prefix []byte, deletion mailstore.ModSeq, limit int) (int, error) {
-	return h.m.purgeMessages(h.t, h.a.ID, prefix, limit, func(r *MessageRow) error { return h.takeOver(deletion, r) })
+	return h.m.purgeMessages(h.t, h.a.ID, prefix, limit, func(box mailstore.MailboxID, r *MessageRow) error {
+		return h.takeOver(box, deletion, r)
+	})
 }
 
 // purgeMessages removes up to limit message rows. release gets each one's reference to its
 // content.
 func (m *Mail) purgeMessages(
-	t *machine.Tx, a mailstore.AccountID, prefix []byte, limit int, release func(*MessageRow) error,
+	t *machine.Tx, a mailstore.AccountID, prefix []byte, limit int, release func(mailstore.MailboxID, *MessageRow) error,
 ) (int, error) {
 	type victim struct {
 		key []byte
@@ -240,7 +251,7 @@ func (m *Mail) purgeMessages(
 			return i, err
 		}
 		m.modSeqs.removeMessage(boxKey{a, w.box}, &w.row.MessageRow)
-		if err := release(&w.row.MessageRow); err != nil {
+		if err := release(w.box, &w.row.MessageRow); err != nil {
 			return i, err
 		}
 	}

@@ -469,6 +469,10 @@ func (r *Reader) NeedsPurge() (bool, error) {
 	if err != nil || found {
 		return found, err
 	}
+	ended, err := r.hasEndedPreservation()
+	if err != nil || ended {
+		return ended, err
+	}
 	old, err := r.hasExpiredMemory()
 	if err != nil || old {
 		return old, err

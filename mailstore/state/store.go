@@ -313,19 +313,8 @@ func (m *Mail) addMessage(
 	t *machine.Tx, a *hotAccount, b *hotMailbox, p *pb.Placed, seq mailstore.ModSeq,
 ) (mailstore.UID, error) {
 	c := p.Content
-	id := mailstore.ContentID(c.Id)
-	thread, err := m.findThread(t, a.ID, id, c.Threads)
+	thread, err := m.addContent(t, a, c)
 	if err != nil {
-		return 0, err
-	}
-	if string(id[:]) > string(a.Newest[:]) {
-		a.Newest = id
-		m.markDirty(a)
-	}
-	if err := m.putContent(t, a.ID, c, thread); err != nil {
-		return 0, err
-	}
-	if err := m.refBody(t, mailstore.BodyID(c.Body), c.BodySize); err != nil {
 		return 0, err
 	}
 	kw, err := m.registerKeywords(t, a, p.Keywords)
@@ -341,10 +330,27 @@ func (m *Mail) addMessage(
 		Zone:         p.Zone,
 		SaveDate:     m.now(),
 		Size:         c.Size,
-		Content:      id,
+		Content:      mailstore.ContentID(c.Id),
 		Thread:       thread,
 	}
 	return row.UID, m.insertMessageRow(t, a, b, &row)
+}
+
+// addContent adds a new content with one reference, and returns its thread.
+func (m *Mail) addContent(t *machine.Tx, a *hotAccount, c *pb.Content) (thread mailstore.ContentID, err error) {
+	id := mailstore.ContentID(c.Id)
+	thread, err = m.findThread(t, a.ID, id, c.Threads)
+	if err != nil {
+		return thread, err
+	}
+	if string(id[:]) > string(a.Newest[:]) {
+		a.Newest = id
+		m.markDirty(a)
+	}
+	if err := m.putContent(t, a.ID, c, thread); err != nil {
+		return thread, err
+	}
+	return thread, m.refBody(t, mailstore.BodyID(c.Body), c.BodySize)
 }
 
 // insertMessageRow adds a message row under the mailbox's next UID.

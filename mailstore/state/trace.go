@@ -268,6 +268,9 @@ func (m *Mail) expireTrace(t *machine.Tx, c *pb.ExpireTrace) (*pb.Result, error)
 		if m.traceHeads[ring].hour == hour {
 			delete(m.traceHeads, ring)
 		}
+		if err := m.preserveEvent(t, &r, v); err != nil {
+			return false, err
+		}
 		res.Version++
 		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
 	})

@@ -21,7 +21,7 @@ func (m *Mail) deleteMessages(
 		return err
 	}
 	if u.Seconds == 0 {
-		return m.releaseContents(t, a.ID, rs)
+		return m.releaseMessages(t, a, b, rs)
 	}
 	return m.changeHidden(t, a.ID, func(h *hidden) error {
 		d := h.addDeletion(b, seq)
@@ -42,7 +42,7 @@ func (h *hidden) hideIfLastCopy(d *hotDeletion, r *MessageRow) error {
 		return err
 	}
 	if visible {
-		return h.m.dropContent(h.t, h.a.ID, r.Content)
+		return h.releaseMessage(d, r)
 	}
 	h.addMessages(d, 1, uint64(r.Size))
 	return h.hideMessage(d, r)
@@ -51,6 +51,9 @@ func (h *hidden) hideIfLastCopy(d *hotDeletion, r *MessageRow) error {
 // markDying leaves the messages of a deleted mailbox to Purge, which hides them all if the
 // account has an undelete time.
 func (m *Mail) markDying(t *machine.Tx, a *hotAccount, b *hotMailbox, seq mailstore.ModSeq) error {
+	if err := m.preserveName(t, a, b); err != nil {
+		return err
+	}
 	return m.changeHidden(t, a.ID, func(h *hidden) error {
 		var value []byte
 		if h.Seconds > 0 {

@@ -72,6 +72,8 @@ func TestUndeleteReplicas(t *testing.T) {
 				return &pb.Command{Op: &pb.Command_PurgeDeleted{PurgeDeleted: &pb.PurgeDeleted{Account: 1, Limit: 2}}}
 			case 13, 14:
 				return &pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: 1, QuotaBytes: new(uint64(g.int("bytes", 0, 60)))}}}
+			case 16, 17:
+				return setPreserved(1, true, 0)
 			case 15:
 				return &pb.Command{Op: &pb.Command_Jump{Jump: &pb.Jump{Modseqs: 3, Uids: 1}}}
 			}

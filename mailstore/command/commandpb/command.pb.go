@@ -266,7 +266,7 @@ func (x SetACL_Mode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SetACL_Mode.Descriptor instead.
 func (SetACL_Mode) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{35, 0}
+	return file_command_proto_rawDescGZIP(), []int{36, 0}
 }
 
 // Cause says how the recipients of a message with forward count towards the
@@ -326,7 +326,7 @@ func (x Enqueue_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Enqueue_Cause.Descriptor instead.
 func (Enqueue_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{39, 0}
+	return file_command_proto_rawDescGZIP(), []int{40, 0}
 }
 
 type ChangeQueue_Action int32
@@ -381,7 +381,7 @@ func (x ChangeQueue_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueue_Action.Descriptor instead.
 func (ChangeQueue_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{43, 0}
+	return file_command_proto_rawDescGZIP(), []int{44, 0}
 }
 
 type ChangeScript_Action int32
@@ -433,7 +433,7 @@ func (x ChangeScript_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeScript_Action.Descriptor instead.
 func (ChangeScript_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{48, 0}
+	return file_command_proto_rawDescGZIP(), []int{49, 0}
 }
 
 type Reseal_What int32
@@ -488,7 +488,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75, 0}
+	return file_command_proto_rawDescGZIP(), []int{76, 0}
 }
 
 // Command is what one log entry carries.
@@ -545,6 +545,7 @@ type Command struct {
 	//	*Command_Offload
 	//	*Command_Recall
 	//	*Command_DropContents
+	//	*Command_SetPreserved
 	//	*Command_PutNode
 	//	*Command_RemoveNode
 	//	*Command_PutToken
@@ -1011,6 +1012,15 @@ func (x *Command) GetDropContents() *DropContents {
 	return nil
 }
 
+func (x *Command) GetSetPreserved() *SetPreserved {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetPreserved); ok {
+			return x.SetPreserved
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPutNode() *PutNode {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PutNode); ok {
@@ -1417,6 +1427,11 @@ type Command_DropContents struct {
 	DropContents *DropContents `protobuf:"bytes,55,opt,name=drop_contents,json=dropContents,proto3,oneof"`
 }
 
+type Command_SetPreserved struct {
+	// Mail groups: preservation.
+	SetPreserved *SetPreserved `protobuf:"bytes,56,opt,name=set_preserved,json=setPreserved,proto3,oneof"`
+}
+
 type Command_PutNode struct {
 	// Directory.
 	PutNode *PutNode `protobuf:"bytes,60,opt,name=put_node,json=putNode,proto3,oneof"`
@@ -1602,6 +1617,8 @@ func (*Command_Offload) isCommand_Op() {}
 func (*Command_Recall) isCommand_Op() {}
 
 func (*Command_DropContents) isCommand_Op() {}
+
+func (*Command_SetPreserved) isCommand_Op() {}
 
 func (*Command_PutNode) isCommand_Op() {}
 
@@ -3397,8 +3414,70 @@ func (x *PurgeDeleted) GetLimit() uint32 {
 	return 0
 }
 
-// DropContents removes an account's visible and hidden messages that have one of the contents,
-// whatever its undelete time and even if it is suspended. It reads all of the account's mailboxes.
+// SetPreserved begins, confirms or ends the preservation of an account. After its end, Purge removes
+// what it has kept.
+type SetPreserved struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
+	Preserved     bool                   `protobuf:"varint,2,opt,name=preserved,proto3" json:"preserved,omitempty"`
+	Version       uint64                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // an end is CONFLICT unless the preservation still has this version
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetPreserved) Reset() {
+	*x = SetPreserved{}
+	mi := &file_command_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetPreserved) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetPreserved) ProtoMessage() {}
+
+func (x *SetPreserved) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetPreserved.ProtoReflect.Descriptor instead.
+func (*SetPreserved) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *SetPreserved) GetAccount() uint64 {
+	if x != nil {
+		return x.Account
+	}
+	return 0
+}
+
+func (x *SetPreserved) GetPreserved() bool {
+	if x != nil {
+		return x.Preserved
+	}
+	return false
+}
+
+func (x *SetPreserved) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+// DropContents removes an account's visible, hidden and preserved messages that have one of the
+// contents, whatever its undelete time and even if it is suspended. It reads all of its mailboxes.
 type DropContents struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
@@ -3409,7 +3488,7 @@ type DropContents struct {
 
 func (x *DropContents) Reset() {
 	*x = DropContents{}
-	mi := &file_command_proto_msgTypes[26]
+	mi := &file_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3421,7 +3500,7 @@ func (x *DropContents) String() string {
 func (*DropContents) ProtoMessage() {}
 
 func (x *DropContents) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[26]
+	mi := &file_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3434,7 +3513,7 @@ func (x *DropContents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropContents.ProtoReflect.Descriptor instead.
 func (*DropContents) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{26}
+	return file_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DropContents) GetAccount() uint64 {
@@ -3465,7 +3544,7 @@ type OpenHandoff struct {
 
 func (x *OpenHandoff) Reset() {
 	*x = OpenHandoff{}
-	mi := &file_command_proto_msgTypes[27]
+	mi := &file_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3477,7 +3556,7 @@ func (x *OpenHandoff) String() string {
 func (*OpenHandoff) ProtoMessage() {}
 
 func (x *OpenHandoff) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[27]
+	mi := &file_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3490,7 +3569,7 @@ func (x *OpenHandoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenHandoff.ProtoReflect.Descriptor instead.
 func (*OpenHandoff) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{27}
+	return file_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *OpenHandoff) GetId() []byte {
@@ -3530,7 +3609,7 @@ type CloseHandoff struct {
 
 func (x *CloseHandoff) Reset() {
 	*x = CloseHandoff{}
-	mi := &file_command_proto_msgTypes[28]
+	mi := &file_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3621,7 @@ func (x *CloseHandoff) String() string {
 func (*CloseHandoff) ProtoMessage() {}
 
 func (x *CloseHandoff) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[28]
+	mi := &file_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3634,7 @@ func (x *CloseHandoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseHandoff.ProtoReflect.Descriptor instead.
 func (*CloseHandoff) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{28}
+	return file_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CloseHandoff) GetId() []byte {
@@ -3576,7 +3655,7 @@ type BodyLost struct {
 
 func (x *BodyLost) Reset() {
 	*x = BodyLost{}
-	mi := &file_command_proto_msgTypes[29]
+	mi := &file_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3588,7 +3667,7 @@ func (x *BodyLost) String() string {
 func (*BodyLost) ProtoMessage() {}
 
 func (x *BodyLost) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[29]
+	mi := &file_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3601,7 +3680,7 @@ func (x *BodyLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BodyLost.ProtoReflect.Descriptor instead.
 func (*BodyLost) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{29}
+	return file_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *BodyLost) GetBody() []byte {
@@ -3630,7 +3709,7 @@ type SetOffload struct {
 
 func (x *SetOffload) Reset() {
 	*x = SetOffload{}
-	mi := &file_command_proto_msgTypes[30]
+	mi := &file_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3642,7 +3721,7 @@ func (x *SetOffload) String() string {
 func (*SetOffload) ProtoMessage() {}
 
 func (x *SetOffload) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[30]
+	mi := &file_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3655,7 +3734,7 @@ func (x *SetOffload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetOffload.ProtoReflect.Descriptor instead.
 func (*SetOffload) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{30}
+	return file_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetOffload) GetGeneration() uint64 {
@@ -3686,7 +3765,7 @@ type Offload struct {
 
 func (x *Offload) Reset() {
 	*x = Offload{}
-	mi := &file_command_proto_msgTypes[31]
+	mi := &file_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3698,7 +3777,7 @@ func (x *Offload) String() string {
 func (*Offload) ProtoMessage() {}
 
 func (x *Offload) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[31]
+	mi := &file_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3711,7 +3790,7 @@ func (x *Offload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offload.ProtoReflect.Descriptor instead.
 func (*Offload) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{31}
+	return file_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Offload) GetGeneration() uint64 {
@@ -3746,7 +3825,7 @@ type Recall struct {
 
 func (x *Recall) Reset() {
 	*x = Recall{}
-	mi := &file_command_proto_msgTypes[32]
+	mi := &file_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3758,7 +3837,7 @@ func (x *Recall) String() string {
 func (*Recall) ProtoMessage() {}
 
 func (x *Recall) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[32]
+	mi := &file_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3771,7 +3850,7 @@ func (x *Recall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recall.ProtoReflect.Descriptor instead.
 func (*Recall) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{32}
+	return file_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Recall) GetBodies() [][]byte {
@@ -3793,7 +3872,7 @@ type Jump struct {
 
 func (x *Jump) Reset() {
 	*x = Jump{}
-	mi := &file_command_proto_msgTypes[33]
+	mi := &file_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3805,7 +3884,7 @@ func (x *Jump) String() string {
 func (*Jump) ProtoMessage() {}
 
 func (x *Jump) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[33]
+	mi := &file_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3818,7 +3897,7 @@ func (x *Jump) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Jump.ProtoReflect.Descriptor instead.
 func (*Jump) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{33}
+	return file_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Jump) GetUids() uint32 {
@@ -3848,7 +3927,7 @@ type SetMetadata struct {
 
 func (x *SetMetadata) Reset() {
 	*x = SetMetadata{}
-	mi := &file_command_proto_msgTypes[34]
+	mi := &file_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3860,7 +3939,7 @@ func (x *SetMetadata) String() string {
 func (*SetMetadata) ProtoMessage() {}
 
 func (x *SetMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[34]
+	mi := &file_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3873,7 +3952,7 @@ func (x *SetMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMetadata.ProtoReflect.Descriptor instead.
 func (*SetMetadata) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{34}
+	return file_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SetMetadata) GetAccount() uint64 {
@@ -3914,7 +3993,7 @@ type SetACL struct {
 
 func (x *SetACL) Reset() {
 	*x = SetACL{}
-	mi := &file_command_proto_msgTypes[35]
+	mi := &file_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3926,7 +4005,7 @@ func (x *SetACL) String() string {
 func (*SetACL) ProtoMessage() {}
 
 func (x *SetACL) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[35]
+	mi := &file_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3939,7 +4018,7 @@ func (x *SetACL) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetACL.ProtoReflect.Descriptor instead.
 func (*SetACL) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{35}
+	return file_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SetACL) GetAccount() uint64 {
@@ -3998,7 +4077,7 @@ type BeginImport struct {
 
 func (x *BeginImport) Reset() {
 	*x = BeginImport{}
-	mi := &file_command_proto_msgTypes[36]
+	mi := &file_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4010,7 +4089,7 @@ func (x *BeginImport) String() string {
 func (*BeginImport) ProtoMessage() {}
 
 func (x *BeginImport) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[36]
+	mi := &file_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4023,7 +4102,7 @@ func (x *BeginImport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImport.ProtoReflect.Descriptor instead.
 func (*BeginImport) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{36}
+	return file_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *BeginImport) GetAccount() uint64 {
@@ -4066,7 +4145,7 @@ type AdoptMailbox struct {
 
 func (x *AdoptMailbox) Reset() {
 	*x = AdoptMailbox{}
-	mi := &file_command_proto_msgTypes[37]
+	mi := &file_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4078,7 +4157,7 @@ func (x *AdoptMailbox) String() string {
 func (*AdoptMailbox) ProtoMessage() {}
 
 func (x *AdoptMailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[37]
+	mi := &file_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4091,7 +4170,7 @@ func (x *AdoptMailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptMailbox.ProtoReflect.Descriptor instead.
 func (*AdoptMailbox) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{37}
+	return file_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *AdoptMailbox) GetAccount() uint64 {
@@ -4149,7 +4228,7 @@ type ResealMail struct {
 
 func (x *ResealMail) Reset() {
 	*x = ResealMail{}
-	mi := &file_command_proto_msgTypes[38]
+	mi := &file_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4161,7 +4240,7 @@ func (x *ResealMail) String() string {
 func (*ResealMail) ProtoMessage() {}
 
 func (x *ResealMail) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[38]
+	mi := &file_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4174,7 +4253,7 @@ func (x *ResealMail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealMail.ProtoReflect.Descriptor instead.
 func (*ResealMail) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{38}
+	return file_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ResealMail) GetAccount() uint64 {
@@ -4219,7 +4298,7 @@ type Enqueue struct {
 
 func (x *Enqueue) Reset() {
 	*x = Enqueue{}
-	mi := &file_command_proto_msgTypes[39]
+	mi := &file_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4231,7 +4310,7 @@ func (x *Enqueue) String() string {
 func (*Enqueue) ProtoMessage() {}
 
 func (x *Enqueue) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[39]
+	mi := &file_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4244,7 +4323,7 @@ func (x *Enqueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue.ProtoReflect.Descriptor instead.
 func (*Enqueue) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{39}
+	return file_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Enqueue) GetAccount() uint64 {
@@ -4351,7 +4430,7 @@ type Begin struct {
 
 func (x *Begin) Reset() {
 	*x = Begin{}
-	mi := &file_command_proto_msgTypes[40]
+	mi := &file_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4363,7 +4442,7 @@ func (x *Begin) String() string {
 func (*Begin) ProtoMessage() {}
 
 func (x *Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[40]
+	mi := &file_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4376,7 +4455,7 @@ func (x *Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Begin.ProtoReflect.Descriptor instead.
 func (*Begin) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{40}
+	return file_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Begin) GetId() []byte {
@@ -4413,7 +4492,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4425,7 +4504,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4438,7 +4517,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{41}
+	return file_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Claim) GetId() []byte {
@@ -4489,7 +4568,7 @@ type Finish struct {
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4501,7 +4580,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4514,7 +4593,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{42}
+	return file_command_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Finish) GetId() []byte {
@@ -4599,7 +4678,7 @@ type ChangeQueue struct {
 
 func (x *ChangeQueue) Reset() {
 	*x = ChangeQueue{}
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4611,7 +4690,7 @@ func (x *ChangeQueue) String() string {
 func (*ChangeQueue) ProtoMessage() {}
 
 func (x *ChangeQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4624,7 +4703,7 @@ func (x *ChangeQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueue.ProtoReflect.Descriptor instead.
 func (*ChangeQueue) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{43}
+	return file_command_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ChangeQueue) GetAction() ChangeQueue_Action {
@@ -4656,7 +4735,7 @@ type SetSending struct {
 
 func (x *SetSending) Reset() {
 	*x = SetSending{}
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4668,7 +4747,7 @@ func (x *SetSending) String() string {
 func (*SetSending) ProtoMessage() {}
 
 func (x *SetSending) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4681,7 +4760,7 @@ func (x *SetSending) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSending.ProtoReflect.Descriptor instead.
 func (*SetSending) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{44}
+	return file_command_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SetSending) GetAccount() uint64 {
@@ -4723,7 +4802,7 @@ type AddTrace struct {
 
 func (x *AddTrace) Reset() {
 	*x = AddTrace{}
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4735,7 +4814,7 @@ func (x *AddTrace) String() string {
 func (*AddTrace) ProtoMessage() {}
 
 func (x *AddTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4748,7 +4827,7 @@ func (x *AddTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTrace.ProtoReflect.Descriptor instead.
 func (*AddTrace) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{45}
+	return file_command_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AddTrace) GetEvents() []*AddTrace_Event {
@@ -4769,7 +4848,7 @@ type ExpireTrace struct {
 
 func (x *ExpireTrace) Reset() {
 	*x = ExpireTrace{}
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4781,7 +4860,7 @@ func (x *ExpireTrace) String() string {
 func (*ExpireTrace) ProtoMessage() {}
 
 func (x *ExpireTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4794,7 +4873,7 @@ func (x *ExpireTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpireTrace.ProtoReflect.Descriptor instead.
 func (*ExpireTrace) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{46}
+	return file_command_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ExpireTrace) GetKeep() uint32 {
@@ -4826,7 +4905,7 @@ type PutScript struct {
 
 func (x *PutScript) Reset() {
 	*x = PutScript{}
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4838,7 +4917,7 @@ func (x *PutScript) String() string {
 func (*PutScript) ProtoMessage() {}
 
 func (x *PutScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4851,7 +4930,7 @@ func (x *PutScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScript.ProtoReflect.Descriptor instead.
 func (*PutScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{47}
+	return file_command_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PutScript) GetAccount() uint64 {
@@ -4903,7 +4982,7 @@ type ChangeScript struct {
 
 func (x *ChangeScript) Reset() {
 	*x = ChangeScript{}
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4915,7 +4994,7 @@ func (x *ChangeScript) String() string {
 func (*ChangeScript) ProtoMessage() {}
 
 func (x *ChangeScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4928,7 +5007,7 @@ func (x *ChangeScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeScript.ProtoReflect.Descriptor instead.
 func (*ChangeScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{48}
+	return file_command_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ChangeScript) GetAccount() uint64 {
@@ -4975,7 +5054,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4987,7 +5066,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5000,7 +5079,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{49}
+	return file_command_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -5027,7 +5106,7 @@ type PutNode struct {
 
 func (x *PutNode) Reset() {
 	*x = PutNode{}
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5039,7 +5118,7 @@ func (x *PutNode) String() string {
 func (*PutNode) ProtoMessage() {}
 
 func (x *PutNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5052,7 +5131,7 @@ func (x *PutNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutNode.ProtoReflect.Descriptor instead.
 func (*PutNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{50}
+	return file_command_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PutNode) GetId() []byte {
@@ -5114,7 +5193,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5126,7 +5205,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5139,7 +5218,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{51}
+	return file_command_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RemoveNode) GetId() []byte {
@@ -5168,7 +5247,7 @@ type PutToken struct {
 
 func (x *PutToken) Reset() {
 	*x = PutToken{}
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5180,7 +5259,7 @@ func (x *PutToken) String() string {
 func (*PutToken) ProtoMessage() {}
 
 func (x *PutToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5193,7 +5272,7 @@ func (x *PutToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutToken.ProtoReflect.Descriptor instead.
 func (*PutToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{52}
+	return file_command_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PutToken) GetId() []byte {
@@ -5228,7 +5307,7 @@ type UseToken struct {
 
 func (x *UseToken) Reset() {
 	*x = UseToken{}
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5240,7 +5319,7 @@ func (x *UseToken) String() string {
 func (*UseToken) ProtoMessage() {}
 
 func (x *UseToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5253,7 +5332,7 @@ func (x *UseToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseToken.ProtoReflect.Descriptor instead.
 func (*UseToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{53}
+	return file_command_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *UseToken) GetId() []byte {
@@ -5280,7 +5359,7 @@ type RemoveToken struct {
 
 func (x *RemoveToken) Reset() {
 	*x = RemoveToken{}
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5292,7 +5371,7 @@ func (x *RemoveToken) String() string {
 func (*RemoveToken) ProtoMessage() {}
 
 func (x *RemoveToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5305,7 +5384,7 @@ func (x *RemoveToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveToken.ProtoReflect.Descriptor instead.
 func (*RemoveToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{54}
+	return file_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RemoveToken) GetId() []byte {
@@ -5324,7 +5403,7 @@ type PutDomain struct {
 
 func (x *PutDomain) Reset() {
 	*x = PutDomain{}
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5336,7 +5415,7 @@ func (x *PutDomain) String() string {
 func (*PutDomain) ProtoMessage() {}
 
 func (x *PutDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5349,7 +5428,7 @@ func (x *PutDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutDomain.ProtoReflect.Descriptor instead.
 func (*PutDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{55}
+	return file_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PutDomain) GetDomain() *Name {
@@ -5368,7 +5447,7 @@ type RemoveDomain struct {
 
 func (x *RemoveDomain) Reset() {
 	*x = RemoveDomain{}
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5380,7 +5459,7 @@ func (x *RemoveDomain) String() string {
 func (*RemoveDomain) ProtoMessage() {}
 
 func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5393,7 +5472,7 @@ func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDomain.ProtoReflect.Descriptor instead.
 func (*RemoveDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{56}
+	return file_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RemoveDomain) GetHash() []byte {
@@ -5423,7 +5502,7 @@ type AddAccount struct {
 
 func (x *AddAccount) Reset() {
 	*x = AddAccount{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5435,7 +5514,7 @@ func (x *AddAccount) String() string {
 func (*AddAccount) ProtoMessage() {}
 
 func (x *AddAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5448,7 +5527,7 @@ func (x *AddAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAccount.ProtoReflect.Descriptor instead.
 func (*AddAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *AddAccount) GetId() uint64 {
@@ -5535,7 +5614,7 @@ type AddressTraits struct {
 
 func (x *AddressTraits) Reset() {
 	*x = AddressTraits{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5547,7 +5626,7 @@ func (x *AddressTraits) String() string {
 func (*AddressTraits) ProtoMessage() {}
 
 func (x *AddressTraits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5560,7 +5639,7 @@ func (x *AddressTraits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressTraits.ProtoReflect.Descriptor instead.
 func (*AddressTraits) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *AddressTraits) GetSkeleton() []byte {
@@ -5598,7 +5677,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5610,7 +5689,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5623,7 +5702,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Credential) GetId() []byte {
@@ -5673,7 +5752,7 @@ type SetAccountStatus struct {
 
 func (x *SetAccountStatus) Reset() {
 	*x = SetAccountStatus{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5685,7 +5764,7 @@ func (x *SetAccountStatus) String() string {
 func (*SetAccountStatus) ProtoMessage() {}
 
 func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5698,7 +5777,7 @@ func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccountStatus.ProtoReflect.Descriptor instead.
 func (*SetAccountStatus) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetAccountStatus) GetId() uint64 {
@@ -5740,7 +5819,7 @@ type SetCredential struct {
 
 func (x *SetCredential) Reset() {
 	*x = SetCredential{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5752,7 +5831,7 @@ func (x *SetCredential) String() string {
 func (*SetCredential) ProtoMessage() {}
 
 func (x *SetCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5765,7 +5844,7 @@ func (x *SetCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredential.ProtoReflect.Descriptor instead.
 func (*SetCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SetCredential) GetAccount() uint64 {
@@ -5820,7 +5899,7 @@ type RemoveCredential struct {
 
 func (x *RemoveCredential) Reset() {
 	*x = RemoveCredential{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5832,7 +5911,7 @@ func (x *RemoveCredential) String() string {
 func (*RemoveCredential) ProtoMessage() {}
 
 func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5845,7 +5924,7 @@ func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredential.ProtoReflect.Descriptor instead.
 func (*RemoveCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RemoveCredential) GetAccount() uint64 {
@@ -5883,13 +5962,14 @@ type ChangeAccount struct {
 	// suspended makes an ACTIVE account SUSPENDED, or the reverse. It is ignored while OPENING.
 	Suspended     *bool   `protobuf:"varint,13,opt,name=suspended,proto3,oneof" json:"suspended,omitempty"`
 	QuotaMessages *uint64 `protobuf:"varint,14,opt,name=quota_messages,json=quotaMessages,proto3,oneof" json:"quota_messages,omitempty"`
+	Preserved     *bool   `protobuf:"varint,20,opt,name=preserved,proto3,oneof" json:"preserved,omitempty"` // erase is NOT_PERMITTED while the account is preserved
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeAccount) Reset() {
 	*x = ChangeAccount{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5901,7 +5981,7 @@ func (x *ChangeAccount) String() string {
 func (*ChangeAccount) ProtoMessage() {}
 
 func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5914,7 +5994,7 @@ func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount.ProtoReflect.Descriptor instead.
 func (*ChangeAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ChangeAccount) GetId() uint64 {
@@ -6015,6 +6095,13 @@ func (x *ChangeAccount) GetQuotaMessages() uint64 {
 	return 0
 }
 
+func (x *ChangeAccount) GetPreserved() bool {
+	if x != nil && x.Preserved != nil {
+		return *x.Preserved
+	}
+	return false
+}
+
 // ReleaseHold ends the hold of an address.
 type ReleaseHold struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6025,7 +6112,7 @@ type ReleaseHold struct {
 
 func (x *ReleaseHold) Reset() {
 	*x = ReleaseHold{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6037,7 +6124,7 @@ func (x *ReleaseHold) String() string {
 func (*ReleaseHold) ProtoMessage() {}
 
 func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6050,7 +6137,7 @@ func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
 func (*ReleaseHold) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReleaseHold) GetHash() []byte {
@@ -6073,7 +6160,7 @@ type PutRecord struct {
 
 func (x *PutRecord) Reset() {
 	*x = PutRecord{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6085,7 +6172,7 @@ func (x *PutRecord) String() string {
 func (*PutRecord) ProtoMessage() {}
 
 func (x *PutRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6098,7 +6185,7 @@ func (x *PutRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
 func (*PutRecord) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *PutRecord) GetAccount() uint64 {
@@ -6139,7 +6226,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6151,7 +6238,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6164,7 +6251,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -6187,7 +6274,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6199,7 +6286,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6212,7 +6299,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -6249,7 +6336,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6261,7 +6348,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6274,7 +6361,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -6303,7 +6390,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6315,7 +6402,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6328,7 +6415,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{69}
+	return file_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -6365,7 +6452,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6377,7 +6464,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6390,7 +6477,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70}
+	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *PutSetting) GetName() string {
@@ -6429,7 +6516,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6441,7 +6528,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6454,7 +6541,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{71}
+	return file_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -6488,7 +6575,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6500,7 +6587,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6513,7 +6600,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{72}
+	return file_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -6541,7 +6628,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6553,7 +6640,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6566,7 +6653,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{73}
+	return file_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -6615,7 +6702,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6627,7 +6714,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6640,7 +6727,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{74}
+	return file_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -6661,7 +6748,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6673,7 +6760,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6686,7 +6773,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75}
+	return file_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -6707,7 +6794,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6719,7 +6806,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6732,7 +6819,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{76}
+	return file_command_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -6772,7 +6859,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6784,7 +6871,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6797,7 +6884,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{77}
+	return file_command_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Result) GetCode() Code {
@@ -6948,7 +7035,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6960,7 +7047,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6973,7 +7060,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{78}
+	return file_command_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Stored) GetCode() Code {
@@ -7035,7 +7122,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7047,7 +7134,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7096,7 +7183,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7108,7 +7195,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7187,7 +7274,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7199,7 +7286,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7250,7 +7337,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7262,7 +7349,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7325,7 +7412,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7337,7 +7424,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7386,7 +7473,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7398,7 +7485,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7446,7 +7533,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7458,7 +7545,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7471,7 +7558,7 @@ func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenHandoff_Item.ProtoReflect.Descriptor instead.
 func (*OpenHandoff_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{27, 0}
+	return file_command_proto_rawDescGZIP(), []int{28, 0}
 }
 
 func (x *OpenHandoff_Item) GetGroup() uint32 {
@@ -7510,7 +7597,7 @@ type Offload_Item struct {
 
 func (x *Offload_Item) Reset() {
 	*x = Offload_Item{}
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7522,7 +7609,7 @@ func (x *Offload_Item) String() string {
 func (*Offload_Item) ProtoMessage() {}
 
 func (x *Offload_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7535,7 +7622,7 @@ func (x *Offload_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offload_Item.ProtoReflect.Descriptor instead.
 func (*Offload_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{31, 0}
+	return file_command_proto_rawDescGZIP(), []int{32, 0}
 }
 
 func (x *Offload_Item) GetAccount() uint64 {
@@ -7583,7 +7670,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7595,7 +7682,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7608,7 +7695,7 @@ func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMetadata_Entry.ProtoReflect.Descriptor instead.
 func (*SetMetadata_Entry) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{34, 0}
+	return file_command_proto_rawDescGZIP(), []int{35, 0}
 }
 
 func (x *SetMetadata_Entry) GetHash() []byte {
@@ -7637,7 +7724,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7649,7 +7736,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7662,7 +7749,7 @@ func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealMail_Item.ProtoReflect.Descriptor instead.
 func (*ResealMail_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{38, 0}
+	return file_command_proto_rawDescGZIP(), []int{39, 0}
 }
 
 func (x *ResealMail_Item) GetContent() []byte {
@@ -7707,7 +7794,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7719,7 +7806,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7732,7 +7819,7 @@ func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue_Entry.ProtoReflect.Descriptor instead.
 func (*Enqueue_Entry) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{39, 0}
+	return file_command_proto_rawDescGZIP(), []int{40, 0}
 }
 
 func (x *Enqueue_Entry) GetId() []byte {
@@ -7790,7 +7877,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7802,7 +7889,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7815,7 +7902,7 @@ func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue_Limits.ProtoReflect.Descriptor instead.
 func (*Enqueue_Limits) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{39, 1}
+	return file_command_proto_rawDescGZIP(), []int{40, 1}
 }
 
 func (x *Enqueue_Limits) GetRecipients() uint32 {
@@ -7861,7 +7948,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7873,7 +7960,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7886,7 +7973,7 @@ func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish_Recipient.ProtoReflect.Descriptor instead.
 func (*Finish_Recipient) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{42, 0}
+	return file_command_proto_rawDescGZIP(), []int{43, 0}
 }
 
 func (x *Finish_Recipient) GetIndex() uint32 {
@@ -7935,7 +8022,7 @@ type AddTrace_Event struct {
 
 func (x *AddTrace_Event) Reset() {
 	*x = AddTrace_Event{}
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7947,7 +8034,7 @@ func (x *AddTrace_Event) String() string {
 func (*AddTrace_Event) ProtoMessage() {}
 
 func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7960,7 +8047,7 @@ func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTrace_Event.ProtoReflect.Descriptor instead.
 func (*AddTrace_Event) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{45, 0}
+	return file_command_proto_rawDescGZIP(), []int{46, 0}
 }
 
 func (x *AddTrace_Event) GetAccount() uint64 {
@@ -7995,7 +8082,7 @@ type ChangeAccount_Setting struct {
 
 func (x *ChangeAccount_Setting) Reset() {
 	*x = ChangeAccount_Setting{}
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8007,7 +8094,7 @@ func (x *ChangeAccount_Setting) String() string {
 func (*ChangeAccount_Setting) ProtoMessage() {}
 
 func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8020,7 +8107,7 @@ func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount_Setting.ProtoReflect.Descriptor instead.
 func (*ChangeAccount_Setting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63, 0}
+	return file_command_proto_rawDescGZIP(), []int{64, 0}
 }
 
 func (x *ChangeAccount_Setting) GetName() string {
@@ -8049,7 +8136,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8061,7 +8148,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8074,7 +8161,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75, 0}
+	return file_command_proto_rawDescGZIP(), []int{76, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -8109,7 +8196,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xe7\"\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xb0#\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12\x14\n" +
@@ -8161,7 +8248,8 @@ const file_command_proto_rawDesc = "" +
 	"setOffload\x127\n" +
 	"\aoffload\x185 \x01(\v2\x1b.altmail.command.v1.OffloadH\x00R\aoffload\x124\n" +
 	"\x06recall\x186 \x01(\v2\x1a.altmail.command.v1.RecallH\x00R\x06recall\x12G\n" +
-	"\rdrop_contents\x187 \x01(\v2 .altmail.command.v1.DropContentsH\x00R\fdropContents\x128\n" +
+	"\rdrop_contents\x187 \x01(\v2 .altmail.command.v1.DropContentsH\x00R\fdropContents\x12G\n" +
+	"\rset_preserved\x188 \x01(\v2 .altmail.command.v1.SetPreservedH\x00R\fsetPreserved\x128\n" +
 	"\bput_node\x18< \x01(\v2\x1b.altmail.command.v1.PutNodeH\x00R\aputNode\x12A\n" +
 	"\vremove_node\x18= \x01(\v2\x1e.altmail.command.v1.RemoveNodeH\x00R\n" +
 	"removeNode\x12;\n" +
@@ -8367,7 +8455,11 @@ const file_command_proto_rawDesc = "" +
 	"\x04uids\x18\x06 \x03(\v2\x1c.altmail.command.v1.UIDRangeR\x04uids\">\n" +
 	"\fPurgeDeleted\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\rR\x05limit\"D\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\"`\n" +
+	"\fSetPreserved\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x1c\n" +
+	"\tpreserved\x18\x02 \x01(\bR\tpreserved\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"D\n" +
 	"\fDropContents\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x1a\n" +
 	"\bcontents\x18\x02 \x03(\fR\bcontents\"\xd2\x01\n" +
@@ -8635,7 +8727,7 @@ const file_command_proto_rawDesc = "" +
 	"\b_version\"<\n" +
 	"\x10RemoveCredential\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\fR\x02id\"\x88\x05\n" +
+	"\x02id\x18\x02 \x01(\fR\x02id\"\xb9\x05\n" +
 	"\rChangeAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x127\n" +
@@ -8652,7 +8744,8 @@ const file_command_proto_rawDesc = "" +
 	"\bsettings\x18\v \x03(\v2).altmail.command.v1.ChangeAccount.SettingR\bsettings\x129\n" +
 	"\x06traits\x18\f \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\x12!\n" +
 	"\tsuspended\x18\r \x01(\bH\x03R\tsuspended\x88\x01\x01\x12*\n" +
-	"\x0equota_messages\x18\x0e \x01(\x04H\x04R\rquotaMessages\x88\x01\x01\x1a7\n" +
+	"\x0equota_messages\x18\x0e \x01(\x04H\x04R\rquotaMessages\x88\x01\x01\x12!\n" +
+	"\tpreserved\x18\x14 \x01(\bH\x05R\tpreserved\x88\x01\x01\x1a7\n" +
 	"\aSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversionB\n" +
@@ -8662,7 +8755,9 @@ const file_command_proto_rawDesc = "" +
 	"\f_quota_bytesB\f\n" +
 	"\n" +
 	"_suspendedB\x11\n" +
-	"\x0f_quota_messages\"!\n" +
+	"\x0f_quota_messagesB\f\n" +
+	"\n" +
+	"_preserved\"!\n" +
 	"\vReleaseHold\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\"i\n" +
 	"\tPutRecord\x12\x18\n" +
@@ -8794,7 +8889,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),            // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                     // 1: altmail.command.v1.Code
@@ -8830,75 +8925,76 @@ var file_command_proto_goTypes = []any{
 	(*SetUndelete)(nil),           // 31: altmail.command.v1.SetUndelete
 	(*Undelete)(nil),              // 32: altmail.command.v1.Undelete
 	(*PurgeDeleted)(nil),          // 33: altmail.command.v1.PurgeDeleted
-	(*DropContents)(nil),          // 34: altmail.command.v1.DropContents
-	(*OpenHandoff)(nil),           // 35: altmail.command.v1.OpenHandoff
-	(*CloseHandoff)(nil),          // 36: altmail.command.v1.CloseHandoff
-	(*BodyLost)(nil),              // 37: altmail.command.v1.BodyLost
-	(*SetOffload)(nil),            // 38: altmail.command.v1.SetOffload
-	(*Offload)(nil),               // 39: altmail.command.v1.Offload
-	(*Recall)(nil),                // 40: altmail.command.v1.Recall
-	(*Jump)(nil),                  // 41: altmail.command.v1.Jump
-	(*SetMetadata)(nil),           // 42: altmail.command.v1.SetMetadata
-	(*SetACL)(nil),                // 43: altmail.command.v1.SetACL
-	(*BeginImport)(nil),           // 44: altmail.command.v1.BeginImport
-	(*AdoptMailbox)(nil),          // 45: altmail.command.v1.AdoptMailbox
-	(*ResealMail)(nil),            // 46: altmail.command.v1.ResealMail
-	(*Enqueue)(nil),               // 47: altmail.command.v1.Enqueue
-	(*Begin)(nil),                 // 48: altmail.command.v1.Begin
-	(*Claim)(nil),                 // 49: altmail.command.v1.Claim
-	(*Finish)(nil),                // 50: altmail.command.v1.Finish
-	(*ChangeQueue)(nil),           // 51: altmail.command.v1.ChangeQueue
-	(*SetSending)(nil),            // 52: altmail.command.v1.SetSending
-	(*AddTrace)(nil),              // 53: altmail.command.v1.AddTrace
-	(*ExpireTrace)(nil),           // 54: altmail.command.v1.ExpireTrace
-	(*PutScript)(nil),             // 55: altmail.command.v1.PutScript
-	(*ChangeScript)(nil),          // 56: altmail.command.v1.ChangeScript
-	(*SetLevel)(nil),              // 57: altmail.command.v1.SetLevel
-	(*PutNode)(nil),               // 58: altmail.command.v1.PutNode
-	(*RemoveNode)(nil),            // 59: altmail.command.v1.RemoveNode
-	(*PutToken)(nil),              // 60: altmail.command.v1.PutToken
-	(*UseToken)(nil),              // 61: altmail.command.v1.UseToken
-	(*RemoveToken)(nil),           // 62: altmail.command.v1.RemoveToken
-	(*PutDomain)(nil),             // 63: altmail.command.v1.PutDomain
-	(*RemoveDomain)(nil),          // 64: altmail.command.v1.RemoveDomain
-	(*AddAccount)(nil),            // 65: altmail.command.v1.AddAccount
-	(*AddressTraits)(nil),         // 66: altmail.command.v1.AddressTraits
-	(*Credential)(nil),            // 67: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),      // 68: altmail.command.v1.SetAccountStatus
-	(*SetCredential)(nil),         // 69: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),      // 70: altmail.command.v1.RemoveCredential
-	(*ChangeAccount)(nil),         // 71: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),           // 72: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),             // 73: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),          // 74: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),              // 75: altmail.command.v1.PutGroup
-	(*PutShare)(nil),              // 76: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),           // 77: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),            // 78: altmail.command.v1.PutSetting
-	(*Audit)(nil),                 // 79: altmail.command.v1.Audit
-	(*KeepAudit)(nil),             // 80: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),             // 81: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),               // 82: altmail.command.v1.UseRoot
-	(*Reseal)(nil),                // 83: altmail.command.v1.Reseal
-	(*DropRoot)(nil),              // 84: altmail.command.v1.DropRoot
-	(*Result)(nil),                // 85: altmail.command.v1.Result
-	(*Stored)(nil),                // 86: altmail.command.v1.Stored
-	(*Actor_Need)(nil),            // 87: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),            // 88: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),         // 89: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),         // 90: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),       // 91: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil),  // 92: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),      // 93: altmail.command.v1.OpenHandoff.Item
-	(*Offload_Item)(nil),          // 94: altmail.command.v1.Offload.Item
-	(*SetMetadata_Entry)(nil),     // 95: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),       // 96: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),         // 97: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),        // 98: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),      // 99: altmail.command.v1.Finish.Recipient
-	(*AddTrace_Event)(nil),        // 100: altmail.command.v1.AddTrace.Event
-	(*ChangeAccount_Setting)(nil), // 101: altmail.command.v1.ChangeAccount.Setting
-	(*Reseal_Item)(nil),           // 102: altmail.command.v1.Reseal.Item
+	(*SetPreserved)(nil),          // 34: altmail.command.v1.SetPreserved
+	(*DropContents)(nil),          // 35: altmail.command.v1.DropContents
+	(*OpenHandoff)(nil),           // 36: altmail.command.v1.OpenHandoff
+	(*CloseHandoff)(nil),          // 37: altmail.command.v1.CloseHandoff
+	(*BodyLost)(nil),              // 38: altmail.command.v1.BodyLost
+	(*SetOffload)(nil),            // 39: altmail.command.v1.SetOffload
+	(*Offload)(nil),               // 40: altmail.command.v1.Offload
+	(*Recall)(nil),                // 41: altmail.command.v1.Recall
+	(*Jump)(nil),                  // 42: altmail.command.v1.Jump
+	(*SetMetadata)(nil),           // 43: altmail.command.v1.SetMetadata
+	(*SetACL)(nil),                // 44: altmail.command.v1.SetACL
+	(*BeginImport)(nil),           // 45: altmail.command.v1.BeginImport
+	(*AdoptMailbox)(nil),          // 46: altmail.command.v1.AdoptMailbox
+	(*ResealMail)(nil),            // 47: altmail.command.v1.ResealMail
+	(*Enqueue)(nil),               // 48: altmail.command.v1.Enqueue
+	(*Begin)(nil),                 // 49: altmail.command.v1.Begin
+	(*Claim)(nil),                 // 50: altmail.command.v1.Claim
+	(*Finish)(nil),                // 51: altmail.command.v1.Finish
+	(*ChangeQueue)(nil),           // 52: altmail.command.v1.ChangeQueue
+	(*SetSending)(nil),            // 53: altmail.command.v1.SetSending
+	(*AddTrace)(nil),              // 54: altmail.command.v1.AddTrace
+	(*ExpireTrace)(nil),           // 55: altmail.command.v1.ExpireTrace
+	(*PutScript)(nil),             // 56: altmail.command.v1.PutScript
+	(*ChangeScript)(nil),          // 57: altmail.command.v1.ChangeScript
+	(*SetLevel)(nil),              // 58: altmail.command.v1.SetLevel
+	(*PutNode)(nil),               // 59: altmail.command.v1.PutNode
+	(*RemoveNode)(nil),            // 60: altmail.command.v1.RemoveNode
+	(*PutToken)(nil),              // 61: altmail.command.v1.PutToken
+	(*UseToken)(nil),              // 62: altmail.command.v1.UseToken
+	(*RemoveToken)(nil),           // 63: altmail.command.v1.RemoveToken
+	(*PutDomain)(nil),             // 64: altmail.command.v1.PutDomain
+	(*RemoveDomain)(nil),          // 65: altmail.command.v1.RemoveDomain
+	(*AddAccount)(nil),            // 66: altmail.command.v1.AddAccount
+	(*AddressTraits)(nil),         // 67: altmail.command.v1.AddressTraits
+	(*Credential)(nil),            // 68: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),      // 69: altmail.command.v1.SetAccountStatus
+	(*SetCredential)(nil),         // 70: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),      // 71: altmail.command.v1.RemoveCredential
+	(*ChangeAccount)(nil),         // 72: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),           // 73: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),             // 74: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),          // 75: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),              // 76: altmail.command.v1.PutGroup
+	(*PutShare)(nil),              // 77: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),           // 78: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),            // 79: altmail.command.v1.PutSetting
+	(*Audit)(nil),                 // 80: altmail.command.v1.Audit
+	(*KeepAudit)(nil),             // 81: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),             // 82: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),               // 83: altmail.command.v1.UseRoot
+	(*Reseal)(nil),                // 84: altmail.command.v1.Reseal
+	(*DropRoot)(nil),              // 85: altmail.command.v1.DropRoot
+	(*Result)(nil),                // 86: altmail.command.v1.Result
+	(*Stored)(nil),                // 87: altmail.command.v1.Stored
+	(*Actor_Need)(nil),            // 88: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),            // 89: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),         // 90: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),         // 91: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),       // 92: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil),  // 93: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),      // 94: altmail.command.v1.OpenHandoff.Item
+	(*Offload_Item)(nil),          // 95: altmail.command.v1.Offload.Item
+	(*SetMetadata_Entry)(nil),     // 96: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),       // 97: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),         // 98: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),        // 99: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),      // 100: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),        // 101: altmail.command.v1.AddTrace.Event
+	(*ChangeAccount_Setting)(nil), // 102: altmail.command.v1.ChangeAccount.Setting
+	(*Reseal_Item)(nil),           // 103: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	9,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -8916,128 +9012,129 @@ var file_command_proto_depIdxs = []int32{
 	28,  // 12: altmail.command.v1.Command.subscribe:type_name -> altmail.command.v1.Subscribe
 	29,  // 13: altmail.command.v1.Command.touch_recent:type_name -> altmail.command.v1.TouchRecent
 	30,  // 14: altmail.command.v1.Command.purge:type_name -> altmail.command.v1.Purge
-	35,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
-	36,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
-	37,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
-	41,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
-	42,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
-	43,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
-	44,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
-	45,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
-	46,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
-	47,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
-	48,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
-	49,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
-	50,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
-	51,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
-	52,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
-	53,  // 30: altmail.command.v1.Command.add_trace:type_name -> altmail.command.v1.AddTrace
-	54,  // 31: altmail.command.v1.Command.expire_trace:type_name -> altmail.command.v1.ExpireTrace
-	57,  // 32: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
-	55,  // 33: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
-	56,  // 34: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
+	36,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
+	37,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
+	38,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
+	42,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
+	43,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
+	44,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
+	45,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
+	46,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
+	47,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
+	48,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
+	49,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
+	50,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
+	51,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
+	52,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
+	53,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
+	54,  // 30: altmail.command.v1.Command.add_trace:type_name -> altmail.command.v1.AddTrace
+	55,  // 31: altmail.command.v1.Command.expire_trace:type_name -> altmail.command.v1.ExpireTrace
+	58,  // 32: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
+	56,  // 33: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
+	57,  // 34: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
 	21,  // 35: altmail.command.v1.Command.batch:type_name -> altmail.command.v1.Batch
 	31,  // 36: altmail.command.v1.Command.set_undelete:type_name -> altmail.command.v1.SetUndelete
 	32,  // 37: altmail.command.v1.Command.undelete:type_name -> altmail.command.v1.Undelete
 	33,  // 38: altmail.command.v1.Command.purge_deleted:type_name -> altmail.command.v1.PurgeDeleted
-	38,  // 39: altmail.command.v1.Command.set_offload:type_name -> altmail.command.v1.SetOffload
-	39,  // 40: altmail.command.v1.Command.offload:type_name -> altmail.command.v1.Offload
-	40,  // 41: altmail.command.v1.Command.recall:type_name -> altmail.command.v1.Recall
-	34,  // 42: altmail.command.v1.Command.drop_contents:type_name -> altmail.command.v1.DropContents
-	58,  // 43: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
-	59,  // 44: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
-	60,  // 45: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
-	61,  // 46: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
-	63,  // 47: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
-	64,  // 48: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
-	65,  // 49: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
-	68,  // 50: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	69,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	70,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	75,  // 53: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	78,  // 54: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	74,  // 55: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	76,  // 56: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	77,  // 57: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	79,  // 58: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	80,  // 59: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	81,  // 60: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	82,  // 61: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	83,  // 62: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	84,  // 63: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	73,  // 64: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	71,  // 65: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	72,  // 66: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
-	62,  // 67: altmail.command.v1.Command.remove_token:type_name -> altmail.command.v1.RemoveToken
-	87,  // 68: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	12,  // 69: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	11,  // 70: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	25,  // 71: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	88,  // 72: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	89,  // 73: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	12,  // 74: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	90,  // 75: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	91,  // 76: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	13,  // 77: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	8,   // 78: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	14,  // 79: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 80: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	11,  // 81: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	14,  // 82: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	14,  // 83: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	10,  // 84: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	92,  // 85: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	10,  // 86: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	25,  // 87: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
-	14,  // 88: altmail.command.v1.Undelete.uids:type_name -> altmail.command.v1.UIDRange
-	93,  // 89: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	94,  // 90: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
-	95,  // 91: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 92: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	96,  // 93: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	97,  // 94: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	98,  // 95: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	4,   // 96: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
-	99,  // 97: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	13,  // 98: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	5,   // 99: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	100, // 100: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
-	6,   // 101: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	10,  // 102: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	10,  // 103: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	67,  // 104: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	73,  // 105: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
-	66,  // 106: altmail.command.v1.AddAccount.traits:type_name -> altmail.command.v1.AddressTraits
-	0,   // 107: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 108: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	67,  // 109: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	73,  // 110: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
-	10,  // 111: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	101, // 112: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
-	66,  // 113: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
-	8,   // 114: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	102, // 115: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 116: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	86,  // 117: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	14,  // 118: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.UIDRange
-	14,  // 119: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	85,  // 120: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 121: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	13,  // 122: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	19,  // 123: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	100, // 124: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
-	25,  // 125: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	11,  // 126: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	89,  // 127: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	47,  // 128: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	90,  // 129: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	10,  // 130: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	7,   // 131: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	132, // [132:132] is the sub-list for method output_type
-	132, // [132:132] is the sub-list for method input_type
-	132, // [132:132] is the sub-list for extension type_name
-	132, // [132:132] is the sub-list for extension extendee
-	0,   // [0:132] is the sub-list for field type_name
+	39,  // 39: altmail.command.v1.Command.set_offload:type_name -> altmail.command.v1.SetOffload
+	40,  // 40: altmail.command.v1.Command.offload:type_name -> altmail.command.v1.Offload
+	41,  // 41: altmail.command.v1.Command.recall:type_name -> altmail.command.v1.Recall
+	35,  // 42: altmail.command.v1.Command.drop_contents:type_name -> altmail.command.v1.DropContents
+	34,  // 43: altmail.command.v1.Command.set_preserved:type_name -> altmail.command.v1.SetPreserved
+	59,  // 44: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
+	60,  // 45: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
+	61,  // 46: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
+	62,  // 47: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
+	64,  // 48: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
+	65,  // 49: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
+	66,  // 50: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
+	69,  // 51: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
+	70,  // 52: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	71,  // 53: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	76,  // 54: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	79,  // 55: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	75,  // 56: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	77,  // 57: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	78,  // 58: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	80,  // 59: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	81,  // 60: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	82,  // 61: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	83,  // 62: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	84,  // 63: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	85,  // 64: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	74,  // 65: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	72,  // 66: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	73,  // 67: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	63,  // 68: altmail.command.v1.Command.remove_token:type_name -> altmail.command.v1.RemoveToken
+	88,  // 69: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	12,  // 70: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	11,  // 71: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	25,  // 72: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	89,  // 73: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	90,  // 74: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	12,  // 75: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	91,  // 76: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	92,  // 77: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	13,  // 78: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	8,   // 79: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	14,  // 80: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 81: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	11,  // 82: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	14,  // 83: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	14,  // 84: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	10,  // 85: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	93,  // 86: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	10,  // 87: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	25,  // 88: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
+	14,  // 89: altmail.command.v1.Undelete.uids:type_name -> altmail.command.v1.UIDRange
+	94,  // 90: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	95,  // 91: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
+	96,  // 92: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 93: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	97,  // 94: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	98,  // 95: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	99,  // 96: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	4,   // 97: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
+	100, // 98: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	13,  // 99: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	5,   // 100: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	101, // 101: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
+	6,   // 102: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	10,  // 103: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	10,  // 104: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	68,  // 105: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	74,  // 106: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	67,  // 107: altmail.command.v1.AddAccount.traits:type_name -> altmail.command.v1.AddressTraits
+	0,   // 108: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 109: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	68,  // 110: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	74,  // 111: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	10,  // 112: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	102, // 113: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
+	67,  // 114: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
+	8,   // 115: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	103, // 116: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 117: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	87,  // 118: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	14,  // 119: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.UIDRange
+	14,  // 120: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	86,  // 121: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 122: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	13,  // 123: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	19,  // 124: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	101, // 125: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
+	25,  // 126: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	11,  // 127: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	90,  // 128: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	48,  // 129: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	91,  // 130: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	10,  // 131: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	7,   // 132: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	133, // [133:133] is the sub-list for method output_type
+	133, // [133:133] is the sub-list for method input_type
+	133, // [133:133] is the sub-list for extension type_name
+	133, // [133:133] is the sub-list for extension extendee
+	0,   // [0:133] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -9088,6 +9185,7 @@ func file_command_proto_init() {
 		(*Command_Offload)(nil),
 		(*Command_Recall)(nil),
 		(*Command_DropContents)(nil),
+		(*Command_SetPreserved)(nil),
 		(*Command_PutNode)(nil),
 		(*Command_RemoveNode)(nil),
 		(*Command_PutToken)(nil),
@@ -9119,19 +9217,19 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[17].OneofWrappers = []any{}
 	file_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
-	file_command_proto_msgTypes[44].OneofWrappers = []any{}
-	file_command_proto_msgTypes[61].OneofWrappers = []any{}
-	file_command_proto_msgTypes[63].OneofWrappers = []any{}
-	file_command_proto_msgTypes[70].OneofWrappers = []any{}
-	file_command_proto_msgTypes[80].OneofWrappers = []any{}
+	file_command_proto_msgTypes[45].OneofWrappers = []any{}
+	file_command_proto_msgTypes[62].OneofWrappers = []any{}
+	file_command_proto_msgTypes[64].OneofWrappers = []any{}
+	file_command_proto_msgTypes[71].OneofWrappers = []any{}
 	file_command_proto_msgTypes[81].OneofWrappers = []any{}
+	file_command_proto_msgTypes[82].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   95,
+			NumMessages:   96,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -155,6 +155,8 @@ func (m *Machine) setStatus(t *machine.Tx, c *pb.SetAccountStatus) (*pb.Result, 
 		return machine.Code(pb.Code_CONFLICT), nil
 	case row.Status >= pb.AccountStatus_CLOSING && c.Status < row.Status:
 		return machine.Code(pb.Code_GONE), nil // closing is irreversible
+	case row.Preserved && c.Status >= pb.AccountStatus_CLOSING:
+		return machine.Code(pb.Code_NOT_PERMITTED), nil
 	}
 	row.Status = c.Status
 	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
@@ -307,6 +309,9 @@ func (m *Machine) changeAccount(t *machine.Tx, c *pb.ChangeAccount) (*pb.Result,
 	if c.QuotaMessages != nil {
 		row.QuotaMessages = *c.QuotaMessages
 	}
+	if c.Preserved != nil {
+		row.Preserved = *c.Preserved
+	}
 	if err := m.changeAddresses(t, &row, c); err != nil {
 		return nil, err
 	}
@@ -333,6 +338,9 @@ func (m *Machine) checkAccountChange(t *machine.Tx, row *AccountRow, c *pb.Chang
 	}
 	if !current {
 		return pb.Code_CONFLICT, nil
+	}
+	if c.Erase && (row.Preserved || c.GetPreserved()) {
+		return pb.Code_NOT_PERMITTED, nil
 	}
 	return m.checkAddressChange(t, row, c)
 }

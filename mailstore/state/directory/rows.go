@@ -135,6 +135,7 @@ type AccountRow struct {
 	Credentials   uint32
 	Addresses     uint32
 	Step          uint32 // see lookup.Step
+	Preserved     bool   // it cannot be erased; see lookup.Preservation
 }
 
 func (r *AccountRow) encode(b []byte) []byte {
@@ -149,7 +150,8 @@ func (r *AccountRow) encode(b []byte) []byte {
 	b = machine.PutUint(b, r.Version)
 	b = machine.PutUint(b, uint64(r.Credentials))
 	b = machine.PutUint(b, uint64(r.Addresses))
-	return machine.PutUint(b, uint64(r.Step))
+	b = machine.PutUint(b, uint64(r.Step))
+	return machine.PutBool(b, r.Preserved)
 }
 
 func (r *AccountRow) decode(v []byte) error {
@@ -169,6 +171,7 @@ func (r *AccountRow) decode(v []byte) error {
 	r.Credentials = d.Uint32()
 	r.Addresses = d.Uint32()
 	r.Step = d.Uint32()
+	r.Preserved = d.Bool()
 	if r.Step > command.MaxStep {
 		d.Fail()
 	}
