@@ -44,6 +44,9 @@ type accountCmd struct {
 
 	Broadcast accountBroadcastCmd `cmd:"" help:"Put a mail into the INBOX of all accounts, or those of a plan or domain."`
 
+	Preserve accountPreserveCmd `cmd:"" help:"Keep all mail that an account has or gets until a date, unseen by its user; or show or end that."`
+	Withhold accountWithholdCmd `cmd:"" help:"Keep the audit records of a lawful request out of the user's download until a date."`
+
 	Close  accountCloseCmd  `cmd:"" help:"Stop an account's logins and mail, and erase it after accounts.undo_close."`
 	Reopen accountReopenCmd `cmd:"" help:"Undo a close before the account is erased."`
 }
@@ -317,6 +320,7 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 		{"bytes", fmt.Sprintf("%d of %s", a.UsedBytes, formatLimit(a.QuotaBytes))},
 	}
 	rows = append(rows, listTerms(a)...)
+	rows = append(rows, listOrders(a)...)
 	rows = append(rows, []string{"last login", cmp.Or(a.LastLogin, "none recorded")})
 	if a.TwoStep {
 		rows = append(rows, []string{"two-step login", "on"})

@@ -210,6 +210,10 @@ func (x *export) createFile(name string) (err error) {
 		x.lost++
 		x.bar.printNote("no node has the bodies of some messages; missing.json counts them")
 	}
+	if name == provision.PreservationFile {
+		x.bar.printNote("the account is preserved: preserved/ has the mail that its user has deleted. " +
+			"Do not give that or audit.json to the user")
+	}
 	path := filepath.Join(x.dir, name)
 	if err := x.closeFile(); err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 
 // erasureCmd groups the commands for the automatic steps that end in an account's erasure.
 type erasureCmd struct {
-	List   erasureListCmd   `cmd:"" help:"List the accounts that are closed or unpaid, with their next step."`
+	List   erasureListCmd   `cmd:"" help:"List the accounts that are closed, unpaid or preserved, with their next step."`
 	Pause  erasurePauseCmd  `cmd:"" help:"Stop all automatic steps of non-payment, all automatic erasure, and the expiry of Trash and Junk."`
 	Resume erasureResumeCmd `cmd:"" help:"Review the pending steps, and let them go on after a pause, a restore or a recovery."`
 }
@@ -48,8 +48,19 @@ func (c *erasurePauseCmd) Run(e *env, a adminClient) error {
 		"no old mail expires, and mail for closed accounts is deferred")
 	fmt.Fprintf(e.stderr, "Closed or unpaid accounts: %d; see altmail erasure list. "+
 		"They keep their restrictions until you record a payment\n"+
-		"or reopen them. Then run: altmail erasure resume\n", len(r.Accounts))
+		"or reopen them. Then run: altmail erasure resume\n", countClosedOrUnpaid(r))
 	return nil
+}
+
+// countClosedOrUnpaid counts the listed accounts, except those that are only preserved.
+func countClosedOrUnpaid(r *adminpb.Erasures) int {
+	n := 0
+	for _, a := range r.Accounts {
+		if a.PreservedUntil == "" || a.ClosedBy != "" || a.Step != "" {
+			n++
+		}
+	}
+	return n
 }
 
 type erasureResumeCmd struct {
@@ -98,6 +109,9 @@ func printErasures(w io.Writer, r *adminpb.Erasures) error {
 			state = "pending"
 		} else if a.ClosedBy != "" {
 			state = "closed by " + a.ClosedBy
+		}
+		if a.PreservedUntil != "" {
+			state += ", preserved until " + a.PreservedUntil
 		}
 		rows = append(rows, []string{
 			a.Address, cmp.Or(a.PaidUntil, "-"), state, cmp.Or(a.NextStep, "-"),

@@ -42,6 +42,9 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 	if err := s.addStanding(a, acct); err != nil {
 		return nil, err
 	}
+	if err := s.addOrders(ctx, a, acct); err != nil {
+		return nil, err
+	}
 	if err := addPreferences(a, acct); err != nil {
 		return nil, err
 	}
@@ -247,6 +250,9 @@ func (s *Server) CloseAccount(ctx context.Context, r *adminpb.CloseAccountReques
 }
 
 func describeClosed(c provision.Closed, err error) (*adminpb.CloseAccountResponse, error) {
+	if c.Preserved {
+		c.Notes = append(c.Notes, "! the account is preserved, and is not erased before that ends")
+	}
 	return &adminpb.CloseAccountResponse{
 		Notes:    c.Notes,
 		Erased:   c.Erased,

@@ -131,6 +131,9 @@ var rules = map[string]rule{
 	adminpbconnect.AdminUndeleteProcedure:          auditMailAccess("account undelete"),
 	adminpbconnect.AdminPurgeDeletedProcedure:      auditMailAccess("account undelete purge").evenIfClosed(),
 
+	adminpbconnect.AdminPreserveAccountProcedure: auditWithChange("account preserve", "").evenIfClosed(),
+	adminpbconnect.AdminWithholdRecordsProcedure: auditWithChange("account withhold", "").evenIfClosed(),
+
 	adminpbconnect.AdminShowFoldersProcedure: auditNever("shows settings, and nobody's mail"),
 	adminpbconnect.AdminSetFoldersProcedure:  auditWithChange("account folders", ""),
 

@@ -12,19 +12,20 @@ import (
 	"altmail.se/altmail/frontend/provision"
 )
 
-// ListErasures returns the accounts that are closed or unpaid.
+// ListErasures returns the accounts that are closed, unpaid or preserved.
 func (s *Server) ListErasures(ctx context.Context, _ *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
 	pending, pause, err := s.c.Provision.ListPending(ctx)
 	out := &adminpb.Erasures{Paused: pause}
 	for _, p := range pending {
 		out.Accounts = append(out.Accounts, &adminpb.Erasures_Pending{
-			Address:    p.Address,
-			PaidUntil:  formatOptionalTime(p.PaidUntil, time.DateOnly),
-			Step:       p.Step,
-			ClosedBy:   p.ClosedBy,
-			NextStep:   p.NextStep,
-			NextStepAt: formatMoment(p.NextStepAt),
-			Obstacle:   p.Obstacle,
+			Address:        p.Address,
+			PaidUntil:      formatOptionalTime(p.PaidUntil, time.DateOnly),
+			Step:           p.Step,
+			ClosedBy:       p.ClosedBy,
+			NextStep:       p.NextStep,
+			NextStepAt:     formatMoment(p.NextStepAt),
+			Obstacle:       p.Obstacle,
+			PreservedUntil: formatOptionalTime(p.PreservedUntil, time.DateOnly),
 		})
 	}
 	return out, err

@@ -508,6 +508,10 @@ func (s *Service) LockAccount(ctx context.Context, address string, password []by
 	if err != nil {
 		return "", 0, err
 	}
+	if i.Preserved && !i.Locked {
+		return "", 0, mailstore.NewError(mailstore.ErrNotPermitted,
+			"%[1]s is preserved, and a lock would put its mail out of reach; see altmail account preserve %[1]s", address)
+	}
 	code, messages, err = s.Commit.LockAccount(ctx, i.ID, password)
 	if err != nil {
 		return code, messages, err

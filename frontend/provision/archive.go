@@ -69,8 +69,9 @@ func (m *meteredWriter) Write(p []byte) (int, error) {
 }
 
 // WriteArchive writes all of an account's data to w as a ZIP archive: an mbox file for each
-// mailbox below mail/, the Sieve scripts below sieve/, and the files of WriteData. Its memory
-// does not grow with the mail. A locked account must carry its lock key.
+// mailbox below mail/, the Sieve scripts below sieve/, and the files of WriteData, but nothing
+// that is preserved or withheld. Its memory does not grow with the mail. A locked account must carry
+// its lock key.
 //
 // It returns mailstore.ErrLimit, before it writes anything, if the account or the node has
 // too many downloads. After any error the archive lacks its directory, so it cannot pass for
@@ -95,6 +96,10 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 	if err != nil {
 		return err
 	}
+	terms, err := a.ReadTerms()
+	if err != nil {
+		return err
+	}
 	// One compressor serves all files, to save memory.
 	deflater, err := flate.NewWriter(nil, flate.BestSpeed)
 	if err != nil {
@@ -112,7 +117,8 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 		return deflater, nil
 	})
 	x := &exporter{
-		a: a,
+		a:     a,
+		limit: ExportLimit{withholding: s.findWithholding(terms)},
 		create: func(name string) (io.Writer, error) {
 			h := &zip.FileHeader{Name: name, Method: zip.Deflate, Modified: now}
 			h.SetMode(0o600)
@@ -132,6 +138,9 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 	if err := s.writeData(ctx, x); err != nil {
 		return err
 	}
+	if err := x.writeMissing(); err != nil {
+		return err
+	}
 	return z.Close()
 }
 
@@ -140,14 +149,22 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 // messages, missing.json counts them by file. create starts a file and ends the former one; a
 // name is a relative path with slashes.
 //
+// It is for the operator: it withholds no audit record, and writes below preserved/ what only a
+// preservation keeps.
+//
 // With a limit, limit.json says what is left out. For metadata, messages.json takes the place of
 // all mail, that of the mailboxes too, and described is the number of messages in it.
 func (s *Service) WriteData(
 	ctx context.Context, a *lookup.Account, limit ExportLimit, create func(name string) (io.Writer, error),
 ) (described int, err error) {
 	x := &exporter{a: a, limit: limit, create: create}
-	err = s.writeData(ctx, x)
-	return x.described, err
+	if err := s.writeData(ctx, x); err != nil {
+		return 0, err
+	}
+	if err := s.writePreserved(ctx, x); err != nil {
+		return 0, err
+	}
+	return x.described, x.writeMissing()
 }
 
 func (s *Service) writeData(ctx context.Context, x *exporter) error {
@@ -171,6 +188,11 @@ func (s *Service) writeData(ctx context.Context, x *exporter) error {
 			return err
 		}
 	}
+	return nil
+}
+
+// writeMissing writes missing.json, if a body was missing.
+func (x *exporter) writeMissing() error {
 	if x.missing == nil {
 		return nil
 	}

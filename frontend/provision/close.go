@@ -43,7 +43,9 @@ type Closed struct {
 	Erased   bool
 	Erasure  time.Time
 	Obstacle string
-	Notes    []string
+	// Preserved means that the erasure also waits for a preservation. Only the operator learns that.
+	Preserved bool
+	Notes     []string
 }
 
 // CloseAccount closes an account that has no queued mail. The sweep announces and erases it. Only
@@ -65,6 +67,7 @@ func (s *Service) CloseAccount(ctx context.Context, address string, operator boo
 			}
 			out.Obstacle = now.policy.explainKeeping(c.Terms, c.Info.Suspended)
 			out.Erasure = now.planErasure(c.Terms, c.Info.Suspended)
+			out.Preserved = operator && c.Terms.IsPreserved()
 			return nil
 		})
 	})
@@ -72,10 +75,11 @@ func (s *Service) CloseAccount(ctx context.Context, address string, operator boo
 }
 
 // EraseAccount begins the erasure of an account that has no queued mail, even while erasure is paused.
+// It erases no preserved account.
 func (s *Service) EraseAccount(ctx context.Context, address string) (Closed, error) {
 	out := Closed{Erased: true}
 	err := s.endAccount(ctx, address, &out, func(ctx context.Context, id mailstore.AccountID) error {
-		return s.Commit.EraseAccount(ctx, id, s.readPolicy().Hold)
+		return s.eraseUnlessPreserved(ctx, id, address)
 	})
 	return out, err
 }

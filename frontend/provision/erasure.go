@@ -187,6 +187,9 @@ func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccou
 	if err != nil {
 		return time.Time{}, err
 	}
+	if a.terms.IsPreserved() {
+		return time.Time{}, s.concealAccount(ctx, a)
+	}
 	if !a.terms.IsPending() { // strangers must not fill the audit log
 		ctx = s.BeginAudit(ctx, id, "account erase", "closed by "+a.terms.Closure.By)
 	}
@@ -195,7 +198,7 @@ func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccou
 		if err != nil {
 			return err
 		}
-		c.Erase = now.mayErase(c.Terms, c.Info.Suspended)
+		c.Erase = now.mayErase(c.Terms, c.Info.Suspended) && !c.Terms.IsPreserved()
 		if !c.Terms.IsPending() { // its address has never got mail
 			c.Hold = now.policy.Hold
 		}
@@ -248,6 +251,9 @@ func (s *Service) reportClosures(ctx context.Context, now conditions, closed []c
 		if !t.PaidUntil.IsZero() {
 			fmt.Fprintf(&text, ", paid until %s", t.PaidUntil.Format(time.DateOnly))
 		}
+		if t.IsPreserved() {
+			fmt.Fprintf(&text, ", kept while %s", explainPreservation(t))
+		}
 		reason := now.policy.explainKeeping(t, a.info.Suspended)
 		if reason == "" {
 			erasure := now.policy.findErasure(t, a.info.Suspended, now.waitStart)
@@ -285,6 +291,9 @@ func (s *Service) announceClosure(ctx context.Context, now conditions, reported 
 		closure.Erasure = now.policy.findErasure(c.Terms, reported.info.Suspended, closure.Announced)
 		if isFirst || closure.Promised.IsZero() {
 			closure.Promised = findLatest(closure.Promised, closure.Erasure)
+		}
+		if closure.Concealed {
+			return nil // to its user, the account is erased already
 		}
 		subject, text, err := s.composeClosure(c.Account, c.Terms)
 		if err != nil {

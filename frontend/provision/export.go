@@ -165,15 +165,7 @@ func (s *Service) exportTrace(ctx context.Context, a *lookup.Account, limit Expo
 		return nil, err
 	}
 	return jsonList(func(add func(any) error) error {
-		return trace.ScanAccount(ctx, s.Lookup, a, keep, func(e TraceEvent) error {
-			if !limit.IncludesTime(e.Time) {
-				return nil
-			}
-			if limit.metadataOnly {
-				e.Detail = "" // it can quote a script or the message
-			}
-			return add(e)
-		})
+		return trace.ScanAccount(ctx, s.Lookup, a, keep, limit.filterEvents(add))
 	}), nil
 }
 
@@ -457,7 +449,7 @@ func (s *Service) readAuditPage(
 ) (page []object, last uint64, err error) {
 	err = s.Audit.List(ctx, after, func(r *audit.Record) bool {
 		last = r.Seq
-		if r.Account == account && limit.IncludesTime(r.Time) {
+		if r.Account == account && limit.IncludesTime(r.Time) && !isWithheld(limit.withholding, r) {
 			page = append(page, object{
 				"time":    r.Time.UTC(),
 				"verb":    r.Verb,

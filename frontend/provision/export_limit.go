@@ -22,6 +22,9 @@ type ExportLimit struct {
 	// since and until are the beginnings of the first and the last day in UTC, or nil for no bound.
 	since, until *time.Time
 	metadataOnly bool
+	// withholding is set in the user's download. It does not count as a limit, because the user must
+	// not learn of it.
+	withholding lookup.Withholding
 }
 
 // ParseExportLimit returns the limit to the days from since to until, both included. A day is
@@ -116,6 +119,19 @@ func (l ExportLimit) FilterMessages(list Listing) Listing {
 			}
 			return fn(m)
 		})
+	}
+}
+
+// filterEvents returns a function that calls add with what the limit allows of an event of the trace.
+func (l ExportLimit) filterEvents(add func(any) error) func(TraceEvent) error {
+	return func(e TraceEvent) error {
+		if !l.IncludesTime(e.Time) {
+			return nil
+		}
+		if l.metadataOnly {
+			e.Detail = "" // it can quote a script or the message
+		}
+		return add(e)
 	}
 }
 

@@ -32,13 +32,18 @@ type Outlook struct {
 	late time.Duration // how long ago the step was due, if the cluster still means to take it
 }
 
-// Pending is an account that is closed, or that non-payment is going to close.
+// Pending is an account that is closed or preserved, or that non-payment is going to close.
 type Pending struct {
 	Address   string
 	PaidUntil time.Time
 	Step      string // of non-payment, or empty
 	ClosedBy  string // operator, user, non-payment, sign-up, or empty
+	// PreservedUntil is the last day of the account's preservation, or zero.
+	PreservedUntil time.Time
 	Outlook
+
+	account  lookup.AccountInfo
+	isUnpaid bool // it has reached a step of non-payment, or the first one is due
 }
 
 // findOutlook returns the next automatic step of an account, from this node's state.
@@ -79,8 +84,8 @@ func (s *Service) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Ter
 	return out
 }
 
-// ListPending returns the accounts that are closed or unpaid, by address, and why erasure is paused
-// (see lookup.Reader.ReadErasurePause). Accounts whose terms are damaged take no automatic step,
+// ListPending returns the accounts that are closed, unpaid or preserved, by address, and why erasure is
+// paused (see lookup.Reader.ReadErasurePause). Accounts whose terms are damaged take no automatic step,
 // and are left out.
 func (s *Service) ListPending(ctx context.Context) (pending []Pending, pause string, err error) {
 	err = s.checkMajority(ctx)
@@ -101,11 +106,9 @@ func (s *Service) readPending() (pending []Pending, pause string, err error) {
 		return nil, "", err
 	}
 	for id, t := range all {
-		if t.FindStep() == lookup.StepNone {
-			next, at := s.findNextStep(id, t, now.time)
-			if next == lookup.StepNone || now.time.Before(at) {
-				continue
-			}
+		isUnpaid := s.isUnpaid(now, id, t)
+		if !isUnpaid && t.Closure.By == "" && !t.IsPreserved() {
+			continue
 		}
 		i, err := s.Lookup.AccountByID(id)
 		if err != nil {
@@ -114,16 +117,32 @@ func (s *Service) readPending() (pending []Pending, pause string, err error) {
 		if len(i.Addresses) == 0 { // it was erased meanwhile
 			continue
 		}
+		outlook := s.findOutlook(now, i, t)
+		if t.Closure.By != "" && t.IsPreserved() {
+			outlook = Outlook{Obstacle: explainPreservation(t)}
+		}
 		pending = append(pending, Pending{
-			Address:   i.Addresses[0],
-			PaidUntil: t.PaidUntil,
-			Step:      t.Unpaid.Step.String(),
-			ClosedBy:  t.Closure.By,
-			Outlook:   s.findOutlook(now, i, t),
+			Address:        i.Addresses[0],
+			PaidUntil:      t.PaidUntil,
+			Step:           t.Unpaid.Step.String(),
+			ClosedBy:       t.Closure.By,
+			PreservedUntil: t.Preservation.Until,
+			Outlook:        outlook,
+			account:        i,
+			isUnpaid:       isUnpaid,
 		})
 	}
 	slices.SortFunc(pending, func(a, b Pending) int { return strings.Compare(a.Address, b.Address) })
 	return pending, now.pause, nil
+}
+
+// isUnpaid reports whether an account has reached a step of non-payment, or the first one is due.
+func (s *Service) isUnpaid(now conditions, id mailstore.AccountID, t lookup.Terms) bool {
+	if t.FindStep() != lookup.StepNone {
+		return t.Unpaid.Step != lookup.StepNone
+	}
+	next, at := s.findNextStep(id, t, now.time)
+	return next != lookup.StepNone && !now.time.Before(at)
 }
 
 // erasureSummary caches the lines of cluster status, because making them reads all accounts.
@@ -152,6 +171,8 @@ func (s *Service) describeErasures(ctx context.Context) (notes, warnings []strin
 	if err != nil {
 		return nil, []string{fmt.Sprintf("could not list the pending erasures: %v; try: altmail erasure list", err)}
 	}
+	notes, warnings = s.describePreservations(ctx, pending)
+	pending = slices.DeleteFunc(pending, func(p Pending) bool { return p.ClosedBy == "" && !p.isUnpaid })
 	var erasures []time.Time
 	var signUps, kept, unpaid, due, stuck int
 	for _, p := range pending {

@@ -2,6 +2,7 @@ package provision
 
 import (
 	"context"
+	"errors"
 
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -19,16 +20,45 @@ func ForToken(ctx context.Context, domains []string) context.Context {
 	return context.WithValue(ctx, tokenKey{}, tokenLimits{domains})
 }
 
+// isTokenCall reports whether ctx comes from ForToken.
+func isTokenCall(ctx context.Context) bool { return ctx.Value(tokenKey{}) != nil }
+
+// isConcealed reports whether an account must look erased to the caller; see lookup.Closure.
+func (s *Service) isConcealed(ctx context.Context, i lookup.AccountInfo) (bool, error) {
+	if !isTokenCall(ctx) || i.Status != lookup.Reopenable {
+		return false, nil
+	}
+	a, err := s.Lookup.Open(ctx, i.ID)
+	if err != nil {
+		return false, err
+	}
+	t, err := a.ReadTerms()
+	if errors.Is(err, mailstore.ErrDamaged) { // that must not hide other accounts from a list
+		return false, nil
+	}
+	return t.Closure.Concealed, err
+}
+
 // isHidden reports whether the caller must not learn who has or had an address.
 func (s *Service) isHidden(ctx context.Context, address string) (bool, error) {
-	if ctx.Value(tokenKey{}) == nil {
+	if !isTokenCall(ctx) {
 		return false, nil
 	}
 	return s.Lookup.IsPrivate(address)
 }
 
-// HidePrivate returns an account without the addresses that the caller must not see.
+// HidePrivate returns an account without the addresses that the caller must not see. It returns a
+// concealed account as an erased one.
 func (s *Service) HidePrivate(ctx context.Context, i lookup.AccountInfo) (lookup.AccountInfo, error) {
+	concealed, err := s.isConcealed(ctx, i)
+	if err != nil {
+		return lookup.AccountInfo{}, err
+	}
+	if concealed {
+		i.Status = lookup.Closed
+		i.Addresses = nil
+		i.Locked = false
+	}
 	var visible []string
 	for _, address := range i.Addresses {
 		hidden, err := s.isHidden(ctx, address)
@@ -53,13 +83,18 @@ func (s *Service) findAccount(ctx context.Context, address string) (lookup.Accou
 	if err != nil {
 		return lookup.AccountInfo{}, err
 	}
-	if hidden {
+	concealed, err := s.isConcealed(ctx, i)
+	if err != nil {
+		return lookup.AccountInfo{}, err
+	}
+	if hidden || concealed {
 		return lookup.AccountInfo{}, mailstore.ErrNoAddress
 	}
 	return s.HidePrivate(ctx, i)
 }
 
-// findFormerOwner returns the account for which an address is held, or mailstore.ErrNoAccount.
+// findFormerOwner returns the account for which an address is held, or mailstore.ErrNoAccount. The
+// addresses of a concealed account count as held.
 func (s *Service) findFormerOwner(ctx context.Context, address string) (lookup.AccountInfo, error) {
 	hold, err := s.Lookup.FindHold(address)
 	if err != nil {
@@ -71,6 +106,20 @@ func (s *Service) findFormerOwner(ctx context.Context, address string) (lookup.A
 	}
 	if hidden {
 		return lookup.AccountInfo{}, mailstore.ErrNoAccount
+	}
+	owner, err := s.Lookup.AccountByAddress(address)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return s.Lookup.AccountByID(hold.Account)
+	}
+	if err != nil {
+		return lookup.AccountInfo{}, err
+	}
+	concealed, err := s.isConcealed(ctx, owner)
+	if err != nil {
+		return lookup.AccountInfo{}, err
+	}
+	if concealed {
+		return s.HidePrivate(ctx, owner)
 	}
 	return s.Lookup.AccountByID(hold.Account)
 }

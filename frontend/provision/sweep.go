@@ -185,6 +185,7 @@ func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t look
 			return time.Time{}, err
 		}
 	}
+	w.recordResult(w.sweepPreservation(ctx, w.now, id, t))
 	w.recordResult(w.endFormerUndelete(ctx, w.now, id, t.FormerUndelete))
 	if t.Closure.By == "" {
 		return w.sweepUnpaid(ctx, w.now, id, t)

@@ -339,13 +339,19 @@ func TestRecordFormats(t *testing.T) {
 		lookup.Alias{Note: "n", Off: true, Claimed: true},
 		broadcast{Broadcast{"s", "t", "p", "d"}, "id", at, at, []mailstore.AccountID{1}, 2},
 		heartbeat{At: at, Outages: 1},
+		lookup.Terms{
+			Preservation: lookup.Preservation{Since: at, Until: at, Reason: "r"},
+			Withholding:  lookup.Withholding{Since: at, Until: at},
+			Closure:      lookup.Closure{Concealed: true},
+		},
 	})
 	want := strings.ReplaceAll(`[{"plan":"p","copied":{"quota":1,"undelete":2},"customer":"c","paid_until":@,`+
 		`"unpaid":{"step":3,"notice":"n","announced":@,"next":4,"next_at":@,"erasure":@,"incarnation":"i"},`+
 		`"closure":{"by":"user","notice":"n","announced":@,"erasure":@,"promised":@,"incarnation":"i","after_suspension":true,"paid_since":true,"in_person":true},`+
 		`"sign_up":"password","inviter":"t","suspended_by_token":true,"former_undelete":{"keep":3,"until":@}},`+
 		`{"quota":1,"aliases":2,"recipients":3,"new_recipients":4,"undelete":5,"forwarding":true,"redirects":true},{"note":"n","off":true,"claimed":true},`+
-		`{"subject":"s","text":"t","plan":"p","domain":"d","id":"id","began":@,"updated":@,"batch":[1],"count":2},{"at":@,"outages":1}]`, "@", `"2027-01-31T00:00:00Z"`)
+		`{"subject":"s","text":"t","plan":"p","domain":"d","id":"id","began":@,"updated":@,"batch":[1],"count":2},{"at":@,"outages":1},`+
+		`{"preservation":{"since":@,"until":@,"reason":"r"},"withholding":{"since":@,"until":@},"closure":{"concealed":true}}]`, "@", `"2027-01-31T00:00:00Z"`)
 	if err != nil || string(got) != want {
 		t.Errorf("got %s, %v", got, err)
 	}

@@ -188,6 +188,16 @@ func ScanAccount(
 	return s.passMatches(ctx, r, fn)
 }
 
+// ScanPreserved is ScanAccount for the events that have expired while the account was preserved. They
+// come in the order of their hours.
+func ScanPreserved(ctx context.Context, r *lookup.Reader, a *lookup.Account, fn func(Event) error) error {
+	s := &search{Query: Query{Owner: a}}
+	return a.ScanPreservedTrace(ctx, func(e *lookup.Traced) error {
+		s.addMatch(e, s.selectRecipients(e))
+		return s.passMatches(ctx, r, fn)
+	})
+}
+
 // passMatches calls fn for the events of the matches so far, newest first, and forgets them.
 func (s *search) passMatches(ctx context.Context, r *lookup.Reader, fn func(Event) error) error {
 	s.trimMatches()

@@ -16,6 +16,7 @@ type AccountInfo struct {
 	Status                    Status
 	Step                      Step
 	Suspended                 bool // also if Status is Reopenable
+	Preserved                 bool // see Preservation
 	Created                   time.Time
 	Addresses                 []string // the main one first; none when closed
 	QuotaBytes, QuotaMessages uint64   // 0 means no limit
@@ -116,6 +117,7 @@ func (r *Reader) readAccountInfo(snap *directory.Reader, row *directory.AccountR
 		QuotaBytes:    row.QuotaBytes,
 		QuotaMessages: row.QuotaMessages,
 		Suspended:     Status(row.Status) == Suspended,
+		Preserved:     row.Preserved,
 	}
 	if len(row.WrappedKeys) == 0 {
 		return i, nil // shredded

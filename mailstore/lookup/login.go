@@ -243,24 +243,27 @@ func (r *Reader) readLogin(snap *directory.Reader, h mailstore.Hash) (*Login, er
 	}
 	switch findStatus(&row) {
 	case Reopenable:
-		return l, a.explainClosure()
+		return a.refuseClosed(l)
 	case Suspended:
 		return l, mailstore.ErrSuspended
 	}
 	return l, nil
 }
 
-// explainClosure returns the error for a login to a closed account.
-func (a *Account) explainClosure() error {
+// refuseClosed returns the result of Login for a closed account. One that is concealed is unknown.
+func (a *Account) refuseClosed(l *Login) (*Login, error) {
 	t, err := a.ReadTerms()
 	if err != nil {
-		return err
+		return l, err
+	}
+	if t.Closure.Concealed {
+		return nil, mailstore.ErrNoAccount
 	}
 	zone, err := a.FindTimeZone()
 	if err != nil {
-		return err
+		return l, err
 	}
-	return &mailstore.ClosedError{Erasure: t.Closure.Erasure.In(zone), Pending: t.IsPending()}
+	return l, &mailstore.ClosedError{Erasure: t.Closure.Erasure.In(zone), Pending: t.IsPending()}
 }
 
 // Credentials returns an account's login data from this node's state, even if logins

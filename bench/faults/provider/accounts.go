@@ -48,7 +48,7 @@ func (r *run) toggleLock(a *account) error {
 	if a.locked {
 		verb = "unlock"
 	}
-	ok, err := r.runUnless(a.isClosed() && !a.locked, a.password, "account", verb, a.address, "--password-file", "-")
+	ok, err := r.runUnless(!a.locked && (a.isClosed() || a.isPreserved()), a.password, "account", verb, a.address, "--password-file", "-")
 	if ok {
 		a.locked = !a.locked
 	}
@@ -187,11 +187,11 @@ func (r *run) reopenAccount(a *account) error {
 }
 
 func (r *run) eraseAccount(a *account) error {
-	a.erased = true
-	err := r.runCommand("account", "close", a.address, "--now", "--yes")
-	if err != nil {
+	ok, err := r.runUnless(a.isPreserved(), "", "account", "close", a.address, "--now", "--yes")
+	if !ok {
 		return err
 	}
+	a.erased = true
 	return r.verifyErased(a)
 }
 

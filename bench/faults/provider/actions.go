@@ -57,6 +57,8 @@ var actions = []action{
 	{"close", 2, (*run).closeAccount, nil, 0},
 	{"reopen", 2, (*run).reopenAccount, (*account).isClosed, 0},
 	{"erase", 3, (*run).eraseAccount, (*account).hasMail, destructive},
+	{"preserve", 4, (*run).preserveAccount, (*account).hasMail, destructive},
+	{"export preserved", 3, (*run).verifyAllPreserved, nil, global},
 
 	{"pay", 3, (*run).recordPayment, (*account).isUnpaid, 0},
 	{"stop paying", 2, (*run).stopPaying, nil, 0},

@@ -31,7 +31,7 @@ func (r *run) verifyAllMail() error {
 			return err
 		}
 	}
-	return nil
+	return r.verifyAllPreserved(nil)
 }
 
 // keepOneCustomer lets the oldest customer pay for good, and get all hidden mail back.
@@ -97,6 +97,11 @@ func (r *run) awaitErasures() error {
 
 // findDoomed returns an account that is yet to be erased, or nil.
 func (r *run) findDoomed() *account {
+	for _, a := range r.accounts {
+		if a.concealed {
+			return a
+		}
+	}
 	for _, a := range r.listLiving() {
 		isKept := a.paidSince || (a.suspended && !a.closedSuspended)
 		if !isKept && (a.isClosed() || a.paidUntil.Before(r.readClock())) {

@@ -61,6 +61,10 @@ type account struct {
 	announced       time.Time // no erasure may come earlier
 	closedSuspended bool      // the operator closed it after the suspension
 	paidSince       bool      // a payment came after the operator's last close
+
+	preservedUntil time.Time // the last day of its preservation, or zero
+	kept           []string  // the messages that its export must have until then
+	concealed      bool      // it only looks erased, because it was preserved when that was due
 }
 
 // message is one copy of a message in one folder.
@@ -86,6 +90,7 @@ func (m *model) copyModel() *model {
 	for _, a := range m.accounts {
 		copied := *a
 		copied.mail = slices.Clone(a.mail)
+		copied.kept = slices.Clone(a.kept)
 		c.accounts = append(c.accounts, &copied)
 	}
 	return &c
@@ -106,14 +111,14 @@ func (m *model) findAccount(customer string) *account {
 	return nil
 }
 
-// holdsBody reports whether any account certainly has a message, visible or hidden.
+// holdsBody reports whether any account certainly has a message: visible, hidden or preserved.
 func (m *model) holdsBody(name string) bool {
 	for _, a := range m.listLiving() {
 		if a.countMail(func(m message) bool { return m.name == name && !m.unsure }) > 0 {
 			return true
 		}
 	}
-	return false
+	return slices.ContainsFunc(m.accounts, func(a *account) bool { return slices.Contains(a.kept, name) })
 }
 
 func (a *account) isClosed() bool    { return a.closedBy != "" }
@@ -145,6 +150,9 @@ func (a *account) countVisible() int {
 func (a *account) addMessage(name, folder string, o outcome) {
 	if o != refused {
 		a.mail = append(a.mail, message{name: name, folder: folder, unsure: o == unknown})
+	}
+	if o == done {
+		a.keepMessage(name)
 	}
 }
 

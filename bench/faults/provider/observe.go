@@ -57,7 +57,7 @@ func (r *run) observeAccounts() error {
 			return blameAccount(a, err)
 		}
 	}
-	return nil
+	return r.observePreserved()
 }
 
 // observeAccount returns a finalError for a broken rule, and another error if it is too early to say.
@@ -97,6 +97,7 @@ func (r *run) followAccount(a *account, shown shownAccount) error {
 			return fmt.Errorf("the account was erased, but %w", err)
 		}
 		a.erased = true
+		a.concealed = a.isPreserved()
 		return nil
 	}
 	if shown.PaidUntil != a.paidUntil.Format(time.DateOnly) {

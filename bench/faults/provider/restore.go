@@ -124,6 +124,11 @@ func (r *run) pullBackup(*account) error {
 // backup. It reports whether there is such mail.
 func (m *model) doubtUncopied(before, after *model) bool {
 	found := false
+	for _, a := range m.accounts {
+		a.kept = slices.DeleteFunc(a.kept, func(name string) bool {
+			return !before.holdsBody(name) && !after.holdsBody(name)
+		})
+	}
 	for _, a := range m.listLiving() {
 		for i, message := range a.mail {
 			if !message.unsure && !before.holdsBody(message.name) && !after.holdsBody(message.name) {

@@ -21,6 +21,8 @@ const (
 	// historyName names the account's record that holds its History. Frozen, as is the JSON.
 	historyName = "logins"
 	maxRecent   = 20
+	// maxPreserved bounds the logins that a preservation keeps. Later ones are only in the history.
+	maxPreserved = 1000
 	// Mail clients log in every few minutes, so one client is recorded once in recordEvery.
 	recordEvery = time.Hour
 	// A node writes at most writesPerSecond logins, and an account may use accountBurst of them
@@ -141,6 +143,9 @@ func (r *Recorder) writeLogin(ctx context.Context, e loginEvent) error {
 	if err != nil {
 		return err
 	}
+	if err := r.preserveLogin(ctx, a, Login{e.Client, e.time}); err != nil {
+		return err
+	}
 	return commit.ChangeAccountRecord(ctx, r.s.Commit, e.account, historyName, func(h *History) error {
 		l, err := r.s.Lookup.Credentials(a)
 		if err != nil {
@@ -149,6 +154,32 @@ func (r *Recorder) writeLogin(ctx context.Context, e loginEvent) error {
 		h.addLogin(e, l)
 		return nil
 	})
+}
+
+// preserveLogin adds a login to the record of a preserved account, with the recent ones that it may
+// displace from the history. The record has the first login of each client and day.
+func (r *Recorder) preserveLogin(ctx context.Context, a *lookup.Account, login Login) error {
+	info, err := r.s.Lookup.AccountByID(a.ID())
+	if err != nil || !info.Preserved {
+		return err
+	}
+	history, err := ReadHistory(a)
+	if err != nil {
+		return err
+	}
+	return commit.ChangeAccountRecord(ctx, r.s.Commit, a.ID(), lookup.RecordPreservedLogins, func(kept *[]Login) error {
+		for _, l := range append(history.Recent, login) {
+			if len(*kept) < maxPreserved && !slices.ContainsFunc(*kept, l.isSameClientAndDay) {
+				*kept = append(*kept, l)
+			}
+		}
+		return nil
+	})
+}
+
+func (l Login) isSameClientAndDay(other Login) bool {
+	const day = 24 * time.Hour
+	return l.Client == other.Client && l.Time.Truncate(day).Equal(other.Time.Truncate(day))
 }
 
 // addLogin changes nothing if another node has recorded the client within recordEvery.

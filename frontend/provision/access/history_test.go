@@ -2,12 +2,14 @@ package access
 
 import (
 	"encoding/json"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -41,5 +43,33 @@ func TestDescribeAccessKeepsToDays(t *testing.T) {
 	}
 	if !strings.Contains(string(text), "inside") || strings.Contains(string(text), "outside") {
 		t.Errorf("the logins of one day: %s", text)
+	}
+}
+
+// A preserved account keeps the logins that its history has no room for, one for each client and day.
+func TestPreservedAccountKeepsLogins(t *testing.T) {
+	st := storetest.New(t)
+	s := &Service{Service: &provision.Service{Lookup: st.Lookup, Commit: st.Commit}, Now: st.Now}
+	anna := st.Account("anna@example.org", "password")
+	recorder := &Recorder{s: s}
+	logIn := func(remote string, at time.Time) {
+		t.Helper()
+		key := loginKey{account: anna.ID(), Client: Client{Protocol: "imap", Remote: remote}}
+		if err := recorder.writeLogin(t.Context(), loginEvent{key, at}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	noon := time.Date(2020, 3, 2, 12, 0, 0, 0, time.UTC)
+	logIn("before", noon)
+	if _, err := s.PreserveAccount(t.Context(), "anna@example.org", "2100-01-31", "order 17"); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 2 * maxRecent {
+		logIn(strconv.Itoa(i), noon)
+		logIn(strconv.Itoa(i), noon.Add(2*time.Hour))
+	}
+	kept, _, err := lookup.ReadAccountRecord[[]Login](anna, lookup.RecordPreservedLogins)
+	if err != nil || len(kept) != 1+2*maxRecent || kept[0].Remote != "before" {
+		t.Errorf("the preserved logins are %v; error %v", kept, err)
 	}
 }

@@ -101,6 +101,10 @@ const (
 	AdminCloseAccountProcedure = "/altmail.admin.v1.Admin/CloseAccount"
 	// AdminReopenAccountProcedure is the fully-qualified name of the Admin's ReopenAccount RPC.
 	AdminReopenAccountProcedure = "/altmail.admin.v1.Admin/ReopenAccount"
+	// AdminPreserveAccountProcedure is the fully-qualified name of the Admin's PreserveAccount RPC.
+	AdminPreserveAccountProcedure = "/altmail.admin.v1.Admin/PreserveAccount"
+	// AdminWithholdRecordsProcedure is the fully-qualified name of the Admin's WithholdRecords RPC.
+	AdminWithholdRecordsProcedure = "/altmail.admin.v1.Admin/WithholdRecords"
 	// AdminSetTermsProcedure is the fully-qualified name of the Admin's SetTerms RPC.
 	AdminSetTermsProcedure = "/altmail.admin.v1.Admin/SetTerms"
 	// AdminSetTimeZoneProcedure is the fully-qualified name of the Admin's SetTimeZone RPC.
@@ -346,6 +350,8 @@ type AdminClient interface {
 	ResumeAccount(context.Context, *adminpb.ResumeAccountRequest) (*adminpb.Account, error)
 	CloseAccount(context.Context, *adminpb.CloseAccountRequest) (*adminpb.CloseAccountResponse, error)
 	ReopenAccount(context.Context, *adminpb.ReopenAccountRequest) (*adminpb.Account, error)
+	PreserveAccount(context.Context, *adminpb.PreserveAccountRequest) (*adminpb.Account, error)
+	WithholdRecords(context.Context, *adminpb.WithholdRecordsRequest) (*adminpb.Account, error)
 	SetTerms(context.Context, *adminpb.SetTermsRequest) (*adminpb.Account, error)
 	SetTimeZone(context.Context, *adminpb.SetTimeZoneRequest) (*adminpb.Account, error)
 	ShowFolders(context.Context, *adminpb.ShowFoldersRequest) (*adminpb.Folders, error)
@@ -651,6 +657,18 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			httpClient,
 			baseURL+AdminReopenAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("ReopenAccount")),
+			connect.WithClientOptions(opts...),
+		),
+		preserveAccount: connect.NewClient[adminpb.PreserveAccountRequest, adminpb.Account](
+			httpClient,
+			baseURL+AdminPreserveAccountProcedure,
+			connect.WithSchema(adminMethods.ByName("PreserveAccount")),
+			connect.WithClientOptions(opts...),
+		),
+		withholdRecords: connect.NewClient[adminpb.WithholdRecordsRequest, adminpb.Account](
+			httpClient,
+			baseURL+AdminWithholdRecordsProcedure,
+			connect.WithSchema(adminMethods.ByName("WithholdRecords")),
 			connect.WithClientOptions(opts...),
 		),
 		setTerms: connect.NewClient[adminpb.SetTermsRequest, adminpb.Account](
@@ -1276,6 +1294,8 @@ type adminClient struct {
 	resumeAccount       *connect.Client[adminpb.ResumeAccountRequest, adminpb.Account]
 	closeAccount        *connect.Client[adminpb.CloseAccountRequest, adminpb.CloseAccountResponse]
 	reopenAccount       *connect.Client[adminpb.ReopenAccountRequest, adminpb.Account]
+	preserveAccount     *connect.Client[adminpb.PreserveAccountRequest, adminpb.Account]
+	withholdRecords     *connect.Client[adminpb.WithholdRecordsRequest, adminpb.Account]
 	setTerms            *connect.Client[adminpb.SetTermsRequest, adminpb.Account]
 	setTimeZone         *connect.Client[adminpb.SetTimeZoneRequest, adminpb.Account]
 	showFolders         *connect.Client[adminpb.ShowFoldersRequest, adminpb.Folders]
@@ -1636,6 +1656,24 @@ func (c *adminClient) CloseAccount(ctx context.Context, req *adminpb.CloseAccoun
 // ReopenAccount calls altmail.admin.v1.Admin.ReopenAccount.
 func (c *adminClient) ReopenAccount(ctx context.Context, req *adminpb.ReopenAccountRequest) (*adminpb.Account, error) {
 	response, err := c.reopenAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// PreserveAccount calls altmail.admin.v1.Admin.PreserveAccount.
+func (c *adminClient) PreserveAccount(ctx context.Context, req *adminpb.PreserveAccountRequest) (*adminpb.Account, error) {
+	response, err := c.preserveAccount.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// WithholdRecords calls altmail.admin.v1.Admin.WithholdRecords.
+func (c *adminClient) WithholdRecords(ctx context.Context, req *adminpb.WithholdRecordsRequest) (*adminpb.Account, error) {
+	response, err := c.withholdRecords.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -2546,6 +2584,8 @@ type AdminHandler interface {
 	ResumeAccount(context.Context, *adminpb.ResumeAccountRequest) (*adminpb.Account, error)
 	CloseAccount(context.Context, *adminpb.CloseAccountRequest) (*adminpb.CloseAccountResponse, error)
 	ReopenAccount(context.Context, *adminpb.ReopenAccountRequest) (*adminpb.Account, error)
+	PreserveAccount(context.Context, *adminpb.PreserveAccountRequest) (*adminpb.Account, error)
+	WithholdRecords(context.Context, *adminpb.WithholdRecordsRequest) (*adminpb.Account, error)
 	SetTerms(context.Context, *adminpb.SetTermsRequest) (*adminpb.Account, error)
 	SetTimeZone(context.Context, *adminpb.SetTimeZoneRequest) (*adminpb.Account, error)
 	ShowFolders(context.Context, *adminpb.ShowFoldersRequest) (*adminpb.Folders, error)
@@ -2847,6 +2887,18 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminReopenAccountProcedure,
 		svc.ReopenAccount,
 		connect.WithSchema(adminMethods.ByName("ReopenAccount")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminPreserveAccountHandler := connect.NewUnaryHandlerSimple(
+		AdminPreserveAccountProcedure,
+		svc.PreserveAccount,
+		connect.WithSchema(adminMethods.ByName("PreserveAccount")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminWithholdRecordsHandler := connect.NewUnaryHandlerSimple(
+		AdminWithholdRecordsProcedure,
+		svc.WithholdRecords,
+		connect.WithSchema(adminMethods.ByName("WithholdRecords")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminSetTermsHandler := connect.NewUnaryHandlerSimple(
@@ -3499,6 +3551,10 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminCloseAccountHandler.ServeHTTP(w, r)
 		case AdminReopenAccountProcedure:
 			adminReopenAccountHandler.ServeHTTP(w, r)
+		case AdminPreserveAccountProcedure:
+			adminPreserveAccountHandler.ServeHTTP(w, r)
+		case AdminWithholdRecordsProcedure:
+			adminWithholdRecordsHandler.ServeHTTP(w, r)
 		case AdminSetTermsProcedure:
 			adminSetTermsHandler.ServeHTTP(w, r)
 		case AdminSetTimeZoneProcedure:
@@ -3822,6 +3878,14 @@ func (UnimplementedAdminHandler) CloseAccount(context.Context, *adminpb.CloseAcc
 
 func (UnimplementedAdminHandler) ReopenAccount(context.Context, *adminpb.ReopenAccountRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ReopenAccount is not implemented"))
+}
+
+func (UnimplementedAdminHandler) PreserveAccount(context.Context, *adminpb.PreserveAccountRequest) (*adminpb.Account, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.PreserveAccount is not implemented"))
+}
+
+func (UnimplementedAdminHandler) WithholdRecords(context.Context, *adminpb.WithholdRecordsRequest) (*adminpb.Account, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.WithholdRecords is not implemented"))
 }
 
 func (UnimplementedAdminHandler) SetTerms(context.Context, *adminpb.SetTermsRequest) (*adminpb.Account, error) {

@@ -1,0 +1,233 @@
+package provision
+
+import (
+	"archive/zip"
+	"bytes"
+	"io"
+	"io/fs"
+	"strings"
+	"testing"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// newPreservingShop returns a shop with an audit log, in which Anna's account is preserved for 30 days.
+func newPreservingShop(t *testing.T) *shop {
+	s := newShop(t)
+	s.Audit = s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.store.Ring})
+	s.preserveAnna(30 * day)
+	return s
+}
+
+func (s *shop) preserveAnna(fromNow time.Duration) {
+	s.Helper()
+	ctx, _ := s.Audit.Begin(s.ctx, audit.WithChange, audit.Event{Verb: preserveVerb})
+	s.is(dropValue(s.PreserveAccount(ctx, anna, s.formatDate(fromNow), "order 17")), nil)
+}
+
+// deleteWithFolder stores a message in a new folder of Anna's, and deletes that.
+func (s *shop) deleteWithFolder(text string) {
+	s.Helper()
+	a := s.store.Open(s.anna)
+	box, err := s.Commit.Create(s.ctx, a, "Secret", 0)
+	s.is(err, nil)
+	m, err := ingest.Message([]byte("From: cleo@example.net\r\nSubject: a subject\r\n\r\n" + text + "\r\n"))
+	s.is(err, nil)
+	s.is(dropValue(s.Commit.Append(s.ctx, a, box, []commit.AppendMessage{{Message: m}}, 0)), nil)
+	s.is(s.Commit.Delete(s.ctx, a, "Secret"), nil)
+}
+
+// exportAnna returns the names and texts of the files of the operator's export.
+func (s *shop) exportAnna(limit ExportLimit) string {
+	s.Helper()
+	var all strings.Builder
+	_, err := s.WriteData(s.ctx, s.store.Open(s.anna), limit, func(name string) (io.Writer, error) {
+		all.WriteString(name + "\n")
+		return &all, nil
+	})
+	s.is(err, nil)
+	return all.String()
+}
+
+// downloadAnna returns the names and texts of the files of the user's download.
+func (s *shop) downloadAnna() string {
+	s.Helper()
+	var archive bytes.Buffer
+	s.is(s.WriteArchive(s.ctx, s.store.Open(s.anna), &archive), nil)
+	z, err := zip.NewReader(bytes.NewReader(archive.Bytes()), int64(archive.Len()))
+	s.is(err, nil)
+	var all strings.Builder
+	for _, f := range z.File {
+		text, err := fs.ReadFile(z, f.Name)
+		s.is(err, nil)
+		all.WriteString(f.Name + "\n" + string(text))
+	}
+	return all.String()
+}
+
+func (s *shop) expectTexts(all string, want bool, texts ...string) {
+	s.Helper()
+	for _, text := range texts {
+		if strings.Contains(all, text) != want {
+			s.Errorf("the files have %q: %v, want %v", text, !want, want)
+		}
+	}
+}
+
+// expectNoDeadRows runs the driver, and checks that Anna's mail group then keeps nothing that is deleted.
+func (s *shop) expectNoDeadRows() {
+	s.Helper()
+	driver := s.Commit.NewDriver()
+	for more := true; more; {
+		more = driver.Step(s.ctx)
+	}
+	m, _ := s.store.MailState(s.readInfo(s.anna).Group)
+	r := m.Read()
+	defer func() { s.is(r.Close(), nil) }()
+	needsPurge, err := r.NeedsPurge()
+	s.is(err, nil)
+	rows, err := r.Preservations()
+	s.is(err, nil)
+	if needsPurge || len(rows) > 0 {
+		s.Errorf("the group needs a purge: %v, and has the preservations %v", needsPurge, rows)
+	}
+}
+
+func TestPreservedUserPurgesAndCloses(t *testing.T) {
+	s := newPreservingShop(t)
+	s.deleteWithFolder("without undelete")
+	s.is(s.SetUndeleteTime(s.ctx, s.store.Open(s.anna), new(day)), nil)
+	s.deleteWithFolder("purged mail")
+	s.is(s.Commit.PurgeDeleted(s.ctx, s.store.Open(s.anna)), nil)
+	s.deleteWithFolder("expired mail")
+	s.pass(2 * day)
+	all := []string{"without undelete", "purged mail", "expired mail"}
+	s.expectTexts(s.exportAnna(ExportLimit{}), true, append(all, "preserved/mail/Secret-7.mbox", "order 17")...)
+	s.expectTexts(s.downloadAnna(), false, append(all, "reserv", "order 17", "Secret")...)
+	metadata := s.exportAnna(ExportLimit{metadataOnly: true})
+	s.expectTexts(metadata, true, "preserved/messages.json", "cleo@example.net")
+	s.expectTexts(metadata, false, append(all, "a subject")...)
+
+	s.is(dropValue(s.CloseOwnAccount(s.ctx, s.anna)), nil)
+	s.pass(0)
+	s.is(dropValue(s.Lookup.Login(s.ctx, anna)), mailstore.ErrSuspended)
+	s.is(dropValue(s.EraseAccount(s.ctx, anna)), mailstore.ErrNotPermitted)
+	s.is(s.Commit.CloseAccount(s.ctx, s.anna), mailstore.ErrNotPermitted)
+	s.pass(8 * day)
+	s.expectErased(false)
+	s.is(dropValue(s.Lookup.Login(s.ctx, anna)), mailstore.ErrNoAccount)
+	s.is(dropValue(s.Resolve(ForToken(s.ctx, nil), anna)), mailstore.ErrNoAddress)
+	s.expectSummary("accounts that are preserved: 1", "")
+	s.expectTexts(s.exportAnna(ExportLimit{}), true, all...)
+
+	s.pass(20 * day) // the last day
+	s.expectErased(false)
+	s.pass(day)
+	s.expectErased(true)
+	s.expectNoDeadRows()
+	s.expectSummary("", "")
+}
+
+func TestPreservationKeepsMailThatIsHiddenAlready(t *testing.T) {
+	s := newPreservingShop(t)
+	s.is(s.EndPreservation(s.ctx, anna, "a mistake"), nil)
+	s.is(s.SetUndeleteTime(s.ctx, s.store.Open(s.anna), new(day)), nil)
+	s.deleteWithFolder("hidden before")
+	s.preserveAnna(5 * day)
+	s.pass(3 * day)
+	s.expectTexts(s.exportAnna(ExportLimit{}), true, "hidden before")
+	s.pass(3 * day)
+	s.expectNoDeadRows()
+	s.expectTexts(s.exportAnna(ExportLimit{}), false, "hidden before", "preserved/")
+}
+
+func TestPreservationOutlastsPause(t *testing.T) {
+	s := newPreservingShop(t)
+	s.deleteWithFolder("kept")
+	s.is(s.PauseErasure(s.ctx), nil)
+	s.pass(40 * day)
+	s.expectTexts(s.exportAnna(ExportLimit{}), true, "preserved/mail")
+	s.is(s.ResumeErasure(s.ctx), nil)
+	s.pass(0)
+	s.expectNoDeadRows()
+}
+
+func TestPreservationRefusesWhatWouldVoidIt(t *testing.T) {
+	s := newPreservingShop(t)
+	s.is(dropValue(s.PreserveAccount(s.ctx, anna, s.formatDate(29*day), "another")), mailstore.ErrNotPermitted)
+	s.is(dropValue(s.PreserveAccount(s.ctx, bo, s.formatDate(-day), "too late")), mailstore.ErrBadName)
+	s.is(dropValue(s.PreserveAccount(s.ctx, bo, s.formatDate(day), " ")), mailstore.ErrBadName)
+	_, _, err := s.LockAccount(s.ctx, anna, []byte("secret"))
+	s.is(err, mailstore.ErrNotPermitted)
+}
+
+// If the mail group has missed the preservation, the next leader's driver copies it.
+func TestDriverCopiesPreservation(t *testing.T) {
+	s := newShop(t)
+	group := s.store.Solo(s.readInfo(s.anna).Group)
+	group.Unavailable(true)
+	s.is(dropValue(s.PreserveAccount(s.ctx, anna, s.formatDate(day), "order 17")), cluster.ErrUnavailable)
+	group.Unavailable(false)
+	s.Commit.NewDriver().Step(s.ctx)
+	preserved, err := s.store.Open(s.anna).ReadPreserved()
+	if err != nil || !preserved.Active {
+		t.Errorf("the mail group has %+v; error %v", preserved, err)
+	}
+}
+
+func TestStatusWarnsOfMuchPreservedMail(t *testing.T) {
+	s := newPreservingShop(t)
+	s.is(s.Commit.SetQuota(s.ctx, s.anna, 1000, 0), nil)
+	s.expectSummary("accounts that are preserved: 1", "")
+	for range 4 {
+		s.deleteWithFolder(strings.Repeat("x", 600))
+	}
+	s.is(s.Commit.FinishPurges(s.ctx, s.store.Open(s.anna)), nil)
+	s.expectSummary("accounts that are preserved: 1", "far beyond the quota")
+}
+
+func TestWithheldRecordsAppearAfterTheDate(t *testing.T) {
+	s := newShop(t)
+	s.Audit = s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.store.Ring})
+	record := func(verb, detail string) {
+		s.is(s.Audit.Write(s.ctx, audit.Event{Verb: verb, Detail: detail, Account: s.anna}), nil)
+	}
+	firstDay := s.formatDate(0)
+	record("trace", "for support")
+	s.pass(3 * day)
+	record("trace", "just before")
+	s.is(s.WithholdRecords(s.ctx, anna, "", s.formatDate(5*day)), nil)
+	record("account export", "for the court")
+	record("account quota", "an upgrade")
+	s.expectTexts(s.downloadAnna(), true, "for support", "an upgrade")
+	s.expectTexts(s.downloadAnna(), false, "just before", "for the court")
+	s.expectTexts(s.exportAnna(ExportLimit{}), true, "just before", "for the court")
+
+	s.is(s.WithholdRecords(s.ctx, anna, firstDay, s.formatDate(5*day)), nil)
+	s.pass(5 * day)
+	s.expectTexts(s.downloadAnna(), false, "for support", "for the court")
+	s.pass(day)
+	s.expectTexts(s.downloadAnna(), true, "for support", "just before", "for the court")
+}
+
+func TestPreservedLoginsEndWithThePreservation(t *testing.T) {
+	s := newPreservingShop(t)
+	s.is(commit.ChangeAccountRecord(s.ctx, s.Commit, s.anna, lookup.RecordPreservedLogins, func(logins *[]object) error {
+		*logins = []object{{"remote": "192.0.2.7", "time": s.store.Now()}}
+		return nil
+	}), nil)
+	s.pass(day)
+	s.expectTexts(s.exportAnna(ExportLimit{}), true, "192.0.2.7")
+	s.expectTexts(s.exportAnna(ExportLimit{since: new(s.store.Now())}), false, "192.0.2.7")
+	s.pass(30 * day)
+	logins, _, err := lookup.ReadAccountRecord[[]object](s.store.Open(s.anna), lookup.RecordPreservedLogins)
+	if err != nil || len(logins) > 0 {
+		t.Errorf("the logins %v remain; error %v", logins, err)
+	}
+}
