@@ -166,6 +166,20 @@ func TestPreservationKeepsAllAndShowsNothing(t *testing.T) {
 	})
 }
 
+// An export purges until nothing more is reported, so that must include the deletions that have expired.
+func TestPurgeReportsExpiredDeletions(t *testing.T) {
+	r := newRig(t, vfs.NewMem())
+	r.must(openAccount(1, "a"))
+	r.must(keepFor(1, 3600))
+	r.must(appendTo(1, Inbox, placed(1, 100)))
+	r.must(expunge(1, Inbox, uids(1, 1), true))
+	r.must(keepFor(1, 0))
+	r.must(dropMailbox(1, Inbox+1))
+	if !r.must(purgeUpTo(1)).More {
+		t.Error("the deleted mailbox has used up the limit, and the expired deletion is not reported")
+	}
+}
+
 func TestReplyDoesNotJoinPreservedThread(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
 	r.must(openAccount(1))

@@ -18,6 +18,12 @@ func (m *Mail) purgeDeleted(t *machine.Tx, c *pb.Purge) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	if left == 0 && !more {
+		more, err = m.hasDueDeletions(t)
+		if err != nil {
+			return nil, err
+		}
+	}
 	expired, err := m.purgeExpired(t, left)
 	if err != nil {
 		return nil, err

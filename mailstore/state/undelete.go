@@ -125,6 +125,17 @@ func (m *Mail) expireDeletions(t *machine.Tx, limit int) (n int, err error) {
 	return n, err
 }
 
+// hasDueDeletions reports whether expireDeletions has work.
+func (m *Mail) hasDueDeletions(t *machine.Tx) (isDue bool, err error) {
+	p := m.TableKey(nil, tabUndeleteDue)
+	err = t.Scan(p, func(k, _ []byte) (bool, error) {
+		due, _, err := splitDue(k[len(p):])
+		isDue = due <= m.EntryTime()
+		return false, err
+	})
+	return isDue, err
+}
+
 // undeleteMessages brings hidden messages back, as far as the quota allows. It refuses only if
 // it can change nothing.
 func (m *Mail) undeleteMessages(t *machine.Tx, c *pb.Undelete) (*pb.Result, error) {

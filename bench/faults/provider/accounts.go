@@ -48,7 +48,8 @@ func (r *run) toggleLock(a *account) error {
 	if a.locked {
 		verb = "unlock"
 	}
-	ok, err := r.runUnless(!a.locked && (a.isClosed() || a.isPreserved()), a.password, "account", verb, a.address, "--password-file", "-")
+	isForbidden := !a.locked && (a.isClosed() || a.isPreserved())
+	ok, err := r.runUnless(isForbidden, a.password, "account", verb, a.address, "--password-file", "-")
 	if ok {
 		a.locked = !a.locked
 	}
