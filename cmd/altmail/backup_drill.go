@@ -195,7 +195,7 @@ func (c *backupDrillCmd) printDrilled(e *env, src *restore.Source, done drilled,
 		"age_seconds":           int64(age / time.Second),
 		"accounts":              done.read.Accounts,
 		"messages":              done.read.Messages,
-		"recoverable_messages":  done.read.Recoverable,
+		"deleted_messages":      done.read.Deleted,
 		"bytes":                 done.read.Bytes,
 		"locked_accounts":       done.read.LockedAccounts,
 		"locked_messages":       done.read.LockedMessages,
@@ -209,8 +209,8 @@ func (c *backupDrillCmd) printDrilled(e *env, src *restore.Source, done drilled,
 // printMailRead prints how much mail a drill has read, and what it could not decrypt.
 func printMailRead(out io.Writer, done drilled) {
 	read := done.read
-	fmt.Fprintf(out, "read %s, %s (%d of them deleted and recoverable), %s\n",
-		formatCount(read.Accounts, "account", "accounts"), formatMessageCount(read.Messages), read.Recoverable,
+	fmt.Fprintf(out, "read %s, %s (%d of them deleted, but kept), %s\n",
+		formatCount(read.Accounts, "account", "accounts"), formatMessageCount(read.Messages), read.Deleted,
 		humanize.IBytes(uint64(read.Bytes)))
 	if read.LockedAccounts > 0 {
 		fmt.Fprintf(out, "%s with %s: checksums compared, but not decrypted\n",

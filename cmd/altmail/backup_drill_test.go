@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -26,7 +27,7 @@ import (
 	"altmail.se/altmail/mailstore/offload/offloadtest"
 )
 
-// drilling is the backup of a cluster with offloaded, deleted, locked and queued mail.
+// drilling is the backup of a cluster with offloaded, recoverable, preserved, locked and queued mail.
 type drilling struct {
 	*offloading
 	temp     string             // for --temp-dir
@@ -76,13 +77,11 @@ func (o *drilling) fillCluster() {
 	for _, size := range []int{20_000, 30_000, 100} {
 		o.deliver(n, address, size)
 	}
-	c := o.imap(n, o.account)
-	_, err = c.Select("INBOX", nil).Wait()
-	o.must(err)
-	deleted := &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}
-	o.must(c.Store(imap.UIDSetNum(1), deleted, nil).Close())
-	o.must(c.Expunge().Close())
-	o.must(c.Close())
+	until := time.Now().AddDate(0, 1, 0).Format(time.DateOnly)
+	o.expect(n, exit.Done, "account preserve --reason order --until "+until+" "+address)
+	o.expungeMessage(1)
+	o.expect(n, exit.Done, "account undelete --purge "+address) // only the preservation keeps it now
+	o.expungeMessage(2)
 
 	o.expect(n, exit.Done, "account add locked@altmail.example --password-file DIR/password")
 	o.expect(n, exit.Done, "account lock locked@altmail.example --password-file DIR/password")
@@ -97,6 +96,16 @@ func (o *drilling) fillCluster() {
 	o.expect(n, exit.Done, "bucket attach BUCKET --s3-keys KEYS --min-size 4KiB")
 	o.expect(n, exit.Done, "bucket set --after 0s --wait", "in the bucket")
 	o.awaitOutput(n, "bucket status --json", `"local_bodies": "4"`) // the node has freed the two large ones
+}
+
+func (o *drilling) expungeMessage(uid imap.UID) {
+	c := o.imap(o.node, o.account)
+	_, err := c.Select("INBOX", nil).Wait()
+	o.must(err)
+	deleted := &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}
+	o.must(c.Store(imap.UIDSetNum(uid), deleted, nil).Close())
+	o.must(c.Expunge().Close())
+	o.must(c.Close())
 }
 
 // listenForContacts counts and closes the connections to an address, which it returns with its port.
@@ -162,7 +171,7 @@ func (o *drilling) expectNothingLeft() {
 func (o *drilling) checkIntactBackup() {
 	before := o.readTree(o.repo)
 	o.expectDrill(exit.Done, "--repo REPO --identity IDENTITY",
-		"read 1 account, 5 messages (1 of them deleted and recoverable), 5", "1 locked account with 1 message", "passed")
+		"read 1 account, 5 messages (2 of them deleted, but kept), 5", "1 locked account with 1 message", "passed")
 	o.expectDrill(exit.Done, "--repo REPO --identity IDENTITY --json --snapshot "+o.openSnapshot().Short(),
 		`"accounts": 1,`, `"messages": 5,`, `"locked_accounts": 1,`, `"age_seconds": `, `"problems": []`)
 	if !maps.EqualFunc(before, o.readTree(o.repo), bytes.Equal) {

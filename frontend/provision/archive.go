@@ -326,7 +326,8 @@ func ListMailbox(id mailstore.MailboxID) Listing {
 	}
 }
 
-// ListAllMail returns the listings of an account's mailboxes, and those of its recoverable mail.
+// ListAllMail returns the listings of an account's mailboxes, and those of its recoverable and its
+// preserved mail.
 func ListAllMail(a *lookup.Account) (present, deleted []Listing, err error) {
 	boxes, _, err := a.Mailboxes()
 	if err != nil {
@@ -342,7 +343,11 @@ func ListAllMail(a *lookup.Account) (present, deleted []Listing, err error) {
 	for _, box := range deletedFrom {
 		deleted = append(deleted, box.listings...)
 	}
-	return present, deleted, nil
+	err = scanPreservedFolders(a, func(_ lookup.PreservedFolder, list Listing) error {
+		deleted = append(deleted, list)
+		return nil
+	})
+	return present, deleted, err
 }
 
 // errPageFull ends a scan that has enough.

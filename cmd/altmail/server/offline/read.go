@@ -20,9 +20,10 @@ import (
 // MailRead is the result of ReadMail.
 type MailRead struct {
 	// Accounts counts the accounts that are not locked. Messages counts their messages that were
-	// read to the end, and Bytes is the size of those. Recoverable is how many of them are deleted.
-	Accounts, Messages, Recoverable int
-	Bytes                           int64
+	// read to the end, and Bytes is the size of those. Deleted is how many of them are recoverable or
+	// preserved.
+	Accounts, Messages, Deleted int
+	Bytes                       int64
 	// LockedAccounts and LockedMessages count the mail that only its user can decrypt.
 	LockedAccounts, LockedMessages int
 	// Lost counts, by the address of their account, the messages whose bodies are recorded as lost.
@@ -91,11 +92,11 @@ func (r *mailReader) readAccount(ctx context.Context, id mailstore.AccountID) er
 	if err != nil {
 		return err
 	}
-	recoverable, lostDeleted, err := r.readMessages(ctx, a, deleted)
+	readDeleted, lostDeleted, err := r.readMessages(ctx, a, deleted)
 	if err != nil {
 		return err
 	}
-	r.sum.Recoverable += recoverable
+	r.sum.Deleted += readDeleted
 	if lost := lostPresent + lostDeleted; lost > 0 {
 		r.sum.Lost[a.Address()] = lost
 	}
