@@ -310,6 +310,9 @@ func (s *Service) dropReservations(ctx context.Context, terms map[mailstore.Acco
 	defer cancel()
 	return commit.ChangeRecord(ctx, s.Commit, recordSignUps, func(all *[]reservation) error {
 		*all = slices.DeleteFunc(*all, func(r reservation) bool { return ended[r.Account] })
+		if len(*all) == 0 {
+			*all = nil // an empty record takes no space
+		}
 		return nil
 	})
 }
