@@ -25,7 +25,7 @@ import (
 )
 
 // callTimeout bounds one webhook or one call of the operator.
-const callTimeout = 15 * time.Second
+const callTimeout = 10 * time.Second
 
 // Service receives Stripe's events for a cluster. It is safe for concurrent use.
 type Service struct {

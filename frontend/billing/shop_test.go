@@ -64,7 +64,7 @@ func must[T any](v T, err error) T {
 
 func newShop(t *testing.T) *shop {
 	t.Parallel()
-	store := storetest.New(t)
+	store := storetest.NewWith(t, storetest.Options{GiveUp: 20 * time.Millisecond})
 	s := &shop{T: t, ctx: t.Context(), store: store, policy: provision.Policy{
 		SignUp:    true,
 		Hold:      365 * day,

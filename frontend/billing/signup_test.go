@@ -1,15 +1,14 @@
 package billing
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/billing/stripe/stripetest"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
@@ -70,18 +69,21 @@ func TestPendingAccountAfterRestore(t *testing.T) {
 // A payment that is acknowledged just before the erasure is committed keeps its account.
 func TestPaymentOvertakesErasure(t *testing.T) {
 	s := newShop(t)
-	b := s.signUp()
+	b := s.subscribe()
+	must(s.CloseOwnAccount(s.ctx, b.id))
 	s.pass(0)
-	s.store.Advance(day)
-	var paid atomic.Bool
-	s.store.Solo(cluster.Directory).Before(func(cluster.Proposal) error {
-		if !paid.Swap(true) {
-			s.post(b.checkOut(s.Now()))
+	s.store.Advance(8 * day)
+	paid := false
+	// The sweep calls this between its read of the account and the commit.
+	s.SyncPolicy = func(context.Context) error {
+		if !paid {
+			paid = true
+			must(s.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: "2099-01-01"}))
 		}
 		return nil
-	})
+	}
 	must(s.Sweep(s.ctx))
-	if !paid.Load() {
+	if !paid {
 		t.Fatal("the sweep did nothing")
 	}
 	s.wantStatusOf(b, lookup.Reopenable)

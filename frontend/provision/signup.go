@@ -1,6 +1,6 @@
 package provision
 
-// This file holds the sign-up of strangers (H32). A pending account is a closed one that its first
+// This file holds the sign-up of strangers (H33). A pending account is a closed one that its first
 // payment opens, so every guard of a closed account applies to it.
 
 import (
