@@ -94,7 +94,13 @@ func (s *Service) changeLedger(ctx context.Context, id mailstore.AccountID, edit
 			b.deriveTerms(subscriptions, customers)
 			return nil
 		})
-		return b.change, err
+		if err != nil {
+			return provision.TermsChange{}, err
+		}
+		return b.change, commit.EditRecord(c, recordIDs, func(ids *ledgerIDs) error {
+			*ids = b.listIDs()
+			return nil
+		})
 	})
 }
 
@@ -220,73 +226,4 @@ func (b *booking) bookPayment(p payment) {
 func (b *booking) carriesTimeOver(p payment) bool {
 	covered := findLater(p.Start, p.End).Add(provision.PlanChangeWindow)
 	return p.Plan != b.terms.Plan && b.terms.PaidUntil.After(covered)
-}
-
-// directory finds accounts by Stripe's ids. It reads all ledgers at the first question, like the
-// sweep that follows each change of an account. So there is no index that erasure could miss.
-type directory struct {
-	*Service
-	ledgers map[mailstore.AccountID]ledger
-	// bySubscription has the subscriptions of the ledgers, and byCustomer the accounts' customer references.
-	bySubscription map[string]mailstore.AccountID
-	byCustomer     map[string][]mailstore.AccountID
-}
-
-// readLedgers leaves out damaged ledgers. Their events then wait, and the operator sees them.
-func (d *directory) readLedgers() error {
-	if d.ledgers != nil {
-		return nil
-	}
-	ledgers, err := lookup.ListAccountRecords[ledger](d.Lookup, recordLedger)
-	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
-		return err
-	}
-	d.ledgers = ledgers
-	d.bySubscription = map[string]mailstore.AccountID{}
-	for id, l := range ledgers {
-		for _, s := range l.Subscriptions {
-			d.bySubscription[s.ID] = id
-		}
-	}
-	return nil
-}
-
-// findCustomer returns the account with a customer reference, or 0 if there is not exactly one.
-func (d *directory) findCustomer(customer string) (mailstore.AccountID, error) {
-	if d.byCustomer == nil {
-		all, err := d.Lookup.ListTerms()
-		if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
-			return 0, err
-		}
-		d.byCustomer = map[string][]mailstore.AccountID{}
-		for id, t := range all {
-			d.byCustomer[t.Customer] = append(d.byCustomer[t.Customer], id)
-		}
-	}
-	if customer == "" || len(d.byCustomer[customer]) != 1 {
-		return 0, nil
-	}
-	return d.byCustomer[customer][0], nil
-}
-
-// findSubscriber returns the account of an event's subscription, or 0. An account of which Stripe has
-// reported nothing yet is also found by its customer reference, which the operator has set.
-func (d *directory) findSubscriber(e stripe.Event) (mailstore.AccountID, error) {
-	if e.Subscription == "" {
-		return 0, nil
-	}
-	if err := d.readLedgers(); err != nil {
-		return 0, err
-	}
-	if id, ok := d.bySubscription[e.Subscription]; ok {
-		return id, nil
-	}
-	id, err := d.findCustomer(e.Customer)
-	if err != nil {
-		return 0, err
-	}
-	if _, hasLedger := d.ledgers[id]; hasLedger {
-		return 0, nil
-	}
-	return id, nil
 }

@@ -389,6 +389,9 @@ func TestStoredFormats(t *testing.T) {
 	const date = `"2027-01-01T00:00:00Z"`
 	for want, value := range map[string]any{
 		`{"secrets":["s"],"theft":1}`: endpoint{[]string{"s"}, 1},
+		`{"subscriptions":["sub"],"customers":["cus"],"payment_intents":["pi"]}`: ledgerIDs{
+			[]string{"sub"}, []string{"cus"}, []string{"pi"},
+		},
 		`{"subscriptions":[{"id":"sub","customer":"cus","changed":T,"stopped":true,"ended":true}],` +
 			`"payments":[{"id":"in","customer":"cus","subscription":"sub","payment_intent":"pi","plan":"p","start":T,` +
 			`"created":T,"end":T,"months":1,"has_credit":true,"settled":true,"review":"r"}],"base":T,"result":T,"forgotten":T}`: ledger{

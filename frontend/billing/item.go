@@ -211,13 +211,14 @@ func (s *Service) AssignItem(ctx context.Context, id, address string) error {
 	if err != nil || left.State != Waiting {
 		return err
 	}
-	return mailstore.NewError(mailstore.ErrNotPermitted, "%s now belongs to %s, but still waits: %s", id, address, left.Reason)
+	return mailstore.NewError(mailstore.ErrNotPermitted,
+		"%s now belongs to %s, but still waits: %s", id, address, left.Reason)
 }
 
 // checkUnclaimed returns mailstore.ErrExists if a subscription belongs to another account than id.
 func (s *Service) checkUnclaimed(subscription string, id mailstore.AccountID) error {
 	accounts := &directory{Service: s}
-	if err := accounts.readLedgers(); err != nil {
+	if err := accounts.readIDs(); err != nil {
 		return err
 	}
 	owner, ok := accounts.bySubscription[subscription]

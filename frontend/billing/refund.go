@@ -34,27 +34,6 @@ func (s *Service) reportReturn(ctx context.Context, accounts *directory, item It
 	return s.storeItem(ctx, item)
 }
 
-// findPayer returns the account whose payment a refund or dispute is about, or 0. Only a prepaid period
-// is known by its payment intent, and a dispute names no customer.
-func (d *directory) findPayer(e stripe.Event) (mailstore.AccountID, error) {
-	if err := d.readLedgers(); err != nil {
-		return 0, err
-	}
-	var customers []mailstore.AccountID
-	for id, l := range d.ledgers {
-		if l.findPrepayment(e.PaymentIntent) != nil {
-			return id, nil
-		}
-		if slices.Contains(l.listCustomers(), e.Customer) {
-			customers = append(customers, id)
-		}
-	}
-	if len(customers) == 1 {
-		return customers[0], nil
-	}
-	return d.findCustomer(e.Customer)
-}
-
 // findPrepayment returns the prepaid period of a payment intent, or nil.
 func (l *ledger) findPrepayment(intent string) *payment {
 	i := slices.IndexFunc(l.Payments, func(p payment) bool { return p.PaymentIntent == intent })
