@@ -114,7 +114,7 @@ func (c *accountListCmd) Run(e *env, a adminClient) error {
 	}
 
 	var rows [][]string
-	imported := 0
+	imported, erased := 0, 0
 	head := []string{"ADDRESSES", "STATUS", "GROUP", "MESSAGES", "SIZE", "QUOTA", "ID"}
 	hasTerms := slices.ContainsFunc(all.Accounts, func(a *adminpb.Account) bool {
 		return a.Plan+a.PaidUntil+a.Customer != ""
@@ -123,6 +123,10 @@ func (c *accountListCmd) Run(e *env, a adminClient) error {
 		head = append(head, "PLAN", "PAID-UNTIL", "CUSTOMER")
 	}
 	for _, a := range all.Accounts {
+		if len(a.Addresses) == 0 && a.Status == "closed" { // each abandoned sign-up leaves one
+			erased++
+			continue
+		}
 		a.Status = formatStatus(a)
 		if a.ImportedHash {
 			a.Status += ",imported-hash"
@@ -144,6 +148,9 @@ func (c *accountListCmd) Run(e *env, a adminClient) error {
 	slices.SortFunc(rows, slices.Compare)
 	if err := printTable(e.stdout, head, rows); err != nil {
 		return err
+	}
+	if erased > 0 {
+		fmt.Fprintf(e.stderr, "erased accounts that are left out: %d; --json has their ids\n", erased)
 	}
 	if imported == 0 {
 		return nil
