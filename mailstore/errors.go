@@ -42,6 +42,8 @@ type ClosedError struct {
 	Erasure time.Time
 	// Pending means that the account has never been open, and waits for its first payment.
 	Pending bool
+	// Unpaid means that a payment opens the account.
+	Unpaid bool
 }
 
 func (e *ClosedError) Error() string {

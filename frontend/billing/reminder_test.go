@@ -43,6 +43,11 @@ func TestLateSubscriber(t *testing.T) {
 		s.wantMail(b.id, i+2, link)
 	}
 	s.wantMail(b.id, 4, "account is closed", "subscription still renews")
+	s.FindPage = func() (string, error) { return "https://example.org/account/", nil }
+	_, refusal := s.Lookup.Login(s.ctx, b.address)
+	if help := s.DescribeBrand().FormatHelp(refusal); help != "; see https://example.org/account/" {
+		t.Errorf("the refusal of a login ends with %q", help)
+	}
 	s.post(b.renew(s.Now(), "small"))
 	s.wantAccount(b.id, "small", s.Now().Add(30*day), true)
 }

@@ -2,6 +2,7 @@
 package brand
 
 import (
+	"cmp"
 	"errors"
 	"mime"
 	"net/mail"
@@ -24,6 +25,9 @@ type Provider struct {
 	PrivacyURL string
 	// PaymentURL is where a user pays or manages a subscription.
 	PaymentURL string
+	// CheckoutURL is the user's page, if that has the links for paying. A customer who has prepaid
+	// cannot use the portal in PaymentURL.
+	CheckoutURL string
 }
 
 // Source returns the provider from the current settings.
@@ -96,10 +100,12 @@ func (p Provider) FormatFooter() string {
 // FindHelp returns the link for a user whose account is unpaid, suspended or closed, as err says.
 // Its URL is empty for other errors, and if no such link is set.
 func (p Provider) FindHelp(err error) Link {
-	isUnpaid := errors.Is(err, mailstore.ErrReadOnly)
+	closed, isClosed := errors.AsType[*mailstore.ClosedError](err)
+	isUnpaid := errors.Is(err, mailstore.ErrReadOnly) || (isClosed && closed.Unpaid)
+	pay := cmp.Or(p.CheckoutURL, p.PaymentURL)
 	switch {
-	case isUnpaid && p.PaymentURL != "":
-		return Link{"Pay", p.PaymentURL}
+	case isUnpaid && pay != "":
+		return Link{"Pay", pay}
 	case isUnpaid, errors.Is(err, mailstore.ErrSuspended):
 		return Link{"Contact support", p.SupportURL}
 	}

@@ -37,7 +37,14 @@ type Policy struct {
 type Provider = brand.Provider
 
 // DescribeBrand returns the provider's current name and links.
-func (s *Service) DescribeBrand() Provider { return s.readPolicy().Provider }
+func (s *Service) DescribeBrand() Provider {
+	provider := s.readPolicy().Provider
+	isOn, err := s.IsBillingOn()
+	if isOn && err == nil { // in doubt, the other links still help
+		provider.CheckoutURL = s.findPageIfOn()
+	}
+	return provider
+}
 
 // Schedule holds the times of the steps of non-payment, counted from the end of the last paid
 // day. A step with 0 is left out. If any step is on, a reminder precedes it.

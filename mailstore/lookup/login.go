@@ -263,7 +263,7 @@ func (a *Account) refuseClosed(l *Login) (*Login, error) {
 	if err != nil {
 		return l, err
 	}
-	return l, &mailstore.ClosedError{Erasure: t.Closure.Erasure.In(zone), Pending: t.IsPending()}
+	return l, &mailstore.ClosedError{Erasure: t.Closure.Erasure.In(zone), Pending: t.IsPending(), Unpaid: t.OpensByPayment()}
 }
 
 // Credentials returns an account's login data from this node's state, even if logins

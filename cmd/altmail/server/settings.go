@@ -70,7 +70,7 @@ func (n *Node) describeProvider() domain.Provider {
 	}
 }
 
-func (n *Node) describeBrand() brand.Provider { return n.currentConfig().Provider.DescribeBrand() }
+func (n *Node) describeBrand() brand.Provider { return n.provision.DescribeBrand() }
 
 // isUnknown reports whether an address is in a domain of the cluster and certainly does not exist.
 func (n *Node) isUnknown(ctx context.Context, address string) bool {
