@@ -8,10 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
 	"strings"
-
-	"filippo.io/age"
 
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
@@ -68,11 +65,6 @@ func (c *keySourceCmd) Run(e *env) error {
 	return c.printResult(e, result, nil)
 }
 
-// identityFlag selects the identity that opens data sealed to age recipients.
-type identityFlag struct {
-	Identity string `help:"File with the age identity of a recipient; - is standard input." placeholder:"FILE" type:"path"`
-}
-
 type keyUnlockCmd struct {
 	configFlag
 	jsonFlag
@@ -118,37 +110,6 @@ func (c *keyUnlockCmd) Run(e *env) error {
 	}
 	fmt.Fprintln(c.textOutput(e), "the node has its unlock key and starts; the others get theirs from it")
 	return c.printResult(e, object{"unlocked": true}, nil)
-}
-
-// readIdentities reads the age identities.
-func (c *identityFlag) readIdentities(e *env) ([]age.Identity, error) {
-	if c.Identity == "" {
-		return nil, exit.Errorf(exit.Usage, "--identity is needed")
-	}
-	text, err := readInput(e, c.Identity)
-	if err != nil {
-		return nil, err
-	}
-	defer clear(text)
-	ids, err := age.ParseIdentities(bytes.NewReader(text))
-	if err != nil {
-		return nil, exit.Errorf(exit.Data, "not an age identity") // the error could quote it
-	}
-	return ids, nil
-}
-
-// readInput reads a small file, or standard input for -.
-func readInput(e *env, name string) ([]byte, error) {
-	r := e.stdin
-	if name != "-" {
-		f, err := os.Open(name)
-		if err != nil {
-			return nil, exit.With(exit.Usage, err)
-		}
-		defer f.Close()
-		r = f
-	}
-	return io.ReadAll(io.LimitReader(r, 64<<10))
 }
 
 // bringKey gives the unlock key to the node that waits behind a socket.
