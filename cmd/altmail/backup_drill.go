@@ -41,7 +41,8 @@ type drilled struct {
 }
 
 func (c *backupDrillCmd) Run(e *env) error {
-	if !signal.Ignored(syscall.SIGHUP) { // a closed terminal must not leave the folder behind
+	signal.Ignore(syscall.SIGPIPE)       // a closed pipe must not leave the folder behind
+	if !signal.Ignored(syscall.SIGHUP) { // nor must a closed terminal
 		ctx, stop := signal.NotifyContext(e.ctx, syscall.SIGHUP)
 		defer stop()
 		e = &env{ctx, e.stdin, e.stdout, e.stderr}
@@ -130,12 +131,13 @@ func (c *backupDrillCmd) restoreAndRead(e *env, src *restore.Source, dir string)
 	defer bar.end()
 	options := showRestoreProgress(bar)
 	options.IsTemporary = true
+	options.Abort = func(err error) { abortDrill(e, dir, err) }
 	options.LoseMessages = true // to report all losses, and whose they are
 	restored, err := offline.Restore(e.ctx, cfg, ring, src, next, options)
 	if err != nil {
 		return drilled{}, fmt.Errorf("snapshot %s cannot be restored: %w", src.Snap.Short(), err)
 	}
-	read, err := offline.ReadMail(e.ctx, cfg, ring, next.ID.Groups, func(done int) {
+	read, err := offline.ReadMail(e.ctx, cfg, ring, next.ID.Groups, options.Abort, func(done int) {
 		bar.showCount("read", done, max(done, restored.Messages), "messages")
 	})
 	if err != nil {
@@ -144,13 +146,28 @@ func (c *backupDrillCmd) restoreAndRead(e *env, src *restore.Source, dir string)
 	return drilled{restored, read}, nil
 }
 
+// abortDrill removes the temporary folder and ends the process, after the database in it has failed.
+func abortDrill(e *env, dir string, cause error) {
+	err := exit.Errorf(exit.NotAllowed, "write the temporary folder: %w; the backup was not tested; "+
+		"choose another disk with --temp-dir", cause)
+	// Other goroutines still create files. They cannot do so in a folder that has another name.
+	aside := dir + "-failed"
+	if renameErr := os.Rename(dir, aside); renameErr != nil {
+		err = errors.Join(err, renameErr)
+	}
+	err = errors.Join(err, os.RemoveAll(aside), os.RemoveAll(dir))
+	fmt.Fprintln(e.stderr, "altmail:", formatError(err))
+	os.Exit(exit.Code(err))
+}
+
 // explainDrillError gives an error that ended a drill its exit code.
 func explainDrillError(err error) error {
 	switch {
 	case errors.Is(err, context.Canceled):
 		return exit.Errorf(exit.TryAgain, "interrupted; the temporary folder is removed")
 	case errors.Is(err, cluster.ErrNoSpace), errors.Is(err, syscall.ENOSPC):
-		return exit.Errorf(exit.NotAllowed, "%w; choose a larger disk with --temp-dir", err)
+		return exit.Errorf(exit.NotAllowed, "%w; the temporary disk is full, so the backup was not tested; "+
+			"choose a larger disk with --temp-dir", err)
 	}
 	return explainRepoError(err)
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -13,6 +14,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -57,6 +59,8 @@ func TestBackupDrill(t *testing.T) {
 	o.checkRefusals()
 	o.checkDamage()
 	o.checkSignals()
+	o.checkClosedOutput()
+	o.checkFailedDatabase()
 	if n := o.contacts.Load(); n != 0 {
 		t.Errorf("the drills made %d connections to the smarthost, the cluster or its bucket", n)
 	}
@@ -272,6 +276,64 @@ func (o *drilling) checkDamage() {
 	o.expectDrill(exit.Partly, "--repo REPO --identity IDENTITY", "the drill failed: "+s.Name+"0")
 }
 
+func (o *drilling) formatVaultFlags() string {
+	return fmt.Sprintf("--repo %s/backup --s3-keys %s --identity %s", o.vault.Address, o.keys, o.id)
+}
+
+// prepareVaultDrill returns the process of a drill from the second repository, not yet started.
+func (o *drilling) prepareVaultDrill() *exec.Cmd {
+	args := strings.Fields("backup drill --temp-dir " + o.temp + " " + o.formatVaultFlags())
+	return exec.CommandContext(o.t.Context(), o.exe, args...)
+}
+
+// checkClosedOutput runs a drill whose messages go to a pipe that nobody reads, as after `| head -1`.
+func (o *drilling) checkClosedOutput() {
+	o.vault.SetFault(nil)
+	reader, writer, err := os.Pipe()
+	o.must(err)
+	defer writer.Close()
+	o.must(reader.Close())
+	cmd := o.prepareVaultDrill()
+	cmd.Stderr = writer
+	if err := cmd.Run(); err != nil {
+		o.t.Errorf("with a closed pipe: %v", err)
+	}
+	o.expectNothingLeft()
+}
+
+// checkFailedDatabase keeps the temporary database from creating its next manifest, as a full disk
+// does. Pebble returns no error for that, but gives up.
+func (o *drilling) checkFailedDatabase() {
+	var once sync.Once
+	o.vault.SetFault(func(http.ResponseWriter, *http.Request) bool {
+		states, err := filepath.Glob(filepath.Join(o.temp, "*", "state"))
+		if err != nil {
+			o.t.Error(err)
+		}
+		for _, state := range states {
+			once.Do(func() { o.blockManifests(state) })
+		}
+		return false
+	})
+	cmd := o.prepareVaultDrill()
+	out, err := cmd.CombinedOutput()
+	isExplained := bytes.Contains(out, []byte("altmail: write the temporary folder: pebble: MANIFEST"))
+	if cmd.ProcessState.ExitCode() != exit.NotAllowed || !isExplained {
+		o.t.Errorf("the drill ended with %v:\n%.500s", err, out)
+	}
+	o.expectNothingLeft()
+}
+
+// blockManifests puts directories at the names of a database's next manifests.
+func (o *drilling) blockManifests(state string) {
+	for number := range 50 {
+		err := os.MkdirAll(filepath.Join(state, fmt.Sprintf("MANIFEST-%06d", number), "full"), 0o700)
+		if err != nil && !errors.Is(err, syscall.ENOTDIR) { // the present manifest is a file
+			o.t.Error(err)
+		}
+	}
+}
+
 // checkSignals drills from a bucket that allows no writes, and ends drills at their last read.
 func (o *drilling) checkSignals() {
 	var reads, holdAt atomic.Int64
@@ -287,13 +349,12 @@ func (o *drilling) checkSignals() {
 		held <- struct{}{}
 		return offloadtest.Hang(w, r)
 	})
-	flags := fmt.Sprintf("--repo %s/backup --s3-keys %s --identity %s", o.vault.Address, o.keys, o.id)
-	o.expectDrill(exit.Done, flags, "passed")
+	o.expectDrill(exit.Done, o.formatVaultFlags(), "passed")
 	holdAt.Store(reads.Load())
 
 	signalDrill := func(signal syscall.Signal) int {
 		reads.Store(0)
-		cmd := exec.CommandContext(o.t.Context(), o.exe, strings.Fields("backup drill --temp-dir "+o.temp+" "+flags)...)
+		cmd := o.prepareVaultDrill()
 		o.must(cmd.Start())
 		ended := make(chan error, 1)
 		go func() { ended <- cmd.Wait() }()
@@ -325,6 +386,7 @@ func (o *drilling) checkSignals() {
 			}
 		}
 	}
+	o.temp = o.t.TempDir()
 }
 
 func TestDrillChecksFreeSpace(t *testing.T) {

@@ -34,11 +34,12 @@ type MailRead struct {
 
 // ReadMail checks the stores of a stopped node and the hash of every body, as Check does. It then
 // decrypts every message of every account that is not locked, and calls reportProgress with the
-// number of messages so far. It asks no other node and no bucket.
+// number of messages so far. It asks no other node and no bucket. For abort, see RestoreOptions.
 func ReadMail(
-	ctx context.Context, cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID, reportProgress func(done int),
+	ctx context.Context, cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID,
+	abort func(error), reportProgress func(done int),
 ) (_ MailRead, err error) {
-	o, err := openStores(cfg, ring, groups)
+	o, err := openStoresWithAbort(cfg, ring, groups, abort)
 	if err != nil {
 		return MailRead{}, err
 	}

@@ -36,6 +36,9 @@ type RestoreOptions struct {
 	IsResumed bool
 	// IsTemporary means that no node will run on the result, so its disk needs no room for new mail.
 	IsTemporary bool
+	// Abort, if it is set, is called from any goroutine when the state database fails, as it does on a
+	// full disk. It must end the process, because the database may panic next.
+	Abort func(error)
 
 	// Metadata and Bodies report progress, in pieces and in bytes.
 	Metadata func(g cluster.GroupID, done, all int)
@@ -66,7 +69,7 @@ func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *r
 	if !slices.Contains(groups, cluster.Directory) {
 		return Restored{}, exit.Errorf(exit.Data, "the snapshot has no directory")
 	}
-	o, err := openStores(cfg, ring, groups)
+	o, err := openStoresWithAbort(cfg, ring, groups, opt.Abort)
 	if err != nil {
 		return Restored{}, err
 	}

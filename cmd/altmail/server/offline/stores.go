@@ -38,13 +38,22 @@ type stores struct {
 	journal  *journal.Journal
 	bodies   *body.Store
 	failed   error // the first disk failure
-	opened   []func() error
+	// abort, if it is set, is called when the state database fails (RestoreOptions.Abort).
+	abort  func(error)
+	opened []func() error
 }
 
 // openStores opens the stores and the states of the groups, but not their logs. A
 // caller that needs a log must open it before the journal is settled.
 func openStores(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID) (*stores, error) {
-	o := &stores{states: states.New(), machines: map[cluster.GroupID]cluster.Machine{}}
+	return openStoresWithAbort(cfg, ring, groups, nil)
+}
+
+// openStoresWithAbort is openStores for a caller that sets stores.abort.
+func openStoresWithAbort(
+	cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID, abort func(error),
+) (*stores, error) {
+	o := &stores{states: states.New(), machines: map[cluster.GroupID]cluster.Machine{}, abort: abort}
 	if err := o.openStates(cfg, ring, groups); err != nil {
 		return nil, errors.Join(err, o.close())
 	}
@@ -59,6 +68,9 @@ func (o *stores) noteFailure(err error) { o.failed = errors.Join(o.failed, err) 
 
 func (o *stores) openStates(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID) error {
 	options := machine.Options{CacheBytes: int64(cfg.Store.Cache), Fatal: o.noteFailure, VerifyUpTo: math.MaxInt64}
+	if o.abort != nil {
+		options.Fatal = o.abort
+	}
 	db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), cfg.StateDir(), options)
 	if machine.IsDamage(err) {
 		return fmt.Errorf("%w; start the node to fetch a copy from another node, or restore a backup", err)
