@@ -105,13 +105,21 @@ func (c *accountExportCmd) printSummary(e *env, x *export) {
 	out := c.textOutput(e)
 	if c.MetadataOnly {
 		limits = append(limits, "metadata only")
-		fmt.Fprintf(out, "%d messages described in messages.json\n", x.messages)
+		fmt.Fprintf(out, "%d messages described in %s\n", x.messages, x.nameMetadataFiles())
 	} else {
 		fmt.Fprintf(out, "%d messages, %d bytes, %d mailboxes\n", x.messages, x.bytes, x.mailboxes)
 	}
 	if len(limits) > 0 {
 		fmt.Fprintf(out, "the export is limited: %s; limit.json says what is left out\n", strings.Join(limits, ", "))
 	}
+}
+
+// nameMetadataFiles returns where an export of metadata describes the messages.
+func (x *export) nameMetadataFiles() string {
+	if x.isPreserved {
+		return "messages.json and preserved/messages.json"
+	}
+	return "messages.json"
 }
 
 // exportStream carries the parts of an export from the node.
@@ -135,6 +143,8 @@ type export struct {
 
 	messages, mailboxes, lost, total int
 	bytes                            int64
+
+	isPreserved bool // the node has sent provision.PreservationFile
 }
 
 func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) (err error) {
@@ -211,6 +221,7 @@ func (x *export) createFile(name string) (err error) {
 		x.bar.printNote("no node has the bodies of some messages; missing.json counts them")
 	}
 	if name == provision.PreservationFile {
+		x.isPreserved = true
 		x.bar.printNote("the account is preserved: preserved/ has the mail that its user has deleted. " +
 			"Do not give that or audit.json to the user")
 	}

@@ -283,8 +283,12 @@ func (x *exporter) writeScript(name string, text []byte) error {
 }
 
 // writeMbox writes the listed messages that are within the limit to one file, and counts those whose
-// body is missing.
+// body is missing. Mail of other days gets no empty file, whose name would show what the user has deleted.
 func (x *exporter) writeMbox(ctx context.Context, name string, listings ...Listing) error {
+	isExcluded, err := x.limit.excludesAll(x.a, listings)
+	if err != nil || isExcluded {
+		return err
+	}
 	return x.writeFile(name, func(w *bufio.Writer) error {
 		raw := bufio.NewReaderSize(strings.NewReader(""), archiveBuffer)
 		writeMessage := func(m *mailstore.Message, b *lookup.Body) error {

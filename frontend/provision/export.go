@@ -104,14 +104,13 @@ func (s *Service) exportFacts(_ context.Context, a *lookup.Account, limit Export
 	if err != nil {
 		return nil, err
 	}
-	return object{
+	sent := object{"delay_seconds": sending.Delay / time.Second, "frozen": sending.Frozen.String()}
+	facts := object{
 		"id":                  a.ID().String(),
 		"address":             a.Address(),
 		"status":              info.Status.String(),
 		"locked":              info.Locked,
-		"used_bytes":          quota.UsedBytes,
 		"quota_bytes":         quota.LimitBytes,
-		"used_messages":       quota.UsedMessages,
 		"quota_messages":      quota.LimitMessages,
 		"undelete_seconds":    undelete.Keep / time.Second,
 		"masked_capabilities": mask,
@@ -123,12 +122,14 @@ func (s *Service) exportFacts(_ context.Context, a *lookup.Account, limit Export
 			"expire_junk_seconds":  folders.Junk.After / time.Second,
 			"junk_in_inbox":        folders.JunkInInbox,
 		},
-		"sending": object{
-			"delay_seconds":    sending.Delay / time.Second,
-			"frozen":           sending.Frozen.String(),
-			"recipients_today": sending.Recipients,
-		},
-	}, nil
+		"sending": sent,
+	}
+	if !limit.hasDays() {
+		facts["used_bytes"] = quota.UsedBytes
+		facts["used_messages"] = quota.UsedMessages
+		sent["recipients_today"] = sending.Recipients
+	}
+	return facts, nil
 }
 
 func (s *Service) exportTerms(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {

@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -89,7 +87,7 @@ func (l ExportLimit) ListWords() []string {
 // describeLimit returns the content of limit.json.
 func (l ExportLimit) describeLimit() object {
 	out := object{"metadata_only": l.metadataOnly}
-	leftOut := []string{"Sieve scripts and vacation replies", "annotations", "notes of addresses"}
+	leftOut := []string{"Sieve scripts and vacation replies", "annotations", "notes of addresses", "payments"}
 	if l.since != nil {
 		out["since"] = l.since.Format(time.DateOnly)
 	}
@@ -99,11 +97,12 @@ func (l ExportLimit) describeLimit() object {
 	if l.hasDays() {
 		leftOut = append(leftOut,
 			"messages, logins, outgoing mail, trace events and audit records of other days (UTC)",
-			"the totals of mailboxes and of recoverable mail")
+			"the totals of the account, of mailboxes and of recoverable mail")
 	}
 	if l.metadataOnly {
 		leftOut = append(leftOut,
-			"bodies, and header fields other than "+strings.Join(metadataFields, ", "),
+			"bodies, and header fields other than "+strings.Join(listMetadataNames(), ", "),
+			"the names and comments beside addresses, and the text beside message ids",
 			"the details of trace events, and the replies of other servers")
 	}
 	out["left_out"] = leftOut
@@ -120,6 +119,23 @@ func (l ExportLimit) FilterMessages(list Listing) Listing {
 			return fn(m)
 		})
 	}
+}
+
+// excludesAll reports whether the limit has days, and no listed message is within them.
+func (l ExportLimit) excludesAll(a *lookup.Account, listings []Listing) (bool, error) {
+	if !l.hasDays() {
+		return false, nil
+	}
+	for _, list := range listings {
+		err := listFrom(a, l.FilterMessages(list), 1, func(*mailstore.Message) error { return errPageFull })
+		if errors.Is(err, errPageFull) {
+			return false, nil
+		}
+		if err != nil && !errors.Is(err, mailstore.ErrNoMailbox) {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // filterEvents returns a function that calls add with what the limit allows of an event of the trace.
@@ -149,14 +165,6 @@ func (l ExportLimit) CountMessages(a *lookup.Account, box *mailstore.Mailbox) (u
 		return 0, nil
 	}
 	return count, err
-}
-
-// metadataFields are the header fields that say who wrote to whom, when, and by which route
-// (RFC 5322 section 3.6, RFC 9228).
-var metadataFields = []string{
-	"Date", "From", "Sender", "Reply-To", "To", "Cc", "Bcc", "Message-ID", "In-Reply-To", "References",
-	"Resent-Date", "Resent-From", "Resent-Sender", "Resent-To", "Resent-Cc", "Resent-Bcc", "Resent-Message-ID",
-	"Return-Path", "Delivered-To", "Received",
 }
 
 const (
@@ -213,24 +221,15 @@ func (x *exporter) addMetadata(ctx context.Context, add func(any) error, boxes [
 	return nil
 }
 
-// readMetadataFields returns the values of a message's metadataFields by name, each in the order
-// of the header. A nil body counts as missing.
+// readMetadataFields returns what extractMetadata finds in a message. A nil body counts as missing.
 func (x *exporter) readMetadataFields(b *lookup.Body) (map[string][]string, error) {
-	values := map[string][]string{}
 	if b == nil {
 		x.countMissing(metadataFile)
-		return values, nil
+		return map[string][]string{}, nil
 	}
 	header, err := b.AppendRange(nil, 0, min(b.HeaderSize(), maxHeaderRead))
 	if err != nil {
 		return nil, err
 	}
-	for field := range message.Fields(header) {
-		i := slices.IndexFunc(metadataFields, func(name string) bool { return strings.EqualFold(name, string(field.Name)) })
-		if i >= 0 {
-			name := metadataFields[i]
-			values[name] = append(values[name], string(message.Unfold(field.Value)))
-		}
-	}
-	return values, nil
+	return extractMetadata(header), nil
 }

@@ -120,6 +120,9 @@ func TestExportLimitedToDays(t *testing.T) {
 		{"trace.json", "friend@", false, true},
 		{"trace.json", "secret reason", false, true},
 		{"audit.json", "account passwd", false, true},
+		{"account.json", "used_bytes", false, false},
+		{"account.json", "used_messages", false, false},
+		{"account.json", "recipients_today", false, false},
 		{"deleted.json", `"messages"`, false, false},
 		{"mailboxes.json", `"messages"`, false, false},
 		{"mailboxes.json", "secret annotation", false, false},
@@ -135,6 +138,82 @@ func TestExportLimitedToDays(t *testing.T) {
 				c.file, c.text, hasText(all), hasText(day), hasText(later))
 		}
 	}
+}
+
+// An empty file would show that the user had a mailbox of that name, or deleted mail on other days.
+func TestExportHasNoFileForMailOfOtherDays(t *testing.T) {
+	for name := range newExportFixture(t).exportFiles("2021-01-01", "", false) {
+		if strings.Contains(name, "Gone") {
+			t.Errorf("the export has %s", name)
+		}
+	}
+}
+
+// hostileHeaders have content in the fields that an export of metadata shows.
+var hostileHeaders = []struct{ name, raw, want string }{
+	{
+		"line ends of classic Mac OS",
+		"From: a@example.net\rSubject: secret\r\rwrite to secret@example.net\r",
+		"map[From:[a@example.net]]",
+	},
+	{
+		"line ends that were converted twice",
+		"From: a@example.net\r\r\nTo: b@example.net,\r\r\n c@example.net\r\r\n\r\r\nReceived: secret\r\r\n",
+		"map[From:[a@example.net] To:[b@example.net, c@example.net]]",
+	},
+	{
+		"a space on the line before an indented body",
+		"Received: by a\r\n\tfor b\r\n \r\n  secret\r\n",
+		"map[Received:[by a\tfor b]]",
+	},
+	{
+		"a subject among the references (RFC 5322 section 4.5.4)",
+		"In-Reply-To: Your message \"secret\" <1@x>\r\nReferences: <0@x> (secret) <1@x>\r\n\r\n",
+		"map[In-Reply-To:[<1@x>] References:[<0@x> <1@x>]]",
+	},
+	{
+		"titles as names",
+		"From: \"Bo shared secret.pdf\" <a@example.net>\r\nCc: secret: b@example.net (secret);\r\n" +
+			"Reply-To: secret text\r\nReturn-Path: <>\r\n\r\n",
+		"map[Cc:[b@example.net] From:[a@example.net] Reply-To:[] Return-Path:[]]",
+	},
+}
+
+func TestMetadataOfHostileHeaders(t *testing.T) {
+	f := newExportFixture(t)
+	box, err := f.service.Commit.Create(t.Context(), f.account, "Hostile", 0)
+	f.must(err)
+	for i, c := range hostileHeaders {
+		m, err := ingest.Message([]byte(c.raw))
+		f.must(err)
+		date := time.Date(2019, 1, 1+i, 0, 0, 0, 0, time.UTC)
+		_, err = f.service.Commit.Append(t.Context(), f.account, box,
+			[]commit.AppendMessage{{Message: m, Placement: commit.Placement{InternalDate: date}}}, 0)
+		f.must(err)
+
+		day := date.Format(time.DateOnly)
+		var got []struct{ Header map[string][]string }
+		f.must(json.Unmarshal([]byte(f.exportFiles(day, day, true)[metadataFile].String()), &got))
+		if len(got) != 1 || fmt.Sprint(got[0].Header) != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+// FuzzMetadata checks that no header brings the body into an export, whatever its line ends are.
+func FuzzMetadata(f *testing.F) {
+	for i, c := range hostileHeaders {
+		f.Add(c.raw, uint8(i))
+	}
+	f.Fuzz(func(t *testing.T, header string, choice uint8) {
+		lineEnds := []string{"\r\n", "\n", "\r", "\r\r\n"}
+		end := lineEnds[int(choice)%len(lineEnds)]
+		want := extractMetadata([]byte(header + "x" + end + end))
+		got := extractMetadata([]byte(header + "x" + end + end + " body" + end + "Received: body" + end))
+		if !reflect.DeepEqual(got, want) {
+			t.Errorf("%q with a body, %q without", got, want)
+		}
+	})
 }
 
 func TestExportOfMetadata(t *testing.T) {
