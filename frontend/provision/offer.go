@@ -327,7 +327,7 @@ func (s *Service) DescribeDuePayment(ctx context.Context, id mailstore.AccountID
 	if err != nil {
 		return DuePayment{}, err
 	}
-	if !t.OpensByPayment() || info.Suspended {
+	if !t.OpensByPayment() || info.Suspended || t.Closure.Concealed {
 		return DuePayment{}, ErrNotPayable
 	}
 	zone, err := a.FindTimeZone()

@@ -147,6 +147,19 @@ func TestPreservationKeepsMailThatIsHiddenAlready(t *testing.T) {
 	s.expectTexts(s.exportAnna(ExportLimit{}), false, "hidden before", "preserved/")
 }
 
+// A payment must not bring back an account that its user believes to be erased.
+func TestConcealedAccountTakesNoPayment(t *testing.T) {
+	s := newPreservingShop(t)
+	s.closeUnpaid()
+	s.pass(8 * day)
+	s.expectErased(false)
+	pay := func(*commit.AccountChange) (TermsChange, error) {
+		return TermsChange{PaidUntil: s.formatDate(30 * day)}, nil
+	}
+	s.is(s.DecideTerms(s.ctx, s.anna, pay), mailstore.ErrNoAccount)
+	s.is(dropValue(s.DescribeDuePayment(s.ctx, s.anna)), ErrNotPayable)
+}
+
 func TestPreservationOutlastsPause(t *testing.T) {
 	s := newPreservingShop(t)
 	s.deleteWithFolder("kept")

@@ -191,11 +191,15 @@ func (s *Service) commitTerms(ctx context.Context, id mailstore.AccountID, ch Te
 
 // DecideTerms commits the change of an account's terms that decide returns, together with the other
 // edits that it makes. It is for a billing system inside altmail. Like an edit of
-// commit.Writer.ChangeAccount, decide may run more than once.
+// commit.Writer.ChangeAccount, decide may run more than once. A concealed account is
+// mailstore.ErrNoAccount, as an erased one.
 func (s *Service) DecideTerms(
 	ctx context.Context, id mailstore.AccountID, decide func(*commit.AccountChange) (TermsChange, error),
 ) error {
 	return s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
+		if c.Terms.Closure.Concealed {
+			return mailstore.ErrNoAccount
+		}
 		ch, err := decide(c)
 		if err != nil {
 			return err

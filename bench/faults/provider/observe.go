@@ -98,6 +98,9 @@ func (r *run) followAccount(a *account, shown shownAccount) error {
 		}
 		a.erased = true
 		a.concealed = a.isPreserved()
+		if a.concealed {
+			r.noteEvent(a, "only looks erased")
+		}
 		return nil
 	}
 	if shown.PaidUntil != a.paidUntil.Format(time.DateOnly) {

@@ -27,7 +27,8 @@ func (a *account) clearPreservation() {
 	a.kept = nil
 }
 
-// preserveAccount begins, extends or ends a preservation. The user then destroys some mail.
+// preserveAccount begins, extends or ends a preservation. The account then deletes some mail, and may
+// be closed.
 func (r *run) preserveAccount(a *account) error {
 	if a.isPreserved() && r.rng.IntN(4) == 0 {
 		a.clearPreservation()
@@ -45,13 +46,34 @@ func (r *run) preserveAccount(a *account) error {
 			a.keepMessage(m.name)
 		}
 	}
-	for _, step := range []func(*account) error{r.deliverMail, r.expungeMail, r.purgeMail} {
+	steps := []func(*account) error{r.deliverMail, r.expungeMail, r.purgeMail}
+	if r.rng.IntN(3) == 0 {
+		steps = append(steps, r.closeAndWait)
+	}
+	for _, step := range steps {
 		err = step(a)
 		if err != nil {
 			return err
 		}
 	}
 	return r.verifyPreserved(a)
+}
+
+// closeAndWait closes an account, and lets the default time until its erasure pass.
+func (r *run) closeAndWait(a *account) error {
+	err := r.closeAccount(a)
+	if err != nil {
+		return err
+	}
+	err = r.observeAccounts()
+	if err != nil {
+		return err
+	}
+	err = r.passDays(8)
+	if err != nil {
+		return err
+	}
+	return r.observeAccounts()
 }
 
 // verifyAllPreserved is verifyPreserved for all accounts, also those that look erased.
