@@ -306,10 +306,9 @@ type DuePayment struct {
 	Address string
 	Zone    *time.Location
 	Renews  bool // see lookup.Terms
-	// Pending means that the account has never been open. It is kept until Expires, unless that is zero.
-	// CheckedOut means that its user has ordered a payment.
+	// Pending means that the account has never been open, and CheckedOut that its user has ordered a payment.
 	Pending, CheckedOut bool
-	Expires             time.Time
+	Expires             time.Time // when the account is erased, or zero
 }
 
 // DescribeDuePayment returns how a closed account's user can pay, from this node's state, or ErrNotPayable.

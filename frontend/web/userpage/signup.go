@@ -114,7 +114,7 @@ func (q *request) showPayment(id mailstore.AccountID, refusal error) error {
 	}
 	status := http.StatusOK
 	if !due.Pending {
-		status, q.Error = q.explainError(refusal)
+		status = http.StatusForbidden
 	}
 	q.Page = &page{Title: "Pay for your account", template: "pay"}
 	q.Data = due
