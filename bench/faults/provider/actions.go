@@ -1,6 +1,6 @@
 package provider
 
-// action is something that a user, the billing system or the operator does.
+// action is something that a user, Stripe, the billing system or the operator does.
 type action struct {
 	name string
 	// weight is how often the action is chosen, in relation to the others.
@@ -63,6 +63,11 @@ var actions = []action{
 	{"pay", 3, (*run).recordPayment, (*account).isUnpaid, 0},
 	{"stop paying", 2, (*run).stopPaying, nil, 0},
 	{"sign up again", 2, (*run).repeatSignUp, (*account).isUnpaid, 0},
+	{"stranger signs up", 4, (*run).admitStranger, nil, global},
+	{"subscribe", 3, (*run).paySubscription, nil, 0},
+	{"prepay", 1, (*run).payInAdvance, (*account).isUnpaid, 0},
+	{"cancel", 2, (*run).cancelSubscription, (*account).hasPaidStripe, 0},
+	{"refund", 2, (*run).refundPayment, (*account).hasPaidStripe, 0},
 	{"step", 3, (*run).setStep, nil, 0},
 	{"token", 1, (*run).replaceToken, nil, global},
 	{"setting", 4, (*run).changeSetting, nil, global},

@@ -102,7 +102,7 @@ func (r *run) findDoomed() *account {
 			return a
 		}
 	}
-	for _, a := range r.listLiving() {
+	for _, a := range slices.Concat(r.listLiving(), r.listPending()) {
 		isKept := a.paidSince || (a.suspended && !a.closedSuspended)
 		if !isKept && (a.isClosed() || a.paidUntil.Before(r.readClock())) {
 			return a

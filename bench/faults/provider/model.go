@@ -10,10 +10,11 @@ const day = 24 * time.Hour
 
 // model is what the cluster must hold. A restore replaces it with an earlier copy.
 type model struct {
-	accounts []*account
-	settings map[string]time.Duration // of the table accounts, by key
-	token    string                   // the billing system's secret
-	paused   bool                     // no automatic step is taken
+	accounts  []*account
+	strangers []*account               // they have signed up on the page, and have never paid
+	settings  map[string]time.Duration // of the table accounts, by key
+	token     string                   // the billing system's secret
+	paused    bool                     // no automatic step is taken
 }
 
 // unpaidStep is a step of non-payment.
@@ -34,6 +35,7 @@ var stepNames = []string{"", "reminder", "read-only", "deferred", "closed"}
 const (
 	byOperator   = "operator"
 	byNonPayment = "non-payment"
+	bySignUp     = "sign-up"
 )
 
 // account is one customer.
@@ -55,6 +57,10 @@ type account struct {
 	paidUntil time.Time // the last paid day
 	step      unpaidStep
 	stepSince time.Time
+
+	plan        string
+	renews      bool
+	knownEvents int // how many of its payer's events the cluster has
 
 	closedBy        string
 	closedAt        time.Time
@@ -86,14 +92,20 @@ func (m message) isIn(folder string) bool {
 func (m *model) copyModel() *model {
 	c := *m
 	c.settings = maps.Clone(m.settings)
-	c.accounts = nil
-	for _, a := range m.accounts {
+	c.accounts = copyAccounts(m.accounts)
+	c.strangers = copyAccounts(m.strangers)
+	return &c
+}
+
+func copyAccounts(accounts []*account) []*account {
+	var copies []*account
+	for _, a := range accounts {
 		copied := *a
 		copied.mail = slices.Clone(a.mail)
 		copied.kept = slices.Clone(a.kept)
-		c.accounts = append(c.accounts, &copied)
+		copies = append(copies, &copied)
 	}
-	return &c
+	return copies
 }
 
 // listLiving returns the accounts that are not erased.
@@ -130,6 +142,8 @@ func (a *account) canLogIn() bool    { return !a.erased && !a.isClosed() && !a.s
 func (a *account) canChange() bool   { return a.canLogIn() && a.step < stepReadOnly }
 func (a *account) hasMail() bool     { return a.canLogIn() && a.countVisible() > 0 }
 func (a *account) hasHidden() bool   { return a.countMail(message.isHidden) > 0 }
+
+func (a *account) hasPaidStripe() bool { return a.knownEvents > 0 }
 
 func (a *account) countMail(match func(message) bool) int {
 	n := 0

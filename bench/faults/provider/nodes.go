@@ -48,7 +48,8 @@ func (r *run) startProvider() (err error) {
 	r.node = r.cluster.Nodes[0]
 	// Each run begins early in a day, so that no paid time ends between two steps.
 	r.offset = time.Until(time.Now().Truncate(day).Add(day + time.Hour))
-	for _, step := range []func() error{r.setClocks, r.addToken, r.createIdentity, r.grantBackup, r.attachBucket} {
+	steps := []func() error{r.setClocks, r.addToken, r.enableSignUp, r.createIdentity, r.grantBackup, r.attachBucket}
+	for _, step := range steps {
 		err = step()
 		if err != nil {
 			return err

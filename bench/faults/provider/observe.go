@@ -18,17 +18,20 @@ const slack = 3 * time.Minute
 
 // shownAccount is the API's description of an account.
 type shownAccount struct {
-	Status          string
-	Addresses       []string
-	PaidUntil       string
-	Step            string
-	NextStep        string
-	NextStepAt      time.Time
-	Obstacle        string
-	ClosedBy        string
-	Locked          bool
-	UsedMessages    int `json:",string"`
-	DeletedMessages int `json:",string"`
+	Status           string
+	Addresses        []string
+	PaidUntil        string
+	Step             string
+	NextStep         string
+	NextStepAt       time.Time
+	Obstacle         string
+	ClosedBy         string
+	Locked           bool
+	Plan             string
+	Renews           bool
+	PaymentReference string
+	UsedMessages     int `json:",string"`
+	DeletedMessages  int `json:",string"`
 }
 
 func (s shownAccount) isErased() bool {
@@ -50,7 +53,7 @@ func (r *run) showAccount(a *account) (shownAccount, error) {
 // observeAccounts waits until the cluster has taken the automatic steps that are due, checks that
 // each was allowed, and compares the accounts with the model. It also brings the step's node up to date.
 func (r *run) observeAccounts() error {
-	for _, a := range r.listLiving() {
+	for _, a := range slices.Concat(r.listLiving(), r.listPending()) {
 		a.dropHidden(r.readClock().Add(-a.keep))
 		err := r.awaitSuccess("the account to settle", func() error { return r.observeAccount(a) })
 		if err != nil {
@@ -103,8 +106,11 @@ func (r *run) followAccount(a *account, shown shownAccount) error {
 		}
 		return nil
 	}
-	if shown.PaidUntil != a.paidUntil.Format(time.DateOnly) {
-		return fmt.Errorf("the last paid day is %s, but %s was acknowledged", shown.PaidUntil, a.paidUntil.Format(time.DateOnly))
+	if shown.PaidUntil != formatDate(a.paidUntil) {
+		return fmt.Errorf("the last paid day is %s, but %s was acknowledged", shown.PaidUntil, formatDate(a.paidUntil))
+	}
+	if shown.Plan != a.plan || shown.Renews != a.renews {
+		return fmt.Errorf("the account is %+v, but must have the plan %q and renews %t", shown, a.plan, a.renews)
 	}
 	step := unpaidStep(slices.Index(stepNames, shown.Step))
 	if step != a.step {
@@ -119,14 +125,20 @@ func (r *run) followAccount(a *account, shown shownAccount) error {
 			return err
 		}
 	}
+	if shown.Status == "pending" {
+		shown.ClosedBy = bySignUp
+	}
 	if shown.ClosedBy != a.closedBy || shown.Locked != a.locked || shown.Addresses[0] != a.address {
 		return fmt.Errorf("the account is %+v, but must have closed by %q and locked %t", shown, a.closedBy, a.locked)
 	}
 	return nil
 }
 
-// findOffset returns the time of a step after the end of the paid time, by today's settings.
-func (m *model) findOffset(step unpaidStep) time.Duration {
+// findOffset returns the time of an account's step after the end of the paid time, by today's settings.
+func (m *model) findOffset(a *account, step unpaidStep) time.Duration {
+	if step == stepReminder && a.renews {
+		return renewalGrace
+	}
 	if step == stepReminder {
 		return -m.settings["remind_before"]
 	}
@@ -136,7 +148,7 @@ func (m *model) findOffset(step unpaidStep) time.Duration {
 // checkStep returns the reason why an account must not take a step of non-payment by itself now.
 func (r *run) checkStep(a *account, step unpaidStep) error {
 	now := r.readClock().Add(slack)
-	offset := r.findOffset(step)
+	offset := r.findOffset(a, step)
 	switch {
 	case step != a.step+1:
 		return errors.New("that is not the next step")
@@ -148,7 +160,7 @@ func (r *run) checkStep(a *account, step unpaidStep) error {
 		return errors.New("that step is turned off")
 	case now.Before(a.paidUntil.Add(day + offset)):
 		return errors.New("that step is not due")
-	case a.step != stepNone && now.Before(a.stepSince.Add(offset-r.findOffset(a.step))):
+	case a.step != stepNone && now.Before(a.stepSince.Add(offset-r.findOffset(a, a.step))):
 		return fmt.Errorf("the user has not had the whole interval since %s", a.stepSince)
 	}
 	return nil
@@ -170,6 +182,8 @@ func (r *run) checkErasure(a *account) error {
 		return errors.New("it was paid for after the close")
 	case now.Before(a.announced):
 		return fmt.Errorf("the erasure was announced for %s", a.announced)
+	case a.closedBy == bySignUp:
+		return nil
 	case undoClose == 0 || now.Before(a.closedAt.Add(undoClose)):
 		return fmt.Errorf("undo_close is %s, and counts from %s", formatDays(undoClose), a.closedAt)
 	case a.closedBy == byNonPayment && (closeAfter == 0 || now.Before(a.paidUntil.Add(day+closeAfter+undoClose))):

@@ -180,6 +180,10 @@ func (r *run) restoreCluster(*account) error {
 	if err != nil {
 		return err
 	}
+	err = r.verifyWebhookClosed()
+	if err != nil {
+		return err
+	}
 	opened, err := r.tryCommand("", "cluster", "open")
 	if err != nil {
 		return err
@@ -189,6 +193,10 @@ func (r *run) restoreCluster(*account) error {
 		return err
 	}
 	err = r.observeAccounts()
+	if err != nil {
+		return err
+	}
+	err = r.resendEvents()
 	if err != nil {
 		return err
 	}

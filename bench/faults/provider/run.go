@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// customers is the number of accounts. A new customer replaces an erased one.
+	// customers is the least number of accounts. A new customer replaces an erased one.
 	customers = 3
 	// pullEvery is the number of steps between two regular backups. The nodes keep their logs for
 	// only 22 seconds, and without those no moment between two snapshots can be restored.
@@ -85,6 +85,7 @@ type run struct {
 	texts   map[string][]byte // of all messages, by name
 	serial  int               // makes names unique
 	offset  time.Duration     // of the nodes' clocks
+	payers  map[string]*payer // by customer
 
 	attached  bool // the cluster has a bucket
 	storeDown bool
@@ -96,6 +97,7 @@ type run struct {
 // Play plays one seed. It returns a *Failure if the cluster breaks a rule.
 func Play(ctx context.Context, o Options) (err error) {
 	r := &run{Options: o, ctx: ctx, began: time.Now(), texts: map[string][]byte{}, web: newWebClient()}
+	r.payers = map[string]*payer{}
 	defer func() { err = errors.Join(err, r.stopProcesses()) }()
 	r.beginStep(0, "start")
 	err = r.startProvider()

@@ -30,19 +30,38 @@ func (e *StatusError) Error() string { return fmt.Sprintf("status %d: %s", e.Sta
 const cookieName = "__Host-altmail"
 
 var (
-	errorText  = regexp.MustCompile(`<b>Error:</b> ([^<]*)`)
-	secretText = regexp.MustCompile(`id="(?:secret|key)">([^<]*)`)
+	errorText   = regexp.MustCompile(`<b>Error:</b> ([^<]*)`)
+	secretText  = regexp.MustCompile(`id="(?:secret|key)">([^<]*)`)
+	paymentLink = regexp.MustCompile(`href="https://[^"]*client_reference_id=(\w+)`)
 )
 
 // Open gets a path below /account/ at the web listener, or posts a form there if fields, which
 // are names and values in turn, are given. It follows no redirect, and returns the page.
 func (b *Browser) Open(ctx context.Context, web, path string, fields ...string) (string, error) {
+	return b.openURL(ctx, "https://"+web+"/account/"+path, fields...)
+}
+
+// SignUp posts the form of /signup, and returns the reference in the first link for paying.
+func (b *Browser) SignUp(ctx context.Context, web, address, plan, password string) (string, error) {
+	page, err := b.openURL(ctx, "https://"+web+"/signup",
+		"name", address, "plan", plan, "new", password, "again", password, "terms", "on")
+	if err != nil {
+		return "", err
+	}
+	link := paymentLink.FindStringSubmatch(page)
+	if link == nil {
+		return "", &StatusError{http.StatusOK, "the page has no link for paying: " + page}
+	}
+	return link[1], nil
+}
+
+func (b *Browser) openURL(ctx context.Context, address string, fields ...string) (string, error) {
 	method, form := http.MethodGet, url.Values{}
 	for i := 0; i+1 < len(fields); i += 2 {
 		method = http.MethodPost
 		form.Add(fields[i], fields[i+1])
 	}
-	r, err := http.NewRequestWithContext(ctx, method, "https://"+web+"/account/"+path, strings.NewReader(form.Encode()))
+	r, err := http.NewRequestWithContext(ctx, method, address, strings.NewReader(form.Encode()))
 	if err != nil {
 		return "", err
 	}
