@@ -29,6 +29,8 @@ type Account struct {
 type Cluster struct {
 	Nodes   []*Node `json:"nodes"`
 	Account Account `json:"account"`
+	// StripeSecret signs the events for the webhook of a demo with --signup.
+	StripeSecret string `json:"stripe_secret"`
 
 	Bin      string
 	Dir      string
@@ -66,10 +68,10 @@ func build(ctx context.Context, bin string, flags ...string) (string, error) {
 }
 
 // StartDemo runs altmail demo in dir, where an earlier one may have left its cluster, and
-// waits until every node serves.
-func StartDemo(ctx context.Context, bin, dir string, nodes int) (*Cluster, error) {
+// waits until every node serves. flags are passed to the command.
+func StartDemo(ctx context.Context, bin, dir string, nodes int, flags ...string) (*Cluster, error) {
 	c := &Cluster{Bin: bin, Dir: dir}
-	return c, c.runDemo(ctx, nodes)
+	return c, c.runDemo(ctx, nodes, flags...)
 }
 
 // runDemo starts altmail demo and reads its nodes. After an error nothing of it runs.

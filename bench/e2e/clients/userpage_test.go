@@ -9,6 +9,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net/http"
 	"net/smtp"
 	"os"
 	"path/filepath"
@@ -42,7 +43,7 @@ var pageTitles = []string{
 	"Trash and Junk", "Undelete", "Password", "Access", "App passwords", "Two-step login", "Logins", "Time zone", "Your data",
 }
 
-// TestUserPage starts in each browser at a node that is then killed.
+// TestUserPage lets strangers sign up and pay. Then invited users start in each browser at a node that is then killed.
 func TestUserPage(t *testing.T) {
 	need(t, "chromium", "w3m", "tmux")
 	ctx, cancel := context.WithTimeout(t.Context(), playTime)
@@ -51,7 +52,7 @@ func TestUserPage(t *testing.T) {
 	s := &seat{T: t, ctx: ctx, dir: t.TempDir(), h: new(house), cl: client{name: "w3m"}}
 	bin, err := lab.Build(ctx, dir)
 	s.check(err)
-	c, err := lab.StartDemo(ctx, bin, dir+"/demo", 3)
+	c, err := lab.StartDemo(ctx, bin, dir+"/demo", 3, "--signup")
 	s.check(err)
 	defer func() { s.check(c.Stop()) }()
 	s.h.Cluster = c
@@ -63,7 +64,9 @@ func TestUserPage(t *testing.T) {
 	}
 	_, domain, _ := strings.Cut(c.Account.Address, "@")
 	run("plan", "set", "Standard", "--quota", "5GiB", "--aliases", "10", "--undelete", "7d")
-	browsers, apps := map[string]browser{"anna": newChromium(s), "bo": &w3m{s: s}}, map[string]string{}
+	graphical := newChromium(s)
+	graphical.tryAsCustomers(domain, run)
+	browsers, apps := map[string]browser{"anna": graphical, "bo": &w3m{s: s}}, map[string]string{}
 	for user, b := range browsers {
 		var invited struct{ Link string }
 		s.check(json.Unmarshal([]byte(run("account", "add", user+"@"+domain, "--invite", "--plan", "Standard", "--paid-until", "2099-12-31", "--json")), &invited))
@@ -139,8 +142,13 @@ func newChromium(s *seat) *chromium {
 // load runs actions that end in a new page, and checks that at the widths of a desk and of a phone.
 func (b *chromium) load(name string, action chromedp.Action[chromedp.Void]) {
 	b.s.Helper()
+	b.loadWithStatus(name, action, http.StatusOK)
+}
+
+func (b *chromium) loadWithStatus(name string, action chromedp.Action[chromedp.Void], status int64) {
+	b.s.Helper()
 	r, err := chromedp.RunResponse(b.ctx, action)
-	if b.s.check(err); r.Status != 200 {
+	if b.s.check(err); r.Status != status {
 		b.s.Fatalf("%s: status %d", name, r.Status)
 	}
 	for _, v := range []struct {
