@@ -201,7 +201,8 @@ func (s *Service) UseLink(ctx context.Context, u *User, secret, password, remote
 }
 
 // UseRecoveryCode is UseLink for a user who has the recovery code. A wrong name or code is
-// sasl.ErrCredentials. The caller throttles the attempts.
+// sasl.ErrCredentials. If the code is right but the account cannot log in, the result has only its User.
+// The caller throttles the attempts.
 func (s *Service) UseRecoveryCode(ctx context.Context, name, code, password, remote string, admit Admit) (Renewal, error) {
 	// Why an account cannot log in is revealed only to somebody who has its code.
 	l, status := s.Lookup.Login(ctx, name)
@@ -220,7 +221,7 @@ func (s *Service) UseRecoveryCode(ctx context.Context, name, code, password, rem
 		return Renewal{}, sasl.ErrCredentials
 	}
 	if status != nil {
-		return Renewal{}, status
+		return Renewal{User: sasl.Identity{Account: l.Account, Address: l.Address}}, status
 	}
 	if err := admit(l.Account); err != nil {
 		return Renewal{}, err

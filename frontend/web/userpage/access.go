@@ -128,6 +128,10 @@ func (q *request) recoverAccount(
 	if !errors.Is(err, passwd.ErrWeak) && !errors.Is(err, passwd.ErrPassword) {
 		q.recordLogin(name, r.User, err)
 	}
+	// Somebody who has forgotten the password must be able to pay, because only then can it be replaced.
+	if _, closed := errors.AsType[*mailstore.ClosedError](err); closed && r.User.Account != 0 {
+		return q.showPayment(r.User.Account, err)
+	}
 	return q.showNewPassword(r, err)
 }
 

@@ -92,6 +92,9 @@ func TestSignUp(t *testing.T) {
 	}
 	b.post("login", "address", cleo, "password", "wrong").want(403, "is wrong")
 	b.post("login", "address", cleo, "password", password).want(200, "is reserved").wantPayLink(cleo).wantLoggedOut()
+	// The recovery code leads there too, and is not used up.
+	b.post("recover", "address", cleo, "code", code, "new", newPassword, "again", newPassword)
+	b.want(200, "is reserved").wantPayLink(cleo).wantLoggedOut()
 
 	s.setTerms(cleo, provision.TermsChange{PaidUntil: "2099-01-01"})
 	must(s.tryClient("imap", cleo, password))
