@@ -43,6 +43,11 @@ func (s *Service) ImportCustomer(ctx context.Context, c Customer) (notes []strin
 	}
 	err = s.changeLedger(ctx, account.ID, func(b *booking) error {
 		notes = nil
+		if b.terms.IsPending() {
+			return mailstore.NewError(mailstore.ErrExists,
+				"%s comes from the sign-up form, and may be a stranger's; see Import existing customers in docs/billing.md",
+				c.Address)
+		}
 		if c.Subscription != "" {
 			b.importSubscription(c)
 		}

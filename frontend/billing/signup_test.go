@@ -51,6 +51,29 @@ func TestPendingAccountVanishes(t *testing.T) {
 	}
 }
 
+// Without a last paid day, an open account would be free for good.
+func TestOnlyADateOpensPendingAccount(t *testing.T) {
+	s := newShop(t)
+	b := s.signUp()
+	for _, operator := range []bool{true, false} {
+		s.wantError(s.ReopenAccount(s.ctx, b.address, operator), mailstore.ErrNotPermitted)
+	}
+	_, err := s.SetTerms(s.ctx, b.address, provision.TermsChange{Step: "closed"})
+	s.wantError(err, mailstore.ErrNotPermitted)
+	s.wantStatusOf(b, lookup.Reopenable)
+	must(s.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: "2099-01-01", Step: provision.None}))
+	s.wantStatusOf(b, lookup.Active)
+}
+
+// A stranger who signs up with the address of a former customer must not get that customer's account.
+func TestImportRefusesPendingAccount(t *testing.T) {
+	s := newShop(t)
+	b := s.signUp()
+	_, err := s.ImportCustomer(s.ctx, Customer{Address: b.address, Plan: "small", PaidUntil: "2099-01-01"})
+	s.wantError(err, mailstore.ErrExists)
+	s.wantStatusOf(b, lookup.Reopenable)
+}
+
 // A restore may have lost the payment, so the name stays reserved until Stripe's events can be resent.
 func TestPendingAccountAfterRestore(t *testing.T) {
 	s := newShop(t)

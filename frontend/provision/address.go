@@ -174,8 +174,8 @@ func (s *Service) explainTaken(address string, id mailstore.AccountID, operator 
 			address, formatTime(hold.End))
 	case owner.Status == lookup.Reopenable:
 		return mailstore.NewError(mailstore.ErrExists,
-			"%[1]s belongs to a closed account, and is held after its erasure; "+
-				"to undo the close: altmail account reopen %[1]s", address)
+			"%[1]s belongs to a closed account, or to one that waits for its first payment; "+
+				"see altmail account show. To undo a close: altmail account reopen %[1]s", address)
 	}
 	return mailstore.NewError(mailstore.ErrExists, "%s belongs to the account %s already", address, owner.Addresses[0])
 }

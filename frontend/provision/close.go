@@ -153,13 +153,18 @@ func (s *Service) RefuseIfClosed(ctx context.Context, address string) error {
 	}
 	t, err := a.ReadTerms()
 	if err == nil && t.IsPending() {
-		return mailstore.NewError(mailstore.ErrNotPermitted,
-			"%[1]s waits for its first payment, so nothing was changed; "+
-				"to open it: altmail account set %[1]s --paid-until DATE", address)
+		return newPendingError(address)
 	}
 	return mailstore.NewError(mailstore.ErrNotPermitted,
 		"%[1]s is closed and waits for its erasure, so nothing was changed; first run: altmail account reopen %[1]s",
 		address)
+}
+
+// newPendingError returns the refusal of a change that needs an account that has been open.
+func newPendingError(address string) error {
+	return mailstore.NewError(mailstore.ErrNotPermitted,
+		"the account waits for its first payment, so nothing was changed; "+
+			"to open it: altmail account set %s --paid-until DATE", address)
 }
 
 // CloseOwnAccount closes an account for its user, also a read-only one, and returns when its
@@ -185,13 +190,17 @@ func (s *Service) CloseOwnAccount(ctx context.Context, id mailstore.AccountID) (
 
 // ReopenAccount undoes a close whose erasure has not begun. A suspension stays. If the account is
 // unpaid, the wait for its next step begins again; one that non-payment closed begins with a reminder.
-// Only the operator can undo the operator's own close.
+// Only the operator can undo the operator's own close. A pending account is refused, because without a
+// last paid day it would be free for good.
 func (s *Service) ReopenAccount(ctx context.Context, address string, operator bool) error {
 	err := s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
 			t := &c.Terms
 			if t.Closure.By == "" {
 				return nil
+			}
+			if t.IsPending() {
+				return newPendingError(address)
 			}
 			if t.Closure.InPerson && !operator {
 				return mailstore.NewError(mailstore.ErrNotPermitted,

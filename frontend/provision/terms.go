@@ -106,14 +106,23 @@ func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint6
 	if ch.Step == "" {
 		return nil
 	}
+	return s.enterNamedStep(t, ch.Step)
+}
+
+// enterNamedStep is enterStep for TermsChange.Step. A pending account takes no step, because the end of
+// one would open it without a last paid day.
+func (s *Service) enterNamedStep(t *lookup.Terms, name string) error {
+	if t.IsPending() && name != None {
+		return newPendingError("ADDRESS")
+	}
 	for step := lookup.StepNone; step <= lookup.StepClosed; step++ {
-		if ch.Step == step.String() || (ch.Step == None && step == lookup.StepNone) {
+		if name == step.String() || (name == None && step == lookup.StepNone) {
 			s.enterStep(t, step)
 			return nil
 		}
 	}
 	return mailstore.NewError(mailstore.ErrBadName,
-		"%.40q is not one of %s, reminder, read-only, deferred, closed", ch.Step, None)
+		"%.40q is not one of %s, reminder, read-only, deferred, closed", name, None)
 }
 
 // recordPayment sets the last paid day. Another day ends all steps of non-payment, and opens a pending
