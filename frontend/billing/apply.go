@@ -33,11 +33,12 @@ func (s *Service) applyItem(ctx context.Context, accounts *directory, item Item)
 		out.obstacle = "it cannot be read (" + e.Problem + ")"
 		return out, nil
 	}
-	if out.account == 0 {
-		out.account, err = accounts.findSubscriber(e)
-		if err != nil {
-			return out, err
-		}
+	out.account, err = accounts.chooseAccount(item)
+	if errors.Is(err, errClaimed) {
+		return outcome{account: item.Account, obstacle: err.Error()}, nil
+	}
+	if err != nil {
+		return outcome{account: item.Account}, err
 	}
 	missing := "it belongs to no account"
 	if out.account != 0 {
@@ -187,6 +188,12 @@ func (b *booking) bookInvoice(e stripe.Event, plans lookup.Plans) {
 	if e.HasMoreLines {
 		p.Review = "the event lacks some lines of the invoice; check the account's plan and date"
 	}
+	for _, line := range e.Lines {
+		if line.End.After(p.End) {
+			p.Review = fmt.Sprintf("it also pays until %s for the price %s, which no plan had; "+
+				"check the account's plan and date", line.End.Format(time.DateOnly), line.Price)
+		}
+	}
 	b.bookPayment(p)
 }
 
@@ -210,9 +217,9 @@ func (b *booking) bookPayment(p payment) {
 	b.adoptDate(b.terms.PaidUntil)
 	if b.isNewest(p) {
 		b.change.Plan = p.Plan
-		if b.carriesTimeOver(p) {
-			p.Review = "it changes the plan, also for time that was paid with the former one; check the account's date"
-		}
+	}
+	if b.carriesTimeOver(p) {
+		p.Review = "the account's new plan also applies to time that was paid for another; check the account's date"
 	}
 	if b.terms.Closure.By != "" && !b.terms.OpensByPayment() {
 		p.Review = "its account is closed; run altmail account reopen, or refund it and cancel the subscription"
@@ -222,8 +229,17 @@ func (b *booking) bookPayment(p payment) {
 	b.review = p.Review
 }
 
-// carriesTimeOver reports whether a payment would give another plan for much more time than it buys.
+// carriesTimeOver reports whether, with a payment that the ledger lacks, the newest payment would give
+// another plan for much more time than it buys. The longer payment may come first or last.
 func (b *booking) carriesTimeOver(p payment) bool {
-	covered := findLater(p.Start, p.End).Add(provision.PlanChangeWindow)
-	return p.Plan != b.terms.Plan && b.terms.PaidUntil.After(covered)
+	newest := p
+	formerPlan := b.terms.Plan
+	formerDate := b.terms.PaidUntil
+	if !b.isNewest(p) {
+		newest = b.Payments[len(b.Payments)-1]
+		formerPlan = p.Plan
+		formerDate = p.extendDate(b.computeDate(newest.ID))
+	}
+	covered := findLater(newest.Start, newest.End).Add(provision.PlanChangeWindow)
+	return newest.Plan != formerPlan && formerDate.After(covered)
 }

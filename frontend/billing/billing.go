@@ -175,6 +175,10 @@ func (s *Service) advanceItem(ctx context.Context, accounts *directory, item Ite
 	case result.review != "":
 		next.State = Review
 		next.Reason = result.review
+	case item.Reason != "" && item.isPrepayment():
+		// It has waited, so the operator may have chosen another account than the one that its copies name.
+		next.State = Dismissed
+		next.Received = s.Now().UTC().Truncate(time.Second)
 	default:
 		return s.removeItem(ctx, item)
 	}

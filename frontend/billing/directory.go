@@ -82,6 +82,35 @@ func (d *directory) findCustomer(customer string) (mailstore.AccountID, error) {
 	return d.byReference[customer][0], nil
 }
 
+// errClaimed is the obstacle of an event that would give a subscription to a second account.
+var errClaimed = errors.New("its subscription belongs to another account")
+
+// chooseAccount returns the account to which an item is to be applied, or 0, or errClaimed. That is the
+// item's own account, unless that is erased and the operator has given its subscription to another.
+func (d *directory) chooseAccount(item Item) (mailstore.AccountID, error) {
+	if item.Account == 0 {
+		return d.findSubscriber(item.Event)
+	}
+	if item.Event.Subscription == "" {
+		return item.Account, nil
+	}
+	if err := d.readIDs(); err != nil {
+		return 0, err
+	}
+	owner, ok := d.bySubscription[item.Event.Subscription]
+	if !ok || owner == item.Account {
+		return item.Account, nil
+	}
+	info, err := d.Lookup.AccountByID(item.Account)
+	if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+		return 0, err
+	}
+	if err != nil || info.Status == lookup.Closing || info.Status == lookup.Closed {
+		return owner, nil
+	}
+	return 0, errClaimed
+}
+
 // findSubscriber returns the account of an event's subscription, or 0. An account of which Stripe has
 // reported nothing yet is also found by its customer reference, which the operator has set.
 func (d *directory) findSubscriber(e stripe.Event) (mailstore.AccountID, error) {

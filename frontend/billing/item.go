@@ -32,7 +32,7 @@ type State string
 const (
 	Waiting   State = "waiting"   // it is not applied, or for a refund or dispute not mailed
 	Review    State = "review"    // it is applied or mailed, and the operator should look at it
-	Dismissed State = "dismissed" // it is kept only so that a late copy changes nothing
+	Dismissed State = "dismissed" // it is done with, and kept only so that a late copy changes nothing
 )
 
 // Item is an event that is not done with. The JSON is frozen.
@@ -63,6 +63,11 @@ func (i Item) isReturn() bool { return i.Event.Kind == stripe.Refund || i.Event.
 func (i Item) isPayment() bool {
 	e := i.Event
 	return e.Kind == stripe.Invoice || e.Kind == stripe.Unreadable || (e.Kind == stripe.Checkout && e.Paid)
+}
+
+// isPrepayment reports whether the event is the payment of a prepaid period.
+func (i Item) isPrepayment() bool {
+	return i.Event.Kind == stripe.Checkout && i.Event.Paid && i.Event.Subscription == ""
 }
 
 // hasExpired reports whether the item is to be removed. A payment stays until it is applied or dismissed.

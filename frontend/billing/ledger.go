@@ -86,7 +86,11 @@ func (p payment) extendDate(paidUntil time.Time) time.Time {
 		return findLater(paidUntil, findDay(p.End))
 	}
 	first := findLater(paidUntil.AddDate(0, 0, 1), findDay(p.Start))
-	return first.AddDate(0, p.Months, 0).AddDate(0, 0, -1)
+	next := first.AddDate(0, p.Months, 0)
+	if next.Day() != first.Day() { // the last month lacks that day, so the period ends with the month
+		return next.AddDate(0, 0, -next.Day())
+	}
+	return next.AddDate(0, 0, -1)
 }
 
 func findLater(a, b time.Time) time.Time {

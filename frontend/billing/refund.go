@@ -64,17 +64,18 @@ func (s *Service) mailReturn(ctx context.Context, item Item) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(&b, "\n%s\nA refund cancels no subscription; do that in Stripe's dashboard.\n", advice)
+	fmt.Fprintf(&b, "\n%s\n", advice)
+	b.WriteString("If altmail billing status lists the payment as waiting, it has bought nothing; dismiss it instead.\n")
+	b.WriteString("A refund cancels no subscription; do that in Stripe's dashboard.\n")
 	fmt.Fprintf(&b, "When you are done: altmail billing dismiss %s\n", item.ID())
 	return s.NotifyOperator(ctx, "stripe "+item.ID(), "Stripe reports "+what+": "+e.Object, b.String())
 }
 
-// adviseOnReturn returns the paragraph that says how to take back the time that a payment has bought.
+// adviseOnReturn returns the paragraph that says how to take back what a payment has bought.
 func (s *Service) adviseOnReturn(ctx context.Context, item Item) (string, error) {
 	const unknown = "The account is not known. Look up the customer in Stripe's dashboard, and then:\n\n" +
 		"    altmail account list --customer CUSTOMER\n" +
-		"    altmail account set ADDRESS --paid-until DATE\n\n" +
-		"If altmail billing status lists the payment as waiting, dismiss it.\n"
+		"    altmail account set ADDRESS --paid-until DATE\n"
 	if item.Account == 0 {
 		return unknown, nil
 	}
@@ -101,11 +102,21 @@ func (s *Service) adviseOnReturn(ctx context.Context, item Item) (string, error)
 		which = "its latest payment has"
 		p = &l.Payments[len(l.Payments)-1]
 	}
-	date := "DATE"
+	flags := "--paid-until DATE"
 	if p != nil && !p.Settled {
-		dayBefore := findDay(p.Start).AddDate(0, 0, -1)
-		date = findLater(l.computeDate(p.ID), dayBefore).Format(time.DateOnly)
+		flags = l.formatUndoFlags(*p)
 	}
-	return fmt.Sprintf("The account is %[1]s. To take back the time that %[2]s bought:\n\n"+
-		"    altmail account set %[1]s --paid-until %[3]s\n", a.Address(), which, date), nil
+	return fmt.Sprintf("The account is %[1]s. To take back what %[2]s bought:\n\n"+
+		"    altmail account set %[1]s %[3]s\n", a.Address(), which, flags), nil
+}
+
+// formatUndoFlags returns the flags of account set that undo one of the ledger's payments.
+func (l *ledger) formatUndoFlags(p payment) string {
+	dayBefore := findDay(p.Start).AddDate(0, 0, -1)
+	flags := "--paid-until " + findLater(l.computeDate(p.ID), dayBefore).Format(time.DateOnly)
+	last := len(l.Payments) - 1
+	if last > 0 && l.Payments[last].ID == p.ID && l.Payments[last-1].Plan != p.Plan {
+		flags += " --plan " + l.Payments[last-1].Plan
+	}
+	return flags
 }

@@ -140,11 +140,13 @@ func readEvent(body []byte, read func(*Event, *object) error) (Event, error) {
 	if err != nil { // its text can quote the body
 		return e, errors.New("a field has an unknown form")
 	}
-	if e.Object == "" || e.Created.IsZero() {
+	if err := read(&e, o); err != nil {
+		return e, err
+	}
+	if e.Object == "" || envelope.Created.convertToTime().IsZero() {
 		return e, errors.New("created or data.object.id is missing")
 	}
-	err = read(&e, o)
-	return e, err
+	return e, nil
 }
 
 // object has the fields that altmail reads, of all the objects that its events can hold.
@@ -309,6 +311,7 @@ func readDeletion(e *Event, _ *object) error {
 
 func readRefund(e *Event, o *object) error {
 	e.Kind = Refund
+	e.Object = cmp.Or(e.Object, e.PaymentIntent) // the dashboard finds the charge by either
 	e.Partial = o.AmountRefunded < o.Amount
 	return nil
 }
