@@ -27,7 +27,7 @@ import (
 )
 
 // JoinALPN is the protocol name of the join call on the cluster port.
-const JoinALPN = "altmail-join/4"
+const JoinALPN = "altmail-join/5"
 
 // maxJoinFrame bounds one message of the join call.
 const maxJoinFrame = 256 << 10

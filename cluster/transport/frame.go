@@ -10,7 +10,7 @@ import (
 )
 
 // An RPC frame is a fixed header and a payload (see docs/formats/cluster.md). The format
-// is frozen for the ALPN name "altmail-rpc/4".
+// is frozen for the ALPN name "altmail-rpc/5".
 const headerSize = 20
 
 // These are the limits of a frame's payload, in bytes.

@@ -17,9 +17,9 @@ import (
 
 // These are the protocols of the port (RFC 7301). A change of a protocol is a new name.
 const (
-	alpnRaft = "altmail-raft/4"
-	alpnRPC  = "altmail-rpc/4"
-	alpnJoin = "altmail-join/4"
+	alpnRaft = "altmail-raft/5"
+	alpnRPC  = "altmail-rpc/5"
+	alpnJoin = "altmail-join/5"
 )
 
 // baseConfig allows only TLS 1.3 and sends full records from the start. It allows no

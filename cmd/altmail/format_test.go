@@ -26,13 +26,13 @@ func TestAnotherFormatIsRefused(t *testing.T) {
 	cfg := config.Default()
 	cfg.Name, cfg.Hostname, cfg.Cluster.Advertise = "n1", "n1.example.org", "127.0.0.1:7190"
 	cfg.DataDir, cfg.Key.File = filepath.Join(dir, "data"), filepath.Join(dir, "unlock.key")
-	keyring := append([]byte("altmail-keyring\n\x03"), make([]byte, 100)...)
+	keyring := append([]byte("altmail-keyring\n\x04"), make([]byte, 100)...)
 	keyring = binary.BigEndian.AppendUint32(keyring, crc32.Checksum(keyring, crc32.MakeTable(crc32.Castagnoli)))
 	for name, content := range map[string][]byte{
 		"n1.toml":            cfg.Encode(),
 		"node1/altmail.toml": cfg.Encode(),
 		"data/keyring":       keyring,
-		"backup/repo":        []byte(`{"version":3,"id":"00","cluster":"00"}`),
+		"backup/repo":        []byte(`{"version":4,"id":"00","cluster":"00"}`),
 	} {
 		path := filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {

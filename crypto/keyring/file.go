@@ -17,7 +17,7 @@ import (
 // The layout of the keyring file; see docs/formats/crypto.md. Frozen.
 const (
 	fileMagic   = "altmail-keyring\n"
-	fileVersion = 4
+	fileVersion = 5
 
 	offVersion = 16
 	offMethod  = 17

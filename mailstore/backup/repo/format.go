@@ -26,7 +26,7 @@ const (
 )
 
 // Version is the format of repositories and snapshots. This build reads no other.
-const Version = 4
+const Version = 5
 
 // checkVersion returns mailstore.ErrFormat or ErrVersion unless the named place has this build's format.
 func checkVersion(place string, version int) error {

@@ -444,7 +444,7 @@ func TestGolden(t *testing.T) {
 		{KindList, sha256.Sum256(nil), 25, 0, sha256.Sum256(nil)},
 	}
 	pack := append(append(append([]byte(packMagic), body...), "meta"...), packTail(es)...)
-	s := &Snapshot{CoreBytes: []byte(`{"version":4,"cluster":"00.1","node":"n","time":1700000000000,"head":"` + sealed.String() + `","groups":[]}`), Signature: []byte{1}, NodeCert: []byte{2}, CACert: []byte{3}, Parts: []Parts{}}
+	s := &Snapshot{CoreBytes: []byte(`{"version":5,"cluster":"00.1","node":"n","time":1700000000000,"head":"` + sealed.String() + `","groups":[]}`), Signature: []byte{1}, NodeCert: []byte{2}, CACert: []byte{3}, Parts: []Parts{}}
 	snap, err := encodeSnapshot(s)
 	if err != nil {
 		t.Fatal(err)
@@ -503,7 +503,7 @@ func FuzzIndex(f *testing.F) {
 }
 
 func FuzzSnapshot(f *testing.F) {
-	b, err := encodeSnapshot(&Snapshot{CoreBytes: []byte(`{"version":4,"groups":[{"chunks":1}]}`), Parts: []Parts{{Chunks: make([]byte, 32)}}})
+	b, err := encodeSnapshot(&Snapshot{CoreBytes: []byte(`{"version":5,"groups":[{"chunks":1}]}`), Parts: []Parts{{Chunks: make([]byte, 32)}}})
 	if err != nil {
 		f.Fatal(err)
 	}

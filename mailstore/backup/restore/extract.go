@@ -20,7 +20,7 @@ var (
 )
 
 const (
-	extractVersion = 4
+	extractVersion = 5
 	maxExtractLine = 1 << 20
 )
 

@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-const goldenExtract = `{"version":4,"account":"anna@example.se","account_id":"a3828f7242c3e71d","snapshot":"b5eb","time":"2026-11-28T18:00:53Z",` +
+const goldenExtract = `{"version":5,"account":"anna@example.se","account_id":"a3828f7242c3e71d","snapshot":"b5eb","time":"2026-11-28T18:00:53Z",` +
 	`"mailbox":{"name":"Old","uid_validity":7,"uid_next":6,"highest_modseq":9,"exists":2}}
 {"uid":0,"size":6,"script":"main","active":true}
 keep;
@@ -59,7 +59,7 @@ func TestExtract(t *testing.T) {
 
 func FuzzExtract(f *testing.F) {
 	f.Add(goldenExtract)
-	f.Add("{\"version\":4}\n{\"uid\":1,\"size\":4000000000}\nshort")
+	f.Add("{\"version\":5}\n{\"uid\":1,\"size\":4000000000}\nshort")
 	f.Fuzz(func(t *testing.T, s string) {
 		err := readExtract(strings.NewReader(s), new(extractHead), 0, func(m *Message) error {
 			if len(m.Raw) != int(m.Size) {

@@ -12,7 +12,7 @@ import (
 )
 
 // Proto is the ALPN name of the protocol (RFC 7301).
-const Proto = "altmail-backup/4"
+const Proto = "altmail-backup/5"
 
 // Kind is the type of a frame. The numbers are on the wire.
 type Kind uint8
