@@ -53,7 +53,12 @@ func (m *model) applyEvent(a *account, e event, now time.Time) {
 	paidUntil := e.end.Truncate(day)
 	if !e.prepaid.IsZero() {
 		first := slices.MaxFunc([]time.Time{a.paidUntil.Add(day), e.prepaid.Truncate(day)}, time.Time.Compare)
+		// If the last month lacks the day on which the period began, the period ends with that month.
+		monthEnd := time.Date(first.Year(), first.Month()+time.Month(e.plan.months+1), 0, 0, 0, 0, 0, time.UTC)
 		paidUntil = first.AddDate(0, e.plan.months, 0).Add(-day)
+		if paidUntil.After(monthEnd) {
+			paidUntil = monthEnd
+		}
 	}
 	if a.closedBy == bySignUp {
 		m.openPending(a)
