@@ -227,10 +227,10 @@ func (i *id) UnmarshalJSON(b []byte) error {
 // unixTime is a number of seconds since 1970.
 type unixTime int64
 
-// convertToTime returns the zero time for a time that is missing or not in this century.
+// convertToTime returns the zero time for a time that is missing, or too late for a last paid day.
 func (u unixTime) convertToTime() time.Time {
-	const year2000, year2100 = 946684800, 4102444800
-	if u < year2000 || u >= year2100 {
+	const year2200 = 7258118400
+	if u <= 0 || u >= year2200 {
 		return time.Time{}
 	}
 	return time.Unix(int64(u), 0).UTC()
