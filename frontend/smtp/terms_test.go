@@ -97,3 +97,21 @@ func TestClosedAccount(t *testing.T) {
 		}
 	}
 }
+
+// Mail for a preserved account whose erasure was due gets the reply of an erased one (H32).
+func TestConcealedAccountIsUnknown(t *testing.T) {
+	p := newProvider(t)
+	p.must(p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
+	p.must(p.s.Commit.ChangeAccount(t.Context(), p.bo.ID(), func(c *commit.AccountChange) error {
+		c.Terms.Closure = lookup.Closure{By: "user", Concealed: true}
+		return nil
+	}))
+	for _, pause := range []string{"", lookup.PausedByOperator} {
+		p.must(commit.SetRecord(t.Context(), p.s.Commit, lookup.RecordErasurePaused, pause))
+		c := p.connect(MX)
+		c.talk("C: MAIL FROM:<a@x.example>\nS: 250")
+		for _, local := range []string{"bo", "bo+tag", "caught"} {
+			c.talk("C: RCPT TO:<" + local + "@here.example>\nS: 550 5.1.1")
+		}
+	}
+}

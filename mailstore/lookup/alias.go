@@ -106,8 +106,8 @@ func (a *Account) ReadAlias(address string) (Alias, error) {
 	return all[strings.ToLower(address)], nil
 }
 
-// ErrSwitchedOff is the mailstore.ErrNoAddress of an alias that is off. Its mail must not go to
-// another address instead.
+// ErrSwitchedOff is the mailstore.ErrNoAddress of an alias that is off, or of an account that is
+// concealed (see Closure). Its mail must not go to another address instead.
 var ErrSwitchedOff = fmt.Errorf("%w", mailstore.ErrNoAddress)
 
 // ErrClosed is the mailstore.ErrNoAddress of an account that is closed and not erased yet.
