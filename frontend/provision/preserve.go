@@ -84,12 +84,12 @@ func (s *Service) PreserveAccount(ctx context.Context, address, until, reason st
 				address, p.Until.Format(time.DateOnly))
 		}
 		now, _ := s.readClock()
+		c.Terms.Withholding = renewWithholding(c.Terms, now, findLatest(c.Terms.Withholding.Until, lastDay))
 		if !c.Terms.IsPreserved() {
 			p.Since = now
 		}
 		p.Until = lastDay
 		p.Reason = reason
-		c.Terms.Withholding = renewWithholding(c.Terms.Withholding, now, findLatest(c.Terms.Withholding.Until, lastDay))
 		notes = nil
 		if c.Info.Locked {
 			notes = []string{"! the mail is locked: it is kept, but an export needs the user's password or recovery code"}
@@ -211,16 +211,21 @@ func (s *Service) eraseUnlessPreserved(ctx context.Context, id mailstore.Account
 }
 
 // renewWithholding returns a withholding until a day. It keeps the beginning of one that is in force.
-func renewWithholding(w lookup.Withholding, now, lastDay time.Time) lookup.Withholding {
-	if !isWithholding(w, now) {
+func renewWithholding(t lookup.Terms, now, lastDay time.Time) lookup.Withholding {
+	w := t.Withholding
+	if !isWithholding(t, now) {
 		w.Since = now.Add(-withholdBack)
 	}
 	w.Until = lastDay
 	return w
 }
 
-// isWithholding reports whether a withholding is in force at a time.
-func isWithholding(w lookup.Withholding, now time.Time) bool { return now.Before(findDayEnd(w.Until)) }
+// isWithholding reports whether an account's withholding is in force at a time. One that covers the
+// last day of a preservation also lasts while a pause holds that beyond its date.
+func isWithholding(t lookup.Terms, now time.Time) bool {
+	coversPreservation := t.IsPreserved() && !t.Withholding.Until.Before(t.Preservation.Until)
+	return coversPreservation || now.Before(findDayEnd(t.Withholding.Until))
+}
 
 // isWithheld reports whether a result of findWithholding covers a record. It covers each failure,
 // because the preservation may have caused that.
@@ -254,7 +259,7 @@ func (s *Service) WithholdRecords(ctx context.Context, address, since, until str
 	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 			now, _ := s.readClock()
-			c.Terms.Withholding = renewWithholding(c.Terms.Withholding, now, lastDay)
+			c.Terms.Withholding = renewWithholding(c.Terms, now, lastDay)
 			if firstDay != nil {
 				c.Terms.Withholding.Since = *firstDay
 			}
@@ -276,7 +281,7 @@ func (s *Service) EndWithholding(ctx context.Context, address string) error {
 // findWithholding returns the withholding of an account, or zero if none is in force.
 func (s *Service) findWithholding(t lookup.Terms) lookup.Withholding {
 	now, _ := s.readClock()
-	if !isWithholding(t.Withholding, now) {
+	if !isWithholding(t, now) {
 		return lookup.Withholding{}
 	}
 	return t.Withholding
@@ -316,7 +321,11 @@ func explainPreservation(t lookup.Terms) string {
 	if !t.IsPreserved() {
 		return ""
 	}
-	return "it is preserved until " + t.Preservation.Until.Format(time.DateOnly)
+	text := "it is preserved until " + t.Preservation.Until.Format(time.DateOnly)
+	if t.Closure.Concealed {
+		return text + ", and looks erased to its user"
+	}
+	return text
 }
 
 // describePreservations returns the lines of cluster status about the preserved ones among the pending

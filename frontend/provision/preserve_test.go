@@ -171,6 +171,39 @@ func TestPreservationOutlastsPause(t *testing.T) {
 	s.expectNoDeadRows()
 }
 
+// A pause holds a preservation beyond its date, and the user must not learn of it meanwhile.
+func TestWithholdingLastsAsLongAsThePreservation(t *testing.T) {
+	s := newPreservingShop(t)
+	s.is(s.PauseErasure(s.ctx), nil)
+	s.pass(40 * day)
+	s.expectTexts(s.downloadAnna(), false, "order 17")
+	s.preserveAnna(10 * day)
+	s.expectTexts(s.downloadAnna(), false, "order 17")
+	s.is(s.ResumeErasure(s.ctx), nil)
+	s.pass(11 * day)
+	s.expectTexts(s.downloadAnna(), true, "order 17")
+}
+
+func TestWithholdingCanEndBeforeThePreservation(t *testing.T) {
+	s := newPreservingShop(t)
+	s.is(s.WithholdRecords(s.ctx, anna, "", s.formatDate(day)), nil)
+	s.pass(2 * day)
+	s.expectTexts(s.downloadAnna(), true, "order 17")
+}
+
+// The operator must know that a reopening would reveal the preservation.
+func TestOperatorSeesThatAccountLooksErased(t *testing.T) {
+	s := newPreservingShop(t)
+	s.is(dropValue(s.CloseOwnAccount(s.ctx, s.anna)), nil)
+	s.pass(0)
+	for _, looksErased := range []bool{false, true} {
+		orders, err := s.DescribeOrders(s.ctx, s.store.Open(s.anna))
+		s.is(err, nil)
+		s.expectTexts(orders.Obstacle, looksErased, "looks erased")
+		s.pass(8 * day)
+	}
+}
+
 func TestPreservationRefusesWhatWouldVoidIt(t *testing.T) {
 	s := newPreservingShop(t)
 	s.is(dropValue(s.PreserveAccount(s.ctx, anna, s.formatDate(29*day), "another")), mailstore.ErrNotPermitted)
