@@ -39,16 +39,21 @@ func playSeed(t *testing.T, bin string, seed uint64) (string, error) {
 	return dir, Play(t.Context(), o)
 }
 
+// buildProgram returns the program of the flag -altmail, or else a new build.
+func buildProgram(t *testing.T) string {
+	if *program != "" {
+		return *program
+	}
+	bin, err := lab.Build(t.Context(), t.TempDir(), "faults")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return bin
+}
+
 // TestProvider plays the seeds from -seed on.
 func TestProvider(t *testing.T) {
-	bin := *program
-	if bin == "" {
-		var err error
-		bin, err = lab.Build(t.Context(), t.TempDir(), "faults")
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
+	bin := buildProgram(t)
 	for i := range uint64(*seeds) {
 		t.Run(fmt.Sprint(*seed+i), func(t *testing.T) {
 			t.Parallel()

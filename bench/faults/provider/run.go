@@ -95,7 +95,12 @@ type run struct {
 }
 
 // Play plays one seed. It returns a *Failure if the cluster breaks a rule.
-func Play(ctx context.Context, o Options) (err error) {
+func Play(ctx context.Context, o Options) error {
+	return playScript(ctx, o, (*run).playSteps)
+}
+
+// playScript starts a provider, and calls script for its steps.
+func playScript(ctx context.Context, o Options, script func(*run) error) (err error) {
 	r := &run{Options: o, ctx: ctx, began: time.Now(), texts: map[string][]byte{}, web: newWebClient()}
 	r.payers = map[string]*payer{}
 	defer func() { err = errors.Join(err, r.stopProcesses()) }()
@@ -104,7 +109,7 @@ func Play(ctx context.Context, o Options) (err error) {
 	if err != nil {
 		return fmt.Errorf("seed %d could not start: %w", o.Seed, err)
 	}
-	err = r.playSteps()
+	err = script(r)
 	if err != nil {
 		return r.describeFailure(err)
 	}
