@@ -2,6 +2,7 @@ package lookup
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"altmail.se/altmail/mailstore"
@@ -28,6 +29,22 @@ type Withholding struct {
 
 // IsPreserved reports whether the terms have a preservation.
 func (t *Terms) IsPreserved() bool { return !t.Preservation.Until.IsZero() }
+
+// refuseMail returns the error of Route for a closed account. One that is concealed gets
+// ErrSwitchedOff, whose reply is that of an erased account (H32).
+func (a *Account) refuseMail() error {
+	t, err := a.ReadTerms()
+	if errors.Is(err, mailstore.ErrDamaged) { // the account's row says that it is closed
+		return ErrClosed
+	}
+	if err != nil {
+		return err
+	}
+	if t.Closure.Concealed {
+		return ErrSwitchedOff
+	}
+	return ErrClosed
+}
 
 // Preserved describes the mail that only an account's preservation keeps.
 type Preserved struct {

@@ -336,22 +336,6 @@ func (r *Reader) resolveRoute(key string) (Target, error) {
 	return t, nil
 }
 
-// refuseMail returns the error of Route for a closed account. One that is concealed gets
-// ErrSwitchedOff, whose reply is that of an erased account (H32).
-func (a *Account) refuseMail() error {
-	t, err := a.ReadTerms()
-	if errors.Is(err, mailstore.ErrDamaged) { // the account's row says that it is closed
-		return ErrClosed
-	}
-	if err != nil {
-		return err
-	}
-	if t.Closure.Concealed {
-		return ErrSwitchedOff
-	}
-	return ErrClosed
-}
-
 // errOpening means that an account's mail group does not know it yet, but will soon.
 var errOpening = fmt.Errorf("%w: the account is being made", cluster.ErrUnavailable)
 
