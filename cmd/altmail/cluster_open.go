@@ -105,7 +105,7 @@ func reportRights(e *env, rights offline.Rights) {
 		fmt.Fprintf(e.stderr, "! this list is incomplete (%s); try: altmail cluster open --list-access\n",
 			formatError(rights.Err))
 	}
-	fmt.Fprintln(e.stderr, "Also repeat each suspension, close and erasure of that time. "+
+	fmt.Fprintln(e.stderr, "Also repeat each preservation, suspension, close and erasure of that time. "+
 		"If a node was stolen then, run altmail key rotate.")
 }
 
