@@ -151,9 +151,14 @@ func merge(file *config.Config, rec record) *state {
 
 func (m *Manager) logChanges(old, next *config.Config) {
 	for _, s := range config.ListSettings() {
-		if value := next.Get(s); value != old.Get(s) {
-			m.Log.Info("a setting has a new value", "key", s.Key, "value", describeValue(s, value), "from", next.Origin(s))
+		value := next.Get(s)
+		if value == old.Get(s) {
+			continue
 		}
+		if strings.Contains(value, "@") { // the log is not encrypted
+			value = "(has an address)"
+		}
+		m.Log.Info("a setting has a new value", "key", s.Key, "value", describeValue(s, value), "from", next.Origin(s))
 	}
 }
 

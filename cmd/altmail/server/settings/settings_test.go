@@ -101,3 +101,26 @@ func TestCompare(t *testing.T) {
 		}
 	}
 }
+
+// The log is not encrypted, so it has no mail address, whichever setting holds one.
+func TestLogHasNoAddress(t *testing.T) {
+	m := newManager(t, storetest.New(t))
+	m.IsUnknown = func(context.Context, string) bool { return false }
+	m.ListContactNotes = func(context.Context, string) []string { return nil }
+	var log strings.Builder
+	m.Log = slog.New(slog.NewTextHandler(&log, nil))
+	values := map[string]string{
+		"provider.contact":     "operator@example.org",
+		"provider.support_url": "mailto:support@example.org",
+		"provider.terms_url":   "https://example.org/terms",
+	}
+	if _, err := m.Change(t.Context(), values, nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := m.update(m.Current(), true); err != nil {
+		t.Fatal(err)
+	}
+	if strings.Contains(log.String(), "@") || !strings.Contains(log.String(), "https://example.org/terms") {
+		t.Errorf("the log is:\n%s", &log)
+	}
+}
