@@ -137,6 +137,7 @@ func (c *Cluster) Stop() error {
 	if c.Net != nil {
 		errs = append(errs, c.Net.Close())
 	}
+	errs = append(errs, c.closeRelays())
 	return errors.Join(errs...)
 }
 

@@ -35,7 +35,7 @@ type Launch struct {
 	Network *lan.Network
 	// Wires are the undisturbed wires of the network; nil adds no delay.
 	Wires lan.Profile
-	// RTT puts the nodes of StartBenchmark apart.
+	// RTT puts nodes on loopback apart. Only StartBenchmark supports unequal times.
 	RTT RTT
 	// LogEntries and EraseWithin are small so that logs are cut and states
 	// installed within a run; 0 leaves the defaults.
@@ -258,6 +258,12 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (n *Nod
 		n.POP3 = addrs[len(listeners)]
 		n.Web = addrs[len(listeners)+1]
 		tables += fmt.Sprintf("[pop3]\nlisten = [%q]\n[web]\nlisten = [%q]\n", n.POP3, n.Web)
+	}
+	if !c.benchmark {
+		n.advertise, err = c.startRelay(n, len(c.Nodes), addrs[0])
+		if err != nil {
+			return nil, err
+		}
 	}
 	err = c.writeConfig(n, addrs, tables)
 	if err != nil {

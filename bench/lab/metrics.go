@@ -16,6 +16,19 @@ const metricsTime = 2 * time.Minute
 
 // ReadMetric returns the value of one of the node's metrics.
 func (n *Node) ReadMetric(ctx context.Context, name string) (float64, error) {
+	metrics, err := n.ReadMetrics(ctx)
+	if err != nil {
+		return 0, err
+	}
+	value, ok := metrics[name]
+	if !ok {
+		return 0, fmt.Errorf("%s has no metric %s", n.Name, name)
+	}
+	return value, nil
+}
+
+// ReadMetrics returns the values of all metrics of the node. A name includes its labels.
+func (n *Node) ReadMetrics(ctx context.Context) (map[string]float64, error) {
 	c := http.Client{
 		Timeout: metricsTime,
 		Transport: &http.Transport{
@@ -27,21 +40,30 @@ func (n *Node) ReadMetric(ctx context.Context, name string) (float64, error) {
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://altmail/metrics", nil)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	resp, err := c.Do(req)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer resp.Body.Close()
 	b, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("the metrics of %s: %s", n.Name, resp.Status)
+	}
+	metrics := map[string]float64{}
 	for line := range strings.Lines(string(b)) {
-		if value, ok := strings.CutPrefix(line, name+" "); ok {
-			return strconv.ParseFloat(strings.TrimSpace(value), 64)
+		space := strings.LastIndexByte(line, ' ')
+		if space < 0 || strings.HasPrefix(line, "#") {
+			continue
+		}
+		metrics[line[:space]], err = strconv.ParseFloat(strings.TrimSpace(line[space:]), 64)
+		if err != nil {
+			return nil, fmt.Errorf("the metrics of %s: %w", n.Name, err)
 		}
 	}
-	return 0, fmt.Errorf("%s has no metric %s", n.Name, name)
+	return metrics, nil
 }

@@ -35,6 +35,7 @@ type cli struct {
 	Relay    benchRelayCmd    `cmd:"" help:"Submit mail for the outside to altmail and Postfix in turn, and time its arrival at a local sink."`
 	Distance benchDistanceCmd `cmd:"" help:"Put altmail's nodes apart, and time mbsync, pipelined IMAP commands and deliveries, next to Dovecot."`
 	Faults   benchFaultsCmd   `cmd:"" help:"Inject faults into an altmail cluster and check its contents against the answers that clients got."`
+	Soak     benchSoakCmd     `cmd:"" help:"Run three distant nodes for hours under load and faults, check all mail, and plot what the nodes use."`
 	Compare  benchCompareCmd  `cmd:"" help:"Start other mail servers and altmail in turn, do the same work with each, and report figures, ratios and plots."`
 }
 

@@ -22,6 +22,10 @@ const (
 	whole
 	// destructive means that the operator may wish to restore the moment before the action.
 	destructive
+	// quiet means that the load of a soak test pauses for the action.
+	quiet
+	// outage means that the action ends all nodes.
+	outage
 )
 
 // actions lists all that a run does. A new feature needs a row and a function.
@@ -75,15 +79,15 @@ var actions = []action{
 	{"resume erasure", 7, (*run).resumeErasure, nil, global},
 	{"time", 12, (*run).passSomeTime, nil, global | destructive},
 
-	{"offload", 1, (*run).awaitOffloading, nil, global | whole},
+	{"offload", 1, (*run).awaitOffloading, nil, global | whole | quiet},
 	{"detach", 1, (*run).toggleBucket, nil, global | whole},
 	{"store outage", 1, (*run).killStore, nil, global},
 	{"rotate key", 1, (*run).rotateKey, nil, global | whole},
 	{"add group", 1, (*run).addGroup, nil, global | whole},
 	{"strangers", 1, (*run).crowdNode, (*account).isOpen, whole},
 	{"kill", 2, (*run).killNode, nil, global | whole},
-	{"kill all", 1, (*run).killAllNodes, nil, global},
+	{"kill all", 1, (*run).killAllNodes, nil, global | outage},
 	{"replace node", 1, (*run).replaceNode, nil, global | whole},
 	{"backup", 2, (*run).drillBackup, nil, global},
-	{"restore", 5, (*run).restoreCluster, nil, global | whole},
+	{"restore", 5, (*run).restoreCluster, nil, global | whole | quiet | outage},
 }

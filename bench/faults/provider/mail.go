@@ -2,7 +2,6 @@ package provider
 
 import (
 	"bytes"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"maps"
@@ -33,17 +32,6 @@ const (
 	unknown outcome = "unknown"
 )
 
-// isTemporary reports whether an error leaves open if an operation took place.
-func isTemporary(err error) bool {
-	reply, ok := errors.AsType[*client.ReplyError](err)
-	if !ok {
-		_, broken := errors.AsType[*client.ConnError](err)
-		return broken
-	}
-	return reply.Closed || reply.Code == "UNAVAILABLE" || strings.HasPrefix(reply.Text, "[SYS/TEMP]") ||
-		strings.HasPrefix(reply.Status, "451") || strings.HasPrefix(reply.Status, "454")
-}
-
 // judgeAnswer compares an answer with the refusal that the model expects, which is a part of the
 // reply, or empty if the operation must succeed.
 func (r *run) judgeAnswer(answer error, refusal string) (outcome, error) {
@@ -56,7 +44,7 @@ func (r *run) judgeAnswer(answer error, refusal string) (outcome, error) {
 	case refusal != "" && strings.Contains(answer.Error(), refusal):
 		r.noteStep("refused: %s", refusal)
 		return refused, nil
-	case !isTemporary(answer):
+	case !client.IsTemporary(answer):
 		return refused, fmt.Errorf("unexpected answer (the model expects %q): %w", refusal, answer)
 	}
 	r.unknowns++
@@ -165,24 +153,15 @@ func (r *run) submitMail(a *account) error {
 }
 
 func (r *run) sendAsUser(from, to *account, raw []byte) error {
-	c, err := client.Dialer{Timeout: patience}.SMTP(r.ctx, r.node.Submission, "client.example.org", false)
-	if err != nil {
-		return err
-	}
-	defer c.Quit()
-	err = c.Do("AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("\x00"+from.address+"\x00"+from.password)))
-	if err != nil {
-		return err
-	}
-	_, err = c.Send(client.Mail{From: from.address, To: to.address, Parts: [3][]byte{raw}, Size: len(raw)})
-	return err
+	sender := client.Sender{Address: from.address, Password: from.password}
+	return client.Dialer{Timeout: patience}.Submit(r.ctx, r.node.Submission, sender, to.address, raw)
 }
 
 // retryTemporary repeats an operation that changes nothing until its answer is not a temporary error.
 func (r *run) retryTemporary(what string, try func() error) error {
 	return r.awaitSuccess(what, func() error {
 		err := try()
-		if err == nil || isTemporary(err) {
+		if err == nil || client.IsTemporary(err) {
 			return err
 		}
 		return finalError{err}

@@ -36,6 +36,7 @@ func (r *run) startProvider() (err error) {
 		Seed:        r.rng.Uint64(),
 		MailGroups:  1 + r.rng.IntN(2),
 		Plain:       true,
+		RTT:         lab.RTT{r.RTT},
 		POP3AndWeb:  true,
 		EraseWithin: eraseWithin,
 		Settings:    func(string) string { return "[inbound]\ntrusted = [\"127.0.0.1\"]\nexempt = [\"127.0.0.1\"]\n" },
@@ -62,7 +63,7 @@ func (r *run) stopProcesses() error {
 	r.web.CloseIdleConnections()
 	var errs []error
 	if r.cluster != nil {
-		errs = append(errs, r.killRunning())
+		errs = append(errs, r.killRunning(), r.cluster.Stop())
 	}
 	if r.store != nil {
 		errs = append(errs, r.store.Stop())
@@ -164,9 +165,14 @@ func (r *run) killStore(*account) error {
 	return r.store.Stop()
 }
 
+// pickVictim returns a node that an action may end.
+func (r *run) pickVictim() *lab.Node {
+	return pickOne(r, slices.DeleteFunc(slices.Clone(r.cluster.Nodes), func(n *lab.Node) bool { return n == r.spared }))
+}
+
 // killNode kills a node while mail arrives. It stays down until an action needs all nodes.
 func (r *run) killNode(a *account) error {
-	victim := pickOne(r, r.cluster.Nodes)
+	victim := r.pickVictim()
 	r.noteStep("%s, with mail for %s at %s", victim.Name, a.customer, r.node.Name)
 	// The run asks a survivor about the answers, even if the mail goes to the victim.
 	receiver := r.node
@@ -186,7 +192,7 @@ func (r *run) killAllNodes(*account) error {
 
 // replaceNode loses a node for good, or has it stolen, and joins a new one.
 func (r *run) replaceNode(*account) error {
-	victim := pickOne(r, r.cluster.Nodes)
+	victim := r.pickVictim()
 	err := victim.Kill()
 	if err != nil {
 		return err

@@ -144,6 +144,10 @@ func (m *model) doubtUncopied(before, after *model) bool {
 // hardest to restore, so each is preferred until it has been tried.
 func (r *run) pickRestorePoint() restorePoint {
 	b := &r.backups
+	if r.load != nil {
+		// The users of the load expect all their mail, and only the newest snapshot has it.
+		return b.snapshots[len(b.snapshots)-1]
+	}
 	if len(b.incomplete) > 0 && r.rng.IntN(5) > 0 {
 		i := r.rng.IntN(len(b.incomplete))
 		point := b.incomplete[i]

@@ -31,6 +31,8 @@ type Options struct {
 	Dir   string // empty; it gets the nodes, the store and the backups
 	Seed  uint64
 	Steps int
+	// RTT is the round trip time between any two nodes.
+	RTT time.Duration
 	// Progress gets a line for each step.
 	Progress io.Writer
 }
@@ -91,6 +93,9 @@ type run struct {
 	storeDown bool
 	backups   backups
 
+	load   Load      // nil except in a soak test
+	spared *lab.Node // if set, no action ends this node
+
 	operations, unknowns int
 }
 
@@ -119,24 +124,33 @@ func playScript(ctx context.Context, o Options, script func(*run) error) (err er
 func (r *run) playSteps() error {
 	choices := listChoices(r.rng)
 	for i := 1; i <= r.Steps; i++ {
-		// The choice has its own generator, so that no answer of the cluster changes it.
-		chosen := choices[rand.New(rand.NewPCG(uint64(i), r.Seed)).IntN(len(choices))]
-		r.beginStep(i, chosen.name)
-		err := r.playAction(chosen)
-		if err != nil {
-			return err
-		}
-		if i%pullEvery != 0 || r.storeDown {
-			continue
-		}
-		r.beginStep(i, "the backup's timer")
-		err = r.pullBackup(nil)
+		err := r.playStep(i, r.chooseAction(i, choices))
 		if err != nil {
 			return err
 		}
 	}
 	r.beginStep(r.Steps+1, "end")
 	return r.verifyEnd()
+}
+
+// chooseAction returns the action of a step. The choice has its own generator, so that no answer of
+// the cluster changes it.
+func (r *run) chooseAction(number int, choices []action) action {
+	return choices[rand.New(rand.NewPCG(uint64(number), r.Seed)).IntN(len(choices))]
+}
+
+// playStep plays an action, and then pulls the regular backup if that is due.
+func (r *run) playStep(number int, chosen action) error {
+	r.beginStep(number, chosen.name)
+	err := r.playAction(chosen)
+	if err != nil {
+		return err
+	}
+	if number%pullEvery != 0 || r.storeDown {
+		return nil
+	}
+	r.beginStep(number, "the backup's timer")
+	return r.pullBackup(nil)
 }
 
 // listChoices repeats each action by its weight. A seed favors some actions on accounts threefold, because rare

@@ -63,3 +63,14 @@ func Denied(err error) bool {
 	e, ok := errors.AsType[*ReplyError](err)
 	return ok && (strings.HasPrefix(e.Status, "5") || slices.Contains(codes, e.Code))
 }
+
+// IsTemporary reports whether an error leaves open if an operation took place.
+func IsTemporary(err error) bool {
+	reply, ok := errors.AsType[*ReplyError](err)
+	if !ok {
+		_, broken := errors.AsType[*ConnError](err)
+		return broken
+	}
+	return reply.Closed || reply.Code == "UNAVAILABLE" || strings.HasPrefix(reply.Text, "[SYS/TEMP]") ||
+		strings.HasPrefix(reply.Status, "451") || strings.HasPrefix(reply.Status, "454")
+}

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"slices"
@@ -226,6 +227,24 @@ func (c *SMTP) Quit() {
 	c.Timeout = time.Second
 	_ = c.Do("QUIT") // a failure changes no result
 	c.Close()
+}
+
+// Sender is a user who submits mail.
+type Sender struct{ Address, Password string }
+
+// Submit logs in on a new connection and sends one message (RFC 6409).
+func (d Dialer) Submit(ctx context.Context, addr string, from Sender, to string, raw []byte) error {
+	c, err := d.SMTP(ctx, addr, "client.example.org", false)
+	if err != nil {
+		return err
+	}
+	defer c.Quit()
+	err = c.Do("AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("\x00"+from.Address+"\x00"+from.Password)))
+	if err != nil {
+		return err
+	}
+	_, err = c.Send(Mail{From: from.Address, To: to, Parts: [3][]byte{raw}, Size: len(raw)})
+	return err
 }
 
 // Answer is the result of a delivery to one recipient.

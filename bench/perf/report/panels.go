@@ -14,15 +14,17 @@ import (
 	"gonum.org/v1/plot/vg/draw"
 )
 
-// Panel is a plot of costs against a size. The size axis is logarithmic.
+// Panel is a plot of costs against a size or against time.
 type Panel struct {
 	Title, X string
+	// OverTime makes the x axis linear and marks no points. Otherwise that axis is logarithmic.
+	OverTime bool
 	// LogY makes the cost axis logarithmic too; otherwise it begins at 0.
 	LogY  bool
 	Lines []Line
 }
 
-// Line is one curve of a Panel. Its values must be positive.
+// Line is one curve of a Panel. Its values on a logarithmic axis must be positive.
 type Line struct {
 	Name string
 	X, Y []float64
@@ -63,7 +65,6 @@ func (panel Panel) makePlot() (*plot.Plot, error) {
 	p := newPlot(panel.Title, "")
 	p.Legend.Left, p.Legend.XOffs, p.Legend.Padding = true, vg.Points(6), vg.Points(3)
 	p.X.Label.Text = panel.X
-	p.X.Scale = plot.LogScale{}
 	var sizes plot.ConstantTicks
 	for i, l := range panel.Lines {
 		var xys plotter.XYs
@@ -79,14 +80,23 @@ func (panel Panel) makePlot() (*plot.Plot, error) {
 			return nil, err
 		}
 		line.LineStyle = draw.LineStyle{Color: colours[i%len(colours)], Width: vg.Points(1.6)}
+		if panel.OverTime {
+			line.Width = vg.Points(1)
+			p.Add(line)
+			p.Legend.Add(l.Name, line)
+			continue
+		}
 		points.Color = line.Color
 		points.Shape = draw.CircleGlyph{}
 		p.Add(line, points)
 		p.Legend.Add(l.Name, line, points)
 	}
-	slices.SortFunc(sizes, func(a, b plot.Tick) int { return cmp.Compare(a.Value, b.Value) })
-	p.X.Tick.Marker = slices.Compact(sizes)
-	p.X.Min, p.X.Max = p.X.Min/1.5, p.X.Max*1.5
+	if !panel.OverTime {
+		p.X.Scale = plot.LogScale{}
+		slices.SortFunc(sizes, func(a, b plot.Tick) int { return cmp.Compare(a.Value, b.Value) })
+		p.X.Tick.Marker = slices.Compact(sizes)
+		p.X.Min, p.X.Max = p.X.Min/1.5, p.X.Max*1.5
+	}
 	if !panel.LogY {
 		p.Y.Min, p.Y.Max = 0, p.Y.Max*1.3 // room for the legend
 		return p, nil

@@ -1,0 +1,172 @@
+package soak
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"altmail.se/altmail/bench/perf/report"
+)
+
+const (
+	// mostGrowth is the factor by which the spared node's use of a resource may rise from the second
+	// quarter of its time to the last. The first quarter fills the caches.
+	mostGrowth = 1.25
+	// leastMinutes is the length of the shortest test whose growth is judged. In a shorter one, the
+	// mailboxes and caches are still filling.
+	leastMinutes = 60
+)
+
+// boundedResources must level off under a steady load.
+var boundedResources = []string{memory, heap, goroutines, descriptors, overhead}
+
+// Result is what a soak test has done and measured.
+type Result struct {
+	Seed  uint64 `json:"seed"`
+	Users int    `json:"users"`
+	RTT   string `json:"rtt"`
+	// Actions counts the steps of the provider run, and Done the users' successful operations, by name.
+	Actions map[string]int `json:"actions"`
+	Done    map[string]int `json:"done"`
+	// Failed counts the operations with a temporary error.
+	Failed int `json:"failed"`
+	// Returned counts the messages for the outside that came back to their senders.
+	Returned int      `json:"returned"`
+	Samples  []Sample `json:"samples"`
+}
+
+func (r *Result) countMinutes() float64 {
+	if len(r.Samples) == 0 {
+		return 0
+	}
+	return r.Samples[len(r.Samples)-1].Minute
+}
+
+// listQuarters returns the spared node's median use of a resource in each quarter of its time, or
+// nil if there are too few samples.
+func (r *Result) listQuarters(resource string) []float64 {
+	values := r.traceSpared(resource).Y
+	if len(values) < 4 {
+		return nil
+	}
+	var medians []float64
+	for i := range 4 {
+		medians = append(medians, findPercentile(values[i*len(values)/4:(i+1)*len(values)/4], 50))
+	}
+	return medians
+}
+
+// checkGrowth returns an error for each resource that did not level off.
+func (r *Result) checkGrowth() error {
+	if r.countMinutes() < leastMinutes {
+		return nil
+	}
+	var errs []error
+	for _, resource := range boundedResources {
+		quarters := r.listQuarters(resource)
+		if quarters == nil || quarters[1] <= 0 {
+			errs = append(errs, fmt.Errorf("%s: not measured", resource))
+		} else if quarters[3] > quarters[1]*mostGrowth {
+			errs = append(errs, fmt.Errorf("%s: grew from %.0f to %.0f", resource, quarters[1], quarters[3]))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// traceLine returns a line with a point for each sample that has a value.
+func (r *Result) traceLine(name string, readValue func(Sample) (float64, bool)) report.Line {
+	line := report.Line{Name: name}
+	for _, s := range r.Samples {
+		if value, ok := readValue(s); ok {
+			line.X = append(line.X, s.Minute)
+			line.Y = append(line.Y, value)
+		}
+	}
+	return line
+}
+
+func (r *Result) traceSpared(resource string) report.Line {
+	return r.traceLine("spared node", func(s Sample) (float64, bool) {
+		value, ok := s.Nodes[s.Spared][resource]
+		return value, ok
+	})
+}
+
+func (r *Result) traceHighest(resource string) report.Line {
+	return r.traceLine("highest node", func(s Sample) (float64, bool) {
+		highest := 0.0
+		for _, usage := range s.Nodes {
+			highest = max(highest, usage[resource])
+		}
+		return highest, len(s.Nodes) > 0
+	})
+}
+
+func (r *Result) listPanels() []report.Panel {
+	var panels []report.Panel
+	addPanel := func(title string, logY bool, lines ...report.Line) {
+		if len(lines[0].X) > 0 {
+			panels = append(panels, report.Panel{Title: title, X: "minutes", OverTime: true, LogY: logY, Lines: lines})
+		}
+	}
+	for _, resource := range []string{memory, heap, goroutines, descriptors, disk, overhead} {
+		addPanel(resource, false, r.traceHighest(resource), r.traceSpared(resource))
+	}
+	for _, name := range []string{opDeliver, opStore, opFetch} {
+		addPanel(name+", ms", true,
+			r.traceLine("99th percentile", func(s Sample) (float64, bool) { return s.P99[name], s.P99[name] > 0 }),
+			r.traceLine("median", func(s Sample) (float64, bool) { return s.Median[name], s.Median[name] > 0 }))
+	}
+	addPanel("operations per sample", false,
+		r.traceLine("temporary error", func(s Sample) (float64, bool) { return float64(s.Failed), true }),
+		r.traceLine("done", func(s Sample) (float64, bool) { return float64(s.Done), true }))
+	return panels
+}
+
+// Text writes, as Markdown, the counts and a table of the spared node's resources.
+func (r *Result) Text(w io.Writer) error {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%.0f minutes with seed %d, %d users, and nodes %s apart.\n\n", r.countMinutes(), r.Seed, r.Users, r.RTT)
+	fmt.Fprintf(&b, "- Operations: %s.\n", formatCounts(r.Done))
+	fmt.Fprintf(&b, "- Temporary errors: %d. Returned messages: %d.\n", r.Failed, r.Returned)
+	fmt.Fprintf(&b, "- Actions: %s.\n\n", formatCounts(r.Actions))
+	b.WriteString("| median at the spared node | first quarter | second | third | last |\n|---|---:|---:|---:|---:|\n")
+	for _, resource := range boundedResources {
+		if q := r.listQuarters(resource); q != nil {
+			fmt.Fprintf(&b, "| %s | %.0f | %.0f | %.0f | %.0f |\n", resource, q[0], q[1], q[2], q[3])
+		}
+	}
+	if r.countMinutes() < leastMinutes {
+		fmt.Fprintf(&b, "\nGrowth was not judged, because that needs %d minutes.\n", leastMinutes)
+	}
+	_, err := io.WriteString(w, b.String())
+	return err
+}
+
+func formatCounts(counts map[string]int) string {
+	var parts []string
+	for _, name := range slices.Sorted(maps.Keys(counts)) {
+		parts = append(parts, fmt.Sprint(name, " ", counts[name]))
+	}
+	return strings.Join(parts, ", ")
+}
+
+// JSON writes the result with all its samples.
+func (r *Result) JSON(w io.Writer) error {
+	return json.NewEncoder(w).Encode(r)
+}
+
+// WriteFiles writes the result into dir as Markdown and JSON, and plots its samples.
+func (r *Result) WriteFiles(dir string) error {
+	formats := map[string]func(io.Writer) error{"md": r.Text, "json": r.JSON}
+	if panels := r.listPanels(); len(panels) > 0 {
+		for _, format := range []string{"svg", "png"} {
+			formats[format] = func(w io.Writer) error { return report.WritePanels(w, format, panels) }
+		}
+	}
+	return report.WriteFormats(dir, "soak", formats)
+}

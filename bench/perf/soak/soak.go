@@ -1,0 +1,196 @@
+// Package soak runs three distant nodes for hours, under a steady load and with the actions and
+// faults of the provider run. It checks that no acknowledged mail is lost, and that a node's use of
+// memory, goroutines, descriptors and disk levels off. See bench/README.md.
+package soak
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/bench/faults/provider"
+	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/process"
+)
+
+const (
+	// patience is the deadline of each client.
+	patience = 90 * time.Second
+	// drainTime is how long the queue may take to empty. An entry that a killed node had claimed
+	// waits until the claim expires.
+	drainTime = 5 * time.Minute
+)
+
+// Options describe a soak test.
+type Options struct {
+	provider.Options
+	Duration time.Duration
+	Users    int
+}
+
+// Run runs a soak test. It returns what it has measured also if a rule was broken.
+func Run(ctx context.Context, o Options) (*Result, error) {
+	relay, err := startSmarthost()
+	if err != nil {
+		return nil, err
+	}
+	t := &test{
+		Options:   o,
+		ctx:       ctx,
+		relay:     relay,
+		stopped:   make(chan struct{}),
+		latencies: map[string][]float64{},
+		result:    &Result{Seed: o.Seed, Users: o.Users, RTT: o.RTT.String(), Done: map[string]int{}},
+	}
+	t.stopUsers = sync.OnceFunc(func() {
+		close(t.stopped)
+		t.workers.Wait()
+	})
+	t.result.Actions, err = provider.Soak(ctx, o.Options, o.Duration, t)
+	t.stopUsers()
+	return t.result, errors.Join(err, relay.server.Close(), t.result.checkGrowth())
+}
+
+// test is a running soak test. It implements provider.Load.
+type test struct {
+	Options
+	ctx   context.Context
+	relay *smarthost
+	users []*user
+
+	workers   sync.WaitGroup // the users and the sampler
+	stopped   chan struct{}
+	stopUsers func()
+	working   sync.RWMutex // each operation of a user holds it for reading
+
+	mu        sync.Mutex // guards the fields below
+	nodes     []*lab.Node
+	spared    *lab.Node
+	violation error                // the first broken rule
+	latencies map[string][]float64 // milliseconds of each operation since the last sample, by its name
+	failed    int                  // operations with a temporary error since the last sample
+	result    *Result
+}
+
+// Start implements provider.Load.
+func (t *test) Start(c *lab.Cluster) error {
+	t.nodes = slices.Clone(c.Nodes)
+	for _, setting := range [][2]string{
+		{"outbound.smarthost_tls", "none"},
+		{"outbound.smarthost", t.relay.addr},
+		{"outbound.recipients_per_day", "0"},
+		{"outbound.retry", `["5s"]`},
+	} {
+		_, err := c.Pipe(t.ctx, c.Nodes[0], "", "config", "set", setting[0], setting[1])
+		if err != nil {
+			return err
+		}
+	}
+	for i := range t.Users {
+		u := newUser(t, i)
+		err := c.AddAccount(t.ctx, c.Nodes[0], u.Account)
+		if err != nil {
+			return err
+		}
+		t.users = append(t.users, u)
+	}
+	for _, u := range t.users {
+		t.workers.Go(u.useMail)
+	}
+	t.workers.Go(t.takeSamples)
+	return nil
+}
+
+// UseNodes implements provider.Load.
+func (t *test) UseNodes(running []*lab.Node, spared *lab.Node) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.nodes = running
+	t.spared = spared
+	return t.violation
+}
+
+// Pause implements provider.Load. It lets the queue drain first, because a restore holds queued mail.
+func (t *test) Pause(action func() error) error {
+	t.working.Lock()
+	defer t.working.Unlock()
+	err := t.checkUsers((*user).verifySent)
+	if err != nil {
+		return err
+	}
+	return action()
+}
+
+// Finish implements provider.Load.
+func (t *test) Finish(c *lab.Cluster) error {
+	t.stopUsers()
+	if t.violation != nil {
+		return t.violation
+	}
+	err := t.checkUsers((*user).verifySent)
+	if err != nil {
+		return err
+	}
+	for _, n := range c.Nodes {
+		t.nodes = []*lab.Node{n}
+		err = t.checkUsers((*user).verifyAllMail)
+		if err != nil {
+			return fmt.Errorf("at %s: %w", n.Name, err)
+		}
+	}
+	for _, u := range t.users {
+		_, err = c.Pipe(t.ctx, c.Nodes[0], "", "account", "close", u.Address, "--now", "--yes")
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkUsers runs a check for each stopped user. It repeats the check after a temporary error, and
+// while mail is on its way.
+func (t *test) checkUsers(check func(*user) error) error {
+	for _, u := range t.users {
+		ctx, cancel := context.WithTimeout(t.ctx, drainTime)
+		var last error
+		err := process.Poll(ctx, 250*time.Millisecond, func() (bool, error) {
+			u.closeIMAP()
+			last = check(u)
+			return !client.IsTemporary(last) && !errors.Is(last, errNotArrived), nil
+		})
+		cancel()
+		u.closeIMAP()
+		if err != nil || last != nil {
+			return fmt.Errorf("%s: %w", u.Address, errors.Join(last, err))
+		}
+	}
+	return nil
+}
+
+// pickNode returns one of the nodes that ran after the last step.
+func (t *test) pickNode(rng *rand.Rand) *lab.Node {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.nodes[rng.IntN(len(t.nodes))]
+}
+
+// recordOperation records the outcome of an operation. Any error but a temporary one breaks a rule.
+func (t *test) recordOperation(u *user, name string, took time.Duration, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case err == nil:
+		t.result.Done[name]++
+		t.latencies[name] = append(t.latencies[name], float64(took.Microseconds())/1000)
+	case client.IsTemporary(err):
+		t.result.Failed++
+		t.failed++
+	case t.violation == nil:
+		t.violation = fmt.Errorf("%s of %s: %w", name, u.Address, err)
+	}
+}
