@@ -1,4 +1,4 @@
-# A tag such as v0.4.0 builds the packages and attaches them to a draft release.
+# A tag such as v0.1.0 builds the packages and attaches them to a draft release.
 name: release
 on:
   push:
@@ -22,6 +22,8 @@ jobs:
           cache: false
       - run: go test ./...
       - run: deploy/release
+        env:
+          MAINTAINER: ${{ vars.MAINTAINER }}
       - name: Check the packages
         run: |
           sudo apt-get update

@@ -3,6 +3,7 @@
 package guides
 
 import (
+	"debug/buildinfo"
 	"debug/elf"
 	"fmt"
 	"os"
@@ -22,13 +23,18 @@ var release struct {
 }
 
 func TestMain(m *testing.M) {
+	// lintian checks the contact, so the tests must not depend on who made the last commit.
+	if err := os.Setenv("MAINTAINER", "A Tester <tester@example.org>"); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
 	m.Run()
 	if err := os.RemoveAll(release.dir); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 	}
 }
 
-// buildRelease follows "Build a release", and returns the directory with the packages.
+// buildRelease follows "Build the packages", and returns the directory with the packages.
 func buildRelease(t *testing.T) string {
 	if dir := os.Getenv("ALTMAIL_DIST"); dir != "" {
 		return dir
@@ -39,7 +45,7 @@ func buildRelease(t *testing.T) string {
 		var err error
 		release.dir, err = os.MkdirTemp("", "dist")
 		must(t, err)
-		shell(t, root, fmt.Sprintf("DIST=%q %s", release.dir, readGuide(t, "docs/operations.md").section(t, "Build a release")[0].text))
+		shell(t, root, fmt.Sprintf("DIST=%q %s", release.dir, readGuide(t, "docs/release.md").section(t, "Build the packages")[0].text))
 		release.built = true
 	}
 	if !release.built {
@@ -77,9 +83,29 @@ func TestPackageContents(t *testing.T) {
 	}
 }
 
-func TestReleaseWorkflow(t *testing.T) {
+// TestArchiveContents checks the files of a release that are not Debian packages.
+func TestArchiveContents(t *testing.T) {
 	t.Parallel()
-	shell(t, root+"deploy/tools", "go tool -modfile actionlint.mod actionlint ../../.github/workflows/release.yml")
+	dist, dir := buildRelease(t), t.TempDir()
+	shell(t, dir, fmt.Sprintf("dpkg -x %q/altmail_*_amd64.deb .; tar -xf %[1]q/altmail_*_linux_amd64.tar.gz", dist))
+	shell(t, dir, "cmp usr/bin/altmail altmail_*/bin/altmail; altmail_*/bin/altmail version")
+	shell(t, dir, "grep -q 'END OF TERMS AND CONDITIONS' altmail_*/share/doc/altmail/copyright")
+	checkMatches(t, shell(t, dist, "cat SHA256SUMS"), `_linux_amd64\.tar\.gz$`, ` DEPENDENCIES\.txt$`)
+
+	listed := shell(t, dist, "cat DEPENDENCIES.txt")
+	checkMatches(t, listed, `^Go +BSD-3-Clause$`, `^github.com/hashicorp/raft@\S+ +MPL-2.0$`, `^github.com/emersion/go-smtp@\S+ +MIT$`)
+	info, err := buildinfo.ReadFile(filepath.Join(dir, "usr/bin/altmail"))
+	must(t, err)
+	for _, module := range info.Deps {
+		if !strings.Contains(listed, module.Path+"@"+module.Version+" ") {
+			t.Errorf("DEPENDENCIES.txt lacks %s", module.Path)
+		}
+	}
+}
+
+func TestWorkflows(t *testing.T) {
+	t.Parallel()
+	shell(t, root+"deploy/tools", "go tool -modfile actionlint.mod actionlint ../../.github/workflows/*.yml")
 }
 
 // TestPackageLife installs, upgrades, removes and purges the package around a node with mail.

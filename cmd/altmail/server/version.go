@@ -1,22 +1,15 @@
 package server
 
-import (
-	"runtime/debug"
-
-	"altmail.se/altmail/mailstore/command"
-)
+import "altmail.se/altmail/mailstore/command"
 
 // FeatureLevel is the newest level of commands and rows this binary knows.
 const FeatureLevel = command.Level
 
-// version is the release, set by the linker.
-var version = "devel"
+// version is the newest version in CHANGELOG.md. deploy/release reads this line. For a commit
+// after the version's tag, it lets the linker add a suffix.
+var version = "0.1.0"
 
-// Release returns the version or, if none was set, the version from the build
-// information.
+// Release returns the version of the program, such as "0.1.0" or "0.1.0+5.g4fa02419c0de".
 func Release() string {
-	if bi, ok := debug.ReadBuildInfo(); ok && version == "devel" && bi.Main.Version != "" {
-		return bi.Main.Version
-	}
 	return version
 }
