@@ -30,13 +30,14 @@ var (
 	ErrExpired       = errors.New("operation too old to be executed")
 	ErrExpunged      = errors.New("message was expunged")
 	ErrDamaged       = errors.New("stored bytes are damaged")
-	ErrLost          = fmt.Errorf("%w: its body is lost", ErrDamaged)                      // O7, O8
-	ErrBucket        = fmt.Errorf("%w: the bucket does not supply it", cluster.ErrNotHere) // O8
+	ErrLost          = fmt.Errorf("%w: its body is lost", ErrDamaged)                      // only the operator declares that (O8)
+	ErrBucket        = fmt.Errorf("%w: the bucket does not supply it", cluster.ErrNotHere) // unavailable, not lost (O8)
 	ErrExists        = errors.New("already exists")
 )
 
 // ClosedError is the ErrSuspended of an account that is closed and not erased yet. Its user cannot
-// read the mail that announces the erasure, so a login with the right password gets this text (H28).
+// read the mail that announces the erasure, so a login with the right password gets this text. A
+// restriction never blocks its own notice (H28).
 type ClosedError struct {
 	// Erasure is the earliest time of the erasure in the user's zone, or zero if none is planned.
 	Erasure time.Time

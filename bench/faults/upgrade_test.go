@@ -26,7 +26,8 @@ const releasedLevel = 1
 // deliveries use a command that sets \Flagged and that stops the released program.
 const nextLevelTag = "nextlevel"
 
-// TestUpgrade replaces the program node by node under deliveries (P8).
+// TestUpgrade replaces the program node by node under deliveries. A rolling upgrade stops no
+// mail (P8).
 func TestUpgrade(t *testing.T) {
 	next, err := lab.Build(t.Context(), t.TempDir(), nextLevelTag)
 	if err != nil {

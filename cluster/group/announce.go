@@ -26,7 +26,8 @@ type announcements struct {
 }
 
 // announcement holds the highest durable notices for one follower. A follower that has restarted
-// may be a copy from the past, so its log does not show what it did with earlier ones (G13).
+// may be a copy from the past, so its log does not show what it did with earlier ones. A member
+// that may have forgotten entries does not vote (G13).
 type announcement struct {
 	term   uint64
 	run    uint64 // the follower's latest
@@ -103,8 +104,8 @@ func (a *announcements) listOpen(term, commit uint64) (_ uint64, open map[raft.S
 	return a.commit, maps.Clone(a.open), time.Since(a.since)
 }
 
-// findReadIndex returns an index that covers every entry that any member has applied under
-// this leader (guard G14). The caller must check afterwards that it still leads in term.
+// findReadIndex returns an index that covers every entry that any member has applied under this
+// leader (G14). The caller must check afterwards that it still leads in term.
 func (g *Group) findReadIndex(ctx context.Context, r *raft.Raft, term uint64) uint64 {
 	index, open, age := g.announced.listOpen(term, g.capAtDurable(r.CommitIndex()))
 	for id, n := range open {

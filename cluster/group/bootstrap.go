@@ -11,10 +11,10 @@ import (
 	"altmail.se/altmail/cluster/snapshot"
 )
 
-// Found creates a group from an existing state, such as a restored backup. This node
-// is the only voter, and the log continues after the state's applied index. The
-// directory must not be in use or contain log entries. The caller has started a new
-// cluster incarnation and advanced every counter (rule R23).
+// Found creates a group from an existing state, such as a restored backup. This node is the only
+// voter, and the log continues after the state's applied index. The directory must not be in use or
+// contain log entries. The caller has started a new cluster incarnation and advanced every
+// counter (R23).
 //
 // Stream, Router and Fatal of the options are not used. It may be run again
 // after a crash.

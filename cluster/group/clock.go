@@ -133,8 +133,9 @@ func (c *leaderClock) nextTimestamp() uint64 {
 	return c.last
 }
 
-// Now returns the wall clock's time, or entry time if the wall clock has jumped ahead of
-// that. Whatever expires outside the replicated state goes by it (H21).
+// Now returns the wall clock's time, or entry time if the wall clock has jumped ahead of that.
+// Whatever expires outside the replicated state goes by it, so that a clock jump expires
+// nothing (H21).
 func (g *Group) Now() time.Time {
 	lag := g.clock.wallClockLead()
 	return g.o.Wall().Add(-lag)

@@ -17,8 +17,8 @@ import (
 // keepDigests is the number of recent check digests that a node remembers.
 const keepDigests = 64
 
-// checks holds this node's digests at the check entries and the result of the last
-// check (guard G8, rule R5).
+// checks holds this node's digests at the check entries and the result of the last check. Members
+// compare digests (G8), and the majority's digest is correct (R5).
 type checks struct {
 	mu      sync.Mutex
 	digests map[uint64]cluster.Digest

@@ -15,8 +15,8 @@ func (n *testNode) check() error {
 	return n.g.Check(ctx)
 }
 
-// TestCheckFollower: a follower with a differing state is notified and repairs itself
-// while the group keeps serving (G8, rule R5).
+// TestCheckFollower: a follower with a differing state is notified and repairs itself while the
+// group keeps serving. Members compare digests (G8), and the majority's digest is correct (R5).
 func TestCheckFollower(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()

@@ -8,8 +8,8 @@ import (
 	"altmail.se/altmail/cluster/group/grouptest"
 )
 
-// TestLostState: a member with a lost state and an intact log keeps its vote and id,
-// and fetches another member's state (H3).
+// TestLostState: a member with a lost state and an intact log keeps its vote and id, and fetches
+// another member's state. Only a damaged log costs a member its id (H3).
 func TestLostState(t *testing.T) {
 	w := newWorld(t, 3, shortLogs())
 	w.start()
@@ -97,8 +97,9 @@ func TestLostStateBehind(t *testing.T) {
 	w.same()
 }
 
-// TestQuietLogIsErased: in an idle group, even a few entries leave the log and its
-// file when they expire, without causing an install (R16, H2).
+// TestQuietLogIsErased: in an idle group, even a few entries leave the log and its file when they
+// expire, without causing an install. Log entries expire (R16), so that deleted mail is
+// erased (H2).
 func TestQuietLogIsErased(t *testing.T) {
 	tune := fastTuning()
 	tune.EraseWithin = 400 * time.Millisecond

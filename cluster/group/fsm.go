@@ -100,7 +100,8 @@ func (f *fsm) applyBatch(logs []*raft.Log, out []applied) error {
 
 // changeState calls a function that changes the state, and returns its panic as an error. The
 // caller stops the group after any error. A repair changes the state on the goroutine of an
-// operator's request, whose boundary would otherwise swallow the panic (R26).
+// operator's request, whose boundary would otherwise swallow the panic. A panic in apply must stop
+// the node (R26).
 func (g *Group) changeState(change func() error) (err error) {
 	caught := boundary.Catch(func() { err = change() })
 	if caught == nil {

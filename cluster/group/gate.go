@@ -15,8 +15,8 @@ import (
 const gateParallel = 16
 
 // admitAppend waits until this node may acknowledge an append: the bodies of all uncommitted
-// entries must be stored and pinned. An entry that is committed, or becomes committed
-// during the wait, passes without its bodies, which are fetched later (rule R9).
+// entries must be stored and pinned. An entry that is committed, or becomes committed during the
+// wait, passes without its bodies, which are fetched later (R9).
 func (g *Group) admitAppend(req *raft.AppendEntriesRequest) ([]pinned, error) {
 	want, err := g.listGatedEntries(req)
 	if err != nil {

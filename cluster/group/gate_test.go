@@ -40,15 +40,15 @@ func TestGateHoldsAppends(t *testing.T) {
 	}
 	f[0].gate.Put(body(1).ID)
 	w.eventually("the commit", func() bool { return l.m.Get("body") == "yes" })
-	// The entry is committed now: the last node takes it without the body and
-	// fetches that behind it (rule R9).
+	// The entry is committed now: the last node takes it without the body and fetches that behind
+	// it (R9).
 	w.eventually("the last node", func() bool { return f[1].m.Get("body") == "yes" })
 	if f[1].gate.Missing() != 1 || f[1].g.Status().Complete {
 		t.Fatal("the missing body is not queued")
 	}
 	f[1].gate.Put(body(1).ID)
 	w.same()
-	// Pins end when the entry is durably applied (rule R11).
+	// Pins end when the entry is durably applied. Until then, its bodies must not be freed (R11).
 	w.eventually("the pins to end", func() bool {
 		return l.gate.Pinned()+f[0].gate.Pinned()+f[1].gate.Pinned() == 0
 	})
@@ -164,8 +164,8 @@ func TestPinsAfterRestart(t *testing.T) {
 	}
 }
 
-// TestRoom: with more than a minority of full disks new bodies are refused, and
-// commands without bodies go on (rule R10).
+// TestRoom: with more than a minority of full disks new bodies are refused, and commands without
+// bodies go on (R10).
 func TestRoom(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()

@@ -15,9 +15,8 @@ import (
 	"altmail.se/altmail/cluster/snapshot"
 )
 
-// ErrDamaged means that the log or the markers are corrupt or end below the state. The
-// member must not vote again: it is removed from the group and rejoins as a new
-// non-voter (rule R25).
+// ErrDamaged means that the log or the markers are corrupt or end below the state. The member must
+// not vote again: it is removed from the group and rejoins as a new non-voter (R25).
 var ErrDamaged = logstore.ErrDamaged
 
 // Group is one Raft group on this node. All methods are safe for concurrent
@@ -62,7 +61,7 @@ type Group struct {
 	checks    checks        // the digests at the check entries
 	fetch     fetching      // the copy of a state that is under way
 	notices   notices       // the commit index that each member was sent
-	histories histories     // the histories of this member and the others (guard G13)
+	histories histories     // of all members, so that none overwrites another (G13)
 
 	// run is a random number that distinguishes this opening of the group from earlier ones.
 	run       uint64

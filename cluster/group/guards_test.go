@@ -129,7 +129,8 @@ func deposed(t *testing.T, fast bool) bool {
 			t.Fatalf("x is %q", got)
 		}
 	} else {
-		// The divergence the guard prevents. The digest check finds it (G8).
+		// This is the divergence that the guard prevents. It is found because members compare
+		// digests (G8).
 		if a, b := old.m.Get("x"), next.m.Get("x"); a != "deposed" || b != "" {
 			t.Fatalf("without the guard x is %q and %q: the guard is not tested", a, b)
 		}
@@ -148,9 +149,9 @@ func deposed(t *testing.T, fast bool) bool {
 	return took
 }
 
-// TestGuardHeartbeats: with raft's fast path for heartbeats a deposed leader
-// stamps an entry with the new leader's term and the replicas differ for ever
-// (G1). Without it, it refuses.
+// TestGuardHeartbeats: with raft's fast path for heartbeats a deposed leader stamps an entry with
+// the new leader's term and the replicas differ for ever. It refuses the entry if heartbeats go
+// through the main loop (G1).
 func TestGuardHeartbeats(t *testing.T) {
 	t.Run("guarded", func(t *testing.T) {
 		t.Parallel()
@@ -308,8 +309,9 @@ func TestGuardStoreError(t *testing.T) {
 	}
 }
 
-// TestGuardReplay: after a restart raft offers entries that the state has
-// applied; they are skipped, not executed again (G7, rule R1).
+// TestGuardReplay: after a restart raft offers entries that the state has applied; they are
+// skipped, not executed again. The state owns its applied index (G7), and is durable before its
+// marker (R1).
 func TestGuardReplay(t *testing.T) {
 	w := newWorld(t, 1, fastTuning())
 	n := w.nodes[0]
@@ -340,8 +342,9 @@ func TestGuardReplay(t *testing.T) {
 	}
 }
 
-// TestGuardStateAhead: a node stops if its state is ahead of its log, because it would
-// skip commands and return wrong results (R4, R25).
+// TestGuardStateAhead: a node stops if its state is ahead of its log, because it would skip
+// commands and return wrong results. No applied index is reused (R4), and a replica that lost its
+// log needs a new id (R25).
 func TestGuardStateAhead(t *testing.T) {
 	w := newWorld(t, 1, fastTuning())
 	n := w.nodes[0]

@@ -69,8 +69,8 @@ func (h *health) recordReport(node cluster.NodeID, p *peerReport) {
 // reportAge is how long a report stays valid.
 const reportAge = 30 * time.Second
 
-// hasSpace reports whether new bodies may be accepted: at most a minority of the voters
-// is short of disk space (rule R10). A silent voter does not count as full.
+// hasSpace reports whether new bodies may be accepted: at most a minority of the voters is short of
+// disk space (R10). A silent voter does not count as full.
 func (h *health) hasSpace(g *Group) bool {
 	r := g.raft.Load()
 	if r == nil {

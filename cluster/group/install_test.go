@@ -86,8 +86,9 @@ func TestInstallFromClosedPort(t *testing.T) {
 	other.must("set a 1")
 }
 
-// TestInstallCrash ends the process between every two steps of an install, and
-// starts it again: no entry is lost, executed twice or missing (rules R1, R3).
+// TestInstallCrash ends the process between every two steps of an install, and starts it again: no
+// entry is lost, executed twice or missing. The state is durable before its marker (R1), and an
+// install empties the log (R3).
 func TestInstallCrash(t *testing.T) {
 	w := newWorld(t, 3, shortLogs())
 	w.start()
@@ -222,8 +223,8 @@ func TestInstallKeepsAcknowledged(t *testing.T) {
 	w.same()
 }
 
-// TestPrefixBelowMarker: a follower whose log was emptied by an install accepts
-// appends that start below its marker, instead of looping (R2).
+// TestPrefixBelowMarker: a follower whose log was emptied by an install accepts appends that start
+// below its marker, instead of looping.
 func TestPrefixBelowMarker(t *testing.T) {
 	w := newWorld(t, 3, shortLogs())
 	w.start()
@@ -250,8 +251,7 @@ func TestPrefixBelowMarker(t *testing.T) {
 	}
 }
 
-// TestMissingLog: a member that lost its log does not start again
-// under the same incarnation (rule R25).
+// TestMissingLog: a member that lost its log does not start again under the same incarnation (R25).
 func TestMissingLog(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()

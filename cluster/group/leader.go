@@ -11,8 +11,8 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// takeOver prepares a new leader to serve: it applies an epoch entry (rule R7). Only
-// then is IsLeader true. It returns on success or when the leadership ends.
+// takeOver prepares a new leader to serve: it first applies an epoch entry of its own term (R7).
+// Only then is IsLeader true. It returns on success or when the leadership ends.
 func (g *Group) takeOver(r *raft.Raft) {
 	term := r.CurrentTerm()
 	stillLeads := func() bool {
@@ -104,9 +104,9 @@ func (g *Group) logTermStart(r *raft.Raft, term uint64) error {
 	return err
 }
 
-// mustStopSending reports whether this leader must stop sending. If a disk write hangs, raft's
-// main loop can neither step down nor hand over (guard G5). Without heartbeats, the
-// other members elect a new leader.
+// mustStopSending reports whether this leader must stop sending. If a disk write hangs, raft's main
+// loop can neither step down nor hand over. Without heartbeats, the other members elect a new
+// leader, so a hung disk ends the leadership (G5).
 func (g *Group) mustStopSending() bool {
 	if max(g.store.Busy(), g.o.Space.Waited()) < g.o.Tuning.SilentAfter {
 		return false

@@ -177,9 +177,8 @@ func setSuffrage(c *raft.Configuration, id raft.ServerID, to raft.ServerSuffrage
 	}
 }
 
-// checkCompleteMajority refuses a configuration unless a majority of its voters is reachable
-// and has every body (rule R12). Otherwise the next failure could lose bodies. risk
-// overrides the check.
+// checkCompleteMajority refuses a configuration unless a majority of its voters is reachable and
+// has every body (R12). Otherwise the next failure could lose bodies. risk overrides the check.
 func (g *Group) checkCompleteMajority(c raft.Configuration, risk bool) error {
 	voters, complete := 0, 0
 	for _, s := range c.Servers {

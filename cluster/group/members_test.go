@@ -39,8 +39,8 @@ func TestMembers(t *testing.T) {
 		t.Fatalf("the same again: %v", err)
 	}
 
-	// A node that lacks bodies gets no vote, and a change that would leave no
-	// majority of whole voters is refused (rule R12).
+	// A node that lacks bodies gets no vote, and a change that would leave no majority of whole
+	// voters is refused (R12).
 	n := w.add(3)
 	n.gate.SetComplete(false)
 	n.open(true, false)

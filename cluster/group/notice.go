@@ -125,7 +125,7 @@ func (n *notices) recordHeartbeat(id cluster.NodeID, answered bool, now uint64) 
 }
 
 // conveyedCommitIndex returns the commit index that an append conveys, capped at the last entry it
-// matches (guard G9).
+// matches (G9).
 func conveyedCommitIndex(req *raft.AppendEntriesRequest) uint64 {
 	return min(req.LeaderCommitIndex, provenMatchIndex(req))
 }

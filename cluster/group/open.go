@@ -92,7 +92,7 @@ func (g *Group) startTransport() {
 		Stream:          streams,
 		MaxPool:         4,
 		Timeout:         raftTimeout,
-		MaxRPCsInFlight: 1, // guard G2
+		MaxRPCsInFlight: 1, // raft does not pipeline appends (G2)
 		Logger:          newRaftLog(g.o.Log),
 	})
 	g.trans = newTransport(g, network, streams)
@@ -242,9 +242,9 @@ func (g *Group) bootstrap(voters ...raft.ServerID) error {
 	return nil
 }
 
-// checkDisk compares log, markers and state (rules R3, R25). It reads the whole log to
-// find damage before raft does, because raft would panic. It also pins the bodies of
-// entries that may still be applied.
+// checkDisk compares log, markers and state. An install empties the log (R3), but a replica that
+// lost its log needs a new id (R25). It reads the whole log to find damage before raft does,
+// because raft would panic. It also pins the bodies of entries that may still be applied.
 func (g *Group) checkDisk() error {
 	first, err := g.store.FirstIndex()
 	if err != nil {

@@ -72,10 +72,10 @@ type Options struct {
 // testSwitches let tests disable guards, to show why each is needed, and intercept
 // requests and installs.
 type testSwitches struct {
-	fastHeartbeats bool // without guard G1
+	fastHeartbeats bool // breaks the rule that heartbeats go through the main loop (G1)
 	looseCommit    bool // without the cap on the commit index
 	quiet          bool // without the push of commit notices
-	noLineage      bool // without guard G13
+	noLineage      bool // breaks the rule that a rolled-back member does not vote (G13)
 	unpaired       bool // does not call the leader as one of a pair, like a suspect member
 	early          early
 	onAppend       func(target raft.ServerAddress, req *raft.AppendEntriesRequest) error
@@ -213,7 +213,7 @@ func (o *Options) raftConfig(log *slog.Logger) *raft.Config {
 	c.TrailingLogs = max(t.TrailingMax, minTrailing)
 	c.SnapshotThreshold = t.SnapshotThreshold
 	c.SnapshotInterval = t.Upkeep
-	// Guard G7: the state is on the disk and owns its applied index.
+	// The state is on the disk and owns its applied index (G7).
 	c.NoSnapshotRestoreOnStart = true
 	c.PreVoteDisabled = false
 	c.NoLegacyTelemetry = true

@@ -12,10 +12,10 @@ import (
 	"altmail.se/altmail/cluster/logstore"
 )
 
-// With up to three voters, the leader and one follower are a majority: a pair. The
-// follower's call then confirms the leadership, and an entry that is durable on both is
-// committed. Each saves the follower a round trip. See "Pairs" in
-// docs/design/replication.md, and guard G14.
+// With up to three voters, the leader and one follower are a majority: a pair. The follower's call
+// then confirms the leadership, and an entry that is durable on both is committed. Each saves the
+// follower a round trip. A read index must cover what a follower has committed by itself (G14). See
+// "Pairs" in docs/design/replication.md.
 
 // caller is a follower's statement that it votes, is not suspect, and was in term when it
 // began the call. The zero value states nothing.
@@ -68,7 +68,8 @@ func (g *Group) callLeader(
 	return resp, term, err
 }
 
-// mayPairWith reports whether guard G13 lets this member rely on itself and another.
+// mayPairWith reports whether this member may rely on itself and another. A member that may have
+// lost acknowledged entries does not count (G13).
 func (g *Group) mayPairWith(other raft.ServerID) bool {
 	p := g.histories.past()
 	return !p.RolledBack && !p.Copied && !g.histories.hasForked(other) && !g.o.test.unpaired

@@ -213,8 +213,8 @@ func TestPairNeedsBodies(t *testing.T) {
 	})
 }
 
-// TestPairReadAfterAnswer (guard G14): a read sees what a follower has answered, although the
-// leader does not know of the commit yet.
+// TestPairReadAfterAnswer checks that a read sees what a follower has answered, although the leader
+// does not know of the commit yet (G14).
 func TestPairReadAfterAnswer(t *testing.T) {
 	for _, c := range []struct {
 		name     string

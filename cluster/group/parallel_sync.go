@@ -2,12 +2,11 @@ package group
 
 import "github.com/hashicorp/raft"
 
-// Raft stores an entry on the leader before sending it to the followers. Our store
-// returns before the sync (logstore.Store.StoreLogs), so that leader and followers sync
-// in parallel (section 10.2.1 of the Raft thesis). Raft is unaware of this and may
-// consider an entry committed before it is durable on a majority. Therefore the three
-// outputs of raft that depend on a stored or committed entry wait until it is durable
-// on this node (guard G12).
+// Raft stores an entry on the leader before sending it to the followers. Our store returns before
+// the sync (logstore.Store.StoreLogs), so that leader and followers sync in parallel (section
+// 10.2.1 of the Raft thesis). Raft is unaware of this and may consider an entry committed before it
+// is durable on a majority. Therefore the three outputs of raft that depend on a stored or
+// committed entry wait until it is durable on this node (G12).
 
 // early disables these waits, for tests.
 type early struct {

@@ -47,7 +47,7 @@ func cutShort(t *testing.T, off early, leader bool) (answered, applied, gone boo
 	var sent atomic.Int64             // to the others
 	for _, n := range w.nodes {
 		n.test.early = off
-		n.test.noLineage = off != early{} // G13 would catch the loss
+		n.test.noLineage = off != early{} // the comparison of lineages would catch the loss
 		n.test.onAppend = func(target raft.ServerAddress, req *raft.AppendEntriesRequest) error {
 			l := late.Load()
 			if l != nil && string(target) == string(l.g.self) {
@@ -120,9 +120,9 @@ func cutShort(t *testing.T, off early, leader bool) (answered, applied, gone boo
 	return answered, applied, gone
 }
 
-// TestPowerLossUnsynced: an entry that is replicated before its local sync ends is
-// neither acknowledged nor applied, so a power loss may drop it. Disabling any one
-// wait of G12 loses a change that was acknowledged, or applied on one node.
+// TestPowerLossUnsynced: an entry that is replicated before its local sync ends is neither
+// acknowledged nor applied, so a power loss may drop it. Outputs wait for the local disk (G12).
+// Disabling any one of these waits loses a change that was acknowledged, or applied on one node.
 func TestPowerLossUnsynced(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -153,7 +153,7 @@ func TestPowerLossUnsynced(t *testing.T) {
 	}
 }
 
-// TestGuardSlowSync: the watchdog of G5 sees a sync that hangs behind StoreLogs.
+// TestGuardSlowSync: a hung disk ends the leadership (G5), also if a sync hangs behind StoreLogs.
 func TestGuardSlowSync(t *testing.T) {
 	tune := fastTuning()
 	tune.SilentAfter, tune.ExitAfter = 100*time.Millisecond, time.Hour

@@ -6,8 +6,8 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// pins keep bodies from being reclaimed from before they are checked until the
-// entry that names them is durably applied (rule R11).
+// pins keep bodies from being reclaimed from before they are checked until the entry that names
+// them is durably applied (R11).
 type pins struct {
 	mu      sync.Mutex
 	entries []pinned

@@ -13,11 +13,10 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// Raft waits for one append before it sends the next (guard G2). For a distant member, the
-// transport therefore sends new entries ahead, on a connection of its own, and answers
-// raft's appends from the acknowledgements. After any failure that connection is closed,
-// and raft's append goes out as usual. See "Appends are sent ahead" in
-// docs/design/raft-guards.md.
+// Raft waits for one append before it sends the next (G2). For a distant member, the transport
+// therefore sends new entries ahead, on a connection of its own, and answers raft's appends from
+// the acknowledgements. After any failure that connection is closed, and raft's append goes out as
+// usual. See "Appends are sent ahead" in docs/design/raft-guards.md.
 
 // pipelineDepth is the capacity of raft's pipelined connection. It is above the number of
 // rounds that a window runs.

@@ -64,8 +64,9 @@ func TestOverlap(t *testing.T) {
 	}
 }
 
-// TestPipelineRecovers (guard G2): after a broken connection or a refused append, the member
-// gets its entries without a further proposal, and rounds overlap again.
+// TestPipelineRecovers covers the transport's pipeline, which exists because raft does not pipeline
+// appends (G2). After a broken connection or a refused append, the member gets its entries without
+// a further proposal, and rounds overlap again.
 func TestPipelineRecovers(t *testing.T) {
 	for name, fault := range map[string]func(w *wideWorld){
 		"connection": func(w *wideWorld) {

@@ -138,9 +138,10 @@ type keptOp struct {
 	expiry *time.Timer
 }
 
-// keepForRetry holds an operation for the follower's next forward, which takes a round trip. If
-// the operation ends meanwhile, that forward gets its result and proposes nothing.
-// Beyond the bound it proposes again, and the machine repeats its first result (R13).
+// keepForRetry holds an operation for the follower's next forward, which takes a round trip. If the
+// operation ends meanwhile, that forward gets its result and proposes nothing. Beyond the bound it
+// proposes again, and the machine repeats its first result, because an operation id is executed
+// once (R13).
 func (f *inflight) keepForRetry(id cluster.OpID, o *op, t *Tuning) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

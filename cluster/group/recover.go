@@ -20,12 +20,12 @@ type Recovered struct {
 	Unproven uint64
 }
 
-// Recover gives a new configuration to a group that has permanently lost its majority.
-// The directory must not be in use. The whole local log counts as committed: it is
-// applied, made durable, and replaced by a marker at its end or at the state's applied
-// index, whichever is higher, so that no index is reused (rule R4). Acknowledged
-// entries that never reached this node are lost. The caller must report that, start a
-// new cluster incarnation and advance every counter before it serves (rule R23).
+// Recover gives a new configuration to a group that has permanently lost its majority. The
+// directory must not be in use. The whole local log counts as committed: it is applied, made
+// durable, and replaced by a marker at its end or at the state's applied index, whichever is
+// higher, so that no index is reused (R4). Acknowledged entries that never reached this node are
+// lost. The caller must report that, start a new cluster incarnation and advance every counter
+// before it serves (R23).
 //
 // Stream, Router and Fatal of the options are not used. It may be run again
 // after a crash.

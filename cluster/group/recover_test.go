@@ -10,8 +10,8 @@ import (
 	"altmail.se/altmail/cluster/logstore"
 )
 
-// TestRecover: a group that lost two of three nodes goes on with one, from all
-// it has, and with indexes its state has never seen (rule R4).
+// TestRecover: a group that lost two of three nodes goes on with one, from all it has, and with
+// indexes its state has never seen (R4).
 func TestRecover(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()

@@ -142,10 +142,10 @@ func (h *health) lowestApplied(members []raft.Server, self raft.ServerID) uint64
 	return low
 }
 
-// trailingEntries returns how many entries stay in the log behind a marker: those that
-// another member has not applied, and the newest keptFloor bytes. TrailingMax,
-// TrailingBytes and the age limit (rule R16) bound the result. Before raft runs, the
-// members are unknown and it returns TrailingMax.
+// trailingEntries returns how many entries stay in the log behind a marker: those that another
+// member has not applied, and the newest keptFloor bytes. TrailingMax and TrailingBytes bound the
+// result, and so does age, because log entries expire (R16). Before raft runs, the members are
+// unknown and it returns TrailingMax.
 func (g *Group) trailingEntries() uint64 {
 	most := max(g.retention.Load().TrailingMax, minTrailing)
 	r := g.raft.Load()

@@ -16,9 +16,9 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// Raft assumes that a member never forgets what it has acknowledged. A data
-// directory restored from a copy breaks that assumption. This file is guard G13;
-// see "A data directory from the past" in docs/design/raft-guards.md.
+// Raft assumes that a member never forgets what it has acknowledged. A data directory restored from
+// a copy breaks that assumption. This file ensures that a rolled-back member does not vote (G13).
+// See "A data directory from the past" in docs/design/raft-guards.md.
 
 var (
 	errForked  = errors.New("the two nodes have committed different histories")

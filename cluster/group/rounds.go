@@ -213,7 +213,8 @@ func (g *Group) interpretResponse(fut raft.ApplyFuture, err error, before uint64
 	}
 	index := fut.Index()
 	if a.res.Skipped || index <= before {
-		// The state is ahead of the log (rule R4), so all further results would be wrong.
+		// The state is ahead of the log, so all further results would be wrong: no applied index may be
+		// reused (R4).
 		err := fmt.Errorf("proposal at index %d, but the state was at %d", index, before)
 		g.stopFatally(err)
 		return cluster.Result{}, 0, fmt.Errorf("%w: %w", errUnknown, err)

@@ -112,10 +112,11 @@ func (g *Group) applyStoredBefore(index uint64) error {
 	return nil
 }
 
-// SkipEntry replaces a named entry in the log of a stopped node by an empty one of the same
-// index, term and time (R26). Replication, recovery and backups then see only that. The caller
-// must have made sure that no node has applied the entry. SkipEntry first passes the command to
-// keep, and does nothing if the log lacks the entry. It takes the same options as Recover.
+// SkipEntry replaces a named entry in the log of a stopped node by an empty one of the same index,
+// term and time. Only the operator skips an entry (R26). Replication, recovery and backups then see
+// only that. The caller must have made sure that no node has applied the entry. SkipEntry first
+// passes the command to keep, and does nothing if the log lacks the entry. It takes the same
+// options as Recover.
 func SkipEntry(o Options, name EntryName, keep func(command []byte) error) (NamedEntry, error) {
 	return withNamedEntry(o, name, func(g *Group, l *raft.Log, found *NamedEntry) error {
 		e, err := entryOf(l)

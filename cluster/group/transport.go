@@ -28,9 +28,8 @@ var (
 	errGate   = errors.New("bodies are not durable here")
 )
 
-// transport stands between raft and the network. It must embed
-// *raft.NetworkTransport: raft turns pre-vote off, without a word, for a type
-// that lacks RequestPreVote (guard G1).
+// transport stands between raft and the network. It must embed *raft.NetworkTransport: raft turns
+// pre-vote off, without a word, for a type that lacks RequestPreVote. Pre-vote must be on (G1).
 type transport struct {
 	*raft.NetworkTransport
 	g       *Group
@@ -77,9 +76,9 @@ func newTransport(g *Group, inner *raft.NetworkTransport, s *streams) *transport
 	}
 }
 
-// SetHeartbeatHandler does nothing (guard G1): the fast path would handle
-// heartbeats beside raft's main loop, and a deposed leader's next entry would
-// carry the new leader's term. Heartbeats go through the main loop instead.
+// SetHeartbeatHandler does nothing: the fast path would handle heartbeats beside raft's main loop,
+// and a deposed leader's next entry would carry the new leader's term. Heartbeats go through the
+// main loop instead (G1).
 func (t *transport) SetHeartbeatHandler(f func(raft.RPC)) {
 	if t.g.o.test.fastHeartbeats {
 		t.NetworkTransport.SetHeartbeatHandler(f)
@@ -136,7 +135,8 @@ func (t *transport) AppendEntries(
 
 func entrySize(e *raft.Log) int { return len(e.Data) + len(e.Extensions) }
 
-// prepareAppend applies guards G5 and G12 to an append that is about to be sent.
+// prepareAppend checks an append that is about to be sent. A leader with a hung disk stops
+// sending (G5), and no output depends on an entry that is not durable here (G12).
 func (t *transport) prepareAppend(target raft.ServerAddress, args *raft.AppendEntriesRequest) error {
 	if t.g.mustStopSending() {
 		return errSilent
@@ -176,8 +176,8 @@ func (t *transport) recordAppendResult(id raft.ServerID, args *raft.AppendEntrie
 	t.g.notices.recordAppendResult(nodeOf(id), taken, args, t.g.appliedIndex())
 }
 
-// AppendEntriesPipeline refuses (guard G2): raft's use of a pipeline wedges the
-// follower for good after one failed append.
+// AppendEntriesPipeline refuses, so that raft does not pipeline appends (G2). Raft's use of a
+// pipeline wedges the follower for good after one failed append.
 func (t *transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
@@ -329,8 +329,8 @@ func (t *transport) passCommitNotice(n commitNotice) {
 }
 
 // passDurableNotice takes the statement that the log of a leader, which forms a pair with this
-// node, is durable up to an entry of its term. Those entries are committed as far as this
-// log has them too. They are applied only once they are durable here (guard G12).
+// node, is durable up to an entry of its term. Those entries are committed as far as this log has
+// them too. They are applied only once they are durable here (G12).
 func (t *transport) passDurableNotice(n commitNotice) {
 	t.mu.Lock()
 	if n.isAfter(t.stored) {

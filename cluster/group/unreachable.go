@@ -147,8 +147,8 @@ func (t *transport) retryAppend(id raft.ServerID, args *raft.AppendEntriesReques
 		if r == nil {
 			return err
 		}
-		// The member's gate lets committed entries pass (rule R9). The index counts only
-		// if this node still leads after reading it.
+		// The member's gate lets committed entries pass (R9). The index counts only if this node still
+		// leads after reading it.
 		commit := r.CommitIndex()
 		if t.g.leaderIn(args.Term) != r || t.g.mustStopSending() {
 			return err

@@ -23,11 +23,10 @@ const (
 	maxCandidate = 256
 )
 
-// vote is the one record of term and vote (guard G3). hashicorp/raft writes
-// them as three values; a vote is complete only with its candidate, so its
-// term waits in memory for it and both become durable in one synced write. The
-// current term is written at once: an AppendEntries of duplicates is
-// acknowledged without any other write, and counts for the commit.
+// vote is a single record, because a vote and its term are one write (G3). hashicorp/raft writes
+// them as three values; a vote is complete only with its candidate, so its term waits in memory for
+// it and both become durable in one synced write. The current term is written at once: an
+// AppendEntries of duplicates is acknowledged without any other write, and counts for the commit.
 type vote struct {
 	term, voteTerm uint64
 	cand           []byte

@@ -234,8 +234,8 @@ func TestTwin(t *testing.T) {
 	})
 }
 
-// TestContiguous: the store says that it is monotonic and holds raft to it
-// (guard G4).
+// TestContiguous: the store says that it is monotonic and holds raft to it, so the log has no
+// gaps (G4).
 func TestContiguous(t *testing.T) {
 	var reported error
 	o := testOptions(t, t.TempDir())
@@ -255,8 +255,8 @@ func TestContiguous(t *testing.T) {
 	}
 }
 
-// TestVoteIsOneWrite: term and candidate of a vote become durable together, and
-// in one write (guard G3). raft writes them one after the other.
+// TestVoteIsOneWrite: term and candidate of a vote become durable together, and in one write (G3).
+// raft writes them one after the other.
 func TestVoteIsOneWrite(t *testing.T) {
 	dir := t.TempDir()
 	writes, fail := 0, false

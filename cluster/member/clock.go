@@ -45,8 +45,8 @@ func isClockOff(r NodeReport, offsets []time.Duration) bool {
 	return (r.ClockOffset - offsets[len(offsets)/2]).Abs() >= maxSkew
 }
 
-// ClockProblems returns lines for cluster status if the nodes' clocks differ by 5 s or
-// more, or have jumped ahead of entry time (H21).
+// ClockProblems returns lines for cluster status if the nodes' clocks differ by 5 s or more, or
+// have jumped ahead of entry time, which ignores clock jumps (H21).
 func ClockProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {
 	if offsets, skew := clockOffsets(reports); skew >= maxSkew {
 		var nodes []string

@@ -100,7 +100,8 @@ type Replica interface {
 	CheckDigests(ctx context.Context) (DigestReport, error)
 	// CheckReady returns nil if a proposal from this node can commit.
 	CheckReady(ctx context.Context) error
-	// Now is the wall clock, held back if it has jumped ahead of entry time (H21).
+	// Now is the wall clock, held back if it has jumped ahead of entry time, so that a clock jump
+	// expires nothing (H21).
 	Now() time.Time
 	// ConfirmTime moves entry time forward to the wall clock. Only the leader can.
 	ConfirmTime(ctx context.Context) error

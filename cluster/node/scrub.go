@@ -19,10 +19,10 @@ type recomputer interface {
 	Recompute(ctx context.Context, rest func()) (got, running cluster.Digest, index uint64, err error)
 }
 
-// Scrub rereads a group's state and log from disk (R6). A corrupt state is replaced
-// with another voter's. A damaged log or an unreadable state ends the process through
-// Config.Fatal and is repaired at the next start. Scrub calls rest periodically so
-// that the caller can throttle it.
+// Scrub rereads a group's state and log from disk, because only a recomputed digest detects damage
+// there (R6). A corrupt state is replaced with another voter's. A damaged log or an unreadable
+// state ends the process through Config.Fatal and is repaired at the next start. Scrub calls rest
+// periodically so that the caller can throttle it.
 func (n *Node) Scrub(ctx context.Context, g cluster.GroupID, rest func()) (done Scrubbed, err error) {
 	n.mu.RLock()
 	r := n.groups[g]

@@ -79,7 +79,7 @@ func TestMarkers(t *testing.T) {
 	if k, err := DecodeOffer(b); err != nil || k != (Offer{Group: 7, Index: 30, Term: 2, Source: testNode}) {
 		t.Fatalf("ticket %+v, %v", k, err)
 	}
-	// A marker above the durable state is not shown (rule R1).
+	// A marker above the durable state is not shown (R1).
 	s = openStore(t, fs, 25)
 	if m, ok := s.Newest(); !ok || m.Index != 20 {
 		t.Fatalf("newest %+v over a state at 25", m)
@@ -129,7 +129,7 @@ func TestOldMarkersStayGone(t *testing.T) {
 	}
 }
 
-// TestSink: a marker above the durable state is refused (rule R1).
+// TestSink: a marker above the durable state is refused (R1).
 func TestSink(t *testing.T) {
 	durable := uint64(9)
 	s, err := Open(Options{FS: vfs.NewMem(), Dir: "m", Sealer: testSealer(), Durable: func() uint64 { return durable }})

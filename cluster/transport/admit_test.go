@@ -15,8 +15,8 @@ import (
 	"altmail.se/altmail/crypto/pki"
 )
 
-// TestEviction: H6. The CA's signature alone admits to nothing; an evicted
-// node is cut and not let in again, in either direction.
+// TestEviction: the directory admits peers (H6). The CA's signature alone admits to nothing; an
+// evicted node is cut and not let in again, in either direction.
 func TestEviction(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.pair()
@@ -51,7 +51,8 @@ func TestEviction(t *testing.T) {
 	}
 }
 
-// TestOtherCluster: another incarnation is refused with a clear line (R23).
+// TestOtherCluster: another incarnation is refused with a clear line. Each recovery starts a new
+// incarnation (R23).
 func TestOtherCluster(t *testing.T) {
 	w := newWorld(t)
 	a := w.start(w.config(1))

@@ -69,8 +69,9 @@ func (t *Transport) laneConn(ctx context.Context, p *peer, ln lane) (*clientConn
 			return c, nil
 		}
 		if attempt == nil {
-			// An unknown address starts no backoff. A starting node knows none yet,
-			// and its greeting right afterwards must reach the peers (H18).
+			// An unknown address starts no backoff. A starting node knows none yet, and its greeting
+			// right afterwards must reach the peers, so that it stops if a recovery has replaced its
+			// cluster (H18).
 			if _, err := t.cfg.Resolver.Addr(p.id); err != nil {
 				return nil, fmt.Errorf("address of node %s: %w", p.id, err)
 			}

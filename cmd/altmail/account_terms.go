@@ -90,7 +90,8 @@ func (c *accountSetCmd) checkUsage() error {
 		return exit.Errorf(exit.Usage,
 			"give at least one of --plan, --paid-until, --customer, --renews, --step and --time-zone; the value none removes a term")
 	}
-	// They are two calls, so one could fail after the other has taken effect (H26).
+	// They are two calls, so one could fail after the other has taken effect. A command must do all
+	// that was asked, or fail (H26).
 	if c.hasTerms() && c.TimeZone != "" {
 		return exit.Errorf(exit.Usage, "set --time-zone in a command of its own")
 	}

@@ -163,7 +163,8 @@ func (c *clusterRecoverCmd) savePlan(r *offline.Recovery) (err error) {
 }
 
 // checkResumption returns an error unless the flags fit the unfinished plan. The interrupted run
-// may have opened or closed the logins already, and a resumed one does not repeat that step (H26).
+// may have opened or closed the logins already, and a resumed one does not repeat that step. A
+// command must do all that was asked, or fail (H26).
 func (c *clusterRecoverCmd) checkResumption(plan *member.Refounded) error {
 	switch {
 	case c.Look:

@@ -196,11 +196,11 @@ func (th thief) opens(o *outside, n *demo.Node) (found []string) {
 	return found
 }
 
-// TestErased checks P6. On a nearly idle cluster, a message is expunged and an account
-// closed. All nodes stop serving them at once. When a node reports that erasure has
-// passed that time, none of its files contains the ciphertext, and its keys open none
-// of the previously stolen data. Before that, the same search finds everything, which
-// shows that it would detect a failed erasure.
+// TestErased checks that deleted mail is erased in time (P6). On a nearly idle cluster, a message
+// is expunged and an account closed. All nodes stop serving them at once. When a node reports that
+// erasure has passed that time, none of its files contains the ciphertext, and its keys open none
+// of the previously stolen data. Before that, the same search finds everything, which shows that it
+// would detect a failed erasure.
 func TestErased(t *testing.T) {
 	t.Parallel()
 	o := newOutside(t)
@@ -272,7 +272,7 @@ func TestErased(t *testing.T) {
 	if got := th.opens(o, last); len(got) == 0 && time.Since(deleted) < within/4 {
 		t.Error("the copy can't be opened at once: the look is blind")
 	}
-	// P6 counts from the end of the undelete time.
+	// The time within which deleted mail is erased (P6) counts from the end of the undelete time.
 	for !strings.Contains(o.ok("account", "show", d.Info.Account.Address, "--config", nodes[0].Config), "0 messages hidden") {
 		if time.Since(deleted) > keep+2*patience || !pause(t.Context(), 100*time.Millisecond) {
 			t.Fatal("the hidden message does not expire")

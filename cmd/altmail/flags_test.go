@@ -12,7 +12,8 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
-// TestIgnoredFlagsAreRefused checks H26 for command lines of which a part would have no effect.
+// TestIgnoredFlagsAreRefused checks that a command line fails if a part of it would have no
+// effect (H26).
 func TestIgnoredFlagsAreRefused(t *testing.T) {
 	const restore = "backup restore --repo none --identity none "
 	const load = "account import a@example.org "

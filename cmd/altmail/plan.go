@@ -41,7 +41,8 @@ type planSetCmd struct {
 // dailyLimit is a plan's number of recipients per day. Zero stands for the cluster's setting.
 type dailyLimit uint32
 
-// UnmarshalText refuses "0", which means "no limit" for --quota and "none" for --aliases (H26).
+// UnmarshalText refuses "0", which means "no limit" for --quota and "none" for --aliases. A value
+// has one meaning among related settings (H26).
 func (l *dailyLimit) UnmarshalText(b []byte) error {
 	if string(b) == "default" {
 		*l = 0

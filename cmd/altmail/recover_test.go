@@ -71,8 +71,8 @@ func (o *outside) comeBack(nodes ...*demo.Node) {
 	}
 }
 
-// TestRecover recovers a cluster that has lost two of three nodes, and then starts the
-// lost nodes again (H18).
+// TestRecover recovers a cluster that has lost two of three nodes, and then starts the lost nodes
+// again. A recovery shuts out the former nodes (H18).
 func TestRecover(t *testing.T) {
 	t.Parallel()
 	o := newOutside(t)

@@ -194,8 +194,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// TestReuseTakesNewKey: R18. A recycled file shares no keystream with the old
-// one.
+// TestReuseTakesNewKey: a recycled file shares no key stream with the old one (R18).
 func TestReuseTakesNewKey(t *testing.T) {
 	under := vfs.NewMem()
 	fs := New(under, &ring{current: 1})

@@ -68,7 +68,8 @@ func (s *Server) changeBucket(
 	return s.answerBucket(ctx, func(ctx context.Context) error { return change(ctx, c) })
 }
 
-// ClaimBucket declares that no other copy of the cluster uses the bucket (O6).
+// ClaimBucket declares that no other copy of the cluster uses the bucket. Only one history may own
+// a prefix (O6).
 func (s *Server) ClaimBucket(ctx context.Context, _ *adminpb.ClaimBucketRequest) (*adminpb.Bucket, error) {
 	return s.answerBucket(ctx, s.c.Offload.Claim)
 }

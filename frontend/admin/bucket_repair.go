@@ -99,7 +99,8 @@ func (s *Server) RepairBodies(
 	return out, nil
 }
 
-// DeclareBodiesLost gives up offloaded bodies that the store still does not supply (O8).
+// DeclareBodiesLost gives up offloaded bodies that the store still does not supply. Only the
+// operator declares a body lost (O8).
 func (s *Server) DeclareBodiesLost(
 	ctx context.Context, r *adminpb.DeclareBodiesLostRequest,
 ) (*adminpb.DeclareBodiesLostResponse, error) {

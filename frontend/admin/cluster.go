@@ -379,7 +379,8 @@ func (s *Server) AddGroup(
 	return out.Send(&adminpb.AddGroupResponse{Group: uint32(g), Ready: true})
 }
 
-// ConfirmTime moves the time of all groups forward to the clocks (H21).
+// ConfirmTime moves the time of all groups forward to the clocks. Without the operator's
+// confirmation, entry time ignores clock jumps (H21).
 func (s *Server) ConfirmTime(ctx context.Context, _ *adminpb.ConfirmTimeRequest) (*adminpb.ConfirmTimeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()

@@ -50,8 +50,8 @@ func (s *Server) ResumeErasure(ctx context.Context, r *adminpb.ErasuresRequest) 
 }
 
 // refuseDuringPause refuses a token's request to restrict, close or erase an account while erasure
-// is paused, because the operator may have paused it to stop that billing system (H25). The error is
-// temporary.
+// is paused, because the operator may have paused it to stop that billing system. No automatic step
+// may destroy mail during a pause (H25). The error is temporary.
 func (s *Server) refuseDuringPause(ctx context.Context, msg proto.Message) error {
 	_, closes := msg.(*adminpb.CloseAccountRequest)
 	_, suspends := msg.(*adminpb.SuspendAccountRequest)

@@ -13,7 +13,8 @@ import (
 	"altmail.se/altmail/cluster/boundary"
 )
 
-// These limits apply to the HTTP listeners (P9). Every local user can reach the monitoring port.
+// These limits apply to the HTTP listeners, so that bad input does no harm (P9). Every local user
+// can reach the monitoring port.
 const (
 	maxConns    = 128 // per listener
 	maxHeader   = 16 << 10

@@ -73,7 +73,8 @@ func TestQueueFilters(t *testing.T) {
 	}
 }
 
-// TestContradictingFieldsAreRefused checks H26 for requests in which one field would void another.
+// TestContradictingFieldsAreRefused checks that a request fails if one of its fields would void
+// another (H26).
 func TestContradictingFieldsAreRefused(t *testing.T) {
 	c := socket(t, storetest.New(t))
 	_, code := call(t, c.DeleteQueue, &adminpb.ChangeQueueRequest{All: true, Filter: &adminpb.QueueFilter{Domain: "a.example"}})

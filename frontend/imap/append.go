@@ -52,7 +52,8 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 		return tooLarge || tooMany
 	}
 	if exceeds(s.pipeline.projectQuota(q)) {
-		// Space may have been freed through another node (H8), or by an earlier command.
+		// Space may have been freed through another node, or by an earlier command. Negative answers
+		// need a read index (H8).
 		c := call{s: s, ctx: s.ctx}
 		if err := c.syncOwner(to.owner); err != nil {
 			return err

@@ -39,7 +39,8 @@ type Config struct {
 	Certificate func(serverName string) *x509.Certificate
 	// AllowPlaintext lets clients log in without TLS. For tests and the demo.
 	AllowPlaintext bool
-	// StaleReads opens mailboxes read-only when there is no quorum (H7).
+	// StaleReads opens mailboxes read-only when there is no quorum. Otherwise, SELECT needs a read
+	// index (H7).
 	StaleReads bool
 	// SharingDomains are the domains whose users see each other's shared mailboxes
 	// without accepting them first.

@@ -204,7 +204,8 @@ func isTemporary(err error, code goimap.ResponseCode) bool {
 	return errors.Is(err, errUploadsBusy) || errors.Is(err, mailstore.ErrLocked)
 }
 
-// takesRefusalAsFinal reports whether the client might never repeat a command after a NO (H28).
+// takesRefusalAsFinal reports whether the client might never repeat a command after a NO. A
+// temporary error must not stall a client for good (H28).
 //
 // mbsync 1.4.4 ignores the response code. After a NO to UID FETCH or APPEND it reports success and
 // never transfers that message again; after a BYE it does. Other clients must keep their session,

@@ -140,7 +140,7 @@ func (c *call) resolveFetchSet(q *imapwire.Fetch) (uids mailstore.UIDSet, missin
 
 // warnOfOmission sends an untagged NO if a header was asked for as fetchmail does. With it,
 // fetchmail 6.4.37 skips the message until its next poll. After only a tagged NO it gives up, and
-// never reaches later mail (H28).
+// never reaches later mail. A temporary error must not stall a client for good (H28).
 func (f *fetcher) warnOfOmission() {
 	for _, a := range f.atts {
 		if a.Section != nil && a.Section.Name == "RFC822.HEADER" {
@@ -161,7 +161,8 @@ func (f *fetcher) explainOmissions(missing bool) error {
 	case f.unknownEncoding:
 		return message.ErrUnknownEncoding
 	case missing || (f.expunged && !c.isUIDCommand()):
-		// H23, RFC 2180 section 4.1.2: the other messages were sent.
+		// A FETCH of an expunged message ends with EXPUNGEISSUED (H23). The other messages were sent
+		// (RFC 2180 section 4.1.2).
 		return c.expungeIssued()
 	}
 	return nil

@@ -181,8 +181,9 @@ func (s *clientSession) readArrived(p []byte) int {
 	return n
 }
 
-// recordArrival sets the instant by which all input that was read so far had arrived. A read
-// index that begins later is valid for all of it (H7).
+// recordArrival sets the instant by which all input that was read so far had arrived. A read index
+// that begins later is valid for all of it. SELECT and LIST need a read index that began after the
+// command arrived (H7).
 func (s *clientSession) recordArrival() {
 	if n := s.rd.Received(); n != s.received {
 		s.received, s.arrived = n, s.srv.config().Lookup.Now()

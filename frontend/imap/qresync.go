@@ -189,9 +189,9 @@ func uidRanges(rs []imapwire.NumRange) mailstore.UIDSet {
 	return out
 }
 
-// compareAfterInstall compares the client's view with the current messages after an install,
-// which feed events cannot bridge (R20). It returns the missing UIDs. It returns false
-// if the client must start over, because a UID exists that was announced as expunged
+// compareAfterInstall compares the client's view with the current messages after an install, which
+// feed events cannot bridge. Sessions survive an install (R20). It returns the missing UIDs. It
+// returns false if the client must start over, because a UID exists that was announced as expunged
 // or was skipped.
 func (b *view) compareAfterInstall(uids []mailstore.UID, next mailstore.UID) (missing mailstore.UIDSet, ok bool) {
 	if next < b.next {

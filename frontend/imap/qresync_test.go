@@ -161,8 +161,8 @@ func TestMirrors(t *testing.T) {
 	})
 }
 
-// TestExchangedState: after the whole state of a group was exchanged a session
-// goes by the messages that are there (R20).
+// TestExchangedState: after the whole state of a group was exchanged a session goes by the messages
+// that are there. Sessions survive an install (R20).
 func TestExchangedState(t *testing.T) {
 	list := func(uids ...mailstore.UID) uidList { return listOf(uids) }
 	for _, c := range []struct {

@@ -248,8 +248,8 @@ func firstUnseen(v unseenReader, id mailstore.MailboxID) (first mailstore.UID, e
 	return first, err
 }
 
-// sync is syncOwner for the session's account (H7). It returns true if that fails and the
-// operator allows stale reads.
+// sync is syncOwner for the session's account, because SELECT and LIST need a read index (H7). It
+// returns true if that fails and the operator allows stale reads.
 func (c *call) sync() (stale bool, err error) {
 	err = c.syncOwner(c.s.account)
 	if c.s.srv.config().StaleReads && errors.Is(err, cluster.ErrUnavailable) {
@@ -259,7 +259,7 @@ func (c *call) sync() (stale bool, err error) {
 }
 
 // ownMailbox returns the named mailbox of the session's account. It syncs before it reports a
-// missing mailbox (H8).
+// missing mailbox, because negative answers need a read index (H8).
 func (c *call) ownMailbox(name string) (mailstore.Mailbox, error) {
 	box, err := c.s.account.Mailbox(name)
 	if !errors.Is(err, mailstore.ErrNoMailbox) {
@@ -307,8 +307,8 @@ func cmdClose(c *call) error {
 	return nil
 }
 
-// cmdExpunge removes the \Deleted messages that the client knows of. It cannot have
-// meant later ones (H16).
+// cmdExpunge removes the \Deleted messages that the client knows of. It cannot have meant later
+// ones. Apply decides which of them have the flag (H16).
 func cmdExpunge(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err

@@ -121,7 +121,8 @@ func init() {
 // findCommand looks up a command and checks that it is allowed now, before any argument is
 // parsed.
 func (s *clientSession) findCommand(name string) (*command, error) {
-	// The request to disconnect may not have reached this node, and is not for other users (H2).
+	// The request to disconnect may not have reached this node, and is not for other users. A closed
+	// account's mail is no longer served (H2).
 	if s.account != nil && isClosed(s.account) {
 		return nil, errKicked
 	}

@@ -392,8 +392,8 @@ func (s *clientSession) onlyOwn(o *announce, now mailstore.ModSeq) bool {
 	return len(o.own) > 0 && len(o.own) <= 16 && o.ownSeq == now && s.box.account+1 == now && !s.reset
 }
 
-// touchRecent makes the announced messages no longer \Recent for other sessions, unless the
-// stored mark is past them. It does not wait for the commit (H23).
+// touchRecent makes the announced messages no longer \Recent for other sessions, unless the stored
+// mark is past them. It does not wait for the commit of that replicated mark (H23).
 func (s *clientSession) touchRecent(stored mailstore.UID) {
 	if b := s.box; !b.readOnly && b.next > stored {
 		s.srv.config().Commit.TouchRecent(b.owner, b.id, b.next)

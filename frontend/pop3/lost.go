@@ -22,7 +22,8 @@ const lossText = "Auto-Submitted: auto-generated\r\n" +
 	"and subject remain. Please ask the sender to send it again.\r\n"
 
 // sendLossNotice sends a short text in place of a message whose body is recorded as lost. An error
-// would never end, and mpop 1.4.18 fetches no later mail after one (H28).
+// would never end, and mpop 1.4.18 fetches no later mail after one. A lost message must not keep a
+// client from later mail (H28).
 func (s *clientSession) sendLossNotice(w *dotWriter, c *lookup.Content) error {
 	summary, err := mime.OpenSummary(c.Summary)
 	if err != nil {

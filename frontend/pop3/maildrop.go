@@ -24,7 +24,8 @@ type maildrop struct {
 	uidls    *uidl.Table
 	messages []message // by UID; the first has number 1
 	reserved int64     // bytes of Server.memory
-	// ahead serves only the commands that had arrived when it was filled (H2).
+	// ahead serves only the commands that had arrived when it was filled, because deleted mail is no
+	// longer served (H2).
 	ahead map[mailstore.UID]*lookup.Content
 }
 
@@ -349,8 +350,8 @@ func (d *maildrop) readContent(i, pending int) (*lookup.Content, error) {
 // findUID returns the UID of the message at index i, or of the last if there are fewer.
 func (d *maildrop) findUID(i int) mailstore.UID { return d.messages[min(i, len(d.messages)-1)].uid }
 
-// scanMessages calls fn for the messages from UID first to last. fn must not wait, since an
-// open view delays erasure (P6).
+// scanMessages calls fn for the messages from UID first to last. fn must not wait, since an open
+// view keeps deleted mail from being erased in time (P6).
 func (d *maildrop) scanMessages(first, last mailstore.UID, fn func(*lookup.View, *mailstore.Message) error) error {
 	v := d.account.Read()
 	defer v.Close()

@@ -220,7 +220,8 @@ func TestListIsFixedAtLogin(t *testing.T) {
 	}
 }
 
-// Reading a body may wait for another node or the bucket, and an open view delays erasure (P6).
+// Reading a body may wait for another node or the bucket, and an open view keeps deleted mail from
+// being erased in time (P6).
 func TestNoViewWhileReadingBodies(t *testing.T) {
 	var away storetest.Away
 	k := newKitWith(t, storetest.Options{Bodies: away.Wrap}, true, three...)

@@ -159,9 +159,10 @@ func (n *NewAccount) checkPassword() error {
 	return nil
 }
 
-// AddAccount creates an account. A cluster's first account becomes the default postmaster. If
-// the account exists exactly as n describes it, AddAccount changes nothing and sets existed. Any
-// difference is mailstore.ErrExists (H26). A token must give a customer reference to repeat a call.
+// AddAccount creates an account. A cluster's first account becomes the default postmaster. If the
+// account exists exactly as n describes it, AddAccount changes nothing and sets existed. Any
+// difference is mailstore.ErrExists, because a call is a repetition only if every field is the
+// same (H26). A token must give a customer reference to repeat a call.
 func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, notes []string, err error) {
 	if err := checkMainAddress(n.Address); err != nil {
 		return false, nil, err
@@ -475,7 +476,8 @@ func (s *Service) changeSuspension(
 }
 
 // OpenForImport is Open for a call that stores existing mail in the account. It first voids the
-// invitation of a token, which must not open that mail (H31).
+// invitation of a token, which must not open that mail. A weak credential leaves no right
+// behind (H31).
 func (s *Service) OpenForImport(ctx context.Context, address string) (*lookup.Account, error) {
 	a, err := s.Open(ctx, address)
 	if err != nil {

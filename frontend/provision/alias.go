@@ -212,7 +212,7 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 }
 
 // checkRepeatedClaim returns an error if the account's alias differs from the one that a claim
-// would make (H26).
+// would make. A call is a repetition only if every field is the same (H26).
 func checkRepeatedClaim(a lookup.Alias, note string) error {
 	if a.Off {
 		return mailstore.NewError(mailstore.ErrNotPermitted,

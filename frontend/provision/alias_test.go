@@ -88,7 +88,8 @@ func TestClaimRaces(t *testing.T) {
 	expectOne(s.race(claim(s.root, "one"), claim(s.root, "two")), mailstore.ErrLimit)
 }
 
-// TestDifferentCallIsNoRepetition checks H26 for claims and renames.
+// TestDifferentCallIsNoRepetition checks that a claim or rename is a repetition only if every field
+// is the same (H26).
 func TestDifferentCallIsNoRepetition(t *testing.T) {
 	s := newShop(t)
 	const shop = "shop@example.org"

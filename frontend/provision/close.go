@@ -221,7 +221,7 @@ func (s *Service) ReopenAccount(ctx context.Context, address string, operator bo
 }
 
 // refuseIfOwnMailQueued is refuseIfQueued without the provider's warnings. They are not the user's
-// mail, and the one that a close causes must not fail its repetition (H26).
+// mail, and the one that a close causes must not fail its repetition.
 func (s *Service) refuseIfOwnMailQueued(ctx context.Context, id mailstore.AccountID, address string) error {
 	refusal := s.refuseIfQueued(ctx, id, address)
 	if !errors.Is(refusal, mailstore.ErrNotPermitted) {

@@ -1,6 +1,7 @@
 package provision
 
-// This file holds the automatic erasure of closed accounts, and the pause that stops it (H25).
+// This file holds the automatic erasure of closed accounts, and the pause that stops it. No
+// automatic step destroys mail unannounced (H25).
 
 import (
 	"context"
@@ -75,8 +76,8 @@ func (s *Service) PauseErasure(ctx context.Context) error {
 	return s.setPause(ctx, lookup.PausedByOperator)
 }
 
-// PauseAfterSkip is PauseErasure after a log entry was skipped (R26). That entry, or a command that
-// is deferred since, may be a payment or a reopening.
+// PauseAfterSkip is PauseErasure, because a skipped log entry pauses erasure (R26). That entry, or
+// a command that is deferred since, may be a payment or a reopening.
 func (s *Service) PauseAfterSkip(ctx context.Context) error {
 	return s.setPause(ctx, lookup.PausedBySkip)
 }
@@ -170,8 +171,8 @@ type closedAccount struct {
 	terms lookup.Terms
 }
 
-// sweepClosed erases a closed account if its time has come and it has no queued mail (P10). It
-// returns when to look again, or zero.
+// sweepClosed erases a closed account if its time has come and it has no queued mail, which must be
+// delivered or returned first (P10). It returns when to look again, or zero.
 func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccount) (due time.Time, err error) {
 	if !now.mayErase(a.terms, a.info.Suspended) {
 		if a.terms.Closure.Erasure.After(now.time) {

@@ -277,7 +277,8 @@ func TestErasureNeedsPostmaster(t *testing.T) {
 	}
 }
 
-// An account whose mail is deferred since a skipped entry holds up no other account (R26).
+// Commands of a skipped entry's kind are deferred (R26). An account whose mail is deferred for that
+// reason holds up no other account.
 func TestSweepPassesDeferredAccount(t *testing.T) {
 	s := newShop(t)
 	s.setTerms(bo, TermsChange{PaidUntil: "2001-01-01"})

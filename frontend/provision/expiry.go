@@ -1,6 +1,7 @@
 package provision
 
-// This file expunges old messages from Trash and Junk (H25).
+// This file expunges old messages from Trash and Junk, after a time that the user has chosen or was
+// mailed (H25).
 
 import (
 	"context"
@@ -132,7 +133,8 @@ func (s *Service) readExpiryFacts(
 	if err != nil {
 		return f, err
 	}
-	// While the cluster's time lags, messages get save dates that are too early (H21).
+	// The cluster's time ignores clock jumps (H21). While it lags, messages get save dates that are
+	// too early.
 	timeLags := now.waitStart.Sub(now.time) > outageAfter
 	f.restricted = timeLags || info.Status != lookup.Active || info.Step >= lookup.StepReadOnly
 	return f, nil

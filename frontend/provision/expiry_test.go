@@ -227,7 +227,8 @@ func TestExpiryIsAnnouncedAfterRestore(t *testing.T) {
 	s.passAndExpire(day, "Trash", 0)
 }
 
-// While the cluster's time lags, a message gets a save date that is too early (H21).
+// The cluster's time ignores clock jumps (H21). While it lags, a message gets a save date that is
+// too early.
 func TestExpirySurvivesLaggingTime(t *testing.T) {
 	s := newShop(t)
 	s.chooseExpiry(3 * day)

@@ -48,8 +48,9 @@ func (s *Service) NotifyUser(ctx context.Context, id mailstore.AccountID, subjec
 }
 
 // checkPostmaster returns an error unless the default postmaster can read and send mail, as this
-// node knows it. Notices to the operator go through that account, and one that is held there announces
-// nothing (H28). It is also the sender of notices to forwarding targets.
+// node knows it. Notices to the operator go through that account, and one that is held there
+// announces nothing. A restriction never blocks its own notice (H28). It is also the sender of
+// notices to forwarding targets.
 func (s *Service) checkPostmaster(ctx context.Context) error {
 	postmaster, err := s.Lookup.Postmaster()
 	if errors.Is(err, mailstore.ErrNoAddress) {

@@ -126,8 +126,9 @@ func (s *Service) changePreservation(
 	})
 }
 
-// sweepPreservation ends a preservation whose last day has passed. It does not during a pause, because
-// a restore may have lost an extension (H25). It returns when to look again, or zero.
+// sweepPreservation ends a preservation whose last day has passed. It does not during a pause,
+// because a restore may have lost an extension. No automatic step may destroy mail during a
+// pause (H25). It returns when to look again, or zero.
 func (s *Service) sweepPreservation(
 	ctx context.Context, now conditions, id mailstore.AccountID, t lookup.Terms,
 ) (due time.Time, err error) {

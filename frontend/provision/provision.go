@@ -51,8 +51,8 @@ type Service struct {
 	Policy func() Policy
 	// SyncPolicy, if set, returns when Policy reflects all acknowledged changes of settings.
 	SyncPolicy func(context.Context) error
-	// Clock returns the cluster's time (H21), and its incarnation, which a restore or recovery
-	// changes. If it is nil, the wall clock is used.
+	// Clock returns the cluster's time, which ignores clock jumps (H21), and its incarnation, which a
+	// restore or recovery changes. If it is nil, the wall clock is used.
 	Clock func() (now time.Time, incarnation string)
 	// WallClock, if set, returns this node's time, which is ahead of Clock after a long outage.
 	WallClock func() time.Time

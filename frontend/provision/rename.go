@@ -124,7 +124,8 @@ func (s *Service) changeMain(
 }
 
 // checkRepeatedRename returns an error if an account has its new main address already, but r asks
-// for more than the earlier call has done (H26).
+// for more than the earlier call has done. A call is a repetition only if every field is the
+// same (H26).
 func checkRepeatedRename(i lookup.AccountInfo, r Rename) error {
 	if isOwn(i, r.Old) && r.RemoveOld {
 		return mailstore.NewError(mailstore.ErrExists,

@@ -148,7 +148,8 @@ func checkScriptChange(ctx context.Context, a *lookup.Account, c scriptChange) e
 }
 
 // changeScripts is the way of every change that can make a script run. It checks the change, calls
-// propose, and reports the recipients that the account's filter did not have before (H31).
+// propose, and reports the recipients that the account's filter did not have before, because each
+// new grant is mailed to the user (H31).
 func changeScripts(ctx context.Context, w *commit.Writer, a *lookup.Account, c scriptChange, propose func() error) error {
 	if err := checkScriptChange(ctx, a, c); err != nil {
 		return err

@@ -1,7 +1,8 @@
 package provision
 
-// This file holds the sign-up of strangers (H33). A pending account is a closed one that its first
-// payment opens, so every guard of a closed account applies to it.
+// This file holds the sign-up of strangers, whose accounts do nothing until they are paid
+// for (H33). A pending account is a closed one that its first payment opens, so every guard of a
+// closed account applies to it.
 
 import (
 	"context"
@@ -344,8 +345,8 @@ func (now conditions) renewPending(t *lookup.Terms, suspended bool, wait time.Du
 	c.Erasure = now.policy.findErasure(*t, suspended, c.Announced)
 }
 
-// extendPending gives a pending account more time after a restore, an outage or a suspension, each of
-// which may have kept a payment from it (H25).
+// extendPending gives a pending account more time after a restore, an outage or a suspension, each
+// of which may have kept a payment from it. Each wait begins again after such an event (H25).
 func (s *Service) extendPending(ctx context.Context, now conditions, id mailstore.AccountID) error {
 	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		if c.Terms.IsPending() {

@@ -116,7 +116,8 @@ func (s *Service) UndeleteOwn(ctx context.Context, a *lookup.Account, r Undelete
 	return s.Undelete(ctx, a, r)
 }
 
-// PurgeDeleted makes all of an account's deleted mail unrecoverable. P6 counts from then.
+// PurgeDeleted makes all of an account's deleted mail unrecoverable. The time within which deleted
+// mail is erased (P6) counts from then.
 func (s *Service) PurgeDeleted(ctx context.Context, a *lookup.Account) error {
 	return s.Commit.PurgeDeleted(ctx, a)
 }

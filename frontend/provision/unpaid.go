@@ -97,9 +97,9 @@ func (s *Service) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.
 	return next, at
 }
 
-// sweepUnpaid takes and announces an account's next step of non-payment, if that is due. A pause
-// of erasure stops that, and so does a suspension, whose user could not read the mail (H25). It
-// returns when to look again, or zero.
+// sweepUnpaid takes and announces an account's next step of non-payment, if that is due. A pause of
+// erasure stops that, and so does a suspension, whose user could not read the mail. No automatic
+// step is taken unannounced (H25). It returns when to look again, or zero.
 func (s *Service) sweepUnpaid(
 	ctx context.Context, now conditions, id mailstore.AccountID, t lookup.Terms,
 ) (due time.Time, err error) {

@@ -38,8 +38,9 @@ func (ev event) isRequested(notify []string) bool {
 	return slices.Contains(notify, ev.keyword)
 }
 
-// notice collects the recipients that an entry's account must hear about. The notice goes
-// straight into that account's INBOX, never to another server (P11).
+// notice collects the recipients that an entry's account must hear about. The notice goes straight
+// into that account's INBOX, never to another server, because no bounce goes to the sender of
+// incoming mail (P11).
 type notice struct {
 	host     string
 	provider brand.Provider

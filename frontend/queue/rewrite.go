@@ -39,8 +39,8 @@ func applyRewrite(m *smtpclient.Message, e *mailstore.Envelope, body io.ReaderAt
 const maxAuthorScan = 1 << 20
 
 // wouldVouch reports whether SPF for this node's EHLO name would authenticate the author of a
-// forwarded bounce (RFC 7208 section 2.4, P11). The accepting node has checked the local domains,
-// but it does not know the names of the other nodes.
+// forwarded bounce (RFC 7208 section 2.4). Nobody may send as somebody else (P11). The accepting
+// node has checked the local domains, but it does not know the names of the other nodes.
 func (r *Runner) wouldVouch(e *lookup.Entry, body *lookup.Body) (bool, error) {
 	if e.Forwarded == "" || e.From != "" {
 		return false, nil

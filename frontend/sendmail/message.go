@@ -107,8 +107,9 @@ func (g origin) isLocalName(address string) bool {
 	return domain == g.host && !g.hostIsOurs
 }
 
-// rewriteHeader makes the local user the only originator of a message (P11). The author
-// that the program asked for becomes the display name and the Reply-To.
+// rewriteHeader makes the local user the only originator of a message, so that nobody can send as
+// somebody else (P11). The author that the program asked for becomes the display name and the
+// Reply-To.
 func (g origin) rewriteHeader(raw []byte, o *Options, now time.Time) ([]byte, error) {
 	// Prepare repairs field names, so it must run before they are compared.
 	options := sign.Options{Domain: g.host, Now: now}

@@ -17,7 +17,8 @@ import (
 
 // The spool is a directory of the node's user. It has the file keyFile with a public key of the
 // node, and the directory dropDir, in which every user may create files, as in /var/tmp. A message
-// is a file that is encrypted to that key (P5). The file's owner is its sender (P11).
+// is a file that is encrypted to that key, so a powered-off disk reveals no content (P5). The
+// file's owner is its sender, so nobody can send as somebody else (P11).
 const (
 	defaultSpool = "/var/spool/altmail-sendmail"
 	keyFile      = "key"

@@ -126,7 +126,8 @@ func (p *Pickup) adoptWrappedCopy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// A node that has just joined may not have the record yet (H8).
+	// A node that has just joined may not have the record yet, and negative answers need a read
+	// index (H8).
 	err = p.Server.Lookup.SyncDirectory(ctx)
 	if err != nil {
 		return err
@@ -153,7 +154,8 @@ func (p *Pickup) adoptKeys(stored []byte) error {
 }
 
 // makeKey makes a new key, and forgets the oldest. That erases what the blocks of removed files
-// still hold (P6). The newest key must have been published, or senders still use the oldest.
+// still hold, so that deleted mail leaves the disk in time (P6). The newest key must have been
+// published, or senders still use the oldest.
 func (p *Pickup) makeKey() error {
 	key, err := age.GenerateX25519Identity()
 	if err != nil {
@@ -253,7 +255,8 @@ func (p *Pickup) writeRootCopy() error {
 	return p.overwriteCopy(rootCopyFile, sealed)
 }
 
-// overwriteCopy writes over the former copy in place, so that no free block keeps a forgotten key (P6).
+// overwriteCopy writes over the former copy in place, so that no free block keeps a forgotten key.
+// Deleted mail must leave the disk in time (P6).
 func (p *Pickup) overwriteCopy(name string, sealed []byte) error {
 	f, err := os.OpenFile(filepath.Join(p.Spool, name), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {

@@ -150,7 +150,7 @@ func TestSpoolSurvivesRotationAndRejoin(t *testing.T) {
 	check(t, err)
 }
 
-// The thief of a node knows the wrapping keys from before the next rotation (P5).
+// The thief of a node knows the wrapping keys from before the next rotation.
 func TestCopyFollowsRootKey(t *testing.T) {
 	_, p, stack := openSpool(t)
 	check(t, p.secureKeys(t.Context()))

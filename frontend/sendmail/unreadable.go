@@ -53,7 +53,8 @@ func checkUnreadableLimits(dir string, size int64) error {
 	return nil
 }
 
-// expireUnreadable removes the files that were set aside more than store.erase_within ago (P6).
+// expireUnreadable removes the files that were set aside more than store.erase_within ago, because
+// deleted mail must leave the disk in time (P6).
 func (p *Pickup) expireUnreadable() error {
 	files, err := listFiles(filepath.Join(p.Spool, unreadableDir))
 	if errors.Is(err, fs.ErrNotExist) {

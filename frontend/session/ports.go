@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// closeAfter is how long a node without a majority keeps its mail ports open. Clients
-	// try the next address of a name only if the connection is refused (P4).
+	// closeAfter is how long a node without a majority keeps its mail ports open. Clients try the
+	// next address of a name only if the connection is refused. Every other node can serve them (P4).
 	closeAfter = 10 * time.Second
 	// majorityEvery is the pause between two checks for a majority, and majorityRetry the
 	// pause after a check that failed.

@@ -85,9 +85,9 @@ func (r *run) vacationEntity(reason string) (b []byte) {
 	return append(append(b, "\r\n"...), raw[n:]...)
 }
 
-// replyAuthor returns the address and the From field of an automatic message. It ignores a
-// :from that the account may not send as (RFC 5230 section 4.3). The same holds for the
-// default, because an account also receives mail for addresses of others (P11).
+// replyAuthor returns the address and the From field of an automatic message. It ignores a :from
+// that the account may not send as (RFC 5230 section 4.3). The same holds for the default, because
+// an account also receives mail for addresses of others. Nobody may send as somebody else (P11).
 func (r *run) replyAuthor(n *node, otherwise string) (address, value string) {
 	choose := func(address string) string {
 		local, domain := splitAddress(address)
@@ -168,9 +168,10 @@ func (r *run) hasFieldWord(name string, words ...string) bool {
 	return false
 }
 
-// findOwnAddress reports whether the header names the user (RFC 5230 section 4.5), and returns
-// the address to answer from. alias is the private alias that got the message, or "". An address
-// counts only if it has the same one, or a sender could test which addresses are one user's (H30).
+// findOwnAddress reports whether the header names the user (RFC 5230 section 4.5), and returns the
+// address to answer from. alias is the private alias that got the message, or "". An address counts
+// only if it has the same one, or a sender could test which addresses are one user's. A user's
+// alias is private (H30).
 func (r *run) findOwnAddress(own []string, alias string) (string, bool) {
 	isSameIdentity := func(address string) bool { return r.findPrivateAlias(address) == alias }
 	count := 0
@@ -287,8 +288,8 @@ func (r *run) vacation(n *node) {
 	if to == "" || r.Junk || r.NoReply || indexFold(own, to) >= 0 || r.isUnanswerable() {
 		return
 	}
-	// The same text from two addresses would link them. So a private alias gets only a reply that
-	// is written for it, and that reply answers no other mail (H30).
+	// The same text from two addresses would link them. So a private alias gets only a reply that is
+	// written for it, and that reply answers no other mail. A user's alias is private (H30).
 	alias := r.findPrivateAlias(r.To)
 	author, _ := parseAddress(r.tagValue(n, "from"))
 	if r.findPrivateAlias(author) != alias {

@@ -154,8 +154,8 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 		t, err = d.resolvePostmaster(ctx)
 	}
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		// A restore or recover may have lost the address, and it may be recreated before
-		// logins are opened (H9).
+		// A restore or recover may have lost the address, and it may be recreated before logins are
+		// opened. They stay closed until the operator opens them (H9).
 		if err := d.store.CheckLoginsOpen(); err != nil {
 			return Recipient{}, err
 		}
@@ -196,7 +196,8 @@ func (d *storeDirectory) isForeign(ctx context.Context, domain string) bool {
 }
 
 // refuseClosed returns the error for mail to a closed account. While erasure is paused, the close
-// may be a mistake, so the sender is asked to keep the mail (H25).
+// may be a mistake, so the sender is asked to keep the mail. No automatic step may destroy mail
+// during a pause (H25).
 func (d *storeDirectory) refuseClosed() error {
 	pause, err := d.store.ReadErasurePause()
 	if err != nil {
@@ -221,7 +222,8 @@ func (d *storeDirectory) checkQuota(ctx context.Context, id mailstore.AccountID,
 		return err
 	}
 	if tooBig(q) {
-		// This refusal is permanent, so it needs the current quota (H8).
+		// This refusal is permanent, so it needs the current quota: negative answers need a read
+		// index (H8).
 		q, err = d.store.Quota(ctx, id, true)
 		if err != nil {
 			return err

@@ -59,7 +59,8 @@ func (m *forwardedMessage) Prepare(ctx context.Context, a *lookup.Account, addre
 	if m.Removed != nil {
 		e.Rewrite = &mailstore.Rewrite{Fields: m.Removed}
 	}
-	// Mail that failed DMARC must not pass it by our signature (P11).
+	// Mail that failed DMARC must not pass it by our signature, because nobody may send as somebody
+	// else (P11).
 	if d := &m.Auth.DMARC; !d.Enforced || (d.Status != mailauth.Pass && !m.Vouched) {
 		return nil
 	}

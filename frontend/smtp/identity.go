@@ -66,8 +66,8 @@ func (c *identity) checkOriginator(name string, value []byte) *gosmtp.SMTPError 
 		}
 		return c.findImpostor(value)
 	case role == LMTP && name == "from":
-		// The MTA's checks are unknown here. The message is neither marked nor refused,
-		// but a forwarded copy would pass DMARC by this cluster's SPF record (P11).
+		// The MTA's checks are unknown here. The message is neither marked nor refused, but a forwarded
+		// copy would pass DMARC by this cluster's SPF record. Nobody may send as somebody else (P11).
 		if c.findImpostor(value) != nil {
 			c.tx.impostor = true
 		}
@@ -105,8 +105,8 @@ func (c *identity) isProven(domain string) bool {
 	return c.tx.auth.Authenticated && c.tx.auth.From == domain
 }
 
-// findImpostor sets tx.impostor if a forwarded copy could pass DMARC by this cluster's SPF record
-// (P11). value is that of a From field.
+// findImpostor sets tx.impostor if a forwarded copy could pass DMARC by this cluster's SPF record.
+// Nobody may send as somebody else (P11). value is that of a From field.
 func (c *identity) findImpostor(value []byte) *gosmtp.SMTPError {
 	if !c.spendCheck(len(value)) {
 		return errIdentities

@@ -148,10 +148,11 @@ type submittedField struct {
 	own     bool // the account may send as all of its addresses
 }
 
-// checkSubmitted decides whether the user may send a message with these address fields (P11).
-// All originator fields must be the user's, with two exceptions: an outside author if the user
-// is the Sender, and outside addresses in a message that the user resends (RFC 5322 sections
-// 3.6.2 and 3.6.6). It completes the addresses that programs such as cron write.
+// checkSubmitted decides whether the user may send a message with these address fields. Nobody may
+// send as somebody else (P11). All originator fields must be the user's, with two exceptions: an
+// outside author if the user is the Sender, and outside addresses in a message that the user
+// resends (RFC 5322 sections 3.6.2 and 3.6.6). It completes the addresses that programs such as
+// cron write.
 func (c *identity) checkSubmitted(fields []submittedField) *gosmtp.SMTPError {
 	resent, answer := c.isResentByUser(fields)
 	if answer != nil {
@@ -252,9 +253,10 @@ func (c *identity) checkForeignField(f *submittedField, resent bool) *gosmtp.SMT
 	return nil
 }
 
-// useAliasAsSender makes a private alias in an originator field the envelope sender (RFC 6409
-// section 8.8). Many clients give the main address there, which Return-Path would show to the
-// recipient (H30). The field that names who submits the message comes first.
+// useAliasAsSender makes a private alias in an originator field the envelope sender
+// (RFC 6409 section 8.8). Many clients give the main address there, which Return-Path would show to
+// the recipient. A user's alias is private (H30). The field that names who submits the message
+// comes first.
 func (s *session) useAliasAsSender(tx *transaction, fields []submittedField) *gosmtp.SMTPError {
 	cfg := s.srv.config()
 	if tx.from == "" || cfg.Outbound == nil {
@@ -341,8 +343,9 @@ func isOneDomain(value []byte) bool {
 	return strings.Contains(first, ".")
 }
 
-// checkOutside requires that no reader can find a domain of this cluster in a field. For From,
-// the failed ownership check has brought the directory up to date (H8).
+// checkOutside requires that no reader can find a domain of this cluster in a field. For From, the
+// failed ownership check has brought the directory up to date, because negative answers need a read
+// index (H8).
 func (c *identity) checkOutside(value []byte) *gosmtp.SMTPError {
 	if c.s.srv.config().Outbound == nil {
 		return errHeaderNotOwn // related domains are unknown

@@ -61,7 +61,8 @@ func (s *session) isRemote(ctx context.Context, tx *transaction, domain string) 
 		return false, err
 	}
 	if !local && !tx.synced {
-		// The domain may have been added through another node a moment ago (H8).
+		// The domain may have been added through another node a moment ago, and negative answers need a
+		// read index (H8).
 		local, err = cfg.Outbound.Lookup.HasDomain(ctx, clean)
 		if err != nil {
 			return false, err
@@ -278,7 +279,7 @@ func (s *session) checkForwarding(tx *transaction, m *commit.Message, id string,
 	if loopField == nil || tx.hops > maxForwardHops || bytes.Contains(header, []byte(r.loopMark)) {
 		return nil, "mail loop"
 	}
-	if tx.impostor { // our SPF record would vouch for the copy (P11)
+	if tx.impostor { // our SPF record would vouch for a copy that is sent as somebody else (P11)
 		return nil, "unauthenticated From"
 	}
 	return loopField, ""

@@ -63,10 +63,9 @@ func (s *session) recipientReply(id string, err error) error {
 	return newReply(250, 2, 0, 0, "stored as "+id)
 }
 
-// combinedReply returns one reply for all recipients. A recipient whose account has been
-// deleted does not fail the others (H14). After a partial delivery the deliverer has
-// already tried all it can (H1), so the sender must retry: two copies are better than
-// none.
+// combinedReply returns one reply for all recipients. A recipient whose account has been deleted
+// does not fail the others. After a partial delivery the deliverer has already tried to store a
+// handoff for the other groups (H1), so the sender must retry: two copies are better than none.
 func (s *session) combinedReply(tx *transaction, id string, errs []error) error {
 	var stored, later, never int
 	var worst error

@@ -281,7 +281,7 @@ func TestVerdict(t *testing.T) {
 	}{
 		{[]error{nil, nil}, "250 2.0.0"},
 		{[]error{mailstore.ErrNoAccount, mailstore.ErrNoAccount}, "550 5.1.1"},
-		{[]error{mailstore.ErrNoAccount, nil}, "250 2.0.0"}, // H14
+		{[]error{mailstore.ErrNoAccount, nil}, "250 2.0.0"}, // a deleted account does not fail the other recipients
 		{[]error{cluster.ErrUnavailable, cluster.ErrUnavailable}, "451 4.3.2"},
 		{[]error{mailstore.ErrNoAccount, cluster.ErrUnavailable}, "451 4.3.2"},
 		{[]error{nil, cluster.ErrUnavailable}, "451 4.3.2"},

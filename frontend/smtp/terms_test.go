@@ -83,7 +83,8 @@ func TestPlanAndStepLimitSending(t *testing.T) {
 	p.inbox(p.bo, 0)
 }
 
-// Mail for a closed account is refused with that reason, and deferred while erasure is paused (H25).
+// Mail for a closed account is refused with that reason, and deferred while erasure is paused,
+// because no automatic step may destroy mail then (H25).
 func TestClosedAccount(t *testing.T) {
 	p := newProvider(t)
 	p.must(p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
@@ -98,7 +99,8 @@ func TestClosedAccount(t *testing.T) {
 	}
 }
 
-// Mail for a preserved account whose erasure was due gets the reply of an erased one (H32).
+// Mail for a preserved account whose erasure was due gets the reply of an erased one, so that its
+// user does not notice the preservation (H32).
 func TestConcealedAccountIsUnknown(t *testing.T) {
 	p := newProvider(t)
 	p.must(p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))

@@ -52,7 +52,7 @@ func accountFields(from string, to []string) []byte {
 func (s *session) prepareMessage(tx *transaction, t *intake, id string) (*commit.Message, *gosmtp.SMTPError) {
 	raw := t.message()
 	if bytes.IndexByte(raw, 0) >= 0 {
-		return nil, errNUL // H22
+		return nil, errNUL // NUL bytes enter only by IMAP's literal8 (H22)
 	}
 	// SMTP smuggling relies on line ends that servers interpret differently. LMTP
 	// clients are trusted.
@@ -149,7 +149,8 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 	if s.srv.config().Role == Submission { // RFC 6409 section 8
 		head.Write(completed)
 		if completed != nil && indented {
-			// The first line would otherwise continue a checked field (P11).
+			// The first line would otherwise continue a checked field. Nobody may send as somebody
+			// else (P11).
 			head.WriteString("X-Malformed-Line:\r\n")
 		}
 		s.writeMissingFields(head, &scan)

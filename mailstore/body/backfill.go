@@ -192,8 +192,8 @@ func (s *Store) Backfill(group cluster.GroupID, index uint64, refs []cluster.Bod
 			missing = append(missing, r)
 			continue
 		}
-		// The body arrived before its entry and is not pinned. It is still unreferenced
-		// but is no orphan (R11), so check it only once the entry is durable.
+		// The body arrived before its entry and is not pinned. It is still unreferenced but must not be
+		// freed while an entry names it (R11), so check it only once the entry is durable.
 		if _, hinted := g.dead[r.ID]; hinted || len(g.dead) < maxDead {
 			g.dead[r.ID] = max(g.dead[r.ID], index)
 		}

@@ -14,10 +14,9 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// TestErasureDeadline is P6 and R17: a dead body in an otherwise living
-// segment leaves the disk when it has been dead for EraseAfter, also when it
-// died in the segment that is being written, and also when the node is
-// restarted now and then.
+// TestErasureDeadline checks that deleted bytes leave the files in time (P6, R17). A dead body in
+// an otherwise living segment leaves the disk when it has been dead for EraseAfter, also when it
+// died in the segment that is being written, and also when the node is restarted now and then.
 func TestErasureDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()

@@ -132,9 +132,9 @@ func waitBubble(t *testing.T, what string, cond func() bool) {
 	t.Fatalf("waited in vain for %s", what)
 }
 
-// TestEnsureGone is R8: a body that nothing refers to is proven gone by a node
-// whose durable state is at least as new as the entry, for whatever reason,
-// and by no other.
+// TestEnsureGone checks that only a durable state proves a body gone (R8). A body that nothing
+// refers to is proven gone by a node whose durable state is at least as new as the entry, for
+// whatever reason, and by no other.
 func TestEnsureGone(t *testing.T) {
 	bubble(t, nil, func(t *testing.T, net *fakeNet, n []*node) {
 		_, ref := randBody(seeded(25), 100)

@@ -235,7 +235,8 @@ func TestScanAfterErasure(t *testing.T) {
 	})
 }
 
-// TestEraseUnderReader is H23: a reader of an expunged body finishes, and the deadline holds.
+// TestEraseUnderReader checks that no hole is punched under a reader (R17). A reader of an expunged
+// body finishes, and the deadline holds.
 func TestEraseUnderReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newErasing(t, vfs.NewMem(), writeZeros)

@@ -178,8 +178,8 @@ func TestCommittedEntryKeepsItsBody(t *testing.T) {
 	}
 }
 
-// TestReentryKeepsItsBodies: a node that lost its log begins with an empty
-// state. Its bodies are not orphans before a state has come (R25).
+// TestReentryKeepsItsBodies: a node that lost its log rejoins as a new replica (R25), with an empty
+// state. Its bodies are not orphans before a state has come.
 func TestReentryKeepsItsBodies(t *testing.T) {
 	fs := vfs.NewMem()
 	opts := testOpts(t)

@@ -43,7 +43,7 @@ func (s *Store) Open(group cluster.GroupID, id cluster.BodyID) (*Handle, error) 
 		p, ok := g.locateBody(id)
 		seg := g.segs[p.seq]
 		if ok {
-			g.readers[p]++ // keeps the record from being erased in place (H23)
+			g.readers[p]++ // no hole is punched under a reader (R17)
 		}
 		g.mu.Unlock()
 		if !ok {

@@ -149,8 +149,8 @@ func (g *group) sealIfDue(ctx context.Context) error {
 	return g.rotateSegment(ctx)
 }
 
-// isErasureOverdue reports whether seg has held a dead body for too long (R17);
-// called with the lock.
+// isErasureOverdue reports whether seg has held a dead body for too long. Deleted bytes must leave
+// the files in time (R17). The caller holds the lock.
 func (g *group) isErasureOverdue(seg *segment, now time.Time) bool {
 	return seg.deadSince != 0 && age(now, seg.deadSince) >= g.s.erasureDelay()
 }

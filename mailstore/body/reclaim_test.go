@@ -51,7 +51,8 @@ func reclaim(t testing.TB, s *Store) Reclaimed {
 	return done
 }
 
-// TestFreeOnlyWhenDurablyDead is R11: each condition alone keeps the body.
+// TestFreeOnlyWhenDurablyDead checks that a body is freed only when nothing needs it (R11). Each
+// condition alone keeps the body.
 func TestFreeOnlyWhenDurablyDead(t *testing.T) {
 	state := newState()
 	opts := testOpts(t)

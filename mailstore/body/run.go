@@ -129,7 +129,8 @@ type Scrubbed struct {
 	Bytes           int64
 }
 
-// ScrubEvery is how often the caller should scrub all groups (R6).
+// ScrubEvery is how often the caller should scrub all groups. Only a scrub detects damage on
+// disk (R6).
 const ScrubEvery = 7 * 24 * time.Hour
 
 // newPace returns a limiter that gets through the bodies of all groups in the given

@@ -17,10 +17,10 @@ const (
 	reportEvery = 10 * time.Second // how often members are asked when idle
 )
 
-// space tracks the free disk space of this node and of the other members (R10). There
-// are three classes of writes: new bodies are refused first, bodies that an entry
-// already names may use a reserve, and reclaim may use all remaining space, because it
-// frees space.
+// space tracks the free disk space of this node and of the other members, because full disks stop
+// new bodies (R10). There are three classes of writes: new bodies are refused first, bodies that an
+// entry already names may use a reserve, and reclaim may use all remaining space, because it frees
+// space.
 type space struct {
 	s     *Store
 	usage func() (vfs.DiskUsage, error)

@@ -60,9 +60,10 @@ func (w *Writer) proposeOperationAsUser(
 }
 
 // checkInReadOnly returns mailstore.ErrReadOnly unless a command is one that a read-only account
-// still allows (H28): it sets flags, deletes messages, or puts them into the trash, which is how
-// many clients delete. It may also create a mailbox, because offlineimap 8.0.0 fetches nothing
-// until the server has all of its folders.
+// still allows, so that the restriction does not block its own notice (H28). Such a command sets
+// flags, deletes messages, or puts them into the trash, which is how many clients delete. It may
+// also create a mailbox, because offlineimap 8.0.0 fetches nothing until the server has all of its
+// folders.
 func checkInReadOnly(a *lookup.Account, c *commandpb.Command) error {
 	err := a.CheckDeletable()
 	if err != nil {

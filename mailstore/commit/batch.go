@@ -430,7 +430,8 @@ func (w *Writer) proposeWrites(ctx context.Context, a *lookup.Account, writes []
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrStopped):
 		failWrites(writes, err) // all may have happened
 	case len(bodies) > 0 && (errors.Is(err, cluster.ErrNoSpace) || errors.Is(err, cluster.ErrDiskFull)):
-		// Nothing took effect, and the changes without bodies can go on (R10).
+		// Nothing took effect, and the changes without bodies can go on. Full disks stop only new
+		// bodies (R10).
 		failWrites(writes, err)
 		writes = slices.DeleteFunc(slices.Clone(writes), func(x *write) bool { return len(x.bodies) > 0 })
 		if len(writes) > 0 {

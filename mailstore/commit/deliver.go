@@ -51,13 +51,12 @@ type part struct {
 // recipient; nil means stored on a majority's disks. The same op may be retried after
 // a failure without storing anything twice.
 //
-// With recipients in several groups (H1) there are two outcomes. Either nothing is
-// known to be stored, and the errors are cluster.ErrUnavailable or one that every
-// group returned. Or every recipient gets a result, and a group that responded keeps a
-// handoff for each group that did not. Once a part is stored, Deliver continues past
-// the caller's deadline, for at most Config.HandoffTimeout, to store or hand off the
-// rest. It stops immediately if the caller is cancelled or the Writer is closed, because
-// no client is waiting then.
+// A message for several groups gets one reply (H1), so there are two outcomes. Either nothing is
+// known to be stored, and the errors are cluster.ErrUnavailable or one that every group returned.
+// Or every recipient gets a result, and a group that responded keeps a handoff for each group that
+// did not. Once a part is stored, Deliver continues past the caller's deadline, for at most
+// Config.HandoffTimeout, to store or hand off the rest. It stops immediately if the caller is
+// cancelled or the Writer is closed, because no client is waiting then.
 func (w *Writer) Deliver(ctx context.Context, op cluster.OpID, m *Message, to []Recipient) []error {
 	errs := make([]error, len(to))
 	if len(to) == 0 {
@@ -171,10 +170,10 @@ func failAll(errs []error, err error) []error {
 	return errs
 }
 
-// buildParts seals the message for each recipient and groups the recipients. A refused
-// recipient gets an error in errs and no part. If buildParts returns an error, nothing may
-// be stored: a recipient that is temporarily unavailable here cannot be handed off, so
-// the sender must retry for all (H1).
+// buildParts seals the message for each recipient and groups the recipients. A refused recipient
+// gets an error in errs and no part. If buildParts returns an error, nothing may be stored: a
+// recipient that is temporarily unavailable here cannot be handed off, so the sender must retry for
+// all. A message gets one reply for all its groups (H1).
 func (w *Writer) buildParts(
 	ctx context.Context, op cluster.OpID, s *sealed, to []Recipient, errs []error,
 ) ([]*part, error) {

@@ -89,8 +89,8 @@ func TestDeliverBadRecipients(t *testing.T) {
 	}
 }
 
-// An account closed between RCPT and DATA fails only that recipient (H14), even if the
-// local directory is stale.
+// An account closed between RCPT and DATA fails only that recipient, even if the local directory is
+// stale.
 func TestDeliverClosedInGroup(t *testing.T) {
 	s := storetest.New(t)
 	a, b := s.Account("anna@example.org", "pw"), s.Account("berit@example.org", "pw")

@@ -313,7 +313,7 @@ func (r *Driver) deliverItem(
 		return it.Group, err
 	}
 	for _, s := range res.Stored {
-		// The message was acknowledged, and the account has been closed since (H14).
+		// The message was acknowledged, and the account has been closed since.
 		if s.Code != commandpb.Code_OK && s.Code != commandpb.Code_EXISTS {
 			r.writer.stats.handoffsLost.Add(1)
 			r.writer.cfg.Logger.Warn("pending delivery dropped: the account no longer accepts mail",

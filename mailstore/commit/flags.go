@@ -309,8 +309,9 @@ func (w *Writer) copyTo(
 	return done, err
 }
 
-// copyNothing returns the result of a copy without messages. A missing target must still be reported
-// (RFC 9051 section 6.4.7), from a current state (H8).
+// copyNothing returns the result of a copy without messages. A missing target must still be
+// reported (RFC 9051 section 6.4.7), from a current state, because negative answers need a read
+// index (H8).
 func copyNothing(ctx context.Context, a *lookup.Account, to Destination) (Copied, error) {
 	err := a.Sync(ctx)
 	if err != nil {
@@ -413,9 +414,9 @@ type touch struct {
 	mailbox mailstore.MailboxID
 }
 
-// TouchRecent raises the mark below which no message of the mailbox is \Recent
-// any more (H23). It returns at once; the mark is proposed in the background
-// and is lost, to no harm, when that fails.
+// TouchRecent raises the mark below which no message of the mailbox is \Recent any more. The mark
+// is replicated (H23). The call returns at once; the mark is proposed in the background and is
+// lost, to no harm, when that fails.
 func (w *Writer) TouchRecent(a *lookup.Account, box mailstore.MailboxID, uid mailstore.UID) {
 	if _, shared := a.Actor(); shared {
 		return // \Recent belongs to the owner

@@ -139,8 +139,8 @@ func fill(t testing.TB, s *storetest.Stack, name string, n int) *lookup.Account 
 	return a
 }
 
-// H16: a large change is split into pieces of at most 1000, each with its own
-// operation id. If one fails, the result covers the earlier ones.
+// A large change is split into pieces of at most 1000 (H16), each with its own operation id. If one
+// fails, the result covers the earlier ones.
 func TestPieces(t *testing.T) {
 	s := storetest.New(t)
 	a := fill(t, s, "INBOX", 2500)
@@ -224,7 +224,7 @@ func TestExpunge(t *testing.T) {
 		t.Fatalf("%v, %v", gone, err)
 	}
 	wantList(t, a, "INBOX", "1 m1", "3 m3", "4 m4 01000 []", "5 m5")
-	// H23: a FETCH that is streaming may finish; a new one finds it expunged.
+	// A FETCH that is streaming may finish; a new one finds the message expunged (H23).
 	if b := make([]byte, streaming.Size()); true {
 		if _, err := streaming.ReadAt(b, 0); err != nil {
 			t.Errorf("streaming: %v", err)

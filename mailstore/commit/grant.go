@@ -25,8 +25,8 @@ const (
 	GrantPassword GrantKind = "password" // the password logs in to mail protocols again; neither is set
 )
 
-// Grant gives somebody other than an account's user access to its mail, or a copy of it (H31).
-// Its JSON is frozen.
+// Grant gives somebody other than an account's user access to its mail, or a copy of it. Each one
+// is listed and mailed to the user (H31). Its JSON is frozen.
 type Grant struct {
 	Kind   GrantKind `json:"kind"`
 	Object string    `json:"object"`

@@ -22,7 +22,8 @@ import (
 // mapDeadlineError simulates a proposal to a group without a majority.
 func mapDeadlineError(cluster.Proposal) error { return cluster.ErrUnavailable }
 
-// H1: one group's majority is cut off between RCPT and DATA.
+// A message for several groups gets one reply (H1), also if one group's majority is cut off between
+// RCPT and DATA.
 func TestHandoff(t *testing.T) {
 	for _, large := range []bool{false, true} {
 		t.Run(fmt.Sprintf("large=%v", large), func(t *testing.T) {

@@ -69,10 +69,11 @@ type parentMailbox struct {
 	hash []byte
 }
 
-// buildCreate returns the command for a mailbox that inherits its parent's access list (RFC 4314
-// section 4). What the owner creates with an app password is private instead, because clients and
-// filters may choose it for later mail by its name or special use (H31). Another user always
-// inherits, and could not use the mailbox otherwise.
+// buildCreate returns the command for a mailbox that inherits its parent's access list
+// (RFC 4314 section 4). What the owner creates with an app password is private instead, because
+// clients and filters may choose it for later mail by its name or special use. A weak credential
+// leaves no right behind (H31). Another user always inherits, and could not use the mailbox
+// otherwise.
 func buildCreate(a *lookup.Account, clean string, up parentMailbox, use mailstore.SpecialUse) *commandpb.Command {
 	c := &commandpb.CreateMailbox{
 		Account:    uint64(a.ID()),
@@ -296,7 +297,8 @@ func buildRename(a *lookup.Account, src, dst string) (*commandpb.RenameMailboxes
 }
 
 // checkMayRename keeps an app password from renaming a shared mailbox. Under its new name, the
-// mailbox could get the mail that clients and filters mean for a private one (H31).
+// mailbox could get the mail that clients and filters mean for a private one. A weak credential
+// leaves no right behind (H31).
 func checkMayRename(a *lookup.Account, box mailstore.MailboxID) error {
 	refusal := a.CheckMayGrant()
 	if refusal == nil {

@@ -280,7 +280,8 @@ func TestFilterWithExhaustedInbox(t *testing.T) {
 	}
 }
 
-// A list changed between reading it and the command is read again (H16).
+// A list changed between reading it and the command is read again, because apply decides every
+// condition (H16).
 func TestRenameConflict(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "pw")

@@ -44,8 +44,8 @@ func (w *Writer) Recall(ctx context.Context, g cluster.GroupID, data [][]byte) e
 	return err
 }
 
-// LoseObject records that an offloaded body is lost (O8). It returns mailstore.ErrConflict
-// if the body no longer has that suffix, and ErrNoSuch if it is dead.
+// LoseObject records that an offloaded body is lost, which only the operator may declare (O8). It
+// returns mailstore.ErrConflict if the body no longer has that suffix, and ErrNoSuch if it is dead.
 func (w *Writer) LoseObject(ctx context.Context, g cluster.GroupID, id cluster.BodyID, suffix uint64) error {
 	c := &commandpb.BodyLost{Body: id[:], Suffix: suffix}
 	_, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_BodyLost{BodyLost: c}}, nil)

@@ -13,9 +13,9 @@ import (
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
-// copyPreservation begins or ends an account's preservation in its mail group, as the directory has it
-// (R15). It confirms a preservation that the group has already, which voids any end that is still on
-// its way.
+// copyPreservation begins or ends an account's preservation in its mail group, as the directory has
+// it, because apply reads only its own group (R15). It confirms a preservation that the group has
+// already, which voids any end that is still on its way.
 func (w *Writer) copyPreservation(ctx context.Context, row *directory.AccountRow) error {
 	for {
 		copied, err := w.readPreservation(ctx, row)

@@ -25,8 +25,8 @@ func NewOp() cluster.OpID {
 	return op
 }
 
-// deriveOpID returns the operation id of a part of an operation: the same one
-// whenever the part is repeated (H1).
+// deriveOpID returns the operation id of a part of an operation: the same one whenever the part is
+// repeated. A handoff relies on these fixed ids (H1).
 func deriveOpID(op cluster.OpID, what byte, a, b uint32) cluster.OpID {
 	var buf [len("altmail op 1") + 16 + 1 + 8]byte
 	n := copy(buf[:], "altmail op 1")

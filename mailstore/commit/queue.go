@@ -64,8 +64,9 @@ const (
 	CauseIncoming = Cause(commandpb.Enqueue_INCOMING)
 	// CauseReply is for a vacation reply, which is left out above a limit.
 	CauseReply = Cause(commandpb.Enqueue_REPLY)
-	// CauseWarning is for the provider's warning to such targets. They count, but neither a limit
-	// nor the account's state stops it (H28). A user must not be able to cause it at will.
+	// CauseWarning is for the provider's warning to such targets. They count, but neither a limit nor
+	// the account's state stops it, because a restriction never blocks its own notice (H28). A user
+	// must not be able to cause it at will.
 	CauseWarning = Cause(commandpb.Enqueue_WARNING)
 	// CauseComputed is for targets that a script took from the message. Like a reply, the mail is left
 	// out above a limit and freezes no account, unless the account itself submitted the message.

@@ -272,7 +272,8 @@ func (r *Driver) expireTrace(ctx context.Context, g cluster.GroupID) (more bool,
 	if err := errors.Join(err, rd.Close()); err != nil {
 		return false, fmt.Errorf("find the oldest event: %w", err)
 	}
-	// The state time stands still in an idle group, so ask the clock. Apply decides (H21).
+	// The state time stands still in an idle group, so ask the clock. Apply decides by entry time,
+	// which ignores clock jumps (H21).
 	if !found || !state.IsTraceExpired(hour, uint64(now.UnixMilli()), keepSeconds*1000) {
 		return false, nil
 	}

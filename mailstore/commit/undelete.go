@@ -31,8 +31,9 @@ func (w *Writer) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *t
 	})
 }
 
-// copyUndeleteTime copies an account's undelete time into its mail group (R15). It compares
-// again afterwards, because concurrent changes may arrive there out of order.
+// copyUndeleteTime copies an account's undelete time into its mail group, because apply reads only
+// its own group (R15). It compares again afterwards, because concurrent changes may arrive there
+// out of order.
 func (w *Writer) copyUndeleteTime(ctx context.Context, id mailstore.AccountID) error {
 	for {
 		row, _, err := w.readAccountRow(id)
@@ -158,9 +159,9 @@ func (w *Writer) SelectDeletions(
 
 // Undelete brings back the messages of deletions that SelectDeletions has returned.
 //
-// Messages get new UIDs (P3) and lose \Deleted. It works in pieces (H16), also in a suspended
-// account, and restores nothing twice. After an error, such as mailstore.ErrOverQuota, the rest
-// stays recoverable and the result counts the completed pieces.
+// Messages get new UIDs, because no UID is reused (P3), and lose \Deleted. It works in pieces of
+// bounded size (H16), also in a suspended account, and restores nothing twice. After an error, such
+// as mailstore.ErrOverQuota, the rest stays recoverable and the result counts the completed pieces.
 func (w *Writer) Undelete(
 	ctx context.Context, a *lookup.Account, selected []lookup.DeletedFrom,
 ) (done Undeleted, err error) {

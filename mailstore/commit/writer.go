@@ -63,7 +63,8 @@ type Config struct {
 	// AccountLimit returns the size above which accounts of a group get no new mail
 	// because disk space is low, or 0 (body.Store.AccountLimit). It may be nil.
 	AccountLimit func(cluster.GroupID) uint64
-	// Admit returns ErrDeferred for an encoded command that the groups refuse (R26). It may be nil.
+	// Admit returns ErrDeferred for an encoded command that the groups refuse, because an entry of
+	// its kind was skipped (R26). It may be nil.
 	Admit func(command []byte) error
 	// TraceFor returns how long the trace keeps events. If it is nil or returns 0, the trace is off.
 	TraceFor func() time.Duration

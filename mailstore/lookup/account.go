@@ -85,8 +85,9 @@ func (a *Account) Keys() rowseal.Keys { return a.keys }
 // InboxHash returns the hash of INBOX.
 func (a *Account) InboxHash() mailstore.Hash { return a.inbox }
 
-// Sync returns once this node's state is at least as new as every change acknowledged,
-// on any node, before the call (H7, H8), or cluster.ErrUnavailable.
+// Sync returns once this node's state is at least as new as every change acknowledged, on any node,
+// before the call, or cluster.ErrUnavailable. SELECT, LIST and negative answers need such a read
+// index (H7, H8).
 func (a *Account) Sync(ctx context.Context) error { return a.reader.Sync(ctx, a.group) }
 
 // Quota returns what the account uses and may use.

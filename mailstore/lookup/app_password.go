@@ -81,7 +81,8 @@ func (a *Account) WithAppPassword() *Account {
 }
 
 // CheckMayGrant returns mailstore.ErrAppPassword unless the acting user may give others access to
-// mail, or a copy of it. Such a right would outlive an app password (H31).
+// mail, or a copy of it. Such a right would outlive an app password, and a weak credential leaves
+// no right behind (H31).
 func (a *Account) CheckMayGrant() error {
 	if a.byApp {
 		return mailstore.ErrAppPassword

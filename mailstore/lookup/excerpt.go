@@ -7,8 +7,8 @@ import (
 )
 
 // OpenHeader is OpenBody for a caller that needs only the header or the notes. For those of an
-// offloaded message it does not ask the bucket (O12). The rest can be read too, but a successful
-// call does not show that the rest is available.
+// offloaded message it does not ask the bucket, because a list of messages needs no bucket (O12).
+// The rest can be read too, but a successful call does not show that the rest is available.
 func (a *Account) OpenHeader(ctx context.Context, c *Content) (*Body, error) {
 	b, err := a.openExcerpt(ctx, c)
 	if b != nil || err != nil {
@@ -43,7 +43,8 @@ func (a *Account) openExcerpt(ctx context.Context, c *Content) (*Body, error) {
 	}
 	b.r, err = seal.NewExcerptReader(&b.key, excerpt, int64(c.body.Size))
 	if err != nil {
-		// The excerpt is only a copy, so this does not show that the message is damaged (O8).
+		// The excerpt is only a copy, so this does not show that the message is damaged. A failed read
+		// means only "unavailable" (O8).
 		return nil, b.Close()
 	}
 	return b, nil

@@ -61,11 +61,11 @@ func checkLoginsOpen(snap *directory.Reader) error {
 	return nil
 }
 
-// Login returns the login data of the account with this address. The node catches up
-// first (H8). Errors are mailstore.ErrNoAccount, mailstore.ErrLoginsClosed and
-// cluster.ErrUnavailable. With mailstore.ErrSuspended, which a *mailstore.ClosedError matches too,
-// it also returns the Login, so that the caller can reject a wrong password without revealing
-// the account's state.
+// Login returns the login data of the account with this address. The node catches up first, because
+// negative answers need a read index (H8). Errors are mailstore.ErrNoAccount,
+// mailstore.ErrLoginsClosed and cluster.ErrUnavailable. With mailstore.ErrSuspended, which a
+// *mailstore.ClosedError matches too, it also returns the Login, so that the caller can reject a
+// wrong password without revealing the account's state.
 func (r *Reader) Login(ctx context.Context, user string) (*Login, error) {
 	return r.LoginAt(ctx, user, r.Now())
 }

@@ -31,7 +31,8 @@ type Withholding struct {
 func (t *Terms) IsPreserved() bool { return !t.Preservation.Until.IsZero() }
 
 // refuseMail returns the error of Route for a closed account. One that is concealed gets
-// ErrSwitchedOff, whose reply is that of an erased account (H32).
+// ErrSwitchedOff, whose reply is that of an erased account, so that its user does not notice the
+// preservation (H32).
 func (a *Account) refuseMail() error {
 	t, err := a.ReadTerms()
 	if errors.Is(err, mailstore.ErrDamaged) { // the account's row says that it is closed

@@ -212,9 +212,9 @@ func (r *Reader) RecordSync(id cluster.GroupID, at Instant) {
 // acknowledged before the call, or cluster.ErrUnavailable.
 func (r *Reader) SyncDirectory(ctx context.Context) error { return r.Sync(ctx, cluster.Directory) }
 
-// Refresh is Sync, unless one has succeeded within Config.MaxAge. It bounds the age of
-// answers that come from the local replica, which may be days behind after a start or a
-// partition (H8).
+// Refresh is Sync, unless one has succeeded within Config.MaxAge. It bounds the age of answers that
+// come from the local replica, which may be days behind after a start or a partition. Routes and
+// the right to send need a recent read index (H8).
 func (r *Reader) Refresh(ctx context.Context, id cluster.GroupID) error {
 	if r.isFresh(id) {
 		return nil
@@ -227,10 +227,10 @@ func (r *Reader) isFresh(id cluster.GroupID) bool {
 	return ok && time.Since(begun.(time.Time)) < r.cfg.MaxAge
 }
 
-// Route finds the account that an address belongs to. A match may be Config.MaxAge old, so
-// an address removed a moment ago may still receive mail (H14). mailstore.ErrNoAddress is
-// returned only after this node has caught up (H8). If it cannot, the error is
-// cluster.ErrUnavailable. With ErrSwitchedOff and ErrClosed it also returns the Target.
+// Route finds the account that an address belongs to. A match may be Config.MaxAge old, so an
+// address removed a moment ago may still receive mail. mailstore.ErrNoAddress is returned only
+// after this node has caught up, because negative answers need a read index (H8). If it cannot, the
+// error is cluster.ErrUnavailable. With ErrSwitchedOff and ErrClosed it also returns the Target.
 func (r *Reader) Route(ctx context.Context, local, domain string) (Target, error) {
 	_, key, err := CleanAddress(local, domain)
 	if err != nil {
@@ -345,10 +345,10 @@ func (r *Reader) AddressHash(key string) (mailstore.Hash, error) {
 	return r.cfg.Ring.DirectoryHash(keyring.KindAddress, []byte(key))
 }
 
-// Open returns an account with its keys open, from the cache if the directory still
-// has the same keys. It returns mailstore.ErrNoAccount only after catching up. It also
-// catches up if this node's replica of the mail group lacks the account, so reads of the
-// Account return that error only for one that is really missing there (H8).
+// Open returns an account with its keys open, from the cache if the directory still has the same
+// keys. It returns mailstore.ErrNoAccount only after catching up. It also catches up if this node's
+// replica of the mail group lacks the account, so reads of the Account return that error only for
+// one that is really missing there. Negative answers need a read index (H8).
 func (r *Reader) Open(ctx context.Context, id mailstore.AccountID) (*Account, error) {
 	a, err := r.openKeys(ctx, id)
 	if err != nil || a.replicated.Load() {

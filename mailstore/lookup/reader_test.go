@@ -46,7 +46,7 @@ func TestRoute(t *testing.T) {
 		t.Error(err)
 	}
 	if _, after := dir.Counts(); after != before+1 {
-		t.Error("a negative answer took no read index (H8)")
+		t.Error("a negative answer took no read index")
 	}
 	dir.Unavailable(true)
 	if _, err := s.Lookup.Route(short(t), "anna", "example.org"); err != nil {
@@ -64,8 +64,8 @@ func TestRoute(t *testing.T) {
 	}
 }
 
-// H8: a change just acknowledged on another node takes effect here, although this node
-// had not applied it.
+// Negative answers need a read index (H8). So a change just acknowledged on another node takes
+// effect here, although this node had not applied it.
 func TestALaggingNodeCatchesUp(t *testing.T) {
 	s := storetest.New(t)
 	a := s.AddAccount("anna@example.org", "first")
@@ -249,7 +249,7 @@ func TestSync(t *testing.T) {
 	if err := a.Sync(short(t)); !errors.Is(err, cluster.ErrUnavailable) {
 		t.Error(err)
 	}
-	// H7: sessions that are open keep reading.
+	// SELECT and LIST need a read index (H7), but sessions that are open keep reading.
 	if _, _, err := a.Mailboxes(); err != nil {
 		t.Error(err)
 	}

@@ -10,12 +10,14 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// MaySendAs reports whether an account may send as an address, whose local part is
-// unquoted. It alone decides that (P11). The address must belong to the account, or to one
-// that lists it as a sender, or to nobody in a domain whose catch-all the account has.
+// MaySendAs reports whether an account may send as an address, whose local part is unquoted. It
+// alone decides that, so that nobody can send as somebody else (P11). The address must belong to
+// the account, or to one that lists it as a sender, or to nobody in a domain whose catch-all the
+// account has.
 //
-// It returns false only after catching up (H8), and mailstore.ErrSuspended if the account
-// or the address's owner is suspended, or mailstore.ErrReadOnly.
+// It returns false only after catching up, because negative answers need a read index (H8). It
+// returns mailstore.ErrSuspended if the account or the address's owner is suspended, or
+// mailstore.ErrReadOnly.
 func (r *Reader) MaySendAs(ctx context.Context, id mailstore.AccountID, address string) (bool, error) {
 	return r.checkSender(ctx, id, address, true)
 }
@@ -141,9 +143,9 @@ func (r *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, ad
 	return find()
 }
 
-// ChooseSender returns address if MaySendAs allows it, and otherwise the account's main
-// address. It is for automatic mail, so it declines a caught address, which a stranger chooses.
-// It never replaces one of the account's private aliases (H30).
+// ChooseSender returns address if MaySendAs allows it, and otherwise the account's main address. It
+// is for automatic mail, so it declines a caught address, which a stranger chooses. It never
+// replaces one of the account's private aliases, which must not be linked to another address (H30).
 func (a *Account) ChooseSender(ctx context.Context, address string) (string, error) {
 	allowed, err := a.reader.checkSender(ctx, a.id, address, false)
 	switch {

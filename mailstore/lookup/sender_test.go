@@ -46,7 +46,8 @@ func TestMaySendAs(t *testing.T) {
 	}
 }
 
-// The bounce of a forwarded message is refused only after the node has caught up (H8).
+// The bounce of a forwarded message is refused only after the node has caught up, because negative
+// answers need a read index (H8).
 func TestReturnPathCatchesUp(t *testing.T) {
 	s, now := storetest.New(t), time.Now()
 	a := s.Account("anna@a.example", "pw")

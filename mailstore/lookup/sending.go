@@ -111,7 +111,7 @@ func (a *Account) Senders(address string) ([]mailstore.AccountID, error) {
 }
 
 // LoopMark returns the value that marks a message to one of the account's addresses as forwarded.
-// Each private alias has a mark of its own (H30).
+// Each private alias has a mark of its own, so that no mark links it to another address (H30).
 func (a *Account) LoopMark(address string) (string, error) {
 	alias := ""
 	if address != a.address {
@@ -192,9 +192,9 @@ func parseReturnPath(local string) (returnPath, bool) {
 	return returnPath{maskedAccount: masked, day: sent, stamp: fields[1] + "." + fields[2], mac: fields[3]}, true
 }
 
-// Returned returns the account whose ReturnPath, in the last 14 days, was this address, if
-// the account still has an address in the domain. Otherwise it returns
-// mailstore.ErrNoAddress. The node catches up before it looks for the account (H8).
+// Returned returns the account whose ReturnPath, in the last 14 days, was this address, if the
+// account still has an address in the domain. Otherwise it returns mailstore.ErrNoAddress. The node
+// catches up before it looks for the account, because negative answers need a read index (H8).
 func (r *Reader) Returned(ctx context.Context, local, domain string, now time.Time) (*Account, error) {
 	local = strings.ToLower(local)
 	path, ok := parseReturnPath(local)

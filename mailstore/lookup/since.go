@@ -78,8 +78,8 @@ func listGaps(uids []mailstore.UID, end mailstore.UID) (gaps mailstore.UIDSet) {
 	return gaps
 }
 
-// jumped is a distance between modification sequences that only a jump makes: that of
-// a restore or a recover is 1<<32 (R23).
+// jumped is a distance between modification sequences that only a jump makes. A restore or recovery
+// advances them by 1<<32, past every value that may have been used (R23).
 const jumped = 1 << 31
 
 // jumpedAfter reports whether the counters jumped right after a modification sequence. A

@@ -26,7 +26,7 @@ const RecordErasurePaused = "erasure/paused"
 const (
 	PausedByOperator = "operator"
 	PausedByRestore  = "restore" // or by a recovery
-	PausedBySkip     = "skip"    // of a log entry (R26)
+	PausedBySkip     = "skip"    // a skipped log entry pauses erasure (R26)
 )
 
 // ReadErasurePause returns why erasure is paused as this node knows it, or "" if it is not.
@@ -123,7 +123,8 @@ type Terms struct {
 	// "invitation", or "password" while a token may compare the password that it gave.
 	SignUp string `json:"sign_up,omitempty"`
 	// Inviter is the id of the API token that added the account with an invitation. It is removed
-	// when the operator stores mail in the account, because the token must not open that (H31).
+	// when the operator stores mail in the account, because the token must not open that. A weak
+	// credential leaves no right behind (H31).
 	Inviter string `json:"inviter,omitempty"`
 	// SuspendedByToken means that the operator has no part in the account's suspension.
 	SuspendedByToken bool           `json:"suspended_by_token,omitempty"`

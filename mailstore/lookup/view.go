@@ -244,8 +244,8 @@ func (v *View) ChangesUpTo(id mailstore.MailboxID, since, upTo mailstore.ModSeq,
 	c.UIDNext = box.UIDNext
 	c.RecentFrom = box.RecentFrom
 	if since >= box.HighestModSeq {
-		// The state only advances (P3), so a view older than the session means that the
-		// mailbox was restored.
+		// The state only advances and reuses no UID (P3), so a view older than the session means that
+		// the mailbox was restored.
 		c.Reset = since > box.HighestModSeq
 		return c, nil
 	}

@@ -174,8 +174,7 @@ func TestViewIsConsistent(t *testing.T) {
 	}
 }
 
-// H2: deleted mailboxes and closed accounts are not served while they wait to be
-// purged.
+// Deleted mailboxes and closed accounts are not served while they wait to be purged (H2).
 func TestNothingIsServedAfterItsEnd(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "pw")

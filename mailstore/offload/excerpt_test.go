@@ -91,7 +91,8 @@ func TestLargeExcerpts(t *testing.T) {
 	}
 }
 
-// An excerpt is only a copy. If it does not open, the message is still whole in the bucket (O8).
+// An excerpt is only a copy. If it does not open, the message is still whole in the bucket. A
+// failed read means only "unavailable" (O8).
 func TestWrongExcerptIsPassedOver(t *testing.T) {
 	for name, alter := range map[string]func(own, other []byte) []byte{
 		"cut in the head":   func(own, _ []byte) []byte { return own[:20] },

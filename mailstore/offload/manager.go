@@ -1,10 +1,10 @@
 // Package offload moves old bodies to an S3 bucket and reads them from there.
 //
-// The leader of each mail group uploads bodies, reads them back later and then lets the nodes
-// free their copies. It also sweeps the bucket for garbage and missing objects. The leader of
-// the directory keeps the marks that expose a second cluster on the same objects. Every node
-// reads offloaded bodies by itself. docs/design/offloading.md has the design, and
-// docs/rules.md the rules O1 to O12.
+// The leader of each mail group uploads bodies, reads them back later and then lets the nodes free
+// their copies. It also sweeps the bucket for garbage and missing objects. The leader of the
+// directory keeps the marks that expose a second cluster on the same objects. Every node reads
+// offloaded bodies by itself. docs/design/offloading.md has the design, and docs/rules.md its
+// rules.
 package offload
 
 import (
@@ -34,12 +34,13 @@ type Config struct {
 	// Members lists the other members of a group, which Peers reaches.
 	Members func(cluster.GroupID) []cluster.NodeID
 	Peers   cluster.Peers
-	// VerifyState recomputes a group's digest. It takes the place of a second member's
-	// confirmation (O5) in a cluster of one node.
+	// VerifyState recomputes a group's digest. A second member must confirm garbage (O5); in a
+	// cluster of one node, this check takes its place.
 	VerifyState func(context.Context, cluster.GroupID) error
 	// EraseWithin returns the current value of store.erase_within.
 	EraseWithin func() time.Duration
-	// Now measures waits, and ClusterTime the age of mail and records (H21).
+	// Now measures waits, and ClusterTime the age of mail and records. ClusterTime ignores clock
+	// jumps (H21).
 	Now, ClusterTime func() time.Time
 	Log              *slog.Logger
 }
@@ -107,8 +108,9 @@ func (m *Manager) Kick() {
 	}
 }
 
-// SettleTime returns the wait between an upload and its read-back (O2), before a deletion (O5)
-// and between marks (O6). It is an hour, unless the waits would not fit into erase_within.
+// SettleTime returns the wait between an upload and its read-back, before the deletion of garbage,
+// and between the marks of the prefix's owner. It is an hour, unless the waits would not fit into
+// erase_within.
 func (m *Manager) SettleTime() time.Duration { return min(time.Hour, m.cfg.EraseWithin()/12) }
 
 // retryTime returns the pause after a failure.

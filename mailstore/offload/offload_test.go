@@ -48,7 +48,8 @@ func TestOnlyOldAndLargeBodiesLeave(t *testing.T) {
 	f.wantWarning("")
 }
 
-// TestReadBackDecides covers stores that answer 200 and lose or change the bytes (O2).
+// TestReadBackDecides covers stores that answer 200 and lose or change the bytes. A body is freed
+// only after a read-back (O2).
 func TestReadBackDecides(t *testing.T) {
 	for name, fault := range map[string]offloadtest.Fault{
 		"lost": func(w http.ResponseWriter, r *http.Request) bool {
@@ -411,7 +412,7 @@ func TestMissingObjects(t *testing.T) {
 				if !reader {
 					f.PassHours(sweepHours)
 				} else if err := f.read(m); !errors.Is(err, mailstore.ErrBucket) || errors.Is(err, mailstore.ErrDamaged) || errors.Is(err, mailstore.ErrExpunged) {
-					t.Fatalf("want only unavailable (O8): %v", err)
+					t.Fatalf("want only unavailable: %v", err)
 				}
 				f.PassHours(1)
 				f.wantWarning("altmail bucket repair")

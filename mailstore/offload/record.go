@@ -33,8 +33,9 @@ type Settings struct {
 	KeepObjects bool  `json:"keep_objects,omitempty"` // the detach deletes nothing
 	SweepAfter  int64 `json:"sweep_after,omitempty"`  // a sweep is due unless one began since, Unix ms
 
-	// Marks are the latest marks of this cluster, oldest first. Those with a number up to
-	// Floor are forgotten. Foreign is set once another cluster's was seen (O6).
+	// Marks are the latest marks of this cluster, oldest first. Those with a number up to Floor are
+	// forgotten. Foreign is set once another cluster's was seen, because only one history may own a
+	// prefix (O6).
 	Marks   []Mark `json:"marks,omitempty"`
 	Floor   uint64 `json:"floor,omitempty"`
 	Foreign bool   `json:"foreign,omitempty"`
@@ -53,7 +54,8 @@ func (s *Settings) raiseGeneration(now time.Time) {
 	s.Generation = max(s.Generation+1, uint64(max(now.UnixMilli(), 0)))
 }
 
-// MarkRecovered stops uploads and deletions until the operator claims the bucket (O6).
+// MarkRecovered stops uploads and deletions until the operator claims the bucket. Only one history
+// may own a prefix (O6).
 func (s *Settings) MarkRecovered(now time.Time) {
 	s.raiseGeneration(now)
 	s.Foreign, s.Recovered = s.IsAttached(), s.IsAttached()

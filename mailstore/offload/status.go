@@ -162,8 +162,8 @@ func (m *Manager) FindMissingMessages(ctx context.Context, status *Status, limit
 	return out, nil
 }
 
-// FindOldestDead returns the earliest deletion time of mail whose object may remain (O10), or
-// zero without a bucket.
+// FindOldestDead returns the earliest deletion time of mail whose object may remain, or zero
+// without a bucket. Deleted mail must leave the bucket in time (O10).
 func (m *Manager) FindOldestDead() (oldest time.Time, err error) {
 	s, err := m.readSettings()
 	if err != nil {
@@ -188,7 +188,7 @@ func (m *Manager) FindOldestDead() (oldest time.Time, err error) {
 }
 
 // HasGarbage lists the bucket, and reports whether it still has an object that the sweep must
-// delete (O10).
+// delete. Deleted mail must leave the bucket in time (O10).
 func (m *Manager) HasGarbage(ctx context.Context) (bool, error) {
 	_, f, err := m.findFolder()
 	if err != nil {

@@ -260,7 +260,7 @@ func (w *sweeper) sweepPage(ctx context.Context, s *Settings, f *Folder) error {
 		}
 	}
 	if len(garbage) > 0 && !s.KeepObjects {
-		// A FETCH that began before the expunge can finish meanwhile (H23).
+		// A FETCH that began before the expunge can finish meanwhile.
 		p.garbage = append(p.garbage, garbage...)
 		p.deleteAt = w.cfg.Now().Add(w.SettleTime())
 	}
@@ -271,7 +271,8 @@ func (w *sweeper) sweepPage(ctx context.Context, s *Settings, f *Folder) error {
 	return nil
 }
 
-// findConfirmedGarbage applies O5 to objects that were listed before the last read index.
+// findConfirmedGarbage returns the garbage among objects that were listed before the last read
+// index. A second member must confirm garbage (O5).
 func (w *sweeper) findConfirmedGarbage(ctx context.Context, objects []Object) ([]Object, error) {
 	garbage, err := findGarbage(w.mail, objects)
 	if err != nil {

@@ -47,7 +47,7 @@ type mover struct {
 type pass struct {
 	before   time.Time // older contents are offloaded
 	minSize  uint32
-	queued   map[cluster.BodyID]bool // bodies that a delivery still needs (O1)
+	queued   map[cluster.BodyID]bool // bodies of queued mail; delivery never waits for the bucket (O1)
 	after    state.ContentKey
 	counting bool
 	found    Amount
@@ -384,8 +384,9 @@ func countFitting(items []*commandpb.Offload_Item) int {
 }
 
 // readBackUpload checks that the object of an upload holds its body, and returns the excerpt that
-// the nodes are to keep (O12). That is nil if no command could carry it. It reads nothing if the
-// body has died, because the sweep may then have deleted the object.
+// the nodes are to keep, so that a list of messages needs no bucket (O12). That is nil if no
+// command could carry it. It reads nothing if the body has died, because the sweep may then have
+// deleted the object.
 func (v *mover) readBackUpload(ctx context.Context, f *Folder, u upload) (excerpt []byte, dead bool, err error) {
 	_, found, err := v.mail.Body(u.object.Body)
 	if err != nil {

@@ -218,8 +218,8 @@ func (k *Keeper) localReport() (*Node, error) {
 	return n, nil
 }
 
-// sendRootKey hands a root key to a member. This node may not have heard yet that the
-// member was evicted, so it asks a majority first (H6).
+// sendRootKey hands a root key to a member. This node may not have heard yet that the member was
+// evicted, so it asks a majority first: only the directory admits a peer (H6).
 func (k *Keeper) sendRootKey(
 	ctx context.Context, to cluster.NodeID, epoch uint32,
 ) (key [keyring.KeySize]byte, err error) {

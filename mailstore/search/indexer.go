@@ -363,7 +363,8 @@ func (in *Indexer) checkDiskSpace() error {
 	return nil
 }
 
-// isOverdue reports whether a sweep is so late that it must not wait for other work (P6).
+// isOverdue reports whether a sweep is so late that it must not wait for other work. Deleted mail
+// must be erased in time (P6).
 func (in *Indexer) isOverdue() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()

@@ -219,7 +219,8 @@ func (a *account) keepListing(id mailstore.MailboxID, list *listing) {
 	a.listings[id] = list
 }
 
-// dropListings forgets the listings, which may name deleted messages (P6).
+// dropListings forgets the listings, which may name deleted messages. Deleted mail must be erased
+// in time (P6).
 func (a *account) dropListings() {
 	a.mu.Lock()
 	defer a.mu.Unlock()

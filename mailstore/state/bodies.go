@@ -31,9 +31,10 @@ func (m *Mail) Body(id cluster.BodyID) (b Body, found bool, err error) {
 	return row.describeBody(id), found, err
 }
 
-// BodyReferenced reports whether the applied or the durable state references a node's copy
-// of a body, which it does not for an offloaded one. false proves that nothing at or above
-// the durable index does, even after a power loss (R8, R11, O2).
+// BodyReferenced reports whether the applied or the durable state references a node's copy of a
+// body, which it does not for an offloaded one. false proves that nothing at or above the durable
+// index does, even after a power loss. Only then may a body be reported as gone (R8) or freed (R11,
+// O2).
 func (m *Mail) BodyReferenced(id mailstore.BodyID) (bool, error) {
 	// In this order: a body that dies meanwhile is found in fresh, or was
 	// found in the rows.

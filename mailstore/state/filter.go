@@ -223,7 +223,8 @@ func (f *filtering) recordQueued(res *pb.Result, redirect bool) {
 }
 
 // createMailboxes makes the missing mailboxes of a list. If one is refused, the rest stay missing.
-// One with a special use inherits no shares, because an app password may have stored the script (H31).
+// One with a special use inherits no shares, because an app password may have stored the script. A
+// weak credential leaves no right behind (H31).
 func (f *filtering) createMailboxes(list []*pb.CreateMailbox) error {
 	var above mailstore.MailboxID
 	for _, c := range list {

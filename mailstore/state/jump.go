@@ -8,8 +8,9 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-// jumpCounters raises every counter that clients remember, in one step (R23, H18): it
-// is the first command after a loss, and its cost does not matter.
+// jumpCounters raises every counter that clients remember, in one step, past every value that the
+// lost history may have used (R23). It is the first command after a loss, and its cost does not
+// matter.
 func (m *Mail) jumpCounters(t *machine.Tx, c *pb.Jump) (*pb.Result, error) {
 	if err := m.Flush(t); err != nil {
 		return nil, err

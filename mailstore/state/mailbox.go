@@ -136,9 +136,9 @@ func (m *Mail) updateAccount(t *machine.Tx, c *pb.UpdateAccount) (*pb.Result, er
 	return &pb.Result{Modseq: uint64(a.ModSeq)}, nil
 }
 
-// closeAccount leaves a tombstone that stops later deliveries and a late OpenAccount
-// (H14), and queues the other rows for Purge. An unknown account also gets one,
-// because its OpenAccount may be in flight.
+// closeAccount leaves a tombstone that stops later deliveries and a late OpenAccount, and queues
+// the other rows for Purge. An unknown account also gets one, because its OpenAccount may be in
+// flight.
 func (m *Mail) closeAccount(t *machine.Tx, c *pb.CloseAccount) (*pb.Result, error) {
 	id := mailstore.AccountID(c.Account)
 	a, err := m.loadAccount(t, id)

@@ -11,7 +11,7 @@ import (
 
 // OffloadRow says whether a group accepts Offload, and sums up its offloaded bodies.
 type OffloadRow struct {
-	Generation uint64 // of the directory's record of the bucket, as SetOffload copied it (R15)
+	Generation uint64 // copied from the directory by SetOffload; apply reads only its own group (R15)
 	Open       bool
 	// Recalls counts the Recall commands. A body's other objects became garbage while it was
 	// offloaded, so an upload from before a Recall must not count afterwards.
@@ -111,8 +111,9 @@ func (m *Mail) setOffload(t *machine.Tx, c *pb.SetOffload) (*pb.Result, error) {
 	})
 }
 
-// offloadBodies gives bodies their suffix. A content row that still exists proves that the
-// body's row has existed since the upload, so no sweep took the object for garbage (O4).
+// offloadBodies gives bodies their suffix. A content row that still exists proves that the body's
+// row has existed since the upload, so no sweep took the object for garbage. Apply refuses an
+// outdated upload (O4).
 func (m *Mail) offloadBodies(t *machine.Tx, c *pb.Offload) (*pb.Result, error) {
 	res := machine.Code(pb.Code_OK)
 	return res, m.editOffload(t, func(o *OffloadRow) error {
@@ -174,8 +175,9 @@ func (m *Mail) deleteExcerpt(t *machine.Tx, number uint64) error {
 	return t.Delete(key, old)
 }
 
-// Excerpt returns the beginning of an offloaded body as it is sealed (O12). It returns nil if the
-// applied state has none, as for a body that is not offloaded.
+// Excerpt returns the beginning of an offloaded body as it is sealed, so that a list of messages
+// needs no bucket (O12). It returns nil if the applied state has none, as for a body that is not
+// offloaded.
 func (m *Mail) Excerpt(id cluster.BodyID) (excerpt []byte, err error) {
 	var row bodyRow
 	_, err = machine.Get(m.db.Pebble(), m.IDKey(nil, tabBody, id[:]), row.decode)
@@ -207,8 +209,8 @@ func (m *Mail) recallBodies(t *machine.Tx, c *pb.Recall) (*pb.Result, error) {
 	})
 }
 
-// markBodyLost records that no member has a body, so that nodes stop waiting for it (R9).
-// Its messages stay.
+// markBodyLost records that no member has a body, so that nodes stop waiting for it. One lost body
+// must not stop replication (R9). Its messages stay.
 func (m *Mail) markBodyLost(t *machine.Tx, c *pb.BodyLost) (*pb.Result, error) {
 	res := machine.Code(pb.Code_OK)
 	return res, m.editOffload(t, func(o *OffloadRow) error {

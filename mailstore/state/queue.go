@@ -89,7 +89,8 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A suspended account still gets its warnings (H28).
+	// A suspended account still gets its warnings, because a restriction never blocks its own
+	// notice (H28).
 	warnsSuspended := code == pb.Code_NOT_PERMITTED && c.Cause == pb.Enqueue_WARNING
 	if code != pb.Code_OK && !warnsSuspended {
 		return machine.Code(code), nil
@@ -240,7 +241,7 @@ func (m *Mail) changeEntries(t *machine.Tx, a mailstore.AccountID, change func(*
 }
 
 // holdAll holds the entries of an account, or of all accounts if a is 0. The account's state holds
-// no warning of the provider (H28).
+// no warning of the provider, because a restriction never blocks its own notice (H28).
 func (m *Mail) holdAll(t *machine.Tx, a mailstore.AccountID, why mailstore.Hold) error {
 	return m.changeEntries(t, a, func(e *entry) {
 		isExempt := e.Cause == pb.Enqueue_WARNING && why != mailstore.HoldRestored

@@ -11,9 +11,9 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-// Reader is a consistent, short-lived view of a mail group. It pins tables on
-// the disk: close it after one client command (R17). Only one goroutine may use it
-// at a time.
+// Reader is a consistent, short-lived view of a mail group. It pins tables on the disk: close it
+// after one client command, so that deleted bytes can leave the files (R17). Only one goroutine may
+// use it at a time.
 type Reader struct{ machine.Snapshot }
 
 // Read opens a reader of the currently applied state.

@@ -67,8 +67,9 @@ func (vs *vacancies) forgetUses(uses mailstore.SpecialUse) {
 // restoreSpecialUses gives a mailbox without a special use those that its name had. The caller
 // writes the mailbox and the account.
 //
-// A mailbox that holds messages gets only the uses that it had itself, because old mail in Trash and
-// Junk may expire at once. A shared mailbox gets none, because another user may have named it (H31).
+// A mailbox that holds messages gets only the uses that it had itself, because old mail in Trash
+// and Junk may expire at once. A shared mailbox gets none, because another user may have named it.
+// A weak credential leaves no right behind (H31).
 func (m *Mail) restoreSpecialUses(t *machine.Tx, a *hotAccount, b *hotMailbox) error {
 	var uses mailstore.SpecialUse
 	for bit, v := range a.vacant {

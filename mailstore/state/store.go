@@ -9,8 +9,8 @@ import (
 
 const maxUID = 1<<32 - 1
 
-// deliver stores a message for each recipient independently and reports a result for
-// each (H14). It does not check quotas.
+// deliver stores a message for each recipient independently and reports a result for each. A
+// delivery is never refused for quota in apply (H14).
 func (m *Mail) deliver(t *machine.Tx, c *pb.Deliver) (*pb.Result, error) {
 	for _, to := range c.To {
 		stale, err := m.isFilterStale(t, to)

@@ -73,8 +73,9 @@ func (c *cluster) copyCluster() *cluster {
 	return &clone
 }
 
-// TestClone runs a copy of the cluster on the same objects. Each takes the objects of the mail
-// that it expunged for garbage, and the other still needs them (O6).
+// TestClone runs a copy of the cluster on the same objects. Each takes the objects of the mail that
+// it expunged for garbage, and the other still needs them. So only one history may own a
+// prefix (O6).
 func TestClone(t *testing.T) {
 	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
 	c.deliverMail(c.mail, 12)

@@ -33,7 +33,8 @@ func (c *cluster) scanFiles(path string, atLeast int64, needles ...faults.Needle
 	}
 }
 
-// TestNoiseAndErasure looks for plaintext in the store (O9), and then deletes mail (O10).
+// TestNoiseAndErasure checks that the bucket sees only sealed data (O9), and that deleted mail
+// leaves it (O10).
 func TestNoiseAndErasure(t *testing.T) {
 	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
 	closed := c.addAccount("quixoticzephyr")

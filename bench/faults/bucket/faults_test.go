@@ -120,7 +120,8 @@ func (c *cluster) writeObject(key string, data []byte) {
 }
 
 // TestDamagedObjects deletes and alters objects. Their messages are unavailable but stay, the
-// others can be read, and the status names the objects and the remedy (O8).
+// others can be read, and the status names the objects and the remedy. A failed read means only
+// "unavailable" (O8).
 func TestDamagedObjects(t *testing.T) {
 	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
 	c.deliverMail(c.mail, 16)

@@ -106,7 +106,7 @@ func isUnavailable(err error) bool {
 }
 
 // fetch returns how often each message of a UID set was sent. Wrong bytes fail the test, and so
-// does a refusal that is not temporary (O8).
+// does a refusal that is not temporary, because a failed read means only "unavailable" (O8).
 func (l *ledger) fetch(t *testing.T, conn *client.IMAP, set string) (map[string]int, error) {
 	all, err := conn.Fetch(set, "BODY.PEEK[]", "")
 	if client.Refused(err) {

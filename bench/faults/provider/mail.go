@@ -223,7 +223,8 @@ func (r *run) fetchFolder(c *client.IMAP, folder, section string) ([]client.Fetc
 	return c.Fetch("1:*", "BODY.PEEK["+section+"] BODYSTRUCTURE PREVIEW", "")
 }
 
-// headerSection can be fetched while the store is down (O12).
+// headerSection can be fetched while the store is down, because a list of messages needs no
+// bucket (O12).
 const headerSection = "HEADER"
 
 // useMessage selects a folder and calls f with one of its messages, if the account has any. It

@@ -98,7 +98,8 @@ func (r *run) killRunning() error {
 	return errors.Join(errs...)
 }
 
-// setClocks gives all running nodes the run's time, and lets the cluster's time skip to it (H21).
+// setClocks gives all running nodes the run's time, and lets the cluster's time skip to it. By
+// itself, entry time ignores clock jumps (H21).
 func (r *run) setClocks() error {
 	for _, n := range r.listRunning() {
 		err := r.awaitSuccess("the clock of "+n.Name, func() error { return n.SetClock(r.offset, 0) })

@@ -228,7 +228,8 @@ func (c *Cluster) ListBodies(ctx context.Context, prefix string) ([]string, erro
 	return c.listKeys(ctx, prefix, false)
 }
 
-// ListMarks returns the keys of the marks by which a cluster shows that it owns its folder (O6).
+// ListMarks returns the keys of the marks by which a cluster shows that it owns its folder. Only
+// one history may own a prefix (O6).
 func (c *Cluster) ListMarks(ctx context.Context) ([]string, error) {
 	return c.listKeys(ctx, "", true)
 }

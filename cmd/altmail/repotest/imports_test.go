@@ -164,13 +164,13 @@ var rules = []rule{
 		from:  []string{"mailstore/state/..."},
 		never: []string{"./crypto/...", "./cluster/..."},
 		but:   []string{"./cluster", "./cluster/disk"},
-		why:   "a machine's decisions depend only on its rows and the entry (R15)",
+		why:   "a machine's decisions depend only on its rows and the entry",
 	},
 	{
 		name:  "the generic machine and the directory know no mail commands",
 		from:  []string{"mailstore/state/machine", "mailstore/state/directory"},
 		never: []string{"./mailstore/state"},
-		why:   "a group reads only its own state (R15)",
+		why:   "a group reads only its own state",
 		tests: true,
 	},
 	{

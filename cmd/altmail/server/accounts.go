@@ -119,7 +119,7 @@ func (n *Node) readAccountClock() (time.Time, string) {
 }
 
 // maySweepAccounts reports whether this node takes the automatic steps of accounts. After a skipped
-// log entry, no step may overtake the pause of erasure (H25).
+// log entry, no step may overtake the pause of erasure, which stops all automatic steps (H25).
 func (n *Node) maySweepAccounts() bool {
 	return n.leadsDirectory() && !n.brake.HasNotes()
 }

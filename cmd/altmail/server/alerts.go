@@ -119,7 +119,8 @@ type contact struct {
 }
 
 // findContact resolves an address from this node's state. The postmaster stands in for an account
-// that is suspended or closed or was never made, because nobody could read the mail there (H28).
+// that is suspended or closed or was never made, because nobody could read the mail there. A
+// restriction never blocks its own notice (H28).
 func (n *Node) findContact(ctx context.Context, address string) (contact, error) {
 	local, err := n.lookup.LocalDomain(lookup.RecipientDomain(address))
 	if err != nil {
@@ -186,7 +187,8 @@ func (n *Node) isRestricted(ctx context.Context, c contact, size int) (bool, err
 }
 
 // queueAlert queues a mail outside the sending limits. If the contact's server refuses it, the
-// postmaster gets the bounce. For a restricted account it is stored and forwarded at once (H28).
+// postmaster gets the bounce. For a restricted account it is stored and forwarded at once, because
+// a restriction never blocks its own notice (H28).
 func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) error {
 	from, err := n.reportFrom()
 	if err != nil {

@@ -128,8 +128,8 @@ func groupTuning(cfg *config.Config) group.Tuning {
 	}
 }
 
-// clusterTime returns the wall clock's time, unless that has jumped ahead of the
-// directory's entry time (H21).
+// clusterTime returns the wall clock's time, unless that has jumped ahead of the directory's entry
+// time. So a clock jump expires nothing (H21).
 func (n *Node) clusterTime() time.Time {
 	if r, ok := n.node.Replica(cluster.Directory); ok {
 		return r.Now()

@@ -159,8 +159,8 @@ type trainingRecord struct {
 	Lessons junk.Progress `json:"lessons"`
 }
 
-// load returns no progress for another incarnation of the cluster, whose lessons may
-// have had the same numbers (R23).
+// load returns no progress for another incarnation of the cluster, whose lessons may have had the
+// same numbers. Each recovery or restore starts a new incarnation (R23).
 func (f trainingFile) load() (junk.Progress, error) {
 	b, err := os.ReadFile(f.path)
 	if errors.Is(err, os.ErrNotExist) {

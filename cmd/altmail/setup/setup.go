@@ -334,7 +334,7 @@ func (s *Setup) compareProvider(current *config.Config) error {
 }
 
 // checkPassword returns an error if a password was given, but an earlier run has created the
-// postmaster with another one (H26).
+// postmaster with another one. A call is a repetition only if every field is the same (H26).
 func (s *Setup) checkPassword(ctx context.Context, cfg *config.Config) error {
 	if s.Password == nil {
 		return nil

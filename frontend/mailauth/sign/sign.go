@@ -87,8 +87,9 @@ func (k *Keys) Sign(domain string, raw []byte) ([]byte, error) {
 	return mailauth.Sign(repairFieldNames(raw), domain, headerKeys(raw), keys)
 }
 
-// repairFieldNames returns a message in which the signer finds the same fields as package
-// message. A malformed line, which no check has read, is then never signed as a field (P11).
+// repairFieldNames returns a message in which the signer finds the same fields as package message.
+// A malformed line, which no check has read, is then never signed as a field, so nobody can send as
+// somebody else (P11).
 func repairFieldNames(raw []byte) []byte {
 	e := editor{raw: raw}
 	at := 0

@@ -155,7 +155,8 @@ func (s *Service) checkLink(ctx context.Context, u *User) error {
 	return s.checkIssuer(ctx, u)
 }
 
-// checkIssuer returns ErrNoLink unless the token that has made the user's link still has the right to it (H31).
+// checkIssuer returns ErrNoLink unless the token that has made the user's link still has the right
+// to it. A token's link ends with the token (H31).
 func (s *Service) checkIssuer(ctx context.Context, u *User) error {
 	by := u.record.Issuer
 	valid, err := token.Table{Lookup: s.Lookup, Now: s.Now}.IsValid(ctx, by.Token)

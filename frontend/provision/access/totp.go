@@ -42,8 +42,9 @@ type factor struct {
 	UsualTries int    `json:"usual_tries,omitempty"`
 }
 
-// acceptCode takes the code of this time step or a neighbor, each once (RFC 6238 section 5.2).
-// The cluster's time is behind after all nodes were off (H21), so the wall clock counts too.
+// acceptCode takes the code of this time step or a neighbor, each once (RFC 6238 section 5.2). The
+// cluster's time skips at most a day after all nodes were off (H21). It may be behind, so the wall
+// clock counts too.
 func (f *factor) acceptCode(code string, clusterTime time.Time) bool {
 	for _, now := range []time.Time{clusterTime, time.Now()} {
 		step := now.Unix() / stepSeconds

@@ -1,10 +1,11 @@
 // Package uidl gives each message in INBOX the unique id by which POP3 clients know it (RFC
 // 1939 section 7), and keeps the UIDLs of an account's former server.
 //
-// A UIDL is the UID and the UIDVALIDITY in hexadecimal, as in Dovecot. It never returns,
-// because no UID does (P3, R23). An import may choose the format of Cyrus, and stores all other
-// UIDLs. Later mail gets a random tag after its UIDL, because the former server may have given
-// the same UID to a message that was never imported. docs/formats/mailstore.md has the records.
+// A UIDL is the UID and the UIDVALIDITY in hexadecimal, as in Dovecot. It never returns, because no
+// UID is reused (P3), not even after a restore (R23). An import may choose the format of Cyrus, and
+// stores all other UIDLs. Later mail gets a random tag after its UIDL, because the former server
+// may have given the same UID to a message that was never imported. docs/formats/mailstore.md has
+// the records.
 package uidl
 
 import (

@@ -67,7 +67,8 @@ func TestRemembered(t *testing.T) {
 	if _, err := a.Plain(t.Context(), "a@example.org", "other"); err != nil {
 		t.Errorf("resumed: %v", err)
 	}
-	// Without a quorum even a cached password is not accepted (H8).
+	// Without a quorum even a cached password is not accepted. The answer is a temporary
+	// failure (H8).
 	s.Unavailable(true)
 	if _, err := a.Plain(t.Context(), "a@example.org", "other"); !errors.Is(err, cluster.ErrUnavailable) {
 		t.Errorf("without a quorum: %v", err)

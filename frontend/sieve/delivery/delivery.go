@@ -69,8 +69,9 @@ type Message struct {
 	RequireTLS bool // RFC 8689
 	// Forged is set if the sender's domain disowns the client. The sender gets no reply.
 	Forged bool
-	// Impostor is set if From names a local domain without proof. The message is not
-	// redirected, because the cluster's SPF record would make it pass DMARC (P11).
+	// Impostor is set if From names a local domain without proof. The message is not redirected,
+	// because the cluster's SPF record would make it pass DMARC. Nobody may send as somebody
+	// else (P11).
 	Impostor bool
 	// Unsigned is set for a submitted message that got no DKIM signature, because it had
 	// only local recipients. A redirect signs it.
@@ -145,7 +146,8 @@ type decision struct {
 }
 
 // runActiveScript runs the active script. Apply never sees a rejection, so one is returned only
-// after the node has caught up (H8). applied is set if the actions will be carried out.
+// after the node has caught up: negative answers need a read index (H8). applied is set if the
+// actions will be carried out.
 func (f *Filter) runActiveScript(ctx context.Context, a *lookup.Account, current, applied bool) (d decision, err error) {
 	var src []byte
 	d.name, src, d.version, err = a.ActiveScript()
@@ -285,7 +287,8 @@ func (f *Filter) runForRecipients(d *decision, src []byte, in *sieve.Input) erro
 
 // ListNoticeRedirects returns the addresses to which an account's active script would redirect a
 // notice of the provider. It changes nothing. Neither non-payment nor the account's share of the
-// node keeps the script from redirecting (H28). A script that fails redirects nowhere.
+// node keeps the script from redirecting, because a restriction never blocks its own notice (H28).
+// A script that fails redirects nowhere.
 func (r *Runner) ListNoticeRedirects(
 	ctx context.Context, a *lookup.Account, notice *commit.Message, now time.Time,
 ) ([]string, error) {

@@ -33,7 +33,8 @@ type host struct {
 	mailboxes []mailstore.Mailbox
 }
 
-// findMailbox returns a mailbox. It reports one as missing only after the node has caught up (H8).
+// findMailbox returns a mailbox. It reports one as missing only after the node has caught up,
+// because negative answers need a read index (H8).
 func (h *host) findMailbox(get func() (mailstore.Mailbox, error)) (name string, err error) {
 	box, err := get()
 	if errors.Is(err, mailstore.ErrNoMailbox) && !h.current && !h.synced {

@@ -224,7 +224,8 @@ func (r *report) matchesSentMail(ctx context.Context, a *lookup.Account) (bool, 
 	if found, err := look(); found || err != nil {
 		return found, err
 	}
-	// Another node may have sent the message a moment ago (H8).
+	// Another node may have sent the message a moment ago, and negative answers need a read
+	// index (H8).
 	if err := a.Sync(ctx); err != nil {
 		return false, err
 	}

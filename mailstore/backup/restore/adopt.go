@@ -68,9 +68,9 @@ type Adopted struct {
 	Closed             int // accounts that were opened or closed while it was pulled
 }
 
-// AdoptDirectory turns the directory into that of a new incarnation with one node. It
-// removes former members, join tokens bound to them and backup grants, and pauses erasure (H25).
-// closed holds the accounts that are closed in their mail group.
+// AdoptDirectory turns the directory into that of a new incarnation with one node. It removes
+// former members, join tokens bound to them and backup grants, and pauses erasure, so that no mail
+// is destroyed unannounced (H25). closed holds the accounts that are closed in their mail group.
 func AdoptDirectory(
 	ring *keyring.Ring, d *directory.Machine, f Founding, closed map[mailstore.AccountID]bool, now time.Time,
 ) error {

@@ -41,8 +41,8 @@ func ReadBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail) (
 	return b, nil
 }
 
-// SuspendBucket keeps a recovered cluster from uploading and deleting until the operator claims
-// the bucket, because the former cluster may still use it (O6).
+// SuspendBucket keeps a recovered cluster from uploading and deleting until the operator claims the
+// bucket, because the former cluster may still use it. Only one history may own a prefix (O6).
 func SuspendBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail, now time.Time) error {
 	b, err := ReadBucket(ring, d, mails)
 	if err != nil {
@@ -81,7 +81,7 @@ func ReplaceBucket(
 			s.After = former.After
 			s.MinSize = former.MinSize
 		}
-		// The cluster's time, which may stay behind the clock for long (H21).
+		// The cluster's time ignores clock jumps (H21), so it may stay behind the clock for long.
 		s.Attached, s.SweepAfter = int64(d.Time()), int64(d.Time())
 	}
 	s.Generation = max(s.Generation, former.Generation+1)

@@ -29,9 +29,10 @@ type handoffKey struct {
 
 // pinMailGroups takes views that hold all mail that was acknowledged before the call.
 //
-// If a handoff (H1) ends between the read indexes and the views, its message may be in neither
-// group. So the groups are pinned until a round has ended none of the first round's handoffs. The
-// read indexes of that round cover each delivery whose handoff is missing from its views.
+// A handoff carries a message to another group (H1). If one ends between the read indexes and the
+// views, its message may be in neither group. So the groups are pinned until a round has ended none
+// of the first round's handoffs. The read indexes of that round cover each delivery whose handoff
+// is missing from its views.
 func (s *Server) pinMailGroups(ctx context.Context, x *session) error {
 	waiting, err := s.replaceMailViews(ctx, x)
 	if err != nil {

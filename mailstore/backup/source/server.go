@@ -73,7 +73,8 @@ type Config struct {
 	Group   func(cluster.GroupID) (cluster.Group, bool)
 	Machine func(cluster.GroupID) (Machine, bool)
 	Bodies  Bodies
-	// FindBody returns a body if the state refers to it, wherever it is (O7).
+	// FindBody returns a body if the state refers to it, wherever it is. An offloaded body never
+	// counts as gone (O7).
 	FindBody func(cluster.GroupID, cluster.BodyID) (b state.Body, found bool, err error)
 	Complete func(cluster.GroupID) bool
 	// Entries reads a group's log, as group.Group.Entries does. If it is nil, no logs are

@@ -26,8 +26,8 @@ func (m *Machine) putAccount(t *machine.Tx, row *AccountRow, at machine.Sum) err
 	return err
 }
 
-// addAccount makes an account in status OPENING. Repeating the same one is no
-// error, so that the plan over both groups can be taken up again (H14).
+// addAccount makes an account in status OPENING. Repeating the same one is no error, so that a
+// pending change that spans both groups can be resumed (H14).
 func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error) {
 	forming, err := m.isForming(t, c.Group)
 	if err != nil {

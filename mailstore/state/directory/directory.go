@@ -257,8 +257,8 @@ func (m *Machine) removeNode(t *machine.Tx, c *pb.RemoveNode) (*pb.Result, error
 		return nil, err
 	}
 	if c.Stolen {
-		// With the node's state and root key, a thief can forge a proof for any token
-		// (H6).
+		// With the node's state and root key, a thief can forge a proof for any token, so the eviction
+		// voids the tokens (H6).
 		if err := m.dropRows(t, m.TableKey(nil, tabToken)); err != nil {
 			return nil, err
 		}

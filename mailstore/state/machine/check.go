@@ -132,10 +132,10 @@ func (m *Machine) Checker(ctx context.Context, s *Snapshot) *Checker {
 	return &Checker{Snapshot: s, Context: ctx, tables: &m.tables}
 }
 
-// Recompute hashes every row in a snapshot of the group. It returns that digest and
-// the snapshot's running digest and index (R6). The digests differ only if rows
-// changed on disk. rest, if not nil, is called periodically so that the caller can
-// throttle the scan.
+// Recompute hashes every row in a snapshot of the group. It returns that digest and the snapshot's
+// running digest and index. Only the recomputed digest detects damage on disk (R6). The digests
+// differ only if rows changed on disk. rest, if not nil, is called periodically so that the caller
+// can throttle the scan.
 func (m *Machine) Recompute(ctx context.Context, rest func()) (got, running cluster.Digest, index uint64, err error) {
 	c := m.Checker(ctx, new(m.Snapshot()))
 	c.rest = rest

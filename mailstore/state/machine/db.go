@@ -20,8 +20,8 @@ import (
 	"altmail.se/altmail/cluster/disk"
 )
 
-// pebbleFormat is pinned: a newer Pebble must not make a data directory that
-// a node cannot open after a rollback (P8).
+// pebbleFormat is pinned: a newer Pebble must not make a data directory that a node cannot open
+// after a rollback. Consecutive versions must work together (P8).
 const pebbleFormat = pebble.FormatTableFormatV6
 
 // Options configure a DB. The zero value works.
@@ -326,11 +326,10 @@ func (db *DB) backgroundError(err error) {
 	db.Fail(fmt.Errorf("background write of the state: %w", err))
 }
 
-// eraser removes obsolete files immediately. Pebble's own cleaner keeps a few
-// write-ahead logs for reuse, so expunged data would stay in them while the node is
-// idle (P6). Pebble keeps none if the cleaner needs file contents, which
-// ArchiveCleaner declares. Clean and String come from DeleteCleaner, which is embedded
-// less deeply.
+// eraser removes obsolete files immediately. Pebble's own cleaner keeps a few write-ahead logs for
+// reuse, so expunged data would stay in them while the node is idle. Deleted mail must be erased in
+// time (P6). Pebble keeps none if the cleaner needs file contents, which ArchiveCleaner declares.
+// Clean and String come from DeleteCleaner, which is embedded less deeply.
 type eraser struct {
 	pebble.DeleteCleaner
 	keepsNoLogs

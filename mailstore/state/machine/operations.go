@@ -6,10 +6,10 @@ import (
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 )
 
-// isExpired reports whether an operation first tried at machine time first may
-// have been executed and forgotten since. Whatever was executed after the
-// newest forgotten operation is still remembered, so an unknown operation that
-// began later was never executed. Half the window is the further margin of R13.
+// isExpired reports whether an operation first tried at machine time first may have been executed
+// and forgotten since. Whatever was executed after the newest forgotten operation is still
+// remembered, so an unknown operation that began later was never executed. Apply refuses a command
+// whose id may have expired (R13), with half the window as a further margin.
 func (m *Machine) isExpired(first uint64) bool {
 	if m.clock.forgotten > 0 && first <= m.clock.forgotten {
 		return true

@@ -71,9 +71,8 @@ func (s *Snapshot) Scan(prefix []byte, fn func(rest, v []byte) error) error {
 	return CloseIter(it, nil)
 }
 
-// Snapshot is a consistent view of one group. It is an eventually-file-only
-// Snapshot because a plain one would show what an install swaps in under it
-// (R20).
+// Snapshot is a consistent view of one group. It is an eventually-file-only Snapshot because a
+// plain one would show what an install swaps in under it. Readers must survive an install (R20).
 type Snapshot struct {
 	Keys
 	efos   *pebble.EventuallyFileOnlySnapshot

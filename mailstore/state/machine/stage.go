@@ -165,8 +165,8 @@ func (s *stage) closeTable() error {
 	return nil
 }
 
-// Verify implements cluster.Stage. It rereads the tables from disk, so that it checks
-// exactly the data to be installed (R6).
+// Verify implements cluster.Stage. It rereads the tables from disk, so that it checks exactly the
+// data to be installed. Only a recomputed digest detects damage on disk (R6).
 func (s *stage) Verify(want cluster.Digest) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

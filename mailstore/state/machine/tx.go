@@ -7,10 +7,10 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Tx is the only way to change rows. It collects an Apply's rows in an indexed batch,
-// so later entries see earlier writes, and it updates the digest. A caller that
-// overwrites or removes a row must pass the old row's hash; the recomputation of R6
-// checks this.
+// Tx is the only way to change rows. It collects an Apply's rows in an indexed batch, so later
+// entries see earlier writes, and it updates the digest. A caller that overwrites or removes a row
+// must pass the old row's hash. A mistake shows when the digest is recomputed from the stored
+// rows (R6).
 type Tx struct {
 	Keys
 	hasher

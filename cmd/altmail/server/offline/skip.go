@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/mailstore/commit"
 )
 
-// Skip examines or skips a log entry that stops every node (R26).
+// Skip examines or skips a log entry that stops every node. Only the operator skips an entry (R26).
 type Skip struct {
 	Config   *config.Config
 	Ring     *keyring.Ring

@@ -1,4 +1,5 @@
-// Package skipped keeps a retry of a skipped log entry from stopping the cluster again (R26).
+// Package skipped keeps a retry of a skipped log entry from stopping the cluster again. It defers
+// commands of that entry's kind (R26).
 //
 // altmail cluster skip notes the entry's kinds of command in a file of the stopped node. From its
 // start, that node defers such commands. As soon as the cluster works, the node pauses erasure, records

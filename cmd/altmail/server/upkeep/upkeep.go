@@ -30,7 +30,8 @@ type Runner struct {
 	Config *config.Config
 	// EraseWithin returns the current value of store.erase_within.
 	EraseWithin func() time.Duration
-	// ClusterTime is the time by which rows expire (H21), and TraceFor how long events are kept.
+	// ClusterTime is the time by which rows expire; it ignores clock jumps (H21). TraceFor is how
+	// long events are kept.
 	ClusterTime func() time.Time
 	TraceFor    func() time.Duration
 	Ring        *keyring.Ring
