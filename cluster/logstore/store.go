@@ -56,8 +56,8 @@ type Options struct {
 	Journal *journal.Journal
 	// Space, if set, makes writes wait while the disk is full.
 	Space *diskfull.Waiter
-	// Create makes the file when it is not there. Without it a missing file is
-	// ErrMissing: a member that lost its log may have lost its vote.
+	// Create makes the file when it is not there. Without it, a missing file is ErrMissing,
+	// because a member that lost its log may have lost its vote.
 	Create bool
 	// CacheBytes bounds the cache of the newest entries; 0 means 4 MiB.
 	CacheBytes int

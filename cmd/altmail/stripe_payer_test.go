@@ -211,7 +211,7 @@ func (s *shop) decryptState(n *demo.Node) *decrypter {
 }
 
 func (d *decrypter) decryptDirectory(r *directory.Reader) {
-	d.must(r.Settings("", func(row *directory.SettingRow) error {
+	d.must(r.ClusterRecords("", func(row *directory.RecordRow) error {
 		d.decryptRecord(row.Name, row.Value)
 		return nil
 	}))
@@ -283,7 +283,7 @@ func (d *decrypter) decryptCommand(encoded []byte) {
 			keys, err := d.ring.UnwrapAccount(m.Id, m.WrappedKeys)
 			d.must(err)
 			d.accounts = append(d.accounts, keys)
-		case *commandpb.PutSetting:
+		case *commandpb.PutClusterRecord:
 			d.decryptRecord(m.Name, m.Value)
 		case *commandpb.PutRecord:
 			d.decryptAccountRecord(m.Name, m.Value)

@@ -63,7 +63,7 @@ type (
 // last ones: after a rotation, a node may get a record before the root key that opens it.
 func (m *Manager) loadKeys() (*parsedKeys, error) {
 	last := m.keys.Load()
-	sealed, err := m.cfg.Lookup.Setting(stateRecord)
+	sealed, err := m.cfg.Lookup.ReadSealedRecord(stateRecord)
 	if err != nil {
 		return last, err
 	}
@@ -128,7 +128,7 @@ func (m *Manager) loadChain(name string, keys *parsedKeys, last *parsedChain) (*
 	if err != nil {
 		return nil, err
 	}
-	sealed, err := m.cfg.Lookup.Setting(record)
+	sealed, err := m.cfg.Lookup.ReadSealedRecord(record)
 	if err != nil || len(sealed) == 0 { // strangers' names stay out of the cache
 		return nil, err
 	}

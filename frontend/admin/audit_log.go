@@ -121,8 +121,8 @@ func (s *Server) findAuditedAccount(ctx context.Context, name string) (mailstore
 	if !errors.Is(err, mailstore.ErrNoAddress) {
 		return i.ID, err
 	}
-	if hold, err := s.c.Lookup.FindHold(name); err == nil && hold.Account != 0 {
-		return hold.Account, nil
+	if reservation, err := s.c.Lookup.FindReservation(name); err == nil && reservation.Account != 0 {
+		return reservation.Account, nil
 	}
 	var last mailstore.AccountID
 	err = s.c.Audit.List(ctx, 0, func(x *audit.Record) bool {

@@ -46,7 +46,7 @@ func TestPendingAccountVanishes(t *testing.T) {
 	s.pass(time.Minute)
 	s.wantStatusOf(debited, lookup.Closed)
 	s.wantMail(s.root, 0)
-	if networks := must(s.Lookup.Setting("signups")); len(networks) > 0 {
+	if networks := must(s.Lookup.ReadSealedRecord("signups")); len(networks) > 0 {
 		t.Error("the networks of the sign-ups are still stored")
 	}
 }

@@ -51,8 +51,8 @@ func (s *Service) AddAddress(ctx context.Context, account, address string, opera
 	return notes, nil
 }
 
-// RemoveAddress takes an alias away from its account, and holds it. During the hold, a repeated
-// call succeeds.
+// RemoveAddress takes an alias away from its account, and reserves it. During the reservation, a
+// repeated call succeeds.
 func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 	err := s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
@@ -71,9 +71,9 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 	if !errors.Is(err, mailstore.ErrNoAddress) {
 		return err
 	}
-	former, holdErr := s.findFormerOwner(ctx, address)
-	if holdErr != nil {
-		return err // the address is not held either
+	former, formerErr := s.findFormerOwner(ctx, address)
+	if formerErr != nil {
+		return err // the address is not reserved either
 	}
 	return audit.About(ctx, former.ID, address)
 }
@@ -99,8 +99,8 @@ func (s *Service) SetAlias(ctx context.Context, address string, note *string, of
 	return alias, nil
 }
 
-// ReleaseHold lets any account have a held address, and reports whether it was held.
-func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, err error) {
+// ReleaseHold lets any account have a reserved address, and reports whether it was reserved.
+func (s *Service) ReleaseHold(ctx context.Context, address string) (reserved bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := checkAddress(address); err != nil {
@@ -117,14 +117,14 @@ func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, e
 	case !errors.Is(err, mailstore.ErrNoAddress):
 		return false, err
 	}
-	hold, err := s.Lookup.FindHold(address)
+	reservation, err := s.Lookup.FindReservation(address)
 	if err != nil {
 		return false, err
 	}
-	if err := audit.About(ctx, hold.Account, address); err != nil {
+	if err := audit.About(ctx, reservation.Account, address); err != nil {
 		return false, err
 	}
-	return hold.Account != 0, s.Commit.ReleaseHold(ctx, address)
+	return reservation.Account != 0, s.Commit.ReleaseReservation(ctx, address)
 }
 
 // checkAddress checks the form of a new address.
@@ -151,17 +151,17 @@ func (s *Service) refuseTaken(address string, id mailstore.AccountID, operator b
 }
 
 // explainTaken returns mailstore.ErrExists, with the reason for the operator, if another account
-// than id has an address or its hold.
+// than id has an address or its reservation.
 func (s *Service) explainTaken(address string, id mailstore.AccountID, operator bool) error {
 	owner, err := s.Lookup.AccountByAddress(address)
 	if err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
 		return err
 	}
-	hold, err := s.Lookup.FindHold(address)
+	reservation, err := s.Lookup.FindReservation(address)
 	if err != nil {
 		return err
 	}
-	other := cmp.Or(owner.ID, hold.Account)
+	other := cmp.Or(owner.ID, reservation.Account)
 	switch {
 	case other == 0 || other == id:
 		return nil
@@ -171,7 +171,7 @@ func (s *Service) explainTaken(address string, id mailstore.AccountID, operator 
 		return mailstore.NewError(mailstore.ErrExists,
 			"%[1]s is held until %[2]s, because a new owner would get the former one's mail; "+
 				"to give it out anyway, first run: altmail address release %[1]s",
-			address, formatTime(hold.End))
+			address, formatTime(reservation.End))
 	case owner.Status == lookup.Reopenable:
 		return mailstore.NewError(mailstore.ErrExists,
 			"%[1]s belongs to a closed account, or to one that waits for its first payment; "+

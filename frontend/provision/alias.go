@@ -15,8 +15,9 @@ import (
 
 const (
 	maxNote = 200 // bytes
-	// spareHolds is how many more removed aliases than its plan has aliases an account may have on hold.
-	spareHolds = 20
+	// spareReservations is how many more removed aliases than its plan has aliases an account may
+	// have reserved.
+	spareReservations = 20
 )
 
 // These are the errors of a user's own calls. They reveal nothing about other accounts.
@@ -177,7 +178,7 @@ func (s *Service) findAliasLimit(allowed lookup.Allowance) int {
 }
 
 // ClaimAlias gives a user a private alias, in lower case. Claiming an own address changes nothing. An
-// address that is taken or held is mailstore.ErrExists.
+// address that is taken or reserved is mailstore.ErrExists.
 func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, address, note string) error {
 	local, domain, _ := lookup.SplitAddress(address)
 	_, key, err := lookup.CleanAddress(local, domain)
@@ -231,11 +232,11 @@ func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) erro
 	if err != nil {
 		return err
 	}
-	holds, err := s.Lookup.CountHolds(c.Info.ID)
+	reservations, err := s.Lookup.CountReservations(c.Info.ID)
 	if err != nil {
 		return err
 	}
-	hold, err := s.Lookup.FindHold(address)
+	reservation, err := s.Lookup.FindReservation(address)
 	if err != nil {
 		return err
 	}
@@ -250,7 +251,7 @@ func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) erro
 	switch {
 	case claimed >= limit:
 		return mailstore.NewError(mailstore.ErrLimit, "your plan allows no more aliases (the limit is %d)", limit)
-	case holds >= limit+spareHolds && hold.Account != c.Info.ID:
+	case reservations >= limit+spareReservations && reservation.Account != c.Info.ID:
 		return mailstore.NewError(mailstore.ErrLimit,
 			"you have removed too many aliases lately; you can still take one of those back")
 	}
@@ -293,14 +294,14 @@ func editAlias(c *commit.AccountChange, address string, note *string, off *bool)
 	return checkNote(x.Note)
 }
 
-// ReleaseAlias removes an alias that the user made. It is held, so only this user can claim it
-// again. Removing it a second time succeeds during the hold.
+// ReleaseAlias removes an alias that the user made. It is reserved, so only this user can claim it
+// again. Removing it a second time succeeds during the reservation.
 func (s *Service) ReleaseAlias(ctx context.Context, id mailstore.AccountID, address string) error {
 	return s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
 		stored, key, err := findOwn(c.Info, address)
 		if err != nil {
-			hold, holdErr := s.Lookup.FindHold(address)
-			if holdErr == nil && hold.Account == id {
+			reservation, findErr := s.Lookup.FindReservation(address)
+			if findErr == nil && reservation.Account == id {
 				return nil // an earlier call has removed it
 			}
 			return err
@@ -313,10 +314,10 @@ func (s *Service) ReleaseAlias(ctx context.Context, id mailstore.AccountID, addr
 	})
 }
 
-// removeAlias makes a change remove and hold an address. Its note, targets and senders go with it.
+// removeAlias makes a change remove and reserve an address. Its note, targets and senders go with it.
 func (s *Service) removeAlias(c *commit.AccountChange, stored string) {
 	c.Remove = stored
-	c.Hold = s.readPolicy().Hold
+	c.Reservation = s.readPolicy().Hold
 }
 
 // SetOwnForward replaces the targets of one of a user's addresses. Ending a forward is allowed

@@ -101,7 +101,7 @@ func TestDifferentCallIsNoRepetition(t *testing.T) {
 	s.is(dropValue(s.RenameAccount(s.ctx, Rename{Old: anna, New: "Anna@example.org"})), mailstore.ErrBadName)
 }
 
-func TestHolds(t *testing.T) {
+func TestReservations(t *testing.T) {
 	s := newShop(t)
 	const shop = "shop@example.org"
 	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "shoes"), nil)
@@ -112,7 +112,7 @@ func TestHolds(t *testing.T) {
 	_, _, err := s.AddAccount(s.ctx, NewAccount{Address: "SHOP@example.org", Password: []byte("correct horse"), Operator: true})
 	s.is(err, mailstore.ErrExists)
 
-	for n := range s.policy.Aliases + spareHolds - 1 {
+	for n := range s.policy.Aliases + spareReservations - 1 {
 		address := fmt.Sprintf("loop%d@example.org", n)
 		s.is(errors.Join(s.ClaimAlias(s.ctx, s.anna, address, ""), s.ReleaseAlias(s.ctx, s.anna, address)), nil)
 	}
@@ -130,7 +130,7 @@ func TestHolds(t *testing.T) {
 	s.is(s.ClaimAlias(s.ctx, s.bo, "loop1@example.org", ""), nil)
 	for driver := s.Commit.NewDriver(); driver.Step(s.ctx); {
 	}
-	if n, err := s.Lookup.CountHolds(s.anna); err != nil || n != 0 {
+	if n, err := s.Lookup.CountReservations(s.anna); err != nil || n != 0 {
 		t.Errorf("%d holds after the purge, %v", n, err)
 	}
 }

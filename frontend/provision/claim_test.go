@@ -130,7 +130,7 @@ func TestLookAlikesRace(t *testing.T) {
 	}
 }
 
-func TestLookAlikesEndWithTheHold(t *testing.T) {
+func TestLookAlikesEndWithTheReservation(t *testing.T) {
 	s := newShop(t)
 	s.is(s.ClaimAlias(s.ctx, s.anna, "shop@example.org", ""), nil)
 	s.is(dropValue(s.EraseAccount(s.ctx, anna)), nil)

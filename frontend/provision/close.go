@@ -85,7 +85,7 @@ func (s *Service) EraseAccount(ctx context.Context, address string) (Closed, err
 }
 
 // endAccount runs end, which closes or erases an account, unless the account has queued mail. It
-// then ends the account's connections. While the address of an erased account is held, it succeeds
+// then ends the account's connections. While the address of an erased account is reserved, it succeeds
 // without a change.
 func (s *Service) endAccount(
 	ctx context.Context, address string, out *Closed, end func(context.Context, mailstore.AccountID) error,
@@ -128,7 +128,7 @@ func (s *Service) isRenewing(ctx context.Context, id mailstore.AccountID) bool {
 	return err == nil && t.Renews
 }
 
-// isErased reports whether an address is held for an account that is erased.
+// isErased reports whether an address is reserved for an account that is erased.
 func (s *Service) isErased(ctx context.Context, address string) bool {
 	former, err := s.findFormerOwner(ctx, address)
 	return err == nil && former.Status == lookup.Closed

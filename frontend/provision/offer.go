@@ -101,7 +101,7 @@ type Offer struct {
 
 // IsBillingOn reports whether the cluster takes Stripe's events, as this node knows it.
 func (s *Service) IsBillingOn() (bool, error) {
-	endpoint, err := s.Lookup.Setting(lookup.RecordStripe)
+	endpoint, err := s.Lookup.ReadSealedRecord(lookup.RecordStripe)
 	return len(endpoint) > 0, err
 }
 

@@ -93,10 +93,10 @@ func (s *Service) findAccount(ctx context.Context, address string) (lookup.Accou
 	return s.HidePrivate(ctx, i)
 }
 
-// findFormerOwner returns the account for which an address is held, or mailstore.ErrNoAccount. The
-// addresses of a concealed account count as held.
+// findFormerOwner returns the account for which an address is reserved, or mailstore.ErrNoAccount. The
+// addresses of a concealed account count as reserved.
 func (s *Service) findFormerOwner(ctx context.Context, address string) (lookup.AccountInfo, error) {
-	hold, err := s.Lookup.FindHold(address)
+	reservation, err := s.Lookup.FindReservation(address)
 	if err != nil {
 		return lookup.AccountInfo{}, err
 	}
@@ -109,7 +109,7 @@ func (s *Service) findFormerOwner(ctx context.Context, address string) (lookup.A
 	}
 	owner, err := s.Lookup.AccountByAddress(address)
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		return s.Lookup.AccountByID(hold.Account)
+		return s.Lookup.AccountByID(reservation.Account)
 	}
 	if err != nil {
 		return lookup.AccountInfo{}, err
@@ -121,5 +121,5 @@ func (s *Service) findFormerOwner(ctx context.Context, address string) (lookup.A
 	if concealed {
 		return s.HidePrivate(ctx, owner)
 	}
-	return s.Lookup.AccountByID(hold.Account)
+	return s.Lookup.AccountByID(reservation.Account)
 }

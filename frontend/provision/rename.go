@@ -18,7 +18,7 @@ import (
 type Rename struct {
 	// Old is any address of the account, and New a free address or one of its aliases.
 	Old, New string
-	// RemoveOld removes and holds the former main address, which otherwise becomes an alias.
+	// RemoveOld removes and reserves the former main address, which otherwise becomes an alias.
 	RemoveOld bool
 	Operator  bool // see NewAccount
 }
@@ -81,8 +81,8 @@ func (s *Service) findRenamed(ctx context.Context, r Rename) (lookup.AccountInfo
 	if !errors.Is(err, mailstore.ErrNoAddress) {
 		return i, err
 	}
-	former, holdErr := s.findFormerOwner(ctx, r.Old)
-	if holdErr != nil || !isMain(former, r.New) {
+	former, formerErr := s.findFormerOwner(ctx, r.Old)
+	if formerErr != nil || !isMain(former, r.New) {
 		return lookup.AccountInfo{}, err
 	}
 	return former, nil

@@ -130,7 +130,7 @@ func (s *Service) ListSignUpWarnings() ([]string, error) {
 }
 
 // AddPendingAccount creates an account that can neither log in nor get mail until it is paid for. Without
-// a payment it is erased unannounced, and leaves no hold. Its errors are those of this file, and
+// a payment it is erased unannounced, and leaves no reservation. Its errors are those of this file, and
 // sentences for the stranger.
 func (s *Service) AddPendingAccount(ctx context.Context, n SignUp) (mailstore.AccountID, error) {
 	if err := s.checkMajority(ctx); err != nil {

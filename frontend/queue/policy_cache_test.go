@@ -47,7 +47,7 @@ func TestPolicyIsShared(t *testing.T) {
 
 	i, _ := a.table.Of("example.net")
 	name := fmt.Sprintf("remote/sts/%02x", i)
-	sealed, _ := s.Lookup.Setting(name)
+	sealed, _ := s.Lookup.ReadSealedRecord(name)
 	plain, err := s.Ring.OpenRoot(keyring.KindRecord, []byte(name), sealed)
 	const golden = `[{"domain":"example.net","id":"1","mode":"enforce","mx":["*.example.net"],"expires":4000000000}]`
 	if err != nil || string(plain) != golden || bytes.Contains(sealed, []byte("example")) {

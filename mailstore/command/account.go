@@ -22,16 +22,16 @@ func checkRecord(c *pb.PutRecord) error {
 // The bounds of a ChangeAccount.
 const (
 	MaxStep          = 4
-	maxChangeRecords = 32                           // and as many settings
-	maxHold          = 36_500 * 24 * 60 * 60 * 1000 // ms
+	maxChangeRecords = 32                           // and as many records of the cluster
+	maxReservation   = 36_500 * 24 * 60 * 60 * 1000 // ms
 )
 
 func checkAccountChange(c *pb.ChangeAccount) error {
 	switch {
-	case c == nil || c.GetStep() > MaxStep || c.Hold > maxHold || len(c.Records) > maxChangeRecords:
+	case c == nil || c.GetStep() > MaxStep || c.Reservation > maxReservation || len(c.Records) > maxChangeRecords:
 		return invalidError("step, hold or number of records")
-	case len(c.Settings) > maxChangeRecords:
-		return invalidError("number of settings")
+	case len(c.ClusterRecords) > maxChangeRecords:
+		return invalidError("number of records of the cluster")
 	case c.Add != nil && checkName(c.Add) != nil:
 		return invalidError("address")
 	case checkTraits(c.Traits) != nil, !isHashOrEmpty(c.Main), !isHashOrEmpty(c.Remove):
@@ -45,6 +45,6 @@ func checkAccountChange(c *pb.ChangeAccount) error {
 	return nil
 }
 
-func checkRelease(c *pb.ReleaseHold) error {
+func checkRelease(c *pb.ReleaseReservation) error {
 	return checkLength("address hash", c.GetHash(), idLen)
 }

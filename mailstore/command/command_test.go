@@ -72,7 +72,7 @@ func samples() map[string]*pb.Command {
 		"purge_deleted": {Op: &pb.Command_PurgeDeleted{PurgeDeleted: &pb.PurgeDeleted{Account: 1, Limit: 2}}},
 		"drop_contents": {Op: &pb.Command_DropContents{DropContents: &pb.DropContents{Account: 1, Contents: [][]byte{fillBytes(2, 16)}}}},
 		"change_account_guarded": {Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: 1, Erase: true, Suspended: new(false),
-			Settings: []*pb.ChangeAccount_Setting{{Name: "name", Version: 2}}}}},
+			ClusterRecords: []*pb.ChangeAccount_ClusterRecord{{Name: "name", Version: 2}}}}},
 		"open_handoff": {Op: &pb.Command_OpenHandoff{OpenHandoff: &pb.OpenHandoff{Id: fillBytes(1, 16), Body: fillBytes(2, 32), BodySize: 3,
 			Items: []*pb.OpenHandoff_Item{{Group: 4, Op: fillBytes(5, 16), Command: []byte("command")}}}}},
 		"close_handoff":       {Op: &pb.Command_CloseHandoff{CloseHandoff: &pb.CloseHandoff{Id: fillBytes(1, 16)}}},
@@ -151,15 +151,15 @@ func samples() map[string]*pb.Command {
 		"remove_credential":       {Op: &pb.Command_RemoveCredential{RemoveCredential: &pb.RemoveCredential{Account: 1, Id: fillBytes(1, 16)}}},
 		"put_record":              {Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: 1, Name: "terms", Value: []byte("sealed"), Version: 2}}},
 		"set_credential_labeled":  {Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: 1, Credential: sampleCredential(), Only: true, KeepLabeled: true}}},
-		"release_hold":            {Op: &pb.Command_ReleaseHold{ReleaseHold: &pb.ReleaseHold{Hash: fillBytes(2, 16)}}},
+		"release_reservation":     {Op: &pb.Command_ReleaseReservation{ReleaseReservation: &pb.ReleaseReservation{Hash: fillBytes(2, 16)}}},
 		"change_account": {Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{
 			Id: 1, Version: new(uint64(2)), Records: []*pb.PutRecord{{Name: "terms", Value: []byte("sealed"), Version: 3}}, Step: new(uint32(4)),
-			QuotaBytes: new(uint64(5)), QuotaMessages: new(uint64(7)), Add: sampleName(2), Main: fillBytes(2, 16), Remove: fillBytes(3, 16), Erase: true, Hold: 6,
+			QuotaBytes: new(uint64(5)), QuotaMessages: new(uint64(7)), Add: sampleName(2), Main: fillBytes(2, 16), Remove: fillBytes(3, 16), Erase: true, Reservation: 6,
 		}}},
-		"put_group":         {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3}}},
-		"put_group_forming": {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3, Voters: [][]byte{fillBytes(1, 16), fillBytes(2, 16)}, ExpectNew: true}}},
-		"put_setting":       {Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: "ca", Value: []byte("sealed"), Expect: new(uint64(0))}}},
-		"shred_account":     {Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: 1}}},
+		"put_group":          {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3}}},
+		"put_group_forming":  {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3, Voters: [][]byte{fillBytes(1, 16), fillBytes(2, 16)}, ExpectNew: true}}},
+		"put_cluster_record": {Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: "ca", Value: []byte("sealed"), Expect: new(uint64(0))}}},
+		"shred_account":      {Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: 1}}},
 		"audit": {Op: &pb.Command_Audit{Audit: &pb.Audit{Node: fillBytes(1, 16), Sealed: []byte("sealed"),
 			Command: &pb.Command{Op: &pb.Command_RemoveDomain{RemoveDomain: &pb.RemoveDomain{Hash: fillBytes(2, 16)}}}}}},
 		"keep_audit": {Op: &pb.Command_KeepAudit{KeepAudit: &pb.KeepAudit{Days: 400}}},
@@ -167,7 +167,7 @@ func samples() map[string]*pb.Command {
 		"use_root":   {Op: &pb.Command_UseRoot{UseRoot: &pb.UseRoot{Epoch: 3}}},
 		"drop_root":  {Op: &pb.Command_DropRoot{DropRoot: &pb.DropRoot{Epoch: 2}}},
 		"reseal": {Op: &pb.Command_Reseal{Reseal: &pb.Reseal{Items: []*pb.Reseal_Item{
-			{What: pb.Reseal_ACCOUNT, Key: fillBytes(1, 8), Old: []byte("old"), Sealed: []byte("new")}, {What: pb.Reseal_SETTING, Key: []byte("ca"), Old: []byte("o"), Sealed: []byte("n")}}}}},
+			{What: pb.Reseal_ACCOUNT, Key: fillBytes(1, 8), Old: []byte("old"), Sealed: []byte("new")}, {What: pb.Reseal_CLUSTER_RECORD, Key: []byte("ca"), Old: []byte("o"), Sealed: []byte("n")}}}}},
 	}
 }
 

@@ -38,19 +38,19 @@ func checkDirectoryCommand(c *pb.Command) error {
 		return checkLength("credential id", o.RemoveCredential.GetId(), idLen)
 	case *pb.Command_ChangeAccount:
 		return checkAccountChange(o.ChangeAccount)
-	case *pb.Command_ReleaseHold:
-		return checkRelease(o.ReleaseHold)
+	case *pb.Command_ReleaseReservation:
+		return checkRelease(o.ReleaseReservation)
 	case *pb.Command_PutGroup:
 		return checkGroup(o.PutGroup)
 	case *pb.Command_PutShare:
 		return checkShare(o.PutShare.GetOwner(), o.PutShare.GetGrantee())
 	case *pb.Command_RemoveShare:
 		return checkShare(o.RemoveShare.GetOwner(), o.RemoveShare.GetGrantee())
-	case *pb.Command_PutSetting:
-		if err := checkBetween("setting name", len(o.PutSetting.GetName()), 1, MaxText); err != nil {
+	case *pb.Command_PutClusterRecord:
+		if err := checkBetween("record name", len(o.PutClusterRecord.GetName()), 1, MaxText); err != nil {
 			return err
 		}
-		return checkMaxLength("setting", o.PutSetting.GetValue(), MaxBlob)
+		return checkMaxLength("record", o.PutClusterRecord.GetValue(), MaxBlob)
 	case *pb.Command_PutRecord:
 		return checkRecord(o.PutRecord)
 	case *pb.Command_Audit:
@@ -100,7 +100,7 @@ func checkReseal(items []*pb.Reseal_Item) error {
 	}
 	for _, it := range items {
 		what := int(it.GetWhat())
-		if err := checkBetween("what to reseal", what, int(pb.Reseal_ACCOUNT), int(pb.Reseal_SETTING)); err != nil {
+		if err := checkBetween("what to reseal", what, int(pb.Reseal_ACCOUNT), int(pb.Reseal_CLUSTER_RECORD)); err != nil {
 			return err
 		}
 		if err := checkBetween("key to reseal", len(it.GetKey()), 1, MaxText); err != nil {

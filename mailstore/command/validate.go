@@ -22,7 +22,7 @@ const (
 	MaxFirstBoxes = 64      // mailboxes of OpenAccount
 	MaxHandoff    = 1_000   // commands kept by one handoff
 	MaxPurge      = 10_000  // records removed by one Purge
-	MaxBlob       = 1 << 20 // bytes of a setting or of an account's wrapped keys
+	MaxBlob       = 1 << 20 // bytes of a record or of an account's wrapped keys
 	MaxText       = 1_000   // bytes of a clear name, scope or host address
 	MaxVerifier   = 4 << 10 // bytes of a sealed verifier or of a public key
 

@@ -33,12 +33,12 @@ type AccountChange struct {
 	Distinct bool
 	// Erase begins what CloseAccount does.
 	Erase bool
-	// Hold is how long Remove, or with Erase every address, is kept from other accounts.
-	Hold time.Duration
+	// Reservation is how long Remove, or with Erase every address, is kept from other accounts.
+	Reservation time.Duration
 
-	writer   *Writer
-	settings []*commandpb.ChangeAccount_Setting
-	records  []*commandpb.PutRecord // from EditRecord
+	writer         *Writer
+	clusterRecords []*commandpb.ChangeAccount_ClusterRecord
+	records        []*commandpb.PutRecord // from EditRecord
 }
 
 // hasAddress reports whether the account has the address with a key of lookup.Aliases.
@@ -52,11 +52,11 @@ func (c *AccountChange) DependOn(names ...string) (err error) {
 	r := c.writer.cfg.Directory.Read()
 	defer func() { err = errors.Join(err, r.Close()) }()
 	for _, name := range names {
-		row, _, err := r.Setting(name)
+		row, _, err := r.ClusterRecord(name)
 		if err != nil {
 			return err
 		}
-		c.settings = append(c.settings, &commandpb.ChangeAccount_Setting{Name: name, Version: row.Version})
+		c.clusterRecords = append(c.clusterRecords, &commandpb.ChangeAccount_ClusterRecord{Name: name, Version: row.Version})
 	}
 	return nil
 }
@@ -79,7 +79,7 @@ func EditRecord[T any](c *AccountChange, name string, edit func(*T) error) error
 
 // ChangeAccount applies edit to an account, and again after a conflict, as ChangeRecord does.
 // It commits the result in one step, unless nothing has changed. It returns any error of
-// edit, mailstore.ErrExists if the new address is taken or held, mailstore.ErrNoAccount once
+// edit, mailstore.ErrExists if the new address is taken or reserved, mailstore.ErrNoAccount once
 // erasure has begun, ErrNoDomain and mailstore.ErrLimit. If it is interrupted, the driver brings
 // the mail group up to date.
 func (w *Writer) ChangeAccount(ctx context.Context, id mailstore.AccountID, edit func(*AccountChange) error) error {
@@ -121,7 +121,7 @@ func (w *Writer) ChangeAccount(ctx context.Context, id mailstore.AccountID, edit
 
 // finishAccountChange brings the mail group up to date after a change of the directory.
 func (w *Writer) finishAccountChange(ctx context.Context, id mailstore.AccountID) error {
-	if err := w.finishPlan(ctx, id); err != nil {
+	if err := w.finishPendingChange(ctx, id); err != nil {
 		w.Wake()
 		return fmt.Errorf("the change has begun and will be finished automatically: %w", err)
 	}
@@ -189,15 +189,15 @@ func (w *Writer) buildAccountChange(
 	ctx context.Context, before *storedAccount, ch *AccountChange,
 ) (*commandpb.ChangeAccount, error) {
 	c := &commandpb.ChangeAccount{
-		Id:            uint64(before.account.ID()),
-		Version:       &before.row.Version,
-		Step:          new(uint32(ch.Terms.FindStep())),
-		Preserved:     new(ch.Terms.IsPreserved()),
-		QuotaBytes:    &ch.QuotaBytes,
-		QuotaMessages: &ch.QuotaMessages,
-		Erase:         ch.Erase,
-		Hold:          millis(ch.Hold),
-		Settings:      ch.settings,
+		Id:             uint64(before.account.ID()),
+		Version:        &before.row.Version,
+		Step:           new(uint32(ch.Terms.FindStep())),
+		Preserved:      new(ch.Terms.IsPreserved()),
+		QuotaBytes:     &ch.QuotaBytes,
+		QuotaMessages:  &ch.QuotaMessages,
+		Erase:          ch.Erase,
+		Reservation:    millis(ch.Reservation),
+		ClusterRecords: ch.clusterRecords,
 	}
 	if ch.Suspended != before.info.Suspended {
 		c.Suspended = &ch.Suspended
@@ -356,8 +356,8 @@ func sealChangedRecord[T any](
 // EraseAccount is CloseAccount, and keeps the addresses from other accounts for a time. It opens
 // none of the account's records, which may be damaged. It returns mailstore.ErrNotPermitted if the
 // account is preserved.
-func (w *Writer) EraseAccount(ctx context.Context, id mailstore.AccountID, hold time.Duration) error {
-	c := &commandpb.ChangeAccount{Id: uint64(id), Erase: true, Hold: millis(hold)}
+func (w *Writer) EraseAccount(ctx context.Context, id mailstore.AccountID, reservation time.Duration) error {
+	c := &commandpb.ChangeAccount{Id: uint64(id), Erase: true, Reservation: millis(reservation)}
 	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}})
 	if errors.Is(err, mailstore.ErrNoAccount) { // an earlier call may have begun it
 		return w.CloseAccount(ctx, id)
@@ -371,17 +371,17 @@ func (w *Writer) EraseAccount(ctx context.Context, id mailstore.AccountID, hold 
 // UpdateMailGroup copies an account's limits, suspension and preservation, as the directory has them now,
 // to its mail group.
 func (w *Writer) UpdateMailGroup(ctx context.Context, id mailstore.AccountID) error {
-	return w.finishPlan(ctx, id)
+	return w.finishPendingChange(ctx, id)
 }
 
-// ReleaseHold ends the hold of an address, if it has one.
-func (w *Writer) ReleaseHold(ctx context.Context, address string) error {
+// ReleaseReservation ends the reservation of an address, if it has one.
+func (w *Writer) ReleaseReservation(ctx context.Context, address string) error {
 	_, h, err := w.cfg.Lookup.HashAddress(address)
 	if err != nil {
 		return err
 	}
-	c := &commandpb.ReleaseHold{Hash: h[:]}
-	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ReleaseHold{ReleaseHold: c}})
+	c := &commandpb.ReleaseReservation{Hash: h[:]}
+	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_ReleaseReservation{ReleaseReservation: c}})
 	return err
 }
 

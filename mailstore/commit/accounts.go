@@ -140,7 +140,7 @@ func (w *Writer) buildTraits(address string, distinct bool) (*commandpb.AddressT
 }
 
 // AddAccount makes an account with its first mailboxes in the mail group that
-// has the fewest accounts. It is a plan over two groups, recorded in the
+// has the fewest accounts. It is a pending change over two groups, recorded in the
 // directory by its first step: when it is interrupted after that, the driver
 // finishes it. Its errors are mailstore.ErrExists (the address is taken),
 // ErrNoDomain, mailstore.ErrNoAddress (not an address), and cluster's.
@@ -171,7 +171,7 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 		return 0, err
 	}
 	w.countAccount(group)
-	if err := w.finishPlan(ctx, id); err != nil {
+	if err := w.finishPendingChange(ctx, id); err != nil {
 		w.Wake()
 		return id, fmt.Errorf("the account is created but not ready yet (it will be finished automatically): %w", err)
 	}
@@ -397,7 +397,7 @@ func (w *Writer) SetQuota(ctx context.Context, a mailstore.AccountID, bytes, mes
 	if err != nil {
 		return err
 	}
-	return w.finishPlan(ctx, a) // an earlier call may have changed only the directory
+	return w.finishPendingChange(ctx, a) // an earlier call may have changed only the directory
 }
 
 // SuspendAccount ends logins and changes; mail is still taken.
@@ -408,7 +408,7 @@ func (w *Writer) SuspendAccount(ctx context.Context, a mailstore.AccountID) erro
 	if err != nil {
 		return err
 	}
-	return w.finishPlan(ctx, a)
+	return w.finishPendingChange(ctx, a)
 }
 
 // ResumeAccount takes a suspension back.
@@ -418,7 +418,7 @@ func (w *Writer) ResumeAccount(ctx context.Context, a mailstore.AccountID) error
 	if err != nil {
 		return err
 	}
-	return w.finishPlan(ctx, a)
+	return w.finishPendingChange(ctx, a)
 }
 
 // CloseAccount closes an account permanently. Its mail group drops it, and then its
@@ -430,7 +430,7 @@ func (w *Writer) CloseAccount(ctx context.Context, a mailstore.AccountID) error 
 	if err != nil {
 		return err
 	}
-	if err := w.finishPlan(ctx, a); err != nil {
+	if err := w.finishPendingChange(ctx, a); err != nil {
 		w.Wake()
 		return fmt.Errorf("closing has begun and will be finished automatically: %w", err)
 	}

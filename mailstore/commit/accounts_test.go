@@ -177,7 +177,7 @@ func TestCloseAccount(t *testing.T) {
 
 // Every account command is cut off before, and after, each of its steps in
 // turn; the driver then brings it to its end, however often that is cut too.
-func TestPlansInterrupted(t *testing.T) {
+func TestInterruptedChangesAreFinished(t *testing.T) {
 	status := func(t *testing.T, s *storetest.Stack, id mailstore.AccountID) lookup.Status {
 		t.Helper()
 		r := s.Directory().Read()
@@ -190,7 +190,7 @@ func TestPlansInterrupted(t *testing.T) {
 		}
 		return lookup.Status(row.Status)
 	}
-	for name, plan := range map[string]struct {
+	for name, change := range map[string]struct {
 		run  func(s *storetest.Stack, id mailstore.AccountID) error
 		done func(t *testing.T, s *storetest.Stack, id mailstore.AccountID)
 	}{
@@ -270,7 +270,7 @@ func TestPlansInterrupted(t *testing.T) {
 							s.Solo(g).Before(hook)
 						}
 					}
-					err := plan.run(s, id)
+					err := change.run(s, id)
 					cutOff := n.Load()
 					s.Commit.NewDriver().Step(ctx)
 					for _, g := range groups {
@@ -280,7 +280,7 @@ func TestPlansInterrupted(t *testing.T) {
 					d := s.Commit.NewDriver()
 					for d.Step(ctx) {
 					}
-					plan.done(t, s, id)
+					change.done(t, s, id)
 					if int(cutOff) < cut {
 						if err != nil {
 							t.Errorf("uncut: %v", err)

@@ -31,7 +31,7 @@ func (w *Writer) isDeferred(encoded []byte) bool {
 }
 
 // ListKinds describes an encoded command by what a retry has in common with it: the operation
-// and each account that it names, as in "deliver:a3828f7242c3e71d", or the setting that it changes,
+// and each account that it names, as in "deliver:a3828f7242c3e71d", or the record that it changes,
 // or the operation alone, as in "purge". Batches and audit records count as the commands in them.
 func ListKinds(encoded []byte) ([]string, error) {
 	c, err := command.Decode(encoded)
@@ -54,8 +54,8 @@ func appendKinds(kinds []string, c *commandpb.Command) []string {
 	if audited != nil {
 		return appendKinds(kinds, audited)
 	}
-	if c.GetPutSetting() != nil {
-		return append(kinds, "put_setting:"+c.GetPutSetting().Name)
+	if c.GetPutClusterRecord() != nil {
+		return append(kinds, "put_cluster_record:"+c.GetPutClusterRecord().Name)
 	}
 	message := c.ProtoReflect()
 	op := message.WhichOneof(message.Descriptor().Oneofs().ByName("op"))

@@ -15,14 +15,14 @@ import (
 	"altmail.se/altmail/mailstore/storetest"
 )
 
-// A kind is narrow, so that its deferral leaves other accounts and settings alone.
+// A kind is narrow, so that its deferral leaves other accounts and records alone.
 func TestKindsOfDirectoryCommands(t *testing.T) {
 	change := &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: 0x11}}}
 	for c, want := range map[*pb.Command]string{
 		change: "change_account:11",
-		{Op: &pb.Command_Audit{Audit: &pb.Audit{Command: change}}}:            "change_account:11",
-		{Op: &pb.Command_Audit{Audit: &pb.Audit{}}}:                           "audit",
-		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: "a/b"}}}: "put_setting:a/b",
+		{Op: &pb.Command_Audit{Audit: &pb.Audit{Command: change}}}:                              "change_account:11",
+		{Op: &pb.Command_Audit{Audit: &pb.Audit{}}}:                                             "audit",
+		{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: "a/b"}}}: "put_cluster_record:a/b",
 	} {
 		encoded, err := proto.Marshal(c)
 		if err != nil {

@@ -50,7 +50,7 @@ const (
 	maxHandoffs = 200
 	// maxParallelHandoffs limits the handoffs that are delivered at the same time.
 	maxParallelHandoffs = 8
-	// scanEvery is the interval between scans of the accounts for unfinished plans,
+	// scanEvery is the interval between scans of the accounts for pending changes,
 	// unless the driver is woken.
 	scanEvery = 15 * time.Second
 )
@@ -134,9 +134,9 @@ func (r *Driver) scanAccounts(ctx context.Context, wasLeader, woken bool) {
 	}
 
 	r.scanned = now
-	plansErr := r.finishPlans(ctx, auditDue)
+	pendingErr := r.finishPendingChanges(ctx, auditDue)
 	resealErr := r.resealAfterTheft()
-	if err := errors.Join(plansErr, resealErr); err != nil {
+	if err := errors.Join(pendingErr, resealErr); err != nil {
 		r.logFailure("accounts", cluster.Directory, err)
 		r.seen = 0
 		return

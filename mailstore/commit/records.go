@@ -24,7 +24,7 @@ import (
 func ChangeRecord[T any](ctx context.Context, w *Writer, name string, edit func(*T) error) error {
 	return w.retryOnConflict(ctx, func(ctx context.Context) error {
 		r := w.cfg.Directory.Read()
-		row, _, err := r.Setting(name)
+		row, _, err := r.ClusterRecord(name)
 		if err := errors.Join(err, r.Close()); err != nil {
 			return err
 		}
@@ -66,8 +66,8 @@ func (w *Writer) putRecord(ctx context.Context, name string, plain []byte, expec
 	if err != nil {
 		return fmt.Errorf("seal the record %s: %w", name, err)
 	}
-	c := &commandpb.PutSetting{Name: name, Value: sealed, Expect: expect}
-	return w.proposeGuarded(ctx, &commandpb.Command{Op: &commandpb.Command_PutSetting{PutSetting: c}})
+	c := &commandpb.PutClusterRecord{Name: name, Value: sealed, Expect: expect}
+	return w.proposeGuarded(ctx, &commandpb.Command{Op: &commandpb.Command_PutClusterRecord{PutClusterRecord: c}})
 }
 
 // ChangeAccountRecord is ChangeRecord for a record of an account (see
@@ -173,5 +173,5 @@ func (w *Writer) ChangeTerms(ctx context.Context, id mailstore.AccountID, edit f
 	if err := w.ChangeAccount(ctx, id, func(c *AccountChange) error { return edit(&c.Terms) }); err != nil {
 		return err
 	}
-	return w.finishPlan(ctx, id)
+	return w.finishPendingChange(ctx, id)
 }

@@ -177,39 +177,39 @@ type stats struct {
 	proposals, failures, proposeNanos atomic.Uint64
 	sealedBytes, lateBodies, handoffs atomic.Uint64
 	handoffsClosed, handoffsLost      atomic.Uint64
-	lostTouches, plans                atomic.Uint64
+	lostTouches, finishedChanges      atomic.Uint64
 }
 
 // Stats are counters since the start.
 type Stats struct {
-	Proposals      uint64 // commands offered to a group
-	Failures       uint64 // of those, not answered
-	ProposeNanos   uint64 // time that answered proposals took, in total
-	SealedBytes    uint64 // message bytes sealed
-	LateBodies     uint64 // bodies that were not written here before their command was committed
-	Handoffs       uint64 // deliveries kept for another group
-	HandoffsClosed uint64 // and brought to it
-	HandoffsLost   uint64 // deliveries kept for an account that was gone when its group answered
-	LostTouches    uint64 // marks of \Recent that were not stored
-	Plans          uint64 // interrupted account commands brought to an end
-	SealedMemory   int64  // bytes of messages sealed and on their way now
+	Proposals       uint64 // commands offered to a group
+	Failures        uint64 // of those, not answered
+	ProposeNanos    uint64 // time that answered proposals took, in total
+	SealedBytes     uint64 // message bytes sealed
+	LateBodies      uint64 // bodies that were not written here before their command was committed
+	Handoffs        uint64 // deliveries kept for another group
+	HandoffsClosed  uint64 // and brought to it
+	HandoffsLost    uint64 // deliveries kept for an account that was gone when its group answered
+	LostTouches     uint64 // marks of \Recent that were not stored
+	FinishedChanges uint64 // interrupted account commands brought to an end
+	SealedMemory    int64  // bytes of messages sealed and on their way now
 }
 
 // Stats returns the Writer's counters.
 func (w *Writer) Stats() Stats {
 	s := &w.stats
 	return Stats{
-		Proposals:      s.proposals.Load(),
-		Failures:       s.failures.Load(),
-		ProposeNanos:   s.proposeNanos.Load(),
-		SealedBytes:    s.sealedBytes.Load(),
-		LateBodies:     s.lateBodies.Load(),
-		Handoffs:       s.handoffs.Load(),
-		HandoffsClosed: s.handoffsClosed.Load(),
-		HandoffsLost:   s.handoffsLost.Load(),
-		LostTouches:    s.lostTouches.Load(),
-		Plans:          s.plans.Load(),
-		SealedMemory:   w.memory.used.Load(),
+		Proposals:       s.proposals.Load(),
+		Failures:        s.failures.Load(),
+		ProposeNanos:    s.proposeNanos.Load(),
+		SealedBytes:     s.sealedBytes.Load(),
+		LateBodies:      s.lateBodies.Load(),
+		Handoffs:        s.handoffs.Load(),
+		HandoffsClosed:  s.handoffsClosed.Load(),
+		HandoffsLost:    s.handoffsLost.Load(),
+		LostTouches:     s.lostTouches.Load(),
+		FinishedChanges: s.finishedChanges.Load(),
+		SealedMemory:    w.memory.used.Load(),
 	}
 }
 

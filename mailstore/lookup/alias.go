@@ -113,7 +113,7 @@ var ErrSwitchedOff = fmt.Errorf("%w", mailstore.ErrNoAddress)
 // ErrClosed is the mailstore.ErrNoAddress of an account that is closed and not erased yet.
 var ErrClosed = fmt.Errorf("%w", mailstore.ErrNoAddress)
 
-// IsPrivate reports whether an address is a private alias, or is held and was one, as this node
+// IsPrivate reports whether an address is a private alias, or is reserved and was one, as this node
 // knows it. A private alias is one that its user made. It is meant to hide its owner (H30).
 func (r *Reader) IsPrivate(address string) (bool, error) {
 	traits, _, err := r.readTraits(address)
@@ -179,39 +179,39 @@ func (r *Reader) HashAddress(address string) (key string, h mailstore.Hash, err 
 	return key, h, err
 }
 
-// Hold keeps a former address from other accounts.
-type Hold struct {
-	Account mailstore.AccountID // the former owner; 0 if there is no hold
+// Reservation keeps a former address from other accounts.
+type Reservation struct {
+	Account mailstore.AccountID // the former owner; 0 if there is no reservation
 	End     time.Time
 }
 
-// FindHold returns the hold of an address as this node knows it, or the zero Hold.
-func (r *Reader) FindHold(address string) (Hold, error) {
+// FindReservation returns the reservation of an address as this node knows it, or the zero Reservation.
+func (r *Reader) FindReservation(address string) (Reservation, error) {
 	_, h, err := r.HashAddress(address)
 	if err != nil {
-		return Hold{}, err
+		return Reservation{}, err
 	}
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	row, found, err := snap.Hold(h)
+	row, found, err := snap.Reservation(h)
 	if err != nil {
-		return Hold{}, err
+		return Reservation{}, err
 	}
 	if !found || row.End <= r.cfg.Directory.Time() {
-		return Hold{}, nil
+		return Reservation{}, nil
 	}
-	return Hold{row.Account, time.UnixMilli(int64(row.End)).UTC()}, nil
+	return Reservation{row.Account, time.UnixMilli(int64(row.End)).UTC()}, nil
 }
 
-// CountHolds returns the number of an account's former addresses that are held.
-func (r *Reader) CountHolds(id mailstore.AccountID) (int, error) {
+// CountReservations returns the number of an account's former addresses that are reserved.
+func (r *Reader) CountReservations(id mailstore.AccountID) (int, error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	return snap.CountHolds(id)
+	return snap.CountReservations(id)
 }
 
 // checkCatchable returns mailstore.ErrNoAddress if an address that has no route belongs to
-// some account, or is held from the catch-all's owner.
+// some account, or is reserved for another account than the catch-all's owner.
 func (r *Reader) checkCatchable(owner mailstore.AccountID, local, domain string) error {
 	_, key, err := CleanAddress(local, domain)
 	if err != nil || local == CatchAll {
@@ -230,11 +230,11 @@ func (r *Reader) checkCatchable(owner mailstore.AccountID, local, domain string)
 	if taken {
 		return mailstore.ErrNoAddress
 	}
-	hold, held, err := snap.Hold(h)
+	reservation, reserved, err := snap.Reservation(h)
 	if err != nil {
 		return err
 	}
-	if held && hold.Account != owner && hold.End > r.cfg.Directory.Time() {
+	if reserved && reservation.Account != owner && reservation.End > r.cfg.Directory.Time() {
 		return mailstore.ErrNoAddress
 	}
 	return nil

@@ -26,7 +26,8 @@ const RecordPostmaster = "postmaster"
 // reported unknown. In this order: for abuse the domain's postmaster; the domain's
 // catch-all; for postmaster and abuse the default postmaster. Otherwise it returns
 // mailstore.ErrNoAddress. A fallback grants no right to log in or send as the address.
-// A catch-all gets no mail for an address that is switched off, closed, or held from it.
+// A catch-all gets no mail for an address that is switched off, closed, or reserved for another
+// account.
 func (r *Reader) Fallback(local, domain string) (Target, error) {
 	domain, err := CleanDomain(domain)
 	if err != nil {

@@ -51,7 +51,7 @@ func (r *Reader) CheckLoginsOpen() error {
 }
 
 func checkLoginsOpen(snap *directory.Reader) error {
-	row, _, err := snap.Setting(RecordLoginsClosed)
+	row, _, err := snap.ClusterRecord(RecordLoginsClosed)
 	if err != nil {
 		return err
 	}

@@ -10,9 +10,9 @@ import (
 	"altmail.se/altmail/mailstore/storetest"
 )
 
-// TestHeld: while logins are closed nobody gets in, and nobody learns who has an
-// account (H9).
-func TestHeld(t *testing.T) {
+// TestClosedLoginsAdmitNobody checks that while logins are closed nobody gets in, and nobody learns
+// who has an account (H9).
+func TestClosedLoginsAdmitNobody(t *testing.T) {
 	s := storetest.New(t)
 	s.AddAccount("anna@example.org", "pw")
 	put := func(v string) {

@@ -59,7 +59,7 @@ func (r *Reader) HashSkeleton(address string) (mailstore.Hash, error) {
 	return r.AddressHash("skeleton " + FoldName(local) + "@" + domain)
 }
 
-// LookAlike is an address that an account has, or that is held for it.
+// LookAlike is an address that an account has, or that is reserved for it.
 type LookAlike struct {
 	Account mailstore.AccountID
 	Private bool // see FindPrivateAlias
@@ -95,18 +95,18 @@ func (r *Reader) ListLookAlikes(address string) ([]LookAlike, error) {
 	return out, nil
 }
 
-// findHolder returns the account that has an address or its hold, or 0.
+// findHolder returns the account that has an address or its reservation, or 0.
 func (r *Reader) findHolder(snap *directory.Reader, h mailstore.Hash) (mailstore.AccountID, error) {
 	row, taken, err := snap.AddressByHash(h)
 	if err != nil || taken {
 		return row.Account, err
 	}
-	hold, _, err := snap.Hold(h)
+	reservation, _, err := snap.Reservation(h)
 	if err != nil {
 		return 0, err
 	}
-	if hold.End <= r.cfg.Directory.Time() {
+	if reservation.End <= r.cfg.Directory.Time() {
 		return 0, nil
 	}
-	return hold.Account, nil
+	return reservation.Account, nil
 }

@@ -8,11 +8,11 @@ import (
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
-// Setting returns the stored bytes of a record of the cluster, or of the CA or its succession, as
-// this node knows them. It returns nil if there are none.
-func (r *Reader) Setting(name string) ([]byte, error) {
+// ReadSealedRecord returns the stored bytes of a record of the cluster, or of the CA or its
+// succession, as this node knows them. It returns nil if there are none.
+func (r *Reader) ReadSealedRecord(name string) ([]byte, error) {
 	snap := r.cfg.Directory.Read()
-	row, _, err := snap.Setting(name)
+	row, _, err := snap.ClusterRecord(name)
 	return row.Value, errors.Join(err, snap.Close())
 }
 
@@ -20,14 +20,14 @@ func (r *Reader) Setting(name string) ([]byte, error) {
 // if there is none. A record is JSON in the directory, sealed under the root key.
 // commit.ChangeRecord writes it.
 func ReadRecord[T any](r *Reader, name string) (value T, err error) {
-	sealed, err := r.Setting(name)
+	sealed, err := r.ReadSealedRecord(name)
 	if err != nil {
 		return value, err
 	}
 	return OpenRecord[T](r, name, sealed)
 }
 
-// OpenRecord decodes a result of Setting. It is for callers that decode a record only when its
+// OpenRecord decodes a result of ReadSealedRecord. It is for callers that decode a record only when its
 // bytes have changed.
 func OpenRecord[T any](r *Reader, name string, sealed []byte) (T, error) {
 	return rowseal.OpenRecord[T](r.cfg.Ring, name, sealed)
@@ -37,7 +37,7 @@ func OpenRecord[T any](r *Reader, name string, sealed []byte) (T, error) {
 func ScanRecords[T any](r *Reader, prefix string, fn func(T)) error {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	return snap.Settings(prefix, func(row *directory.SettingRow) error {
+	return snap.ClusterRecords(prefix, func(row *directory.RecordRow) error {
 		if len(row.Value) == 0 {
 			return nil
 		}

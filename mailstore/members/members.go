@@ -31,11 +31,11 @@ var _ member.Store = (*Store)(nil)
 // The names of the two values that are stored beside the cluster's records, but are none. Package
 // member defines their formats.
 const (
-	// SettingCA holds the cluster's CA, sealed.
-	SettingCA = "ca"
-	// SettingSuccession holds the proofs that this incarnation of the cluster has
+	// RecordCA holds the cluster's CA, sealed.
+	RecordCA = "ca"
+	// RecordSuccession holds the proofs that this incarnation of the cluster has
 	// taken over from those before it (member.Refounded.Succeed).
-	SettingSuccession = "succession"
+	RecordSuccession = "succession"
 )
 
 // TokenID is the length of a join token's id; the directory's key has zeros
@@ -308,7 +308,7 @@ func tokenKey(id []byte) (key [16]byte, err error) {
 // CA returns the cluster's sealed CA, or nil if there is none yet.
 func (r *Store) CA() (sealed []byte, err error) {
 	err = r.Read(func(rd *directory.Reader) error {
-		row, ok, err := rd.Setting(SettingCA)
+		row, ok, err := rd.ClusterRecord(RecordCA)
 		if ok {
 			sealed = row.Value
 		}
@@ -319,6 +319,6 @@ func (r *Store) CA() (sealed []byte, err error) {
 
 // PutCA stores the cluster's sealed CA.
 func (r *Store) PutCA(ctx context.Context, sealed []byte) error {
-	cmd := &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: SettingCA, Value: sealed}}}
+	cmd := &pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: RecordCA, Value: sealed}}}
 	return r.Propose(ctx, cmd)
 }

@@ -244,9 +244,9 @@ func (k *Keeper) resealValue(s directory.Sealed, renew bool) ([]byte, error) {
 	case pb.Reseal_TOKEN:
 		kind = keyring.KindJoinToken
 		object = object[:members.TokenID]
-	case pb.Reseal_SETTING:
+	case pb.Reseal_CLUSTER_RECORD:
 		kind = keyring.KindRecord
-		if string(s.Key) == members.SettingCA {
+		if string(s.Key) == members.RecordCA {
 			kind = keyring.KindCAKey
 			object = []byte(k.Cluster)
 		}

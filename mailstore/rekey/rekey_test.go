@@ -203,9 +203,9 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 	for _, c := range []*pb.Command{
 		{Op: &pb.Command_PutDomain{PutDomain: &pb.PutDomain{Domain: &pb.Name{Hash: domain, Sealed: seal(keyring.KindDomain, domain)}}}},
 		{Op: &pb.Command_PutToken{PutToken: &pb.PutToken{Id: append(bytes.Clone(token), make([]byte, 8)...), Verifier: seal(keyring.KindJoinToken, token), Expires: 1 << 60}}},
-		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingCA, Value: seal(keyring.KindCAKey, []byte(clusterID))}}},
-		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: "other", Value: seal(keyring.KindRecord, []byte("other"))}}},
-		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: record, Value: seal(keyring.KindRecord, []byte(record))}}},
+		{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: members.RecordCA, Value: seal(keyring.KindCAKey, []byte(clusterID))}}},
+		{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: "other", Value: seal(keyring.KindRecord, []byte("other"))}}},
+		{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: record, Value: seal(keyring.KindRecord, []byte(record))}}},
 	} {
 		w.must(n.keeper.Members.Propose(w.t.Context(), c))
 	}
@@ -235,10 +235,10 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 		tok, _, err := rd.Token([16]byte(append(bytes.Clone(token), make([]byte, 8)...)))
 		w.must(err)
 		open(keyring.KindJoinToken, token, tok.Verifier)
-		s, _, err := rd.Setting(members.SettingCA)
+		s, _, err := rd.ClusterRecord(members.RecordCA)
 		w.must(err)
 		open(keyring.KindCAKey, []byte(clusterID), s.Value)
-		s, _, err = rd.Setting(record)
+		s, _, err = rd.ClusterRecord(record)
 		w.must(err)
 		open(keyring.KindRecord, []byte(record), s.Value)
 	}
@@ -323,7 +323,7 @@ func TestRotateLargeRecords(t *testing.T) {
 		name := "remote/" + string(rune('a'+i))
 		sealed, err := n.ring.SealRoot(keyring.KindRecord, []byte(name), plain)
 		w.must(err)
-		w.must(n.keeper.Members.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name, Value: sealed}}}))
+		w.must(n.keeper.Members.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: name, Value: sealed}}}))
 		names = append(names, name)
 	}
 	w.fail = func(c *pb.Command, _ bool) error {
@@ -339,7 +339,7 @@ func TestRotateLargeRecords(t *testing.T) {
 	rd := n.dir.Read()
 	defer rd.Close()
 	for _, name := range names {
-		s, _, err := rd.Setting(name)
+		s, _, err := rd.ClusterRecord(name)
 		w.must(err)
 		if b, err := n.ring.OpenRoot(keyring.KindRecord, []byte(name), s.Value); err != nil || !bytes.Equal(b, plain) {
 			t.Errorf("%s: %d bytes, %v", name, len(b), err)

@@ -50,7 +50,7 @@ type Root struct {
 	Created  time.Time
 	Since    time.Time // when it became current; zero before
 	Accounts int
-	Others   int // domains, join tokens, settings
+	Others   int // domains, join tokens, records
 	// Waits names the members that do not hold it yet, while it is handed out.
 	Waits []string
 }

@@ -29,13 +29,13 @@ const (
 // Options of a mount. The zero value is strict and unlimited.
 type Options struct {
 	Rules Rules
-	// Block is the unit that a power loss keeps or drops; 4096 if zero. Blocks tear at
+	// Block is the unit that a power loss keeps or drops. Default: 4096. Blocks tear at
 	// 512-byte boundaries.
 	Block int
 	// Capacity in bytes, as statfs shows it; past it writes end with ENOSPC.
 	// Zero: as much as the backing directory has.
 	Capacity int64
-	// MaxUndo limits the memory for old contents; 256 MiB if zero. Above the limit a
+	// MaxUndo limits the memory for old contents. Default: 256 MiB. Above the limit a
 	// file is made durable, as by kernel writeback.
 	MaxUndo int64
 	// Seed of the faults that have a probability.

@@ -19,10 +19,10 @@ const dialTime = 2 * time.Second
 // Dialer opens connections. An address is host:port or unix:/path.
 type Dialer struct {
 	Timeout     time.Duration // of each command
-	DialTimeout time.Duration // 0: Timeout
+	DialTimeout time.Duration // Default: Timeout.
 	TLS         *tls.Config   // nil: no encryption
 	StartTLS    bool          // TLS begins by STARTTLS, not at once
-	Buffer      int           // bytes of the read buffer; 0: 4 KiB
+	Buffer      int           // Bytes of the read buffer. Default: 4 KiB.
 }
 
 // Conn is a connection with buffered reads; writes go out at once.

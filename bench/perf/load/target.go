@@ -89,9 +89,9 @@ type Nodes interface {
 
 // Options are common to all workloads.
 type Options struct {
-	Connections int           // at the same time; 0: 1
-	Duration    time.Duration // how long to measure; 0: until Count
-	Count       int           // operations to measure; 0: until Duration
+	Connections int           // Open at the same time. Default: 1.
+	Duration    time.Duration // how long to measure; 0 means until Count
+	Count       int           // operations to measure; 0 means until Duration
 	Warmup      time.Duration // unmeasured load before the run
 	// Rate is the number of operations started per second across all connections.
 	// Latency counts from the due time and includes any wait for a free connection, so
@@ -151,7 +151,7 @@ type ReadOptions struct {
 	Mailbox string // empty: INBOX
 	Account int    // index in Target.Accounts
 	Node    int    // index in IMAP.Addrs
-	// Repeat is how often each workload is done, the first time included; 0: 5.
+	// Repeat is how often each workload is done, the first time included. Default: 5.
 	Repeat int
 	// Patience is the time after which a workload is no longer repeated. The second run
 	// always happens. 0: no limit.
@@ -159,13 +159,13 @@ type ReadOptions struct {
 	// Connections is the number of concurrent readers in "body-all". Each reads the
 	// whole mailbox. 0: 1.
 	Connections int
-	// Random is how many single messages "body-random" fetches; 0: 500.
+	// Random is how many single messages "body-random" fetches. Default: 500.
 	Random int
 	// Works names what to do, in order; none: ReadWorks.
 	Works []string
 	// Word is what the searches look for; empty: one that the corpus has.
 	Word     string
-	Timeout  time.Duration // of one command; 0: 10 minutes
+	Timeout  time.Duration // For one command. Default: 10 minutes.
 	Progress func(Progress)
 }
 
@@ -183,14 +183,14 @@ type IdleOptions struct {
 	// DeliverNode and IMAPNode are indexes in Delivery.Addrs and IMAP.Addrs.
 	DeliverNode, IMAPNode int
 	Mailbox               string        // empty: INBOX
-	Timeout               time.Duration // an EXISTS later than this is missed; 0: 10 s
+	Timeout               time.Duration // An EXISTS later than this is missed. Default: 10 s.
 }
 
 // IdleMemoryOptions configures IdleMemory.
 type IdleMemoryOptions struct {
 	Connections int // 0: 1000
 	Mailbox     string
-	Settle      time.Duration // waited before each measurement; 0: 2 s
+	Settle      time.Duration // Waited before each measurement. Default: 2 s.
 	Progress    func(Progress)
 }
 
@@ -198,8 +198,8 @@ type IdleMemoryOptions struct {
 type IdleCrowdOptions struct {
 	IdleMemoryOptions
 	Source  corpus.Source
-	Rounds  int           // messages to every account; 0: 3
-	Timeout time.Duration // an EXISTS later than this is missed; 0: 10 s
+	Rounds  int           // Messages to every account. Default: 3.
+	Timeout time.Duration // An EXISTS later than this is missed. Default: 10 s.
 }
 
 // LoginOptions configures Login.
@@ -212,9 +212,9 @@ type LoginOptions struct {
 type FailoverOptions struct {
 	Kills   int // 0: 10
 	Source  corpus.Source
-	Probes  int           // writers at every survivor; 0: 2
-	Timeout time.Duration // a kill not survived within it is an error; 0: 30 s
-	// Pause is how long all nodes work together before each kill; 0: 1 s.
+	Probes  int           // Writers at every survivor. Default: 2.
+	Timeout time.Duration // A kill not survived within it is an error. Default: 30 s.
+	// Pause is how long all nodes work together before each kill. Default: 1 s.
 	Pause    time.Duration
 	Progress func(Progress)
 }

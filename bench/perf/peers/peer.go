@@ -49,7 +49,7 @@ type Config struct {
 	// Roots are directories searched for the peers' programs before /: a
 	// package unpacked beside one that it conflicts with (dpkg -x).
 	Roots []string
-	// Accounts is their number; 0: DefaultAccounts.
+	// Accounts is their number. Default: DefaultAccounts.
 	Accounts int
 	// Smarthost, if set, makes altmail and Postfix accept submissions and send them to
 	// this address in plain SMTP. Dovecot then only checks passwords for Postfix.

@@ -88,7 +88,7 @@ func (n *Node) loadNodeCertificate(ca []byte) (*tls.Certificate, error) {
 // successionProofs returns the proofs that this incarnation of the cluster took over
 // from others, for their nodes to see.
 func (n *Node) successionProofs() (proofs [][]byte, err error) {
-	b, err := n.lookup.Setting(members.SettingSuccession)
+	b, err := n.lookup.ReadSealedRecord(members.RecordSuccession)
 	if err != nil {
 		return nil, err
 	}

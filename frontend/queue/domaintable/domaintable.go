@@ -62,7 +62,7 @@ func (t *Table[T]) nameRecord(i int) string {
 // Read returns a shard as this node knows it. The caller must not modify the value.
 func (t *Table[T]) Read(i int) (value T, err error) {
 	name := t.nameRecord(i)
-	sealed, err := t.store.Lookup.Setting(name)
+	sealed, err := t.store.Lookup.ReadSealedRecord(name)
 	if err != nil {
 		return value, err
 	}

@@ -122,7 +122,7 @@ type Config struct {
 	LoopbackOnly bool // MX and policy hosts must have loopback addresses
 
 	Port, PolicyPort int           // default: 25 and 443
-	ReplyTimeout     time.Duration // for the reply to the final dot; default: 10 minutes
+	ReplyTimeout     time.Duration // For the reply to the final dot. Default: 10 min.
 
 	Policies PolicyCache      // optional
 	Observe  func(TLSSession) // optional; must not block

@@ -176,7 +176,7 @@ func TestRestore(t *testing.T) {
 	dr := r.dir.Read()
 	nodes, err := dr.Nodes()
 	k.must(err)
-	grants, _, err := dr.Setting(grant.Record)
+	grants, _, err := dr.ClusterRecord(grant.Record)
 	k.must(errors.Join(err, dr.Close()))
 	if len(nodes) != 1 || nodes[0].Name != "new" || len(grants.Value) != 0 {
 		t.Errorf("nodes %+v, %d bytes of grants", nodes, len(grants.Value))

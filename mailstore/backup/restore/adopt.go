@@ -85,9 +85,9 @@ func AdoptDirectory(
 		cmds = append(cmds, &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: old.ID[:]}}})
 	}
 	cmds = append(cmds,
-		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingCA, Value: f.SealedCA}}},
-		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{
-			Name:  members.SettingSuccession,
+		&pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: members.RecordCA, Value: f.SealedCA}}},
+		&pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{
+			Name:  members.RecordSuccession,
 			Value: f.Succession,
 		}}},
 		&pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
@@ -169,12 +169,12 @@ func buildRecord(ring *keyring.Ring, name string, value any) (*pb.Command, error
 	if err != nil {
 		return nil, fmt.Errorf("seal the record %s: %w", name, err)
 	}
-	return &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name, Value: sealed}}}, nil
+	return &pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: name, Value: sealed}}}, nil
 }
 
 // buildEmptyRecord returns the command that empties a record of the cluster.
 func buildEmptyRecord(name string) *pb.Command {
-	return &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name}}}
+	return &pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: name}}}
 }
 
 // listUnfinishedGroups returns the groups that are forming, and those that are either listed or

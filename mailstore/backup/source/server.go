@@ -156,7 +156,7 @@ func (s *Server) Close() error {
 // Grant returns what the holder of a key may do, or grant.ErrRefused.
 func (s *Server) Grant(spki []byte) (grant.Grant, error) {
 	r := s.c.Directory.Read()
-	row, _, err := r.Setting(grant.Record)
+	row, _, err := r.ClusterRecord(grant.Record)
 	if err := errors.Join(err, r.Close()); err != nil {
 		return grant.Grant{}, err
 	}

@@ -90,9 +90,9 @@ func (m *Machine) findAddressOwner(t *machine.Tx, hash []byte) (a mailstore.Acco
 	return row.Account, taken, err
 }
 
-// bindAddress gives an address to an account, and ends its hold.
+// bindAddress gives an address to an account, and ends its reservation.
 func (m *Machine) bindAddress(t *machine.Tx, a mailstore.AccountID, n *pb.Name, traits *pb.AddressTraits) error {
-	if err := m.dropHold(t, n.Hash); err != nil {
+	if err := m.dropReservation(t, n.Hash); err != nil {
 		return err
 	}
 	if err := m.putTraits(t, n.Hash, traits); err != nil {
@@ -141,7 +141,7 @@ func (m *Machine) openAccount(t *machine.Tx, id uint64) (AccountRow, machine.Sum
 }
 
 // setStatus changes an account's status. Setting the current status succeeds
-// regardless of from, because plans are repeated.
+// regardless of from, because the steps of a pending change are repeated.
 func (m *Machine) setStatus(t *machine.Tx, c *pb.SetAccountStatus) (*pb.Result, error) {
 	row, at, found, err := m.fetchAccount(t, c.Id)
 	switch {
@@ -345,8 +345,8 @@ func (m *Machine) checkAccountChange(t *machine.Tx, row *AccountRow, c *pb.Chang
 	return m.checkAddressChange(t, row, c)
 }
 
-// isChangeCurrent reports whether the account, its records and the settings still have the versions
-// that a change names.
+// isChangeCurrent reports whether the account, its records and the cluster's records still have the
+// versions that a change names.
 func (m *Machine) isChangeCurrent(t *machine.Tx, row *AccountRow, c *pb.ChangeAccount) (bool, error) {
 	if c.Version != nil && *c.Version != row.Version {
 		return false, nil
@@ -360,12 +360,12 @@ func (m *Machine) isChangeCurrent(t *machine.Tx, row *AccountRow, c *pb.ChangeAc
 			return false, nil
 		}
 	}
-	for _, s := range c.Settings {
-		var setting SettingRow
-		if _, err := t.Get(m.IDKey(nil, tabSetting, []byte(s.Name)), setting.decode); err != nil {
+	for _, s := range c.ClusterRecords {
+		var record RecordRow
+		if _, err := t.Get(m.IDKey(nil, tabClusterRecord, []byte(s.Name)), record.decode); err != nil {
 			return false, err
 		}
-		if setting.Version != s.Version {
+		if record.Version != s.Version {
 			return false, nil
 		}
 	}
@@ -423,8 +423,8 @@ func (m *Machine) changeAddresses(t *machine.Tx, row *AccountRow, c *pb.ChangeAc
 		}
 	}
 	if len(c.Remove) > 0 {
-		// The hold comes first, so the address keeps its traits.
-		if err := m.putHold(t, row.ID, c.Remove, c.Hold); err != nil {
+		// The reservation comes first, so the address keeps its traits.
+		if err := m.putReservation(t, row.ID, c.Remove, c.Reservation); err != nil {
 			return err
 		}
 		if err := m.unbindAddress(t, row.ID, c.Remove); err != nil {
@@ -435,9 +435,9 @@ func (m *Machine) changeAddresses(t *machine.Tx, row *AccountRow, c *pb.ChangeAc
 	if !c.Erase {
 		return nil
 	}
-	// The holds begin now, so there is no gap when ShredAccount frees the addresses.
+	// The reservations begin now, so there is no gap when ShredAccount frees the addresses.
 	prefix := m.AccountKey(nil, tabAccAddress, row.ID)
 	return t.Scan(prefix, func(k, _ []byte) (bool, error) {
-		return true, m.putHold(t, row.ID, k[len(prefix):], c.Hold)
+		return true, m.putReservation(t, row.ID, k[len(prefix):], c.Reservation)
 	})
 }

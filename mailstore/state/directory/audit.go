@@ -218,17 +218,17 @@ func (m *Machine) keepAudit(t *machine.Tx, c *pb.KeepAudit) (*pb.Result, error) 
 	return machine.Code(pb.Code_OK), err
 }
 
-// purgeOld forgets old operations, and drops ended holds and old records of the audit log.
+// purgeOld forgets old operations, and drops ended reservations and old records of the audit log.
 func (m *Machine) purgeOld(t *machine.Tx, limit int) (*pb.Result, error) {
 	more, err := m.Forget(t, limit)
 	if err != nil {
 		return nil, err
 	}
-	holds, err := m.purgeHolds(t, limit)
+	reservations, err := m.purgeReservations(t, limit)
 	if err != nil {
 		return nil, err
 	}
-	more = more || holds
+	more = more || reservations
 	h, at, err := m.readAuditHead(t)
 	if err != nil {
 		return nil, err
@@ -250,9 +250,9 @@ func (r *Reader) AuditHead() (h AuditHead, err error) {
 	return h, err
 }
 
-// NeedsPurge reports whether holds or records of the audit log are left for Purge.
+// NeedsPurge reports whether reservations or records of the audit log are left for Purge.
 func (r *Reader) NeedsPurge() (old bool, err error) {
-	old, err = r.hasEndedHold()
+	old, err = r.hasEndedReservation()
 	if err != nil || old {
 		return old, err
 	}

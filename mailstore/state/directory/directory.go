@@ -130,8 +130,8 @@ func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command
 		return m.deleteRow(t, m.IDKey(nil, tabDomain, o.RemoveDomain.Hash))
 	case *pb.Command_PutGroup:
 		return m.putGroup(t, o.PutGroup)
-	case *pb.Command_PutSetting:
-		return m.putSetting(t, o.PutSetting)
+	case *pb.Command_PutClusterRecord:
+		return m.putClusterRecord(t, o.PutClusterRecord)
 	case *pb.Command_PutRecord:
 		return m.putRecord(t, o.PutRecord)
 	case *pb.Command_AddAccount:
@@ -144,8 +144,8 @@ func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command
 		return m.removeCredential(t, o.RemoveCredential)
 	case *pb.Command_ChangeAccount:
 		return m.changeAccount(t, o.ChangeAccount)
-	case *pb.Command_ReleaseHold:
-		return machine.Code(pb.Code_OK), m.dropHold(t, o.ReleaseHold.Hash)
+	case *pb.Command_ReleaseReservation:
+		return machine.Code(pb.Code_OK), m.dropReservation(t, o.ReleaseReservation.Hash)
 	case *pb.Command_ShredAccount:
 		return m.shredAccount(t, o.ShredAccount)
 	case *pb.Command_PutShare:
@@ -341,9 +341,9 @@ func (m *Machine) useToken(t *machine.Tx, c *pb.UseToken) (*pb.Result, error) {
 	return machine.Code(pb.Code_OK), err
 }
 
-func (m *Machine) putSetting(t *machine.Tx, c *pb.PutSetting) (*pb.Result, error) {
-	key := m.IDKey(nil, tabSetting, []byte(c.Name))
-	var row SettingRow
+func (m *Machine) putClusterRecord(t *machine.Tx, c *pb.PutClusterRecord) (*pb.Result, error) {
+	key := m.IDKey(nil, tabClusterRecord, []byte(c.Name))
+	var row RecordRow
 	at, _, err := t.Fetch(key, func(v []byte) error { return row.decode(bytes.Clone(v)) })
 	if err != nil {
 		return nil, err

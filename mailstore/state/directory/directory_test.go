@@ -186,12 +186,12 @@ func TestDirectoryCluster(t *testing.T) {
 	r.now += 2000
 	r.do(pb.Code_EXPIRED, use("k1"))
 
-	setting := func(expect *uint64) *pb.Command {
-		return &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: "ca/key", Value: []byte("sealed"), Expect: expect}}}
+	record := func(expect *uint64) *pb.Command {
+		return &pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: "ca/key", Value: []byte("sealed"), Expect: expect}}}
 	}
-	statetest.Equal(t, "version", r.do(pb.Code_OK, setting(new(uint64(0)))).Version, 1)
-	statetest.Equal(t, "version", r.do(pb.Code_CONFLICT, setting(new(uint64(0)))).Version, 1)
-	statetest.Equal(t, "version", r.do(pb.Code_OK, setting(nil)).Version, 2)
+	statetest.Equal(t, "version", r.do(pb.Code_OK, record(new(uint64(0)))).Version, 1)
+	statetest.Equal(t, "version", r.do(pb.Code_CONFLICT, record(new(uint64(0)))).Version, 1)
+	statetest.Equal(t, "version", r.do(pb.Code_OK, record(nil)).Version, 2)
 	for _, g := range []uint32{2, 1, 2} {
 		r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: g}}})
 	}
@@ -202,8 +202,8 @@ func TestDirectoryCluster(t *testing.T) {
 	groups, err := rd.Groups()
 	statetest.Equal(t, "groups", []any{groups, err}, []any{[]cluster.GroupID{1, 2}, nil})
 	n := 0
-	if err := rd.Settings("ca/", func(s *SettingRow) error { n++; statetest.Equal(t, "name", s.Name, "ca/key"); return nil }); err != nil || n != 1 {
-		t.Errorf("settings: %d, %v", n, err)
+	if err := rd.ClusterRecords("ca/", func(s *RecordRow) error { n++; statetest.Equal(t, "name", s.Name, "ca/key"); return nil }); err != nil || n != 1 {
+		t.Errorf("records: %d, %v", n, err)
 	}
 	ds, err := rd.Domains()
 	statetest.Equal(t, "domains", []any{len(ds), err}, []any{1, nil})

@@ -155,23 +155,23 @@ func (r *Reader) Credentials(a mailstore.AccountID) ([]CredentialRow, error) {
 	return out, err
 }
 
-// Setting returns a named setting.
-func (r *Reader) Setting(name string) (SettingRow, bool, error) {
-	row := SettingRow{Name: name}
-	found, err := r.Get(r.IDKey(nil, tabSetting, []byte(name)), func(v []byte) error {
+// ClusterRecord returns a named record of the cluster.
+func (r *Reader) ClusterRecord(name string) (RecordRow, bool, error) {
+	row := RecordRow{Name: name}
+	found, err := r.Get(r.IDKey(nil, tabClusterRecord, []byte(name)), func(v []byte) error {
 		return row.decode(bytes.Clone(v))
 	})
 	return row, found, err
 }
 
-// Settings calls fn for each setting whose name begins with prefix, in the
+// ClusterRecords calls fn for each record of the cluster whose name begins with prefix, in the
 // order of their names.
-func (r *Reader) Settings(prefix string, fn func(*SettingRow) error) error {
-	return r.Scan(r.TableKey(nil, tabSetting), func(k, v []byte) error {
+func (r *Reader) ClusterRecords(prefix string, fn func(*RecordRow) error) error {
+	return r.Scan(r.TableKey(nil, tabClusterRecord), func(k, v []byte) error {
 		if len(k) < len(prefix) || string(k[:len(prefix)]) != prefix {
 			return nil
 		}
-		row := SettingRow{Name: string(k)}
+		row := RecordRow{Name: string(k)}
 		if err := row.decode(bytes.Clone(v)); err != nil {
 			return err
 		}
@@ -185,7 +185,7 @@ func (r *Reader) Settings(prefix string, fn func(*SettingRow) error) error {
 //  2. the digest of all rows is the running digest;
 //  3. node names and nodes match one to one;
 //  4. addresses and accounts' address lists match one to one, every one
-//     belongs to an account that is not shredded, and counts are right; holds match
+//     belongs to an account that is not shredded, and counts are right; reservations match
 //     their two indexes;
 //  5. credentials and records belong to accounts, and counts are right;
 //  6. shares and owners' lists of them match one to one, and both accounts are
@@ -201,7 +201,7 @@ func (m *Machine) Check(ctx context.Context) ([]machine.Problem, error) {
 		func() error { return c.checkNodes(r) },
 		func() error { return c.checkAccounts(r) },
 		func() error { return c.checkRecords(r) },
-		func() error { return c.checkHolds(r) },
+		func() error { return c.checkReservations(r) },
 		func() error { return c.checkTraits(r) },
 		func() error { return c.checkShares(r) },
 		func() error { return c.checkAudit(r) },

@@ -31,14 +31,14 @@ func (m *Machine) putRecord(t *machine.Tx, c *pb.PutRecord) (*pb.Result, error) 
 }
 
 func (m *Machine) isRecordCurrent(t *machine.Tx, a mailstore.AccountID, c *pb.PutRecord) (bool, error) {
-	var row SettingRow
+	var row RecordRow
 	_, err := t.Get(append(m.AccountKey(nil, tabRecord, a), c.Name...), row.decode)
 	return row.Version == c.Version, err
 }
 
 func (m *Machine) writeRecord(t *machine.Tx, a mailstore.AccountID, c *pb.PutRecord) error {
 	key := append(m.AccountKey(nil, tabRecord, a), c.Name...)
-	var row SettingRow
+	var row RecordRow
 	at, _, err := t.Fetch(key, row.decode)
 	if err != nil {
 		return err
@@ -50,8 +50,8 @@ func (m *Machine) writeRecord(t *machine.Tx, a mailstore.AccountID, c *pb.PutRec
 }
 
 // Record returns a named record of an account. One that was never written has version 0.
-func (r *Reader) Record(a mailstore.AccountID, name string) (SettingRow, error) {
-	row := SettingRow{Name: name}
+func (r *Reader) Record(a mailstore.AccountID, name string) (RecordRow, error) {
+	row := RecordRow{Name: name}
 	_, err := r.Get(append(r.AccountKey(nil, tabRecord, a), name...), func(v []byte) error {
 		return row.decode(bytes.Clone(v))
 	})
@@ -59,10 +59,10 @@ func (r *Reader) Record(a mailstore.AccountID, name string) (SettingRow, error) 
 }
 
 // Records returns those of an account's records whose names begin with prefix.
-func (r *Reader) Records(a mailstore.AccountID, prefix string) ([]SettingRow, error) {
-	var rows []SettingRow
+func (r *Reader) Records(a mailstore.AccountID, prefix string) ([]RecordRow, error) {
+	var rows []RecordRow
 	err := r.Scan(append(r.AccountKey(nil, tabRecord, a), prefix...), func(k, v []byte) error {
-		row := SettingRow{Name: prefix + string(k)}
+		row := RecordRow{Name: prefix + string(k)}
 		if err := row.decode(bytes.Clone(v)); err != nil {
 			return err
 		}
@@ -82,7 +82,7 @@ func (r *Reader) ListAccountsWithRecord(name string) ([]mailstore.AccountID, err
 		if string(k[8:]) != name {
 			return nil
 		}
-		var row SettingRow
+		var row RecordRow
 		if err := row.decode(v); err != nil {
 			return err
 		}
@@ -104,6 +104,6 @@ func (c *checker) checkRecords(r *Reader) error {
 			return err
 		}
 		c.Want(5, len(a.WrappedKeys) > 0, "account %s is gone and has the record %q", a.ID, k[8:])
-		return new(SettingRow).decode(v)
+		return new(RecordRow).decode(v)
 	})
 }

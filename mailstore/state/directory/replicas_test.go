@@ -79,7 +79,7 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 	case 24:
 		return &pb.Command{Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: id, Credential: cred(b), Only: true, KeepLabeled: true}}}
 	case 26, 27, 28, 29:
-		c := &pb.ChangeAccount{Id: id, Step: new(uint32(other)), Erase: rng.IntN(10) == 0, Hold: uint64(rng.IntN(3) * 2000)}
+		c := &pb.ChangeAccount{Id: id, Step: new(uint32(other)), Erase: rng.IntN(10) == 0, Reservation: uint64(rng.IntN(3) * 2000)}
 		c.Suspended = []*bool{nil, new(true), new(false)}[rng.IntN(3)]
 		if rng.IntN(2) == 0 {
 			c.Add = statetest.Name(addr)
@@ -91,7 +91,7 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 		}
 		return &pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: c}}
 	case 30:
-		return &pb.Command{Op: &pb.Command_ReleaseHold{ReleaseHold: &pb.ReleaseHold{Hash: statetest.Hash(addr)}}}
+		return &pb.Command{Op: &pb.Command_ReleaseReservation{ReleaseReservation: &pb.ReleaseReservation{Hash: statetest.Hash(addr)}}}
 	case 22:
 		return &pb.Command{Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: statetest.ID(b), PublicKey: []byte{b}}}}
 	}

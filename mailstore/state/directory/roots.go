@@ -87,8 +87,8 @@ func (m *Machine) isSealedForNobody(t *machine.Tx, c *pb.Command) (bool, error) 
 		sealed = o.PutDomain.Domain.Sealed
 	case *pb.Command_PutToken:
 		sealed = o.PutToken.Verifier
-	case *pb.Command_PutSetting:
-		sealed = o.PutSetting.Value
+	case *pb.Command_PutClusterRecord:
+		sealed = o.PutClusterRecord.Value
 	}
 	return m.usesDestroyedRoot(t, sealed)
 }
@@ -295,7 +295,7 @@ func (r *AccountRow) sealedField() *[]byte { return &r.WrappedKeys }
 
 func (r *TokenRow) sealedField() *[]byte { return &r.Verifier }
 
-func (r *SettingRow) sealedField() *[]byte { return &r.Value }
+func (r *RecordRow) sealedField() *[]byte { return &r.Value }
 
 // domainRow is the row of a domain, which holds only its sealed name.
 type domainRow struct{ name []byte }
@@ -318,7 +318,7 @@ var sealedTables = []struct {
 	{pb.Reseal_ACCOUNT, tabDirAccount, func() sealer { return &AccountRow{} }},
 	{pb.Reseal_DOMAIN, tabDomain, func() sealer { return &domainRow{} }},
 	{pb.Reseal_TOKEN, tabToken, func() sealer { return &TokenRow{} }},
-	{pb.Reseal_SETTING, tabSetting, func() sealer { return &SettingRow{} }},
+	{pb.Reseal_CLUSTER_RECORD, tabClusterRecord, func() sealer { return &RecordRow{} }},
 }
 
 func sealedRow(k machine.Keys, what pb.Reseal_What, id []byte) (sealer, []byte) {

@@ -31,8 +31,8 @@ func TestRoots(t *testing.T) {
 			Id: id, Group: 1, WrappedKeys: under(epoch, "keys"), Address: statetest.Name(string(rune('a' + id))), Credential: cred(1),
 		}}}
 	}
-	setting := func(name string, epoch uint32) *pb.Command {
-		return &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name, Value: under(epoch, name)}}}
+	record := func(name string, epoch uint32) *pb.Command {
+		return &pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: name, Value: under(epoch, name)}}}
 	}
 	accountRecord := func(version uint64) *pb.Command {
 		return &pb.Command{Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: 1, Name: "mask", Value: under(1, "mask"), Version: version}}}
@@ -59,7 +59,7 @@ func TestRoots(t *testing.T) {
 	r.do(pb.Code_OK, begin(1, 1, true, 0))
 	r.do(pb.Code_OK, begin(1, 1, true, 0))
 	r.do(pb.Code_OK, account(1, 1))
-	r.do(pb.Code_OK, setting("ca", 1))
+	r.do(pb.Code_OK, record("ca", 1))
 	r.do(pb.Code_OK, accountRecord(0)) // under the account's first key
 	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_PutDomain{PutDomain: &pb.PutDomain{Domain: &pb.Name{Hash: statetest.ID(9), Sealed: under(1, "d")}}}})
 	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_PutToken{PutToken: &pb.PutToken{Id: statetest.ID(8), Verifier: under(1, "t"), Expires: r.now * 2}}})
@@ -85,7 +85,7 @@ func TestRoots(t *testing.T) {
 		what pb.Reseal_What
 		key  []byte
 		old  string
-	}{{pb.Reseal_ACCOUNT, id, "keys"}, {pb.Reseal_DOMAIN, statetest.ID(9), "d"}, {pb.Reseal_TOKEN, statetest.ID(8), "t"}, {pb.Reseal_SETTING, []byte("ca"), "ca"}} {
+	}{{pb.Reseal_ACCOUNT, id, "keys"}, {pb.Reseal_DOMAIN, statetest.ID(9), "d"}, {pb.Reseal_TOKEN, statetest.ID(8), "t"}, {pb.Reseal_CLUSTER_RECORD, []byte("ca"), "ca"}} {
 		r.do(pb.Code_CONFLICT, drop(1))
 		statetest.Equal(t, "replaced", r.do(pb.Code_OK, reseal(it.what, it.key, under(1, "else"), under(3, "x"))).Version, 0)
 		statetest.Equal(t, "replaced", r.do(pb.Code_OK, reseal(it.what, it.key, under(1, it.old), under(3, it.old))).Version, 1)
@@ -102,7 +102,7 @@ func TestRoots(t *testing.T) {
 
 	// By one that is further behind: nobody could open it.
 	r.do(pb.Code_CONFLICT, account(3, 1))
-	r.do(pb.Code_CONFLICT, setting("ca", 1))
+	r.do(pb.Code_CONFLICT, record("ca", 1))
 	r.do(pb.Code_OK, accountRecord(1))
 	r.do(pb.Code_OK, account(3, 3))
 }

@@ -11,33 +11,33 @@ import (
 // Tables of the directory. Frozen: the bytes are on disk and in snapshots. Package machine
 // uses 00, 01, 0f, 10 and 13.
 const (
-	tabNode       = 0x40 // node id
-	tabNodeName   = 0x41 // name → node id
-	tabToken      = 0x42 // token id
-	tabDomain     = 0x43 // domain hash → sealed
-	tabDirAccount = 0x44 // account
-	tabAddress    = 0x45 // address hash → account, sealed
-	tabAccAddress = 0x46 // account, address hash → nothing
-	tabGroup      = 0x47 // group u32 → nothing, or while it is forming the ids of its first voters
-	tabSetting    = 0x48 // name
-	tabCredential = 0x49 // account, credential id
-	tabShare      = 0x4a // grantee, owner → version
-	tabShared     = 0x4b // owner, grantee → nothing
-	tabAudit      = 0x4c // number u64: records of the audit log
-	tabAuditHead  = 0x4d // where it begins and ends
-	tabRecord     = 0x4e // account, name → as a setting
-	tabHold       = 0x4f // address hash → former account, end
-	tabRoot       = 0x50 // root key's epoch u32
-	tabHoldEnd    = 0x51 // end u64, address hash → nothing
-	tabAccHold    = 0x52 // former account, address hash → nothing
-	tabTraits     = 0x53 // address hash → skeleton, private
-	tabSkeleton   = 0x54 // skeleton, address hash → nothing
+	tabNode           = 0x40 // node id
+	tabNodeName       = 0x41 // name → node id
+	tabToken          = 0x42 // token id
+	tabDomain         = 0x43 // domain hash → sealed
+	tabDirAccount     = 0x44 // account
+	tabAddress        = 0x45 // address hash → account, sealed
+	tabAccAddress     = 0x46 // account, address hash → nothing
+	tabGroup          = 0x47 // group u32 → nothing, or while it is forming the ids of its first voters
+	tabClusterRecord  = 0x48 // name
+	tabCredential     = 0x49 // account, credential id
+	tabShare          = 0x4a // grantee, owner → version
+	tabShared         = 0x4b // owner, grantee → nothing
+	tabAudit          = 0x4c // number u64: records of the audit log
+	tabAuditHead      = 0x4d // where it begins and ends
+	tabRecord         = 0x4e // account, name → as a record of the cluster
+	tabReservation    = 0x4f // address hash → former account, end
+	tabRoot           = 0x50 // root key's epoch u32
+	tabReservationEnd = 0x51 // end u64, address hash → nothing
+	tabAccReservation = 0x52 // former account, address hash → nothing
+	tabTraits         = 0x53 // address hash → skeleton, private
+	tabSkeleton       = 0x54 // skeleton, address hash → nothing
 )
 
 var tables = []byte{
 	tabNode, tabNodeName, tabToken, tabDomain, tabDirAccount, tabAddress, tabAccAddress, tabGroup,
-	tabSetting, tabCredential, tabShare, tabShared, tabAudit, tabAuditHead, tabRecord, tabRoot,
-	tabHold, tabHoldEnd, tabAccHold, tabTraits, tabSkeleton,
+	tabClusterRecord, tabCredential, tabShare, tabShared, tabAudit, tabAuditHead, tabRecord, tabRoot,
+	tabReservation, tabReservationEnd, tabAccReservation, tabTraits, tabSkeleton,
 }
 
 // Domain is a domain that mail is taken for: a keyed hash and the sealed name.
@@ -98,25 +98,25 @@ func (r *TokenRow) decode(v []byte) error {
 	return d.Done("token")
 }
 
-// SettingRow is a record of the cluster or of an account, or the CA or its succession.
-type SettingRow struct {
+// RecordRow is a record of the cluster or of an account, or the CA or its succession.
+type RecordRow struct {
 	Name    string
 	Version uint64 // raised by every change, from 1
 	Value   []byte
 }
 
-func (r *SettingRow) encode(b []byte) []byte {
+func (r *RecordRow) encode(b []byte) []byte {
 	b = append(b, machine.RowVersion)
 	b = machine.PutUint(b, r.Version)
 	return append(b, r.Value...)
 }
 
-func (r *SettingRow) decode(v []byte) error {
+func (r *RecordRow) decode(v []byte) error {
 	d := machine.Decode(v)
 	r.Version = d.Uint()
 	r.Value = d.Rest
 	if d.Bad {
-		return machine.Corrupt("setting")
+		return machine.Corrupt("record")
 	}
 	return nil
 }

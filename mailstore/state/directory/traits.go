@@ -6,7 +6,7 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-// TraitsRow describes an address for as long as an account has it or it is held.
+// TraitsRow describes an address for as long as an account has it or it is reserved.
 type TraitsRow struct {
 	Skeleton mailstore.Hash // the same for addresses that look alike
 	Private  bool           // it is or was an alias that hides its owner
@@ -55,9 +55,9 @@ func (m *Machine) makePublic(t *machine.Tx, hash []byte) error {
 	return err
 }
 
-// dropUnusedTraits removes the traits of an address that has neither an account nor a hold.
+// dropUnusedTraits removes the traits of an address that has neither an account nor a reservation.
 func (m *Machine) dropUnusedTraits(t *machine.Tx, hash []byte) error {
-	for _, table := range []byte{tabAddress, tabHold} {
+	for _, table := range []byte{tabAddress, tabReservation} {
 		_, used, err := t.Fetch(m.IDKey(nil, table, hash), nil)
 		if err != nil || used {
 			return err
@@ -77,7 +77,7 @@ func (m *Machine) dropUnusedTraits(t *machine.Tx, hash []byte) error {
 }
 
 // isAvailable reports whether an account may get an address. Nobody may have the address and no
-// hold may keep it from the account. If its traits say so, that also holds for other accounts'
+// reservation may keep it from the account. If its traits say so, that also holds for other accounts'
 // addresses that look like it.
 func (m *Machine) isAvailable(
 	t *machine.Tx, a mailstore.AccountID, hash []byte, traits *pb.AddressTraits,
@@ -86,8 +86,8 @@ func (m *Machine) isAvailable(
 	if err != nil || taken {
 		return false, err
 	}
-	held, err := m.isHeldFrom(t, a, hash)
-	if err != nil || held {
+	reserved, err := m.isReservedForOther(t, a, hash)
+	if err != nil || reserved {
 		return false, err
 	}
 	if !traits.GetDistinct() {
@@ -100,24 +100,24 @@ func (m *Machine) isAvailable(
 		if err != nil {
 			return false, err
 		}
-		held, err := m.isHeldFrom(t, a, k[len(prefix):])
+		reserved, err := m.isReservedForOther(t, a, k[len(prefix):])
 		if err != nil {
 			return false, err
 		}
-		foreign = held || (taken && owner != a)
+		foreign = reserved || (taken && owner != a)
 		return !foreign, nil
 	})
 	return !foreign, err
 }
 
-// Traits returns the traits of an address that an account has or that is held.
+// Traits returns the traits of an address that an account has or that is reserved.
 func (r *Reader) Traits(h mailstore.Hash) (row TraitsRow, found bool, err error) {
 	found, err = r.Get(r.IDKey(nil, tabTraits, h[:]), row.decode)
 	return row, found, err
 }
 
 // ListLookAlikes returns the hashes of the addresses with a skeleton. They include those whose
-// hold has ended and is not purged yet.
+// reservation has ended and is not purged yet.
 func (r *Reader) ListLookAlikes(skeleton mailstore.Hash) (hashes []mailstore.Hash, err error) {
 	err = r.Scan(r.IDKey(nil, tabSkeleton, skeleton[:]), func(k, _ []byte) error {
 		if len(k) != len(mailstore.Hash{}) {
@@ -145,12 +145,12 @@ func (c *checker) checkTraits(r *Reader) error {
 		if err != nil {
 			return err
 		}
-		held, err := c.Get(c.IDKey(nil, tabHold, k), nil)
+		reserved, err := c.Get(c.IDKey(nil, tabReservation, k), nil)
 		if err != nil {
 			return err
 		}
 		c.Want(4, indexed, "an address is missing from the index of skeletons")
-		c.Want(4, bound || held, "there are traits of an address that is neither in use nor held")
+		c.Want(4, bound || reserved, "there are traits of an address that is neither in use nor reserved")
 		return nil
 	})
 	if err != nil {

@@ -19,7 +19,7 @@ const tabToy = seenFirst
 // deleteRow is the value that makes a toy delete the row.
 const deleteRow = "delete"
 
-// toy is the smallest executor: PutSetting writes one row.
+// toy is the smallest executor: PutClusterRecord writes one row.
 type toy struct{ Machine }
 
 func openToy(db *DB, g cluster.GroupID) (*toy, error) {
@@ -28,12 +28,12 @@ func openToy(db *DB, g cluster.GroupID) (*toy, error) {
 }
 
 func (m *toy) Execute(t *Tx, _ *cluster.Entry, c *pb.Command) (*pb.Result, error) {
-	key := m.IDKey(nil, tabToy, []byte(c.GetPutSetting().GetName()))
+	key := m.IDKey(nil, tabToy, []byte(c.GetPutClusterRecord().GetName()))
 	old, _, err := t.Fetch(key, nil)
-	if err == nil && string(c.GetPutSetting().GetValue()) == deleteRow {
+	if err == nil && string(c.GetPutClusterRecord().GetValue()) == deleteRow {
 		err = t.Delete(key, old)
 	} else if err == nil {
-		_, err = t.Put(key, old, c.GetPutSetting().GetValue())
+		_, err = t.Put(key, old, c.GetPutClusterRecord().GetValue())
 	}
 	return Code(pb.Code_OK), err
 }
@@ -47,7 +47,7 @@ func (*toy) Reset()            {}
 func put(n int) *pb.Command { return putValue(n, fmt.Appendf(nil, "%300d", n)) }
 
 func putValue(n int, value []byte) *pb.Command {
-	return &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: fmt.Sprint("row", n), Value: value}}}
+	return &pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: fmt.Sprint("row", n), Value: value}}}
 }
 
 // fill writes the rows 1 to n.

@@ -219,11 +219,11 @@ func (r *Recovery) adoptStates(o *stores) (sum restore.Adopted, err error) {
 // over. If the directory already has the new CA, an earlier run has stored the proofs
 // there.
 func (r *Recovery) successionProofs(rd *directory.Reader) ([]byte, error) {
-	ca, _, err := rd.Setting(members.SettingCA)
+	ca, _, err := rd.ClusterRecord(members.RecordCA)
 	if err != nil {
 		return nil, err
 	}
-	proofs, _, err := rd.Setting(members.SettingSuccession)
+	proofs, _, err := rd.ClusterRecord(members.RecordSuccession)
 	if err != nil {
 		return nil, err
 	}

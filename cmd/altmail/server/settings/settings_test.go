@@ -32,7 +32,7 @@ func TestRecordFormat(t *testing.T) {
 	if _, err := newManager(t, store).Change(t.Context(), map[string]string{"limits.message_size": "1024k", "stale_reads": "true"}, nil); err != nil {
 		t.Fatal(err)
 	}
-	sealed, err := store.Lookup.Setting("settings")
+	sealed, err := store.Lookup.ReadSealedRecord("settings")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -72,7 +72,7 @@ func TestDeadRows(t *testing.T) {
 
 	hideAndTrace(2)
 	before := readRows(t, db)
-	toDirectory(&pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: 7, Erase: true, Hold: 1 << 30}}})
+	toDirectory(&pb.Command{Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: 7, Erase: true, Reservation: 1 << 30}}})
 	expect("keys or credentials")
 	toDirectory(&pb.Command{Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: 7}}})
 	expect("the mail of the erased account")

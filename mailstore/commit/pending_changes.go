@@ -13,10 +13,10 @@ import (
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
-// finishPlan completes, in both groups, the change that an account's directory row
+// finishPendingChange completes, in both groups, the change that an account's directory row
 // records. Any node may repeat any step, and a late repeat undoes nothing: a closed
 // account stays closed.
-func (w *Writer) finishPlan(ctx context.Context, id mailstore.AccountID) error {
+func (w *Writer) finishPendingChange(ctx context.Context, id mailstore.AccountID) error {
 	row, ok, err := w.readAccountRow(id)
 	if err != nil {
 		return err
@@ -121,7 +121,7 @@ func (w *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) er
 	}
 	changed := now.Status != row.Status || now.QuotaBytes != row.QuotaBytes || now.QuotaMessages != row.QuotaMessages
 	if ok && changed {
-		return w.finishPlan(ctx, row.ID)
+		return w.finishPendingChange(ctx, row.ID)
 	}
 	return nil
 }
@@ -147,20 +147,20 @@ func (w *Writer) finishClosing(ctx context.Context, row *directory.AccountRow) e
 	return w.changeStatus(ctx, row.ID, commandpb.AccountStatus_CLOSED, commandpb.AccountStatus_CLOSING)
 }
 
-// finishPlans brings interrupted account commands to an end. With all, it compares
+// finishPendingChanges brings interrupted account commands to an end. With all, it compares
 // every account with its mail group.
-func (r *Driver) finishPlans(ctx context.Context, all bool) error {
+func (r *Driver) finishPendingChanges(ctx context.Context, all bool) error {
 	work, err := r.findAccountWork(ctx, all)
 	if err != nil {
 		return err
 	}
 	var failed []error
 	for _, id := range work.unfinished {
-		if err := r.writer.finishPlan(ctx, id); err != nil {
+		if err := r.writer.finishPendingChange(ctx, id); err != nil {
 			failed = append(failed, fmt.Errorf("account %v: %w", id, err))
 			continue
 		}
-		r.writer.stats.plans.Add(1)
+		r.writer.stats.finishedChanges.Add(1)
 	}
 	failed = append(failed, r.writer.repairUndeleteTimes(ctx, work.open...))
 	for _, id := range work.sharing {
