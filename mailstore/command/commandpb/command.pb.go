@@ -439,11 +439,11 @@ func (ChangeScript_Action) EnumDescriptor() ([]byte, []int) {
 type Reseal_What int32
 
 const (
-	Reseal_UNKNOWN Reseal_What = 0
-	Reseal_ACCOUNT Reseal_What = 1 // key: the account's id, 8 bytes, big-endian
-	Reseal_DOMAIN  Reseal_What = 2 // key: its hash
-	Reseal_TOKEN   Reseal_What = 3 // key: its id
-	Reseal_SETTING Reseal_What = 4 // key: its name
+	Reseal_UNKNOWN        Reseal_What = 0
+	Reseal_ACCOUNT        Reseal_What = 1 // key: the account's id, 8 bytes, big-endian
+	Reseal_DOMAIN         Reseal_What = 2 // key: its hash
+	Reseal_TOKEN          Reseal_What = 3 // key: its id
+	Reseal_CLUSTER_RECORD Reseal_What = 4 // key: its name
 )
 
 // Enum value maps for Reseal_What.
@@ -453,14 +453,14 @@ var (
 		1: "ACCOUNT",
 		2: "DOMAIN",
 		3: "TOKEN",
-		4: "SETTING",
+		4: "CLUSTER_RECORD",
 	}
 	Reseal_What_value = map[string]int32{
-		"UNKNOWN": 0,
-		"ACCOUNT": 1,
-		"DOMAIN":  2,
-		"TOKEN":   3,
-		"SETTING": 4,
+		"UNKNOWN":        0,
+		"ACCOUNT":        1,
+		"DOMAIN":         2,
+		"TOKEN":          3,
+		"CLUSTER_RECORD": 4,
 	}
 )
 
@@ -557,7 +557,7 @@ type Command struct {
 	//	*Command_SetCredential
 	//	*Command_RemoveCredential
 	//	*Command_PutGroup
-	//	*Command_PutSetting
+	//	*Command_PutClusterRecord
 	//	*Command_ShredAccount
 	//	*Command_PutShare
 	//	*Command_RemoveShare
@@ -569,7 +569,7 @@ type Command struct {
 	//	*Command_DropRoot
 	//	*Command_PutRecord
 	//	*Command_ChangeAccount
-	//	*Command_ReleaseHold
+	//	*Command_ReleaseReservation
 	//	*Command_RemoveToken
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
@@ -1120,10 +1120,10 @@ func (x *Command) GetPutGroup() *PutGroup {
 	return nil
 }
 
-func (x *Command) GetPutSetting() *PutSetting {
+func (x *Command) GetPutClusterRecord() *PutClusterRecord {
 	if x != nil {
-		if x, ok := x.Op.(*Command_PutSetting); ok {
-			return x.PutSetting
+		if x, ok := x.Op.(*Command_PutClusterRecord); ok {
+			return x.PutClusterRecord
 		}
 	}
 	return nil
@@ -1228,10 +1228,10 @@ func (x *Command) GetChangeAccount() *ChangeAccount {
 	return nil
 }
 
-func (x *Command) GetReleaseHold() *ReleaseHold {
+func (x *Command) GetReleaseReservation() *ReleaseReservation {
 	if x != nil {
-		if x, ok := x.Op.(*Command_ReleaseHold); ok {
-			return x.ReleaseHold
+		if x, ok := x.Op.(*Command_ReleaseReservation); ok {
+			return x.ReleaseReservation
 		}
 	}
 	return nil
@@ -1477,8 +1477,8 @@ type Command_PutGroup struct {
 	PutGroup *PutGroup `protobuf:"bytes,72,opt,name=put_group,json=putGroup,proto3,oneof"`
 }
 
-type Command_PutSetting struct {
-	PutSetting *PutSetting `protobuf:"bytes,73,opt,name=put_setting,json=putSetting,proto3,oneof"`
+type Command_PutClusterRecord struct {
+	PutClusterRecord *PutClusterRecord `protobuf:"bytes,73,opt,name=put_cluster_record,json=putClusterRecord,proto3,oneof"`
 }
 
 type Command_ShredAccount struct {
@@ -1526,8 +1526,8 @@ type Command_ChangeAccount struct {
 	ChangeAccount *ChangeAccount `protobuf:"bytes,85,opt,name=change_account,json=changeAccount,proto3,oneof"`
 }
 
-type Command_ReleaseHold struct {
-	ReleaseHold *ReleaseHold `protobuf:"bytes,86,opt,name=release_hold,json=releaseHold,proto3,oneof"`
+type Command_ReleaseReservation struct {
+	ReleaseReservation *ReleaseReservation `protobuf:"bytes,86,opt,name=release_reservation,json=releaseReservation,proto3,oneof"`
 }
 
 type Command_RemoveToken struct {
@@ -1642,7 +1642,7 @@ func (*Command_RemoveCredential) isCommand_Op() {}
 
 func (*Command_PutGroup) isCommand_Op() {}
 
-func (*Command_PutSetting) isCommand_Op() {}
+func (*Command_PutClusterRecord) isCommand_Op() {}
 
 func (*Command_ShredAccount) isCommand_Op() {}
 
@@ -1666,7 +1666,7 @@ func (*Command_PutRecord) isCommand_Op() {}
 
 func (*Command_ChangeAccount) isCommand_Op() {}
 
-func (*Command_ReleaseHold) isCommand_Op() {}
+func (*Command_ReleaseReservation) isCommand_Op() {}
 
 func (*Command_RemoveToken) isCommand_Op() {}
 
@@ -3751,9 +3751,9 @@ func (x *SetOffload) GetOpen() bool {
 	return false
 }
 
-// Offload records that bodies were read back from the bucket (O2), so that nodes free them.
-// It is CONFLICT unless the group is open, and generation and recalls are still as they were
-// before the uploads. It skips a body that O4 refuses.
+// Offload records that bodies were read back from the bucket (O2), so that nodes free them. It is
+// CONFLICT unless the group is open, and generation and recalls are still as they were before the
+// uploads. It skips a body whose upload is outdated (O4).
 type Offload struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Generation    uint64                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
@@ -5482,7 +5482,7 @@ func (x *RemoveDomain) GetHash() []byte {
 	return nil
 }
 
-// AddAccount makes an account with its main address. status reports how far the plan
+// AddAccount makes an account with its main address. status reports how far the pending change
 // over both groups has come.
 type AddAccount struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5606,7 +5606,7 @@ type AddressTraits struct {
 	Skeleton []byte                 `protobuf:"bytes,1,opt,name=skeleton,proto3" json:"skeleton,omitempty"` // 16 bytes: a hash that addresses share if they look alike
 	Private  bool                   `protobuf:"varint,2,opt,name=private,proto3" json:"private,omitempty"`  // it is an alias that hides its owner, until it becomes the main address
 	// distinct makes the command EXISTS if an address with this skeleton belongs to another account,
-	// or is held for one.
+	// or is reserved for one.
 	Distinct      bool `protobuf:"varint,3,opt,name=distinct,proto3" json:"distinct,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5950,15 +5950,15 @@ type ChangeAccount struct {
 	Records    []*PutRecord           `protobuf:"bytes,3,rep,name=records,proto3" json:"records,omitempty"`  // account fields are ignored
 	Step       *uint32                `protobuf:"varint,4,opt,name=step,proto3,oneof" json:"step,omitempty"` // 0 to 4; see lookup.Step
 	QuotaBytes *uint64                `protobuf:"varint,5,opt,name=quota_bytes,json=quotaBytes,proto3,oneof" json:"quota_bytes,omitempty"`
-	Add        *Name                  `protobuf:"bytes,6,opt,name=add,proto3" json:"add,omitempty"`       // a new address; EXISTS if it is taken, or held for another account
+	Add        *Name                  `protobuf:"bytes,6,opt,name=add,proto3" json:"add,omitempty"`       // a new address; EXISTS if it is taken, or reserved for another account
 	Main       []byte                 `protobuf:"bytes,7,opt,name=main,proto3" json:"main,omitempty"`     // the hash of the new main address, which may be that of add
 	Remove     []byte                 `protobuf:"bytes,8,opt,name=remove,proto3" json:"remove,omitempty"` // the hash of an address other than the main one
 	Erase      bool                   `protobuf:"varint,9,opt,name=erase,proto3" json:"erase,omitempty"`  // the status becomes CLOSING
-	// hold is for how many ms the removed address, or with erase every address, is kept from
+	// reservation is for how many ms the removed address, or with erase every address, is kept from
 	// other accounts.
-	Hold     uint64                   `protobuf:"varint,10,opt,name=hold,proto3" json:"hold,omitempty"`
-	Settings []*ChangeAccount_Setting `protobuf:"bytes,11,rep,name=settings,proto3" json:"settings,omitempty"`
-	Traits   *AddressTraits           `protobuf:"bytes,12,opt,name=traits,proto3" json:"traits,omitempty"` // of add
+	Reservation    uint64                         `protobuf:"varint,10,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	ClusterRecords []*ChangeAccount_ClusterRecord `protobuf:"bytes,11,rep,name=cluster_records,json=clusterRecords,proto3" json:"cluster_records,omitempty"`
+	Traits         *AddressTraits                 `protobuf:"bytes,12,opt,name=traits,proto3" json:"traits,omitempty"` // of add
 	// suspended makes an ACTIVE account SUSPENDED, or the reverse. It is ignored while OPENING.
 	Suspended     *bool   `protobuf:"varint,13,opt,name=suspended,proto3,oneof" json:"suspended,omitempty"`
 	QuotaMessages *uint64 `protobuf:"varint,14,opt,name=quota_messages,json=quotaMessages,proto3,oneof" json:"quota_messages,omitempty"`
@@ -6060,16 +6060,16 @@ func (x *ChangeAccount) GetErase() bool {
 	return false
 }
 
-func (x *ChangeAccount) GetHold() uint64 {
+func (x *ChangeAccount) GetReservation() uint64 {
 	if x != nil {
-		return x.Hold
+		return x.Reservation
 	}
 	return 0
 }
 
-func (x *ChangeAccount) GetSettings() []*ChangeAccount_Setting {
+func (x *ChangeAccount) GetClusterRecords() []*ChangeAccount_ClusterRecord {
 	if x != nil {
-		return x.Settings
+		return x.ClusterRecords
 	}
 	return nil
 }
@@ -6102,28 +6102,28 @@ func (x *ChangeAccount) GetPreserved() bool {
 	return false
 }
 
-// ReleaseHold ends the hold of an address.
-type ReleaseHold struct {
+// ReleaseReservation ends the reservation of an address.
+type ReleaseReservation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Hash          []byte                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReleaseHold) Reset() {
-	*x = ReleaseHold{}
+func (x *ReleaseReservation) Reset() {
+	*x = ReleaseReservation{}
 	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReleaseHold) String() string {
+func (x *ReleaseReservation) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReleaseHold) ProtoMessage() {}
+func (*ReleaseReservation) ProtoMessage() {}
 
-func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
+func (x *ReleaseReservation) ProtoReflect() protoreflect.Message {
 	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -6135,12 +6135,12 @@ func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
-func (*ReleaseHold) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReleaseReservation.ProtoReflect.Descriptor instead.
+func (*ReleaseReservation) Descriptor() ([]byte, []int) {
 	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
-func (x *ReleaseHold) GetHash() []byte {
+func (x *ReleaseReservation) GetHash() []byte {
 	if x != nil {
 		return x.Hash
 	}
@@ -6439,8 +6439,8 @@ func (x *RemoveShare) GetVersion() uint64 {
 	return 0
 }
 
-// PutSetting stores a sealed record of the cluster, or the CA or its succession.
-type PutSetting struct {
+// PutClusterRecord stores a sealed record of the cluster, or the CA or its succession.
+type PutClusterRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Value []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
@@ -6450,20 +6450,20 @@ type PutSetting struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *PutSetting) Reset() {
-	*x = PutSetting{}
+func (x *PutClusterRecord) Reset() {
+	*x = PutClusterRecord{}
 	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *PutSetting) String() string {
+func (x *PutClusterRecord) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*PutSetting) ProtoMessage() {}
+func (*PutClusterRecord) ProtoMessage() {}
 
-func (x *PutSetting) ProtoReflect() protoreflect.Message {
+func (x *PutClusterRecord) ProtoReflect() protoreflect.Message {
 	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -6475,26 +6475,26 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
-func (*PutSetting) Descriptor() ([]byte, []int) {
+// Deprecated: Use PutClusterRecord.ProtoReflect.Descriptor instead.
+func (*PutClusterRecord) Descriptor() ([]byte, []int) {
 	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
-func (x *PutSetting) GetName() string {
+func (x *PutClusterRecord) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *PutSetting) GetValue() []byte {
+func (x *PutClusterRecord) GetValue() []byte {
 	if x != nil {
 		return x.Value
 	}
 	return nil
 }
 
-func (x *PutSetting) GetExpect() uint64 {
+func (x *PutClusterRecord) GetExpect() uint64 {
 	if x != nil && x.Expect != nil {
 		return *x.Expect
 	}
@@ -6841,7 +6841,7 @@ type Result struct {
 	Mailbox     uint32                 `protobuf:"varint,7,opt,name=mailbox,proto3" json:"mailbox,omitempty"`                            // CreateMailbox
 	UidValidity uint32                 `protobuf:"varint,8,opt,name=uid_validity,json=uidValidity,proto3" json:"uid_validity,omitempty"` // of the target mailbox
 	More        bool                   `protobuf:"varint,9,opt,name=more,proto3" json:"more,omitempty"`                                  // Purge: something is left
-	Version     uint64                 `protobuf:"varint,10,opt,name=version,proto3" json:"version,omitempty"`                           // PutSetting; Audit: the record's number; Reseal, ResealMail: how many were replaced; ChangeQueue: how many changed
+	Version     uint64                 `protobuf:"varint,10,opt,name=version,proto3" json:"version,omitempty"`                           // PutClusterRecord; Audit: the record's number; Reseal, ResealMail: how many were replaced; ChangeQueue: how many changed
 	Attempt     uint32                 `protobuf:"varint,11,opt,name=attempt,proto3" json:"attempt,omitempty"`                           // Begin
 	Time        uint64                 `protobuf:"varint,12,opt,name=time,proto3" json:"time,omitempty"`                                 // Begin: the state time in ms
 	Hold        uint32                 `protobuf:"varint,13,opt,name=hold,proto3" json:"hold,omitempty"`                                 // Enqueue, Finish: mailstore.Hold
@@ -7588,8 +7588,8 @@ type Offload_Item struct {
 	Content []byte                 `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"` // the id of the content row that names the body
 	Body    []byte                 `protobuf:"bytes,3,opt,name=body,proto3" json:"body,omitempty"`
 	Suffix  uint64                 `protobuf:"fixed64,4,opt,name=suffix,proto3" json:"suffix,omitempty"`
-	// The beginning of the sealed body, which the state keeps for lists of messages (O12). It is
-	// empty if it would exceed MaxExcerpt.
+	// The beginning of the sealed body, which the state keeps so that a list of messages needs
+	// no bucket (O12). It is empty if it would exceed MaxExcerpt.
 	Excerpt       []byte `protobuf:"bytes,5,opt,name=excerpt,proto3" json:"excerpt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8071,8 +8071,9 @@ func (x *AddTrace_Event) GetSealed() []byte {
 	return nil
 }
 
-// settings are those that the change was decided by. It is CONFLICT if one has another version.
-type ChangeAccount_Setting struct {
+// cluster_records are those that the change was decided by. It is CONFLICT if one has another
+// version.
+type ChangeAccount_ClusterRecord struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
@@ -8080,20 +8081,20 @@ type ChangeAccount_Setting struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ChangeAccount_Setting) Reset() {
-	*x = ChangeAccount_Setting{}
+func (x *ChangeAccount_ClusterRecord) Reset() {
+	*x = ChangeAccount_ClusterRecord{}
 	mi := &file_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ChangeAccount_Setting) String() string {
+func (x *ChangeAccount_ClusterRecord) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ChangeAccount_Setting) ProtoMessage() {}
+func (*ChangeAccount_ClusterRecord) ProtoMessage() {}
 
-func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
+func (x *ChangeAccount_ClusterRecord) ProtoReflect() protoreflect.Message {
 	mi := &file_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -8105,19 +8106,19 @@ func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ChangeAccount_Setting.ProtoReflect.Descriptor instead.
-func (*ChangeAccount_Setting) Descriptor() ([]byte, []int) {
+// Deprecated: Use ChangeAccount_ClusterRecord.ProtoReflect.Descriptor instead.
+func (*ChangeAccount_ClusterRecord) Descriptor() ([]byte, []int) {
 	return file_command_proto_rawDescGZIP(), []int{64, 0}
 }
 
-func (x *ChangeAccount_Setting) GetName() string {
+func (x *ChangeAccount_ClusterRecord) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *ChangeAccount_Setting) GetVersion() uint64 {
+func (x *ChangeAccount_ClusterRecord) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
 	}
@@ -8196,7 +8197,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xb0#\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xd8#\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12\x14\n" +
@@ -8263,9 +8264,8 @@ const file_command_proto_rawDesc = "" +
 	"\x12set_account_status\x18C \x01(\v2$.altmail.command.v1.SetAccountStatusH\x00R\x10setAccountStatus\x12J\n" +
 	"\x0eset_credential\x18D \x01(\v2!.altmail.command.v1.SetCredentialH\x00R\rsetCredential\x12S\n" +
 	"\x11remove_credential\x18E \x01(\v2$.altmail.command.v1.RemoveCredentialH\x00R\x10removeCredential\x12;\n" +
-	"\tput_group\x18H \x01(\v2\x1c.altmail.command.v1.PutGroupH\x00R\bputGroup\x12A\n" +
-	"\vput_setting\x18I \x01(\v2\x1e.altmail.command.v1.PutSettingH\x00R\n" +
-	"putSetting\x12G\n" +
+	"\tput_group\x18H \x01(\v2\x1c.altmail.command.v1.PutGroupH\x00R\bputGroup\x12T\n" +
+	"\x12put_cluster_record\x18I \x01(\v2$.altmail.command.v1.PutClusterRecordH\x00R\x10putClusterRecord\x12G\n" +
 	"\rshred_account\x18J \x01(\v2 .altmail.command.v1.ShredAccountH\x00R\fshredAccount\x12;\n" +
 	"\tput_share\x18L \x01(\v2\x1c.altmail.command.v1.PutShareH\x00R\bputShare\x12D\n" +
 	"\fremove_share\x18M \x01(\v2\x1f.altmail.command.v1.RemoveShareH\x00R\vremoveShare\x121\n" +
@@ -8279,8 +8279,8 @@ const file_command_proto_rawDesc = "" +
 	"\tdrop_root\x18S \x01(\v2\x1c.altmail.command.v1.DropRootH\x00R\bdropRoot\x12>\n" +
 	"\n" +
 	"put_record\x18T \x01(\v2\x1d.altmail.command.v1.PutRecordH\x00R\tputRecord\x12J\n" +
-	"\x0echange_account\x18U \x01(\v2!.altmail.command.v1.ChangeAccountH\x00R\rchangeAccount\x12D\n" +
-	"\frelease_hold\x18V \x01(\v2\x1f.altmail.command.v1.ReleaseHoldH\x00R\vreleaseHold\x12D\n" +
+	"\x0echange_account\x18U \x01(\v2!.altmail.command.v1.ChangeAccountH\x00R\rchangeAccount\x12Y\n" +
+	"\x13release_reservation\x18V \x01(\v2&.altmail.command.v1.ReleaseReservationH\x00R\x12releaseReservation\x12D\n" +
 	"\fremove_token\x18W \x01(\v2\x1f.altmail.command.v1.RemoveTokenH\x00R\vremoveTokenB\x04\n" +
 	"\x02op\"\x8b\x01\n" +
 	"\x05Actor\x12\x12\n" +
@@ -8727,7 +8727,7 @@ const file_command_proto_rawDesc = "" +
 	"\b_version\"<\n" +
 	"\x10RemoveCredential\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\fR\x02id\"\xb9\x05\n" +
+	"\x02id\x18\x02 \x01(\fR\x02id\"\xe0\x05\n" +
 	"\rChangeAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x127\n" +
@@ -8738,15 +8738,15 @@ const file_command_proto_rawDesc = "" +
 	"\x03add\x18\x06 \x01(\v2\x18.altmail.command.v1.NameR\x03add\x12\x12\n" +
 	"\x04main\x18\a \x01(\fR\x04main\x12\x16\n" +
 	"\x06remove\x18\b \x01(\fR\x06remove\x12\x14\n" +
-	"\x05erase\x18\t \x01(\bR\x05erase\x12\x12\n" +
-	"\x04hold\x18\n" +
-	" \x01(\x04R\x04hold\x12E\n" +
-	"\bsettings\x18\v \x03(\v2).altmail.command.v1.ChangeAccount.SettingR\bsettings\x129\n" +
+	"\x05erase\x18\t \x01(\bR\x05erase\x12 \n" +
+	"\vreservation\x18\n" +
+	" \x01(\x04R\vreservation\x12X\n" +
+	"\x0fcluster_records\x18\v \x03(\v2/.altmail.command.v1.ChangeAccount.ClusterRecordR\x0eclusterRecords\x129\n" +
 	"\x06traits\x18\f \x01(\v2!.altmail.command.v1.AddressTraitsR\x06traits\x12!\n" +
 	"\tsuspended\x18\r \x01(\bH\x03R\tsuspended\x88\x01\x01\x12*\n" +
 	"\x0equota_messages\x18\x0e \x01(\x04H\x04R\rquotaMessages\x88\x01\x01\x12!\n" +
-	"\tpreserved\x18\x14 \x01(\bH\x05R\tpreserved\x88\x01\x01\x1a7\n" +
-	"\aSetting\x12\x12\n" +
+	"\tpreserved\x18\x14 \x01(\bH\x05R\tpreserved\x88\x01\x01\x1a=\n" +
+	"\rClusterRecord\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversionB\n" +
 	"\n" +
@@ -8757,8 +8757,8 @@ const file_command_proto_rawDesc = "" +
 	"_suspendedB\x11\n" +
 	"\x0f_quota_messagesB\f\n" +
 	"\n" +
-	"_preserved\"!\n" +
-	"\vReleaseHold\x12\x12\n" +
+	"_preserved\"(\n" +
+	"\x12ReleaseReservation\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\"i\n" +
 	"\tPutRecord\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
@@ -8778,9 +8778,8 @@ const file_command_proto_rawDesc = "" +
 	"\vRemoveShare\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\x06R\x05owner\x12\x18\n" +
 	"\agrantee\x18\x02 \x01(\x06R\agrantee\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\"^\n" +
-	"\n" +
-	"PutSetting\x12\x12\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"d\n" +
+	"\x10PutClusterRecord\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x1b\n" +
 	"\x06expect\x18\x03 \x01(\x04H\x00R\x06expect\x88\x01\x01B\t\n" +
@@ -8798,21 +8797,21 @@ const file_command_proto_rawDesc = "" +
 	"\acurrent\x18\x04 \x01(\bR\acurrent\x12\x18\n" +
 	"\ainstead\x18\x05 \x01(\rR\ainstead\"\x1f\n" +
 	"\aUseRoot\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\xfe\x01\n" +
+	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\x85\x02\n" +
 	"\x06Reseal\x125\n" +
 	"\x05items\x18\x01 \x03(\v2\x1f.altmail.command.v1.Reseal.ItemR\x05items\x1aw\n" +
 	"\x04Item\x123\n" +
 	"\x04what\x18\x01 \x01(\x0e2\x1f.altmail.command.v1.Reseal.WhatR\x04what\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x10\n" +
 	"\x03old\x18\x03 \x01(\fR\x03old\x12\x16\n" +
-	"\x06sealed\x18\x04 \x01(\fR\x06sealed\"D\n" +
+	"\x06sealed\x18\x04 \x01(\fR\x06sealed\"K\n" +
 	"\x04What\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\v\n" +
 	"\aACCOUNT\x10\x01\x12\n" +
 	"\n" +
 	"\x06DOMAIN\x10\x02\x12\t\n" +
-	"\x05TOKEN\x10\x03\x12\v\n" +
-	"\aSETTING\x10\x04\" \n" +
+	"\x05TOKEN\x10\x03\x12\x12\n" +
+	"\x0eCLUSTER_RECORD\x10\x04\" \n" +
 	"\bDropRoot\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\xf0\x04\n" +
 	"\x06Result\x12,\n" +
@@ -8891,110 +8890,110 @@ func file_command_proto_rawDescGZIP() []byte {
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
 var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
 var file_command_proto_goTypes = []any{
-	(AccountStatus)(0),            // 0: altmail.command.v1.AccountStatus
-	(Code)(0),                     // 1: altmail.command.v1.Code
-	(StoreFlags_Mode)(0),          // 2: altmail.command.v1.StoreFlags.Mode
-	(SetACL_Mode)(0),              // 3: altmail.command.v1.SetACL.Mode
-	(Enqueue_Cause)(0),            // 4: altmail.command.v1.Enqueue.Cause
-	(ChangeQueue_Action)(0),       // 5: altmail.command.v1.ChangeQueue.Action
-	(ChangeScript_Action)(0),      // 6: altmail.command.v1.ChangeScript.Action
-	(Reseal_What)(0),              // 7: altmail.command.v1.Reseal.What
-	(*Command)(nil),               // 8: altmail.command.v1.Command
-	(*Actor)(nil),                 // 9: altmail.command.v1.Actor
-	(*Name)(nil),                  // 10: altmail.command.v1.Name
-	(*Keyword)(nil),               // 11: altmail.command.v1.Keyword
-	(*Content)(nil),               // 12: altmail.command.v1.Content
-	(*Placed)(nil),                // 13: altmail.command.v1.Placed
-	(*UIDRange)(nil),              // 14: altmail.command.v1.UIDRange
-	(*OpenAccount)(nil),           // 15: altmail.command.v1.OpenAccount
-	(*UpdateAccount)(nil),         // 16: altmail.command.v1.UpdateAccount
-	(*CloseAccount)(nil),          // 17: altmail.command.v1.CloseAccount
-	(*Deliver)(nil),               // 18: altmail.command.v1.Deliver
-	(*Filtered)(nil),              // 19: altmail.command.v1.Filtered
-	(*Append)(nil),                // 20: altmail.command.v1.Append
-	(*Batch)(nil),                 // 21: altmail.command.v1.Batch
-	(*StoreFlags)(nil),            // 22: altmail.command.v1.StoreFlags
-	(*Expunge)(nil),               // 23: altmail.command.v1.Expunge
-	(*Copy)(nil),                  // 24: altmail.command.v1.Copy
-	(*CreateMailbox)(nil),         // 25: altmail.command.v1.CreateMailbox
-	(*DeleteMailbox)(nil),         // 26: altmail.command.v1.DeleteMailbox
-	(*RenameMailboxes)(nil),       // 27: altmail.command.v1.RenameMailboxes
-	(*Subscribe)(nil),             // 28: altmail.command.v1.Subscribe
-	(*TouchRecent)(nil),           // 29: altmail.command.v1.TouchRecent
-	(*Purge)(nil),                 // 30: altmail.command.v1.Purge
-	(*SetUndelete)(nil),           // 31: altmail.command.v1.SetUndelete
-	(*Undelete)(nil),              // 32: altmail.command.v1.Undelete
-	(*PurgeDeleted)(nil),          // 33: altmail.command.v1.PurgeDeleted
-	(*SetPreserved)(nil),          // 34: altmail.command.v1.SetPreserved
-	(*DropContents)(nil),          // 35: altmail.command.v1.DropContents
-	(*OpenHandoff)(nil),           // 36: altmail.command.v1.OpenHandoff
-	(*CloseHandoff)(nil),          // 37: altmail.command.v1.CloseHandoff
-	(*BodyLost)(nil),              // 38: altmail.command.v1.BodyLost
-	(*SetOffload)(nil),            // 39: altmail.command.v1.SetOffload
-	(*Offload)(nil),               // 40: altmail.command.v1.Offload
-	(*Recall)(nil),                // 41: altmail.command.v1.Recall
-	(*Jump)(nil),                  // 42: altmail.command.v1.Jump
-	(*SetMetadata)(nil),           // 43: altmail.command.v1.SetMetadata
-	(*SetACL)(nil),                // 44: altmail.command.v1.SetACL
-	(*BeginImport)(nil),           // 45: altmail.command.v1.BeginImport
-	(*AdoptMailbox)(nil),          // 46: altmail.command.v1.AdoptMailbox
-	(*ResealMail)(nil),            // 47: altmail.command.v1.ResealMail
-	(*Enqueue)(nil),               // 48: altmail.command.v1.Enqueue
-	(*Begin)(nil),                 // 49: altmail.command.v1.Begin
-	(*Claim)(nil),                 // 50: altmail.command.v1.Claim
-	(*Finish)(nil),                // 51: altmail.command.v1.Finish
-	(*ChangeQueue)(nil),           // 52: altmail.command.v1.ChangeQueue
-	(*SetSending)(nil),            // 53: altmail.command.v1.SetSending
-	(*AddTrace)(nil),              // 54: altmail.command.v1.AddTrace
-	(*ExpireTrace)(nil),           // 55: altmail.command.v1.ExpireTrace
-	(*PutScript)(nil),             // 56: altmail.command.v1.PutScript
-	(*ChangeScript)(nil),          // 57: altmail.command.v1.ChangeScript
-	(*SetLevel)(nil),              // 58: altmail.command.v1.SetLevel
-	(*PutNode)(nil),               // 59: altmail.command.v1.PutNode
-	(*RemoveNode)(nil),            // 60: altmail.command.v1.RemoveNode
-	(*PutToken)(nil),              // 61: altmail.command.v1.PutToken
-	(*UseToken)(nil),              // 62: altmail.command.v1.UseToken
-	(*RemoveToken)(nil),           // 63: altmail.command.v1.RemoveToken
-	(*PutDomain)(nil),             // 64: altmail.command.v1.PutDomain
-	(*RemoveDomain)(nil),          // 65: altmail.command.v1.RemoveDomain
-	(*AddAccount)(nil),            // 66: altmail.command.v1.AddAccount
-	(*AddressTraits)(nil),         // 67: altmail.command.v1.AddressTraits
-	(*Credential)(nil),            // 68: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),      // 69: altmail.command.v1.SetAccountStatus
-	(*SetCredential)(nil),         // 70: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),      // 71: altmail.command.v1.RemoveCredential
-	(*ChangeAccount)(nil),         // 72: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),           // 73: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),             // 74: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),          // 75: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),              // 76: altmail.command.v1.PutGroup
-	(*PutShare)(nil),              // 77: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),           // 78: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),            // 79: altmail.command.v1.PutSetting
-	(*Audit)(nil),                 // 80: altmail.command.v1.Audit
-	(*KeepAudit)(nil),             // 81: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),             // 82: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),               // 83: altmail.command.v1.UseRoot
-	(*Reseal)(nil),                // 84: altmail.command.v1.Reseal
-	(*DropRoot)(nil),              // 85: altmail.command.v1.DropRoot
-	(*Result)(nil),                // 86: altmail.command.v1.Result
-	(*Stored)(nil),                // 87: altmail.command.v1.Stored
-	(*Actor_Need)(nil),            // 88: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),            // 89: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),         // 90: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),         // 91: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),       // 92: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil),  // 93: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),      // 94: altmail.command.v1.OpenHandoff.Item
-	(*Offload_Item)(nil),          // 95: altmail.command.v1.Offload.Item
-	(*SetMetadata_Entry)(nil),     // 96: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),       // 97: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),         // 98: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),        // 99: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),      // 100: altmail.command.v1.Finish.Recipient
-	(*AddTrace_Event)(nil),        // 101: altmail.command.v1.AddTrace.Event
-	(*ChangeAccount_Setting)(nil), // 102: altmail.command.v1.ChangeAccount.Setting
-	(*Reseal_Item)(nil),           // 103: altmail.command.v1.Reseal.Item
+	(AccountStatus)(0),                  // 0: altmail.command.v1.AccountStatus
+	(Code)(0),                           // 1: altmail.command.v1.Code
+	(StoreFlags_Mode)(0),                // 2: altmail.command.v1.StoreFlags.Mode
+	(SetACL_Mode)(0),                    // 3: altmail.command.v1.SetACL.Mode
+	(Enqueue_Cause)(0),                  // 4: altmail.command.v1.Enqueue.Cause
+	(ChangeQueue_Action)(0),             // 5: altmail.command.v1.ChangeQueue.Action
+	(ChangeScript_Action)(0),            // 6: altmail.command.v1.ChangeScript.Action
+	(Reseal_What)(0),                    // 7: altmail.command.v1.Reseal.What
+	(*Command)(nil),                     // 8: altmail.command.v1.Command
+	(*Actor)(nil),                       // 9: altmail.command.v1.Actor
+	(*Name)(nil),                        // 10: altmail.command.v1.Name
+	(*Keyword)(nil),                     // 11: altmail.command.v1.Keyword
+	(*Content)(nil),                     // 12: altmail.command.v1.Content
+	(*Placed)(nil),                      // 13: altmail.command.v1.Placed
+	(*UIDRange)(nil),                    // 14: altmail.command.v1.UIDRange
+	(*OpenAccount)(nil),                 // 15: altmail.command.v1.OpenAccount
+	(*UpdateAccount)(nil),               // 16: altmail.command.v1.UpdateAccount
+	(*CloseAccount)(nil),                // 17: altmail.command.v1.CloseAccount
+	(*Deliver)(nil),                     // 18: altmail.command.v1.Deliver
+	(*Filtered)(nil),                    // 19: altmail.command.v1.Filtered
+	(*Append)(nil),                      // 20: altmail.command.v1.Append
+	(*Batch)(nil),                       // 21: altmail.command.v1.Batch
+	(*StoreFlags)(nil),                  // 22: altmail.command.v1.StoreFlags
+	(*Expunge)(nil),                     // 23: altmail.command.v1.Expunge
+	(*Copy)(nil),                        // 24: altmail.command.v1.Copy
+	(*CreateMailbox)(nil),               // 25: altmail.command.v1.CreateMailbox
+	(*DeleteMailbox)(nil),               // 26: altmail.command.v1.DeleteMailbox
+	(*RenameMailboxes)(nil),             // 27: altmail.command.v1.RenameMailboxes
+	(*Subscribe)(nil),                   // 28: altmail.command.v1.Subscribe
+	(*TouchRecent)(nil),                 // 29: altmail.command.v1.TouchRecent
+	(*Purge)(nil),                       // 30: altmail.command.v1.Purge
+	(*SetUndelete)(nil),                 // 31: altmail.command.v1.SetUndelete
+	(*Undelete)(nil),                    // 32: altmail.command.v1.Undelete
+	(*PurgeDeleted)(nil),                // 33: altmail.command.v1.PurgeDeleted
+	(*SetPreserved)(nil),                // 34: altmail.command.v1.SetPreserved
+	(*DropContents)(nil),                // 35: altmail.command.v1.DropContents
+	(*OpenHandoff)(nil),                 // 36: altmail.command.v1.OpenHandoff
+	(*CloseHandoff)(nil),                // 37: altmail.command.v1.CloseHandoff
+	(*BodyLost)(nil),                    // 38: altmail.command.v1.BodyLost
+	(*SetOffload)(nil),                  // 39: altmail.command.v1.SetOffload
+	(*Offload)(nil),                     // 40: altmail.command.v1.Offload
+	(*Recall)(nil),                      // 41: altmail.command.v1.Recall
+	(*Jump)(nil),                        // 42: altmail.command.v1.Jump
+	(*SetMetadata)(nil),                 // 43: altmail.command.v1.SetMetadata
+	(*SetACL)(nil),                      // 44: altmail.command.v1.SetACL
+	(*BeginImport)(nil),                 // 45: altmail.command.v1.BeginImport
+	(*AdoptMailbox)(nil),                // 46: altmail.command.v1.AdoptMailbox
+	(*ResealMail)(nil),                  // 47: altmail.command.v1.ResealMail
+	(*Enqueue)(nil),                     // 48: altmail.command.v1.Enqueue
+	(*Begin)(nil),                       // 49: altmail.command.v1.Begin
+	(*Claim)(nil),                       // 50: altmail.command.v1.Claim
+	(*Finish)(nil),                      // 51: altmail.command.v1.Finish
+	(*ChangeQueue)(nil),                 // 52: altmail.command.v1.ChangeQueue
+	(*SetSending)(nil),                  // 53: altmail.command.v1.SetSending
+	(*AddTrace)(nil),                    // 54: altmail.command.v1.AddTrace
+	(*ExpireTrace)(nil),                 // 55: altmail.command.v1.ExpireTrace
+	(*PutScript)(nil),                   // 56: altmail.command.v1.PutScript
+	(*ChangeScript)(nil),                // 57: altmail.command.v1.ChangeScript
+	(*SetLevel)(nil),                    // 58: altmail.command.v1.SetLevel
+	(*PutNode)(nil),                     // 59: altmail.command.v1.PutNode
+	(*RemoveNode)(nil),                  // 60: altmail.command.v1.RemoveNode
+	(*PutToken)(nil),                    // 61: altmail.command.v1.PutToken
+	(*UseToken)(nil),                    // 62: altmail.command.v1.UseToken
+	(*RemoveToken)(nil),                 // 63: altmail.command.v1.RemoveToken
+	(*PutDomain)(nil),                   // 64: altmail.command.v1.PutDomain
+	(*RemoveDomain)(nil),                // 65: altmail.command.v1.RemoveDomain
+	(*AddAccount)(nil),                  // 66: altmail.command.v1.AddAccount
+	(*AddressTraits)(nil),               // 67: altmail.command.v1.AddressTraits
+	(*Credential)(nil),                  // 68: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),            // 69: altmail.command.v1.SetAccountStatus
+	(*SetCredential)(nil),               // 70: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),            // 71: altmail.command.v1.RemoveCredential
+	(*ChangeAccount)(nil),               // 72: altmail.command.v1.ChangeAccount
+	(*ReleaseReservation)(nil),          // 73: altmail.command.v1.ReleaseReservation
+	(*PutRecord)(nil),                   // 74: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),                // 75: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),                    // 76: altmail.command.v1.PutGroup
+	(*PutShare)(nil),                    // 77: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),                 // 78: altmail.command.v1.RemoveShare
+	(*PutClusterRecord)(nil),            // 79: altmail.command.v1.PutClusterRecord
+	(*Audit)(nil),                       // 80: altmail.command.v1.Audit
+	(*KeepAudit)(nil),                   // 81: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),                   // 82: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),                     // 83: altmail.command.v1.UseRoot
+	(*Reseal)(nil),                      // 84: altmail.command.v1.Reseal
+	(*DropRoot)(nil),                    // 85: altmail.command.v1.DropRoot
+	(*Result)(nil),                      // 86: altmail.command.v1.Result
+	(*Stored)(nil),                      // 87: altmail.command.v1.Stored
+	(*Actor_Need)(nil),                  // 88: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),                  // 89: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),               // 90: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),               // 91: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),             // 92: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil),        // 93: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),            // 94: altmail.command.v1.OpenHandoff.Item
+	(*Offload_Item)(nil),                // 95: altmail.command.v1.Offload.Item
+	(*SetMetadata_Entry)(nil),           // 96: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),             // 97: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),               // 98: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),              // 99: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),            // 100: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),              // 101: altmail.command.v1.AddTrace.Event
+	(*ChangeAccount_ClusterRecord)(nil), // 102: altmail.command.v1.ChangeAccount.ClusterRecord
+	(*Reseal_Item)(nil),                 // 103: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	9,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -9052,7 +9051,7 @@ var file_command_proto_depIdxs = []int32{
 	70,  // 52: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
 	71,  // 53: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
 	76,  // 54: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	79,  // 55: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	79,  // 55: altmail.command.v1.Command.put_cluster_record:type_name -> altmail.command.v1.PutClusterRecord
 	75,  // 56: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
 	77,  // 57: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
 	78,  // 58: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
@@ -9064,7 +9063,7 @@ var file_command_proto_depIdxs = []int32{
 	85,  // 64: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
 	74,  // 65: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
 	72,  // 66: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	73,  // 67: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	73,  // 67: altmail.command.v1.Command.release_reservation:type_name -> altmail.command.v1.ReleaseReservation
 	63,  // 68: altmail.command.v1.Command.remove_token:type_name -> altmail.command.v1.RemoveToken
 	88,  // 69: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
 	12,  // 70: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
@@ -9110,7 +9109,7 @@ var file_command_proto_depIdxs = []int32{
 	68,  // 110: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
 	74,  // 111: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
 	10,  // 112: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	102, // 113: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
+	102, // 113: altmail.command.v1.ChangeAccount.cluster_records:type_name -> altmail.command.v1.ChangeAccount.ClusterRecord
 	67,  // 114: altmail.command.v1.ChangeAccount.traits:type_name -> altmail.command.v1.AddressTraits
 	8,   // 115: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
 	103, // 116: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
@@ -9197,7 +9196,7 @@ func file_command_proto_init() {
 		(*Command_SetCredential)(nil),
 		(*Command_RemoveCredential)(nil),
 		(*Command_PutGroup)(nil),
-		(*Command_PutSetting)(nil),
+		(*Command_PutClusterRecord)(nil),
 		(*Command_ShredAccount)(nil),
 		(*Command_PutShare)(nil),
 		(*Command_RemoveShare)(nil),
@@ -9209,7 +9208,7 @@ func file_command_proto_init() {
 		(*Command_DropRoot)(nil),
 		(*Command_PutRecord)(nil),
 		(*Command_ChangeAccount)(nil),
-		(*Command_ReleaseHold)(nil),
+		(*Command_ReleaseReservation)(nil),
 		(*Command_RemoveToken)(nil),
 	}
 	file_command_proto_msgTypes[8].OneofWrappers = []any{}
