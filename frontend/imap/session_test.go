@@ -338,8 +338,8 @@ func TestConnectionLimits(t *testing.T) {
 	k.login("alice")
 }
 
-// A message is \Recent only in the first session that sees it (RFC 3501 section 2.3.2,
-// H23).
+// A message is \Recent only in the first session that sees it (RFC 3501 section 2.3.2),
+// because the mark is replicated (H23).
 func TestRecent(t *testing.T) {
 	k := newKit(t, nil)
 	k.deliver("INBOX", "Subject: 1\r\n\r\n")
