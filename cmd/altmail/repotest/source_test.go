@@ -48,9 +48,15 @@ func (f *file) imports() []string {
 	return out
 }
 
+// parsed keeps the result of source for the next test. These tests do not run in parallel.
+var parsed []*file
+
 // source parses every Go file, with all build tags.
 func source(t *testing.T) []*file {
 	t.Helper()
+	if parsed != nil {
+		return parsed
+	}
 	var out []*file
 	for _, folder := range roots {
 		err := filepath.WalkDir(filepath.Join(root, folder), func(p string, d fs.DirEntry, err error) error {
@@ -93,6 +99,7 @@ func source(t *testing.T) []*file {
 	if len(out) < 50 {
 		t.Fatalf("only %d Go files found; the root is not where it should be", len(out))
 	}
+	parsed = out
 	return out
 }
 
