@@ -50,7 +50,7 @@ const (
 	maxHandoffs = 200
 	// maxParallelHandoffs limits the handoffs that are delivered at the same time.
 	maxParallelHandoffs = 8
-	// scanEvery is the interval between scans of the accounts for unfinished plans,
+	// scanEvery is the interval between scans of the accounts for pending changes,
 	// unless the driver is woken.
 	scanEvery = 15 * time.Second
 )
@@ -134,9 +134,9 @@ func (r *Driver) scanAccounts(ctx context.Context, wasLeader, woken bool) {
 	}
 
 	r.scanned = now
-	plansErr := r.finishPlans(ctx, auditDue)
+	pendingErr := r.finishPendingChanges(ctx, auditDue)
 	resealErr := r.resealAfterTheft()
-	if err := errors.Join(plansErr, resealErr); err != nil {
+	if err := errors.Join(pendingErr, resealErr); err != nil {
 		r.logFailure("accounts", cluster.Directory, err)
 		r.seen = 0
 		return
@@ -313,7 +313,7 @@ func (r *Driver) deliverItem(
 		return it.Group, err
 	}
 	for _, s := range res.Stored {
-		// The message was acknowledged, and the account has been closed since (H14).
+		// The message was acknowledged, and the account has been closed since.
 		if s.Code != commandpb.Code_OK && s.Code != commandpb.Code_EXISTS {
 			r.writer.stats.handoffsLost.Add(1)
 			r.writer.cfg.Logger.Warn("pending delivery dropped: the account no longer accepts mail",

@@ -50,7 +50,7 @@ type Root struct {
 	Created  time.Time
 	Since    time.Time // when it became current; zero before
 	Accounts int
-	Others   int // domains, join tokens, settings
+	Others   int // domains, join tokens, records
 	// Waits names the members that do not hold it yet, while it is handed out.
 	Waits []string
 }
@@ -218,8 +218,8 @@ func (k *Keeper) localReport() (*Node, error) {
 	return n, nil
 }
 
-// sendRootKey hands a root key to a member. This node may not have heard yet that the
-// member was evicted, so it asks a majority first (H6).
+// sendRootKey hands a root key to a member. This node may not have heard yet that the member was
+// evicted, so it asks a majority first: only the directory admits a peer (H6).
 func (k *Keeper) sendRootKey(
 	ctx context.Context, to cluster.NodeID, epoch uint32,
 ) (key [keyring.KeySize]byte, err error) {

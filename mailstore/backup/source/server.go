@@ -73,7 +73,8 @@ type Config struct {
 	Group   func(cluster.GroupID) (cluster.Group, bool)
 	Machine func(cluster.GroupID) (Machine, bool)
 	Bodies  Bodies
-	// FindBody returns a body if the state refers to it, wherever it is (O7).
+	// FindBody returns a body if the state refers to it, wherever it is. An offloaded body never
+	// counts as gone (O7).
 	FindBody func(cluster.GroupID, cluster.BodyID) (b state.Body, found bool, err error)
 	Complete func(cluster.GroupID) bool
 	// Entries reads a group's log, as group.Group.Entries does. If it is nil, no logs are
@@ -155,7 +156,7 @@ func (s *Server) Close() error {
 // Grant returns what the holder of a key may do, or grant.ErrRefused.
 func (s *Server) Grant(spki []byte) (grant.Grant, error) {
 	r := s.c.Directory.Read()
-	row, _, err := r.Setting(grant.Record)
+	row, _, err := r.ClusterRecord(grant.Record)
 	if err := errors.Join(err, r.Close()); err != nil {
 		return grant.Grant{}, err
 	}
