@@ -48,7 +48,7 @@ func (d *differ) search(g *hostile) {
 				break
 			}
 			if b[n+1] != want[n+1] {
-				d.used["keys put together"]++
+				d.used["combined search keys"]++
 				break
 			}
 		}

@@ -22,31 +22,31 @@ var differences = []struct {
 	{"day of one digit", func(x *difference) bool {
 		return x.item == "INTERNALDATE" && strings.TrimPrefix(x.a.text, " ") == strings.TrimPrefix(x.b.text, "0")
 	}},
-	{"part that is not there", func(x *difference) bool {
+	{"part that does not exist", func(x *difference) bool {
 		return x.a != nil && x.a.kind == datumNil && x.b != nil && x.b.text == "" && strings.HasSuffix(x.item, ".9]")
 	}},
-	{"HEADER and TEXT of a part that is no message", func(x *difference) bool {
+	{"HEADER and TEXT of a part that is not a message", func(x *difference) bool {
 		return x.a != nil && x.a.kind == datumNil && ofPart(x.item, ".HEADER", ".TEXT") && x.part().Kind != message.Message
 	}},
-	{"BINARY of what is no leaf", func(x *difference) bool {
+	{"BINARY of a part that is not a leaf", func(x *difference) bool {
 		return strings.HasPrefix(x.att, "BINARY") && (strings.Contains(x.att, "[]") || x.part().Kind != message.Leaf)
 	}},
 	{"BINARY of an encoding with more than its name", func(x *difference) bool {
 		return strings.HasPrefix(x.att, "BINARY") && x.ta == "OK" && !encodingToken.Match(message.Lookup(x.header, "Content-Transfer-Encoding"))
 	}},
-	{"BINARY.SIZE that BINARY does not bear out", func(x *difference) bool {
+	{"BINARY.SIZE that differs from the size of BINARY", func(x *difference) bool {
 		p := x.part()
 		plain := p.Encoding == nil || strings.EqualFold(string(p.Encoding), "7bit") || strings.EqualFold(string(p.Encoding), "8bit") || strings.EqualFold(string(p.Encoding), "binary")
 		return strings.HasPrefix(x.item, "BINARY.SIZE") && (x.inMessage() || plain && count(x.a) == p.Body.Len)
 	}},
-	{"keys put together", func(*difference) bool { return false }}, // search looks itself
-	{"session that ends", func(x *difference) bool { return x.ta != "BAD" && x.tb == "BYE" }},
-	{"date that is none", func(x *difference) bool {
+	{"combined search keys", func(*difference) bool { return false }}, // search looks itself
+	{"content that ends the session", func(x *difference) bool { return x.ta != "BAD" && x.tb == "BYE" }},
+	{"malformed date", func(x *difference) bool {
 		date := message.Lookup(x.index.Parts[0].Header.Of(x.raw), "Date")
 		_, err := mail.ParseDate(string(date))
 		return searchItem(x, "SENT") && err != nil && x.sentSays(date) == x.ours()
 	}},
-	{"search in an address list that is more than envelopes show", func(x *difference) bool {
+	{"search in an address list with text that ENVELOPE omits", func(x *difference) bool {
 		if !searchItem(x, "FROM", "TO", "CC", "BCC") {
 			return false
 		}
@@ -77,10 +77,10 @@ var differences = []struct {
 	{"search in wrapped or mislabelled text", func(x *difference) bool {
 		return searchItem(x, "TEXT", "BODY") && x.ours() && x.isOnlyInReadText()
 	}},
-	{"search in a message that is not whole", func(x *difference) bool {
+	{"search in a malformed message", func(x *difference) bool {
 		return searchItem(x, "TEXT", "BODY") && !x.clean()
 	}},
-	{"encoded word that is none, odd octets in a header", func(x *difference) bool {
+	{"malformed encoded word, or invalid bytes in a header", func(x *difference) bool {
 		if searchItem(x, "SUBJECT", "HEADER", "FROM", "TO", "CC", "BCC") {
 			found, values := x.fieldSays()
 			return found == x.ours() && slices.ContainsFunc(values, oddWords)
@@ -90,7 +90,7 @@ var differences = []struct {
 	{"case of a media type", func(x *difference) bool {
 		return (x.item == "body type" || x.item == "body subtype") && strings.EqualFold(x.a.text, x.b.text)
 	}},
-	{"white space and odd octets in a text", func(x *difference) bool {
+	{"white space and invalid bytes in a text", func(x *difference) bool {
 		return texts(x) && plain(x.a.text) == plain(x.b.text) && x.a.text == strings.Trim(x.a.text, " \t\r")
 	}},
 	{"last line without an end", func(x *difference) bool {
@@ -119,10 +119,10 @@ var differences = []struct {
 		return (ofPart(x.item, "") && x.a != nil && x.b != nil && x.a.text+"\r\n" == x.b.text) || x.item == "body octets" && count(x.a)+2 == count(x.b) ||
 			x.item == "body lines" && count(x.a)+1 == count(x.b) && x.part().Kind == message.Message
 	}},
-	{"media type that is none", func(x *difference) bool {
+	{"malformed media type", func(x *difference) bool {
 		return strings.HasPrefix(x.item, "body ") && typeless(x.b)
 	}},
-	{"parameters that are none", func(x *difference) bool {
+	{"malformed parameters", func(x *difference) bool {
 		return slices.Contains([]string{"body parameters", "body disposition"}, x.item) && hasLeaves(x.a, x.b) &&
 			(!mediaType(x.header, "Content-Type") || !mediaType(x.header, "Content-Disposition")) ||
 			slices.Contains([]string{"body kind", "body type", "body subtype"}, x.item) && !mediaType(x.header, "Content-Type") ||
@@ -131,7 +131,7 @@ var differences = []struct {
 	{"MIME fields without a Content-Type", func(x *difference) bool {
 		return strings.HasPrefix(x.item, "body ") && x.b != nil && (x.b.kind == datumNil || x.item == "body encoding" && x.b.text == "7bit") && occurrences(x.header, "Content-Type") == 0
 	}},
-	{"transfer encoding that is none", func(x *difference) bool {
+	{"malformed transfer encoding", func(x *difference) bool {
 		return (x.item == "body encoding" || strings.HasPrefix(x.att, "BINARY") && x.ta == "NO") && !encodingToken.Match(message.Lookup(x.header, "Content-Transfer-Encoding"))
 	}},
 	{"transfer encoding of any part damaged or unknown", func(x *difference) bool {
@@ -141,10 +141,10 @@ var differences = []struct {
 		return (x.item == "body parameters" || x.item == "body disposition") && bytes.Contains(x.header, []byte("*")) &&
 			sorted(x.a.String()) == sorted(pieceNumber.ReplaceAllString(x.b.String(), `*"`))
 	}},
-	{"list of languages that is none", func(x *difference) bool {
+	{"malformed list of languages", func(x *difference) bool {
 		return x.item == "body language" && !languages.Match(message.Lookup(x.header, "Content-Language"))
 	}},
-	{"address list that is none", func(x *difference) bool {
+	{"malformed address list", func(x *difference) bool {
 		return addressItem(x) && !validAddresses(x) && hasAll(x.a, x.b) && inventsNone(x.a, slices.Concat(x.field(), []byte(" "), message.Lookup(x.header, "from")))
 	}},
 	{"words of a name without a space between", func(x *difference) bool {
@@ -153,7 +153,7 @@ var differences = []struct {
 	{"empty members of an address list", func(x *difference) bool {
 		return addressItem(x) && same(x.a, withoutMissing(x.b))
 	}},
-	{"field that may come once", func(x *difference) bool {
+	{"repeated field that may occur only once", func(x *difference) bool {
 		return strings.HasPrefix(x.att, "BINARY") && repeatedMIME(x.header) || envelopeItem(x) && (occurrences(x.header, envelopeName(x)) > 1 || addressItem(x) && occurrences(x.header, "from") > 1) || strings.HasPrefix(x.item, "body ") && repeatedMIME(x.header)
 	}},
 }
