@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -53,6 +54,11 @@ func (g guide) section(t *testing.T, name string) (out guide) {
 		t.Fatalf("no commands under the heading %q", name)
 	}
 	return out
+}
+
+// omitSections returns the commands that are under none of the named headings.
+func (g guide) omitSections(names ...string) guide {
+	return slices.DeleteFunc(slices.Clone(g), func(c command) bool { return slices.Contains(names, c.section) })
 }
 
 func must(t *testing.T, err error) {

@@ -16,9 +16,11 @@ func TestThreeHosts(t *testing.T) {
 	}
 	l.publish(outsideDomain, "@ MX 10 mx\n"+formatAddresses("outside")) // which is down, so mail waits
 	l.check("backup", installPackage)
-	operations := slices.DeleteFunc(readGuide(t, "docs/operations.md"), func(c command) bool { return c.section == "Build a release" })
+	// The omitted sections need an editor, a relay or further accounts.
+	operations := readGuide(t, "docs/operations.md").omitSections("The unlock key as a systemd credential", "Set up by hand")
+	sending := readGuide(t, "docs/sending.md").omitSections("Use a smarthost or routes", "Shared sender addresses")
 	var runbook guide
-	for _, page := range []string{"backup", "failures", "keys", "accounts"} {
+	for _, page := range []string{"backup", "failures", "keys", "logs", "plans"} {
 		runbook = append(runbook, readGuide(t, "docs/"+page+".md")...)
 	}
 	sections := func(names ...string) {
@@ -46,17 +48,18 @@ func TestThreeHosts(t *testing.T) {
 	l.check("node1", `printf 'Subject: test\r\n\r\nIt works.\r\n' | curl -sS smtp://localhost --mail-from '' --mail-rcpt anna@example.se -T -`)
 	l.await("node3", readMail)
 	l.play(operations)
-	l.play(readGuide(t, "docs/sending.md"))
+	l.play(sending)
+	sections("Create a plan", "Add a paying customer", "Record a payment")
 	l.await("node1", imap+" -X 'CREATE Archive/2024'")
 	l.await("node1", imap+"INBOX -X 'COPY 1 Archive/2024'")
 
-	sections("Set up backups")
-	rest := until("Every day", "backup# altmail backup pull")
+	sections("Set up backups", "Every day")
 	l.check("backup", "systemctl is-active altmail-backup.timer; altmail backup list --repo /srv/altmail-backup | grep node")
-	l.play(rest)
+	l.check("backup", "grep AGE-SECRET-KEY- altmail-identity.txt > from-paper.txt")
+	sections("Pull by hand", "Remove old snapshots", "Verify the repository", "Rehearse a restore")
 	l.await("node1", "cp -r /srv/altmail-backup /mnt; chown -R altmail /mnt/altmail-backup")
 	l.await("node1", imap+" -X 'DELETE Archive/2024'")
-	sections("One account, one mailbox, one message", "A deleted mailbox", "The audit log",
+	sections("One account, one mailbox, one message", "A deleted mailbox", "The audit log", "Verify the audit log",
 		"Check that deleted mail is erased", "Damaged disks", "Keys and erasure", "A new root key", "Mail that only its user can read")
 
 	l.await("node1", "altmail cluster status")
@@ -65,7 +68,7 @@ func TestThreeHosts(t *testing.T) {
 	l.await("node3", "altmail cluster status; "+readMail)
 
 	// The runbook recovers from node3, so that must be the survivor that holds most.
-	rest = until("The majority is lost for good", "node3# systemctl stop")
+	rest := until("The majority is lost for good", "node3# systemctl stop")
 	l.await("node3", "altmail cluster transfer node3")
 	l.destroy("node2")
 	l.play(rest)
@@ -76,12 +79,12 @@ func TestThreeHosts(t *testing.T) {
 	l.await("node1", "altmail queue release --reason restored; "+twoWork+"; altmail cluster open")
 	l.await("node2", readMail)
 
-	rest = until("Let the other nodes keep the unlock key", "node1# altmail key unlock")
+	sections("Let the other nodes keep the unlock key")
 	l.await("node2", "systemctl stop altmail")
 	l.await("node1", `rm -f /etc/altmail/unlock.key
 		sed -i "s/^source = .*/source = 'peers'/" /etc/altmail/altmail.toml
 		systemctl stop altmail; systemctl start --no-block altmail`) // it is not ready without its key
-	l.play(rest)
+	sections("Start when no other node runs")
 	l.await("node2", "systemctl start altmail")
 	l.await("node1", readMail)
 }

@@ -125,7 +125,7 @@ func TestSupport(t *testing.T) {
 
 	// The guide's example.se is the provider's domain, but the demo has another.
 	run("node1", "altmail config set accounts.alias_domains example.se")
-	billing := g.section(t, "The billing system")
+	billing := readGuide(t, "docs/api.md")
 	run(billing[0].host, billing[0].text)
 	for range 2 {
 		want(run(billing[1].host, billing[1].text), `"paidUntil": ?"2099-12-31"`)
