@@ -226,14 +226,14 @@ var rules = []rule{
 	{
 		name:  "test helpers stay in tests",
 		from:  []string{"cmd/...", "frontend/...", "bench/..."},
-		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest"},
+		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest"},
 		why:   "they open stores without the guards of a node",
 	},
 	{
 		name:   "test helpers stay in tests (stores)",
 		from:   []string{"mailstore/...", "cluster/..."},
 		except: map[string]string{"mailstore/storetest -> mailstore/offload/offloadtest": "it is a test helper too"},
-		never:  []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest"},
+		never:  []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest"},
 		why:    "they open stores without the guards of a node",
 	},
 }
