@@ -76,7 +76,7 @@ func join(t *testing.T, c *lab.Cluster, n *lab.Node) {
 			from = x
 		}
 	}
-	tok, _, err := c.CLI(ctx, from, "cluster", "token")
+	tok, _, err := c.CLI(ctx, from, "cluster", "invite")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -292,7 +292,7 @@ func TestQuorumGuard(t *testing.T) {
 	}
 	refused(c.Nodes[0], "cluster", "evict", c.Nodes[1].Name)
 	refused(c.Nodes[0], "cluster", "leave")
-	refused(c.Nodes[0], "cluster", "token")
+	refused(c.Nodes[0], "cluster", "invite")
 	if s, err := c.Status(ctx, c.Nodes[0]); err != nil || s.Healthy {
 		t.Errorf("status without a quorum: %+v, %v", s, err)
 	}

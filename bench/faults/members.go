@@ -99,7 +99,7 @@ func (f *field) joinNode(ctx context.Context, n *lab.Node, votes bool) error {
 		if at == n {
 			return errors.New("not by itself")
 		}
-		tok, _, err := f.c.CLI(tctx, at, "cluster", "token")
+		tok, _, err := f.c.CLI(tctx, at, "cluster", "invite")
 		if err != nil {
 			return err
 		}

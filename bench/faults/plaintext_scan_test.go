@@ -199,7 +199,7 @@ func pullBackup(t *testing.T, ctx context.Context, c *lab.Cluster) (repo string)
 	repo, credential := filepath.Join(t.TempDir(), "repo"), filepath.Join(t.TempDir(), "credential")
 	id, err := age.GenerateX25519Identity()
 	if err == nil {
-		_, _, err = c.CLI(ctx, c.Nodes[0], "backup", "grant", "noise", "--recipient", id.Recipient().String(), "--out", credential)
+		_, _, err = c.CLI(ctx, c.Nodes[0], "backup", "grant", "add", "noise", "--recipient", id.Recipient().String(), "--out", credential)
 	}
 	if err != nil {
 		t.Fatal(err)

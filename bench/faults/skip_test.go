@@ -71,7 +71,7 @@ func (p *poisoned) findInRunbook(text string) string {
 
 // awaitNamedEntry restarts the nodes that end, as systemd does, until one names a new entry.
 func (p *poisoned) awaitNamedEntry(nodes []*lab.Node) (entry string) {
-	advice := regexp.MustCompile(`altmail cluster skip --check (\d+-\d+-\w+)`)
+	advice := regexp.MustCompile(`altmail cluster skip --dry-run (\d+-\d+-\w+)`)
 	p.must(p.Wait(p.ctx, func() (bool, error) {
 		for _, n := range nodes {
 			ended, _ := n.Ended()
@@ -105,7 +105,7 @@ func (p *poisoned) followRunbook(nodes []*lab.Node, flags ...string) (entry stri
 	}
 	var confirmations []string
 	for _, n := range nodes {
-		out := p.runOK(n, fillIn("--check", nil)...)
+		out := p.runOK(n, fillIn("--dry-run", nil)...)
 		p.t.Log(out)
 		_, confirmation, _ := strings.Cut(out, "confirmation: ")
 		confirmations = append(confirmations, strings.TrimSpace(confirmation))
@@ -154,7 +154,7 @@ func (p *poisoned) grantBackup() (pull func(), restoreAt func(time.Time)) {
 	key, err := age.GenerateX25519Identity()
 	p.must(err)
 	p.must(os.WriteFile(identity, []byte(key.String()), 0o600))
-	p.runOK(p.Nodes[0], "backup", "grant", "test", "--recipient", key.Recipient().String(), "--out", credential)
+	p.runOK(p.Nodes[0], "backup", "grant", "add", "test", "--recipient", key.Recipient().String(), "--out", credential)
 	pull = func() {
 		out, err := exec.CommandContext(p.ctx, p.Bin, "backup", "pull", "--logs", "--credential", credential, "--repo", repo).CombinedOutput()
 		if err != nil {
@@ -270,7 +270,7 @@ func TestSkipPoisonedEntry(t *testing.T) {
 	t.Log("a node joins after the skips")
 	joiner, err := c.Make(ctx, "joiner", nil)
 	p.must(err)
-	_, err = c.Pipe(ctx, joiner, p.runOK(first, "cluster", "token"), "cluster", "join", "--token-file", "-")
+	_, err = c.Pipe(ctx, joiner, p.runOK(first, "cluster", "invite"), "cluster", "join", "--token-file", "-")
 	p.must(err)
 	c.Nodes = append(c.Nodes, joiner)
 	p.must(c.StartNode(ctx, joiner))

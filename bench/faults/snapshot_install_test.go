@@ -23,9 +23,9 @@ func TestInstall(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		text := strings.Replace(string(b), "# log_entries = 200000", "log_entries = 64", 1)
+		text := strings.Replace(string(b), "[store]\n", "[store]\nlog_entries = 64\n", 1)
 		if text == string(b) {
-			t.Fatal("no log_entries in the configuration")
+			t.Fatal("no [store] in the configuration")
 		}
 		if err := os.WriteFile(n.Config, []byte(text), 0o600); err != nil {
 			t.Fatal(err)

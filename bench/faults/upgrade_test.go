@@ -235,7 +235,7 @@ func (u *upgrade) clearFlagged() error {
 
 // join tries to add a node that runs the given program.
 func (u *upgrade) join(ctx context.Context, program string) error {
-	token, _, err := u.CLI(ctx, u.Nodes[0], "cluster", "token")
+	token, _, err := u.CLI(ctx, u.Nodes[0], "cluster", "invite")
 	if err != nil {
 		return err
 	}

@@ -274,7 +274,7 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (n *Nod
 
 // Join makes a node a member with a token from another and serves it.
 func (c *Cluster) Join(ctx context.Context, n, from *Node) error {
-	tok, _, err := c.CLI(ctx, from, "cluster", "token")
+	tok, _, err := c.CLI(ctx, from, "cluster", "invite")
 	if err != nil {
 		return err
 	}

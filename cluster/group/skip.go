@@ -54,7 +54,7 @@ func (g *Group) explainFailure(logs []*raft.Log, cause error) error {
 	if err != nil || e.Kind != cluster.KindCommand {
 		return fmt.Errorf("cannot apply entry %d, which is no command: %w", first, cause)
 	}
-	return fmt.Errorf("cannot apply entry %d: %w; if it stops the other nodes too, see docs/failures.md and run: altmail cluster skip --check %s",
+	return fmt.Errorf("cannot apply entry %d: %w; if it stops the other nodes too, see docs/failures.md and run: altmail cluster skip --dry-run %s",
 		first, cause, nameEntry(g.o.Group, &e))
 }
 

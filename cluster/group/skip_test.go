@@ -22,7 +22,7 @@ func panicOnPoison(entries []cluster.Entry) error {
 	return nil
 }
 
-var skipAdvice = regexp.MustCompile(`cluster skip --check (\S+)`)
+var skipAdvice = regexp.MustCompile(`cluster skip --dry-run (\S+)`)
 
 // awaitNamedEntry waits until some node has stopped and named an entry.
 func (w *world) awaitNamedEntry() (name EntryName) {

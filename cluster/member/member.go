@@ -40,7 +40,7 @@ type Token struct {
 // A Store returns these errors.
 var (
 	ErrNameTaken = errors.New("a node with that name or id exists")
-	ErrNoToken   = errors.New("no such join token: it was already used or has expired. Create another on a running node: altmail cluster token")
+	ErrNoToken   = errors.New("no such join token: it was already used or has expired. Create another on a running node: altmail cluster invite")
 	ErrNoNode    = errors.New("no such node")
 	ErrRemoved   = errors.New("this node was removed from its cluster (it left or was evicted): empty its data directory and run altmail cluster join")
 )

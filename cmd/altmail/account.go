@@ -23,10 +23,8 @@ type accountCmd struct {
 	Show    accountShowCmd    `cmd:"" help:"Show one account."`
 	Passwd  accountPasswdCmd  `cmd:"" help:"Set an account's password, and remove its app passwords."`
 	Reset   accountResetCmd   `cmd:"" help:"Print a one-time link with which the user chooses a password, or reset two-step login."`
-	Set     accountSetCmd     `cmd:"" help:"Set an account's plan, paid-until date, customer reference or time zone."`
+	Set     accountSetCmd     `cmd:"" help:"Change an account's plan, payment, quota or other settings. Exits 3 if only some changes were made."`
 	Rename  accountRenameCmd  `cmd:"" help:"Change an account's main address."`
-	Quota   accountQuotaCmd   `cmd:"" help:"Set an account's quota."`
-	Mask    accountMaskCmd    `cmd:"" help:"Hide IMAP capabilities from an account's clients, or turn optional ones on."`
 	Share   accountShareCmd   `cmd:"" help:"Share a mailbox with another account, or list an account's shares."`
 	Sending accountSendingCmd `cmd:"" help:"Show, delay, freeze or resume an account's mail to the outside."`
 	Suspend accountSuspendCmd `cmd:"" help:"Stop logins and changes, and hold queued mail; mail still arrives."`
@@ -36,8 +34,8 @@ type accountCmd struct {
 	Import  accountImportCmd  `cmd:"" help:"Import mail from another IMAP server, a Maildir, or mbox files."`
 	Export  accountExportCmd  `cmd:"" help:"Write all of an account's data: its mail as a Maildir or mbox files, and the rest as JSON."`
 
-	Folders  accountFoldersCmd  `cmd:"" help:"Show or set when an account's Trash and Junk empty themselves, and where its junk is delivered."`
-	Undelete accountUndeleteCmd `cmd:"" help:"List or bring back an account's deleted mail and folders, or set how long they stay recoverable."`
+	Deleted  accountDeletedCmd  `cmd:"" help:"List or purge the deleted mail that is still recoverable."`
+	Undelete accountUndeleteCmd `cmd:"" help:"Bring back an account's deleted mail and mailboxes."`
 
 	AppPassword  appPasswordCmd         `cmd:"" help:"Manage passwords for single devices and programs."`
 	ImportPasswd accountImportPasswdCmd `cmd:"" help:"Create accounts from a Dovecot passwd-file, with their hashed passwords."`
@@ -58,8 +56,8 @@ type accountAddCmd struct {
 	PasswordFile  string       `help:"File with the password on its first line; - is standard input." placeholder:"FILE" xor:"password"`
 	HashFile      string       `help:"File with the hashed password on its first line, as in a Dovecot passwd-file: {SCHEME}hash. Must have mode 600." placeholder:"FILE" type:"path" xor:"password"`
 	Invite        bool         `help:"Print a one-time link with which the user chooses the password." xor:"password"`
-	Quota         *config.Size `help:"Storage limit, such as 500MB or 2GiB; 0 is no limit. Default: that of the plan, or limits.default_quota."`
-	QuotaMessages uint64       `help:"Messages the account may hold; 0 is no limit."`
+	Quota         *config.Size `help:"Storage limit, such as 500MB or 2GiB; 0 is no limit. Default: that of the plan, or limits.default_quota." placeholder:"SIZE"`
+	QuotaMessages uint64       `help:"Messages the account may hold; 0 is no limit." placeholder:"N"`
 	termsFlags
 }
 
@@ -236,49 +234,11 @@ func (c *accountPasswdCmd) readFormer(e *env, locked bool) ([]byte, error) {
 	return former, nil
 }
 
-type accountQuotaCmd struct {
-	configFlag
-	jsonFlag
-	Address  string      `arg:"" help:"Any address of the account."`
-	Bytes    config.Size `arg:"" help:"Storage limit, such as 500MB or 2GiB; 0 is no limit."`
-	Messages *uint64     `arg:"" optional:"" help:"Message limit; 0 is no limit. Unchanged if omitted."`
-}
-
-func (c *accountQuotaCmd) Run(e *env, a adminClient) error {
-	r, err := a.SetQuota(e.ctx, &adminpb.SetQuotaRequest{
-		Address:       c.Address,
-		QuotaBytes:    new(uint64(c.Bytes)),
-		QuotaMessages: c.Messages,
-	})
-	if err != nil || c.JSON {
-		return c.printResult(e, r, err)
-	}
-	warnOfTinyQuota(e, r.QuotaBytes)
-	_, err = fmt.Fprintf(e.stdout, "quota of %s: size %s, messages %s\n",
-		c.Address, formatSizeLimit(r.QuotaBytes), formatLimit(r.QuotaMessages))
-	return err
-}
-
 // warnOfTinyQuota warns of a quota that was probably meant to have a unit.
 func warnOfTinyQuota(e *env, bytes uint64) {
 	if bytes > 0 && bytes < 1e6 {
 		fmt.Fprintln(e.stderr, "! this quota refuses almost all mail; a size without a unit is in bytes")
 	}
-}
-
-type accountMaskCmd struct {
-	configFlag
-	jsonFlag
-	Address      string   `arg:"" help:"Any address of the account."`
-	Capabilities []string `arg:"" optional:"" help:"IMAP capabilities to hide, starting at the next login; none resets the list. A leading + enables an optional one: +UIDONLY (breaks some clients), +MESSAGELIMIT=N (at most N messages per command)."`
-}
-
-func (c *accountMaskCmd) Run(e *env, a adminClient) error {
-	r, err := a.SetMask(e.ctx, &adminpb.SetMaskRequest{Address: c.Address, Capabilities: c.Capabilities})
-	if err != nil {
-		return err
-	}
-	return printAccount(e, r, c.JSON)
 }
 
 type accountSuspendCmd struct {
@@ -348,6 +308,7 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 			formatKeepTime(a.UndeleteSeconds), formatCount(a.DeletedMessages, "message", "messages"),
 			humanize.IBytes(a.DeletedBytes))})
 	}
+	rows = append(rows, listFolderSettings(a.Folders)...)
 	if a.Locked {
 		rows = append(rows, []string{"mail", "locked with the password"})
 	}

@@ -29,16 +29,16 @@ type accountExportCmd struct {
 	configFlag
 	jsonFlag
 	Address string `arg:"" help:"Any address of the account."`
-	To      string `help:"Directory to create for the mail, the Sieve scripts, manifest.jsonl and the JSON files." required:"" placeholder:"DIR" type:"path"`
-	Format  string `help:"maildir (Dovecot's layout, which keeps UIDs and subscriptions) or mbox." enum:"maildir,mbox" default:"maildir"`
+	Out     string `help:"Directory to create for the mail, the Sieve scripts, manifest.jsonl and the JSON files." required:"" placeholder:"DIR" type:"path"`
+	Format  string `help:"maildir (Dovecot's layout, which keeps UIDs and subscriptions) or mbox. Default: ${default}." enum:"maildir,mbox" default:"maildir" placeholder:"FORMAT"`
 
-	Since        string `help:"Only mail that arrived on this day (UTC) or later, such as 2027-01-01, and the records of those days." placeholder:"DATE"`
-	Until        string `help:"Only mail that arrived on this day (UTC) or earlier, and the records of those days." placeholder:"DATE"`
-	MetadataOnly bool   `help:"Write no subject, body or other content. messages.json has each message's mailbox, flags, size, dates, addresses and route." excludes:"format"`
+	Since        wholeDay `help:"Only mail that arrived on this day (UTC) or later, such as 2027-01-01, and the records of those days." placeholder:"DATE"`
+	Until        wholeDay `help:"Only mail that arrived on this day (UTC) or earlier, and the records of those days." placeholder:"DATE"`
+	MetadataOnly bool     `help:"Write no subject, body or other content. messages.json has each message's mailbox, flags, size, dates, addresses and route." excludes:"format"`
 }
 
 func (c *accountExportCmd) checkUsage() error {
-	_, err := provision.ParseExportLimit(c.Since, c.Until, c.MetadataOnly)
+	_, err := provision.ParseExportLimit(string(c.Since), string(c.Until), c.MetadataOnly)
 	return exit.With(exit.Usage, err)
 }
 
@@ -53,10 +53,10 @@ type exported interface {
 // Run writes to a temporary directory next to the target and renames it when the
 // export is complete.
 func (c *accountExportCmd) Run(e *env, a adminClient) error {
-	if _, err := os.Lstat(c.To); !errors.Is(err, os.ErrNotExist) {
-		return exit.Errorf(exit.NotAllowed, "%s is there already: nothing is written over", c.To)
+	if _, err := os.Lstat(c.Out); !errors.Is(err, os.ErrNotExist) {
+		return exit.Errorf(exit.NotAllowed, "%s is there already: nothing is written over", c.Out)
 	}
-	tmp, err := os.MkdirTemp(filepath.Dir(filepath.Clean(c.To)), filepath.Base(c.To)+".partial-")
+	tmp, err := os.MkdirTemp(filepath.Dir(filepath.Clean(c.Out)), filepath.Base(c.Out)+".partial-")
 	if err != nil {
 		return err
 	}
@@ -70,10 +70,10 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 	if err := syncTree(tmp); err != nil { // the user may close the account next
 		return errors.Join(err, os.RemoveAll(tmp))
 	}
-	if err := os.Rename(tmp, c.To); err != nil {
+	if err := os.Rename(tmp, c.Out); err != nil {
 		return errors.Join(err, os.RemoveAll(tmp))
 	}
-	if err := disk.SyncDir(disk.Private, filepath.Dir(c.To)); err != nil {
+	if err := disk.SyncDir(disk.Private, filepath.Dir(c.Out)); err != nil {
 		return err
 	}
 
@@ -82,13 +82,13 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 		err = exit.Errorf(exit.Partly, "%d messages or keywords could not be written; see above", x.lost)
 	}
 	return c.printResult(e, object{
-		"directory":     c.To,
+		"directory":     c.Out,
 		"messages":      x.messages,
 		"bytes":         x.bytes,
 		"mailboxes":     x.mailboxes,
 		"lost":          x.lost,
-		"since":         c.Since,
-		"until":         c.Until,
+		"since":         string(c.Since),
+		"until":         string(c.Until),
 		"metadata_only": c.MetadataOnly,
 	}, err)
 }
@@ -97,10 +97,10 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 func (c *accountExportCmd) printSummary(e *env, x *export) {
 	var limits []string
 	if c.Since != "" {
-		limits = append(limits, "from "+c.Since+" (UTC)")
+		limits = append(limits, "from "+string(c.Since)+" (UTC)")
 	}
 	if c.Until != "" {
-		limits = append(limits, "up to and including "+c.Until+" (UTC)")
+		limits = append(limits, "up to and including "+string(c.Until)+" (UTC)")
 	}
 	out := c.textOutput(e)
 	if c.MetadataOnly {
@@ -172,8 +172,8 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 func (x *export) receiveAccount(c *accountExportCmd, call exportCall) error {
 	st, err := call(x.e.ctx, &adminpb.ExportAccountRequest{
 		Address:      c.Address,
-		Since:        c.Since,
-		Until:        c.Until,
+		Since:        string(c.Since),
+		Until:        string(c.Until),
 		MetadataOnly: c.MetadataOnly,
 	})
 	if err != nil {

@@ -47,11 +47,11 @@ type accountImportCmd struct {
 	Exclude      []string `help:"Leave out matching mailboxes and their subfolders. Can be repeated." placeholder:"PATTERN" sep:"none" needs:"imap,maildir,mbox,mh,cyrus"`
 	Manifest     string   `help:"Write what was left out, and why, to this file as JSON lines. The file is replaced." placeholder:"FILE" type:"path"`
 	JSON         bool     `name:"json" help:"Print the report as JSON."`
-	Mailbox      string   `help:"Mailbox for a single mbox file. Default: the name of the file." needs:"mbox"`
-	User         string   `help:"Login name at the old server. Default: the address." needs:"imap,pop3"`
+	Mailbox      string   `help:"Mailbox for a single mbox file. Default: the name of the file." needs:"mbox" placeholder:"NAME"`
+	User         string   `help:"Login name at the old server. Default: the address." needs:"imap,pop3" placeholder:"NAME"`
 	PasswordFile string   `help:"File whose first line is the password there, readable only by its owner; - is standard input. Default: ask." placeholder:"FILE" needs:"imap,pop3"`
 	OAuth2       bool     `name:"oauth2" help:"The password is an OAuth 2 access token (Outlook.com, Microsoft 365, Gmail)." xor:"oauth2" needs:"imap"`
-	TLS          string   `name:"tls" help:"Encryption of IMAP and POP3: implicit, starttls, none." enum:"implicit,starttls,none" default:"implicit" needs:"imap,pop3"`
+	TLS          string   `name:"tls" help:"Encryption of IMAP and POP3: implicit, starttls, none. Default: ${default}." enum:"implicit,starttls,none" default:"implicit" needs:"imap,pop3" placeholder:"MODE"`
 	CAFile       string   `name:"ca-file" help:"Trust this certificate authority for the old server." placeholder:"FILE" type:"path" needs:"imap,pop3"`
 	AcceptRisk   []string `help:"Accept a named risk: mix-mail, cleartext, mass-removal, incomplete-source, wrong-size." placeholder:"RISK" enum:"mix-mail,cleartext,mass-removal,incomplete-source,wrong-size"`
 }

@@ -28,8 +28,8 @@ type accountImportPasswdCmd struct {
 	jsonFlag
 	File       string       `arg:"" help:"A passwd-file of mode 600, with lines like user:{SCHEME}hash." type:"path"`
 	Domain     string       `help:"Domain for user names without one." placeholder:"DOMAIN"`
-	Scheme     string       `help:"Scheme for hashes without a {SCHEME} prefix." default:"CRYPT"`
-	Quota      *config.Size `help:"Bytes each new account may hold; 0 is no limit. Default: limits.default_quota."`
+	Scheme     string       `help:"Scheme for hashes without a {SCHEME} prefix. Default: ${default}." default:"CRYPT" placeholder:"SCHEME"`
+	Quota      *config.Size `help:"Bytes each new account may hold; 0 is no limit. Default: limits.default_quota." placeholder:"SIZE"`
 	AcceptRisk []string     `help:"Accept a risk: plain-passwords (hash and import cleartext passwords), replace-passwords (overwrite those of existing accounts), any-address (also reserved names, look-alikes, and addresses that take mail or a login from another account)." placeholder:"RISK" enum:"plain-passwords,replace-passwords,any-address"`
 }
 

@@ -12,11 +12,11 @@ import (
 type accountPreserveCmd struct {
 	configFlag
 	jsonFlag
-	Address string `arg:"" help:"Any address of the account."`
-	Until   string `help:"Preserve the account until the end of this day (UTC), such as 2027-01-31. A later day extends a preservation." placeholder:"DATE" needs:"reason" excludes:"end"`
-	Reason  string `help:"Why, such as the number of the order. It goes into the audit log, which the user can download once it is not withheld." placeholder:"TEXT" needs:"until,end"`
-	End     bool   `help:"End the preservation now. This destroys the mail that only it has kept." needs:"reason"`
-	Yes     bool   `help:"Do not ask for confirmation." needs:"end"`
+	Address string   `arg:"" help:"Any address of the account."`
+	Until   wholeDay `help:"Preserve the account until the end of this day (UTC), such as 2027-01-31. A later day extends a preservation." placeholder:"DATE" needs:"reason" excludes:"end"`
+	Reason  string   `help:"Why, such as the number of the order. It goes into the audit log, which the user can download once it is not withheld." placeholder:"TEXT" needs:"until,end"`
+	End     bool     `help:"End the preservation now. This destroys the mail that only it has kept." needs:"reason"`
+	Yes     bool     `help:"Do not ask for confirmation." needs:"end"`
 }
 
 func (c *accountPreserveCmd) Run(e *env, a adminClient) error {
@@ -33,7 +33,7 @@ func (c *accountPreserveCmd) Run(e *env, a adminClient) error {
 	}
 	r, err := a.PreserveAccount(e.ctx, &adminpb.PreserveAccountRequest{
 		Address: c.Address,
-		Until:   c.Until,
+		Until:   string(c.Until),
 		Reason:  c.Reason,
 		End:     c.End,
 	})
@@ -43,10 +43,10 @@ func (c *accountPreserveCmd) Run(e *env, a adminClient) error {
 type accountWithholdCmd struct {
 	configFlag
 	jsonFlag
-	Address string `arg:"" help:"Any address of the account."`
-	Until   string `help:"Withhold the records until the end of this day (UTC), such as 2027-01-31." placeholder:"DATE" excludes:"end"`
-	Since   string `help:"Withhold the records from this day (UTC) on. Default: from 24 hours before the withholding began." placeholder:"DATE" needs:"until"`
-	End     bool   `help:"Let the user download the records now."`
+	Address string   `arg:"" help:"Any address of the account."`
+	Until   wholeDay `help:"Withhold the records until the end of this day (UTC), such as 2027-01-31." placeholder:"DATE" excludes:"end"`
+	Since   wholeDay `help:"Withhold the records from this day (UTC) on. Default: from 24 hours before the withholding began." placeholder:"DATE" needs:"until"`
+	End     bool     `help:"Let the user download the records now."`
 }
 
 func (c *accountWithholdCmd) Run(e *env, a adminClient) error {
@@ -56,8 +56,8 @@ func (c *accountWithholdCmd) Run(e *env, a adminClient) error {
 	}
 	r, err := a.WithholdRecords(e.ctx, &adminpb.WithholdRecordsRequest{
 		Address: c.Address,
-		Since:   c.Since,
-		Until:   c.Until,
+		Since:   string(c.Since),
+		Until:   string(c.Until),
 		End:     c.End,
 	})
 	return c.printOrders(e, r, err)

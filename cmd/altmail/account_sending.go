@@ -6,6 +6,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -16,16 +17,16 @@ const staysHeld = "Held mail stays held. Review it, then run: altmail queue rele
 type accountSendingCmd struct {
 	configFlag
 	jsonFlag
-	Address string    `arg:"" help:"Any address of the account."`
-	Delay   *duration `help:"Wait this long, such as 30s, before sending new mail, so that it can be taken back; 0 is no delay." placeholder:"TIME"`
-	Freeze  bool      `help:"Hold the account's queued and future mail to the outside and to other accounts. The user can still read mail." xor:"freeze"`
-	Resume  bool      `help:"End a freeze and reset today's counters. Held mail stays held until altmail queue release." xor:"freeze"`
+	Address string           `arg:"" help:"Any address of the account."`
+	Delay   *config.Duration `help:"Wait this long, such as 30s, before sending new mail, so that it can be taken back; 0 is no delay." placeholder:"DURATION"`
+	Freeze  bool             `help:"Hold the account's queued and future mail to the outside and to other accounts. The user can still read mail." xor:"freeze"`
+	Resume  bool             `help:"End a freeze and reset today's counters. Held mail stays held until altmail queue release." xor:"freeze"`
 }
 
 func (c *accountSendingCmd) Run(e *env, a adminClient) error {
 	set := &adminpb.SetSendingRequest{Account: c.Address, Freeze: c.Freeze, Resume: c.Resume}
 	if c.Delay != nil {
-		set.DelaySeconds = new(c.Delay.roundSeconds())
+		set.DelaySeconds = new(c.Delay.CountSeconds())
 	}
 	var r *adminpb.Sending
 	var err error

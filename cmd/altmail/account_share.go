@@ -14,7 +14,7 @@ type accountShareCmd struct {
 	Address string `arg:"" help:"Any address of the account that owns the mailbox."`
 	Mailbox string `arg:"" optional:"" help:"Mailbox to share, such as INBOX. Without it, list the account's shares."`
 	User    string `arg:"" optional:"" help:"Any address of the account that gets access."`
-	Rights  string `default:"read" placeholder:"RIGHTS" help:"read (the default); write (also add, flag and delete messages); none (stop sharing); or RFC 4314 letters in the order lrswipkxtea, beginning with l."`
+	Rights  string `default:"read" placeholder:"RIGHTS" help:"read; write (also add, flag and delete messages); none (stop sharing); or RFC 4314 letters in the order lrswipkxtea, beginning with l. Default: ${default}."`
 }
 
 var namedRights = map[string]string{"read": "lr", "write": "lrswite", "none": ""}

@@ -70,55 +70,12 @@ func (f jsonFlag) printChanged(e *env, a *adminpb.Account, err error) error {
 	return printAccount(e, a, f.JSON)
 }
 
-type accountSetCmd struct {
-	configFlag
-	jsonFlag
-	Address string `arg:"" help:"Any address of the account."`
-	termsFlags
-	Step   string `help:"Put the account into a step of non-payment now, and tell its user: reminder, read-only, deferred, closed; or none." placeholder:"STEP"`
-	Renews *bool  `help:"Say whether a subscription pays by itself, so that the user is reminded only when it is late. Stripe's events set this too." negatable:""`
-
-	TimeZone string `help:"Time zone of the user's page, notices and vacation days, such as Europe/Stockholm; or default. Give it alone." placeholder:"ZONE"`
-}
-
-func (c *accountSetCmd) hasTerms() bool {
-	return c.termsFlags != (termsFlags{}) || c.Step != "" || c.Renews != nil
-}
-
-func (c *accountSetCmd) checkUsage() error {
-	if !c.hasTerms() && c.TimeZone == "" {
-		return exit.Errorf(exit.Usage,
-			"give at least one of --plan, --paid-until, --customer, --renews, --step and --time-zone; the value none removes a term")
-	}
-	// They are two calls, so one could fail after the other has taken effect (H26).
-	if c.hasTerms() && c.TimeZone != "" {
-		return exit.Errorf(exit.Usage, "set --time-zone in a command of its own")
-	}
-	return nil
-}
-
-func (c *accountSetCmd) Run(e *env, a adminClient) error {
-	if c.TimeZone != "" {
-		r, err := a.SetTimeZone(e.ctx, &adminpb.SetTimeZoneRequest{Address: c.Address, TimeZone: c.TimeZone})
-		return c.printChanged(e, r, err)
-	}
-	r, err := a.SetTerms(e.ctx, &adminpb.SetTermsRequest{
-		Address:   c.Address,
-		Plan:      c.Plan,
-		PaidUntil: c.PaidUntil,
-		Customer:  c.Customer,
-		Step:      c.Step,
-		Renews:    c.Renews,
-	})
-	return c.printChanged(e, r, err)
-}
-
 type accountRenameCmd struct {
 	configFlag
 	jsonFlag
 	Old       string `arg:"" help:"Any address of the account."`
 	New       string `arg:"" help:"The new main address: a free one, or an alias of the account."`
-	RemoveOld bool   `help:"Remove and hold the former main address. Otherwise it stays as an alias."`
+	RemoveOld bool   `help:"Remove and reserve the former main address. Otherwise it stays as an alias."`
 }
 
 func (c *accountRenameCmd) Run(e *env, a adminClient) error {
@@ -134,7 +91,7 @@ type accountCloseCmd struct {
 	configFlag
 	jsonFlag
 	Address string `arg:"" help:"Any address of the account."`
-	Now     bool   `help:"Erase it at once: destroy its keys, and with them all its mail. This cannot be undone." aliases:"erase"`
+	Now     bool   `help:"Erase it at once: destroy its keys, and with them all its mail. This cannot be undone."`
 	Yes     bool   `help:"Do not ask for confirmation."`
 }
 

@@ -2,11 +2,11 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/dustin/go-humanize"
 
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -14,73 +14,85 @@ import (
 type accountUndeleteCmd struct {
 	configFlag
 	jsonFlag
-	Address string    `arg:"" help:"Any address of the account."`
-	Since   *duration `help:"Bring back what was deleted within this time, such as 1h or 2d." placeholder:"TIME" xor:"since"`
-	Mailbox string    `help:"Bring back only this mailbox and those below it." placeholder:"NAME" xor:"mailbox"`
-	All     bool      `help:"Also bring back replaced drafts, and mail that a client has uploaded elsewhere. Alone, it brings back everything." xor:"all"`
-	Keep    string    `help:"Keep deleted mail recoverable for this long, such as 3d; 0 is off, and plan returns to the plan's time. Older deleted mail is dropped." placeholder:"TIME" xor:"since,mailbox,all"`
-	Purge   bool      `help:"Drop all recoverable mail now." xor:"since,mailbox,all"`
+	Address string `arg:"" help:"Any address of the account."`
+	Since   moment `help:"Bring back what was deleted from this time on: an age such as 1h or 2d, a day in UTC such as 2026-12-31, or a time such as 2026-12-31T23:59:59Z." placeholder:"TIME"`
+	Mailbox string `help:"Bring back only this mailbox and those below it." placeholder:"NAME"`
+	All     bool   `help:"Also bring back replaced drafts, and mail that a client has uploaded elsewhere. Alone, it brings back everything."`
 }
 
-// roundSeconds rounds up to whole seconds.
-func (d duration) roundSeconds() uint32 {
-	return uint32(min(math.Ceil(time.Duration(d).Seconds()), math.MaxUint32))
+func (c *accountUndeleteCmd) checkUsage() error {
+	if !c.Since.isGiven() && c.Mailbox == "" && !c.All {
+		return exit.Errorf(exit.Usage,
+			"give --since, --mailbox or --all; to see what is recoverable: altmail account deleted list %s", c.Address)
+	}
+	if !c.Since.start.Before(time.Now()) {
+		return exit.Errorf(exit.Usage, "--since must be in the past")
+	}
+	return nil
 }
 
-func (c *accountUndeleteCmd) Run(e *env) error {
-	set := &adminpb.SetUndeleteTimeRequest{Address: c.Address}
-	restore := &adminpb.UndeleteRequest{Address: c.Address, Mailbox: c.Mailbox, All: c.All}
-	if c.Keep != "" && c.Keep != "plan" {
-		var keep duration
-		if err := keep.UnmarshalText([]byte(c.Keep)); err != nil {
-			return exit.Errorf(exit.Usage, "--keep: %w, or the word plan", err)
-		}
-		set.KeepSeconds = new(keep.roundSeconds())
+func (c *accountUndeleteCmd) Run(e *env, a adminClient) error {
+	request := &adminpb.UndeleteRequest{Address: c.Address, Mailbox: c.Mailbox, All: c.All}
+	if c.Since.isGiven() {
+		request.SinceSeconds = config.Duration(time.Since(c.Since.start)).CountSeconds()
 	}
-	if c.Since != nil {
-		restore.SinceSeconds = c.Since.roundSeconds()
-		if restore.SinceSeconds == 0 {
-			return exit.Errorf(exit.Usage, "--since needs a time above 0, such as 1h")
-		}
-	}
-
-	a, err := c.dial()
+	r, err := a.Undelete(e.ctx, request)
 	if err != nil {
 		return err
 	}
-	var r *adminpb.Deleted
-	restoring := c.Since != nil || c.Mailbox != "" || c.All
-	switch {
-	case restoring:
-		r, err = a.Undelete(e.ctx, restore)
-	case c.Keep != "":
-		r, err = a.SetUndeleteTime(e.ctx, set)
-	case c.Purge:
-		r, err = a.PurgeDeleted(e.ctx, &adminpb.PurgeDeletedRequest{Address: c.Address})
-	default:
-		r, err = a.ListDeleted(e.ctx, &adminpb.ListDeletedRequest{Address: c.Address})
-	}
+	warnIfUndeleteIsOff(e, c.Address, r)
+	head := fmt.Sprintf("restored %s and %s",
+		formatMessageCount(int(r.RestoredMessages)), formatCount(r.RestoredMailboxes, "mailbox", "mailboxes"))
+	return c.printDeleted(e, head, r)
+}
+
+// accountDeletedCmd groups the commands for recoverable mail.
+type accountDeletedCmd struct {
+	List  accountDeletedListCmd  `cmd:"" help:"List the deleted mail and mailboxes that are still recoverable."`
+	Purge accountDeletedPurgeCmd `cmd:"" help:"Drop all recoverable mail of an account now."`
+}
+
+type accountDeletedListCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"Any address of the account."`
+}
+
+func (c *accountDeletedListCmd) Run(e *env, a adminClient) error {
+	r, err := a.ListDeleted(e.ctx, &adminpb.ListDeletedRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}
+	warnIfUndeleteIsOff(e, c.Address, r)
+	return c.printDeleted(e, "undelete time: "+formatKeepTime(r.KeepSeconds), r)
+}
 
-	if r.KeepSeconds == 0 && c.Keep == "" && !c.Purge {
+type accountDeletedPurgeCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"Any address of the account."`
+}
+
+func (c *accountDeletedPurgeCmd) Run(e *env, a adminClient) error {
+	r, err := a.PurgeDeleted(e.ctx, &adminpb.PurgeDeletedRequest{Address: c.Address})
+	if err != nil {
+		return err
+	}
+	return c.printDeleted(e, "undelete time: "+formatKeepTime(r.KeepSeconds), r)
+}
+
+func warnIfUndeleteIsOff(e *env, address string, r *adminpb.Deleted) {
+	if r.KeepSeconds == 0 {
 		fmt.Fprintf(e.stderr, "! undelete is off for this account, "+
 			"so only altmail backup restore can bring its mail back; "+
-			"to turn it on: altmail account undelete %s --keep 3d\n", c.Address)
+			"to turn it on: altmail account set %s --undelete 3d\n", address)
 	}
-	if c.JSON {
-		return printJSON(e.stdout, r)
-	}
-	return printDeleted(e, r, restoring)
 }
 
-// printDeleted prints what was restored, or else the undelete time, and what is still recoverable.
-func printDeleted(e *env, r *adminpb.Deleted, restoring bool) error {
-	head := "undelete time: " + formatKeepTime(r.KeepSeconds)
-	if restoring {
-		messages := formatMessageCount(int(r.RestoredMessages))
-		head = "restored " + messages + " and " + formatCount(r.RestoredMailboxes, "mailbox", "mailboxes")
+// printDeleted prints a first line, and then what is still recoverable.
+func (f jsonFlag) printDeleted(e *env, head string, r *adminpb.Deleted) error {
+	if f.JSON {
+		return printJSON(e.stdout, r)
 	}
 	if r.LeftOutMessages > 0 {
 		head += "\nleft out " + formatMessageCount(int(r.LeftOutMessages)) +
@@ -90,7 +102,7 @@ func printDeleted(e *env, r *adminpb.Deleted, restoring bool) error {
 		_, err := fmt.Fprintf(e.stdout, "%s\nno deleted mail is left to recover\n", head)
 		return err
 	}
-	if _, err := fmt.Fprintf(e.stdout, "%s\nrecoverable with --since or --mailbox:\n", head); err != nil {
+	if _, err := fmt.Fprintf(e.stdout, "%s\nrecoverable with altmail account undelete --since or --mailbox:\n", head); err != nil {
 		return err
 	}
 	var rows [][]string
@@ -105,12 +117,8 @@ func printDeleted(e *env, r *adminpb.Deleted, restoring bool) error {
 }
 
 func formatKeepTime(seconds uint32) string {
-	const day = 24 * 60 * 60
-	switch {
-	case seconds == 0:
+	if seconds == 0 {
 		return "off"
-	case seconds%day == 0:
-		return fmt.Sprintf("%dd", seconds/day)
 	}
-	return (time.Duration(seconds) * time.Second).String()
+	return formatSeconds(int64(seconds))
 }

@@ -12,9 +12,9 @@ import (
 type addressCmd struct {
 	Add     addressAddCmd     `cmd:"" help:"Add an alias to an account."`
 	List    addressListCmd    `cmd:"" help:"List the addresses of an account."`
-	Remove  addressRemoveCmd  `cmd:"" help:"Remove an alias, and hold it for accounts.hold."`
+	Remove  addressRemoveCmd  `cmd:"" help:"Remove an alias, and reserve it for the time of accounts.reservation."`
 	Set     addressSetCmd     `cmd:"" help:"Set the note of an alias, or switch it off or on."`
-	Release addressReleaseCmd `cmd:"" help:"End the hold of a former address, so that any account can get it."`
+	Release addressReleaseCmd `cmd:"" help:"End the reservation of a former address, so that any account can get it."`
 
 	Forward   addressForwardCmd   `cmd:"" help:"Forward the mail of an address to other providers; the account keeps a copy."`
 	Senders   addressSendersCmd   `cmd:"" help:"Let other accounts send as an address."`
@@ -107,15 +107,15 @@ type addressReleaseCmd struct {
 }
 
 func (c *addressReleaseCmd) Run(e *env, a adminClient) error {
-	r, err := a.ReleaseHold(e.ctx, &adminpb.ReleaseHoldRequest{Address: c.Address})
+	r, err := a.ReleaseReservation(e.ctx, &adminpb.ReleaseReservationRequest{Address: c.Address})
 	switch {
 	case err != nil || c.JSON:
 		return c.printResult(e, r, err)
-	case r.WasHeld:
+	case r.WasReserved:
 		_, err = fmt.Fprintf(e.stdout, "%s is free; its next owner gets any mail that is meant for the former one\n",
 			c.Address)
 	default:
-		_, err = fmt.Fprintf(e.stdout, "%s is not held\n", c.Address)
+		_, err = fmt.Fprintf(e.stdout, "%s has no reservation\n", c.Address)
 	}
 	return err
 }

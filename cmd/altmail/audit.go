@@ -15,44 +15,16 @@ import (
 type auditCmd struct {
 	List   auditListCmd   `cmd:"" help:"List operator changes, mailbox accesses and node events."`
 	Verify auditVerifyCmd `cmd:"" help:"Verify the audit log on every node and print its head."`
-	Keep   auditKeepCmd   `cmd:"" help:"Set how many days records are kept (default 400)."`
 }
 
 type auditListCmd struct {
 	configFlag
 	jsonFlag
-	Since   moment `help:"Only records from this time on: 2026-12-31, 2026-12-31T23:59:59Z, or an age such as 36h or 7d." placeholder:"TIME"`
-	Until   moment `help:"Only records before this time." placeholder:"TIME"`
+	Since   moment `help:"Only records from this time on: a day in UTC such as 2026-12-31, a time such as 2026-12-31T23:59:59Z, or an age such as 36h or 7d." placeholder:"TIME"`
+	Until   moment `help:"Only records up to and including this day or second." placeholder:"TIME"`
 	Account string `help:"Only records about the account with this current or former address." placeholder:"ADDRESS"`
 	Node    string `help:"Only records from this node: its name, or the beginning of its id." placeholder:"NODE"`
 	Verb    string `help:"Only records of this command, such as account or 'account export'." placeholder:"VERB"`
-}
-
-// moment is a time on the command line.
-type moment struct{ time.Time }
-
-// UnmarshalText reads a date, a time, or how long ago it was.
-func (m *moment) UnmarshalText(b []byte) error {
-	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", time.DateTime, time.DateOnly} {
-		if t, err := time.ParseInLocation(layout, string(b), time.Local); err == nil {
-			m.Time = t
-			return nil
-		}
-	}
-	var ago duration
-	if err := ago.UnmarshalText(b); err != nil {
-		return fmt.Errorf("%q is neither a time (2026-12-31, 2026-12-31T23:59:59Z) nor an age (36h, 7d)", b)
-	}
-	m.Time = time.Now().Add(-time.Duration(ago))
-	return nil
-}
-
-// unix returns the time in seconds, or 0 if it was not given.
-func (m moment) unix() int64 {
-	if m.IsZero() {
-		return 0
-	}
-	return m.Unix()
 }
 
 // failureTexts explains the error codes in records. A record does not have the
@@ -71,8 +43,8 @@ var failureTexts = map[string]string{
 
 func (c *auditListCmd) Run(e *env, a adminClient) error {
 	q := &adminpb.ListAuditRequest{
-		Since:   c.Since.unix(),
-		Until:   c.Until.unix(),
+		Since:   c.Since.firstSecond(),
+		Until:   c.Until.lastSecond(),
 		Account: c.Account,
 		Node:    c.Node,
 		Verb:    c.Verb,
@@ -185,15 +157,4 @@ func printVerified(e *env, r *adminpb.VerifyAuditResponse) error {
 	}
 	_, err := fmt.Fprintf(e.stdout, "\nhead %s\n", r.Head)
 	return err
-}
-
-type auditKeepCmd struct {
-	configFlag
-	jsonFlag
-	Days uint32 `arg:"" help:"Number of days, 30 to 36500."`
-}
-
-func (c *auditKeepCmd) Run(e *env, a adminClient) error {
-	_, err := a.KeepAudit(e.ctx, &adminpb.KeepAuditRequest{Days: c.Days})
-	return c.printResult(e, object{"days": c.Days}, err)
 }

@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/transport"
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -31,9 +32,7 @@ import (
 
 // backupCmd groups the backup commands.
 type backupCmd struct {
-	Grant  backupGrantCmd  `cmd:"" help:"Allow a host to pull backups, and write its credential to a file."`
-	Revoke backupRevokeCmd `cmd:"" help:"Revoke a grant."`
-	Grants backupGrantsCmd `cmd:"" help:"List who may pull backups."`
+	Grant  backupGrantCmd  `cmd:"" help:"Manage which hosts may pull backups."`
 	Pull   backupPullCmd   `cmd:"" help:"Pull a backup into a repository. Run this on the backup host."`
 	List   backupListCmd   `cmd:"" help:"List the snapshots of a repository."`
 	Verify backupVerifyCmd `cmd:"" help:"Check a repository for damage."`
@@ -45,15 +44,21 @@ type backupCmd struct {
 }
 
 type backupGrantCmd struct {
+	Add    backupGrantAddCmd    `cmd:"" help:"Allow a host to pull backups, and write its credential to a file."`
+	List   backupGrantListCmd   `cmd:"" help:"List who may pull backups, and when each last did."`
+	Remove backupGrantRemoveCmd `cmd:"" help:"Remove a grant, so that its credential stops working."`
+}
+
+type backupGrantAddCmd struct {
 	configFlag
 	jsonFlag
 	Name           string   `arg:"" help:"Name of the grant, for example the name of the backup host."`
-	Recipient      []string `help:"age recipient (age1...) that can read the backups; repeat for more." placeholder:"AGE"`
+	Recipient      []string `help:"age recipient (age1...) that can read the backups; repeat for more." placeholder:"RECIPIENT"`
 	RecipientsFile string   `help:"File with age recipients, one per line." placeholder:"FILE" type:"path"`
 	Out            string   `help:"New file for the credential, readable only by its owner." required:"" placeholder:"FILE" type:"path"`
 }
 
-func (c *backupGrantCmd) Run(e *env) (err error) {
+func (c *backupGrantAddCmd) Run(e *env) (err error) {
 	to, err := readRecipients(c.Recipient, c.RecipientsFile)
 	if err != nil {
 		return err
@@ -134,13 +139,13 @@ func readRecipients(to []string, file string) ([]string, error) {
 	return to, nil
 }
 
-type backupRevokeCmd struct {
+type backupGrantRemoveCmd struct {
 	configFlag
 	jsonFlag
 	Name string `arg:"" help:"Name of the grant."`
 }
 
-func (c *backupRevokeCmd) Run(e *env, a adminClient) error {
+func (c *backupGrantRemoveCmd) Run(e *env, a adminClient) error {
 	if _, err := a.RevokeBackup(e.ctx, &adminpb.RevokeBackupRequest{Name: c.Name}); err != nil {
 		return err
 	}
@@ -148,12 +153,12 @@ func (c *backupRevokeCmd) Run(e *env, a adminClient) error {
 	return c.printResult(e, object{"name": c.Name}, nil)
 }
 
-type backupGrantsCmd struct {
+type backupGrantListCmd struct {
 	configFlag
 	jsonFlag
 }
 
-func (c *backupGrantsCmd) Run(e *env, a adminClient) error {
+func (c *backupGrantListCmd) Run(e *env, a adminClient) error {
 	r, err := a.ListBackupGrants(e.ctx, &adminpb.ListBackupGrantsRequest{})
 	if err != nil {
 		return err
@@ -176,13 +181,16 @@ func (c *backupGrantsCmd) Run(e *env, a adminClient) error {
 
 // repoFlag says where a repository is.
 type repoFlag struct {
-	Repo   string `help:"Repository: a directory, or s3://HOST/BUCKET/FOLDER." required:"" placeholder:"DIR"`
-	S3Keys string `help:"File with the keys of the bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path" name:"s3-keys"`
+	Repo     string `help:"Repository: a directory, or s3://HOST/BUCKET/FOLDER." required:"" placeholder:"DIR"`
+	RepoKeys string `help:"File with the keys of a repository in S3: JSON with access_key and secret_key." placeholder:"FILE" type:"path"`
 }
 
 func (f repoFlag) openStorage(context.Context) (repo.Storage, error) {
 	if bucket.Is(f.Repo) {
-		keys, err := readS3Keys(f.S3Keys)
+		if f.RepoKeys == "" {
+			return nil, exit.Errorf(exit.Usage, "a repository in S3 needs --repo-keys")
+		}
+		keys, err := readS3Keys(f.RepoKeys)
 		if err != nil {
 			return nil, err
 		}
@@ -192,9 +200,9 @@ func (f repoFlag) openStorage(context.Context) (repo.Storage, error) {
 		}
 		return st, nil
 	}
-	if f.S3Keys != "" {
+	if f.RepoKeys != "" {
 		return nil, exit.Errorf(exit.Usage,
-			"--s3-keys is for a bucket, but %s names a directory; write s3://HOST/BUCKET/FOLDER", f.Repo)
+			"--repo-keys is for a bucket, but %s names a directory; write s3://HOST/BUCKET/FOLDER", f.Repo)
 	}
 	path, err := filepath.Abs(f.Repo)
 	if err != nil {
@@ -238,7 +246,7 @@ func explainRepoError(err error) error {
 type backupPullCmd struct {
 	repoFlag
 	jsonFlag
-	Credential string   `help:"File that backup grant wrote." required:"" placeholder:"FILE" type:"path"`
+	Credential string   `help:"File that backup grant add wrote." required:"" placeholder:"FILE" type:"path"`
 	From       []string `help:"Cluster address of the node to pull from. Default: the node that leads the fewest groups." placeholder:"HOST:PORT"`
 	Logs       bool     `help:"Also pull all changes since the last snapshot, so that restore --at can restore any second in between."`
 	Quiet      bool     `help:"Print only the result." short:"q"`
@@ -460,7 +468,7 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 		}
 		fmt.Fprintln(e.stderr, "removed the damaged data; run altmail backup pull to fetch what the cluster still has")
 	}
-	if len(v.Problems) > 0 || len(v.Hurt) > 0 {
+	if len(v.Problems) > 0 || len(v.Incomplete) > 0 {
 		return exit.Errorf(exit.Partly, "the repository is damaged")
 	}
 	return nil
@@ -471,7 +479,7 @@ func printDamage(e *env, v *repo.Verified) {
 	for _, p := range v.Problems {
 		fmt.Fprintf(e.stdout, "! %s: %s\n", p.File, p.What)
 	}
-	for name, n := range v.Hurt {
+	for name, n := range v.Incomplete {
 		fmt.Fprintf(e.stdout, "! %s cannot be fully restored: %d objects are lost\n", name, n)
 	}
 	fmt.Fprintf(e.stdout, "%s, %s, %s read: %d files damaged or missing\n",
@@ -482,31 +490,11 @@ func printDamage(e *env, v *repo.Verified) {
 type backupPruneCmd struct {
 	repoFlag
 	jsonFlag
-	KeepDaily  int      `help:"Keep one snapshot per day for this many days."`
-	KeepWeekly int      `help:"Keep one snapshot per week for this many weeks."`
-	KeepWithin duration `help:"Keep all snapshots within this time of the newest one, such as 36h or 14d."`
-	DryRun     bool     `help:"Show what would be removed, and remove nothing." short:"n"`
-	Quiet      bool     `help:"Print only the result." short:"q"`
-}
-
-// duration is a time.Duration that may be written in days.
-type duration time.Duration
-
-// UnmarshalText reads 14d or what time.ParseDuration reads.
-func (d *duration) UnmarshalText(b []byte) error {
-	text, days := strings.CutSuffix(string(b), "d")
-	if days {
-		text += "h"
-	}
-	v, err := time.ParseDuration(text)
-	if err != nil || v < 0 {
-		return fmt.Errorf("%q is not a duration such as 36h or 14d", b)
-	}
-	if days {
-		v *= 24
-	}
-	*d = duration(v)
-	return nil
+	KeepDaily  int             `help:"Keep one snapshot per day for this many days." placeholder:"N"`
+	KeepWeekly int             `help:"Keep one snapshot per week for this many weeks." placeholder:"N"`
+	KeepWithin config.Duration `help:"Keep all snapshots within this time of the newest one, such as 36h or 14d." placeholder:"DURATION"`
+	DryRun     bool            `help:"Show what would be removed, and remove nothing." short:"n"`
+	Quiet      bool            `help:"Print only the result." short:"q"`
 }
 
 func (c *backupPruneCmd) Run(e *env) (err error) {

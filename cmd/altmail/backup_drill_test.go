@@ -46,7 +46,7 @@ func TestBackupDrill(t *testing.T) {
 	}
 	o.fillCluster()
 	o.expect(nil, exit.Done, "backup pull --credential DIR/vault.json --repo REPO")
-	o.expect(nil, exit.Done, "backup pull --credential DIR/vault.json --s3-keys KEYS --repo "+o.vault.Address+"/backup")
+	o.expect(nil, exit.Done, "backup pull --credential DIR/vault.json --repo-keys KEYS --repo "+o.vault.Address+"/backup")
 	o.store.SetFault(offloadtest.Refuse)
 	o.expect(nil, exit.Partly, "backup pull --credential DIR/vault.json --repo DIR/partial")
 	o.store.SetFault(nil)
@@ -77,14 +77,14 @@ func (o *drilling) fillCluster() {
 	o.node, o.account = o.cluster.Info.Nodes[0], o.cluster.Info.Account
 	n, address := o.node, o.account.Address
 
-	o.expect(n, exit.Done, "account undelete --keep 3d "+address)
+	o.expect(n, exit.Done, "account set --undelete 3d "+address)
 	for _, size := range []int{20_000, 30_000, 100} {
 		o.deliver(n, address, size)
 	}
 	until := time.Now().AddDate(0, 1, 0).Format(time.DateOnly)
 	o.expect(n, exit.Done, "account preserve --reason order --until "+until+" "+address)
 	o.expungeMessage(1)
-	o.expect(n, exit.Done, "account undelete --purge "+address) // only the preservation keeps it now
+	o.expect(n, exit.Done, "account deleted purge "+address) // only the preservation keeps it now
 	o.expungeMessage(2)
 
 	o.expect(n, exit.Done, "account add locked@altmail.example --password-file DIR/password")
@@ -98,7 +98,7 @@ func (o *drilling) fillCluster() {
 	o.grant(o.cluster, "vault")
 	o.expect(n, exit.Done, "config set store.erase_within 1m")
 	o.expect(n, exit.Done, "bucket attach BUCKET --s3-keys KEYS --min-size 4KiB")
-	o.expect(n, exit.Done, "bucket set --after 0s --wait", "in the bucket")
+	o.expect(n, exit.Done, "bucket set --after 0s --timeout 10m", "in the bucket")
 	o.awaitOutput(n, "bucket status --json", `"local_bodies": "4"`) // the node has freed the two large ones
 }
 
@@ -277,7 +277,7 @@ func (o *drilling) checkDamage() {
 }
 
 func (o *drilling) formatVaultFlags() string {
-	return fmt.Sprintf("--repo %s/backup --s3-keys %s --identity %s", o.vault.Address, o.keys, o.id)
+	return fmt.Sprintf("--repo %s/backup --repo-keys %s --identity %s", o.vault.Address, o.keys, o.id)
 }
 
 // prepareVaultDrill returns the process of a drill from the second repository, not yet started.

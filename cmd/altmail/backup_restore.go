@@ -29,9 +29,9 @@ import (
 type snapshotFlags struct {
 	repoFlag
 	identityFlag
-	Snapshot string `help:"Snapshot to restore: latest, the beginning of an id, or a time (the newest snapshot up to then)." default:"latest"`
-	At       string `help:"Restore the state at this second, such as 2026-12-18T14:02:59Z. The next snapshot must have been pulled with --logs." placeholder:"TIME"`
-	CA       string `help:"Refuse a snapshot that is not signed by this CA. Use the fingerprint printed by backup grant." placeholder:"HEX"`
+	Snapshot string `help:"Snapshot to restore: latest, the beginning of an id, or a time (the newest snapshot up to then). Default: ${default}." default:"latest" placeholder:"SNAPSHOT"`
+	At       string `help:"Restore the state at this second, such as 2026-12-18T14:02:59Z. Without a zone, it is in this host's. The next snapshot must have been pulled with --logs." placeholder:"TIME"`
+	CA       string `help:"Refuse a snapshot that is not signed by this CA. Use the fingerprint printed by backup grant add." placeholder:"HEX"`
 }
 
 type backupRestoreCmd struct {
@@ -44,7 +44,7 @@ type backupRestoreCmd struct {
 	PasswordFile string `help:"For a locked account: file whose first line is the password (or recovery code) valid when the backup was made." placeholder:"FILE" needs:"account"`
 	Open         bool   `help:"Let users log in to the restored cluster at once, without altmail cluster open." excludes:"account"`
 	Bucket       string `help:"Put the offloaded bodies into a new folder of this bucket, instead of on the node: s3://HOST/BUCKET." placeholder:"URL"`
-	BucketKeys   string `help:"File with the keys of that bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path"`
+	S3Keys       string `help:"File with the keys of that bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path" name:"s3-keys"`
 }
 
 func (c *backupRestoreCmd) checkUsage() error {
@@ -61,9 +61,9 @@ func (c *backupRestoreCmd) checkUsage() error {
 	if c.Out != "" && (wholeCluster || c.Back || hasTarget) {
 		return exit.Errorf(exit.Usage, "--out needs --account; give --to, --into and --back to altmail backup load instead")
 	}
-	hasBucket, hasKeys := c.Bucket != "", c.BucketKeys != ""
+	hasBucket, hasKeys := c.Bucket != "", c.S3Keys != ""
 	if hasBucket != hasKeys || (hasBucket && !wholeCluster) {
-		return exit.Errorf(exit.Usage, "--bucket and --bucket-keys need each other, and cannot be used with --account")
+		return exit.Errorf(exit.Usage, "--bucket and --s3-keys need each other, and cannot be used with --account")
 	}
 	return nil
 }
@@ -330,7 +330,7 @@ func (c *backupRestoreCmd) printRestored(
 	}
 	fmt.Fprintf(e.stderr, "Later mail and changes are lost. Existing UIDs are kept; new UIDs start much higher.\n"+
 		"Keep a copy of %s. Now start it: %s\n"+
-		"Then add the other nodes, with empty data directories: altmail cluster token, altmail cluster join.\n"+
+		"Then add the other nodes, with empty data directories: altmail cluster invite, altmail cluster join.\n"+
 		"Backups need a new grant.\n", cfg.KeyPlace(), c.startCommand())
 	if bucket != nil {
 		fmt.Fprintf(c.textOutput(e), "%s in the bucket %s, folder %s\n",
@@ -364,7 +364,7 @@ func (c *backupRestoreCmd) checkBucket(e *env) (*offload.Settings, error) {
 	if c.Bucket == "" {
 		return nil, nil
 	}
-	keys, err := readS3Keys(c.BucketKeys)
+	keys, err := readS3Keys(c.S3Keys)
 	if err != nil {
 		return nil, err
 	}

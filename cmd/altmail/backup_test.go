@@ -111,7 +111,7 @@ func (o *outside) ok(args ...string) string {
 func (o *outside) grant(d *demo.Cluster, name string) (credential string) {
 	o.t.Helper()
 	credential = filepath.Join(o.dir, name+".json")
-	o.ok("backup", "grant", name, "--config", d.Info.Nodes[0].Config, "--recipient", o.to, "--out", credential)
+	o.ok("backup", "grant", "add", name, "--config", d.Info.Nodes[0].Config, "--recipient", o.to, "--out", credential)
 	return credential
 }
 
@@ -290,7 +290,7 @@ func TestBackup(t *testing.T) {
 	o.must(c.Store(uids, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagSeen, imap.FlagFlagged, "$Work"}}, nil).Close())
 	_, err = c.Copy(uids, "Kept").Wait()
 	o.must(err)
-	o.ok("account", "undelete", acc.Address, "--keep", "3d", "--config", d.Info.Nodes[0].Config)
+	o.ok("account", "set", acc.Address, "--undelete", "3d", "--config", d.Info.Nodes[0].Config)
 	var gone imap.UIDSet
 	gone.AddRange(1, 5)
 	o.must(c.Store(gone, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
@@ -299,7 +299,7 @@ func TestBackup(t *testing.T) {
 
 	o.putScript(d, "main", "keep;")
 	cred := o.grant(d, "outside")
-	if _, code := o.run("backup", "grant", "outside", "--config", d.Info.Nodes[1].Config, "--recipient", o.to, "--out", filepath.Join(o.dir, "second")); code != exit.Data {
+	if _, code := o.run("backup", "grant", "add", "outside", "--config", d.Info.Nodes[1].Config, "--recipient", o.to, "--out", filepath.Join(o.dir, "second")); code != exit.Data {
 		t.Errorf("a second grant of that name: exit code %d", code)
 	}
 	if _, err := os.Stat(filepath.Join(o.dir, "second")); !errors.Is(err, fs.ErrNotExist) {

@@ -33,14 +33,14 @@ func TestBackupUsage(t *testing.T) {
 		{"backup prune --repo " + other, exit.Usage},
 		{"backup prune --keep-within soon --repo " + other, exit.Usage},
 		{"backup list --repo s3://host/bucket", exit.Usage},
-		{"backup list --repo s3://host --s3-keys " + bad, exit.Data},
+		{"backup list --repo s3://host --repo-keys " + bad, exit.Data},
 		{"backup pull --repo " + other + " --credential " + bad, exit.Data},
 		{"backup pull --repo " + other + " --credential " + filepath.Join(dir, "none"), exit.Usage},
 		{"backup restore --repo " + other + " --identity " + bad, exit.Data},
 		{"backup restore --repo " + other + " --identity " + bad + " --uid 3", exit.Usage},
 		{"backup restore --repo " + other + " --identity " + bad + " --out " + bad, exit.Usage},
 		{"backup load " + bad + " --password-file " + bad, exit.NotAllowed},
-		{"backup grant x --out " + filepath.Join(dir, "out"), exit.Usage},
+		{"backup grant add x --out " + filepath.Join(dir, "out"), exit.Usage},
 	} {
 		if got := run(t.Context(), strings.Fields(c.args), strings.NewReader(""), io.Discard, io.Discard); got != c.code {
 			t.Errorf("%s: exit code %d, want %d", c.args, got, c.code)

@@ -20,13 +20,13 @@ import (
 type bucketCmd struct {
 	Attach bucketAttachCmd `cmd:"" help:"Begin to move old message bodies to a bucket."`
 	Status bucketStatusCmd `cmd:"" help:"Show the bytes on the nodes and in the bucket, the backlog and missing objects."`
-	Set    bucketSetCmd    `cmd:"" help:"Change the address, the keys, the age or the size."`
+	Set    bucketSetCmd    `cmd:"" help:"Change the bucket's address or keys, or which bodies are offloaded."`
 	Claim  bucketClaimCmd  `cmd:"" help:"Resume offloading after a recovery, or when a copy of the cluster has been stopped."`
 	Repair bucketRepairCmd `cmd:"" help:"Restore missing objects and lost bodies from a backup."`
 	Detach bucketDetachCmd `cmd:"" help:"Bring all bodies back to the nodes, and empty the bucket."`
 }
 
-// readS3Keys reads the file that --s3-keys names.
+// readS3Keys reads the file that --s3-keys or --repo-keys names.
 func readS3Keys(file string) (keys bucket.Keys, err error) {
 	if file == "" {
 		return bucket.Keys{}, exit.Errorf(exit.Usage, "a bucket needs --s3-keys")
@@ -47,9 +47,9 @@ type bucketFlags struct {
 	configFlag
 	jsonFlag
 	S3Keys  string           `help:"File with the keys of the bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path" name:"s3-keys"`
-	After   *config.Duration `help:"Offload a body once it has been stored for this long; at first 30d." placeholder:"AGE"`
-	MinSize *config.Size     `help:"Keep smaller bodies, as compressed, on the nodes; at first 32KiB." placeholder:"SIZE"`
-	Wait    bool             `help:"Show the progress until all old mail is offloaded."`
+	After   *config.Duration `help:"Offload a body once it has been stored for this long. Default for a new bucket: 30d." placeholder:"DURATION"`
+	MinSize *config.Size     `help:"Keep smaller bodies, as compressed, on the nodes. Default for a new bucket: 32KiB." placeholder:"SIZE"`
+	Timeout config.Duration  `help:"How long to wait until all old mail is offloaded, and show the progress. Default: do not wait." positive:"" placeholder:"DURATION"`
 }
 
 func (f *bucketFlags) buildRequest(address string, needsKeys bool) (*adminpb.BucketRequest, error) {
@@ -84,14 +84,14 @@ func (f *bucketFlags) buildRequest(address string, needsKeys bool) (*adminpb.Buc
 // finishChange describes the settings after a change, and follows the offloading if asked to.
 func (f *bucketFlags) finishChange(e *env, a adminClient, b *adminpb.Bucket) (err error) {
 	printBucketSettings(f.textOutput(e), b)
-	if !f.Wait || b.Detaching {
+	if f.Timeout == 0 || b.Detaching {
 		fmt.Fprintln(e.stderr, "The nodes work in the background; altmail bucket status shows the progress.")
 		return f.printResult(e, b, nil)
 	}
 	fmt.Fprintf(e.stderr, "Each body is read back %s after its upload, and only then freed.\n",
 		formatSeconds(b.SettleSeconds))
 	first := sumGroups(b).OffloadedBytes
-	b, err = followBucket(e, a, func(b *adminpb.Bucket, progress *bar) bool {
+	b, err = followBucket(e, a, f.Timeout, func(b *adminpb.Bucket, progress *bar) bool {
 		sum := sumGroups(b)
 		done := int64(sum.OffloadedBytes - min(first, sum.OffloadedBytes))
 		progress.showBytes("offloaded", done, done+int64(sum.BacklogBytes))
@@ -107,22 +107,28 @@ func (f *bucketFlags) finishChange(e *env, a adminClient, b *adminpb.Bucket) (er
 }
 
 // followBucket polls the bucket's state until isDone. It ends with exit.Partly when warnings
-// have lasted for a minute without progress.
-func followBucket(e *env, a adminClient, isDone func(*adminpb.Bucket, *bar) bool) (*adminpb.Bucket, error) {
+// have lasted for a minute without progress, or after the timeout unless that is 0.
+func followBucket(
+	e *env, a adminClient, timeout config.Duration, isDone func(*adminpb.Bucket, *bar) bool,
+) (*adminpb.Bucket, error) {
 	progress := newBar(e.stderr, false)
 	defer progress.end()
-	lastProgress := time.Now()
+	start := time.Now()
+	lastProgress := start
 	var offloaded uint64
 	for {
 		b, err := a.ShowBucket(e.ctx, &adminpb.ShowBucketRequest{})
+		timedOut := timeout > 0 && time.Since(start) >= time.Duration(timeout)
 		switch {
 		case err != nil:
 			// The node may be unavailable for a minute, as during a restart.
-			if exit.Code(err) != exit.Unavailable || time.Since(lastProgress) > time.Minute {
+			if exit.Code(err) != exit.Unavailable || time.Since(lastProgress) > time.Minute || timedOut {
 				return nil, fmt.Errorf("%w; the nodes go on by themselves, see altmail bucket status", err)
 			}
 		case isDone(b, progress):
 			return b, nil
+		case timedOut:
+			return b, exit.Errorf(exit.Partly, "the nodes go on by themselves; see altmail bucket status")
 		case sumGroups(b).OffloadedBodies != offloaded || len(b.Warnings) == 0:
 			lastProgress = time.Now()
 			offloaded = sumGroups(b).OffloadedBodies
@@ -158,11 +164,7 @@ func formatBodies(bodies, bytes uint64) string {
 }
 
 func formatSeconds(seconds int64) string {
-	text, err := config.Duration(time.Duration(seconds) * time.Second).MarshalText()
-	if err != nil {
-		return fmt.Sprintf("%ds", seconds)
-	}
-	return string(text)
+	return config.Duration(time.Duration(seconds) * time.Second).String()
 }
 
 func printBucketSettings(w io.Writer, b *adminpb.Bucket) {
@@ -206,7 +208,7 @@ type bucketSetCmd struct {
 }
 
 func (c *bucketSetCmd) Run(e *env) error {
-	if c.Address == "" && c.S3Keys == "" && c.After == nil && c.MinSize == nil && !c.Wait {
+	if c.Address == "" && c.S3Keys == "" && c.After == nil && c.MinSize == nil && c.Timeout == 0 {
 		return exit.Errorf(exit.Usage, "give at least one of --address, --s3-keys, --after and --min-size")
 	}
 	r, err := c.buildRequest(c.Address, false)
@@ -300,8 +302,9 @@ func (c *bucketClaimCmd) Run(e *env, a adminClient) error {
 type bucketDetachCmd struct {
 	configFlag
 	jsonFlag
-	KeepObjects bool `help:"Delete nothing in the bucket, for example because another cluster uses it. Mail that is deleted later stays there, sealed."`
-	NoWait      bool `help:"Return at once; the nodes work in the background."`
+	KeepObjects bool            `help:"Delete nothing in the bucket, for example because another cluster uses it. Mail that is deleted later stays there, sealed."`
+	NoWait      bool            `help:"Return at once; the nodes work in the background." excludes:"timeout"`
+	Timeout     config.Duration `help:"How long to wait until all mail is back on the nodes. Default: no limit." positive:"" placeholder:"DURATION"`
 }
 
 func (c *bucketDetachCmd) Run(e *env, a adminClient) error {
@@ -315,7 +318,7 @@ func (c *bucketDetachCmd) Run(e *env, a adminClient) error {
 	if c.NoWait {
 		return c.printResult(e, b, nil)
 	}
-	b, err = followBucket(e, a, func(b *adminpb.Bucket, progress *bar) bool {
+	b, err = followBucket(e, a, c.Timeout, func(b *adminpb.Bucket, progress *bar) bool {
 		left := sumGroups(b)
 		done := all.OffloadedBytes - min(left.OffloadedBytes, all.OffloadedBytes)
 		progress.showBytes("brought back", int64(done), int64(all.OffloadedBytes))

@@ -105,7 +105,7 @@ func (o *offloading) attachAndPull() {
 	for _, line := range []string{"bucket set --after 1d", "bucket claim", "bucket detach"} {
 		o.expect(n, exit.NotAllowed, line, "altmail bucket attach")
 	}
-	o.expect(n, exit.NotAllowed, "bucket attach BUCKET --s3-keys KEYS", "altmail backup grant")
+	o.expect(n, exit.NotAllowed, "bucket attach BUCKET --s3-keys KEYS", "altmail backup grant add")
 	o.grant(o.cluster, "vault")
 	o.expect(n, exit.Usage, "bucket attach BUCKET", "--s3-keys")
 	o.expect(n, exit.Usage, "bucket attach https://host/bucket --s3-keys KEYS")
@@ -119,14 +119,14 @@ func (o *offloading) attachAndPull() {
 	o.expect(n, exit.Done, "config set store.erase_within 1m")
 	o.expect(n, exit.Done, "bucket attach BUCKET --s3-keys KEYS --min-size 4KiB --json", `"attached": true`)
 	o.expect(n, exit.Usage, "bucket set")
-	o.expect(n, exit.Done, "bucket set --after 0s --wait", "(3 bodies) in the bucket")
+	o.expect(n, exit.Done, "bucket set --after 0s --timeout 10m", "(3 bodies) in the bucket")
 	// The former root key is destroyed, so the records must have been sealed again.
 	o.expect(n, exit.Done, "key rotate", "the former one is destroyed")
 	o.expect(n, exit.Done, "bucket status", "(3 bodies)")
 
 	o.awaitOutput(n, "bucket status --json", `"local_bodies": "1"`) // the node has freed its copies
 	o.store.SetFault(offloadtest.Refuse)
-	o.expect(n, exit.TryAgain, "account export --to DIR/export "+o.account.Address, "altmail bucket status")
+	o.expect(n, exit.TryAgain, "account export --out DIR/export "+o.account.Address, "altmail bucket status")
 	o.expect(nil, exit.Partly, "backup pull --credential DIR/vault.json --repo DIR/partial --json", `"unavailable": 3`, `"expunged_meanwhile": 0`)
 	o.store.SetFault(nil)
 	// The node needs a moment to find that the store is back.
@@ -172,13 +172,13 @@ func (o *offloading) restoreBothWays() {
 		o.expect(n, exit.Done, restore, "never uses the former folder "+former)
 	}, "no bucket is attached")
 	o.startRestored("offloaded", func(n *demo.Node) {
-		o.expect(n, exit.Usage, restore+" --bucket BUCKET", "--bucket-keys")
+		o.expect(n, exit.Usage, restore+" --bucket BUCKET", "--s3-keys")
 		room.Store(1)
-		o.expect(n, exit.Failed, restore+" --bucket BUCKET --bucket-keys KEYS", "not full")
+		o.expect(n, exit.Failed, restore+" --bucket BUCKET --s3-keys KEYS", "not full")
 		stored := len(o.store.ListBodies()) - 3
 		puts.Store(0)
 		room.Store(100)
-		o.expect(n, exit.Done, restore+" --bucket BUCKET --bucket-keys KEYS", "(3 bodies) in the bucket")
+		o.expect(n, exit.Done, restore+" --bucket BUCKET --s3-keys KEYS", "(3 bodies) in the bucket")
 		if keys := o.store.ListBodies(); len(keys) != 6 || int(puts.Load()) > 3-stored {
 			o.t.Errorf("%d uploads after %d, and the objects %q", puts.Load(), stored, keys)
 		}

@@ -27,9 +27,7 @@ import (
 // clusterCmd groups the cluster commands.
 type clusterCmd struct {
 	Init        clusterInitCmd        `cmd:"" help:"Make this node the first of a new cluster."`
-	Token       clusterTokenCmd       `cmd:"" help:"Print a one-time token for a new node."`
-	ListTokens  clusterListTokensCmd  `cmd:"" help:"List the tokens for new nodes that have not expired."`
-	RevokeToken clusterRevokeTokenCmd `cmd:"" help:"End a token for a new node, at all nodes."`
+	Invite      clusterInviteCmd      `cmd:"" help:"Invite a new node, or list and remove invites."`
 	Join        clusterJoinCmd        `cmd:"" help:"Make this node a member of a running cluster."`
 	Status      clusterStatusCmd      `cmd:"" help:"Show nodes, leaders and problems. Exits 3 if something needs attention."`
 	Leave       clusterLeaveCmd       `cmd:"" help:"Remove this node from the cluster and stop it."`
@@ -37,7 +35,7 @@ type clusterCmd struct {
 	Transfer    clusterTransferCmd    `cmd:"" help:"Hand leadership to another node."`
 	AddGroup    clusterAddGroupCmd    `cmd:"" help:"Add a mail group, which gets the new accounts."`
 	Compare     clusterCompareCmd     `cmd:"" help:"Check that all nodes hold the same data."`
-	Open        clusterOpenCmd        `cmd:"" help:"Let users log in after a restore or a recover."`
+	Open        clusterOpenCmd        `cmd:"" help:"Let users log in after a restore or a recovery."`
 	ConfirmTime clusterConfirmTimeCmd `cmd:"" help:"Confirm that the clocks are right after they jumped ahead, or after all nodes were off for more than a day."`
 	Recover     clusterRecoverCmd     `cmd:"" help:"Rebuild the cluster from one node after the majority is permanently lost."`
 	Skip        clusterSkipCmd        `cmd:"" help:"Skip a log entry that stops every node."`
@@ -46,7 +44,7 @@ type clusterCmd struct {
 type clusterInitCmd struct {
 	configFlag
 	jsonFlag
-	MailGroups uint32 `help:"Number of Raft groups that the accounts are spread over. One is the most efficient; with more, a slow command delays fewer accounts. altmail cluster add-group adds one later." default:"1"`
+	MailGroups uint32 `help:"Number of Raft groups that the accounts are spread over. One is the most efficient; with more, a slow command delays fewer accounts. altmail cluster add-group adds one later. Default: ${default}." default:"1" placeholder:"N"`
 }
 
 // initCluster makes the node of a configuration file the first of a new cluster.
@@ -119,7 +117,7 @@ func joinCluster(e *env, path string, tok *pki.Token) (*config.Config, member.Id
 	switch {
 	case errors.Is(err, member.ErrNoToken):
 		err = exit.Errorf(exit.NotAllowed, "the token was used already or has expired, or was revoked. "+
-			"Create another on a running node: altmail cluster token")
+			"Create another on a running node: altmail cluster invite")
 	case errors.Is(err, member.ErrNameTaken): // the command can be repeated with another name
 		err = exit.Errorf(exit.Config,
 			"%w; if that node is lost, altmail cluster evict %s on another node frees the name", err, cfg.Name)
@@ -229,34 +227,6 @@ func readToken(e *env, file string) (string, error) {
 	}
 	b, err := io.ReadAll(io.LimitReader(r, 16<<10))
 	return string(b), err
-}
-
-type clusterTokenCmd struct {
-	configFlag
-	jsonFlag
-	TTL time.Duration `help:"How long it can be used: 1s to 168h." default:"1h"`
-}
-
-func (c *clusterTokenCmd) checkUsage() error {
-	if c.TTL < time.Second || c.TTL > member.MaxTokenTime {
-		return exit.Errorf(exit.Usage, "--ttl: a token can be used for 1s to 168h")
-	}
-	return nil
-}
-
-func (c *clusterTokenCmd) Run(e *env, a adminClient) error {
-	r, err := a.CreateToken(e.ctx, &adminpb.CreateTokenRequest{TtlSeconds: uint32(c.TTL / time.Second)})
-	if err != nil {
-		return err
-	}
-	if c.JSON {
-		return printJSON(e.stdout, r)
-	}
-	fmt.Fprintln(e.stdout, r.Token)
-	fmt.Fprintf(e.stderr,
-		"Good for one node until %s. On the new host, altmail setup --join asks for it. Its id is %s.\n",
-		time.Unix(r.Expires, 0).Format(time.RFC3339), r.Id)
-	return nil
 }
 
 type clusterStatusCmd struct {
@@ -430,10 +400,11 @@ func printOutlook(w io.Writer, outlook string) {
 type clusterEvictCmd struct {
 	configFlag
 	jsonFlag
-	Node       string        `arg:"" help:"Name or id of the node."`
-	Stolen     bool          `help:"The node may be stolen: replace the keys it knew, and print what a thief can still read."`
-	Wait       time.Duration `help:"With --stolen: how long to wait for the new keys." default:"5m" needs:"stolen"`
-	AcceptRisk []string      `help:"Evict in spite of a named risk: one-copy (a single node remains), lose-quorum (mail stops), lose-copies (mail may be lost)." placeholder:"RISK" enum:"one-copy,lose-quorum,lose-copies"`
+	Node       string          `arg:"" help:"Name or id of the node."`
+	Stolen     bool            `help:"The node may be stolen: replace the keys it knew, and print what a thief can still read."`
+	Timeout    config.Duration `help:"With --stolen: how long to wait for the new keys. Default: ${default}." default:"5m" needs:"stolen" positive:"" placeholder:"DURATION"`
+	NoWait     bool            `help:"Return at once. The nodes replace the keys in the background." excludes:"timeout" needs:"stolen"`
+	AcceptRisk []string        `help:"Evict in spite of a named risk: one-copy (a single node remains), lose-quorum (mail stops), lose-copies (mail may be lost)." placeholder:"RISK" enum:"one-copy,lose-quorum,lose-copies"`
 }
 
 func (c *clusterEvictCmd) Run(e *env, a adminClient) error {
@@ -456,9 +427,11 @@ func (c *clusterEvictCmd) Run(e *env, a adminClient) error {
 	result := object{"node": r.Node, "outlook": r.Outlook}
 	if c.Stolen {
 		fmt.Fprintf(c.adviceOutput(e), stolenText, r.Node)
-		err = c.awaitRoot(e, a, newest+1, c.Wait)
+		if !c.NoWait {
+			err = c.awaitRoot(e, a, newest+1, time.Duration(c.Timeout))
+		}
 		result["epoch"] = newest + 1
-		result["rotated"] = err == nil
+		result["rotated"] = !c.NoWait && err == nil
 	}
 	return c.printResult(e, result, err)
 }
@@ -499,7 +472,7 @@ type clusterTransferCmd struct {
 	configFlag
 	jsonFlag
 	Node  string  `arg:"" optional:"" help:"Name or id of the new leader. Default: any other node."`
-	Group *uint32 `help:"Only this group."`
+	Group *uint32 `help:"Only this group." placeholder:"N"`
 }
 
 func (c *clusterTransferCmd) Run(e *env, a adminClient) error {

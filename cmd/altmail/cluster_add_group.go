@@ -6,6 +6,7 @@ import (
 	"io"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -13,12 +14,12 @@ import (
 type clusterAddGroupCmd struct {
 	configFlag
 	jsonFlag
-	Group uint32        `arg:"" optional:"" help:"Number of the group; if it exists, nothing is added. Default: the unfinished one, or else the next." positive:""`
-	Wait  time.Duration `help:"How long to wait for all nodes." default:"5m" positive:""`
+	Group   uint32          `arg:"" optional:"" help:"Number of the group; if it exists, nothing is added. Default: the unfinished one, or else the next." positive:""`
+	Timeout config.Duration `help:"How long to wait for all nodes. Default: ${default}." default:"5m" positive:"" placeholder:"DURATION"`
 }
 
 func (c *clusterAddGroupCmd) Run(e *env, a adminClient) error {
-	ctx, cancel := context.WithTimeout(e.ctx, c.Wait)
+	ctx, cancel := context.WithTimeout(e.ctx, time.Duration(c.Timeout))
 	defer cancel()
 	stream, err := a.AddGroup(ctx, &adminpb.AddGroupRequest{Group: c.Group})
 	if err != nil {

@@ -14,18 +14,12 @@ import (
 type clusterOpenCmd struct {
 	configFlag
 	jsonFlag
-	List       bool `help:"Only list the accounts that may lack mail, so that you can notify their users." xor:"list"`
-	ListAccess bool `help:"Only list the tokens, app passwords, shares and forwards, each with the command that ends it." xor:"list"`
+	DryRun bool `help:"Open nothing. List the accounts that may lack mail, and the tokens, app passwords, shares and forwards, each with the command that ends it." short:"n"`
 }
 
 func (c *clusterOpenCmd) Run(e *env, a adminClient) error {
-	if c.List {
-		return c.printAccounts(e, a)
-	}
-	if c.ListAccess {
-		rights := fetchRights(e.ctx, a)
-		printRights(c.textOutput(e), rights.List)
-		return c.printResult(e, object{"access": rights.List}, rights.Err)
+	if c.DryRun {
+		return c.printReview(e, a)
 	}
 	r, err := a.OpenLogins(e.ctx, &adminpb.OpenLoginsRequest{})
 	if err != nil {
@@ -44,19 +38,27 @@ func (c *clusterOpenCmd) Run(e *env, a adminClient) error {
 	return c.printResult(e, r, nil)
 }
 
-func (c *clusterOpenCmd) printAccounts(e *env, a adminClient) error {
+// printReview prints what the operator should review before logins open.
+func (c *clusterOpenCmd) printReview(e *env, a adminClient) error {
 	r, err := listAccounts(e.ctx, a)
 	if err != nil {
 		return err
 	}
+	out := c.textOutput(e)
+	fmt.Fprintln(out, "Accounts that may lack mail:")
 	accounts := []object{}
 	for _, x := range r.Accounts {
 		if len(x.Addresses) > 0 { // an erased account has none
-			fmt.Fprintln(c.textOutput(e), strings.Join(x.Addresses, " "))
+			fmt.Fprintln(out, "  "+strings.Join(x.Addresses, " "))
 			accounts = append(accounts, object{"addresses": x.Addresses})
 		}
 	}
-	return c.printResult(e, object{"accounts": accounts}, nil)
+	rights := fetchRights(e.ctx, a)
+	if len(rights.List) > 0 {
+		fmt.Fprintln(out, "Access that is valid, and the commands that end it:")
+		printRights(out, rights.List)
+	}
+	return c.printResult(e, object{"accounts": accounts, "access": rights.List}, rights.Err)
 }
 
 // fetchRights returns all rights of a running cluster.
@@ -99,10 +101,10 @@ func reportRights(e *env, rights offline.Rights) {
 	shown := min(len(rights.List), maxRightsShown)
 	printRights(e.stderr, rights.List[:shown])
 	if shown < len(rights.List) {
-		fmt.Fprintf(e.stderr, "  and %d more; to list all: altmail cluster open --list-access\n", len(rights.List)-shown)
+		fmt.Fprintf(e.stderr, "  and %d more; to list all: altmail cluster open --dry-run\n", len(rights.List)-shown)
 	}
 	if rights.Err != nil {
-		fmt.Fprintf(e.stderr, "! this list is incomplete (%s); try: altmail cluster open --list-access\n",
+		fmt.Fprintf(e.stderr, "! this list is incomplete (%s); try: altmail cluster open --dry-run\n",
 			formatError(rights.Err))
 	}
 	fmt.Fprintln(e.stderr, "Also repeat each preservation, suspension, close and erasure of that time. "+

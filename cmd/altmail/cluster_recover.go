@@ -26,18 +26,18 @@ import (
 type clusterRecoverCmd struct {
 	configFlag
 	jsonFlag
-	Look       bool     `help:"Only show what this node holds. Save the --json output for --compare on another survivor." excludes:"open,accept-risk"`
-	Compare    []string `help:"Files with the output of --look --json from the other survivors." placeholder:"FILE" type:"path"`
+	DryRun     bool     `help:"Only show what this node holds. Save the --json output for --compare on another survivor." excludes:"open,accept-risk" short:"n"`
+	Compare    []string `help:"Files with the output of --dry-run --json from the other survivors." placeholder:"FILE" type:"path"`
 	Open       bool     `help:"Let users log in at once, without altmail cluster open."`
 	AcceptRisk []string `help:"Accept a risk without being asked: lose-mail (changes that never reached this node), older-copy (another survivor holds more)." placeholder:"RISK" enum:"lose-mail,older-copy"`
 }
 
 // Help is shown below the flags.
 func (c *clusterRecoverCmd) Help() string {
-	return "For a cluster that lost the majority of its nodes for good, and only then: " +
-		"a majority that can be started again loses nothing. " +
-		"Run it on the data directory of a node that does not run. Every other node is shut out for good; " +
-		"they join again with empty disks."
+	return "Use this only if the majority of the nodes is permanently lost. " +
+		"If a majority can be started again, do that, because it loses nothing. " +
+		"Run the command on a stopped node. All other nodes are removed from the cluster, " +
+		"and must join again with empty disks."
 }
 
 // survivorReport describes the replicas of a surviving node.
@@ -60,8 +60,8 @@ const (
 )
 
 func (c *clusterRecoverCmd) checkUsage() error {
-	if c.Look && c.JSON && len(c.Compare) > 0 {
-		return exit.Errorf(exit.Usage, "--look --json describes only this node; omit --compare or --json")
+	if c.DryRun && c.JSON && len(c.Compare) > 0 {
+		return exit.Errorf(exit.Usage, "--dry-run --json describes only this node; omit --compare or --json")
 	}
 	return nil
 }
@@ -106,13 +106,13 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	if c.JSON && c.Look {
+	if c.JSON && c.DryRun {
 		return writeJSON(e.stdout, mine)
 	}
 	if err := printSurvivors(c.adviceOutput(e), all); err != nil {
 		return err
 	}
-	if c.Look {
+	if c.DryRun {
 		return nil
 	}
 
@@ -166,9 +166,9 @@ func (c *clusterRecoverCmd) savePlan(r *offline.Recovery) (err error) {
 // may have opened or closed the logins already, and a resumed one does not repeat that step (H26).
 func (c *clusterRecoverCmd) checkResumption(plan *member.Refounded) error {
 	switch {
-	case c.Look:
+	case c.DryRun:
 		return exit.Errorf(exit.NotAllowed,
-			"a recover is unfinished here: run the same command without --look to finish it")
+			"a recover is unfinished here: run the same command without --dry-run to finish it")
 	case plan.OpensLogins && !c.Open:
 		return exit.Errorf(exit.NotAllowed, "the unfinished recover was begun with --open; add --open to finish it")
 	case !plan.OpensLogins && c.Open:
@@ -189,7 +189,7 @@ func (c *clusterRecoverCmd) readSurvivors(mine survivorReport) ([]survivorReport
 		}
 		var h survivorReport
 		if err := json.Unmarshal(b, &h); err != nil || h.Node.IsZero() {
-			return nil, exit.Errorf(exit.Data, "%s is not what altmail cluster recover --look --json prints", path)
+			return nil, exit.Errorf(exit.Data, "%s is not what altmail cluster recover --dry-run --json prints", path)
 		}
 		switch {
 		case h.Cluster != mine.Cluster:
@@ -343,7 +343,7 @@ func printExcludedNodes(e *env, mine survivorReport, all []survivorReport) {
 	for _, o := range mine.Others {
 		compared := ""
 		if !slices.ContainsFunc(all[1:], func(h survivorReport) bool { return h.Name == o.Name }) {
-			compared = "   not compared: if its disk survives, run `altmail cluster recover --look --json` there first"
+			compared = "   not compared: if its disk survives, run `altmail cluster recover --dry-run --json` there first"
 		}
 		fmt.Fprintf(e.stderr, "  %s (%s)%s\n", o.Name, o.Address, compared)
 	}
@@ -428,7 +428,7 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	}
 	fmt.Fprintln(c.textOutput(e))
 	fmt.Fprintf(e.stderr, "Now start it: %s\n"+
-		"Then bring in other nodes, on empty data directories: altmail cluster token, altmail cluster join.\n"+
+		"Then bring in other nodes, on empty data directories: altmail cluster invite, altmail cluster join.\n"+
 		"Backups need a new grant.\n", c.startCommand())
 	reportNextSteps(e, c.Open, r.Rights)
 	if r.NeedsClaim {

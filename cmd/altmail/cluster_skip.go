@@ -21,15 +21,15 @@ type clusterSkipCmd struct {
 	configFlag
 	jsonFlag
 	Entry      string   `arg:"" help:"The entry, as the log of a stopped node names it."`
-	Check      bool     `help:"Only try the entry, and print this node's confirmation if it cannot be applied here." xor:"step" required:""`
-	Confirmed  []string `help:"Skip the entry. Takes the confirmations that --check has printed on all nodes." xor:"step" required:"" placeholder:"CONFIRMATION"`
+	DryRun     bool     `help:"Only try the entry, and print this node's confirmation if it cannot be applied here." xor:"step" required:"" short:"n"`
+	Confirmed  []string `help:"Skip the entry. Takes the confirmations that --dry-run has printed on all nodes." xor:"step" required:"" placeholder:"CONFIRMATION"`
 	AcceptRisk []string `help:"Accept a risk: absent-node (a node that gave no confirmation may have applied the entry)." placeholder:"RISK" enum:"absent-node" needs:"confirmed"`
 }
 
 // Help is shown below the flags.
 func (c *clusterSkipCmd) Help() string {
 	return "For a log entry that stops every node because of a bug. Stop all nodes. " +
-		"Run the command with --check on each, and then with --confirmed on each. " +
+		"Run the command with --dry-run on each, and then with --confirmed on each. " +
 		"The change in that entry is given up, and changes of its kind are deferred until you allow them again."
 }
 
@@ -50,7 +50,7 @@ func (c *clusterSkipCmd) Run(e *env) error {
 	}
 	defer d.Close()
 	s := &offline.Skip{Config: cfg, Ring: d.Ring, Identity: d.Local.Identity(), Entry: name}
-	if c.Check {
+	if c.DryRun {
 		err = c.checkEntry(e, s)
 	} else {
 		err = c.skipEntry(e, s)
@@ -119,7 +119,7 @@ func (c *clusterSkipCmd) checkConfirmations(entry group.EntryName, members []mem
 	}
 	if len(absent) > 0 && !slices.Contains(c.AcceptRisk, riskAbsentNode) {
 		return exit.Errorf(exit.NotAllowed, "%s may have applied the entry: "+
-			"run altmail cluster skip --check %s there, or add --accept-risk=%s if that is impossible",
+			"run altmail cluster skip --dry-run %s there, or add --accept-risk=%s if that is impossible",
 			strings.Join(absent, " or "), entry, riskAbsentNode)
 	}
 	return nil

@@ -171,7 +171,7 @@ func notePendingChange(e *env, cfg *config.Config, inEffect *adminpb.Setting) {
 		return
 	}
 	verb := "restart"
-	if s.Shared || s.Key == "intended_overrides" {
+	if !s.NeedsRestart() {
 		verb = "reload"
 	}
 	fmt.Fprintf(e.stderr, "note: %s has changed in the file; that takes effect after systemctl %s altmail\n",
@@ -221,6 +221,12 @@ func (c *configShowCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
+	for _, s := range config.ListSettings() {
+		if s.Internal && byKey[s.Key].GetOrigin() == config.FromDefault {
+			delete(byKey, s.Key)
+		}
+	}
+	list.Settings = slices.DeleteFunc(list.Settings, func(v *adminpb.Setting) bool { return byKey[v.Key] == nil })
 	// This output is pasted into questions and reports.
 	for _, s := range config.ListSettings() {
 		if v := byKey[s.Key]; v != nil && s.Secret && config.FormatPlain(v.Value) != "" {
@@ -235,6 +241,9 @@ func (c *configShowCmd) Run(e *env) error {
 		if v == nil {
 			return ""
 		}
+		if s.Key == config.AuditKeepKey { // the output must be a valid file
+			name = "# " + name
+		}
 		origin := v.Origin
 		if v.Shared && origin == config.FromFile {
 			origin += ", overrides the cluster"
@@ -245,8 +254,8 @@ func (c *configShowCmd) Run(e *env) error {
 }
 
 type configSampleCmd struct {
-	Name      string `help:"Name of the node." default:"node1"`
-	Advertise string `help:"Address at which the other nodes reach it." default:"node1.example.net:7190"`
+	Name      string `help:"Name of the node. Default: ${default}." default:"node1" placeholder:"NAME"`
+	Advertise string `help:"Address at which the other nodes reach it. Default: ${default}." default:"node1.example.net:7190" placeholder:"HOST:PORT"`
 	jsonFlag
 }
 

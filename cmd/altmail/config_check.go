@@ -275,10 +275,8 @@ func (p *preflight) checkOutbound() {
 	if _, err := o.Roots(); err != nil {
 		p.fail("%v", err)
 	}
-	for _, r := range o.Relays() {
-		if _, err := r.Password(); err != nil {
-			p.fail("%v", err)
-		}
+	if _, err := o.ReadSmarthostPassword(); err != nil {
+		p.fail("%v", err)
 	}
 	p.checkSourceAddress("outbound.source_ipv4", o.SourceIPv4)
 	p.checkSourceAddress("outbound.source_ipv6", o.SourceIPv6)

@@ -23,7 +23,9 @@ func TestConfigCheckAsServiceUser(t *testing.T) {
 	c.IMAP.Listen, c.IMAPS.Listen = []string{"127.0.0.1:1"}, []string{"127.0.0.1:1"}
 	c.TLS.CertFile, c.TLS.KeyFile = filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	c.Outbound.CAFile = filepath.Join(dir, "ca.pem")
-	c.Outbound.Routes = []config.Route{{Domain: "a.example", Host: "r:25", User: "u", PasswordFile: c.TLS.KeyFile}}
+	c.Outbound.Smarthost = "r:25"
+	c.Outbound.SmarthostUser = "u"
+	c.Outbound.SmarthostPasswordFile = c.TLS.KeyFile
 	file := filepath.Join(dir, "altmail.toml")
 	err := errors.Join(os.WriteFile(file, c.Encode(), 0o644), os.WriteFile(c.TLS.KeyFile, nil, 0), os.Mkdir(c.DataDir, 0o700))
 	if os.Geteuid() == 0 {
@@ -38,7 +40,7 @@ func TestConfigCheckAsServiceUser(t *testing.T) {
 	if cmd.ProcessState.ExitCode() != exit.Config {
 		t.Fatalf("%v: %s", err, out)
 	}
-	for _, want := range []string{"key.pem: the user ", "no..such does not resolve", "is also in imap.listen", "outbound.ca_file", "password_file of a.example"} {
+	for _, want := range []string{"key.pem: the user ", "no..such does not resolve", "is also in imap.listen", "outbound.ca_file", "smarthost_password_file"} {
 		if !strings.Contains(string(out), want) {
 			t.Errorf("no %q in: %s", want, out)
 		}

@@ -163,10 +163,10 @@ func (c *customers) restoreSingly(n *demo.Node) {
 func (c *customers) eraseBoth(n *demo.Node) {
 	c.ok("account", "close", c.locked.Address, "--now", "--yes", "--config", n.Config)
 	c.awaitNoDeadRows(n)
-	c.ok("account", "undelete", c.plain.Address, "--purge", "--config", n.Config)
+	c.ok("account", "deleted", "purge", c.plain.Address, "--config", n.Config)
 	c.ok("config", "set", "log.trace", "0s", "--config", n.Config)
 	c.awaitNoDeadRows(n)
-	if out, code := c.typed("", "account", "add", c.locked.Alias, "--invite", "--config", n.Config); code != exit.Data || !strings.Contains(out, "is held") {
+	if out, code := c.typed("", "account", "add", c.locked.Alias, "--invite", "--config", n.Config); code != exit.Data || !strings.Contains(out, "is reserved") {
 		c.t.Errorf("the alias of an erased account: exit code %d: %s", code, out)
 	}
 	if _, err := c.locked.Open(c.ctx, n.Web, ""); err == nil {

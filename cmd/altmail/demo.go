@@ -13,8 +13,8 @@ import (
 
 // demoCmd starts a whole cluster on loopback.
 type demoCmd struct {
-	Nodes int    `help:"Number of nodes." default:"3"`
-	Dir   string `help:"Directory for the nodes' data. Default: a temporary one, removed at the end." type:"path"`
+	Nodes int    `help:"Number of nodes. Default: ${default}." default:"3" placeholder:"N"`
+	Dir   string `help:"Directory for the nodes' data. Default: a temporary one, removed at the end." type:"path" placeholder:"DIR"`
 	JSON  bool   `help:"Print one JSON object once all nodes serve." excludes:"check"`
 	Check bool   `help:"Run a self-test and exit: deliver a message, kill the leader, read the message, compare all copies."`
 

@@ -215,7 +215,7 @@ func TestErased(t *testing.T) {
 	o.ok("account", "add", closing.Address, "--config", nodes[0].Config, "--password-file", pw)
 	// The expunged message is hidden first, and expires while the cluster is idle.
 	const keep = 2 * time.Second
-	o.ok("account", "undelete", d.Info.Account.Address, "--keep", keep.String(), "--config", nodes[0].Config)
+	o.ok("account", "set", d.Info.Account.Address, "--undelete", keep.String(), "--config", nodes[0].Config)
 	o.deliver(nodes[0], d.Info.Account.Address, 20_000)
 	o.deliver(nodes[1], closing.Address, 20_000)
 	o.same(nodes[0])

@@ -2,9 +2,11 @@ package main
 
 import (
 	"io"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/alecthomas/kong"
 
@@ -17,8 +19,14 @@ func TestIgnoredFlagsAreRefused(t *testing.T) {
 	const restore = "backup restore --repo none --identity none "
 	const load = "account import a@example.org "
 	for _, c := range []struct{ args, want string }{
-		{"account export a@example.org --to none --metadata-only --format mbox", "cannot be used with --format"},
-		{"account export a@example.org --to none --since=", "--since must not be empty"},
+		{"account export a@example.org --out none --metadata-only --format mbox", "cannot be used with --format"},
+		{"account export a@example.org --out none --since=", "is not a day"},
+		{"account export a@example.org --out none --until 36h", "whole days"},
+		{"account set a@example.org", "at least one"},
+		{"account set a@example.org --mask=", "--mask needs"},
+		{"account set a@example.org --mask none,MOVE", "--mask needs"},
+		{"key rotate --no-wait --timeout 1m", "--no-wait cannot be used with --timeout"},
+		{"cluster evict n2 --no-wait", "--no-wait needs --stolen"},
 		{"check --erased --bodies", "--bodies cannot be used with --erased"},
 		{restore + "--account a@example.org --open", "--open cannot be used with --account"},
 		{restore + "--password-file none", "--password-file needs --account"},
@@ -26,7 +34,7 @@ func TestIgnoredFlagsAreRefused(t *testing.T) {
 		{restore + "--account=", "--account must not be empty"},
 		{restore + "--ca=", "--ca must not be empty"},
 		{restore + "--accept-risk lose-mail", "must be one of"},
-		{"backup list --repo host/bucket --s3-keys none", "--s3-keys is for a bucket"},
+		{"backup list --repo host/bucket --repo-keys none", "--repo-keys is for a bucket"},
 		{"backup prune --repo none --keep-daily=-1 --keep-weekly 1", "must not be negative"},
 		{"bucket set --after 1d --accept-risk missing-objects", "--accept-risk needs --address"},
 		{"queue delete --all --domain example.org", "--all selects the whole queue"},
@@ -43,15 +51,15 @@ func TestIgnoredFlagsAreRefused(t *testing.T) {
 		{load + "--sieve none --include Sent", "--include needs"},
 		{load + "--sieve none --pop3 localhost:995", "--pop3 needs"},
 		{load + "--abandon --sieve none", "--abandon cannot be used with --sieve"},
-		{"cluster evict n2 --wait 1m", "--wait needs --stolen"},
+		{"cluster evict n2 --timeout 1m", "--timeout needs --stolen"},
 		{"cluster add-group 0", "must be above 0"},
-		{"cluster add-group --wait 0", "--wait must be above 0"},
-		{"cluster recover --look --open", "--look cannot be used with --open"},
-		{"cluster recover --look --json --compare none", "omit --compare or --json"},
-		{"cluster skip x --check --accept-risk absent-node", "--accept-risk needs --confirmed"},
+		{"cluster add-group --timeout 0", "--timeout must be above 0"},
+		{"cluster recover --dry-run --open", "--dry-run cannot be used with --open"},
+		{"cluster recover --dry-run --json --compare none", "omit --compare or --json"},
+		{"cluster skip x --dry-run --accept-risk absent-node", "--accept-risk needs --confirmed"},
 		{"key source file --recipients-file none", "recipients are only for peers"},
 		{"token add billing --scope read --ttl 0s", "--ttl must be above 0"},
-		{"route set example.org --tls-optional --for 0s", "--for must be above 0"},
+		{"route set example.org --tls-optional --ttl 0s", "--ttl must be above 0"},
 		{"plan set basic --recipients 0", "or the word default"},
 		{"setup --join --password-file none", "--password-file cannot be used with --join"},
 		{"setup --file-only --contact a@example.org", "--file-only cannot be used with --contact"},
@@ -66,11 +74,14 @@ func TestIgnoredFlagsAreRefused(t *testing.T) {
 	}
 }
 
-// TestFlagTags checks that tags name flags of the same command, and that each --accept-risk
-// lists its words.
+// TestFlagTags checks that tags name flags of the same command, that each --accept-risk
+// lists its words, and that durations have one type.
 func TestFlagTags(t *testing.T) {
 	for _, verb := range kong.Must(&cli{}).Model.Leaves(true) {
 		for _, f := range verb.Flags {
+			if typ := f.Target.Type(); typ == reflect.TypeFor[time.Duration]() || typ == reflect.TypeFor[*time.Duration]() {
+				t.Errorf("%s: --%s must be a config.Duration", verb.Path(), f.Name)
+			}
 			if f.Name == "accept-risk" && f.Enum == "" {
 				t.Errorf("%s: --accept-risk has no enum tag", verb.Path())
 			}

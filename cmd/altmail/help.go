@@ -3,109 +3,57 @@ package main
 import (
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
+
+	"altmail.se/altmail/cmd/altmail/manual"
 )
 
-// helpGroups orders the commands on the first help screen. The rest share one line.
-var helpGroups = []struct {
-	title    string
-	commands []string
-}{
-	{"Daily work", []string{
-		"account", "address", "erasure", "plan", "billing", "domain", "queue", "route", "sieve", "session", "audit",
-	}},
-	{"Cluster", []string{"cluster", "config"}},
-	{"Keys", []string{"key", "certificate", "token"}},
-	{"Storage", []string{"backup", "bucket"}},
-}
+// overview is the help of altmail itself. It fits 24 lines of 80 columns.
+const overview = `Usage: altmail COMMAND [VERB] [FLAGS]
+For verbs, flags and examples: altmail help COMMAND [VERB]
+
+Install and run                         Look after customers
+  demo        try it on this machine      account      add, change, close
+  setup       make this host a node       address      aliases and forwarding
+  serve       run a node                  sieve        rules that sort mail
+  cluster     status, nodes, recovery     session      connected mail clients
+  config      show and change settings    plan         limits and features
+  stats       a node's counters           billing      payments through Stripe
+  version     print the version           token        access to the API
+  completion  for bash and zsh            erasure      automatic closing
+
+Protect the data                        Send and receive mail
+  backup      pull, verify, restore       domain       domains, DNS and DKIM
+  bucket      keep old mail in S3         certificate  TLS certificates
+  key         encryption keys             trace        follow a message
+  check       find and repair damage      queue        outgoing mail
+  audit       who did what                route        relay or rate by domain
+                                          sendmail     send from this host
+
+Exit codes: 0 done, 1 failed, 3 partly, 64 usage, 65 bad data, 67 no account,
+69 no quorum or unreachable, 75 try again, 77 not allowed, 78 bad configuration
+`
 
 // helpCmd is any command line with --help.
 type helpCmd struct{ ctx *kong.Context }
 
 func (c helpCmd) Run(*env) error { return c.ctx.PrintUsage(false) }
 
-// printHelp prints one screen for altmail itself, one line per verb for a noun,
-// and all flags for a verb.
+// printHelp prints one screen for altmail itself, one line per verb for a noun, and all flags for a
+// verb. Examples follow the last two.
 func printHelp(o kong.HelpOptions, ctx *kong.Context) error {
-	if ctx.Selected() != nil {
-		o.Compact = true
-		return kong.DefaultHelpPrinter(o, ctx)
+	if ctx.Selected() == nil {
+		_, err := io.WriteString(ctx.Stdout, overview)
+		return err
 	}
-	var b strings.Builder
-	b.WriteString("Usage: altmail COMMAND [VERB] [FLAGS]    Details: altmail help COMMAND [VERB]\n")
-	printed := map[*kong.Node]bool{}
-	for _, g := range helpGroups {
-		var nouns []*kong.Node
-		for _, n := range ctx.Model.Children {
-			if !n.Hidden && slices.Contains(g.commands, n.Name) {
-				nouns = append(nouns, n)
-				printed[n] = true
-			}
-		}
-		writeGroup(&b, g.title, nouns)
+	o.Compact = true
+	if err := kong.DefaultHelpPrinter(o, ctx); err != nil {
+		return err
 	}
-	var others []string
-	for _, n := range ctx.Model.Children {
-		if !n.Hidden && !printed[n] {
-			others = append(others, n.Name)
-		}
-	}
-	fmt.Fprintf(&b, "%-11s %s\n", "Other", strings.Join(others, " "))
-	b.WriteString(`Exit codes: 0 done, 1 failed, 3 partly, 64 usage, 65 bad data, 67 no account,
-69 no quorum or unreachable, 75 try again, 77 not allowed, 78 bad configuration
-`)
-	_, err := io.WriteString(ctx.Stdout, b.String())
+	_, err := fmt.Fprintf(ctx.Stdout, "\nExamples:\n  %s\n", strings.Join(manual.ListExamples(ctx.Selected()), "\n  "))
 	return err
-}
-
-// writeGroup writes each noun with its verbs. Two short ones share a line.
-func writeGroup(b *strings.Builder, title string, nouns []*kong.Node) {
-	const secondColumn = 43
-	for i := 0; i < len(nouns); i++ {
-		label := fmt.Sprintf("%-11s %-8s", title, nouns[i].Name)
-		title = ""
-		first := label + " " + summarizeCommand(nouns[i])
-		if i+1 < len(nouns) && len(first) < secondColumn-2 {
-			both := fmt.Sprintf("%-*s%-8s %s", secondColumn, first, nouns[i+1].Name, summarizeCommand(nouns[i+1]))
-			if len(both) <= 80 {
-				b.WriteString(both + "\n")
-				i++
-				continue
-			}
-		}
-		writeWrapped(b, label, summarizeCommand(nouns[i]))
-	}
-}
-
-// writeWrapped writes a label and a text in lines of 80 columns, indented by the label's width.
-func writeWrapped(b *strings.Builder, label, text string) {
-	line := label
-	indent := strings.Repeat(" ", len(label))
-	for word := range strings.FieldsSeq(text) {
-		if len(line)+len(word) >= 80 {
-			b.WriteString(line + "\n")
-			line = indent
-		}
-		line += " " + word
-	}
-	b.WriteString(line + "\n")
-}
-
-// summarizeCommand returns the verbs of a command, or its help text if it has none.
-func summarizeCommand(n *kong.Node) string {
-	var verbs []string
-	for _, v := range n.Children {
-		if !v.Hidden {
-			verbs = append(verbs, v.Name)
-		}
-	}
-	if len(verbs) == 0 {
-		return n.Help
-	}
-	return strings.Join(verbs, " ")
 }
 
 // synonyms maps commands that people know from other programs to ours.

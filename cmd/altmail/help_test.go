@@ -1,6 +1,7 @@
 package main
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
@@ -22,14 +23,62 @@ func TestHelpFitsOneScreen(t *testing.T) {
 			t.Errorf("too long: %s", line)
 		}
 	}
-	for _, verb := range kong.Must(&cli{}).Model.Leaves(true) {
-		for verb.Depth() > 1 { // the help of a group such as account app-password lists its verbs
-			verb = verb.Parent
-		}
-		if !strings.Contains(out.String(), " "+verb.Name) {
-			t.Errorf("%s is not listed", verb.Path())
+	for _, noun := range kong.Must(&cli{}).Model.Children {
+		if isListed := strings.Contains(out.String(), "  "+noun.Name+"  "); isListed == noun.Hidden {
+			t.Errorf("%s: listed: %v, hidden: %v", noun.Name, isListed, noun.Hidden)
 		}
 	}
+}
+
+// TestExamples checks that the help of every verb has examples, and that the program accepts them.
+func TestExamples(t *testing.T) {
+	t.Parallel()
+	var help strings.Builder
+	p := kong.Must(&cli{}, kong.Name("altmail"), kong.Help(printHelp), kong.Writers(&help, &help))
+	for _, node := range p.Model.Leaves(false) {
+		help.Reset()
+		v, err := parseArgs(p, append(strings.Fields(node.Path()), "--help"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := runVerb(nil, v); err != nil {
+			t.Fatal(err)
+		}
+		_, examples, _ := strings.Cut(help.String(), "\nExamples:\n")
+		if !strings.Contains(examples, node.FullPath()) {
+			t.Errorf("%s has no example; add one to manual/examples.txt", node.Path())
+			continue
+		}
+		for example := range strings.Lines(examples) {
+			for _, f := range node.Flags {
+				f.Set = false // kong remembers it from the example before
+			}
+			if err := checkExample(p, example); err != nil {
+				t.Errorf("%s: %v", strings.TrimSpace(example), err)
+			}
+		}
+	}
+}
+
+var shellWord = regexp.MustCompile(`'[^']*'|\S+`)
+
+// checkExample returns the usage error of a command line, if it has one.
+func checkExample(p *kong.Kong, line string) error {
+	var args []string
+	for _, word := range shellWord.FindAllString(line, -1)[1:] {
+		if word == "<" || word == ">" {
+			break
+		}
+		args = append(args, strings.Trim(word, "'"))
+	}
+	v, err := parseArgs(p, args)
+	if err != nil {
+		return err
+	}
+	if checker, ok := v.(usageChecker); ok {
+		return checker.checkUsage()
+	}
+	return nil
 }
 
 // TestOnlyVerbsRun: parse runs the selected verb alone, never the nouns above it.

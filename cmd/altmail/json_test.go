@@ -36,9 +36,7 @@ func checkJSON(ts *testscript.TestScript, code int, args []string) {
 	if !json.Valid([]byte(out)) || strings.TrimSpace(out) == "null" {
 		ts.Fatalf("standard output is not one JSON value")
 	}
-	// Operators' scripts read the capitalized keys of these two verbs.
-	capitalized := args[0] == "backup" && (args[1] == "verify" || args[1] == "prune")
-	if key := camelCaseKey.FindString(out); key != "" && !capitalized {
+	if key := camelCaseKey.FindString(out); key != "" {
 		ts.Fatalf("the key %s is not in snake case", key)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -110,7 +111,8 @@ func formatEpochs(l []uint32) string {
 type keyRotateCmd struct {
 	configFlag
 	jsonFlag
-	Wait time.Duration `help:"How long to wait for the rotation, which continues in any case. 0: do not wait." default:"5m"`
+	Timeout config.Duration `help:"How long to wait for the rotation, which continues in any case. Default: ${default}." default:"5m" positive:"" placeholder:"DURATION"`
+	NoWait  bool            `help:"Return at once. The nodes replace the keys in the background." excludes:"timeout"`
 }
 
 func (c *keyRotateCmd) Run(e *env, a adminClient) error {
@@ -119,7 +121,10 @@ func (c *keyRotateCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 	fmt.Fprintf(e.stderr, "sending root key %d to all nodes\n", r.Epoch)
-	err = c.awaitRoot(e, a, r.Epoch, c.Wait)
+	if c.NoWait {
+		return c.printResult(e, object{"epoch": r.Epoch, "rotated": false}, nil)
+	}
+	err = c.awaitRoot(e, a, r.Epoch, time.Duration(c.Timeout))
 	return c.printResult(e, object{"epoch": r.Epoch, "rotated": err == nil}, err)
 }
 

@@ -23,7 +23,7 @@ type keySourceCmd struct {
 	configFlag
 	jsonFlag
 	Source         string   `arg:"" enum:"peers,file" help:"peers: the other nodes keep the key, and it is not on this node's disks. file: the key is stored in key.file."`
-	Recipient      []string `help:"For peers: age recipient (age1...) that can unlock the node when no other node is running; repeat for more." placeholder:"AGE"`
+	Recipient      []string `help:"For peers: age recipient (age1...) that can unlock the node when no other node is running; repeat for more." placeholder:"RECIPIENT"`
 	RecipientsFile string   `help:"File with age recipients, one per line." placeholder:"FILE" type:"path"`
 }
 
@@ -69,7 +69,7 @@ type keyUnlockCmd struct {
 	configFlag
 	jsonFlag
 	identityFlag
-	Write string `help:"Write the key to this new file instead, for key.source = \"file\"." placeholder:"FILE" type:"path"`
+	Out string `help:"Write the key to this new file instead, for key.source = \"file\"." placeholder:"FILE" type:"path"`
 }
 
 func (c *keyUnlockCmd) Run(e *env) error {
@@ -81,7 +81,7 @@ func (c *keyUnlockCmd) Run(e *env) error {
 	if err != nil {
 		return exit.With(exit.Config, err)
 	}
-	if c.Write != "" { // the node must be able to read the file
+	if c.Out != "" { // the node must be able to read the file
 		if err := datadir.CheckOwner(cfg.DataDir); err != nil {
 			return err
 		}
@@ -98,12 +98,12 @@ func (c *keyUnlockCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	if c.Write != "" {
-		if err := keyring.WriteFileKey(c.Write, &key); err != nil {
+	if c.Out != "" {
+		if err := keyring.WriteFileKey(c.Out, &key); err != nil {
 			return err
 		}
-		fmt.Fprintf(c.textOutput(e), "the unlock key is in %s\n", c.Write)
-		return c.printResult(e, object{"unlocked": false, "file": c.Write}, nil)
+		fmt.Fprintf(c.textOutput(e), "the unlock key is in %s\n", c.Out)
+		return c.printResult(e, object{"unlocked": false, "file": c.Out}, nil)
 	}
 	if err := bringKey(e.ctx, cfg.AdminSocket(), key[:]); err != nil {
 		return err

@@ -25,20 +25,20 @@ type cli struct {
 	Setup   setupCmd   `cmd:"" help:"Make this host the first node, or a further one."`
 	Serve   serveCmd   `cmd:"" help:"Run a node."`
 	Cluster clusterCmd `cmd:"" help:"Create a cluster, show its status, add and remove nodes."`
-	Account accountCmd `cmd:"" help:"Mail accounts."`
-	Address addressCmd `cmd:"" help:"Aliases and catch-all addresses."`
+	Account accountCmd `cmd:"" help:"Add, change and close mail accounts."`
+	Address addressCmd `cmd:"" help:"Manage aliases, catch-all addresses and forwarding."`
 	Erasure erasureCmd `cmd:"" help:"List, pause and resume the automatic closing and erasure of accounts."`
-	Plan    planCmd    `cmd:"" help:"Limits and features that accounts share."`
-	Billing billingCmd `cmd:"" help:"Payments through Stripe."`
-	Domain  domainCmd  `cmd:"" help:"Domains that the cluster accepts mail for."`
+	Plan    planCmd    `cmd:"" help:"Manage the limits and features that accounts share."`
+	Billing billingCmd `cmd:"" help:"Take payments through Stripe."`
+	Domain  domainCmd  `cmd:"" help:"Manage the domains that the cluster accepts mail for."`
 	Trace   traceCmd   `cmd:"" help:"Show what happened to a message, at any node."`
-	Queue   queueCmd   `cmd:"" help:"Mail on its way to the outside."`
-	Route   routeCmd   `cmd:"" help:"The node, relay, rate and TLS exception for a destination."`
-	Sieve   sieveCmd   `cmd:"" help:"Rules that sort an account's incoming mail."`
+	Queue   queueCmd   `cmd:"" help:"List and control the mail on its way to the outside."`
+	Route   routeCmd   `cmd:"" help:"Choose the node, relay, rate or TLS exception for a destination."`
+	Sieve   sieveCmd   `cmd:"" help:"Manage the rules that sort an account's incoming mail."`
 	Session sessionCmd `cmd:"" help:"List and end the connections of mail clients."`
 	Backup  backupCmd  `cmd:"" help:"Grant, pull, verify and restore backups."`
 	Bucket  bucketCmd  `cmd:"" help:"Keep old mail in an S3 bucket, when it outgrows the nodes."`
-	Token   tokenCmd   `cmd:"" help:"Tokens for the API that a billing system calls."`
+	Token   tokenCmd   `cmd:"" help:"Manage tokens for the API that a billing system calls."`
 	Audit   auditCmd   `cmd:"" help:"List and verify the audit log."`
 	Key     keyCmd     `cmd:"" help:"Manage the keys that encrypt the mail."`
 	Check   checkCmd   `cmd:"" help:"Check the consistency of a node's stores."`
@@ -49,7 +49,7 @@ type cli struct {
 	Sendmail    sendmailCmd    `cmd:"" help:"Send a message from a program of this host, such as cron."`
 	Completion  completionCmd  `cmd:"" help:"Print the completion script for bash or zsh."`
 	Man         manCmd         `cmd:"" hidden:"" help:"Write the man pages."`
-	Certificate certificateCmd `cmd:"" help:"Certificates for mail clients and senders."`
+	Certificate certificateCmd `cmd:"" help:"List and renew the certificates for mail clients and senders."`
 }
 
 // defaultConfig is the default of --config, and the file that the systemd unit uses.

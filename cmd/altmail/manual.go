@@ -38,10 +38,7 @@ func (c *manCmd) Run(*env) error {
 	if err != nil {
 		return err
 	}
-	pages, err := manual.FormatPages(p.Model.Node, server.Release(), c.Date)
-	if err != nil {
-		return err
-	}
+	pages := manual.FormatPages(p.Model.Node, server.Release(), c.Date)
 	for name, text := range pages {
 		path := filepath.Join(c.Dir, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {

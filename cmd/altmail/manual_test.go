@@ -1,6 +1,7 @@
 package main
 
 import (
+	"flag"
 	"os"
 	"path/filepath"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/cmd/altmail/manual"
 )
 
 // TestManualIsComplete finds every verb and flag in its man page and in both completion scripts.
@@ -27,8 +29,13 @@ func TestManualIsComplete(t *testing.T) {
 		}
 		return strings.ReplaceAll(string(b), `\-`, "-")
 	}
-	for _, verb := range kong.Must(&cli{}).Model.Leaves(true) {
+	for _, verb := range kong.Must(&cli{}, kong.Name("altmail")).Model.Leaves(true) {
 		page := readPage("man1/altmail-" + strings.Fields(verb.Path())[0] + ".1")
+		for _, example := range manual.ListExamples(verb) {
+			if !strings.Contains(page, strings.ReplaceAll(example, "'", `\(aq`)) {
+				t.Errorf("the man page lacks the example %s", example)
+			}
+		}
 		words := []string{verb.Name}
 		for _, f := range verb.Flags {
 			if !f.Hidden {
@@ -41,9 +48,32 @@ func TestManualIsComplete(t *testing.T) {
 			}
 		}
 	}
-	for _, want := range []string{`message_size = \(aq50MiB\(aq`, "Largest message accepted.", "[[outbound.route]]", `"2026-01-02"`} {
+	for _, want := range []string{`message_size = \(aq50MiB\(aq`, "Largest message accepted.", "[outbound]", `"2026-01-02"`} {
 		if !strings.Contains(readPage("man5/altmail.toml.5"), want) {
 			t.Errorf("altmail.toml(5) lacks %s", want)
+		}
+	}
+}
+
+var updateReferences = flag.Bool("update", false, "rewrite the pages in docs/reference")
+
+func TestReferences(t *testing.T) {
+	root := kong.Must(&cli{}, kong.Name("altmail")).Model.Node
+	for path, want := range map[string]string{
+		"../../docs/reference/commands.md": manual.FormatCommandReference(root),
+		"../../docs/reference/settings.md": manual.FormatSettingReference(),
+	} {
+		if *updateReferences {
+			if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		got, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if string(got) != want {
+			t.Errorf("%s is stale; run go test ./cmd/altmail -run TestReferences -update", path)
 		}
 	}
 }

@@ -55,9 +55,9 @@ func TestMonitoring(t *testing.T) {
 		}
 	}
 	credential := o.grant(d, "outside")
-	before := o.ok("backup", "grants", "--config", n.Config)
+	before := o.ok("backup", "grant", "list", "--config", n.Config)
 	o.pull(credential)
-	if after := o.ok("backup", "grants", "--config", n.Config); !strings.Contains(before, " never") || strings.Contains(after, " never") {
+	if after := o.ok("backup", "grant", "list", "--config", n.Config); !strings.Contains(before, " never") || strings.Contains(after, " never") {
 		t.Errorf("before a pull:\n%s\nafter it:\n%s", before, after)
 	}
 	if out, _ := o.run("cluster", "status", "--config", n.Config); !strings.Contains(out, "no backup has been pulled") {

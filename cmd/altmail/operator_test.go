@@ -36,7 +36,7 @@ func TestOthersData(t *testing.T) {
 	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, verb := range []string{"cluster init", "cluster recover --look", "check", "serve"} {
+	for _, verb := range []string{"cluster init", "cluster recover --dry-run", "check", "serve"} {
 		ctx, end := context.WithTimeout(t.Context(), 10*time.Second) // stops a node that wrongly starts serving
 		var said bytes.Buffer
 		code := run(ctx, append(strings.Fields(verb), "--config", conf), strings.NewReader(""), &said, &said)

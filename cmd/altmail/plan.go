@@ -19,16 +19,16 @@ type planCmd struct {
 type planSetCmd struct {
 	configFlag
 	jsonFlag
-	Name          string       `arg:"" help:"The plan's name."`
-	Quota         *config.Size `help:"Storage limit, such as 500MB or 2GiB; 0 is no limit." placeholder:"SIZE"`
-	Aliases       *uint32      `help:"Aliases that a user may make." placeholder:"N"`
-	Recipients    *dailyLimit  `help:"Outside recipients per day; the word default is outbound.recipients_per_day." placeholder:"N"`
-	NewRecipients *dailyLimit  `help:"New outside recipients per day; the word default is outbound.new_recipients_per_day." placeholder:"N"`
-	Undelete      *duration    `help:"How long deleted mail stays recoverable, such as 7d; 0 is off." placeholder:"TIME"`
-	ExpireTrash   *duration    `help:"Expunge messages after this long in Trash, such as 30d; 0 is never. Users can choose another time." placeholder:"TIME"`
-	ExpireJunk    *duration    `help:"The same for Junk." placeholder:"TIME"`
-	Forwarding    *bool        `help:"Allow or stop forwarding to other providers." negatable:""`
-	Redirects     *bool        `help:"Allow or stop redirect and notify in Sieve scripts." negatable:""`
+	Name          string           `arg:"" help:"The plan's name."`
+	Quota         *config.Size     `help:"Storage limit, such as 500MB or 2GiB; 0 is no limit." placeholder:"SIZE"`
+	Aliases       *uint32          `help:"Aliases that a user may make." placeholder:"N"`
+	Recipients    *dailyLimit      `help:"Outside recipients per day; the word default stands for outbound.recipients_per_day." placeholder:"N"`
+	NewRecipients *dailyLimit      `help:"New outside recipients per day; the word default stands for outbound.new_recipients_per_day." placeholder:"N"`
+	Undelete      *config.Duration `help:"How long deleted mail stays recoverable, such as 7d; 0 is off." placeholder:"DURATION"`
+	ExpireTrash   *config.Duration `help:"Expunge messages after this long in Trash, such as 30d; 0 is never. Users can choose another time." placeholder:"DURATION"`
+	ExpireJunk    *config.Duration `help:"Expunge messages after this long in Junk, such as 30d; 0 is never. Users can choose another time." placeholder:"DURATION"`
+	Forwarding    *bool            `help:"Allow or stop forwarding to other providers." negatable:""`
+	Redirects     *bool            `help:"Allow or stop redirect and notify in Sieve scripts." negatable:""`
 
 	Description   *string  `help:"What buyers read about the plan, such as its price; or none." placeholder:"TEXT"`
 	StripePrice   []string `help:"The ids of all of Stripe's prices that pay for the plan, also former ones that subscribers still have; or none." placeholder:"ID"`
@@ -74,13 +74,13 @@ func (c *planSetCmd) Run(e *env, a adminClient) error {
 		set.QuotaBytes = new(uint64(*c.Quota))
 	}
 	if c.Undelete != nil {
-		set.UndeleteSeconds = new(c.Undelete.roundSeconds())
+		set.UndeleteSeconds = new(c.Undelete.CountSeconds())
 	}
 	if c.ExpireTrash != nil {
-		set.ExpireTrashSeconds = new(c.ExpireTrash.roundSeconds())
+		set.ExpireTrashSeconds = new(c.ExpireTrash.CountSeconds())
 	}
 	if c.ExpireJunk != nil {
-		set.ExpireJunkSeconds = new(c.ExpireJunk.roundSeconds())
+		set.ExpireJunkSeconds = new(c.ExpireJunk.CountSeconds())
 	}
 	r, err := a.SetPlan(e.ctx, set)
 	printNotes(e, r.GetNotes())

@@ -12,6 +12,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -31,12 +32,12 @@ type queueCmd struct {
 type queueFlags struct {
 	configFlag
 	jsonFlag
-	ID        string   `arg:"" optional:"" help:"Queue id from the 250 reply or the mail log. ID-N selects one entry of the message."`
-	Account   string   `help:"Only mail sent or forwarded by the account with this address." placeholder:"ADDRESS"`
-	Domain    string   `help:"Only mail to this domain." placeholder:"DOMAIN"`
-	OlderThan duration `help:"Only mail that was accepted longer ago than this, such as 4h or 2d." placeholder:"AGE"`
-	Reason    string   `help:"Only mail held for this reason: operator, limit, theft, spam, suspended, restored or crashed." placeholder:"REASON"`
-	All       bool     `help:"Select the whole queue."`
+	ID        string          `arg:"" optional:"" help:"Queue id from the 250 reply or the mail log. ID-N selects one entry of the message."`
+	Account   string          `help:"Only mail sent or forwarded by the account with this address." placeholder:"ADDRESS"`
+	Domain    string          `help:"Only mail to this domain." placeholder:"DOMAIN"`
+	OlderThan config.Duration `help:"Only mail that was accepted longer ago than this, such as 4h or 2d." placeholder:"DURATION"`
+	Reason    string          `help:"Only mail held for this reason: operator, limit, theft, spam, suspended, restored or crashed." placeholder:"REASON"`
+	All       bool            `help:"Select the whole queue."`
 }
 
 func (c *queueFlags) filter() *adminpb.QueueFilter {

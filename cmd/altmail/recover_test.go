@@ -99,7 +99,7 @@ func TestRecover(t *testing.T) {
 	}
 	o.kill(d, one, two)
 	other := filepath.Join(o.dir, "one.json")
-	o.must(os.WriteFile(other, []byte(o.ok("cluster", "recover", "--look", "--json", "--config", one.Config)), 0o600))
+	o.must(os.WriteFile(other, []byte(o.ok("cluster", "recover", "--dry-run", "--json", "--config", one.Config)), 0o600))
 	if out, code := recover("yes\n", "--compare", other, "--accept-risk", "older-copy"); code != exit.NotAllowed || !strings.Contains(out, "nothing was changed") {
 		t.Errorf("not confirmed: exit code %d: %s", code, out)
 	} else {
@@ -130,7 +130,7 @@ func TestRecover(t *testing.T) {
 		t.Errorf("a login before logins are opened: %v", err)
 	}
 	o.must(closed.Close())
-	if out := o.ok("cluster", "open", "--list", "--config", last.Config); out != acc.Address+"\n" {
+	if out := o.ok("cluster", "open", "--dry-run", "--config", last.Config); out != "Accounts that may lack mail:\n  "+acc.Address+"\n" {
 		t.Errorf("accounts that may lack mail: %q", out)
 	}
 	o.ok("cluster", "open", "--config", last.Config)

@@ -59,7 +59,7 @@ func TestRestoreAsksForReview(t *testing.T) {
 	opened, _ := o.typed("", "cluster", "open", "--config", n.Config)
 	for _, said := range []string{restored, opened} {
 		for _, want := range []string{
-			"account reset --stolen", "token revoke billing", "app-password remove", "account share --rights none",
+			"account reset --stolen", "token remove billing", "app-password remove", "account share --rights none",
 			"address forward --off", "address senders --off", "altmail erasure resume",
 		} {
 			if !strings.Contains(said, want) {
@@ -72,7 +72,7 @@ func TestRestoreAsksForReview(t *testing.T) {
 		t.Errorf("erasure list:\n%s", listed)
 	}
 
-	rights := o.ok("cluster", "open", "--list-access", "--config", n.Config)
+	rights := o.ok("cluster", "open", "--dry-run", "--config", n.Config)
 	for _, m := range regexp.MustCompile(`(?m)^ +altmail (.*)`).FindAllStringSubmatch(rights, -1) {
 		exe, err := filepath.Abs(o.exe)
 		o.must(err)
@@ -81,8 +81,8 @@ func TestRestoreAsksForReview(t *testing.T) {
 			t.Errorf("%s: %v: %s", m[1], err, out)
 		}
 	}
-	rights = o.ok("cluster", "open", "--list-access", "--config", n.Config)
-	if rights != "" {
+	rights = o.ok("cluster", "open", "--dry-run", "--config", n.Config)
+	if strings.Contains(rights, "altmail ") {
 		t.Errorf("the commands have left:\n%s", rights)
 	}
 }

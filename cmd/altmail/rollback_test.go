@@ -53,7 +53,7 @@ func TestRestoredCopy(t *testing.T) {
 	o.must(d.Serve(two))
 	o.must(d.Serve(three))
 	await(exit.Partly, "data directory is a copy", "cluster", "status", "--config", two.Config)
-	if out, code := o.typed("", "cluster", "token", "--config", two.Config); code == exit.Done {
+	if out, code := o.typed("", "cluster", "invite", "--config", two.Config); code == exit.Done {
 		t.Fatalf("a change was accepted without node 1: %s", out)
 	}
 	o.must(d.Serve(one))
@@ -67,5 +67,5 @@ func TestRestoredCopy(t *testing.T) {
 	o.kill(d, one, two, three)
 	o.must(d.Serve(two))
 	o.must(d.Serve(three))
-	await(exit.Done, "", "cluster", "token", "--config", two.Config)
+	await(exit.Done, "", "cluster", "invite", "--config", two.Config)
 }

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -88,15 +89,15 @@ func printRoutes(e *env, routes ...*adminpb.Route) error {
 type routeSetCmd struct {
 	configFlag
 	jsonFlag
-	Destination  string   `arg:"" help:"A recipient domain or an MX host. '*.example.org' is every name below it, and '*' is all mail."`
-	Via          string   `help:"Only this node sends, unless it is down." placeholder:"NODE"`
-	Relay        string   `help:"Hand the mail to this server in place of the MX hosts." placeholder:"HOST:PORT"`
-	RelayTLS     string   `name:"relay-tls" help:"starttls (the default), implicit or none. The first two require a valid certificate." placeholder:"MODE"`
-	User         string   `help:"Log in at the relay with this name." placeholder:"NAME"`
-	PasswordFile string   `help:"File with the password at the relay; - is standard input. Default: ask." placeholder:"FILE"`
-	Rate         rate     `help:"All nodes together send at most this many messages, such as 30/m or 100/h." placeholder:"N/UNIT"`
-	TLSOptional  bool     `name:"tls-optional" help:"Ignore the destination's DANE and MTA-STS policies, and use TLS without verification."`
-	For          duration `help:"End the route after this time, such as 2d. Default: never, but 7d with --tls-optional." placeholder:"TIME" positive:""`
+	Destination  string          `arg:"" help:"A recipient domain or an MX host. '*.example.org' is every name below it, and '*' is all mail."`
+	Via          string          `help:"Only this node sends, unless it is down." placeholder:"NODE"`
+	Relay        string          `help:"Hand the mail to this server in place of the MX hosts. For all mail, set outbound.smarthost instead." placeholder:"HOST:PORT"`
+	RelayTLS     string          `name:"relay-tls" help:"starttls (the default), implicit or none. The first two require a valid certificate." placeholder:"MODE"`
+	User         string          `help:"Log in at the relay with this name." placeholder:"NAME"`
+	PasswordFile string          `help:"File with the password at the relay; - is standard input. Default: ask." placeholder:"FILE"`
+	Rate         rate            `help:"All nodes together send at most this many messages, such as 30/m or 100/h." placeholder:"N/UNIT"`
+	TLSOptional  bool            `name:"tls-optional" help:"Ignore the destination's DANE and MTA-STS policies, and use TLS without verification."`
+	TTL          config.Duration `help:"End the route after this time, such as 2d. Default: never, but 7d with --tls-optional." positive:"" placeholder:"DURATION"`
 }
 
 func (c *routeSetCmd) Run(e *env, a adminClient) error {
@@ -108,7 +109,7 @@ func (c *routeSetCmd) Run(e *env, a adminClient) error {
 		User:        c.User,
 		PerDay:      uint32(c.Rate),
 		TlsOptional: c.TLSOptional,
-		Seconds:     c.For.roundSeconds(),
+		Seconds:     c.TTL.CountSeconds(),
 	}
 	if c.User != "" || c.PasswordFile != "" {
 		password, err := readSecret(e, c.PasswordFile, "Password at the relay: ")

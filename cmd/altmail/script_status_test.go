@@ -28,6 +28,13 @@ func cmdConfigure(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	file, line := args[0]+".toml", regexp.MustCompile(`(?m)^(# )?`+args[1]+` = .*`)
 	text := ts.ReadFile(file)
+	for _, s := range config.ListSettings() {
+		// A file has no line for an internal key until that is set.
+		if section, name := s.SplitKey(); s.Internal && name == args[1] && !line.MatchString(text) {
+			heading := "[" + section + "]\n"
+			text = strings.Replace(text, heading, heading+name+" = \n", 1)
+		}
+	}
 	rest := ""
 	if end := strings.Index(text, "\n["); end >= 0 && line.MatchString(text[:end]) {
 		text, rest = text[:end], text[end:]

@@ -154,7 +154,7 @@ func (c *setupCmd) readToken(e *env, ask func(question, preset string) (string, 
 	var text string
 	var err error
 	if ask != nil && c.TokenFile == "" {
-		text, err = ask("The token, from altmail cluster token on a running node", "")
+		text, err = ask("The token, from altmail cluster invite on a running node", "")
 	} else {
 		text, err = readToken(e, cmp.Or(c.TokenFile, "-"))
 	}
@@ -167,7 +167,7 @@ func (c *setupCmd) readToken(e *env, ask func(question, preset string) (string, 
 	tok, err := pki.ParseToken(text)
 	if err != nil {
 		return nil, exit.Errorf(exit.Data,
-			"%w; copy the whole token, or print a new one on a running node: altmail cluster token", err)
+			"%w; copy the whole token, or print a new one on a running node: altmail cluster invite", err)
 	}
 	return tok, nil
 }

@@ -58,7 +58,7 @@ func (s *shop) checkPayerIsNowhere(credential string) {
 	shown := filepath.Join(s.dir, "shown")
 	s.must(os.Mkdir(shown, 0o700))
 	for _, address := range []string{"prepayer@altmail.example", s.cluster.Info.Account.Address} {
-		s.ok("account", "export", address, "--to", filepath.Join(shown, address), "--config", config)
+		s.ok("account", "export", address, "--out", filepath.Join(shown, address), "--config", config)
 	}
 	s.searchForPayer(shown, mailedCharge)
 	for _, noun := range [][]string{{"audit", "list"}, {"billing", "status"}, {"account", "list"}} {

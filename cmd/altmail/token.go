@@ -3,9 +3,7 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"math"
 	"strings"
-	"time"
 
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -15,7 +13,7 @@ import (
 type tokenCmd struct {
 	Add    tokenAddCmd    `cmd:"" help:"Create a token for a billing system, and print it."`
 	List   tokenListCmd   `cmd:"" help:"List the tokens."`
-	Revoke tokenRevokeCmd `cmd:"" help:"End a token at all nodes."`
+	Remove tokenRemoveCmd `cmd:"" help:"Remove a token, so that no node accepts it."`
 }
 
 type tokenAddCmd struct {
@@ -24,16 +22,15 @@ type tokenAddCmd struct {
 	Name   string          `arg:"" help:"Name of the token in the audit log."`
 	Scope  []string        `required:"" help:"What it allows: read, accounts (add, change, close), reset (password links), erase (close --now)." placeholder:"SCOPE"`
 	Domain []string        `help:"Give out addresses only in this domain. Default: provider.domain, accounts.alias_domains, and for an existing account the domain of its main address." placeholder:"DOMAIN"`
-	TTL    config.Duration `help:"How long it is valid, such as 365d. Default: until it is revoked." placeholder:"TIME" positive:""`
+	TTL    config.Duration `help:"How long it is valid, such as 365d. Default: until it is removed." positive:"" placeholder:"DURATION"`
 }
 
 func (c *tokenAddCmd) Run(e *env, a adminClient) error {
-	seconds := (time.Duration(c.TTL) + time.Second - 1) / time.Second
 	r, err := a.AddAPIToken(e.ctx, &adminpb.APITokenRequest{
 		Name:       c.Name,
 		Scopes:     c.Scope,
 		Domains:    c.Domain,
-		TtlSeconds: uint32(min(seconds, math.MaxUint32)),
+		TtlSeconds: c.TTL.CountSeconds(),
 	})
 	if err != nil {
 		return err
@@ -68,13 +65,13 @@ func (c *tokenListCmd) Run(e *env, a adminClient) error {
 	return printTable(e.stdout, []string{"NAME", "SCOPE", "CREATED", "EXPIRES", "DOMAINS"}, rows)
 }
 
-type tokenRevokeCmd struct {
+type tokenRemoveCmd struct {
 	configFlag
 	jsonFlag
 	Name string `arg:"" help:"Name of the token."`
 }
 
-func (c *tokenRevokeCmd) Run(e *env, a adminClient) error {
+func (c *tokenRemoveCmd) Run(e *env, a adminClient) error {
 	r, err := a.RevokeAPIToken(e.ctx, &adminpb.APITokenRequest{Name: c.Name})
 	if err != nil {
 		return err

@@ -16,18 +16,18 @@ type traceCmd struct {
 	To    string `help:"Only mail to this address or domain. An account's main address includes its aliases and catch-all mail." placeholder:"ADDRESS"`
 	From  string `help:"Only mail with this address or domain in the envelope or in the From field. <> selects bounces." placeholder:"ADDRESS"`
 	ID    string `help:"Only the message with this id from the 250 reply, or with this Message-ID." placeholder:"ID"`
-	Since moment `help:"Only events from this time on: 2026-12-31, 2026-12-31T23:59:59Z, or an age such as 36h or 7d." placeholder:"TIME"`
+	Since moment `help:"Only events from this time on: a day in UTC such as 2026-12-31, a time such as 2026-12-31T23:59:59Z, or an age such as 36h or 7d." placeholder:"TIME"`
 }
 
 func (c *traceCmd) checkUsage() error {
-	if c.To == "" && c.From == "" && c.ID == "" && c.Since.IsZero() {
+	if c.To == "" && c.From == "" && c.ID == "" && !c.Since.isGiven() {
 		return exit.Errorf(exit.Usage, "give --to, --from, --id or --since")
 	}
 	return nil
 }
 
 func (c *traceCmd) Run(e *env, a adminClient) error {
-	r, err := a.TraceMail(e.ctx, &adminpb.TraceMailRequest{To: c.To, From: c.From, Id: c.ID, Since: c.Since.unix()})
+	r, err := a.TraceMail(e.ctx, &adminpb.TraceMailRequest{To: c.To, From: c.From, Id: c.ID, Since: c.Since.firstSecond()})
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -23,7 +24,7 @@ func TestUndelete(t *testing.T) {
 	o.must(d.Start(3))
 	nodes, acc := d.Info.Nodes, d.Info.Account
 	command := func(verb string, args ...string) []string {
-		return append([]string{"account", verb, acc.Address, "--config", nodes[1].Config}, args...)
+		return slices.Concat(strings.Fields("account "+verb), []string{acc.Address, "--config", nodes[1].Config}, args)
 	}
 	prints := func(want string, args []string) {
 		t.Helper()
@@ -31,15 +32,15 @@ func TestUndelete(t *testing.T) {
 			t.Fatalf("%v prints no %q:\n%s", args, want, out)
 		}
 	}
-	for _, bad := range [][]string{{"--keep", "soon"}, {"--since", "0"}, {"--purge", "--since", "1h"}, {"--keep", "1d", "--mailbox", "A"}} {
+	for _, bad := range [][]string{{}, {"--since", "soon"}, {"--since", "0"}, {"--since", "2999-01-01"}} {
 		if _, code := o.run(command("undelete", bad...)...); code != exit.Usage {
 			t.Errorf("%v: exit code %d", bad, code)
 		}
 	}
-	if _, code := o.run(command("undelete", "--keep", "400d")...); code != exit.Data {
+	if _, code := o.run(command("set", "--undelete", "400d")...); code != exit.Data {
 		t.Errorf("400 days: exit code %d", code)
 	}
-	prints("undelete time: 3d", command("undelete", "--keep", "3d"))
+	prints("undelete 3d;", command("set", "--undelete", "3d"))
 	for range 3 {
 		o.deliver(nodes[0], acc.Address, 500)
 	}
@@ -53,13 +54,13 @@ func TestUndelete(t *testing.T) {
 	o.must(c.Delete("Lists/Go").Wait())
 	o.must(c.Store(imap.UIDSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted, imap.FlagFlagged}}, nil).Close())
 	o.must(c.UnselectAndExpunge().Wait())
-	prints("INBOX messages 1", command("undelete"))
-	prints("Lists/Go mailbox 1", command("undelete"))
+	prints("INBOX messages 1", command("deleted list"))
+	prints("Lists/Go mailbox 1", command("deleted list"))
 	prints("undelete 3d; 2 messages hidden", command("show"))
 
 	dir := filepath.Join(o.dir, "export")
-	o.ok(command("export", "--to", dir)...)
-	for file, want := range map[string]string{"deleted/Lists/Go.mbox": "Subject: message 3", "audit.json": "account undelete keep", "addresses.json": acc.Address} {
+	o.ok(command("export", "--out", dir)...)
+	for file, want := range map[string]string{"deleted/Lists/Go.mbox": "Subject: message 3", "audit.json": "account set", "addresses.json": acc.Address} {
 		if b, err := os.ReadFile(filepath.Join(dir, file)); err != nil || !strings.Contains(string(b), want) {
 			t.Errorf("%s has no %q: %v", file, want, err)
 		}
@@ -107,9 +108,10 @@ func TestUndelete(t *testing.T) {
 	}
 
 	o.must(c.Delete("Lists/Go").Wait())
-	prints("no deleted mail is left", command("undelete", "--purge"))
+	prints("no deleted mail is left", command("deleted purge"))
 	prints("restored 0 messages and 0 mailboxes", command("undelete", "--mailbox", "Lists"))
-	prints("undelete time: off", command("undelete", "--keep", "plan"))
+	o.ok(command("set", "--undelete", "plan")...)
+	prints("undelete time: off", command("deleted list"))
 	o.same(nodes[0])
 	o.ok("check", "--config", nodes[2].Config)
 }

@@ -43,7 +43,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last backup is too old"
-          description: "Run: altmail backup grants"
+          description: "Run: altmail backup grant list"
       - alert: AltmailDNSWrong
         expr: max by (job) (altmail_dns_wrong_domains) > 0
         for: 30m

@@ -21,4 +21,4 @@ tests:
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: warning, job: altmail}
-            exp_annotations: {summary: The last backup is too old, description: "Run: altmail backup grants"}
+            exp_annotations: {summary: The last backup is too old, description: "Run: altmail backup grant list"}

@@ -45,6 +45,9 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 	if err := s.addOrders(ctx, a, acct); err != nil {
 		return nil, err
 	}
+	if err := s.addFolders(a, acct); err != nil {
+		return nil, err
+	}
 	if err := addPreferences(a, acct); err != nil {
 		return nil, err
 	}

@@ -44,10 +44,12 @@ func convertAlias(a provision.Alias) *adminpb.Alias {
 	return &adminpb.Alias{Address: a.Address, Note: a.Note, Off: a.Off, MadeByUser: a.Removable}
 }
 
-// ReleaseHold lets any account have a held address.
-func (s *Server) ReleaseHold(ctx context.Context, r *adminpb.ReleaseHoldRequest) (*adminpb.ReleaseHoldResponse, error) {
-	held, err := s.c.Provision.ReleaseHold(ctx, r.Address)
-	return &adminpb.ReleaseHoldResponse{WasHeld: held}, err
+// ReleaseReservation lets any account have a reserved address.
+func (s *Server) ReleaseReservation(
+	ctx context.Context, r *adminpb.ReleaseReservationRequest,
+) (*adminpb.ReleaseReservationResponse, error) {
+	reserved, err := s.c.Provision.ReleaseHold(ctx, r.Address)
+	return &adminpb.ReleaseReservationResponse{WasReserved: reserved}, err
 }
 
 // RemoveAddress takes an address away from its account.

@@ -77,7 +77,7 @@ func (s *Server) ListAudit(ctx context.Context, r *adminpb.ListAuditRequest) (*a
 // isInPeriod reports whether a time lies in the period that a request asks for.
 func isInPeriod(r *adminpb.ListAuditRequest, t time.Time) bool {
 	isEarly := r.Since != 0 && t.Before(time.Unix(r.Since, 0))
-	isLate := r.Until != 0 && !t.Before(time.Unix(r.Until, 0))
+	isLate := r.Until != 0 && t.Unix() > r.Until
 	return !isEarly && !isLate
 }
 
@@ -204,15 +204,4 @@ func (s *Server) VerifyAudit(ctx context.Context, r *adminpb.VerifyAuditRequest)
 		out.Copies = append(out.Copies, p)
 	}
 	return out, nil
-}
-
-// KeepAudit sets how long records are kept.
-func (s *Server) KeepAudit(ctx context.Context, r *adminpb.KeepAuditRequest) (*adminpb.KeepAuditResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	err := s.c.Audit.Keep(ctx, r.Days)
-	if errors.Is(err, mailstore.ErrLimit) {
-		return nil, connect.NewError(connect.CodeInvalidArgument, err)
-	}
-	return &adminpb.KeepAuditResponse{}, err
 }

@@ -21,7 +21,9 @@ import (
 type rule struct {
 	// verb names the call as on the command line. If it is empty, the call is not audited.
 	verb string
-	when audit.When // when its record is written
+	// detail distinguishes the calls of one command.
+	detail string
+	when   audit.When // when its record is written
 	// object is the request field that names the call's target. Account calls have none,
 	// because find and the write API record the account.
 	object string
@@ -36,6 +38,12 @@ type rule struct {
 // forTokens lets the tokens that have a scope make the call too.
 func (r rule) forTokens(scope string) rule {
 	r.scope = scope
+	return r
+}
+
+// withDetail begins the detail of the call's records with a word.
+func (r rule) withDetail(word string) rule {
+	r.detail = word
 	return r
 }
 
@@ -77,17 +85,17 @@ var rules = map[string]rule{
 	adminpbconnect.AdminKeyStatusProcedure:       auditNever(status),
 	adminpbconnect.AdminRotateKeysProcedure:      auditBefore("key rotate", ""),
 	adminpbconnect.AdminSetKeySourceProcedure:    auditBefore("key source", "source"),
-	adminpbconnect.AdminCreateTokenProcedure:     auditWithChange("cluster token", ""),
+	adminpbconnect.AdminCreateTokenProcedure:     auditWithChange("cluster invite add", ""),
 	adminpbconnect.AdminLeaveProcedure:           auditWithChange("cluster leave", ""),
 	adminpbconnect.AdminEvictProcedure:           auditWithChange("cluster evict", "node"),
 	adminpbconnect.AdminTransferProcedure:        auditBefore("cluster transfer", "node"),
 	adminpbconnect.AdminAddGroupProcedure:        auditBefore("cluster add-group", ""),
 	adminpbconnect.AdminConfirmTimeProcedure:     auditBefore("cluster confirm-time", ""),
 	adminpbconnect.AdminOpenLoginsProcedure:      auditWithChange("cluster open", ""),
-	adminpbconnect.AdminListAccessProcedure:      {verb: "cluster open list-access", when: audit.Once, now: true},
+	adminpbconnect.AdminListAccessProcedure:      {verb: "cluster open", detail: "dry-run", when: audit.Once, now: true},
 
 	adminpbconnect.AdminListJoinTokensProcedure:  auditNever("shows ids, and no token"),
-	adminpbconnect.AdminRevokeJoinTokenProcedure: auditWithChange("cluster revoke-token", "id"),
+	adminpbconnect.AdminRevokeJoinTokenProcedure: auditWithChange("cluster invite remove", "id"),
 
 	adminpbconnect.AdminListSessionsProcedure:   auditNever("shows addresses and where clients are, and nobody's mail"),
 	adminpbconnect.AdminKickSessionsProcedure:   auditBefore("session kick", "account").evenIfClosed(),
@@ -97,8 +105,8 @@ var rules = map[string]rule{
 	adminpbconnect.AdminListAddressesProcedure:  auditNever("shows addresses").forTokens(token.Read),
 	adminpbconnect.AdminAddAccountProcedure:     auditWithChange("account add", "").forTokens(token.Accounts).evenIfClosed(), // it explains that the address is taken
 	adminpbconnect.AdminSetPasswordProcedure:    auditWithChange("account passwd", ""),
-	adminpbconnect.AdminSetQuotaProcedure:       auditWithChange("account quota", "").forTokens(token.Accounts),
-	adminpbconnect.AdminSetMaskProcedure:        auditWithChange("account mask", ""),
+	adminpbconnect.AdminSetQuotaProcedure:       auditWithChange("account set", "").withDetail("quota").forTokens(token.Accounts),
+	adminpbconnect.AdminSetMaskProcedure:        auditWithChange("account set", "").withDetail("mask"),
 	adminpbconnect.AdminSuspendAccountProcedure: auditWithChange("account suspend", "").forTokens(token.Accounts).evenIfClosed(),
 	adminpbconnect.AdminResumeAccountProcedure:  auditWithChange("account resume", "").forTokens(token.Accounts),
 	adminpbconnect.AdminCloseAccountProcedure:   auditWithChange("account close", "").forTokens(token.Accounts).evenIfClosed(),
@@ -110,35 +118,34 @@ var rules = map[string]rule{
 	adminpbconnect.AdminRequireAppPasswordsProcedure: auditWithChange("account app-password require", "").
 		forTokens(token.Reset),
 
-	adminpbconnect.AdminResetAccountProcedure:      auditMailAccess("account reset").forTokens(token.Reset),
-	adminpbconnect.AdminResetTwoStepProcedure:      auditMailAccess("account reset two-step").forTokens(token.Reset),
-	adminpbconnect.AdminBlockSenderProcedure:       auditMailAccess("sieve block"),
-	adminpbconnect.AdminAddAppPasswordProcedure:    auditWithChange("account app-password add", ""),
-	adminpbconnect.AdminRemoveAppPasswordProcedure: auditWithChange("account app-password remove", "").evenIfClosed(),
-	adminpbconnect.AdminListAppPasswordsProcedure:  auditNever("shows names, and no password"),
-	adminpbconnect.AdminReopenAccountProcedure:     auditWithChange("account reopen", "").forTokens(token.Accounts).evenIfClosed(),
-	adminpbconnect.AdminSetTermsProcedure:          auditWithChange("account set", "").forTokens(token.Accounts).evenIfClosed(),
-	adminpbconnect.AdminSetTimeZoneProcedure:       auditWithChange("account set", "").forTokens(token.Accounts),
-	adminpbconnect.AdminRenameAccountProcedure:     auditWithChange("account rename", "").forTokens(token.Accounts),
-	adminpbconnect.AdminBroadcastProcedure:         auditWithChange("account broadcast", ""),
-	adminpbconnect.AdminSetAliasProcedure:          auditWithChange("address set", "").forTokens(token.Accounts),
-	adminpbconnect.AdminReleaseHoldProcedure:       auditWithChange("address release", "").evenIfClosed(), // it explains that the address is taken
-	adminpbconnect.AdminSetPlanProcedure:           auditWithChange("plan set", "name"),
-	adminpbconnect.AdminRemovePlanProcedure:        auditWithChange("plan remove", "name"),
-	adminpbconnect.AdminListPlansProcedure:         auditNever("shows limits").forTokens(token.Read),
-	adminpbconnect.AdminListDeletedProcedure:       auditMailAccess("account undelete list").evenIfClosed(),
-	adminpbconnect.AdminSetUndeleteTimeProcedure:   auditWithChange("account undelete keep", ""),
-	adminpbconnect.AdminUndeleteProcedure:          auditMailAccess("account undelete"),
-	adminpbconnect.AdminPurgeDeletedProcedure:      auditMailAccess("account undelete purge").evenIfClosed(),
+	adminpbconnect.AdminResetAccountProcedure:       auditMailAccess("account reset").forTokens(token.Reset),
+	adminpbconnect.AdminResetTwoStepProcedure:       auditMailAccess("account reset").withDetail("two-step").forTokens(token.Reset),
+	adminpbconnect.AdminBlockSenderProcedure:        auditMailAccess("sieve block"),
+	adminpbconnect.AdminAddAppPasswordProcedure:     auditWithChange("account app-password add", ""),
+	adminpbconnect.AdminRemoveAppPasswordProcedure:  auditWithChange("account app-password remove", "").evenIfClosed(),
+	adminpbconnect.AdminListAppPasswordsProcedure:   auditNever("shows names, and no password"),
+	adminpbconnect.AdminReopenAccountProcedure:      auditWithChange("account reopen", "").forTokens(token.Accounts).evenIfClosed(),
+	adminpbconnect.AdminSetTermsProcedure:           auditWithChange("account set", "").forTokens(token.Accounts).evenIfClosed(),
+	adminpbconnect.AdminSetTimeZoneProcedure:        auditWithChange("account set", "").forTokens(token.Accounts),
+	adminpbconnect.AdminRenameAccountProcedure:      auditWithChange("account rename", "").forTokens(token.Accounts),
+	adminpbconnect.AdminBroadcastProcedure:          auditWithChange("account broadcast", ""),
+	adminpbconnect.AdminSetAliasProcedure:           auditWithChange("address set", "").forTokens(token.Accounts),
+	adminpbconnect.AdminReleaseReservationProcedure: auditWithChange("address release", "").evenIfClosed(), // it explains that the address is taken
+	adminpbconnect.AdminSetPlanProcedure:            auditWithChange("plan set", "name"),
+	adminpbconnect.AdminRemovePlanProcedure:         auditWithChange("plan remove", "name"),
+	adminpbconnect.AdminListPlansProcedure:          auditNever("shows limits").forTokens(token.Read),
+	adminpbconnect.AdminListDeletedProcedure:        auditMailAccess("account deleted list").evenIfClosed(),
+	adminpbconnect.AdminSetUndeleteTimeProcedure:    auditWithChange("account set", "").withDetail("undelete"),
+	adminpbconnect.AdminUndeleteProcedure:           auditMailAccess("account undelete"),
+	adminpbconnect.AdminPurgeDeletedProcedure:       auditMailAccess("account deleted purge").evenIfClosed(),
 
 	adminpbconnect.AdminPreserveAccountProcedure: auditWithChange("account preserve", "").evenIfClosed(),
 	adminpbconnect.AdminWithholdRecordsProcedure: auditWithChange("account withhold", "").evenIfClosed(),
 
-	adminpbconnect.AdminShowFoldersProcedure: auditNever("shows settings, and nobody's mail"),
-	adminpbconnect.AdminSetFoldersProcedure:  auditWithChange("account folders", ""),
+	adminpbconnect.AdminSetFoldersProcedure: auditWithChange("account set", "").withDetail("folders"),
 
 	adminpbconnect.AdminShowBillingProcedure:       auditNever("shows addresses and Stripe's ids, and no secret"),
-	adminpbconnect.AdminSetWebhookSecretsProcedure: auditWithChange("billing secret", ""),
+	adminpbconnect.AdminSetWebhookSecretsProcedure: auditWithChange("billing enable", ""), // or billing disable
 	adminpbconnect.AdminDismissPaymentProcedure:    auditWithChange("billing dismiss", "id"),
 	adminpbconnect.AdminApplyPaymentProcedure:      auditWithChange("billing apply", "").evenIfClosed(),
 	adminpbconnect.AdminImportCustomerProcedure:    auditWithChange("billing import", "").evenIfClosed(),
@@ -148,7 +155,7 @@ var rules = map[string]rule{
 	adminpbconnect.AdminResumeErasureProcedure: auditWithChange("erasure resume", ""),
 
 	adminpbconnect.AdminShareMailboxProcedure: auditMailAccess("account share").evenIfClosed(), // the write API refuses new rights
-	adminpbconnect.AdminListSharesProcedure:   auditMailAccess("account share list").evenIfClosed(),
+	adminpbconnect.AdminListSharesProcedure:   auditMailAccess("account share").withDetail("list").evenIfClosed(),
 
 	adminpbconnect.AdminListScriptsProcedure:    auditMailAccess("sieve list").evenIfClosed(),
 	adminpbconnect.AdminGetScriptProcedure:      auditMailAccess("sieve get").evenIfClosed(),
@@ -201,11 +208,11 @@ var rules = map[string]rule{
 	adminpbconnect.AdminUnsetSettingsProcedure: auditWithChange("config unset", ""),
 
 	adminpbconnect.AdminAddAPITokenProcedure:    auditWithChange("token add", "name"),
-	adminpbconnect.AdminRevokeAPITokenProcedure: auditWithChange("token revoke", "name"),
+	adminpbconnect.AdminRevokeAPITokenProcedure: auditWithChange("token remove", "name"),
 	adminpbconnect.AdminListAPITokensProcedure:  auditNever("shows names, and no token"),
 
-	adminpbconnect.AdminGrantBackupProcedure:      auditWithChange("backup grant", "name"),
-	adminpbconnect.AdminRevokeBackupProcedure:     auditWithChange("backup revoke", "name"),
+	adminpbconnect.AdminGrantBackupProcedure:      auditWithChange("backup grant add", "name"),
+	adminpbconnect.AdminRevokeBackupProcedure:     auditWithChange("backup grant remove", "name"),
 	adminpbconnect.AdminListBackupGrantsProcedure: auditNever("shows who may pull, and no key"),
 
 	adminpbconnect.AdminAttachBucketProcedure: auditWithChange("bucket attach", "address"),
@@ -220,7 +227,17 @@ var rules = map[string]rule{
 
 	adminpbconnect.AdminListAuditProcedure:   auditNever("shows what was done, and nobody's mail"),
 	adminpbconnect.AdminVerifyAuditProcedure: auditNever("shows what was done, and nobody's mail"),
-	adminpbconnect.AdminKeepAuditProcedure:   auditWithChange("audit keep", "days"),
+}
+
+// ListAuditVerbs returns the verbs under which calls are recorded. Each is the name of a command.
+func ListAuditVerbs() []string {
+	verbs := []string{restoreVerb, disableBillingVerb}
+	for _, r := range rules {
+		if r.verb != "" {
+			verbs = append(verbs, r.verb)
+		}
+	}
+	return verbs
 }
 
 // auditor records each call in the audit log according to its rule.
@@ -239,7 +256,7 @@ func (a auditor) beginAction(
 	e := audit.Event{Who: callerIdentity(ctx), Verb: r.verb}
 	if msg != nil {
 		e.Object = requestField(msg, r.object)
-		e.Detail = acceptedRisks(msg)
+		e.Detail = strings.TrimSpace(r.detail + " " + acceptedRisks(msg))
 		if requestField(msg, restoreField) == "true" {
 			e.Verb = restoreVerb
 		}

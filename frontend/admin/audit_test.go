@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -208,8 +209,6 @@ func TestCallsAreAudited(t *testing.T) {
 	if err := st.Err(); err != nil {
 		t.Fatal(err)
 	}
-	call(t, c.KeepAudit, &adminpb.KeepAuditRequest{Days: 100})
-	call(t, c.KeepAudit, &adminpb.KeepAuditRequest{Days: 1})
 	call(t, c.CloseAccount, &adminpb.CloseAccountRequest{Address: anna, Now: true})
 	want := []string{
 		"domain add example.org done",
@@ -217,16 +216,14 @@ func TestCallsAreAudited(t *testing.T) {
 		"account add " + anna + " failed already_exists",
 		"account passwd " + anna + " done",
 		"account passwd  failed not_found", // the input may have been the password
-		"account quota " + anna + " done",
-		"account mask " + anna + " done",
+		"account set " + anna + " done quota",
+		"account set " + anna + " done mask",
 		"account suspend " + anna + " done",
 		"account resume " + anna + " done",
 		"address add post@example.org done",
 		"address remove post@example.org done",
 		"account import " + anna + " begun accept-risk=mix-mail",
 		"account export " + anna + " begun",
-		"audit keep 100 done",
-		"audit keep 1 failed invalid_argument",
 		"account close " + anna + " done now",
 	}
 	if got := history(t, c, &adminpb.ListAuditRequest{}); !slices.Equal(got, want) {
@@ -235,14 +232,14 @@ func TestCallsAreAudited(t *testing.T) {
 	if got := history(t, c, &adminpb.ListAuditRequest{Verb: "address"}); !slices.Equal(got, want[9:11]) {
 		t.Errorf("addresses: %q", got)
 	}
-	if got := history(t, c, &adminpb.ListAuditRequest{Account: anna, After: 11}); !slices.Equal(got, []string{want[11], want[12], want[15]}) {
+	if got := history(t, c, &adminpb.ListAuditRequest{Account: anna, After: 11}); !slices.Equal(got, []string{want[11], want[12], want[13]}) {
 		t.Errorf("of a closed account: %q", got)
 	}
 	if got := history(t, c, &adminpb.ListAuditRequest{Account: anna, Verb: "address"}); !slices.Equal(got, want[9:11]) {
 		t.Errorf("addresses of a closed account: %q", got)
 	}
 	v, code := call(t, c.VerifyAudit, &adminpb.VerifyAuditRequest{})
-	if code != 0 || !v.Intact || v.Records != uint64(len(want)) || v.Days != 100 {
+	if code != 0 || !v.Intact || v.Records != uint64(len(want)) || v.Days != 400 {
 		t.Errorf("verified: %v, %v", v, code)
 	}
 	call(t, c.AddAccount, &adminpb.AddAccountRequest{Address: anna, Password: pw})
@@ -266,5 +263,14 @@ func TestNothingWithoutRecord(t *testing.T) {
 	}
 	if code := connect.CodeOf(st.Err()); code != connect.CodeUnavailable {
 		t.Errorf("the export ended with %v", st.Err())
+	}
+}
+
+func TestPeriodIncludesBothEnds(t *testing.T) {
+	period := &adminpb.ListAuditRequest{Since: 10, Until: 20}
+	for ms, want := range map[int64]bool{9_999: false, 10_000: true, 20_999: true, 21_000: false} {
+		if got := isInPeriod(period, time.UnixMilli(ms)); got != want {
+			t.Errorf("%d ms: got %v", ms, got)
+		}
 	}
 }

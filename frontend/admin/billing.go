@@ -8,6 +8,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -37,8 +38,13 @@ func (s *Server) ShowBilling(ctx context.Context, _ *adminpb.ShowBillingRequest)
 	return out, nil
 }
 
+const disableBillingVerb = "billing disable"
+
 // SetWebhookSecrets turns Stripe's webhook on or off.
 func (s *Server) SetWebhookSecrets(ctx context.Context, r *adminpb.SetWebhookSecretsRequest) (*adminpb.Billing, error) {
+	if len(r.Secrets) == 0 {
+		audit.SetVerb(ctx, disableBillingVerb)
+	}
 	if err := s.c.Billing.SetSecrets(ctx, r.Secrets); err != nil {
 		return nil, err
 	}

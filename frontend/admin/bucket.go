@@ -34,7 +34,7 @@ func (s *Server) AttachBucket(ctx context.Context, r *adminpb.BucketRequest) (*a
 		return nil, connect.NewError(connect.CodeFailedPrecondition,
 			errors.New(
 				"the nodes keep no copy of offloaded mail, so the cluster needs a backup first: "+
-					"altmail backup grant (see docs/backup.md)"))
+					"altmail backup grant add (see docs/backup.md)"))
 	}
 	return s.changeBucket(ctx, r, s.c.Offload.Attach)
 }

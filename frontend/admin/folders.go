@@ -2,42 +2,41 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
-// ShowFolders returns an account's settings for Trash and Junk.
-func (s *Server) ShowFolders(ctx context.Context, r *adminpb.ShowFoldersRequest) (*adminpb.Folders, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	a, err := s.c.Provision.Open(ctx, r.Address)
-	if err != nil {
-		return nil, err
-	}
+// addFolders adds the settings for Trash and Junk to an account's description. Damaged settings
+// must not hide the account.
+func (s *Server) addFolders(out *adminpb.Account, a *lookup.Account) error {
 	folders, err := s.c.Provision.DescribeFolders(a)
-	if err != nil {
-		return nil, err
+	if errors.Is(err, mailstore.ErrDamaged) {
+		out.Notes = append(out.Notes, "! could not read the settings for Trash and Junk: "+err.Error())
+		return nil
 	}
-	return &adminpb.Folders{
+	if err != nil {
+		return err
+	}
+	out.Folders = &adminpb.Folders{
 		Trash:       encodeExpiry(folders.Trash),
 		Junk:        encodeExpiry(folders.Junk),
 		JunkInInbox: folders.JunkInInbox,
-	}, nil
+	}
+	return nil
 }
 
 // SetFolders changes the settings for Trash and Junk that are given.
-func (s *Server) SetFolders(ctx context.Context, r *adminpb.SetFoldersRequest) (*adminpb.Folders, error) {
+func (s *Server) SetFolders(ctx context.Context, r *adminpb.SetFoldersRequest) (*adminpb.Account, error) {
 	change := provision.FoldersChange{Trash: decodeExpiry(r.Trash), Junk: decodeExpiry(r.Junk), JunkInInbox: r.JunkInInbox}
 	err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.c.Provision.SetFolders(ctx, id, change)
 	})
-	if err != nil {
-		return nil, err
-	}
-	return s.ShowFolders(ctx, &adminpb.ShowFoldersRequest{Address: r.Address})
+	return s.describeChanged(ctx, r.Address, nil, err)
 }
 
 func encodeExpiry(e provision.FolderExpiry) *adminpb.Expiry {

@@ -45,7 +45,7 @@ func (s *Server) RevokeJoinToken(
 	defer cancel()
 	id, err := hex.DecodeString(r.Id)
 	if err != nil || len(id) != len(pki.Token{}.ID) {
-		return nil, invalidError("the id of a join token has 16 hexadecimal digits; see altmail cluster list-tokens")
+		return nil, invalidError("the id of a join token has 16 hexadecimal digits; see altmail cluster invite list")
 	}
 	found, err := s.c.Members.RevokeToken(ctx, id)
 	return &adminpb.RevokeJoinTokenResponse{Revoked: found}, err

@@ -21,9 +21,9 @@ import (
 func describeNextFailure(n int) string {
 	switch n {
 	case 1:
-		return "one node: there is one copy of all mail. Add two more: altmail cluster token"
+		return "one node: there is one copy of all mail. Add two more: altmail cluster invite"
 	case 2:
-		return "two nodes: if either fails, mail stops. Add a third: altmail cluster token"
+		return "two nodes: if either fails, mail stops. Add a third: altmail cluster invite"
 	}
 	return fmt.Sprintf("%d nodes: mail stops if %d of them fail", n, (min(n, member.MaxVoters)+1)/2)
 }
@@ -45,7 +45,7 @@ func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []string {
 	if len(nodes) > 0 && len(nodes) < minNodes {
 		w := describeNextFailure(len(nodes))
 		if len(nodes) >= 3 {
-			w += fmt.Sprintf(". cluster.min_nodes is %d; add a node: altmail cluster token", minNodes)
+			w += fmt.Sprintf(". cluster.min_nodes is %d; add a node: altmail cluster invite", minNodes)
 		}
 		out = append(out, fmt.Sprintf("%s. If that is intended: altmail config set cluster.min_nodes %d", w, len(nodes)))
 	}

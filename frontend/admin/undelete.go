@@ -46,14 +46,19 @@ func (s *Server) ListDeleted(ctx context.Context, r *adminpb.ListDeletedRequest)
 }
 
 // SetUndeleteTime sets how long an account's deleted mail stays recoverable.
-func (s *Server) SetUndeleteTime(ctx context.Context, r *adminpb.SetUndeleteTimeRequest) (*adminpb.Deleted, error) {
+func (s *Server) SetUndeleteTime(ctx context.Context, r *adminpb.SetUndeleteTimeRequest) (*adminpb.Account, error) {
 	var keep *time.Duration
 	if r.KeepSeconds != nil {
 		keep = new(time.Duration(*r.KeepSeconds) * time.Second)
 	}
-	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, _ *adminpb.Deleted) error {
-		return s.c.Provision.SetUndeleteTime(ctx, a, keep)
-	})
+	opening, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	a, err := s.c.Provision.Open(opening, r.Address)
+	if err != nil {
+		return nil, err
+	}
+	err = s.c.Provision.SetUndeleteTime(ctx, a, keep)
+	return s.describeChanged(ctx, r.Address, nil, err)
 }
 
 // Undelete brings deleted mail back.
@@ -68,7 +73,7 @@ func (s *Server) Undelete(ctx context.Context, r *adminpb.UndeleteRequest) (*adm
 		out.RestoredMailboxes = uint32(done.Mailboxes)
 		out.LeftOutMessages = uint32(done.LeftOut)
 		if errors.Is(err, mailstore.ErrOverQuota) {
-			err = fmt.Errorf("%w: raise the limit with altmail account quota, then run the command again", err)
+			err = fmt.Errorf("%w: raise the limit with altmail account set --quota, then run the command again", err)
 		}
 		return err
 	})

@@ -113,7 +113,7 @@ func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, e
 			"%[1]s belongs to a closed account that is not erased yet; first run: altmail account close --now %[1]s",
 			address)
 	case err == nil:
-		return false, mailstore.NewError(mailstore.ErrNotPermitted, "%s is not held, but in use by %s", address, i.Addresses[0])
+		return false, mailstore.NewError(mailstore.ErrNotPermitted, "%s has no reservation, but is in use by %s", address, i.Addresses[0])
 	case !errors.Is(err, mailstore.ErrNoAddress):
 		return false, err
 	}
@@ -169,7 +169,7 @@ func (s *Service) explainTaken(address string, id mailstore.AccountID, operator 
 		return errUnavailable
 	case owner.ID == 0:
 		return mailstore.NewError(mailstore.ErrExists,
-			"%[1]s is held until %[2]s, because a new owner would get the former one's mail; "+
+			"%[1]s is reserved until %[2]s, because a new owner would get the former one's mail; "+
 				"to give it out anyway, first run: altmail address release %[1]s",
 			address, formatTime(hold.End))
 	case owner.Status == lookup.Reopenable:

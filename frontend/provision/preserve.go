@@ -35,8 +35,8 @@ const (
 // withheldVerbs are the verbs of the audit records that a withholding covers: those of the order itself,
 // and those by which the operator looks into an account.
 var withheldVerbs = []string{
-	preserveVerb, "account withhold", "account export", "account unlock", "account undelete list",
-	"account share list", "sieve list", "sieve get", "sieve test", "trace",
+	preserveVerb, "account withhold", "account export", "account unlock", "account deleted list",
+	"sieve list", "sieve get", "sieve test", "trace",
 }
 
 // findDayEnd returns the end of the day that begins at a time.
@@ -233,7 +233,8 @@ func isWithheld(w lookup.Withholding, r *audit.Record) bool {
 	if w.Until.IsZero() || r.Time.Before(w.Since) {
 		return false
 	}
-	return r.Outcome == audit.Failed || slices.Contains(withheldVerbs, r.Verb)
+	listsShares := r.Verb == "account share" && r.Detail == "list"
+	return r.Outcome == audit.Failed || listsShares || slices.Contains(withheldVerbs, r.Verb)
 }
 
 // WithholdRecords keeps the audit records of withheldVerbs out of the download of an account's user,

@@ -41,7 +41,7 @@ func (r *Runner) lookUpNextHop(ctx context.Context, domain string) *nextHop {
 	routes := *h.routes
 	// A relay for the domain itself must work even if the domain has no DNS.
 	h.route = FindRoute(routes, domain, nil, false)
-	if h.route.Relay == "" || h.route.Destination == AllDestinations {
+	if h.route.Relay == "" {
 		h.dest, h.failure = r.config().Client.Resolve(ctx, domain)
 		if h.failure == nil {
 			hosts, secure := h.dest.BestHosts()

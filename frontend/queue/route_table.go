@@ -77,6 +77,8 @@ func (r *Route) Check() error {
 		return errors.New("a login at the relay needs a user name and a password")
 	case r.TLSOptional && r.Destination == AllDestinations:
 		return errors.New("an exception from DANE and MTA-STS must name its destination")
+	case r.Relay != "" && r.Destination == AllDestinations:
+		return errors.New("to send all mail to a relay, run altmail config set outbound.smarthost HOST:PORT")
 	case r.TLSOptional && r.Relay != "":
 		return errors.New("DANE and MTA-STS do not apply to a relay")
 	case r.Relay != "":

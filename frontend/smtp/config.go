@@ -128,7 +128,7 @@ type Config struct {
 	PostmasterDomain string
 
 	MaxMessage    int64 // bytes, default 50 MiB
-	MaxRecipients int   // of one message, default 500
+	MaxRecipients int   // of one message, default 1000
 	// Memory bounds the bytes of messages being taken in. It may be shared by servers.
 	// Default: a budget of 256 MiB.
 	Memory *membudget.Budget
@@ -197,7 +197,7 @@ func (c Config) withDefaults() (Config, error) {
 	setDefault(&c.PostmasterDomain, c.Hostname)
 	setDefault(&c.ServiceName, c.Hostname)
 	setDefault(&c.MaxMessage, 50<<20)
-	setDefault(&c.MaxRecipients, 500)
+	setDefault(&c.MaxRecipients, 1000)
 	setDefault(&c.MaxConnsPerAccount, 256)
 	setDefault(&c.RouteTimeout, 5*time.Second)
 	setDefault(&c.CommandTimeout, 5*time.Minute)

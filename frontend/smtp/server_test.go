@@ -176,7 +176,7 @@ func TestEHLO(t *testing.T) {
 	c.want("220")
 	c.send("EHLO x\r\n")
 	clear := c.reply()
-	for _, k := range []string{"250-STARTTLS\r\n", "250-SIZE 12345\r\n", "250-PIPELINING\r\n", "250-CHUNKING\r\n", "250-SMTPUTF8\r\n", "LIMITS RCPTMAX=500\r\n"} {
+	for _, k := range []string{"250-STARTTLS\r\n", "250-SIZE 12345\r\n", "250-PIPELINING\r\n", "250-CHUNKING\r\n", "250-SMTPUTF8\r\n", "LIMITS RCPTMAX=1000\r\n"} {
 		if !strings.Contains(clear, k) {
 			t.Errorf("%q is missing in %q", k, clear)
 		}

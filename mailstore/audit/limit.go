@@ -124,7 +124,7 @@ func (l *Log) Floods() (warnings []string) {
 func floodWarning(e Event) string {
 	next := "see altmail audit list"
 	if e.Grant != "" {
-		next = "run altmail backup revoke " + e.Grant
+		next = "run altmail backup grant remove " + e.Grant
 	}
 	return fmt.Sprintf("%s was requested %d times or more within an hour; a credential may be stolen: %s",
 		e.Verb, floodAt, next)

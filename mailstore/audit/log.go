@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -236,4 +237,11 @@ func (l *Log) Keep(ctx context.Context, days uint32) error {
 	}
 	_, err := l.c.Propose(ctx, &pb.Command{Op: &pb.Command_KeepAudit{KeepAudit: &pb.KeepAudit{Days: days}}})
 	return err
+}
+
+// ReadKeepDays returns for how many days records are kept, as this node knows it.
+func (l *Log) ReadKeepDays() (uint32, error) {
+	r := l.c.Directory.Read()
+	head, err := r.AuditHead()
+	return cmp.Or(head.Days, directory.DefaultAuditDays), errors.Join(err, r.Close())
 }

@@ -65,7 +65,7 @@ func (w *Writer) recordRefusal(limit uint64) {
 	w.reserve.last.Store(now)
 	logged := w.reserve.logged.Load()
 	if now-logged >= secondsBetweenWarnings && w.reserve.logged.CompareAndSwap(logged, now) {
-		w.cfg.Logger.Warn("disk space is low, large accounts get no new mail: add space or delete mail (see altmail account list, and altmail account undelete --purge)",
+		w.cfg.Logger.Warn("disk space is low, large accounts get no new mail: add space or delete mail (see altmail account list, and altmail account deleted purge)",
 			"larger_than", limit)
 	}
 }

@@ -38,14 +38,14 @@ func TestUndeleteAfterArchiving(t *testing.T) {
 }
 
 func archiveAndUndelete(s *seat, sync func(*seat)) {
-	undelete := func(args ...string) string {
-		out, err := s.h.Pipe(s.ctx, s.h.Nodes[0], "", append([]string{"account", "undelete", s.account.Address}, args...)...)
+	runVerb := func(verb string, args ...string) string {
+		out, err := s.h.Pipe(s.ctx, s.h.Nodes[0], "", append([]string{"account", verb, s.account.Address}, args...)...)
 		if err != nil {
 			s.Fatal(err)
 		}
 		return out
 	}
-	undelete("--keep", "3d")
+	runVerb("set", "--undelete", "3d")
 	sync(s)
 	archived := len(s.want) - 1
 	lost := s.want[0]
@@ -55,7 +55,7 @@ func archiveAndUndelete(s *seat, sync func(*seat)) {
 		s.Fatalf("INBOX still has %d messages", len(inbox))
 	}
 
-	out := undelete("--since", "1h")
+	out := runVerb("undelete", "--since", "1h")
 	if !strings.Contains(out, fmt.Sprintf("left out %d messages", archived)) || !strings.Contains(out, "--all") {
 		s.Errorf("undelete prints:\n%s", out)
 	}
@@ -65,7 +65,7 @@ func archiveAndUndelete(s *seat, sync func(*seat)) {
 	if _, archive := s.look("Archive"); len(archive) != archived {
 		s.Errorf("Archive has %d messages, want %d", len(archive), archived)
 	}
-	undelete("--all")
+	runVerb("undelete", "--all")
 	if _, inbox := s.look("INBOX"); len(inbox) != len(s.want) {
 		s.Errorf("after --all, INBOX has %d messages, want %d", len(inbox), len(s.want))
 	}

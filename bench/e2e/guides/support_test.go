@@ -80,7 +80,7 @@ func TestSupport(t *testing.T) {
 	}
 	run("node1", "altmail domain add example.se")
 	must(t, c.AddAccount(ctx, c.Nodes[0], anna))
-	run("node1", `altmail account undelete anna@example.se --keep 3d; echo 'discard;' | altmail sieve put anna@example.se tidy --activate`)
+	run("node1", `altmail account set anna@example.se --undelete 3d; echo 'discard;' | altmail sieve put anna@example.se tidy --activate`)
 
 	useLink(play("A new customer"), demo.Account{Address: "bo@example.se", Password: "three blind elks"})
 
@@ -133,6 +133,6 @@ func TestSupport(t *testing.T) {
 	}
 	useLink(printed, demo.Account{Address: "cleo@example.se", Password: "three blind elks"})
 	want(run("node2", "altmail audit list --account bo@example.se"), "token billing +account set")
-	run("node2", "altmail token revoke billing")
+	run("node2", "altmail token remove billing")
 	want(run("billing", "! "+billing[1].text), "unauthenticated")
 }

@@ -114,7 +114,7 @@ func newSigningWorld(t *testing.T) *signingWorld {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	w.cluster, err = lab.Launch{Bin: bin, Dir: filepath.Join(w.dir, "c"), Nodes: 1, Plain: true, Settings: func(string) string {
-		return fmt.Sprintf("[inbound]\ntrusted = [\"127.0.0.1\"]\ndns_timeout = \"1m\"\n[outbound]\nresolver = %q\n", w.dns.Addr)
+		return fmt.Sprintf("[inbound]\ntrusted = [\"127.0.0.1\"]\n[outbound]\nresolver = %q\n", w.dns.Addr)
 	}}.Start(ctx)
 	w.must(err)
 	t.Cleanup(func() { w.must(w.cluster.Stop()) })

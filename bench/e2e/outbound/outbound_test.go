@@ -21,19 +21,17 @@ func TestOutgoing(t *testing.T) {
 		"open relay": openRelay, "foreign sender": foreignSender, "daily limit": dailyLimit,
 		"undo": undo, "freeze": freeze, "forwarding": forwarding,
 	}
-	routes := ""
 	for _, r := range receivers {
 		alone[r.name+" as smarthost"] = r.asSmarthost
 		shared[r.name+" as MX"] = r.asMX
 		shared[r.name+" as route"] = r.asRoute
-		routes += r.routes(t)
 	}
 	var lone sync.WaitGroup
 	defer lone.Wait()
 	for name, test := range alone {
 		lone.Go(func() { run(t, name, func(t *testing.T) { test(t, w) }) })
 	}
-	p := w.start(t, 3, "delay_notice = '3s'\nnew_recipients_per_day = 20\n"+routes)
+	p := w.start(t, 3, "delay_notice = '3s'\nnew_recipients_per_day = 20\n")
 	var records string
 	until(t, "the records of all nodes", func() bool {
 		out, code, err := p.CLI(t.Context(), p.Nodes[1], "domain", "dns", home)

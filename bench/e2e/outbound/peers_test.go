@@ -81,16 +81,17 @@ func (r receiver) asMX(t *testing.T, p *provider) {
 	r.stored(u, "åsa@"+r.Domain)
 }
 
-// routes returns the settings for asRoute. The routed domains do not exist in DNS.
-func (r receiver) routes(t *testing.T) string {
-	const route = "[[outbound.route]]\ndomain = '%s.%s.example.org'\nhost = %q\ntls = %q\nuser = %q\npassword_file = %q\n"
-	return fmt.Sprintf(route, "good", r.name, r.ImplicitTLS, "implicit", r.User, writeFile(t, r.Password+"\n")) +
-		fmt.Sprintf(route, "bad", r.name, r.StartTLS, "starttls", r.User, writeFile(t, "wrong\n"))
+// setRoute sends the mail for a domain that does not exist in DNS to one of the receiver's ports.
+func (r receiver) setRoute(t *testing.T, p *provider, label, relay, tls, password string) {
+	p.cli(t, "route", "set", label+"."+r.name+".example.org", "--relay", relay, "--relay-tls", tls,
+		"--user", r.User, "--password-file", writeFile(t, password+"\n"))
 }
 
 // asRoute uses implicit TLS. A wrong password is the operator's mistake and must not bounce
 // the user's mail.
 func (r receiver) asRoute(t *testing.T, p *provider) {
+	r.setRoute(t, p, "good", r.ImplicitTLS, "implicit", r.Password)
+	r.setRoute(t, p, "bad", r.StartTLS, "starttls", "wrong")
 	r.relays(t, p.user(t), "bo@good."+r.name+".example.org")
 	u := p.user(t)
 	id := u.send("wrong password", "bo@bad."+r.name+".example.org")

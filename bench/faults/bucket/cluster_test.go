@@ -84,7 +84,7 @@ func startCluster(t *testing.T, o garage.Options, l lab.Launch) *cluster {
 	c.mail = newLedger(c.Account)
 	id, err := age.GenerateX25519Identity()
 	c.must(err)
-	c.run("backup", "grant", "test", "--recipient", id.Recipient().String(), "--out", filepath.Join(t.TempDir(), "credential"))
+	c.run("backup", "grant", "add", "test", "--recipient", id.Recipient().String(), "--out", filepath.Join(t.TempDir(), "credential"))
 	c.run("bucket", "attach", c.store.Address(""), "--s3-keys", c.store.KeyFile, "--after", "0s", "--min-size", "1")
 	return c
 }

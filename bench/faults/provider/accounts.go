@@ -58,7 +58,7 @@ func (r *run) toggleLock(a *account) error {
 
 func (r *run) setUndeleteTime(a *account) error {
 	keep := pickOne(r, []time.Duration{0, 3 * day, 10 * day, 45 * day})
-	ok, err := r.runUnless(a.isClosed(), "", "account", "undelete", a.address, "--keep", formatDays(keep))
+	ok, err := r.runUnless(a.isClosed(), "", "account", "set", a.address, "--undelete", formatDays(keep))
 	if ok {
 		a.keep = keep
 	}
@@ -97,7 +97,7 @@ func (r *run) undeleteMail(a *account) error {
 
 func (r *run) purgeMail(a *account) error {
 	a.dropHidden(r.readClock())
-	return r.runCommand("account", "undelete", a.address, "--purge")
+	return r.runCommand("account", "deleted", "purge", a.address)
 }
 
 // setQuota lifts a quota, or sets one that the account has nearly reached.
@@ -109,7 +109,7 @@ func (r *run) setQuota(a *account) error {
 }
 
 func (r *run) changeQuota(a *account, messages int) error {
-	ok, err := r.runUnless(a.isClosed(), "", "account", "quota", a.address, "1GiB", fmt.Sprint(messages))
+	ok, err := r.runUnless(a.isClosed(), "", "account", "set", a.address, "--quota", "1GiB", "--quota-messages", fmt.Sprint(messages))
 	if ok {
 		a.quota = messages
 		a.hadQuota = a.hadQuota || messages > 0
@@ -210,7 +210,7 @@ func (r *run) verifyErased(a *account) error {
 func listRevived(restored, lost *model) []string {
 	var commands []string
 	if restored.token != lost.token {
-		commands = append(commands, "token revoke")
+		commands = append(commands, "token remove")
 	}
 	for _, a := range restored.listLiving() {
 		later := lost.findAccount(a.customer)

@@ -90,7 +90,7 @@ func (r *run) signUp() error {
 	if err != nil {
 		return err
 	}
-	_, err = r.pipeCommand("", "account", "undelete", a.address, "--keep", formatDays(a.keep))
+	_, err = r.pipeCommand("", "account", "set", a.address, "--undelete", formatDays(a.keep))
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (r *run) setStep(a *account) error {
 
 // replaceToken revokes the billing system's token and gives it a new one.
 func (r *run) replaceToken(*account) error {
-	err := r.runCommand("token", "revoke", "billing")
+	err := r.runCommand("token", "remove", "billing")
 	if err != nil {
 		return err
 	}

@@ -212,7 +212,7 @@ func (r *run) joinNodes() error {
 			return err
 		}
 		r.noteStep("%s joins", n.Name)
-		token, err := r.pipeCommand("", "cluster", "token")
+		token, err := r.pipeCommand("", "cluster", "invite")
 		if err != nil {
 			return err
 		}

@@ -94,7 +94,7 @@ func (r *run) verifyPreserved(a *account) error {
 		return nil
 	}
 	dir := filepath.Join(r.Dir, r.makeName("export"))
-	ok, err := r.runUnless(a.locked, "", "account", "export", a.address, "--to", dir)
+	ok, err := r.runUnless(a.locked, "", "account", "export", a.address, "--out", dir)
 	if !ok {
 		return err
 	}

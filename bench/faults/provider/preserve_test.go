@@ -39,7 +39,7 @@ func (r *run) resistOrder(a *account) error {
 	const messages = 3
 	a.keep = 3 * day
 	a.preservedUntil = r.pickDate(20)
-	err := r.runCommand("account", "undelete", a.address, "--keep", formatDays(a.keep))
+	err := r.runCommand("account", "set", a.address, "--undelete", formatDays(a.keep))
 	if err != nil {
 		return err
 	}

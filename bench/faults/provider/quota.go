@@ -133,7 +133,7 @@ func (r *run) expireTrash(a *account) error {
 		return err
 	}
 	a.notices++
-	err = r.runCommand("account", "folders", a.address, "--expire-trash", "1s")
+	err = r.runCommand("account", "set", a.address, "--expire-trash", "1s")
 	if err != nil {
 		return err
 	}
@@ -141,7 +141,7 @@ func (r *run) expireTrash(a *account) error {
 	if err != nil {
 		return err
 	}
-	err = r.runCommand("account", "folders", a.address, "--expire-trash", "0")
+	err = r.runCommand("account", "set", a.address, "--expire-trash", "0")
 	if err != nil {
 		return err
 	}

@@ -63,7 +63,7 @@ func (r *run) createIdentity() error {
 func (r *run) grantBackup() error {
 	name := r.makeName("grant")
 	r.backups.credential = filepath.Join(r.Dir, name+".json")
-	_, err := r.pipeCommand("", "backup", "grant", name, "--recipient", r.backups.recipient, "--out", r.backups.credential)
+	_, err := r.pipeCommand("", "backup", "grant", "add", name, "--recipient", r.backups.recipient, "--out", r.backups.credential)
 	return err
 }
 
@@ -221,7 +221,7 @@ func (r *run) restoreFirstNode(point restorePoint) (string, error) {
 	args := append([]string{"backup", "restore", "--repo", r.findRepository(), "--identity", r.backups.identity}, point.flags...)
 	r.attached = point.attached && r.rng.IntN(2) == 0
 	if r.attached {
-		args = append(args, "--bucket", r.store.Address(""), "--bucket-keys", r.store.KeyFile)
+		args = append(args, "--bucket", r.store.Address(""), "--s3-keys", r.store.KeyFile)
 	}
 	r.noteStep("%s on %s, with a bucket: %t", point.flags, r.node.Name, r.attached)
 	result, err := r.tryCommand("", args...)

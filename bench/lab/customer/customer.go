@@ -213,7 +213,7 @@ func (c *Customer) VerifyStored(ctx context.Context, n Node) error {
 	}), c.Plan, c.Reference, paidUntil, `"reminder"`)
 	v.expectTexts("the list of plans", v.runCommand("plan", "list"), c.Plan)
 	_, err := v.tryCommand("", "account", "add", c.Held, "--invite")
-	v.expectTexts("the refusal of a held address", fmt.Sprint(err), "is held until")
+	v.expectTexts("the refusal of a reserved address", fmt.Sprint(err), "is reserved until")
 
 	_, err = new(Browser).Open(ctx, n.Web, "login", "address", c.Address, "password", c.Password)
 	v.expectTexts("the refusal of a login without a code", fmt.Sprint(err), "the code is wrong")

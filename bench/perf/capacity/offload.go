@@ -84,7 +84,7 @@ func (s *store) attachBucket(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := s.runCLI(ctx, "backup", "grant", "bench", "--recipient", reader.Recipient().String(), "--out", filepath.Join(s.dir, "grant")); err != nil {
+	if err := s.runCLI(ctx, "backup", "grant", "add", "bench", "--recipient", reader.Recipient().String(), "--out", filepath.Join(s.dir, "grant")); err != nil {
 		return err
 	}
 	return s.runCLI(ctx, "bucket", "attach", s.garage.Address("growth"), "--s3-keys", s.garage.KeyFile, "--after", "0s", "--min-size", "4KiB")

@@ -205,7 +205,7 @@ const dovecotSettings = "default_vsz_limit = 0\n"
 func (r *run) loadAltmail(ctx context.Context) error {
 	s := r.altmail
 	for _, a := range s.accounts {
-		if _, _, err := s.cluster.CLI(ctx, s.cluster.Nodes[0], "account", "quota", a.Address, "0"); err != nil {
+		if _, _, err := s.cluster.CLI(ctx, s.cluster.Nodes[0], "account", "set", a.Address, "--quota", "0"); err != nil {
 			return err
 		}
 	}

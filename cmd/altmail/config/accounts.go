@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	"altmail.se/altmail/mailstore/timezone"
 )
@@ -12,28 +11,27 @@ import (
 // Accounts holds the rules for aliases, non-payment and closing. A time of 0s always means
 // "never", and in no setting "at once" (H26).
 type Accounts struct {
-	DefaultPlan  string   `toml:"default_plan" comment:"Plan of accounts that are added without --plan. Empty: none."`
+	DefaultPlan  string   `toml:"default_plan" comment:"Plan of accounts that are added without --plan. Default: none."`
 	SignUp       bool     `toml:"signup" comment:"Let anybody sign up and pay for an account, at /signup of the web listener. See docs/billing.md."`
 	Aliases      int      `toml:"aliases" comment:"Aliases that a user without a plan may make."`
 	AliasDomains []string `toml:"alias_domains,omitempty" comment:"Domains in which all users may make aliases, beside that of their main address."`
-	Reserved     []string `toml:"reserved,omitempty" comment:"Further names, without a domain, that only the operator can give out."`
-	Hold         Duration `toml:"hold" comment:"How long the addresses of an erased account, and removed aliases, are kept from other accounts. At least 1s."`
-	UndoClose    Duration `toml:"undo_close" comment:"A closed account is erased this long after its user and the operator were mailed about that. 0s: never."`
+	Reserved     []string `toml:"reserved_names,omitempty" comment:"Further names, without a domain, that only the operator can give out."`
+	Reservation  Duration `toml:"reservation" comment:"How long the addresses of an erased account, and removed aliases, are kept from other accounts. At least 1s."`
+	UndoClose    Duration `toml:"undo_close" comment:"A closed account is erased this long after its user and the operator were mailed about that. 0s means never."`
 
 	TimeZone string `toml:"time_zone" comment:"Time zone of users who have chosen none, such as Europe/Stockholm."`
 
-	RemindBefore  Duration `toml:"remind_before" comment:"The user is reminded this long before the paid time ends. 0s: never before; if a later step is on, the reminder comes when the time ends. A subscriber is reminded only when the payment is three days late."`
-	ReadOnlyAfter Duration `toml:"read_only_after" comment:"An account becomes read-only this long after the paid time ends. 0s: never."`
-	DeferAfter    Duration `toml:"defer_after" comment:"Its incoming mail is also deferred after this long. 0s: never."`
-	CloseAfter    Duration `toml:"close_after" comment:"It is closed after this long. 0s: never."`
+	RemindBefore  Duration `toml:"remind_before" comment:"The user is reminded this long before the paid time ends. With 0s, the reminder comes when the time ends, and only if a later step is on. A subscriber is reminded only when the payment is three days late."`
+	ReadOnlyAfter Duration `toml:"read_only_after" comment:"An account becomes read-only this long after the paid time ends. 0s means never."`
+	DeferAfter    Duration `toml:"defer_after" comment:"An account's incoming mail is deferred this long after the paid time ends. 0s means never."`
+	CloseAfter    Duration `toml:"close_after" comment:"An account is closed this long after the paid time ends. 0s means never."`
 }
 
 func defaultAccounts() Accounts {
-	const day = Duration(24 * time.Hour)
 	return Accounts{
 		Aliases:       5,
 		TimeZone:      "UTC",
-		Hold:          365 * day,
+		Reservation:   365 * day,
 		UndoClose:     7 * day,
 		RemindBefore:  7 * day,
 		ReadOnlyAfter: 14 * day,
@@ -49,12 +47,8 @@ func (a Accounts) check() error {
 	if _, err := timezone.Load(a.TimeZone); err != nil {
 		return fmt.Errorf("accounts.time_zone: %w", err)
 	}
-	longest := max(a.Hold, a.UndoClose, a.RemindBefore, a.ReadOnlyAfter, a.DeferAfter, a.CloseAfter)
-	if time.Duration(longest) > 36500*24*time.Hour {
-		return errors.New("accounts: no time may exceed 36500d")
-	}
-	if a.Hold <= 0 {
-		return errors.New("accounts.hold: must be above 0s; use 1s to free addresses at once, or 36500d to keep them")
+	if a.Reservation <= 0 {
+		return errors.New("accounts.reservation: must be above 0s; use 1s to free addresses at once, or 36500d to keep them")
 	}
 	for _, domain := range a.AliasDomains {
 		if !IsDNSName(domain) {
@@ -64,7 +58,7 @@ func (a Accounts) check() error {
 	}
 	for _, name := range a.Reserved {
 		if name == "" || strings.ContainsAny(name, "@* ") {
-			return fmt.Errorf("accounts.reserved: %q is not a name without a domain, such as ceo", name)
+			return fmt.Errorf("accounts.reserved_names: %q is not a name without a domain, such as ceo", name)
 		}
 	}
 	var last Duration

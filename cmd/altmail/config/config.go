@@ -26,9 +26,9 @@ type Config struct {
 	// DataDir holds everything the node stores.
 	DataDir string `toml:"data_dir" scope:"node" comment:"Directory for all data of this node. Required."`
 	// Hostname appears in SMTP and IMAP greetings and in Received.
-	Hostname string `toml:"hostname" scope:"node" comment:"Name in SMTP and IMAP greetings and in Received. Empty: the system's host name."`
+	Hostname string `toml:"hostname" scope:"node" comment:"Name in SMTP and IMAP greetings and in Received. Default: the system's host name."`
 	// Addresses are published in DNS for Hostname.
-	Addresses []string `toml:"addresses" scope:"node" comment:"This node's public IP addresses, for its DNS records. Empty: those that DNS has for hostname."`
+	Addresses []string `toml:"addresses" scope:"node" comment:"This node's public IP addresses, for its DNS records. Default: those that DNS has for hostname."`
 	// IntendedOverrides exempts keys from the comparison between nodes.
 	IntendedOverrides []string `toml:"intended_overrides" scope:"node" comment:"Settings of the cluster that this file overrides on purpose, such as outbound.smarthost. cluster status warns of the others."`
 	// StaleReads lets SELECT open read-only without a majority.
@@ -39,7 +39,7 @@ type Config struct {
 
 	Key         Key     `toml:"key" scope:"node" comment:"The unlock key, which decrypts this node's data."`
 	Cluster     Cluster `toml:"cluster" comment:"The port for traffic between nodes (TLS 1.3, mutual certificates)."`
-	TLS         TLS     `toml:"tls" scope:"node" comment:"Certificate for mail clients; renewed files are loaded within a minute. Empty: a self-signed one kept in the keyring."`
+	TLS         TLS     `toml:"tls" scope:"node" comment:"Certificate for mail clients; renewed files are loaded within a minute. Without these files, the node uses automatic certificates, or else a self-signed one."`
 	SMTP        Listen  `toml:"smtp" scope:"node" comment:"Mail from other servers (MX)."`
 	Submission  Listen  `toml:"submission" scope:"node" comment:"Mail from clients, STARTTLS."`
 	Submissions Listen  `toml:"submissions" scope:"node" comment:"Mail from clients, implicit TLS."`
@@ -56,15 +56,16 @@ type Config struct {
 	Store       Store   `toml:"store" comment:"Storage."`
 
 	Inbound Inbound `toml:"inbound" comment:"Checks on port 25, and limits for each client (an IPv4 address or an IPv6 /48), counted per node."`
-	Log     Log     `toml:"log" comment:"The mail log on standard error: one line per message and per login. The trace."`
+	Log     Log     `toml:"log" comment:"The trace, and the mail log on standard error with one line per message and per login."`
+	Audit   Audit   `toml:"audit" comment:"The audit log."`
 
 	Accounts Accounts `toml:"accounts" comment:"Aliases, non-payment and closing. See docs/accounts.md."`
 
 	Junk Junk `toml:"junk" comment:"Judgement of mail on port 25. Junk goes to the Junk mailbox or is refused; nothing is dropped. See docs/filtering.md."`
 
-	Outbound Outbound `toml:"outbound" comment:"Mail to other servers. To send one domain to a relay, add [[outbound.route]] with domain, host, tls, user and password_file."`
+	Outbound Outbound `toml:"outbound" comment:"Mail to other servers. To send one domain to a relay, use altmail route set."`
 
-	KeepAlive KeepAlive `toml:"keep_alive" comment:"Traffic on idle client connections. Each packet wakes a phone; lower these only if a firewall or balancer drops idle connections."`
+	KeepAlive KeepAlive `toml:"keep_alive" comment:"Traffic on idle client connections. Each packet wakes a phone; lower the interval only if a firewall or balancer drops idle connections."`
 
 	path    string            // of the file
 	origins map[string]string // by key; missing for defaults
@@ -73,7 +74,7 @@ type Config struct {
 // Log configures the mail log.
 type Log struct {
 	Addresses string   `toml:"addresses" comment:"How mail addresses and user names are logged: pseudonymous, plain or off. The log is not encrypted."`
-	Trace     Duration `toml:"trace" comment:"How long altmail trace knows what happened to a message: addresses, but no subjects. It is sealed. 0: off, as by default if addresses is off."`
+	Trace     Duration `toml:"trace" comment:"How long altmail trace knows what happened to a message. The trace is encrypted, and has addresses but no subjects. 0 turns it off, which is the default if log.addresses is off."`
 }
 
 // TraceFor returns how long the trace keeps events. An operator who keeps addresses out of the
@@ -87,13 +88,16 @@ func (c *Config) TraceFor() time.Duration {
 
 // KeepAlive sets how often idle client connections are probed.
 type KeepAlive struct {
-	StillHere Duration `toml:"still_here" comment:"Interval of the 'Still here' line during IMAP IDLE."`
-	TCP       Duration `toml:"tcp" comment:"Silence before a TCP keep-alive probe. A peer that does not answer for two more minutes is disconnected."`
+	Interval Duration `toml:"interval" comment:"Interval of the 'Still here' line during IMAP IDLE. TCP keep-alive probes begin after 1.25 times as much silence."`
 }
+
+// ProbeDelay returns the silence before a TCP keep-alive probe. It exceeds Interval, so that a
+// connection in IDLE gets no probes.
+func (k KeepAlive) ProbeDelay() time.Duration { return time.Duration(k.Interval) * 5 / 4 }
 
 // Key says where the unlock key comes from.
 type Key struct {
-	Source     string `toml:"source" comment:"file, passphrase, credential (a systemd credential), or peers: the other members keep it (altmail key source peers)."`
+	Source     string `toml:"source" comment:"Where the key comes from: file, passphrase, credential (a systemd credential), or peers (the other nodes keep it; see altmail key source peers)."`
 	File       string `toml:"file" comment:"For file: the key file. Keep it on another device than data_dir. cluster init and join create it if it is missing."`
 	Credential string `toml:"credential" comment:"For credential: its name in $CREDENTIALS_DIRECTORY."`
 }
@@ -101,30 +105,30 @@ type Key struct {
 // Cluster is the port between nodes.
 type Cluster struct {
 	Listen    string `toml:"listen" scope:"node" comment:"host:port to listen on."`
-	Advertise string `toml:"advertise" scope:"node" comment:"host:port at which the other nodes reach this one. Empty: the same as listen."`
+	Advertise string `toml:"advertise" scope:"node" comment:"host:port at which the other nodes reach this one. Default: the same as listen."`
 	MinNodes  int    `toml:"min_nodes" comment:"cluster status warns and exits 3 with fewer nodes than this. It takes three to survive a failure."`
 }
 
 // TLS is the certificate shown to mail clients.
 type TLS struct {
-	CertFile string `toml:"cert_file"`
-	KeyFile  string `toml:"key_file"`
+	CertFile string `toml:"cert_file" comment:"PEM file with the certificate and its chain."`
+	KeyFile  string `toml:"key_file" comment:"PEM file with the private key."`
 }
 
 // Listen is a list of addresses of one service; none turns it off.
 type Listen struct {
-	Listen []string `toml:"listen"`
+	Listen []string `toml:"listen" comment:"Addresses to listen on, each as host:port. An empty list turns the service off."`
 }
 
 // Admin is how operators reach the node.
 type Admin struct {
-	Socket string `toml:"socket" comment:"Unix socket of the admin API. Empty: admin.sock in data_dir."`
-	HTTP   string `toml:"http" comment:"Read-only port for monitoring without root, such as 127.0.0.1:7191: /status, /metrics, /livez, /readyz and pprof. Loopback only. Empty: off."`
+	Socket string `toml:"socket" comment:"Unix socket of the admin API. Default: admin.sock in data_dir."`
+	HTTP   string `toml:"http" comment:"Read-only port for monitoring without root, such as 127.0.0.1:7191: /status, /metrics, /livez, /readyz and pprof. It must be on loopback, and is off unless set."`
 }
 
 // Proxy lists the trusted proxies.
 type Proxy struct {
-	From []string `toml:"from" comment:"Their addresses or networks: 192.0.2.7, 2001:db8::/64. They must send a PROXY header on every port except lmtp. Headers from other addresses are not accepted."`
+	From []string `toml:"from" comment:"Addresses or networks of the load balancers, such as 192.0.2.7 or 2001:db8::/64. They must send a PROXY header on every port except lmtp. Headers from other addresses are not accepted."`
 }
 
 // Prefixes returns the networks of the proxies.
@@ -158,22 +162,21 @@ func parsePrefixes(list []string, whyNotAll string) ([]netip.Prefix, error) {
 // Limits bound what clients can use.
 type Limits struct {
 	MessageSize        Size `toml:"message_size" comment:"Largest message accepted."`
-	Recipients         int  `toml:"recipients" comment:"Recipients of one SMTP transaction."`
 	ConnectionsPerIP   int  `toml:"connections_per_ip" comment:"Connections without a login from one address (a /64 of IPv6), on all mail and web ports together. A node takes five times as many, but at least 4000, and a /24 or /48 gets a quarter of that. This host has no limit of its own."`
 	SessionsPerAccount int  `toml:"sessions_per_account" comment:"Connections of one account to a node: for IMAP, POP3 and ManageSieve together, and for each submission port."`
-	MessagesPerCommand int  `toml:"messages_per_command" comment:"Most messages in one IMAP command, announced as MESSAGELIMIT (RFC 9738). altmail account mask sets it per account. 0: no limit."`
-	MemoryInFlight     Size `toml:"memory_in_flight" scope:"node" comment:"Bytes of messages being received at one time."`
-	DefaultQuota       Size `toml:"default_quota" comment:"Quota of accounts that are added without --quota. Existing accounts keep theirs. 0: no limit."`
+	MessagesPerCommand int  `toml:"messages_per_command" comment:"Most messages in one IMAP command, announced as MESSAGELIMIT (RFC 9738). altmail account set --mask sets it per account. 0 means no limit."`
+	MemoryInFlight     Size `toml:"memory_in_flight" scope:"node" comment:"Memory for the messages that are being received at one time."`
+	DefaultQuota       Size `toml:"default_quota" comment:"Quota of accounts that are added without --quota. Existing accounts keep theirs. 0 means no limit."`
 	// SharingDomains is imap.Config.SharingDomains.
 	SharingDomains []string `toml:"sharing_domains" comment:"Domains (in ASCII form) whose users see the mailboxes they share with each other at once. Elsewhere the recipient must subscribe first, or you run altmail account share."`
 	// AllowPlaintext lets clients log in without TLS: for tests on loopback.
-	AllowPlaintext bool `toml:"allow_plaintext_login" comment:"Let clients log in without TLS. For tests on loopback only."`
+	AllowPlaintext bool `toml:"allow_plaintext_login" internal:"true" comment:"Let clients log in without TLS. For tests on loopback only."`
 }
 
 // Store sizes the stores.
 type Store struct {
 	Cache            Size     `toml:"cache" scope:"node" comment:"Memory for the state database: recent writes take about 32MiB of it, and cached blocks the rest."`
-	LogEntries       int      `toml:"log_entries" comment:"Log entries kept for nodes that are down. A node that missed more receives a full copy of the state."`
+	LogEntries       int      `toml:"log_entries" internal:"true" comment:"Log entries kept for nodes that are down. A node that missed more receives a full copy of the state."`
 	EraseWithin      Duration `toml:"erase_within" comment:"Deleted mail is erased from each node's disk within this much running time."`
 	DeferredCommands []string `toml:"deferred_commands" comment:"Kinds of change that get a temporary error, because one of them has stopped the cluster. altmail cluster skip adds them. Unset this when all nodes run a corrected version."`
 }
@@ -232,43 +235,6 @@ func (s Size) MarshalText() ([]byte, error) {
 	return fmt.Appendf(nil, "%d", s), nil
 }
 
-// Duration is a time span, written as Go writes them, with d for days.
-type Duration time.Duration
-
-// UnmarshalText reads a duration.
-func (d *Duration) UnmarshalText(b []byte) error {
-	t := string(b)
-	if days, ok := strings.CutSuffix(t, "d"); ok {
-		var n int64
-		// The NUL makes Sscanf refuse text after the number.
-		if _, err := fmt.Sscanf(days+"\x00", "%d\x00", &n); err != nil || n < 0 || n > 36500 {
-			return fmt.Errorf("%q is not a duration (10s, 3h, 7d)", t)
-		}
-		*d = Duration(time.Duration(n) * 24 * time.Hour)
-		return nil
-	}
-	v, err := time.ParseDuration(t)
-	if err != nil || v < 0 {
-		return fmt.Errorf("%q is not a duration (10s, 3h, 7d)", t)
-	}
-	*d = Duration(v)
-	return nil
-}
-
-// MarshalText writes a duration.
-func (d Duration) MarshalText() ([]byte, error) {
-	v := time.Duration(d)
-	if v != 0 && v%(24*time.Hour) == 0 {
-		return fmt.Appendf(nil, "%dd", v/(24*time.Hour)), nil
-	}
-	return []byte(v.String()), nil
-}
-
-// isBetween reports whether d is in the range from low to high, inclusive.
-func (d Duration) isBetween(low, high time.Duration) bool {
-	return low <= time.Duration(d) && time.Duration(d) <= high
-}
-
 // Default returns the default configuration.
 func Default() *Config {
 	return &Config{
@@ -285,19 +251,19 @@ func Default() *Config {
 		Proxy:       Proxy{From: []string{}},
 		Inbound:     defaultInbound(),
 		Accounts:    defaultAccounts(),
+		Audit:       Audit{Keep: 400 * day},
 		Junk:        defaultJunk(),
 		Outbound:    defaultOutbound(),
 		Log:         Log{Addresses: "pseudonymous", Trace: Duration(7 * 24 * time.Hour)},
 		Limits: Limits{
 			SharingDomains:     []string{},
 			MessageSize:        50 << 20,
-			Recipients:         1000,
 			ConnectionsPerIP:   800,
 			SessionsPerAccount: 128,
 			MemoryInFlight:     256 << 20,
 			DefaultQuota:       10 << 30,
 		},
-		KeepAlive: KeepAlive{StillHere: Duration(12 * time.Minute), TCP: Duration(15 * time.Minute)},
+		KeepAlive: KeepAlive{Interval: Duration(12 * time.Minute)},
 		Store:     Store{Cache: 64 << 20, LogEntries: 200_000, EraseWithin: Duration(7 * 24 * time.Hour)},
 	}
 }
@@ -369,6 +335,7 @@ func (c *Config) Check() error {
 		c.Junk.check,
 		c.Outbound.check,
 		c.Log.check,
+		c.Audit.check,
 		c.KeepAlive.check,
 		c.Store.check,
 	}
@@ -472,8 +439,6 @@ func (l Limits) check() error {
 	switch {
 	case l.MessageSize < 64<<10 || l.MessageSize > maxMessage:
 		return errors.New("limits.message_size: must be between 64KiB and 60MiB")
-	case l.Recipients < 100:
-		return errors.New("limits.recipients: must be at least 100 (RFC 5321 section 4.5.3.1.8)")
 	case l.ConnectionsPerIP < 1 || l.SessionsPerAccount < 1:
 		return errors.New("limits: connections_per_ip and sessions_per_account must be positive")
 	case l.MessagesPerCommand != 0 && (l.MessagesPerCommand < 100 || l.MessagesPerCommand > math.MaxInt32):
@@ -519,8 +484,8 @@ func (l Log) check() error {
 }
 
 func (k KeepAlive) check() error {
-	if !k.StillHere.isBetween(time.Second, 2*time.Hour) || !k.TCP.isBetween(time.Second, 2*time.Hour) {
-		return errors.New("keep_alive: still_here and tcp must be between 1s and 2h")
+	if !k.Interval.isBetween(time.Second, 2*time.Hour) {
+		return errors.New("keep_alive.interval: must be between 1s and 2h")
 	}
 	return nil
 }

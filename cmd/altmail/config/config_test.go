@@ -83,8 +83,8 @@ func TestRefused(t *testing.T) {
 		{ok + "[outbound]\nretry=[]\n", "outbound.retry"},
 		{ok + "[outbound]\nretry=['1m', '2d']\n", "outbound.retry"},
 		{ok + "[outbound]\nloopback_only=true\nresolver='192.0.2.1:53'\n", "on loopback"},
-		{ok + "[[outbound.route]]\nhost='r:25'\n", "route.domain"},
-		{ok + "[[outbound.route]]\ndomain='a.example'\nhost='r:25'\ntls='yes'\n", "route.tls of a.example"},
+		{ok + "[audit]\nkeep='30d'\n", "cannot be set in a file"},
+		{ok + "[outbound]\nsmarthost='r:25'\nsmarthost_tls='yes'\n", "smarthost_tls"},
 		{ok + "[limits\n", ""},
 		{ok + "min_nodes = 0\n", "min_nodes"},
 		{ok + "min_nodes = '3'\n", "min_nodes is a whole number"},
@@ -107,7 +107,7 @@ func TestProxies(t *testing.T) {
 	}
 }
 
-func TestSizeAndDuration(t *testing.T) {
+func TestSize(t *testing.T) {
 	for in, want := range map[string]int64{"0": 0, "17": 17, "17B": 17, "5k": 5000, "64MiB": 64 << 20, "2GiB": 2 << 30, "3M": 3e6, "500MB": 5e8, "2 gb": 2e9, "1T": 1e12, "1024KiB": 1 << 20} {
 		var s Size
 		if err := s.UnmarshalText([]byte(in)); err != nil || int64(s) != want {
@@ -118,12 +118,6 @@ func TestSizeAndDuration(t *testing.T) {
 		var s Size
 		if err := s.UnmarshalText([]byte(in)); err == nil {
 			t.Errorf("%q is no size, got %d", in, s)
-		}
-	}
-	for _, in := range []string{"7d", "90s", "1h30m"} {
-		var d Duration
-		if err := d.UnmarshalText([]byte(in)); err != nil {
-			t.Errorf("%q: %v", in, err)
 		}
 	}
 }

@@ -7,20 +7,18 @@ import (
 	"net/netip"
 	"regexp"
 	"strings"
-	"time"
 )
 
 // Inbound limits each client of port 25 and authenticates its mail.
 type Inbound struct {
-	RecipientsPerMinute int64    `toml:"recipients_per_minute" comment:"Accepted recipients, averaged over five minutes; more are deferred. 0: no limit."`
-	BytesPerMinute      Size     `toml:"bytes_per_minute" comment:"Bytes of mail, averaged over five minutes; more are deferred. 0: no limit."`
-	Exempt              []string `toml:"exempt" comment:"Addresses or networks to which these two limits do not apply, such as your own relays."`
-	UnknownRecipients   int      `toml:"unknown_recipients" comment:"After this many unknown recipients a client is slowed, and after five times as many deferred; 20 a minute are forgotten. 0: off, for use behind a relay."`
+	RecipientsPerMinute int64    `toml:"recipients_per_minute" comment:"Recipients per minute from one client, averaged over five minutes; more are deferred. 0 means no limit."`
+	BytesPerMinute      Size     `toml:"bytes_per_minute" comment:"Bytes of mail per minute from one client, averaged over five minutes; more are deferred. 0 means no limit."`
+	Exempt              []string `toml:"exempt" comment:"Addresses or networks to which recipients_per_minute and bytes_per_minute do not apply, such as your own relays."`
+	UnknownRecipients   int      `toml:"unknown_recipients" comment:"After this many unknown recipients a client is slowed, and after five times as many deferred; 20 a minute are forgotten. 0 means off, for use behind a relay."`
 
 	Authenticate bool     `toml:"authenticate" comment:"Check SPF, DKIM, DMARC and reverse DNS through outbound.resolver, and write Authentication-Results."`
 	Trusted      []string `toml:"trusted" comment:"Addresses or networks whose mail is not checked, such as your own relays. If it is not set, loopback is trusted, but its forgeries are not forwarded and cause a warning."`
-	DNSTimeout   Duration `toml:"dns_timeout" comment:"How long these checks may delay one message. Unfinished ones count as temporary errors, and the message is accepted."`
-	AuthservID   string   `toml:"authserv_id" comment:"The cluster's name in Authentication-Results; it must be the same on all nodes. Empty: hostname without its first label."`
+	AuthservID   string   `toml:"authserv_id" comment:"The cluster's name in Authentication-Results; it must be the same on all nodes. Default: hostname without its first label."`
 	DMARCReports bool     `toml:"dmarc_reports" comment:"Send daily DMARC reports (RFC 9990) to domains that ask for them."`
 
 	// TrustedByDefault is set by Load if the file does not set Trusted.
@@ -36,7 +34,6 @@ func defaultInbound() Inbound {
 		Exempt:              []string{"127.0.0.1", "::1"},
 		Trusted:             []string{"127.0.0.1", "::1"},
 		Authenticate:        true,
-		DNSTimeout:          Duration(8 * time.Second),
 		DMARCReports:        true,
 	}
 }
@@ -66,9 +63,6 @@ var serviceName = regexp.MustCompile(`^([A-Za-z0-9._-]{0,252}[A-Za-z0-9])?$`)
 func (in Inbound) check() error {
 	if _, err := in.TrustedPrefixes(); err != nil {
 		return fmt.Errorf("inbound.trusted: %w", err)
-	}
-	if !in.DNSTimeout.isBetween(100*time.Millisecond, time.Minute) {
-		return errors.New("inbound.dns_timeout: must be between 100ms and 1m")
 	}
 	if !serviceName.MatchString(in.AuthservID) {
 		return errors.New("inbound.authserv_id: must be a DNS name in ASCII form")

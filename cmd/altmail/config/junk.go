@@ -14,22 +14,22 @@ import (
 
 // Junk configures the judgement of mail on port 25.
 type Junk struct {
-	Rspamd             string   `toml:"rspamd" comment:"host:port or unix:path of rspamd's normal worker, usually 127.0.0.1:11333. Empty: none."`
-	RspamdController   string   `toml:"rspamd_controller" comment:"The same for its controller, usually 127.0.0.1:11334. If set, moves into and out of Junk train it."`
-	RspamdPasswordFile string   `toml:"rspamd_password_file" scope:"node" comment:"File whose first line is the controller's password. Empty: none."`
+	Rspamd             string   `toml:"rspamd" comment:"host:port or unix:path of rspamd's normal worker, usually 127.0.0.1:11333. Default: none."`
+	RspamdController   string   `toml:"rspamd_controller" comment:"host:port or unix:path of rspamd's controller, usually 127.0.0.1:11334. If set, moves into and out of Junk train it."`
+	RspamdPasswordFile string   `toml:"rspamd_password_file" scope:"node" comment:"File whose first line is the controller's password. Default: none."`
 	Milters            []string `toml:"milters" comment:"host:port or unix:path of each milter."`
 	Outgoing           bool     `toml:"outgoing" comment:"rspamd and the milters also judge the mail that accounts submit. Spam is refused or held."`
 	Timeout            Duration `toml:"timeout" comment:"How long rspamd, milters and blocklists together may delay one message."`
-	OnFailure          string   `toml:"on_failure" comment:"accept or defer: the fate of a message for which rspamd or a milter gives no verdict."`
+	OnFailure          string   `toml:"on_failure" comment:"What to do with a message for which rspamd or a milter gives no verdict: accept or defer."`
 
 	Blocklists []string `toml:"blocklists" secret:"true" comment:"Zones of DNS blocklists of client addresses. Most lists refuse to answer public resolvers."`
-	OnListed   string   `toml:"on_listed" comment:"junk or refuse: the fate of a message from a listed client."`
-	Greylist   Duration `toml:"greylist" comment:"How long a suspicious sender is deferred at first; 5m is usual. 0: off."`
+	OnListed   string   `toml:"on_listed" comment:"What to do with a message from a client on a blocklist: junk or refuse."`
+	Greylist   Duration `toml:"greylist" comment:"How long a suspicious sender is deferred at first; 5m is usual. 0 means off."`
 
 	Builtin bool `toml:"builtin" comment:"Mail is junk if DMARC asks for it, or if a stranger's mail fails SPF, has no valid signature and comes from a host without a name."`
 	Bounces bool `toml:"bounces" comment:"A bounce is junk unless it concerns a message that the account sent."`
 
-	TrustedForwarders []string `toml:"trusted_forwarders" comment:"Forwarders and mailing lists whose mail is no junk for failing DMARC or SPF: addresses, networks, or domains for which SPF or DKIM passes."`
+	TrustedForwarders []string `toml:"trusted_forwarders" comment:"Forwarders and mailing lists whose mail is not junk for failing DMARC or SPF: addresses, networks, or domains for which SPF or DKIM passes."`
 }
 
 func defaultJunk() Junk {

@@ -14,43 +14,32 @@ import (
 
 // Outbound configures mail to other servers.
 type Outbound struct {
-	Smarthost             string `toml:"smarthost" comment:"host:port of a relay that takes all outgoing mail. Empty: deliver to the MX hosts of each domain."`
-	SmarthostTLS          string `toml:"smarthost_tls" comment:"starttls, implicit or none. The first two require a valid certificate."`
-	SmarthostUser         string `toml:"smarthost_user" comment:"User name at the relay. Empty: no login. A login requires TLS."`
+	Smarthost             string `toml:"smarthost" comment:"host:port of a relay that takes all outgoing mail. Default: deliver to the MX hosts of each domain."`
+	SmarthostTLS          string `toml:"smarthost_tls" comment:"Encryption towards the relay: starttls, implicit or none. The first two require a valid certificate."`
+	SmarthostUser         string `toml:"smarthost_user" comment:"User name at the relay. Default: no login. A login requires TLS."`
 	SmarthostPasswordFile string `toml:"smarthost_password_file" scope:"node" comment:"File whose first line is the password at the relay."`
 
-	Resolver     string `toml:"resolver" scope:"node" comment:"ip:port of the DNS resolver. Empty: /etc/resolv.conf. DANE needs a validating resolver on loopback."`
-	CAFile       string `toml:"ca_file" scope:"node" comment:"PEM file with the authorities trusted for other servers' certificates. Empty: the system's."`
-	SourceIPv4   string `toml:"source_ipv4" scope:"node" comment:"Local address of outgoing connections. Empty: the system chooses."`
-	SourceIPv6   string `toml:"source_ipv6" scope:"node" comment:"The same for IPv6. The node avoids IPv6 unless the address has a PTR record that resolves back."`
-	HelloIPv4    string `toml:"hello_ipv4" scope:"node" comment:"Name in EHLO; it should match the address's PTR record. Empty: hostname."`
-	HelloIPv6    string `toml:"hello_ipv6" scope:"node" comment:"The same for IPv6."`
+	Resolver     string `toml:"resolver" scope:"node" comment:"ip:port of the DNS resolver. Default: /etc/resolv.conf. DANE needs a validating resolver on loopback."`
+	CAFile       string `toml:"ca_file" scope:"node" comment:"PEM file with the authorities trusted for other servers' certificates. Default: the system's."`
+	SourceIPv4   string `toml:"source_ipv4" scope:"node" comment:"Local IPv4 address of outgoing connections. Default: the system chooses."`
+	SourceIPv6   string `toml:"source_ipv6" scope:"node" comment:"Local IPv6 address of outgoing connections. The node avoids IPv6 unless the address has a PTR record that resolves back."`
+	HelloIPv4    string `toml:"hello_ipv4" scope:"node" comment:"Name in EHLO over IPv4; it should match the address's PTR record. Default: hostname."`
+	HelloIPv6    string `toml:"hello_ipv6" scope:"node" comment:"Name in EHLO over IPv6; it should match the address's PTR record. Default: hostname."`
 	AllowPrivate bool   `toml:"allow_private" comment:"Permit MX hosts on loopback and private addresses. Any domain's owner could then make this node connect to your network."`
-	LoopbackOnly bool   `toml:"loopback_only" scope:"node" comment:"For demos: connect only to loopback and to the relays named here, and use no DNS unless resolver is set."`
-	Port         int    `toml:"port" scope:"node" comment:"Port of MX hosts. Change it only for tests."`
-	PolicyPort   int    `toml:"policy_port" scope:"node" comment:"Port of MTA-STS policy hosts. Change it only for tests."`
+	LoopbackOnly bool   `toml:"loopback_only" internal:"true" scope:"node" comment:"For demos: connect only to loopback and to relays, and use no DNS unless resolver is set."`
+	Port         int    `toml:"port" internal:"true" scope:"node" comment:"Port of MX hosts. Change it only for tests."`
+	PolicyPort   int    `toml:"policy_port" internal:"true" scope:"node" comment:"Port of MTA-STS policy hosts. Change it only for tests."`
 
-	ReplyTimeout Duration   `toml:"reply_timeout" comment:"Wait for the reply to a complete message. The other timeouts are fractions of it. A short one causes duplicates."`
-	Retry        []Duration `toml:"retry" comment:"Waits between tries. The last one repeats, with jitter."`
-	DelayNotice  Duration   `toml:"delay_notice" comment:"The sender gets one notice when a message has waited this long. 0: no notice."`
+	ReplyTimeout Duration   `toml:"reply_timeout" internal:"true" comment:"How long to wait for the reply to a complete message. The other timeouts are fractions of it. A short one causes duplicates."`
+	Retry        []Duration `toml:"retry" comment:"Waits between delivery attempts. The last one repeats, with some random variation."`
+	DelayNotice  Duration   `toml:"delay_notice" comment:"The sender gets one notice when a message has waited this long. 0 means no notice."`
 	Lifetime     Duration   `toml:"lifetime" comment:"A message is returned when it has waited this long."`
 
-	RecipientsPerDay    int  `toml:"recipients_per_day" comment:"Outside recipients of one account in a day. Mail above the limit is accepted and held. 0: no limit."`
-	NewRecipientsPerDay int  `toml:"new_recipients_per_day" comment:"The same for recipients that are new to the account."`
-	QueueMessages       int  `toml:"queue_messages" comment:"Queued messages of one account."`
-	QueueSize           Size `toml:"queue_size" comment:"Queued bytes of one account."`
+	RecipientsPerDay    int  `toml:"recipients_per_day" comment:"Outside recipients of one account in a day. Mail above the limit is accepted and held. 0 means no limit."`
+	NewRecipientsPerDay int  `toml:"new_recipients_per_day" comment:"Outside recipients of one account in a day that are new to it. Mail above the limit is accepted and held. 0 means no limit."`
+	QueueMessages       int  `toml:"queue_messages" comment:"Most messages that one account may have in the queue."`
+	QueueSize           Size `toml:"queue_size" comment:"Most bytes that one account may have in the queue."`
 	TLSReports          bool `toml:"tls_reports" comment:"Send daily TLS reports (RFC 8460) to domains that ask for them."`
-
-	Routes []Route `toml:"route" scope:"node"`
-}
-
-// Route sends the mail for one domain to a relay. Its keys are like those of the smarthost.
-type Route struct {
-	Domain       string `toml:"domain"`
-	Host         string `toml:"host"`
-	TLS          string `toml:"tls"` // empty: starttls
-	User         string `toml:"user"`
-	PasswordFile string `toml:"password_file"`
 }
 
 func defaultOutbound() Outbound {
@@ -71,23 +60,6 @@ func defaultOutbound() Outbound {
 	}
 }
 
-// Relays returns the routes and then the smarthost, as a route without a domain.
-func (o Outbound) Relays() []Route {
-	all := append([]Route(nil), o.Routes...)
-	if o.Smarthost != "" {
-		all = append(all, Route{"", o.Smarthost, o.SmarthostTLS, o.SmarthostUser, o.SmarthostPasswordFile})
-	}
-	return all
-}
-
-// settingName returns the name of one of the route's settings for error messages.
-func (r Route) settingName(name string) string {
-	if r.Domain != "" {
-		return fmt.Sprintf("outbound.route.%s of %s", name, r.Domain)
-	}
-	return strings.TrimSuffix("outbound.smarthost_"+name, "_host")
-}
-
 var errNoPassword = errors.New("outbound.smarthost_user needs outbound.smarthost_password_file in the file of each " +
 	"node; add it and restart the node")
 
@@ -100,22 +72,22 @@ func (o Outbound) checkLogin() error {
 	return nil
 }
 
-// Password reads the route's password. It returns "" if the route has no login.
-func (r Route) Password() (string, error) {
-	if r.User == "" {
+// ReadSmarthostPassword returns the password at the smarthost, or "" if there is no login.
+func (o Outbound) ReadSmarthostPassword() (string, error) {
+	if o.SmarthostUser == "" {
 		return "", nil
 	}
-	if r.PasswordFile == "" {
+	if o.SmarthostPasswordFile == "" {
 		return "", errNoPassword
 	}
-	b, err := os.ReadFile(r.PasswordFile)
+	b, err := os.ReadFile(o.SmarthostPasswordFile)
 	if err != nil {
-		return "", fmt.Errorf("%s: %w", r.settingName("password_file"), err)
+		return "", fmt.Errorf("outbound.smarthost_password_file: %w", err)
 	}
 	line, _, _ := strings.Cut(string(b), "\n")
 	line = strings.TrimSuffix(line, "\r")
 	if line == "" {
-		return "", fmt.Errorf("%s: the first line of %s is empty", r.settingName("password_file"), r.PasswordFile)
+		return "", fmt.Errorf("outbound.smarthost_password_file: the first line of %s is empty", o.SmarthostPasswordFile)
 	}
 	return line, nil
 }
@@ -159,34 +131,24 @@ func isASCIIName(s string) bool {
 	return len(s) <= 253 && !strings.ContainsFunc(s, isForbidden)
 }
 
-func (r Route) check() error {
-	if checkHostPort("", r.Host) != nil || strings.HasSuffix(r.Host, ":0") {
-		return fmt.Errorf("%s: %q is not host:port, such as smtp.example.net:587", r.settingName("host"), r.Host)
-	}
+func (o Outbound) checkSmarthost() error {
+	host := o.Smarthost
 	switch {
-	case strings.HasPrefix(r.Host, ":") || strings.ContainsFunc(r.Host, func(c rune) bool { return c <= ' ' }):
-		return fmt.Errorf("%s: %q names no host", r.settingName("host"), r.Host)
-	case r.TLS != "" && r.TLS != "starttls" && r.TLS != "implicit" && r.TLS != "none":
-		return fmt.Errorf("%s: %q is not one of starttls, implicit, none", r.settingName("tls"), r.TLS)
-	case r.User != "" && r.TLS == "none":
-		return fmt.Errorf("%s: a login requires TLS", r.settingName("tls"))
-	case r.Domain == "": // the smarthost's user and password may be set in different places
-	case r.User == "" && r.PasswordFile != "":
-		return fmt.Errorf("%s: a password needs a user name", r.settingName("user"))
-	case r.User != "" && !filepath.IsAbs(r.PasswordFile):
-		return fmt.Errorf("%s: must be an absolute path", r.settingName("password_file"))
+	case host == "":
+		return nil
+	case checkHostPort("", host) != nil || strings.HasSuffix(host, ":0"):
+		return fmt.Errorf("outbound.smarthost: %q is not host:port, such as smtp.example.net:587", host)
+	case strings.HasPrefix(host, ":") || strings.ContainsFunc(host, func(c rune) bool { return c <= ' ' }):
+		return fmt.Errorf("outbound.smarthost: %q names no host", host)
+	case o.SmarthostUser != "" && o.SmarthostTLS == "none":
+		return errors.New("outbound.smarthost_tls: a login requires TLS")
 	}
 	return nil
 }
 
 func (o Outbound) check() error {
-	if err := o.checkRouteDomains(); err != nil {
+	if err := o.checkSmarthost(); err != nil {
 		return err
-	}
-	for _, r := range o.Relays() {
-		if err := r.check(); err != nil {
-			return err
-		}
 	}
 	if _, _, err := o.Sources(); err != nil {
 		return err
@@ -224,21 +186,6 @@ func (o Outbound) check() error {
 		return errors.New("outbound.queue_messages: must be between 1 and 1000000000")
 	case o.QueueSize < 1:
 		return errors.New("outbound.queue_size: must be positive")
-	}
-	return nil
-}
-
-func (o Outbound) checkRouteDomains() error {
-	seen := map[string]bool{}
-	for _, r := range o.Routes {
-		domain := strings.ToLower(r.Domain)
-		if domain == "" || !isASCIIName(domain) || strings.Trim(domain, ".") != domain {
-			return fmt.Errorf("outbound.route.domain: %q is not a domain in ASCII form", r.Domain)
-		}
-		if seen[domain] {
-			return fmt.Errorf("outbound.route.domain: %s has two routes", r.Domain)
-		}
-		seen[domain] = true
 	}
 	return nil
 }

@@ -13,12 +13,12 @@ import (
 // Provider is the provider's identity in DNS, and towards users and their mail clients.
 type Provider struct {
 	Domain   string `toml:"domain" comment:"The provider's own mail domain, in ASCII form. Customers' DNS records refer to it."`
-	MailHost string `toml:"mail_host" comment:"The name that has the addresses of all nodes, for mail clients and MX records. Empty: mail. and the domain."`
-	Contact  string `toml:"contact" comment:"Address that is told of problems, best at another provider. The certificate authority gets it too."`
+	MailHost string `toml:"mail_host" comment:"The name that has the addresses of all nodes, for mail clients and MX records. Default: mail. and the domain."`
+	Contact  string `toml:"contact" comment:"Address that is notified of problems, best at another provider. The certificate authority gets it too."`
 	MTASTS   string `toml:"mta_sts" comment:"Mode of the MTA-STS policy (RFC 8461): enforce, testing or none."`
 	UserPage bool   `toml:"user_page" comment:"Serve the page on which users look after their accounts, at /account/ of the web listener."`
 
-	Name       string `toml:"name" comment:"The name that users see on their page, in notices and in mail clients. Empty: the domain."`
+	Name       string `toml:"name" comment:"The name that users see on their page, in notices and in mail clients. Default: the domain."`
 	SupportURL string `toml:"support_url" comment:"Where users get help: an https URL, or mailto: and an address."`
 	TermsURL   string `toml:"terms_url" comment:"The https URL of the terms of service."`
 	PrivacyURL string `toml:"privacy_url" comment:"The https URL of the privacy policy."`
@@ -27,7 +27,7 @@ type Provider struct {
 	ExtraHosts       []string `toml:"extra_hosts,omitempty" comment:"Further names of the mail host for mail clients, such as imap.example.net, in any domain. Each gets a certificate and a DNS record."`
 	FormerHosts      []string `toml:"former_hosts,omitempty" comment:"Earlier mail hosts, which the MTA-STS policy still allows. config set adds them; unset this when no MX record names them."`
 	UncheckedDomains []string `toml:"unchecked_domains,omitempty" comment:"Domains whose DNS records cluster status does not warn about."`
-	BackupWithin     Duration `toml:"backup_within" comment:"cluster status warns if no backup was pulled for this long. 0s: never."`
+	BackupWithin     Duration `toml:"backup_within" comment:"cluster status warns if no backup was pulled for this long. 0s means never."`
 }
 
 // Host returns the name that all nodes share, or "" without a domain.
@@ -40,13 +40,13 @@ func (p Provider) Host() string {
 
 // ACME configures automatic certificates (RFC 8555).
 type ACME struct {
-	Directory string `toml:"directory" comment:"URL of the authority's directory. Setting it accepts the authority's terms. Empty: no automatic certificates."`
+	Directory string `toml:"directory" comment:"URL of the authority's directory. Setting it accepts the authority's terms. Default: no automatic certificates."`
 }
 
 // Web lists the addresses of the web listener.
 type Web struct {
-	Listen []string `toml:"listen" comment:"HTTPS."`
-	Plain  []string `toml:"plain" comment:"HTTP: port 80, or behind another web server a port on loopback or unix:/path."`
+	Listen []string `toml:"listen" comment:"Addresses to listen on for HTTPS, each as host:port."`
+	Plain  []string `toml:"plain" comment:"Addresses to listen on for HTTP: port 80, or behind another web server a port on loopback or unix:/path."`
 
 	BehindProxy bool `toml:"behind_proxy" comment:"A web server on this host sets X-Forwarded-For and X-Forwarded-Proto in every request that it passes on. If plain has a unix socket, only that is trusted, and otherwise all of loopback."`
 }

@@ -28,9 +28,13 @@ type Setting struct {
 	Shared bool
 	// Secret is set if the value may contain an access key, and so is not logged, mailed or listed.
 	Secret bool
+	// Internal is set for a key that only the demo and the tests need, which run the real program.
+	// It is listed only where it has been set, and any release may change it.
+	Internal bool
+	// SectionComment explains the section that the key is in.
+	SectionComment string
 
-	sectionComment string
-	index          []int
+	index []int
 }
 
 // ListSettings returns all settings in the order of the file. The caller must not modify them.
@@ -45,7 +49,8 @@ var ListSettings = sync.OnceValue(func() (all []Setting) {
 			Comment:        f.Tag.Get("comment"),
 			Shared:         cmp.Or(f.Tag.Get("scope"), section.Tag.Get("scope")) != "node",
 			Secret:         f.Tag.Get("secret") != "",
-			sectionComment: section.Tag.Get("comment"),
+			Internal:       f.Tag.Get("internal") != "",
+			SectionComment: section.Tag.Get("comment"),
 			index:          index,
 		})
 	}
@@ -69,6 +74,9 @@ func FindSetting(key string) (Setting, error) {
 		if s.Key == key {
 			return s, nil
 		}
+		if s.Internal {
+			continue
+		}
 		d := s.measureDistance(key)
 		if d < best {
 			best, similar = d, nil
@@ -86,7 +94,7 @@ func FindSetting(key string) (Setting, error) {
 // measureDistance returns how far a mistyped key is from the setting's key, in edits. The name of
 // its section matches fully, and a wrong or missing section counts as one edit.
 func (s Setting) measureDistance(key string) int {
-	section, name := s.splitKey()
+	section, name := s.SplitKey()
 	if key == section {
 		return 0
 	}
@@ -98,7 +106,11 @@ func (s Setting) measureDistance(key string) int {
 	return distance
 }
 
-func (s Setting) splitKey() (section, name string) {
+// NeedsRestart reports whether a change in a node's file needs a restart, and not only a reload.
+func (s Setting) NeedsRestart() bool { return !s.Shared && s.Key != "intended_overrides" }
+
+// SplitKey returns the two parts of the key. The section is empty for a key at the top of the file.
+func (s Setting) SplitKey() (section, name string) {
 	if section, name, ok := strings.Cut(s.Key, "."); ok {
 		return section, name
 	}
@@ -251,6 +263,9 @@ func (c *Config) recordFileKeys(text []byte) error {
 			keys[strings.ToLower(name+"."+inner)] = true
 		}
 	}
+	if keys[AuditKeepKey] {
+		return errAuditKeepInFile
+	}
 	c.origins = map[string]string{}
 	for _, s := range ListSettings() {
 		if keys[s.Key] {
@@ -326,7 +341,7 @@ func (c *Config) Reload() (next *Config, restart []string, err error) {
 		return nil, nil, err
 	}
 	for _, s := range ListSettings() {
-		if !s.Shared && s.Key != "intended_overrides" && next.Get(s) != c.Get(s) {
+		if s.NeedsRestart() && next.Get(s) != c.Get(s) {
 			next.findField(s).Set(c.findField(s))
 			next.origins[s.Key] = c.origins[s.Key]
 			restart = append(restart, s.Key)
@@ -349,7 +364,7 @@ func FormatFile(comments bool, format func(s Setting, name string) string) []byt
 	}
 	current := ""
 	for _, s := range ListSettings() {
-		section, name := s.splitKey()
+		section, name := s.SplitKey()
 		line := format(s, name)
 		if line == "" {
 			continue
@@ -357,7 +372,7 @@ func FormatFile(comments bool, format func(s Setting, name string) string) []byt
 		if section != current {
 			current = section
 			b.WriteByte('\n')
-			explain(s.sectionComment)
+			explain(s.SectionComment)
 			fmt.Fprintf(&b, "[%s]\n", section)
 		}
 		explain(s.Comment)
@@ -379,7 +394,7 @@ func (c *Config) Encode() []byte {
 		value := c.Get(s)
 		unchanged := value == defaults.Get(s)
 		switch {
-		case s.Key == "outbound.route" && unchanged: // it would conflict with [[outbound.route]]
+		case s.Internal && unchanged && c.Origin(s) != FromFile:
 			return ""
 		case s.Shared && unchanged && c.Origin(s) != FromFile:
 			name = "# " + name

@@ -22,14 +22,14 @@ func TestSet(t *testing.T) {
 	for _, c := range []struct{ key, text, want string }{
 		{"limits.message_size", "1mib", "'1MiB'"},
 		{"limits.message_size", `"2000000"`, "'2000000'"},
-		{"limits.recipients", " 200\n", "200"},
-		{"limits.recipients", "many", "not a whole number"},
-		{"limits.recipients", "[1]", "not a list"},
+		{"limits.sessions_per_account", " 200\n", "200"},
+		{"limits.sessions_per_account", "many", "not a whole number"},
+		{"limits.sessions_per_account", "[1]", "not a list"},
 		{"stale_reads", "yes", "not true or false"},
 		{"outbound.smarthost", "[2001:db8::1]:25", "'[2001:db8::1]:25'"},
 		{"outbound.smarthost", "", "''"},
 		{"outbound.smarthost_user", "a\nb", "control character"},
-		{"outbound.retry", "1m, 2h 1d", "['1m0s', '2h0m0s', '1d']"},
+		{"outbound.retry", "1m, 2h 1d", "['1m', '2h', '1d']"},
 		{"outbound.retry", "1m,soon", "not a duration"},
 		{"inbound.trusted", `["192.0.2.1", "::1"]`, "['192.0.2.1', '::1']"},
 		{"inbound.trusted", "[]", "[]"},
@@ -87,15 +87,15 @@ func TestScope(t *testing.T) {
 }
 
 func TestMerge(t *testing.T) {
-	file, err := load(t, minimal+"[Limits]\nrecipients=1000\nmemory_in_flight='55MiB'\n")
+	file, err := load(t, minimal+"[Limits]\nsessions_per_account=128\nmemory_in_flight='55MiB'\n")
 	if err != nil {
 		t.Fatal(err)
 	}
 	c, refused := file.Merge(map[string]string{
-		"limits.recipients": "200", "limits.message_size": "'60MiB'", "future.key": "1", "data_dir": "'/x'",
+		"limits.sessions_per_account": "200", "limits.message_size": "'60MiB'", "future.key": "1", "data_dir": "'/x'",
 		"inbound.trusted": "[]", "outbound.smarthost": "'r:25'", "outbound.smarthost_user": "'u'",
 	})
-	if c.Limits.Recipients != 1000 || c.Limits.MessageSize != 50<<20 || c.DataDir != "/d" || len(refused) != 3 {
+	if c.Limits.SessionsPerAccount != 128 || c.Limits.MessageSize != 50<<20 || c.DataDir != "/d" || len(refused) != 3 {
 		t.Errorf("%+v, refused %v", c.Limits, refused)
 	}
 	if c.Inbound.TrustedByDefault || len(c.Inbound.Trusted) > 0 || c.Outbound.SmarthostUser != "u" || c.Origin(mustFind(t, "inbound.trusted")) != FromCluster {
@@ -107,7 +107,7 @@ func TestMerge(t *testing.T) {
 }
 
 func TestReload(t *testing.T) {
-	c, err := load(t, minimal+"[limits]\nrecipients=200\n")
+	c, err := load(t, minimal+"[limits]\nsessions_per_account=200\n")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func TestReload(t *testing.T) {
 		t.Fatal(err)
 	}
 	next, restart, err := c.Reload()
-	if err != nil || !next.StaleReads || next.Limits.Recipients != 1000 || len(next.IMAP.Listen) != 1 || !slices.Equal(restart, []string{"imap.listen"}) {
+	if err != nil || !next.StaleReads || next.Limits.SessionsPerAccount != 128 || len(next.IMAP.Listen) != 1 || !slices.Equal(restart, []string{"imap.listen"}) {
 		t.Errorf("%+v, %v, %v", next, restart, err)
 	}
 }

@@ -24,7 +24,7 @@ func (d *Cluster) attachBucket() error {
 		if err != nil {
 			return err
 		}
-		err = d.runCommand(nil, "backup", "grant", "demo", "--recipient",
+		err = d.runCommand(nil, "backup", "grant", "add", "demo", "--recipient",
 			identity.Recipient().String(), "--out", credential, at)
 		if err != nil {
 			return err

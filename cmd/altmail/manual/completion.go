@@ -14,10 +14,8 @@ func listChoices(n *kong.Node, v *kong.Value) (out []string) {
 		return v.EnumSlice()
 	}
 	if strings.HasPrefix(v.Name, "key") && n.Parent.Name == "config" {
-		for _, s := range listDefaults() {
-			if s.value.IsValid() && !s.repeated {
-				out = append(out, s.key)
-			}
+		for _, s := range listSettings() {
+			out = append(out, s.Key)
 		}
 	}
 	return out

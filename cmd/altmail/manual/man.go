@@ -1,15 +1,13 @@
-// Package manual generates man pages and shell completion from the model of the command
-// line and the tags of the configuration.
+// Package manual generates man pages, references and shell completion from the model of the
+// command line and the tags of the configuration.
 package manual
 
 import (
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
-	"github.com/pelletier/go-toml/v2"
 
 	"altmail.se/altmail/cmd/altmail/config"
 )
@@ -44,40 +42,46 @@ func formatPath(n *kong.Node) string {
 	return formatPath(n.Parent) + " " + n.Name
 }
 
-// setting is a key or a table of the configuration.
-type setting struct {
-	key, comment string
-	value        reflect.Value // the default; invalid for a table
-	repeated     bool          // an array of tables, or a key in one
+// listVerbs returns the commands at or below n that can run.
+func listVerbs(n *kong.Node) []*kong.Node {
+	return slices.DeleteFunc(listNodes(n), func(n *kong.Node) bool { return !n.Leaf() })
 }
 
-// listSettings returns the keys of a struct, and then each of its tables with its keys.
-func listSettings(v reflect.Value, prefix string, repeated bool) []setting {
-	var keys, tables []setting
-	for i := range v.NumField() {
-		f := v.Type().Field(i)
-		name, _, _ := strings.Cut(f.Tag.Get("toml"), ",")
-		if name == "" || name == "-" {
-			continue
-		}
-		s := setting{key: prefix + name, comment: f.Tag.Get("comment"), repeated: repeated}
-		switch {
-		case f.Type.Kind() == reflect.Struct:
-			tables = append(tables, s)
-			tables = append(tables, listSettings(v.Field(i), s.key+".", repeated)...)
-		case f.Type.Kind() == reflect.Slice && f.Type.Elem().Kind() == reflect.Struct:
-			s.repeated = true
-			tables = append(tables, s)
-			tables = append(tables, listSettings(reflect.Zero(f.Type.Elem()), s.key+".", true)...)
-		default:
-			s.value = v.Field(i)
-			keys = append(keys, s)
-		}
+// listSettings returns the settings for operators, in the order of the file.
+func listSettings() []config.Setting {
+	return slices.DeleteFunc(slices.Clone(config.ListSettings()), func(s config.Setting) bool { return s.Internal })
+}
+
+// formatFlag returns a flag with its value, and with its negative form if it has one.
+func formatFlag(f *kong.Flag) string {
+	if f.Tag.Negatable != "" {
+		return f.String() + ", --no-" + f.Name
 	}
-	return append(keys, tables...)
+	return f.String()
 }
 
-func listDefaults() []setting { return listSettings(reflect.ValueOf(*config.Default()), "", false) }
+// The man pages and the references share these texts.
+const (
+	aboutCommands = "Most commands call the node on this host, and need root or the user altmail. " +
+		"Results go to standard output, and all else to standard error."
+	aboutValues = "A size is a whole number with a unit, such as 500MB or 2GiB. " +
+		"A duration has the units ms, s, m, h and d, as in 90s, 7d or 1d12h."
+	aboutPeriods = "The flags --since and --until include the day or second that they name. A day is in UTC."
+)
+
+// exitCodes lists each exit code with its meaning.
+var exitCodes = []struct{ code, meaning string }{
+	{"0", "done"},
+	{"1", "failed"},
+	{"3", "partly done, or the status has problems"},
+	{"64", "usage"},
+	{"65", "bad data"},
+	{"67", "no such account"},
+	{"69", "no quorum, or unreachable"},
+	{"75", "try again"},
+	{"77", "not allowed"},
+	{"78", "bad configuration"},
+}
 
 // page is a man page in the language of man(7).
 type page struct{ strings.Builder }
@@ -129,7 +133,7 @@ func formatUsage(n *kong.Node) string {
 	words := []string{formatPath(n)}
 	flags := listFlags(n)
 	for _, f := range flags {
-		if f.Required {
+		if f.Required && len(f.Xor) == 0 { // of alternatives, no single one is required
 			words = append(words, f.Summary())
 		}
 	}
@@ -143,7 +147,7 @@ func formatUsage(n *kong.Node) string {
 }
 
 func (p *page) addNoun(noun *kong.Node) {
-	verbs := slices.DeleteFunc(listNodes(noun), func(n *kong.Node) bool { return !n.Leaf() })
+	verbs := listVerbs(noun)
 	p.addHeading("SH", "SYNOPSIS")
 	for _, v := range verbs {
 		p.addText(formatUsage(v))
@@ -158,7 +162,11 @@ func (p *page) addNoun(noun *kong.Node) {
 			p.addItem(a.Summary(), a.Help)
 		}
 		for _, f := range listFlags(v) {
-			p.addItem(f.String(), f.Help)
+			p.addItem(formatFlag(f), f.Help)
+		}
+		p.addText("Examples:")
+		for _, example := range ListExamples(v) {
+			fmt.Fprintf(p, ".IP\n%s\n", escapeRoff(example))
 		}
 	}
 }
@@ -168,20 +176,15 @@ func (p *page) addOverview(root *kong.Node) {
 	p.addText("altmail COMMAND [VERB] [FLAGS]\n\naltmail help COMMAND [VERB]\n\naltmail --version")
 	p.addHeading("SH", "DESCRIPTION")
 	p.addText("altmail is a mail server whose nodes hold every mailbox together, encrypted and replicated. " +
-		"Most commands call the node on this host, and need root or the user altmail. " +
-		"Results go to standard output, and all else to standard error.")
+		aboutCommands)
+	p.addText(aboutValues + " " + aboutPeriods)
 	p.addHeading("SH", "COMMANDS")
 	for _, n := range listChildren(root) {
 		p.addItem("altmail-"+n.Name+"(1)", n.Help)
 	}
 	p.addHeading("SH", "EXIT STATUS")
-	codes := []string{
-		"0 done", "1 failed", "3 partly done, or the status has problems", "64 usage", "65 bad data",
-		"67 no such account", "69 no quorum, or unreachable", "75 try again", "77 not allowed", "78 bad configuration",
-	}
-	for _, line := range codes {
-		code, meaning, _ := strings.Cut(line, " ")
-		p.addItem(code, meaning)
+	for _, e := range exitCodes {
+		p.addItem(e.code, e.meaning)
 	}
 	p.addHeading("SH", "FILES")
 	p.addItem("/etc/altmail/altmail.toml", "The node's configuration.")
@@ -189,40 +192,33 @@ func (p *page) addOverview(root *kong.Node) {
 	p.addItem("/var/lib/altmail", "The node's data.")
 }
 
-func (p *page) addSettings() error {
+func (p *page) addSettings() {
 	p.addHeading("SH", "DESCRIPTION")
 	p.addText("/etc/altmail/altmail.toml configures a node. It is a TOML file, and unknown keys are errors. " +
 		"Run altmail config check after a change, and restart the node. " +
 		"The keys marked (cluster) are changed for all nodes by altmail config set; " +
-		"in this file they override that. Sizes are written like '50MiB', and durations like '90s' or '7d'.")
+		"in this file they override that. " + aboutValues)
 	p.addHeading("SH", "SETTINGS")
 	p.addText("Each key is shown with its default.")
-	for _, s := range listDefaults() {
-		if !s.value.IsValid() {
-			title := "[" + s.key + "]"
-			if s.repeated {
-				title = "[" + title + "]"
-			}
-			p.addHeading("SS", title)
-			p.addText(s.comment)
-			continue
+	defaults := config.Default()
+	current := ""
+	for _, s := range listSettings() {
+		section, name := s.SplitKey()
+		if section != current {
+			current = section
+			p.addHeading("SS", "["+section+"]")
+			p.addText(s.SectionComment)
 		}
-		name := s.key[strings.LastIndexByte(s.key, '.')+1:]
-		line, err := toml.Marshal(map[string]any{name: s.value.Interface()})
-		if err != nil {
-			return fmt.Errorf("%s: %w", s.key, err)
+		if s.Shared {
+			s.Comment += " (cluster)"
 		}
-		if found, err := config.FindSetting(s.key); err == nil && found.Shared {
-			s.comment += " (cluster)"
-		}
-		p.addItem(string(line), s.comment)
+		p.addItem(name+" = "+defaults.Get(s), s.Comment)
 	}
-	return nil
 }
 
 // FormatPages returns altmail(1), a page for each noun and altmail.toml(5), by their paths
 // below a man directory. The date has the form 2006-01-02.
-func FormatPages(root *kong.Node, version, date string) (map[string]string, error) {
+func FormatPages(root *kong.Node, version, date string) map[string]string {
 	pages := map[string]*page{}
 	begin := func(name, section, summary string) *page {
 		p := &page{}
@@ -235,14 +231,12 @@ func FormatPages(root *kong.Node, version, date string) (map[string]string, erro
 	for _, n := range listChildren(root) {
 		begin("altmail-"+n.Name, "1", n.Help).addNoun(n)
 	}
-	if err := begin("altmail.toml", "5", "configuration of an altmail node").addSettings(); err != nil {
-		return nil, err
-	}
+	begin("altmail.toml", "5", "configuration of an altmail node").addSettings()
 	out := map[string]string{}
 	for path, p := range pages {
 		p.addHeading("SH", "SEE ALSO")
 		p.addText("altmail(1), altmail.toml(5), and the guides in /usr/share/doc/altmail/docs")
 		out[path] = p.String()
 	}
-	return out, nil
+	return out
 }

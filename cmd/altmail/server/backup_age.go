@@ -76,7 +76,7 @@ func (n *Node) backupWarnings() []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("no backup has been pulled for %s; run systemctl start altmail-backup on the backup host. "+
-		"altmail backup grants shows the last pulls, and docs/backup.md the setup", formatAge(age))}
+		"altmail backup grant list shows the last pulls, and docs/backup.md the setup", formatAge(age))}
 }
 
 func formatAge(age time.Duration) string {

@@ -66,7 +66,7 @@ func (n *Node) intakeWarnings() (out []string) {
 	low := slices.ContainsFunc(n.node.Mail(), func(g cluster.GroupID) bool { return n.bodies.AccountLimit(g) > 0 })
 	_, refusedRecently := n.commit.ReserveRefusals()
 	if low && refusedRecently {
-		out = append(out, "disk space is low, so the largest accounts get no new mail; "+moreSpace+", or delete mail (altmail account list); recoverable mail needs altmail account undelete ACCOUNT --purge")
+		out = append(out, "disk space is low, so the largest accounts get no new mail; "+moreSpace+", or delete mail (altmail account list); recoverable mail needs altmail account deleted purge ACCOUNT")
 	}
 	return out
 }

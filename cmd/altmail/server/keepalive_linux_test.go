@@ -14,10 +14,10 @@ import (
 func TestKeepAlive(t *testing.T) {
 	k := config.Default().KeepAlive
 	// The TCP timer restarts with each "Still here", so only one of them fires.
-	if time.Duration(k.StillHere) <= 10*time.Minute || k.TCP <= k.StillHere {
+	if time.Duration(k.Interval) <= 10*time.Minute || k.ProbeDelay() <= time.Duration(k.Interval) {
 		t.Errorf("defaults: %+v", k)
 	}
-	l, err := listenAddr("127.0.0.1:0", func() time.Duration { return time.Duration(k.TCP) })
+	l, err := listenAddr("127.0.0.1:0", func() time.Duration { return k.ProbeDelay() })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +39,7 @@ func TestKeepAlive(t *testing.T) {
 	defer f.Close()
 	for _, o := range []struct{ level, option, want int }{
 		{unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1},
-		{unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, int(time.Duration(k.TCP).Seconds())},
+		{unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, int(k.ProbeDelay().Seconds())},
 		{unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, 30},
 	} {
 		if got, err := unix.GetsockoptInt(int(f.Fd()), o.level, o.option); got != o.want || err != nil {

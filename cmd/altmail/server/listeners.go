@@ -97,7 +97,7 @@ func (n *Node) serveListeners() error {
 // openServicePort opens a port. A web port that another program holds is returned closed, and is
 // opened when it becomes free.
 func (n *Node) openServicePort(service, addr string) (*session.Port, error) {
-	keepAlive := func() time.Duration { return time.Duration(n.currentConfig().KeepAlive.TCP) }
+	keepAlive := func() time.Duration { return n.currentConfig().KeepAlive.ProbeDelay() }
 	port, err := session.OpenPort(service, func() (net.Listener, error) { return listenAddr(addr, keepAlive) })
 	if config.IsWebListener(service) && errors.Is(err, syscall.EADDRINUSE) {
 		n.log.Error("another program has a web port; serving mail without it", "service", service, "err", err)

@@ -10,6 +10,10 @@ import (
 	"altmail.se/altmail/frontend/queue/report/dmarcrpt"
 )
 
+// senderCheckTimeout is how long the checks of a sender may wait for DNS. Unfinished checks count
+// as temporary errors, and the message is accepted.
+const senderCheckTimeout = 8 * time.Second
+
 // authentication is the part of a node that checks the origin of incoming mail.
 type authentication struct {
 	checker atomic.Pointer[mailauth.Checker] // nil if it is switched off
@@ -30,7 +34,7 @@ func (n *Node) createPolicy() error {
 		n.sources.SetTrusted(trusted)
 		next := mailauth.Config{
 			DNS:         n.sender.resolver,
-			Timeout:     time.Duration(in.DNSTimeout),
+			Timeout:     senderCheckTimeout,
 			Trusted:     trusted,
 			Unconfirmed: in.TrustedByDefault,
 			Log:         n.log,

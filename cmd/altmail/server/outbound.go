@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -58,7 +57,7 @@ type sender struct {
 func (n *Node) createSender() error {
 	file := n.cfg.Outbound
 	// A fault in the file keeps the node from starting; one in the cluster's settings must not.
-	if _, err := listRelays(file); err != nil {
+	if _, err := loadSmarthost(file); err != nil {
 		return err
 	}
 	client, err := outboundConfig(n.cfg)
@@ -116,14 +115,14 @@ func (n *Node) createSender() error {
 // so if it returns the error of a relay whose password cannot be read.
 func (s *sender) applySettings(cfg *config.Config) error {
 	o := cfg.Outbound
-	relays, passwordErr := listRelays(o)
+	smarthost, passwordErr := loadSmarthost(o)
 	sameOptions := o.AllowPrivate == s.applied.AllowPrivate && o.ReplyTimeout == s.applied.ReplyTimeout
-	sameClient := s.client.Load() != nil && maps.Equal(relays, s.clientConfig.Relays) && sameOptions
+	sameClient := s.client.Load() != nil && smarthost == s.clientConfig.Smarthost && sameOptions
 	if sameClient && reflect.DeepEqual(o, s.applied) {
 		return passwordErr
 	}
 	if !sameClient {
-		s.clientErr = s.replaceClient(o, relays)
+		s.clientErr = s.replaceClient(o, smarthost)
 		if s.clientErr != nil {
 			return s.clientErr
 		}
@@ -137,9 +136,9 @@ func (s *sender) applySettings(cfg *config.Config) error {
 
 // replaceClient creates a new SMTP client. The former one finishes its transactions, and its idle
 // connections expire.
-func (s *sender) replaceClient(o config.Outbound, relays map[string]smtpclient.Relay) error {
+func (s *sender) replaceClient(o config.Outbound, smarthost smtpclient.Relay) error {
 	next := s.clientConfig
-	next.Relays = relays
+	next.Smarthost = smarthost
 	next.AllowPrivate = o.AllowPrivate
 	next.ReplyTimeout = time.Duration(o.ReplyTimeout)
 	client, err := smtpclient.New(next)

@@ -2,7 +2,6 @@ package server
 
 import (
 	"cmp"
-	"strings"
 
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -43,18 +42,11 @@ func outboundConfig(cfg *config.Config) (smtpclient.Config, error) {
 	return out, nil
 }
 
-// listRelays returns smtpclient.Config.Relays. A relay whose password cannot be read is
-// included with an error, so that its mail waits and takes no other way.
-func listRelays(o config.Outbound) (relays map[string]smtpclient.Relay, failed error) {
-	relays = map[string]smtpclient.Relay{}
-	for _, r := range o.Relays() {
-		password, err := r.Password()
-		if err != nil && failed == nil {
-			failed = err
-		}
-		relays[strings.ToLower(r.Domain)] = smtpclient.Relay{Host: r.Host, TLS: r.TLS, User: r.User, Password: password}
-	}
-	return relays, failed
+// loadSmarthost returns smtpclient.Config.Smarthost. If the password cannot be read, it returns the
+// smarthost together with the error, so that mail waits and takes no other way.
+func loadSmarthost(o config.Outbound) (smtpclient.Relay, error) {
+	password, err := o.ReadSmarthostPassword()
+	return smtpclient.Relay{Host: o.Smarthost, TLS: o.SmarthostTLS, User: o.SmarthostUser, Password: password}, err
 }
 
 // publicNames returns the names and addresses that a domain's DNS records need for this node.

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,21 +17,19 @@ func TestOutboundConfig(t *testing.T) {
 	}
 	cfg := config.Default()
 	cfg.Outbound.LoopbackOnly, cfg.Outbound.Smarthost = true, "relay:587"
-	cfg.Outbound.Routes = []config.Route{{Domain: "Example.NET", Host: "r:465", TLS: "implicit", User: "u", PasswordFile: file}}
+	cfg.Outbound.SmarthostUser = "u"
+	cfg.Outbound.SmarthostPasswordFile = file
 	got, err := outboundConfig(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := map[string]smtpclient.Relay{
-		"":            {Host: "relay:587", TLS: "starttls"},
-		"example.net": {Host: "r:465", TLS: "implicit", User: "u", Password: "se cret"},
+	want := smtpclient.Relay{Host: "relay:587", TLS: "starttls", User: "u", Password: "se cret"}
+	if relay, err := loadSmarthost(cfg.Outbound); err != nil || relay != want {
+		t.Errorf("got %v, %v; want %v", relay, err, want)
 	}
-	if relays, err := listRelays(cfg.Outbound); err != nil || !maps.Equal(relays, want) {
-		t.Errorf("got %v, %v; want %v", relays, err, want)
-	}
-	cfg.Outbound.SmarthostUser = "u"
-	if relays, err := listRelays(cfg.Outbound); err == nil || relays[""].User != "u" {
-		t.Errorf("a smarthost without its password: %v, %v", relays, err)
+	cfg.Outbound.SmarthostPasswordFile = ""
+	if relay, err := loadSmarthost(cfg.Outbound); err == nil || relay.User != "u" {
+		t.Errorf("a smarthost without its password: %v, %v", relay, err)
 	}
 	if _, _, err := got.Resolver.MX(t.Context(), "example.net"); err == nil || !strings.Contains(err.Error(), "switched off") {
 		t.Errorf("loopback_only permits DNS: %v", err)

@@ -281,7 +281,6 @@ func (n *Node) allowsPlaintext() bool { return n.currentConfig().Limits.AllowPla
 func (n *Node) addSMTPSettings(c smtp.Config, cfg *config.Config) (smtp.Config, error) {
 	c.InsecureAuth = cfg.Limits.AllowPlaintext
 	c.MaxMessage = int64(cfg.Limits.MessageSize)
-	c.MaxRecipients = cfg.Limits.Recipients
 	c.MaxConnsPerAccount = cfg.Limits.SessionsPerAccount
 	c.ServiceName = cfg.ServiceName()
 	checker := n.policy.checker.Load()
@@ -322,7 +321,7 @@ func addIMAPSettings(c imap.Config, cfg *config.Config) imap.Config {
 	c.StaleReads = cfg.StaleReads
 	c.SharingDomains = cfg.Limits.SharingDomains
 	c.Limits = imap.Limits{
-		StillHere:             time.Duration(cfg.KeepAlive.StillHere),
+		StillHere:             time.Duration(cfg.KeepAlive.Interval),
 		ConnectionsPerAccount: cfg.Limits.SessionsPerAccount,
 		MessagesPerCommand:    cfg.Limits.MessagesPerCommand,
 		MessageSize:           int64(cfg.Limits.MessageSize),

@@ -24,6 +24,7 @@ func (n *Node) connectSettings() error {
 	m := n.settings
 	m.Lookup = n.lookup
 	m.Commit = n.commit
+	m.Audit = n.audit
 	m.Reports = n.members.Reports
 	m.Members = n.members.Store.Nodes
 	m.IsUnknown = n.isUnknown

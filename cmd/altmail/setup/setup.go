@@ -30,15 +30,15 @@ import (
 
 // Options are the flags of altmail setup.
 type Options struct {
-	Domain   string `help:"The provider's own mail domain, such as example.net."`
-	Hostname string `help:"Full name of this host, such as node1.example.net. Its PTR record should say the same."`
-	Contact  string `help:"Address that is told of problems, best at another provider." xor:"contact"`
+	Domain   string `help:"The provider's own mail domain, such as example.net." placeholder:"DOMAIN"`
+	Hostname string `help:"Full name of this host, such as node1.example.net. Its PTR record should say the same." placeholder:"NAME"`
+	Contact  string `help:"Address that is told of problems, best at another provider." xor:"contact" placeholder:"ADDRESS"`
 
 	Join bool `help:"Join a running cluster, whose settings and certificates this node then gets. The token comes from standard input." xor:"contact,mail-host,acme,file-only"`
 
 	Address       []string `help:"Public IP address of this host; repeat it for IPv6. Default: found on the host." placeholder:"IP"`
 	Advertise     string   `help:"Where the other nodes reach this one. Default: the first address, port 7190." placeholder:"HOST:PORT"`
-	Name          string   `help:"Name of the node. Default: the first label of the host name."`
+	Name          string   `help:"Name of the node. Default: the first label of the host name." placeholder:"NAME"`
 	MailHost      string   `help:"The name that all nodes share, for clients and MX records. Default: mail. and the domain." placeholder:"NAME" xor:"mail-host"`
 	ACMEDirectory *string  `name:"acme-directory" help:"The certificate authority, whose terms you accept; none turns automatic certificates off. Default: Let's Encrypt." placeholder:"URL" xor:"acme"`
 	DataDir       string   `help:"Directory for the node's data. Default: /var/lib/altmail." type:"path" placeholder:"DIR"`
@@ -184,7 +184,7 @@ func (s *Setup) configureCluster(ctx context.Context, founding bool, nodes int) 
 func (s *Setup) checkCluster(ctx context.Context) (err error) {
 	if s.Token == nil {
 		return exit.Errorf(exit.Usage,
-			"a new node needs a token on standard input; on a running node, altmail cluster token prints one")
+			"a new node needs a token on standard input; on a running node, altmail cluster invite prints one")
 	}
 	for _, addr := range s.Token.Addrs {
 		var c net.Conn

@@ -3663,6 +3663,7 @@ type Account struct {
 	UndeleteSeconds  uint32                `protobuf:"varint,45,opt,name=undelete_seconds,json=undeleteSeconds,proto3" json:"undelete_seconds,omitempty"`      // how long deleted mail stays recoverable; 0: off
 	DeletedMessages  uint64                `protobuf:"varint,46,opt,name=deleted_messages,json=deletedMessages,proto3" json:"deleted_messages,omitempty"`      // hidden, and outside the quota
 	DeletedBytes     uint64                `protobuf:"varint,47,opt,name=deleted_bytes,json=deletedBytes,proto3" json:"deleted_bytes,omitempty"`
+	Folders          *Folders              `protobuf:"bytes,48,opt,name=folders,proto3" json:"folders,omitempty"`
 	Preservation     *Account_Preservation `protobuf:"bytes,80,opt,name=preservation,proto3" json:"preservation,omitempty"` // a token never gets it
 	Withholding      *Account_Withholding  `protobuf:"bytes,81,opt,name=withholding,proto3" json:"withholding,omitempty"`   // a token never gets it
 	unknownFields    protoimpl.UnknownFields
@@ -3942,6 +3943,13 @@ func (x *Account) GetDeletedBytes() uint64 {
 		return x.DeletedBytes
 	}
 	return 0
+}
+
+func (x *Account) GetFolders() *Folders {
+	if x != nil {
+		return x.Folders
+	}
+	return nil
 }
 
 func (x *Account) GetPreservation() *Account_Preservation {
@@ -6932,50 +6940,6 @@ func (x *Folders) GetJunkInInbox() bool {
 	return false
 }
 
-type ShowFoldersRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ShowFoldersRequest) Reset() {
-	*x = ShowFoldersRequest{}
-	mi := &file_admin_proto_msgTypes[108]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ShowFoldersRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ShowFoldersRequest) ProtoMessage() {}
-
-func (x *ShowFoldersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[108]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ShowFoldersRequest.ProtoReflect.Descriptor instead.
-func (*ShowFoldersRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{108}
-}
-
-func (x *ShowFoldersRequest) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
 // SetFoldersRequest changes the fields of Folders that are present.
 type SetFoldersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6989,7 +6953,7 @@ type SetFoldersRequest struct {
 
 func (x *SetFoldersRequest) Reset() {
 	*x = SetFoldersRequest{}
-	mi := &file_admin_proto_msgTypes[109]
+	mi := &file_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7001,7 +6965,7 @@ func (x *SetFoldersRequest) String() string {
 func (*SetFoldersRequest) ProtoMessage() {}
 
 func (x *SetFoldersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[109]
+	mi := &file_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7014,7 +6978,7 @@ func (x *SetFoldersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFoldersRequest.ProtoReflect.Descriptor instead.
 func (*SetFoldersRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{109}
+	return file_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SetFoldersRequest) GetAddress() string {
@@ -7053,7 +7017,7 @@ type ListPlansRequest struct {
 
 func (x *ListPlansRequest) Reset() {
 	*x = ListPlansRequest{}
-	mi := &file_admin_proto_msgTypes[110]
+	mi := &file_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7065,7 +7029,7 @@ func (x *ListPlansRequest) String() string {
 func (*ListPlansRequest) ProtoMessage() {}
 
 func (x *ListPlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[110]
+	mi := &file_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7078,7 +7042,7 @@ func (x *ListPlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlansRequest.ProtoReflect.Descriptor instead.
 func (*ListPlansRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{110}
+	return file_admin_proto_rawDescGZIP(), []int{109}
 }
 
 type ListPlansResponse struct {
@@ -7090,7 +7054,7 @@ type ListPlansResponse struct {
 
 func (x *ListPlansResponse) Reset() {
 	*x = ListPlansResponse{}
-	mi := &file_admin_proto_msgTypes[111]
+	mi := &file_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7102,7 +7066,7 @@ func (x *ListPlansResponse) String() string {
 func (*ListPlansResponse) ProtoMessage() {}
 
 func (x *ListPlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[111]
+	mi := &file_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7115,7 +7079,7 @@ func (x *ListPlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlansResponse.ProtoReflect.Descriptor instead.
 func (*ListPlansResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{111}
+	return file_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ListPlansResponse) GetPlans() []*Plan {
@@ -7134,7 +7098,7 @@ type RemovePlanRequest struct {
 
 func (x *RemovePlanRequest) Reset() {
 	*x = RemovePlanRequest{}
-	mi := &file_admin_proto_msgTypes[112]
+	mi := &file_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7146,7 +7110,7 @@ func (x *RemovePlanRequest) String() string {
 func (*RemovePlanRequest) ProtoMessage() {}
 
 func (x *RemovePlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[112]
+	mi := &file_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7159,7 +7123,7 @@ func (x *RemovePlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlanRequest.ProtoReflect.Descriptor instead.
 func (*RemovePlanRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{112}
+	return file_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *RemovePlanRequest) GetName() string {
@@ -7177,7 +7141,7 @@ type RemovePlanResponse struct {
 
 func (x *RemovePlanResponse) Reset() {
 	*x = RemovePlanResponse{}
-	mi := &file_admin_proto_msgTypes[113]
+	mi := &file_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7189,7 +7153,7 @@ func (x *RemovePlanResponse) String() string {
 func (*RemovePlanResponse) ProtoMessage() {}
 
 func (x *RemovePlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[113]
+	mi := &file_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7202,7 +7166,7 @@ func (x *RemovePlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlanResponse.ProtoReflect.Descriptor instead.
 func (*RemovePlanResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{113}
+	return file_admin_proto_rawDescGZIP(), []int{112}
 }
 
 // LockAccountRequest has an account's mail sealed so that only its password, or the
@@ -7217,7 +7181,7 @@ type LockAccountRequest struct {
 
 func (x *LockAccountRequest) Reset() {
 	*x = LockAccountRequest{}
-	mi := &file_admin_proto_msgTypes[114]
+	mi := &file_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7229,7 +7193,7 @@ func (x *LockAccountRequest) String() string {
 func (*LockAccountRequest) ProtoMessage() {}
 
 func (x *LockAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[114]
+	mi := &file_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7242,7 +7206,7 @@ func (x *LockAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAccountRequest.ProtoReflect.Descriptor instead.
 func (*LockAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{114}
+	return file_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *LockAccountRequest) GetAddress() string {
@@ -7269,7 +7233,7 @@ type LockAccountResponse struct {
 
 func (x *LockAccountResponse) Reset() {
 	*x = LockAccountResponse{}
-	mi := &file_admin_proto_msgTypes[115]
+	mi := &file_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7281,7 +7245,7 @@ func (x *LockAccountResponse) String() string {
 func (*LockAccountResponse) ProtoMessage() {}
 
 func (x *LockAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[115]
+	mi := &file_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7294,7 +7258,7 @@ func (x *LockAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAccountResponse.ProtoReflect.Descriptor instead.
 func (*LockAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{115}
+	return file_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *LockAccountResponse) GetRecoveryCode() string {
@@ -7321,7 +7285,7 @@ type UnlockAccountRequest struct {
 
 func (x *UnlockAccountRequest) Reset() {
 	*x = UnlockAccountRequest{}
-	mi := &file_admin_proto_msgTypes[116]
+	mi := &file_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7333,7 +7297,7 @@ func (x *UnlockAccountRequest) String() string {
 func (*UnlockAccountRequest) ProtoMessage() {}
 
 func (x *UnlockAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[116]
+	mi := &file_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7346,7 +7310,7 @@ func (x *UnlockAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockAccountRequest.ProtoReflect.Descriptor instead.
 func (*UnlockAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{116}
+	return file_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *UnlockAccountRequest) GetAddress() string {
@@ -7372,7 +7336,7 @@ type UnlockAccountResponse struct {
 
 func (x *UnlockAccountResponse) Reset() {
 	*x = UnlockAccountResponse{}
-	mi := &file_admin_proto_msgTypes[117]
+	mi := &file_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7384,7 +7348,7 @@ func (x *UnlockAccountResponse) String() string {
 func (*UnlockAccountResponse) ProtoMessage() {}
 
 func (x *UnlockAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[117]
+	mi := &file_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7397,7 +7361,7 @@ func (x *UnlockAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockAccountResponse.ProtoReflect.Descriptor instead.
 func (*UnlockAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{117}
+	return file_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *UnlockAccountResponse) GetMessages() uint64 {
@@ -7422,7 +7386,7 @@ type BeginImportRequest struct {
 
 func (x *BeginImportRequest) Reset() {
 	*x = BeginImportRequest{}
-	mi := &file_admin_proto_msgTypes[118]
+	mi := &file_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7434,7 +7398,7 @@ func (x *BeginImportRequest) String() string {
 func (*BeginImportRequest) ProtoMessage() {}
 
 func (x *BeginImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[118]
+	mi := &file_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7447,7 +7411,7 @@ func (x *BeginImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImportRequest.ProtoReflect.Descriptor instead.
 func (*BeginImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{118}
+	return file_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *BeginImportRequest) GetAddress() string {
@@ -7486,7 +7450,7 @@ type BeginImportResponse struct {
 
 func (x *BeginImportResponse) Reset() {
 	*x = BeginImportResponse{}
-	mi := &file_admin_proto_msgTypes[119]
+	mi := &file_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7498,7 +7462,7 @@ func (x *BeginImportResponse) String() string {
 func (*BeginImportResponse) ProtoMessage() {}
 
 func (x *BeginImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[119]
+	mi := &file_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7511,7 +7475,7 @@ func (x *BeginImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImportResponse.ProtoReflect.Descriptor instead.
 func (*BeginImportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{119}
+	return file_admin_proto_rawDescGZIP(), []int{118}
 }
 
 // OpenImportRequest prepares a mailbox and creates it if needed.
@@ -7535,7 +7499,7 @@ type OpenImportRequest struct {
 
 func (x *OpenImportRequest) Reset() {
 	*x = OpenImportRequest{}
-	mi := &file_admin_proto_msgTypes[120]
+	mi := &file_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7547,7 +7511,7 @@ func (x *OpenImportRequest) String() string {
 func (*OpenImportRequest) ProtoMessage() {}
 
 func (x *OpenImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[120]
+	mi := &file_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7560,7 +7524,7 @@ func (x *OpenImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenImportRequest.ProtoReflect.Descriptor instead.
 func (*OpenImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{120}
+	return file_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *OpenImportRequest) GetAddress() string {
@@ -7631,7 +7595,7 @@ type ImportPlace struct {
 
 func (x *ImportPlace) Reset() {
 	*x = ImportPlace{}
-	mi := &file_admin_proto_msgTypes[121]
+	mi := &file_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7643,7 +7607,7 @@ func (x *ImportPlace) String() string {
 func (*ImportPlace) ProtoMessage() {}
 
 func (x *ImportPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[121]
+	mi := &file_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7656,7 +7620,7 @@ func (x *ImportPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportPlace.ProtoReflect.Descriptor instead.
 func (*ImportPlace) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{121}
+	return file_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ImportPlace) GetUidValidity() uint32 {
@@ -7703,7 +7667,7 @@ type ImportMessagesRequest struct {
 
 func (x *ImportMessagesRequest) Reset() {
 	*x = ImportMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[122]
+	mi := &file_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7715,7 +7679,7 @@ func (x *ImportMessagesRequest) String() string {
 func (*ImportMessagesRequest) ProtoMessage() {}
 
 func (x *ImportMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[122]
+	mi := &file_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7728,7 +7692,7 @@ func (x *ImportMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ImportMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{122}
+	return file_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *ImportMessagesRequest) GetPart() isImportMessagesRequest_Part {
@@ -7797,7 +7761,7 @@ type ImportMessagesResponse struct {
 
 func (x *ImportMessagesResponse) Reset() {
 	*x = ImportMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[123]
+	mi := &file_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7809,7 +7773,7 @@ func (x *ImportMessagesResponse) String() string {
 func (*ImportMessagesResponse) ProtoMessage() {}
 
 func (x *ImportMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[123]
+	mi := &file_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7822,7 +7786,7 @@ func (x *ImportMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ImportMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{123}
+	return file_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ImportMessagesResponse) GetStored() uint32 {
@@ -7848,7 +7812,7 @@ type ListImportMailboxesRequest struct {
 
 func (x *ListImportMailboxesRequest) Reset() {
 	*x = ListImportMailboxesRequest{}
-	mi := &file_admin_proto_msgTypes[124]
+	mi := &file_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7860,7 +7824,7 @@ func (x *ListImportMailboxesRequest) String() string {
 func (*ListImportMailboxesRequest) ProtoMessage() {}
 
 func (x *ListImportMailboxesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[124]
+	mi := &file_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7873,7 +7837,7 @@ func (x *ListImportMailboxesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMailboxesRequest.ProtoReflect.Descriptor instead.
 func (*ListImportMailboxesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{124}
+	return file_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListImportMailboxesRequest) GetAddress() string {
@@ -7892,7 +7856,7 @@ type ListImportMailboxesResponse struct {
 
 func (x *ListImportMailboxesResponse) Reset() {
 	*x = ListImportMailboxesResponse{}
-	mi := &file_admin_proto_msgTypes[125]
+	mi := &file_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7904,7 +7868,7 @@ func (x *ListImportMailboxesResponse) String() string {
 func (*ListImportMailboxesResponse) ProtoMessage() {}
 
 func (x *ListImportMailboxesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[125]
+	mi := &file_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7917,7 +7881,7 @@ func (x *ListImportMailboxesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMailboxesResponse.ProtoReflect.Descriptor instead.
 func (*ListImportMailboxesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{125}
+	return file_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ListImportMailboxesResponse) GetNames() []string {
@@ -7940,7 +7904,7 @@ type ListImportMessagesRequest struct {
 
 func (x *ListImportMessagesRequest) Reset() {
 	*x = ListImportMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[126]
+	mi := &file_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7952,7 +7916,7 @@ func (x *ListImportMessagesRequest) String() string {
 func (*ListImportMessagesRequest) ProtoMessage() {}
 
 func (x *ListImportMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[126]
+	mi := &file_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7965,7 +7929,7 @@ func (x *ListImportMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListImportMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{126}
+	return file_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *ListImportMessagesRequest) GetAddress() string {
@@ -8007,7 +7971,7 @@ type ListImportMessagesResponse struct {
 
 func (x *ListImportMessagesResponse) Reset() {
 	*x = ListImportMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[127]
+	mi := &file_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8019,7 +7983,7 @@ func (x *ListImportMessagesResponse) String() string {
 func (*ListImportMessagesResponse) ProtoMessage() {}
 
 func (x *ListImportMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[127]
+	mi := &file_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8032,7 +7996,7 @@ func (x *ListImportMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ListImportMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{127}
+	return file_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *ListImportMessagesResponse) GetMessages() []*ImportedMessage {
@@ -8070,7 +8034,7 @@ type ImportedMessage struct {
 
 func (x *ImportedMessage) Reset() {
 	*x = ImportedMessage{}
-	mi := &file_admin_proto_msgTypes[128]
+	mi := &file_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8082,7 +8046,7 @@ func (x *ImportedMessage) String() string {
 func (*ImportedMessage) ProtoMessage() {}
 
 func (x *ImportedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[128]
+	mi := &file_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8095,7 +8059,7 @@ func (x *ImportedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedMessage.ProtoReflect.Descriptor instead.
 func (*ImportedMessage) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{128}
+	return file_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ImportedMessage) GetUid() uint32 {
@@ -8152,7 +8116,7 @@ type HashImportMessagesRequest struct {
 
 func (x *HashImportMessagesRequest) Reset() {
 	*x = HashImportMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[129]
+	mi := &file_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8164,7 +8128,7 @@ func (x *HashImportMessagesRequest) String() string {
 func (*HashImportMessagesRequest) ProtoMessage() {}
 
 func (x *HashImportMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[129]
+	mi := &file_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8177,7 +8141,7 @@ func (x *HashImportMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashImportMessagesRequest.ProtoReflect.Descriptor instead.
 func (*HashImportMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{129}
+	return file_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *HashImportMessagesRequest) GetAddress() string {
@@ -8219,7 +8183,7 @@ type HashImportMessagesResponse struct {
 
 func (x *HashImportMessagesResponse) Reset() {
 	*x = HashImportMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[130]
+	mi := &file_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8231,7 +8195,7 @@ func (x *HashImportMessagesResponse) String() string {
 func (*HashImportMessagesResponse) ProtoMessage() {}
 
 func (x *HashImportMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[130]
+	mi := &file_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8244,7 +8208,7 @@ func (x *HashImportMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashImportMessagesResponse.ProtoReflect.Descriptor instead.
 func (*HashImportMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{130}
+	return file_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *HashImportMessagesResponse) GetSha256() [][]byte {
@@ -8271,7 +8235,7 @@ type UpdateImportRequest struct {
 
 func (x *UpdateImportRequest) Reset() {
 	*x = UpdateImportRequest{}
-	mi := &file_admin_proto_msgTypes[131]
+	mi := &file_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8283,7 +8247,7 @@ func (x *UpdateImportRequest) String() string {
 func (*UpdateImportRequest) ProtoMessage() {}
 
 func (x *UpdateImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[131]
+	mi := &file_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8296,7 +8260,7 @@ func (x *UpdateImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateImportRequest.ProtoReflect.Descriptor instead.
 func (*UpdateImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{131}
+	return file_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *UpdateImportRequest) GetAddress() string {
@@ -8364,7 +8328,7 @@ type UpdateImportResponse struct {
 
 func (x *UpdateImportResponse) Reset() {
 	*x = UpdateImportResponse{}
-	mi := &file_admin_proto_msgTypes[132]
+	mi := &file_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8376,7 +8340,7 @@ func (x *UpdateImportResponse) String() string {
 func (*UpdateImportResponse) ProtoMessage() {}
 
 func (x *UpdateImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[132]
+	mi := &file_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8389,7 +8353,7 @@ func (x *UpdateImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateImportResponse.ProtoReflect.Descriptor instead.
 func (*UpdateImportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{132}
+	return file_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *UpdateImportResponse) GetDroppedKeywords() uint32 {
@@ -8411,7 +8375,7 @@ type FinishImportRequest struct {
 
 func (x *FinishImportRequest) Reset() {
 	*x = FinishImportRequest{}
-	mi := &file_admin_proto_msgTypes[133]
+	mi := &file_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8423,7 +8387,7 @@ func (x *FinishImportRequest) String() string {
 func (*FinishImportRequest) ProtoMessage() {}
 
 func (x *FinishImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[133]
+	mi := &file_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8436,7 +8400,7 @@ func (x *FinishImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishImportRequest.ProtoReflect.Descriptor instead.
 func (*FinishImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{133}
+	return file_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *FinishImportRequest) GetAddress() string {
@@ -8483,7 +8447,7 @@ type ImportUIDLsRequest struct {
 
 func (x *ImportUIDLsRequest) Reset() {
 	*x = ImportUIDLsRequest{}
-	mi := &file_admin_proto_msgTypes[134]
+	mi := &file_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8495,7 +8459,7 @@ func (x *ImportUIDLsRequest) String() string {
 func (*ImportUIDLsRequest) ProtoMessage() {}
 
 func (x *ImportUIDLsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[134]
+	mi := &file_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8508,7 +8472,7 @@ func (x *ImportUIDLsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportUIDLsRequest.ProtoReflect.Descriptor instead.
 func (*ImportUIDLsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{134}
+	return file_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ImportUIDLsRequest) GetMessages() []*ImportedMessage {
@@ -8555,7 +8519,7 @@ type ImportUIDLsResponse struct {
 
 func (x *ImportUIDLsResponse) Reset() {
 	*x = ImportUIDLsResponse{}
-	mi := &file_admin_proto_msgTypes[135]
+	mi := &file_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8567,7 +8531,7 @@ func (x *ImportUIDLsResponse) String() string {
 func (*ImportUIDLsResponse) ProtoMessage() {}
 
 func (x *ImportUIDLsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[135]
+	mi := &file_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8580,7 +8544,7 @@ func (x *ImportUIDLsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportUIDLsResponse.ProtoReflect.Descriptor instead.
 func (*ImportUIDLsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{135}
+	return file_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *ImportUIDLsResponse) GetDifferent() []uint32 {
@@ -8600,7 +8564,7 @@ type ImportSubscriptionsRequest struct {
 
 func (x *ImportSubscriptionsRequest) Reset() {
 	*x = ImportSubscriptionsRequest{}
-	mi := &file_admin_proto_msgTypes[136]
+	mi := &file_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8612,7 +8576,7 @@ func (x *ImportSubscriptionsRequest) String() string {
 func (*ImportSubscriptionsRequest) ProtoMessage() {}
 
 func (x *ImportSubscriptionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[136]
+	mi := &file_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8625,7 +8589,7 @@ func (x *ImportSubscriptionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSubscriptionsRequest.ProtoReflect.Descriptor instead.
 func (*ImportSubscriptionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{136}
+	return file_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ImportSubscriptionsRequest) GetAddress() string {
@@ -8651,7 +8615,7 @@ type ImportSubscriptionsResponse struct {
 
 func (x *ImportSubscriptionsResponse) Reset() {
 	*x = ImportSubscriptionsResponse{}
-	mi := &file_admin_proto_msgTypes[137]
+	mi := &file_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8663,7 +8627,7 @@ func (x *ImportSubscriptionsResponse) String() string {
 func (*ImportSubscriptionsResponse) ProtoMessage() {}
 
 func (x *ImportSubscriptionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[137]
+	mi := &file_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8676,7 +8640,7 @@ func (x *ImportSubscriptionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSubscriptionsResponse.ProtoReflect.Descriptor instead.
 func (*ImportSubscriptionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{137}
+	return file_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ImportSubscriptionsResponse) GetRefused() []string {
@@ -8695,7 +8659,7 @@ type ListDeletedRequest struct {
 
 func (x *ListDeletedRequest) Reset() {
 	*x = ListDeletedRequest{}
-	mi := &file_admin_proto_msgTypes[138]
+	mi := &file_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8707,7 +8671,7 @@ func (x *ListDeletedRequest) String() string {
 func (*ListDeletedRequest) ProtoMessage() {}
 
 func (x *ListDeletedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[138]
+	mi := &file_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8720,7 +8684,7 @@ func (x *ListDeletedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeletedRequest.ProtoReflect.Descriptor instead.
 func (*ListDeletedRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{138}
+	return file_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *ListDeletedRequest) GetAddress() string {
@@ -8740,7 +8704,7 @@ type SetUndeleteTimeRequest struct {
 
 func (x *SetUndeleteTimeRequest) Reset() {
 	*x = SetUndeleteTimeRequest{}
-	mi := &file_admin_proto_msgTypes[139]
+	mi := &file_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8752,7 +8716,7 @@ func (x *SetUndeleteTimeRequest) String() string {
 func (*SetUndeleteTimeRequest) ProtoMessage() {}
 
 func (x *SetUndeleteTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[139]
+	mi := &file_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8765,7 +8729,7 @@ func (x *SetUndeleteTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUndeleteTimeRequest.ProtoReflect.Descriptor instead.
 func (*SetUndeleteTimeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{139}
+	return file_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SetUndeleteTimeRequest) GetAddress() string {
@@ -8794,7 +8758,7 @@ type UndeleteRequest struct {
 
 func (x *UndeleteRequest) Reset() {
 	*x = UndeleteRequest{}
-	mi := &file_admin_proto_msgTypes[140]
+	mi := &file_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8806,7 +8770,7 @@ func (x *UndeleteRequest) String() string {
 func (*UndeleteRequest) ProtoMessage() {}
 
 func (x *UndeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[140]
+	mi := &file_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8819,7 +8783,7 @@ func (x *UndeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteRequest.ProtoReflect.Descriptor instead.
 func (*UndeleteRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{140}
+	return file_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *UndeleteRequest) GetAddress() string {
@@ -8859,7 +8823,7 @@ type PurgeDeletedRequest struct {
 
 func (x *PurgeDeletedRequest) Reset() {
 	*x = PurgeDeletedRequest{}
-	mi := &file_admin_proto_msgTypes[141]
+	mi := &file_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8871,7 +8835,7 @@ func (x *PurgeDeletedRequest) String() string {
 func (*PurgeDeletedRequest) ProtoMessage() {}
 
 func (x *PurgeDeletedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[141]
+	mi := &file_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8884,7 +8848,7 @@ func (x *PurgeDeletedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeDeletedRequest.ProtoReflect.Descriptor instead.
 func (*PurgeDeletedRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{141}
+	return file_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *PurgeDeletedRequest) GetAddress() string {
@@ -8908,7 +8872,7 @@ type Deleted struct {
 
 func (x *Deleted) Reset() {
 	*x = Deleted{}
-	mi := &file_admin_proto_msgTypes[142]
+	mi := &file_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8920,7 +8884,7 @@ func (x *Deleted) String() string {
 func (*Deleted) ProtoMessage() {}
 
 func (x *Deleted) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[142]
+	mi := &file_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8933,7 +8897,7 @@ func (x *Deleted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deleted.ProtoReflect.Descriptor instead.
 func (*Deleted) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{142}
+	return file_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *Deleted) GetKeepSeconds() uint32 {
@@ -8983,7 +8947,7 @@ type ExportAccountRequest struct {
 
 func (x *ExportAccountRequest) Reset() {
 	*x = ExportAccountRequest{}
-	mi := &file_admin_proto_msgTypes[143]
+	mi := &file_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8995,7 +8959,7 @@ func (x *ExportAccountRequest) String() string {
 func (*ExportAccountRequest) ProtoMessage() {}
 
 func (x *ExportAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[143]
+	mi := &file_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9008,7 +8972,7 @@ func (x *ExportAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountRequest.ProtoReflect.Descriptor instead.
 func (*ExportAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{143}
+	return file_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ExportAccountRequest) GetAddress() string {
@@ -9061,7 +9025,7 @@ type ExportAccountResponse struct {
 
 func (x *ExportAccountResponse) Reset() {
 	*x = ExportAccountResponse{}
-	mi := &file_admin_proto_msgTypes[144]
+	mi := &file_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9073,7 +9037,7 @@ func (x *ExportAccountResponse) String() string {
 func (*ExportAccountResponse) ProtoMessage() {}
 
 func (x *ExportAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[144]
+	mi := &file_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9086,7 +9050,7 @@ func (x *ExportAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{144}
+	return file_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *ExportAccountResponse) GetPart() isExportAccountResponse_Part {
@@ -9246,7 +9210,7 @@ type ScriptRequest struct {
 
 func (x *ScriptRequest) Reset() {
 	*x = ScriptRequest{}
-	mi := &file_admin_proto_msgTypes[145]
+	mi := &file_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9258,7 +9222,7 @@ func (x *ScriptRequest) String() string {
 func (*ScriptRequest) ProtoMessage() {}
 
 func (x *ScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[145]
+	mi := &file_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9271,7 +9235,7 @@ func (x *ScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRequest.ProtoReflect.Descriptor instead.
 func (*ScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{145}
+	return file_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ScriptRequest) GetAddress() string {
@@ -9306,7 +9270,7 @@ type Script struct {
 
 func (x *Script) Reset() {
 	*x = Script{}
-	mi := &file_admin_proto_msgTypes[146]
+	mi := &file_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9318,7 +9282,7 @@ func (x *Script) String() string {
 func (*Script) ProtoMessage() {}
 
 func (x *Script) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[146]
+	mi := &file_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9331,7 +9295,7 @@ func (x *Script) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Script.ProtoReflect.Descriptor instead.
 func (*Script) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{146}
+	return file_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *Script) GetName() string {
@@ -9364,7 +9328,7 @@ type ListScriptsResponse struct {
 
 func (x *ListScriptsResponse) Reset() {
 	*x = ListScriptsResponse{}
-	mi := &file_admin_proto_msgTypes[147]
+	mi := &file_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9376,7 +9340,7 @@ func (x *ListScriptsResponse) String() string {
 func (*ListScriptsResponse) ProtoMessage() {}
 
 func (x *ListScriptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[147]
+	mi := &file_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9389,7 +9353,7 @@ func (x *ListScriptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{147}
+	return file_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *ListScriptsResponse) GetScripts() []*ListScriptsResponse_Entry {
@@ -9413,7 +9377,7 @@ type TestScriptRequest struct {
 
 func (x *TestScriptRequest) Reset() {
 	*x = TestScriptRequest{}
-	mi := &file_admin_proto_msgTypes[148]
+	mi := &file_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9425,7 +9389,7 @@ func (x *TestScriptRequest) String() string {
 func (*TestScriptRequest) ProtoMessage() {}
 
 func (x *TestScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[148]
+	mi := &file_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9438,7 +9402,7 @@ func (x *TestScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptRequest.ProtoReflect.Descriptor instead.
 func (*TestScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{148}
+	return file_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *TestScriptRequest) GetAddress() string {
@@ -9486,7 +9450,7 @@ type TestScriptResponse struct {
 
 func (x *TestScriptResponse) Reset() {
 	*x = TestScriptResponse{}
-	mi := &file_admin_proto_msgTypes[149]
+	mi := &file_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9498,7 +9462,7 @@ func (x *TestScriptResponse) String() string {
 func (*TestScriptResponse) ProtoMessage() {}
 
 func (x *TestScriptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[149]
+	mi := &file_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9511,7 +9475,7 @@ func (x *TestScriptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptResponse.ProtoReflect.Descriptor instead.
 func (*TestScriptResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{149}
+	return file_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *TestScriptResponse) GetActions() []*TestScriptResponse_Action {
@@ -9540,7 +9504,7 @@ type PutScriptRequest struct {
 
 func (x *PutScriptRequest) Reset() {
 	*x = PutScriptRequest{}
-	mi := &file_admin_proto_msgTypes[150]
+	mi := &file_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9552,7 +9516,7 @@ func (x *PutScriptRequest) String() string {
 func (*PutScriptRequest) ProtoMessage() {}
 
 func (x *PutScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[150]
+	mi := &file_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9565,7 +9529,7 @@ func (x *PutScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScriptRequest.ProtoReflect.Descriptor instead.
 func (*PutScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{150}
+	return file_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *PutScriptRequest) GetAddress() string {
@@ -9606,7 +9570,7 @@ type AddAddressRequest struct {
 
 func (x *AddAddressRequest) Reset() {
 	*x = AddAddressRequest{}
-	mi := &file_admin_proto_msgTypes[151]
+	mi := &file_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9618,7 +9582,7 @@ func (x *AddAddressRequest) String() string {
 func (*AddAddressRequest) ProtoMessage() {}
 
 func (x *AddAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[151]
+	mi := &file_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9631,7 +9595,7 @@ func (x *AddAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddressRequest.ProtoReflect.Descriptor instead.
 func (*AddAddressRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{151}
+	return file_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *AddAddressRequest) GetAccount() string {
@@ -9657,7 +9621,7 @@ type AddAddressResponse struct {
 
 func (x *AddAddressResponse) Reset() {
 	*x = AddAddressResponse{}
-	mi := &file_admin_proto_msgTypes[152]
+	mi := &file_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9669,7 +9633,7 @@ func (x *AddAddressResponse) String() string {
 func (*AddAddressResponse) ProtoMessage() {}
 
 func (x *AddAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[152]
+	mi := &file_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9682,7 +9646,7 @@ func (x *AddAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddressResponse.ProtoReflect.Descriptor instead.
 func (*AddAddressResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{152}
+	return file_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *AddAddressResponse) GetNotes() []string {
@@ -9702,7 +9666,7 @@ type Notes struct {
 
 func (x *Notes) Reset() {
 	*x = Notes{}
-	mi := &file_admin_proto_msgTypes[153]
+	mi := &file_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9714,7 +9678,7 @@ func (x *Notes) String() string {
 func (*Notes) ProtoMessage() {}
 
 func (x *Notes) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[153]
+	mi := &file_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9727,7 +9691,7 @@ func (x *Notes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Notes.ProtoReflect.Descriptor instead.
 func (*Notes) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{153}
+	return file_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *Notes) GetNotes() []string {
@@ -9746,7 +9710,7 @@ type DomainRequest struct {
 
 func (x *DomainRequest) Reset() {
 	*x = DomainRequest{}
-	mi := &file_admin_proto_msgTypes[154]
+	mi := &file_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9758,7 +9722,7 @@ func (x *DomainRequest) String() string {
 func (*DomainRequest) ProtoMessage() {}
 
 func (x *DomainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[154]
+	mi := &file_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9771,7 +9735,7 @@ func (x *DomainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRequest.ProtoReflect.Descriptor instead.
 func (*DomainRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{154}
+	return file_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *DomainRequest) GetDomain() string {
@@ -9789,7 +9753,7 @@ type ListDomainsRequest struct {
 
 func (x *ListDomainsRequest) Reset() {
 	*x = ListDomainsRequest{}
-	mi := &file_admin_proto_msgTypes[155]
+	mi := &file_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9801,7 +9765,7 @@ func (x *ListDomainsRequest) String() string {
 func (*ListDomainsRequest) ProtoMessage() {}
 
 func (x *ListDomainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[155]
+	mi := &file_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9814,7 +9778,7 @@ func (x *ListDomainsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsRequest.ProtoReflect.Descriptor instead.
 func (*ListDomainsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{155}
+	return file_admin_proto_rawDescGZIP(), []int{154}
 }
 
 type ListDomainsResponse struct {
@@ -9826,7 +9790,7 @@ type ListDomainsResponse struct {
 
 func (x *ListDomainsResponse) Reset() {
 	*x = ListDomainsResponse{}
-	mi := &file_admin_proto_msgTypes[156]
+	mi := &file_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9838,7 +9802,7 @@ func (x *ListDomainsResponse) String() string {
 func (*ListDomainsResponse) ProtoMessage() {}
 
 func (x *ListDomainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[156]
+	mi := &file_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9851,7 +9815,7 @@ func (x *ListDomainsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsResponse.ProtoReflect.Descriptor instead.
 func (*ListDomainsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{156}
+	return file_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *ListDomainsResponse) GetDomains() []*ListDomainsResponse_Domain {
@@ -9871,7 +9835,7 @@ type RotateDKIMRequest struct {
 
 func (x *RotateDKIMRequest) Reset() {
 	*x = RotateDKIMRequest{}
-	mi := &file_admin_proto_msgTypes[157]
+	mi := &file_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9883,7 +9847,7 @@ func (x *RotateDKIMRequest) String() string {
 func (*RotateDKIMRequest) ProtoMessage() {}
 
 func (x *RotateDKIMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[157]
+	mi := &file_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9896,7 +9860,7 @@ func (x *RotateDKIMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateDKIMRequest.ProtoReflect.Descriptor instead.
 func (*RotateDKIMRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{157}
+	return file_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *RotateDKIMRequest) GetDomain() string {
@@ -9927,7 +9891,7 @@ type DomainRecordsResponse struct {
 
 func (x *DomainRecordsResponse) Reset() {
 	*x = DomainRecordsResponse{}
-	mi := &file_admin_proto_msgTypes[158]
+	mi := &file_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9939,7 +9903,7 @@ func (x *DomainRecordsResponse) String() string {
 func (*DomainRecordsResponse) ProtoMessage() {}
 
 func (x *DomainRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[158]
+	mi := &file_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9952,7 +9916,7 @@ func (x *DomainRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRecordsResponse.ProtoReflect.Descriptor instead.
 func (*DomainRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{158}
+	return file_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *DomainRecordsResponse) GetRecords() []*DomainRecordsResponse_Record {
@@ -10008,7 +9972,7 @@ type CheckDomainRecordsResponse struct {
 
 func (x *CheckDomainRecordsResponse) Reset() {
 	*x = CheckDomainRecordsResponse{}
-	mi := &file_admin_proto_msgTypes[159]
+	mi := &file_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10020,7 +9984,7 @@ func (x *CheckDomainRecordsResponse) String() string {
 func (*CheckDomainRecordsResponse) ProtoMessage() {}
 
 func (x *CheckDomainRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[159]
+	mi := &file_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10033,7 +9997,7 @@ func (x *CheckDomainRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckDomainRecordsResponse.ProtoReflect.Descriptor instead.
 func (*CheckDomainRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{159}
+	return file_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *CheckDomainRecordsResponse) GetDomain() string {
@@ -10067,7 +10031,7 @@ type DomainChecks struct {
 
 func (x *DomainChecks) Reset() {
 	*x = DomainChecks{}
-	mi := &file_admin_proto_msgTypes[160]
+	mi := &file_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10079,7 +10043,7 @@ func (x *DomainChecks) String() string {
 func (*DomainChecks) ProtoMessage() {}
 
 func (x *DomainChecks) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[160]
+	mi := &file_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10092,7 +10056,7 @@ func (x *DomainChecks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainChecks.ProtoReflect.Descriptor instead.
 func (*DomainChecks) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{160}
+	return file_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *DomainChecks) GetDomains() []*CheckDomainRecordsResponse {
@@ -10111,7 +10075,7 @@ type SetPostmasterRequest struct {
 
 func (x *SetPostmasterRequest) Reset() {
 	*x = SetPostmasterRequest{}
-	mi := &file_admin_proto_msgTypes[161]
+	mi := &file_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10123,7 +10087,7 @@ func (x *SetPostmasterRequest) String() string {
 func (*SetPostmasterRequest) ProtoMessage() {}
 
 func (x *SetPostmasterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[161]
+	mi := &file_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10136,7 +10100,7 @@ func (x *SetPostmasterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPostmasterRequest.ProtoReflect.Descriptor instead.
 func (*SetPostmasterRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{161}
+	return file_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *SetPostmasterRequest) GetAccount() string {
@@ -10155,7 +10119,7 @@ type PseudonymRequest struct {
 
 func (x *PseudonymRequest) Reset() {
 	*x = PseudonymRequest{}
-	mi := &file_admin_proto_msgTypes[162]
+	mi := &file_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10167,7 +10131,7 @@ func (x *PseudonymRequest) String() string {
 func (*PseudonymRequest) ProtoMessage() {}
 
 func (x *PseudonymRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[162]
+	mi := &file_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10180,7 +10144,7 @@ func (x *PseudonymRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PseudonymRequest.ProtoReflect.Descriptor instead.
 func (*PseudonymRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{162}
+	return file_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *PseudonymRequest) GetAddress() string {
@@ -10199,7 +10163,7 @@ type PseudonymResponse struct {
 
 func (x *PseudonymResponse) Reset() {
 	*x = PseudonymResponse{}
-	mi := &file_admin_proto_msgTypes[163]
+	mi := &file_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10211,7 +10175,7 @@ func (x *PseudonymResponse) String() string {
 func (*PseudonymResponse) ProtoMessage() {}
 
 func (x *PseudonymResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[163]
+	mi := &file_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10224,7 +10188,7 @@ func (x *PseudonymResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PseudonymResponse.ProtoReflect.Descriptor instead.
 func (*PseudonymResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{163}
+	return file_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *PseudonymResponse) GetPseudonym() string {
@@ -10243,7 +10207,7 @@ type ListAddressesRequest struct {
 
 func (x *ListAddressesRequest) Reset() {
 	*x = ListAddressesRequest{}
-	mi := &file_admin_proto_msgTypes[164]
+	mi := &file_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10255,7 +10219,7 @@ func (x *ListAddressesRequest) String() string {
 func (*ListAddressesRequest) ProtoMessage() {}
 
 func (x *ListAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[164]
+	mi := &file_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10268,7 +10232,7 @@ func (x *ListAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAddressesRequest.ProtoReflect.Descriptor instead.
 func (*ListAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{164}
+	return file_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ListAddressesRequest) GetAccount() string {
@@ -10287,7 +10251,7 @@ type ListAddressesResponse struct {
 
 func (x *ListAddressesResponse) Reset() {
 	*x = ListAddressesResponse{}
-	mi := &file_admin_proto_msgTypes[165]
+	mi := &file_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10299,7 +10263,7 @@ func (x *ListAddressesResponse) String() string {
 func (*ListAddressesResponse) ProtoMessage() {}
 
 func (x *ListAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[165]
+	mi := &file_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10312,7 +10276,7 @@ func (x *ListAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAddressesResponse.ProtoReflect.Descriptor instead.
 func (*ListAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{165}
+	return file_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *ListAddressesResponse) GetAddresses() []*Alias {
@@ -10334,7 +10298,7 @@ type Alias struct {
 
 func (x *Alias) Reset() {
 	*x = Alias{}
-	mi := &file_admin_proto_msgTypes[166]
+	mi := &file_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10346,7 +10310,7 @@ func (x *Alias) String() string {
 func (*Alias) ProtoMessage() {}
 
 func (x *Alias) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[166]
+	mi := &file_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10359,7 +10323,7 @@ func (x *Alias) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alias.ProtoReflect.Descriptor instead.
 func (*Alias) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{166}
+	return file_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *Alias) GetAddress() string {
@@ -10402,7 +10366,7 @@ type SetAliasRequest struct {
 
 func (x *SetAliasRequest) Reset() {
 	*x = SetAliasRequest{}
-	mi := &file_admin_proto_msgTypes[167]
+	mi := &file_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10414,7 +10378,7 @@ func (x *SetAliasRequest) String() string {
 func (*SetAliasRequest) ProtoMessage() {}
 
 func (x *SetAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[167]
+	mi := &file_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10427,7 +10391,7 @@ func (x *SetAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAliasRequest.ProtoReflect.Descriptor instead.
 func (*SetAliasRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{167}
+	return file_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *SetAliasRequest) GetAddress() string {
@@ -10451,28 +10415,28 @@ func (x *SetAliasRequest) GetOff() bool {
 	return false
 }
 
-type ReleaseHoldRequest struct {
+type ReleaseReservationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReleaseHoldRequest) Reset() {
-	*x = ReleaseHoldRequest{}
-	mi := &file_admin_proto_msgTypes[168]
+func (x *ReleaseReservationRequest) Reset() {
+	*x = ReleaseReservationRequest{}
+	mi := &file_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReleaseHoldRequest) String() string {
+func (x *ReleaseReservationRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReleaseHoldRequest) ProtoMessage() {}
+func (*ReleaseReservationRequest) ProtoMessage() {}
 
-func (x *ReleaseHoldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[168]
+func (x *ReleaseReservationRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10483,40 +10447,40 @@ func (x *ReleaseHoldRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReleaseHoldRequest.ProtoReflect.Descriptor instead.
-func (*ReleaseHoldRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{168}
+// Deprecated: Use ReleaseReservationRequest.ProtoReflect.Descriptor instead.
+func (*ReleaseReservationRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{167}
 }
 
-func (x *ReleaseHoldRequest) GetAddress() string {
+func (x *ReleaseReservationRequest) GetAddress() string {
 	if x != nil {
 		return x.Address
 	}
 	return ""
 }
 
-type ReleaseHoldResponse struct {
+type ReleaseReservationResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	WasHeld       bool                   `protobuf:"varint,1,opt,name=was_held,json=wasHeld,proto3" json:"was_held,omitempty"`
+	WasReserved   bool                   `protobuf:"varint,1,opt,name=was_reserved,json=wasReserved,proto3" json:"was_reserved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReleaseHoldResponse) Reset() {
-	*x = ReleaseHoldResponse{}
-	mi := &file_admin_proto_msgTypes[169]
+func (x *ReleaseReservationResponse) Reset() {
+	*x = ReleaseReservationResponse{}
+	mi := &file_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReleaseHoldResponse) String() string {
+func (x *ReleaseReservationResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReleaseHoldResponse) ProtoMessage() {}
+func (*ReleaseReservationResponse) ProtoMessage() {}
 
-func (x *ReleaseHoldResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[169]
+func (x *ReleaseReservationResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10527,14 +10491,14 @@ func (x *ReleaseHoldResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReleaseHoldResponse.ProtoReflect.Descriptor instead.
-func (*ReleaseHoldResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{169}
+// Deprecated: Use ReleaseReservationResponse.ProtoReflect.Descriptor instead.
+func (*ReleaseReservationResponse) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{168}
 }
 
-func (x *ReleaseHoldResponse) GetWasHeld() bool {
+func (x *ReleaseReservationResponse) GetWasReserved() bool {
 	if x != nil {
-		return x.WasHeld
+		return x.WasReserved
 	}
 	return false
 }
@@ -10548,7 +10512,7 @@ type RemoveAddressRequest struct {
 
 func (x *RemoveAddressRequest) Reset() {
 	*x = RemoveAddressRequest{}
-	mi := &file_admin_proto_msgTypes[170]
+	mi := &file_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10560,7 +10524,7 @@ func (x *RemoveAddressRequest) String() string {
 func (*RemoveAddressRequest) ProtoMessage() {}
 
 func (x *RemoveAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[170]
+	mi := &file_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10573,7 +10537,7 @@ func (x *RemoveAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddressRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAddressRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{170}
+	return file_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *RemoveAddressRequest) GetAddress() string {
@@ -10591,7 +10555,7 @@ type RemoveAddressResponse struct {
 
 func (x *RemoveAddressResponse) Reset() {
 	*x = RemoveAddressResponse{}
-	mi := &file_admin_proto_msgTypes[171]
+	mi := &file_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10603,7 +10567,7 @@ func (x *RemoveAddressResponse) String() string {
 func (*RemoveAddressResponse) ProtoMessage() {}
 
 func (x *RemoveAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[171]
+	mi := &file_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10616,7 +10580,7 @@ func (x *RemoveAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddressResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAddressResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{171}
+	return file_admin_proto_rawDescGZIP(), []int{170}
 }
 
 type CheckRequest struct {
@@ -10633,7 +10597,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_admin_proto_msgTypes[172]
+	mi := &file_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10645,7 +10609,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[172]
+	mi := &file_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10658,7 +10622,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{172}
+	return file_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *CheckRequest) GetBodies() bool {
@@ -10699,7 +10663,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_admin_proto_msgTypes[173]
+	mi := &file_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10711,7 +10675,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[173]
+	mi := &file_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10724,7 +10688,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{173}
+	return file_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *CheckResponse) GetProblems() []string {
@@ -10802,7 +10766,7 @@ type DeadPart struct {
 
 func (x *DeadPart) Reset() {
 	*x = DeadPart{}
-	mi := &file_admin_proto_msgTypes[174]
+	mi := &file_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10814,7 +10778,7 @@ func (x *DeadPart) String() string {
 func (*DeadPart) ProtoMessage() {}
 
 func (x *DeadPart) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[174]
+	mi := &file_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10827,7 +10791,7 @@ func (x *DeadPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadPart.ProtoReflect.Descriptor instead.
 func (*DeadPart) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{174}
+	return file_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *DeadPart) GetPart() string {
@@ -10859,7 +10823,7 @@ type StatsRequest struct {
 
 func (x *StatsRequest) Reset() {
 	*x = StatsRequest{}
-	mi := &file_admin_proto_msgTypes[175]
+	mi := &file_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10871,7 +10835,7 @@ func (x *StatsRequest) String() string {
 func (*StatsRequest) ProtoMessage() {}
 
 func (x *StatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[175]
+	mi := &file_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10884,7 +10848,7 @@ func (x *StatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsRequest.ProtoReflect.Descriptor instead.
 func (*StatsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{175}
+	return file_admin_proto_rawDescGZIP(), []int{174}
 }
 
 type StatsResponse struct {
@@ -10896,7 +10860,7 @@ type StatsResponse struct {
 
 func (x *StatsResponse) Reset() {
 	*x = StatsResponse{}
-	mi := &file_admin_proto_msgTypes[176]
+	mi := &file_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10908,7 +10872,7 @@ func (x *StatsResponse) String() string {
 func (*StatsResponse) ProtoMessage() {}
 
 func (x *StatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[176]
+	mi := &file_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10921,7 +10885,7 @@ func (x *StatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsResponse.ProtoReflect.Descriptor instead.
 func (*StatsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{176}
+	return file_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *StatsResponse) GetStats() []*StatsResponse_Stat {
@@ -10946,7 +10910,7 @@ type BucketRequest struct {
 
 func (x *BucketRequest) Reset() {
 	*x = BucketRequest{}
-	mi := &file_admin_proto_msgTypes[177]
+	mi := &file_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10958,7 +10922,7 @@ func (x *BucketRequest) String() string {
 func (*BucketRequest) ProtoMessage() {}
 
 func (x *BucketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[177]
+	mi := &file_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10971,7 +10935,7 @@ func (x *BucketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketRequest.ProtoReflect.Descriptor instead.
 func (*BucketRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{177}
+	return file_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *BucketRequest) GetAddress() string {
@@ -11024,7 +10988,7 @@ type ClaimBucketRequest struct {
 
 func (x *ClaimBucketRequest) Reset() {
 	*x = ClaimBucketRequest{}
-	mi := &file_admin_proto_msgTypes[178]
+	mi := &file_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11036,7 +11000,7 @@ func (x *ClaimBucketRequest) String() string {
 func (*ClaimBucketRequest) ProtoMessage() {}
 
 func (x *ClaimBucketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[178]
+	mi := &file_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11049,7 +11013,7 @@ func (x *ClaimBucketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimBucketRequest.ProtoReflect.Descriptor instead.
 func (*ClaimBucketRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{178}
+	return file_admin_proto_rawDescGZIP(), []int{177}
 }
 
 type DetachBucketRequest struct {
@@ -11061,7 +11025,7 @@ type DetachBucketRequest struct {
 
 func (x *DetachBucketRequest) Reset() {
 	*x = DetachBucketRequest{}
-	mi := &file_admin_proto_msgTypes[179]
+	mi := &file_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11073,7 +11037,7 @@ func (x *DetachBucketRequest) String() string {
 func (*DetachBucketRequest) ProtoMessage() {}
 
 func (x *DetachBucketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[179]
+	mi := &file_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11086,7 +11050,7 @@ func (x *DetachBucketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachBucketRequest.ProtoReflect.Descriptor instead.
 func (*DetachBucketRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{179}
+	return file_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *DetachBucketRequest) GetKeepObjects() bool {
@@ -11105,7 +11069,7 @@ type ShowBucketRequest struct {
 
 func (x *ShowBucketRequest) Reset() {
 	*x = ShowBucketRequest{}
-	mi := &file_admin_proto_msgTypes[180]
+	mi := &file_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11117,7 +11081,7 @@ func (x *ShowBucketRequest) String() string {
 func (*ShowBucketRequest) ProtoMessage() {}
 
 func (x *ShowBucketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[180]
+	mi := &file_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11130,7 +11094,7 @@ func (x *ShowBucketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBucketRequest.ProtoReflect.Descriptor instead.
 func (*ShowBucketRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{180}
+	return file_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *ShowBucketRequest) GetMessages() bool {
@@ -11161,7 +11125,7 @@ type Bucket struct {
 
 func (x *Bucket) Reset() {
 	*x = Bucket{}
-	mi := &file_admin_proto_msgTypes[181]
+	mi := &file_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11173,7 +11137,7 @@ func (x *Bucket) String() string {
 func (*Bucket) ProtoMessage() {}
 
 func (x *Bucket) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[181]
+	mi := &file_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11186,7 +11150,7 @@ func (x *Bucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket.ProtoReflect.Descriptor instead.
 func (*Bucket) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{181}
+	return file_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *Bucket) GetAttached() bool {
@@ -11284,7 +11248,7 @@ type ListMissingBodiesRequest struct {
 
 func (x *ListMissingBodiesRequest) Reset() {
 	*x = ListMissingBodiesRequest{}
-	mi := &file_admin_proto_msgTypes[182]
+	mi := &file_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11296,7 +11260,7 @@ func (x *ListMissingBodiesRequest) String() string {
 func (*ListMissingBodiesRequest) ProtoMessage() {}
 
 func (x *ListMissingBodiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[182]
+	mi := &file_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11309,7 +11273,7 @@ func (x *ListMissingBodiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMissingBodiesRequest.ProtoReflect.Descriptor instead.
 func (*ListMissingBodiesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{182}
+	return file_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *ListMissingBodiesRequest) GetGroup() uint32 {
@@ -11344,7 +11308,7 @@ type ListMissingBodiesResponse struct {
 
 func (x *ListMissingBodiesResponse) Reset() {
 	*x = ListMissingBodiesResponse{}
-	mi := &file_admin_proto_msgTypes[183]
+	mi := &file_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11356,7 +11320,7 @@ func (x *ListMissingBodiesResponse) String() string {
 func (*ListMissingBodiesResponse) ProtoMessage() {}
 
 func (x *ListMissingBodiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[183]
+	mi := &file_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11369,7 +11333,7 @@ func (x *ListMissingBodiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMissingBodiesResponse.ProtoReflect.Descriptor instead.
 func (*ListMissingBodiesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{183}
+	return file_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *ListMissingBodiesResponse) GetCluster() string {
@@ -11405,7 +11369,7 @@ type RepairBodiesRequest struct {
 
 func (x *RepairBodiesRequest) Reset() {
 	*x = RepairBodiesRequest{}
-	mi := &file_admin_proto_msgTypes[184]
+	mi := &file_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11417,7 +11381,7 @@ func (x *RepairBodiesRequest) String() string {
 func (*RepairBodiesRequest) ProtoMessage() {}
 
 func (x *RepairBodiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[184]
+	mi := &file_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11430,7 +11394,7 @@ func (x *RepairBodiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairBodiesRequest.ProtoReflect.Descriptor instead.
 func (*RepairBodiesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{184}
+	return file_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *RepairBodiesRequest) GetGroup() uint32 {
@@ -11463,7 +11427,7 @@ type RepairBodiesResponse struct {
 
 func (x *RepairBodiesResponse) Reset() {
 	*x = RepairBodiesResponse{}
-	mi := &file_admin_proto_msgTypes[185]
+	mi := &file_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11475,7 +11439,7 @@ func (x *RepairBodiesResponse) String() string {
 func (*RepairBodiesResponse) ProtoMessage() {}
 
 func (x *RepairBodiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[185]
+	mi := &file_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11488,7 +11452,7 @@ func (x *RepairBodiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairBodiesResponse.ProtoReflect.Descriptor instead.
 func (*RepairBodiesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{185}
+	return file_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *RepairBodiesResponse) GetRepaired() uint64 {
@@ -11509,7 +11473,7 @@ type DeclareBodiesLostRequest struct {
 
 func (x *DeclareBodiesLostRequest) Reset() {
 	*x = DeclareBodiesLostRequest{}
-	mi := &file_admin_proto_msgTypes[186]
+	mi := &file_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11521,7 +11485,7 @@ func (x *DeclareBodiesLostRequest) String() string {
 func (*DeclareBodiesLostRequest) ProtoMessage() {}
 
 func (x *DeclareBodiesLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[186]
+	mi := &file_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11534,7 +11498,7 @@ func (x *DeclareBodiesLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclareBodiesLostRequest.ProtoReflect.Descriptor instead.
 func (*DeclareBodiesLostRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{186}
+	return file_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *DeclareBodiesLostRequest) GetGroup() uint32 {
@@ -11567,7 +11531,7 @@ type DeclareBodiesLostResponse struct {
 
 func (x *DeclareBodiesLostResponse) Reset() {
 	*x = DeclareBodiesLostResponse{}
-	mi := &file_admin_proto_msgTypes[187]
+	mi := &file_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11579,7 +11543,7 @@ func (x *DeclareBodiesLostResponse) String() string {
 func (*DeclareBodiesLostResponse) ProtoMessage() {}
 
 func (x *DeclareBodiesLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[187]
+	mi := &file_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11592,7 +11556,7 @@ func (x *DeclareBodiesLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclareBodiesLostResponse.ProtoReflect.Descriptor instead.
 func (*DeclareBodiesLostResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{187}
+	return file_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *DeclareBodiesLostResponse) GetLost() uint64 {
@@ -11613,7 +11577,7 @@ type GrantBackupRequest struct {
 
 func (x *GrantBackupRequest) Reset() {
 	*x = GrantBackupRequest{}
-	mi := &file_admin_proto_msgTypes[188]
+	mi := &file_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11625,7 +11589,7 @@ func (x *GrantBackupRequest) String() string {
 func (*GrantBackupRequest) ProtoMessage() {}
 
 func (x *GrantBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[188]
+	mi := &file_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11638,7 +11602,7 @@ func (x *GrantBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantBackupRequest.ProtoReflect.Descriptor instead.
 func (*GrantBackupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{188}
+	return file_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *GrantBackupRequest) GetName() string {
@@ -11673,7 +11637,7 @@ type GrantBackupResponse struct {
 
 func (x *GrantBackupResponse) Reset() {
 	*x = GrantBackupResponse{}
-	mi := &file_admin_proto_msgTypes[189]
+	mi := &file_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11685,7 +11649,7 @@ func (x *GrantBackupResponse) String() string {
 func (*GrantBackupResponse) ProtoMessage() {}
 
 func (x *GrantBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[189]
+	mi := &file_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11698,7 +11662,7 @@ func (x *GrantBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantBackupResponse.ProtoReflect.Descriptor instead.
 func (*GrantBackupResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{189}
+	return file_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *GrantBackupResponse) GetCluster() string {
@@ -11731,7 +11695,7 @@ type RevokeBackupRequest struct {
 
 func (x *RevokeBackupRequest) Reset() {
 	*x = RevokeBackupRequest{}
-	mi := &file_admin_proto_msgTypes[190]
+	mi := &file_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11743,7 +11707,7 @@ func (x *RevokeBackupRequest) String() string {
 func (*RevokeBackupRequest) ProtoMessage() {}
 
 func (x *RevokeBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[190]
+	mi := &file_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11756,7 +11720,7 @@ func (x *RevokeBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeBackupRequest.ProtoReflect.Descriptor instead.
 func (*RevokeBackupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{190}
+	return file_admin_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *RevokeBackupRequest) GetName() string {
@@ -11774,7 +11738,7 @@ type RevokeBackupResponse struct {
 
 func (x *RevokeBackupResponse) Reset() {
 	*x = RevokeBackupResponse{}
-	mi := &file_admin_proto_msgTypes[191]
+	mi := &file_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11786,7 +11750,7 @@ func (x *RevokeBackupResponse) String() string {
 func (*RevokeBackupResponse) ProtoMessage() {}
 
 func (x *RevokeBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[191]
+	mi := &file_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11799,7 +11763,7 @@ func (x *RevokeBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeBackupResponse.ProtoReflect.Descriptor instead.
 func (*RevokeBackupResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{191}
+	return file_admin_proto_rawDescGZIP(), []int{190}
 }
 
 type ListBackupGrantsRequest struct {
@@ -11810,7 +11774,7 @@ type ListBackupGrantsRequest struct {
 
 func (x *ListBackupGrantsRequest) Reset() {
 	*x = ListBackupGrantsRequest{}
-	mi := &file_admin_proto_msgTypes[192]
+	mi := &file_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11822,7 +11786,7 @@ func (x *ListBackupGrantsRequest) String() string {
 func (*ListBackupGrantsRequest) ProtoMessage() {}
 
 func (x *ListBackupGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[192]
+	mi := &file_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11835,7 +11799,7 @@ func (x *ListBackupGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{192}
+	return file_admin_proto_rawDescGZIP(), []int{191}
 }
 
 type ListBackupGrantsResponse struct {
@@ -11847,7 +11811,7 @@ type ListBackupGrantsResponse struct {
 
 func (x *ListBackupGrantsResponse) Reset() {
 	*x = ListBackupGrantsResponse{}
-	mi := &file_admin_proto_msgTypes[193]
+	mi := &file_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11859,7 +11823,7 @@ func (x *ListBackupGrantsResponse) String() string {
 func (*ListBackupGrantsResponse) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[193]
+	mi := &file_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11872,7 +11836,7 @@ func (x *ListBackupGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{193}
+	return file_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *ListBackupGrantsResponse) GetGrants() []*ListBackupGrantsResponse_Grant {
@@ -11888,7 +11852,7 @@ type ListAuditRequest struct {
 	After         uint64                 `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`    // number of the last record of the page before
 	Limit         uint32                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`    // 0: 1000
 	Since         int64                  `protobuf:"varint,3,opt,name=since,proto3" json:"since,omitempty"`    // seconds since the Unix epoch
-	Until         int64                  `protobuf:"varint,4,opt,name=until,proto3" json:"until,omitempty"`    // and before this
+	Until         int64                  `protobuf:"varint,4,opt,name=until,proto3" json:"until,omitempty"`    // the last second that is included
 	Account       string                 `protobuf:"bytes,5,opt,name=account,proto3" json:"account,omitempty"` // id, or an address: that of its present or else its last owner
 	Node          string                 `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`       // name, or the beginning of its id
 	Verb          string                 `protobuf:"bytes,7,opt,name=verb,proto3" json:"verb,omitempty"`       // noun, or noun and verb
@@ -11898,7 +11862,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_admin_proto_msgTypes[194]
+	mi := &file_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11910,7 +11874,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[194]
+	mi := &file_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11923,7 +11887,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{194}
+	return file_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *ListAuditRequest) GetAfter() uint64 {
@@ -11985,7 +11949,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_admin_proto_msgTypes[195]
+	mi := &file_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11997,7 +11961,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[195]
+	mi := &file_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12010,7 +11974,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{195}
+	return file_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *ListAuditResponse) GetRecords() []*AuditRecord {
@@ -12044,7 +12008,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_admin_proto_msgTypes[196]
+	mi := &file_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12056,7 +12020,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[196]
+	mi := &file_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12069,7 +12033,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{196}
+	return file_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *AuditRecord) GetNumber() uint64 {
@@ -12144,7 +12108,7 @@ type VerifyAuditRequest struct {
 
 func (x *VerifyAuditRequest) Reset() {
 	*x = VerifyAuditRequest{}
-	mi := &file_admin_proto_msgTypes[197]
+	mi := &file_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12156,7 +12120,7 @@ func (x *VerifyAuditRequest) String() string {
 func (*VerifyAuditRequest) ProtoMessage() {}
 
 func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[197]
+	mi := &file_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12169,7 +12133,7 @@ func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditRequest.ProtoReflect.Descriptor instead.
 func (*VerifyAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{197}
+	return file_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *VerifyAuditRequest) GetHead() string {
@@ -12197,7 +12161,7 @@ type VerifyAuditResponse struct {
 
 func (x *VerifyAuditResponse) Reset() {
 	*x = VerifyAuditResponse{}
-	mi := &file_admin_proto_msgTypes[198]
+	mi := &file_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12209,7 +12173,7 @@ func (x *VerifyAuditResponse) String() string {
 func (*VerifyAuditResponse) ProtoMessage() {}
 
 func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[198]
+	mi := &file_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12222,7 +12186,7 @@ func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{198}
+	return file_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *VerifyAuditResponse) GetHead() string {
@@ -12281,86 +12245,6 @@ func (x *VerifyAuditResponse) GetIntact() bool {
 	return false
 }
 
-type KeepAuditRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Days          uint32                 `protobuf:"varint,1,opt,name=days,proto3" json:"days,omitempty"` // 30 to 36500
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *KeepAuditRequest) Reset() {
-	*x = KeepAuditRequest{}
-	mi := &file_admin_proto_msgTypes[199]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *KeepAuditRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*KeepAuditRequest) ProtoMessage() {}
-
-func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[199]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use KeepAuditRequest.ProtoReflect.Descriptor instead.
-func (*KeepAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{199}
-}
-
-func (x *KeepAuditRequest) GetDays() uint32 {
-	if x != nil {
-		return x.Days
-	}
-	return 0
-}
-
-type KeepAuditResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *KeepAuditResponse) Reset() {
-	*x = KeepAuditResponse{}
-	mi := &file_admin_proto_msgTypes[200]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *KeepAuditResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*KeepAuditResponse) ProtoMessage() {}
-
-func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[200]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use KeepAuditResponse.ProtoReflect.Descriptor instead.
-func (*KeepAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{200}
-}
-
 type KeyStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -12369,7 +12253,7 @@ type KeyStatusRequest struct {
 
 func (x *KeyStatusRequest) Reset() {
 	*x = KeyStatusRequest{}
-	mi := &file_admin_proto_msgTypes[201]
+	mi := &file_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12381,7 +12265,7 @@ func (x *KeyStatusRequest) String() string {
 func (*KeyStatusRequest) ProtoMessage() {}
 
 func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[201]
+	mi := &file_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12394,7 +12278,7 @@ func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusRequest.ProtoReflect.Descriptor instead.
 func (*KeyStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{201}
+	return file_admin_proto_rawDescGZIP(), []int{198}
 }
 
 type KeyStatusResponse struct {
@@ -12407,7 +12291,7 @@ type KeyStatusResponse struct {
 
 func (x *KeyStatusResponse) Reset() {
 	*x = KeyStatusResponse{}
-	mi := &file_admin_proto_msgTypes[202]
+	mi := &file_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12419,7 +12303,7 @@ func (x *KeyStatusResponse) String() string {
 func (*KeyStatusResponse) ProtoMessage() {}
 
 func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[202]
+	mi := &file_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12432,7 +12316,7 @@ func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{202}
+	return file_admin_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *KeyStatusResponse) GetRoots() []*KeyStatusResponse_Root {
@@ -12457,7 +12341,7 @@ type RotateKeysRequest struct {
 
 func (x *RotateKeysRequest) Reset() {
 	*x = RotateKeysRequest{}
-	mi := &file_admin_proto_msgTypes[203]
+	mi := &file_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12469,7 +12353,7 @@ func (x *RotateKeysRequest) String() string {
 func (*RotateKeysRequest) ProtoMessage() {}
 
 func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[203]
+	mi := &file_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12482,7 +12366,7 @@ func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeysRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{203}
+	return file_admin_proto_rawDescGZIP(), []int{200}
 }
 
 type RotateKeysResponse struct {
@@ -12494,7 +12378,7 @@ type RotateKeysResponse struct {
 
 func (x *RotateKeysResponse) Reset() {
 	*x = RotateKeysResponse{}
-	mi := &file_admin_proto_msgTypes[204]
+	mi := &file_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12506,7 +12390,7 @@ func (x *RotateKeysResponse) String() string {
 func (*RotateKeysResponse) ProtoMessage() {}
 
 func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[204]
+	mi := &file_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12519,7 +12403,7 @@ func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeysResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{204}
+	return file_admin_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *RotateKeysResponse) GetEpoch() uint32 {
@@ -12539,7 +12423,7 @@ type SetKeySourceRequest struct {
 
 func (x *SetKeySourceRequest) Reset() {
 	*x = SetKeySourceRequest{}
-	mi := &file_admin_proto_msgTypes[205]
+	mi := &file_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12551,7 +12435,7 @@ func (x *SetKeySourceRequest) String() string {
 func (*SetKeySourceRequest) ProtoMessage() {}
 
 func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[205]
+	mi := &file_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12564,7 +12448,7 @@ func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceRequest.ProtoReflect.Descriptor instead.
 func (*SetKeySourceRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{205}
+	return file_admin_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *SetKeySourceRequest) GetSource() string {
@@ -12590,7 +12474,7 @@ type SetKeySourceResponse struct {
 
 func (x *SetKeySourceResponse) Reset() {
 	*x = SetKeySourceResponse{}
-	mi := &file_admin_proto_msgTypes[206]
+	mi := &file_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12602,7 +12486,7 @@ func (x *SetKeySourceResponse) String() string {
 func (*SetKeySourceResponse) ProtoMessage() {}
 
 func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[206]
+	mi := &file_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12615,7 +12499,7 @@ func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceResponse.ProtoReflect.Descriptor instead.
 func (*SetKeySourceResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{206}
+	return file_admin_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *SetKeySourceResponse) GetFormer() string {
@@ -12634,7 +12518,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[207]
+	mi := &file_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12646,7 +12530,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[207]
+	mi := &file_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12659,7 +12543,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{207}
+	return file_admin_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *ListSessionsRequest) GetAccount() string {
@@ -12680,7 +12564,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[208]
+	mi := &file_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12692,7 +12576,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[208]
+	mi := &file_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12705,7 +12589,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{208}
+	return file_admin_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*ListSessionsResponse_Session {
@@ -12740,7 +12624,7 @@ type KickSessionsRequest struct {
 
 func (x *KickSessionsRequest) Reset() {
 	*x = KickSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[209]
+	mi := &file_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12752,7 +12636,7 @@ func (x *KickSessionsRequest) String() string {
 func (*KickSessionsRequest) ProtoMessage() {}
 
 func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[209]
+	mi := &file_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12765,7 +12649,7 @@ func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsRequest.ProtoReflect.Descriptor instead.
 func (*KickSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{209}
+	return file_admin_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *KickSessionsRequest) GetAccount() string {
@@ -12799,7 +12683,7 @@ type KickSessionsResponse struct {
 
 func (x *KickSessionsResponse) Reset() {
 	*x = KickSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[210]
+	mi := &file_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12811,7 +12695,7 @@ func (x *KickSessionsResponse) String() string {
 func (*KickSessionsResponse) ProtoMessage() {}
 
 func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[210]
+	mi := &file_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12824,7 +12708,7 @@ func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsResponse.ProtoReflect.Descriptor instead.
 func (*KickSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{210}
+	return file_admin_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *KickSessionsResponse) GetCount() uint64 {
@@ -12854,7 +12738,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_admin_proto_msgTypes[211]
+	mi := &file_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12866,7 +12750,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[211]
+	mi := &file_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12879,7 +12763,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{211}
+	return file_admin_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *Setting) GetKey() string {
@@ -12919,7 +12803,7 @@ type ListSettingsRequest struct {
 
 func (x *ListSettingsRequest) Reset() {
 	*x = ListSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[212]
+	mi := &file_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12931,7 +12815,7 @@ func (x *ListSettingsRequest) String() string {
 func (*ListSettingsRequest) ProtoMessage() {}
 
 func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[212]
+	mi := &file_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12944,7 +12828,7 @@ func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ListSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{212}
+	return file_admin_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *ListSettingsRequest) GetCurrent() bool {
@@ -12963,7 +12847,7 @@ type ListSettingsResponse struct {
 
 func (x *ListSettingsResponse) Reset() {
 	*x = ListSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[213]
+	mi := &file_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12975,7 +12859,7 @@ func (x *ListSettingsResponse) String() string {
 func (*ListSettingsResponse) ProtoMessage() {}
 
 func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[213]
+	mi := &file_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12988,7 +12872,7 @@ func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ListSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{213}
+	return file_admin_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *ListSettingsResponse) GetSettings() []*Setting {
@@ -13007,7 +12891,7 @@ type SetSettingsRequest struct {
 
 func (x *SetSettingsRequest) Reset() {
 	*x = SetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[214]
+	mi := &file_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13019,7 +12903,7 @@ func (x *SetSettingsRequest) String() string {
 func (*SetSettingsRequest) ProtoMessage() {}
 
 func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[214]
+	mi := &file_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13032,7 +12916,7 @@ func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*SetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{214}
+	return file_admin_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *SetSettingsRequest) GetValues() map[string]string {
@@ -13051,7 +12935,7 @@ type UnsetSettingsRequest struct {
 
 func (x *UnsetSettingsRequest) Reset() {
 	*x = UnsetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[215]
+	mi := &file_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13063,7 +12947,7 @@ func (x *UnsetSettingsRequest) String() string {
 func (*UnsetSettingsRequest) ProtoMessage() {}
 
 func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[215]
+	mi := &file_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13076,7 +12960,7 @@ func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UnsetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{215}
+	return file_admin_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *UnsetSettingsRequest) GetKeys() []string {
@@ -13099,7 +12983,7 @@ type ChangeSettingsResponse struct {
 
 func (x *ChangeSettingsResponse) Reset() {
 	*x = ChangeSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[216]
+	mi := &file_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13111,7 +12995,7 @@ func (x *ChangeSettingsResponse) String() string {
 func (*ChangeSettingsResponse) ProtoMessage() {}
 
 func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[216]
+	mi := &file_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13124,7 +13008,7 @@ func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{216}
+	return file_admin_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *ChangeSettingsResponse) GetApplied() []string {
@@ -13167,7 +13051,7 @@ type ListJoinTokensResponse_Token struct {
 
 func (x *ListJoinTokensResponse_Token) Reset() {
 	*x = ListJoinTokensResponse_Token{}
-	mi := &file_admin_proto_msgTypes[217]
+	mi := &file_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13179,7 +13063,7 @@ func (x *ListJoinTokensResponse_Token) String() string {
 func (*ListJoinTokensResponse_Token) ProtoMessage() {}
 
 func (x *ListJoinTokensResponse_Token) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[217]
+	mi := &file_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13233,7 +13117,7 @@ type ListAccessResponse_Right struct {
 
 func (x *ListAccessResponse_Right) Reset() {
 	*x = ListAccessResponse_Right{}
-	mi := &file_admin_proto_msgTypes[218]
+	mi := &file_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13245,7 +13129,7 @@ func (x *ListAccessResponse_Right) String() string {
 func (*ListAccessResponse_Right) ProtoMessage() {}
 
 func (x *ListAccessResponse_Right) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[218]
+	mi := &file_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13289,7 +13173,7 @@ type CompareReplicasResponse_Group struct {
 
 func (x *CompareReplicasResponse_Group) Reset() {
 	*x = CompareReplicasResponse_Group{}
-	mi := &file_admin_proto_msgTypes[219]
+	mi := &file_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13301,7 +13185,7 @@ func (x *CompareReplicasResponse_Group) String() string {
 func (*CompareReplicasResponse_Group) ProtoMessage() {}
 
 func (x *CompareReplicasResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[219]
+	mi := &file_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13372,7 +13256,7 @@ type QueueEntry_Recipient struct {
 
 func (x *QueueEntry_Recipient) Reset() {
 	*x = QueueEntry_Recipient{}
-	mi := &file_admin_proto_msgTypes[220]
+	mi := &file_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13384,7 +13268,7 @@ func (x *QueueEntry_Recipient) String() string {
 func (*QueueEntry_Recipient) ProtoMessage() {}
 
 func (x *QueueEntry_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[220]
+	mi := &file_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13448,7 +13332,7 @@ type Account_Preservation struct {
 
 func (x *Account_Preservation) Reset() {
 	*x = Account_Preservation{}
-	mi := &file_admin_proto_msgTypes[221]
+	mi := &file_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13460,7 +13344,7 @@ func (x *Account_Preservation) String() string {
 func (*Account_Preservation) ProtoMessage() {}
 
 func (x *Account_Preservation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[221]
+	mi := &file_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13521,7 +13405,7 @@ type Account_Withholding struct {
 
 func (x *Account_Withholding) Reset() {
 	*x = Account_Withholding{}
-	mi := &file_admin_proto_msgTypes[222]
+	mi := &file_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13533,7 +13417,7 @@ func (x *Account_Withholding) String() string {
 func (*Account_Withholding) ProtoMessage() {}
 
 func (x *Account_Withholding) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[222]
+	mi := &file_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13580,7 +13464,7 @@ type Erasures_Pending struct {
 
 func (x *Erasures_Pending) Reset() {
 	*x = Erasures_Pending{}
-	mi := &file_admin_proto_msgTypes[223]
+	mi := &file_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13592,7 +13476,7 @@ func (x *Erasures_Pending) String() string {
 func (*Erasures_Pending) ProtoMessage() {}
 
 func (x *Erasures_Pending) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[223]
+	mi := &file_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13677,7 +13561,7 @@ type ImportMessagesRequest_Target struct {
 
 func (x *ImportMessagesRequest_Target) Reset() {
 	*x = ImportMessagesRequest_Target{}
-	mi := &file_admin_proto_msgTypes[224]
+	mi := &file_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13689,7 +13573,7 @@ func (x *ImportMessagesRequest_Target) String() string {
 func (*ImportMessagesRequest_Target) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Target) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[224]
+	mi := &file_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13702,7 +13586,7 @@ func (x *ImportMessagesRequest_Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesRequest_Target.ProtoReflect.Descriptor instead.
 func (*ImportMessagesRequest_Target) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{122, 0}
+	return file_admin_proto_rawDescGZIP(), []int{121, 0}
 }
 
 func (x *ImportMessagesRequest_Target) GetAddress() string {
@@ -13755,7 +13639,7 @@ type ImportMessagesRequest_Message struct {
 
 func (x *ImportMessagesRequest_Message) Reset() {
 	*x = ImportMessagesRequest_Message{}
-	mi := &file_admin_proto_msgTypes[225]
+	mi := &file_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13767,7 +13651,7 @@ func (x *ImportMessagesRequest_Message) String() string {
 func (*ImportMessagesRequest_Message) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[225]
+	mi := &file_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13780,7 +13664,7 @@ func (x *ImportMessagesRequest_Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesRequest_Message.ProtoReflect.Descriptor instead.
 func (*ImportMessagesRequest_Message) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{122, 1}
+	return file_admin_proto_rawDescGZIP(), []int{121, 1}
 }
 
 func (x *ImportMessagesRequest_Message) GetUid() uint32 {
@@ -13845,7 +13729,7 @@ type Deleted_Mailbox struct {
 
 func (x *Deleted_Mailbox) Reset() {
 	*x = Deleted_Mailbox{}
-	mi := &file_admin_proto_msgTypes[226]
+	mi := &file_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13857,7 +13741,7 @@ func (x *Deleted_Mailbox) String() string {
 func (*Deleted_Mailbox) ProtoMessage() {}
 
 func (x *Deleted_Mailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[226]
+	mi := &file_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13870,7 +13754,7 @@ func (x *Deleted_Mailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deleted_Mailbox.ProtoReflect.Descriptor instead.
 func (*Deleted_Mailbox) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{142, 0}
+	return file_admin_proto_rawDescGZIP(), []int{141, 0}
 }
 
 func (x *Deleted_Mailbox) GetName() string {
@@ -13921,7 +13805,7 @@ type ExportAccountResponse_Mailbox struct {
 
 func (x *ExportAccountResponse_Mailbox) Reset() {
 	*x = ExportAccountResponse_Mailbox{}
-	mi := &file_admin_proto_msgTypes[227]
+	mi := &file_admin_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13933,7 +13817,7 @@ func (x *ExportAccountResponse_Mailbox) String() string {
 func (*ExportAccountResponse_Mailbox) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Mailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[227]
+	mi := &file_admin_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13946,7 +13830,7 @@ func (x *ExportAccountResponse_Mailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse_Mailbox.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Mailbox) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{144, 0}
+	return file_admin_proto_rawDescGZIP(), []int{143, 0}
 }
 
 func (x *ExportAccountResponse_Mailbox) GetName() string {
@@ -13999,7 +13883,7 @@ type ExportAccountResponse_Message struct {
 
 func (x *ExportAccountResponse_Message) Reset() {
 	*x = ExportAccountResponse_Message{}
-	mi := &file_admin_proto_msgTypes[228]
+	mi := &file_admin_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14011,7 +13895,7 @@ func (x *ExportAccountResponse_Message) String() string {
 func (*ExportAccountResponse_Message) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[228]
+	mi := &file_admin_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14024,7 +13908,7 @@ func (x *ExportAccountResponse_Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse_Message.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Message) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{144, 1}
+	return file_admin_proto_rawDescGZIP(), []int{143, 1}
 }
 
 func (x *ExportAccountResponse_Message) GetUid() uint32 {
@@ -14085,7 +13969,7 @@ type ExportAccountResponse_Subscriptions struct {
 
 func (x *ExportAccountResponse_Subscriptions) Reset() {
 	*x = ExportAccountResponse_Subscriptions{}
-	mi := &file_admin_proto_msgTypes[229]
+	mi := &file_admin_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14097,7 +13981,7 @@ func (x *ExportAccountResponse_Subscriptions) String() string {
 func (*ExportAccountResponse_Subscriptions) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Subscriptions) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[229]
+	mi := &file_admin_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14110,7 +13994,7 @@ func (x *ExportAccountResponse_Subscriptions) ProtoReflect() protoreflect.Messag
 
 // Deprecated: Use ExportAccountResponse_Subscriptions.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Subscriptions) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{144, 2}
+	return file_admin_proto_rawDescGZIP(), []int{143, 2}
 }
 
 func (x *ExportAccountResponse_Subscriptions) GetNames() []string {
@@ -14131,7 +14015,7 @@ type ListScriptsResponse_Version struct {
 
 func (x *ListScriptsResponse_Version) Reset() {
 	*x = ListScriptsResponse_Version{}
-	mi := &file_admin_proto_msgTypes[230]
+	mi := &file_admin_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14143,7 +14027,7 @@ func (x *ListScriptsResponse_Version) String() string {
 func (*ListScriptsResponse_Version) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Version) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[230]
+	mi := &file_admin_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14156,7 +14040,7 @@ func (x *ListScriptsResponse_Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse_Version.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse_Version) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{147, 0}
+	return file_admin_proto_rawDescGZIP(), []int{146, 0}
 }
 
 func (x *ListScriptsResponse_Version) GetVersion() uint64 {
@@ -14191,7 +14075,7 @@ type ListScriptsResponse_Entry struct {
 
 func (x *ListScriptsResponse_Entry) Reset() {
 	*x = ListScriptsResponse_Entry{}
-	mi := &file_admin_proto_msgTypes[231]
+	mi := &file_admin_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14203,7 +14087,7 @@ func (x *ListScriptsResponse_Entry) String() string {
 func (*ListScriptsResponse_Entry) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[231]
+	mi := &file_admin_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14216,7 +14100,7 @@ func (x *ListScriptsResponse_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse_Entry.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse_Entry) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{147, 1}
+	return file_admin_proto_rawDescGZIP(), []int{146, 1}
 }
 
 func (x *ListScriptsResponse_Entry) GetName() string {
@@ -14252,7 +14136,7 @@ type TestScriptResponse_Action struct {
 
 func (x *TestScriptResponse_Action) Reset() {
 	*x = TestScriptResponse_Action{}
-	mi := &file_admin_proto_msgTypes[232]
+	mi := &file_admin_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14264,7 +14148,7 @@ func (x *TestScriptResponse_Action) String() string {
 func (*TestScriptResponse_Action) ProtoMessage() {}
 
 func (x *TestScriptResponse_Action) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[232]
+	mi := &file_admin_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14277,7 +14161,7 @@ func (x *TestScriptResponse_Action) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptResponse_Action.ProtoReflect.Descriptor instead.
 func (*TestScriptResponse_Action) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{149, 0}
+	return file_admin_proto_rawDescGZIP(), []int{148, 0}
 }
 
 func (x *TestScriptResponse_Action) GetAction() string {
@@ -14322,7 +14206,7 @@ type ListDomainsResponse_Domain struct {
 
 func (x *ListDomainsResponse_Domain) Reset() {
 	*x = ListDomainsResponse_Domain{}
-	mi := &file_admin_proto_msgTypes[233]
+	mi := &file_admin_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14334,7 +14218,7 @@ func (x *ListDomainsResponse_Domain) String() string {
 func (*ListDomainsResponse_Domain) ProtoMessage() {}
 
 func (x *ListDomainsResponse_Domain) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[233]
+	mi := &file_admin_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14347,7 +14231,7 @@ func (x *ListDomainsResponse_Domain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsResponse_Domain.ProtoReflect.Descriptor instead.
 func (*ListDomainsResponse_Domain) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{156, 0}
+	return file_admin_proto_rawDescGZIP(), []int{155, 0}
 }
 
 func (x *ListDomainsResponse_Domain) GetName() string {
@@ -14398,7 +14282,7 @@ type DomainRecordsResponse_Record struct {
 
 func (x *DomainRecordsResponse_Record) Reset() {
 	*x = DomainRecordsResponse_Record{}
-	mi := &file_admin_proto_msgTypes[234]
+	mi := &file_admin_proto_msgTypes[231]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14410,7 +14294,7 @@ func (x *DomainRecordsResponse_Record) String() string {
 func (*DomainRecordsResponse_Record) ProtoMessage() {}
 
 func (x *DomainRecordsResponse_Record) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[234]
+	mi := &file_admin_proto_msgTypes[231]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14423,7 +14307,7 @@ func (x *DomainRecordsResponse_Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRecordsResponse_Record.ProtoReflect.Descriptor instead.
 func (*DomainRecordsResponse_Record) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{158, 0}
+	return file_admin_proto_rawDescGZIP(), []int{157, 0}
 }
 
 func (x *DomainRecordsResponse_Record) GetName() string {
@@ -14475,7 +14359,7 @@ type CheckDomainRecordsResponse_Finding struct {
 
 func (x *CheckDomainRecordsResponse_Finding) Reset() {
 	*x = CheckDomainRecordsResponse_Finding{}
-	mi := &file_admin_proto_msgTypes[235]
+	mi := &file_admin_proto_msgTypes[232]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14487,7 +14371,7 @@ func (x *CheckDomainRecordsResponse_Finding) String() string {
 func (*CheckDomainRecordsResponse_Finding) ProtoMessage() {}
 
 func (x *CheckDomainRecordsResponse_Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[235]
+	mi := &file_admin_proto_msgTypes[232]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14500,7 +14384,7 @@ func (x *CheckDomainRecordsResponse_Finding) ProtoReflect() protoreflect.Message
 
 // Deprecated: Use CheckDomainRecordsResponse_Finding.ProtoReflect.Descriptor instead.
 func (*CheckDomainRecordsResponse_Finding) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{159, 0}
+	return file_admin_proto_rawDescGZIP(), []int{158, 0}
 }
 
 func (x *CheckDomainRecordsResponse_Finding) GetName() string {
@@ -14555,7 +14439,7 @@ type StatsResponse_Stat struct {
 
 func (x *StatsResponse_Stat) Reset() {
 	*x = StatsResponse_Stat{}
-	mi := &file_admin_proto_msgTypes[236]
+	mi := &file_admin_proto_msgTypes[233]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14567,7 +14451,7 @@ func (x *StatsResponse_Stat) String() string {
 func (*StatsResponse_Stat) ProtoMessage() {}
 
 func (x *StatsResponse_Stat) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[236]
+	mi := &file_admin_proto_msgTypes[233]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14580,7 +14464,7 @@ func (x *StatsResponse_Stat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsResponse_Stat.ProtoReflect.Descriptor instead.
 func (*StatsResponse_Stat) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{176, 0}
+	return file_admin_proto_rawDescGZIP(), []int{175, 0}
 }
 
 func (x *StatsResponse_Stat) GetName() string {
@@ -14615,7 +14499,7 @@ type Bucket_Group struct {
 
 func (x *Bucket_Group) Reset() {
 	*x = Bucket_Group{}
-	mi := &file_admin_proto_msgTypes[237]
+	mi := &file_admin_proto_msgTypes[234]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14627,7 +14511,7 @@ func (x *Bucket_Group) String() string {
 func (*Bucket_Group) ProtoMessage() {}
 
 func (x *Bucket_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[237]
+	mi := &file_admin_proto_msgTypes[234]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14640,7 +14524,7 @@ func (x *Bucket_Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket_Group.ProtoReflect.Descriptor instead.
 func (*Bucket_Group) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{181, 0}
+	return file_admin_proto_rawDescGZIP(), []int{180, 0}
 }
 
 func (x *Bucket_Group) GetGroup() uint32 {
@@ -14725,7 +14609,7 @@ type Bucket_Message struct {
 
 func (x *Bucket_Message) Reset() {
 	*x = Bucket_Message{}
-	mi := &file_admin_proto_msgTypes[238]
+	mi := &file_admin_proto_msgTypes[235]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14737,7 +14621,7 @@ func (x *Bucket_Message) String() string {
 func (*Bucket_Message) ProtoMessage() {}
 
 func (x *Bucket_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[238]
+	mi := &file_admin_proto_msgTypes[235]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14750,7 +14634,7 @@ func (x *Bucket_Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket_Message.ProtoReflect.Descriptor instead.
 func (*Bucket_Message) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{181, 1}
+	return file_admin_proto_rawDescGZIP(), []int{180, 1}
 }
 
 func (x *Bucket_Message) GetAccount() string {
@@ -14793,7 +14677,7 @@ type ListBackupGrantsResponse_Grant struct {
 
 func (x *ListBackupGrantsResponse_Grant) Reset() {
 	*x = ListBackupGrantsResponse_Grant{}
-	mi := &file_admin_proto_msgTypes[239]
+	mi := &file_admin_proto_msgTypes[236]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14805,7 +14689,7 @@ func (x *ListBackupGrantsResponse_Grant) String() string {
 func (*ListBackupGrantsResponse_Grant) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[239]
+	mi := &file_admin_proto_msgTypes[236]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14818,7 +14702,7 @@ func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsResponse_Grant.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsResponse_Grant) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{193, 0}
+	return file_admin_proto_rawDescGZIP(), []int{192, 0}
 }
 
 func (x *ListBackupGrantsResponse_Grant) GetName() string {
@@ -14861,7 +14745,7 @@ type VerifyAuditResponse_Copy struct {
 
 func (x *VerifyAuditResponse_Copy) Reset() {
 	*x = VerifyAuditResponse_Copy{}
-	mi := &file_admin_proto_msgTypes[240]
+	mi := &file_admin_proto_msgTypes[237]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14873,7 +14757,7 @@ func (x *VerifyAuditResponse_Copy) String() string {
 func (*VerifyAuditResponse_Copy) ProtoMessage() {}
 
 func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[240]
+	mi := &file_admin_proto_msgTypes[237]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14886,7 +14770,7 @@ func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse_Copy.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse_Copy) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{198, 0}
+	return file_admin_proto_rawDescGZIP(), []int{197, 0}
 }
 
 func (x *VerifyAuditResponse_Copy) GetNode() string {
@@ -14932,7 +14816,7 @@ type KeyStatusResponse_Root struct {
 
 func (x *KeyStatusResponse_Root) Reset() {
 	*x = KeyStatusResponse_Root{}
-	mi := &file_admin_proto_msgTypes[241]
+	mi := &file_admin_proto_msgTypes[238]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14944,7 +14828,7 @@ func (x *KeyStatusResponse_Root) String() string {
 func (*KeyStatusResponse_Root) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[241]
+	mi := &file_admin_proto_msgTypes[238]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14957,7 +14841,7 @@ func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Root.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Root) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{202, 0}
+	return file_admin_proto_rawDescGZIP(), []int{199, 0}
 }
 
 func (x *KeyStatusResponse_Root) GetEpoch() uint32 {
@@ -15027,7 +14911,7 @@ type KeyStatusResponse_Node struct {
 
 func (x *KeyStatusResponse_Node) Reset() {
 	*x = KeyStatusResponse_Node{}
-	mi := &file_admin_proto_msgTypes[242]
+	mi := &file_admin_proto_msgTypes[239]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15039,7 +14923,7 @@ func (x *KeyStatusResponse_Node) String() string {
 func (*KeyStatusResponse_Node) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[242]
+	mi := &file_admin_proto_msgTypes[239]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15052,7 +14936,7 @@ func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Node.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Node) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{202, 1}
+	return file_admin_proto_rawDescGZIP(), []int{199, 1}
 }
 
 func (x *KeyStatusResponse_Node) GetName() string {
@@ -15140,7 +15024,7 @@ type ListSessionsResponse_Session struct {
 
 func (x *ListSessionsResponse_Session) Reset() {
 	*x = ListSessionsResponse_Session{}
-	mi := &file_admin_proto_msgTypes[243]
+	mi := &file_admin_proto_msgTypes[240]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15152,7 +15036,7 @@ func (x *ListSessionsResponse_Session) String() string {
 func (*ListSessionsResponse_Session) ProtoMessage() {}
 
 func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[243]
+	mi := &file_admin_proto_msgTypes[240]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15165,7 +15049,7 @@ func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse_Session.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse_Session) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{208, 0}
+	return file_admin_proto_rawDescGZIP(), []int{205, 0}
 }
 
 func (x *ListSessionsResponse_Session) GetNode() string {
@@ -15497,7 +15381,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x0fstopped_targets\x18\x03 \x03(\tR\x0estoppedTargets\"?\n" +
 	"\aSenders\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1a\n" +
-	"\baccounts\x18\x02 \x03(\tR\baccounts\"\xa9\v\n" +
+	"\baccounts\x18\x02 \x03(\tR\baccounts\"\xde\v\n" +
 	"\aAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses\x12\x16\n" +
@@ -15539,7 +15423,8 @@ const file_admin_proto_rawDesc = "" +
 	"\flink_expires\x18+ \x01(\tR\vlinkExpires\x12)\n" +
 	"\x10undelete_seconds\x18- \x01(\rR\x0fundeleteSeconds\x12)\n" +
 	"\x10deleted_messages\x18. \x01(\x04R\x0fdeletedMessages\x12#\n" +
-	"\rdeleted_bytes\x18/ \x01(\x04R\fdeletedBytes\x12J\n" +
+	"\rdeleted_bytes\x18/ \x01(\x04R\fdeletedBytes\x123\n" +
+	"\afolders\x180 \x01(\v2\x19.altmail.admin.v1.FoldersR\afolders\x12J\n" +
 	"\fpreservation\x18P \x01(\v2&.altmail.admin.v1.Account.PreservationR\fpreservation\x12G\n" +
 	"\vwithholding\x18Q \x01(\v2%.altmail.admin.v1.Account.WithholdingR\vwithholding\x1a\x84\x01\n" +
 	"\fPreservation\x12\x14\n" +
@@ -15811,9 +15696,7 @@ const file_admin_proto_rawDesc = "" +
 	"\aFolders\x12.\n" +
 	"\x05trash\x18\x01 \x01(\v2\x18.altmail.admin.v1.ExpiryR\x05trash\x12,\n" +
 	"\x04junk\x18\x02 \x01(\v2\x18.altmail.admin.v1.ExpiryR\x04junk\x12\"\n" +
-	"\rjunk_in_inbox\x18\x03 \x01(\bR\vjunkInInbox\".\n" +
-	"\x12ShowFoldersRequest\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\"\xc6\x01\n" +
+	"\rjunk_in_inbox\x18\x03 \x01(\bR\vjunkInInbox\"\xc6\x01\n" +
 	"\x11SetFoldersRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12.\n" +
 	"\x05trash\x18\x02 \x01(\v2\x18.altmail.admin.v1.ExpiryR\x05trash\x12,\n" +
@@ -16105,11 +15988,11 @@ const file_admin_proto_rawDesc = "" +
 	"\x04note\x18\x02 \x01(\tH\x00R\x04note\x88\x01\x01\x12\x15\n" +
 	"\x03off\x18\x03 \x01(\bH\x01R\x03off\x88\x01\x01B\a\n" +
 	"\x05_noteB\x06\n" +
-	"\x04_off\".\n" +
-	"\x12ReleaseHoldRequest\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\"0\n" +
-	"\x13ReleaseHoldResponse\x12\x19\n" +
-	"\bwas_held\x18\x01 \x01(\bR\awasHeld\"0\n" +
+	"\x04_off\"5\n" +
+	"\x19ReleaseReservationRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\"?\n" +
+	"\x1aReleaseReservationResponse\x12!\n" +
+	"\fwas_reserved\x18\x01 \x01(\bR\vwasReserved\"0\n" +
 	"\x14RemoveAddressRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\"\x17\n" +
 	"\x15RemoveAddressResponse\"V\n" +
@@ -16268,10 +16151,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04head\x18\x02 \x01(\tR\x04head\x12\x1a\n" +
 	"\bproblems\x18\x03 \x03(\tR\bproblems\x12\x1c\n" +
-	"\treachable\x18\x04 \x01(\bR\treachable\"&\n" +
-	"\x10KeepAuditRequest\x12\x12\n" +
-	"\x04days\x18\x01 \x01(\rR\x04days\"\x13\n" +
-	"\x11KeepAuditResponse\"\x12\n" +
+	"\treachable\x18\x04 \x01(\bR\treachable\"\x12\n" +
 	"\x10KeyStatusRequest\"\xc3\x04\n" +
 	"\x11KeyStatusResponse\x12>\n" +
 	"\x05roots\x18\x01 \x03(\v2(.altmail.admin.v1.KeyStatusResponse.RootR\x05roots\x12>\n" +
@@ -16348,7 +16228,7 @@ const file_admin_proto_rawDesc = "" +
 	"\aapplied\x18\x01 \x03(\tR\aapplied\x12\x16\n" +
 	"\x06behind\x18\x02 \x03(\tR\x06behind\x12\x1c\n" +
 	"\tobstacles\x18\x03 \x03(\tR\tobstacles\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes2\xc0Y\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes2\xafX\n" +
 	"\x05Admin\x12`\n" +
 	"\rClusterStatus\x12&.altmail.admin.v1.ClusterStatusRequest\x1a'.altmail.admin.v1.ClusterStatusResponse\x12Z\n" +
 	"\vCreateToken\x12$.altmail.admin.v1.CreateTokenRequest\x1a%.altmail.admin.v1.CreateTokenResponse\x12c\n" +
@@ -16387,10 +16267,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x0fPreserveAccount\x12(.altmail.admin.v1.PreserveAccountRequest\x1a\x19.altmail.admin.v1.Account\x12V\n" +
 	"\x0fWithholdRecords\x12(.altmail.admin.v1.WithholdRecordsRequest\x1a\x19.altmail.admin.v1.Account\x12H\n" +
 	"\bSetTerms\x12!.altmail.admin.v1.SetTermsRequest\x1a\x19.altmail.admin.v1.Account\x12N\n" +
-	"\vSetTimeZone\x12$.altmail.admin.v1.SetTimeZoneRequest\x1a\x19.altmail.admin.v1.Account\x12N\n" +
-	"\vShowFolders\x12$.altmail.admin.v1.ShowFoldersRequest\x1a\x19.altmail.admin.v1.Folders\x12L\n" +
+	"\vSetTimeZone\x12$.altmail.admin.v1.SetTimeZoneRequest\x1a\x19.altmail.admin.v1.Account\x12L\n" +
 	"\n" +
-	"SetFolders\x12#.altmail.admin.v1.SetFoldersRequest\x1a\x19.altmail.admin.v1.Folders\x12U\n" +
+	"SetFolders\x12#.altmail.admin.v1.SetFoldersRequest\x1a\x19.altmail.admin.v1.Account\x12U\n" +
 	"\vBlockSender\x12$.altmail.admin.v1.BlockSenderRequest\x1a .altmail.admin.v1.BlockedSenders\x12R\n" +
 	"\rRenameAccount\x12&.altmail.admin.v1.RenameAccountRequest\x1a\x19.altmail.admin.v1.Account\x12T\n" +
 	"\tBroadcast\x12\".altmail.admin.v1.BroadcastRequest\x1a#.altmail.admin.v1.BroadcastResponse\x12M\n" +
@@ -16409,7 +16288,7 @@ const file_admin_proto_rawDesc = "" +
 	"\vLockAccount\x12$.altmail.admin.v1.LockAccountRequest\x1a%.altmail.admin.v1.LockAccountResponse\x12`\n" +
 	"\rUnlockAccount\x12&.altmail.admin.v1.UnlockAccountRequest\x1a'.altmail.admin.v1.UnlockAccountResponse\x12N\n" +
 	"\vListDeleted\x12$.altmail.admin.v1.ListDeletedRequest\x1a\x19.altmail.admin.v1.Deleted\x12V\n" +
-	"\x0fSetUndeleteTime\x12(.altmail.admin.v1.SetUndeleteTimeRequest\x1a\x19.altmail.admin.v1.Deleted\x12H\n" +
+	"\x0fSetUndeleteTime\x12(.altmail.admin.v1.SetUndeleteTimeRequest\x1a\x19.altmail.admin.v1.Account\x12H\n" +
 	"\bUndelete\x12!.altmail.admin.v1.UndeleteRequest\x1a\x19.altmail.admin.v1.Deleted\x12P\n" +
 	"\fPurgeDeleted\x12%.altmail.admin.v1.PurgeDeletedRequest\x1a\x19.altmail.admin.v1.Deleted\x12Z\n" +
 	"\vBeginImport\x12$.altmail.admin.v1.BeginImportRequest\x1a%.altmail.admin.v1.BeginImportResponse\x12P\n" +
@@ -16443,8 +16322,8 @@ const file_admin_proto_rawDesc = "" +
 	"\tPseudonym\x12\".altmail.admin.v1.PseudonymRequest\x1a#.altmail.admin.v1.PseudonymResponse\x12`\n" +
 	"\rListAddresses\x12&.altmail.admin.v1.ListAddressesRequest\x1a'.altmail.admin.v1.ListAddressesResponse\x12`\n" +
 	"\rRemoveAddress\x12&.altmail.admin.v1.RemoveAddressRequest\x1a'.altmail.admin.v1.RemoveAddressResponse\x12F\n" +
-	"\bSetAlias\x12!.altmail.admin.v1.SetAliasRequest\x1a\x17.altmail.admin.v1.Alias\x12Z\n" +
-	"\vReleaseHold\x12$.altmail.admin.v1.ReleaseHoldRequest\x1a%.altmail.admin.v1.ReleaseHoldResponse\x12T\n" +
+	"\bSetAlias\x12!.altmail.admin.v1.SetAliasRequest\x1a\x17.altmail.admin.v1.Alias\x12o\n" +
+	"\x12ReleaseReservation\x12+.altmail.admin.v1.ReleaseReservationRequest\x1a,.altmail.admin.v1.ReleaseReservationResponse\x12T\n" +
 	"\tTraceMail\x12\".altmail.admin.v1.TraceMailRequest\x1a#.altmail.admin.v1.TraceMailResponse\x12T\n" +
 	"\tListQueue\x12\".altmail.admin.v1.ListQueueRequest\x1a#.altmail.admin.v1.ListQueueResponse\x12W\n" +
 	"\bTryQueue\x12$.altmail.admin.v1.ChangeQueueRequest\x1a%.altmail.admin.v1.ChangeQueueResponse\x12X\n" +
@@ -16486,8 +16365,7 @@ const file_admin_proto_rawDesc = "" +
 	"\fRepairBodies\x12%.altmail.admin.v1.RepairBodiesRequest\x1a&.altmail.admin.v1.RepairBodiesResponse(\x01\x12l\n" +
 	"\x11DeclareBodiesLost\x12*.altmail.admin.v1.DeclareBodiesLostRequest\x1a+.altmail.admin.v1.DeclareBodiesLostResponse\x12T\n" +
 	"\tListAudit\x12\".altmail.admin.v1.ListAuditRequest\x1a#.altmail.admin.v1.ListAuditResponse\x12Z\n" +
-	"\vVerifyAudit\x12$.altmail.admin.v1.VerifyAuditRequest\x1a%.altmail.admin.v1.VerifyAuditResponse\x12T\n" +
-	"\tKeepAudit\x12\".altmail.admin.v1.KeepAuditRequest\x1a#.altmail.admin.v1.KeepAuditResponse\x12]\n" +
+	"\vVerifyAudit\x12$.altmail.admin.v1.VerifyAuditRequest\x1a%.altmail.admin.v1.VerifyAuditResponse\x12]\n" +
 	"\fListSessions\x12%.altmail.admin.v1.ListSessionsRequest\x1a&.altmail.admin.v1.ListSessionsResponse\x12]\n" +
 	"\fKickSessions\x12%.altmail.admin.v1.KickSessionsRequest\x1a&.altmail.admin.v1.KickSessionsResponse\x12T\n" +
 	"\tKeyStatus\x12\".altmail.admin.v1.KeyStatusRequest\x1a#.altmail.admin.v1.KeyStatusResponse\x12W\n" +
@@ -16509,7 +16387,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 245)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 242)
 var file_admin_proto_goTypes = []any{
 	(*ClusterStatusRequest)(nil),                // 0: altmail.admin.v1.ClusterStatusRequest
 	(*ClusterStatusResponse)(nil),               // 1: altmail.admin.v1.ClusterStatusResponse
@@ -16619,143 +16497,140 @@ var file_admin_proto_goTypes = []any{
 	(*SetPlanRequest)(nil),                      // 105: altmail.admin.v1.SetPlanRequest
 	(*Expiry)(nil),                              // 106: altmail.admin.v1.Expiry
 	(*Folders)(nil),                             // 107: altmail.admin.v1.Folders
-	(*ShowFoldersRequest)(nil),                  // 108: altmail.admin.v1.ShowFoldersRequest
-	(*SetFoldersRequest)(nil),                   // 109: altmail.admin.v1.SetFoldersRequest
-	(*ListPlansRequest)(nil),                    // 110: altmail.admin.v1.ListPlansRequest
-	(*ListPlansResponse)(nil),                   // 111: altmail.admin.v1.ListPlansResponse
-	(*RemovePlanRequest)(nil),                   // 112: altmail.admin.v1.RemovePlanRequest
-	(*RemovePlanResponse)(nil),                  // 113: altmail.admin.v1.RemovePlanResponse
-	(*LockAccountRequest)(nil),                  // 114: altmail.admin.v1.LockAccountRequest
-	(*LockAccountResponse)(nil),                 // 115: altmail.admin.v1.LockAccountResponse
-	(*UnlockAccountRequest)(nil),                // 116: altmail.admin.v1.UnlockAccountRequest
-	(*UnlockAccountResponse)(nil),               // 117: altmail.admin.v1.UnlockAccountResponse
-	(*BeginImportRequest)(nil),                  // 118: altmail.admin.v1.BeginImportRequest
-	(*BeginImportResponse)(nil),                 // 119: altmail.admin.v1.BeginImportResponse
-	(*OpenImportRequest)(nil),                   // 120: altmail.admin.v1.OpenImportRequest
-	(*ImportPlace)(nil),                         // 121: altmail.admin.v1.ImportPlace
-	(*ImportMessagesRequest)(nil),               // 122: altmail.admin.v1.ImportMessagesRequest
-	(*ImportMessagesResponse)(nil),              // 123: altmail.admin.v1.ImportMessagesResponse
-	(*ListImportMailboxesRequest)(nil),          // 124: altmail.admin.v1.ListImportMailboxesRequest
-	(*ListImportMailboxesResponse)(nil),         // 125: altmail.admin.v1.ListImportMailboxesResponse
-	(*ListImportMessagesRequest)(nil),           // 126: altmail.admin.v1.ListImportMessagesRequest
-	(*ListImportMessagesResponse)(nil),          // 127: altmail.admin.v1.ListImportMessagesResponse
-	(*ImportedMessage)(nil),                     // 128: altmail.admin.v1.ImportedMessage
-	(*HashImportMessagesRequest)(nil),           // 129: altmail.admin.v1.HashImportMessagesRequest
-	(*HashImportMessagesResponse)(nil),          // 130: altmail.admin.v1.HashImportMessagesResponse
-	(*UpdateImportRequest)(nil),                 // 131: altmail.admin.v1.UpdateImportRequest
-	(*UpdateImportResponse)(nil),                // 132: altmail.admin.v1.UpdateImportResponse
-	(*FinishImportRequest)(nil),                 // 133: altmail.admin.v1.FinishImportRequest
-	(*ImportUIDLsRequest)(nil),                  // 134: altmail.admin.v1.ImportUIDLsRequest
-	(*ImportUIDLsResponse)(nil),                 // 135: altmail.admin.v1.ImportUIDLsResponse
-	(*ImportSubscriptionsRequest)(nil),          // 136: altmail.admin.v1.ImportSubscriptionsRequest
-	(*ImportSubscriptionsResponse)(nil),         // 137: altmail.admin.v1.ImportSubscriptionsResponse
-	(*ListDeletedRequest)(nil),                  // 138: altmail.admin.v1.ListDeletedRequest
-	(*SetUndeleteTimeRequest)(nil),              // 139: altmail.admin.v1.SetUndeleteTimeRequest
-	(*UndeleteRequest)(nil),                     // 140: altmail.admin.v1.UndeleteRequest
-	(*PurgeDeletedRequest)(nil),                 // 141: altmail.admin.v1.PurgeDeletedRequest
-	(*Deleted)(nil),                             // 142: altmail.admin.v1.Deleted
-	(*ExportAccountRequest)(nil),                // 143: altmail.admin.v1.ExportAccountRequest
-	(*ExportAccountResponse)(nil),               // 144: altmail.admin.v1.ExportAccountResponse
-	(*ScriptRequest)(nil),                       // 145: altmail.admin.v1.ScriptRequest
-	(*Script)(nil),                              // 146: altmail.admin.v1.Script
-	(*ListScriptsResponse)(nil),                 // 147: altmail.admin.v1.ListScriptsResponse
-	(*TestScriptRequest)(nil),                   // 148: altmail.admin.v1.TestScriptRequest
-	(*TestScriptResponse)(nil),                  // 149: altmail.admin.v1.TestScriptResponse
-	(*PutScriptRequest)(nil),                    // 150: altmail.admin.v1.PutScriptRequest
-	(*AddAddressRequest)(nil),                   // 151: altmail.admin.v1.AddAddressRequest
-	(*AddAddressResponse)(nil),                  // 152: altmail.admin.v1.AddAddressResponse
-	(*Notes)(nil),                               // 153: altmail.admin.v1.Notes
-	(*DomainRequest)(nil),                       // 154: altmail.admin.v1.DomainRequest
-	(*ListDomainsRequest)(nil),                  // 155: altmail.admin.v1.ListDomainsRequest
-	(*ListDomainsResponse)(nil),                 // 156: altmail.admin.v1.ListDomainsResponse
-	(*RotateDKIMRequest)(nil),                   // 157: altmail.admin.v1.RotateDKIMRequest
-	(*DomainRecordsResponse)(nil),               // 158: altmail.admin.v1.DomainRecordsResponse
-	(*CheckDomainRecordsResponse)(nil),          // 159: altmail.admin.v1.CheckDomainRecordsResponse
-	(*DomainChecks)(nil),                        // 160: altmail.admin.v1.DomainChecks
-	(*SetPostmasterRequest)(nil),                // 161: altmail.admin.v1.SetPostmasterRequest
-	(*PseudonymRequest)(nil),                    // 162: altmail.admin.v1.PseudonymRequest
-	(*PseudonymResponse)(nil),                   // 163: altmail.admin.v1.PseudonymResponse
-	(*ListAddressesRequest)(nil),                // 164: altmail.admin.v1.ListAddressesRequest
-	(*ListAddressesResponse)(nil),               // 165: altmail.admin.v1.ListAddressesResponse
-	(*Alias)(nil),                               // 166: altmail.admin.v1.Alias
-	(*SetAliasRequest)(nil),                     // 167: altmail.admin.v1.SetAliasRequest
-	(*ReleaseHoldRequest)(nil),                  // 168: altmail.admin.v1.ReleaseHoldRequest
-	(*ReleaseHoldResponse)(nil),                 // 169: altmail.admin.v1.ReleaseHoldResponse
-	(*RemoveAddressRequest)(nil),                // 170: altmail.admin.v1.RemoveAddressRequest
-	(*RemoveAddressResponse)(nil),               // 171: altmail.admin.v1.RemoveAddressResponse
-	(*CheckRequest)(nil),                        // 172: altmail.admin.v1.CheckRequest
-	(*CheckResponse)(nil),                       // 173: altmail.admin.v1.CheckResponse
-	(*DeadPart)(nil),                            // 174: altmail.admin.v1.DeadPart
-	(*StatsRequest)(nil),                        // 175: altmail.admin.v1.StatsRequest
-	(*StatsResponse)(nil),                       // 176: altmail.admin.v1.StatsResponse
-	(*BucketRequest)(nil),                       // 177: altmail.admin.v1.BucketRequest
-	(*ClaimBucketRequest)(nil),                  // 178: altmail.admin.v1.ClaimBucketRequest
-	(*DetachBucketRequest)(nil),                 // 179: altmail.admin.v1.DetachBucketRequest
-	(*ShowBucketRequest)(nil),                   // 180: altmail.admin.v1.ShowBucketRequest
-	(*Bucket)(nil),                              // 181: altmail.admin.v1.Bucket
-	(*ListMissingBodiesRequest)(nil),            // 182: altmail.admin.v1.ListMissingBodiesRequest
-	(*ListMissingBodiesResponse)(nil),           // 183: altmail.admin.v1.ListMissingBodiesResponse
-	(*RepairBodiesRequest)(nil),                 // 184: altmail.admin.v1.RepairBodiesRequest
-	(*RepairBodiesResponse)(nil),                // 185: altmail.admin.v1.RepairBodiesResponse
-	(*DeclareBodiesLostRequest)(nil),            // 186: altmail.admin.v1.DeclareBodiesLostRequest
-	(*DeclareBodiesLostResponse)(nil),           // 187: altmail.admin.v1.DeclareBodiesLostResponse
-	(*GrantBackupRequest)(nil),                  // 188: altmail.admin.v1.GrantBackupRequest
-	(*GrantBackupResponse)(nil),                 // 189: altmail.admin.v1.GrantBackupResponse
-	(*RevokeBackupRequest)(nil),                 // 190: altmail.admin.v1.RevokeBackupRequest
-	(*RevokeBackupResponse)(nil),                // 191: altmail.admin.v1.RevokeBackupResponse
-	(*ListBackupGrantsRequest)(nil),             // 192: altmail.admin.v1.ListBackupGrantsRequest
-	(*ListBackupGrantsResponse)(nil),            // 193: altmail.admin.v1.ListBackupGrantsResponse
-	(*ListAuditRequest)(nil),                    // 194: altmail.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),                   // 195: altmail.admin.v1.ListAuditResponse
-	(*AuditRecord)(nil),                         // 196: altmail.admin.v1.AuditRecord
-	(*VerifyAuditRequest)(nil),                  // 197: altmail.admin.v1.VerifyAuditRequest
-	(*VerifyAuditResponse)(nil),                 // 198: altmail.admin.v1.VerifyAuditResponse
-	(*KeepAuditRequest)(nil),                    // 199: altmail.admin.v1.KeepAuditRequest
-	(*KeepAuditResponse)(nil),                   // 200: altmail.admin.v1.KeepAuditResponse
-	(*KeyStatusRequest)(nil),                    // 201: altmail.admin.v1.KeyStatusRequest
-	(*KeyStatusResponse)(nil),                   // 202: altmail.admin.v1.KeyStatusResponse
-	(*RotateKeysRequest)(nil),                   // 203: altmail.admin.v1.RotateKeysRequest
-	(*RotateKeysResponse)(nil),                  // 204: altmail.admin.v1.RotateKeysResponse
-	(*SetKeySourceRequest)(nil),                 // 205: altmail.admin.v1.SetKeySourceRequest
-	(*SetKeySourceResponse)(nil),                // 206: altmail.admin.v1.SetKeySourceResponse
-	(*ListSessionsRequest)(nil),                 // 207: altmail.admin.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),                // 208: altmail.admin.v1.ListSessionsResponse
-	(*KickSessionsRequest)(nil),                 // 209: altmail.admin.v1.KickSessionsRequest
-	(*KickSessionsResponse)(nil),                // 210: altmail.admin.v1.KickSessionsResponse
-	(*Setting)(nil),                             // 211: altmail.admin.v1.Setting
-	(*ListSettingsRequest)(nil),                 // 212: altmail.admin.v1.ListSettingsRequest
-	(*ListSettingsResponse)(nil),                // 213: altmail.admin.v1.ListSettingsResponse
-	(*SetSettingsRequest)(nil),                  // 214: altmail.admin.v1.SetSettingsRequest
-	(*UnsetSettingsRequest)(nil),                // 215: altmail.admin.v1.UnsetSettingsRequest
-	(*ChangeSettingsResponse)(nil),              // 216: altmail.admin.v1.ChangeSettingsResponse
-	(*ListJoinTokensResponse_Token)(nil),        // 217: altmail.admin.v1.ListJoinTokensResponse.Token
-	(*ListAccessResponse_Right)(nil),            // 218: altmail.admin.v1.ListAccessResponse.Right
-	(*CompareReplicasResponse_Group)(nil),       // 219: altmail.admin.v1.CompareReplicasResponse.Group
-	(*QueueEntry_Recipient)(nil),                // 220: altmail.admin.v1.QueueEntry.Recipient
-	(*Account_Preservation)(nil),                // 221: altmail.admin.v1.Account.Preservation
-	(*Account_Withholding)(nil),                 // 222: altmail.admin.v1.Account.Withholding
-	(*Erasures_Pending)(nil),                    // 223: altmail.admin.v1.Erasures.Pending
-	(*ImportMessagesRequest_Target)(nil),        // 224: altmail.admin.v1.ImportMessagesRequest.Target
-	(*ImportMessagesRequest_Message)(nil),       // 225: altmail.admin.v1.ImportMessagesRequest.Message
-	(*Deleted_Mailbox)(nil),                     // 226: altmail.admin.v1.Deleted.Mailbox
-	(*ExportAccountResponse_Mailbox)(nil),       // 227: altmail.admin.v1.ExportAccountResponse.Mailbox
-	(*ExportAccountResponse_Message)(nil),       // 228: altmail.admin.v1.ExportAccountResponse.Message
-	(*ExportAccountResponse_Subscriptions)(nil), // 229: altmail.admin.v1.ExportAccountResponse.Subscriptions
-	(*ListScriptsResponse_Version)(nil),         // 230: altmail.admin.v1.ListScriptsResponse.Version
-	(*ListScriptsResponse_Entry)(nil),           // 231: altmail.admin.v1.ListScriptsResponse.Entry
-	(*TestScriptResponse_Action)(nil),           // 232: altmail.admin.v1.TestScriptResponse.Action
-	(*ListDomainsResponse_Domain)(nil),          // 233: altmail.admin.v1.ListDomainsResponse.Domain
-	(*DomainRecordsResponse_Record)(nil),        // 234: altmail.admin.v1.DomainRecordsResponse.Record
-	(*CheckDomainRecordsResponse_Finding)(nil),  // 235: altmail.admin.v1.CheckDomainRecordsResponse.Finding
-	(*StatsResponse_Stat)(nil),                  // 236: altmail.admin.v1.StatsResponse.Stat
-	(*Bucket_Group)(nil),                        // 237: altmail.admin.v1.Bucket.Group
-	(*Bucket_Message)(nil),                      // 238: altmail.admin.v1.Bucket.Message
-	(*ListBackupGrantsResponse_Grant)(nil),      // 239: altmail.admin.v1.ListBackupGrantsResponse.Grant
-	(*VerifyAuditResponse_Copy)(nil),            // 240: altmail.admin.v1.VerifyAuditResponse.Copy
-	(*KeyStatusResponse_Root)(nil),              // 241: altmail.admin.v1.KeyStatusResponse.Root
-	(*KeyStatusResponse_Node)(nil),              // 242: altmail.admin.v1.KeyStatusResponse.Node
-	(*ListSessionsResponse_Session)(nil),        // 243: altmail.admin.v1.ListSessionsResponse.Session
-	nil,                                         // 244: altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	(*SetFoldersRequest)(nil),                   // 108: altmail.admin.v1.SetFoldersRequest
+	(*ListPlansRequest)(nil),                    // 109: altmail.admin.v1.ListPlansRequest
+	(*ListPlansResponse)(nil),                   // 110: altmail.admin.v1.ListPlansResponse
+	(*RemovePlanRequest)(nil),                   // 111: altmail.admin.v1.RemovePlanRequest
+	(*RemovePlanResponse)(nil),                  // 112: altmail.admin.v1.RemovePlanResponse
+	(*LockAccountRequest)(nil),                  // 113: altmail.admin.v1.LockAccountRequest
+	(*LockAccountResponse)(nil),                 // 114: altmail.admin.v1.LockAccountResponse
+	(*UnlockAccountRequest)(nil),                // 115: altmail.admin.v1.UnlockAccountRequest
+	(*UnlockAccountResponse)(nil),               // 116: altmail.admin.v1.UnlockAccountResponse
+	(*BeginImportRequest)(nil),                  // 117: altmail.admin.v1.BeginImportRequest
+	(*BeginImportResponse)(nil),                 // 118: altmail.admin.v1.BeginImportResponse
+	(*OpenImportRequest)(nil),                   // 119: altmail.admin.v1.OpenImportRequest
+	(*ImportPlace)(nil),                         // 120: altmail.admin.v1.ImportPlace
+	(*ImportMessagesRequest)(nil),               // 121: altmail.admin.v1.ImportMessagesRequest
+	(*ImportMessagesResponse)(nil),              // 122: altmail.admin.v1.ImportMessagesResponse
+	(*ListImportMailboxesRequest)(nil),          // 123: altmail.admin.v1.ListImportMailboxesRequest
+	(*ListImportMailboxesResponse)(nil),         // 124: altmail.admin.v1.ListImportMailboxesResponse
+	(*ListImportMessagesRequest)(nil),           // 125: altmail.admin.v1.ListImportMessagesRequest
+	(*ListImportMessagesResponse)(nil),          // 126: altmail.admin.v1.ListImportMessagesResponse
+	(*ImportedMessage)(nil),                     // 127: altmail.admin.v1.ImportedMessage
+	(*HashImportMessagesRequest)(nil),           // 128: altmail.admin.v1.HashImportMessagesRequest
+	(*HashImportMessagesResponse)(nil),          // 129: altmail.admin.v1.HashImportMessagesResponse
+	(*UpdateImportRequest)(nil),                 // 130: altmail.admin.v1.UpdateImportRequest
+	(*UpdateImportResponse)(nil),                // 131: altmail.admin.v1.UpdateImportResponse
+	(*FinishImportRequest)(nil),                 // 132: altmail.admin.v1.FinishImportRequest
+	(*ImportUIDLsRequest)(nil),                  // 133: altmail.admin.v1.ImportUIDLsRequest
+	(*ImportUIDLsResponse)(nil),                 // 134: altmail.admin.v1.ImportUIDLsResponse
+	(*ImportSubscriptionsRequest)(nil),          // 135: altmail.admin.v1.ImportSubscriptionsRequest
+	(*ImportSubscriptionsResponse)(nil),         // 136: altmail.admin.v1.ImportSubscriptionsResponse
+	(*ListDeletedRequest)(nil),                  // 137: altmail.admin.v1.ListDeletedRequest
+	(*SetUndeleteTimeRequest)(nil),              // 138: altmail.admin.v1.SetUndeleteTimeRequest
+	(*UndeleteRequest)(nil),                     // 139: altmail.admin.v1.UndeleteRequest
+	(*PurgeDeletedRequest)(nil),                 // 140: altmail.admin.v1.PurgeDeletedRequest
+	(*Deleted)(nil),                             // 141: altmail.admin.v1.Deleted
+	(*ExportAccountRequest)(nil),                // 142: altmail.admin.v1.ExportAccountRequest
+	(*ExportAccountResponse)(nil),               // 143: altmail.admin.v1.ExportAccountResponse
+	(*ScriptRequest)(nil),                       // 144: altmail.admin.v1.ScriptRequest
+	(*Script)(nil),                              // 145: altmail.admin.v1.Script
+	(*ListScriptsResponse)(nil),                 // 146: altmail.admin.v1.ListScriptsResponse
+	(*TestScriptRequest)(nil),                   // 147: altmail.admin.v1.TestScriptRequest
+	(*TestScriptResponse)(nil),                  // 148: altmail.admin.v1.TestScriptResponse
+	(*PutScriptRequest)(nil),                    // 149: altmail.admin.v1.PutScriptRequest
+	(*AddAddressRequest)(nil),                   // 150: altmail.admin.v1.AddAddressRequest
+	(*AddAddressResponse)(nil),                  // 151: altmail.admin.v1.AddAddressResponse
+	(*Notes)(nil),                               // 152: altmail.admin.v1.Notes
+	(*DomainRequest)(nil),                       // 153: altmail.admin.v1.DomainRequest
+	(*ListDomainsRequest)(nil),                  // 154: altmail.admin.v1.ListDomainsRequest
+	(*ListDomainsResponse)(nil),                 // 155: altmail.admin.v1.ListDomainsResponse
+	(*RotateDKIMRequest)(nil),                   // 156: altmail.admin.v1.RotateDKIMRequest
+	(*DomainRecordsResponse)(nil),               // 157: altmail.admin.v1.DomainRecordsResponse
+	(*CheckDomainRecordsResponse)(nil),          // 158: altmail.admin.v1.CheckDomainRecordsResponse
+	(*DomainChecks)(nil),                        // 159: altmail.admin.v1.DomainChecks
+	(*SetPostmasterRequest)(nil),                // 160: altmail.admin.v1.SetPostmasterRequest
+	(*PseudonymRequest)(nil),                    // 161: altmail.admin.v1.PseudonymRequest
+	(*PseudonymResponse)(nil),                   // 162: altmail.admin.v1.PseudonymResponse
+	(*ListAddressesRequest)(nil),                // 163: altmail.admin.v1.ListAddressesRequest
+	(*ListAddressesResponse)(nil),               // 164: altmail.admin.v1.ListAddressesResponse
+	(*Alias)(nil),                               // 165: altmail.admin.v1.Alias
+	(*SetAliasRequest)(nil),                     // 166: altmail.admin.v1.SetAliasRequest
+	(*ReleaseReservationRequest)(nil),           // 167: altmail.admin.v1.ReleaseReservationRequest
+	(*ReleaseReservationResponse)(nil),          // 168: altmail.admin.v1.ReleaseReservationResponse
+	(*RemoveAddressRequest)(nil),                // 169: altmail.admin.v1.RemoveAddressRequest
+	(*RemoveAddressResponse)(nil),               // 170: altmail.admin.v1.RemoveAddressResponse
+	(*CheckRequest)(nil),                        // 171: altmail.admin.v1.CheckRequest
+	(*CheckResponse)(nil),                       // 172: altmail.admin.v1.CheckResponse
+	(*DeadPart)(nil),                            // 173: altmail.admin.v1.DeadPart
+	(*StatsRequest)(nil),                        // 174: altmail.admin.v1.StatsRequest
+	(*StatsResponse)(nil),                       // 175: altmail.admin.v1.StatsResponse
+	(*BucketRequest)(nil),                       // 176: altmail.admin.v1.BucketRequest
+	(*ClaimBucketRequest)(nil),                  // 177: altmail.admin.v1.ClaimBucketRequest
+	(*DetachBucketRequest)(nil),                 // 178: altmail.admin.v1.DetachBucketRequest
+	(*ShowBucketRequest)(nil),                   // 179: altmail.admin.v1.ShowBucketRequest
+	(*Bucket)(nil),                              // 180: altmail.admin.v1.Bucket
+	(*ListMissingBodiesRequest)(nil),            // 181: altmail.admin.v1.ListMissingBodiesRequest
+	(*ListMissingBodiesResponse)(nil),           // 182: altmail.admin.v1.ListMissingBodiesResponse
+	(*RepairBodiesRequest)(nil),                 // 183: altmail.admin.v1.RepairBodiesRequest
+	(*RepairBodiesResponse)(nil),                // 184: altmail.admin.v1.RepairBodiesResponse
+	(*DeclareBodiesLostRequest)(nil),            // 185: altmail.admin.v1.DeclareBodiesLostRequest
+	(*DeclareBodiesLostResponse)(nil),           // 186: altmail.admin.v1.DeclareBodiesLostResponse
+	(*GrantBackupRequest)(nil),                  // 187: altmail.admin.v1.GrantBackupRequest
+	(*GrantBackupResponse)(nil),                 // 188: altmail.admin.v1.GrantBackupResponse
+	(*RevokeBackupRequest)(nil),                 // 189: altmail.admin.v1.RevokeBackupRequest
+	(*RevokeBackupResponse)(nil),                // 190: altmail.admin.v1.RevokeBackupResponse
+	(*ListBackupGrantsRequest)(nil),             // 191: altmail.admin.v1.ListBackupGrantsRequest
+	(*ListBackupGrantsResponse)(nil),            // 192: altmail.admin.v1.ListBackupGrantsResponse
+	(*ListAuditRequest)(nil),                    // 193: altmail.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),                   // 194: altmail.admin.v1.ListAuditResponse
+	(*AuditRecord)(nil),                         // 195: altmail.admin.v1.AuditRecord
+	(*VerifyAuditRequest)(nil),                  // 196: altmail.admin.v1.VerifyAuditRequest
+	(*VerifyAuditResponse)(nil),                 // 197: altmail.admin.v1.VerifyAuditResponse
+	(*KeyStatusRequest)(nil),                    // 198: altmail.admin.v1.KeyStatusRequest
+	(*KeyStatusResponse)(nil),                   // 199: altmail.admin.v1.KeyStatusResponse
+	(*RotateKeysRequest)(nil),                   // 200: altmail.admin.v1.RotateKeysRequest
+	(*RotateKeysResponse)(nil),                  // 201: altmail.admin.v1.RotateKeysResponse
+	(*SetKeySourceRequest)(nil),                 // 202: altmail.admin.v1.SetKeySourceRequest
+	(*SetKeySourceResponse)(nil),                // 203: altmail.admin.v1.SetKeySourceResponse
+	(*ListSessionsRequest)(nil),                 // 204: altmail.admin.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),                // 205: altmail.admin.v1.ListSessionsResponse
+	(*KickSessionsRequest)(nil),                 // 206: altmail.admin.v1.KickSessionsRequest
+	(*KickSessionsResponse)(nil),                // 207: altmail.admin.v1.KickSessionsResponse
+	(*Setting)(nil),                             // 208: altmail.admin.v1.Setting
+	(*ListSettingsRequest)(nil),                 // 209: altmail.admin.v1.ListSettingsRequest
+	(*ListSettingsResponse)(nil),                // 210: altmail.admin.v1.ListSettingsResponse
+	(*SetSettingsRequest)(nil),                  // 211: altmail.admin.v1.SetSettingsRequest
+	(*UnsetSettingsRequest)(nil),                // 212: altmail.admin.v1.UnsetSettingsRequest
+	(*ChangeSettingsResponse)(nil),              // 213: altmail.admin.v1.ChangeSettingsResponse
+	(*ListJoinTokensResponse_Token)(nil),        // 214: altmail.admin.v1.ListJoinTokensResponse.Token
+	(*ListAccessResponse_Right)(nil),            // 215: altmail.admin.v1.ListAccessResponse.Right
+	(*CompareReplicasResponse_Group)(nil),       // 216: altmail.admin.v1.CompareReplicasResponse.Group
+	(*QueueEntry_Recipient)(nil),                // 217: altmail.admin.v1.QueueEntry.Recipient
+	(*Account_Preservation)(nil),                // 218: altmail.admin.v1.Account.Preservation
+	(*Account_Withholding)(nil),                 // 219: altmail.admin.v1.Account.Withholding
+	(*Erasures_Pending)(nil),                    // 220: altmail.admin.v1.Erasures.Pending
+	(*ImportMessagesRequest_Target)(nil),        // 221: altmail.admin.v1.ImportMessagesRequest.Target
+	(*ImportMessagesRequest_Message)(nil),       // 222: altmail.admin.v1.ImportMessagesRequest.Message
+	(*Deleted_Mailbox)(nil),                     // 223: altmail.admin.v1.Deleted.Mailbox
+	(*ExportAccountResponse_Mailbox)(nil),       // 224: altmail.admin.v1.ExportAccountResponse.Mailbox
+	(*ExportAccountResponse_Message)(nil),       // 225: altmail.admin.v1.ExportAccountResponse.Message
+	(*ExportAccountResponse_Subscriptions)(nil), // 226: altmail.admin.v1.ExportAccountResponse.Subscriptions
+	(*ListScriptsResponse_Version)(nil),         // 227: altmail.admin.v1.ListScriptsResponse.Version
+	(*ListScriptsResponse_Entry)(nil),           // 228: altmail.admin.v1.ListScriptsResponse.Entry
+	(*TestScriptResponse_Action)(nil),           // 229: altmail.admin.v1.TestScriptResponse.Action
+	(*ListDomainsResponse_Domain)(nil),          // 230: altmail.admin.v1.ListDomainsResponse.Domain
+	(*DomainRecordsResponse_Record)(nil),        // 231: altmail.admin.v1.DomainRecordsResponse.Record
+	(*CheckDomainRecordsResponse_Finding)(nil),  // 232: altmail.admin.v1.CheckDomainRecordsResponse.Finding
+	(*StatsResponse_Stat)(nil),                  // 233: altmail.admin.v1.StatsResponse.Stat
+	(*Bucket_Group)(nil),                        // 234: altmail.admin.v1.Bucket.Group
+	(*Bucket_Message)(nil),                      // 235: altmail.admin.v1.Bucket.Message
+	(*ListBackupGrantsResponse_Grant)(nil),      // 236: altmail.admin.v1.ListBackupGrantsResponse.Grant
+	(*VerifyAuditResponse_Copy)(nil),            // 237: altmail.admin.v1.VerifyAuditResponse.Copy
+	(*KeyStatusResponse_Root)(nil),              // 238: altmail.admin.v1.KeyStatusResponse.Root
+	(*KeyStatusResponse_Node)(nil),              // 239: altmail.admin.v1.KeyStatusResponse.Node
+	(*ListSessionsResponse_Session)(nil),        // 240: altmail.admin.v1.ListSessionsResponse.Session
+	nil,                                         // 241: altmail.admin.v1.SetSettingsRequest.ValuesEntry
 }
 var file_admin_proto_depIdxs = []int32{
 	3,   // 0: altmail.admin.v1.ClusterStatusResponse.nodes:type_name -> altmail.admin.v1.NodeStatus
@@ -16763,96 +16638,96 @@ var file_admin_proto_depIdxs = []int32{
 	2,   // 2: altmail.admin.v1.ClusterStatusResponse.round_trips:type_name -> altmail.admin.v1.RoundTrip
 	5,   // 3: altmail.admin.v1.GroupStatus.replicas:type_name -> altmail.admin.v1.ReplicaStatus
 	7,   // 4: altmail.admin.v1.ListAPITokensResponse.tokens:type_name -> altmail.admin.v1.APIToken
-	217, // 5: altmail.admin.v1.ListJoinTokensResponse.tokens:type_name -> altmail.admin.v1.ListJoinTokensResponse.Token
-	218, // 6: altmail.admin.v1.ListAccessResponse.rights:type_name -> altmail.admin.v1.ListAccessResponse.Right
-	219, // 7: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
+	214, // 5: altmail.admin.v1.ListJoinTokensResponse.tokens:type_name -> altmail.admin.v1.ListJoinTokensResponse.Token
+	215, // 6: altmail.admin.v1.ListAccessResponse.rights:type_name -> altmail.admin.v1.ListAccessResponse.Right
+	216, // 7: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
 	35,  // 8: altmail.admin.v1.TraceMailResponse.events:type_name -> altmail.admin.v1.TraceEvent
 	36,  // 9: altmail.admin.v1.ListQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
 	39,  // 10: altmail.admin.v1.ListQueueResponse.entries:type_name -> altmail.admin.v1.QueueEntry
-	220, // 11: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
+	217, // 11: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
 	40,  // 12: altmail.admin.v1.ListRoutesResponse.routes:type_name -> altmail.admin.v1.Route
 	46,  // 13: altmail.admin.v1.ListCertificatesResponse.certificates:type_name -> altmail.admin.v1.Certificate
 	36,  // 14: altmail.admin.v1.ChangeQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
-	221, // 15: altmail.admin.v1.Account.preservation:type_name -> altmail.admin.v1.Account.Preservation
-	222, // 16: altmail.admin.v1.Account.withholding:type_name -> altmail.admin.v1.Account.Withholding
-	60,  // 17: altmail.admin.v1.ListAccountsResponse.accounts:type_name -> altmail.admin.v1.Account
-	72,  // 18: altmail.admin.v1.ListAppPasswordsResponse.app_passwords:type_name -> altmail.admin.v1.AppPassword
-	78,  // 19: altmail.admin.v1.ListSharesResponse.shares:type_name -> altmail.admin.v1.Share
-	223, // 20: altmail.admin.v1.Erasures.accounts:type_name -> altmail.admin.v1.Erasures.Pending
-	93,  // 21: altmail.admin.v1.Billing.items:type_name -> altmail.admin.v1.BillingItem
-	106, // 22: altmail.admin.v1.Folders.trash:type_name -> altmail.admin.v1.Expiry
-	106, // 23: altmail.admin.v1.Folders.junk:type_name -> altmail.admin.v1.Expiry
-	106, // 24: altmail.admin.v1.SetFoldersRequest.trash:type_name -> altmail.admin.v1.Expiry
-	106, // 25: altmail.admin.v1.SetFoldersRequest.junk:type_name -> altmail.admin.v1.Expiry
-	104, // 26: altmail.admin.v1.ListPlansResponse.plans:type_name -> altmail.admin.v1.Plan
-	224, // 27: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
-	225, // 28: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
-	128, // 29: altmail.admin.v1.ListImportMessagesResponse.messages:type_name -> altmail.admin.v1.ImportedMessage
-	128, // 30: altmail.admin.v1.UpdateImportRequest.set_flags:type_name -> altmail.admin.v1.ImportedMessage
-	128, // 31: altmail.admin.v1.ImportUIDLsRequest.messages:type_name -> altmail.admin.v1.ImportedMessage
-	226, // 32: altmail.admin.v1.Deleted.mailboxes:type_name -> altmail.admin.v1.Deleted.Mailbox
-	227, // 33: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
-	228, // 34: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
-	229, // 35: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
-	146, // 36: altmail.admin.v1.ExportAccountResponse.script:type_name -> altmail.admin.v1.Script
-	231, // 37: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
-	232, // 38: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
-	233, // 39: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
-	234, // 40: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	234, // 41: altmail.admin.v1.DomainRecordsResponse.head:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	234, // 42: altmail.admin.v1.DomainRecordsResponse.elsewhere:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	235, // 43: altmail.admin.v1.CheckDomainRecordsResponse.findings:type_name -> altmail.admin.v1.CheckDomainRecordsResponse.Finding
-	159, // 44: altmail.admin.v1.DomainChecks.domains:type_name -> altmail.admin.v1.CheckDomainRecordsResponse
-	166, // 45: altmail.admin.v1.ListAddressesResponse.addresses:type_name -> altmail.admin.v1.Alias
-	174, // 46: altmail.admin.v1.CheckResponse.dead:type_name -> altmail.admin.v1.DeadPart
-	236, // 47: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
-	237, // 48: altmail.admin.v1.Bucket.groups:type_name -> altmail.admin.v1.Bucket.Group
-	238, // 49: altmail.admin.v1.Bucket.missing_messages:type_name -> altmail.admin.v1.Bucket.Message
-	239, // 50: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
-	196, // 51: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
-	240, // 52: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
-	241, // 53: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
-	242, // 54: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
-	243, // 55: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
-	211, // 56: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
-	244, // 57: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
-	230, // 58: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
-	0,   // 59: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
-	11,  // 60: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
-	13,  // 61: altmail.admin.v1.Admin.ListJoinTokens:input_type -> altmail.admin.v1.ListJoinTokensRequest
-	15,  // 62: altmail.admin.v1.Admin.RevokeJoinToken:input_type -> altmail.admin.v1.RevokeJoinTokenRequest
-	17,  // 63: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
-	19,  // 64: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
-	21,  // 65: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
-	23,  // 66: altmail.admin.v1.Admin.AddGroup:input_type -> altmail.admin.v1.AddGroupRequest
-	25,  // 67: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
-	31,  // 68: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
-	27,  // 69: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
-	29,  // 70: altmail.admin.v1.Admin.ListAccess:input_type -> altmail.admin.v1.ListAccessRequest
-	61,  // 71: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
-	62,  // 72: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
-	64,  // 73: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
-	65,  // 74: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
-	67,  // 75: altmail.admin.v1.Admin.ResetAccount:input_type -> altmail.admin.v1.ResetAccountRequest
-	64,  // 76: altmail.admin.v1.Admin.ResetTwoStep:input_type -> altmail.admin.v1.ShowAccountRequest
-	70,  // 77: altmail.admin.v1.Admin.RequireAppPasswords:input_type -> altmail.admin.v1.RequireAppPasswordsRequest
-	71,  // 78: altmail.admin.v1.Admin.AddAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
-	64,  // 79: altmail.admin.v1.Admin.ListAppPasswords:input_type -> altmail.admin.v1.ShowAccountRequest
-	71,  // 80: altmail.admin.v1.Admin.RemoveAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
-	75,  // 81: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
-	76,  // 82: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
-	77,  // 83: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
-	79,  // 84: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
-	81,  // 85: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
-	82,  // 86: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
-	83,  // 87: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
-	89,  // 88: altmail.admin.v1.Admin.ReopenAccount:input_type -> altmail.admin.v1.ReopenAccountRequest
-	87,  // 89: altmail.admin.v1.Admin.PreserveAccount:input_type -> altmail.admin.v1.PreserveAccountRequest
-	88,  // 90: altmail.admin.v1.Admin.WithholdRecords:input_type -> altmail.admin.v1.WithholdRecordsRequest
-	90,  // 91: altmail.admin.v1.Admin.SetTerms:input_type -> altmail.admin.v1.SetTermsRequest
-	98,  // 92: altmail.admin.v1.Admin.SetTimeZone:input_type -> altmail.admin.v1.SetTimeZoneRequest
-	108, // 93: altmail.admin.v1.Admin.ShowFolders:input_type -> altmail.admin.v1.ShowFoldersRequest
-	109, // 94: altmail.admin.v1.Admin.SetFolders:input_type -> altmail.admin.v1.SetFoldersRequest
+	107, // 15: altmail.admin.v1.Account.folders:type_name -> altmail.admin.v1.Folders
+	218, // 16: altmail.admin.v1.Account.preservation:type_name -> altmail.admin.v1.Account.Preservation
+	219, // 17: altmail.admin.v1.Account.withholding:type_name -> altmail.admin.v1.Account.Withholding
+	60,  // 18: altmail.admin.v1.ListAccountsResponse.accounts:type_name -> altmail.admin.v1.Account
+	72,  // 19: altmail.admin.v1.ListAppPasswordsResponse.app_passwords:type_name -> altmail.admin.v1.AppPassword
+	78,  // 20: altmail.admin.v1.ListSharesResponse.shares:type_name -> altmail.admin.v1.Share
+	220, // 21: altmail.admin.v1.Erasures.accounts:type_name -> altmail.admin.v1.Erasures.Pending
+	93,  // 22: altmail.admin.v1.Billing.items:type_name -> altmail.admin.v1.BillingItem
+	106, // 23: altmail.admin.v1.Folders.trash:type_name -> altmail.admin.v1.Expiry
+	106, // 24: altmail.admin.v1.Folders.junk:type_name -> altmail.admin.v1.Expiry
+	106, // 25: altmail.admin.v1.SetFoldersRequest.trash:type_name -> altmail.admin.v1.Expiry
+	106, // 26: altmail.admin.v1.SetFoldersRequest.junk:type_name -> altmail.admin.v1.Expiry
+	104, // 27: altmail.admin.v1.ListPlansResponse.plans:type_name -> altmail.admin.v1.Plan
+	221, // 28: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
+	222, // 29: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
+	127, // 30: altmail.admin.v1.ListImportMessagesResponse.messages:type_name -> altmail.admin.v1.ImportedMessage
+	127, // 31: altmail.admin.v1.UpdateImportRequest.set_flags:type_name -> altmail.admin.v1.ImportedMessage
+	127, // 32: altmail.admin.v1.ImportUIDLsRequest.messages:type_name -> altmail.admin.v1.ImportedMessage
+	223, // 33: altmail.admin.v1.Deleted.mailboxes:type_name -> altmail.admin.v1.Deleted.Mailbox
+	224, // 34: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
+	225, // 35: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
+	226, // 36: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
+	145, // 37: altmail.admin.v1.ExportAccountResponse.script:type_name -> altmail.admin.v1.Script
+	228, // 38: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
+	229, // 39: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
+	230, // 40: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
+	231, // 41: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	231, // 42: altmail.admin.v1.DomainRecordsResponse.head:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	231, // 43: altmail.admin.v1.DomainRecordsResponse.elsewhere:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	232, // 44: altmail.admin.v1.CheckDomainRecordsResponse.findings:type_name -> altmail.admin.v1.CheckDomainRecordsResponse.Finding
+	158, // 45: altmail.admin.v1.DomainChecks.domains:type_name -> altmail.admin.v1.CheckDomainRecordsResponse
+	165, // 46: altmail.admin.v1.ListAddressesResponse.addresses:type_name -> altmail.admin.v1.Alias
+	173, // 47: altmail.admin.v1.CheckResponse.dead:type_name -> altmail.admin.v1.DeadPart
+	233, // 48: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
+	234, // 49: altmail.admin.v1.Bucket.groups:type_name -> altmail.admin.v1.Bucket.Group
+	235, // 50: altmail.admin.v1.Bucket.missing_messages:type_name -> altmail.admin.v1.Bucket.Message
+	236, // 51: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
+	195, // 52: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
+	237, // 53: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
+	238, // 54: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
+	239, // 55: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
+	240, // 56: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
+	208, // 57: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
+	241, // 58: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	227, // 59: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
+	0,   // 60: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
+	11,  // 61: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
+	13,  // 62: altmail.admin.v1.Admin.ListJoinTokens:input_type -> altmail.admin.v1.ListJoinTokensRequest
+	15,  // 63: altmail.admin.v1.Admin.RevokeJoinToken:input_type -> altmail.admin.v1.RevokeJoinTokenRequest
+	17,  // 64: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
+	19,  // 65: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
+	21,  // 66: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
+	23,  // 67: altmail.admin.v1.Admin.AddGroup:input_type -> altmail.admin.v1.AddGroupRequest
+	25,  // 68: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
+	31,  // 69: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
+	27,  // 70: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
+	29,  // 71: altmail.admin.v1.Admin.ListAccess:input_type -> altmail.admin.v1.ListAccessRequest
+	61,  // 72: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
+	62,  // 73: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
+	64,  // 74: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
+	65,  // 75: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
+	67,  // 76: altmail.admin.v1.Admin.ResetAccount:input_type -> altmail.admin.v1.ResetAccountRequest
+	64,  // 77: altmail.admin.v1.Admin.ResetTwoStep:input_type -> altmail.admin.v1.ShowAccountRequest
+	70,  // 78: altmail.admin.v1.Admin.RequireAppPasswords:input_type -> altmail.admin.v1.RequireAppPasswordsRequest
+	71,  // 79: altmail.admin.v1.Admin.AddAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
+	64,  // 80: altmail.admin.v1.Admin.ListAppPasswords:input_type -> altmail.admin.v1.ShowAccountRequest
+	71,  // 81: altmail.admin.v1.Admin.RemoveAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
+	75,  // 82: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
+	76,  // 83: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
+	77,  // 84: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
+	79,  // 85: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
+	81,  // 86: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
+	82,  // 87: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
+	83,  // 88: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
+	89,  // 89: altmail.admin.v1.Admin.ReopenAccount:input_type -> altmail.admin.v1.ReopenAccountRequest
+	87,  // 90: altmail.admin.v1.Admin.PreserveAccount:input_type -> altmail.admin.v1.PreserveAccountRequest
+	88,  // 91: altmail.admin.v1.Admin.WithholdRecords:input_type -> altmail.admin.v1.WithholdRecordsRequest
+	90,  // 92: altmail.admin.v1.Admin.SetTerms:input_type -> altmail.admin.v1.SetTermsRequest
+	98,  // 93: altmail.admin.v1.Admin.SetTimeZone:input_type -> altmail.admin.v1.SetTimeZoneRequest
+	108, // 94: altmail.admin.v1.Admin.SetFolders:input_type -> altmail.admin.v1.SetFoldersRequest
 	99,  // 95: altmail.admin.v1.Admin.BlockSender:input_type -> altmail.admin.v1.BlockSenderRequest
 	101, // 96: altmail.admin.v1.Admin.RenameAccount:input_type -> altmail.admin.v1.RenameAccountRequest
 	102, // 97: altmail.admin.v1.Admin.Broadcast:input_type -> altmail.admin.v1.BroadcastRequest
@@ -16865,43 +16740,43 @@ var file_admin_proto_depIdxs = []int32{
 	96,  // 104: altmail.admin.v1.Admin.ApplyPayment:input_type -> altmail.admin.v1.ApplyPaymentRequest
 	97,  // 105: altmail.admin.v1.Admin.ImportCustomer:input_type -> altmail.admin.v1.ImportCustomerRequest
 	105, // 106: altmail.admin.v1.Admin.SetPlan:input_type -> altmail.admin.v1.SetPlanRequest
-	110, // 107: altmail.admin.v1.Admin.ListPlans:input_type -> altmail.admin.v1.ListPlansRequest
-	112, // 108: altmail.admin.v1.Admin.RemovePlan:input_type -> altmail.admin.v1.RemovePlanRequest
-	114, // 109: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
-	116, // 110: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
-	138, // 111: altmail.admin.v1.Admin.ListDeleted:input_type -> altmail.admin.v1.ListDeletedRequest
-	139, // 112: altmail.admin.v1.Admin.SetUndeleteTime:input_type -> altmail.admin.v1.SetUndeleteTimeRequest
-	140, // 113: altmail.admin.v1.Admin.Undelete:input_type -> altmail.admin.v1.UndeleteRequest
-	141, // 114: altmail.admin.v1.Admin.PurgeDeleted:input_type -> altmail.admin.v1.PurgeDeletedRequest
-	118, // 115: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
-	120, // 116: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
-	122, // 117: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
-	124, // 118: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
-	126, // 119: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
-	129, // 120: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
-	131, // 121: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
-	133, // 122: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
-	134, // 123: altmail.admin.v1.Admin.ImportUIDLs:input_type -> altmail.admin.v1.ImportUIDLsRequest
-	136, // 124: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
-	143, // 125: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
-	145, // 126: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
-	145, // 127: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
-	150, // 128: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
-	145, // 129: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
-	148, // 130: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
-	154, // 131: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
-	155, // 132: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
-	154, // 133: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
-	154, // 134: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	154, // 135: altmail.admin.v1.Admin.CheckDomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	157, // 136: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
-	161, // 137: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
-	151, // 138: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
-	162, // 139: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
-	164, // 140: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
-	170, // 141: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
-	167, // 142: altmail.admin.v1.Admin.SetAlias:input_type -> altmail.admin.v1.SetAliasRequest
-	168, // 143: altmail.admin.v1.Admin.ReleaseHold:input_type -> altmail.admin.v1.ReleaseHoldRequest
+	109, // 107: altmail.admin.v1.Admin.ListPlans:input_type -> altmail.admin.v1.ListPlansRequest
+	111, // 108: altmail.admin.v1.Admin.RemovePlan:input_type -> altmail.admin.v1.RemovePlanRequest
+	113, // 109: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
+	115, // 110: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
+	137, // 111: altmail.admin.v1.Admin.ListDeleted:input_type -> altmail.admin.v1.ListDeletedRequest
+	138, // 112: altmail.admin.v1.Admin.SetUndeleteTime:input_type -> altmail.admin.v1.SetUndeleteTimeRequest
+	139, // 113: altmail.admin.v1.Admin.Undelete:input_type -> altmail.admin.v1.UndeleteRequest
+	140, // 114: altmail.admin.v1.Admin.PurgeDeleted:input_type -> altmail.admin.v1.PurgeDeletedRequest
+	117, // 115: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
+	119, // 116: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
+	121, // 117: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
+	123, // 118: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
+	125, // 119: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
+	128, // 120: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
+	130, // 121: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
+	132, // 122: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
+	133, // 123: altmail.admin.v1.Admin.ImportUIDLs:input_type -> altmail.admin.v1.ImportUIDLsRequest
+	135, // 124: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
+	142, // 125: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
+	144, // 126: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
+	144, // 127: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
+	149, // 128: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
+	144, // 129: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
+	147, // 130: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
+	153, // 131: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
+	154, // 132: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
+	153, // 133: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
+	153, // 134: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	153, // 135: altmail.admin.v1.Admin.CheckDomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	156, // 136: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
+	160, // 137: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
+	150, // 138: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
+	161, // 139: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
+	163, // 140: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
+	169, // 141: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
+	166, // 142: altmail.admin.v1.Admin.SetAlias:input_type -> altmail.admin.v1.SetAliasRequest
+	167, // 143: altmail.admin.v1.Admin.ReleaseReservation:input_type -> altmail.admin.v1.ReleaseReservationRequest
 	33,  // 144: altmail.admin.v1.Admin.TraceMail:input_type -> altmail.admin.v1.TraceMailRequest
 	37,  // 145: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
 	51,  // 146: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
@@ -16909,9 +16784,9 @@ var file_admin_proto_depIdxs = []int32{
 	51,  // 148: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
 	51,  // 149: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
 	51,  // 150: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	212, // 151: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
-	214, // 152: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
-	215, // 153: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
+	209, // 151: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
+	211, // 152: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
+	212, // 153: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
 	41,  // 154: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
 	43,  // 155: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
 	44,  // 156: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
@@ -16926,162 +16801,159 @@ var file_admin_proto_depIdxs = []int32{
 	6,   // 165: altmail.admin.v1.Admin.AddAPIToken:input_type -> altmail.admin.v1.APITokenRequest
 	8,   // 166: altmail.admin.v1.Admin.ListAPITokens:input_type -> altmail.admin.v1.ListAPITokensRequest
 	6,   // 167: altmail.admin.v1.Admin.RevokeAPIToken:input_type -> altmail.admin.v1.APITokenRequest
-	188, // 168: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
-	190, // 169: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
-	192, // 170: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
-	177, // 171: altmail.admin.v1.Admin.AttachBucket:input_type -> altmail.admin.v1.BucketRequest
-	177, // 172: altmail.admin.v1.Admin.SetBucket:input_type -> altmail.admin.v1.BucketRequest
-	178, // 173: altmail.admin.v1.Admin.ClaimBucket:input_type -> altmail.admin.v1.ClaimBucketRequest
-	179, // 174: altmail.admin.v1.Admin.DetachBucket:input_type -> altmail.admin.v1.DetachBucketRequest
-	180, // 175: altmail.admin.v1.Admin.ShowBucket:input_type -> altmail.admin.v1.ShowBucketRequest
-	182, // 176: altmail.admin.v1.Admin.ListMissingBodies:input_type -> altmail.admin.v1.ListMissingBodiesRequest
-	184, // 177: altmail.admin.v1.Admin.RepairBodies:input_type -> altmail.admin.v1.RepairBodiesRequest
-	186, // 178: altmail.admin.v1.Admin.DeclareBodiesLost:input_type -> altmail.admin.v1.DeclareBodiesLostRequest
-	194, // 179: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
-	197, // 180: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
-	199, // 181: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
-	207, // 182: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
-	209, // 183: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
-	201, // 184: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
-	203, // 185: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
-	205, // 186: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
-	172, // 187: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
-	175, // 188: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
-	1,   // 189: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
-	12,  // 190: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
-	14,  // 191: altmail.admin.v1.Admin.ListJoinTokens:output_type -> altmail.admin.v1.ListJoinTokensResponse
-	16,  // 192: altmail.admin.v1.Admin.RevokeJoinToken:output_type -> altmail.admin.v1.RevokeJoinTokenResponse
-	18,  // 193: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
-	20,  // 194: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
-	22,  // 195: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
-	24,  // 196: altmail.admin.v1.Admin.AddGroup:output_type -> altmail.admin.v1.AddGroupResponse
-	26,  // 197: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
-	32,  // 198: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
-	28,  // 199: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
-	30,  // 200: altmail.admin.v1.Admin.ListAccess:output_type -> altmail.admin.v1.ListAccessResponse
-	60,  // 201: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
-	63,  // 202: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
-	60,  // 203: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
-	66,  // 204: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
-	68,  // 205: altmail.admin.v1.Admin.ResetAccount:output_type -> altmail.admin.v1.Link
-	69,  // 206: altmail.admin.v1.Admin.ResetTwoStep:output_type -> altmail.admin.v1.ResetTwoStepResponse
-	60,  // 207: altmail.admin.v1.Admin.RequireAppPasswords:output_type -> altmail.admin.v1.Account
-	72,  // 208: altmail.admin.v1.Admin.AddAppPassword:output_type -> altmail.admin.v1.AppPassword
-	73,  // 209: altmail.admin.v1.Admin.ListAppPasswords:output_type -> altmail.admin.v1.ListAppPasswordsResponse
-	74,  // 210: altmail.admin.v1.Admin.RemoveAppPassword:output_type -> altmail.admin.v1.RemoveAppPasswordResponse
-	60,  // 211: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
-	60,  // 212: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
-	78,  // 213: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
-	80,  // 214: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
-	60,  // 215: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
-	60,  // 216: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
-	84,  // 217: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
-	60,  // 218: altmail.admin.v1.Admin.ReopenAccount:output_type -> altmail.admin.v1.Account
-	60,  // 219: altmail.admin.v1.Admin.PreserveAccount:output_type -> altmail.admin.v1.Account
-	60,  // 220: altmail.admin.v1.Admin.WithholdRecords:output_type -> altmail.admin.v1.Account
-	60,  // 221: altmail.admin.v1.Admin.SetTerms:output_type -> altmail.admin.v1.Account
-	60,  // 222: altmail.admin.v1.Admin.SetTimeZone:output_type -> altmail.admin.v1.Account
-	107, // 223: altmail.admin.v1.Admin.ShowFolders:output_type -> altmail.admin.v1.Folders
-	107, // 224: altmail.admin.v1.Admin.SetFolders:output_type -> altmail.admin.v1.Folders
-	100, // 225: altmail.admin.v1.Admin.BlockSender:output_type -> altmail.admin.v1.BlockedSenders
-	60,  // 226: altmail.admin.v1.Admin.RenameAccount:output_type -> altmail.admin.v1.Account
-	103, // 227: altmail.admin.v1.Admin.Broadcast:output_type -> altmail.admin.v1.BroadcastResponse
-	86,  // 228: altmail.admin.v1.Admin.ListErasures:output_type -> altmail.admin.v1.Erasures
-	86,  // 229: altmail.admin.v1.Admin.PauseErasure:output_type -> altmail.admin.v1.Erasures
-	86,  // 230: altmail.admin.v1.Admin.ResumeErasure:output_type -> altmail.admin.v1.Erasures
-	92,  // 231: altmail.admin.v1.Admin.ShowBilling:output_type -> altmail.admin.v1.Billing
-	92,  // 232: altmail.admin.v1.Admin.SetWebhookSecrets:output_type -> altmail.admin.v1.Billing
-	92,  // 233: altmail.admin.v1.Admin.DismissPayment:output_type -> altmail.admin.v1.Billing
-	60,  // 234: altmail.admin.v1.Admin.ApplyPayment:output_type -> altmail.admin.v1.Account
-	60,  // 235: altmail.admin.v1.Admin.ImportCustomer:output_type -> altmail.admin.v1.Account
-	104, // 236: altmail.admin.v1.Admin.SetPlan:output_type -> altmail.admin.v1.Plan
-	111, // 237: altmail.admin.v1.Admin.ListPlans:output_type -> altmail.admin.v1.ListPlansResponse
-	113, // 238: altmail.admin.v1.Admin.RemovePlan:output_type -> altmail.admin.v1.RemovePlanResponse
-	115, // 239: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
-	117, // 240: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
-	142, // 241: altmail.admin.v1.Admin.ListDeleted:output_type -> altmail.admin.v1.Deleted
-	142, // 242: altmail.admin.v1.Admin.SetUndeleteTime:output_type -> altmail.admin.v1.Deleted
-	142, // 243: altmail.admin.v1.Admin.Undelete:output_type -> altmail.admin.v1.Deleted
-	142, // 244: altmail.admin.v1.Admin.PurgeDeleted:output_type -> altmail.admin.v1.Deleted
-	119, // 245: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
-	121, // 246: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
-	123, // 247: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
-	125, // 248: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
-	127, // 249: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
-	130, // 250: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
-	132, // 251: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
-	121, // 252: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
-	135, // 253: altmail.admin.v1.Admin.ImportUIDLs:output_type -> altmail.admin.v1.ImportUIDLsResponse
-	137, // 254: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
-	144, // 255: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
-	147, // 256: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
-	146, // 257: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
-	153, // 258: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
-	153, // 259: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
-	149, // 260: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
-	153, // 261: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
-	156, // 262: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
-	153, // 263: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
-	158, // 264: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
-	159, // 265: altmail.admin.v1.Admin.CheckDomainRecords:output_type -> altmail.admin.v1.CheckDomainRecordsResponse
-	158, // 266: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
-	153, // 267: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
-	152, // 268: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
-	163, // 269: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
-	165, // 270: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
-	171, // 271: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
-	166, // 272: altmail.admin.v1.Admin.SetAlias:output_type -> altmail.admin.v1.Alias
-	169, // 273: altmail.admin.v1.Admin.ReleaseHold:output_type -> altmail.admin.v1.ReleaseHoldResponse
-	34,  // 274: altmail.admin.v1.Admin.TraceMail:output_type -> altmail.admin.v1.TraceMailResponse
-	38,  // 275: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
-	52,  // 276: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 277: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 278: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 279: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	52,  // 280: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	213, // 281: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
-	216, // 282: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	216, // 283: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	42,  // 284: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
-	40,  // 285: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
-	45,  // 286: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
-	48,  // 287: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
-	50,  // 288: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
-	55,  // 289: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
-	55,  // 290: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
-	58,  // 291: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
-	58,  // 292: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
-	59,  // 293: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
-	59,  // 294: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
-	7,   // 295: altmail.admin.v1.Admin.AddAPIToken:output_type -> altmail.admin.v1.APIToken
-	9,   // 296: altmail.admin.v1.Admin.ListAPITokens:output_type -> altmail.admin.v1.ListAPITokensResponse
-	10,  // 297: altmail.admin.v1.Admin.RevokeAPIToken:output_type -> altmail.admin.v1.RevokeAPITokenResponse
-	189, // 298: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
-	191, // 299: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
-	193, // 300: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
-	181, // 301: altmail.admin.v1.Admin.AttachBucket:output_type -> altmail.admin.v1.Bucket
-	181, // 302: altmail.admin.v1.Admin.SetBucket:output_type -> altmail.admin.v1.Bucket
-	181, // 303: altmail.admin.v1.Admin.ClaimBucket:output_type -> altmail.admin.v1.Bucket
-	181, // 304: altmail.admin.v1.Admin.DetachBucket:output_type -> altmail.admin.v1.Bucket
-	181, // 305: altmail.admin.v1.Admin.ShowBucket:output_type -> altmail.admin.v1.Bucket
-	183, // 306: altmail.admin.v1.Admin.ListMissingBodies:output_type -> altmail.admin.v1.ListMissingBodiesResponse
-	185, // 307: altmail.admin.v1.Admin.RepairBodies:output_type -> altmail.admin.v1.RepairBodiesResponse
-	187, // 308: altmail.admin.v1.Admin.DeclareBodiesLost:output_type -> altmail.admin.v1.DeclareBodiesLostResponse
-	195, // 309: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
-	198, // 310: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
-	200, // 311: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
-	208, // 312: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
-	210, // 313: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
-	202, // 314: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
-	204, // 315: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
-	206, // 316: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
-	173, // 317: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
-	176, // 318: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
-	189, // [189:319] is the sub-list for method output_type
-	59,  // [59:189] is the sub-list for method input_type
-	59,  // [59:59] is the sub-list for extension type_name
-	59,  // [59:59] is the sub-list for extension extendee
-	0,   // [0:59] is the sub-list for field type_name
+	187, // 168: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
+	189, // 169: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
+	191, // 170: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
+	176, // 171: altmail.admin.v1.Admin.AttachBucket:input_type -> altmail.admin.v1.BucketRequest
+	176, // 172: altmail.admin.v1.Admin.SetBucket:input_type -> altmail.admin.v1.BucketRequest
+	177, // 173: altmail.admin.v1.Admin.ClaimBucket:input_type -> altmail.admin.v1.ClaimBucketRequest
+	178, // 174: altmail.admin.v1.Admin.DetachBucket:input_type -> altmail.admin.v1.DetachBucketRequest
+	179, // 175: altmail.admin.v1.Admin.ShowBucket:input_type -> altmail.admin.v1.ShowBucketRequest
+	181, // 176: altmail.admin.v1.Admin.ListMissingBodies:input_type -> altmail.admin.v1.ListMissingBodiesRequest
+	183, // 177: altmail.admin.v1.Admin.RepairBodies:input_type -> altmail.admin.v1.RepairBodiesRequest
+	185, // 178: altmail.admin.v1.Admin.DeclareBodiesLost:input_type -> altmail.admin.v1.DeclareBodiesLostRequest
+	193, // 179: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
+	196, // 180: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
+	204, // 181: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
+	206, // 182: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
+	198, // 183: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
+	200, // 184: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
+	202, // 185: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
+	171, // 186: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
+	174, // 187: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
+	1,   // 188: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
+	12,  // 189: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
+	14,  // 190: altmail.admin.v1.Admin.ListJoinTokens:output_type -> altmail.admin.v1.ListJoinTokensResponse
+	16,  // 191: altmail.admin.v1.Admin.RevokeJoinToken:output_type -> altmail.admin.v1.RevokeJoinTokenResponse
+	18,  // 192: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
+	20,  // 193: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
+	22,  // 194: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
+	24,  // 195: altmail.admin.v1.Admin.AddGroup:output_type -> altmail.admin.v1.AddGroupResponse
+	26,  // 196: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
+	32,  // 197: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
+	28,  // 198: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
+	30,  // 199: altmail.admin.v1.Admin.ListAccess:output_type -> altmail.admin.v1.ListAccessResponse
+	60,  // 200: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
+	63,  // 201: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
+	60,  // 202: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
+	66,  // 203: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
+	68,  // 204: altmail.admin.v1.Admin.ResetAccount:output_type -> altmail.admin.v1.Link
+	69,  // 205: altmail.admin.v1.Admin.ResetTwoStep:output_type -> altmail.admin.v1.ResetTwoStepResponse
+	60,  // 206: altmail.admin.v1.Admin.RequireAppPasswords:output_type -> altmail.admin.v1.Account
+	72,  // 207: altmail.admin.v1.Admin.AddAppPassword:output_type -> altmail.admin.v1.AppPassword
+	73,  // 208: altmail.admin.v1.Admin.ListAppPasswords:output_type -> altmail.admin.v1.ListAppPasswordsResponse
+	74,  // 209: altmail.admin.v1.Admin.RemoveAppPassword:output_type -> altmail.admin.v1.RemoveAppPasswordResponse
+	60,  // 210: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
+	60,  // 211: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
+	78,  // 212: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
+	80,  // 213: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
+	60,  // 214: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
+	60,  // 215: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
+	84,  // 216: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
+	60,  // 217: altmail.admin.v1.Admin.ReopenAccount:output_type -> altmail.admin.v1.Account
+	60,  // 218: altmail.admin.v1.Admin.PreserveAccount:output_type -> altmail.admin.v1.Account
+	60,  // 219: altmail.admin.v1.Admin.WithholdRecords:output_type -> altmail.admin.v1.Account
+	60,  // 220: altmail.admin.v1.Admin.SetTerms:output_type -> altmail.admin.v1.Account
+	60,  // 221: altmail.admin.v1.Admin.SetTimeZone:output_type -> altmail.admin.v1.Account
+	60,  // 222: altmail.admin.v1.Admin.SetFolders:output_type -> altmail.admin.v1.Account
+	100, // 223: altmail.admin.v1.Admin.BlockSender:output_type -> altmail.admin.v1.BlockedSenders
+	60,  // 224: altmail.admin.v1.Admin.RenameAccount:output_type -> altmail.admin.v1.Account
+	103, // 225: altmail.admin.v1.Admin.Broadcast:output_type -> altmail.admin.v1.BroadcastResponse
+	86,  // 226: altmail.admin.v1.Admin.ListErasures:output_type -> altmail.admin.v1.Erasures
+	86,  // 227: altmail.admin.v1.Admin.PauseErasure:output_type -> altmail.admin.v1.Erasures
+	86,  // 228: altmail.admin.v1.Admin.ResumeErasure:output_type -> altmail.admin.v1.Erasures
+	92,  // 229: altmail.admin.v1.Admin.ShowBilling:output_type -> altmail.admin.v1.Billing
+	92,  // 230: altmail.admin.v1.Admin.SetWebhookSecrets:output_type -> altmail.admin.v1.Billing
+	92,  // 231: altmail.admin.v1.Admin.DismissPayment:output_type -> altmail.admin.v1.Billing
+	60,  // 232: altmail.admin.v1.Admin.ApplyPayment:output_type -> altmail.admin.v1.Account
+	60,  // 233: altmail.admin.v1.Admin.ImportCustomer:output_type -> altmail.admin.v1.Account
+	104, // 234: altmail.admin.v1.Admin.SetPlan:output_type -> altmail.admin.v1.Plan
+	110, // 235: altmail.admin.v1.Admin.ListPlans:output_type -> altmail.admin.v1.ListPlansResponse
+	112, // 236: altmail.admin.v1.Admin.RemovePlan:output_type -> altmail.admin.v1.RemovePlanResponse
+	114, // 237: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
+	116, // 238: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
+	141, // 239: altmail.admin.v1.Admin.ListDeleted:output_type -> altmail.admin.v1.Deleted
+	60,  // 240: altmail.admin.v1.Admin.SetUndeleteTime:output_type -> altmail.admin.v1.Account
+	141, // 241: altmail.admin.v1.Admin.Undelete:output_type -> altmail.admin.v1.Deleted
+	141, // 242: altmail.admin.v1.Admin.PurgeDeleted:output_type -> altmail.admin.v1.Deleted
+	118, // 243: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
+	120, // 244: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
+	122, // 245: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
+	124, // 246: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
+	126, // 247: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
+	129, // 248: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
+	131, // 249: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
+	120, // 250: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
+	134, // 251: altmail.admin.v1.Admin.ImportUIDLs:output_type -> altmail.admin.v1.ImportUIDLsResponse
+	136, // 252: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
+	143, // 253: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
+	146, // 254: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
+	145, // 255: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
+	152, // 256: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
+	152, // 257: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
+	148, // 258: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
+	152, // 259: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
+	155, // 260: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
+	152, // 261: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
+	157, // 262: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
+	158, // 263: altmail.admin.v1.Admin.CheckDomainRecords:output_type -> altmail.admin.v1.CheckDomainRecordsResponse
+	157, // 264: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
+	152, // 265: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
+	151, // 266: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
+	162, // 267: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
+	164, // 268: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
+	170, // 269: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
+	165, // 270: altmail.admin.v1.Admin.SetAlias:output_type -> altmail.admin.v1.Alias
+	168, // 271: altmail.admin.v1.Admin.ReleaseReservation:output_type -> altmail.admin.v1.ReleaseReservationResponse
+	34,  // 272: altmail.admin.v1.Admin.TraceMail:output_type -> altmail.admin.v1.TraceMailResponse
+	38,  // 273: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
+	52,  // 274: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 275: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 276: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 277: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	52,  // 278: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	210, // 279: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
+	213, // 280: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	213, // 281: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	42,  // 282: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
+	40,  // 283: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
+	45,  // 284: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
+	48,  // 285: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
+	50,  // 286: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
+	55,  // 287: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
+	55,  // 288: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
+	58,  // 289: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
+	58,  // 290: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
+	59,  // 291: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
+	59,  // 292: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
+	7,   // 293: altmail.admin.v1.Admin.AddAPIToken:output_type -> altmail.admin.v1.APIToken
+	9,   // 294: altmail.admin.v1.Admin.ListAPITokens:output_type -> altmail.admin.v1.ListAPITokensResponse
+	10,  // 295: altmail.admin.v1.Admin.RevokeAPIToken:output_type -> altmail.admin.v1.RevokeAPITokenResponse
+	188, // 296: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
+	190, // 297: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
+	192, // 298: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
+	180, // 299: altmail.admin.v1.Admin.AttachBucket:output_type -> altmail.admin.v1.Bucket
+	180, // 300: altmail.admin.v1.Admin.SetBucket:output_type -> altmail.admin.v1.Bucket
+	180, // 301: altmail.admin.v1.Admin.ClaimBucket:output_type -> altmail.admin.v1.Bucket
+	180, // 302: altmail.admin.v1.Admin.DetachBucket:output_type -> altmail.admin.v1.Bucket
+	180, // 303: altmail.admin.v1.Admin.ShowBucket:output_type -> altmail.admin.v1.Bucket
+	182, // 304: altmail.admin.v1.Admin.ListMissingBodies:output_type -> altmail.admin.v1.ListMissingBodiesResponse
+	184, // 305: altmail.admin.v1.Admin.RepairBodies:output_type -> altmail.admin.v1.RepairBodiesResponse
+	186, // 306: altmail.admin.v1.Admin.DeclareBodiesLost:output_type -> altmail.admin.v1.DeclareBodiesLostResponse
+	194, // 307: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
+	197, // 308: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
+	205, // 309: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
+	207, // 310: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
+	199, // 311: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
+	201, // 312: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
+	203, // 313: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
+	172, // 314: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
+	175, // 315: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
+	188, // [188:316] is the sub-list for method output_type
+	60,  // [60:188] is the sub-list for method input_type
+	60,  // [60:60] is the sub-list for extension type_name
+	60,  // [60:60] is the sub-list for extension extendee
+	0,   // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -17095,14 +16967,14 @@ func file_admin_proto_init() {
 	file_admin_proto_msgTypes[75].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[90].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[105].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[109].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[122].OneofWrappers = []any{
+	file_admin_proto_msgTypes[108].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[121].OneofWrappers = []any{
 		(*ImportMessagesRequest_Target_)(nil),
 		(*ImportMessagesRequest_Message_)(nil),
 		(*ImportMessagesRequest_Octets)(nil),
 	}
-	file_admin_proto_msgTypes[139].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[144].OneofWrappers = []any{
+	file_admin_proto_msgTypes[138].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[143].OneofWrappers = []any{
 		(*ExportAccountResponse_Mailbox_)(nil),
 		(*ExportAccountResponse_Message_)(nil),
 		(*ExportAccountResponse_Octets)(nil),
@@ -17113,16 +16985,16 @@ func file_admin_proto_init() {
 		(*ExportAccountResponse_FileBytes)(nil),
 		(*ExportAccountResponse_Described)(nil),
 	}
-	file_admin_proto_msgTypes[148].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[167].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[177].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[147].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[166].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[176].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   245,
+			NumMessages:   242,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -37,7 +37,7 @@ func ListRights(
 			return nil, 0, fmt.Errorf("list the tokens: %w", err)
 		}
 		for _, t := range tokens {
-			rights = append(rights, Right{"the API token " + t.Name, formatCommand("token revoke", t.Name)})
+			rights = append(rights, Right{"the API token " + t.Name, formatCommand("token remove", t.Name)})
 		}
 	}
 	accounts, err := r.Accounts(after, rightsPage)

@@ -101,10 +101,10 @@ func (t Table) Add(
 		switch {
 		case slices.ContainsFunc(*all, func(t Token) bool { return t.Name == name }):
 			return mailstore.NewError(mailstore.ErrExists,
-				"there is already a token named %[1]s; choose another name, or run altmail token revoke %[1]s", name)
+				"there is already a token named %[1]s; choose another name, or run altmail token remove %[1]s", name)
 		case len(*all) >= maxTokens:
 			return mailstore.NewError(mailstore.ErrLimit,
-				"a cluster has at most %d tokens; see altmail token revoke", maxTokens)
+				"a cluster has at most %d tokens; see altmail token remove", maxTokens)
 		}
 		*all = append(*all, token)
 		return nil

@@ -46,8 +46,8 @@ func (d *Destination) BestHosts() (names []string, secure bool) {
 func (c *Client) Resolve(ctx context.Context, domain string) (*Destination, *Result) {
 	name, err := asciiDomain(domain)
 	// A relay also takes the mail for a domain that is not valid.
-	if r := cmp.Or(c.relays[name], c.relays[""]); r != nil {
-		return r.newDestination(name), nil
+	if c.smarthost != nil {
+		return c.smarthost.newDestination(name), nil
 	}
 	if err != nil || !hostName(name) {
 		return nil, new(localResult("5.1.2", "%q is not a valid mail domain", domain))

@@ -110,7 +110,7 @@ func (h *Health) warn(format string, a ...any) {
 // Check examines the resolver, the reverse DNS of each family and, if recent attempts give
 // reason, the outgoing port. It sends nothing with a smarthost or LoopbackOnly.
 func (c *Client) Check(ctx context.Context) Health {
-	if c.relays[""] != nil || c.cfg.LoopbackOnly {
+	if c.smarthost != nil || c.cfg.LoopbackOnly {
 		return Health{CanSend: true}
 	}
 	h := c.checkPort(ctx)

@@ -61,7 +61,7 @@ func (r *relay) newDestination(domain string) *Destination {
 	return &Destination{Key: "relay " + r.Host + " " + r.TLS + " " + r.User, Domain: domain, relay: r}
 }
 
-// UseRelay is Resolve for a domain whose mail goes to a relay that is not in Config.Relays.
+// UseRelay is Resolve for a domain whose mail goes to a relay other than the smarthost.
 func (c *Client) UseRelay(domain string, to Relay) (*Destination, *Result) {
 	r, known := c.routed.get(to) // idle connections are found by this pointer
 	if !known {

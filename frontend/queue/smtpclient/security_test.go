@@ -370,7 +370,7 @@ func TestRelay(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w, m := newWorld(t, c.script), mail(hello, "a")
 			m.TLSOptional = true // it does not apply to a relay
-			w.cfg.Relays = map[string]Relay{"": {Host: fmt.Sprint("127.0.0.1:", w.cfg.Port), TLS: c.tls, User: "u", Password: "p"}}
+			w.cfg.Smarthost = Relay{Host: fmt.Sprint("127.0.0.1:", w.cfg.Port), TLS: c.tls, User: "u", Password: "p"}
 			w.expect(m, c.want)
 			if s := w.mx[0]; c.login == "" {
 				w.noEnvelope()
@@ -384,13 +384,13 @@ func TestRelay(t *testing.T) {
 	}
 }
 
-func TestRouteWithoutTLS(t *testing.T) {
+func TestRelayWithoutTLS(t *testing.T) {
 	w, m := newWorld(t, script{tls: serving(stranger)}), mail(hello, "a")
-	w.cfg.Relays = map[string]Relay{"": {Host: "127.0.0.1:1"}, "example.net": {Host: fmt.Sprint(mx1, ":", w.cfg.Port), TLS: "none"}}
+	w.cfg.Smarthost = Relay{Host: fmt.Sprint(mx1, ":", w.cfg.Port), TLS: "none"}
 	w.expect(m, "2.0.0")
 	m.RequireTLS = true
 	w.expect(m, "5.7.10")
-	w.cfg.Relays[""] = Relay{Host: "r:25", TLS: "none", User: "u"}
+	w.cfg.Smarthost = Relay{Host: "r:25", TLS: "none", User: "u"}
 	if _, err := New(w.cfg); err == nil {
 		t.Error("New accepts a login without TLS")
 	}

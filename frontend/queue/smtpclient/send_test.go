@@ -382,11 +382,10 @@ func TestResolve(t *testing.T) {
 		backup.example MX 5 a.example
 		backup.example MX 10 out.example.org`)
 	w.dns.Fail("broken.example", true)
-	w.cfg.Relays = map[string]Relay{"routed.example": {Host: "r:25", TLS: "none"}}
 	for domain, want := range map[string]string{
 		"TWO.example": "a.example,b.example", "bücher.example": "xn--bcher-kva.example", "backup.example": "a.example",
 		"null.example": "5.1.10", "empty.example": "5.1.2", "missing.example": "5.1.2", "[192.0.2.1]": "5.1.2",
-		"broken.example": "4.4.3", "loop.example": "5.4.6", "Routed.example": "relay r:25 none ",
+		"broken.example": "4.4.3", "loop.example": "5.4.6",
 	} {
 		if d, r := w.client().Resolve(t.Context(), domain); r != nil && r.Code != want || r == nil && d.Key != want {
 			t.Errorf("%s: got %+v, %+v, want %s", domain, d, r, want)

@@ -114,9 +114,8 @@ type Config struct {
 	Roots      *x509.CertPool // default: the system's
 	IPv4, IPv6 Family
 
-	// Relays maps a recipient domain in lower-case ASCII to its relay. The relay of the
-	// empty domain is the smarthost.
-	Relays map[string]Relay
+	// Smarthost takes all mail, unless its Host is empty.
+	Smarthost Relay
 
 	AllowPrivate bool // MX and policy hosts may have loopback or private addresses
 	LoopbackOnly bool // MX and policy hosts must have loopback addresses
@@ -131,10 +130,10 @@ type Config struct {
 
 // Client sends mail. It is safe for concurrent use.
 type Client struct {
-	cfg    Config
-	relays map[string]*relay
-	limit  timeouts
-	pool   pool
+	cfg       Config
+	smarthost *relay // nil if there is none
+	limit     timeouts
+	pool      pool
 
 	ctx  context.Context // ends at Close
 	stop context.CancelFunc
@@ -189,10 +188,10 @@ func New(cfg Config) (*Client, error) {
 	cfg.Port = cmp.Or(cfg.Port, 25)
 	cfg.PolicyPort = cmp.Or(cfg.PolicyPort, 443)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
-	c := &Client{cfg: cfg, relays: map[string]*relay{}, limit: newTimeouts(cmp.Or(cfg.ReplyTimeout, 10*time.Minute))}
-	for domain, r := range cfg.Relays {
+	c := &Client{cfg: cfg, limit: newTimeouts(cmp.Or(cfg.ReplyTimeout, 10*time.Minute))}
+	if cfg.Smarthost.Host != "" {
 		var err error
-		c.relays[domain], err = r.parse()
+		c.smarthost, err = cfg.Smarthost.parse()
 		if err != nil {
 			return nil, err
 		}

@@ -37,11 +37,11 @@ const (
 var (
 	ErrName       = errors.New("a grant name must have 1 to 63 letters, digits, dots and dashes")
 	ErrExists     = errors.New("a grant with this name already exists; revoke it first or choose another name")
-	ErrUnknown    = errors.New("no such grant; see altmail backup grants")
+	ErrUnknown    = errors.New("no such grant; see altmail backup grant list")
 	ErrRecipients = errors.New("invalid age recipients")
 	ErrLimit      = errors.New("limit exceeded")
-	ErrFile       = errors.New("not a credential file written by altmail backup grant")
-	ErrRefused    = errors.New("this credential is unknown or revoked; create a new one with altmail backup grant")
+	ErrFile       = errors.New("not a credential file written by altmail backup grant add")
+	ErrRefused    = errors.New("this credential is unknown or revoked; create a new one with altmail backup grant add")
 )
 
 // Grant lets the holder of a key pull backups, and do nothing else.

@@ -254,7 +254,7 @@ func (k *kit) check(st repo.Storage) *repo.Verified {
 	k.must(err)
 	v, err := r.Verify(context.Background(), true, func(int64, int64) {})
 	k.must(err)
-	if len(v.Problems) > 0 || len(v.Hurt) > 0 {
+	if len(v.Problems) > 0 || len(v.Incomplete) > 0 {
 		k.t.Fatalf("the repository: %+v", v)
 	}
 	return v

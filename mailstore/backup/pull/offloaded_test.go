@@ -101,7 +101,7 @@ func TestUnavailableBodiesAreNotGone(t *testing.T) {
 			if sum := k.restore(first).sum; sum.Expunged != 0 || sum.Lost != lacking {
 				t.Errorf("restored %+v", sum)
 			}
-			if v, err := first.Repo.Verify(t.Context(), false, func(int64, int64) {}); err != nil || v.Hurt[first.Snap.Name] != lacking {
+			if v, err := first.Repo.Verify(t.Context(), false, func(int64, int64) {}); err != nil || v.Incomplete[first.Snap.Name] != lacking {
 				t.Errorf("verify: %+v, %v", v, err)
 			}
 			if warnings := strings.Join(k.Offload.ListWarnings(), "\n"); strings.Contains(warnings, "bucket repair") == (name == "down") {

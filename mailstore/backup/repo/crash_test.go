@@ -87,7 +87,7 @@ func TestCrash(t *testing.T) {
 			t.Fatalf("step %d: %v", step, err)
 		}
 		v := verify(t, r, true)
-		if len(v.Problems) > 0 || len(v.Hurt) > 0 {
+		if len(v.Problems) > 0 || len(v.Incomplete) > 0 {
 			t.Fatalf("step %d: %+v", step, v)
 		}
 		snaps, _, err := r.Snapshots(t.Context())
@@ -104,7 +104,7 @@ func TestCrash(t *testing.T) {
 		if r, err = Open(t.Context(), NewDir(left, "r")); err != nil {
 			t.Fatal(err)
 		}
-		if v := verify(t, r, true); len(v.Problems) > 0 || len(v.Hurt) > 0 || v.Snapshots != 1 {
+		if v := verify(t, r, true); len(v.Problems) > 0 || len(v.Incomplete) > 0 || v.Snapshots != 1 {
 			t.Fatalf("step %d, after all: %+v", step, v)
 		}
 		if r.Has(KindBody, sha256.Sum256(contents[0].bodies[1])) {

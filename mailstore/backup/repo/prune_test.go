@@ -49,7 +49,7 @@ func TestReadWhilePruned(t *testing.T) {
 		}
 		mustPrune(t, w)
 		whole(t, r, snaps[2], kept)
-		if v := verify(t, r, true); len(v.Problems) > 0 || len(v.Hurt) > 0 {
+		if v := verify(t, r, true); len(v.Problems) > 0 || len(v.Incomplete) > 0 {
 			t.Errorf("after %d prunes: %+v", i+1, v)
 		}
 	}
@@ -65,7 +65,7 @@ func TestReadWhilePruned(t *testing.T) {
 	if _, err := r.Get(ctx, KindSealed, id); !errors.Is(err, ErrMissing) {
 		t.Errorf("an object that is lost: %v", err)
 	}
-	if v := verify(t, w.Repo, false); len(v.Problems) != 1 || len(v.Hurt) != 1 {
+	if v := verify(t, w.Repo, false); len(v.Problems) != 1 || len(v.Incomplete) != 1 {
 		t.Errorf("a pack that is lost: %+v", v)
 	}
 }
@@ -117,7 +117,7 @@ func TestOpenWhilePruned(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if v := verify(t, r, false); len(v.Problems) > 0 || len(v.Hurt) > 0 || v.Snapshots != 1 {
+			if v := verify(t, r, false); len(v.Problems) > 0 || len(v.Incomplete) > 0 || v.Snapshots != 1 {
 				t.Errorf("%+v", v)
 			}
 			whole(t, r, snaps[1], contents[1])
@@ -184,7 +184,7 @@ func TestPruneAgain(t *testing.T) {
 	if err != nil || len(all) != 1 {
 		t.Fatalf("%d snapshots, %v", len(all), err)
 	}
-	if v := verify(t, r, true); len(v.Problems) > 0 || len(v.Hurt) > 0 {
+	if v := verify(t, r, true); len(v.Problems) > 0 || len(v.Incomplete) > 0 {
 		t.Fatalf("%+v", v)
 	}
 	whole(t, r, all[0], stays)

@@ -199,7 +199,7 @@ func TestWriteAndRead(t *testing.T) {
 	whole(t, r, snaps[0], one)
 	whole(t, r, snaps[1], two)
 	for _, data := range []bool{false, true} {
-		if v := verify(t, r, data); len(v.Problems) != 0 || len(v.Hurt) != 0 || v.Snapshots != 2 {
+		if v := verify(t, r, data); len(v.Problems) != 0 || len(v.Incomplete) != 0 || v.Snapshots != 2 {
 			t.Fatalf("verify: %+v", v)
 		}
 	}
@@ -308,9 +308,9 @@ func TestDamage(t *testing.T) {
 					t.Fatalf("named %t: %+v", named, v)
 				}
 				pack := strings.HasPrefix(name, packFolder)
-				if (len(v.Hurt) > 0) != (pack && len(b) > 100 || strings.HasPrefix(name, snapshotFolder) && how != "missing") {
+				if (len(v.Incomplete) > 0) != (pack && len(b) > 100 || strings.HasPrefix(name, snapshotFolder) && how != "missing") {
 					// A bit flip in a pack's tail affects no indexed object.
-					if !(pack && how == "flip" && len(v.Hurt) == 0) {
+					if !(pack && how == "flip" && len(v.Incomplete) == 0) {
 						t.Fatalf("hurt: %+v", v)
 					}
 				}

@@ -76,7 +76,7 @@ func TestPruneByGroup(t *testing.T) {
 	}
 	r, err := Open(ctx, st, ByGroup)
 	noError(t, err)
-	if v := verify(t, r, true); v.Snapshots != 3 || len(v.Hurt)+len(v.Problems) > 0 {
+	if v := verify(t, r, true); v.Snapshots != 3 || len(v.Incomplete)+len(v.Problems) > 0 {
 		t.Errorf("%+v", v)
 	}
 }

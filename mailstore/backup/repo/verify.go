@@ -11,25 +11,26 @@ import (
 
 // Problem is one thing that is wrong with a repository.
 type Problem struct {
-	File string // below the repository
-	What string
+	File string `json:"file"` // below the repository
+	What string `json:"what"`
 }
 
 // Verified is the result of Verify.
 type Verified struct {
-	Snapshots, Packs int
-	Bytes            int64 // read
-	Problems         []Problem
-	// Hurt maps each snapshot that cannot be fully restored to its number of missing
+	Snapshots int       `json:"snapshots"`
+	Packs     int       `json:"packs"`
+	Bytes     int64     `json:"bytes"` // read
+	Problems  []Problem `json:"problems"`
+	// Incomplete maps each snapshot that cannot be fully restored to its number of missing
 	// objects.
-	Hurt map[string]int
+	Incomplete map[string]int `json:"incomplete"`
 }
 
 // Verify checks that all objects of the snapshots are present. It reads every
 // snapshot, checks its signature, and checks the size and tail of every pack. With
 // data, it reads every byte. The callback receives progress.
 func (r *Repo) Verify(ctx context.Context, data bool, reportProgress func(done, all int64)) (*Verified, error) {
-	v := &Verified{Hurt: map[string]int{}}
+	v := &Verified{Incomplete: map[string]int{}}
 	bad := map[string]string{}
 	for name, err := range r.Bad {
 		bad[name] = err.Error()
@@ -46,7 +47,7 @@ func (r *Repo) Verify(ctx context.Context, data bool, reportProgress func(done, 
 	v.Snapshots = len(snaps) + len(unread)
 	for name, err := range unread {
 		bad[name] = err.Error()
-		v.Hurt[name] = 0
+		v.Incomplete[name] = 0
 	}
 	missing, err := r.countMissing(ctx, snaps, lost)
 	if err != nil {
@@ -61,7 +62,7 @@ func (r *Repo) Verify(ctx context.Context, data bool, reportProgress func(done, 
 				v.Snapshots-- // a concurrent prune removed the snapshot and then its objects
 				continue
 			}
-			v.Hurt[s.Name] = n
+			v.Incomplete[s.Name] = n
 		}
 	}
 	for name, what := range bad {

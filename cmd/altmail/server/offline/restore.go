@@ -248,7 +248,7 @@ func checkRoom(u body.Usage, needed, offloaded uint64, hasBucket bool) error {
 	switch {
 	case u.Total == 0: // the file system reports no size
 	case !hasBucket && offloaded > 0 && needed > u.Spare:
-		return exit.Errorf(exit.NotAllowed, "the bodies need %s, and this disk can spare %s. %s of them were offloaded; restore those to a bucket with --bucket and --bucket-keys",
+		return exit.Errorf(exit.NotAllowed, "the bodies need %s, and this disk can spare %s. %s of them were offloaded; restore those to a bucket with --bucket and --s3-keys",
 			humanize.IBytes(needed), humanize.IBytes(u.Spare), humanize.IBytes(offloaded))
 	case needed > u.Free:
 		return exit.Errorf(exit.NotAllowed, "the bodies need %s, and this disk has %s free", humanize.IBytes(needed), humanize.IBytes(u.Free))

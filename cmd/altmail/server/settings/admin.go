@@ -151,6 +151,11 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 	if err != nil {
 		return nil, err
 	}
+	if slices.Contains(q.keys, config.AuditKeepKey) {
+		if err := m.commitAuditDays(ctx); err != nil {
+			return nil, fmt.Errorf("audit.keep is saved but not in effect; repeat the command: %w", err)
+		}
+	}
 	out := m.awaitNodes(ctx, stored, q.keys)
 	if contact != "" {
 		out.Notes = m.ListContactNotes(ctx, contact)
@@ -187,8 +192,7 @@ func (m *Manager) checkValues(old, next, changed map[string]string) error {
 		}
 	}
 	if changed["outbound.smarthost_user"] != "" {
-		login := config.Route{User: merged.Outbound.SmarthostUser, PasswordFile: merged.Outbound.SmarthostPasswordFile}
-		if _, err := login.Password(); err != nil {
+		if _, err := merged.Outbound.ReadSmarthostPassword(); err != nil {
 			return invalidArgument(err)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -41,6 +42,7 @@ type state struct {
 type Manager struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
+	Audit  *audit.Log
 	// Reports returns the reports of the members that answer.
 	Reports func(context.Context) map[cluster.NodeID]member.NodeReport
 	Members func() ([]member.Node, error)
@@ -230,9 +232,9 @@ func (m *Manager) Report() member.Settings {
 
 // ListWarnings returns the lines of cluster status about settings that this node cannot apply.
 func (m *Manager) ListWarnings() []string {
-	lines := m.applied.Load().warnings
+	lines := slices.Concat(m.applied.Load().warnings, m.listAuditWarnings())
 	if m.badFile.Load() { // the reason may quote a secret from the file
-		return append(slices.Clone(lines), "it could not reload its file, and may not start again; run there: altmail config check && systemctl reload altmail")
+		return append(lines, "it could not reload its file, and may not start again; run there: altmail config check && systemctl reload altmail")
 	}
 	return lines
 }

@@ -13,6 +13,8 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -56,7 +58,7 @@ func TestChangeOnSmallNode(t *testing.T) {
 
 func TestConcurrentChanges(t *testing.T) {
 	store := storetest.New(t)
-	want := map[string]string{"stale_reads": "true", "limits.recipients": "200", "junk.builtin": "false", "cluster.min_nodes": "1"}
+	want := map[string]string{"stale_reads": "true", "outbound.recipients_per_day": "200", "junk.builtin": "false", "cluster.min_nodes": "1"}
 	var wg sync.WaitGroup
 	for key, value := range want {
 		wg.Go(func() {
@@ -86,12 +88,12 @@ func TestCompare(t *testing.T) {
 	} {
 		m, reports := New(config.Default()), map[cluster.NodeID]member.NodeReport{}
 		if c.set != "" {
-			m.applied.Load().record.Values = map[string]string{"limits.recipients": c.set}
+			m.applied.Load().record.Values = map[string]string{"outbound.recipients_per_day": c.set}
 		}
 		for i, value := range c.files {
 			r := member.NodeReport{Name: string(rune('a' + i))}
 			if value != "" {
-				r.Settings.Overrides = map[string]string{"limits.recipients": value}
+				r.Settings.Overrides = map[string]string{"outbound.recipients_per_day": value}
 			}
 			reports[cluster.NodeID{byte(i)}] = r
 		}
@@ -122,5 +124,31 @@ func TestLogHasNoAddress(t *testing.T) {
 	}
 	if strings.Contains(log.String(), "@") || !strings.Contains(log.String(), "https://example.org/terms") {
 		t.Errorf("the log is:\n%s", &log)
+	}
+}
+
+func TestInterruptedChangeOfAuditKeep(t *testing.T) {
+	store := storetest.New(t)
+	m := newManager(t, store)
+	m.Audit = store.Commit.NewAudit(audit.Config{Ring: store.Ring})
+	if warnings := m.ListWarnings(); len(warnings) > 0 {
+		t.Fatalf("the defaults differ: %q", warnings)
+	}
+	values := map[string]string{"audit.keep": "'900d'"}
+	err := commit.ChangeRecord(t.Context(), store.Commit, recordName, func(r *record) error {
+		r.Values = values
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if warnings := m.ListWarnings(); len(warnings) != 1 || !strings.Contains(warnings[0], "set audit.keep 900d") {
+		t.Errorf("the warnings are %q", warnings)
+	}
+	if _, err := m.Change(t.Context(), values, nil); err != nil {
+		t.Fatal(err)
+	}
+	if days, err := m.Audit.ReadKeepDays(); err != nil || days != 900 {
+		t.Errorf("the log keeps %d days: %v", days, err)
 	}
 }

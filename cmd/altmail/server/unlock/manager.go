@@ -221,7 +221,7 @@ func (m *Manager) resealKeyring(source string, key keyring.Source) error {
 }
 
 // isInFile reports whether the key file contains this unlock key, as after altmail key
-// unlock --write. A copy of the file must not open data written from now on. If the
+// unlock --out. A copy of the file must not open data written from now on. If the
 // node does not start from the file, the key must stay until the keyring has another.
 func (m *Manager) isInFile(key []byte) bool {
 	if m.Config.Key.Source != config.SourceFile {

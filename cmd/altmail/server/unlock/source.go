@@ -54,7 +54,7 @@ func (s peerSource) UnlockKey(keyring.Params) (key [keyring.KeySize]byte, err er
 	}
 	key, err = receipt.Ask(s.ctx, dialGuest)
 	if err != nil {
-		return key, fmt.Errorf("%w: %w; if no other node is running, altmail key unlock --write FILE writes a key file for key.source = \"file\"", keyring.ErrKeySource, err)
+		return key, fmt.Errorf("%w: %w; if no other node is running, altmail key unlock --out FILE writes a key file for key.source = \"file\"", keyring.ErrKeySource, err)
 	}
 	return key, nil
 }

@@ -109,8 +109,6 @@ const (
 	AdminSetTermsProcedure = "/altmail.admin.v1.Admin/SetTerms"
 	// AdminSetTimeZoneProcedure is the fully-qualified name of the Admin's SetTimeZone RPC.
 	AdminSetTimeZoneProcedure = "/altmail.admin.v1.Admin/SetTimeZone"
-	// AdminShowFoldersProcedure is the fully-qualified name of the Admin's ShowFolders RPC.
-	AdminShowFoldersProcedure = "/altmail.admin.v1.Admin/ShowFolders"
 	// AdminSetFoldersProcedure is the fully-qualified name of the Admin's SetFolders RPC.
 	AdminSetFoldersProcedure = "/altmail.admin.v1.Admin/SetFolders"
 	// AdminBlockSenderProcedure is the fully-qualified name of the Admin's BlockSender RPC.
@@ -214,8 +212,9 @@ const (
 	AdminRemoveAddressProcedure = "/altmail.admin.v1.Admin/RemoveAddress"
 	// AdminSetAliasProcedure is the fully-qualified name of the Admin's SetAlias RPC.
 	AdminSetAliasProcedure = "/altmail.admin.v1.Admin/SetAlias"
-	// AdminReleaseHoldProcedure is the fully-qualified name of the Admin's ReleaseHold RPC.
-	AdminReleaseHoldProcedure = "/altmail.admin.v1.Admin/ReleaseHold"
+	// AdminReleaseReservationProcedure is the fully-qualified name of the Admin's ReleaseReservation
+	// RPC.
+	AdminReleaseReservationProcedure = "/altmail.admin.v1.Admin/ReleaseReservation"
 	// AdminTraceMailProcedure is the fully-qualified name of the Admin's TraceMail RPC.
 	AdminTraceMailProcedure = "/altmail.admin.v1.Admin/TraceMail"
 	// AdminListQueueProcedure is the fully-qualified name of the Admin's ListQueue RPC.
@@ -290,8 +289,6 @@ const (
 	AdminListAuditProcedure = "/altmail.admin.v1.Admin/ListAudit"
 	// AdminVerifyAuditProcedure is the fully-qualified name of the Admin's VerifyAudit RPC.
 	AdminVerifyAuditProcedure = "/altmail.admin.v1.Admin/VerifyAudit"
-	// AdminKeepAuditProcedure is the fully-qualified name of the Admin's KeepAudit RPC.
-	AdminKeepAuditProcedure = "/altmail.admin.v1.Admin/KeepAudit"
 	// AdminListSessionsProcedure is the fully-qualified name of the Admin's ListSessions RPC.
 	AdminListSessionsProcedure = "/altmail.admin.v1.Admin/ListSessions"
 	// AdminKickSessionsProcedure is the fully-qualified name of the Admin's KickSessions RPC.
@@ -354,8 +351,7 @@ type AdminClient interface {
 	WithholdRecords(context.Context, *adminpb.WithholdRecordsRequest) (*adminpb.Account, error)
 	SetTerms(context.Context, *adminpb.SetTermsRequest) (*adminpb.Account, error)
 	SetTimeZone(context.Context, *adminpb.SetTimeZoneRequest) (*adminpb.Account, error)
-	ShowFolders(context.Context, *adminpb.ShowFoldersRequest) (*adminpb.Folders, error)
-	SetFolders(context.Context, *adminpb.SetFoldersRequest) (*adminpb.Folders, error)
+	SetFolders(context.Context, *adminpb.SetFoldersRequest) (*adminpb.Account, error)
 	BlockSender(context.Context, *adminpb.BlockSenderRequest) (*adminpb.BlockedSenders, error)
 	RenameAccount(context.Context, *adminpb.RenameAccountRequest) (*adminpb.Account, error)
 	Broadcast(context.Context, *adminpb.BroadcastRequest) (*adminpb.BroadcastResponse, error)
@@ -377,7 +373,7 @@ type AdminClient interface {
 	LockAccount(context.Context, *adminpb.LockAccountRequest) (*adminpb.LockAccountResponse, error)
 	UnlockAccount(context.Context, *adminpb.UnlockAccountRequest) (*adminpb.UnlockAccountResponse, error)
 	ListDeleted(context.Context, *adminpb.ListDeletedRequest) (*adminpb.Deleted, error)
-	SetUndeleteTime(context.Context, *adminpb.SetUndeleteTimeRequest) (*adminpb.Deleted, error)
+	SetUndeleteTime(context.Context, *adminpb.SetUndeleteTimeRequest) (*adminpb.Account, error)
 	Undelete(context.Context, *adminpb.UndeleteRequest) (*adminpb.Deleted, error)
 	PurgeDeleted(context.Context, *adminpb.PurgeDeletedRequest) (*adminpb.Deleted, error)
 	// Import and export. Each call names the account by an address.
@@ -412,7 +408,7 @@ type AdminClient interface {
 	ListAddresses(context.Context, *adminpb.ListAddressesRequest) (*adminpb.ListAddressesResponse, error)
 	RemoveAddress(context.Context, *adminpb.RemoveAddressRequest) (*adminpb.RemoveAddressResponse, error)
 	SetAlias(context.Context, *adminpb.SetAliasRequest) (*adminpb.Alias, error)
-	ReleaseHold(context.Context, *adminpb.ReleaseHoldRequest) (*adminpb.ReleaseHoldResponse, error)
+	ReleaseReservation(context.Context, *adminpb.ReleaseReservationRequest) (*adminpb.ReleaseReservationResponse, error)
 	// Mail to the outside.
 	TraceMail(context.Context, *adminpb.TraceMailRequest) (*adminpb.TraceMailResponse, error)
 	ListQueue(context.Context, *adminpb.ListQueueRequest) (*adminpb.ListQueueResponse, error)
@@ -455,7 +451,6 @@ type AdminClient interface {
 	// Audit log.
 	ListAudit(context.Context, *adminpb.ListAuditRequest) (*adminpb.ListAuditResponse, error)
 	VerifyAudit(context.Context, *adminpb.VerifyAuditRequest) (*adminpb.VerifyAuditResponse, error)
-	KeepAudit(context.Context, *adminpb.KeepAuditRequest) (*adminpb.KeepAuditResponse, error)
 	// IMAP connections on all nodes, and keys.
 	ListSessions(context.Context, *adminpb.ListSessionsRequest) (*adminpb.ListSessionsResponse, error)
 	KickSessions(context.Context, *adminpb.KickSessionsRequest) (*adminpb.KickSessionsResponse, error)
@@ -683,13 +678,7 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("SetTimeZone")),
 			connect.WithClientOptions(opts...),
 		),
-		showFolders: connect.NewClient[adminpb.ShowFoldersRequest, adminpb.Folders](
-			httpClient,
-			baseURL+AdminShowFoldersProcedure,
-			connect.WithSchema(adminMethods.ByName("ShowFolders")),
-			connect.WithClientOptions(opts...),
-		),
-		setFolders: connect.NewClient[adminpb.SetFoldersRequest, adminpb.Folders](
+		setFolders: connect.NewClient[adminpb.SetFoldersRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminSetFoldersProcedure,
 			connect.WithSchema(adminMethods.ByName("SetFolders")),
@@ -797,7 +786,7 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("ListDeleted")),
 			connect.WithClientOptions(opts...),
 		),
-		setUndeleteTime: connect.NewClient[adminpb.SetUndeleteTimeRequest, adminpb.Deleted](
+		setUndeleteTime: connect.NewClient[adminpb.SetUndeleteTimeRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminSetUndeleteTimeProcedure,
 			connect.WithSchema(adminMethods.ByName("SetUndeleteTime")),
@@ -983,10 +972,10 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("SetAlias")),
 			connect.WithClientOptions(opts...),
 		),
-		releaseHold: connect.NewClient[adminpb.ReleaseHoldRequest, adminpb.ReleaseHoldResponse](
+		releaseReservation: connect.NewClient[adminpb.ReleaseReservationRequest, adminpb.ReleaseReservationResponse](
 			httpClient,
-			baseURL+AdminReleaseHoldProcedure,
-			connect.WithSchema(adminMethods.ByName("ReleaseHold")),
+			baseURL+AdminReleaseReservationProcedure,
+			connect.WithSchema(adminMethods.ByName("ReleaseReservation")),
 			connect.WithClientOptions(opts...),
 		),
 		traceMail: connect.NewClient[adminpb.TraceMailRequest, adminpb.TraceMailResponse](
@@ -1211,12 +1200,6 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("VerifyAudit")),
 			connect.WithClientOptions(opts...),
 		),
-		keepAudit: connect.NewClient[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse](
-			httpClient,
-			baseURL+AdminKeepAuditProcedure,
-			connect.WithSchema(adminMethods.ByName("KeepAudit")),
-			connect.WithClientOptions(opts...),
-		),
 		listSessions: connect.NewClient[adminpb.ListSessionsRequest, adminpb.ListSessionsResponse](
 			httpClient,
 			baseURL+AdminListSessionsProcedure,
@@ -1298,8 +1281,7 @@ type adminClient struct {
 	withholdRecords     *connect.Client[adminpb.WithholdRecordsRequest, adminpb.Account]
 	setTerms            *connect.Client[adminpb.SetTermsRequest, adminpb.Account]
 	setTimeZone         *connect.Client[adminpb.SetTimeZoneRequest, adminpb.Account]
-	showFolders         *connect.Client[adminpb.ShowFoldersRequest, adminpb.Folders]
-	setFolders          *connect.Client[adminpb.SetFoldersRequest, adminpb.Folders]
+	setFolders          *connect.Client[adminpb.SetFoldersRequest, adminpb.Account]
 	blockSender         *connect.Client[adminpb.BlockSenderRequest, adminpb.BlockedSenders]
 	renameAccount       *connect.Client[adminpb.RenameAccountRequest, adminpb.Account]
 	broadcast           *connect.Client[adminpb.BroadcastRequest, adminpb.BroadcastResponse]
@@ -1317,7 +1299,7 @@ type adminClient struct {
 	lockAccount         *connect.Client[adminpb.LockAccountRequest, adminpb.LockAccountResponse]
 	unlockAccount       *connect.Client[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse]
 	listDeleted         *connect.Client[adminpb.ListDeletedRequest, adminpb.Deleted]
-	setUndeleteTime     *connect.Client[adminpb.SetUndeleteTimeRequest, adminpb.Deleted]
+	setUndeleteTime     *connect.Client[adminpb.SetUndeleteTimeRequest, adminpb.Account]
 	undelete            *connect.Client[adminpb.UndeleteRequest, adminpb.Deleted]
 	purgeDeleted        *connect.Client[adminpb.PurgeDeletedRequest, adminpb.Deleted]
 	beginImport         *connect.Client[adminpb.BeginImportRequest, adminpb.BeginImportResponse]
@@ -1348,7 +1330,7 @@ type adminClient struct {
 	listAddresses       *connect.Client[adminpb.ListAddressesRequest, adminpb.ListAddressesResponse]
 	removeAddress       *connect.Client[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse]
 	setAlias            *connect.Client[adminpb.SetAliasRequest, adminpb.Alias]
-	releaseHold         *connect.Client[adminpb.ReleaseHoldRequest, adminpb.ReleaseHoldResponse]
+	releaseReservation  *connect.Client[adminpb.ReleaseReservationRequest, adminpb.ReleaseReservationResponse]
 	traceMail           *connect.Client[adminpb.TraceMailRequest, adminpb.TraceMailResponse]
 	listQueue           *connect.Client[adminpb.ListQueueRequest, adminpb.ListQueueResponse]
 	tryQueue            *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
@@ -1386,7 +1368,6 @@ type adminClient struct {
 	declareBodiesLost   *connect.Client[adminpb.DeclareBodiesLostRequest, adminpb.DeclareBodiesLostResponse]
 	listAudit           *connect.Client[adminpb.ListAuditRequest, adminpb.ListAuditResponse]
 	verifyAudit         *connect.Client[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse]
-	keepAudit           *connect.Client[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse]
 	listSessions        *connect.Client[adminpb.ListSessionsRequest, adminpb.ListSessionsResponse]
 	kickSessions        *connect.Client[adminpb.KickSessionsRequest, adminpb.KickSessionsResponse]
 	keyStatus           *connect.Client[adminpb.KeyStatusRequest, adminpb.KeyStatusResponse]
@@ -1698,17 +1679,8 @@ func (c *adminClient) SetTimeZone(ctx context.Context, req *adminpb.SetTimeZoneR
 	return nil, err
 }
 
-// ShowFolders calls altmail.admin.v1.Admin.ShowFolders.
-func (c *adminClient) ShowFolders(ctx context.Context, req *adminpb.ShowFoldersRequest) (*adminpb.Folders, error) {
-	response, err := c.showFolders.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // SetFolders calls altmail.admin.v1.Admin.SetFolders.
-func (c *adminClient) SetFolders(ctx context.Context, req *adminpb.SetFoldersRequest) (*adminpb.Folders, error) {
+func (c *adminClient) SetFolders(ctx context.Context, req *adminpb.SetFoldersRequest) (*adminpb.Account, error) {
 	response, err := c.setFolders.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
@@ -1870,7 +1842,7 @@ func (c *adminClient) ListDeleted(ctx context.Context, req *adminpb.ListDeletedR
 }
 
 // SetUndeleteTime calls altmail.admin.v1.Admin.SetUndeleteTime.
-func (c *adminClient) SetUndeleteTime(ctx context.Context, req *adminpb.SetUndeleteTimeRequest) (*adminpb.Deleted, error) {
+func (c *adminClient) SetUndeleteTime(ctx context.Context, req *adminpb.SetUndeleteTimeRequest) (*adminpb.Account, error) {
 	response, err := c.setUndeleteTime.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
@@ -2132,9 +2104,9 @@ func (c *adminClient) SetAlias(ctx context.Context, req *adminpb.SetAliasRequest
 	return nil, err
 }
 
-// ReleaseHold calls altmail.admin.v1.Admin.ReleaseHold.
-func (c *adminClient) ReleaseHold(ctx context.Context, req *adminpb.ReleaseHoldRequest) (*adminpb.ReleaseHoldResponse, error) {
-	response, err := c.releaseHold.CallUnary(ctx, connect.NewRequest(req))
+// ReleaseReservation calls altmail.admin.v1.Admin.ReleaseReservation.
+func (c *adminClient) ReleaseReservation(ctx context.Context, req *adminpb.ReleaseReservationRequest) (*adminpb.ReleaseReservationResponse, error) {
+	response, err := c.releaseReservation.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -2470,15 +2442,6 @@ func (c *adminClient) VerifyAudit(ctx context.Context, req *adminpb.VerifyAuditR
 	return nil, err
 }
 
-// KeepAudit calls altmail.admin.v1.Admin.KeepAudit.
-func (c *adminClient) KeepAudit(ctx context.Context, req *adminpb.KeepAuditRequest) (*adminpb.KeepAuditResponse, error) {
-	response, err := c.keepAudit.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // ListSessions calls altmail.admin.v1.Admin.ListSessions.
 func (c *adminClient) ListSessions(ctx context.Context, req *adminpb.ListSessionsRequest) (*adminpb.ListSessionsResponse, error) {
 	response, err := c.listSessions.CallUnary(ctx, connect.NewRequest(req))
@@ -2588,8 +2551,7 @@ type AdminHandler interface {
 	WithholdRecords(context.Context, *adminpb.WithholdRecordsRequest) (*adminpb.Account, error)
 	SetTerms(context.Context, *adminpb.SetTermsRequest) (*adminpb.Account, error)
 	SetTimeZone(context.Context, *adminpb.SetTimeZoneRequest) (*adminpb.Account, error)
-	ShowFolders(context.Context, *adminpb.ShowFoldersRequest) (*adminpb.Folders, error)
-	SetFolders(context.Context, *adminpb.SetFoldersRequest) (*adminpb.Folders, error)
+	SetFolders(context.Context, *adminpb.SetFoldersRequest) (*adminpb.Account, error)
 	BlockSender(context.Context, *adminpb.BlockSenderRequest) (*adminpb.BlockedSenders, error)
 	RenameAccount(context.Context, *adminpb.RenameAccountRequest) (*adminpb.Account, error)
 	Broadcast(context.Context, *adminpb.BroadcastRequest) (*adminpb.BroadcastResponse, error)
@@ -2611,7 +2573,7 @@ type AdminHandler interface {
 	LockAccount(context.Context, *adminpb.LockAccountRequest) (*adminpb.LockAccountResponse, error)
 	UnlockAccount(context.Context, *adminpb.UnlockAccountRequest) (*adminpb.UnlockAccountResponse, error)
 	ListDeleted(context.Context, *adminpb.ListDeletedRequest) (*adminpb.Deleted, error)
-	SetUndeleteTime(context.Context, *adminpb.SetUndeleteTimeRequest) (*adminpb.Deleted, error)
+	SetUndeleteTime(context.Context, *adminpb.SetUndeleteTimeRequest) (*adminpb.Account, error)
 	Undelete(context.Context, *adminpb.UndeleteRequest) (*adminpb.Deleted, error)
 	PurgeDeleted(context.Context, *adminpb.PurgeDeletedRequest) (*adminpb.Deleted, error)
 	// Import and export. Each call names the account by an address.
@@ -2646,7 +2608,7 @@ type AdminHandler interface {
 	ListAddresses(context.Context, *adminpb.ListAddressesRequest) (*adminpb.ListAddressesResponse, error)
 	RemoveAddress(context.Context, *adminpb.RemoveAddressRequest) (*adminpb.RemoveAddressResponse, error)
 	SetAlias(context.Context, *adminpb.SetAliasRequest) (*adminpb.Alias, error)
-	ReleaseHold(context.Context, *adminpb.ReleaseHoldRequest) (*adminpb.ReleaseHoldResponse, error)
+	ReleaseReservation(context.Context, *adminpb.ReleaseReservationRequest) (*adminpb.ReleaseReservationResponse, error)
 	// Mail to the outside.
 	TraceMail(context.Context, *adminpb.TraceMailRequest) (*adminpb.TraceMailResponse, error)
 	ListQueue(context.Context, *adminpb.ListQueueRequest) (*adminpb.ListQueueResponse, error)
@@ -2689,7 +2651,6 @@ type AdminHandler interface {
 	// Audit log.
 	ListAudit(context.Context, *adminpb.ListAuditRequest) (*adminpb.ListAuditResponse, error)
 	VerifyAudit(context.Context, *adminpb.VerifyAuditRequest) (*adminpb.VerifyAuditResponse, error)
-	KeepAudit(context.Context, *adminpb.KeepAuditRequest) (*adminpb.KeepAuditResponse, error)
 	// IMAP connections on all nodes, and keys.
 	ListSessions(context.Context, *adminpb.ListSessionsRequest) (*adminpb.ListSessionsResponse, error)
 	KickSessions(context.Context, *adminpb.KickSessionsRequest) (*adminpb.KickSessionsResponse, error)
@@ -2911,12 +2872,6 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminSetTimeZoneProcedure,
 		svc.SetTimeZone,
 		connect.WithSchema(adminMethods.ByName("SetTimeZone")),
-		connect.WithHandlerOptions(opts...),
-	)
-	adminShowFoldersHandler := connect.NewUnaryHandlerSimple(
-		AdminShowFoldersProcedure,
-		svc.ShowFolders,
-		connect.WithSchema(adminMethods.ByName("ShowFolders")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminSetFoldersHandler := connect.NewUnaryHandlerSimple(
@@ -3213,10 +3168,10 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("SetAlias")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminReleaseHoldHandler := connect.NewUnaryHandlerSimple(
-		AdminReleaseHoldProcedure,
-		svc.ReleaseHold,
-		connect.WithSchema(adminMethods.ByName("ReleaseHold")),
+	adminReleaseReservationHandler := connect.NewUnaryHandlerSimple(
+		AdminReleaseReservationProcedure,
+		svc.ReleaseReservation,
+		connect.WithSchema(adminMethods.ByName("ReleaseReservation")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminTraceMailHandler := connect.NewUnaryHandlerSimple(
@@ -3441,12 +3396,6 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("VerifyAudit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminKeepAuditHandler := connect.NewUnaryHandlerSimple(
-		AdminKeepAuditProcedure,
-		svc.KeepAudit,
-		connect.WithSchema(adminMethods.ByName("KeepAudit")),
-		connect.WithHandlerOptions(opts...),
-	)
 	adminListSessionsHandler := connect.NewUnaryHandlerSimple(
 		AdminListSessionsProcedure,
 		svc.ListSessions,
@@ -3559,8 +3508,6 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminSetTermsHandler.ServeHTTP(w, r)
 		case AdminSetTimeZoneProcedure:
 			adminSetTimeZoneHandler.ServeHTTP(w, r)
-		case AdminShowFoldersProcedure:
-			adminShowFoldersHandler.ServeHTTP(w, r)
 		case AdminSetFoldersProcedure:
 			adminSetFoldersHandler.ServeHTTP(w, r)
 		case AdminBlockSenderProcedure:
@@ -3659,8 +3606,8 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminRemoveAddressHandler.ServeHTTP(w, r)
 		case AdminSetAliasProcedure:
 			adminSetAliasHandler.ServeHTTP(w, r)
-		case AdminReleaseHoldProcedure:
-			adminReleaseHoldHandler.ServeHTTP(w, r)
+		case AdminReleaseReservationProcedure:
+			adminReleaseReservationHandler.ServeHTTP(w, r)
 		case AdminTraceMailProcedure:
 			adminTraceMailHandler.ServeHTTP(w, r)
 		case AdminListQueueProcedure:
@@ -3735,8 +3682,6 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminListAuditHandler.ServeHTTP(w, r)
 		case AdminVerifyAuditProcedure:
 			adminVerifyAuditHandler.ServeHTTP(w, r)
-		case AdminKeepAuditProcedure:
-			adminKeepAuditHandler.ServeHTTP(w, r)
 		case AdminListSessionsProcedure:
 			adminListSessionsHandler.ServeHTTP(w, r)
 		case AdminKickSessionsProcedure:
@@ -3896,11 +3841,7 @@ func (UnimplementedAdminHandler) SetTimeZone(context.Context, *adminpb.SetTimeZo
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetTimeZone is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ShowFolders(context.Context, *adminpb.ShowFoldersRequest) (*adminpb.Folders, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ShowFolders is not implemented"))
-}
-
-func (UnimplementedAdminHandler) SetFolders(context.Context, *adminpb.SetFoldersRequest) (*adminpb.Folders, error) {
+func (UnimplementedAdminHandler) SetFolders(context.Context, *adminpb.SetFoldersRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetFolders is not implemented"))
 }
 
@@ -3972,7 +3913,7 @@ func (UnimplementedAdminHandler) ListDeleted(context.Context, *adminpb.ListDelet
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListDeleted is not implemented"))
 }
 
-func (UnimplementedAdminHandler) SetUndeleteTime(context.Context, *adminpb.SetUndeleteTimeRequest) (*adminpb.Deleted, error) {
+func (UnimplementedAdminHandler) SetUndeleteTime(context.Context, *adminpb.SetUndeleteTimeRequest) (*adminpb.Account, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetUndeleteTime is not implemented"))
 }
 
@@ -4096,8 +4037,8 @@ func (UnimplementedAdminHandler) SetAlias(context.Context, *adminpb.SetAliasRequ
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetAlias is not implemented"))
 }
 
-func (UnimplementedAdminHandler) ReleaseHold(context.Context, *adminpb.ReleaseHoldRequest) (*adminpb.ReleaseHoldResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ReleaseHold is not implemented"))
+func (UnimplementedAdminHandler) ReleaseReservation(context.Context, *adminpb.ReleaseReservationRequest) (*adminpb.ReleaseReservationResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ReleaseReservation is not implemented"))
 }
 
 func (UnimplementedAdminHandler) TraceMail(context.Context, *adminpb.TraceMailRequest) (*adminpb.TraceMailResponse, error) {
@@ -4246,10 +4187,6 @@ func (UnimplementedAdminHandler) ListAudit(context.Context, *adminpb.ListAuditRe
 
 func (UnimplementedAdminHandler) VerifyAudit(context.Context, *adminpb.VerifyAuditRequest) (*adminpb.VerifyAuditResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.VerifyAudit is not implemented"))
-}
-
-func (UnimplementedAdminHandler) KeepAudit(context.Context, *adminpb.KeepAuditRequest) (*adminpb.KeepAuditResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.KeepAudit is not implemented"))
 }
 
 func (UnimplementedAdminHandler) ListSessions(context.Context, *adminpb.ListSessionsRequest) (*adminpb.ListSessionsResponse, error) {

@@ -1,0 +1,191 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+type accountSetCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"Any address of the account."`
+	termsFlags
+	Step   string `help:"Put the account into a step of non-payment now, and notify its user: reminder, read-only, deferred, closed; or none." placeholder:"STEP"`
+	Renews *bool  `help:"Say whether a subscription pays by itself, so that the user is reminded only when it is late. Stripe's events set this too." negatable:""`
+
+	Quota         *config.Size `help:"Storage limit, such as 500MB or 2GiB; 0 is no limit." placeholder:"SIZE"`
+	QuotaMessages *uint64      `help:"Messages the account may hold; 0 is no limit." placeholder:"N"`
+
+	TimeZone string    `help:"Time zone of the user's page, notices and vacation days, such as Europe/Stockholm; or default." placeholder:"ZONE"`
+	Mask     *[]string `help:"IMAP capabilities to hide from the next login on; or none. A leading + turns an optional one on: +UIDONLY (breaks some clients), +MESSAGELIMIT=N (at most N messages per command)." placeholder:"LIST"`
+
+	ExpireTrash *expiryTime `help:"Expunge messages after this long in Trash, such as 30d; 0 is never, and plan returns to the plan's time." placeholder:"DURATION"`
+	ExpireJunk  *expiryTime `help:"Expunge messages after this long in Junk, such as 30d; 0 is never, and plan returns to the plan's time." placeholder:"DURATION"`
+	JunkInInbox *bool       `help:"Deliver junk to INBOX, the only folder that POP3 shows, or again to Junk." negatable:""`
+	Undelete    *expiryTime `help:"Keep deleted mail recoverable for this long, such as 3d; 0 is off, and plan returns to the plan's time. Older deleted mail is dropped." placeholder:"DURATION"`
+}
+
+// accountChange is the part of account set that one call of the admin API does.
+type accountChange struct {
+	name    string
+	isGiven bool
+	apply   func(*env, adminClient) (*adminpb.Account, error)
+}
+
+// listChanges returns the changes that the flags ask for. The terms come first, because a plan
+// replaces the quota. The changes that can drop mail come last.
+func (c *accountSetCmd) listChanges() []accountChange {
+	all := []accountChange{
+		{"the plan and payment", c.termsFlags != (termsFlags{}) || c.Step != "" || c.Renews != nil, c.setTerms},
+		{"the quota", c.Quota != nil || c.QuotaMessages != nil, c.setQuota},
+		{"the time zone", c.TimeZone != "", c.setTimeZone},
+		{"the mask", c.Mask != nil, c.setMask},
+		{"the rules for Trash and Junk", c.ExpireTrash != nil || c.ExpireJunk != nil || c.JunkInInbox != nil, c.setFolders},
+		{"the undelete time", c.Undelete != nil, c.setUndeleteTime},
+	}
+	return slices.DeleteFunc(all, func(change accountChange) bool { return !change.isGiven })
+}
+
+func (c *accountSetCmd) checkUsage() error {
+	if len(c.listChanges()) == 0 {
+		return exit.Errorf(exit.Usage, "give at least one flag, such as --plan or --quota; see altmail account set --help")
+	}
+	if c.Mask == nil {
+		return nil
+	}
+	if mask := *c.Mask; len(mask) == 0 || (len(mask) > 1 && slices.Contains(mask, "none")) {
+		return exit.Errorf(exit.Usage, "--mask needs capabilities such as QRESYNC,MOVE, or the word none alone")
+	}
+	return nil
+}
+
+// Run stops at the first change that fails, and names those that were made before it.
+func (c *accountSetCmd) Run(e *env, a adminClient) error {
+	var account *adminpb.Account
+	var done []string
+	var unfinished error
+	for _, change := range c.listChanges() {
+		changed, err := change.apply(e, a)
+		if err != nil && len(done) == 0 {
+			return err
+		}
+		if err != nil {
+			unfinished = exit.Errorf(exit.Partly, "set %s, but stopped at %s: %s",
+				strings.Join(done, ", "), change.name, formatError(err))
+			break
+		}
+		changed.Notes = append(account.GetNotes(), changed.Notes...)
+		account = changed
+		done = append(done, change.name)
+	}
+	if err := c.printChanged(e, account, nil); err != nil {
+		return err
+	}
+	return unfinished
+}
+
+func (c *accountSetCmd) setTerms(e *env, a adminClient) (*adminpb.Account, error) {
+	return a.SetTerms(e.ctx, &adminpb.SetTermsRequest{
+		Address:   c.Address,
+		Plan:      c.Plan,
+		PaidUntil: c.PaidUntil,
+		Customer:  c.Customer,
+		Step:      c.Step,
+		Renews:    c.Renews,
+	})
+}
+
+func (c *accountSetCmd) setQuota(e *env, a adminClient) (*adminpb.Account, error) {
+	account, err := a.SetQuota(e.ctx, &adminpb.SetQuotaRequest{
+		Address:       c.Address,
+		QuotaBytes:    countQuotaBytes(c.Quota),
+		QuotaMessages: c.QuotaMessages,
+	})
+	if err != nil {
+		return nil, err
+	}
+	warnOfTinyQuota(e, account.QuotaBytes)
+	return account, nil
+}
+
+func (c *accountSetCmd) setTimeZone(e *env, a adminClient) (*adminpb.Account, error) {
+	return a.SetTimeZone(e.ctx, &adminpb.SetTimeZoneRequest{Address: c.Address, TimeZone: c.TimeZone})
+}
+
+func (c *accountSetCmd) setMask(e *env, a adminClient) (*adminpb.Account, error) {
+	r := &adminpb.SetMaskRequest{Address: c.Address}
+	if !slices.Contains(*c.Mask, "none") {
+		r.Capabilities = *c.Mask
+	}
+	return a.SetMask(e.ctx, r)
+}
+
+func (c *accountSetCmd) setFolders(e *env, a adminClient) (*adminpb.Account, error) {
+	return a.SetFolders(e.ctx, &adminpb.SetFoldersRequest{
+		Address:     c.Address,
+		Trash:       c.ExpireTrash.encodeExpiry(),
+		Junk:        c.ExpireJunk.encodeExpiry(),
+		JunkInInbox: c.JunkInInbox,
+	})
+}
+
+func (c *accountSetCmd) setUndeleteTime(e *env, a adminClient) (*adminpb.Account, error) {
+	r := &adminpb.SetUndeleteTimeRequest{Address: c.Address}
+	if !c.Undelete.fromPlan {
+		r.KeepSeconds = new(c.Undelete.after.CountSeconds())
+	}
+	return a.SetUndeleteTime(e.ctx, r)
+}
+
+// expiryTime is a duration, or the word plan.
+type expiryTime struct {
+	after    config.Duration
+	fromPlan bool
+}
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (t *expiryTime) UnmarshalText(b []byte) error {
+	t.fromPlan = string(b) == "plan"
+	if t.fromPlan {
+		return nil
+	}
+	err := t.after.UnmarshalText(b)
+	if err != nil {
+		return fmt.Errorf("%w, or the word plan", err)
+	}
+	return nil
+}
+
+// encodeExpiry returns nil for a flag that was not given.
+func (t *expiryTime) encodeExpiry() *adminpb.Expiry {
+	if t == nil {
+		return nil
+	}
+	return &adminpb.Expiry{Seconds: t.after.CountSeconds(), FromPlan: t.fromPlan}
+}
+
+// listFolderSettings returns the rows of account show for the rules of Trash and Junk that are on.
+func listFolderSettings(f *adminpb.Folders) (rows [][]string) {
+	if f.GetTrash().GetSeconds() > 0 {
+		rows = append(rows, []string{"expiry in Trash", formatExpiry(f.Trash)})
+	}
+	if f.GetJunk().GetSeconds() > 0 {
+		rows = append(rows, []string{"expiry in Junk", formatExpiry(f.Junk)})
+	}
+	if f.GetJunkInInbox() {
+		rows = append(rows, []string{"junk is delivered to", "INBOX"})
+	}
+	return rows
+}
+
+func formatExpiry(e *adminpb.Expiry) string {
+	if e.FromPlan {
+		return formatKeepTime(e.Seconds) + ", from the plan"
+	}
+	return formatKeepTime(e.Seconds)
+}
