@@ -121,7 +121,7 @@ func TestSupport(t *testing.T) {
 
 	play("Wants to be erased")
 	refuse(anna)
-	want(run("node3", "! altmail account add anna@example.se --invite"), "is held")
+	want(run("node3", "! altmail account add anna@example.se --invite"), "is reserved")
 
 	// The guide's example.se is the provider's domain, but the demo has another.
 	run("node1", "altmail config set accounts.alias_domains example.se")
