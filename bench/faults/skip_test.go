@@ -60,7 +60,8 @@ func (p *poisoned) awaitOutput(n *lab.Node, text string, args ...string) {
 func (p *poisoned) findInRunbook(text string) string {
 	page, err := os.ReadFile("../../docs/failures.md")
 	p.must(err)
-	for _, match := range regexp.MustCompile(`(?m)^node1# (?:runuser -u altmail -- )?altmail (.*)$`).FindAllStringSubmatch(string(page), -1) {
+	_, runbook, _ := strings.Cut(string(page), "\n## An entry stops every node\n")
+	for _, match := range regexp.MustCompile(`(?m)^node1# (?:runuser -u altmail -- )?altmail (.*)$`).FindAllStringSubmatch(runbook, -1) {
 		if strings.Contains(match[1], text) {
 			return match[1]
 		}
