@@ -48,7 +48,7 @@ func convertAlias(a provision.Alias) *adminpb.Alias {
 func (s *Server) ReleaseReservation(
 	ctx context.Context, r *adminpb.ReleaseReservationRequest,
 ) (*adminpb.ReleaseReservationResponse, error) {
-	reserved, err := s.c.Provision.ReleaseHold(ctx, r.Address)
+	reserved, err := s.c.Provision.ReleaseReservation(ctx, r.Address)
 	return &adminpb.ReleaseReservationResponse{WasReserved: reserved}, err
 }
 

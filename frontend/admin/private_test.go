@@ -20,7 +20,9 @@ import (
 func newPrivateRemote(t *testing.T) (*remote, string) {
 	r := newRemote(t)
 	p, ctx := r.srv.c.Provision, t.Context()
-	p.Policy = func() provision.Policy { return provision.Policy{Aliases: 5, UndoClose: time.Hour, Hold: time.Hour} }
+	p.Policy = func() provision.Policy {
+		return provision.Policy{Aliases: 5, UndoClose: time.Hour, Reservation: time.Hour}
+	}
 	anna := r.AddAccount("anna@example.org", "secret")
 	r.AddAccount("bo@example.org", "secret")
 	err := errors.Join(

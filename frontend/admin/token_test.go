@@ -32,7 +32,7 @@ func newRemote(t *testing.T) *remote {
 	s := storetest.New(t)
 	r := &remote{T: t, Stack: s, srv: newServer(s, &connected{})}
 	r.srv.c.Provision.Policy = func() provision.Policy {
-		return provision.Policy{DefaultQuota: 77, UndoClose: time.Hour, Hold: time.Hour}
+		return provision.Policy{DefaultQuota: 77, UndoClose: time.Hour, Reservation: time.Hour}
 	}
 	r.srv.c.Provision.Domains.Provider = func() domain.Provider { return domain.Provider{Domain: "example.org"} }
 	r.handler = r.srv.Remote()

@@ -66,11 +66,11 @@ func newShop(t *testing.T) *shop {
 	t.Parallel()
 	store := storetest.NewWith(t, storetest.Options{GiveUp: 20 * time.Millisecond})
 	s := &shop{T: t, ctx: t.Context(), store: store, policy: provision.Policy{
-		SignUp:    true,
-		Hold:      365 * day,
-		UndoClose: 7 * day,
-		Schedule:  provision.Schedule{RemindBefore: 7 * day, ReadOnlyAfter: 14 * day, DeferAfter: 30 * day, CloseAfter: 60 * day},
-		Provider:  provision.Provider{PaymentURL: portal},
+		SignUp:      true,
+		Reservation: 365 * day,
+		UndoClose:   7 * day,
+		Schedule:    provision.Schedule{RemindBefore: 7 * day, ReadOnlyAfter: 14 * day, DeferAfter: 30 * day, CloseAfter: 60 * day},
+		Provider:    provision.Provider{PaymentURL: portal},
 	}}
 	rules := &provision.Service{
 		Lookup:  store.Lookup,

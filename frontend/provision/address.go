@@ -99,8 +99,8 @@ func (s *Service) SetAlias(ctx context.Context, address string, note *string, of
 	return alias, nil
 }
 
-// ReleaseHold lets any account have a reserved address, and reports whether it was reserved.
-func (s *Service) ReleaseHold(ctx context.Context, address string) (reserved bool, err error) {
+// ReleaseReservation lets any account have a reserved address, and reports whether it was reserved.
+func (s *Service) ReleaseReservation(ctx context.Context, address string) (reserved bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := checkAddress(address); err != nil {

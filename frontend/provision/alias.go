@@ -317,7 +317,7 @@ func (s *Service) ReleaseAlias(ctx context.Context, id mailstore.AccountID, addr
 // removeAlias makes a change remove and reserve an address. Its note, targets and senders go with it.
 func (s *Service) removeAlias(c *commit.AccountChange, stored string) {
 	c.Remove = stored
-	c.Reservation = s.readPolicy().Hold
+	c.Reservation = s.readPolicy().Reservation
 }
 
 // SetOwnForward replaces the targets of one of a user's addresses. Ending a forward is allowed

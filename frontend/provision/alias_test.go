@@ -121,7 +121,7 @@ func TestReservations(t *testing.T) {
 	if got, err := s.ListAliases(s.ctx, s.anna); err != nil || fmt.Sprint(got[1:]) != "[{"+shop+"  false false true []}]" {
 		t.Errorf("the alias returns as %v, %v", got, err)
 	}
-	s.is(dropValue(s.ReleaseHold(s.ctx, "loop0@example.org")), nil)
+	s.is(dropValue(s.ReleaseReservation(s.ctx, "loop0@example.org")), nil)
 	s.is(s.ClaimAlias(s.ctx, s.bo, "loop0@example.org", ""), nil)
 
 	s.pass(364 * day)

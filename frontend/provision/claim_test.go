@@ -135,7 +135,7 @@ func TestLookAlikesEndWithTheReservation(t *testing.T) {
 	s.is(s.ClaimAlias(s.ctx, s.anna, "shop@example.org", ""), nil)
 	s.is(dropValue(s.EraseAccount(s.ctx, anna)), nil)
 	s.is(s.ClaimAlias(s.ctx, s.bo, "sh0p@example.org", ""), mailstore.ErrExists)
-	s.is(dropValue(s.ReleaseHold(s.ctx, "shop@example.org")), nil)
+	s.is(dropValue(s.ReleaseReservation(s.ctx, "shop@example.org")), nil)
 	s.is(dropValue(s.AddAddress(s.ctx, bo, "shop@example.org", true)), nil)
 	s.is(dropValue(s.Lookup.Login(s.ctx, "shop@example.org")), nil) // it is no longer private
 

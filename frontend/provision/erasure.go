@@ -201,7 +201,7 @@ func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccou
 		}
 		c.Erase = now.mayErase(c.Terms, c.Info.Suspended) && !c.Terms.IsPreserved()
 		if !c.Terms.IsPending() { // its address has never got mail
-			c.Reservation = now.policy.Hold
+			c.Reservation = now.policy.Reservation
 		}
 		return nil
 	})

@@ -21,8 +21,8 @@ type Policy struct {
 	AliasDomains []string
 	// Reserved lists the local parts that are reserved beside the built-in ones.
 	Reserved []string
-	// Hold is how long a removed address is kept from other accounts.
-	Hold time.Duration
+	// Reservation is how long a removed address is kept from other accounts.
+	Reservation time.Duration
 	// UndoClose is the time between the announcement of a close and the erasure. With 0, no
 	// account is erased automatically.
 	UndoClose time.Duration

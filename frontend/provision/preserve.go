@@ -193,7 +193,7 @@ func (s *Service) concealAccount(ctx context.Context, a closedAccount) error {
 // eraseUnlessPreserved begins an account's erasure. If the account is preserved, the operator gets a
 // refusal. For a token it is closed and concealed instead.
 func (s *Service) eraseUnlessPreserved(ctx context.Context, id mailstore.AccountID, address string) error {
-	err := s.Commit.EraseAccount(ctx, id, s.readPolicy().Hold)
+	err := s.Commit.EraseAccount(ctx, id, s.readPolicy().Reservation)
 	if !errors.Is(err, mailstore.ErrNotPermitted) {
 		return err
 	}

@@ -45,7 +45,7 @@ func (noPeers) Handle(cluster.Method, cluster.Handler) {}
 func newShop(t *testing.T) *shop {
 	store, log := storetest.New(t), slog.New(slog.DiscardHandler)
 	s := &shop{T: t, ctx: t.Context(), store: store, policy: Policy{
-		Aliases: 2, Hold: 365 * day, UndoClose: 7 * day, Schedule: Schedule{7 * day, 14 * day, 30 * day, 60 * day},
+		Aliases: 2, Reservation: 365 * day, UndoClose: 7 * day, Schedule: Schedule{7 * day, 14 * day, 30 * day, 60 * day},
 	}}
 	s.Service = &Service{
 		Lookup: store.Lookup, Commit: store.Commit, Log: log, Policy: func() Policy { return s.policy },

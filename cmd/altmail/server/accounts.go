@@ -98,7 +98,7 @@ func (n *Node) readAccountPolicy() provision.Policy {
 		Aliases:      a.Aliases,
 		AliasDomains: a.AliasDomains,
 		Reserved:     a.Reserved,
-		Hold:         time.Duration(a.Reservation),
+		Reservation:  time.Duration(a.Reservation),
 		UndoClose:    time.Duration(a.UndoClose),
 		Contact:      c.Provider.Contact,
 		Provider:     c.Provider.DescribeBrand(),

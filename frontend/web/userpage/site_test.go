@@ -74,7 +74,7 @@ func newSite(t *testing.T) *site {
 		Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Clients: clients, Log: log,
 			Audit: s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
 			Policy: func() provision.Policy {
-				return provision.Policy{Aliases: 5, UndoClose: time.Hour, Hold: time.Hour, Provider: s.provider}
+				return provision.Policy{Aliases: 5, UndoClose: time.Hour, Reservation: time.Hour, Provider: s.provider}
 			},
 		},
 		Auth: must(auth.New(s.Lookup, 2, nil, log)), Now: s.Now,
