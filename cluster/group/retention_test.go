@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // memLog is a log in memory that also forgets.
@@ -97,6 +99,7 @@ func TestLogSizes(t *testing.T) {
 // TestKeptForAbsent: entries that a stopped member lacks stay, up to TrailingBytes.
 // Most entries that all members have are deleted.
 func TestKeptForAbsent(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	tune := fastTuning()
 	tune.TrailingBytes = 4 << 20
 	w := newWorld(t, 3, tune)

@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // cable relays bytes between a dialer and an address. It can be cut silently, like a
@@ -125,6 +126,7 @@ func TestHalfOpen(t *testing.T) {
 // TestSlowLine: a large frame takes many pings' time, but it moves, so the
 // line is not taken for dead by either side.
 func TestSlowLine(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	w := newWorld(t)
 	// An interval that a busy machine does not sleep through.

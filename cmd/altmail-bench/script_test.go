@@ -9,6 +9,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 func TestMain(m *testing.M) {
@@ -17,6 +18,7 @@ func TestMain(m *testing.M) {
 
 // TestScripts runs the scripts in testdata against a new build of altmail.
 func TestScripts(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	dir := t.TempDir()
 	program, err := lab.Build(t.Context(), dir)
 	if err != nil {

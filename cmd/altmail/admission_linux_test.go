@@ -22,6 +22,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/customer"
 	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/demo"
 )
@@ -176,6 +177,7 @@ func TestEveryListenerHasAdmission(t *testing.T) {
 }
 
 func TestCustomersAmongStrangers(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	g := startGuardedNode(t)
 	for _, l := range g.public {

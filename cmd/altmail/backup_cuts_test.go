@@ -13,6 +13,7 @@ import (
 	"sync"
 	"testing"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -143,6 +144,7 @@ func (c *cable) cut() {
 // it pulls from, and by a cut of the network. The repository is valid each time,
 // and the next pull goes on.
 func TestPullCut(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

@@ -24,6 +24,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/emersion/go-imap/v2"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
@@ -38,6 +39,7 @@ type drilling struct {
 }
 
 func TestBackupDrill(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := &drilling{
 		offloading: &offloading{outside: newOutside(t), store: offloadtest.NewStore(t)},

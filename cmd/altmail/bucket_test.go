@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
@@ -70,6 +71,7 @@ func (o *offloading) compareMail(n *demo.Node) {
 
 // TestOffloadedMailSurvives follows offloaded mail through restores, a recovery, a repair and a detach.
 func TestOffloadedMailSurvives(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := &offloading{outside: newOutside(t), store: offloadtest.NewStore(t)}
 	o.keys, o.cluster = filepath.Join(o.dir, "keys"), o.demo("a")

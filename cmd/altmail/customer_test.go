@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/customer"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -40,6 +41,7 @@ func (c *customers) visitBoth(n *demo.Node, when string, visit func(*customer.Cu
 // TestCustomerData follows the data of plans, credentials, the page, undelete and the trace through
 // a change of the root key, a theft, a recovery, a restore and an erasure.
 func TestCustomerData(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

@@ -13,6 +13,7 @@ import (
 
 	"github.com/emersion/go-imap/v2"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -62,6 +63,7 @@ func flipBit(n *demo.Node, pattern string, eighth int) error {
 // not: no client ever sees a wrong byte, and the node is complete and consistent
 // again, by itself or when it is started as systemd does.
 func TestDamage(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
@@ -184,6 +186,7 @@ func (o *outside) hurt(d *demo.Cluster, n *demo.Node, file string, running bool,
 // A node with a truncated or missing state file heals at its first start. A node
 // without its keyring is not mistaken for a new one.
 func TestLostFiles(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")

@@ -24,6 +24,7 @@ import (
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/node"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/demo"
@@ -202,6 +203,7 @@ func (th thief) opens(o *outside, n *demo.Node) (found []string) {
 // of the previously stolen data. Before that, the same search finds everything, which shows that it
 // would detect a failed erasure.
 func TestErased(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
 )
 
@@ -90,6 +91,7 @@ func (o *outside) wantManageSieveLogin(n *demo.Node, user, password string, want
 // TestMailLogins sets a password from a file in windows-1252, uses it in three spellings, and then
 // allows only app passwords.
 func TestMailLogins(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

@@ -9,12 +9,14 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/node"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // TestRestoredCopy restores a copy of node 3 after deliveries that node 2 missed.
 // Only node 1 has that mail, and it starts last.
 func TestRestoredCopy(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	o := newOutside(t)
 	d := o.demo("a")
 	o.must(d.Start(3))

@@ -73,7 +73,7 @@ func cmdSubmit(ts *testscript.TestScript, neg bool, args []string) {
 		expect("RCPT TO:<"+to+">", "250")
 	}
 	expect("DATA", "354")
-	_, id, _ := strings.Cut(expect("From: "+args[1]+"\r\nSubject: Hello\r\n\r\nHello.\r\n.", "250"), "queued as ")
+	_, id, _ := strings.Cut(expect("From: "+args[1]+"\r\nSubject: Hello\r\n\r\nHello.\r\n.", "250"), " as ") // queued or stored
 	ts.Setenv("ID", strings.Fields(id)[0])
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -55,14 +56,9 @@ func TestMain(m *testing.M) {
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	testscript.Run(t, testscript.Params{
-		Dir: "testdata/script",
-		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"configure": cmdConfigure, "certificate": cmdCertificate, "reload": cmdReload, "monitor": cmdMonitor, "capture": cmdCapture,
-			"announces": cmdAnnounces, "smarthost": cmdSmarthost, "submit": cmdSubmit, "receive": cmdReceive, "prints": cmdPrints,
-			"exits": cmdExits, "await": cmdAwait, "awaitfile": cmdAwaitFile, "nodeconfig": cmdNodeConfig,
-			"zone": cmdZone, "term": cmdTerm, "crash": cmdCrash, "greets": cmdGreets, "guess": cmdGuess, "drain": cmdDrain,
-			"mailtree": cmdMailTree, "keysource": cmdKeySource, "moves": cmdMoves, "shake": cmdShake, "dovecot": cmdDovecot, "holds": cmdHolds,
-		},
+		Dir:                "testdata/script",
+		Cmds:               listScriptCommands(),
+		Condition:          checkCondition,
 		RequireUniqueNames: true,
 		Setup: func(env *testscript.Env) error {
 			env.Values[zoneKey{}] = sync.OnceValue(func() *dnstest.Server { return dnstest.Start(t, "") })
@@ -77,6 +73,24 @@ func TestScripts(t *testing.T) {
 		// deadline covers all scripts on a busy machine.
 		Deadline: time.Now().Add(10 * time.Minute),
 	})
+}
+
+func listScriptCommands() map[string]func(*testscript.TestScript, bool, []string) {
+	return map[string]func(*testscript.TestScript, bool, []string){
+		"configure": cmdConfigure, "certificate": cmdCertificate, "reload": cmdReload, "monitor": cmdMonitor, "capture": cmdCapture,
+		"announces": cmdAnnounces, "smarthost": cmdSmarthost, "submit": cmdSubmit, "receive": cmdReceive, "prints": cmdPrints,
+		"exits": cmdExits, "await": cmdAwait, "awaitfile": cmdAwaitFile, "nodeconfig": cmdNodeConfig,
+		"zone": cmdZone, "term": cmdTerm, "crash": cmdCrash, "greets": cmdGreets, "guess": cmdGuess, "drain": cmdDrain,
+		"mailtree": cmdMailTree, "keysource": cmdKeySource, "moves": cmdMoves, "shake": cmdShake, "dovecot": cmdDovecot, "holds": cmdHolds,
+	}
+}
+
+// checkCondition gives scripts the condition [slow], which holds if the slow tests run.
+func checkCondition(name string) (bool, error) {
+	if name != "slow" {
+		return false, fmt.Errorf("unknown condition %q", name)
+	}
+	return slowtest.IsEnabled(), nil
 }
 
 // cmdCapture sets a variable to the first group of a pattern in the last standard output.

@@ -17,6 +17,7 @@ import (
 	"github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/cluster/group"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
 )
 
@@ -138,6 +139,7 @@ func (o *outside) expungeInbox(n *demo.Node, a demo.Account) {
 // its index, catches up by a snapshot or joins later. All of them remove the index when the account
 // is locked, and erase deleted mail from it.
 func TestAllNodesIndex(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/customer"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/frontend/billing/stripe/stripetest"
 )
@@ -27,6 +28,7 @@ type shop struct {
 // TestStripeInCluster plays Stripe and its customers against real nodes. At the end it searches all that
 // the nodes have stored for the payer's name.
 func TestStripeInCluster(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
