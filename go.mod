@@ -9,7 +9,7 @@ godebug x509negativeserial=1
 require (
 	blitiri.com.ar/go/spf v1.6.0
 	connectrpc.com/connect v1.21.1
-	filippo.io/age v1.4.0
+	filippo.io/age v1.3.2
 	github.com/HdrHistogram/hdrhistogram-go v1.4.0
 	github.com/alecthomas/kong v1.17.0
 	github.com/anishathalye/porcupine v1.3.1
