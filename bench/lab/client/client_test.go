@@ -181,6 +181,21 @@ func TestIMAP(t *testing.T) {
 	}
 }
 
+func TestHangUpDuringIdleIsTemporary(t *testing.T) {
+	addr := serve(t, "* OK hello\r\n",
+		`LOGIN "a" "b"`, "TAG OK [CAPABILITY IMAP4rev1] in\r\n",
+		"IDLE", "+ idling\r\n",
+	)
+	c, err := DialIMAP(addr, "a", "b", time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if err := c.Idle(time.Minute); !IsTemporary(err) {
+		t.Errorf("IDLE returns %v, which is not a temporary error", err)
+	}
+}
+
 func TestDeliver(t *testing.T) {
 	ehlo, mail := "EHLO faults.example.org", "MAIL FROM:<writer@example.org>"
 	begin := []string{ehlo, "250-x\r\n250 PIPELINING\r\n", mail, "250 ok\r\n", "RCPT TO:<a@x>", "250 ok\r\n", "DATA", "354 go\r\n", "A: b", "", "", "", "..x", ""}

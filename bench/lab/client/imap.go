@@ -303,11 +303,11 @@ func (c *IMAP) Idle(d time.Duration) error {
 		return err
 	}
 	if err := c.SetReadDeadline(time.Now().Add(d)); err != nil {
-		return err
+		return &ConnError{c.step, err}
 	}
 	// Peek consumes nothing, so EndIdle reads a response in progress in full.
 	if _, err := c.r.Peek(1); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-		return err
+		return &ConnError{c.step, err}
 	}
 	return c.EndIdle()
 }

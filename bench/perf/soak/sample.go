@@ -51,11 +51,11 @@ func (t *test) takeSamples() {
 		s.Minute = time.Since(began).Minutes()
 		for _, n := range nodes {
 			usage, err := measureNode(t.ctx, n)
-			if err == nil {
-				s.Nodes[n.Name] = usage
-			} else if n.Up() {
+			if err != nil {
 				fmt.Fprintf(t.Progress, "no sample of %s: %v\n", n.Name, err)
+				continue
 			}
+			s.Nodes[n.Name] = usage
 		}
 		t.result.Samples = append(t.result.Samples, s)
 	}
