@@ -23,7 +23,7 @@ type accountCmd struct {
 	Show    accountShowCmd    `cmd:"" help:"Show one account."`
 	Passwd  accountPasswdCmd  `cmd:"" help:"Set an account's password, and remove its app passwords."`
 	Reset   accountResetCmd   `cmd:"" help:"Print a one-time link with which the user chooses a password, or reset two-step login."`
-	Set     accountSetCmd     `cmd:"" help:"Change an account's plan, payment, quota or other settings. Exits 3 if only some changes were made."`
+	Set     accountSetCmd     `cmd:"" help:"Change an account's plan, payment, quota or other settings."`
 	Rename  accountRenameCmd  `cmd:"" help:"Change an account's main address."`
 	Share   accountShareCmd   `cmd:"" help:"Share a mailbox with another account, or list an account's shares."`
 	Sending accountSendingCmd `cmd:"" help:"Show, delay, freeze or resume an account's mail to the outside."`

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -30,15 +29,20 @@ type accountSetCmd struct {
 	Undelete    *expiryTime `help:"Keep deleted mail recoverable for this long, such as 3d; 0 is off, and plan returns to the plan's time. Older deleted mail is dropped." placeholder:"DURATION"`
 }
 
-// accountChange is the part of account set that one call of the admin API does.
+// Help is shown below the summary.
+func (c *accountSetCmd) Help() string {
+	return "One command changes one of these: the plan and payment, the quota, the time zone, the mask, " +
+		"the rules for Trash and Junk, or the undelete time."
+}
+
+// accountChange is what one call of the admin API can set.
 type accountChange struct {
 	name    string
 	isGiven bool
 	apply   func(*env, adminClient) (*adminpb.Account, error)
 }
 
-// listChanges returns the changes that the flags ask for. The terms come first, because a plan
-// replaces the quota. The changes that can drop mail come last.
+// listChanges returns the changes that the flags ask for.
 func (c *accountSetCmd) listChanges() []accountChange {
 	all := []accountChange{
 		{"the plan and payment", c.termsFlags != (termsFlags{}) || c.Step != "" || c.Renews != nil, c.setTerms},
@@ -52,8 +56,15 @@ func (c *accountSetCmd) listChanges() []accountChange {
 }
 
 func (c *accountSetCmd) checkUsage() error {
-	if len(c.listChanges()) == 0 {
+	changes := c.listChanges()
+	if len(changes) == 0 {
 		return exit.Errorf(exit.Usage, "give at least one flag, such as --plan or --quota; see altmail account set --help")
+	}
+	// A command does all that it was asked, or fails (H26). A second call could fail after the first
+	// has taken effect.
+	if len(changes) > 1 {
+		return exit.Errorf(exit.Usage, "nothing was changed: set %s in one command, and %s in another",
+			changes[0].name, changes[1].name)
 	}
 	if c.Mask == nil {
 		return nil
@@ -64,29 +75,9 @@ func (c *accountSetCmd) checkUsage() error {
 	return nil
 }
 
-// Run stops at the first change that fails, and names those that were made before it.
 func (c *accountSetCmd) Run(e *env, a adminClient) error {
-	var account *adminpb.Account
-	var done []string
-	var unfinished error
-	for _, change := range c.listChanges() {
-		changed, err := change.apply(e, a)
-		if err != nil && len(done) == 0 {
-			return err
-		}
-		if err != nil {
-			unfinished = exit.Errorf(exit.Partly, "set %s, but stopped at %s: %s",
-				strings.Join(done, ", "), change.name, formatError(err))
-			break
-		}
-		changed.Notes = append(account.GetNotes(), changed.Notes...)
-		account = changed
-		done = append(done, change.name)
-	}
-	if err := c.printChanged(e, account, nil); err != nil {
-		return err
-	}
-	return unfinished
+	account, err := c.listChanges()[0].apply(e, a)
+	return c.printChanged(e, account, err)
 }
 
 func (c *accountSetCmd) setTerms(e *env, a adminClient) (*adminpb.Account, error) {

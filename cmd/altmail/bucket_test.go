@@ -121,6 +121,7 @@ func (o *offloading) attachAndPull() {
 	o.expect(n, exit.Done, "config set store.erase_within 1m")
 	o.expect(n, exit.Done, "bucket attach BUCKET --s3-keys KEYS --min-size 4KiB --json", `"attached": true`)
 	o.expect(n, exit.Usage, "bucket set")
+	o.expect(n, exit.Partly, "bucket set --after 0s --timeout 1ms", "the nodes go on by themselves")
 	o.expect(n, exit.Done, "bucket set --after 0s --timeout 10m", "(3 bodies) in the bucket")
 	// The former root key is destroyed, so the records must have been sealed again.
 	o.expect(n, exit.Done, "key rotate", "the former one is destroyed")

@@ -248,6 +248,9 @@ func apiError(err error) error {
 	case errors.Is(err, mailstore.ErrImporting):
 		code = connect.CodeFailedPrecondition
 		err = fmt.Errorf("%w; run it again, or end it with --abandon", err)
+	case err == mailstore.ErrNotPermitted: // the state machine gives no reason
+		code = connect.CodeFailedPrecondition
+		err = fmt.Errorf("%w; if the account is suspended, first run: altmail account resume", err)
 	case errors.Is(err, cluster.ErrQuorum), errors.Is(err, mailstore.ErrNotPermitted), errors.Is(err, cluster.ErrRefused),
 		errors.Is(err, mailstore.ErrSuspended), errors.Is(err, mailstore.ErrLocked), errors.Is(err, member.ErrRemoved),
 		errors.Is(err, commit.ErrUnsupported):

@@ -240,8 +240,12 @@ func (l *Log) Keep(ctx context.Context, days uint32) error {
 }
 
 // ReadKeepDays returns for how many days records are kept, as this node knows it.
-func (l *Log) ReadKeepDays() (uint32, error) {
+func (l *Log) ReadKeepDays() (days uint32, err error) {
 	r := l.c.Directory.Read()
+	defer func() { err = errors.Join(err, r.Close()) }()
 	head, err := r.AuditHead()
-	return cmp.Or(head.Days, directory.DefaultAuditDays), errors.Join(err, r.Close())
+	if err != nil {
+		return 0, err
+	}
+	return cmp.Or(head.Days, directory.DefaultAuditDays), nil
 }

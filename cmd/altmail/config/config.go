@@ -59,7 +59,7 @@ type Config struct {
 	Log     Log     `toml:"log" comment:"The trace, and the mail log on standard error with one line per message and per login."`
 	Audit   Audit   `toml:"audit" comment:"The audit log."`
 
-	Accounts Accounts `toml:"accounts" comment:"Aliases, non-payment and closing. See docs/accounts.md."`
+	Accounts Accounts `toml:"accounts" comment:"Aliases, non-payment and closing. See docs/accounts.md and docs/plans.md."`
 
 	Junk Junk `toml:"junk" comment:"Judgement of mail on port 25. Junk goes to the Junk mailbox or is refused; nothing is dropped. See docs/filtering.md."`
 
