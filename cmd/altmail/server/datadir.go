@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -101,7 +102,7 @@ func CheckNoStores(cfg *config.Config, code int) error {
 		}
 		return exit.Errorf(code, "%s holds data (%s), but its keyring is missing or incomplete. "+
 			"If altmail backup restore was interrupted, run it again. Otherwise put %s back; "+
-			"if it is lost, move the directory away and replace this node (\"A node is lost\" in the runbook) or restore a backup",
+			"if it is lost, move the directory away and replace this node (\"A node is lost\" in docs/failures.md) or restore a backup",
 			cfg.DataDir, filepath.Base(dir), cfg.KeyringPath())
 	}
 	return nil
@@ -110,14 +111,19 @@ func CheckNoStores(cfg *config.Config, code int) error {
 // holdsData reports whether a directory exists and is not empty. An empty one may be a mount point
 // that the operator has prepared.
 func holdsData(dir string) (bool, error) {
-	entries, err := os.ReadDir(dir)
+	f, err := os.Open(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
 	}
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != "lost+found" }), nil
+	defer f.Close()
+	names, err := f.Readdirnames(2)
+	if err != nil && err != io.EOF {
+		return false, err
+	}
+	return slices.ContainsFunc(names, func(name string) bool { return name != "lost+found" }), nil
 }
 
 // noNode returns the error for a data directory without the keyring of a node.
@@ -125,7 +131,8 @@ func noNode(cfg *config.Config) error {
 	if err := CheckNoStores(cfg, exit.Config); err != nil {
 		return err
 	}
-	return exit.Errorf(exit.Config, "%s is not a node yet: altmail cluster init or cluster join comes first", cfg.DataDir)
+	return exit.Errorf(exit.Config, "%s is not a node yet; see docs/install.md. If it was one, check that its disk is "+
+		"mounted, and then see \"A node is lost\" in docs/failures.md", cfg.DataDir)
 }
 
 func openKeyring(cfg *config.Config, src keyring.Source) (*keyring.Ring, error) {

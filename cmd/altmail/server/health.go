@@ -44,6 +44,7 @@ func (n *Node) localWarnings() []string {
 	return slices.Concat(
 		n.settings.ListWarnings(),
 		n.listCertificateWarnings(),
+		n.listKeyringWarnings(),
 		n.gate.ListWarnings(),
 		n.port.Gate().ListWarnings(),
 		n.throttle.ListWarnings(),

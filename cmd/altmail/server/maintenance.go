@@ -58,6 +58,7 @@ func (n *Node) startMaintenance() {
 	n.runTask(n.indexer.Run)
 	n.runTask(n.shareSearchedAccounts)
 	n.runTask(n.upkeep.Run)
+	n.runTask(n.watchData)
 }
 
 // notifyIndexer passes the changed accounts to the indexer until the node ends.

@@ -59,7 +59,7 @@ func OpenState(fs vfs.FS, cfg *config.Config, ring *keyring.Ring, id member.Iden
 	}
 	hasOthers := slices.ContainsFunc(id.Peers, func(p member.Node) bool { return p.ID != id.Node })
 	if !hasOthers {
-		return nil, exit.Errorf(exit.Failed, "the state in %s is damaged, and there is no other node to fetch it from: run altmail backup restore with an empty data directory, or see \"Damaged disks\" in the runbook", cfg.StateDir())
+		return nil, exit.Errorf(exit.Failed, "the state in %s is damaged, and there is no other node to fetch it from: run altmail backup restore with an empty data directory, or see \"Damaged disks\" in docs/failures.md", cfg.StateDir())
 	}
 	o.Logger.Error("the state is damaged; moving it aside and fetching a copy from another node; check this disk", "dir", cfg.DamagedStateDir())
 	found()

@@ -1,0 +1,90 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/node"
+	"altmail.se/altmail/cmd/altmail/config"
+)
+
+// dataCheckInterval is how long a node may go on after its data has been deleted.
+const dataCheckInterval = time.Second
+
+// dataWatch notices that the directory of a store was deleted, emptied or replaced. The store itself
+// does not, because writes to a deleted file succeed for as long as it is open.
+type dataWatch struct {
+	cfg  *config.Config
+	seen map[string]os.FileInfo // the directories that have existed, by path
+}
+
+// checkStores returns an error if a store of the node, or of one of its mail groups, has lost its
+// directory since an earlier call.
+func (w *dataWatch) checkStores(mailGroups []cluster.GroupID) error {
+	dirs := []string{
+		w.cfg.StateDir(),
+		node.JournalDir(w.cfg.DataDir),
+		node.GroupDir(w.cfg.DataDir, cluster.Directory),
+	}
+	for _, g := range mailGroups {
+		dirs = append(dirs, node.GroupDir(w.cfg.DataDir, g), filepath.Join(w.cfg.BodyDir(), g.String()))
+	}
+	for _, dir := range dirs {
+		if w.hasLostData(dir) {
+			return fmt.Errorf("%s was deleted or replaced while the node ran; "+
+				"if the node does not start again, see \"A node is lost\" in docs/failures.md", dir)
+		}
+	}
+	return nil
+}
+
+// hasLostData reports whether a directory no longer holds the data that it held. Other errors, such
+// as a lack of descriptors, prove no loss and must not stop the node.
+func (w *dataWatch) hasLostData(dir string) bool {
+	former, hasExisted := w.seen[dir]
+	current, err := os.Stat(dir)
+	if err != nil {
+		return hasExisted && errors.Is(err, os.ErrNotExist)
+	}
+	w.seen[dir] = current
+	if hasExisted && !os.SameFile(former, current) {
+		return true
+	}
+	if filepath.Dir(dir) == w.cfg.BodyDir() { // a group may have no bodies
+		return false
+	}
+	holds, err := holdsData(dir)
+	return err == nil && !holds
+}
+
+// watchData ends the process when its data is gone. It would otherwise count towards the majority
+// that has a change on disk.
+func (n *Node) watchData(ctx context.Context) {
+	watch := &dataWatch{cfg: n.cfg, seen: map[string]os.FileInfo{}}
+	for {
+		if err := watch.checkStores(n.node.Mail()); err != nil {
+			n.die(err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-cluster.Tick(dataCheckInterval):
+		}
+	}
+}
+
+// listKeyringWarnings returns a line of cluster status if the keyring's file is gone. The node does
+// not stop, because it may have the last copy of the keys in its memory.
+func (n *Node) listKeyringWarnings() []string {
+	_, err := os.Stat(n.cfg.KeyringPath())
+	if !errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return []string{"it WILL NOT START AGAIN, because " + n.cfg.KeyringPath() + " is missing; " +
+		"put that file back, or pull a backup and replace the node (altmail cluster leave)"}
+}

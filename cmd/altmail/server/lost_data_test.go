@@ -1,0 +1,46 @@
+package server
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/fstest"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cmd/altmail/config"
+)
+
+func TestDataWatchNoticesEachLoss(t *testing.T) {
+	content := fstest.MapFS{"file": {}}
+	losses := map[string]func(dir string) error{
+		"deleted":  os.RemoveAll,
+		"emptied":  func(dir string) error { return os.Remove(filepath.Join(dir, "file")) },
+		"replaced": func(dir string) error { return errors.Join(os.Rename(dir, dir+".old"), os.CopyFS(dir, content)) },
+	}
+	groups := []cluster.GroupID{1}
+	for _, store := range []string{"state", "journal", "groups/0", "groups/1", "bodies/1"} {
+		for how, loseData := range losses {
+			t.Run(store+" "+how, func(t *testing.T) {
+				w := &dataWatch{cfg: &config.Config{DataDir: t.TempDir()}, seen: map[string]os.FileInfo{}}
+				dir := filepath.Join(w.cfg.DataDir, store)
+				if err := os.CopyFS(dir, content); err != nil {
+					t.Fatal(err)
+				}
+				// The other stores have never existed, so they have lost nothing.
+				for range 2 {
+					if err := w.checkStores(groups); err != nil {
+						t.Fatal(err)
+					}
+				}
+				if err := loseData(dir); err != nil {
+					t.Fatal(err)
+				}
+				isHarmless := store == "bodies/1" && how == "emptied"
+				if err := w.checkStores(groups); (err == nil) != isHarmless {
+					t.Errorf("the check returns %v", err)
+				}
+			})
+		}
+	}
+}
