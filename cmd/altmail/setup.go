@@ -131,6 +131,9 @@ func (r *setupResult) printText(w io.Writer) {
 	if r.Zone != "" {
 		fmt.Fprintf(w, "\n%s", cmp.Or(r.Changes, r.Zone))
 	}
+	if r.Zone != "" && len(r.Warnings) > 0 { // the zone has scrolled them away
+		fmt.Fprintf(w, "\nRead the %s above the DNS records.\n", formatCount(len(r.Warnings), "warning", "warnings"))
+	}
 	if r.Password != "" {
 		fmt.Fprintf(w, "\nThe password of %s, which is shown only now: %s\n", r.Postmaster, r.Password)
 	}

@@ -34,6 +34,7 @@ type reader interface {
 	// Quota catches up first if current is set.
 	Quota(ctx context.Context, a mailstore.AccountID, current bool) (lookup.Quota, error)
 	CheckLoginsOpen() error
+	HasAccounts() (bool, error)
 	ReadErasurePause() (string, error)
 	Fallback(local, domain string) (lookup.Target, error)
 	Postmaster() (lookup.Target, error)
@@ -154,9 +155,7 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 		t, err = d.resolvePostmaster(ctx)
 	}
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		// A restore or recover may have lost the address, and it may be recreated before logins are
-		// opened. They stay closed until the operator opens them (H9).
-		if err := d.store.CheckLoginsOpen(); err != nil {
+		if err := d.checkDirectoryComplete(); err != nil {
 			return Recipient{}, err
 		}
 		wasClosed := errors.Is(err, lookup.ErrClosed)
@@ -193,6 +192,25 @@ func (d *storeDirectory) isForeign(ctx context.Context, domain string) bool {
 	}
 	served, err := d.served(ctx, domain)
 	return err == nil && !served
+}
+
+// checkDirectoryComplete returns a temporary error if the directory may lack addresses, so that
+// their mail must not bounce.
+func (d *storeDirectory) checkDirectoryComplete() error {
+	// A restore or recover may have lost an address, and it may be recreated before logins are
+	// opened. They stay closed until the operator opens them (H9).
+	if err := d.store.CheckLoginsOpen(); err != nil {
+		return err
+	}
+	// An empty cluster that gets mail was probably created on a host that should have joined one.
+	hasAccounts, err := d.store.HasAccounts()
+	if err != nil {
+		return err
+	}
+	if !hasAccounts {
+		return errNotSetUp
+	}
+	return nil
 }
 
 // refuseClosed returns the error for mail to a closed account. While erasure is paused, the close

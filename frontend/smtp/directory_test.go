@@ -54,6 +54,8 @@ func (fakeReader) ReadErasurePause() (string, error) { return "", nil }
 
 func (fakeReader) CheckLoginsOpen() error { return nil }
 
+func (fakeReader) HasAccounts() (bool, error) { return true, nil }
+
 func (fakeReader) Quota(_ context.Context, a mailstore.AccountID, _ bool) (lookup.Quota, error) {
 	switch a {
 	case 8:

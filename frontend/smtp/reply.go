@@ -44,6 +44,7 @@ var (
 	errFull      = newReply(452, 4, 2, 2, "mailbox is full")
 	errTooBigFor = newReply(552, 5, 2, 3, "message is bigger than this recipient may get")
 	errQuorum    = newReply(451, 4, 3, 2, "mail store is not available, try again later")
+	errNotSetUp  = newReply(451, 4, 3, 5, "this server has no accounts yet, try again later")
 	errDisk      = newReply(452, 4, 3, 1, "no disk space, try again later")
 	errLocal     = newReply(451, 4, 3, 0, "local error, try again later")
 	errBroken    = newReply(451, 4, 4, 2, "transfer of the message was interrupted")

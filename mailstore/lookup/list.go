@@ -84,6 +84,17 @@ func (r *Reader) NameAccount(id mailstore.AccountID) string {
 // errEnough ends a listing.
 var errEnough = errors.New("enough")
 
+// HasAccounts reports whether the cluster has ever had an account, as this node knows it.
+func (r *Reader) HasAccounts() (bool, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	err := snap.Accounts(func(*directory.AccountRow) error { return errEnough })
+	if errors.Is(err, errEnough) {
+		return true, nil
+	}
+	return false, err
+}
+
 // Accounts returns up to limit accounts whose ids come after one, in the order
 // of their ids, closed ones included.
 func (r *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, error) {

@@ -175,6 +175,12 @@ func TestProvider(t *testing.T) {
 	l.exchangeMail("bo@"+customerDomain, "node1")
 	l.await("outside", "curl -fsS https://mta-sts.customer.se/.well-known/mta-sts.txt https://autoconfig.customer.se/mail/config-v1.1.xml")
 
+	// A node that loses its data stops, and its host does not become a second cluster by mistake.
+	l.check("node3", "mkdir /var/lib/altmail/.gone; mv /var/lib/altmail/* /var/lib/altmail/.gone")
+	l.await("node3", "journalctl -u altmail | grep 'this node can not go on'")
+	l.check("node3", "systemctl stop altmail; rm -rf /var/lib/altmail/*")
+	checkMatches(t, l.check("node3", "! altmail setup --domain example.se --contact "+contact+" 2>&1"), "run altmail setup --join")
+
 	l.powerOff("node3")
 	checkMatches(t, l.awaitOutsideMail(".*Problem: node node3 does not answer"), append(passes, "altmail cluster evict node3")...)
 	l.boot("node4")

@@ -43,6 +43,7 @@ type Options struct {
 	ACMEDirectory *string  `name:"acme-directory" help:"The certificate authority, whose terms you accept; none turns automatic certificates off. Default: Let's Encrypt." placeholder:"URL" xor:"acme"`
 	DataDir       string   `help:"Directory for the node's data. Default: /var/lib/altmail." type:"path" placeholder:"DIR"`
 	FileOnly      bool     `help:"Only write the node's file, to edit it first or to restore a backup." xor:"file-only" excludes:"contact,mail-host,acme-directory"`
+	AcceptRisk    []string `help:"Accept a risk: bounce-mail (create a new cluster, although the domain's mail already goes to this host or to another cluster)." placeholder:"RISK" enum:"bounce-mail" excludes:"join,file-only"`
 }
 
 // ErrMember is returned by Setup.Enroll for a node that belongs to a cluster.
