@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"slices"
+	"strings"
 
 	"gonum.org/v1/plot"
 	"gonum.org/v1/plot/plotter"
@@ -61,6 +62,15 @@ func WritePanels(w io.Writer, format string, panels []Panel) error {
 	return err
 }
 
+// listPlainTicks returns the usual ticks, whose labels have no decimals if these are zero.
+func listPlainTicks(low, high float64) []plot.Tick {
+	ticks := plot.DefaultTicks{}.Ticks(low, high)
+	for i := range ticks {
+		ticks[i].Label = strings.TrimSuffix(ticks[i].Label, ".00")
+	}
+	return ticks
+}
+
 func (panel Panel) makePlot() (*plot.Plot, error) {
 	p := newPlot(panel.Title, "")
 	p.Legend.Left, p.Legend.XOffs, p.Legend.Padding = true, vg.Points(6), vg.Points(3)
@@ -99,6 +109,7 @@ func (panel Panel) makePlot() (*plot.Plot, error) {
 	}
 	if !panel.LogY {
 		p.Y.Min, p.Y.Max = 0, p.Y.Max*1.3 // room for the legend
+		p.Y.Tick.Marker = plot.TickerFunc(listPlainTicks)
 		return p, nil
 	}
 	p.Y.Scale = plot.LogScale{}
