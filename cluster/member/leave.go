@@ -313,7 +313,7 @@ func (m *Manager) Lookup(nameOrID string) (Node, error) {
 			return Node{}, fmt.Errorf("%w: %s matches more than one node; use the name or the full id", ErrNoNode, nameOrID)
 		}
 	}
-	return Node{}, fmt.Errorf("%w: %s", ErrNoNode, nameOrID)
+	return Node{}, fmt.Errorf("%w: %s; altmail cluster status lists the names", ErrNoNode, nameOrID)
 }
 
 // Evict takes a dead or stolen node out of the cluster: its key is admitted no

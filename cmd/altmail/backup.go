@@ -113,7 +113,7 @@ func (c *backupGrantAddCmd) Run(e *env) (err error) {
 
 	fmt.Fprintf(c.textOutput(e), "%s may pull backups; its credential is in %s\nCA %s\n", c.Name, c.Out, r.Ca)
 	fmt.Fprintf(e.stderr,
-		"Move that file to the backup host and run there: altmail backup pull --credential %s --repo DIR\n"+
+		"Install %s as /etc/altmail/backup.json on the backup host; see docs/backup.md.\n"+
 			"The age identity of a recipient decrypts all mail, password hashes and keys. Do not keep it on a node.\n",
 		filepath.Base(c.Out))
 	return c.printResult(e, object{"name": c.Name, "credential_file": c.Out, "cluster": r.Cluster, "ca": r.Ca}, nil)
@@ -237,6 +237,8 @@ func explainRepoError(err error) error {
 		return exit.Errorf(exit.TryAgain, "interrupted; run the same command again to continue")
 	case errors.Is(err, pull.ErrIncomplete):
 		return exit.With(exit.TryAgain, err)
+	case errors.Is(err, pki.ErrFingerprint):
+		return exit.Errorf(exit.Unavailable, "%w; a restored cluster needs a new grant: altmail backup grant add", err)
 	case errors.Is(err, pull.ErrUnreachable), errors.Is(err, cluster.ErrUnavailable), errors.Is(err, wire.ErrStream):
 		return exit.With(exit.Unavailable, err)
 	}

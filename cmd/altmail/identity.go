@@ -61,7 +61,8 @@ func parseIdentities(text []byte) ([]age.Identity, error) {
 	for i, key := range strings.Split(keys, identityPrefix) {
 		parsed, err := age.ParseIdentities(strings.NewReader(identityPrefix + key))
 		if err != nil {
-			return nil, fmt.Errorf("key %d has a typing error; after its first 1, a key has no 1, B, I or O", i+1)
+			return nil, fmt.Errorf("key %d has a typing error. It has %d characters; a usual key has 74, "+
+				"and no 1, B, I or O after %s1", i+1, len(identityPrefix+key), identityPrefix)
 		}
 		ids = append(ids, parsed...)
 	}

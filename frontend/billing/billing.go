@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -32,6 +33,9 @@ type Service struct {
 	*provision.Service
 	// Now returns this node's wall clock.
 	Now func() time.Time
+
+	// refusalLogged is the Unix minute of the last line about a wrong signature.
+	refusalLogged atomic.Int64
 }
 
 // endpoint is the record lookup.RecordStripe. The JSON is frozen.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"iter"
+	"log/slog"
 	"net/http"
 	"slices"
 	"strings"
@@ -130,6 +131,21 @@ func TestInterruptedEvents(t *testing.T) {
 		if left > 0 {
 			return
 		}
+	}
+}
+
+func TestWrongSecretIsLoggedSparingly(t *testing.T) {
+	s := newShop(t)
+	var log bytes.Buffer
+	s.Service.Log = slog.New(slog.NewTextHandler(&log, nil))
+	now := s.Now()
+	s.Service.Now = func() time.Time { return now }
+	event := []byte("{}")
+	for range 3 {
+		s.send(event, stripe.SignEvent(event, secret+"x", now))
+	}
+	if strings.Count(log.String(), "refused a webhook") != 1 {
+		t.Errorf("the log has:\n%s", &log)
 	}
 }
 

@@ -45,6 +45,9 @@ func (s *Service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusOK)
 		return
 	}
+	if errors.Is(err, stripe.ErrSignature) || errors.Is(err, stripe.ErrTime) {
+		s.logRefusal(err)
+	}
 	for refusal, status := range refusals {
 		if errors.Is(err, refusal) {
 			http.Error(w, refusal.Error(), status)
@@ -52,6 +55,14 @@ func (s *Service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	http.Error(w, "the event is not stored; repeat it later", http.StatusServiceUnavailable)
+}
+
+// logRefusal logs a wrong signature at most once a minute, because any stranger can send one.
+func (s *Service) logRefusal(err error) {
+	minute := s.Now().Unix() / 60
+	if s.refusalLogged.Swap(minute) != minute {
+		s.Log.Warn("refused a webhook; if Stripe sent it, check the secret (altmail billing enable) and the clock", "err", err)
+	}
 }
 
 func (s *Service) receiveWebhook(w http.ResponseWriter, r *http.Request) error {

@@ -149,6 +149,9 @@ func (d *Dir) Lock(ctx context.Context) (release func() error, err error) {
 		return nil, err
 	}
 	l, err := d.fs.Lock(d.fullPath(lockName))
+	if _, cannotOpen := errors.AsType[*os.PathError](err); cannotOpen {
+		return nil, fmt.Errorf("%w; the repository must be writable, and all its files must belong to this user", err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%w (%s): %w", ErrLocked, d.path, err)
 	}
