@@ -92,18 +92,22 @@ func (s *Service) WithAccount(
 	return f(ctx, i.ID)
 }
 
-// changeAndDisconnect is like WithAccount but also closes the account's connections, even
-// if the outcome of the change is unknown.
+// changeAndDisconnect is like WithAccount with the given timeout. It also closes the account's
+// connections, even if the outcome of the change is unknown.
 func (s *Service) changeAndDisconnect(
-	ctx context.Context, address string, f func(context.Context, mailstore.AccountID) error,
+	ctx context.Context, address string, timeout time.Duration, f func(context.Context, mailstore.AccountID) error,
 ) error {
-	return s.WithAccount(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
-		err := f(ctx, a)
-		if err == nil || errors.Is(err, cluster.ErrUnavailable) {
-			s.disconnect(context.WithoutCancel(ctx), a) // it has a time limit of its own
-		}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	i, err := s.Find(ctx, address)
+	if err != nil {
 		return err
-	})
+	}
+	err = f(ctx, i.ID)
+	if err == nil || errors.Is(err, cluster.ErrUnavailable) {
+		s.disconnect(context.WithoutCancel(ctx), i.ID) // it has a time limit of its own
+	}
+	return err
 }
 
 // disconnect ends the connections of an account, on all nodes.
@@ -404,7 +408,11 @@ func (s *Service) comparePasswordOnce(
 // SetPassword replaces an account's password, with a verifier if one is given. A locked
 // account needs its former password or recovery code. Connected clients must log in again.
 func (s *Service) SetPassword(ctx context.Context, address string, former, password []byte, verifier string) error {
-	return s.changeAndDisconnect(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
+	timeout := callTimeout
+	if len(former) > 0 { // opening and renewing a lock takes three slow key derivations
+		timeout = lockTimeout
+	}
+	return s.changeAndDisconnect(ctx, address, timeout, func(ctx context.Context, a mailstore.AccountID) error {
 		if verifier != "" {
 			if len(password) > 0 || len(former) > 0 {
 				return errTwoPasswords
@@ -424,7 +432,7 @@ func (s *Service) SetPassword(ctx context.Context, address string, former, passw
 // SuspendAccount stops logins and changes, and ends connections; mail still arrives. A suspended
 // account takes no step of non-payment, and is erased only if the operator closes it afterwards.
 func (s *Service) SuspendAccount(ctx context.Context, address string, operator bool) error {
-	return s.changeAndDisconnect(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+	return s.changeAndDisconnect(ctx, address, callTimeout, func(ctx context.Context, id mailstore.AccountID) error {
 		err := s.changeSuspension(ctx, id, func(c *commit.AccountChange) error {
 			// A token cannot make the operator's suspension its own.
 			wasByOperator := c.Suspended && !c.Terms.SuspendedByToken

@@ -90,7 +90,7 @@ func (s *Service) EraseAccount(ctx context.Context, address string) (Closed, err
 func (s *Service) endAccount(
 	ctx context.Context, address string, out *Closed, end func(context.Context, mailstore.AccountID) error,
 ) error {
-	err := s.changeAndDisconnect(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+	err := s.changeAndDisconnect(ctx, address, callTimeout, func(ctx context.Context, id mailstore.AccountID) error {
 		err := s.refuseIfOwnMailQueued(ctx, id, address)
 		if err != nil {
 			return err
