@@ -179,7 +179,10 @@ func TestProvider(t *testing.T) {
 	l.check("node3", "mkdir /var/lib/altmail/.gone; mv /var/lib/altmail/* /var/lib/altmail/.gone")
 	l.await("node3", "journalctl -u altmail | grep 'this node can not go on'")
 	l.check("node3", "systemctl stop altmail; rm -rf /var/lib/altmail/*")
-	checkMatches(t, l.check("node3", "! altmail setup --domain example.se --contact "+contact+" 2>&1"), "run altmail setup --join")
+	const forgetJoin = "! altmail setup --domain example.se --contact " + contact + " 2>&1"
+	checkMatches(t, l.check("node3", forgetJoin), "run altmail setup --join")
+	l.check("node3", "runuser -u altmail -- altmail cluster init")
+	checkMatches(t, l.check("node3", forgetJoin), "run altmail setup --join")
 
 	l.powerOff("node3")
 	checkMatches(t, l.awaitOutsideMail(".*Problem: node node3 does not answer"), append(passes, "altmail cluster evict node3")...)

@@ -54,7 +54,7 @@ type checker struct {
 }
 
 // checkHost reports the findings of all checks. The operator can correct them later, so they are
-// warnings. Only a new cluster is refused, for a wrong --acme-directory or a domain that is in use.
+// warnings. Only a wrong --acme-directory of a new cluster is an error.
 func (s *Setup) checkHost(ctx context.Context, cfg *config.Config) error {
 	o := cfg.Outbound
 	if o.LoopbackOnly && o.Resolver == "" {
@@ -65,11 +65,6 @@ func (s *Setup) checkHost(ctx context.Context, cfg *config.Config) error {
 		return err
 	}
 	c := &checker{cfg: cfg, resolver: resolver, now: time.Now}
-	if !s.hasKeyring() && !slices.Contains(s.AcceptRisk, riskBounceMail) {
-		if err := s.checkDomainUnused(ctx, c); err != nil {
-			return err
-		}
-	}
 	for _, f := range c.runChecks(ctx) {
 		switch {
 		case f.fatal && !s.hasKeyring():

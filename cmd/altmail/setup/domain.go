@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/dns"
 )
@@ -24,30 +25,38 @@ const (
 // checkDomainUnused returns an error if DNS sends the mail of the provider's domain to this host or
 // to a running cluster. The operator has then probably forgotten to join or to restore, and a new
 // cluster would bounce the mail of all existing users.
-func (s *Setup) checkDomainUnused(ctx context.Context, c *checker) error {
+func (s *Setup) checkDomainUnused(ctx context.Context, cfg *config.Config) error {
 	const advice = "and a new cluster would bounce the mail of existing users. " +
 		"To add or replace a node, run altmail setup --join. If all nodes are lost, see docs/backup.md. " +
 		"To create a new cluster anyway, add --accept-risk=" + riskBounceMail
-	domain := c.cfg.Provider.Domain
-	servers, err := c.listMXAddrs(ctx, domain)
+	usesNoDNS := cfg.Outbound.LoopbackOnly && cfg.Outbound.Resolver == ""
+	if usesNoDNS || slices.Contains(s.AcceptRisk, riskBounceMail) {
+		return nil
+	}
+	resolver, err := dns.New(cfg.Outbound.Resolver)
+	if err != nil {
+		return err
+	}
+	domain := cfg.Provider.Domain
+	servers, err := listMXAddrs(ctx, resolver, domain)
 	if err != nil {
 		// The name servers of a new domain may have no zone until setup has printed it.
 		s.addWarning("could not look up the mail servers of %s (%v); if it already has a cluster, "+
 			"run systemctl stop altmail at once, and join that cluster instead", domain, err)
 		return nil
 	}
-	own, err := c.cfg.PublicAddrs()
+	own, err := cfg.PublicAddrs()
 	if err != nil {
 		return err
 	}
 	if slices.ContainsFunc(servers, func(a netip.Addr) bool { return slices.Contains(own, a) }) {
 		return exit.Errorf(exit.NotAllowed, "DNS already sends the mail of %s to this host, %s", domain, advice)
 	}
-	_, port, err := net.SplitHostPort(c.cfg.Cluster.AdvertiseAddr())
+	_, port, err := net.SplitHostPort(cfg.Cluster.AdvertiseAddr())
 	if err != nil {
 		return err
 	}
-	if c.cfg.Outbound.LoopbackOnly {
+	if cfg.Outbound.LoopbackOnly {
 		servers = slices.DeleteFunc(servers, func(a netip.Addr) bool { return !a.IsLoopback() })
 	}
 	if node := findListener(ctx, servers[:min(len(servers), maxProbes)], port); node != "" {
@@ -57,10 +66,10 @@ func (s *Setup) checkDomainUnused(ctx context.Context, c *checker) error {
 }
 
 // listMXAddrs returns the addresses of the hosts in a domain's MX records.
-func (c *checker) listMXAddrs(ctx context.Context, domain string) ([]netip.Addr, error) {
+func listMXAddrs(ctx context.Context, resolver *dns.Resolver, domain string) ([]netip.Addr, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	hosts, _, err := c.resolver.MX(ctx, domain)
+	hosts, _, err := resolver.MX(ctx, domain)
 	if err != nil && !errors.Is(err, dns.ErrNoDomain) {
 		return nil, err
 	}
@@ -69,7 +78,7 @@ func (c *checker) listMXAddrs(ctx context.Context, domain string) ([]netip.Addr,
 		if mx.Host == "" { // the domain takes no mail (RFC 7505)
 			continue
 		}
-		found, _, err := c.resolver.Addrs(ctx, mx.Host)
+		found, _, err := resolver.Addrs(ctx, mx.Host)
 		if err != nil && !errors.Is(err, dns.ErrNoDomain) {
 			return nil, err
 		}

@@ -34,17 +34,16 @@ web.example A 192.0.2.3
 		"new.example":       exit.Done,
 	} {
 		cfg := config.Default()
-		cfg.DataDir = t.TempDir()
 		cfg.Addresses = []string{"192.0.2.3"}
 		cfg.Cluster.Advertise = node.Addr().String()
 		cfg.Outbound.Resolver = server.Addr
 		cfg.Outbound.LoopbackOnly = true
 		cfg.Provider.Domain = domain
 		s := &Setup{cfg: cfg, Progress: io.Discard}
-		if err := s.checkHost(t.Context(), cfg); exit.Code(err) != want {
+		if err := s.checkDomainUnused(t.Context(), cfg); exit.Code(err) != want {
 			t.Errorf("%s: %v, want exit code %d", domain, err, want)
 		}
 		s.AcceptRisk = []string{riskBounceMail}
-		must(t, s.checkHost(t.Context(), cfg))
+		must(t, s.checkDomainUnused(t.Context(), cfg))
 	}
 }

@@ -108,6 +108,9 @@ func (s *Setup) Run(ctx context.Context) (*Result, error) {
 		if err != nil {
 			return nil, err
 		}
+		if err := s.checkDomainUnused(ctx, planned); err != nil {
+			return nil, err
+		}
 		if err := s.checkHost(ctx, planned); err != nil {
 			return nil, err
 		}
@@ -159,6 +162,11 @@ func (s *Setup) configureCluster(ctx context.Context, founding bool, nodes int) 
 	if err != nil {
 		return err
 	}
+	if !s.Join && !founding && current.Provider.Domain == "" {
+		if err := s.checkEmptyCluster(ctx); err != nil {
+			return err
+		}
+	}
 	if !s.Join {
 		current, err = s.createProvider(ctx, current)
 		if err != nil {
@@ -179,6 +187,23 @@ func (s *Setup) configureCluster(ctx context.Context, founding bool, nodes int) 
 		return nil
 	}
 	return s.createTokens(ctx, min(current.Cluster.MinNodes, maxTokens)-nodes)
+}
+
+// checkEmptyCluster is checkDomainUnused for a cluster that altmail cluster init has created. That
+// cluster defers all mail until it gets its first account.
+func (s *Setup) checkEmptyCluster(ctx context.Context) error {
+	accounts, err := s.admin.ListAccounts(ctx, &adminpb.ListAccountsRequest{Limit: 1})
+	if err != nil {
+		return err
+	}
+	if len(accounts.Accounts) > 0 {
+		return nil
+	}
+	planned, err := s.planProvider()
+	if err != nil {
+		return err
+	}
+	return s.checkDomainUnused(ctx, planned)
 }
 
 // checkCluster returns an error unless a node of the token accepts a connection.
