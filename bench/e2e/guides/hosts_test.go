@@ -47,13 +47,14 @@ func TestThreeHosts(t *testing.T) {
 	l.installProvider()
 	l.check("node1", `printf 'Subject: test\r\n\r\nIt works.\r\n' | curl -sS smtp://localhost --mail-from '' --mail-rcpt anna@example.se -T -`)
 	l.await("node3", readMail)
+	sections("Set up backups", "Every day") // an upgrade begins with a backup
 	l.play(operations)
 	l.play(sending)
 	sections("Create a plan", "Add a paying customer", "Record a payment")
 	l.await("node1", imap+" -X 'CREATE Archive/2024'")
 	l.await("node1", imap+"INBOX -X 'COPY 1 Archive/2024'")
 
-	sections("Set up backups", "Every day")
+	l.check("backup", "systemctl start altmail-backup")
 	l.check("backup", "systemctl is-active altmail-backup.timer; altmail backup list --repo /srv/altmail-backup | grep node")
 	l.check("backup", "grep AGE-SECRET-KEY- altmail-identity.txt > from-paper.txt")
 	sections("Pull by hand", "Remove old snapshots", "Verify the repository", "Rehearse a restore")

@@ -128,7 +128,7 @@ func TestPackageLife(t *testing.T) {
 	check(installPackage+"; dpkg -s postfix; "+stopped, "altmail setup", "^Status: install ok installed")
 	check("stat -c '%n %U %a' /etc/altmail /var/lib/altmail; ls -A /etc/altmail | wc -l", "^/etc/altmail altmail 750\n/var/lib/altmail altmail 700\n0$")
 	check("systemd-analyze verify altmail.service altmail-backup.{service,timer}", `\A\z`)
-	check("systemctl start altmail-backup; test ! -e /srv/altmail-backup")
+	check("! systemctl start altmail-backup 2>&1 && test ! -e /srv/altmail-backup", "Assertion failed")
 	check("man altmail; man altmail-account; man 5 altmail.toml", "EXIT STATUS", "altmail account add", `message_size = '50MiB'`)
 	shell(t, "/run/lab", "cp complete "+workDir)
 	for _, sh := range []string{"bash", "zsh"} {
