@@ -225,6 +225,9 @@ func (w *sieveWorld) redirects() {
 // twoCopies sends each message to two nodes at once while a node is killed.
 func (w *sieveWorld) twoCopies() {
 	const pairs = 4 // per round; an account sends at most 500 replies a day
+	// Each reply has a new recipient, and the default limit for those is lower.
+	_, _, err := w.c.CLI(w.ctx, w.c.Nodes[0], "config", "set", "outbound.new_recipients_per_day", "500")
+	w.must(err)
 	a := w.c.Accounts[0]
 	w.script(a.Address, `vacation "away"; if duplicate { discard; }`)
 	var senders, texts []string
