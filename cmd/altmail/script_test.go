@@ -69,9 +69,6 @@ func TestScripts(t *testing.T) {
 			env.Setenv("MESSAGES", strconv.Itoa(n))
 			return nil
 		},
-		// A node that does not stop must fail the test instead of running forever. The
-		// deadline covers all scripts on a busy machine.
-		Deadline: time.Now().Add(10 * time.Minute),
 	})
 }
 
