@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // TestChaos runs writers and readers on all nodes while nodes are killed and
@@ -19,6 +20,7 @@ import (
 // more than once, and the states are equal; no read index ever missed an
 // answered append. GROUPTEST_CHAOS gives the seconds, GROUPTEST_SEED the seed.
 func TestChaos(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	length := 2 * time.Second
 	if s, err := strconv.Atoi(os.Getenv("GROUPTEST_CHAOS")); err == nil {
 		length = time.Duration(s) * time.Second

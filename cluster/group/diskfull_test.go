@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/logstore"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // TestFullLeaderYields: a leader that cannot store bodies, or whose state waits for
@@ -39,6 +40,7 @@ func TestFullLeaderYields(t *testing.T) {
 
 // TestFullDiskIsNoHang: a log write that waits for space does not end the process.
 func TestFullDiskIsNoHang(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	tune := fastTuning()
 	tune.ExitAfter = slowness * 500 * time.Millisecond
 	w := newWorld(t, 1, tune)

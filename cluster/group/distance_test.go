@@ -7,11 +7,13 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // TestForwardFromAfar: a proposal makes one log entry at any distance, also if the
 // leader answers that it is pending and completes it before the follower asks again.
 func TestForwardFromAfar(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	tune := fastTuning()
 	tune.Heartbeat, tune.CallWait = 2*time.Second, time.Minute // no election or timeout on a busy machine
 	w := newWorld(t, 3, tune)
@@ -93,6 +95,7 @@ func TestFollowerCannotCall(t *testing.T) {
 // TestReady: knowing a leader is not enough. The node must reach it, and the leader
 // must accept and commit changes.
 func TestReady(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	tune := fastTuning()
 	tune.Health = time.Hour // the leader stays
 	w := newWorld(t, 3, tune)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 func body(i byte) cluster.BodyRef { return cluster.BodyRef{ID: cluster.BodyID{i, 1}, Size: uint32(i)} }
@@ -22,6 +23,7 @@ const heldHeartbeat = slowness * 600 * time.Millisecond
 // TestGateHoldsAppends: an entry is acknowledged only by nodes that have its
 // bodies; heartbeats go on meanwhile, so nobody elects.
 func TestGateHoldsAppends(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	tune := fastTuning()
 	tune.GateWait, tune.Heartbeat = 100*time.Millisecond, heldHeartbeat
 	w := newWorld(t, 3, tune)
@@ -82,6 +84,7 @@ func TestGateEndsWithCommit(t *testing.T) {
 // TestTransferBehindAppend: a transfer target that has not answered because of an
 // append in flight is not asked again until the append ends. Raft would block.
 func TestTransferBehindAppend(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	w, l, f := patient(t)
 	if _, err := l.proposeOp(200*time.Millisecond, withBodies(body(1))); !errors.Is(err, cluster.ErrUnavailable) {
 		t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // idleWorld starts three nodes between which only heartbeats flow while nobody writes.
@@ -28,6 +29,7 @@ func idleWorld(t *testing.T, test testSwitches) *world {
 // TestOneHeartbeatPerTick: raft by itself sends a heartbeat every tenth to fifth of the
 // timeout. A slow machine only lowers the count.
 func TestOneHeartbeatPerTick(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	var beats atomic.Int64
 	w := idleWorld(t, testSwitches{onAppend: func(_ raft.ServerAddress, req *raft.AppendEntriesRequest) error {
 		if isHeartbeat(req) {

@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/group/grouptest"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cluster/snapshot"
 )
 
@@ -74,6 +75,7 @@ func TestInstall(t *testing.T) {
 // TestInstallFromClosedPort: a copy from a former leader that cannot be called ends, so
 // that the new leader's offer counts. Until then the group has no majority.
 func TestInstallFromClosedPort(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	w := newWorld(t, 3, shortLogs())
 	w.start()
 	l, behind, other := w.leader(), w.followers()[0], w.followers()[1]
@@ -90,6 +92,7 @@ func TestInstallFromClosedPort(t *testing.T) {
 // entry is lost, executed twice or missing. The state is durable before its marker (R1), and an
 // install empties the log (R3).
 func TestInstallCrash(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	w := newWorld(t, 3, shortLogs())
 	w.start()
 	for _, step := range []string{"staged", "swapped", "term raised", "log emptied"} {

@@ -8,12 +8,15 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // TestAwayIsNoFailure: an append to an unreachable member is held and sent as soon as
 // the member returns. After repeated failures, raft would sleep up to ten seconds
 // between attempts.
 func TestAwayIsNoFailure(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	w := newWorld(t, 3, fastTuning())
 	var calls, beats atomic.Int64
 	var gone atomic.Bool

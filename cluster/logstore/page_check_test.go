@@ -9,11 +9,14 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // TestDamagedPages: with any one page damaged, Open reports the damage or finds all
 // data. It never crashes the process, as a panic in bbolt's goroutine would.
 func TestDamagedPages(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	dir := t.TempDir()
 	o := testOptions(t, dir)
 	o.Create = true

@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 type testKeys struct {
@@ -132,6 +133,7 @@ func TestRoundTrip(t *testing.T) {
 // TestTwin runs random operations against the store and against a map, with a
 // cache too small for all of it, and reopens now and then.
 func TestTwin(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}

@@ -12,7 +12,7 @@ func IsEnabled() bool {
 	return os.Getenv("ALTMAIL_SLOW_TESTS") == "1"
 }
 
-// SkipUnlessEnabled marks a test as slow. Call it first in a test that takes several seconds.
+// SkipUnlessEnabled marks a test as slow. Call it first in a test that takes well over a second.
 func SkipUnlessEnabled(t testing.TB) {
 	t.Helper()
 	if !IsEnabled() {

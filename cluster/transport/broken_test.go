@@ -83,6 +83,7 @@ func (c *cable) carry(from, to net.Conn) {
 // TestHalfOpen: a connection whose other side has fallen silent is given up
 // on both sides, and the calls on it end.
 func TestHalfOpen(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.pairPinging(200 * time.Millisecond)

@@ -163,6 +163,7 @@ func (g *guardedNode) serveCustomer(source string) {
 
 // A listener that is added to the configuration is flooded here too.
 func TestEveryListenerHasAdmission(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	g := startGuardedNode(t)
 	for i, l := range g.public {
@@ -205,6 +206,7 @@ func TestCustomersAmongStrangers(t *testing.T) {
 }
 
 func TestFewDescriptors(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	g := startGuardedNode(t)
 	var limit unix.Rlimit

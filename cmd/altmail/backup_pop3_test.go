@@ -11,12 +11,14 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
 )
 
 // TestRestoreKeepsUIDLs restores an older snapshot. Its messages keep their UIDLs, also the
 // imported ones, and new mail never gets a UIDL that a client may remember.
 func TestRestoreKeepsUIDLs(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -69,6 +70,7 @@ func (o *outside) addNewOwner(address, config string) {
 
 // An address may pass to another person between the backup and the restore.
 func TestLoadIntoNewOwner(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

@@ -6,10 +6,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // TestUsersSeeProviderLinks follows the settings to the notices and refusals of a running node.
 func TestUsersSeeProviderLinks(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

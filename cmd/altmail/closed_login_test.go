@@ -7,11 +7,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // TestClosedAccountExplainsItself checks that the user of a closed account, who cannot read the mail
 // about its erasure, gets its time at a login (H28), and that a stranger does not.
 func TestClosedAccountExplainsItself(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

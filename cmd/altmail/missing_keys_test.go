@@ -8,12 +8,14 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/node"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // TestMailNewerThanKeys recovers a node whose mail group has seen the lock of an account, and whose
 // directory has not. Neither that recovery nor a restore of such states may pass in silence (H27).
 func TestMailNewerThanKeys(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/demo"
 )
@@ -31,6 +32,7 @@ func (o *outside) startEdited(d *demo.Cluster, edit func(*config.Config), names 
 
 // Every metric of the alert rules and the dashboard exists, and the age of backups is reported.
 func TestMonitoring(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

@@ -22,6 +22,7 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
@@ -74,6 +75,7 @@ func (o *outside) comeBack(nodes ...*demo.Node) {
 // TestRecover recovers a cluster that has lost two of three nodes, and then starts the lost nodes
 // again. A recovery shuts out the former nodes (H18).
 func TestRecover(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

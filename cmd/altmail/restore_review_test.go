@@ -8,12 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // TestRestoreAsksForReview checks that a restore names each right that it may have brought back,
 // with a command that ends it (H27), and that it pauses erasure (H25).
 func TestRestoreAsksForReview(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -34,6 +35,7 @@ func (o *outside) hasScript(d *demo.Cluster, name, want string) {
 
 // The restore of one account brings its scripts back and replaces none.
 func TestRestoreScripts(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
@@ -49,6 +51,7 @@ func TestRestoreScripts(t *testing.T) {
 // A script that the account no longer has may be a thief's, so it comes back inactive, and under
 // a name that no script includes.
 func TestRestoreActivatesNoScript(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")

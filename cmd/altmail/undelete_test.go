@@ -12,12 +12,14 @@ import (
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // TestUndelete deletes mail at one node and brings it back at another, while a client waits at
 // the third.
 func TestUndelete(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")

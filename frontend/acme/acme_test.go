@@ -23,6 +23,7 @@ import (
 
 	wire "github.com/mholt/acmez/v3/acme"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/acme/acmetest"
 	"altmail.se/altmail/frontend/dns"
@@ -166,6 +167,7 @@ func digestKey(c *tls.Certificate) [sha256.Size]byte {
 }
 
 func TestFromSetupToAnotherAuthority(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	w := newWorld(t, true)
 	for _, domain := range []string{"good.example", "silent.example", "elsewhere.example", "blocked.example"} {
 		w.stack.AddAccount("anna@"+domain, "secret")
@@ -246,6 +248,7 @@ func TestFromSetupToAnotherAuthority(t *testing.T) {
 }
 
 func TestExtraHostsFailAlone(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	const good, absent, refused = "imap.example.org", "pop.example.net", "smtp.blocked.example"
 	w := newWorld(t, true)
 	w.check(w.ca.DB.AddBlockedDomain("blocked.example"))
@@ -288,6 +291,7 @@ func TestExtraHostsFailAlone(t *testing.T) {
 }
 
 func TestFallbackAndTheft(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	w := newWorld(t, false)
 	w.publish(ownNames...)
 	w.running.Store(true)
@@ -338,6 +342,7 @@ func TestFallbackAndTheft(t *testing.T) {
 // Let's Encrypt issues five certificates for a name in a week, so a failed download must not
 // lead to a new order.
 func TestOrderOutlastsAnOutage(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	w := newWorld(t, true)
 	w.publish(mailHost)
 	w.ca.Intercept(func(reply http.ResponseWriter, r *http.Request) bool {
@@ -366,6 +371,7 @@ func TestOrderOutlastsAnOutage(t *testing.T) {
 
 // A backup from before a theft has an account that was deactivated since, and a revoked key.
 func TestRestoreOfStolenKeys(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	w := newWorld(t, true)
 	w.publish(mailHost)
 	w.running.Store(true)

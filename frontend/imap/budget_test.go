@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
@@ -55,6 +56,7 @@ func TestHeavySearchIsDelayed(t *testing.T) {
 
 // Every command that can make a log entry waits while its account has had too much of the log.
 func TestAllChangesWaitForTheLog(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	for _, command := range []string{
 		"DELETE Absent",
 		"RENAME Absent Other",

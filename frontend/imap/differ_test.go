@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/message"
 )
 
@@ -59,6 +60,7 @@ func kept(raw []byte) []byte {
 // TestDiffer: what FETCH and SEARCH say of hostile messages is what Dovecot
 // says, or a difference that differences lists with its reason.
 func TestDiffer(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	if testing.Short() {
 		t.Skip("short")
 	}

@@ -15,6 +15,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // pipe is a net.Conn on the standard streams of a process.
@@ -186,6 +188,7 @@ func (g *mailings) next() string {
 
 // TestAgainstDovecot: SORT and THREAD say what Dovecot's say.
 func TestAgainstDovecot(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	if testing.Short() {
 		t.Skip("short")
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -84,6 +85,7 @@ func strangeLetter(rnd *rand.Rand) string {
 
 // TestIndexTwin: with the index a search finds what it finds by reading.
 func TestIndexTwin(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	rnd := rand.New(rand.NewPCG(5, 5))
 	k := newKitWith(t, indexed, nil)
 	c := k.login("alice")

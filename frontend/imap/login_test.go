@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -72,6 +73,7 @@ func (s *Server) connections(a mailstore.AccountID) int {
 // Every login leaves one line in the mail log, and an outage is not reported as a
 // wrong password.
 func TestLoginLog(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	var out strings.Builder
 	log := maillog.New(&out, maillog.Plain, nil)
 	k := newKit(t, nil)

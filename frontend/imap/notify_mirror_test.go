@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // overview is a client's picture of all mailboxes, built from NOTIFY responses.
@@ -92,6 +94,7 @@ func (c *client) overview(t *testing.T) *overview {
 // A client that relies only on NOTIFY has the correct mailboxes and names, whatever
 // another client does between updates.
 func TestNotifyMirror(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	seed := rand.Uint64()
 	t.Log("seed", seed)
 	k := newKit(t, nil)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
 	"altmail.se/altmail/mailstore/storetest"
@@ -132,6 +133,7 @@ func TestListsNeedNoBucket(t *testing.T) {
 // TestListsOfLockedMailNeedNoBucket offloads mail that no node can open. The lock has also
 // replaced the keys of the account.
 func TestListsOfLockedMailNeedNoBucket(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	k := newKit(t, func(c *Config) {
 		a, err := auth.New(c.Lookup, 2, nil, slog.New(slog.DiscardHandler))

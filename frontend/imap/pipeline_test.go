@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -336,6 +337,7 @@ func dumpMailboxes(c *client) (dump []string) {
 // another. The tagged responses and the mailboxes must be the same, and so must the fetched
 // data and the responses that number messages, map their UIDs or report stored flags.
 func TestPipelineMatchesOneByOne(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	k := newKit(t, nil)
 	accounts := 0

@@ -13,6 +13,8 @@ import (
 	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/charmap"
 	"golang.org/x/text/encoding/unicode"
+
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // generatedText is a message with one text.
@@ -86,6 +88,7 @@ func encodeBody(rnd *rand.Rand, body string) (transfer, encoded string) {
 // With and without the index, a search gives the same answer. It has every message whose decoded text
 // contains the string.
 func TestSearchLosesNoSubstring(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	rnd := rand.New(rand.NewPCG(7, 7))
 	k := newKitWith(t, indexed, nil)
 	c := k.login("alice")

@@ -20,6 +20,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
@@ -240,6 +241,7 @@ func TestDeadlines(t *testing.T) {
 
 // An upload above the minimum rate is not cut off, however long it takes.
 func TestSlowUpload(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	k := newKit(t, func(c *Config) { c.Limits.Progress = 2 * time.Second })
 	c := k.login("alice")
 	c.send("a APPEND INBOX {20480}\r\n")
@@ -441,6 +443,7 @@ func TestThrottle(t *testing.T) {
 
 // A throttled client is still notified of a shutdown.
 func TestShutdownEndsPause(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	th := auth.NewThrottle(nil)
 	k := newKit(t, nil)
 	behind(k, func(c *Config) { c.Throttle = th; c.Limits.BadLogins = 100 }, false)

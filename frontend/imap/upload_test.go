@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // Unfinished APPENDs of the largest size do not keep anybody out.
@@ -39,6 +41,7 @@ func TestAppendRefusedHalfway(t *testing.T) {
 }
 
 func TestAppendMinRate(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	k := newKit(t, func(c *Config) { c.Limits.Progress = 2 * time.Second })
 	c := k.login("alice")
 	c.send("a APPEND INBOX {1000000+}\r\n")

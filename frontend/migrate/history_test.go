@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 )
@@ -26,6 +27,7 @@ type history struct {
 }
 
 func TestHistories(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	for k, kind := range []string{"imap", "maildir", "mbox"} {
 		for seed := range *histories {
 			t.Run(fmt.Sprint(kind, "/", seed), func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -215,6 +216,7 @@ func TestPreservationRefusesWhatWouldVoidIt(t *testing.T) {
 
 // If the mail group has missed the preservation, the next leader's driver copies it.
 func TestDriverCopiesPreservation(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	s := newShop(t)
 	group := s.store.Solo(s.readInfo(s.anna).Group)
 	group.Unavailable(true)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -13,6 +14,7 @@ import (
 // Mail for a domain that has moved here neither leaves nor bounces, although this node
 // looked the domain up before it had applied the change.
 func TestNewLocalDomain(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	for _, domain := range []string{"moved.example", "null.example"} {
 		s := storetest.NewWith(t, storetest.Options{Timeout: time.Minute, MaxAge: time.Nanosecond})
 		w := &world{T: t, s: s, anna: s.Account("anna@example.org", "secret")}

@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/session/proxyproto"
 )
 
@@ -48,6 +49,7 @@ S: 250 2.0.0 stored as
 
 // The chunks of a message cost a stranger nothing, but commands that come with them do.
 func TestOnlyMessageDataIsFree(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	gate := admissiontest.NewGate(100, 100)
 	_, addr := startOn(t, &world{}, MX, nil, func(l net.Listener) net.Listener {
 		l = proxyproto.Listen(l, proxyproto.Config{From: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})

@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // crasher clones the file system as a power loss would leave it, before the
@@ -136,6 +137,7 @@ func newWorkload() *workload {
 // answered and living body to be there, whole, after the store is opened
 // again; and once more after a second power loss directly after that.
 func TestCrashAtEveryWrite(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	total := int64(0)
 	{
 		c := &crasher{mem: vfs.NewCrashableMem()}
@@ -284,6 +286,7 @@ func pageCache(t *testing.T, size int, full bool) {
 // TestTornTail truncates and damages the last file in every way and expects earlier
 // records to survive.
 func TestTornTail(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -28,6 +29,7 @@ func (b slowBodies) Put(ctx context.Context, g cluster.GroupID, id cluster.BodyI
 // TestLargeMessage: a large message gets enough time to be stored; otherwise every
 // retry would fail too. A missing majority is reported as quickly as for a small one.
 func TestLargeMessage(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "pw")
 	writer := commit.New(commit.Config{

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
@@ -210,6 +211,7 @@ func TestLockNotHeardOf(t *testing.T) {
 // Mail that was sealed to a lock before the lock was taken away, and is committed
 // after, can be read. The next lock has another key.
 func TestUnlockWhileDelivering(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	l := newLocked(t, 3)
 	secret := []byte("first secret")
 	if _, _, err := l.s.Commit.LockAccount(t.Context(), l.id, secret); err != nil {
@@ -244,6 +246,7 @@ func TestUnlockWhileDelivering(t *testing.T) {
 // Wherever locking and unlocking stop, the user reads everything, and the same
 // command again ends them.
 func TestLockInterrupted(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}
@@ -355,6 +358,7 @@ func TestUnlockWhileLocking(t *testing.T) {
 
 // An acknowledged lock holds, even if the previous one was being removed concurrently.
 func TestLockWhileUnlocking(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	l := newLocked(t, 3)
 	secret := []byte("first secret")
 	if _, _, err := l.s.Commit.LockAccount(t.Context(), l.id, secret); err != nil {

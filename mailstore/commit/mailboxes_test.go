@@ -14,6 +14,7 @@ import (
 	"pgregory.net/rapid"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -226,6 +227,7 @@ func TestRenameInbox(t *testing.T) {
 // Each step of renaming INBOX has the time limit to itself: together, those of a
 // large one take longer.
 func TestRenameInboxSlowly(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	s := storetest.NewWith(t, storetest.Options{Timeout: 4 * time.Second})
 	a := s.Account("anna@example.org", "pw")
 	deliver(t, s, a, "one")
@@ -241,6 +243,7 @@ func TestRenameInboxSlowly(t *testing.T) {
 
 // Each missing superior has the time limit to itself, as distant nodes need.
 func TestCreateSuperiorsSlowly(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	t.Parallel()
 	s := storetest.NewWith(t, storetest.Options{Timeout: 2 * time.Second})
 	a := s.Account("anna@example.org", "pw")

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
@@ -125,6 +126,7 @@ func TestStaleUploadsDoNotCount(t *testing.T) {
 }
 
 func TestSweepDeletesOnlyGarbage(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	f := newFixture(t)
 	kept, expunged := f.add(100), f.add(100)
 	f.OffloadAll()
@@ -438,6 +440,7 @@ func TestMissingObjects(t *testing.T) {
 }
 
 func TestLostBucket(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	f := newFixture(t)
 	batch := make([]commit.AppendMessage, 100)
 	for range 6 {

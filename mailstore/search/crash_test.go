@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -75,6 +76,7 @@ func play(t *testing.T, x *Index, w *world, rnd *rand.Rand, mayFail bool) {
 // TestCrash loses power at every operation. The recovered index is correct and is then
 // completed.
 func TestCrash(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}

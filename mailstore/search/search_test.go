@@ -12,12 +12,14 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/mailstore"
 )
 
 // TestTwin holds the index against reading all texts, through deliveries,
 // expunges, merges, restarts and bodies that come late.
 func TestTwin(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	for seed := range uint64(6) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		fs := vfs.NewMem()

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // pretender is a worker whose operations take as long as it likes.
@@ -356,6 +357,7 @@ func keys(m map[string]any) []string { return slices.Sorted(maps.Keys(m)) }
 
 // TestFailover: the survivors' silence is measured, whichever node leads.
 func TestFailover(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	silence := 150 * time.Millisecond
 	n := &killable{t: t, silence: silence}
 	target := &Target{Accounts: accounts(2), Nodes: n}

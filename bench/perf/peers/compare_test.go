@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/bench/perf/report"
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // fakePeer is a server that does nothing but note what happens to it.
@@ -249,6 +250,7 @@ func TestOptions(t *testing.T) {
 
 // TestMachine: the probe answers, and leaves nothing.
 func TestMachine(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	dir := t.TempDir()
 	m, err := DescribeMachine(t.Context(), dir)
 	if err != nil {

@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/slowtest"
 )
 
 // pump decodes all of src with room for at most size bytes at a time.
@@ -109,6 +111,7 @@ func TestFlushes(t *testing.T) {
 // TestEveryPrefix: whatever part of a stream is there, all its whole symbols
 // are delivered.
 func TestEveryPrefix(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}

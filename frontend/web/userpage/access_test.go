@@ -14,6 +14,7 @@ import (
 
 	"github.com/pquerna/otp/totp"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session/auth"
@@ -218,6 +219,7 @@ func TestAppPasswords(t *testing.T) {
 }
 
 func TestLockedAccount(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	s := newSite(t)
 	s.deliver(anna, "", "first") // the mails about app passwords wait for it
 	before := s.logIn(anna).addApp("before", "imap")

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/restore"
@@ -45,6 +46,7 @@ func interruptEachPin(t *testing.T, prepare func(*kit) (change func(), check fun
 
 // TestLockedWhilePinned: a snapshot has the keys of its mail, whenever the account gets new ones.
 func TestLockedWhilePinned(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	interruptEachPin(t, func(k *kit) (func(), func(*restore.Source)) {
 		anna := k.Account("anna@example.se", "password one")
 		k.deliver(300, anna)

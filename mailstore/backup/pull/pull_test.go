@@ -20,6 +20,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -78,6 +79,7 @@ func TestPull(t *testing.T) {
 // TestCut breaks the line at random points fifty times: the repository is
 // always valid, and the next pull goes on.
 func TestCut(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	k := newKit(t)
 	anna := k.Account("anna@example.se", "password one")
 	for range 120 {
@@ -203,6 +205,7 @@ func TestRevoked(t *testing.T) {
 // TestNoMajority: an isolated node serves no backup, because it might lack
 // acknowledged changes.
 func TestNoMajority(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	k := newKit(t)
 	k.Unavailable(true)
 	defer k.Unavailable(false)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -239,6 +240,7 @@ func TestNowhere(t *testing.T) {
 // TestDamage corrupts, truncates and removes each file. Verify names it, intact
 // objects stay readable, and the next pull fetches the lost ones.
 func TestDamage(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}

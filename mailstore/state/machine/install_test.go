@@ -8,12 +8,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 // TestInstallWhileSnapshotsClose covers a race in Pebble 2.1.7, which ended the process. Another
 // group's install causes such a flush.
 func TestInstallWhileSnapshotsClose(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	src, dst := newRig(t, vfs.NewMem()), newRig(t, vfs.NewMem())
 	for range 80 {
 		src.must(put(1))

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
@@ -74,6 +75,7 @@ func (k *fileKeys) drop(used map[uint32]int) (dropped int) {
 // exact state not before the last synced one. A file that was removed and
 // comes back with the loss may name a key that is gone.
 func TestPowerLossDuringKeyChange(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}
