@@ -20,7 +20,9 @@ jobs:
           go-version: "1.26"
           check-latest: true
           cache: false
-      - run: go test ./...
+      - run: go test -timeout 30m ./...
+        env:
+          ALTMAIL_SLOW_TESTS: "1"
       - run: deploy/release
         env:
           MAINTAINER: ${{ vars.MAINTAINER }}
