@@ -27,6 +27,18 @@ type segment struct {
 
 func segName(serial uint32) string { return fmt.Sprintf("%08x.journal", serial) }
 
+// ListActiveFiles returns the paths of the segments whose records are still needed. The journal
+// removes a file only after it has left this list.
+func (j *Journal) ListActiveFiles() []string {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	var paths []string
+	for _, s := range j.segs {
+		paths = append(paths, j.fs.PathJoin(j.dir, s.name))
+	}
+	return paths
+}
+
 // newSegment makes a file and fills it, so that writing to it later changes
 // nothing but its content.
 func (j *Journal) newSegment(serial uint32) (s *segment, err error) {

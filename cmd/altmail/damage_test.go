@@ -237,3 +237,36 @@ func TestLostFiles(t *testing.T) {
 		t.Error("a new keyring was created beside old data")
 	}
 }
+
+// TestDeletedActiveFile deletes each kind of file that a running node writes new mail to. The node
+// must exit instead of confirming mail that it cannot keep, and gets all mail back at its next start.
+func TestDeletedActiveFile(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
+	t.Parallel()
+	o := newOutside(t)
+	d := o.demo("cluster")
+	o.must(d.Start(3))
+	n := d.Info.Nodes[2]
+	for i, pattern := range []string{"bodies/*/*.seg", "journal/*.journal", "groups/1/raft.db", "groups/0/raft.db"} {
+		o.deliver(n, d.Info.Account.Address, 3000)
+		o.same(n)
+		files, err := filepath.Glob(filepath.Join(n.DataDir, pattern))
+		o.must(err)
+		for _, file := range files {
+			o.must(os.Remove(file))
+		}
+		select {
+		case <-d.Done(n):
+		case <-time.After(patience):
+			t.Fatalf("the node goes on without %s, which were %q", pattern, files)
+		}
+		o.must(d.Serve(n))
+		o.must(d.WaitHealthy(3, 2*patience))
+		if out, code := o.run("check", "--bodies", "--config", n.Config); code != exit.Done {
+			t.Fatalf("after the loss of %s, the check exits %d: %s", pattern, code, out)
+		}
+		if got, _ := o.mail(n, d.Info.Account); len(got) != i+1 {
+			t.Fatalf("after the loss of %s, the node has %d messages, want %d", pattern, len(got), i+1)
+		}
+	}
+}

@@ -268,6 +268,20 @@ func (s *Store) sortedGroups() []*group {
 	return gs
 }
 
+// ListActiveFiles returns the paths of the segments that new bodies are written to. The store
+// removes a file only after it has left this list.
+func (s *Store) ListActiveFiles() []string {
+	var paths []string
+	for _, g := range s.sortedGroups() {
+		g.mu.Lock()
+		if g.active != nil {
+			paths = append(paths, g.active.path)
+		}
+		g.mu.Unlock()
+	}
+	return paths
+}
+
 // Close stops all work, writes queued bodies, seals the segments and closes the files.
 // Open handles stay readable until they are closed.
 func (s *Store) Close() error {

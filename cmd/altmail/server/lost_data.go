@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
 )
@@ -36,8 +38,7 @@ func (w *dataWatch) checkStores(mailGroups []cluster.GroupID) error {
 	}
 	for _, dir := range dirs {
 		if w.hasLostData(dir) {
-			return fmt.Errorf("%s was deleted or replaced while the node ran; "+
-				"if the node does not start again, see \"A node is lost\" in docs/failures.md", dir)
+			return newLostDataError(dir)
 		}
 	}
 	return nil
@@ -62,12 +63,41 @@ func (w *dataWatch) hasLostData(dir string) bool {
 	return err == nil && !holds
 }
 
+// checkActiveFiles returns an error if a file that is being written has been deleted. A store may
+// finish and remove a file during the check, so a missing file counts only if it is still listed.
+func checkActiveFiles(listFiles func() []string) error {
+	for _, path := range listFiles() {
+		_, err := os.Stat(path)
+		if errors.Is(err, os.ErrNotExist) && slices.Contains(listFiles(), path) {
+			return newLostDataError(path)
+		}
+	}
+	return nil
+}
+
+// listActiveFiles returns the paths of the files that make a change durable before it is confirmed.
+func (n *Node) listActiveFiles() []string {
+	paths := slices.Concat(n.journal.ListActiveFiles(), n.bodies.ListActiveFiles())
+	for _, r := range n.node.Replicas() {
+		paths = append(paths, filepath.Join(node.GroupDir(n.cfg.DataDir, r.ID()), logstore.FileName))
+	}
+	return paths
+}
+
+func newLostDataError(path string) error {
+	return fmt.Errorf("%s was deleted or replaced while the node ran; "+
+		"if the node does not start again, see \"A node is lost\" in docs/failures.md", path)
+}
+
 // watchData ends the process when its data is gone. It would otherwise count towards the majority
 // that has a change on disk.
 func (n *Node) watchData(ctx context.Context) {
 	watch := &dataWatch{cfg: n.cfg, seen: map[string]os.FileInfo{}}
 	for {
 		if err := watch.checkStores(n.node.Mail()); err != nil {
+			n.die(err)
+		}
+		if err := checkActiveFiles(n.listActiveFiles); err != nil {
 			n.die(err)
 		}
 		select {

@@ -44,3 +44,18 @@ func TestDataWatchNoticesEachLoss(t *testing.T) {
 		}
 	}
 }
+
+func TestFileThatItsStoreRemovedIsNoLoss(t *testing.T) {
+	active := []string{filepath.Join(t.TempDir(), "missing")}
+	if err := checkActiveFiles(func() []string { return active }); err == nil {
+		t.Error("the check accepts a missing file that is still active")
+	}
+	listAndFinish := func() []string {
+		listed := active
+		active = nil
+		return listed
+	}
+	if err := checkActiveFiles(listAndFinish); err != nil {
+		t.Error(err)
+	}
+}
