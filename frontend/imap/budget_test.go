@@ -1,6 +1,7 @@
 package imap
 
 import (
+	"context"
 	"log/slog"
 	"slices"
 	"strings"
@@ -71,14 +72,26 @@ func TestAllChangesWaitForTheLog(t *testing.T) {
 		alice := k.login("alice")
 		alice.fill("INBOX", 1)
 		alice.ok("SELECT INBOX")
+		alice.extraWait = time.Minute
+		go k.crowdLog(t.Context())
 		for end := time.Now().Add(time.Minute); k.srv.Stats().Delayed == 0; {
 			if time.Now().After(end) {
 				t.Fatalf("%.20q was never delayed", command)
 			}
-			k.reportOtherAccounts()
-			k.srv.Fair.RecordChange(&mailstore.Event{Account: k.alice, Rows: 3000})
 			alice.do(command)
 		}
+	}
+}
+
+// crowdLog reports large changes of Alice and small ones of others, until a session is delayed or ctx
+// ends. One report would not do, because its claim can end before a slow machine has read a command.
+func (k *kit) crowdLog(ctx context.Context) {
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	for ctx.Err() == nil && k.srv.Stats().Delayed == 0 {
+		k.reportOtherAccounts()
+		k.srv.Fair.RecordChange(&mailstore.Event{Account: k.alice, Rows: 3000})
+		<-tick.C
 	}
 }
 
@@ -109,6 +122,7 @@ func TestEndlessPipelineIsDelayed(t *testing.T) {
 	alice, bob := k.login("alice"), k.login("bob")
 	alice.fill("INBOX", 10)
 	alice.ok("SELECT INBOX")
+	alice.extraWait = time.Minute // a delayed pipeline takes many seconds under the race detector
 	bob.ok("NOOP")
 	k.mailGroup().Before(func(p cluster.Proposal) error {
 		if n := storetest.CountChanges(p); n > 50 {
