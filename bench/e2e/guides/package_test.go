@@ -54,11 +54,13 @@ func buildRelease(t *testing.T) string {
 	return release.dir
 }
 
-// TestReproducible builds again in another place, with other file modes and times.
+// TestReproducible builds again in another place, with other file modes and times, and beside a file
+// that has the name of a link's target.
 func TestReproducible(t *testing.T) {
 	t.Parallel()
 	first, dir := buildRelease(t), t.TempDir()
 	shell(t, root, fmt.Sprintf("umask 077; cp -r . %q", dir))
+	shell(t, dir, "head -c 100000 /dev/zero >altmail")
 	shell(t, dir, fmt.Sprintf("umask 077; TZ=Asia/Tokyo deploy/release amd64; cd dist; sha256sum -c %q/SHA256SUMS", first))
 }
 
