@@ -60,6 +60,9 @@ type Manager struct {
 	// suspects are objects that a reader did not get.
 	suspects chan suspect
 	wake     [3]chan struct{}
+	// reporting lets the downloads of a batch report missing objects one at a time. They change the
+	// same record, so one of them could otherwise lose every conflict until its timeout.
+	reporting sync.Mutex
 
 	mu      sync.Mutex
 	folder  *Folder

@@ -69,6 +69,8 @@ func (m *Manager) downloadOrReport(
 		return nil, failed
 	}
 
+	m.reporting.Lock()
+	defer m.reporting.Unlock()
 	r, err := m.readReport(s, g)
 	if err != nil {
 		return nil, err

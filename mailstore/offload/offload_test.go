@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -456,8 +457,16 @@ func TestLostBucket(t *testing.T) {
 		t.Fatalf("an address without the objects: %v", err)
 	}
 	f.check(f.Offload.Set(f.Context(), offload.Change{Address: empty.Address, AcceptMissing: true}))
+	var proposals atomic.Int64
+	f.Solo(cluster.Directory).Before(func(cluster.Proposal) error {
+		proposals.Add(1)
+		return nil
+	})
 	f.PassHours(1)
 	f.wantWarning("600 in all")
+	if n := proposals.Load(); n > 220 {
+		t.Errorf("the report names 200 objects, but took %d proposals", n)
+	}
 	for page := (offload.MissingPage{}); !page.IsLast; {
 		var err error
 		page, err = f.Offload.ListMissing(f.Context(), f.account.Group(), page.Next)
