@@ -51,7 +51,8 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 		tooMany := q.LimitMessages != 0 && q.UsedMessages+count > q.LimitMessages
 		return tooLarge || tooMany
 	}
-	if exceeds(s.pipeline.projectQuota(q)) {
+	// An empty literal needs no upload. It gets the same refusal later, however full the account is.
+	if l.Size > 0 && exceeds(s.pipeline.projectQuota(q)) {
 		// Space may have been freed through another node, or by an earlier command. Negative answers
 		// need a read index (H8).
 		c := call{s: s, ctx: s.ctx}
