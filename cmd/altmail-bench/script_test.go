@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"os/exec"
 	"strconv"
@@ -31,8 +32,18 @@ func TestScripts(t *testing.T) {
 			env.Setenv("ALTMAIL", program)
 			return nil
 		},
-		Cmds: map[string]func(*testscript.TestScript, bool, []string){"exits": cmdExits},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){"exits": cmdExits, "create-demo": cmdCreateDemo},
 	})
+}
+
+// cmdCreateDemo is "create-demo DIR": it leaves a stopped cluster of one node for --demo-dir.
+// Ports stay reserved only while the process that chose them runs. If altmail-bench chose them,
+// another test could take them between two lines of a script.
+func cmdCreateDemo(ts *testscript.TestScript, _ bool, args []string) {
+	launch := lab.Launch{Bin: ts.Getenv("ALTMAIL"), Dir: args[0], Nodes: 1}
+	demo, err := launch.StartBenchmark(context.Background())
+	ts.Check(err)
+	ts.Check(demo.Stop())
 }
 
 // cmdExits is "exits CODE args...": altmail-bench must fail with that exit code.
