@@ -182,3 +182,16 @@ func TestExpungeOfOthers(t *testing.T) {
 	a.gets("EXPUNGE", "NO [UNAVAILABLE]")
 	a.ok("CLOSE")
 }
+
+// An empty message is refused as empty, also by a full account.
+func TestEmptyAppendToFullAccount(t *testing.T) {
+	k := newKit(t, nil)
+	alice := k.login("alice")
+	alice.fill("INBOX", 1)
+	if err := k.stack.Commit.SetQuota(t.Context(), k.alice, 0, 1); err != nil {
+		t.Fatal(err)
+	}
+	if got := alice.pipeline("APPEND INBOX {0+}\r\n")[0].tagged; !strings.Contains(got, "Message is empty") {
+		t.Errorf("the answer is %q", got)
+	}
+}
