@@ -196,7 +196,7 @@ func listLatest(events []event) []event {
 
 // sendDuringFault is sendEvents, during which a node may be killed. That stays down until an action needs all.
 func (r *run) sendDuringFault(a *account) error {
-	victim := pickOne(r, r.cluster.Nodes)
+	victim := r.pickVictim()
 	if r.rng.IntN(4) > 0 || victim == r.node || len(r.listRunning()) < len(r.cluster.Nodes) {
 		return r.sendEvents(a)
 	}

@@ -62,6 +62,9 @@ func (r *Result) listQuarters(resource string) []float64 {
 
 // checkGrowth returns an error for each resource that did not level off.
 func (r *Result) checkGrowth() error {
+	if !slices.IsSorted(r.traceSpared(cpuTime).Y) {
+		return errors.New("the spared node was restarted, which would hide a leak")
+	}
 	if r.countMinutes() < leastMinutes {
 		return nil
 	}

@@ -19,6 +19,8 @@ const (
 	disk        = "disk, MB"
 	// overhead leaves out the mail itself, which moves between the nodes and the bucket.
 	overhead = "disk without live bodies, MB"
+	// cpuTime is the total of a process, so it falls only at a restart.
+	cpuTime = "CPU time, s"
 )
 
 // Sample is the state of the nodes at one time, and the latency since the sample before.
@@ -103,6 +105,7 @@ func measureNode(ctx context.Context, n *lab.Node) (map[string]float64, error) {
 		heap:        metrics["go_memstats_heap_inuse_bytes"] / 1e6,
 		goroutines:  metrics["go_goroutines"],
 		descriptors: metrics["process_open_fds"],
+		cpuTime:     metrics["process_cpu_seconds_total"],
 		disk:        float64(allocated) / 1e6,
 		overhead:    (float64(allocated) - metrics["altmail_body_live_bytes"]) / 1e6,
 	}, nil

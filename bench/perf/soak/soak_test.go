@@ -26,7 +26,7 @@ func TestSoak(t *testing.T) {
 	if r.Done[opDeliver] == 0 {
 		t.Errorf("no mail was delivered: %v", r.Done)
 	}
-	for _, resource := range boundedResources {
+	for _, resource := range append([]string{cpuTime}, boundedResources...) {
 		if values := r.traceHighest(resource).Y; len(values) == 0 || values[0] <= 0 {
 			t.Errorf("%s: the samples are %v", resource, values)
 		}
@@ -66,5 +66,15 @@ func TestGrowth(t *testing.T) {
 		if got := fmt.Sprint(r.checkGrowth()); !strings.HasPrefix(got, want) {
 			t.Errorf("got %s, want %s", got, want)
 		}
+	}
+}
+
+func TestRestartOfSparedNodeFails(t *testing.T) {
+	var r Result
+	for _, seconds := range []float64{100, 110, 2, 12} {
+		r.Samples = append(r.Samples, Sample{Spared: "n", Nodes: map[string]map[string]float64{"n": {cpuTime: seconds}}})
+	}
+	if got := fmt.Sprint(r.checkGrowth()); !strings.Contains(got, "restarted") {
+		t.Errorf("got %s, want an error about the restart", got)
 	}
 }
