@@ -103,6 +103,22 @@ func (t *test) Start(c *lab.Cluster) error {
 		t.workers.Go(u.useMail)
 	}
 	t.workers.Go(t.takeSamples)
+	return t.awaitFirstDelivery()
+}
+
+// awaitFirstDelivery waits until the load runs. The first action could otherwise pause the users
+// for the whole of a short test.
+func (t *test) awaitFirstDelivery() error {
+	ctx, cancel := context.WithTimeout(t.ctx, drainTime)
+	defer cancel()
+	err := process.Poll(ctx, 250*time.Millisecond, func() (bool, error) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		return t.result.Done[opDeliver] > 0, t.violation
+	})
+	if err != nil {
+		return fmt.Errorf("waiting for the first delivery: %w", err)
+	}
 	return nil
 }
 
