@@ -90,8 +90,10 @@ func TestClone(t *testing.T) {
 		each.deliverMail(each.mail, 3)
 		each.expungeMail(names[4*i : 4*i+4]...)
 	}
-	// Both clusters mark, so this spans a sweep and its wait, even if they take turns.
-	c.awaitMarks(10)
+	// A cluster that is alone deletes its garbage within erase_within, which is twelve of its marks.
+	// These two may take turns, so the test waits that long for each.
+	c.awaitMarks(12)
+	clone.awaitMarks(12)
 	remaining := c.mustListBodies()
 	if gone := slices.DeleteFunc(objects, func(key string) bool { return slices.Contains(remaining, key) }); len(gone) > 0 {
 		t.Fatalf("%d objects were deleted while both clusters ran", len(gone))
