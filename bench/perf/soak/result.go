@@ -60,7 +60,8 @@ func (r *Result) listQuarters(resource string) []float64 {
 	return medians
 }
 
-// checkGrowth returns an error for each resource that did not level off.
+// checkGrowth returns an error for each resource that did not level off, or one error if the
+// spared node was restarted.
 func (r *Result) checkGrowth() error {
 	if !slices.IsSorted(r.traceSpared(cpuTime).Y) {
 		return errors.New("the spared node was restarted, which would hide a leak")

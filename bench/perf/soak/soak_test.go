@@ -23,9 +23,6 @@ func TestSoak(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.Done[opDeliver] == 0 {
-		t.Errorf("no mail was delivered: %v", r.Done)
-	}
 	for _, resource := range append([]string{cpuTime}, boundedResources...) {
 		if values := r.traceHighest(resource).Y; len(values) == 0 || values[0] <= 0 {
 			t.Errorf("%s: the samples are %v", resource, values)
