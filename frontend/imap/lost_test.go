@@ -47,3 +47,35 @@ func TestLostBody(t *testing.T) {
 		}
 	}
 }
+
+// TestReadErrorIsNotALoss checks that a failing disk causes the right answer or a temporary error.
+// The answers for a lost message would be wrong, and a client would keep them.
+func TestReadErrorIsNotALoss(t *testing.T) {
+	for command, want := range map[string]string{
+		"SEARCH BODY word":        "* SEARCH 1",
+		"FETCH 1 PREVIEW":         `* 1 FETCH (PREVIEW "word")`,
+		"FETCH 1 BODY.PEEK[TEXT]": "* 1 FETCH (BODY[TEXT] {6}\r\nword\r\n)",
+	} {
+		// The reads are the first attempt, the verification, and the second attempt.
+		for pattern, status := range map[string]string{
+			"x":    "OK",
+			"xx":   "NO [UNAVAILABLE]",
+			"x.x":  "NO [UNAVAILABLE]",
+			"x.xx": "NO [UNAVAILABLE]",
+		} {
+			t.Run(command+" "+pattern, func(t *testing.T) {
+				disk := storetest.NewFailingDisk()
+				k := newKitWith(t, storetest.Options{FS: disk}, nil)
+				k.deliver("INBOX", "Subject: one\r\n\r\nword\r\n")
+				c := k.login("alice")
+				c.ok("SELECT INBOX")
+				disk.FailReads(pattern)
+				defer disk.FailReads("")
+				reported, tagged := c.do(command)
+				if !strings.HasPrefix(tagged, status) || status == "OK" && !slices.Contains(reported, want) {
+					t.Errorf("got %q and %q, want %s", reported, tagged, status)
+				}
+			})
+		}
+	}
+}

@@ -1,7 +1,9 @@
 package lookup
 
 import (
+	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -80,7 +82,8 @@ type Body struct {
 
 // OpenBody returns a reader of a message's bytes, which are fetched from another node
 // or the bucket when they are not here or damaged here. Its errors are mailstore.ErrExpunged,
-// mailstore.ErrDamaged, mailstore.ErrBucket and cluster's. No view has to be open.
+// mailstore.ErrDamaged, mailstore.ErrBucket and cluster's. A copy that cannot be read or replaced
+// is cluster.ErrNotHere, never ErrDamaged. No view has to be open.
 func (a *Account) OpenBody(ctx context.Context, c *Content) (*Body, error) {
 	b, err := a.newBody(ctx, c)
 	if err != nil {
@@ -105,7 +108,7 @@ func (a *Account) openBody(b *Body) (_ *Body, err error) {
 		err = errors.Join(err, lostErr)
 	}
 	if err != nil {
-		return nil, mapGoneError(err)
+		return nil, mapOpenError(err)
 	}
 	if err := b.unseal(); err != nil {
 		if err = b.readFromPeer(err); err != nil {
@@ -125,7 +128,7 @@ func (a *Account) OpenBodyHere(ctx context.Context, c *Content) (*Body, error) {
 	b.healed = true
 	b.handle, err = b.bodies.Open(b.group, b.ref.ID)
 	if err != nil {
-		return nil, mapGoneError(err)
+		return nil, mapOpenError(err)
 	}
 	if err := b.unseal(); err != nil {
 		return nil, errors.Join(b.readFromPeer(err), b.Close())
@@ -161,10 +164,14 @@ func (a *Account) newBody(ctx context.Context, c *Content) (*Body, error) {
 // OpenBody is Account.OpenBody.
 func (v *View) OpenBody(ctx context.Context, c *Content) (*Body, error) { return v.a.OpenBody(ctx, c) }
 
-// mapGoneError maps cluster.ErrGone to the error for a concurrently expunged message.
-func mapGoneError(err error) error {
+// mapOpenError maps cluster.ErrGone to the error for a concurrently expunged message. It hides the
+// io.EOF of a closed connection, which a reader would take for the end of the message.
+func mapOpenError(err error) error {
 	if errors.Is(err, cluster.ErrGone) {
 		return fmt.Errorf("%w: %w", mailstore.ErrExpunged, err)
+	}
+	if errors.Is(err, io.EOF) {
+		return fmt.Errorf("%w: %v", cluster.ErrNotHere, err)
 	}
 	return err
 }
@@ -184,29 +191,52 @@ func (b *Body) readFromPeer(cause error) error {
 	if b.handle.IsOffloaded() {
 		return b.readAgain(cause)
 	}
-	cause = fmt.Errorf("%w: a body does not open: %w", mailstore.ErrDamaged, cause)
 	if b.healed {
-		return cause
+		return b.classifyFailure(b.handle, cause)
 	}
 	b.healed = true
-	if err := b.bodies.Verify(b.ctx, b.group, b.ref.ID); err == nil {
-		return cause // the body is intact, so its row is wrong
-	}
+	// Verify sets a damaged copy aside, so that Fetch asks a peer. If the copy is intact, the error
+	// has passed or another reader has healed it, and Fetch opens it again.
+	verifyErr := b.bodies.Verify(b.ctx, b.group, b.ref.ID)
 	h, err := b.bodies.Fetch(b.ctx, b.group, b.ref)
 	if err != nil {
-		return errors.Join(cause, mapGoneError(err))
+		// The local errors are not wrapped, because they say nothing about the other copies.
+		return fmt.Errorf("%w (this node's copy: %v)", mapOpenError(err), cmp.Or(verifyErr, cause))
 	}
-	if err := b.closeParts(); err != nil {
-		return errors.Join(cause, err, h.Close())
+	return b.switchCopy(h)
+}
+
+// switchCopy makes b read from h, which it takes over. If h does not open, b keeps its copy.
+func (b *Body) switchCopy(h *body.Handle) error {
+	r, err := seal.NewReader(&b.key, h, h.Size())
+	if err != nil {
+		return errors.Join(b.classifyFailure(h, err), h.Close())
 	}
+	err = b.closeParts()
 	b.handle = h
-	if err := b.unseal(); err != nil {
-		if h.IsOffloaded() {
-			return mapBucketError(err)
-		}
-		return errors.Join(cause, err)
+	b.r = r
+	return err
+}
+
+// classifyFailure returns the error for a copy that failed when no further one is tried. Callers
+// take mailstore.ErrDamaged as final: a search or an export omits the message. So that needs proof
+// that no other copy would open, which is that this one matches its id.
+func (b *Body) classifyFailure(h *body.Handle, cause error) error {
+	if h.IsOffloaded() {
+		return mapBucketError(cause)
 	}
-	return nil
+	isDiskError := errors.Is(cause, mailstore.ErrDamaged) // see body.Handle.ReadAt
+	if isDiskError || !matchesID(h, b.ref.ID) {
+		return fmt.Errorf("%w: this node's copy is unreadable: %v", cluster.ErrNotHere, cause)
+	}
+	return fmt.Errorf("%w: a body does not open: %w", mailstore.ErrDamaged, cause)
+}
+
+// matchesID reports whether all of h is readable and has the hash id.
+func matchesID(h *body.Handle, id cluster.BodyID) bool {
+	sum := sha256.New()
+	_, err := io.Copy(sum, io.NewSectionReader(h, 0, h.Size()))
+	return err == nil && cluster.BodyID(sum.Sum(nil)) == id
 }
 
 // readAgain is readFromPeer for an offloaded body, which is never damaged, only
@@ -222,11 +252,9 @@ func (b *Body) readAgain(cause error) error {
 	}
 	h, err := b.bodies.Fetch(b.ctx, b.group, b.ref)
 	if err != nil {
-		return mapGoneError(err)
+		return mapOpenError(err)
 	}
-	err = b.closeParts()
-	b.handle = h
-	return mapBucketError(errors.Join(err, b.unseal()))
+	return b.switchCopy(h)
 }
 
 func mapBucketError(err error) error {

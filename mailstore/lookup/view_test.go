@@ -448,8 +448,16 @@ func TestBody(t *testing.T) {
 	if err := copies.here.Put(ctx, a.Group(), id, bad); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := v.OpenBody(ctx, c); !errors.Is(err, mailstore.ErrDamaged) {
-		t.Errorf("damaged everywhere: %v", err)
+	if _, err := v.OpenBody(ctx, c); !errors.Is(err, mailstore.ErrExpunged) {
+		t.Errorf("damaged here and gone elsewhere: %v", err)
+	}
+	// A member that is down may have a good copy, so the error must not be final.
+	copies.here, copies.members, copies.gone = bodies(t), bodies(t), false
+	if err := copies.here.Put(ctx, a.Group(), id, bad); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := v.OpenBody(ctx, c); !errors.Is(err, cluster.ErrNotHere) || errors.Is(err, mailstore.ErrDamaged) {
+		t.Errorf("damaged here and out of reach elsewhere: %v", err)
 	}
 }
 
