@@ -71,12 +71,7 @@ func (s *stored) Header() ([]byte, error) { return s.read(s.sum.HeaderLen) }
 
 // read returns the first n bytes after the prefix.
 func (s *stored) read(n int) ([]byte, error) {
-	b := make([]byte, n)
-	m, err := s.body.ReadAt(b, int64(len(s.content.Prefix)))
-	if m < n {
-		return nil, errors.Join(mailstore.ErrDamaged, err)
-	}
-	return b, nil
+	return readRange(s.body, len(s.content.Prefix), n)
 }
 
 func (s *stored) Tree() (*message.Index, error) {

@@ -3,6 +3,7 @@ package fulltext
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"sync"
@@ -102,12 +103,25 @@ const maxHeader = 1 << 20
 
 // walkHeaderBlock gives a header block within the message.
 func (w *walker) walkHeaderBlock(z Zone, in io.ReaderAt, at message.Range) (stop bool, err error) {
-	b := make([]byte, min(at.Len, maxHeader))
-	n, err := in.ReadAt(b, int64(len(w.src.Prefix()))+int64(at.Off))
-	if n < len(b) {
-		return false, errors.Join(mailstore.ErrDamaged, err)
+	b, err := readRange(in, len(w.src.Prefix())+at.Off, min(at.Len, maxHeader))
+	if err != nil {
+		return false, err
 	}
 	return w.walkFields(z, b), nil
+}
+
+// readRange returns n bytes from off. A message that ends before them is damaged. Any other error
+// is returned as it is, because it may be temporary.
+func readRange(in io.ReaderAt, off, n int) ([]byte, error) {
+	b := make([]byte, n)
+	got, err := in.ReadAt(b, int64(off))
+	if got == n {
+		return b, nil
+	}
+	if err == io.EOF {
+		return nil, fmt.Errorf("%w: a message is shorter than its summary says", mailstore.ErrDamaged)
+	}
+	return nil, err
 }
 
 // walkPartHeaders gives the header fields of parts (RFC 9051 section 6.4.4: TEXT is about
