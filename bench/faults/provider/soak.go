@@ -2,6 +2,7 @@ package provider
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -77,6 +78,9 @@ func (r *run) playStepUnderLoad(number int, chosen action) error {
 		err := r.playStep(number, chosen)
 		if err != nil {
 			return err
+		}
+		if r.spared != nil && !r.spared.Up() {
+			return errors.New("the spared node was stopped, which would hide a leak")
 		}
 		return r.load.UseNodes(r.listRunning(), r.spared)
 	}
