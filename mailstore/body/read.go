@@ -98,6 +98,9 @@ func (h *Handle) ReadAt(p []byte, off int64) (int, error) {
 	h.s.stats.readBytes.Add(uint64(n))
 	if n < len(want) {
 		h.s.readFailed()
+		if errors.Is(err, io.EOF) { // a reader would take it for the end of the body
+			err = errors.New("the file ends too early")
+		}
 		return n, fmt.Errorf("read body: %w: %w", mailstore.ErrDamaged, err)
 	}
 	if n < len(p) {

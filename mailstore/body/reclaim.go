@@ -133,14 +133,14 @@ func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, 
 	return done, errors.Join(full, others, g.removeBad())
 }
 
-// sealIfDue seals the active segment when the sweep or the erasure deadline
-// needs it.
+// sealIfDue seals the active segment when the sweep, the erasure deadline or the rescue of a
+// damaged record needs it.
 func (g *group) sealIfDue(ctx context.Context) error {
 	now := time.Now()
 	g.mu.Lock()
 	due := false
 	if seg := g.active; seg != nil && !seg.fresh {
-		due = age(now, int64(seg.created)) > g.s.orphanDelay() || g.isErasureOverdue(seg, now)
+		due = age(now, int64(seg.created)) > g.s.orphanDelay() || g.isErasureOverdue(seg, now) || seg.isDamaged()
 	}
 	g.mu.Unlock()
 	if !due {
