@@ -313,9 +313,7 @@ func (f *fetcher) sendBatch(b *fetchBatch) error {
 	}
 	f.unknownEncoding = f.unknownEncoding || b.unknownEncoding
 	f.expunged = f.expunged || b.expunged
-	if f.damaged == nil {
-		f.damaged = b.damaged
-	}
+	f.damaged = chooseOmission(f.damaged, b.damaged)
 	s.box.shown = max(s.box.shown, b.shown)
 	b.reset()
 	batches.Put(b)

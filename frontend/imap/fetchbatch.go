@@ -337,12 +337,21 @@ func (b *fetchBatch) skipUnreadable(m *mailstore.Message, err error) error {
 	case errors.Is(err, mailstore.ErrBucket) && errors.Is(err, context.DeadlineExceeded):
 		return err
 	case errors.Is(err, mailstore.ErrDamaged), errors.Is(err, mailstore.ErrBucket):
-		b.damaged = err
+		b.damaged = chooseOmission(b.damaged, err)
 	default:
 		return err
 	}
 	b.seen = b.seen.Without(mailstore.UIDSet{{First: m.UID, Last: m.UID}})
 	return nil
+}
+
+// chooseOmission returns which of two reasons for omitting a message the client is told. Either may
+// be nil. A temporary one wins, so that the client tries again.
+func chooseOmission(earlier, later error) error {
+	if earlier == nil || later != nil && isLost(earlier) {
+		return later
+	}
+	return earlier
 }
 
 // appendSummaryItem appends an item that is in memory.

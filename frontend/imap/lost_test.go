@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -76,6 +77,21 @@ func TestReadErrorIsNotALoss(t *testing.T) {
 					t.Errorf("got %q and %q, want %s", reported, tagged, status)
 				}
 			})
+		}
+	}
+}
+
+// A client that is told only of a lost message does not ask again for one that was unavailable.
+func TestTemporaryOmissionIsReported(t *testing.T) {
+	for _, errs := range [][]error{{mailstore.ErrBucket, mailstore.ErrLost}, {mailstore.ErrLost, mailstore.ErrBucket}} {
+		var b fetchBatch
+		for _, cause := range errs {
+			if err := b.skipUnreadable(&mailstore.Message{UID: 1}, cause); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if b.damaged != mailstore.ErrBucket {
+			t.Errorf("after %q: got %v", errs, b.damaged)
 		}
 	}
 }
