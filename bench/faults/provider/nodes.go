@@ -18,6 +18,9 @@ const (
 	domain = "altmail.example"
 	// eraseWithin is the lowest setting. It shortens each wait of the offloading to five seconds.
 	eraseWithin = time.Minute
+	// offloadPatience limits the wait for offloading. After a pass, a leader rests twenty times as
+	// long as it has read rows, which can take seconds on a busy machine.
+	offloadPatience = 5 * time.Minute
 	// mostGroups bounds the work of an idle node.
 	mostGroups = 3
 )
@@ -286,7 +289,7 @@ func (r *run) awaitOffloading(*account) error {
 			return err
 		}
 	}
-	return r.awaitSuccess("all bodies to leave the nodes", func() error {
+	return r.awaitSuccessWithin(offloadPatience, "all bodies to leave the nodes", func() error {
 		status, err := r.cluster.ReadBucketStatus(r.ctx, r.node)
 		if err == nil && status.Local > 0 {
 			return fmt.Errorf("the status is %+v", status)

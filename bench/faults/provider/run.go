@@ -278,7 +278,12 @@ type finalError struct{ error }
 // awaitSuccess calls try until it succeeds or returns a finalError. The pauses grow, so that a long wait
 // leaves the CPU to the nodes.
 func (r *run) awaitSuccess(what string, try func() error) error {
-	ctx, cancel := context.WithTimeout(r.ctx, patience)
+	return r.awaitSuccessWithin(patience, what, try)
+}
+
+// awaitSuccessWithin is awaitSuccess with its own time limit.
+func (r *run) awaitSuccessWithin(limit time.Duration, what string, try func() error) error {
+	ctx, cancel := context.WithTimeout(r.ctx, limit)
 	defer cancel()
 	for pause := 30 * time.Millisecond; ; pause = min(pause*3/2, 2*time.Second) {
 		last := try()
