@@ -1,7 +1,6 @@
 package lookup
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -201,7 +200,7 @@ func (b *Body) readFromPeer(cause error) error {
 	h, err := b.bodies.Fetch(b.ctx, b.group, b.ref)
 	if err != nil {
 		// The local errors are not wrapped, because they say nothing about the other copies.
-		return fmt.Errorf("%w (this node's copy: %v)", mapOpenError(err), cmp.Or(verifyErr, cause))
+		return fmt.Errorf("%w (local read: %v; verification: %v)", mapOpenError(err), cause, verifyErr)
 	}
 	return b.switchCopy(h)
 }
