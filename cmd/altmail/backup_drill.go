@@ -17,6 +17,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server/offline"
@@ -97,7 +98,7 @@ func estimateRestoredSize(src *restore.Source) uint64 {
 
 // checkDrillSpace returns an error unless the disk of dir can take that many bytes.
 func checkDrillSpace(dir string, needed uint64) error {
-	usage, err := vfs.Default.GetDiskUsage(dir)
+	usage, err := disk.MeasureUsage(vfs.Default, dir)
 	if err != nil {
 		return exit.Errorf(exit.Usage, "measure the free space of %s: %w; choose another place with --temp-dir", dir, err)
 	}

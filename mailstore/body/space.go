@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 )
 
 const (
@@ -45,7 +46,7 @@ func (sp *space) init(s *Store) {
 	sp.members = make(map[cluster.NodeID]report)
 	sp.usage = s.opts.DiskUsage
 	if sp.usage == nil {
-		sp.usage = func() (vfs.DiskUsage, error) { return s.fs.GetDiskUsage(s.dir) }
+		sp.usage = func() (vfs.DiskUsage, error) { return disk.MeasureUsage(s.fs, s.dir) }
 	}
 }
 

@@ -34,3 +34,30 @@ func TestAccountLimit(t *testing.T) {
 		}
 	}
 }
+
+// measuredFS is a file system that reports a fixed usage.
+type measuredFS struct {
+	vfs.FS
+	usage vfs.DiskUsage
+}
+
+func (f measuredFS) GetDiskUsage(string) (vfs.DiskUsage, error) { return f.usage, nil }
+
+// A disk that df shows as 60 % full has room, however many blocks are reserved for root.
+func TestBlocksReservedForRootAreNotCountedAsUsed(t *testing.T) {
+	s := &Store{fs: measuredFS{usage: vfs.DiskUsage{TotalBytes: 250 << 30, UsedBytes: 60 << 30, AvailBytes: 40 << 30}}}
+	s.space.init(s)
+	want := Usage{Total: 100 << 30, Free: 40 << 30, Spare: 20 << 30}
+	if got := s.Usage(); got != want {
+		t.Errorf("the usage is %+v, want %+v", got, want)
+	}
+}
+
+func TestNegativeFreeSpaceMeansAFullDisk(t *testing.T) {
+	available := int64(-1 << 30)
+	s := &Store{fs: measuredFS{usage: vfs.DiskUsage{TotalBytes: 100 << 30, UsedBytes: 96 << 30, AvailBytes: uint64(available)}}}
+	s.space.init(s)
+	if !s.Full() {
+		t.Errorf("the disk is not full: %+v", s.Usage())
+	}
+}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -353,7 +354,7 @@ var errFull = errors.New("the disk is nearly full")
 
 // checkDiskSpace fails when the disk is nearly full.
 func (in *Indexer) checkDiskSpace() error {
-	u, err := in.x.fs.GetDiskUsage(in.x.dir)
+	u, err := disk.MeasureUsage(in.x.fs, in.x.dir)
 	if err != nil {
 		return nil // usage is unknown; writes will fail if the disk is full
 	}

@@ -93,7 +93,7 @@ func (n *Node) openBodies() error {
 }
 
 func (n *Node) measureBodyDisk() (vfs.DiskUsage, error) {
-	u, err := vfs.Default.GetDiskUsage(n.cfg.BodyDir())
+	u, err := disk.MeasureUsage(vfs.Default, n.cfg.BodyDir())
 	if n.space.Waited() > 0 {
 		// The free bytes do not show a quota, a lack of inodes or another file system.
 		u.AvailBytes = 0
