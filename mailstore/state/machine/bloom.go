@@ -18,7 +18,7 @@ const (
 )
 
 // Sizes of a filter, in keys. It has 16 bits for each: about one in 300 new
-// keys is looked up all the same. A group that has more keys than seenMost goes
+// keys is looked up all the same. A group that has more rows than half of seenMost goes
 // without, so that memory is bounded at 64 MiB.
 const (
 	seenLeast = 1 << 16
@@ -36,7 +36,7 @@ const (
 type seen struct {
 	db        *pebble.DB
 	keys      Keys
-	cur, next *filter // next is larger and will take cur's place once it is full
+	cur, next *filter // next will take cur's place once it is ready
 	stop      atomic.Bool
 	fills     sync.WaitGroup
 	missed    func(error) // called if a filter cannot be filled
@@ -47,8 +47,9 @@ type seen struct {
 type filter struct {
 	lines    [][8]uint64
 	capacity int64
-	n        atomic.Int64
-	ready    atomic.Bool // it has every key of the database
+	n        atomic.Int64 // the keys added, including those of rows that were deleted since
+	rows     atomic.Int64 // the rows that were found when it was filled
+	ready    atomic.Bool  // it has every key of the database
 }
 
 func newFilter(capacity int64) *filter {
@@ -135,9 +136,12 @@ func (s *seen) add(key []byte) {
 	}
 }
 
-// growFilter starts a larger filter when the current one is full. It is called before an
-// Apply writes, because fill sees only committed rows.
-func (s *seen) growFilter() {
+// renewFilter starts a new filter when the current one is full. Deleted keys also fill a filter, so
+// the new size follows from the rows that were last counted. If the group has outgrown that size,
+// the new filter is full at once, and the one after it is large enough.
+//
+// It is called before an Apply writes, because fillInBackground sees only committed rows.
+func (s *seen) renewFilter() {
 	if s.cur == nil {
 		return
 	}
@@ -151,11 +155,12 @@ func (s *seen) growFilter() {
 	if s.cur.n.Load() <= s.cur.capacity || !s.cur.ready.Load() {
 		return
 	}
-	if s.cur.capacity >= seenMost {
+	rows := s.cur.rows.Load()
+	if rows > seenMost/2 {
 		s.cur = nil
 		return
 	}
-	s.next = newFilter(min(s.cur.capacity*4, seenMost))
+	s.next = newFilter(min(max(4*rows, seenLeast), seenMost))
 	s.fillInBackground(s.next)
 }
 
@@ -201,6 +206,7 @@ func (s *seen) fillPiece(f *filter, from, to []byte) ([]byte, error) {
 			break
 		}
 		f.add(it.Key())
+		f.rows.Add(1)
 	}
 	return next, CloseIter(it, nil)
 }

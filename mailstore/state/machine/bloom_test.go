@@ -36,7 +36,7 @@ func (r *rig) filled() *filter {
 	r.tb.Helper()
 	s := r.m.t.seen
 	s.fills.Wait()
-	s.growFilter()
+	s.renewFilter()
 	if s.cur == nil || !s.cur.ready.Load() {
 		r.tb.Fatal("no filter")
 	}
@@ -61,6 +61,34 @@ func TestSeenGrows(t *testing.T) {
 	}
 	if f.n.Load() < 20*64*3 {
 		t.Errorf("counted %d keys", f.n.Load())
+	}
+}
+
+// A filter's size depends on the rows that exist, not on all that were ever written.
+func TestFilterSizeFollowsLiveRows(t *testing.T) {
+	r := newRig(t, vfs.NewMem())
+	r.apply(r.puts(96)...)
+	r.filled()
+	for range 3 {
+		for range 2 * seenLeast {
+			r.m.t.seen.add(r.m.IDKey(nil, tabOp, random(16)))
+		}
+		r.m.t.seen.renewFilter()
+		f := r.filled()
+		if f.capacity != seenLeast || f.n.Load() > int64(r.known(f)) {
+			t.Fatalf("after deletions, the filter has %d keys and room for %d", f.n.Load(), f.capacity)
+		}
+	}
+
+	for range seenLeast / 96 {
+		r.apply(r.puts(96)...)
+	}
+	for range 2 {
+		r.m.t.seen.renewFilter()
+		r.known(r.filled())
+	}
+	if f := r.filled(); f.capacity < int64(r.known(f)) {
+		t.Errorf("the filter has %d keys and room for %d", f.n.Load(), f.capacity)
 	}
 }
 

@@ -288,7 +288,7 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 // applyBatch executes entries in a new batch, commits the batch and advances at.
 func (m *Machine) applyBatch(at *appliedRow, entries []cluster.Entry) ([]cluster.Result, error) {
 	t := &m.t
-	t.seen.growFilter()
+	t.seen.renewFilter()
 	t.batch = m.db.p.NewIndexedBatch()
 	t.before = at.index
 	t.Sync = false
