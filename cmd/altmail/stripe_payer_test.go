@@ -194,7 +194,7 @@ func (s *shop) decryptState(n *demo.Node) *decrypter {
 	files := cryptfs.New(vfs.Default, d.ring.Files())
 	db, err := machine.Open(files, filepath.Join(n.DataDir, "state"), machine.Options{})
 	s.must(err)
-	rows, err := db.Pebble().NewIter(nil)
+	rows, err := machine.Pebble(db).NewIter(nil)
 	s.must(err)
 	for rows.First(); rows.Valid(); rows.Next() {
 		d.plain = append(append(d.plain, rows.Key()...), rows.Value()...)

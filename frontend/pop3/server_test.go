@@ -24,6 +24,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
+	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -227,7 +228,7 @@ func TestNoViewWhileReadingBodies(t *testing.T) {
 	k := newKitWith(t, storetest.Options{Bodies: away.Wrap}, true, three...)
 	away.Set(true)
 	away.OnFetch.Store(new(func() {
-		if k.stack.State.Pebble().Metrics().Snapshots.Count > 0 {
+		if machine.Pebble(k.stack.State).Metrics().Snapshots.Count > 0 {
 			t.Error("a view is open")
 		}
 	}))

@@ -9,6 +9,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // benchBox makes an INBOX of n messages with summaries of 600 bytes.
@@ -30,7 +31,7 @@ func benchBoxIn(b *testing.B, n int, fs vfs.FS, dir string) *rig {
 	if len(es) > 0 {
 		r.apply(es...)
 	}
-	if err := r.db.Pebble().Flush(); err != nil {
+	if err := machine.Pebble(r.db).Flush(); err != nil {
 		b.Fatal(err)
 	}
 	return r

@@ -27,7 +27,7 @@ func (r *bodyRow) describeBody(id cluster.BodyID) Body {
 // Body returns a body, if the applied state refers to it.
 func (m *Mail) Body(id cluster.BodyID) (b Body, found bool, err error) {
 	var row bodyRow
-	found, err = machine.Get(m.db.Pebble(), m.IDKey(nil, tabBody, id[:]), row.decode)
+	found, err = m.db.Get(m.IDKey(nil, tabBody, id[:]), row.decode)
 	return row.describeBody(id), found, err
 }
 

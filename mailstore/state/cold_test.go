@@ -15,7 +15,7 @@ func BenchmarkMessagesCold(b *testing.B) {
 	dir := b.TempDir()
 	fs := vfs.Default
 	r := benchBoxIn(b, benchMessages, fs, dir)
-	size := r.db.Pebble().Metrics().DiskSpaceUsage()
+	size := r.db.MeasureDiskUsage()
 	r.close()
 	var took time.Duration
 	for b.Loop() {

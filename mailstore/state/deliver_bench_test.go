@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // mailman makes deliveries as they come from outside: ids that look random, and
@@ -126,7 +127,7 @@ func TestStateSize(t *testing.T) {
 	if err := d.r.db.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	size := d.r.db.Pebble().Metrics().Total().TablesSize
+	size := machine.Pebble(d.r.db).Metrics().Total().TablesSize
 	t.Logf("%d bytes a delivery", size/n)
 	if size/n > 1100 {
 		t.Errorf("%d bytes a delivery", size/n)

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
 
@@ -25,7 +26,7 @@ func TestErased(t *testing.T) {
 		p.Content.Summary = bytes.Repeat([]byte{byte(i), 7}, 400)
 		r.must(deliver(alice, "", p))
 		if i%10 == 9 { // several logs and tables
-			if err := r.db.Pebble().Flush(); err != nil {
+			if err := machine.Pebble(r.db).Flush(); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -87,7 +85,7 @@ func (m *Mail) scanMessages(
 // scanUpToUID calls fn for the message rows from the iterator's position up to the UID last. more
 // is true if the iterator then stands on a later row, and false if the rows ended or fn returned
 // false.
-func scanUpToUID(it *pebble.Iterator, last uint32, fn func(k, v []byte) (bool, error)) (more bool, err error) {
+func scanUpToUID(it machine.Iterator, last uint32, fn func(k, v []byte) (bool, error)) (more bool, err error) {
 	for ; it.Valid(); it.Next() {
 		k := it.Key()
 		if uidOfKey(k) > last {

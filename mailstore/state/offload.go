@@ -180,12 +180,12 @@ func (m *Mail) deleteExcerpt(t *machine.Tx, number uint64) error {
 // offloaded.
 func (m *Mail) Excerpt(id cluster.BodyID) (excerpt []byte, err error) {
 	var row bodyRow
-	_, err = machine.Get(m.db.Pebble(), m.IDKey(nil, tabBody, id[:]), row.decode)
+	_, err = m.db.Get(m.IDKey(nil, tabBody, id[:]), row.decode)
 	if err != nil || row.excerpt == 0 {
 		return nil, err
 	}
 	// No number is used twice, so the row belongs to this body, or has been deleted meanwhile.
-	_, err = machine.Get(m.db.Pebble(), m.NumberKey(nil, tabExcerpt, row.excerpt), func(v []byte) error {
+	_, err = m.db.Get(m.NumberKey(nil, tabExcerpt, row.excerpt), func(v []byte) error {
 		excerpt = bytes.Clone(v)
 		return nil
 	})

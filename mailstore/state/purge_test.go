@@ -59,7 +59,7 @@ func TestPowerLoss(t *testing.T) {
 				synced = at
 			}
 			if rng.IntN(60) == 0 {
-				if err := r.db.Pebble().Flush(); err != nil {
+				if err := machine.Pebble(r.db).Flush(); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -236,7 +236,7 @@ func TestPurgeInSteps(t *testing.T) {
 	r.wants(pb.Code_GONE, store(alice, Inbox, uids(1, 1), pb.StoreFlags_ADD, 1))
 	statetest.Equal(t, "deliver", r.must(deliver(alice, "", placed(99, 1))).Stored[0].Code, pb.Code_GONE)
 	// Compaction removes deleted rows from the files.
-	if err := r.db.Pebble().Flush(); err != nil {
+	if err := machine.Pebble(r.db).Flush(); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.db.Compact(t.Context()); err != nil {
@@ -311,7 +311,7 @@ func TestCheckSeesDamage(t *testing.T) {
 			r := newRig(t, vfs.NewMem())
 			r.must(openAccount(alice))
 			r.must(deliver(alice, "", placed(1, 10)))
-			b := r.db.Pebble().NewBatch()
+			b := machine.Pebble(r.db).NewBatch()
 			if err := damage(r, b); err != nil {
 				t.Fatal(err)
 			}

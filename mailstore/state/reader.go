@@ -5,8 +5,6 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -147,7 +145,7 @@ func (r *Reader) visitMessage(
 }
 
 // visitUpToUID calls visitCurrentMessage from the iterator's position up to the UID last.
-func visitUpToUID(it *pebble.Iterator, last mailstore.UID, row *MessageRow, fn func(*MessageRow) error) error {
+func visitUpToUID(it machine.Iterator, last mailstore.UID, row *MessageRow, fn func(*MessageRow) error) error {
 	for ; it.Valid(); it.Next() {
 		uid := mailstore.UID(uidOfKey(it.Key()))
 		if uid > last {
@@ -161,7 +159,7 @@ func visitUpToUID(it *pebble.Iterator, last mailstore.UID, row *MessageRow, fn f
 }
 
 // visitCurrentMessage decodes the message on which the iterator stands into row, and calls fn.
-func visitCurrentMessage(it *pebble.Iterator, uid mailstore.UID, row *MessageRow, fn func(*MessageRow) error) error {
+func visitCurrentMessage(it machine.Iterator, uid mailstore.UID, row *MessageRow, fn func(*MessageRow) error) error {
 	v, err := it.ValueAndErr()
 	if err != nil {
 		return err

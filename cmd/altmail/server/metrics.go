@@ -158,8 +158,7 @@ func (n *Node) stateMetrics(gauge gaugeFunc, count countFunc) {
 	count("altmail_journal_written_bytes_total", "Bytes written to the journal.", j.Bytes)
 	count("altmail_journal_waits_total", "Times that the journal was full and waited for an owner.", j.Waits)
 	gauge("altmail_journal_held_bytes", "Bytes of records that are not in their own files yet.", float64(j.Held))
-	m := n.db.Pebble().Metrics()
-	gauge("altmail_state_disk_bytes", "Size of the state database.", float64(m.DiskSpaceUsage()))
+	gauge("altmail_state_disk_bytes", "Size of the state database.", float64(n.db.MeasureDiskUsage()))
 }
 
 func (n *Node) searchMetrics(gauge gaugeFunc, count countFunc) {

@@ -138,7 +138,7 @@ func TestAuditFaults(t *testing.T) {
 			}
 			row.Sealed = []byte("nothing to see")
 			before := AuditRow{Seq: 2}
-			if _, err := machine.Get(r.db.Pebble(), key(2), before.decode); err != nil {
+			if _, err := r.db.Get(key(2), before.decode); err != nil {
 				return err
 			}
 			row.Hash = row.Follow(before.Hash)
@@ -147,10 +147,10 @@ func TestAuditFaults(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var was []byte
-			if _, err := machine.Get(r.db.Pebble(), key(c.seq), func(v []byte) error { was = bytes.Clone(v); return nil }); err != nil {
+			if _, err := r.db.Get(key(c.seq), func(v []byte) error { was = bytes.Clone(v); return nil }); err != nil {
 				t.Fatal(err)
 			}
-			b := r.db.Pebble().NewBatch()
+			b := machine.Pebble(r.db).NewBatch()
 			if err := errors.Join(c.do(b, bytes.Clone(was)), b.Commit(pebble.NoSync)); err != nil {
 				t.Fatal(err)
 			}
@@ -160,7 +160,7 @@ func TestAuditFaults(t *testing.T) {
 				got = append(got, f.Seq)
 			}
 			statetest.Equal(t, "named", got, c.want)
-			if err := errors.Join(r.db.Pebble().Set(key(c.seq), was, pebble.NoSync), r.db.Pebble().Delete(key(7), pebble.NoSync)); err != nil {
+			if err := errors.Join(machine.Pebble(r.db).Set(key(c.seq), was, pebble.NoSync), machine.Pebble(r.db).Delete(key(7), pebble.NoSync)); err != nil {
 				t.Fatal(err)
 			}
 		})

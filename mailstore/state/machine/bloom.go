@@ -34,7 +34,7 @@ const (
 // seen belongs to the goroutine that applies; only its filters are shared with
 // the ones that fill them.
 type seen struct {
-	db        *pebble.DB
+	db        rowReader
 	keys      Keys
 	cur, next *filter // next will take cur's place once it is ready
 	stop      atomic.Bool
@@ -193,7 +193,7 @@ func (s *seen) fillInBackground(f *filter) {
 // fillPiece adds a limited number of the keys between from and to. It returns the key at which to
 // continue, or nil at the end.
 func (s *seen) fillPiece(f *filter, from, to []byte) ([]byte, error) {
-	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: to})
+	it, err := openIterator(s.db, from, to)
 	if err != nil {
 		return nil, err
 	}

@@ -14,7 +14,7 @@ import (
 // returns how many there are.
 func (r *rig) known(f *filter) (n int) {
 	r.tb.Helper()
-	it, err := r.db.Pebble().NewIter(&pebble.IterOptions{
+	it, err := Pebble(r.db).NewIter(&pebble.IterOptions{
 		LowerBound: r.m.TableKey(nil, seenFirst), UpperBound: r.m.TableKey(nil, seenLast+1),
 	})
 	if err != nil {

@@ -38,7 +38,7 @@ func closedState(t *testing.T) (clone func() *vfs.MemFS, names []string, d clust
 	mem := vfs.NewCrashableMem()
 	r := newRig(t, cryptfs.New(mem, oneKey{}))
 	fill(r, 20)
-	statetest.NoError(t, r.db.Pebble().Flush())
+	statetest.NoError(t, Pebble(r.db).Flush())
 	r.must(put(1000))
 	d, _ = r.m.Digest()
 	r.close()

@@ -42,7 +42,7 @@ type Options struct {
 // DB is the one Pebble database of a node, which holds the machines of all its
 // groups.
 type DB struct {
-	p          *pebble.DB
+	rows       rowReader // see Pebble
 	fs         vfs.FS
 	dir        string
 	stage      string // where states to be installed are staged
@@ -94,7 +94,7 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 	}
 	cache := pebble.NewCache(opts.CacheBytes)
 	defer cache.Unref()
-	db.p, err = pebble.Open(dir, db.buildPebbleOptions(guarded, cache))
+	db.rows, err = pebble.Open(dir, buildPebbleOptions(db, guarded, cache))
 	if err != nil {
 		return nil, openError(err)
 	}
@@ -107,7 +107,7 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 }
 
 // buildPebbleOptions returns the configuration of Pebble.
-func (db *DB) buildPebbleOptions(fs vfs.FS, cache *pebble.Cache) *pebble.Options {
+func buildPebbleOptions(db *DB, fs vfs.FS, cache *pebble.Cache) *pebble.Options {
 	po := &pebble.Options{
 		FS:                    fs,
 		Cache:                 cache,
@@ -155,7 +155,7 @@ const tableBlock = 16 << 10
 
 // Close closes the database. Machines, readers and views must be closed.
 func (db *DB) Close() error {
-	if err := db.p.Close(); err != nil {
+	if err := Pebble(db).Close(); err != nil {
 		return fmt.Errorf("close state database: %w", err)
 	}
 	return nil
@@ -173,10 +173,10 @@ func (db *DB) Compact(ctx context.Context) error {
 		old[name] = true
 	}
 	// A write-ahead log is removed once its content is flushed.
-	if err := db.p.Flush(); err != nil {
+	if err := Pebble(db).Flush(); err != nil {
 		return fmt.Errorf("flush state: %w", err)
 	}
-	if err := db.p.Compact(ctx, []byte{spaceReplicated}, []byte{spaceReplicated + 1}, true); err != nil {
+	if err := Pebble(db).Compact(ctx, []byte{spaceReplicated}, []byte{spaceReplicated + 1}, true); err != nil {
 		return fmt.Errorf("compact state: %w", err)
 	}
 	if err := db.rewriteTables(ctx, old); err != nil {
@@ -196,26 +196,26 @@ const rewriteBytes = 128 << 20
 func (db *DB) rewriteTables(ctx context.Context, old map[string]bool) error {
 	marked := map[pebble.TableNum]bool{}
 	for {
-		tables, err := db.listTablesIn(old)
+		tables, err := listTablesIn(db, old)
 		if err != nil {
 			return err
 		}
 		if len(tables) == 0 {
 			return nil
 		}
-		end, err := db.markTables(tables, marked)
+		end, err := markTables(db, tables, marked)
 		if err != nil {
 			return err
 		}
-		if err := db.p.Compact(ctx, tables[0].Smallest.UserKey, end, true); err != nil {
+		if err := Pebble(db).Compact(ctx, tables[0].Smallest.UserKey, end, true); err != nil {
 			return err
 		}
 	}
 }
 
 // listTablesIn returns the tables that lie in the named files, sorted by their smallest key.
-func (db *DB) listTablesIn(files map[string]bool) ([]pebble.SSTableInfo, error) {
-	levels, err := db.p.SSTables()
+func listTablesIn(db *DB, files map[string]bool) ([]pebble.SSTableInfo, error) {
+	levels, err := Pebble(db).SSTables()
 	if err != nil {
 		return nil, err
 	}
@@ -231,7 +231,7 @@ func (db *DB) listTablesIn(files map[string]bool) ([]pebble.SSTableInfo, error) 
 // markTables gives a tombstone to the first table, and to as many more as rewriteBytes allows. It
 // returns the end of the last tombstone. A table that is in marked already has survived its
 // compaction, which is an error.
-func (db *DB) markTables(tables []pebble.SSTableInfo, marked map[pebble.TableNum]bool) (end []byte, err error) {
+func markTables(db *DB, tables []pebble.SSTableInfo, marked map[pebble.TableNum]bool) (end []byte, err error) {
 	var size uint64
 	for i, t := range tables {
 		size += t.Size
@@ -243,7 +243,7 @@ func (db *DB) markTables(tables []pebble.SSTableInfo, marked map[pebble.TableNum
 		}
 		marked[t.FileNum] = true
 		end = append(slices.Clone(t.Smallest.UserKey), 0)
-		if err := db.p.RangeKeyDelete(t.Smallest.UserKey, end, pebble.NoSync); err != nil {
+		if err := Pebble(db).RangeKeyDelete(t.Smallest.UserKey, end, pebble.NoSync); err != nil {
 			return nil, err
 		}
 	}
@@ -281,9 +281,14 @@ func (db *DB) renewOptions() error {
 	return nil
 }
 
-// Pebble returns the underlying database, for metrics and single reads. A write to it
-// bypasses the digest.
-func (db *DB) Pebble() *pebble.DB { return db.p }
+// Get is Tx.Get for the newest applied rows. Use a Snapshot for reads that must be consistent with
+// each other.
+func (db *DB) Get(key []byte, fn func(v []byte) error) (bool, error) {
+	return readRow(db.rows, key, fn)
+}
+
+// MeasureDiskUsage returns the size of the database's files, in bytes.
+func (db *DB) MeasureDiskUsage() uint64 { return Pebble(db).Metrics().DiskSpaceUsage() }
 
 // registerMachine registers the machine of a group: there is one at a time.
 func (db *DB) registerMachine(m *Machine) error {
@@ -366,7 +371,7 @@ func (db *DB) Drop(g cluster.GroupID) error {
 	if open {
 		return fmt.Errorf("group %s is open", g)
 	}
-	b := db.p.NewBatch()
+	b := Pebble(db).NewBatch()
 	prefix := groupPrefix(g)
 	if err := b.DeleteRange(prefix, Upper(prefix), nil); err != nil {
 		return fmt.Errorf("drop group %s: %w", g, err)

@@ -38,7 +38,7 @@ func installAmongReaders(t *testing.T, r *rig, st cluster.Stage) error {
 	for range 100 {
 		readers.Go(func() { openSnapshotsUntil(t, r, installed) })
 	}
-	return errors.Join(r.db.p.Flush(), st.Install())
+	return errors.Join(Pebble(r.db).Flush(), st.Install())
 }
 
 func openSnapshotsUntil(t *testing.T, r *rig, end <-chan struct{}) {

@@ -96,13 +96,13 @@ func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) 
 // loadCachedRows reads the rows a machine keeps in memory.
 func (m *Machine) loadCachedRows() error {
 	var at appliedRow
-	if _, err := Get(m.db.p, m.TableKey(nil, tabApplied), at.decode); err != nil {
+	if _, err := m.db.Get(m.TableKey(nil, tabApplied), at.decode); err != nil {
 		return err
 	}
 	clock := clockRow{level: 1}
 	clockSum := Absent
 	key := m.TableKey(nil, tabClock)
-	_, err := Get(m.db.p, key, func(v []byte) error {
+	_, err := m.db.Get(key, func(v []byte) error {
 		clockSum = m.t.Hash(key, v)
 		return clock.decode(v)
 	})
@@ -114,7 +114,7 @@ func (m *Machine) loadCachedRows() error {
 			command.ErrLevel, clock.level, command.Level)
 	}
 	m.t.seen.close()
-	s, err := trackKeys(m.db.p, m.Keys, func(err error) {
+	s, err := trackKeys(Pebble(m.db), m.Keys, func(err error) {
 		m.db.log.Warn("state: keys not known", "group", uint32(m.group), "err", err)
 	})
 	if err != nil {
@@ -133,8 +133,8 @@ func (m *Machine) loadCachedRows() error {
 	return nil
 }
 
-// Get is Tx.Get against a reader.
-func Get(r pebble.Reader, key []byte, fn func(v []byte) error) (bool, error) {
+// readRow is Tx.Get against a reader.
+func readRow(r rowReader, key []byte, fn func(v []byte) error) (bool, error) {
 	v, closer, err := r.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return false, nil
@@ -203,7 +203,7 @@ func (m *Machine) Sync() (index, term uint64, err error) {
 	m.mu.Lock()
 	at := m.at
 	m.mu.Unlock()
-	if err := m.db.p.LogData(nil, pebble.Sync); err != nil {
+	if err := Pebble(m.db).LogData(nil, pebble.Sync); err != nil {
 		return 0, 0, fmt.Errorf("sync state: %w", err)
 	}
 	m.mu.Lock()
@@ -289,7 +289,7 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 func (m *Machine) applyBatch(at *appliedRow, entries []cluster.Entry) ([]cluster.Result, error) {
 	t := &m.t
 	t.seen.renewFilter()
-	t.batch = m.db.p.NewIndexedBatch()
+	t.batch = Pebble(m.db).NewIndexedBatch()
 	t.before = at.index
 	t.Sync = false
 
@@ -327,7 +327,7 @@ func (m *Machine) executeAndCommit(t *Tx, at *appliedRow, entries []cluster.Entr
 	if t.Sync {
 		how = pebble.Sync
 	}
-	if err := m.db.p.Apply(t.batch, how); err != nil {
+	if err := t.batch.Commit(how); err != nil {
 		return nil, fmt.Errorf("commit the batch: %w", err)
 	}
 	return results, nil

@@ -173,7 +173,7 @@ func TestCompactRewritesDormantTables(t *testing.T) {
 	keys := &fileKeys{now: 1, keys: map[uint32]bool{1: true}}
 	r := newRig(t, cryptfs.New(mem, keys))
 	single := []byte{spaceReplicated, 0, 0, 0, 7, 1}
-	statetest.NoError(t, r.db.p.Set(single, []byte("kept"), nil))
+	statetest.NoError(t, Pebble(r.db).Set(single, []byte("kept"), nil))
 	statetest.NoError(t, r.db.Compact(t.Context()))
 	fill(r, 20)
 	for range 3 {
@@ -190,7 +190,7 @@ func TestCompactRewritesDormantTables(t *testing.T) {
 			}
 		}
 	}
-	v, closer, err := r.db.p.Get(single)
+	v, closer, err := Pebble(r.db).Get(single)
 	statetest.NoError(t, err)
 	defer closer.Close()
 	if string(v) != "kept" || r.rows(tabToy) != 20 {

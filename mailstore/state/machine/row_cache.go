@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 
 	"github.com/cespare/xxhash/v2"
-	"github.com/cockroachdb/pebble/v2"
 )
 
 const (
@@ -61,14 +60,14 @@ func (c *recent) delete(key []byte) {
 }
 
 // get is Get for a reader that sees at least the entries up to index.
-func (c *recent) get(from pebble.Reader, index uint64, key []byte, fn func(v []byte) error) (bool, error) {
+func (c *recent) get(from rowReader, index uint64, key []byte, fn func(v []byte) error) (bool, error) {
 	slot := c.slot(key)
 	if slot == nil || fn == nil {
-		return Get(from, key, fn)
+		return readRow(from, key, fn)
 	}
 	row := slot.Load()
 	if row == nil || row.after >= index || !bytes.Equal(row.key, key) {
-		return Get(from, key, fn)
+		return readRow(from, key, fn)
 	}
 	return true, fn(row.value)
 }

@@ -17,7 +17,7 @@ func sameAsDatabase(s *Snapshot, rows int) error {
 		var got, want string
 		key := s.IDKey(nil, tabToy, fmt.Append(nil, "row", n))
 		_, err1 := s.Get(key, func(v []byte) error { got = string(v); return nil })
-		_, err2 := Get(s.efos, key, func(v []byte) error { want = string(v); return nil })
+		_, err2 := readRow(s.efos, key, func(v []byte) error { want = string(v); return nil })
 		if err := errors.Join(err1, err2); err != nil {
 			return err
 		}

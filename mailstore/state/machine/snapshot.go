@@ -45,12 +45,8 @@ func (s *Snapshot) Get(key []byte, fn func(v []byte) error) (bool, error) {
 }
 
 // Iter opens an iterator, which CloseIter closes.
-func (s *Snapshot) Iter(lower, upper []byte) (*pebble.Iterator, error) {
-	it, err := s.efos.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return nil, fmt.Errorf("scan state: %w", err)
-	}
-	return it, nil
+func (s *Snapshot) Iter(lower, upper []byte) (Iterator, error) {
+	return openIterator(s.efos, lower, upper)
 }
 
 // Scan calls fn for each row under prefix with what follows prefix in its key.
@@ -75,7 +71,7 @@ func (s *Snapshot) Scan(prefix []byte, fn func(rest, v []byte) error) error {
 // plain one would show what an install swaps in under it. Readers must survive an install (R20).
 type Snapshot struct {
 	Keys
-	efos   *pebble.EventuallyFileOnlySnapshot
+	efos   rowReader
 	recent *recent
 	least  uint64 // the snapshot includes the entries up to this index, and perhaps more
 
@@ -87,7 +83,7 @@ func (m *Machine) Snapshot() Snapshot {
 	least := m.appliedIndex()
 	m.excising.RLock()
 	defer m.excising.RUnlock()
-	efos := m.db.p.NewEventuallyFileOnlySnapshot([]pebble.KeyRange{{Start: m.prefix[:], End: Upper(m.prefix[:])}})
+	efos := Pebble(m.db).NewEventuallyFileOnlySnapshot([]pebble.KeyRange{{Start: m.prefix[:], End: Upper(m.prefix[:])}})
 	return Snapshot{m.Keys, efos, &m.recent, least, &m.excising}
 }
 

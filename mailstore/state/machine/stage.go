@@ -35,7 +35,7 @@ type stage struct {
 
 	mu       sync.Mutex
 	files    []string
-	w        *sstable.Writer
+	w        tableWriter
 	written  int    // bytes in the open table
 	last     []byte // newest key, without the prefix
 	verified bool
@@ -146,7 +146,7 @@ func (s *stage) openTable() error {
 	s.files = append(s.files, name)
 	s.written = 0
 	s.w = sstable.NewWriter(objstorageprovider.NewFileWritable(f), sstable.WriterOptions{
-		TableFormat:  s.m.db.p.FormatMajorVersion().MaxTableFormat(),
+		TableFormat:  Pebble(s.m.db).FormatMajorVersion().MaxTableFormat(),
 		FilterPolicy: bloom.FilterPolicy(10),
 	})
 	return nil
@@ -203,7 +203,7 @@ func (s *stage) sumTable(name string) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("open staged table: %w", err), rd.Close())
 	}
-	if err := s.sumRows(r); err != nil {
+	if err := sumRows(s, r); err != nil {
 		return errors.Join(fmt.Errorf("read staged table: %w", err), r.Close())
 	}
 	if err := r.Close(); err != nil {
@@ -213,7 +213,7 @@ func (s *stage) sumTable(name string) error {
 }
 
 // sumRows adds the hashes of a table's rows to s.sum.
-func (s *stage) sumRows(r *sstable.Reader) error {
+func sumRows(s *stage, r *sstable.Reader) error {
 	it, err := r.NewIter(sstable.NoTransforms, nil, nil, sstable.AssertNoBlobHandles)
 	if err != nil {
 		return err
@@ -247,7 +247,7 @@ func (s *stage) Install() error {
 	if err != nil {
 		return err
 	}
-	p := s.m.db.p
+	p := Pebble(s.m.db)
 	s.m.recent.clear()
 	if err := s.replaceRows(append([]string{applied}, s.files...)); err != nil {
 		return s.m.halt(fmt.Errorf("install state: %w", err))
@@ -271,7 +271,7 @@ func (s *stage) replaceRows(tables []string) error {
 	s.m.excising.Lock()
 	defer s.m.excising.Unlock()
 	span := pebble.KeyRange{Start: s.prefix[:], End: Upper(s.prefix[:])}
-	_, err := s.m.db.p.IngestAndExcise(context.Background(), tables, nil, nil, span)
+	_, err := Pebble(s.m.db).IngestAndExcise(context.Background(), tables, nil, nil, span)
 	return err
 }
 

@@ -14,7 +14,7 @@ import (
 type Tx struct {
 	Keys
 	hasher
-	batch  *pebble.Batch
+	batch  rowBatch
 	before uint64 // the applied index before the batch
 	recent *recent
 	seen   *seen
@@ -66,17 +66,13 @@ func (t *Tx) CountRows() int { return int(t.batch.Count()) }
 
 // Iter opens an iterator over what this Apply sees at this moment. Rows may be
 // changed while it is open; it does not show that.
-func (t *Tx) Iter(lower, upper []byte) (*pebble.Iterator, error) {
-	it, err := t.batch.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return nil, fmt.Errorf("scan state: %w", err)
-	}
-	return it, nil
+func (t *Tx) Iter(lower, upper []byte) (Iterator, error) {
+	return openIterator(t.batch, lower, upper)
 }
 
 // CloseIter closes an iterator. It returns err if that is not nil, and otherwise any error of
 // the iteration.
-func CloseIter(it *pebble.Iterator, err error) error {
+func CloseIter(it Iterator, err error) error {
 	iterErr := it.Error()
 	closeErr := it.Close()
 	switch {
@@ -92,7 +88,7 @@ func CloseIter(it *pebble.Iterator, err error) error {
 
 // ScanIter calls fn for each row of an iterator until fn returns false or fails, and then closes
 // the iterator. Key and value are valid during the call.
-func ScanIter(it *pebble.Iterator, fn func(k, v []byte) (bool, error)) error {
+func ScanIter(it Iterator, fn func(k, v []byte) (bool, error)) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		v, err := it.ValueAndErr()
 		if err != nil {
@@ -108,7 +104,7 @@ func ScanIter(it *pebble.Iterator, fn func(k, v []byte) (bool, error)) error {
 
 // ReadLast calls fn for the last row of an iterator, if there is one, and then closes the
 // iterator. Key and value are valid during the call.
-func ReadLast(it *pebble.Iterator, fn func(k, v []byte) error) error {
+func ReadLast(it Iterator, fn func(k, v []byte) error) error {
 	if !it.Last() {
 		return CloseIter(it, nil)
 	}
@@ -199,7 +195,7 @@ const maxSteps = 8
 
 // AdvanceTo moves an iterator that stands on a row to the first row at or above key. It tries a few
 // steps before it seeks.
-func AdvanceTo(it *pebble.Iterator, key []byte) {
+func AdvanceTo(it Iterator, key []byte) {
 	for steps := 0; bytes.Compare(it.Key(), key) < 0; steps++ {
 		if steps == maxSteps {
 			it.SeekGE(key)

@@ -124,16 +124,16 @@ func oldestLog(manifest io.Reader) (oldest uint64, err error) {
 // verifyAtOpen verifies a database that is small or in doubt. Of any other it opens
 // every table, because Pebble does not report a damaged file header as corruption.
 func (db *DB) verifyAtOpen(doubt bool) error {
-	large := db.p.Metrics().Total().TablesSize > db.opts.VerifyUpTo
+	large := Pebble(db).Metrics().Total().TablesSize > db.opts.VerifyUpTo
 	if large {
 		// Until the first flush the manifest names a log that Pebble never creates, and
 		// the next start would be in doubt.
-		if err := db.p.Flush(); err != nil {
+		if err := Pebble(db).Flush(); err != nil {
 			return fmt.Errorf("flush state: %w", err)
 		}
 	}
 	if large && !doubt {
-		if _, err := db.p.SSTables(pebble.WithProperties()); err != nil {
+		if _, err := Pebble(db).SSTables(pebble.WithProperties()); err != nil {
 			return fmt.Errorf("open tables: %w", err)
 		}
 		return nil
@@ -187,7 +187,7 @@ func (db *DB) Verify(ctx context.Context, rest func()) error {
 
 // listGroups returns the groups that have rows in the database.
 func (db *DB) listGroups() ([]cluster.GroupID, error) {
-	it, err := db.p.NewIter(&pebble.IterOptions{
+	it, err := Pebble(db).NewIter(&pebble.IterOptions{
 		LowerBound: []byte{spaceReplicated},
 		UpperBound: []byte{spaceReplicated + 1},
 	})

@@ -53,16 +53,16 @@ func killedState(t *testing.T) (clone func() *vfs.MemFS, names []string) {
 		r.must(put(100 + i))
 		switch {
 		case i < 2:
-			statetest.NoError(t, r.db.p.Flush())
+			statetest.NoError(t, Pebble(r.db).Flush())
 		case i < 4:
 			held.flushes.Store(true)
-			_, err = r.db.p.AsyncFlush()
+			_, err = Pebble(r.db).AsyncFlush()
 			statetest.NoError(t, err)
 		}
 	}
 	_, _, err = r.m.Sync()
 	statetest.NoError(t, err)
-	r.db.p.TestOnlyWaitForCleaning()
+	Pebble(r.db).TestOnlyWaitForCleaning()
 	statetest.NoError(t, disk.SyncDir(mem, "state"))
 	all := vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))}
 	killed := mem.CrashClone(all)

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/klauspost/compress/zstd"
 
 	"altmail.se/altmail/cluster"
@@ -100,7 +99,7 @@ func (v *view) Read(after []byte, limit int) (block, next []byte, done bool, err
 
 // iterateAfter opens an iterator over the rows whose keys, without the group prefix, are above
 // after. A nil after selects all rows of the view.
-func (v *view) iterateAfter(after []byte) (*pebble.Iterator, error) {
+func (v *view) iterateAfter(after []byte) (Iterator, error) {
 	// The applied row, in the first table, is not part of a view.
 	lower := v.TableKey(nil, tabApplied+1)
 	if after != nil {

@@ -91,13 +91,13 @@ func TestDeadRows(t *testing.T) {
 		}
 		table := key[machine.PrefixLen]
 		tables[table] = true
-		statetest.NoError(t, db.Pebble().Set([]byte(key), value, nil))
+		statetest.NoError(t, machine.Pebble(db).Set([]byte(key), value, nil))
 		// The digest (rule 2) would not notice a row that the code forgets to remove.
 		problems, err := s.CheckRows(t.Context())
 		if all := strings.Join(problems, "\n"); err == nil && strings.Count(all, "rule 2:") == len(problems) {
 			t.Errorf("a row that is left in table %#x goes unnoticed: %s", table, all)
 		}
-		statetest.NoError(t, db.Pebble().Delete([]byte(key), nil))
+		statetest.NoError(t, machine.Pebble(db).Delete([]byte(key), nil))
 	}
 	// Hidden mail, the trace and records; see docs/formats/mailstore.md.
 	for _, table := range []byte{0x31, 0x32, 0x33, 0x34, 0x35, 0x38, 0x4e} {
@@ -108,7 +108,7 @@ func TestDeadRows(t *testing.T) {
 }
 
 func readRows(t *testing.T, db *machine.DB) map[string][]byte {
-	it, err := db.Pebble().NewIter(nil)
+	it, err := machine.Pebble(db).NewIter(nil)
 	statetest.NoError(t, err)
 	rows := map[string][]byte{}
 	for it.First(); it.Valid(); it.Next() {

@@ -25,7 +25,7 @@ func TestVerifyLater(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := db.Pebble().Set([]byte{1, 0, 0, 0, 1, 2}, []byte("a stray row of group 1"), pebble.NoSync); err != nil {
+	if err := machine.Pebble(db).Set([]byte{1, 0, 0, 0, 1, 2}, []byte("a stray row of group 1"), pebble.NoSync); err != nil {
 		t.Fatal(err)
 	}
 	(&Runner{DB: db, Log: slog.New(slog.DiscardHandler)}).verifyLater(t.Context())
@@ -50,7 +50,7 @@ func TestVerifyLaterSurvivesFailedRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(db.Pebble().Set([]byte{1, 0, 0, 0, 1, 2}, nil, pebble.NoSync), db.Pebble().Flush()); err != nil {
+	if err := errors.Join(machine.Pebble(db).Set([]byte{1, 0, 0, 0, 1, 2}, nil, pebble.NoSync), machine.Pebble(db).Flush()); err != nil {
 		t.Fatal(err)
 	}
 	failing.Store(true)
