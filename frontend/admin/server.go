@@ -96,7 +96,6 @@ type Config struct {
 
 // Server serves the admin API, health, metrics and profiles.
 type Server struct {
-	adminpbconnect.UnimplementedAdminHandler
 	c       Config
 	imports chan struct{} // batches of imports in memory
 }
