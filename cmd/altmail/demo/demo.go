@@ -1,5 +1,5 @@
 // Package demo runs a whole cluster on loopback, as an operator would: one serve process
-// for each node, created by cluster init, token and join.
+// for each node, created by cluster init, invite and join.
 package demo
 
 import (
