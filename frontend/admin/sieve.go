@@ -9,7 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -28,7 +28,7 @@ func onScripts[T any](
 	switch {
 	case err == nil:
 		return out, nil
-	case errors.Is(err, provision.ErrInvalidScript), errors.Is(err, lookup.ErrNoScript), errors.Is(err, lookup.ErrScriptName),
+	case errors.Is(err, userscript.ErrInvalidScript), errors.Is(err, lookup.ErrNoScript), errors.Is(err, lookup.ErrScriptName),
 		errors.Is(err, errNoneActive), errors.Is(err, errNoVersion):
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	case errors.Is(err, mailstore.ErrLimit), errors.Is(err, mailstore.ErrOverQuota):
@@ -99,9 +99,9 @@ var (
 // PutScript stores a script and returns its warnings.
 func (s *Server) PutScript(ctx context.Context, r *adminpb.PutScriptRequest) (*adminpb.Notes, error) {
 	return onScripts(ctx, s, r.Address, func(ctx context.Context, a *lookup.Account) (*adminpb.Notes, error) {
-		put := provision.PutScript
+		put := userscript.PutScript
 		if r.KeepInvalid {
-			put = provision.PutDraft
+			put = userscript.PutDraft
 		}
 		notes, err := put(ctx, s.c.Commit, a, r.Name, r.Text)
 		return &adminpb.Notes{Notes: notes}, err
@@ -111,7 +111,7 @@ func (s *Server) PutScript(ctx context.Context, r *adminpb.PutScriptRequest) (*a
 // ActivateScript makes a script the active one, or none.
 func (s *Server) ActivateScript(ctx context.Context, r *adminpb.ScriptRequest) (*adminpb.Notes, error) {
 	return onScripts(ctx, s, r.Address, func(ctx context.Context, a *lookup.Account) (*adminpb.Notes, error) {
-		return &adminpb.Notes{}, provision.ActivateScript(ctx, s.c.Commit, a, r.Name)
+		return &adminpb.Notes{}, userscript.ActivateScript(ctx, s.c.Commit, a, r.Name)
 	})
 }
 

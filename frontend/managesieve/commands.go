@@ -11,10 +11,10 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -265,7 +265,7 @@ func (s *clientSession) haveSpace(args [][]byte) (*response, error) {
 	if size > lookup.MaxScriptSize {
 		return nil, errScriptSize
 	}
-	all, err := provision.ListScripts(s.account)
+	all, err := userscript.ListScripts(s.account)
 	if err != nil {
 		return nil, err
 	}
@@ -287,17 +287,17 @@ func warningResponse(warnings []string, err error) (*response, error) {
 func (s *clientSession) putScript(args [][]byte) (*response, error) {
 	ctx, cancel := s.quorumContext()
 	defer cancel()
-	return warningResponse(provision.PutScript(ctx, s.cfg.Commit, s.account, string(args[0]), args[1]))
+	return warningResponse(userscript.PutScript(ctx, s.cfg.Commit, s.account, string(args[0]), args[1]))
 }
 
 func (s *clientSession) checkScript(args [][]byte) (*response, error) {
 	ctx, cancel := s.quorumContext()
 	defer cancel()
-	return warningResponse(provision.CheckScript(ctx, s.account, "", args[0]))
+	return warningResponse(userscript.CheckScript(ctx, s.account, "", args[0]))
 }
 
 func (s *clientSession) listScripts([][]byte) (*response, error) {
-	all, err := provision.ListScripts(s.account)
+	all, err := userscript.ListScripts(s.account)
 	for _, x := range all {
 		s.out = append(s.out, quoteString(x.Name)...)
 		if x.Active {
@@ -309,7 +309,7 @@ func (s *clientSession) listScripts([][]byte) (*response, error) {
 }
 
 func (s *clientSession) getScript(args [][]byte) (*response, error) {
-	src, err := provision.GetScript(s.account, string(args[0]), 0)
+	src, err := userscript.GetScript(s.account, string(args[0]), 0)
 	if err != nil {
 		return nil, err
 	}
@@ -325,18 +325,18 @@ func (s *clientSession) getScript(args [][]byte) (*response, error) {
 func (s *clientSession) setActive(args [][]byte) (*response, error) {
 	ctx, cancel := s.quorumContext()
 	defer cancel()
-	return nil, provision.ActivateScript(ctx, s.cfg.Commit, s.account, string(args[0]))
+	return nil, userscript.ActivateScript(ctx, s.cfg.Commit, s.account, string(args[0]))
 }
 
 func (s *clientSession) deleteScript(args [][]byte) (*response, error) {
 	return s.removeName(func(ctx context.Context) error {
-		return provision.DeleteScript(ctx, s.cfg.Commit, s.account, string(args[0]))
+		return userscript.DeleteScript(ctx, s.cfg.Commit, s.account, string(args[0]))
 	})
 }
 
 func (s *clientSession) renameScript(args [][]byte) (*response, error) {
 	return s.removeName(func(ctx context.Context) error {
-		return provision.RenameScript(ctx, s.cfg.Commit, s.account, string(args[0]), string(args[1]))
+		return userscript.RenameScript(ctx, s.cfg.Commit, s.account, string(args[0]), string(args[1]))
 	})
 }
 
@@ -348,7 +348,7 @@ func (s *clientSession) removeName(change func(context.Context) error) (*respons
 	if err := change(ctx); err != nil {
 		return nil, err
 	}
-	if err := provision.CheckActiveScript(ctx, s.account); err != nil {
+	if err := userscript.CheckActiveScript(ctx, s.account); err != nil {
 		// The change is committed, so the answer is OK in any case.
 		return &response{"OK", "WARNINGS", "The active script cannot run: " + s.replyError(err).text}, nil
 	}

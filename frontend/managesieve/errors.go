@@ -7,10 +7,10 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -68,7 +68,7 @@ func errorResponse(err error) *response {
 	if closed, ok := errors.AsType[*mailstore.ClosedError](err); ok {
 		return &response{"NO", "", closed.Error()}
 	}
-	if errors.Is(err, provision.ErrInvalidScript) {
+	if errors.Is(err, userscript.ErrInvalidScript) {
 		return &response{"NO", "", err.Error()}
 	}
 	for i := range answers {

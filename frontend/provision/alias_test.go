@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -191,7 +192,7 @@ func TestPlanForbidsForwarding(t *testing.T) {
 	s.is(s.SetForward(s.ctx, anna, []string{"x@far.example"}), mailstore.ErrNotPermitted)
 	s.is(s.SetOwnForward(s.ctx, s.anna, anna, nil), nil)
 	for id, want := range map[mailstore.AccountID]int{s.anna: 1, s.bo: 0} {
-		if warnings, err := CheckScript(s.ctx, s.store.Open(id), "", []byte(`redirect "x@far.example";`)); err != nil || len(warnings) != want {
+		if warnings, err := userscript.CheckScript(s.ctx, s.store.Open(id), "", []byte(`redirect "x@far.example";`)); err != nil || len(warnings) != want {
 			t.Errorf("warnings %q, %v", warnings, err)
 		}
 	}

@@ -4,9 +4,6 @@
 // The methods of [Service] read linearizably. Their errors match those of mailstore and
 // cluster. Errors and notes are sentences for the operator, or for the user if the method takes
 // an account's id.
-//
-// The functions for scripts read this node's state, so their caller takes a read index first.
-// Their warnings are sentences for the script's author.
 package provision
 
 import (

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/sieve/delivery"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -93,7 +93,7 @@ func TestVacationDoesNotLinkPrivateAliases(t *testing.T) {
 	}
 	t.Run("the page's reply", func(t *testing.T) {
 		p := newPrivateProvider(t, "keep;")
-		p.must(provision.SetVacation(t.Context(), p.s.Commit, p.anna, provision.Vacation{On: true, Text: "away"}))
+		p.must(userscript.SetVacation(t.Context(), p.s.Commit, p.anna, userscript.Vacation{On: true, Text: "away"}))
 		p.connect(MX).talk(dialogue("<a@x.example>", "<shop@here.example>", `From: a@x.example\nTo: shop@here.example`, "250"))
 		p.queue(0)
 	})

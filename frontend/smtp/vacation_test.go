@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/sieve/delivery"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -36,7 +36,7 @@ func TestOwnScriptDuringVacation(t *testing.T) {
 			})
 			p.must(p.s.Commit.PutScript(ctx, p.bo, "main", []byte(c.script)))
 			p.must(p.s.Commit.ActivateScript(ctx, p.bo, "main"))
-			p.must(provision.SetVacation(ctx, p.s.Commit, p.bo, provision.Vacation{On: true, Text: "from the page"}))
+			p.must(userscript.SetVacation(ctx, p.s.Commit, p.bo, userscript.Vacation{On: true, Text: "from the page"}))
 			p.connect(MX).talk(dialogue("<a@x.example>", "<bo@here.example>", `From: a@x.example\nTo: bo@here.example`, c.answer))
 			p.inbox(p.bo, c.kept)
 			_, texts := p.queue(c.replies)

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -86,7 +86,7 @@ func (s *Service) ListGrants(ctx context.Context, u *User) ([]Grant, error) {
 	if err != nil {
 		return nil, err
 	}
-	scripts, err := provision.ListScriptGrants(ctx, u.Account)
+	scripts, err := userscript.ListScriptGrants(ctx, u.Account)
 	if err != nil { // it must not hide the other grants
 		s.Log.Warn("could not list the recipients of a Sieve script", "account", u.Account.ID(), "err", err)
 		scripts = []commit.Grant{{Kind: commit.GrantScript}}

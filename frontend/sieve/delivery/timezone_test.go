@@ -7,14 +7,15 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/sieve/userscript"
 )
 
 // The vacation begins in summer time and ends in winter time.
 func TestVacationDaysAreInTheUsersZone(t *testing.T) {
 	w := newWorld(t, "")
 	rules := &provision.Service{Lookup: w.s.Lookup, Commit: w.s.Commit}
-	vacation := provision.Vacation{On: true, Text: "Away", First: "2027-10-30", Last: "2027-10-31"}
-	w.must(provision.SetVacation(ctx, w.s.Commit, w.a, vacation))
+	vacation := userscript.Vacation{On: true, Text: "Away", First: "2027-10-30", Last: "2027-10-31"}
+	w.must(userscript.SetVacation(ctx, w.s.Commit, w.a, vacation))
 	for i, c := range []struct {
 		zone, arrival string
 		replies       int

@@ -15,10 +15,10 @@ import (
 	"github.com/pquerna/otp/totp"
 
 	"altmail.se/altmail/cluster/slowtest"
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -281,7 +281,7 @@ func TestStolenAccount(t *testing.T) {
 	if _, _, _, err := s.rules.Auth.Scram(t.Context(), anna); !errors.Is(err, sasl.ErrCredentials) {
 		t.Errorf("SCRAM: %v", err)
 	}
-	if len(must(a.Forwards(anna))) > 0 || must(provision.ReadVacation(a)).Script != "" || len(must(a.As(s.open(bo).ID()).Granted())) > 0 {
+	if len(must(a.Forwards(anna))) > 0 || must(userscript.ReadVacation(a)).Script != "" || len(must(a.As(s.open(bo).ID()).Granted())) > 0 {
 		t.Error("the thief still gets mail")
 	}
 	_, path, _ := strings.Cut(fresh.URL, Path)

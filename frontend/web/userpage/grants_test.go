@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -53,7 +53,7 @@ func TestEveryGrantIsListedAndMailed(t *testing.T) {
 	b, a := s.logIn(anna), s.open(anna)
 	b.get("access").want(200, "There are no app passwords")
 	b.post("aliases/add", "name", "shop", "domain", "example.org").want(200, "is added")
-	putScript := func(name, text string) { must(provision.PutScript(t.Context(), s.Commit, a, name, []byte(text))) }
+	putScript := func(name, text string) { must(userscript.PutScript(t.Context(), s.Commit, a, name, []byte(text))) }
 	putScript("stored", `redirect "stored@example.net";`)
 	steps := []struct {
 		sentence string
@@ -89,10 +89,10 @@ func TestEveryGrantIsListedAndMailed(t *testing.T) {
 	for _, step := range steps {
 		b.get("access").want(200, step.sentence)
 	}
-	s.check(provision.DeleteScript(t.Context(), s.Commit, a, "later"))
-	s.check(provision.RenameScript(t.Context(), s.Commit, a, "stored", "Later.sieve"))
-	s.check(provision.ActivateScript(t.Context(), s.Commit, a, ""))
-	s.check(provision.ActivateScript(t.Context(), s.Commit, a, "Later.sieve"))
+	s.check(userscript.DeleteScript(t.Context(), s.Commit, a, "later"))
+	s.check(userscript.RenameScript(t.Context(), s.Commit, a, "stored", "Later.sieve"))
+	s.check(userscript.ActivateScript(t.Context(), s.Commit, a, ""))
+	s.check(userscript.ActivateScript(t.Context(), s.Commit, a, "Later.sieve"))
 	if inbox := s.readInbox()[len(steps):]; len(inbox) != 2 || strings.Count(fmt.Sprint(inbox), "stored@example.net") != 2 {
 		t.Errorf("a stored script begins to run by its new name and by its activation, and the mails are %q", inbox)
 	}

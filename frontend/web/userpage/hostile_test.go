@@ -11,9 +11,9 @@ import (
 
 	"github.com/pquerna/otp/totp"
 
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -51,7 +51,7 @@ func TestReclaimSuspended(t *testing.T) {
 	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
 	s.check(s.rules.SuspendAccount(t.Context(), anna, true))
 	link, notes, err := s.rules.ReclaimAccount(t.Context(), anna, "")
-	if s.check(err); link.URL == "" || len(notes) != 4 || len(link.Notes) != 1 || must(provision.ReadVacation(a)).Script != "" {
+	if s.check(err); link.URL == "" || len(notes) != 4 || len(link.Notes) != 1 || must(userscript.ReadVacation(a)).Script != "" {
 		t.Error(link, notes)
 	}
 }
@@ -72,7 +72,7 @@ func TestChangeDuringReclaim(t *testing.T) {
 			thief, a := s.logIn(anna), s.open(anna)
 			s.handler = must(New(Config{Access: s.rules, Throttle: reclaimingThrottle{s}, Log: s.rules.Log}))
 			thief.post(path, "password", password, "on", "on", "script", "discard;", "address", anna, "targets", "thief@example.net", "mailbox", "INBOX", "user", bo).want(403, "not logged in")
-			if len(must(a.Forwards(anna))) > 0 || len(must(a.As(s.open(bo).ID()).Granted())) > 0 || must(provision.ReadVacation(a)).Script != "" {
+			if len(must(a.Forwards(anna))) > 0 || len(must(a.As(s.open(bo).ID()).Granted())) > 0 || must(userscript.ReadVacation(a)).Script != "" {
 				t.Error("the thief's change stays")
 			}
 		})

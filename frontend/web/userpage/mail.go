@@ -10,6 +10,7 @@ import (
 	"unicode"
 
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -32,7 +33,7 @@ func loadOverview(q *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	vacation, err := provision.ReadVacation(q.User.Account)
+	vacation, err := userscript.ReadVacation(q.User.Account)
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +44,7 @@ func loadOverview(q *request) (any, error) {
 	return struct {
 		provision.Standing
 		Quota    lookup.Quota
-		Vacation provision.Vacation
+		Vacation userscript.Vacation
 		Checkout provision.Checkout
 	}{standing, quota, vacation, checkout}, nil
 }
@@ -108,11 +109,11 @@ func stopForward(q *request) error {
 }
 
 func loadVacation(q *request) (any, error) {
-	return provision.ReadVacation(q.User.Account)
+	return userscript.ReadVacation(q.User.Account)
 }
 
 func saveVacation(q *request) error {
-	return provision.SetVacation(q.ctx, q.Access.Commit, q.User.Account, provision.Vacation{
+	return userscript.SetVacation(q.ctx, q.Access.Commit, q.User.Account, userscript.Vacation{
 		On:      q.r.PostForm.Has("on"),
 		Subject: q.readField("subject"),
 		Text:    q.readField("text"),
@@ -122,7 +123,7 @@ func saveVacation(q *request) error {
 }
 
 func loadFilter(q *request) (any, error) {
-	f, names, err := provision.ReadFilter(q.User.Account, q.r.FormValue("name"))
+	f, names, err := userscript.ReadFilter(q.User.Account, q.r.FormValue("name"))
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +134,7 @@ func loadFilter(q *request) (any, error) {
 		text = typed[0]
 	}
 	return struct {
-		provision.Filter
+		userscript.Filter
 		Names    []string
 		Shown    string
 		Editable bool
@@ -141,7 +142,7 @@ func loadFilter(q *request) (any, error) {
 }
 
 func saveFilter(q *request) error {
-	f, _, err := provision.ReadFilter(q.User.Account, q.r.PostFormValue("name"))
+	f, _, err := userscript.ReadFilter(q.User.Account, q.r.PostFormValue("name"))
 	if err != nil {
 		return err
 	}
@@ -156,7 +157,7 @@ func saveFilter(q *request) error {
 			return err
 		}
 	}
-	warnings, err := provision.SetFilter(q.ctx, q.Access.Commit, q.User.Account, f)
+	warnings, err := userscript.SetFilter(q.ctx, q.Access.Commit, q.User.Account, f)
 	if err != nil {
 		return err
 	}
@@ -168,7 +169,7 @@ func saveFilter(q *request) error {
 }
 
 func sendFilter(q *request) (any, error) {
-	f, _, err := provision.ReadFilter(q.User.Account, q.r.FormValue("name"))
+	f, _, err := userscript.ReadFilter(q.User.Account, q.r.FormValue("name"))
 	if err != nil {
 		return nil, err
 	}

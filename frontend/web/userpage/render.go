@@ -27,6 +27,7 @@ import (
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -203,7 +204,7 @@ var failures = []struct {
 	{[]error{passwd.ErrPassword}, http.StatusUnprocessableEntity,
 		"the new password is empty, too long, or has characters that mail programs cannot send"},
 	{[]error{
-		errInput, passwd.ErrWeak, provision.ErrInvalidScript, lookup.ErrScriptName, lookup.ErrNoScript,
+		errInput, passwd.ErrWeak, userscript.ErrInvalidScript, lookup.ErrScriptName, lookup.ErrNoScript,
 		mailstore.ErrNotPermitted, mailstore.ErrLimit, mailstore.ErrExists, mailstore.ErrBadName,
 		mailstore.ErrTooBig, mailstore.ErrOverQuota, mailstore.ErrNoAddress, mailstore.ErrNoMailbox,
 		mailstore.ErrConflict, provision.ErrNameTaken,

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -162,7 +163,7 @@ func TestPageSize(t *testing.T) {
 		s.deliver(anna, name, "x")
 		s.check(s.Commit.Delete(t.Context(), a, name))
 	}
-	b.post("vacation", "on", "on", "subject", wide(provision.MaxVacationSubject), "text", wide(provision.MaxVacationText)).want(200, "is saved")
+	b.post("vacation", "on", "on", "subject", wide(userscript.MaxVacationSubject), "text", wide(userscript.MaxVacationText)).want(200, "is saved")
 	b.post("filter", "password", password, "on", "on", "script", "#"+wide(maxEdited/5-1)).want(200, "textarea")
 	b.post("filter", "password", password, "on", "on", "script", "#"+wide(100_000)).want(200, "too long to edit here")
 	b.showAll()
@@ -205,7 +206,7 @@ func TestVacationKeepsFilter(t *testing.T) {
 	b.get("filter").want(200, "keep;")
 	b.post("filter", "password", password, "name", "second", "on", "on", "script", "stop;").want(200, "is saved")
 	wantActive("altmail-vacation", `:optional "second";`)
-	s.check(provision.RenameScript(t.Context(), s.Commit, s.open(anna), "second", "third"))
+	s.check(userscript.RenameScript(t.Context(), s.Commit, s.open(anna), "second", "third"))
 	wantActive("altmail-vacation", `:optional "third";`)
 	b.post("filter", "password", password, "name", "altmail-vacation", "script", "stop;").want(422, "for the vacation reply")
 	b.post("vacation", "text", "Later").want(200, "Later")

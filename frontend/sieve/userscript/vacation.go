@@ -1,4 +1,4 @@
-package provision
+package userscript
 
 import (
 	"bytes"

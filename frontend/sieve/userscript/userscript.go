@@ -1,4 +1,9 @@
-package provision
+// Package userscript holds the rules for an account's Sieve scripts and its vacation reply. The
+// admin API, ManageSieve and the user's page all call it.
+//
+// The functions read this node's state, so their caller takes a read index first. Their warnings
+// are sentences for the script's author.
+package userscript
 
 import (
 	"context"

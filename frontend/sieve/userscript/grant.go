@@ -1,14 +1,18 @@
-package provision
+package userscript
 
 import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"altmail.se/altmail/frontend/sieve/scriptcache"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
+
+// reportTimeout bounds the report of new grants after a change.
+const reportTimeout = 10 * time.Second
 
 // includeWalk follows the includes of an account's scripts. Where several scripts answer to an
 // included name, it takes them all, because deleting one would make another run.
@@ -163,7 +167,7 @@ func changeScripts(ctx context.Context, w *commit.Writer, a *lookup.Account, c s
 	}
 	outcome := propose()
 	// The change may have used up the caller's time, and may be applied in spite of an error.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reportTimeout)
 	defer cancel()
 	after, err := ListScriptGrants(ctx, a)
 	if err != nil {
