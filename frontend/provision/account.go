@@ -7,118 +7,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/passwd"
-	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
-
-// Find resolves an address and then writes the audit record if the call's rule requires
-// one in advance.
-func (s *Service) Find(ctx context.Context, address string) (lookup.AccountInfo, error) {
-	i, err := s.Resolve(ctx, address)
-	if err != nil {
-		return lookup.AccountInfo{}, err
-	}
-	return i, audit.About(ctx, i.ID, address)
-}
-
-// checkMajority brings the directory up to date. It detects a missing majority early, even
-// if the rest of the call may take longer.
-func (s *Service) checkMajority(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	return s.Lookup.SyncDirectory(ctx)
-}
-
-// Resolve returns the account of an address linearizably, regardless of status. Every call that
-// names an account by an address goes through it. For a token it knows no private alias; see ForToken.
-func (s *Service) Resolve(ctx context.Context, address string) (lookup.AccountInfo, error) {
-	if !strings.Contains(address, "@") {
-		return lookup.AccountInfo{}, mailstore.NewError(mailstore.ErrNoAddress,
-			"name the account by a whole address, like anna@example.org")
-	}
-	if err := s.checkMajority(ctx); err != nil {
-		return lookup.AccountInfo{}, err
-	}
-	i, err := s.findAccount(ctx, address)
-	if errors.Is(err, mailstore.ErrNoAddress) {
-		return lookup.AccountInfo{}, mailstore.NewError(err, "no account has the address %s", address)
-	}
-	return i, err
-}
-
-// Open resolves an address to its account, with all acknowledged changes applied.
-func (s *Service) Open(ctx context.Context, address string) (*lookup.Account, error) {
-	i, err := s.Find(ctx, address)
-	if err != nil {
-		return nil, err
-	}
-	a, err := s.Lookup.Open(ctx, i.ID)
-	if err != nil {
-		return nil, err
-	}
-	return a, a.Sync(ctx)
-}
-
-// OpenSending opens an account and reads its sending state linearizably.
-func (s *Service) OpenSending(ctx context.Context, id mailstore.AccountID) (*lookup.Account, lookup.Sending, error) {
-	a, err := s.Lookup.Open(ctx, id)
-	if err != nil {
-		return nil, lookup.Sending{}, err
-	}
-	if err := a.Sync(ctx); err != nil {
-		return a, lookup.Sending{}, err
-	}
-	sending, err := a.Sending(time.Now())
-	return a, sending, err
-}
-
-// WithAccount runs f on the account of an address.
-func (s *Service) WithAccount(
-	ctx context.Context, address string, f func(context.Context, mailstore.AccountID) error,
-) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	i, err := s.Find(ctx, address)
-	if err != nil {
-		return err
-	}
-	return f(ctx, i.ID)
-}
-
-// changeAndDisconnect is like WithAccount with the given timeout. It also closes the account's
-// connections, even if the outcome of the change is unknown.
-func (s *Service) changeAndDisconnect(
-	ctx context.Context, address string, timeout time.Duration, f func(context.Context, mailstore.AccountID) error,
-) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	i, err := s.Find(ctx, address)
-	if err != nil {
-		return err
-	}
-	err = f(ctx, i.ID)
-	if err == nil || errors.Is(err, cluster.ErrUnavailable) {
-		s.disconnect(context.WithoutCancel(ctx), i.ID) // it has a time limit of its own
-	}
-	return err
-}
-
-// disconnect ends the connections of an account, on all nodes.
-func (s *Service) disconnect(ctx context.Context, a mailstore.AccountID) {
-	_, silent, err := s.Clients.Kick(ctx, cluster.NodeID{}, session.Filter{Account: a})
-	if err != nil || len(silent) > 0 {
-		s.Log.Warn(
-			"could not close all connections of a changed account; use altmail session kick",
-			"account", a, "silent", len(silent), "err", err)
-	}
-}
 
 // NewAccount asks for an account.
 type NewAccount struct {
@@ -540,4 +435,17 @@ func (s *Service) UnlockAccount(ctx context.Context, address string, secret []by
 		return 0, err
 	}
 	return s.Commit.UnlockAccount(ctx, i.ID, secret)
+}
+
+// SetPostmaster makes an account the default postmaster, unless it is closed or restricted.
+func (s *Service) SetPostmaster(ctx context.Context, id mailstore.AccountID) error {
+	i, err := s.Lookup.AccountByID(id)
+	if err != nil {
+		return err
+	}
+	if i.Step > lookup.StepReminder {
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"the account is %v, and so cannot be the postmaster; see altmail account show", i.Step)
+	}
+	return s.Commit.SetPostmaster(ctx, id)
 }

@@ -39,37 +39,6 @@ type Alias struct {
 	Forward   []string
 }
 
-// openOwn opens an account for its user, with the directory up to date.
-func (s *Service) openOwn(ctx context.Context, id mailstore.AccountID) (*lookup.Account, lookup.AccountInfo, error) {
-	if err := s.checkMajority(ctx); err != nil {
-		return nil, lookup.AccountInfo{}, err
-	}
-	i, err := s.Lookup.AccountByID(id)
-	if err != nil {
-		return nil, lookup.AccountInfo{}, err
-	}
-	if i.Status != lookup.Active {
-		return nil, lookup.AccountInfo{}, errDisabled
-	}
-	a, err := s.Lookup.Open(ctx, id)
-	return a, i, err
-}
-
-// changeOwn changes an account for its user, if its state allows changes.
-func (s *Service) changeOwn(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		if c.Info.Status != lookup.Active {
-			return errDisabled
-		}
-		if c.Info.Step >= lookup.StepReadOnly {
-			return errReadOnly
-		}
-		return edit(c)
-	})
-}
-
 // findOwn returns one of an account's addresses as it is stored, and its key in lookup.Aliases.
 func findOwn(i lookup.AccountInfo, address string) (stored, key string, err error) {
 	local, domain, _ := lookup.SplitAddress(address)
@@ -168,13 +137,6 @@ func checkNote(note string) error {
 		return mailstore.NewError(mailstore.ErrBadName, "a note is one line of at most %d bytes", maxNote)
 	}
 	return nil
-}
-
-func (s *Service) findAliasLimit(allowed lookup.Allowance) int {
-	if allowed.HasPlan {
-		return allowed.Aliases
-	}
-	return s.readPolicy().Aliases
 }
 
 // ClaimAlias gives a user a private alias, in lower case. Claiming an own address changes nothing. An

@@ -181,14 +181,6 @@ func (s *Service) isSelected(ctx context.Context, b Broadcast, i lookup.AccountI
 	return terms.Plan == b.Plan, nil
 }
 
-func (s *Service) readTerms(ctx context.Context, id mailstore.AccountID) (lookup.Terms, error) {
-	a, err := s.Lookup.Open(ctx, id)
-	if err != nil {
-		return lookup.Terms{}, err
-	}
-	return a.ReadTerms()
-}
-
 // finishBroadcast delivers the remaining batches of a broadcast, and returns its number of accounts.
 func (s *Service) finishBroadcast(ctx context.Context, id string) (accounts int, err error) {
 	more := true

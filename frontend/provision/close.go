@@ -2,7 +2,6 @@ package provision
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"time"
 
@@ -12,29 +11,6 @@ import (
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
-
-// These are the values of lookup.Closure.By for an account that has been open. They are frozen.
-const (
-	byOperator   = "operator"
-	byUser       = "user"
-	byNonPayment = lookup.ClosedByNonPayment
-)
-
-// recordClosure closes an account in its terms. The sweep announces that. A second close keeps the
-// time of erasure, but a payment no longer undoes it.
-func (s *Service) recordClosure(t *lookup.Terms, by string) {
-	switch t.Closure.By {
-	case "", lookup.ClosedBySignUp:
-		t.Closure = lookup.Closure{By: by, Notice: rand.Text()}
-		policy := s.readPolicy()
-		t.Closure.Erasure = policy.findErasure(*t, false, s.findWaitStart())
-		// A promise binds for good, so it must not rest on the wall clock of just any node.
-		now, _ := s.readClock()
-		t.Closure.Promised = policy.findErasure(*t, false, now)
-	case byNonPayment:
-		t.Closure.By = by
-	}
-}
 
 // Closed is the result of closing or erasing an account.
 type Closed struct {
@@ -160,13 +136,6 @@ func (s *Service) RefuseIfClosed(ctx context.Context, address string) error {
 		address)
 }
 
-// newPendingError returns the refusal of a change that needs an account that has been open.
-func newPendingError(address string) error {
-	return mailstore.NewError(mailstore.ErrNotPermitted,
-		"the account waits for its first payment, so nothing was changed; "+
-			"to open it: altmail account set %s --paid-until DATE", address)
-}
-
 // CloseOwnAccount closes an account for its user, also a read-only one, and returns when its
 // erasure begins, or zero if Policy.UndoClose keeps it. Only the operator can undo it.
 // Queued mail is still sent.
@@ -249,4 +218,25 @@ func (s *Service) refuseIfQueued(ctx context.Context, id mailstore.AccountID, ad
 				"wait until it is sent, or discard it with: altmail queue delete --account %[1]s", address, st.Entries)
 	}
 	return nil
+}
+
+// eraseUnlessPreserved begins an account's erasure. If the account is preserved, the operator gets a
+// refusal. For a token it is closed and concealed instead.
+func (s *Service) eraseUnlessPreserved(ctx context.Context, id mailstore.AccountID, address string) error {
+	err := s.Commit.EraseAccount(ctx, id, s.readPolicy().Reservation)
+	if !errors.Is(err, mailstore.ErrNotPermitted) {
+		return err
+	}
+	if !isTokenCall(ctx) {
+		return mailstore.NewError(mailstore.ErrNotPermitted,
+			"%[1]s is preserved, so it cannot be erased; see altmail account preserve %[1]s. "+
+				"Without --now it is closed, and erased after the preservation", address)
+	}
+	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+		s.recordClosure(&c.Terms, byOperator)
+		c.Terms.Closure.AfterSuspension = c.Info.Suspended
+		c.Terms.Closure.PaidSince = false
+		c.Terms.Closure.Concealed = true
+		return nil
+	})
 }

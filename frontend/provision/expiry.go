@@ -17,36 +17,10 @@ import (
 )
 
 const (
-	// maxExpiry is the longest time after which messages can expire.
-	maxExpiry = 3650 * 24 * time.Hour
 	// expiryPiece is the number of messages that one log entry expunges.
 	expiryPiece = 1000
 	// expiryPieces is the number of pieces that an account gets before the other accounts have their turn.
 	expiryPieces = 10
-)
-
-// expiringFolder is a kind of mailbox whose messages can expire.
-type expiringFolder struct {
-	use        mailstore.SpecialUse
-	name       string
-	findExpiry func(*lookup.FolderSettings) *lookup.Expiry
-	findInPlan func(lookup.Plan) time.Duration
-}
-
-var (
-	trashFolder = expiringFolder{
-		use:        mailstore.UseTrash,
-		name:       "Trash",
-		findExpiry: func(f *lookup.FolderSettings) *lookup.Expiry { return &f.Trash },
-		findInPlan: func(p lookup.Plan) time.Duration { return p.ExpireTrash },
-	}
-	junkFolder = expiringFolder{
-		use:        mailstore.UseJunk,
-		name:       "Junk",
-		findExpiry: func(f *lookup.FolderSettings) *lookup.Expiry { return &f.Junk },
-		findInPlan: func(p lookup.Plan) time.Duration { return p.ExpireJunk },
-	}
-	expiringFolders = []expiringFolder{trashFolder, junkFolder}
 )
 
 // expiryAction is what expiry does next in a folder.
@@ -288,20 +262,4 @@ func (s *Service) announceExpiry(
 	}
 	*folder.findExpiry(settings) = next
 	return nil
-}
-
-// DescribeDuration returns a time for a user, such as "30 days".
-func DescribeDuration(d time.Duration) string {
-	const day = 24 * time.Hour
-	switch {
-	case d == day:
-		return "1 day"
-	case d%day == 0:
-		return fmt.Sprintf("%d days", d/day)
-	case d == time.Hour:
-		return "1 hour"
-	case d%time.Hour == 0:
-		return fmt.Sprintf("%d hours", d/time.Hour)
-	}
-	return d.String()
 }

@@ -42,17 +42,6 @@ func ParseExportLimit(since, until string, metadataOnly bool) (ExportLimit, erro
 	return ExportLimit{since: first, until: last, metadataOnly: metadataOnly}, nil
 }
 
-func parseOptionalDay(text string) (*time.Time, error) {
-	if text == "" {
-		return nil, nil
-	}
-	day, err := time.Parse(time.DateOnly, text)
-	if err != nil {
-		return nil, mailstore.NewError(mailstore.ErrBadName, "%.40q is not a date such as 2027-01-31", text)
-	}
-	return &day, nil
-}
-
 // IsSet reports whether the limit leaves anything out.
 func (l ExportLimit) IsSet() bool { return l.metadataOnly || l.hasDays() }
 

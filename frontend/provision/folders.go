@@ -35,16 +35,6 @@ type ExpiryChoice struct {
 	After      time.Duration
 }
 
-// checkExpiry returns an error unless messages can expire after each of the times.
-func checkExpiry(times ...time.Duration) error {
-	for _, after := range times {
-		if after < 0 || after > maxExpiry {
-			return mailstore.NewError(mailstore.ErrTooBig, "messages expire after at most %s", DescribeDuration(maxExpiry))
-		}
-	}
-	return nil
-}
-
 // DescribeFolders returns an account's settings for Trash and Junk, as this node knows them.
 func (s *Service) DescribeFolders(a *lookup.Account) (Folders, error) {
 	allowed, err := a.ReadAllowance()
@@ -147,3 +137,27 @@ func (c ExpiryChoice) isInForce(e lookup.Expiry) bool {
 	}
 	return e.After != nil && *e.After == c.After
 }
+
+// expiringFolder is a kind of mailbox whose messages can expire.
+type expiringFolder struct {
+	use        mailstore.SpecialUse
+	name       string
+	findExpiry func(*lookup.FolderSettings) *lookup.Expiry
+	findInPlan func(lookup.Plan) time.Duration
+}
+
+var (
+	trashFolder = expiringFolder{
+		use:        mailstore.UseTrash,
+		name:       "Trash",
+		findExpiry: func(f *lookup.FolderSettings) *lookup.Expiry { return &f.Trash },
+		findInPlan: func(p lookup.Plan) time.Duration { return p.ExpireTrash },
+	}
+	junkFolder = expiringFolder{
+		use:        mailstore.UseJunk,
+		name:       "Junk",
+		findExpiry: func(f *lookup.FolderSettings) *lookup.Expiry { return &f.Junk },
+		findInPlan: func(p lookup.Plan) time.Duration { return p.ExpireJunk },
+	}
+	expiringFolders = []expiringFolder{trashFolder, junkFolder}
+)

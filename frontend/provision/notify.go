@@ -170,16 +170,6 @@ func (s *Service) deliverAdvice(ctx context.Context, op cluster.OpID, a *lookup.
 	return nil
 }
 
-// referToFolders returns the paragraph of a notice that leads to the settings of Trash and Junk.
-// advice is a sentence without its full stop.
-func (s *Service) referToFolders(advice string) string {
-	page := s.findPageIfOn()
-	if page == "" {
-		return "\n" + advice + " with the help of your provider.\n"
-	}
-	return "\n" + advice + " on this page:\n" + page + "folders\n"
-}
-
 // storeNotice puts a notice into an account's INBOX, once for each op.
 func (s *Service) storeNotice(ctx context.Context, op cluster.OpID, a *lookup.Account, m *commit.Message) error {
 	inbox := []commit.Recipient{{Account: a.ID(), Prefix: []byte(noticePrefix)}}

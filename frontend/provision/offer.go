@@ -99,12 +99,6 @@ type Offer struct {
 	lookup.Sale
 }
 
-// IsBillingOn reports whether the cluster takes Stripe's events, as this node knows it.
-func (s *Service) IsBillingOn() (bool, error) {
-	endpoint, err := s.Lookup.ReadSealedRecord(lookup.RecordStripe)
-	return len(endpoint) > 0, err
-}
-
 // ListOffers returns the plans for sale as this node knows them, the smallest first. There are none
 // while billing is off, because their payments would reach no account.
 func (s *Service) ListOffers() ([]Offer, error) {
@@ -264,27 +258,6 @@ func (o Offer) DescribePeriod() string {
 	return fmt.Sprintf("%d months", o.PrepaidMonths)
 }
 
-// findPageIfOn returns the address of the user's page, or "" if that is off.
-func (s *Service) findPageIfOn() string {
-	if s.FindPage == nil {
-		return ""
-	}
-	page, err := s.FindPage()
-	if err != nil {
-		return ""
-	}
-	return page
-}
-
-// referToSupport returns the end of a sentence that leads the user to the provider.
-func (s *Service) referToSupport() string {
-	support := s.readPolicy().Provider.SupportURL
-	if support == "" {
-		return "reply to this mail."
-	}
-	return "contact your provider:\n" + strings.TrimPrefix(support, "mailto:")
-}
-
 // explainRenewal returns the paragraph of a notice about a closed account whose subscription goes on, or "".
 func (s *Service) explainRenewal(t lookup.Terms) string {
 	if !t.Renews {
@@ -346,4 +319,13 @@ func (s *Service) DescribeDuePayment(ctx context.Context, id mailstore.AccountID
 		CheckedOut: t.Closure.CheckedOut,
 		Expires:    t.Closure.Erasure,
 	}, nil
+}
+
+// ReadCheckout returns where the user of an open account can pay.
+func (s *Service) ReadCheckout(a *lookup.Account) (Checkout, error) {
+	t, err := a.ReadTerms()
+	if err != nil {
+		return Checkout{}, err
+	}
+	return s.DescribeCheckout(a.ID(), t)
 }

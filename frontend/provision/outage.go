@@ -13,19 +13,11 @@ import (
 )
 
 const (
-	// recordHeartbeat names the cluster's record that holds the heartbeat.
-	recordHeartbeat = "sweep/heartbeat"
 	// heartbeatEvery is the age at which the heartbeat is renewed.
 	heartbeatEvery = 10 * time.Minute
 	// outageAfter is the age of the heartbeat that counts as an outage.
 	outageAfter = time.Hour
 )
-
-// heartbeat shows when the cluster last worked. The JSON names are frozen.
-type heartbeat struct {
-	At      time.Time `json:"at"`
-	Outages int       `json:"outages,omitempty"`
-}
 
 // knownHeartbeat is the last heartbeat that this process wrote, or read while it was fresh.
 type knownHeartbeat struct {

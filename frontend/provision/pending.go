@@ -13,24 +13,8 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-const (
-	// stuckAfter is how late a step may be, outside a pause, before cluster status warns.
-	stuckAfter = time.Hour
-	// summaryShare is the ratio of the time for which a summary is reused to the time that it took.
-	summaryShare = 100
-)
-
-// Outlook is the next automatic step of an account.
-type Outlook struct {
-	// NextStep is a step of non-payment, "erasure", or empty if none is planned. NextStepAt is its
-	// earliest time.
-	NextStep   string
-	NextStepAt time.Time
-	// Obstacle says what keeps the account from that step, or a closed one from being erased.
-	Obstacle string
-
-	late time.Duration // how long ago the step was due, if the cluster still means to take it
-}
+// summaryShare is the ratio of the time for which a summary is reused to the time that it took.
+const summaryShare = 100
 
 // Pending is an account that is closed or preserved, or that non-payment is going to close.
 type Pending struct {
@@ -44,44 +28,6 @@ type Pending struct {
 
 	account  lookup.AccountInfo
 	isUnpaid bool // it has reached a step of non-payment, or the first one is due
-}
-
-// findOutlook returns the next automatic step of an account, from this node's state.
-func (s *Service) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Terms) Outlook {
-	var out Outlook
-	due := t.Closure.Erasure
-	if t.Closure.By != "" {
-		out.Obstacle = now.policy.explainKeeping(t, i.Suspended)
-		if out.Obstacle != "" {
-			return out
-		}
-		out.NextStep = "erasure"
-		out.NextStepAt = now.planErasure(t, i.Suspended)
-	} else {
-		next, at := s.findNextStep(i.ID, t, now.waitStart)
-		if next == lookup.StepNone {
-			return out
-		}
-		out.NextStep = next.String()
-		out.NextStepAt = at
-		due = at
-		if i.Suspended {
-			out.Obstacle = "the account is suspended"
-			return out
-		}
-	}
-	if !due.IsZero() {
-		out.late = max(now.time.Sub(due), 0)
-	}
-	switch {
-	case now.pause != "":
-		out.Obstacle = "erasure is paused"
-	case t.Closure.By != "" && !now.isAnnounced(t, i.Suspended):
-		out.Obstacle = "it is not announced yet"
-	case t.Closure.By != "" && out.late > stuckAfter:
-		out.Obstacle = "the account may have queued mail"
-	}
-	return out
 }
 
 // ListPending returns the accounts that are closed, unpaid or preserved, by address, and why erasure is
@@ -134,15 +80,6 @@ func (s *Service) readPending() (pending []Pending, pause string, err error) {
 	}
 	slices.SortFunc(pending, func(a, b Pending) int { return strings.Compare(a.Address, b.Address) })
 	return pending, now.pause, nil
-}
-
-// isUnpaid reports whether an account has reached a step of non-payment, or the first one is due.
-func (s *Service) isUnpaid(now conditions, id mailstore.AccountID, t lookup.Terms) bool {
-	if t.FindStep() != lookup.StepNone {
-		return t.Unpaid.Step != lookup.StepNone
-	}
-	next, at := s.findNextStep(id, t, now.time)
-	return next != lookup.StepNone && !now.time.Before(at)
 }
 
 // erasureSummary caches the lines of cluster status, because making them reads all accounts.

@@ -18,6 +18,8 @@ const (
 	// MaxAliases is the most aliases that users can be allowed to make.
 	MaxAliases  = 900
 	maxUndelete = 365 * 24 * time.Hour
+	// maxExpiry is the longest time after which messages can expire.
+	maxExpiry = 3650 * 24 * time.Hour
 )
 
 var planName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,39}$`)
@@ -163,4 +165,30 @@ func (s *Service) RemovePlan(ctx context.Context, name string) error {
 		delete(plans, name)
 		return err
 	})
+}
+
+// checkExpiry returns an error unless messages can expire after each of the times.
+func checkExpiry(times ...time.Duration) error {
+	for _, after := range times {
+		if after < 0 || after > maxExpiry {
+			return mailstore.NewError(mailstore.ErrTooBig, "messages expire after at most %s", DescribeDuration(maxExpiry))
+		}
+	}
+	return nil
+}
+
+// DescribeDuration returns a time for a user, such as "30 days".
+func DescribeDuration(d time.Duration) string {
+	const day = 24 * time.Hour
+	switch {
+	case d == day:
+		return "1 day"
+	case d%day == 0:
+		return fmt.Sprintf("%d days", d/day)
+	case d == time.Hour:
+		return "1 hour"
+	case d%time.Hour == 0:
+		return fmt.Sprintf("%d hours", d/time.Hour)
+	}
+	return d.String()
 }

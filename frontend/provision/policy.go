@@ -1,9 +1,11 @@
 package provision
 
 import (
+	"strings"
 	"time"
 
 	"altmail.se/altmail/frontend/brand"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // Policy holds the cluster's settings for accounts. The zero Policy has no steps of
@@ -84,4 +86,48 @@ func formatTime(t time.Time) string { return formatTimeIn(t, time.UTC) }
 // formatTimeIn returns a time in a zone, with the zone's abbreviation.
 func formatTimeIn(t time.Time, zone *time.Location) string {
 	return t.In(zone).Format("2006-01-02 15:04 MST")
+}
+
+// IsBillingOn reports whether the cluster takes Stripe's events, as this node knows it.
+func (s *Service) IsBillingOn() (bool, error) {
+	endpoint, err := s.Lookup.ReadSealedRecord(lookup.RecordStripe)
+	return len(endpoint) > 0, err
+}
+
+// findPageIfOn returns the address of the user's page, or "" if that is off.
+func (s *Service) findPageIfOn() string {
+	if s.FindPage == nil {
+		return ""
+	}
+	page, err := s.FindPage()
+	if err != nil {
+		return ""
+	}
+	return page
+}
+
+// referToSupport returns the end of a sentence that leads the user to the provider.
+func (s *Service) referToSupport() string {
+	support := s.readPolicy().Provider.SupportURL
+	if support == "" {
+		return "reply to this mail."
+	}
+	return "contact your provider:\n" + strings.TrimPrefix(support, "mailto:")
+}
+
+// referToFolders returns the paragraph of a notice that leads to the settings of Trash and Junk.
+// advice is a sentence without its full stop.
+func (s *Service) referToFolders(advice string) string {
+	page := s.findPageIfOn()
+	if page == "" {
+		return "\n" + advice + " with the help of your provider.\n"
+	}
+	return "\n" + advice + " on this page:\n" + page + "folders\n"
+}
+
+func (s *Service) findAliasLimit(allowed lookup.Allowance) int {
+	if allowed.HasPlan {
+		return allowed.Aliases
+	}
+	return s.readPolicy().Aliases
 }

@@ -6,7 +6,6 @@ package provision
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -190,27 +189,6 @@ func (s *Service) concealAccount(ctx context.Context, a closedAccount) error {
 	})
 }
 
-// eraseUnlessPreserved begins an account's erasure. If the account is preserved, the operator gets a
-// refusal. For a token it is closed and concealed instead.
-func (s *Service) eraseUnlessPreserved(ctx context.Context, id mailstore.AccountID, address string) error {
-	err := s.Commit.EraseAccount(ctx, id, s.readPolicy().Reservation)
-	if !errors.Is(err, mailstore.ErrNotPermitted) {
-		return err
-	}
-	if !isTokenCall(ctx) {
-		return mailstore.NewError(mailstore.ErrNotPermitted,
-			"%[1]s is preserved, so it cannot be erased; see altmail account preserve %[1]s. "+
-				"Without --now it is closed, and erased after the preservation", address)
-	}
-	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		s.recordClosure(&c.Terms, byOperator)
-		c.Terms.Closure.AfterSuspension = c.Info.Suspended
-		c.Terms.Closure.PaidSince = false
-		c.Terms.Closure.Concealed = true
-		return nil
-	})
-}
-
 // renewWithholding returns a withholding until a day. It keeps the beginning of one that is in force.
 func renewWithholding(t lookup.Terms, now, lastDay time.Time) lookup.Withholding {
 	w := t.Withholding
@@ -376,4 +354,15 @@ func (s *Service) isPreservedLarge(ctx context.Context, i lookup.AccountInfo) (b
 		return preserved.Bytes > preservedWithoutQuota, nil
 	}
 	return preserved.Bytes/preservedQuotas > i.QuotaBytes, nil
+}
+
+func parseOptionalDay(text string) (*time.Time, error) {
+	if text == "" {
+		return nil, nil
+	}
+	day, err := time.Parse(time.DateOnly, text)
+	if err != nil {
+		return nil, mailstore.NewError(mailstore.ErrBadName, "%.40q is not a date such as 2027-01-31", text)
+	}
+	return &day, nil
 }

@@ -18,7 +18,6 @@ import (
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/trace"
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -84,9 +83,4 @@ func (s *Service) FindTheft() (uint32, error) {
 		return 0, nil
 	}
 	return s.Domains.StolenEpoch()
-}
-
-// Disconnect ends the connections of an account on all nodes, even if ctx has ended.
-func (s *Service) Disconnect(ctx context.Context, a mailstore.AccountID) {
-	s.disconnect(context.WithoutCancel(ctx), a)
 }

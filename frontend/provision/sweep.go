@@ -9,8 +9,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/audit"
-	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -126,30 +124,6 @@ func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
 	return w.due, nil
 }
 
-// continueBroadcasts finishes the broadcasts that their senders have abandoned.
-func (w *sweep) continueBroadcasts(ctx context.Context, broadcasts []broadcast) {
-	for _, b := range broadcasts {
-		if !b.isRunning() {
-			continue
-		}
-		abandoned := b.Updated.Add(abandonedAfter)
-		if w.now.time.Before(abandoned) {
-			w.recordResult(abandoned, nil)
-			continue
-		}
-		_, err := w.finishBroadcast(ctx, b.ID)
-		w.recordResult(time.Time{}, err)
-	}
-}
-
-// isInterruption reports whether the work for other accounts would fail too.
-func isInterruption(ctx context.Context, err error) bool {
-	if ctx.Err() != nil {
-		return true
-	}
-	return errors.Is(err, cluster.ErrUnavailable) && !errors.Is(err, commit.ErrDeferred)
-}
-
 // sweep is one call of Sweep.
 type sweep struct {
 	*Service
@@ -208,15 +182,18 @@ func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t look
 	return time.Time{}, nil
 }
 
-// BeginAudit returns a context whose first change of the directory gets a record in the audit log.
-func (s *Service) BeginAudit(ctx context.Context, id mailstore.AccountID, verb, detail string) context.Context {
-	if s.Audit != nil {
-		ctx, _ = s.Audit.Begin(ctx, audit.WithChange, audit.Event{
-			Verb:    verb,
-			Account: id,
-			Object:  id.String(),
-			Detail:  detail,
-		})
+// continueBroadcasts finishes the broadcasts that their senders have abandoned.
+func (w *sweep) continueBroadcasts(ctx context.Context, broadcasts []broadcast) {
+	for _, b := range broadcasts {
+		if !b.isRunning() {
+			continue
+		}
+		abandoned := b.Updated.Add(abandonedAfter)
+		if w.now.time.Before(abandoned) {
+			w.recordResult(abandoned, nil)
+			continue
+		}
+		_, err := w.finishBroadcast(ctx, b.ID)
+		w.recordResult(time.Time{}, err)
 	}
-	return ctx
 }

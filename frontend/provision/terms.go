@@ -3,7 +3,6 @@ package provision
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"time"
 
 	"altmail.se/altmail/mailstore"
@@ -272,103 +271,32 @@ func (s *Service) listDateNotes(t lookup.Terms) []string {
 	return nil
 }
 
-// changeAccount is commit.Writer.ChangeAccount. If the account's clients lose or regain rights, or its
-// name changes, it also ends their connections, even if the outcome is unknown.
-func (s *Service) changeAccount(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
-	disconnect := false
-	err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		disconnect = false
-		if err := edit(c); err != nil {
-			return err
-		}
-		before := c.Info.Step
-		after := c.Terms.FindStep()
-		isRestricted := before >= lookup.StepReadOnly || after >= lookup.StepReadOnly
-		isRenamed := c.Main != ""
-		disconnect = isRenamed || (before != after && isRestricted)
-		return nil
-	})
-	if disconnect && !errors.Is(err, mailstore.ErrExists) {
-		s.disconnect(context.WithoutCancel(ctx), id)
+// These are the values of lookup.Closure.By for an account that has been open. They are frozen.
+const (
+	byOperator   = "operator"
+	byUser       = "user"
+	byNonPayment = lookup.ClosedByNonPayment
+)
+
+// recordClosure closes an account in its terms. The sweep announces that. A second close keeps the
+// time of erasure, but a payment no longer undoes it.
+func (s *Service) recordClosure(t *lookup.Terms, by string) {
+	switch t.Closure.By {
+	case "", lookup.ClosedBySignUp:
+		t.Closure = lookup.Closure{By: by, Notice: rand.Text()}
+		policy := s.readPolicy()
+		t.Closure.Erasure = policy.findErasure(*t, false, s.findWaitStart())
+		// A promise binds for good, so it must not rest on the wall clock of just any node.
+		now, _ := s.readClock()
+		t.Closure.Promised = policy.findErasure(*t, false, now)
+	case byNonPayment:
+		t.Closure.By = by
 	}
-	return err
 }
 
-// SetPostmaster makes an account the default postmaster, unless it is closed or restricted.
-func (s *Service) SetPostmaster(ctx context.Context, id mailstore.AccountID) error {
-	i, err := s.Lookup.AccountByID(id)
-	if err != nil {
-		return err
-	}
-	if i.Step > lookup.StepReminder {
-		return mailstore.NewError(mailstore.ErrNotPermitted,
-			"the account is %v, and so cannot be the postmaster; see altmail account show", i.Step)
-	}
-	return s.Commit.SetPostmaster(ctx, id)
-}
-
-func (s *Service) isPostmaster(id mailstore.AccountID) bool {
-	t, err := s.Lookup.Postmaster()
-	// In doubt it is, because that answer restricts nobody.
-	return t.Account == id || (err != nil && !errors.Is(err, mailstore.ErrNoAddress))
-}
-
-// Standing describes an account's plan and payment.
-type Standing struct {
-	Plan, Customer string
-	PaidUntil      time.Time // the last paid day, at 00:00 UTC; zero if there is none
-	// Step is the step of non-payment: reminder, read-only, deferred, closed, or empty.
-	Step string
-	Outlook
-	Aliases int // how many the user may make
-	// Forwarding and Redirects are set if plan and step allow them.
-	Forwarding, Redirects, ReadOnly bool
-	// UndoClose is as in Policy.
-	UndoClose time.Duration
-	// ClosedBy is operator, user or non-payment while a close can be undone, and sign-up while the
-	// account is pending.
-	ClosedBy string
-	Renews   bool // see lookup.Terms
-}
-
-// ReadStanding returns the standing of a user's account.
-func (s *Service) ReadStanding(ctx context.Context, id mailstore.AccountID) (Standing, error) {
-	a, _, err := s.openOwn(ctx, id)
-	if err != nil {
-		return Standing{}, err
-	}
-	return s.DescribeStanding(a)
-}
-
-// ReadCheckout returns where the user of an open account can pay.
-func (s *Service) ReadCheckout(a *lookup.Account) (Checkout, error) {
-	t, err := a.ReadTerms()
-	if err != nil {
-		return Checkout{}, err
-	}
-	return s.DescribeCheckout(a.ID(), t)
-}
-
-// DescribeStanding is ReadStanding from this node's state, whatever the account's status. With an
-// error it also returns what it could read.
-func (s *Service) DescribeStanding(a *lookup.Account) (Standing, error) {
-	t, termsErr := a.ReadTerms()
-	allowed, err := a.ReadAllowance()
-	out := Standing{
-		Plan:       t.Plan,
-		Customer:   t.Customer,
-		PaidUntil:  t.PaidUntil,
-		Step:       t.Unpaid.Step.String(),
-		ClosedBy:   t.Closure.By,
-		Renews:     t.Renews,
-		Aliases:    s.findAliasLimit(allowed),
-		Forwarding: allowed.Forwarding,
-		Redirects:  allowed.Redirects,
-		ReadOnly:   allowed.ReadOnly,
-		UndoClose:  s.readPolicy().UndoClose,
-	}
-	now, conditionsErr := s.readConditions()
-	info, infoErr := s.Lookup.AccountByID(a.ID())
-	out.Outlook = s.findOutlook(now, info, t)
-	return out, errors.Join(termsErr, err, conditionsErr, infoErr)
+// newPendingError returns the refusal of a change that needs an account that has been open.
+func newPendingError(address string) error {
+	return mailstore.NewError(mailstore.ErrNotPermitted,
+		"the account waits for its first payment, so nothing was changed; "+
+			"to open it: altmail account set %s --paid-until DATE", address)
 }
