@@ -102,11 +102,11 @@ func (s *Server) AddAccount(ctx context.Context, r *adminpb.AddAccountRequest) (
 	}
 	n.Token = findTokenID(ctx)
 	if n.Invite {
-		if _, err := s.c.Access.PageURL(); err != nil {
+		if _, err := s.c.Provision.Settings.FindPage(); err != nil {
 			return nil, err
 		}
 	}
-	existed, notes, err := s.c.Provision.AddAccount(ctx, n)
+	existed, notes, err := s.c.Provision.Accounts.AddAccount(ctx, n)
 	if err != nil {
 		return nil, err
 	}
@@ -132,7 +132,7 @@ func (s *Server) AddAccount(ctx context.Context, r *adminpb.AddAccountRequest) (
 }
 
 func (s *Server) accountResponse(ctx context.Context, address string) (*adminpb.Account, error) {
-	i, err := s.c.Provision.Find(ctx, address)
+	i, err := s.c.Provision.Directory.Find(ctx, address)
 	if err != nil {
 		return nil, err
 	}
@@ -164,7 +164,7 @@ func (s *Server) ListAccounts(ctx context.Context, r *adminpb.ListAccountsReques
 	}
 	out := &adminpb.ListAccountsResponse{}
 	for _, i := range infos {
-		visible, err := s.c.Provision.HidePrivate(ctx, i)
+		visible, err := s.c.Provision.Directory.HidePrivate(ctx, i)
 		if err != nil {
 			return nil, err
 		}
@@ -193,12 +193,12 @@ func (s *Server) ShowAccount(ctx context.Context, r *adminpb.ShowAccountRequest)
 
 // SetPassword replaces the account's password. Connected clients must log in again.
 func (s *Server) SetPassword(ctx context.Context, r *adminpb.SetPasswordRequest) (*adminpb.SetPasswordResponse, error) {
-	return &adminpb.SetPasswordResponse{}, s.c.Provision.SetPassword(ctx, r.Address, r.Former, r.Password, r.Verifier)
+	return &adminpb.SetPasswordResponse{}, s.c.Provision.Accounts.SetPassword(ctx, r.Address, r.Former, r.Password, r.Verifier)
 }
 
 // SetQuota sets the limits that are given. 0 means no limit.
 func (s *Server) SetQuota(ctx context.Context, r *adminpb.SetQuotaRequest) (*adminpb.Account, error) {
-	err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, a mailstore.AccountID) error {
+	err := s.c.Provision.Directory.WithAccount(ctx, r.Address, func(ctx context.Context, a mailstore.AccountID) error {
 		if r.QuotaBytes == nil && r.QuotaMessages == nil {
 			return connect.NewError(connect.CodeInvalidArgument, errors.New(
 				"give quota_bytes, quota_messages or both; 0 is no limit"))
@@ -219,7 +219,7 @@ func (s *Server) SetQuota(ctx context.Context, r *adminpb.SetQuotaRequest) (*adm
 
 // SetMask sets the IMAP capabilities that are hidden from the account's clients.
 func (s *Server) SetMask(ctx context.Context, r *adminpb.SetMaskRequest) (*adminpb.Account, error) {
-	err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, a mailstore.AccountID) error {
+	err := s.c.Provision.Directory.WithAccount(ctx, r.Address, func(ctx context.Context, a mailstore.AccountID) error {
 		return s.c.Commit.SetMask(ctx, a, r.Capabilities)
 	})
 	if err != nil {
@@ -230,7 +230,7 @@ func (s *Server) SetMask(ctx context.Context, r *adminpb.SetMaskRequest) (*admin
 
 // SuspendAccount stops logins and changes, and ends connections; mail still arrives.
 func (s *Server) SuspendAccount(ctx context.Context, r *adminpb.SuspendAccountRequest) (*adminpb.Account, error) {
-	if err := s.c.Provision.SuspendAccount(ctx, r.Address, isOperator(ctx)); err != nil {
+	if err := s.c.Provision.Accounts.SuspendAccount(ctx, r.Address, isOperator(ctx)); err != nil {
 		return nil, err
 	}
 	return s.accountResponse(ctx, r.Address)
@@ -238,7 +238,7 @@ func (s *Server) SuspendAccount(ctx context.Context, r *adminpb.SuspendAccountRe
 
 // ResumeAccount undoes SuspendAccount.
 func (s *Server) ResumeAccount(ctx context.Context, r *adminpb.ResumeAccountRequest) (*adminpb.Account, error) {
-	if err := s.c.Provision.ResumeAccount(ctx, r.Address, isOperator(ctx)); err != nil {
+	if err := s.c.Provision.Accounts.ResumeAccount(ctx, r.Address, isOperator(ctx)); err != nil {
 		return nil, err
 	}
 	return s.accountResponse(ctx, r.Address)
@@ -247,9 +247,9 @@ func (s *Server) ResumeAccount(ctx context.Context, r *adminpb.ResumeAccountRequ
 // CloseAccount closes or erases an account, unless it has queued mail.
 func (s *Server) CloseAccount(ctx context.Context, r *adminpb.CloseAccountRequest) (*adminpb.CloseAccountResponse, error) {
 	if r.Now {
-		return describeClosed(s.c.Provision.EraseAccount(ctx, r.Address))
+		return describeClosed(s.c.Provision.Closures.EraseAccount(ctx, r.Address))
 	}
-	return describeClosed(s.c.Provision.CloseAccount(ctx, r.Address, isOperator(ctx)))
+	return describeClosed(s.c.Provision.Closures.CloseAccount(ctx, r.Address, isOperator(ctx)))
 }
 
 func describeClosed(c provision.Closed, err error) (*adminpb.CloseAccountResponse, error) {
@@ -274,6 +274,6 @@ func (s *Server) LockAccount(ctx context.Context, r *adminpb.LockAccountRequest)
 func (s *Server) UnlockAccount(
 	ctx context.Context, r *adminpb.UnlockAccountRequest,
 ) (*adminpb.UnlockAccountResponse, error) {
-	n, err := s.c.Provision.UnlockAccount(ctx, r.Address, r.Secret)
+	n, err := s.c.Provision.Accounts.UnlockAccount(ctx, r.Address, r.Secret)
 	return &adminpb.UnlockAccountResponse{Messages: uint64(n)}, err
 }

@@ -14,7 +14,7 @@ func (s *Server) Pseudonym(_ context.Context, r *adminpb.PseudonymRequest) (*adm
 
 // AddAddress gives an account a further address.
 func (s *Server) AddAddress(ctx context.Context, r *adminpb.AddAddressRequest) (*adminpb.AddAddressResponse, error) {
-	notes, err := s.c.Provision.AddAddress(ctx, r.Account, r.Address, isOperator(ctx))
+	notes, err := s.c.Provision.Addresses.AddAddress(ctx, r.Account, r.Address, isOperator(ctx))
 	return &adminpb.AddAddressResponse{Notes: notes}, err
 }
 
@@ -22,11 +22,11 @@ func (s *Server) AddAddress(ctx context.Context, r *adminpb.AddAddressRequest) (
 func (s *Server) ListAddresses(
 	ctx context.Context, r *adminpb.ListAddressesRequest,
 ) (*adminpb.ListAddressesResponse, error) {
-	i, err := s.c.Provision.Find(ctx, r.Account)
+	i, err := s.c.Provision.Directory.Find(ctx, r.Account)
 	if err != nil {
 		return nil, err
 	}
-	all, err := s.c.Provision.DescribeAliases(ctx, i)
+	all, err := s.c.Provision.Addresses.DescribeAliases(ctx, i)
 	out := &adminpb.ListAddressesResponse{}
 	for _, a := range all {
 		out.Addresses = append(out.Addresses, convertAlias(a))
@@ -36,7 +36,7 @@ func (s *Server) ListAddresses(
 
 // SetAlias sets the note of an address, or switches it off or on.
 func (s *Server) SetAlias(ctx context.Context, r *adminpb.SetAliasRequest) (*adminpb.Alias, error) {
-	alias, err := s.c.Provision.SetAlias(ctx, r.Address, r.Note, r.Off)
+	alias, err := s.c.Provision.Addresses.SetAlias(ctx, r.Address, r.Note, r.Off)
 	return convertAlias(alias), err
 }
 
@@ -48,7 +48,7 @@ func convertAlias(a provision.Alias) *adminpb.Alias {
 func (s *Server) ReleaseReservation(
 	ctx context.Context, r *adminpb.ReleaseReservationRequest,
 ) (*adminpb.ReleaseReservationResponse, error) {
-	reserved, err := s.c.Provision.ReleaseReservation(ctx, r.Address)
+	reserved, err := s.c.Provision.Addresses.ReleaseReservation(ctx, r.Address)
 	return &adminpb.ReleaseReservationResponse{WasReserved: reserved}, err
 }
 
@@ -56,12 +56,12 @@ func (s *Server) ReleaseReservation(
 func (s *Server) RemoveAddress(
 	ctx context.Context, r *adminpb.RemoveAddressRequest,
 ) (*adminpb.RemoveAddressResponse, error) {
-	return &adminpb.RemoveAddressResponse{}, s.c.Provision.RemoveAddress(ctx, r.Address)
+	return &adminpb.RemoveAddressResponse{}, s.c.Provision.Addresses.RemoveAddress(ctx, r.Address)
 }
 
 // ShowForward shows where an address forwards its mail.
 func (s *Server) ShowForward(ctx context.Context, r *adminpb.ShowForwardRequest) (*adminpb.Forward, error) {
-	f, err := s.c.Provision.ReadForward(ctx, r.Address)
+	f, err := s.c.Provision.Addresses.ReadForward(ctx, r.Address)
 	return &adminpb.Forward{
 		Targets:        f.Targets,
 		StoppedTargets: f.Stopped,
@@ -72,7 +72,7 @@ func (s *Server) ShowForward(ctx context.Context, r *adminpb.ShowForwardRequest)
 
 // SetForward replaces the targets of an address.
 func (s *Server) SetForward(ctx context.Context, r *adminpb.SetForwardRequest) (*adminpb.Forward, error) {
-	if err := s.c.Provision.SetForward(ctx, r.Address, r.Targets); err != nil {
+	if err := s.c.Provision.Addresses.SetForward(ctx, r.Address, r.Targets); err != nil {
 		return nil, err
 	}
 	return s.ShowForward(ctx, &adminpb.ShowForwardRequest{Address: r.Address})
@@ -80,13 +80,13 @@ func (s *Server) SetForward(ctx context.Context, r *adminpb.SetForwardRequest) (
 
 // ShowSenders lists the other accounts that may send as an address.
 func (s *Server) ShowSenders(ctx context.Context, r *adminpb.Senders) (*adminpb.Senders, error) {
-	accounts, err := s.c.Provision.ListSenders(ctx, r.Address)
+	accounts, err := s.c.Provision.Addresses.ListSenders(ctx, r.Address)
 	return &adminpb.Senders{Address: r.Address, Accounts: accounts}, err
 }
 
 // SetSenders replaces the other accounts that may send as an address.
 func (s *Server) SetSenders(ctx context.Context, r *adminpb.Senders) (*adminpb.Senders, error) {
-	if err := s.c.Provision.SetSenders(ctx, r.Address, r.Accounts); err != nil {
+	if err := s.c.Provision.Addresses.SetSenders(ctx, r.Address, r.Accounts); err != nil {
 		return nil, err
 	}
 	return s.ShowSenders(ctx, r)

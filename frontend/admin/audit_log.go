@@ -117,7 +117,7 @@ func (s *Server) findAuditedAccount(ctx context.Context, name string) (mailstore
 	if n, err := strconv.ParseUint(name, 16, 64); err == nil {
 		return mailstore.AccountID(n), nil
 	}
-	i, err := s.c.Provision.Resolve(ctx, name)
+	i, err := s.c.Provision.Directory.Resolve(ctx, name)
 	if !errors.Is(err, mailstore.ErrNoAddress) {
 		return i.ID, err
 	}

@@ -101,13 +101,14 @@ func newServer(s *storetest.Stack, c *connected) *Server {
 	self := cluster.NodeID{1}
 	clients := session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }})
 	log := s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring})
-	rules := &provision.Service{Audit: log, Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Clients: clients, Log: slog.New(slog.DiscardHandler)}
+	rules := provision.New(provision.Config{Audit: log, Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Clients: clients, Log: slog.New(slog.DiscardHandler)})
+	rules.Settings.FindPage = func() (string, error) { return "https://example.org/account/", nil }
 	return New(Config{
 		Tokens: token.Table{Lookup: s.Lookup, Commit: s.Commit, Now: s.Now},
 		Lookup: s.Lookup, Commit: s.Commit, Audit: log,
 		Members: &member.Manager{Config: member.Config{Store: oneMember{self: self}}}, Log: slog.New(slog.DiscardHandler),
-		Clients: clients, Provision: rules, Billing: &billing.Service{Service: rules, Now: s.Now},
-		Access: &access.Service{Service: rules, Now: s.Now, PageURL: func() (string, error) { return "https://example.org/account/", nil }},
+		Clients: clients, Provision: rules, Billing: billing.New(rules, s.Now),
+		Access: access.New(rules, nil, s.Now),
 	})
 }
 

@@ -79,11 +79,11 @@ func (s *Server) ImportCustomer(ctx context.Context, r *adminpb.ImportCustomerRe
 
 // addPayment adds to an account's description what ties it to Stripe, if billing is on.
 func (s *Server) addPayment(out *adminpb.Account, a *lookup.Account) error {
-	isOn, err := s.c.Provision.IsBillingOn()
+	isOn, err := s.c.Provision.Settings.IsBillingOn()
 	if err != nil || !isOn {
 		return err
 	}
-	out.PaymentReference, err = s.c.Provision.DeriveReference(a.ID())
+	out.PaymentReference, err = s.c.Provision.Plans.DeriveReference(a.ID())
 	if err != nil {
 		return err
 	}

@@ -232,7 +232,7 @@ func (s *Server) completeStatus(
 	for _, list := range s.c.Warnings {
 		out.Warnings = append(out.Warnings, list()...)
 	}
-	notes, warnings := s.c.Provision.SummarizeErasures(ctx)
+	notes, warnings := s.c.Provision.Closures.SummarizeErasures(ctx)
 	billingNotes, billingWarnings := s.c.Billing.SummarizeBilling()
 	out.Warnings = slices.Concat(out.Warnings, warnings, billingWarnings)
 	out.Notes = slices.Concat(notes, billingNotes)

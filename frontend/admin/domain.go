@@ -39,7 +39,7 @@ func (s *Server) RemoveDomain(ctx context.Context, r *adminpb.DomainRequest) (*a
 func (s *Server) SetPostmaster(ctx context.Context, r *adminpb.SetPostmasterRequest) (*adminpb.Notes, error) {
 	note := r.Account +
 		" now receives the postmaster and abuse mail of every domain without its own postmaster or catch-all"
-	return &adminpb.Notes{Notes: []string{note}}, s.c.Provision.WithAccount(ctx, r.Account, s.c.Provision.SetPostmaster)
+	return &adminpb.Notes{Notes: []string{note}}, s.c.Provision.Directory.WithAccount(ctx, r.Account, s.c.Provision.Accounts.SetPostmaster)
 }
 
 // RotateDKIM takes the next step of a key rotation.

@@ -14,7 +14,7 @@ import (
 
 // ListErasures returns the accounts that are closed, unpaid or preserved.
 func (s *Server) ListErasures(ctx context.Context, _ *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
-	pending, pause, err := s.c.Provision.ListPending(ctx)
+	pending, pause, err := s.c.Provision.Closures.ListPending(ctx)
 	out := &adminpb.Erasures{Paused: pause}
 	for _, p := range pending {
 		out.Accounts = append(out.Accounts, &adminpb.Erasures_Pending{
@@ -33,7 +33,7 @@ func (s *Server) ListErasures(ctx context.Context, _ *adminpb.ErasuresRequest) (
 
 // PauseErasure stops all automatic steps of non-payment and all automatic erasure.
 func (s *Server) PauseErasure(ctx context.Context, r *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
-	err := s.c.Provision.PauseErasure(ctx)
+	err := s.c.Provision.Closures.PauseErasure(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -42,7 +42,7 @@ func (s *Server) PauseErasure(ctx context.Context, r *adminpb.ErasuresRequest) (
 
 // ResumeErasure ends a pause of erasure.
 func (s *Server) ResumeErasure(ctx context.Context, r *adminpb.ErasuresRequest) (*adminpb.Erasures, error) {
-	err := s.c.Provision.ResumeErasure(ctx)
+	err := s.c.Provision.Closures.ResumeErasure(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +97,7 @@ func (s *Server) refuseClosedAccounts() connect.UnaryInterceptorFunc {
 			if rule.verb == "" || rule.allowedWhenClosed || isRevocation(msg) {
 				return next(ctx, req)
 			}
-			err := s.c.Provision.RefuseIfClosed(ctx, findNamedAccount(msg))
+			err := s.c.Provision.Closures.RefuseIfClosed(ctx, findNamedAccount(msg))
 			if err != nil {
 				return nil, apiError(err)
 			}

@@ -33,7 +33,7 @@ func (s *Server) ExportAccount(
 	for _, word := range limit.ListWords() {
 		audit.AddDetail(ctx, word)
 	}
-	a, err := s.c.Provision.Open(ctx, r.Address)
+	a, err := s.c.Provision.Directory.Open(ctx, r.Address)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func (s *Server) ExportAccount(
 			return err
 		}
 	}
-	described, err := s.c.Provision.WriteData(ctx, a, limit, func(name string) (io.Writer, error) {
+	described, err := s.c.Provision.Exporter.WriteData(ctx, a, limit, func(name string) (io.Writer, error) {
 		return fileSender{st}, st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_File{File: name}})
 	})
 	if err != nil {

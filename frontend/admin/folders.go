@@ -14,7 +14,7 @@ import (
 // addFolders adds the settings for Trash and Junk to an account's description. Damaged settings
 // must not hide the account.
 func (s *Server) addFolders(out *adminpb.Account, a *lookup.Account) error {
-	folders, err := s.c.Provision.DescribeFolders(a)
+	folders, err := s.c.Provision.Mailboxes.DescribeFolders(a)
 	if errors.Is(err, mailstore.ErrDamaged) {
 		out.Notes = append(out.Notes, "! could not read the settings for Trash and Junk: "+err.Error())
 		return nil
@@ -33,8 +33,8 @@ func (s *Server) addFolders(out *adminpb.Account, a *lookup.Account) error {
 // SetFolders changes the settings for Trash and Junk that are given.
 func (s *Server) SetFolders(ctx context.Context, r *adminpb.SetFoldersRequest) (*adminpb.Account, error) {
 	change := provision.FoldersChange{Trash: decodeExpiry(r.Trash), Junk: decodeExpiry(r.Junk), JunkInInbox: r.JunkInInbox}
-	err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
-		return s.c.Provision.SetFolders(ctx, id, change)
+	err := s.c.Provision.Directory.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
+		return s.c.Provision.Mailboxes.SetFolders(ctx, id, change)
 	})
 	return s.describeChanged(ctx, r.Address, nil, err)
 }

@@ -44,7 +44,7 @@ func (s *Server) BeginImport(ctx context.Context, r *adminpb.BeginImportRequest)
 		_, err := s.openForRestore(ctx, r.Address)
 		return &adminpb.BeginImportResponse{}, err
 	}
-	a, err := s.c.Provision.Open(ctx, r.Address)
+	a, err := s.c.Provision.Directory.Open(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}
@@ -69,7 +69,7 @@ func (s *Server) OpenImport(ctx context.Context, r *adminpb.OpenImportRequest) (
 	if r.Restore {
 		return s.openRestoredMailbox(ctx, r)
 	}
-	a, err := s.c.Provision.Open(ctx, r.Address)
+	a, err := s.c.Provision.Directory.Open(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}
@@ -207,7 +207,7 @@ func (s *Server) ImportMessages(
 	target, msgs, dropped := batch.target, batch.msgs, batch.droppedKeywords
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	open := s.c.Provision.OpenForImport
+	open := s.c.Provision.Accounts.OpenForImport
 	if target.Restore {
 		open = s.openForRestore
 	}
@@ -368,7 +368,7 @@ func messageDate(seconds int64, zone int32) time.Time {
 func (s *Server) FinishImport(ctx context.Context, r *adminpb.FinishImportRequest) (*adminpb.ImportPlace, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(ctx, r.Address)
+	a, err := s.c.Provision.Directory.Open(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}
@@ -414,7 +414,7 @@ func (s *Server) ImportSubscriptions(
 ) (*adminpb.ImportSubscriptionsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(ctx, r.Address)
+	a, err := s.c.Provision.Directory.Open(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}

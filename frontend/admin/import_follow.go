@@ -33,7 +33,7 @@ func (s *Server) ListImportMailboxes(
 ) (*adminpb.ListImportMailboxesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(ctx, r.Address)
+	a, err := s.c.Provision.Directory.Open(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +51,7 @@ func (s *Server) ListImportMailboxes(
 }
 
 func (s *Server) openMailbox(ctx context.Context, address, name string) (*lookup.Account, mailstore.Mailbox, error) {
-	a, err := s.c.Provision.Open(ctx, address)
+	a, err := s.c.Provision.Directory.Open(ctx, address)
 	if err != nil {
 		return nil, mailstore.Mailbox{}, err
 	}
@@ -289,7 +289,7 @@ func (s *Server) ImportUIDLs(
 	} else if _, ok := former[0]; ok {
 		return nil, malformedError("a UIDL has no UID")
 	}
-	a, err := s.c.Provision.Open(ctx, q.Address)
+	a, err := s.c.Provision.Directory.Open(ctx, q.Address)
 	if err != nil {
 		return nil, err
 	}

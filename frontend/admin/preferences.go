@@ -34,8 +34,8 @@ func addPreferences(out *adminpb.Account, a *lookup.Account) error {
 
 // SetTimeZone sets an account's time zone.
 func (s *Server) SetTimeZone(ctx context.Context, r *adminpb.SetTimeZoneRequest) (*adminpb.Account, error) {
-	err := s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
-		return s.c.Provision.SetTimeZone(ctx, id, r.TimeZone)
+	err := s.c.Provision.Directory.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
+		return s.c.Provision.Mailboxes.SetTimeZone(ctx, id, r.TimeZone)
 	})
 	return s.describeChanged(ctx, r.Address, nil, err)
 }
@@ -43,11 +43,11 @@ func (s *Server) SetTimeZone(ctx context.Context, r *adminpb.SetTimeZoneRequest)
 // BlockSender changes or lists an account's blocked senders.
 func (s *Server) BlockSender(ctx context.Context, r *adminpb.BlockSenderRequest) (*adminpb.BlockedSenders, error) {
 	out := &adminpb.BlockedSenders{}
-	return out, s.c.Provision.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
+	return out, s.c.Provision.Directory.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
 		if r.Sender != "" {
-			change := s.c.Provision.BlockSender
+			change := s.c.Provision.Mailboxes.BlockSender
 			if r.Remove {
-				change = s.c.Provision.UnblockSender
+				change = s.c.Provision.Mailboxes.UnblockSender
 			}
 			if err := change(ctx, id, r.Sender); err != nil {
 				return err

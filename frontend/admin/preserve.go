@@ -17,7 +17,7 @@ var errEndWithDate = connect.NewError(connect.CodeInvalidArgument, errors.New("g
 // PreserveAccount begins, extends or ends the preservation of an account.
 func (s *Server) PreserveAccount(ctx context.Context, r *adminpb.PreserveAccountRequest) (*adminpb.Account, error) {
 	if !r.End {
-		notes, err := s.c.Provision.PreserveAccount(ctx, r.Address, r.Until, r.Reason)
+		notes, err := s.c.Provision.Preservations.PreserveAccount(ctx, r.Address, r.Until, r.Reason)
 		return s.describeChanged(ctx, r.Address, notes, err)
 	}
 	if r.Until != "" {
@@ -28,7 +28,7 @@ func (s *Server) PreserveAccount(ctx context.Context, r *adminpb.PreserveAccount
 	if err != nil {
 		return nil, err
 	}
-	if err := s.c.Provision.EndPreservation(ctx, r.Address, r.Reason); err != nil {
+	if err := s.c.Provision.Preservations.EndPreservation(ctx, r.Address, r.Reason); err != nil {
 		return nil, err
 	}
 	out.Preservation = nil
@@ -38,17 +38,17 @@ func (s *Server) PreserveAccount(ctx context.Context, r *adminpb.PreserveAccount
 // WithholdRecords begins, changes or ends the withholding of audit records from an account's user.
 func (s *Server) WithholdRecords(ctx context.Context, r *adminpb.WithholdRecordsRequest) (*adminpb.Account, error) {
 	if !r.End {
-		return s.describeChanged(ctx, r.Address, nil, s.c.Provision.WithholdRecords(ctx, r.Address, r.Since, r.Until))
+		return s.describeChanged(ctx, r.Address, nil, s.c.Provision.Preservations.WithholdRecords(ctx, r.Address, r.Since, r.Until))
 	}
 	if r.Since != "" || r.Until != "" {
 		return nil, errEndWithDate
 	}
-	return s.describeChanged(ctx, r.Address, nil, s.c.Provision.EndWithholding(ctx, r.Address))
+	return s.describeChanged(ctx, r.Address, nil, s.c.Provision.Preservations.EndWithholding(ctx, r.Address))
 }
 
 // addOrders adds an account's preservation and withholding to its description, unless a token asks.
 func (s *Server) addOrders(ctx context.Context, out *adminpb.Account, a *lookup.Account) error {
-	orders, err := s.c.Provision.DescribeOrders(ctx, a)
+	orders, err := s.c.Provision.Preservations.DescribeOrders(ctx, a)
 	if errors.Is(err, mailstore.ErrDamaged) { // addStanding reports that
 		return nil
 	}

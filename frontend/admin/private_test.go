@@ -20,14 +20,14 @@ import (
 func newPrivateRemote(t *testing.T) (*remote, string) {
 	r := newRemote(t)
 	p, ctx := r.srv.c.Provision, t.Context()
-	p.Policy = func() provision.Policy {
+	p.Settings.Policy = func() provision.Policy {
 		return provision.Policy{Aliases: 5, UndoClose: time.Hour, Reservation: time.Hour}
 	}
 	anna := r.AddAccount("anna@example.org", "secret")
 	r.AddAccount("bo@example.org", "secret")
 	err := errors.Join(
-		p.ClaimAlias(ctx, anna, "shop@example.org", "shoes"), p.SetOwnForward(ctx, anna, "shop@example.org", []string{"x@far.example"}),
-		p.ClaimAlias(ctx, anna, "former@example.org", ""), p.ReleaseAlias(ctx, anna, "former@example.org"))
+		p.Addresses.ClaimAlias(ctx, anna, "shop@example.org", "shoes"), p.Addresses.SetOwnForward(ctx, anna, "shop@example.org", []string{"x@far.example"}),
+		p.Addresses.ClaimAlias(ctx, anna, "former@example.org", ""), p.Addresses.ReleaseAlias(ctx, anna, "former@example.org"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +90,7 @@ func TestTokenSeesNoPrivateAlias(t *testing.T) {
 			t.Errorf("%s: %s", method, answer)
 		}
 	}
-	i, err := r.srv.c.Provision.Resolve(t.Context(), "shop@example.org")
+	i, err := r.srv.c.Provision.Directory.Resolve(t.Context(), "shop@example.org")
 	if err != nil || len(i.Addresses) != 2 {
 		t.Errorf("the operator sees %q, %v", i.Addresses, err)
 	}

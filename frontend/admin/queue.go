@@ -50,7 +50,7 @@ func invalidError(format string, args ...any) error {
 func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f lookup.QueueFilter, text string, err error) {
 	var words []string
 	if q.GetAccount() != "" {
-		i, err := s.c.Provision.Resolve(ctx, q.Account)
+		i, err := s.c.Provision.Directory.Resolve(ctx, q.Account)
 		if err != nil {
 			return f, "", err
 		}

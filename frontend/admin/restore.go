@@ -32,7 +32,7 @@ var errHasMessages = fmt.Errorf(
 // openForRestore opens the account of an import call that stores mail from a backup.
 func (s *Server) openForRestore(ctx context.Context, address string) (*lookup.Account, error) {
 	audit.SetVerb(ctx, restoreVerb) // the auditor does not see the requests of a stream
-	a, err := s.c.Provision.OpenForImport(ctx, address)
+	a, err := s.c.Provision.Accounts.OpenForImport(ctx, address)
 	if err != nil {
 		return nil, err
 	}

@@ -13,8 +13,8 @@ import (
 // ShowSending shows how an account sends mail to the outside.
 func (s *Server) ShowSending(ctx context.Context, r *adminpb.ShowSendingRequest) (*adminpb.Sending, error) {
 	var st lookup.Sending
-	err := s.c.Provision.WithAccount(ctx, r.Account, func(ctx context.Context, id mailstore.AccountID) (err error) {
-		_, st, err = s.c.Provision.OpenSending(ctx, id)
+	err := s.c.Provision.Directory.WithAccount(ctx, r.Account, func(ctx context.Context, id mailstore.AccountID) (err error) {
+		_, st, err = s.c.Provision.Directory.OpenSending(ctx, id)
 		return err
 	})
 	if err != nil {
@@ -50,7 +50,7 @@ func (s *Server) SetSending(ctx context.Context, r *adminpb.SetSendingRequest) (
 	if r.Freeze || r.Resume {
 		frozen = &r.Freeze
 	}
-	err := s.c.Provision.WithAccount(ctx, r.Account, func(ctx context.Context, id mailstore.AccountID) error {
+	err := s.c.Provision.Directory.WithAccount(ctx, r.Account, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.c.Commit.SetSending(ctx, id, delay, frozen)
 	})
 	if err != nil {

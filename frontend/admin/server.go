@@ -53,7 +53,7 @@ type Config struct {
 	Clients *session.Cluster
 	Offload *offload.Manager
 	// Provision has the rules for accounts, addresses and domains.
-	Provision *provision.Service
+	Provision *provision.Rules
 	// Access has the rules for passwords and logins.
 	Access *access.Service
 	Tokens token.Table

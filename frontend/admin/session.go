@@ -20,7 +20,7 @@ func (s *Server) ListSessions(ctx context.Context, r *adminpb.ListSessionsReques
 	defer cancel()
 	var f session.Filter
 	if r.Account != "" {
-		i, err := s.c.Provision.Find(ctx, r.Account)
+		i, err := s.c.Provision.Directory.Find(ctx, r.Account)
 		if err != nil {
 			return nil, err
 		}
@@ -77,7 +77,7 @@ func (s *Server) KickSessions(ctx context.Context, r *adminpb.KickSessionsReques
 	var node cluster.NodeID
 	switch {
 	case r.Account != "":
-		i, err := s.c.Provision.Find(ctx, r.Account)
+		i, err := s.c.Provision.Directory.Find(ctx, r.Account)
 		if err != nil {
 			return nil, err
 		}

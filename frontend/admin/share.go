@@ -24,7 +24,7 @@ func (s *Server) ShareMailbox(ctx context.Context, r *adminpb.ShareMailboxReques
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New(
 			"rights must be read, write, none, or letters from lrswipkxtea"))
 	}
-	owner, err := s.c.Provision.Open(ctx, r.Address)
+	owner, err := s.c.Provision.Directory.Open(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}
@@ -42,7 +42,7 @@ func (s *Server) ShareMailbox(ctx context.Context, r *adminpb.ShareMailboxReques
 		verb = "account unshare with"
 	}
 	step := audit.Step(ctx, verb, r.User)
-	user, err := s.c.Provision.Open(step, r.User)
+	user, err := s.c.Provision.Directory.Open(step, r.User)
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +71,7 @@ func (s *Server) ShareMailbox(ctx context.Context, r *adminpb.ShareMailboxReques
 func (s *Server) ListShares(ctx context.Context, r *adminpb.ListSharesRequest) (*adminpb.ListSharesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	owner, err := s.c.Provision.Open(ctx, r.Address)
+	owner, err := s.c.Provision.Directory.Open(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}

@@ -20,7 +20,7 @@ func onScripts[T any](
 ) (*T, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(ctx, address)
+	a, err := s.c.Provision.Directory.Open(ctx, address)
 	if err != nil {
 		return nil, err
 	}

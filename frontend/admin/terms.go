@@ -22,7 +22,7 @@ func formatOptionalTime(t time.Time, layout string) string {
 
 // addStanding adds an account's terms to its description. Damaged terms must not hide the account.
 func (s *Server) addStanding(out *adminpb.Account, a *lookup.Account) error {
-	st, standingErr := s.c.Provision.DescribeStanding(a)
+	st, standingErr := s.c.Provision.Terms.DescribeStanding(a)
 	err := errors.Join(standingErr, s.addPayment(out, a))
 	if errors.Is(err, mailstore.ErrDamaged) {
 		out.Notes = []string{"! " + err.Error()}
@@ -62,7 +62,7 @@ func (s *Server) describeChanged(ctx context.Context, address string, notes []st
 
 // SetTerms changes an account's plan, paid-until date, customer reference or step.
 func (s *Server) SetTerms(ctx context.Context, r *adminpb.SetTermsRequest) (*adminpb.Account, error) {
-	notes, err := s.c.Provision.SetTerms(ctx, r.Address, provision.TermsChange{
+	notes, err := s.c.Provision.Terms.SetTerms(ctx, r.Address, provision.TermsChange{
 		Plan:      r.Plan,
 		Customer:  r.Customer,
 		PaidUntil: r.PaidUntil,
@@ -76,12 +76,12 @@ func (s *Server) SetTerms(ctx context.Context, r *adminpb.SetTermsRequest) (*adm
 
 // ReopenAccount undoes a close.
 func (s *Server) ReopenAccount(ctx context.Context, r *adminpb.ReopenAccountRequest) (*adminpb.Account, error) {
-	return s.describeChanged(ctx, r.Address, nil, s.c.Provision.ReopenAccount(ctx, r.Address, isOperator(ctx)))
+	return s.describeChanged(ctx, r.Address, nil, s.c.Provision.Closures.ReopenAccount(ctx, r.Address, isOperator(ctx)))
 }
 
 // RenameAccount changes an account's main address.
 func (s *Server) RenameAccount(ctx context.Context, r *adminpb.RenameAccountRequest) (*adminpb.Account, error) {
-	notes, err := s.c.Provision.RenameAccount(ctx, provision.Rename{
+	notes, err := s.c.Provision.Addresses.RenameAccount(ctx, provision.Rename{
 		Old:       r.Address,
 		New:       r.NewAddress,
 		RemoveOld: r.RemoveOld,
@@ -92,7 +92,7 @@ func (s *Server) RenameAccount(ctx context.Context, r *adminpb.RenameAccountRequ
 
 // Broadcast stores a mail in many accounts.
 func (s *Server) Broadcast(ctx context.Context, r *adminpb.BroadcastRequest) (*adminpb.BroadcastResponse, error) {
-	n, notes, err := s.c.Provision.SendBroadcast(ctx, provision.Broadcast{
+	n, notes, err := s.c.Provision.Broadcasts.SendBroadcast(ctx, provision.Broadcast{
 		Subject: r.Subject,
 		Text:    r.Text,
 		Plan:    r.Plan,
@@ -140,7 +140,7 @@ func copySeconds(to *time.Duration, seconds *uint32) {
 
 // SetPlan creates or changes a plan.
 func (s *Server) SetPlan(ctx context.Context, r *adminpb.SetPlanRequest) (*adminpb.Plan, error) {
-	notes, err := s.c.Provision.SetPlan(ctx, r.Name, func(p *lookup.Plan) {
+	notes, err := s.c.Provision.Plans.SetPlan(ctx, r.Name, func(p *lookup.Plan) {
 		copyIfSet(&p.Quota, r.QuotaBytes)
 		copyIfSet(&p.Recipients, r.Recipients)
 		copyIfSet(&p.NewRecipients, r.NewRecipients)
@@ -157,7 +157,7 @@ func (s *Server) SetPlan(ctx context.Context, r *adminpb.SetPlanRequest) (*admin
 	if err != nil {
 		return nil, err
 	}
-	plans, counts, err := s.c.Provision.ListPlans(ctx)
+	plans, counts, err := s.c.Provision.Plans.ListPlans(ctx)
 	out := describePlan(r.Name, plans[r.Name], counts[r.Name])
 	out.Notes = notes
 	return out, err
@@ -165,7 +165,7 @@ func (s *Server) SetPlan(ctx context.Context, r *adminpb.SetPlanRequest) (*admin
 
 // ListPlans lists the plans by name.
 func (s *Server) ListPlans(ctx context.Context, _ *adminpb.ListPlansRequest) (*adminpb.ListPlansResponse, error) {
-	plans, counts, err := s.c.Provision.ListPlans(ctx)
+	plans, counts, err := s.c.Provision.Plans.ListPlans(ctx)
 	out := &adminpb.ListPlansResponse{}
 	for _, name := range slices.Sorted(maps.Keys(plans)) {
 		out.Plans = append(out.Plans, describePlan(name, plans[name], counts[name]))
@@ -175,5 +175,5 @@ func (s *Server) ListPlans(ctx context.Context, _ *adminpb.ListPlansRequest) (*a
 
 // RemovePlan removes a plan that nothing uses.
 func (s *Server) RemovePlan(ctx context.Context, r *adminpb.RemovePlanRequest) (*adminpb.RemovePlanResponse, error) {
-	return &adminpb.RemovePlanResponse{}, s.c.Provision.RemovePlan(ctx, r.Name)
+	return &adminpb.RemovePlanResponse{}, s.c.Provision.Plans.RemovePlan(ctx, r.Name)
 }

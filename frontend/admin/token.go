@@ -158,7 +158,7 @@ func (s *Server) limitRequests() connect.UnaryInterceptorFunc {
 				return nil, err
 			}
 			if rules[req.Spec().Procedure].scope != token.Read {
-				if err := s.c.Provision.CheckCustomer(ctx, findNamedAccount(msg)); err != nil {
+				if err := s.c.Provision.Addresses.CheckCustomer(ctx, findNamedAccount(msg)); err != nil {
 					return nil, apiError(err)
 				}
 			}

@@ -150,13 +150,13 @@ func TestTokenCannotUndoOperator(t *testing.T) {
 func TestTokenKeepsUndeleteTimeOfHiddenMail(t *testing.T) {
 	const keep = 72 * time.Hour
 	r := newRemote(t)
-	r.srv.c.Provision.Clock = func() (time.Time, string) { return r.Now(), "" }
+	r.srv.c.Provision.Settings.Clock = func() (time.Time, string) { return r.Now(), "" }
 	secret, a := r.addToken(0, token.Accounts), r.Account(cleo, "secret")
-	r.check(r.srv.c.Provision.SetPlan(t.Context(), "gold", func(p *lookup.Plan) { p.Undelete = keep }))
-	r.check(r.srv.c.Provision.SetPlan(t.Context(), "basic", func(*lookup.Plan) {}))
+	r.check(r.srv.c.Provision.Plans.SetPlan(t.Context(), "gold", func(p *lookup.Plan) { p.Undelete = keep }))
+	r.check(r.srv.c.Provision.Plans.SetPlan(t.Context(), "basic", func(*lookup.Plan) {}))
 	wantTime := func(when string, want time.Duration) {
 		t.Helper()
-		r.check(r.srv.c.Provision.Sweep(t.Context()))
+		r.check(r.srv.c.Provision.Sweeper.Sweep(t.Context()))
 		if hidden, err := a.ReadUndelete(); err != nil || hidden.Keep != want {
 			t.Fatalf("%s, the undelete time is %v, %v; want %v", when, hidden.Keep, err, want)
 		}
@@ -165,9 +165,9 @@ func TestTokenKeepsUndeleteTimeOfHiddenMail(t *testing.T) {
 		r.want("ok", secret, "SetTerms", `{"address":"cleo@example.org","plan":"`+plan+`"}`)
 		wantTime("with the plan "+plan, keep)
 	}
-	r.check(nil, r.srv.c.Provision.PauseErasure(t.Context()))
+	r.check(nil, r.srv.c.Provision.Closures.PauseErasure(t.Context()))
 	r.Advance(keep + time.Minute)
 	wantTime("during the pause", keep)
-	r.check(nil, r.srv.c.Provision.ResumeErasure(t.Context()))
+	r.check(nil, r.srv.c.Provision.Closures.ResumeErasure(t.Context()))
 	wantTime("afterwards", 0)
 }

@@ -31,7 +31,7 @@ func newRemote(t *testing.T) *remote {
 	t.Parallel()
 	s := storetest.New(t)
 	r := &remote{T: t, Stack: s, srv: newServer(s, &connected{})}
-	r.srv.c.Provision.Policy = func() provision.Policy {
+	r.srv.c.Provision.Settings.Policy = func() provision.Policy {
 		return provision.Policy{DefaultQuota: 77, UndoClose: time.Hour, Reservation: time.Hour}
 	}
 	r.srv.c.Provision.Domains.Provider = func() domain.Provider { return domain.Provider{Domain: "example.org"} }
@@ -195,7 +195,7 @@ func TestRepeatedCalls(t *testing.T) {
 func TestDifferentCallIsNoRepetition(t *testing.T) {
 	r := newRemote(t)
 	secret := r.addToken(0, token.Scopes...)
-	_, err := r.srv.c.Provision.SetPlan(t.Context(), "gold", func(*lookup.Plan) {})
+	_, err := r.srv.c.Provision.Plans.SetPlan(t.Context(), "gold", func(*lookup.Plan) {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -245,14 +245,14 @@ func TestDifferentCallIsNoRepetition(t *testing.T) {
 // With undo_close = 0s, a token without the scope erase could once erase an account.
 func TestCloseWithoutUndoTimeKeeps(t *testing.T) {
 	r := newRemote(t)
-	r.srv.c.Provision.Policy = nil
+	r.srv.c.Provision.Settings.Policy = nil
 	secret := r.addToken(0, token.Read, token.Accounts)
 	r.AddAccount("anna@example.org", "secret")
 	const anna = `{"address":"anna@example.org"}`
 	r.want("ok", secret, "CloseAccount", anna)
 	for range 3 {
 		r.Advance(1000 * time.Hour)
-		_, err := r.srv.c.Provision.Sweep(t.Context())
+		_, err := r.srv.c.Provision.Sweeper.Sweep(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -299,7 +299,7 @@ func TestPauseStopsTokens(t *testing.T) {
 	r := newRemote(t)
 	secret := r.addToken(0, token.Scopes...)
 	r.AddAccount("anna@example.org", "secret")
-	err := r.srv.c.Provision.PauseErasure(t.Context())
+	err := r.srv.c.Provision.Closures.PauseErasure(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

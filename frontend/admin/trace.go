@@ -16,7 +16,7 @@ func (s *Server) TraceMail(ctx context.Context, r *adminpb.TraceMailRequest) (*a
 	if r.Since != 0 {
 		f.Since = time.Unix(r.Since, 0)
 	}
-	t, err := s.c.Provision.TraceMail(ctx, f)
+	t, err := s.c.Provision.Tracer.TraceMail(ctx, f)
 	out := &adminpb.TraceMailResponse{
 		KeepSeconds: uint32(t.Keep / time.Second),
 		Notes:       t.Notes,

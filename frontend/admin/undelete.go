@@ -19,14 +19,14 @@ func (s *Server) changeDeleted(
 	opening, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	out := &adminpb.Deleted{}
-	a, err := s.c.Provision.Open(opening, address)
+	a, err := s.c.Provision.Directory.Open(opening, address)
 	if err != nil {
 		return nil, err
 	}
 	if err := change(a, out); err != nil {
 		return nil, err
 	}
-	deleted, err := s.c.Provision.ListDeleted(ctx, a)
+	deleted, err := s.c.Provision.Mailboxes.ListDeleted(ctx, a)
 	out.KeepSeconds = uint32(deleted.Keep / time.Second)
 	for _, m := range deleted.Mailboxes {
 		out.Mailboxes = append(out.Mailboxes, &adminpb.Deleted_Mailbox{
@@ -53,18 +53,18 @@ func (s *Server) SetUndeleteTime(ctx context.Context, r *adminpb.SetUndeleteTime
 	}
 	opening, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.c.Provision.Open(opening, r.Address)
+	a, err := s.c.Provision.Directory.Open(opening, r.Address)
 	if err != nil {
 		return nil, err
 	}
-	err = s.c.Provision.SetUndeleteTime(ctx, a, keep)
+	err = s.c.Provision.Mailboxes.SetUndeleteTime(ctx, a, keep)
 	return s.describeChanged(ctx, r.Address, nil, err)
 }
 
 // Undelete brings deleted mail back.
 func (s *Server) Undelete(ctx context.Context, r *adminpb.UndeleteRequest) (*adminpb.Deleted, error) {
 	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, out *adminpb.Deleted) error {
-		done, err := s.c.Provision.Undelete(ctx, a, provision.UndeleteRequest{
+		done, err := s.c.Provision.Mailboxes.Undelete(ctx, a, provision.UndeleteRequest{
 			Since:   time.Duration(r.SinceSeconds) * time.Second,
 			Mailbox: r.Mailbox,
 			All:     r.All,
@@ -82,6 +82,6 @@ func (s *Server) Undelete(ctx context.Context, r *adminpb.UndeleteRequest) (*adm
 // PurgeDeleted makes an account's deleted mail unrecoverable.
 func (s *Server) PurgeDeleted(ctx context.Context, r *adminpb.PurgeDeletedRequest) (*adminpb.Deleted, error) {
 	return s.changeDeleted(ctx, r.Address, func(a *lookup.Account, _ *adminpb.Deleted) error {
-		return s.c.Provision.PurgeDeleted(ctx, a)
+		return s.c.Provision.Mailboxes.PurgeDeleted(ctx, a)
 	})
 }

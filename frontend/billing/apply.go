@@ -59,7 +59,7 @@ func (s *Service) applyItem(ctx context.Context, accounts *directory, item Item)
 func (s *Service) applyEvent(ctx context.Context, id mailstore.AccountID, e stripe.Event) (outcome, error) {
 	out := outcome{account: id}
 	source := "stripe " + string(e.Kind) + " " + e.Object
-	err := s.changeLedger(s.BeginAudit(ctx, id, "account set", source), id, func(b *booking) error {
+	err := s.changeLedger(s.Directory.BeginAudit(ctx, id, "account set", source), id, func(b *booking) error {
 		plans, err := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 		if err != nil {
 			return err
@@ -82,7 +82,7 @@ type booking struct {
 
 // changeLedger commits an edit of an account's ledger together with its terms.
 func (s *Service) changeLedger(ctx context.Context, id mailstore.AccountID, edit func(*booking) error) error {
-	return s.DecideTerms(ctx, id, func(c *commit.AccountChange) (provision.TermsChange, error) {
+	return s.Terms.DecideTerms(ctx, id, func(c *commit.AccountChange) (provision.TermsChange, error) {
 		// A customer's change of the plan must shorten the undelete time no sooner than a token's.
 		b := &booking{terms: &c.Terms, change: provision.TermsChange{ByToken: true}}
 		err := commit.EditRecord(c, recordLedger, func(l *ledger) error {

@@ -27,10 +27,10 @@ func TestCopyOfAssignedPrepayment(t *testing.T) {
 	s := newShop(t)
 	now := s.Now()
 	named, erased, chosen := s.signUp(), s.signUp(), s.signUp()
-	must(s.EraseAccount(s.ctx, erased.address))
+	must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
 	payments := [][]byte{named.prepay(now, "new", "cs_1"), erased.prepay(now, "new", "cs_2")}
 	s.post(payments...)
-	must(s.SetPlan(s.ctx, "large", func(p *lookup.Plan) { p.Sale.PrepaidID = "plink_new" }))
+	must(s.Plans.SetPlan(s.ctx, "large", func(p *lookup.Plan) { p.Sale.PrepaidID = "plink_new" }))
 	s.check(s.AssignItem(s.ctx, "cs_1", chosen.address))
 	s.check(s.AssignItem(s.ctx, "cs_2", chosen.address))
 
@@ -46,7 +46,7 @@ func TestAssignedSubscriptionOfErasedAccount(t *testing.T) {
 			s := newShop(t)
 			now := s.Now()
 			erased, chosen := s.signUp(), s.signUp()
-			must(s.EraseAccount(s.ctx, erased.address))
+			must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
 			events := [][]byte{erased.checkOut(now), erased.renew(now, "small")}
 			s.post(events...)
 			s.check(s.AssignItem(s.ctx, s.findItem(prefix), chosen.address))

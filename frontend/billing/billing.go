@@ -12,6 +12,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"regexp"
 	"slices"
 	"sync/atomic"
@@ -19,6 +20,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/billing/stripe"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -30,7 +32,17 @@ const callTimeout = 10 * time.Second
 
 // Service receives Stripe's events for a cluster. It is safe for concurrent use.
 type Service struct {
-	*provision.Service
+	Lookup  *lookup.Reader
+	Commit  *commit.Writer
+	Domains *domain.Service
+	Log     *slog.Logger
+
+	Directory *provision.Directory
+	Notifier  *provision.Notifier
+	Plans     *provision.Plans
+	Terms     *provision.Terms
+	SignUps   *provision.SignUps
+
 	// Now returns this node's wall clock.
 	Now func() time.Time
 
@@ -38,10 +50,26 @@ type Service struct {
 	refusalLogged atomic.Int64
 }
 
+// New returns a Service for the cluster that the rules apply to.
+func New(rules *provision.Rules, now func() time.Time) *Service {
+	return &Service{
+		Lookup:    rules.Lookup,
+		Commit:    rules.Commit,
+		Domains:   rules.Domains,
+		Log:       rules.Log,
+		Directory: rules.Directory,
+		Notifier:  rules.Notifier,
+		Plans:     rules.Plans,
+		Terms:     rules.Terms,
+		SignUps:   rules.SignUps,
+		Now:       now,
+	}
+}
+
 // endpoint is the record lookup.RecordStripe. The JSON is frozen.
 type endpoint struct {
 	Secrets []string `json:"secrets,omitempty"`
-	// Theft is provision.Service.FindTheft when the secrets were set.
+	// Theft is domain.Service.FindTheft when the secrets were set.
 	Theft uint32 `json:"theft,omitempty"`
 }
 
@@ -66,7 +94,7 @@ func (s *Service) SetSecrets(ctx context.Context, secrets []string) error {
 	if err := s.Lookup.SyncDirectory(ctx); err != nil {
 		return err
 	}
-	theft, err := s.FindTheft()
+	theft, err := s.Domains.FindTheft()
 	if err != nil {
 		return err
 	}
@@ -96,7 +124,7 @@ func (s *Service) ReceiveEvent(ctx context.Context, e stripe.Event) error {
 	}
 	if !found {
 		item = Item{Event: e, State: Waiting, Received: s.Now().UTC().Truncate(time.Second)}
-		item.Account, err = s.ResolveReference(e.Reference)
+		item.Account, err = s.Plans.ResolveReference(e.Reference)
 		if err != nil {
 			return err
 		}
@@ -124,7 +152,7 @@ func (s *Service) retrySubscription(ctx context.Context, subscription string) er
 }
 
 // SweepItems tries all items again, and removes those that have expired. It is for
-// provision.Service.SweepPayments, whose caller has brought the directory up to date.
+// provision.Sweeper.SweepPayments, whose caller has brought the directory up to date.
 func (s *Service) SweepItems(ctx context.Context) error {
 	items, err := s.listItems()
 	if err != nil {

@@ -221,7 +221,7 @@ func TestLateCopyOfRefundedPayment(t *testing.T) {
 		}
 		date := formatDay(before.PaidUntil)
 		s.wantMail(s.root, i+1, "Stripe reports a refund", "altmail account set "+c.address+" --paid-until "+date)
-		must(s.SetTerms(s.ctx, c.address, provision.TermsChange{PaidUntil: date, Plan: "small"}))
+		must(s.Terms.SetTerms(s.ctx, c.address, provision.TermsChange{PaidUntil: date, Plan: "small"}))
 		s.post(c.payment)
 		s.wantAccount(c.id, "small", before.PaidUntil, before.Renews)
 	}
@@ -250,7 +250,7 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 	now := s.Now()
 	stranger := buyer{Customer: stripetest.NewSubscriber("")}
 	newPrice, newLink, noInvoice, erased := s.signUp(), s.signUp(), s.signUp(), s.signUp()
-	must(s.EraseAccount(s.ctx, erased.address))
+	must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
 	forged := buyer{Customer: stripetest.Customer{Reference: newLink.Reference[:16] + strings.Repeat("0", 32)}}
 
 	s.post(stranger.renew(now, "large"))
@@ -280,7 +280,7 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 
 	// The accounts have waited, and open once the plan has their ids.
 	s.policy.Schedule = provision.Schedule{}
-	must(s.SetPlan(s.ctx, "large", func(p *lookup.Plan) {
+	must(s.Plans.SetPlan(s.ctx, "large", func(p *lookup.Plan) {
 		p.Sale.Prices = append(p.Sale.Prices, "price_new")
 		p.Sale.PrepaidID = "plink_new"
 	}))
@@ -324,7 +324,7 @@ func TestPaymentsThatNeedReview(t *testing.T) {
 	s := newShop(t)
 	now := s.Now()
 	closed := s.subscribe()
-	must(s.CloseOwnAccount(s.ctx, closed.id))
+	must(s.rules.Closures.CloseOwnAccount(s.ctx, closed.id))
 	invoice := closed.renew(now.Add(30*day), "small")
 	s.post(invoice)
 	s.pass(100 * day)
@@ -393,7 +393,7 @@ func TestImportCustomer(t *testing.T) {
 	s.wantError(err, mailstore.ErrExists)
 
 	// A customer's id is enough for the first subscription, but gives an account no second one.
-	must(s.SetTerms(s.ctx, bo.address, provision.TermsChange{Customer: bo.ID}))
+	must(s.Terms.SetTerms(s.ctx, bo.address, provision.TermsChange{Customer: bo.ID}))
 	s.post(bo.renew(now, "small"))
 	bo.Subscription = "sub_other"
 	s.post(bo.renew(now.Add(day), "large"))

@@ -32,7 +32,7 @@ func (s *Service) ImportCustomer(ctx context.Context, c Customer) (notes []strin
 	if err := c.checkFields(); err != nil {
 		return nil, err
 	}
-	account, err := s.Find(ctx, c.Address)
+	account, err := s.Directory.Find(ctx, c.Address)
 	if err != nil {
 		return nil, err
 	}

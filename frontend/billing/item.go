@@ -184,7 +184,7 @@ func (s *Service) DismissItem(ctx context.Context, id string) error {
 func (s *Service) AssignItem(ctx context.Context, id, address string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	account, err := s.Find(ctx, address)
+	account, err := s.Directory.Find(ctx, address)
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,7 @@ func (s *Service) mailReturn(ctx context.Context, item Item) error {
 	b.WriteString("If altmail billing status lists the payment as waiting, it has bought nothing; dismiss it instead.\n")
 	b.WriteString("A refund cancels no subscription; do that in Stripe's dashboard.\n")
 	fmt.Fprintf(&b, "When you are done: altmail billing dismiss %s\n", item.ID())
-	return s.NotifyOperator(ctx, "stripe "+item.ID(), "Stripe reports "+what+": "+e.Object, b.String())
+	return s.Notifier.NotifyOperator(ctx, "stripe "+item.ID(), "Stripe reports "+what+": "+e.Object, b.String())
 }
 
 // adviseOnReturn returns the paragraph that says how to take back what a payment has bought.

@@ -43,9 +43,9 @@ func TestLateSubscriber(t *testing.T) {
 		s.wantMail(b.id, i+2, link)
 	}
 	s.wantMail(b.id, 4, "account is closed", "subscription still renews")
-	s.FindPage = func() (string, error) { return "https://example.org/account/", nil }
+	s.rules.Settings.FindPage = func() (string, error) { return "https://example.org/account/", nil }
 	_, refusal := s.Lookup.Login(s.ctx, b.address)
-	if help := s.DescribeBrand().FormatHelp(refusal); help != "; see https://example.org/account/" {
+	if help := s.rules.Settings.DescribeBrand().FormatHelp(refusal); help != "; see https://example.org/account/" {
 		t.Errorf("the refusal of a login ends with %q", help)
 	}
 	s.post(b.renew(s.Now(), "small"))
@@ -85,7 +85,7 @@ func TestReminderWithoutStripe(t *testing.T) {
 			b := s.signUp()
 			s.check(s.SetSecrets(s.ctx, nil))
 			s.policy.Provider = provider
-			must(s.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: formatDay(s.Now())}))
+			must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: formatDay(s.Now())}))
 			s.pass(0)
 			s.wantMail(b.id, 1, want)
 		})
@@ -96,10 +96,10 @@ func TestClosingRenewingAccount(t *testing.T) {
 	s := newShop(t)
 	byUser, byOperator, erased, canceled := s.subscribe(), s.subscribe(), s.subscribe(), s.subscribe()
 	s.post(canceled.DeleteSubscription(s.Now()))
-	must(s.CloseOwnAccount(s.ctx, byUser.id))
-	notes := must(s.CloseAccount(s.ctx, byOperator.address, true)).Notes
-	notes = append(notes, must(s.EraseAccount(s.ctx, erased.address)).Notes...)
-	notes = append(notes, must(s.CloseAccount(s.ctx, canceled.address, true)).Notes...)
+	must(s.rules.Closures.CloseOwnAccount(s.ctx, byUser.id))
+	notes := must(s.rules.Closures.CloseAccount(s.ctx, byOperator.address, true)).Notes
+	notes = append(notes, must(s.rules.Closures.EraseAccount(s.ctx, erased.address)).Notes...)
+	notes = append(notes, must(s.rules.Closures.CloseAccount(s.ctx, canceled.address, true)).Notes...)
 	s.pass(0)
 	if len(notes) != 2 || !strings.Contains(notes[1], "still renews") {
 		t.Errorf("notes %q", notes)
@@ -129,7 +129,7 @@ func TestOffers(t *testing.T) {
 		"former":     {lookup.Terms{Plan: "gone", PaidUntil: now}, "small large "},
 	} {
 		got := ""
-		for _, o := range must(s.DescribeCheckout(s.root, c.terms)).Offers {
+		for _, o := range must(s.Plans.DescribeCheckout(s.root, c.terms)).Offers {
 			got += o.Plan + " "
 		}
 		if got != c.offers {

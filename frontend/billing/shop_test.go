@@ -38,6 +38,7 @@ const (
 type shop struct {
 	*testing.T
 	*Service
+	rules       *provision.Rules
 	ctx         context.Context
 	store       *storetest.Stack
 	policy      provision.Policy
@@ -72,7 +73,7 @@ func newShop(t *testing.T) *shop {
 		Schedule:    provision.Schedule{RemindBefore: 7 * day, ReadOnlyAfter: 14 * day, DeferAfter: 30 * day, CloseAfter: 60 * day},
 		Provider:    provision.Provider{PaymentURL: portal},
 	}}
-	rules := &provision.Service{
+	rules := provision.New(provision.Config{
 		Lookup:  store.Lookup,
 		Commit:  store.Commit,
 		Log:     slog.New(slog.DiscardHandler),
@@ -84,14 +85,15 @@ func newShop(t *testing.T) *shop {
 			Peers:   noPeers{},
 			Members: func() []cluster.NodeID { return nil },
 		}),
-	}
-	s.Service = &Service{Service: rules, Now: store.Now}
-	rules.SweepPayments = s.SweepItems
+	})
+	s.Service = New(rules, store.Now)
+	s.rules = rules
+	rules.Sweeper.SweepPayments = s.SweepItems
 	s.root = store.AddAccount(postmaster, "secret")
 	s.check(s.Commit.SetPostmaster(s.ctx, s.root))
 	s.check(s.SetSecrets(s.ctx, []string{secret}))
 	for i, name := range []string{"small", "large"} {
-		must(s.SetPlan(s.ctx, name, func(p *lookup.Plan) {
+		must(s.Plans.SetPlan(s.ctx, name, func(p *lookup.Plan) {
 			p.Quota = 1 << (30 + i)
 			p.Sale = lookup.Sale{
 				Prices:        []string{"price_" + name},
@@ -127,7 +129,7 @@ type buyer struct {
 }
 
 func (s *shop) trySignUp(address, remote string) (mailstore.AccountID, error) {
-	return s.AddPendingAccount(s.ctx, provision.SignUp{
+	return s.SignUps.AddPendingAccount(s.ctx, provision.SignUp{
 		Address:  address,
 		Plan:     "small",
 		Password: []byte("a moose in the garden"),
@@ -140,7 +142,7 @@ func (s *shop) signUp() buyer {
 	address := fmt.Sprintf("buyer%c%c@example.org", 'a'+s.accounts/8%8, 'a'+s.accounts%8)
 	address = strings.Repeat("x", s.accounts/64) + address
 	id := must(s.trySignUp(address, "192.0.2.1"))
-	return buyer{stripetest.NewSubscriber(must(s.DeriveReference(id))), id, address}
+	return buyer{stripetest.NewSubscriber(must(s.Plans.DeriveReference(id))), id, address}
 }
 
 // subscribe makes an account with a subscription to the plan small, which is paid for 30 days.
@@ -192,7 +194,7 @@ func (s *shop) pass(d time.Duration) {
 	s.store.Advance(d)
 	s.check(s.Commit.AddDomain(s.ctx, "example.org")) // any entry moves the state's time
 	for range 3 {
-		must(s.Sweep(s.ctx))
+		must(s.rules.Sweeper.Sweep(s.ctx))
 	}
 }
 

@@ -56,12 +56,12 @@ func TestOnlyADateOpensPendingAccount(t *testing.T) {
 	s := newShop(t)
 	b := s.signUp()
 	for _, operator := range []bool{true, false} {
-		s.wantError(s.ReopenAccount(s.ctx, b.address, operator), mailstore.ErrNotPermitted)
+		s.wantError(s.rules.Closures.ReopenAccount(s.ctx, b.address, operator), mailstore.ErrNotPermitted)
 	}
-	_, err := s.SetTerms(s.ctx, b.address, provision.TermsChange{Step: "closed"})
+	_, err := s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{Step: "closed"})
 	s.wantError(err, mailstore.ErrNotPermitted)
 	s.wantStatusOf(b, lookup.Reopenable)
-	must(s.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: "2099-01-01", Step: provision.None}))
+	must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: "2099-01-01", Step: provision.None}))
 	s.wantStatusOf(b, lookup.Active)
 }
 
@@ -79,9 +79,9 @@ func TestPendingAccountAfterRestore(t *testing.T) {
 	s := newShop(t)
 	b := s.signUp()
 	s.incarnation = "restored"
-	s.check(s.PauseErasure(s.ctx))
+	s.check(s.rules.Closures.PauseErasure(s.ctx))
 	s.pass(40 * day)
-	s.check(s.ResumeErasure(s.ctx))
+	s.check(s.rules.Closures.ResumeErasure(s.ctx))
 	s.pass(0)
 	s.pass(20 * day)
 	s.wantStatusOf(b, lookup.Reopenable)
@@ -93,19 +93,19 @@ func TestPendingAccountAfterRestore(t *testing.T) {
 func TestPaymentOvertakesErasure(t *testing.T) {
 	s := newShop(t)
 	b := s.subscribe()
-	must(s.CloseOwnAccount(s.ctx, b.id))
+	must(s.rules.Closures.CloseOwnAccount(s.ctx, b.id))
 	s.pass(0)
 	s.store.Advance(8 * day)
 	paid := false
 	// The sweep calls this between its read of the account and the commit.
-	s.SyncPolicy = func(context.Context) error {
+	s.rules.Settings.SyncPolicy = func(context.Context) error {
 		if !paid {
 			paid = true
-			must(s.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: "2099-01-01"}))
+			must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: "2099-01-01"}))
 		}
 		return nil
 	}
-	must(s.Sweep(s.ctx))
+	must(s.rules.Sweeper.Sweep(s.ctx))
 	if !paid {
 		t.Fatal("the sweep did nothing")
 	}

@@ -38,7 +38,7 @@ func (s *Service) ReadStatus(ctx context.Context) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
-	obstacle, err := s.FindSignUpObstacle()
+	obstacle, err := s.SignUps.FindSignUpObstacle()
 	if err != nil {
 		return Status{}, err
 	}
@@ -94,7 +94,7 @@ func (s *Service) describeBilling() (notes, warnings []string, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	theft, err := s.FindTheft()
+	theft, err := s.Domains.FindTheft()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -102,7 +102,7 @@ func (s *Service) describeBilling() (notes, warnings []string, err error) {
 		warnings = append(warnings, "a stolen node knew the secret of Stripe's webhook, so its thief can forge payments; "+
 			"roll the secret in Stripe's dashboard, and run: altmail billing enable")
 	}
-	signUp, err := s.ListSignUpWarnings()
+	signUp, err := s.SignUps.ListSignUpWarnings()
 	return notes, append(warnings, signUp...), err
 }
 

@@ -38,3 +38,12 @@ type Service struct {
 	DNS     func() DNSSettings
 	Log     *slog.Logger
 }
+
+// FindTheft returns a number that changes when a node is evicted as stolen. Its thief can read
+// the secrets that were stored before.
+func (s *Service) FindTheft() (uint32, error) {
+	if s.StolenEpoch == nil {
+		return 0, nil
+	}
+	return s.StolenEpoch()
+}

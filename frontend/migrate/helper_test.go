@@ -60,7 +60,7 @@ func newRig(t *testing.T) *rig {
 	r.must(err)
 	srv := &http.Server{ConnContext: admin.ConnContext, Handler: admin.New(admin.Config{
 		Lookup: s.Lookup, Commit: s.Commit, Log: slog.New(slog.DiscardHandler),
-		Provision: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Log: slog.New(slog.DiscardHandler)},
+		Provision: provision.New(provision.Config{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Log: slog.New(slog.DiscardHandler)}),
 		Audit:     s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
 	}).API()}
 	done := make(chan error)

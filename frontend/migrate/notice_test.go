@@ -13,8 +13,8 @@ import (
 func TestAppPasswordBeforeImportKeepsUIDs(t *testing.T) {
 	r := newRig(t)
 	s := r.store
-	rules := &access.Service{Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Log: slog.New(slog.DiscardHandler)}, Now: s.Now,
-		PageURL: func() (string, error) { return "https://example.se/account/", nil }}
+	rules := access.New(provision.New(provision.Config{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Log: slog.New(slog.DiscardHandler)}), nil, s.Now)
+	rules.Settings.FindPage = func() (string, error) { return "https://example.se/account/", nil }
 	s.Commit.OnGrant = rules.AnnounceGrants
 	s.Commit.OnMail = rules.ReleaseNotice
 	s.Commit.ReportGrants(t.Context(), r.anna.ID(), nil, commit.Grant{Kind: commit.GrantApp, Object: "phone", To: "imap"})

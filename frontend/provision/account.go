@@ -15,6 +15,17 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
+// Accounts creates, suspends and locks accounts.
+type Accounts struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+
+	Settings  *Settings
+	Directory *Directory
+	Terms     *Terms
+	Addresses *Addresses
+}
+
 // NewAccount asks for an account.
 type NewAccount struct {
 	Address  string
@@ -62,14 +73,14 @@ func (n *NewAccount) checkPassword() error {
 // account exists exactly as n describes it, AddAccount changes nothing and sets existed. Any
 // difference is mailstore.ErrExists, because a call is a repetition only if every field is the
 // same (H26). A token must give a customer reference to repeat a call.
-func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, notes []string, err error) {
+func (s *Accounts) AddAccount(ctx context.Context, n NewAccount) (existed bool, notes []string, err error) {
 	if err := checkMainAddress(n.Address); err != nil {
 		return false, nil, err
 	}
 	if err := n.checkPassword(); err != nil {
 		return false, nil, err
 	}
-	if err := s.checkMajority(ctx); err != nil {
+	if err := s.Directory.checkMajority(ctx); err != nil {
 		return false, nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, addTimeout)
@@ -80,7 +91,7 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 	}
 
 	var result addition
-	domainNotes, err := s.withDomain(ctx, add.Address, n.Operator, func() (err error) {
+	domainNotes, err := s.Addresses.withDomain(ctx, add.Address, n.Operator, func() (err error) {
 		result, err = s.addOrRepeat(ctx, n, add)
 		return err
 	})
@@ -90,12 +101,12 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 	if result.existed {
 		return true, []string{add.Address + " exists already; nothing was changed"}, nil
 	}
-	return false, slices.Concat(domainNotes, result.notes, s.listDateNotes(add.Terms)), nil
+	return false, slices.Concat(domainNotes, result.notes, s.Terms.listDateNotes(add.Terms)), nil
 }
 
 // prepareAccount returns the command that creates an account, with the policy's defaults filled in.
-func (s *Service) prepareAccount(n NewAccount) (commit.AddAccount, error) {
-	policy := s.readPolicy()
+func (s *Accounts) prepareAccount(n NewAccount) (commit.AddAccount, error) {
+	policy := s.Settings.readPolicy()
 	add := commit.AddAccount{
 		Address:       n.Address,
 		Password:      n.Password,
@@ -109,7 +120,7 @@ func (s *Service) prepareAccount(n NewAccount) (commit.AddAccount, error) {
 		Customer:  n.Terms.Customer,
 		PaidUntil: n.Terms.PaidUntil,
 	}
-	if err := s.editTerms(terms, &add.Terms, &add.QuotaBytes); err != nil {
+	if err := s.Terms.editTerms(terms, &add.Terms, &add.QuotaBytes); err != nil {
 		return commit.AddAccount{}, err
 	}
 	if n.QuotaBytes != nil {
@@ -133,7 +144,7 @@ type addition struct {
 
 // addOrRepeat creates an account in an existing domain, or finds that an earlier call has done so.
 // The operator's first account becomes the default postmaster.
-func (s *Service) addOrRepeat(ctx context.Context, n NewAccount, add commit.AddAccount) (addition, error) {
+func (s *Accounts) addOrRepeat(ctx context.Context, n NewAccount, add commit.AddAccount) (addition, error) {
 	others, err := s.Lookup.Accounts(0, 1)
 	if err != nil {
 		return addition{}, err
@@ -145,7 +156,7 @@ func (s *Service) addOrRepeat(ctx context.Context, n NewAccount, add commit.AddA
 			return addition{}, err
 		}
 		if !same {
-			return addition{}, s.refuseTaken(add.Address, 0, n.Operator)
+			return addition{}, s.Addresses.refuseTaken(add.Address, 0, n.Operator)
 		}
 		return addition{existed: true}, nil
 	}
@@ -176,10 +187,10 @@ func (n *NewAccount) findClaimant() claimant {
 }
 
 // createAccount creates an account if the claimant may have its address.
-func (s *Service) createAccount(
+func (s *Accounts) createAccount(
 	ctx context.Context, a commit.AddAccount, by claimant,
 ) (id mailstore.AccountID, notes []string, err error) {
-	notes, err = s.checkClaim(ctx, claim{by: by, address: a.Address})
+	notes, err = s.Addresses.checkClaim(ctx, claim{by: by, address: a.Address})
 	if err != nil {
 		return 0, nil, err
 	}
@@ -190,7 +201,7 @@ func (s *Service) createAccount(
 
 // isSameAccount reports whether an earlier call has made the account, and completes that call. If
 // the account is the same customer's but differs from add, it returns an error that says how.
-func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount, operator bool) (bool, error) {
+func (s *Accounts) isSameAccount(ctx context.Context, add commit.AddAccount, operator bool) (bool, error) {
 	i, err := s.Lookup.AccountByAddress(add.Address)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return false, nil
@@ -254,7 +265,7 @@ func findDifference(add commit.AddAccount, i lookup.AccountInfo, t lookup.Terms)
 }
 
 // isSameCredential reports whether an account has the password or the invitation of add.
-func (s *Service) isSameCredential(
+func (s *Accounts) isSameCredential(
 	ctx context.Context, a *lookup.Account, t lookup.Terms, add commit.AddAccount, operator bool,
 ) (bool, error) {
 	login, err := s.Lookup.Credentials(a)
@@ -277,7 +288,7 @@ func (s *Service) isSameCredential(
 // comparePasswordOnce reports to a token whether an account has a password. A token must not guess
 // passwords. It may compare only one that a token gave, and never again after a mismatch. The right
 // is taken before the comparison, so parallel calls gain nothing.
-func (s *Service) comparePasswordOnce(
+func (s *Accounts) comparePasswordOnce(
 	ctx context.Context, id mailstore.AccountID, login *lookup.Login, password []byte,
 ) (bool, error) {
 	allowed := false
@@ -302,12 +313,12 @@ func (s *Service) comparePasswordOnce(
 
 // SetPassword replaces an account's password, with a verifier if one is given. A locked
 // account needs its former password or recovery code. Connected clients must log in again.
-func (s *Service) SetPassword(ctx context.Context, address string, former, password []byte, verifier string) error {
+func (s *Accounts) SetPassword(ctx context.Context, address string, former, password []byte, verifier string) error {
 	timeout := callTimeout
 	if len(former) > 0 { // opening and renewing a lock takes three slow key derivations
 		timeout = lockTimeout
 	}
-	return s.changeAndDisconnect(ctx, address, timeout, func(ctx context.Context, a mailstore.AccountID) error {
+	return s.Directory.changeAndDisconnect(ctx, address, timeout, func(ctx context.Context, a mailstore.AccountID) error {
 		if verifier != "" {
 			if len(password) > 0 || len(former) > 0 {
 				return errTwoPasswords
@@ -326,8 +337,8 @@ func (s *Service) SetPassword(ctx context.Context, address string, former, passw
 
 // SuspendAccount stops logins and changes, and ends connections; mail still arrives. A suspended
 // account takes no step of non-payment, and is erased only if the operator closes it afterwards.
-func (s *Service) SuspendAccount(ctx context.Context, address string, operator bool) error {
-	return s.changeAndDisconnect(ctx, address, callTimeout, func(ctx context.Context, id mailstore.AccountID) error {
+func (s *Accounts) SuspendAccount(ctx context.Context, address string, operator bool) error {
+	return s.Directory.changeAndDisconnect(ctx, address, callTimeout, func(ctx context.Context, id mailstore.AccountID) error {
 		err := s.changeSuspension(ctx, id, func(c *commit.AccountChange) error {
 			// A token cannot make the operator's suspension its own.
 			wasByOperator := c.Suspended && !c.Terms.SuspendedByToken
@@ -345,8 +356,8 @@ func (s *Service) SuspendAccount(ctx context.Context, address string, operator b
 
 // ResumeAccount ends a suspension. The account's step of non-payment is announced again, because
 // its user could not read the last mail. Only the operator can end the operator's own suspension.
-func (s *Service) ResumeAccount(ctx context.Context, address string, operator bool) error {
-	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+func (s *Accounts) ResumeAccount(ctx context.Context, address string, operator bool) error {
+	return s.Directory.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		err := s.changeSuspension(ctx, id, func(c *commit.AccountChange) error {
 			if !c.Suspended {
 				return nil
@@ -369,7 +380,7 @@ func (s *Service) ResumeAccount(ctx context.Context, address string, operator bo
 
 // changeSuspension commits a suspension or its end in one step with the terms that say whose it is,
 // so that a token's call cannot undo an overlapping one of the operator (H31).
-func (s *Service) changeSuspension(
+func (s *Accounts) changeSuspension(
 	ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error,
 ) error {
 	if err := s.Commit.ChangeAccount(ctx, id, edit); err != nil {
@@ -381,8 +392,8 @@ func (s *Service) changeSuspension(
 // OpenForImport is Open for a call that stores existing mail in the account. It first voids the
 // invitation of a token, which must not open that mail. A weak credential leaves no right
 // behind (H31).
-func (s *Service) OpenForImport(ctx context.Context, address string) (*lookup.Account, error) {
-	a, err := s.Open(ctx, address)
+func (s *Accounts) OpenForImport(ctx context.Context, address string) (*lookup.Account, error) {
+	a, err := s.Directory.Open(ctx, address)
 	if err != nil {
 		return nil, err
 	}
@@ -391,7 +402,7 @@ func (s *Service) OpenForImport(ctx context.Context, address string) (*lookup.Ac
 
 // changeTermsIfReadable edits an account's terms, unless its records are damaged. Such an account
 // takes no automatic step.
-func (s *Service) changeTermsIfReadable(
+func (s *Accounts) changeTermsIfReadable(
 	ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange),
 ) error {
 	err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
@@ -406,10 +417,10 @@ func (s *Service) changeTermsIfReadable(
 
 // LockAccount locks an account's mail with its password, and returns the recovery code
 // and the number of messages. It closes existing connections, which lack the key.
-func (s *Service) LockAccount(ctx context.Context, address string, password []byte) (code string, messages int, err error) {
+func (s *Accounts) LockAccount(ctx context.Context, address string, password []byte) (code string, messages int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
-	i, err := s.Find(ctx, address)
+	i, err := s.Directory.Find(ctx, address)
 	if err != nil {
 		return "", 0, err
 	}
@@ -421,16 +432,16 @@ func (s *Service) LockAccount(ctx context.Context, address string, password []by
 	if err != nil {
 		return code, messages, err
 	}
-	s.disconnect(ctx, i.ID)
+	s.Directory.disconnect(ctx, i.ID)
 	return code, messages, nil
 }
 
 // UnlockAccount removes the lock from an account's mail, given its password or recovery
 // code, and returns the number of messages.
-func (s *Service) UnlockAccount(ctx context.Context, address string, secret []byte) (messages int, err error) {
+func (s *Accounts) UnlockAccount(ctx context.Context, address string, secret []byte) (messages int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
-	i, err := s.Find(ctx, address)
+	i, err := s.Directory.Find(ctx, address)
 	if err != nil {
 		return 0, err
 	}
@@ -438,7 +449,7 @@ func (s *Service) UnlockAccount(ctx context.Context, address string, secret []by
 }
 
 // SetPostmaster makes an account the default postmaster, unless it is closed or restricted.
-func (s *Service) SetPostmaster(ctx context.Context, id mailstore.AccountID) error {
+func (s *Accounts) SetPostmaster(ctx context.Context, id mailstore.AccountID) error {
 	i, err := s.Lookup.AccountByID(id)
 	if err != nil {
 		return err

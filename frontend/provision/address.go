@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
@@ -16,15 +17,26 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
+// Addresses holds the rules for addresses, aliases and forwarding.
+type Addresses struct {
+	Lookup  *lookup.Reader
+	Commit  *commit.Writer
+	Domains *domain.Service
+	Log     *slog.Logger
+
+	Settings  *Settings
+	Directory *Directory
+}
+
 // AddAddress gives an account a further address: an alias, or the catch-all *@DOMAIN. See
 // NewAccount for operator.
-func (s *Service) AddAddress(ctx context.Context, account, address string, operator bool) (notes []string, err error) {
+func (s *Addresses) AddAddress(ctx context.Context, account, address string, operator bool) (notes []string, err error) {
 	if err := checkAddress(address); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	i, err := s.Find(ctx, account)
+	i, err := s.Directory.Find(ctx, account)
 	if err != nil {
 		return nil, err
 	}
@@ -53,8 +65,8 @@ func (s *Service) AddAddress(ctx context.Context, account, address string, opera
 
 // RemoveAddress takes an alias away from its account, and reserves it. During the reservation, a
 // repeated call succeeds.
-func (s *Service) RemoveAddress(ctx context.Context, address string) error {
-	err := s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+func (s *Addresses) RemoveAddress(ctx context.Context, address string) error {
+	err := s.Directory.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 			stored, _, err := findOwn(c.Info, address)
 			if err != nil {
@@ -71,7 +83,7 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 	if !errors.Is(err, mailstore.ErrNoAddress) {
 		return err
 	}
-	former, formerErr := s.findFormerOwner(ctx, address)
+	former, formerErr := s.Directory.findFormerOwner(ctx, address)
 	if formerErr != nil {
 		return err // the address is not reserved either
 	}
@@ -79,8 +91,8 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 }
 
 // SetAlias sets those of an address's note and off switch that are not nil, and returns the result.
-func (s *Service) SetAlias(ctx context.Context, address string, note *string, off *bool) (alias Alias, err error) {
-	err = s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+func (s *Addresses) SetAlias(ctx context.Context, address string, note *string, off *bool) (alias Alias, err error) {
+	err = s.Directory.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 			stored, key, err := findOwn(c.Info, address)
 			if err != nil {
@@ -100,13 +112,13 @@ func (s *Service) SetAlias(ctx context.Context, address string, note *string, of
 }
 
 // ReleaseReservation lets any account have a reserved address, and reports whether it was reserved.
-func (s *Service) ReleaseReservation(ctx context.Context, address string) (reserved bool, err error) {
+func (s *Addresses) ReleaseReservation(ctx context.Context, address string) (reserved bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := checkAddress(address); err != nil {
 		return false, err
 	}
-	i, err := s.Resolve(ctx, address)
+	i, err := s.Directory.Resolve(ctx, address)
 	switch {
 	case err == nil && i.Status == lookup.Reopenable:
 		return false, mailstore.NewError(mailstore.ErrNotPermitted,
@@ -143,7 +155,7 @@ func checkAddress(address string) error {
 }
 
 // refuseTaken returns the error for an address that the directory has refused as taken.
-func (s *Service) refuseTaken(address string, id mailstore.AccountID, operator bool) error {
+func (s *Addresses) refuseTaken(address string, id mailstore.AccountID, operator bool) error {
 	if err := s.explainTaken(address, id, operator); err != nil {
 		return err
 	}
@@ -152,7 +164,7 @@ func (s *Service) refuseTaken(address string, id mailstore.AccountID, operator b
 
 // explainTaken returns mailstore.ErrExists, with the reason for the operator, if another account
 // than id has an address or its reservation.
-func (s *Service) explainTaken(address string, id mailstore.AccountID, operator bool) error {
+func (s *Addresses) explainTaken(address string, id mailstore.AccountID, operator bool) error {
 	owner, err := s.Lookup.AccountByAddress(address)
 	if err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
 		return err
@@ -182,7 +194,7 @@ func (s *Service) explainTaken(address string, id mailstore.AccountID, operator 
 
 // checkDomain refuses a valid address whose domain the cluster lacks. For the operator it names a
 // similar one.
-func (s *Service) checkDomain(ctx context.Context, address string, operator bool) error {
+func (s *Addresses) checkDomain(ctx context.Context, address string, operator bool) error {
 	domain := lookup.RecipientDomain(address)
 	known, err := s.Lookup.HasDomain(ctx, domain)
 	if err != nil {
@@ -212,7 +224,7 @@ func (s *Service) checkDomain(ctx context.Context, address string, operator bool
 
 // withDomain runs add, which creates a valid address, if the address's domain exists. The
 // operator's first address also creates its domain, which is reported in the notes or the error.
-func (s *Service) withDomain(
+func (s *Addresses) withDomain(
 	ctx context.Context, address string, operator bool, add func() error,
 ) (notes []string, err error) {
 	names, err := s.Lookup.ListDomainNames()
@@ -255,7 +267,7 @@ func checkTargets(targets []string) error {
 }
 
 // checkForwarding returns an error for the operator if an account's plan or step forbids forwarding.
-func (s *Service) checkForwarding(ctx context.Context, id mailstore.AccountID) error {
+func (s *Addresses) checkForwarding(ctx context.Context, id mailstore.AccountID) error {
 	a, err := s.Lookup.Open(ctx, id)
 	if err != nil {
 		return err
@@ -273,8 +285,8 @@ func (s *Service) checkForwarding(ctx context.Context, id mailstore.AccountID) e
 
 // openAlias returns the account of an address and what is stored about the address, with all
 // acknowledged changes applied.
-func (s *Service) openAlias(ctx context.Context, address string) (*lookup.Account, lookup.Alias, error) {
-	i, err := s.Find(ctx, address)
+func (s *Addresses) openAlias(ctx context.Context, address string) (*lookup.Account, lookup.Alias, error) {
+	i, err := s.Directory.Find(ctx, address)
 	if err != nil {
 		return nil, lookup.Alias{}, err
 	}
@@ -300,7 +312,7 @@ type Forward struct {
 }
 
 // ReadForward returns where an address forwards its mail.
-func (s *Service) ReadForward(ctx context.Context, address string) (Forward, error) {
+func (s *Addresses) ReadForward(ctx context.Context, address string) (Forward, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a, alias, err := s.openAlias(ctx, address)
@@ -323,7 +335,7 @@ func (s *Service) ReadForward(ctx context.Context, address string) (Forward, err
 
 // SetForward replaces the targets of an address. The audit record names them, because
 // forwarding gives them the account's mail.
-func (s *Service) SetForward(ctx context.Context, address string, targets []string) error {
+func (s *Addresses) SetForward(ctx context.Context, address string, targets []string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := checkTargets(targets); err != nil {
@@ -333,7 +345,7 @@ func (s *Service) SetForward(ctx context.Context, address string, targets []stri
 	if len(targets) > 0 {
 		object = address + " to " + strings.Join(targets, " ")
 	}
-	i, err := s.Resolve(ctx, address)
+	i, err := s.Directory.Resolve(ctx, address)
 	if err != nil {
 		return err
 	}
@@ -349,7 +361,7 @@ func (s *Service) SetForward(ctx context.Context, address string, targets []stri
 }
 
 // ListSenders returns the main addresses of the other accounts that may send as an address.
-func (s *Service) ListSenders(ctx context.Context, address string) ([]string, error) {
+func (s *Addresses) ListSenders(ctx context.Context, address string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	_, alias, err := s.openAlias(ctx, address)
@@ -370,18 +382,18 @@ func (s *Service) ListSenders(ctx context.Context, address string) ([]string, er
 }
 
 // SetSenders replaces the other accounts that may send as an address.
-func (s *Service) SetSenders(ctx context.Context, address string, accounts []string) error {
+func (s *Addresses) SetSenders(ctx context.Context, address string, accounts []string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var senders []mailstore.AccountID
 	for _, account := range accounts {
-		i, err := s.Resolve(ctx, account)
+		i, err := s.Directory.Resolve(ctx, account)
 		if err != nil {
 			return err
 		}
 		senders = append(senders, i.ID)
 	}
-	i, err := s.Resolve(ctx, address)
+	i, err := s.Directory.Resolve(ctx, address)
 	if err != nil {
 		return err
 	}

@@ -61,8 +61,8 @@ func isOwn(i lookup.AccountInfo, address string) bool {
 }
 
 // ListAliases returns an account's addresses: the main one, then the others by name.
-func (s *Service) ListAliases(ctx context.Context, id mailstore.AccountID) ([]Alias, error) {
-	_, i, err := s.openOwn(ctx, id)
+func (s *Addresses) ListAliases(ctx context.Context, id mailstore.AccountID) ([]Alias, error) {
+	_, i, err := s.Directory.openOwn(ctx, id)
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +70,7 @@ func (s *Service) ListAliases(ctx context.Context, id mailstore.AccountID) ([]Al
 }
 
 // DescribeAliases is ListAliases for the operator, whatever the account's state.
-func (s *Service) DescribeAliases(ctx context.Context, i lookup.AccountInfo) ([]Alias, error) {
+func (s *Addresses) DescribeAliases(ctx context.Context, i lookup.AccountInfo) ([]Alias, error) {
 	a, err := s.Lookup.Open(ctx, i.ID)
 	if err != nil {
 		return nil, err
@@ -102,15 +102,15 @@ func describeAlias(i lookup.AccountInfo, address string, x lookup.Alias) Alias {
 
 // ListAliasDomains returns the domains in which a user may make aliases, that of the main
 // address first.
-func (s *Service) ListAliasDomains(ctx context.Context, id mailstore.AccountID) ([]string, error) {
-	_, i, err := s.openOwn(ctx, id)
+func (s *Addresses) ListAliasDomains(ctx context.Context, id mailstore.AccountID) ([]string, error) {
+	_, i, err := s.Directory.openOwn(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	return s.listAliasDomains(i)
 }
 
-func (s *Service) listAliasDomains(i lookup.AccountInfo) (out []string, err error) {
+func (s *Addresses) listAliasDomains(i lookup.AccountInfo) (out []string, err error) {
 	for _, domain := range s.listUserDomains(i) {
 		served, err := s.Lookup.LocalDomain(domain)
 		if err != nil {
@@ -141,7 +141,7 @@ func checkNote(note string) error {
 
 // ClaimAlias gives a user a private alias, in lower case. Claiming an own address changes nothing. An
 // address that is taken or reserved is mailstore.ErrExists.
-func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, address, note string) error {
+func (s *Addresses) ClaimAlias(ctx context.Context, id mailstore.AccountID, address, note string) error {
 	local, domain, _ := lookup.SplitAddress(address)
 	_, key, err := lookup.CleanAddress(local, domain)
 	if err != nil {
@@ -150,7 +150,7 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 	if err := checkNote(note); err != nil {
 		return err
 	}
-	err = s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
+	err = s.Directory.changeOwn(ctx, id, func(c *commit.AccountChange) error {
 		if isOwn(c.Info, key) {
 			return checkRepeatedClaim(c.Aliases[key], note)
 		}
@@ -189,7 +189,7 @@ func checkRepeatedClaim(a lookup.Alias, note string) error {
 }
 
 // checkAliasLimits returns mailstore.ErrLimit if a user may not make one more alias.
-func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) error {
+func (s *Addresses) checkAliasLimits(c *commit.AccountChange, address string) error {
 	allowed, err := c.Account.ReadAllowance()
 	if err != nil {
 		return err
@@ -203,7 +203,7 @@ func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) erro
 		return err
 	}
 
-	limit := s.findAliasLimit(allowed)
+	limit := s.Settings.findAliasLimit(allowed)
 	claimed := 0
 	for _, x := range c.Aliases {
 		if x.Claimed {
@@ -222,14 +222,14 @@ func (s *Service) checkAliasLimits(c *commit.AccountChange, address string) erro
 
 // ChangeAlias sets the note of one of a user's addresses, and switches it off or on. The main
 // address and reserved names stay on.
-func (s *Service) ChangeAlias(ctx context.Context, id mailstore.AccountID, address, note string, off bool) error {
-	return s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
+func (s *Addresses) ChangeAlias(ctx context.Context, id mailstore.AccountID, address, note string, off bool) error {
+	return s.Directory.changeOwn(ctx, id, func(c *commit.AccountChange) error {
 		_, key, err := findOwn(c.Info, address)
 		if err != nil {
 			return err
 		}
 		alias := c.Aliases[key]
-		if !alias.Claimed && off != alias.Off && s.readPolicy().isReserved(key) {
+		if !alias.Claimed && off != alias.Off && s.Settings.readPolicy().isReserved(key) {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can switch this address off or on")
 		}
 		return editAlias(c, address, &note, &off)
@@ -258,8 +258,8 @@ func editAlias(c *commit.AccountChange, address string, note *string, off *bool)
 
 // ReleaseAlias removes an alias that the user made. It is reserved, so only this user can claim it
 // again. Removing it a second time succeeds during the reservation.
-func (s *Service) ReleaseAlias(ctx context.Context, id mailstore.AccountID, address string) error {
-	return s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
+func (s *Addresses) ReleaseAlias(ctx context.Context, id mailstore.AccountID, address string) error {
+	return s.Directory.changeOwn(ctx, id, func(c *commit.AccountChange) error {
 		stored, key, err := findOwn(c.Info, address)
 		if err != nil {
 			reservation, findErr := s.Lookup.FindReservation(address)
@@ -277,17 +277,17 @@ func (s *Service) ReleaseAlias(ctx context.Context, id mailstore.AccountID, addr
 }
 
 // removeAlias makes a change remove and reserve an address. Its note, targets and senders go with it.
-func (s *Service) removeAlias(c *commit.AccountChange, stored string) {
+func (s *Addresses) removeAlias(c *commit.AccountChange, stored string) {
 	c.Remove = stored
-	c.Reservation = s.readPolicy().Reservation
+	c.Reservation = s.Settings.readPolicy().Reservation
 }
 
 // SetOwnForward replaces the targets of one of a user's addresses. Ending a forward is allowed
 // by every plan and step.
-func (s *Service) SetOwnForward(ctx context.Context, id mailstore.AccountID, address string, targets []string) error {
+func (s *Addresses) SetOwnForward(ctx context.Context, id mailstore.AccountID, address string, targets []string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, i, err := s.openOwn(ctx, id)
+	a, i, err := s.Directory.openOwn(ctx, id)
 	if err != nil {
 		return err
 	}

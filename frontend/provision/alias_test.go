@@ -32,27 +32,27 @@ func TestClaimRefusals(t *testing.T) {
 			if strings.HasSuffix(address, "@") {
 				address += "example.org"
 			}
-			if err := s.ClaimAlias(s.ctx, s.anna, address, ""); !errors.Is(err, want) || strings.Contains(err.Error(), "altmail") {
+			if err := s.Addresses.ClaimAlias(s.ctx, s.anna, address, ""); !errors.Is(err, want) || strings.Contains(err.Error(), "altmail") {
 				t.Errorf("%s: %v, want %v", address, err, want)
 			}
 		}
 	}
-	if got, err := s.ListAliasDomains(s.ctx, s.anna); err != nil || !slices.Equal(got, []string{"example.org", "open.example"}) {
+	if got, err := s.Addresses.ListAliasDomains(s.ctx, s.anna); err != nil || !slices.Equal(got, []string{"example.org", "open.example"}) {
 		t.Errorf("domains %q, %v", got, err)
 	}
 	for _, err := range []error{
-		s.ChangeAlias(s.ctx, s.anna, bo, "", true), s.ReleaseAlias(s.ctx, s.anna, bo), s.SetOwnForward(s.ctx, s.anna, bo, []string{"x@far.example"}),
+		s.Addresses.ChangeAlias(s.ctx, s.anna, bo, "", true), s.Addresses.ReleaseAlias(s.ctx, s.anna, bo), s.Addresses.SetOwnForward(s.ctx, s.anna, bo, []string{"x@far.example"}),
 	} {
 		s.is(err, mailstore.ErrNoAddress)
 	}
-	s.is(s.ChangeAlias(s.ctx, s.anna, anna, "", true), mailstore.ErrNotPermitted)
-	s.is(s.ReleaseAlias(s.ctx, s.anna, anna), mailstore.ErrNotPermitted)
-	_, _, err := s.AddAccount(s.ctx, NewAccount{Address: "webmaster@example.org", Password: []byte("correct horse")})
+	s.is(s.Addresses.ChangeAlias(s.ctx, s.anna, anna, "", true), mailstore.ErrNotPermitted)
+	s.is(s.Addresses.ReleaseAlias(s.ctx, s.anna, anna), mailstore.ErrNotPermitted)
+	_, _, err := s.Accounts.AddAccount(s.ctx, NewAccount{Address: "webmaster@example.org", Password: []byte("correct horse")})
 	s.is(err, mailstore.ErrNotPermitted)
 	s.setTerms(anna, TermsChange{Step: "read-only"})
-	s.is(s.ClaimAlias(s.ctx, s.anna, "x@example.org", ""), mailstore.ErrReadOnly)
-	s.is(s.SuspendAccount(s.ctx, bo, true), nil)
-	s.is(s.ClaimAlias(s.ctx, s.bo, "x@example.org", ""), mailstore.ErrSuspended)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, "x@example.org", ""), mailstore.ErrReadOnly)
+	s.is(s.Accounts.SuspendAccount(s.ctx, bo, true), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.bo, "x@example.org", ""), mailstore.ErrSuspended)
 }
 
 // race runs two calls that have both read the directory before either commits, as at two nodes.
@@ -76,7 +76,7 @@ func (s *shop) race(first, second func() error) (errs [2]error) {
 func TestClaimRaces(t *testing.T) {
 	s := newShop(t)
 	claim := func(id mailstore.AccountID, local string) func() error {
-		return func() error { return s.ClaimAlias(s.ctx, id, local+"@example.org", "") }
+		return func() error { return s.Addresses.ClaimAlias(s.ctx, id, local+"@example.org", "") }
 	}
 	expectOne := func(errs [2]error, refusal error) {
 		t.Helper()
@@ -94,41 +94,41 @@ func TestClaimRaces(t *testing.T) {
 func TestDifferentCallIsNoRepetition(t *testing.T) {
 	s := newShop(t)
 	const shop = "shop@example.org"
-	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "shoes"), nil)
-	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "shoes"), nil)
-	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "hats"), mailstore.ErrNotPermitted)
-	s.is(s.ChangeAlias(s.ctx, s.anna, shop, "shoes", true), nil)
-	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "shoes"), mailstore.ErrNotPermitted)
-	s.is(dropValue(s.RenameAccount(s.ctx, Rename{Old: anna, New: "Anna@example.org"})), mailstore.ErrBadName)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, shop, "shoes"), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, shop, "shoes"), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, shop, "hats"), mailstore.ErrNotPermitted)
+	s.is(s.Addresses.ChangeAlias(s.ctx, s.anna, shop, "shoes", true), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, shop, "shoes"), mailstore.ErrNotPermitted)
+	s.is(dropValue(s.Addresses.RenameAccount(s.ctx, Rename{Old: anna, New: "Anna@example.org"})), mailstore.ErrBadName)
 }
 
 func TestReservations(t *testing.T) {
 	s := newShop(t)
 	const shop = "shop@example.org"
-	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "shoes"), nil)
-	s.is(s.SetOwnForward(s.ctx, s.anna, shop, []string{"x@far.example"}), nil)
-	s.is(errors.Join(s.ReleaseAlias(s.ctx, s.anna, shop), s.ReleaseAlias(s.ctx, s.anna, shop)), nil)
-	s.is(s.ClaimAlias(s.ctx, s.bo, shop, ""), mailstore.ErrExists)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, shop, "shoes"), nil)
+	s.is(s.Addresses.SetOwnForward(s.ctx, s.anna, shop, []string{"x@far.example"}), nil)
+	s.is(errors.Join(s.Addresses.ReleaseAlias(s.ctx, s.anna, shop), s.Addresses.ReleaseAlias(s.ctx, s.anna, shop)), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.bo, shop, ""), mailstore.ErrExists)
 	s.is(s.Commit.AddAddress(s.ctx, s.bo, shop), mailstore.ErrExists)
-	_, _, err := s.AddAccount(s.ctx, NewAccount{Address: "SHOP@example.org", Password: []byte("correct horse"), Operator: true})
+	_, _, err := s.Accounts.AddAccount(s.ctx, NewAccount{Address: "SHOP@example.org", Password: []byte("correct horse"), Operator: true})
 	s.is(err, mailstore.ErrExists)
 
 	for n := range s.policy.Aliases + spareReservations - 1 {
 		address := fmt.Sprintf("loop%d@example.org", n)
-		s.is(errors.Join(s.ClaimAlias(s.ctx, s.anna, address, ""), s.ReleaseAlias(s.ctx, s.anna, address)), nil)
+		s.is(errors.Join(s.Addresses.ClaimAlias(s.ctx, s.anna, address, ""), s.Addresses.ReleaseAlias(s.ctx, s.anna, address)), nil)
 	}
-	s.is(s.ClaimAlias(s.ctx, s.anna, "more@example.org", ""), mailstore.ErrLimit)
-	s.is(s.ClaimAlias(s.ctx, s.anna, shop, ""), nil)
-	if got, err := s.ListAliases(s.ctx, s.anna); err != nil || fmt.Sprint(got[1:]) != "[{"+shop+"  false false true []}]" {
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, "more@example.org", ""), mailstore.ErrLimit)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, shop, ""), nil)
+	if got, err := s.Addresses.ListAliases(s.ctx, s.anna); err != nil || fmt.Sprint(got[1:]) != "[{"+shop+"  false false true []}]" {
 		t.Errorf("the alias returns as %v, %v", got, err)
 	}
-	s.is(dropValue(s.ReleaseReservation(s.ctx, "loop0@example.org")), nil)
-	s.is(s.ClaimAlias(s.ctx, s.bo, "loop0@example.org", ""), nil)
+	s.is(dropValue(s.Addresses.ReleaseReservation(s.ctx, "loop0@example.org")), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.bo, "loop0@example.org", ""), nil)
 
 	s.pass(364 * day)
-	s.is(s.ClaimAlias(s.ctx, s.bo, "loop1@example.org", ""), mailstore.ErrExists)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.bo, "loop1@example.org", ""), mailstore.ErrExists)
 	s.pass(day + day/2)
-	s.is(s.ClaimAlias(s.ctx, s.bo, "loop1@example.org", ""), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.bo, "loop1@example.org", ""), nil)
 	for driver := s.Commit.NewDriver(); driver.Step(s.ctx); {
 	}
 	if n, err := s.Lookup.CountReservations(s.anna); err != nil || n != 0 {
@@ -139,9 +139,9 @@ func TestReservations(t *testing.T) {
 func TestCatchAllGetsNothingOfOthers(t *testing.T) {
 	s := newShop(t)
 	for _, local := range []string{"off", "held"} {
-		s.is(s.ClaimAlias(s.ctx, s.anna, local+"@example.org", ""), nil)
+		s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, local+"@example.org", ""), nil)
 	}
-	s.is(errors.Join(s.ChangeAlias(s.ctx, s.anna, "off@example.org", "", true), s.ReleaseAlias(s.ctx, s.anna, "held@example.org")), nil)
+	s.is(errors.Join(s.Addresses.ChangeAlias(s.ctx, s.anna, "off@example.org", "", true), s.Addresses.ReleaseAlias(s.ctx, s.anna, "held@example.org")), nil)
 	s.is(s.Commit.AddAddress(s.ctx, s.root, "*@example.org"), nil)
 	s.close(bo, false)
 	for local, caught := range map[string]bool{"off": false, "off+x": false, "Held": false, "held+x": false, "bo": false, "bo+x": false, "nobody": true} {
@@ -159,38 +159,38 @@ func TestCatchAllGetsNothingOfOthers(t *testing.T) {
 func TestRename(t *testing.T) {
 	s := newShop(t)
 	const next, last = "anna.berg@example.org", "a.berg@example.org"
-	s.is(s.SetForward(s.ctx, anna, []string{"x@far.example"}), nil)
+	s.is(s.Addresses.SetForward(s.ctx, anna, []string{"x@far.example"}), nil)
 	a := s.store.Open(s.anna)
 	inbox, err := a.Mailbox(lookup.Inbox)
 	s.is(errors.Join(err, s.Commit.SetACL(s.ctx, a, inbox.ID, s.bo, commit.Set, mailstore.AllRights)), nil)
 	s.is(s.Commit.Subscribe(s.ctx, s.store.Open(s.bo), a.SharedName(lookup.Inbox), true), nil)
-	s.is(dropValue(s.RenameAccount(s.ctx, Rename{Old: anna, New: bo})), mailstore.ErrExists)
+	s.is(dropValue(s.Addresses.RenameAccount(s.ctx, Rename{Old: anna, New: bo})), mailstore.ErrExists)
 	for _, r := range []Rename{{Old: anna, New: next}, {Old: next, New: last, RemoveOld: true}} {
 		for range 2 {
-			s.is(dropValue(s.RenameAccount(s.ctx, r)), nil)
+			s.is(dropValue(s.Addresses.RenameAccount(s.ctx, r)), nil)
 		}
 		login, err := s.Lookup.Login(s.ctx, anna)
 		if err != nil || login.Address != r.New || s.store.Open(s.anna).Address() != r.New {
 			t.Fatalf("after the rename to %s: %+v, %v", r.New, login, err)
 		}
 	}
-	got, err := s.ListAliases(s.ctx, s.anna)
+	got, err := s.Addresses.ListAliases(s.ctx, s.anna)
 	if err != nil || len(got) != 2 || got[0].Address != last || len(got[0].Forward) != 1 || got[1].Address != anna {
 		t.Errorf("addresses %v, %v", got, err)
 	}
 	if names, err := s.store.Open(s.bo).Subscriptions(); err != nil || !slices.Contains(names, "Other Users/"+last+"/INBOX") {
 		t.Errorf("subscriptions %q, %v", names, err)
 	}
-	s.is(s.ClaimAlias(s.ctx, s.bo, next, ""), mailstore.ErrExists)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.bo, next, ""), mailstore.ErrExists)
 }
 
 func TestPlanForbidsForwarding(t *testing.T) {
 	s := newShop(t)
-	s.is(dropValue(s.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { p.Forwarding, p.Redirects = false, false })), nil)
+	s.is(dropValue(s.Plans.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { p.Forwarding, p.Redirects = false, false })), nil)
 	s.setTerms(anna, TermsChange{Plan: "basic"})
-	s.is(s.SetOwnForward(s.ctx, s.anna, anna, []string{"x@far.example"}), mailstore.ErrNotPermitted)
-	s.is(s.SetForward(s.ctx, anna, []string{"x@far.example"}), mailstore.ErrNotPermitted)
-	s.is(s.SetOwnForward(s.ctx, s.anna, anna, nil), nil)
+	s.is(s.Addresses.SetOwnForward(s.ctx, s.anna, anna, []string{"x@far.example"}), mailstore.ErrNotPermitted)
+	s.is(s.Addresses.SetForward(s.ctx, anna, []string{"x@far.example"}), mailstore.ErrNotPermitted)
+	s.is(s.Addresses.SetOwnForward(s.ctx, s.anna, anna, nil), nil)
 	for id, want := range map[mailstore.AccountID]int{s.anna: 1, s.bo: 0} {
 		if warnings, err := userscript.CheckScript(s.ctx, s.store.Open(id), "", []byte(`redirect "x@far.example";`)); err != nil || len(warnings) != want {
 			t.Errorf("warnings %q, %v", warnings, err)
@@ -200,12 +200,12 @@ func TestPlanForbidsForwarding(t *testing.T) {
 
 func TestRepeatedRenameEndsTheOldRules(t *testing.T) {
 	s := newShop(t)
-	s.is(s.SetSenders(s.ctx, anna, []string{bo}), nil)
+	s.is(s.Addresses.SetSenders(s.ctx, anna, []string{bo}), nil)
 	r := Rename{Old: anna, New: "new@example.org", RemoveOld: true}
 	s.failOnce(1)
-	s.is(dropValue(s.RenameAccount(s.ctx, r)), cluster.ErrUnavailable)
-	s.is(dropValue(s.RenameAccount(s.ctx, r)), nil)
-	s.is(s.ClaimAlias(s.ctx, s.anna, anna, ""), nil)
+	s.is(dropValue(s.Addresses.RenameAccount(s.ctx, r)), cluster.ErrUnavailable)
+	s.is(dropValue(s.Addresses.RenameAccount(s.ctx, r)), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, anna, ""), nil)
 	if may, err := s.Lookup.MaySendAs(s.ctx, s.bo, anna); err != nil || may {
 		t.Errorf("the sender came back with the address: %v, %v", may, err)
 	}
@@ -234,16 +234,16 @@ func TestAliasChangesAreOneCommit(t *testing.T) {
 			t.Errorf("%s forwards to %q, error %v", address, targets, err)
 		}
 	}
-	inOneCommit("claim", func() error { return s.ClaimAlias(s.ctx, s.anna, alias, "") })
-	inOneCommit("forward", func() error { return s.SetForward(s.ctx, alias, []string{target}) })
-	inOneCommit("note", func() error { return s.ChangeAlias(s.ctx, s.anna, alias, "a shop", false) })
+	inOneCommit("claim", func() error { return s.Addresses.ClaimAlias(s.ctx, s.anna, alias, "") })
+	inOneCommit("forward", func() error { return s.Addresses.SetForward(s.ctx, alias, []string{target}) })
+	inOneCommit("note", func() error { return s.Addresses.ChangeAlias(s.ctx, s.anna, alias, "a shop", false) })
 	expectTargets(alias, 1)
-	inOneCommit("release", func() error { return s.ReleaseAlias(s.ctx, s.anna, alias) })
+	inOneCommit("release", func() error { return s.Addresses.ReleaseAlias(s.ctx, s.anna, alias) })
 	expectTargets(alias, 0)
 
-	s.is(s.SetForward(s.ctx, anna, []string{target}), nil)
+	s.is(s.Addresses.SetForward(s.ctx, anna, []string{target}), nil)
 	inOneCommit("rename", func() error {
-		return dropValue(s.RenameAccount(s.ctx, Rename{Old: anna, New: renamed, RemoveOld: true, Operator: true}))
+		return dropValue(s.Addresses.RenameAccount(s.ctx, Rename{Old: anna, New: renamed, RemoveOld: true, Operator: true}))
 	})
 	expectTargets(anna, 0)
 	expectTargets(renamed, 1)

@@ -15,7 +15,10 @@ import (
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/mbox"
 	"altmail.se/altmail/frontend/session/fairshare"
+	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -28,6 +31,28 @@ const (
 	maxScriptFile = 240
 	archiveBuffer = 64 << 10
 )
+
+// Exporter writes the data of accounts. It is safe for concurrent use.
+type Exporter struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+	Audit  *audit.Log
+	Trace  *trace.Recorder
+	// Fair, if set, charges accounts for their archives.
+	Fair *fairshare.Scheduler
+	// ExportAccess, if set, returns the account's app passwords and logins, for its export.
+	ExportAccess func(*lookup.Account, ExportLimit) (any, error)
+	// ExportPayments, if set, returns the account's payments and subscriptions, for its export.
+	ExportPayments func(*lookup.Account) (any, error)
+
+	Directory     *Directory
+	Terms         *Terms
+	Addresses     *Addresses
+	Preservations *Preservations
+	Mailboxes     *Mailboxes
+
+	archives archives
+}
 
 // archives holds the accounts whose archives are being written.
 type archives struct {
@@ -76,13 +101,13 @@ func (m *meteredWriter) Write(p []byte) (int, error) {
 // It returns mailstore.ErrLimit, before it writes anything, if the account or the node has
 // too many downloads. After any error the archive lacks its directory, so it cannot pass for
 // a complete one.
-func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writer) error {
+func (s *Exporter) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writer) error {
 	end, err := s.archives.beginArchive(a.ID())
 	if err != nil {
 		return err
 	}
 	defer end()
-	if err := s.checkMajority(ctx); err != nil {
+	if err := s.Directory.checkMajority(ctx); err != nil {
 		return err
 	}
 	if err := syncAccount(ctx, a); err != nil {
@@ -118,7 +143,7 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 	})
 	x := &exporter{
 		a:     a,
-		limit: ExportLimit{withholding: s.findWithholding(terms)},
+		limit: ExportLimit{withholding: s.Preservations.findWithholding(terms)},
 		create: func(name string) (io.Writer, error) {
 			h := &zip.FileHeader{Name: name, Method: zip.Deflate, Modified: now}
 			h.SetMode(0o600)
@@ -154,7 +179,7 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 //
 // With a limit, limit.json says what is left out. For metadata, messages.json takes the place of
 // all mail, that of the mailboxes too, and described is the number of messages in it.
-func (s *Service) WriteData(
+func (s *Exporter) WriteData(
 	ctx context.Context, a *lookup.Account, limit ExportLimit, create func(name string) (io.Writer, error),
 ) (described int, err error) {
 	x := &exporter{a: a, limit: limit, create: create}
@@ -167,7 +192,7 @@ func (s *Service) WriteData(
 	return x.described, x.writeMissing()
 }
 
-func (s *Service) writeData(ctx context.Context, x *exporter) error {
+func (s *Exporter) writeData(ctx context.Context, x *exporter) error {
 	if x.limit.IsSet() {
 		if err := x.writeJSONFile("limit.json", x.limit.describeLimit()); err != nil {
 			return err

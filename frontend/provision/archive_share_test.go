@@ -26,8 +26,8 @@ func (c stalledClient) Write(p []byte) (int, error) {
 
 func TestStalledDownloadsLeaveRoom(t *testing.T) {
 	st := storetest.New(t)
-	s := &Service{Lookup: st.Lookup, Commit: st.Commit, Fair: fairshare.New(fairshare.LocalMachine(), nil, slog.New(slog.DiscardHandler))}
-	s.Audit = st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
+	s := New(Config{Lookup: st.Lookup, Commit: st.Commit, Fair: fairshare.New(fairshare.LocalMachine(), nil, slog.New(slog.DiscardHandler))})
+	s.Exporter.Audit = st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
 	release := make(chan struct{})
 	var started, ended sync.WaitGroup
 	for i := range 40 {
@@ -36,7 +36,7 @@ func TestStalledDownloadsLeaveRoom(t *testing.T) {
 		client := stalledClient{sync.OnceFunc(started.Done), release}
 		ended.Go(func() {
 			defer client.arrived()
-			if err := s.WriteArchive(t.Context(), a, client); err != nil {
+			if err := s.Exporter.WriteArchive(t.Context(), a, client); err != nil {
 				t.Errorf("download %d: %v", i, err)
 			}
 		})

@@ -34,7 +34,7 @@ func TestWriteArchive(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s := &Service{Lookup: st.Lookup, Commit: st.Commit, Audit: st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})}
+	s := New(Config{Lookup: st.Lookup, Commit: st.Commit, Audit: st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})})
 	anna, bo := st.Account("anna@example.org", "pw"), st.Account("bo@example.org", "pw")
 	fill := func(name string, n int, text string) mailstore.MailboxID {
 		box, err := st.Commit.Create(ctx, anna, name, 0)
@@ -54,15 +54,15 @@ func TestWriteArchive(t *testing.T) {
 	quotes := strings.Repeat(">", 100_000)
 	shared := fill("Skräp post", 1, "From here\r\n"+quotes+"From there\r\n"+strings.Repeat("x", 64<<10)+"From within")
 	fill(`../..\up`, 1, "outside")
-	must(s.SetUndeleteTime(ctx, anna, new(time.Hour)))
+	must(s.Mailboxes.SetUndeleteTime(ctx, anna, new(time.Hour)))
 	fill("Gone", 501, "deleted")
 	must(st.Commit.Delete(ctx, anna, "Gone"))
 	st.Commit.NewDriver().Step(ctx) // hides some of its messages
 	must(st.Commit.SetACL(ctx, anna, shared, bo.ID(), commit.Set, mailstore.RightLookup))
 	must(st.Commit.PutScript(ctx, anna, "../rules", []byte("keep;")))
 	must(st.Commit.SetForward(ctx, "anna@example.org", []string{"anna@example.net"}))
-	must(s.Audit.Write(ctx, audit.Event{Who: audit.Who{User: "operator-name"}, Verb: "account passwd", Account: anna.ID()}))
-	must(s.Audit.Write(ctx, audit.Event{Verb: "former owner", Account: bo.ID(), Object: "anna@example.org"}))
+	must(s.Directory.Audit.Write(ctx, audit.Event{Who: audit.Who{User: "operator-name"}, Verb: "account passwd", Account: anna.ID()}))
+	must(s.Directory.Audit.Write(ctx, audit.Event{Verb: "former owner", Account: bo.ID(), Object: "anna@example.org"}))
 	for id, to := range map[mailstore.AccountID]string{anna.ID(): "friend@example.net", bo.ID(): "stranger@example.net"} {
 		out := &commit.Outgoing{Account: id, Envelope: mailstore.Envelope{To: []mailstore.Addressee{{Address: to}}}}
 		_, _, err := st.Commit.Send(ctx, commit.NewOp(), &commit.Message{Raw: []byte("Subject: x\r\n\r\n")}, out, nil)
@@ -70,7 +70,7 @@ func TestWriteArchive(t *testing.T) {
 	}
 
 	var archive bytes.Buffer
-	must(s.WriteArchive(ctx, anna, &archive))
+	must(s.Exporter.WriteArchive(ctx, anna, &archive))
 	z, err := zip.NewReader(bytes.NewReader(archive.Bytes()), int64(archive.Len()))
 	must(err)
 	files := map[string]string{}
@@ -104,7 +104,7 @@ func TestWriteArchive(t *testing.T) {
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var second error
-	if err := s.WriteArchive(running, anna, hookedWriter(func() { second = s.WriteArchive(ctx, anna, io.Discard); cancel() })); !errors.Is(err, context.Canceled) {
+	if err := s.Exporter.WriteArchive(running, anna, hookedWriter(func() { second = s.Exporter.WriteArchive(ctx, anna, io.Discard); cancel() })); !errors.Is(err, context.Canceled) {
 		t.Errorf("a cancelled download: %v", err)
 	}
 	if !errors.Is(second, mailstore.ErrLimit) {
@@ -114,7 +114,7 @@ func TestWriteArchive(t *testing.T) {
 	_, _, err = st.Commit.LockAccount(ctx, anna.ID(), []byte("pw"))
 	must(err)
 	anna = st.Open(anna.ID())
-	if err := s.WriteArchive(ctx, anna, io.Discard); !errors.Is(err, mailstore.ErrLocked) {
+	if err := s.Exporter.WriteArchive(ctx, anna, io.Discard); !errors.Is(err, mailstore.ErrLocked) {
 		t.Errorf("without the lock key: %v", err)
 	}
 	login, err := st.Lookup.Credentials(anna)
@@ -123,5 +123,5 @@ func TestWriteArchive(t *testing.T) {
 	must(err)
 	anna, err = anna.With(key)
 	must(err)
-	must(s.WriteArchive(ctx, anna, io.Discard))
+	must(s.Exporter.WriteArchive(ctx, anna, io.Discard))
 }

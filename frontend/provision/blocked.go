@@ -38,7 +38,7 @@ func parseSender(text string) (string, error) {
 
 // BlockSender sends an account's further mail from an address or a domain to its junk mailbox.
 // Errors are mailstore.ErrBadName, ErrNotPermitted and ErrLimit.
-func (s *Service) BlockSender(ctx context.Context, id mailstore.AccountID, text string) error {
+func (s *Mailboxes) BlockSender(ctx context.Context, id mailstore.AccountID, text string) error {
 	sender, err := parseSender(text)
 	if err != nil {
 		return err
@@ -66,7 +66,7 @@ func (s *Service) BlockSender(ctx context.Context, id mailstore.AccountID, text 
 }
 
 // UnblockSender undoes BlockSender. It returns mailstore.ErrNoAddress if the list has no such entry.
-func (s *Service) UnblockSender(ctx context.Context, id mailstore.AccountID, text string) error {
+func (s *Mailboxes) UnblockSender(ctx context.Context, id mailstore.AccountID, text string) error {
 	return s.Commit.ChangePreferences(ctx, id, func(p *lookup.Preferences) error {
 		i := slices.Index(p.Blocked, text)
 		if i < 0 { // it may be spelled in another way

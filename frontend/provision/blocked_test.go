@@ -59,9 +59,9 @@ func TestBlockedSendersAreBounded(t *testing.T) {
 		}
 		return nil
 	}), nil)
-	s.is(s.BlockSender(s.ctx, s.anna, "s0001@example.com"), nil)
-	s.is(s.BlockSender(s.ctx, s.anna, "example.net"), mailstore.ErrLimit)
-	s.is(s.UnblockSender(s.ctx, s.anna, "S0001@example.com"), nil)
-	s.is(s.UnblockSender(s.ctx, s.anna, "s0001@example.com"), mailstore.ErrNoAddress)
-	s.is(s.BlockSender(s.ctx, s.anna, "example.net"), nil)
+	s.is(s.Mailboxes.BlockSender(s.ctx, s.anna, "s0001@example.com"), nil)
+	s.is(s.Mailboxes.BlockSender(s.ctx, s.anna, "example.net"), mailstore.ErrLimit)
+	s.is(s.Mailboxes.UnblockSender(s.ctx, s.anna, "S0001@example.com"), nil)
+	s.is(s.Mailboxes.UnblockSender(s.ctx, s.anna, "s0001@example.com"), mailstore.ErrNoAddress)
+	s.is(s.Mailboxes.BlockSender(s.ctx, s.anna, "example.net"), nil)
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -31,6 +32,18 @@ const (
 	abandonedAfter = 20 * time.Second
 )
 
+// Broadcasts sends one mail to many accounts.
+type Broadcasts struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+	Log    *slog.Logger
+
+	Settings  *Settings
+	Directory *Directory
+	Notifier  *Notifier
+	Plans     *Plans
+}
+
 // Broadcast is a mail to all accounts that are not closed. The JSON is frozen.
 type Broadcast struct {
 	Subject string `json:"subject,omitempty"`
@@ -54,12 +67,12 @@ type broadcast struct {
 
 // SendBroadcast stores a mail in the INBOX of accounts, as NotifyUser does, and returns their
 // number. Run completes it if it is interrupted. For a week, the same broadcast is not sent again.
-func (s *Service) SendBroadcast(ctx context.Context, b Broadcast) (accounts int, notes []string, err error) {
+func (s *Broadcasts) SendBroadcast(ctx context.Context, b Broadcast) (accounts int, notes []string, err error) {
 	b, err = s.checkBroadcast(ctx, b)
 	if err != nil {
 		return 0, nil, err
 	}
-	now, _ := s.readClock()
+	now, _ := s.Settings.readClock()
 	id := fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", []string{b.Subject, b.Text, b.Plan, b.Domain})))
 	err = commit.ChangeRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) error {
 		*all = slices.DeleteFunc(*all, func(x broadcast) bool {
@@ -108,7 +121,7 @@ func findBroadcast(all []broadcast, id string) *broadcast {
 }
 
 // checkBroadcast checks a new broadcast, and returns it with the canonical name of its domain.
-func (s *Service) checkBroadcast(ctx context.Context, b Broadcast) (Broadcast, error) {
+func (s *Broadcasts) checkBroadcast(ctx context.Context, b Broadcast) (Broadcast, error) {
 	hasSubject := strings.TrimSpace(b.Subject) != "" && len(b.Subject) <= maxSubject
 	hasText := strings.TrimSpace(b.Text) != "" && len(b.Text) <= MaxBroadcast
 	isUTF8 := utf8.ValidString(b.Subject+b.Text) && !strings.ContainsRune(b.Subject+b.Text, 0)
@@ -117,11 +130,11 @@ func (s *Service) checkBroadcast(ctx context.Context, b Broadcast) (Broadcast, e
 			"a broadcast needs a subject of at most %d bytes and a text of at most %d KiB, in UTF-8",
 			maxSubject, MaxBroadcast>>10)
 	}
-	if err := s.checkMajority(ctx); err != nil {
+	if err := s.Directory.checkMajority(ctx); err != nil {
 		return Broadcast{}, err
 	}
 	if b.Plan != "" {
-		if _, err := s.findPlan(b.Plan); err != nil {
+		if _, err := s.Plans.findPlan(b.Plan); err != nil {
 			return Broadcast{}, err
 		}
 	}
@@ -136,7 +149,7 @@ func (s *Service) checkBroadcast(ctx context.Context, b Broadcast) (Broadcast, e
 }
 
 // selectBatch returns the next recipients of a broadcast, in the order of their ids.
-func (s *Service) selectBatch(ctx context.Context, b Broadcast, after mailstore.AccountID) ([]mailstore.AccountID, error) {
+func (s *Broadcasts) selectBatch(ctx context.Context, b Broadcast, after mailstore.AccountID) ([]mailstore.AccountID, error) {
 	var batch []mailstore.AccountID
 	for {
 		page, err := s.Lookup.Accounts(after, broadcastBatch)
@@ -163,7 +176,7 @@ func (s *Service) selectBatch(ctx context.Context, b Broadcast, after mailstore.
 }
 
 // isSelected reports whether a broadcast is meant for an account.
-func (s *Service) isSelected(ctx context.Context, b Broadcast, i lookup.AccountInfo) (bool, error) {
+func (s *Broadcasts) isSelected(ctx context.Context, b Broadcast, i lookup.AccountInfo) (bool, error) {
 	if i.Status != lookup.Active && i.Status != lookup.Suspended {
 		return false, nil
 	}
@@ -174,7 +187,7 @@ func (s *Service) isSelected(ctx context.Context, b Broadcast, i lookup.AccountI
 	if b.Plan == "" {
 		return true, nil
 	}
-	terms, err := s.readTerms(ctx, i.ID)
+	terms, err := s.Directory.readTerms(ctx, i.ID)
 	if err != nil {
 		return false, err
 	}
@@ -182,7 +195,7 @@ func (s *Service) isSelected(ctx context.Context, b Broadcast, i lookup.AccountI
 }
 
 // finishBroadcast delivers the remaining batches of a broadcast, and returns its number of accounts.
-func (s *Service) finishBroadcast(ctx context.Context, id string) (accounts int, err error) {
+func (s *Broadcasts) finishBroadcast(ctx context.Context, id string) (accounts int, err error) {
 	more := true
 	deliverNext := func(ctx context.Context, all []broadcast) error {
 		b := findBroadcast(all, id)
@@ -213,7 +226,7 @@ func (s *Service) finishBroadcast(ctx context.Context, id string) (accounts int,
 }
 
 // deliverBatch delivers a broadcast's batch and selects the next.
-func (s *Service) deliverBatch(ctx context.Context, b *broadcast) error {
+func (s *Broadcasts) deliverBatch(ctx context.Context, b *broadcast) error {
 	domains, err := s.Lookup.ListDomainNames()
 	if err != nil {
 		return err
@@ -225,7 +238,7 @@ func (s *Service) deliverBatch(ctx context.Context, b *broadcast) error {
 	if t, err := s.Lookup.Postmaster(); err == nil {
 		fallback = lookup.RecipientDomain(t.Address)
 	}
-	m, err := s.composeNotice(fallback, "undisclosed-recipients:;", b.Subject, b.Text)
+	m, err := s.Notifier.composeNotice(fallback, "undisclosed-recipients:;", b.Subject, b.Text)
 	if err != nil {
 		return err
 	}
@@ -244,7 +257,7 @@ func (s *Service) deliverBatch(ctx context.Context, b *broadcast) error {
 			return err
 		}
 	}
-	b.Updated, _ = s.readClock()
+	b.Updated, _ = s.Settings.readClock()
 	b.Batch, err = s.selectBatch(ctx, b.Broadcast, b.Batch[len(b.Batch)-1])
 	if err != nil {
 		return err

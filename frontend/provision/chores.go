@@ -28,7 +28,7 @@ type chore struct {
 
 // repeatChores does the chores that find returns, again and again while isResponsible returns true,
 // until ctx ends. find may return chores together with an error. what names the work for the log.
-func (s *Service) repeatChores(ctx context.Context, what string, isResponsible func() bool, find func() ([]chore, error)) {
+func (s *Sweeper) repeatChores(ctx context.Context, what string, isResponsible func() bool, find func() ([]chore, error)) {
 	pause := minChorePause
 	for {
 		select {

@@ -79,8 +79,8 @@ const unavailable = "this address is not available"
 //
 // Apply decides again whether the address is free and, unless the claimant is the operator,
 // whether its domain has a look-alike.
-func (s *Service) checkClaim(ctx context.Context, c claim) (notes []string, err error) {
-	hidden, err := s.isHidden(ctx, c.address)
+func (s *Addresses) checkClaim(ctx context.Context, c claim) (notes []string, err error) {
+	hidden, err := s.Directory.isHidden(ctx, c.address)
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +120,7 @@ func (s *Service) checkClaim(ctx context.Context, c claim) (notes []string, err 
 }
 
 // listObjections returns all that speaks against a claim.
-func (s *Service) listObjections(ctx context.Context, c claim) ([]*objection, error) {
+func (s *Addresses) listObjections(ctx context.Context, c claim) ([]*objection, error) {
 	domain := lookup.RecipientDomain(c.address)
 	public, err := s.listPublicDomains()
 	if err != nil {
@@ -143,7 +143,7 @@ func (s *Service) listObjections(ctx context.Context, c claim) ([]*objection, er
 	if isUnusual(c) {
 		out = append(out, unusualName)
 	}
-	if s.readPolicy().isReserved(c.address) {
+	if s.Settings.readPolicy().isReserved(c.address) {
 		out = append(out, reservedName)
 	}
 	if !c.by.isOperator() && !slices.Contains(s.listOpenDomains(ctx, c, public), domain) {
@@ -173,24 +173,24 @@ func isUnusual(c claim) bool {
 
 // listPublicDomains returns the domains that the provider's customers share: its own, and those
 // for aliases. Without provider.domain, its own is that of the default postmaster.
-func (s *Service) listPublicDomains() ([]string, error) {
+func (s *Addresses) listPublicDomains() ([]string, error) {
 	own := s.Domains.DescribeProvider().Domain
 	if own == "" {
 		postmaster, err := s.Lookup.Postmaster()
 		if errors.Is(err, mailstore.ErrNoAddress) {
-			return s.readPolicy().AliasDomains, nil
+			return s.Settings.readPolicy().AliasDomains, nil
 		}
 		if err != nil {
 			return nil, err
 		}
 		own = lookup.RecipientDomain(postmaster.Address)
 	}
-	return append([]string{own}, s.readPolicy().AliasDomains...), nil
+	return append([]string{own}, s.Settings.readPolicy().AliasDomains...), nil
 }
 
 // listOpenDomains returns the domains in which a user or a token may ask for an address. Any other
 // domain may be a customer's.
-func (s *Service) listOpenDomains(ctx context.Context, c claim, public []string) []string {
+func (s *Addresses) listOpenDomains(ctx context.Context, c claim, public []string) []string {
 	if c.by == userClaim {
 		return s.listUserDomains(c.account)
 	}
@@ -204,12 +204,12 @@ func (s *Service) listOpenDomains(ctx context.Context, c claim, public []string)
 }
 
 // listUserDomains returns the domain of an account's main address, and those for aliases.
-func (s *Service) listUserDomains(i lookup.AccountInfo) []string {
-	return append([]string{lookup.RecipientDomain(i.Addresses[0])}, s.readPolicy().AliasDomains...)
+func (s *Addresses) listUserDomains(i lookup.AccountInfo) []string {
+	return append([]string{lookup.RecipientDomain(i.Addresses[0])}, s.Settings.readPolicy().AliasDomains...)
 }
 
 // isCaughtByOther reports whether another account than id has a domain's catch-all.
-func (s *Service) isCaughtByOther(domain string, id mailstore.AccountID) (bool, error) {
+func (s *Addresses) isCaughtByOther(domain string, id mailstore.AccountID) (bool, error) {
 	catcher, err := s.Lookup.AccountByAddress(lookup.CatchAll + "@" + domain)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return false, nil
@@ -223,7 +223,7 @@ func (s *Service) isCaughtByOther(domain string, id mailstore.AccountID) (bool, 
 // findLookAlike names another account that has an address for which a reader may take this one, or
 // returns "". The public domains count as one. For a token every private alias is another
 // account's, or the answer would show whose it is.
-func (s *Service) findLookAlike(c claim, public []string) (string, error) {
+func (s *Addresses) findLookAlike(c claim, public []string) (string, error) {
 	local, _, _ := lookup.SplitAddress(c.address)
 	domains := []string{lookup.RecipientDomain(c.address)}
 	if slices.Contains(public, domains[0]) && local != lookup.CatchAll {
@@ -245,7 +245,7 @@ func (s *Service) findLookAlike(c claim, public []string) (string, error) {
 
 // isOthersLogin reports whether another account logs in with the local part alone. The same name
 // in a second domain would end that.
-func (s *Service) isOthersLogin(c claim) (bool, error) {
+func (s *Addresses) isOthersLogin(c claim) (bool, error) {
 	local, _, _ := lookup.SplitAddress(c.address)
 	owner, err := s.Lookup.FindLoginOwner(local)
 	if err != nil {

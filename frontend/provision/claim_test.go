@@ -16,16 +16,16 @@ var goodPassword = []byte("correct horse")
 func (s *shop) listWays() map[string]func(address string) error {
 	asToken := ForToken(s.ctx, nil)
 	add := func(n NewAccount) error {
-		_, _, err := s.AddAccount(asToken, n)
+		_, _, err := s.Accounts.AddAccount(asToken, n)
 		return err
 	}
 	return map[string]func(string) error{
-		"page":    func(a string) error { return s.ClaimAlias(s.ctx, s.bo, a, "") },
+		"page":    func(a string) error { return s.Addresses.ClaimAlias(s.ctx, s.bo, a, "") },
 		"sign-up": func(a string) error { return add(NewAccount{Address: a, Password: goodPassword}) },
-		"address": func(a string) error { return dropValue(s.AddAddress(asToken, bo, a, false)) },
-		"rename":  func(a string) error { return dropValue(s.RenameAccount(asToken, Rename{Old: bo, New: a})) },
+		"address": func(a string) error { return dropValue(s.Addresses.AddAddress(asToken, bo, a, false)) },
+		"rename":  func(a string) error { return dropValue(s.Addresses.RenameAccount(asToken, Rename{Old: bo, New: a})) },
 		"import": func(a string) error {
-			_, _, err := s.AddAccount(s.ctx, NewAccount{Address: a, Password: goodPassword, Operator: true, Imported: true})
+			_, _, err := s.Accounts.AddAccount(s.ctx, NewAccount{Address: a, Password: goodPassword, Operator: true, Imported: true})
 			return err
 		},
 	}
@@ -39,8 +39,8 @@ func TestOneRuleForAddresses(t *testing.T) {
 		s.store.AddAccount(address, "secret")
 	}
 	s.is(s.Commit.AddAddress(s.ctx, s.store.AddAccount("dan@caught.example", "secret"), "*@caught.example"), nil)
-	s.is(s.ClaimAlias(s.ctx, s.anna, "former@example.org", ""), nil)
-	s.is(s.ReleaseAlias(s.ctx, s.anna, "former@example.org"), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, "former@example.org", ""), nil)
+	s.is(s.Addresses.ReleaseAlias(s.ctx, s.anna, "former@example.org"), nil)
 
 	const customers = "invoices@firm.example invoices@shop.example.org"
 	const others = "invoices@caught.example dan@ eve@ p0stmaster@ postrnaster@ supp0rt@ vvebmaster@ adm1n@ ce0@ " +
@@ -80,10 +80,10 @@ func TestHonestClaims(t *testing.T) {
 
 	const finn = "finn@firm.example"
 	s.store.AddAccount(finn, "secret")
-	s.is(dropValue(s.AddAddress(ForToken(s.ctx, nil), finn, "invoices@firm.example", false)), nil)
+	s.is(dropValue(s.Addresses.AddAddress(ForToken(s.ctx, nil), finn, "invoices@firm.example", false)), nil)
 	bound := ForToken(s.ctx, []string{"firm.example"})
 	for address, want := range map[string]error{"eve@firm.example": nil, "cleo@example.org": mailstore.ErrNotPermitted} {
-		_, _, err := s.AddAccount(bound, NewAccount{Address: address, Password: goodPassword})
+		_, _, err := s.Accounts.AddAccount(bound, NewAccount{Address: address, Password: goodPassword})
 		s.is(err, want)
 	}
 }
@@ -109,20 +109,20 @@ func TestImportGetsEveryObjection(t *testing.T) {
 
 func TestOperatorOverridesTheRule(t *testing.T) {
 	s := newShop(t)
-	_, notes, err := s.AddAccount(s.ctx, NewAccount{Address: "an.na@example.org", Password: goodPassword, Operator: true})
+	_, notes, err := s.Accounts.AddAccount(s.ctx, NewAccount{Address: "an.na@example.org", Password: goodPassword, Operator: true})
 	if err != nil || len(notes) != 1 || !strings.Contains(notes[0], "looks like") {
 		t.Errorf("notes %q, %v", notes, err)
 	}
 	// A repeated call for an address that the account has is no new claim.
-	s.is(dropValue(s.AddAddress(s.ctx, bo, "a.nna@example.org", true)), nil)
-	s.is(dropValue(s.AddAddress(ForToken(s.ctx, nil), bo, "a.nna@example.org", false)), nil)
+	s.is(dropValue(s.Addresses.AddAddress(s.ctx, bo, "a.nna@example.org", true)), nil)
+	s.is(dropValue(s.Addresses.AddAddress(ForToken(s.ctx, nil), bo, "a.nna@example.org", false)), nil)
 }
 
 func TestLookAlikesRace(t *testing.T) {
 	for way := range newShop(t).listWays() {
 		s := newShop(t)
 		errs := s.race(
-			func() error { return s.ClaimAlias(s.ctx, s.anna, "shop@example.org", "") },
+			func() error { return s.Addresses.ClaimAlias(s.ctx, s.anna, "shop@example.org", "") },
 			func() error { return s.listWays()[way]("sh0p@example.org") })
 		if (errs[0] == nil) == (errs[1] == nil) || !errors.Is(errors.Join(errs[:]...), mailstore.ErrExists) {
 			t.Errorf("%s: results %v, want one success and one refusal", way, errs)
@@ -132,23 +132,23 @@ func TestLookAlikesRace(t *testing.T) {
 
 func TestLookAlikesEndWithTheReservation(t *testing.T) {
 	s := newShop(t)
-	s.is(s.ClaimAlias(s.ctx, s.anna, "shop@example.org", ""), nil)
-	s.is(dropValue(s.EraseAccount(s.ctx, anna)), nil)
-	s.is(s.ClaimAlias(s.ctx, s.bo, "sh0p@example.org", ""), mailstore.ErrExists)
-	s.is(dropValue(s.ReleaseReservation(s.ctx, "shop@example.org")), nil)
-	s.is(dropValue(s.AddAddress(s.ctx, bo, "shop@example.org", true)), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, "shop@example.org", ""), nil)
+	s.is(dropValue(s.Closures.EraseAccount(s.ctx, anna)), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.bo, "sh0p@example.org", ""), mailstore.ErrExists)
+	s.is(dropValue(s.Addresses.ReleaseReservation(s.ctx, "shop@example.org")), nil)
+	s.is(dropValue(s.Addresses.AddAddress(s.ctx, bo, "shop@example.org", true)), nil)
 	s.is(dropValue(s.Lookup.Login(s.ctx, "shop@example.org")), nil) // it is no longer private
 
-	s.is(s.ClaimAlias(s.ctx, s.bo, "an.na@example.org", ""), mailstore.ErrExists)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.bo, "an.na@example.org", ""), mailstore.ErrExists)
 	s.pass(366 * day)
-	s.is(s.ClaimAlias(s.ctx, s.bo, "an.na@example.org", ""), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.bo, "an.na@example.org", ""), nil)
 }
 
 func TestPrivateAliasAsMainAddress(t *testing.T) {
 	s := newShop(t)
 	const shop = "shop@example.org"
-	s.is(s.ClaimAlias(s.ctx, s.anna, shop, ""), nil)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, shop, ""), nil)
 	s.is(dropValue(s.Lookup.Login(s.ctx, shop)), mailstore.ErrNoAccount)
-	s.is(dropValue(s.RenameAccount(s.ctx, Rename{Old: anna, New: shop, Operator: true})), nil)
+	s.is(dropValue(s.Addresses.RenameAccount(s.ctx, Rename{Old: anna, New: shop, Operator: true})), nil)
 	s.is(dropValue(s.Lookup.Login(s.ctx, shop)), nil)
 }

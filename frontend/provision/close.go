@@ -12,6 +12,21 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
+// Closures closes, reopens and erases accounts.
+type Closures struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+
+	Settings      *Settings
+	Directory     *Directory
+	Notifier      *Notifier
+	Plans         *Plans
+	Terms         *Terms
+	Preservations *Preservations
+
+	summary erasureSummary
+}
+
 // Closed is the result of closing or erasing an account.
 type Closed struct {
 	// Erased means that the erasure has begun. Otherwise Erasure is its earliest time, or zero if
@@ -27,15 +42,15 @@ type Closed struct {
 // CloseAccount closes an account that has no queued mail. The sweep announces and erases it. Only
 // the operator's close overrides a suspension or a payment that keeps the account; a billing system
 // may just be repeating an old call.
-func (s *Service) CloseAccount(ctx context.Context, address string, operator bool) (Closed, error) {
+func (s *Closures) CloseAccount(ctx context.Context, address string, operator bool) (Closed, error) {
 	var out Closed
 	err := s.endAccount(ctx, address, &out, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-			now, err := s.readConditions()
+			now, err := s.Settings.readConditions()
 			if err != nil {
 				return err
 			}
-			s.recordClosure(&c.Terms, byOperator)
+			s.Terms.recordClosure(&c.Terms, byOperator)
 			if operator {
 				c.Terms.Closure.AfterSuspension = c.Info.Suspended
 				c.Terms.Closure.PaidSince = false
@@ -52,7 +67,7 @@ func (s *Service) CloseAccount(ctx context.Context, address string, operator boo
 
 // EraseAccount begins the erasure of an account that has no queued mail, even while erasure is paused.
 // It erases no preserved account.
-func (s *Service) EraseAccount(ctx context.Context, address string) (Closed, error) {
+func (s *Closures) EraseAccount(ctx context.Context, address string) (Closed, error) {
 	out := Closed{Erased: true}
 	err := s.endAccount(ctx, address, &out, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.eraseUnlessPreserved(ctx, id, address)
@@ -63,10 +78,10 @@ func (s *Service) EraseAccount(ctx context.Context, address string) (Closed, err
 // endAccount runs end, which closes or erases an account, unless the account has queued mail. It
 // then ends the account's connections. While the address of an erased account is reserved, it succeeds
 // without a change.
-func (s *Service) endAccount(
+func (s *Closures) endAccount(
 	ctx context.Context, address string, out *Closed, end func(context.Context, mailstore.AccountID) error,
 ) error {
-	err := s.changeAndDisconnect(ctx, address, callTimeout, func(ctx context.Context, id mailstore.AccountID) error {
+	err := s.Directory.changeAndDisconnect(ctx, address, callTimeout, func(ctx context.Context, id mailstore.AccountID) error {
 		err := s.refuseIfOwnMailQueued(ctx, id, address)
 		if err != nil {
 			return err
@@ -85,7 +100,7 @@ func (s *Service) endAccount(
 	if !errors.Is(err, mailstore.ErrNoAddress) || !s.isErased(ctx, address) {
 		return err
 	}
-	former, err := s.findFormerOwner(ctx, address)
+	former, err := s.Directory.findFormerOwner(ctx, address)
 	if err != nil {
 		return err
 	}
@@ -95,7 +110,7 @@ func (s *Service) endAccount(
 
 // isRenewing reports whether an account has a subscription that goes on. It returns false if the terms
 // cannot be read, because a damaged account must be erasable.
-func (s *Service) isRenewing(ctx context.Context, id mailstore.AccountID) bool {
+func (s *Closures) isRenewing(ctx context.Context, id mailstore.AccountID) bool {
 	a, err := s.Lookup.Open(ctx, id)
 	if err != nil {
 		return false
@@ -105,15 +120,15 @@ func (s *Service) isRenewing(ctx context.Context, id mailstore.AccountID) bool {
 }
 
 // isErased reports whether an address is reserved for an account that is erased.
-func (s *Service) isErased(ctx context.Context, address string) bool {
-	former, err := s.findFormerOwner(ctx, address)
+func (s *Closures) isErased(ctx context.Context, address string) bool {
+	former, err := s.Directory.findFormerOwner(ctx, address)
 	return err == nil && former.Status == lookup.Closed
 }
 
 // RefuseIfClosed returns mailstore.ErrNotPermitted if an address belongs to a closed account. A
 // change of such an account would look like a rescue, while its erasure goes on.
-func (s *Service) RefuseIfClosed(ctx context.Context, address string) error {
-	i, err := s.Resolve(ctx, address)
+func (s *Closures) RefuseIfClosed(ctx context.Context, address string) error {
+	i, err := s.Directory.Resolve(ctx, address)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return nil
 	}
@@ -139,18 +154,18 @@ func (s *Service) RefuseIfClosed(ctx context.Context, address string) error {
 // CloseOwnAccount closes an account for its user, also a read-only one, and returns when its
 // erasure begins, or zero if Policy.UndoClose keeps it. Only the operator can undo it.
 // Queued mail is still sent.
-func (s *Service) CloseOwnAccount(ctx context.Context, id mailstore.AccountID) (erasure time.Time, err error) {
+func (s *Closures) CloseOwnAccount(ctx context.Context, id mailstore.AccountID) (erasure time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	err = s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
+	err = s.Directory.changeAccount(ctx, id, func(c *commit.AccountChange) error {
 		switch {
 		case c.Terms.Closure.By == byUser: // a repeated call
 		case c.Info.Status != lookup.Active:
 			return errDisabled
-		case s.isPostmaster(id):
+		case s.Directory.isPostmaster(id):
 			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can close this account")
 		}
-		s.recordClosure(&c.Terms, byUser)
+		s.Terms.recordClosure(&c.Terms, byUser)
 		erasure = c.Terms.Closure.Erasure
 		return nil
 	})
@@ -161,9 +176,9 @@ func (s *Service) CloseOwnAccount(ctx context.Context, id mailstore.AccountID) (
 // unpaid, the wait for its next step begins again; one that non-payment closed begins with a reminder.
 // Only the operator can undo the operator's own close. A pending account is refused, because without a
 // last paid day it would be free for good.
-func (s *Service) ReopenAccount(ctx context.Context, address string, operator bool) error {
-	err := s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
-		return s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
+func (s *Closures) ReopenAccount(ctx context.Context, address string, operator bool) error {
+	err := s.Directory.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+		return s.Directory.changeAccount(ctx, id, func(c *commit.AccountChange) error {
 			t := &c.Terms
 			if t.Closure.By == "" {
 				return nil
@@ -191,7 +206,7 @@ func (s *Service) ReopenAccount(ctx context.Context, address string, operator bo
 
 // refuseIfOwnMailQueued is refuseIfQueued without the provider's warnings. They are not the user's
 // mail, and the one that a close causes must not fail its repetition.
-func (s *Service) refuseIfOwnMailQueued(ctx context.Context, id mailstore.AccountID, address string) error {
+func (s *Closures) refuseIfOwnMailQueued(ctx context.Context, id mailstore.AccountID, address string) error {
 	refusal := s.refuseIfQueued(ctx, id, address)
 	if !errors.Is(refusal, mailstore.ErrNotPermitted) {
 		return refusal
@@ -207,8 +222,8 @@ func (s *Service) refuseIfOwnMailQueued(ctx context.Context, id mailstore.Accoun
 
 // refuseIfQueued returns an error if erasing an account would lose mail that it has sent.
 // An account that cannot be opened, because it is damaged or half erased, may be erased.
-func (s *Service) refuseIfQueued(ctx context.Context, id mailstore.AccountID, address string) error {
-	_, st, err := s.OpenSending(ctx, id)
+func (s *Closures) refuseIfQueued(ctx context.Context, id mailstore.AccountID, address string) error {
+	_, st, err := s.Directory.OpenSending(ctx, id)
 	switch {
 	case errors.Is(err, cluster.ErrUnavailable), ctx.Err() != nil:
 		return errors.Join(err, ctx.Err())
@@ -222,8 +237,8 @@ func (s *Service) refuseIfQueued(ctx context.Context, id mailstore.AccountID, ad
 
 // eraseUnlessPreserved begins an account's erasure. If the account is preserved, the operator gets a
 // refusal. For a token it is closed and concealed instead.
-func (s *Service) eraseUnlessPreserved(ctx context.Context, id mailstore.AccountID, address string) error {
-	err := s.Commit.EraseAccount(ctx, id, s.readPolicy().Reservation)
+func (s *Closures) eraseUnlessPreserved(ctx context.Context, id mailstore.AccountID, address string) error {
+	err := s.Commit.EraseAccount(ctx, id, s.Settings.readPolicy().Reservation)
 	if !errors.Is(err, mailstore.ErrNotPermitted) {
 		return err
 	}
@@ -233,7 +248,7 @@ func (s *Service) eraseUnlessPreserved(ctx context.Context, id mailstore.Account
 				"Without --now it is closed, and erased after the preservation", address)
 	}
 	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		s.recordClosure(&c.Terms, byOperator)
+		s.Terms.recordClosure(&c.Terms, byOperator)
 		c.Terms.Closure.AfterSuspension = c.Info.Suspended
 		c.Terms.Closure.PaidSince = false
 		c.Terms.Closure.Concealed = true

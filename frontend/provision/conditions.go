@@ -20,7 +20,7 @@ type conditions struct {
 }
 
 // readConditions returns the conditions as this node knows them.
-func (s *Service) readConditions() (conditions, error) {
+func (s *Settings) readConditions() (conditions, error) {
 	pause, err := s.Lookup.ReadErasurePause()
 	if err != nil {
 		return conditions{}, err
@@ -45,7 +45,7 @@ func (s *Service) readConditions() (conditions, error) {
 // confirmConditions returns the current conditions for a change of an account. The change takes
 // effect only if the pause and the settings are still the same then. So no step acts on former
 // conditions once PauseErasure or a change of settings has returned.
-func (s *Service) confirmConditions(ctx context.Context, c *commit.AccountChange) (conditions, error) {
+func (s *Settings) confirmConditions(ctx context.Context, c *commit.AccountChange) (conditions, error) {
 	err := c.DependOn(lookup.RecordErasurePaused, lookup.RecordSettings)
 	if err != nil {
 		return conditions{}, err

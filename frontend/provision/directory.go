@@ -3,6 +3,7 @@ package provision
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"strings"
 	"time"
 
@@ -14,9 +15,18 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
+// Directory finds and changes accounts as the caller may see them, and ends their connections.
+type Directory struct {
+	Lookup  *lookup.Reader
+	Commit  *commit.Writer
+	Clients *session.Cluster
+	Audit   *audit.Log
+	Log     *slog.Logger
+}
+
 // Find resolves an address and then writes the audit record if the call's rule requires
 // one in advance.
-func (s *Service) Find(ctx context.Context, address string) (lookup.AccountInfo, error) {
+func (s *Directory) Find(ctx context.Context, address string) (lookup.AccountInfo, error) {
 	i, err := s.Resolve(ctx, address)
 	if err != nil {
 		return lookup.AccountInfo{}, err
@@ -26,7 +36,7 @@ func (s *Service) Find(ctx context.Context, address string) (lookup.AccountInfo,
 
 // checkMajority brings the directory up to date. It detects a missing majority early, even
 // if the rest of the call may take longer.
-func (s *Service) checkMajority(ctx context.Context) error {
+func (s *Directory) checkMajority(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return s.Lookup.SyncDirectory(ctx)
@@ -34,7 +44,7 @@ func (s *Service) checkMajority(ctx context.Context) error {
 
 // Resolve returns the account of an address linearizably, regardless of status. Every call that
 // names an account by an address goes through it. For a token it knows no private alias; see ForToken.
-func (s *Service) Resolve(ctx context.Context, address string) (lookup.AccountInfo, error) {
+func (s *Directory) Resolve(ctx context.Context, address string) (lookup.AccountInfo, error) {
 	if !strings.Contains(address, "@") {
 		return lookup.AccountInfo{}, mailstore.NewError(mailstore.ErrNoAddress,
 			"name the account by a whole address, like anna@example.org")
@@ -50,7 +60,7 @@ func (s *Service) Resolve(ctx context.Context, address string) (lookup.AccountIn
 }
 
 // Open resolves an address to its account, with all acknowledged changes applied.
-func (s *Service) Open(ctx context.Context, address string) (*lookup.Account, error) {
+func (s *Directory) Open(ctx context.Context, address string) (*lookup.Account, error) {
 	i, err := s.Find(ctx, address)
 	if err != nil {
 		return nil, err
@@ -63,7 +73,7 @@ func (s *Service) Open(ctx context.Context, address string) (*lookup.Account, er
 }
 
 // OpenSending opens an account and reads its sending state linearizably.
-func (s *Service) OpenSending(ctx context.Context, id mailstore.AccountID) (*lookup.Account, lookup.Sending, error) {
+func (s *Directory) OpenSending(ctx context.Context, id mailstore.AccountID) (*lookup.Account, lookup.Sending, error) {
 	a, err := s.Lookup.Open(ctx, id)
 	if err != nil {
 		return nil, lookup.Sending{}, err
@@ -76,7 +86,7 @@ func (s *Service) OpenSending(ctx context.Context, id mailstore.AccountID) (*loo
 }
 
 // WithAccount runs f on the account of an address.
-func (s *Service) WithAccount(
+func (s *Directory) WithAccount(
 	ctx context.Context, address string, f func(context.Context, mailstore.AccountID) error,
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -90,7 +100,7 @@ func (s *Service) WithAccount(
 
 // changeAndDisconnect is like WithAccount with the given timeout. It also closes the account's
 // connections, even if the outcome of the change is unknown.
-func (s *Service) changeAndDisconnect(
+func (s *Directory) changeAndDisconnect(
 	ctx context.Context, address string, timeout time.Duration, f func(context.Context, mailstore.AccountID) error,
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -107,7 +117,7 @@ func (s *Service) changeAndDisconnect(
 }
 
 // disconnect ends the connections of an account, on all nodes.
-func (s *Service) disconnect(ctx context.Context, a mailstore.AccountID) {
+func (s *Directory) disconnect(ctx context.Context, a mailstore.AccountID) {
 	_, silent, err := s.Clients.Kick(ctx, cluster.NodeID{}, session.Filter{Account: a})
 	if err != nil || len(silent) > 0 {
 		s.Log.Warn(
@@ -117,13 +127,13 @@ func (s *Service) disconnect(ctx context.Context, a mailstore.AccountID) {
 }
 
 // Disconnect ends the connections of an account on all nodes, even if ctx has ended.
-func (s *Service) Disconnect(ctx context.Context, a mailstore.AccountID) {
+func (s *Directory) Disconnect(ctx context.Context, a mailstore.AccountID) {
 	s.disconnect(context.WithoutCancel(ctx), a)
 }
 
 // changeAccount is commit.Writer.ChangeAccount. If the account's clients lose or regain rights, or its
 // name changes, it also ends their connections, even if the outcome is unknown.
-func (s *Service) changeAccount(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
+func (s *Directory) changeAccount(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
 	disconnect := false
 	err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		disconnect = false
@@ -143,14 +153,14 @@ func (s *Service) changeAccount(ctx context.Context, id mailstore.AccountID, edi
 	return err
 }
 
-func (s *Service) isPostmaster(id mailstore.AccountID) bool {
+func (s *Directory) isPostmaster(id mailstore.AccountID) bool {
 	t, err := s.Lookup.Postmaster()
 	// In doubt it is, because that answer restricts nobody.
 	return t.Account == id || (err != nil && !errors.Is(err, mailstore.ErrNoAddress))
 }
 
 // openOwn opens an account for its user, with the directory up to date.
-func (s *Service) openOwn(ctx context.Context, id mailstore.AccountID) (*lookup.Account, lookup.AccountInfo, error) {
+func (s *Directory) openOwn(ctx context.Context, id mailstore.AccountID) (*lookup.Account, lookup.AccountInfo, error) {
 	if err := s.checkMajority(ctx); err != nil {
 		return nil, lookup.AccountInfo{}, err
 	}
@@ -166,7 +176,7 @@ func (s *Service) openOwn(ctx context.Context, id mailstore.AccountID) (*lookup.
 }
 
 // changeOwn changes an account for its user, if its state allows changes.
-func (s *Service) changeOwn(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
+func (s *Directory) changeOwn(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
@@ -180,7 +190,7 @@ func (s *Service) changeOwn(ctx context.Context, id mailstore.AccountID, edit fu
 	})
 }
 
-func (s *Service) readTerms(ctx context.Context, id mailstore.AccountID) (lookup.Terms, error) {
+func (s *Directory) readTerms(ctx context.Context, id mailstore.AccountID) (lookup.Terms, error) {
 	a, err := s.Lookup.Open(ctx, id)
 	if err != nil {
 		return lookup.Terms{}, err
@@ -189,7 +199,7 @@ func (s *Service) readTerms(ctx context.Context, id mailstore.AccountID) (lookup
 }
 
 // BeginAudit returns a context whose first change of the directory gets a record in the audit log.
-func (s *Service) BeginAudit(ctx context.Context, id mailstore.AccountID, verb, detail string) context.Context {
+func (s *Directory) BeginAudit(ctx context.Context, id mailstore.AccountID, verb, detail string) context.Context {
 	if s.Audit != nil {
 		ctx, _ = s.Audit.Begin(ctx, audit.WithChange, audit.Event{
 			Verb:    verb,

@@ -22,22 +22,22 @@ const maxReported = 1000
 
 // PauseErasure stops all automatic steps of non-payment, all automatic erasure and the expiry of old
 // mail, until ResumeErasure. Steps that the operator takes by hand still work.
-func (s *Service) PauseErasure(ctx context.Context) error {
+func (s *Closures) PauseErasure(ctx context.Context) error {
 	return s.setPause(ctx, lookup.PausedByOperator)
 }
 
 // PauseAfterSkip is PauseErasure, because a skipped log entry pauses erasure (R26). That entry, or
 // a command that is deferred since, may be a payment or a reopening.
-func (s *Service) PauseAfterSkip(ctx context.Context) error {
+func (s *Closures) PauseAfterSkip(ctx context.Context) error {
 	return s.setPause(ctx, lookup.PausedBySkip)
 }
 
 // ResumeErasure ends a pause, whatever its reason.
-func (s *Service) ResumeErasure(ctx context.Context) error {
+func (s *Closures) ResumeErasure(ctx context.Context) error {
 	return s.setPause(ctx, "")
 }
 
-func (s *Service) setPause(ctx context.Context, reason string) error {
+func (s *Closures) setPause(ctx context.Context, reason string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return commit.SetRecord(ctx, s.Commit, lookup.RecordErasurePaused, reason)
@@ -51,7 +51,7 @@ type closedAccount struct {
 
 // sweepClosed erases a closed account if its time has come and it has no queued mail, which must be
 // delivered or returned first (P10). It returns when to look again, or zero.
-func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccount) (due time.Time, err error) {
+func (s *Closures) sweepClosed(ctx context.Context, now conditions, a closedAccount) (due time.Time, err error) {
 	if !now.mayErase(a.terms, a.info.Suspended) {
 		if a.terms.Closure.Erasure.After(now.time) {
 			return a.terms.Closure.Erasure, nil
@@ -67,13 +67,13 @@ func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccou
 		return time.Time{}, err
 	}
 	if a.terms.IsPreserved() {
-		return time.Time{}, s.concealAccount(ctx, a)
+		return time.Time{}, s.Preservations.concealAccount(ctx, a)
 	}
 	if !a.terms.IsPending() { // strangers must not fill the audit log
-		ctx = s.BeginAudit(ctx, id, "account erase", "closed by "+a.terms.Closure.By)
+		ctx = s.Directory.BeginAudit(ctx, id, "account erase", "closed by "+a.terms.Closure.By)
 	}
 	return time.Time{}, s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		now, err := s.confirmConditions(ctx, c)
+		now, err := s.Settings.confirmConditions(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -87,8 +87,8 @@ func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccou
 
 // announceClosures mails the times of erasure to the operator, and then to each user. An account's
 // time to undo begins only when both mails are stored.
-func (s *Service) announceClosures(ctx context.Context, now conditions, closed []closedAccount) error {
-	err := s.checkPostmaster(ctx)
+func (s *Closures) announceClosures(ctx context.Context, now conditions, closed []closedAccount) error {
+	err := s.Notifier.checkPostmaster(ctx)
 	if err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func (p Policy) identifyAnnouncement(t lookup.Terms, suspended bool) string {
 }
 
 // reportClosures sends the operator one mail about closed accounts.
-func (s *Service) reportClosures(ctx context.Context, now conditions, closed []closedAccount) error {
+func (s *Closures) reportClosures(ctx context.Context, now conditions, closed []closedAccount) error {
 	var text, id strings.Builder
 	text.WriteString("These accounts are closed. Erasure destroys all their mail, and cannot be undone.\n\n")
 	for _, a := range closed {
@@ -149,12 +149,12 @@ func (s *Service) reportClosures(ctx context.Context, now conditions, closed []c
 		"To keep one account: altmail account reopen ADDRESS\n" +
 		"To see all that is pending: altmail erasure list\n")
 	subject := fmt.Sprintf("Closed accounts and their erasure (accounts: %d)", len(closed))
-	return s.NotifyOperator(ctx, "operator "+id.String(), subject, text.String())
+	return s.Notifier.NotifyOperator(ctx, "operator "+id.String(), subject, text.String())
 }
 
 // announceClosure mails the time of erasure to the user, under the conditions that the operator's
 // mail was made with.
-func (s *Service) announceClosure(ctx context.Context, now conditions, reported closedAccount) error {
+func (s *Closures) announceClosure(ctx context.Context, now conditions, reported closedAccount) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return s.Commit.ChangeAccount(ctx, reported.info.ID, func(c *commit.AccountChange) error {
@@ -165,7 +165,7 @@ func (s *Service) announceClosure(ctx context.Context, now conditions, reported 
 		op := deriveOp(c.Info.ID.String() + now.policy.identifyAnnouncement(c.Terms, reported.info.Suspended))
 		closure.Notice = rand.Text()
 		isFirst := closure.Announced.IsZero()
-		closure.Announced = s.findWaitStart()
+		closure.Announced = s.Settings.findWaitStart()
 		closure.Incarnation = now.incarnation
 		closure.Erasure = now.policy.findErasure(c.Terms, reported.info.Suspended, closure.Announced)
 		if isFirst || closure.Promised.IsZero() {
@@ -178,12 +178,12 @@ func (s *Service) announceClosure(ctx context.Context, now conditions, reported 
 		if err != nil {
 			return err
 		}
-		return s.deliverNotice(ctx, op, c.Account, subject, text+s.explainRenewal(c.Terms), true)
+		return s.Notifier.deliverNotice(ctx, op, c.Account, subject, text+s.Plans.explainRenewal(c.Terms), true)
 	})
 }
 
 // composeClosure returns the user's mail for terms whose close is being announced.
-func (s *Service) composeClosure(a *lookup.Account, t lookup.Terms) (subject, text string, err error) {
+func (s *Closures) composeClosure(a *lookup.Account, t lookup.Terms) (subject, text string, err error) {
 	zone, err := a.FindTimeZone()
 	if err != nil {
 		return "", "", err
@@ -192,7 +192,7 @@ func (s *Service) composeClosure(a *lookup.Account, t lookup.Terms) (subject, te
 	var b strings.Builder
 	switch t.Closure.By {
 	case byNonPayment:
-		return s.composeStep(a, t)
+		return s.Terms.composeStep(a, t)
 	case byUser:
 		fmt.Fprintf(&b, "Your account %s was closed on its web page.\n", address)
 	default:

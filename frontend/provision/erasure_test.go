@@ -32,7 +32,7 @@ func (s *shop) expectErased(want bool) {
 // such line for "".
 func (s *shop) expectSummary(note, warning string) {
 	s.Helper()
-	notes, warnings := s.describeErasures(s.ctx)
+	notes, warnings := s.Closures.describeErasures(s.ctx)
 	for want, lines := range map[*string][]string{&note: notes, &warning: warnings} {
 		got := strings.Join(lines, "\n")
 		if !strings.Contains(got, *want) || (got == "") != (*want == "") {
@@ -47,8 +47,8 @@ func TestErasureObeysLaterDecisions(t *testing.T) {
 		obstacle       string
 	}{
 		"pause": {
-			func(s *shop) { s.is(s.PauseErasure(s.ctx), nil) },
-			func(s *shop) { s.is(s.ResumeErasure(s.ctx), nil) }, "erasure is paused",
+			func(s *shop) { s.is(s.Closures.PauseErasure(s.ctx), nil) },
+			func(s *shop) { s.is(s.Closures.ResumeErasure(s.ctx), nil) }, "erasure is paused",
 		},
 		"closing is off": {
 			func(s *shop) { s.policy.Schedule.CloseAfter = 0 },
@@ -68,8 +68,8 @@ func TestErasureObeysLaterDecisions(t *testing.T) {
 		},
 		"suspension": {
 			func(s *shop) {
-				s.is(s.SuspendAccount(s.ctx, anna, true), nil)
-				s.is(dropValue(s.CloseAccount(s.ctx, anna, false)), nil) // a billing system's call
+				s.is(s.Accounts.SuspendAccount(s.ctx, anna, true), nil)
+				s.is(dropValue(s.Closures.CloseAccount(s.ctx, anna, false)), nil) // a billing system's call
 			},
 			func(s *shop) { s.close(anna, false) }, "the account is suspended",
 		},
@@ -77,7 +77,7 @@ func TestErasureObeysLaterDecisions(t *testing.T) {
 			func(s *shop) {
 				s.close(anna, false)
 				s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(365 * day)})
-				s.is(dropValue(s.CloseAccount(s.ctx, anna, false)), nil)
+				s.is(dropValue(s.Closures.CloseAccount(s.ctx, anna, false)), nil)
 			},
 			func(s *shop) { s.close(anna, false) }, "it was paid for after the close",
 		},
@@ -90,7 +90,7 @@ func TestErasureObeysLaterDecisions(t *testing.T) {
 			s.pass(time.Hour)
 			s.pass(100 * day)
 			s.expectErased(false)
-			pending, _, err := s.ListPending(s.ctx)
+			pending, _, err := s.Closures.ListPending(s.ctx)
 			if err != nil || len(pending) != 1 || pending[0].Obstacle != c.obstacle {
 				t.Errorf("pending %+v, %v", pending, err)
 			}
@@ -109,12 +109,12 @@ func TestErasureObeysLaterDecisions(t *testing.T) {
 // A decision that is committed while the sweep's own command is on its way wins.
 func TestDecisionOvertakesErasure(t *testing.T) {
 	for name, decide := range map[string]func(*shop) error{
-		"pause": func(s *shop) error { return s.PauseErasure(s.ctx) },
+		"pause": func(s *shop) error { return s.Closures.PauseErasure(s.ctx) },
 		"setting": func(s *shop) error {
 			s.policy.UndoClose = 0
 			return commit.ChangeRecord(s.ctx, s.Commit, lookup.RecordSettings, func(version *int) error { *version++; return nil })
 		},
-		"suspension": func(s *shop) error { return s.SuspendAccount(s.ctx, anna, true) },
+		"suspension": func(s *shop) error { return s.Accounts.SuspendAccount(s.ctx, anna, true) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShop(t)
@@ -128,7 +128,7 @@ func TestDecisionOvertakesErasure(t *testing.T) {
 				decided = true
 				return decide(s)
 			})
-			s.is(dropValue(s.Sweep(s.ctx)), nil)
+			s.is(dropValue(s.Sweeper.Sweep(s.ctx)), nil)
 			if !decided {
 				t.Fatal("the sweep proposed nothing")
 			}
@@ -162,21 +162,21 @@ func TestEveryCloseIsAnnounced(t *testing.T) {
 	for name, end := range map[string]func(*shop){
 		"non-payment": func(s *shop) { s.setTerms(anna, TermsChange{Step: "closed"}) },
 		"operator":    func(s *shop) { s.close(anna, false) },
-		"user":        func(s *shop) { s.is(dropValue(s.CloseOwnAccount(s.ctx, s.anna)), nil) },
+		"user":        func(s *shop) { s.is(dropValue(s.Closures.CloseOwnAccount(s.ctx, s.anna)), nil) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShop(t)
 			s.policy.Contact = "admin@far.example"
 			var relayed string
 			refusal := errors.New("the queue is full")
-			s.Alert = func(_ context.Context, _ cluster.OpID, contact, _, text string) error {
+			s.Notifier.Alert = func(_ context.Context, _ cluster.OpID, contact, _, text string) error {
 				relayed = contact + " " + text
 				return refusal
 			}
 			end(s)
 			for range 2 {
 				s.store.Advance(8 * day)
-				s.is(dropValue(s.Sweep(s.ctx)), refusal)
+				s.is(dropValue(s.Sweeper.Sweep(s.ctx)), refusal)
 			}
 			s.expectErased(false)
 			s.expectSummary("wait for their erasure: 1", "is overdue")
@@ -207,14 +207,14 @@ func TestEveryCloseIsAnnounced(t *testing.T) {
 func TestPauseStopsStepsOfNonPayment(t *testing.T) {
 	s := newShop(t)
 	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
-	s.is(s.PauseErasure(s.ctx), nil)
+	s.is(s.Closures.PauseErasure(s.ctx), nil)
 	s.expectSummary("paused by the operator", "")
 	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(0)})
 	s.pass(100 * day)
 	s.expect(s.anna, lookup.StepDeferred, 1)
 	s.expect(s.bo, lookup.StepNone, 0)
 	s.expectSummary("need a payment: 2", "steps that are due (accounts: 2)")
-	s.is(s.ResumeErasure(s.ctx), nil)
+	s.is(s.Closures.ResumeErasure(s.ctx), nil)
 	s.pass(0)
 	s.expect(s.anna, lookup.StepClosed, 2)
 	s.expect(s.bo, lookup.StepReminder, 1)
@@ -223,11 +223,11 @@ func TestPauseStopsStepsOfNonPayment(t *testing.T) {
 // A suspended user cannot read the mails of non-payment.
 func TestSuspensionStopsStepsOfNonPayment(t *testing.T) {
 	s := newShop(t)
-	s.is(s.SuspendAccount(s.ctx, anna, true), nil)
+	s.is(s.Accounts.SuspendAccount(s.ctx, anna, true), nil)
 	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
 	s.pass(100 * day)
 	s.expect(s.anna, lookup.StepDeferred, 1)
-	s.is(s.ResumeAccount(s.ctx, anna, true), nil)
+	s.is(s.Accounts.ResumeAccount(s.ctx, anna, true), nil)
 	s.pass(0)
 	s.pass(30*day - time.Hour)
 	s.expect(s.anna, lookup.StepDeferred, 2)
@@ -239,11 +239,11 @@ func TestRestoreAnnouncesErasureAgain(t *testing.T) {
 	s := newShop(t)
 	s.closeUnpaid()
 	s.incarnation = "restored"
-	s.is(s.setPause(s.ctx, lookup.PausedByRestore), nil)
+	s.is(s.Closures.setPause(s.ctx, lookup.PausedByRestore), nil)
 	s.pass(100 * day)
 	s.expect(s.anna, lookup.StepClosed, 1)
 	s.expectSummary("wait for their erasure: 1", "paused since a restore")
-	s.is(s.ResumeErasure(s.ctx), nil)
+	s.is(s.Closures.ResumeErasure(s.ctx), nil)
 	s.pass(0)
 	s.pass(7*day - time.Hour)
 	s.expect(s.anna, lookup.StepClosed, 2)
@@ -255,7 +255,7 @@ func TestRestoreAnnouncesErasureAgain(t *testing.T) {
 func TestErasureNeedsPostmaster(t *testing.T) {
 	for advice, restrict := range map[string]func(*shop){
 		"altmail domain postmaster": func(s *shop) { s.close("postmaster@example.org", true) },
-		"altmail account resume":    func(s *shop) { s.is(s.SuspendAccount(s.ctx, "postmaster@example.org", true), nil) },
+		"altmail account resume":    func(s *shop) { s.is(s.Accounts.SuspendAccount(s.ctx, "postmaster@example.org", true), nil) },
 		"altmail account sending": func(s *shop) {
 			s.is(s.Commit.SetSending(s.ctx, s.root, nil, new(true)), nil)
 		},
@@ -266,7 +266,7 @@ func TestErasureNeedsPostmaster(t *testing.T) {
 			s.close(anna, false)
 			for range 2 {
 				s.store.Advance(8 * day)
-				_, err := s.Sweep(s.ctx)
+				_, err := s.Sweeper.Sweep(s.ctx)
 				if err == nil {
 					t.Error("the sweep reports no failure")
 				}
@@ -284,7 +284,7 @@ func TestSweepPassesDeferredAccount(t *testing.T) {
 	s.setTerms(bo, TermsChange{PaidUntil: "2001-01-01"})
 	s.close(anna, false)
 	s.store.Solo(s.store.Open(s.bo).Group()).Before(func(cluster.Proposal) error { return commit.ErrDeferred })
-	s.is(dropValue(s.Sweep(s.ctx)), commit.ErrDeferred)
+	s.is(dropValue(s.Sweeper.Sweep(s.ctx)), commit.ErrDeferred)
 	s.expect(s.anna, lookup.StepClosed, 1)
 }
 
@@ -313,20 +313,20 @@ func (q *fullQueue) queueMail(op cluster.OpID) error {
 // The operator, and a user who forwards all mail, see only the notice that passes the queue.
 func TestErasureWaitsForQueuedNotice(t *testing.T) {
 	for name, prepare := range map[string]func(*shop){
-		"forward": func(s *shop) { s.is(s.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil) },
+		"forward": func(s *shop) { s.is(s.Addresses.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil) },
 		"contact": func(s *shop) { s.policy.Contact = "operator@far.example" },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShop(t)
 			prepare(s)
 			q := &fullQueue{answers: map[cluster.OpID]error{}}
-			s.Relay = func(_ context.Context, op cluster.OpID, _ *lookup.Account, _ []byte, _ []string) error {
+			s.Notifier.Relay = func(_ context.Context, op cluster.OpID, _ *lookup.Account, _ []byte, _ []string) error {
 				return q.queueMail(op)
 			}
-			s.Alert = func(_ context.Context, op cluster.OpID, _, _, _ string) error { return q.queueMail(op) }
+			s.Notifier.Alert = func(_ context.Context, op cluster.OpID, _, _, _ string) error { return q.queueMail(op) }
 			s.close(anna, false)
 			for range 2 {
-				s.is(dropValue(s.Sweep(s.ctx)), mailstore.ErrOverQuota)
+				s.is(dropValue(s.Sweeper.Sweep(s.ctx)), mailstore.ErrOverQuota)
 				s.store.Advance(8 * day)
 			}
 			q.hasRoom = true
@@ -342,14 +342,14 @@ func TestErasureWaitsForQueuedNotice(t *testing.T) {
 // The operator's mail said that the account is kept, and the user's mail failed.
 func TestOperatorHearsOfLaterErasure(t *testing.T) {
 	s := newShop(t)
-	s.is(s.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil)
-	s.Relay = func(context.Context, cluster.OpID, *lookup.Account, []byte, []string) error {
+	s.is(s.Addresses.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil)
+	s.Notifier.Relay = func(context.Context, cluster.OpID, *lookup.Account, []byte, []string) error {
 		return mailstore.ErrOverQuota
 	}
 	s.policy.UndoClose = 0
 	s.close(anna, false)
-	s.is(dropValue(s.Sweep(s.ctx)), mailstore.ErrOverQuota)
-	s.Relay, s.policy.UndoClose = nil, 7*day
+	s.is(dropValue(s.Sweeper.Sweep(s.ctx)), mailstore.ErrOverQuota)
+	s.Notifier.Relay, s.policy.UndoClose = nil, 7*day
 	s.pass(0)
 	s.expect(s.root, lookup.StepNone, 2)
 	s.expect(s.anna, lookup.StepClosed, 2)

@@ -88,7 +88,7 @@ func (f expiryFacts) wasRestored() bool {
 }
 
 // readExpiryFacts returns the facts about a folder as this node knows them. It opens no keys.
-func (s *Service) readExpiryFacts(
+func (s *Sweeper) readExpiryFacts(
 	now conditions, id mailstore.AccountID, folder expiringFolder, plan lookup.Plan, settings lookup.FolderSettings,
 ) (expiryFacts, error) {
 	f := expiryFacts{Expiry: *folder.findExpiry(&settings), after: folder.findInPlan(plan), conditions: now}
@@ -116,7 +116,7 @@ func (s *Service) readExpiryFacts(
 
 // listExpiringPlans returns the plan of each account whose plan lets messages expire. If some terms
 // are damaged, it returns the others with the error.
-func (s *Service) listExpiringPlans() (map[mailstore.AccountID]lookup.Plan, error) {
+func (s *Sweeper) listExpiringPlans() (map[mailstore.AccountID]lookup.Plan, error) {
 	plans, err := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 	if err != nil {
 		return nil, err
@@ -137,8 +137,8 @@ func (s *Service) listExpiringPlans() (map[mailstore.AccountID]lookup.Plan, erro
 }
 
 // findExpiryChores returns the work for all folders in which expiry has something to do.
-func (s *Service) findExpiryChores() ([]chore, error) {
-	now, err := s.readConditions()
+func (s *Sweeper) findExpiryChores() ([]chore, error) {
+	now, err := s.Settings.readConditions()
 	if err != nil {
 		return nil, err
 	}
@@ -172,7 +172,7 @@ func (s *Service) findExpiryChores() ([]chore, error) {
 }
 
 // expireFolder does what is due in one folder. Any node may call it at any time.
-func (s *Service) expireFolder(ctx context.Context, id mailstore.AccountID, folder expiringFolder) error {
+func (s *Sweeper) expireFolder(ctx context.Context, id mailstore.AccountID, folder expiringFolder) error {
 	for range expiryPieces {
 		more, err := s.advanceExpiry(ctx, id, folder)
 		if err != nil || !more {
@@ -184,7 +184,7 @@ func (s *Service) expireFolder(ctx context.Context, id mailstore.AccountID, fold
 
 // advanceExpiry takes one action in a folder, and reports whether it has expunged messages. It reads
 // the pause, the plan and the settings linearizably first.
-func (s *Service) advanceExpiry(ctx context.Context, id mailstore.AccountID, folder expiringFolder) (bool, error) {
+func (s *Sweeper) advanceExpiry(ctx context.Context, id mailstore.AccountID, folder expiringFolder) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	// An outage must be counted before anything expires, and the sweep may not have run since.
@@ -199,7 +199,7 @@ func (s *Service) advanceExpiry(ctx context.Context, id mailstore.AccountID, fol
 	var facts expiryFacts
 	var action expiryAction
 	err = commit.ChangeAccountRecord(ctx, s.Commit, id, lookup.RecordFolders, func(settings *lookup.FolderSettings) error {
-		now, err := s.readConditions()
+		now, err := s.Settings.readConditions()
 		if err != nil {
 			return err
 		}
@@ -236,7 +236,7 @@ func (s *Service) advanceExpiry(ctx context.Context, id mailstore.AccountID, fol
 
 // announceExpiry mails the user the time of next, and then puts next into the settings. It does
 // neither while the mail would disturb an import. The mail names box, which may have been renamed.
-func (s *Service) announceExpiry(
+func (s *Sweeper) announceExpiry(
 	ctx context.Context, a *lookup.Account, folder expiringFolder, box mailstore.MailboxID,
 	next lookup.Expiry, settings *lookup.FolderSettings,
 ) error {
@@ -253,10 +253,10 @@ func (s *Service) announceExpiry(
 	text := fmt.Sprintf("In your account %s, a message is deleted when it has been in the folder \"%.*s\" for %s. "+
 		"For the messages that are there now, that time begins with this mail.\n"+
 		"\nTo keep a message, move it to another folder.\n", a.Address(), maxFolderName, mailbox.Name, after)
-	text += s.referToFolders("You can choose another time, or never,")
+	text += s.Settings.referToFolders("You can choose another time, or never,")
 	// The operation id follows from the record, so a repetition by any node stores no second mail.
 	op := deriveOp(fmt.Sprintln("expiry", a.ID(), folder.name, next.Known, next.Notices))
-	err = s.deliverAdvice(ctx, op, a, subject, text)
+	err = s.Notifier.deliverAdvice(ctx, op, a, subject, text)
 	if err != nil {
 		return err
 	}

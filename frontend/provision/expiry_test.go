@@ -13,7 +13,7 @@ import (
 func (s *shop) passAndExpire(d time.Duration, folder string, left uint32) {
 	s.Helper()
 	s.pass(d)
-	s.doChores(s.findExpiryChores)
+	s.doChores(s.Sweeper.findExpiryChores)
 	if got := s.readFolder(folder).Exists; got != left {
 		s.Fatalf("%s has %d messages, want %d", folder, got, left)
 	}
@@ -22,13 +22,13 @@ func (s *shop) passAndExpire(d time.Duration, folder string, left uint32) {
 // chooseExpiry sets the time of Anna's Trash, as she would.
 func (s *shop) chooseExpiry(after time.Duration) {
 	s.Helper()
-	s.is(s.SetOwnFolders(s.ctx, s.anna, FoldersChange{Trash: &ExpiryChoice{After: after}}), nil)
+	s.is(s.Mailboxes.SetOwnFolders(s.ctx, s.anna, FoldersChange{Trash: &ExpiryChoice{After: after}}), nil)
 }
 
 // setPlanExpiry gives Anna a plan with a time for Junk.
 func (s *shop) setPlanExpiry(after time.Duration) {
 	s.Helper()
-	s.is(dropValue(s.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { p.ExpireJunk = after })), nil)
+	s.is(dropValue(s.Plans.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { p.ExpireJunk = after })), nil)
 	s.setTerms(anna, TermsChange{Plan: "basic"})
 }
 
@@ -45,7 +45,7 @@ func TestExpiryIsOffByDefault(t *testing.T) {
 func TestExpiryCountsFromEntry(t *testing.T) {
 	s := newShop(t)
 	a := s.store.Open(s.anna)
-	s.is(s.SetUndeleteTime(s.ctx, a, new(3*day)), nil)
+	s.is(s.Mailboxes.SetUndeleteTime(s.ctx, a, new(3*day)), nil)
 	s.storeMail("Archive", 10)
 	s.storeMail("Junk", 10)
 	s.storeMail("Trash", 10)
@@ -61,7 +61,7 @@ func TestExpiryCountsFromEntry(t *testing.T) {
 	s.expectNotices(0)
 
 	// Undelete gives the message its whole time again.
-	s.is(dropValue(s.Undelete(s.ctx, a, UndeleteRequest{Since: time.Hour})), nil)
+	s.is(dropValue(s.Mailboxes.Undelete(s.ctx, a, UndeleteRequest{Since: time.Hour})), nil)
 	s.passAndExpire(29*day, "Trash", 1)
 	s.passAndExpire(2*day, "Trash", 0)
 }
@@ -90,10 +90,10 @@ func TestExpiryOfPlanIsAnnounced(t *testing.T) {
 	s.expectNotices(2)
 
 	// The user's "never" replaces the plan's time.
-	s.is(s.SetOwnFolders(s.ctx, s.anna, FoldersChange{Junk: &ExpiryChoice{}}), nil)
+	s.is(s.Mailboxes.SetOwnFolders(s.ctx, s.anna, FoldersChange{Junk: &ExpiryChoice{}}), nil)
 	s.storeMail("Junk", 10)
 	s.passAndExpire(100*day, "Junk", 1)
-	s.is(s.SetOwnFolders(s.ctx, s.anna, FoldersChange{Junk: &ExpiryChoice{FollowPlan: true}}), nil)
+	s.is(s.Mailboxes.SetOwnFolders(s.ctx, s.anna, FoldersChange{Junk: &ExpiryChoice{FollowPlan: true}}), nil)
 	s.passAndExpire(0, "Junk", 1)
 	s.passAndExpire(8*day, "Junk", 0)
 }
@@ -103,14 +103,14 @@ func TestPauseStopsExpiry(t *testing.T) {
 	s.chooseExpiry(day)
 	s.storeMail("Trash", 10)
 	s.pass(2 * day)
-	chores, err := s.findExpiryChores()
+	chores, err := s.Sweeper.findExpiryChores()
 	if err != nil || len(chores) != 1 {
 		t.Fatalf("%d chores, error %v", len(chores), err)
 	}
-	s.is(s.PauseErasure(s.ctx), nil)
+	s.is(s.Closures.PauseErasure(s.ctx), nil)
 	s.is(runChores(s.ctx, chores), nil)
 	s.passAndExpire(10*day, "Trash", 1)
-	s.is(s.ResumeErasure(s.ctx), nil)
+	s.is(s.Closures.ResumeErasure(s.ctx), nil)
 	s.passAndExpire(0, "Trash", 0)
 }
 
@@ -123,23 +123,23 @@ func TestExpiryWaitsForTheUser(t *testing.T) {
 		},
 		"closed": {
 			func(s *shop) { s.close(anna, false) },
-			func(s *shop) { s.is(s.ReopenAccount(s.ctx, anna, true), nil) },
+			func(s *shop) { s.is(s.Closures.ReopenAccount(s.ctx, anna, true), nil) },
 		},
 		"read-only during a pause": {
 			func(s *shop) {
-				s.is(s.PauseErasure(s.ctx), nil)
+				s.is(s.Closures.PauseErasure(s.ctx), nil)
 				s.setTerms(anna, TermsChange{Step: "read-only"})
 			},
 			func(s *shop) {
 				s.setTerms(anna, TermsChange{Step: None})
-				s.is(s.ResumeErasure(s.ctx), nil)
+				s.is(s.Closures.ResumeErasure(s.ctx), nil)
 			},
 		},
 		"restored": {
-			func(s *shop) { s.is(s.PauseErasure(s.ctx), nil) },
+			func(s *shop) { s.is(s.Closures.PauseErasure(s.ctx), nil) },
 			func(s *shop) {
 				s.incarnation = "restored"
-				s.is(s.ResumeErasure(s.ctx), nil)
+				s.is(s.Closures.ResumeErasure(s.ctx), nil)
 			},
 		},
 	} {
@@ -175,9 +175,9 @@ func TestExpiryWaitsAfterOutage(t *testing.T) {
 	s.storeMail("Trash", 10)
 	s.passAndExpire(0, "Trash", 1)
 
-	s.heartbeat.Store(nil) // as in a new process
+	s.Sweeper.heartbeat.Store(nil) // as in a new process
 	s.store.Advance(4 * day)
-	s.doChores(s.findExpiryChores)
+	s.doChores(s.Sweeper.findExpiryChores)
 	s.passAndExpire(2*day, "Trash", 1)
 	s.passAndExpire(2*day, "Trash", 0)
 
@@ -233,14 +233,14 @@ func TestExpirySurvivesLaggingTime(t *testing.T) {
 	s := newShop(t)
 	s.chooseExpiry(3 * day)
 	wall := s.store.Now().Add(10 * day)
-	s.WallClock = func() time.Time { return wall }
+	s.Settings.WallClock = func() time.Time { return wall }
 	s.storeMail("Trash", 10)
-	s.doChores(s.findExpiryChores)
+	s.doChores(s.Sweeper.findExpiryChores)
 
 	s.store.Advance(10 * day) // the operator confirms the time
-	s.WallClock = nil
+	s.Settings.WallClock = nil
 	s.is(s.Commit.AddDomain(s.ctx, "example.org"), nil)
-	s.doChores(s.findExpiryChores)
+	s.doChores(s.Sweeper.findExpiryChores)
 	if s.readFolder("Trash").Exists != 1 {
 		t.Fatal("a message expired that was deleted a moment ago")
 	}
@@ -254,7 +254,7 @@ func TestOwnChoiceCausesNoNotice(t *testing.T) {
 	s.passAndExpire(0, "Junk", 1)
 	s.expectNotices(1)
 	for _, choice := range []ExpiryChoice{{}, {FollowPlan: true}, {After: 365 * day}, {FollowPlan: true}} {
-		s.is(s.SetOwnFolders(s.ctx, s.anna, FoldersChange{Junk: &choice}), nil)
+		s.is(s.Mailboxes.SetOwnFolders(s.ctx, s.anna, FoldersChange{Junk: &choice}), nil)
 		s.passAndExpire(5*day, "Junk", 1)
 		s.expectNotices(1)
 	}

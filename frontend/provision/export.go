@@ -19,19 +19,19 @@ import (
 // are only ever added.
 var dataFiles = []struct {
 	name string
-	read func(*Service, context.Context, *lookup.Account, ExportLimit) (any, error)
+	read func(*Exporter, context.Context, *lookup.Account, ExportLimit) (any, error)
 }{
-	{"account.json", (*Service).exportFacts},
-	{"terms.json", (*Service).exportTerms},
-	{"logins.json", (*Service).exportAccess},
-	{"addresses.json", (*Service).exportAddresses},
-	{"mailboxes.json", (*Service).exportMailboxes},
-	{"shares.json", (*Service).exportShares},
-	{"scripts.json", (*Service).exportScripts},
-	{"deleted.json", (*Service).exportDeleted},
-	{"outgoing.json", (*Service).exportOutgoing},
-	{"trace.json", (*Service).exportTrace},
-	{"audit.json", (*Service).exportAudit},
+	{"account.json", (*Exporter).exportFacts},
+	{"terms.json", (*Exporter).exportTerms},
+	{"logins.json", (*Exporter).exportAccess},
+	{"addresses.json", (*Exporter).exportAddresses},
+	{"mailboxes.json", (*Exporter).exportMailboxes},
+	{"shares.json", (*Exporter).exportShares},
+	{"scripts.json", (*Exporter).exportScripts},
+	{"deleted.json", (*Exporter).exportDeleted},
+	{"outgoing.json", (*Exporter).exportOutgoing},
+	{"trace.json", (*Exporter).exportTrace},
+	{"audit.json", (*Exporter).exportAudit},
 }
 
 // A jsonList is written as an array, one element at a time. It must hold no view while it
@@ -67,7 +67,7 @@ func writeJSON(w io.Writer, value any) error {
 	return err
 }
 
-func (s *Service) exportFacts(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportFacts(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	info, err := s.Lookup.AccountByID(a.ID())
 	if err != nil {
 		return nil, err
@@ -100,7 +100,7 @@ func (s *Service) exportFacts(_ context.Context, a *lookup.Account, limit Export
 	if err != nil {
 		return nil, err
 	}
-	folders, err := s.DescribeFolders(a)
+	folders, err := s.Mailboxes.DescribeFolders(a)
 	if err != nil {
 		return nil, err
 	}
@@ -132,8 +132,8 @@ func (s *Service) exportFacts(_ context.Context, a *lookup.Account, limit Export
 	return facts, nil
 }
 
-func (s *Service) exportTerms(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
-	st, err := s.DescribeStanding(a)
+func (s *Exporter) exportTerms(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+	st, err := s.Terms.DescribeStanding(a)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +157,7 @@ func (s *Service) exportTerms(_ context.Context, a *lookup.Account, limit Export
 	return out, err
 }
 
-func (s *Service) exportTrace(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportTrace(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	keep := s.Commit.TraceFor()
 	if keep == 0 {
 		return []TraceEvent{}, nil
@@ -170,7 +170,7 @@ func (s *Service) exportTrace(ctx context.Context, a *lookup.Account, limit Expo
 	}), nil
 }
 
-func (s *Service) exportAccess(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportAccess(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	if s.ExportAccess == nil {
 		return object{}, nil
 	}
@@ -197,12 +197,12 @@ func exportAnnotations(a *lookup.Account, box mailstore.MailboxID, limit ExportL
 	return out, nil
 }
 
-func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportAddresses(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	info, err := s.Lookup.AccountByID(a.ID())
 	if err != nil {
 		return nil, err
 	}
-	aliases, err := s.DescribeAliases(ctx, info)
+	aliases, err := s.Addresses.DescribeAliases(ctx, info)
 	if err != nil {
 		return nil, err
 	}
@@ -239,7 +239,7 @@ func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account, limit 
 }
 
 // forEachAccount calls fn for those of the accounts that are not closed.
-func (s *Service) forEachAccount(ctx context.Context, ids []mailstore.AccountID, fn func(*lookup.Account) error) error {
+func (s *Exporter) forEachAccount(ctx context.Context, ids []mailstore.AccountID, fn func(*lookup.Account) error) error {
 	for _, id := range ids {
 		a, err := s.Lookup.Open(ctx, id)
 		if errors.Is(err, mailstore.ErrNoAccount) {
@@ -258,7 +258,7 @@ func (s *Service) forEachAccount(ctx context.Context, ids []mailstore.AccountID,
 // specialUses names the bits of mailstore.Mailbox.SpecialUse, the lowest first.
 var specialUses = []string{`\All`, `\Archive`, `\Drafts`, `\Flagged`, `\Junk`, `\Sent`, `\Trash`}
 
-func (s *Service) exportMailboxes(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportMailboxes(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	boxes, _, err := a.Mailboxes()
 	if err != nil {
 		return nil, err
@@ -305,7 +305,7 @@ func listSpecialUses(use mailstore.SpecialUse) []string {
 
 // exportShares lists the mailboxes that the account shares, and those of others that its user
 // may see.
-func (s *Service) exportShares(ctx context.Context, a *lookup.Account, _ ExportLimit) (any, error) {
+func (s *Exporter) exportShares(ctx context.Context, a *lookup.Account, _ ExportLimit) (any, error) {
 	users, err := s.Lookup.SharesOf(a.ID())
 	if err != nil {
 		return nil, err
@@ -349,7 +349,7 @@ func addShares(add func(any) error, owner, user, viewer *lookup.Account) error {
 }
 
 // exportScripts lists every stored version of the Sieve scripts.
-func (s *Service) exportScripts(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportScripts(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	if limit.IsSet() {
 		return nil, nil
 	}
@@ -378,16 +378,16 @@ func (s *Service) exportScripts(_ context.Context, a *lookup.Account, limit Expo
 	return out, nil
 }
 
-func (s *Service) exportDeleted(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportDeleted(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	if limit.hasDays() {
 		return nil, nil
 	}
-	deleted, err := s.ListDeleted(ctx, a)
+	deleted, err := s.Mailboxes.ListDeleted(ctx, a)
 	return append([]DeletedMailbox{}, deleted.Mailboxes...), err
 }
 
 // exportOutgoing lists the queued and the finished mail to the outside.
-func (s *Service) exportOutgoing(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportOutgoing(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	return jsonList(func(add func(any) error) error {
 		return s.Lookup.Queue(ctx, lookup.QueueFilter{Account: a.ID(), History: true}, func(e *lookup.Entry) error {
 			created := time.UnixMilli(int64(e.Created)).UTC()
@@ -419,7 +419,7 @@ func (s *Service) exportOutgoing(ctx context.Context, a *lookup.Account, limit E
 
 // exportAudit lists the audit records about the account. It selects them by id, because an
 // address may have had another owner, and does not name the operators.
-func (s *Service) exportAudit(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportAudit(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
 	return jsonList(func(add func(any) error) error {
 		var after uint64
 		for {
@@ -445,7 +445,7 @@ const auditPageSize = 1000
 
 // readAuditPage returns an account's audit records that follow the number after, and the number of
 // the last record that it has read.
-func (s *Service) readAuditPage(
+func (s *Exporter) readAuditPage(
 	ctx context.Context, account mailstore.AccountID, after uint64, limit ExportLimit,
 ) (page []object, last uint64, err error) {
 	err = s.Audit.List(ctx, after, func(r *audit.Record) bool {

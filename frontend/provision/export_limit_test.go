@@ -23,7 +23,7 @@ import (
 // word "secret".
 type exportFixture struct {
 	t       *testing.T
-	service *Service
+	service *Rules
 	account *lookup.Account
 }
 
@@ -37,11 +37,11 @@ func (f *exportFixture) must(err error) {
 func newExportFixture(t *testing.T) *exportFixture {
 	st := storetest.NewWith(t, storetest.Options{TraceFor: func() time.Duration { return time.Hour }})
 	log := st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
-	s := &Service{Lookup: st.Lookup, Commit: st.Commit, Audit: log}
+	s := New(Config{Lookup: st.Lookup, Commit: st.Commit, Audit: log})
 	ctx, anna := t.Context(), st.Account("anna@example.org", "pw")
 	f := &exportFixture{t: t, service: s, account: anna}
 
-	f.must(s.SetUndeleteTime(ctx, anna, new(time.Hour)))
+	f.must(s.Mailboxes.SetUndeleteTime(ctx, anna, new(time.Hour)))
 	kept := f.fillMailbox("Kept")
 	f.fillMailbox("Gone")
 	f.must(st.Commit.Delete(ctx, anna, "Gone"))
@@ -51,7 +51,7 @@ func newExportFixture(t *testing.T) *exportFixture {
 		_, err := st.Commit.SetMetadata(ctx, anna, box, []commit.MetadataChange{comment})
 		f.must(err)
 	}
-	_, err := s.SetAlias(ctx, anna.Address(), new("secret note"), nil)
+	_, err := s.Addresses.SetAlias(ctx, anna.Address(), new("secret note"), nil)
 	f.must(err)
 	f.must(log.Write(ctx, audit.Event{Verb: "account passwd", Account: anna.ID()}))
 
@@ -96,7 +96,7 @@ func (f *exportFixture) exportFiles(since, until string, metadataOnly bool) map[
 	limit, err := ParseExportLimit(since, until, metadataOnly)
 	f.must(err)
 	files := map[string]*strings.Builder{}
-	_, err = f.service.WriteData(f.t.Context(), f.account, limit, func(name string) (io.Writer, error) {
+	_, err = f.service.Exporter.WriteData(f.t.Context(), f.account, limit, func(name string) (io.Writer, error) {
 		files[name] = &strings.Builder{}
 		return files[name], nil
 	})

@@ -9,6 +9,15 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
+// Mailboxes holds the rules for Trash and Junk, deleted mail and a user's preferences.
+type Mailboxes struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+
+	Settings  *Settings
+	Directory *Directory
+}
+
 // Folders describes what happens to the mail in an account's Trash and Junk.
 type Folders struct {
 	Trash, Junk FolderExpiry
@@ -36,7 +45,7 @@ type ExpiryChoice struct {
 }
 
 // DescribeFolders returns an account's settings for Trash and Junk, as this node knows them.
-func (s *Service) DescribeFolders(a *lookup.Account) (Folders, error) {
+func (s *Mailboxes) DescribeFolders(a *lookup.Account) (Folders, error) {
 	allowed, err := a.ReadAllowance()
 	if err != nil {
 		return Folders{}, err
@@ -60,15 +69,15 @@ func (s *Service) DescribeFolders(a *lookup.Account) (Folders, error) {
 
 // SetFolders changes an account's settings for Trash and Junk, for the operator. A new or shorter
 // time is mailed to the user, and counts from that mail.
-func (s *Service) SetFolders(ctx context.Context, id mailstore.AccountID, ch FoldersChange) error {
+func (s *Mailboxes) SetFolders(ctx context.Context, id mailstore.AccountID, ch FoldersChange) error {
 	return s.changeFolders(ctx, id, ch, nil)
 }
 
 // SetOwnFolders is SetFolders for the account's user. It causes no mail, because no sending limit
 // would stop that from being forwarded. A time that the user chooses applies at once, also to the
 // messages that are in the folder already. The plan's time counts from now.
-func (s *Service) SetOwnFolders(ctx context.Context, id mailstore.AccountID, ch FoldersChange) error {
-	a, _, err := s.openOwn(ctx, id)
+func (s *Mailboxes) SetOwnFolders(ctx context.Context, id mailstore.AccountID, ch FoldersChange) error {
+	a, _, err := s.Directory.openOwn(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -81,7 +90,7 @@ func (s *Service) SetOwnFolders(ctx context.Context, id mailstore.AccountID, ch 
 
 // changeFolders commits a change. usersPlan is the account's plan if its user makes the change, and
 // otherwise nil.
-func (s *Service) changeFolders(
+func (s *Mailboxes) changeFolders(
 	ctx context.Context, id mailstore.AccountID, ch FoldersChange, usersPlan *lookup.Plan,
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -99,14 +108,14 @@ func (s *Service) changeFolders(
 }
 
 // applyExpiryChoice records the choice for a folder, unless it is nil or the present one.
-func (s *Service) applyExpiryChoice(
+func (s *Mailboxes) applyExpiryChoice(
 	settings *lookup.FolderSettings, folder expiringFolder, choice *ExpiryChoice, usersPlan *lookup.Plan,
 ) error {
 	e := folder.findExpiry(settings)
 	if choice == nil || choice.isInForce(*e) {
 		return nil
 	}
-	now, err := s.readConditions()
+	now, err := s.Settings.readConditions()
 	if err != nil {
 		return err
 	}

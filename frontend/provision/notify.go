@@ -6,17 +6,39 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
+
+// Notifier mails the provider's notices to users and to the operator.
+type Notifier struct {
+	Lookup  *lookup.Reader
+	Commit  *commit.Writer
+	Domains *domain.Service
+	Log     *slog.Logger
+	// Relay, if set, signs a warning and queues it for an account's outside targets, once for each op.
+	// No limit stops it, so it is not for notices that a user can cause at will.
+	Relay func(ctx context.Context, op cluster.OpID, a *lookup.Account, raw []byte, to []string) error
+	// ListRedirects, if set, returns where an account's Sieve script would redirect a notice.
+	ListRedirects func(context.Context, *lookup.Account, *commit.Message) ([]string, error)
+	// Alert mails the operator at Policy.Contact, once for each op. It is needed if there is one.
+	Alert func(ctx context.Context, op cluster.OpID, contact, subject, text string) error
+
+	Settings *Settings
+
+	replacedOps sync.Map // see queueNotice; emptied when a sweep has left nothing to repeat
+}
 
 // deriveOp returns the operation id of a notice, which is the same at every node and attempt.
 func deriveOp(id string) cluster.OpID {
@@ -28,16 +50,16 @@ func deriveOp(id string) cluster.OpID {
 const noticePrefix = "Return-Path: <>\r\n"
 
 // composeNotice returns a mail from the postmaster of the provider's domain, or else of the fallback.
-func (s *Service) composeNotice(fallback, to, subject, text string) (commit.Message, error) {
-	now := s.findWaitStart()
-	domain := cmp.Or(s.Domains.DescribeProvider().Domain, fallback)
+func (s *Notifier) composeNotice(fallback, to, subject, text string) (commit.Message, error) {
+	now := s.Settings.findWaitStart()
+	from := cmp.Or(s.Domains.DescribeProvider().Domain, fallback)
 	oneLine := strings.Join(strings.Fields(subject), " ")
-	return ingest.Message(sieve.ComposeNotice(s.DescribeBrand(), domain, to, oneLine, text, now))
+	return ingest.Message(sieve.ComposeNotice(s.Settings.DescribeBrand(), from, to, oneLine, text, now))
 }
 
 // NotifyUser puts a mail from the postmaster into an account's INBOX, whatever its quota, step
 // and Sieve script. The mail is not forwarded.
-func (s *Service) NotifyUser(ctx context.Context, id mailstore.AccountID, subject, text string) error {
+func (s *Notifier) NotifyUser(ctx context.Context, id mailstore.AccountID, subject, text string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a, err := s.Lookup.Open(ctx, id)
@@ -51,7 +73,7 @@ func (s *Service) NotifyUser(ctx context.Context, id mailstore.AccountID, subjec
 // node knows it. Notices to the operator go through that account, and one that is held there
 // announces nothing. A restriction never blocks its own notice (H28). It is also the sender of
 // notices to forwarding targets.
-func (s *Service) checkPostmaster(ctx context.Context) error {
+func (s *Notifier) checkPostmaster(ctx context.Context) error {
 	postmaster, err := s.Lookup.Postmaster()
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return mailstore.NewError(err, "there is no default postmaster; choose one: altmail domain postmaster ADDRESS")
@@ -80,11 +102,11 @@ func (s *Service) checkPostmaster(ctx context.Context) error {
 
 // NotifyOperator mails a notice to Policy.Contact, or without one to the default postmaster, once
 // for each id.
-func (s *Service) NotifyOperator(ctx context.Context, id, subject, text string) error {
+func (s *Notifier) NotifyOperator(ctx context.Context, id, subject, text string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	op := deriveOp(id)
-	contact := s.readPolicy().Contact
+	contact := s.Settings.readPolicy().Contact
 	if contact != "" {
 		return s.queueNotice(op, func(op cluster.OpID) error { return s.Alert(ctx, op, contact, subject, text) })
 	}
@@ -102,7 +124,7 @@ func (s *Service) NotifyOperator(ctx context.Context, id, subject, text string) 
 // listNoticeTargets returns the addresses to which an account passes on a mail for its main address,
 // by forwarding or by Sieve. It fails if a notice cannot be sent to them. The targets of aliases are
 // left out, because they may be other people, who must not learn the alias's owner.
-func (s *Service) listNoticeTargets(ctx context.Context, a *lookup.Account, notice *commit.Message) ([]string, error) {
+func (s *Notifier) listNoticeTargets(ctx context.Context, a *lookup.Account, notice *commit.Message) ([]string, error) {
 	forwards, err := a.Forwards(a.Address())
 	if err != nil {
 		return nil, err
@@ -126,7 +148,7 @@ func (s *Service) listNoticeTargets(ctx context.Context, a *lookup.Account, noti
 
 // deliverNotice stores a notice, once for each op. With forward, it also goes where the account
 // passes on its mail, because the user may never look into the INBOX.
-func (s *Service) deliverNotice(
+func (s *Notifier) deliverNotice(
 	ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string, forward bool,
 ) error {
 	m, err := s.composeNotice(lookup.RecipientDomain(a.Address()), "<"+a.Address()+">", subject, text)
@@ -149,7 +171,7 @@ func (s *Service) deliverNotice(
 
 // deliverAdvice is deliverNotice with forward, for a notice that must not wait for the queue or the
 // default postmaster. If it cannot be forwarded, it is only in the INBOX.
-func (s *Service) deliverAdvice(ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string) error {
+func (s *Notifier) deliverAdvice(ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string) error {
 	m, err := s.composeNotice(lookup.RecipientDomain(a.Address()), "<"+a.Address()+">", subject, text)
 	if err != nil {
 		return err
@@ -171,13 +193,13 @@ func (s *Service) deliverAdvice(ctx context.Context, op cluster.OpID, a *lookup.
 }
 
 // storeNotice puts a notice into an account's INBOX, once for each op.
-func (s *Service) storeNotice(ctx context.Context, op cluster.OpID, a *lookup.Account, m *commit.Message) error {
+func (s *Notifier) storeNotice(ctx context.Context, op cluster.OpID, a *lookup.Account, m *commit.Message) error {
 	inbox := []commit.Recipient{{Account: a.ID(), Prefix: []byte(noticePrefix)}}
 	return s.Commit.Deliver(ctx, op, m, inbox)[0]
 }
 
 // forwardNotice queues a notice for an account's targets, if there are any, once for each op.
-func (s *Service) forwardNotice(
+func (s *Notifier) forwardNotice(
 	ctx context.Context, op cluster.OpID, a *lookup.Account, m *commit.Message, targets []string,
 ) error {
 	if len(targets) == 0 || s.Relay == nil {
@@ -193,7 +215,7 @@ func (s *Service) forwardNotice(
 // queueNotice calls queue with an operation id for the notice that op names. A mail group answers
 // a repeated id as before (R13), so after a refusal the next attempt gets a new one. Only this
 // process knows that id; at worst, another node queues the notice a second time.
-func (s *Service) queueNotice(op cluster.OpID, queue func(cluster.OpID) error) error {
+func (s *Notifier) queueNotice(op cluster.OpID, queue func(cluster.OpID) error) error {
 	attempt := op
 	replaced, ok := s.replacedOps.Load(op)
 	if ok {
@@ -205,3 +227,7 @@ func (s *Service) queueNotice(op cluster.OpID, queue func(cluster.OpID) error) e
 	}
 	return err
 }
+
+// forgetAttempts drops the operation ids that replace those of refused notices. Call it when no
+// notice is left to repeat.
+func (s *Notifier) forgetAttempts() { s.replacedOps.Clear() }

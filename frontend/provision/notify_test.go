@@ -13,7 +13,7 @@ func TestNoticeNamesProvider(t *testing.T) {
 	s := newShop(t)
 	for _, name := range []string{`A" <evil@example.com>, "B`, strings.Repeat("郵", 33)} {
 		s.policy.Provider = Provider{Name: name, TermsURL: "https://example.org/?a=" + strings.Repeat("b", 200)}
-		notice, err := s.composeNotice("example.org", "<"+anna+">", "Subject", "Text.\n")
+		notice, err := s.Notifier.composeNotice("example.org", "<"+anna+">", "Subject", "Text.\n")
 		s.is(err, nil)
 		m, err := mail.ReadMessage(bytes.NewReader(notice.Raw))
 		s.is(err, nil)
@@ -38,7 +38,7 @@ func TestRepeatedNoticeWithOtherFooterIsStoredOnce(t *testing.T) {
 	s := newShop(t)
 	for _, name := range []string{"Old", "A new and longer name"} {
 		s.policy.Provider.Name = name
-		s.is(s.deliverNotice(s.ctx, deriveOp("one"), s.store.Open(s.anna), "Subject", "Text.", true), nil)
+		s.is(s.Notifier.deliverNotice(s.ctx, deriveOp("one"), s.store.Open(s.anna), "Subject", "Text.", true), nil)
 	}
 	s.expectNotices(1)
 	s.store.Check()

@@ -101,8 +101,8 @@ type Offer struct {
 
 // ListOffers returns the plans for sale as this node knows them, the smallest first. There are none
 // while billing is off, because their payments would reach no account.
-func (s *Service) ListOffers() ([]Offer, error) {
-	isOn, err := s.IsBillingOn()
+func (s *Plans) ListOffers() ([]Offer, error) {
+	isOn, err := s.Settings.IsBillingOn()
 	if err != nil || !isOn {
 		return nil, err
 	}
@@ -133,19 +133,19 @@ type Checkout struct {
 
 // DescribeCheckout returns where to pay for an account with some terms, from this node's state. It offers
 // nothing that would be paid twice, nor to an account that has no last paid day.
-func (s *Service) DescribeCheckout(id mailstore.AccountID, t lookup.Terms) (Checkout, error) {
+func (s *Plans) DescribeCheckout(id mailstore.AccountID, t lookup.Terms) (Checkout, error) {
 	offers, err := s.ListOffers()
 	if err != nil {
 		return Checkout{}, err
 	}
 	var out Checkout
-	provider := s.readPolicy().Provider
+	provider := s.Settings.readPolicy().Provider
 	if t.Renews || (len(offers) > 0 && t.Customer != "") {
 		out.ManageURL = provider.PaymentURL
 	} else if len(offers) == 0 {
 		out.PayURL = provider.PaymentURL
 	}
-	now, _ := s.readClock()
+	now, _ := s.Settings.readClock()
 	isDue := t.IsPending() || t.Unpaid.Step != lookup.StepNone
 	if !isDue && t.PaidUntil.IsZero() {
 		return Checkout{ManageURL: out.ManageURL}, nil
@@ -183,7 +183,7 @@ func addReference(link, reference string) string {
 
 // DeriveReference returns the text by which a payment names an account: its id, and a keyed hash of
 // that. Without the hash, anybody who knows an id could change that account's plan by paying for another.
-func (s *Service) DeriveReference(id mailstore.AccountID) (string, error) {
+func (s *Plans) DeriveReference(id mailstore.AccountID) (string, error) {
 	// No address has a space, so this is never the hash of one.
 	hash, err := s.Lookup.AddressHash("payment reference " + id.String())
 	if err != nil {
@@ -194,7 +194,7 @@ func (s *Service) DeriveReference(id mailstore.AccountID) (string, error) {
 
 // ResolveReference returns the account of a result of DeriveReference, which may be erased. For any
 // other text it returns 0.
-func (s *Service) ResolveReference(reference string) (mailstore.AccountID, error) {
+func (s *Plans) ResolveReference(reference string) (mailstore.AccountID, error) {
 	const idDigits = 16
 	id, err := strconv.ParseUint(reference[:min(idDigits, len(reference))], 16, 64)
 	if err != nil {
@@ -211,7 +211,7 @@ func (s *Service) ResolveReference(reference string) (mailstore.AccountID, error
 }
 
 // explainPayment returns the paragraphs of a notice that say where to pay for an account.
-func (s *Service) explainPayment(id mailstore.AccountID, t lookup.Terms) (string, error) {
+func (s *Plans) explainPayment(id mailstore.AccountID, t lookup.Terms) (string, error) {
 	checkout, err := s.DescribeCheckout(id, t)
 	if err != nil {
 		return "", err
@@ -229,13 +229,13 @@ func (s *Service) explainPayment(id mailstore.AccountID, t lookup.Terms) (string
 		}
 		b.WriteString(describeOffer(checkout.Offers[0]))
 	}
-	if page := s.findPageIfOn(); page != "" && len(checkout.Offers) > 0 {
+	if page := s.Settings.findPageIfOn(); page != "" && len(checkout.Offers) > 0 {
 		fmt.Fprintf(&b, "\nYou also find the links for paying when you log in to your account:\n%s\n", page)
 	}
 	if b.Len() > 0 {
 		return b.String(), nil
 	}
-	return "\nTo pay, " + s.referToSupport() + "\n", nil
+	return "\nTo pay, " + s.Settings.referToSupport() + "\n", nil
 }
 
 // describeOffer returns the paragraphs of a notice with the links of an offer.
@@ -259,15 +259,15 @@ func (o Offer) DescribePeriod() string {
 }
 
 // explainRenewal returns the paragraph of a notice about a closed account whose subscription goes on, or "".
-func (s *Service) explainRenewal(t lookup.Terms) string {
+func (s *Plans) explainRenewal(t lookup.Terms) string {
 	if !t.Renews {
 		return ""
 	}
 	const text = "\nYour subscription still renews, because closing the account does not cancel it. "
-	if manage := s.readPolicy().Provider.PaymentURL; manage != "" {
+	if manage := s.Settings.readPolicy().Provider.PaymentURL; manage != "" {
 		return text + "Cancel it here:\n" + manage + "\n"
 	}
-	return text + "To cancel it, " + s.referToSupport() + "\n"
+	return text + "To cancel it, " + s.Settings.referToSupport() + "\n"
 }
 
 // ErrNotPayable means that an account is not closed for lack of a payment, or is also suspended.
@@ -286,7 +286,7 @@ type DuePayment struct {
 
 // DescribeDuePayment returns how a closed account's user can pay, from this node's state, or ErrNotPayable.
 // The caller has checked that user's password.
-func (s *Service) DescribeDuePayment(ctx context.Context, id mailstore.AccountID) (DuePayment, error) {
+func (s *Plans) DescribeDuePayment(ctx context.Context, id mailstore.AccountID) (DuePayment, error) {
 	info, err := s.Lookup.AccountByID(id)
 	if err != nil {
 		return DuePayment{}, err
@@ -322,7 +322,7 @@ func (s *Service) DescribeDuePayment(ctx context.Context, id mailstore.AccountID
 }
 
 // ReadCheckout returns where the user of an open account can pay.
-func (s *Service) ReadCheckout(a *lookup.Account) (Checkout, error) {
+func (s *Plans) ReadCheckout(a *lookup.Account) (Checkout, error) {
 	t, err := a.ReadTerms()
 	if err != nil {
 		return Checkout{}, err

@@ -27,7 +27,7 @@ type knownHeartbeat struct {
 
 // measureHeartbeatAge returns how long ago a heartbeat was written. It uses the monotonic clock if
 // it can, so that a jump of the wall clock is not taken for an outage (H21).
-func (s *Service) measureHeartbeatAge(h heartbeat, now time.Time) time.Duration {
+func (s *Sweeper) measureHeartbeatAge(h heartbeat, now time.Time) time.Duration {
 	known := s.heartbeat.Load()
 	if known != nil && known.at.Equal(h.At) {
 		return time.Since(known.written)
@@ -37,7 +37,7 @@ func (s *Service) measureHeartbeatAge(h heartbeat, now time.Time) time.Duration 
 
 // keepHeartbeat renews the heartbeat while this node leads, until ctx ends. It runs beside the
 // sweeps, because one of those may take longer than outageAfter.
-func (s *Service) keepHeartbeat(ctx context.Context, leads func() bool) {
+func (s *Sweeper) keepHeartbeat(ctx context.Context, leads func() bool) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -56,8 +56,8 @@ func (s *Service) keepHeartbeat(ctx context.Context, leads func() bool) {
 
 // renewHeartbeat records that the cluster works, and counts an outage if the last such record is
 // too old.
-func (s *Service) renewHeartbeat(ctx context.Context) error {
-	now := s.findWaitStart()
+func (s *Sweeper) renewHeartbeat(ctx context.Context) error {
+	now := s.Settings.findWaitStart()
 	last, err := lookup.ReadRecord[heartbeat](s.Lookup, recordHeartbeat)
 	if err != nil {
 		return err

@@ -12,11 +12,11 @@ import (
 // restartAfter lets time pass while no node runs, and sweeps in a new process.
 func (s *shop) restartAfter(outage time.Duration) {
 	s.Helper()
-	old := s.Service
-	s.Service = &Service{
-		Lookup: old.Lookup, Commit: old.Commit, Domains: old.Domains, Log: old.Log, Policy: old.Policy,
-		Clock: old.Clock, WallClock: old.WallClock, Clients: old.Clients,
-	}
+	old := s.Rules
+	s.Rules = New(Config{
+		Lookup: old.Lookup, Commit: old.Commit, Domains: old.Domains, Log: old.Log, Policy: old.Settings.Policy,
+		Clock: old.Settings.Clock, WallClock: old.Settings.WallClock, Clients: old.Directory.Clients,
+	})
 	s.pass(outage)
 }
 
@@ -71,12 +71,12 @@ func TestOutageWithoutRestart(t *testing.T) {
 func TestIdleClusterHasNoOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShop(t)
-		s.WallClock = time.Now
+		s.Settings.WallClock = time.Now
 		s.close(anna, false)
 		s.pass(0)
 		ctx, stop := context.WithTimeout(s.ctx, 3*outageAfter)
 		defer stop()
-		s.keepHeartbeat(ctx, func() bool { return true })
+		s.Sweeper.keepHeartbeat(ctx, func() bool { return true })
 		s.pass(0)
 		s.expect(s.anna, lookup.StepClosed, 1)
 	})
@@ -86,11 +86,11 @@ func TestIdleClusterHasNoOutage(t *testing.T) {
 func TestWaitBeginsByWallClock(t *testing.T) {
 	s := newShop(t)
 	lag := 40 * day
-	s.WallClock = func() time.Time { return s.store.Now().Add(lag) }
-	closed, err := s.CloseAccount(s.ctx, anna, true)
+	s.Settings.WallClock = func() time.Time { return s.store.Now().Add(lag) }
+	closed, err := s.Closures.CloseAccount(s.ctx, anna, true)
 	s.is(err, nil)
-	if closed.Erasure.Before(s.WallClock().Add(6 * day)) {
-		t.Errorf("at %v, the erasure is planned for %v", s.WallClock(), closed.Erasure)
+	if closed.Erasure.Before(s.Settings.WallClock().Add(6 * day)) {
+		t.Errorf("at %v, the erasure is planned for %v", s.Settings.WallClock(), closed.Erasure)
 	}
 	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
 	s.pass(0)
@@ -105,7 +105,7 @@ func TestWaitBeginsByWallClock(t *testing.T) {
 func TestClockFallingBackShortensNoWait(t *testing.T) {
 	s := newShop(t)
 	lag := 40 * day
-	s.WallClock = func() time.Time { return s.store.Now().Add(lag) }
+	s.Settings.WallClock = func() time.Time { return s.store.Now().Add(lag) }
 	s.closeUnpaid()
 	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
 	lag = 0
@@ -119,9 +119,9 @@ func TestClockFallingBackShortensNoWait(t *testing.T) {
 // The leader announces a close, so the clock of the node that took the command decides nothing.
 func TestCloseOnNodeWithWrongClock(t *testing.T) {
 	s := newShop(t)
-	s.WallClock = func() time.Time { return s.store.Now().AddDate(1, 0, 0) }
+	s.Settings.WallClock = func() time.Time { return s.store.Now().AddDate(1, 0, 0) }
 	s.close(anna, false)
-	s.WallClock = nil
+	s.Settings.WallClock = nil
 	s.pass(0)
 	s.expectErasureAfter(7 * day)
 }

@@ -33,8 +33,8 @@ type Pending struct {
 // ListPending returns the accounts that are closed, unpaid or preserved, by address, and why erasure is
 // paused (see lookup.Reader.ReadErasurePause). Accounts whose terms are damaged take no automatic step,
 // and are left out.
-func (s *Service) ListPending(ctx context.Context) (pending []Pending, pause string, err error) {
-	err = s.checkMajority(ctx)
+func (s *Closures) ListPending(ctx context.Context) (pending []Pending, pause string, err error) {
+	err = s.Directory.checkMajority(ctx)
 	if err != nil {
 		return nil, "", err
 	}
@@ -42,8 +42,8 @@ func (s *Service) ListPending(ctx context.Context) (pending []Pending, pause str
 }
 
 // readPending is ListPending from this node's state.
-func (s *Service) readPending() (pending []Pending, pause string, err error) {
-	now, err := s.readConditions()
+func (s *Closures) readPending() (pending []Pending, pause string, err error) {
+	now, err := s.Settings.readConditions()
 	if err != nil {
 		return nil, "", err
 	}
@@ -52,7 +52,7 @@ func (s *Service) readPending() (pending []Pending, pause string, err error) {
 		return nil, "", err
 	}
 	for id, t := range all {
-		isUnpaid := s.isUnpaid(now, id, t)
+		isUnpaid := s.Terms.isUnpaid(now, id, t)
 		if !isUnpaid && t.Closure.By == "" && !t.IsPreserved() {
 			continue
 		}
@@ -63,7 +63,7 @@ func (s *Service) readPending() (pending []Pending, pause string, err error) {
 		if len(i.Addresses) == 0 { // it was erased meanwhile
 			continue
 		}
-		outlook := s.findOutlook(now, i, t)
+		outlook := s.Terms.findOutlook(now, i, t)
 		if t.Closure.By != "" && t.IsPreserved() {
 			outlook = Outlook{Obstacle: explainPreservation(t)}
 		}
@@ -91,7 +91,7 @@ type erasureSummary struct {
 
 // SummarizeErasures returns the lines of cluster status about pending erasures, from this node's
 // state. Notes describe the usual course, and warnings need the operator.
-func (s *Service) SummarizeErasures(ctx context.Context) (notes, warnings []string) {
+func (s *Closures) SummarizeErasures(ctx context.Context) (notes, warnings []string) {
 	c := &s.summary
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -103,12 +103,12 @@ func (s *Service) SummarizeErasures(ctx context.Context) (notes, warnings []stri
 	return c.notes, c.warnings
 }
 
-func (s *Service) describeErasures(ctx context.Context) (notes, warnings []string) {
+func (s *Closures) describeErasures(ctx context.Context) (notes, warnings []string) {
 	pending, pause, err := s.readPending()
 	if err != nil {
 		return nil, []string{fmt.Sprintf("could not list the pending erasures: %v; try: altmail erasure list", err)}
 	}
-	notes, warnings = s.describePreservations(ctx, pending)
+	notes, warnings = s.Preservations.describePreservations(ctx, pending)
 	pending = slices.DeleteFunc(pending, func(p Pending) bool { return p.ClosedBy == "" && !p.isUnpaid })
 	var erasures []time.Time
 	var signUps, kept, unpaid, due, stuck int
@@ -149,7 +149,7 @@ func (s *Service) describeErasures(ctx context.Context) (notes, warnings []strin
 	defer cancel()
 	var postmasterErr error
 	if len(pending) > signUps {
-		postmasterErr = s.checkPostmaster(ctx)
+		postmasterErr = s.Notifier.checkPostmaster(ctx)
 	}
 	cannotNotify := errors.Is(postmasterErr, mailstore.ErrNoAddress) || errors.Is(postmasterErr, mailstore.ErrNotPermitted)
 	switch {

@@ -24,13 +24,22 @@ const (
 
 var planName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,39}$`)
 
+// Plans holds the rules for plans and their sale.
+type Plans struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+
+	Settings  *Settings
+	Directory *Directory
+}
+
 func newNoPlanError(name string) error {
 	return mailstore.NewError(mailstore.ErrBadName,
 		"there is no plan %.50q; see altmail plan list, or create it with altmail plan set", name)
 }
 
 // findPlan returns a plan as this node knows it.
-func (s *Service) findPlan(name string) (lookup.Plan, error) {
+func (s *Plans) findPlan(name string) (lookup.Plan, error) {
 	plans, err := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 	if err != nil {
 		return lookup.Plan{}, err
@@ -43,8 +52,8 @@ func (s *Service) findPlan(name string) (lookup.Plan, error) {
 }
 
 // ListPlans returns the plans and the number of accounts that have each.
-func (s *Service) ListPlans(ctx context.Context) (lookup.Plans, map[string]int, error) {
-	if err := s.checkMajority(ctx); err != nil {
+func (s *Plans) ListPlans(ctx context.Context) (lookup.Plans, map[string]int, error) {
+	if err := s.Directory.checkMajority(ctx); err != nil {
 		return nil, nil, err
 	}
 	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
@@ -58,14 +67,14 @@ func (s *Service) ListPlans(ctx context.Context) (lookup.Plans, map[string]int, 
 
 // SetPlan creates or changes a plan. A new plan begins with what accounts without a plan get.
 // SetPlan then updates the plan's accounts; Run completes that if it takes too long or fails.
-func (s *Service) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan)) (notes []string, err error) {
+func (s *Plans) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan)) (notes []string, err error) {
 	if !planName.MatchString(name) || name == None {
 		return nil, mailstore.NewError(mailstore.ErrBadName,
 			"a plan's name has at most 40 letters, digits, dots, hyphens and underscores, and is not %q", None)
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	policy := s.readPolicy()
+	policy := s.Settings.readPolicy()
 	err = s.Commit.ChangePlans(ctx, func(plans lookup.Plans) error {
 		p, ok := plans[name]
 		if !ok {
@@ -94,7 +103,7 @@ func (s *Service) SetPlan(ctx context.Context, name string, edit func(*lookup.Pl
 }
 
 // applyPlanToAll calls applyPlan for all accounts that have the named plan.
-func (s *Service) applyPlanToAll(ctx context.Context, name string) error {
+func (s *Plans) applyPlanToAll(ctx context.Context, name string) error {
 	all, err := s.Lookup.ListTerms()
 	if err != nil {
 		return err
@@ -111,7 +120,7 @@ func (s *Service) applyPlanToAll(ctx context.Context, name string) error {
 }
 
 // applyPlan copies the changed values of an account's plan to the account.
-func (s *Service) applyPlan(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
+func (s *Plans) applyPlan(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
 	p, err := s.findPlan(t.Plan)
 	if err != nil {
 		return err
@@ -147,8 +156,8 @@ func listCopied(p lookup.Plan) lookup.Copied {
 }
 
 // RemovePlan removes a plan that nothing uses. Removing it twice is no error.
-func (s *Service) RemovePlan(ctx context.Context, name string) error {
-	if name == s.readPolicy().DefaultPlan {
+func (s *Plans) RemovePlan(ctx context.Context, name string) error {
+	if name == s.Settings.readPolicy().DefaultPlan {
 		return mailstore.NewError(mailstore.ErrNotPermitted,
 			"new accounts get the plan %s; first run: altmail config unset accounts.default_plan", name)
 	}

@@ -1,12 +1,29 @@
 package provision
 
 import (
+	"context"
 	"strings"
 	"time"
 
 	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/mailstore/lookup"
 )
+
+// Settings supplies the policy and the time on which the other rules depend.
+type Settings struct {
+	Lookup *lookup.Reader
+	// Policy returns the current settings for accounts. If it is nil, they are zero.
+	Policy func() Policy
+	// SyncPolicy, if set, returns when Policy reflects all acknowledged changes of settings.
+	SyncPolicy func(context.Context) error
+	// Clock returns the cluster's time, which ignores clock jumps (H21), and its incarnation, which a
+	// restore or recovery changes. If it is nil, the wall clock is used.
+	Clock func() (now time.Time, incarnation string)
+	// WallClock, if set, returns this node's time, which is ahead of Clock after a long outage.
+	WallClock func() time.Time
+	// FindPage, if set, returns the address of the users' page, or an error if that is off.
+	FindPage func() (string, error)
+}
 
 // Policy holds the cluster's settings for accounts. The zero Policy has no steps of
 // non-payment, no automatic erasure, no holds, and no aliases for users without a plan.
@@ -39,7 +56,7 @@ type Policy struct {
 type Provider = brand.Provider
 
 // DescribeBrand returns the provider's current name and links.
-func (s *Service) DescribeBrand() Provider {
+func (s *Settings) DescribeBrand() Provider {
 	provider := s.readPolicy().Provider
 	isOn, err := s.IsBillingOn()
 	if isOn && err == nil { // in doubt, the other links still help
@@ -54,7 +71,7 @@ type Schedule struct {
 	RemindBefore, ReadOnlyAfter, DeferAfter, CloseAfter time.Duration
 }
 
-func (s *Service) readPolicy() Policy {
+func (s *Settings) readPolicy() Policy {
 	if s.Policy == nil {
 		return Policy{}
 	}
@@ -62,7 +79,7 @@ func (s *Service) readPolicy() Policy {
 }
 
 // readClock returns the cluster's time and incarnation.
-func (s *Service) readClock() (now time.Time, incarnation string) {
+func (s *Settings) readClock() (now time.Time, incarnation string) {
 	now = time.Now()
 	if s.Clock != nil {
 		now, incarnation = s.Clock()
@@ -72,7 +89,7 @@ func (s *Service) readClock() (now time.Time, incarnation string) {
 
 // findWaitStart returns the time from which a wait that begins now is counted. That is the later of
 // the cluster's time and the wall clock, so that the wait stays whole when the former catches up.
-func (s *Service) findWaitStart() time.Time {
+func (s *Settings) findWaitStart() time.Time {
 	now, _ := s.readClock()
 	if s.WallClock == nil {
 		return now
@@ -89,13 +106,13 @@ func formatTimeIn(t time.Time, zone *time.Location) string {
 }
 
 // IsBillingOn reports whether the cluster takes Stripe's events, as this node knows it.
-func (s *Service) IsBillingOn() (bool, error) {
+func (s *Settings) IsBillingOn() (bool, error) {
 	endpoint, err := s.Lookup.ReadSealedRecord(lookup.RecordStripe)
 	return len(endpoint) > 0, err
 }
 
 // findPageIfOn returns the address of the user's page, or "" if that is off.
-func (s *Service) findPageIfOn() string {
+func (s *Settings) findPageIfOn() string {
 	if s.FindPage == nil {
 		return ""
 	}
@@ -107,7 +124,7 @@ func (s *Service) findPageIfOn() string {
 }
 
 // referToSupport returns the end of a sentence that leads the user to the provider.
-func (s *Service) referToSupport() string {
+func (s *Settings) referToSupport() string {
 	support := s.readPolicy().Provider.SupportURL
 	if support == "" {
 		return "reply to this mail."
@@ -117,7 +134,7 @@ func (s *Service) referToSupport() string {
 
 // referToFolders returns the paragraph of a notice that leads to the settings of Trash and Junk.
 // advice is a sentence without its full stop.
-func (s *Service) referToFolders(advice string) string {
+func (s *Settings) referToFolders(advice string) string {
 	page := s.findPageIfOn()
 	if page == "" {
 		return "\n" + advice + " with the help of your provider.\n"
@@ -125,7 +142,7 @@ func (s *Service) referToFolders(advice string) string {
 	return "\n" + advice + " on this page:\n" + page + "folders\n"
 }
 
-func (s *Service) findAliasLimit(allowed lookup.Allowance) int {
+func (s *Settings) findAliasLimit(allowed lookup.Allowance) int {
 	if allowed.HasPlan {
 		return allowed.Aliases
 	}

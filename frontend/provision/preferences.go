@@ -13,7 +13,7 @@ const DefaultTimeZone = "default"
 
 // SetTimeZone sets the zone of an account's page, notices, vacation days and Sieve script. An unknown
 // name is mailstore.ErrBadName.
-func (s *Service) SetTimeZone(ctx context.Context, id mailstore.AccountID, name string) error {
+func (s *Mailboxes) SetTimeZone(ctx context.Context, id mailstore.AccountID, name string) error {
 	if name == DefaultTimeZone {
 		name = ""
 	} else if _, err := timezone.Load(name); err != nil {

@@ -38,16 +38,25 @@ var withheldVerbs = []string{
 	"sieve list", "sieve get", "sieve test", "trace",
 }
 
+// Preservations keeps an account's mail, and withholds its audit records, on the operator's order.
+type Preservations struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+
+	Settings  *Settings
+	Directory *Directory
+}
+
 // findDayEnd returns the end of the day that begins at a time.
 func findDayEnd(day time.Time) time.Time { return day.AddDate(0, 0, 1) }
 
 // parseLastDay returns the last day of a preservation or withholding, which must not have passed.
-func (s *Service) parseLastDay(text string) (time.Time, error) {
+func (s *Preservations) parseLastDay(text string) (time.Time, error) {
 	day, err := time.Parse(time.DateOnly, text)
 	if err != nil || day.Year() > 2200 {
 		return time.Time{}, mailstore.NewError(mailstore.ErrBadName, "%.40q is not a date such as 2027-01-31", text)
 	}
-	if !s.findWaitStart().Before(findDayEnd(day)) {
+	if !s.Settings.findWaitStart().Before(findDayEnd(day)) {
 		return time.Time{}, mailstore.NewError(mailstore.ErrBadName, "%s (UTC) has passed", text)
 	}
 	return day, nil
@@ -64,7 +73,7 @@ func checkReason(reason string) error {
 // written as 2027-01-31. It withholds audit records at least as long. For an account that is preserved
 // already, it replaces the reason and the day, and refuses an earlier day. It returns notes for the
 // operator.
-func (s *Service) PreserveAccount(ctx context.Context, address, until, reason string) (notes []string, err error) {
+func (s *Preservations) PreserveAccount(ctx context.Context, address, until, reason string) (notes []string, err error) {
 	// These checks precede the lookup, so that the record of a refusal is about no account.
 	lastDay, err := s.parseLastDay(until)
 	if err != nil {
@@ -82,7 +91,7 @@ func (s *Service) PreserveAccount(ctx context.Context, address, until, reason st
 				"%s is preserved until %s, and an earlier date could void another order; to end that early, use --end",
 				address, p.Until.Format(time.DateOnly))
 		}
-		now, _ := s.readClock()
+		now, _ := s.Settings.readClock()
 		c.Terms.Withholding = renewWithholding(c.Terms, now, findLatest(c.Terms.Withholding.Until, lastDay))
 		if !c.Terms.IsPreserved() {
 			p.Since = now
@@ -100,7 +109,7 @@ func (s *Service) PreserveAccount(ctx context.Context, address, until, reason st
 
 // EndPreservation ends an account's preservation now, which destroys the mail that only it has kept.
 // Audit records stay withheld.
-func (s *Service) EndPreservation(ctx context.Context, address, reason string) error {
+func (s *Preservations) EndPreservation(ctx context.Context, address, reason string) error {
 	if err := checkReason(reason); err != nil {
 		return err
 	}
@@ -113,10 +122,10 @@ func (s *Service) EndPreservation(ctx context.Context, address, reason string) e
 
 // changePreservation applies edit to the account of an address, and then brings its mail group up
 // to date.
-func (s *Service) changePreservation(
+func (s *Preservations) changePreservation(
 	ctx context.Context, address string, edit func(*commit.AccountChange) error,
 ) error {
-	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+	return s.Directory.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		if err := s.Commit.ChangeAccount(ctx, id, edit); err != nil {
 			return err
 		}
@@ -128,7 +137,7 @@ func (s *Service) changePreservation(
 // sweepPreservation ends a preservation whose last day has passed. It does not during a pause,
 // because a restore may have lost an extension. No automatic step may destroy mail during a
 // pause (H25). It returns when to look again, or zero.
-func (s *Service) sweepPreservation(
+func (s *Preservations) sweepPreservation(
 	ctx context.Context, now conditions, id mailstore.AccountID, t lookup.Terms,
 ) (due time.Time, err error) {
 	if !t.IsPreserved() {
@@ -140,9 +149,9 @@ func (s *Service) sweepPreservation(
 	if end := findDayEnd(t.Preservation.Until); now.time.Before(end) {
 		return end, nil
 	}
-	ctx = s.BeginAudit(ctx, id, preserveVerb, "ended on its date")
+	ctx = s.Directory.BeginAudit(ctx, id, preserveVerb, "ended on its date")
 	return time.Time{}, s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		now, err := s.confirmConditions(ctx, c)
+		now, err := s.Settings.confirmConditions(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -154,7 +163,7 @@ func (s *Service) sweepPreservation(
 }
 
 // dropPreservedLogins removes the logins that a preservation has kept, once that has ended.
-func (s *Service) dropPreservedLogins(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
+func (s *Preservations) dropPreservedLogins(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
 	if t.Withholding.Since.IsZero() { // the account never was preserved
 		return nil
 	}
@@ -172,13 +181,13 @@ func (s *Service) dropPreservedLogins(ctx context.Context, id mailstore.AccountI
 }
 
 // concealAccount lets a preserved account whose erasure is due look erased to its user and to tokens.
-func (s *Service) concealAccount(ctx context.Context, a closedAccount) error {
+func (s *Preservations) concealAccount(ctx context.Context, a closedAccount) error {
 	if a.terms.Closure.Concealed {
 		return nil
 	}
-	ctx = s.BeginAudit(ctx, a.info.ID, preserveVerb, "stopped the erasure")
+	ctx = s.Directory.BeginAudit(ctx, a.info.ID, preserveVerb, "stopped the erasure")
 	return s.Commit.ChangeAccount(ctx, a.info.ID, func(c *commit.AccountChange) error {
-		now, err := s.confirmConditions(ctx, c)
+		now, err := s.Settings.confirmConditions(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -219,7 +228,7 @@ func isWithheld(w lookup.Withholding, r *audit.Record) bool {
 // WithholdRecords keeps the audit records of withheldVerbs out of the download of an account's user,
 // until the end of a day in UTC. It covers the records from the day since on or, if that is empty,
 // those of the last 24 hours and all later ones.
-func (s *Service) WithholdRecords(ctx context.Context, address, since, until string) error {
+func (s *Preservations) WithholdRecords(ctx context.Context, address, since, until string) error {
 	lastDay, err := s.parseLastDay(until)
 	if err != nil {
 		return err
@@ -229,16 +238,16 @@ func (s *Service) WithholdRecords(ctx context.Context, address, since, until str
 		return err
 	}
 	if firstDay != nil {
-		if firstDay.IsZero() || firstDay.After(s.findWaitStart()) {
+		if firstDay.IsZero() || firstDay.After(s.Settings.findWaitStart()) {
 			return mailstore.NewError(mailstore.ErrBadName, "%s is not a day that has begun", since)
 		}
 		audit.AddDetail(ctx, "since="+since)
 	}
 	audit.AddDetail(ctx, "until="+until)
 
-	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+	return s.Directory.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-			now, _ := s.readClock()
+			now, _ := s.Settings.readClock()
 			c.Terms.Withholding = renewWithholding(c.Terms, now, lastDay)
 			if firstDay != nil {
 				c.Terms.Withholding.Since = *firstDay
@@ -249,8 +258,8 @@ func (s *Service) WithholdRecords(ctx context.Context, address, since, until str
 }
 
 // EndWithholding lets the user of an account download all its audit records.
-func (s *Service) EndWithholding(ctx context.Context, address string) error {
-	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+func (s *Preservations) EndWithholding(ctx context.Context, address string) error {
+	return s.Directory.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 			c.Terms.Withholding.Until = time.Time{}
 			return nil
@@ -259,8 +268,8 @@ func (s *Service) EndWithholding(ctx context.Context, address string) error {
 }
 
 // findWithholding returns the withholding of an account, or zero if none is in force.
-func (s *Service) findWithholding(t lookup.Terms) lookup.Withholding {
-	now, _ := s.readClock()
+func (s *Preservations) findWithholding(t lookup.Terms) lookup.Withholding {
+	now, _ := s.Settings.readClock()
 	if !isWithholding(t, now) {
 		return lookup.Withholding{}
 	}
@@ -277,7 +286,7 @@ type Orders struct {
 }
 
 // DescribeOrders returns an account's Orders from this node's state. For a token they are zero.
-func (s *Service) DescribeOrders(ctx context.Context, a *lookup.Account) (Orders, error) {
+func (s *Preservations) DescribeOrders(ctx context.Context, a *lookup.Account) (Orders, error) {
 	if isTokenCall(ctx) {
 		return Orders{}, nil
 	}
@@ -310,7 +319,7 @@ func explainPreservation(t lookup.Terms) string {
 
 // describePreservations returns the lines of cluster status about the preserved ones among the pending
 // accounts. They name no account, because monitoring reads them too.
-func (s *Service) describePreservations(ctx context.Context, pending []Pending) (notes, warnings []string) {
+func (s *Preservations) describePreservations(ctx context.Context, pending []Pending) (notes, warnings []string) {
 	var lastDays []time.Time
 	var large int
 	for _, p := range pending {
@@ -341,7 +350,7 @@ func (s *Service) describePreservations(ctx context.Context, pending []Pending) 
 }
 
 // isPreservedLarge reports whether an account's preserved mail is large enough for a warning.
-func (s *Service) isPreservedLarge(ctx context.Context, i lookup.AccountInfo) (bool, error) {
+func (s *Preservations) isPreservedLarge(ctx context.Context, i lookup.AccountInfo) (bool, error) {
 	a, err := s.Lookup.Open(ctx, i.ID)
 	if err != nil {
 		return false, err

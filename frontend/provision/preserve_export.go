@@ -21,7 +21,7 @@ const PreservationFile = "preserved/preservation.json"
 
 // writePreserved writes the files below preserved/, if the account is preserved. It comes after all other
 // mail, so it has each message that was deleted during the export.
-func (s *Service) writePreserved(ctx context.Context, x *exporter) error {
+func (s *Exporter) writePreserved(ctx context.Context, x *exporter) error {
 	t, err := x.a.ReadTerms()
 	if err != nil {
 		return err
@@ -89,7 +89,7 @@ func scanPreservedFolders(a *lookup.Account, fn func(lookup.PreservedFolder, Lis
 
 // listPreservedTrace lists all events of a preserved account: those that the trace still stores, however
 // old, and then those that have expired from it.
-func (s *Service) listPreservedTrace(ctx context.Context, x *exporter) jsonList {
+func (s *Exporter) listPreservedTrace(ctx context.Context, x *exporter) jsonList {
 	return func(add func(any) error) error {
 		addEvent := x.limit.filterEvents(add)
 		if err := trace.ScanAccount(ctx, s.Lookup, x.a, math.MaxInt64, addEvent); err != nil {

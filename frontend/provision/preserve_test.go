@@ -21,15 +21,16 @@ import (
 // newPreservingShop returns a shop with an audit log, in which Anna's account is preserved for 30 days.
 func newPreservingShop(t *testing.T) *shop {
 	s := newShop(t)
-	s.Audit = s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.store.Ring})
+	s.Directory.Audit = s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.store.Ring})
+	s.Exporter.Audit = s.Directory.Audit
 	s.preserveAnna(30 * day)
 	return s
 }
 
 func (s *shop) preserveAnna(fromNow time.Duration) {
 	s.Helper()
-	ctx, _ := s.Audit.Begin(s.ctx, audit.WithChange, audit.Event{Verb: preserveVerb})
-	s.is(dropValue(s.PreserveAccount(ctx, anna, s.formatDate(fromNow), "order 17")), nil)
+	ctx, _ := s.Directory.Audit.Begin(s.ctx, audit.WithChange, audit.Event{Verb: preserveVerb})
+	s.is(dropValue(s.Preservations.PreserveAccount(ctx, anna, s.formatDate(fromNow), "order 17")), nil)
 }
 
 // deleteWithFolder stores a message in a new folder of Anna's, and deletes that.
@@ -48,7 +49,7 @@ func (s *shop) deleteWithFolder(text string) {
 func (s *shop) exportAnna(limit ExportLimit) string {
 	s.Helper()
 	var all strings.Builder
-	_, err := s.WriteData(s.ctx, s.store.Open(s.anna), limit, func(name string) (io.Writer, error) {
+	_, err := s.Exporter.WriteData(s.ctx, s.store.Open(s.anna), limit, func(name string) (io.Writer, error) {
 		all.WriteString(name + "\n")
 		return &all, nil
 	})
@@ -60,7 +61,7 @@ func (s *shop) exportAnna(limit ExportLimit) string {
 func (s *shop) downloadAnna() string {
 	s.Helper()
 	var archive bytes.Buffer
-	s.is(s.WriteArchive(s.ctx, s.store.Open(s.anna), &archive), nil)
+	s.is(s.Exporter.WriteArchive(s.ctx, s.store.Open(s.anna), &archive), nil)
 	z, err := zip.NewReader(bytes.NewReader(archive.Bytes()), int64(archive.Len()))
 	s.is(err, nil)
 	var all strings.Builder
@@ -103,7 +104,7 @@ func (s *shop) expectNoDeadRows() {
 func TestPreservedUserPurgesAndCloses(t *testing.T) {
 	s := newPreservingShop(t)
 	s.deleteWithFolder("without undelete")
-	s.is(s.SetUndeleteTime(s.ctx, s.store.Open(s.anna), new(day)), nil)
+	s.is(s.Mailboxes.SetUndeleteTime(s.ctx, s.store.Open(s.anna), new(day)), nil)
 	s.deleteWithFolder("purged mail")
 	s.is(s.Commit.PurgeDeleted(s.ctx, s.store.Open(s.anna)), nil)
 	s.deleteWithFolder("expired mail")
@@ -115,15 +116,15 @@ func TestPreservedUserPurgesAndCloses(t *testing.T) {
 	s.expectTexts(metadata, true, "preserved/messages.json", "cleo@example.net")
 	s.expectTexts(metadata, false, append(all, "a subject")...)
 
-	s.is(dropValue(s.CloseOwnAccount(s.ctx, s.anna)), nil)
+	s.is(dropValue(s.Closures.CloseOwnAccount(s.ctx, s.anna)), nil)
 	s.pass(0)
 	s.is(dropValue(s.Lookup.Login(s.ctx, anna)), mailstore.ErrSuspended)
-	s.is(dropValue(s.EraseAccount(s.ctx, anna)), mailstore.ErrNotPermitted)
+	s.is(dropValue(s.Closures.EraseAccount(s.ctx, anna)), mailstore.ErrNotPermitted)
 	s.is(s.Commit.CloseAccount(s.ctx, s.anna), mailstore.ErrNotPermitted)
 	s.pass(8 * day)
 	s.expectErased(false)
 	s.is(dropValue(s.Lookup.Login(s.ctx, anna)), mailstore.ErrNoAccount)
-	s.is(dropValue(s.Resolve(ForToken(s.ctx, nil), anna)), mailstore.ErrNoAddress)
+	s.is(dropValue(s.Directory.Resolve(ForToken(s.ctx, nil), anna)), mailstore.ErrNoAddress)
 	s.expectSummary("accounts that are preserved: 1", "")
 	s.expectTexts(s.exportAnna(ExportLimit{}), true, all...)
 
@@ -137,8 +138,8 @@ func TestPreservedUserPurgesAndCloses(t *testing.T) {
 
 func TestPreservationKeepsMailThatIsHiddenAlready(t *testing.T) {
 	s := newPreservingShop(t)
-	s.is(s.EndPreservation(s.ctx, anna, "a mistake"), nil)
-	s.is(s.SetUndeleteTime(s.ctx, s.store.Open(s.anna), new(day)), nil)
+	s.is(s.Preservations.EndPreservation(s.ctx, anna, "a mistake"), nil)
+	s.is(s.Mailboxes.SetUndeleteTime(s.ctx, s.store.Open(s.anna), new(day)), nil)
 	s.deleteWithFolder("hidden before")
 	s.preserveAnna(5 * day)
 	s.pass(3 * day)
@@ -157,17 +158,17 @@ func TestConcealedAccountTakesNoPayment(t *testing.T) {
 	pay := func(*commit.AccountChange) (TermsChange, error) {
 		return TermsChange{PaidUntil: s.formatDate(30 * day)}, nil
 	}
-	s.is(s.DecideTerms(s.ctx, s.anna, pay), mailstore.ErrNoAccount)
-	s.is(dropValue(s.DescribeDuePayment(s.ctx, s.anna)), ErrNotPayable)
+	s.is(s.Terms.DecideTerms(s.ctx, s.anna, pay), mailstore.ErrNoAccount)
+	s.is(dropValue(s.Plans.DescribeDuePayment(s.ctx, s.anna)), ErrNotPayable)
 }
 
 func TestPreservationOutlastsPause(t *testing.T) {
 	s := newPreservingShop(t)
 	s.deleteWithFolder("kept")
-	s.is(s.PauseErasure(s.ctx), nil)
+	s.is(s.Closures.PauseErasure(s.ctx), nil)
 	s.pass(40 * day)
 	s.expectTexts(s.exportAnna(ExportLimit{}), true, "preserved/mail")
-	s.is(s.ResumeErasure(s.ctx), nil)
+	s.is(s.Closures.ResumeErasure(s.ctx), nil)
 	s.pass(0)
 	s.expectNoDeadRows()
 }
@@ -175,19 +176,19 @@ func TestPreservationOutlastsPause(t *testing.T) {
 // A pause holds a preservation beyond its date, and the user must not learn of it meanwhile.
 func TestWithholdingLastsAsLongAsThePreservation(t *testing.T) {
 	s := newPreservingShop(t)
-	s.is(s.PauseErasure(s.ctx), nil)
+	s.is(s.Closures.PauseErasure(s.ctx), nil)
 	s.pass(40 * day)
 	s.expectTexts(s.downloadAnna(), false, "order 17")
 	s.preserveAnna(10 * day)
 	s.expectTexts(s.downloadAnna(), false, "order 17")
-	s.is(s.ResumeErasure(s.ctx), nil)
+	s.is(s.Closures.ResumeErasure(s.ctx), nil)
 	s.pass(11 * day)
 	s.expectTexts(s.downloadAnna(), true, "order 17")
 }
 
 func TestWithholdingCanEndBeforeThePreservation(t *testing.T) {
 	s := newPreservingShop(t)
-	s.is(s.WithholdRecords(s.ctx, anna, "", s.formatDate(day)), nil)
+	s.is(s.Preservations.WithholdRecords(s.ctx, anna, "", s.formatDate(day)), nil)
 	s.pass(2 * day)
 	s.expectTexts(s.downloadAnna(), true, "order 17")
 }
@@ -195,10 +196,10 @@ func TestWithholdingCanEndBeforeThePreservation(t *testing.T) {
 // The operator must know that a reopening would reveal the preservation.
 func TestOperatorSeesThatAccountLooksErased(t *testing.T) {
 	s := newPreservingShop(t)
-	s.is(dropValue(s.CloseOwnAccount(s.ctx, s.anna)), nil)
+	s.is(dropValue(s.Closures.CloseOwnAccount(s.ctx, s.anna)), nil)
 	s.pass(0)
 	for _, looksErased := range []bool{false, true} {
-		orders, err := s.DescribeOrders(s.ctx, s.store.Open(s.anna))
+		orders, err := s.Preservations.DescribeOrders(s.ctx, s.store.Open(s.anna))
 		s.is(err, nil)
 		s.expectTexts(orders.Obstacle, looksErased, "looks erased")
 		s.pass(8 * day)
@@ -207,10 +208,10 @@ func TestOperatorSeesThatAccountLooksErased(t *testing.T) {
 
 func TestPreservationRefusesWhatWouldVoidIt(t *testing.T) {
 	s := newPreservingShop(t)
-	s.is(dropValue(s.PreserveAccount(s.ctx, anna, s.formatDate(29*day), "another")), mailstore.ErrNotPermitted)
-	s.is(dropValue(s.PreserveAccount(s.ctx, bo, s.formatDate(-day), "too late")), mailstore.ErrBadName)
-	s.is(dropValue(s.PreserveAccount(s.ctx, bo, s.formatDate(day), " ")), mailstore.ErrBadName)
-	_, _, err := s.LockAccount(s.ctx, anna, []byte("secret"))
+	s.is(dropValue(s.Preservations.PreserveAccount(s.ctx, anna, s.formatDate(29*day), "another")), mailstore.ErrNotPermitted)
+	s.is(dropValue(s.Preservations.PreserveAccount(s.ctx, bo, s.formatDate(-day), "too late")), mailstore.ErrBadName)
+	s.is(dropValue(s.Preservations.PreserveAccount(s.ctx, bo, s.formatDate(day), " ")), mailstore.ErrBadName)
+	_, _, err := s.Accounts.LockAccount(s.ctx, anna, []byte("secret"))
 	s.is(err, mailstore.ErrNotPermitted)
 }
 
@@ -220,7 +221,7 @@ func TestDriverCopiesPreservation(t *testing.T) {
 	s := newShop(t)
 	group := s.store.Solo(s.readInfo(s.anna).Group)
 	group.Unavailable(true)
-	s.is(dropValue(s.PreserveAccount(s.ctx, anna, s.formatDate(day), "order 17")), cluster.ErrUnavailable)
+	s.is(dropValue(s.Preservations.PreserveAccount(s.ctx, anna, s.formatDate(day), "order 17")), cluster.ErrUnavailable)
 	group.Unavailable(false)
 	s.Commit.NewDriver().Step(s.ctx)
 	preserved, err := s.store.Open(s.anna).ReadPreserved()
@@ -242,15 +243,16 @@ func TestStatusWarnsOfMuchPreservedMail(t *testing.T) {
 
 func TestWithheldRecordsAppearAfterTheDate(t *testing.T) {
 	s := newShop(t)
-	s.Audit = s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.store.Ring})
+	s.Directory.Audit = s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.store.Ring})
+	s.Exporter.Audit = s.Directory.Audit
 	record := func(verb, detail string) {
-		s.is(s.Audit.Write(s.ctx, audit.Event{Verb: verb, Detail: detail, Account: s.anna}), nil)
+		s.is(s.Directory.Audit.Write(s.ctx, audit.Event{Verb: verb, Detail: detail, Account: s.anna}), nil)
 	}
 	firstDay := s.formatDate(0)
 	record("trace", "for support")
 	s.pass(3 * day)
 	record("trace", "just before")
-	s.is(s.WithholdRecords(s.ctx, anna, "", s.formatDate(5*day)), nil)
+	s.is(s.Preservations.WithholdRecords(s.ctx, anna, "", s.formatDate(5*day)), nil)
 	record("account export", "for the court")
 	record("account set", "an upgrade")
 	record("account share", "list")
@@ -259,7 +261,7 @@ func TestWithheldRecordsAppearAfterTheDate(t *testing.T) {
 	s.expectTexts(s.downloadAnna(), false, "just before", "for the court")
 	s.expectTexts(s.exportAnna(ExportLimit{}), true, "just before", "for the court")
 
-	s.is(s.WithholdRecords(s.ctx, anna, firstDay, s.formatDate(5*day)), nil)
+	s.is(s.Preservations.WithholdRecords(s.ctx, anna, firstDay, s.formatDate(5*day)), nil)
 	s.pass(5 * day)
 	s.expectTexts(s.downloadAnna(), false, "for support", "for the court")
 	s.pass(day)

@@ -24,7 +24,7 @@ func ForToken(ctx context.Context, domains []string) context.Context {
 func isTokenCall(ctx context.Context) bool { return ctx.Value(tokenKey{}) != nil }
 
 // isConcealed reports whether an account must look erased to the caller; see lookup.Closure.
-func (s *Service) isConcealed(ctx context.Context, i lookup.AccountInfo) (bool, error) {
+func (s *Directory) isConcealed(ctx context.Context, i lookup.AccountInfo) (bool, error) {
 	if !isTokenCall(ctx) || i.Status != lookup.Reopenable {
 		return false, nil
 	}
@@ -40,7 +40,7 @@ func (s *Service) isConcealed(ctx context.Context, i lookup.AccountInfo) (bool, 
 }
 
 // isHidden reports whether the caller must not learn who has or had an address.
-func (s *Service) isHidden(ctx context.Context, address string) (bool, error) {
+func (s *Directory) isHidden(ctx context.Context, address string) (bool, error) {
 	if !isTokenCall(ctx) {
 		return false, nil
 	}
@@ -49,7 +49,7 @@ func (s *Service) isHidden(ctx context.Context, address string) (bool, error) {
 
 // HidePrivate returns an account without the addresses that the caller must not see. It returns a
 // concealed account as an erased one.
-func (s *Service) HidePrivate(ctx context.Context, i lookup.AccountInfo) (lookup.AccountInfo, error) {
+func (s *Directory) HidePrivate(ctx context.Context, i lookup.AccountInfo) (lookup.AccountInfo, error) {
 	concealed, err := s.isConcealed(ctx, i)
 	if err != nil {
 		return lookup.AccountInfo{}, err
@@ -74,7 +74,7 @@ func (s *Service) HidePrivate(ctx context.Context, i lookup.AccountInfo) (lookup
 }
 
 // findAccount returns the account of an address as the caller may see it, or mailstore.ErrNoAddress.
-func (s *Service) findAccount(ctx context.Context, address string) (lookup.AccountInfo, error) {
+func (s *Directory) findAccount(ctx context.Context, address string) (lookup.AccountInfo, error) {
 	i, err := s.Lookup.AccountByAddress(address)
 	if err != nil {
 		return lookup.AccountInfo{}, err
@@ -95,7 +95,7 @@ func (s *Service) findAccount(ctx context.Context, address string) (lookup.Accou
 
 // findFormerOwner returns the account for which an address is reserved, or mailstore.ErrNoAccount. The
 // addresses of a concealed account count as reserved.
-func (s *Service) findFormerOwner(ctx context.Context, address string) (lookup.AccountInfo, error) {
+func (s *Directory) findFormerOwner(ctx context.Context, address string) (lookup.AccountInfo, error) {
 	reservation, err := s.Lookup.FindReservation(address)
 	if err != nil {
 		return lookup.AccountInfo{}, err

@@ -9,8 +9,6 @@ package provision
 import (
 	"context"
 	"log/slog"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -31,8 +29,8 @@ const (
 	lockTimeout = 60 * time.Second
 )
 
-// Service applies the rules to a cluster. It is safe for concurrent use.
-type Service struct {
+// Config holds what the rules need from a node.
+type Config struct {
 	Lookup  *lookup.Reader
 	Commit  *commit.Writer
 	Clients *session.Cluster
@@ -42,7 +40,6 @@ type Service struct {
 	// Fair, if set, charges accounts for their archives.
 	Fair *fairshare.Scheduler
 	Log  *slog.Logger
-
 	// Policy returns the current settings for accounts. If it is nil, they are zero.
 	Policy func() Policy
 	// SyncPolicy, if set, returns when Policy reflects all acknowledged changes of settings.
@@ -67,20 +64,141 @@ type Service struct {
 	ExportPayments func(*lookup.Account) (any, error)
 	// SweepPayments, if set, applies the payments that could not be applied before. Each sweep begins with it.
 	SweepPayments func(context.Context) error
-
-	changed     atomic.Bool // whether the directory has changed since the last sweep
-	heartbeat   atomic.Pointer[knownHeartbeat]
-	replacedOps sync.Map // see queueNotice; emptied when a sweep has left nothing to repeat
-	archives    archives
-	summary     erasureSummary
-	deferrals   deferrals
 }
 
-// FindTheft returns a number that changes when a node is evicted as stolen. Its thief can read
-// the secrets that were stored before.
-func (s *Service) FindTheft() (uint32, error) {
-	if s.Domains.StolenEpoch == nil {
-		return 0, nil
+// Rules holds the rules of a cluster by subject. Each uses only those before it, and is safe for
+// concurrent use.
+type Rules struct {
+	// These are as in Config.
+	Lookup  *lookup.Reader
+	Commit  *commit.Writer
+	Domains *domain.Service
+	Log     *slog.Logger
+
+	Settings      *Settings
+	Directory     *Directory
+	Notifier      *Notifier
+	Plans         *Plans
+	Broadcasts    *Broadcasts
+	Terms         *Terms
+	Addresses     *Addresses
+	Accounts      *Accounts
+	SignUps       *SignUps
+	Preservations *Preservations
+	Closures      *Closures
+	Mailboxes     *Mailboxes
+	Tracer        *Tracer
+	Exporter      *Exporter
+	Sweeper       *Sweeper
+}
+
+// New returns the rules of a cluster.
+func New(c Config) *Rules {
+	r := &Rules{Lookup: c.Lookup, Commit: c.Commit, Domains: c.Domains, Log: c.Log}
+	r.Settings = &Settings{
+		Lookup:     c.Lookup,
+		Policy:     c.Policy,
+		SyncPolicy: c.SyncPolicy,
+		Clock:      c.Clock,
+		WallClock:  c.WallClock,
+		FindPage:   c.FindPage,
 	}
-	return s.Domains.StolenEpoch()
+	r.Directory = &Directory{Lookup: c.Lookup, Commit: c.Commit, Clients: c.Clients, Audit: c.Audit, Log: c.Log}
+	r.Notifier = &Notifier{
+		Lookup:        c.Lookup,
+		Commit:        c.Commit,
+		Domains:       c.Domains,
+		Log:           c.Log,
+		Relay:         c.Relay,
+		ListRedirects: c.ListRedirects,
+		Alert:         c.Alert,
+		Settings:      r.Settings,
+	}
+	r.Plans = &Plans{Lookup: c.Lookup, Commit: c.Commit, Settings: r.Settings, Directory: r.Directory}
+	r.Broadcasts = &Broadcasts{
+		Lookup:    c.Lookup,
+		Commit:    c.Commit,
+		Log:       c.Log,
+		Settings:  r.Settings,
+		Directory: r.Directory,
+		Notifier:  r.Notifier,
+		Plans:     r.Plans,
+	}
+	r.Terms = &Terms{
+		Lookup:    c.Lookup,
+		Commit:    c.Commit,
+		Settings:  r.Settings,
+		Directory: r.Directory,
+		Notifier:  r.Notifier,
+		Plans:     r.Plans,
+	}
+	r.Addresses = &Addresses{
+		Lookup:    c.Lookup,
+		Commit:    c.Commit,
+		Domains:   c.Domains,
+		Log:       c.Log,
+		Settings:  r.Settings,
+		Directory: r.Directory,
+	}
+	r.Accounts = &Accounts{
+		Lookup:    c.Lookup,
+		Commit:    c.Commit,
+		Settings:  r.Settings,
+		Directory: r.Directory,
+		Terms:     r.Terms,
+		Addresses: r.Addresses,
+	}
+	r.SignUps = &SignUps{
+		Lookup:    c.Lookup,
+		Commit:    c.Commit,
+		Log:       c.Log,
+		Settings:  r.Settings,
+		Directory: r.Directory,
+		Plans:     r.Plans,
+		Addresses: r.Addresses,
+		Accounts:  r.Accounts,
+	}
+	r.Preservations = &Preservations{Lookup: c.Lookup, Commit: c.Commit, Settings: r.Settings, Directory: r.Directory}
+	r.Closures = &Closures{
+		Lookup:        c.Lookup,
+		Commit:        c.Commit,
+		Settings:      r.Settings,
+		Directory:     r.Directory,
+		Notifier:      r.Notifier,
+		Plans:         r.Plans,
+		Terms:         r.Terms,
+		Preservations: r.Preservations,
+	}
+	r.Mailboxes = &Mailboxes{Lookup: c.Lookup, Commit: c.Commit, Settings: r.Settings, Directory: r.Directory}
+	r.Tracer = &Tracer{Lookup: c.Lookup, Commit: c.Commit, Trace: c.Trace, Directory: r.Directory}
+	r.Exporter = &Exporter{
+		Lookup:         c.Lookup,
+		Commit:         c.Commit,
+		Audit:          c.Audit,
+		Trace:          c.Trace,
+		Fair:           c.Fair,
+		ExportAccess:   c.ExportAccess,
+		ExportPayments: c.ExportPayments,
+		Directory:      r.Directory,
+		Terms:          r.Terms,
+		Addresses:      r.Addresses,
+		Preservations:  r.Preservations,
+		Mailboxes:      r.Mailboxes,
+	}
+	r.Sweeper = &Sweeper{
+		Lookup:        c.Lookup,
+		Commit:        c.Commit,
+		Log:           c.Log,
+		SweepPayments: c.SweepPayments,
+		Settings:      r.Settings,
+		Directory:     r.Directory,
+		Notifier:      r.Notifier,
+		Plans:         r.Plans,
+		Broadcasts:    r.Broadcasts,
+		Terms:         r.Terms,
+		SignUps:       r.SignUps,
+		Preservations: r.Preservations,
+		Closures:      r.Closures,
+	}
+	return r
 }

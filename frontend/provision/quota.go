@@ -141,7 +141,7 @@ type deferrals struct {
 
 // NoteOverQuota reports to Run that a message for an account was deferred for its quota. It does not
 // block. Such an account may be below its quota, so only the node that refused the message knows.
-func (s *Service) NoteOverQuota(id mailstore.AccountID) {
+func (s *Sweeper) NoteOverQuota(id mailstore.AccountID) {
 	d := &s.deferrals
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -162,7 +162,7 @@ func (d *deferrals) takeAccounts() map[mailstore.AccountID]bool {
 
 // findDeferredAccounts returns the work for the accounts that NoteOverQuota has reported. If it
 // fails, the sender's next attempt reports the account again.
-func (s *Service) findDeferredAccounts() ([]chore, error) {
+func (s *Sweeper) findDeferredAccounts() ([]chore, error) {
 	var chores []chore
 	for id := range s.deferrals.takeAccounts() {
 		chores = append(chores, chore{id, func(ctx context.Context) error { return s.announceQuota(ctx, id, true) }})
@@ -172,7 +172,7 @@ func (s *Service) findDeferredAccounts() ([]chore, error) {
 
 // quotaWatch finds the accounts that need a notice, whatever has filled them.
 type quotaWatch struct {
-	*Service
+	*Sweeper
 	outdated map[mailstore.AccountID]bool // as the last call found them
 }
 
@@ -188,7 +188,7 @@ func (w *quotaWatch) findChores() ([]chore, error) {
 	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
 		return nil, err
 	}
-	now, _ := w.readClock()
+	now, _ := w.Settings.readClock()
 	maps.DeleteFunc(quotas, func(id mailstore.AccountID, q lookup.Quota) bool {
 		return !given[id].isOutdated(now, measureUse(q), false)
 	})
@@ -205,7 +205,7 @@ func (w *quotaWatch) findChores() ([]chore, error) {
 }
 
 // needsQuotaNotice reports whether announceQuota has anything to do, as this node knows the account.
-func (s *Service) needsQuotaNotice(a *lookup.Account, deferred bool) (bool, error) {
+func (s *Sweeper) needsQuotaNotice(a *lookup.Account, deferred bool) (bool, error) {
 	step, err := a.ReadStep()
 	if err != nil {
 		return false, err
@@ -221,7 +221,7 @@ func (s *Service) needsQuotaNotice(a *lookup.Account, deferred bool) (bool, erro
 	if err != nil {
 		return false, err
 	}
-	now, _ := s.readClock()
+	now, _ := s.Settings.readClock()
 	if !given.isOutdated(now, measureUse(quota), deferred) {
 		return false, nil
 	}
@@ -233,7 +233,7 @@ func (s *Service) needsQuotaNotice(a *lookup.Account, deferred bool) (bool, erro
 }
 
 // announceQuota mails the notice that an account needs, if any. Any node may call it at any time.
-func (s *Service) announceQuota(ctx context.Context, id mailstore.AccountID, deferred bool) error {
+func (s *Sweeper) announceQuota(ctx context.Context, id mailstore.AccountID, deferred bool) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a, err := s.Lookup.Open(ctx, id)
@@ -253,7 +253,7 @@ func (s *Service) announceQuota(ctx context.Context, id mailstore.AccountID, def
 		if err != nil {
 			return err
 		}
-		now, _ := s.readClock()
+		now, _ := s.Settings.readClock()
 		level := n.recordUse(now, measureUse(quota), deferred)
 		if level == levelNone {
 			return nil
@@ -264,7 +264,7 @@ func (s *Service) announceQuota(ctx context.Context, id mailstore.AccountID, def
 		}
 		// The operation id follows from the record, so a repetition by any node stores no second mail.
 		op := deriveOp(fmt.Sprintln("quota", id, level, n.Levels[level].Count))
-		return s.deliverAdvice(ctx, op, a, quotaSubjects[level], text)
+		return s.Notifier.deliverAdvice(ctx, op, a, quotaSubjects[level], text)
 	})
 }
 
@@ -278,7 +278,7 @@ var quotaEffects = [...]string{
 }
 
 // composeQuotaNotice returns the text of the notice for a level.
-func (s *Service) composeQuotaNotice(a *lookup.Account, q lookup.Quota, level quotaLevel) (string, error) {
+func (s *Sweeper) composeQuotaNotice(a *lookup.Account, q lookup.Quota, level quotaLevel) (string, error) {
 	boxes, _, err := a.Mailboxes()
 	if err != nil {
 		return "", err
@@ -301,7 +301,7 @@ func (s *Service) composeQuotaNotice(a *lookup.Account, q lookup.Quota, level qu
 	}
 	b.WriteString("\nTo make room, delete mail that you do not need, and then empty Trash and Junk. " +
 		"Or ask your provider for more space.\n")
-	b.WriteString(s.referToFolders("You can let Trash and Junk empty themselves"))
+	b.WriteString(s.Settings.referToFolders("You can let Trash and Junk empty themselves"))
 	return b.String(), nil
 }
 

@@ -52,16 +52,16 @@ func (s *shop) doChores(find func() ([]chore, error)) {
 
 func (s *shop) watchQuotas() {
 	s.Helper()
-	s.doChores((&quotaWatch{Service: s.Service}).findChores)
+	s.doChores((&quotaWatch{Sweeper: s.Sweeper}).findChores)
 }
 
 // recordRelayed gives Anna a forward, and returns the notices that go there.
 func (s *shop) recordRelayed() *[]string {
 	relayed := new([]string)
-	s.ListRedirects = func(context.Context, *lookup.Account, *commit.Message) ([]string, error) {
+	s.Notifier.ListRedirects = func(context.Context, *lookup.Account, *commit.Message) ([]string, error) {
 		return []string{"anna@far.example"}, nil
 	}
-	s.Relay = func(_ context.Context, _ cluster.OpID, _ *lookup.Account, raw []byte, _ []string) error {
+	s.Notifier.Relay = func(_ context.Context, _ cluster.OpID, _ *lookup.Account, raw []byte, _ []string) error {
 		*relayed = append(*relayed, strings.ReplaceAll(string(raw), "=\r\n", ""))
 		return nil
 	}
@@ -145,8 +145,8 @@ func TestQuotaNoticeWhenFullLongAfterDeferral(t *testing.T) {
 	s := newQuotaShop(t)
 	s.storeMail("Archive", 910_000)
 	for range 3 {
-		s.NoteOverQuota(s.anna)
-		s.doChores(s.findDeferredAccounts)
+		s.Sweeper.NoteOverQuota(s.anna)
+		s.doChores(s.Sweeper.findDeferredAccounts)
 		s.pass(2 * day)
 	}
 	s.expectNotices(1)
@@ -171,8 +171,8 @@ func TestQuotaNoticeAfterDeferral(t *testing.T) {
 	for notices, size := range []int{500_000, 420_000} {
 		s.storeMail("Archive", size)
 		for range 3 {
-			s.NoteOverQuota(s.anna)
-			s.doChores(s.findDeferredAccounts)
+			s.Sweeper.NoteOverQuota(s.anna)
+			s.doChores(s.Sweeper.findDeferredAccounts)
 			s.watchQuotas()
 		}
 		s.expectNotices(uint32(notices + 1))
@@ -186,11 +186,11 @@ func TestQuotaNoticeComesOnce(t *testing.T) {
 	s := newQuotaShop(t)
 	s.storeMail("Archive", 1_000_000)
 	s.failOnce(1) // the mail is stored, but the record is not
-	s.is(s.announceQuota(s.ctx, s.anna, false), cluster.ErrUnavailable)
+	s.is(s.Sweeper.announceQuota(s.ctx, s.anna, false), cluster.ErrUnavailable)
 	errs := make([]error, 6)
 	var nodes sync.WaitGroup
 	for i := range errs {
-		nodes.Go(func() { errs[i] = s.announceQuota(s.ctx, s.anna, i%2 == 0) })
+		nodes.Go(func() { errs[i] = s.Sweeper.announceQuota(s.ctx, s.anna, i%2 == 0) })
 	}
 	nodes.Wait()
 	s.is(errors.Join(errs...), nil)
@@ -213,7 +213,7 @@ func TestQuotaNoticesAreBounded(t *testing.T) {
 
 func TestQuotaNoticeIgnoresShortPeak(t *testing.T) {
 	s := newQuotaShop(t)
-	watch := &quotaWatch{Service: s.Service}
+	watch := &quotaWatch{Sweeper: s.Sweeper}
 	s.storeMail("Trash", 1_000_000)
 	chores, err := watch.findChores()
 	s.is(errors.Join(err, runChores(s.ctx, chores)), nil)
@@ -225,7 +225,7 @@ func TestQuotaNoticeIgnoresShortPeak(t *testing.T) {
 func TestQuotaNoticeNeedsNoQueue(t *testing.T) {
 	s := newQuotaShop(t)
 	s.recordRelayed()
-	s.Relay = func(context.Context, cluster.OpID, *lookup.Account, []byte, []string) error {
+	s.Notifier.Relay = func(context.Context, cluster.OpID, *lookup.Account, []byte, []string) error {
 		return mailstore.ErrOverQuota
 	}
 	s.storeMail("Archive", 1_000_000)

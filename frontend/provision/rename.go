@@ -25,7 +25,7 @@ type Rename struct {
 
 // RenameAccount changes an account's main address in one step, and ends its connections. A new
 // address gets the forwarding targets and senders of the former main address.
-func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, err error) {
+func (s *Addresses) RenameAccount(ctx context.Context, r Rename) (notes []string, err error) {
 	if err := checkMainAddress(r.New); err != nil {
 		return nil, err
 	}
@@ -46,9 +46,9 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 			"%s is the main address already; a rename cannot change only its case", i.Addresses[0])
 	}
 	var old string // stays empty if an earlier call has renamed the account
-	err = s.changeAccount(ctx, i.ID, func(c *commit.AccountChange) error {
+	err = s.Directory.changeAccount(ctx, i.ID, func(c *commit.AccountChange) error {
 		old = ""
-		visible, err := s.HidePrivate(ctx, c.Info)
+		visible, err := s.Directory.HidePrivate(ctx, c.Info)
 		if err != nil {
 			return err
 		}
@@ -76,12 +76,12 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 }
 
 // findRenamed returns the account that r is about. An earlier call may have removed r.Old already.
-func (s *Service) findRenamed(ctx context.Context, r Rename) (lookup.AccountInfo, error) {
-	i, err := s.Resolve(ctx, r.Old)
+func (s *Addresses) findRenamed(ctx context.Context, r Rename) (lookup.AccountInfo, error) {
+	i, err := s.Directory.Resolve(ctx, r.Old)
 	if !errors.Is(err, mailstore.ErrNoAddress) {
 		return i, err
 	}
-	former, formerErr := s.findFormerOwner(ctx, r.Old)
+	former, formerErr := s.Directory.findFormerOwner(ctx, r.Old)
 	if formerErr != nil || !isMain(former, r.New) {
 		return lookup.AccountInfo{}, err
 	}
@@ -89,7 +89,7 @@ func (s *Service) findRenamed(ctx context.Context, r Rename) (lookup.AccountInfo
 }
 
 // changeMain makes r.New the main address in a change. visible is the account as the caller may see it.
-func (s *Service) changeMain(
+func (s *Addresses) changeMain(
 	ctx context.Context, c *commit.AccountChange, visible lookup.AccountInfo, r Rename,
 ) (notes []string, err error) {
 	old := c.Info.Addresses[0]
@@ -137,7 +137,7 @@ func checkRepeatedRename(i lookup.AccountInfo, r Rename) error {
 
 // moveSubscriptions lets other users keep seeing the mailboxes that a renamed account shares,
 // whose names contain its main address.
-func (s *Service) moveSubscriptions(ctx context.Context, id mailstore.AccountID, old string) error {
+func (s *Addresses) moveSubscriptions(ctx context.Context, id mailstore.AccountID, old string) error {
 	owner, err := s.Lookup.Open(ctx, id)
 	if err != nil {
 		return err
@@ -163,7 +163,7 @@ func (s *Service) moveSubscriptions(ctx context.Context, id mailstore.AccountID,
 }
 
 // resubscribe moves one user's subscriptions from the old names of an owner's mailboxes to the new.
-func (s *Service) resubscribe(ctx context.Context, user mailstore.AccountID, owner *lookup.Account, old string) error {
+func (s *Addresses) resubscribe(ctx context.Context, user mailstore.AccountID, owner *lookup.Account, old string) error {
 	a, err := s.Lookup.Open(ctx, user)
 	if err != nil {
 		return err

@@ -37,8 +37,8 @@ var plainName = regexp.MustCompile(`^[A-Za-z0-9]+([._-][A-Za-z0-9]+)*$`)
 // CheckCustomer returns mailstore.ErrNotPermitted if an address belongs to one of the provider's
 // own accounts, which only the operator may change. Those are the default postmaster, and the
 // owners of reserved names and of the catch-all in provider.domain.
-func (s *Service) CheckCustomer(ctx context.Context, address string) error {
-	i, err := s.Resolve(ctx, address)
+func (s *Addresses) CheckCustomer(ctx context.Context, address string) error {
+	i, err := s.Directory.Resolve(ctx, address)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return nil
 	}
@@ -49,9 +49,9 @@ func (s *Service) CheckCustomer(ctx context.Context, address string) error {
 		if lookup.RecipientDomain(a) != s.Domains.DescribeProvider().Domain {
 			return false
 		}
-		return s.readPolicy().isReserved(a) || strings.HasPrefix(a, lookup.CatchAll+"@")
+		return s.Settings.readPolicy().isReserved(a) || strings.HasPrefix(a, lookup.CatchAll+"@")
 	}
-	if s.isPostmaster(i.ID) || slices.ContainsFunc(i.Addresses, speaksForProvider) {
+	if s.Directory.isPostmaster(i.ID) || slices.ContainsFunc(i.Addresses, speaksForProvider) {
 		return mailstore.NewError(mailstore.ErrNotPermitted, "only the operator can change the account of %s", address)
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/netip"
 	"slices"
 	"time"
@@ -44,6 +45,19 @@ var (
 	ErrTooManySignUps = errors.New("too many sign-ups wait for their payment; try again tomorrow")
 )
 
+// SignUps creates the pending accounts of strangers.
+type SignUps struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+	Log    *slog.Logger
+
+	Settings  *Settings
+	Directory *Directory
+	Plans     *Plans
+	Addresses *Addresses
+	Accounts  *Accounts
+}
+
 // SignUp is a stranger's request for an account.
 type SignUp struct {
 	Address  string
@@ -60,11 +74,11 @@ type reservation struct {
 }
 
 // FindSignUpObstacle says why strangers cannot sign up as this node knows it, or returns "".
-func (s *Service) FindSignUpObstacle() (string, error) {
-	if !s.readPolicy().SignUp {
+func (s *SignUps) FindSignUpObstacle() (string, error) {
+	if !s.Settings.readPolicy().SignUp {
 		return "accounts.signup is false", nil
 	}
-	offers, err := s.ListOffers()
+	offers, err := s.Plans.ListOffers()
 	if err != nil {
 		return "", err
 	}
@@ -78,8 +92,8 @@ func (s *Service) FindSignUpObstacle() (string, error) {
 	if len(domains) == 0 {
 		return "it needs a domain without a catch-all in provider.domain or accounts.alias_domains", nil
 	}
-	if s.FindPage != nil {
-		if _, off := s.FindPage(); off != nil {
+	if s.Settings.FindPage != nil {
+		if _, off := s.Settings.FindPage(); off != nil {
 			return off.Error(), nil
 		}
 	}
@@ -87,8 +101,8 @@ func (s *Service) FindSignUpObstacle() (string, error) {
 }
 
 // ListSignUpDomains returns the domains in which a stranger can get an address, as this node knows them.
-func (s *Service) ListSignUpDomains() ([]string, error) {
-	public, err := s.listPublicDomains()
+func (s *SignUps) ListSignUpDomains() ([]string, error) {
+	public, err := s.Addresses.listPublicDomains()
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +112,7 @@ func (s *Service) ListSignUpDomains() ([]string, error) {
 	}
 	var open []string
 	for _, domain := range public {
-		caught, err := s.isCaughtByOther(domain, 0)
+		caught, err := s.Addresses.isCaughtByOther(domain, 0)
 		if err != nil {
 			return nil, err
 		}
@@ -110,8 +124,8 @@ func (s *Service) ListSignUpDomains() ([]string, error) {
 }
 
 // ListSignUpWarnings returns the lines of cluster status about sign-up, from this node's state.
-func (s *Service) ListSignUpWarnings() ([]string, error) {
-	if !s.readPolicy().SignUp {
+func (s *SignUps) ListSignUpWarnings() ([]string, error) {
+	if !s.Settings.readPolicy().SignUp {
 		return nil, nil
 	}
 	obstacle, err := s.FindSignUpObstacle()
@@ -132,8 +146,8 @@ func (s *Service) ListSignUpWarnings() ([]string, error) {
 // AddPendingAccount creates an account that can neither log in nor get mail until it is paid for. Without
 // a payment it is erased unannounced, and leaves no reservation. Its errors are those of this file, and
 // sentences for the stranger.
-func (s *Service) AddPendingAccount(ctx context.Context, n SignUp) (mailstore.AccountID, error) {
-	if err := s.checkMajority(ctx); err != nil {
+func (s *SignUps) AddPendingAccount(ctx context.Context, n SignUp) (mailstore.AccountID, error) {
+	if err := s.Directory.checkMajority(ctx); err != nil {
 		return 0, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, addTimeout)
@@ -150,12 +164,12 @@ func (s *Service) AddPendingAccount(ctx context.Context, n SignUp) (mailstore.Ac
 	if err := s.checkPendingLimits(all, n.Remote); err != nil {
 		return 0, err
 	}
-	_, err = s.checkClaim(ctx, claim{by: strangerClaim, address: add.Address})
+	_, err = s.Addresses.checkClaim(ctx, claim{by: strangerClaim, address: add.Address})
 	if err != nil {
 		return 0, hideRefusal(err)
 	}
 
-	now, _ := s.readClock()
+	now, _ := s.Settings.readClock()
 	err = commit.ChangeRecord(ctx, s.Commit, recordSignUps, func(all *[]reservation) error {
 		if err := s.checkPendingLimits(*all, n.Remote); err != nil {
 			return err
@@ -183,15 +197,15 @@ func hideRefusal(err error) error {
 }
 
 // preparePendingAccount checks a sign-up without a look at other accounts, and returns its command.
-func (s *Service) preparePendingAccount(n SignUp) (commit.AddAccount, error) {
+func (s *SignUps) preparePendingAccount(n SignUp) (commit.AddAccount, error) {
 	if err := s.checkSignUp(n); err != nil {
 		return commit.AddAccount{}, err
 	}
-	add, err := s.prepareAccount(NewAccount{Address: n.Address, Password: n.Password, Terms: TermsChange{Plan: n.Plan}})
+	add, err := s.Accounts.prepareAccount(NewAccount{Address: n.Address, Password: n.Password, Terms: TermsChange{Plan: n.Plan}})
 	if err != nil {
 		return commit.AddAccount{}, err
 	}
-	now, err := s.readConditions()
+	now, err := s.Settings.readConditions()
 	if err != nil {
 		return commit.AddAccount{}, err
 	}
@@ -203,7 +217,7 @@ func (s *Service) preparePendingAccount(n SignUp) (commit.AddAccount, error) {
 	return add, nil
 }
 
-func (s *Service) checkSignUp(n SignUp) error {
+func (s *SignUps) checkSignUp(n SignUp) error {
 	if err := s.Lookup.CheckLoginsOpen(); err != nil {
 		return err
 	}
@@ -214,7 +228,7 @@ func (s *Service) checkSignUp(n SignUp) error {
 	if obstacle != "" {
 		return ErrSignUpOff
 	}
-	offers, err := s.ListOffers()
+	offers, err := s.Plans.ListOffers()
 	if err != nil {
 		return err
 	}
@@ -243,7 +257,7 @@ func (s *Service) checkSignUp(n SignUp) error {
 
 // checkPendingLimits returns ErrTooManySignUps if a client's network, or the cluster, has all the
 // pending accounts that it may have.
-func (s *Service) checkPendingLimits(all []reservation, remote netip.Addr) error {
+func (s *SignUps) checkPendingLimits(all []reservation, remote netip.Addr) error {
 	if len(all) >= maxPending {
 		return ErrTooManySignUps
 	}
@@ -271,10 +285,10 @@ func (s *Service) checkPendingLimits(all []reservation, remote netip.Addr) error
 }
 
 // isStillPending reports whether the account of a reservation has never been opened, or may yet be created.
-func (s *Service) isStillPending(r reservation) (bool, error) {
+func (s *SignUps) isStillPending(r reservation) (bool, error) {
 	info, err := s.Lookup.AccountByID(r.Account)
 	if errors.Is(err, mailstore.ErrNoAccount) {
-		now, _ := s.readClock()
+		now, _ := s.Settings.readClock()
 		return now.Sub(r.Added) < 2*addTimeout, nil
 	}
 	if err != nil {
@@ -285,7 +299,7 @@ func (s *Service) isStillPending(r reservation) (bool, error) {
 
 // dropReservations removes the reservations of accounts that are no longer pending, and with them their
 // networks. terms are those of all accounts at an earlier moment.
-func (s *Service) dropReservations(ctx context.Context, terms map[mailstore.AccountID]lookup.Terms) error {
+func (s *SignUps) dropReservations(ctx context.Context, terms map[mailstore.AccountID]lookup.Terms) error {
 	all, err := lookup.ReadRecord[[]reservation](s.Lookup, recordSignUps)
 	if err != nil {
 		return err
@@ -347,7 +361,7 @@ func (now conditions) renewPending(t *lookup.Terms, suspended bool, wait time.Du
 
 // extendPending gives a pending account more time after a restore, an outage or a suspension, each
 // of which may have kept a payment from it. Each wait begins again after such an event (H25).
-func (s *Service) extendPending(ctx context.Context, now conditions, id mailstore.AccountID) error {
+func (s *SignUps) extendPending(ctx context.Context, now conditions, id mailstore.AccountID) error {
 	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		if c.Terms.IsPending() {
 			now.renewPending(&c.Terms, c.Info.Suspended, checkoutTime)

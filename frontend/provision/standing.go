@@ -28,8 +28,8 @@ type Standing struct {
 }
 
 // ReadStanding returns the standing of a user's account.
-func (s *Service) ReadStanding(ctx context.Context, id mailstore.AccountID) (Standing, error) {
-	a, _, err := s.openOwn(ctx, id)
+func (s *Terms) ReadStanding(ctx context.Context, id mailstore.AccountID) (Standing, error) {
+	a, _, err := s.Directory.openOwn(ctx, id)
 	if err != nil {
 		return Standing{}, err
 	}
@@ -38,7 +38,7 @@ func (s *Service) ReadStanding(ctx context.Context, id mailstore.AccountID) (Sta
 
 // DescribeStanding is ReadStanding from this node's state, whatever the account's status. With an
 // error it also returns what it could read.
-func (s *Service) DescribeStanding(a *lookup.Account) (Standing, error) {
+func (s *Terms) DescribeStanding(a *lookup.Account) (Standing, error) {
 	t, termsErr := a.ReadTerms()
 	allowed, err := a.ReadAllowance()
 	out := Standing{
@@ -48,13 +48,13 @@ func (s *Service) DescribeStanding(a *lookup.Account) (Standing, error) {
 		Step:       t.Unpaid.Step.String(),
 		ClosedBy:   t.Closure.By,
 		Renews:     t.Renews,
-		Aliases:    s.findAliasLimit(allowed),
+		Aliases:    s.Settings.findAliasLimit(allowed),
 		Forwarding: allowed.Forwarding,
 		Redirects:  allowed.Redirects,
 		ReadOnly:   allowed.ReadOnly,
-		UndoClose:  s.readPolicy().UndoClose,
+		UndoClose:  s.Settings.readPolicy().UndoClose,
 	}
-	now, conditionsErr := s.readConditions()
+	now, conditionsErr := s.Settings.readConditions()
 	info, infoErr := s.Lookup.AccountByID(a.ID())
 	out.Outlook = s.findOutlook(now, info, t)
 	return out, errors.Join(termsErr, err, conditionsErr, infoErr)
@@ -73,7 +73,7 @@ type Outlook struct {
 }
 
 // findOutlook returns the next automatic step of an account, from this node's state.
-func (s *Service) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Terms) Outlook {
+func (s *Terms) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Terms) Outlook {
 	var out Outlook
 	due := t.Closure.Erasure
 	if t.Closure.By != "" {
@@ -111,7 +111,7 @@ func (s *Service) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Ter
 }
 
 // isUnpaid reports whether an account has reached a step of non-payment, or the first one is due.
-func (s *Service) isUnpaid(now conditions, id mailstore.AccountID, t lookup.Terms) bool {
+func (s *Terms) isUnpaid(now conditions, id mailstore.AccountID, t lookup.Terms) bool {
 	if t.FindStep() != lookup.StepNone {
 		return t.Unpaid.Step != lookup.StepNone
 	}

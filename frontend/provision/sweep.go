@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -20,16 +23,39 @@ const (
 	sweepShare = 10
 )
 
+// Sweeper does the automatic work on accounts. It is safe for concurrent use.
+type Sweeper struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+	Log    *slog.Logger
+	// SweepPayments, if set, applies the payments that could not be applied before. Each sweep begins with it.
+	SweepPayments func(context.Context) error
+
+	Settings      *Settings
+	Directory     *Directory
+	Notifier      *Notifier
+	Plans         *Plans
+	Broadcasts    *Broadcasts
+	Terms         *Terms
+	SignUps       *SignUps
+	Preservations *Preservations
+	Closures      *Closures
+
+	changed   atomic.Bool // whether the directory has changed since the last sweep
+	heartbeat atomic.Pointer[knownHeartbeat]
+	deferrals deferrals
+}
+
 // NoteChange reports to Run that the directory has changed. It does not block.
-func (s *Service) NoteChange() { s.changed.Store(true) }
+func (s *Sweeper) NoteChange() { s.changed.Store(true) }
 
 // Run calls Sweep, while this node leads the directory, after each change and whenever something
 // is due. It also sends the notices about quotas, and lets old mail expire. It returns when ctx ends.
-func (s *Service) Run(ctx context.Context, leads func() bool) {
+func (s *Sweeper) Run(ctx context.Context, leads func() bool) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	tasks.Go(func() { s.keepHeartbeat(ctx, leads) })
-	quotas := &quotaWatch{Service: s}
+	quotas := &quotaWatch{Sweeper: s}
 	onEachNode := func() bool { return true }
 	tasks.Go(func() { s.repeatChores(ctx, "mail all users whose accounts are nearly full", leads, quotas.findChores) })
 	tasks.Go(func() { s.repeatChores(ctx, "mail a user whose account is full", onEachNode, s.findDeferredAccounts) })
@@ -49,8 +75,8 @@ func (s *Service) Run(ctx context.Context, leads func() bool) {
 			due = time.Time{}
 			continue
 		}
-		now, _ := s.readClock()
-		policy := s.readPolicy()
+		now, _ := s.Settings.readClock()
+		policy := s.Settings.readPolicy()
 		directoryChanged := s.changed.Swap(false)
 		policyChanged := policy.Schedule != last.Schedule || policy.UndoClose != last.UndoClose
 		if !directoryChanged && !policyChanged && now.Before(due) {
@@ -70,10 +96,10 @@ func (s *Service) Run(ctx context.Context, leads func() bool) {
 // Sweep does the work that is due for all accounts: changed plans, steps of non-payment, erasures,
 // the mails that announce both, and interrupted broadcasts. It returns when to call it again. Any
 // node may call it at any time. It does nothing while logins are closed after a restore (H9).
-func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
-	began, _ := s.readClock()
+func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
+	began, _ := s.Settings.readClock()
 	retry := began.Add(sweepRetry)
-	err = s.checkMajority(ctx)
+	err = s.Directory.checkMajority(ctx)
 	if err != nil {
 		return retry, err
 	}
@@ -88,7 +114,7 @@ func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
 	if err != nil {
 		return retry, err
 	}
-	now, err := s.readConditions()
+	now, err := s.Settings.readConditions()
 	if err != nil {
 		return retry, err
 	}
@@ -100,9 +126,9 @@ func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
 	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 	broadcasts, broadcastsErr := lookup.ReadRecord[[]broadcast](s.Lookup, recordBroadcasts)
 	all, termsErr := s.Lookup.ListTerms()
-	w := &sweep{Service: s, now: now, plans: plans, due: now.time.Add(sweepEvery)}
+	w := &sweep{Sweeper: s, now: now, plans: plans, due: now.time.Add(sweepEvery)}
 	w.recordResult(time.Time{}, errors.Join(paymentsErr, plansErr, broadcastsErr, termsErr))
-	w.recordResult(time.Time{}, s.dropReservations(ctx, all))
+	w.recordResult(time.Time{}, s.SignUps.dropReservations(ctx, all))
 	for id, t := range all {
 		at, err := w.sweepAccount(ctx, id, t)
 		if isInterruption(ctx, err) {
@@ -114,19 +140,19 @@ func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
 		w.recordResult(at, err)
 	}
 	if len(w.unannounced) > 0 {
-		w.recordResult(now.time, s.announceClosures(ctx, now, w.unannounced))
+		w.recordResult(now.time, s.Closures.announceClosures(ctx, now, w.unannounced))
 	}
 	w.continueBroadcasts(ctx, broadcasts)
 	if w.err != nil {
 		return w.due, w.err
 	}
-	s.replacedOps.Clear()
+	s.Notifier.forgetAttempts()
 	return w.due, nil
 }
 
 // sweep is one call of Sweep.
 type sweep struct {
-	*Service
+	*Sweeper
 	now         conditions
 	plans       lookup.Plans
 	unannounced []closedAccount
@@ -154,15 +180,15 @@ func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t look
 	defer cancel()
 	plan, ok := w.plans[t.Plan]
 	if ok && t.Copied != listCopied(plan) {
-		err := w.applyPlan(ctx, id, t)
+		err := w.Plans.applyPlan(ctx, id, t)
 		if err != nil {
 			return time.Time{}, err
 		}
 	}
-	w.recordResult(w.sweepPreservation(ctx, w.now, id, t))
-	w.recordResult(w.endFormerUndelete(ctx, w.now, id, t.FormerUndelete))
+	w.recordResult(w.Preservations.sweepPreservation(ctx, w.now, id, t))
+	w.recordResult(w.Terms.endFormerUndelete(ctx, w.now, id, t.FormerUndelete))
 	if t.Closure.By == "" {
-		return w.sweepUnpaid(ctx, w.now, id, t)
+		return w.Terms.sweepUnpaid(ctx, w.now, id, t)
 	}
 	info, err := w.Lookup.AccountByID(id)
 	if err != nil {
@@ -173,10 +199,10 @@ func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t look
 	}
 	closed := closedAccount{info: info, terms: t}
 	if !w.now.needsAnnouncement(t, info.Suspended) {
-		return w.sweepClosed(ctx, w.now, closed)
+		return w.Closures.sweepClosed(ctx, w.now, closed)
 	}
 	if t.IsPending() {
-		return w.now.time, w.extendPending(ctx, w.now, id)
+		return w.now.time, w.SignUps.extendPending(ctx, w.now, id)
 	}
 	w.unannounced = append(w.unannounced, closed)
 	return time.Time{}, nil
@@ -193,7 +219,7 @@ func (w *sweep) continueBroadcasts(ctx context.Context, broadcasts []broadcast) 
 			w.recordResult(abandoned, nil)
 			continue
 		}
-		_, err := w.finishBroadcast(ctx, b.ID)
+		_, err := w.Broadcasts.finishBroadcast(ctx, b.ID)
 		w.recordResult(time.Time{}, err)
 	}
 }

@@ -15,6 +15,17 @@ const None = "none"
 
 const maxCustomer = 100 // bytes
 
+// Terms holds the rules for an account's plan, its paid time and the steps of non-payment.
+type Terms struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+
+	Settings  *Settings
+	Directory *Directory
+	Notifier  *Notifier
+	Plans     *Plans
+}
+
 // TermsChange holds new terms of an account. An empty field changes nothing.
 type TermsChange struct {
 	Plan, Customer string
@@ -30,7 +41,7 @@ type TermsChange struct {
 
 // editTerms applies a change to an account's terms and quota, wholly or not at all (H26). The
 // directory is up to date.
-func (s *Service) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) error {
+func (s *Terms) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) error {
 	if !ch.OnlyLater {
 		return s.applyTermsChange(ch, t, quota)
 	}
@@ -71,12 +82,12 @@ func parsePaidUntil(text string) (time.Time, error) {
 }
 
 // applyTermsChange is editTerms without OnlyLater.
-func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint64) error {
+func (s *Terms) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint64) error {
 	if ch.Plan == None {
 		t.Plan = ""
 		t.Copied = lookup.Copied{}
 	} else if ch.Plan != "" && ch.Plan != t.Plan {
-		p, err := s.findPlan(ch.Plan)
+		p, err := s.Plans.findPlan(ch.Plan)
 		if err != nil {
 			return err
 		}
@@ -110,7 +121,7 @@ func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint6
 
 // enterNamedStep is enterStep for TermsChange.Step. A pending account takes no step, because the end of
 // one would open it without a last paid day.
-func (s *Service) enterNamedStep(t *lookup.Terms, name string) error {
+func (s *Terms) enterNamedStep(t *lookup.Terms, name string) error {
 	if t.IsPending() && name != None {
 		return newPendingError("ADDRESS")
 	}
@@ -126,7 +137,7 @@ func (s *Service) enterNamedStep(t *lookup.Terms, name string) error {
 
 // recordPayment sets the last paid day. Another day ends all steps of non-payment, and opens a pending
 // account. A close by the operator or the user stays, but an account that is paid for afterwards is not erased.
-func (s *Service) recordPayment(t *lookup.Terms, day time.Time) {
+func (s *Terms) recordPayment(t *lookup.Terms, day time.Time) {
 	if day.Equal(t.PaidUntil) {
 		return
 	}
@@ -136,7 +147,7 @@ func (s *Service) recordPayment(t *lookup.Terms, day time.Time) {
 	if t.IsPending() {
 		t.Closure = lookup.Closure{}
 	}
-	now, _ := s.readClock()
+	now, _ := s.Settings.readClock()
 	if t.Closure.By != "" && isLater && findPaidEnd(*t).After(now) {
 		t.Closure.PaidSince = true
 	}
@@ -144,7 +155,7 @@ func (s *Service) recordPayment(t *lookup.Terms, day time.Time) {
 
 // enterStep moves an account to a step of non-payment, which is yet to be announced. It leaves a
 // close by the operator or the user as it is.
-func (s *Service) enterStep(t *lookup.Terms, step lookup.Step) {
+func (s *Terms) enterStep(t *lookup.Terms, step lookup.Step) {
 	if t.Unpaid.Step == step {
 		return
 	}
@@ -161,8 +172,8 @@ func (s *Service) enterStep(t *lookup.Terms, step lookup.Step) {
 
 // SetTerms changes an account's terms. Another plan replaces the quota. Another paid-until date
 // ends all steps of non-payment.
-func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) (notes []string, err error) {
-	err = s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+func (s *Terms) SetTerms(ctx context.Context, address string, ch TermsChange) (notes []string, err error) {
+	err = s.Directory.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		t, err := s.commitTerms(ctx, id, ch)
 		if err != nil {
 			return err
@@ -175,7 +186,7 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 				" and stays so; to undo that: altmail account reopen "+address+" (ReopenAccount)")
 		}
 		if t.Plan != "" && ch.Plan != "" { // it may have been removed or changed meanwhile
-			if err := s.applyPlan(ctx, id, t); err != nil {
+			if err := s.Plans.applyPlan(ctx, id, t); err != nil {
 				return err
 			}
 		}
@@ -188,8 +199,8 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 }
 
 // commitTerms commits a change of an account's terms, and returns the new terms.
-func (s *Service) commitTerms(ctx context.Context, id mailstore.AccountID, ch TermsChange) (t lookup.Terms, err error) {
-	err = s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
+func (s *Terms) commitTerms(ctx context.Context, id mailstore.AccountID, ch TermsChange) (t lookup.Terms, err error) {
+	err = s.Directory.changeAccount(ctx, id, func(c *commit.AccountChange) error {
 		err := s.editAccount(c, ch)
 		t = c.Terms
 		return err
@@ -201,10 +212,10 @@ func (s *Service) commitTerms(ctx context.Context, id mailstore.AccountID, ch Te
 // edits that it makes. It is for a billing system inside altmail. Like an edit of
 // commit.Writer.ChangeAccount, decide may run more than once. A concealed account is
 // mailstore.ErrNoAccount, as an erased one.
-func (s *Service) DecideTerms(
+func (s *Terms) DecideTerms(
 	ctx context.Context, id mailstore.AccountID, decide func(*commit.AccountChange) (TermsChange, error),
 ) error {
-	return s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
+	return s.Directory.changeAccount(ctx, id, func(c *commit.AccountChange) error {
 		if c.Terms.Closure.Concealed {
 			return mailstore.ErrNoAccount
 		}
@@ -217,7 +228,7 @@ func (s *Service) DecideTerms(
 }
 
 // editAccount is editTerms for an existing account.
-func (s *Service) editAccount(c *commit.AccountChange, ch TermsChange) error {
+func (s *Terms) editAccount(c *commit.AccountChange, ch TermsChange) error {
 	former := c.Terms
 	if err := s.editTerms(ch, &c.Terms, &c.QuotaBytes); err != nil {
 		return err
@@ -226,7 +237,7 @@ func (s *Service) editAccount(c *commit.AccountChange, ch TermsChange) error {
 	if c.Terms.Plan != former.Plan && !former.IsPending() {
 		c.Terms.FormerUndelete = s.findFormerUndelete(former, c.Terms, ch.ByToken)
 	}
-	if ch.Step != "" && c.Terms.Unpaid.Step > lookup.StepReminder && s.isPostmaster(c.Info.ID) {
+	if ch.Step != "" && c.Terms.Unpaid.Step > lookup.StepReminder && s.Directory.isPostmaster(c.Info.ID) {
 		return mailstore.NewError(mailstore.ErrNotPermitted,
 			"this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
 	}
@@ -234,17 +245,17 @@ func (s *Service) editAccount(c *commit.AccountChange, ch TermsChange) error {
 }
 
 // findFormerUndelete returns the undelete time that outlasts a change of the plan, if any.
-func (s *Service) findFormerUndelete(before, after lookup.Terms, byToken bool) lookup.FormerUndelete {
+func (s *Terms) findFormerUndelete(before, after lookup.Terms, byToken bool) lookup.FormerUndelete {
 	keep := max(before.Copied.Undelete, before.FormerUndelete.Keep)
 	if !byToken || keep <= after.Copied.Undelete {
 		return lookup.FormerUndelete{}
 	}
-	return lookup.FormerUndelete{Keep: keep, Until: s.findWaitStart().Add(keep)}
+	return lookup.FormerUndelete{Keep: keep, Until: s.Settings.findWaitStart().Add(keep)}
 }
 
 // endFormerUndelete lets the undelete time of an account's plan apply once that is due and erasure
 // is not paused. It returns when to look again, or zero.
-func (s *Service) endFormerUndelete(
+func (s *Terms) endFormerUndelete(
 	ctx context.Context, now conditions, id mailstore.AccountID, former lookup.FormerUndelete,
 ) (due time.Time, err error) {
 	if former.Keep == 0 || now.pause != "" {
@@ -262,8 +273,8 @@ func (s *Service) endFormerUndelete(
 }
 
 // listDateNotes warns the operator of a last paid day that is in the past.
-func (s *Service) listDateNotes(t lookup.Terms) []string {
-	now, _ := s.readClock()
+func (s *Terms) listDateNotes(t lookup.Terms) []string {
+	now, _ := s.Settings.readClock()
 	if !t.PaidUntil.IsZero() && findPaidEnd(t).Before(now) {
 		return []string{"! " + t.PaidUntil.Format(time.DateOnly) +
 			" is in the past; the steps of non-payment begin with a reminder, and each gets its full time"}
@@ -280,14 +291,14 @@ const (
 
 // recordClosure closes an account in its terms. The sweep announces that. A second close keeps the
 // time of erasure, but a payment no longer undoes it.
-func (s *Service) recordClosure(t *lookup.Terms, by string) {
+func (s *Terms) recordClosure(t *lookup.Terms, by string) {
 	switch t.Closure.By {
 	case "", lookup.ClosedBySignUp:
 		t.Closure = lookup.Closure{By: by, Notice: rand.Text()}
-		policy := s.readPolicy()
-		t.Closure.Erasure = policy.findErasure(*t, false, s.findWaitStart())
+		policy := s.Settings.readPolicy()
+		t.Closure.Erasure = policy.findErasure(*t, false, s.Settings.findWaitStart())
 		// A promise binds for good, so it must not rest on the wall clock of just any node.
-		now, _ := s.readClock()
+		now, _ := s.Settings.readClock()
 		t.Closure.Promised = policy.findErasure(*t, false, now)
 	case byNonPayment:
 		t.Closure.By = by

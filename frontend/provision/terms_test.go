@@ -30,7 +30,7 @@ const (
 // shop is a provider with a postmaster and two customers.
 type shop struct {
 	*testing.T
-	*Service
+	*Rules
 	ctx            context.Context
 	store          *storetest.Stack
 	policy         Policy
@@ -47,12 +47,12 @@ func newShop(t *testing.T) *shop {
 	s := &shop{T: t, ctx: t.Context(), store: store, policy: Policy{
 		Aliases: 2, Reservation: 365 * day, UndoClose: 7 * day, Schedule: Schedule{7 * day, 14 * day, 30 * day, 60 * day},
 	}}
-	s.Service = &Service{
+	s.Rules = New(Config{
 		Lookup: store.Lookup, Commit: store.Commit, Log: log, Policy: func() Policy { return s.policy },
 		Domains: &domain.Service{Lookup: store.Lookup, Commit: store.Commit},
 		Clock:   func() (time.Time, string) { return store.Now(), s.incarnation },
 		Clients: session.NewCluster(session.ClusterConfig{Server: noSessions{}, Peers: noPeers{}, Members: func() []cluster.NodeID { return nil }}),
-	}
+	})
 	s.root, s.anna, s.bo = store.AddAccount("postmaster@example.org", "secret"), store.AddAccount(anna, "secret"), store.AddAccount(bo, "secret")
 	s.is(s.Commit.SetPostmaster(s.ctx, s.root), nil)
 	return s
@@ -74,7 +74,7 @@ func dropValue[T any](_ T, err error) error { return err }
 
 func (s *shop) setTerms(address string, ch TermsChange) {
 	s.Helper()
-	s.is(dropValue(s.SetTerms(s.ctx, address, ch)), nil)
+	s.is(dropValue(s.Terms.SetTerms(s.ctx, address, ch)), nil)
 }
 
 func (s *shop) formatDate(fromNow time.Duration) string {
@@ -87,7 +87,7 @@ func (s *shop) pass(d time.Duration) {
 	s.store.Advance(d)
 	s.is(s.Commit.AddDomain(s.ctx, "example.org"), nil) // any entry moves the state's time
 	for range 4 {
-		s.is(dropValue(s.Sweep(s.ctx)), nil)
+		s.is(dropValue(s.Sweeper.Sweep(s.ctx)), nil)
 	}
 }
 
@@ -110,10 +110,10 @@ func (s *shop) expect(id mailstore.AccountID, step lookup.Step, messages uint32)
 func (s *shop) close(address string, erase bool) {
 	s.Helper()
 	if erase {
-		s.is(dropValue(s.EraseAccount(s.ctx, address)), nil)
+		s.is(dropValue(s.Closures.EraseAccount(s.ctx, address)), nil)
 		return
 	}
-	s.is(dropValue(s.CloseAccount(s.ctx, address, true)), nil)
+	s.is(dropValue(s.Closures.CloseAccount(s.ctx, address, true)), nil)
 }
 
 // failOnce makes the nth proposal to the directory fail.
@@ -145,7 +145,7 @@ func TestStepsOfNonPayment(t *testing.T) {
 	if got := s.readInfo(s.anna).Status; got != lookup.Closed {
 		t.Errorf("status %v after the time to undo", got)
 	}
-	s.is(dropValue(s.AddAddress(s.ctx, bo, anna, true)), mailstore.ErrExists)
+	s.is(dropValue(s.Addresses.AddAddress(s.ctx, bo, anna, true)), mailstore.ErrExists)
 	s.expect(s.root, lookup.StepReminder, 2) // its own reminder, and the announcement of the erasure
 	s.expect(s.bo, lookup.StepNone, 0)
 }
@@ -181,17 +181,17 @@ func TestNoticeIsStoredOnceDespiteQuota(t *testing.T) {
 	s := newShop(t)
 	s.is(s.Commit.SetQuota(s.ctx, s.anna, 1, 0), nil)
 	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(0)})
-	s.is(s.renewHeartbeat(s.ctx), nil)
+	s.is(s.Sweeper.renewHeartbeat(s.ctx), nil)
 	s.failOnce(2) // the step is committed and the mail stored, but that is not recorded
-	s.is(dropValue(s.Sweep(s.ctx)), cluster.ErrUnavailable)
+	s.is(dropValue(s.Sweeper.Sweep(s.ctx)), cluster.ErrUnavailable)
 	s.expect(s.anna, lookup.StepReminder, 1)
 	s.pass(0)
 	s.expect(s.anna, lookup.StepReminder, 1)
-	terms, err := s.readTerms(s.ctx, s.anna)
+	terms, err := s.Directory.readTerms(s.ctx, s.anna)
 	s.is(err, nil)
-	s.is(s.SetTimeZone(s.ctx, s.anna, "Asia/Kathmandu"), nil)
+	s.is(s.Mailboxes.SetTimeZone(s.ctx, s.anna, "Asia/Kathmandu"), nil)
 	zone := time.FixedZone("", (5*60+45)*60)
-	_, text, err := s.composeStep(s.store.Open(s.anna), terms)
+	_, text, err := s.Terms.composeStep(s.store.Open(s.anna), terms)
 	s.is(err, nil)
 	for _, after := range []time.Duration{21 * day, 37 * day, 67 * day, 74 * day} {
 		if want := terms.Unpaid.Announced.Add(after).In(zone).Format("2006-01-02 15:04") + " +0545"; !strings.Contains(text, want) {
@@ -206,8 +206,8 @@ func TestPaymentUndoesOnlyNonPayment(t *testing.T) {
 		want          lookup.Status
 	}{
 		"unpaid":    {want: lookup.Active},
-		"suspended": {before: func(s *shop) { s.is(s.SuspendAccount(s.ctx, anna, true), nil) }, want: lookup.Suspended},
-		"user":      {before: func(s *shop) { s.is(dropValue(s.CloseOwnAccount(s.ctx, s.anna)), nil) }, want: lookup.Reopenable},
+		"suspended": {before: func(s *shop) { s.is(s.Accounts.SuspendAccount(s.ctx, anna, true), nil) }, want: lookup.Suspended},
+		"user":      {before: func(s *shop) { s.is(dropValue(s.Closures.CloseOwnAccount(s.ctx, s.anna)), nil) }, want: lookup.Reopenable},
 		"operator":  {after: func(s *shop) { s.close(anna, false) }, want: lookup.Reopenable},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -247,23 +247,23 @@ func TestCloseAndReopen(t *testing.T) {
 	s.incarnation = "restored" // the lost history may have reopened it
 	s.pass(8 * day)
 	s.pass(6 * day)
-	s.is(s.ReopenAccount(s.ctx, anna, true), nil)
+	s.is(s.Closures.ReopenAccount(s.ctx, anna, true), nil)
 	s.pass(30 * day)
 	check(true)
-	s.is(dropValue(s.CloseOwnAccount(s.ctx, s.root)), mailstore.ErrNotPermitted)
+	s.is(dropValue(s.Closures.CloseOwnAccount(s.ctx, s.root)), mailstore.ErrNotPermitted)
 	s.close(anna, true)
 	s.close(anna, true)
-	s.is(s.ReopenAccount(s.ctx, anna, true), mailstore.ErrNoAddress)
+	s.is(s.Closures.ReopenAccount(s.ctx, anna, true), mailstore.ErrNoAddress)
 }
 
 func TestErasureWaitsForQueuedMail(t *testing.T) {
 	s := newShop(t)
-	m, err := s.composeNotice("example.org", "<x@far.example>", "last", "words")
+	m, err := s.Notifier.composeNotice("example.org", "<x@far.example>", "last", "words")
 	s.is(err, nil)
 	_, _, err = s.Commit.Send(s.ctx, commit.NewOp(), &m, &commit.Outgoing{
 		Account: s.anna, Envelope: mailstore.Envelope{From: anna, To: []mailstore.Addressee{{Address: "x@far.example"}}},
 	}, nil)
-	s.is(errors.Join(err, dropValue(s.CloseOwnAccount(s.ctx, s.anna))), nil)
+	s.is(errors.Join(err, dropValue(s.Closures.CloseOwnAccount(s.ctx, s.anna))), nil)
 	s.pass(0)
 	s.pass(8 * day)
 	s.expect(s.anna, lookup.StepClosed, 1)
@@ -272,7 +272,7 @@ func TestErasureWaitsForQueuedMail(t *testing.T) {
 func TestPlanReachesItsAccounts(t *testing.T) {
 	s := newShop(t)
 	setQuota := func(n uint64) {
-		s.is(dropValue(s.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { p.Quota, p.Undelete = n, day })), nil)
+		s.is(dropValue(s.Plans.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { p.Quota, p.Undelete = n, day })), nil)
 	}
 	check := func(id mailstore.AccountID, want uint64) {
 		t.Helper()
@@ -293,7 +293,7 @@ func TestPlanReachesItsAccounts(t *testing.T) {
 	if d, err := s.store.Open(s.anna).FindUndeleteTime(); err != nil || d != day {
 		t.Errorf("undelete time %v, %v", d, err)
 	}
-	s.is(s.RemovePlan(s.ctx, "basic"), mailstore.ErrNotPermitted)
+	s.is(s.Plans.RemovePlan(s.ctx, "basic"), mailstore.ErrNotPermitted)
 }
 
 func TestBroadcastIsResumed(t *testing.T) {
@@ -309,11 +309,11 @@ func TestBroadcastIsResumed(t *testing.T) {
 	s.policy.UndoClose = 0
 	b := Broadcast{Subject: "Nya priser\r\nBcc: x@y.example", Text: "Från och med i morgon.\n"}
 	s.failOnce(2) // the first batch is stored, but that is not recorded
-	_, _, err := s.SendBroadcast(s.ctx, b)
+	_, _, err := s.Broadcasts.SendBroadcast(s.ctx, b)
 	s.is(err, cluster.ErrUnavailable)
 	s.pass(abandonedAfter)
 	s.expect(slices.Max(all), lookup.StepNone, 1)
-	if n, notes, err := s.SendBroadcast(s.ctx, b); err != nil || n != len(all) || notes == nil {
+	if n, notes, err := s.Broadcasts.SendBroadcast(s.ctx, b); err != nil || n != len(all) || notes == nil {
 		t.Errorf("the repetition reports %d accounts, %q, %v", n, notes, err)
 	}
 	for _, id := range all {
@@ -321,7 +321,7 @@ func TestBroadcastIsResumed(t *testing.T) {
 	}
 	s.expect(s.bo, lookup.StepClosed, 0)
 	b.Domain = "Example.org"
-	if n, _, err := s.SendBroadcast(s.ctx, b); err != nil || n != 2 {
+	if n, _, err := s.Broadcasts.SendBroadcast(s.ctx, b); err != nil || n != 2 {
 		t.Errorf("%d accounts of one domain, %v", n, err)
 	}
 }
@@ -360,20 +360,20 @@ func TestRecordFormats(t *testing.T) {
 // A plan can be removed while an account is being added with it.
 func TestMissingPlanAllowsNothingNew(t *testing.T) {
 	s := newShop(t)
-	s.is(dropValue(s.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { *p = lookup.Plan{Undelete: day} })), nil)
+	s.is(dropValue(s.Plans.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { *p = lookup.Plan{Undelete: day} })), nil)
 	s.setTerms(anna, TermsChange{Plan: "basic"})
 	s.is(s.Commit.ChangePlans(s.ctx, func(all lookup.Plans) error { clear(all); return nil }), nil)
 	if got, err := s.store.Open(s.anna).ReadAllowance(); err != nil || !reflect.DeepEqual(got.Plan, lookup.Plan{Undelete: day}) {
 		t.Errorf("allowance %+v, %v", got, err)
 	}
-	s.is(s.ClaimAlias(s.ctx, s.anna, "x@example.org", ""), mailstore.ErrLimit)
+	s.is(s.Addresses.ClaimAlias(s.ctx, s.anna, "x@example.org", ""), mailstore.ErrLimit)
 }
 
 // The operator's whole command runs before each of the token's proposals in turn.
 func TestTokenResumeRacesOperatorSuspension(t *testing.T) {
 	for at := 1; ; at++ {
 		s := newShop(t)
-		s.is(s.SuspendAccount(s.ctx, anna, false), nil)
+		s.is(s.Accounts.SuspendAccount(s.ctx, anna, false), nil)
 		proposals := 0
 		directory := s.store.Solo(cluster.Directory)
 		directory.Before(func(cluster.Proposal) error {
@@ -381,14 +381,14 @@ func TestTokenResumeRacesOperatorSuspension(t *testing.T) {
 				return nil
 			}
 			directory.Before(nil)
-			return s.SuspendAccount(s.ctx, anna, true)
+			return s.Accounts.SuspendAccount(s.ctx, anna, true)
 		})
-		err := s.ResumeAccount(s.ctx, anna, false)
+		err := s.Accounts.ResumeAccount(s.ctx, anna, false)
 		if proposals < at {
 			s.is(err, nil)
 			return
 		}
 		s.is(dropValue(s.Lookup.Login(s.ctx, anna)), mailstore.ErrSuspended)
-		s.is(s.ResumeAccount(s.ctx, anna, false), mailstore.ErrNotPermitted)
+		s.is(s.Accounts.ResumeAccount(s.ctx, anna, false), mailstore.ErrNotPermitted)
 	}
 }

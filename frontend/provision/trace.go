@@ -12,11 +12,21 @@ import (
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 // maxTraced is the number of events that the operator gets at once.
 const maxTraced = 5000
+
+// Tracer reports what has happened to messages.
+type Tracer struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+	Trace  *trace.Recorder
+
+	Directory *Directory
+}
 
 // TraceEvent is what happened to a message for one recipient.
 type TraceEvent = trace.Event
@@ -36,11 +46,11 @@ type Trace struct {
 
 // TraceMail records the question in the audit log, and returns the newest events of all nodes
 // that match, oldest first. The main address of an account stands for all its addresses.
-func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err error) {
+func (s *Tracer) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err error) {
 	if f.To+f.From+f.ID == "" && f.Since.IsZero() {
 		return t, mailstore.NewError(mailstore.ErrBadName, "give --to, --from, --id or --since")
 	}
-	if err := s.checkMajority(ctx); err != nil {
+	if err := s.Directory.checkMajority(ctx); err != nil {
 		return t, err
 	}
 	q := trace.Query{To: f.To, From: f.From, ID: f.ID, Since: f.Since, Limit: maxTraced}
@@ -99,7 +109,7 @@ func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err er
 
 // findTraced returns the account that receives mail for an address, and the account whose main
 // address it is. Either is 0 if there is none.
-func (s *Service) findTraced(address string) (receiver, whole mailstore.AccountID, err error) {
+func (s *Tracer) findTraced(address string) (receiver, whole mailstore.AccountID, err error) {
 	address = strings.Trim(address, "<> ")
 	target, err := s.Lookup.FindRecipient(address)
 	if err == nil {
@@ -132,7 +142,7 @@ func isSameAddress(a, b string) bool {
 // is looked for in senders, recipients and ids. The events reveal no other recipient of incoming
 // mail, and nothing of another account. A refusal at another node appears within a few seconds.
 // While the trace is off there are none.
-func (s *Service) TraceAccount(ctx context.Context, a *lookup.Account, search string, limit int) ([]TraceEvent, error) {
+func (s *Tracer) TraceAccount(ctx context.Context, a *lookup.Account, search string, limit int) ([]TraceEvent, error) {
 	q := trace.Query{Owner: a, Text: strings.Trim(search, "<> "), Limit: limit, Keep: s.Commit.TraceFor()}
 	if q.Keep == 0 {
 		return nil, nil
@@ -160,7 +170,7 @@ type QueuedMail struct {
 }
 
 // ListOwnQueue returns up to limit of an account's unfinished entries, or all if it is 0, oldest first.
-func (s *Service) ListOwnQueue(ctx context.Context, a *lookup.Account, limit int) (list []QueuedMail, err error) {
+func (s *Tracer) ListOwnQueue(ctx context.Context, a *lookup.Account, limit int) (list []QueuedMail, err error) {
 	err = s.Lookup.Queue(ctx, lookup.QueueFilter{Account: a.ID()}, func(e *lookup.Entry) error {
 		m := QueuedMail{ID: e.ID.QueueID(), Queued: time.UnixMilli(int64(e.Created)).UTC()}
 		switch {

@@ -47,7 +47,7 @@ func syncAccount(ctx context.Context, a *lookup.Account) error {
 }
 
 // ListDeleted returns what Undelete can bring back.
-func (s *Service) ListDeleted(ctx context.Context, a *lookup.Account) (Deleted, error) {
+func (s *Mailboxes) ListDeleted(ctx context.Context, a *lookup.Account) (Deleted, error) {
 	if err := syncAccount(ctx, a); err != nil {
 		return Deleted{}, err
 	}
@@ -77,7 +77,7 @@ func (s *Service) ListDeleted(ctx context.Context, a *lookup.Account) (Deleted, 
 
 // Undelete brings back deleted mail; see commit.Writer.Undelete. With an error it also returns what
 // came back before it, and a later call continues.
-func (s *Service) Undelete(ctx context.Context, a *lookup.Account, r UndeleteRequest) (Undeleted, error) {
+func (s *Mailboxes) Undelete(ctx context.Context, a *lookup.Account, r UndeleteRequest) (Undeleted, error) {
 	selected, err := s.Commit.SelectDeletions(ctx, a, r.Since, r.Mailbox)
 	if err != nil {
 		return Undeleted{}, err
@@ -105,8 +105,8 @@ func (s *Service) Undelete(ctx context.Context, a *lookup.Account, r UndeleteReq
 }
 
 // UndeleteOwn is Undelete for the account's user, who may not use it while the account is read-only.
-func (s *Service) UndeleteOwn(ctx context.Context, a *lookup.Account, r UndeleteRequest) (Undeleted, error) {
-	_, i, err := s.openOwn(ctx, a.ID())
+func (s *Mailboxes) UndeleteOwn(ctx context.Context, a *lookup.Account, r UndeleteRequest) (Undeleted, error) {
+	_, i, err := s.Directory.openOwn(ctx, a.ID())
 	if err != nil {
 		return Undeleted{}, err
 	}
@@ -118,13 +118,13 @@ func (s *Service) UndeleteOwn(ctx context.Context, a *lookup.Account, r Undelete
 
 // PurgeDeleted makes all of an account's deleted mail unrecoverable. The time within which deleted
 // mail is erased (P6) counts from then.
-func (s *Service) PurgeDeleted(ctx context.Context, a *lookup.Account) error {
+func (s *Mailboxes) PurgeDeleted(ctx context.Context, a *lookup.Account) error {
 	return s.Commit.PurgeDeleted(ctx, a)
 }
 
 // SetUndeleteTime sets how long an account's deleted mail stays recoverable. 0 turns that off,
 // and nil returns to the plan's time.
-func (s *Service) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *time.Duration) error {
+func (s *Mailboxes) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	err := s.Commit.SetUndeleteTime(ctx, a, keep)

@@ -23,8 +23,8 @@ const renewalGrace = 3 * 24 * time.Hour
 
 // findSchedule returns the schedule for an account. One that renews by itself is reminded only when its
 // payment is late, but well before the first restriction. A reminder that was mailed earlier stays in force.
-func (s *Service) findSchedule(t lookup.Terms) Schedule {
-	c := s.readPolicy().Schedule
+func (s *Terms) findSchedule(t lookup.Terms) Schedule {
+	c := s.Settings.readPolicy().Schedule
 	announced := t.Unpaid.Announced
 	wasRemindedEarly := t.Unpaid.Step == lookup.StepReminder && !announced.IsZero() && announced.Before(findPaidEnd(t))
 	if !t.Renews || wasRemindedEarly || c == (Schedule{}) {
@@ -79,7 +79,7 @@ func (c Schedule) findNext(step lookup.Step, paidEnd, announced time.Time) (look
 
 // findNextStep returns an account's next step of non-payment and its time, or StepNone. It is never
 // earlier than the user was told.
-func (s *Service) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.Time) (lookup.Step, time.Time) {
+func (s *Terms) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.Time) (lookup.Step, time.Time) {
 	if t.PaidUntil.IsZero() {
 		return lookup.StepNone, time.Time{}
 	}
@@ -88,7 +88,7 @@ func (s *Service) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.
 		announced = now
 	}
 	next, at := s.findSchedule(t).findNext(t.Unpaid.Step, findPaidEnd(t), announced)
-	if next > lookup.StepReminder && s.isPostmaster(id) {
+	if next > lookup.StepReminder && s.Directory.isPostmaster(id) {
 		return lookup.StepNone, time.Time{}
 	}
 	if next == t.Unpaid.Next {
@@ -100,7 +100,7 @@ func (s *Service) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.
 // sweepUnpaid takes and announces an account's next step of non-payment, if that is due. A pause of
 // erasure stops that, and so does a suspension, whose user could not read the mail. No automatic
 // step is taken unannounced (H25). It returns when to look again, or zero.
-func (s *Service) sweepUnpaid(
+func (s *Terms) sweepUnpaid(
 	ctx context.Context, now conditions, id mailstore.AccountID, t lookup.Terms,
 ) (due time.Time, err error) {
 	before := t.Unpaid
@@ -120,10 +120,10 @@ func (s *Service) sweepUnpaid(
 	}
 	stepCtx := ctx
 	if t.Unpaid.Step != before.Step {
-		stepCtx = s.BeginAudit(ctx, id, "account set", "step "+t.Unpaid.Step.String())
+		stepCtx = s.Directory.BeginAudit(ctx, id, "account set", "step "+t.Unpaid.Step.String())
 	}
-	err = s.changeAccount(stepCtx, id, func(c *commit.AccountChange) error {
-		now, err := s.confirmConditions(ctx, c)
+	err = s.Directory.changeAccount(stepCtx, id, func(c *commit.AccountChange) error {
+		now, err := s.Settings.confirmConditions(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -148,7 +148,7 @@ func restartStep(t *lookup.Terms) {
 
 // advanceStep makes the change that is due in the terms of an account, if there is one.
 // Otherwise it returns when the next is due, or zero.
-func (s *Service) advanceStep(now conditions, id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
+func (s *Terms) advanceStep(now conditions, id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
 	u := t.Unpaid
 	next, at := s.findNextStep(id, *t, now.waitStart)
 	hasStep := u.Step != lookup.StepNone
@@ -176,20 +176,20 @@ func (s *Service) advanceStep(now conditions, id mailstore.AccountID, t *lookup.
 
 // announceStep mails an account's step of non-payment to its user, unless that is done. The wait
 // for the next step begins only then. The sweep announces a close, to the operator too.
-func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) error {
+func (s *Terms) announceStep(ctx context.Context, id mailstore.AccountID) error {
 	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		u := &c.Terms.Unpaid
 		if u.Step == lookup.StepNone || !u.Announced.IsZero() || c.Terms.Closure.By != "" {
 			return nil
 		}
-		now, err := s.readConditions()
+		now, err := s.Settings.readConditions()
 		if err != nil {
 			return err
 		}
 		u.Announced = now.waitStart
 		u.Incarnation = now.incarnation
 		u.Next, u.NextAt = s.findNextStep(id, c.Terms, u.Announced)
-		undo := s.readPolicy().UndoClose
+		undo := s.Settings.readPolicy().UndoClose
 		if u.Next == lookup.StepClosed && undo > 0 {
 			u.Erasure = u.NextAt.Add(undo)
 		}
@@ -198,7 +198,7 @@ func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) erro
 			return err
 		}
 		// The operation id is in the terms, so a repetition by any node stores no second mail.
-		err = s.deliverNotice(ctx, deriveOp(u.Notice), c.Account, subject, text, true)
+		err = s.Notifier.deliverNotice(ctx, deriveOp(u.Notice), c.Account, subject, text, true)
 		if err != nil {
 			return fmt.Errorf("the step is taken, but not announced yet: %w", err)
 		}
@@ -217,12 +217,12 @@ var stepTexts = [...]struct{ subject, effect string }{
 }
 
 // composeStep returns the mail for terms whose step is being announced.
-func (s *Service) composeStep(a *lookup.Account, t lookup.Terms) (subject, text string, err error) {
+func (s *Terms) composeStep(a *lookup.Account, t lookup.Terms) (subject, text string, err error) {
 	zone, err := a.FindTimeZone()
 	if err != nil {
 		return "", "", err
 	}
-	payment, err := s.explainPayment(a.ID(), t)
+	payment, err := s.Plans.explainPayment(a.ID(), t)
 	if err != nil {
 		return "", "", err
 	}
@@ -233,7 +233,7 @@ func (s *Service) composeStep(a *lookup.Account, t lookup.Terms) (subject, text 
 	} else {
 		fmt.Fprintf(&b, "The last paid day of your account %s is %s.\n", address, t.PaidUntil.Format(time.DateOnly))
 	}
-	if t.Renews && s.findWaitStart().After(findPaidEnd(t)) {
+	if t.Renews && s.Settings.findWaitStart().After(findPaidEnd(t)) {
 		b.WriteString("Your subscription should have renewed it, but no payment has arrived.\n")
 	}
 	if t.Customer != "" {
@@ -243,7 +243,7 @@ func (s *Service) composeStep(a *lookup.Account, t lookup.Terms) (subject, text 
 		fmt.Fprintf(&b, "\nFrom now on, %s.\n", effect)
 	}
 	b.WriteString(payment)
-	policy := s.readPolicy()
+	policy := s.Settings.readPolicy()
 	erasure := t.Closure.Erasure
 	if t.Unpaid.Next != lookup.StepNone || !erasure.IsZero() {
 		b.WriteString("\nWithout a payment:\n")

@@ -21,7 +21,7 @@ import (
 
 // rules has the rules for accounts and domains, which the admin API and the user's page apply.
 type rules struct {
-	provision *provision.Service
+	provision *provision.Rules
 	domains   *domain.Service
 	dnsCheck  *domain.Monitor
 	access    *access.Service
@@ -44,7 +44,7 @@ func (n *Node) createRules() error {
 		DNS:          n.readDNSSettings,
 	}
 	n.dnsCheck = &domain.Monitor{Service: n.domains, Leads: n.leadsDirectory}
-	n.provision = &provision.Service{
+	n.provision = provision.New(provision.Config{
 		Lookup:        n.lookup,
 		Commit:        n.commit,
 		Clients:       n.clients,
@@ -61,12 +61,12 @@ func (n *Node) createRules() error {
 		Clock:         n.readAccountClock,
 		WallClock:     n.clock.now,
 		FindPage:      n.findPageURL,
-	}
-	n.access = &access.Service{Service: n.provision, Auth: n.auth, Now: n.clusterTime, PageURL: n.findPageURL}
-	n.provision.ExportAccess = n.access.DescribeAccess
-	n.billing = &billing.Service{Service: n.provision, Now: n.clock.now}
-	n.provision.ExportPayments = billing.DescribeLedger
-	n.provision.SweepPayments = n.billing.SweepItems
+	})
+	n.access = access.New(n.provision, n.auth, n.clusterTime)
+	n.provision.Exporter.ExportAccess = n.access.DescribeAccess
+	n.billing = billing.New(n.provision, n.clock.now)
+	n.provision.Exporter.ExportPayments = billing.DescribeLedger
+	n.provision.Sweeper.SweepPayments = n.billing.SweepItems
 	n.commit.OnGrant = n.access.AnnounceGrants
 	n.commit.OnMail = n.access.ReleaseNotice
 

@@ -71,7 +71,7 @@ func (n *Node) describeProvider() domain.Provider {
 	}
 }
 
-func (n *Node) describeBrand() brand.Provider { return n.provision.DescribeBrand() }
+func (n *Node) describeBrand() brand.Provider { return n.provision.Settings.DescribeBrand() }
 
 // isUnknown reports whether an address is in a domain of the cluster and certainly does not exist.
 func (n *Node) isUnknown(ctx context.Context, address string) bool {

@@ -31,7 +31,7 @@ func (n *Node) Start() error {
 	n.startMaintenance()
 	n.startJunkTraining()
 	n.followSettings()
-	n.runTask(func(ctx context.Context) { n.brake.Publish(ctx, n.provision.PauseAfterSkip, n.audit, n.log) })
+	n.runTask(func(ctx context.Context) { n.brake.Publish(ctx, n.provision.Closures.PauseAfterSkip, n.audit, n.log) })
 
 	// A node that was removed while it was down must not serve clients.
 	<-greeted
@@ -46,7 +46,7 @@ func (n *Node) Start() error {
 	}
 	n.startSender()
 	n.runTask(n.dnsCheck.Run)
-	n.sender.runTask(func(ctx context.Context) { n.provision.Run(ctx, n.maySweepAccounts) })
+	n.sender.runTask(func(ctx context.Context) { n.provision.Sweeper.Run(ctx, n.maySweepAccounts) })
 	if seed != nil {
 		n.awaitNewCluster(int(seed.MailGroups))
 	}

@@ -13,11 +13,12 @@ import (
 // createUserPage adds the user's page to the web server.
 func (n *Node) createUserPage() error {
 	page, err := userpage.New(userpage.Config{
-		Access:   n.access,
-		Throttle: n.throttle,
-		Counts:   &n.loginCounts,
-		MailLog:  n.mailLog,
-		Log:      n.log,
+		Provision: n.provision,
+		Access:    n.access,
+		Throttle:  n.throttle,
+		Counts:    &n.loginCounts,
+		MailLog:   n.mailLog,
+		Log:       n.log,
 	})
 	if err != nil {
 		return fmt.Errorf("create the user's page: %w", err)

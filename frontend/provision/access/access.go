@@ -15,12 +15,14 @@ import (
 	"crypto/subtle"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
@@ -33,16 +35,42 @@ const callTimeout = 30 * time.Second
 
 // Service applies the rules to a cluster. It is safe for concurrent use.
 type Service struct {
-	*provision.Service
+	Lookup  *lookup.Reader
+	Commit  *commit.Writer
+	Domains *domain.Service
+	Log     *slog.Logger
+
+	Settings  *provision.Settings
+	Directory *provision.Directory
+	Notifier  *provision.Notifier
+	Addresses *provision.Addresses
+	Accounts  *provision.Accounts
+	SignUps   *provision.SignUps
+
 	// Auth checks passwords.
 	Auth sasl.Authenticator
 	// Now returns the cluster's time.
 	Now func() time.Time
-	// PageURL returns the address of the user's page, with a final slash, or an error that
-	// says how to turn the page on.
-	PageURL func() (string, error)
 
 	heldChecked sync.Map // by account, when ReleaseNotice last looked for a notice
+}
+
+// New returns a Service for the cluster that the rules apply to.
+func New(rules *provision.Rules, auth sasl.Authenticator, now func() time.Time) *Service {
+	return &Service{
+		Lookup:    rules.Lookup,
+		Commit:    rules.Commit,
+		Domains:   rules.Domains,
+		Log:       rules.Log,
+		Settings:  rules.Settings,
+		Directory: rules.Directory,
+		Notifier:  rules.Notifier,
+		Addresses: rules.Addresses,
+		Accounts:  rules.Accounts,
+		SignUps:   rules.SignUps,
+		Auth:      auth,
+		Now:       now,
+	}
 }
 
 // recordName names the account's record of this package. Frozen, as is its JSON.
@@ -118,7 +146,7 @@ func (s *Service) loadUser(a *lookup.Account) (u *User, err error) {
 
 // findUser is readUser for the operator, who names the account by an address.
 func (s *Service) findUser(ctx context.Context, address string) (*User, error) {
-	i, err := s.Find(ctx, address)
+	i, err := s.Directory.Find(ctx, address)
 	if err != nil {
 		return nil, err
 	}

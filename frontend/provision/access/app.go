@@ -100,7 +100,7 @@ func (s *Service) RemoveApp(ctx context.Context, u *User, name string) (bool, er
 	if i < 0 {
 		return false, nil
 	}
-	defer s.Disconnect(ctx, u.Account.ID())
+	defer s.Directory.Disconnect(ctx, u.Account.ID())
 	return true, s.Commit.RemoveAppPassword(ctx, u.Account.ID(), &u.Login.Apps[i])
 }
 
@@ -116,7 +116,7 @@ func (s *Service) RequireAppPasswords(ctx context.Context, u *User, on bool) err
 	})
 	// An unknown outcome may be a success.
 	if on {
-		s.Disconnect(ctx, u.Account.ID())
+		s.Directory.Disconnect(ctx, u.Account.ID())
 	} else if wasOn {
 		s.Commit.ReportGrants(ctx, u.Account.ID(), err, commit.Grant{Kind: commit.GrantPassword})
 	}

@@ -281,7 +281,7 @@ func (s *Service) sendNotice(ctx context.Context, id mailstore.AccountID, added 
 	if number == maxNotices {
 		s.Log.Info("an account has reached the daily limit of mails about new access", "account", id, "limit", maxNotices)
 	}
-	return s.NotifyUser(ctx, id, noticeSubject, s.formatNotice(added, number == maxNotices))
+	return s.Notifier.NotifyUser(ctx, id, noticeSubject, s.formatNotice(added, number == maxNotices))
 }
 
 // noticeCount counts an account's mails about grants.
@@ -315,7 +315,7 @@ func (s *Service) formatNotice(added []commit.Grant, isLast bool) string {
 	text.WriteString(
 		"\nIf you asked for it, there is nothing to do. " +
 			"Otherwise end it, change your password, and write to your provider.\n")
-	if page, err := s.PageURL(); err == nil { // the page may be off
+	if page, err := s.Settings.FindPage(); err == nil { // the page may be off
 		text.WriteString("\nAll access to your account is listed at " + page + "access\n")
 	}
 	if isLast {

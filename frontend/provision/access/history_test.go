@@ -15,7 +15,7 @@ import (
 
 func TestDescribeAccessKeepsToDays(t *testing.T) {
 	st := storetest.New(t)
-	s := &Service{Service: &provision.Service{Lookup: st.Lookup, Commit: st.Commit}, Now: st.Now}
+	s := &Service{Lookup: st.Lookup, Commit: st.Commit, Now: st.Now}
 	anna := st.Account("anna@example.org", "password")
 	noon := time.Date(2020, 3, 2, 12, 0, 0, 0, time.UTC)
 	err := commit.ChangeAccountRecord(t.Context(), st.Commit, anna.ID(), historyName, func(h *History) error {
@@ -49,7 +49,7 @@ func TestDescribeAccessKeepsToDays(t *testing.T) {
 // A preserved account keeps the logins that its history has no room for, one for each client and day.
 func TestPreservedAccountKeepsLogins(t *testing.T) {
 	st := storetest.New(t)
-	s := &Service{Service: &provision.Service{Lookup: st.Lookup, Commit: st.Commit}, Now: st.Now}
+	s := &Service{Lookup: st.Lookup, Commit: st.Commit, Now: st.Now}
 	anna := st.Account("anna@example.org", "password")
 	recorder := &Recorder{s: s}
 	logIn := func(remote string, at time.Time) {
@@ -61,7 +61,8 @@ func TestPreservedAccountKeepsLogins(t *testing.T) {
 	}
 	noon := time.Date(2020, 3, 2, 12, 0, 0, 0, time.UTC)
 	logIn("before", noon)
-	if _, err := s.PreserveAccount(t.Context(), "anna@example.org", "2100-01-31", "order 17"); err != nil {
+	rules := provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit})
+	if _, err := rules.Preservations.PreserveAccount(t.Context(), "anna@example.org", "2100-01-31", "order 17"); err != nil {
 		t.Fatal(err)
 	}
 	for i := range 2 * maxRecent {

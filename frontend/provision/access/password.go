@@ -84,11 +84,11 @@ func (s *Service) CreateInvitation(ctx context.Context, address, tokenID string)
 }
 
 func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration, by issuer) (link Link, err error) {
-	page, err := s.PageURL()
+	page, err := s.Settings.FindPage()
 	if err != nil {
 		return link, err
 	}
-	theft, err := s.FindTheft()
+	theft, err := s.Domains.FindTheft()
 	if err != nil {
 		return link, err
 	}
@@ -142,7 +142,7 @@ func (s *Service) OpenLink(ctx context.Context, token string) (*User, error) {
 
 // checkLink returns ErrNoLink unless the user has a valid link.
 func (s *Service) checkLink(ctx context.Context, u *User) error {
-	theft, err := s.FindTheft()
+	theft, err := s.Domains.FindTheft()
 	if err != nil {
 		return err
 	}
@@ -170,7 +170,7 @@ func (s *Service) checkIssuer(ctx context.Context, u *User) error {
 	if !valid || (by.Invites && terms.Inviter != by.Token) {
 		return ErrNoLink
 	}
-	err = s.CheckCustomer(ctx, u.Login.Address)
+	err = s.Addresses.CheckCustomer(ctx, u.Login.Address)
 	if errors.Is(err, mailstore.ErrNotPermitted) {
 		return ErrNoLink
 	}
@@ -273,7 +273,7 @@ func (s *Service) replacePassword(ctx context.Context, u *User, password, remote
 		return err
 	})
 	// An unknown outcome may be a success.
-	s.Disconnect(ctx, u.Account.ID())
+	s.Directory.Disconnect(ctx, u.Account.ID())
 	if err != nil {
 		return r, err
 	}
@@ -296,7 +296,7 @@ func (s *Service) replacePassword(ctx context.Context, u *User, password, remote
 
 // LockAccount is that of provision, but the code also works on the user's page.
 func (s *Service) LockAccount(ctx context.Context, address string, password []byte) (code string, messages int, err error) {
-	code, messages, err = s.Service.LockAccount(ctx, address, password)
+	code, messages, err = s.Accounts.LockAccount(ctx, address, password)
 	if err != nil {
 		return code, messages, err
 	}
@@ -361,7 +361,7 @@ func (s *Service) ReclaimAccount(ctx context.Context, address, tokenID string) (
 			"the thief is logged out, but may still receive mail; repeat this: %w\nDone so far: %s",
 			err, strings.Join(notes, "; "))
 	}
-	if _, err := s.PageURL(); err != nil {
+	if _, err := s.Settings.FindPage(); err != nil {
 		return link, append(notes, fmt.Sprintf(
 			"set a new password with altmail account passwd, since there is no link: %v", err)), nil
 	}
@@ -404,7 +404,7 @@ func (s *Service) revokeAccess(ctx context.Context, address string) (*User, erro
 		if errors.Is(err, mailstore.ErrConflict) {
 			continue
 		}
-		s.Disconnect(ctx, u.Account.ID())
+		s.Directory.Disconnect(ctx, u.Account.ID())
 		if err != nil {
 			return nil, err
 		}
@@ -435,7 +435,7 @@ func (s *Service) stopForwards(ctx context.Context, a *lookup.Account) (notes []
 	if err != nil {
 		return nil, err
 	}
-	visible, err := s.HidePrivate(ctx, i)
+	visible, err := s.Directory.HidePrivate(ctx, i)
 	if err != nil {
 		return nil, err
 	}

@@ -145,7 +145,7 @@ func (s *Service) EndSession(ctx context.Context, u *User, id string) error {
 
 // EndOtherSessions ends the user's other sessions, and the connections of all mail clients.
 func (s *Service) EndOtherSessions(ctx context.Context, u *User) error {
-	defer s.Disconnect(ctx, u.Account.ID())
+	defer s.Directory.Disconnect(ctx, u.Account.ID())
 	return s.changeRecord(ctx, u, func(r *record) error {
 		r.Sessions = u.keepCurrent(r.Sessions)
 		return nil

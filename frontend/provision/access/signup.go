@@ -8,10 +8,10 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// SignUp is provision.Service.AddPendingAccount, and also gives the account a recovery code. If only that
+// SignUp is provision.SignUps.AddPendingAccount, and also gives the account a recovery code. If only that
 // fails, it returns the account without a code; its user can make one after the payment.
 func (s *Service) SignUp(ctx context.Context, n provision.SignUp) (id mailstore.AccountID, code string, err error) {
-	id, err = s.AddPendingAccount(ctx, n)
+	id, err = s.SignUps.AddPendingAccount(ctx, n)
 	if err != nil {
 		return 0, "", err
 	}

@@ -110,7 +110,7 @@ func (s *Service) reportWrongCodes(ctx context.Context, u *User, remote string) 
 		"takes codes only from the address that you last logged in from. Your recovery code works from anywhere.\n",
 		maxTries, remote)
 	// The sender of the codes must not be able to prevent the mail by hanging up.
-	if err := s.NotifyUser(context.WithoutCancel(ctx), id, "Wrong codes for your account", text); err != nil {
+	if err := s.Notifier.NotifyUser(context.WithoutCancel(ctx), id, "Wrong codes for your account", text); err != nil {
 		s.Log.Warn("could not mail a user about wrong TOTP codes", "account", id, "err", err)
 	}
 }
@@ -126,7 +126,7 @@ func (s *Service) ProposeTOTP(u *User, secret string) (*otp.Key, error) {
 		rand.Read(raw) // It never fails.
 	}
 	address := u.Login.Address
-	name := s.DescribeBrand().ChooseName(cmp.Or(address[strings.LastIndex(address, "@")+1:], brand.DefaultName))
+	name := s.Settings.DescribeBrand().ChooseName(cmp.Or(address[strings.LastIndex(address, "@")+1:], brand.DefaultName))
 	// The issuer is only a label in the app. In the path, it ends at the first colon.
 	name = strings.ReplaceAll(name, ":", " ")
 	// The URL is built here, because totp.Generate of otp v1.5.0 does not escape & and + in the issuer.
@@ -202,7 +202,7 @@ func (s *Service) ResetTOTP(ctx context.Context, address string) (wasOn bool, er
 		return false, nil
 	}
 	// The mail comes first, so that no failure leaves the reset unannounced.
-	err = s.NotifyUser(ctx, u.Account.ID(), "Your mail account: two-step login was turned off", totpResetText)
+	err = s.Notifier.NotifyUser(ctx, u.Account.ID(), "Your mail account: two-step login was turned off", totpResetText)
 	if err != nil {
 		return false, fmt.Errorf("mail the user about the reset: %w", err)
 	}

@@ -13,7 +13,7 @@ import (
 // The vacation begins in summer time and ends in winter time.
 func TestVacationDaysAreInTheUsersZone(t *testing.T) {
 	w := newWorld(t, "")
-	rules := &provision.Service{Lookup: w.s.Lookup, Commit: w.s.Commit}
+	rules := provision.New(provision.Config{Lookup: w.s.Lookup, Commit: w.s.Commit})
 	vacation := userscript.Vacation{On: true, Text: "Away", First: "2027-10-30", Last: "2027-10-31"}
 	w.must(userscript.SetVacation(ctx, w.s.Commit, w.a, vacation))
 	for i, c := range []struct {
@@ -33,7 +33,7 @@ func TestVacationDaysAreInTheUsersZone(t *testing.T) {
 		{"Pacific/Pago_Pago", "2027-11-01 10:59:59", 1},
 		{"Pacific/Pago_Pago", "2027-11-01 11:00:00", 0},
 	} {
-		w.must(rules.SetTimeZone(ctx, w.a.ID(), c.zone))
+		w.must(rules.Mailboxes.SetTimeZone(ctx, w.a.ID(), c.zone))
 		arrival, err := time.Parse(time.DateTime, c.arrival)
 		w.must(err)
 		sender := fmt.Sprintf("sender%d@remote.example", i)

@@ -242,7 +242,7 @@ func loadLogins(q *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, connections, _, err := q.Access.Clients.List(q.ctx, session.Filter{Account: q.User.Account.ID()})
+	_, connections, _, err := q.Provision.Directory.Clients.List(q.ctx, session.Filter{Account: q.User.Account.ID()})
 	if err != nil {
 		return nil, err
 	}

@@ -66,7 +66,7 @@ func TestLink(t *testing.T) {
 	s.rules.Domains.StolenEpoch = func() (uint32, error) { return 1, nil }
 	b.get(link).want(404, "expired")
 	link = s.makeLink(anna)
-	s.check(s.rules.SuspendAccount(t.Context(), anna, true))
+	s.check(s.rules.Accounts.SuspendAccount(t.Context(), anna, true))
 	b.post(link, "new", password, "again", password).want(403, "suspended")
 }
 
@@ -78,7 +78,9 @@ func TestSessionEnds(t *testing.T) {
 		"user": func(s *site, _ *browser) {
 			s.logIn(anna).post("password", "password", password, "new", newPassword, "again", newPassword).want(200, "is set").get("data").want(200, anna)
 		},
-		"operator": func(s *site, _ *browser) { s.check(s.rules.SetPassword(s.Context(), anna, nil, []byte(password), "")) },
+		"operator": func(s *site, _ *browser) {
+			s.check(s.rules.Accounts.SetPassword(s.Context(), anna, nil, []byte(password), ""))
+		},
 		"close": func(s *site, _ *browser) {
 			s.logIn(anna).post("data/close", "password", password, "address", anna).want(200, "is closed")
 		},
@@ -120,7 +122,7 @@ func TestRecoveryCode(t *testing.T) {
 	next := use(anna, strings.ToUpper(code)).want(200, "is set").readElement("secret")
 	use(anna, code).want(403, "recovery code is wrong")
 	// A thief may have made the code.
-	s.check(s.rules.SetPassword(t.Context(), anna, nil, []byte(password), ""))
+	s.check(s.rules.Accounts.SetPassword(t.Context(), anna, nil, []byte(password), ""))
 	use(anna, next).want(403, "recovery code is wrong")
 }
 
@@ -168,7 +170,7 @@ func (c *countingThrottle) Try(_ context.Context, _ net.Addr, claim sasl.Claim, 
 
 func TestGuessesAreThrottled(t *testing.T) {
 	s, throttle := newSite(t), new(countingThrottle)
-	s.handler = must(New(Config{Access: s.rules, Throttle: throttle, Log: s.rules.Log}))
+	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Throttle: throttle, Log: s.rules.Log}))
 	s.check(s.lock(bo))
 	b := s.logIn(anna)
 	b.post("login", "address", anna, "password", "a", "code", "1").want(403, "wrong")
@@ -182,7 +184,7 @@ func TestGuessesAreThrottled(t *testing.T) {
 }
 
 func (s *site) lock(address string) error {
-	_, _, err := s.rules.LockAccount(s.Context(), address, []byte(password))
+	_, _, err := s.access.LockAccount(s.Context(), address, []byte(password))
 	return err
 }
 
@@ -205,7 +207,7 @@ func TestAppPasswords(t *testing.T) {
 	s.newBrowser().post("login", "address", anna, "password", phone).want(403, "wrong")
 	b.post("data/download", "password", phone).want(403, "wrong")
 
-	checker := s.rules.Auth.(*auth.Authenticator)
+	checker := s.access.Auth.(*auth.Authenticator)
 	byPrinter, byPassword, kicks := s.wantClient("submission", printer, true), s.wantClient("submission", password, true), s.kicks.Load()
 	b.post("apps/remove", "app", "Printer").want(200, "is removed")
 	if must(checker.StillValid(t.Context(), byPrinter)) || !must(checker.StillValid(t.Context(), byPassword)) || s.kicks.Load() == kicks {
@@ -223,7 +225,7 @@ func TestLockedAccount(t *testing.T) {
 	s := newSite(t)
 	s.deliver(anna, "", "first") // the mails about app passwords wait for it
 	before := s.logIn(anna).addApp("before", "imap")
-	code, _, err := s.rules.LockAccount(t.Context(), anna, []byte(password))
+	code, _, err := s.access.LockAccount(t.Context(), anna, []byte(password))
 	s.check(err)
 	wantMail := func(password string) {
 		t.Helper()
@@ -240,11 +242,11 @@ func TestLockedAccount(t *testing.T) {
 
 	code = b.post("recover", "address", anna, "code", code, "new", newPassword, "again", newPassword).want(200, "is set").readElement("secret")
 	wantMail(newPassword)
-	link, _, err := s.rules.ReclaimAccount(t.Context(), anna, "")
+	link, _, err := s.access.ReclaimAccount(t.Context(), anna, "")
 	s.check(err)
 	s.wantClient("imap", newPassword, false)
 	b.post("recover", "address", anna, "code", code, "new", password, "again", password).want(403, "wrong")
-	if _, err := s.rules.UnlockAccount(t.Context(), anna, []byte(newPassword)); err == nil {
+	if _, err := s.rules.Accounts.UnlockAccount(t.Context(), anna, []byte(newPassword)); err == nil {
 		t.Error("unlocking brings the stolen password back")
 	}
 	_, path, _ := strings.Cut(link.URL, Path)
@@ -253,7 +255,7 @@ func TestLockedAccount(t *testing.T) {
 	wantMail(password)
 
 	app := b.addApp("kept", "imap")
-	must(s.rules.UnlockAccount(t.Context(), anna, []byte(password)))
+	must(s.rules.Accounts.UnlockAccount(t.Context(), anna, []byte(password)))
 	s.wantClient("imap", app, true)
 	s.check(s.lock(anna))
 	s.deliver(anna, "", "locked again")
@@ -269,7 +271,7 @@ func TestStolenAccount(t *testing.T) {
 	a := s.open(anna)
 	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
 
-	fresh, notes, err := s.rules.ReclaimAccount(t.Context(), anna, "")
+	fresh, notes, err := s.access.ReclaimAccount(t.Context(), anna, "")
 	if s.check(err); len(notes) != 4 {
 		t.Error(notes)
 	}
@@ -278,7 +280,7 @@ func TestStolenAccount(t *testing.T) {
 	thief.post("recover", "address", anna, "code", code, "new", newPassword, "again", newPassword).want(403, "wrong")
 	s.wantClient("imap", password, false)
 	s.wantClient("imap", app, false)
-	if _, _, _, err := s.rules.Auth.Scram(t.Context(), anna); !errors.Is(err, sasl.ErrCredentials) {
+	if _, _, _, err := s.access.Auth.Scram(t.Context(), anna); !errors.Is(err, sasl.ErrCredentials) {
 		t.Errorf("SCRAM: %v", err)
 	}
 	if len(must(a.Forwards(anna))) > 0 || must(userscript.ReadVacation(a)).Script != "" || len(must(a.As(s.open(bo).ID()).Granted())) > 0 {
@@ -294,8 +296,8 @@ func TestStolenClosedAccount(t *testing.T) {
 	s := newSite(t)
 	a := s.open(anna)
 	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
-	must(s.rules.CloseAccount(t.Context(), anna, true))
-	_, notes, err := s.rules.ReclaimAccount(t.Context(), anna, "")
+	must(s.rules.Closures.CloseAccount(t.Context(), anna, true))
+	_, notes, err := s.access.ReclaimAccount(t.Context(), anna, "")
 	if err != nil || !strings.Contains(strings.Join(notes, "\n"), bo) {
 		t.Errorf("notes %q, error %v", notes, err)
 	}
@@ -304,7 +306,7 @@ func TestStolenClosedAccount(t *testing.T) {
 func TestHistory(t *testing.T) {
 	s := newSite(t)
 	b := s.logIn(anna)
-	id, recorder := s.wantClient("imap", b.addApp("phone", "imap"), true), must(s.rules.NewRecorder())
+	id, recorder := s.wantClient("imap", b.addApp("phone", "imap"), true), must(s.access.NewRecorder())
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()

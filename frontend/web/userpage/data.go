@@ -49,7 +49,7 @@ func (w *archiveWriter) Write(b []byte) (int, error) {
 
 func writeArchive(q *request) error {
 	out := bufio.NewWriterSize(&archiveWriter{q, time.Now()}, chunkSize)
-	if err := q.Access.WriteArchive(q.r.Context(), q.User.Account, out); err != nil {
+	if err := q.Provision.Exporter.WriteArchive(q.r.Context(), q.User.Account, out); err != nil {
 		return err
 	}
 	return out.Flush()
@@ -69,11 +69,11 @@ func closeAccount(q *request) error {
 	if !strings.EqualFold(q.readField("address"), q.User.Login.Address) {
 		return mailstore.NewError(errInput, "type your address exactly to close the account")
 	}
-	standing, err := q.Access.ReadStanding(q.ctx, q.User.Account.ID())
+	standing, err := q.Provision.Terms.ReadStanding(q.ctx, q.User.Account.ID())
 	if err != nil {
 		return err
 	}
-	erasure, err := q.Access.CloseOwnAccount(q.ctx, q.User.Account.ID())
+	erasure, err := q.Provision.Closures.CloseOwnAccount(q.ctx, q.User.Account.ID())
 	if err != nil {
 		return err
 	}

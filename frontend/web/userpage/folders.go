@@ -50,7 +50,7 @@ func listExpiryOptions(e provision.FolderExpiry) []expiryOption {
 }
 
 func loadFolders(q *request) (any, error) {
-	folders, err := q.Access.DescribeFolders(q.User.Account)
+	folders, err := q.Provision.Mailboxes.DescribeFolders(q.User.Account)
 	if err != nil {
 		return nil, err
 	}
@@ -87,5 +87,5 @@ func saveFolders(q *request) error {
 		return err
 	}
 	change := provision.FoldersChange{Trash: trash, Junk: junk, JunkInInbox: new(q.readField("inbox") != "")}
-	return q.Access.SetOwnFolders(q.ctx, q.User.Account.ID(), change)
+	return q.Provision.Mailboxes.SetOwnFolders(q.ctx, q.User.Account.ID(), change)
 }

@@ -18,12 +18,12 @@ func TestFolders(t *testing.T) {
 	b.post("folders", "trash", "soon", "junk", "plan", "password", password).want(422, "hoose a time")
 	b.post("folders", "trash", "4000000000", "junk", "plan", "password", password).want(422, "at most 3650 days")
 	b.post("folders", "trash", "1", "junk", "1") // without the password
-	if got := must(s.rules.DescribeFolders(s.open(anna))); got != want {
+	if got := must(s.rules.Mailboxes.DescribeFolders(s.open(anna))); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 
 	// A time that the page does not offer survives a change of something else.
 	odd := provision.FoldersChange{Junk: &provision.ExpiryChoice{After: 3 * 24 * time.Hour}}
-	s.check(s.rules.SetFolders(t.Context(), s.open(anna).ID(), odd))
+	s.check(s.rules.Mailboxes.SetFolders(t.Context(), s.open(anna).ID(), odd))
 	b.get("folders").want(200, `value="259200" selected>after 3 days`)
 }

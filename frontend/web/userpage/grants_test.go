@@ -35,7 +35,7 @@ func (s *site) readInbox() (texts []string) {
 
 // asOperator returns a context like that of a call of the admin API.
 func (s *site) asOperator() context.Context {
-	ctx, _ := s.rules.Audit.Begin(s.Context(), audit.Before, audit.Event{Verb: "test"})
+	ctx, _ := s.rules.Directory.Audit.Begin(s.Context(), audit.Before, audit.Event{Verb: "test"})
 	return ctx
 }
 
@@ -70,14 +70,14 @@ func TestEveryGrantIsListedAndMailed(t *testing.T) {
 			b.post("forwarding", "address", anna, "targets", "main@example.net", "password", password).want(200, "is saved")
 		}},
 		{"Mail to shop@example.org is forwarded to alias@example.net.", func() {
-			s.check(s.rules.SetForward(s.asOperator(), "shop@example.org", []string{"alias@example.net"}))
+			s.check(s.rules.Addresses.SetForward(s.asOperator(), "shop@example.org", []string{"alias@example.net"}))
 		}},
-		{"bo@example.org may send mail as anna@example.org.", func() { s.check(s.rules.SetSenders(s.asOperator(), anna, []string{bo})) }},
+		{"bo@example.org may send mail as anna@example.org.", func() { s.check(s.rules.Addresses.SetSenders(s.asOperator(), anna, []string{bo})) }},
 		{`The folder "Archive" is shared with bo@example.org.`, func() {
 			b.post("access/share", "mailbox", "Archive", "user", bo, "password", password).want(200, "is shared")
 		}},
 		{`The app password "phone" may use imap.`, func() { b.post("apps/add", "name", "phone", "scope", "imap", "password", password) }},
-		{"Your provider has made a link", func() { must(s.rules.CreateLink(s.asOperator(), anna, "")) }},
+		{"Your provider has made a link", func() { must(s.access.CreateLink(s.asOperator(), anna, "")) }},
 	}
 	for i, step := range steps {
 		step.add()
@@ -119,7 +119,7 @@ func TestUserEndsShareAndLink(t *testing.T) {
 func TestMailsAboutGrantsAreBounded(t *testing.T) {
 	s := newSite(t)
 	forward := func(i int) {
-		s.check(s.rules.SetOwnForward(t.Context(), s.open(anna).ID(), anna, []string{fmt.Sprint(i, "@example.net")}))
+		s.check(s.rules.Addresses.SetOwnForward(t.Context(), s.open(anna).ID(), anna, []string{fmt.Sprint(i, "@example.net")}))
 	}
 	for i := range 25 {
 		forward(i)
@@ -137,7 +137,7 @@ func TestMailsAboutGrantsAreBounded(t *testing.T) {
 // An import refuses an account that has mail.
 func TestSetupOfNewAccountIsNotMailed(t *testing.T) {
 	s := newSite(t)
-	s.check(s.rules.SetForward(s.asOperator(), anna, []string{"anna@example.net"}))
+	s.check(s.rules.Addresses.SetForward(s.asOperator(), anna, []string{"anna@example.net"}))
 	if inbox := s.readInbox(); len(inbox) > 0 {
 		t.Error(inbox)
 	}

@@ -22,7 +22,7 @@ import (
 // The throttle counts a repeated guess once, and an account without TOTP ignores the code.
 func TestCodeHidesNoGuess(t *testing.T) {
 	s, throttle := newSite(t), new(countingThrottle)
-	s.handler = must(New(Config{Access: s.rules, Throttle: throttle, Log: s.rules.Log}))
+	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Throttle: throttle, Log: s.rules.Log}))
 	b := s.newBrowser()
 	b.post("login", "address", anna, "password", "summer", "code", "2026").want(403, "wrong")
 	b.post("login", "address", anna, "password", "summer2026").want(403, "wrong")
@@ -36,9 +36,9 @@ func TestStolenAccountLosesTOTP(t *testing.T) {
 	thief := s.logIn(anna)
 	key := thief.get("totp").readElement("key")
 	thief.post("totp/on", "secret", key, "code", must(totp.GenerateCode(key, s.Now())), "password", password).want(200, "is on")
-	_, _, err := s.rules.ReclaimAccount(t.Context(), anna, "")
+	_, _, err := s.access.ReclaimAccount(t.Context(), anna, "")
 	s.check(err)
-	s.check(s.rules.SetPassword(t.Context(), anna, nil, []byte(password), ""))
+	s.check(s.rules.Accounts.SetPassword(t.Context(), anna, nil, []byte(password), ""))
 	s.logIn(anna)
 }
 
@@ -49,8 +49,8 @@ func TestReclaimSuspended(t *testing.T) {
 	thief.post("forwarding", "address", anna, "targets", "thief@example.net", "password", password).want(200, "is saved")
 	thief.post("filter", "password", password, "on", "on", "script", "discard;").want(200, "is saved")
 	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
-	s.check(s.rules.SuspendAccount(t.Context(), anna, true))
-	link, notes, err := s.rules.ReclaimAccount(t.Context(), anna, "")
+	s.check(s.rules.Accounts.SuspendAccount(t.Context(), anna, true))
+	link, notes, err := s.access.ReclaimAccount(t.Context(), anna, "")
 	if s.check(err); link.URL == "" || len(notes) != 4 || len(link.Notes) != 1 || must(userscript.ReadVacation(a)).Script != "" {
 		t.Error(link, notes)
 	}
@@ -61,7 +61,7 @@ type reclaimingThrottle struct{ *site }
 
 func (r reclaimingThrottle) Try(ctx context.Context, _ net.Addr, _ sasl.Claim, check auth.Check) error {
 	_, err := check(auth.Known)
-	_, _, reclaimErr := r.rules.ReclaimAccount(ctx, anna, "")
+	_, _, reclaimErr := r.access.ReclaimAccount(ctx, anna, "")
 	return errors.Join(err, reclaimErr)
 }
 
@@ -70,7 +70,7 @@ func TestChangeDuringReclaim(t *testing.T) {
 		t.Run(path, func(t *testing.T) {
 			s := newSite(t)
 			thief, a := s.logIn(anna), s.open(anna)
-			s.handler = must(New(Config{Access: s.rules, Throttle: reclaimingThrottle{s}, Log: s.rules.Log}))
+			s.handler = must(New(Config{Provision: s.rules, Access: s.access, Throttle: reclaimingThrottle{s}, Log: s.rules.Log}))
 			thief.post(path, "password", password, "on", "on", "script", "discard;", "address", anna, "targets", "thief@example.net", "mailbox", "INBOX", "user", bo).want(403, "not logged in")
 			if len(must(a.Forwards(anna))) > 0 || len(must(a.As(s.open(bo).ID()).Granted())) > 0 || must(userscript.ReadVacation(a)).Script != "" {
 				t.Error("the thief's change stays")

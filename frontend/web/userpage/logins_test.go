@@ -27,7 +27,7 @@ func TestOnlyAppPasswords(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newSite(t)
 			if locked {
-				_, _, err := s.rules.LockAccount(t.Context(), anna, []byte(password))
+				_, _, err := s.access.LockAccount(t.Context(), anna, []byte(password))
 				s.check(err)
 			}
 			s.deliver(anna, "", "first")
@@ -42,10 +42,10 @@ func TestOnlyAppPasswords(t *testing.T) {
 			if id := must(s.tryClient("imap", anna, app)); (id.Key != nil) != locked {
 				t.Errorf("the app password gives the key %v", id.Key)
 			}
-			if _, _, _, err := s.rules.Auth.Scram(t.Context(), anna); !errors.Is(err, sasl.ErrCredentials) {
+			if _, _, _, err := s.access.Auth.Scram(t.Context(), anna); !errors.Is(err, sasl.ErrCredentials) {
 				t.Errorf("SCRAM: %v", err)
 			}
-			checker := s.rules.Auth.(*auth.Authenticator)
+			checker := s.access.Auth.(*auth.Authenticator)
 			if must(checker.StillValid(t.Context(), earlier)) || checker.Confirm(t.Context(), earlier, s.Lookup.Now()) == nil {
 				t.Error("an earlier login is still valid")
 			}
@@ -95,7 +95,7 @@ func TestSupportResetsOnlyTheSecondStep(t *testing.T) {
 
 	notices := s.countNotices()
 	for _, wasOn := range []bool{true, false} {
-		if got := must(s.rules.ResetTOTP(t.Context(), anna)); got != wasOn || s.countNotices() != notices+1 {
+		if got := must(s.access.ResetTOTP(t.Context(), anna)); got != wasOn || s.countNotices() != notices+1 {
 			t.Errorf("two-step login was on: %t; %d new mails", got, s.countNotices()-notices)
 		}
 	}

@@ -22,10 +22,12 @@ const (
 	maxListed = 1000
 )
 
-func loadStanding(q *request) (any, error) { return q.Access.ReadStanding(q.ctx, q.User.Account.ID()) }
+func loadStanding(q *request) (any, error) {
+	return q.Provision.Terms.ReadStanding(q.ctx, q.User.Account.ID())
+}
 
 func loadOverview(q *request) (any, error) {
-	standing, err := q.Access.ReadStanding(q.ctx, q.User.Account.ID())
+	standing, err := q.Provision.Terms.ReadStanding(q.ctx, q.User.Account.ID())
 	if err != nil {
 		return nil, err
 	}
@@ -37,7 +39,7 @@ func loadOverview(q *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	checkout, err := q.Access.ReadCheckout(q.User.Account)
+	checkout, err := q.Provision.Plans.ReadCheckout(q.User.Account)
 	if err != nil {
 		return nil, err
 	}
@@ -58,15 +60,15 @@ type aliasList struct {
 func loadAliases(q *request) (_ any, err error) {
 	var d aliasList
 	id := q.User.Account.ID()
-	d.Standing, err = q.Access.ReadStanding(q.ctx, id)
+	d.Standing, err = q.Provision.Terms.ReadStanding(q.ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	d.Domains, err = q.Access.ListAliasDomains(q.ctx, id)
+	d.Domains, err = q.Provision.Addresses.ListAliasDomains(q.ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	d.List, err = q.Access.ListAliases(q.ctx, id)
+	d.List, err = q.Provision.Addresses.ListAliases(q.ctx, id)
 	if err != nil {
 		return nil, err
 	}
@@ -83,29 +85,29 @@ func addAlias(q *request) error {
 	if !strings.Contains(address, "@") {
 		address += "@" + q.readField("domain")
 	}
-	return q.Access.ClaimAlias(q.ctx, q.User.Account.ID(), address, q.readField("note"))
+	return q.Provision.Addresses.ClaimAlias(q.ctx, q.User.Account.ID(), address, q.readField("note"))
 }
 
 func changeAlias(q *request) error {
 	if q.r.PostForm.Has("remove") {
-		err := q.Access.ReleaseAlias(q.ctx, q.User.Account.ID(), q.readField("alias"))
+		err := q.Provision.Addresses.ReleaseAlias(q.ctx, q.User.Account.ID(), q.readField("alias"))
 		if err != nil {
 			return err
 		}
 		q.Notice = "The alias is removed."
 		return nil
 	}
-	return q.Access.ChangeAlias(q.ctx, q.User.Account.ID(), q.readField("alias"), q.readField("text"),
+	return q.Provision.Addresses.ChangeAlias(q.ctx, q.User.Account.ID(), q.readField("alias"), q.readField("text"),
 		q.r.PostForm.Has("off"))
 }
 
 func saveForward(q *request) error {
 	targets := strings.FieldsFunc(q.readField("targets"), func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
-	return q.Access.SetOwnForward(q.ctx, q.User.Account.ID(), q.readField("address"), targets)
+	return q.Provision.Addresses.SetOwnForward(q.ctx, q.User.Account.ID(), q.readField("address"), targets)
 }
 
 func stopForward(q *request) error {
-	return q.Access.SetOwnForward(q.ctx, q.User.Account.ID(), q.readField("alias"), nil)
+	return q.Provision.Addresses.SetOwnForward(q.ctx, q.User.Account.ID(), q.readField("alias"), nil)
 }
 
 func loadVacation(q *request) (any, error) {
@@ -113,7 +115,7 @@ func loadVacation(q *request) (any, error) {
 }
 
 func saveVacation(q *request) error {
-	return userscript.SetVacation(q.ctx, q.Access.Commit, q.User.Account, userscript.Vacation{
+	return userscript.SetVacation(q.ctx, q.Provision.Commit, q.User.Account, userscript.Vacation{
 		On:      q.r.PostForm.Has("on"),
 		Subject: q.readField("subject"),
 		Text:    q.readField("text"),
@@ -157,7 +159,7 @@ func saveFilter(q *request) error {
 			return err
 		}
 	}
-	warnings, err := userscript.SetFilter(q.ctx, q.Access.Commit, q.User.Account, f)
+	warnings, err := userscript.SetFilter(q.ctx, q.Provision.Commit, q.User.Account, f)
 	if err != nil {
 		return err
 	}
@@ -182,7 +184,7 @@ func sendFilter(q *request) (any, error) {
 
 func loadTrace(q *request) (any, error) {
 	search := clipText(strings.TrimSpace(q.r.FormValue("search")))
-	events, err := q.Access.TraceAccount(q.ctx, q.User.Account, search, maxListed)
+	events, err := q.Provision.Tracer.TraceAccount(q.ctx, q.User.Account, search, maxListed)
 	if err != nil {
 		return nil, err
 	}
@@ -193,17 +195,19 @@ func loadTrace(q *request) (any, error) {
 }
 
 func loadQueue(q *request) (any, error) {
-	return q.Access.ListOwnQueue(q.ctx, q.User.Account, maxListed)
+	return q.Provision.Tracer.ListOwnQueue(q.ctx, q.User.Account, maxListed)
 }
 
-func loadDeleted(q *request) (any, error) { return q.Access.ListDeleted(q.ctx, q.User.Account) }
+func loadDeleted(q *request) (any, error) {
+	return q.Provision.Mailboxes.ListDeleted(q.ctx, q.User.Account)
+}
 
 func undeleteMail(q *request) error {
 	since, err := time.ParseDuration(cmp.Or(q.readField("since"), "0s"))
 	if err != nil || since < 0 {
 		return errForm
 	}
-	n, err := q.Access.UndeleteOwn(q.ctx, q.User.Account, provision.UndeleteRequest{
+	n, err := q.Provision.Mailboxes.UndeleteOwn(q.ctx, q.User.Account, provision.UndeleteRequest{
 		Since:   since,
 		Mailbox: q.r.PostFormValue("mailbox"),
 		All:     q.readField("all") != "",
@@ -219,4 +223,4 @@ func undeleteMail(q *request) error {
 	return nil
 }
 
-func purgeDeleted(q *request) error { return q.Access.PurgeDeleted(q.ctx, q.User.Account) }
+func purgeDeleted(q *request) error { return q.Provision.Mailboxes.PurgeDeleted(q.ctx, q.User.Account) }

@@ -21,14 +21,14 @@ func loadTimeZone(q *request) (any, error) {
 		Names                []string
 	}{
 		Chosen:  p.TimeZone,
-		Default: q.Access.Lookup.FindDefaultTimeZone().String(),
+		Default: q.Provision.Lookup.FindDefaultTimeZone().String(),
 		Now:     q.FormatTime(q.Access.Now()),
 		Names:   names,
 	}, nil
 }
 
 func saveTimeZone(q *request) error {
-	return q.Access.SetTimeZone(q.ctx, q.User.Account.ID(), q.readField("zone"))
+	return q.Provision.Mailboxes.SetTimeZone(q.ctx, q.User.Account.ID(), q.readField("zone"))
 }
 
 func loadBlocked(q *request) (any, error) {
@@ -43,9 +43,9 @@ func loadBlocked(q *request) (any, error) {
 }
 
 func blockSender(q *request) error {
-	return q.Access.BlockSender(q.ctx, q.User.Account.ID(), q.readField("sender"))
+	return q.Provision.Mailboxes.BlockSender(q.ctx, q.User.Account.ID(), q.readField("sender"))
 }
 
 func unblockSender(q *request) error {
-	return q.Access.UnblockSender(q.ctx, q.User.Account.ID(), q.readField("entry"))
+	return q.Provision.Mailboxes.UnblockSender(q.ctx, q.User.Account.ID(), q.readField("entry"))
 }

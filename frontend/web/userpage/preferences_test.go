@@ -10,7 +10,7 @@ import (
 func TestTimeZone(t *testing.T) {
 	s := newSite(t)
 	b := s.logIn(anna)
-	began := must(s.rules.ResumeSession(t.Context(), b.cookie)).ListSessions()[0].Began
+	began := must(s.access.ResumeSession(t.Context(), b.cookie)).ListSessions()[0].Began
 	for choice, name := range map[string]string{"Asia/Kathmandu": "Asia/Kathmandu", "Etc/GMT+5": "Etc/GMT+5", "default": "UTC"} {
 		b.post("timezone", "zone", choice).want(200, "In "+name+", it is now")
 		b.get("logins").want(200, began.In(must(timezone.Load(name))).Format("2006-01-02 15:04")).want(200, name)
@@ -50,7 +50,7 @@ func TestBlockSender(t *testing.T) {
 	if isBlocked("news@shop.example") || !isBlocked("any@spam.example") {
 		t.Errorf("the list is %+v", must(s.open(anna).ReadPreferences()))
 	}
-	_, notes, err := s.rules.ReclaimAccount(t.Context(), anna, "")
+	_, notes, err := s.access.ReclaimAccount(t.Context(), anna, "")
 	s.check(err)
 	if !strings.Contains(strings.Join(notes, "\n"), "blocked senders") {
 		t.Errorf("a thief's list goes unnoticed: %q", notes)

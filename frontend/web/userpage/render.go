@@ -128,7 +128,7 @@ func (q *request) ListMenu() (menu []*page) {
 func (q *request) FormatTime(t time.Time) string { return t.In(q.Zone).Format("2006-01-02 15:04") }
 
 // DescribeBrand returns the provider's name and links.
-func (q *request) DescribeBrand() brand.Provider { return q.Access.DescribeBrand() }
+func (q *request) DescribeBrand() brand.Provider { return q.Provision.Settings.DescribeBrand() }
 
 // renderPage answers with the page, and with the error of its action if there is one.
 func (q *request) renderPage(failure error) {

@@ -37,7 +37,7 @@ func (s *site) victim() (*browser, url.Values) {
 	s.check(s.Commit.Delete(s.Context(), a, "Archive"))
 	return b, url.Values{
 		"address": {bo}, "account": {bo}, "alias": {"bos.alias@example.org"}, "name": {"bos"}, "domain": {"example.org"}, "app": {"private app"},
-		"session": {must(s.rules.ResumeSession(s.Context(), b.cookie)).ListSessions()[0].ID()}, "mailbox": {"Archive"}, "search": {bo},
+		"session": {must(s.access.ResumeSession(s.Context(), b.cookie)).ListSessions()[0].ID()}, "mailbox": {"Archive"}, "search": {bo},
 		"targets": {"thief@example.net"}, "scope": {"imap"}, "text": {"x"}, "script": {"discard;"}, "on": {"on"}, "off": {"on"},
 		"trash": {"86400"}, "junk": {"86400"}, "inbox": {"on"},
 		"zone": {"Asia/Tokyo"}, "sender": {"friend@example.net"}, "entry": {"pest.example"},
@@ -157,7 +157,7 @@ func TestPageSize(t *testing.T) {
 		alias, name := fmt.Sprint(i, strings.Repeat("&", 62), "@example.org"), fmt.Sprint(i, wide(200))
 		s.check(s.Commit.AddAddress(t.Context(), a.ID(), alias))
 		s.check(s.Commit.SetForward(t.Context(), alias, []string{strings.Repeat("&", 64) + "@example.net"}))
-		s.check(s.rules.BlockSender(t.Context(), a.ID(), alias))
+		s.check(s.rules.Mailboxes.BlockSender(t.Context(), a.ID(), alias))
 		s.check(s.Commit.PutScript(t.Context(), a, name, []byte("keep;")))
 		must(s.Commit.Create(t.Context(), a, name, 0))
 		s.deliver(anna, name, "x")
@@ -229,7 +229,7 @@ func TestUndeleteLeavesOutMovedMail(t *testing.T) {
 
 func TestNoUndeleteWhileReadOnly(t *testing.T) {
 	s := newSite(t)
-	must(s.rules.SetTerms(t.Context(), anna, provision.TermsChange{Step: "read-only"}))
+	must(s.rules.Terms.SetTerms(t.Context(), anna, provision.TermsChange{Step: "read-only"}))
 	if b := s.logIn(anna).post("undelete"); b.status == 200 || !strings.Contains(b.body, "read-only until it is paid for") {
 		t.Errorf("status %d\n%s", b.status, b.body)
 	}

@@ -23,7 +23,7 @@ var errTooManyNames = errors.New("there were too many attempts from your network
 
 // HasSignUp reports whether strangers can sign up, as far as this node knows.
 func (q *request) HasSignUp() (bool, error) {
-	obstacle, err := q.Access.FindSignUpObstacle()
+	obstacle, err := q.Provision.SignUps.FindSignUpObstacle()
 	return obstacle == "", err
 }
 
@@ -35,11 +35,11 @@ func loadSignUp(q *request) (any, error) {
 	if !isOpen {
 		return nil, provision.ErrSignUpOff
 	}
-	offers, err := q.Access.ListOffers()
+	offers, err := q.Provision.Plans.ListOffers()
 	if err != nil {
 		return nil, err
 	}
-	domains, err := q.Access.ListSignUpDomains()
+	domains, err := q.Provision.SignUps.ListSignUpDomains()
 	if err != nil {
 		return nil, err
 	}
@@ -105,7 +105,7 @@ func signUp(q *request) error {
 // showPayment answers with the page on which the user of a closed account pays. refusal is the error of
 // the user's login, or nil. It is returned if a payment would not open the account.
 func (q *request) showPayment(id mailstore.AccountID, refusal error) error {
-	due, err := q.Access.DescribeDuePayment(q.ctx, id)
+	due, err := q.Provision.Plans.DescribeDuePayment(q.ctx, id)
 	if errors.Is(err, provision.ErrNotPayable) && refusal != nil {
 		return refusal
 	}

@@ -19,15 +19,15 @@ const cleo = "cleo@example.org"
 
 // openShop turns sign-up on, with the plan basic.
 func (s *site) openShop() {
-	policy := s.rules.Policy()
+	policy := s.rules.Settings.Policy()
 	policy.SignUp = true
 	policy.Provider.TermsURL = "https://example.org/terms"
 	policy.Provider.PaymentURL = "https://stripe.example/portal"
 	policy.Schedule.CloseAfter = time.Hour
-	s.rules.Policy = func() provision.Policy { return policy }
+	s.rules.Settings.Policy = func() provision.Policy { return policy }
 	s.check(s.Commit.SetPostmaster(s.Context(), s.open(bo).ID()))
 	s.check(commit.SetRecord(s.Context(), s.Commit, lookup.RecordStripe, "on"))
-	must(s.rules.SetPlan(s.Context(), "basic", func(p *lookup.Plan) {
+	must(s.rules.Plans.SetPlan(s.Context(), "basic", func(p *lookup.Plan) {
 		p.Sale = lookup.Sale{Description: "<39 SEK>", Prices: []string{"price_1"}, SubscribeURL: "https://stripe.example/buy?locale=sv"}
 	}))
 }
@@ -49,7 +49,7 @@ func (b *browser) signUp(name string, fields ...string) *browser {
 // wantPayLink checks that the page has the link that pays for an account.
 func (b *browser) wantPayLink(address string) *browser {
 	b.Helper()
-	reference := must(b.rules.DeriveReference(b.open(address).ID()))
+	reference := must(b.rules.Plans.DeriveReference(b.open(address).ID()))
 	link := regexp.MustCompile(`href="(https://stripe.example/buy[^"]*)"`).FindStringSubmatch(b.body)
 	if link == nil || html.UnescapeString(link[1]) != "https://stripe.example/buy?locale=sv&client_reference_id="+reference {
 		b.Fatalf("no link with %s in:\n%s", reference, b.body)
@@ -58,7 +58,7 @@ func (b *browser) wantPayLink(address string) *browser {
 }
 
 func (s *site) setTerms(address string, ch provision.TermsChange) {
-	must(s.rules.SetTerms(s.Context(), address, ch))
+	must(s.rules.Terms.SetTerms(s.Context(), address, ch))
 }
 
 func TestSignUp(t *testing.T) {
@@ -107,7 +107,7 @@ func TestSignUpListsNoCustomers(t *testing.T) {
 	s := newSite(t)
 	s.openShop()
 	throttle := auth.NewThrottle(nil)
-	s.handler = must(New(Config{Access: s.rules, Throttle: throttle, Log: s.rules.Log}))
+	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Throttle: throttle, Log: s.rules.Log}))
 	b := s.newBrowser()
 	for _, name := range []string{"anna", "bo", "an.na", "admin", "root", "abuse", "b-o"} {
 		b.signUp(name).want(422, "not available")
@@ -125,7 +125,7 @@ func TestClosedAccountReachesPayment(t *testing.T) {
 	logIn().want(403, "will be erased").wantPayLink(anna).wantLoggedOut()
 
 	// A payment would not undo the operator's close.
-	must(s.rules.CloseAccount(s.Context(), anna, true))
+	must(s.rules.Closures.CloseAccount(s.Context(), anna, true))
 	if b := logIn().want(403, "will be erased"); strings.Contains(b.body, "stripe.example") {
 		t.Fatal(b.body)
 	}

@@ -40,7 +40,8 @@ const (
 type site struct {
 	*testing.T
 	*storetest.Stack
-	rules    *access.Service
+	rules    *provision.Rules
+	access   *access.Service
 	handler  http.Handler
 	kicks    kickCounter
 	provider provision.Provider
@@ -70,25 +71,23 @@ func newSite(t *testing.T) *site {
 	s.AddAccount(anna, password)
 	s.AddAccount(bo, password)
 	clients := session.NewCluster(session.ClusterConfig{Self: cluster.NodeID{1}, Server: &s.kicks, Peers: noPeers{}, Members: func() []cluster.NodeID { return nil }})
-	s.rules = &access.Service{
-		Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Clients: clients, Log: log,
-			Audit: s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
-			Policy: func() provision.Policy {
-				return provision.Policy{Aliases: 5, UndoClose: time.Hour, Reservation: time.Hour, Provider: s.provider}
-			},
+	s.rules = provision.New(provision.Config{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Clients: clients, Log: log,
+		Audit: s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
+		Policy: func() provision.Policy {
+			return provision.Policy{Aliases: 5, UndoClose: time.Hour, Reservation: time.Hour, Provider: s.provider}
 		},
-		Auth: must(auth.New(s.Lookup, 2, nil, log)), Now: s.Now,
-		PageURL: func() (string, error) { return "https://example.org" + Path, nil },
-	}
-	s.rules.ExportAccess = s.rules.DescribeAccess
-	s.Commit.OnGrant = s.rules.AnnounceGrants
-	s.Commit.OnMail = s.rules.ReleaseNotice
+	})
+	s.rules.Settings.FindPage = func() (string, error) { return "https://example.org" + Path, nil }
+	s.access = access.New(s.rules, must(auth.New(s.Lookup, 2, nil, log)), s.Now)
+	s.rules.Exporter.ExportAccess = s.access.DescribeAccess
+	s.Commit.OnGrant = s.access.AnnounceGrants
+	s.Commit.OnMail = s.access.ReleaseNotice
 	s.restartHandler()
 	return s
 }
 
 func (s *site) restartHandler() {
-	s.handler = must(New(Config{Access: s.rules, Throttle: noThrottle{}, Log: s.rules.Log}))
+	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Throttle: noThrottle{}, Log: s.rules.Log}))
 }
 
 func (s *site) check(err error) {
@@ -98,7 +97,9 @@ func (s *site) check(err error) {
 	}
 }
 
-func (s *site) open(address string) *lookup.Account { return must(s.rules.Open(s.Context(), address)) }
+func (s *site) open(address string) *lookup.Account {
+	return must(s.rules.Directory.Open(s.Context(), address))
+}
 
 func (s *site) deliver(address, mailbox, text string) {
 	s.Helper()
@@ -108,11 +109,11 @@ func (s *site) deliver(address, mailbox, text string) {
 
 // tryClient logs in as a mail client of a protocol.
 func (s *site) tryClient(protocol, address, password string) (sasl.Identity, error) {
-	return s.rules.Auth.Plain(auth.WithProtocol(context.Background(), protocol), address, password)
+	return s.access.Auth.Plain(auth.WithProtocol(context.Background(), protocol), address, password)
 }
 
 func (s *site) makeLink(address string) string {
-	return strings.TrimPrefix(must(s.rules.CreateLink(s.Context(), address, "")).URL, "https://example.org"+Path)
+	return strings.TrimPrefix(must(s.access.CreateLink(s.Context(), address, "")).URL, "https://example.org"+Path)
 }
 
 // browser keeps a cookie and follows redirects.

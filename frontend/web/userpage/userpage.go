@@ -22,6 +22,7 @@ import (
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -50,7 +51,8 @@ const (
 
 // Config holds the dependencies of the page.
 type Config struct {
-	Access *access.Service
+	Provision *provision.Rules
+	Access    *access.Service
 	// Throttle, Counts and MailLog are those of the mail protocols. The last two may be nil.
 	Throttle session.Throttle
 	Counts   *auth.LoginCounts
